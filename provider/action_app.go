@@ -46,7 +46,8 @@ func restartApp(ctx context.Context, r *appResource, app *api.App) *failure {
 }
 
 func promoteApp(ctx context.Context, r *appResource, app *api.App) *failure {
-	// The action also promotes a canary that would promote itself later.
+	// HeldSince is set once the canary is healthy. The wait ends there, so that the action also promotes a canary that
+	// would promote itself later.
 	untilHealthy := func(now *api.App) (*api.Rollout, follow.Outcome) {
 		rollout, outcome := follow.OfLastChange(app)(now)
 		if outcome == follow.Ongoing && !api.Deref(rollout).HeldSince.IsZero() {

@@ -122,7 +122,8 @@ func followVersion[O api.Any](
 	case follow.Deleted, follow.Unused:
 		return nil
 	case follow.Held:
-		// To wait would be a deadlock: Terraform changes the job or database only after the secret.
+		// The cluster holds the new secret back from the app until a job or database has it. To wait would be a
+		// deadlock, because Terraform changes that job or database only after the secret.
 		held := end.App.Status.FindHeld("secret/"+meta.Name, api.VersionOf(written))
 
 		return newWarning(capitalize(content)+": apps that do not use its refs get the new version later",

@@ -138,7 +138,7 @@ func newPodsData() datasource.DataSource {
 			}
 
 			for _, p := range listAll(ctx, c, api.Pods, v.Namespace, filter, diags) {
-				if p.Spec.OneOff == nil { // an open console must not change a plan
+				if p.Spec.OneOff == nil { // a one-off command, such as an open shell, must not change a plan
 					v.Pods[p.Meta.Name] = viewPod(p)
 				}
 			}

@@ -330,6 +330,8 @@ func (r *kindResource[O]) buildState(o O, prior hcl.Attributes, t tftypes.Type) 
 		out[m.name] = m.value(o)
 	}
 
+	// The claim marks this resource as the manager of the object. An import cannot write one, so its claim is pending
+	// until the next apply. A known claim stays as it is, so that a takeover by another state shows as a difference.
 	switch isImported := prior["id"].IsNull(); {
 	case isImported:
 		out["claim"] = newPendingClaim(o.GetMeta())

@@ -59,7 +59,9 @@ func (r *kindResource[O]) checkWrite(
 	for _, f := range p.Errors {
 		at := r.toAttributePath(f.Path)
 
-		// Rules compare the parts of an attribute with each other, and the edge of the network with its addresses.
+		// With unknown values, an error counts only if they cannot have caused it. Validation compares the parts of an
+		// attribute with each other, so all of the attribute must be known. So must addresses, against which the
+		// attribute edge of clusterd_network is checked.
 		isDecided := isValid && !unknown.includeAny([]string{getAttributeName(at), "addresses"})
 		if len(unknown) == 0 || isDecided {
 			addAttributeError(hcl.AttributeError{Path: at, Message: f.Message, Reason: f.Reason}, diags)
@@ -69,8 +71,9 @@ func (r *kindResource[O]) checkWrite(
 	for _, w := range p.Warnings {
 		isAboutUnknown := w.Path != "" && unknown.overlap(r.toAttributePath(w.Path))
 
-		// A module renames its secrets with its app. A move to a misspelt namespace must warn, though: apply
-		// would delete the object, and fail to create it.
+		// A renamed object is treated like a new one, because a module renames its secrets together with its app. The
+		// exception is a missing object that blocks the write, such as a misspelt namespace: apply would delete the old
+		// object, and fail to create the new one.
 		isLikeNew := prior == nil || (isRenamed && w.Blocker == nil)
 		isExpected := w.Missing && isLikeNew && !r.isStrictError(w)
 

@@ -14,8 +14,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
-// Every resource has a claim on its object. The claim is stored in the state and in the
-// object. A resource neither updates nor deletes an object that another state has claimed, see findOwnership.
+// Every resource has a claim on its object: a token of ownership that is stored both in the Terraform state and in the
+// object. Claims of the same state are "related", and later ones have higher numbers, see api.Claim. A resource neither
+// updates nor deletes an object that another state has claimed, see findOwnership.
 //
 // With create_before_destroy, or when a resource is renamed without a moved block, Terraform can
 // create the new resource while the previous one still has the object. The new resource then takes
@@ -46,6 +47,7 @@ func (r *kindResource[O]) findOwnership(claim api.Claim, m *api.Meta) ownership 
 	switch {
 	case claim == m.Claim:
 		return owned
+	// The claim in the state is ahead if the cluster was restored from an earlier snapshot.
 	case claim == pendingPrefix+m.Claim, claim.IsAheadOf(m), hasJoinedAgain:
 		return claimable
 	case claim.IsRelated(m.Claim):
@@ -60,9 +62,9 @@ func (o ownership) canDelete() bool { return o == owned || o == claimable }
 
 // refreshClaim marks a claim in the state that the next update must change, so that the plan has that update.
 //
-// A superseded resource is either the previous one of a replacement, which is still to be destroyed. Or Terraform
-// was interrupted before it saved the replacement. A refresh cannot distinguish the two, but Terraform plans an
-// update only for a resource that stays.
+// A resource is superseded in two cases: it was replaced and is still to be destroyed, or Terraform was interrupted
+// before it saved the replacement. A refresh cannot distinguish the two. Marking both is safe, because Terraform plans
+// an update only for a resource that stays.
 func (r *kindResource[O]) refreshClaim(prior hcl.Attributes, m *api.Meta) {
 	switch claim := getClaim(prior); r.findOwnership(claim, m) {
 	case owned:
@@ -201,6 +203,8 @@ func (r *kindResource[O]) recordManaged(ctx context.Context, state []byte) {
 		return
 	}
 
+	// The plan already creates another resource for this object, as in a rename. If that creation comes before the
+	// destroy, it needs a note in the cluster to take the object over.
 	if now, exists := findForPlan(ctx, r, ref); exists {
 		noteReplacement(ctx, r, now, known, false)
 	}

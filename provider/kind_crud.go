@@ -24,6 +24,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
+// This file has Create, Read, Update and Delete for all kinds. Hooks such as r.follow are nil for kinds without them.
+//
+// A claim records which resource manages an object, and is stored both in the state and in the object. An object is
+// foreign if another state has claimed it, and claimable if it is ours but needs a new claim: see findOwnership.
+//
+// Create may take over an existing object. The origin says how: from the resource that this one replaces (replaced),
+// with adopt = true (adopted), or unchanged from a lost state (recovered).
+
 // Default timeouts: of operations without an attribute timeouts, and of single writes.
 const (
 	rolloutTimeout = 30 * time.Minute
@@ -139,6 +147,7 @@ func (r *kindResource[O]) followCreation(
 
 	fail.addTo(&resp.Diagnostics)
 
+	// After an error, Terraform taints a resource that stays in the state, and the next apply replaces its object.
 	onFailure, _ := plan.GetString("on_create_failure")
 
 	switch {
@@ -148,7 +157,8 @@ func (r *kindResource[O]) followCreation(
 	case mayBeHealthy: // it stays in the state
 	case source == replaced && fail.outcome == follow.RolledBack:
 		resp.State.RemoveResource(ctx) // the previous version serves again, and must not be replaced
-	case source == created && fail.hasNoData && ctx.Err() == nil: // its protection would prevent a replacement
+	case source == created && fail.hasNoData && ctx.Err() == nil:
+		// The object is a volume without data. Its deletion protection would prevent the replacement.
 		protection := client.Path(r.kind.Info(), written.GetMeta().Namespace, written.GetMeta().Name) + "/protection"
 		_ = r.cluster.client.Call(ctx, http.MethodDelete, protection, nil, nil, nil) // the deletion reports a failure
 
@@ -229,6 +239,7 @@ func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, re
 		return
 	}
 
+	// The resource belongs to another cluster, which the user has declared lost.
 	if r.cluster.isLost(prior) {
 		resp.State.RemoveResource(ctx)
 		return
@@ -260,6 +271,8 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 		return state
 	}
 
+	// The attribute unfinished shows what has failed or not ended since the last apply. Without it, the next apply
+	// would have no changes and report success.
 	if r.canResume() {
 		prior[unfinished] = hcl.NullString()
 	}
@@ -372,9 +385,9 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 // errForeign is returned with an object that the resource may not update.
 var errForeign = errors.New("another resource has taken it over")
 
-// replaceObject writes o if the object still has the declaration that the plan was made
-// from. It does not compare generations: an automatic rollback increases them without a
-// change that the author would see. Images that were deployed since the plan stay.
+// replaceObject writes o if the object still has the declaration in was, which the plan was made from. It does not
+// compare generations: an automatic rollback increases them without a change that the author would see. Images that
+// were deployed since the plan stay.
 func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O, plan, prior hcl.Attributes) (next O, err error) {
 	for {
 		now, err := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
@@ -469,6 +482,7 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 
 	var kept *api.Meta
 
+	// A volume that was empty when its deletion was planned must not be deleted if it has got data since.
 	wasEmpty := takeEmptyMark(ctx, resp.Private, &resp.Diagnostics)
 
 	err := r.cluster.waiter.Retry(ctx, getTimeout(state, operationDelete, deleteTimeout), func() (err error) {
@@ -492,7 +506,7 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 	}
 }
 
-// deleteObject deletes the object that m names, and waits until it no longer exists. An
+// deleteObject deletes the object that meta names, and waits until it no longer exists. An
 // object that the claim in meta does not own is not deleted, and its metadata is returned.
 func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kept *api.Meta, err error) {
 	current, err := r.objects.Get(ctx, meta.Namespace, meta.Name)
@@ -532,7 +546,7 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kep
 	case now.GetMeta().Claim != claim:
 		return now.GetMeta(), nil
 	case isDefaultNamespace(r.getRef(meta)):
-		return nil, nil // it was reset
+		return nil, nil // the default namespace is only reset, and never disappears
 	}
 
 	return nil, awaitGone(ctx, r, now)
@@ -546,7 +560,7 @@ var errDeletionCancelled = errors.New(
 // awaitGone waits until an object no longer exists. marked is the object as the request
 // for its deletion returned it.
 func awaitGone[O api.Any](ctx context.Context, r *kindResource[O], marked O) error {
-	if !r.kind.TwoStep {
+	if !r.kind.TwoStep { // the request has removed the object, and not only marked it
 		return nil
 	}
 

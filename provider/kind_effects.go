@@ -14,10 +14,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
-// The cluster computes which other objects a change would break, see decision 112. Those of other states are reported
-// at once. One of this state may be destroyed or repaired by the same plan, so its effect is reported only when its
-// own resource has been planned, too. Nothing waits: whichever of the two comes second reports it, so the plan has
-// the same diagnostics in any order.
+// The cluster computes the effects of a change: the other objects that it would break, see decision 112. Effects on
+// objects of other Terraform states are reported at once. An object of this state may be destroyed or repaired by the
+// same plan, so its effect is reported only when its own resource has been planned, too.
+//
+// Terraform plans the two resources in any order, and neither waits. checkEffects records the breaking change, noteKept
+// records the object that stays, and whichever comes second reports the effect.
 
 const (
 	maxDetailedEffects = 10 // that a diagnostic explains; it only names the others
@@ -28,13 +30,14 @@ const (
 type proposal struct {
 	change  api.ProposedChange
 	subject string // such as "Draining node w1"
-	// claimedFrom is that of the changed object. A colleague may have applied the same state from another directory.
+	// claimedFrom is meta.claimed_from of the changed object, which identifies the Terraform state that last wrote it.
+	// It differs from that of this run if a colleague has applied the same state from another directory.
 	claimedFrom string
 	// isTargeted is set if the change is often planned with -target, which hides the other resources.
 	isTargeted bool
 
-	own        []api.Effect // with a remedy in this state
-	isReported atomic.Bool  // they were reported together
+	own        []api.Effect // the effects with a remedy in this state, see threat
+	isReported atomic.Bool  // the one diagnostic that folds all of own was added
 }
 
 // threat is an effect of a proposal with a remedy in this state. A remedy is an object whose change or deletion would
@@ -73,13 +76,14 @@ func (r *kindResource[O]) checkWriteEffects(
 	m := c.planned.GetMeta()
 	ref := r.getRef(m)
 
-	// An unknown image may be the repair. Its stand-in is from no allowed registry.
+	// An update with an unknown image is not judged, because that image may be the repair. The cluster would see only
+	// a placeholder, which is from no allowed registry.
 	if update, isValid := r.proposePut(c.plan, c.prior, config); isValid && !c.unknown.includeAny([]string{"image"}) {
 		r.cluster.noteKept(ctx, ref, &update, diags)
 	}
 
-	// Only the change of an existing object breaks others. A new resource has one if the cluster creates it, or with
-	// adopt.
+	// Only the change of an existing object breaks others. The object of a new resource may exist, too: the cluster
+	// creates nodes and the default namespace itself, and adopt takes over an object.
 	mayExist := c.prior != nil || r.isNode() || isDefaultNamespace(ref) || c.plan.GetBool("adopt", false)
 	if !api.CanBreakOthers(ref.Kind) || !mayExist {
 		return
@@ -145,7 +149,8 @@ func assumeUnchanged(plan, prior, config hcl.Attributes) (assumed hcl.Attributes
 func (c *cluster) checkEffects(ctx context.Context, p *proposal, diags *diag.Diagnostics) {
 	effects := c.computeEffects(ctx, p, nil, diags)
 
-	// A needless warning costs less than a missing one. A needless error would block a correct plan.
+	// Defer the effects that this plan may still avoid. With -target, their resources may never be planned, so a
+	// targeted change warns at once. With strict_plans it defers them, too: a needless error blocks a correct plan.
 	if !p.isTargeted || c.hasStrictPlans {
 		effects.Items = slices.DeleteFunc(effects.Items, func(e api.Effect) bool {
 			_, isOwn := c.findOwnRemedy(p, e)
@@ -250,7 +255,7 @@ func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool,
 	detail.WriteString("Adapt these first, unless this plan also repairs or destroys them.")
 
 	isBroken := effects.Hidden > 0 || slices.ContainsFunc(effects.Items, func(e api.Effect) bool {
-		// Another process plans the resources of an alias, and may destroy or repair them.
+		// Another process plans the resources of another provider alias, and may destroy or repair them.
 		_, isOwn := c.findOwnRemedy(p, e)
 		isOfState := func(r api.Remedy) bool { return c.isOfState(r.ClaimedFrom, p.claimedFrom) }
 		isOfAlias := !isOwn && slices.ContainsFunc(e.Remedies, isOfState)

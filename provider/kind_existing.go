@@ -20,6 +20,11 @@ import (
 // resource was renamed without a moved block, or if it is tainted. The provider cannot tell these
 // apart, so its diagnostics are true for all three, except after a failed first apply. The delete of a rename
 // cannot know of the create, so the plan fails where that delete would lose something.
+//
+// A resource is Terraform's, and an object is the cluster's. The claim of an object names the resource that manages it.
+// The inventory collects what this run has seen of the state and the plan. A note is a record in the cluster by which a
+// plan lets the create of a replacement take the object over. In this file, o is the object as declared, and now is the
+// object as the cluster has it.
 
 // planCreate checks the plan to create a resource whose object may exist. replaced is the object of the
 // resource that this one replaces, or the zero value.

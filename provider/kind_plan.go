@@ -25,6 +25,7 @@ type change[O api.Any] struct {
 func (r *kindResource[O]) ModifyPlan(
 	ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse,
 ) {
+	// The provider is not configured yet.
 	if r.cluster == nil {
 		return
 	}
@@ -36,6 +37,7 @@ func (r *kindResource[O]) ModifyPlan(
 
 	r.cluster.identifyForPlan(ctx)
 
+	// A resource whose state belongs to another cluster must not be planned against this one.
 	if !r.cluster.checkSame(ctx, prior, req.Private, &resp.Diagnostics) {
 		return
 	}
@@ -71,6 +73,7 @@ func (r *kindResource[O]) ModifyPlan(
 	}
 
 	// Terraform plans a replacement twice: as a change, and then as a create with the previous private data.
+	// replaced is the object that the resource had before the replacement, or the zero value.
 	var replaced api.Ref
 	if prior == nil {
 		replaced = readObjectRef(ctx, req.Private)
@@ -89,7 +92,7 @@ func (r *kindResource[O]) ModifyPlan(
 	}
 
 	if prior != nil && resp.Plan.Raw.Equal(req.State.Raw) {
-		// A change may correct the problem, so only a plan without changes shows it.
+		// A known problem of the object is shown only in a plan without changes, because a change may correct it.
 		if problem, ok := r.cluster.problems.Load(r.getRef(o.GetMeta())); ok {
 			problem.(*failure).addWarning(&resp.Diagnostics)
 		}
@@ -99,10 +102,12 @@ func (r *kindResource[O]) ModifyPlan(
 		return
 	}
 
+	// The remaining checks ask the cluster. There is no client while the provider's configuration has unknown values.
 	if !r.cluster.hasClient() {
 		return
 	}
 
+	// A create that recovers an object of a lost Terraform state only adds it to this state, so it needs no checks.
 	if r.planRecovery(ctx, c, &resp.Diagnostics) {
 		return
 	}
@@ -110,7 +115,8 @@ func (r *kindResource[O]) ModifyPlan(
 	switch {
 	case prior == nil:
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
-	case isReplaced: // Terraform drops the warnings when it plans the create of a replacement
+	// The create of a replacement is already checked here, because Terraform drops the warnings of its second plan.
+	case isReplaced:
 		planCreate(ctx, r, o, plan, api.Ref{}, dec.Unknown, &resp.Diagnostics)
 	default:
 		planUpdate(ctx, r, c, &resp.Diagnostics)
@@ -157,7 +163,8 @@ func (r *kindResource[O]) planComputed(c change[O]) {
 	plan[clusterID] = r.cluster.planID(prior)
 
 	if r.canResume() {
-		// If the refresh has set it, null makes the plan an update, whose apply retries or waits.
+		// The attribute unfinished shows what has failed or not ended since the last apply. If the refresh has set it,
+		// null makes the plan an update, whose apply retries or waits.
 		plan[unfinished] = hcl.NullString()
 		if prior != nil && !plan.GetBool("wait", true) {
 			plan[unfinished] = prior[unfinished] // apply will not wait for it

@@ -37,9 +37,9 @@ func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Me
 }
 
 // planDeletion checks the plan to delete the object of a resource, which is destroyed or gets another name or
-// namespace. Errors of the deletion are reported during plan, before apply destroys resources that depend on
-// the object. refuse adds the one for a protected object. The result is nil unless the object is known
-// to be deleted.
+// namespace. Errors of the deletion are reported during plan, before apply destroys resources that depend on the
+// object. refuse adds the error for a protected object. The result is the stored object if apply is known to delete it,
+// and nil otherwise.
 func planDeletion[O api.Any](
 	ctx context.Context, r *kindResource[O], prior hcl.Attributes,
 	refuse func(*kindResource[O], *api.Meta, *diag.Diagnostics), diags *diag.Diagnostics,
@@ -56,6 +56,8 @@ func planDeletion[O api.Any](
 		now, err = getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name) // apply reports an error
 	}
 
+	// The claim of an object identifies the resource that manages it. If that is another resource by now, apply deletes
+	// nothing, so there is nothing to check.
 	if !now.IsNil() {
 		owner := r.findOwnership(getClaim(prior), now.GetMeta())
 		if owner == foreign {
@@ -77,6 +79,8 @@ func planDeletion[O api.Any](
 		return deleted
 	}
 
+	// Record what the deletion loses. If the plan also creates the object, its resource was renamed without a moved
+	// block, and checkRename refuses the loss.
 	if now.IsNil() || !now.GetMeta().IsDeleting() {
 		loss := describeLoss(ctx, r.cluster, now)
 		checkRename(r, r.getRef(meta), func(n *record) { n.loss = loss }, diags)
@@ -125,8 +129,10 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 
 	isDisposable := ns.Spec.PreviewOf != "" || ns.Spec.ExpiresAfter != ""
 
-	// Two states can have the same location, such as in the containers of a CI service. That must not hide what
-	// force_destroy deletes. Without it, the cluster refuses the deletion.
+	// The warnings leave out objects of this Terraform state, which are recognized by the state's location
+	// (ClaimedFrom). But two states can have the same location, such as in the containers of a CI service. That must
+	// not hide what force_destroy deletes. Without force_destroy, the cluster refuses to delete a namespace with such
+	// objects.
 	trustsLocation := isDisposable || !api.Deref(ns.Spec.ForceDestroy)
 
 	var others []api.Ref

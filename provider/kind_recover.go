@@ -13,15 +13,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
-// After the loss of a state, Terraform plans to create every resource. Such a create recovers an object of the lost
-// state: like an import, it changes only the claim. Writing the configuration, as adopt does, would deploy a tag that
-// has moved, revert the image of a pipeline, and replace a password that differs on every run.
+// After the loss of a Terraform state, Terraform plans to create every resource. Such a create recovers the existing
+// object: like an import, it changes only meta.claim, which identifies the resource that manages the object. Writing
+// the configuration, as adopt = true does, would deploy a tag that has moved, revert the image of a pipeline, and
+// replace a password that differs on every run.
 
 // envLostState is the environment variable with the IDs of the lost state, separated by commas. It has several if it
 // was applied from several places.
 const envLostState = "CLUSTERD_LOST_STATE"
 
-// getStateID returns the result of locateState for the state that manages an object, or "".
+// getStateID returns the ID of the state that manages an object, or "" if none does. The ID is a hash of where the
+// state is stored, see locateState.
 func getStateID(m *api.Meta) string {
 	if m.Claim == "" {
 		return ""
@@ -46,7 +48,8 @@ func describeRecovery(m *api.Meta) string {
 func (r *kindResource[O]) findLost(ctx context.Context, o O, plan hcl.Attributes) (now O, isLost bool, err error) {
 	ref := r.getRef(o.GetMeta())
 
-	// A saved plan does not carry the variable. With adopt, its apply would silently differ from what it shows.
+	// A resource with adopt is never recovered. A saved plan does not carry envLostState, so it could announce a
+	// recovery, and an apply without the variable would then silently overwrite the object.
 	if r.cluster.lostStates == "" || plan.GetBool("adopt", false) {
 		return now, false, nil
 	}
@@ -81,8 +84,9 @@ func (r *kindResource[O]) planRecovery(ctx context.Context, c change[O], diags *
 	switch m := c.planned.GetMeta(); {
 	case !isLost:
 	case len(r.cluster.inventory.get(r.getRef(m)).claims) > 0:
-		// A new state in the same place has the same ID, and apply cannot tell its replacement from a recovery. The
-		// note of a replacement is no help: an abandoned plan of the lost state may have left it.
+		// The current state has the object, so this create is part of a replacement. A new state in the place of the
+		// lost one has the same ID, so apply would take the create for a recovery. The note that a plan stores for a
+		// replacement (api.Replacement) is no help: an abandoned plan of the lost state may have left it.
 		diags.AddError("Cannot replace "+r.formatObject(m)+" while its state is declared lost",
 			"This state already has the object. Unset "+envLostState+", and plan again.")
 	default:
@@ -95,7 +99,8 @@ func (r *kindResource[O]) planRecovery(ctx context.Context, c change[O], diags *
 	return isLost
 }
 
-// recoverOrCreate gives an object of the lost state a new claim. For any other it is createOrTakeOver with writer.
+// recoverOrCreate gives an object of the lost state a new claim. It passes any other object to createOrTakeOver. writer
+// is r with the image digests of the plan.
 func (r *kindResource[O]) recoverOrCreate(
 	ctx context.Context, writer *kindResource[O], o O, plan hcl.Attributes,
 ) (written O, source origin, err error) {

@@ -53,13 +53,13 @@ func readObjectRef(ctx context.Context, private privateData) (ref api.Ref) {
 	return ref
 }
 
-// noteReplacement leaves a note if the plan creates a resource for an object that its state manages.
-// Without isReplacement it may be a rename, whose delete must fail in any order if the object is
-// not empty.
-//
-// An error does not fail the plan. Only a create before the destroy needs the note, and its error explains that.
+// noteReplacement leaves a note if the plan creates a resource for an object that its state manages. now is that object
+// as the cluster has it. Without isReplacement, the resource may have been renamed. An object that is not empty then
+// gets no note, so that its delete fails whether it runs before or after the create.
 func noteReplacement[O api.Any](ctx context.Context, r *kindResource[O], now O, known record, isReplacement bool) {
 	m := now.GetMeta()
+
+	// A claim identifies the resource that manages an object. Related claims belong to the same Terraform state.
 	if !slices.ContainsFunc(known.claims, m.Claim.IsRelated) {
 		return
 	}
@@ -70,6 +70,7 @@ func noteReplacement[O api.Any](ctx context.Context, r *kindResource[O], now O, 
 
 	note := api.Replacement{Claim: m.Claim, Fingerprint: known.created}
 
+	// An error does not fail the plan. Only a create before the destroy needs the note, and its error explains that.
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) error {
 		return r.objects.NoteReplacement(ctx, m.Namespace, m.Name, note)
 	})

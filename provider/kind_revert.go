@@ -45,6 +45,7 @@ func (r *kindResource[O]) warnOfReverts(
 	history := r.readHistory(ctx, meta)
 	summary := capitalize(r.formatObject(meta)) + ": this plan reverts a change made outside Terraform"
 
+	// The plan creates the object, so it can only revert a deletion.
 	if c.prior == nil {
 		if len(history) > 0 && history[0].Verb == api.ChangeDelete && history[0].IsEdit() {
 			diags.AddWarning(summary, fmt.Sprintf("%s deleted it at %s.\n\nTo keep it deleted, remove the resource.",
@@ -90,6 +91,7 @@ func (r *kindResource[O]) readVersions(
 		},
 	}
 
+	// Seen is what Terraform knew before the refresh. An import has no such state.
 	v.Seen = v.Current
 	if isImported := unrefreshed["id"].IsNull(); !isImported {
 		seen, _ := r.readObject(unrefreshed)

@@ -13,6 +13,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
+// The claim of an object identifies the Terraform resource that manages it, and a takeover changes that claim. With
+// create_before_destroy, a new resource finds the object of the resource that it replaces. It may take that object over
+// if the plan has left a note of the replacement in the cluster (hasNote). In this file, o is the object as declared,
+// and now is the one that exists.
+
 // origin is how a resource got its object.
 type origin int
 
@@ -30,11 +35,12 @@ const predecessorTimeout = 60 * time.Second
 // errExists is returned if an object of the same name exists and cannot be taken over.
 var errExists = errors.New("it already exists")
 
-// createOrTakeOver creates the object, or takes over an existing object of the same name. If it
-// may not, the error has a blocker: the same apply may still delete the object.
+// createOrTakeOver creates the object, or takes over an existing object of the same name. If it may not, the error
+// names that object as a blocker to wait for, because the same apply may still delete it.
 func createOrTakeOver[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes,
 ) (written O, source origin, err error) {
+	// Nodes are created by their machines, so their resources always take over.
 	if r.awaitObject != nil {
 		now, err := r.awaitObject(ctx, r, o, plan)
 		if err != nil {
@@ -118,7 +124,8 @@ func takeOver[O api.Any](
 		return written, created, errExists
 	}
 
-	// The delete of the previous resource can see the new claim before the response arrives.
+	// Record the takeover before the write. The delete of the previous resource can see the new claim before the
+	// response arrives, and must not warn about it (warnOfKept).
 	r.cluster.inventory.update(r.getRef(meta), func(n *record) { n.takesOver = true })
 	defer r.cluster.inventory.update(r.getRef(meta), func(n *record) { n.takesOver = err == nil })
 

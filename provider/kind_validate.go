@@ -80,10 +80,10 @@ func (r *kindResource[O]) findGuessedViolations(config hcl.Attributes) (byGuess 
 	return byGuess
 }
 
-// isCertain reports whether a violation remains whatever the unknown values are. That takes a known value
-// that violates the rule by itself, so it conflicts with no other value, and also with each guess of the
-// unknown values, so it needs none of them. Terraform validates again when it knows more values, at the
-// latest during apply.
+// isCertain reports whether a violation remains whatever the unknown values are. Three things must hold: its own value
+// is known, it occurs with each guess of the unknown values, and it also occurs when only its attribute is decoded, so
+// it is no conflict with another value. Other violations can wait: Terraform validates again when it knows more values,
+// at the latest during apply.
 func (r *kindResource[O]) isCertain(
 	violation api.FieldError, config hcl.Attributes, unknown unknownPaths, guessed func() []api.Errors,
 ) bool {

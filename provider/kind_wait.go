@@ -34,8 +34,9 @@ func newWarning(summary, detail string) *failure {
 	return newFailure(follow.NeedsAttention, api.Ref{}, summary, detail)
 }
 
-// isWarning reports whether the object has no error. Terraform replaces an object whose creation had one. After
-// any other failure, the next apply has to retry or wait.
+// isWarning reports whether the failure is shown as a warning, because the object itself is not broken. An error during
+// a creation would make Terraform replace the object. After a failure that is no warning, the next apply has to retry
+// or wait.
 func (f *failure) isWarning() bool {
 	return f.outcome == follow.NeedsAttention || f.outcome == follow.AwaitsPromotion || f.outcome == follow.Interrupted
 }
@@ -208,8 +209,8 @@ func newWatchFailure(object, process string, err error) *failure {
 		toSentence(err.Error())+"\n\n"+continues)
 }
 
-// writeIntent writes the intent in the status of next, such as a restart. It returns the
-// object once the controllers have started to act on it.
+// writeIntent writes status.intent of next, which is a request to the controllers, such as for a restart. It returns
+// the object once they have started to act on it.
 func writeIntent[O api.Any](ctx context.Context, r *kindResource[O], next O, hasStarted func(O) bool) (O, error) {
 	last, err := completeWrite(ctx, func(ctx context.Context) (O, error) {
 		return r.objects.PutPart(ctx, next, "intent")
@@ -234,10 +235,11 @@ func writeIntent[O api.Any](ctx context.Context, r *kindResource[O], next O, has
 	return last, nil
 }
 
-// awaitUnlessStalled is awaitEnd, but also returns without a failure once the process has been stalled for a while.
+// awaitUnlessStalled is awaitEnd, but also returns without a failure once the process has been stalled for limit.
 func awaitUnlessStalled[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, p process[O], hasEnded, isStalled func(O) bool, limit time.Duration,
 ) (_ O, f *failure) {
+	// Each round waits until the process ends, stalls or resumes. Only a round that begins stalled has a time limit.
 	for f == nil && !hasEnded(o) {
 		wasStalled := isStalled(o)
 		hasChanged := func(now O) bool { return hasEnded(now) || isStalled(now) != wasStalled }

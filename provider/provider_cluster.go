@@ -24,12 +24,14 @@ type cluster struct {
 	identity atomic.Pointer[api.MyCluster] // nil until the cluster has answered, see identify
 	name     string                        // that clusterd login or clusterd dev has for the cluster; may be empty
 	address  string                        // of the first server in the provider's configuration
-	lostID   string                        // value of envLostCluster
+	lostID   string                        // ID of a cluster whose resources are gone, from envLostCluster
 
-	lostStates string // value of envLostState
+	lostStates string // comma-separated IDs of a lost Terraform state, from envLostState
 
-	hasStrictPlans bool           // rejections that other objects can resolve, and effects, fail the plan
-	waiter         blocked.Waiter // repeats them during apply
+	// hasStrictPlans fails a plan with a change that breaks other objects, or that the cluster rejects until another
+	// object changes, such as a quota.
+	hasStrictPlans bool
+	waiter         blocked.Waiter // retries such rejected changes during apply
 
 	caches   sync.Map // *objectCache by kind and namespace
 	problems sync.Map // api.Ref → *failure: problems of objects without changes

@@ -28,6 +28,7 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 		CAFile:        s.CAFile.ValueString(),
 	}
 
+	// Objects that this run creates record which Terraform state and which provider block they come from.
 	c.claimedFrom = c.location + "." + identifyBlock(s)
 
 	conn, err := credentials.Resolve(given, client.Config{
@@ -65,7 +66,8 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 // passiveTimeout is short, because the same apply may have yet to create the cluster.
 const passiveTimeout = 2 * time.Second
 
-// warnIfPassive warns once in each plan, also in one without changes. Resources report a cluster that does not answer.
+// warnIfPassive warns if the cluster was restored from a snapshot and not activated yet. It does so once in each plan,
+// also in one without changes. It ignores a cluster that does not answer, because the resources report that.
 func (c *cluster) warnIfPassive(ctx context.Context, diags *diag.Diagnostics) {
 	ctx, cancel := context.WithTimeout(ctx, passiveTimeout)
 	defer cancel()

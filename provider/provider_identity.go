@@ -157,6 +157,7 @@ func (r *kindResource[O]) checkCluster(
 		return false
 	}
 
+	// The refresh of a lost cluster's resource may go on, so that it removes the resource from the state.
 	isForgotten := operation == operationRead && r.cluster.isLost(resource)
 
 	return isForgotten || r.cluster.checkSame(ctx, resource, private, diags)

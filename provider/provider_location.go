@@ -64,8 +64,9 @@ func identifyBlock(s settings) string {
 	return hashShort(s.Namespace.ValueString(), s.Login.ValueString(), fmt.Sprint(s.Token.IsNull()))
 }
 
-// isOfState reports whether a value of meta.claimed_from names the state of this run. sibling is that of an object
-// which is known to be in it: a colleague may have applied the same state from another directory.
+// isOfState reports whether a value of meta.claimed_from names the state of this run. sibling is the claimed_from of
+// another object that is known to be in this state. It counts too, because a colleague may have applied the same state
+// from another directory.
 func (c *cluster) isOfState(claimedFrom, sibling string) bool {
 	state, _, _ := strings.Cut(claimedFrom, ".")
 	return strings.HasPrefix(c.claimedFrom, state+".") || strings.HasPrefix(sibling, state+".")

@@ -45,6 +45,8 @@ func planRevision(c change[*api.App]) tftypes.Value {
 		return hcl.UnknownString()
 	}
 
+	// The attribute unfinished records that the last apply has failed or has not ended. A plan that clears it resumes
+	// the rollout.
 	resumesRollout := hcl.IsSet(c.prior[unfinished]) && !hcl.IsSet(c.plan[unfinished])
 	if resumesRollout || !hasSamePods(c) {
 		return hcl.UnknownString()
@@ -58,7 +60,7 @@ func hasSamePods(c change[*api.App]) bool {
 	planned := c.planned.Spec
 	previous := c.previous.Spec
 
-	// Members are also replaced for settings that are not part of their template.
+	// The pods of a stateful app (its members) are also replaced for settings that are not part of their template.
 	isolationOf := func(s api.AppSpec) string { return cmp.Or(s.Stateful.OnIsolation, api.AutoIsolated) }
 	needsNewMembers := planned.Stateful != nil &&
 		(previous.Stateful == nil || isolationOf(planned) != isolationOf(previous))

@@ -307,7 +307,7 @@ func (r *joinResource) Read(ctx context.Context, req resource.ReadRequest, resp 
 	state := hcl.GetAttributes(req.State.Raw)
 	r.cluster.identifyForPlan(ctx)
 
-	if r.cluster.isLost(state) {
+	if r.cluster.isLost(state) { // it belongs to another cluster, which the user has declared lost
 		resp.State.RemoveResource(ctx)
 		return
 	}

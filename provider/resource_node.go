@@ -48,8 +48,9 @@ func newNode() resource.Resource {
 	}
 }
 
-// prepareNode waits for the machine of a new resource, and drains it if that is declared. A drain that fails later
-// could only be a warning, because an error would taint the node.
+// prepareNode waits for the machine of a new resource, and drains it if that is declared and no other resource manages
+// the node. It drains before the resource is created. Afterwards a failed drain could only be a warning, because an
+// error would make Terraform taint the resource.
 func prepareNode(
 	ctx context.Context, r *kindResource[*api.Node], declared *api.Node, plan hcl.Attributes,
 ) (*api.Node, error) {
@@ -160,6 +161,7 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 			return fmt.Errorf("request the drain: %w", err)
 		}
 
+		// The claim identifies the resource that manages the node. Another one has taken it over.
 		if now.Meta.Claim != n.Meta.Claim {
 			return fmt.Errorf("%w: plan again", errForeign)
 		}
@@ -167,8 +169,10 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 		n = now
 	}
 
+	// A needless watch would count as progress of the apply, which restarts the timeout of rejected requests that wait
+	// for another object to change (see package blocked).
 	if isDrained(n) {
-		return nil // a watch would count as progress, and prolong the wait for a blocker
+		return nil
 	}
 
 	f := awaitDrained(ctx, r, n)

@@ -41,12 +41,14 @@ func describeNodeData(n *api.Node, volumes []*api.Volume) string {
 		names = append(names, "volume "+formatID(&v.Meta))
 	}
 
+	// Freed data does not count, because a user has given it up.
 	for _, stored := range n.Status.Volumes.Unknown {
 		if !stored.Freed {
 			names = append(names, "unknown volume "+stored.ID)
 		}
 	}
 
+	// The cluster was restored from a snapshot, and the node has not reported all its volumes since.
 	if n.Status.Volumes.Outdated {
 		names = append(names, "any volume that is newer than the restored snapshot")
 	}
@@ -98,12 +100,14 @@ func mayMoveWithDrain(v *api.Volume, n *api.Node) bool {
 	keepsVolumes := api.Deref(n.Spec.Drain).Volumes == api.DrainKeepsVolumes
 	isFree := api.IsMovable(v) && v.Effective.Node == "" && !keepsVolumes
 
+	// A misplaced volume declares another node, so it moves even without the drain.
 	return isFree || api.IsMisplaced(v)
 }
 
 // checkNodeTakeover refuses to replace the resource of a node with data before the previous one is destroyed. That
 // one would then neither drain nor check the node, and Terraform would go on to destroy the machine.
 func checkNodeTakeover(ctx context.Context, r *kindResource[*api.Node], declared, now *api.Node) error {
+	// A plan leaves a note in the cluster if this resource replaces the one that manages the node now.
 	isReplacement, err := hasNote(ctx, r, declared, now)
 	if err != nil || !isReplacement {
 		return err

@@ -75,7 +75,8 @@ const (
 // secretData handles the values of a secret, which a plan must not contain.
 type secretData struct{}
 
-// plan keeps the hash if neither the values nor generate have changed.
+// plan keeps the hash if neither the values nor generate have changed. Otherwise it leaves the hash unknown, which
+// makes Terraform plan a new version.
 //
 //nolint:unused // used as a writeOnlyHandler; the linter does not follow it through generics
 func (secretData) plan(
@@ -109,6 +110,7 @@ func (secretData) plan(
 			r.addPlanError(diags, err)
 		}
 
+		// The cluster withholds the hash from a token that may only plan.
 		if err == nil && stored.Spec.Hash == "" {
 			diags.AddWarning("The values of "+r.formatObject(&previous.Meta)+" were not compared",
 				"The token may only plan this secret, and a comparison would let it guess the values. "+

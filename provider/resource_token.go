@@ -149,6 +149,7 @@ func checkNotExpired(plan hcl.Attributes, diags *diag.Diagnostics) {
 //
 //nolint:unused // used as a writeOnlyHandler; the linter does not follow it through generics
 func (tokenSecret) complete(o *api.Token, plan, _, config hcl.Attributes) {
+	// A hash in the plan means that the token keeps its secret, even if the configuration has another one.
 	if secret, ok := config.GetString(secretWO); ok && !hcl.IsSet(plan["hash"]) {
 		o.Spec.Hash = pki.HashSecret(secret)
 	}

@@ -13,6 +13,7 @@ import (
 
 // findVolumeProblem returns that a volume is lost, smaller than declared or needs attention, or nil.
 func findVolumeProblem(v *api.Volume) *failure {
+	// The pods of a held volume must wait, because they could get an empty volume or other data in place of its own.
 	if v.Status.Phase == api.VolumeLost || v.Status.IsHeld() {
 		return newFailure(follow.NeedsAttention, v.Ref(), "Volume "+formatID(&v.Meta)+": its data is not available",
 			toSentence(v.Status.Message))

@@ -88,13 +88,14 @@ func followGrowth(ctx context.Context, r *kindResource[*api.Volume], v *api.Volu
 	return newGrowthFailure(v)
 }
 
-// followOrdinalGrowth waits for the volumes that grow with the mounts of a stateful app. They may be no resources.
+// followOrdinalGrowth waits for the volumes that a stateful app has for each replica, which grow with the size of its
+// mounts. They may have no Terraform resources that would wait for them.
 func followOrdinalGrowth(ctx context.Context, c *cluster, a *api.App) *failure {
 	// With no replicas, only the volumes that are mounted by name remain. They grow with their own resources.
 	named := a.Effective.VolumeNames(0)
 	all := a.Effective.VolumeNames(api.DesiredAwake(a))
 
-	// After an error, Terraform would replace a new app.
+	// A new app (generation 1) does not wait, because Terraform would taint and replace it after an error.
 	if len(all) == len(named) || a.Meta.Generation == 1 {
 		return nil
 	}

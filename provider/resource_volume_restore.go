@@ -7,13 +7,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
-// followRestore waits until a volume that declares its node is restored. Another volume gets its node with a pod,
-// which may depend on this resource.
+// followRestore waits until a volume that declares its node is restored. It does not wait for any other volume: that
+// gets a node only with its first pod, whose app may in turn be waiting for this resource.
 func followRestore(ctx context.Context, r *kindResource[*api.Volume], written *api.Volume) *failure {
 	if api.FindPendingRestore(written) == nil || written.Effective.Node == "" {
 		return nil
 	}
 
+	// A failure of an earlier generation is not the result of this apply.
 	hasFailed := func(v *api.Volume) bool {
 		run := v.Status.Backup.Restore
 		return run.Reason != "" && run.Generation >= written.Meta.Generation

@@ -34,7 +34,8 @@ func NewServer(version string) *Server {
 	}
 }
 
-// answer returns the response of direct for a resource type. If there is none, it returns that of the framework.
+// answer tries direct, the fast path that bypasses the framework. It falls back to the framework if the resource type
+// has no fast path (getType is nil), or if direct declines the request by returning nil.
 func answer[Request, Response any](
 	ctx context.Context, getType func() *directType, req *Request,
 	direct func(*directType, context.Context, *Request) *Response,

@@ -213,7 +213,7 @@ func (t *directType) plan(
 	}
 
 	if t.provider.cluster.isElsewhere(hcl.GetAttributes(prior)) {
-		return nil // the error needs the private data
+		return nil // it belongs to another cluster, and the error about that needs the private data
 	}
 
 	proposed, stays := t.decode(req.ProposedNewState)

@@ -75,6 +75,8 @@ func planDigests[O api.Any](ctx context.Context, r *kindResource[O], c change[O]
 		return c.prior[imageDigests] // a missing digest is only added when the pods are replaced anyway
 	}
 
+	// A floating reference has a tag but no digest. Those that the state already has keep their digest, even if the tag
+	// has moved.
 	found := readDigests(previousTemplate, c.prior)
 	floating := template.Floating()
 

@@ -32,7 +32,8 @@ type AuditEntry struct {
 	RequestID string    `json:"request_id,omitempty"`
 	Count     int       `json:"count,omitempty"` // number of entries, with OutcomeExcess
 
-	// IsExcess is set if the caller has used up its budget. The entry must not push out others.
+	// IsExcess is set if the caller has exceeded its rate limit for audit entries. Such an entry must not push others
+	// out of the log.
 	IsExcess bool `json:"-"`
 }
 
@@ -78,6 +79,7 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 		entry.Reason = clip(apiErr.Message, maxAuditReason)
 	}
 
+	// Unless the handler has listed its actions, the route and the path describe the only one.
 	if r.AuditedActions == nil {
 		ref := api.Ref{Namespace: r.PathValue("namespace"), Name: r.PathValue("name")}
 		if r.Kind != nil {
@@ -98,6 +100,7 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 			entry.Verb = api.VerbPlan
 		}
 
+		// charge may set IsExcess. It returns false for a repetition of a read that is already in the log.
 		if s.auditBudgets.charge(&entry, r.RemoteHost(), isRead(r)) {
 			s.cfg.Audit.Record(entry)
 		}

@@ -12,16 +12,16 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
-// Limits of flow control. Requests wait for the disk as much as for a processor, so
-// there are many more slots than processors. Admins have slots of their own, so that
-// they can stop whatever uses up the others.
+// Limits of flow control. A request occupies one or more slots while it runs, and is queued until they are free.
+// Requests wait for the disk as much as for a processor, so there are many more slots than processors. Admins have
+// slots of their own, so that they can stop whatever uses up the others.
 var (
 	userLimits  = flowcontrol.Config{Slots: 128, SlotsPerClient: 32, QueuedPerClient: 256}
 	adminLimits = flowcontrol.Config{Slots: 64, SlotsPerClient: 64, QueuedPerClient: 1024}
 )
 
-// effectsLimits apply to the effects of changes, which only need a processor, and can read the whole cluster. The
-// queue holds 20 plans with one token, each with Terraform's 10 requests at a time.
+// effectsLimits apply to POST /v1/effects, which computes what a change would break. It has few slots, because it is
+// CPU-bound and may read the whole cluster. The queue holds 20 Terraform plans with one token, at 10 requests each.
 var effectsLimits = flowcontrol.Config{Slots: 3, SlotsPerClient: 2, QueuedPerClient: 256}
 
 // objectsPerSlot is how many objects of a list take one more slot.
@@ -55,7 +55,8 @@ func (s *Server) beginRequest(r *request) (end func(), err error) {
 	switch {
 	case name == "":
 		return func() {}, nil
-	case limit.IsAnonymous(r.Request): // the listener has refused to trust it
+	case limit.IsAnonymous(r.Request):
+		// After authentication, a connection stays anonymous only if its caller has too many others.
 		return nil, api.Errorf(api.TooMany, "%s has %d connections to this server, which is the limit: close some",
 			name, limit.MaxUserConnections)
 	case !s.openRequests.Acquire(name, openShare):

@@ -82,8 +82,8 @@ func (s *Server) serveReady(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-// degradedTimeout is the time that a degraded route waits for the store to authenticate its caller.
-// GET /metrics queries the store again after that.
+// degradedTimeout is how long a route with Degraded waits for the store, before it authenticates its caller with the
+// last known state. GET /metrics queries the store again after that.
 const degradedTimeout = time.Second
 
 // serveMetrics serves GET /metrics.

@@ -35,6 +35,7 @@ type authenticator struct {
 	logins  *logins.Handler
 }
 
+// identityKey is the context key under which Server.InProcess passes a caller that needs no credentials.
 type identityKey struct{}
 
 // identify authenticates the caller of r. by.GetRights checks later whether the caller still has
@@ -191,6 +192,7 @@ var memberKinds = map[state.Role]*state.Kind{state.RoleNode: state.Nodes, state.
 
 // memberRights returns a function that fails if the node or server was deleted, or if its certificate
 // was replaced or has expired during the connection. It returns nil for other roles.
+// The function never returns any rights, because those of members (nodes and servers) are fixed in package auth.
 func (a *authenticator) memberRights(id state.Identity, conn *tls.ConnectionState) state.GetRights {
 	kind := memberKinds[id.Role]
 	if kind == nil {
@@ -247,8 +249,9 @@ func clientCertificate(conn *tls.ConnectionState) *x509.Certificate {
 	return conn.PeerCertificates[0]
 }
 
-// checkToken returns the permissions of a user's token, or why the token is not accepted. ofLogin is the token or its
-// parent, if a login has created that. It is also set for a login that has ended.
+// checkToken returns the permissions of a user's token, or why the token is not accepted. ofLogin is the token that a
+// login (single sign-on) has issued: this one, or the parent with which it was created. ofLogin is nil if no login is
+// involved, and is also set for a login that has ended.
 func (a *authenticator) checkToken(
 	snap *state.Snapshot, user pki.UserToken,
 ) (rights api.Rights, ofLogin *api.Token, err error) {

@@ -52,7 +52,8 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 
 	wasPassive := s.IsPassive()
 
-	// This comes before the activation, after which a first backup would hide newer ones of the original.
+	// The original cluster may have made more backups since a volume was restored. Request the check for those before
+	// the activation, because this cluster's first backup would hide them.
 	isRestored := func(v *api.Volume) bool { return v.Status.RestoreFrom != nil }
 	if err := s.changeVolumes(r, isRestored, admission.RecheckBackups); err != nil {
 		return err
@@ -63,7 +64,7 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 		return err
 	}
 
-	// Only now, because a passive cluster would refuse these backups again.
+	// Retry failed backups only after the activation, because a passive cluster would refuse them again.
 	mustRetry := func(v *api.Volume) bool { return wasPassive && v.Status.Backup.Run.Reason == api.ReasonBackupFailed }
 	if err := s.changeVolumes(r, mustRetry, admission.RequestBackup); err != nil {
 		return err

@@ -30,7 +30,7 @@ func (s *Server) keepPods(ctx context.Context) error {
 
 	for _, kept := range s.cfg.KeptPods {
 		pod := *kept
-		pod.Meta.Revision = 0 // the store has it
+		pod.Meta.Revision = 0 // the store keeps the revision outside of the value
 
 		key := state.Pods.Key(pod.Meta.Namespace, pod.Meta.Name)
 		isKept[key] = true

@@ -70,8 +70,9 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.R
 func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpapi.Route) error {
 	by, err := s.identify(w, r, rt)
 	if err == nil {
-		// Trust removes the "Connection: close" of an anonymous connection. Later, it would also remove the one
-		// below, and the client would keep using its expired certificate.
+		// The listener limits a connection until its client has authenticated. Trust lifts those limits, and removes
+		// their header "Connection: close". It must run before the same header is set below. Otherwise the client would
+		// keep using its expired certificate.
 		limit.Trust(w, r.Request, nameLimitedCaller(by))
 	}
 
@@ -83,7 +84,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 		// The audit log shows which credential was tried, but not as an authenticated caller.
 		r.Credential = by.Identity.String()
 
-		if by.Role == state.RoleNode { // it may have replaced the key of this connection
+		if by.Role == state.RoleNode { // the node may have a newer key, which only a new connection uses
 			w.Header().Set("Connection", "close")
 		}
 
@@ -128,7 +129,7 @@ func (s *Server) identify(w http.ResponseWriter, r *request, rt httpapi.Route) (
 	switch {
 	case isStaleAllowed(r.Request) && slices.Contains(rt.Header, httpapi.AllowStaleHeader) && !r.Flag("watch"):
 		return s.identifyAllowingStale(w, r)
-	case rt.Degraded:
+	case rt.Degraded: // the route must also work while the store does not respond
 		return s.authenticator.identify(r.Request, s.authenticator.readLatestOrLast)
 	}
 
@@ -139,7 +140,7 @@ func (s *Server) identify(w http.ResponseWriter, r *request, rt httpapi.Route) (
 // maxRequestID is the maximum length of an idempotency key in bytes.
 const maxRequestID = 128
 
-// maxLocation is the maximum length of the location of a state in bytes.
+// maxLocation is the maximum length in bytes of api.HeaderLocation, which identifies the caller's Terraform state.
 const maxLocation = 64
 
 // parseCallerHeaders sets the fields of r.By that come from headers.

@@ -120,7 +120,8 @@ type Issuer = membership.Issuer
 // RemovedError reports that this server was removed from its cluster.
 type RemovedError = membership.RemovedError
 
-// LeaseTable has the run leases that a leader has granted.
+// LeaseTable has the run leases that a leader has granted. A run lease is a node's timed permission to run pods that
+// must not run twice.
 type LeaseTable = leadership.LeaseTable
 
 // Duration of run leases, and the margin that the leader waits after their end.
@@ -159,7 +160,8 @@ type Config struct {
 	KeptPods []*api.Pod
 	// ReplacedVolumes have got other data since the snapshot, so their pods wait for a user. They need ResetServers.
 	ReplacedVolumes []api.Ref
-	// PassiveSince is set at the first start after a restore. The zero time makes the cluster active.
+	// PassiveSince is set at the first start after a restore. A passive cluster leaves outside systems alone, such as
+	// backups and CSI volumes. The zero time makes the cluster active.
 	PassiveSince *time.Time
 
 	// IdentityIssuer is the claim iss of the identity tokens of pods. It defaults to Keys.DefaultIssuer.
@@ -603,6 +605,7 @@ type request = httpapi.Request
 
 // LeaderTerms yields the fence token when this server becomes the leader, and 0 when it is no longer
 // the leader, until ctx ends. See leadership.Leadership.Terms.
+// A write that carries the token is refused once another server has become the leader.
 func (s *Server) LeaderTerms(ctx context.Context) iter.Seq[int64] { return s.leadership.Terms(ctx) }
 
 // Feed returns the transactions that change some kinds. Without any, it has all kinds but events.

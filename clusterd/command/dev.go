@@ -122,7 +122,9 @@ func (c *devCommands) openAny() (localCluster, error) {
 		return c.openMachines()
 	}
 
-	// Do not call sudo only to report that the cluster does not exist.
+	// openMachines calls sudo, which is not worth it only to report that the cluster does not exist. So an absent
+	// cluster is opened as a simulated one. But a removed cluster leaves its Terraform provider behind until down
+	// --purge, and only the kind of cluster that has installed the provider can remove it.
 	hasNoTrace := os.Geteuid() != 0 && !dev.HasProvider(c.name)
 	isAbsent := !dev.Exists(c.name) && (simulated.HasProvider() || hasNoTrace)
 

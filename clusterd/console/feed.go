@@ -18,21 +18,22 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
-// feed keeps a summary of each object that the user may read, and tells the open tabs which of them
-// have changed.
+// feed keeps a summary, called a row, of each object that the user may read, and tells the open browser tabs which rows
+// have changed. Watches call put, which marks the row in each tab and wakes the tab. The tab then calls take for its
+// next message.
 type feed struct {
 	client  *client.Client
 	log     hclog.Logger
 	changed wait.Signal // notified when the problems may have changed
 
-	mu      sync.Mutex
+	mu      sync.Mutex         // protects the fields below, and tab.changed
 	objects map[string]api.Any // by UID, for the list of problems
 	rows    map[rowKey]json.RawMessage
 	tabs    map[*tab]bool
 	pending map[string]bool   // watches that have not listed their objects yet
 	lost    map[string]string // watches that are interrupted, with the error
 	stale   string            // the warning while reads get the last known state
-	passive string            // the warning while the cluster is passive
+	passive string            // the warning while a restored cluster is not activated yet
 }
 
 // rowKey identifies an object in the messages to tabs.
@@ -53,7 +54,8 @@ func newFeed(c *client.Client, log hclog.Logger) *feed {
 	return f
 }
 
-// startup is pending until run has started all watches.
+// startup is a placeholder in feed.pending until run has started all watches. It keeps tabs from being told too early
+// that they have all objects.
 const startup = ""
 
 // run watches all objects that the user may read, until ctx ends or the credentials are no longer
@@ -108,8 +110,9 @@ func (f *feed) run(ctx context.Context) error {
 // majorityInterval is the time between two reads of pollCluster.
 const majorityInterval = 5 * time.Second
 
-// pollCluster reads from the cluster until ctx ends, so that setStale is called. The watches of a
-// server that has lost its majority stay open, and only fall silent. It also notices an activation.
+// pollCluster reads from the cluster until ctx ends. Each read makes the client call setStale. Watches cannot show
+// stale data: those of a server that has lost its majority stay open, and only fall silent. The reads also show when a
+// passive cluster was activated.
 func (f *feed) pollCluster(ctx context.Context) {
 	for wait.Sleep(ctx, majorityInterval) == nil {
 		var me api.Me
@@ -130,6 +133,8 @@ type kindFollower struct {
 	watch      func(ctx context.Context, namespace string) error
 }
 
+// newKindFollower returns the follower of a kind. namespaces is nil for a kind without namespaces, and filter is nil
+// for no filter. If summarize is nil, the objects get no rows.
 func newKindFollower[O api.Any](
 	f *feed, kind *api.Kind[O], namespaces []string, filter client.Filter, summarize func(O) any,
 ) kindFollower {
@@ -318,6 +323,7 @@ func (f *feed) setPending(watch string) {
 	f.pending[watch] = true
 }
 
+// setConnected notes that a watch is neither pending nor lost. It is also called for one that has ended for good.
 func (f *feed) setConnected(watch string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -336,7 +342,7 @@ func (f *feed) setLost(watch string, err error) {
 	f.notifyAll()
 }
 
-// setStale takes in whether the last read got the last known state.
+// setStale sets the warning that reads get only the last known state. nil clears it.
 func (f *feed) setStale(stale *api.Stale) {
 	warning := ""
 	if stale != nil {

@@ -9,8 +9,9 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// isForeignUser reports whether another user of this machine has opened the connection from remote to local.
-// All users see the arguments of a browser, and so the code in the link.
+// isForeignUser reports whether another user of this machine has opened the connection from remote to local. The
+// console's link has a login code, which all users can read in the command line of the browser. Root, the user who ran
+// sudo and an unknown user do not count as foreign.
 func isForeignUser(remote, local string) bool {
 	uid := findUser(remote, local)
 	return uid != "" && uid != "0" && uid != strconv.Itoa(os.Getuid()) && uid != os.Getenv("SUDO_UID")

@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// problemRows is the kind of the rows with problems. It is also pending until their first list.
+	// problemRows is the kind of the rows with problems. Like the name of a watch, it is also a key of feed.pending,
+	// until the problems have been computed once.
 	problemRows = "problems"
 
 	minProblemInterval = time.Second      // merges the changes of many pods

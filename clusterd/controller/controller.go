@@ -49,6 +49,7 @@ type Scheduler interface {
 }
 
 // Config has the dependencies of the controllers.
+// The fence is the leader's fencing token, by which the API refuses the writes of a former leader.
 type Config struct {
 	Client    *client.Client   // its writes must carry the fence of the leader
 	Cache     *reconcile.Cache // run by the caller, and shared with the scheduler

@@ -65,7 +65,7 @@ func Open(cfg Config) (*Cluster, error) {
 	}, nil
 }
 
-// Plan returns the plan of the cluster, or ErrNotFound.
+// Plan returns the stored description of the cluster's networks and members (servers and nodes), or ErrNotFound.
 func (c *Cluster) Plan() (Plan, error) {
 	p, err := readJSON[Plan](c.planFile())
 	if errors.Is(err, os.ErrNotExist) {

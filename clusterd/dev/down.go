@@ -19,6 +19,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/userns"
 )
 
+// The members of a local cluster are its servers and nodes, which its Plan (cluster.json) lists. Each has a network
+// namespace. The hub is one more namespace, with the bridges between them.
+
 // Down removes the processes, mounts, namespaces and files of the cluster, and verifies
 // that nothing is left. With purge, it also removes the Terraform provider that was
 // installed for the cluster.
@@ -108,7 +111,7 @@ func (c *Cluster) down() (total Removed, err error) {
 
 	failed = append(failed, removeRootLink(p), c.hub().remove())
 
-	cgroups, err := removeCgroups(c.cgroupOf(""))
+	cgroups, err := removeCgroups(c.cgroupOf("")) // the parent of all members
 	total.Cgroups += cgroups
 	failed = append(failed, err)
 
@@ -128,7 +131,7 @@ func (c *Cluster) down() (total Removed, err error) {
 
 // removeRootLink removes the link between this machine and the hub, if it exists.
 func removeRootLink(p Plan) error {
-	if !p.Subnet.IsValid() {
+	if !p.Subnet.IsValid() { // the plan is missing or damaged, so the name of the link is unknown
 		return nil
 	}
 

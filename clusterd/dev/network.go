@@ -19,6 +19,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// Each member (server or node) of a local cluster has its own network namespace. A veth pair links it to the hub, a
+// further namespace with one bridge for each network. This machine is linked to the hub in the same way, under the name
+// "root". If the cluster has several networks (Plan.Routed), the hub also routes between them.
+
 // bridgeOf returns the name of the hub's bridge for the network that contains an address.
 func (p Plan) bridgeOf(addr netip.Addr) string {
 	return fmt.Sprintf("br%d", slices.IndexFunc(p.networks(), func(n netip.Prefix) bool { return n.Contains(addr) }))

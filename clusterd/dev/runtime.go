@@ -48,7 +48,7 @@ func checkPrograms(kinds ...choice.Kind) error {
 	return nil
 }
 
-// findProgram returns the path of a program in the PATH that members get.
+// findProgram returns the path of a program in the PATH of the cluster's members: its servers and nodes.
 func findProgram(name string) (path string, isFound bool) {
 	for _, dir := range filepath.SplitList(getSearchPath()) {
 		if path, err := exec.LookPath(filepath.Join(dir, name)); err == nil && filepath.IsAbs(path) {
@@ -252,8 +252,8 @@ func (c *Cluster) prepareContainerd(ctx context.Context, node Member) ([]string,
 	return []string{"--config", file}, c.setUpRuntime(ctx, node, etcDir)
 }
 
-// setUpRuntime lets nodeagent add what it needs to the settings. Cgroups of systemd would be outside that of the node,
-// so its power failure would not end the pods.
+// setUpRuntime lets nodeagent add what it needs to the settings of containerd. It turns systemd cgroups off: they would
+// be outside the node's cgroup, so a simulated power failure of the node would not end its pods.
 func (c *Cluster) setUpRuntime(ctx context.Context, node Member, etcDir string) error {
 	args := []string{
 		"runtime", "setup", "--write",

@@ -19,7 +19,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 )
 
-// Run is the process that Up starts. It runs the server and the nodes until ctx ends or the plan is removed.
+// Run is the process that Up starts. It runs the server and the simulated nodes until ctx ends or the plan is removed.
+// The plan is the file in which Up asks for a number of nodes.
 func (s *Simulated) Run(ctx context.Context, logOutput io.Writer) error {
 	lock, err := s.lock(ctx)
 	if err != nil {
@@ -76,7 +77,7 @@ func (s *Simulated) lock(ctx context.Context) (*os.File, error) {
 			return file, err
 		}
 
-		// With that file, the holder is a running cluster, so waiting is pointless.
+		// If the process file exists, a running cluster holds the lock, so waiting is pointless.
 		if hasFile(s.processFile()) || wait.Sleep(ctx, pollInterval) != nil {
 			break
 		}

@@ -24,6 +24,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
+// A Member is a server or node of the plan, whereas isMember reports whether a server has already created or joined the
+// cluster. Each Member has a network namespace. The hub is a further one, with the bridges that connect them.
+
 // Up creates the cluster, or starts its stopped members, and waits until all nodes are ready. If a new cluster
 // fails to start, Up removes it. A cluster that existed before keeps its data.
 func (c *Cluster) Up(ctx context.Context, size Size) error {
@@ -58,6 +61,7 @@ func (c *Cluster) Up(ctx context.Context, size Size) error {
 		err = errors.New("the start was interrupted")
 	}
 
+	// Down also removes the cluster's Terraform provider, unless that was installed before this call.
 	if err != nil && isNew {
 		return errors.Join(err, c.Down(ctx, !hadProvider))
 	}
@@ -134,6 +138,7 @@ func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 			return fmt.Errorf("clean up after %s: %w", m.Name, err)
 		}
 
+		// awaitNodes needs the old boot ID to recognize a ready status that is from before this start.
 		boot, err := c.getBootID(ctx, p, m)
 		if err != nil {
 			return err
@@ -245,8 +250,8 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 
 	cpu, memory := divideResources(runtime.NumCPU(), info.Totalram*uint64(info.Unit), p.Nodes)
 
-	// A node with a key needs no token, so it can start without the control plane. The token is for its
-	// name, because the cluster may know that from an earlier disk.
+	// A node with a key needs no token, so it can start without the control plane. The token is bound to the node's
+	// name, because the cluster may still have a node of that name whose data directory is gone.
 	if !c.hasKey(m) {
 		spec := api.TokenSpec{Role: api.RoleNode, Name: m.Name}
 		if err := c.createJoinToken(ctx, p, spec, c.tokenFile(m.Name)); err != nil {

@@ -9,6 +9,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// To link a name is to replace it with a Terraform reference, if the named object is printed too. p.module is set when
+// the objects do not exist yet and are printed as a new module. It is nil for those of a cluster.
+
 // firstAttributes are the attributes at the beginning of a resource. The others follow in the
 // order of the API.
 var firstAttributes = []string{
@@ -207,7 +210,7 @@ func (p *printer) linkContainer(namespace string, container object) {
 		m.replace("secret", func(text string) any { return p.linkMount(api.Secrets.Name, namespace, text) })
 		m.replace("config", func(text string) any { return p.linkMount(api.Configs.Name, namespace, text) })
 
-		if !m.has("size") { // otherwise it names the volumes of the ordinals
+		if !m.has("size") { // with a size, each member of a stateful app gets its own volume
 			m.replace("volume", func(name string) any { return p.linkName(api.Volumes.Ref(namespace, name)) })
 		}
 	}

@@ -323,7 +323,7 @@ func hasLines(s string) bool {
 
 	for line := range strings.Lines(s) {
 		for i, r := range strings.TrimLeftFunc(line, unicode.IsSpace) {
-			// A mark would combine with the indentation.
+			// A Unicode combining mark, such as an accent, would merge with the indentation.
 			if i == 0 && unicode.In(r, unicode.M, unicode.Other_Grapheme_Extend) {
 				return false
 			}

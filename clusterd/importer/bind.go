@@ -15,15 +15,18 @@ var variableReference = regexp.MustCompile(`\$\(` + api.VariableName + `\)`)
 func EscapeReferences(text string) string { return variableReference.ReplaceAllString(text, "$$$0") }
 
 // binder moves the secret variables out of the containers of one app or job, into a secret of its own.
+//
+// A *variable is a Terraform variable of the generated module. Texts in a spec contain a placeholder for it.
+// hideRepetitions also inserts that placeholder wherever a text repeats the value of a secret variable.
 type binder struct {
 	result *Result
 	owner  api.Any
-	values []string    // of listDistinctSecrets
+	values []string    // secret values of the input to look for in texts, from listDistinctSecrets
 	secret *api.Secret // nil until a container needs it
 }
 
 func (b *binder) bindContainer(c *api.Container) {
-	// Variables that are only a secret come first, so that the others can refer to them.
+	// Environment variables whose whole value is a secret come first, so that the others can refer to them.
 	for _, name := range SortedKeys(c.Env) {
 		c.Env[name] = b.result.hideRepetitions(c.Env[name], b.values)
 
@@ -167,8 +170,8 @@ func (b *binder) bindExec(c *api.Container, words []string) []string {
 	return []string{words[0], "-c", script.String() + words[2][end:]}
 }
 
-// formatShellVariable returns a reference that expands to one word, where quote is open. Single quotes expand nothing,
-// so it leaves them for the reference.
+// formatShellVariable returns a reference that expands to one word. quote is the quote that is open at this point of
+// the script, or 0. Nothing expands in single quotes, so they are closed before the reference and reopened after it.
 func formatShellVariable(name string, quote byte) string {
 	switch quote {
 	case '"':

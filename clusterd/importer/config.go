@@ -9,6 +9,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Secrets leave an imported config in two steps. hideConfig replaces them with placeholders for Terraform variables.
+// bindConfig then moves each key that has a placeholder into a Secret object.
+
 // keyStore matches the names of binary files that have private keys.
 var keyStore = regexp.MustCompile(`(?i)keystore|\.(p12|pfx|key|keytab|jceks)$`)
 
@@ -32,7 +35,7 @@ func (r *Result) hideConfig(config *api.Config) {
 
 // bindConfig moves the keys with secrets out of a config, and lets containers use them from the secret.
 func (b *binder) bindConfig(config *api.Config) {
-	moved := map[string]string{} // references to the secret, by those to the config
+	moved := map[string]string{} // from "config/key" to "secret/key"
 
 	for _, key := range SortedKeys(config.Spec.Data) {
 		if value := b.result.hideRepetitions(config.Spec.Data[key], b.values); b.hasSecret(value) {
@@ -64,6 +67,7 @@ func (b *binder) storeBinary(key, value string) string {
 	return reference
 }
 
+// followMovedKeys makes the variables, files and mounts of a container read the moved keys from the secret.
 func followMovedKeys(c *api.Container, moved map[string]string) {
 	for name, reference := range c.Configs {
 		if moved[reference] == "" {
@@ -109,7 +113,7 @@ func followMovedMount(c *api.Container, target string, m api.Mount, moved map[st
 		case m.Secret == "" || m.Secret == secret:
 			m.Secret = secret
 			m.Mode = mode
-		// What the container has at that path has hidden the key before, too.
+		// A file or mount at the key's path already covered the key of the config, so it stays.
 		case !isFile && !isMount:
 			Put(&c.Files, path.Join(target, key), api.File{Secret: to, Mode: mode})
 		}

@@ -3,9 +3,10 @@
 // An importer parses its files with Result.ParseYAML, reads the nodes that it understands, adds
 // objects of the API, and calls Result.ReportUnused and Result.Finish.
 //
-// Reading a key marks it, because a list of unsupported keys is never complete. A restriction that cannot be translated
-// refuses clients: a finding can be overlooked, and a 403 cannot. Inputs are read as YAML, because k8s.io/api and the
-// loader of compose-go lose line numbers.
+// Reading a key marks it as used. Each other key gets a finding, which is a note to the user. A list of unsupported
+// keys could not do that, because it is never complete. An access restriction that cannot be translated becomes one
+// that refuses clients: a finding can be overlooked, and a 403 cannot. Inputs are read as plain YAML, because
+// k8s.io/api and the loader of compose-go lose line numbers.
 //
 // Invariants:
 //   - Each key of the input is used, or has a finding.
@@ -47,7 +48,7 @@ type Result struct {
 	taken     map[api.Ref]bool   // valid names
 
 	variables     []*variable
-	placeholders  map[string]*variable
+	placeholders  map[string]*variable // by the text that stands for the variable in objects
 	variableNames map[string]bool
 	secretValues  map[string]*variable // by the value that the input has
 
@@ -128,8 +129,8 @@ func (r *Result) Err() error {
 	return errors.Join(errs...)
 }
 
-// Finish completes the result: it moves secrets out of containers and secrets into variables, validates
-// all objects, and reports what their plan will warn about. It returns Err.
+// Finish completes the result: it replaces secret values in containers and Secret objects by variables, validates all
+// objects, and reports what their plan will warn about. It returns Err.
 func (r *Result) Finish() error {
 	if err := r.Err(); err != nil {
 		return err
@@ -164,8 +165,8 @@ func (r *Result) Check(o api.Any) api.Errors {
 	return slices.DeleteFunc(violations, func(f api.FieldError) bool { return !slices.Contains(others, f) })
 }
 
-// checkSample validates an object in which unknown stands for the values that only Terraform knows. It must
-// be a valid name, and valid base64.
+// checkSample validates a copy of an object in which the text unknown replaces each value that only Terraform knows.
+// That text must be a valid name, and valid base64.
 func (r *Result) checkSample(o api.Any, unknown string) api.Errors {
 	kind, err := api.Lookup(o.Ref().Kind)
 	if err != nil {

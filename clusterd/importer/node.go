@@ -16,11 +16,13 @@ const (
 	List
 )
 
-// Node is a value of a YAML document, which remembers whether it was used. Anchors and merge keys are
-// resolved: each use is a copy, with the line of the original.
+// Node is a value of a YAML document. It remembers whether an importer has used it, so that ReportUnused can list what
+// was left out. Anchors and merge keys are resolved: each alias is a copy, with the line of the original.
 //
-// All methods accept nil, which is a missing key, and then return zero values. A value of the wrong type
-// is a failure of the result.
+// A node adds findings and failures to the Result of the import. A finding tells the user what differs from the input.
+// A failure means that the input is invalid, such as a value of the wrong type.
+//
+// All methods accept nil, which is a missing key, and then return zero values.
 type Node struct {
 	Position
 	Kind     Kind

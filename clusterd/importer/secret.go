@@ -10,9 +10,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Hide returns a text in which secret variables replace all that looks like a secret. name is the name of
-// the text, such as that of its environment variable, and owner that of its object. Finish does this for
-// containers. Other texts that contain the result must be values of secrets.
+// The generated configuration must not contain secrets. Each one becomes a secret Terraform variable, and the texts
+// that had it get a placeholder for that variable. A reference is something else: $(NAME), with which a container uses
+// one of its environment variables.
+
+// Hide returns a text in which secret variables replace all that looks like a secret. name is the name of the text,
+// such as that of its environment variable, and owner is the name of its object. Finish calls Hide for the texts of
+// containers. Other callers may put the result only into the values of Secret objects.
 func (r *Result) Hide(at Position, owner, name, text string) string {
 	withoutEscapes := strings.ReplaceAll(text, "$$(", "(") // an escaped reference is plain text
 	literal := variableReference.ReplaceAllString(withoutEscapes, "")
@@ -61,6 +65,8 @@ func (r *Result) hideValue(at Position, owner, name, text string) string {
 	var b strings.Builder
 
 	end := 0
+
+	// The appended empty placeholder makes the loop handle the text after the last real one.
 	for _, p := range append(placeholders, []int{len(text), len(text)}) {
 		part := text[end:p[0]]
 		if strings.ContainsFunc(part, isLetterOrDigit) {
@@ -89,7 +95,8 @@ func (r *Result) declareSecret(at Position, owner, name, value string) (placehol
 	return r.Declare(at, Variable{Name: name, Default: &value, IsSecret: true})
 }
 
-// hideWords hides the secrets in the words of a command, in which one word can name the next.
+// hideWords hides the secrets in the words of a command. It also searches the joined words, because an option such as
+// --password shows that the next word is a secret.
 func (r *Result) hideWords(at Position, owner string, words []string) {
 	spans := findSecrets(strings.Join(words, " "))
 

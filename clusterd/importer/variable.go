@@ -69,7 +69,7 @@ func (r *Result) chooseVariableName(wanted string) string {
 
 func toVariableName(text string) string {
 	name := strings.Trim(notInVariable.ReplaceAllString(strings.ToLower(text), "_"), "_")
-	if name == "" || name[0] < 'a' || slices.Contains(reservedVariables, name) {
+	if name == "" || name[0] < 'a' || slices.Contains(reservedVariables, name) { // below 'a': a digit
 		return "var_" + name
 	}
 
@@ -83,6 +83,7 @@ func (r *Result) makeSecret(v *variable) {
 	if value := api.Deref(v.Default); value != "" {
 		v.Default = nil
 
+		// Remember the value, so that its other occurrences in the input can be replaced by this variable.
 		if r.secretValues[value] == nil {
 			r.secretValues[value] = v
 		}

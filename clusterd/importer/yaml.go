@@ -180,7 +180,8 @@ func (r *Result) convert(source *yaml.Node, at Position, depth int) *Node {
 	return n
 }
 
-// misplacedValue matches the part of a key that may be meant as its value, as in {PASSWORD=x}.
+// misplacedValue matches the part of a key that may be meant as its value, as in {PASSWORD=x}. Messages leave it out,
+// because it may be a secret.
 var misplacedValue = regexp.MustCompile(`(?s)[=:\s].*`)
 
 // convertEntries adds the keys of a mapping to n. Its own keys win over merged ones, and earlier merges over later.

@@ -68,6 +68,8 @@ func (s *Set) AddAuthority(cluster string) (*Set, error) {
 func (s *Set) RemoveOldAuthorities() *Set {
 	next := *s
 	last := s.CA[len(s.CA)-1]
+
+	// Cross is the certificate as signed by the previous authority, which is no longer trusted.
 	last.Cross = ""
 	next.CA = []pki.Authority{last}
 

@@ -7,6 +7,7 @@ import (
 )
 
 // tenantsPerPeer is how many tenants can have their full number of calls to one peer at the same time.
+// A tenant is a namespace together with its previews, see findTenant.
 const tenantsPerPeer = 4
 
 type awaitingKey struct{}
@@ -34,7 +35,7 @@ func (r *Request) Await(ctx context.Context, peer string, call func(context.Cont
 	ofTenant := callLimit{peer: peer, tenant: l.findTenant(r.Ref), calls: l.queue.share}
 	ofPeer := callLimit{peer: peer, calls: tenantsPerPeer * l.queue.share}
 
-	// In this order, the backlog of one tenant is not ahead of the others.
+	// The tenant's limit comes first. Otherwise the backlog of one tenant would queue for the peer ahead of the others.
 	return l.calls.run(ctx, ofTenant, func() error {
 		return l.calls.run(ctx, ofPeer, func() error { return call(context.WithValue(ctx, awaitingKey{}, true)) })
 	})

@@ -9,12 +9,12 @@ import (
 // index finds the objects of one kind by their values.
 type index struct {
 	id     int    // unique among all kinds
-	name   string // in the Indexes of the kind
+	name   string // in the Indexes of the kind; "" for the index of all objects, and for those of NewIndex
 	values func(api.Any) []string
 }
 
-// indexes has the indexes that each snapshot maintains. The first of a kind has all its objects.
-// They change only while the program is initialized.
+// indexes has the indexes that each snapshot maintains. The first of a kind has all its objects, under the value "".
+// The table changes only while the program is initialized, so it needs no lock.
 var indexes = indexAllKinds()
 
 // indexTable has indexes by the name of their kind.

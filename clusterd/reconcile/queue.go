@@ -25,8 +25,8 @@ type queue struct {
 	share      int // most refs of one tenant that are processed at the same time
 	findTenant func(api.Ref) string
 	tenants    map[string]*tenant // those with refs that wait or are processed
-	// fairTime is what a tenant would have used with an equal part of all work. No tenant counts with less, so an
-	// idle one saves nothing up, and a stream of new ones starves nobody.
+	// fairTime is the worker time that a tenant would have used with an equal part of all work. Each tenant counts as
+	// having used at least that much, so an idle one saves nothing up, and a stream of new ones starves nobody.
 	fairTime time.Duration
 }
 
@@ -41,6 +41,11 @@ type tenant struct {
 // minCost is the least time that one ref counts, so that tenants with fast refs take turns.
 const minCost = time.Millisecond
 
+// item is a ref in the queue. It is in one of four states:
+//   - Scheduled: it is in the heap, and index is not negative.
+//   - Waiting for a worker: it is in the line of its tenant. It is busy only if it returns from a pause.
+//   - Running: it is busy, and counts as a worker of its tenant.
+//   - Paused: it is busy and has no tenant. Request.Await has given up its worker during a slow call.
 type item struct {
 	ref     api.Ref
 	due     time.Time
@@ -289,8 +294,9 @@ func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 	}
 }
 
-// backOff ends the processing of a ref after a failure, and returns when it is due again. A ref that was added in the
-// meantime is due at once if its first failure is an outdated plan: other failures would repeat.
+// backOff ends the processing of a ref after a failure, and returns the delay until it is due again. There is none if
+// this is its first failure, the cause is outdated objects, and the ref was added again meanwhile. Any other failure
+// would probably repeat.
 func (q *queue) backOff(r api.Ref, wasOutdated bool) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -112,7 +112,8 @@ type runningLoop struct {
 	client *client.Client
 	queue  *queue
 	log    hclog.Logger
-	// newest spares the queue from locking the cache, which calls the queue under that lock.
+	// newest is the latest snapshot, for findTenant. The queue must not get it from the cache, because the cache holds
+	// its own lock while it calls the queue.
 	newest atomic.Pointer[Snapshot]
 
 	calls       callLimiter
@@ -191,6 +192,7 @@ func (l *runningLoop) runWorker(ctx context.Context) {
 			return
 		}
 
+		// A request gives up its worker during Request.Await, and then queues again for a worker to go on with.
 		wasPaused := l.queue.handOver(ref)
 		if wasPaused {
 			return // the goroutine of that request is this worker from now on

@@ -22,7 +22,8 @@ type Snapshot struct {
 	nodes   func() map[string]*api.Node // shared by snapshots until a node changes
 }
 
-// entry is an object in one index.
+// entry is an object in one index. All indexes of all kinds share one B-tree, sorted by index, indexed value, namespace
+// and name, so each query reads one range. The index named "" has all objects of its kind, with the value "".
 type entry struct {
 	index                  int
 	value, namespace, name string

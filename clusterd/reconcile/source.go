@@ -32,10 +32,12 @@ func OnChange[O api.Any](k *api.Kind[O], part func(O) any, refs func(*Snapshot, 
 	return s
 }
 
-// OnActivation returns a Source that enqueues all objects of a kind when a passive cluster was activated.
+// OnActivation returns a Source that enqueues all objects of a kind when a user activates a restored cluster, which is
+// passive until then.
 func OnActivation[O api.Any](k *api.Kind[O]) Source {
 	return On(api.Namespaces, func(s *Snapshot, ns *api.Namespace) []api.Ref {
-		// Only an activation passes: ns is then the state before it, and s the snapshot after it (decision 24).
+		// On also calls this with the old state of a namespace. A namespace that is passive while the current snapshot
+		// is not can only be the state before an activation (decision 24).
 		if ns.Status.PassiveSince.IsZero() || s.IsPassive() {
 			return nil
 		}

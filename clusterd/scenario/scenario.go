@@ -10,8 +10,8 @@ import (
 
 // Simulator predicts what the scheduler would do in a cluster. It changes none of its arguments.
 type Simulator interface {
-	// Simulate ends the drains and evictions of a cluster. It returns the workloads that then lack pods, or could not
-	// replace one.
+	// Simulate plays the drains and evictions of a cluster through to their end. It returns the workloads that then
+	// lack pods, or could not replace one.
 	Simulate(Cluster) map[api.Ref]Outcome
 	// FindUnplaceable returns the workloads whose next pod no node could take, even if all were ready, open and
 	// empty, each with the cause. It does not read Cluster.Pods.
@@ -93,6 +93,8 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 		},
 	}
 
+	// Pods that write to host directories may have to return to their nodes, which the rollout records. For all other
+	// apps, the empty rollout returns "", which means any node.
 	hostNodes := &api.Rollout{}
 	if spec.StaysWithHost() {
 		hostNodes = rollout
@@ -122,8 +124,8 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 		}
 	}
 
-	// Ordinals without a pod and without data are all alike. A copy of the template for each would let an app that
-	// only declares many replicas take much memory.
+	// Ordinals without a pod and without data are all alike, so they share the pod blank. With a copy of the template
+	// for each, merely declaring many replicas would take much memory.
 	var blank *api.Pod
 
 	volume := "" // stands for all volumes of an ordinal, which are created together

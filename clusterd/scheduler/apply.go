@@ -12,6 +12,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A bind is the write that gives a pod its node. s.state counts the pod on that node from the decision on, so a bind
+// that fails must release it. A pod that fits no node may borrow the reservation of a pod that it replaces, its lender.
+// To activate a pending pod is to include it in the next plan.
+
 // eventSource is api.Event.By of the events that this package records.
 const eventSource = "scheduler"
 

@@ -13,8 +13,8 @@ const reservationTime = time.Minute
 // AssignNodes sets the nodes of new pods of one app before they are created. This saves a second write of each pod,
 // which binds it to its node. The pods must have their UIDs.
 //
-// Pods that fit no node stay without one, and unfit counts them. While other pods are pending, all stay without one,
-// because those are scheduled first. The caller must call done after it has tried to create the pods.
+// Pods that fit no node stay without one, and unfit counts them. While other pods are pending, no new pod gets a node,
+// because the pending ones are scheduled first. The caller must call done after it has tried to create the pods.
 func (s *Scheduler) AssignNodes(pods []*api.Pod) (unfit int, done func(created bool)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -23,7 +23,7 @@ func (s *Scheduler) AssignNodes(pods []*api.Pod) (unfit int, done func(created b
 		return 0, func(bool) {}
 	}
 
-	// Pending pods of the app get free room first, so it must not count for the new ones, too.
+	// Place the app's pending pods first, as a trial. Otherwise unfit would count on room that they are going to take.
 	pending := s.state.AssignNodes(s.copyPendingSiblings(pods[0]))
 	assigned := s.state.AssignNodes(pods)
 	unfit = len(pods) - len(assigned)

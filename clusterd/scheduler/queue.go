@@ -7,8 +7,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placement"
 )
 
-// queue has the pods that need a node. It keeps those that the next plan needs in order, because a plan takes a
-// thousand out of possibly a hundred thousand.
+// queue has the pods that need a node. A plan, one round of the scheduler, takes a thousand out of possibly a hundred
+// thousand, so the queue keeps them sorted. A pod is active if its WaitsFor is 0. Otherwise it is not tried again
+// before the cluster changes in one of the ways in WaitsFor.
 type queue struct {
 	all     map[string]placement.Candidate // by UID
 	ordered ordered.Set[placement.Candidate]

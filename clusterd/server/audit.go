@@ -22,7 +22,7 @@ const auditFile = "audit.log"
 const (
 	maxAuditFileMB = 50 // size of a file
 	maxAuditFiles  = 10 // number of full files
-	maxExcessFiles = 1  // the same for the entries beyond the budget of their caller
+	maxExcessFiles = 1  // the same for the entries beyond the rate limit of their caller
 )
 
 // auditLog writes requests to a file that only its owner can read, as one JSON object per
@@ -58,7 +58,7 @@ func excessPath(path string) string {
 // Record implements apiserver.Auditor.
 func (a *auditLog) Record(entry apiserver.AuditEntry) {
 	file := &a.file
-	// A caller beyond its budget gets a separate file, so that its flood cannot rotate the other entries away.
+	// A caller beyond its rate limit gets a separate file, so that its flood cannot rotate the other entries away.
 	if entry.IsExcess {
 		file = &a.excess
 	}

@@ -40,8 +40,8 @@ type Config struct {
 	Peer      string   // port or host:port for replication between servers; default: port 7444
 	Hosts     []string // additional names and addresses for the certificate
 
-	// Join has host:port of servers of the cluster to join, and JoinToken a token of role
-	// server. A member ignores the token, and looks at Join for servers with new addresses.
+	// Join has host:port of servers of the cluster to join, and JoinToken a token of role server. A server that has
+	// already joined ignores the token, and uses Join to find servers whose addresses have changed.
 	Join      []string
 	JoinToken string
 

@@ -204,8 +204,8 @@ func (s *Server) listStoreSeeds(ctx context.Context) (hosts []string) {
 	return hosts
 }
 
-// checkName returns an error if the store belongs to a server with another name, which the leader would
-// remove. The default name is the host name, and some clouds change that with the address.
+// checkName returns an error if the data directory belongs to a server with another name. The leader would remove a
+// server that starts with it. The default name is the host name, and some clouds change that with the address.
 func (s *Server) checkName() error {
 	dir := s.cfg.DataDir
 

@@ -16,6 +16,7 @@ func (s *Server) lead(ctx context.Context) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 
+	// Each change of leadership yields the fencing token of this server's new term, or 0 if it no longer leads.
 	endTerm := func() {}
 	for fence := range s.api.LeaderTerms(ctx) {
 		endTerm()

@@ -153,7 +153,7 @@ func (m *machineProber) update(ctx context.Context, probe *machineProbe) {
 	}
 }
 
-// probeMachine connects to an address up to twice, and returns the first result.
+// probeMachine connects to an address up to twice, and returns the first result other than MachineSilent, if any.
 func probeMachine(ctx context.Context, dial func(context.Context, string) error, address string) health.MachineState {
 	ctx, cancel := stall.WithTimeout(ctx, machineTimeout)
 	defer cancel()

@@ -22,11 +22,12 @@ const (
 	// lastRunFile in the data directory has a lastRun. Its modification time is when the server last ran: setting
 	// that needs no free space, and no write to the store.
 	lastRunFile = "last-run.json"
-	// minDowntime is the time from which an orderly restart is a problem. That of an upgrade is shorter.
+	// minDowntime is the downtime from which a clean restart counts as a problem. An upgrade takes less.
 	minDowntime = time.Minute
 )
 
 // recordProblems keeps the history of problems until ctx ends. Only the leader runs it.
+// fence is the leader's fencing token, which the writes carry.
 func (s *Server) recordProblems(ctx context.Context, cache *reconcile.Cache, fence int64) error {
 	for wait.Sleep(ctx, problemInterval) == nil {
 		snap := cache.Current()
@@ -51,11 +52,11 @@ func (s *Server) recordProblems(ctx context.Context, cache *reconcile.Cache, fen
 // lastRun is what a server leaves for its next start.
 type lastRun struct {
 	BootID     string `json:"boot_id"`
-	HasStopped bool   `json:"has_stopped"` // in order
+	HasStopped bool   `json:"has_stopped"` // it has shut down cleanly
 }
 
-// recordDowntime adds the time before this start to the history of problems, because no leader sees the only server
-// fail, or all at once. It then notes that the server runs, until ctx ends.
+// recordDowntime adds the downtime before this start to the history of problems. No leader could record it if this is
+// the only server, or if all were down at once. It then keeps lastRunFile up to date until ctx ends.
 func (s *Server) recordDowntime(ctx context.Context) error {
 	path := filepath.Join(s.cfg.DataDir, lastRunFile)
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // only Linux has one
@@ -67,7 +68,7 @@ func (s *Server) recordDowntime(ctx context.Context) error {
 		p.Object = api.Servers.Ref("", s.cfg.Name)
 
 		for {
-			err := s.api.Problems(0).RecordEnded(ctx, *p, startedAt)
+			err := s.api.Problems(0).RecordEnded(ctx, *p, startedAt) // 0: no fencing, as any server may write this
 			if err == nil {
 				break
 			}

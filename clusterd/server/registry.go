@@ -18,8 +18,8 @@ import (
 // each write would wait for its timeout.
 const outageDuration = time.Minute
 
-// minOutageWait is how long a registry must have been silent for an outage. A team could otherwise cause
-// one for all, with a request that has used up its time before.
+// minOutageWait is how long a request whose context has ended must have waited for a registry to count as an outage.
+// Otherwise one team could block a registry for all, with a request that has almost no time left.
 const minOutageWait = 2 * time.Second
 
 // registries resolves image references to digests, for the API server.

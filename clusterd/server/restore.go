@@ -74,9 +74,9 @@ const restoreNotesFile = "restore-notes.json"
 
 // restoreNotes are the parts of a restore that the restored server carries out.
 type restoreNotes struct {
-	KeptPods        []*api.Pod `json:"kept_pods"`
-	ReplacedVolumes []api.Ref  `json:"replaced_volumes"`
-	PassiveSince    *time.Time `json:"passive_since"` // the zero time if the restore activates the cluster
+	KeptPods        []*api.Pod `json:"kept_pods"`        // still run, and replace those in the snapshot
+	ReplacedVolumes []api.Ref  `json:"replaced_volumes"` // have got other data since the snapshot
+	PassiveSince    *time.Time `json:"passive_since"`    // the zero time if the restore activates the cluster
 }
 
 // loadRestoreNotes returns the contents of restoreNotesFile, if it exists.
@@ -120,7 +120,8 @@ type RestoreConfig struct {
 	KeysFile   string // keys.json of a server of the cluster
 	// Plan may be zero. Then nodes stop all pods that are newer than the snapshot.
 	Plan RestorePlan
-	// Activate says that the original cluster is off for good. Otherwise the restored one is passive.
+	// Activate says that the original cluster is off for good. Otherwise the restored one is passive: it does nothing
+	// that would compete with the original, such as uploading backups or starting scheduled jobs.
 	Activate bool
 }
 
@@ -201,6 +202,7 @@ func (s *Server) restoreDataDir(c RestoreConfig, set *keys.Set) error {
 		return err
 	}
 
+	// This marker makes the first start create an admin token.
 	if err := atomicfile.Write(filepath.Join(dir, adminTokenDueFile), nil); err != nil {
 		return err
 	}
@@ -269,7 +271,8 @@ func Recover(ctx context.Context, cfg Config) error {
 	return errors.Join(markErr, chownToDirOwner(cfg.DataDir))
 }
 
-// markSingleMember writes singleMemberFile, and removes removedFile.
+// markSingleMember writes singleMemberFile. It also deletes any record that this server was removed from the cluster,
+// whose only member it now is.
 func markSingleMember(dir string) error {
 	if err := atomicfile.Remove(filepath.Join(dir, removedFile)); err != nil {
 		return err

@@ -301,7 +301,8 @@ func (s *Server) openStore(
 
 	store := s.newStoreConfig(members)
 
-	// Until its first start has succeeded, a server either joins members or owes the admin token.
+	// Two things show that the first start has not succeeded yet: a joining server still has members to join, and the
+	// server of a new or restored cluster has not created the admin token.
 	store.HasStarted = members == nil && !fileExists(filepath.Join(s.cfg.DataDir, adminTokenDueFile))
 	store.WithoutMajority = func(ctx context.Context, local apiserver.LocalData) {
 		s.runWithoutMajority(ctx, conf, local)
@@ -553,7 +554,9 @@ func (s *Server) listGossipSeeds() []string {
 		}
 	}
 
-	if s.api.IsPassive() { // the nodes may be those of the original; its own nodes join this server
+	// A passive cluster was restored and not activated yet, so the listed nodes may still belong to the original
+	// cluster. Nodes of the restored cluster join this server by themselves.
+	if s.api.IsPassive() {
 		return seeds
 	}
 

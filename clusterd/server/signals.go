@@ -67,6 +67,7 @@ func getNodeName(member gossip.Member) (name string, ok bool) {
 // Machines returns whether the machines of unreachable nodes answer on their gossip ports. A
 // node without an address counts as off. So does a hollow node: it ends with its process,
 // even if the machine is still running.
+// silent has the gossip address of each unreachable node, by name.
 func (s *signals) Machines(silent map[string]string) map[string]health.Machine {
 	if len(silent) == 0 {
 		return s.machines.setTargets(nil)
@@ -109,7 +110,7 @@ func (s *signals) isDead(server string, joined time.Time) bool {
 		}
 	}
 
-	// Gossip has no news of the server. That means nothing while either of the two is new.
+	// Gossip has no news of that server. This proves nothing if it has just joined, or this server has just started.
 	return time.Since(s.startedAt) > newServerGrace && time.Since(joined) > newServerGrace
 }
 

@@ -132,7 +132,8 @@ func (s snapshotSource) ClusterID(ctx context.Context) (string, error) {
 	return api.ClusterID(&namespace.Meta), nil
 }
 
-// Role never returns the leader's role in a passive cluster, because only the leader uploads.
+// Role returns the role of this server, by which the saver decides whether to upload: only the leader does. A passive
+// cluster, which was restored but not activated, must upload nothing, so its leader reports itself as a voter.
 func (s snapshotSource) Role() api.ServerRole {
 	role := s.server.api.Role()
 	if role == api.ServerLeader && s.server.api.IsPassive() {

@@ -13,9 +13,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 )
 
-// runWithoutMajority is what a server does while it waits for a majority at its start, until ctx ends.
-// That has no time limit, and the other servers would refuse a certificate that has expired meanwhile,
-// or that was issued before the clock was set.
+// runWithoutMajority is what a server does while it waits for a majority at its start, until ctx ends. It keeps
+// renewing its certificate, because the wait has no time limit. The other servers would refuse a certificate that has
+// expired meanwhile, or that was issued before the clock was set.
 func (s *Server) runWithoutMajority(ctx context.Context, conf apiserver.Config, local apiserver.LocalData) {
 	var renewal sync.WaitGroup
 	defer renewal.Wait()

@@ -23,7 +23,8 @@ var postgresHA = recipe{
 	},
 }
 
-// configurePostgresHA compiles Python's modules with the image's own interpreter, or every start of Patroni would.
+// configurePostgresHA gives the user postgres the ID 999, as the Dockerfile does, and bundles the CA certificates. It
+// also compiles Python's modules with the image's own interpreter. Otherwise every start of Patroni would compile them.
 func configurePostgresHA(root string) error {
 	const configure = `sed -i s/:102/:999/g etc/passwd etc/group
 		cat usr/share/ca-certificates/mozilla/*.crt >etc/ssl/certs/ca-certificates.crt

@@ -99,7 +99,8 @@ type Peer struct {
 	Network   netip.Prefix
 	Port      PeerPort // zero: all ports and protocols
 
-	// ExcludesNodes limits a single address or a DNS name to the outside. Only an upper bound sets it.
+	// ExcludesNodes keeps a single address or a DNS name from matching a node. ParsePeer never sets it: it results from
+	// narrowing an entry to what the namespace allows, see AccessGroupSpec.Bound.
 	ExcludesNodes bool
 }
 

@@ -79,9 +79,9 @@ func MinAvailable(a *App) int {
 	return max(0, desired-a.Spec.CountUnavailable(desired))
 }
 
-// CountUnavailable returns how many of total pods the default of min_available lets stop: one, unless max_parallel
-// is set, and never the last one if its replacement may run beside it. Call it on a declared spec, because the default
-// of max_parallel must not loosen drains.
+// CountUnavailable returns how many of total pods may be unavailable if min_available is not set: max_parallel, or one
+// without it. The last pod must stay if its replacement can run beside it. Call it on the spec as the user has declared
+// it: with defaults filled in, the default of max_parallel would let a drain stop more pods.
 func (s AppSpec) CountUnavailable(total int) int {
 	update := Deref(s.Update)
 	parallel := update.CountParallel(total)
@@ -103,7 +103,7 @@ func (s AppSpec) Validate() error {
 		countField = "scale.max"
 	}
 
-	pods := min(s.MostReplicas(), MaxReplicas) // validateCount reports more
+	pods := min(s.MostReplicas(), MaxReplicas) // validateCount reports a higher number
 	// The size comes first, because it limits the cost of the other checks (decision 116).
 	if err := checkWorkloadSize(s, countField, pods); err != nil {
 		return err
@@ -221,8 +221,8 @@ func (s AppSpec) hasFixedPods() bool { return s.Stateful != nil || Deref(s.PerNo
 
 // defaultSurge returns 0 where a second pod cannot run beside the first: pods of the same
 // ordinal or node. It is also 0 for pods that write to a host directory or a volume, even a shared one: two versions
-// of a program must not meet there by default. Otherwise all old pods may be stopping at once, so that a program that
-// is slow to stop delays no wave.
+// of a program must not meet there by default. For all other apps it is 100%: then all old pods can be stopping at
+// once, so a program that is slow to stop does not delay the next pods of a rollout.
 func (s AppSpec) defaultSurge() Count {
 	if s.hasFixedPods() || s.WritesData() {
 		return "0"

@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// The members of a stateful app, such as the pods of a database, elect their primary themselves. The cluster learns the
+// result from the check health.primary: a node reports each pod that passes it. A service can then select only the
+// primary, or only the standbys.
+
 // Values of ServiceSpec.Pods.
 const (
 	PodsReady   = "ready"
@@ -83,8 +87,8 @@ func (s AppStatus) HasLostPrimary() bool {
 }
 
 // SelectPods returns those pods of its app that have the role of the service, and the sorted addresses of those that
-// certainly lack it. A pod without the check is in neither. Nor is the primary of a dead node until another member takes
-// over, because only the servers may have lost that node.
+// certainly lack it. A pod without the check is in neither result. A service for the primary also has the primary of a
+// dead node in neither, until another member takes over: clients may still reach a node that the servers have lost.
 func (s ServiceSpec) SelectPods(pods []*Pod) (selected []*Pod, excluded []string) {
 	if !s.SelectsRole() {
 		return pods, nil

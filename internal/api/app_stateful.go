@@ -63,6 +63,7 @@ func (s Stateful) withDefaults() Stateful {
 }
 
 // OrdinalVolumes returns the names of the volumes that an ordinal has for itself.
+// Their mounts have a size. A mount without one names a volume that all ordinals share.
 func (t PodTemplate) OrdinalVolumes(ordinal int) (names []string) {
 	t.EachMount(func(_, _ string, m Mount) {
 		if name := VolumeOfOrdinal(m.Volume, ordinal); m.Size != "" && !slices.Contains(names, name) {
@@ -76,7 +77,7 @@ func (t PodTemplate) OrdinalVolumes(ordinal int) (names []string) {
 // DescribeQuorumRisk returns why maintenance must not stop a pod of a stateful app: fewer than min_available other
 // members are ready. It names the missing ones, and is "" if the pod may stop. pods are those of the app.
 //
-// A member that is not ready is needed too, because the others may wait for it to form a quorum.
+// This also applies if pod itself is not ready, because the other members may be waiting for it to form a quorum.
 func DescribeQuorumRisk(app *App, pod *Pod, pods []*Pod, nodes map[string]*Node) string {
 	healthOf := func(p *Pod) NodeHealth { return Deref(nodes[p.Spec.Node]).Status.Health }
 
@@ -105,7 +106,7 @@ func DescribeQuorumRisk(app *App, pod *Pod, pods []*Pod, nodes map[string]*Node)
 		}
 	}
 
-	// At most all other members, or the pod could never stop.
+	// At most all other members are needed. Otherwise the pod could never stop.
 	needed := min(MinAvailable(app), desired-1)
 	if desired-1-len(missing) >= needed {
 		return ""

@@ -43,15 +43,16 @@ func (s ConfigSpec) Keys() []string {
 	return slices.Sorted(maps.Keys(MergeData(s.Data, s.BinaryData)))
 }
 
-// Hash returns the version of a config such as config/web with this spec.
+// Hash returns the hash that identifies the version of a config with this spec. of names the config, as in config/web.
 func (s ConfigSpec) Hash(of string) string {
 	hashed := map[string]any{}
 	if len(s.BinaryData) > 0 {
 		hashed["binary_data"] = s.BinaryData
 	}
 
-	// The name is hashed where ContentName cuts it, so that two configs never share a version. An empty map and a
-	// missing one have the same hash, because encoding a spec turns the first into the second.
+	// ContentName shortens a name that is longer than maxContentPrefix. Such a name must always be in the hash, so that
+	// two configs never share a version. An empty map and a missing one have the same hash, because encoding a spec
+	// turns the first into the second.
 	switch {
 	case len(s.Data) > 0:
 		hashed[of] = s.Data
@@ -69,7 +70,7 @@ func (s ConfigSpec) Hash(of string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// Content returns the version of a config such as config/web with this spec.
+// Content returns the version of a config with this spec, as it is stored. of names the config, as in config/web.
 func (s ConfigSpec) Content(of string) ContentSpec {
 	return ContentSpec{
 		Of:         of,

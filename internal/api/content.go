@@ -262,7 +262,8 @@ type ContentCandidate struct {
 	Footprint  Footprint
 	// Declared reports that this is the current version of an existing config or secret.
 	Declared bool
-	// IsKept reports that pods keep this version for now. Only the first candidate can have it.
+	// IsKept reports that an app keeps this old version until another workload has run with the new one, see
+	// HeldSecret. Only the first candidate can be kept.
 	IsKept bool
 }
 
@@ -298,6 +299,7 @@ type ResolvedContents struct {
 
 // ResolveContents selects a version of each config and secret that a template references: the
 // candidate that the template names, or else the first one with all referenced keys.
+// candidates returns the versions in the order of preference: the kept one, the declared one, then earlier ones.
 func ResolveContents(t PodTemplate, candidates func(of string) []ContentCandidate) ResolvedContents {
 	return resolveUses(t, func(first ContentUse) []ContentCandidate { return candidates(first.Of) })
 }
@@ -376,7 +378,8 @@ func (r *ResolvedContents) addMissing(use ContentUse, problem, fix string) {
 	r.Missing = cmp.Or(r.Missing, &Cause{Reason: missingReason(use.Of), Message: message})
 }
 
-// choose records the version of a config or secret.
+// choose records the version of a config or secret. isFollowed is false if the pods do not follow the declared version,
+// because they use a named, kept or earlier one.
 func (r *ResolvedContents) choose(of, hash string, isFollowed bool) {
 	if r.Contents == nil {
 		r.Contents = map[string]string{}
@@ -420,6 +423,7 @@ func (r *ResolvedContents) resolve(first ContentUse, all []ContentUse, candidate
 		return
 	}
 
+	// The pods can run, but only with an earlier version. Outdated tells the user why.
 	use, problem, fix := explainUnusable(first, all, candidates)
 	used := "an earlier version"
 	if !candidates[0].Declared {

@@ -1,11 +1,13 @@
 package api
 
-// ContentSource gives access to the configs and secrets of a namespace, and to their versions.
+// ContentSource gives access to the configs and secrets of a namespace, and to their versions. A version is an
+// immutable Content, identified by its hash. The maps have such hashes by config/NAME or secret/NAME, which is also the
+// form of each parameter named "of".
 type ContentSource struct {
 	Namespace string
 	// Used has the versions that earlier pods have used, the preferred ones first.
 	Used []map[string]string
-	// Kept has the versions that come before the declared ones, see HeldSecret.
+	// Kept has the old versions that an app keeps until another workload has run with the new ones, see HeldSecret.
 	Kept map[string]string
 	// Find returns an object, or nil.
 	Find func(Ref) Any
@@ -13,9 +15,9 @@ type ContentSource struct {
 	ListVersions func(of string) []*Content
 }
 
-// Resolve finds the versions for the pods of a template. Unless the template names one, it prefers the declared
-// version. If that lacks a key which the template needs, it tries the used versions, and then the version at which
-// the config or secret was deleted.
+// Resolve finds the versions for the pods of a template. Unless the template names a version, the order of preference
+// is: the kept version, the declared (current) one, the used ones, and the one at which the config or secret was
+// deleted. A version that lacks a key which the template needs is skipped.
 func (s ContentSource) Resolve(t PodTemplate) ResolvedContents {
 	return resolveUses(t, func(first ContentUse) []ContentCandidate {
 		of := first.Of

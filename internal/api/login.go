@@ -151,11 +151,13 @@ var TenantAdvice = "add one of the claims " + strings.Join(tenantClaims, ", ") +
 
 func (s LoginSpec) normalizeIssuer() string { return strings.TrimRight(strings.ToLower(s.Issuer), "/") }
 
-// ListOpenRules returns the names of the rules that name no tenant, if the issuer has or may have several.
+// ListOpenRules returns the names of the rules that may admit strangers: the issuer has or may have several tenants
+// (customers, such as organizations on GitHub), and no claim of the rule selects one of them.
 func (s LoginSpec) ListOpenRules() (names []string) {
 	issuer := s.normalizeIssuer()
 	hasPrefix := func(prefix string) bool { return strings.HasPrefix(issuer, prefix) }
 
+	// A login for people has no Audience. Its issuer is assumed to have one tenant, unless it is known to be shared.
 	hasOneTenant := s.Audience == "" || slices.ContainsFunc(tenantIssuerPrefixes, hasPrefix)
 	if hasOneTenant && !slices.Contains(sharedIssuers, issuer) {
 		return nil

@@ -25,7 +25,8 @@ func (c LoginClaims) First(name string) string {
 	return c[name][0]
 }
 
-// tenantClaims tell the customers of a shared issuer apart. Anybody can have the same ref or environment.
+// tenantClaims tell the customers of a shared issuer, such as GitHub, apart. Claims such as ref or environment do not,
+// because any customer can choose the same values.
 var tenantClaims = []string{
 	"sub", "namespace", claimEmail, "hd",
 	"repository", "repository_id", "repository_owner", "repository_owner_id", // GitHub
@@ -47,7 +48,8 @@ func isTenantClaim(name, pattern string) bool {
 		return strings.LastIndex(pattern, "@") > strings.LastIndex(pattern, "*")
 	}
 
-	// The owner is complete in acme/*, repo:acme/* and organization:acme:*.
+	// The whole name of the customer must come before the wildcard, as in acme/*, repo:acme/* and organization:acme:*.
+	// acme* would also match another customer.
 	return strings.Index(prefix, "/") > 0 || strings.Count(prefix, ":") >= 2
 }
 
@@ -173,9 +175,9 @@ func (s LoginSpec) ListClaims() (names []string) {
 	return names
 }
 
-// ExplainMismatch returns why no rule matches: a claim that fails in the closest of the rules that match in part.
-// Without such a rule, any may be meant for the user, so it names a claim of each. The error has nothing of the rules
-// but the names of these claims.
+// ExplainMismatch returns why no rule matches, and must be called only in that case. It names a claim that fails in the
+// closest of the rules that match in part. If none matches in part, any rule may be meant for the user, so it names a
+// claim of each. The error reveals nothing of the rules but the names of these claims.
 func (s LoginSpec) ExplainMismatch(claims LoginClaims) error {
 	var closest, failed []string
 

@@ -54,9 +54,9 @@ func (c Charge) times(n int) Charge {
 // Exceeds reports whether c has more of any resource than was.
 func (c Charge) Exceeds(was Charge) bool { return c.Max(was) != was }
 
-// WithPods returns the charge of an app or job that declares c, and whose pods use live: the larger of
-// both. Pods of an earlier spec count until they have ended. Unless the owner is elastic, one pod of the
-// declared size is free, so that a rollout needs no spare quota.
+// WithPods returns the charge of an app or job: the larger of c, which it declares, and live, which its pods use. Pods
+// of an earlier spec count until they have ended. One pod of the declared size is free, so that a rollout needs no
+// spare quota. Elastic owners get no free pod: they are jobs and per_node apps, which may use more than they declare.
 func (c Charge) WithPods(live Charge, isElastic bool) Charge {
 	if pods := c[QuotaReplicas]; pods > 0 && !isElastic {
 		for r := range live {

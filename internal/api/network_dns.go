@@ -35,6 +35,7 @@ func checkDNS(domains map[string][]string) error {
 		at := keyPath(domain)
 		servers := domains[domain]
 		switch {
+		// The root domain is valid: it replaces the servers in /etc/resolv.conf of the nodes.
 		case domain == ".":
 		case !isHostName(domain):
 			errs.Add(at, checkDNSDomain(domain))

@@ -206,6 +206,7 @@ func (r Rule) Allows(right Right) bool {
 		return slices.Contains(words, want) || slices.Contains(words, Every)
 	}
 
+	// The right to write implies the right to plan. For namespaces, so does preview, which creates and deletes them.
 	canWrite := has(r.Verbs, string(VerbWrite))
 	if right.Kind == Namespaces.Plural {
 		canWrite = canWrite || has(r.Verbs, string(VerbPreview))

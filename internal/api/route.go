@@ -91,6 +91,8 @@ const maxRouteHosts = 100
 // Validate returns all violations.
 func (s RouteSpec) Validate() error {
 	var errs Errors
+
+	// Each rule gets a copy of the defaults, so their size is checked first.
 	if err := s.checkInherited(); err != nil { // the other checks would make these copies
 		errs.Add("defaults", err)
 		return errs

@@ -210,7 +210,8 @@ func (s RouteSpec) checkPatternSteps() error {
 	for _, p := range s.Paths {
 		_, steps, _ := measurePattern(p.Pattern)
 
-		// These also count for a pattern whose only error is at its end.
+		// measurePattern returns no steps for an invalid pattern, which is still costly to parse up to its error. So
+		// Unicode classes and length are counted from the text.
 		classes := strings.Count(p.Pattern, `\p`) + strings.Count(p.Pattern, `\P`)
 
 		total += max(steps, classes*unicodeClassSteps+min(len(p.Pattern), maxPatternBytes)/bytesPerStep)

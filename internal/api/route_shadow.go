@@ -133,6 +133,7 @@ func newRuleScope(key string, p RoutePath) ruleScope {
 
 	rewrite := Deref(p.Rewrite)
 
+	// If the new path inserts a capture group, only the text before it is known, and anything may follow.
 	switch group := GroupRE.FindStringIndex(rewrite.Path); {
 	case group != nil:
 		r.served = pathSet{start: rewrite.Path[:group[0]], matcher: RoutePath{}.CompileMatcher()}
@@ -145,7 +146,8 @@ func newRuleScope(key string, p RoutePath) ruleScope {
 	return r
 }
 
-// findShadowed returns the key of the protected rule that would get requests of r without r, or "".
+// findShadowed returns the key of a protected rule that would get requests of r if r did not exist, or "". lower has
+// the rules with a lower precedence than r, the highest first.
 func (r ruleScope) findShadowed(lower []ruleScope, isProtected func(RouteSettings) bool) string {
 	for _, other := range lower {
 		if !r.matched.overlaps(other.matched) || excludes(Deref(r.When), Deref(other.When)) {

@@ -8,7 +8,8 @@ import (
 // TrustPart is the status part of routes that has a TrustStatus.
 const TrustPart = "trust"
 
-// TrustUse is a reference of a route to users or certificate authorities, which its edges need.
+// TrustUse is a reference of a route to the users of basic auth, or to certificate authorities. The edges, which are
+// the HTTP proxies on the nodes, need these to verify clients and backends.
 type TrustUse struct {
 	Ref string // name/key; for users also the name alone, which means all keys
 	At  string // field with the reference, such as defaults.auth.basic

@@ -8,6 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A claim (api.Claim) identifies the Terraform resource that manages an object. Writes and deletions name the claim
+// that they expect, so that a resource cannot change an object which another one has taken over.
+
 // CreateClaimed is Create for a Terraform resource. The resource manages the object from
 // then on, and the object gets a claim.
 func (k *Kind[O]) CreateClaimed(ctx context.Context, o O) (O, error) {

@@ -469,6 +469,7 @@ func (c *Client) attempt(ctx context.Context, r Request, idempotencyKey string) 
 	}
 
 	// The trace shows whether the request ever had a connection. Without one, no server can have executed it.
+	// dialTransport also reads isWaiting, to skip a dial that the request no longer needs.
 	var isWaiting, wasConnected atomic.Bool
 	defer isWaiting.Store(false)
 

@@ -22,7 +22,7 @@ const devConnectTimeout = time.Second
 // (Denied), since a retry cannot help.
 func DevClusterGone(name, base string) error {
 	up := "clusterd dev up"
-	if parseHostAddr(base).IsLoopback() { // the servers of other local clusters have a network
+	if parseHostAddr(base).IsLoopback() { // only a simulated cluster listens on loopback
 		up += " --simulated"
 	}
 

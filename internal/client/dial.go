@@ -39,8 +39,9 @@ const shareDelay = 500 * time.Millisecond
 
 var errNotNeeded = errors.New("the request has another connection")
 
-// dialTransport opens a connection for http.Transport. That dials for each waiting request, and keeps only one
-// HTTP/2 connection. The spare handshakes would double the work of a restarted server.
+// dialTransport opens a connection for http.Transport. The transport dials for each waiting request, but keeps only one
+// HTTP/2 connection, and the spare handshakes would double the work of a restarted server. So only the first request
+// for an address dials. The others wait, and dial only if they cannot share its connection.
 func (d dialer) dialTransport(ctx context.Context, _, address string) (net.Conn, error) {
 	base, ok := ctx.Value(baseKey{}).(string)
 	if !ok {
@@ -56,7 +57,7 @@ func (d dialer) dialTransport(ctx context.Context, _, address string) (net.Conn,
 		return dial()
 	}
 
-	var own net.Conn
+	var own net.Conn // stays nil if another request dials
 
 	first, err, _ := d.inFlight.Do(address, func() (_ any, err error) {
 		own, err = dial()

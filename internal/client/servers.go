@@ -21,8 +21,8 @@ type servers struct {
 	resolve func(ctx context.Context, address string) ([]string, error)
 
 	mu      sync.Mutex
-	bases   []string
-	current int
+	bases   []string // URLs of the servers, as they were configured
+	current int      // index in bases
 	// resolved has the addresses of the current base that have not failed. The first one is in use.
 	resolved []string
 }
@@ -167,8 +167,9 @@ func (s *servers) failOver(failed target) {
 	s.current = (s.current + 1) % len(s.bases)
 }
 
-// watchBody reports when the connection of a watch breaks, so that the next attempt goes to another server. A second
-// timeout at a frozen one would keep a node behind for longer than a stopping pod waits for it.
+// watchBody reports when the connection of a watch breaks, so that the next attempt goes to another server. Otherwise a
+// node would wait for a second timeout at a frozen server. Its endpoints would then be out of date for longer than a
+// stopping pod waits for nodes to stop sending it traffic.
 type watchBody struct {
 	io.ReadCloser
 

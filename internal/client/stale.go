@@ -125,6 +125,7 @@ func (s *servers) listOthers() (others []target) {
 			continue
 		}
 
+		// The first resolved address is the one in use.
 		for _, address := range s.resolved[min(1, len(s.resolved)):] {
 			others = append(others, target{base: base, address: address})
 		}

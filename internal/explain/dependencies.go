@@ -107,6 +107,7 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 
 		switch {
 		case v.Status.IsHeld():
+			// Pods wait for a held volume, because they could get an empty one or other data in place of its own.
 			cause.Message = mountProblem(v, u.Name)
 			x.add(ref, cause, time.Time{})
 		case v.Status.HasDriverProblem(), v.Status.Reason == api.ReasonDriverPending && !p.Status.Ready:
@@ -128,7 +129,8 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 	}
 }
 
-// addMove adds the move of a volume until it is committed. The volume may be nil.
+// addMove adds the move of a volume until it is committed, which means that the target node has the volume. The volume
+// may be nil.
 func (x *explanation) addMove(v *api.Volume) {
 	if v == nil || v.Status.Move.Step == "" || v.Status.Move.IsCommitted() {
 		return
@@ -141,7 +143,8 @@ func (x *explanation) addMove(v *api.Volume) {
 	}, v.Status.Move.StartedAt)
 }
 
-// addLastBackup adds to the summary how old the last good backup is, of the volume of the pods where it is oldest.
+// addLastBackup adds the age of the last good backup to the summary. Among the volumes of the pods, it chooses the one
+// whose backup is the oldest.
 func (x *explanation) addLastBackup(pods []*api.Pod) {
 	var oldest *api.Volume
 

@@ -162,7 +162,8 @@ const requestCheckFix = "If it is meant to answer with errors, like a maintenanc
 // fixOfOOM returns how to fix a kill for memory.
 func fixOfOOM(c api.Cause) (fix string) {
 	switch {
-	case c.Borrowed: // more memory for the pod would only make a full node fuller
+	case c.Borrowed:
+		// The pod shared the reservation of the pod that it replaces. More memory would only make a full node fuller.
 		fix = "Free memory on the node, reduce what the program uses, or set update = { surge = 0 } to stop old pods first."
 	case c.NodeOOM:
 		fix = "Set memory to what the program needs, so that a node reserves it, or reduce what it uses."
@@ -204,8 +205,8 @@ func isPinnedBy(c api.Cause, pod *api.Pod) bool {
 	isGone := c.Reason == api.ReasonNodeDead || c.Reason == api.ReasonNodeLeft
 	isWaiting := pod.Status.Reason == api.ReasonUnreachable && !pod.Status.Phase.HasEnded()
 
-	// A pod that stops when its node is isolated is replaced after its lease (decision 37). A cause with a pod is not
-	// about the node.
+	// A pod that stops when its node is isolated needs no operator: it is replaced once the node's right to run it,
+	// the run lease, has expired (decision 37). A cause that names a pod is about that pod, and not about the node.
 	return isGone && isWaiting && c.Pod == "" && c.Node == pod.Spec.Node && pod.Spec.OnIsolation != api.StopIsolated
 }
 

@@ -16,7 +16,7 @@ const (
 	rebootGrace      = 15 * time.Minute    // how long a node may be off for clusterd node reboot
 	backupGrace      = time.Hour           // how long a scheduled backup may be late
 	expiryWarning    = 14 * 24 * time.Hour // before the end of a certificate that the cluster cannot renew
-	storeFullTenths  = 8                   // from 9 on, the store accepts no new objects
+	storeFullTenths  = 8                   // used part of a store; from 9 tenths on, it accepts no new objects
 	minFreeBytes     = 1 << 30             // of the disk of a node, beyond its reserve
 	maxNamedAffected = 3                   // apps that the problem of a node names
 )
@@ -29,7 +29,7 @@ var ProblemKinds = []api.AnyKind{
 // Cluster is a snapshot of the objects that a caller can read.
 type Cluster struct {
 	Objects   []api.Any // of ProblemKinds, in any order. Pods need only the fields of view=brief
-	IsPassive bool
+	IsPassive bool      // the cluster was restored, and has not been activated yet
 	// HidesAffected keeps the names of apps out of the problems of nodes, for readers who may not read all Objects.
 	HidesAffected bool
 }
@@ -344,7 +344,8 @@ func findJobProblem(j *api.Job) *api.Problem {
 		return nil
 	}
 
-	// Runs has the newest first, so the newest one wins. Those that were skipped or cancelled prove nothing.
+	// Runs has the newest first, so going backward leaves the newest result in last, and the newest success in success.
+	// Runs that were skipped or cancelled prove nothing.
 	var last, success api.Run
 	for _, run := range slices.Backward(st.Runs) {
 		switch run.Phase {

@@ -10,6 +10,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// With forward auth, the edges (the proxies on the nodes) ask an auth service whether to let a request pass. With
+// delegation, the route that owns a host hands some of its paths to a route of another namespace. The owner names that
+// namespace in delegate, and the other route names the owner's in delegated_by.
+
 // Protections has what the logins and the delegations of a route depend on.
 type Protections struct {
 	Trust        []api.TrustProblem

@@ -11,6 +11,7 @@ import (
 // addMissedRuns adds why a job with a schedule has stopped succeeding. Its newest run does not show that: it
 // may hang, or be about to fail like the previous ones. runs has the newest first.
 func (x *explanation) addMissedRuns(runs []api.Run, lastSuccess time.Time) {
+	// Only the runs after the last successful one matter.
 	var success api.Run
 	if i := slices.IndexFunc(runs, func(r api.Run) bool { return r.Phase == api.RunSucceeded }); i >= 0 {
 		success = runs[i]
@@ -52,6 +53,7 @@ func (x *explanation) addOverdueRun(runs []api.Run, success api.Run) bool {
 			piledUp++
 			lastDue = r.ScheduledFor
 		case r.Reason == api.ReasonSkippedForbid:
+			// One entry stands for Ticks skipped runs, the last of which was due at Until.
 			skipped += r.Ticks
 			lastDue = r.Until
 		}

@@ -39,8 +39,9 @@ type Follower struct {
 	// NewBackoff returns how a wait continues while the cluster does not respond.
 	NewBackoff func() *client.Backoff
 
-	// skipsServed makes a complete rollout Done at once. It is set after one app of a change was not served in time,
-	// or a node that hangs would cost that time for each of them.
+	// skipsServed makes a complete rollout Done at once, without waiting until the nodes serve its pods. It is set
+	// after that wait has timed out for one app of a change. Otherwise a node that hangs would cost the timeout for
+	// each app.
 	skipsServed bool
 }
 

@@ -43,7 +43,8 @@ func (f Follower) awaitOutcome(
 	return s
 }
 
-// confirmServed waits until the nodes serve a complete rollout. f remembers if they do not.
+// confirmServed waits until the nodes route to the pods of a complete rollout. If they are late, f skips this wait for
+// further apps, so that a node that hangs costs the time only once.
 func confirmServed(ctx context.Context, f *Follower, s RolloutState) RolloutState {
 	if s.Outcome == Done && !f.skipsServed {
 		s.Outcome, s.Err = f.Served(ctx, api.Apps.Info(), &s.App.Meta)
@@ -68,7 +69,8 @@ func Version[O api.Any](
 		return confirmServed(ctx, f, s)
 	}
 
-	// A rollback also writes another version: the previous one. The watch of the app may not have shown the failure yet.
+	// The config or secret has got another version. That may be the rollback of this very rollout, which restores the
+	// previous one. The watch may not have shown that failure yet, so read the app again.
 	if now, err := client.Of(f.Client, api.Apps).Get(ctx, app.Meta.Namespace, app.Meta.Name); err == nil {
 		if rollout, outcome := selected(now); outcome != Ongoing {
 			return confirmServed(ctx, f, RolloutState{App: now, Rollout: rollout, Outcome: outcome})
@@ -128,6 +130,7 @@ func OfLastChange(read *api.App) RolloutSelector {
 }
 
 // AfterHolds is like selected, but a complete rollout does not count while the app has yet to get a held secret.
+// A new version of a secret is held back from an app until a job or stateful app has run with it, see api.HeldSecret.
 func AfterHolds(selected RolloutSelector) RolloutSelector {
 	return func(app *api.App) (*api.Rollout, Outcome) {
 		rollout, outcome := selected(app)

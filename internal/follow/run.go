@@ -48,7 +48,8 @@ func RunOfGeneration(generation int64) RunSelector {
 	}
 }
 
-// RunOfIntent selects the run that a written intent requests.
+// RunOfIntent selects the run that a user has requested by writing status.intent of the job. The name of that run ends
+// with intent.Run.
 func RunOfIntent(intent api.JobIntent) RunSelector {
 	return func(job *api.Job) (*api.Run, Outcome) {
 		for _, run := range job.Status.Runs {

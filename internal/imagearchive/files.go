@@ -77,7 +77,8 @@ func listFiles(archive *io.SectionReader) (files, error) {
 			return found, err
 		}
 
-		// A sparse file is longer than its data, so it would overlap the files after it.
+		// A sparse file is longer than its data, so it would overlap the files after it. end is negative if a huge size
+		// has made it overflow.
 		if offset < end || end < 0 {
 			return found, errors.New("it has a sparse file")
 		}

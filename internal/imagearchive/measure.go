@@ -57,13 +57,14 @@ func (i *Image) Measure(ctx context.Context, known map[string]int64, limit int64
 	}
 
 	for _, manifest := range i.manifests {
-		// Each name has its own object in the store, which lists the layers.
+		// The repository is part of the ID, because each name of an image has its own object, which lists the layers.
 		add(api.ImagePart{
 			ID:   newPartID(i.Spec.Repository, i.Spec.Digest, manifest.digest.String()),
 			Size: roundToBlocks(manifest.size) + int64(len(manifest.layers))*blockSize,
 		})
 
-		// A node unpacks a layer again for each stack of layers below it, and skips some media types.
+		// stack identifies a layer together with all layers below it, because a node unpacks the same layer again on
+		// other lower layers. It includes the media type, because nodes skip layers of some types.
 		stack := ""
 
 		for _, layer := range manifest.layers {
@@ -133,7 +134,8 @@ func openLayer(blob *io.SectionReader) (io.ReadCloser, error) {
 		return io.NopCloser(content), nil
 	}
 
-	// With another media type, a node would unpack other files than those that were measured.
+	// A crafted blob can be valid in both forms. Depending on its media type, a node could then unpack other files than
+	// those that were measured.
 	if _, err := tar.NewReader(rewind(blob)).Next(); err == nil {
 		return nil, errors.New("it is both compressed and a plain tar archive")
 	}
@@ -219,7 +221,8 @@ func measureFiles(stream *meter) (int64, error) {
 		if header.Typeflag == tar.TypeLink {
 			blocks += stream.count - start // more than its entry in a directory
 		} else {
-			// The size of a sparse file includes its holes, which nodes fill.
+			// The size of a sparse file includes its holes, which nodes fill. The cap keeps a huge size from
+			// overflowing.
 			inodes++
 			blocks += roundToBlocks(min(max(header.Size, 1), stream.limit+1))
 		}
@@ -245,7 +248,7 @@ type layerPaths struct {
 	isLink  map[uint64]bool // by the hash of the path of a symbolic link
 }
 
-// add returns how many parents an entry may lack.
+// add records an entry, and returns how many parent directories unpacking may have to create for it.
 func (p *layerPaths) add(header *tar.Header) (parents int64, err error) {
 	if header.Typeflag == tar.TypeXGlobalHeader {
 		return 0, nil
@@ -274,6 +277,7 @@ func (p *layerPaths) add(header *tar.Header) (parents int64, err error) {
 		delete(p.isLink, maphash.String(p.seed, name))
 	}
 
+	// The directories in the common prefix with the previous entry exist. Each later slash ends one that may be new.
 	shared := 1
 	for shared < min(len(name), len(p.current)) && name[shared] == p.current[shared] {
 		shared++

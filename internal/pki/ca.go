@@ -213,7 +213,7 @@ func (ca *CA) Issue(csr []byte, id ID, hosts ...string) ([]byte, error) {
 	return ca.sign(req.PublicKey, id, Holder{}, hosts)
 }
 
-// IssueTo is Issue for a certificate that names its holder.
+// IssueTo is Issue for a node's certificate that names its holder: the machine for which it is issued.
 func (ca *CA) IssueTo(csr []byte, id ID, holder Holder) ([]byte, error) {
 	req, err := parseRequest(csr)
 	if err != nil {

@@ -95,7 +95,7 @@ func (id *Identity) Save(dir string) error {
 	return id.save(id.current.Load())
 }
 
-// SaveCopyIfUnsaved writes the identity to dir if its own directory has not taken the current certificate.
+// SaveCopyIfUnsaved writes the identity to dir if the current certificate could not be saved in id.dir.
 func (id *Identity) SaveCopyIfUnsaved(dir string) error {
 	id.mu.Lock()
 	defer id.mu.Unlock()
@@ -150,9 +150,9 @@ func (id *Identity) Leaf() *x509.Certificate { return id.current.Load().cert.Lea
 // CA returns the trusted authorities as PEM.
 func (id *Identity) CA() []byte { return id.current.Load().ca }
 
-// ClientTLS returns the configuration for connections to servers. It accepts certificates
-// with the role server, whatever address was dialed. After UseOn, handshakes wait until the
-// certificate is one of this machine.
+// ClientTLS returns the configuration for connections to servers. It accepts certificates with the role server,
+// whatever address was dialed. If UseOn has found that the own certificate is from another boot or address, the disk
+// may be a copy, so handshakes wait until the certificate is renewed.
 func (id *Identity) ClientTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,

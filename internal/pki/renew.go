@@ -17,8 +17,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
-// renewalName is the TLS server name of connections for renewals. Servers accept any certificate on
-// them, and present the lineage of their authority.
+// renewalName is the TLS server name of connections for renewals. Servers accept any certificate on them. They present
+// the cross-signed chain back to their earlier CAs, so a node that has missed a rotation can verify them.
 const renewalName = "renewal.clusterd.internal"
 
 // RenewRequest is the body of POST /v1/renew. The client certificate of the connection names the node,
@@ -108,6 +108,7 @@ func (id *Identity) ReportRejected() {
 }
 
 // IsContested reports whether the last attempt of KeepRenewed has failed with ErrContested.
+// It is also true after ErrSuperseded.
 func (id *Identity) IsContested() bool { return id.renewal.isContested.Load() }
 
 // checkInterval is how often the certificate is compared with the clock. A timer would not notice
@@ -259,8 +260,8 @@ func (id *Identity) prepareRenewal() (key *ecdsa.PrivateKey, req RenewRequest, e
 	req.Machine = cmp.Or(id.renewal.machine, current.Holder.Machine)
 	key = id.current.Load().cert.PrivateKey.(*ecdsa.PrivateKey)
 
-	// The purpose names the current key, so all attempts to replace it share a seed, also after a restart (decision
-	// 59).
+	// The new key is derived from a secret seed, so that a renewal whose response was lost can be repeated. The seed's
+	// purpose names the current key, so all attempts to replace it share a seed, also after a restart (decision 59).
 	if seed, err := id.ensureSeed("replace " + current.Key); err == nil {
 		req.Retry = seed.deriveRetrySecret()
 

@@ -81,10 +81,10 @@ const startupHold = 10 * time.Second
 // Config of an Agent. It has the parts that differ between a machine and a simulated
 // node.
 type Config struct {
-	Name    string         // of the node
-	Status  api.NodeStatus // without the fields that the agent observes; Lacks is about the machine
-	Stream  *stream.Stream // the caller runs it after New
-	Applied *stream.Acknowledger
+	Name    string               // of the node
+	Status  api.NodeStatus       // without the fields that the agent observes; Lacks is about the machine
+	Stream  *stream.Stream       // the caller runs it after New
+	Applied *stream.Acknowledger // tells the servers which endpoints the node has applied
 	Client  *client.Client
 	Leader  *client.Client // for requests that only the leader answers; nil: Client
 	Runtime runtime.Runtime
@@ -98,7 +98,7 @@ type Config struct {
 	// Contents is the directory for the configs and secrets of pods. Empty: they are kept
 	// in memory.
 	Contents string
-	Lease    Lease
+	Lease    Lease // the run lease: the node's timed permission to run stateful pods
 	// Dial connects to an address (host:port) of a pod. Nil: TCP from the node.
 	Dial func(ctx context.Context, address string) (io.ReadWriteCloser, error)
 	// DialLoopback connects to a port on the loopback of a pod. Nil: only its address is reached.
@@ -297,7 +297,7 @@ func (a *Agent) Pods() map[string]pod.View { return a.pods.Views() }
 
 // PodsChanged returns a channel that is closed when the result of Pods changes.
 func (a *Agent) PodsChanged() <-chan struct{} {
-	_, _, changed := a.pods.View("")
+	_, _, changed := a.pods.View("") // all pods share the channel
 	return changed
 }
 
@@ -384,8 +384,9 @@ type writtenStatus struct {
 	at           time.Time
 }
 
-// correctionTTL is how long the agent accepts that the server has corrected its status. The cause may end, such
-// as another node with one of its addresses. Without this delay it would write after each change of any node.
+// correctionTTL is how long the agent accepts that the server has stored another status than it sent, for example
+// because another node has one of its addresses. The cause may end, so the agent tries again afterwards. Without this
+// delay it would write after each change of any node.
 const correctionTTL = time.Minute
 
 // isCurrentStatus reports whether a stored status is the node's current one, or the server's correction of it.

@@ -31,6 +31,8 @@ func (r podAPI) PutStatus(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 	return r.statusWriter.put(ctx, p)
 }
 
+// WaitDrained returns once no proxy sends new connections to the pod, or fails at the deadline of ctx. edges are the
+// nodes whose edge proxies have requests that the pod has not begun to answer.
 func (c control) WaitDrained(ctx context.Context, p *api.Pod) (edges []string, err error) {
 	const answerTime = 250 * time.Millisecond // so that the server responds before the request is canceled
 
@@ -47,6 +49,8 @@ func (c control) WaitDrained(ctx context.Context, p *api.Pod) (edges []string, e
 	return answer.Pending, err
 }
 
+// WaitAnswered returns the same nodes as WaitDrained, as soon as there are none or after a few seconds. previous is the
+// last result, whose nodes still count while their agents or the server restart.
 func (c control) WaitAnswered(ctx context.Context, p *api.Pod, previous []string) (edges []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -103,11 +107,13 @@ func (c control) ListUsableImages(ctx context.Context, namespace string) ([]*api
 	return c.client.ListUsableImages(ctx, namespace)
 }
 
+// OpenLoaded returns the archive of an image that a user has loaded into the cluster, without the layers in omit.
 func (c control) OpenLoaded(ctx context.Context, image *api.Image, omit []string) (io.ReadCloser, error) {
 	path := client.Path(api.Images.Info(), image.Meta.Namespace, image.Meta.Name) + "/archive"
 	return c.download(ctx, path, url.Values{"omit": omit})
 }
 
+// OpenPulled is OpenLoaded for an image that another node has pulled from a registry.
 func (c control) OpenPulled(ctx context.Context, f runtime.Fetch, omit []string) (io.ReadCloser, error) {
 	path := client.Path(api.Namespaces.Info(), "", f.Namespace) + "/pulled-image"
 	return c.download(ctx, path, url.Values{"reference": {f.Reference}, "grant": {f.Grant}, "omit": omit})

@@ -98,6 +98,7 @@ func (h edgeHandler) serveAccessLog(w http.ResponseWriter, r *http.Request) erro
 
 // findTail returns the time since which a log has q.Tail selected lines.
 func findTail(ctx context.Context, path string, q logfile.Query, isSelected func(logfile.Line) bool) time.Time {
+	// times is a sliding window over the last q.Tail selected lines. If there are fewer, q.Since stays first.
 	times := []time.Time{q.Since}
 	for line, err := range logfile.ReadLines(ctx, path, logfile.Query{Since: q.Since, Until: q.Until}) {
 		if err == nil && isSelected(line) {

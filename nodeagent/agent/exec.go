@@ -99,7 +99,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 
 	code, err := a.cfg.Runtime.Exec(ctx, run.ID, command, tty, streams)
 	if ctx.Err() != nil {
-		return nil // the caller or its server hung up, so the command's result is not its own
+		return nil // the caller or its server hung up, which has ended the command
 	}
 
 	exit := tunnel.Exit{Code: code}
@@ -123,7 +123,8 @@ func (a *Agent) stopHeld(ctx context.Context, id string) {
 	ctx, cancel := stall.WithTimeout(context.WithoutCancel(ctx), runtimeTimeout)
 	defer cancel()
 
-	_ = a.cfg.Runtime.Signal(ctx, id, "SIGTERM") // after an error, the pod ends with its lease
+	// If the signal fails, the pod still ends once its client no longer renews the pod's lease (decision 118).
+	_ = a.cfg.Runtime.Signal(ctx, id, "SIGTERM")
 }
 
 // awaitOOMKill reports whether the kernel has killed more than the known number of a container's processes for memory.
@@ -155,8 +156,8 @@ func (a *Agent) awaitOOMKill(ctx context.Context, uid, container string, known, 
 	}
 }
 
-// checkRuntimeAnswers fails while the node reports that its runtime is down, because a command would wait for that
-// in silence. It asks again, since the end of a problem is reported late.
+// checkRuntimeAnswers fails while the container runtime is down, because a command would hang without a message. The
+// node's checks notice a recovery late, so it asks the runtime itself before it fails.
 func (a *Agent) checkRuntimeAnswers(ctx context.Context) error {
 	problem, isDown := a.checks.message(api.ReasonRuntimeUnavailable)
 	if !isDown {

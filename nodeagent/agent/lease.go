@@ -58,6 +58,7 @@ func newLeaseKeeper(
 }
 
 // Current returns the term of the lease and how long it remains valid.
+// A term identifies a period in which the node has held the lease without a gap.
 func (k *leaseKeeper) Current() (term int64, remaining time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -113,6 +114,7 @@ func (k *leaseKeeper) run(ctx context.Context) {
 			return
 		}
 
+		// A lease that has expired while no pod needed it is no reason for a warning.
 		if waited {
 			wasHeld = k.isHeld()
 			hasFailed = false
@@ -160,8 +162,8 @@ func (k *leaseKeeper) renewOnce(ctx context.Context) (delay time.Duration, err e
 	return length / 5, k.extend(requestedAt, requestedAt+length)
 }
 
-// extend stores the lease, in the file before any pod relies on it. After a gap the lease
-// has a new term.
+// extend stores a renewed lease. It writes the file first, so that the shims can read the lease before any pod relies
+// on it. After a gap the lease has a new term, which tells the pods that they may have been replaced meanwhile.
 func (k *leaseKeeper) extend(requestedAt, until time.Duration) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -17,6 +17,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 )
 
+// Each start of a container is a run with its own log file. An attempt is the number of a run, from 0. query.Tail is
+// the number of existing lines to send: 0 means all, and -1 none.
+
 // serveDaemonLog streams the log of the supervisor, the agent, containerd and the edge.
 func (a *Agent) serveDaemonLog(w http.ResponseWriter, r *http.Request) error {
 	return diagnostics.ServeLog(w, r, a.cfg.DaemonLog)
@@ -97,7 +100,8 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	}
 }
 
-// copyEarlierRuns sends the logs at paths, oldest first, except the last one. The tail is that of all together.
+// copyEarlierRuns sends the logs at paths, oldest first, except the last one, which the caller sends. query.Tail counts
+// the lines of all logs together, including the last one.
 func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string, query logfile.Query) {
 	if query.Tail < 0 || len(paths) < 2 {
 		return
@@ -106,6 +110,7 @@ func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string,
 	query.Follow = false
 	first := 0
 
+	// Go back from the newest log to the one in which the tail begins.
 	if query.Tail > 0 {
 		for first = len(paths) - 1; first > 0; first-- {
 			lines := 0

@@ -53,7 +53,7 @@ type machineMeter struct {
 	wantsCount wait.Signal
 
 	mu             sync.Mutex
-	previous, last MachineReading // of the last two steps
+	previous, last MachineReading // of the last two calls of measureStep
 	disk           *api.DiskParts
 	diskExpiresAt  time.Time
 	counted        chan struct{} // closed when disk is replaced
@@ -70,7 +70,8 @@ func (m *machineMeter) read(ctx context.Context) (MachineReading, error) {
 	return reading, err
 }
 
-// measureStep returns the usage since the previous call, or the zero value if it is unknown.
+// measureStep returns the usage since the previous call, or the zero value if it is unknown. It is called once per
+// step, the interval at which the node records its history.
 func (m *machineMeter) measureStep(ctx context.Context) api.MachineUsage {
 	now, err := m.read(ctx)
 	if err != nil {

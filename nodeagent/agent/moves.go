@@ -26,18 +26,21 @@ func (a *Agent) newMoveManager() *move.Manager {
 	})
 }
 
-// followMoves runs the moves whose source is this node, until ctx ends.
+// followMoves runs the moves of volumes from this node to others, until ctx ends.
 func (a *Agent) followMoves(ctx context.Context, changes *stream.Subscription) {
 	defer a.moves.Close()
 
 	stream.FollowAll(ctx, changes, func(all []*api.Volume) {
 		a.moves.SetOutgoing(ctx, all)
-		a.volumes.requestReport() // the step decides whether a sealed file is an unknown volume
+
+		// A move seals the volume's file on this node, which sets it aside. The step of the move decides whether that
+		// file is reported as data that belongs to no volume.
+		a.volumes.requestReport()
 	})
 }
 
-// listImagesOfVolume returns the images of the node's pods that mount a volume, with their credentials. The target
-// of the move may not read these before it has the pods.
+// listImagesOfVolume returns the images of the node's pods that mount a volume, for the target of a move to pull. It
+// includes their credentials, because the target node is not allowed to read those before it has the pods.
 func (a *Agent) listImagesOfVolume(ctx context.Context, v *api.Volume) (images []move.Image, err error) {
 	pods, err := a.listPodsOfVolume(ctx, v)
 	if err != nil {

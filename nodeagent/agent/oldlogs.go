@@ -26,7 +26,8 @@ const (
 	maxListedLogs      = 5000 // in a response: about 2 MB
 	logCleanupInterval = 10 * time.Minute
 
-	// minFileCost is what ext4 has of a disk for each inode. Tiny logs would otherwise use up the inodes.
+	// minFileCost is the least size that a file counts as. ext4 has one inode for this many bytes of a disk, so tiny
+	// logs would otherwise use up the inodes.
 	minFileCost = 16 << 10
 	// maxOldPods keeps the directory small enough to list, also on a huge disk.
 	maxOldPods = 100_000
@@ -69,6 +70,7 @@ func (a *Agent) serveLogList(w http.ResponseWriter, r *http.Request) error {
 			continue
 		}
 
+		// The owner comes from a file in the directory. It counts only if the name of the directory agrees with it.
 		if dir == pod.LogDir(a.cfg.Logs, api.Pods.Ref(owner.Namespace, owner.Pod), owner.UID) {
 			out.Items = append(out.Items, owner)
 		}

@@ -191,7 +191,7 @@ func (p *peerProbe) update(reached map[netip.Addr]bool) (changed bool) {
 			continue
 		}
 
-		if answered != p.lost[name] { // no change
+		if answered != p.lost[name] { // the result agrees with the reported state
 			delete(p.count, name)
 			continue
 		}

@@ -46,7 +46,7 @@ func (r *seriesRecorder) run(ctx context.Context) {
 	defer wg.Wait()
 
 	r.store.Recover()
-	r.machine.measureStep(ctx)
+	r.machine.measureStep(ctx) // the baseline for the first step
 
 	recorded := wait.NewSignal()
 	wg.Go(func() { r.saveSteps(ctx, recorded) })
@@ -63,8 +63,8 @@ func (r *seriesRecorder) run(ctx context.Context) {
 		counts := r.readTraffic(ctx)
 		usage, err := r.measureApps(ctx)
 
-		// In the first step, pods have no earlier readings to compare with. Its requests count, and so does a step
-		// with a slow runtime, which may be the one that explains a crash.
+		// In the first step, pods have no earlier readings to compare with, so their usage is left out. The rest is
+		// recorded. So is a step in which the runtime was too slow, because it may be the one that explains a crash.
 		if previous.IsZero() {
 			usage = nil
 		}
@@ -168,7 +168,7 @@ func (r *seriesRecorder) measurePod(
 		}
 
 		sum.Pods = 1
-		sum.CPU += int64(1e6 * max(0, now.used-before.used).Seconds() / period.Seconds())
+		sum.CPU += int64(1e6 * max(0, now.used-before.used).Seconds() / period.Seconds()) // millionths of a core
 		sum.Memory += usage.Memory
 	}
 

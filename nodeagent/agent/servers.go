@@ -51,7 +51,9 @@ func Seeds(ctx context.Context, c *client.Client) (gossips []string) {
 
 // keepTunnels keeps a connection to every server of the cluster.
 func (a *Agent) keepTunnels(ctx context.Context, changes *stream.Subscription) {
-	a.checks.waitForFirstResults() // with a connection, the status from before a reboot would make the node ready
+	// Servers take a connection as a health signal. If it came before the first results of the node's health checks,
+	// the status from before a reboot would make the node ready.
+	a.checks.waitForFirstResults()
 
 	var dialers sync.WaitGroup
 	defer dialers.Wait()

@@ -33,8 +33,7 @@ func newStatusWriter(c *client.Client) *statusWriter {
 	return &statusWriter{client: c, wake: wait.NewSignal()}
 }
 
-// put returns once the pod's status was written. The returned pod may only have the new
-// revision.
+// put returns once the pod's status was written. The returned pod has the new revision, but may lack the spec.
 func (s *statusWriter) put(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 	w := &statusWrite{pod: p, done: make(chan struct{})}
 	s.mu.Lock()

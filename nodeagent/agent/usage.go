@@ -126,7 +126,7 @@ func computeUsage(before, now map[string]sample) []api.PodUsage {
 			pods[s.pod] = u
 		}
 
-		u.CPU += int64(max(0, s.CPU-was.CPU)) * 1000 / int64(s.at.Sub(was.at))
+		u.CPU += int64(max(0, s.CPU-was.CPU)) * 1000 / int64(s.at.Sub(was.at)) // thousandths of a core
 		u.Memory += s.Memory
 	}
 

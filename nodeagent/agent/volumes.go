@@ -56,8 +56,8 @@ const (
 	volumeRequestTimeout = 5 * time.Second
 )
 
-// retryCost is the delay before the next attempt, as a multiple of the duration of the last one, up to
-// maxRetryDelay. It keeps the check of a large file system from occupying the node's disk.
+// retryCost is the delay after a failed resize or removal, as a multiple of the time that the attempt took, up to
+// maxRetryDelay. It keeps repeated checks of a large file system from occupying the node's disk.
 const (
 	retryCost     = 20
 	maxRetryDelay = 10 * time.Minute
@@ -65,6 +65,11 @@ const (
 
 // volumeKeeper keeps the node's volumes as declared, and reports them. It is the Storage of pods, and
 // decides in Mount whether a volume may be created.
+//
+// The disk has the data of each volume under an ID (api.VolumeDataID), with a label that names the volume. Data is
+//   - new from its creation until a server knows of it. No pod has used it yet;
+//   - sealed while it is set aside as the source of a move to another node;
+//   - unknown if it belongs to no volume of the cluster. It is kept until a user frees it, which allows its deletion.
 type volumeKeeper struct {
 	Storage
 	node   string
@@ -101,7 +106,8 @@ func (k *volumeKeeper) requestReport() {
 	k.wake.Notify()
 }
 
-// setReported takes in what the cluster has stored of the node's report.
+// setReported takes in what the cluster has stored of the node's report. A restored cluster (Outdated) needs a new
+// report. So does freed data, because it is deleted only on the response to a report.
 func (k *volumeKeeper) setReported(stored api.NodeVolumes) {
 	isFreed := func(v api.StoredVolume) bool { return v.Freed }
 	if stored.Outdated || slices.ContainsFunc(stored.Unknown, isFreed) {
@@ -225,6 +231,7 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 		return data, err
 	}
 
+	// A move may have left a file under this ID. Settle puts it to use or discards it, by the result of the move.
 	if err := k.moves.Settle(ctx, id); err != nil {
 		return data, err
 	}
@@ -234,6 +241,7 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 		return data, err
 	}
 
+	// Report that this node has taken over the copy that the move has made.
 	if v.Status.Move.IsCommitted() && !st.IsSealed && st.Exists {
 		data.MoveID = v.Status.Move.ID
 	}
@@ -326,6 +334,7 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	requestCtx, cancel := context.WithTimeout(ctx, volumeRequestTimeout)
 	defer cancel()
 
+	// The request lists all data as unknown. The server leaves out what belongs to its volumes, and returns the rest.
 	node := &api.Node{Meta: api.Meta{Name: k.node}}
 	node.Status.Volumes.Unknown = stored
 
@@ -344,6 +353,7 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	for _, unknown := range node.Status.Volumes.Unknown {
 		k.isReportDue.Store(true) // a later response may say that it was freed
 
+		// Data that a move may still compare with its copy is not trimmed: the change would look like a mismatch.
 		if unknown.Freed {
 			k.free(ctx, unknown.ID)
 		} else if !k.moves.MayCompare(unknown.ID) {
@@ -356,8 +366,8 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	return nil
 }
 
-// followFreeSpace returns the free bytes to report, of which 0 is unknown. Small changes are not worth a write,
-// which every node gets.
+// followFreeSpace returns the free bytes to report. 0 means unknown, so a full disk reports 1 MiB. Small changes
+// are not worth a write, because every node receives it.
 func (k *volumeKeeper) followFreeSpace() int64 {
 	const least, minStep, stepsInAll = 1 << 20, 16 << 20, 20
 
@@ -374,8 +384,8 @@ func (k *volumeKeeper) followFreeSpace() int64 {
 	return max(free, least)
 }
 
-// listStored returns the volumes on the disk that pods may have used. It removes the others that the cluster
-// has no use for.
+// listStored returns the data on the disk that pods may have used, which is all but the new data. It removes new
+// data that the cluster has no use for.
 func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (all []api.StoredVolume, err error) {
 	ids, err := k.ListVolumes()
 	if err != nil {

@@ -12,6 +12,10 @@ import (
 	"time"
 )
 
+// A one-off command must not start before its client has connected, or the client would miss output. So PID 1 of its
+// container is "clusterd-init hold COMMAND", which only waits. Once the client is there, a second process,
+// "clusterd-init resume", reads the command from the arguments of PID 1 and runs it.
+
 // holdTimeout is how long a one-off command has to end when its pod stops. An interactive shell ignores SIGTERM.
 const holdTimeout = 5 * time.Second
 
@@ -31,7 +35,8 @@ func hold() {
 		}
 	}
 
-	_ = os.WriteFile("/proc/self/comm", []byte(stoppingName), 0) // after an error, the command's own code counts
+	// Mark the stop for isHoldStopping. If the write fails, the command's exit code is reported unchanged.
+	_ = os.WriteFile("/proc/self/comm", []byte(stoppingName), 0)
 
 	deadline := time.Now().Add(holdTimeout)
 
@@ -39,19 +44,22 @@ func hold() {
 	for err == nil && time.Now().Before(deadline) {
 		time.Sleep(20 * time.Millisecond)
 
-		err = syscall.Kill(-1, 0)
+		err = syscall.Kill(-1, 0) // fails once no other process is left
 	}
 }
 
 // stoppingName is the process name of PID 1 after its signal. Unlike a file, it needs no writable directory.
 const stoppingName = "hold-stopping"
 
+// isHoldStopping reports whether PID 1 was told to stop. A command that exits with 0 after that may not have finished
+// its work, so it must not count as a success.
 func isHoldStopping() bool {
 	name, _ := os.ReadFile("/proc/1/comm")
 	return string(name) == stoppingName+"\n"
 }
 
-// resume becomes the command in the arguments of PID 1, where the runtime has put the image's entrypoint before it.
+// resume replaces this process with the held command. It reads the command from the arguments of PID 1, because the
+// runtime has added the image's entrypoint there.
 func resume() {
 	line, err := os.ReadFile("/proc/1/cmdline")
 	if err != nil {

@@ -16,6 +16,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/launch"
 )
 
+// With a CRI runtime, this program starts in a container as the launcher of the real command. The node agent sends it
+// an order: a message with the user, capabilities, ulimits and standard streams that the command must get.
+
 // pause holds the namespaces of a sandbox until the runtime stops it.
 func pause() {
 	stop := make(chan os.Signal, 1)
@@ -155,6 +158,7 @@ func connectStreams(conn *os.File, streams []int, hasTerminal bool) error {
 		streams = []int{terminal, terminal, terminal}
 	}
 
+	// An order has its streams in this sequence. Those that it omits stay as the runtime has set them.
 	for i, standard := range []int{syscall.Stdout, syscall.Stderr, syscall.Stdin} {
 		if i == len(streams) {
 			break

@@ -26,12 +26,13 @@ const drainTimeout = 2 * time.Second
 // oomKillTimeout limits how long to wait for the counter of out-of-memory kills after a notification.
 const oomKillTimeout = 2 * time.Second
 
-// container has the state of a container that the shim records.
+// container has the state of a container that the shim records in the journal. The journal has a file for each
+// container, because containerd forgets exit statuses when it restarts.
 type container struct {
 	id    string
 	dir   string // of the journal; empty: none
 	log   *containerLog
-	lease string // file of the run lease; empty: not needed
+	lease string // file of the node's run lease, whose expiry kills the container; empty: not needed
 
 	mu       sync.Mutex
 	pid      int          // 0 until the container is created
@@ -208,8 +209,8 @@ func (s *containers) remove(id string) {
 	}
 }
 
-// recordingPublisher records events before it publishes them. It drops those of commands: their caller waits for the
-// process itself, and each health check would wake containerd and the agent three more times.
+// recordingPublisher records events before it publishes them. It drops those of exec processes: their caller waits for
+// the process itself, and each health check would wake containerd and the agent three more times.
 type recordingPublisher struct {
 	shim.Publisher
 

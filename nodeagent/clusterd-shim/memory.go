@@ -26,9 +26,9 @@ const releaseInterval = 30 * time.Second
 
 // collectGarbage keeps the memory of the process small until ctx ends.
 //
-// The first collection costs 1 MiB for the collector's own data, which is more than all garbage of a pod's start.
-// So it waits until the heap is that much larger. A shim that only copies logs never gets there. One that does,
-// for example because it runs health checks, continues with the settings of containerd's own shim.
+// The first collection costs 1 MiB for the collector's own data, which is more than all garbage of a pod's start. So
+// quietGCPercent delays it. A shim that only copies logs never reaches the first collection. One that does, for example
+// because it runs health checks, counts as busy, and continues with the settings of containerd's own shim.
 func collectGarbage(ctx context.Context) {
 	debug.SetGCPercent(quietGCPercent)
 

@@ -16,7 +16,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 )
 
-// service is containerd's task service, which also records the containers.
+// service wraps containerd's task service. It records starts and exits in a journal on disk, because containerd forgets
+// exit statuses when it restarts. A request with an ExecID is about a command in a container, which is not recorded.
 type service struct {
 	taskapi.TTRPCTaskService
 
@@ -24,7 +25,8 @@ type service struct {
 	entering   sync.Once // see enterCgroup
 }
 
-// Create creates a container with its log, and enforces its run lease.
+// Create creates a container with its log. If its pod may be replaced on another node after a network partition, the
+// container needs the node's run lease, and the shim kills it when that lease expires.
 func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*taskapi.CreateTaskResponse, error) {
 	spec, err := readSpec(r.Bundle)
 	if err != nil {
@@ -92,8 +94,8 @@ func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*ta
 	return response, nil
 }
 
-// enterCgroup moves the shim to the cgroup with this directory, unless it is empty. The kernel takes 10 to 20 ms for
-// that, so it runs beside the creation of the first container. With containerd's ShimCgroup, it would come before.
+// enterCgroup moves the shim to the cgroup at dir, unless dir is "". The kernel takes 10 to 20 ms for that, so it runs
+// while the first container is created. containerd's option ShimCgroup would delay the creation by that time.
 func (s *service) enterCgroup(dir string) {
 	if dir == "" {
 		return
@@ -136,9 +138,9 @@ func (s *service) State(ctx context.Context, r *taskapi.StateRequest) (*taskapi.
 	return state, nil
 }
 
-// Pids reports that a container has no processes only after its exit is recorded. A containerd that starts
-// deletes such a container at once, and forgets it if that fails because it still counts as running.
-// The shim would then never end.
+// Pids reports that a container has no processes only after its exit is recorded. When containerd starts, it deletes
+// containers without processes. That fails for one that still counts as running, and containerd then forgets it, so
+// the shim would never end.
 func (s *service) Pids(ctx context.Context, r *taskapi.PidsRequest) (*taskapi.PidsResponse, error) {
 	response, err := s.TTRPCTaskService.Pids(ctx, r)
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 // specFile is the file of a bundle with the container's spec.
 const specFile = "config.json"
 
-// spec has the parts of a container's spec that the shim uses. Package json would keep 100 KiB about the types
-// of the others.
+// spec has the parts of a container's OCI spec that the shim uses. With the whole specs.Spec, package json would cache
+// 100 KiB of type information in each shim.
 type spec struct {
 	Annotations map[string]string `json:"annotations"`
 	Mounts      []specs.Mount     `json:"mounts"`

@@ -138,8 +138,8 @@ func newServeCommand(params *bootapi.BootstrapParams) (*exec.Cmd, error) {
 		cmd.Args = append(cmd.Args, "-debug")
 	}
 
-	// In the bundle, containerd's task service would find addressFile, and at its end remove the socket even
-	// if that is the next shim's by then.
+	// The shim must not run in the container's bundle directory. containerd's task service would find addressFile
+	// there, and remove that socket when it ends, even if the socket belongs to the next shim by then.
 	cmd.Dir = "/"
 	cmd.Env = append(os.Environ(), serveEnv...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -15,12 +15,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 )
 
-// mapImage changes the mounts of a root file system so that the files of the image have their owners in the user
-// namespace with the given file. An empty namespace changes nothing. Call moveLayer afterwards, because
-// the snapshot becomes read-only.
-//
-// One idmapped mount has all layers. It is at the mount point of the root file system, which then covers it.
-// So containerd removes both, also after a crash. Its own idmapped mounts need a process for each container.
+// mapImage changes the mounts of a root file system so that the files of the image keep their owners inside a user
+// namespace. namespace is the path of that namespace; "" changes nothing. The snapshot becomes read-only, so call
+// moveLayer afterwards, which gives the container a writable directory.
 func mapImage(rootfs []*types.Mount, bundle, namespace string) error {
 	if namespace == "" {
 		return nil
@@ -41,10 +38,13 @@ func mapImage(rootfs []*types.Mount, bundle, namespace string) error {
 		m.Options[i] = move.Replace(option)
 	}
 
+	// One idmapped mount has all layers. The root file system is later mounted over it, so containerd removes both,
+	// also after a crash. containerd's own idmapped mounts would need a process for each container.
 	return userns.MountReadOnly(snapshots, point, namespace)
 }
 
-// mapMounts makes runc map the mounts of a bundle that have journal.IDMapOption.
+// mapMounts replaces journal.IDMapOption with runc's option idmap in the mounts of a bundle. The placeholder hides
+// idmap from containerd, which would otherwise check at each start whether runc supports it.
 func mapMounts(bundle string, mounts []specs.Mount) error {
 	isChanged := false
 

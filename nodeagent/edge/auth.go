@@ -20,7 +20,8 @@ func (m match) hasAuth() bool {
 // authenticate checks the login of a client, whose Authorization header is credentials. If the login is refused,
 // authenticate returns a failure or responds.
 func (p *Proxy) authenticate(w *response, req *request, m match, credentials []string) *failure {
-	// A check can wait for long, and the slot in forward is only taken after it.
+	// A check can wait for long, so it counts against the client's limit of open requests. Proxy.forward applies that
+	// limit only after the check.
 	hasSlot := p.requests.tryAcquireClient(req)
 	if !hasSlot {
 		return errTooManyOpen

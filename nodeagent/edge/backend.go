@@ -23,7 +23,8 @@ type backendKey struct {
 	tls     targetTLS
 }
 
-// backend is one port of a service. It outlives tables, and so do its connections.
+// backend is one port of a service. Each update of the edge compiles a new routing table, but backends and their
+// connections are kept.
 type backend struct {
 	backendKey
 	source serviceState
@@ -72,6 +73,7 @@ func (p *Proxy) openBackend(b *backend) {
 }
 
 // update sets the ready pods, and returns those that it removed. version is that of the table of this update.
+// isOnLoopback means that the node itself has a loopback address. Only then may pods have one.
 func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*upstream.Pod {
 	isSameService := isSameRevision(s.service, b.source.service)
 	if isSameService && slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
@@ -94,6 +96,8 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*up
 	// with the access rules of the new one.
 	isOfPreviousApp := func(e *api.Endpoints) bool { return e.Spec.Target.App != settings.Target.App }
 	targets := listReadyTargets(slices.DeleteFunc(slices.Clone(s.endpoints), isOfPreviousApp), port, isOnLoopback)
+
+	// An app that sleeps has no pods until a request wakes it. wakePort is the port that they will have, or 0.
 	wakePort := uint16(settings.WakePorts[port])
 
 	app := new(api.Deref(b.app.Load()))

@@ -45,7 +45,8 @@ func newBodyStore(config Config, files int) *spool.Store {
 	})
 }
 
-// limitBody refuses a body that is announced as too large, and makes others fail when they reach the limit.
+// limitBody refuses a body that is announced as too large, and makes others fail when they reach the limit. A maxBytes
+// of 0 means no limit.
 func (req *request) limitBody(maxBytes int64) *failure {
 	if maxBytes == 0 || req.body == nil {
 		return nil
@@ -74,7 +75,8 @@ func outlastUploader(in *http.Request, closeGrace time.Duration) (context.Contex
 		select {
 		case <-ctx.Done():
 		case <-time.After(closeGrace):
-		case <-ctx.Value(clientConnKey{}).(*clientConn).aborted: // or its memory would be taken from other clients
+		// An aborted connection gets no grace, because its request would keep memory that other clients need.
+		case <-ctx.Value(clientConnKey{}).(*clientConn).aborted:
 		}
 	})
 
@@ -114,7 +116,8 @@ func (p *Proxy) bufferBody(ctx context.Context, req *request, m match, out *http
 		out.GetBody = req.buffer.Open
 	}
 
-	// An HTTP/2 pod that renews its connection refuses the requests that are on their way (RFC 9113, 8.7).
+	// An HTTP/2 pod that renews its connection refuses the requests that are on their way (RFC 9113, 8.7). Keep what
+	// was sent, so that it can be sent again.
 	if m.rule.isHTTP2(req) {
 		req.buffer.Record(maxRecorded)
 	}

@@ -22,8 +22,8 @@ type clientPolicy struct {
 	pool        *x509.CertPool  // nil if the authorities are missing
 	authorities map[string]bool // those in pool, as DER
 	isOptional  bool
-	// tickets only has the keys of session tickets, and rotates them. So a session is resumed
-	// neither at another route, nor after the authorities have changed.
+	// tickets only holds and rotates the keys of TLS session tickets. Each policy has its own keys, so a session cannot
+	// be resumed at another route, or after the authorities have changed.
 	tickets *tls.Config
 }
 
@@ -74,6 +74,7 @@ func (c *clientPolicy) isOutdated(state *tls.ConnectionState, now time.Time) boo
 		return !c.isOptional
 	}
 
+	// The connection stays valid while one chain ends at a trusted authority and has no expired certificate.
 	hasExpired := func(certificate *x509.Certificate) bool { return now.After(certificate.NotAfter) }
 
 	return !slices.ContainsFunc(state.VerifiedChains, func(chain []*x509.Certificate) bool {

@@ -75,6 +75,8 @@ func (w *response) compressResponse(resp *http.Response) (err error) {
 
 	defer w.proxy.encoders.Release(w.match.route.namespace)
 
+	// gzhttp is a middleware, so the copy runs as its handler. Meanwhile w writes to the encoder, the encoder to wire,
+	// and wire to the client.
 	wire := &encodedWriter{ResponseWriter: w.out, control: w.control}
 	vary := w.out.Header()["Vary"]
 	copyResponse := func(encoder http.ResponseWriter, _ *http.Request) {
@@ -108,9 +110,9 @@ func weakenTag(header http.Header) {
 	}
 }
 
-// restoreTags gives the conditions of a request the pod's own entity tags, and reports whether it has changed
-// any. A weak tag fails each If-Match, and the If-None-Match of pods that compare strings. If-Range must fail,
-// because ranges are not compressed.
+// restoreTags undoes weakenTag in the conditions of a request, and reports whether it has changed any. A weak tag would
+// fail each If-Match, and the If-None-Match of pods that compare strings. If-Range is left to fail on purpose: the
+// client has compressed bytes, which an uncompressed range cannot continue.
 func (r *rule) restoreTags(header http.Header) (isChanged bool) {
 	if !api.Deref(r.Compress) {
 		return false

@@ -82,20 +82,22 @@ func (l clientListener) newConn(socket net.Conn, peer netip.Addr, release func()
 	return c
 }
 
-// clientConn is the plain text of a client's TCP connection. It releases its slot when it is closed.
+// clientConn is the plain text of a client's TCP connection. It counts towards the client's limit until it is closed.
 //
-// It hides TLS from net/http, which recognizes HTTP/2 by its preface then, whatever ALPN says. That allows a gate
-// above TLS: one record can open all streams of a connection, with headers that HPACK expands to 8 MB.
+// Its layers are the socket, the gate, the PROXY protocol if expected, and for HTTPS also TLS and the gate again. The
+// gate (limit.Gate) pauses reads while the edge is short of memory. It is needed above TLS too, because one TLS record
+// can open all streams of a connection, with headers that HPACK expands to 8 MB. As a result, net/http does not see
+// TLS, and recognizes HTTP/2 by its preface, whatever ALPN says.
 type clientConn struct {
 	net.Conn
 	socket  net.Conn
 	proxy   *Proxy
-	load    limit.Connection
+	load    limit.Connection // entry in Proxy.clients, which counts the open requests and can abort the connection
 	release func()
 	cancel  context.CancelFunc // ends the requests, also those that wait for their pod
 	aborted wait.Signal        // ends an upload that outlasts the connection
 
-	markUsed       func()      // removes the connection from Proxy.unused, once
+	markUsed       func()      // stops counting it in Proxy.unused, the connections without a request so far
 	startLinger    func()      // runs linger in the background, once
 	isHTTP2        atomic.Bool // false until the first request
 	hasWriteFailed atomic.Bool // of the last write
@@ -171,7 +173,7 @@ func (c *clientConn) abort() {
 		_ = tcp.SetLinger(0)
 	}
 
-	c.socket.Close() // or TLS would wait until it has sent an alert
+	c.socket.Close() // first, because closing TLS would otherwise wait until it has sent an alert
 	_ = c.closeNow()
 	c.aborted.Notify()
 }
@@ -194,9 +196,11 @@ func (c *clientConn) Close() error {
 	return c.closeNow()
 }
 
-// linger closes the connection after the client has, like lingering_close of nginx, or was silent for headerTimeout,
-// or when ctx ends. net/http waits only one second after GOAWAY. A slow HTTP/2 client still sends window updates
-// then, and the kernel would answer them with a reset, which discards the rest of the response.
+// linger discards input until the client closes the connection, is silent for headerTimeout, or ctx ends. Only then
+// does it close the connection, like lingering_close of nginx.
+//
+// net/http closes one second after GOAWAY, when a slow HTTP/2 client still sends window updates. On a closed socket,
+// the kernel would answer them with a reset, which discards the rest of the response.
 func (c *clientConn) linger(ctx context.Context) {
 	defer c.cancel()
 

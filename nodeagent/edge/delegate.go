@@ -9,11 +9,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// delegation has the namespace of a route with hosts, and that of a route which serves some of their paths.
+// delegation is a pair of namespaces. A route in from owns a host, and its rules with delegate pass the requests for
+// some paths on to a route in to, the delegated route.
 type delegation struct{ from, to string }
 
-// selectHosts returns the index in which requests find a route. That of a delegated route is only used by rules
-// with delegate, so the route gets nothing when they are gone.
+// selectHosts returns the host index to which a route belongs. Delegated routes have separate indexes, which only
+// rules with delegate search. So a delegated route gets no requests once those rules are gone.
 func (t *routeTable) selectHosts(r *route) hostIndex {
 	key := delegation{from: r.source.Effective.DelegatedBy, to: r.namespace}
 	if key.from == "" {
@@ -27,8 +28,8 @@ func (t *routeTable) selectHosts(r *route) hostIndex {
 	return t.delegated[key]
 }
 
-// delegate returns the route of the other namespace for a request that the rule has admitted. If it fails or
-// responds, it returns m.
+// delegate returns a match with the delegated route, for a request that the rule of m has admitted. The caller then
+// selects a rule of that route. After a failure or a redirect, delegate returns m unchanged.
 func delegate(w *response, req *request, m match) (match, *failure) {
 	next := req.table.delegated[delegation{from: m.route.namespace, to: m.rule.Delegate}].find(req.host)
 
@@ -40,7 +41,7 @@ func delegate(w *response, req *request, m match) (match, *failure) {
 		return m, errNoRule // whoever answers these gets a certificate for the whole host
 	}
 
-	// The route with the host decides about TLS, but the other one may insist.
+	// The delegated route may require HTTPS, unless the route that owns the host serves only HTTP.
 	canRedirect := req.scheme == "http" && m.route.source.Effective.HTTP != api.HTTPOnly
 	if canRedirect && next.source.Spec.HTTP == api.HTTPRedirect {
 		w.redirectToHTTPS()

@@ -93,7 +93,7 @@ type Proxy struct {
 	responses responses.History
 	accessLog *accessLog
 
-	updateMu sync.Mutex
+	updateMu sync.Mutex // serializes changes of this group; requests read the table without it
 	table    atomic.Pointer[table]
 	routing  Routing // of the table
 	services serviceIndex
@@ -129,9 +129,9 @@ type Proxy struct {
 	gate            *limit.Gate // for reads from clients and pods; paused while memory is freed
 	quicConnections atomic.Int64
 
-	altSvc      []string // value of the header that announces HTTP/3
-	quicOverlap time.Duration
-	resetKeys   atomic.Pointer[api.ResetKeys]
+	altSvc      []string                      // value of the header that announces HTTP/3
+	quicOverlap time.Duration                 // for which the previous edge process may still use the UDP socket
+	resetKeys   atomic.Pointer[api.ResetKeys] // for the stateless resets of QUIC
 	keysChanged wait.Signal
 
 	open       sync.WaitGroup // TCP connections of clients
@@ -144,7 +144,7 @@ func New(config Config) *Proxy {
 	config.Log = cmp.Or(config.Log, hclog.NewNullLogger())
 	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, 30*time.Second)
 
-	// The limits below grow with the number of sockets. budget.go divides the tenths.
+	// The limits below are multiples of a tenth of the sockets. budget.go has how many tenths each use gets.
 	tenth := cmp.Or(config.MaxSockets, detectMaxSockets()) / 10
 	p := &Proxy{
 		config:         config,
@@ -196,6 +196,7 @@ func detectMaxSockets() int {
 
 	memory := min(machine.Totalram*uint64(machine.Unit)/4, uint64(debug.SetMemoryLimit(-1)))
 
+	// Websockets come on top of the ten tenths of MaxSockets, and need file descriptors, too.
 	openable := files.Cur / (10 + webSocketTenths) * 10
 
 	return int(min(openable, memory/bytesPerSocket))

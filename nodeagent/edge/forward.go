@@ -24,6 +24,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 		return delivery{}, failed
 	}
 
+	// Open requests are limited for each client and for each backend, so a request needs a slot of both.
 	slots := p.requests
 	if req.isUpgrade {
 		slots = p.webSockets // upgrades stay open for hours, and would leave no slot for other requests
@@ -45,7 +46,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 	}
 
 	defer slots.release(b)
-	defer s.picker.endDemand()
+	defer s.picker.endDemand() // stops counting the request for autoscaling
 
 	if req.body != nil && !s.picker.mayReach(b) {
 		return s.sent, errAccessDenied // before its body takes a buffer
@@ -57,6 +58,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 	ctx, stopTimeout := withTimeout(ctx, m.rule.timeout)
 	defer stopTimeout()
 
+	// The edge changes the ETag of a response that it compresses. A client that sends such a tag has a compressed copy.
 	hasCompressedCopy := m.rule.restoreTags(req.in.Header)
 
 	out := m.rule.buildRequest(req)
@@ -111,7 +113,8 @@ func withTimeout(ctx context.Context, timeout time.Duration) (_ context.Context,
 // selectBackend chooses the service, and returns the ID of the client's pod if a cookie names one.
 func (r *rule) selectBackend(req *request) (_ *backend, stickyID string) {
 	if r.cookie != "" {
-		// The name of the cookie changes when the rule gets another service, so all count.
+		// The name of the cookie changes when the rule gets another service. So all sticky cookies are tried, beginning
+		// with those that have the current name.
 		for _, cookie := range slices.Concat(req.in.CookiesNamed(r.cookie), req.in.Cookies()) {
 			for _, s := range r.services {
 				b := req.table.backends[s.backend]
@@ -171,7 +174,7 @@ func (r *rule) buildRequest(req *request) *http.Request {
 	}
 
 	if out.Header["User-Agent"] == nil {
-		out.Header["User-Agent"] = nil // or net/http would add its own
+		out.Header["User-Agent"] = nil // without the key, net/http would add its own
 	}
 
 	return out

@@ -41,7 +41,9 @@ func (t *routeTable) canAsk(namespace string, service objectName) bool {
 	return service.namespace == namespace || (shared != nil && api.IsAuthFor(shared, namespace))
 }
 
-// askAuthService is forward auth. Only a status from 200 to 299 lets the request pass.
+// askAuthService implements forward auth: another service decides about each request, and only its status from 200 to
+// 299 lets the request pass. credentials is the client's Authorization header. The result is also nil if the client has
+// been sent a refusal or a redirect.
 func (p *Proxy) askAuthService(ctx context.Context, w *response, req *request, m match, credentials []string) *failure {
 	auth := m.rule.Auth
 
@@ -188,8 +190,8 @@ func buildAuthRequest(ctx context.Context, req *request, path string, credential
 	return out, nil
 }
 
-// buildSignInURL returns sign_in with the parameter rd, which leads back. For a path it is a path, too, which login
-// pages accept without a list of domains.
+// buildSignInURL returns the rule's sign_in URL with the parameter rd, which leads back to the requested page. If
+// sign_in is only a path, so is rd: login pages accept that without a list of allowed domains.
 func buildSignInURL(req *request, target string) string {
 	signIn, err := url.Parse(target)
 	if err != nil || signIn.Query().Has("rd") {

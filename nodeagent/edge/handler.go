@@ -76,14 +76,16 @@ func (p *Proxy) serve(w *response, req *request) (sent delivery, failed *failure
 
 	failed = admitToHost(w, req, m.route)
 
-	// A delegated request takes a second round, with the route of the other namespace.
+	// A rule can delegate a request to a route of another namespace. The loop then runs again with that route.
 	for failed == nil && !w.hasBegun() {
 		// A newer server has added a protection. Serving the route without it would make it public.
 		if m.route.isUnknown {
 			return sent, errUnknownProtection
 		}
 
-		credentials := req.in.Header["Authorization"] // it may be an identity header
+		// Identity headers tell pods who the user is, so those from the client are removed. Authorization may be one of
+		// them, and is saved first for the authentication below.
+		credentials := req.in.Header["Authorization"]
 		req.table.removeIdentityHeaders(m.route, req.in.Header)
 
 		m.rule, failed = m.route.selectRule(req, m.delegator != nil)

@@ -38,8 +38,8 @@ const (
 // clients need one more round trip.
 var unverifiedHandshakes = ratelimit.Rate{Burst: 20, Interval: 50 * time.Millisecond}
 
-// setResetKeys makes HTTP/3 start again if the keys are new. They arrive with the first certificate,
-// so that ends no connection.
+// setResetKeys sets the keys for QUIC's stateless resets (RFC 9000, 10.3), and restarts HTTP/3 if they are new. They
+// arrive with the first certificate, so there is no connection yet that the restart could end.
 func (p *Proxy) setResetKeys(keys api.ResetKeys) {
 	if keys != (api.ResetKeys{}) && keys != api.Deref(p.resetKeys.Load()) {
 		p.resetKeys.Store(&keys)
@@ -187,9 +187,9 @@ func (p *Proxy) withQUICConnection(ctx context.Context, c *quic.Conn) context.Co
 
 // newPacketGate returns the function that applies backpressure to the reader of QUIC packets.
 //
-// The gate alone would pause too late: quic-go queues packets for other goroutines, and they take memory only when
-// those run. So if there are enough connections to fill the memory, the reader yields the CPU after each batch.
-// That makes a crash unlikely, not impossible.
+// p.gate pauses all reads while memory is freed. It alone would pause too late: quic-go queues packets for other
+// goroutines, and they take memory only when those run. So if there are enough connections to fill the memory, the
+// reader yields the CPU after each batch. That makes a crash unlikely, not impossible.
 func (p *Proxy) newPacketGate() func(packets int) {
 	const bytesOfAllStreams = 2 << 20 // of one connection; a single packet can open them
 

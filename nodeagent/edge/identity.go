@@ -10,12 +10,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// A pod cannot see which rule has admitted a request. So the headers in auth.headers of a rule are removed in all
-// rules of its route, and in all other routes to the same apps.
+// Identity headers are those in auth.headers of a rule: they tell the pod who has logged in. A pod cannot see which
+// rule has admitted a request, so they are removed in all rules of the route, and in all other routes to its apps.
 
-// identityIndex has the apps that take a header for the result of a login. The key is their namespace, and the
-// header as foldHeaderName returns it. Sets of headers for each route would grow with the square of a team's rules,
-// and delay the updates of all routes.
+// identityIndex has the set of apps that trust each identity header. The key is their namespace, and the header as
+// foldHeaderName returns it. All routes share one index, because a set of headers for each route would grow with the
+// square of a team's rules, and delay the updates of all routes.
 type identityIndex map[objectName]map[string]bool
 
 // indexIdentityHeaders sets identity and hasIdentity of the table, and identity and apps of its routes.
@@ -30,6 +30,7 @@ func (t *routeTable) indexIdentityHeaders(services serviceIndex) {
 		for _, rule := range r.rules {
 			var apps []string
 			for _, s := range slices.Concat(rule.services, rule.mirrors) {
+				// A backend that is a URL has no app, so its host:port stands for one.
 				app := services.find(s.backend.service).findSettings().Target.App
 				apps = append(apps, cmp.Or(app, s.backend.outside))
 			}
@@ -73,7 +74,8 @@ func (t *table) removeIdentityHeaders(r *route, header http.Header) {
 	}
 }
 
-// isIdentityHeader reports whether pods of a route take a header with a folded name for the result of a login.
+// isIdentityHeader reports whether the pods of a route trust a header to say who has logged in. name is a result of
+// foldHeaderName.
 func (t *table) isIdentityHeader(r *route, name string) bool {
 	apps := t.identity[objectName{r.namespace, name}]
 	isTrusting := func(app string) bool { return app != "" && apps[app] }

@@ -19,7 +19,8 @@ type memoryLimit struct {
 
 // newMemoryLimit returns the thresholds for a process that the kernel kills at twice MaxMemory.
 func newMemoryLimit(config Config) memoryLimit {
-	// The collector keeps a healthy proxy below GOMEMLIMIT, so garbage alone never exceeds it.
+	// The process runs with this GOMEMLIMIT, see Config.MaxMemory. The collector keeps a healthy proxy below it, so a
+	// larger heap is never due to garbage alone.
 	goMemLimit := config.MaxMemory * 3 / 2
 	socketAllowance := config.MaxMemory / 8
 

@@ -90,7 +90,7 @@ func (m *metrics) add(entry *logEntry, isUpgrade bool) {
 	}
 }
 
-// formatCode returns the label of a status. Unregistered ones share a label such as 5xx, or a pod
+// formatCode returns the label of a status. Unregistered ones share a label such as 5xx. Otherwise a pod
 // could create 800 series for each of its services.
 func formatCode(status int) string {
 	if http.StatusText(status) == "" && status != statusClientClosed {
@@ -184,7 +184,8 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 			target.App = sent.backend.appName()
 		}
 
-		status := cmp.Or(api.Deref(failed).status, w.status) // a response that breaks off has begun with another one
+		// A response that breaks off has already sent a status such as 200, so the status of the failure comes first.
+		status := cmp.Or(api.Deref(failed).status, w.status)
 		p.traffic.Add(target, status, entry.Seconds, w.status != http.StatusSwitchingProtocols)
 		p.recordResponse(w.match.route, req, sent, w.status, failed)
 	}

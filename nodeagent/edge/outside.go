@@ -24,7 +24,7 @@ const loopHeader = "Cdn-Loop"
 // compileURL makes the server of a rule's url its only backend.
 func (r *rule) compileURL(owner *route) {
 	target, err := api.ParseTargetURL(r.URL)
-	if err != nil { // of a later version
+	if err != nil { // a later version of the server has accepted the URL
 		target = &url.URL{}
 	}
 
@@ -39,8 +39,9 @@ func (r *rule) compileURL(owner *route) {
 	r.loopID = fmt.Sprintf("clusterd-%08x", crc32.ChecksumIEEE([]byte(owner.source.Meta.UID+r.key)))
 }
 
-// markOutbound refuses a request that the rule has sent outside before, and marks all others. A load balancer
-// in front of the edge does not look like an address of the cluster.
+// markOutbound detects loops: it refuses a request that the rule has sent outside before, and marks all others.
+// checkOutside cannot prevent every loop, because the url may lead to a load balancer in front of the edge, whose
+// address does not belong to the cluster.
 func (r *rule) markOutbound(header http.Header) *failure {
 	if r.URL == "" {
 		return nil

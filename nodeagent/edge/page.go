@@ -52,6 +52,7 @@ func (p *Proxy) fetchErrorPage(req *request, r *rule, status int) (_ http.Header
 		return nil, "", errServiceMissing
 	}
 
+	// The fetch counts against the backend's limit of concurrent requests.
 	hasSlot := p.requests.tryAcquire(b, backendShare)
 	if !hasSlot {
 		return nil, "", errOverloaded
@@ -61,6 +62,7 @@ func (p *Proxy) fetchErrorPage(req *request, r *rule, status int) (_ http.Header
 
 	picker := p.newPicker(req.client)
 
+	// Any pod will do: there is no sticky session, and no failed pod to avoid.
 	pod, err := picker.pickPod(b, "", nil)
 	if err != nil {
 		return nil, "", err

@@ -30,8 +30,8 @@ const (
 func (r *route) selectRule(req *request, isDelegated bool) (*rule, *failure) {
 	selected, failed := r.matchPath(req)
 
-	// With another path, a request that replaces or deletes could hit another file. A delegated one was admitted
-	// with the path that it has.
+	// Merging changes the path, so a request that replaces or deletes could hit another file. A request that another
+	// route has delegated to this one must also keep its path, because it was admitted with that path.
 	isHarmless := isSafeMethod(req.in.Method) || req.in.Method == http.MethodPost
 	if failed != errAmbiguousPath || !isHarmless || isDelegated || !strings.Contains(req.url.Path, "//") {
 		return selected, failed
@@ -42,8 +42,8 @@ func (r *route) selectRule(req *request, isDelegated bool) (*rule, *failure) {
 	return r.matchPath(req)
 }
 
-// matchPath finds the one rule that all readings of the path select. It changes the path only by resolving its
-// literal dot segments.
+// matchPath finds the one rule that all readings of the path select. A reading is the path as one kind of server would
+// understand it. matchPath changes the path only by resolving its literal dot segments.
 func (r *route) matchPath(req *request) (*rule, *failure) {
 	readings := []string{req.url.Path}
 	if !isPlainPath(&req.url) {
@@ -90,10 +90,12 @@ func (r *route) matchPath(req *request) (*rule, *failure) {
 // did not count. Express and ASP.NET serve /admin for /ADMIN/.
 func (r *route) missesProtection(req *request, selected *rule, readings []string) bool {
 	for _, other := range r.rules {
+		// The first matching rule wins, so only those before the selected one could apply instead.
 		if other == selected {
 			break
 		}
 
+		// Only a rule that refuses some clients has a case-insensitive matcher.
 		if other.folded == nil {
 			continue
 		}

@@ -94,8 +94,8 @@ func detectTextType(text string) string {
 // healthPath tells a load balancer whether to send requests to this node.
 const healthPath = "/healthz"
 
-// serveWithoutRoute answers a request whose host has no route. Only a health check that names no
-// host succeeds, or the monitor of a deleted route would stay green.
+// serveWithoutRoute answers a request whose host has no route. Only a health check without a host name succeeds.
+// Otherwise the monitor of a deleted route would stay green.
 func (p *Proxy) serveWithoutRoute(w *response, req *request) *failure {
 	host := &url.URL{Host: req.in.Host}
 
@@ -115,6 +115,8 @@ func (p *Proxy) serveWithoutRoute(w *response, req *request) *failure {
 }
 
 // writeHeader adds the headers of the edge and the rule, and begins the response.
+// The route that owns a host can delegate paths to a route in another namespace. match.delegator is then the owner's
+// match, and its settings are applied last, so that they win.
 func (w *response) writeHeader(status int) {
 	header := w.out.Header()
 	host := cmp.Or(w.match.delegator, &w.match).route // the route with the host decides about TLS

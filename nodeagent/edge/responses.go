@@ -51,7 +51,8 @@ func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
 	return answer
 }
 
-// addSilence adds the silence of one pod to the item of its revision.
+// addSilence adds the silence of one pod, which is how long it has refused or not answered requests, to the item of its
+// revision.
 func addSilence(items []api.Responses, pod api.Responses) []api.Responses {
 	for i, item := range items {
 		if item.Object == pod.Object && item.Revision == pod.Revision {
@@ -60,12 +61,15 @@ func addSilence(items []api.Responses, pod api.Responses) []api.Responses {
 		}
 	}
 
-	return slices.Insert(items, 0, pod) // servers accept only the first revisions
+	return slices.Insert(items, 0, pod) // at the front, because servers accept only the first revisions of an app
 }
 
-// recordAttempt counts the result of an attempt for the revision of its pod, if it says something about that.
+// recordAttempt counts the result of an attempt for the revision of its pod, unless the result says nothing about that
+// revision.
 func (s *sender) recordAttempt(ctx context.Context, began time.Time, resp *http.Response, err error) {
-	if s.sent.retries > 0 || s.sent.backend.outside != "" { // a retry has failed elsewhere, and is no random request
+	// Revisions are compared on randomly assigned requests. A retry is not one, because it has already failed at
+	// another pod. A target outside the cluster has no revision.
+	if s.sent.retries > 0 || s.sent.backend.outside != "" {
 		return
 	}
 
@@ -95,7 +99,8 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 	case failed != nil && failed != errDraining && isServerError(failed.status):
 		result.Failure = describeFailure(req, sent, 0, api.Reason(failed.reason))
 
-		// A client can choose a request that takes too long, or that breaks the connection.
+		// A general failure counts for all paths of the route. Timeouts and broken connections are not general, because
+		// a client can cause them by its choice of request.
 		if failed != errTimeout && failed.reason != errPodFailed.reason {
 			result.Failure.IsGeneral = true
 		}

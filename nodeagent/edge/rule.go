@@ -118,6 +118,7 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 		r.compileURL(route)
 	}
 
+	// The empty rule serves everybody, so this asks whether r refuses any client.
 	if r.isStricterThan(&rule{}) {
 		r.folded = compileFoldedMatcher(path)
 	}
@@ -205,6 +206,7 @@ func (r *rule) buildLocation(req *request) string {
 	if to.Port != nil {
 		port = strconv.Itoa(*to.Port)
 	} else if to.Scheme != "" {
+		// The port of the request belongs to its old scheme. Use the default port of the new one.
 		port = ""
 	}
 

@@ -17,6 +17,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
+// A request is admitted once, with the routing table of its arrival (req.table): its route checks the client, and
+// removes identity headers, which apps trust to say who has logged in. The table may be replaced while the request
+// waits, such as for an app that sleeps with zero pods. So the sender checks that the admission still holds for the pod
+// that it picks.
+
 // delivery is where a request was sent. It is zero for a request that the edge answers itself.
 type delivery struct {
 	backend *backend

@@ -121,15 +121,16 @@ func serveTCP(ctx context.Context, server *http.Server, l net.Listener) error {
 	return nil
 }
 
-// shutDown waits until all TCP connections are closed, or closes them after the timeout. Those that linger then
-// are closed when ctx ends.
+// shutDown waits until all TCP connections are closed, or closes them after ShutdownTimeout. Connections in a lingering
+// close, which discard input until their client hangs up, remain until ctx ends.
 func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 	ctx, cancel := context.WithTimeout(ctx, p.config.ShutdownTimeout)
 	defer cancel()
 
 	awaitGroup(ctx, &p.open, p.closeNotice)
 
-	// Shutdown would drop the first request of a slow client. Clients repeat a request only on a reused connection.
+	// Wait for the connections that have had no request yet. Shutdown would drop the first request of a slow client,
+	// and clients retry a request only if it has failed on a reused connection.
 	awaitGroup(ctx, &p.unused, p.headerTimeout)
 
 	_ = server.Shutdown(ctx)
@@ -164,8 +165,8 @@ func (t *table) selectClientShare(a netip.Addr) int {
 	return clientShare
 }
 
-// admitConnection takes a slot for a connection. It returns the function that releases the
-// slot, or nil if the peer has its share, in percent.
+// admitConnection takes a slot for a connection. It returns the function that releases the slot, or nil if the peer has
+// used up its share of the slots. share is a percentage.
 func (p *Proxy) admitConnection(peer netip.Addr, share int) (release func()) {
 	key := limit.ClientKey(peer)
 

@@ -17,8 +17,9 @@ type serviceState struct {
 	endpoints []*api.Endpoints
 }
 
-// findSettings returns the spec of the newest slice. The others differ from it only while a change arrives. The
-// service comes from another watch, so its app counts only without slices.
+// findSettings returns the settings of a service from its newest endpoint slice. The other slices differ from it only
+// while a change arrives. The Service object arrives separately, so the app that it names is used only if there is no
+// slice.
 func (s serviceState) findSettings() api.EndpointsSpec {
 	if len(s.endpoints) == 0 {
 		return api.EndpointsSpec{Target: api.EndpointsTarget{App: api.Deref(s.service).Effective.App}}

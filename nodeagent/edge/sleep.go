@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	// defaultHold is how long a request waits for a sleeping app. A longer timeout of its rule raises that, up to
-	// maxHold. The request keeps its slots meanwhile, which bounds their number.
+	// defaultHold is how long the edge holds a request for a sleeping app, which is one that has scaled to zero. A
+	// longer timeout of its rule raises that, up to maxHold. A held request still counts against the limits of
+	// concurrent requests, which bounds how many are held.
 	defaultHold = 30 * time.Second
 	maxHold     = 5 * time.Minute
 	// minConnectDelay is the first delay between two tries to reach a pod that does not listen yet.
@@ -73,6 +74,8 @@ func (p *podPicker) tryWhenAwake(ctx context.Context, b *backend, ruleTimeout ti
 
 		p.beginDemand(b)
 
+		// Without a ready pod, wait for one, and let WaitForWakes report the service. Otherwise there is a pod that may
+		// not listen yet, so poll it.
 		if b.scaling.waitlist.IsHolding() {
 			b.scaling.waitlist.Wait(ctx, p.proxy.held.Notify)
 		} else {

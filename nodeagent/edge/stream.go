@@ -14,7 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
-// minReadAhead is the size of responses that fit into the buffers of the kernel.
+// minReadAhead is the size up to which a response fits into the buffers of the kernel, and so needs no readAhead.
 const minReadAhead = 64 << 10
 
 // Inform passes on an informational response of the pod. The server sends 100 Continue itself.
@@ -27,6 +27,7 @@ func (w *response) Inform(status int, interim http.Header) {
 	removeHopHeaders(interim)
 	changeHeaders(interim, w.match.rule.ResponseHeaders)
 
+	// The route that owns the host has passed this request to another namespace. Its header rules apply last.
 	if w.match.delegator != nil {
 		removeHostHeaders(interim)
 		changeHeaders(interim, w.match.delegator.rule.ResponseHeaders)
@@ -50,8 +51,8 @@ func (w *response) Inform(status int, interim http.Header) {
 	maps.Copy(header, final)
 }
 
-// relay sends the response of a pod to the client, or the rule's error page for its status. hasCompressedCopy is
-// the result of restoreTags.
+// relay sends the response of a pod to the client, or the rule's error page for its status. hasCompressedCopy means
+// that the request had the ETag of a response which the edge has compressed, see restoreTags.
 func (w *response) relay(resp *http.Response, pod *upstream.Pod, hasCompressedCopy bool) error {
 	hasPage := w.tryErrorPage(resp.StatusCode, resp.Header)
 	if hasPage {

@@ -46,8 +46,9 @@ type routeTable struct {
 	backendsOf map[objectName][]*backend // by service
 
 	delegated  map[delegation]hostIndex
-	sharedAuth map[objectName]*api.Service
+	sharedAuth map[objectName]*api.Service // services that other namespaces may use for forward auth
 
+	// Identity headers tell an app who has logged in (auth.headers), so clients must not be able to set them.
 	identity    identityIndex
 	hasIdentity map[string]bool // the namespaces in identity
 }
@@ -195,7 +196,8 @@ func (t *routeTable) addBackends(namespace string, r *rule, previous *routeTable
 
 	add(r.errorPage)
 
-	// A backend reports demand, and would keep the app of another team awake.
+	// An auth service that the route may not use gets no backend. A backend reports demand, and would keep the app of
+	// another team from scaling to zero.
 	if t.canAsk(namespace, r.authService.service) {
 		add(r.authService)
 	}
@@ -266,9 +268,9 @@ type proxies struct {
 	cluster netpolicy.Gate
 }
 
-// contains reports whether a is a trusted proxy. The network of a load balancer often contains the
-// nodes, and every pod has its node's address at other edges. So a node needs an entry of its own,
-// and a pod one within the network of pods.
+// contains reports whether a is a trusted proxy. The network of a load balancer often contains the nodes, and every pod
+// has its node's address at other edges. So a node is trusted only if an entry is exactly its address, and a pod only
+// if the entry is no wider than the network of pods.
 func (p proxies) contains(a netip.Addr) bool {
 	return slices.ContainsFunc(p.listed, func(entry netip.Prefix) bool {
 		if !entry.Contains(a) {

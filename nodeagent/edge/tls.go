@@ -31,7 +31,7 @@ type tlsPolicy struct {
 	hsts       string        // value of Strict-Transport-Security; empty for none
 }
 
-// compileTLSPolicy converts the settings of a route, which still has its previous policy.
+// compileTLSPolicy returns the policy for the current settings of a route. r.tls still has the previous policy.
 func compileTLSPolicy(r *route) tlsPolicy {
 	spec := api.Deref(r.source.Effective.TLS)
 
@@ -57,7 +57,7 @@ func (p *Proxy) newTLSConfig(protocols ...string) *tls.Config {
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		policy := api.Deref(p.table.Load().findTLSRoute(hello.ServerName)).tls
 		if policy.minVersion <= config.MinVersion && policy.clients == nil {
-			return nil, nil
+			return nil, nil // the default configuration applies
 		}
 
 		strict := p.newDefaultTLSConfig(protocols)
@@ -101,8 +101,8 @@ func (t *table) findTLSRoute(serverName string) *route {
 	return nil
 }
 
-// checkConnection refuses a request on a TLS connection that was opened for another route, or before the
-// route got its requirements. The handshake is not enough, because connections outlive tables.
+// checkConnection refuses a request on a TLS connection that was opened for another route, or before the route got
+// its requirements. The handshake is not enough, because connections stay open when routes change.
 func checkConnection(w http.ResponseWriter, req *request, r *route) *failure {
 	state := req.in.TLS
 	if state == nil {
@@ -111,7 +111,8 @@ func checkConnection(w http.ResponseWriter, req *request, r *route) *failure {
 
 	policy := r.tls
 
-	// A client without a server name can be asked for no route's client certificate.
+	// With a default host, clients that send no server name (SNI) are routed by their Host header. Routes with client
+	// certificates are excluded, because the handshake could not know that it had to ask for one.
 	serverName := state.ServerName
 	if serverName == "" && req.table.defaultHost != "" && policy.clients == nil {
 		serverName = req.host

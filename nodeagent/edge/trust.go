@@ -10,8 +10,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/basicauth"
 )
 
-// trust is a compiled api.Trust. A reference that is missing in one of its maps cannot be used, and the requests
-// that depend on it must fail.
+// trust is a compiled api.Trust: the CA certificates and basic auth users of a route, by the reference to their secret
+// or config. A reference that is missing in one of its maps cannot be used, and the requests that depend on it must
+// fail.
 type trust struct {
 	source api.Trust
 	cas    map[string]*x509.CertPool // a pool keeps its pointer until its certificates change

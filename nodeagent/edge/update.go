@@ -23,9 +23,10 @@ type State struct {
 type Settings struct {
 	Network api.NetworkSpec
 	Access  *netpolicy.Gate // may be nil
-	// ProbeAddresses are those of the other nodes, by name. The proxy takes no node without one for dead.
+	// ProbeAddresses are the addresses at which the proxy checks the other nodes, by name. A node without one is never
+	// considered dead.
 	ProbeAddresses map[string]netip.Addr
-	// Cluster has the addresses to which no url of a rule may lead. Without any, all are refused.
+	// Cluster has the addresses to which no url of a rule may lead. If it is empty, every url is refused.
 	Cluster []netip.Prefix
 	// IsDraining makes the health checks of load balancers fail. Routes are still served.
 	IsDraining bool
@@ -142,7 +143,10 @@ func (p *Proxy) releaseUnused(previous, next *table) (removed []*upstream.Pod) {
 	for key, b := range previous.backends {
 		if next.backends[key] == nil {
 			removed = append(removed, b.pods.List()...)
-			b.scaling.update(false, 0, false) // its held requests follow their routes
+
+			// The backend stops reporting demand, and stops holding requests for a sleeping app. The requests that it
+			// has held follow their routes.
+			b.scaling.update(false, 0, false)
 		}
 	}
 

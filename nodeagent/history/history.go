@@ -26,6 +26,7 @@ const (
 )
 
 // Store keeps the history of one node. Use New.
+// A step is the period that one record covers: 30 seconds in the fine journal, and five minutes in the coarse one.
 type Store struct {
 	fine, coarse *journal
 	reading      chan struct{} // admits one read, so that many clients cannot take the node's cores

@@ -34,7 +34,8 @@ const (
 	fileFormat = "%d_%d"
 )
 
-// journal keeps the encoded records of one length of steps, in a file for each hour.
+// journal keeps encoded records in a file for each hour. A record has the measurements of one step, an interval of
+// fixed length. add queues records in memory, save moves them to the disk, and read returns them from both places.
 type journal struct {
 	dir      string // empty: nothing is saved
 	step     time.Duration
@@ -168,7 +169,9 @@ func (j *journal) write(hour int64, frames []byte) error {
 	case i == len(files)-1:
 		target = files[i]
 		files = files[:i]
-	default: // with a new file each time, a clock that jumps back and forth would push out the week
+	default:
+		// The clock has jumped to an hour that has a file already. That file is reused: with a new one for each jump, a
+		// clock that jumps back and forth would soon reach maxFiles and push out the history.
 		if err := os.Rename(j.pathOf(files[i]), j.pathOf(target)); err != nil {
 			return err
 		}
@@ -222,7 +225,8 @@ func appendDurably(path string, data []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// read yields the records that end after start and until end, and some others. Each is valid until the next.
+// read yields at least the records that end after start and until end, so the caller must filter them. Each is valid
+// only until the next, because they share a buffer.
 func (j *journal) read(start, end time.Time) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		unsaved := j.listUnsaved() // before the files, or a record that is being saved would be in neither

@@ -12,6 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 )
 
+// A step is one interval of measurement, see series.Step. A subject is an app or a route. The edge is the node's
+// ingress proxy, which counts the requests.
+
 const (
 	// maxSubjects is how many apps and routes with requests a step keeps.
 	maxSubjects = 2000
@@ -22,7 +25,8 @@ const (
 	maxPeriod = series.Step * 3 / 2
 )
 
-// Flags of a record.
+// Flags of a record. hasEdge means that the node has counted requests, and lacksUsage that the resource usage of apps
+// is missing.
 const (
 	hasEdge       = 1 << iota
 	lacksEntries  // subjects without requests may have had some

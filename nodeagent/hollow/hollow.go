@@ -55,13 +55,13 @@ type Config struct {
 	Has     api.Resources  // default: 8 cores, 16Gi and 250 pods
 	Address string         // of the node; default: 127.0.0.1
 	Logs    string         // directory of container logs; empty: logs are not kept
-	Lease   string         // file of the run lease; empty: kept in memory
+	Lease   string         // file of the run lease, the timed permission to run pods; empty: kept in memory
 	// Contents is the directory for configs and secrets. Empty: they are kept in memory.
 	Contents string
 	Servers  []string    // API servers (host:port) to open tunnels to, with TLS
 	TLS      *tls.Config // nil: no tunnels
 	Idle     bool        // ignore the pods that are assigned to the node
-	Array    *Array      // behind all volume drivers; nil: one for this node alone
+	Array    *Array      // simulated storage array behind all volume drivers; nil: one for this node alone
 	Zone     string      // of the node for volume drivers; empty: they have no topology
 	// ImitatesWorkloads makes containers with ordinary images do what their pod expects: the main containers
 	// of jobs and init containers succeed, and all others serve. Otherwise only the image decides.
@@ -93,7 +93,8 @@ type Node struct {
 	ProxyPause Pause
 	// Backlog makes all pods look as if connections wait to be accepted.
 	Backlog atomic.Bool
-	// Client, unless it is 0, numbers the connection that occupies all pods, so that their checks time out.
+	// Client, unless it is 0, simulates a client whose connection keeps all pods busy, so that their health checks time
+	// out. The value identifies that connection.
 	Client atomic.Uint32
 	// Check, unless it is nil, must succeed for network checks of pods to pass. Set it before the first pod.
 	Check func() error

@@ -121,7 +121,7 @@ func (m *Member) Run(ctx context.Context) error {
 }
 
 // keepCertificateRenewed renews the node's certificate before it expires. If another machine has joined with
-// its name, the other nodes of the process keep running.
+// its name, the cluster refuses that. The refusal is only logged, so that the other nodes of the process keep running.
 func (m *Member) keepCertificateRenewed(ctx context.Context) error {
 	refusal := m.id.KeepRenewed(ctx, m.renewCertificate, func(err error) {
 		m.log.Warn("certificate not renewed", "error", err)

@@ -12,7 +12,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
-// Place is the name under which a disk has the file of a volume.
+// This file simulates the move of a volume to another node. The source copies the volume in rounds while pods use it.
+// Once no pod mounts it, the source seals it against new mounts and copies the rest. On the target, the copy goes from
+// Moving to Received to Usable. The only content of a simulated volume is its number of writes.
+
+// Place is the stage of a move that a volume is in. On a real disk, the name of the volume's file shows it.
 type Place int
 
 const (
@@ -67,7 +71,8 @@ func (s *Storage) FreeSpace() (int64, error) {
 	return max(free, 0), nil
 }
 
-// change changes the volume that is in a place, and returns it.
+// change applies a function to a volume under s.mu, and returns the result. A volume in another place counts as
+// missing.
 func (s *Storage) change(id string, place Place, change func(*Volume) error) (Volume, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -77,7 +77,7 @@ func (n *Network) findFreeAddress() (netip.Addr, bool) {
 		ip = n.last.Next()
 	}
 
-	// Among more candidates than used addresses, one is free unless the subnet is full.
+	// At most len(used) candidates are taken, so this many attempts find a free address unless the subnet is full.
 	for range len(used) + 2 {
 		if !n.subnet.Contains(ip) {
 			ip = first
@@ -126,6 +126,7 @@ func (n *Network) hasAddress(ip string) bool {
 	return false
 }
 
+// reboot simulates a reboot of the node: the pods lose their sandboxes, but keep their addresses.
 func (n *Network) reboot() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

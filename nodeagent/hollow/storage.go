@@ -21,14 +21,14 @@ type Volume struct {
 	Size   int64 // bytes
 	IsUsed bool  // a pod has mounted it, so it is not empty
 	Writes int64 // its content, see Storage.Write
-	Place  Place
+	Place  Place // whether pods can use the data, or it is part of a move between nodes
 
 	Damage        string
 	SpacePercent  int
 	InodesPercent int
 }
 
-// Storage simulates the node's disk for volumes. Like the real one, it decides nothing.
+// Storage simulates the node's disk for volumes. Like the real one, it leaves all decisions to the agent.
 type Storage struct {
 	// Mounted is called when a pod gets a volume, with its state before that. May be nil.
 	Mounted func(p *api.Pod, name, id string, before Volume)
@@ -100,7 +100,7 @@ func (s *Storage) Mount(_ context.Context, p *api.Pod) (map[string]string, error
 	}
 
 	for name, id := range p.Spec.VolumeIDs {
-		if p.Spec.VolumeDrivers[name] != "" {
+		if p.Spec.VolumeDrivers[name] != "" { // a CSI volume is not on this disk
 			continue
 		}
 
@@ -123,6 +123,7 @@ func (s *Storage) Mount(_ context.Context, p *api.Pod) (map[string]string, error
 }
 
 // Fill lets write create the files, which simulated volumes do not keep.
+// So its first result, whether the directory already had files, is always false.
 func (s *Storage) Fill(_ context.Context, _ *api.Pod, c api.ImageCopy, write func(dir string) error) (bool, error) {
 	if err := write("/hollow/" + c.Mount.Source(c.Target)); err != nil {
 		return false, err

@@ -72,6 +72,8 @@ func (l *leases) adopt(sandboxes string) error {
 	for _, uid := range uids {
 		dir := filepath.Join(sandboxes, uid)
 
+		// The sandbox ProbeUID answers the probes of other nodes, and is not a pod. A sandbox that is not pinned lacks
+		// the mounts of its namespaces, as after a reboot.
 		_, isKnown := l.Pods[uid]
 		if isKnown || uid == ProbeUID || !isPinned(dir) {
 			continue
@@ -118,6 +120,7 @@ func findPodAddress(uid string, subnet netip.Prefix) (netip.Addr, error) {
 		return netip.Addr{}, err
 	}
 
+	// Connecting a pod adds a permanent neighbour entry with the pod's address.
 	for _, neighbour := range neighbours {
 		if ip := addrOf(neighbour.IP); neighbour.State == netlink.NUD_PERMANENT && subnet.Contains(ip) {
 			return ip, nil

@@ -22,6 +22,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
 
+// To assert a part of the network is to compare it with the kernel's state, and to repair what differs. assertMesh
+// does so for the mesh, which connects this node to the other nodes (its peers). assertLocal runs after it, because it
+// installs the routes that the mesh has computed.
+
 const (
 	eventDelay     = 20 * time.Millisecond // a flush causes many events, which are handled together
 	assertInterval = 30 * time.Second      // without events
@@ -56,7 +60,7 @@ func (n *Network) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// watchFirewall requests an Assert whenever another program has changed the table, until ctx ends.
+// watchFirewall requests an Assert whenever another program has changed our nftables table, until ctx ends.
 func (n *Network) watchFirewall(ctx context.Context) {
 	loop := nft.RepairLoop{
 		Watch:     n.mesh.firewall.watch,
@@ -144,6 +148,7 @@ func (n *Network) watchLinks(ctx context.Context) error {
 	onlyPods := false
 	for {
 		isSubscribed := true
+		// isOfPod is also set for other events that cannot influence the paths to other nodes.
 		isOfPod := false
 		delay := eventDelay
 
@@ -158,7 +163,7 @@ func (n *Network) watchLinks(ctx context.Context) error {
 			isOfPod = event.LinkAddress.IP.IsLinkLocalUnicast()
 		case event, isOpen := <-changes.routes:
 			isSubscribed = isOpen
-			isOfPod = event.Protocol == protocol || event.Family == unix.AF_INET6 // no influence on paths
+			isOfPod = event.Protocol == protocol || event.Family == unix.AF_INET6 // our own, or IPv6
 		case <-ticker.C:
 			delay = 0
 		case <-n.wake:
@@ -266,7 +271,7 @@ func (n *Network) assertPods() (want []route, err error) {
 	}
 
 	var errs []error
-	for uid, l := range n.leases.Pods {
+	for uid, l := range n.leases.Pods { // the addresses that are assigned to pods
 		if l.isHostNetwork() {
 			continue
 		}
@@ -314,7 +319,7 @@ func (n *Network) assertPod(uid string, ip netip.Addr, link *netlink.LinkAttrs) 
 		// The node stays ready, because a pod with NET_ADMIN can cause this error.
 		if err := n.configureIPv6(uid, ip, link); err != nil {
 			n.log.Warn("IPv6 of a pod not configured", "uid", uid, "error", err)
-			addresses = addresses[:1]
+			addresses = addresses[:1] // only IPv4 gets a route
 		}
 	}
 

@@ -89,7 +89,8 @@ func (f *firewall) isIntact() bool {
 	return ok && err == nil && f.isProgrammed()
 }
 
-// assert updates the sets. It replaces the table if that is damaged or needs other rules.
+// assert updates the sets. It replaces the table if that is damaged or needs other rules. peers are the other nodes,
+// and pods has the address reservations of this node's pods, by UID.
 func (f *firewall) assert(s settings, peers []peer, pods map[string]lease) (err error) {
 	elements := planElements(peers, pods)
 	want := shape{
@@ -198,12 +199,12 @@ func (f *firewall) declare(l *nft.Layout) {
 	f.declareSNAT(l)
 	declareNoTrack(l)
 
-	// A VXLAN packet can contain any source address, so only nodes may send one. Forwarded
-	// packets would get the node's address by masquerading.
+	// A VXLAN packet can contain any source address, so only nodes may send one.
 	input := l.AddFilterChain("input", nftables.ChainHookInput, nftables.ChainPriorityMangle)
 	l.AddRule(input, isVXLAN, nft.IPv4.Source.Load(nft.Reg(0)), l.InSet(setNodes), accept)
 	l.AddRule(input, isVXLAN, drop)
 
+	// Masquerading would give a forwarded VXLAN packet this node's address, so other nodes would accept it.
 	forward := l.AddFilterChain("forward", nftables.ChainHookForward, nftables.ChainPriorityMangle)
 	for _, isMasqueraded := range [][]expr.Any{nft.IPv4.Source.In(f.cfg.Pods), isDNAT} {
 		l.AddRule(forward, isVXLAN, isMasqueraded, nft.IPv4.Destination.NotIn(f.cfg.Pods), drop)
@@ -283,8 +284,8 @@ func (f *firewall) declareSNAT(l *nft.Layout) {
 		}
 	}
 
-	// The proxy would masquerade UDP from pods to nodes with any port, but replies to that of VXLAN are dropped.
-	// This range also keeps a pod from choosing a default node port.
+	// The service proxy would masquerade UDP from pods to nodes with any source port. If that were the port of VXLAN,
+	// the replies would be dropped. Ports above MaxNodePort avoid it, and keep a pod from taking a default node port.
 	for _, nodes := range []string{setNodes, setOtherAddresses} {
 		l.AddRule(chain, matchSource(f.cfg.Subnet), nft.IPv4.Destination.Load(nft.Reg(0)), l.InSet(nodes),
 			nft.MasqueradeUDP(api.MaxNodePort+1))

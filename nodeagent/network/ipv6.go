@@ -34,6 +34,7 @@ func (n *Network) configureIPv6(uid string, ip netip.Addr, host *netlink.LinkAtt
 	defer ns.Close()
 	defer pod.Close()
 
+	// dualStack lists IPv4 first, so want has the IPv6 address, or is empty if the cluster has no IPv6.
 	want := s.dualStack(hostPrefix(ip))[1:]
 	if err := setPodIPv6(pod, ip, want); err != nil && !errors.Is(err, unix.EACCES) { // the pod has set disable_ipv6
 		return err
@@ -62,7 +63,8 @@ func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
 		return fmt.Errorf("link %s: %w", podLink, err)
 	}
 
-	// The address ends in the IPv4 address, whatever the prefix was. Those that the pod has added stay.
+	// An address from the agent ends in the pod's IPv4 address, also if it has an earlier prefix of the cluster.
+	// Addresses that the pod has added itself stay.
 	isOwn := func(a netip.Addr) bool { return a.Is6() && bytes.HasSuffix(a.AsSlice(), ip.AsSlice()) }
 	if err := setAddresses(pod, eth, want, isOwn); err != nil {
 		return err

@@ -33,7 +33,8 @@ const (
 	minMTU      = 1280 // of IPv6
 )
 
-// mesh connects the node to the other nodes.
+// mesh connects the node to the other nodes, its peers. To assert something means to bring the kernel to the wanted
+// state, whatever it has now.
 type mesh struct {
 	cfg       Config
 	log       hclog.Logger
@@ -103,7 +104,7 @@ func (m *mesh) close() {
 // assert configures the firewall and the tunnels, and computes the routes that the node needs.
 // These are valid even after an error. Call it in the node's network namespace.
 func (m *mesh) assert(peers []peer, s settings) error {
-	// This must see the setting of the machine before the node turns forwarding on.
+	// Record whether the machine had forwarding on by itself. That must happen before the node turns it on.
 	ownerErr := m.cfg.recordForwardingOwner("ipv4")
 
 	var ipv6Err error

@@ -49,6 +49,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
+// A lease in this package is a pod's reservation of an address. The mesh is the routes and tunnels to other nodes. To
+// assert something is to make the kernel match its wanted state.
+
 // DefaultGateway is the gateway and DNS resolver of every pod.
 var DefaultGateway = netpolicy.Gateway
 

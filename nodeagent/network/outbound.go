@@ -21,7 +21,7 @@ import (
 )
 
 // The checks of what pods send identify a pod by its link. That covers IPv4 and IPv6, and the name of
-// a link is never reused. A pod without allow.metadata needs no element, so it starts without a transaction.
+// a link is never reused. A pod without allow.metadata is in no set, so its start needs no nftables transaction.
 
 // declareOutboundChecks refuses connections of pods to metadata services, and those above their limit.
 func (f *firewall) declareOutboundChecks(l *nft.Layout) {
@@ -52,9 +52,10 @@ const (
 	overLimitTimeout = 24 * time.Hour
 )
 
-// declareConnectionLimit returns a chain for the first packets of pods. It counts a random sample of them: the kernel
-// keeps a list of the counted connections, and walks it for new ones. Linux 6.1 also adds refused ones to it, and
-// removes at most 9 closed ones per tick. So a busy pod would reach its limit, and a flood would fill the memory.
+// declareConnectionLimit returns a chain that gets the first packet of each connection of a pod. It counts only a
+// random sample, because the kernel keeps a list of the counted connections, and walks it for each new one. Linux 6.1
+// also adds refused ones to it, and removes at most 9 closed ones per tick. If all were counted, a busy pod would reach
+// its limit with closed connections, and a flood would fill the memory.
 func (f *firewall) declareConnectionLimit(l *nft.Layout, refused *nftables.Chain) *nftables.Chain {
 	l.AddSet(newLinkSet(setConnections, true))
 
@@ -71,6 +72,8 @@ func (f *firewall) declareConnectionLimit(l *nft.Layout, refused *nftables.Chain
 		&expr.Cmp{Register: nft.Reg(0), Data: make([]byte, 4)},
 	}
 
+	// A pod above its limit enters two sets. setPaused refuses its connections for connectionPause, without counting
+	// them. It stays in setOverLimit until a counted connection is within the limit again.
 	counted := l.AddChain("count_connection")
 	l.AddRule(counted, loadInputLink, l.HasMoreConnections(setConnections, f.maxConnections/oneIn),
 		l.Remember(setOverLimit), l.Remember(setPaused), nft.Goto(refused))

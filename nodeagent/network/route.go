@@ -92,8 +92,8 @@ func (n *Network) listOwnRoutes() ([]route, error) {
 			mtu:  entry.MTU,
 		}
 
-		// The kernel reports a link also for these two kinds, which were added without one. They would never equal the
-		// wanted routes.
+		// Blackholes, and IPv4 routes via a gateway without the onlink flag, were added without a link. The kernel
+		// reports one anyway, with which they would never equal the wanted routes.
 		if r.via.Is4() && entry.Flags&unix.RTNH_F_ONLINK == 0 {
 			r.link = 0
 		}

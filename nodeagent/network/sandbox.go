@@ -125,6 +125,7 @@ func (n *Network) RunInPods(f func() error) error {
 	uids, err := listPinned(n.sandboxes())
 
 	for _, uid := range uids {
+		// The probe sandbox is no pod. Other nodes only connect to it to check the pod network.
 		if uid == ProbeUID || !isPinned(n.dir(uid)) {
 			continue
 		}
@@ -144,6 +145,7 @@ func (n *Network) runInPod(uid string, f func() error) error {
 	}
 	defer ns.Close()
 
+	// A pod with host_network has no network namespace of its own.
 	if ns.Equal(n.ns) {
 		return nil
 	}

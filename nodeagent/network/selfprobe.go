@@ -34,8 +34,9 @@ const (
 )
 
 const (
-	// Traffic is blocked if selfProbeAttempts probes in a row fail, and each time the control succeeds. A control
-	// has less time than a probe, and also counts the stalls of this process.
+	// Traffic is blocked if selfProbeAttempts probes in a row fail, and each time the control succeeds. A slow machine
+	// must fail the control, too. So a control has less time than a probe, and its timeout keeps running while this
+	// process is stalled.
 	selfProbeAttempts = 3
 	selfProbeTimeout  = time.Second
 	controlTimeout    = selfProbeTimeout / 4
@@ -227,6 +228,9 @@ func sendFrom(ns netns.NsHandle) func(netip.AddrPort) error {
 func sendThroughNode(pod netns.NsHandle, other netip.Addr) func(netip.AddrPort) error {
 	return func(to netip.AddrPort) error {
 		own := to.Addr()
+
+		// Protocol 255 is IPPROTO_RAW: the packet brings its own IP header, and the dialed address only selects the
+		// route.
 		if own.Is6() {
 			return sendOnce(pod, "ip6:255", other.String(), newUDPPacketIPv6(own, own, to.Port()))
 		}

@@ -36,7 +36,9 @@ func (f *firewall) declareInboundChecks(l *nft.Layout, dropStranger []expr.Any) 
 
 	f.acceptRoutedNetworks(l, chain)
 
-	// On the direct path, only the source identifies a node or a pod. See also declareSourceChecks.
+	// Between nodes with a plain route, packets use no tunnel, so only the source address identifies a node or a pod.
+	// With encryption, they must use the tunnel: declareSourceChecks has dropped those with the source of a pod, and
+	// the addresses of nodes are not accepted here.
 	toPod := matchDestination(f.cfg.Pods)
 	l.AddRule(chain, toPod, nft.IPv4.Source.In(f.cfg.Pods), accept)
 
@@ -115,8 +117,8 @@ func matchLinkKind(key expr.MetaKey, kind string) []expr.Any {
 	return nft.MetaIs(key, encodeName(kind)...)
 }
 
-// recordForwardingOwner makes the node the owner of the forwarding of a family, "ipv4" or "ipv6", if that
-// is off. Otherwise the machine was a router before. A file keeps the answer until the next boot.
+// recordForwardingOwner records that the forwarding of a family, "ipv4" or "ipv6", is off before the node turns it on.
+// The node then owns the forwarding, see ownsForwarding. A file keeps that fact until the next boot.
 func (c Config) recordForwardingOwner(family string) error {
 	if readSysctl(family, "all", "forwarding") != "0" {
 		return nil

@@ -28,6 +28,8 @@ const (
 const pingGroups = "net.ipv4.ping_group_range"
 
 // enterWithUsers pins a new user namespace in dir, and moves the calling thread into new namespaces that belong to it.
+// It returns the user and group IDs of the node that the pod gets. sharesIDs is for a pod with a file system that
+// stores the IDs of the node: all such pods use one fixed range.
 func enterWithUsers(dir string, sharesIDs bool) (ids userns.Range, err error) {
 	ids = userns.SharedRange
 	if !sharesIDs {

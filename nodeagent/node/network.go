@@ -71,7 +71,8 @@ func specOf(settings networkSettings) *api.NetworkSpec {
 	return &mirror.NetworkOf(settings).Effective
 }
 
-// openEdge creates the manager of the edge. The edge may use a quarter of the machine's memory.
+// openEdge creates the manager of the edge, the reverse proxy that serves routes. The edge may use a quarter of the
+// machine's memory.
 func (n *Node) openEdge() error {
 	cfg := n.cfg.EdgeDirs()
 	cfg.Node = n.cfg.Name
@@ -150,7 +151,7 @@ func (n *Node) openHostFirewalls() (err error) {
 	return nil
 }
 
-// openProxy opens the proxy for services.
+// openProxy opens the proxy for services. It acknowledges a revision of the endpoints only once the edge has it, too.
 func (n *Node) openProxy() (err error) {
 	n.proxy, err = proxy.Open(proxy.Config{
 		Node:       n.cfg.Name,
@@ -171,7 +172,8 @@ func (n *Node) openProxy() (err error) {
 	return nil
 }
 
-// openConnectionCleanup creates what ends the connections to dead nodes, and to pods that have lost their role.
+// openConnectionCleanup creates what ends the connections to dead nodes, and to pods that have lost the role, primary
+// or standby, that their service selects.
 func (n *Node) openConnectionCleanup() error {
 	table := connections.NewTable(n.network)
 
@@ -205,7 +207,7 @@ func (n *Node) openResolver() error {
 		n.log.Warn("resolvers of the machine not found; pods cannot resolve names outside the cluster", "error", err)
 	}
 
-	// That is this resolver's own address, so queries would loop.
+	// The gateway is this resolver's own address, so queries that are forwarded to it would loop.
 	upstreams = slices.DeleteFunc(upstreams, func(a netip.AddrPort) bool { return a.Addr() == network.DefaultGateway })
 
 	sockets := dns.Inherited(firstInheritedFile)
@@ -233,8 +235,8 @@ func (n *Node) openResolver() error {
 	return nil
 }
 
-// openAnnouncer opens the announcer of external addresses. Only then is it known which addresses
-// are the machine's own.
+// openAnnouncer opens the announcer of external addresses. It also lists the machine's own addresses, because only the
+// announcer knows which of those on the links are external ones.
 func (n *Node) openAnnouncer() (err error) {
 	n.announcer, err = announce.Open(announce.Config{
 		Node:          n.cfg.Name,

@@ -208,8 +208,9 @@ func (n *Node) openServers() (err error) {
 	return nil
 }
 
-// keepCredentials keeps the node's certificate and keys current. If the cluster refuses this machine, it
-// stops the pods, which the node's own machine runs, and then makes the supervisor end.
+// keepCredentials keeps the node's certificate and keys current. The cluster refuses this machine if another one with
+// the same identity, such as a clone, has superseded it. That machine runs the node's pods, so keepCredentials stops
+// them here, and records the refusal, which makes the supervisor end.
 func (n *Node) keepCredentials(ctx context.Context) error {
 	refusal := n.servers.Run(ctx)
 	if !errors.Is(refusal, pki.ErrSuperseded) {

@@ -14,8 +14,9 @@ import (
 )
 
 const (
-	// The OOM scores follow the usage of containers each oomScoreInterval. They do so at once if the machine has lost
-	// growthPercent of the memory for pods since then, or many small processes would fill it with their first scores.
+	// The OOM scores follow the usage of containers each oomScoreInterval. They are updated early if the available
+	// memory has dropped by growthPercent of the allocatable memory, which is checked each growthInterval. Otherwise
+	// many small processes could fill the machine while they still have their initial scores.
 	oomScoreInterval = 10 * time.Second
 	growthInterval   = 250 * time.Millisecond
 	growthPercent    = 2
@@ -72,8 +73,8 @@ func hasBurstableContainer(pods map[string]pod.View) bool {
 	return false
 }
 
-// hasNewRoles reports whether other pods borrow or are replaced than before. If their scores waited for the interval,
-// the only pod of an app would still be the kernel's first victim after its loan has ended.
+// hasNewRoles reports whether the set of borrowers or of replaced pods has changed. If their scores waited for the
+// interval, the only pod of an app would still be the kernel's first victim after it has stopped borrowing.
 func hasNewRoles(before, now map[string]pod.View) bool {
 	return !maps.Equal(findReplaced(before), findReplaced(now)) ||
 		!maps.Equal(findBorrowers(before), findBorrowers(now))
@@ -94,7 +95,8 @@ func findBorrowers(pods map[string]pod.View) map[string]bool {
 	return borrowers
 }
 
-// findReplaced returns the UIDs of the running pods beside which a newer one of their app has another revision.
+// findReplaced returns the UIDs of the running pods that a rollout replaces: the newest pod of their app on this node
+// has another revision.
 func findReplaced(pods map[string]pod.View) map[string]bool {
 	appOf := func(v pod.View) api.Ref { return api.Apps.Ref(v.Ref.Namespace, v.App) }
 	newest := map[api.Ref]pod.View{}

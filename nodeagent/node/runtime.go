@@ -120,7 +120,8 @@ func (n *Node) findRuntimeDamage() error {
 const runtimeStartTimeout = 30 * time.Second
 
 // waitForOwnContainerd waits until the containerd that starts in parallel with the agent answers. The error explains
-// why it will not answer soon. A runtime of the machine may be down for long, and the run lease would expire meanwhile.
+// why it will not answer soon. It does not wait for a containerd that is installed on the machine. That may be down for
+// long, and the agent must start to renew the run lease, without which stateful pods are killed.
 func (n *Node) waitForOwnContainerd(ctx context.Context) error {
 	if n.cfg.Runtime.Kind.UsesInstalledContainerd() {
 		return nil

@@ -27,7 +27,8 @@ var errNoAnswer = errors.New("no answer")
 // errCommandTimeout is the error of a command that has timed out.
 var errCommandTimeout = errors.New("did not end")
 
-// runCheck runs one health check of a container in the background and records the result.
+// runCheck runs one health check of a container in the background and records the result. s.Arg is the kind of the
+// check. An early check is one in the first moments of a container, whose failure does not count.
 func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	spec := w.pod.Spec.All()[s.Container]
 	run := w.observed.Runs[w.runID(s)]
@@ -120,7 +121,8 @@ func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Tim
 		return
 	}
 
-	// A database on a full volume may keep running, and only fail its checks. A standby always fails that of the primary.
+	// A database on a full volume may keep running, and only fail its checks. A failed primary check is no such sign,
+	// because a standby always fails it.
 	if result != nil && s.Arg != plan.CheckPrimary {
 		w.observed.FullMounts[s.Container] = w.fullMounts(s.Container)
 	}

@@ -124,6 +124,7 @@ type Config struct {
 	HoldFor time.Duration
 	// Lease returns the term of the node's run lease, and how long the lease remains
 	// valid. Nil: the node has none.
+	// The run lease is the leader's time-limited permission for the node to run stateful pods.
 	Lease func() (term int64, remaining time.Duration)
 	// NeedLease is called with true when the first pod that needs the lease arrives,
 	// and with false when the last one has gone. May be nil.

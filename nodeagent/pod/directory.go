@@ -46,9 +46,11 @@ func (w *worker) prepareDirectories(container string, values content.Values, all
 			mount.Source = filepath.Join(dir, container+".mount-"+strconv.Itoa(i))
 			err = writeDirectory(mount.Source, m, values, inner)
 		case mount.Private:
+			// This is scratch space that all containers mount read-only, so none can have put a link there.
 			err = createMountPoints(mount.Source, inner)
 		case m.Scratch != "" && mount.ReadOnly:
-			_ = createMountPoints(mount.Source, inner) // the runtime may follow the links of another container
+			// Another container may have put a link there that this call refuses, but the runtime may follow.
+			_ = createMountPoints(mount.Source, inner)
 		}
 
 		if err != nil {

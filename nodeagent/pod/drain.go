@@ -18,7 +18,7 @@ const (
 	backlogInterval = 100 * time.Millisecond
 	// answeredRetry is the delay after a question about pending requests has failed.
 	answeredRetry = 500 * time.Millisecond
-	// minDrainStep is the time for a step after plan.DrainTimeout, which only pending requests extend.
+	// minDrainStep is the least time for the wait for proxies and for the backlog, even past plan.DrainTimeout.
 	minDrainStep = time.Second
 )
 
@@ -55,7 +55,8 @@ func (w *worker) drainConnections(ctx context.Context) {
 }
 
 // waitUntilAnswered waits until the pod has begun to answer all requests of edges, for at most its grace period.
-// They may wait in its listen queue, or for room in it.
+// Edges are the reverse proxies for routes, and the argument names the nodes of those that still wait. Their requests
+// may be in the pod's listen queue, or wait for room in it.
 func (w *worker) waitUntilAnswered(ctx context.Context, pod *api.Pod, edges []string) {
 	limited, cancel := context.WithTimeout(ctx, api.Deref(pod.Spec.Stop).GracePeriod.D())
 	defer cancel()

@@ -13,8 +13,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// watchRuntime passes the runtime's events to the workers. It lists all containers
-// whenever events may have been missed.
+// watchRuntime passes the runtime's events to the workers, of which each runs one pod. It lists all containers whenever
+// events may have been missed. The manager and each worker own their fields, so changes are passed to their goroutines
+// with enqueue.
 func (m *Manager) watchRuntime(ctx context.Context) {
 	resync := time.NewTicker(resyncInterval)
 	defer resync.Stop()

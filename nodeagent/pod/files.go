@@ -38,6 +38,7 @@ var errInvalidReference = errors.New("invalid reference")
 
 // Files writes the files that are mounted into containers: those in /etc that name the
 // pod and its resolver, and those of configs, secrets and the pod's spec.
+// A nil *Files writes nothing, and the containers get no mounts for these files.
 type Files struct {
 	Dir    string                           // has a directory per pod
 	Memory string                           // likewise, in memory, for secrets
@@ -138,8 +139,9 @@ func (f *Files) remove(uid string) error {
 	return err
 }
 
-// loadContents returns the values that a container needs, once it is certain that its files may be written. spare is
-// the container's part of what they leave of the pod's budget, in bytes.
+// loadContents returns the values of configs and secrets that a container needs. It fails if the pod's files exceed
+// their size budget, or the disk has no room for them. spare is the container's share of the unused budget, in bytes.
+// It limits the text that references to environment variables may insert.
 func (w *worker) loadContents(ctx context.Context, s plan.Step) (values content.Values, spare int, err error) {
 	containers := w.pod.Spec.All()
 	spec := containers[s.Container]
@@ -292,6 +294,7 @@ func (w *worker) mountsOf(container string) (out []runtime.Mount) {
 }
 
 // isUnwrittenScratch reports whether a source is scratch space that all containers mount read-only.
+// No container can put a symbolic link there, which is what runtime.Mount.Private requires.
 func isUnwrittenScratch(t api.PodTemplate, source string) bool {
 	isScratch, isWritten := false, false
 
@@ -305,8 +308,8 @@ func isUnwrittenScratch(t api.PodTemplate, source string) bool {
 	return isScratch && !isWritten
 }
 
-// fullMounts returns the mount points of a container that have no space left. It leaves out those of drivers, which
-// may hang.
+// fullMounts returns the mount points of a container that have no space left. It leaves out volumes with a storage
+// driver, because a query of their file system may hang.
 func (w *worker) fullMounts(container string) (targets []string) {
 	declared := w.pod.Spec.All()[container].Mounts
 

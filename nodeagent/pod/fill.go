@@ -29,8 +29,8 @@ type filler struct {
 
 // fillVolumes copies the files of all mounts with from_image in the background.
 func (w *worker) fillVolumes(ctx context.Context) {
-	// Without a sandbox there is no place for the files. The copy must still count as done, so that the plan goes on to
-	// createContainer, which reports the refused setting.
+	// A pod with a refused setting has no sandbox, and so no place for the files. The copy must still count as done, so
+	// that the plan goes on to createContainer, which reports the setting.
 	if w.refusedSetting != nil {
 		w.finishFill(errNoMounts)
 		return
@@ -74,8 +74,8 @@ func (w *worker) finishFill(err error) {
 	w.wake.Notify()
 }
 
-// fillWithRetries repeats a copy until it succeeds, or cannot as the pod and its images are. It runs in its own
-// goroutine and uses no state of the worker.
+// fillWithRetries repeats a copy until it succeeds, or fails in a way that a retry cannot fix. It runs outside the
+// worker's goroutine, so it changes the worker's state only through enqueue.
 func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCopy, image string) error {
 	delay := wait.Backoff{Min: time.Second, Max: maxFillBackoff}
 	activity := fmt.Sprintf("copying %s from the image to volume %s", c.Target, c.Mount.Volume)
@@ -131,7 +131,7 @@ func (w *worker) reportNotCopied(c api.ImageCopy, cause string) {
 	w.enqueue(func() { w.earlyEvents = append(w.earlyEvents, event) })
 }
 
-// handleFillError replaces the creation of a container after a failed copy. The next attempt copies again.
+// handleFillError is called instead of creating a container if the copy has failed. The next attempt copies again.
 func (w *worker) handleFillError(s plan.Step) {
 	w.observed.Fill = plan.FillState{}
 

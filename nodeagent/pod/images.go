@@ -13,10 +13,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// observeImages looks up the images that may already be on the node. They are not pulled
-// then, and the stop signals of adopted containers are known.
+// observeImages records which images of the pod are already on the node. That saves their pull, and provides the stop
+// signals of containers that a previous agent has started.
 func (w *worker) observeImages(ctx context.Context) {
-	if w.observed.Unknown {
+	if w.observed.Unknown { // the runtime has not answered
 		return
 	}
 
@@ -36,7 +36,8 @@ func (w *worker) observeImages(ctx context.Context) {
 	}
 }
 
-// findImageName returns the name that an image of the pod has in the runtime. Only that of a loaded image differs.
+// findImageName returns the name that an image of the pod has in the runtime. It differs from ref only for an image
+// from clusterd image load.
 func (w *worker) findImageName(ref string) string {
 	if name := w.observed.Images[ref].Image.Reference; api.IsNameOnNodes(name) {
 		return name

@@ -46,14 +46,15 @@ func (c *Config) readLogTail(p *api.Pod, path string) (out []string) {
 		width = 400
 	)
 
-	isInLine := map[string]bool{} // by stream
+	isInLine := map[string]bool{} // by stream: its last entry was only a part of a line
 
 	for l, err := range logfile.Read(context.Background(), path, logfile.Query{Tail: lines}) {
 		if err != nil {
 			break
 		}
 
-		if !isInLine[l.Stream] { // the first part of a line is longer than width
+		// A long line is stored in parts. Only the first is kept, because it is longer than width already.
+		if !isInLine[l.Stream] {
 			out = append(out, controlCodes.ReplaceAllString(l.Text, ""))
 		}
 
@@ -159,7 +160,8 @@ func (c *Config) logDir(p *api.Pod) string { return LogDir(c.Logs, p.Ref(), p.Me
 // removeOldLogs removes the logs of a container's earliest runs, so that those up to the attempt previous take at
 // most as much as one full log. The log of that attempt always stays.
 func (w *worker) removeOldLogs(container string, previous int) {
-	const maxSize, minFileSize = 30 << 20, 64 << 10 // the second bounds the files of a crash loop
+	// Each file counts as at least minFileSize, which limits the number of tiny files that a crash loop leaves.
+	const maxSize, minFileSize = 30 << 20, 64 << 10
 
 	dir := filepath.Join(w.cfg.logDir(&w.pod), container)
 	entries, _ := os.ReadDir(dir) // the first run has no directory

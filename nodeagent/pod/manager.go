@@ -20,7 +20,13 @@ const (
 	resyncInterval = time.Minute
 )
 
+// A run is one attempt of a container. The run lease is unrelated: it is the time for which the node may run stateful
+// pods without hearing from a server. A checkpoint is a pod as saved on the node's disk, from which a restarted agent
+// gets its "restored pods". "A restore" is that of the whole cluster from a snapshot, which brings back older versions
+// of pods.
+
 // Manager runs the pods of a node. Use New.
+// Each pod has a worker with its own goroutine. Other goroutines reach the manager and the workers through enqueue.
 type Manager struct {
 	*taskQueue
 	cfg        Config

@@ -11,12 +11,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// The servers start a pod only after the previous one with its ordinal or volume has ended. A restore makes them
-// forget pods that still run, so the node keeps that order itself until it has stopped those. No lock protects a host
-// directory, so its pods also wait for any that stops: that of a renamed app, or of a node that was cut off.
+// A new pod waits on its node for two kinds of predecessors, so that two pods do not write the same data:
+//   - Forgotten pods with its ordinal or volume. The servers normally start a pod only after such a pod has ended, but
+//     a restore from a snapshot makes them forget pods that still run.
+//   - Stopping pods with the same writable host directory, which no lock protects. Examples are the pod of a renamed
+//     app, or an old pod on a node that was cut off.
 
-// renameTime is how long a pod waits whether another one with its host directory is about to stop. Terraform deletes a
-// renamed app at about the same time as it creates the new one.
+// renameTime is how long a pod waits to see whether another one with its host directory begins to stop. Terraform
+// deletes a renamed app at about the same time as it creates the new one.
 const renameTime = 5 * time.Second
 
 // predecessor is a pod that must be gone before another one starts, if it is leaving.
@@ -36,6 +38,7 @@ func listDataKeys(p *api.Pod) (keys []string) {
 	}
 
 	p.Spec.EachMount(func(_, _ string, m api.Mount) {
+		// Only pods of per_node apps, such as log collectors, have a Target. Their host directories are exempt.
 		if isCollector := p.Spec.Target != ""; m.Host != "" && !api.Deref(m.ReadOnly) && !isCollector {
 			keys = append(keys, hostKeyPrefix+m.Host)
 		}
@@ -51,6 +54,7 @@ func listDataKeys(p *api.Pod) (keys []string) {
 // findPredecessors returns the forgotten pods with one of the keys, and all pods with one of the host directories.
 func (m *Manager) findPredecessors(keys []string) (found []predecessor) {
 	for _, w := range m.pods {
+		// The servers no longer list a forgotten pod for this node, but have not reported its deletion.
 		isForgotten := w.isWithdrawn && !w.deleted
 		isShared := func(key string) bool {
 			return slices.Contains(keys, key) && (isForgotten || strings.HasPrefix(key, hostKeyPrefix))

@@ -37,6 +37,7 @@ func newSecurity(s *api.Security) runtime.Security {
 		Privileged:   api.Deref(s.Privileged),
 	}
 	if len(s.Add) > 0 || len(s.Drop) > 0 {
+		// The list must not be nil if all capabilities are dropped: nil gives the container the default ones.
 		out.Capabilities = append([]string{}, s.Capabilities()...)
 	}
 

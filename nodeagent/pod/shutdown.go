@@ -26,6 +26,7 @@ func (m *Manager) SetNodeShutdown(shutdown bool) {
 }
 
 // haveServedPodsEnded reports whether all pods have ended that belong to no per_node app.
+// Once they have, the manager's loop calls stopPerNodePods without waiting for maxPerNodeDelay.
 func (m *Manager) haveServedPodsEnded() bool {
 	views := m.Views()
 	for uid, w := range m.pods {

@@ -41,6 +41,7 @@ func (w *worker) setPod(p api.Pod, asOf int64) {
 		return
 	}
 
+	// An older pod at a newer revision of the store means that the cluster was restored from a snapshot.
 	if p.Meta.Revision < w.status.revision {
 		w.observed.Orphaned = false // a restore has undone the reason, so the API server needs to learn of the stop
 	}
@@ -147,6 +148,8 @@ func (w *worker) reportStatus(ctx context.Context) {
 		return
 	}
 
+	// A pod with an ordinal or on_isolation starts only after the API server has accepted a write of its status, which
+	// proves that it was not replaced. That write is needed even if the status is unchanged.
 	changed := !bytes.Equal(encodeStatus(w.record.Status), w.status.acked) || w.record.HasUnackedStart(&w.pod)
 	w.status.pending = !w.status.writing && changed
 	if !w.status.pending || time.Now().Before(w.nextStatusAt()) {
@@ -189,8 +192,8 @@ func (w *worker) nextStatusAt() time.Time {
 	return w.status.retry.at
 }
 
-// finishStatusWrite takes in the result of writing a status in a start term. before is the revision that
-// the worker knew when the write began.
+// finishStatusWrite takes in the result of writing a status. term and before are from when the write began: the term of
+// the node's lease for which it confirms the pod's start (see Record.StartTerm), and the pod's known revision.
 func (w *worker) finishStatusWrite(st api.PodStatus, term, before int64, stored *api.Pod, err error) {
 	w.status.writing = false
 	switch api.CodeOf(err) {
@@ -199,7 +202,8 @@ func (w *worker) finishStatusWrite(st api.PodStatus, term, before int64, stored 
 		w.status.retry.reset()
 		w.record.AckStatus(st.Phase, term)
 
-		// Only a report that has arrived meanwhile can be newer. After a restore, the revision may be below before.
+		// The response is the newest state, unless setPod has got a later one during the write. Comparing the revisions
+		// is not enough: after a restore, that of the response may be lower than the one known before.
 		if w.status.revision == before || stored.Meta.Revision >= w.status.revision {
 			w.setAcked(st, stored.Meta.Revision)
 		}
@@ -227,6 +231,7 @@ func (w *worker) finishStatusWrite(st api.PodStatus, term, before int64, stored 
 
 // encodeStatus returns the part of a status that the agent decides, for comparisons.
 func encodeStatus(st api.PodStatus) []byte {
+	// Primary.Revision is left out, because a server sets it.
 	if st.Primary != nil {
 		st.Primary = &api.PrimaryReport{Since: st.Primary.Since}
 	}

@@ -19,6 +19,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// The worker of a pod carries out the steps that package plan computes. The sandbox is what the pod's containers share:
+// namespaces, network and mounts. A run is one attempt of a container. A step that returns an error is retried as a
+// problem of the node. For a fault of the pod itself, a step calls setStartError and returns nil.
+
 // applySteps carries out steps in order until one fails. It returns how many succeeded,
 // and whether the observed state has changed.
 func (w *worker) applySteps(ctx context.Context, steps []plan.Step) (done int, progress bool, err error) {
@@ -346,10 +350,13 @@ func (w *worker) newContainer(
 	}
 	c.Security.ForbidsRoot = w.pod.Spec.Policy.ForbidsRoot
 
+	// The lender is the pod that this one replaces, and whose reserved memory it borrows.
 	if w.lenderRemoved != nil {
 		c.Memory = 0 // the lender still uses it, so the kernel must kill this container first
 	}
 
+	// The container must stop when the node loses the control plane and its run lease ends, so that the pod can safely
+	// start on another node.
 	if w.pod.Spec.OnIsolation == api.StopIsolated {
 		c.Lease = w.cfg.LeaseFile
 	}
@@ -399,6 +406,8 @@ func (w *worker) startContainer(ctx context.Context, s plan.Step) error {
 	}
 
 	w.setRun(st)
+
+	// Delay the status report. Most pods are ready in a moment, and then cause one write instead of two.
 	w.status.heldUntil = time.Now().Add(readinessWait)
 
 	return nil

@@ -27,10 +27,10 @@ type View struct {
 type Run struct {
 	ID        string
 	Image     string
-	Attempt   int
+	Attempt   int // number of the run, from 0; each restart is a new run
 	Running   bool
-	Borrowing bool // the lender of the pod is on the node, so the container has no reserved memory
-	Held      bool // see runtime.Container
+	Borrowing bool // the pod shares the reserved memory of a pod that it replaces, and has none of its own
+	Held      bool // the container idles until an exec starts its program, see runtime.Container
 	Completed bool // an init container that has succeeded
 	// OOMKills counts its processes that the kernel killed for memory, over all runs.
 	OOMKills int

@@ -22,8 +22,9 @@ import (
 // maxStepBackoff is the longest delay before a failed step is retried.
 const maxStepBackoff = 5 * time.Second
 
-// worker runs one pod. Its fields belong to the goroutine of run. Other goroutines
-// change them with enqueue.
+// worker runs one pod. Its fields belong to the goroutine of run. Other goroutines change them with enqueue. record is
+// what the node remembers about the pod, and is saved in a checkpoint for the next agent. observed is what the worker
+// has seen; its field Unknown means that the runtime has not answered. A run is one start of a container.
 type worker struct {
 	*taskQueue
 	cfg        *Config
@@ -68,7 +69,7 @@ type worker struct {
 	isWithdrawn  bool        // the API server has deleted the pod, or has not listed it for this node
 	isLeaving    atomic.Bool // the pod is withdrawn or being deleted; its successors read it
 	mayLackImage atomic.Bool // a pull runs, or may have failed
-	returned     *api.Pod    // the pod as reported after that; it gets a new worker when this one has finished
+	returned     *api.Pod    // the pod if it was reported again after its withdrawal; it gets the next worker
 	needsLease   bool
 	isPerNode    bool
 }
@@ -148,8 +149,8 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 	}
 }
 
-// run observes, plans and acts until nothing of the pod is left, which it reports. If ctx
-// ends before, the containers keep running.
+// run observes, plans and acts until nothing of the pod is left, and then returns true. If agentCtx ends before, it
+// returns false, and the containers keep running.
 func (w *worker) run(agentCtx context.Context) (finished bool) {
 	defer w.async.Wait()
 

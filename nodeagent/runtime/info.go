@@ -8,7 +8,7 @@ import "fmt"
 type Capability string
 
 const (
-	// Lease is the enforcement of Container.Lease.
+	// Lease means that a container is killed when its Container.Lease expires, even if the agent is down.
 	Lease Capability = "lease"
 	// UserNamespaces is the support of Sandbox.User.
 	UserNamespaces Capability = "user_namespaces"
@@ -25,7 +25,8 @@ var (
 	Guarantees = []Capability{LayerLimit, ExitCodes}
 )
 
-// Info describes a runtime. Its kind is a setting of the node: the containerd of Docker looks like any other.
+// Info describes a runtime. It omits the kind of the runtime, which is a setting of the node because it cannot be
+// detected: the containerd of Docker looks like any other.
 type Info struct {
 	Version string // the program that runs the containers, such as "containerd 1.6.20" or "cri-o 1.36.3"
 	// Lacks has the capabilities that the runtime does not have, each with the cause, for people.

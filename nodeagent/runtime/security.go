@@ -21,9 +21,9 @@ func (s Security) BoundingSet() []string {
 func (s Security) CanGainPrivileges() bool { return s.NewRights && !s.ForbidsRoot }
 
 // RootOptions returns the mount options of a container's root file system. The device cgroup allows some
-// devices of the node, such as its console, so the device files of an image must not work. nosuid adds to
-// no-new-privileges that capabilities of files are ignored: they would let a user become root, and the kernel
-// would refuse to run a ping that asks for NET_RAW.
+// devices of the node, such as its console, so nodev must disable the device files of an image. Unlike
+// no-new-privileges alone, nosuid makes the kernel ignore file capabilities. Otherwise they would let a user become
+// root, and the kernel would refuse to run a ping whose file asks for NET_RAW.
 func (s Security) RootOptions() []string {
 	switch {
 	case s.Privileged:

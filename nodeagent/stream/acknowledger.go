@@ -24,7 +24,8 @@ type Acknowledger struct {
 	servers []*listener
 }
 
-// listener is the connection of one server.
+// listener is the connection of one server, which sends a line with each revision that it waits for. asked is the last
+// of them, sent is the last report to that server, and isDue wakes writeReports. Acknowledger.mu guards asked and sent.
 type listener struct {
 	asked int64
 	sent  api.AppliedReport
@@ -39,7 +40,8 @@ func (a *Acknowledger) ReportApplied(_ context.Context, revision int64) error {
 	a.report.Revision = revision
 
 	for _, l := range a.servers {
-		// A revision falls after a restore of an external etcd, and the server must not rely on the higher one.
+		// A server gets each revision until it has the one that it waits for. It also gets one that has fallen, as
+		// after a restore of an external etcd, because it must not rely on the higher one.
 		if l.sent.Revision < l.asked || revision < l.sent.Revision {
 			l.isDue.Notify()
 		}
@@ -48,7 +50,8 @@ func (a *Acknowledger) ReportApplied(_ context.Context, revision int64) error {
 	return nil
 }
 
-// ReportPending sets the pods that the edge has removed, but for which it has pending requests.
+// ReportPending sets the pods that the edge (the ingress proxy) has removed, but that have yet to answer some of its
+// requests.
 func (a *Acknowledger) ReportPending(uids []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

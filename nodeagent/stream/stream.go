@@ -28,6 +28,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
+// A topic is a set of objects of one kind, to which a part of the agent subscribes. A batch has the events up to the
+// next bookmark, which is a line with the revision of the store that they lead to.
+
 // Event is one line of the stream. Subscribers share its object, and must not change it.
 type Event = api.WatchEvent[api.Any]
 

@@ -92,7 +92,7 @@ func findSource(servers []string, preferred string) (first string, err error) {
 	return first, nil
 }
 
-// hasAddress reports whether the machine may have the address. Only the kernel's answer counts as no.
+// hasAddress reports whether the machine may have the address. Errors other than EADDRNOTAVAIL count as yes.
 func hasAddress(address string) bool {
 	conn, err := net.ListenPacket("udp4", net.JoinHostPort(address, "0"))
 	if err == nil {
@@ -102,9 +102,9 @@ func hasAddress(address string) bool {
 	return !errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
-// detectAddress returns the address of a node without that setting: the saved one if the machine has it,
-// or else that on the route to the servers. Without a route it is current. The result is not saved, so a node
-// that boots while only its second network is up returns to the first one.
+// detectAddress returns the address of a node without --address: the saved one if the machine has it, and otherwise the
+// one on the route to the servers. Without a route, it returns current. The result is not saved, so a node that boots
+// while only its second network is up later returns to its saved address.
 func detectAddress(member membership.Membership, current string) string {
 	if hasAddress(member.Address) {
 		return member.Address
@@ -115,10 +115,11 @@ func detectAddress(member membership.Membership, current string) string {
 	return cmp.Or(source, current)
 }
 
-// addressInterval is how often a node without the setting checks its address.
+// addressInterval is how often a node without --address checks its address.
 const addressInterval = 2 * time.Second
 
-// addressChange ends the parts of a node, so that they start again with this address.
+// addressChange is an error whose value is the machine's new address. It stops the parts of the node, so that they
+// start again with that address.
 type addressChange string
 
 func (a addressChange) Error() string { return "the machine has the new address " + string(a) }

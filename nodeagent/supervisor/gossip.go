@@ -35,6 +35,8 @@ func (s *Supervisor) openGossip(ctx context.Context, keys [][]byte) (*gossip.Gos
 
 // runGossip gossips until ctx ends. Pods do not depend on it, so a failure is only logged.
 func (s *Supervisor) runGossip(ctx context.Context, g *gossip.Gossip) {
+	// Until the agent has a certificate for this boot, the machine may be a clone, which must not announce the node's
+	// name.
 	err := s.waitForAdmission(ctx)
 	if err == nil {
 		err = g.Run(ctx)

@@ -54,7 +54,8 @@ func (s *Supervisor) mustJoinAgain(ctx context.Context) (servers []string, mustJ
 	return member.Servers, true
 }
 
-// findKeyProblem tries to renew the node's certificate. It returns why only a join can help, or "".
+// findKeyProblem tries to renew the node's certificate. It returns why only a new join can help. It returns "" if the
+// renewal works, and after errors that do not prove that the cluster refuses the key.
 func (s *Supervisor) findKeyProblem(ctx context.Context, member membership.Membership, token pki.JoinToken) string {
 	identity, err := pki.LoadIdentity(membership.IdentityDir(s.cfg.DataDir))
 	if err != nil {
@@ -122,8 +123,9 @@ func newRefusedError(member membership.Membership) error {
 	return fmt.Errorf("%w: %s", errRefused, member.Refusal)
 }
 
-// withdraw removes what would take traffic from the node's own machine: the edge, the external addresses,
-// and the tunnels to other nodes, which have the same key.
+// withdraw runs on a machine that the cluster has refused, because another machine is the node. It removes what would
+// take traffic from that other machine: the edge (the ingress proxy), the external addresses, and the tunnels to other
+// nodes, for which both machines have the same key.
 func (s *Supervisor) withdraw() {
 	err := errors.Join(process.Remove(s.cfg.EdgeDirs()), announce.Clean(s.cfg.RunDir), network.Clean())
 	if err != nil {

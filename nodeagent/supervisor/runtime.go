@@ -32,14 +32,15 @@ func (s *Supervisor) chooseRuntime() error {
 		return fmt.Errorf("find the previous runtime: %w: delete the file if --runtime has not changed", err)
 	}
 
-	var monitors []string
+	var monitors []string // PIDs of the processes that accompany running containers, such as shims
 	if hasRun {
 		if monitors, err = s.findMonitors(); err != nil {
 			return err
 		}
 	}
 
-	// While the runtime restarts its socket may be missing, and the search could find that of another one.
+	// If the same kind is configured without an address, keep the previous socket. It may be missing while the runtime
+	// restarts, and Find could then choose the socket of another runtime.
 	hasPods := len(monitors) > 0
 	if hasPods && s.cfg.Runtime == (choice.Runtime{Kind: previous.Kind}) {
 		s.cfg.Runtime = previous

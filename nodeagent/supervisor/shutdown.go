@@ -74,6 +74,7 @@ func (s *Supervisor) takeOver(ctx context.Context) error {
 			return err
 		}
 
+		// Each running container has a monitor process, such as its shim. Without any, no pod is left to stop.
 		if monitors, err := s.findMonitors(); err != nil || len(monitors) == 0 {
 			return cmp.Or(err, errNoPods)
 		}

@@ -264,7 +264,10 @@ func (s *Supervisor) runChildren(ctx context.Context, g *gossip.Gossip, children
 	})
 
 	err := daemon.Run(ctx, children...)
-	if errors.Is(err, errRefused) { // it must not leave: the other members would take that for the node
+
+	// Another machine is the node now. This one must not announce that it leaves, because the other members of gossip
+	// would conclude that the node has left.
+	if errors.Is(err, errRefused) {
 		s.withdraw()
 		return err
 	}

@@ -16,7 +16,8 @@ import (
 )
 
 // Backups and moves copy the image file of a volume in rounds, while it is in use (see package blockcopy). A tracker
-// marks the chunks that are written meanwhile. The copy for backups is the shadow, which stays between them.
+// marks the chunks that are written meanwhile. Backups copy to a file that is called the shadow. It is kept from one
+// backup to the next, and its tracker is pinned so that the marks are kept too.
 
 // maxFaults is the number of failed checks in a row after which the node no longer trusts change tracking.
 const maxFaults = 3

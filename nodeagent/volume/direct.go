@@ -51,8 +51,8 @@ func openForLoopDevice(image string, flags int) (*os.File, error) {
 	return openDirect(image, flags)
 }
 
-// openDirect opens a file for direct I/O, if its file system supports that. Copies read images this way, because the
-// page cache of a file may be stale while its loop device writes past it.
+// openDirect opens a file for direct I/O, if its file system supports that. Copies of volumes read images this way:
+// a loop device with direct I/O bypasses the page cache of its file, which may therefore be stale.
 func openDirect(path string, flags int) (*os.File, error) {
 	file, err := os.OpenFile(path, flags|unix.O_DIRECT, 0)
 	if errors.Is(err, unix.EINVAL) {

@@ -97,7 +97,7 @@ func (f dirFill) run(write func(dir string) error) (isOccupied bool, err error) 
 	case err != nil:
 		return false, err
 	case isOccupied:
-		// A full volume must not keep its app from starting.
+		// Errors are ignored, because a full volume must not keep its app from starting.
 		_ = os.MkdirAll(f.done, 0o700)
 		_ = atomicfile.SyncDir(filepath.Dir(f.done))
 
@@ -107,7 +107,8 @@ func (f dirFill) run(write func(dir string) error) (isOccupied bool, err error) 
 	return false, f.publish()
 }
 
-// prepare makes a copy ready, unless the directory has files before or after it.
+// prepare writes the copy and marks it as ready. It gives up if the target directory has files, which it checks both
+// before and after the writing.
 func (f dirFill) prepare(write func(dir string) error) (isOccupied bool, err error) {
 	if err := os.RemoveAll(f.partial); err != nil {
 		return false, err
@@ -151,7 +152,8 @@ func (f dirFill) isOccupied() (bool, error) {
 // maxEmptyDepth limits the search for files. Deeper directories count as files.
 const maxEmptyDepth = 64
 
-// hasFiles reports whether there is anything but directories below dir. Those may be the paths of other mounts.
+// hasFiles reports whether there is anything but directories below dir. Directories do not count, because they may have
+// been created as the paths of other mounts.
 func hasFiles(dir *os.File, depth int) (bool, error) {
 	for depth < maxEmptyDepth {
 		names, err := dir.Readdirnames(1)
@@ -183,7 +185,8 @@ func hasFiles(dir *os.File, depth int) (bool, error) {
 	return true, nil
 }
 
-// publish moves the files of a ready copy into the directory. That itself must stay, because pods have mounted it.
+// publish moves the files of a ready copy into the target directory. It cannot replace the directory as a whole,
+// because pods have mounted it.
 func (f dirFill) publish() error {
 	from, err := os.Open(f.ready)
 	if err != nil {
@@ -245,7 +248,8 @@ func mergeDirs(fromParent, toParent *os.File, name string) error {
 	return moveEntries(from, to)
 }
 
-// adoptOwner gives a directory the owner and the mode of its copy, unless somebody has changed its own.
+// adoptOwner copies the owner and the mode from one directory to another, unless somebody has changed those of the
+// target. An unchanged directory belongs to root and has mode 0777, as makeSubdir creates it.
 func adoptOwner(from, to *os.File) error {
 	var want, got unix.Stat_t
 	if err := errors.Join(unix.Fstat(int(from.Fd()), &want), unix.Fstat(int(to.Fd()), &got)); err != nil {

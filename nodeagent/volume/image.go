@@ -19,8 +19,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
-// contentDir is the directory in a file system that pods get. Some programs require an empty directory,
-// and e2fsck requires lost+found, which it cannot create again in a full file system.
+// An image here is a file with an ext4 file system, which is mounted through a loop device. Its blocks are allocated in
+// advance and kept allocated, so that its space is still there when the node's disk fills up.
+
+// contentDir is the directory in a file system that pods get. They cannot get the root: some programs require an empty
+// directory, but lost+found must stay, because e2fsck cannot create it again in a full file system.
 const contentDir = "data"
 
 const mountFlags = unix.MS_NODEV | unix.MS_NOSUID | unix.MS_NOATIME
@@ -243,13 +246,14 @@ func disableDiscards(device string) {
 	_ = os.WriteFile(queueFile(device, "discard_max_bytes"), []byte("0"), 0)
 }
 
-// unmountImage undoes mountImage. The limit for discards would outlive the use of the loop device.
+// unmountImage undoes mountImage. It also enables discards again, because the next user of the loop device would
+// otherwise inherit the setting of disableDiscards.
 func unmountImage(point string, flags int) error {
 	device, err := openMountedDevice(point)
 	if err != nil { // nothing is mounted
 		return unmount(point, flags)
 	}
-	defer device.Close() // until then, no other file can get the device
+	defer device.Close() // while the device is open, no other file can be attached to it
 
 	if err := unmount(point, flags); err != nil {
 		return err

@@ -42,6 +42,8 @@ func (s *Store) Inspect(uid string) (State, error) {
 
 	image := s.image(uid)
 	point := s.point(uid)
+
+	// A copy in progress also keeps the volume mounted, which does not count for IsMounted.
 	isOnlyCopied := s.copyState(uid).open > 0 && !s.isUsedByPod(uid)
 	st := State{Label: s.readLabel(uid), Path: image, IsMounted: mounts.IsPoint(point) && !isOnlyCopied}
 
@@ -94,9 +96,9 @@ func fileSystemName(uid string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// checkImage returns an error with the ways out if the image of a volume is truncated, or that of another one.
-// The label cannot show this, because it stays when the image is replaced. A file system without a name belongs to
-// any volume. An image that cannot be read passes, because each use of it fails.
+// checkImage returns an error with the remedies if the image file of a volume is truncated, or belongs to another
+// volume. The Label cannot show this, because it is a separate file that stays when the image is replaced. A file
+// system without a name belongs to any volume. An image that cannot be read passes, because each use of it fails.
 func (s *Store) checkImage(uid string) error {
 	image := s.image(uid)
 	name := fileSystemName(uid)

@@ -107,8 +107,8 @@ func (l *Layers) create() error {
 	return nil
 }
 
-// computeLayersSize returns limit, but at most half of the space that volumes could take, or else the size that
-// the file system had before the reboot.
+// computeLayersSize returns half of the space that volumes could take. If the size before the reboot, previous, was
+// larger, it is kept as far as it fits. The result is in whole MiB and at most limit, but never below minLayersSize.
 func computeLayersSize(limit, previous int64, disk diskspace.Usage) int64 {
 	room := disk.Free - computeKeptFree(disk.Size)
 	size := min(limit, max(room/2, min(previous, room)))

@@ -62,6 +62,8 @@ func (s *Store) inspectMove(uid string, st *State) {
 }
 
 // OpenOutgoing starts the copy of a volume for a move. progress gets the handled and the total bytes of each pass.
+// The caller copies in rounds while pods still use the volume. Seal then waits until they have ended, copies the rest,
+// and makes the source unmountable.
 func (s *Store) OpenOutgoing(uid string, to Destination, progress func(done, total int64)) (Outgoing, error) {
 	c, err := s.OpenCopy(uid, remoteTarget{to})
 	if err != nil {

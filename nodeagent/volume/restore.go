@@ -17,8 +17,9 @@ import (
 
 func (s *Store) restorePoints() string { return filepath.Join(s.cfg.RunDir, "restores") } // by UID
 
-// CreateFrom is like Create for a volume whose files fill writes into a directory. The volume exists only after fill
-// has succeeded, and has a label with IsNew. It replaces only data that no pod has used.
+// CreateFrom is like Create, but calls fill to write the first files of the volume into a directory. The volume exists
+// only after fill has succeeded. Its label, the metadata beside the data, gets IsNew, which means that no pod has used
+// the data. Existing data is replaced only if it has that mark.
 func (s *Store) CreateFrom(uid string, label Label, size int64, fill func(dir string) error) error {
 	if err := checkUID(uid); err != nil {
 		return err
@@ -31,7 +32,7 @@ func (s *Store) CreateFrom(uid string, label Label, size int64, fill func(dir st
 	defer func() {
 		defer s.locks.Lock(uid)()
 
-		s.copyState(uid).open--
+		s.copyState(uid).open-- // undoes beginRestore, so that Remove works again
 	}()
 
 	commit := func(file *atomicfile.File) error {
@@ -70,6 +71,7 @@ func (s *Store) beginRestore(uid string, label Label) error {
 	return nil
 }
 
+// fillImage mounts the file system in the file image at point, lets fill write to it, and flushes it to the disk.
 func fillImage(image, point string, fill func(dir string) error) (err error) {
 	if err := mountImage(image, point); err != nil {
 		return err

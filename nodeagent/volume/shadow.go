@@ -20,6 +20,10 @@ import (
 
 // A shadow is a second image that equals a volume at one point in time. Backups read it, so that they are
 // consistent however long they take. It is a sparse file with only the blocks that the volume uses.
+//
+// A tracker in the kernel marks each chunk of the volume that is written. A refresh copies the marked chunks in rounds
+// while the volume is in use, and then freezes the file system for a last round. Without a tracker, it compares all
+// chunks. A scrub also compares all chunks, to check the tracker: one that differs without a mark is a fault.
 
 // The rounds before the freeze end when one is small, or when they are many.
 const (
@@ -33,7 +37,8 @@ func (s *Store) shadowPoint(uid string) string { return filepath.Join(s.shadowPo
 func (s *Store) trackers() string              { return filepath.Join(s.cfg.RunDir, "trackers") }
 func (s *Store) pins(uid string) string        { return filepath.Join(s.trackers(), uid) }
 
-// omittedFile lists the chunks that a shadow lacks. Like the marks of its tracker, it lasts until a reboot.
+// omittedFile lists the chunks that a shadow lacks because they were free in the volume. Like the marks of the tracker,
+// it lasts until a reboot.
 func (s *Store) omittedFile(uid string) string { return filepath.Join(s.cfg.RunDir, "omitted-"+uid) }
 
 // ShadowOptions are the settings of RefreshShadow.
@@ -107,8 +112,9 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 		return err
 	}
 
-	// The marks of written chunks are enough only if the last refresh has ended well, and nothing has changed the
-	// shadow since. The stamp shows both. Otherwise everything is compared.
+	// The shadow is primed if it is enough to copy the marked chunks. That requires that the last refresh has ended
+	// well, and that nothing has changed the shadow since. Both hold if the shadow still has the stamp that the last
+	// refresh has committed to the tracker. Otherwise everything is compared.
 	omitted, err := os.ReadFile(s.omittedFile(uid))
 
 	isPrimed := tracker != nil && tracker.Begin() == stamp && err == nil
@@ -139,7 +145,7 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 		return err
 	}
 
-	// Without the commit, nothing trusts a partial file.
+	// A partly written file does no harm: without the Commit below, the next refresh ignores it.
 	if err := os.WriteFile(s.omittedFile(uid), c.Omitted(), 0o600); err != nil {
 		s.log.Warn("state of a shadow not saved; the next backup compares everything", "uid", uid, "error", err)
 		return nil

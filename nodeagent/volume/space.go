@@ -32,6 +32,7 @@ func (s *Store) WatchRoom(ctx context.Context, dir *os.File) (_ context.Context,
 
 	var own, other unix.Stat_t
 
+	// Fstat fails for a nil dir, so nothing is watched then.
 	err := errors.Join(unix.Stat(s.volumes(), &own), unix.Fstat(int(dir.Fd()), &other))
 	if err != nil || own.Dev != other.Dev {
 		return ctx, func() error { return nil }
@@ -70,16 +71,20 @@ func (s *Store) Trim(ctx context.Context, uid string) error {
 	defer s.locks.Lock(uid)()
 
 	state := s.copyState(uid)
+
+	// The data is in use while a copy of it is open, or while it is mounted. A failed check is too costly to repeat.
 	if state.open > 0 || state.hasTrimFailed || mounts.IsPoint(s.point(uid)) || isPresent(s.trimmedMark(uid)) {
 		return nil
 	}
 
+	// The shadow is a second image, which only backups read.
 	if err := s.removeShadow(uid); err != nil {
 		return err
 	}
 
 	image := s.image(uid)
 	if !isPresent(image) {
+		// A move to another node may have set the image aside under this name.
 		image = s.sealedImage(uid)
 	}
 

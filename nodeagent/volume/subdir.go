@@ -18,8 +18,8 @@ import (
 // Pods control the files of a volume, and can replace a directory with a link at any moment. So directories in a
 // volume are opened without following links, and are then used only through their descriptors.
 
-// mountSubdir mounts the directory m.Path of a volume at point, unless something is mounted there. content has the
-// files of the volume. The field of the mount is for errors.
+// mountSubdir mounts the directory m.Path of a volume at point, unless something is mounted there. content is the
+// directory with the files of the volume. field names the mount in errors.
 func mountSubdir(field, content string, m api.Mount, point string) error {
 	if mounts.IsPoint(point) {
 		return nil

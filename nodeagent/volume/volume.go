@@ -48,6 +48,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
+// The image of a volume is the file with its file system. Its label is a file beside the image that says for which
+// volume the data was created. While a volume is being copied, copyState.open is positive: the volume then stays
+// mounted, and can neither grow nor be removed.
+
 // Config has the directories of a node's storage.
 type Config struct {
 	DataDir string // for the files with the file systems; must survive a reboot
@@ -233,9 +237,9 @@ func checkUID(uid string) error {
 	return nil
 }
 
-// Resize grows the file system of a volume to its declared size, and allocates blocks that its file has
-// lost. It returns the actual size, or 0 if the volume is not on this node. A file system that cannot
-// grow while it is mounted grows once no pod uses it, and one that is being copied after that.
+// Resize grows the file system of a volume to its declared size, and allocates blocks that its file has lost. It
+// returns the actual size, or 0 if the volume is not on this node. A file system that cannot grow while it is mounted
+// grows once no pod uses it. One that is being copied grows when the copy has ended.
 func (s *Store) Resize(_ context.Context, v *api.Volume) (size int64, err error) {
 	uid := api.VolumeDataID(v)
 	if err := checkUID(uid); err != nil {

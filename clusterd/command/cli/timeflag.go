@@ -43,8 +43,8 @@ func (t *TimeFlag) Set(text string) error {
 	return errors.New(`want a duration such as 8h or 7d, a local time such as "2026-01-02 15:04", or one in RFC 3339`)
 }
 
-// String returns the time as a parameter of the API. A duration stays one, because this machine's clock may be
-// wrong. It grows, so that all requests of a command mean the same moment.
+// String returns the time as a parameter of the API. A relative time is sent as a duration, because this machine's
+// clock may be wrong. The duration grows with each call, so that all requests of a command mean the same moment.
 func (t *TimeFlag) String() string {
 	switch {
 	case !t.IsSet():

@@ -42,8 +42,8 @@ func newObjectLists() (lists []*objectList) {
 	})
 }
 
-// readObjects reads all pages of a list. It keeps as many objects as fit into a share of the archive. The
-// redactor sees the others, too, because logs may have their values.
+// readObjects reads all pages of a list. It keeps as many objects as fit into a share of the archive. The redactor also
+// sees the objects that do not fit, because it must know their values to remove them from logs.
 func (c *collector) readObjects(ctx context.Context, list *objectList) error {
 	// One large kind must leave room for the others, and for the logs.
 	room := c.archive.maxSize / 8

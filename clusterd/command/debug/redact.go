@@ -30,8 +30,8 @@ var privateFields = []string{
 	"old", "new",           // of changes
 }
 
-// outputField has the last lines of a container's log. It is redacted, too. Its words are not searched in other
-// text, which has the same dates and addresses.
+// outputField has the last lines of a container's log. It is redacted, too, but not remembered as private: its dates
+// and addresses would otherwise be blanked in all other text.
 const outputField = "log"
 
 // urlFields may have secrets in their query.
@@ -156,7 +156,7 @@ func (r *redactor) redactMessages(object json.RawMessage) (json.RawMessage, erro
 	})
 }
 
-// redactText returns text without its marked parts, private values and credentials.
+// redactText returns text without the parts that sensitive.Mark has marked, private values and credentials.
 func (r *redactor) redactText(text string) string {
 	text = sensitive.Redact(text, redacted)
 
@@ -197,6 +197,7 @@ func (r *redactor) matchValue(text string) int {
 		longest = max(longest, countCommonPrefix(value, text))
 	}
 
+	// A part counts if it is long, or was visibly cut off. Otherwise only a whole value does.
 	if longest >= minPart || strings.HasPrefix(text[longest:], "…") {
 		return longest
 	}

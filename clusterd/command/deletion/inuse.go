@@ -90,6 +90,7 @@ func checkNoVolumeData(ctx context.Context, cl *client.Client, n *api.Node) erro
 		names = append(names, v.Meta.Namespace+"/"+v.Meta.Name)
 	}
 
+	// Data that belongs to no volume of the cluster counts, too, unless a user has given it up.
 	for _, stored := range n.Status.Volumes.Unknown {
 		if !stored.Freed {
 			names = append(names, stored.ID+" (unknown)")

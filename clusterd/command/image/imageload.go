@@ -202,13 +202,16 @@ func (c commands) loadArchive(
 	return nil
 }
 
-// loadImage uploads the layers of an image that the first permitted scope lacks.
+// loadImage uploads the layers of an image that the first permitted scope lacks. scopes are the namespaces to try, in
+// order. "" stands for the images that all namespaces share.
 func (c commands) loadImage(ctx context.Context, cl *client.Client, scopes []string, image *imagearchive.Image) error {
 	var namespace string
 	var answer api.ImageOfferAnswer
 	var err error
 
-	if len(scopes) > 1 { // the namespace's own image would hide a shared one
+	// Two scopes are "" and the user's namespace. If that namespace has its own image of this name, load it there,
+	// because the own image would hide a shared one.
+	if len(scopes) > 1 {
 		usable, err := cl.ListUsableImages(ctx, scopes[1])
 		if err != nil && !api.Is(err, api.Denied) {
 			return err

@@ -36,6 +36,7 @@ func formatUnknownVolumes(nodes []*api.Node, namespace string) []string {
 
 	for _, n := range nodes {
 		for _, stored := range n.Status.Volumes.Unknown {
+			// Data whose namespace is unknown is listed for every namespace.
 			if namespace != "" && cmp.Or(stored.Namespace, namespace) != namespace {
 				continue
 			}

@@ -105,7 +105,8 @@ func describeForwarding(ctx context.Context, c *client.Client, server api.Ref, p
 	return notes
 }
 
-// findPeer returns the peer that a flag names: an entry as in access, which may follow a kind.
+// findPeer returns the other end of the connection, which --from or --to names. text has the syntax of a peer in an
+// access rule, with an optional kind before it, as in job/billing/report.
 func findPeer(
 	ctx context.Context, c *client.Client, text, namespace string,
 ) (party netpolicy.Party, port api.PeerPort, err error) {
@@ -191,7 +192,7 @@ func identifyPod(ctx context.Context, c *client.Client, node string, address net
 	return netpolicy.Party{}, fmt.Errorf("no pod has the address %s: name its app or job", address)
 }
 
-// readParty returns the workload of an app, job, pod or service with its rules.
+// readParty returns an app, job, pod or service as a party: one end of a connection, with its access rules.
 func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpolicy.Party, err error) {
 	switch ref.Kind {
 	case api.Apps.Name, api.Jobs.Name:

@@ -20,6 +20,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
+// The type member is the plan for one machine. An approval is a record in the cluster that the user has allowed a
+// daemon of a machine to join. It is kept until the daemon has joined, so that an interrupted installation can resume
+// (see approval.go). The login is what this computer saves to reach the cluster.
+
 // parallelMachines is how many machines get their packages at the same time.
 const parallelMachines = 8
 
@@ -148,7 +152,7 @@ func (in *installer) provision(ctx context.Context, target string, script provis
 	return err
 }
 
-// ensureDaemon starts a daemon of a member if it is new, and waits until it is a full member of the cluster.
+// ensureDaemon starts a daemon of a machine if it is new, and waits until it has joined the cluster and is ready.
 func (in *installer) ensureDaemon(ctx context.Context, p *plan, m *member, daemon maintenance.Daemon) error {
 	if !m.has(daemon) {
 		return nil
@@ -217,7 +221,8 @@ func (in *installer) start(ctx context.Context, p *plan, m *member, daemon maint
 	return in.provision(ctx, m.target, p.newStartScript(m, daemon, token))
 }
 
-// checkServer is the condition that a server has its vote. The store adds only one learner at a time.
+// checkServer returns what a joining server still waits for, or "" once it has its vote or is a standby. The next
+// server must not start earlier, because the store adds only one learner at a time.
 func (in *installer) checkServer(ctx context.Context, m *member) (waitingFor string, err error) {
 	s, err := client.Of(in.login.client, api.Servers).Get(ctx, "", m.name)
 

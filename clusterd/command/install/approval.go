@@ -14,6 +14,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
+// The type member is the plan for one machine of the command. Its target is its ssh destination, and starts has its
+// daemons (server, node) that have yet to join. isMember reports whether the machine has joined already.
+
 // A compromised machine chooses all its facts: it can pose as blank, as another member, or as half installed. So only
 // the user approves a join: with --role, or by creating the cluster. See decision 99.
 //
@@ -58,6 +61,7 @@ func (p *plan) checkJoins(m *member) findings {
 	return nil
 }
 
+// checkRole refuses a join that the user has not clearly asked for. p.daemons is nil if the command has no --role.
 func (p *plan) checkRole(m *member, daemon maintenance.Daemon) (f findings) {
 	namesMembers := slices.ContainsFunc(p.members, func(other member) bool {
 		return other.target != m.target && other.isMember()

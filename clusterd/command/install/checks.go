@@ -25,6 +25,9 @@ const (
 // seeUninstall names no command, because the guide says which data each one deletes.
 const seeUninstall = "remove it as in the guide Installation, section Uninstall"
 
+// A member is the plan for one machine. Its daemons, a server or a node or both, are those that the command is about. A
+// daemon has data once it has created or joined a cluster, and m.starts lists those that have none yet.
+
 // findProblems returns all that would keep the plan from working, each with the way out.
 func (p *plan) findProblems() (problems []string) {
 	if !p.cluster.exists && !p.members[0].has(maintenance.Server) {
@@ -112,6 +115,7 @@ func checkDuplicates(m *member, earlier []member) (f findings) {
 	return f
 }
 
+// checkPackages checks that a local source of packages has the files that a machine needs.
 func (p *plan) checkPackages(m *member) (f findings) {
 	s := p.source
 	if !s.repository.IsLocal() || m.keepsSource(s) {
@@ -170,7 +174,8 @@ func (p *plan) checkNetwork(m *member) (f findings) {
 	return f
 }
 
-// knowsNetworks reports whether --pods fits the cluster. The API does not tell its networks.
+// knowsNetworks reports whether --pods fits the cluster. The API does not expose the cluster's networks, so this
+// compares --pods with the subnets of the existing nodes.
 func (p *plan) knowsNetworks() bool {
 	return !slices.ContainsFunc(p.cluster.nodes, func(node *api.Node) bool {
 		subnet, err := netip.ParsePrefix(node.Effective.Subnet)
@@ -198,7 +203,7 @@ func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 			"start the %s yourself, or remove the file", provision.SettingsFile(daemon), role)
 	}
 
-	// The daemon's ports are then taken by the daemon itself.
+	// The ports of a daemon that has been started before are not checked, because it may listen on them itself.
 	if d.hasData || isJoining {
 		return f
 	}

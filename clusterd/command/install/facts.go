@@ -28,10 +28,10 @@ type machine struct {
 
 	hostname   string
 	bootID     string
-	system     string // such as debian 12
-	arch       string // as Debian names it
-	libc       int    // minor version of glibc 2
-	missing    []string
+	system     string   // such as debian 12
+	arch       string   // as Debian names it
+	libc       int      // minor version of glibc 2
+	missing    []string // required programs that it lacks
 	hasCgroup2 bool
 	clock      time.Time
 	skew       time.Duration // by which its clock is at least ahead of this computer's; negative: behind
@@ -140,7 +140,8 @@ func (in *installer) inspect(ctx context.Context, target string) (machine, error
 	facts, err := in.ssh.runScript(ctx, target, renderInspection())
 	m := parseFacts(facts)
 
-	// The images of some clouds refuse root with a message on the standard output.
+	// Without a clock in the output, the script has not run. If there is no output at all, err explains that. Otherwise
+	// quote the output: the images of some clouds refuse root with a message there.
 	isExplained := err != nil && strings.TrimSpace(facts) == ""
 	if answer := sshdial.Tail(facts); m.clock.IsZero() && !isExplained {
 		return m, fmt.Errorf("the machine did not run the script: check that ssh %s starts a shell%s",

@@ -13,6 +13,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
+// An opening describes packets that a firewall must accept. The members of the plan are the machines that this
+// installation examines. The peers are all machines of the cluster afterwards, and begin with the members in their
+// order.
+
 // firewallKind is the active firewall of a machine. Empty: none, or one that only its node can examine.
 type firewallKind string
 
@@ -30,6 +34,7 @@ type allowRule struct {
 	isForLink bool   // it applies to one network interface
 }
 
+// parseAllowRule reads direction, protocol, ports, destination, source and interface, which may be empty.
 func parseAllowRule(words []string) allowRule {
 	return allowRule{
 		direction: firewall.Direction(words[0]),
@@ -77,7 +82,7 @@ func (m *machine) findClosed(openings []firewall.Opening) []firewall.Opening {
 		}
 
 		if len(o.Ports) == 0 {
-			return !isClosed(0)
+			return !isClosed(0) // the opening is for all ports, and port 0 matches a rule for "any"
 		}
 
 		return !slices.ContainsFunc(o.Ports, isClosed)
@@ -177,7 +182,7 @@ func (p *plan) checkFirewalls() {
 		closed := m.findClosed(slices.Concat(pods, listPeerOpenings(peers[i], peers)))
 		all := slices.Concat(closed, routes)
 
-		// The facts of firewalld have no ports, so only the probes tell.
+		// The ports that firewalld allows are not known, so only a failed probe shows that one is closed.
 		isUnreached := slices.ContainsFunc(p.blocked, func(e endpoint) bool { return e.owner == m.name })
 		isKnownToBlock := isUnreached || len(m.findClosed(pods)) > 0
 
@@ -197,7 +202,8 @@ func (p *plan) checkFirewalls() {
 		return
 	}
 
-	// The other machines were not examined, and their UDP ports cannot be probed. They may be like the first.
+	// The other machines were not examined, and their UDP ports cannot be probed. The advice assumes that they have the
+	// same firewall as the first member.
 	kind := ufw
 	format := firewall.FormatUFW
 

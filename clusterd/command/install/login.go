@@ -23,7 +23,8 @@ import (
 // defaultName is that of the login to a new cluster without --cluster.
 const defaultName = "default"
 
-// login is the access to the cluster.
+// login is this computer's access to the cluster. A named cluster is one that the user's credentials file stores under
+// a name. Clusters are told apart by their pin, which is the fingerprint of their CA.
 type login struct {
 	name   string // of the named cluster; empty if the environment selects it
 	ca     []byte
@@ -201,7 +202,8 @@ func (l *login) checkMembership(machines []machine, label string) error {
 		for _, daemon := range roles["both"] {
 			d := m.getDaemon(daemon)
 
-			// A pin covers one certificate. A node that poses as the first server could put its own CA beside it.
+			// A pin covers only one certificate, so a node that poses as the first server could send its own CA along
+			// with the real one. If l.ca was just read from a machine, each daemon must therefore have all of it.
 			isConfirmed := l.unsaved == nil || bytes.Contains(d.ca, bytes.TrimSpace(l.ca))
 			isOwn := pin != "" && d.pin == pin && isConfirmed
 

@@ -20,9 +20,9 @@ import (
 
 // request is what the user asks for.
 type request struct {
-	daemons   []maintenance.Daemon // nil: the default of each machine
-	names     map[string]string
-	addresses map[string]netip.Addr
+	daemons   []maintenance.Daemon  // nil: the default of each machine
+	names     map[string]string     // by target: the machine as the user has named it for ssh
+	addresses map[string]netip.Addr // by target
 	pods      netip.Prefix
 	services  netip.Prefix
 	acmeEmail string
@@ -55,7 +55,8 @@ type plan struct {
 	blocked  []endpoint // that a member does not reach
 }
 
-// member is the plan for one machine.
+// member is the plan for one machine, new or not. In contrast, machine.isMember reports whether the machine has joined
+// a cluster already, which shows in one of its daemons having data.
 type member struct {
 	machine
 
@@ -109,7 +110,8 @@ func computePlan(req request, existing cluster, machines []machine) plan {
 	return p
 }
 
-// chooseName returns the name that a member has. A new machine gets that of --name, or the default of the daemons.
+// chooseName returns the name of a machine. One that has joined keeps its name. A new one gets that of --name, or else
+// its short host name, which is the default of the daemons.
 func chooseName(m machine, asked string) string {
 	name := shortenHost(m.hostname)
 	if !m.isMember() {
@@ -130,8 +132,9 @@ func shortenHost(host string) string {
 	return name
 }
 
-// chooseDaemons returns the daemons of a machine. A member has those of its packages: an installation that was
-// interrupted has installed all packages before it has started a daemon. checkJoins decides whether they may join.
+// chooseDaemons returns the daemons of a machine. By default, one that has joined keeps the daemons that have data, and
+// gets those that an interrupted installation has not started. Their packages reveal them, because all packages are
+// installed before the first daemon starts. checkJoins decides whether they may join.
 func chooseDaemons(m machine, asked []maintenance.Daemon) []maintenance.Daemon {
 	switch {
 	case asked != nil:
@@ -143,7 +146,8 @@ func chooseDaemons(m machine, asked []maintenance.Daemon) []maintenance.Daemon {
 	return slices.DeleteFunc(slices.Clone(roles["both"]), func(daemon maintenance.Daemon) bool {
 		d := m.getDaemon(daemon)
 
-		// On a node, the package clusterd may be there for its CLI.
+		// Only the node can be unfinished, beside a server whose settings an installation has written (hasHeader). The
+		// server's package clusterd proves nothing, because a node may have it for the CLI.
 		isUnfinished := daemon == maintenance.Node && d.version != "" && m.server.hasHeader
 
 		return !d.hasData && !isUnfinished
@@ -238,7 +242,8 @@ func (m *machine) sharesNetwork(device string, peer []netip.Addr) bool {
 	})
 }
 
-// keepsSource reports whether a machine stays with its repository. The command never replaces that of a member.
+// keepsSource reports whether the package repository of a machine stays untouched. The command never replaces that of a
+// machine which has joined, but it may add packages to a local one.
 func (m *machine) keepsSource(s source) bool {
 	wanted := signedSource
 	if s.repository.IsLocal() {
@@ -273,6 +278,7 @@ func planPackages(m member, s source, version string) (uploads []string, script 
 		}
 	}
 
+	// The repository is set up, unless the machine has the wanted local one with all files already.
 	if len(uploads) > 0 || m.source != localSource || !s.repository.IsLocal() {
 		script.Repository = &s.repository
 	}

@@ -23,6 +23,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 )
 
+// Firewalls are tested before anything is installed. Each member, which is a machine of the plan, runs probe.pl through
+// ssh to listen on the ports of its future daemons. Then each member tries to connect to the ports that it needs on the
+// others.
+
 type port struct{ number, protocol string }
 
 func (p port) String() string { return p.number + "/" + p.protocol }
@@ -144,6 +148,7 @@ func (in *installer) checkPorts(ctx context.Context, p *plan) error {
 	}
 
 	for _, m := range p.members {
+		// hasHeader means that an earlier run of this command has written the server's settings.
 		isServer := m.mustStart(maintenance.Server) || (m.server.hasData && m.server.hasHeader)
 		if !isServer {
 			continue
@@ -204,7 +209,7 @@ func (in *installer) listen(ctx context.Context, m *member, endpoints []endpoint
 		return nil, err
 	}
 
-	// A shared connection keeps the output open when its client is killed.
+	// A multiplexed ssh connection keeps stdout open when its client is killed, so the scanner would block.
 	defer context.AfterFunc(ctx, func() { stdout.Close() })()
 
 	for scanner := bufio.NewScanner(stdout); scanner.Scan(); {
@@ -240,6 +245,7 @@ func (in *installer) findBlockedPorts(ctx context.Context, m *member, endpoints 
 		return nil, fmt.Errorf("%s: %w", m.target, err)
 	}
 
+	// probe.pl prints the endpoints that it cannot reach.
 	isOpen := func(e endpoint) bool { return !slices.Contains(strings.Fields(out), e.String()) }
 
 	return slices.DeleteFunc(endpoints, isOpen), nil

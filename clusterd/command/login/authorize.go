@@ -120,7 +120,7 @@ func (c commands) authorizeDevice(ctx context.Context, config *oauth2.Config) (*
 
 // authorizeInBrowser runs the authorization code flow with PKCE, and a redirect to loopback (RFC 8252).
 func (c commands) authorizeInBrowser(ctx context.Context, config *oauth2.Config, opts options) (*oauth2.Token, error) {
-	// The desktop would also open files and other programs.
+	// The provider chooses this URL, and the command that starts the browser would also open files and other programs.
 	if err := api.CheckProviderURL(config.Endpoint.AuthURL); err != nil {
 		return nil, fmt.Errorf("its authorization_endpoint %w", err)
 	}

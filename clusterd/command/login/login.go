@@ -112,7 +112,7 @@ func (c commands) logIn(ctx context.Context, opts options) error {
 	}
 
 	if previous.HasAddress(next.Address) && previous.Token != next.Token {
-		_ = c.revoke(ctx, name, previous) // otherwise it expires
+		_ = c.revoke(ctx, name, previous) // if this fails, the previous token lasts until it expires
 	}
 
 	fmt.Fprintf(output.EscapeControls(c.Out), "logged in to %s as %s, expires %s\n", name, next.User, formatEnd(next))
@@ -121,7 +121,7 @@ func (c commands) logIn(ctx context.Context, opts options) error {
 	return nil
 }
 
-// chooseCluster returns the name for a login, and what is known about its cluster.
+// chooseCluster returns the name under which the credentials will be stored, and what is known about the cluster.
 func (c commands) chooseCluster(address string) (name string, stored credentials.Cluster, err error) {
 	settings := c.Cluster.Settings()
 	given := settings.Cluster
@@ -215,8 +215,9 @@ func (c commands) fetchCA(ctx context.Context, address, fingerprint string) ([]b
 	return ca, nil
 }
 
-// explainFirstError adds the way out if the first request has failed at the server's certificate. The routes of
-// that request deny nobody.
+// explainFirstError adds advice if the first request has failed because the server's certificate is not trusted. The
+// client reports that as api.Denied, which the server never answers for the paths of these requests. With Unreached,
+// api.Denied means that SSH has refused the connection instead.
 func explainFirstError(err error) error {
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Denied && !e.Unreached {
 		return fmt.Errorf("%w; to trust the cluster's own CA, set --cacert to its ca.crt, "+
@@ -273,7 +274,8 @@ func (c commands) readLine(ctx context.Context) (string, error) {
 	return string(line), err
 }
 
-// requestToken sets the token of a cluster to that of a login. previous is the name of the last login, or empty.
+// requestToken gets a token through a login, an identity provider that the cluster declares, and sets it in to.
+// previous is the name of the login that was used last, or empty.
 func (c commands) requestToken(
 	ctx context.Context, config client.Config, to *credentials.Cluster, opts options, previous string,
 ) error {

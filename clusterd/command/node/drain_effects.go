@@ -14,7 +14,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// printDrainEffects prints what draining some nodes at once would break. It returns cli.ExitCode(1) if anything.
+// printDrainEffects prints what draining some nodes at once would break, and returns cli.ExitCode(1) if anything would.
+// start sets the drain in the spec of a node. The changed specs are only proposed to the server, never written.
 func (c commands) printDrainEffects(
 	ctx context.Context, cl *client.Client, args, labels []string, start func(*api.Node) bool,
 ) error {

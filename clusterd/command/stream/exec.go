@@ -78,7 +78,8 @@ controls your terminal, as with ssh: use it only for containers that you trust.`
 	return cmd
 }
 
-// Attach starts the command of a one-off pod with the streams of env, and returns when it has ended.
+// Attach starts the command of a one-off pod with the streams of env, and returns when it has ended. It sends an exec
+// without arguments, for which the node starts the pod's own command.
 func Attach(ctx context.Context, env *cli.Env, pod string, stdin, tty bool) error {
 	return commands{env}.run(ctx, program{pod: pod, stdin: stdin, tty: tty})
 }

@@ -117,7 +117,8 @@ func (o operator) awaitApps(ctx context.Context, before []*api.App) error {
 	return nil
 }
 
-// checkPodsOn is the condition that all pods of apps on a node are ready, except those that stop.
+// checkPodsOn is a condition for Await. It returns "" if all pods of apps on a node are ready, except those that stop.
+// Otherwise it returns what to wait for.
 func (o operator) checkPodsOn(ctx context.Context, node string) (string, error) {
 	pods, _, err := client.Of(o.client, api.Pods).List(ctx, "", client.By("node", node))
 	if err != nil {

@@ -94,8 +94,9 @@ func (o operator) newTask(m machine, request api.MaintenanceRequest) *task {
 	return &task{operator: o, machine: m, request: request, followedID: request.ID}
 }
 
-// advance is the condition that the machine has carried out the request. It returns the machine's own account of
-// a failure. A machine that does not answer is awaited: it restarts, or is going back to its previous version.
+// advance is a cli.Condition: it returns what is still awaited, or "" once the machine has carried out the request.
+// After a failure, the error has the machine's own message. A machine that does not answer is awaited: it restarts, or
+// is going back to its previous version.
 func (t *task) advance(ctx context.Context) (string, error) {
 	status, err := t.fetchStatus(ctx, t.machine)
 

@@ -17,6 +17,10 @@ import (
 )
 
 // reboot is one run of clusterd node reboot.
+//
+// It checks the node, drains it, requests the reboot, waits for a new boot ID, and ends the drain. The drain stores the
+// previous boot ID in Drain.Reboot, so that another run can resume. A method that is called a condition returns what it
+// still waits for, or "" once it holds: see cli.Condition.
 type reboot struct {
 	operator
 

@@ -31,7 +31,7 @@ import (
 const (
 	// roomTimeout is how long a one-off pod waits for a node. The pod of the previous command may still be stopping.
 	roomTimeout = 15 * time.Second
-	// removalTimeout is how long the CLI waits for the removal of the pod, which needs no client.
+	// removalTimeout is how long the CLI waits for the removal of the pod. The cluster finishes it without the CLI.
 	removalTimeout = 5 * time.Second
 )
 
@@ -54,22 +54,24 @@ func (o *oneOffOptions) newFlags() *pflag.FlagSet {
 	return f
 }
 
-// runOneOff runs a command in a new pod of an app or job.
+// runOneOff runs a command in a new pod of an app or job. The pod has a lease that the CLI renews, so the cluster
+// removes the pod if the CLI dies. A detached pod needs the lease only until it has a node (decision 118).
 func (c commands) runOneOff(ctx context.Context, cl *client.Client, object string, opts oneOffOptions) error {
-	if !signal.Ignored(syscall.SIGHUP) { // as it is with nohup
+	// A closed terminal ends the command and removes the pod, unless SIGHUP is ignored, as under nohup.
+	if !signal.Ignored(syscall.SIGHUP) {
 		var stop context.CancelFunc
 
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 		defer stop()
 	}
 
-	// Before a pipe to head, this program would otherwise die without removing the pod.
+	// If the output is piped to a program such as head, SIGPIPE would kill the CLI before it removes the pod.
 	brokenPipe := make(chan os.Signal, 1)
 
 	signal.Notify(brokenPipe, syscall.SIGPIPE)
 	defer signal.Stop(brokenPipe)
 
-	// An interpreter without its script does nothing, and succeeds.
+	// A forgotten -i is easy to miss: an interpreter that does not get its piped script does nothing, and succeeds.
 	if !opts.stdin && !opts.Detach && isRedirected(c.In) {
 		fmt.Fprintln(c.Err, "Note: the command gets no input without -i.")
 	}

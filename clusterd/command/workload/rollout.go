@@ -51,6 +51,8 @@ or clusterd rollout abort. With update.auto_promote, it continues until the end.
 	return cmd
 }
 
+// followStatus follows the rollout of the last change. It also waits while the cluster holds back a new version of a
+// secret from the app, such as a password that its database must get first.
 func (a *appCommand) followStatus(ctx context.Context) error {
 	return a.followRollout(ctx, a.app, follow.AfterHolds(follow.OfLastChange(a.app)))
 }
@@ -69,7 +71,7 @@ func (a *appCommand) printHistory(context.Context) error {
 	rollouts := listRollouts(a.app)
 
 	for i, rollout := range rollouts {
-		if rollout.Generation == 0 {
+		if rollout.Generation == 0 { // the app has had no rollout yet
 			continue
 		}
 
@@ -119,6 +121,8 @@ func (c commands) newRolloutPromoteCommand() *cobra.Command {
 	return cmd
 }
 
+// promote requests the promotion through the app's intent: the part of the status in which users ask the controller for
+// something without changing the spec.
 func (a *appCommand) promote(ctx context.Context) error {
 	canary := a.app.Status.Rollout
 	if canary.HeldSince.IsZero() {

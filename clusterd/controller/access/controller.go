@@ -1,6 +1,9 @@
 // Package access publishes access rules and the addresses of pods as access groups, which all
 // nodes may read.
 //
+// A group belongs to one owner: an app, a job, a pod without either, or a namespace. A pod is restricted if rules
+// applied to it when it was created. Its node starts it only once a group lists it as starting.
+//
 // Invariants:
 //   - A cluster without rules has no groups. With a rule, the groups have every pod from the
 //     moment that it has an address until it has ended.
@@ -200,6 +203,7 @@ func readRules(snap *reconcile.Snapshot, ref api.Ref) (access *api.Access) {
 }
 
 // readPublished returns the group with the rules of a workload or namespace.
+// Of the groups of one owner, only the first (number 0) has the rules.
 func readPublished(snap *reconcile.Snapshot, ref api.Ref) api.AccessGroupSpec {
 	return api.Deref(reconcile.Get(snap, api.AccessGroups, namespaceOf(ref), groupName(ref, 0))).Spec
 }

@@ -19,13 +19,13 @@ import (
 type observed struct {
 	of       api.Ref
 	access   *api.Access // nil if it has no rules
-	bound    *api.Access // of its namespace; may be nil
+	bound    *api.Access // the most that its namespace lets rules permit; may be nil
 	pods     []*api.Pod
 	groups   []*api.AccessGroup
 	isActive bool // the cluster has a rule
 }
 
-// plan has the changes of its groups. The group with the rules comes first.
+// plan has the changes to the groups of one workload or namespace. The group with the rules comes first.
 type plan struct {
 	put, remove []*api.AccessGroup
 }
@@ -86,8 +86,8 @@ func computePlan(o observed) (p plan) {
 		g := &api.AccessGroup{Meta: api.Meta{Namespace: namespaceOf(o.of), Name: groupName(o.of, n)}}
 		old := api.Deref(existing[g.Meta.Name]).Spec
 
-		// A member that only a group with a foreign name lists is never taken, so this loop would not end. Past the
-		// last possible group, take it anyway.
+		// takeMembers leaves a listed member to the group that lists it. If that group's name is not from groupName,
+		// the loop never reaches it and would not end. So past the last possible group, all members count as unlisted.
 		if n > api.MaxReplicas/api.MaxEndpoints && old.Of != o.of {
 			clear(isListed)
 		}

@@ -1,6 +1,7 @@
 // Package address assigns the external addresses of services and routes to nodes.
 //
-// Addresses need no lease: they work without servers, but move only with them.
+// An assignment does not expire: a node keeps its addresses while the servers are down, and only the servers can move
+// them.
 //
 // Invariants: the plan is pure. The holder of an address has a link in its network. An address
 // only moves to a fitter node, so a node that returns does not get it back.
@@ -32,8 +33,8 @@ func NewLoop() reconcile.Loop {
 		Watch: []reconcile.Source{
 			reconcile.On(api.Networks, func(*reconcile.Snapshot, *api.Network) []api.Ref { return planIf(true) }),
 			reconcile.On(api.Namespaces, func(_ *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
-				// A namespace's status says that the cluster is passive after a restore (decision 24). Sources also get
-				// the previous state, so this sees the activation.
+				// A restored cluster is passive until it is activated, and a namespace's status says so (decision 24).
+				// This function is also called with the previous version of the namespace, so it sees the activation.
 				return planIf(!ns.Status.PassiveSince.IsZero())
 			}),
 			workload.OnNodes(func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {
@@ -51,6 +52,7 @@ func NewLoop() reconcile.Loop {
 	}
 }
 
+// hasRequest reports whether a service asks for an external address, or still has one in its status.
 func hasRequest(s *api.Service) bool {
 	return s.Effective.IsExternal() || s.Status.External != api.ExternalStatus{}
 }

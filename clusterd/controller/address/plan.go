@@ -23,7 +23,8 @@ type request struct {
 	network  *api.NetworkSpec // set for the addresses of routes, which need an edge node
 	podNodes map[string]bool  // preferred nodes; false if the node has only draining pods
 
-	isPassive bool // the original of this cluster may hold the addresses
+	// isPassive means that this cluster is a restored copy that is not activated. The original may hold the addresses.
+	isPassive bool
 }
 
 // change is a new status of an object.
@@ -73,7 +74,7 @@ type planner struct {
 	now      time.Time
 }
 
-// computePlan assigns the addresses to nodes.
+// computePlan assigns the addresses of each request to one node, their holder, which announces them in its network.
 func computePlan(requests []request, nodes []*api.Node, now time.Time) plan {
 	p := planner{
 		nodes:    nodes,

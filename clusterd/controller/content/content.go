@@ -275,6 +275,7 @@ func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
 		}
 	}
 
+	// A deleted config or secret keeps its last version for apps and jobs. So far, UsedBy has only those.
 	if last := api.DeletedVersion(s.Versions); last != nil && s.Hash == "" && len(s.UsedBy) > 0 {
 		s.Needed[last.Spec.Hash] = true
 	}

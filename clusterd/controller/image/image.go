@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// After a plan, the next one of its images waits pausePerObject for each object that it has read, and at most
+	// After a plan, the next plan for the same images waits pausePerObject for each object that was read, and at most
 	// maxPause. Thousands of apps may share an image, and one of them changes all the time.
 	pausePerObject = time.Millisecond
 	maxPause       = 10 * time.Second
@@ -27,9 +27,12 @@ const (
 	retentionInterval = 5 * time.Minute
 )
 
-// allCopies stands for the search for the images that changes of nodes affect.
+// allCopies is a key in the work queue that names no image. A change of a node enqueues it, and its reconcile searches
+// for the images whose copies must be on other nodes now.
 var allCopies = api.Images.Ref("", "")
 
+// controller reconciles groups of images, and computes one plan for each. The key of a group (see planOf) is the owning
+// namespace, which is "" for shared images, and the base name, such as web for example.com/shop/web:1.
 type controller struct {
 	plans       *reconcile.Trigger
 	pausedUntil map[api.Ref]time.Time

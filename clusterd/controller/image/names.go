@@ -9,8 +9,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
 )
 
-// A plan covers the images with one base name and one owner, because only those depend on each other. Its reference
-// has no kind, and for shared images no namespace.
+// The controller plans for loaded images, which users have uploaded without a registry. One plan covers the images with
+// the same base name and owning namespace, because only those depend on each other. The api.Ref that identifies a plan
+// has no kind, and no namespace if the images are shared by all namespaces.
 
 // These indexes find objects by the base names of their images.
 var (
@@ -58,7 +59,8 @@ func listNamesOfApp(app *api.App) []string {
 func listNamesOfJob(job *api.Job) []string { return appendNames(nil, job.Effective.Images()) }
 func listNamesOfPod(pod *api.Pod) []string { return appendNames(nil, pod.Spec.Images()) }
 
-// onUser returns a source that enqueues the loaded images that an object may use, when a part of it changes.
+// onUser returns a source for a kind that uses images, such as apps. When the result of part changes for an object, it
+// enqueues the plans of the loaded images that the object may use.
 func onUser[O api.Any](k *api.Kind[O], part func(O) any, listNames func(O) []string) reconcile.Source {
 	return reconcile.OnChange(k, part, func(snap *reconcile.Snapshot, o O) (refs []api.Ref) {
 		namespace := o.GetMeta().Namespace

@@ -14,6 +14,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
 )
 
+// These images were loaded into the cluster without a registry, so they exist only on the disks of nodes. The status of
+// an image lists its holders (Nodes), the nodes that have yet to get a copy (Targets), and those that must remove
+// theirs because the image's namespace may not tolerate their taints (Evicted).
+
 const (
 	// keptTags is how many tagged images of one name stay although nothing uses them. Without a limit, a tag for
 	// each commit would fill the disks.
@@ -83,8 +87,8 @@ func isMisplaced(image *api.Image, ns *api.Namespace, nodes map[string]*api.Node
 	return !isUnused(image) && !slices.Equal(chooseTargets(image, ns, holders, nodes), image.Status.Targets)
 }
 
-// describeUse returns a status with the use of an image. That of a shared image names no objects, because they
-// belong to other namespaces.
+// describeUse returns a status with the use of an image. The status of a shared image does not name its users, because
+// they belong to other namespaces.
 func describeUse(image *api.Image, users []imageuse.User) (status api.ImageStatus) {
 	for _, user := range users {
 		// A current use wins over one for a rollback.
@@ -148,7 +152,7 @@ func evictCopies(image *api.Image, ns *api.Namespace, nodes map[string]*api.Node
 	isTainted := func(name string) bool { return nodes[name] != nil && nodes[name].Effective.FindImageTaint(ns) != "" }
 
 	live := listLiveNodes(image.Status.Nodes, nodes)
-	isSafe := map[string]bool{} // by architecture
+	isSafe := map[string]bool{} // architectures with a copy on a node that keeps it
 
 	for _, name := range live {
 		if keepsCopies(nodes[name], ns) {

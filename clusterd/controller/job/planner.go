@@ -13,6 +13,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
+// A run is one execution of a job, with its own pods; status.Runs has the newest first. A tick is a time of the job's
+// schedule. To finalize is to remove from the store for good. A passive cluster was restored from a snapshot, and is
+// not activated yet.
+
 // planner computes the plan of one job at one moment.
 type planner struct {
 	plan
@@ -140,7 +144,7 @@ func (p *planner) storeSpecs() {
 }
 
 // trimHistory removes old runs from the status. It keeps the latest runs and the latest skipped ticks,
-// up to keep of each.
+// up to spec.keep of each.
 func (p *planner) trimHistory() {
 	kept := map[bool]int{} // by whether the run was skipped
 
@@ -164,7 +168,7 @@ func (p *planner) removeUnusedPods() {
 		for _, pod := range p.podsOf[name] {
 			neverStarts := pod.Meta.IsDeleting() && pod.Spec.Node == ""
 			switch {
-			case run != nil && !neverStarts:
+			case run != nil && !neverStarts: // the pod stays as long as its run is in the history
 			case workload.HasEnded(pod):
 				p.finalize = append(p.finalize, pod)
 			case !pod.Meta.IsDeleting():

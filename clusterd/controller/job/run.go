@@ -276,6 +276,7 @@ func (p *planner) createPods(run *api.Run) {
 		return
 	}
 
+	// Contents are the versions of the configs and secrets that the pods get.
 	contents := run.Contents
 	if contents == nil { // the first pod decides about the versions for all
 		resolved := p.state.ResolveContents(p.specOf(run).PodTemplate)
@@ -287,6 +288,7 @@ func (p *planner) createPods(run *api.Run) {
 		contents = resolved.Contents
 	}
 
+	// An index counts as done if it needs no new pod: its pod has succeeded, or is still active.
 	isTaken := map[string]bool{} // names
 	isDone := map[int]bool{}     // indexes
 	for _, pod := range p.podsOf[run.Name] {

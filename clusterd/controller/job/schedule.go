@@ -105,7 +105,9 @@ func (p *planner) shouldRetry() bool {
 	}
 
 	last := &p.status.Runs[i]
-	if last.Reason == api.ReasonCancelledByUser { // changes before the request do not count
+
+	// Only a change after the cancellation counts, so the generation must be one that no plan has observed yet.
+	if last.Reason == api.ReasonCancelledByUser {
 		return last.Generation < p.job.Meta.Generation && p.job.Status.ObservedGeneration < p.job.Meta.Generation
 	}
 
@@ -169,7 +171,8 @@ func (p *planner) delayTick(tick time.Time) (delay time.Duration) {
 	}
 
 	if p.spec.Concurrency == api.ConcurrencyReplace && delay+time.Second > left {
-		return 0 // the wait would cost the run that starts now
+		// After the wait, the tick would be later than catch_up allows, and its run would be skipped.
+		return 0
 	}
 
 	return delay
@@ -216,6 +219,7 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 
 var passiveMessage = api.DescribePassive("starts no scheduled jobs")
 
+// isPassive reports whether the cluster was restored from a snapshot, and is not activated yet.
 func (p *planner) isPassive() bool { return !p.state.PassiveSince.IsZero() }
 
 // awaitsActivation reports whether a run is from the snapshot of a restored cluster that is not activated yet. The

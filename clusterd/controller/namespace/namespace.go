@@ -103,6 +103,7 @@ func computePlan(objects []object) (p plan) {
 	}
 
 	for _, o := range objects {
+		// The objects are sorted, so the first one has the current stage. Derived objects go with their owners.
 		if o.stage() == objects[0].stage() && !o.isDerived && !o.isDeleting && !o.isLost {
 			p.remove = append(p.remove, o)
 		}
@@ -160,6 +161,8 @@ func NewLoop() reconcile.Loop {
 			return reconcile.If(isChargedByPods(snap, pod), api.Namespaces.Ref("", pod.Meta.Namespace))
 		}),
 	}
+
+	// Watch each kind that can count towards the usage. Some count only in a namespace that has a quota.
 	for _, k := range api.Kinds {
 		if kind := k.Info(); isCharged(kind, true) {
 			isAffected := func(ns *api.Namespace) bool { return isCharged(kind, ns.Effective.Quota != nil) }
@@ -193,12 +196,13 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		return c.reconcileActive(ctx, r, ns)
 	}
 
-	delete(c.warnedAt, r.Ref.Name) // a cancelled deletion gets a new notice
+	delete(c.warnedAt, r.Ref.Name) // if the deletion is cancelled, the warning period starts again
 
-	// A user may just have protected any of its objects.
+	// Plan from the newest state, because a user may just have protected an object. If the namespace itself has changed
+	// meanwhile, ns is outdated, and that change triggers the next reconcile.
 	unchanged := r.Snapshot.RequireUnchanged(r.Ref)
 	if err := r.Refresh(ctx); err != nil || r.Snapshot.RequireUnchanged(r.Ref) != unchanged {
-		return 0, err // a change starts the next plan
+		return 0, err
 	}
 
 	p := computePlan(listObjects(r.Snapshot, r.Ref.Name))
@@ -236,7 +240,7 @@ func (c *controller) reconcileActive(
 
 	if e.isDue {
 		refusal, err := expire(ctx, r, ns)
-		if refusal == "" {
+		if refusal == "" { // the namespace is being deleted, or the request has failed
 			return 0, err
 		}
 
@@ -286,7 +290,8 @@ func listObjects(snap *reconcile.Snapshot, namespace string) (objects []object) 
 	return objects
 }
 
-// isOnDeadNode reports whether o is a volume that waits for its dead node. A held volume is lost, too, but does not.
+// isOnDeadNode reports whether o is a volume whose deletion waits for its dead node. A held volume, whose data is
+// missing or in doubt, also has the phase lost, but its deletion does not wait.
 func isOnDeadNode(snap *reconcile.Snapshot, o api.Any) bool {
 	v, isVolume := o.(*api.Volume)
 	return isVolume && v.Status.Phase == api.VolumeLost && !v.Status.IsHeld() && snap.Nodes()[v.Status.Node] != nil

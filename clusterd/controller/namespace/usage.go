@@ -8,8 +8,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A charge is the amount of a namespace's quota that an object uses. An app or job is elastic if its pods may use more
+// than it declares, so that they must be counted. All jobs and per_node apps are elastic.
+
 // usageInterval is the shortest time between two sums of what a namespace uses. The API enforces the
-// quota itself, and does not depend on them.
+// quota itself, and does not depend on these sums.
 const usageInterval = time.Second
 
 var oneOffPods = reconcile.NewSubset(api.Pods, func(pod *api.Pod) bool { return pod.Spec.OneOff != nil })

@@ -41,7 +41,8 @@ var allNodes = api.Nodes.Ref("", "")
 // probeRenewal is how often the controller renews the probes of silent machines, which expire.
 const probeRenewal = health.ProbeExpiry / 3
 
-// NewLoop returns the controller that decides how healthy nodes are.
+// NewLoop returns the controller that decides how healthy nodes are. leases are the run leases of nodes. A node stops
+// its pods with on_isolation = "stop" when its lease ends, and only then can they be marked as lost.
 func NewLoop(signals health.Source, leases Leases) reconcile.Loop {
 	c := &controller{signals: signals, leases: leases, connections: map[string]health.Signals{}}
 
@@ -79,7 +80,8 @@ func refsOfNode(snap *reconcile.Snapshot, name string) []api.Ref {
 	return []api.Ref{allNodes}
 }
 
-// refsOfApp returns what to reconcile after a change of an app, which may no longer pin its pods.
+// refsOfApp returns what to reconcile after a change of an app. per_node and host directories pin its pods to their
+// nodes, so they wait for a node that is gone. The change may end that wait.
 func refsOfApp(snap *reconcile.Snapshot, app *api.App) []api.Ref {
 	if !api.Deref(app.Effective.PerNode) && len(app.Status.Rollout.HostNodes) == 0 {
 		return nil

@@ -167,8 +167,9 @@ func describeQuorumRisk(n *api.Node, pod *api.Pod, appOf appFinder, nodes map[st
 	return api.DescribeQuorumRisk(app, pod, members, nodes)
 }
 
-// holdsDrain reports whether the drain of a node waits for the move of a volume. A move that waits holds it until
-// the deadline. One that has never had a target does not, so the drain of the only node ends with its pods.
+// holdsDrain reports whether the drain of a node waits for the move of a volume. A move in progress is awaited even
+// after the deadline; one that has not started only before it (isInTime). A move that has never had a target is not
+// awaited, so the drain of the only node ends with its pods.
 func holdsDrain(n *api.Node, v *api.Volume, isInTime bool) bool {
 	move := v.Status.Move
 

@@ -13,7 +13,8 @@ import (
 // A stateful pod of a node that is gone is replaced only when it has certainly stopped: the run lease of
 // its node has ended, or an operator has confirmed that the machine is off. See decision 37.
 
-// Leases are the run leases that this server grants to nodes while it leads.
+// Leases are the run leases that this server grants to nodes while it leads. A run lease permits a node to run stateful
+// pods for a limited time. A node that cannot renew it stops those with on_isolation = stop.
 type Leases interface {
 	// DenyLeases returns how long the node may still have a lease. When that is zero, the node gets no
 	// lease until AllowLeases.
@@ -72,7 +73,7 @@ func confirmStopped(pod *api.Pod, node *api.Node, left time.Duration, isWithheld
 			pod.Spec.Node, state, pod.Spec.Node), false
 	}
 
-	return "", true // the pod may run twice
+	return "", true // without on_isolation, it is acceptable that the pod and its replacement both run
 }
 
 func describeGone(v api.Verdict) string {

@@ -63,6 +63,8 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 	missing := len(silent) + c.died
 	total := missing + c.running
 	isMassFailure := missing >= 2 && 2*missing > total
+
+	// In a large cluster, a third of the nodes is enough.
 	if all := missing + c.disconnected; all >= minMassFailure && 3*all >= total {
 		isMassFailure = true
 		missing = all
@@ -83,6 +85,7 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 				"so this server may be disconnected; its pods stay. Delete nodes that will not come back",
 				missing, total)
 			p.requeue(massWindow / 3)
+		// The mass failure is over, but this node is still silent. It gets StartupGrace to come back, too.
 		case isPostponed:
 			v.Health.Verdict = api.VerdictPartitioned
 			v.Health.Reason = api.ReasonMassRecovery

@@ -12,7 +12,8 @@ import (
 
 // describePin returns why a pod stays on a node that is gone, or "" if it does not.
 func (s State) describePin(pod *api.Pod, n *api.Node) string {
-	// Waiting is pointless if the pod stops anyway, or if an operator has given up the node (decision 61).
+	// Waiting is pointless if the pod stops anyway, or if an operator has given up the node (decision 61). A pod that
+	// depends on a lease is stopped by its own node when that cannot renew the lease with the leader.
 	isEnding := pod.Status.Phase.HasEnded() || pod.Meta.IsDeleting() || DependsOnLease(pod)
 	isAbandoned := n.Status.Health.Verdict == api.VerdictLeft || n.Status.ConfirmedOff() || n.Effective.Drain != nil
 
@@ -48,7 +49,8 @@ func (s State) describePin(pod *api.Pod, n *api.Node) string {
 	return ""
 }
 
-// keepPinnedPod leaves a pod on a node that is gone. While the machine answers, the pod gets requests, too.
+// keepPinnedPod leaves a pod on a node that is gone. pin is the result of describePin. The pod is marked as unreachable
+// only if the node is dead: while the machine still answers, the pod keeps getting requests.
 func (p *Plan) keepPinnedPod(pod *api.Pod, n *api.Node, pin string) {
 	if n.Status.Health.Verdict != api.VerdictDead {
 		return

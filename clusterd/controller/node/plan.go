@@ -11,6 +11,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A pod is lost when the cluster gives it up, so that it can be replaced. A stateful pod must not run twice, so a node
+// runs it only under a run lease, which the node renews with the leader. The leader withholds the renewal from a silent
+// node, and knows that the pod has stopped once the lease has ended.
+
 // State is the observed state of all nodes.
 type State struct {
 	Nodes    []*api.Node
@@ -110,7 +114,8 @@ func ComputePlan(s State) (p Plan) {
 
 		counts.add(previous, current, s.Signals[n.Meta.Name], s.Now)
 
-		// Since stays with the verdict. But after most agents were silent, the grace period of the pods starts now.
+		// Since changes only with the verdict, and starts the grace period of the node's pods. It also restarts after
+		// most agents were silent at once, because that time does not count against this node.
 		if current.Verdict == previous.Verdict && previous.Reason != api.ReasonAgentsSilent {
 			current.Since = previous.Since
 		}
@@ -186,6 +191,7 @@ func (p *Plan) findLostPods(s State) {
 		for _, pod := range s.PodsOf(n.Meta.Name) {
 			switch {
 			case isGone && grace <= 0:
+				// A pinned pod cannot move, for example because its volume is on this node.
 				if pin := s.describePin(pod, &current); pin != "" {
 					p.keepPinnedPod(pod, &current, pin)
 				} else {
@@ -194,7 +200,7 @@ func (p *Plan) findLostPods(s State) {
 			// Neither the grace period nor a mass failure saves such a pod: its own node stops it (decision 37).
 			case DependsOnLease(pod) && MayBeIsolated(current.Status.Health):
 				p.losePodAfterLease(pod, s.Leases, reason, message)
-			case isStranded(pod, &current):
+			case isStranded(pod, &current): // the node has rebooted, and its container runtime does not start
 				p.loseStrandedPod(pod, &current, s.Now)
 			}
 		}

@@ -117,7 +117,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		return 0, nil
 	}
 
-	// A restored copy must not alert the team, or call the heartbeat of the original cluster (decision 24).
+	// A passive cluster is a restored copy that is not activated yet. It must not alert the team, or call the heartbeat
+	// of the original cluster (decision 24).
 	if r.Snapshot.IsPassive() {
 		return checkInterval, nil
 	}
@@ -149,6 +150,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 }
 
 // sendProblems updates the alerts of s, and posts those that are due.
+// An alert is a problem that the status tracks, and a notice is its entry in a message. A failed delivery is no error:
+// it is recorded in the status.
 func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *api.Notification, s *sender) error {
 	target, failed, err := c.readURL(ctx, n.Spec.URL)
 	if err != nil {
@@ -169,6 +172,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 
 	alerts := s.status.Alerts
 
+	// A changed secret may name another webhook, which has not got the alerts that are still open.
 	isNewTarget := failed == nil && version != s.status.SentTo
 	if isNewTarget {
 		alerts = repeatOpen(alerts)
@@ -178,7 +182,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 	r.LogPlan(p)
 	s.status.Alerts = p.pending
 
-	// Without notices, only a test can show that a failure is over.
+	// A new webhook gets a test message. So does a failed one without notices: nothing else shows that it works again.
 	isTest := isNewTarget || (len(p.notices) == 0 && s.status.URLFailure != nil)
 
 	if failed == nil {

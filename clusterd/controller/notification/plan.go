@@ -11,6 +11,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
+// A notification sends the problems of the cluster to a webhook. It tracks each one as an alert in its status. An alert
+// becomes Due when its problem has lasted for alertAfter, and Sent when the "firing" notice is delivered. ClearedAt is
+// since when the problem is absent, and ChangedAt since when it is more or less severe than was sent. The end of a sent
+// alert gets a last notice.
+
 const (
 	// alertAfter is how long a problem must last until it is sent.
 	alertAfter = 2 * time.Minute
@@ -29,7 +34,7 @@ const (
 
 // state is what a notification knows of the cluster.
 type state struct {
-	self   api.Ref
+	self   api.Ref // the notification
 	alerts []api.Alert
 	report explain.Report
 	gone   map[api.Ref]bool // objects of alerts that are deleted
@@ -45,6 +50,8 @@ func (s state) limitTo(spec api.NotificationSpec) state {
 	isForeign := func(p api.Problem) bool { return p.Object != s.self && !spec.Includes(p.Object.Namespace) }
 
 	s.alerts = slices.DeleteFunc(slices.Clone(s.alerts), func(a api.Alert) bool { return isForeign(a.Problem) })
+
+	// Covered has the problems of apps that wait for a node. They stand in for that of the node, which is left out.
 	s.report.Problems = slices.DeleteFunc(slices.Concat(s.report.Problems, s.report.Covered), isForeign)
 
 	return s
@@ -68,8 +75,8 @@ type notice struct {
 // plan has what to send, and the alerts to store afterwards.
 type plan struct {
 	notices   []notice
-	pending   []api.Alert // while the notices are not delivered
-	delivered []api.Alert
+	pending   []api.Alert // to store while the notices are not delivered
+	delivered []api.Alert // to store once they are
 }
 
 func (p plan) String() string {
@@ -115,7 +122,7 @@ func computePlan(s state, now time.Time) (p plan) {
 		case !isOver:
 			p.pending = append(p.pending, alert)
 			p.delivered = append(p.delivered, alert)
-		case !alert.Sent || alert.Problem.Reason == api.ReasonRolledBack: // a rollback only expires
+		case !alert.Sent || alert.Problem.Reason == api.ReasonRolledBack: // dropped without a notice
 		case s.gone[object]:
 			p.notices = append(p.notices, notice{deleted, alert.Problem})
 			p.pending = append(p.pending, alert)
@@ -134,7 +141,7 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[expl
 	current = map[explain.Topic]api.Problem{}
 
 	isTracked := map[explain.Topic]bool{}
-	counts := map[string]int{} // by namespace
+	counts := map[string]int{} // by namespace; "" counts the objects without one, such as nodes
 
 	for _, alert := range alerts {
 		isTracked[explain.TopicOf(alert.Problem)] = true

@@ -1,6 +1,9 @@
 // Package oneoff stops and removes the pods of one-off commands. The API server creates them, and nothing replaces
 // them: a command runs at most once. The client renews a lease on its pod, so that the pod of a lost client does not
 // run forever. See decision 118.
+//
+// An attached command lives only as long as its client. A detached one runs without a client, and needs the lease
+// only until its pod has a node.
 package oneoff
 
 import (
@@ -62,7 +65,8 @@ func reconcilePods(ctx context.Context, r *reconcile.Request) (requeueAfter time
 
 	r.LogPlan(p)
 
-	var unchanged []api.BatchPrecondition // a late snapshot may lack a renewal
+	// The snapshot may lack the latest renewal of a lease, so a pod is stopped only if it has not been written since.
+	var unchanged []api.BatchPrecondition
 	for _, s := range p.stop {
 		unchanged = append(unchanged, r.Snapshot.RequireUnchanged(s.Pod.Ref()))
 	}
@@ -71,7 +75,7 @@ func reconcilePods(ctx context.Context, r *reconcile.Request) (requeueAfter time
 }
 
 type plan struct {
-	finalize     []*api.Pod
+	finalize     []*api.Pod // ended pods to remove from the store
 	stop         []workload.Stop
 	requeueAfter time.Duration
 }
@@ -93,6 +97,8 @@ func computePlan(ownerUID string, s workload.State) (p plan) {
 			continue
 		}
 
+		// left is how much longer the ended pod stays. It is 0 if the pod or its owner is deleted, and for an attached
+		// command that has succeeded.
 		var left time.Duration
 
 		switch {
@@ -134,7 +140,8 @@ func findStopReason(pod *api.Pod, ownerUID string, s workload.State) api.Reason 
 	return ""
 }
 
-// computeLeaseLeft starts the lease again after an outage of the control plane, in which no client could renew it.
+// computeLeaseLeft returns the rest of a pod's lease, which counts from the pod's last write. The lease starts again
+// after an outage of the control plane, in which no client could renew it.
 func computeLeaseLeft(pod *api.Pod, s workload.State) time.Duration {
 	return api.OneOffLease - s.Now.Sub(workload.SelectLatest(pod.Meta.WrittenAt, s.ResumedAt))
 }

@@ -47,7 +47,8 @@ const (
 	// acmeRetention is how long an ACME certificate outlives its route. Let's Encrypt issues five
 	// certificates per week for the same hosts.
 	acmeRetention = 7 * 24 * time.Hour
-	// acmePeer stands for all that an order waits for: the authority, name servers and edges.
+	// acmePeer is the name under which Request.Await limits concurrent calls. It stands for all that an ACME order
+	// waits for: the authority, name servers and edges.
 	acmePeer = "acme"
 )
 
@@ -198,7 +199,8 @@ func (c *controller) observe(ctx context.Context, snap *reconcile.Snapshot, rout
 	return s, nil
 }
 
-// update changes the status and the record of one route.
+// update changes the status and the record of one route. The record is the private state of its certificate in the
+// Vault, with the key pair and the open ACME order.
 type update struct {
 	*controller
 	state

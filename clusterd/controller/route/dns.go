@@ -12,11 +12,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
-// dnsCleanupBackoff is the delay after a provider has not removed a record.
+// dnsCleanupBackoff is the delay after a DNS provider has failed to remove a record.
 const dnsCleanupBackoff = 10 * time.Minute
 
-// newDNSCleanupLoop returns the loop that removes the TXT records that no order has removed. Its first run waits for
-// the orders of the former leader to continue, because the authority may be validating their records.
+// newDNSCleanupLoop returns the loop that removes the TXT records that ACME orders have left behind after their DNS-01
+// challenges. Its first run is delayed so that this leader can resume the orders of the former one: the certificate
+// authority may still be validating their records.
 func newDNSCleanupLoop(solver *dns01.Solver) reconcile.Loop {
 	firstRun := time.Now().Add(cleanupInterval)
 	start := wait.NewSignal()
@@ -26,7 +27,7 @@ func newDNSCleanupLoop(solver *dns01.Solver) reconcile.Loop {
 		Name:  "dns-cleanup",
 		Watch: []reconcile.Source{reconcile.Signal(start, api.NetworkRef)},
 		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
-			// The records in a restored copy belong to orders of the original cluster (decision 24).
+			// A passive cluster is a restored copy. Its records belong to orders of the original (decision 24).
 			if r.Snapshot.IsPassive() {
 				return cleanupInterval, nil
 			}

@@ -20,7 +20,8 @@ const (
 	repairInterval  = 2 * time.Second
 )
 
-// repairSeconds is how long a route remains failing after a release if it gets no requests.
+// repairSeconds is how long a route without requests remains failing after a release, which is the end of a rollout of
+// its app.
 const repairSeconds = 5
 
 var (
@@ -64,8 +65,8 @@ func newFailureLoop() reconcile.Loop {
 	}
 }
 
-// updateFailures judges the routes that fail at any edge, or have failed so far. The answers of edges are then small
-// while all is well.
+// updateFailures updates the status of the routes that fail at any edge, or are marked as failing. It asks only for
+// their response counts, so that the answers of the edges are small while all is well.
 func updateFailures(ctx context.Context, r *reconcile.Request) error {
 	named, err := r.Client.ListFailingRoutes(ctx)
 	if err != nil {
@@ -116,7 +117,7 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 	return nil
 }
 
-// computeFailure returns the part failure of a route's status. app is that of the failures, or nil.
+// computeFailure returns status.failure of a route. app is the app whose requests have failed, or nil.
 func computeFailure(route *api.Route, app *api.App, responses api.Responses, now time.Time) api.RouteFailure {
 	current := route.Status.Failure
 
@@ -130,7 +131,8 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 		return api.RouteFailure{}
 	}
 
-	// An earlier route may have had this name. A release since the failures began may be their repair.
+	// Only responses after since count. Those before the route's creation belong to an earlier route with this name,
+	// and those before a release may show a fault that the release has repaired.
 	since := route.Meta.CreatedAt
 	releasedAt := api.Deref(app).Status.Rollout.EndedAt
 

@@ -19,6 +19,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
+// An order is ACME's request for one certificate. It can outlast an attempt and a leader, so it is stored in u.Record,
+// the private state of the route's certificate. Edges are the proxies on nodes that serve routes.
+
 const (
 	// orderTimeout limits one attempt, besides its wait for name servers. The next attempt continues the order.
 	orderTimeout = 3 * time.Minute

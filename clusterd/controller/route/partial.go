@@ -58,12 +58,14 @@ func (f *hostFailures) toError() error {
 
 // orderValidHosts orders a certificate for all hosts. If some fail and the served certificate is about to expire, it
 // installs one for the others, and still returns the failure.
+// An order is a request to an ACME authority. u.Record.Order stores the one in progress.
 func (u *update) orderValidHosts(ctx context.Context, a *acmeClient) error {
 	hosts := u.Record.Order.Hosts // a former leader may have begun a partial order
 	if len(hosts) == 0 {
 		hosts = u.listHosts()
 	}
 
+	// The failure of the first order is the result, even if a later order for fewer hosts succeeds.
 	var first hostFailures
 
 	for {

@@ -12,6 +12,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// This file decides, without side effects, what a route's certificate needs next. The route's status describes the
+// certificate that is served now. A record is the private, stored state of the one that the route needs, with its key.
+// An order is a request for a certificate at an ACME authority. The ACME settings are in the cluster's api.Network.
+
 // state is the observed state of one route.
 type state struct {
 	Route  *api.Route
@@ -20,7 +24,7 @@ type state struct {
 	Secret map[string]string // values of tls.secret; nil if it does not exist
 
 	DNSSecrets []string // versions of the secrets in acme.dns, sorted
-	IsPassive  bool     // the ACME account and the DNS zones may be in use by the original of this cluster
+	IsPassive  bool     // this cluster is a restored copy, whose original may still use the ACME account and DNS
 }
 
 // selectIssuer returns the source of the route's certificate, or "" if it needs none.
@@ -89,12 +93,12 @@ const (
 // plan has the certificate that a route serves, and the next step towards the one that it needs.
 type plan struct {
 	certificate *api.Certificate
-	issuance    *api.Issuance
-	step        step      // empty if there is nothing to do
-	wakeAt      time.Time // when to plan again; zero for never
+	issuance    *api.Issuance // progress or failure of the next certificate, for the status; nil if there is none
+	step        step          // empty if there is nothing to do
+	wakeAt      time.Time     // when to plan again; zero for never
 }
 
-// computePlan keeps the current certificate of a route until the next one exists.
+// computePlan returns the plan for a route. The route keeps its current certificate until the next one exists.
 func computePlan(s state, now time.Time) plan {
 	p := plan{certificate: s.Route.Status.Certificate}
 	issuer := s.selectIssuer()
@@ -125,7 +129,8 @@ func computePlan(s state, now time.Time) plan {
 }
 
 // hasOutlivedAccount reports whether a route without an issuer has a good certificate from an ACME
-// account that was removed. It keeps it, so that replacing the network breaks no browser.
+// account that was removed. The route keeps that certificate until its renewal, because browsers would not trust one
+// of the cluster's authority. So replacing the api.Network breaks no browser.
 func hasOutlivedAccount(s state, now time.Time) bool {
 	c := api.Deref(s.Route.Status.Certificate)
 	hadDefaultIssuer := api.Deref(s.Route.Effective.TLS).Issuer == "" && c.Issuer == api.IssuerACME
@@ -182,10 +187,12 @@ func planACME(p plan, s state, now time.Time) plan {
 		renewAt = time.Time{}
 	}
 
+	// last has the backoff of failed orders. A change of the route or the ACME settings ends it, as does a retry
+	// that a user has requested.
 	last := api.Deref(status.Issuance)
 	account := s.hashSettings()
 	if !api.IsRouteObserved(s.Route) || last.Account != account {
-		last = api.Issuance{} // a user may have fixed the cause
+		last = api.Issuance{} // the user may have fixed the cause
 	}
 
 	switch {
@@ -197,6 +204,7 @@ func planACME(p plan, s state, now time.Time) plan {
 			Message: api.DescribePassive("orders no certificates"),
 		}
 	case now.Before(renewAt) && now.Before(s.Record.CheckAt) && status.ObservedRetry.Equal(status.Intent.Retry):
+		// Neither the renewal nor stepCheck is due, and no user has asked to contact the authority now.
 		p.wakeAt = slices.MinFunc([]time.Time{renewAt, s.Record.CheckAt}, time.Time.Compare)
 	case now.Before(renewAt):
 		p.step = stepCheck
@@ -228,8 +236,8 @@ func planACME(p plan, s state, now time.Time) plan {
 // minutes. Let's Encrypt allows five failed validations per host and hour.
 func computeBackoff(failures int) time.Duration { return time.Minute << (2 * min(failures-1, 4)) }
 
-// computeRetryTime returns the end of the backoff. It is early enough for a partial certificate to replace the served
-// one, which may be nil.
+// computeRetryTime returns the end of the backoff. It shortens the backoff so that an order without the failing hosts
+// can replace the served certificate before that expires, see partial.go. served may be nil.
 func computeRetryTime(served *api.Certificate, failures int, now time.Time) time.Time {
 	retryAt := now.Add(computeBackoff(failures))
 	if served == nil {

@@ -15,6 +15,7 @@ import (
 // newTrustLoop returns the loop that tells the edges when the users or certificate authorities of a route have
 // changed. It has its own part of the status, so that no ACME order delays the removal of a user.
 func (c *controller) newTrustLoop() reconcile.Loop {
+	// listUsers returns the routes that use a config or secret. Elsewhere in this file, users are those who may log in.
 	listUsers := func(snap *reconcile.Snapshot, namespace, of string) []api.Ref {
 		return listRefs(workload.RoutesByContent.List(snap, namespace, of))
 	}
@@ -28,7 +29,8 @@ func (c *controller) newTrustLoop() reconcile.Loop {
 	}
 }
 
-// updateTrust writes the part trust of a route's status. The write enqueues the route again.
+// updateTrust writes status.trust of a route. When its version changes, edges fetch the users and certificate
+// authorities again. The write enqueues the route again.
 func (c *controller) updateTrust(ctx context.Context, r *reconcile.Request) error {
 	route := reconcile.Get(r.Snapshot, api.Routes, r.Ref.Namespace, r.Ref.Name)
 	if route == nil {

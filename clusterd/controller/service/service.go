@@ -59,6 +59,7 @@ func planService(
 			p.status.Message = problem
 		}
 
+		// A pod without any port of the service is useful only if the service needs just its address.
 		if len(e.Ports) == 0 && !svc.Effective.IsHeadless() && !hasAllPorts {
 			continue
 		}

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// maxSlices limits the search for the existing slices of a service of which some were deleted. It is
-// the number of slices for the largest app.
+// maxSlices is the number of slices for the largest app. Slices are numbered, and deleted ones leave gaps, so it limits
+// how many numbers keepEndpoints tries.
 const maxSlices = api.MaxReplicas / api.MaxEndpoints
 
 // plan has the endpoint slices of one service or app to write and to delete.
@@ -118,12 +118,15 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 	for n, list := range addresses {
 		current := byName[t.name(n)]
 		next := t.newSlice(n, list)
-		wakesApp := n == 0 && len(t.spec.WakePorts) > 0 // edges need the slice even without a pod
+
+		// An app that is scaled to zero has no pod. Edges (ingress proxies) still need the WakePorts of its first
+		// slice, to hold requests until a pod is ready.
+		wakesApp := n == 0 && len(t.spec.WakePorts) > 0
 
 		switch {
 		case n == 0 && t.spec.ServiceRevision != 0: // nodes acknowledge a changed service through this write
 			p.put = append(p.put, next)
-		case current == nil && len(list) == 0 && !wakesApp:
+		case current == nil && len(list) == 0 && !wakesApp: // no need to create an empty slice
 		case len(list) == 0 && n > 0:
 			p.remove = append(p.remove, current)
 		case current == nil || !hasSameContent(current.Spec, next.Spec):
@@ -132,7 +135,7 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 	}
 
 	for _, s := range existing {
-		if !found[s.Meta.Name] { // this controller has not named it
+		if !found[s.Meta.Name] { // its name is none of the numbered ones
 			p.remove = append(p.remove, s)
 		}
 	}

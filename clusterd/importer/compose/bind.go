@@ -16,8 +16,8 @@ import (
 // The source of a bind mount is one of three things. An absolute path stays a path of the node. A file or small
 // directory of the project becomes a config. Any other directory is a data directory, and becomes a volume.
 
-// findDirKey returns the cleaned path of a bind mount's source after ./, with which no name of a volume starts. It is
-// "" for other mounts, and for paths of the node.
+// findDirKey returns the key of a bind mount's source in s.isDataDir and s.volumes: its cleaned path with the prefix
+// ./, which keeps it apart from the names of volumes. It returns "" for other mounts, and for paths of the node.
 func (s *service) findDirKey(m mount) string {
 	switch {
 	case m.isSocket():
@@ -185,6 +185,9 @@ func (s *service) addProjectBind(m mount, name string) {
 // mountDirectory mounts a directory of the project, which hides what the image has there.
 func (s *service) mountDirectory(m mount, files *content) {
 	paths := importer.SortedKeys(files.byPath)
+
+	// A config can be mounted as a whole only if each path is a valid key. Otherwise the files are placed one by one
+	// into an empty directory.
 	isKeyed := !slices.ContainsFunc(paths, func(relative string) bool { return !api.IsValidKey(relative) })
 
 	directory := api.Mount{Config: files.config, Secret: files.secret}

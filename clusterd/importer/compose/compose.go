@@ -52,6 +52,7 @@ const (
 	maxAddedBytes = 64 << 20 // by files and variables, counted at each use
 )
 
+// node is a YAML value that remembers whether it was used. Unused ones become findings: notes for the user.
 type node = importer.Node
 
 // converter translates one project.
@@ -144,7 +145,7 @@ func (c *converter) listServices() {
 		return
 	}
 
-	// Names that are valid come first, so that they stay.
+	// Services with valid names choose first, so that the corrected name of another service cannot take theirs.
 	for _, isValid := range []bool{true, false} {
 		for _, s := range c.services {
 			if (api.CheckName(s.node.Name) == nil) == isValid {

@@ -55,8 +55,9 @@ func (c *converter) reportImplicitFiles() {
 	}
 }
 
-// loadFile returns the merged documents of a file, with its variables and in the long syntax. dir is the directory
-// of its relative paths. Only a whole file has its includes and the bases of its services.
+// loadFile returns the merged documents of a file, with its variables and in the long syntax. dir is the directory of
+// its relative paths. With isWhole, it also follows the keys include and extends. isWhole is false for a file that is
+// only read because a service extends one of its services.
 func (c *converter) loadFile(file File, dir string, isWhole bool) (root *node) {
 	c.dirs[file.Name] = dir
 
@@ -96,7 +97,8 @@ func (c *converter) loadFile(file File, dir string, isWhole bool) (root *node) {
 
 func hasAnchor(n *node) bool { return n.HasAnchor || slices.ContainsFunc(n.Children, hasAnchor) }
 
-// listChildren returns the children of a node that may be nil, without opening it.
+// listChildren returns the children of a YAML node that may be nil. Unlike Items and Entries, it does not check the
+// node's type, and has no effect on the findings that the user gets about unused keys.
 func listChildren(n *node) []*node {
 	if n == nil {
 		return nil
@@ -228,6 +230,7 @@ func merge(base, override *node) *node {
 	isReplaced := hasTag || base.Kind != override.Kind || isCommand(override)
 
 	switch {
+	// A key without a value does not clear a mapping or a list, except for a command.
 	case override.Tag == "!!null" && base.Kind != importer.Scalar && !isCommand(base):
 		return base
 	case isReplaced || base.Kind == importer.Scalar:

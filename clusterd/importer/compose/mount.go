@@ -11,6 +11,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Mounts are converted in two passes: parseMounts runs for all services, and then addMounts writes their specs.
+//
+// The type node is a YAML node of the input. It is nil for a missing key, and Report and Use then do nothing. Use marks
+// a key that needs no counterpart, so that it gets no finding. A placeholder stands for a variable in a text. Resolve,
+// readFixed and fix replace it by the variable's default, where the import needs the value itself.
+
 // mount is an item of volumes or tmpfs, in either syntax.
 type mount struct {
 	node       *node
@@ -18,7 +24,7 @@ type mount struct {
 	source     string
 	target     string
 	subPath    string
-	dirKey     string     // identifies the source of a bind mount that is not a path of the node, or ""
+	dirKey     string     // identifies the source of a bind mount that is not a path of the host, or ""
 	size       api.Memory // of a tmpfs
 	isReadOnly bool
 	isEmpty    bool // a new volume does not get the files of the image
@@ -79,6 +85,7 @@ const (
 	unknownTarget = "left out, because its path has a variable without a value: set that in .env, and import again"
 )
 
+// parseMount parses an item of volumes. isKnown is false if the item is left out, which has then been reported.
 func (s *service) parseMount(n *node) (m mount, isKnown bool) {
 	if n.Kind == importer.Mapping {
 		return s.parseLongMount(n)
@@ -86,7 +93,7 @@ func (s *service) parseMount(n *node) (m mount, isKnown bool) {
 
 	text, isResolved := s.result.Resolve(n.Text())
 	if isResolved {
-		s.resolve(n, n.Value)
+		s.resolve(n, n.Value) // only for its finding that the values of variables are now fixed
 	}
 
 	config, err := format.ParseVolume(text)
@@ -186,7 +193,7 @@ func (s *service) addMount(m mount) {
 		s.addBind(m)
 	case m.source != "":
 		s.mountVolume(m, s.findVolume(m))
-	case s.hasReplicas():
+	case s.hasReplicas(): // without a source, this and the next case are anonymous volumes
 		m.node.ReportRisk(importer.RiskData, "left out, so the data ends with its container: "+
 			"for a volume of each replica, set stateful, and size in the mount")
 	default:

@@ -15,6 +15,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// The type node is a YAML value, and s.node is the service's section in the Compose file. A value that is never used
+// becomes a finding: a note for the user, like those of Report. Peek looks at a value without affecting findings. A
+// placeholder stands for a Compose variable in a text, and Resolve and readFixed replace it by its default.
+
 // readNames finds the further names under which others reach the service.
 func (s *service) readNames() {
 	if s.name != s.node.Name && !s.isJob && !s.addAlias(s.node.Name) {
@@ -24,7 +28,7 @@ func (s *service) readNames() {
 
 	names := []*node{s.node.Get("container_name")}
 
-	// The finding for the section networks covers the memberships.
+	// Only the aliases are read. The finding for the top-level section networks covers which networks a service is in.
 	for _, network := range s.node.Get("networks").Entries() {
 		names = append(names, network.Get("aliases").Items()...)
 	}
@@ -184,7 +188,7 @@ func (s *service) parsePorts(n *node) []types.ServicePortConfig {
 		return ports
 	}
 
-	// Only the side of the container is needed.
+	// A variable without a value may be in the host's part. The container's port, after the last colon, is enough.
 	if s.result.HasPlaceholder(n.Value) {
 		target, isKnown := s.resolve(n, n.Value[strings.LastIndex(n.Value, ":")+1:])
 		if ports, err := types.ParsePortConfig(target); err == nil || !isKnown {
@@ -223,6 +227,7 @@ func (s *service) publish(n *node, p *port, config types.ServicePortConfig) {
 	isOnAllAddresses := config.HostIP == "" || address.IsUnspecified()
 
 	switch {
+	// A route publishes the port already.
 	case s.isRouted(*p):
 	// A node port is open on all addresses. It must not expose a port that Docker kept private.
 	case isOnAllAddresses && !s.isIsolated() && p.nodePort == 0 && (api.NodePortSettings{}).Allows(published):

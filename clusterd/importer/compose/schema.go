@@ -23,6 +23,8 @@ func (c *converter) validate() {
 		return
 	}
 
+	// The error text is a path and a violation, such as "services.web.ports must be a list". The violation keeps its
+	// leading space.
 	n, violation := findByPath(c.root, "."+err.Error())
 	if n == c.root {
 		violation = strings.TrimPrefix(violation, ".")
@@ -33,7 +35,7 @@ func (c *converter) validate() {
 	switch unknown := unknownKey.FindStringSubmatch(violation); {
 	case unknown != nil && n.Peek(unknown[1]) != nil:
 		n.Peek(unknown[1]).Fail(noSuchKey)
-	case violation == " false schema":
+	case violation == " false schema": // the wording of JSON Schema for a key that allows no value
 		n.Fail(noSuchKey)
 	case plainViolation.MatchString(violation):
 		n.Fail("%s", violation[1:])

@@ -15,7 +15,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// service is a service of Compose. It becomes a job, or an app with a service.
+// service is a service of Compose. It becomes a job, or an app with a service of clusterd.
+//
+// Its methods read nodes, which are YAML values. A node's Report adds a note for the user, Fail marks the input as
+// invalid, and Use keeps a key that needs no translation from being reported as unused.
 type service struct {
 	*converter
 	node *node
@@ -49,8 +52,8 @@ func (s *service) ref() api.Ref {
 
 // apply makes the change for a key, unless the API would reject it. Then it reports the key.
 func (s *service) apply(n *node, change func(*api.AppSpec)) (isApplied bool) {
-	// The change is tried on a minimal app, so that any violation is its own. That has only the fields on which the
-	// validity of others depends.
+	// The change is tried on a minimal app, so that only the change can cause a violation. The minimal app has just the
+	// fields on which the validity of others depends.
 	probe := api.Apps.Make()
 	probe.Meta.Name = "probe"
 	probe.Spec.Image = "probe"
@@ -136,7 +139,7 @@ func (s *service) readCommand() {
 	s.spec.Command = s.readWords(entrypoint)
 	s.spec.Args = s.readWords(command)
 
-	// An empty entrypoint removes that of the image. Here only a command does that.
+	// In Compose, an empty entrypoint removes that of the image. In clusterd, only setting command does so.
 	if entrypoint.IsSet() && len(s.spec.Command) == 0 {
 		s.spec.Command = s.spec.Args
 		s.spec.Args = nil
@@ -388,8 +391,9 @@ func (s *service) addDependencies() {
 
 		isVisited[d] = true
 
-		// Terraform can only wait for an app's health. That may need this app, as in a quorum, so both start together,
-		// unless Compose waits for it too, or it is a database for this one.
+		// Terraform cannot wait for the mere start of an app with a health check, only for its health. But d may need s
+		// to become healthy, as in a quorum. So both start together, and s waits for the dependencies of d instead. s
+		// does wait for d if Compose waits for its health too, if s is a job, or if d is its database.
 		isDatabase := d.spec.WritesData() && d.spec.Image != s.spec.Image && !d.isJob
 		if d.spec.Health != nil && !d.awaitsHealth && !s.isJob && !isDatabase {
 			next = append(next, d.dependencies...)

@@ -14,6 +14,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A node is a YAML value, and s.node is the service's section in the Compose file. readFixed and fix replace the
+// variables in a value by their defaults. They return "" and nil if the value is not set or not known. apply changes
+// the app, unless the API would reject the change: then it reports the key to the user as left out.
+
 // readSize reads a size such as 512m. It returns "" if that is not set, or not limited.
 func (c *converter) readSize(n *node) api.Memory { return parseSize(n, c.readFixed(n)) }
 
@@ -74,7 +78,8 @@ func (c *converter) readDuration(n *node) api.Duration {
 	return api.Duration(text)
 }
 
-// readResources reads memory, CPU and processes. If a service has both forms of a key, the other one is reported.
+// readResources reads memory, CPU and processes. A key below deploy.resources wins over its short form, such as
+// mem_limit, which is then reported as unused.
 func (s *service) readResources() {
 	limits := s.node.Get("deploy", "resources", "limits")
 	reservations := s.node.Get("deploy", "resources", "reservations")
@@ -119,7 +124,7 @@ func (s *service) readMemory(reservation, limit *node) {
 			}
 		})
 	} else if s.spec.Memory != "" {
-		// Here a declared reservation is also the limit by default. In Compose it limits nothing.
+		// In clusterd, a declared reservation is also the limit by default. In Compose it limits nothing.
 		ensure(&s.spec.Limits).Memory = api.UnlimitedMemory
 	}
 }

@@ -18,6 +18,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// The variables of a Compose file become Terraform variables, with the values in .env (c.env) as their defaults. During
+// the import, each use is a placeholder: a unique word that is printed as var.<name> in the end.
+
 // loadDotEnv reads the defaults of variables.
 func (c *converter) loadDotEnv() {
 	file := c.EnvFile
@@ -34,7 +37,7 @@ func (c *converter) loadDotEnv() {
 		c.env[n.Name] = n
 	}
 
-	// Known secrets are also found where no name gives them away.
+	// Declare secrets first, so that their values are also recognized under keys whose names look harmless.
 	for _, name := range importer.SortedKeys(c.env) {
 		if n := c.env[name]; n.Value != "" && importer.IsSecretName(name) {
 			c.declare(n, name, &n.Value)
@@ -98,7 +101,7 @@ func (c *converter) parseEnvValues(file File) map[string]string {
 	values := map[string]string{}
 	usesShell := false
 
-	// Values that refer to earlier ones can grow exponentially.
+	// Values that refer to earlier ones can grow exponentially, so reserve counts each use against a size limit.
 	lookup := func(name string) (string, bool) {
 		value, isSet := values[name]
 		if n := c.env[name]; n != nil {
@@ -248,8 +251,8 @@ func (c *converter) substitute(n *node, name, operator, argument string, depth i
 	return fallback
 }
 
-// declare returns the placeholder of a variable. Terraform has one default for a variable, so each further
-// default is another variable. Secrets have no default.
+// declare returns the placeholder of a variable. value is its default, or nil if the variable is required. Terraform
+// has one default for a variable, so each further default is another variable. Secrets have no default.
 func (c *converter) declare(n *node, name string, value *string) (placeholder string) {
 	if !c.reserve(n.Position, len(api.Deref(value))) {
 		return ""
@@ -295,7 +298,7 @@ func (c *converter) resolve(n *node, text string) (resolved string, isKnown bool
 	return resolved, isKnown
 }
 
-// readFixed uses a scalar whose value must be known during the import. It returns "" if it is not set or not known.
+// readFixed reads a scalar whose value must be known during the import. It returns "" if it is not set or not known.
 func (c *converter) readFixed(n *node) string {
 	text, isKnown := c.resolve(n, n.Text())
 	if !isKnown {

@@ -14,7 +14,10 @@ import (
 
 const nginxPrefix = "nginx.ingress.kubernetes.io/"
 
-// ingress is an Ingress with its annotations.
+// ingress is an Ingress with its annotations, which become settings of routes. The import fails closed: if an
+// annotation may restrict access and cannot be translated, the routes refuse all clients.
+//
+// A node is a YAML value. Its Report adds a note for the user, and Use marks it as needing none.
 type ingress struct {
 	*object
 	settings      api.RouteSettings // for all its rules
@@ -34,7 +37,7 @@ func (in *ingress) isProtected() bool {
 // that ignore case, including the paths of other Ingresses.
 func (in *ingress) ignoresCase() bool { return in.usesRegex || in.rewriteTarget != "" }
 
-// close makes the routes of the Ingress refuse all clients, because of a node that may keep some out.
+// close makes the routes of the Ingress refuse all clients, because the value at may keep some clients out.
 func (in *ingress) close(at *node, reason string) {
 	in.isClosed = true
 
@@ -134,7 +137,8 @@ func (in *ingress) checkClass() {
 
 	classes := []*node{in.root.Get("spec", "ingressClassName"), in.annotation("kubernetes.io/ingress.class")}
 	for _, class := range classes {
-		// The parameters of a class override the scheme, and other controllers ignore it.
+		// A class whose name suggests a restriction closes the Ingress even if the scheme is public: the parameters of
+		// a class override the scheme, and controllers other than that of AWS ignore the scheme.
 		looksPublic := isPublic || publicClass.MatchString(class.Text())
 		if !looksPublic || restriction.MatchString(class.Text()) {
 			in.close(class, "this ingress class may serve only a private network")

@@ -80,8 +80,9 @@ func (c *converter) convertSecret(o *object) {
 	c.add(o, secret)
 }
 
-// declareSecret returns the variable for a key of a Secret. Keys with the same password share one. Other
-// values, such as a user and a database, can be equal by chance.
+// declareSecret declares a Terraform variable for a key of a Secret, and returns the text that stands for it in a spec.
+// Keys with the same password share a variable. Other values, such as a user and a database, do not, because they can
+// be equal by chance.
 func (c *converter) declareSecret(o *object, key string, value secretValue, format string) (placeholder string) {
 	const minDistinct = 7 // bytes; shorter values are in other texts by chance
 
@@ -101,6 +102,7 @@ func (c *converter) declareSecret(o *object, key string, value secretValue, form
 		c.passwords[value.text] = placeholder
 	}
 
+	// Remember the value, so that other fields which contain it are not printed.
 	if len(value.text) >= minDistinct {
 		c.secretValues = append(c.secretValues, value.text)
 	}
@@ -150,7 +152,7 @@ func (c *converter) splitDockerConfig(values map[string]secretValue) {
 // content is a ConfigMap or Secret that a pod refers to.
 type content struct {
 	kind       string
-	name       string  // of its counterpart
+	name       string  // of its counterpart, the config or secret that it becomes
 	object     *object // nil if the input does not have it
 	isOptional bool
 	keys       []string // sorted

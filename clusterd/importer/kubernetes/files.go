@@ -16,8 +16,9 @@ func isFileVolume(volume *node) bool {
 	return volume.Get("configMap").IsSet() || volume.Get("secret").IsSet() || volume.Get("projected").IsSet()
 }
 
-// convertFiles adds the mount of a volume of keys to a container. That is a file if subPath names one. Otherwise it
-// is a directory: a config and a secret with all their keys, or else empty scratch space, with files for other keys.
+// convertFiles translates the mount of a configMap, secret or projected volume. If subPath names a file, the container
+// gets only that file. Otherwise it gets a directory, which can mount one whole config and one whole secret, or is
+// empty scratch space without either. All other keys become single files in that directory.
 func (c *converter) convertFiles(w *workload, mount, volume *node, container *api.Container) {
 	mount.Get("readOnly").Use() // files always are
 
@@ -70,7 +71,8 @@ func chooseSecretMode(mode string, container *api.Container) string {
 		return "0500"
 	}
 
-	// The container has no other user. PostgreSQL and ssh refuse a key of their user that others can read.
+	// The default mode is enough, because the container has no other user. PostgreSQL and ssh refuse a key of their
+	// user that others can read.
 	return ""
 }
 
@@ -142,7 +144,9 @@ func (c *converter) listFiles(
 	return directory, files
 }
 
-// isMountedWhole reports whether a source of a volume has all keys of a config or secret that pods must wait for.
+// isMountedWhole reports whether a source of a volume can become the mount of a whole config or secret. Pods wait until
+// such an object exists. So it must have been imported (have a counterpart), or, if the input lacks it (object is nil),
+// be required in Kubernetes too.
 func (s content) isMountedWhole(reference *node) bool {
 	if len(reference.Get("items").Items()) > 0 {
 		return false

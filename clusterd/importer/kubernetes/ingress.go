@@ -14,11 +14,11 @@ import (
 // site collects the rules of all Ingresses for one host.
 type site struct {
 	host      string
-	first     *ingress
+	first     *ingress // the first Ingress with the host; it gives the route its name and namespace
 	rules     []rule
 	tlsSecret string
 	allowHTTP bool
-	isClosed  bool // a protection was not translated, so all clients are refused
+	isClosed  bool // a protection (auth, allow or deny) could be lost, so all clients are refused
 }
 
 // rule is a path of an Ingress.
@@ -202,6 +202,7 @@ func (c *converter) mergeTLS(s *site, in *ingress) {
 			`redirect to HTTPS: to serve all by HTTP too, set http = "allow"`, s.first.name)
 	}
 
+	// Plain HTTP is allowed only if all Ingresses of the host allow it. The first one sets the initial value.
 	s.allowHTTP = (s.allowHTTP || s.first == in) && in.allowHTTP
 
 	secret := c.findCertificate(in, s.host)
@@ -218,7 +219,8 @@ func (r rule) hasSamePath(other rule) bool {
 	return isSameKind && r.Path == other.Path
 }
 
-// closeFor refuses all clients if an Ingress has a protection, which other rules could serve its requests without.
+// closeFor makes the site refuse all clients if the Ingress has a protection. It is called when a rule of that Ingress
+// is left out or may not match: another rule could then serve its requests without the protection.
 func (s *site) closeFor(in *ingress) {
 	if in.isProtected() {
 		s.isClosed = true
@@ -342,7 +344,8 @@ func (c *converter) findService(namespace, name string) *api.Service {
 	return service
 }
 
-// selectPort returns the name of a TCP port that is given by name or number. It is empty for the default of routes.
+// selectPort returns the name of a TCP port that is given by name or number. The name is empty if a route would choose
+// this port by default.
 func selectPort(service api.ServiceSpec, wanted string) (name string, exists bool) {
 	usual, _ := api.RouteSettings{}.SelectPort(service) // empty if there is none
 
@@ -352,7 +355,7 @@ func selectPort(service api.ServiceSpec, wanted string) (name string, exists boo
 		isWanted := name == importer.ToName(wanted) || strconv.Itoa(port.Port) == wanted
 
 		switch {
-		case !isWanted || port.Protocol != "":
+		case !isWanted || port.Protocol != "": // TCP ports have no Protocol
 		case name == usual:
 			return "", true
 		default:

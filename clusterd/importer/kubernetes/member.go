@@ -89,6 +89,7 @@ func checkUnreadyAddresses(o *object, w *workload) {
 		return
 	}
 
+	// ownName finds the name of the Service itself in a setting, but not as part of a member's name, such as db-0.db.
 	ownName := regexp.MustCompile(`(^|[^a-z0-9.-])` + regexp.QuoteMeta(o.name) + `($|[^a-z0-9-])`)
 	isHeadless := o.root.Get("spec", "clusterIP").Text() == "None"
 

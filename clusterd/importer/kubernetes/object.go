@@ -59,7 +59,8 @@ var builtinGroups = []string{"", "apps", "batch", "autoscaling", "policy", "exte
 // id identifies an object of the input.
 type id struct{ kind, namespace, name string }
 
-// object is an object of the input.
+// object is an object of the input. Its YAML nodes track which of them were used: Use marks a subtree that needs no
+// counterpart, and Peek is a Get without any effect on what is reported.
 type object struct {
 	id
 	root        *node
@@ -111,6 +112,7 @@ func (c *converter) readDocument(root *node, itemKind string) {
 	kind := cmp.Or(root.Get("kind").Text(), itemKind)
 	version := root.Get("apiVersion").Text()
 
+	// Only an item of a typed list may omit its apiVersion.
 	if !kindSyntax.MatchString(kind) || version+itemKind == "" {
 		root.Fail("is not an object of Kubernetes: it must have apiVersion and kind, such as apps/v1 and Deployment")
 		return
@@ -212,6 +214,7 @@ func (c *converter) isGenerated(o *object) bool {
 
 var ordinalSuffix = regexp.MustCompile(`-\d+$`)
 
+// isClaimOfOrdinal reports whether a StatefulSet of the input creates the claim, as <template>-<set>-<ordinal>.
 func (c *converter) isClaimOfOrdinal(claim *object) bool {
 	base := ordinalSuffix.ReplaceAllString(claim.name, "")
 

@@ -87,7 +87,8 @@ func (c *converter) orderWorkloads() {
 	c.orderHooks(waits)
 }
 
-// findApp returns the workload behind a Service that has a counterpart.
+// findApp returns the workload behind a Service. The Service must have a counterpart: the object of clusterd that it
+// was converted to.
 func (c *converter) findApp(service *object) *workload {
 	app := api.Apps.Ref(service.ref.Namespace, service.counterpart.(*api.Service).Spec.App)
 	return c.workloads[slices.IndexFunc(c.workloads, func(w *workload) bool { return w.ref == app })]
@@ -97,8 +98,9 @@ func (c *converter) findApp(service *object) *workload {
 var hostInText = regexp.MustCompile(`^([a-z0-9.-]+)$|(?://|@|-h |(?i:host)["']?[ =:]+["']?)([a-z0-9.-]+)|` +
 	`(?:^|[\s=,"'])([a-z0-9.-]+):\d`)
 
-// findUsedServices returns the services whose names are in the settings of a workload, also as part of a member's
-// name. A StatefulSet always uses its headless Service, because scripts compute the names of members.
+// findUsedServices returns the services whose names are in the settings of a workload, also within the host name of a
+// StatefulSet's member, such as db-0.db. A StatefulSet always uses its headless Service, because scripts compute the
+// names of members.
 func (c *converter) findUsedServices(w *workload) (services []*object) {
 	if governing := c.findGoverningService(w); governing != nil {
 		if service, ok := governing.counterpart.(*api.Service); ok && service.Spec.IsHeadless() {

@@ -8,6 +8,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// The type node is a value in the YAML input, and not a machine. It remembers whether the conversion has used it. Use
+// marks a value that needs no counterpart, and Report tells the user what differs. A domain is clusterd's name for a
+// topologyKey.
+
 const (
 	requiredRules  = "requiredDuringSchedulingIgnoredDuringExecution"
 	preferredRules = "preferredDuringSchedulingIgnoredDuringExecution"
@@ -45,7 +49,7 @@ func (c *converter) convertPlacement(w *workload, spec *node) *api.Placement {
 	return omitZero(placement)
 }
 
-// mapNodeLabel returns the usual name of a label of nodes. As a domain, the host name is the node itself.
+// mapNodeLabel returns clusterd's name for a node label. As a domain, the host name is the node itself.
 func mapNodeLabel(key string) string {
 	if key == hostnameLabel {
 		return api.DomainNode

@@ -99,7 +99,8 @@ func (c *converter) selectPods(namespace string, selector *node) []*workload {
 	return slices.DeleteFunc(slices.Clone(c.workloads), func(w *workload) bool { return w.namespace != namespace })
 }
 
-// appendRules appends the entries for the rules of one direction. The result is not nil, which would allow all.
+// appendRules appends the entries for the rules of one direction. It never returns nil, because a nil list allows all
+// connections, and an empty one none.
 func (c *converter) appendRules(entries []string, w *workload, spec *node, d direction) []string {
 	entries = append([]string{}, entries...)
 

@@ -15,8 +15,9 @@ var expansionToken = regexp.MustCompile(`\$\$|\$\(([^)]*)\)|\$|[^$]+`)
 // indexVariable is the variable that Kubernetes adds to the containers of an indexed Job.
 const indexVariable = "JOB_COMPLETION_INDEX"
 
-// convertReferences returns a text that expands here as n does in Kubernetes, or reports the difference.
-// Kubernetes knows only the variables that the container has so far. Nodes also know later ones, and the image's.
+// convertReferences returns a text whose $(NAME) references expand in clusterd as those of the YAML value n do in
+// Kubernetes, or reports the difference. Kubernetes expands only the variables that the container has so far. clusterd
+// also expands later ones, and those of the image.
 func convertReferences(n *node, container *api.Container) string {
 	var converted, literal strings.Builder
 
@@ -60,7 +61,7 @@ func convertWords(n *node, container *api.Container) (words []string) {
 	return words
 }
 
-// convertProbeCommand returns the command of a probe. Kubernetes expands it, whereas nodes run it unchanged.
+// convertProbeCommand returns the command of a probe. Kubernetes expands it, whereas clusterd runs it unchanged.
 func convertProbeCommand(n *node, container *api.Container) (words []string) {
 	for _, item := range n.Items() {
 		for _, token := range expansionToken.FindAllStringSubmatch(item.Text(), -1) {

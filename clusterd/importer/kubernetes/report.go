@@ -8,6 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 )
 
+// A node in this file is a value in the YAML of a manifest. The conversion marks the nodes that it handles as used.
+// Unused ones become findings, which tell the user what was not imported.
+
 // skip counts a node as bookkeeping: something that has no effect on how the application runs.
 func (c *converter) skip(n *node) {
 	if n.IsSet() {
@@ -44,8 +47,8 @@ func (c *converter) skipMetadata(metadata *node) {
 	}
 }
 
-// defaults are the values of keys that are the same as here, or as not setting the key. Kubernetes adds most
-// of them to the objects that it stores.
+// defaults has the value of each key that needs no conversion, because clusterd behaves that way, or because it equals
+// an unset key. Kubernetes adds most of them to the objects that it stores.
 var defaults = map[string]string{
 	"automountServiceAccountToken":  "false",
 	"allocateLoadBalancerNodePorts": "true",

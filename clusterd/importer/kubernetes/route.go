@@ -11,6 +11,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A site has the rules of all Ingresses for one host. A rule is inexact if it may match fewer requests than its
+// original. If the translation could lose a protection (a login, an allow or a deny list), the site is closed: its
+// route refuses all clients until the user opens it.
+
 // allClients are the networks of all clients.
 var allClients = []string{"0.0.0.0/0", "::/0"}
 

@@ -10,10 +10,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A node here is a YAML node of the input, and nil if its key is missing. Each key that is neither read nor marked with
+// Use is later reported to the user as a finding.
+
 // convertSecurity returns the privileges of a container. Its own security context overrides that of the pod.
 func (c *converter) convertSecurity(pod, own *node) *api.Security {
 	get := func(key string) *node {
-		pod.Get(key).Use()
+		pod.Get(key).Use() // a setting that the container overrides needs no finding
 
 		if own.Get(key).IsSet() {
 			return own.Get(key)

@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// In this file, the type node is a YAML node of the input. Use marks one as handled although it has no counterpart, and
+// Report tells the user about it.
+
 const minVolume = 16 << 20
 
 func (c *converter) convertClaim(o *object) {
@@ -51,7 +54,7 @@ func (c *converter) chooseWriters(o *object) {
 	}
 }
 
-// countPods returns how many pods of a workload can run at once. It is 2 for one on each node.
+// countPods returns how many pods of a workload can run at once. For a DaemonSet, 2 stands for "several".
 func countPods(w *workload) int {
 	if job, isJob := w.counterpart.(*api.Job); isJob {
 		return job.Spec.Width()
@@ -135,7 +138,8 @@ func readSubPath(mount *node) string {
 	return strings.TrimPrefix(path.Join("/", mount.Get("subPath").Text()), "/")
 }
 
-// convertStorage translates the mount of a volume that is not made of keys. It returns nil if that is left out.
+// convertStorage translates the mount of any volume but a configMap, secret or projected one. It returns nil if the
+// mount is left out.
 func (c *converter) convertStorage(w *workload, mount, volume *node) *api.Mount {
 	var m api.Mount
 
@@ -260,7 +264,8 @@ func (w *workload) nameScratch(volume, subPath string, mount *node) string {
 	return w.scratchNames[source]
 }
 
-// simplifyScratch removes the names of scratch spaces that their paths identify.
+// simplifyScratch removes needless names of scratch spaces. Without a name, the mount path identifies the space. So a
+// name is needed only if the space is mounted at two paths, or if another space has the same path.
 func simplifyScratch(template *api.PodTemplate) {
 	isNeeded := map[string]bool{}
 	targets := map[string]string{} // by name

@@ -8,7 +8,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// workload is an object of the input that runs pods.
+// workload is a Kubernetes object that runs pods. Its counterpart is the app or job that it is converted to. A node is
+// a value in the YAML input, not a machine.
 type workload struct {
 	*object
 	pod    *node // with metadata and spec

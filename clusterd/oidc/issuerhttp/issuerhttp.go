@@ -57,6 +57,7 @@ func (t transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, fmt.Errorf("the address %w", err)
 	}
 
+	// The egress policy may let plain HTTP pass, because the check above has limited it to loopback.
 	resp, err := t.next.RoundTrip(req.WithContext(egress.AllowHTTP(req.Context())))
 	if err != nil {
 		return nil, err

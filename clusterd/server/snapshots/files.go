@@ -11,6 +11,7 @@ import (
 )
 
 // The name of a snapshot on the disk is its time, its series and the extension: 20261227T100000Z-k3x9qa2b.snap.
+// A series is the random name that all snapshots of one server's store share. A reinstalled server starts a new one.
 const (
 	timeLayout   = "20060102T150405Z"
 	seriesLength = 8

@@ -1,8 +1,10 @@
 // Package snapshots saves snapshots of the cluster on a schedule: each server to its own disk, and the leader also
 // to a restic repository.
 //
-// The settings are no objects of the cluster, because disaster recovery needs them before there is one. A series
-// belongs to one server's store, so the empty cluster of a reinstalled server cannot push out the lost one's snapshots.
+// The settings are not stored in the cluster, because disaster recovery needs them before a cluster exists.
+//
+// The snapshots of one server's store form a series with a random name. A reinstalled server starts a new series, so
+// snapshots of its empty cluster cannot push out those of the lost cluster.
 //
 // Invariants:
 //   - A snapshot gets its name, and is uploaded, only after it was read back and verified.

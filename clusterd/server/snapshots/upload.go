@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
+// errUploaded ends an upload early because there is nothing to do. It is no failure.
 var errUploaded = errors.New("the repository has the snapshot")
 
 // uploadIfDue makes the leader copy its newest snapshot to the repository. If all servers did, they would wait for
@@ -46,7 +47,8 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 		return err
 	}
 
-	// Retention applies to each host of restic, so a new or restored cluster removes no snapshot of an earlier one.
+	// restic applies retention to each host name separately. A new or restored cluster has another series ID in this
+	// name, so it removes no snapshot of an earlier cluster.
 	host := s.cfg.Server + "-" + newest.series
 	if err := s.upload(ctx, repository, host, newest); err != nil {
 		return fmt.Errorf("upload a snapshot to %s: %w", s.cfg.To, err)
@@ -64,10 +66,11 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 	return nil
 }
 
-// upload stores a snapshot with the keys that open it, unless the repository has it. The keys are not encrypted
-// with the password, which `restic key passwd` may change: restic encrypts both files.
+// upload stores a snapshot with the keys that open it, unless the repository has it. restic encrypts both files. The
+// keys get no encryption of their own with the repository's password, because `restic key passwd` may change that.
 func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host string, snapshot file) error {
-	// This also fails for a missing parent, which may be a disk that is not mounted. restic would create it.
+	// For a local repository, the check of the space also fails if the parent directory is missing. That may be a disk
+	// that is not mounted, and restic would create the directory.
 	if filepath.IsAbs(s.cfg.To) {
 		if err := s.checkSpace(findExisting(s.cfg.To), 1); err != nil {
 			return err
@@ -96,6 +99,7 @@ func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host 
 			s.cfg.Log.Error("repository has lost files of earlier snapshots", "repository", s.cfg.To, "files", packs)
 		},
 		Stage: func(earlier []restic.Snapshot) (restic.BackupOptions, error) {
+			// If the repository has lost files, its copy of this snapshot may be damaged, so it is uploaded again.
 			if isIntact && slices.ContainsFunc(earlier, isSame) {
 				return opts, errUploaded
 			}

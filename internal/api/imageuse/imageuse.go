@@ -1,4 +1,4 @@
-// Package imageuse finds the apps, jobs and pods that need loaded images.
+// Package imageuse finds the apps, jobs and pods that need loaded images: those uploaded without a registry.
 package imageuse
 
 import (
@@ -80,7 +80,8 @@ func ListRolloutImages(r api.Rollout) map[string]string {
 		Sidecars map[string]struct{ Image string }
 	}
 
-	// This runs for the whole history at each write of an app, and most apps have one container. A key can be escaped.
+	// Skip the decoding if the spec cannot have further containers: this runs for the whole history at each write of an
+	// app, and most apps have one container. A \u escape could hide one of the two keys.
 	has := func(text string) bool { return bytes.Contains(r.Spec, []byte(text)) }
 	if has(`init"`) || has(`sidecars"`) || has(`\u`) {
 		_ = json.Unmarshal(r.Spec, &spec) // the API server has validated it

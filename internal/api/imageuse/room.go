@@ -15,6 +15,8 @@ const deployTime = 30 * time.Minute
 // they go: unused ones before those of earlier rollouts, and the oldest first. Otherwise a team that releases daily
 // would get stuck on images that it cannot even remove.
 func ListRemovable(images []*api.Image, w Workloads, now time.Time) []*api.Image {
+	// users has all uses of each image, also those by earlier rollouts. needed, below, has only the uses that remain
+	// after trimHistory, and only these forbid a removal.
 	users := Find(images, w)
 
 	w.Apps = slices.Clone(w.Apps)
@@ -63,7 +65,7 @@ func trimHistory(app *api.App) *api.App {
 		trimmed.Status.History = app.Status.History[i : i+1]
 	}
 
-	// The fix of a failed release needs its room. While the spec names the image, that keeps it.
+	// The image of a rolled-back release may go, to make room for its fix. It still stays while the spec names it.
 	if app.Status.Rollout.Phase == api.RolloutRolledBack {
 		trimmed.Status.Rollout = api.Rollout{}
 	}

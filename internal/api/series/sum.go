@@ -7,7 +7,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Sum adds up the reports of nodes. Its size does not depend on their number.
+// Sum adds up the reports of nodes to the time series of one object, the subject. Its size does not depend on the
+// number of nodes. Each of its steps becomes one point, and lasts Window.Step. That is a multiple of the constant Step,
+// the interval at which nodes measure.
 type Sum struct {
 	Window Window
 	steps  [MaxPoints]total
@@ -15,7 +17,7 @@ type Sum struct {
 
 // total is one step of a Sum.
 type total struct {
-	measured   int64 // the most steps that a node has
+	measured   int64 // the highest number of measurements of any node
 	machine    api.MachineUsage
 	hasTraffic bool
 	traffic    api.SeriesTraffic
@@ -59,7 +61,7 @@ func (s *Sum) Add(report *Report, from Source) {
 			step.usage = step.usage.Plus(sample.Usage.clamp(from.Capacity))
 		}
 
-		// An agent needs up to two steps for its first sample.
+		// Gaps until just after the node joined do not count: an agent needs up to two Steps for its first sample.
 		if sample.Partial && isInvolved && s.Window.endOf(i-1).Sub(from.JoinedAt) > Step {
 			step.isPartial = true
 		}
@@ -91,7 +93,7 @@ func (t *total) addTraffic(traffic *Traffic) {
 	}
 }
 
-// Points returns all steps. Those without a whole Step after since have no values. None ends after now.
+// Points returns a point for each step. One that ends less than a Step after since has no values. None ends after now.
 func (s *Sum) Points(since, now time.Time) []api.SeriesPoint {
 	points := make([]api.SeriesPoint, s.Window.Points)
 

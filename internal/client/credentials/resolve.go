@@ -126,7 +126,8 @@ func Resolve(s Settings, base client.Config) (*Connection, error) {
 		login = cmp.Or(login, os.Getenv(EnvLogin))
 	}
 
-	// Without an ID token, as on a laptop, the same configuration works with the user's own token.
+	// A login exchanges an OIDC ID token, such as that of a CI job, for a token of the cluster. Without an ID token, as
+	// on a laptop, the same configuration works with the user's own token.
 	switch idToken := FindIDToken(); {
 	case s.Token != "" && s.Login != "":
 		return nil, &Error{SettingLogin, errors.New("set token or login, not both")}
@@ -165,7 +166,7 @@ func (s Settings) FindCluster() (name string, c Cluster, err error) {
 
 	address := cmp.Or(s.Address, s.getenv(EnvAddress))
 
-	// With address and token, the file could only add the CA.
+	// An unreadable file is no error if address and token are given, because it could only add the CA.
 	file, err := Load()
 	if hasToken := cmp.Or(s.Token, s.getenv(EnvToken)) != ""; err != nil && address != "" && hasToken {
 		return "", Cluster{Address: address}, nil

@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// Pool has slots that namespaces share. A namespace that holds none always gets one, even beyond the
-// size of the pool. The zero value has only those.
+// Pool has slots that namespaces share. A namespace that holds none always gets one, even beyond the size of the pool.
+// So the zero value gives each namespace exactly one slot.
 type Pool struct {
 	Size         int
 	PerNamespace int // the most slots that one namespace holds

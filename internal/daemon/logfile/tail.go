@@ -9,7 +9,8 @@ import (
 	"slices"
 )
 
-// seek moves to the first record of the last q.Tail lines, or to the end of the log if that is negative.
+// seek moves to the first record of the last q.Tail lines. A Tail of 0 means the whole log, and a negative one its end.
+// A long line is stored as several records of its stream (stdout or stderr), of which all but the last are Partial.
 func (r *reader) seek(q Query) error {
 	if q.Tail == 0 {
 		return nil
@@ -41,6 +42,8 @@ func (r *reader) seek(q Query) error {
 			if search.add(record) {
 				first = i
 				offset = at
+
+				// The reader must skip the records after this offset that are not part of the tail.
 				r.skip = maps.Clone(search.passed)
 			}
 

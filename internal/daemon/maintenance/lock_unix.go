@@ -11,6 +11,9 @@ import (
 	"syscall"
 )
 
+// The helper is the service that installs versions and reboots for a daemon. It runs as root, but works in a directory
+// that the daemon owns, so it trusts no file there.
+
 // untrustedFlags keep a compromised daemon from making root follow a symbolic link, or wait for a named pipe.
 const untrustedFlags = syscall.O_NOFOLLOW | syscall.O_NONBLOCK
 
@@ -29,7 +32,8 @@ func (d Dir) Lock() (unlock func(), err error) {
 	return func() { _ = file.Close() }, nil
 }
 
-// openLock opens the lock file. Only the daemon can read a new one, because each reader can lock it.
+// openLock opens the lock file. A new one is readable only by the daemon, because any user who can read it could hold
+// the lock and block the helper.
 func (d Dir) openLock() (*os.File, error) {
 	file, err := openRegular(d.lockPath(), os.O_RDONLY|os.O_CREATE|os.O_EXCL)
 	if errors.Is(err, os.ErrExist) {

@@ -15,7 +15,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
-// Queue is the daemon's side. It has room for one request. A nil Queue refuses all calls.
+// Queue passes a daemon's requests for an installation or a reboot to its helper, a systemd service that runs as root.
+// They communicate through files. The queue has room for one request. A nil Queue, which a simulated daemon has,
+// refuses Submit and ReadStatus.
 type Queue struct {
 	daemon Daemon
 	dir    Dir
@@ -137,7 +139,8 @@ func (q *Queue) readResult() (result api.MaintenanceStatus) {
 		return api.MaintenanceStatus{Message: err.Error()}
 	}
 
-	// The helper may have ended after the first look at the lock, or started before the second.
+	// The helper holds the lock while it runs. It has died only if the lock was free both before and after the read: a
+	// single look could miss a helper that has just started, or has just ended normally.
 	if result.IsBusy() && wasUnlocked && q.dir.isUnlocked() {
 		result.Phase = api.MaintenanceFailed
 		result.Message = fmt.Sprintf("%s.service was interrupted at the step %q: "+

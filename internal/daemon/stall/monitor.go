@@ -8,6 +8,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
+// A stall is a time in which this process does not run, for example because it is stopped, throttled or swapped out.
+
 const (
 	monitorInterval = time.Second
 	// maxMonitorGap is the longest time between two wake-ups of a Monitor that is not a stall.

@@ -217,6 +217,7 @@ func (r *Repository) Snapshots(ctx context.Context) ([]Snapshot, error) {
 // keeps the newest. It fails with ErrLocked while another process writes to the repository, and with
 // ErrDenied if the store is append-only.
 func (r *Repository) Forget(ctx context.Context, host string, keep Retention) error {
+	// A retention whose counts are all 0 is refused, whatever its DefersPrune.
 	if host == "" || keep == (Retention{DefersPrune: keep.DefersPrune}) {
 		return errors.New("removing old snapshots needs a host and a retention")
 	}

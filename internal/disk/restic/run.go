@@ -148,7 +148,8 @@ func (r *Repository) newCommand(ctx context.Context, c command) *exec.Cmd {
 
 // startAndWait runs the command, and watch beside it. The context of watch ends with the command.
 func (r *Repository) startAndWait(ctx context.Context, cmd *exec.Cmd, watch func(context.Context)) error {
-	// The kernel kills the process when this thread ends, so no other goroutine may take the thread and end it.
+	// Because of killWithParent, the kernel kills restic when the thread that started it ends. The lock keeps other
+	// goroutines from taking that thread and ending it.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
@@ -218,7 +219,7 @@ func (r *Repository) sanitize(message string) string {
 		}
 	}
 
-	// Cut after the replacement, or a part of a secret could remain.
+	// Cut after the replacement. Otherwise a part of a secret could remain.
 	if len(message) > maxMessageLength {
 		message = strings.ToValidUTF8(message[:maxMessageLength], "") + "…"
 	}

@@ -85,8 +85,8 @@ func Start(cmd Command) (*Process, error) {
 	return process, nil
 }
 
-// closeFilesOnExec keeps the files that this program has inherited from its children.
-// Go does that only for the files that it opens itself.
+// closeFilesOnExec marks all files but the standard streams close-on-exec, so that children do not get those that this
+// program has inherited. Go marks only the files that it opens itself.
 func closeFilesOnExec() error {
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {

@@ -54,6 +54,7 @@ func Create(ids Range, use func(dir string) error) error {
 // chooseCreator returns the user that creates a namespace, to which the kernel charges its inotify instances, signals
 // and message queues. If that is the node's root, one pod can use up those of the node and of all other pods.
 // But a root without CAP_SYS_RESOURCE can set the ulimits of containers only in its own namespaces.
+// The result is the range whose root is that user, and 0 stands for the node's root.
 func chooseCreator(ids Range) Range {
 	if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); has != 1 {
 		return 0
@@ -150,8 +151,8 @@ func setEffectiveIDs(id uint32) error {
 	return nil
 }
 
-// MountReadOnly mounts source at target, so that its files have the owners that they have on disk in the user
-// namespace with the given file. Nothing is copied or changed.
+// MountReadOnly creates an idmapped mount of source at target. namespace is the path of a user namespace, whose
+// processes then see the owners that the files have on disk. Nothing is copied or changed.
 func MountReadOnly(source, target, namespace string) error {
 	users, err := os.Open(namespace)
 	if err != nil {

@@ -75,7 +75,7 @@ func (t *transport) serve(conn *limit.Conn) {
 		return
 	}
 
-	conn.Trust("")
+	conn.Trust("") // lifts the limits for unauthenticated clients; "" means that no limit per user applies either
 
 	select {
 	case t.streams <- conn:
@@ -169,7 +169,7 @@ func (l streamListener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close ends Accept last, because Shutdown waits until a stream that it has accepted is taken.
+// Close ends Accept last, because sockets.Shutdown blocks until Accept has taken a stream that has just arrived.
 func (l streamListener) Close() error {
 	defer close(l.closed)
 

@@ -22,7 +22,7 @@ type Conn struct {
 	isAtLimit bool          // the reader waits for more than maxSlots
 	age       time.Duration // in the queue, and then since the first slot
 	user      string
-	changed   sync.Cond // of from, slots and maxSlots
+	changed   sync.Cond // signalled when from, slots or maxSlots change
 }
 
 func newConn(socket net.Conn, l *Listener, from *client) *Conn {
@@ -87,8 +87,8 @@ func (c *Conn) Trust(user string) {
 	l.dispatch()
 }
 
-// allowRequests lets a connection take further slots after its handshake. That has only one, because a certificate
-// can take 60 times its size.
+// allowRequests lets a connection take further slots after its TLS handshake. The handshake gets only one, because a
+// certificate can take 60 times its size in memory.
 func (c *Conn) allowRequests() {
 	c.listener.mu.Lock()
 	defer c.listener.mu.Unlock()

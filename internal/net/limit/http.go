@@ -9,13 +9,17 @@ import (
 	"golang.org/x/net/http2"
 )
 
+// A connection is anonymous until a handler has authenticated its client and called Trust. Until then it takes slots,
+// the units in which the Listener bounds memory: one for the TLS handshake, and more for large or concurrent requests.
+
 const (
 	// MaxFrameBytes is the smallest limit for HTTP/2 frames that RFC 9113 allows. A server allocates the size that
 	// the header of a frame announces.
 	MaxFrameBytes = 16 << 10
 	// maxCompressedHeaderBytes applies to HTTP/2, where one byte of input can repeat a header of 4 kB.
 	maxCompressedHeaderBytes = 16 << 10
-	// maxHeaderBytes applies to HTTP/1.1, which pays slots for its headers. The URL of an exec contains its script.
+	// maxHeaderBytes applies to HTTP/1.1, where large headers take further slots. It is high because the URL of an exec
+	// contains its script.
 	maxHeaderBytes = 128 << 10
 )
 
@@ -40,7 +44,9 @@ func ConfigureHTTP(server *http.Server) {
 	server.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		conn, _ := Unwrap[*Conn](c)
 
-		go func() { // net/http has no hook for the end of a handshake; this call shares the result of its own
+		// net/http has no hook for the end of a handshake. A second call of Handshake waits for the one that net/http
+		// runs, and returns the same result.
+		go func() {
 			if c.(*tls.Conn).Handshake() == nil {
 				conn.allowRequests()
 			}
@@ -87,6 +93,7 @@ func Trust(w http.ResponseWriter, r *http.Request, user string) {
 		r.Context().Value(connKey{}).(*Conn).Trust(user)
 	}
 
+	// Undo closeAnonymous. The connection is still anonymous if its user has too many others.
 	if !IsAnonymous(r) {
 		w.Header().Del("Connection")
 	}
@@ -115,7 +122,7 @@ type streamCounter struct {
 
 	header    []byte // what was read of the header of the next frame
 	payload   int    // bytes until that header
-	hasStream bool
+	hasStream bool   // the first stream has begun
 }
 
 // Read never crosses the end of a frame. So it does not hold back the request that authenticates the connection

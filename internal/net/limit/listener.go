@@ -13,8 +13,9 @@ import (
 
 // Limits of the anonymous connections of a Listener: those whose client has not authenticated yet.
 const (
-	// anonymousSlots bounds their memory. A slot pays for a connection, a further HTTP/2 stream, or further input.
-	// The costliest, with thousands of tiny headers or names in a certificate, takes about 400 kB.
+	// anonymousSlots bounds their memory, which is rationed in slots. A connection needs one slot to be accepted, and
+	// more for further HTTP/2 streams or further input. The costliest slot, with thousands of tiny headers or names in
+	// a certificate, takes about 400 kB.
 	anonymousSlots = 64
 	// slotBytes is the input of one slot. It holds a TLS handshake and an ordinary request.
 	slotBytes = 8 << 10
@@ -34,8 +35,8 @@ const (
 	anonymousTimeout = 30 * time.Second
 	tickInterval     = 100 * time.Millisecond
 
-	// knownCredit is the number of slots that do not count for an address from which someone has authenticated.
-	// Nodes and administrators so precede a flood that has a new address for each connection.
+	// knownCredit is the number of slots that do not count for a known address: one from which someone has
+	// authenticated. So nodes and administrators are served before a flood that has a new address for each connection.
 	knownCredit = 4
 	maxKnown    = 1 << 14
 )
@@ -223,6 +224,7 @@ func (l *Listener) grant(c *Conn) {
 	c.from.load++
 	c.slots++
 
+	// With its first slot, a connection goes to Accept. For a further one, its reader is waiting.
 	if c.slots > 1 {
 		c.changed.Broadcast()
 		return
@@ -251,6 +253,7 @@ func (l *Listener) tick() {
 	}
 
 	for _, c := range slices.Clone(l.queue) {
+		// A connection that waits for a further slot is also a holder, and was aged above.
 		if c.slots > 0 {
 			continue
 		}

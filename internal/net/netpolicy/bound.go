@@ -69,8 +69,8 @@ func (l *List) Within(bound *List) *List {
 	return narrowed
 }
 
-// mayNameNode reports whether an entry is a single address or a DNS name. Unlike outside and networks, which
-// contain them, these also match nodes.
+// mayNameNode reports whether an entry is a single address or a DNS name. Such an entry also matches a node with that
+// address. The entry "outside" and larger networks never match nodes, although they can contain such an entry.
 func mayNameNode(p api.Peer) bool { return p.Type == api.PeerHost || p.Network.IsSingleIP() }
 
 // allowsNodesAt reports whether the list would allow a node that has the address or the name in p.

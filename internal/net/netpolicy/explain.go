@@ -12,6 +12,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
 )
 
+// A connection must pass two lists: access.to of the client, and access.from of the server. The subject is the party
+// whose list is checked. allow.access of its namespace is an upper bound, which must permit the connection, too. A
+// preview is a namespace that inherits these settings from another one, its template.
+
 // Party is an endpoint with its rules. Only pods have rules.
 type Party struct {
 	Endpoint

@@ -7,7 +7,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Gate has what the edge of one node needs to identify its clients. It can be sent as JSON, and is
+// Gate has what the edge (the ingress proxy) of one node needs to identify its clients. It can be sent as JSON, and is
 // never changed. To an empty gate, all clients are outside of the cluster.
 type Gate struct {
 	Pods        map[netip.Addr]api.Ref // workloads of the pods on this node
@@ -15,7 +15,8 @@ type Gate struct {
 	Nodes       map[netip.Addr]bool // addresses of all nodes; true for those of this node
 }
 
-// ParseTarget returns the list for the clients of the app behind a service, or nil. Its owner is that app.
+// ParseTarget returns the access.from list of the app behind a service, narrowed to what its namespace allows. Nil
+// allows all clients. The owner of the list is that app.
 func ParseTarget(namespace string, target api.EndpointsTarget) *List {
 	app := api.Apps.Ref(namespace, target.App)
 	return Parse(app, target.From).Within(Parse(app, target.Bound))
@@ -28,9 +29,11 @@ func (g Gate) Allows(client netip.Addr, list *List, port uint16) bool {
 		return true
 	}
 
+	// If only pods may use the port, other nodes refuse the connections of this edge. Refuse for local pods too, so
+	// that the answer does not depend on where the pod runs.
 	at := api.PeerPort{Number: port}
 	if !list.IsExposed(at) {
-		return false // other nodes would refuse the edge, and the answer must not depend on the pod's node
+		return false
 	}
 
 	client = client.Unmap().WithZone("")

@@ -3,7 +3,7 @@
 // in the kernel.
 //
 // Invariants:
-//   - A connection needs the permission of the client's list to, and of the server's list from.
+//   - A connection needs the permission of the client's list access.to, and of the server's list access.from.
 //   - A list of a workload replaces that of its namespace. Without either, every peer is allowed.
 //   - A list allows nothing beyond allow.access of its namespace, which also applies without a list.
 //   - Pods of the same workload may always connect to each other.
@@ -103,8 +103,8 @@ func (e Endpoint) Matches(p api.Peer) bool {
 	case api.PeerOutside:
 		return !e.IsPod() && !e.IsNode
 	case api.PeerNetwork:
-		// Every pod has its node's address at the ports of other nodes. So a network that
-		// happens to contain nodes must not match them.
+		// A pod that connects to a port of another node appears with the address of its own node. So a network that
+		// happens to contain nodes must not match them: it would admit all pods.
 		mayMatch := !e.IsNode || p.Network.IsSingleIP()
 		return mayMatch && p.Network.Contains(e.Address)
 	case api.PeerHost:

@@ -131,6 +131,7 @@ func (r *Resolver) configureHosts(registry string) ([]docker.RegistryHost, error
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
 
+	// The function credentials reads ownHost at each call, so this decides which host gets them.
 	if filepath.Base(dir) != defaultFor {
 		ownHost = hosts[len(hosts)-1].Host // the operator has declared where this registry is
 	}

@@ -41,7 +41,8 @@ type failure struct {
 	retryAt time.Time
 }
 
-// recordFailure allows one retry at once, because the attempt may have found a stale shared connection.
+// recordFailure sets when Dial may try an address again. Unless the login was refused, it allows one retry at once,
+// because the attempt may have found a stale shared connection (ControlMaster, see newCommand).
 func (d *Dialer) recordFailure(a Address, err error) {
 	f := failure{err: err}
 

@@ -123,7 +123,8 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 // or its machine was suspended, the response may have arrived without being read. In that
 // case it sends the next one at once; otherwise the server would lose all nodes at once.
 //
-// A heartbeat waits while the kernel is probing the machine, because data restarts the TCP user timeout.
+// A heartbeat is postponed while a TCP keepalive probe is unanswered. Sending data would restart the TCP user timeout,
+// so the kernel would take longer to detect a dead machine.
 func sendHeartbeats(ping func() (time.Duration, error), isProbing func() bool, ended <-chan struct{}) bool {
 	const (
 		late    = time.Second
@@ -157,6 +158,7 @@ func sendHeartbeats(ping func() (time.Duration, error), isProbing func() bool, e
 	}
 }
 
+// add makes l the connection of node, and closes the previous one. It returns false if the hub is closed.
 func (h *Hub) add(node string, l *link) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -175,7 +177,7 @@ func (h *Hub) add(node string, l *link) bool {
 	return true
 }
 
-// remove removes l, unless a newer connection has replaced it.
+// remove removes l and returns true, unless a newer connection has replaced it.
 func (h *Hub) remove(node string, l *link) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -15,7 +15,8 @@ import (
 // machines are. It does not detect a process that hangs, unless that leaves much data
 // unread for this long.
 func detectPeerFailure(conn net.Conn) {
-	const lost = 1500 * time.Millisecond // the second probe is later than this
+	// This timeout expires between the first probe and the second, so the connection ends when the second is due.
+	const lost = 1500 * time.Millisecond
 
 	controlTCP(conn, func(c *net.TCPConn, fd int) {
 		_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2})

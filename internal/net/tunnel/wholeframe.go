@@ -34,7 +34,8 @@ func (c *wholeFrameConn) Write(b []byte) (int, error) {
 		return max(n-muxHeaderSize, 0), err
 	}
 
-	// A body of this size cannot be mistaken for a header, because it is small and so takes the branch above.
+	// Keep the header of a small data frame until its body is written. A body with the size of a header never gets
+	// here: it is small, so its header was kept, and the branch above has sent both.
 	if len(b) == muxHeaderSize && b[muxTypeOffset] == muxTypeData {
 		if length := binary.BigEndian.Uint32(b[muxLengthOffset:]); length > 0 && length <= maxJoinedBody {
 			c.header = append(make([]byte, 0, muxHeaderSize+length), b...)

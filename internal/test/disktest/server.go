@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// serverVariable has the latency. The server is a process of its own, because one that waits for its own file system
-// cannot be killed.
+// serverVariable is the environment variable that makes a test binary the FUSE server of a disk. Its value is the
+// disk's latency. The server is a process of its own, because one that waits for its own file system cannot be killed.
 const serverVariable = "CLUSTERD_TEST_DISK"
 
 const fileName = "disk"
@@ -68,13 +68,15 @@ func serve(point string, durable *os.File, latency time.Duration) error {
 		return err
 	}
 
+	// The parent process waits for this line, which says that the disk is mounted.
 	fmt.Println()
 	server.Wait()
 
 	return nil
 }
 
-// model is the file of a disk.
+// model is the file of a disk. Writes reach durable only with Fsync, so killing the server loses the unflushed ones, as
+// a power failure would.
 type model struct {
 	fs.Inode
 	content []byte // a private mapping of durable, so it ends with the process

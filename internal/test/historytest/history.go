@@ -130,6 +130,8 @@ func applyCall(state, input, output any) (bool, any) {
 	}
 
 	switch {
+	// A write without a response fits every state, and takes effect if it is allowed. It has no end time, so the check
+	// can also put it last, as if it had never run. A write with an error fits only where it is not allowed.
 	case out.unknown && !isAllowed:
 		return true, current
 	case out.unknown, out.code == 0:
@@ -178,6 +180,8 @@ func (h *History) SetPower(on bool) { h.powerOff.Store(!on) }
 // request gets its response.
 func (h *History) RunClient(ctx context.Context, cl *client.Client, id int) {
 	random := rand.New(rand.NewPCG(1, uint64(id)))
+
+	// The generation of each object as this client last saw it, for its next replace.
 	known := map[string]int64{}
 
 	var tick <-chan time.Time
@@ -242,8 +246,8 @@ func (h *History) reserveWrite(name string) bool {
 	return true
 }
 
-// record executes a call and adds it to the history. A read without a response is omitted,
-// since it proves nothing.
+// record executes a call, and reports whether it has added the call to the history. A read without a response is
+// omitted, since it proves nothing.
 func (h *History) record(ctx context.Context, cl *client.Client, id int, in call) (reply, bool) {
 	from := h.now()
 	out := execute(ctx, cl, in)

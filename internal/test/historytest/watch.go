@@ -14,10 +14,11 @@ import (
 // Watch watches all objects of the history, and fails the test if a change is missing. A
 // watch that cannot continue where it stopped must return an error.
 func (h *History) Watch(ctx context.Context, t testing.TB, cl *client.Client) {
+	// The objects of a history are tokens. Answers during a simulated power failure are ignored, see SetPower.
 	tokens := client.Of(cl, api.Tokens)
 
 	last := map[string]api.Meta{}
-	from := int64(0)
+	from := int64(0)               // revision at which the watch resumes; 0: list first
 	reported := map[string]int64{} // revision of the last event by name
 	for ctx.Err() == nil {
 		if from == 0 {
@@ -91,6 +92,7 @@ func checkGeneration(t testing.TB, last map[string]api.Meta, written api.Meta) {
 }
 
 // isHistoryToken reports whether a token belongs to a history.
+// Its clients compete for the names tr<round>-<n>, and create each keep-<client>-<n> only once.
 func isHistoryToken(name string) bool {
 	return strings.HasPrefix(name, "tr") || strings.HasPrefix(name, "keep-")
 }

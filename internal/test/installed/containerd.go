@@ -11,6 +11,7 @@ import (
 
 // ContainerdConfig configures StartContainerd. The zero value works.
 type ContainerdConfig struct {
+	// Network is the path of the network namespace in which containerd runs. Empty: that of the test.
 	Network string
 	// CRI enables the CRI plugin. It shares the socket, and answers a moment later than the rest.
 	CRI bool

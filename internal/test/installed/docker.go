@@ -10,6 +10,7 @@ import (
 
 // DockerConfig configures StartDocker. The zero value works.
 type DockerConfig struct {
+	// Network is the file of the network namespace to run dockerd in, or "" for that of the test.
 	Network string
 	// Containerd is the socket of the containerd to use. If it is empty, StartDocker starts one.
 	Containerd string

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// Firewall is ufw or firewalld in one network. Both have fixed paths, so they get a mount namespace in which
-// the unpacked files lie over /usr and /etc. Their rules stay in the network after the test.
+// Firewall is ufw or firewalld in one network namespace. Both have fixed paths, so they get a mount namespace in which
+// their unpacked Debian packages lie over /usr and /etc. Their rules stay in the network namespace after the test.
 type Firewall struct {
 	holder *Daemon // keeps the mount namespace
 }

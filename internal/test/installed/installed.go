@@ -61,7 +61,8 @@ func findLibraries() string {
 	return dirs[0]
 }
 
-// Command returns a command for a program such as iptables or ctr. For ufw and firewall-cmd, see Firewall.
+// Command returns a command for a program such as iptables or ctr. For ufw and firewall-cmd, see Firewall. network is
+// the file of the network namespace to run it in, or "" for that of the test.
 func Command(network, program string, args ...string) *exec.Cmd {
 	cmd := exec.Command("env") // which looks for the program in the PATH of Env
 	if network != "" {

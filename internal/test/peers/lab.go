@@ -43,7 +43,7 @@ func (l *lab) boot(nodes int, sysctls map[string]string, fail func(error)) (err 
 		}
 
 		err := m.boot(l.listSearchPath(), fail)
-		if m.ended != nil {
+		if m.ended != nil { // its init process has started, so remove must stop it even after an error
 			l.machines = append(l.machines, m)
 		}
 

@@ -18,7 +18,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/usage"
 )
 
-// measurement records one or more rows of the table.
+// measurement records one or more rows of the table that compares clusterd with other systems. A trial runs the
+// measurements for one system, on a cluster that they share. The system tuned is Kubernetes with tuned settings.
 type measurement struct {
 	name          string // in ROWS
 	systems       []system
@@ -349,7 +350,8 @@ func (t *trial) measureRollingUpdates(ctx context.Context, replicas int) error {
 
 	t.recordRollingUpdate(fmt.Sprintf("rolling update of %d", replicas), update)
 
-	// Kubernetes has no such wait by default, so its one update stands in both rows.
+	// Measure again without the wait of healthy_for. Kubernetes has no such wait by default, so its one update stands
+	// in both rows.
 	if t.system == clusterd {
 		if update, err = t.roll(ctx, replicas, "0s"); err != nil {
 			return err

@@ -12,7 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
-// releaseReplicas is the size of all apps in the row release.
+// releaseReplicas is the size of all apps in the benchmark "release".
 const releaseReplicas = 2
 
 // measureRelease measures the CPU of the control plane for one release at a time, among many apps with services.
@@ -22,7 +22,7 @@ func (t *trial) measureRelease(ctx context.Context) error {
 		return err
 	}
 
-	if err := t.startServer(ctx, true); err != nil {
+	if err := t.startServer(ctx, true); err != nil { // with simulated nodes
 		return err
 	}
 

@@ -101,8 +101,8 @@ type results struct {
 	rows  []string // in the order of their first samples
 	cells map[cell]series
 
-	preparations int // waits for a quiet machine
-	disturbed    int // those that have reached their limit
+	preparations int // how often the run has waited for a quiet machine before a measurement
+	disturbed    int // how many of those waits have timed out
 }
 
 func (r *results) add(row string, s system, one sample) {

@@ -51,7 +51,9 @@ var latencies = []latency{
 
 // measureBusy measures a cluster with releases, plans, lost pods, cron jobs, autoscalers, a console and a scraper.
 func (c *cluster) measureBusy(ctx context.Context) error {
-	var autoscaled []app // they get no releases, whose end is told by the number of pods
+	// Autoscaled apps are taken out of c.available, so they get no releases (rollouts of a new image). The end of a
+	// release is detected by the number of pods, which an autoscaler may change.
+	var autoscaled []app
 	for range c.filled / appsPerAutoscaler {
 		autoscaled = append(autoscaled, <-c.available)
 	}
@@ -75,7 +77,8 @@ func (c *cluster) measureBusy(ctx context.Context) error {
 		return err
 	}
 
-	// Real nodes have their own cores, so the servers come first from now on. A fill would starve such nodes.
+	// The processes of the simulated nodes (hollows) compete with the servers for CPU, which real nodes would not.
+	// Their priority is lowered only now, because they would have starved while the cluster was filled with apps.
 	for _, p := range c.hollows {
 		p.lowerPriority()
 	}

@@ -15,9 +15,8 @@ func ReportMedian(b *testing.B, values []float64, unit string) float64 {
 	return median
 }
 
-// CompareWithFloor measures a floor and a subject five times each, and lets them take turns to go first. Both return
-// a cost, so less is better. It reports their medians, and the subject's divided by the floor's, which must be at most
-// maxRatio.
+// CompareWithFloor measures a subject and its baseline, the floor, five times each in alternating order. Both return
+// a cost, so less is better. It reports their medians, and fails if the subject's exceeds maxRatio times the floor's.
 func CompareWithFloor(b *testing.B, unit string, maxRatio float64, floor, subject func() float64) {
 	const rounds = 5
 

@@ -36,7 +36,8 @@ type machine struct {
 	dir   string // directory of this machine
 	tofu  string // the program OpenTofu on the host
 
-	// bridged is 1 or 2 for the machine m1 or m2, whose link is the tap device of that name. It has no media.
+	// bridged is 1 or 2 for the machine m1 or m2, whose link is the tap device of that name, and 0 for a machine with
+	// forwarded ports. Only the latter gets the disk that makeMedia creates.
 	bridged int
 	// isRented means the variant "rented" of image.sh, with 2 GB of memory.
 	isRented bool

@@ -144,7 +144,7 @@ func (s *suite) testFirewall() error {
 
 // testNetworkd checks that the node restores the addresses and routes that systemd-networkd removes.
 func (s *suite) testNetworkd() error {
-	const routes = "ip -4 route show proto 205; ip -6 route show proto 205"
+	const routes = "ip -4 route show proto 205; ip -6 route show proto 205" // 205 marks those of the agent
 
 	before, err := s.run(routes + "; systemctl restart systemd-networkd && networkctl reconfigure eth0 && " +
 		"/lib/systemd/systemd-networkd-wait-online")

@@ -13,8 +13,8 @@ const (
 	aptGet       = "DEBIAN_FRONTEND=noninteractive apt-get -qq -y --no-install-recommends "
 )
 
-// installRuntime installs the packages in a directory of /opt. The daemons of clusterd keep an emulated CPU busy, so
-// containerd and the commands of the checks get their weight, too.
+// installRuntime installs the packages in /opt/NAME. The daemons of clusterd have a high CPU weight and keep an
+// emulated CPU busy, so the runtime and the services that the checks need get the same weight.
 func (s *suite) installRuntime(name string) error {
 	_, err := s.run(`set -e
 for dir in /etc/systemd/system/{containerd,docker,dbus,ssh}.service.d; do
@@ -36,6 +36,7 @@ func (s *suite) followRuntimes(section string) error {
 
 	const header = "# " + nodeSettings + "\n"
 
+	// Each pair is a text of the guide and its replacement.
 	return s.followGuide("container-runtimes.md", section,
 		header, header+others,
 		"clusterd node drain w1 --volumes wait\n", "",
@@ -157,7 +158,8 @@ func (s *suite) startHeldPod(kind string) (*api.Pod, error) {
 	return pods[0], nil
 }
 
-// testOutOfMemory checks the first kill. A later one could hide that the node has missed it.
+// testOutOfMemory checks that an OOM kill is reported. The container runs out of memory only in its first run, because
+// the report of a later kill could hide that the node has missed the first.
 func (s *suite) testOutOfMemory(kind string) error {
 	greedy := shell("[ ! -e /state/ran ] || exec sleep 100000; touch /state/ran; exec tail /dev/zero")
 	greedy.Memory = "32Mi"

@@ -16,8 +16,9 @@ import (
 // clusterInterval is the time between two lookups of the cluster's addresses.
 const clusterInterval = 5 * time.Second
 
-// updateCluster lists the addresses to which no url of a rule may lead, if there is such a rule. It then
-// schedules the next lookup.
+// updateCluster looks up the addresses of the cluster itself. A routing rule with a url must not lead to them, so they
+// are needed only if there is such a rule. It schedules the next lookup in the loop that also fetches the keys of
+// certificates.
 func (m *Manager) updateCluster(ctx context.Context, in inputs) {
 	if m.cfg.Cluster == nil || time.Since(m.clusterAt) < clusterInterval || !hasURL(in.routesToServe()) {
 		return

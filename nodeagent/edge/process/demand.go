@@ -14,6 +14,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
+// The edge is the node's ingress proxy, a separate process. It holds the requests for an app that sleeps (has no pods),
+// and asks for a wake, which the agent passes on to a server. controlServer runs in the edge, and the rest of this file
+// in the agent.
+
 const (
 	// wakePause is the time between two wakes, so that a compromised edge cannot flood the servers.
 	wakePause   = 50 * time.Millisecond
@@ -50,8 +54,8 @@ func (m *Manager) readFromEdge(ctx context.Context, request string, out any) err
 	return nil
 }
 
-// relayWakes asks a server to wake the apps for which a process holds requests, until ctx ends. The process names
-// them again while it does, so nothing is retried here.
+// relayWakes asks a server to wake the apps for which the edge process p holds requests, until ctx ends. p repeats
+// their services as long as the requests wait, so nothing is retried here.
 func (g *group) relayWakes(ctx context.Context, p *instance) {
 	hasFailed := false
 

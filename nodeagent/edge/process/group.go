@@ -23,6 +23,7 @@ const (
 
 // group has the edge processes of a node, which share its sockets. One accepts connections, and the
 // others finish their requests.
+// The edge is the node's ingress proxy. Its processes outlive the agent.
 type group struct {
 	cfg     Config
 	changed func()               // called when a process stops accepting connections
@@ -54,7 +55,7 @@ func (g *group) adopt(ctx context.Context) {
 	}
 }
 
-// add adds a process, relays its wakes, and notices when it starts to drain or exits.
+// add adds a process, relays its requests to wake sleeping apps, and notices when it starts to drain or exits.
 func (g *group) add(ctx context.Context, p *instance) {
 	g.instances = append(g.instances, p)
 
@@ -71,6 +72,8 @@ func (g *group) add(ctx context.Context, p *instance) {
 
 // serve makes all processes serve wanted, and returns the one that accepts connections. It starts
 // one if necessary.
+// isFromDisk means that wanted comes from the agent's disk and not from a server, so a running process may have newer
+// objects.
 func (g *group) serve(ctx context.Context, wanted *selection, isFromDisk bool) (*instance, error) {
 	// Draining processes still get requests on open connections, so they need the endpoints, too.
 	for _, p := range slices.Clone(g.instances) {
@@ -86,7 +89,8 @@ func (g *group) serve(ctx context.Context, wanted *selection, isFromDisk bool) (
 		}
 	}
 
-	// An outdated process stays until a server answers, because its successor would get older objects.
+	// An outdated process has another program or other settings than this agent would start. It stays until a server
+	// answers, because its successor would get the older objects from the disk.
 	i := slices.IndexFunc(g.instances, func(p *instance) bool {
 		mustBeReplaced := p.isOutdated && !isFromDisk
 		return !p.isDraining.Load() && !mustBeReplaced
@@ -172,7 +176,8 @@ func (g *group) stop() {
 	g.terminateAllBut(nil)
 
 	for _, p := range slices.Clone(g.instances) {
-		p.pending = nil // it is not asked again
+		// The process gets no more updates, so its list of the pods that still owe it responses would never be cleared.
+		p.pending = nil
 
 		if p.HasExited() || time.Since(p.terminatedAt) > exitTimeout {
 			g.remove(p)

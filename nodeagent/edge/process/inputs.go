@@ -13,7 +13,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
-// listTimeout is how long current endpoints are held back until the other objects have arrived, too.
+// The edge is the proxy that serves routes. It runs in its own process, which outlives the agent. The methods in this
+// file collect what the Manager sends to it. A revision of 0 means that objects were read from disk.
+
+// listTimeout is how long endpoints from a server are held back while the TLS keys of the routes have not arrived.
 const listTimeout = 5 * time.Second
 
 // inputs are what the agent knows of the cluster. Each part is first read from disk, and then
@@ -118,7 +121,8 @@ func (m *Manager) SetNodes(all []*api.Node) {
 	}
 }
 
-// listProbeAddresses returns the probe addresses by node. It leaves out the own node, which cannot be dead.
+// listProbeAddresses returns by node the address at which the edge can check that the node's kernel answers. It leaves
+// out the own node, which cannot be dead.
 func listProbeAddresses(all []*api.Node, own string) map[string]netip.Addr {
 	addresses := make(map[string]netip.Addr, len(all))
 

@@ -31,8 +31,8 @@ const (
 	maxResponse   = 32 << 20
 )
 
-// instance is one process of the edge, as the agent sees it. Each has its own control socket, and a PID
-// file by which the next agent finds it, even if it hangs.
+// instance is one process of the edge, the node's ingress proxy, as the agent sees it. Each has its own control socket,
+// and a PID file by which a restarted agent finds the process, even if that hangs.
 type instance struct {
 	*detached.Process
 
@@ -46,7 +46,7 @@ type instance struct {
 	isOutdated   bool        // it has another program or other settings than the agent would start
 	version      int64       // of the selection that it serves; 0 if that is unknown
 	hasFallback  bool        // it was offered the objects from disk
-	pending      []string    // UIDs of pods, from its last answer
+	pending      []string    // UIDs of pods that get no new requests but still owe it responses, as last reported
 }
 
 func newInstance(handle *detached.Process, socket string) *instance {
@@ -155,7 +155,7 @@ func removeFiles(socket string) {
 
 // isStartedAs reports whether the process runs this program with the given arguments.
 func (p *instance) isStartedAs(args []string) bool {
-	// After an error, the values differ.
+	// Errors are ignored, because they make the comparison false.
 	ours, _ := os.Stat(detached.ThisProgram)
 	theirs, _ := os.Stat(fmt.Sprintf("/proc/%d/exe", p.PID))
 	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.PID))
@@ -193,8 +193,13 @@ func (p *instance) call(ctx context.Context, request string, in *objects) ([]byt
 	return out, err
 }
 
-// update sends the process what it lacks of wanted. If that is nothing, it checks that it answers.
-// The version is set before the call: a process that misses an update is killed by group.update.
+// update sends the process what it lacks of wanted, the routes and the objects that they use. If it lacks nothing,
+// update only checks that it answers.
+//
+// isFromDisk means that wanted comes from the agent's disk and not from a server, so the process may have newer
+// objects. wanted is then sent once as a fallback, which only a process without objects uses.
+//
+// p.version can be set before the call succeeds, because group.update kills a process that misses an update.
 func (p *instance) update(ctx context.Context, wanted *selection, isFromDisk bool) error {
 	request := requestHealth
 	var body *objects

@@ -77,8 +77,8 @@ func areCurrent[S routeSecret](routes map[string]*api.Route, secrets map[string]
 	return true
 }
 
-// secretFile has one kind of secrets on disk, by route. The file exists exactly while the node serves routes,
-// so that of the key pairs also decides whether to start the edge after a reboot without servers.
+// secretFile has one kind of secrets on disk, by route. The file exists exactly while the node serves routes. After
+// a reboot without servers, the existence of the key pairs' file therefore decides whether to start the edge.
 type secretFile[S routeSecret] struct {
 	noun  string // in errors
 	fetch func(context.Context, *client.Client, *api.Route) (S, error)
@@ -122,7 +122,8 @@ func (f *secretFile[S]) save(secrets map[string]S) error {
 		return nil
 	}
 
-	// A private key or a password hash must not stay on the disk after its removal, so only new routes are appended.
+	// Write appends to the file, and so leaves old values in it. A private key or password hash that was removed or
+	// replaced must not stay on the disk, so the whole file is rewritten in that case.
 	isRemoved := func(key string) bool { return secrets[key] != f.saved[key] }
 
 	write := f.journal.Write

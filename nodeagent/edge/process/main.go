@@ -90,6 +90,7 @@ func Main(argument string) error {
 	if err != nil {
 		log.Error("directory for request bodies not created; large bodies are not buffered", "error", err)
 
+		// This is the name of a read-only directory, which dropPrivileges creates.
 		root = "empty"
 	}
 
@@ -134,7 +135,7 @@ func Main(argument string) error {
 
 	go func() { done <- server.proxy.Serve(ctx, listeners) }()
 
-	// Without an agent, the last write of the access log may block.
+	// Serve may never return: without an agent that reads the access log, its last write can block.
 	context.AfterFunc(ctx, func() {
 		time.Sleep(exitTimeout)
 		done <- nil

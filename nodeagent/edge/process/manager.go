@@ -45,7 +45,12 @@ type Config struct {
 	Log           hclog.Logger
 }
 
-// Manager keeps the edge of a node running and up to date. It is a mirror.ServiceSink.
+// Manager keeps the edge of a node running and up to date. The edge is the reverse proxy for routes, and runs in
+// processes of its own. Manager is a mirror.ServiceSink.
+//
+// Two loops work on the inputs, which are what the agent knows of the cluster. updateKeys fetches the key pairs of
+// routes and their trust: the users and certificate authorities that they name. updateEdge sends the inputs to the
+// edge, and publishes a result. After a start, the inputs come from disk until a server has answered.
 type Manager struct {
 	cfg            Config
 	keys           secretFile[*keyPair]
@@ -73,8 +78,8 @@ type result struct {
 	err      error
 }
 
-// repeat calls f after each notification until ctx ends, and after checkInterval without one unless f has
-// succeeded and is idle. It passes an error to failed unless the previous call has failed, too.
+// repeat calls f now and after each notification, until ctx ends. If f fails or is not idle, it is also called again
+// after checkInterval. Of several errors in a row, only the first is passed to failed.
 func repeat(ctx context.Context, wake wait.Signal, f func(context.Context) (isIdle bool, _ error), failed func(error)) {
 	hasFailed := false
 
@@ -228,6 +233,7 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 		return false, ctx.Err()
 	}
 
+	// While the inputs are from disk, a running edge may have other endpoints, so no revision is confirmed for it.
 	// An error does not hold the revision back, because a process that missed the update was killed.
 	if !isFromDisk || len(m.group.instances) == 0 {
 		outcome.revision = revision
@@ -314,9 +320,9 @@ func (m *Manager) waitUntil(ctx context.Context, isDone func() bool) error {
 	}
 }
 
-// HoldBack returns a function that passes a revision of the endpoints to acknowledge as soon as the
-// edge has it, too. That makes the edge a part of the drain barrier. The function fails if the edge
-// is slow, and the caller then retries with its newest revision.
+// HoldBack wraps acknowledge, so that the node acknowledges a revision of the endpoints only once the edge has it, too.
+// A stopping pod waits for that acknowledgement. The returned function fails if the edge is slow, and the caller then
+// retries with its newest revision.
 func (m *Manager) HoldBack(acknowledge func(context.Context, int64) error) func(context.Context, int64) error {
 	return func(ctx context.Context, revision int64) error {
 		ctx, cancel := context.WithTimeout(ctx, answerTimeout)

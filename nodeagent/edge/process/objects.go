@@ -13,8 +13,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge"
 )
 
-// objects are what an edge serves. The keys of the maps are "namespace/name". An object is never
-// changed, so equal pointers mean equal objects. A patch has only what has changed, and nil for deleted objects.
+// objects are what an edge, the reverse proxy of a node, serves. The keys of the maps are "namespace/name". An object
+// is never changed, so equal pointers mean equal objects.
+//
+// The type also serves as a patch, which has Network and what has changed. There, a nil field means no change, and a
+// nil value in a map means that the object was deleted.
 type objects struct {
 	Network   api.NetworkSpec           `json:"network"`
 	Access    *netpolicy.Gate           `json:"access"`
@@ -179,7 +182,8 @@ func (o objects) toRouting() edge.Routing {
 	for key, pair := range o.KeyPairs {
 		s.KeyPairs[key] = pair.KeyPair
 
-		// They differ only after a restore. A change ends all HTTP/3 connections, so the order must not matter.
+		// Each pair comes with the node's keys for stateless resets of QUIC, which differ only after a restore. A
+		// change of them ends all HTTP/3 connections, so the largest wins, whatever the order of the map.
 		if pair.Reset.Node > s.ResetKeys.Node {
 			s.ResetKeys = pair.Reset
 		}

@@ -37,7 +37,8 @@ func parsePending(answer []byte) []string {
 	return limitPending(slices.DeleteFunc(s.Pending, func(uid string) bool { return !uidRE.MatchString(uid) }))
 }
 
-// uidRE keeps the report small enough for the servers. It also has the node's revision, which they must not miss.
+// uidRE limits each UID, so that the node's report stays small enough for the servers. The same report has the revision
+// of the endpoints that the node has applied, which they must not miss.
 var uidRE = regexp.MustCompile(fmt.Sprintf(`^[\w-]{1,%d}$`, api.MaxUIDLength))
 
 func limitPending(uids []string) []string { return uids[:min(len(uids), api.MaxPendingPods)] }

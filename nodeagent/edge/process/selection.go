@@ -35,8 +35,10 @@ func newSelection() *selection {
 	}
 }
 
-// update selects from all objects of the cluster. It adds to the maps of changed.
+// update brings the selection up to date with all, the objects of the cluster. If that changes it, update sets patch
+// and increases version. It adds to the maps of changed.
 func (s *selection) update(all objects, changed changes) {
+	// Take only the settings from all. The maps start as the current selection.
 	next := all
 	next.Routes = s.Routes
 	next.KeyPairs = s.KeyPairs
@@ -55,6 +57,7 @@ func (s *selection) update(all objects, changed changes) {
 		patch.KeyPairs = diff(s.KeyPairs, next.KeyPairs)
 		patch.Trust = diff(s.Trust, next.Trust)
 
+		// The reversed diff has the previous versions of changed and removed routes, and nil for new routes.
 		s.used, s.hasUnused = listUsed(next.Routes, diff(next.Routes, s.Routes))
 		addKeys(changed.services, s.Services, all.Services)
 	}

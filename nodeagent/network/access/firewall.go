@@ -33,6 +33,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
+// A list is access.from or access.to of a workload or namespace, so a connection has two: access.to of its client and
+// access.from of its server. Servers publish the lists with the addresses of the pods as access groups. The checkpoint
+// is a file with this node's pods and their lists, for a restart without a server. The state is active if the cluster
+// has any list.
+
 // Config configures the firewall of a node.
 type Config struct {
 	Node         string
@@ -241,6 +246,7 @@ func (f *Firewall) WaitForRules(ctx context.Context, p Pod, hadAddress bool) err
 	ctx, cancel := context.WithTimeoutCause(ctx, rulesTimeout, errNoRules)
 	defer cancel()
 
+	// A group that lists the pod as starting is new enough to have its rules.
 	listsPod := func(g *api.AccessGroup) bool { return slices.Contains(g.Spec.Starting, p.UID) }
 	for {
 		f.mu.Lock()

@@ -19,7 +19,7 @@ import (
 // kernel keeps the nftables tables of the access rules, one for IPv4 and one for IPv6, equal to a plan.
 type kernel struct {
 	resolver  netip.AddrPort
-	tables    []*nft.Table // by version
+	tables    []*nft.Table // by IP version
 	conntrack *netlink.Handle
 	planner   *planner // nil if there should be no tables
 	isCurrent bool     // the tables are as planned

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
-// access.to may have DNS names, but the kernel sees only addresses. So the node's resolver reports its answers, and
-// their addresses are allowed for a while.
+// access.to, the list of the peers that a pod may connect to, may have DNS names, but the kernel sees only addresses.
+// So the node's resolver reports its answers, and their addresses are allowed for a while.
 
 const (
 	// An address is allowed for the TTL of its record, within these limits. Many programs keep
@@ -27,9 +27,9 @@ const (
 	maxResolved = 2048
 )
 
-// resolvedName is an address that a pod got for a DNS name in its list to.
+// resolvedName is an address that a pod got for a DNS name in its access.to.
 type resolvedName struct {
-	Owner   api.Ref
+	Owner   api.Ref // the object that declares the list
 	Host    string
 	Address netip.Addr
 }
@@ -38,6 +38,7 @@ func (n resolvedName) isNamedBy(p api.Peer) bool {
 	return p.Type == api.PeerHost && api.MatchesHost(p.Name, n.Host)
 }
 
+// planElements returns the elements of the kernel's sets that allow the address, or none if the name was removed.
 func (n resolvedName) planElements(p *planner) (all []element) {
 	if _, ok := p.resolved[n.Owner][n]; !ok {
 		return nil
@@ -53,7 +54,7 @@ func (n resolvedName) planElements(p *planner) (all []element) {
 	return all
 }
 
-// AllowResolved lets the pod at client connect to the addresses of a DNS name, if its list to has
+// AllowResolved lets the pod at client connect to the addresses of a DNS name, if its access.to has
 // the name. The resolver calls it before it answers. host is in lower case without a final dot.
 func (f *Firewall) AllowResolved(client netip.Addr, host string, addresses []netip.Addr, ttl time.Duration) error {
 	f.mu.Lock()
@@ -116,7 +117,7 @@ const evictionSample = 32
 func (s *state) evictResolved(names map[resolvedName]time.Time) {
 	var sample []resolvedName
 	for name := range names {
-		if s.changed[name] {
+		if s.changed[name] { // not yet planned for the kernel, like the names of the current answer
 			continue
 		}
 

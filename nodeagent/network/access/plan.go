@@ -51,6 +51,8 @@ type source interface {
 }
 
 // planner computes the contents of the tables from the state.
+// A shape is what the rules of a table depend on, so a new shape needs new tables. In keys and values, a number stands
+// for each workload and namespace.
 type planner struct {
 	*state
 	shapes   [versions]shape
@@ -70,7 +72,7 @@ func newPlanner(s *state, resolver netip.AddrPort) *planner {
 		pods:     s.pods,
 		subnet:   s.subnet,
 		resolver: resolver,
-		lengths:  []int{32, 0},
+		lengths:  []int{32, 0}, // prefix lengths: a single address, and all addresses
 	}
 	p.shapes[ipv6] = shape{
 		family:   nft.IPv6,
@@ -80,6 +82,7 @@ func newPlanner(s *state, resolver netip.AddrPort) *planner {
 		lengths:  []int{128, 0},
 	}
 
+	// Mark all sources as changed, so that takeChanges plans them.
 	s.changed[allNodes{}] = true
 	for key := range s.lists {
 		s.changed[key] = true
@@ -108,6 +111,7 @@ func newPlanner(s *state, resolver netip.AddrPort) *planner {
 func (p *planner) takeChanges() (remove, add []element) {
 	deltas := map[element]int{}
 	for src := range p.changed {
+		// An invalid prefix means that pods have no addresses of that IP version.
 		want := slices.DeleteFunc(src.planElements(p), func(e element) bool {
 			return !p.shapes[e.version].pods.IsValid()
 		})
@@ -213,6 +217,7 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 		}
 	}
 
+	// Add what the pod gets from the lists that name it.
 	self := netpolicy.Endpoint{Workload: workload}
 	for key, list := range p.listsNaming[workload.Namespace] {
 		for _, peer := range list.Peers {
@@ -284,9 +289,9 @@ func (allNodes) planElements(p *planner) (all []element) {
 	return all
 }
 
-// encodeNumber returns the number of a workload or namespace. The first 65,535 are the same in both
-// byte orders. The library cannot declare the byte order of a map's values, so a ruleset that nft
-// has printed and loaded would otherwise refuse allowed connections until it is repaired.
+// encodeNumber returns the number of a workload or namespace, and assigns one at its first use. The first 65,535 are
+// encoded so that they read the same in both byte orders. The library cannot declare the byte order of a map's values,
+// so a ruleset that nft has printed and loaded would otherwise refuse allowed connections until it is repaired.
 func (p *planner) encodeNumber(ref api.Ref) []byte {
 	if p.numbers[ref] == 0 {
 		p.numbers[ref] = uint32(len(p.numbers) + 1)

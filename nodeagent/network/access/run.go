@@ -23,6 +23,8 @@ const (
 
 // Run saves the checkpoint, updates the edge, repairs the tables and expires DNS names, until
 // ctx ends.
+// The checkpoint is the file from which a restarted agent enforces the rules without a server. The tables are those of
+// nftables.
 func (f *Firewall) Run(ctx context.Context) error {
 	repairs := nft.RepairLoop{
 		Watch:     f.kernel.tables[ipv4].Watch,
@@ -67,6 +69,8 @@ func (f *Firewall) saveOrRetry() {
 	}
 }
 
+// publishGate gives the edge (the ingress proxy) its gate: the addresses of pods and nodes by which it identifies
+// clients.
 func (f *Firewall) publishGate() {
 	f.mu.Lock()
 	gate := f.state.buildGate()
@@ -75,6 +79,8 @@ func (f *Firewall) publishGate() {
 	f.cfg.GateChanged(gate)
 }
 
+// areTablesMissing checks only whether the tables exist as planned, without reading them. It is false if that is
+// unknown, or if the tables are about to be replaced anyway.
 func (f *Firewall) areTablesMissing() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

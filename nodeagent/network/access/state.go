@@ -15,12 +15,16 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/mirror"
 )
 
-// A list is access.from or access.to of its owner, a workload or a namespace. Access groups bring the lists and the
-// addresses of pods from the servers (decision 54).
+// A list is access.from or access.to of its owner, a workload or a namespace. The servers send the lists and the
+// addresses of pods in api.AccessGroup objects, here called groups (decision 54).
+//
+// The rules are enforced through elements of nftables sets. A source is a part of the state that needs such elements,
+// such as a list, a pod's address or a resolved DNS name. The next plan computes only the elements of the sources in
+// state.changed. The checkpoint is the saved state with which a restarted agent begins.
 
 // state is what the node knows about rules and addresses. Addresses of pods are IPv4.
 type state struct {
-	pods, subnet netip.Prefix
+	pods, subnet netip.Prefix // the pod network of the cluster, and this node's part of it
 	ipv6         netip.Prefix // see api.EmbedIPv4; invalid without IPv6
 
 	groups      []*api.AccessGroup
@@ -57,7 +61,7 @@ func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 		s.updateAddresses(before, after)
 
 		if _, isSet := rules[before.Of]; before.Access != nil && !isSet {
-			rules[before.Of] = api.AccessGroupSpec{} // removed, unless another changed group has them
+			rules[before.Of] = api.AccessGroupSpec{} // removed, unless another changed group has the owner's lists
 		}
 
 		if after.Access != nil {
@@ -148,8 +152,10 @@ func (s *state) markDependents(key listKey, old, list *netpolicy.List) {
 		}
 	}
 
+	// The elements for pods of other nodes name only the owner of their list. So they change only when a list is added
+	// or removed.
 	if old != nil && list != nil {
-		return // pods of other nodes refer only to the owner of their list
+		return
 	}
 
 	for _, g := range s.groups {

@@ -16,6 +16,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
+// An access list names the peers that a pod may connect to ("to"), or accept connections from ("from"). Its owner is
+// the workload or namespace that declares it. The nftables rules here only look up maps and sets, whose elements hold
+// the lists. AddRuleTwice repeats a lookup that can miss while an element is being replaced.
+
 // tableName is the name of two tables with the same rules, one for each version of IP.
 //
 // The first packet of a connection is checked in both directions. The subject is the pod whose

@@ -8,8 +8,8 @@
 //   - The kernel answers for the addresses, so they work while the agent or all servers are down.
 //   - If another machine answers for an address, the node holds it only while a server confirms
 //     the assignment. So a node with outdated assignments does not take an address back.
-//     A passive cluster confirms none, so it does not take the addresses of its original.
-//   - Programs of the node cannot be reached at an external address, except the edge at its own.
+//     A passive cluster (restored, and not activated yet) confirms none, so it takes no address of its original.
+//   - Programs of the node cannot be reached at an external address, except the edge (ingress proxy) at its own.
 //   - Only addresses that this package has added are removed.
 //   - Everything happens in the network namespace of the thread that called Open.
 package announce
@@ -151,6 +151,7 @@ func (a *Announcer) Run(ctx context.Context) error {
 //
 // Assignments from disk may be outdated. They do not remove an address, and add one only after
 // a probe. Those of a passive cluster need a probe, too.
+// A probe asks the network whether another machine answers for an address; mayHold has the results.
 func planAddresses(
 	assigned, held owners, isLive map[string]bool, isPassive map[api.Ref]bool, mayHold map[netip.Addr]bool,
 ) (wanted, hold owners) {
@@ -278,7 +279,7 @@ func (a *Announcer) resolveConflicts(ctx context.Context, wanted owners, found c
 
 	mayHold := map[netip.Addr]bool{}
 	for address, mac := range found {
-		mayHold[address] = mac == nil
+		mayHold[address] = mac == nil // no other machine answers for it
 		if mac != nil {
 			holder, err := a.cfg.ReadHolder(ctx, wanted[address])
 			mayHold[address] = err == nil && holder == a.cfg.Node

@@ -11,6 +11,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
+// The leader assigns external addresses to a node, their holder, which answers for them on the local network. The owner
+// of an address is the object that it belongs to: a service or, for routes, the network. This file records the
+// assignments of this node, and Run applies them.
+
 // Reset replaces all services. revision is 0 if they were read from disk.
 func (a *Announcer) Reset(services []*api.Service, _ []*api.Endpoints, revision int64) {
 	a.changeAssignments(func() {
@@ -63,8 +67,8 @@ func (a *Announcer) changeAssignments(change func()) {
 	}
 }
 
-// assign replaces the addresses of an owner. They come from its effective spec, because users
-// with the permission to write its status could put any address there.
+// assign replaces the addresses that this node has for an owner. They come from the owner's effective spec and not from
+// its status, where anyone who may write the status could put any address.
 func (a *Announcer) assign(owner api.Ref, spec api.ExternalSpec, status api.ExternalStatus) {
 	maps.DeleteFunc(a.assigned, func(_ netip.Addr, other api.Ref) bool { return other == owner })
 	delete(a.isPassive, owner)
@@ -92,7 +96,8 @@ func NewHolderReader(c *client.Client) func(context.Context, api.Ref) (string, e
 	}
 }
 
-// getConfirmedHolder returns the node that may take the addresses from another machine. A passive cluster has none.
+// getConfirmedHolder returns the node that may take the addresses from another machine, or "". No node may do that in a
+// passive cluster: one that was restored and not activated yet, so that the original may still run.
 func getConfirmedHolder(status api.ExternalStatus) string {
 	if status.Passive {
 		return ""

@@ -27,7 +27,7 @@ type machine struct {
 	netlink    *netlink.Handle
 	table      *nft.Table
 	neighbours *neighbours
-	path       string // file with held, for the next agent
+	path       string // file in which held is saved for the next agent
 	held       owners // addresses that we have added, or are about to add
 }
 
@@ -53,8 +53,8 @@ func openMachine(runDir string, log hclog.Logger) (*machine, error) {
 	return m, nil
 }
 
-// reset removes the addresses of the previous agent without its file. Otherwise they would
-// count as addresses of the machine itself, stay forever, and lose their firewall.
+// reset removes the addresses of the previous agent when its file cannot be read. It finds them in the firewall table.
+// If they stayed, they would count as addresses of the machine itself, never be removed, and lose their firewall.
 func (m *machine) reset() (err error) {
 	if m.held, err = listProtected(m.table); err != nil {
 		return err
@@ -179,8 +179,9 @@ func (m *machine) readStatus() (networks, held []string, err error) {
 	return networks, held, err
 }
 
-// hold replaces the external addresses of the node. It returns the links of those that are
-// in a network of the node. An address only exists while the file and the firewall have it.
+// hold replaces the external addresses of the node. It returns the links of those that are in a network of the node. An
+// address is added to its link after the state file and the firewall have it, and is removed from the link first. So it
+// is never unprotected, or unknown to the next agent.
 func (m *machine) hold(want owners) (map[netip.Addr]link, error) {
 	state, err := m.observe()
 	if err != nil {

@@ -30,7 +30,7 @@ var edgePorts = []struct {
 	number   uint16
 }{{unix.IPPROTO_TCP, 80}, {unix.IPPROTO_TCP, 443}, {unix.IPPROTO_UDP, 443}}
 
-// protect updates the table to the addresses. Without addresses, there is no table.
+// protect makes the table cover the external addresses that this node holds. Without addresses, there is no table.
 func protect(t *nft.Table, held owners) error {
 	if len(held) == 0 {
 		if exists, err := t.Exists(); !exists {
@@ -49,6 +49,8 @@ func protect(t *nft.Table, held owners) error {
 
 		elements.Put("held"+version, nftables.SetElement{Key: address.AsSlice()})
 
+		// An address belongs to a service or to the network. Those of the network are for the edge, the node's reverse
+		// proxy, so its ports stay open there.
 		if owner != api.NetworkRef {
 			continue
 		}

@@ -48,7 +48,7 @@ type Reaper struct {
 	ipv6  netip.Prefix
 }
 
-// watchedNode is a node with one verdict.
+// watchedNode is a node during one health verdict, such as ready or dead. A new verdict gets a new watchedNode.
 type watchedNode struct {
 	name       string
 	health     api.NodeHealth
@@ -79,7 +79,8 @@ func (r *Reaper) SetNodes(all []*api.Node) {
 		name := node.Meta.Name
 		health := node.Status.Health
 
-		// A node that was cut off does not see its own death, only the later time of the same verdict.
+		// Since is compared too: if this node was cut off, it has never seen itself as dead. It sees only the old
+		// verdict with a later time.
 		was := r.nodes[name]
 		if was != nil && was.health.Verdict == health.Verdict && was.health.Since.Equal(health.Since) {
 			nodes[name] = was

@@ -15,8 +15,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
-// The connections to a pod without its role are ended after firstRoleDelay, and again at doubling delays up to
-// lastRoleDelay. A client reaches that pod again if it reconnects before the proxy has its new rules.
+// The connections to a pod that has lost its role are ended after firstRoleDelay, and again at doubling delays up to
+// lastRoleDelay. Once is not enough: a client that reconnects before the proxy has its new rules gets the same pod.
 const (
 	firstRoleDelay = 50 * time.Millisecond
 	lastRoleDelay  = 10 * time.Second
@@ -60,8 +60,8 @@ func (e *RoleEnforcer) SetIPv6(prefix netip.Prefix) {
 	e.ipv6 = prefix
 }
 
-// Reset replaces all services and endpoints. It ignores those from the disk, which may be older than the rules of
-// the proxy.
+// Reset replaces all services and endpoints. Revision 0 means that they were read from the node's disk. Those are
+// ignored, because they may be older than the rules of the proxy.
 func (e *RoleEnforcer) Reset(services []*api.Service, endpoints []*api.Endpoints, revision int64) {
 	e.mu.Lock()
 	clear(e.services)
@@ -135,7 +135,7 @@ func (e *RoleEnforcer) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-e.changed:
-			if delay != firstRoleDelay { // further changes must not put it off
+			if delay != firstRoleDelay { // further changes must not postpone a first run that is pending
 				delay = firstRoleDelay
 				next = time.After(delay)
 			}

@@ -27,6 +27,7 @@ type socket struct {
 }
 
 // selectSockets returns the sockets that are connected to a selected peer, directly or by one of the flows.
+// flows are the conntrack entries of connections that reach such a peer through the address of a service.
 func selectSockets(isSelected Selector, flows map[addresses]conntrack.Flow) (selected []socket, err error) {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		all, err := netlink.SocketDiagTCP(family)
@@ -89,6 +90,7 @@ func destroySocket(s socket) error {
 
 // injectKeepalive delivers an empty segment with a wrong sequence number to a socket, as if its peer had sent a
 // keepalive probe. The socket answers the peer with an acknowledgement (RFC 9293, section 3.10.7.4).
+// A peer that no longer has the connection answers that with a reset, which ends the socket.
 func injectKeepalive(a addresses) error {
 	const size, flagACK, ttl = 20, 0x10, 64
 

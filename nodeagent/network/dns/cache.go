@@ -13,7 +13,7 @@ import (
 const (
 	maxCacheTime    = 30 * time.Second // as for CoreDNS in Kubernetes
 	maxCacheBytes   = 4 << 20          // of all namespaces
-	maxCachedAnswer = 4096             // bytes; hits take no slot, so they must be cheap
+	maxCachedAnswer = 4096             // bytes; hits bypass the limit of parallel queries, so they must be cheap
 	entryOverhead   = 256              // bytes that an entry takes besides its name and its answer
 )
 

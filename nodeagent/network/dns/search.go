@@ -10,9 +10,9 @@ import (
 	"golang.org/x/net/publicsuffix"
 )
 
-// searchSuffix ends the second entry of the search list of pods, after their namespace. Kubernetes has
-// svc.cluster.local there. With that, a server cannot tell the full name of a service from a public name
-// to which a resolver has appended the entry, so a namespace named shop would capture example.shop.
+// searchSuffix ends the second entry of the search list of pods, which is NAMESPACE.search.cluster.local. Kubernetes
+// has svc.cluster.local there. With that entry, a server cannot tell the full name of a service from a public name to
+// which a resolver has appended the entry, so a namespace named shop would capture example.shop.
 const searchSuffix = ".search." + Domain
 
 // privateDomains are top-level domains that are reserved, or common in private networks.

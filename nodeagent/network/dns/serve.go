@@ -140,7 +140,8 @@ func (s *Server) answerPacked(packed []byte, from net.Addr) []byte {
 		reply = s.answer(query, from)
 	}
 
-	// The client would cache addresses that the access rules do not allow yet.
+	// Access rules with DNS names learn their addresses from the replies. If that fails, withhold the reply: the client
+	// would cache addresses that the rules do not allow yet.
 	if err := s.reportResolved(from, query, reply); err != nil {
 		reply = new(dns.Msg).SetRcode(query, dns.RcodeServerFailure)
 	}

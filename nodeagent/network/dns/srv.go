@@ -19,8 +19,9 @@ type target struct {
 	port     int
 }
 
-// lookupPorts returns the SRV records of the targets that the labels select: all without labels, and those
-// of one port with _<protocol> and _<name>. The protocol alone exists, but has no records.
+// lookupPorts returns the SRV records of the targets that a DNS name selects, and whether that name exists. labels are
+// its parts below the service or app, from right to left. No labels select all targets, and ["_tcp", "_http"] selects
+// one port. The name with only ["_tcp"] exists, but has no records.
 func lookupPorts(targets []target, labels []string, q dns.Question) (exists bool, records []dns.RR) {
 	if len(labels) > 2 {
 		return false, nil
@@ -84,7 +85,7 @@ func listTaskTargets(svc *api.Service, endpoints map[string]*api.Endpoints) (tar
 }
 
 // listOrdinalTargets returns the ports of the pods of a stateful app. That includes pods that are not ready,
-// because the members of a cluster have to find each other first. A pod without ports has the port 0.
+// because the replicas of a database have to find each other first. A pod without ports has the port 0.
 // The names of the pods are below domain, which is the name of the app or of one of its services.
 func (z *zone) listOrdinalTargets(app key, domain string) (targets []target) {
 	for _, s := range z.headless[app] {

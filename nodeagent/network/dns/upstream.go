@@ -20,6 +20,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
+// A query goes to one upstream resolver after the other, and the first useful answer wins. The requests that are still
+// open then are "overtaken": they continue in the background, to show whether their server is slow or dead. A server
+// that stays silent is "demoted": it is asked last for a while.
+
 // Upstreams returns the resolvers of a resolv.conf file. A missing file has none.
 func Upstreams(path string) ([]netip.AddrPort, error) {
 	f, err := os.Open(path)
@@ -60,7 +64,7 @@ const (
 // upstreams forwards queries to other resolvers.
 type upstreams struct {
 	servers  []netip.AddrPort
-	slots    *slots
+	slots    *slots // limits parallel queries, so that some are left for other pods and namespaces
 	cache    *cache
 	inFlight singleflight.Group
 	// exchange returns the answer of one server, or nil after an error or when ctx ends.
@@ -120,6 +124,7 @@ func (u *upstreams) forward(from client, query, reply *dns.Msg, network string, 
 		return reply
 	}
 
+	// Only a plain query can be cached and shared. Others may have an answer for one client, such as a signed one.
 	var answer *dns.Msg
 	if plain, ok := parsePlainQuery(query, network); ok {
 		answer = u.askShared(from, plain, query.Question[0].Name)

@@ -26,10 +26,16 @@ const ttl = 5
 // key identifies an object of the cluster.
 type key struct{ namespace, name string }
 
-// zone has the names of the cluster.
+// zone has the names of the cluster. The main forms below Domain are:
+//
+//	<service>.<namespace>.svc          the virtual IP, or the ready pods of a headless service
+//	tasks.<service>.<namespace>.svc    the ready pods of a service
+//	<app>.<namespace>.app              the ready pods of an app
+//
+// An ordinal is a numbered pod of a stateful app. Its name, such as db-0, is a label below its app or service.
 type zone struct {
 	mu        sync.RWMutex
-	isKnown   bool
+	isKnown   bool          // Reset has provided the services
 	ready     chan struct{} // closed once isKnown is true
 	services  map[key]*api.Service
 	aliases   map[key]key                       // services by alias
@@ -256,7 +262,8 @@ func (z *zone) lookupAny(name string, q dns.Question, from netip.Addr) (exists b
 		name = z.expandShort(name)
 	}
 
-	// musl ends its search at any answer other than NXDOMAIN, also an empty one.
+	// The short name stands for no service. The answer must be NXDOMAIN, because musl does not try its next search
+	// domain after any other answer, not even after an empty one.
 	if name == "" {
 		return false, nil
 	}

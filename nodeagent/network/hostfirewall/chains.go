@@ -44,7 +44,7 @@ func (all foreignChains) hasDocker(table *nftables.Table) bool {
 	return all.has(table, dockerChain, userChain)
 }
 
-// hasUFW reports whether ufw manages a table. It leaves other chains behind when it is disabled.
+// hasUFW reports whether ufw manages a table. Only these chains show that, because a disabled ufw leaves others behind.
 func (all foreignChains) hasUFW(table *nftables.Table) bool {
 	return all.has(table, "ufw-user-input", "ufw6-user-input")
 }
@@ -88,8 +88,10 @@ func listLegacyFamilies(ns netns.NsHandle) (families []nftables.TableFamily) {
 	return families
 }
 
-// canStopPods reports whether a chain has a way to drop packets of pods. In doubt it has.
+// canStopPods reports whether a chain, or one that it jumps to, has a way to drop packets of pods. In doubt it reports
+// true. visited has the names of the chains that were already examined.
 func canStopPods(conn *nftables.Conn, chain *nftables.Chain, visited map[string]bool) bool {
+	// Docker's chains filter for its own containers. The exception is DOCKER-USER, which has the operator's rules.
 	isForContainers := strings.HasPrefix(chain.Name, dockerChain) && chain.Name != userChain
 	if isForContainers || visited[chain.Name] {
 		return false

@@ -162,6 +162,8 @@ func newRules(chain *nftables.Chain, networks []netip.Prefix, bridges []string) 
 
 		from := "from pods " + pods.String()
 
+		// These drops come first. The next rule would otherwise let pods reach unpublished ports of Docker's
+		// containers.
 		for _, bridge := range bridges {
 			toBridge := nft.MetaIs(expr.MetaKeyOIFNAME, []byte(bridge+"\x00")...)
 			add(from+" to "+bridge, slices.Concat(toBridge, family.Source.In(pods)), expr.VerdictDrop)

@@ -66,6 +66,7 @@ func (l RepairLoop) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-changed:
+			// Check when the pause after the last check is over, or at once if a whole table is gone.
 			if l.IsMissing() {
 				pauseEnd = time.Time{}
 			}
@@ -93,7 +94,7 @@ func (l RepairLoop) check() (pauseEnd time.Time) {
 	isIntact := l.Check()
 
 	pause := time.Since(startedAt)
-	if isIntact { // after one damage, the next may follow soon
+	if isIntact { // after damage the pause stays short, because more may follow soon
 		pause *= pauseFactor
 	}
 

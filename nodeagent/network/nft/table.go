@@ -232,7 +232,8 @@ func (t *Table) create(table *nftables.Table, declare func(*Layout), elements El
 		return nil, t.abort(err)
 	}
 
-	// Watch may get the event before commit returns.
+	// siblings has the sockets of this process whose transactions Watch ignores. This one is added before the commit,
+	// because Watch may get the event before commit returns.
 	siblings.Store(t.senderAt(t.port.Load()), nil)
 
 	return layout, t.commit()

@@ -109,6 +109,7 @@ func (c choice) next(replied []Candidate) choice {
 
 // computeDelay returns the time until the next round. In a stable cluster of any size, a node
 // probes at most ten peers per second.
+// peers is the number of all peers. rounds and silent are those of a choice.
 func computeDelay(peers, rounds, silent int) time.Duration {
 	interval := max(5*time.Second, time.Duration(peers)*time.Second/10)
 	switch {

@@ -65,6 +65,8 @@ type Prober struct {
 }
 
 // target is a peer with the state of its probes.
+// Its choice has the current path and two counters: rounds says how often in a row another path has won, and silent how
+// often in a row the peer has not replied.
 type target struct {
 	Peer
 	choice
@@ -267,6 +269,8 @@ func (p *Prober) Receive(from netip.Addr, message []byte) {
 	}
 }
 
+// canSend reports whether a candidate may carry probes to a peer. Private and Public are tunnels to these addresses of
+// the peer. Direct has no tunnel, so the peer must be on the same link.
 func (p *Prober) canSend(t *target, c Candidate) bool {
 	if c == Direct {
 		return t.IsOnLink && p.mode == AllPaths

@@ -14,6 +14,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
+// A frontend is an address and port of a service to which clients connect. Each new connection picks one of the
+// frontend's slots, and each slot names a pod. The kernel has the slots in nftables maps (slot maps), with one table
+// for each IP family.
+
 // kernel programs the rules. netfilter is the real implementation.
 type kernel interface {
 	// read returns the existing rules, and whether the table exists.
@@ -72,7 +76,7 @@ func (k *netfilter) close() {
 	}
 }
 
-// watch calls changed after transactions of others, until ctx ends.
+// watch calls changed after nftables transactions of others, until ctx ends.
 func (k *netfilter) watch(ctx context.Context, changed func()) error {
 	return k.ipv4.Watch(ctx, changed)
 }
@@ -110,6 +114,7 @@ func (t table) readSlots(rules Ruleset) error {
 				continue
 			}
 
+			// This is the first element of the frontend, so it has no slots yet.
 			if rules[f].IsClosed() {
 				rules[f] = Balance{Sticky: m.isSticky, Slots: make([]netip.AddrPort, m.slots)}
 			}

@@ -14,6 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The proxy's rules translate a frontend, which is an address of a service, to a pod. The kernel does so only for the
+// first packet of a connection, and remembers the result in its connection table (conntrack). So after a change of the
+// rules, a sweep deletes the entries that would keep sending packets to the wrong place.
+
 // flow is a connection in the kernel's connection table.
 type flow struct {
 	protocol  Protocol
@@ -23,7 +27,7 @@ type flow struct {
 	isLocal   bool           // to is an address of this node
 }
 
-// listFrontends returns the frontends that could translate the flow, in the order in which the table tries them.
+// listFrontends returns the frontends that could translate the flow, in the order in which the rules try them.
 func (f flow) listFrontends() []Frontend {
 	frontends := []Frontend{
 		{f.to.Addr(), f.protocol, f.to.Port()},
@@ -53,7 +57,7 @@ func (f flow) hasValidPod(candidates []Frontend, rules Ruleset) bool {
 
 		// Only unanswered TCP connections get here. They are new, so a draining pod must not get them.
 		if f.protocol == TCP {
-			return slices.Contains(balance.Slots, pod)
+			return slices.Contains(balance.Slots, pod) // the pods that take new connections
 		}
 
 		return balance.hasPod(pod)

@@ -12,6 +12,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
+// This file encodes the elements of the proxy's nftables sets and maps. A frontend is an address of a service. Its
+// Balance has numbered slots with one pod each, and the kernel picks a slot for each connection. A frontend with the
+// protocol Any stands for all other ports of a virtual IP, so its keys and pods have no port.
+//
 // Each part of a concatenated key or value is padded to four bytes. Fields of packets are
 // big-endian. Slot numbers, which the kernel generates, have the byte order of the machine.
 
@@ -65,6 +69,7 @@ func parseAddressElement(e nftables.SetElement) (f Frontend, slot int, pod netip
 	return Frontend{IP: ip, Protocol: Any}, slot, netip.AddrPortFrom(podIP, 0), true
 }
 
+// slotElement maps a slot of the frontend with a key to a pod. The zero pod gives only the key, for a removal.
 func slotElement(key []byte, slot int, pod netip.AddrPort) nftables.SetElement {
 	e := nftables.SetElement{
 		Key: binary.NativeEndian.AppendUint32(append(make([]byte, 0, len(key)+4), key...), uint32(slot)),

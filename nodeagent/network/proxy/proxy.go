@@ -35,6 +35,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
+// A frontend is an address and port of a service. It has slots, each with the address of a pod, and a new connection
+// picks one slot. A sweep deletes the stale conntrack entries of frontends whose rules have changed. Reset, Service and
+// Endpoints only record changes. Run programs them, requests a sweep, and reports the revision.
+
 // Changes of services and endpoint slices.
 type (
 	ServiceEvent   = api.WatchEvent[*api.Service]

@@ -243,9 +243,9 @@ func (p planner) toIPv6(pods []netip.AddrPort) (out []netip.AddrPort) {
 	return out
 }
 
-// listBackends returns the addresses behind a service port, sorted. A pod that is in two
-// slices, because it moves from one to the other, is draining only if both say so. Fallback
-// pods count as ready. If node is not empty, only its pods count.
+// listBackends returns the addresses behind a service port, sorted. A pod that is in two endpoint slices, because it
+// moves from one to the other, is draining only if both say so. Fallback pods, which run but are not ready, count as
+// ready: a service with all_ports uses them while no pod is ready. If node is not empty, only its pods count.
 func listBackends(all []*api.Endpoints, port, node string) (ready, draining []netip.AddrPort) {
 	isDraining := map[netip.AddrPort]bool{}
 	for _, s := range all {

@@ -15,6 +15,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
+// A frontend is an address and port of a service. It has a number of slots, each with the address of a pod, and a new
+// connection picks one slot. Below, SERVICES and PODS are the cluster's ranges, SUBNET is this node's part of PODS,
+// POOL has the external addresses, and NODE_NETWORKS the addresses with node ports (all, if none are set).
+
 // The table in the syntax of nft. N is a number of slots, KIND is random or sticky:
 //
 //	table ip clusterd {

@@ -39,19 +39,19 @@ type Parts struct {
 	// HasFirewalls is whether the machine has a firewall of another program.
 	HasFirewalls bool
 
-	// ListContainers returns an error with the way out if the container runtime does not answer.
+	// ListContainers returns an error with advice if the container runtime does not answer.
 	ListContainers func(ctx context.Context) error
-	// FindRuntimeDamage returns an error with the way out if files of the container runtime are damaged.
+	// FindRuntimeDamage returns an error with advice if files of the container runtime are damaged.
 	FindRuntimeDamage func() error
 	// VerifyRuntime returns an error if the agent does not support the container runtime.
 	VerifyRuntime func(ctx context.Context) error
-	// VerifyRunc returns an error with the way out if runc has known ways out of a container.
+	// VerifyRunc returns an error with advice if runc has known container escapes.
 	VerifyRunc func(ctx context.Context) error
 	// ServiceRules returns why the rules for services or access could not be programmed.
 	ServiceRules func() error
 	// Tunnels returns why the tunnels to other nodes could not be configured.
 	Tunnels func() error
-	// FindBlocked returns the traffic of pods that the machine stops, and an error if it may stop more.
+	// FindBlocked returns the traffic of pods that the machine blocks. With an error, the list may be incomplete.
 	FindBlocked func(ctx context.Context) ([]network.Traffic, error)
 	// ExplainBlocked names the firewalls that block traffic, and the commands that open them.
 	ExplainBlocked func([]network.Traffic) string
@@ -122,7 +122,7 @@ func (p Parts) checkRuntime(ctx context.Context) error {
 	return AskRuntime(ctx, p.FindRuntimeDamage, p.ListContainers)
 }
 
-// checkCompatibility judges only a runtime that answers. One that is down has another problem, with another way out.
+// checkCompatibility judges only a runtime that answers. One that is down has another problem, with another fix.
 func (p Parts) checkCompatibility(ctx context.Context) error {
 	asking, cancel := stall.WithTimeout(ctx, answerTimeout)
 	defer cancel()
@@ -134,8 +134,8 @@ func (p Parts) checkCompatibility(ctx context.Context) error {
 	return p.VerifyRuntime(ctx)
 }
 
-// AskRuntime calls ask, and returns nil if that succeeds. Otherwise it returns the error of findDamage, or else
-// that of ask. A request blocks while the runtime does not listen, so the search does not wait for it.
+// AskRuntime calls ask, and returns nil if that succeeds. Otherwise it returns the error of findDamage, or else that of
+// ask. ask blocks while the runtime does not listen, so findDamage runs meanwhile, and damage cancels ask.
 func AskRuntime(ctx context.Context, findDamage func() error, ask func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 

@@ -22,7 +22,7 @@ import (
 // ServersConfig configures Servers.
 type ServersConfig struct {
 	DataDir    string
-	RunDir     string // gets a certificate that DataDir does not take, see LoadIdentityFor
+	RunDir     string // has the certificate if it cannot be saved in DataDir, see LoadIdentityFor
 	Membership Membership
 	Identity   *pki.Identity
 	// KeysUpdated is called after the node has fetched new keys of the cluster.
@@ -214,8 +214,8 @@ func (s *Servers) followKeys(ctx context.Context) error {
 				return err
 			}
 
-			// A renewal ends the node's connections. While servers have different keys, another one is
-			// useless until one of them changes.
+			// The keys come with a renewal of the certificate. One success ends the loop even if keys still differ: the
+			// servers may disagree with each other, and each renewal ends the node's connections.
 			err := s.renewCertificate(ctx)
 			if err == nil {
 				break

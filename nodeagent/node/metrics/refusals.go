@@ -21,6 +21,7 @@ func NewAccessRefusals(count func(netpolicy.Direction) (uint64, error)) promethe
 }
 
 // NewNetworkRefusals collects the number of packets that the node has stopped for other reasons.
+// A stranger is a machine that is neither a node nor in one of the configured routed networks.
 func NewNetworkRefusals[R ~string](reasons []R, count func(R) (uint64, error)) prometheus.Collector {
 	desc := prometheus.NewDesc(
 		"clusterd_node_network_refused_total",

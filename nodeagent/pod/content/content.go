@@ -58,7 +58,8 @@ const (
 	markBinary = 'b'
 )
 
-// MarshalText uses base64 for texts too, because JSON can make them six times as large as the budget counts.
+// MarshalText uses base64 for texts too. JSON escapes can make a text six times as large as it counts against the pod's
+// FileBudget, the limit of the bytes that a node writes for the pod.
 func (v Value) MarshalText() ([]byte, error) {
 	mark := byte(markText)
 	if v.Binary != nil {

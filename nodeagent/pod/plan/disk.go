@@ -37,6 +37,7 @@ func (p *planner) reportFullDisk() {
 }
 
 // killForDiskUsage kills a running container that has nearly filled the file system for writable layers.
+// Observed.DiskUsage lists only such containers, and only with the resource that ran out: bytes or files.
 func (p *planner) killForDiskUsage(name string, r runtime.Status) {
 	c := p.container(name)
 	written := p.observed.DiskUsage[r.ID]

@@ -12,9 +12,8 @@ import (
 
 const rebootMessage = "the node was rebooted or lost power"
 
-// recordRun records how the current run of a container ended, if it has, and prepares
-// the next run.
-// A run is one start of a container. The main container of a job comes first: the later cases would start it a second
+// recordRun records how the current run of a container ended, if it has, and prepares the next run. A run is one start
+// of a container. The cases for the main container of a job come first, because the later ones would start it a second
 // time.
 func (p *planner) recordRun(name string) {
 	p.adoptNewestRun(name)

@@ -23,8 +23,8 @@ const (
 	CheckPrimary = "primary"
 )
 
-// HealthOf returns the health checks of a container's run, or nil. In a member of a stateful app, the one-line check
-// decides only about readiness: it fails while the peers are down, and a restart would not help.
+// HealthOf returns the health checks of a container's run, or nil. In a member of a stateful app, the single check
+// (checkHealth) decides only about readiness: it fails while the peers are down, and a restart would not help.
 func HealthOf(pod *api.Pod, declared *api.Health, run runtime.Status) *api.Health {
 	h := addImageCheck(declared, run)
 	if h == nil || !pod.Spec.HasPeers {
@@ -93,12 +93,12 @@ type statusError interface {
 	StatusCode() int
 }
 
-// startupTime is how long a program may take until it answers a health check, unless the
-// container declares a start check. Then failed checks cause a restart.
+// startupTime is how long a program may take until it answers a health check, unless the container declares a start
+// check. After this time, failed checks cause a restart.
 const startupTime = 5 * time.Minute
 
-// rejection is an error of a check that can tell whether the check still fails if the program gets more
-// time to start, as after an HTTP answer 404.
+// rejection is an error of a check that knows whether the program has refused the check, as with HTTP status 404. More
+// time to start would not help such a program.
 type rejection interface {
 	error
 	IsRejection() bool
@@ -295,8 +295,8 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	switch {
 	case !c.hasStarted(h):
 	case ready == nil:
-		// Without a check, running means healthy. After a crash that takes a moment, or a container in a crash loop
-		// would get traffic at each start.
+		// Without a check, running means healthy. After a crash, the container must first run for settlePeriod.
+		// Otherwise a container in a crash loop would get traffic at each start.
 		settledAt := r.StartedAt.Add(settlePeriod)
 		c.Healthy = c.Healthy || c.Failures == 0 || p.hasReached(settledAt)
 
@@ -379,6 +379,8 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 		}
 
 		delay, steadyInterval := check.Intervals()
+
+		// Once a pod has been ready for a while, its passing checks slow down to the steady interval.
 		if steadyInterval > delay && c.isPassing(kind) && p.wasSteady(r, state.LastAt) {
 			delay += untilSlot(p.pod.Meta.UID+CheckKey(name, kind), state.LastAt.Add(delay), steadyInterval)
 		}
@@ -388,6 +390,7 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 			delay = state.startupDelay(delay)
 		}
 
+		// The pod wakes a sleeping app, so requests are waiting for it.
 		if c.isAwaited(kind) && p.pod.Spec.Wake != nil {
 			delay = min(delay, state.wakeDelay())
 		}

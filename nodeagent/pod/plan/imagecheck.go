@@ -11,8 +11,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// A run with health.from_image has the check of its image in a label. So it keeps that check when its tag moves to
-// another image, and when a restarted agent has lost its checkpoint or cannot ask the registry.
+// With health.from_image, each run (start) of a container stores the image's HEALTHCHECK in a label. So it keeps the
+// check when the tag moves to another image, or a restarted agent has lost its checkpoint or cannot ask the registry.
 
 // maxLabel is the size in bytes that runtimes accept for the value of a label.
 const maxLabel = 4000
@@ -58,7 +58,7 @@ func addImageCheck(declared *api.Health, run runtime.Status) *api.Health {
 
 	var check runtime.ImageCheck
 	if json.Unmarshal([]byte(label), &check) != nil {
-		return declared // EncodeImageCheck has written the label
+		return declared // not expected, because EncodeImageCheck has written the label
 	}
 
 	// The defaults are Docker's, for which the check was written. The limits protect the node from the image.

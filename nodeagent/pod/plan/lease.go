@@ -8,13 +8,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Pods with on_isolation = "stop" depend on their node's run lease. When the lease
-// expires, even for a moment, the control plane may start a replacement on another
-// node. The pod is then killed immediately and never runs again here. It starts only
-// while the node holds a lease.
+// A run lease is a node's time-limited permission from the control plane to run pods that must not run twice. Pods with
+// on_isolation = "stop" depend on it. When the lease expires, even for a moment, the control plane may start a
+// replacement on another node. The pod is then killed immediately and never runs again here. It starts only while the
+// node holds a lease.
 //
-// Pods with on_isolation = "keep" need the lease only to start, once per boot of the node.
-// While the machine was off, an operator may have confirmed that, or copied its disk.
+// Pods with on_isolation = "keep" need the lease only to start, once per boot of the node. While the machine was off,
+// an operator may have released its pods with clusterd node confirm-off, or copied its disk.
 //
 // A pod with an ordinal or a lease starts nothing before the API server has acknowledged that it
 // starts in the current lease term. The API server refuses that if the pod was replaced
@@ -54,6 +54,7 @@ func (p *planner) checkLease() {
 	canStart := held && (running || lease.Remaining >= minLeaseToStart)
 
 	switch {
+	// LeaseTerm is 0 until the pod is bound to a term.
 	case p.record.LeaseTerm == 0 && canStart:
 		p.record.LeaseTerm = lease.Term
 	case p.record.LeaseTerm == 0 && !running:

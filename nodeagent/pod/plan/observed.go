@@ -22,7 +22,8 @@ type Observed struct {
 	// HoldStarts forbids to start anything, because the API server may have changed
 	// the pod meanwhile.
 	HoldStarts bool
-	// Runs has all runs that the runtime knows of the pod, by run ID.
+
+	// Runs has all runs that the runtime knows of the pod, by run ID. A run is one start of a container.
 	Runs map[string]runtime.Status
 
 	SandboxReady     bool // the network namespace and mounts exist
@@ -106,7 +107,7 @@ var ErrNoIdentity = errors.New("no tokens for the pod's identities")
 // SetStepError records that a step failed. The runtime reports a full disk only in
 // the text of its errors, so that text is searched.
 func (o *Observed) SetStepError(err error, now time.Time) {
-	o.StepError = strings.TrimLeft(err.Error(), "+-~>!? ") // the symbol of the step is for plans
+	o.StepError = strings.TrimLeft(err.Error(), "+-~>!? ") // drops the symbol that a step has in a printed plan
 	o.LacksIdentity = errors.Is(err, ErrNoIdentity)
 
 	full := errors.Is(err, syscall.ENOSPC) || strings.Contains(o.StepError, syscall.ENOSPC.Error())

@@ -40,7 +40,8 @@ const (
 const sigkill = "SIGKILL"
 
 // Compute returns what the node does next about a pod. It depends only on its arguments.
-// A plan may be carried out in part: the next plan continues from there.
+// record is what the node remembers about the pod from earlier plans. A plan may be carried out in part: the next plan
+// continues from there.
 //
 //	pending → starting → running → stopping → succeeded
 //	              └──────────┴─────────┴────→ failed
@@ -72,8 +73,9 @@ func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan
 		return p.plan
 	}
 
-	// Both can end the pod, so they come before the choice below. An expired lease overrides a graceful stop, because
-	// the replacement does not wait for that (decision 37).
+	// Both calls can end the pod, so they come before the choice below. Some pods may run only while their node holds a
+	// run lease from the control plane. When it expires, such a pod is isolated. It is then killed without a graceful
+	// stop, because its replacement does not wait for one (decision 37).
 	p.checkLease()
 	p.failOnBrokenMount()
 

@@ -26,7 +26,8 @@ type Record struct {
 	// Outcome is the final phase of a pod that ends without being asked to stop.
 	Outcome api.Phase `json:"outcome,omitempty"`
 
-	// LeaseTerm is the term of the node's run lease in which the pod started.
+	// LeaseTerm is the term of the node's run lease in which the pod started. That lease is the leader's time-limited
+	// permission to run stateful pods (decision 37).
 	LeaseTerm int64 `json:"lease_term,omitempty"`
 	// Isolated is whether that lease has expired. The pod then never runs again here.
 	Isolated bool `json:"isolated,omitempty"`

@@ -8,8 +8,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// runPod keeps every container running. If a container's end also ends the pod, the
-// plan begins to stop the pod instead.
+// runPod keeps every container running. If a container's end also ends the pod, the plan begins to stop the pod
+// instead.
+//
+// A run is one attempt of a container. While holdStarts is set, running containers are still supervised, but none is
+// created or started.
 func (p *planner) runPod() {
 	if !p.observed.SandboxReady && !p.holdStarts {
 		p.addSteps(Step{Action: CreateSandbox})
@@ -19,13 +22,15 @@ func (p *planner) runPod() {
 		p.advancePhase(api.PhaseStarting)
 	}
 
+	// In a new sandbox, the containers must start in their order again.
 	if p.observed.SandboxRecreated {
 		p.record.MainStarted = false
 	}
 
 	p.reportFullDisk()
 
-	// This comes after the change of phase: the report of "starting" is what the API server acknowledges (decision 37).
+	// A pod with an ordinal or a CSI volume starts only after the API server has acknowledged its phase "starting"
+	// (decision 37). So this hold must come after the change of phase, which it would otherwise prevent.
 	p.holdStarts = p.holdStarts || p.record.needsStartAck(p.pod)
 
 	if p.record.SandboxLoss.IsPending {
@@ -74,7 +79,7 @@ func (p *planner) advanceContainers() {
 	for _, name := range p.containers() {
 		switch {
 		case p.container(name).Completed:
-		case p.blockedBy(name) == "":
+		case p.blockedBy(name) == "": // it waits for no other container
 			p.advanceContainer(name)
 		case !p.holdStarts:
 			p.ensureImage(name, p.spec(name).Image)

@@ -9,7 +9,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// state is all that a plan is based on. Its methods change nothing.
+// state is all that the plan for one pod is based on: its spec, what is observed on the node now, and the record that
+// the node remembers about it. Its methods change nothing.
+//
+// A run is one start of a container. The runs of a container are numbered by their attempt.
 type state struct {
 	pod      *api.Pod
 	observed Observed
@@ -17,7 +20,7 @@ type state struct {
 	record   *Record
 
 	holdStarts    bool // no container may be created or started
-	waitsForLease bool // starts are held because the node has no run lease
+	waitsForLease bool // starts are held because the node has no run lease, its timed permission to run the pod
 }
 
 // hasReached reports whether t is now or in the past.
@@ -157,7 +160,7 @@ func (s *state) stopSignal(name string) string {
 // finalPhase returns the phase of the pod once it has stopped.
 func (s *state) finalPhase() api.Phase {
 	switch {
-	case s.record.Outcome != "":
+	case s.record.Outcome != "": // the pod has ended by itself
 		return s.record.Outcome
 	case s.record.Stop.NodeShutdown:
 		return api.PhaseLost

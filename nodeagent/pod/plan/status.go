@@ -12,6 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// A run is one start of a container, and its attempt is its number, from 0. p.record is what the node remembers about
+// the pod, and p.observed is what it sees now. A run lease is the node's timed permission to run the pod.
+
 // updateStatus computes the status that users and controllers read.
 func (p *planner) updateStatus() {
 	st := &p.record.Status
@@ -66,7 +69,8 @@ func (p *planner) updateStatus() {
 	}
 }
 
-// updatePrimaryReport reports that the main container is the primary, while it runs.
+// updatePrimaryReport reports the pod as the primary of its app while the main container runs and passes
+// health.primary.
 func (p *planner) updatePrimaryReport() {
 	st := &p.record.Status
 	st.Primary = nil
@@ -226,7 +230,7 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 	case c.Completed:
 		st.State = api.ContainerExited
 		st.Restarts = c.Attempt
-	case created || s.holdStarts:
+	case created || s.holdStarts: // it is about to start, or the whole pod waits: it has no reason of its own
 	case c.Failures >= crashLoopFailures || c.Reason == api.ReasonCannotStart:
 		st.Reason = c.Reason
 		st.Message = c.Message
@@ -237,6 +241,7 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 		st.Reason, st.Message = image.describeFailure(spec.Image)
 	case s.observed.Fill.Running:
 		st.Reason, st.Message = s.observed.Fill.describe()
+	// If the pod waits for files from this container's image, the pull below is the better explanation.
 	case s.blockedBy(name) != "" && !s.isCopiedFrom(name):
 		st.Reason = api.ReasonInitializing
 		st.Message = s.describeWait(name)
@@ -248,7 +253,7 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 		}
 	}
 
-	// A deadline may pass before the next run has failed its checks.
+	// Keep the HTTP status of the previous run's check: a deadline may pass before the next run has failed its own.
 	if !st.Ready && c.Failures > 0 {
 		st.CheckStatus = cmp.Or(st.CheckStatus, c.CheckStatus)
 	}

@@ -9,6 +9,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// stopPod is called in each plan until the pod is gone, and keeps its progress in record.Stop. A run is one start of a
+// container. A pod is orphaned if the API server no longer has it, or has declared it lost.
+
 // minStopTime is the least time that sidecars have to stop after the main container,
 // and the main container after pre_stop, even if the grace period is over.
 const minStopTime = time.Second
@@ -30,7 +33,7 @@ func (p *planner) stopPod() {
 	if s.RequestedAt.IsZero() {
 		s.RequestedAt = p.now
 
-		// Such a pod ends as lost. One that had to stop anyway ends as usual.
+		// A pod that stops only because its node shuts down ends as lost. One that had to stop anyway ends as usual.
 		s.NodeShutdown = p.observed.NodeShutdown && !p.observed.Orphaned && !p.pod.Meta.IsDeleting()
 		p.addEvent(api.ReasonStopping, "stopping the pod")
 	}

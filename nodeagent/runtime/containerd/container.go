@@ -159,7 +159,7 @@ func (r *Runtime) withSharedLease(ctx context.Context) (context.Context, error) 
 }
 
 // withRuntime makes containerd use clusterd-shim for a container. root is the ID that its root has on the node.
-// It owns the pipes of the streams, so that programs can open /dev/stdout.
+// That user owns the pipes of the streams, so that programs can open /dev/stdout.
 func (r *Runtime) withRuntime(root uint32) client.NewContainerOpts {
 	return client.WithRuntime(r.config.Shim, &options.Options{
 		BinaryName: r.config.runc(),

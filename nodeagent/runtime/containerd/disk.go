@@ -177,7 +177,8 @@ func keepReserve[T any](
 	if err != nil && isLow {
 		err = errDiskLow
 
-		// A cleanup of snapshots that failed on the full disk is repeated only when another one is removed.
+		// containerd repeats a cleanup that failed on the full disk only when another snapshot is removed. So create an
+		// empty snapshot under the lease, which is removed with the lease below.
 		_, _ = r.client.SnapshotService(snapshotter).Prepare(release, lease.ID, "")
 	}
 

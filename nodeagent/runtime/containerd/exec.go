@@ -69,6 +69,8 @@ func (r *Runtime) Exec(
 	}
 
 	code, err := cmd.run(ctx)
+
+	// The command has ended, but has left background processes that may stay. The cleanup must wait for them.
 	if errors.Is(err, command.ErrBackground) {
 		go waitForBackground(context.WithoutCancel(ctx), cmd.process, cmd.output)
 		return code, nil

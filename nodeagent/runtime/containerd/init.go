@@ -18,6 +18,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/command"
 )
 
+// clusterd-init is a helper program that is mounted into containers. It wraps exec commands, to end or reap the
+// processes that they leave behind. As PID 1, it passes signals on to the container's program.
+
 func (c Config) init() string { return filepath.Join(filepath.Dir(c.Shim), "clusterd-init") }
 
 // initMount returns the mount of clusterd-init.
@@ -71,8 +74,8 @@ func stopInit(ctx context.Context, p client.Process, timeout time.Duration) {
 	}
 }
 
-// canRun reports whether a container has the program of a process. If not, runc is used
-// directly, because its error message is for users.
+// canRun reports whether the container of the process pid has the program of p. If not, the caller starts p without
+// clusterd-init, so that users get runc's error message.
 func canRun(pid int, p *specs.Process) bool {
 	root, err := unix.Open(fmt.Sprintf("/proc/%d/root", pid), unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {

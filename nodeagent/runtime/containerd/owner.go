@@ -16,6 +16,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// Mount.Owner and Mount.Mode are declared, and always apply. Mount.Owned is a default: the container's user gets the
+// source, unless it is a directory whose owner or mode somebody has changed. Mount.KeepsIDs marks a file system without
+// idmapped mounts, whose owner changes only if Owner or Owned ask for it. Sandbox.User is the pod's user namespace, or
+// "", and Sandbox.FirstID is the ID that its root has on the node.
+
 // withMountOwners sets the owners and the modes of the sources of mounts.
 func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOpts {
 	return func(ctx context.Context, c oci.Client, container *containers.Container, s *specs.Spec) error {
@@ -51,6 +56,7 @@ func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOp
 				user = owner.Process.User
 			}
 
+			// Only the agent writes to a private directory, and the user also gets everything in it.
 			set := setOwner
 			if m.Private && m.Owned {
 				set = setTreeOwner
@@ -86,6 +92,7 @@ func setOwner(m runtime.Mount, user specs.User, sandbox runtime.Sandbox) error {
 		offset = sandbox.FirstID
 	}
 
+	// seen has the owner as containers see it.
 	seen := st
 	if st.Uid >= offset && st.Gid >= offset { // otherwise the agent has created it, for root
 		seen.Uid -= offset

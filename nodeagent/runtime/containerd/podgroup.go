@@ -36,7 +36,7 @@ func (r *Runtime) Pods(context.Context) ([]string, error) {
 		}
 
 		for _, entry := range entries {
-			if entry.IsDir() && entry.Name() != verifyID {
+			if entry.IsDir() && entry.Name() != verifyID { // the test container of Verify is not a pod
 				pods[entry.Name()] = true
 			}
 		}
@@ -45,8 +45,8 @@ func (r *Runtime) Pods(context.Context) ([]string, error) {
 	return slices.Collect(maps.Keys(pods)), nil
 }
 
-// limitPod configures the cgroups of a container's pod and of all pods, and returns the pod. They
-// exist since the task of the container was created.
+// limitPod configures the cgroups of a container's pod and of all pods, and returns the pod. Call it after the
+// container's task was created, because that creates the cgroups.
 func (r *Runtime) limitPod(ctx context.Context, c client.Container) (pod string, err error) {
 	info, err := c.Info(ctx, client.WithoutRefreshedMetadata)
 	if err != nil {

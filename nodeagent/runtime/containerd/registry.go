@@ -22,8 +22,8 @@ import (
 // pulledLabel marks the images that came from a registry.
 const pulledLabel = "clusterd.io/pulled"
 
-// Pull pulls an image from its registry and unpacks it. An unreachable registry is an error
-// after a few seconds, and a stalled one after a minute. ctx must have a lease.
+// Pull pulls an image from its registry and unpacks it. An unreachable registry is an error after a few seconds, and a
+// stalled one after a minute. ctx must have a containerd lease, which protects the blobs from garbage collection.
 func (s *imageStore) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, error) {
 	ref, err := registry.Normalize(f.Reference)
 	if err != nil {
@@ -87,6 +87,7 @@ func (s *imageStore) pull(
 
 // addImage unpacks an image whose blobs are stored. It gets its name last, so no container can use one that fails a
 // check.
+// depth is how much of each file the checksums of its layers cover.
 func (s *imageStore) addImage(ctx context.Context, record images.Image, depth layerdir.Depth) (runtime.Image, error) {
 	image := client.NewImageWithPlatform(s.client, record, platforms.Default())
 
@@ -140,7 +141,9 @@ func (s *imageStore) Resolve(ctx context.Context, f runtime.Fetch) (string, erro
 		return "", fmt.Errorf("resolve %s: %w", f.Reference, registryError(err))
 	}
 
-	s.checked.Delete(digest) // this replaces the pull of an image that the node has
+	// For an image that the node has, Resolve takes the place of a pull. A pull would check the layers, so they count
+	// as unchecked again.
+	s.checked.Delete(digest)
 
 	return digest, nil
 }

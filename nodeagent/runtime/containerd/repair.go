@@ -42,6 +42,8 @@ func (r *Runtime) checkImageOnce(ctx context.Context, image client.Image) {
 		return
 	}
 
+	// unpack checks the layers that exist, here only by the metadata of their files. keepReserve cancels it when the
+	// disk is low, and provides the containerd lease that protects its data from garbage collection.
 	_, err := keepReserve(ctx, r, leaveParts, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, r.unpack(ctx, image, layerdir.Metadata)
 	})

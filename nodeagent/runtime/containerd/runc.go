@@ -31,7 +31,7 @@ func CheckPrograms(shim string) error {
 	return nil
 }
 
-// VerifyRunc returns an error with the way out if runc does not run, or has known ways out of a container.
+// VerifyRunc returns an error with advice if runc does not run, or has known container escapes.
 func (r *Runtime) VerifyRunc(ctx context.Context) error {
 	return r.runcCheck.run(ctx, r.config.runc())
 }

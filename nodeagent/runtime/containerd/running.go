@@ -10,8 +10,8 @@ import (
 )
 
 // runningProcesses remembers the containers that their shims have reported as running. While the first process
-// lives, periodic calls need not ask the shim again. Each request leaves garbage in a shim, and its first
-// collection makes the shim larger for good.
+// of a container lives, periodic calls need not ask its shim again. That saves memory: each request leaves garbage in
+// the shim, and a shim's memory use grows permanently with its first garbage collection.
 type runningProcesses struct {
 	byID sync.Map // of runningProcess
 }

@@ -20,6 +20,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 )
 
+// A status has two sources: containerd's task, and the journal, in which the shim records the start and the exit of its
+// container. An exit is unknown if a started container has neither a task nor a recorded exit. If it stays unknown for
+// exitTimeout, it counts as lost (lostExits), and no later call waits for it.
+
 // Status returns one container. It always asks the shim.
 func (r *Runtime) Status(ctx context.Context, id string) (runtime.Status, error) {
 	c, err := r.client.ContainerService().Get(ctx, id)
@@ -134,8 +138,8 @@ func (r *Runtime) newListedStatus(
 	return r.newStatus(c, task.GetProcess())
 }
 
-// waitForExits waits a moment for the exit status of containers whose shim has just died.
-// containerd then writes it to the journal. After that it counts as lost.
+// waitForExits waits for containerd to write to the journal the exit status of containers whose shim has just died. A
+// status that is still missing after exitTimeout counts as lost.
 func (r *Runtime) waitForExits(ctx context.Context, list []runtime.Status) error {
 	deadline := time.After(exitTimeout)
 	for {
@@ -210,6 +214,7 @@ func (r *Runtime) newStatus(c containers.Container, process *tasktypes.Process) 
 		return status, err
 	}
 
+	// A container without a record was never started.
 	if record == nil {
 		return status, nil
 	}

@@ -148,9 +148,10 @@ func (r *Runtime) checkUnchanged(ctx context.Context, files imageFiles) error {
 	return err
 }
 
-// checkNesting refuses a mount inside another one if root is forbidden. With a link in the outer mount, a second
-// container could make the inner one replace the launcher. The launcher runs before the root file system is nosuid,
-// and for ambient capabilities as root.
+// checkNesting refuses a mount inside another one if root is forbidden. With a symbolic link in the outer mount, a
+// second container could redirect the inner mount over the launcher, our program that starts a container with CRI. Its
+// replacement could gain root: the launcher runs before the root file system is nosuid, and runs as root if the
+// container has ambient capabilities.
 func checkNesting(view *rootfs.View, c runtime.Container) error {
 	if !c.Security.ForbidsRoot {
 		return nil

@@ -22,10 +22,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 )
 
-// unpack unpacks an image durably. It checks the layers that are unpacked already to a depth, and repairs them.
+// unpack unpacks an image durably. It checks and repairs the layers that are unpacked already. depth says whether that
+// check covers only the metadata of their files, or also the content.
 //
-// containerd finds unpacked layers by the diff IDs in the config, which could be those of a private image. So such
-// a layer must match its diff ID, too.
+// containerd reuses unpacked layers by the diff IDs in the image's config. A forged config could list those of a
+// private image to get its files. So the blob of a reused layer must match its diff ID, too.
 func (s *imageStore) unpack(ctx context.Context, image client.Image, depth layerdir.Depth) error {
 	ctx, release, err := s.client.WithLease(ctx)
 	if err != nil {
@@ -142,7 +143,8 @@ func findUpperDir(snapshot []mount.Mount) string {
 	return snapshot[0].Source // a snapshot without a parent is a bind mount
 }
 
-// verifyDiffID checks that a layer has its diff ID. Applying it has checked that, so it is only recorded then.
+// verifyDiffID checks that the blob of a layer matches its diff ID. isApplied means that containerd has just unpacked
+// the blob, which includes this check, so the result is only recorded in a label.
 func (s *imageStore) verifyDiffID(ctx context.Context, layer rootfs.Layer, isApplied bool) error {
 	store := s.client.ContentStore()
 	if isApplied {
@@ -160,8 +162,9 @@ func (s *imageStore) verifyDiffID(ctx context.Context, layer rootfs.Layer, isApp
 	return err
 }
 
-// verifyBottomLayer checks that the snapshot of an image's first layer is a single layer. Its name is the diff ID.
-// That of a stack of layers is the digest of a short text, which a registry can send as a layer.
+// verifyBottomLayer checks that the snapshot of an image's first layer is a single layer. That snapshot is named by the
+// layer's diff ID, whereas a stack of layers is named by its chain ID, the digest of a short text. A registry that
+// sends this text as a first layer would pass verifyDiffID, and get the stack of another image.
 func (s *imageStore) verifyBottomLayer(ctx context.Context, layer rootfs.Layer) error {
 	snapshot, err := s.client.SnapshotService(snapshotter).Stat(ctx, layer.Diff.Digest.String())
 	if err == nil && snapshot.Parent != "" {

@@ -22,7 +22,8 @@ type driver interface {
 	path(pod string) string
 	// create is called before the sandbox of a pod is started.
 	create(ctx context.Context, pod string) error
-	// limit sets the limits of all pods, of a container's pod, and of the processes in its own cgroup.
+	// limit sets the limits of all pods together, those of the pod of container c, and the process limit of group,
+	// which is the container's own cgroup.
 	limit(ctx context.Context, c *record, group string) error
 	// remove removes the cgroup of a pod, if it exists.
 	remove(ctx context.Context, pod string) error
@@ -36,7 +37,7 @@ func (c Config) newDriver(isSystemd bool) driver {
 	return cgroupfsDriver{node: c.Cgroup, podsMemory: c.PodsMemory}
 }
 
-// usesSystemd returns the cgroup driver of the runtime.
+// usesSystemd reports whether the cgroup driver of the runtime is systemd rather than cgroupfs.
 func (r *Runtime) usesSystemd(ctx context.Context) (bool, error) {
 	reply, err := r.client.RuntimeConfig(ctx, &criapi.RuntimeConfigRequest{})
 	if err == nil && reply.GetLinux() != nil {
@@ -81,7 +82,7 @@ func parseContainerdStatus(status *criapi.StatusResponse) (settings containerdSt
 
 // cgroupfsDriver writes to the files of cgroups. runc creates them as the parents of a sandbox.
 type cgroupfsDriver struct {
-	node       string
+	node       string // cgroup of the node, which contains those of its pods
 	podsMemory int64
 }
 

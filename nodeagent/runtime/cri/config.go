@@ -18,7 +18,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
 )
 
-// newContainerConfig translates the spec of a container for CRI. The rest is in its record.
+// newContainerConfig translates the OCI spec of a container for CRI. The runtime starts the launcher (clusterd-init),
+// which later starts the program. Settings that are not passed to CRI are in created, the agent's record of the
+// container.
 func (c Config) newContainerConfig(
 	declared runtime.Container, spec *specs.Spec, created *record, image string,
 ) *criapi.ContainerConfig {
@@ -53,7 +55,7 @@ func (c Config) newContainerConfig(
 		config.Mounts = append(config.Mounts, mount)
 	}
 
-	if !declared.Security.Privileged { // otherwise it has all
+	if !declared.Security.Privileged { // a privileged container has all devices
 		for _, path := range declared.Security.Devices {
 			device := &criapi.Device{HostPath: path, ContainerPath: path, Permissions: "rwm"}
 			config.Devices = append(config.Devices, device)
@@ -150,10 +152,11 @@ func newProfile(reference string) *criapi.SecurityProfile {
 	return &criapi.SecurityProfile{ProfileType: criapi.SecurityProfile_Localhost, LocalhostRef: reference}
 }
 
-// needsSwitch reports whether the launcher starts as root. See launch.Switch.
+// needsSwitch reports whether the launcher must start as root and switch to the user itself. That is the only way to
+// give the user ambient capabilities: containerd 1 ignores them, and CRI-O clears them.
 func needsSwitch(process *specs.Process) bool { return len(valueOf(process.Capabilities).Ambient) > 0 }
 
-// newOrder returns the order for the launchers of a container.
+// newOrder returns the message that tells a launcher with which user, ulimits and capabilities to start its command.
 func newOrder(process *specs.Process) (launch.Order, error) {
 	order := launch.Order{UID: process.User.UID, GID: process.User.GID}
 

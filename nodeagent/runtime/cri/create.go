@@ -124,6 +124,8 @@ func (r *Runtime) create(ctx context.Context, c runtime.Container, digest string
 	return nil
 }
 
+// newRecord returns what the agent keeps on disk about a container. That includes the launch.Order, which later tells
+// the container's first process with which user and ulimits to start the program.
 func (c Config) newRecord(declared runtime.Container, spec *specs.Spec, digest string) (*record, error) {
 	order, err := newOrder(spec.Process)
 	if err != nil {
@@ -218,8 +220,8 @@ func (r *Runtime) remove(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 
-	// The keeper (see package keeper) still writes the log and the state. It would create the state again after its
-	// removal.
+	// The keeper is the process that writes the container's log and state (see package keeper). It must end first,
+	// because it would create the state again after its removal.
 	if err := waitUntil(ctx, func() bool { return !r.config.isKept(id) }); err != nil {
 		return fmt.Errorf("wait for the end of its keeper: %w", err)
 	}

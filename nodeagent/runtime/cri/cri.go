@@ -32,6 +32,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/keeper"
 )
 
+// Two helpers do what CRI cannot. The launcher (clusterd-init) is the first process of a container, and becomes its
+// program. A keeper (clusterd-keeper) stays with each container, writes its log, and records its exit.
+
 // Config configures a Runtime. Paths must be absolute.
 type Config struct {
 	Address    string // socket of the runtime
@@ -154,7 +157,8 @@ func (c Config) checkPrograms() error {
 	return nil
 }
 
-// dial connects with the first call. The connection never idles, because Events takes its end for that of the daemon.
+// dial returns a client that connects at its first call. It never closes an idle connection, because Events would
+// conclude that the daemon has ended.
 func dial(address string) (*grpc.ClientConn, error) {
 	params := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: callTimeout}
 	params.Backoff.BaseDelay = 50 * time.Millisecond

@@ -39,6 +39,9 @@ func (r *Runtime) Exec(ctx context.Context, id string, args []string, tty bool, 
 }
 
 // execution is one call of Exec.
+// The runtime's ExecSync starts the launcher, which is clusterd-init in the container. The launcher connects to a
+// socket of the agent, gets a launch.Order with the user and the streams, and starts the command. The exit code is the
+// result of ExecSync.
 type execution struct {
 	container *record
 	streams   runtime.ExecIO
@@ -61,7 +64,7 @@ func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, 
 		return 0, err
 	}
 
-	// Before its start, a command could reach the socket of the first process.
+	// A container that is still starting is refused, because the command could reach the socket of its first process.
 	state, err := r.config.loadState(c.ID)
 	if err != nil {
 		return 0, err
@@ -134,6 +137,8 @@ func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, 
 }
 
 // run starts the command, and waits for its end and its output.
+// It returns command.ErrBackground with a valid exit code if the command has left background processes, which callers
+// must not stop.
 func (e *execution) run(ctx context.Context, tty bool) (int, error) {
 	if err := e.start(ctx, tty); err != nil {
 		return 0, err
@@ -316,7 +321,8 @@ func (e *execution) release() {
 	}
 }
 
-// explain returns the cause for which a launcher has not started, if the container has it.
+// explain returns why a launcher has not started. It first looks for the cause in the container, which may have ended
+// or reached its limit of processes.
 func (e *execution) explain(err error) error {
 	if !e.container.isAlive() {
 		return fmt.Errorf("%w: %w", runtime.ErrNotRunning, err)

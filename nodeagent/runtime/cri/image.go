@@ -23,8 +23,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// The runtime gets only the files of an image. Its settings are in the config of each container. So it never sees
-// what the store has not checked, such as volumes, labels, other platforms, or URLs of layers.
+// The agent keeps images in its own store. The CRI runtime gets a copy by pulling from a registry that the agent serves
+// on loopback. An offer is an image that this registry serves for one pull, under its own password.
+//
+// A copy has only the files of an image. The image's settings go into the config of each container. So the runtime
+// never sees what the store has not checked, such as volumes, labels, other platforms, or URLs of layers.
 
 // copiesRepository returns the repository of the runtime's copies. The tag of each is the digest of its image.
 func (c Config) copiesRepository() string { return c.Registry + "/images" }
@@ -126,7 +129,8 @@ func (r *Runtime) pullOffer(ctx context.Context, name string, newOffer func() (*
 		return nil
 	}
 
-	// A mirror for all registries has answered. Whoever may push there would choose the files of the container.
+	// The runtime never asked our registry for the manifest, so a mirror for all registries has answered. Whoever may
+	// push there would choose the files of the container.
 	_, err = r.images.RemoveImage(context.WithoutCancel(ctx), &criapi.RemoveImageRequest{Image: newImageSpec(name)})
 
 	return errors.Join(fmt.Errorf("the CRI runtime has pulled %s from a mirror instead of the node: "+

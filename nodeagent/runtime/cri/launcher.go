@@ -23,6 +23,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
 )
 
+// The runtime does not start a container's program, or an exec command, directly. It starts a launcher, which connects
+// to a Unix socket of the agent. The agent checks which process has connected, and sends it a launch.Order with the
+// user, the ulimits and the standard streams. The launcher then starts the program.
+
 // firstSocket is the socket for the first process of a container. It is gone before the program starts.
 const firstSocket = "first"
 
@@ -132,6 +136,7 @@ func openPeer(conn *net.UnixConn, check func(pid int) error) (*detached.Process,
 		return nil, err
 	}
 
+	// The kernel reports 0 for a process that is not visible in the agent's PID namespace.
 	if peer.Pid == 0 {
 		return nil, errNoProcess
 	}
@@ -174,8 +179,9 @@ func checkFirst(pid int) error {
 	return nil
 }
 
-// checkCommand returns an error unless the runtime has started a process in the container whose PID 1 is first.
-// All others have a parent in the container, even after they were orphaned.
+// checkCommand returns an error unless pid is an exec command that the runtime has started in a container. first is the
+// container's PID 1, as the node sees it. Such a command has its parent outside the container. Processes that the
+// container starts itself have their parent inside, even after they were orphaned.
 func checkCommand(pid, first int) error {
 	process, err := procfs.NewProc(pid)
 	if err != nil {

@@ -19,6 +19,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/command"
 )
 
+// CRI cannot express all mount flags. So a container starts with a launcher: a first process that waits while the
+// agent sets the missing flags in its mount namespace, and only then runs the container's program.
+
 // mount is a runtime.Mount whose owner has been set.
 type mount struct {
 	Source   string `json:"source"`
@@ -93,7 +96,7 @@ func restrictMounts(process *detached.Process, c *record) error {
 			return fmt.Errorf("give the thread its own root directory: %w", err)
 		}
 
-		// The pidfd is used, because the ID may be that of a process of the node by now.
+		// Use the pidfd: if the launcher has ended, a process of the node may have its PID by now.
 		if err := unix.Setns(int(process.FD()), unix.CLONE_NEWNS); err != nil {
 			return fmt.Errorf("enter the mount namespace: %w", err)
 		}
@@ -144,8 +147,8 @@ type target struct {
 	isWritable bool
 }
 
-// inspectTarget checks that a file is another mount than the earlier ones, and one of the source. Another
-// container may have changed the path to it, in a volume that both have.
+// inspectTarget checks that fd is the root of a mount of source, and is none of the earlier mounts. The target path
+// could lead elsewhere, because another container can change it in a volume that both share.
 func inspectTarget(fd int, source unix.Statx_t, earlier []target) (target, error) {
 	var (
 		file   unix.Statx_t
@@ -167,6 +170,7 @@ func inspectTarget(fd int, source unix.Statx_t, earlier []target) (target, error
 	return target{fd: fd, id: file.Mnt_id, isWritable: system.Flags&unix.ST_RDONLY == 0}, nil
 }
 
+// restrict sets the flags of one mount. Only host directories, which have Follow, keep devices and setuid programs.
 func (t target) restrict(m mount) error {
 	var attributes unix.MountAttr
 	if !m.Follow {

@@ -21,6 +21,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
 
+// Two helpers serve each container. The launcher is clusterd-init inside it, which gets a launch.Order with the program
+// to start. The keeper is a process outside it, which writes its log, records its start and end, and kills it when the
+// run lease expires: the node's timed permission to run it.
+
 // record is what the agent keeps about a container.
 type record struct {
 	ID     string            `json:"-"`
@@ -30,8 +34,8 @@ type record struct {
 
 	Launch    launch.Order `json:"launch"`
 	LogPath   string       `json:"log_path"`
-	Lease     string       `json:"lease"`
-	Net       string       `json:"net"`
+	Lease     string       `json:"lease"` // see runtime.Container
+	Net       string       `json:"net"`   // path of the network namespace
 	Mounts    []mount      `json:"mounts"`
 	RootFlags uint64       `json:"root_flags"` // of mount_setattr(2)
 
@@ -56,7 +60,7 @@ func (c *record) openProcess() (*detached.Process, error) {
 	return detached.Find(c.Process)
 }
 
-// isAlive reports whether the first process runs. If that is unknown, it does.
+// isAlive reports whether the first process runs. In doubt, it returns true.
 func (c *record) isAlive() bool {
 	process, err := c.openProcess()
 	if err == nil {
@@ -244,8 +248,7 @@ func (c Config) lockKeeper(id string) (*os.File, error) {
 	return file, nil
 }
 
-// isKept reports whether a container has a living keeper. If that is unknown, it has one.
-// A keeper is the process that writes the container's log and enforces its run lease (decision 80).
+// isKept reports whether a container has a living keeper (decision 80). In doubt, it returns true.
 func (c Config) isKept(id string) bool {
 	file, err := os.Open(filepath.Join(c.keepersDir(), id))
 	if err != nil {

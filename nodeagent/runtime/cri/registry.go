@@ -23,8 +23,8 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// registry serves images to the runtime while it pulls them. Each pull has its own password, which opens only its
-// image. Without one, the registry serves nothing.
+// registry is an OCI registry on loopback, from which the CRI runtime pulls the images in the agent's own store. Each
+// pull has its own password, which opens only its image. Without one, the registry serves nothing.
 type registry struct {
 	server http.Server
 	served chan struct{} // closed when the server has ended

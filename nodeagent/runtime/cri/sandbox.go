@@ -39,7 +39,8 @@ func (c Config) newSandboxConfig(of runtime.Container, isSystemd bool) *criapi.P
 				NamespaceOptions: newNamespaces(),
 				Privileged:       of.Sandbox.Privileged || of.Security.Privileged,
 				ReadonlyRootfs:   true,
-				// The pause process runs nothing of the pod, and a profile would take much of its start.
+
+				// No profile: the pause process runs no code of the pod, and a profile would slow its start.
 				Seccomp: newProfile(""),
 			},
 		},

@@ -27,6 +27,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
 )
 
+// Two processes take part in a start (decision 80). The launcher is the container's first process, which waits until
+// the node has confined it, and then runs the program. The keeper is a process on the node that writes the container's
+// state and log, and enforces its run lease. Below, id is our ID of a container, and builtID is the ID that the CRI
+// runtime has given it.
+
 // exitInterval is how often the runtime is asked whether a launcher that has not connected yet has ended.
 const exitInterval = 200 * time.Millisecond
 
@@ -129,8 +134,6 @@ func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, err
 }
 
 // launch starts the launcher, and hands it to a keeper. After an error, the program has not run.
-// The launcher is the container's first process, which waits until it is confined. The keeper is the process on the
-// node that writes its log and enforces its run lease (decision 80).
 func (r *Runtime) launch(ctx context.Context, c *record, builtID string) (*keeper.State, error) {
 	socket, err := r.config.listen(c.ID, firstSocket)
 	if err != nil {

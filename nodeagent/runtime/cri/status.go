@@ -19,6 +19,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/message"
 )
 
+// A status has three sources: the agent's record of the container, the state that its keeper writes, and the CRI
+// runtime. A keeper is a process that stays with one container, writes its log, and records its start and end. A
+// container is "kept" while its keeper lives, and "built" while the CRI runtime has it.
+
 // Reasons that runtimes give for the end of a container.
 const (
 	oomReason     = "OOMKilled"
@@ -67,7 +71,7 @@ func (r *Runtime) list(ctx context.Context, pod string) (list []runtime.Status, 
 
 	for _, c := range records {
 		status, err := r.newStatus(ctx, c, isBuilt[c.ID])
-		if errors.Is(err, runtime.ErrNotFound) || (pod == "" && c.Pod == verifyID) {
+		if errors.Is(err, runtime.ErrNotFound) || (pod == "" && c.Pod == verifyID) { // the test pod of Verify
 			continue
 		}
 
@@ -81,7 +85,7 @@ func (r *Runtime) list(ctx context.Context, pod string) (list []runtime.Status, 
 	return list, nil
 }
 
-// newStatus returns what the keeper knows. It asks the runtime only for what that has missed.
+// newStatus returns what the keeper knows. It asks the runtime only for what the keeper has missed.
 func (r *Runtime) newStatus(ctx context.Context, c *record, isBuilt bool) (runtime.Status, error) {
 	status := runtime.Status{ID: c.ID, Pod: c.Pod, Labels: c.Labels, Image: c.Image, State: runtime.Created}
 
@@ -91,10 +95,12 @@ func (r *Runtime) newStatus(ctx context.Context, c *record, isBuilt bool) (runti
 		return status, err
 	case state == nil && !isBuilt:
 		return status, runtime.ErrNotFound // the remains of an interrupted call
+	// The program has not started: nobody has tried yet, its launch has failed, or the launch is in progress.
 	case state == nil, state.Failure != nil, isKept && isStarting(state):
 		return status, nil
 	}
 
+	// The keeper has died early. Without it, nothing would write the log or stop the container when its lease ends.
 	if !isKept && state.EndedAt.IsZero() {
 		r.watcher.killIfUnkept(c.ID) // the watcher tries only once, and may have lacked a file descriptor
 	}
@@ -133,7 +139,7 @@ func (c Config) observeKeeper(id string) (state *keeper.State, isKept bool, err 
 		return state, true, nil
 	}
 
-	state, err = c.loadState(id) // it may have ended in between
+	state, err = c.loadState(id) // the keeper may have written it and ended since the first read
 
 	return state, false, err
 }

@@ -25,8 +25,8 @@ const (
 // systemdDriver gives each pod a transient slice. It sets limits through systemd, which would overwrite the files
 // of its cgroups at its next reload. systemd also translates them for cgroup version 1.
 type systemdDriver struct {
-	node       string
-	podsMemory int64
+	node       string // cgroup of the node
+	podsMemory int64  // memory limit of all pods together, in bytes; 0: none
 }
 
 // toSlices returns the cgroup that systemd has in place of another one. For /clusterd/w-1 that is
@@ -64,6 +64,7 @@ func (d systemdDriver) create(ctx context.Context, pod string) error {
 	})
 }
 
+// limit sets the limits of all pods together, of the container's pod, and of the container, whose cgroup is group.
 func (d systemdDriver) limit(ctx context.Context, c *record, group string) error {
 	processes, err := podgroup.ComputeProcesses()
 	if err != nil {

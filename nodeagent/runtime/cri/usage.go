@@ -39,8 +39,8 @@ func (r *Runtime) Usage(_ context.Context, id string) (runtime.Usage, error) {
 	return usage.Read(status)
 }
 
-// The disk of the runtime has other data, too. So only its last part counts as space for writable layers: a
-// large disk is not nearly full while it has room for the reserve of the daemons.
+// The runtime's disk also holds other data, so its reported size and free space are capped at these values. Otherwise
+// a large disk would count as nearly full by percentage, although it has enough room for the node's daemons.
 const (
 	maxLayersBytes = 64 << 30
 	maxLayersFiles = 2_000_000
@@ -64,7 +64,8 @@ func (r *Runtime) ReadLayersDisk() (diskspace.Usage, error) {
 	}, err
 }
 
-// findLayersDisk asks the runtime for that disk. CRI-O measures all images for its answer.
+// findLayersDisk asks the runtime for the disks of writable layers and of images, and remembers them. The call can be
+// slow, because CRI-O measures all images for its answer.
 func (r *Runtime) findLayersDisk(ctx context.Context) error {
 	reply, err := r.images.ImageFsInfo(ctx, &criapi.ImageFsInfoRequest{})
 	if err != nil {

@@ -92,7 +92,8 @@ func findKubelet() int {
 	return 0
 }
 
-// checkSettings finds what the runtime reports itself. A test pod would take long to fail without a pause image.
+// checkSettings returns the misconfigurations that the status of the runtime shows. It runs before the test pod, which
+// would take long to fail without a pause image.
 func (r *Runtime) checkSettings(ctx context.Context) error {
 	status, err := r.client.Status(ctx, &criapi.StatusRequest{Verbose: true})
 	if err != nil {
@@ -121,10 +122,11 @@ func (r *Runtime) checkSettings(ctx context.Context) error {
 func (r *Runtime) runTestPod(ctx context.Context) (err error) {
 	defer r.pods.Lock(verifyID)()
 
-	ctx, cancel := changeContext(ctx) // a slow machine gets its result with the next call
+	// The test outlasts the caller's deadline, so that it can succeed on a slow machine. The next Verify sees that.
+	ctx, cancel := changeContext(ctx)
 	defer cancel()
 
-	if err := r.removePod(ctx, verifyID); err != nil { // that of an agent that was killed
+	if err := r.removePod(ctx, verifyID); err != nil { // an agent that was killed may have left its test pod
 		return err
 	}
 
@@ -158,6 +160,8 @@ func (r *Runtime) runTestPod(ctx context.Context) (err error) {
 		return fmt.Errorf("its pause image, CNI plugin or runc may be wrong: %s: %w", setupAdvice, err)
 	}
 
+	// A container starts with a launcher process, which connects to the agent through a socket. Under a runtime such as
+	// Kata or gVisor it cannot.
 	err = r.start(ctx, verifyID)
 	if errors.Is(err, errNoLauncher) {
 		return fmt.Errorf("%w; unless SELinux forbids the connection, %w", err, errNoProcess)

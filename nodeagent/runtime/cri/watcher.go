@@ -18,6 +18,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// Each container has a keeper: a process that writes its log, records its start and end in a state file, and kills it
+// when the node's run lease (its time-limited permission to run the pod) expires. A keeper holds a lock file while it
+// lives. Both files are named after the container's ID. A container without a living keeper is "unkept".
+
 // eventBuffer is how many events a subscriber may be behind, before it loses its subscription.
 const eventBuffer = 1024
 
@@ -108,7 +112,8 @@ func (w *watcher) handle(ctx context.Context, mask uint32, id string) {
 	}
 }
 
-// handleEndOfKeeper waits for the lock, which the kernel releases after it has reported that the file is closed.
+// handleEndOfKeeper kills the container of an ended keeper, and notifies subscribers. It first waits for the keeper's
+// lock, because the kernel reports the closed file before it releases the lock.
 func (w *watcher) handleEndOfKeeper(ctx context.Context, id string) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -151,7 +156,7 @@ func (w *watcher) killIfUnkept(id string) {
 }
 
 func (w *watcher) notify(id string) {
-	if id == verifyID {
+	if id == verifyID { // the test container of Verify
 		return
 	}
 
@@ -168,7 +173,8 @@ func (w *watcher) notify(id string) {
 	}
 }
 
-// notifyLater makes subscribers ask again for a container whose end the runtime has not reported for some time.
+// notifyLater makes subscribers ask again for a container whose end the runtime has not reported yet. The delay grows
+// with the time that they have already waited.
 func (w *watcher) notifyLater(id string, waited time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -27,7 +27,7 @@ type container struct {
 	image  Image
 	status runtime.Status
 
-	script     []string
+	script     []string    // remaining steps; the package comment has their syntax
 	timer      *time.Timer // for the next step, or the delayed exit after a signal
 	lease      *time.Timer // for the expiry of the run lease; nil: not needed
 	listening  bool
@@ -133,6 +133,7 @@ func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 		created.script = c.Args
 	}
 
+	// A held container only idles. Its program is started later, by an exec.
 	if c.Held {
 		created.script = []string{"on-term=0", "forever"}
 	}
@@ -205,7 +206,8 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 	return c.snapshot(), nil
 }
 
-// enforceLease kills the container when the lease has expired.
+// enforceLease kills the container when the run lease, the node's time-limited permission to run it, has expired. The
+// timer reads the lease again, because the agent may have renewed it.
 func (c *container) enforceLease(left time.Duration) {
 	c.lease = c.after(left, func() {
 		if left := lease.Remaining(c.spec.Lease, c.rt.clock); left > 0 {
@@ -217,8 +219,8 @@ func (c *container) enforceLease(left time.Duration) {
 	})
 }
 
-// findProgram returns false and runc's error message if the image lacks the command's
-// program.
+// findProgram returns false and runc's error message if the image lacks the command's program. An image without
+// Programs has every program. Otherwise the first one is its entrypoint, and "/none" stands for a missing one.
 func (image Image) findProgram(command []string) (message string, found bool) {
 	if len(image.Programs) == 0 {
 		return "", true

@@ -48,7 +48,8 @@ func (r *Runtime) Exec(
 	return p.run(ctx, command)
 }
 
-// resolveHeld returns the program of a held container for runtime.ResumeCommand, and other commands unchanged.
+// resolveHeld returns the program of a held container for runtime.ResumeCommand, and other commands unchanged. A held
+// container idles, and runs its program only in an Exec of that command.
 func (r *Runtime) resolveHeld(id string, command []string) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,7 +64,8 @@ func (r *Runtime) resolveHeld(id string, command []string) []string {
 	}
 }
 
-// prepareExec returns the environment of a command, and the exit code that SetCommands or the script has set.
+// prepareExec returns the environment of a command, and the exit code that SetCommands or the container's script forces
+// on all commands. With 0, the command runs normally.
 func (r *Runtime) prepareExec(id string, command []string) (env []string, code int, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -137,7 +139,7 @@ func (p *process) run(ctx context.Context, command []string) (int, error) {
 	}
 }
 
-// steps runs a toolbox script in the foreground.
+// steps runs a toolbox script in the foreground. That is a list of steps such as "print=hello" and "exit=1".
 func (p *process) steps(ctx context.Context, script []string) (int, error) {
 	for _, step := range script {
 		verb, value, _ := strings.Cut(step, "=")

@@ -31,7 +31,8 @@ func checkSecurity(s runtime.Security, i Image) string {
 	return ""
 }
 
-// tryAccess returns what a container prints that tries something.
+// tryAccess simulates a step of a container's script that depends on its privileges, and returns what the step prints.
+// A write, open or fork that succeeds returns "".
 func (c *container) tryAccess(verb, value string) string {
 	s := c.spec.Security
 	switch verb {
@@ -101,7 +102,7 @@ func rights(s runtime.Security) string {
 	effective := bits(s.BoundingSet())
 	ambient := uint64(0)
 	noNewPrivileges := 1
-	seccomp := 2
+	seccomp := 2 // SECCOMP_MODE_FILTER
 
 	if user, _, _ := strings.Cut(s.User, ":"); number(user) != 0 {
 		ambient = bits(s.Ambient)

@@ -24,7 +24,8 @@ const (
 	minUnusedTime = 2 * time.Minute
 )
 
-// Run keeps the loaded images up to date, and removes others while the disk is too full, until ctx ends.
+// Run keeps the loaded images up to date, and removes others while the disk is too full, until ctx ends. Loaded images
+// are those that users have uploaded with clusterd image load, instead of to a registry.
 func (s *Store) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -69,7 +70,8 @@ func (s *Store) Collect(ctx context.Context) error {
 	s.mu.Lock()
 	now := time.Now()
 
-	// A loaded image is in no registry, so it could not be pulled again (decision 107).
+	// A loaded image is in no registry, so it could not be pulled again (decision 107). IsNameOnNodes recognizes such
+	// an image. It may go only if it is spare: nothing needs it, or the cluster counts on other copies.
 	all = slices.DeleteFunc(all, func(img runtime.Image) bool {
 		return api.IsNameOnNodes(img.Reference) && !s.isSpare(img.Reference, now)
 	})

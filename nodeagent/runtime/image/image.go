@@ -2,6 +2,8 @@
 // from other nodes if they were loaded or their registry is unavailable. It removes
 // unused images when the disk fills up.
 //
+// A loaded image is one that a user has uploaded to the cluster instead of a registry. Its object is an api.Image.
+//
 // containerd shares blobs by digest, so a team's image could name the layers of a private one. The node therefore
 // downloads images itself, and reuses a blob only for the same registry and credentials.
 //
@@ -117,6 +119,7 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 		return img, err
 	}
 
+	// loaded is the image that matches the reference. isLoaded is also true if only other versions of its name exist.
 	switch loaded, isLoaded := s.askForLoaded(ctx, f); {
 	case loaded != nil:
 		return s.ensureLoaded(ctx, f, loaded)
@@ -139,8 +142,9 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 	return s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.pull(ctx, f, policy) })
 }
 
-// isResolvedTag reports whether a reference has a tag and a digest, like those of the releases that were pulled before
-// their name was first loaded. Their pods must still start, and no registry can substitute another image.
+// isResolvedTag reports whether a reference has both a tag and a digest. Such a reference may be pulled even if its
+// name was loaded: a release from before the load must still start, and the digest keeps a registry from substituting
+// another image.
 func isResolvedTag(reference string) bool {
 	ref, err := api.ParseImage(reference)
 	return err == nil && ref.Tag != "" && ref.Digest != ""
@@ -201,7 +205,8 @@ func (s *Store) findLocal(ctx context.Context, f runtime.Fetch, policy string) (
 // Lookup returns an image that is on the node and may be used without asking a registry.
 // Otherwise it returns runtime.ErrNotFound.
 func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
-	// With the internal name, a pod could run the loaded image of another namespace (decision 107).
+	// Nodes keep loaded images under internal names. A pod that used such a name could run the loaded image of another
+	// namespace (decision 107).
 	if api.IsNameOnNodes(f.Reference) {
 		return runtime.Image{}, fmt.Errorf("%w: its registry is reserved for loaded images", runtime.ErrUnavailable)
 	}
@@ -231,6 +236,7 @@ func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (run
 	return img, nil
 }
 
+// allows reports whether pods may use an image with the credentials that key identifies, see keyOf.
 func (s *Store) allows(img runtime.Image, key string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -33,13 +33,14 @@ const syncInterval = 30 * time.Second
 
 // catalog has what a node knows about the loaded images of the cluster. Its maps are by api.NameOnNodes.
 type catalog struct {
-	images   map[string]*api.Image // until isListed, those of the records
-	isListed bool
+	images   map[string]*api.Image // until isListed, the objects that the node has saved on its disk
+	isListed bool                  // SetLoaded has delivered the cluster's full list
 	deleted  map[string]deletion
 	neededAt map[string]time.Time // when the node's copy was last needed
 }
 
-// deletion records that the node has seen the deletion of an image's object. One that is only missing is kept longer.
+// deletion records that the node has seen the deletion of an image's object. If an object is merely absent from the
+// list, its copy is kept longer: see removeIfExpired.
 type deletion struct {
 	of api.ImageSpec
 	at time.Time
@@ -126,7 +127,8 @@ func (s *Store) isNamedBy(object *api.Image) bool {
 	return slices.Contains(object.Status.Nodes, s.cfg.Node) || slices.Contains(object.Status.Targets, s.cfg.Node)
 }
 
-// findLoaded is api.FindLoadedImage for the images that the node knows.
+// findLoaded is api.FindLoadedImage for the images that the node knows. isLoaded is true, even without a match, if any
+// image was loaded under the repository's name. No registry may be asked for such a name.
 func (s *Store) findLoaded(f runtime.Fetch) (found *api.Image, isLoaded bool) {
 	s.mu.Lock()
 	images := slices.Collect(maps.Values(s.catalog.images))
@@ -190,7 +192,8 @@ func (s *Store) followLoaded(ctx context.Context) {
 // syncLoaded reports which loaded images the node has, removes those that it no longer needs, and copies those that
 // it must keep.
 func (s *Store) syncLoaded(ctx context.Context) error {
-	// The objects that name this node are read first, or a copy that arrives meanwhile would be reported as lost.
+	// Read the objects that name this node before listing the runtime's images. In the opposite order, a copy that
+	// arrives in between would be reported as lost.
 	s.mu.Lock()
 	deleted := maps.Clone(s.catalog.deleted)
 	isListed := s.catalog.isListed
@@ -310,13 +313,13 @@ func (s *Store) isSpare(name string, now time.Time) bool {
 	return s.catalog.isListed && isKnown && !s.mustKeep(object) && now.Sub(neededAt) >= minUnusedTime
 }
 
-// removeIfExpired removes the copy of a loaded image a day after it was last needed, also if it has no object: the
-// store may have been restored from an older snapshot. A deleted image goes at once, because its quota is free for
-// the next one. So does one that a taint evicts.
+// removeIfExpired removes the copy of a loaded image a day after it was last needed. A copy without an object gets that
+// day too, because the cluster may have been restored from an older snapshot. A deleted image goes at once, because its
+// quota is already free for the next one. So does a copy that a taint of the node evicts.
 func (s *Store) removeIfExpired(ctx context.Context, name string) error {
 	defer s.changes.Lock(name)()
 
-	// These are read under the lock, because a load may just have brought the image back.
+	// These are read under the image's lock in s.changes, because a load may just have brought the image back.
 	s.mu.Lock()
 	neededAt, isKnown := s.catalog.neededAt[name]
 	_, isDeleted := s.catalog.deleted[name]

@@ -13,10 +13,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
+// An image is either pulled from a registry, or loaded: uploaded to the cluster, where an api.Image describes it. Pods
+// may use a private pulled image only with credentials that its registry has accepted. Other nodes ask for such an
+// image with a grant, which names a pull secret and its version.
+
 // record has what the node stores about one of its images.
 type record struct {
 	Digest string `json:"digest,omitempty"`
-	// Loaded is the object of a loaded image, as far as it decides which references mean it.
+	// Loaded is the object of a loaded image, with only the fields that references are matched against.
 	Loaded *api.Image `json:"object,omitempty"`
 	// Credentials has the keys of the credentials and grants that may use a pulled image. Empty: all may.
 	Credentials []string  `json:"credentials,omitempty"`
@@ -45,8 +49,8 @@ func (r *record) allow(key string) {
 // records are by image reference.
 type records map[string]record
 
-// allows reports whether pods with the credentials may use an image. Without a record of its digest,
-// for example at the end of its pull, all may use it unless it came from a registry.
+// allows reports whether pods whose credentials have this key may use an image. If its digest has no record, as just
+// after its pull, nobody may use a pulled image, and everybody may use any other.
 func (r records) allows(img runtime.Image, key string) bool {
 	known := r[img.Reference]
 	if known.Digest != img.Digest {
@@ -99,7 +103,8 @@ func (s *Store) recordAccess(img runtime.Image, f runtime.Fetch) {
 	})
 }
 
-// allowGrant lets other nodes get a private image for the grant of credentials that may use it.
+// allowGrant records the grant of f if the credentials of f may use the image. Other nodes can then get the image with
+// that grant.
 func (r *record) allowGrant(f runtime.Fetch) (isNew bool) {
 	count := len(r.Credentials)
 	if f.Grant != "" && slices.Contains(r.Credentials, keyOf(f.Credentials)) {
@@ -109,7 +114,7 @@ func (r *record) allowGrant(f runtime.Fetch) (isNew bool) {
 	return len(r.Credentials) > count
 }
 
-// recordLoaded saves the object of a loaded image that the node has, or that it has none.
+// recordLoaded saves the object of a loaded image on this node. nil records that the image has no object.
 func (s *Store) recordLoaded(img runtime.Image, object *api.Image) {
 	// Without the status, most changes of the object cause no write to the disk.
 	if object != nil {

@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// A loaded image is one that a user has uploaded to the cluster, and a pulled one comes from a registry. Nodes copy
+// both kinds from each other as archives, which omit the layers that the receiver has.
+
 // Receive adds a loaded image from an archive. reference is its api.NameOnNodes, and omitted has the layers that
 // the archive may lack.
 func (s *Store) Receive(ctx context.Context, reference string, omitted []string, tar io.Reader) (runtime.Image, error) {
@@ -21,7 +24,7 @@ func (s *Store) Receive(ctx context.Context, reference string, omitted []string,
 
 	defer s.changes.Lock(reference)()
 
-	// The server has created the object again, although its event may not be here yet.
+	// If the Image object was deleted, the server has created it again, although that event may not be here yet.
 	s.mu.Lock()
 	delete(s.catalog.deleted, reference)
 	s.mu.Unlock()
@@ -42,7 +45,8 @@ func (s *Store) Receive(ctx context.Context, reference string, omitted []string,
 func (s *Store) copyLoaded(ctx context.Context, f runtime.Fetch, loaded *api.Image) (runtime.Image, error) {
 	namespace := loaded.Meta.Namespace
 
-	// A new node needs all its images at once, and would get their common base once for each.
+	// Images with the same base layer are copied one at a time. A new node needs all its images at once, and would
+	// otherwise get that layer once for each.
 	if layers := loaded.Spec.Layers; len(layers) > 0 {
 		defer s.changes.Lock(namespace + " " + layers[0])()
 	}
@@ -162,6 +166,7 @@ func (r *progressReader) Read(b []byte) (int, error) {
 
 // Export writes an image for another node. A private image needs a grant with which its registry has accepted a
 // pull. Export calls begin before the first byte, and leaves out the layers to omit.
+// A grant identifies a version of a pull secret, see api.PullGrant.
 func (s *Store) Export(ctx context.Context, reference, grant string, omit []string, begin func() io.Writer) error {
 	img, err := s.rt.Image(ctx, reference)
 	if err != nil {

@@ -20,7 +20,7 @@ const (
 type Memory struct {
 	Reserved int64
 	Limit    int64 // 0: no limit
-	// IsReplaced is true while a replacement runs on the same node. Update then takes what the container uses for
+	// IsReplaced is true while a replacement runs on the same node. Update then treats the container's current usage as
 	// reserved. Otherwise one that is far above its reservation would be killed for a release that may not work.
 	IsReplaced bool
 	// Others is what the container uses beside its largest process. It is 0 in a new container.
@@ -39,7 +39,9 @@ func Compute(m Memory, total int64) int {
 		return protected
 	}
 
-	// Rounded up, or a process just within its reservation would count as above it.
+	// left is the part of the reservation that remains for the largest process. The score is chosen so that this
+	// process has atReservation points when it uses all of that. The share is rounded up, because otherwise a process
+	// just within its reservation would count as above it.
 	left := max(0, m.Reserved-m.Others)
 	thousandths := (1000*min(left, total) + total - 1) / total
 

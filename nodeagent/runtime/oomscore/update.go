@@ -14,13 +14,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/stats"
 )
 
-// Update sets the score of a running container from what it uses now. pid is its first process, and pod the UID of its
-// pod. A container that has ended is not an error.
+// Update sets the oom_score_adj of a running container from what it uses now. pid is its first process, pod the UID of
+// its pod, and total the memory limit of all pods in bytes, or 0. A container that has ended is not an error.
 //
 // The kernel compares processes, not containers. Without this, many small workers that together are far above
 // their reservation would outlive a neighbour with one process within its own.
 func Update(pod string, pid int, m Memory, total int64) error {
-	// Such a score changes only once: a container starts without a reservation while its pod borrows one.
+	// A container that cannot exceed its reservation keeps the score protected once it has it. It may not have it yet:
+	// it starts without a reservation while its pod borrows that of the pod which it replaces.
 	if score, _ := readScore(pid); score == protected && !m.CanExceedReservation() {
 		return nil
 	}
@@ -49,6 +50,7 @@ func update(pod string, pid int, m Memory, total int64) error {
 		return err
 	}
 
+	// While its replacement runs on this node, a container must not be killed for a release that may not work.
 	if m.IsReplaced {
 		m.Reserved = max(m.Reserved, used)
 	}

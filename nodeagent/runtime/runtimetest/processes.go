@@ -19,6 +19,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// The containers of these tests run /toolbox (see toolbox/main.go). Each argument, such as "fork=1", is one step of it.
+
 // execLeavesNoProcesses requires that all processes of a command end with it and are reaped, although the
 // container's PID 1 does not wait for them.
 func (s *suite) execLeavesNoProcesses() {

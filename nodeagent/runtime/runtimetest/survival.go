@@ -10,6 +10,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
 
+// The strings passed to s.run and s.container are the steps of a script that the test image runs, such as "exit=4".
+// s.wait(n) is a step that sleeps for n times s.Beat, the time in which a process makes visible progress.
+
 func (s *suite) agentRestart() {
 	stays := s.run("forever")
 	ends := s.run(s.wait(2), "exit=4")
@@ -70,6 +73,8 @@ func (s *suite) runtimeCrash() {
 		outOfMemory.ID: {Code: 137, OOM: true},
 	} {
 		got := s.exit(id)
+
+		// Only an exit during the crash may be lost. The container "ended" had exited before it.
 		if id != ended && s.isLostWithCause(got) {
 			continue
 		}
@@ -101,6 +106,7 @@ func (s *suite) isLostWithCause(exit runtime.Exit) bool {
 
 // lease requires that a container is killed when its lease expires, even if the runtime's
 // daemon is down. A renewed lease keeps it running, and nothing starts without a lease.
+// A lease is a file with the time until which the container may run, on the clock of lease.Boot.
 func (s *suite) lease() {
 	path := filepath.Join(s.TempDir(), "lease")
 

@@ -12,6 +12,8 @@ import (
 // and not afterwards.
 func (s *suite) usage() {
 	const memory = 24 << 20
+
+	// The container writes a file of 8 MiB, and then uses a fifth of a core and 24 MiB of memory.
 	c := s.container("fill=8388608", "use=200,25165824", "print=busy", "forever")
 	c.MemoryLimit = 8 * memory
 	s.start(s.create(c))

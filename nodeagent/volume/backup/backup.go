@@ -27,7 +27,8 @@ import (
 // only the chunks that are marked as written are copied. A scrub compares all of them. If it finds a change without a
 // mark, the backups since the previous scrub are suspect.
 
-// backUp makes one backup. The repository comes first, so that its problems never freeze the volume.
+// backUp makes one backup. Refreshing the shadow freezes the writes to the volume for a moment. So the repository is
+// opened first, and one that does not work never causes a freeze.
 func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	repo, err := a.openRepository(ctx, taskBackup)
 	if err != nil {
@@ -92,7 +93,7 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	return nil
 }
 
-// freeSpace gives back what a backup into a repository on the node's disk has taken before that was full.
+// freeSpace cleans up after a backup into a repository on the node has filled the node's disk.
 func (a attempt) freeSpace(ctx context.Context, repo *repository) {
 	err := a.cfg.Store.RemoveShadow(a.id)
 
@@ -300,6 +301,8 @@ func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository, cou
 	return err
 }
 
+// markSuspects tags the suspect backups in the repository: those after ScrubbedAt, up to SuspectUntil. A zero
+// SuspectUntil means that none is left to tag.
 func (a attempt) markSuspects(ctx context.Context, repo *repository) error {
 	_, st := a.read()
 	if st.SuspectUntil.IsZero() {

@@ -50,7 +50,8 @@ type Keeper struct {
 	cfg  Config
 	wake wait.Signal
 
-	// Pods wait for a restore, so it must not wait for backups, which may take hours.
+	// Each kind of task has its own limit of concurrency. Pods wait for a restore, so a restore must not queue behind
+	// backups, which may take hours.
 	backupSlots  slots.Pool
 	restoreSlots slots.Pool
 	checkSlots   slots.Pool
@@ -126,7 +127,8 @@ func (k *Keeper) Run(ctx context.Context) error {
 	}
 }
 
-// worker runs the tasks of one volume, one at a time.
+// worker runs the tasks of one volume, one at a time: backups, restores, and checks for existing backups. Tasks change
+// the status in memory, and reportChanges sends it to the API server.
 type worker struct {
 	*Keeper
 	id  string // of the data
@@ -137,10 +139,10 @@ type worker struct {
 	statusChanged wait.Signal
 	hasEnded      atomic.Bool
 
-	state      sync.Mutex
+	state      sync.Mutex  // protects the fields below
 	volume     *api.Volume // nil for good once it has left the node
 	status     api.BackupStatus
-	progressAt time.Time
+	progressAt time.Time // when progress last caused a report
 	cancelTask func()
 }
 
@@ -171,7 +173,8 @@ func (w *worker) setVolume(v *api.Volume) {
 		return
 	}
 
-	// The last round of a move waits for the copy of a backup, and the pods are down meanwhile.
+	// A move to another node stops the pods for its last round of copying. That round would wait for a running backup,
+	// and so prolong the downtime.
 	if v == nil || v.Status.Move.HoldsPods() || !haveSameTask(w.volume, v) {
 		w.cancelTask()
 	}
@@ -182,7 +185,8 @@ func (w *worker) setVolume(v *api.Volume) {
 
 // haveSameTask reports whether a task that has begun with one state of a volume may continue with another.
 func haveSameTask(was, now *api.Volume) bool {
-	// A volume without data is being restored. That reports the data before it ends, and must not cancel itself.
+	// The task of a volume without data is a restore. The status shows the data before the restore ends, and that
+	// change must not cancel it. Only another source does.
 	if !was.Status.Data.HasExisted() {
 		return now.Status.Data.HasExisted() || reflect.DeepEqual(was.Effective.From, now.Effective.From)
 	}
@@ -252,7 +256,8 @@ func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.Backup
 		w.runTask(ctx, v, &w.backupSlots, selectBackup, api.ReasonBackupFailed, attempt.backUp)
 		return
 	case w.hasData():
-		timeout = time.After(maxSleep) // the agent reports it
+		// A restore is due, but must not replace data that the node has. Wait until the agent reports the data.
+		timeout = time.After(maxSleep)
 	default:
 		w.runTask(ctx, v, &w.restoreSlots, selectRestore, api.ReasonRestoreFailed, attempt.restore)
 		return
@@ -265,7 +270,8 @@ func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.Backup
 	}
 }
 
-// stopBackups frees the space of the shadow, and withdraws the report of a backup that is no longer declared.
+// stopBackups deletes the shadow, the point-in-time copy of the volume that backups read. It also withdraws the report
+// of a backup that is no longer declared.
 func (w *worker) stopBackups(status api.BackupStatus) {
 	if err := w.cfg.Store.RemoveShadow(w.id); err != nil {
 		w.log.Warn("shadow of a volume not removed", "error", err)

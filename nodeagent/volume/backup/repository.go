@@ -45,8 +45,8 @@ type repository struct {
 	dir     *os.File // of a repository on the node
 }
 
-// openRepository returns the repository for the next backup of the volume, or that of its restore. Callers must
-// close it.
+// openRepository returns the repository for a task of the volume: a backup, a restore, or the check for existing
+// backups. Callers must close it.
 func (w *worker) openRepository(ctx context.Context, t task) (*repository, error) {
 	access, err := w.fetchAccess(ctx, t)
 	if err != nil {
@@ -184,8 +184,8 @@ func (r *repository) showFiles(files sandbox.Mount, capabilities []int) (hide fu
 	return func() { r.sandbox = previous }
 }
 
-// checkReachable fails at once and with the cause where restic would try for minutes, and learn only that the
-// proxy fails.
+// checkReachable connects to the S3 server once, to fail early and with the real cause. restic would retry for minutes,
+// and learn only that the proxy of its sandbox fails.
 func (r *repository) checkReachable(ctx context.Context) error {
 	endpoint, err := api.ParseS3Repository(r.name)
 	if err != nil {
@@ -233,8 +233,8 @@ func newDialer(
 	}
 }
 
-// mountDirectory gives the sandbox the directory of the repository. For a backup it creates that, but not the
-// directory backup.to, which may be a disk that is not mounted.
+// mountDirectory gives the sandbox the directory of the repository, which is two levels below the setting backup.to.
+// For a backup it creates these two levels. It never creates backup.to, which may be a disk that is not mounted.
 func (r *repository) mountDirectory(t task) (err error) {
 	// A missing repository proves that there are no backups only if backup.to, two levels above it, is there.
 	if _, err := os.Lstat(r.name); t == taskCheck && errors.Is(err, os.ErrNotExist) {

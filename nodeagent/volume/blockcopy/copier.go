@@ -6,9 +6,13 @@
 // read-only, and ends with an audit. Only after that is the target a copy. After any error, the next round
 // compares everything.
 //
-// A sparse copy omits the chunks that the file system does not use. Holes of the image would not do: a database has
-// soon written everywhere. The last round copies what was omitted and is in use by then, so only the free space of
-// an idle file system decides what the copy lacks.
+// A tracker (package changes) marks each chunk of the image that is written. The first round primes the target: it
+// compares everything, so that later rounds need to copy only the marked chunks. Two checks detect lost marks. The
+// audit compares the tracker's count of written sectors with the kernel's, and a scrub compares the data itself.
+//
+// A sparse copy omits the chunks that the file system does not use. Omitting only the holes of the image would save
+// little, because a database has soon written everywhere. The last round copies the omitted chunks that are in use by
+// then, so the finished copy lacks only what was free while the file system was idle.
 package blockcopy
 
 import (
@@ -157,8 +161,8 @@ func (c *Copier) Round(ctx context.Context) (round Round, err error) {
 	return round, err
 }
 
-// Scrub compares everything while the file system is in use. A chunk that differs, and has no mark by the last
-// round, is a Fault then.
+// Scrub compares everything while the file system is in use. A chunk that differs may just have been written, so it
+// is only a suspect. The last round returns a Fault if a suspect has still had no mark.
 func (c *Copier) Scrub(ctx context.Context) (err error) {
 	defer c.voidOnError(&err)
 

@@ -91,7 +91,8 @@ func (e Extent) Compare(hashes []Hash) (differing []int64, err error) {
 	for offset, chunk := range e.chunks() {
 		other := hashes[(offset-e.Offset)/ChunkSize]
 
-		isMissing := other == Hash{} && !isZero(chunk) // so the first pass computes no hashes
+		// Data differs from a chunk of zeros without being hashed, so a copy to an empty target computes no hashes.
+		isMissing := other == Hash{} && !isZero(chunk)
 		if isMissing || hashChunk(chunk) != other {
 			differing = append(differing, offset)
 		}

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// File is a Target on this machine. It is not safe for concurrent use.
+// File is a Target on this machine: the file that a copy is written to. It is not safe for concurrent use.
 type File struct{ reader }
 
 // NewFile returns a file as a Target. The file must have the size of the source. The caller closes it.
@@ -22,6 +22,7 @@ func NewFile(file *os.File) File { return File{newReader(file)} }
 // Compare implements Target.
 func (f File) Compare(_ context.Context, source Extent) (differing []int64, err error) {
 	err = f.walk(source.Offset, source.Offset+source.Length, func(own Extent) error {
+		// An extent without data is a hole, and two holes are equal.
 		if own.Data == nil && source.Data == nil {
 			return nil
 		}

@@ -44,10 +44,10 @@ func (d Device) drain() {
 	}
 
 	_ = unix.IoctlLoopSetStatus64(int(loop.Fd()), settings)
-	_ = os.WriteFile(d.attribute(discardLimitAttribute), discardLimit, 0) // Linux 6.1 has reset it
+	_ = os.WriteFile(d.attribute(discardLimitAttribute), discardLimit, 0) // Linux 6.1 resets it in the ioctl
 }
 
-// discardLimitAttribute is 0 for a volume, whose discards would become holes in its file.
+// discardLimitAttribute is 0 for a volume, whose discards would otherwise become holes in its file.
 const discardLimitAttribute = "queue/discard_max_bytes"
 
 // attribute returns the path of an attribute in sysfs.

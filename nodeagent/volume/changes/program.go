@@ -15,6 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The eBPF program records which parts of a block device are written. Its map has one value: a header, a byte for each
+// chunk of the device, and a byte for each region, which is regionChunks chunks. A request marks its chunks, or its
+// regions if it is too large for the bounded loop. The program also counts sectors in header.Seen. Tracker.Audit
+// compares that count with the kernel's own, to detect writes that were not marked.
+
 // tracepoint fires before a request reaches its driver. The kernel skips programs on block_rq_complete,
 // which runs in soft interrupts.
 const tracepoint = "block_rq_issue"

@@ -1,13 +1,14 @@
 //go:build linux
 
-// Package changes tracks which chunks of a loop device are written.
+// Package changes tracks which chunks of a loop device are written, so that a copy of the device can be brought up to
+// date from those chunks alone.
 //
 // An eBPF program marks the chunks of each request. The kernel may skip such a program, so it also counts the
 // sectors that it has seen. Audit compares that count with the kernel's own.
 //
-// Any doubt means a full comparison. Reflinks would need XFS or btrfs and void the reservation of the image file, and
-// dm-era needs device-mapper below every volume. The program hooks block_rq_issue: on block_rq_complete it missed
-// writes, and no counter showed that.
+// If a mark may be missing, callers must compare the whole device with its copy. The alternatives do not fit: reflinks
+// would need XFS or btrfs and void the reservation of the image file, and dm-era needs device-mapper below every
+// volume. The program hooks block_rq_issue: on block_rq_complete it missed writes, and no counter showed that.
 package changes
 
 import (
@@ -354,8 +355,8 @@ func (t *Tracker) catchIdleMoment() (wasIdle bool) {
 	return wasIdle
 }
 
-// Begin returns the stamp of the last Commit, and forgets it: marks that a process takes are lost if it dies.
-// It returns 0 if there is none.
+// Begin starts an update of the copy. It returns the stamp of the last Commit, or 0 if there is none. It also clears
+// the stamp: if this process dies before Commit, the marks that it took are lost, and the next update must notice.
 func (t *Tracker) Begin() (stamp uint64) { return t.header.Stamp.Swap(0) }
 
 // Commit records that all chunks that were taken are durable in the copy, which the stamp identifies.

@@ -259,7 +259,7 @@ func (c *client) Attach(ctx context.Context, v api.DriverVolume) (result api.Dri
 			Secrets:          v.Secrets,
 			VolumeContext:    v.Context,
 		})
-		result = api.DriverResult{Context: answer.GetPublishContext(), Fences: true}
+		result = api.DriverResult{Context: answer.GetPublishContext(), Fences: true} // it can detach from a lost node
 
 		return err
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
+// A move copies the file of a volume from one node, the source, to another, the target. A server relays the requests.
 // The source sends POST …/volumes/{name}/transfer/{operation}?move=…&session=…&sequence=…, one at a time:
 //
 //	open    size                          → session
@@ -91,6 +92,7 @@ func appendNumbers(b []byte, numbers ...int64) []byte {
 	return b
 }
 
+// open starts a session for a file of size bytes. Later requests carry the ID that the target returns.
 func (r *remote) open(ctx context.Context, size int64) error {
 	session, err := r.call(ctx, "open", appendNumbers(nil, size))
 	r.session = fmt.Sprintf("%.128s", session)
@@ -98,6 +100,7 @@ func (r *remote) open(ctx context.Context, size int64) error {
 	return err
 }
 
+// pull makes the target pull a container image that the volume's pods need, once for each image.
 func (r *remote) pull(ctx context.Context, image Image) error {
 	if r.isPulled[image] {
 		return nil
@@ -159,6 +162,7 @@ func (r *remote) Sync(ctx context.Context) error {
 	return err
 }
 
+// finish ends the transfer, and returns the digest of the target's file.
 func (r *remote) finish(ctx context.Context) (string, error) {
 	if err := r.flush(ctx); err != nil {
 		return "", err

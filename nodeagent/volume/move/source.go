@@ -13,9 +13,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
+// A move takes the file of a volume from one node, the source, to another, the target. The controller directs it
+// through Status.Move, which has a new ID for each attempt. The source reports back in Status.Copy.
+//
 // The source copies in rounds while the pods run. When the copy is ready, the controller stops them. The source then
 // copies the rest, and seals its file: it renames it, so that nothing can mount it. After the commit, which gives the
 // volume to the target, it compares and removes that file (decision 94).
+
+// If the source tracks writes (IsTracked), a round copies only what has changed. Otherwise each round compares the
+// whole volume. Such a full comparison is called a scrub.
 
 const (
 	// shortRound is the duration of a round after which the pods may stop.
@@ -49,7 +55,7 @@ type task struct {
 	mu     sync.Mutex
 	volume *api.Volume
 	report api.VolumeCopy
-	// interrupt ends the copy. It is nil once that is ready, so that the pods may stop.
+	// interrupt aborts the copy if the pods stop too early. It is nil once the copy is ready, and the pods may stop.
 	interrupt context.CancelCauseFunc
 }
 
@@ -89,6 +95,7 @@ func (m *Manager) startTask(ctx context.Context, v *api.Volume, previous *task) 
 	return t
 }
 
+// isAbout reports whether v is still in the attempt of this task, and on the same side of the commit.
 func (t *task) isAbout(v *api.Volume) bool {
 	move := t.first.Status.Move
 	return v.Status.Move.ID == move.ID && v.Status.Move.IsCommitted() == move.IsCommitted()
@@ -102,7 +109,8 @@ func (t *task) setVolume(v *api.Volume) {
 	t.volumeChanged.Notify()
 	t.reportDue.Notify()
 
-	// The controller has acted on the report of a previous agent. A whole copy would keep the pods down for long.
+	// The pods are being stopped although this task is not ready: the controller has acted on a report from before the
+	// agent restarted. Give up, because copying everything again would keep the pods down for long.
 	if v.Status.Move.HoldsPods() && t.interrupt != nil {
 		t.interrupt(errNotReady)
 	}
@@ -216,7 +224,8 @@ func (t *task) work(ctx context.Context) {
 
 // transfer makes the target's file equal to the volume, which it seals. It returns the digest of that file.
 func (t *task) transfer(ctx context.Context) (digest string, err error) {
-	if err := cmp.Or(ctx.Err(), t.Settle(ctx, t.id)); err != nil { // the previous attempt may have sealed it
+	// The previous attempt may have left the file sealed. Settle makes it usable again.
+	if err := cmp.Or(ctx.Err(), t.Settle(ctx, t.id)); err != nil {
 		return "", err
 	}
 
@@ -318,6 +327,7 @@ func (c *copier) converge(ctx context.Context) error {
 	return nil
 }
 
+// runHook runs the volume's before_copy command, such as a checkpoint of a database, in the container that writes.
 func (c *copier) runHook(ctx context.Context) error {
 	c.hookedAt = time.Now()
 
@@ -348,7 +358,7 @@ func (c *copier) stayReady(ctx context.Context) (err error) {
 		}
 
 		if time.Since(c.hookedAt) > hookInterval && c.getVolume().Status.Move.Step == api.MoveCopying {
-			// The pod may have begun to stop meanwhile.
+			// Check the step again: a hook that fails because its pod has begun to stop must not fail the move.
 			if err := c.runHook(ctx); err != nil && c.getVolume().Status.Move.Step == api.MoveCopying {
 				return err
 			}
@@ -445,7 +455,8 @@ func (t *task) compare(ctx context.Context) string {
 	return ""
 }
 
-// removeSealed removes the sealed file if the target has taken over, and reports whether it has.
+// removeSealed removes the sealed file if the target has taken over, or the volume is being deleted. It reports whether
+// it has removed the file.
 func (t *task) removeSealed(ctx context.Context) bool {
 	isSpare := func(v *api.Volume) bool {
 		hasArrived := v.Status.Data.MoveID == v.Status.Move.ID && v.Status.Phase == api.VolumeBound
@@ -456,7 +467,7 @@ func (t *task) removeSealed(ctx context.Context) bool {
 		return false
 	}
 
-	// A user may just have gone back to this file.
+	// The cached volume may be stale, and a user may just have chosen to go back to this file.
 	if v, err := t.lookup(ctx, t.first.Meta.Namespace, t.first.Meta.Name); err != nil || !isSpare(v) {
 		return false
 	}

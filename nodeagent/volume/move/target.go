@@ -15,6 +15,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
+// This is the receiving side of a volume's move. The source node opens a session, asks for the hashes of the chunks
+// that this node has, and writes those that differ. The operation "finish" completes the file and returns its digest.
+// "pull" fetches a container image, and needs no session.
+
 var errMalformed = errors.New("the request is malformed")
 
 // session is one transfer to this node.
@@ -87,8 +91,8 @@ func cutNumber(b []byte) (n int64, rest []byte) {
 	return int64(binary.BigEndian.Uint64(b)), b[numberSize:]
 }
 
-// openSession allocates the file for a volume, and returns the token of the session. That ends with the ID of
-// the data.
+// openSession allocates the file for a volume, and returns the token of the session. The token is a random part, a dot,
+// and the ID of the volume's data, by which continueSession finds the session.
 func (m *Manager) openSession(ctx context.Context, label volume.Label, moveID string, body []byte) ([]byte, error) {
 	v, err := m.lookup(ctx, label.Namespace, label.Name)
 	if err != nil {

@@ -56,6 +56,7 @@ func (m *Manager) getVolume(id string) *volume {
 }
 
 // read returns the mount of a volume, or nil, and a copy of its fields.
+// The pointer identifies the mount for update. Only the copy may be read without Manager.mu.
 func (m *Manager) read(v *volume) (*mount, mount) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -107,7 +108,8 @@ func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) erro
 		return nil // a restarted agent must not disturb running pods
 	}
 
-	// The lock comes before the request. Otherwise the node could confirm a release, and then use the answer.
+	// The lock comes before Fetch, which asks a server for the attachment. Otherwise the node could confirm meanwhile
+	// that it has released the volume, and then mount it with the outdated answer.
 	unlock, err := m.lock(ctx, v)
 	if err != nil {
 		return err

@@ -90,12 +90,13 @@ func (w *Waiter) Retry(ctx context.Context, limit time.Duration, request func() 
 	var logged api.Blocker
 
 	for {
-		// Only an attempt that starts after the wait is the last one, also if the process was paused.
+		// This is decided before the request, so that one attempt always starts after the time is up, even if the
+		// process was paused.
 		isLast := w.hasTimedOut(began) || time.Since(began) >= limit
 
 		err := request()
 		if err == nil {
-			w.addWork(0) // it may unblock others
+			w.addWork(0) // counts as progress, because this request may unblock others
 		}
 
 		blocker := api.BlockerOf(err)

@@ -1,4 +1,4 @@
-// Package revert finds the changes from outside Terraform that a plan reverts.
+// Package revert finds the edits that a plan reverts. An edit is a change that a user made outside Terraform.
 //
 // A configuration that adopts such an edit causes no write, so the cluster never learns of it. That a user wrote a
 // field last is therefore not enough. The plan must also restore a value that an edit has replaced, or overwrite one
@@ -33,11 +33,11 @@ type Edit struct {
 	Fields []string
 }
 
-// trace is what the newer records say about one field.
+// trace is what Find has learned about one field so far, on its way from the newest change to the oldest.
 type trace struct {
 	author       *Edit // wrote the current value
 	isRolledBack bool  // the cluster has undone writes, which therefore do not count
-	isDecided    bool
+	isDecided    bool  // older changes do not matter
 }
 
 // Find returns the edits that a plan reverts, oldest first. history has the changes of the object, newest first.
@@ -87,6 +87,7 @@ func Find(history []api.RecordedChange, v Versions) []Edit {
 
 // isReverted reports whether the plan, which changes an edited field, does so without knowing of the edit.
 func (v Versions) isReverted(f api.FieldChange) bool {
+	// The Terraform state had not seen the edit before this refresh.
 	if !bytes.Equal(v.Seen[f.Path], v.Current[f.Path]) {
 		return true
 	}

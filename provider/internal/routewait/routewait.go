@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// parallelWait is how long a route waits for its services and secrets while the apply is idle.
+	// parallelWait is how long a route waits for its services and secrets, which the same apply may create in parallel.
+	// It counts only while no resource of the apply makes progress.
 	parallelWait = 10 * time.Second
 	// edgeWait is how long edges may take to serve a route.
 	edgeWait = time.Minute
@@ -93,8 +94,9 @@ func Await(
 	return result, err
 }
 
-// omitFailedRequests removes from an explanation that most requests have failed. They came before this change, which
-// may be the repair. That cause comes first only if the route is healthy otherwise.
+// omitFailedRequests removes the cause ReasonRequestsFailed from an explanation. Those requests failed before this
+// apply, which may be the repair. The cause is the first one only if the route has no other problem, so the route then
+// counts as healthy.
 func omitFailedRequests(x *api.Explanation) {
 	isOfRequests := func(c api.ObjectCause) bool { return c.Reason == api.ReasonRequestsFailed }
 	if slices.IndexFunc(x.Causes, isOfRequests) == 0 && x.State == api.StateFailing {

@@ -53,7 +53,8 @@ func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]st
 		},
 	}
 
-	// Only the dry run of a guess has no hash, see mayBeGuess. The quota would reveal the size of the stored values.
+	// The hash is empty only in the dry run of a caller who may plan a secret but not write it, see mayBeGuess. A quota
+	// check would reveal the size of the stored values to that caller.
 	if c.Hash != "" {
 		if err := chargeContent(t, owner, o, c); err != nil {
 			return err
@@ -73,7 +74,7 @@ func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]st
 	}
 
 	key := keyring.SealedKey(ns, name)
-	t.Read(key)
+	t.Read(key) // makes the transaction fail if the key changes before the commit
 	t.Set(key, keys.Secrets.Seal(keyring.SealedName(ns, name), state.Marshal(secretValues)))
 
 	return nil
@@ -100,11 +101,12 @@ func markContentDeleted(t *Txn, ref api.Ref, hash string) {
 	t.Put(marked)
 }
 
-// hashRE matches the hash of a version. With another text, the name of a version could be that of another secret's.
+// hashRE matches the hash of a version. The hash becomes part of the version's name, so arbitrary text in its place
+// could name a version of another secret.
 var hashRE = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
-// ReadContent returns a version of a config or secret, and its values. The version is nil if it
-// does not exist.
+// ReadContent returns a version of a config or secret, and its values. The argument of names the owner, such as
+// "secret/db". The version is nil if it does not exist.
 func ReadContent(t *Txn, namespace, of, hash string) (*api.ContentSpec, map[string]string, error) {
 	if !hashRE.MatchString(hash) {
 		return nil, nil, nil

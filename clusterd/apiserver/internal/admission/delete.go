@@ -49,6 +49,7 @@ func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object
 		return nil, newGenerationError(old, d.Generation)
 	}
 
+	// Some objects must stay, such as the namespace default. The hook of their kind handles the request instead.
 	if keep := t.rulesOf(k).keep; keep != nil {
 		if isKept, err := keep(t, old, d); isKept || err != nil {
 			return old, err

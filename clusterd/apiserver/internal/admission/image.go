@@ -13,6 +13,8 @@ import (
 )
 
 // These are the rules for loaded images, which users upload in place of a registry (decision 107).
+// A load has three steps: ReserveImage charges the quota, nodes receive the image, and RecordImage gives it its tags. A
+// shared image can be used by all namespaces.
 
 var imageRules = Rules{authorize: authorizeImageWrite, checkDeletion: checkImageDeletion}
 
@@ -69,7 +71,7 @@ func ListTagUsers(
 		})
 	}
 
-	// The search for users decodes each rollout in the history of an app.
+	// Filter first, because the search for users is slow: it decodes each rollout in the history of an app.
 	return findImageUsers(snap, namespace, imageuse.Workloads{
 		Apps: slices.DeleteFunc(w.Apps, func(a *api.App) bool { return lacksTag(a.Spec.PodTemplate) }),
 		Jobs: slices.DeleteFunc(w.Jobs, func(j *api.Job) bool { return lacksTag(j.Spec.PodTemplate) }),
@@ -174,7 +176,8 @@ func ReserveImage(t *Txn, image *api.Image) error {
 		}
 	}
 
-	// Old images go only after the load: it may fail, and takes the layers that it leaves out from them.
+	// Old images are removed only by RecordImage. The load may still fail, and an upload may omit layers that the nodes
+	// then take from those images.
 	merged := mergeImages(image, stored, t.Now)
 	if _, err := chargeImage(t, merged); err != nil {
 		return err
@@ -214,7 +217,7 @@ func RecordImage(t *Txn, image *api.Image, nodes []string) (removed []*api.Image
 		return nil, err
 	}
 
-	// Nodes have seen the deletion, and remove their copies.
+	// The reservation was deleted, which makes the nodes remove what they have received.
 	if stored == nil {
 		return nil, api.Errorf(api.Conflict,
 			"the image was removed meanwhile, or another load of it has failed: load it again")
@@ -347,7 +350,8 @@ func checkImageDeletion(t *Txn, old *state.Object, _ Deletion) (removeNow bool, 
 		return false, err
 	}
 
-	// No new pod can use such an image, and it hides the one in the registry.
+	// An image that the namespace does not allow may always go. No new pod can use it, and it hides the image with the
+	// same name in the registry.
 	ns, err := readNamespace(t, image.Meta.Namespace)
 	if err != nil || !allowsLoad(api.Deref(ns.Allow), image.Spec) {
 		return false, err

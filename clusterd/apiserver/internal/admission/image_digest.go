@@ -45,7 +45,7 @@ func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTempla
 	switch {
 	case in.RestoreRollout != 0:
 		return readRolloutDigests(old, in)
-	case len(template.Floating()) == 0:
+	case len(template.Floating()) == 0: // no image has a tag to resolve
 		return nil, nil
 	case in.ResolveImages:
 		return resolveAllAgain(t, in.Ref(), template)
@@ -212,7 +212,7 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 		return DigestResult{Err: err}
 	case loaded != nil:
 		return DigestResult{digest: loaded.Spec.Digest}
-	case isLoaded:
+	case isLoaded: // the name was loaded, but not with this tag
 		return DigestResult{Err: errTagNotLoaded}
 	}
 

@@ -12,8 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/imageuse"
 )
 
-// Loaded images count towards quota.storage. They share layers, so they are charged together. Old ones only fill the
-// room that is left: each write that needs it removes them in its transaction.
+// Loaded images, those uploaded with clusterd image load, count towards quota.storage. They share layers, so they are
+// charged together. Images that are unused, or only kept for rollbacks, may fill the quota that is left. A write that
+// needs this room removes them in its own transaction.
 
 // maxRemovedImages keeps a transaction within the limit of the store.
 const maxRemovedImages = 400
@@ -25,7 +26,7 @@ type imageChanges struct {
 	removed []*api.Image // to stay within quota.storage
 }
 
-// imageRoom divides the loaded images of a namespace.
+// imageRoom divides the loaded images of a namespace into those that stay, and those that go to make room.
 type imageRoom struct{ kept, remove []*api.Image }
 
 func (r imageRoom) apply(t *Txn) {
@@ -93,7 +94,8 @@ func chargeImage(t *Txn, image *api.Image) (none imageRoom, err error) {
 
 	isSame := func(i *api.Image) bool { return i.Meta.Name == image.Meta.Name }
 
-	// The reservation of this load must not pass for an image that the namespace has already.
+	// A load first reserves quota by writing its object with Loading. That reservation must not pass for an image that
+	// the namespace has already.
 	before = slices.DeleteFunc(before, func(i *api.Image) bool { return isSame(i) && i.Spec.Loading })
 	after := append(slices.DeleteFunc(slices.Clone(before), isSame), image)
 
@@ -104,7 +106,8 @@ func chargeImage(t *Txn, image *api.Image) (none imageRoom, err error) {
 		return fitted, err
 	}
 
-	// A lost image must come back, also after the quota was lowered.
+	// A load that adds no storage is allowed above the quota. So an image whose copies were lost can be loaded again,
+	// even after the quota was lowered.
 	if api.SumImageStorage(after...) <= api.SumImageStorage(before...) {
 		return none, nil
 	}

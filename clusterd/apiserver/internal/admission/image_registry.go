@@ -43,7 +43,8 @@ func (c *policyCheck) checkRegistry(field, image string) {
 		c.namespace, strings.Join(c.allow.Registries, ", "), ref.Registry+"/"+ref.Repository)
 }
 
-// checkLoadedImages refuses the images that a team had loaded before its namespace got allow.registries.
+// checkLoadedImages refuses the images that a team had loaded before its namespace got allow.registries. A loaded image
+// was uploaded with clusterd image load, and so has bypassed all registries.
 func (c *policyCheck) checkLoadedImages(t *Txn, pod api.PodTemplate) error {
 	if c.allow.Registries == nil {
 		return nil
@@ -72,7 +73,8 @@ func allowsLoad(allow api.Allow, image api.ImageSpec) bool {
 	return allow.Registries == nil || image.Shared || image.Approved
 }
 
-// CanApproveImages reports whether allow.registries accepts the loads of a caller, who could also lift the rule.
+// CanApproveImages reports whether the images that a caller loads are exempt from allow.registries. That requires the
+// right to write the namespace, with which the caller could lift the rule anyway.
 func CanApproveImages(by state.Caller, namespace string) bool {
 	write := auth.Action{Verb: api.VerbWrite, Kind: state.Namespaces, Name: namespace}
 	return auth.IsAllowed(by, write) && !auth.IsLimitedToPreviews(by, namespace)

@@ -62,6 +62,7 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 	t := run.txn
 	namespace := run.next.Meta.Namespace
 
+	// An image that was loaded into the cluster has its paths in the store, and needs no registry.
 	if loaded, isLoaded, err := findLoadedImage(t, namespace, image); isLoaded || err != nil {
 		return api.Deref(loaded).Spec.Volumes
 	}
@@ -69,7 +70,8 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 	_, digest, _ := strings.Cut(image, "@")
 	lister, canList := t.admission.Registry.(VolumeLister)
 
-	// A registry that has not given the digest is not asked again. With pull = always, nothing has asked it yet.
+	// A missing digest means that the registry has not resolved the tag, so it is not asked again. The exception is
+	// pull = always, with which nothing has asked it yet.
 	isUnresolved := digest == "" && run.effective.Pull != api.PullAlways
 
 	if !canList || isUnresolved || t.Digests.NoQueries || run.effective.Pull == api.PullNever ||

@@ -5,9 +5,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// jobRules are the admission rules of jobs. status.revision is the revision of the last run. replace clears it, so that
+// the controller treats a replaced job like a new one.
 var jobRules = Rules{
 	admit:   admitJob,
-	replace: func(_ *Txn, o *state.Object) error { return restartWorkload(o, "", "revision") }, // of the last run
+	replace: func(_ *Txn, o *state.Object) error { return restartWorkload(o, "", "revision") },
 	charge:  chargeJob,
 	observe: observeWorkload,
 	plan:    planWorkload,
@@ -44,6 +46,8 @@ func chargeJob(_ *Txn, _ *api.Quota, _ *state.Object, typed api.Any, r *quotaReq
 	return nil
 }
 
+// planJobPods adds to p whether the write of a job starts a run. It returns the field that declares the number of pods,
+// or "" if the job does not set it.
 func planJobPods(run *dryRun, next api.Any, p *Plan) (countField string, err error) {
 	old, err := state.View[*api.Job](run.old)
 	if err != nil {

@@ -10,9 +10,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// An api.Login configures single sign-on: its rules give roles to identities of an issuer. The "login of the caller"
+// (Caller.Login) is something else: the expiring token that the caller got by logging in.
+
 var loginRules = Rules{admit: admitTyped(checkLogin), plan: warnOpenRules}
 
-// warnOpenRules warns of rules that name no tenant of an unknown issuer. For shared issuers, they are refused.
+// warnOpenRules warns of open rules: the issuer may have several tenants, such as organizations, and no claim of the
+// rule selects one. If the issuer is known to be shared, such rules are refused instead.
 func warnOpenRules(_ context.Context, run *dryRun, p *Plan) error {
 	login, err := state.View[*api.Login](run.next)
 	if err != nil {
@@ -38,6 +42,7 @@ func checkLogin(t *Txn, _ *state.Object, login *api.Login) error {
 			"%s has logged in for a limited time, and a login would give access beyond it: ask an admin", t.By.Name)
 	}
 
+	// IdentityIssuer is the cluster itself, which issues the identity tokens of pods. Its tenants are the namespaces.
 	if open := login.Spec.ListOpenRules(); len(open) > 0 && login.Spec.Issuer == t.admission.IdentityIssuer {
 		return state.InvalidField(login.Ref(), api.FieldPath("spec.rules", open[0])+".claims",
 			"admits pods of all namespaces: add the claim namespace, or a sub that starts with one, such as shop/*")
@@ -100,7 +105,8 @@ func bindToLogin(t *Txn, old *state.Object, token *api.Token) error {
 			"must be at most %s, when the login of %s expires: only admins create tokens that last longer",
 			FormatTime(parent.Spec.ExpiresAt), t.By.Name)
 	case !outlives && !token.Spec.Joins():
-		// A token that outlives the login is an admin's, and stays independent of it.
+		// The other tokens stay independent of the login: join tokens of machines, and those that outlive it, which
+		// only an admin can create.
 		token.Effective.Parent = parent.Meta.Name
 	}
 

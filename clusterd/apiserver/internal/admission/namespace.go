@@ -28,6 +28,7 @@ var namespaceRules = Rules{
 	keep:        keepDefaultNamespace,
 	checkStatus: keepPassiveSince,
 	checkDeletion: func(t *Txn, old *state.Object, d Deletion) (bool, error) {
+		// false: the namespace is not removed at once, because a controller first cleans up its objects.
 		return false, checkNamespaceDeletion(t, old, d.Force)
 	},
 	release:         finalizeNamespace,
@@ -242,6 +243,7 @@ func keepDefaultNamespace(t *Txn, old *state.Object, d Deletion) (isKept bool, e
 		return false, nil
 	}
 
+	// A deletion by Terraform has a claim, which identifies the resource that manages the object.
 	if d.Claim == nil {
 		return true, state.Conflict(api.Conflict, old.Ref(),
 			"the default namespace cannot be deleted: delete the objects in it instead")
@@ -294,7 +296,8 @@ func authorizeNamespaceWrite(t *Txn, old *state.Object, in *Write) error {
 	return nil
 }
 
-// admitNamespace checks a namespace, and applies templates: its own to ns, or ns to its previews.
+// admitNamespace checks a namespace. A preview gets the settings of its template, and a template passes its settings on
+// to its previews.
 func admitNamespace(t *Txn, old *state.Object, ns *api.Namespace) error {
 	if err := checkNamespaceUpdate(old, ns); err != nil {
 		return err

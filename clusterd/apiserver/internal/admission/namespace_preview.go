@@ -9,9 +9,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// A preview is a namespace whose quota, defaults, allow and access are those of its template. They are copied
-// into its effective spec when either of them is written. A write of a preview reads its template and writes the
-// template's guard key. So it neither misses a change of the template nor exceeds previews.max.
+// A preview is a namespace whose quota, defaults, allow and access are those of another namespace, its template. These
+// settings are copied into the preview's effective spec when either namespace is written.
+//
+// A write of a preview reads its template, and writes the template's guard key: a key that only exists to make
+// concurrent transactions conflict. So it neither misses a change of the template nor exceeds previews.max.
 
 // admitPreview gives a preview the settings of its template.
 func admitPreview(t *Txn, isNew bool, ns *api.Namespace) error {

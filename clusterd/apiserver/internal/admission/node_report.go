@@ -17,8 +17,8 @@ import (
 // and its public address may be those of other machines: nodes swap addresses, share a NAT gateway, run beside a
 // server, or are in two private networks. So a shared address must not give a node any control over the other one.
 
-// admitNodeStatus removes the addresses, names and keys that a node cannot have. If it needs them, it gets a
-// problem instead.
+// admitNodeStatus removes the addresses, names and keys that a node cannot have. If the node needs a removed value to
+// work, an entry in status.Problems tells its operator.
 func admitNodeStatus(t *Txn, node *api.Node, status *api.NodeStatus) error {
 	rules, err := readAddressRules(t, node)
 	if err != nil {
@@ -90,7 +90,8 @@ func readAddressRules(t *Txn, node *api.Node) (addressRules, error) {
 	}, nil
 }
 
-// parseAddress parses an IP address. It is invalid if another text has the same meaning.
+// parseAddress parses an IP address. The result is invalid unless text is the canonical form, without a zone or an
+// IPv4-mapped prefix, because addresses are compared as text.
 func parseAddress(text string) netip.Addr {
 	address, _ := netip.ParseAddr(text)
 	if address.Unmap().WithZone("").String() != text {
@@ -210,6 +211,7 @@ func listOtherMachines(t *Txn, self string, addresses ...string) (map[string]api
 	}
 
 	for _, s := range servers {
+		// A node that connects over loopback runs beside a server, so the address of a server may be its own.
 		if s.Meta.Name != self && !t.By.Address.IsLoopback() {
 			machines[hostOf(s.Spec.Address)] = s.Ref()
 		}

@@ -18,8 +18,9 @@ type Plan struct{ api.WritePlan }
 // warn adds a warning.
 func (p *Plan) warn(w api.PlanWarning) { p.Warnings = append(p.Warnings, w) }
 
-// AddRejection adds the reason why the write would be rejected. An invalid object is an error. What
-// other changes may resolve before the write is only a warning. Any other error is returned.
+// AddRejection adds the reason why the write would be rejected. An invalid object is an error of the plan. A rejection
+// that depends on other objects, such as one with a Blocker, is only a warning: the same Terraform apply may change
+// them first. Any other error is returned.
 func (p *Plan) AddRejection(err error) error {
 	e, ok := errors.AsType[*api.Error](err)
 	if !ok {
@@ -82,8 +83,9 @@ func (a *Admission) PlanWrite(
 	return p, revision, err
 }
 
-// markMissing marks the warnings that wait for an object which does not exist. For example, a missing namespace
-// allows no host mounts either. snap is nil if the transaction has not started.
+// markMissing marks the warnings that wait for an object which does not exist. The rejection alone does not show this:
+// a host mount is rejected both if its namespace forbids it and if the namespace is missing. snap is nil if the
+// transaction has not started.
 func (p *Plan) markMissing(snap *state.Snapshot, by state.Caller) {
 	for i, w := range p.Warnings {
 		ref := cmp.Or(api.Deref(w.Blocker).Object, w.Requires)
@@ -136,7 +138,7 @@ func (d *dryRun) stage(t *Txn, in *Write) (err error) {
 // removeReplaced makes t continue on a state without the replaced object, so that its hosts, ports, addresses,
 // volumes and quota are free.
 func (d *dryRun) removeReplaced(t *Txn, in *Write) error {
-	// Without the permission, a caller could guess which object of another team has a host or port.
+	// Without this check of the permission, a caller could find out which object of another team has a host or port.
 	if d.Replaces.Name == "" || !auth.CanRead(d.by, d.Replaces) {
 		return nil
 	}
@@ -146,7 +148,8 @@ func (d *dryRun) removeReplaced(t *Txn, in *Write) error {
 		return nil
 	}
 
-	// A namespace still has its objects. The plan of its deletion reports that.
+	// A conflict is ignored: it means that a replaced namespace still has objects, which the plan of its deletion
+	// reports.
 	if err := releaseResources(t, d.replaced); err != nil && !api.Is(err, api.Conflict) {
 		return err
 	}

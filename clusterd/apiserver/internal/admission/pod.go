@@ -214,8 +214,8 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 	return checkQuota(t, o.Ref(), r)
 }
 
-// countNewPod counts a new pod of an app. It returns whether the app then has more pods than its charge includes and
-// are free, which a surge in percent allows.
+// countNewPod counts a new pod of an app or job. isBeyond is true if the owner then has more pods than it was charged
+// for, plus those that are free of charge. A surge in percent can lead to that.
 func countNewPod(t *Txn, owner *state.Object) (isBeyond bool, err error) {
 	// Jobs and per_node apps declare no fixed number of pods, so each of their pods is checked.
 	if owner.Elastic {
@@ -256,6 +256,7 @@ func isCoveredBy(owner, pod *state.Object) bool {
 		}
 	}
 
+	// The quota also limits the bytes of stored objects.
 	return len(pod.Spec) <= 2*len(owner.Effective) // a pod has a few more fields than its template
 }
 
@@ -268,7 +269,8 @@ func sumPodCharges(t *Txn, o *state.Object) api.Charge {
 		return live
 	}
 
-	live[api.QuotaObjectBytes] += int64(len(o.Status)) // it has earlier specs
+	// The status counts too, because it contains earlier specs.
+	live[api.QuotaObjectBytes] += int64(len(o.Status))
 
 	t.Snapshot().EachWhereIn(state.Pods, o.Meta.Namespace, workload.podIndex, o.Meta.Name, func(p *state.Object) bool {
 		if !t.IsRemoved(p.Key) {

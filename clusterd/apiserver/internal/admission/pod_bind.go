@@ -71,8 +71,8 @@ func BindPod(t *Txn, b api.Binding) error {
 	return nil
 }
 
-// SetNodeInSpec returns the spec of a pod with its node. It only appends the field to a spec
-// without the word "node", because that is faster than to decode it.
+// SetNodeInSpec returns the spec of a pod with its node. If the spec is not empty and lacks the word "node", the field
+// is appended to the JSON text, which is faster than decoding it.
 func SetNodeInSpec(spec json.RawMessage, node string) (json.RawMessage, error) {
 	if end := len(spec) - 1; end > 1 && spec[end] == '}' && !bytes.Contains(spec, []byte(`"node"`)) {
 		return slices.Concat(spec[:end], []byte(`,"node":`), state.Marshal(node), []byte(`}`)), nil
@@ -156,7 +156,8 @@ func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) err
 	used := t.Snapshot().LoadOf(name).Plus(t.boundLoad[name])
 	shortage := describeShortage(node.Status.Allocatable, used, request)
 
-	// Loans are rare, and finding them takes a look at each pod of the node.
+	// In a loan, a new pod shares the reservation of the pod that it replaces, so the sums above count the shared part
+	// twice. Finding loans reads each pod of the node, so it is done only if they can matter.
 	if shortage != "" || pod.Spec.Lender != "" {
 		loans := findLoans(t, name)
 
@@ -180,6 +181,7 @@ func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) err
 		t.borrowers[pod.Spec.Lender] = request
 	}
 
+	// The snapshot does not show this bind, so record it for later binds of the same transaction.
 	t.boundLoad[name] = t.boundLoad[name].Plus(request)
 	for _, port := range ports {
 		t.hostPorts[hostPort{name, port}] = o.Ref().String()

@@ -14,7 +14,7 @@ import (
 // loans has the pods of a node that have not ended, and which of them lend their reservations. See decision 17.
 type loans struct {
 	pods      map[string]*state.Object // by UID
-	borrowers map[string]state.Load    // requests, by the UID of the lender
+	borrowers map[string]state.Load    // what each borrower requests, by the UID of its lender
 }
 
 // findLoans returns the loans on a node, including those that the transaction has made.
@@ -22,7 +22,7 @@ func findLoans(t *Txn, node string) loans {
 	l := loans{pods: map[string]*state.Object{}, borrowers: map[string]state.Load{}}
 
 	t.Snapshot().EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
-		if pod.Load.Pods > 0 && !t.removedPods[pod.Key] {
+		if pod.Load.Pods > 0 && !t.removedPods[pod.Key] { // an ended pod has no load
 			l.pods[pod.Meta.UID] = pod
 		}
 
@@ -42,7 +42,7 @@ func findLoans(t *Txn, node string) loans {
 	return l
 }
 
-// sum returns how much of the node's load is counted twice.
+// sum returns how much of the node's load is counted twice: for a lender, and again for its borrower.
 func (l loans) sum() (sum state.Load) {
 	for lender, request := range l.borrowers {
 		sum = sum.Plus(request.Overlap(l.pods[lender].Load))
@@ -69,7 +69,7 @@ func (l loans) computeBorrowed(pod *api.Pod, request state.Load) (state.Load, er
 	switch {
 	case !pod.Spec.MayBorrow || !isSameApp || lender.Brief.Revision == pod.Spec.Revision:
 		return state.Load{}, fmt.Errorf("it does not replace %s", lender.Ref())
-	case isLent || l.pods[lender.Lender] != nil:
+	case isLent || l.pods[lender.Lender] != nil: // the lender already lends, or is itself a borrower
 		return state.Load{}, fmt.Errorf("%s already shares its reservation", lender.Ref())
 	}
 

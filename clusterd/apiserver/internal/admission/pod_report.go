@@ -42,8 +42,9 @@ func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 	return err
 }
 
-// admitPrimaryReport returns the report to store. Only a new one gets the current revision of the store, so that a node
-// cannot renew an outdated report by repeating it.
+// admitPrimaryReport returns what to store of a node's report that a pod passes health.primary. Revisions of the store
+// order the reports of an app. Only a new report gets the current one, so that a node cannot renew an outdated report
+// by repeating it.
 func admitPrimaryReport(reported *api.PrimaryReport, pod *api.Pod, revision int64) *api.PrimaryReport {
 	switch stored := pod.Status.Primary; {
 	case reported == nil || !pod.Spec.ChecksPrimary():

@@ -8,8 +8,9 @@ import (
 
 // A proposal is a change that is applied only to a copy of the state, to find out what it would break (decision 112).
 
-// BeginProposal returns a transaction for changes that are only judged. It must not be committed. Its writes pass
-// the checks that another object can resolve, and ask no registry.
+// BeginProposal returns a transaction for changes that are only judged. It must not be committed, and asks no registry.
+// A rejection that a change of another object (its blocker) could resolve does not fail a write, and is collected in
+// t.Blocked instead.
 func (a *Admission) BeginProposal(snap *state.Snapshot, by state.Caller) *Txn {
 	t := a.Begin(snap, by)
 	t.isDryRun = true
@@ -93,7 +94,8 @@ func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) 
 		return nil, err
 	}
 
-	// The quota never refuses the pods that their owner declares, see chargePod.
+	// The quota never refuses the pods that their owner declares, see chargePod. Only the pods of an elastic owner may
+	// use more than it has been charged.
 	ns, err := readNamespace(t, pod.Meta.Namespace)
 	if err != nil || ns.Quota == nil || !owner.Elastic {
 		return t.Blocked, err

@@ -13,6 +13,9 @@ import (
 // Such writes also write a guard key of the namespace, so two concurrent writes cannot exceed
 // the quota together. Writes that do not increase the use always pass, even if the quota was
 // lowered below the current use.
+//
+// A charge is the part of the quota that one object uses. Loaded images, which users upload in place of a registry,
+// count as storage, and those that may go are removed when a write needs their space.
 
 // quotaRequest is a change of the quota that one object uses.
 type quotaRequest struct {
@@ -73,6 +76,7 @@ func chargeLabels(t *Txn, old, o *state.Object) error {
 // checkDerivedWrite refuses that a user writes a pod or another derived object in a namespace with a quota.
 // Such objects are charged through the object for which a controller writes them.
 func checkDerivedWrite(t *Txn, o *state.Object) error {
+	// Loaded images and one-off pods are also written for a user, but they are charged themselves.
 	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.images.isLoad || t.createsOneOff {
 		return nil
 	}
@@ -271,7 +275,8 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 
 	before = before.Plus(api.ChargeImages(slices.Concat(images, t.images.removed)))
 
-	// A write that is refused for another resource has not made room, but would.
+	// If the write was refused for another resource than storage, it has removed no images. The effect still counts
+	// only the images that would stay once it is accepted.
 	after := others.Plus(own.after)
 	room := max(ns.Quota.Limit(api.QuotaStorage), before[api.QuotaStorage]) - after[api.QuotaStorage]
 

@@ -14,8 +14,9 @@ import (
 // Terraform can create a resource before it destroys the one that it replaces, and tells neither call about the other.
 // So the plan leaves a note, which lets the create take the existing object over (decision 4).
 
-// The notes of planned replacements have one key beside their object, so that a plan does not change
-// the object's revision. The key is removed with the object, and when the object gets another claim.
+// The notes of planned replacements have one key beside their object, so that a plan does not change the object's
+// revision. The key is removed with the object, and when the object gets another claim. A claim identifies the
+// Terraform resource that manages the object, and the fingerprint of a note identifies the planned resource.
 
 const (
 	// MaxReplacementSize limits the body of a request with a note, in bytes.

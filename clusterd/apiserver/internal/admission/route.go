@@ -15,6 +15,9 @@ import (
 
 var routeRules = Rules{admit: admitTyped(admitRoute), plan: planProtections}
 
+// admitRoute checks that a route may use its hosts, external targets and certificate issuer, and reserves the hosts.
+// The grants are allow.hosts of the namespaces. In a plan, postponeBlocked records a rejection that the change of
+// another object can resolve, and lets the remaining checks run.
 func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 	if err := hosts.SetDelegator(t.Txn, old, route); err != nil {
 		return err
@@ -44,6 +47,7 @@ func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 type TrustResolver func(get func(key string) *state.Object, route *api.Route) (api.Trust, []api.TrustProblem, error)
 
 // ObserveProtections collects what the logins and the delegations of a route depend on.
+// With a delegation, the route that owns a host lets another route serve a part of it.
 func ObserveProtections(
 	snap *state.Snapshot, route *api.Route, resolveTrust TrustResolver,
 ) (protections explain.Protections, err error) {
@@ -100,7 +104,8 @@ func planProtections(_ context.Context, run *dryRun, p *Plan) error {
 			continue // the app reports its pods
 		}
 
-		// markMissing cannot find the other route of a delegation, because its name is unknown.
+		// Missing says that the cause is an absent object, which the same Terraform plan may create. markMissing
+		// usually sets it, but cannot look up the other route of a delegation, whose name is unknown.
 		lacksOwner := problem.Reason == api.ReasonNotDelegated && problem.At == "hosts"
 
 		w := api.PlanWarning{

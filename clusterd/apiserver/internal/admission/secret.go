@@ -53,8 +53,8 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		return nil, err
 	}
 
-	// Versions are immutable, so the hash covers all that one stores, and not only its values. The name keeps it from
-	// showing that two secrets are equal.
+	// Versions are immutable, so the hash covers all that a version stores, and not only its values. It also covers the
+	// name, so that it does not reveal that two secrets have equal values.
 	generators := api.Clone(secret.Spec).WithDefaults().Generate
 
 	hashed := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(generators))
@@ -103,6 +103,7 @@ func mayBeGuess(t *Txn, in *Write, spec api.SecretSpec) bool {
 
 // checkCombinedValues checks that added and kept values together are within the limits of a secret.
 func checkCombinedValues(in *Write, spec api.SecretSpec, values map[string]string, binaryKeys []string) error {
+	// Only a spec with both a hash and data adds values to those of a stored version.
 	if spec.Hash == "" || len(spec.Data)+len(spec.BinaryData) == 0 {
 		return nil
 	}
@@ -161,8 +162,9 @@ func readBaseVersion(
 	return base, values, nil
 }
 
-// completeValues returns all values of a secret. A spec with a hash, or that omits both maps of data, keeps the
-// other data of base. An empty map is not omitted. A generated value stays as long as its settings do.
+// completeValues returns all values of a secret: written, kept and generated ones. It keeps the data of base if the
+// spec has a hash, or if both Data and BinaryData are nil; an empty map does not count as nil. A generated value stays
+// as long as its settings do.
 func completeValues(
 	spec api.SecretSpec, base *api.ContentSpec, baseValues map[string]string,
 ) (values map[string]string, binaryKeys []string) {

@@ -12,6 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// An object's claim identifies its manager, such as a resource in a Terraform state. A takeover is a write that changes
+// the manager: it adopts the object as it is, releases it, or replaces it, so that it starts over like a new one.
+
 // Precondition restricts which state of an object PutSpec may change.
 type Precondition struct {
 	CreateOnly bool
@@ -148,7 +151,8 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 		o.Meta.Owner = in.Meta.Owner
 	}
 
-	changesImages := in.RestoreRollout != 0 || in.ResolveImages || hasOtherDigests(t, old, in) // with the same spec too
+	// An unchanged spec still counts as a change if its image tags may now stand for other digests.
+	changesImages := in.RestoreRollout != 0 || in.ResolveImages || hasOtherDigests(t, old, in)
 	sameSpec := state.SameJSON(old.Spec, in.Spec) && !changesImages && !in.Takeover.isReplacement()
 	sameMeta := maps.Equal(old.Meta.Labels, o.Meta.Labels) && reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner)
 	sameManager := !in.Takeover.Adopt && !in.Takeover.Release
@@ -167,7 +171,8 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 		return nil, err
 	}
 
-	// terraform state mv gives an object to another state without a new claim.
+	// ClaimedFrom tells which Terraform state has the object. It follows each writer that names a location, because
+	// terraform state mv moves an object without a new claim. An unrelated claim without a location clears it.
 	if t.By.Location != "" || !o.Meta.Claim.IsRelated(old.Meta.Claim) {
 		o.Meta.ClaimedFrom = t.By.Location
 	}
@@ -217,11 +222,13 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 		}
 	}
 
+	// Check the quota. Derived kinds, which the system writes, are done after that: they have no effective spec.
 	if err := chargeSpec(t, old, o, in.Typed); err != nil || o.Kind.Info.Derived {
 		return err
 	}
 
-	// Defaults add entries, also those of the namespace. Without this, an app could be accepted and its pods refused.
+	// The defaults of the kind and of the namespace make the spec larger, so its size is checked with them. Otherwise
+	// an app could be accepted and its pods refused.
 	if errs := o.Kind.Bounds().Check("spec", api.Measure(in.Typed.GetEffective())); errs != nil {
 		errs[0].Message = "with its defaults, it " + errs[0].Message
 		return state.Invalid(in.Ref(), errs)

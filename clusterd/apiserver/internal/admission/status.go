@@ -195,7 +195,8 @@ func admitBounded[O api.Any, S any](admit func(*Txn, O, *S) error) statusFunc {
 			return nil, state.InvalidField(old.Ref(), "status", "%.200v", err)
 		}
 
-		// The fallback must not change, or the agent would correct the status again and again.
+		// Implausible times become the creation time of the object. That fallback must be constant, because otherwise
+		// the agent would correct the status again and again.
 		reported.Bound(&status, t.Now, old.Meta.CreatedAt)
 
 		if err := admit(t, previous, &status); err != nil {

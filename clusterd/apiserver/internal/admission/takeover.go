@@ -48,6 +48,7 @@ func checkClaim(old *state.Object, claim *api.Claim) error {
 func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 	switch {
 	case by.isReplacement():
+		// A claim is LINEAGE.NUMBER, and a replacement keeps the lineage. Without a previous claim, it starts one.
 		o.Meta.Claim = o.Meta.Claim.Next(t.Base().Revision)
 		if *by.Replaced == "" {
 			o.Meta.Claim = api.NewClaim(o.Meta, t.Base().Revision)
@@ -66,6 +67,7 @@ func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 		return nil
 	}
 
+	// The notes with which plans have announced a replacement apply only to the previous claim.
 	t.RemoveIfExists(replacementsKey(o.Ref()))
 
 	return nil

@@ -8,8 +8,8 @@
 //
 // All kinds share one package, because their rules use each other: a pod binds volumes, and a volume stops pods.
 //
-// A preview inherits quota and allow from its template. Pipelines get the verb preview, because the right to write
-// namespaces would let them allow themselves anything.
+// A preview is a namespace that inherits quota and allow from another one, its template. CI pipelines get the verb
+// preview, because the right to write namespaces would let them allow themselves anything.
 package admission
 
 import (
@@ -43,8 +43,9 @@ type Admission struct {
 	IdentityIssuer string
 }
 
-// Txn is a transaction with the resources that its writes have reserved so far. The writes
-// of one batch share a Txn, so together they cannot exceed a limit either.
+// Txn is a transaction with the resources that its writes have reserved so far. The writes of one batch share a Txn, so
+// together they cannot exceed a limit either. A pod "borrows" if it uses the CPU and memory that are reserved for
+// another pod, its lender.
 type Txn struct {
 	*state.Txn
 	admission   *Admission
@@ -63,8 +64,8 @@ type Txn struct {
 	// rulesOf is RulesOf. Rules must call this field, because a direct call is an initialization cycle.
 	rulesOf func(*state.Kind) *Rules
 
-	// isPlan makes checks go on after a rejection that another object can resolve. Such a transaction
-	// must not be committed.
+	// isPlan is set when a write is only forecast, as in PlanWrite; it is unrelated to the callbacks named plan. It
+	// makes checks go on after a rejection that another object can resolve. Such a transaction must not be committed.
 	isPlan  bool
 	Blocked []*api.Error // the rejections of a plan so far
 }
@@ -111,7 +112,9 @@ func (a *Admission) Commit(ctx context.Context, by state.Caller, plan func(*Txn)
 		}
 
 		revision, err := a.Committer.Commit(ctx, by, recorded)
-		if errors.Is(err, store.ErrFull) { // a full store gets smaller writes
+
+		// During the retry, Space.IsFull is true. So the write omits the record of its changes, and may fit.
+		if errors.Is(err, store.ErrFull) {
 			a.Space.RetryAsFull(ctx, func() { revision, err = a.Committer.Commit(ctx, by, recorded) })
 		}
 

@@ -8,6 +8,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// The file budget is how many bytes a node writes at most for the files, configs and secrets of one pod. The footprint
+// of a config or secret is what one version of it takes on the node. The peek functions read objects without making the
+// transaction depend on them.
+
 // checkFileBudget refuses an app or job whose pods no node would start with the configs and secrets as they are now.
 // These can grow later, so controllers and nodes check again.
 func checkFileBudget(t *Txn, old *state.Object, ref api.Ref, effective api.PodTemplate) error {
@@ -25,8 +29,8 @@ func checkFileBudget(t *Txn, old *state.Object, ref api.Ref, effective api.PodTe
 		return state.InvalidField(ref, "spec."+use.Field, "%s", use.DescribeExcess())
 	}
 
-	// After a config has grown, users must still be able to stop or unprotect the app. A smaller excess is
-	// refused: it means new pods, which could not start either.
+	// After a config has grown, users must still be able to stop or unprotect the app, so an unchanged excess passes.
+	// Even a smaller one is refused: it means new pods, which could not start either.
 	if old != nil {
 		_, previous, err := readPodTemplates(t, old)
 		if err != nil {

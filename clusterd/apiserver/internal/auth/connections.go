@@ -66,7 +66,7 @@ func (c *Connections) Review() {
 // check returns an error if the caller of a connection is no longer authorized.
 func (c *Connections) check(conn *connection) error {
 	snap := c.Cache.Current()
-	if snap == nil {
+	if snap == nil { // the cache has not been loaded yet
 		return nil
 	}
 

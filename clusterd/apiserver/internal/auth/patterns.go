@@ -7,11 +7,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Roles can name namespaces by patterns. Pipelines use that for previews: short-lived namespaces that inherit quota and
-// allow from a template. They get the verb preview, because write would let them allow themselves anything.
+// Roles can name namespaces by patterns. CI pipelines use that for previews: short-lived namespaces that inherit the
+// fields quota and allow from a template namespace. Pipelines get the verb preview, because with write they could give
+// their namespaces any privilege.
 
-// LimitToReadable returns the namespaces and patterns to which a read across all namespaces is limited, or nil.
-// Only callers with a pattern get such a part. Others know their namespaces, and can ask for each of them.
+// LimitToReadable returns the namespaces and patterns to which a read across all namespaces is narrowed, for
+// Action.Within. With nil, the read is allowed or denied as a whole. It is narrowed only for callers with a pattern:
+// others know their namespaces, and can ask for each of them.
 func LimitToReadable(by state.Caller, k *state.Kind) []string {
 	right := api.Right{Kind: k.Info.Plural, Verb: api.VerbRead}
 
@@ -68,6 +70,7 @@ func isAllowedForPreview(rights api.Rights, a Action) bool {
 	return false
 }
 
+// rightToNamespace returns the right to a namespace object itself. The name "" stands for all namespaces.
 func rightToNamespace(verb api.Verb, namespace string) api.Right {
 	return api.Right{Namespace: namespace, Kind: api.Namespaces.Plural, Verb: verb}
 }
@@ -93,6 +96,7 @@ func IsLimitedToPreviews(by state.Caller, name string) bool {
 
 // AuthorizePreview returns an error unless ns is a preview that the caller may write, or plan if it cannot write.
 func AuthorizePreview(by state.Caller, ns *api.Namespace) error {
+	// verb is the right that the caller needs for a preview. action is what the caller tries, for the messages.
 	verb := api.VerbPlan
 	action := api.VerbPlan
 

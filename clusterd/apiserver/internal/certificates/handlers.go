@@ -61,6 +61,7 @@ func (v *Vault) serveKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
 		return state.Conflict(api.NotFound, r.Ref(), "has no certificate")
 	}
 
+	// The response also has the node's keys for stateless resets of QUIC connections.
 	reset, err := v.readResetKeys(r.Context(), snap, r.By.Identity.Name)
 	if err != nil {
 		return err
@@ -72,7 +73,7 @@ func (v *Vault) serveKeyPair(w http.ResponseWriter, r *httpapi.Request) error {
 	return nil
 }
 
-// readRouteForEdge returns the route of a request, unless the caller is no edge.
+// readRouteForEdge returns the route of a request. It fails unless the caller is an edge: a node that serves routes.
 func (v *Vault) readRouteForEdge(r *httpapi.Request) (*state.Snapshot, *api.Route, error) {
 	o, snap, err := r.FindLatest(v.Cache)
 	if err != nil {

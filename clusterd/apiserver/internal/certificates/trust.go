@@ -17,7 +17,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// maxTrustBytes limits what one route makes each edge keep. A secret is charged once, but many rules can name it.
+// The trust of a route is the basic auth users and certificate authorities that it takes from secrets and configs.
+// Edges, the proxies that serve routes, fetch it here.
+
+// maxTrustBytes limits what one route makes each edge keep. A secret counts against the quota only once, but many rules
+// can name it.
 const maxTrustBytes = api.MaxContent
 
 // serveTrust handles GET …/routes/{name}/trust.
@@ -80,7 +84,8 @@ func (v *Vault) ResolveTrust(
 			return trust, nil, err
 		}
 
-		// The hash of a config would confirm a guess of its texts. Generations repeat after a restore.
+		// The version hashes only metadata, because a hash of the values would let a reader confirm a guess of them. It
+		// includes the time of the write, because generations repeat after a restore.
 		fmt.Fprintln(version, use.Ref, use.IsCA, from.meta.UID, from.meta.Generation, from.meta.WrittenAt.UnixNano())
 
 		if problem := b.add(use, from); problem.Reason != "" {

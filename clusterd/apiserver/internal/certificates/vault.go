@@ -75,6 +75,7 @@ func (v *Vault) seal(t *state.Txn, key string, value any) error {
 		return err
 	}
 
+	// The read makes the transaction fail if another one writes the key first.
 	t.Read(key)
 	t.Set(key, set.Secrets.Seal(strings.TrimPrefix(key, keyring.SealedPrefix), state.Marshal(value)))
 

@@ -54,6 +54,7 @@ type Config struct {
 }
 
 // Log reads the records of changes, and removes old ones.
+// A record has the changes of one transaction. Its key counts the time backwards, so newer records have smaller keys.
 type Log struct {
 	Config
 	written atomic.Int64 // bytes of records that this server wrote since it last requested a trim

@@ -59,7 +59,7 @@ func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, er
 		return api.Effects{}, after.getError()
 	}
 
-	// The state after the change came first, so that only its broken workloads need a second check.
+	// Only the workloads that are broken after the change need to be checked in the state before it.
 	checked.suspects = map[api.Ref]bool{}
 	for _, x := range faults {
 		checked.suspects[x.object] = true
@@ -151,6 +151,8 @@ func keepWorst(faults []fault) (worst []fault) {
 }
 
 // findFaults returns the faults within a scope.
+// The scope is the part of the cluster that a change can break. With hasPlacement, the nodes that pods can get have
+// changed, so the workloads of all namespaces ("") are checked.
 func (v view) findFaults(s scope) (faults []fault) {
 	if s.hasPlacement {
 		cluster := v.readScenario("")

@@ -80,7 +80,8 @@ func (v view) checkRoute(route *api.Route) (faults []fault) {
 		faults = append(faults, newUnservedFault(ref, problem.At, problem.ObjectCause))
 	}
 
-	// Without this, a repair would count as a fault: a service that gets its port back may have no ready pod yet.
+	// A lack of ready pods is no fault. Otherwise a repair would seem to break the route: a service that gets its port
+	// back may have no ready pod yet.
 	faults = slices.DeleteFunc(faults, func(x fault) bool {
 		return x.cause == api.ReasonPodsNotReady || x.cause == api.ReasonNoReplicas
 	})

@@ -14,9 +14,10 @@ type scope struct {
 	hasVolumes   bool             // a volume has changed
 	workloads    []string         // namespaces whose apps and jobs are checked
 	routes       []string         // namespaces whose services, and the routes that use them, are checked
-	secrets      map[api.Ref]bool // whose other users are checked
+	secrets      map[api.Ref]bool // changed secrets, whose other users are checked, too
 
-	// suspects are the only workloads whose lasting faults matter, unless it is nil.
+	// suspects limits findLastingFaults to these workloads; nil means all. The state after the changes is checked
+	// first, and only the workloads that are broken there need a check of the state before.
 	suspects map[api.Ref]bool
 }
 

@@ -8,7 +8,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
-// secretUse is a reference to the current version of a secret. Unlike a pod, its user keeps no earlier one.
+// secretUse is a reference from an object, its user, to a secret. Pods can fall back on the last version of a deleted
+// secret. These users always read the current version, so they break at once.
 type secretUse struct {
 	user    api.Ref
 	secret  api.Ref
@@ -100,7 +101,8 @@ func (v view) listSecretUses(namespaces []string) (uses []secretUse) {
 	return uses
 }
 
-// backupKeys are those of restic.SecretKeys that a backup cannot do without, once it has used them.
+// backupKeys are those of restic.SecretKeys whose removal breaks a backup. Not every secret has all of them, which is
+// harmless: a key that was already missing before a change is not reported.
 var backupKeys = []string{restic.PasswordKey, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"}
 
 // listBackupSources returns the namespace from which a volume inherits its backups, and the app that has created it.

@@ -12,9 +12,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A fault is something that is broken in one snapshot. The faults before and after a change are compared by their
+// faultKey, whose detail (such as "ever" or "now") only tells those with the same cause apart. A workload heals by
+// replacing its pods. It has at least one slot: the place of a replica, with its current pod and the next one.
+
 // readScenario returns all nodes, and the other objects of a namespace, or of all if it is "".
 func (v view) readScenario(namespace string) scenario.Cluster {
-	// An open console must neither change a plan nor raise a problem.
+	// One-off pods, such as that of an open console, must neither change a plan nor raise a problem.
 	isDeclared := func(pod *state.Object) bool { return pod.Indexed(api.OneOffIndex) == "" }
 
 	c := scenario.Cluster{
@@ -148,7 +152,8 @@ func (v view) simulate(c scenario.Cluster, lasting []fault) (faults []fault) {
 			continue
 		}
 
-		// An app that lacks pods cannot heal either. Otherwise a change that gives it room for some would break it.
+		// An app that lacks pods gets this fault, too. Otherwise a change that makes room for its missing pods, but not
+		// for a replacement, would seem to cause a new fault.
 		faults = append(faults, newHealingFault(w, api.ReasonUnschedulable, "now", outcome.Message))
 
 		if outcome.Missing > 0 {

@@ -212,7 +212,7 @@ func (b *buffer) add(subject api.Ref, e api.Event, by state.Identity) bool {
 	isShareFull := by.Role != state.RoleSystem && b.added[by] >= maxPendingOfOne
 	isFull := isShareFull || len(b.pending) >= maxPending
 
-	// A pending object takes further events even then, because appendEvent bounds them.
+	// A pending object takes further events even if the buffer is full, because appendEvent bounds them.
 	if isFull && !isPending {
 		return false
 	}
@@ -429,9 +429,8 @@ func stageEvents(t *admission.Txn, subject api.Ref, events []api.Event) error {
 	return err
 }
 
-// createRing stages the first events of an object. Unlike admission.PutSpec, it does not check the
-// namespace.
-// One that is being deleted accepts no new objects, but those in it still have events.
+// createRing stages the first events of an object. Unlike admission.PutSpec, it does not check the namespace: a
+// namespace that is being deleted accepts no new objects, but the objects in it still have events.
 func createRing(t *admission.Txn, in *admission.Write) error {
 	in.Typed = in.Kind.New()
 

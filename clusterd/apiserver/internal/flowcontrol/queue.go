@@ -44,8 +44,8 @@ type Queue struct {
 	queued   int   // requests that wait
 	rejected int64 // requests rejected since the start
 	arrivals uint64
-	// virtualTime is the largest start time of all requests served so far. Virtual
-	// time is counted in slots.
+	// virtualTime is the largest start time of all requests served so far. It measures service in slots, not seconds: a
+	// request puts its client's nextTime ahead by the slots that it takes, so other clients go first.
 	virtualTime uint64
 	clients     map[string]*client // those with requests in progress or waiting
 	// Clients whose next request fits into their share are in one of two sets.

@@ -18,7 +18,8 @@ import (
 )
 
 // The server copies images from one node to another, since nodes accept no connections from each other. It stores
-// nothing of them, and the receiver verifies their digests.
+// nothing of them, and the receiver verifies their digests. A loaded image was uploaded with clusterd image load, and a
+// pulled image came from a registry.
 
 const (
 	// maxTransfers is how many images this server copies between nodes at the same time, and how many uploads it
@@ -126,6 +127,7 @@ func (m *Manager) servePulledArchive(w http.ResponseWriter, r *httpapi.Request) 
 		return err
 	}
 
+	// The grant identifies the version of the pod's pull secret, and is "" without one.
 	reference, grant := r.URL.Query().Get("reference"), r.URL.Query().Get("grant")
 
 	needsImage := func(pod *api.Pod) bool {
@@ -221,7 +223,7 @@ func listPodsFor(snap *state.Snapshot, node string) (pods []*api.Pod, err error)
 func (m *Manager) copyImage(
 	w http.ResponseWriter, r *httpapi.Request, snap *state.Snapshot, sources []string, query url.Values,
 ) (isSent bool, err error) {
-	r.ReleaseSlots() // a large image takes minutes
+	r.ReleaseSlots() // of flow control, because a large image takes minutes
 
 	release, err := m.transfers.Acquire(r.Context(), r.PathValue("namespace"), nil)
 	if err != nil {
@@ -229,6 +231,7 @@ func (m *Manager) copyImage(
 	}
 	defer release()
 
+	// omit lists the layers that the receiver has already.
 	query["omit"] = r.URL.Query()["omit"]
 	architecture := findNode(snap, r.By.Name).Status.Arch
 	isAsked := map[string]bool{r.By.Name: true}

@@ -24,7 +24,8 @@ func authorizeLoad(r *httpapi.Request) (namespace string, err error) {
 		return namespace, err
 	}
 
-	// The deployer of all namespaces has that right. But shared images also reach the namespaces of the future.
+	// A deployer of all namespaces passes the check above. Shared images need the right to write as well, because they
+	// also reach namespaces that are created later.
 	action.Verb = api.VerbWrite
 
 	return "", auth.Authorize(r.By, action)
@@ -67,7 +68,7 @@ func (m *Manager) serveUsableImages(w http.ResponseWriter, r *httpapi.Request) e
 		return err
 	}
 
-	// A plan may read the shared images for a namespace that its apply creates.
+	// The namespace need not exist: a Terraform plan may read the shared images for one that its apply creates.
 	snap, err := r.Latest(m.Cache)
 	if err != nil {
 		return err
@@ -84,8 +85,9 @@ func (m *Manager) serveUsableImages(w http.ResponseWriter, r *httpapi.Request) e
 	return nil
 }
 
-// serveImageOffer answers POST …/images/offer. The answer depends only on images that the namespace may use, so it
-// reveals nothing of others.
+// serveImageOffer answers POST …/images/offer: before an upload, the client describes its image, and learns which
+// layers it can leave out. The answer depends only on images that the namespace may use, so it reveals nothing of
+// others.
 func (m *Manager) serveImageOffer(w http.ResponseWriter, r *httpapi.Request) error {
 	const maxOffer = 64 << 10 // bytes
 
@@ -99,7 +101,7 @@ func (m *Manager) serveImageOffer(w http.ResponseWriter, r *httpapi.Request) err
 		return err
 	}
 
-	// Each is looked up for each node.
+	// The limit bounds the work: each layer and architecture is looked up for each node.
 	if count := max(len(offer.Layers), len(offer.Architectures)); count > api.MaxImageLayers {
 		return api.Errorf(api.BadRequest, "an image can have at most %d layers and architectures, got %d",
 			api.MaxImageLayers, count)
@@ -115,7 +117,8 @@ func (m *Manager) serveImageOffer(w http.ResponseWriter, r *httpapi.Request) err
 		return err
 	}
 
-	// One node must have all layers that are left out. The layers of different architectures differ.
+	// The receiving node must have all layers that the client leaves out. So only the best node of each architecture
+	// counts. Their lists can be merged, because different architectures have different layers.
 	var answer api.ImageOfferAnswer
 	for _, ranked := range candidates {
 		answer.Present = append(answer.Present, ranked[0].layers...)
@@ -135,8 +138,9 @@ type candidate struct {
 	layers []string // those of the image that it has for the namespace
 }
 
-// rankNodes returns the connected nodes for each architecture of an image that has any. Those that need the
-// fewest layers come first. It leaves out the nodes whose taints the namespace may not tolerate.
+// rankNodes returns the connected nodes that can run an image, by architecture. No list is empty. Nodes with the fewest
+// flaws come first, and among them those that lack the fewest layers. It leaves out the nodes whose taints the
+// namespace may not tolerate.
 func (m *Manager) rankNodes(target loadTarget, offer api.ImageOffer) (map[string][]candidate, error) {
 	nodes, err := state.ViewAll(target.snap, api.Nodes)
 	if err != nil {

@@ -27,6 +27,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 )
 
+// A load spools the upload to the server's disk, verifies and measures it, reserves the image in the store, sends it to
+// a few nodes, and only then records its tags. Its target is the state of the namespace that gets the image, with the
+// images that this namespace can use already.
+
 const (
 	maxUploadSize   = 8 << 30
 	maxUnpackedSize = 32 << 30
@@ -202,6 +206,7 @@ func (m *Manager) receiveUpload(
 		_, _ = io.Copy(io.Discard, body)
 	}
 
+	// The body has used up its one extra byte, so it is larger than maxUploadSize.
 	if body.N == 0 {
 		err = limit.refusal
 	}

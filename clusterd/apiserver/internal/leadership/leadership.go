@@ -1,5 +1,6 @@
-// Package leadership manages the terms of the leader: it issues the fence token of each term,
-// and grants run leases to nodes.
+// Package leadership manages the terms of the leader: it issues the fence token of each term, and grants run leases to
+// nodes. A run lease is a node's time-limited permission to run containers that must not run twice; they are killed
+// when it expires.
 package leadership
 
 import (
@@ -166,7 +167,8 @@ func (l *Leadership) startTerm(ctx context.Context) (fence int64, previous []byt
 		previous = o.Value
 	}
 
-	// If another term began since the read, previous would have the wrong length of the leases to wait for.
+	// The new leader must wait for the run leases of the previous term to expire, and takes their length from previous.
+	// So the commit must fail if another term has begun since the read.
 	txn := l.NewFenceTxn()
 	txn.If = []store.Compare{{Key: state.FenceKey, Revision: snap.RevisionOf(state.FenceKey)}}
 

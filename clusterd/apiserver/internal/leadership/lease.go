@@ -25,6 +25,9 @@ import (
 //     new term.
 //   - A node gets no new lease once its pods are replaced. It starts a stateful pod only after
 //     the API server has stored that, during the same lease.
+//
+// A term is the time in which one server leads. Each new leader writes the fence key, and the revision of that write is
+// the fencing token (fence) of its term.
 
 // LeaseDefault is the length of run leases if Config sets none.
 const LeaseDefault = 20 * time.Second

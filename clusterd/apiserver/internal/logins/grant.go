@@ -12,6 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
+// A Login has the settings of an OIDC provider. A user exchanges an ID token of that provider for a token of the
+// cluster, which is what "token" alone means here.
+
 // Limits of the stored tokens. Logins that happen at the same moment can exceed them by their number.
 const (
 	// MaxSubjectTokens is for one value of sub. A further token replaces the one that expires first.
@@ -114,7 +117,7 @@ func (g *grant) renewSpec(t *admission.Txn) (spec api.TokenSpec, err error) {
 	}
 
 	if g.claims == nil {
-		return api.Clone(old.Spec), nil // the caller changes its session
+		return api.Clone(old.Spec), nil // a copy, because stage changes spec.Login
 	}
 
 	spec, err = g.newSpec(t.Now)
@@ -133,7 +136,7 @@ func makeRoom(t *admission.Txn, session *api.LoginSession) (err error) {
 		var token *api.Token
 
 		token, err = state.View[*api.Token](o)
-		if err == nil && t.Peek(o.Key) != nil {
+		if err == nil && t.Peek(o.Key) != nil { // Base still has the tokens that this transaction removes
 			own = append(own, token)
 		}
 

@@ -1,4 +1,5 @@
-// Package logins exchanges ID tokens for tokens of the cluster, and renews and revokes these.
+// Package logins exchanges OIDC ID tokens for tokens of the cluster, and renews and revokes these. A Login object
+// declares an identity provider that the cluster trusts.
 //
 // A renewal extends the same token, so its streams stay open. Up to max_ttl it needs no new ID token, because GitLab
 // and HCP Terraform give a job only one.
@@ -48,7 +49,8 @@ const maxBody = 64 << 10
 // callerRate limits the logins of a host, and the renewals of a subject. All runners of a CI service may share a host.
 var callerRate = ratelimit.Rate{Burst: 200, Interval: 50 * time.Millisecond}
 
-// writer writes the tokens. They are not among the changes, which they would flood; the audit log has them.
+// writer is the caller that writes the tokens. As a system caller, it keeps them out of "clusterd changes", which they
+// would flood. The audit log has them.
 var writer = state.SystemCaller("login")
 
 func (h *Handler) limit(caller string) error {

@@ -57,6 +57,8 @@ func (m *Manager) checkHandover(
 	}
 
 	verdict := node.Status.Health.Verdict
+
+	// If next has the holder's address, the holder cannot still be using it.
 	isGone := holder.Address == next.Address || verdict == api.VerdictDead || verdict == api.VerdictLeft
 
 	if !isGone && silent < handoverDelay {
@@ -68,9 +70,10 @@ func (m *Manager) checkHandover(
 	return m.checkLeaseHasEnded(snap, name)
 }
 
-// checkKeptPods returns an error if next may be a copy of a holder that still runs ordinals. No lease
+// checkKeptPods returns an error if next may be a copy of a holder that still runs stateful pods. No lease
 // stops those with on_isolation = keep, so only an operator can rule that out. Two machines in one network
 // share neither their IP address nor their MAC address.
+// So if next has one of the holder's addresses, it is the same machine.
 func checkKeptPods(snap *state.Snapshot, node *api.Node, holder, next pki.Machine) error {
 	hasSameMAC := next.MAC != "" && next.MAC == holder.MAC
 	if hasSameMAC || next.Address == holder.Address || node.Status.ConfirmedOff() {
@@ -88,8 +91,8 @@ func checkKeptPods(snap *state.Snapshot, node *api.Node, holder, next pki.Machin
 		next, holder, pod.Ref(), node.Meta.Name)
 }
 
-// checkLeaseHasEnded returns an error while the previous machine of a node may run pods on its run lease.
-// The next machine would start them, or report that they have ended.
+// checkLeaseHasEnded returns an error while the previous machine of a node may run pods on its run lease, the leader's
+// timed permission for stateful pods. The next machine would start them a second time, or report that they have ended.
 func (m *Manager) checkLeaseHasEnded(snap *state.Snapshot, node string) error {
 	if m.Leadership.Leases().Remaining(node) == 0 {
 		return nil

@@ -10,9 +10,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
-// identity is the current key of a node, and the machine that has it.
+// identity is the current key of a node, and the machine that has it. A join or a renewal replaces the key before the
+// machine has the response. That response may be lost, so the machine must be able to repeat its request.
 type identity struct {
-	Key    string     `json:"key"` // see pki.Credential
+	Key    string     `json:"key"` // hash of the public key
 	Holder pki.Holder `json:"holder"`
 
 	// Previous is the key that Key has replaced, and Retry the hash of the secret of that request.
@@ -55,7 +56,8 @@ func stageIdentity(t *admission.Txn, node string, old identity, req keyRequest) 
 		return old.Holder
 	}
 
-	// A restore never reuses revisions, so the serial also exceeds those that the snapshot does not have.
+	// The serial orders the certificates of a node. The store never reuses revisions, even after a restore, so the new
+	// serial also exceeds those that were issued after the backup.
 	serial := max(t.Base().Revision, old.Holder.Serial, req.current.Holder.Serial) + 1
 
 	next := old
@@ -73,7 +75,7 @@ func stageIdentity(t *admission.Txn, node string, old identity, req keyRequest) 
 }
 
 // CheckCredential returns an error if a verified certificate of a node was replaced. hasKey is false
-// if the cluster stores no key for the member.
+// if the certificate is not that of a node, or the cluster stores no key for the node.
 func CheckCredential(snap *state.Snapshot, c pki.Credential) (hasKey bool, err error) {
 	if c.ID.Role != pki.Node {
 		return false, nil

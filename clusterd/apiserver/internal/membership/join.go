@@ -155,6 +155,7 @@ func (m *Manager) limitInvalidTokens(w http.ResponseWriter, r *httpapi.Request, 
 
 		isKnown := token != nil && pki.HashMatches(token.Spec.Hash, req.Secret)
 		if isKnown && token.Spec.Joins() && !auth.IsExpired(token, time.Now()) {
+			// Lift the limits for anonymous clients from this connection.
 			limit.Trust(w, r.Request, r.Credential)
 			return nil
 		}
@@ -240,7 +241,8 @@ func (m *Manager) joinNode(
 		return joined, holder, err
 	}
 
-	// A machine whose response was lost asks again. Its first attempt may have used up the token.
+	// A machine whose response was lost asks again, and its first attempt may have used up the token. It is recognized
+	// by its key, or by the retry secret of that attempt. The "" is the previous key, which a join does not have.
 	isSameRequest := key.key == id.Key && key.machine == id.Holder.Machine
 	isRetry := isSameRequest || id.isRetry("", key.retry)
 
@@ -249,6 +251,7 @@ func (m *Manager) joinNode(
 		return joined, holder, err
 	}
 
+	// No machine has a key for this name, but the name may be that of a deleted node.
 	if id.Key == "" {
 		if err := m.checkPodsOfDeletedNode(t.Snapshot(), req.Name, token); err != nil {
 			return joined, holder, err
@@ -288,8 +291,8 @@ func (m *Manager) joinNode(
 	return pki.JoinNode{Name: req.Name, Subnet: effective.Subnet}, stageIdentity(t, req.Name, id, key), nil
 }
 
-// checkPodsOfDeletedNode returns an error while the machine of a deleted node may run ordinals, which the next
-// machine with its name would start. A token for that name confirms that the previous machine is off.
+// checkPodsOfDeletedNode returns an error while the machine of a deleted node may still run stateful pods, which the
+// next machine with its name would start a second time. A token for that name confirms that the old machine is off.
 func (m *Manager) checkPodsOfDeletedNode(snap *state.Snapshot, name string, token api.TokenSpec) error {
 	pod, err := findLivePod(snap, name, api.KeepIsolated)
 	if err != nil {

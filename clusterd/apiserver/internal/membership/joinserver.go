@@ -18,6 +18,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
+// A server joins in two steps: joinServer creates its Server object, and then prepareServer adds it to the embedded
+// etcd (the store) as a learner. A member is a member of that etcd, and has no name until it has started. A server that
+// uses an external etcd sends no peer address.
+
 // joinServer counts the use of the token and creates the Server in one transaction. It removes
 // dead servers, so the name of a dead server can be reused.
 func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) error {

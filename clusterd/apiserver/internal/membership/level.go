@@ -16,10 +16,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
-// The cluster has a level, see api.Level, which never decreases. The leader raises it to the
-// highest level that all registered servers support. Dead servers count, because they may
-// return. A server that does not support the level of the cluster does not use the store. So
-// servers can be downgraded during an upgrade, but not after it.
+// The level of the cluster is the version of its data format, see api.Level. It never decreases. The leader raises it
+// to the highest level that all registered servers support. Dead servers count, because they may return. A server that
+// does not support the level of the cluster does not use the store. So servers can be downgraded during an upgrade, but
+// not after it.
 
 // checkCompatibility returns an error if this server does not support the level of the cluster.
 func (m *Manager) checkCompatibility(cluster state.Level) error {

@@ -2,7 +2,7 @@
 // the members of the store in sync with the servers of the cluster. It also manages the level of
 // the cluster, which depends on the versions of its servers.
 //
-// Members follow the Server objects, because changing etcd's members by hand is a common way to lose a cluster. They
+// The members of etcd follow the Server objects, because changing them by hand is a common way to lose a cluster. They
 // are matched by name, since addresses may change. etcd adds no learner while a voter is down, so a join removes the
 // object of a dead server.
 package membership
@@ -22,7 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 )
 
-// Manager manages the members of a cluster.
+// Manager manages which servers and nodes belong to a cluster.
 type Manager struct {
 	Server  string // name of this server
 	Version string // of this server
@@ -45,11 +45,11 @@ type Manager struct {
 
 	Log hclog.Logger
 
-	silences      silences
-	renewals      ratelimit.Limiter[string]
-	refusals      ratelimit.Limiter[string]
-	unknownKeys   ratelimit.Limiter[string]
-	invalidTokens ratelimit.Limiter[string]
+	silences      silences                  // since when nodes that another machine wants to replace are disconnected
+	renewals      ratelimit.Limiter[string] // renewals of certificates, by node
+	refusals      ratelimit.Limiter[string] // events about refused machines, by node
+	unknownKeys   ratelimit.Limiter[string] // renewals without the node's current key, by client address
+	invalidTokens ratelimit.Limiter[string] // joins without a valid token, by client address
 }
 
 // storeMembership returns nil if the store has no members that clusterd manages.

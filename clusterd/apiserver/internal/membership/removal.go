@@ -50,6 +50,7 @@ func (m *Manager) RemoveServer(t *admission.Txn, server *state.Object) error {
 // checkRemoval returns an error unless a majority of the remaining servers is alive. Servers
 // with an external etcd must have stopped instead, because a deletion does not disconnect them
 // from it.
+// A store in memory has no members, so there is no majority to protect.
 func (m *Manager) checkRemoval(t *admission.Txn, server *state.Object) error {
 	if m.External != nil {
 		if !m.isDead(server) {

@@ -153,7 +153,8 @@ func (m *Manager) renew(
 		return next, err
 	}
 
-	// Only now, so that a copy that waits cannot use up the renewals of the holder.
+	// The rate limit comes after the handover check. Otherwise a machine with a copy of the disk, which retries while
+	// it waits to take over, could use up the renewals of the holder.
 	if !m.renewals.Take(name, renewalRate, 1) {
 		return next, api.Errorf(api.TooMany,
 			"node %s renews its certificate too often: try again in %s", name, renewalRate.Interval)
@@ -188,6 +189,8 @@ func (m *Manager) commitRenewal(
 // machine that runs as the node.
 func (m *Manager) authenticateRenewal(id identity, req keyRequest, chain []*x509.Certificate) (pki.Machine, error) {
 	current := req.current
+
+	// The serial grows with each certificate of a node, so a higher one was issued after the key in the store.
 	isNewer := current.Holder.Serial > id.Holder.Serial
 	isSigned := func() bool { return pki.IsSignedBy(chain[:min(len(chain), maxChain)], m.Issuer.CA()) }
 
@@ -196,7 +199,9 @@ func (m *Manager) authenticateRenewal(id identity, req keyRequest, chain []*x509
 		return pki.Machine{}, newDeletedError(current.ID.Name)
 	case isNewer && isSigned(): // the store was restored from a snapshot that has an older key
 		return current.Holder.Machine, nil
-	case isNewer: // also with the current key: the next certificate would exceed a serial that the caller chose
+	// A higher serial without a valid signature is refused even with the current key. Otherwise the caller could choose
+	// the serial that the next certificate has to exceed.
+	case isNewer:
 		return pki.Machine{}, api.Errorf(api.Unauthenticated,
 			"the cluster does not know the authority of this certificate: %s", describeRejoin(current.ID.Name))
 	case current.Key == id.Key || id.isRetry(current.Key, req.retry):

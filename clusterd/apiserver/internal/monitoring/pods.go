@@ -96,7 +96,7 @@ func ownerOf(p *api.Pod) (kind, name string) {
 		return "Job", s.Run
 	case s.Ordinal != nil:
 		return statefulSet, s.App
-	case s.Target != "":
+	case s.Target != "": // only the pods of per_node apps have a target node
 		return daemonSet, s.App
 	case s.App != "":
 		return replicaSet, replicaSetOf(s.App, s.Revision)

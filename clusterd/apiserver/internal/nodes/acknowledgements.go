@@ -20,7 +20,8 @@ import (
 // The service proxy of each node acknowledges the revision up to which it has programmed the endpoints. Stopping pods
 // and applies wait for that, so that a rollout loses no request (decision 39).
 
-// Each server keeps one stream in the tunnel of each node, see api.AppliedProtocol. It asks only while a request
+// Each server keeps one stream in the tunnel of each node, see api.AppliedProtocol. The server sends a question, which
+// is a revision, and the node sends reports until it has applied that revision. A server asks only while a request
 // waits for the node, so a server without such requests pays nothing for a change.
 
 // maxReportBytes is enough for the most pods in an api.AppliedReport.
@@ -182,6 +183,7 @@ func (p *proxyReports) writeQuestions(ctx context.Context, state *proxyReport, t
 // askFor asks the node for a revision that it has not reported. A node has at most one open question, so many
 // requests that wait together cost no more than one.
 func (r *proxyReport) askFor(revision int64) {
+	// The previous question is answered once the reported revision has reached asked.
 	if r.asked <= r.Revision && r.Revision < revision {
 		r.asked = revision
 		r.ask.Notify()

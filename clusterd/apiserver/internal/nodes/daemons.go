@@ -65,7 +65,7 @@ func (m *Manager) ServeServerDaemon(
 
 		err = serveOwn(w, r)
 		if err == nil && auth.RevocationReason(r.Context()) != nil {
-			panic(http.ErrAbortHandler) // as in forward
+			panic(http.ErrAbortHandler) // the caller has lost its permission; a cut response must not look complete
 		}
 
 		return err
@@ -80,7 +80,9 @@ func (m *Manager) forwardToServer(w http.ResponseWriter, r *httpapi.Request, act
 	}
 
 	switch {
-	case r.By.Role == state.RoleServer: // with an outdated address, the request would go round forever
+	// A server has forwarded the request here, so the target's recorded address now leads to this server. Forwarding it
+	// again would loop forever.
+	case r.By.Role == state.RoleServer:
 		return state.Conflict(api.Conflict, server.Ref(),
 			"server %s has its address now: start it again, so that it registers its new one", m.Server)
 	case m.Servers == nil:

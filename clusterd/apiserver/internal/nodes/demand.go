@@ -17,8 +17,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Apps that scale by requests depend on what edges report. A hostile edge can wake such an app, keep it awake, or
-// raise it to scale.max, for which its quota has room. It cannot hide the requests of other edges.
+// An edge is the ingress proxy of a node. Apps that scale by requests depend on what edges report. A hostile edge can
+// wake such an app, keep it awake, or raise it to scale.max, for which the app's quota has room. It cannot hide the
+// requests of other edges.
 
 // maxEdgeSilence is how long a node that is neither ready nor dead counts as unreachable. Its edge outlives the
 // agent, and may still serve. But one broken machine must not keep all apps awake for ever.
@@ -44,6 +45,7 @@ func (m *Manager) serveDemand(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// Waiting for the edges must not count against the API's limit of concurrent requests.
 	r.ReleaseSlots()
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(m.sumDemand(r.Context(), snap, edges)))
 
@@ -60,7 +62,8 @@ func (m *Manager) sumDemand(ctx context.Context, snap *state.Snapshot, edges []*
 	byService := map[api.Ref]api.Demand{}
 	add := func(_ *api.Node, report api.DemandAnswer) { addDemand(byService, report.Items, snap) }
 
-	// A silent edge may have requests. If it counted as idle, its apps would be put to sleep.
+	// askAll returns the nodes that have not answered. Their edges may have requests: if they counted as idle, their
+	// apps would be put to sleep.
 	for _, node := range askAll(edges, ask, add) {
 		if mayServe(node.Status.Health) {
 			answer.Unreachable = append(answer.Unreachable, node.Meta.Name)

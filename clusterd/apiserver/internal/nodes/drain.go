@@ -90,7 +90,7 @@ func (m *Manager) serveDrained(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	r.ReleaseSlots()
+	r.ReleaseSlots() // of flow control, so that the wait for the nodes delays no other request
 
 	answer, err := m.waitUntilDrained(r, pod, timeout)
 	if err != nil {
@@ -154,7 +154,8 @@ func (m *Manager) waitForRemoval(ctx context.Context, pod *state.Object) (int64,
 	}
 }
 
-// noEndpoints is the result of findRemoval for a pod that no service has. All proxies have reached it.
+// noEndpoints is the result of findRemoval for a pod that no service has. It is lower than any revision that a proxy
+// reports, so no proxy is waited for.
 const noEndpoints = -1
 
 // findRemoval returns the revision since which no service sends new connections to the pod: the newest one of

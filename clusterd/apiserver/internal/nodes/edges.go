@@ -15,8 +15,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
-// Servers do not store which routes an edge serves. They ask the agents, so that every server has the same answer,
-// also after a restart or a change of the leader.
+// An edge is the ingress proxy of a node. For a route, it is serving, failing (it has a lasting problem) or pending
+// (its problem may pass). An api.EdgeProblem without a Reason means that it is serving.
+//
+// Servers do not store which routes an edge serves. They ask the agents, so that every server has the same answer, also
+// after a restart or a change of the leader.
 
 const (
 	maxEdgeWait    = agentTimeout / 2       // for which an agent may delay its answer
@@ -40,7 +43,7 @@ func (m *Manager) serveEdges(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	r.ReleaseSlots()
+	r.ReleaseSlots() // a request that waits must not hold its slots of flow control
 
 	edges, err := m.AskEdges(r.Context(), snap, route, timeout)
 	if err != nil {
@@ -121,7 +124,7 @@ func (m *Manager) AskEdges(
 	ctx context.Context, snap *state.Snapshot, route *state.Object, timeout time.Duration,
 ) (api.RouteEdges, error) {
 	edges := api.RouteEdges{Revision: route.Meta.Revision}
-	if m.Tunnels == nil {
+	if m.Tunnels == nil { // agents cannot connect to this server
 		return edges, nil
 	}
 
@@ -222,6 +225,7 @@ func (m *Manager) askEdge(
 		}
 	}
 
+	// The answer comes from a node, so its values are cut to their limits.
 	reported.Bound(&problem, time.Now(), time.Time{})
 
 	return problem

@@ -71,7 +71,7 @@ func (m *Manager) serveLogTail(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	r.ReleaseSlots()
+	r.ReleaseSlots() // of flow control, so that the wait for the node delays no other request
 
 	const maxLines = 10
 

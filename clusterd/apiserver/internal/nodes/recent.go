@@ -17,6 +17,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// An edge is the proxy for routes on a node. It counts how its recent requests have ended, and this file adds that up.
+//
 // Rollouts and routes are judged by what edges report. A hostile edge can fail the rollout of an app behind a route,
 // or hide its errors among invented requests. It could as well answer those requests itself.
 
@@ -46,12 +48,13 @@ func (m *Manager) serveResponses(w http.ResponseWriter, r *httpapi.Request) erro
 	}
 
 	var edges []*api.Node
-	if m.Tunnels != nil {
+	if m.Tunnels != nil { // without tunnels, the server cannot reach any agent
 		if edges, err = listDeclaredEdges(snap); err != nil {
 			return err
 		}
 	}
 
+	// Waiting for the nodes must not occupy slots of flow control.
 	r.ReleaseSlots()
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(m.sumResponses(r.Context(), edges, query)))
 
@@ -156,7 +159,7 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 	now := time.Now()
 
 	for _, ref := range report.Failing[:min(len(report.Failing), api.MaxResponsesObjects)] {
-		reported.Bound(&ref, now, now)
+		reported.Bound(&ref, now, now) // clamps the fields, because edges are not trusted
 		s.failing[api.Routes.Ref(ref.Namespace, ref.Name)] = true
 	}
 
@@ -190,6 +193,7 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 
 		sum.silence = sum.silence.Plus(item.Silence)
 
+		// An empty Method means that there was no failure.
 		isNewer := sum.lastFailure.Method == "" || item.LastFailure.Age < sum.lastFailure.Age
 		if item.LastFailure.Method != "" && isNewer {
 			sum.lastFailure = item.LastFailure

@@ -15,7 +15,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
-// An apply waits until its app or service is served, so that the next resource can connect to it from any node.
+// A Terraform apply waits until its app or service is served, so that the next resource can connect to it from any
+// node. That takes two steps: the service controller writes the endpoint slices, and then the service proxy of each
+// node acknowledges the store revision of those slices.
 
 const (
 	servedTimeout = 10 * time.Second // for the controller to write endpoints, and again for nodes to acknowledge them
@@ -35,7 +37,7 @@ func (m *Manager) serveServed(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	r.ReleaseSlots()
+	r.ReleaseSlots() // a request that only waits must not occupy flow control
 
 	endpoints, err := m.waitForEndpoints(r.Context(), snap, object)
 	if err != nil {
@@ -52,7 +54,7 @@ func (m *Manager) serveServed(w http.ResponseWriter, r *httpapi.Request) error {
 
 		answer = api.ServedAnswer{Served: len(behind) == 0, Waiting: len(behind)}
 
-		// GET …/pods/{name}/drained shows the same names.
+		// The names of the nodes are no secret to a caller who may read pods: GET …/pods/{name}/drained shows them.
 		if auth.IsAllowed(r.By, auth.Action{Verb: api.VerbRead, Kind: state.Pods, Namespace: object.Meta.Namespace}) {
 			answer.Nodes = behind[:min(len(behind), maxNamedNodes)]
 		}
@@ -180,6 +182,7 @@ func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState,
 	case *api.App:
 		services, err = state.ViewWhere(snap, api.Services, o.Meta.Namespace, "app", o.Meta.Name)
 
+		// The controller writes headless slices for an app itself only in these two cases.
 		hasOwnSlices := len(services) == 0 || o.Effective.Stateful != nil
 		if hasOwnSlices {
 			err = cmp.Or(err, result.addSlices(snap, &o.Meta, "app", api.ServiceSpec{App: o.Meta.Name}, ""))
@@ -197,8 +200,8 @@ func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState,
 	return result, err
 }
 
-// addSlices compares the slices of one owner, which it finds by an index, with the pods that it selects. reason is
-// that of the owner's status. It does not expect the ready pods that the service controller may leave out.
+// addSlices compares the slices of an app or service with the pods that spec selects, and adds the pods that differ
+// to outdated. index is "app" or "service", and finds the slices of owner. reason is that of a service's status.
 func (e *endpointsState) addSlices(
 	snap *state.Snapshot, owner *api.Meta, index string, spec api.ServiceSpec, reason api.Reason,
 ) error {
@@ -225,6 +228,8 @@ func (e *endpointsState) addSlices(
 		}
 	}
 
+	// The controller may leave out ready pods: for these two reasons, and on a node whose pods are unreachable.
+	// Waiting for such pods would only run into the timeout.
 	listsAllPods := reason != api.ReasonPortMissing && reason != api.ReasonSleeping
 
 	for _, pod := range pods {

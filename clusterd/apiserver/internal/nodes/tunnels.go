@@ -97,6 +97,7 @@ func (m *Manager) serveTunnel(w http.ResponseWriter, r *httpapi.Request) error {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 
+	// While the tunnel is open, receive the node's acknowledgements of the changes that its proxy has applied.
 	proxy.Go(func() { m.FollowProxy(ctx, r.By.Name) })
 	m.Tunnels.ServeUpgrade(w, r.Request, r.By.Name)
 
@@ -286,7 +287,7 @@ func (m *Manager) newForwarder(path string) func(http.ResponseWriter, *httpapi.R
 func (m *Manager) forwardToNode(w http.ResponseWriter, r *httpapi.Request, path string) error {
 	ref := r.Kind.Ref("", r.PathValue("name"))
 
-	// Part refuses nodes, which may read each other's objects, but nothing below them.
+	// Nodes may read each other's objects, but no subresources. Setting Part makes Authorize refuse them.
 	action := auth.Action{Verb: api.VerbRead, Kind: r.Kind, Name: ref.Name, Part: path}
 	if err := auth.Authorize(r.By, action); err != nil {
 		return err

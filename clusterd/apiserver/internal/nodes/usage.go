@@ -47,7 +47,9 @@ type nodeUsage struct {
 	lock      chan struct{} // full during a request to the node, so that concurrent readers share its response
 	fetchedAt time.Time
 	items     []api.PodUsage
-	err       error // cached too, or each reader would wait for a hung node in turn
+
+	// err is cached too. Otherwise each reader would wait for a hung node in turn.
+	err error
 }
 
 // serveUsage answers GET /v1/usage with the usage of all pods, or of those of a namespace, app or node.
@@ -88,7 +90,8 @@ func (m *Manager) servePodUsage(w http.ResponseWriter, r *httpapi.Request) error
 	)
 }
 
-// respondWithUsage answers with the usage of the pods that isSelected accepts. It asks only their nodes.
+// respondWithUsage answers with the usage of the pods that isSelected accepts. It asks only their nodes. It releases
+// the request's flow control slots before it waits for them.
 func (m *Manager) respondWithUsage(
 	w http.ResponseWriter, r *httpapi.Request, namespace string, isSelected func(*state.Object) bool,
 ) error {
@@ -165,6 +168,7 @@ func (m *Manager) fetchUsage(ctx context.Context, node string) ([]api.PodUsage, 
 		return nil, cached.err
 	}
 
+	// The server does not trust the report of a node: Bound corrects values that are out of range.
 	for i := range usage.Items {
 		reported.Bound(&usage.Items[i], cached.fetchedAt, cached.fetchedAt)
 	}

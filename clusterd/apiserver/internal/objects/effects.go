@@ -43,8 +43,8 @@ func (h *Handler) serveEffects(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	// Waiting requests must not hold the slots of all other reads and writes. Large ones keep theirs, which bounds
-	// the memory of the queue.
+	// The request may wait in EffectsQueue, so it returns its flow control slots, which other reads and writes need. A
+	// request of large or unknown size (-1) keeps them, which bounds the memory of the queue.
 	if 0 <= r.ContentLength && r.ContentLength <= maxSmallProposal {
 		r.ReleaseSlots()
 	}
@@ -62,7 +62,8 @@ func (h *Handler) serveEffects(w http.ResponseWriter, r *httpapi.Request) error 
 // maxSmallProposal is the size in bytes up to which a proposal waits without a slot of flow control.
 const maxSmallProposal = 64 << 10
 
-// computeEffects waits for its turn. That ends before the response is sent, which a client may read slowly.
+// computeEffects returns which other objects a proposal would break. It waits for its turn in EffectsQueue, and ends
+// the turn before the response is sent, because a client may read slowly.
 func (h *Handler) computeEffects(r *httpapi.Request, p api.Proposal) (effects api.Effects, revision int64, err error) {
 	release, err := h.EffectsQueue.Acquire(r.Context(), r.By.Identity.String(), 1)
 	if err != nil {
@@ -75,7 +76,7 @@ func (h *Handler) computeEffects(r *httpapi.Request, p api.Proposal) (effects ap
 		return effects, 0, err
 	}
 
-	// Given is another change of the same plan. It is part of both states, so its own effects are not reported.
+	// Given is another change of the same Terraform plan. It counts as already made, so its effects are not reported.
 	given := h.Admission.BeginProposal(snap, r.By)
 	if err := stageProposed(given, "given", p.Given); err != nil {
 		return effects, 0, err

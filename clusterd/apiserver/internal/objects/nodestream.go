@@ -44,7 +44,9 @@ func (h *Handler) nodeStreamRoutes() []httpapi.Route {
 // serveNodeStream answers GET /v1/nodes/{name}/objects, see package nodestream.
 func (h *Handler) serveNodeStream(w http.ResponseWriter, r *httpapi.Request) error {
 	node := r.PathValue("name")
-	if r.By.Role == state.RoleUser { // the revocation of a watch checks the right to only one kind
+
+	// A watch must end when its user loses the permission. That check covers only one kind, and this stream has many.
+	if r.By.Role == state.RoleUser {
 		return api.Errorf(api.Denied, "only a node can read its stream: list or watch each kind instead")
 	}
 

@@ -77,7 +77,10 @@ func (h *Handler) serveCreateOneOff(w http.ResponseWriter, r *httpapi.Request) e
 
 func (h *Handler) serveRenewOneOff(w http.ResponseWriter, r *httpapi.Request) error {
 	err := h.changeOneOff(w, r, admission.RenewOneOff)
-	r.Audited = err == nil // an open console would use up the audit budget of its user
+
+	// A successful renewal is marked as already audited, which keeps it out of the log. Otherwise the renewals of an
+	// open session would use up the audit budget of its user.
+	r.Audited = err == nil
 
 	return err
 }

@@ -81,6 +81,7 @@ func (h *Handler) planInvalid(r *httpapi.Request, invalid error) (p admission.Pl
 		return p, 0, err
 	}
 
+	// Missing always returns an error. That error has a blocker only if the namespace does not exist.
 	if missing := snap.Missing(r.Ref()); api.BlockerOf(missing) != nil {
 		err = p.AddRejection(missing)
 	}

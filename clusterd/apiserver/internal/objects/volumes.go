@@ -130,8 +130,8 @@ func (h *Handler) serveRestore(w http.ResponseWriter, r *httpapi.Request) error 
 	})
 }
 
-// serveRepository handles GET …/volumes/{name}/repository. The node of the volume gets what opens the repository of
-// its backups, or of the restore that it waits for.
+// serveRepository handles GET …/volumes/{name}/repository. The node of the volume gets the location and the credentials
+// of a restic repository: the one for the volume's backups, or the source of its pending restore.
 func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) error {
 	o, snap, err := r.FindLatest(h.Cache)
 	if err != nil {
@@ -142,7 +142,8 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 		return api.Errorf(api.Denied, "%s may not open the repository of %s: only its node may", r.By.Identity, r.Ref())
 	}
 
-	// Only a backup locks the repository, writes to it and prunes it.
+	// A passive cluster was restored from a snapshot and is not yet activated. It may read the repository, but makes no
+	// backups, because a backup locks the repository, writes to it and prunes it.
 	if snap.IsPassive() && r.URL.Query().Get("for") == "backup" {
 		return api.Errorf(api.Conflict, "%s", api.DescribePassive("makes no backups"))
 	}
@@ -166,6 +167,7 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 		return err
 	}
 
+	// To and Bound tell the node where pods of the namespace may connect to: by default, and at most.
 	w.Header().Set("Cache-Control", "no-store")
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(api.BackupAccess{
 		Repository: source.location,

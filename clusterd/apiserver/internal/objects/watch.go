@@ -164,6 +164,8 @@ func sendEvents(to *httpapi.BoundedWriter, events []state.Event, encode encoder,
 func writeEvents(out *bufio.Writer, events []state.Event, encode encoder) {
 	for _, event := range events {
 		line := out.AvailableBuffer()
+
+		// In the stream of a node, a line starts with {"topic":"NAME", so that a reader can skip it without decoding.
 		if event.Selector != nil && event.Selector.NodeTopic != "" {
 			line = append(line, nodestream.TopicPrefix...)
 			line = append(line, event.Selector.NodeTopic...)

@@ -162,6 +162,7 @@ func (h *Handler) commit(
 
 	response.Revision = revision
 
+	// A retry with a known idempotency key gets the result of the first request.
 	if request.IsRepeated() {
 		response, err = request.Result(r.Context())
 		if err != nil {
@@ -170,7 +171,10 @@ func (h *Handler) commit(
 	}
 
 	body := response.Object.Body
-	if response.Object.Meta.Revision == 0 { // it was staged, and the cache shares it by now: change only a copy
+
+	// An object that this transaction has staged has no revision yet. The cache shares it by now, so only a copy may be
+	// changed.
+	if response.Object.Meta.Revision == 0 {
 		written := response.Object.Copy()
 		written.Meta.Revision = response.Revision
 		body = written.Encode()
@@ -221,6 +225,7 @@ func (h *Handler) serveStatus(w http.ResponseWriter, r *httpapi.Request, part st
 
 // parseClaim returns the claim in a query parameter, or nil without the parameter. An empty
 // parameter means an object without a claim.
+// A claim identifies the resource that manages an object, such as a resource in a Terraform state.
 func parseClaim(r *httpapi.Request, param string) *api.Claim {
 	if !r.URL.Query().Has(param) {
 		return nil

@@ -37,13 +37,15 @@ func observe(records []record, report explain.Report, createdAt func(api.Ref) ti
 	latest := map[explain.Topic]int{}
 
 	for i, r := range slices.Backward(records) {
-		if !r.Problem.Since.Before(createdAt(r.Problem.Object)) { // or it is of an earlier object with this name
+		// A record that began before its object was created belongs to an earlier object with this name.
+		if !r.Problem.Since.Before(createdAt(r.Problem.Object)) {
 			latest[explain.TopicOf(r.Problem)] = i
 		}
 	}
 
 	isPresent := map[int]bool{}
 
+	// Covered has the problems of apps that wait for a node which has a problem itself.
 	for _, p := range slices.Concat(report.Problems, report.Covered) {
 		p.Detail = diff.Shorten(p.Detail, maxDetail)
 		topic := explain.TopicOf(p)
@@ -57,7 +59,7 @@ func observe(records []record, report explain.Report, createdAt func(api.Ref) ti
 		if isKnown && now.Sub(earliest) < reopenWithin {
 			records[i] = continueRecord(records[i], p)
 		} else {
-			// The start may come from the clock of a node.
+			// The start may come from the clock of a node, so keep it between earliest and now.
 			p.Since = later(earlier(cmp.Or(p.Since, now), now), earliest)
 			i = len(records)
 			records = append(records, record{RecordedProblem: api.RecordedProblem{Problem: p, Count: 1}})

@@ -84,7 +84,7 @@ func (m *Manager) respondWithKeys(w http.ResponseWriter, r *httpapi.Request, out
 	out.Identity = set.Identity.Published(time.Now()).Describe()
 
 	next := planGossip(set, members)
-	if next.keys == nil {
+	if next.keys == nil { // no rotation of gossip keys is in progress
 		next = planAuthorities(set, members)
 	}
 
@@ -143,7 +143,8 @@ func (m *Manager) addAuthority(_ *state.Snapshot, set *keys.Set) (*keys.Set, err
 	return set.AddAuthority(m.Server)
 }
 
-// rotateMemberKeys updates the shared keys of members. Errors of update become conflicts.
+// rotateMemberKeys updates the keys that all members, the servers and nodes, must have: gossip keys and certificate
+// authorities. Errors of update become conflicts.
 func (m *Manager) rotateMemberKeys(
 	r *httpapi.Request, update func(*state.Snapshot, *keys.Set) (*keys.Set, error),
 ) error {
@@ -160,8 +161,8 @@ func (m *Manager) rotateMemberKeys(
 	return err
 }
 
-// removeOldAuthorities removes all authorities except the newest one. All members need a
-// certificate of that one first, because the others would reject them.
+// removeOldAuthorities removes all authorities except the newest one. Each member first needs a certificate of the
+// newest one. Otherwise the other members would reject it.
 func (m *Manager) removeOldAuthorities(snap *state.Snapshot, set *keys.Set) (*keys.Set, error) {
 	members, err := m.listMembers(snap)
 	if err != nil {

@@ -68,6 +68,7 @@ func KeyIDs(set *keys.Set) (ids api.KeyIDs, err error) {
 }
 
 // planGossip returns the next step of a rotation of the gossip key.
+// In set.Gossip and in the IDs that a member reports, the last key encrypts, and all keys decrypt.
 func planGossip(set *keys.Set, members []member) (s step) {
 	switch current := pki.KeyIDs(set.Gossip[len(set.Gossip)-1:]); {
 	case set.NextGossip != nil:
@@ -91,6 +92,7 @@ func planAuthorities(set *keys.Set, members []member) (s step) {
 		return s
 	}
 
+	// The newest authority comes first here. The first ID that a member reports is the one that signed its certificate.
 	newest, _, _ := strings.Cut(pki.AuthorityIDs(ca.PEM()), ",")
 	s.keys = set.RemoveOldAuthorities()
 	s.action = "trust only the authority " + newest + ": run clusterd keys rotate authorities --forget"

@@ -234,6 +234,7 @@ func (c *Cache) apply(building *Snapshot, batch store.Batch) {
 	for _, event := range batch.Events {
 		var old, next *Object
 		if !event.Deleted {
+			// A pod that this server has just written need not be decoded again.
 			next = c.ownWrites.take(event.Entry)
 			if next == nil {
 				next = c.decode(event.Entry)

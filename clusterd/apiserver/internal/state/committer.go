@@ -14,6 +14,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A plan is a function that reads a snapshot and stages writes; it may run several times. Commit hands it to Run as a
+// proposal. An empty result means that nothing was written, and makes Commit repeat the plan on the newest state. After
+// repeated conflicts a server reserves the keys, and other servers postpone their writes to them for a moment.
+
 // Committer commits the writes of a server in groups. One goroutine takes all writes
 // that wait, plans each on the state that the previous ones leave, and commits them
 // in one transaction. So the writes of one server do not conflict with each other,
@@ -274,6 +278,8 @@ func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
 
 	// A conflict fails the whole group, so writes of keys that had one lately stay apart from the others.
 	isContested := c.contested.includesAny(t.reads)
+
+	// A write also waits if a member changes the same object, or if the transaction would get too large.
 	needsOtherGroup := len(g.members) > 0 && (isContested != g.isContested || g.hidesChange(t) || g.exceeds(t))
 	if needsOtherGroup || g.writesReserved(t) {
 		return true

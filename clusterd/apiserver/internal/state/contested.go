@@ -8,9 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
-// contestedKeys are the keys that caused conflicts with other servers a short time ago.
-// Writes that read them form groups of their own, because a conflict refuses the whole
-// group: the other writes would have to wait for the next one.
+// contestedKeys are the store keys that caused conflicts with other servers a short time ago. The Committer commits a
+// group of writes in one transaction, so one conflict makes all of them wait for another attempt. Writes that read a
+// contested key therefore form groups of their own.
 type contestedKeys struct {
 	mu      sync.Mutex
 	expires map[string]time.Time // by key; nil if no key is contested

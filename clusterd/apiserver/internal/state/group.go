@@ -8,6 +8,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
+// Concurrent requests share one transaction of the store. Each request is a proposal, whose plan function reads keys
+// and stages writes in a Txn. A plan sees the writes of the members that joined the group before it. A conflict fails
+// the whole group, so proposals that read contested keys, which have had conflicts lately, stay apart from the others.
+
 // group holds the writes that one transaction commits, and the state of the cluster
 // that they were planned on.
 type group struct {

@@ -19,9 +19,12 @@ const Root = "/c/"
 
 // Keys that hold no objects.
 const (
+	// AllocPrefix starts the keys that reserve unique values, such as virtual IPs, node ports and subnets.
 	AllocPrefix = Root + ".alloc/"
+	// GuardPrefix starts the keys that transactions write only to conflict with each other, which serializes them.
 	GuardPrefix = Root + ".guard/"
-	FenceKey    = Root + ".fence"
+	// FenceKey is written by each new leader. Its revision is the fencing token of that leader's writes.
+	FenceKey = Root + ".fence"
 	// internalPrefix is the prefix of all keys that hold no objects.
 	internalPrefix = Root + "."
 )
@@ -142,7 +145,8 @@ func SameJSON(a, b json.RawMessage) bool {
 		return true
 	}
 
-	// Most values differ. Decoding them would be the largest part of a write, and all other writes wait for it.
+	// Most values differ, which a hash shows cheaply. Decoding them would be the slowest part of a write, and all other
+	// writes wait meanwhile.
 	sumA, errA := sumTokens(a)
 	sumB, errB := sumTokens(b)
 

@@ -72,7 +72,8 @@ func selectStatusForNodes(object api.Any) any {
 type replay struct {
 	mu sync.Mutex // one replay serves all nodes that wait for it
 
-	// After a failure, the other nodes list at once, instead of trying the same in turn.
+	// The start revision and the time of the last failed replay. For HistoryTime, nodes that ask for this revision or
+	// an older one list at once, instead of repeating the failure in turn.
 	failedFrom int64
 	failedAt   time.Time
 }
@@ -82,6 +83,7 @@ const replayTimeout = 10 * time.Second
 
 // WatchForNode is Watch for the stream of a node. It reads the changes that the cache lacks from the history of the
 // store, so that a restart of a server does not make all nodes list at once.
+// It returns false if the changes after the revision from are not available. The node must then list again.
 func (c *Cache) WatchForNode(ctx context.Context, node string, from int64) (*Watcher, bool) {
 	selectors := SelectForNode(node)
 	if w, ok := c.broadcaster.watch(selectors, from); ok {
@@ -98,7 +100,7 @@ func (c *Cache) WatchForNode(ctx context.Context, node string, from int64) (*Wat
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), replayTimeout) // other nodes wait, too
 	defer cancel()
 
-	// The history may lose its oldest changes during a replay, so there can be several.
+	// The history may drop its oldest changes during a replay. That leaves a gap, which needs another replay.
 	for {
 		if w, ok := c.broadcaster.watch(selectors, from); ok {
 			return w, true
@@ -166,6 +168,7 @@ func (c *Cache) readObjects(ctx context.Context, events []store.Event, revision 
 
 	for _, key := range slices.Collect(maps.Keys(objects)) {
 		reads.Go(func() error {
+			// This reads one key at a past revision. If it did not exist then, the prefix may match a longer key.
 			page, err := c.store.List(ctx, store.Range{Prefix: key, Limit: 1, Revision: revision})
 			if err != nil || len(page.Entries) == 0 || page.Entries[0].Key != key {
 				return err

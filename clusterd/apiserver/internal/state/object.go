@@ -20,6 +20,7 @@ type Load = api.Load
 // Object is the value of a key in the store. It is immutable: change a Copy. Spec, effective
 // and status stay bytes as their writers sent them, so a server never drops a field that it
 // does not know.
+// Effective is the spec with its defaults.
 type Object struct {
 	Key   string
 	Kind  *Kind     // nil for keys that hold no object
@@ -102,7 +103,7 @@ func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 
 	o.setBody(stored)
 
-	// The controllers of a leader need all other kinds anyway, and any server may become the leader.
+	// Decode all kinds but events at once: the leader's controllers need them, and any server may become the leader.
 	if k != EventRings {
 		o.shared, _ = o.viewAfter(previous) // Derive and Shared report the error
 	}
@@ -122,6 +123,8 @@ func (o *Object) hasKind() bool { return o != nil && o.Kind != nil }
 // later version.
 func (o *Object) setBody(stored []byte) {
 	rest, hasHead := bytes.CutPrefix(stored, o.encodeHead(0))
+
+	// The inserted revision ends with a comma, which would be invalid JSON in an empty meta.
 	if hasHead && !bytes.HasPrefix(rest, []byte("}")) {
 		isShared := o.shareBody(slices.Concat(o.encodeHead(o.Meta.Revision), rest))
 		if isShared {
@@ -255,7 +258,7 @@ func (o *Object) deriveFromPod(pod *api.Pod) {
 // written.
 func (o *Object) Indexed(field string) string {
 	if i := slices.Index(o.Kind.Info.Indexes, field); i >= 0 && i < len(o.Index) {
-		return o.Index[i][strings.LastIndexByte(o.Index[i], 0)+1:]
+		return o.Index[i][strings.LastIndexByte(o.Index[i], 0)+1:] // the name is kind, field and value, joined by NUL
 	}
 
 	return ""

@@ -149,13 +149,13 @@ func (r *reservations) reserve(ctx context.Context, st store.Store, failed []sto
 	return revision
 }
 
-// release adds the deletion of this server's reservation to txn, if txn has contested
-// writes or the reservation has expired. The caller must call the returned function once
-// txn is committed.
+// release adds the deletion of this server's reservation to txn, if the reservation has expired or txn is contested. A
+// contested transaction reads keys that have lately had conflicts, so it is what the reservation was made for. The
+// caller must call the returned function once txn is committed.
 func (r *reservations) release(txn *store.Txn, isContested bool) (committed func()) {
 	own := r.getOwn()
 
-	// A transaction with MaxOps has no room for the deletion. A later one does it.
+	// The reservation stays while it is needed, or if txn has no room for the deletion. A later transaction deletes it.
 	isNeeded := !isContested && time.Now().Before(own.expires)
 	if own.keys == nil || isNeeded || len(txn.Then) >= store.MaxOps {
 		return func() {}

@@ -31,7 +31,7 @@ func PreviewsOf(template string) Term { return Term{field: "template", value: te
 // MovingTo selects the volumes whose move has a node as its target.
 func MovingTo(node string) Term { return Term{field: "target", value: node} }
 
-// WithHandle selects the volumes with a handle, of any driver.
+// WithHandle selects the volumes with a handle, which is the ID of a volume at its CSI driver. It covers all drivers.
 func WithHandle(handle string) Term { return Term{field: "handle", value: handle} }
 
 // WithAddress selects the nodes with a main address.
@@ -45,6 +45,7 @@ func Overlapping(hosts ...string) (terms []Term) {
 		own.value, own.isPrefix = strings.CutSuffix(own.value, "*")
 		terms = append(terms, own)
 
+		// Add the wildcards above the host: *.b.com and *.com for a.b.com.
 		for i := range len(host) {
 			if host[i] == '.' {
 				terms = append(terms, newHostTerm("*"+host[i:]))

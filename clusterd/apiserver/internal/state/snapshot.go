@@ -19,7 +19,9 @@ type Snapshot struct {
 	loads    ordered.Set[NodeLoad]
 	scanned  *atomic.Int64 // see CountScanned
 
-	cloning sync.Mutex // cloning a tree writes to it, and plans clone the snapshot that the committer has, too
+	// cloning serializes freeze, because cloning a tree writes to it. Dry runs for plans may clone the same snapshot as
+	// the goroutine that commits writes.
+	cloning sync.Mutex
 }
 
 // indexEntry refers from a value of an indexed field to one object that has it.
@@ -158,6 +160,8 @@ func (s *Snapshot) remove(key string) (old *Object) {
 }
 
 // reindex replaces old by o in the indexes and in the loads of nodes. Both may be nil.
+// An object has the names of its index entries in two lists. Index has one for each indexed field of its kind, or ""
+// for none. terms has one for each Term that selects the object.
 func (s *Snapshot) reindex(old, o *Object) {
 	if old != nil {
 		for i, name := range old.Index {

@@ -14,7 +14,7 @@ import (
 // How long LatestOrLast waits for the store.
 const (
 	firstPatience = 5 * time.Second        // longer than an election
-	laterPatience = 250 * time.Millisecond // if the store has not answered since
+	laterPatience = 250 * time.Millisecond // after a timeout, until the store answers again
 	staleRetry    = 100 * time.Millisecond
 )
 

@@ -9,6 +9,9 @@ import (
 
 // Txn is a transaction that is being planned. It reads the state of the cluster, and stages
 // changes. It commits only if no object that it has read has changed in between.
+//
+// The plan is the function that fills a Txn. Several of them are planned one after another as a group, which one
+// transaction of the store commits. Each sees the writes of the earlier members of its group.
 type Txn struct {
 	By     Caller
 	Now    time.Time

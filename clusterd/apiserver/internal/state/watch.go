@@ -20,8 +20,9 @@ const (
 	HistoryTime = 75 * time.Second
 	// defaultPending is how many changes may wait for one slow client.
 	defaultPending = 4096
-	// BookmarkIntervals is the number of intervals after which each watch gets a bookmark, even
-	// if nothing has changed.
+	// BookmarkIntervals is the number of intervals after which each watch gets a bookmark, even if nothing has changed.
+	// An interval is the time between two calls of scheduleBookmarks. A bookmark is an event that tells the client up
+	// to which revision it has all changes.
 	BookmarkIntervals = 6
 )
 
@@ -122,8 +123,8 @@ func (o *Object) IsWithin(namespaces []string) bool {
 	return slices.ContainsFunc(namespaces, func(entry string) bool { return api.MatchesNamespace(entry, namespace) })
 }
 
-// topic returns where the broadcaster finds a watcher with the selector: the name of its
-// kind, or of one value in an index.
+// topic returns the key under which the broadcaster finds a watcher with the selector: the name of its kind, or of one
+// value in an index. It is not the same as NodeTopic.
 func (s *Selector) topic() string {
 	if len(s.Fields) > 0 {
 		field := slices.Sorted(maps.Keys(s.Fields))[0]
@@ -172,7 +173,7 @@ type Watcher struct {
 	intervals        int   // number of intervals since the last bookmark
 }
 
-// watch registers a watcher, see Cache.Watch.
+// watch registers a watcher for the changes after the revision from. It returns false if the history lacks some.
 func (b *broadcaster) watch(selectors []Selector, from int64) (*Watcher, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -248,7 +249,8 @@ func (b *broadcaster) prependHistory(from, until int64, changes []change) {
 	b.oldest = from
 	b.history = append(changes, b.listAfter(until)...)
 
-	// More nodes are about to ask for them, and expireHistory needs times that do not fall.
+	// The added changes count as new, because more nodes are about to ask for them. The later changes get the same
+	// time, because expireHistory needs the history sorted by time.
 	now := time.Now()
 	for i := range b.history {
 		b.history[i].published = now

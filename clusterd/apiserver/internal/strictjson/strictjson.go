@@ -66,7 +66,7 @@ func HasMoreTokens(raw []byte, n int) bool {
 		return false
 	}
 
-	// The decoder is lenient, or a repeated name would end the count and hide the tokens after it.
+	// The decoder is lenient. Otherwise a repeated name would end the count and hide the tokens after it.
 	dec := jsontext.NewDecoder(
 		bytes.NewBuffer(raw),
 		jsontext.AllowDuplicateNames(true),

@@ -19,7 +19,8 @@ const (
 	pollInterval   = time.Second
 )
 
-// Attempt has the records of one attempt of an order. It belongs to one goroutine.
+// Attempt has the TXT records for one attempt at an ACME order (a request for a certificate). Call Prepare and Publish
+// for each host, then AwaitPropagation, and finally Close. It belongs to one goroutine.
 type Attempt struct {
 	solver    *Solver
 	settings  api.ACME
@@ -29,7 +30,7 @@ type Attempt struct {
 	records   map[string]routecert.DNSRecord // by host
 	published []string                       // hosts
 	lagging   map[string][]string            // by host: name servers that did not get its record in time
-	timeouts  map[string]error               // by zone: a change that has taken updateTimeout
+	timeouts  map[string]error               // by zone: the error of a change that has taken updateTimeout
 }
 
 // Begin starts an attempt for a route of a namespace. The caller must call Close.
@@ -103,7 +104,7 @@ func (a *Attempt) findZone(name, domain string) (found api.ACMEZone, ok bool) {
 	return found, found.Zone != ""
 }
 
-// followCNAMEs returns the name at which the authority ends when it resolves start.
+// followCNAMEs returns the name at which the certificate authority ends when it resolves start.
 func (a *Attempt) followCNAMEs(ctx context.Context, start, domain string) (string, error) {
 	name := start
 	for range maxCNAMEs {
@@ -134,6 +135,8 @@ func (a *Attempt) followCNAMEs(ctx context.Context, start, domain string) (strin
 func (a *Attempt) checkTarget(ctx context.Context, start, name, domain string) error {
 	own := a.settings.DNS[domain].Zone
 	zone, isWritable := a.findZone(name, domain)
+
+	// If acme.dns gives the domain a zone that does not contain it, that zone is the intended target of its CNAMEs.
 	isZoneForChallenges := zone.Zone == own && !api.IsInDomain(domain, own)
 
 	switch {

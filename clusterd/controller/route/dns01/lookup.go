@@ -169,7 +169,8 @@ func (l *lookup) listNameServers(ctx context.Context, zone api.ACMEZone) (server
 	case len(l.nameServers[zone.Zone]) > 0:
 		return l.nameServers[zone.Zone], nil
 	case zone.Server != "":
-		// With split DNS it knows better than a resolver. If it does not answer, the update says so.
+		// With split DNS, the configured server knows the zone's name servers better than a resolver. An error is
+		// ignored here, because the update of the record goes to the same server and reports it.
 		servers, _ = l.query(ctx, zone.Server, zone.Zone, dns.TypeNS)
 		servers = append([]string{zone.Server}, servers...)
 	default:
@@ -241,8 +242,8 @@ func (l *lookup) findCNAME(ctx context.Context, zone api.ACMEZone, name string) 
 	return cmp.Or(targets...), err
 }
 
-// listLagging returns the name servers that do not have a record. Those that keep failing do not count, because the
-// authority would ask another one, too, unless no server is left.
+// listLagging returns the name servers that do not have a record. It ignores those that keep failing, because the
+// certificate authority would ask another one, too. If all of them keep failing, it returns all.
 func (l *lookup) listLagging(ctx context.Context, record routecert.DNSRecord) (lagging []string, err error) {
 	answers, err := l.queryAll(ctx, record.Zone, record.Name, dns.TypeTXT)
 	if err != nil {

@@ -172,7 +172,8 @@ func (p libdnsProvider) remove(ctx context.Context, record routecert.DNSRecord) 
 		return err
 	}
 
-	// The client of Cloudflare takes a failed search for a missing record.
+	// Nothing was deleted. Cloudflare's client also reports that if its search for the record has failed, so check that
+	// the record is really gone.
 	exists, err := p.has(ctx, record)
 	if exists {
 		return errors.New("the zone still has it")

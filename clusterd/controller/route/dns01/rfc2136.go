@@ -20,7 +20,8 @@ const tsigFudge = 300
 // rfc2136 sends dynamic updates that are signed with a TSIG key.
 type rfc2136 struct{ keyName, algorithm, secret string }
 
-// newRFC2136 checks the form of the key. Its errors quote no value, because the values may be swapped.
+// newRFC2136 checks the form of the key. Its errors quote no value, because the user may have put the secret into the
+// wrong field.
 func newRFC2136(c credentials) (provider, error) {
 	p := rfc2136{
 		keyName:   dns.CanonicalName(c["key_name"]),

@@ -5,6 +5,7 @@ import (
 )
 
 // setNeeds sets the capabilities that the node must have.
+// They become part of the key, because pods with equal keys are treated alike.
 func (r *request) setNeeds(needs []api.NodeCapability) {
 	r.needs = needs
 	for _, c := range needs {
@@ -45,7 +46,8 @@ func (q *query) listIncapable() (nodes []int) {
 	return nodes
 }
 
-// findBlockingCapability returns a capability if only its lack keeps a class from having any candidate, or "".
+// findBlockingCapability returns a capability if only its lack keeps a class from having any candidate, or "". A class
+// is the pods with equal requests. Its candidates are the nodes that fit them, regardless of the load.
 func (s *State) findBlockingCapability(c *class) api.NodeCapability {
 	// A capable node that is merely not ready makes this a wait, and not a lack.
 	if len(c.candidates) > 0 || c.awaitsNode {

@@ -21,6 +21,8 @@ const (
 
 // constraint limits the number of certain pods in the domain of a node. All placement rules about other pods
 // are constraints. Building those of a request takes time for each domain, checking a node one comparison.
+// A domain is the set of nodes with the same value of a label, such as one zone. A node is allowed if its domain has
+// from low to high such pods. domainOf is -1 for a node without the label.
 type constraint struct {
 	domainOf     []int32 // by node
 	pods         []int32 // by domain; nil if there are none
@@ -58,12 +60,13 @@ func allowsAll(constraints []constraint, i int) bool {
 	return true
 }
 
-// updateConstraints returns the constraints of a class for the current pods.
-// It reuses the memory of the previous result. A constraint without low and high allows no such pod in the domain.
+// updateConstraints returns the constraints of a class, which stands for pods with equal requests, given the pods that
+// are placed now. It reuses the memory of the previous result.
 func (s *State) updateConstraints(c *class) []constraint {
 	r := c.request
 	list := c.constraints[:0]
 
+	// key selects the pods that are counted. A constraint that leaves low and high at 0 allows none of them.
 	add := func(x constraint, key string) {
 		x.domainOf = s.domainsOf(x.domain).of
 		x.pods = s.countPerDomain(key, x.domain)

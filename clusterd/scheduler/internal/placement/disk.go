@@ -23,7 +23,8 @@ var diskFilter = filter{
 	},
 }
 
-// sumNewVolumes returns the bytes of the pod's volumes that get their node with it.
+// sumNewVolumes returns the bytes of the pod's volumes that have no node yet, and so will be created on the pod's node.
+// CSI volumes do not count.
 func (q *query) sumNewVolumes() (bytes int64) {
 	for _, m := range q.mounts {
 		if v := q.volumes[m.Name]; v != nil && v.dataNode() == "" && !v.hasDriver() {
@@ -54,6 +55,7 @@ func (s *State) sumPromisedDisk() map[string]int64 {
 		case v.hasDriver():
 		case !st.Data.HasExisted():
 			promised[v.dataNode()] += api.VolumeDiskBytes(v.object)
+		// The target of a move has not reported its copy yet.
 		case st.Move.IsUnderway() && st.CurrentCopy().Phase == "":
 			promised[st.Move.To] += api.VolumeDiskBytes(v.object)
 		}

@@ -53,7 +53,7 @@ func (s *State) newQuery(c *class) *query {
 	return &query{State: s, request: c.request, constraints: s.updateConstraints(c)}
 }
 
-// filter refuses nodes for one reason.
+// filter refuses nodes for one reason. Throughout this file, a node is given as its index i in State.nodes.
 type filter struct {
 	dependsOnLoad bool    // the result changes when pods start or end
 	waitsFor      Changes // after which a refused pod may fit
@@ -229,6 +229,8 @@ func (s *State) wouldFitAlone(c *class, i int) bool {
 	}
 
 	return !slices.ContainsFunc(c.constraints, func(x constraint) bool {
+		// Removing pods helps neither if the constraint requires a minimum of pods (low), nor if the node lacks the
+		// label by which the constraint groups nodes.
 		lacksPods := x.low > 0 && !x.allows(i)
 		lacksLabel := x.domainOf[i] < 0 && !x.allowsOthers
 
@@ -242,8 +244,8 @@ type Refusal struct {
 	Message string // with their number, such as "2 are cordoned"
 }
 
-// explain returns why a class fits no node, and the changes that may help. Reasons that users can change come
-// first.
+// explain returns why a class fits no node, and the changes that may help. Reasons that users can change come first. A
+// class stands for pods with equal requests.
 func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 	q := s.newQuery(c)
 

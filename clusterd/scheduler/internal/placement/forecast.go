@@ -132,7 +132,8 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 // explainStall returns why a rollout gets no node for a pod that it needs before an old one may stop, or "".
 // mustKeep is the number of pods that stay ready, and wanted that of all new ones.
 func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep, wanted int) string {
-	// The controller stops pods in the order of their names.
+	// The controller stops pods in the order of their names. So the last mustKeep ready ones stay, and the room of all
+	// others counts as free.
 	pods := slices.SortedFunc(maps.Values(existing), func(a, b *api.Pod) int {
 		return strings.Compare(b.Meta.Name, a.Meta.Name)
 	})
@@ -156,6 +157,7 @@ func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep,
 
 		node := s.chooseNode(c)
 		if node < 0 {
+			// No node has room. The pod may still start by borrowing what is reserved for an old pod, its lender.
 			lender, hint := s.findLender(c)
 			if lender == nil && n > 0 {
 				return c.message + hint + ". Add the replicas in an apply of their own, or lower update.min_available"
@@ -176,7 +178,8 @@ func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep,
 	return ""
 }
 
-// countFitting returns how many pods of a class fit together, up to limit. It places them, and removes them again.
+// countFitting returns how many pods of a class fit together, up to limit. It places them, and removes them again. A
+// class stands for pods with equal requests.
 func (s *State) countFitting(c *class, limit int) int {
 	var placed []string
 	for len(placed) < limit {

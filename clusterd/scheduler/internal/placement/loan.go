@@ -8,10 +8,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// A replacement that fits no node may borrow the reservation of a pod that it replaces. The two then reserve as much
-// as the larger one. So whichever ends first, the other has its room, and no third pod can take it. See decision 17.
+// In a rollout, a new pod that fits no node may borrow the reservation of an old pod of its app, the lender. Together
+// they reserve as much as the larger one. So whichever ends first, the other has its room, and no third pod can take
+// it. See decision 17. A class is a group of pending pods with equal requests.
 
-// overlap returns what two pods have in common if one borrows from the other. Each still needs its own place.
+// overlap returns the CPU and memory that a borrower shares with its lender. Both count towards the node's pod limit.
 func (r *resources) overlap(other *resources) resources {
 	shared := r.toLoad().Overlap(other.toLoad())
 	return resources{resourceCPU: shared.CPU, resourceMemory: shared.Memory}
@@ -69,7 +70,7 @@ func (s *State) computeFreed(p placement, isGone map[string]bool) resources {
 	return freed
 }
 
-// listLenders returns the pods from which those of a class may borrow, by name.
+// listLenders returns the pods from which those of a class may borrow, sorted by name.
 func (s *State) listLenders(c *class) []placement {
 	if c.replaced == nil {
 		c.replaced = []placement{}
@@ -92,8 +93,8 @@ func (s *State) listLenders(c *class) []placement {
 	})
 }
 
-// findLender returns a pod beside which the next pod of a class fits if it borrows, or nil. If there is none, the hint
-// continues the message of the class.
+// findLender returns a pod beside which the next pod of a class fits if it borrows, or nil. With nil, hint is a suffix
+// for the message that tells why the pod is pending.
 func (s *State) findLender(c *class) (lender *api.Pod, hint string) {
 	lenders := s.listLenders(c)
 	constraints := s.updateConstraints(c)

@@ -8,7 +8,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// maxTargetRefusals is how many nodes that do not fit the message of a move names.
+// A move copies local volumes to another node, its target, and their pods follow. Nodes are identified by their index i
+// in State.nodes. A class has the request of a pod, with what the filters and scores have cached about it.
+
+// maxTargetRefusals is how many nodes the message names if none can be the target.
 const maxTargetRefusals = 3
 
 // reserveForMove keeps the resources for the pods of a volume free on the target of its move (sign +1), or releases
@@ -32,6 +35,8 @@ func (s *State) reserveForMove(v *api.Volume, sign int64) {
 // isOpen reports whether node i takes the pod. A drained node takes the pods of volumes that have yet to move.
 func (q *query) isOpen(i int) bool {
 	n := &q.nodes[i]
+
+	// closed is why the node takes no pods, or "". draining is set only if a drain is the sole reason.
 	if n.closed == "" || n.draining == nil || len(q.mounts) == 0 {
 		return n.closed == ""
 	}
@@ -68,8 +73,9 @@ func (s *State) FindMoveTarget(
 
 	classes := make([]*class, len(pods))
 	for k, pod := range pods {
+		// Drop what ties the pod to its present node. CSI volumes stay, because the target must reach them.
 		r := newRequest(pod)
-		r.mounts = slices.DeleteFunc(r.mounts, s.isLocalVolume) // the target must reach the others
+		r.mounts = slices.DeleteFunc(r.mounts, s.isLocalVolume)
 		r.target = ""
 		classes[k] = s.newClass(r)
 	}
@@ -158,7 +164,8 @@ func (s *State) tryPods(classes []*class, i int) (refusal string) {
 }
 
 // checkDiskForMove returns why the disk of node i has no room for volumes, or "". The target of an earlier attempt
-// may have allocated their files already, so it decides for itself.
+// may have allocated their files already, so it decides for itself. promised has, by node, the bytes of volumes that
+// are assigned to it but not allocated yet.
 func (s *State) checkDiskForMove(volumes []*api.Volume, i int, promised map[string]int64) string {
 	n := &s.nodes[i]
 

@@ -10,6 +10,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A pod gets a node in one of three ways, which are tried in this order: it fits, it preempts pods of a lower priority,
+// or it borrows the reservation of the pod that it replaces (its lender). Nodes are indexes into State.nodes. The type
+// Candidate is a pod, whereas the candidates of a class are nodes.
+
 // Candidate is a pod that needs a node.
 type Candidate struct {
 	Pod *api.Pod
@@ -133,6 +137,8 @@ type class struct {
 func (s *State) newClass(r *request) *class {
 	c := &class{request: r, boundTo: s.findDataNode(r), groups: s.groupNodes(r)}
 	q := &query{State: s, request: r}
+
+	// Followers are the apps that will have to run on the same node, because they share a volume with the request.
 	followers := s.sumFollowers(r)
 	hasScores := len(r.prefer)+len(r.hostDirs) > 0 || r.lastNode != "" || s.failures[r.revision] != nil ||
 		followers != nil
@@ -226,8 +232,8 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 			}
 		}
 
-		// A pod with local data has capacity reserved on its node (room.go). So it may fit although the last pod of its
-		// class did not.
+		// A pod with local data has a room: capacity that is reserved for it on its node (room.go). So it may fit
+		// although the last pod of its class did not.
 		hasRoom := rooms.releaseFor(pod.Pod)
 		c.isFull = c.isFull && !hasRoom
 

@@ -9,11 +9,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A plan is one pass of the scheduler over the pending pods. A class has what pods with equal requests share in it. A
+// pod is first only planned on a node, and is bound once the API has stored that node. Only bound pods are preempted.
+// Nodes are indexes into State.nodes.
+
 // Allowance returns how many of the ready pods of an app, namespace/name, may be preempted now. If it is nil, all
 // may be.
 type Allowance func(app string, ready int) int
 
-// CountPreemptible returns the Allowance of an app, which may be nil.
+// CountPreemptible returns how many of the ready pods of an app may be preempted now. For a nil app, all may be.
 func CountPreemptible(a *api.App, ready int) int {
 	if a == nil {
 		return ready
@@ -63,7 +67,7 @@ func (o option) compare(x option) int {
 // pods, then those with the lowest priorities, and then pods that can run elsewhere. A pod that was nominated before
 // keeps its node while pods are leaving it.
 func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []*api.Pod) {
-	// Opening a console must not stop another workload.
+	// A one-off pod, such as an interactive console, must not stop another workload.
 	if pod.Pod.Spec.OneOff != nil || !p.hasLowerPriority(c.request.priority) {
 		return "", nil
 	}
@@ -75,7 +79,8 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 		return "", nil
 	}
 
-	// A release that can borrow must not take another app down for its few seconds with an additional pod.
+	// A new pod of a rollout may be able to share the reservation of an old pod of its app, the lender. It then must
+	// not take another app below min_available for the few seconds in which both pods run.
 	if best.violations > 0 && pod.Pod.Spec.MayBorrow {
 		if lender, _ := p.findLender(c); lender != nil {
 			return "", nil
@@ -114,6 +119,7 @@ func (p *preemption) chooseOption(c *class, nominated string) (best option, isFo
 			continue
 		}
 
+		// The pods that are already leaving the nominated node free enough, so the pod keeps waiting there.
 		if p.nodes[i].name == nominated && len(o.pods) == 0 {
 			return o, true
 		}

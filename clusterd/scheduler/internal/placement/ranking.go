@@ -2,6 +2,11 @@ package placement
 
 import "math"
 
+// A class stands for pods with equal requests, and its candidates are the nodes that may fit them. Below, i is an index
+// into State.nodes, and k one into class.candidates. A group has the nodes with the same value of the spread label,
+// such as one zone. They share one penalty, so a search compares only the best node of each group, which a tournament
+// tree keeps ready.
+
 // ranking keeps the scores of a class's candidates between the searches. After the load of a node has changed,
 // only the score of that node is computed again.
 type ranking struct {

@@ -10,6 +10,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// Nodes are indexes into State.nodes. A domain is the set of nodes with one value of a label, such as a zone. The load
+// of a node is the requested percentage of its fullest resource.
+
 // minImprovement is by how many percentage points the load of the new node must stay below that of the old one, so
 // that pods do not move back and forth.
 const minImprovement = 10
@@ -90,7 +93,7 @@ func PlanRebalance(s *State, mayMove func(*api.Pod) bool, limit int) (plan Moves
 type rebalance struct {
 	*State
 	movable map[int][]*api.Pod // by node, see listMovable
-	// required has the labels in whose domains other apps have an affinity for an app, by that app.
+	// required has, for each app, the labels (such as the zone) by which other apps must run near it.
 	required map[string][]string
 }
 
@@ -151,7 +154,7 @@ func isMovable(pod *api.Pod) bool {
 	return isReplica && pod.Status.Ready && !pod.Meta.IsDeleting() && pod.Spec.WritesHost() == ""
 }
 
-// listRequired returns the labels in whose domains other apps have an affinity for an app, by that app.
+// listRequired returns, for each app, the node labels by which other apps have an affinity for it.
 func listRequired(s *State) map[string][]string {
 	required := map[string][]string{}
 	for _, p := range s.placed {
@@ -233,6 +236,7 @@ func (r *rebalance) findTargets(from int, isCandidate func(placement) bool) iter
 }
 
 // isCrowded reports whether a pod shares its node or domain with others of its revision.
+// A pod also counts as crowded if its node lacks the label that it should spread over.
 func (r *rebalance) isCrowded(p placement) bool {
 	if r.counts[p.revision].onNode[p.node] > 1 {
 		return true
@@ -328,8 +332,8 @@ func (r *rebalance) listFullest() (nodes []int) {
 	return nodes
 }
 
-// loadOf returns the highest percentage of a scored resource that is requested on a node, and that resource. It adds a
-// request (sign +1), or removes one (-1).
+// loadOf returns the highest percentage of a scored resource that is requested on a node, and that resource. It counts
+// as if a request were added (sign +1) or removed (-1). With a nil request, it returns the current load.
 func (r *rebalance) loadOf(i int, request *resources, sign int64) (percent, resource int) {
 	percent = -1
 	for k := range numScored {

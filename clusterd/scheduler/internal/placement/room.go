@@ -8,8 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// A pod with local data can run on only one node. Its room there belongs to its ordinal, so no other pod gets it
-// between a stop and the next start. The only pod of an app that is not stateful counts as ordinal 0.
+// A pod with local data can run on only one node. Its room is the capacity that it needs there. The room belongs to its
+// ordinal (its index in the app, as in a StatefulSet), so no other pod gets it between a stop and the next start. A
+// member is a pod of a stateful app. The only pod of an app that is not stateful counts as ordinal 0.
 
 // ordinal identifies the successive pods that have the same data.
 type ordinal struct {
@@ -21,9 +22,10 @@ func ordinalOf(pod *api.Pod) ordinal { return ordinal{OwnerOf(pod), api.Deref(po
 
 // room is what an ordinal needs on the node of its data.
 type room struct {
-	request  *request // of its last pod, so that a change which does not fit takes nothing from other ordinals
-	hadPod   bool     // otherwise request is that of the app
-	volumes  []string // named namespace/name
+	request *request // of its last pod, so that a change which does not fit takes nothing from other ordinals
+	hadPod  bool     // otherwise request is that of the app
+	volumes []string // named namespace/name
+	// hostNode is the node that has the host directories of this ordinal, or "".
 	hostNode string
 	// memberHosts has the nodes with the host directories of all ordinals, also of those beyond the replicas.
 	memberHosts []string
@@ -183,7 +185,8 @@ func (s *State) reserveRooms() reservations {
 	slices.SortFunc(unused, compare)
 
 	// Ordinals that have had a pod come first, so that a new one cannot displace them (decision 103). Rooms that do not
-	// fit get what is left. Two ordinals that each held a part would block each other.
+	// fit come last, and get what is left. If they took their part earlier, they could keep another room from fitting,
+	// and neither pod would start.
 	var tooLarge []ordinal
 
 	for _, o := range append(used, unused...) {

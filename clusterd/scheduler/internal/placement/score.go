@@ -7,7 +7,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// The score of a node is the sum of these terms. The highest score wins, and the first node among equals.
+// The score of a node is the sum of these terms. The highest score wins, and the first node among equals. A domain is
+// the set of nodes with the same value of the label over which an app is spread, such as one zone.
 //
 // The free resources count 0 to 200: twice the smaller free share of cpu and memory after the pod has started,
 // so that neither is used up alone. Each pod of the same revision on the node outweighs that. Preferred labels,
@@ -96,8 +97,9 @@ func (s *State) scoreStatic(r *request, i int) (score float32) {
 	return score - float32(min(s.failures[r.revision][i], maxScoredFailures))*penaltyFailure
 }
 
-// scoreRoom returns the bonus of node i for its room for the apps that would have to follow a pod. They may be nil.
-// If only a share of them fits, it gets half of that share.
+// scoreRoom returns the bonus of node i for having room for the followers: the apps that share a new volume with a pod,
+// and so must run on its node. followers may be nil. If only a share of them fits, the node gets half of that share of
+// the bonus.
 func (s *State) scoreRoom(followers *resources, i int) float32 {
 	if followers == nil {
 		return 0
@@ -117,12 +119,14 @@ func (s *State) scoreRoom(followers *resources, i int) float32 {
 }
 
 // findNode returns the best node for the next pod of a class, or -1 if it fits none.
+// A class stands for the pods with equal requests. Its candidates are the nodes that suit them, apart from the load.
 func (s *State) findNode(c *class) int {
 	constraints := s.updateConstraints(c)
 	penalties := s.updatePenalties(c)
 	s.updateRanking(c)
 
-	// Tournaments cost more than they save for one pod, or with a group for each node.
+	// findBest keeps a tournament tree of the scores for each domain. That costs more than a scan for the first pod, or
+	// if each node is its own domain. It also cannot check constraints.
 	c.searches++
 	if c.searches == 1 || c.groups.label == api.DomainNode || len(constraints) > 0 {
 		return c.findAllowed(penalties, constraints)
@@ -154,7 +158,8 @@ func (c *class) findAllowed(penalties []float64, constraints []constraint) int {
 	return best
 }
 
-// scorer computes scores of the candidates of a class, without the domain of the spread label.
+// scorer computes scores of the candidates of a class, without the penalty for the pods in their domain. Peers are the
+// pods that a pod is spread away from: those of its revision, or all those of a stateful app.
 type scorer struct {
 	*class
 	loads          []load

@@ -26,6 +26,8 @@ func (s *State) SetApp(previous, current *api.App) Changes {
 	return s.setRooms(previous, current)
 }
 
+// addDemand records what all pods of a workload need, under each volume that they mount by name. VolumeNames(0) leaves
+// out the volumes that each pod has for itself.
 func (s *State) addDemand(w Workload) {
 	for _, name := range w.template.VolumeNames(0) {
 		key := w.namespace + "/" + name
@@ -57,6 +59,7 @@ func (s *State) sumFollowers(r *request) *resources {
 	var byApp map[string]resources
 
 	for _, m := range r.mounts {
+		// Only a volume that is shared within one node, and has no node yet, makes other apps follow.
 		if v := s.volumes[m.Name]; v == nil || v.writers != api.WritersNode || v.dataNode() != "" {
 			continue
 		}

@@ -9,7 +9,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Simulator implements scenario.Simulator. Each call builds a State of its own, so it holds up no decision.
+// A simulation predicts which apps and jobs would lack pods after all drains and evictions. It leaves out the pods that
+// must leave their nodes, moves volumes, and schedules the missing pods. Then it checks whether each pod could be
+// replaced if it were lost. A member is a replica of a stateful app.
+
+// Simulator implements scenario.Simulator. Each call builds a State of its own, so it never blocks the scheduler.
 type Simulator struct{}
 
 // simulation is a cluster whose drains and evictions end at once.
@@ -21,15 +25,15 @@ type simulation struct {
 	replicas  []*replica
 }
 
-// replica is a slot of a workload during a simulation.
+// replica is the place of one pod of a workload (a scenario.Slot) during a simulation.
 type replica struct {
 	workload *scenario.Workload
-	next     *api.Pod
+	next     *api.Pod // the pod that its controller would create next
 	request  *request // of next
 	name     string   // of next
-	uid      string   // of its pod, which is not placed if the replica has none
+	uid      string   // of its pod; IsPlaced(uid) is false while it has none
 	isWanted bool     // it must have a pod all the time
-	problem  string   // why it has none
+	problem  string   // why it has no pod
 	// isStranded is true if a new pod would be refused, or its volume cannot move. problem has the cause.
 	isStranded bool
 }
@@ -38,7 +42,7 @@ type replica struct {
 func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
 	s := newSimulation(c)
 
-	// Pods with data have the fewest nodes to choose from.
+	// Volumes go first, because pods with data have the fewest nodes to choose from.
 	s.moveVolumes(c.Volumes)
 	s.schedule(s.replicas)
 
@@ -78,7 +82,10 @@ func newSimulation(c scenario.Cluster) *simulation {
 	for _, n := range c.Nodes {
 		s.nodeOf[n.Meta.Name] = n
 		s.SetNode(n)
-		s.nodes[s.index[n.Meta.Name]].draining = nil // after the deadline, it takes no pod that waits for a move
+
+		// A draining node still takes pods whose volumes wait to move away. Here the drain's deadline has passed, so
+		// that exception is off.
+		s.nodes[s.index[n.Meta.Name]].draining = nil
 	}
 
 	for _, v := range c.Volumes {
@@ -113,8 +120,9 @@ func newSimulation(c scenario.Cluster) *simulation {
 	return s
 }
 
-// isReplicaOf reports whether two running pods of an app take the same of their nodes. Members have their own volumes,
-// and the namespace may have lowered the priority in between.
+// isReplicaOf reports whether two running pods are replicas of one app that can share a request. Members, which have an
+// ordinal, cannot: each has its own volumes. The priority can differ within a revision, because the namespace may have
+// lowered it after the first pod was created.
 func isReplicaOf(pod, other *api.Pod) bool {
 	priorityOf := func(p *api.Pod) int { return api.Deref(api.Deref(p.Spec.Placement).Priority) }
 
@@ -131,7 +139,7 @@ func mayStay(pod *api.Pod, n *api.Node) bool {
 		return false
 	}
 
-	// Only the pods of per_node apps follow the labels.
+	// Only the pods of per_node apps, which have a Target, leave a node whose labels no longer match.
 	return pod.Spec.Target == "" || api.SelectsAll(api.Deref(pod.Spec.Placement).Require, n.Meta.Labels)
 }
 
@@ -170,13 +178,14 @@ func (s *simulation) addReplicas(w *scenario.Workload) {
 		r.uid = fmt.Sprint(w.Ref, "-", i)
 		vacant = append(vacant, r)
 
-		// The app controller lets no drained member join another one, if each had a node of its own.
+		// If each member had a node of its own, the app controller keeps a drained one off the nodes of the others. The
+		// simulation imitates that with one_per, unless the app sets it itself, or data binds the member to a node.
 		isDrained := slot.Current != nil && api.Deref(s.nodeOf[slot.Current.Spec.Node]).Effective.Drain != nil
 		isAlone := r.request.isMember && len(nodes) == len(w.Slots)
 
 		if isDrained && isAlone && r.request.onePer == "" && s.findDataNode(r.request) == "" {
 			r.request.onePer = api.DomainNode
-			r.request.key += " alone"
+			r.request.key += " alone" // requests with equal keys count as equal
 		}
 	}
 
@@ -239,6 +248,7 @@ func (p *preemption) explainNoReplacement(r *replica) string {
 
 	current, isPlaced := p.placed[r.uid]
 	if isPlaced {
+		// Free the resources of the current pod for the duration of this check.
 		p.count(current, -1)
 		defer p.count(current, +1)
 
@@ -247,6 +257,7 @@ func (p *preemption) explainNoReplacement(r *replica) string {
 		}
 	}
 
+	// The class has the candidates: the nodes that suit the request, whatever their load.
 	c := p.newClass(r.request)
 
 	// A per_node app wants no pod on a node that takes none, so it is broken only without any node.
@@ -265,7 +276,7 @@ func (p *preemption) explainNoReplacement(r *replica) string {
 	return c.message
 }
 
-// fitsNode reports whether a pod fits node i. Unlike a class, it usually looks at no other node.
+// fitsNode reports whether a pod fits node i. Unlike newClass, it usually looks at no other node.
 func (s *State) fitsNode(r *request, i int) bool {
 	c := &class{request: r}
 	if r.maxSkew > 0 {
@@ -274,5 +285,5 @@ func (s *State) fitsNode(r *request, i int) bool {
 
 	reason, _ := s.findVolumeProblem(r)
 
-	return reason == "" && s.newQuery(c).findRefusal(i) < 0
+	return reason == "" && s.newQuery(c).findRefusal(i) < 0 // -1: no filter refuses the node
 }

@@ -6,6 +6,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A spread distributes pods over domains. A domain is the nodes with the same value of a label, such as one zone. The
+// more peers of a pod a domain has, the lower its nodes score. An app that declares no label gets the default spread,
+// over zones.
+
 // maxScoredZones keeps the penalty of the default spread below what an app asks for, such as preferred labels.
 const maxScoredZones = 4
 
@@ -22,7 +26,7 @@ func (s *State) chooseSpread(r *request) string {
 // peers returns the key of the pods that a pod is spread away from.
 func (r *request) peers() string {
 	if r.isMember {
-		return r.app // members of other revisions keep their nodes
+		return r.app // in a stateful app, the pods of other revisions keep their nodes, so they count too
 	}
 
 	return r.revision
@@ -94,7 +98,8 @@ func (s *State) updatePenalties(c *class) []float64 {
 		return c.penalties
 	}
 
-	// Only the order of the zones counts. A difference of pods has no limit if a zone is full, or not preferred.
+	// The default spread uses the rank of a zone instead of its number of peers. The difference in peers grows without
+	// limit if a zone is full or not preferred, and would outweigh what the app asks for.
 	levels := append(make([]int32, 0, 8), c.peers...)
 	slices.Sort(levels)
 	levels = slices.Compact(levels)

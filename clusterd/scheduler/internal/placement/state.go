@@ -12,6 +12,7 @@
 // decision until the pod has ended. Equal states and pods lead to equal decisions. A pod that fits no node
 // gets a message that counts nodes per reason. Only pods of a lower priority are preempted. A pod takes part in one
 // loan at a time.
+// In a loan, a new pod (the borrower) shares the reserved CPU and memory of the pod that it replaces (the lender).
 package placement
 
 import (
@@ -40,7 +41,8 @@ type State struct {
 	// repelled has the anti-affinity terms of other pods that keep the pods of an app away, by app and by
 	// the key under which these pods are counted.
 	repelled map[string]map[string]affinityTerm
-	// changed has the nodes whose load has changed, in order, since changedEpoch began.
+	// changed is a log of the nodes whose load has changed since changedEpoch began. Rankings read it to compute only
+	// the scores of these nodes again.
 	changed      []int32
 	changedEpoch int
 	// failures counts the recent failures of a revision on each node, by revision.
@@ -50,6 +52,7 @@ type State struct {
 	// demands has what all pods of an app need, by the volumes that it names and by app.
 	demands map[string]map[string]resources
 
+	// rooms has the capacity that stays reserved for pods with local data between a stop and the next start.
 	rooms        map[ordinal]*room
 	occupants    map[ordinal]int   // placed pods that write data
 	volumeOwners map[string]string // the app whose ordinal has a volume, by namespace/name

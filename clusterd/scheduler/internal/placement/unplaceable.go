@@ -7,7 +7,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// FindUnplaceable implements scenario.Simulator.
+// FindUnplaceable implements scenario.Simulator. It returns the workloads whose next pod no node could take, even if
+// all nodes were ready, open and empty, each with the cause.
 func (Simulator) FindUnplaceable(c scenario.Cluster) map[api.Ref]string {
 	// This runs several times for each release. Nearly all workloads fit the few nodes that their namespace uses, and
 	// further nodes cannot change that, except as further domains for max_skew.
@@ -19,6 +20,7 @@ func (Simulator) FindUnplaceable(c scenario.Cluster) map[api.Ref]string {
 		return causes
 	}
 
+	// Check again with all nodes, but only the workloads that did not fit or have max_skew.
 	c.Workloads = slices.DeleteFunc(slices.Clone(c.Workloads), func(w *scenario.Workload) bool {
 		return causes[w.Ref] == "" && api.Deref(w.Slots[0].Next.Spec.Placement).MaxSkew == nil
 	})
@@ -67,18 +69,19 @@ func findUnplaceable(c scenario.Cluster) map[api.Ref]string {
 
 		s.SetNode(n)
 
-		// Health, cordons and free disk space pass, so they must not make a workload unplaceable (decision 112). A
-		// freeDisk of 0 means unknown, and fits all volumes.
+		// Bad health, cordons and a lack of disk space are temporary, so they must not make a workload unplaceable
+		// (decision 112). A freeDisk of 0 means unknown, and fits all volumes.
 		open := &s.nodes[s.index[n.Meta.Name]]
 		open.closed = ""
 		open.freeDisk = 0
 	}
 
-	// Keep only the node of each volume. A hold on its data, or a missing driver, is reported as a problem of its own.
+	// Keep only the node of each volume. Unavailable data or a missing driver is reported as a problem of its own.
 	for _, v := range c.Volumes {
 		lasting := &api.Volume{Meta: v.Meta}
 		lasting.Effective.Node = v.Effective.Node
 
+		// A volume is not tied to a node that is being deleted, or whose drain moves volumes away.
 		if v.Effective.Node == "" && !isLeaving[v.Status.Node] {
 			lasting.Status.Node = v.Status.Node
 		}
@@ -104,6 +107,8 @@ func (s *State) explainUnplaceable(w *scenario.Workload) string {
 	allFitInPlace := true
 	hasOtherNode := false // for r
 
+	// A slot is one replica: Current is its pod, if any, and Next would replace that. Next must fit the node of Current
+	// or another one. Slots with equal pods share Next, so one search for another node serves them all.
 	for i, slot := range w.Slots {
 		if i == 0 || slot.Next != w.Slots[i-1].Next {
 			r = newRequest(slot.Next)
@@ -133,6 +138,7 @@ func (s *State) explainUnplaceable(w *scenario.Workload) string {
 	r.hostNode = ""
 	running := slices.DeleteFunc(slices.Clone(w.Slots), func(slot scenario.Slot) bool { return slot.Current == nil })
 
+	// countFitting leaves the cause in c.message if one of the pods does not fit.
 	c := s.newClass(r)
 	s.countFitting(c, min(len(running), w.Wanted))
 

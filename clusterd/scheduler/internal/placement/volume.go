@@ -20,8 +20,8 @@ type volume struct {
 	planned    string          // node of the first pod that mounts the volume, until the API has stored that node
 }
 
-// dataNode returns the node that has or will get the data of the volume, or "" if none is chosen yet.
-// The pods of a disk with a driver keep it on their node while they last.
+// dataNode returns the node that has or will get the data of the volume. It returns "" if none is chosen yet, or if
+// pods on all nodes may write to it. A volume of a storage driver stays on the node of its pods while they exist.
 func (v *volume) dataNode() string {
 	if v.writers == api.WritersCluster {
 		return ""
@@ -100,6 +100,7 @@ func (s *State) countMounts(p placement, sign int32) {
 			continue
 		}
 
+		// A pod of a forecast has no name. This text takes its place in the message "used by pod …".
 		name := "that was just placed"
 		if p.pod != nil {
 			name = p.pod.Meta.Name
@@ -132,6 +133,7 @@ func listMounts(namespace string, t *api.PodTemplate) []api.VolumeUse {
 
 // findVolumeProblem returns which volume prevents a pod from running on any node. The reason is "" if none does.
 func (s *State) findVolumeProblem(r *request) (reason api.Reason, message string) {
+	// This state ignores volumes, see NewStateWithoutVolumes.
 	if s.volumes == nil {
 		return "", ""
 	}
@@ -148,7 +150,8 @@ func (s *State) findVolumeProblem(r *request) (reason api.Reason, message string
 			return api.ReasonVolume, fmt.Sprintf("volume %s is being deleted", name)
 		case v.hold.Reason != "":
 			return v.hold.Reason, fmt.Sprintf("volume %s is unavailable: %s", name, v.hold.Message)
-		// Another workload must not take a member's volume between its stop and its next start (decision 103).
+		// A member is a replica of a stateful app. Another workload must not take its volume between its stop and its
+		// next start (decision 103).
 		case !m.ReadOnly && owner != r.app && !v.object.Effective.IsShared():
 			return api.ReasonVolumeInUse, fmt.Sprintf("volume %s belongs to a member of %s", name, describeOwner(owner))
 		case !m.ReadOnly && v.findBlockingWriter() != "":

@@ -92,7 +92,8 @@ func (j *job) download(ctx context.Context, version string) error {
 	return err
 }
 
-// readLevel returns the api.Level of a version, from the field Clusterd-Level of its package.
+// readLevel returns the api.Level of a version, from the field Clusterd-Level of its package. The level is the highest
+// data format that the version can read and write.
 func (j *job) readLevel(ctx context.Context, version string) (int, error) {
 	fields, err := j.runApt(ctx, "apt-cache", "show", j.nameVersion(version))
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 // watchDaemon waits until the daemon has recorded a start after previousStart, and has then run for healthyFor.
 // It needs no other machine, so an outage of the network causes no rollback.
 func (j *job) watchDaemon(ctx context.Context, previousStart string) error {
-	// The package restarts only a daemon that runs.
+	// Installing the package restarts a running daemon, but does not start a stopped one.
 	if _, err := j.execute(ctx, "systemctl", "start", j.serviceName()); err != nil {
 		return err
 	}
@@ -25,7 +25,7 @@ func (j *job) watchDaemon(ctx context.Context, previousStart string) error {
 
 	start := previousStart
 	since := time.Now()
-	restarts := -1 // the first start is none
+	restarts := -1 // -1 until the daemon records its first start, which is not a restart
 
 	for {
 		if err := wait.Sleep(ctx, j.healthyFor/10); err != nil {
@@ -36,7 +36,8 @@ func (j *job) watchDaemon(ctx context.Context, previousStart string) error {
 			return err
 		}
 
-		// The supervisor of a node keeps running while it restarts the agent.
+		// systemd does not see every restart: on a node, the service is a supervisor that restarts the agent itself. So
+		// count the starts that the daemon records.
 		if latest := j.shared.ReadStart(); latest != start {
 			start = latest
 			since = time.Now()

@@ -6,14 +6,15 @@ import (
 	"time"
 )
 
-// WakeInterval is the time after which a wake is requested again while requests still wait. The first request may
-// have found no server, or an app that was not asleep yet.
+// WakeInterval is the time after which a wake is repeated while requests still wait. A wake asks the servers to start
+// an app that is asleep, that is, scaled to zero. The first one may have found no server, or an app that was not asleep
+// yet.
 const WakeInterval = time.Second
 
 // Waitlist holds requests while a service has no pod. The zero value holds none.
 type Waitlist struct {
 	mu      sync.Mutex
-	release chan struct{} // nil while it holds no requests
+	release chan struct{} // closed to release the requests; nil while holding is off
 	waiting int
 	askedAt time.Time
 }

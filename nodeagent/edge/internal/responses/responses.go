@@ -69,7 +69,7 @@ type record struct {
 	countedIn int64
 }
 
-// second is an api.ResponseCount in less memory.
+// second is an api.ResponseCount in less memory. The fields for clients and paths are bit sets, see toBit.
 type second struct {
 	at                                        int64
 	requests, failed, refused                 int32
@@ -139,14 +139,15 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	}
 }
 
-// addFailure counts a failed request. If its URL has worked before, the site has changed: no scanner has found it.
+// addFailure counts a failed request. hasWorked means that its URL has succeeded before, so the site has broken, and
+// this is not a scanner that tries URLs which always fail.
 func (s *second) addFailure(client uint32, failure Failure, hasWorked bool) {
 	s.requests++
 	s.failed++
 	s.clients |= toBit(client)
 	s.failedClients |= toBit(client)
 
-	// A scanner varies the end of a broken path, as in /item/1 and /item/2.
+	// Only the first segment counts, because a scanner varies the end of a broken path, as in /item/1 and /item/2.
 	segment, _, _ := strings.Cut(strings.TrimPrefix(failure.Path, "/"), "/")
 	s.failedPaths |= toBit(crc32.ChecksumIEEE([]byte(segment)))
 

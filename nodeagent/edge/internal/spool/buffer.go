@@ -24,6 +24,8 @@ var (
 
 // Buffer holds what was read from a source. Its readers get that first, and then the rest of the
 // source. All methods can be called concurrently.
+// The source is an HTTP body, which a retry reads again. The newest bytes are in memory (the tail), and older ones in a
+// file. Memory and disk come from the Store, which is the budget that all buffers share.
 type Buffer struct {
 	source    io.Reader
 	firstSize int64 // of tail

@@ -93,7 +93,8 @@ type file struct {
 	blocks int64
 }
 
-// append adds at most maxTail bytes, or none.
+// append writes all of data, or nothing. data must have at most maxTail bytes. No block is smaller than that, so one
+// more block is always enough.
 func (f *file) append(data []byte) error {
 	if f.size+int64(len(data)) > f.blocks*f.store.blockSize {
 		if err := f.store.acquireBlock(f.owner); err != nil {
@@ -143,7 +144,7 @@ func createUnnamed(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// clear deletes the data, and returns its blocks.
+// clear deletes the data, and releases its blocks.
 func (f *file) clear() {
 	if f.handle != nil {
 		f.handle.Close()

@@ -17,8 +17,9 @@ var ErrBusy = errors.New("its listen queue is full")
 // busyPeriod is a time in which a pod has accepted no connection, although the edge kept trying.
 type busyPeriod struct{ since, until time.Time }
 
-// shouldKeepWaiting reports whether a request tries this pod again, because it is busy and no other one is free.
-// So a pod that has left its pool still gets the requests that no other pod can take.
+// shouldKeepWaiting reports whether a request tries this pod again, because it is busy and no other one in its pool is
+// free. The pool has the ready pods behind a port of a service. A pod that has left it still gets the waiting requests
+// that no other pod can take.
 func (p *Pod) shouldKeepWaiting(ctx context.Context, err error) bool {
 	return errors.Is(err, ErrBusy) && ctx.Err() == nil && !p.pool.hasFreePod()
 }

@@ -65,6 +65,8 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request, informer In
 		return nil, err
 	}
 
+	// Upgrades and event streams are long-lived. relax lets them survive short network outages, and their connections
+	// are not reused.
 	body.reader = resp.Body
 	switch {
 	case resp.StatusCode == http.StatusSwitchingProtocols:
@@ -120,7 +122,7 @@ func (c *http1Conn) writeRequest(req *http.Request) bool {
 // readResponse returns the final response, and gives informational ones to informer.
 func (c *http1Conn) readResponse(req *http.Request, informer Informer) (*http.Response, error) {
 	c.limit.N = maxHeaderBytes
-	c.reader = c.gated
+	c.reader = c.gated // headers are read through the gate, which pauses reads while the edge is short of memory
 
 	for {
 		// ReadResponse would replace the errors of the socket.
@@ -142,11 +144,12 @@ func (c *http1Conn) readResponse(req *http.Request, informer Informer) (*http.Re
 	}
 }
 
-// responseBody returns its connection to the pod if request and response were complete.
+// responseBody is the body of a pod's response. Close keeps the connection for reuse if request and response were
+// complete.
 type responseBody struct {
 	conn        *http1Conn
 	reader      io.Reader
-	detach      func() bool // from the context; false if that has closed the connection
+	detach      func() bool // stops watching the context; false if its end has already closed the connection
 	uploaded    chan bool   // result of writeRequest; nil for a request without a body
 	isKeepAlive bool
 	isComplete  atomic.Bool // Close may interrupt a Read

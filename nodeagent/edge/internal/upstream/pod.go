@@ -42,10 +42,12 @@ type Pod struct {
 	isRemoved atomic.Bool
 	silence   silence
 
-	mu     sync.Mutex
-	idle   []*http1Conn // oldest first
-	doubts int          // idle connections that must stay open until any is reused
-	expiry *time.Timer  // nil if no idle connection is due to expire
+	mu   sync.Mutex
+	idle []*http1Conn // oldest first
+	// doubts is how many idle connections the pod must still leave open before any is reused. Some servers close each
+	// connection without saying so, which would lose a request: see reuse.go.
+	doubts int
+	expiry *time.Timer // nil if no idle connection is due to expire
 
 	transports map[bool]*http.Transport // by whether they use HTTP/2
 }
@@ -56,6 +58,7 @@ type Pod struct {
 func (p *Pod) RoundTrip(
 	ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer,
 ) (*http.Response, error) {
+	// The pool has counted the request when it picked this pod.
 	defer p.pending.Add(-1)
 
 	for {
@@ -64,7 +67,8 @@ func (p *Pod) RoundTrip(
 			return resp, err
 		}
 
-		// The connection may have been the second one of the attempt, after a GOAWAY.
+		// The pod was too busy to accept a connection. The body may have been read nevertheless, if the attempt began
+		// on another connection that ended with a GOAWAY.
 		if req.GetBody != nil {
 			req = new(*req)
 			if req.Body, err = req.GetBody(); err != nil {
@@ -119,6 +123,7 @@ func (p *Pod) findNode() *node { return p.pool.Nodes.find(p.Node) }
 // Skip ends a request that picked the pod, but is not sent.
 func (p *Pod) Skip() { p.pending.Add(-1) }
 
+// eject takes the pod out of load balancing for Timeouts.Ejection.
 func (p *Pod) eject() {
 	p.ejectedAt.Store(new(time.Now()))
 	p.closeIdle()

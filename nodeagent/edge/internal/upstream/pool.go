@@ -154,9 +154,10 @@ func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 	return pod
 }
 
-// pickAtRandom returns a pod whose revision only chance has chosen, or nil if there is one revision, or the pod has
-// a penalty. Revisions are compared by their errors. If they took turns, one could get all requests for the broken one
-// of two paths. If their pending requests decided, a client could steer its errors by keeping a request open.
+// pickAtRandom picks a pod so that chance alone decides its revision. It returns nil if there is only one revision, or
+// the pod has a penalty. Rollouts compare revisions by their errors, so each needs a fair sample. With round robin, a
+// client that alternates between two paths could send all requests for the broken path to one revision. If pending
+// requests decided, a client could steer its errors to a revision by keeping a request open.
 func (p *Pool) pickAtRandom(failed []*Pod) *Pod {
 	if !p.isMixed {
 		return nil

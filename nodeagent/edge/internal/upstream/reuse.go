@@ -10,7 +10,8 @@ import (
 // uWSGI closes each connection after its response, and does not say so. A request that is sent before the close
 // arrives is lost. So the connections of a pod are reused only after it has left one open for Timeouts.KeepAlive.
 
-// maxDoubts is the most connections that a pod must leave open to make up for those that it has closed.
+// maxDoubts limits Pod.doubts. That count starts at 1, rises with each idle connection that the pod has closed, and
+// falls with each that it has left open. The pod is trusted, and its connections are reused, only at 0.
 const maxDoubts = 10
 
 // reuse returns an idle connection that the pod is unlikely to close, or nil.

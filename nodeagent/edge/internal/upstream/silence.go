@@ -12,12 +12,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// silence tracks whether a pod answers at all. The results of requests cannot show that: a pod that refuses
-// connections is ejected and gets few, and those to a pod that hangs have no result yet.
+// silence tracks whether a pod answers at all. The results of requests cannot show that: a pod that refuses connections
+// is ejected from load balancing and gets few requests, and requests to a pod that hangs have no result yet.
 type silence struct {
 	askedAt     atomic.Pointer[time.Time] // first request
 	hasAnswered atomic.Bool
-	refusedAt   atomic.Pointer[time.Time] // first refusal since the last connection; nil if that was accepted
+	refusedAt   atomic.Pointer[time.Time] // since when connections are refused; nil if they are not
 	isProbing   atomic.Bool
 }
 
@@ -27,7 +27,8 @@ func (s *silence) recordRequest() {
 	}
 }
 
-// recordResult only reads after a response in the usual case, so that requests do not contend for the pod's memory.
+// recordResult notes how a request has ended. For a healthy pod it writes nothing, so that concurrent requests do not
+// contend for these fields.
 func (s *silence) recordResult(err error) {
 	switch {
 	case err == nil && (!s.hasAnswered.Load() || s.refusedAt.Load() != nil):
@@ -52,6 +53,7 @@ func (p *Pod) CheckSilence() (s api.Silence) {
 		}
 	}
 
+	// A pod counts as hanging only if requests wait for it, and it has never answered one.
 	open := int(p.pending.Load())
 	if at := p.silence.askedAt.Load(); at != nil && open > 0 && !p.silence.hasAnswered.Load() {
 		s.HangingSeconds = secondsSince(at)
@@ -70,7 +72,7 @@ func (p *Pod) probePort() {
 		p.ejectedAt.Store(nil)
 	}
 
-	// Without an answer, the node may be dead, which says nothing about the program.
+	// Only another refusal keeps the mark. After a timeout the node may be dead, which says nothing about the program.
 	if !errors.Is(err, syscall.ECONNREFUSED) {
 		p.silence.refusedAt.Store(nil)
 	}

@@ -31,12 +31,12 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: t
 // that pauses while it reads an upload, or whose listen queue is full.
 type socket struct {
 	*net.TCPConn
-	gated     net.Conn  // the same connection behind the pool's gate
-	reader    io.Reader // gated, or TCPConn for data that takes no memory
+	gated     net.Conn  // the same connection, but its reads pause while the edge is short of memory
+	reader    io.Reader // gated, or TCPConn for an HTTP/1 body, which would otherwise pile up in the kernel
 	raw       syscall.RawConn
 	pod       *Pod
-	node      *node
-	isRelaxed atomic.Bool
+	node      *node       // the pod's machine; nil counts as always alive
+	isRelaxed atomic.Bool // set by relax; it ends the calls of checkPeer
 	isGivenUp atomic.Bool // by checkPeer
 }
 
@@ -48,7 +48,7 @@ func (p *Pod) dial(ctx context.Context) (*socket, error) {
 
 	c, err := dialer.DialContext(limited, "tcp", p.Address.String())
 	if err != nil {
-		if limited.Err() != nil && ctx.Err() == nil {
+		if limited.Err() != nil && ctx.Err() == nil { // the connect timeout has passed, and the caller still waits
 			err = p.recordUnanswered()
 		}
 
@@ -84,6 +84,7 @@ func (s *socket) checkPeer() {
 	silence := time.Duration(info.Last_ack_recv) * time.Millisecond
 	s.node.recordPacket(time.Now().Add(-silence))
 
+	// Unanswered packets may only mean that the pod is busy. So a separate probe decides whether its node is dead.
 	isUnanswered := info.Retransmits > 0 || info.Probes > 0
 	if isUnanswered && s.node.isDead() {
 		s.giveUp()

@@ -18,8 +18,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
-// needsTransport reports whether the connections of a pool are more than a socket to a pod, which is all
-// that roundTripHTTP1 can use.
+// needsTransport reports whether a pool needs http.Transport even for HTTP/1.1. Our own client, roundTripHTTP1,
+// supports neither TLS nor a custom dialer.
 func (p *Pool) needsTransport() bool { return p.TLS != nil || p.Dial != nil }
 
 // roundTripTransport sends a request with http.Transport.
@@ -57,6 +57,8 @@ func roundTripExclusive(transport *http.Transport, req *http.Request) (*http.Res
 			}
 		},
 	})
+
+	// NTLM and similar schemes authenticate the whole connection, so no other client may reuse it.
 	req.Close = slices.ContainsFunc(req.Header["Authorization"], isConnectionAuth)
 
 	resp, err := transport.RoundTrip(req.WithContext(ctx))
@@ -70,6 +72,7 @@ func roundTripExclusive(transport *http.Transport, req *http.Request) (*http.Res
 		context.AfterFunc(ctx, func() { body.Close() })
 	}
 
+	// A relaxed socket survives short network outages, which would otherwise end the stream.
 	isLongLived := isUpgraded || strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
 	if s := used.Load(); s != nil && isLongLived {
 		s.relax()
@@ -123,7 +126,7 @@ func (p *Pod) dialPlain(ctx context.Context) (net.Conn, error) {
 	return p.pool.Gate.Wrap(c), nil
 }
 
-// dialTLS makes the handshake itself, so that its errors are known to have lost no request.
+// dialTLS makes the handshake itself, to mark its errors with ErrConnect: the request has not reached the pod.
 func (p *Pod) dialTLS(ctx context.Context, isHTTP2 bool) (net.Conn, error) {
 	plain, err := p.dialPlain(ctx)
 	if err != nil {

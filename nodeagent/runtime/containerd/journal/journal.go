@@ -26,7 +26,8 @@ const (
 	GroupAnnotation = "io.containerd.runc.v2.group"
 	// CgroupAnnotation is the directory of the cgroup that the shim enters.
 	CgroupAnnotation = "clusterd.io/shim-cgroup"
-	// LeaseAnnotation is the file of the run lease that the container needs.
+	// LeaseAnnotation is the file of the node's run lease. The shim kills the container when the lease expires, because
+	// the control plane then replaces its pod on another node.
 	LeaseAnnotation = "clusterd.io/lease"
 	// LayerAnnotation is the directory for the container's writable layer.
 	LayerAnnotation = "clusterd.io/layer"
@@ -36,8 +37,8 @@ const (
 	UsersAnnotation = "clusterd.io/users"
 )
 
-// IDMapOption is the option of a mount that the shim replaces with idmap. If containerd sees that one, it asks
-// a new shim and a new runc at each start whether they support it, which takes a sixth of the start.
+// IDMapOption is a mount option that the shim replaces with idmap. If containerd saw idmap itself, it would ask a new
+// shim and a new runc at each start whether they support it, which takes a sixth of the start time.
 const IDMapOption = "x-clusterd.idmap"
 
 // oomWindow is the longest time between an out-of-memory kill and the end of the

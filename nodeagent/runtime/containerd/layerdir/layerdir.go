@@ -53,8 +53,8 @@ type file struct {
 	checksum uint32
 }
 
-// checksums has those of the files with several hard links, by inode. A link takes a few bytes of a compressed layer,
-// so its file must not be read again.
+// checksums caches the checksums of files with several hard links, by inode. Otherwise a small hostile layer with many
+// links to one large file would have that file read once for each link.
 type checksums map[uint64]uint32
 
 func (linked checksums) inspect(path string, depth Depth) (file, error) {

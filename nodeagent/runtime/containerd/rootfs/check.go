@@ -18,6 +18,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// A View resolves paths as a container would see them, in the layers of its image and in its mounts. The places of a
+// file are where it is stored on the node, the top layer first. A file without places does not exist.
+
 // maxFileSize limits what ReadFile returns. An /etc/passwd of this size has about 50,000 users.
 const maxFileSize = 4 << 20
 
@@ -44,6 +47,7 @@ func Open(layers []string) (*View, error) {
 			}
 		}
 
+		// A file system of the kernel will be mounted here. It hides the image's files, and has no place on the node.
 		v.mounts[f.path] = nil
 	}
 

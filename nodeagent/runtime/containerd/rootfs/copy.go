@@ -18,13 +18,14 @@ import (
 // copyChunk is how many bytes are copied between two reports of the progress.
 const copyChunk = 16 << 20
 
-// CopyDir copies a directory as runtime.Images.CopyFiles describes.
+// CopyDir copies order.Dir of the image to order.Into on the node, as runtime.Images.CopyFiles describes.
 func (v *View) CopyDir(ctx context.Context, order runtime.FileCopy) error {
 	dir, err := v.resolve(order.Dir)
 	if err != nil {
 		return explain(order.Dir, err)
 	}
 
+	// The places of a path are its files in the layers, the top one first. Without any, the path does not exist.
 	if len(dir.places) == 0 {
 		return runtime.ErrNoDirectory
 	}
@@ -83,7 +84,7 @@ func (c *copier) copyEntries(ctx context.Context, dir file, into string) error {
 	return nil
 }
 
-// listNames returns the names that any layer has in a directory, including hidden ones.
+// listNames returns the names that any layer has in a directory, including those that a higher layer has removed.
 func listNames(dir file) (names []string, err error) {
 	for _, p := range dir.places {
 		opened, _, err := p.openAs(unix.S_IFDIR)

@@ -1,7 +1,8 @@
 // Package cni is the CNI plugin that gives a sandbox of a CRI runtime the network of its pod.
 //
-// The agent has finished the pod's network namespace before. So the plugin creates nothing: it replaces the mount of
-// the empty namespace that the runtime has pinned. The runtime's own unmount then removes all that it has left.
+// The agent has already set up the pod's network namespace, so the plugin creates nothing. The runtime has pinned an
+// empty namespace with a bind mount, and the plugin mounts the pod's namespace there instead. When the runtime unmounts
+// that path, nothing of the plugin's work is left.
 package cni
 
 import (
@@ -85,6 +86,7 @@ func (c Call) add() (object, error) {
 		return nil, fmt.Errorf("read the network configuration: %w", err)
 	}
 
+	// This program is also installed as the plugin "loopback", which containerd calls beside those of the list.
 	if conf.Type != Plugin {
 		return object{"cniVersion": conf.Version}, nil // the pod's loopback link is up already
 	}
@@ -132,6 +134,7 @@ func readPod(dir, args string) (pod Pod, err error) {
 		}
 	}
 
+	// The UID becomes a file name, so it must not be empty or a path.
 	if uid != filepath.Base(uid) {
 		return Pod{}, fmt.Errorf("K8S_POD_UID must be the UID of a pod of clusterd, got %q", uid)
 	}

@@ -3,10 +3,14 @@
 // Package keeper stays with one container of a CRI runtime, and does what clusterd-shim does for containerd: it
 // writes the log, enforces the run lease, and records start and end. It needs neither the agent nor the runtime.
 //
+// The container's first process is the launcher (clusterd-init), which waits for a launch.Order before it starts the
+// program. The agent hands the launcher over to the keeper, which sends that order. The run lease is the time for
+// which the node may run pods that the cluster would replace elsewhere. At its expiry the keeper kills the container.
+//
 // Invariants:
 //   - A keeper starts while the runtime builds the container. It ends if the agent leaves without a Handover.
-//   - The state exists before the program may start.
-//   - The log is complete before the state has the end.
+//   - The state file exists before the program may start.
+//   - The log is complete before the state file records the container's end.
 //   - After the start, the container has no connection to its keeper but the pipes of its output.
 package keeper
 
@@ -39,17 +43,17 @@ const (
 	oomInterval = time.Second
 	// drainTimeout limits the wait for the end of a pipe that a process outside the container has open.
 	drainTimeout = 2 * time.Second
-	// reapTimeout limits the wait for the parent of the container, before which the kernel has no exit status.
+	// reapTimeout limits the wait until the container's parent has reaped it. Only then can the exit status be read.
 	reapTimeout = 2 * time.Second
 )
 
-// Order is the file with which a keeper starts.
+// Order is the keeper's configuration, which it reads from a file at its start.
 type Order struct {
 	Launch    launch.Order `json:"launch"`
 	StatePath string       `json:"state_path"`
 	LogPath   string       `json:"log_path"` // empty: the output is discarded
-	Lease     string       `json:"lease"`    // see runtime.Container
-	Cgroup    string       `json:"cgroup"`   // directory of the cgroup for the keeper; empty: it stays
+	Lease     string       `json:"lease"`    // path of the run lease's file; empty: the container needs none
+	Cgroup    string       `json:"cgroup"`   // directory of the cgroup for the keeper; empty: the inherited one
 }
 
 // Handover gives a keeper the launcher of its container. It comes with two files: the connection to the launcher,
@@ -111,7 +115,7 @@ func Run(orderPath string, agent *os.File) error {
 	}
 
 	if k.Cgroup != "" {
-		report(os.WriteFile(filepath.Join(k.Cgroup, "cgroup.procs"), []byte("0"), 0))
+		report(os.WriteFile(filepath.Join(k.Cgroup, "cgroup.procs"), []byte("0"), 0)) // "0" is this process
 	}
 
 	copyOutput, err := k.openLog()
@@ -207,7 +211,8 @@ func discard(_ string, from io.Reader) error {
 	return err
 }
 
-// start lets the launcher start the program. drained is closed after the end of its output.
+// start lets the launcher start the program. drained is closed after the end of its output. If the program cannot
+// start, both results are nil, and k.state.Failure has the cause.
 func (k *keeper) start(copyOutput copyFunc) (drained chan struct{}, err error) {
 	defer k.launcher.Close()
 

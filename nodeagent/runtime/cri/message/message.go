@@ -1,6 +1,9 @@
 // Package message encodes the messages between the agent, keepers, launchers and the CNI plugin. They may be of
 // different builds: a keeper and the launcher of a container stay when nodeagent is upgraded.
 //
+// A keeper is the process that stays with one container, like a shim. A launcher is clusterd-init in the container,
+// which starts its command.
+//
 // A new field that older readers may ignore keeps the version. Any other change needs a new one, and the agent must
 // then continue to read and write the old version for containers that have it.
 package message

@@ -51,6 +51,7 @@ func NewPlan(product cri.Product, s cri.Setup) (plan Plan, err error) {
 			return nil, err
 		}
 
+		// The first file of containerd is config.toml, which may also have settings of the operator.
 		if isShared := product == cri.Containerd && i == 0; isShared && err == nil {
 			if err := change.mergeInto(existing); err != nil {
 				return nil, fmt.Errorf("%s: %w", file.Path, err)

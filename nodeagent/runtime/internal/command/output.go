@@ -63,8 +63,8 @@ func (w activeWriter) Write(b []byte) (int, error) {
 // Discard discards all further output. Call it before Exec returns while output may still come.
 func (a *Activity) Discard() { a.discards.Store(true) }
 
-// WaitForOutput waits until done is closed, which means that all output has reached the caller. With output, it does
-// not wait for background processes, and returns ErrBackground instead.
+// WaitForOutput waits until done is closed, which means that all output has reached the caller. Background processes
+// can keep the streams open. So if output is not nil, it returns ErrBackground after QuietTime without a write.
 func WaitForOutput(ctx context.Context, done <-chan struct{}, output *Activity) error {
 	var ticks <-chan time.Time
 	if output != nil {

@@ -20,13 +20,14 @@ const proxyAddress = "127.0.0.1:3128"
 // idleTimeout ends a connection on which the other side has fallen silent. The program then tries again.
 const idleTimeout = 5 * time.Minute
 
-// proxy is an HTTP proxy.
+// proxy is an HTTP proxy, and the only way to the network for the program in the sandbox.
 type proxy struct {
 	dial  func(ctx context.Context, address string) (net.Conn, error)
 	plain http.Handler
 }
 
-// startProxy listens in the network namespace of this thread. Other threads connect, from that of the node.
+// startProxy listens in the network namespace of the calling thread, which must be that of the sandbox. The outgoing
+// connections are made by other threads, so they start in the network namespace of the node.
 func startProxy(dial func(context.Context, string) (net.Conn, error)) (stop func(), err error) {
 	const loopbackIndex = 1
 

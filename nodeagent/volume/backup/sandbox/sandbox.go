@@ -31,7 +31,8 @@ var limits = cgroup.Limits{Memory: 2 << 30, Processes: 256, MilliCPU: 100}
 
 // Sandbox has what a program may use.
 type Sandbox struct {
-	// Hostname must be unique among the programs that run at one time: they look ended to each other.
+	// Hostname must be unique among the programs that run at one time. They cannot see each other's processes, so a
+	// program would conclude that another one with its host name has ended.
 	Hostname     string
 	Cgroup       string // is created for the program
 	Mounts       []Mount
@@ -59,7 +60,8 @@ func (s Sandbox) Start(cmd *exec.Cmd) error {
 	// The thread sends twice, at the start and at the end of the program. Only the first value is read.
 	started := make(chan error, 2)
 
-	// Go cannot run code between fork and exec, so the process inherits all from a thread.
+	// Go cannot run code between fork and exec. So a thread is confined first, and the process inherits its namespaces
+	// and restrictions.
 	go func() {
 		started <- thread.Run(func() error { return s.runOnThread(cmd, func() { started <- nil }) })
 	}()

@@ -13,7 +13,8 @@ import (
 // planned again and then sees the other.
 const guardKey = state.GuardPrefix + "hosts"
 
-// ReadStagedGrants is ReadGrants for a transaction, which fails if a host of the namespace is revoked meanwhile.
+// ReadStagedGrants is ReadGrants for a transaction, which fails if a host of the namespace is revoked meanwhile. Grants
+// are the host names that namespaces may use, from their allow.hosts.
 func ReadStagedGrants(t *state.Txn, namespace string, hosts ...string) (Grants, error) {
 	t.Read(state.Namespaces.Key("", namespace))
 
@@ -27,6 +28,7 @@ func ReadStagedGrants(t *state.Txn, namespace string, hosts ...string) (Grants, 
 
 // CheckRoute refuses the hosts of a route that its namespace may not use.
 func (g Grants) CheckRoute(route *api.Route) error {
+	// A delegated route gets its requests from a route of another namespace, which holds the hosts.
 	if route.Effective.DelegatedBy != "" {
 		return nil // it reserves none
 	}
@@ -82,8 +84,9 @@ func Reserve(t *state.Txn, grants Grants, old *state.Object, route *api.Route) e
 		return err
 	}
 
-	// The previous hosts count only with the same delegation. A route that ends its delegation has never held them
-	// against their owner.
+	// Routes are rivals if they compete for hosts, which requires that they have the same delegation, or none. So the
+	// previous hosts count as held only if the delegation is unchanged. A route that ends its delegation has never held
+	// them against their owner.
 	var held []string
 	if previous != nil && areRivals(previous, route) {
 		held = previous.Spec.Hosts

@@ -10,9 +10,7 @@ import (
 // The route that has a host can delegate some of its paths to another namespace. A route there names the same host and
 // serves only those paths. Its delegated_by is the namespace of the first route.
 
-// SetDelegator sets the default of delegated_by in the effective spec of a route. old is its previous version, or
-// nil. A route stays delegated when the route with its hosts is gone: if it took them over, it would serve without
-// the protections of that route.
+// SetDelegator sets the default of delegated_by in the effective spec of a route. old is its previous version, or nil.
 func SetDelegator(t *state.Txn, old *state.Object, route *api.Route) error {
 	if route.Spec.DelegatedBy != "" {
 		return nil
@@ -29,6 +27,8 @@ func SetDelegator(t *state.Txn, old *state.Object, route *api.Route) error {
 		func(host string) bool { return slices.Contains(was.Spec.Hosts, host) },
 	)
 
+	// A route that keeps a host also keeps its previous default, even if the delegating route is gone. Otherwise it
+	// would take over the host, and serve it without the protections of the delegating route.
 	if keepsHost && was.Spec.DelegatedBy == "" {
 		route.Effective.DelegatedBy = was.Effective.DelegatedBy
 	} else if route.Effective.DelegatedBy, err = findDelegator(t, route); err != nil {

@@ -63,6 +63,7 @@ func (g Grants) Check(namespace, host string) error {
 			namespace, host)
 	}
 
+	// The most specific grant wins. Without a grant of its own, a wildcard must not cover that of another namespace.
 	isCovered := func(pattern string) bool { return api.MatchesHost(host, pattern) }
 	for _, patterns := range g {
 		isMoreSpecific := rankMatch(patterns, host) > own
@@ -94,9 +95,9 @@ func rankMatch(patterns []string, host string) (rank int) {
 // reservation is a host of a route in a namespace.
 type reservation struct{ namespace, host string }
 
-// hasConflict reports whether two routes cannot have these reservations together. Edges prefer the more
-// specific host. So a wildcard conflicts with the hosts of other namespaces below it, except for
-// those that are not meant for its own namespace.
+// hasConflict reports whether two routes cannot have these reservations together. A request goes to the more specific
+// host, so a.example.com takes requests from *.example.com. Between namespaces that is a conflict, unless the namespace
+// of the wildcard may not use the specific host anyway.
 func (g Grants) hasConflict(a, b reservation) bool {
 	losesTo := func(wide, narrow reservation) bool {
 		return api.MatchesHost(wide.host, narrow.host) && g.Check(wide.namespace, narrow.host) == nil

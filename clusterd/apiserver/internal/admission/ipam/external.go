@@ -11,12 +11,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// "The network" is the cluster's only api.Network object. Its spec.addresses are the pool, from which external services
+// and the edge (the ingress proxy) get the addresses that clients outside the cluster use.
+
 // networkGuard is written by all transactions that change the network, or a service that depends
 // on it. So they run one after another, and can search the objects for what is in use.
 const networkGuard = state.AllocPrefix + "network"
 
-// refuse returns the error for a field that conflicts with the settings of the network. Only for
-// other objects is the network a blocker.
+// refuse returns the error for a field that conflicts with the settings of the network. Unless ref is the network
+// itself, the error names the network as its blocker: the object whose change would let the same request succeed.
 func refuse(ref api.Ref, path, format string, args ...any) error {
 	if ref == api.NetworkRef {
 		return state.InvalidField(ref, path, format, args...)
@@ -25,7 +28,8 @@ func refuse(ref api.Ref, path, format string, args ...any) error {
 	return state.InvalidField(ref, path, format, args...).BlockedBy(api.BlockedNetwork, api.NetworkRef)
 }
 
-// findUnallowedPort returns the name of a port whose node port the settings do not allow, or "".
+// findUnallowedPort returns the name of a port whose node port the settings do not allow, or "". With nil settings,
+// only the default range is allowed.
 func findUnallowedPort(s api.ServiceSpec, settings *api.NodePortSettings) string {
 	for _, name := range slices.Sorted(maps.Keys(s.Ports)) {
 		if port := s.Ports[name].NodePort; port != nil && !api.Deref(settings).Allows(*port) {

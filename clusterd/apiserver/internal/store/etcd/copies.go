@@ -55,8 +55,8 @@ func (c Config) checkForCopies(ctx context.Context) error {
 	return atomicfile.Write(path, []byte(lines))
 }
 
-// askAboutCopies asks at the addresses that this member has had, and at those of all members. It returns
-// own with the address that the database has for this member, which a restore may have chosen.
+// askAboutCopies looks for a copy at own, the addresses that this member has had, and at those of all members. It
+// returns own plus the address that the database has for this member, which a restore may have chosen.
 func (c Config) askAboutCopies(ctx context.Context, own []string) ([]string, error) {
 	members, err := readMembers(DatabasePath(c.Dir))
 	if err != nil {

@@ -24,6 +24,8 @@ import (
 
 // External is a Store in an external etcd, which may be shared by several servers and other
 // programs. Its operator manages members, quota and backups.
+// Other programs raise etcd's revision, too. So each commit also writes the revision key, whose revision is the newest
+// one that the watches of this store can reach.
 type External struct {
 	tree
 	client *clientv3.Client

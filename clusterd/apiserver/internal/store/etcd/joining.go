@@ -134,6 +134,8 @@ func nameMembers(all []*membership.Member, self, address string) (map[string]str
 			addresses[self] = address
 		case len(m.PeerURLs) > 0:
 			peer := strings.TrimPrefix(m.PeerURLs[0], peerURL(""))
+
+			// The list needs distinct names, so the address stands in for one that is missing or taken.
 			name := m.Name
 			if name == "" || name == self { // the name of an earlier member
 				name = "at " + peer

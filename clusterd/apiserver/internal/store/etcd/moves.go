@@ -41,7 +41,8 @@ const (
 	publishRetry    = 100 * time.Millisecond
 )
 
-// movedError has the new addresses of other members by name. etcd reads addresses only at its start.
+// movedError has the new addresses of other members by name. etcd reads addresses only at its start, so this error ends
+// the start. The caller then calls saveMoves, and starts the member again.
 type movedError map[string]string
 
 func (movedError) Error() string { return "other members have new addresses" }
@@ -67,8 +68,9 @@ func (s *Embedded) connect(ctx context.Context, c Config) error {
 	return err
 }
 
-// publishedFile in the data directory has the last peer address that the member got through raft. Its list of
-// members is no evidence of that: a snapshot may bring an address that only the sender has found.
+// publishedFile in the data directory has the last peer address that this member has published through raft. The
+// member's own list does not prove a publication: it may come from the snapshot of a member that has only found the
+// address by its search.
 const publishedFile = "published-address"
 
 // startAtAddress waits until the member is ready, and publishes its address if that has changed.
@@ -241,7 +243,7 @@ func planMoves(members []store.Member, found []peerInfo) movedError {
 	moved := movedError{}
 
 	for _, m := range members {
-		if m.Self || m.Name == "" {
+		if m.Self || m.Name == "" { // a member has no name until its first start
 			continue
 		}
 
@@ -325,11 +327,11 @@ func skipAppliedEntries(log *zap.Logger, dir string, db backend.Backend) (err er
 		return file.SaveSnapshot(&walpb.Snapshot{Index: entry.Index, Term: entry.Term, ConfState: voters})
 	}
 
-	return nil // the last snapshot has all of them
+	return nil // the last snapshot has all applied entries
 }
 
-// newMovedURLs returns the peer URLs of a member with a new address. They have its ID as the user, which has no
-// effect on connections. etcd refuses a URL that another member has, so two members could not swap addresses.
+// newMovedURLs returns the peer URLs of a member with a new address. They have its ID as the user, which has no effect
+// on connections. Without the ID, two members could not swap addresses: etcd refuses a URL that another member has.
 func newMovedURLs(id types.ID, address string) []string {
 	return []string{peerURL(id.String() + "@" + address)}
 }

@@ -40,9 +40,11 @@ type peerInfo struct {
 	Members map[types.ID]string `json:"members"` // addresses of all members, as far as it knows
 }
 
-// listenForPeers opens the peer port, unless a copy has the place of this member. Callers must close the result.
+// listenForPeers opens the peer port. It fails if a copy of this member's data directory runs elsewhere or has taken
+// its place, because both would share one vote. Callers must close the result.
 func (c Config) listenForPeers(ctx context.Context) (*peerServer, error) {
-	// This comes first, so that members that start together do not wait for each other's answers.
+	// The check asks the other members at their peer ports. It comes before this port opens, so that members that start
+	// together do not wait for each other's answers.
 	if err := c.checkForCopies(ctx); err != nil {
 		return nil, err
 	}
@@ -63,8 +65,8 @@ func (c Config) listenForPeers(ctx context.Context) (*peerServer, error) {
 	return &peerServer{name: c.Name, address: c.getAddress(), listener: trustingListener{listener}}, nil
 }
 
-// trustingListener lifts the limits of the connections of etcd's TLS listener, which returns them only after it has
-// verified the certificate of the peer.
+// trustingListener lifts the limits for anonymous clients from each connection. It wraps etcd's TLS listener, which
+// returns a connection only after it has verified the certificate of the peer.
 type trustingListener struct{ net.Listener }
 
 func (l trustingListener) Accept() (net.Conn, error) {

@@ -38,9 +38,9 @@ func (s *Embedded) Snapshot(ctx context.Context, w io.Writer) error {
 	return nil
 }
 
-// chooseBump returns what a restore adds to the revision of a snapshot. The store continues at the time
-// in microseconds. It counts more slowly than that, so no revision is used again: neither one from after
-// the snapshot, nor one from after another restore.
+// chooseBump returns what a restore adds to the revision of a snapshot, so that the new revision is the Unix time in
+// microseconds. A store makes less than one revision per microsecond, so no revision is used again: neither one from
+// after the snapshot, nor one from after another restore.
 func chooseBump(revision int64, now time.Time) int64 {
 	// An unset clock would reuse revisions. One far ahead would exceed the 2^53 that JavaScript can count.
 	isPlausible := now.Year() >= 2026 && now.Year() < 2200
@@ -48,7 +48,7 @@ func chooseBump(revision int64, now time.Time) int64 {
 		return bump
 	}
 
-	// This clock is wrong, or that of an earlier restore was. Chance keeps the restores of one snapshot apart.
+	// This clock is wrong, or that of an earlier restore was. A random bump keeps the restores of one snapshot apart.
 	const least, spread = 1e9, 1e13
 
 	return least + rand.Int64N(spread)
@@ -106,7 +106,8 @@ func Recover(ctx context.Context, c Config) error {
 		return fmt.Errorf("advance the revision of the store: %w", err)
 	}
 
-	// No leader is left that remembers more than this member has.
+	// This file marks a member whose log is shorter than its leader remembers, and keeps it from starting. No such
+	// leader is left.
 	return atomicfile.Remove(lostWritesPath(c.Dir))
 }
 
