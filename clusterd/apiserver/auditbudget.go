@@ -64,8 +64,7 @@ func (b *auditBudgets) charge(e *AuditEntry, host string, isRead bool) bool {
 
 	switch {
 	case e.Who == "":
-		size := measureEntry(e)
-		e.IsExcess = !b.hosts.Take(host, hostBudget, size) || !b.anonymous.Take("", anonymousBudget, size)
+		e.IsExcess = !b.takeAnonymous(host, measureEntry(e))
 	case e.Outcome == OutcomeDenied:
 		e.IsExcess = !b.refusals.Take(e.Who, refusalBudget, measureEntry(e))
 	case !isRead:
@@ -94,6 +93,10 @@ func (b *auditBudgets) charge(e *AuditEntry, host string, isRead bool) bool {
 }
 
 func measureEntry(e *AuditEntry) int { return len(state.Marshal(e)) }
+
+func (b *auditBudgets) takeAnonymous(host string, size int) bool {
+	return b.hosts.Take(host, hostBudget, size) && b.anonymous.Take("", anonymousBudget, size)
+}
 
 // countExcess counts an entry for the next summary. Hosts beyond maxAuditSources share the zero source, so that a flood
 // from many addresses cannot grow the map.

@@ -264,3 +264,5 @@ func (c *converter) chooseMeta(kind, wanted string) api.Meta {
 	name := c.result.ChooseName(api.Ref{Kind: kind, Namespace: c.Namespace, Name: wanted})
 	return api.Meta{Namespace: c.Namespace, Name: name}
 }
+
+func isExtension(n *node) bool { return strings.HasPrefix(n.Name, "x-") }

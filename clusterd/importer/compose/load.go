@@ -69,7 +69,7 @@ func (c *converter) loadFile(file File, dir string, isWhole bool) (root *node) {
 
 		// An x- key with an anchor is a template. Each alias has a copy of it, so it needs no finding of its own.
 		document.Children = slices.DeleteFunc(document.Children, func(n *node) bool {
-			return strings.HasPrefix(n.Name, "x-") && hasAnchor(n)
+			return isExtension(n) && hasAnchor(n)
 		})
 
 		c.interpolateAll(document)

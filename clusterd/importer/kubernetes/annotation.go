@@ -29,6 +29,10 @@ type ingress struct {
 	hostVariable  string // placeholder for the rules without a host
 }
 
+func (in *ingress) isProtected() bool {
+	return in.settings.Auth != nil || in.settings.Allow != nil || in.settings.Deny != nil
+}
+
 // ignoresCase reports whether the Ingress makes ingress-nginx match all paths of its hosts as regular expressions
 // that ignore case, including the paths of other Ingresses.
 func (in *ingress) ignoresCase() bool { return in.usesRegex || in.rewriteTarget != "" }

@@ -222,7 +222,7 @@ func (r rule) hasSamePath(other rule) bool {
 // closeFor makes the site refuse all clients if the Ingress has a protection. It is called when a rule of that Ingress
 // is left out or may not match: another rule could then serve its requests without the protection.
 func (s *site) closeFor(in *ingress) {
-	if in.settings.Auth != nil || in.settings.Allow != nil || in.settings.Deny != nil {
+	if in.isProtected() {
 		s.isClosed = true
 
 		in.root.Get("metadata", "name").ReportRisk(importer.RiskSecurity,
@@ -271,6 +271,8 @@ func (c *converter) convertPath(in *ingress, n *node) *rule {
 	return &r
 }
 
+func notFound() *api.RouteResponse { return &api.RouteResponse{Status: new(404)} }
+
 // readBackend returns the name and port of a service, in the current form or in that of v1beta1.
 func readBackend(backend *node) (name, port *node) {
 	if service := backend.Get("service"); service.IsSet() {
@@ -312,10 +314,8 @@ func (c *converter) convertBackend(in *ingress, backend *node, match api.RoutePa
 	if name.Text() == "" {
 		backend.Report("left out, so the rule answers 404: set its service")
 
-		notFound := &api.RouteResponse{Status: new(404)}
-
 		return rule{
-			RoutePath: api.RoutePath{Path: r.Path, Exact: r.Exact, Pattern: r.Pattern, Respond: notFound},
+			RoutePath: api.RoutePath{Path: r.Path, Exact: r.Exact, Pattern: r.Pattern, Respond: notFound()},
 			ingress:   in,
 		}
 	}
