@@ -23,8 +23,8 @@ type Lease struct {
 }
 
 // leaseKeeper renews the node's run lease while a pod needs it.
-// The lease is the leader's promise not to replace the node's stateful pods for some seconds. They are killed when it
-// expires (decision 37).
+// The lease is the leader's promise not to replace the node's stateful pods for some seconds. Those with
+// on_isolation = "stop" are killed when it expires (decision 37).
 type leaseKeeper struct {
 	cfg   Lease
 	renew func(context.Context) (time.Duration, error)

@@ -37,7 +37,7 @@ func (p *planner) updatePods() {
 
 	p.promoteCanary()
 
-	// While it is open whether the new pods fail more requests, old pods keep running, so that a rollback is quick
+	// While the new pods are suspected of failing requests, old pods keep running, so that a rollback is quick
 	// (decision 111). A canary may go on, because it replaces no pod.
 	if p.awaitsRequests && p.countCanary() == 0 {
 		mode.fillGaps(p.target)

@@ -12,9 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// A pod is lost when the cluster gives it up, so that it can be replaced. A stateful pod must not run twice, so a node
-// runs it only under a run lease, which the node renews with the leader. The leader withholds the renewal from a silent
-// node, and knows that the pod has stopped once the lease has ended.
+// A pod is lost when the cluster gives it up, so that it can be replaced. A stateful pod must not run twice. With
+// on_isolation = "stop", it runs only under a run lease, which its node renews with the leader. The leader withholds
+// the renewal from a silent node, and knows that the pod has stopped once the lease has ended.
 
 // State is the observed state of all nodes.
 type State struct {

@@ -75,7 +75,7 @@ func (c *converter) convertIngresses() {
 	}
 }
 
-// allowHost lets the namespace of a route claim its host.
+// allowHost lets the namespace of a route use its host.
 func (c *converter) allowHost(s *site) {
 	if s.first.namespace == defaultNamespace {
 		return

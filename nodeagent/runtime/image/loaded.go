@@ -128,7 +128,7 @@ func (s *Store) isNamedBy(object *api.Image) bool {
 }
 
 // findLoaded is api.FindLoadedImage for the images that the node knows. isLoaded is true, even without a match, if any
-// image was loaded under the repository's name. No registry may be asked for such a name.
+// image was loaded under the repository's name. A registry is then asked only if isResolvedTag holds.
 func (s *Store) findLoaded(f runtime.Fetch) (found *api.Image, isLoaded bool) {
 	s.mu.Lock()
 	images := slices.Collect(maps.Values(s.catalog.images))

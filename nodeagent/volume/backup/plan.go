@@ -50,8 +50,7 @@ const (
 	maxRetryDelay   = time.Hour
 )
 
-// scrubInterval is a bit less than a day, so that each daily backup is a scrub. A scrub compares the whole volume with
-// its copy, and not only what is marked as written.
+// scrubInterval is a bit less than a day, so that each daily backup is a scrub.
 const scrubInterval = 23 * time.Hour
 
 // pruneInterval is how often the space of removed backups is freed.
@@ -255,8 +254,8 @@ func chooseSnapshot(all []restic.Snapshot, at, uid string) (restic.Snapshot, err
 		return all[i], nil
 	}
 
-	// The repository is named after the volume, so it may also have backups of earlier volumes with that name (decision
-	// 92).
+	// The repository is named after the volume, so it may also have backups of earlier volumes with that name
+	// (decision 92).
 	hasOwn := slices.ContainsFunc(all, func(s restic.Snapshot) bool { return volumeOf(s) == uid })
 	candidates := slices.DeleteFunc(slices.Clone(all), func(s restic.Snapshot) bool {
 		isTooNew := isTime && s.Time.After(limit)
