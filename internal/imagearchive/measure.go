@@ -250,10 +250,7 @@ type layerPaths struct {
 
 // add records an entry, and returns how many parent directories unpacking may have to create for it.
 func (p *layerPaths) add(header *tar.Header) (parents int64, err error) {
-	if header.Typeflag == tar.TypeXGlobalHeader {
-		return 0, nil
-	}
-
+	// A global PAX header counts, too: containerd writes no file for it, but creates the parents of its name.
 	name, err := p.clean(header.Name)
 	if err != nil {
 		return 0, err

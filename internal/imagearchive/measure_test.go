@@ -75,6 +75,7 @@ func TestMeasureCountsWhatNodesStore(t *testing.T) {
 func TestMeasureRefusesCostlyLayers(t *testing.T) {
 	link := tar.Header{Name: "link", Typeflag: tar.TypeSymlink, Linkname: "a/b/c"}
 	alias := tar.Header{Name: "alias", Typeflag: tar.TypeLink, Linkname: "./link"}
+	global := tar.Header{Name: "link/g", Typeflag: tar.TypeXGlobalHeader, PAXRecords: map[string]string{"a": "b"}}
 	comment := map[string]string{"comment": strings.Repeat("x", 1e6)}
 
 	for want, layer := range map[string]string{
@@ -82,6 +83,7 @@ func TestMeasureRefusesCostlyLayers(t *testing.T) {
 		"levels":           archivetest.NewLayer(tar.Header{Name: strings.Repeat("d/", 500) + "f"}),
 		`"link/f" leads`:   archivetest.NewLayer(link, tar.Header{Name: "link/f"}),
 		`"alias/f" leads`:  archivetest.NewLayer(link, alias, tar.Header{Name: "alias/f"}),
+		`"link/g" leads`:   archivetest.NewLayer(link, global),
 		"extended headers": repeatEntry(tar.Header{PAXRecords: comment}, 17),
 		"zstd window":      string(zstdMagic) + "\x00\x98\x09\x00\x00x",
 		"both compressed":  archivetest.NewLayer(tar.Header{Name: string(gzipMagic), Format: tar.FormatGNU}),
