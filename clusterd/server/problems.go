@@ -31,6 +31,10 @@ const (
 func (s *Server) recordProblems(ctx context.Context, cache *reconcile.Cache, fence int64) error {
 	for wait.Sleep(ctx, problemInterval) == nil {
 		snap := cache.Current()
+		if snap.Revision == 0 {
+			continue // a cache that is not filled yet would end all problems
+		}
+
 		cluster := explain.Cluster{IsPassive: snap.IsPassive(), HidesAffected: true}
 		for _, kind := range explain.ProblemKinds {
 			cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)
