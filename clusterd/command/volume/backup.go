@@ -335,18 +335,26 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 func (c commands) startRestore(
 	ctx context.Context, cl *client.Client, args []string, request api.RestoreRequest, to string,
 ) (*api.Volume, error) {
-	if to == "" {
-		v, err := c.callVolume(ctx, cl, args, "restore", url.Values{"at": {request.At}, "node": {request.Node}})
-		if err == nil {
-			c.warnOtherMembers(ctx, cl, v)
-		}
-
-		return v, err
-	}
-
 	source, err := c.getVolume(ctx, cl, args)
 	if err != nil {
 		return nil, err
+	}
+
+	if to == "" {
+		v, err := c.callVolume(ctx, cl, args, "restore", url.Values{"at": {request.At}, "node": {request.Node}})
+		if err != nil {
+			return nil, err
+		}
+
+		// After several restores, nothing else tells which of the unknown volumes was replaced last.
+		if source.Status.Phase == api.VolumeBound && source.Status.Data.HasExisted() {
+			fmt.Fprintf(c.Err, "The previous data is kept. To go back to it: %s --node %s --id %s\n",
+				api.VolumeCommand("adopt", v), source.Status.Node, api.VolumeDataID(source))
+		}
+
+		c.warnOtherMembers(ctx, cl, v)
+
+		return v, nil
 	}
 
 	if source.Status.Phase == api.VolumeBound {

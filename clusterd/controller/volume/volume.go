@@ -221,7 +221,13 @@ func findWarning(v *api.Volume, nodes []*api.Node) *api.Cause {
 		return &api.Cause{Reason: api.ReasonVolumeFull, Message: message}
 	case backupProblem != nil:
 		return backupProblem
-	case len(twins) > 0:
+	case len(twins) > 1:
+		// A command for one of them could delete the only copy of the newest writes.
+		message := fmt.Sprintf("is not the only data with its name: clusterd get volumes lists %d others; "+
+			"to use one instead, run %s --id ID", len(twins), api.VolumeCommand("adopt", v))
+
+		return &api.Cause{Reason: api.ReasonVolumeTwin, Message: message}
+	case len(twins) == 1:
 		message := fmt.Sprintf("is not the only data with its name: node %s has other data; "+
 			"to use that instead, run %s; to delete it, run clusterd volume free %s %s",
 			twins[0].Node, api.VolumeCommand("adopt", v), twins[0].Node, twins[0].ID)
