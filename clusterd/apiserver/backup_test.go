@@ -221,10 +221,12 @@ func TestVolumeWaitsWhileItsRepositoryMayHaveNewerData(t *testing.T) {
 	}
 }
 
-// TestChoiceOfDataEndsAHold lets a node report the data and the backup that a user has just decided against.
+// TestChoiceOfDataEndsAHold lets a node report other data and a newer backup after each choice. Only the adoption by a
+// volume without working data needs a second choice, because its user has not seen that backup.
 func TestChoiceOfDataEndsAHold(t *testing.T) {
 	for _, choices := range []string{
-		"adopt", "keep", "restore", "accept-empty", "restore adopt", "accept-empty adopt", "adopt restore?at=11111111",
+		"keep", "restore", "accept-empty", "adopt keep", "adopt keep adopt", "adopt restore?at=11111111",
+		"restore adopt keep", "accept-empty adopt keep",
 	} {
 		t.Run(choices, func(t *testing.T) {
 			bubble(t, func(t *testing.T, s *Server, c *client.Client) {
@@ -262,7 +264,11 @@ func TestChoiceOfDataEndsAHold(t *testing.T) {
 				put(t, s, backedUpPath+"/status",
 					`{"status":{"phase":"lost","node":"w1","hold":{"state":"earlier_data"}}}`, 200)
 
-				for choice := range strings.FieldsSeq(choices) {
+				sequence := strings.Fields(choices)
+
+				for i, choice := range sequence {
+					needsSecondChoice := choice == "adopt" && i < len(sequence)-1
+
 					if choice == "adopt" {
 						choice += "?node=w1"
 					}
@@ -273,8 +279,8 @@ func TestChoiceOfDataEndsAHold(t *testing.T) {
 						agent = system
 					}
 
-					if hold := reportOtherData(); hold != nil {
-						t.Fatalf("after %s: got the hold %+v, want none", choice, hold)
+					if hold := reportOtherData(); (hold != nil) != needsSecondChoice {
+						t.Fatalf("after %s: got the hold %+v, want one: %v", choice, hold, needsSecondChoice)
 					}
 				}
 			})

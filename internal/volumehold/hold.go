@@ -26,6 +26,7 @@
 // newer data. The node repeats the ID in its result, so that no earlier search counts.
 //
 // The loss of a disk or a node never decides for the user: earlier_data and ambiguous outlast their cause.
+// awaiting_backups makes pods wait only while the volume has backups enabled. It stays, in case they are enabled later.
 //
 // [Find] adds the causes that need no memory, because they end with the report that shows them: missing data, and the
 // backups and unreported nodes that hold a volume before its first data.
@@ -70,8 +71,8 @@ const (
 	// BackupChosenInDoubt is a volume restore before a check has passed. The check ID stays, so that the node refuses
 	// "latest" if a volume that the restored cluster does not know has newer backups.
 	BackupChosenInDoubt
-	// ChosenBeforeCheck is a volume adopt or keep while a required check of the backups has no result. The user cannot
-	// know of newer backups yet, and the next backup of the chosen data would hide them as the latest.
+	// ChosenBeforeCheck is a volume adopt or keep by a user who cannot know of newer backups yet. Without a check, the
+	// next backup of the chosen data would hide them as the latest.
 	ChosenBeforeCheck
 
 	eventCount
@@ -158,8 +159,23 @@ func Observe(v *api.Volume, node *api.Node, nodes []*api.Node) api.VolumeHold {
 	return hold
 }
 
-// ChooseStoredData returns the hold of a volume after a user has chosen data that is on a node, by adopt or keep.
-func ChooseStoredData(v *api.Volume) api.VolumeHold {
+// Adopt returns the hold of a volume after a user has given it the data of a twin.
+//
+// A user who replaces data that works, such as to undo a restore, has decided against its backups, too. Otherwise the
+// backups are checked: the advice to adopt does not name them, and no earlier check has compared them with the twin.
+func Adopt(v *api.Volume) api.VolumeHold {
+	st := v.Status
+	hasWorkingData := st.Phase == api.VolumeBound && st.Data.HasExisted() && !NeedsBackupCheck(v, st.Backup.Check)
+
+	if v.Effective.Backup.IsEnabled() && !hasWorkingData {
+		return Next(st.Hold, ChosenBeforeCheck, api.NewUID())
+	}
+
+	return Next(st.Hold, DataChosen, "")
+}
+
+// Keep returns the hold of a volume after a user has confirmed its data. That waives no check that has yet to run.
+func Keep(v *api.Volume) api.VolumeHold {
 	if check := v.Status.Backup.Check; NeedsBackupCheck(v, check) && !IsCheckCurrent(v, check) {
 		return Next(v.Status.Hold, ChosenBeforeCheck, api.NewUID())
 	}

@@ -63,6 +63,10 @@ func (c commands) callVolume(
 		return nil, err
 	}
 
+	if v.Status.Hold.State == api.HoldAwaitingBackups && v.Effective.Backup.IsEnabled() {
+		fmt.Fprintln(c.Err, "Pods start only if the repository has no newer backup. Otherwise clusterd status names it.")
+	}
+
 	return &v, nil
 }
 

@@ -225,7 +225,7 @@ func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 		return old, nil
 	}
 
-	return putHold(t, old, volumehold.ChooseStoredData(v))
+	return putHold(t, old, volumehold.Keep(v))
 }
 
 // putHold writes a volume with another hold.
@@ -291,7 +291,7 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 		Phase:  api.VolumeBound,
 		Node:   twin.Node,
 		DataID: twin.ID,
-		Hold:   volumehold.ChooseStoredData(v),
+		Hold:   volumehold.Adopt(v),
 		Data:   api.VolumeData{ID: twin.ID, Size: cmp.Or(twin.Size, v.Effective.Size)},
 	}
 
