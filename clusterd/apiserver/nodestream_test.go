@@ -64,7 +64,14 @@ func TestOnlyLargeClustersWaitForBatches(t *testing.T) {
 
 			began := time.Now()
 			if got := <-batches; got != want || time.Since(began) < after || time.Since(began) > 2*after {
-				t.Errorf("got the batch %q after %s, want %q after %s to %s", got, time.Since(began), want, after, 2*after)
+				t.Errorf(
+					"got the batch %q after %s, want %q after %s to %s",
+					got,
+					time.Since(began),
+					want,
+					after,
+					2*after,
+				)
 			}
 
 			synctest.Wait()

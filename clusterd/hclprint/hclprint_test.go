@@ -134,7 +134,12 @@ func TestReferencesKeepTheirText(t *testing.T) {
 
 	for _, ref := range []string{"db", "db/", "db/url", "db//", "db/${x}"} {
 		objects := []api.Any{
-			api.Apps.New(), api.Routes.New(), api.Secrets.New(), api.Configs.New(), api.Volumes.New(), api.Services.New(),
+			api.Apps.New(),
+			api.Routes.New(),
+			api.Secrets.New(),
+			api.Configs.New(),
+			api.Volumes.New(),
+			api.Services.New(),
 		}
 
 		for _, o := range objects {

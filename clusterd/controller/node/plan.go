@@ -196,6 +196,7 @@ func (p *Plan) findLostPods(s State) {
 				} else {
 					p.losePod(pod, &current, s.Leases, reason, message)
 				}
+
 			// Neither the grace period nor a mass failure saves such a pod: its own node stops it (decision 37).
 			case DependsOnLease(pod) && MayBeIsolated(current.Status.Health):
 				p.losePodAfterLease(pod, s.Leases, reason, message)

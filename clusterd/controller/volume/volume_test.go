@@ -32,6 +32,7 @@ func TestPlanGolden(t *testing.T) {
 		}
 
 		v.Status.Hold.State = g.Hold
+
 		v.Status.Node = g.Node
 		v.Status.Data = g.Data
 		v.Status.Reason = g.Reason

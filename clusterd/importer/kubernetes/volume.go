@@ -162,6 +162,7 @@ func (c *converter) convertStorage(w *workload, mount, volume *node) *api.Mount 
 			mount.Use()
 			return nil
 		}
+
 	// A volume with only a name is an emptyDir in Kubernetes.
 	case volume.Peek("emptyDir") != nil || volume.Get("ephemeral").IsSet() || len(volume.Children) == 1:
 		convertScratch(volume, &m)

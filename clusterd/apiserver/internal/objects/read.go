@@ -92,6 +92,7 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 
 				sel.Labels[key] = value
 			}
+
 		case slices.Contains(options, name): // valid, but not a filter
 		case values[0] == "":
 			return nil, api.Errorf(api.BadRequest, "%s must not be empty", name)

@@ -116,7 +116,10 @@ func Reserve(t *state.Txn, grants Grants, old *state.Object, route *api.Route) e
 
 		holder := slices.IndexFunc(routes, func(other *api.Route) bool {
 			return areRivals(other, route) && slices.ContainsFunc(other.Spec.Hosts, func(taken string) bool {
-				return grants.hasConflict(reservation{route.Meta.Namespace, host}, reservation{other.Meta.Namespace, taken})
+				return grants.hasConflict(
+					reservation{route.Meta.Namespace, host},
+					reservation{other.Meta.Namespace, taken},
+				)
 			})
 		})
 		if holder >= 0 {
