@@ -100,7 +100,7 @@ func (a *kindAction[O]) Invoke(ctx context.Context, req action.InvokeRequest, re
 	r.sendProgress = func(message string) { resp.SendProgress(action.InvokeProgressEvent{Message: message}) }
 
 	config := hcl.GetAttributes(req.Config.Raw)
-	a.validate(config, &resp.Diagnostics)
+	a.validate(config, &resp.Diagnostics) // values may have been unknown in ValidateConfig
 
 	if resp.Diagnostics.HasError() || !r.requireClient(&resp.Diagnostics) {
 		return
@@ -135,6 +135,7 @@ func requestAction[O api.Any](ctx context.Context, r *kindResource[O], next O, v
 		return r.objects.PutPart(ctx, next, "intent")
 	})
 	if err != nil {
+		// With the empty Ref, the error suggests no commands to inspect the object.
 		summary := "Cannot " + verb + " " + r.formatObject(next.GetMeta())
 		return written, newFailure(follow.Failed, api.Ref{}, summary, toSentence(err.Error()))
 	}

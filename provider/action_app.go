@@ -15,6 +15,7 @@ func newRestartAction() action.Action {
 		name: "restart",
 		doc: "Replaces all pods of an app by a rollout, like `clusterd restart`. " +
 			"It waits until the rollout has ended, and fails with its cause if it failed.",
+		// A canary may wait for auto_promote, so findDelay extends the timeout. The promote action ends that wait.
 		resource: &appResource{kind: api.Apps, findDelay: getPromotionDelay},
 		run:      restartApp,
 	}
@@ -33,6 +34,7 @@ func newPromoteAction() action.Action {
 }
 
 func restartApp(ctx context.Context, r *appResource, app *api.App) *failure {
+	// The intent is the part of the status in which users make requests to the controller. requestAction writes it.
 	app.Status.Intent.Restart = api.Now()
 
 	app, f := requestAction(ctx, r, app, "restart")

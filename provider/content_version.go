@@ -40,6 +40,7 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 	follower := r.newFollower(ctx, written)
 
 	for _, app := range users {
+		// If a newer version has replaced the written one, its keys are unknown, and followVersion reports the outcome.
 		if at := findUnusableKey(listUses(r, written, app), stored); isCurrent && at != "" {
 			pending = newRemovedKeyNotice(object, app, at)
 			continue
@@ -110,6 +111,7 @@ func followVersion[O api.Any](
 	app *api.App,
 	follower *follow.Follower,
 ) *failure {
+	// A rollout is progress of the apply, so its time does not count against the dependency_timeout of other resources.
 	defer r.cluster.waiter.BeginWork()()
 
 	meta := written.GetMeta()

@@ -212,6 +212,7 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 
 	for _, slice := range listAll(ctx, c, api.EndpointSlices, namespace, client.By("service", name), diags) {
 		for _, e := range slice.Spec.Addresses {
+			// The API also marks a fallback pod as draining. The view does not, because that pod is not stopping.
 			view.Endpoints[e.Pod] = endpointView{
 				IP:       e.IP,
 				Node:     e.Node,

@@ -65,6 +65,8 @@ func newLogsData() datasource.DataSource {
 func readLogs(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *logsView {
 	app, _ := in.GetString("app")
 	view := &logsView{Namespace: c.getNamespace(in), Pods: map[string]logView{}}
+
+	// Without this check, a misspelled app would look like one without pods.
 	if _, err := client.Of(c.client, api.Apps).Get(ctx, view.Namespace, app); err != nil {
 		diags.AddAttributeError(path.Root("app"), "Cannot read app "+view.Namespace+"/"+app, toSentence(err.Error()))
 		return nil

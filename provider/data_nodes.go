@@ -57,7 +57,7 @@ func readNodes(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.D
 
 		allocatable := n.Status.Allocatable
 		v.Nodes[n.Meta.Name] = nodeView{
-			Health:   string(cmp.Or(n.Status.Health.Verdict, api.VerdictJoining)),
+			Health:   string(cmp.Or(n.Status.Health.Verdict, api.VerdictJoining)), // a new node has none yet
 			Reason:   string(n.Status.Health.Reason),
 			Message:  n.Status.Health.Message,
 			Cordoned: n.Spec.Cordoned,

@@ -65,7 +65,7 @@ func newPlacementData() datasource.DataSource {
 func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *placementView {
 	var input placementInput
 	var d hcl.Decoder
-	d.DecodeFields(in, &input, nil)
+	d.DecodeFields(in, &input, nil) // nil: each attribute has the name of its field
 
 	for _, e := range d.Errors {
 		addAttributeError(e, diags)
@@ -98,9 +98,10 @@ func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *di
 
 		return nil
 	case plan.FindRejection() != nil:
+		// The cluster would reject the app now. That is an answer, not an error: no pod fits.
 		view.Message = plan.FindRejection().Message
 		return view
-	case plan.Placement == nil:
+	case plan.Placement == nil: // the server has made no forecast
 		return view
 	}
 

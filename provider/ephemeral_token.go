@@ -199,6 +199,7 @@ func (e *ephemeralToken) Close(ctx context.Context, req ephemeral.CloseRequest, 
 		return
 	}
 
+	// Tokens have no namespace, and the empty UID matches any token with this name.
 	err := client.Of(e.cluster.client, api.Tokens).Delete(ctx, "", open.Name, "")
 	if err != nil && !api.Is(err, api.NotFound) {
 		resp.Diagnostics.AddWarning(

@@ -289,6 +289,7 @@ func (r *kindResource[O]) Configure(_ context.Context, req resource.ConfigureReq
 // readObject converts the attributes of a resource to an API object. The decoder lists
 // the unknown values and the errors.
 func (r *kindResource[O]) readObject(v hcl.Attributes) (O, *hcl.Decoder) {
+	// A state or plan may hold values in other types than a configuration must use. Lenient accepts those.
 	dec := &hcl.Decoder{Lenient: true}
 	return r.decodeObject(v, dec), dec
 }
@@ -339,6 +340,7 @@ func (r *kindResource[O]) buildState(o O, prior hcl.Attributes, t tftypes.Type) 
 		out["claim"] = newClaimValue(o.GetMeta())
 	}
 
+	// The first ID stays, so that the provider notices when the state is used with another cluster.
 	if !hcl.IsSet(prior[clusterID]) {
 		out[clusterID] = hcl.NewString(r.cluster.getID())
 	}

@@ -27,6 +27,7 @@ import (
 func (r *kindResource[O]) checkWrite(
 	ctx context.Context, plan, prior, config hcl.Attributes, renamed api.Ref, diags *diag.Diagnostics,
 ) {
+	// The namespace can have no stand-in: permissions, quotas and the objects that the resource names all depend on it.
 	if r.isNamespaced() && !plan["namespace"].IsKnown() {
 		return
 	}
@@ -140,6 +141,7 @@ func (r *kindResource[O]) readKnown(plan, prior, config hcl.Attributes) (o O, un
 		before := len(known)
 
 		for _, f := range invalid {
+			// The name and namespace stay even if they are invalid, because the request needs them to name the object.
 			if name := getAttributeName(r.toAttributePath(f.Path)); name != "name" && name != "namespace" {
 				delete(known, name)
 				unknown = append(unknown, path.Root(name))
@@ -202,6 +204,7 @@ func (r *kindResource[O]) addPlanWarning(diags *diag.Diagnostics, w api.PlanWarn
 	case w.Reason == api.WarnNoRoute:
 		detail += " " + noRouteAdvice
 	case w.Reason == api.WarnUnserved && w.Requires != api.Ref{}:
+		// Requires is another object that must change. It is empty if the fault is in the route itself.
 		detail += " " + sameApplyAdvice
 	case w.Reason == api.WarnMissingObject && !r.isNamespaced(): // it names the object as namespace/name
 		detail += " If this configuration creates it, a reference to its id makes Terraform create it first."
@@ -274,6 +277,7 @@ func (r *kindResource[O]) addBlockedError(diags *diag.Diagnostics, summary strin
 			" If it takes longer, increase dependency_timeout of the provider."
 	}
 
+	// A blocked.Error always wraps the cluster's rejection.
 	rejection, _ := errors.AsType[*api.Error](err)
 	for _, w := range rejection.Warnings() {
 		detail := toSentence(w.Message) + "\n\n" + advice

@@ -42,6 +42,7 @@ func newPendingClaim(m *api.Meta) tftypes.Value {
 
 // findOwnership compares the claim of a resource with its object. Refresh, plan, update and delete all decide by it.
 func (r *kindResource[O]) findOwnership(claim api.Claim, m *api.Meta) ownership {
+	// A machine that joins again creates its Node without a claim. That is no takeover by somebody else.
 	hasJoinedAgain := r.isNode() && m.Claim == ""
 
 	switch {
@@ -100,6 +101,7 @@ func planUpdate[O api.Any](ctx context.Context, r *kindResource[O], c change[O],
 	case isAdopting(c.plan, c.prior):
 		warnOfAdoption(r, c.planned, now, diags)
 	default:
+		// terraform destroy begins with an ordinary plan, which fails here. -refresh=false skips that plan.
 		summary, detail := r.describeForeign(now.GetMeta(), c.prior)
 		diags.AddError(summary, detail+" If this is terraform destroy, add -refresh=false.")
 	}
@@ -173,6 +175,7 @@ func (i *inventory) get(ref api.Ref) record { return i.update(ref, func(*record)
 func (r *kindResource[O]) getRef(m *api.Meta) api.Ref { return r.kind.Ref(m.Namespace, m.Name) }
 
 // getStateRef returns the object of a resource in the state.
+// OnlyName is the fixed name of a kind of which a cluster has at most one object.
 func (r *kindResource[O]) getStateRef(state hcl.Attributes) api.Ref {
 	namespace, _ := state.GetString("namespace")
 	name, _ := state.GetString("name")
@@ -205,6 +208,7 @@ func (r *kindResource[O]) recordManaged(ctx context.Context, state []byte) {
 
 	// The plan already creates another resource for this object, as in a rename. If that creation comes before the
 	// destroy, it needs a note in the cluster to take the object over.
+	// The argument false says that the creation is not known to replace this resource.
 	if now, exists := findForPlan(ctx, r, ref); exists {
 		noteReplacement(ctx, r, now, known, false)
 	}
@@ -223,6 +227,7 @@ func findForPlan[O api.Any](ctx context.Context, r *kindResource[O], ref api.Ref
 
 // planClaim returns the planned claim. It stays the same, unless refreshClaim has marked it or the update may adopt.
 func planClaim(plan, prior hcl.Attributes) tftypes.Value {
+	// Superseded sets the number of a claim to 0, so it leaves only a claim unchanged that has this mark already.
 	claim := getClaim(prior)
 	isMarked := claim == claim.Superseded() || strings.HasPrefix(string(claim), pendingPrefix)
 

@@ -82,6 +82,7 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 		source  origin
 	)
 
+	// The writer sends the image digests of the plan. A new resource has no previous object and no prior state.
 	writer := r.withDigests(declared, r.kind.Make(), plan, nil)
 
 	err := r.cluster.waiter.Retry(ctx, getTimeout(plan, operationCreate, rolloutTimeout), func() (err error) {
@@ -103,6 +104,7 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 
 	// A recovery has written no spec, so there is no rollout to wait for. See kind_recover.go.
 	if source == recovered {
+		// Terraform requires the planned values after a create. The actual ones arrive with the next refresh.
 		resp.State.Raw = fillUnknown(req.Plan.Raw, resp.State.Raw)
 		return
 	}
@@ -111,6 +113,8 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 		r.followCreation(ctx, written, source, plan, resp)
 	}
 
+	// The plan of a creation does not warn of missing configs and secrets. If no pod starts now, as with a cron job,
+	// nothing else would.
 	if r.usesContents != nil && r.usesContents(written) && !resp.Diagnostics.HasError() {
 		r.warnOfMissingObjects(ctx, declared, &resp.Diagnostics)
 	}
@@ -309,7 +313,7 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 		return
 	}
 
-	previous, _ := r.readObject(prior)
+	previous, _ := r.readObject(prior) // the second result is the decoder, not an error
 	r.setIdentity(ctx, resp.Identity, declared.GetMeta(), &resp.Diagnostics)
 
 	var written O
@@ -511,6 +515,8 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kep
 		return nil, err
 	}
 
+	// A foreign object is kept, but destroying its resource may still do harm: after a node, Terraform would destroy
+	// the machine with its data. checkHandover refuses that.
 	owner := r.findOwnership(meta.Claim, current.GetMeta())
 	if owner == foreign && r.checkHandover != nil {
 		return current.GetMeta(), r.checkHandover(ctx, r, current)
@@ -536,7 +542,7 @@ func (r *kindResource[O]) deleteObject(ctx context.Context, meta *api.Meta) (kep
 		return nil, nil
 	case err != nil:
 		return nil, err
-	case now.GetMeta().Claim != claim:
+	case now.GetMeta().Claim != claim: // another resource has taken it over since the read, so nothing was deleted
 		return now.GetMeta(), nil
 	case isDefaultNamespace(r.getRef(meta)):
 		return nil, nil // the default namespace is only reset, and never disappears

@@ -69,6 +69,7 @@ func (r *kindResource[O]) checkDeletionEffects(ctx context.Context, m *api.Meta,
 func (r *kindResource[O]) checkWriteEffects(
 	ctx context.Context, c change[O], config hcl.Attributes, diags *diag.Diagnostics,
 ) {
+	// The id is unknown while the name or the namespace of the object is.
 	if diags.HasError() || !c.plan["id"].IsKnown() {
 		return
 	}
@@ -242,6 +243,7 @@ func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool,
 	case effects.Count() > 1:
 		broken = fmt.Sprint(effects.Count(), " other objects")
 	case effects.Hidden == 1:
+		// The caller may not read this object, so the cluster has only counted it.
 		broken = "another object"
 	default:
 		broken = effects.Items[0].Subject()
@@ -277,6 +279,7 @@ func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool,
 // findOwnRemedy returns the first remedy of an effect whose resource this process plans, too.
 func (c *cluster) findOwnRemedy(p *proposal, e api.Effect) (remedy api.Ref, isOwn bool) {
 	for _, r := range e.Remedies {
+		// An object of no Terraform state must not match an empty p.claimedFrom.
 		if r.ClaimedFrom != "" && (r.ClaimedFrom == c.claimedFrom || r.ClaimedFrom == p.claimedFrom) {
 			return r.Object, true
 		}

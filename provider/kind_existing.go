@@ -47,7 +47,7 @@ func planCreate[O api.Any](
 
 	now, exists := findForPlan(ctx, r, ref)
 	if !exists {
-		if !isReplacement { // the cluster may only have been slow
+		if !isReplacement { // a failed read also ends here, so the object may exist after all
 			checkRename(r, ref, markRecreated, diags)
 		}
 
@@ -62,7 +62,7 @@ func planCreate[O api.Any](
 		diags.AddError(r.describeForeign(now.GetMeta(), plan))
 	case isReplacement && isLocked && !adopts:
 		addProtectedFromReplacement(r, now.GetMeta(), diags)
-	case isReplacement, isUnmanaged(r, now):
+	case isReplacement, isUnmanaged(r, now): // no conflict: it is our own, or an unclaimed node or default namespace
 	case adopts:
 		warnOfAdoption(r, o, now, diags)
 	case isRetryOfCreation(ctx, r, o, now): // its error has announced the replacement
@@ -81,6 +81,7 @@ func planCreate[O api.Any](
 		checkRename(r, ref, markRecreated, diags)
 	}
 
+	// The fingerprint is a hash of the declaration. It ties the note to this resource, so that no other can use it.
 	known := r.cluster.inventory.update(ref, func(n *record) {
 		n.created = computeFingerprint(r, o, listUnknownFields(unknown))
 	})
@@ -123,7 +124,7 @@ func isRetryOfCreation[O api.Any](ctx context.Context, r *kindResource[O], o, no
 	}
 
 	// When apply plans a create_before_destroy again, only the note of the plan shows whose object it is.
-	isNoted, _ := hasNote(ctx, r, o, now)
+	isNoted, _ := hasNote(ctx, r, o, now) // after an error, checkExisting treats it as any existing object
 
 	return isNoted
 }
@@ -257,7 +258,7 @@ func describeNamespaceLoss(ctx context.Context, c *cluster, ns *api.Namespace) s
 	case ns == nil:
 		return unknownLoss
 	case ns.Meta.Name == api.DefaultNamespace:
-		return ""
+		return "" // destroying its resource only resets it
 	case api.Deref(ns.Spec.ForceDestroy):
 		return "force_destroy = true"
 	}
@@ -303,7 +304,7 @@ func isEmpty(ctx context.Context, c *cluster, o api.Any) bool {
 		return !hasData(v)
 	case *api.Namespace:
 		if v.Meta.Name == api.DefaultNamespace {
-			return true
+			return true // destroying its resource only resets it
 		}
 
 		contained, err := listContained(ctx, c, v.Meta.Name)
@@ -327,6 +328,7 @@ func takeEmptyMark(ctx context.Context, private privateData, diags *diag.Diagnos
 }
 
 // checkStillEmpty refuses to delete data that a volume did not have when its deletion was planned.
+// It accepts a volume that another resource has taken over, because the destroy then does not delete it.
 func checkStillEmpty[O api.Any](ctx context.Context, r *kindResource[O], m *api.Meta) error {
 	v, err := client.Of(r.cluster.client, api.Volumes).Get(ctx, m.Namespace, m.Name)
 

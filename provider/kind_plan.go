@@ -97,6 +97,7 @@ func (r *kindResource[O]) ModifyPlan(
 			problem.(*failure).addWarning(&resp.Diagnostics)
 		}
 
+		// Report the other changes in this plan that would break this object. It has no update of its own, hence nil.
 		r.cluster.noteKept(ctx, r.getRef(o.GetMeta()), nil, &resp.Diagnostics)
 
 		return
@@ -116,14 +117,18 @@ func (r *kindResource[O]) ModifyPlan(
 	case prior == nil:
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
 	// The create of a replacement is already checked here, because Terraform drops the warnings of its second plan.
+	// planCreate checks the replaced object if the new name is unknown. The empty Ref leaves that to the second plan.
 	case isReplaced:
 		planCreate(ctx, r, o, plan, api.Ref{}, dec.Unknown, &resp.Diagnostics)
 	default:
 		planUpdate(ctx, r, c, &resp.Diagnostics)
 	}
 
+	// Ask the cluster for the errors and warnings of the write, with the image digests that the plan changes.
 	r.withDigests(o, previous, plan, prior).checkWrite(ctx, plan, prior, config, replaced, &resp.Diagnostics)
 
+	// These checks take the prior state and the plan for the same object, which does not hold for a replacement. It
+	// gets them in its second plan, as a create.
 	if !isReplaced {
 		r.warnOfReverts(ctx, c, config, &resp.Diagnostics)
 		r.checkWriteEffects(ctx, c, config, &resp.Diagnostics)
@@ -159,6 +164,8 @@ func (r *kindResource[O]) planComputed(c change[O]) {
 		plan["id"] = hcl.NewString(formatID(meta))
 	}
 
+	// The claim is also stored in the object, where it identifies the resource that manages it. This keeps other
+	// Terraform states from changing or deleting the object.
 	plan["claim"] = planClaim(plan, prior)
 	plan[clusterID] = r.cluster.planID(prior)
 
@@ -179,16 +186,20 @@ func (r *kindResource[O]) planComputed(c change[O]) {
 			continue
 		}
 
+		// The value is empty unless it follows from the plan, for which the attributes in derivedFrom must be known.
 		switch value := attribute.value(o); {
 		case !areKnown(plan, attribute.derivedFrom):
 			plan[name] = hcl.UnknownString()
 		case value != "":
 			plan[name] = hcl.NewString(value)
+		// The cluster will assign no value, as with virtual_ip of a service without ports. absentBy lists the
+		// attributes that decide this.
 		case attribute.isAbsentFor(o) && areKnown(plan, attribute.absentBy):
 			plan[name] = hcl.NewString("")
 		// Unknown values decode as empty, so the attribute may only seem to be absent.
 		case attribute.isAbsentFor(o):
 			plan[name] = hcl.UnknownString()
+		// The cluster assigns the value. If it has already done so, keep it. Otherwise it is known only after apply.
 		case isSameObject && !attribute.isAbsentFor(previous) && attribute.isKept(previous, plan, prior):
 			plan[name] = prior[name]
 		default:
@@ -205,6 +216,10 @@ func areKnown(plan hcl.Attributes, names []string) bool {
 func (a computedAttribute[O]) isAbsentFor(o O) bool { return a.isAbsent != nil && a.isAbsent(o) }
 
 // isKept reports whether the cluster chose the value in the state, and no change in the plan affects it.
+//
+// previous has only what the user declared, so a value in it was not the cluster's choice. setBy names the attribute
+// with which users choose the value, such as ip for virtual_ip. changesWith lists the attributes whose change may make
+// the cluster choose again.
 func (a computedAttribute[O]) isKept(previous O, plan, prior hcl.Attributes) bool {
 	isChanged := func(name string) bool { return !plan[name].Equal(prior[name]) }
 	mayBeSet := a.setBy != "" && !plan[a.setBy].IsKnown()

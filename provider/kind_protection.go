@@ -80,7 +80,8 @@ func planDeletion[O api.Any](
 	}
 
 	// Record what the deletion loses. If the plan also creates the object, its resource was renamed without a moved
-	// block, and checkRename refuses the loss.
+	// block, and checkRename refuses the loss. An object that could not be read (now is nil) may have data, too. One
+	// that is already being deleted loses nothing through this plan.
 	if now.IsNil() || !now.GetMeta().IsDeleting() {
 		loss := describeLoss(ctx, r.cluster, now)
 		checkRename(r, r.getRef(meta), func(n *record) { n.loss = loss }, diags)
@@ -112,6 +113,7 @@ func planDestroy[O api.Any](
 func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, diags *diag.Diagnostics) {
 	m := o.GetMeta()
 
+	// Destroying the resource of the default namespace only resets that namespace.
 	ns, isNamespace := any(o).(*api.Namespace)
 	if !isNamespace || isDefaultNamespace(r.getRef(m)) {
 		return
@@ -127,6 +129,7 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 		return
 	}
 
+	// Previews and namespaces that expire are meant to go with their contents, so they get fewer warnings.
 	isDisposable := ns.Spec.PreviewOf != "" || ns.Spec.ExpiresAfter != ""
 
 	// The warnings leave out objects of this Terraform state, which are recognized by the state's location
@@ -142,6 +145,7 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 			isOfSameState := trustsLocation && object.Claim != "" &&
 				r.cluster.isOfState(object.ClaimedFrom, m.ClaimedFrom)
 
+			// Volumes that a stateful app has created belong to no state. They get their own warning below.
 			return !isOfSameState && api.AppOfVolume(object) == ""
 		})
 

@@ -29,6 +29,7 @@ func getStateID(m *api.Meta) string {
 		return ""
 	}
 
+	// The part after the dot identifies the provider block.
 	id, _, _ := strings.Cut(m.ClaimedFrom, ".")
 
 	return id
@@ -71,6 +72,7 @@ func (r *kindResource[O]) findLost(ctx context.Context, o O, plan hcl.Attributes
 
 // planRecovery reports whether the create of a resource recovers an object, and then adds a warning.
 func (r *kindResource[O]) planRecovery(ctx context.Context, c change[O], diags *diag.Diagnostics) (isLost bool) {
+	// Only a create recovers. Its id is unknown while the name or the namespace of the object is.
 	if r.cluster.lostStates == "" || c.prior != nil || !c.plan["id"].IsKnown() {
 		return false
 	}
@@ -90,6 +92,7 @@ func (r *kindResource[O]) planRecovery(ctx context.Context, c change[O], diags *
 		diags.AddError("Cannot replace "+r.formatObject(m)+" while its state is declared lost",
 			"This state already has the object. Unset "+envLostState+", and plan again.")
 	default:
+		// This fails if the plan also deletes the object under the resource's old address, and would lose something.
 		checkRename(r, r.getRef(m), markRecreated, diags)
 		diags.AddWarning("An object of the lost state will be recovered",
 			capitalize(r.formatObject(m))+" exists, so apply only adds it to this state. "+
@@ -113,6 +116,7 @@ func (r *kindResource[O]) recoverOrCreate(
 		return createOrTakeOver(ctx, writer, o, plan)
 	}
 
+	// Writing the existing object back, and not o, changes only its claim.
 	written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
 		return r.objects.Adopt(ctx, now, now.GetMeta())
 	})

@@ -56,6 +56,7 @@ func readObjectRef(ctx context.Context, private privateData) (ref api.Ref) {
 // noteReplacement leaves a note if the plan creates a resource for an object that its state manages. now is that object
 // as the cluster has it. Without isReplacement, the resource may have been renamed. An object that is not empty then
 // gets no note, so that its delete fails whether it runs before or after the create.
+// known has the claims that the state holds for the object, and the fingerprint of the resource to be created.
 func noteReplacement[O api.Any](ctx context.Context, r *kindResource[O], now O, known record, isReplacement bool) {
 	m := now.GetMeta()
 
@@ -110,6 +111,8 @@ func computeFingerprint[O api.Any](r *kindResource[O], o O, unknown []string) st
 		delete(fields, name)
 	}
 
+	// The values of a secret are write-only attributes. They and their hash must not make the fingerprint of the create
+	// differ from that of the plan.
 	if r.writeOnly != nil { // known only during apply
 		delete(fields, "data")
 		delete(fields, "binary_data")

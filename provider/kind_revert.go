@@ -83,6 +83,7 @@ func (r *kindResource[O]) readVersions(
 		Current: listFields(c.previous),
 		Planned: listFields(c.planned),
 		IsUnknown: func(field string) bool {
+			// The records of changes say labels, but toAttributePath takes the paths of the API, which say meta.labels.
 			if strings.HasPrefix(field, "labels") {
 				field = "meta." + field
 			}
@@ -98,6 +99,7 @@ func (r *kindResource[O]) readVersions(
 		v.Seen = listFields(seen)
 	}
 
+	// The planned fields are complete, except for a secret whose hash is not known yet.
 	if r.kind.Name != api.Secrets.Name || c.plan["hash"].IsKnown() {
 		return v
 	}
@@ -108,6 +110,7 @@ func (r *kindResource[O]) readVersions(
 		return v
 	}
 
+	// If the secret is invalid or the dry run fails, the planned hash stays unknown. Only a warning depends on it.
 	secret, _, _ := r.readKnown(c.plan, c.prior, config)
 	if stored, err := r.dryRun(ctx, secret); err == nil {
 		v.Planned = listFields(stored)

@@ -67,8 +67,10 @@ func createOrTakeOver[O api.Any](
 			vanished = true // it was deleted in between, or the conflict is with another object
 			continue
 		case getErr != nil:
+			// There is no object to take over, so report the conflict, and not the failed read.
 			return written, created, err
 		case now.GetMeta().IsDeleting():
+			// If a user cancels the deletion, the object stays, and the next round treats it like any existing one.
 			err := awaitGone(limited, r, now)
 			if err != nil && !errors.Is(err, errDeletionCancelled) {
 				return written, created, fmt.Errorf("the previous %s was not deleted within %s: %w",
@@ -133,6 +135,7 @@ func takeOver[O api.Any](
 		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
 			return r.objects.ReplaceResource(ctx, o, meta.Generation, meta.Claim)
 		})
+		// If the cluster refuses the replacement, as for a volume with data, an adoption may still succeed.
 		if !api.Is(err, api.Conflict) || !mayAdopt {
 			return written, replaced, err
 		}
@@ -173,6 +176,7 @@ func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err
 			describeOwner(now.GetMeta())+" It was not touched, and was not deleted while apply waited. "+
 				describeImport(r.kind, now.GetMeta())+"\n\n"+r.formatMovedAdvice()+"\n\n"+replacementAdvice)
 	case volume != nil && hasData(volume) && api.Is(err, api.Conflict) && api.BlockerOf(err) == nil:
+		// The cluster has refused to replace a volume with data. A conflict with a blocker has another cause.
 		diags.AddAttributeError(path.Root("name"), "Cannot replace "+object+" while it exists",
 			toSentence(err.Error())+
 				"\n\nNothing was changed. To keep the data, "+

@@ -129,6 +129,7 @@ func (r *kindResource[O]) checkTimeouts(timeouts tftypes.Value) []hcl.AttributeE
 }
 
 // isReadOnly reports whether p is an attribute that only the cluster sets.
+// A configuration never has it, so its violations, such as the missing hash of a token, are not the user's fault.
 func isReadOnly[O api.Any](r *kindResource[O], p path.Path) bool {
 	steps := p.Steps()
 	if len(steps) == 0 {
@@ -155,6 +156,7 @@ func (r *kindResource[O]) toAttributePath(at string) path.Path {
 		return p
 	}
 
+	// Only maps of strings are renamed, such as data to data_wo, so only a map key can follow the name.
 	p = path.Root(name)
 	for _, s := range steps[1:] {
 		if key, ok := s.(path.PathStepElementKeyString); ok {

@@ -65,6 +65,7 @@ func (f *failure) formatDetail() string {
 		object += " -n " + f.object.Namespace
 	}
 
+	// Only these kinds of resources are supported by both why and logs.
 	if f.object.Kind == api.Apps.Name || f.object.Kind == api.Jobs.Name || f.object.Kind == api.Routes.Name {
 		return f.detail + "\n\nMore:\n  clusterd why " + object + "\n  clusterd logs " + object
 	}
@@ -81,6 +82,7 @@ const outageLimit = 5 * time.Minute
 // the cluster. It returns an error if ctx ends, or if the cluster rejects the request, for
 // example because the token has expired.
 func (r *kindResource[O]) watch(ctx context.Context, o O, handle func(O) (done bool)) error {
+	// Other resources of this apply may be retrying a rejected write. BeginWork keeps them from timing out meanwhile.
 	defer r.cluster.waiter.BeginWork()()
 
 	return client.Follow(ctx, r.objects, o, r.newBackoff(ctx, o), handle)
@@ -141,6 +143,7 @@ type process[O api.Any] struct {
 func awaitEnd[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, p process[O], hasEnded func(O) bool,
 ) (O, *failure) {
+	// As in watch, other resources must not time out during this wait.
 	defer r.cluster.waiter.BeginWork()()
 
 	log := r.newProgressLog(ctx, o)
@@ -177,8 +180,10 @@ func (p process[O]) explain(r *kindResource[O], last O, outcome follow.Outcome, 
 	case follow.Done:
 		return nil
 	case follow.NeedsAttention:
+		// Only awaitServed has this outcome, and it always comes with an error.
 		return newWarning(object+" is not served by all nodes yet", toSentence(err.Error()))
 	case follow.Deleted:
+		// The Ref is empty because no command could show more about a deleted object.
 		return newFailure(outcome, api.Ref{}, object+": deleted during "+p.name,
 			"Another client deleted it. Plan again to see its current state.")
 	case follow.Superseded:

@@ -160,6 +160,7 @@ func (p *clusterdProvider) Configure(
 	resp.ListResourceData = shared
 	resp.ActionData = shared
 
+	// A namespace that is known only during apply stays "", so that resources do not plan the default in its place.
 	if !config.Namespace.IsUnknown() {
 		shared.namespace = cmp.Or(config.Namespace.ValueString(), os.Getenv("CLUSTERD_NAMESPACE"), api.DefaultNamespace)
 		if err := api.CheckName(shared.namespace); err != nil {

@@ -19,6 +19,8 @@ type cluster struct {
 	namespace string         // default namespace; "" while it is unknown
 	location  string         // of the Terraform state, see locateState
 
+	// claimedFrom has hashes of this run's backend, workspace and provider block. Objects with the same value are
+	// probably in the same Terraform state.
 	claimedFrom string // meta.claimed_from of the objects that this run creates
 
 	identity atomic.Pointer[api.MyCluster] // nil until the cluster has answered, see identify
@@ -92,6 +94,7 @@ type objectCache[O api.Any] struct {
 	listFailed bool            // the list failed: read objects one by one
 }
 
+// readsBeforeList spares a run with few resources the list of a whole namespace.
 const readsBeforeList = 3
 
 // getCache returns the cache for a kind in a namespace.

@@ -48,6 +48,8 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 
 	c.name = cmp.Or(conn.Name, conn.Config.DevCluster)
 	c.address = c.client.Address()
+
+	// With these variables, the user declares a cluster or a Terraform state lost, in order to rebuild it.
 	c.lostID = os.Getenv(envLostCluster)
 	c.lostStates = os.Getenv(envLostState)
 

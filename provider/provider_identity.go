@@ -151,6 +151,7 @@ func (r *kindResource[O]) checkCluster(
 	defer cancel()
 
 	if _, err := r.cluster.identify(limited); err != nil {
+		// The message needs only the name, so the decoder's errors about other attributes do not matter.
 		o, _ := r.readObject(resource)
 		r.addError(diags, "Cannot "+operation+" "+r.formatObject(o.GetMeta()), err)
 

@@ -47,6 +47,8 @@ func locateState() string {
 		return text
 	}
 
+	// The HTTP backend and HCP Terraform can name the state in the environment instead. The path of a local backend may
+	// be relative, so it needs the directory too.
 	state := join(stateKeys) + os.Getenv("TF_HTTP_ADDRESS") + os.Getenv("TFC_WORKSPACE_ID")
 	if state == "" || backend.Type == "local" {
 		dir, _ := os.Getwd() // without it, the workspace still has to match
@@ -61,6 +63,7 @@ func locateState() string {
 // identifyBlock returns a hash of the settings in which the aliases of a provider usually differ. Each alias is another
 // process, which sees only its own resources.
 func identifyBlock(s settings) string {
+	// Only the presence of a token counts, because its value differs between the users of one state.
 	return hashShort(s.Namespace.ValueString(), s.Login.ValueString(), fmt.Sprint(s.Token.IsNull()))
 }
 

@@ -68,6 +68,8 @@ func hasSamePods(c change[*api.App]) bool {
 	switch {
 	case reflect.DeepEqual(planned, previous): // spares a plan without changes the hashes
 		return true
+	// A container that no longer declares its cpu or memory gets the namespace's current default, which is unknown
+	// here.
 	case needsNewMembers, planned.NeedsNewDefaults(previous.PodTemplate):
 		return false
 	}

@@ -106,7 +106,8 @@ func findRolloutProblem(a *api.App) *failure {
 				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.",
 		)
 	case outcome == follow.Ongoing:
-		// The apply of a config or secret waits for the rollout of its change.
+		// A rollout with such a reason was not started by this resource, so it is only a warning here. After a change
+		// of a config or secret, the apply of that object waits for it. A restart may be the work of retryRollout.
 		if reason := api.Deref(rollout).Reason; reason != "" && reason != api.ReasonRestart {
 			outcome = follow.NeedsAttention
 		}
@@ -235,6 +236,8 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 	case api.RolloutPaused:
 		summary += " and is paused"
 
+		// Upgraded lists the members of a stateful app that may have converted their data. With any, the cluster pauses
+		// by default.
 		if len(failed.Upgraded) > 0 && api.Deref(a.Spec.Update).OnFailure == "" {
 			next += " The current pods stay until then, because members have been ready with the change, " +
 				"and the previous version may not be able to use their data."
@@ -278,6 +281,8 @@ func waitsForData(cause *api.Cause) bool {
 // describeRollback returns how far the rollback has progressed. Apply does not wait for its end.
 func describeRollback(a *api.App, failed *api.Rollout) string {
 	r := a.Status.Rollout
+
+	// The cluster has decided to roll back, but has not started the rollout that does so.
 	decided := r.Phase == api.RolloutRolledBack && r.Generation == failed.Generation
 	if decided || isRollingBack(a) {
 		return "is being rolled back"

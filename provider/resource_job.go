@@ -65,6 +65,7 @@ func followRun(ctx context.Context, r *jobResource, written *api.Job) *failure {
 // awaitRun waits for the selected run, and returns a failure unless it succeeds. advice is what to do if it takes
 // too long.
 func awaitRun(ctx context.Context, r *jobResource, job *api.Job, selected follow.RunSelector, advice string) *failure {
+	// Other resources of this apply may be blocked until it gets further. The run counts as progress for them.
 	defer r.cluster.waiter.BeginWork()()
 
 	run := process[*api.Job]{
@@ -115,12 +116,14 @@ func findRunProblem(j *api.Job) *failure {
 		return newFailure(outcome, j.Ref(), job+": the run has not ended", "Current state: "+formatRun(j, run)+".")
 	case runsOnce && outcome == follow.Failed:
 		return explainRun(j, run)
+	// Such a job has no next run. The cases below only warn, and are for scheduled and suspended jobs.
 	case runsOnce:
 	case api.Deref(run).Phase == api.RunFailed:
 		f := explainRun(j, run)
 		f.outcome = follow.NeedsAttention
 
 		return f
+	// The status of an earlier generation may name a config or secret that the job no longer uses.
 	case j.Status.Missing != nil && j.Status.ObservedGeneration >= j.Meta.Generation:
 		return newMissingContentWarning(job, j.Status.Missing)
 	case j.Status.CannotHeal != nil:

@@ -192,7 +192,8 @@ func checkNodeLabels(labels map[string]string) error {
 	return fmt.Errorf("label %s: %s", strings.TrimPrefix(first.Path, "meta.labels."), first.Message)
 }
 
-// ModifyPlan satisfies resource.ResourceWithModifyPlan. It checks and plans the cluster.
+// ModifyPlan satisfies resource.ResourceWithModifyPlan. It checks that the provider still points to the cluster of the
+// resource, and plans cluster_id. A destroy, whose plan is nil, needs only the check.
 func (r *joinResource) ModifyPlan(
 	ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse,
 ) {
@@ -290,6 +291,7 @@ func (r *joinResource) renderUserData(ctx context.Context, config *cloudinit.Con
 			config.Servers = append(config.Servers, s.Spec.Address)
 		}
 
+		// The leader is upgraded last of the servers, so its version does not put the node ahead of a server.
 		if s.Status.Role == api.ServerLeader {
 			config.Version = cmp.Or(config.Version, strings.TrimPrefix(s.Status.Version, "v"))
 		}

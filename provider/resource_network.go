@@ -24,6 +24,7 @@ func newNetwork() resource.Resource {
 			"external_address": {
 				doc: "External IPv4 address of routes, for the A records of their hosts. It requires `edge.external`.",
 				value: func(n *api.Network) string {
+					// A planned object has no effective spec yet, so its address is known only if it is declared.
 					return api.Deref(cmp.Or(n.Effective.Edge, n.Spec.Edge)).ExternalIP
 				},
 				changesWith: []string{"addresses", "edge"},
@@ -68,6 +69,8 @@ func awaitExternal[O api.Any](
 		progress: func(o O) string { return cmp.Or(status(o).Message, "the leader chooses a node") },
 		advice:   "See the log of nodeagent on the node.",
 	}, func(o O) bool {
+		// The status may still describe the previous addresses. Only ReasonNotAnnounced normally passes within seconds,
+		// so any other reason ends the wait and becomes the warning.
 		isAssigned := slices.Equal(status(o).Addresses(), want.ExternalAddresses())
 		return isAssigned && status(o).Reason != api.ReasonNotAnnounced
 	})

@@ -110,7 +110,7 @@ func awaitDrained(ctx context.Context, r *kindResource[*api.Node], n *api.Node) 
 
 	switch {
 	case f != nil && f.outcome == follow.Deleted:
-		return nil
+		return nil // a deleted node has nothing left to drain
 	case f == nil && api.IsDrainBlocked(last):
 		return findDrainProblem(last)
 	case f == nil && last.Spec.Drain == nil:
@@ -180,6 +180,8 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 	case f == nil:
 		return nil
 	case f.isWarning() && ctx.Err() == nil:
+		// The drain was cancelled. Its text is written as a warning, and does not say that the deletion has failed. An
+		// interrupted wait is a warning, too, but needs no more than its own text.
 		return fmt.Errorf("%s: %s The node was not deleted; apply again to drain and delete it", f.summary, f.detail)
 	}
 

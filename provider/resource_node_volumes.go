@@ -79,6 +79,7 @@ func checkNoDataStays(ctx context.Context, c *cluster, n *api.Node) error {
 		message += ". The node stays drained until clusterd node undrain " + n.Meta.Name
 	}
 
+	// The blocker is the object whose change resolves the error. It stays empty for data that belongs to no volume.
 	var blocker api.Ref
 	if len(staying) > 0 {
 		blocker = staying[0].Ref()

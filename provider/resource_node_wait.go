@@ -122,6 +122,8 @@ func describeUnreadyNode(n *api.Node) string {
 	}
 
 	health := n.Status.Health
+
+	// A schedulable node gets here only because it lacks its address, which comes with the first report.
 	if health.Schedulable() || health.Verdict == "" {
 		return "the machine has joined, but nodeagent has not reported yet. Read journalctl -u nodeagent on it."
 	}

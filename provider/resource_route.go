@@ -26,7 +26,8 @@ import (
 //	}
 func newRoute() resource.Resource {
 	return &routeResource{
-		kind:     api.Routes,
+		kind: api.Routes,
+		// The name "-" gives the field requires no attribute, because only the server sets it.
 		hclNames: map[string]string{"requires": "-"},
 		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{
 			Optional: true,
@@ -59,6 +60,7 @@ func followRoute(ctx context.Context, r *routeResource, route *api.Route) *failu
 	result, err := routewait.Await(ctx, r.cluster.client, route, outages, &r.cluster.waiter)
 	isExplainedTimeout := errors.Is(err, context.DeadlineExceeded) && result.Problems != ""
 
+	// After a timeout, the known problems of the route tell the user more than the error does.
 	switch {
 	case err != nil && !isExplainedTimeout:
 		return newWatchFailure(object, "the setup of the route", err)

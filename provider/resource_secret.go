@@ -28,7 +28,7 @@ import (
 func newSecret() resource.Resource {
 	return &kindResource[*api.Secret]{
 		kind:     api.Secrets,
-		hclNames: map[string]string{"data": dataWO, "binary_data": binaryDataWO, "keys": "-"},
+		hclNames: map[string]string{"data": dataWO, "binary_data": binaryDataWO, "keys": "-"}, // "-": no attribute
 		options: map[string]schema.Attribute{
 			"wait": waitForApps,
 			dataWO: schema.MapAttribute{
@@ -86,7 +86,7 @@ func (secretData) plan(
 
 	previous, _ := r.readObject(prior)
 	secret, dec := r.readObject(config)
-	secret.Meta.Namespace = previous.Meta.Namespace
+	secret.Meta.Namespace = previous.Meta.Namespace // the configuration may omit it; isNew detects a change
 
 	isNew := prior == nil || previous.Meta.Name != secret.Meta.Name || !plan["namespace"].Equal(prior["namespace"])
 	if isNew || !hcl.IsSet(prior["hash"]) || !config["generate"].IsFullyKnown() {

@@ -28,6 +28,8 @@ import (
 func newService() resource.Resource {
 	return &kindResource[*api.Service]{
 		kind: api.Services,
+		// The value functions also run during a plan. The object then has only its spec, and may lack its name. An
+		// empty result means that the value does not follow from the plan.
 		computed: map[string]computedAttribute[*api.Service]{
 			"virtual_ip": {
 				doc: "Virtual IP of the service: `ip`, or an address that the cluster assigned. " +

@@ -105,12 +105,13 @@ func (tokenSecret) plan(
 		addAttributeError(hcl.AttributeError{Path: path.Root(secretWO), Reason: api.ReasonRequired}, diags)
 	}
 
+	// Only a new token is checked. Otherwise a token that has since expired would fail every plan.
 	if prior == nil {
 		checkNotExpired(plan, diags)
 	}
 }
 
-// isSecretKept reports whether an existing token keeps its secret.
+// isSecretKept reports whether an existing token keeps its secret. Another name makes it a new token.
 func isSecretKept(plan, prior, config hcl.Attributes) bool {
 	hash, exists := prior.GetString("hash")
 	if !exists || !plan["name"].Equal(prior["name"]) {

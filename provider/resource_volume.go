@@ -19,6 +19,7 @@ func findVolumeProblem(v *api.Volume) *failure {
 			toSentence(v.Status.Message))
 	}
 
+	// This comes first because a driver's failure to grow a volume is an error. Its other problems are only warnings.
 	if v.Status.HasDriverProblem() && !hasGrown(v) {
 		return newGrowthFailure(v)
 	}

@@ -36,6 +36,7 @@ func hasGrown(v *api.Volume) bool {
 // isGrowthStalled reports whether a growth needs a person, as far as one can tell.
 func isGrowthStalled(v *api.Volume) bool {
 	if v.Effective.Driver != nil {
+		// ReasonDriverPending means that a call of the driver is due and has not failed, so waiting can still help.
 		return v.Status.Reason != api.ReasonDriverPending
 	}
 

@@ -30,6 +30,7 @@ type volumeTimeouts struct {
 
 // hasMoved reports whether a volume is on its declared node, and nothing is left to wait for.
 func hasMoved(v *api.Volume) bool {
+	// Without a declared node, the move was not requested by this configuration, so apply does not wait for it.
 	isVerifying := v.Effective.Node != "" && v.Status.Move.Step == api.MoveVerifying
 	return !api.IsMisplaced(v) && !isVerifying
 }

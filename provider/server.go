@@ -142,7 +142,7 @@ func (s *Server) InvokeAction(
 }
 
 // escapeDiagnostics replaces control characters. Diagnostics quote containers, nodes and registries, and
-// Terraform prints them unchanged.
+// Terraform prints them unchanged. Validation and state upgrades do not ask the cluster, so they need no escaping.
 func escapeDiagnostics(diagnostics []*tfprotov6.Diagnostic) {
 	for _, d := range diagnostics {
 		d.Summary = terminal.Escape(d.Summary)

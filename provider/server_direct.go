@@ -73,7 +73,7 @@ func (p *clusterdProvider) newDirectType(ctx context.Context, newResource func()
 // configure returns a resource for one request.
 func (t *directType) configure(ctx context.Context) directResource {
 	r := t.newResource().(directResource)
-	if c := t.provider.cluster; c != nil {
+	if c := t.provider.cluster; c != nil { // nil until Terraform has configured the provider
 		r.Configure(ctx, resource.ConfigureRequest{ProviderData: c}, &resource.ConfigureResponse{})
 	}
 
@@ -117,6 +117,7 @@ func (t *directType) upgrade(
 		return nil
 	}
 
+	// Like the framework, drop the attributes of the state that the schema no longer has.
 	state, err := req.RawState.UnmarshalWithOpts(t.valueType, tfprotov6.UnmarshalOpts{
 		ValueFromJSONOpts: tftypes.ValueFromJSONOpts{IgnoreUndefinedAttributes: true},
 	})
@@ -173,6 +174,8 @@ func (t *directType) read(ctx context.Context, req *tfprotov6.ReadResourceReques
 	r := t.configure(ctx)
 	ref := r.getStateRef(hcl.GetAttributes(state))
 	identity := encodeIdentity(ref, &diags)
+
+	// Terraform before 1.12 sends no identity, which counts as up to date.
 	known := api.Deref(cmp.Or(api.Deref(req.CurrentIdentity).IdentityData, identity))
 
 	if !bytes.Equal(known.MsgPack, api.Deref(identity).MsgPack) || !c.isPrivateDataCurrent(req.Private, ref) {
@@ -236,7 +239,7 @@ func (t *directType) plan(
 		PlannedPrivate:  req.PriorPrivate,
 		PlannedIdentity: cmp.Or(req.PriorIdentity, noIdentity),
 	}
-	if !result.Plan.Raw.Equal(prior) {
+	if !result.Plan.Raw.Equal(prior) { // only saves encoding an unchanged state
 		resp.PlannedState = encode(t.valueType, result.Plan.Raw, &result.Diagnostics)
 	}
 

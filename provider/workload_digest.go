@@ -134,6 +134,8 @@ func readDigests(template *api.PodTemplate, values hcl.Attributes) map[string]st
 func lookUpDigests[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes, kept map[string]string,
 ) (found map[string]string) {
+	// The request needs the object's name. The namespace and pull_auth decide which registries are asked, and with
+	// which credentials.
 	isKnown := plan["name"].IsKnown() && plan["namespace"].IsKnown() && plan["pull_auth"].IsKnown()
 	if !isKnown || !r.cluster.hasClient() {
 		return nil

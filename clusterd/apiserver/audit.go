@@ -95,7 +95,8 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 		entry.Namespace = clip(action.Ref.Namespace, maxAuditValue)
 		entry.Name = clip(action.Ref.Name, maxAuditValue)
 
-		// A dry run must not look like a write in the log.
+		// A dry run must not look like a write in the log. A denied one cannot be mistaken for a change, so it keeps
+		// the verb that shows what the caller has tried.
 		if isDryRun(r) && !denied {
 			entry.Verb = api.VerbPlan
 		}

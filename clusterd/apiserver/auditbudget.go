@@ -94,6 +94,7 @@ func (b *auditBudgets) charge(e *AuditEntry, host string, isRead bool) bool {
 
 func measureEntry(e *AuditEntry) int { return len(state.Marshal(e)) }
 
+// takeAnonymous charges the host's own budget first, so that one host cannot use up the budget that all share.
 func (b *auditBudgets) takeAnonymous(host string, size int) bool {
 	return b.hosts.Take(host, hostBudget, size) && b.anonymous.Take("", anonymousBudget, size)
 }
@@ -125,6 +126,8 @@ func (b *auditBudgets) summarize(now time.Time) (entries []AuditEntry) {
 
 	for source, count := range b.excess {
 		e := AuditEntry{At: now, Who: source.who, From: source.host, Outcome: OutcomeExcess, Count: count}
+
+		// Summaries of hosts are charged too, or a flood from many addresses would fill the log with them.
 		isAffordable := e.Who != "" || b.anonymous.Take("", anonymousBudget, measureEntry(&e))
 
 		if isAffordable && source != (auditSource{}) {

@@ -108,7 +108,8 @@ type Meter interface {
 	ObserveRequest(verb, kind string, code int, took time.Duration)
 }
 
-// measure reports a request to the meter.
+// measure reports a request to the meter. Routes opt out by having no Operation. A watch needs its own check, because
+// it shares the route of a list.
 func (s *Server) measure(r *request, code int, took time.Duration) {
 	if s.cfg.Meter == nil || r.Operation == "" || r.Flag("watch") {
 		return

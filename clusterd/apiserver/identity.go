@@ -211,6 +211,7 @@ func (a *authenticator) memberRights(id state.Identity, conn *tls.ConnectionStat
 			return nil, err
 		}
 
+		// The age of the certificate is only the fallback for servers, and for nodes without a stored key.
 		isOlder := member != nil && !hasKey && isCertificateOlder(conn, member)
 
 		switch {
@@ -218,6 +219,7 @@ func (a *authenticator) memberRights(id state.Identity, conn *tls.ConnectionStat
 			return nil, api.Errorf(api.Unauthenticated, "%s %s was deleted: join it again with a new token",
 				id.Role, id.Name)
 		case isCertificateExpired(conn):
+			// The code Unready makes the member retry. A node takes Unauthenticated to mean that it was deleted.
 			return nil, api.Errorf(api.Unready,
 				"the certificate of %s expired during this connection: reconnect with the renewed certificate", id)
 		}
@@ -309,7 +311,8 @@ func (a *authenticator) checkLogin(snap *state.Snapshot, t *api.Token) (*api.Tok
 	return t, a.logins.CheckPod(snap, session)
 }
 
-// findToken returns the token with this ID, or an empty one if it does not exist.
+// findToken returns the token with this ID. For a missing or unreadable one it returns an empty token, which matches no
+// secret and has no login, so that the request is rejected.
 func (a *authenticator) findToken(snap *state.Snapshot, id string) *api.Token {
 	token, err := state.View[*api.Token](snap.Get(state.Tokens.Key("", id)))
 	if err != nil || token == nil {

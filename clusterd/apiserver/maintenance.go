@@ -86,6 +86,7 @@ func (s *Server) serveMaintenanceRequest(w http.ResponseWriter, r *request) erro
 		return err
 	}
 
+	// The level is the cluster's data format. The installation refuses a version that could not start with it.
 	cluster, err := snap.ClusterLevel()
 	if err != nil {
 		return err

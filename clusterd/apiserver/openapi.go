@@ -77,6 +77,8 @@ func newDescriber() *describer {
 		return name
 	})
 	d.registry.RegisterTypeAlias(reflect.TypeFor[api.Count](), reflect.TypeFor[countSchema]())
+
+	// Here and below, true allows a $ref in place of the schema, and "" is the name hint for unnamed types.
 	d.problem = d.registry.Schema(reflect.TypeFor[api.Error](), true, "")
 
 	return d
@@ -149,6 +151,7 @@ func (d *describer) describeOperation(rt httpapi.Route) *huma.Operation {
 	}
 
 	if rt.Public {
+		// An empty requirement overrides the document's default, and allows anonymous requests.
 		op.Security = []map[string][]string{{}}
 	}
 
@@ -206,6 +209,7 @@ func (d *describer) describeResponses(rt httpapi.Route) map[string]*huma.Respons
 	responses := map[string]*huma.Response{}
 	responses[strconv.Itoa(cmp.Or(rt.Status, http.StatusOK))] = success
 
+	// A route that accepts If-None-Match can create its object.
 	if slices.Contains(rt.Header, httpapi.IfAbsentHeader) {
 		responses[strconv.Itoa(http.StatusCreated)] = &huma.Response{
 			Description: "Created",
@@ -218,6 +222,7 @@ func (d *describer) describeResponses(rt httpapi.Route) map[string]*huma.Respons
 		Content:     map[string]*huma.MediaType{"application/problem+json": {Schema: d.problem}},
 	}
 
+	// Callers who have not authenticated are not told the revision of the store.
 	if !rt.Public {
 		revision := &huma.Param{Description: "Store revision of the state in the response.", Schema: newTextSchema()}
 		for _, r := range responses {
@@ -286,6 +291,7 @@ func (d *describer) describeChange(t reflect.Type) *huma.Schema {
 }
 
 // operationID returns a unique and stable ID, such as put-namespaced-apps-one-status.
+// The empty cases only keep the IDs short: these are unique without those parts of the path.
 func operationID(rt httpapi.Route) string {
 	id := strings.ToLower(rt.Method())
 	for part := range strings.SplitSeq(strings.TrimPrefix(rt.Path(), "/v1"), "/") {

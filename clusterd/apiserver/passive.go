@@ -15,6 +15,8 @@ import (
 // A restored cluster is passive until a user activates it: it changes nothing outside of itself, such as backups or CSI
 // disks, because it may be a recovery drill beside the original (decision 24).
 
+// setPassiveSince stores whether a restore has left the cluster passive. cfg.PassiveSince is only set at the first
+// start after a restore, so a later start does not undo an activation.
 func (s *Server) setPassiveSince(ctx context.Context) error {
 	if s.cfg.PassiveSince == nil {
 		return nil
@@ -64,7 +66,8 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 		return err
 	}
 
-	// Retry failed backups only after the activation, because a passive cluster would refuse them again.
+	// Retry failed backups only after the activation, because a passive cluster would refuse them again. If the cluster
+	// was already active, they have failed for another reason.
 	mustRetry := func(v *api.Volume) bool { return wasPassive && v.Status.Backup.Run.Reason == api.ReasonBackupFailed }
 	if err := s.changeVolumes(r, mustRetry, admission.RequestBackup); err != nil {
 		return err
@@ -86,6 +89,7 @@ func (s *Server) changeVolumes(
 ) error {
 	var volumes []*api.Volume
 
+	// The dry run only serves to read the newest state.
 	_, err := s.admission.DryRun(r.Context(), r.By, func(t *admission.Txn) (err error) {
 		volumes, err = state.ViewAll(t.Snapshot(), api.Volumes)
 		return err

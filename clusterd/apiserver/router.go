@@ -91,6 +91,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 		return err
 	}
 
+	// A caller who has logged in appears under the person's name, so the audit log needs the token separately.
 	if by.Login != nil {
 		r.Credential = "token:" + by.Token
 	}
@@ -183,7 +184,7 @@ func (s *Server) setRevision(w http.ResponseWriter) {
 
 // explainNotFound returns the error for a request that matches no route.
 func (s *Server) explainNotFound(mux *http.ServeMux, w http.ResponseWriter, r *http.Request) error {
-	if _, err := s.authenticator.identify(r, s.cache.Latest); err != nil {
+	if _, err := s.authenticator.identify(r, s.cache.Latest); err != nil { // anonymous callers get no hints
 		return err
 	}
 
@@ -277,10 +278,11 @@ func (s *Server) InProcess(id state.Identity) http.Handler {
 func (s *Server) toAPIError(r *http.Request, err error) *api.Error {
 	e, ok := errors.AsType[*api.Error](err)
 	switch {
+	// For an external etcd, a missing leader is reported as an outage of etcd. The case below would blame the servers.
 	case errors.Is(err, state.ErrStoreTimeout), errors.Is(err, store.ErrNoLeader) && s.cfg.External != nil:
 		e = s.storeTimeoutError()
 	case ok:
-		copied := *e
+		copied := *e // it may be a shared variable, and Title is set below
 		e = &copied
 	case errors.Is(err, store.ErrFull) && s.cfg.External != nil:
 		e = api.Errorf(space.Exhausted,

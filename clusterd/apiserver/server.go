@@ -411,6 +411,7 @@ func (s *Server) initMembership() {
 	s.space.StepDown = s.members.StepDown
 	s.admission.RemoveServer = s.members.RemoveServer
 
+	// Only with an embedded etcd are the servers themselves the members of the store.
 	_, hasPeers := s.store.(store.Membership)
 	s.rotation = &rotation.Manager{
 		Server:        s.cfg.Name,
@@ -458,6 +459,9 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 	// The level is the version of the store's format. It comes first, so that a server that is too old stops before it
 	// misreads or writes anything (decision 22).
 	steps := []func(context.Context) error{s.members.CheckLevel}
+
+	// rotation.Init checks that this server's root key fits the store, so it comes before the reset changes anything. A
+	// reset skips CheckNotRemoved, because even a removed server may restore the cluster.
 	if s.cfg.ResetServers {
 		steps = append(steps, s.rotation.Init, s.members.ResetServers, s.expireVolumeReports, s.keepPods)
 	} else {

@@ -122,6 +122,7 @@ func (s *Server) Snapshot(ctx context.Context, passphrase string, begin func() i
 		return err
 	}
 
+	// The keys are read after the store, so that they include one that a rotation has added in the meantime.
 	if err := s.addKeys(ctx, &head, passphrase); err != nil {
 		return err
 	}

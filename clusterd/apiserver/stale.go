@@ -30,7 +30,9 @@ func (s *Server) identifyAllowingStale(w http.ResponseWriter, r *request) (state
 		return by, err
 	}
 
-	if err != nil || by.Role != state.RoleUser { // a token may be newer than this state
+	// A failed authentication is reported as an outage, because the token may be newer than this state. Nodes and
+	// servers get no stale reads, because they would act on them.
+	if err != nil || by.Role != state.RoleUser {
 		return by, state.ErrStoreTimeout
 	}
 
@@ -109,6 +111,8 @@ type LocalData = store.Page
 func NewLastKnownHandler(cfg Config, local LocalData) (http.Handler, error) {
 	members := authenticator{peer: cfg.Peer}
 
+	// Only users are served, so the server gets neither the authentication of members (Peer) nor tunnels to nodes.
+	// members above keeps Peer only to lift the limits of their connections.
 	cfg.Store = leaderlessStore{store.NewMemory()}
 	cfg.Peer = nil
 	cfg.Tunnels = nil

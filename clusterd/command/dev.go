@@ -119,6 +119,7 @@ func (c *devCommands) findSimulated() *dev.Simulated {
 func (c *devCommands) openAny() (localCluster, error) {
 	simulated, err := c.openSimulated()
 	if err != nil {
+		// Real nodes may still work: only a simulated cluster refuses --dir and needs the user's cache directory.
 		return c.openMachines()
 	}
 

@@ -64,6 +64,7 @@ func New(cfg Config) (*Console, error) {
 		return nil, err
 	}
 
+	// The client of the feed accepts stale reads while the servers have no quorum.
 	feed := newFeed(cfg.Client, cfg.Log)
 	cfg.Client = feed.client // all pages show the last known state, and the feed marks it as stale
 

@@ -93,7 +93,7 @@ func (f *feed) run(ctx context.Context) error {
 	start(newKindFollower(f, api.Volumes, me.Namespaces, nil, summarizeVolume))
 	start(newKindFollower(f, api.Images, me.Namespaces, nil, summarizeImage))
 	start(newKindFollower(f, api.Pods, me.Namespaces, client.By("view", "brief"), summarizePod))
-	f.setPending(problemRows)
+	f.setPending(problemRows) // tabs are not synced until followProblems has computed the problems once
 	f.setConnected(startup)
 
 	wg.Go(func() { f.followProblems(ctx) })
@@ -172,6 +172,7 @@ func (k kindFollower) follow(ctx context.Context) error {
 		}()
 	}
 
+	// A namespace that refuses the user is no failure. err stays Denied only if all of them do.
 	for range k.namespaces {
 		if result := <-results; !api.Is(result, api.Denied) {
 			err = result
@@ -418,6 +419,8 @@ func (f *feed) take(t *tab) (m message, more bool) {
 	defer f.mu.Unlock()
 
 	m = message{Rows: map[string][]json.RawMessage{}, Gone: map[string][]string{}, Stale: f.stale, Passive: f.passive}
+
+	// A tab shows only one error. Sorting keeps it the same from message to message.
 	if names := slices.Sorted(maps.Keys(f.lost)); len(names) > 0 {
 		m.Lost = f.lost[names[0]]
 	}

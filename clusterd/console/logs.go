@@ -122,6 +122,7 @@ func (m *logMerger) followPod(ctx context.Context, pod string) error {
 
 	for {
 		connected, err := m.client.ReadLog(ctx, m.log.Namespace, pod, query, func(line client.LogLine) error {
+			// Make the next attempt start after this line. A line without a time gives no position to resume from.
 			if !line.At.IsZero() {
 				client.ResumeLog(query, line.At)
 			}

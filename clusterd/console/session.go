@@ -71,6 +71,7 @@ func (s *session) redeemCode(code string) bool {
 
 // serveLogin exchanges the code of a link for the two halves of the session.
 func (s *session) serveLogin(w http.ResponseWriter, r *http.Request) {
+	// Anyone can send this request, so its size is limited. A code has 26 characters.
 	code, err := io.ReadAll(io.LimitReader(r.Body, 100))
 	if err != nil {
 		respondError(w, err)

@@ -198,6 +198,7 @@ func listURLs(route api.RouteSpec) map[string]string {
 			url = base
 		}
 
+		// The rules come in random order. URLs of equal length are compared as text, so that the result is stable.
 		for service := range rule.Weights() {
 			other, exists := urls[service]
 			if !exists || cmp.Or(cmp.Compare(len(url), len(other)), cmp.Compare(url, other)) < 0 {

@@ -129,6 +129,7 @@ func (c *Console) readRequests(ctx context.Context, ws *websocket.Conn, t *tab) 
 			return
 		}
 
+		// A page numbers its logs from 1, so a request without close matches none.
 		if stop := open[r.Close]; stop != nil {
 			stop()
 			delete(open, r.Close)

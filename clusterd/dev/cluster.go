@@ -82,7 +82,7 @@ func (c *Cluster) Plan() (Plan, error) {
 // computePlan returns the plan of a new cluster, or that of an existing one with more members.
 // It never reduces the number of members.
 func (c *Cluster) computePlan(size Size) (Plan, error) {
-	if size.Networks < 0 || size.Networks > MaxNetworks {
+	if size.Networks < 0 || size.Networks > MaxNetworks { // 0 keeps the existing networks, or creates one
 		return Plan{}, fmt.Errorf("--networks must be between 1 and %d, got %d", MaxNetworks, size.Networks)
 	}
 

@@ -18,6 +18,7 @@ const (
 )
 
 // Exists reports whether a cluster with real nodes has the name. Every user can find that out.
+// A cluster that was created with --dir has its state elsewhere, and shows only in runRoot.
 func Exists(name string) bool {
 	return hasFile(filepath.Join(Root, name)) || hasFile(filepath.Join(runRoot, name))
 }

@@ -45,6 +45,7 @@ func (c *Cluster) Down(_ context.Context, purge bool) error {
 		return err
 	}
 
+	// Release the ranges of user IDs that the pods had. All clusters on this machine share the allocator.
 	userns.MachineAllocator.Clean()
 
 	for _, dir := range []string{runRoot, filepath.Dir(runRoot), Root, filepath.Dir(Root)} {
@@ -135,6 +136,7 @@ func removeRootLink(p Plan) error {
 		return nil
 	}
 
+	// A failed lookup is taken to mean that the link is already gone.
 	link, err := netlink.LinkByName(p.rootLink())
 	if err != nil {
 		return nil
@@ -178,6 +180,7 @@ func (c *Cluster) findMembers(p Plan) []Member {
 		known[m.Name] = true
 	}
 
+	// Each namespace is pinned by a file with the name of its member. Servers are named s1, s2 and so on.
 	pins, _ := filepath.Glob(filepath.Join(c.run, "netns", "*"))
 	for _, path := range pins {
 		if name := filepath.Base(path); !known[name] {

@@ -114,10 +114,11 @@ func (c *Cluster) startOne(ctx context.Context, kind memberKind, name string) (P
 	}
 	defer unlock()
 
-	if !c.hub().exists() {
+	if !c.hub().exists() { // the network namespace with the bridges that connect the members
 		return p, m, fmt.Errorf("cluster %s is not running; to start it: clusterd dev up --name %s", p.Name, p.Name)
 	}
 
+	// A running node still goes through startMember, which restarts the daemons of its runtime if they have ended.
 	if c.isRunning(m) {
 		c.cfg.Printf("%s is already running", m.Name)
 	}
@@ -157,7 +158,7 @@ func (c *Cluster) Link(name string, up bool) error {
 // pods, and its cgroup.
 func (c *Cluster) scopeOf(m Member) (processScope, error) {
 	scope := processScope{namespaces: map[uint64]bool{}, cgroup: c.cgroupOf(m.Name)}
-	if inode, err := c.namespaceOf(m.Name).getInode(); err == nil {
+	if inode, err := c.namespaceOf(m.Name).getInode(); err == nil { // a stopped member may have no namespace
 		scope.namespaces[inode] = true
 	}
 

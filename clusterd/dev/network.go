@@ -82,6 +82,7 @@ func (p Plan) createBridge(hub *netlink.Handle, network netip.Prefix) error {
 		return err
 	}
 
+	// The bridge needs an address only if the hub routes between networks.
 	bridge, err := hub.LinkByName(name)
 	if err != nil || len(p.Routed) == 0 {
 		return err
@@ -94,7 +95,7 @@ func (p Plan) createBridge(hub *netlink.Handle, network netip.Prefix) error {
 func enableForwarding() error {
 	for _, family := range []string{"ipv4", "ipv6"} {
 		err := os.WriteFile("/proc/sys/net/"+family+"/conf/all/forwarding", []byte("1"), 0)
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err != nil && !errors.Is(err, os.ErrNotExist) { // a kernel without IPv6 lacks the file
 			return fmt.Errorf("make the hub a router: %w", err)
 		}
 	}

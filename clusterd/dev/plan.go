@@ -60,6 +60,8 @@ func (p Plan) listRuntimes(size Size) ([]choice.Kind, error) {
 	case len(runtimes) == 0:
 		return p.Runtimes, nil
 	case len(runtimes) == 1 && nodes <= MaxNodes: // Check refuses more
+
+		// With fewer than one node, Repeat must not panic before Check can refuse the number.
 		runtimes = slices.Repeat(runtimes, max(1, nodes))
 	case len(runtimes) != nodes:
 		return nil, fmt.Errorf("--runtime must have one value for all nodes, or one for each of the %d nodes, got %d",
@@ -120,6 +122,7 @@ func (p Plan) Check() error {
 
 // maxName returns the maximum length of the cluster's name. The path of a Unix socket has at
 // most 107 bytes, and the longest is /run/clusterd/dev/NAME/w9/containerd/s/ and 64 digits.
+// Its fixed parts have 97 bytes, which leaves 10 for the names of the cluster and the node.
 func (p Plan) maxName() int { return 10 - len(fmt.Sprintf("w%d", p.Nodes)) }
 
 var nameRE = regexp.MustCompile(`^[a-z][a-z0-9-]{0,29}$`)

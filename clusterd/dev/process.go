@@ -67,8 +67,8 @@ func (c *Cluster) startInNamespace(m Member, files processFiles, path string, ar
 	return err
 }
 
-// newEnvironment returns the environment of this process without the settings for clusterd,
-// sudo and Terraform.
+// newEnvironment returns the environment of this process without the settings for clusterd, sudo and Terraform. These
+// are meant for the user's commands, and a daemon would take CLUSTERD_ variables for its own settings.
 func newEnvironment() []string {
 	omitted := []string{"CLUSTERD_", "SUDO_", "TF_", "PATH="}
 

@@ -115,6 +115,7 @@ func (c *Cluster) startRuntimeDaemon(ctx context.Context, node Member, daemon ru
 	c.cfg.Printf("node %s: starting %s", node.Name, daemon.program)
 
 	for _, dir := range []string{c.runtimeRunDir(node), c.runtimeDataDir(node)} {
+		// A container in a user namespace is not root on the node, and must be able to traverse these directories.
 		if err := os.MkdirAll(dir, 0o711); err != nil {
 			return err
 		}
@@ -130,6 +131,7 @@ func (c *Cluster) startRuntimeDaemon(ctx context.Context, node Member, daemon ru
 		return fmt.Errorf("write the settings of %s for %s: %w", daemon.program, node.Name, err)
 	}
 
+	// checkPrograms has made sure that the program exists.
 	path, _ := findProgram(daemon.program)
 	if err := c.startInNamespace(node, c.daemonOf(node, daemon.program), path, args); err != nil {
 		return err

@@ -384,6 +384,7 @@ var errLocked = errors.New("another process has locked the file")
 
 // isLocked reports whether another process has locked a file.
 func isLocked(path string) (bool, error) {
+	// The lock is shared (false), so that two commands that check at once do not take each other for the cluster.
 	file, err := tryLock(path, false)
 
 	switch {

@@ -72,6 +72,7 @@ func (s *Simulated) Run(ctx context.Context, logOutput io.Writer) error {
 // lock takes the lock of the process. Other commands hold it for a moment, to find out whether the process runs.
 func (s *Simulated) lock(ctx context.Context) (*os.File, error) {
 	for start := time.Now(); time.Since(start) < serverTimeout; {
+		// The true asks for an exclusive lock.
 		file, err := tryLock(s.lockFile(), true)
 		if !errors.Is(err, errLocked) {
 			return file, err
@@ -124,5 +125,6 @@ func (s *Simulated) runNodes(ctx context.Context, control *server.Server, plan s
 		ImitatesWorkloads: true,
 	}
 
+	// The group and its nodes share one logger.
 	return nodes.Run(ctx, log, log)
 }

@@ -66,11 +66,13 @@ func (c *Cluster) getHealth(ctx context.Context, p Plan) func(Member) string {
 
 	return func(m Member) string {
 		if m.Server {
+			// Servers are not asked one by one. This only says that one of them has answered above.
 			return "answers"
 		}
 
 		for _, node := range nodes {
 			if node.Meta.Name == m.Name {
+				// The nil is the error of reading the node.
 				return formatHealth(node, nil)
 			}
 		}

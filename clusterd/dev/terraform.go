@@ -62,7 +62,7 @@ func writeMirror(dir, provider string) error {
 	}
 
 	if runtime.GOOS == "windows" {
-		return nil
+		return nil // only the launcher needs the link, and Windows has none
 	}
 
 	return ensureSymlink(provider, filepath.Join(dir, "terraform-provider-clusterd"))

@@ -36,11 +36,13 @@ func (c *Cluster) Up(ctx context.Context, size Size) error {
 			"For a cluster without containers: clusterd dev up --simulated", err)
 	}
 
+	// The lock keeps other commands from changing any local cluster. The wait for the nodes does not need it.
 	unlock, err := lock()
 	if err != nil {
 		return err
 	}
 
+	// Exists also finds a cluster that has lost its plan file. A failed start must not remove its data.
 	isNew := !hasFile(c.planFile()) && !Exists(c.name)
 	hadProvider := hasFile(c.terraformDir())
 

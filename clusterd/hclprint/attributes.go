@@ -32,6 +32,7 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 	case *api.Job:
 		p.linkPod(m.Namespace, spec)
 	case *api.Service:
+		// An early service names its app as text, so that Terraform creates it without waiting for the app.
 		if !api.Deref(p.module).EarlyServices[o.Ref()] {
 			spec.replace("app", func(name string) any { return p.linkName(api.Apps.Ref(m.Namespace, name)) })
 		}
@@ -185,6 +186,7 @@ func (p *printer) linkMount(kind, namespace, text string) any {
 	address := p.addresses[api.Ref{Kind: kind, Namespace: namespace, Name: name}]
 
 	switch {
+	// A mount cannot name a key, as in db/url. A link would drop the key, and hide the mistake from validation.
 	case address == "" || strings.Contains(text, "/"):
 		return text
 	case p.module != nil || version != "":

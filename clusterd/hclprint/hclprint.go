@@ -90,6 +90,7 @@ func (p *printer) chooseAddress(prefix string, labels ...string) string {
 	for i := 0; ; i++ {
 		label := labels[min(i, len(labels)-1)]
 		if i >= len(labels) {
+			// The numbers start at 2, because the label without a number is the first.
 			label = fmt.Sprintf("%s_%d", label, i-len(labels)+2)
 		}
 
@@ -115,6 +116,7 @@ func (p *printer) formatResource(o api.Any) (resource string, variables []string
 	wasLong := false
 
 	for i, a := range attributes {
+		// The 1 is the depth of nesting: directly inside the resource block.
 		text := formatAttribute(a, 1)
 		isLong := strings.Contains(text, "\n")
 

@@ -96,6 +96,7 @@ func (m *Module) ReplacePlaceholders(text string, by func(placeholder string) st
 func (m *Module) Expression(placeholder string) string {
 	digits, hasPrefix := strings.CutPrefix(placeholder, m.prefix)
 
+	// Embed writes the index with six digits. 31 bits fit into an int on every platform.
 	i, err := strconv.ParseUint(digits, 10, 31)
 	if !hasPrefix || err != nil || len(digits) != 6 || int(i) >= len(m.expressions) {
 		return ""
@@ -123,6 +124,7 @@ func (m *Module) Print(w io.Writer) error {
 	}
 
 	for _, o := range m.Objects {
+		// The second result has generated variables. Secrets in a module need none, because they use m.Variables.
 		resource, _ := p.formatResource(o)
 		blocks = append(blocks, m.interpolate(resource))
 	}

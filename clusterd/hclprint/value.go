@@ -169,8 +169,8 @@ func isCollection(v any) bool {
 	}
 }
 
-// formatLine returns a value on one line, and the number of values in it. The line is empty if
-// the value is easier to read on several lines.
+// formatLine returns a value on one line, and the number of values in it. A list counts as one value, so that only its
+// width makes it wrap. The line is empty if the value is easier to read on several lines.
 func formatLine(v any) (line string, values int) {
 	switch v := v.(type) {
 	case expression:
@@ -265,7 +265,8 @@ func formatLines(v any, depth int) string {
 	return b.String()
 }
 
-// wholeNumber matches texts that HCL converts to a number and back without a change.
+// wholeNumber matches texts that HCL converts to a number and back without a change. A leading zero would be lost, and
+// 15 digits are exact even in a float64.
 var wholeNumber = regexp.MustCompile(`^(0|[1-9][0-9]{0,14})$`)
 
 // formatText returns a string on one line. Numbers such as ports need no quotes.
@@ -330,7 +331,8 @@ func hasLines(s string) bool {
 		}
 	}
 
-	// A heredoc has no escapes for other characters.
+	// A heredoc has no backslash escapes for unprintable characters. A text that already contains one of HCL's template
+	// escapes is also left to quote.
 	hasEscape := strings.Contains(s, "$${") || strings.Contains(s, "%%{")
 	hasUnprintable := strings.ContainsFunc(s, func(r rune) bool {
 		return !unicode.IsPrint(r) && r != '\n' && r != '\t'
@@ -356,6 +358,7 @@ func formatHeredoc(s string, depth int) string {
 		b.WriteString("<<-" + marker + "\n")
 
 		for line := range strings.Lines(s) {
+			// HCL does not remove the indentation of a blank line, so it would become part of the text.
 			if strings.TrimSpace(line) != "" {
 				b.WriteString(end + "  ")
 			}

@@ -139,6 +139,7 @@ func listExtraCapabilities(c api.Container) []string {
 	isDefault := func(name string) bool { return slices.Contains(api.DefaultCapabilities, name) }
 	extra := slices.DeleteFunc(api.Deref(c.Security).Capabilities(), isDefault)
 
+	// These ulimits let a process raise its priority, so admission treats them like the capability SYS_NICE.
 	if slices.ContainsFunc(api.PriorityUlimits, func(name string) bool { return c.Ulimits[name] != "" }) {
 		extra = append(extra, "SYS_NICE")
 	}

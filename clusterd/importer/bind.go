@@ -80,6 +80,7 @@ func (b *binder) store(key, value string) string {
 		b.secret.Spec.Data = map[string]string{}
 	}
 
+	// Different values may ask for one key, such as files with the same base name. Equal values share it.
 	data := b.secret.Spec.Data
 	for data[key] != "" && data[key] != value {
 		key += "_"
@@ -103,6 +104,7 @@ func (b *binder) findVariable(c *api.Container, v *variable) string {
 	for _, name := range SortedKeys(c.Secrets) {
 		secret, key, _ := api.ContentKey(c.Secrets[name])
 
+		// A name such as db.password is not reused, because the scripts of bindExec could not refer to it.
 		isOwn := b.secret != nil && secret == b.secret.Meta.Name
 		if isOwn && b.secret.Spec.Data[key] == v.placeholder && shellName.MatchString(name) {
 			return name
@@ -135,7 +137,8 @@ func (b *binder) replaceSecrets(c *api.Container, text string, format func(name 
 	})
 }
 
-// bindExec returns a command in which a shell takes the secrets from the environment.
+// bindExec returns a command in which a shell takes the secrets from the environment. It is for the commands that are
+// executed in a running container, such as health checks, in which nodes do not expand $(NAME).
 func (b *binder) bindExec(c *api.Container, words []string) []string {
 	for i := range words {
 		words[i] = b.result.hideRepetitions(words[i], b.values)

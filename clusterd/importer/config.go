@@ -37,6 +37,7 @@ func (r *Result) hideConfig(config *api.Config) {
 func (b *binder) bindConfig(config *api.Config) {
 	moved := map[string]string{} // from "config/key" to "secret/key"
 
+	// A text may repeat a secret that was recognized elsewhere in the input. hideRepetitions replaces those, too.
 	for _, key := range SortedKeys(config.Spec.Data) {
 		if value := b.result.hideRepetitions(config.Spec.Data[key], b.values); b.hasSecret(value) {
 			moved[config.Meta.Name+"/"+key] = b.store(key, value)
@@ -83,7 +84,7 @@ func followMovedKeys(c *api.Container, moved map[string]string) {
 			continue
 		}
 
-		file.Mode = cmp.Or(file.Mode, "0444") // as it had from the config
+		file.Mode = cmp.Or(file.Mode, "0444") // the default for configs; that for secrets is 0400
 
 		file.Secret = moved[file.Config]
 		file.Config = ""
@@ -101,7 +102,7 @@ func followMovedMount(c *api.Container, target string, m api.Mount, moved map[st
 	for from, to := range moved {
 		config, key, _ := api.ContentKey(from)
 		secret, _, _ := api.ContentKey(to)
-		mode := cmp.Or(m.Mode, "0444") // as it had from the config
+		mode := cmp.Or(m.Mode, "0444") // the default for configs; that for secrets is 0400
 
 		_, isFile := c.Files[path.Join(target, key)]
 		_, isMount := c.Mounts[path.Join(target, key)]

@@ -33,6 +33,8 @@ var (
 // IsSecretName reports whether the name of a variable, an option or a header suggests a secret value.
 func IsSecretName(name string) bool {
 	name = splitName(name)
+
+	// Other names that end in _url are settings, but the URL of a webhook contains its token.
 	isSetting := settingName.MatchString(name) && !strings.Contains(name, "webhook_url")
 
 	return secretName.MatchString(name) && !isSetting
@@ -119,6 +121,7 @@ var secretPatterns = []struct {
 }
 
 var (
+	// longWord includes the prefix of an image digest, so that hexWord does not take the digest for a secret.
 	longWord = regexp.MustCompile(`(sha256:)?[A-Za-z0-9+]{24,}={0,2}`)
 	hexWord  = regexp.MustCompile(`^[0-9a-f]{32,}$`)
 	// digitInWord matches what random texts have often, and words rarely.
@@ -205,6 +208,7 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 		found.start += offset
 		found.end += offset
 
+		// Short values are cheap to read again, so they are exempt from the budget.
 		const shortValue = 200 // bytes
 		if length := found.end - found.start; length > shortValue {
 			budget -= length
@@ -243,6 +247,7 @@ var notValue = regexp.MustCompile(`^(--|//|[|>][+-]?$)`)
 // findParameterEnd returns where a value ends, if its name is a parameter of a URL or a connection string. Users
 // set the variable to the secret alone, so further parameters must not be a part of it.
 func findParameterEnd(text string, nameStart int, found span) int {
+	// A parameter has a separator before its name, and no quote before its value. A quoted value ends at its quote.
 	if nameStart == 0 || text[found.start-1] != '=' {
 		return found.end
 	}

@@ -97,6 +97,7 @@ func (r *Result) Findings() (joined []Finding) {
 	for _, f := range sortFindings(r.findings) {
 		t := topic{message: f.Message}
 		if f.subject == "" {
+			// Only the attribute's name counts, so services.web.ports[0] and services.db.ports[1] are both about ports.
 			t.key = strings.TrimRight(lastKey(f.Key), "[0123456789]")
 		}
 

@@ -23,6 +23,8 @@ func (r *Result) Hide(at Position, owner, name, text string) string {
 	hasReferences := literal != withoutEscapes
 	hasOnlyReferences := hasReferences && !strings.ContainsFunc(literal, isLetterOrDigit)
 
+	// A secret text is hidden as a whole, and any other only in its suspicious parts. A text such as
+	// $(USER):$(PASSWORD) has no secret of its own, and its references would not be expanded in a Secret.
 	if !IsSecretValue(name, text) || hasOnlyReferences {
 		return r.hideSpans(at, owner, text, findSecrets(text))
 	}
@@ -69,7 +71,7 @@ func (r *Result) hideValue(at Position, owner, name, text string) string {
 	// The appended empty placeholder makes the loop handle the text after the last real one.
 	for _, p := range append(placeholders, []int{len(text), len(text)}) {
 		part := text[end:p[0]]
-		if strings.ContainsFunc(part, isLetterOrDigit) {
+		if strings.ContainsFunc(part, isLetterOrDigit) { // mere separators, such as : and @, reveal nothing
 			part = r.declareSecret(at, owner, name+"_part", part)
 		}
 
@@ -88,6 +90,7 @@ func (r *Result) declareSecret(at Position, owner, name, value string) (placehol
 		return v.placeholder
 	}
 
+	// This is only cosmetic: Declare finds a free name in any case, but the owner tells the user which secret is meant.
 	if r.variableNames[toVariableName(name)] && !strings.HasPrefix(name, owner) {
 		name = owner + "_" + name
 	}
@@ -124,8 +127,7 @@ func (r *Result) hideWords(at Position, owner string, words []string) {
 	}
 }
 
-// hideRepetitions replaces the secrets that were found elsewhere in the input. It leaves plain words,
-// such as postgres, which are also names of users and hosts.
+// hideRepetitions replaces the secrets that were found elsewhere in the input. values is from listDistinctSecrets.
 func (r *Result) hideRepetitions(text string, values []string) string {
 	for _, value := range values {
 		text = strings.ReplaceAll(text, value, r.secretValues[value].placeholder)
@@ -135,6 +137,7 @@ func (r *Result) hideRepetitions(text string, values []string) string {
 }
 
 // listDistinctSecrets returns the secret values that are unlikely to be in a text by chance, longest first.
+// In that order, a secret that contains another is replaced as a whole.
 func (r *Result) listDistinctSecrets() (values []string) {
 	const minLength = 7
 
@@ -149,6 +152,7 @@ func (r *Result) listDistinctSecrets() (values []string) {
 	return values
 }
 
+// plainWord matches numbers and short words such as postgres, which are also ports and the names of users and hosts.
 var plainWord = regexp.MustCompile(`^([a-z_-]{1,15}|[0-9]+)$`)
 
 // protectSecrets moves all secrets into variables, which only objects of the kind Secret use.
@@ -182,6 +186,7 @@ func (r *Result) protectSecrets() {
 		}
 	}
 
+	// A binder moves the secret variables that an object uses into a new Secret, and makes the object refer to that.
 	var objects []api.Any
 	for _, o := range r.module.Objects {
 		b := binder{result: r, owner: o, values: values}
@@ -212,7 +217,7 @@ func (r *Result) hideData(secret *api.Secret) {
 			switch {
 			case data[key] == "":
 				data[key] = r.Declare(at, Variable{Name: name, Default: new(""), IsSecret: true})
-			case r.HasPlaceholder(data[key]) && r.module.Expression(data[key]) == "": // a template
+			case r.HasPlaceholder(data[key]) && r.module.Expression(data[key]) == "": // text mixed with variables
 				data[key] = r.Hide(at, secret.Meta.Name, "", data[key])
 			default:
 				data[key] = r.hideValue(at, secret.Meta.Name, name, data[key])
@@ -243,6 +248,7 @@ func (r *Result) hideCommandsAndFiles(o api.Any, c *api.Container) {
 
 // Locate records where a field of an object comes from, for findings about its secrets. The fields are
 // env.NAME, args, health, files, and data.KEY of a config. The default is the position of the object.
+// The position is stored beside those of the objects, under the name "object/field".
 func (r *Result) Locate(object api.Ref, field string, at Position) {
 	object.Name += "/" + field
 	r.positions[object] = at
@@ -291,6 +297,7 @@ func eachContainer(o api.Any, visit func(*api.Container)) {
 
 // listExecCommands returns the commands that run in a container, and in which $(NAME) has no meaning.
 func listExecCommands(o api.Any, c *api.Container) (commands []*[]string) {
+	// The pre-stop command is declared for the pod, but runs only in its main container.
 	if template := findTemplate(o); c == &template.Container && template.Stop != nil {
 		commands = append(commands, &template.Stop.PreStop)
 	}

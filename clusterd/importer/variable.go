@@ -76,7 +76,8 @@ func toVariableName(text string) string {
 	return name
 }
 
-// makeSecret makes a variable secret. Only an empty default stays.
+// makeSecret makes a variable secret. It removes the default, which would put the secret into the generated
+// configuration. An empty default reveals nothing, so it stays.
 func (r *Result) makeSecret(v *variable) {
 	v.IsSecret = true
 

@@ -110,6 +110,7 @@ func (r *Result) failSyntax(file string, data []byte, err error) {
 		at.Line += bytes.Count(data[:min(offset, len(data))], []byte("\n"))
 	}
 
+	// With two positions in the message, the first is where the enclosing construct starts, and the last is the fault.
 	if matches := errorLine.FindAllStringSubmatchIndex(message, -1); matches != nil {
 		last := matches[len(matches)-1]
 		at.Line, _ = strconv.Atoi(message[last[2]:last[3]]) // only digits
@@ -154,8 +155,9 @@ func (r *Result) convert(source *yaml.Node, at Position, depth int) *Node {
 		return n
 	}
 
+	// YAML takes an unquoted value such as !abc for a tag, and the value would silently be empty. Tags with !! are
+	// YAML's own. Compose files use !reset and !override to control how they are merged.
 	isKnownTag := strings.HasPrefix(n.Tag, "!!") || n.Tag == "!reset" || n.Tag == "!override"
-	// YAML takes an unquoted value such as !abc for a tag, and the value would silently be empty.
 	if !isKnownTag {
 		n.Fail("has an unknown tag: put a text that starts with ! in quotes")
 	}

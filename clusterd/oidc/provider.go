@@ -165,6 +165,7 @@ type limitedTransport struct {
 }
 
 func (t *limitedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	// Each provider has its own limiter, so all requests take one token from the same bucket, whose key is "".
 	if !t.limiter.Take("", fetchRate, 1) {
 		return nil, errors.New("too many requests for its keys: somebody sends ID tokens with unknown keys")
 	}

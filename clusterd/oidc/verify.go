@@ -77,7 +77,8 @@ func (v *Verifier) verify(
 		return nil, err
 	}
 
-	// Google leaves out the scheme in some tokens. The library makes the exact comparison.
+	// This early check refuses a token of another issuer without a request to the provider. It is lenient because
+	// Google leaves out the scheme in some tokens. The library makes the exact comparison in checkToken.
 	if issuer := claims.First("iss"); issuer != spec.Issuer && "https://"+issuer != spec.Issuer {
 		return nil, fmt.Errorf("the claim iss is not accepted with %s", api.FormatClaimValues(claims["iss"]))
 	}
@@ -99,6 +100,7 @@ func (v *Verifier) verify(
 
 	isMissing := func(name string) bool { return len(claims[name]) == 0 }
 
+	// Only people get an access token, from their login in a browser. Machines bring just an ID token.
 	canAsk := spec.IsForPeople() && accessToken != "" && found.UserInfoEndpoint() != ""
 	if !canAsk || !slices.ContainsFunc(spec.ListClaims(), isMissing) {
 		return claims, nil
@@ -152,7 +154,7 @@ func checkToken(ctx context.Context, spec api.LoginSpec, keys oidc.KeySet, idTok
 	expired, isExpired := errors.AsType[*oidc.TokenExpiredError](err)
 
 	switch {
-	case errors.Unwrap(signature.err) != nil: // the keys could not be fetched
+	case errors.Unwrap(signature.err) != nil: // the library wraps an error only if it could not fetch the keys
 		return &unavailableError{signature.err}
 	case !signature.isValid:
 		return errors.New("the ID token is not signed with a key of the issuer")

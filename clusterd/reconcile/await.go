@@ -32,6 +32,7 @@ func (r *Request) Await(ctx context.Context, peer string, call func(context.Cont
 		}
 	}()
 
+	// The queue's share is how many objects of one tenant the loop reconciles at the same time.
 	ofTenant := callLimit{peer: peer, tenant: l.findTenant(r.Ref), calls: l.queue.share}
 	ofPeer := callLimit{peer: peer, calls: tenantsPerPeer * l.queue.share}
 

@@ -80,6 +80,8 @@ func (c *Cache) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
+	// The monitor notices when this process was stalled, so that controllers do not take the gap for a failure of
+	// others. See Request.ResumedAt.
 	wg.Go(func() { c.stalls.Run(ctx) })
 
 	retry := wait.Backoff{Min: minBackoff, Max: 2 * time.Second}

@@ -51,7 +51,8 @@ func (t indexTable) add(kind, name string, values func(api.Any) []string) (id in
 	return id
 }
 
-// findIndex panics for an unknown index, which would otherwise look like one without objects.
+// findIndex panics for an unknown index, which would otherwise look like one without objects. The name "" finds the
+// index of all objects, because that precedes the unnamed ones of NewIndex.
 func findIndex(kind, name string) (id int) {
 	for _, index := range indexes[kind] {
 		if index.name == name {

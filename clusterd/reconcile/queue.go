@@ -96,6 +96,7 @@ func (q *queue) schedule(r api.Ref, due time.Time) {
 	case it.tenant != nil && !it.busy: // it keeps its place
 		return
 	case it.busy:
+		// done schedules it again. Unless it is already dirty, it.due is left over from the run in progress.
 		if !it.dirty || due.Before(it.due) {
 			it.dirty = true
 			it.due = due
@@ -197,6 +198,7 @@ func (q *queue) moveDueItems(now time.Time) (delay time.Duration) {
 		q.addToTenant(it)
 	}
 
+	// Nothing is scheduled. Any long delay will do, because schedule wakes a waiting worker.
 	return time.Hour
 }
 
@@ -289,6 +291,7 @@ func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 		q.schedule(r, time.Now().Add(requeueAfter))
 	}
 
+	// A ref that was not scheduled again above has left the queue.
 	if it.index < 0 {
 		delete(q.items, r)
 	}

@@ -206,6 +206,9 @@ func (l *runningLoop) runWorker(ctx context.Context) {
 		case err == nil:
 			l.queue.done(ref, requeueAfter)
 		case api.Is(err, api.Precondition) || api.Is(err, api.Conflict): // another writer was faster
+
+			// A failed precondition means that the snapshot was outdated, so the first retry may skip the delay. Any
+			// other failure would probably repeat.
 			delay := l.queue.backOff(ref, api.Is(err, api.Precondition))
 			l.log.Debug("plan is out of date", "ref", ref, "retry_in", delay, "error", err)
 		default:
@@ -228,6 +231,7 @@ func (l *runningLoop) reconcileOnce(ctx context.Context, ref api.Ref) (requeueAf
 		return 0, err
 	}
 
+	// This is only for statistics: each reconcile counts as one object read.
 	snap.countReads(1)
 
 	return l.Reconcile(ctx, &Request{Ref: ref, Snapshot: snap, Client: l.client, Log: l.log, loop: l})

@@ -63,6 +63,7 @@ func (s *Snapshot) apply(set api.ChangeSet) (*Snapshot, Changes) {
 
 	changes := make(Changes, 0, len(writes))
 	for _, w := range writes {
+		// The deletion of an object that the snapshot does not have is no change.
 		if was := next.replace(w.Ref, w.Object); was != nil || w.Object != nil {
 			changes = append(changes, change{kind: w.Ref.Kind, was: was, is: w.Object})
 		}
@@ -156,6 +157,7 @@ func (s *Snapshot) collectNodes() map[string]*api.Node {
 
 // PassiveSince returns when a passive cluster was restored, and the zero time for an active one.
 func (s *Snapshot) PassiveSince() time.Time {
+	// The default namespace stores this for the whole cluster, because it is never deleted.
 	return api.PassiveSince(Get(s, api.Namespaces, "", api.DefaultNamespace))
 }
 

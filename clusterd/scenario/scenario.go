@@ -119,6 +119,7 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 	w.Slots = make([]Slot, max(w.Wanted, 1))
 
 	for _, pod := range running {
+		// After a scale-down, pods of higher ordinals may still run. They get no replacement, and so no slot.
 		if ordinal := api.Deref(pod.Spec.Ordinal); ordinal < len(w.Slots) {
 			w.Slots[ordinal].Current = pod
 		}
@@ -130,6 +131,7 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 
 	volume := "" // stands for all volumes of an ordinal, which are created together
 	spec.EachMount(func(_, _ string, m api.Mount) {
+		// Only a mount with a size declares a volume for each ordinal.
 		if m.Size != "" {
 			volume = m.Volume
 		}
@@ -189,6 +191,8 @@ func newMember(pod api.Pod, ordinal int, hasVolume func(name string) bool) *api.
 
 	pod.Spec.PodTemplate = template
 	pod.Spec.Ordinal = &ordinal
+
+	// Any value will do. It only makes the pod require a node that supports run leases, as stateful pods do.
 	pod.Spec.OnIsolation = api.AutoIsolated
 
 	return &pod

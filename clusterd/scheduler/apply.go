@@ -114,6 +114,7 @@ func (s *Scheduler) releaseNodes(decisions placement.Decisions) {
 	defer s.mu.Unlock()
 
 	for _, d := range decisions {
+		// A pod that has left the queue was deleted or bound after all, and s.state already reflects that.
 		if _, ok := s.queue.all[d.Pod.Meta.UID]; ok {
 			s.activate(s.state.RemovePod(d.Pod.Meta.UID))
 		}
@@ -136,6 +137,9 @@ func (s *Scheduler) postpone(decisions placement.Decisions) {
 		}
 
 		s.state.AvoidNode(d.Pod, d.Node, time.Now().Add(refusalMemory))
+
+		// The delay doubles with each refusal, and the limit of 10 keeps the shift from overflowing. All pods share one
+		// timer, with the longest delay.
 		delay = max(delay, min(minRetry<<min(c.Refused, 10), maxRetry))
 		c.Refused++
 		c.WaitsFor = placement.RetryDue
@@ -262,6 +266,7 @@ func withDecision(status api.PodStatus, d placement.Decision) api.PodStatus {
 	status.VolumeProblem = d.VolumeProblem
 	status.Lacks = d.Lacks
 
+	// A nominated node is reserved for the pod until the pods that were preempted there have stopped.
 	status.Reason = api.ReasonUnschedulable
 	if d.Nominated != "" {
 		status.Reason = api.ReasonPreempting

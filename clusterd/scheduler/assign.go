@@ -28,6 +28,7 @@ func (s *Scheduler) AssignNodes(pods []*api.Pod) (unfit int, done func(created b
 	assigned := s.state.AssignNodes(pods)
 	unfit = len(pods) - len(assigned)
 
+	// With an empty queue, the trial has placed no pending pod, so there is nothing to undo.
 	if s.queue.ordered.Len() == 0 {
 		return unfit, func(created bool) { s.confirmAssigned(assigned, created) }
 	}
@@ -51,6 +52,8 @@ func (s *Scheduler) copyPendingSiblings(pod *api.Pod) (siblings []*api.Pod) {
 
 	for c := range s.queue.inOrder() {
 		isSibling := c.Pod.Meta.Namespace == pod.Meta.Namespace && c.Pod.Spec.App == pod.Spec.App
+
+		// A queued pod that is placed already counts on its node, and undoing the trial would release its room.
 		if isSibling && !s.state.IsPlaced(c.Pod.Meta.UID) {
 			siblings = append(siblings, new(*c.Pod))
 		}

@@ -43,6 +43,7 @@ func (f *Forecast) update(_ *reconcile.Snapshot, changes reconcile.Changes) {
 	}
 
 	for was, is := range reconcile.Changed(changes, api.Pods) {
+		// Both branches run if a new pod has replaced one with the same name.
 		if isRemoved(was, is) {
 			f.state.RemovePod(was.Meta.UID)
 			f.removePod(was)

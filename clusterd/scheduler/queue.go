@@ -19,6 +19,7 @@ type queue struct {
 func newQueue() *queue {
 	isBefore := func(a, b placement.Candidate) bool { return placement.Compare(a, b) < 0 }
 
+	// 32 is the degree of the B-tree, and no limit on the number of pods.
 	return &queue{
 		all:     map[string]placement.Candidate{},
 		ordered: ordered.New(32, isBefore),

@@ -234,6 +234,7 @@ func isPending(pod *api.Pod) bool {
 
 // removePending forgets a pod that needs no node any more. Resources may have been reserved for it.
 func (s *Scheduler) removePending(uid string) (changes placement.Changes) {
+	// Nominated is the node that holds resources for the pod while the pods that it has preempted stop.
 	if s.queue.all[uid].Nominated != "" {
 		changes = placement.RoomFreed
 	}
@@ -337,6 +338,7 @@ func (s *Scheduler) reactivate(decisions placement.Decisions) {
 
 	for _, d := range decisions {
 		if c, ok := s.queue.all[d.Pod.Meta.UID]; ok {
+			// A pod that waits for no change is part of the next plan.
 			c.WaitsFor = 0
 			s.queue.put(c)
 		}

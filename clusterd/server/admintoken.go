@@ -32,6 +32,7 @@ func (s *Server) ensureAdminToken(ctx context.Context) error {
 		return fmt.Errorf("check whether an admin token is due: %w", err)
 	}
 
+	// A store in memory is a new cluster at each start, so it always needs a token.
 	if isDue := err == nil || s.cfg.InMemory; !isDue {
 		return nil
 	}
@@ -129,7 +130,7 @@ func chooseAdminName(all []*api.Token) string {
 		if t.Meta.Name == "admin" {
 			last = max(last, 1)
 		} else if suffix, ok := strings.CutPrefix(t.Meta.Name, "admin-"); ok {
-			if n, err := strconv.ParseUint(suffix, 10, 16); err == nil { // not the suffix of a generated name
+			if n, err := strconv.ParseUint(suffix, 10, 16); err == nil { // a random suffix is too large for 16 bits
 				last = max(last, int(n))
 			}
 		}

@@ -149,6 +149,7 @@ func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error
 		)
 	}
 
+	// Read the password now, so that a problem with its file is not reported as one of --etcd-endpoints.
 	if etcd.Username != "" {
 		if _, err := etcd.password(); err != nil {
 			return false, err
@@ -167,6 +168,7 @@ func (s *Server) checkStoreLocation(ctx context.Context) (exists bool, err error
 				"check --etcd-endpoints, or restore the data of etcd first",
 			strings.Join(etcd.Endpoints, ", "), etcd.Prefix, dir,
 		)
+	// This server has used the cluster before. The remaining checks are only for its first start.
 	case prefix != "":
 		return true, nil
 	case len(s.cfg.Join) > 0 && !exists:

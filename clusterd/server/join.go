@@ -101,7 +101,8 @@ func (s *Server) join(ctx context.Context, host string) (joinResult, error) {
 	members = response.Server.Members
 	s.log.Info("joined the cluster", "server", address, "members", len(members))
 
-	// Saved before the caller saves the keys. With keys alone, the next start could create a cluster of its own.
+	// The members are saved before the caller saves the keys. With keys alone, the next start could create a cluster of
+	// its own. A cluster with an external etcd returns no members.
 	if members != nil {
 		if err := s.saveStoreMembers(members); err != nil {
 			return joinResult{}, err

@@ -81,7 +81,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 				Leases:    s.api.Leases(),
 				Vault:     s.api.Vault(fence),
 				Drivers:   s.api.Drivers(),
-				Healing:   s.api.Effects(),
+				Healing:   s.api.Effects(), // finds the workloads that cannot heal
 				Log:       s.log,
 
 				ClusterName: s.cfg.Cluster,

@@ -127,6 +127,7 @@ func (t podTimer) observe(was, is *api.Pod) {
 		return
 	}
 
+	// A new leader sees all existing pods as added. It skips those with a node, which its predecessor has measured.
 	uid := is.Meta.UID
 	placed, known := t.placed[uid]
 	isNew := (was == nil || was.Meta.UID != uid) && !is.Meta.CreatedAt.Before(t.since)
@@ -304,13 +305,13 @@ func (s statsCollector) Collect(ch chan<- prometheus.Metric) {
 	counter(commitsDesc, stats.Transactions)
 	counter(conflictDesc, stats.Conflicts)
 	gauge(revisionDesc, stats.Revision)
-	gauge(reachedDesc, oneIf(stats.Behind >= 0))
+	gauge(reachedDesc, oneIf(stats.Behind >= 0)) // Behind is -1 while the store does not answer
 
 	if stats.Behind >= 0 {
 		gauge(behindDesc, stats.Behind)
 	}
 
-	if stats.StoreQuota > 0 {
+	if stats.StoreQuota > 0 { // a store without a quota reports no sizes
 		gauge(sizeDesc, stats.StoreSize)
 		gauge(inUseDesc, stats.StoreInUse)
 		gauge(quotaDesc, stats.StoreQuota)

@@ -47,7 +47,8 @@ func (p *planner) Run(ctx context.Context) error {
 	return cache.Run(ctx)
 }
 
-// Place implements apiserver.Planner.
+// Place implements apiserver.Planner. shared are the volumes that keep all the pods on one node. If nodes is true, the
+// result also says for each node whether a pod could run there.
 func (p *planner) Place(
 	ctx context.Context, o api.Any, policy api.PodPolicy, shared []*api.Volume, nodes bool,
 ) (*api.PlanPlacement, error) {

@@ -117,11 +117,13 @@ func (m *machineProber) takeDue(now time.Time) (due []*machineProbe, next <-chan
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// The node controller calls setTargets regularly while this server leads. Without calls, another one may lead.
 	if now.Sub(m.updatedAt) > health.ProbeExpiry {
 		clear(m.probed)
 	}
 
 	if len(m.probed) > 0 {
+		// Probes become due at different times. Polling four times per interval keeps each close to its schedule.
 		next = time.After(machineInterval / 4)
 	}
 

@@ -31,6 +31,9 @@ const (
 func (s *Server) recordProblems(ctx context.Context, cache *reconcile.Cache, fence int64) error {
 	for wait.Sleep(ctx, problemInterval) == nil {
 		snap := cache.Current()
+
+		// HidesAffected keeps the names of apps out of a node's problems, whose readers may have no access to those
+		// apps.
 		cluster := explain.Cluster{IsPassive: snap.IsPassive(), HidesAffected: true}
 		for _, kind := range explain.ProblemKinds {
 			cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)

@@ -122,6 +122,7 @@ func (s *Server) computeStatus(self, listed *api.Server) api.ServerStatus {
 		return status
 	}
 
+	// The creation time lets isDead ignore reports about a previous server with the same name.
 	if s.signals.isDead(name, listed.Meta.CreatedAt) {
 		status.Role = api.ServerDead
 		status.Message = "unreachable for the other servers: start it again, " +
@@ -135,6 +136,7 @@ func (s *Server) computeStatus(self, listed *api.Server) api.ServerStatus {
 
 // getFollowerRole returns the role of a running server that is not the leader.
 func (s *Server) getFollowerRole() api.ServerRole {
+	// The servers are not members of an external etcd, so they have no vote.
 	if s.cfg.Etcd.isSet() {
 		return api.ServerStandby
 	}

@@ -77,6 +77,7 @@ const maxCachedImages = 4096
 
 // ListVolumes returns the paths that an image declares with VOLUME. It remembers them, because registries count each
 // request for a manifest as a pull.
+// Entries never expire: most references have a digest, and the paths only serve a warning in plans.
 func (r *registries) ListVolumes(ctx context.Context, reference, username, password string) ([]string, error) {
 	// With the credentials in the key, no team learns about a private image through the request of another.
 	key := sha256.Sum256(fmt.Appendf(nil, "%q%q%q", reference, username, password))
@@ -183,5 +184,6 @@ func isLocalRegistry(host string) bool {
 
 	ip := net.ParseIP(host)
 
+	// A connection to 0.0.0.0 or :: also reaches the local machine.
 	return host == "localhost" || ip.IsLoopback() || ip.IsUnspecified()
 }

@@ -29,7 +29,7 @@ func OpenSnapshot(path, db string) (Snapshot, error) { return apiserver.OpenSnap
 // the cluster, because they are no longer members of the store.
 const singleMemberFile = "single-member"
 
-// State has the objects of a cluster for PlanRestore.
+// State has the objects of a cluster for PlanRestore. IsPlanned selects the kinds that it needs.
 type State struct {
 	Objects  []api.Any
 	Revision int64
@@ -190,6 +190,7 @@ func (s *Server) restoreDataDir(c RestoreConfig, set *keys.Set) error {
 		return err
 	}
 
+	// The list of members is nil, because the server joins no other servers.
 	if err := etcdstore.Restore(db, head.Revision, s.newStoreConfig(nil)); err != nil {
 		return err
 	}

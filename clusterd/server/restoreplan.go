@@ -44,6 +44,7 @@ func PlanRestore(savedObjects, currentObjects []api.Any) (p RestorePlan) {
 
 		switch _, isPod := o.(*api.Pod); {
 		case isPod:
+			// planPods covers these.
 		case before == nil:
 			p.Forgotten = append(p.Forgotten, o.Ref())
 		case before.GetMeta().Generation != o.GetMeta().Generation:
@@ -68,6 +69,7 @@ func PlanRestore(savedObjects, currentObjects []api.Any) (p RestorePlan) {
 
 // hasOtherData reports whether a volume has got other data, or another node, since it was saved.
 func hasOtherData(saved, current *api.Volume) bool {
+	// A volume that has got its first node since the snapshot has not moved.
 	hasMoved := saved.Status.Node != "" && saved.Status.Node != current.Status.Node
 	return hasMoved || api.VolumeDataID(saved) != api.VolumeDataID(current)
 }
@@ -95,6 +97,8 @@ func (p *RestorePlan) planPods(saved, current objectIndex) {
 		isWorthKeeping := slices.ContainsFunc(kept, isNew) && canKeepPods(app, kept)
 		if isWorthKeeping && room.exchange(savedPods[owner], kept) {
 			p.Kept = append(p.Kept, kept...)
+
+			// Only the pods that were not kept are left to stop.
 			pods = slices.DeleteFunc(pods, func(pod *api.Pod) bool { return !isOnNewNode(pod) })
 		}
 

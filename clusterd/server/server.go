@@ -88,6 +88,7 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 
 // open prepares the parts of the server in the order of their dependencies.
 func (s *Server) open(ctx context.Context) (err error) {
+	// Other users may enter the directory, because it has the public CA certificate.
 	if err := os.MkdirAll(s.cfg.DataDir, 0o755); err != nil {
 		return fmt.Errorf("create the data directory: %w", err)
 	}
@@ -342,6 +343,8 @@ func (s *Server) setAddresses(bound string) (host string, err error) {
 func (s *Server) newStoreConfig(members map[string]string) etcdstore.Config {
 	cert, key, ca := pki.FilePaths(filepath.Join(s.cfg.DataDir, identityDir))
 
+	// The advertised host need not be an address of this machine, as behind NAT. So etcd listens on all addresses,
+	// unless all servers run on this machine and use loopback.
 	listen := s.peer
 	if _, port, err := net.SplitHostPort(s.peer); err == nil && !s.cfg.isPeerLocal() {
 		listen = net.JoinHostPort("0.0.0.0", port)
@@ -491,6 +494,7 @@ func (s *Server) serve(ctx context.Context) error {
 			_ = server.Close() // Shutdown has closed the listener
 		}
 
+		// Tunnels are hijacked connections, which the HTTP server does not close.
 		s.hub.Close()
 	})
 	defer cancelShutdown()
@@ -531,7 +535,8 @@ func (s *Server) serveTLS(server *http.Server, listener net.Listener) error {
 // seedsTimeout is how long gossip waits for the addresses of its seeds.
 const seedsTimeout = time.Second
 
-// listGossipSeeds returns the gossip addresses of the other servers and of the nodes.
+// listGossipSeeds returns the gossip addresses of the other servers and of the nodes. After an error it returns none,
+// which makes gossip keep its previous seeds.
 func (s *Server) listGossipSeeds() []string {
 	ctx, cancel := context.WithTimeout(context.Background(), seedsTimeout)
 	defer cancel()

@@ -46,6 +46,7 @@ func (s *signals) Gossip() map[string]health.Gossip {
 		}
 	}
 
+	// This pass comes second, so that a real node wins over a hollow one with the same name.
 	for _, member := range members {
 		if node, ok := strings.CutPrefix(member.Name, string(pki.Node)+":"); ok { // servers are members, too
 			out[node] = newGossipHealth(member)
@@ -64,6 +65,7 @@ func newGossipHealth(member gossip.Member) health.Gossip {
 // even if the machine is still running.
 // silent has the gossip address of each unreachable node, by name.
 func (s *signals) Machines(silent map[string]string) map[string]health.Machine {
+	// This is only a shortcut. The call ends the probes that still run.
 	if len(silent) == 0 {
 		return s.machines.setTargets(nil)
 	}
@@ -80,6 +82,7 @@ func (s *signals) Machines(silent map[string]string) map[string]health.Machine {
 	out := s.machines.setTargets(addresses)
 	for node := range silent {
 		if _, probed := addresses[node]; !probed {
+			// No probe gives a time. A fixed one lets the node controller's delays run out, unlike the current time.
 			out[node] = health.Machine{State: health.MachineSilent, Since: s.startedAt}
 		}
 	}

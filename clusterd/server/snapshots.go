@@ -79,6 +79,7 @@ func (s *Server) newSnapshotSaver() (*snapshots.Saver, error) {
 		Dir:        filepath.Join(s.cfg.DataDir, SnapshotsDir),
 		StagingDir: filepath.Join(s.cfg.DataDir, spoolDir, "upload"),
 		KeysFile:   filepath.Join(s.cfg.DataDir, keysFile),
+		// This file must disappear with the store, so that a new or restored cluster starts a new series of snapshots.
 		SeriesFile: filepath.Join(s.cfg.DataDir, storeDir, "snapshot-series"),
 		To:         cfg.To,
 		SecretFile: cfg.SecretFile,
@@ -104,10 +105,12 @@ func (s *Server) saveSnapshots(ctx context.Context) error {
 // snapshotSource adapts the server to snapshots.Source.
 type snapshotSource struct{ server *Server }
 
+// WriteSnapshot writes a snapshot without a passphrase.
 func (s snapshotSource) WriteSnapshot(ctx context.Context, w io.Writer) error {
 	return s.server.api.Snapshot(ctx, "", func() io.Writer { return w })
 }
 
+// VerifySnapshot checks the hash of a snapshot. The empty destination means that its store is not extracted.
 func (snapshotSource) VerifySnapshot(path string) error {
 	_, err := OpenSnapshot(path, "")
 	return err

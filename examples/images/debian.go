@@ -137,6 +137,7 @@ func addLibraries(packages []string) ([]string, error) {
 }
 
 // isNeededLibrary reports whether a dependency belongs into an image.
+// A name with a colon has an architecture qualifier. download would find no file with such a name.
 func isNeededLibrary(name string) bool {
 	return library.MatchString(name) && !unusedLibrary.MatchString(name) && !strings.Contains(name, ":")
 }

@@ -91,6 +91,7 @@ func buildFromPackages(out, name string, program recipe) error {
 
 	fmt.Println("images: downloading the Debian packages for", name)
 
+	// Every image gets bash for scripts, and busybox for the usual tools that its packages lack.
 	files, err := fetch(filepath.Join(out, "debs"), program.suite, append(program.packages, "bash", "busybox-static"))
 	if err != nil {
 		return err

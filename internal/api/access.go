@@ -58,6 +58,7 @@ func checkSource(entry string) error {
 		return fmt.Errorf("must have at most %d characters, got %d", maxSourceLength, len(entry))
 	}
 
+	// Only the form of the entry is checked, here and in checkDestination, so any valid namespace will do.
 	peer, err := ParsePeer(entry, DefaultNamespace)
 	if err != nil {
 		return err
@@ -223,7 +224,7 @@ type AccessGroupSpec struct {
 // AccessGroupStatus is empty: access groups have only a spec.
 type AccessGroupStatus struct{}
 
-// Validate returns all violations.
+// Validate returns all violations. It leaves the conflict with host_network to the validation of the workload.
 func (s AccessGroupSpec) Validate() error {
 	var errs Errors
 	errs.Add("access", s.Access.validate(false))

@@ -86,6 +86,8 @@ func (s AppSpec) CountUnavailable(total int) int {
 	update := Deref(s.Update)
 	parallel := update.CountParallel(total)
 
+	// Surge is the number of extra pods in a rollout. With recreate, or without surge, a pod stops before its
+	// replacement starts, so even the last one must be allowed to stop.
 	if update.Strategy == StrategyRecreate || cmp.Or(update.Surge, s.defaultSurge()).IsNone() {
 		return parallel
 	}
@@ -204,6 +206,7 @@ func (s AppSpec) WithDefaults() AppSpec {
 		s.Placement.OnePer = cmp.Or(s.Placement.OnePer, DomainNode) // two members would share the directory
 	}
 
+	// With scale or per_node the number of pods varies, so the function MinAvailable computes the default each time.
 	switch {
 	case s.Scale != nil:
 		s.Scale = new(s.Scale.withDefaults())

@@ -101,11 +101,14 @@ func (s ServiceSpec) SelectPods(pods []*Pod) (selected []*Pod, excluded []string
 		hasRole := pod == primary
 		lacksRole := pod != newest
 
+		// A pod with an outdated report is in neither result for standbys: it may still act as a primary, or may have
+		// stepped down without its node having reported that.
 		if s.Pods == PodsStandby {
 			hasRole = pod.Status.Primary == nil
 			lacksRole = pod == newest
 		}
 
+		// Nodes end the service's connections to excluded addresses. That of an ended pod may belong to another by now.
 		switch {
 		case !pod.Spec.ChecksPrimary():
 		case hasRole:

@@ -101,6 +101,7 @@ func RollbackReason(generation int64) string {
 }
 
 // HasRolledBack reports whether the last change failed, and the previous version was restored.
+// After such a change, the current rollout is the rollback. If that has failed too, nothing was restored.
 func (s *AppStatus) HasRolledBack() bool {
 	return len(s.History) > 0 && s.History[0].Phase == RolloutRolledBack && s.Rollout.Phase != RolloutFailed
 }
@@ -184,6 +185,7 @@ func (s *AppStatus) RolloutOfVersion(of, hash string, writtenAt time.Time) *Roll
 	for r := range s.rollouts {
 		// A version is a hash of the contents, so it can come back. A rollout from before this write, which may have
 		// failed, says nothing about this one.
+		// Nor does a superseded one, which has ended without a result.
 		if r.Contents[of] == hash && r.Phase != RolloutSuperseded && !r.StartedAt.Before(writtenAt) {
 			return r
 		}

@@ -134,6 +134,7 @@ func (t PodTemplate) WithOrdinalVolumes(ordinal int) (PodTemplate, map[string]Me
 			m.Size = ""
 			mounts[path] = m
 
+			// Several mounts may name the same volume, which must be large enough for each of them.
 			if size.Bytes() > sizes[m.Volume].Bytes() {
 				sizes[m.Volume] = size
 			}

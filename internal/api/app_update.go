@@ -84,6 +84,7 @@ func (u Update) checkSurge(app AppSpec) error {
 }
 
 // checkMinAvailable requires that a rollout can replace a pod, also with the fewest replicas that the app can have.
+// A per_node app is not checked, because its spec does not tell how many pods it has.
 func (u Update) checkMinAvailable(app AppSpec) error {
 	if u.MinAvailable == nil || Deref(app.PerNode) {
 		return nil

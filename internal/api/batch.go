@@ -63,6 +63,7 @@ type BatchDelete struct {
 }
 
 // Binding assigns a pod to a node. A pod is assigned only once.
+// With Lender, the UID of another pod, it borrows the CPU and memory which that pod has reserved.
 type Binding struct {
 	Namespace string `json:"namespace"`
 	Pod       string `json:"pod"`

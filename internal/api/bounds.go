@@ -53,6 +53,7 @@ type Extent struct {
 func (e *Extent) AddEntries(n int) {
 	e.Entries += n
 
+	// The value wins a tie with its parts, because the first path wins (see AddPart), and its own is empty.
 	if n >= e.longest {
 		e.longest = n
 		e.longestPath = ""
@@ -187,6 +188,7 @@ func checkWorkloadSize(spec any, countField string, pods int) error {
 // findLargestField returns the field of a struct with the most text.
 func findLargestField(v reflect.Value) (name string, size int) {
 	for _, f := range reflect.VisibleFields(v.Type()) {
+		// An embedded struct has no name that an error could show. Its fields are visited one by one.
 		if n := measureValue(v.FieldByIndex(f.Index)).Bytes; n > size && !f.Anonymous {
 			name = getJSONName(f)
 			size = n

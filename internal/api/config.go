@@ -50,9 +50,12 @@ func (s ConfigSpec) Hash(of string) string {
 		hashed["binary_data"] = s.BinaryData
 	}
 
-	// ContentName shortens a name that is longer than maxContentPrefix. Such a name must always be in the hash, so that
-	// two configs never share a version. An empty map and a missing one have the same hash, because encoding a spec
-	// turns the first into the second.
+	// The name is left out in one case: a config with only binary data and a short name. That keeps the hash that such
+	// configs have always had, and a new hash would roll out their apps. It is safe, because ContentName puts the
+	// config's name before the hash. But it cuts a name longer than maxContentPrefix, so two such configs with equal
+	// data would share a version unless the name is hashed.
+	//
+	// Empty data is hashed as nil, because encoding a spec turns an empty map into a missing one.
 	switch {
 	case len(s.Data) > 0:
 		hashed[of] = s.Data

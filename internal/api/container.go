@@ -129,6 +129,7 @@ func checkProgram(command []string) error {
 
 func checkWorkingDir(dir string) error {
 	switch {
+	// The root is a valid working directory, but checkContainerPath, which is made for mounts and files, rejects it.
 	case dir == "" || dir == "/":
 		return nil
 	case len(dir) > maxMountPath || strings.ContainsFunc(dir, unicode.IsControl):

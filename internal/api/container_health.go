@@ -78,6 +78,7 @@ func (h Health) validate(ports map[string]Port) error {
 	case Deref(h.FromImage):
 		errs.Add("", own.validateRequest())
 		errs.Add("", own.validateTiming())
+	// A health without any check also comes here, to get the error that asks for one.
 	case own.hasMethod() || !hasOtherChecks:
 		errs.Add("", own.validate(ports))
 	default:

@@ -25,6 +25,7 @@ func (c Container) computeReservation() Memory {
 		}
 	}
 
+	// A declared memory that is large enough is taken to include the scratch space. The default never includes it.
 	if c.MemoryLimit() > 0 || scratch <= c.Memory.Bytes() {
 		return cmp.Or(c.Memory, DefaultMemory)
 	}

@@ -101,7 +101,7 @@ func (f File) validate() error {
 		}
 	}
 
-	if countSet(f.Content, f.Config, f.Secret) > 1 {
+	if countSet(f.Content, f.Config, f.Secret) > 1 { // with none of them, the file is empty
 		errs.Addf("", "set only one of content, config and secret")
 	}
 
@@ -272,6 +272,7 @@ func (m Mount) checkOwner() error {
 		errs.Add("owner", checkUser(m.Owner))
 	}
 
+	// The mode 000 is refused, because Permissions could not tell it from no mode.
 	isValidMode := dirModeRE.MatchString(m.Mode) && m.Permissions() != 0
 	if m.Mode != "" && !isValidMode {
 		errs.Addf("mode", "%q is not valid: use octal digits, such as 0700", m.Mode)
@@ -291,7 +292,7 @@ func (m Mount) Permissions() uint32 {
 }
 
 // kernelPaths are the paths of the kernel's file systems, and of the devices without which no container
-// starts.
+// starts. Unlike below /proc and /sys, other paths below /dev are allowed, such as /dev/shm.
 var kernelPaths = []string{"/proc", "/sys", "/dev", "/dev/null", "/dev/ptmx", "/dev/pts"}
 
 // listFilesAbove returns the files of the container whose paths are directories above target.

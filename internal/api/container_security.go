@@ -53,6 +53,7 @@ func checkUser(user string) error {
 	}
 
 	for part := range strings.SplitSeq(user, ":") {
+		// A syntax error means a name. A number beyond 64 bits gives the largest uint64, and so is rejected too.
 		n, err := strconv.ParseUint(part, 10, 64)
 		isNumber := !errors.Is(err, strconv.ErrSyntax)
 		if isNumber && n > math.MaxInt32 {
@@ -96,6 +97,8 @@ func (s Security) validate() error {
 	return errs.Err()
 }
 
+// withDefaults leaves AppArmor empty, which nodes treat as the default profile. Filling it in would change the revision
+// hash of existing workloads. A privileged container may gain privileges, because it is meant to have all.
 func (s Security) withDefaults() Security {
 	s.NoNewPrivileges = or(s.NoNewPrivileges, !Deref(s.Privileged))
 	s.Seccomp = cmp.Or(s.Seccomp, ProfileDefault)

@@ -122,7 +122,7 @@ func VersionOf(o Any) string {
 	case *Config:
 		return v.Spec.Hash(configPrefix + v.Meta.Name)
 	case *Secret:
-		return v.Spec.Hash
+		return v.Spec.Hash // stored, because the object does not have the values
 	}
 
 	return ""
@@ -169,6 +169,7 @@ func (t PodTemplate) UsedContents() map[string]string {
 	versions := map[string]string{}
 	add := func(prefix, ref string) {
 		if name, _, version := ContentKey(ref); ref != "" {
+			// A reference without a version must not erase the version that another one names.
 			if _, isKnown := versions[prefix+name]; !isKnown || version != "" {
 				versions[prefix+name] = version
 			}
@@ -274,7 +275,7 @@ func (s ContentSpec) Candidate() ContentCandidate {
 
 // Satisfies reports whether pods with the use can use the version.
 func (c ContentCandidate) Satisfies(u ContentUse) bool {
-	if u.Key == "" {
+	if u.Key == "" { // a mount takes whichever keys there are
 		return true
 	}
 
@@ -426,7 +427,7 @@ func (r *ResolvedContents) resolve(first ContentUse, all []ContentUse, candidate
 	// The pods can run, but only with an earlier version. Outdated tells the user why.
 	use, problem, fix := explainUnusable(first, all, candidates)
 	used := "an earlier version"
-	if !candidates[0].Declared {
+	if !candidates[0].Declared { // the config or secret was deleted
 		used = "its last version"
 		fix = "create it again"
 	}

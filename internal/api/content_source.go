@@ -19,6 +19,7 @@ type ContentSource struct {
 // is: the kept version, the declared (current) one, the used ones, and the one at which the config or secret was
 // deleted. A version that lacks a key which the template needs is skipped.
 func (s ContentSource) Resolve(t PodTemplate) ResolvedContents {
+	// The callback runs once for each config or secret, and gets the template's first reference to it.
 	return resolveUses(t, func(first ContentUse) []ContentCandidate {
 		of := first.Of
 		if first.Version != "" {

@@ -25,7 +25,7 @@ func (c Count) Of(total int) int {
 		return (min(n, 100)*max(total, 1) + 99) / 100
 	}
 
-	return min(n, maxAmountOfPods)
+	return min(n, maxAmountOfPods) // a count has no upper bound, and must not overflow in sums
 }
 
 // IsNone reports whether c is no pod, whatever the size of the app.
@@ -36,6 +36,7 @@ func (c Count) parse() (n int, ok bool) {
 	digits := strings.TrimSuffix(string(c), "%")
 	n, err := strconv.Atoi(digits)
 
+	// Atoi also accepts "+1" and "01", which MarshalJSON would write as invalid JSON.
 	return n, err == nil && strconv.Itoa(n) == digits
 }
 

@@ -48,7 +48,8 @@ type Effect struct {
 	Remedies []Remedy     `json:"remedies" doc:"Objects whose change or deletion can avoid the effect, the most likely first. The broken object is the last."`
 }
 
-// Remedy is an object whose change or deletion can avoid an Effect.
+// Remedy is an object whose change or deletion can avoid an Effect. Objects with the same ClaimedFrom are probably in
+// the same Terraform state.
 type Remedy struct {
 	Object      Ref    `json:"object" doc:"The object."`
 	ClaimedFrom string `json:"claimed_from,omitempty" doc:"Its meta.claimed_from."`

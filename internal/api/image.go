@@ -154,6 +154,7 @@ func (s ImageSpec) Name() string {
 	name := strings.TrimPrefix(s.Repository, DefaultRegistry+"/")
 	name = strings.TrimPrefix(name, "library/")
 
+	// The short form must mean the same repository. That of docker.io/my.org/web would name the registry my.org.
 	if r, err := ParseImage(name); err != nil || r.Name() != s.Repository {
 		return s.Repository
 	}
@@ -209,6 +210,7 @@ func (s ImageStatus) Describe() string {
 
 // NewImageName returns the name of the object of an image. It is readable, and unique in its namespace.
 func NewImageName(s ImageSpec) string {
+	// The base is only for people. It is cut to 32 bytes, so that it fits into an object's name together with the hash.
 	base := path.Base(s.Repository)
 	base = strings.Map(func(r rune) rune {
 		switch {
@@ -246,7 +248,7 @@ func CanUseImage(namespace string, i *Image) bool {
 // over a shared one. isLoaded is also true if only other tags or digests of the name were loaded: no registry
 // may be asked for such a name, because anybody could publish an image under it.
 func FindLoadedImage(images []*Image, namespace, reference string) (found *Image, isLoaded bool) {
-	if len(images) == 0 {
+	if len(images) == 0 { // only a shortcut, which saves parsing the reference
 		return nil, false
 	}
 

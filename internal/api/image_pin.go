@@ -86,6 +86,7 @@ type ImagePath struct{ Path, Reference string }
 func (t PodTemplate) ImagePaths() []ImagePath {
 	paths := []ImagePath{{"image", t.Image}}
 	for _, name := range sortedKeys(t.Init) {
+		// An init container without an image uses that of the main container, so it has no field to list.
 		if ref := t.Init[name].Image; ref != "" {
 			paths = append(paths, ImagePath{"init." + keyPath(name) + ".image", ref})
 		}

@@ -86,6 +86,8 @@ const (
 
 // Validate returns all violations.
 func (s JobSpec) Validate() error {
+	// Each pod has a copy of the spec. The count is capped here, so that too many completions get the range error below
+	// instead of one about the size.
 	if err := checkWorkloadSize(s, "completions", min(Deref(s.Completions), MaxCompletions)); err != nil {
 		return err
 	}
@@ -93,7 +95,7 @@ func (s JobSpec) Validate() error {
 	var errs Errors
 	errs.Add("", s.Container.validate())
 	errs.Add("", s.validateParts())
-	errs.Add("", s.validatePrimary(false))
+	errs.Add("", s.validatePrimary(false)) // false: a job is never stateful
 	errs.Add("access", s.Access.validate(s.UsesHostNetwork()))
 
 	if s.Driver != nil {
@@ -237,7 +239,7 @@ type JobIntent struct {
 
 // NewJobIntent returns an intent that requests a run now.
 func NewJobIntent() JobIntent {
-	// starts with a letter, because names of scheduled runs end in digits
+	// The value ends the name of the run. The "m" keeps it apart from scheduled runs, whose suffix is a number.
 	return JobIntent{Run: "m" + strings.ToLower(rand.Text()[:6]), At: Now()}
 }
 

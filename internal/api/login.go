@@ -118,6 +118,7 @@ func (s LoginSpec) Validate() error {
 		errs.Add(at, s.Rules[name].validate())
 	}
 
+	// Open rules are an error here only if the issuer is known to be shared. For others, the plan warns.
 	if slices.Contains(sharedIssuers, s.normalizeIssuer()) {
 		for _, name := range s.ListOpenRules() {
 			errs.Addf(FieldPath("rules", name)+".claims", "admits other customers of the issuer: %s", TenantAdvice)
@@ -167,6 +168,7 @@ func (s LoginSpec) ListOpenRules() (names []string) {
 		claims := s.Rules[name].Claims
 		isTenant := func(claim string) bool { return isTenantClaim(claim, claims[claim]) }
 
+		// A rule without claims gets its own error from LoginRule.validate.
 		if len(claims) > 0 && !slices.ContainsFunc(sortedKeys(claims), isTenant) {
 			names = append(names, name)
 		}
@@ -230,6 +232,7 @@ func checkCACertificate(text string) error {
 		return nil
 	}
 
+	// A private key that was pasted with the certificate would be published in LoginOption.
 	if block, _ := pem.Decode([]byte(text)); block == nil || strings.Contains(text, "PRIVATE KEY") {
 		return errors.New("must have only certificates in PEM format, which start with -----BEGIN CERTIFICATE-----")
 	}
@@ -247,6 +250,7 @@ func (r LoginRule) validate() error {
 		case pattern == "":
 			errs.Addf(FieldPath("claims", name), "must not be empty")
 		case name == claimEmail && !isTenantClaim(name, pattern):
+			// A wildcard in the domain would match domains that anybody can register.
 			errs.Addf(FieldPath("claims", name), `may have "*" only before the @, such as *@acme.com, got %q`, pattern)
 		}
 	}
@@ -347,5 +351,6 @@ func (s TokenSpec) IsGrantedBy(login *Login) bool {
 	granted := spec.GrantRoles(s.Login.Claims)
 	isMissing := func(role string) bool { return !slices.Contains(granted, role) }
 
+	// The role admin includes the permissions of all roles that the token may name.
 	return slices.Contains(granted, RoleAdmin) || !slices.ContainsFunc(s.Named(), isMissing)
 }

@@ -291,6 +291,7 @@ func (s LoginSpec) NameUser(login string, claims LoginClaims) (string, error) {
 	what := []string{"sub"}
 	run := ""
 
+	// People log in with a browser, so their ID token is never that of a CI run, whatever claims it has.
 	for _, ci := range ciNames {
 		if !s.IsForPeople() && claims.First(ci.what[0]) != "" && claims.First(ci.run) != "" {
 			what = ci.what
@@ -316,6 +317,8 @@ func (s LoginSpec) NameUser(login string, claims LoginClaims) (string, error) {
 }
 
 // SelectClaims returns the claims to store with a token: the values that rules match, and others up to a limit.
+// The token stays valid only while the login's current rules grant its roles for these claims. So email_verified is
+// always kept, because it decides whether a rule for email matches.
 func (s LoginSpec) SelectClaims(claims LoginClaims) LoginClaims {
 	room := 2 << 10 // bytes; enough for the claims of CI services
 	selected := LoginClaims{}

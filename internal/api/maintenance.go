@@ -54,6 +54,8 @@ func (r MaintenanceRequest) Validate() error {
 		errs.Addf("action", "must be check, install or reboot, got %.40q", r.Action)
 	}
 
+	// Version and BootID are required for their own action. Other actions do not need them, but accept no malformed
+	// one.
 	if r.Action == MaintenanceInstall || r.Version != "" {
 		errs.Add("version", CheckVersion(r.Version))
 	}

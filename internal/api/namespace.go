@@ -147,7 +147,7 @@ func (s NamespaceSpec) Validate() error {
 		errs.Addf("description", "must be at most 1000 bytes, got %d", len(s.Description))
 	}
 
-	errs.Add("access", s.Access.validate(false))
+	errs.Add("access", s.Access.validate(false)) // false: a namespace has no host_network, which forbids rules
 	errs.Add("backup", s.Backup.validate())
 	errs.Add("expires_after", s.ExpiresAfter.Check(minExpiry, maxExpiry))
 	errs.Add("previews", Deref(s.Previews).validate())
@@ -174,6 +174,8 @@ func (s NamespaceSpec) Validate() error {
 		errs.Add("allow.hosts", checkEach(p.Hosts, checkHostPattern))
 		errs.Add("allow.urls", checkEach(p.URLs, checkURLHostPattern))
 		errs.Add("allow.sysctls", checkEach(p.Sysctls, checkSysctlPattern))
+
+		// Capabilities and devices have the same syntax as in a container's security, so its check is reused.
 		errs.Add("allow", Security{Add: p.Capabilities, Devices: p.Devices}.validate())
 		errs.Add("allow.registries", checkEach(p.Registries, checkRegistryPath))
 		errs.Add("allow.access", p.Access.validate(false))

@@ -114,6 +114,7 @@ func ChargeOf(o Any, specSize int) Charge {
 func (t PodTemplate) ChargePod() Charge {
 	cpu, memory := t.Requests()
 
+	// Memory counts with its limits, because the quota bounds what pods can use. CPU counts with its reservation.
 	return Charge{
 		QuotaCPU:      cpu,
 		QuotaMemory:   max(memory, t.sumMemoryLimits()),
@@ -152,6 +153,8 @@ func (s AppSpec) MostReplicas() int { return max(Deref(s.Replicas), Deref(s.Scal
 func (s AppSpec) CountChargedSurge() int {
 	update := Deref(s.Update)
 	replicas := s.MostReplicas()
+
+	// A per_node app declares no number of pods, and the strategy recreate never runs old and new pods together.
 	if replicas == 0 || update.Strategy == StrategyRecreate {
 		return 0
 	}

@@ -71,6 +71,7 @@ func (s NamespaceSpec) InheritFrom(template *Namespace, name string) NamespaceSp
 	s.Access.renameNamespace(template.Meta.Name, name)
 	s.Allow.Access.renameNamespace(template.Meta.Name, name)
 
+	// Admission refuses a preview with a longer expiry, but the template's limit may have been lowered since.
 	s.ExpiresAfter = cmp.Or(s.ExpiresAfter, from.Previews.ExpiresAfter)
 	if !from.Previews.AllowsExpiry(s.ExpiresAfter) {
 		s.ExpiresAfter = from.Previews.ExpiresAfter
@@ -87,6 +88,8 @@ func (s NamespaceSpec) boundPreviews(template string) *Access {
 		return &bound
 	}
 
+	// A preview may reach its own pods, addresses outside the cluster, and what the template's access.to names. The
+	// first entry names the template only until InheritFrom renames it to the preview.
 	bound.To = []string{template + "/*", "outside"}
 
 	for _, entry := range Deref(s.Access).To {

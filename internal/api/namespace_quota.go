@@ -175,6 +175,8 @@ func (q *Quota) Limit(r Resource) int64 {
 func (q *Quota) Effect(before, after Charge) (out []QuotaEffect) {
 	for _, limit := range q.Limits() {
 		r := limit.Resource
+
+		// A namespace that is already over its limit may still make changes that use no more.
 		isExceeded := after[r] > before[r] && after[r] > limit.Amount
 		isShown := after[r] != before[r] && !limit.IsDefault
 

@@ -74,7 +74,7 @@ type Edge struct {
 	AccessLog      *bool    `json:"access_log,omitempty" doc:"Logs each request on the node that served it. Default: true."`
 }
 
-// Validate returns all violations.
+// Validate returns all violations. Those of validateAddresses get no path here, because they name their own fields.
 func (s NetworkSpec) Validate() error {
 	var errs Errors
 	errs.Add("acme", s.ACME.validate())

@@ -131,6 +131,7 @@ func (z ACMEZone) validate() error {
 	}
 
 	if z.Zone != "" {
+		// The name _acme-challenge.<domain> may be a zone of its own, although a host name has no underscore.
 		errs.Add("zone", checkDNSDomain(strings.TrimPrefix(z.Zone, "_acme-challenge.")))
 	}
 
@@ -155,7 +156,7 @@ func (z ACMEZone) validate() error {
 
 // checkProvider refuses an attribute that only another provider has.
 func (z ACMEZone) checkProvider(want string) error {
-	if z.Provider != "" && z.Provider != want {
+	if z.Provider != "" && z.Provider != want { // a missing provider has its own error
 		return fmt.Errorf("applies only to the provider %s, not to %s: remove it", want, z.Provider)
 	}
 

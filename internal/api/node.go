@@ -13,7 +13,7 @@ var Nodes = &Kind[*Node]{
 	Plural:  "nodes",
 	Aliases: []string{"node", "no"},
 	Scope:   Cluster,
-	Parts:   []string{"health", "drain", "off", "volumes"},
+	Parts:   []string{"health", "drain", "off", "volumes"}, // keys of the status with their own writer and URL
 	Doc:     "A machine that runs pods, with its capacity, labels and health.",
 	Columns: []Column[*Node]{
 		{Name: "HEALTH", Of: nodeHealthColumn},
@@ -207,7 +207,7 @@ func (d DrainStatus) Summary() string {
 		return "drained"
 	case d.Phase == DrainBlocked:
 		return "blocked: " + d.BlockedBy
-	case d.Phase == DrainDeadline && d.Volumes > 0:
+	case d.Phase == DrainDeadline && d.Volumes > 0: // not "stopping": pods run until their volumes are copied
 		return "deadline passed: " + left + " left"
 	case d.Phase == DrainDeadline:
 		return "deadline passed: stopping the remaining " + left

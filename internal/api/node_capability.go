@@ -102,6 +102,7 @@ func (m MissingCapabilities) String() string {
 
 // Needs returns the capabilities that the node of the pod must have.
 func (s *PodSpec) Needs() (needs []NodeCapability) {
+	// Only the pods of stateful apps have OnIsolation.
 	if s.OnIsolation != "" {
 		needs = append(needs, CapabilityLease)
 	}
@@ -117,6 +118,7 @@ func (s *PodSpec) Needs() (needs []NodeCapability) {
 func (s AppSpec) Needs(policy PodPolicy) []NodeCapability {
 	pod := PodSpec{PodTemplate: s.PodTemplate, Policy: policy}
 	if s.Stateful != nil {
+		// Any value will do, because PodSpec.Needs only checks that it is set.
 		pod.OnIsolation = AutoIsolated
 	}
 

@@ -97,7 +97,8 @@ const (
 	ReasonDeliveryFailed Reason = "delivery_failed" // the receiver does not answer, or refuses the call
 )
 
-// NotificationStatus is written by the notification controller. The next leader continues from it.
+// NotificationStatus is written by the notification controller. The next leader continues from it. Alerts has at most
+// 50 problems of the cluster, 200 of namespaces, and one that says that others are left out.
 type NotificationStatus struct {
 	SentAt           time.Time        `json:"sent_at,omitzero" doc:"When the webhook last accepted a message."`
 	SentTo           string           `json:"sent_to,omitempty" doc:"UID and generation of the secret with which that message was sent."`

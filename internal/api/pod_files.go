@@ -31,6 +31,7 @@ func roundToPages(bytes int) int64 { return int64(max(1, (bytes+pageSize-1)/page
 
 // NewFootprint returns the footprint of values with these sizes in bytes, by key.
 func NewFootprint(sizes map[string]int) (f Footprint) {
+	// The stored copy has each key with its value in base64. keyOverhead allows for the punctuation around them.
 	const keyOverhead = 8
 
 	stored := 0
@@ -40,6 +41,7 @@ func NewFootprint(sizes map[string]int) (f Footprint) {
 		stored += keyOverhead + len(key) + base64.StdEncoding.EncodedLen(size)
 		f.Mounted += roundToPages(size) + addDirectories(dirs, key)
 
+		// MeasureFiles counts at least one page for each key, so smaller ones need no entry.
 		if size <= pageSize {
 			continue
 		}
@@ -99,6 +101,7 @@ func (t PodTemplate) MeasureFiles(footprints map[string]Footprint) FileUse {
 	byField := map[string]int64{}
 	byContent := map[string]int64{}
 
+	// measureCopy counts one use of a config or secret. A reference without a key is a directory with all its keys.
 	measureCopy := func(prefix, ref string) int64 {
 		if ref == "" {
 			return 0
@@ -150,7 +153,9 @@ func (t PodTemplate) MeasureFiles(footprints map[string]Footprint) FileUse {
 	}
 
 	if t.PullAuth != "" {
-		byField["pull_auth"] = 0 // it has only the stored copy
+		// The pull secret has only its stored copy, which is added below. This entry lets Field name pull_auth if no
+		// other field takes anything.
+		byField["pull_auth"] = 0
 	}
 
 	use := FileUse{Budget: t.FileBudget(), Field: findLargest(byField)}

@@ -21,7 +21,8 @@ const (
 	JWKSPath      = "/.well-known/jwks.json"
 )
 
-// DefaultIssuerDomain is the end of the issuer of a cluster without the setting. No DNS resolves it.
+// DefaultIssuerDomain ends the issuer URL that a cluster generates if its servers lack the setting "issuer". No DNS
+// resolves it, so verifiers cannot fetch the documents above from that URL.
 const DefaultIssuerDomain = ".clusterd.internal"
 
 // Lifetimes of identity tokens.
@@ -110,6 +111,7 @@ func (c Container) checkIdentityDir() error {
 
 	var errs Errors
 	for _, target := range sortedKeys(c.Files) {
+		// A file at a parent path, such as /run, is also in the way. A mount there can contain IdentityDir.
 		if isInside(target) || strings.HasPrefix(IdentityDir, target+"/") {
 			errs.Add(FieldPath("files", target), errIdentityDir)
 		}

@@ -87,6 +87,7 @@ func (a Allow) AllowsSysctl(name string) bool {
 
 // checkSysctlPattern checks a kernel parameter that a namespace allows. It may end with *.
 func checkSysctlPattern(pattern string) error {
+	// A lone * is refused either way. It skips this branch only so that the error quotes "*" and not "x".
 	if prefix, isPrefix := strings.CutSuffix(pattern, "*"); isPrefix && prefix != "" {
 		return checkSysctl(prefix + "x") // any name that the pattern matches
 	}

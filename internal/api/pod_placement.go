@@ -109,6 +109,7 @@ func (s NodeSpec) Refuses(labels map[string]string, p *Placement) string {
 // Untolerated returns the first taint that the tolerations do not cover, as key=value, or "".
 func Untolerated(taints map[string]string, tolerate []string) string {
 	for _, key := range sortedKeys(taints) {
+		// A taint's value may end with its effect, as in shop:no_schedule. A toleration covers every effect.
 		value, _ := SplitTaint(taints[key])
 		taint := key
 		if value != "" {

@@ -117,7 +117,8 @@ func checkPodHostname(name string) error {
 	return nil
 }
 
-// validateFileCount bounds the entries that each reconcile resolves and measures. They cost twice as much as others.
+// validateFileCount limits the entries in files, mounts, configs and secrets. Each reconcile resolves and measures
+// them, so they cost twice as much as other entries of a spec, and need a limit of their own.
 func (t PodTemplate) validateFileCount() error {
 	const maxEntries = 300
 
@@ -128,6 +129,8 @@ func (t PodTemplate) validateFileCount() error {
 
 	var errs Errors
 	if count > maxEntries {
+		// MeasureFiles only picks the largest field for the error. It gets nil, because validation does not know the
+		// sizes of configs and secrets.
 		errs.Addf(t.MeasureFiles(nil).Field, "a pod can have at most %d entries in files, mounts, configs and "+
 			"secrets, got %d: mount a whole config or secret instead of its keys", maxEntries, count)
 	}
@@ -229,6 +232,7 @@ func (t PodTemplate) withDefaults() PodTemplate {
 	t.Driver = t.Driver.withDefaults()
 	t.Pull = cmp.Or(t.Pull, PullIfAbsent)
 
+	// Store the default of a CSI driver, because nodes and others read the field instead of calling UsesHostNetwork.
 	if t.UsesHostNetwork() {
 		t.HostNetwork = new(true)
 	}
@@ -312,6 +316,7 @@ func (t PodTemplate) NodePorts() (ports []Port) {
 
 	for _, c := range t.Containers() {
 		for _, p := range c.Ports {
+			// A malformed port has the number 0.
 			if p.Number() != 0 {
 				ports = append(ports, p.withProtocol())
 			}

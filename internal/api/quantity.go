@@ -18,6 +18,7 @@ func (c CPU) Milli() int64 {
 
 // ParseCPU parses an amount such as "250m", "0.5" or "2" and returns thousandths of a core.
 func ParseCPU(s string) (int64, error) {
+	// The limits of 40 bits and of a million cores exceed any machine, and keep sums of amounts from overflowing.
 	if m, ok := strings.CutSuffix(s, "m"); ok {
 		if n, err := strconv.ParseUint(m, 10, 40); err == nil {
 			return int64(n), nil
@@ -63,6 +64,7 @@ func ParseMemory(s string) (int64, error) {
 			continue
 		}
 
+		// The limit of 1 EiB keeps the conversion to int64 from overflowing.
 		f, err := strconv.ParseFloat(num, 64)
 		if err != nil || f*float64(u.bytes) > 1<<60 {
 			break
@@ -74,6 +76,7 @@ func ParseMemory(s string) (int64, error) {
 	return 0, fmt.Errorf("%q is not an amount of memory: use a number with a unit, such as \"64Mi\" or \"1Gi\"", s)
 }
 
+// bytesRE keeps out what ParseFloat would also accept, such as signs, exponents and "Inf". 18 digits always fit int64.
 var bytesRE = regexp.MustCompile(`^\d{1,18}(\.\d{1,3})?$`)
 
 func checkCPU(c CPU) error {

@@ -104,6 +104,8 @@ type ResponseCount struct {
 	Failed   int `json:"failed,omitempty" doc:"Those with a status of 500 or more, or without a response."`
 	Refused  int `json:"refused,omitempty" doc:"Only for an app: the failed ones whose connection a pod has refused."`
 
+	// These are bit sets, so that they can be merged over seconds and edges. The number of set bits is a lower bound
+	// for the number of different clients or paths.
 	Clients       int `json:"clients,omitempty" doc:"A bit for the hash of each client."`
 	FailedClients int `json:"failed_clients,omitempty" doc:"A bit for the hash of each client whose request has failed."`
 	FailedPaths   int `json:"failed_paths,omitempty" doc:"A bit for the hash of the first segment of each path that has failed. All are set if the failure concerns the whole site."`

@@ -89,6 +89,8 @@ func SplitRole(role string) (namespace, name string) {
 // cluster-scoped kinds.
 func (r Rights) In(namespace string) (bound Rights) {
 	for _, rule := range r {
+		// The narrower side wins: a rule for pr-* that is limited to pr-1 applies in pr-1, and so does a rule for pr-1
+		// that is limited to pr-*.
 		if rule.includes(namespace) {
 			rule.Namespaces = []string{namespace}
 		} else {
@@ -370,6 +372,9 @@ func (r Rule) validate() error {
 // checkScope returns an error if the rule can never apply to objects of k.
 func (r Rule) checkScope(k Info) error {
 	isLimited := len(r.Namespaces) > 0 && !slices.Contains(r.Namespaces, Every)
+
+	// A rule for certain namespaces can grant only read, plan and preview on the Namespace objects, see RightTo. One
+	// such verb is enough, because the rule's other verbs may be meant for its other kinds.
 	appliesToItself := slices.ContainsFunc(r.Verbs, func(verb string) bool {
 		return slices.Contains([]Verb{VerbRead, VerbPlan, VerbPreview, Every}, Verb(verb))
 	})

@@ -102,6 +102,7 @@ func (s RouteSpec) Validate() error {
 		errs.Addf("hosts", "must have between 1 and %d host names, such as shop.example.com, got %d", maxRouteHosts, n)
 	}
 
+	// The search for duplicates takes quadratic time, so it skips the hosts beyond the limit.
 	for i, host := range s.Hosts[:min(len(s.Hosts), maxRouteHosts)] {
 		errs.Add(index("hosts", i), checkHostPattern(host))
 
@@ -118,6 +119,8 @@ func (s RouteSpec) Validate() error {
 
 	errs.Add("tls", s.validateTLS())
 	errs.Add("defaults", Deref(s.Defaults).validate())
+
+	// The defaults have no path pattern (false), and so no groups (0) to which a rewrite could refer.
 	errs.Add("defaults.rewrite", Deref(Deref(s.Defaults).Rewrite).validateGroups(false, 0))
 	errs.Add("", s.ValidateDelegated())
 	errs.Add("paths", s.validatePaths())
@@ -188,7 +191,7 @@ func (s RouteSpec) ServiceNames() []string {
 		maps.Copy(all, p.Weights())
 
 		if name := Deref(p.Errors).Service; name != "" {
-			all[name] = 1
+			all[name] = 1 // only the keys are used
 		}
 	}
 
@@ -224,7 +227,8 @@ type RouteIntent struct {
 	Reissue time.Time `json:"reissue,omitzero" doc:"When a user last asked for a certificate with a new private key."`
 }
 
-// IsRouteObserved reports whether the status of a route describes its current spec and intent.
+// IsRouteObserved reports whether the status of a route describes its current spec and intent. Intent.Reissue is not
+// compared: the command that sets it also sets Retry, and ObservedReissue follows only with the new certificate.
 func IsRouteObserved(r *Route) bool {
 	return r.Status.ObservedGeneration == r.Meta.Generation && r.Status.ObservedRetry.Equal(r.Status.Intent.Retry)
 }

@@ -135,7 +135,7 @@ func checkSignIn(s string) error {
 	isURL := err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Host != "" && len(s) <= 1024
 
 	switch {
-	case strings.Contains(s, "$"):
+	case strings.Contains(s, "$"): // a variable such as nginx's $host would not be expanded
 		return fmt.Errorf("has no variables, got %q: a path such as /oauth2/start stays on the host of the request, "+
 			"and the edge adds the requested URL as the parameter rd", s)
 	case s != "" && !isURL && !isRequestTarget(s):

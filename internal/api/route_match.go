@@ -66,6 +66,8 @@ func (p RoutePath) computeStart() string {
 		return start
 	}
 
+	// Only a pattern that begins with ^ and case-sensitive text, such as ^/api/v, has a fixed start. A request must
+	// match both the path and the pattern, so that text counts only if it extends the path.
 	parsed, err := syntax.Parse(p.Pattern, syntax.Perl)
 	if err != nil || parsed.Op != syntax.OpConcat || parsed.Sub[0].Op != syntax.OpBeginText {
 		return start
@@ -92,6 +94,9 @@ func RankRules(rules map[string]RoutePath) []string {
 		}
 
 		when := Deref(p.When)
+
+		// Earlier entries weigh more, and higher values win. Of a pattern and of methods only the presence counts: a
+		// longer list of methods is not more specific.
 		ranks[key] = []int{
 			exact,
 			len(strings.TrimSuffix(p.computeStart(), "/")),
@@ -182,6 +187,7 @@ func measurePattern(pattern string) (groups, steps int, _ error) {
 	case foldedRangeRE.MatchString(pattern):
 		return 0, 0, errors.New(`with (?i), a range must end with a plain ASCII character: remove the flag, or use \pL`)
 	case prefixIdiomRE.MatchString(pattern) && pattern[0] == '/':
+		// The next case would refuse it too, with less useful advice. With a leading ^, the idiom is a valid pattern.
 		return 0, 0, explainRegexp(pattern)
 	case pattern[0] == '/':
 		return 0, 0, fmt.Errorf("would also match in the middle of a path: write %q", "^"+pattern)
@@ -231,6 +237,7 @@ func (r RouteRewrite) validateGroups(hasPattern bool, groups int) error {
 		errs.Addf("prefix", "cannot be combined with a pattern or its groups: set path, such as /users/$1")
 	}
 
+	// References have one digit, so the greatest string names the highest group. The "" keeps Max from panicking.
 	switch last := slices.Max(append(GroupRE.FindAllString(r.Path, -1), "")); {
 	case last == "":
 	case !hasPattern:
@@ -248,6 +255,7 @@ func (r RouteRewrite) validateGroups(hasPattern bool, groups int) error {
 
 // withPath returns the rule with the path that follows from its key.
 func (p RoutePath) withPath(key string) RoutePath {
+	// The key of a rule with a pattern may be a mere name, such as user. By default, the pattern alone then decides.
 	if p.Pattern != "" && !strings.HasPrefix(key, "/") {
 		key = "/"
 	}

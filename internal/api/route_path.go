@@ -201,6 +201,9 @@ func (s RouteSpec) validatePaths() error {
 	for _, key := range sortedKeys(s.Paths) {
 		p := s.Paths[key]
 		at := keyPath(key)
+
+		// A key is the path of its rule, or only a name. A key that starts with ^ is neither, but checkURLPath has the
+		// error that explains where a regular expression belongs.
 		switch {
 		case strings.HasPrefix(key, "/"), strings.HasPrefix(key, "^"):
 			errs.Add(at, checkURLPath(key))
@@ -226,6 +229,8 @@ func (s RouteSpec) validatePaths() error {
 		seen[p.matchKey()] = key
 	}
 
+	// validateBypasses looks for rules that get around the login of another rule. It compares the rules with each
+	// other, so each must be valid first.
 	if errs != nil {
 		return errs
 	}
@@ -392,6 +397,7 @@ func checkShares(shares map[string]int, most int) error {
 }
 
 // checkURLPath requires a normalized path without percent-encoding, or none.
+// It also refuses ; and \, because servers disagree on whether they end a path segment.
 func checkURLPath(path string) error {
 	if err := explainRegexp(path); err != nil {
 		return err
@@ -465,6 +471,7 @@ func ParseAddressOrNetwork(s string) (netip.Prefix, error) {
 		p, err = a.Prefix(a.BitLen())
 	}
 
+	// The edge converts a client address such as ::ffff:10.0.0.1 to IPv4, so a network in that form would never match.
 	if err != nil || p.Addr().Is4In6() {
 		return netip.Prefix{}, fmt.Errorf("must be an address or a network, such as 10.0.0.0/8, got %q", s)
 	}

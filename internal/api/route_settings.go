@@ -37,6 +37,7 @@ type RouteSettings struct {
 
 // inherit returns the settings with those of defaults that they do not set.
 func (s RouteSettings) inherit(defaults RouteSettings) RouteSettings {
+	// These three are merged if both sides set them. If only defaults does, fillUnset copies them like all others.
 	s.RequestHeaders = s.RequestHeaders.inherit(defaults.RequestHeaders)
 	s.ResponseHeaders = s.ResponseHeaders.inherit(defaults.ResponseHeaders)
 	s.Body = s.Body.inherit(defaults.Body)
@@ -82,6 +83,7 @@ func (h *RouteHeaders) inherit(defaults *RouteHeaders) *RouteHeaders {
 		return merged
 	}
 
+	// Remove needs no filter: the edge removes headers first, so the rule can still set or add them.
 	return &RouteHeaders{
 		Set:    merge(defaults.Set, h.Set),
 		Add:    merge(defaults.Add, h.Add),
@@ -117,6 +119,7 @@ func (s RouteSettings) validate() error {
 	errs.Add("request_headers", Deref(s.RequestHeaders).validate())
 	errs.Add("response_headers", Deref(s.ResponseHeaders).validate())
 
+	// Unlike the other blocks, an empty cors is invalid, because it needs an origin.
 	if s.CORS != nil {
 		errs.Add("cors", s.CORS.validate())
 	}

@@ -84,6 +84,8 @@ func (s RouteSpec) findBypasses(isDeclared, isProtected func(RouteSettings) bool
 	hasProtection := false
 
 	for key, p := range s.Paths {
+		// The inherited service and rewrite decide where requests end up. Protections are not filled in from the
+		// defaults, because isDeclared must see what the rule itself says.
 		if !p.hasTarget() {
 			p.Service = s.Service
 		}
@@ -169,6 +171,7 @@ func (r ruleScope) findShadowed(lower []ruleScope, isProtected func(RouteSetting
 
 // findRewriteTarget returns the key of a protected rule to whose pods and paths r rewrites requests, or "".
 func (r ruleScope) findRewriteTarget(all []ruleScope, isProtected func(RouteSettings) bool) string {
+	// Without a rewrite, r can only bypass a rule by taking its requests, which findShadowed covers.
 	if r.served == r.matched {
 		return ""
 	}

@@ -66,6 +66,7 @@ func ParseTargetURL(text string) (*url.URL, error) {
 
 	address, _ := netip.ParseAddr(u.Hostname())
 
+	// The edge sends the requests from its node, so localhost would lead to that node's own ports.
 	isName := isHostName(u.Hostname()) && !strings.HasSuffix("."+u.Hostname(), ".localhost")
 	if !isName && !isUnicast(address) {
 		return nil, fmt.Errorf("must have a host name in lower case, or an address that is not local, got %q",
@@ -184,6 +185,8 @@ func (p RoutePath) checkOwnTarget(target string) error {
 	if target != "url" { // the edge answers itself, or another route decides
 		isSet["mirror"] = len(p.Mirror) > 0
 		isSet["rewrite"] = p.Rewrite != nil
+
+		// The edge changes the request headers before it hands a request to the delegated route.
 		isSet["request_headers"] = p.RequestHeaders != nil && target != "delegate"
 		isSet["timeout"] = p.Timeout != ""
 		isSet["retry"] = p.Retry != nil

@@ -47,7 +47,7 @@ func (s RouteSpec) TrustUses() (uses []TrustUse) {
 	return uses
 }
 
-// checkTrustKey requires a key of a config or secret, without a version.
+// checkTrustKey requires a key of a config or secret. It refuses a version (@), because edges follow the latest one.
 func checkTrustKey(ref string) error {
 	if !isKeyReference(ref) || strings.Contains(ref, "@") {
 		return fmt.Errorf("must be the key of a config or secret as name/key, without a version, "+

@@ -27,6 +27,8 @@ func (s ExternalSpec) ExternalAddresses() []netip.Addr {
 
 func (s ExternalSpec) validate() error {
 	var errs Errors
+
+	// The API server also requires a fixed address to be in the pool, whose ranges are checked for unicast.
 	if s.ExternalIP != "" && !isIPv4(s.ExternalIP) {
 		errs.Addf("external_ip", "%q is not an IPv4 address", s.ExternalIP)
 	}

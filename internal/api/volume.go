@@ -21,6 +21,7 @@ var Volumes = &Kind[*Volume]{
 	Indexes: map[string]func(*Volume) string{
 		"node": func(v *Volume) string { return v.Status.Node },
 
+		// The source is the node that a move in progress copies from. It needs the volume also after Node has changed.
 		"source": func(v *Volume) string { return v.Status.Move.ActiveSource() },
 	},
 	Columns: []Column[*Volume]{
@@ -186,6 +187,7 @@ func volumePhaseColumn(v *Volume) string {
 	}
 
 	if v.Status.Reason == ReasonVolumeMoving {
+		// The step is empty if the move has just ended and Reason still lags behind. Verifying is its last step.
 		return "moving (" + string(cmp.Or(v.Status.Move.Step, MoveVerifying)) + ")"
 	}
 
@@ -211,7 +213,7 @@ func VolumeOfOrdinal(volume string, ordinal int) string {
 }
 
 // AppOfVolume returns the name of the stateful app that has created a volume for an ordinal. It is "" for other
-// volumes, and after a user or a Terraform resource has taken the volume over.
+// volumes, and after a user or a Terraform resource has taken the volume over. Meta.Claim identifies that resource.
 func AppOfVolume(m *Meta) string {
 	if m.Owner == nil || m.Owner.Kind != Apps.Name || m.Claim != "" {
 		return ""
@@ -383,6 +385,7 @@ func (t PodTemplate) OwnsMount(container, source string) bool {
 		for target, m := range all[name].Mounts {
 			switch {
 			case m.Source(target) != source || Deref(m.ReadOnly):
+			// A declared owner wins, and a directory of the host keeps the owner that it has.
 			case m.Owner != "" || m.Host != "":
 				return false
 			case owner == "":

@@ -84,7 +84,8 @@ func ParseS3Repository(repository string) (*url.URL, error) {
 	u, err := url.Parse(address)
 	isHTTP := err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Hostname() != ""
 
-	// The value is not quoted, because it may contain a password.
+	// Rebuilding the address from its parts refuses credentials, a query and a fragment. The error does not quote the
+	// value, because it may contain a password.
 	if !isS3 || !isHTTP || address != u.Scheme+"://"+u.Host+u.Path || !bucketPathRE.MatchString(u.Path) {
 		return nil, errors.New("must be s3:https://HOST/BUCKET with an optional prefix and without credentials, " +
 			"or the absolute path of a directory")
@@ -289,6 +290,7 @@ func (f *VolumeFrom) Validate() error {
 
 // ChooseBackup returns the effective backup of a volume with this spec in a namespace, or nil.
 func (s VolumeSpec) ChooseBackup(namespace NamespaceSpec) *Backup {
+	// Only local volumes can be backed up, so a CSI volume must not inherit the backup of its namespace.
 	if s.Driver != nil {
 		return nil
 	}

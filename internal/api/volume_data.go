@@ -46,7 +46,8 @@ func (s VolumeStatus) HasWarning() bool {
 	}, s.Reason)
 }
 
-// VolumeDataID returns the ID under which the node of a volume keeps its data.
+// VolumeDataID returns the ID under which the node of a volume keeps its data. It is the volume's UID, unless a user
+// has adopted other data or accepted an empty volume.
 func VolumeDataID(v *Volume) string { return cmp.Or(v.Status.DataID, v.Meta.UID) }
 
 // MaxUnknownVolumes is how many unknown volumes the status of a node lists.
@@ -97,8 +98,8 @@ func (t PodTemplate) VolumeNames(replicas int) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// EachWrittenVolume calls visit with the field and the name of each volume to which the pod can write,
-// except those of ordinals.
+// EachWrittenVolume calls visit with the field and the name of each volume to which all pods of the template can write.
+// It leaves out mounts with a size, which give each pod a volume of its own.
 func (t PodTemplate) EachWrittenVolume(visit func(field, volume string)) {
 	seen := map[string]bool{}
 	t.EachMount(func(field, _ string, m Mount) {

@@ -59,6 +59,7 @@ func (t PodTemplate) validateDriver() error {
 		errs.Add("secret", CheckName(d.Secret))
 	}
 
+	// The node replaces the directory of the socket with an empty one, which would hide a mount or the whole image.
 	if _, isMount := t.Mounts[path.Dir(d.Socket)]; isMount || path.Dir(d.Socket) == "/" {
 		errs.Addf("socket", "needs a directory of its own, such as /csi/csi.sock, got %s", d.Socket)
 	}

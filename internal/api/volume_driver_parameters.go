@@ -65,6 +65,7 @@ func MergeParameters(ofApp, ofVolume map[string]string) (parameters map[string]s
 		maps.Copy(parameters, declared)
 	}
 
+	// Only the key with SidecarPrefix is withheld. The deprecated spelling is not reserved, so the driver gets it.
 	delete(parameters, fsTypeParameter) // many drivers refuse keys that they do not know
 
 	if len(parameters) == 0 {

@@ -146,9 +146,11 @@ func StaysForMove(n *Node, volumes []*Volume) (stays bool) {
 
 	for _, v := range volumes {
 		switch {
+		// A volume that is not on this node's disk does not tie the pod to the node.
 		case v == nil || v.Status.Node != n.Meta.Name:
 		case v.Status.Move.IsUnderway(), isInTime && MustLeave(v, n):
 			stays = true
+		// This volume stays here, so the pod could not follow the others, and waiting for them is of no use.
 		default:
 			return false
 		}

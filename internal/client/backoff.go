@@ -35,7 +35,8 @@ func (b *Backoff) Reset() {
 	b.endOutage()
 }
 
-// endOutage is Reset, except that the delay keeps growing.
+// endOutage is Reset, except that the delay keeps growing. It is for a cluster that responds while a watch may keep
+// failing.
 func (b *Backoff) endOutage() {
 	b.outageStart = time.Time{}
 	b.isReported = false
@@ -66,6 +67,7 @@ func (b *Backoff) Wait(ctx context.Context, err error) error {
 		b.Report(err)
 	}
 
+	// The bounds are set here, so that the zero value works.
 	b.delays.Min = minPollDelay
 	b.delays.Max = maxPollDelay
 

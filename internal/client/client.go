@@ -97,6 +97,7 @@ func New(cfg Config) (*Client, error) {
 		waiting:    cfg.Waiting,
 	}
 
+	// A socket has no DNS name, and a custom Dial decides by itself where a name leads.
 	if cfg.Socket == "" && cfg.Dial == nil {
 		c.servers.resolve = hostport.Resolve
 	}
@@ -214,6 +215,7 @@ const (
 // electionTimeout if a server has answered that the cluster has no leader. After any failure of
 // a server it tries each of the others at least once.
 func (c *Client) Do(ctx context.Context, r Request) (*http.Response, error) {
+	// doWithSource calls Do again on a copy with a fixed token, so its writes also reach onWrite.
 	if c.tokens != nil {
 		return c.doWithSource(ctx, r)
 	}
@@ -370,6 +372,7 @@ func (f *failedAttempts) canRetry(r Request, last outcome, hasOthers bool) bool 
 	hasAttempts := len(f.tried) < maxAttempts || isElecting
 
 	switch {
+	// A busy server causes no failover, so untried servers are no reason for more attempts.
 	case isBusy(last.err):
 		return hasAttempts
 	case api.Is(last.err, api.Unready):
@@ -598,6 +601,7 @@ func (f *failedAttempts) chooseError(last outcome) error {
 		chosen.Message = "cannot reach any of " + all + "; last error: " + chosen.Message
 	}
 
+	// Without f.unready, the chosen error is itself the foreign one, and would appear twice.
 	if chosen.Unreached && f.foreign != nil && f.unready != nil {
 		chosen.Message += "; " + f.foreign.Error()
 	}

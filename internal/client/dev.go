@@ -59,6 +59,7 @@ func isDevClusterGone(base string, err error) bool {
 	}
 
 	if addr.IsLoopback() {
+		// A closed port on loopback refuses at once. A timeout only shows that the server or the machine is busy.
 		return !op.Timeout()
 	}
 

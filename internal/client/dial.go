@@ -52,6 +52,7 @@ func (d dialer) dialTransport(ctx context.Context, _, address string) (net.Conn,
 		return d.dialTarget(ctx, target{base: base, address: address}, "h2", "http/1.1")
 	}
 
+	// Without this flag, nothing would show whether the request got the shared connection, so it dials its own.
 	isWaiting, ok := ctx.Value(waitingKey{}).(*atomic.Bool)
 	if !ok {
 		return dial()

@@ -70,6 +70,7 @@ func (f *follower[O]) watch(ctx context.Context, from int64) iter.Seq2[api.Watch
 }
 
 func (f *follower[O]) handleEvent(event api.WatchEvent[O]) error {
+	// The watch covers the whole namespace, and its bookmarks have no object.
 	if event.Object.IsNil() || event.Object.GetMeta().Name != f.meta.Name {
 		return nil
 	}

@@ -67,6 +67,7 @@ func (k *Kind[O]) getWithRevision(ctx context.Context, namespace, name string) (
 		return o, 0, err
 	}
 
+	// The object's own revision is the fallback if a proxy has removed the header with that of the snapshot.
 	return found, max(readRevision(resp), found.GetMeta().Revision), nil
 }
 
@@ -122,7 +123,7 @@ func (k *Kind[O]) send(
 	query url.Values,
 	body any,
 ) (O, error) {
-	if sub == "" {
+	if sub == "" { // the digests pin the images of a spec, which a subresource does not write
 		query = k.addDigests(query)
 	}
 

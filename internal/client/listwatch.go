@@ -71,6 +71,7 @@ type reportingBackoff struct {
 }
 
 func (b reportingBackoff) Wait(ctx context.Context, err error) error {
+	// A request that failed because the caller is stopping is no outage.
 	if ctx.Err() == nil {
 		b.failed(err, b.outageStart.IsZero())
 	}

@@ -103,5 +103,6 @@ func HasLog(p *api.Pod) bool {
 		return !p.Status.StartedAt.IsZero()
 	}
 
+	// In any other phase, a container that has been restarted has left the log of its earlier run.
 	return p.Status.Restarts() > 0
 }

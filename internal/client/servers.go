@@ -141,6 +141,7 @@ func (s *servers) pick(ctx context.Context) (target, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	// Another call may have resolved the name or failed over during the lookup. Its state must not be overwritten.
 	if s.getCurrentLocked() == at {
 		s.resolved = resolved
 	}
@@ -178,7 +179,7 @@ type watchBody struct {
 
 func (b watchBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
-	if err != nil && !errors.Is(err, io.EOF) {
+	if err != nil && !errors.Is(err, io.EOF) { // a server that ends a watch cleanly is not frozen
 		b.broken()
 	}
 

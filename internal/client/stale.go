@@ -48,6 +48,7 @@ func (t *staleTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	req = req.Clone(req.Context())
 	req.Header.Set(api.HeaderAllowStale, "true")
 
+	// A server error has no state in it. Reporting it would pass it off as a current answer.
 	resp, err := t.next.RoundTrip(req)
 	if err != nil || resp.StatusCode >= http.StatusInternalServerError {
 		return resp, err
@@ -73,6 +74,7 @@ func (t *staleTransport) askOthers(req *http.Request) *http.Response {
 	}
 
 	for _, at := range t.servers.listOthers() {
+		// The URL may have only an IP address, so the dialer takes the server's own URL from the context.
 		other := req.Clone(context.WithValue(req.Context(), baseKey{}, at.base))
 		other.Host = getHostPort(at.getURL())
 		other.URL.Host = cmp.Or(at.address, other.Host)
@@ -82,6 +84,7 @@ func (t *staleTransport) askOthers(req *http.Request) *http.Response {
 			continue
 		}
 
+		// That an object does not exist is current state, too. Other errors must not replace a usable stale response.
 		isAnswer := resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusNotFound
 		if isAnswer && parseStale(resp) == nil {
 			t.servers.use(at)

@@ -19,6 +19,7 @@ type Backend struct {
 
 // parseFrom returns the list access.from that applies to the app, or nil.
 func (b Backend) parseFrom() *netpolicy.List {
+	// Pods with host_network cannot have access rules, and the namespace's defaults do not apply to them.
 	if b.App == nil || b.App.Spec.UsesHostNetwork() {
 		return nil
 	}
@@ -124,6 +125,7 @@ func (x *explanation) addWarning(c api.ObjectCause) {
 		return
 	}
 
+	// Only the first warning goes into the summary, and only if that does not describe a real problem already.
 	if x.State == api.StateHealthy && len(x.Causes) == 0 {
 		x.Summary += "; but " + c.Message
 	}

@@ -241,6 +241,8 @@ func checkMount(v *api.Volume, name string) api.Cause {
 	}
 
 	c := api.Cause{Reason: api.ReasonVolume, Message: problem}
+
+	// With a node in the cause, the advice is to bring that node back. That would not help a volume being deleted.
 	if v != nil && !v.Meta.IsDeleting() {
 		c.Node = v.Status.Node
 	}

@@ -116,6 +116,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.State = api.StateProgressing
 		x.Summary = cmp.Or(st.Message, ready)
 	case st.Reason == "" && st.Message != "":
+		// A message without a reason is a remark about a healthy app, such as why it stays awake.
 		x.Summary = ready + "; " + st.Message
 	default:
 		x.Summary = ready
@@ -193,6 +194,7 @@ func (x *explanation) addMajority(a *api.App) {
 	}
 
 	for node, n := range members {
+		// An app with a single member gets no warning, because it has nothing to spread.
 		if n > 1 && 2*n > desired {
 			x.addWarning(newCause(
 				api.Nodes.Ref("", node),
@@ -430,6 +432,8 @@ func (x *explanation) add(ref api.Ref, c api.Cause, since time.Time) {
 	}
 
 	fix := fixOf(c, pod)
+
+	// The usual fix for a lost node does not apply if one of its pods is not replaced until an operator acts.
 	if slices.ContainsFunc(x.pods, func(p *api.Pod) bool { return isPinnedBy(c, p) }) {
 		fix = "Start node " + c.Node + " again: pods wait for it, and are not replaced. " +
 			"If the machine stays off: clusterd node confirm-off " + c.Node

@@ -16,6 +16,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		container := cmp.Or(c.Container, api.MainContainer)
 		logs = " Logs: " + logsCommand(pod, container)
 
+		// After a restart, the run that failed is the previous one. In a pod that has ended, it is the latest one.
 		lastLogs = logs
 		if pod.Status.Containers[container].Restarts > 0 && !pod.Status.Phase.HasEnded() {
 			lastLogs += " --previous"
@@ -171,6 +172,7 @@ func fixOfOOM(c api.Cause) (fix string) {
 		fix = "Raise memory, and limits.memory if it is set, or reduce what the program uses."
 	}
 
+	// The rollout has failed its check of requests, so the advice for that applies, too.
 	if c.Reason == api.ReasonRequestsFailed {
 		fix += " " + requestCheckFix
 	}

@@ -99,6 +99,7 @@ func BlameOOMKills(c *api.Cause, p *api.Pod) {
 		return
 	}
 
+	// An exit code in the cause may be that of another container or an earlier exit, so it is dropped.
 	c.Container = killed[0]
 	c.ExitCode = nil
 	c.OOM = true
@@ -110,7 +111,8 @@ func BlameOOMKills(c *api.Cause, p *api.Pod) {
 func DeadlineCause(p *api.Pod, stall string) *api.Cause {
 	c := PodCause(p, api.ReasonDeadline, fmt.Sprintf("%s; %s: %s", stall, p.Meta.Name, PodMessage(p)))
 
-	// The kill for memory comes first, because a longer deadline would not help.
+	// The kill for memory comes first, because a longer deadline would not help. For a ready pod, PodCause has put it
+	// first already.
 	if c.OOM && !p.Status.Ready {
 		c.Message = PodMessage(p) + "; " + stall
 	}

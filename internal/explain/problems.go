@@ -96,6 +96,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		case *api.Route:
 			report.add(api.Routes, meta, findCertificateProblem(o, now))
 
+			// Whether a route without ready pods is reported depends on its app, which this loop may not have seen yet.
 			if o.Status.Failure.Reason == api.ReasonNoReadyPods && o.Status.Reason == api.ReasonPodsNotReady {
 				podless = append(podless, o)
 			} else {
@@ -217,6 +218,8 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 	return p
 }
 
+// findEdgeProblem returns why the edge, the node's ingress proxy, does not run, or nil. The last report of a node that
+// is gone is stale.
 func findEdgeProblem(n *api.Node) *api.Problem {
 	if n.Status.EdgeFailure == "" || n.Status.Health.Gone() {
 		return nil
@@ -257,6 +260,8 @@ func describeAffected(apps []string) string {
 	return text
 }
 
+// findDiskProblem reports a nearly full disk. It skips a node that has not reported its free space, and one that is
+// gone, whose report is stale.
 func findDiskProblem(n *api.Node, images []*api.Image) *api.Problem {
 	free := n.Status.Volumes.Free
 	if free == "" || free.Bytes() >= minFreeBytes || n.Status.Health.Gone() {
@@ -317,6 +322,8 @@ func listServerProblems(s *api.Server) (problems []*api.Problem) {
 	return problems
 }
 
+// findNotificationProblem returns why a notification fails, or nil. A passive cluster sends none, so it could not clear
+// a failure from before the restore.
 func findNotificationProblem(n *api.Notification, isPassive bool) *api.Problem {
 	failure := n.Status.Failure()
 	if failure == nil || isPassive {
@@ -340,6 +347,8 @@ func findNotificationProblem(n *api.Notification, isPassive bool) *api.Problem {
 // findJobProblem returns why a job does not succeed, or nil. A failure lasts until a later run has succeeded.
 func findJobProblem(j *api.Job) *api.Problem {
 	st := j.Status
+
+	// The schedule of such a job is paused on purpose, so no scheduled run could clear an earlier failure.
 	if st.Reason == api.ReasonSkippedSuspend || st.Reason == api.ReasonClusterPassive {
 		return nil
 	}
@@ -374,6 +383,8 @@ func findJobProblem(j *api.Job) *api.Problem {
 	}
 
 	stuck := &api.Problem{Reason: api.ReasonJobStuck, Message: "cannot finish its run", Detail: st.Message}
+
+	// This explanation starts empty, and only receives the cause that addOverdueRun finds.
 	x := explain(api.Jobs.Ref(j.Meta.Namespace, j.Meta.Name), nil, Dependencies{})
 	missing := api.Deref(st.Missing)
 
@@ -382,6 +393,7 @@ func findJobProblem(j *api.Job) *api.Problem {
 		stuck.Cause = st.Refused.Reason
 	case st.Reason == api.ReasonRunBlocked:
 		stuck.Cause = st.Reason
+	// With ReasonPreviousVersion, the pods still run: they use an earlier version of the config or secret.
 	case st.Missing != nil && missing.Reason != api.ReasonPreviousVersion:
 		stuck.Cause = missing.Reason
 		stuck.Detail = missing.Message
@@ -490,6 +502,7 @@ func listVolumeProblems(v *api.Volume) (problems []*api.Problem) {
 		})
 	}
 
+	// Once backups are turned off, no further test could clear the failure.
 	if st.RestoreTest.Failed && v.Effective.Backup.IsEnabled() {
 		problems = append(problems, &api.Problem{
 			Reason:  api.ReasonRestoreTestFailed,

@@ -40,6 +40,7 @@ func (g Protections) FindProblems(r *api.Route) (problems []RouteProblem) {
 	for _, at := range slices.Sorted(maps.Keys(auths)) {
 		problem := g.checkAuthService(r.Meta.Namespace, at, auths[at])
 
+		// Several rules may use the same auth service, whose problem is reported only once.
 		isReported := slices.ContainsFunc(problems, func(p RouteProblem) bool { return p.Message == problem.Message })
 		if problem.Reason != "" && !isReported {
 			problems = append(problems, problem)
@@ -95,6 +96,9 @@ func (g Protections) checkAuthService(namespace, at string, auth api.RouteAuth) 
 
 	problem := describe(api.ReasonPodsNotReady, "has no ready pod",
 		"Details: "+inNamespace("clusterd why service/"+ref.Name, ref.Namespace))
+
+	// Pods that are starting, or a status that has no reason yet, need only time. Other reasons, such as a missing app
+	// or replicas = 0, wait for a user.
 	if reason := service.Status.Reason; reason == "" || reason == api.ReasonPodsNotReady {
 		problem.state = api.StateProgressing
 	}

@@ -70,6 +70,8 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addProblem(state, problem)
 	}
 
+	// Requests wake the sleeping apps behind these services. A service for forward auth may be in another namespace,
+	// and must not be mistaken for the one with its name in s.Backends.
 	for _, ref := range api.ListWokenServices(r) {
 		if ref.Namespace == r.Meta.Namespace {
 			x.addWakeProblems(s.Backends[ref.Name].App)
@@ -132,6 +134,7 @@ func newCause(ref api.Ref, reason api.Reason, message, fix string) api.ObjectCau
 }
 
 // addProblem adds a cause. If its state is the worst so far, it comes first and becomes the summary.
+// A cause with StateHealthy is therefore only a warning.
 func (x *explanation) addProblem(state string, c api.ObjectCause) {
 	severity := []string{api.StateHealthy, api.StateProgressing, api.StateWaiting, api.StateFailing}
 	at := len(x.Causes)
@@ -167,6 +170,7 @@ func describeAddresses(s RouteState, deps Dependencies) string {
 		addresses = append(addresses, fmt.Sprintf("and %d more nodes", more))
 	}
 
+	// Compact is only cosmetic: it shortens the text if consecutive nodes have the same public address.
 	return cmp.Or(strings.Join(slices.Compact(addresses), ", "), "the addresses of the edge nodes")
 }
 
@@ -300,6 +304,7 @@ func FindBackendProblems(r *api.Route, service *api.Service, b Backend) (problem
 
 	rules := r.Effective.Rules()
 	for _, key := range slices.Sorted(maps.Keys(rules)) {
+		// FindServiceProblems reports a port that the service lacks. A rule with the weight 0 sends it no requests.
 		port, err := rules[key].SelectPort(service.Effective)
 		if err != nil || rules[key].Weights()[ref.Name] == 0 {
 			continue
@@ -335,6 +340,7 @@ func isRedirectLoop(spec api.RouteSpec, key string) bool {
 	matches := func(p api.RoutePath) bool { return p.CompileMatcher().Matches(target) }
 
 	for otherKey, other := range spec.Paths {
+		// The longest prefix wins (see api.RankRules). Ties and patterns are not ranked here, and are assumed to win.
 		canWin := other.Pattern != "" || len(other.Path) >= len(strings.TrimSuffix(rule.Path, "/"))
 		if otherKey != key && matches(other) && canWin {
 			return false
@@ -369,6 +375,7 @@ func FindServiceProblems(r *api.Route, services map[string]*api.Service) (proble
 // DescribeSleep returns the first app behind a route that sleeps, as a sentence. It is "" if there is none.
 func DescribeSleep(r *api.Route, services map[string]*api.Service) string {
 	for _, ref := range api.ListWokenServices(r) {
+		// A service for forward auth may be in another namespace, while services has only those of the route's own.
 		s := services[ref.Name]
 		if s != nil && ref.Namespace == r.Meta.Namespace && s.Status.Reason == api.ReasonSleeping {
 			return "app " + s.Spec.App + " is sleeping until the next request"
@@ -396,6 +403,7 @@ func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.Obj
 	reason := cmp.Or(status.Reason, api.ReasonPodsNotReady)
 
 	switch {
+	// A sleeping app needs no endpoints, because the next request wakes it.
 	case status.Endpoints > 0, reason == api.ReasonSleeping:
 		return api.ObjectCause{}
 	case reason == api.ReasonPodsNotReady:

@@ -95,6 +95,7 @@ func (x *explanation) addUnsuccessfulRun(runs []api.Run) bool {
 		return true
 	}
 
+	// A run without a cause has not failed itself: concurrency = replace has cancelled it.
 	x.Causes = append(x.Causes, api.ObjectCause{
 		Ref:   x.Ref,
 		Cause: api.Cause{Reason: run.Reason, Message: "run " + run.Name + " had not ended when the next one was due"},

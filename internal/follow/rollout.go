@@ -119,9 +119,11 @@ func OfLastChange(read *api.App) RolloutSelector {
 
 		switch st := &app.Status; {
 		case rollout == nil || outcome == Superseded || !st.Rollout.IsRollback():
+			// There is no rollback of this change to follow.
 		case st.Rollout.Phase == api.RolloutInProgress:
 			return judgeRollout(app, &st.Rollout)
 		case st.HasRolledBack():
+			// The newest entry of the history is the rollout that failed.
 			return judgeRollout(app, &st.History[0])
 		}
 

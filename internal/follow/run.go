@@ -40,7 +40,7 @@ func RunOfGeneration(generation int64) RunSelector {
 		switch {
 		case job.Meta.Generation > generation:
 			return nil, Superseded
-		case job.Status.ObservedGeneration < generation || run.Name == "":
+		case job.Status.ObservedGeneration < generation || run.Name == "": // without a name, the job has no run yet
 			return nil, Ongoing
 		}
 

@@ -36,6 +36,7 @@ func convertDockerArchive(archive files) (index ocispec.Index, err error) {
 	described := map[*io.SectionReader]ocispec.Descriptor{}
 
 	for _, image := range images {
+		// The index has one entry for each tag, so nothing would refer to the manifest of an untagged image.
 		if len(image.RepoTags) == 0 {
 			continue
 		}
@@ -80,6 +81,7 @@ func addManifest(
 		parts = append(parts, described[content])
 	}
 
+	// The loop has given the config the media type of a layer.
 	config := parts[0]
 	config.MediaType = ocispec.MediaTypeImageConfig
 

@@ -64,7 +64,7 @@ func listFiles(archive *io.SectionReader) (files, error) {
 
 	for range maxEntries {
 		header, err := entries.Next()
-		if errors.Is(err, io.ErrUnexpectedEOF) && len(found.regular) > 0 {
+		if errors.Is(err, io.ErrUnexpectedEOF) && len(found.regular) > 0 { // a short non-tar file has this error, too
 			return found, errors.New("it is incomplete: save or copy it again")
 		}
 
@@ -83,6 +83,7 @@ func listFiles(archive *io.SectionReader) (files, error) {
 			return found, errors.New("it has a sparse file")
 		}
 
+		// The archive has ended. This comes after the check above, because the last file may be the sparse one.
 		if header == nil {
 			return found, nil
 		}

@@ -211,6 +211,7 @@ func readImage(archive files, root ocispec.Descriptor, isPresent map[string]bool
 		case err != nil:
 		case len(queue)+len(doc.Manifests) > maxManifests:
 			err = fmt.Errorf("it has more than %d manifests", maxManifests)
+		// A node could read such a document as a manifest, and unpack layers that addPlatform has not checked.
 		case len(doc.Manifests) > 0 && len(doc.Layers) > 0:
 			err = errors.New("it has an index with layers")
 		case len(doc.Manifests) > 0:
@@ -239,7 +240,8 @@ func readImage(archive files, root ocispec.Descriptor, isPresent map[string]bool
 		return nil, leftOut
 	}
 
-	// A node could choose such a manifest, and unpack layers that Measure has not counted.
+	// An unused manifest must not reach nodes, neither inline in its descriptor (Data) nor as a layer or config. A node
+	// could choose it, and unpack layers that Measure has not counted.
 	for _, manifest := range unused {
 		if len(manifest.Data) > 0 || image.blobs[manifest.Digest] != nil {
 			return nil, fmt.Errorf("its unusable manifest %s is hidden in another part", manifest.Digest)

@@ -91,6 +91,7 @@ func (i *Image) Measure(ctx context.Context, known map[string]int64, limit int64
 	return parts, nil
 }
 
+// newPartID hashes a list of strings. It keeps 160 bits, which is enough to rule out accidental collisions.
 func newPartID(of ...string) string { return digest.FromString(fmt.Sprintf("%q", of)).Encoded()[:40] }
 
 func roundToBlocks(size int64) int64 { return (size + blockSize - 1) / blockSize * blockSize }
@@ -218,11 +219,12 @@ func measureFiles(stream *meter) (int64, error) {
 		inodes += parents
 		blocks += parents*blockSize + roundToBlocks(extra)
 
+		// A hard link shares the inode and the data of its target, so only its name takes space.
 		if header.Typeflag == tar.TypeLink {
 			blocks += stream.count - start // more than its entry in a directory
 		} else {
-			// The size of a sparse file includes its holes, which nodes fill. The cap keeps a huge size from
-			// overflowing.
+			// The size of a sparse file includes its holes, which nodes fill. An entry without a size, such as a
+			// directory, counts as one block. The cap keeps a huge size from overflowing.
 			inodes++
 			blocks += roundToBlocks(min(max(header.Size, 1), stream.limit+1))
 		}
@@ -250,6 +252,7 @@ type layerPaths struct {
 
 // add records an entry, and returns how many parent directories unpacking may have to create for it.
 func (p *layerPaths) add(header *tar.Header) (parents int64, err error) {
+	// A global PAX header has metadata of the archive. containerd creates no file for it.
 	if header.Typeflag == tar.TypeXGlobalHeader {
 		return 0, nil
 	}
@@ -278,6 +281,7 @@ func (p *layerPaths) add(header *tar.Header) (parents int64, err error) {
 	}
 
 	// The directories in the common prefix with the previous entry exist. Each later slash ends one that may be new.
+	// The first slash is the root, which always exists.
 	shared := 1
 	for shared < min(len(name), len(p.current)) && name[shared] == p.current[shared] {
 		shared++

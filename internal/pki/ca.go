@@ -90,6 +90,7 @@ func NewAuthority(cluster string, previous *Authority) (authority Authority, err
 		return authority, err
 	}
 
+	// The serial number in the subject tells the authorities of one cluster apart, which have the same common name.
 	now := time.Now()
 	template := &x509.Certificate{
 		SerialNumber:          newSerial(),
@@ -255,6 +256,7 @@ func (ca *CA) sign(pub crypto.PublicKey, id ID, holder Holder, hosts []string) (
 	lifetime := cmp.Or(ca.Lifetime, LeafLifetime)
 	now := readClock(ca.Now)
 
+	// A short-lived certificate is backdated less. Its renewal time counts from NotBefore, and could be due at once.
 	template := &x509.Certificate{
 		SerialNumber: newSerial(),
 		Subject:      pkix.Name{CommonName: id.String()},
@@ -267,7 +269,7 @@ func (ca *CA) sign(pub crypto.PublicKey, id ID, holder Holder, hosts []string) (
 	switch id.Role {
 	case Server:
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
-		template.DNSNames = []string{ServerName}
+		template.DNSNames = []string{ServerName} // members verify this name, so any address of a server works
 		for _, h := range hosts {
 			if ip := net.ParseIP(h); ip != nil {
 				template.IPAddresses = append(template.IPAddresses, ip)
@@ -330,6 +332,7 @@ func readClock(clock func() time.Time) time.Time {
 
 func newKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
 
+// newSerial returns a random serial number. With 127 bits, it fits into 16 bytes as a signed integer.
 func newSerial() *big.Int {
 	n, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {

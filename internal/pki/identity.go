@@ -245,11 +245,14 @@ func (id *Identity) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	chain := append(splitCerts(cert), splitCerts(ca)...)
 	tlsCert := &tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf}
 
+	// Keep only the certificates: when cert comes from the identity file, it also contains the private key.
 	var ownChain []byte
 	for _, der := range splitCerts(cert) {
 		ownChain = append(ownChain, encodeCert(der)...)
 	}
 
+	// A node that renews may have missed rotations of the CA. The lineage has each CA signed by its predecessor, so
+	// that the node can verify this server with the old CA that it still trusts.
 	withLineage := *tlsCert
 	withLineage.Certificate = append([][]byte{leaf.Raw}, splitCerts(id.lineage)...)
 

@@ -171,7 +171,8 @@ func readIdentity(key *ecdsa.PrivateKey, resp *JoinResponse, pin string) (*Ident
 }
 
 // pinnedTLS returns the configuration of a client that has only a join token. It trusts
-// only servers whose certificate chain contains the CA with this pin, whatever its clock shows.
+// only servers whose certificate chain contains the CA with this pin. The machine's clock may be wrong, so the chain is
+// verified for the time at which the server's certificate was issued.
 func pinnedTLS(want string) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -190,7 +191,7 @@ func pinnedTLS(want string) *tls.Config {
 	}
 }
 
-// findPinned returns the certificate of the authority with this pin.
+// findPinned returns the certificate of the authority with this pin. It skips the first one, which is the server's own.
 func findPinned(chain []*x509.Certificate, want string) *x509.Certificate {
 	for _, c := range chain[1:] {
 		if c.IsCA && hashPublicKey(c) == want {
@@ -255,7 +256,7 @@ func post(ctx context.Context, dial DialFunc, conf *tls.Config, url, program str
 
 	resp, err := client.Do(req)
 	if err != nil {
-		// Drop the URL of *url.Error: the caller adds the address.
+		// This only shortens the message: a PinError explains itself without the URL that *url.Error adds.
 		if pinErr, ok := errors.AsType[*PinError](err); ok {
 			return pinErr
 		}
@@ -271,6 +272,8 @@ func post(ctx context.Context, dial DialFunc, conf *tls.Config, url, program str
 
 	if resp.StatusCode >= 300 {
 		err := decodeProblem(resp.StatusCode, answer)
+
+		// A server that cannot renew a certificate itself lists the servers to try instead.
 		if servers := resp.Header.Values(HeaderServers); len(servers) > 0 {
 			return &referralError{error: err, servers: servers}
 		}

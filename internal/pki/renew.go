@@ -204,6 +204,7 @@ func computeRenewalTime(c *x509.Certificate, jitter float64) time.Time {
 func RenewAtAny(ctx context.Context, servers []string, program string, id *Identity) (*JoinResponse, error) {
 	var resp *JoinResponse
 
+	// The servers need no DNS lookup here, so there is no lookup error to pass.
 	_, err := tryAddresses(ctx, servers, nil, func(address string) (err error) {
 		resp, err = Renew(ctx, address, program, id)
 		return err

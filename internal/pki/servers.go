@@ -46,6 +46,7 @@ func tryAddresses(ctx context.Context, addresses []string, transient error, try 
 		addresses = addReferred(addresses, err)
 	}
 
+	// Callers give up after a *PinError, so it must not hide a failure that a retry could overcome.
 	if transient != nil {
 		return "", transient
 	}

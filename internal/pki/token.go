@@ -94,7 +94,7 @@ func NewUserToken() UserToken {
 // of its user in changes and the audit log.
 func NewUserTokenFor(purpose string) UserToken {
 	const (
-		maxPurpose  = 48
+		maxPurpose  = 48 // keeps the ID within the 63 characters of an object's name
 		suffixBytes = 4
 	)
 

@@ -20,6 +20,8 @@ func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 	for _, n := range nodes {
 		for _, stored := range n.Status.Volumes.Unknown {
 			hasName := stored.Namespace == v.Meta.Namespace && stored.Name == v.Meta.Name
+
+			// Data with the volume's ID on another node is a separate copy, such as from a move, and so a twin.
 			isOwn := stored.ID == api.VolumeDataID(v) && n.Meta.Name == v.Status.Node
 
 			if hasName && !isOwn && !stored.Freed {
@@ -71,6 +73,7 @@ func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 	case st.Hold.State == api.HoldAmbiguous && v.Effective.Backup.IsEnabled():
 		message := "the cluster was restored to a time when it had no data, but it may have backups by now: "
 		return &api.Cause{Reason: api.ReasonDataUnclaimed, Message: message + startEmpty}
+	// These states remember that other data may exist, so that the hold outlasts the node or disk that had it.
 	case st.Hold.State == api.HoldEarlierData, st.Hold.State == api.HoldAmbiguous:
 		message := fmt.Sprintf("a node had the data of an earlier volume with this name, and none has it now: "+
 			"bring the data back and run %s; %s", api.VolumeCommand("adopt", v), startEmpty)

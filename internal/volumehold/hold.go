@@ -137,6 +137,7 @@ func Observe(v *api.Volume, node *api.Node, nodes []*api.Node) api.VolumeHold {
 	switch {
 	case hasTwin, node == nil: // if a deleted node joins again, pods may get there before its report
 		hold = Next(hold, NewerDataSuspected, "")
+	// The empty argument is advice for a message that is not used here.
 	case findUnreportedNode(nodes, "") == nil:
 		hold = Next(hold, NodesCleared, "")
 	}
@@ -148,6 +149,8 @@ func Observe(v *api.Volume, node *api.Node, nodes []*api.Node) api.VolumeHold {
 	switch {
 	case v.Status.Data.HasExisted():
 		hold = Next(hold, OwnDataFound, "")
+
+		// Before the first data, a passed check is not final: a change may give the volume another repository.
 		if hasPassed(v, v.Status.Backup.Check) {
 			hold = Next(hold, BackupsCleared, "")
 		}

@@ -313,6 +313,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
+	// The first status must say what the runtime cannot do, or the node could get pods that it has to refuse.
 	a.askRuntimeFirst(ctx)
 	wg.Go(func() { a.followRuntime(ctx) })
 
@@ -437,6 +438,7 @@ func (a *Agent) status() api.NodeStatus {
 
 // writeStatus writes the node's status until that succeeds.
 func (a *Agent) writeStatus(ctx context.Context) {
+	// Without these results, the status would show no problems, and a broken node would get new pods.
 	a.checks.waitForFirstResults()
 
 	retryUntilDone(ctx, a.log, "node status not written", func(ctx context.Context) error {

@@ -179,6 +179,7 @@ type checkRun struct {
 
 // result runs the check, or continues to wait for it, for at most checkTimeout.
 func (r *checkRun) result(ctx context.Context) error {
+	// This timeout hardly counts time in which the agent itself is stalled, which says nothing about what is checked.
 	ctx, cancel := stall.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 

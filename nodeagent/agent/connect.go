@@ -56,6 +56,7 @@ func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
 		return nil // the error of io.Copy is not the pod's
 	}
 
+	// If ctx has ended, this function has closed the pod's connection itself, so the read error is not reported.
 	exit := tunnel.Exit{}
 	if err != nil && ctx.Err() == nil {
 		exit = tunnel.Exit{Code: 1, Error: err.Error()}
@@ -106,6 +107,7 @@ func (a *Agent) serveProxy(w http.ResponseWriter, r *http.Request) error {
 }
 
 // dialPodOrLoopback is dialPod, but also reaches a program that listens only on the loopback of the pod.
+// It tries that after a Conflict, which means that the request is valid, but the pod's address was not reached.
 func (a *Agent) dialPodOrLoopback(r *http.Request) (io.ReadWriteCloser, error) {
 	to, _, err := a.dialPod(r)
 	if !api.Is(err, api.Conflict) || a.cfg.DialLoopback == nil {

@@ -68,6 +68,8 @@ func (c control) askDrained(ctx context.Context, p *api.Pod, query url.Values) (
 	return answer, err
 }
 
+// FetchIdentity returns the identity of a pod. It sends the UID, so that it never gets the identity of another pod with
+// the same name.
 func (c control) FetchIdentity(ctx context.Context, p *api.Pod) (identity api.PodIdentity, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -113,7 +115,8 @@ func (c control) OpenLoaded(ctx context.Context, image *api.Image, omit []string
 	return c.download(ctx, path, url.Values{"omit": omit})
 }
 
-// OpenPulled is OpenLoaded for an image that another node has pulled from a registry.
+// OpenPulled is OpenLoaded for an image that another node has pulled from a registry. The grant names the version of
+// the pod's pull secret. That node shares a private image only if the registry has accepted a pull with it.
 func (c control) OpenPulled(ctx context.Context, f runtime.Fetch, omit []string) (io.ReadCloser, error) {
 	path := client.Path(api.Namespaces.Info(), "", f.Namespace) + "/pulled-image"
 	return c.download(ctx, path, url.Values{"reference": {f.Reference}, "grant": {f.Grant}, "omit": omit})

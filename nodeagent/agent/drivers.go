@@ -13,8 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
-// storageWithDrivers gives pods the volumes of drivers, and then their other storage. That includes the
-// directories within all volumes.
+// storageWithDrivers adds the volumes of CSI drivers to the node's own storage. Drivers mount first and unmount last,
+// because Storage prepares the subdirectories that pods mount from all volumes, also from those of drivers.
 type storageWithDrivers struct {
 	pod.Storage
 	drivers *plugins.Manager
@@ -45,6 +45,7 @@ func (s storageWithDrivers) List(ctx context.Context) ([]string, error) {
 func (a *Agent) DriverUsages() []plugins.Usage { return a.drivers.Usages() }
 
 // serveDriver answers POST /v1/driver. The code Invalid means that the call has certainly failed.
+// Unready means that the driver has not answered, so the call may still take effect.
 func (a *Agent) serveDriver(w http.ResponseWriter, r *http.Request) error {
 	var call api.DriverCall
 	if err := json.NewDecoder(r.Body).Decode(&call); err != nil {

@@ -101,6 +101,7 @@ func findTail(ctx context.Context, path string, q logfile.Query, isSelected func
 	// times is a sliding window over the last q.Tail selected lines. If there are fewer, q.Since stays first.
 	times := []time.Time{q.Since}
 	for line, err := range logfile.ReadLines(ctx, path, logfile.Query{Since: q.Since, Until: q.Until}) {
+		// An error ends the lines. It is dropped, because the caller then reads the same log again.
 		if err == nil && isSelected(line) {
 			times = append(times[max(0, len(times)-q.Tail+1):], line.At)
 		}

@@ -47,6 +47,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
+	// This comes before the checks of the container, whose state may be outdated while the runtime is down.
 	if err := a.checkRuntimeAnswers(r.Context()); err != nil {
 		return err
 	}

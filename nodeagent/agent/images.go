@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 )
 
+// followImages keeps the image store informed of the images that users have loaded into the cluster.
 func (a *Agent) followImages(ctx context.Context, changes *stream.Subscription) {
 	setAll := func(all []*api.Image, _ int64) { a.images.SetLoaded(all) }
 	stream.FollowEach(ctx, changes, setAll, a.images.UpdateLoaded)
@@ -31,10 +32,11 @@ func (a *Agent) serveImages(w http.ResponseWriter, r *http.Request) error {
 	return json.NewEncoder(w).Encode(out)
 }
 
-// serveLoad takes an image that a user loads.
+// serveLoad receives the archive of an image that a user loads into the cluster without a registry.
 func (a *Agent) serveLoad(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 
+	// The parameter "omitted" lists the layers that the sender has left out, because this node already has them.
 	if _, err := a.images.Receive(r.Context(), q.Get("reference"), q["omitted"], r.Body); err != nil {
 		return api.Errorf(api.Invalid, "%s", err)
 	}
@@ -44,8 +46,9 @@ func (a *Agent) serveLoad(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// serveArchive sends an image to a server, which passes it on to a node that lacks the
-// image.
+// serveArchive sends an image to a server, which passes it on to a node that lacks the image. The parameter "omit"
+// lists the layers that this receiver already has. The parameter "grant" identifies a version of a pull secret: a
+// private image is sent only if its registry has accepted a pull with that secret.
 func (a *Agent) serveArchive(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 	started := false

@@ -47,6 +47,7 @@ func newLeaseKeeper(
 
 	k := &leaseKeeper{cfg: cfg, renew: renew, wake: wake, log: log, needChanged: wait.NewSignal()}
 	if cfg.Path != "" {
+		// The file may be missing, or from an earlier boot. Starting without a lease is safe: the pods wait for one.
 		if l, err := lease.Read(cfg.Path); err == nil {
 			k.current = l // pods that started on it keep running
 		}
@@ -176,6 +177,7 @@ func (k *leaseKeeper) extend(requestedAt, until time.Duration) error {
 		defer k.wake()
 	}
 
+	// An earlier promise of the leader still holds if this one is shorter.
 	next.Until = max(next.Until, until)
 	if k.cfg.Path != "" {
 		if err := lease.Write(k.cfg.Path, next); err != nil {

@@ -65,6 +65,7 @@ func resources(milli, bytes int64) api.Resources {
 // ParseShare returns an amount, or the given percentage of all.
 func ParseShare(flag, text string, all int64, parse func(string) (int64, error)) (int64, error) {
 	if percent, ok := strings.CutSuffix(text, "%"); ok {
+		// ParseFloat accepts "NaN". The range check is negated so that it refuses that, too.
 		p, err := strconv.ParseFloat(percent, 64)
 		if err != nil || !(p > 0 && p <= 100) {
 			return 0, fmt.Errorf("%s must be more than 0%% and at most 100%%, got %q", flag, text)

@@ -41,6 +41,7 @@ type MachineReading struct {
 
 // usageSince returns the usage with the average CPU use since an earlier reading.
 func (r MachineReading) usageSince(before MachineReading) api.MachineUsage {
+	// The counter and the clock are not read at the same instant, so the result is kept within what is possible.
 	period := max(r.at.Sub(before.at), time.Millisecond)
 	milli := int64(1000 * max(0, r.CPU-before.CPU).Seconds() / period.Seconds())
 
@@ -96,6 +97,7 @@ func (m *machineMeter) run(ctx context.Context) {
 		case <-m.wantsCount:
 		}
 
+		// Only this goroutine writes diskExpiresAt, so it may read it without the lock.
 		start := time.Now()
 		if start.Before(m.diskExpiresAt) { // requested during the previous count
 			continue
@@ -160,6 +162,7 @@ func (m *machineMeter) describe(now MachineReading) api.NodeUsage {
 	usage := api.NodeUsage{Used: now.usageSince(before), Total: now.Total}
 
 	if m.disk != nil {
+		// The parts were counted earlier, so they may exceed what the disk holds now.
 		disk := *m.disk
 		disk.Other = max(0, now.Disk-disk.Images-disk.Layers-disk.Volumes-disk.Copies-disk.Logs)
 		usage.Disk = &disk

@@ -56,6 +56,8 @@ func (a *Agent) listImagesOfVolume(ctx context.Context, v *api.Volume) (images [
 		containers := p.Spec.All()
 		for _, name := range slices.Sorted(maps.Keys(containers)) {
 			fetch := pod.NewFetch(p, containers[name].Image, values)
+
+			// The grant names the version of the pull secret. Nodes need it to get a private image from each other.
 			images = append(images, move.Image{
 				Reference: fetch.Reference,
 				Policy:    p.Spec.Pull,

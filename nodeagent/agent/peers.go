@@ -92,6 +92,9 @@ func choosePeers(self string, all []*api.Node) map[string]netip.Addr {
 	own := hash(self)
 	for _, n := range all {
 		verdict := n.Status.Health.Verdict
+
+		// A node that is not ready is still reachable. With any other verdict, silence would say nothing about the pod
+		// network.
 		isAlive := verdict == api.VerdictReady || verdict == api.VerdictNotReady
 
 		address, err := netip.ParseAddr(n.Status.ProbeAddress)
@@ -182,6 +185,7 @@ func (p *peerProbe) update(reached map[netip.Addr]bool) (changed bool) {
 	for name, address := range p.peers {
 		answered, probed := reached[address]
 		if !probed {
+			// setNodes has added this peer while the round was running.
 			continue
 		}
 

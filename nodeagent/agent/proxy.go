@@ -31,7 +31,7 @@ func forwardGet(w http.ResponseWriter, r *http.Request, to io.ReadWriteCloser, a
 	defer waiting.Stop()
 
 	req := &http.Request{Method: http.MethodGet, URL: target, Host: address, Header: r.Header.Clone(), Close: true}
-	req.Header.Del("Connection")
+	req.Header.Del("Connection") // hop-by-hop: it concerns only the connection from the server
 
 	// http.ReadResponse has no limit for headers, so a pod could fill the agent's memory. The body is streamed, and
 	// needs none.

@@ -82,13 +82,14 @@ func (a *Agent) writeError(w http.ResponseWriter, r *http.Request, err error) {
 		e = api.Errorf(api.Internal, "%s", err)
 	}
 
+	// A request that its client has cancelled is expected to fail, and is not worth a log line.
 	if r.Context().Err() == nil {
 		a.log.Debug("request failed", "path", r.URL.Path, "error", err)
 	}
 
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(int(e.Code))
-	_ = json.NewEncoder(w).Encode(e)
+	_ = json.NewEncoder(w).Encode(e) // it fails only if the client is gone
 }
 
 // containerOf returns the container that a request names, by default the main container.
@@ -105,7 +106,7 @@ func (a *Agent) noContainer(uid, name string) error {
 	view, exists, _ := a.pods.View(uid)
 	names := slices.Sorted(maps.Keys(view.Containers))
 	if !exists && isFileName(uid) { // the logs of a removed pod remain for a while
-		entries, _ := os.ReadDir(a.logDir(uid))
+		entries, _ := os.ReadDir(a.logDir(uid)) // the names are only a hint in the message
 		for _, e := range entries {
 			if e.IsDir() {
 				names = append(names, e.Name())

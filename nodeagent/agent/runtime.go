@@ -36,6 +36,7 @@ func (r *runtimeReport) fillStatus(status *api.NodeStatus) {
 		return
 	}
 
+	// The map is copied, because status shares it with the agent's configuration.
 	lacks := api.MissingCapabilities{}
 	maps.Copy(lacks, status.Lacks)
 

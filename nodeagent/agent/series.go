@@ -197,6 +197,7 @@ func (r *seriesRecorder) serve(w http.ResponseWriter, request *http.Request) err
 		return api.Errorf(api.BadRequest, "cannot report %d points of %s", points, step)
 	}
 
+	// The parameter since is optional. Without it, no steps are left out for being too old.
 	if since, err := time.ParseDuration(parameters.Get("since")); err == nil {
 		query.Since = time.Now().Add(-since)
 	}
@@ -212,5 +213,6 @@ func (r *seriesRecorder) serve(w http.ResponseWriter, request *http.Request) err
 
 	w.Header().Set("Content-Type", "application/json")
 
+	// A report is an array of the maximum length, of which only the requested points are filled.
 	return json.NewEncoder(w).Encode(report[:points])
 }

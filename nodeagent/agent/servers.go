@@ -76,6 +76,7 @@ func (a *Agent) keepTunnels(ctx context.Context, changes *stream.Subscription) {
 		}
 	}
 
+	// The configured servers are used until the cluster has sent its own list.
 	setAddresses(a.cfg.Servers)
 
 	stream.FollowAll(ctx, changes, func(all []*api.Server) {

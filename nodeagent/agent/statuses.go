@@ -90,6 +90,7 @@ func (s *statusWriter) write(ctx context.Context, pending []*statusWrite) {
 		revision, err = s.writeBatch(ctx, pending)
 	}
 
+	// Unready is an outage and not the fault of one status, so single writes would only fail in the same way.
 	isRefused := err != nil && !api.Is(err, api.Unready) && ctx.Err() == nil
 	alone := len(pending) == 1 || isRefused
 

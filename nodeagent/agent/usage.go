@@ -13,8 +13,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// CPU usage is computed from two measurements. The previous one is kept. If it is missing
-// or its age is outside these limits, a second one is taken after sampleDelay.
+// CPU usage is the average between two measurements, so the previous one is kept. One that is too old would hide the
+// current load, and one that is too recent gives a noisy value. In both cases, and if there is none, a second one is
+// taken after sampleDelay.
 const (
 	maxSampleAge = time.Minute
 	minSampleAge = time.Second

@@ -88,7 +88,7 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 	case isNotOnNode(err):
 		return fmt.Errorf("is not on this node: %w", err)
 	case err != nil && st.Exists && st.Label == label:
-		return nil // the node has the data, so it needs no server
+		return nil // the stored label equals one without marks, so no server is needed
 	case err != nil && st.Label.IsUnconfirmed:
 		return fmt.Errorf("its data was not confirmed after a restore, and no server answers: %w", err)
 	case err != nil:
@@ -104,11 +104,14 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 			loss, api.VolumeCommand("accept-empty", v))
 	}
 
+	// The data may be outdated: after a restore of the cluster another node may have newer data, or the repository may
+	// have newer backups.
 	isUnchecked := k.checksBackups && volumehold.NeedsBackupCheck(v, v.Status.Backup.Check)
 	if volumehold.MayBeStale(v.Status.Hold) || isUnchecked {
 		return k.refuseUnconfirmed(v, st)
 	}
 
+	// The volume is to get its data from a backup, and must not be used or created empty before that.
 	if restore := api.DescribeRestore(v); restore != nil {
 		return errors.New(restore.Message)
 	}
@@ -119,6 +122,7 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 		}
 	}
 
+	// A server has confirmed the data now, so this clears the marks new and unconfirmed.
 	if st.Label != label {
 		if err := k.SetLabel(id, label); err != nil {
 			return err
@@ -138,12 +142,14 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 	label := volume.Label{Namespace: v.Meta.Namespace, Name: v.Meta.Name, IsUnconfirmed: true}
 
+	// New data keeps its own mark, which already makes pods wait for a server.
 	if st.Exists && !st.Label.IsNew && st.Label != label {
 		if err := k.SetLabel(api.VolumeDataID(v), label); err != nil {
 			return err
 		}
 	}
 
+	// Each case refuses. The status has the best explanation, and only errBackupsUnchecked is worth a quick retry.
 	if v.Status.IsHeld() {
 		return errors.New(v.Status.Message)
 	}
@@ -158,6 +164,7 @@ func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 // create creates the empty data of a volume, and has a server record that. Only then may a pod write to
 // it: otherwise a crash and the loss of the disk would leave no trace of the data.
 func (k *volumeKeeper) create(ctx context.Context, v *api.Volume, st volume.State) error {
+	// A held volume may have its data elsewhere, and an empty one must not take its place.
 	if v.Status.IsHeld() {
 		return errors.New(v.Status.Message)
 	}
@@ -165,7 +172,7 @@ func (k *volumeKeeper) create(ctx context.Context, v *api.Volume, st volume.Stat
 	id := api.VolumeDataID(v)
 	data := api.VolumeData{ID: id, Size: formatSize(st.Size, v.Effective.Size), New: true}
 
-	if !st.Exists {
+	if !st.Exists { // otherwise an earlier attempt has created it, and only the report is repeated
 		label := volume.Label{Namespace: v.Meta.Namespace, Name: v.Meta.Name, IsNew: true}
 		if err := k.Create(id, label, v.Effective.Size.Bytes()); err != nil {
 			return err
@@ -190,7 +197,7 @@ func describeLoss(v *api.Volume, st volume.State) string {
 		return st.Path + " does not exist"
 	case label.NamesOther(v.Meta.Namespace, v.Meta.Name):
 		return st.Path + " belongs to volume " + label.String()
-	case label.IsNew && data.HasExisted() && !data.New:
+	case label.IsNew && data.HasExisted() && !data.New: // the cluster has seen it in use, so the disk was rolled back
 		return st.Path + " is from before its first use"
 	}
 

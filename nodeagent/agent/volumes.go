@@ -78,7 +78,7 @@ type volumeKeeper struct {
 	log    hclog.Logger
 	notify func([]*api.Volume) // may be nil
 
-	checksBackups bool
+	checksBackups bool // the node reports api.BackupCheck, so Mount may wait for that check
 
 	locks       locks.Set // by ID
 	wake        wait.Signal
@@ -252,7 +252,7 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 		data.Message = loss
 
 		return data, nil
-	case !st.Exists || st.Label.IsNew || st.IsSealed: // Mount creates and reports it, or it moves
+	case !st.Exists || st.Label.IsNew || st.IsSealed: // Mount reports missing and new data; sealed data is moving away
 		return previous, nil
 	case st.Damage != "":
 		data.Size = cmp.Or(data.Size, v.Effective.Size)
@@ -266,11 +266,11 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 	data.Size = formatSize(cmp.Or(size, st.Size), v.Effective.Size)
 
 	switch {
-	case data.Size != previous.Size && previous.Size != "": // it has grown since it was inspected
+	case data.Size != previous.Size && previous.Size != "": // it has grown, so the percentages in st are outdated
 	case st.IsMounted:
 		data.SpacePercent = followUsage(previous.SpacePercent, st.SpacePercent)
 		data.InodesPercent = followUsage(previous.InodesPercent, st.InodesPercent)
-	default:
+	default: // no pod uses it, so the last percentages still hold
 		data.SpacePercent = previous.SpacePercent
 		data.InodesPercent = previous.InodesPercent
 	}
@@ -422,6 +422,7 @@ func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (
 func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
 	defer k.locks.Lock(id)()
 
+	// Inspect again under the lock: Mount may have given the data to a pod since the caller looked.
 	st, err := k.Inspect(id)
 	if err != nil || !st.Label.IsNew {
 		return
@@ -443,6 +444,7 @@ func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
 func (k *volumeKeeper) free(ctx context.Context, id string) {
 	defer k.locks.Lock(id)()
 
+	// Data that cannot be inspected is removed, too. Remove itself fails if the volume cannot be unmounted.
 	if st, err := k.Inspect(id); err == nil && st.IsMounted {
 		return
 	}

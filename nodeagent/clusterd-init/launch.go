@@ -80,6 +80,7 @@ func execute(conn *os.File, args []string) launch.Failure {
 		return launch.Failure{Message: "connect the streams: " + err.Error()}
 	}
 
+	// An exec into a running container has a wrapper: an init process that runs the command.
 	if order.Wrapper != nil {
 		path = order.Wrapper[0]
 		args = append(order.Wrapper, args...)

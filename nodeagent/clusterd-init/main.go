@@ -88,6 +88,7 @@ func main() {
 		return
 	}
 
+	// resume and runLauncher do not return: they replace this process, or exit.
 	if len(os.Args) == 2 && os.Args[1] == modeResume {
 		resume()
 	}
@@ -131,6 +132,9 @@ func runCommand(mode string, args []string) (code int) {
 	signal.Notify(stop, stopSignal)
 
 	command := start(args)
+
+	// A one-off command runs through the mode resume. PID 1 is then in the mode hold: it answers a signal by sending
+	// SIGTERM to all processes, and waits for them.
 	isOneOff := slices.Equal(args, []string{os.Args[0], modeResume})
 
 	go func() {

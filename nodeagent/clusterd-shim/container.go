@@ -43,6 +43,7 @@ type container struct {
 	isRemoved bool // the task was deleted, so the agent may have deleted the journal
 }
 
+// recordStart writes the start time to the journal. A repeated Start request must not move that time.
 func (c *container) recordStart() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -136,8 +137,8 @@ func (c *container) recordExit(pid, code int, at time.Time) {
 
 	c.record.Exit = &journal.Exit{Code: code, At: at}
 
-	// The notification of an out-of-memory kill may arrive after the exit. The counter is
-	// always current.
+	// The notification of an out-of-memory kill may arrive after the exit, but the counter is always current. A program
+	// that exits with 0 has survived the kill, so its exit is not taken for the time of one.
 	c.record.OOMKills = max(c.record.OOMKills, countOOMKills(c.cgroup))
 	if c.record.OOMAt.IsZero() && code != 0 && c.record.OOMKills > 0 {
 		c.record.OOMAt = at
@@ -245,6 +246,7 @@ func (c commands) Stop(ctx context.Context, id string) (shim.StopStatus, error) 
 		return shim.StopStatus{}, err
 	}
 
+	// containerd runs this command in a bundle directory. The bundles are siblings, named after their containers.
 	bundle := filepath.Join(filepath.Dir(cwd), id)
 
 	status, err := c.Shim.Stop(ctx, id)

@@ -70,7 +70,7 @@ func readParams(args []string, in io.Reader) (params *bootapi.BootstrapParams, i
 	flags.StringVar(&legacy.InstanceID, "id", "", "ID of the container")
 	flags.StringVar(&legacy.Namespace, "namespace", "", "namespace of the container in containerd")
 	flags.StringVar(&legacy.ContainerdGrpcAddress, "address", "", "socket of containerd")
-	flags.String("publish-binary", "", "not used")
+	flags.String("publish-binary", "", "not used") // containerd passes it, and Parse fails for an unknown flag
 	isDebug := flags.Bool("debug", false, "log debug messages")
 
 	if err := flags.Parse(args); err != nil {

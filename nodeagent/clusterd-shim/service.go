@@ -45,6 +45,7 @@ func (s *service) Create(ctx context.Context, r *taskapi.CreateTaskRequest) (*ta
 		recorded: make(chan struct{}),
 	}
 
+	// The agent passes no streams, and names a log file instead. A client that does pass streams keeps them.
 	hasStreams := r.Stdout != "" || r.Stderr != "" || r.Terminal
 	if path := spec.Annotations[journal.LogAnnotation]; path != "" && !hasStreams {
 		output, err := openLog(path)
@@ -102,6 +103,7 @@ func (s *service) enterCgroup(dir string) {
 	}
 
 	s.entering.Do(func() {
+		// The PID 0 stands for the process that writes it.
 		if err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte("0"), 0); err != nil {
 			log.L.WithError(err).Warn("cgroup of the shims not entered")
 		}
@@ -111,6 +113,7 @@ func (s *service) enterCgroup(dir string) {
 // Start writes the start of a container to the journal, and then starts it.
 func (s *service) Start(ctx context.Context, r *taskapi.StartRequest) (*taskapi.StartResponse, error) {
 	if c := s.containers.get(r.ID); c != nil && r.ExecID == "" {
+		// The lease may have expired since Create.
 		if err := checkLease(r.ID, c.lease); err != nil {
 			return nil, err
 		}

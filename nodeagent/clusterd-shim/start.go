@@ -34,6 +34,8 @@ func findOrStartServer(ctx context.Context, params *bootapi.BootstrapParams) (st
 	dir := cmp.Or(params.GetSocketDir(), filepath.Join(defaults.DefaultStateDir, "s"))
 	group := cmp.Or(spec.Annotations[journal.GroupAnnotation], params.GetInstanceID())
 
+	// The address is a hash that includes group, so the containers of a pod find the same shim. The false selects the
+	// shim's main socket, and not its debug socket.
 	address, err := shim.CreateSocketAddress(ctx, dir, params.GetContainerdGrpcAddress(), group, false)
 	if err != nil {
 		return "", err

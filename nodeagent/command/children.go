@@ -63,6 +63,7 @@ func newContainerdCommand() *cobra.Command {
 	}
 }
 
+// newEdgeCommand returns the command of the edge. Its argument is process.Settings as JSON.
 func newEdgeCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:    "edge",

@@ -80,6 +80,8 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 		"leave the cluster when stopped, so that the node's pods are replaced immediately")
 
 	cfg.Log.Register(f)
+
+	// The flags can also be set in the HCL file and the environment, except --token, which is a secret.
 	settings.Attach(cmd, "token")
 }
 
@@ -131,7 +133,8 @@ func completeConfig(cfg *node.Config) error {
 		return err
 	}
 
-	// Only the agent uses these values. With an invalid one, the supervisor would restart it forever.
+	// Only the agent uses these values. With an invalid one, the supervisor would restart it forever. The results are
+	// not needed, so 0 will do as the size of the disk.
 	if _, err := cfg.ParseLayersSize(0); err != nil {
 		return err
 	}

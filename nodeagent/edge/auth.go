@@ -44,12 +44,13 @@ func (p *Proxy) authenticate(w *response, req *request, m match, credentials []s
 
 // checkPassword is basic auth (RFC 7617). The pod gets the user instead of the credentials.
 func (p *Proxy) checkPassword(ctx context.Context, w *response, req *request, m match, credentials []string) *failure {
+	// Basic names a list of users. If the edge lacks that list, the rule fails closed.
 	users := m.route.trust.users[m.rule.Auth.Basic]
 	if users == nil {
 		return errTrustMissing
 	}
 
-	login := http.Request{Header: http.Header{"Authorization": credentials}}
+	login := http.Request{Header: http.Header{"Authorization": credentials}} // only to use the parser of net/http
 
 	user, password, isValid := login.BasicAuth()
 	if isValid {

@@ -84,6 +84,7 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*up
 
 	port, err := api.RouteSettings{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
 	if err != nil {
+		// The service or its port does not exist. The backend then has no pods, reports no demand and wakes no app.
 		removed := b.set(nil, nil)
 		b.scaling.update(false, 0, false)
 
@@ -100,6 +101,7 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*up
 	// An app that sleeps has no pods until a request wakes it. wakePort is the port that they will have, or 0.
 	wakePort := uint16(settings.WakePorts[port])
 
+	// Change a copy, because requests in progress still read the previous value.
 	app := new(api.Deref(b.app.Load()))
 	app.ports = listPorts(targets, wakePort)
 

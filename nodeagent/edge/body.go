@@ -317,6 +317,7 @@ func (b *requestBody) endRead(err error) {
 		b.isComplete.Store(true)
 	case isTooLarge:
 		b.failure.Store(errBodyTooLarge)
+	// Close interrupts a read on purpose, so an error after it is not the client's fault.
 	case err != nil && !b.isClosed:
 		b.failure.Store(errBadBody)
 	}
@@ -326,7 +327,8 @@ func (b *requestBody) endRead(err error) {
 	}
 }
 
-// peek reports whether the body has any data, and consumes none.
+// peek reports whether the body has any data, and consumes none. A failed read counts as data, so that a broken body is
+// not passed on as an empty one.
 func (b *requestBody) peek() bool {
 	first, err := io.ReadAll(io.LimitReader(b, 1))
 	b.reader = io.MultiReader(bytes.NewReader(first), b.reader)

@@ -24,8 +24,8 @@ const (
 	mirrorShare    = 5
 	responseShare  = 25 // of the disk, for the responses of a namespace; uploads get namespaceShare
 
-	// quicClientShare is small because one packet can open all streams of a connection, and the gate cannot
-	// stop that halfway. Browsers that are refused use TCP.
+	// quicClientShare is small because one packet can open all streams of a connection. The edge pauses reads when it
+	// is short of memory, but cannot stop halfway through a packet. Browsers that are refused use TCP.
 	quicClientShare = 2
 
 	// Most clusters have few services with websockets.
@@ -63,6 +63,7 @@ func (s *budget) tryAcquireClient(req *request) bool {
 func (s *budget) releaseClient(req *request) { s.clients.Release(limit.ClientKey(req.client)) }
 
 // tryAcquire takes a slot for a request to a backend. If it returns true, callers must call release.
+// percent is the share of the backend, which is smaller for a mirrored request.
 func (s *budget) tryAcquire(b *backend, percent int) bool {
 	if !s.namespaces.Acquire(b.service.namespace, s.namespaceShare) {
 		return false

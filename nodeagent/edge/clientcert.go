@@ -68,6 +68,7 @@ func (c *clientPolicy) configure(config *tls.Config) {
 // isOutdated reports whether the handshake of a connection would fail now. c may be nil.
 func (c *clientPolicy) isOutdated(state *tls.ConnectionState, now time.Time) bool {
 	switch {
+	// Without authorities, a new handshake would ask for no certificate. passCertificate refuses the request instead.
 	case c == nil || c.pool == nil:
 		return false
 	case len(state.PeerCertificates) == 0:

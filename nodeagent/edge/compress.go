@@ -45,7 +45,8 @@ func (r *rule) shouldCompress(in *http.Request, resp *http.Response) bool {
 	return !isSmall && !isRange && !isFixed && isText(resp.Header.Get("Content-Type"))
 }
 
-// isText reports whether a content type is worth compressing. Events and gRPC are not.
+// isText reports whether a content type is worth compressing. Server-sent events are not, because each must reach the
+// client at once. The RPC protocols gRPC and Connect have their own compression for each message.
 func isText(contentType string) bool {
 	mediaType, _, _ := mime.ParseMediaType(contentType)
 	kind, subtype, _ := strings.Cut(mediaType, "/")

@@ -162,6 +162,9 @@ func (c *clientConn) runHandshake() error {
 	}
 
 	c.tlsState = new(c.encrypted.ConnectionState())
+
+	// The deadline of the handshake must neither cut off responses nor shorten the time for the first request's
+	// headers.
 	_ = c.SetWriteDeadline(time.Time{})
 
 	return c.SetReadDeadline(time.Now().Add(c.proxy.headerTimeout))

@@ -144,7 +144,9 @@ func New(config Config) *Proxy {
 	config.Log = cmp.Or(config.Log, hclog.NewNullLogger())
 	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, 30*time.Second)
 
-	// The limits below are multiples of a tenth of the sockets. budget.go has how many tenths each use gets.
+	// The limits below are multiples of a tenth of the sockets. budget.go has how many tenths each use gets. Encoders
+	// get far fewer slots, because each takes about 1 MiB. Password hashes get a quarter of the CPUs, so that a flood
+	// of logins leaves the rest to other requests.
 	tenth := cmp.Or(config.MaxSockets, detectMaxSockets()) / 10
 	p := &Proxy{
 		config:         config,
@@ -191,7 +193,7 @@ func detectMaxSockets() int {
 	var files unix.Rlimit
 	var machine unix.Sysinfo_t
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) != nil || unix.Sysinfo(&machine) != nil {
-		return 1024
+		return 1024 // the usual default limit of open files
 	}
 
 	memory := min(machine.Totalram*uint64(machine.Unit)/4, uint64(debug.SetMemoryLimit(-1)))

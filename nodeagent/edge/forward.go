@@ -81,6 +81,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 	}
 	defer resp.Body.Close()
 
+	// If the size limit has cut the upload, the pod has answered a partial body, and that answer is discarded.
 	if failed := req.settleBody(); failed != nil {
 		return s.sent, failed
 	}
@@ -163,6 +164,8 @@ func (r *rule) buildRequest(req *request) *http.Request {
 		Host:   cmp.Or(rewrite.Host, r.outsideHost, req.in.Host),
 		Header: req.in.Header,
 	}
+
+	// The rewrite to "/" strips the prefix, which the pod needs to build its own links.
 	if rewrite.Prefix == "/" && r.prefix != "" {
 		out.Header.Set("X-Forwarded-Prefix", r.prefix)
 	}
@@ -183,8 +186,9 @@ func (r *rule) buildRequest(req *request) *http.Request {
 // isHTTP2 reports whether the pod gets the request with HTTP/2.
 func (r *rule) isHTTP2(req *request) bool {
 	switch {
-	case req.isUpgrade:
+	case req.isUpgrade: // the Upgrade header exists only in HTTP/1.1
 		return false
+	// These settings name no version of HTTP, so only gRPC, which requires it, gets HTTP/2.
 	case r.Protocol == "", r.Protocol == api.ProtocolHTTPS, r.URL != "":
 		return isGRPC(req.in)
 	}
@@ -213,13 +217,13 @@ func classify(ctx context.Context, err error, body *requestBody, b *backend) *fa
 		return errClientClosed
 	case !errors.Is(err, upstream.ErrConnect):
 		return errPodFailed.withCause(err)
-	case b.tls.roots == noAuthorities:
+	case b.tls.roots == noAuthorities: // the CAs to verify the target are missing, so no certificate passes
 		return errTrustMissing.withCause(err)
 	case isCertificateError(err):
 		return errCertificateInvalid.withCause(err)
 	case errors.As(err, new(*egress.RefusedError)):
 		return errURLForbidden.withCause(err)
-	case b.outside != "":
+	case b.outside != "": // the target is a URL, not a service
 		return errURLUnreachable.withCause(err)
 	}
 

@@ -47,6 +47,8 @@ func (t *routeTable) canAsk(namespace string, service objectName) bool {
 func (p *Proxy) askAuthService(ctx context.Context, w *response, req *request, m match, credentials []string) *failure {
 	auth := m.rule.Auth
 
+	// errAccessDenied means that the access rules of the auth service's app refuse the client. The client gets 403 for
+	// that, because the service has not failed.
 	resp, body, err := p.fetchVerdict(ctx, req, m, credentials)
 	if errors.Is(err, errAccessDenied) {
 		return errAccessDenied
@@ -56,6 +58,7 @@ func (p *Proxy) askAuthService(ctx context.Context, w *response, req *request, m
 		return failAuth(req.in, fmt.Errorf("ask the auth service %s: %w", auth.Service, err))
 	}
 
+	// Auth services renew sessions with cookies, so the client gets them whatever the verdict is.
 	w.loginCookies = append(w.loginCookies, resp.Header["Set-Cookie"]...)
 
 	switch status := resp.StatusCode; {
@@ -138,6 +141,7 @@ func (p *Proxy) fetchVerdict(
 func askPods(picker *podPicker, b *backend, req *http.Request) (resp *http.Response, body []byte, _ error) {
 	var failed []*upstream.Pod
 	for {
+		// The empty sticky ID allows any pod.
 		pod, err := picker.pickPod(b, "", failed)
 		if err != nil {
 			return nil, nil, err
@@ -145,6 +149,7 @@ func askPods(picker *podPicker, b *backend, req *http.Request) (resp *http.Respo
 
 		picker.beginDemand(b)
 
+		// The request uses HTTP/1.1 (false), and nobody receives its informational responses (nil).
 		if resp, err = pod.RoundTrip(req.Context(), req, false, nil); err == nil {
 			body, err = io.ReadAll(io.LimitReader(resp.Body, maxAuthBody+1))
 			resp.Body.Close()
@@ -169,6 +174,8 @@ func buildAuthRequest(ctx context.Context, req *request, path string, credential
 	out.Header = req.in.Header.Clone()
 
 	// This request has no body, and its answer must be a plain verdict: no 304, range, upgrade or compressed page.
+	// Both X-Original headers are set below. Removing them here also removes forged spellings such as X_Original_Uri,
+	// which CGI and PHP treat as the same header.
 	removeHeadersFunc(out.Header, func(name string) bool {
 		switch name {
 		case "Connection", "Upgrade", "Te", "Range", "Accept-Encoding", "X-Original-Method", "X-Original-Uri":
@@ -178,6 +185,7 @@ func buildAuthRequest(ctx context.Context, req *request, path string, credential
 		return strings.HasPrefix(name, "If-") || strings.HasPrefix(name, "Content-")
 	})
 
+	// The edge may have removed Authorization from req.in, as one of the headers that tell pods who the user is.
 	out.Header["Authorization"] = credentials
 	out.Header["User-Agent"] = req.in.Header["User-Agent"] // or net/http would add its own
 	out.Header.Set("X-Forwarded-Host", out.Host)           // many load balancers pass on that of the client
@@ -193,6 +201,7 @@ func buildAuthRequest(ctx context.Context, req *request, path string, credential
 // buildSignInURL returns the rule's sign_in URL with the parameter rd, which leads back to the requested page. If
 // sign_in is only a path, so is rd: login pages accept that without a list of allowed domains.
 func buildSignInURL(req *request, target string) string {
+	// An rd in sign_in itself is the route's own choice of where a login ends, so it stays.
 	signIn, err := url.Parse(target)
 	if err != nil || signIn.Query().Has("rd") {
 		return target

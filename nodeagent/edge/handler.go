@@ -40,11 +40,14 @@ func (p *Proxy) serveHTTP(out http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	}
 
+	// "GET http://host" asks for the root. An opaque URL such as "http:x" keeps its empty path, and is refused later.
 	if r.URL.Path == "" && r.URL.IsAbs() && r.URL.Opaque == "" {
-		r.URL.Path = "/" // GET http://host
+		r.URL.Path = "/"
 	}
 
 	req := newRequest(r, p.table.Load())
+
+	// A body of unknown length has a ContentLength of -1.
 	if r.ContentLength != 0 {
 		req.body = newRequestBody(out, r, p.stallTimeout)
 		defer req.closeBody()
@@ -127,6 +130,7 @@ func admitToHost(w *response, req *request, r *route) *failure {
 	// This precedes the redirect and all logins: the CA asks on plain HTTP, before the host has a certificate (RFC
 	// 8555, 8.3).
 	if token, ok := strings.CutPrefix(req.url.Path, challengePath); ok {
+		// An unknown token is routed like any other request, so pods can answer ACME challenges of their own.
 		if response, ok := r.source.Status.Challenges[token]; ok {
 			w.respond(http.StatusOK, response)
 			return nil
@@ -160,6 +164,7 @@ func (p *Proxy) admitToRule(w *response, req *request, m match, credentials []st
 		return errAddressDenied
 	}
 
+	// A rule without rate_limit has a Burst of 0.
 	if r.rate.Burst > 0 {
 		delay := p.buckets.TakeOrDelay(bucket{r.rateName, r.rate, limit.ClientKey(req.client)}, r.rate, 1)
 		if delay > 0 {

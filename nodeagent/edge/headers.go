@@ -59,7 +59,7 @@ func changeHeaders(h http.Header, changes *api.RouteHeaders) {
 	}
 }
 
-// removeHeader removes a header in all its spellings.
+// removeHeader removes a header in all its spellings (see foldHeaderName). Comparing the lengths is only a shortcut.
 func removeHeader(h http.Header, name string) {
 	maps.DeleteFunc(h, func(other string, _ []string) bool {
 		return len(other) == len(name) && foldHeaderName(other) == foldHeaderName(name)
@@ -77,6 +77,7 @@ func foldHeaderName(name string) string {
 	for i := range len(name) {
 		c := name[i]
 
+		// Setting the bit 0x20 makes an ASCII letter lower case.
 		isAlphanumeric := ('a' <= c|0x20 && c|0x20 <= 'z') || ('0' <= c && c <= '9')
 		if !isAlphanumeric && c != '-' {
 			name = strings.ReplaceAll(name, name[i:i+1], "-")

@@ -52,6 +52,9 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket *net.UDPConn) error {
 	defer socket.Close()
 
 	start := time.Now()
+
+	// External addresses move between nodes, so they have their own reset key. While the socket is shared with the
+	// previous or next process, packets of its connections are dropped instead of being answered with a reset.
 	cfg := quicsocket.Config{
 		IsExternal: func(a netip.Addr) bool { return slices.Contains(p.table.Load().externalAddresses, a) },
 		IsShared:   func() bool { return time.Since(start) < p.quicOverlap || p.isStopping.Load() },
@@ -118,6 +121,7 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quicShutdownTimeout)
 	defer cancel()
 
+	// An error means that requests have outlasted the timeout. Closing the transports ends them.
 	_ = server.Shutdown(ctx)
 
 	return nil
@@ -126,6 +130,7 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 func (p *Proxy) listenQUIC(transport *quic.Transport) (*quic.Listener, error) {
 	transport.ConnContext = p.admitQUIC
 	transport.VerifySourceAddress = func(net.Addr) bool {
+		// All QUIC handshakes share the token bucket with the zero key.
 		return !p.buckets.Take(bucket{}, unverifiedHandshakes, 1)
 	}
 
@@ -156,7 +161,7 @@ func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context
 
 	share := quicClientShare
 	if t.trustedProxies.contains(peer) {
-		// All clients of a load balancer have its address.
+		// All clients of a load balancer have its address, so it may take 100 percent of the slots.
 		share = 100
 	}
 
@@ -201,6 +206,7 @@ func (p *Proxy) newPacketGate() func(packets int) {
 	return func(packets int) {
 		queued += int64(packets)
 
+		// safeConnections is 0 if memory is not limited.
 		canFillMemory := safeConnections > 0 && p.quicConnections.Load() > safeConnections
 		if canFillMemory && queued > batchSize {
 			queued = 0

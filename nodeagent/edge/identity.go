@@ -69,6 +69,7 @@ func addToSet(set map[string]bool, names ...string) map[string]bool {
 
 // removeIdentityHeaders removes the headers with which a client could pose as a user, in all their spellings.
 func (t *table) removeIdentityHeaders(r *route, header http.Header) {
+	// The condition is only a shortcut for edges that know no identity header.
 	if len(r.identity) > 0 || len(t.identity) > 0 {
 		removeHeadersFunc(header, func(name string) bool { return t.isIdentityHeader(r, name) })
 	}
@@ -78,6 +79,8 @@ func (t *table) removeIdentityHeaders(r *route, header http.Header) {
 // foldHeaderName.
 func (t *table) isIdentityHeader(r *route, name string) bool {
 	apps := t.identity[objectName{r.namespace, name}]
+
+	// The name "" stands for every service whose app is unknown, so it must not connect unrelated routes.
 	isTrusting := func(app string) bool { return app != "" && apps[app] }
 
 	return r.identity[name] || (apps != nil && slices.ContainsFunc(r.apps, isTrusting))

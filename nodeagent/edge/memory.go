@@ -40,7 +40,10 @@ func (l memoryLimit) isExceeded() bool {
 // isCritical reports whether the process is close to being killed. It sees the current heap, but counts garbage.
 func (l memoryLimit) isCritical() bool {
 	heap := readMemory(allocatedHeap)
-	if l.maxLive == 0 || heap < l.maxLive { // saves the system call for the sockets
+
+	// A heap below maxLive skips the system call for the sockets, because readers of connections call this often. If
+	// the sockets alone are too large, isExceeded finds that.
+	if l.maxLive == 0 || heap < l.maxLive {
 		return false
 	}
 
@@ -74,10 +77,13 @@ func paceGC(previous int) {
 	const goMinHeap = 4 << 20 // is multiplied by GOGC, too
 
 	percent := 100 * int(max(1, minHeapGrowth/max(readMemory(liveHeap), goMinHeap)))
+
+	// SetGCPercent stops the world, so it is only called for a new value.
 	if percent != previous {
 		debug.SetGCPercent(percent)
 	}
 
-	// Go has no hook for the end of a collection. This object is garbage at once, so its cleanup serves as one.
+	// Go has no hook for the end of a collection. This object is garbage at once, so its cleanup serves as one. It has
+	// 64 bytes because the runtime packs tiny objects together, and their cleanups may never run.
 	runtime.AddCleanup(new([64]byte), paceGC, percent)
 }

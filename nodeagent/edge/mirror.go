@@ -37,6 +37,7 @@ func (p *Proxy) startMirrors(req *request, r *rule, out *http.Request) {
 }
 
 func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2 bool) {
+	// mirrorShare is a small percentage of the free request slots, so a slow mirror cannot use up those of clients.
 	hasSlot := p.requests.tryAcquire(b, mirrorShare)
 	if !hasSlot {
 		return
@@ -44,7 +45,7 @@ func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2
 
 	picker := p.newPicker(req.client)
 
-	pod, err := picker.pickPod(b, "", nil)
+	pod, err := picker.pickPod(b, "", nil) // a copy has no sticky session, and no failed pods to avoid
 	if err != nil {
 		p.requests.release(b)
 		return
@@ -68,6 +69,7 @@ func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2
 		ctx, cancel := context.WithTimeout(clone.Context(), p.mirrorTimeout)
 		defer cancel()
 
+		// The nil drops informational responses, such as 103. No client waits for the response or the error of a copy.
 		if resp, err := pod.RoundTrip(ctx, clone, isHTTP2, nil); err == nil {
 			_, _ = io.CopyN(io.Discard, resp.Body, maxMirrorResponse)
 			resp.Body.Close()

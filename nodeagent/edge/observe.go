@@ -134,7 +134,7 @@ type logEntry struct {
 
 // observe records a request that has ended.
 func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failure) {
-	// Clients choose these texts, and could fill the log with a few requests.
+	// Clients choose these texts, and could fill the log with a few requests. parseHost has limited the host already.
 	clip := func(s string) string { return s[:min(len(s), 1024)] }
 
 	entry := &logEntry{
@@ -186,6 +186,8 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 
 		// A response that breaks off has already sent a status such as 200, so the status of the failure comes first.
 		status := cmp.Or(api.Deref(failed).status, w.status)
+
+		// The last argument keeps websockets out of the latencies, because they last as long as their connection.
 		p.traffic.Add(target, status, entry.Seconds, w.status != http.StatusSwitchingProtocols)
 		p.recordResponse(w.match.route, req, sent, w.status, failed)
 	}
@@ -233,6 +235,7 @@ func (l *accessLog) add(entry *logEntry) {
 
 	l.entries = append(l.entries, *entry)
 
+	// The first entry wakes run, which waits logInterval for more and so needs no further signal.
 	switch len(l.entries) {
 	case 1:
 		l.added.Notify()

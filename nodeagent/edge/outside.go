@@ -34,8 +34,13 @@ func (r *rule) compileURL(owner *route) {
 	}
 
 	r.services = []share{{backend: key, weight: 1}}
+
+	// With a single server, sticky sessions need no cookie.
 	r.cookie = ""
 	r.outsideHost = target.Host
+
+	// loopID is this rule's entry in loopHeader. All edge nodes compute the same one, because a request may come back
+	// through another node.
 	r.loopID = fmt.Sprintf("clusterd-%08x", crc32.ChecksumIEEE([]byte(owner.source.Meta.UID+r.key)))
 }
 

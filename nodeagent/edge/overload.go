@@ -83,6 +83,7 @@ func (p *Proxy) freeSlots() (closed []netip.Addr) {
 		return nil
 	}
 
+	// A trusted proxy, such as a load balancer, is busy because it carries the requests of many clients.
 	trusted := p.table.Load().trustedProxies
 
 	return p.clients.Shed(func(client netip.Addr, load int64) bool {

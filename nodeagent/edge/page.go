@@ -26,6 +26,8 @@ var (
 // pod's response, if there is one. Without a page, the client must get the original error.
 func (w *response) tryErrorPage(status int, original http.Header) bool {
 	r := w.match.rule
+
+	// A gRPC client cannot show a page, and a client that has gone needs none.
 	if r == nil || !r.Errors.Covers(status) || isGRPC(w.req.in) || w.req.in.Context().Err() != nil {
 		return false
 	}
@@ -71,12 +73,14 @@ func (p *Proxy) fetchErrorPage(req *request, r *rule, status int) (_ http.Header
 	ctx, cancel := context.WithTimeout(req.in.Context(), p.pageTimeout)
 	defer cancel()
 
+	// The request uses HTTP/1.1 (false), and its informational (1xx) responses are not passed on (nil).
 	resp, err := pod.RoundTrip(ctx, buildPageRequest(req.in, r.Errors.Path, status), false, nil)
 	if err != nil {
 		return nil, "", err
 	}
 	defer resp.Body.Close()
 
+	// A plain web server sends the page with 200. A backend for ingress-nginx repeats the status from X-Code.
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != status {
 		return nil, "", fmt.Errorf("got the status %d, want 200 or %d", resp.StatusCode, status)
 	}

@@ -30,8 +30,9 @@ const (
 func (r *route) selectRule(req *request, isDelegated bool) (*rule, *failure) {
 	selected, failed := r.matchPath(req)
 
-	// Merging changes the path, so a request that replaces or deletes could hit another file. A request that another
-	// route has delegated to this one must also keep its path, because it was admitted with that path.
+	// Merging changes the path, so a request that replaces or deletes could hit another file. POST does neither by its
+	// definition. A request that another route has delegated to this one must also keep its path, because it was
+	// admitted with that path.
 	isHarmless := isSafeMethod(req.in.Method) || req.in.Method == http.MethodPost
 	if failed != errAmbiguousPath || !isHarmless || isDelegated || !strings.Contains(req.url.Path, "//") {
 		return selected, failed
@@ -54,6 +55,8 @@ func (r *route) matchPath(req *request) (*rule, *failure) {
 		}
 	}
 
+	// The first two cases catch a list that listReadings has cut short, which may lack a reading that selects another
+	// rule. A list of one reading is always complete.
 	switch {
 	case len(readings) > maxReadings:
 		return nil, errAmbiguousPath
@@ -95,7 +98,7 @@ func (r *route) missesProtection(req *request, selected *rule, readings []string
 			break
 		}
 
-		// Only a rule that refuses some clients has a case-insensitive matcher.
+		// A rule that refuses nobody has no protection to bypass, and therefore no case-insensitive matcher (folded).
 		if other.folded == nil {
 			continue
 		}
@@ -142,7 +145,8 @@ func (r *route) findRule(req *request, path string) *rule {
 	return nil
 }
 
-// ignoresPaths reports whether all rules match all paths. One that does not would be the first.
+// ignoresPaths reports whether all rules match all paths. Rules are sorted by precedence, and those for all paths come
+// last, so the first rule decides.
 func (r *route) ignoresPaths() bool { return len(r.rules) == 0 || r.rules[0].matcher.MatchesAll() }
 
 // isPlainPath reports whether all servers read a path in the same way.
@@ -255,6 +259,7 @@ func removeDotSegments(path string) string {
 		}
 	}
 
+	// A path that ends with a dot segment names a directory, so it keeps a final slash: /a/b/.. becomes /a/.
 	if isDot {
 		kept = append(kept, "")
 	}

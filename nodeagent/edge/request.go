@@ -119,6 +119,7 @@ func parseHost(header string) (name, port string) {
 		}
 	}
 
+	// A DNS name has at most 253 characters, and may have a final dot.
 	if len(name) > 254 || strings.HasPrefix(name, ".") || strings.ContainsFunc(name, isInvalidInHost) {
 		return "", ""
 	}
@@ -143,6 +144,7 @@ func hasValidRequestLine(r *http.Request) bool {
 	isValidPath := strings.HasPrefix(r.URL.Path, "/") && !strings.Contains(r.URL.Path, "\x00")
 	isValidQuery := !strings.ContainsAny(r.URL.RawQuery, " #")
 
+	// CONNECT asks for a tunnel to a host, which the edge does not offer.
 	return isToken && r.Method != http.MethodConnect && isValidPath && isValidQuery
 }
 
@@ -162,6 +164,7 @@ func copyTarget(u *url.URL) url.URL {
 // isReservedHeader reports whether programs trust a request header because they expect that
 // their proxy has set it.
 // Proxy becomes HTTP_PROXY in CGI ("httpoxy", CVE-2016-5385).
+// The framing headers are reserved because the edge frames the body anew for the pod.
 func isReservedHeader(name string) bool {
 	name = foldHeaderName(name)
 	switch name {
@@ -184,6 +187,7 @@ func (req *request) sanitizeHeaders() {
 	// This comes before the edge sets its own headers, or a client could remove those by naming them in Connection.
 	removeHopHeaders(header)
 
+	// The edge itself answers Expect: 100-continue when it reads the body, so the pod must not answer it again.
 	maps.DeleteFunc(header, func(name string, _ []string) bool { return name == "Expect" || isReservedHeader(name) })
 
 	if req.isUpgrade {

@@ -73,7 +73,8 @@ func (w *response) redirect(status int, location string) {
 
 // respondAsDeclared sends the response of a rule with respond.
 func (w *response) respondAsDeclared(r *api.RouteResponse) {
-	if *r.Status >= http.StatusInternalServerError { // maintenance must end with the rule
+	// A cached maintenance page would still be shown after its rule is removed.
+	if *r.Status >= http.StatusInternalServerError {
 		w.out.Header().Set("Cache-Control", "no-store")
 	}
 
@@ -145,6 +146,8 @@ func (w *response) writeHeader(status int) {
 	case w.req.isUploadingHTTP1():
 		_ = w.control.EnableFullDuplex() // or the server would discard the rest of the body
 		header.Set("Connection", "close")
+	// If a proxy in front could see the end of the request elsewhere, reusing the connection would allow request
+	// smuggling. A stopping edge sends its clients away too, but HTTP/3 has no Connection header.
 	case hasDoubtfulFraming(w.req.in), w.req.in.ProtoMajor < 3 && w.proxy.isStopping.Load():
 		header.Set("Connection", "close") // GOAWAY in HTTP/2
 	}
@@ -159,6 +162,7 @@ func (w *response) setHostHeaders(r *route) {
 		w.out.Header()["Alt-Svc"] = w.proxy.altSvc
 	}
 
+	// Unlike in.TLS, scheme also covers a trusted proxy in front that has terminated TLS.
 	if r != nil && r.tls.hsts != "" && w.req.scheme == "https" {
 		w.out.Header()["Strict-Transport-Security"] = []string{r.tls.hsts}
 	}

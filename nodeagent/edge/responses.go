@@ -96,6 +96,7 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 	result := responses.Request{At: time.Now(), Client: limit.ClientKey(req.client), URL: req.in.RequestURI}
 
 	switch {
+	// errDraining is a deliberate 503 from a node that is being drained or stopped, and no fault of the route.
 	case failed != nil && failed != errDraining && isServerError(failed.status):
 		result.Failure = describeFailure(req, sent, 0, api.Reason(failed.reason))
 
@@ -112,6 +113,7 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 
 	p.responses.Add(api.Routes.Ref(route.namespace, route.name), "", result)
 
+	// No pod was tried, so recordAttempt has not counted this for the app. Without a pod, the revision is empty.
 	if failed == errNoReadyPods { // an outage of the previous version, which its repair need not match
 		p.responses.Add(sent.backend.appRef(), "", result)
 	}
@@ -133,6 +135,8 @@ func describeFailure(req *request, sent delivery, status int, reason api.Reason)
 	failure.Status = status
 	failure.Reason = reason
 
+	// A failing home page is enough to call the route failing (decision 111). With another method or a query, the
+	// client could have provoked the failure.
 	isVisit := req.in.Method == http.MethodGet || req.in.Method == http.MethodHead
 	failure.IsGeneral = isVisit && failure.Path == "/" && req.in.URL.RawQuery == ""
 

@@ -20,6 +20,8 @@ func (r *rule) replacePath(u *url.URL, whole, prefix string) {
 		u.Path = whole
 		u.RawPath = ""
 	case prefix != "":
+		// The prefix is cut by segments, because its encoded length depends on the client. The last matched segment is
+		// kept as the place for the new prefix.
 		matched := strings.Count(r.prefix, "/")
 		segments := strings.Split(u.EscapedPath(), "/")[matched:]
 		segments[0] = escapePath(strings.TrimSuffix(prefix, "/"))
@@ -70,6 +72,7 @@ func (r *rule) escapesNewPath(u *url.URL) bool {
 	switch {
 	case to.Prefix != "":
 		return hasDotSegment(u.Path)
+	// The path is unchanged or replaced by fixed text, so no part of the request ends up below a new directory.
 	case to.Path == "" || r.matcher.Pattern == nil:
 		return false
 	}

@@ -27,17 +27,24 @@ type rule struct {
 	key     string
 	prefix  string // the path without a slash at its end
 	matcher api.PathMatcher
-	folded  *api.PathMatcher // ignores the letter case; nil if the rule refuses no client
 
-	services, mirrors   []share
-	errorPage           backendKey // zero if the rule has none
-	authService         backendKey // likewise
-	outsideHost, loopID string     // empty without url
-	cookie              string     // name of the cookie; empty if the rule is not sticky
-	allow, deny         networks
-	rate                ratelimit.Rate
-	rateName            string // separates the buckets of rules
-	maxBody             int64  // bytes, or 0 for no limit
+	// folded is matcher without regard to letter case. Some backends serve /admin for /ADMIN, so missesProtection uses
+	// it to detect requests that would bypass this rule's restrictions. It is nil if there are none.
+	folded *api.PathMatcher
+
+	services, mirrors []share
+	errorPage         backendKey // zero if the rule has none
+	authService       backendKey // likewise
+
+	// These two are set only if the rule forwards to a URL outside the cluster. outsideHost is the default Host header
+	// for it. loopID marks the forwarded requests in a header, so that the rule can refuse one that comes back.
+	outsideHost, loopID string
+
+	cookie      string // name of the cookie; empty if the rule is not sticky
+	allow, deny networks
+	rate        ratelimit.Rate
+	rateName    string // separates the buckets of rules
+	maxBody     int64  // bytes, or 0 for no limit
 
 	retries                      int
 	timeout, tryTimeout, backoff time.Duration
@@ -118,7 +125,8 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 		r.compileURL(route)
 	}
 
-	// The empty rule serves everybody, so this asks whether r refuses any client.
+	// The empty rule serves everybody, so this asks whether r refuses any client. If it does not, another letter case
+	// bypasses nothing, and r needs no second matcher.
 	if r.isStricterThan(&rule{}) {
 		r.folded = compileFoldedMatcher(path)
 	}

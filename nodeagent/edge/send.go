@@ -55,6 +55,7 @@ func (s *sender) send(ctx context.Context, out *http.Request, w upstream.Informe
 			return nil, err
 		}
 
+		// The route still leads to the same service, so another round would fail in the same way.
 		if s.sent.backend == tried {
 			return nil, err
 		}
@@ -237,6 +238,7 @@ func (p *Proxy) newPicker(client netip.Addr) podPicker { return podPicker{proxy:
 
 // pickPod returns a pod whose access rules allow the client.
 func (p *podPicker) pickPod(b *backend, stickyID string, failed []*upstream.Pod) (*upstream.Pod, error) {
+	// The rule leads to a url instead of a service. Its backend has no app, and so no access rules.
 	if b.outside != "" {
 		p.app = nil
 		return b.pods.Pick("", nil), nil
@@ -259,7 +261,7 @@ func (p *podPicker) pickPod(b *backend, stickyID string, failed []*upstream.Pod)
 }
 
 // mayReach applies the access rules before a pod is picked. It is false if they refuse the client on the ports of
-// all pods.
+// all pods. Without an app or ports there is nothing to check yet, and pickPod decides later.
 func (p *podPicker) mayReach(b *backend) bool {
 	app := b.app.Load()
 

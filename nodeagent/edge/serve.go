@@ -72,6 +72,7 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 		group.Go(func() error { return serveTCP(ctx, server, encrypted) })
 	}
 
+	// Without any listener, group.Wait alone would return at once.
 	<-ctx.Done()
 	err := group.Wait()
 	p.shutDown(requests, server)
@@ -133,6 +134,7 @@ func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 	// and clients retry a request only if it has failed on a reused connection.
 	awaitGroup(ctx, &p.unused, p.headerTimeout)
 
+	// If Shutdown times out, Close below ends the remaining connections.
 	_ = server.Shutdown(ctx)
 	awaitGroup(ctx, &p.open, p.config.ShutdownTimeout) // Shutdown does not wait for websockets or lingering connections
 

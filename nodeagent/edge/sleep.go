@@ -38,7 +38,8 @@ func (s *scaling) update(reportsDemand bool, wakePort uint16, hasPods bool) {
 	s.waitlist.SetHolding(wakePort != 0 && !hasPods)
 }
 
-// beginDemand counts the request for a backend, until endDemand. Call it when the access rules have allowed it.
+// beginDemand counts the request for a backend, until endDemand. Call it when the access rules have allowed it. A
+// request counts once, however often it is tried.
 func (p *podPicker) beginDemand(b *backend) {
 	if p.meter == nil {
 		p.meter = &b.scaling.meter
@@ -120,6 +121,7 @@ func (p *Proxy) WaitForWakes(ctx context.Context) (services []api.Ref) {
 			return services
 		}
 
+		// The timer repeats the wakes of requests that are still held. If no app can sleep, there are none to repeat.
 		var repeat <-chan time.Time
 		if hasSleeping {
 			repeat = time.After(demand.WakeInterval)
@@ -149,7 +151,7 @@ func (p *Proxy) ReadDemand() (all []api.Demand) {
 			Namespace:   b.service.namespace,
 			Service:     b.service.name,
 			Open:        reading.Open,
-			Average:     int(reading.Average * 1000),
+			Average:     int(reading.Average * 1000), // the API counts in thousandths
 			IdleSeconds: int(reading.Idle.Seconds()),
 			HasPods:     hasPods,
 		})

@@ -19,7 +19,8 @@ const minReadAhead = 64 << 10
 
 // Inform passes on an informational response of the pod. The server sends 100 Continue itself.
 func (w *response) Inform(status int, interim http.Header) {
-	// In HTTP/1, the goroutine of an upload may be writing 100 Continue.
+	// Statuses 100 and 101 are sent elsewhere, and HTTP/1.0 has no interim responses. During an HTTP/1 upload, this
+	// write could race with the 100 Continue that the goroutine of the upload sends.
 	if status < http.StatusProcessing || !w.req.in.ProtoAtLeast(1, 1) || w.req.isUploadingHTTP1() {
 		return
 	}
@@ -29,6 +30,7 @@ func (w *response) Inform(status int, interim http.Header) {
 
 	// The route that owns the host has passed this request to another namespace. Its header rules apply last.
 	if w.match.delegator != nil {
+		// That namespace must not set headers that browsers apply to the whole host, such as HSTS.
 		removeHostHeaders(interim)
 		changeHeaders(interim, w.match.delegator.rule.ResponseHeaders)
 	}

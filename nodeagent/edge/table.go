@@ -108,6 +108,9 @@ func compileRoutes(state Routing, services serviceIndex, previous *routeTable, l
 
 		// A copy, because open requests still read the previous route.
 		r := new(api.Deref(previous.routes[name]))
+
+		// The trust has the route's CA certificates and basic auth users. They come from secrets and configs, and so
+		// can change without a new revision of the route.
 		trusted := r.trust.update(state.Trust[name.String()])
 
 		if !isSameRevision(r.source, source) || trusted.source.Version != r.trust.source.Version {
@@ -138,10 +141,12 @@ func compileRoutes(state Routing, services serviceIndex, previous *routeTable, l
 
 // isOutdatedBy reports whether a change of a service requires compiling the routes again.
 func (t *routeTable) isOutdatedBy(name objectName, before, after serviceState) bool {
+	// AuthFor decides which namespaces may use the service for forward auth, see sharedAuth.
 	if !slices.Equal(api.Deref(before.service).Effective.AuthFor, api.Deref(after.service).Effective.AuthFor) {
 		return true
 	}
 
+	// Identity headers are indexed by the app behind a service. Without them, that app does not matter to the table.
 	return t.hasIdentity[name.namespace] && before.findSettings().Target.App != after.findSettings().Target.App
 }
 
@@ -150,6 +155,7 @@ func isSameRevision[T any, O interface {
 	*T
 	api.Any
 }](a, b O) bool {
+	// An object with revision 0 was never stored, so only its pointer identifies it.
 	if a == nil || b == nil || a.GetMeta().Revision == 0 {
 		return a == b
 	}

@@ -89,6 +89,7 @@ func (p *Proxy) newDefaultTLSConfig(protocols []string) *tls.Config {
 
 // findTLSRoute returns the route that serves HTTPS for a server name, or nil.
 func (t *table) findTLSRoute(serverName string) *route {
+	// No DNS name is longer. A client could send a huge name, and findRoute does a lookup for each of its dots.
 	const maxNameLength = 253
 	if len(serverName) > maxNameLength {
 		return nil

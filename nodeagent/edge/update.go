@@ -54,6 +54,7 @@ func (p *Proxy) Update(state State) {
 	p.updateMu.Lock()
 	defer p.updateMu.Unlock()
 
+	// services.owners has a key for each known Endpoints object, and replaceAll needs only the keys.
 	p.apply(Change{
 		Settings:  state.Settings,
 		Routing:   &state.Routing,
@@ -115,6 +116,7 @@ func (p *Proxy) apply(change Change) {
 
 	var removed []*upstream.Pod
 
+	// Only the backends of the previous table can have outdated pods. New ones have got theirs above.
 	for name := range changed {
 		for _, b := range previous.backendsOf[name] {
 			removed = append(removed, b.update(p.services.find(name), next.version, p.config.IsOnLoopback)...)

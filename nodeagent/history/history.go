@@ -50,6 +50,7 @@ func (s *Store) Recover() {
 	var pending record
 
 	for payload := range s.fine.readLastFile() {
+		// The nil filter keeps the entries of all apps and routes.
 		step := decodeRecord(payload, nil)
 		if end := series.RoundUp(step.end, series.CoarseStep); !end.Equal(pending.end) {
 			pending = record{end: end}
@@ -156,6 +157,7 @@ func (s *Store) readSamples(query Query) []series.Sample {
 		}
 
 		// A step is there twice after the clock was set back, or a write was repeated. Adding both would show a burst.
+		// The copy that sums up more fine steps wins.
 		if sample := &samples[began.Sub(start)/source.step]; step.steps >= sample.Steps {
 			*sample = step.toSample(selected)
 		}

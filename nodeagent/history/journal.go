@@ -27,7 +27,7 @@ const (
 	maxPayload = 1 << 20
 
 	// Limits of what waits for the disk.
-	maxUnsaved      = 288
+	maxUnsaved      = 288 // a day of 5-minute steps
 	maxUnsavedBytes = 16 << 20
 
 	// fileFormat has the position of a file in the order of writing, and the start of its hour in Unix time.
@@ -47,6 +47,7 @@ type journal struct {
 }
 
 func newJournal(parent, name string, step, retention time.Duration, maxBytes int64) *journal {
+	// The extra file is that of the current hour, which is incomplete.
 	j := &journal{step: step, maxFiles: int(retention/time.Hour) + 1, maxBytes: maxBytes}
 	if parent != "" {
 		j.dir = filepath.Join(parent, name)
@@ -86,6 +87,7 @@ func (j *journal) save() error {
 		return nil
 	}
 
+	// A record belongs to the hour in which its step starts, also if it ends on the full hour.
 	hourOf := func(payload []byte) int64 { return decodeEnd(payload).Add(-j.step).Truncate(time.Hour).Unix() }
 
 	for waiting := j.listUnsaved(); len(waiting) > 0; waiting = j.listUnsaved() {
@@ -267,6 +269,8 @@ func (j *journal) readFile(f file, buffer []byte) iter.Seq[[]byte] {
 		}
 		defer opened.Close()
 
+		// removeExcess keeps no file above maxBytes. The limit bounds the time that a damaged, huge one takes until
+		// then.
 		scanner := bufio.NewScanner(io.LimitReader(opened, j.maxBytes))
 		scanner.Buffer(buffer, 2*maxPayload)
 		scanner.Split(splitFrames)

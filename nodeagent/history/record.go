@@ -170,8 +170,10 @@ func (r *record) toSample(selected selection) series.Sample {
 
 	switch traffic := r.entries[selected.traffic].traffic; {
 	case traffic.Requests == 0 && r.flags&lacksEntries != 0:
+		// The subject's entry may have been dropped, so its traffic is unknown and must not be shown as zero.
 		sample.Partial = true
 	case r.flags&hasEdge != 0:
+		// Only a node that has counted requests reports traffic, so that zero differs from not measured.
 		sample.Traffic = &traffic
 	}
 
@@ -203,7 +205,8 @@ func (r *record) encode() []byte {
 	return data
 }
 
-// decodeRecord returns a record with the entries that isWanted accepts, or with all if it is nil.
+// decodeRecord returns a record with the entries that isWanted accepts, or with all if it is nil. It tolerates
+// truncated data: missing numbers are zero.
 func decodeRecord(data numbers, isWanted func(key) bool) record {
 	r := record{
 		end:     time.Unix(data.next(), 0),

@@ -28,6 +28,7 @@ func (a *Agent) Run(ctx context.Context) error {
 
 	wg.Go(func() { _ = a.stream.Run(ctx) }) // it returns only when ctx ends
 	wg.Go(func() {
+		// ProxyPause lets a test simulate a slow proxy. The nil is the optional callback for a broken stream.
 		a.endpoints.Follow(ctx, func(b *stream.Batch) {
 			a.node.ProxyPause.Wait(ctx)
 			_ = a.applied.ReportApplied(ctx, b.Revision) // it never fails

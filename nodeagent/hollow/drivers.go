@@ -150,6 +150,7 @@ func (d *Drivers) reboot() {
 		d.unmount(dir)
 	}
 
+	// Like a real node, it keeps the records of its mounts only until the next boot.
 	clear(d.records)
 }
 
@@ -186,10 +187,13 @@ func (d *Drivers) Inspect(ctx context.Context, dir string) (plugins.MountState, 
 		}
 	}
 
+	// The mount is missing (devices count from 1), was killed, or was aborted during the wait above. All get the error
+	// of a FUSE mount that has lost its process.
 	if m.device == 0 || m.isDead || m.hanging != nil {
 		return plugins.MountState{}, syscall.ENOTCONN
 	}
 
+	// Shared volumes simulate FUSE mounts, which may not support idmapped mounts. KeepsIDs reports that.
 	return plugins.MountState{Device: m.device, KeepsIDs: m.volume.IsShared, Size: m.volume.Size}, nil
 }
 
@@ -289,6 +293,7 @@ func (d arrayDriver) Detach(_ context.Context, v api.DriverVolume) error {
 		return d.array.change(v, func(stored *ArrayVolume) {
 			delete(stored.Attached, v.Attachment.NodeID)
 
+			// Detaching fences the node. A passive system cannot do that, so the node keeps its mount.
 			if !d.array.IsPassive {
 				delete(stored.Mounted, v.Attachment.NodeID)
 			}

@@ -42,7 +42,7 @@ type Group struct {
 
 	// Idle makes the nodes ignore their pods.
 	Idle bool
-	// ImitatesWorkloads is that of Config.
+	// ImitatesWorkloads makes containers do what their pod expects: jobs and init containers succeed, and others serve.
 	ImitatesWorkloads bool
 	// Logs is the directory of container logs. Empty: logs are not kept.
 	Logs string
@@ -107,7 +107,7 @@ func (c *Group) join(ctx context.Context, i int, log hclog.Logger) (m *Member, e
 	cfg := MemberConfig{
 		Servers: []string{c.Server},
 		Token:   c.Token,
-		Seed:    pki.NewSeed(),
+		Seed:    pki.NewSeed(), // created here, because a repeated join must use the same one
 		Labels:  map[string]string{"zone": fmt.Sprint("z", i%max(c.Zones, 1))},
 		Node: Config{
 			Name:    name,

@@ -49,7 +49,7 @@ type Config struct {
 	Layers  func() (diskspace.Usage, error)
 	Name    string
 	Client  *client.Client
-	Leader  *client.Client // nil: Client
+	Leader  *client.Client // for requests that only the leader answers; nil: Client
 	Runtime *fake.Runtime  // nil: a new one
 	Subnet  netip.Prefix   // of pod addresses; default: 10.244.0.0/24
 	Has     api.Resources  // default: 8 cores, 16Gi and 250 pods
@@ -98,7 +98,7 @@ type Node struct {
 	Client atomic.Uint32
 	// Check, unless it is nil, must succeed for network checks of pods to pass. Set it before the first pod.
 	Check func() error
-	// History is the directory in which the next agent keeps its plots. Empty: they end with the agent.
+	// History is the directory in which the next agent keeps past metrics for plots. Empty: they end with the agent.
 	History string
 
 	cfg   Config

@@ -113,6 +113,7 @@ func (m *Member) setServers(all []*api.Server) {
 func (m *Member) Client() *client.Client { return m.client }
 
 // Close closes the node's connections. The node must not be running.
+// The client for the leader shares the connections of m.client, so it needs no Close of its own.
 func (m *Member) Close() { m.client.Close() }
 
 // Run runs the node until ctx ends. Its containers keep running after that.

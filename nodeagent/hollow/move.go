@@ -193,6 +193,7 @@ func (s *Storage) OpenIncoming(id string, label volume.Label, size int64) (volum
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	// The copy of an earlier attempt may be replaced. A usable or sealed volume may have the only current data.
 	if v, exists := s.volumes[id]; exists && !v.isIncoming() {
 		return nil, fs.ErrExist
 	}

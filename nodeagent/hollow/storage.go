@@ -23,7 +23,7 @@ type Volume struct {
 	Writes int64 // its content, see Storage.Write
 	Place  Place // whether pods can use the data, or it is part of a move between nodes
 
-	Damage        string
+	Damage        string // what is wrong with the file system, or ""
 	SpacePercent  int
 	InodesPercent int
 }
@@ -38,8 +38,8 @@ type Storage struct {
 	pods    map[string][]string // IDs of the volumes of the pods that have mounts, by UID
 	broken  error
 
-	size      int64 // of the disk in bytes; 0 if it is unknown
-	roundTime time.Duration
+	size      int64         // of the disk in bytes; 0 if it is unknown
+	roundTime time.Duration // how long each round of copying takes when a volume moves
 }
 
 func newStorage() *Storage {

@@ -110,6 +110,7 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 
 	var current []O // sorted
 
+	// Follow calls RequestFlush when the stream breaks, because a node that restarts then has only the file.
 	m.changes.Follow(ctx, func(b *stream.Batch) {
 		next := applyBatch(current, b, m.topic)
 		current = next
@@ -209,5 +210,5 @@ func NetworkOf(s Snapshot[*api.Network]) *api.Network {
 		return &api.Network{}
 	}
 
-	return s.Objects[0]
+	return s.Objects[0] // a cluster has at most one
 }

@@ -62,6 +62,7 @@ func (n *Nodes) Save(all []*api.Node) {
 func (n *Nodes) Close() { n.saver.Close() }
 
 // trimNode returns a copy of a node with only the fields that routes, tunnels and access rules need.
+// CreatedAt is among them, because the older node wins if two have the same subnet or key.
 func trimNode(node *api.Node) *api.Node {
 	trimmed := &api.Node{}
 	trimmed.Meta.Name = node.Meta.Name

@@ -64,11 +64,13 @@ func (s *Services) Run(ctx context.Context) error {
 	saver := statefile.StartJournalSaver(s.journal, busySaveInterval, s.log)
 	defer saver.Close()
 
+	// When the stream breaks, RequestFlush saves at once: a node that restarts without a server has only the file.
 	s.changes.Follow(ctx, func(b *stream.Batch) {
 		s.updateCurrent(b)
 		saver.Save(s.copyCurrent)
 
 		if b.IsComplete {
+			// This read needs no lock, because only this goroutine changes s.current.
 			s.resetSinks(s.current, b.Revision)
 			return
 		}

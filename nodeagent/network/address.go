@@ -25,7 +25,8 @@ type lease struct {
 	IP       netip.Addr `json:"ip,omitzero"`
 	Hostname string     `json:"hostname"`
 
-	AllowsMetadata bool `json:"allows_metadata,omitempty"` // see SandboxSpec
+	// AllowsMetadata exempts the pod from the firewall rule that blocks the metadata services of clouds.
+	AllowsMetadata bool `json:"allows_metadata,omitempty"`
 }
 
 // isHostNetwork reports whether the pod uses the node's network.
@@ -93,6 +94,7 @@ func (l *leases) adopt(sandboxes string) error {
 			maps.DeleteFunc(l.Pods, func(_ string, other lease) bool { return other.IP == ip })
 		}
 
+		// A pod that is not connected gets no lease here, because one without an address would mean the node's network.
 		if ip.IsValid() || isHostNetwork {
 			l.Pods[uid] = lease{IP: ip}
 		}
@@ -216,6 +218,7 @@ func nextAddress(subnet netip.Prefix, last netip.Addr, used map[netip.Addr]bool)
 			ip = first
 		}
 
+		// The range is checked again for a /31 or /32, in which even first cannot be assigned.
 		if subnet.Contains(ip.Next()) && !used[ip] {
 			return ip, true
 		}

@@ -72,6 +72,8 @@ func (n *Network) watchFirewall(ctx context.Context) {
 	loop.Run(ctx)
 }
 
+// isFirewallMissing reports whether our table is known to be deleted, which makes the next check due at once. An error
+// counts as false, because the regular check follows anyway.
 func (n *Network) isFirewallMissing() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -148,7 +150,8 @@ func (n *Network) watchLinks(ctx context.Context) error {
 	onlyPods := false
 	for {
 		isSubscribed := true
-		// isOfPod is also set for other events that cannot influence the paths to other nodes.
+		// isOfPod is also set for other events that cannot influence the paths to other nodes. Those run over IPv4, so
+		// IPv6 routes do not matter, and neither do the routes that this package has installed itself.
 		isOfPod := false
 		delay := eventDelay
 
@@ -226,6 +229,8 @@ func (n *Network) assertLocal() error {
 	}
 
 	want, podErr := n.assertPods()
+
+	// Packets to a pod that is gone are dropped, so that they do not follow the default route.
 	want = append(want, blackholeRoute(n.cfg.Subnet))
 	if n.cfg.Services.IsValid() {
 		// The node's own connections to a virtual IP need a route, although the output hook
@@ -406,6 +411,8 @@ func (n *Network) assertRoutes(want []route) error {
 	}
 
 	for _, r := range remove {
+		// Keeping routes lets traffic flow while the agent restarts. With encryption they are removed anyway, because
+		// an old route could send packets unencrypted.
 		if r.via.IsValid() && !n.hasPeers && !n.mesh.isEncrypted {
 			continue // a route to another node; a restarted agent does not know the nodes yet
 		}

@@ -37,6 +37,7 @@ func removeAllRoutes() error {
 
 	var errs []error
 	for _, r := range routes {
+		// SCOPE_NOWHERE matches a route of any scope.
 		err := netlink.RouteDel(&netlink.Route{Dst: r.Dst, Protocol: protocol, Scope: netlink.SCOPE_NOWHERE})
 		if err != nil && !isNotFound(err) {
 			errs = append(errs, fmt.Errorf("remove route %s: %w", r.Dst, err))

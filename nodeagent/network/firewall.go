@@ -65,8 +65,8 @@ type firewall struct {
 // shape is what the rules of the table depend on, beside Config.
 type shape struct {
 	settings
-	ownsIPv4Forwarding bool
-	ownsIPv6Forwarding bool
+	ownsIPv4Forwarding bool   // the machine forwards IPv4 only because it is a node
+	ownsIPv6Forwarding bool   // the same for IPv6
 	maxConnections     uint32 // of one pod; 0: no limit
 }
 
@@ -124,6 +124,7 @@ func (f *firewall) replace(elements nft.Elements) error {
 		return err
 	}
 
+	// f keeps the wanted limit. Otherwise each assert would see another shape, and replace the table again.
 	unlimited := *f
 	unlimited.maxConnections = 0
 
@@ -244,6 +245,8 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 		l.AddRule(chain, isTrusted, accept)
 	}
 
+	// IPv6 between nodes always uses the tunnel, so a pod's address on another link is forged. For IPv4 that holds only
+	// with encryption, because its packets may otherwise be routed directly.
 	if f.ipv6.IsValid() {
 		l.AddRule(chain, isIPv6, nft.IPv6.Source.In(f.toIPv6(f.cfg.Pods)), drop)
 	}
@@ -274,7 +277,7 @@ func (f *firewall) declareSNAT(l *nft.Layout) {
 				Type:        expr.NATTypeSourceNAT,
 				Family:      uint32(family.Table),
 				RegAddrMin:  nft.Reg(0),
-				FullyRandom: true,
+				FullyRandom: true, // so that concurrent connections do not race for one source port
 			},
 		}
 

@@ -84,6 +84,7 @@ func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
 		return nil
 	}
 
+	// A kernel without IPv6 answers "unsupported", and has no route to remove.
 	if err := pod.RouteDel(r); err != nil && !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported) {
 		return fmt.Errorf("remove the IPv6 default route: %w", err)
 	}
@@ -103,6 +104,8 @@ func (s settings) setLinkIPv6(link string) error {
 		return err
 	}
 
+	// Duplicate address detection (accept_dad) would only delay the link. IPv6 is enabled last, so that the other
+	// settings apply from the start.
 	for _, name := range []string{"accept_ra", "accept_dad", "disable_ipv6"} {
 		if err := ensureSysctl("ipv6", link, name, "0"); err != nil {
 			return err
@@ -125,6 +128,7 @@ func enableIPv6Forwarding() error {
 	}
 
 	for _, l := range links {
+		// Only links that accept advertisements now keep doing so. One that already forwards ignores them.
 		if readSysctl("ipv6", l.Name(), "accept_ra") != "1" || readSysctl("ipv6", l.Name(), "forwarding") != "0" {
 			continue
 		}

@@ -112,6 +112,7 @@ func (m *mesh) assert(peers []peer, s settings) error {
 		ownerErr = errors.Join(ownerErr, m.cfg.recordForwardingOwner("ipv6"))
 
 		if err := enableIPv6Forwarding(); err != nil {
+			// The rest continues without IPv6, so that pods can still reach each other with IPv4.
 			s.ipv6 = netip.Prefix{}
 			ipv6Err = fmt.Errorf("enable IPv6, which the cluster's network requires: %w", err)
 		}
@@ -329,6 +330,7 @@ func (m *mesh) configureTunnel(link netlink.Link, mtu int) error {
 
 	addresses := m.dualStack(hostPrefix(api.TunnelAddress(m.cfg.Subnet)))
 
+	// Only global addresses are removed, so a link-local address of the kernel stays.
 	return setAddresses(m.nl, link, addresses, netip.Addr.IsGlobalUnicast)
 }
 
@@ -348,6 +350,8 @@ func setAddresses(h *netlink.Handle, link netlink.Link, want []netip.Prefix, isO
 	}
 
 	for _, p := range want {
+		// The cluster assigns the addresses and the agent sets the routes, so the kernel need neither delay an address
+		// to detect duplicates, nor add a route for it.
 		address := &netlink.Addr{IPNet: ipNet(p), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
 		err = errors.Join(err, h.AddrReplace(link, address))
 	}

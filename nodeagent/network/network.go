@@ -273,7 +273,8 @@ func (n *Network) Setup(ctx context.Context, uid string, spec SandboxSpec) (Sand
 
 	isFresh := !isPinned(n.dir(uid))
 
-	// Only the firewall keeps a new pod from metadata services.
+	// Only the firewall keeps a new pod from metadata services, so it must exist before the pod starts. A pod that may
+	// use them needs its exception in the firewall by then.
 	isUnprotected := isFresh && !lease.isHostNetwork() && !n.mesh.firewall.isProgrammed()
 	if lease.AllowsMetadata || isUnprotected {
 		if err := n.mesh.assertFirewall(); err != nil {
@@ -286,6 +287,7 @@ func (n *Network) Setup(ctx context.Context, uid string, spec SandboxSpec) (Sand
 		network = n.ns
 	}
 
+	// An existing pod keeps the host name of its first Setup.
 	spec.Hostname = lease.Hostname
 	if err := pin(n.dir(uid), spec, network); err != nil {
 		return Sandbox{}, fmt.Errorf("sandbox of pod %s: %w", uid, err)
@@ -350,6 +352,7 @@ func (n *Network) Teardown(_ context.Context, uid string) error {
 		return fmt.Errorf("address of pod %s: %w", uid, err)
 	}
 
+	// The pod's exception must leave the firewall, or the next pod with its address would inherit it.
 	if lease.AllowsMetadata {
 		n.requestAssert()
 	}
@@ -365,6 +368,7 @@ func (n *Network) Pods() map[string]netip.Addr {
 
 	pods := make(map[string]netip.Addr, len(n.leases.Pods))
 	for uid, l := range n.leases.Pods {
+		// ProbeUID is no pod. It is the sandbox that answers the connectivity probes of other nodes.
 		if uid != ProbeUID {
 			pods[uid] = l.IP
 		}

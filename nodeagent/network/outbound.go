@@ -35,6 +35,7 @@ func (f *firewall) declareOutboundChecks(l *nft.Layout) {
 	translated := l.AddFilterChain("outbound_translated", nftables.ChainHookForward, nftables.ChainPriorityMangle)
 	l.AddRule(translated, fromPod, isDNAT, nft.Jump(metadata))
 
+	// This chain exists even without a limit, because the count of refusals is read from it.
 	overLimit := l.AddChain(RefusedOverLimit.chain())
 	l.AddRule(overLimit, count, nft.Goto(refuse))
 

@@ -176,6 +176,7 @@ func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
 	for _, dst := range s.dualStack(p.Subnet) {
 		mtu := p.mtu
 		if mtu != 0 && dst.Addr().Is6() {
+			// IPv6 does not work with an MTU below minMTU.
 			mtu = max(mtu, minMTU)
 		}
 

@@ -39,6 +39,8 @@ func (n *Network) ProbeAddress() netip.Addr { return api.ProbeAddress(n.cfg.Subn
 // openProbe creates the namespace for probes. Assert connects it like a pod.
 func (n *Network) openProbe() error {
 	n.leases.Pods[ProbeUID] = lease{IP: n.ProbeAddress(), Hostname: ProbeUID}
+
+	// With netns.None, pin creates a network namespace instead of using an existing one.
 	if err := pin(n.dir(ProbeUID), SandboxSpec{Hostname: ProbeUID}, netns.None()); err != nil {
 		return fmt.Errorf("network namespace for probes: %w", err)
 	}
@@ -77,6 +79,7 @@ func (n *Network) probeWithin(
 		go func() {
 			r := result{address: address}
 			r.err = runInNamespace(ns, func() error {
+				// One port that answers is enough, because a firewall may permit only some of them.
 				r.reached = slices.ContainsFunc(api.ProbePorts, func(port int) bool {
 					ctx, cancel := stall.WithTimeout(ctx, portTimeout)
 					defer cancel()

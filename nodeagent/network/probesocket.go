@@ -88,6 +88,7 @@ func (s *probeSocket) close() {
 
 // send sends a message over one candidate path. It fails instead of blocking.
 func (s *probeSocket) send(to pathprobe.Peer, c pathprobe.Candidate, message []byte) error {
+	// The probe address of a node is the first address of its subnet.
 	packet := newUDPPacket(s.subnet.Addr(), to.Subnet.Addr(), pathProbePort, message)
 	if c != pathprobe.Direct {
 		frame := newVXLANFrame(s.subnet, to.Subnet, packet)
@@ -121,7 +122,8 @@ func (s *probeSocket) control(f func(fd int) error) error {
 	return err
 }
 
-// receive calls handle with each message until ctx ends.
+// receive calls handle with each message until ctx ends or the socket is closed. It ignores other read errors, because
+// the node would otherwise never answer a probe again.
 func (s *probeSocket) receive(ctx context.Context, handle func(from netip.Addr, message []byte)) {
 	stop := context.AfterFunc(ctx, func() { _ = s.in.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -141,6 +143,7 @@ func (s *probeSocket) receive(ctx context.Context, handle func(from netip.Addr, 
 
 // newVXLANFrame adds the headers of VXLAN (RFC 7348) and Ethernet to an IPv4 packet.
 func newVXLANFrame(from, to netip.Prefix, packet []byte) []byte {
+	// The flag 0x08 marks the network ID in bytes 4 to 6 as valid. The header has 8 bytes.
 	header := []byte{0: 0x08, 6: vxlanID, 7: 0}
 	etherType := binary.BigEndian.AppendUint16(nil, unix.ETH_P_IP)
 
@@ -179,6 +182,7 @@ func newUDPPacketIPv6(from, to netip.Addr, port uint16) []byte {
 	udp := make([]byte, udpSize)
 	putUDPHeader(udp, port)
 
+	// The UDP checksum is optional in IPv4, but required in IPv6.
 	pseudoHeader := slices.Concat(addresses, []byte{3: udpSize, 7: unix.IPPROTO_UDP})
 	binary.BigEndian.PutUint16(udp[6:], checksum.Compute(slices.Concat(pseudoHeader, udp)))
 

@@ -117,6 +117,8 @@ func (n *Network) replaceRoute(r route) error {
 	switch {
 	case r.via.IsValid():
 		entry.Gw = net.IP(r.via.AsSlice())
+
+		// An IPv4 next hop on the VXLAN link is in no network of that link, so the kernel accepts it only with onlink.
 		if r.via.Is4() && r.link != 0 {
 			entry.Flags = unix.RTNH_F_ONLINK
 		}
@@ -144,6 +146,7 @@ func (n *Network) removePodRoute(ip netip.Addr) error {
 	return nil
 }
 
+// removeRoute removes this package's route to r.dst, if it exists. SCOPE_NOWHERE matches a route of any scope.
 func (n *Network) removeRoute(r route) error {
 	err := n.nl.RouteDel(&netlink.Route{
 		Dst:      ipNet(r.dst),

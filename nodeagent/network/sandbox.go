@@ -35,6 +35,7 @@ func pin(dir string, spec SandboxSpec, network netns.NsHandle) error {
 		return err
 	}
 
+	// A container in a user namespace is not root on the node, and must be able to traverse this path.
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return err
 	}
@@ -181,6 +182,7 @@ func setSysctls(values map[string]string, ids userns.Range) error {
 }
 
 func writeSysctl(name, value string, ids userns.Range) error {
+	// The value has group IDs of the pod, but the agent writes it, so the kernel reads them as IDs of the node.
 	if ids != 0 && name == pingGroups {
 		value = mapPingGroups(value, ids)
 	}
@@ -229,6 +231,7 @@ func isPinned(dir string) bool {
 
 // unpin removes a complete or incomplete sandbox, which releases its user IDs.
 func unpin(dir string) error {
+	// Only some sandboxes have a user namespace, so it is not in namespaces. EINVAL means that nothing is mounted.
 	for _, kind := range append(namespaces[:], userNamespace) {
 		path := filepath.Join(dir, kind)
 		for { // after a crash, a namespace may be mounted more than once

@@ -69,11 +69,13 @@ func (n *Network) FindBlocked(ctx context.Context) (blocked []Traffic, err error
 	wg.Wait()
 
 	for i, p := range probes {
+		// DNS has two probes, for UDP and TCP, and is listed once.
 		if isBlocked[i] && !slices.Contains(blocked, p.traffic) {
 			blocked = append(blocked, p.traffic)
 		}
 	}
 
+	// requestAssert makes the node restore its network settings now, including net.ipv4.ip_forward.
 	if slices.Contains(blocked, TrafficForwarded) {
 		n.requestAssert() // no event tells the node that somebody has turned off forwarding
 	}
@@ -99,6 +101,7 @@ func (n *Network) listSelfProbes(pod netns.NsHandle) []selfProbe {
 		}
 	}
 
+	// other only has to be routed through the node. The tunnel address is in its subnet, and no pod ever gets it.
 	own := n.ProbeAddress()
 	other := api.TunnelAddress(n.cfg.Subnet)
 	probes := []selfProbe{
@@ -188,6 +191,7 @@ func receiveDatagram(ctx context.Context, ns netns.NsHandle, at netip.Addr, send
 	var conn *net.UDPConn
 
 	err := runInNamespace(ns, func() (err error) {
+		// Without accept_local, the kernel drops an incoming packet whose source is one of its own addresses.
 		if err := ensureSysctl("ipv4", "all", "accept_local", "1"); err != nil { // for sendThroughNode
 			return err
 		}

@@ -68,6 +68,8 @@ func (f *firewall) declareTransitChecks(l *nft.Layout, dropStranger []expr.Any) 
 	// Docker, Podman and libvirt connect their guests to bridges, and have their own rules.
 	l.AddRule(chain, matchLinkKind(metaInputKind, "bridge"), accept)
 
+	// The cloud's metadata service has the node's credentials. Strangers must not reach it, even through a machine that
+	// stays a router.
 	for _, metadata := range listMetadataNetworks() {
 		l.AddRule(chain, matchDestination(metadata), dropStranger)
 	}

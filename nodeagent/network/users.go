@@ -99,5 +99,7 @@ func mapPingGroups(value string, ids userns.Range) string {
 		return value
 	}
 
+	// The pod's last ID is Size-1. low is limited to one more, so that a range beyond the pod's IDs stays empty (low >
+	// high) instead of admitting that last group.
 	return fmt.Sprint(uint32(ids)+min(low, userns.Size), uint32(ids)+min(high, userns.Size-1))
 }

@@ -217,6 +217,7 @@ func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
 func (n *Network) findPodMTU() int {
 	links, err := dump(n.nl.LinkList)
 	if err != nil {
+		// A failed listing need not fail the pod, because most links have this MTU.
 		return ethernetMTU
 	}
 
@@ -225,6 +226,8 @@ func (n *Network) findPodMTU() int {
 		a := l.Attrs()
 		isOwn := hostLinkRE.MatchString(a.Name) || strings.HasPrefix(a.Name, tunnelPrefix)
 		isUplink := a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !isOwn
+
+		// minMTU is the minimum of IPv6. With a smaller MTU, the kernel would disable IPv6 on the pod's link.
 		if !isUplink || a.MTU < minMTU {
 			continue
 		}

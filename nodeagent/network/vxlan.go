@@ -23,6 +23,8 @@ const (
 	vxlanID   = 205
 )
 
+// vxlanMAC returns the MAC address of the VXLAN link on the node with a subnet. The first byte marks it as a locally
+// administered unicast address, so it collides with none from a vendor.
 func vxlanMAC(subnet netip.Prefix) net.HardwareAddr {
 	return append(net.HardwareAddr{0x0e, 0xc1}, subnet.Masked().Addr().AsSlice()...)
 }
@@ -121,6 +123,8 @@ func (e neighbour) toNetlink(link int) *netlink.Neigh {
 func (m *mesh) setNeighbours(link int, want map[neighbour]bool) error {
 	have := map[neighbour]bool{}
 	var errs []error
+
+	// AF_UNSPEC lists the neighbours of IPv4 and IPv6, and AF_BRIDGE lists the forwarding database.
 	for _, family := range []int{unix.AF_UNSPEC, unix.AF_BRIDGE} {
 		list, err := m.nl.NeighList(link, family)
 		errs = append(errs, err)

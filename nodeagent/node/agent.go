@@ -34,6 +34,8 @@ func (n *Node) openAgent() error {
 	checkpoints := pod.CheckpointDirs{Disk: n.cfg.dataPath("pods"), Memory: checkpointsDir}
 	n.restoreOwnNames(checkpoints)
 
+	// The helper that installs upgrades rolls one back unless the start is recorded. Pods do not need the record, so
+	// the agent starts anyway.
 	requests := maintenance.NewQueue(maintenance.Node, n.cfg.RunDir)
 	if err := requests.RecordStart(); err != nil {
 		n.log.Warn("start not recorded", "error", err)

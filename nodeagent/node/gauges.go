@@ -23,7 +23,8 @@ type gauges struct {
 	testVolumes atomic.Pointer[map[string]bool] // by UID
 }
 
-// setVolumes notes the volumes of restore tests. They are copies of the volumes that own them.
+// setVolumes notes the temporary volumes into which backups are restored as a test, so that CountDisk reports them as
+// copies. Such a volume is recognized by its owner, which is the volume whose backup is tested.
 func (g *gauges) setVolumes(volumes []*api.Volume) {
 	isTest := map[string]bool{}
 	for _, v := range volumes {
@@ -57,6 +58,8 @@ func (g *gauges) ReadMachine(context.Context) (none agent.MachineReading, err er
 	// Stolen time counts, or a rented machine that its host throttles would look idle.
 	cpu := stat.CPUTotal
 	busy := cpu.User + cpu.Nice + cpu.System + cpu.IRQ + cpu.SoftIRQ + cpu.Steal
+
+	// disk.Free excludes the free blocks that are reserved for root. They would otherwise count as used.
 	usable := disk.Size - disk.RootOnly
 
 	return agent.MachineReading{

@@ -16,8 +16,9 @@ import (
 // mountMemory mounts a file system in memory at dir, for secrets and volatile checkpoints. They are
 // never written to a disk, and end with a reboot. A restarted agent uses the existing mount.
 //
-// It is a separate file system even if dir is in memory already, as /run usually is.
-// Otherwise a pod with a host mount of /run would see the secrets of all pods.
+// It is a separate file system even if dir is in memory already, as /run usually is. A pod with a host mount of /run
+// sees the plain files in the agent's run directory, but not the mounts there (see mounts.Isolate). Without a mount at
+// dir, it would see the secrets of all pods.
 func mountMemory(dir string) error {
 	if err := os.MkdirAll(dir, 0o711); err != nil {
 		return err
@@ -27,7 +28,8 @@ func mountMemory(dir string) error {
 		return nil
 	}
 
-	const flags = unix.MS_NOSUID | unix.MS_NODEV // a secret can be a script
+	// MS_NOEXEC is left out, because a secret can be a script that a container runs.
+	const flags = unix.MS_NOSUID | unix.MS_NODEV
 	err := unix.Mount(filepath.Base(dir), dir, "tmpfs", flags, "mode=0711,noswap")
 	if errors.Is(err, unix.EINVAL) { // a kernel before 6.4
 		err = unix.Mount(filepath.Base(dir), dir, "tmpfs", flags, "mode=0711")

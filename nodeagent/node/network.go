@@ -210,6 +210,7 @@ func (n *Node) openResolver() error {
 	// The gateway is this resolver's own address, so queries that are forwarded to it would loop.
 	upstreams = slices.DeleteFunc(upstreams, func(a netip.AddrPort) bool { return a.Addr() == network.DefaultGateway })
 
+	// Listen duplicates the descriptors, so these can be closed.
 	sockets := dns.Inherited(firstInheritedFile)
 	defer sockets.Close()
 
@@ -250,6 +251,8 @@ func (n *Node) openAnnouncer() (err error) {
 	}
 
 	n.onClose(func() { n.announcer.Close() })
+
+	// This must come first: selectOtherAddresses leaves out the external addresses that the status has.
 	n.announcer.FillStatus(&n.status)
 
 	addresses, err := net.InterfaceAddrs()

@@ -54,7 +54,7 @@ type Node struct {
 	identity   *pki.Identity
 	servers    *membership.Servers
 	stream     *stream.Stream
-	applied    stream.Acknowledger
+	applied    stream.Acknowledger // tells the servers which endpoints the node has applied
 
 	// status has the parts of the node's status that are known at the start.
 	status api.NodeStatus
@@ -71,8 +71,8 @@ type Node struct {
 
 	metrics    *prometheus.Registry
 	layers     *volume.Layers
-	containerd *containerd.Runtime
-	runtime    runtime.Runtime
+	containerd *containerd.Runtime // has the images, even with a CRI runtime
+	runtime    runtime.Runtime     // runs the containers: containerd, or a CRI runtime
 	network    *network.Network
 	storage    *volume.Store
 	drivers    *csi.Host
@@ -227,6 +227,7 @@ func (n *Node) keepCredentials(ctx context.Context) error {
 		return err
 	}
 
+	// The supervisor ends this process when it sees the refusal.
 	<-ctx.Done()
 
 	return nil

@@ -49,6 +49,7 @@ func (n *Node) updateOOMScores(ctx context.Context) error {
 			updatedAt, mostAvailable, scored = time.Now(), available, pods
 		}
 
+		// Frequent checks are of use only if a container can grow beyond its reservation.
 		interval = oomScoreInterval
 		if hasBurstableContainer(pods) {
 			interval = growthInterval
@@ -96,7 +97,8 @@ func findBorrowers(pods map[string]pod.View) map[string]bool {
 }
 
 // findReplaced returns the UIDs of the running pods that a rollout replaces: the newest pod of their app on this node
-// has another revision.
+// has another revision. Their whole usage counts as reserved, so that the kernel does not kill them for a release that
+// may not work.
 func findReplaced(pods map[string]pod.View) map[string]bool {
 	appOf := func(v pod.View) api.Ref { return api.Apps.Ref(v.Ref.Namespace, v.App) }
 	newest := map[api.Ref]pod.View{}

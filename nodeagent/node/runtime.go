@@ -88,6 +88,7 @@ func (c *Config) newCRIConfig(log hclog.Logger) cri.Config {
 
 // pingRuntime returns an error with the way out if the container runtime or the store of images does not answer.
 func (n *Node) pingRuntime(ctx context.Context) error {
+	// The two checks differ in the log that they point to. This one is for a runtime that is installed on the machine.
 	if n.cfg.Runtime.Kind != choice.Builtin {
 		if _, err := n.runtime.Info(ctx); err != nil { // which explains a wrong socket
 			return err
@@ -98,6 +99,7 @@ func (n *Node) pingRuntime(ctx context.Context) error {
 		}
 	}
 
+	// This one is for the containerd that nodeagent runs. A node with CRI needs both, because its images are in there.
 	if !n.cfg.Runtime.Kind.UsesInstalledContainerd() {
 		if _, err := n.containerd.List(ctx); err != nil {
 			return fmt.Errorf("containerd does not answer (%w): see journalctl -u nodeagent on the node", err)

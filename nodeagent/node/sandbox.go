@@ -31,6 +31,7 @@ type podNetwork struct {
 func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec) (pod.Sandbox, error) {
 	member := access.Pod{UID: uid, Workload: spec.Workload}
 	if spec.IsRestricted {
+		// A pod that has had an address has waited before, so the rules that the node has saved are enough for it.
 		if err := n.firewall.WaitForRules(ctx, member, spec.HadAddress); err != nil {
 			return pod.Sandbox{}, err
 		}
@@ -88,7 +89,8 @@ func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec)
 	}, nil
 }
 
-// Teardown removes a pod from the firewall, and then its sandbox.
+// Teardown removes a pod from the firewall, and then its sandbox. The firewall must forget the pod's connections before
+// the address is free, or the next pod with that address could continue them.
 func (n podNetwork) Teardown(ctx context.Context, uid string) error {
 	if err := n.firewall.RemovePod(uid); err != nil {
 		return err

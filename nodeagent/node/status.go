@@ -48,6 +48,8 @@ func (n *Node) openStatus() (err error) {
 
 // probeCapabilities returns what the kernel and the file systems of the machine lack.
 func (n *Node) probeCapabilities() api.MissingCapabilities {
+	// User namespaces need idmapped mounts, which depend on the file system. So the directory of images needs a probe
+	// of its own only if another file system is mounted there.
 	dataDirs := []string{n.cfg.DataDir}
 	if images := n.cfg.ContainerdDirs().DataDir; mounts.IsPoint(images) {
 		dataDirs = append(dataDirs, images)

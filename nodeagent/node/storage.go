@@ -61,7 +61,8 @@ func (s podStorage) Mount(ctx context.Context, p *api.Pod) (map[string]string, e
 }
 
 // Fill gives a directory of a volume its first files. An unusable one is a *runtime.SettingError.
-// If the directory has files of its own, Fill changes nothing, and the first call returns true.
+// If the directory has files of its own, Fill changes nothing. Only the first such call returns true, so that the
+// skipped copy is reported once.
 func (s podStorage) Fill(ctx context.Context, p *api.Pod, c api.ImageCopy, write func(string) error) (bool, error) {
 	isOccupied, err := s.Store.Fill(ctx, p, c, write)
 	return isOccupied, toSettingError(err)

@@ -114,6 +114,8 @@ func (w *worker) encodePod() error {
 	p := w.pod
 	p.Meta.Revision = 0
 	p.Status = api.PodStatus{}
+
+	// Comparing the metadata is enough, because a change of the spec increases the generation.
 	if w.encoded.pod != nil && reflect.DeepEqual(p.Meta, w.encoded.meta) {
 		return nil
 	}
@@ -157,7 +159,7 @@ func (d CheckpointDirs) Load() (map[string][]byte, error) {
 		}
 
 		b, err := os.ReadFile(checkpointPath(d.Memory, uid))
-		if err != nil {
+		if err != nil { // there may be no volatile checkpoint, as after Save or a reboot
 			b, err = os.ReadFile(checkpointPath(d.Disk, uid))
 		}
 
@@ -230,6 +232,7 @@ func (m *CheckpointMemory) SaveVolatile(uid string, checkpoint []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// This imitates CheckpointDirs, whose Load finds only pods with a checkpoint on disk.
 	if _, isSaved := m.durable[uid]; isSaved {
 		m.newest[uid] = checkpoint
 	}

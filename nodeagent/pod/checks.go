@@ -46,7 +46,8 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	target := probe.Target{Container: w.runID(s), IP: w.observed.IP}
 	isEarly := w.record.Containers[s.Container].IsEarlyCheck(s.Arg, state, time.Now())
 
-	// The PID only serves to examine a failure, which an early check rarely reports.
+	// The PID only serves to examine a failure by the pod's listening sockets. An early check rarely reports one, and
+	// with host_network these would be the sockets of the whole node.
 	if !isEarly && !api.Deref(w.pod.Spec.HostNetwork) {
 		target.PID = run.PID
 	}
@@ -154,6 +155,7 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 
 	switch {
 	case stall.IsExhausted(err):
+		// The node is out of file descriptors or memory, which is not the container's fault.
 		return fmt.Errorf("%w: %w", errNotExecuted, err)
 	case err != nil && ctx.Err() == context.DeadlineExceeded:
 		return fmt.Errorf("%s: %w within %s", t, errNoAnswer, c.Timeout.D())
@@ -179,6 +181,8 @@ func (c *Config) exec(ctx context.Context, p *api.Pod, id string, command []stri
 	defer cancel()
 
 	output := &outputTail{}
+
+	// The false means that the command gets no terminal.
 	code, err := c.Runtime.Exec(ctx, id, command, false, runtime.ExecIO{Stdout: output, Stderr: output})
 
 	text := strings.Join(command, " ")
@@ -192,6 +196,7 @@ func (c *Config) exec(ctx context.Context, p *api.Pod, id string, command []stri
 	case err != nil && ctx.Err() == context.DeadlineExceeded:
 		return fmt.Errorf("%s: %w within %s", text, errCommandTimeout, timeout)
 	case errors.Is(err, runtime.ErrCannotStart):
+		// Unlike after other failures, giving the container more time to start will not help.
 		reason := sensitive.Mark(trimKind(err, runtime.ErrCannotStart)) // it quotes the command
 		return fmt.Errorf("%s: %w", text, &probe.RejectedError{Message: reason})
 	case err != nil:

@@ -74,14 +74,15 @@ type SandboxSpec struct {
 	// UserNamespace gives a new sandbox a user namespace. An existing one stays as it is.
 	UserNamespace bool
 	// SharesIDs gives that namespace the IDs that all pods with this setting have, on all nodes.
+	// Pods need that to share the files of a driver's volume that stores the IDs as the node sees them.
 	SharesIDs bool
 
 	AllowsMetadata bool // see api.PodPolicy
 
 	Workload     api.Ref // whose access rules apply
 	Member       string  // name of the pod's ordinal, such as db-0, or ""
-	IsRestricted bool    // see api.PodSpec
-	HadAddress   bool    // an earlier Setup for the pod has succeeded
+	IsRestricted bool    // access rules restrict the pod, so Setup waits until the node has them
+	HadAddress   bool    // an earlier Setup has succeeded, so the access rules that the node has saved are enough
 }
 
 // Sandbox is a pod's network namespace and what else its containers share.

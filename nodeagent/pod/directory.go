@@ -26,6 +26,7 @@ type keyFile struct {
 // prepareDirectories writes the configs and secrets that a container mounts, and sets their sources among all its
 // mounts. It also creates the mount points in them and in read-only scratch space, because the runtime cannot.
 func (w *worker) prepareDirectories(container string, values content.Values, all []runtime.Mount) error {
+	// The agent is configured to write no files, so containers see only those of their image.
 	if w.cfg.Files == nil {
 		return nil
 	}
@@ -42,6 +43,7 @@ func (w *worker) prepareDirectories(container string, values content.Values, all
 
 		switch {
 		case m.IsContent():
+			// A mount with a secret gets a directory in memory, so that its values never reach the disk.
 			dir := w.cfg.Files.findContentDir(w.pod.Meta.UID, m.Secret != "")
 			mount.Source = filepath.Join(dir, container+".mount-"+strconv.Itoa(i))
 			err = writeDirectory(mount.Source, m, values, inner)
@@ -93,6 +95,7 @@ func isCovered(name string, inner map[string]string) bool {
 func listKeyFiles(m api.Mount, values content.Values, inner map[string]string) (map[string]keyFile, error) {
 	files := map[string]keyFile{}
 
+	// A mount may merge a config and a secret. Each File below names only one, and an empty name has no keys.
 	for kind, file := range map[string]api.File{
 		content.KindConfig: {Config: m.Config, Mode: m.Mode},
 		content.KindSecret: {Secret: m.Secret, Mode: m.Mode},
@@ -155,6 +158,7 @@ func writeDirectory(dir string, m api.Mount, values content.Values, inner map[st
 	}
 
 	for name, file := range files {
+		// An earlier call may have left the file, and createFile refuses an existing one.
 		if err := root.RemoveAll(name); err != nil {
 			return err
 		}

@@ -27,7 +27,7 @@ const (
 // backlog.
 func (w *worker) drainConnections(ctx context.Context) {
 	w.observed.Drain.Running = true
-	pod := w.pod
+	pod := w.pod // a copy, because the goroutine must not read the worker's state
 	pid := w.findProcessInOwnNetwork()
 	deadline := w.record.Stop.RequestedAt.Add(plan.DrainTimeout)
 
@@ -62,7 +62,7 @@ func (w *worker) waitUntilAnswered(ctx context.Context, pod *api.Pod, edges []st
 	defer cancel()
 
 	for len(edges) > 0 && limited.Err() == nil {
-		previous := edges
+		previous := edges // the worker runs the function later, when edges may have changed
 		w.enqueue(func() { w.observed.Drain.Edges = previous })
 
 		current, err := w.cfg.API.WaitAnswered(limited, pod, previous)
@@ -83,6 +83,7 @@ func (w *worker) waitUntilAnswered(ctx context.Context, pod *api.Pod, edges []st
 
 // waitUntilAccepted waits until the pod of a process has accepted all connections. The kernel completes connections
 // for a program that is slow, and resets those in the backlog when the program closes its listener.
+// With pid 0, the pod has no backlog of its own to look at, so it only gets connectionDelay.
 func (w *worker) waitUntilAccepted(ctx context.Context, pid int) error {
 	err := wait.Sleep(ctx, connectionDelay)
 	for err == nil && pid != 0 && w.cfg.Prober.HasBacklog(pid) {

@@ -59,6 +59,8 @@ func (w *worker) listDriverMounts(container string) []runtime.Mount {
 
 	all := []runtime.Mount{{Source: socket, Target: path.Dir(declared.Socket)}}
 	if declared.ServesNode() {
+		// A driver that mounts volumes is given paths of the node, so the directory has the same path in its container.
+		// Follow and Shared together are bidirectional mount propagation: the node sees what the driver mounts.
 		all = append(all, runtime.Mount{Source: mounts, Target: mounts, Follow: true, Shared: true})
 	}
 

@@ -29,6 +29,7 @@ func describePod(p *api.Pod, podIP, nodeIP string) map[string]string {
 		env["CLUSTERD_JOB_NAME"] = of.Name
 	}
 
+	// Only pods of stateful apps have an ordinal. Of two pods with the same one, the newer has the larger epoch.
 	if n := p.Spec.Ordinal; n != nil {
 		env["CLUSTERD_ORDINAL"] = strconv.Itoa(*n)
 		env["CLUSTERD_EPOCH"] = strconv.FormatInt(p.Spec.Epoch, 10)
@@ -99,6 +100,7 @@ func (e *environment) expand(text string) string {
 			return match[1:]
 		}
 
+		// The count stops at the first value beyond the limit. That value is counted for check, but not inserted.
 		value, ok := e.lookup(match[2 : len(match)-1])
 		if !ok || e.inserted > maxInserted {
 			return match

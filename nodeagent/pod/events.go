@@ -69,7 +69,7 @@ func (m *Manager) followEvents(ctx context.Context, events <-chan runtime.Event,
 			return
 		case <-resync:
 			if err := m.listRuns(ctx); err != nil {
-				return
+				return // watchRuntime subscribes and lists again, and logs the error if it lasts
 			}
 		case e, ok := <-events:
 			if !ok {
@@ -93,6 +93,7 @@ func (m *Manager) listRuns(ctx context.Context) error {
 		return err
 	}
 
+	// This list only serves to clean up old pods, so its failure must not keep the statuses from the workers.
 	pods, err := m.cfg.Runtime.Pods(ctx)
 	if err != nil {
 		m.cfg.Log.Warn("listing remains of old pods failed; retrying later", "subject", "runtime", "error", err)

@@ -132,7 +132,7 @@ func (f *Files) remove(uid string) error {
 	}
 
 	err := os.RemoveAll(filepath.Join(f.Dir, uid))
-	if f.Memory != "" {
+	if f.Memory != "" { // otherwise the path would be relative to the working directory
 		err = errors.Join(err, os.RemoveAll(filepath.Join(f.Memory, uid)))
 	}
 
@@ -269,6 +269,9 @@ func (w *worker) mountsOf(container string) (out []runtime.Mount) {
 	for _, target := range slices.Sorted(maps.Keys(mounts)) {
 		m := mounts[target]
 		source := m.Source(target)
+
+		// Follow lets the container see later mounts below a host directory. KeepsIDs is for file systems without
+		// idmapped mounts. Owned makes the container's user the owner.
 		mount := runtime.Mount{
 			Source:   w.mounted[source],
 			Target:   target,

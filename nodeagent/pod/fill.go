@@ -108,6 +108,7 @@ func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCop
 		case errors.Is(err, runtime.ErrNoDirectory): // as in Docker; the image of another writer may have it
 			w.reportNotCopied(c, "the image has no such directory")
 			return nil
+		// A retry cannot help if the copy is impossible as declared, or the image is gone. See handleFillError.
 		case err == nil || errors.Is(err, runtime.ErrCannotStart) || errors.Is(err, runtime.ErrNotFound):
 			return err
 		}

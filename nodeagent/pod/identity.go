@@ -44,6 +44,8 @@ func (w *worker) mountIdentity(ctx context.Context) ([]runtime.Mount, error) {
 	}
 
 	renewal := &w.identity
+
+	// Contents keeps the tokens across restarts of the agent. Only tests run without it.
 	if renewal.latest.Tokens == nil && w.cfg.Contents != nil {
 		renewal.latest = w.cfg.Contents.LoadIdentity(w.pod.Meta.UID)
 	}
@@ -72,6 +74,8 @@ func (w *worker) mountIdentity(ctx context.Context) ([]runtime.Mount, error) {
 func (w *worker) needsIdentity() bool {
 	phase := w.record.Status.Phase
 	hasContainers := len(w.observed.Runs) > 0 || phase == api.PhaseRunning // also if the runtime does not answer
+
+	// A pod is orphaned if the API server no longer has it, or has declared it lost.
 	isOver := phase.HasEnded() || w.observed.Orphaned || w.observed.SandboxRemoved
 
 	return len(w.pod.Spec.Identities) > 0 && hasContainers && !isOver
@@ -153,6 +157,7 @@ func (w *worker) acceptIdentity(ctx context.Context, identity api.PodIdentity, e
 // writeIdentity writes the tokens of a pod into a directory in memory, and returns it. Containers have the
 // directory mounted, not its files. So each file can be replaced by a rename, and no reader sees a part of it.
 func (f *Files) writeIdentity(uid string, identity api.PodIdentity) (dir string, err error) {
+	// An agent that is configured without Files mounts no files into containers.
 	if f == nil {
 		return "", nil
 	}

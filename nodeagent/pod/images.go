@@ -20,6 +20,7 @@ func (w *worker) observeImages(ctx context.Context) {
 		return
 	}
 
+	// values has the pull secret. cfg.Contents, the source of configs and secrets, is nil only in tests.
 	var values content.Values
 	if w.pod.Spec.PullAuth != "" && w.cfg.Contents != nil {
 		values = w.cfg.Contents.Cached(&w.pod)
@@ -30,6 +31,7 @@ func (w *worker) observeImages(ctx context.Context) {
 			continue
 		}
 
+		// After a failed lookup, the image counts as missing. Its pull reports any error that persists.
 		if img, err := w.cfg.Images.Lookup(ctx, NewFetch(&w.pod, c.Image, values), w.pod.Spec.Pull); err == nil {
 			w.observed.Images[c.Image] = plan.ImageState{Present: true, Image: img}
 		}
@@ -57,6 +59,7 @@ func (w *worker) retryImages() {
 		}
 	}
 
+	// The manager calls retryImages only while this flag is set. A running pull may still fail, and need a retry.
 	w.mayLackImage.Store(isPulling)
 }
 
@@ -96,6 +99,7 @@ func (w *worker) finishPull(ref string, pulled runtime.Image, err error) {
 		return
 	}
 
+	// kind is only the prefix to cut from the error's text, because the pod's status message already says that part.
 	kind := runtime.ErrUnavailable
 	if errors.Is(err, runtime.ErrRefused) {
 		kind = runtime.ErrRefused
@@ -167,7 +171,8 @@ func explainRefusal(err error, fetch runtime.Fetch, secret string) error {
 	return refusal
 }
 
-// NewFetch returns the request for an image, with the credentials of the pod's pull_auth.
+// NewFetch returns the request for an image, with the credentials of the pod's pull_auth. Its Grant names the version
+// of that secret. Other nodes share a private image only if the registry has accepted a pull with that version.
 func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace, Grant: api.PullGrant(p)}
 	if secret := values[content.KindSecret+"/"+p.Spec.PullAuth]; p.Spec.PullAuth != "" {

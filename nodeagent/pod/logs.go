@@ -50,6 +50,7 @@ func (c *Config) readLogTail(p *api.Pod, path string) (out []string) {
 
 	for l, err := range logfile.Read(context.Background(), path, logfile.Query{Tail: lines}) {
 		if err != nil {
+			// The lines only illustrate a report, which is still useful with fewer or none.
 			break
 		}
 
@@ -77,6 +78,7 @@ const logOwnerFile = "pod.json"
 // recordLogOwner writes to which pod the logs in its directory belong, so that they can be found after the pod was
 // deleted. It does nothing if the pod has no logs. The time of the file shows when the pod was last on the node.
 func (w *worker) recordLogOwner() {
+	// An agent without a log directory keeps no logs.
 	if w.cfg.Logs == "" {
 		return
 	}
@@ -197,6 +199,7 @@ const minSecretLength = 6
 // redactSecrets removes a pod's secrets and identity tokens from lines that its programs have
 // printed, because users who may read the pod's status may not read its secrets.
 func (c *Config) redactSecrets(p *api.Pod, lines []string) []string {
+	// Contents has the values of configs and secrets. Only tests run without it.
 	if c.Contents == nil || len(lines) == 0 {
 		return lines
 	}
@@ -214,6 +217,8 @@ func (c *Config) redactSecrets(p *api.Pod, lines []string) []string {
 		}
 
 		for _, v := range keys {
+			// The log is searched line by line, so a value with several lines, such as a key, would never match as a
+			// whole.
 			for line := range strings.Lines(string(v.Bytes())) {
 				line = strings.TrimSpace(line)
 				if len(line) >= minSecretLength {

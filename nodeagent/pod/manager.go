@@ -129,6 +129,8 @@ func (m *Manager) SetPods(pods []*api.Pod, revision int64) {
 			listed[p.Meta.UID] = true
 		}
 
+		// Withdraw first, so that a new pod with the same data finds the unlisted one as its predecessor, and waits for
+		// it.
 		for uid, w := range m.pods {
 			if !listed[uid] {
 				withdraw(w, "the API server does not have it")
@@ -204,7 +206,8 @@ func (m *Manager) setPod(p api.Pod, asOf int64) {
 		return
 	}
 
-	// A report about a finished pod may be older than its end.
+	// A report about a finished pod must not start it again if it repeats the last known version, or is older than
+	// that. For a new pod, last is zero.
 	last := m.finished[p.Meta.UID]
 	if p.Meta.Revision == last.revision || asOf < last.revision || p.Status.Phase.HasEnded() {
 		return
@@ -270,6 +273,8 @@ func (m *Manager) addWorker(w *worker) {
 	m.pods[uid] = w
 	w.observed.NodeShutdown = m.nodeShutdown
 	w.needsLease = w.pod.Spec.OnIsolation != ""
+
+	// Only the pods of per_node apps have a target node.
 	w.isPerNode = w.pod.Spec.Target != ""
 	m.countLeaseUser(w, 1)
 
@@ -305,6 +310,9 @@ func (m *Manager) removeWorker(w *worker) {
 	// The API server still has the pod. Without this entry, a late report about it would start it again.
 	if !w.deleted {
 		last := finishedPod{revision: w.status.revision}
+
+		// A withdrawn pod was stopped only because it was not listed. If it comes back, it must run again, so its end
+		// is not kept.
 		if !w.isWithdrawn {
 			last.record = w.record
 		}

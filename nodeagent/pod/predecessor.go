@@ -79,6 +79,8 @@ func (w *worker) awaitPredecessors(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 
+		// Check again, because the select above chooses at random if both are ready. A pod that is not leaving by now
+		// is not being replaced: it shares the host directory, and waiting for it would never end.
 		select {
 		case <-other.removed:
 		default:

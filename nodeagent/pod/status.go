@@ -47,7 +47,7 @@ func (w *worker) setPod(p api.Pod, asOf int64) {
 	}
 
 	w.pod = p
-	w.observed.HoldStarts = false
+	w.observed.HoldStarts = false // it forbids starts only until the current pod is known
 	w.status.podObserved = true
 	w.setAcked(p.Status, p.Meta.Revision)
 
@@ -69,7 +69,7 @@ func (w *worker) setAcked(st api.PodStatus, revision int64) {
 func (w *worker) orphan(reason string) {
 	if !w.observed.Orphaned {
 		w.observed.Orphaned = true
-		w.observed.HoldStarts = false
+		w.observed.HoldStarts = false // it waits for the API server's version of the pod, which will not come
 		w.log.Info("stopping the pod: it no longer belongs to this node", "reason", reason)
 	}
 }
@@ -122,6 +122,7 @@ func (w *worker) reportEvents(agentCtx context.Context, events []api.Event) {
 		return
 	}
 
+	// Events are best effort, so they are dropped instead of piling up while no server answers.
 	if len(events) == 0 || w.observed.APIUnreachable || w.observed.Orphaned {
 		return
 	}

@@ -67,6 +67,7 @@ func (w *worker) applyStep(ctx context.Context, s plan.Step) error {
 	case plan.SignalContainer:
 		err := w.cfg.Runtime.Signal(ctx, w.runID(s), s.Arg)
 		if errors.Is(err, runtime.ErrNotFound) {
+			// The container is gone, so its cached status must be read again from the runtime.
 			w.staleRuns[w.runID(s)] = true
 			return nil
 		}
@@ -150,6 +151,7 @@ func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
 
 	w.mounted = mounted
 
+	// On a node without user namespaces, the pod runs without one. If its policy requires one, it was refused above.
 	return w.cfg.Network.Setup(ctx, w.pod.Meta.UID, SandboxSpec{
 		Hostname:     w.pod.Spec.ChooseHostname(w.pod.Meta.Name),
 		HostNetwork:  api.Deref(w.pod.Spec.HostNetwork),
@@ -281,6 +283,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 	}
 
 	if c.LogPath != "" {
+		// The log of the previous attempt always stays, because it shows why the container restarts.
 		w.removeOldLogs(s.Container, s.Attempt-1)
 
 		if err := os.MkdirAll(filepath.Dir(c.LogPath), 0o755); err != nil {
@@ -444,6 +447,8 @@ func (w *worker) setStartError(s plan.Step, err error) {
 	}
 
 	w.observed.StartErrors[s.Container] = start
+
+	// This attempt has no output. The last log lines of an earlier run must not be reported with its error.
 	w.observed.LogTails[s.Container] = nil
 }
 

@@ -55,6 +55,8 @@ func (v *views) set(uid string, view View) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
+	// An unchanged view must not wake those who wait for a change. Only these three fields follow the state of the pod;
+	// the others describe what was declared.
 	old, ok := v.pods[uid]
 	if ok && old.Phase == view.Phase && old.IP == view.IP && maps.Equal(old.Containers, view.Containers) {
 		return

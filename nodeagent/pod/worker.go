@@ -48,14 +48,16 @@ type worker struct {
 	// refusedSetting is why the sandbox could not be created as declared. The pod then has none.
 	refusedSetting error
 
-	// lenderRemoved is nil unless the pod borrows the reservation of another one on the node.
+	// lenderRemoved is closed when the pod that this one replaces, and whose reserved resources it borrows, has left
+	// the node. It is nil if the pod borrows nothing.
 	lenderRemoved <-chan struct{}
 
+	// filler copies files of images into the pod's volumes.
 	filler      filler
 	identity    identityRenewal
 	status      statusReport
 	events      eventQueue
-	earlyEvents []api.Event // not sent yet: from a copy, or from before the API server reported the pod
+	earlyEvents []api.Event // not sent yet: from filler, or from before the API server reported the pod
 	setView     func(View)
 
 	// These fields do not change after the start, so Manager reads them, too.
@@ -96,6 +98,7 @@ func (r *retry) fail() {
 }
 
 func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Record) *worker {
+	// A record without a phase has not been through a plan yet, so the API server's status is the best one known.
 	if record.Status.Phase == "" {
 		record.Status = p.Status
 	}
@@ -167,6 +170,7 @@ func (w *worker) run(agentCtx context.Context) (finished bool) {
 		w.logPlan(&next)
 		w.acceptPlan(&next)
 
+		// Events are sent with agentCtx, so that the last ones, which explain the end of the pod, are not cancelled.
 		w.updateView()
 		w.reportEvents(agentCtx, next.Events)
 		w.reportStatus(ctx)
@@ -238,8 +242,9 @@ func (w *worker) acceptPlan(next *plan.Plan) {
 		w.recordLogOwner()
 	}
 
-	// The lease term must be on disk before a container depends on it. Other changes must
-	// be saved before they are reported, unless they belong to a pending step.
+	// The lease term must be on disk before a container depends on it. Other changes must be saved before they are
+	// reported, unless the record lists a signal as sent that a step has yet to send. It is then saved after the step,
+	// so that an agent that dies in between sends the signal again.
 	if hasNewLeaseTerm || !slices.ContainsFunc(next.Steps, plan.Step.IsRecorded) {
 		w.saveCheckpoint()
 	}
@@ -348,6 +353,8 @@ func (w *worker) observeRuns(ctx context.Context) {
 
 		delete(w.staleRuns, id)
 
+		// This is inside the loop because only an answer shows that the runtime works. Without stale runs, it is not
+		// asked.
 		if len(w.staleRuns) == 0 {
 			w.observed.Unknown = false
 		}
@@ -372,6 +379,7 @@ func (w *worker) setRun(st runtime.Status) {
 // setRuns takes in a list of all runs of the pod. The list may be older than what was
 // observed of a single run, so runs that differ are read again.
 func (w *worker) setRuns(runs []runtime.Status) {
+	// The first list is taken as it is, because there is no newer observation that it could overwrite.
 	first := w.observed.Unknown && len(w.observed.Runs) == 0
 	listed := map[string]bool{}
 	for _, st := range runs {

@@ -20,7 +20,8 @@ type ImageCheck struct {
 	Problem string // why the check of the image cannot be used; it quotes nothing of the image
 }
 
-// MaxCheckCommand is the maximum size of ImageCheck.Command in bytes, with one more for each argument.
+// MaxCheckCommand is the maximum size of ImageCheck.Command in bytes, with one more for each argument. It is small
+// because the check is stored in a label of the container.
 const MaxCheckCommand = 3 << 10
 
 // ParseImageCheck returns the check in the JSON config of an image. It is an extension by Docker, which the OCI

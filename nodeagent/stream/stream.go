@@ -143,6 +143,7 @@ func (s *Stream) read(ctx context.Context) error {
 }
 
 // readBatch reads the events up to a bookmark. It skips the topics and types that a newer server may send.
+// A broken connection cuts the last line short, so an error of the scanner takes precedence over that of decoding.
 func (s *Stream) readBatch(lines *bufio.Scanner) (*Batch, error) {
 	batch := &Batch{events: map[string][]Event{}}
 
@@ -175,7 +176,7 @@ func (s *Stream) readBatch(lines *bufio.Scanner) (*Batch, error) {
 			return nil, fmt.Errorf("read a bookmark: %w", cmp.Or(lines.Err(), err))
 		case event.Error != nil:
 			return nil, event.Error
-		case event.Type == api.EventBookmark && event.Revision > 0:
+		case event.Type == api.EventBookmark && event.Revision > 0: // 0 would mean that the node has to list
 			batch.Revision = event.Revision
 			return batch, nil
 		}
@@ -199,6 +200,7 @@ func DecodeEvent(topic nodestream.Topic, line []byte) (Event, error) {
 // publish passes a batch to the subscribers that it concerns.
 func (s *Stream) publish(ctx context.Context, batch *Batch) {
 	for _, sub := range s.subscriptions {
+		// A list goes to every subscriber: if it has nothing of a topic, the earlier objects of that topic are gone.
 		if !batch.IsComplete && !slices.ContainsFunc(sub.topics, batch.HasChanged) {
 			continue
 		}

@@ -92,7 +92,8 @@ func findSource(servers []string, preferred string) (first string, err error) {
 	return first, nil
 }
 
-// hasAddress reports whether the machine may have the address. Errors other than EADDRNOTAVAIL count as yes.
+// hasAddress reports whether the machine may have the address. Only EADDRNOTAVAIL proves that it does not. Other errors
+// count as yes, so that they do not make the node change its address.
 func hasAddress(address string) bool {
 	conn, err := net.ListenPacket("udp4", net.JoinHostPort(address, "0"))
 	if err == nil {

@@ -109,7 +109,7 @@ func (c *child) runOnce(ctx context.Context) error {
 	select {
 	case err := <-done:
 		if err == nil {
-			err = errors.New("exit status 0")
+			err = errors.New("exit status 0") // a child must never end by itself, and the log needs a cause
 		}
 
 		return err

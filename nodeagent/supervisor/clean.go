@@ -78,6 +78,7 @@ func (s *Supervisor) Clean(ctx context.Context) error {
 const cleanTimeout = 2 * time.Minute
 
 func (s *Supervisor) cleanRuntime(ctx context.Context) (err error) {
+	// The settings may name another runtime by now than the one that has the containers.
 	if err := s.usePreviousRuntime(); err != nil {
 		return err
 	}
@@ -86,7 +87,7 @@ func (s *Supervisor) cleanRuntime(ctx context.Context) (err error) {
 		return nil // it has everything in the node's directories
 	}
 
-	if s.cfg.Runtime, err = s.cfg.Runtime.Find("/"); err != nil {
+	if s.cfg.Runtime, err = s.cfg.Runtime.Find("/"); err != nil { // looks for its default socket on this machine
 		return err
 	}
 

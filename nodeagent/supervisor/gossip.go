@@ -52,7 +52,8 @@ func (s *Supervisor) runGossip(ctx context.Context, g *gossip.Gossip) {
 // seedsTimeout limits the request for the gossip addresses of the servers.
 const seedsTimeout = 5 * time.Second
 
-// fetchSeeds returns the gossip addresses of the servers, or none if no server answers.
+// fetchSeeds returns the gossip addresses of the servers. After any error it returns none: gossip then keeps its
+// previous seeds, and asks again later.
 func (s *Supervisor) fetchSeeds(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, seedsTimeout)
 	defer cancel()

@@ -27,6 +27,7 @@ const keyCheckTimeout = 5 * time.Second
 // mustJoinAgain reports whether the node has a new join token and the cluster no longer accepts its key,
 // and then returns the servers that it knew. If no server confirms that, the node remains a member.
 func (s *Supervisor) mustJoinAgain(ctx context.Context) (servers []string, mustJoin bool) {
+	// The caller goes on with resumeMembership, which reports unreadable data or another node's name with advice.
 	member, err := membership.Load(s.cfg.DataDir)
 	if err != nil || member.Name != s.cfg.Name {
 		return nil, false

@@ -52,6 +52,7 @@ func (s *Supervisor) join(ctx context.Context) (membership.Membership, error) {
 			return s.resumeMembership(identity)
 		}
 
+		// A node that joins again needs no --server, because it remembers the servers.
 		if s.cfg.Join.Server == "" && len(servers) > 0 {
 			s.cfg.Join.Server = strings.Join(servers, ",")
 		}
@@ -93,6 +94,8 @@ func (s *Supervisor) joinWithToken(ctx context.Context, token pki.JoinToken) (me
 		GossipKeys: result.GossipKeys,
 		Token:      token.ID,
 	}
+
+	// The answer lists the servers from a cache, which may have none yet.
 	if len(member.Servers) == 0 {
 		member.Servers = servers
 	}
@@ -152,6 +155,7 @@ func (s *Supervisor) resumeMembership(identity *pki.Identity) (membership.Member
 			s.cfg.DataDir, member.Name, s.cfg.Name, member.Name)
 	}
 
+	// The cluster has refused this machine as the node before. Only a new join ends that, and a restart must not.
 	if member.Refusal != "" {
 		return member, newRefusedError(member)
 	}

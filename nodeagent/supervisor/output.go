@@ -18,16 +18,16 @@ const (
 	outputDrain    = 200 * time.Millisecond // for which the last lines of the children are read
 )
 
-// outputPipe is the standard error of the children, and of the processes that they start. It has a name, because
-// the edge outlives the supervisor: the next supervisor reads what it writes. While there is none, its writes
-// fail and do not block.
+// outputPipe is the standard error of the children, and of the processes that they start. It is a named pipe, because
+// the edge (the node's ingress proxy) outlives the supervisor: the next supervisor reads what it writes. While there is
+// no supervisor, the edge's writes fail and do not block.
 type outputPipe struct {
 	reader *os.File
 	writer *os.File // for the children
 	ended  chan struct{}
 }
 
-// openOutputPipe opens the pipe at path, and copies its lines to log until it is closed.
+// openOutputPipe opens the pipe at path, and copies its lines to log, the supervisor's recorder, until it is closed.
 func openOutputPipe(path string, log io.Writer) (*outputPipe, error) {
 	if err := unix.Mkfifo(path, 0o600); err != nil && !errors.Is(err, unix.EEXIST) {
 		return nil, fmt.Errorf("create %s: %w", path, err)

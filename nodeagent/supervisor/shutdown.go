@@ -37,6 +37,7 @@ func (s *Supervisor) StopPods(ctx context.Context, out io.Writer) error {
 		return nil // the machine has not joined a cluster
 	}
 
+	// The mode lets containers in user namespaces, which are not root on the node, traverse the directory.
 	if err := os.MkdirAll(s.cfg.RunDir, 0o711); err != nil {
 		return fmt.Errorf("create the run directory: %w", err)
 	}
@@ -70,6 +71,7 @@ func (s *Supervisor) StopPods(ctx context.Context, out io.Writer) error {
 // if none is needed.
 func (s *Supervisor) takeOver(ctx context.Context) error {
 	for {
+		// Without a lock file, no supervisor holds the lock.
 		if err := s.lock.waitForRelease(ctx); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -83,10 +85,12 @@ func (s *Supervisor) takeOver(ctx context.Context) error {
 			return err
 		}
 
+		// The configuration may name another container runtime than the one that has the running pods.
 		if err := s.usePreviousRuntime(); err != nil {
 			return err
 		}
 
+		// errLocked means that another supervisor has started meanwhile. It may exit too, so keep watching.
 		if err := s.Run(ctx); !errors.Is(err, errLocked) {
 			return err
 		}

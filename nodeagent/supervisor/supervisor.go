@@ -68,6 +68,7 @@ func New(cfg Config, log hclog.Logger) *Supervisor {
 
 // Run joins the cluster, and runs gossip and the child processes until ctx ends.
 func (s *Supervisor) Run(ctx context.Context) error {
+	// Containers in user namespaces are not root on the node. The mode lets them traverse these directories.
 	for _, dir := range []string{s.cfg.DataDir, s.cfg.RunDir} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
 			return fmt.Errorf("create the directories of the node: %w", err)

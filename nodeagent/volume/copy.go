@@ -106,6 +106,7 @@ func (s *Store) OpenCopy(uid string, target blockcopy.Target) (*Copy, error) {
 		return nil, err
 	}
 
+	// isPrimed is false, because the new tracker knows nothing about what the target lacks.
 	if c.Copier, err = blockcopy.New(c.source, target, false); err != nil {
 		c.Close()
 		return nil, err
@@ -287,6 +288,7 @@ func (s *Store) unmountKeepingMarks(uid string) error {
 
 	device, err := openMountedDevice(s.point(uid))
 	if err != nil {
+		// Keeping the device only speeds up the next backup, so this error must not prevent the unmount.
 		return unmountImage(s.point(uid), 0)
 	}
 

@@ -224,6 +224,7 @@ func moveEntries(from, to *os.File) error {
 			err = mergeDirs(from, to, name)
 		}
 
+		// isNoDir means that both sides have the name, and one is no directory. The volume then keeps its own entry.
 		if err != nil && !isNoDir(err) {
 			return fmt.Errorf("move %q: %w", name, err)
 		}

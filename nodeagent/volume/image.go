@@ -203,6 +203,7 @@ func runContext(ctx context.Context, name string, args ...string) error {
 		return fmt.Errorf("%s not found on the node: install e2fsprogs", name)
 	}
 
+	// The output is checked even without an error, because debugfs exits with 0 when its request has failed.
 	text := strings.TrimSpace(string(out))
 	if strings.Contains(text, "No space left on device") {
 		return fmt.Errorf("%s: %w", name, unix.ENOSPC)

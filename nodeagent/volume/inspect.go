@@ -43,12 +43,14 @@ func (s *Store) Inspect(uid string) (State, error) {
 	image := s.image(uid)
 	point := s.point(uid)
 
-	// A copy in progress also keeps the volume mounted, which does not count for IsMounted.
+	// IsMounted tells callers that pods may be using the volume. A copy in progress also keeps the volume mounted, so
+	// that mount must not count.
 	isOnlyCopied := s.copyState(uid).open > 0 && !s.isUsedByPod(uid)
 	st := State{Label: s.readLabel(uid), Path: image, IsMounted: mounts.IsPoint(point) && !isOnlyCopied}
 
 	file, err := os.Stat(image)
 	if errors.Is(err, fs.ErrNotExist) {
+		// The source of a move may still have the data in a sealed file, which no pod can use.
 		s.inspectMove(uid, &st)
 		return st, nil
 	}
@@ -72,6 +74,7 @@ func (s *Store) Inspect(uid string) (State, error) {
 	switch {
 	case refusal != nil:
 		st.Damage = refusal.Error()
+	// The last repair has failed, and nobody has changed the image since.
 	case failed.modified.Equal(file.ModTime()):
 		st.Damage = failed.message
 	case err != nil:

@@ -36,6 +36,7 @@ const (
 	defaultFsckLimit = time.Second
 )
 
+// isPresent also reports true if it cannot tell, so that an I/O error never lets a caller overwrite a volume's data.
 func isPresent(path string) bool {
 	_, err := os.Lstat(path)
 	return !errors.Is(err, fs.ErrNotExist)
@@ -85,6 +86,7 @@ func (o outgoing) Round(ctx context.Context) (time.Duration, error) {
 func (o outgoing) Seal(ctx context.Context) error {
 	s := o.store
 
+	// If the volume is still in use after the timeout, FinishReadOnly fails and names the cause.
 	for deadline := time.Now().Add(releaseTimeout); o.isInUse() && time.Now().Before(deadline); {
 		if err := wait.Sleep(ctx, releaseInterval); err != nil {
 			return err
@@ -105,6 +107,7 @@ func (o outgoing) Seal(ctx context.Context) error {
 func (o outgoing) isInUse() bool {
 	defer o.store.locks.Lock(o.uid)()
 
+	// The count of open copies includes this one.
 	return o.store.isUsedByPod(o.uid) || o.store.copyState(o.uid).open > 1
 }
 
@@ -290,6 +293,7 @@ func (s *Store) OpenIncoming(uid string, label Label, size int64) (Incoming, err
 		return nil, err
 	}
 
+	// reserve only grows the file. Truncate also shrinks a larger one from an earlier attempt.
 	if err = reserve(path, size); err == nil {
 		err = file.Truncate(size)
 	}
@@ -337,6 +341,7 @@ func (s *Store) checkReceived(ctx context.Context, uid string) error {
 	switch {
 	case err == nil || ctx.Err() != nil:
 		return ctx.Err()
+	// The pods are down during the check, so one that takes too long counts as passed.
 	case limited.Err() != nil:
 		s.log.Info("check of a received volume cut short", "uid", uid, "limit", s.fsckLimit)
 		return nil

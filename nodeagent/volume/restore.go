@@ -77,6 +77,7 @@ func fillImage(image, point string, fill func(dir string) error) (err error) {
 		return err
 	}
 
+	// MNT_DETACH lets the unmount succeed even if another process still uses the mount.
 	defer func() { err = errors.Join(err, unmountImage(point, unix.MNT_DETACH)) }()
 
 	dir, err := findContent(point)

@@ -107,6 +107,7 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 	shadow := shadowFile{File: blockcopy.NewFile(file), handle: file}
 	tracker := c.source.Tracker
 
+	// A stamp is a number that changes whenever the file is written or replaced.
 	stamp, err := shadow.Stamp()
 	if err != nil {
 		return err
@@ -135,6 +136,7 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 	result.Frozen, err = c.FinishFrozen(ctx, opts.MaxFreeze)
 	result.IsScrubbed = opts.Scrub || !isPrimed
 
+	// The rest concerns only the tracker: its faults, and the state from which the next refresh continues.
 	if tracker == nil {
 		return err
 	}
@@ -151,6 +153,7 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 		return nil
 	}
 
+	// After an error the stamp is 0, which matches no shadow, so the next refresh compares everything.
 	stamp, err = shadow.Stamp()
 	tracker.Commit(stamp)
 
@@ -183,6 +186,7 @@ func (c *Copy) prepareFreeze(ctx context.Context, opts ShadowOptions, isPrimed b
 		return err
 	}
 
+	// A shadow that was not primed needs no scrub, because the round above has compared everything.
 	if opts.Scrub && isPrimed {
 		if err := c.scrubToVerdict(ctx, opts.MaxFreeze); err != nil {
 			return err
@@ -195,6 +199,7 @@ func (c *Copy) prepareFreeze(ctx context.Context, opts ShadowOptions, isPrimed b
 		}
 	}
 
+	// Without a tracker, further rounds are of no use: the last one compares all chunks anyway.
 	for i := 0; i < maxRounds && c.IsTracked(); i++ {
 		if round, err := c.Round(ctx); err != nil || round.Bytes < smallRound {
 			return err
@@ -216,6 +221,7 @@ func (c *Copy) scrubToVerdict(ctx context.Context, maxFreeze time.Duration) erro
 		return err
 	}
 
+	// Only a frozen file system has no writes in flight that could explain the remaining differences.
 	_, err := c.FinishFrozen(ctx, maxFreeze)
 	c.store.countFault(c.uid, err)
 
@@ -224,6 +230,7 @@ func (c *Copy) scrubToVerdict(ctx context.Context, maxFreeze time.Duration) erro
 
 // openShadow returns the shadow of a volume for writing, with the size of its image.
 func (s *Store) openShadow(uid string, image *os.File) (*os.File, error) {
+	// An earlier backup may have left the shadow mounted, and its content is about to change.
 	if err := unmount(s.shadowPoint(uid), unix.MNT_DETACH); err != nil {
 		return nil, err
 	}

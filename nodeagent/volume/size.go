@@ -109,6 +109,7 @@ func (s superblock) needsJournal() bool {
 // system only leaves out a rest that is too small for another block group, it counts as
 // filling the file.
 func (s superblock) size(file int64) int64 {
+	// Only a damaged superblock has this value, by which the code below would divide.
 	if s.blocksPerGroup == 0 {
 		return s.blocks * s.blockSize
 	}

@@ -44,6 +44,7 @@ func (s *Store) WatchRoom(ctx context.Context, dir *os.File) (_ context.Context,
 	go func() {
 		defer cancel()
 
+		// Asking for room for one byte fails as soon as the disk is down to the space that the node keeps free.
 		err := checkRoom(dir, 1)
 		for err == nil && wait.Sleep(ctx, interval) == nil {
 			err = checkRoom(dir, 1)

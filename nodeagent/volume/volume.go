@@ -183,6 +183,7 @@ func (s *Store) mountChecked(uid string) error {
 		return nil
 	}
 
+	// A loop device may have been kept from the last mount. It must not be reused if the image has changed since.
 	s.releaseStaleDevice(uid)
 	defer state.releaseDevice() // the mount keeps it
 
@@ -191,6 +192,7 @@ func (s *Store) mountChecked(uid string) error {
 		return err
 	}
 
+	// Allocate the blocks that Trim has freed. On a sparse image, a full disk would fail the pod's writes.
 	if err := s.undoTrim(uid); err != nil {
 		return err
 	}
@@ -303,6 +305,7 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 		return fmt.Errorf("volume %s is still being copied", uid)
 	}
 
+	// The flags are 0, so the unmount is not lazy, and a volume that is still in use is not deleted.
 	if err := errors.Join(unmountImage(s.point(uid), 0), s.removeShadow(uid)); err != nil {
 		return fmt.Errorf("volume %s: %w", uid, err)
 	}
@@ -364,6 +367,7 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 		return point, mountSubdir(field, content, m, point)
 	}
 
+	// Scratch space on the disk is an image like a volume. Pods get only its content directory, without lost+found.
 	isOnDisk := m.Host == "" && !api.Deref(m.Memory)
 
 	switch {
@@ -409,6 +413,7 @@ func mountScratch(image, point string, size int64) error {
 // IsFull reports whether a directory has almost no space left: less than 1 MiB, or less
 // than 1 % of a large file system (at most 64 MiB), or a tenth of a tiny one. A program
 // whose write has failed usually needed more than what is left.
+// A directory with less than 1 % of its inodes left is full, too. A file system without an inode limit reports 0 files.
 func (s *Store) IsFull(dir string) bool {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -449,6 +454,7 @@ func (s *Store) Unmount(_ context.Context, uid string) error {
 			used = append(used, volume)
 		}
 
+		// Scratch space with an image has a loop device, whose settings unmountImage resets for the next user.
 		release := unmount
 		if _, err := os.Stat(filepath.Join(s.scratch(), uid, entry.Name())); err == nil {
 			release = unmountImage

@@ -62,6 +62,7 @@ func HasCluster(ctx context.Context, cfg ExternalConfig) (exists bool, err error
 
 	defer func() { err = errors.Join(err, external.Close()) }()
 
+	// Every cluster stores its keyring, so that entry shows whether there is one.
 	_, err = external.Get(ctx, keyring.Key)
 	if errors.Is(err, store.ErrNotFound) {
 		return false, nil
@@ -97,6 +98,7 @@ func ReadObjects(path string, isSelected func(api.Info) bool) (objects []api.Any
 			return nil, 0, err
 		}
 
+		// Kind is nil for entries of the store that are no API objects.
 		if o.Kind == nil || !isSelected(o.Kind.Info) {
 			continue
 		}

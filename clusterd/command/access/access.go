@@ -182,6 +182,7 @@ func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
 
 // createUserToken returns the secret of a new token. An empty name is generated.
 func createUserToken(ctx context.Context, cl *client.Client, name string, spec api.TokenSpec) (string, error) {
+	// The role is only the prefix of a generated name, so the first one will do. newSpec ensures that there is one.
 	_, role := api.SplitRole(spec.Named()[0])
 
 	token := pki.NewUserTokenFor(role)

@@ -71,6 +71,7 @@ func (c commands) publishIssuer(issuer client.Issuer, dir string) error {
 		fmt.Fprintf(c.Out, "wrote %s for %s\n", file, issuer.URL+document.path)
 	}
 
+	// Without the setting issuer, the cluster generates a URL in this domain, which no DNS resolves.
 	if strings.HasSuffix(issuer.URL, api.DefaultIssuerDomain) {
 		fmt.Fprintln(c.Err, "Warning: nobody can fetch these URLs. "+
 			"Set issuer on all servers to the URL at which you serve the directory, and publish again.")

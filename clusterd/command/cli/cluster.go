@@ -20,7 +20,7 @@ import (
 )
 
 // Cluster is the cluster and the namespace that a command works on. Flags take
-// precedence over environment variables, and these over the named clusters.
+// precedence over environment variables, and these over the named clusters, which clusterd login has saved.
 type Cluster struct {
 	// Socket is the path of a server's local admin socket, which needs no token.
 	Socket string
@@ -29,8 +29,8 @@ type Cluster struct {
 
 	settings  credentials.Settings // the token has no flag, because others can read the arguments of a process
 	namespace string
-	onWait    func(server string, last error)
-	onStale   func(*api.Stale) // nil: stale reads are not allowed
+	onWait    func(server string, last error) // called when a request has waited a few seconds for a server
+	onStale   func(*api.Stale)                // nil: stale reads are not allowed
 
 	mu   sync.Mutex
 	conn *credentials.Connection // all clients of a command share its login
@@ -101,6 +101,7 @@ func (c *Cluster) connect() (*credentials.Connection, error) {
 		return nil, nameCASetting(err)
 	}
 
+	// A login supplies its tokens through Tokens. Without one, the user has set Token, which may be mistyped.
 	if conn.Config.Tokens == nil {
 		if _, err := pki.ParseUserToken(conn.Config.Token); err != nil {
 			return nil, fmt.Errorf("%s: %w", credentials.EnvToken, err)
@@ -117,7 +118,8 @@ func nameCASetting(err error) error {
 	e, ok := errors.AsType[*credentials.Error](err)
 
 	isAboutCA := ok && (e.Setting == credentials.SettingCAFile || e.Setting == credentials.SettingCACertificate)
-	// Denied is client.DevClusterGone, which has its own advice.
+	// Denied means that a cluster of clusterd dev is not running (client.DevClusterGone). That error has its own
+	// advice.
 	if !isAboutCA || api.Is(err, api.Denied) {
 		return err
 	}
@@ -127,7 +129,7 @@ func nameCASetting(err error) error {
 
 // CACert returns the cluster's CA certificate in PEM; empty if none is set.
 func (c *Cluster) CACert() ([]byte, error) {
-	if c.Socket != "" { // a named cluster may be another one
+	if c.Socket != "" { // the saved login may belong to another cluster than the socket
 		ca, err := c.settings.ReadCA()
 		return ca, nameCASetting(err)
 	}

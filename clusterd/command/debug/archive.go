@@ -64,6 +64,7 @@ func (a *archive) addMissing(name string, cause error) {
 }
 
 func (a *archive) addMissingLocked(name string, cause error) {
+	// Each cause gets one short line, because missingFile has a line per file and is exempt from maxSize.
 	text, _, _ := strings.Cut(cli.Message(cause), "\n")
 	a.missing = append(a.missing, fmt.Sprintf("%s: %.400s", name, terminal.Escape(text)))
 }
@@ -77,7 +78,7 @@ func (a *archive) write(name string, content []byte) {
 		Name:    rootDir + name,
 		Mode:    0o600,
 		Size:    int64(len(content)),
-		ModTime: time.Now().Truncate(time.Second),
+		ModTime: time.Now().Truncate(time.Second), // tar would round, possibly into the future
 	})
 	if a.err == nil {
 		_, a.err = a.tar.Write(content)

@@ -76,6 +76,7 @@ func (c *collector) collect(ctx context.Context) error {
 			"may quote their values: read it before you publish it")
 	}
 
+	// All values to redact are known now. Sealing prepares the search for them in logs and messages.
 	c.redactor.seal()
 
 	members := listMembers(lists)

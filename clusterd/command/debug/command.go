@@ -95,6 +95,7 @@ func run(ctx context.Context, env *cli.Env, opts options) error {
 		return err
 	}
 
+	// The archive must also work for a cluster without quorum, whose servers have only their last known state.
 	env.AllowStaleReads()
 
 	cl, err := env.Cluster.NewClient()

@@ -89,7 +89,7 @@ func (c *collector) readObjects(ctx context.Context, list *objectList) error {
 // writeObjects adds a list to the archive, in the format of clusterd get -o json.
 func (c *collector) writeObjects(list *objectList) {
 	if !list.isRead {
-		return
+		return // runTasks has listed the file as missing; an empty one would claim that there are no objects
 	}
 
 	for i, item := range list.items {

@@ -85,6 +85,7 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 		return err
 	}
 
+	// Objects of a TwoStep kind are only marked, and a controller removes them later. All others are already gone.
 	if opts.wait && q.Kind.Info().TwoStep {
 		ctx, cancel := context.WithTimeout(ctx, opts.timeout)
 		defer cancel()
@@ -204,6 +205,7 @@ func (c commands) awaitDeletion(ctx context.Context, cl *client.Client, q cli.Qu
 		case api.Is(err, api.NotFound):
 			return nil
 		case err != nil:
+			// If ctx has ended, the Sleep below reports that together with the last state.
 			if err := backoff.Wait(ctx, err); err != nil && ctx.Err() == nil {
 				return err
 			}
@@ -243,6 +245,7 @@ func formatDeletionWait(ctx context.Context, c *client.Client, o api.Any) string
 	case *api.Pod:
 		return formatPodStop([]*api.Pod{v})
 	case *api.Volume:
+		// The node that removes the data writes Data.Message, so that is closer to the cause.
 		if message := cmp.Or(v.Status.Data.Message, v.Status.Message); message != "" {
 			return ref.String() + ": " + message
 		}

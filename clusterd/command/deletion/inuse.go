@@ -65,6 +65,7 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 }
 
 // checkNodeGone returns an error if a node may still run pods.
+// A node that is still joining passes like a dead one, because it has never been ready to run any.
 func checkNodeGone(n *api.Node) error {
 	switch v := n.Status.Health.Verdict; v {
 	case api.VerdictReady, api.VerdictNotReady, api.VerdictAgentDown, api.VerdictPartitioned:
@@ -170,6 +171,7 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 	}
 
 	for _, a := range apps {
+		// A sleeping app has no pods, but needs its volumes when it wakes.
 		if usesObject(a.Effective.PodTemplate, ref, api.DesiredAwake(a)) {
 			users = append(users, "app/"+a.Meta.Name)
 		}
@@ -181,6 +183,7 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 	}
 
 	for _, j := range jobs {
+		// The number of replicas is 0, because only stateful apps have a volume for each replica.
 		if usesObject(j.Effective.PodTemplate, ref, 0) {
 			users = append(users, "job/"+j.Meta.Name)
 		}
@@ -205,6 +208,7 @@ func isUsedByRoute(route api.RouteSpec, ref api.Ref) bool {
 // usesObject reports whether a template uses a config, secret or volume. A stateful app
 // has a volume for each of its replicas.
 func usesObject(t api.PodTemplate, ref api.Ref, replicas int) bool {
+	// An app that is a CSI driver names a secret with the credentials for its volumes.
 	if ref == api.Secrets.Ref(ref.Namespace, api.Deref(t.Driver).Secret) {
 		return true
 	}

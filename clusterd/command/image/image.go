@@ -149,6 +149,7 @@ job needs, also for a rollback, is not removed. Nodes delete their copies within
   clusterd image rm nginx:1.27 --all-namespaces`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+			// Without prefersAll (false), there is exactly one scope.
 			scopes, err := c.chooseImageScopes(isForAll, false)
 			if err != nil {
 				return err

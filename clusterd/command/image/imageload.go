@@ -45,6 +45,7 @@ the default namespace has its own image of that name.`,
   clusterd image load nginx.tar --all-namespaces`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+			// Only files are loaded for all namespaces by default, as the help says.
 			scopes, err := c.chooseImageScopes(isForAll, !isFromDocker)
 			if err != nil {
 				return err
@@ -188,6 +189,7 @@ func (c commands) loadArchive(
 		return err
 	}
 
+	// The nil means that no layer is present elsewhere, so the archive must have all of them.
 	images, err := imagearchive.Read(archive, info.Size(), nil)
 	if err != nil {
 		return fmt.Errorf("the archive is not usable: %w", err)
@@ -212,6 +214,7 @@ func (c commands) loadImage(ctx context.Context, cl *client.Client, scopes []str
 	// Two scopes are "" and the user's namespace. If that namespace has its own image of this name, load it there,
 	// because the own image would hide a shared one.
 	if len(scopes) > 1 {
+		// The list only helps to choose the scope, so a user who may not read it can still try to load.
 		usable, err := cl.ListUsableImages(ctx, scopes[1])
 		if err != nil && !api.Is(err, api.Denied) {
 			return err

@@ -96,6 +96,7 @@ func (c commands) listChanges(ctx context.Context, query url.Values) error {
 // selectChanges adds the object that the arguments name to the query. It may no longer exist, so a
 // name alone selects objects of all kinds.
 func selectChanges(q url.Values, args []string) error {
+	// A single word is the name of an object, unless Lookup knows it as a kind, such as apps.
 	if _, err := api.Lookup(args[0]); err != nil && len(args) == 1 && !strings.Contains(args[0], "/") {
 		q.Set("name", args[0])
 		return nil

@@ -53,6 +53,7 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 	var raw struct{ Spec, Status json.RawMessage }
 	o := q.Kind.New()
 
+	// The query names one object, and List fails if that is missing.
 	for _, target := range []any{o, &raw} {
 		if err := json.Unmarshal(objects[0], target); err != nil {
 			return fmt.Errorf("decode %s %s: %w", q.Kind.Info().Name, q.Name, err)
@@ -61,6 +62,7 @@ func (d *describer) describe(ctx context.Context, q cli.Query) error {
 
 	d.printMeta(o)
 
+	// The spec of this kind is the list of another object's events, so the other sections do not apply.
 	if events, ok := o.(*api.Events); ok {
 		d.printSection("Events", formatEvents(events.Spec.Entries))
 		return d.writeErr

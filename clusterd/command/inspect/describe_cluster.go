@@ -205,7 +205,7 @@ func (d *describer) printWaitingApps(ctx context.Context, n *api.Node) error {
 
 	var lines []string
 	for _, p := range pods {
-		if p.Status.DataNode == n.Meta.Name && p.Spec.Node == "" {
+		if p.Status.DataNode == n.Meta.Name && p.Spec.Node == "" { // a pod that is bound to a node no longer waits
 			owner := cmp.Or(p.Spec.App, p.Spec.Job)
 			lines = append(lines, fmt.Sprintf("%s/%s: pod %s", p.Meta.Namespace, owner, p.Meta.Name))
 		}

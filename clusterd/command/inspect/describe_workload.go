@@ -24,6 +24,7 @@ func (d *describer) printApp(ctx context.Context, a *api.App) error {
 	d.printSection("Images", formatImages(a.Spec.PodTemplate, a.Effective.PodTemplate))
 	d.printSection("Rollout", formatRollout(s.Rollout))
 
+	// If the current rollout has ended with a cause, it is the last failed one, and is printed already.
 	if !s.Rollout.Phase.Terminal() || s.Rollout.Cause == nil {
 		// After a rollback has begun, the rollout that failed is in the history.
 		if i := slices.IndexFunc(s.History, func(r api.Rollout) bool { return r.Cause != nil }); i >= 0 {
@@ -136,6 +137,7 @@ func formatRuns(runs []api.Run) []string {
 			scheduled = run.ScheduledFor.Format("2006-01-02 15:04 MST")
 		}
 
+		// One entry can stand for several skipped runs, which Ticks counts.
 		if run.Ticks > 1 {
 			scheduled += fmt.Sprintf(" and %d more", run.Ticks-1)
 		}
@@ -164,6 +166,7 @@ func (d *describer) printPods(ctx context.Context, namespace string, filter clie
 		return err
 	}
 
+	// The argument false, here and for Row, leaves out the columns of the wide output.
 	t := output.Table{Header: append([]string{"NAME"}, api.Pods.Header(false)...)}
 
 	var problems []string
@@ -188,6 +191,8 @@ func (d *describer) printPods(ctx context.Context, namespace string, filter clie
 
 func (d *describer) printPod(ctx context.Context, p *api.Pod) {
 	s := p.Status
+
+	// The IPv6 address is computed from one of the pod network. A pod with host_network has that of its node instead.
 	ipv6 := ""
 	if !api.Deref(p.Spec.HostNetwork) {
 		ipv6 = d.findIPv6(ctx, s.IP)

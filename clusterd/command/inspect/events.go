@@ -42,6 +42,7 @@ With --follow, the last %d events are printed, and then each new one.`, recentEv
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: c.CompleteObjects(),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			// A single list is still useful while the servers have no quorum: it shows the last known events.
 			if !opts.follow {
 				c.AllowStaleReads()
 			}

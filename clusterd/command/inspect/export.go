@@ -39,6 +39,7 @@ of secrets: the configuration has variables for them, which are optional.`,
   clusterd export hcl -n shop --import > shop.tf
   clusterd export hcl network nodes roles --import > cluster.tf`,
 		ValidArgsFunction: func(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
+			// Each argument selects objects by itself, so it is completed as if it were the first.
 			return complete(cmd, nil, prefix)
 		},
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
@@ -153,6 +154,7 @@ func listDeclarable(ctx context.Context, cl *client.Client, q cli.Query) (object
 			return nil, err
 		}
 
+		// Beyond Check, this leaves out objects that are being deleted, and an unchanged default namespace.
 		if declarable.IsImportable(object) {
 			objects = append(objects, object)
 		}

@@ -90,6 +90,7 @@ func (c commands) makeGetCommand(cmd *cobra.Command, defaultKind string) *cobra.
 			args = []string{defaultKind}
 		}
 
+		// Without a majority, the servers can still show their last known state, but it has no changes to watch.
 		if !opts.watch && !opts.consistent {
 			c.AllowStaleReads()
 		}
@@ -165,6 +166,7 @@ func (c commands) printObjects(ctx context.Context, query cli.Query, opts getOpt
 		return output.PrintJSON(c.Out, objects)
 	}
 
+	// A list of volumes, even an empty one, is followed by the data on nodes that belongs to no volume.
 	defer c.printUnknownVolumes(ctx, cl, query)
 
 	if len(objects) == 0 {

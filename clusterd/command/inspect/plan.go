@@ -206,6 +206,8 @@ func printPlan(w io.Writer, ref api.Ref, p api.WritePlan) {
 		fmt.Fprintf(w, "  %s\n", q)
 	}
 
+	// Only success is printed here. Pods that do not fit, and a rollout that would stall for lack of room, are reported
+	// among the server's warnings.
 	if at := p.Placement; at != nil && at.Fits == at.Wanted && at.Stalled == "" {
 		fmt.Fprintf(w, "\nAll %d pods fit.\n", at.Wanted)
 	}

@@ -179,6 +179,7 @@ func listInNamespaces(
 }
 
 func listObjects(ctx context.Context, cl *client.Client, q cli.Query) ([]api.Any, error) {
+	// This only makes the response smaller: the brief view of pods is enough to find problems.
 	if q.Kind.Info().Name == api.Pods.Name {
 		q.Filter = map[string][]string{"view": {"brief"}}
 	}

@@ -84,7 +84,7 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 		}
 
 		cpu, memory := pod.Spec.RunningRequests()
-		if pod.Status.Reason == api.ReasonInitializing {
+		if pod.Status.Reason == api.ReasonInitializing { // init containers count only while they run
 			cpu, memory = pod.Spec.Requests()
 		}
 

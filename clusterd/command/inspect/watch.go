@@ -160,6 +160,7 @@ func (w *watcher) watch(ctx context.Context, from int64) iter.Seq2[change, error
 		for {
 			var ch change
 			if err := decoder.Decode(&ch); err != nil {
+				// A watch has no regular end. Unready makes the caller reconnect.
 				yield(change{}, api.Errorf(api.Unready, "watch of %s: %s", kind.Plural, err))
 				return
 			}

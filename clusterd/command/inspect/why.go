@@ -41,6 +41,7 @@ func (c commands) newWhyCommand() *cobra.Command {
 	})
 
 	listProblems := c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+		// This is clusterd status without its options: no start time, and text instead of JSON.
 		return c.printStatus(ctx, cl, cli.TimeFlag{}, false)
 	})
 
@@ -101,12 +102,13 @@ func printExplanation(w io.Writer, x api.Explanation) {
 	for _, same := range groupCauses(x.Causes) {
 		printCause(w, same[0], same[1:])
 
-		// The event of a failure ends with its cause.
+		// The message of a failure event ends with its cause. That was just printed, so it is not repeated.
 		for i, event := range events {
 			events[i].Message = strings.TrimSuffix(event.Message, ": "+same[0].Message)
 		}
 	}
 
+	// Events are only context for the causes, so they are left out if there is none.
 	if lines := formatEvents(events); len(lines) > 0 && len(x.Causes) > 0 {
 		fmt.Fprintln(w, "\nEvents")
 

@@ -123,6 +123,7 @@ func findPeer(
 	switch {
 	case err != nil:
 	case p.Type == api.PeerWorkload:
+		// A name without a kind may be that of an app or a job. If neither can be read, the app's error is reported.
 		party, err = readParty(ctx, c, api.Ref{Kind: cmp.Or(kind, api.Apps.Name), Namespace: p.Namespace, Name: p.Name})
 		if kind == "" && api.Is(err, api.NotFound) {
 			if job, err := readParty(ctx, c, api.Jobs.Ref(p.Namespace, p.Name)); err == nil {
@@ -203,6 +204,7 @@ func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpol
 			return party, err
 		}
 
+		// A pod has the rules of its app or job. A pod with neither is its own workload, and has no rules of its own.
 		if workload := api.WorkloadOf(pod); workload != ref {
 			return readParty(ctx, c, workload)
 		}
@@ -231,7 +233,7 @@ func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpol
 // readWorkloadParty is readParty for an app or a job. The party is hidden if the user may not read it.
 func readWorkloadParty(ctx context.Context, c *client.Client, ref api.Ref) (netpolicy.Party, error) {
 	party, err := readOwnRules(ctx, c, ref)
-	if party.IsNode {
+	if party.IsNode { // with host_network it counts as its node, which has no rules; never set with an error
 		return party, nil
 	}
 

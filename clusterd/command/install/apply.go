@@ -49,6 +49,7 @@ func (in *installer) apply(ctx context.Context, p plan) error {
 	}
 
 	// All packages are installed before any daemon starts. chooseDaemons relies on that to resume.
+	// The role "both" lists the server before the node, so the cluster exists when the nodes join.
 	for _, daemon := range roles["both"] {
 		for _, m := range p.members {
 			if err := in.ensureDaemon(ctx, &p, &m, daemon); err != nil {
@@ -75,6 +76,7 @@ func (in *installer) apply(ctx context.Context, p plan) error {
 	out := output.EscapeControls(in.Out)
 	fmt.Fprintf(out, "The cluster %s is ready, and this computer is logged in.\n%s\n", p.cluster.label, provider)
 
+	// New daemons got the version of the cluster. A newer local build was only copied to the machines.
 	if p.source.repository.IsLocal() && p.runsOtherVersion() {
 		fmt.Fprintf(out, "When all machines have the new build, install it with: clusterd upgrade %s\n",
 			p.source.version)
@@ -179,6 +181,7 @@ func (in *installer) ensureDaemon(ctx context.Context, p *plan, m *member, daemo
 			return err
 		}
 
+		// Only a server is added to the login, as an address to which clients can fail over.
 		err := in.removeApprovals(ctx, p, func(token *api.Token) bool { return approves(token, m, daemon) })
 		if err != nil || daemon == maintenance.Node {
 			return err

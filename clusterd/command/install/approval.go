@@ -27,7 +27,7 @@ const (
 	approvalTTL   = 24 * time.Hour
 )
 
-// hashTarget returns the value of approvalLabel. The machine has no influence on it.
+// hashTarget returns the value of approvalLabel, shortened to fit a label. The machine has no influence on it.
 func (m *machine) hashTarget() string { return pki.HashSecret(m.target + " " + m.host)[:32] }
 
 // approves reports whether a token is the approval for a daemon of a member.
@@ -42,6 +42,7 @@ func (c cluster) hasApproval(m *member, daemon maintenance.Daemon) bool {
 }
 
 // isBeingCreated reports whether the user has asked for a new cluster, of which at most the first server exists.
+// isUnsaved means that this computer has no login to the cluster yet, as after an interrupted first installation.
 func (c cluster) isBeingCreated() bool {
 	return !c.exists || (c.isUnsaved && len(c.servers) <= 1 && len(c.nodes) == 0)
 }
@@ -78,7 +79,8 @@ func (p *plan) checkRole(m *member, daemon maintenance.Daemon) (f findings) {
 		f.addf("it reports that it has not joined. If it had, it has lost its data or is compromised. "+
 			"If it is new, add it with clusterd install %s --role node, or server or both", m.target)
 	case daemon == maintenance.Server && namesMembers && hasWorkers:
-		// Adding --role to the command of an upgrade would make servers of all nodes.
+		// Adding --role to the command of an upgrade would make servers of all nodes. Only a command that names other
+		// members looks like an upgrade, and only a worker gains keys by posing as a blank machine.
 		f.addf("it would become a server, and get all keys of the cluster: " +
 			"if you want that, leave the other members out of the command")
 	}
@@ -90,6 +92,7 @@ func (p *plan) checkRole(m *member, daemon maintenance.Daemon) (f findings) {
 func (p *plan) checkName(m *member, daemon maintenance.Daemon) (f findings) {
 	for _, listed := range roles["both"] {
 		switch exists, hasStarted := p.cluster.findMember(listed, m.name); {
+		// The cluster has seen a daemon of this name run, and this machine lacks its data, so it was another machine.
 		case hasStarted && !m.getDaemon(listed).hasData:
 			f.addf("the cluster has a %s %s: choose another name with --name %s=NAME, "+
 				"or if this machine replaces it, first run clusterd delete %[1]s %[2]s",

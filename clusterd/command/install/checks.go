@@ -30,6 +30,7 @@ const seeUninstall = "remove it as in the guide Installation, section Uninstall"
 
 // findProblems returns all that would keep the plan from working, each with the way out.
 func (p *plan) findProblems() (problems []string) {
+	// The first machine is the one that creates a new cluster.
 	if !p.cluster.exists && !p.members[0].has(maintenance.Server) {
 		problems = append(problems, "a new cluster needs a server: leave out --role node, "+
 			"or select a cluster with clusterd login")
@@ -55,6 +56,7 @@ func (p *plan) findProblems() (problems []string) {
 			found = p.checkJoins(m)
 		}
 
+		// An error of a script may only be the result of another problem or of a missing address, so these hide it.
 		for _, script := range p.listScripts(m) {
 			if _, err := script.Render(); err != nil && len(found) == 0 && m.address.IsValid() {
 				found = append(found, "cannot write its settings: "+err.Error())
@@ -122,6 +124,7 @@ func (p *plan) checkPackages(m *member) (f findings) {
 		return nil
 	}
 
+	// The newest build (s.version) is copied for every daemon, for a later clusterd upgrade.
 	for _, daemon := range m.daemons {
 		if file := namePackage(daemon, s.version, m.arch); s.hashes[file] == "" {
 			f.addf("its architecture is %s, and %s has no %s: run make packages ARCH=%[1]s", m.arch, s.dir, file)
@@ -129,6 +132,7 @@ func (p *plan) checkPackages(m *member) (f findings) {
 		}
 	}
 
+	// New daemons get the version of the cluster (p.version), which the machine's repository may have already.
 	for _, daemon := range m.packages.Packages {
 		if file := namePackage(daemon, p.version, m.arch); s.hashes[file] == "" && m.indexed[file] == "" {
 			f.addf("the cluster runs version %s, and %s has no %s: build that version, "+
@@ -190,6 +194,8 @@ func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 
 	// The header in its settings shows that an earlier run of this command has started the daemon.
 	isJoining := d.isRunning && d.hasHeader
+
+	// With data_dir, the daemon may have data elsewhere, even if this command has written the rest of the file.
 	hasOwnSettings := len(d.settings) > 0 && (!d.hasHeader || d.settings["data_dir"] != "")
 
 	switch {
@@ -239,6 +245,7 @@ func (p *plan) listNotes() (f findings) {
 
 	addsServer := has(func(m *member) bool { return m.mustStart(maintenance.Server) })
 
+	// The argument is a server to leave out, so this counts all servers after the installation.
 	switch servers := len(p.listServers("")); {
 	case addsServer && servers == 2:
 		f.addf("two servers tolerate no failure, and either one stops the control plane: " +

@@ -234,6 +234,7 @@ func (in *installer) check(ctx context.Context, req request, targets []string) (
 		err = in.do(ctx, "checking the ports", func(ctx context.Context) error { return in.checkPorts(ctx, &p) })
 	}
 
+	// This also runs after problems, so that the user can fix them all in one round. It uses the results of checkPorts.
 	p.checkFirewalls()
 
 	if len(p.problems) > 0 {

@@ -109,6 +109,8 @@ func renderInspection() string {
 		return line + "2>/dev/null\n"
 	}
 
+	// The files are the CA certificate, the admin token ("" for a node, which has none), and then any files whose
+	// existence shows that the daemon belongs to a cluster.
 	inspectDaemon := func(daemon maintenance.Daemon, files ...string) string {
 		words := []string{"inspect_daemon", string(daemon), provision.SettingsFile(daemon), provision.SettingsHeader}
 		return call(append(words, files...)...)
@@ -141,7 +143,7 @@ func (in *installer) inspect(ctx context.Context, target string) (machine, error
 	m := parseFacts(facts)
 
 	// Without a clock in the output, the script has not run. If there is no output at all, err explains that. Otherwise
-	// quote the output: the images of some clouds refuse root with a message there.
+	// quote the output: some cloud images refuse a login as root, and print why.
 	isExplained := err != nil && strings.TrimSpace(facts) == ""
 	if answer := sshdial.Tail(facts); m.clock.IsZero() && !isExplained {
 		return m, fmt.Errorf("the machine did not run the script: check that ssh %s starts a shell%s",
@@ -185,7 +187,8 @@ func parseFacts(text string) machine {
 		case "arch":
 			m.arch = value
 		case "libc":
-			_, _ = fmt.Sscanf(value, "glibc 2.%d", &m.libc) // another library is too old
+			// With another C library, libc stays 0, which counts as too old.
+			_, _ = fmt.Sscanf(value, "glibc 2.%d", &m.libc)
 		case "missing":
 			m.missing = append(m.missing, value)
 		case "cgroup2":

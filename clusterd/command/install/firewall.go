@@ -54,6 +54,8 @@ func (r allowRule) mayAccept(o firewall.Opening, port uint16) bool {
 		return false
 	}
 
+	// The network of an opening is zero if it is for all addresses. Overlaps is then always false, so a rule for
+	// 0.0.0.0/0 needs its own check.
 	overlaps := func(text string, network netip.Prefix) bool {
 		allowed := parseNetwork(text)
 		return text == "any" || allowed.Bits() == 0 || allowed.Overlaps(network)
@@ -175,6 +177,7 @@ func (p *plan) checkFirewalls() {
 			pods = firewall.ListPodOpenings(netip.AddrPortFrom(netpolicy.Gateway, 53), p.pods)
 		}
 
+		// Only closed TCP ports cause this advice, because HTTP/3 is optional. The advice then opens its port too.
 		if m.mustStart(maintenance.Node) && len(m.findClosed(routeOpenings[:1])) > 0 {
 			routes = routeOpenings
 		}

@@ -52,6 +52,9 @@ func (in *installer) findCluster(ctx context.Context, machines []machine) (c clu
 
 	name, stored, err := settings.FindCluster()
 	_, isKnown := file.Clusters[cmp.Or(asked, defaultName)]
+
+	// FindCluster fails for an unknown name, which here asks for a new cluster. Together with an address, the name is a
+	// mistake, and that error must stay.
 	isNewName := asked != "" && !isKnown && settings.Address == ""
 
 	switch {
@@ -184,6 +187,7 @@ func (in *installer) connectAsAdmin(ctx context.Context, m machine, address stri
 		return err
 	}
 
+	// Connect sets no credentials.
 	conn.Config.Token = named.Token
 	in.login.ca = conn.CA
 	in.login.unsaved = &named
@@ -194,6 +198,7 @@ func (in *installer) connectAsAdmin(ctx context.Context, m machine, address stri
 
 // checkMembership returns an error if a machine has data of a cluster with another CA. A new cluster has none.
 func (l *login) checkMembership(machines []machine, label string) error {
+	// Without a CA the pin is empty, and all data on the machines then counts as that of another cluster.
 	pin, _ := pki.ReadPin(l.ca)
 
 	var errs []error
@@ -248,6 +253,7 @@ func (in *installer) readCluster(ctx context.Context, c *cluster) (err error) {
 		return err
 	}
 
+	// The plan must neither count a dead server as a member, nor offer its address to machines that join.
 	c.servers = slices.DeleteFunc(c.servers, func(s *api.Server) bool { return s.Status.Role == api.ServerDead })
 
 	if c.nodes, _, err = client.Of(cl, api.Nodes).List(ctx, "", nil); err != nil {
@@ -258,6 +264,7 @@ func (in *installer) readCluster(ctx context.Context, c *cluster) (err error) {
 		return err
 	}
 
+	// The network settings are optional. The plan creates them if --acme-email needs them.
 	c.network, err = client.Of(cl, api.Networks).Get(ctx, "", api.NetworkName)
 	if api.Is(err, api.NotFound) {
 		return nil
@@ -303,7 +310,8 @@ func (in *installer) addToLogin(m *member) error {
 	}
 
 	stored := file.Clusters[in.login.name]
-	// With another CA, the stored login is not to the cluster of this server.
+	// The URL is empty unless findAPI has reached the server. With another CA, the stored login is not to the cluster
+	// of this server.
 	if url == "" || stored.CACertificate != string(in.login.ca) || stored.HasAddress(url) {
 		return nil
 	}

@@ -316,6 +316,7 @@ func (p *plan) newStartScript(m *member, daemon maintenance.Daemon, token pki.Jo
 	isDefault := m.address.IsValid() && m.address == m.findDefaultAddress() && !p.addresses[m.target].IsValid()
 
 	if daemon == maintenance.Server {
+		// The setting host adds the name by which the user reaches the machine to the server's certificate.
 		add(provision.List("host", m.host))
 
 		// By default, a server takes the first address of its machine.

@@ -100,6 +100,9 @@ func (p *plan) listEndpoints() (all []endpoint) {
 
 		for _, needed := range listPorts(maintenance.Server) {
 			host, number, err := net.SplitHostPort(addresses[needed.number])
+
+			// An address can be empty, as Peer is with an external etcd. A joining server does not serve yet, so its
+			// ports would look blocked.
 			if err == nil && needed.protocol == "tcp" && s.Status.Role != api.ServerJoining {
 				needed.number = number
 				all = append(all, endpoint{needed, s.Meta.Name, host, false})
@@ -148,7 +151,8 @@ func (in *installer) checkPorts(ctx context.Context, p *plan) error {
 	}
 
 	for _, m := range p.members {
-		// hasHeader means that an earlier run of this command has written the server's settings.
+		// A repeated installation also needs the API of the servers that an earlier run has set up. hasHeader means
+		// that such a run has written the server's settings.
 		isServer := m.mustStart(maintenance.Server) || (m.server.hasData && m.server.hasHeader)
 		if !isServer {
 			continue
@@ -184,6 +188,7 @@ func (in *installer) listen(ctx context.Context, m *member, endpoints []endpoint
 	var own []string
 
 	for _, e := range endpoints {
+		// This computer probes only by TCP. UDP keeps its address, so that answers come from the one that was asked.
 		if e.protocol == "tcp" {
 			e.host = "0.0.0.0" // this computer may use another address
 		}

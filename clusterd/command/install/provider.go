@@ -18,6 +18,7 @@ const providerName = "terraform-provider-clusterd"
 // installProvider makes Terraform and OpenTofu find the provider of a build, in the same way as make install-local.
 // It changes none of their settings, and returns a sentence about the result.
 func installProvider(s source) (string, error) {
+	// Only a local build comes with a provider. It is started by a shell script, which Windows cannot run.
 	if !s.repository.IsLocal() || runtime.GOOS == "windows" {
 		return "Terraform gets the provider from the mirror of a release: see the guide Installation.", nil
 	}

@@ -38,6 +38,7 @@ func newSSHClient(progress io.Writer) (c *sshClient, err error) {
 }
 
 // close ends the shared connections.
+// The argument "host" is a dummy: ssh requires a destination, but the socket selects the connection.
 func (c *sshClient) close() {
 	sockets, _ := os.ReadDir(c.sockets)
 	for _, socket := range sockets {
@@ -80,6 +81,7 @@ func (c *sshClient) newCommand(ctx context.Context, target string, args ...strin
 		flags = append(flags, "-o", "ControlMaster=auto", "-o", "ControlPersist=5m", "-S", c.sockets+"/%C")
 	}
 
+	// The last "sh" becomes $0 of the script, so that "$@" has all of args.
 	remote := "sh -c " + quote(asRoot) + " sh"
 	for _, arg := range args {
 		remote += " " + quote(arg)
@@ -134,6 +136,7 @@ func (c *sshClient) run(ctx context.Context, target string, stdin io.Reader, arg
 
 // explainExit returns the error of a command of newCommand, with the way out.
 func explainExit(ctx context.Context, target string, err error, stderr sshdial.Tail) error {
+	// ErrWaitDelay means that ssh has succeeded, and only its output stayed open: see newCommand.
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
 		return nil
 	}

@@ -47,7 +47,7 @@ func (c commands) authorize(
 	}
 
 	hasDeviceFlow := config.Endpoint.DeviceAuthURL != ""
-	needsDevice := !opts.noBrowser && !cli.HasDisplay()
+	needsDevice := !opts.noBrowser && !cli.HasDisplay() // --no-browser is how users avoid the device flow
 
 	var token *oauth2.Token
 
@@ -86,6 +86,7 @@ func discover(ctx context.Context, login api.LoginOption) (*oauth2.Config, error
 		Endpoint:     provider.Endpoint(),
 	}
 
+	// Choose how the client authenticates: with HTTP Basic if it has a secret, or else with only its ID in the form.
 	// Otherwise the library tries both styles, and takes "authorization_pending" for a refusal of the first.
 	config.Endpoint.AuthStyle = oauth2.AuthStyleInParams
 	if config.ClientSecret != "" {

@@ -171,6 +171,7 @@ func formatEnd(stored credentials.Cluster) string {
 
 func (c commands) useCluster(name string) error {
 	err := credentials.Update(func(f *credentials.File) error {
+		// Get only checks that the name exists. After an error, Update discards the change.
 		_, err := f.Get(name)
 		f.Current = name
 
@@ -188,6 +189,7 @@ func (c commands) useCluster(name string) error {
 
 func (c commands) forgetCluster(name string) error {
 	err := credentials.Update(func(f *credentials.File) error {
+		// Get only checks that the name exists. After an error, Update discards the change.
 		_, err := f.Get(name)
 		delete(f.Clusters, name)
 

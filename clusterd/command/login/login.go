@@ -111,6 +111,7 @@ func (c commands) logIn(ctx context.Context, opts options) error {
 		return err
 	}
 
+	// The new token replaces the previous one, unless the name stood for another cluster or the token is the same.
 	if previous.HasAddress(next.Address) && previous.Token != next.Token {
 		_ = c.revoke(ctx, name, previous) // if this fails, the previous token lasts until it expires
 	}

@@ -29,7 +29,7 @@ func (c commands) printDrainEffects(
 	names := slices.Sorted(maps.Keys(nodes))
 	for _, name := range names {
 		n := nodes[name]
-		start(n)
+		start(n) // the result only says whether the spec has changed
 
 		change, err := api.ProposePut(api.Nodes.Ref("", name), n.Meta.Labels, n.Spec)
 		if err != nil {

@@ -303,7 +303,7 @@ func (c commands) confirmNodeOff(ctx context.Context, cl *client.Client, args []
 
 	// The time ties the confirmation to this outage, so it does not apply if the node returns and fails again.
 	n.Status.Off = api.NodeOff{Since: n.Status.Health.Since}
-	if _, err := nodes.PutPart(ctx, n, "off"); err != nil {
+	if _, err := nodes.PutPart(ctx, n, "off"); err != nil { // writes only status.off
 		return err
 	}
 

@@ -33,6 +33,7 @@ that take no new pods. With --namespace, only pods of that namespace move.`,
   clusterd rebalance -n shop`,
 		Args: cobra.NoArgs,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+			// Only an explicit --namespace limits the moves. Without it, pods of all namespaces may move.
 			params := url.Values{"namespace": {c.Cluster.NamespaceFlag()}}
 			if planOnly {
 				params.Set("dry_run", "true")
@@ -97,6 +98,7 @@ func (c commands) followMoves(ctx context.Context, cl *client.Client, moves []ap
 				api.MoveTimeout,
 			)
 		case err != nil:
+			// If the context has ended, the next round reports why.
 			if err := backoff.Wait(timeoutCtx, err); err != nil && timeoutCtx.Err() == nil {
 				return err
 			}

@@ -44,6 +44,7 @@ func (c commands) printRestorePlan(
 		return plan, fmt.Errorf("--previous-data-dir %s: %w", previousDir, err)
 	}
 
+	// An unknown state does not stop the restore, unless the user has interrupted the search for it.
 	if current.Objects == nil {
 		fmt.Fprint(c.Out, unknownState)
 		return plan, ctx.Err()
@@ -111,6 +112,7 @@ const clusterTimeout = 15 * time.Second
 
 // readRunningState returns the state of the cluster that the user has selected.
 func (c commands) readRunningState(ctx context.Context, saved server.State) (state server.State, err error) {
+	// A cluster that needs a restore may have lost its quorum. Its last known state is still worth comparing.
 	c.AllowStaleReads()
 
 	cl, err := c.Cluster.NewClient()
@@ -122,6 +124,7 @@ func (c commands) readRunningState(ctx context.Context, saved server.State) (sta
 	first, cancel := context.WithTimeout(ctx, clusterTimeout)
 	defer cancel()
 
+	// This call only tests that the cluster answers. The lists below may take longer than clusterTimeout.
 	if err := cl.Call(first, http.MethodGet, "/v1/me", nil, nil, nil); err != nil {
 		return state, err
 	}

@@ -149,7 +149,7 @@ func writeSnapshot(path string, download io.Reader) (server.Snapshot, error) {
 		return server.Snapshot{}, fmt.Errorf("download the snapshot: %w", err)
 	}
 
-	snapshot, err := server.OpenSnapshot(file.Name(), "")
+	snapshot, err := server.OpenSnapshot(file.Name(), "") // "": only verify it, and extract nothing
 	if err != nil {
 		return server.Snapshot{}, err
 	}
@@ -381,6 +381,7 @@ func formatStartHint(cfg server.Config) string {
 		}
 	}
 
+	// The packaged service uses the default directory and runs as the user clusterd, so root must hand the files over.
 	if os.Geteuid() != 0 || cfg.DataDir != provision.ServerDataDir {
 		return "To start the server: " + command
 	}

@@ -139,6 +139,7 @@ func (c commands) printSavedSnapshots(dir string) error {
 
 		state := "valid"
 
+		// With an empty destination, the snapshot is only verified, and not extracted.
 		snapshot, err := server.OpenSnapshot(path, "")
 		if err != nil {
 			state = err.Error()

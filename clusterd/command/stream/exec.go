@@ -106,6 +106,7 @@ func (c commands) run(ctx context.Context, p program) error {
 
 	frames := tunnel.NewFrames(conn)
 	if in, ok := c.In.(*os.File); ok && p.tty && term.IsTerminal(int(in.Fd())) {
+		// Raw mode turns Ctrl-C into input. Without --stdin nothing reads that, so the user could not interrupt.
 		if p.stdin {
 			state, err := term.MakeRaw(int(in.Fd()))
 			if err != nil {

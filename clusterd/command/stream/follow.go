@@ -175,6 +175,7 @@ func (l *logPrinter) updateStartingPod(p *api.Pod) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	// An ended pod is not what the command waits for. It neither counts as the missing pod, nor will it ever start.
 	if !p.Status.Phase.HasEnded() {
 		l.missingPods = ""
 	}

@@ -169,6 +169,7 @@ type logPrinter struct {
 // print prints the logs of an object.
 func (l *logPrinter) print(ctx context.Context, kind api.Info, name string) error {
 	switch {
+	// Of the kinds with logs, only nodes and servers are cluster-scoped.
 	case kind.Scope == api.Cluster:
 		return l.printDaemon(ctx, kind, name)
 	case kind.Name == api.Routes.Name:
@@ -312,6 +313,7 @@ func (l *logPrinter) printPods(ctx context.Context, selection podSelection) erro
 	var result error
 
 	if l.opts.follow {
+		// An exit code is the result of the job's run. Unlike an error, it must not cut off the remaining lines.
 		err := l.followPods(ctx, selection, revision, printPod)
 		if code, ok := errors.AsType[cli.ExitCode](err); ok {
 			result = code
@@ -322,6 +324,7 @@ func (l *logPrinter) printPods(ctx context.Context, selection podSelection) erro
 
 	wg.Wait()
 
+	// A plain cancellation comes from the caller, as with Ctrl-C, and is no failure.
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
 		return cause
 	}
@@ -387,6 +390,8 @@ func (l *logPrinter) followPods(
 			Backoff: l.env.NewBackoff(),
 		},
 	)
+
+	// The end of awaitEnd cancels ctx. If the watch returns before that, it has failed.
 	if err := watcher.Resume(ctx, revision); ctx.Err() == nil {
 		return err
 	}
@@ -465,6 +470,8 @@ func (o logOptions) newLogQuery(source logSource) url.Values {
 	setIf(o.until.IsSet(), "until", o.until.String())
 	setIf(source.previous, "previous", "true")
 	setIf(source.uid != "", "uid", source.uid)
+
+	// The log of a node or server is requested by that name, so it needs no parameter node.
 	setIf(source.node != "" && source.daemon == nil, "node", source.node)
 
 	return params
@@ -476,6 +483,7 @@ func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix stri
 	var last time.Time // of the last line
 
 	printLine := func(line client.LogLine) error {
+		// A line without a timestamp must not reset the position from which a broken stream resumes.
 		if !line.At.IsZero() {
 			last = line.At
 		}

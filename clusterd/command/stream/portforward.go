@@ -120,6 +120,7 @@ func findTargetPort(svc *api.Service, app *api.App, port int) (int, error) {
 		servicePorts = append(servicePorts, strconv.Itoa(svc.Effective.Ports[name].Port))
 	}
 
+	// Clients of these services reach any port of the pods under its own number, even if it is not declared.
 	if svc.Effective.IsHeadless() || api.Deref(svc.Effective.AllPorts) {
 		return port, nil
 	}
@@ -163,7 +164,8 @@ func (c commands) forwardPorts(ctx context.Context, target, address string, pair
 		return err
 	}
 
-	// Other errors are ignored here: a pod may have started before the first connection.
+	// Fail early if the user may not connect, the pod is gone, or the cluster cannot serve the request. Other errors
+	// are ignored, such as that the pod has no node yet: it may start before the first connection.
 	err = c.checkAccess(ctx, cl, pod, subresourceConnect)
 	if isAccessError(err) || api.Is(err, api.NotFound) || api.Is(err, api.Unready) {
 		return err
@@ -213,6 +215,7 @@ func (f forwarder) watchAccess(ctx context.Context, pod string) {
 			return
 		}
 
+		// A rollout may have removed the pod. The server checks the right first, so other errors can be ignored.
 		if err := f.checkAccess(ctx, f.client, pod, subresourceConnect); isAccessError(err) {
 			f.stop(err)
 		}

@@ -53,7 +53,7 @@ func (l *logPrinter) printPreviousOfPod(ctx context.Context, name string) error 
 
 	pod, err := client.Of(l.client, api.Pods).Get(ctx, l.namespace, name)
 	if api.Is(err, api.NotFound) {
-		return l.printLog(ctx, beforeRestart, "")
+		return l.printLog(ctx, beforeRestart, "") // a node may still have the log of a deleted pod
 	}
 
 	if err != nil {

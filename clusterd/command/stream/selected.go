@@ -38,6 +38,7 @@ func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
 
 	if l.opts.previous {
 		for _, app := range selected {
+			// An app without a previous log must not hide the logs of the other apps.
 			if err := l.printPrevious(ctx, api.Apps.Info(), app); err != nil {
 				l.printError(err)
 			}

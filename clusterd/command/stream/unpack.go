@@ -331,6 +331,7 @@ func (u *unpacker) removeEscapingLinks() {
 			continue
 		}
 
+		// A dangling link stays: its path ends within the target.
 		if _, err := u.root.Stat(link.name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			_ = u.root.Remove(link.name) // creating it needed the same permission
 			u.reportSkippedLink(link.name, link.to)

@@ -94,7 +94,7 @@ func (o operator) awaitApps(ctx context.Context, before []*api.App) error {
 		err := o.Await(ctx, func(ctx context.Context) (string, error) {
 			app, err := client.Of(o.client, api.Apps).Get(ctx, previous.Meta.Namespace, previous.Meta.Name)
 			if api.Is(err, api.NotFound) {
-				return "", nil
+				return "", nil // "" ends the wait; a text says what Await still waits for
 			}
 
 			if err != nil {

@@ -62,6 +62,7 @@ func (o operator) fetchStatus(ctx context.Context, m machine) (status api.Mainte
 
 // peekStatus is fetchStatus for a machine that need not answer. It then returns the zero value.
 func (o operator) peekStatus(ctx context.Context, m machine) api.MaintenanceStatus {
+	// Callers poll with cli.CallTimeout. A machine that hangs must leave them time for their other requests.
 	ctx, cancel := context.WithTimeout(ctx, cli.CallTimeout/3)
 	defer cancel()
 
@@ -118,6 +119,7 @@ func (t *task) advance(ctx context.Context) (string, error) {
 	switch {
 	case status.Request.ID == t.followedID:
 		return t.judge(status)
+	// Another request has installed the version already, so there is nothing left to do.
 	case t.request.Action == api.MaintenanceInstall && hasVersion(status, t.request.Version):
 		return "", nil
 	// The machine had the request, and no longer knows it. It may have carried it out, so do not send it again.
@@ -147,7 +149,8 @@ func (t *task) judge(status api.MaintenanceStatus) (string, error) {
 func (t *task) submit(ctx context.Context) (string, error) {
 	var status api.MaintenanceStatus
 
-	// Set before the call, because the request may arrive although its response is lost.
+	// mayHaveSent keeps a reboot from cancelling the drain of a node that may go down. It is set before the call,
+	// because the request may arrive although its response is lost.
 	t.mayHaveSent = true
 	err := t.client.Call(ctx, http.MethodPost, t.machine.getMaintenancePath(), nil, t.request, &status)
 

@@ -331,6 +331,8 @@ func isEmptyEnough(node *api.Node, pods []*api.Pod, volumes []*api.Volume) bool 
 		return true
 	}
 
+	// Only a drain that keeps volumes on the node may be cut short. Even then, Status.Drain.Volumes may count
+	// unfinished moves, which the reboot would interrupt.
 	if node.Effective.Drain.Volumes != api.DrainKeepsVolumes || node.Status.Drain.Volumes > 0 {
 		return false
 	}
@@ -356,14 +358,18 @@ func isEmptyEnough(node *api.Node, pods []*api.Pod, volumes []*api.Volume) bool 
 // isPinned reports whether a pod waits for a replacement that cannot start, because its data is on the node.
 // Stateful pods and jobs need no replacement: they wait for the other pods of their app, or for their own end.
 func isPinned(pod *api.Pod, volumes []*api.Volume) bool {
+	// A pod that is being deleted is stopping already, so it is worth waiting for.
 	if pod.Spec.App == "" || pod.Spec.Ordinal != nil || pod.Meta.IsDeleting() {
 		return false
 	}
 
+	// A host directory ties a pod to its node, unless the app spreads its pods. Those are interchangeable, and can be
+	// replaced elsewhere: see api.AppSpec.StaysWithHost.
 	if at := api.Deref(pod.Spec.Placement); pod.Spec.WritesHost() != "" && at.Spread == "" && at.OnePer == "" {
 		return true
 	}
 
+	// A count of 0 replicas leaves out the volumes of ordinals, which only stateful pods have.
 	names := pod.Spec.VolumeNames(0)
 
 	return slices.ContainsFunc(volumes, func(v *api.Volume) bool {
@@ -471,6 +477,7 @@ func (r *reboot) checkRebooted(ctx context.Context) (string, error) {
 		return describeUnready(node), nil
 	}
 
+	// Cancelling the drain stops the reboot only until the request is sent. After that, the machine may go down anyway.
 	if node.Spec.Drain == nil && !r.task.mayHaveSent {
 		return "", fmt.Errorf("the drain was cancelled by %s", node.Meta.WrittenBy)
 	}

@@ -82,6 +82,7 @@ func (u *upgrade) run(ctx context.Context) error {
 		return err
 	}
 
+	// The plan has text that machines have reported, which must not control the terminal.
 	out := output.EscapeControls(u.Out)
 	fmt.Fprint(out, p)
 
@@ -93,6 +94,7 @@ func (u *upgrade) run(ctx context.Context) error {
 		return err
 	}
 
+	// This run resumes an earlier one, which may have stopped because the version broke the node it upgraded last.
 	if p.lastNode != "" {
 		if err := u.awaitLastNode(ctx, p.lastNode); err != nil {
 			return u.explainStop(ctx, nodeNamed(p.lastNode), len(p.steps), err)
@@ -167,7 +169,7 @@ func listMachines(s state) (machines []machine) {
 	return machines
 }
 
-// fetchStatuses returns state.Maintenance.
+// fetchStatuses returns the maintenance status of each machine that answers, by machine.String.
 func (u *upgrade) fetchStatuses(ctx context.Context, machines []machine) (map[string]api.MaintenanceStatus, error) {
 	const parallel = 16
 
@@ -238,6 +240,7 @@ func (u *upgrade) awaitLastNode(ctx context.Context, name string) error {
 	fmt.Fprintf(u.Err, "checking %s, which was upgraded last; to go on without it, use --skip %s\n",
 		nodeNamed(name), name)
 
+	// Await polls until the function returns "". Any other text says what it still waits for.
 	return u.Await(ctx, func(ctx context.Context) (string, error) {
 		node, err := client.Of(u.client, api.Nodes).Get(ctx, "", name)
 		if err != nil {

@@ -127,6 +127,7 @@ func (c commands) backUpVolume(ctx context.Context, cl *client.Client, args []st
 	fmt.Fprintf(output.EscapeControls(c.Out), "%s has the backup %s: %d MiB were new, and writes waited for %s\n",
 		v.Ref(), run.Snapshot, run.AddedBytes>>20, time.Duration(run.FrozenMillis)*time.Millisecond)
 
+	// checkBackup has ruled out a failed backup, so a reason can only be about the cleanup after it.
 	if run.Reason != "" {
 		fmt.Fprintln(output.EscapeControls(c.Err), "Old backups were not removed: "+run.Message)
 	}
@@ -175,6 +176,7 @@ func (c commands) listBackups(ctx context.Context, cl *client.Client, args []str
 
 	st := v.Status.Backup
 	if !v.Effective.Backup.IsEnabled() && len(st.Kept) == 0 {
+		// checkCanBackUp always fails here, with the advice on how to enable backups.
 		return checkCanBackUp(v)
 	}
 
@@ -349,6 +351,7 @@ func (c commands) startRestore(
 		return nil, err
 	}
 
+	// The default is the node of the source, but not for a lost volume, whose node may be dead or deleted.
 	if source.Status.Phase == api.VolumeBound {
 		request.Node = cmp.Or(request.Node, source.Status.Node)
 	}
@@ -388,6 +391,7 @@ func listOtherMembers(volume string, apps []*api.App, pods []*api.Pod) (names []
 	}
 
 	for _, pod := range pods {
+		// VolumeIDs has the volumes that a pod mounts. A pod with this one gets the restored data, and is left out.
 		isMember := pod.Spec.Ordinal != nil && isOwner[api.Deref(pod.Meta.Owner).Name]
 		if isMember && pod.Status.Phase == api.PhaseRunning && pod.Spec.VolumeIDs[volume] == "" {
 			names = append(names, pod.Meta.Name)

@@ -111,7 +111,8 @@ func findUnreported(nodes []*api.Node, volumes []*api.Volume) string {
 	return ""
 }
 
-// checkIsBeyondRecovery returns an error if a lost volume may get back data that is newer than its backups.
+// checkIsBeyondRecovery returns an error if a lost volume may get back data that is newer than its backups. That
+// includes a twin: data with the volume's name that a node has on its disk, and that belongs to no volume.
 func checkIsBeyondRecovery(v *api.Volume, nodes []*api.Node) error {
 	gone := []api.Reason{api.ReasonDataMissing, api.ReasonDataUnclaimed, api.ReasonNodeDeleted}
 	if !slices.Contains(gone, v.Status.Reason) || len(volumehold.FindTwins(v, nodes)) > 0 {

@@ -30,6 +30,7 @@ type appCommand struct {
 type appAction func(*appCommand, context.Context) error
 
 // newAppCommand returns a command that reads an app and calls run for it.
+// The command takes up to two arguments, because the app can also be written as "app NAME".
 func (c commands) newAppCommand(use, short string, run appAction) *cobra.Command {
 	return &cobra.Command{
 		Use:               use + " <app>",
@@ -147,8 +148,10 @@ func (a *appCommand) newProgressPrinter() func(follow.RolloutState) {
 func formatRolloutWait(s follow.RolloutState) string {
 	switch app := s.App; {
 	case s.Outcome == follow.Done:
+		// After the rollout is done, the follower still waits until the new pods get requests.
 		return "the nodes to route to the pods of " + app.Ref().String()
 	case s.Rollout == nil && len(app.Status.HeldSecrets) > 0:
+		// HeldSecrets have new versions that the app does not get yet.
 		return fmt.Sprintf("%s, which %s", app.Ref(), app.Status.HeldSecrets[0].Describe())
 	case s.Rollout == nil:
 		return cli.LeadingServer + " to start the rollout of " + app.Ref().String()
@@ -176,6 +179,7 @@ func (a *appCommand) reportResult(end follow.RolloutState) error {
 			fmt.Fprintf(warnings, "%s: %s\n", app.Ref(), missing.Message)
 		}
 
+		// With these outcomes, Err is only the warning behind NeedsAttention.
 		if end.Err != nil {
 			fmt.Fprintf(warnings, "%s: %v\n", app.Ref(), end.Err)
 		}

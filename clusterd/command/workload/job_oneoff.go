@@ -111,7 +111,7 @@ func (c commands) runOneOff(ctx context.Context, cl *client.Client, object strin
 
 // isRedirected reports whether the input is a pipe or a file.
 func isRedirected(in io.Reader) bool {
-	file, _ := in.(*os.File)
+	file, _ := in.(*os.File) // Stat of a nil file returns an error
 	info, err := file.Stat()
 
 	return err == nil && (info.Mode().IsRegular() || info.Mode().Type() == os.ModeNamedPipe)
@@ -142,6 +142,7 @@ func (c commands) createOneOff(
 
 	notes := output.EscapeControls(c.Err)
 
+	// The pod has both only if the server has kept the command of a job, and made the user's command its arguments.
 	if len(pod.Spec.Command) > 0 && len(pod.Spec.Args) > 0 {
 		fmt.Fprintf(notes, "Note: these are arguments for the job's command, %s. "+
 			"To run another program, add --no-entrypoint.\n", pod.Spec.Command[0])
@@ -257,6 +258,7 @@ func (c commands) attach(ctx context.Context, cl *client.Client, pod *api.Pod, o
 		return fmt.Errorf("%w; the command does not continue: use --detach for one that must", err)
 	}
 
+	// The exit code does not show that the pod was deleted under the command. This lookup only adds that explanation.
 	now, getErr := client.Of(cl, api.Pods).Get(ctx, pod.Meta.Namespace, pod.Meta.Name)
 	if getErr == nil && now.Meta.IsDeleting() {
 		fmt.Fprintf(c.Err, "Error: pod/%s was stopped before the command had ended\n", pod.Meta.Name)

@@ -158,6 +158,7 @@ func (a *appCommand) abort(ctx context.Context) error {
 	now := api.Deref(written.Status.RolloutOfNumber(rollout.Number))
 	isCurrent := now.Phase == api.RolloutInProgress && written.Meta.Generation <= now.Generation
 
+	// A rollout that has ended by an abort is what the user asked for.
 	if !isCurrent && api.Deref(now.Cause).Reason != api.ReasonAborted {
 		return fmt.Errorf(
 			"%s: the rollout of generation %d ended before the abort; to see how: clusterd rollout history app/%s",
@@ -268,7 +269,7 @@ func (a *appCommand) restore(ctx context.Context, earlier api.Rollout) error {
 
 // keepReplicas returns an earlier spec with the number of pods or the autoscaling of the
 // current one: these are rarely the reason for an undo. It returns the spec unchanged if
-// either app runs a pod on each node.
+// either spec has per_node, because the nodes then decide the number of pods.
 func keepReplicas(earlier, current json.RawMessage) json.RawMessage {
 	var spec, currentSpec map[string]json.RawMessage
 	if json.Unmarshal(earlier, &spec) != nil || json.Unmarshal(current, &currentSpec) != nil {

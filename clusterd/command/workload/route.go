@@ -53,6 +53,8 @@ still apply. If the route has its certificate, ask the authority whether to rene
 				return err
 			}
 
+			// The intent holds the requests of users to the controller. It is replaced as a whole, so the copy keeps a
+			// pending reissue.
 			intent := route.Status.Intent
 			intent.Retry = api.Now()
 			if err := putRouteIntent(ctx, cl, route, intent); err != nil {

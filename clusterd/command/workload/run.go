@@ -149,6 +149,7 @@ func (o runOptions) build(namespace, image string, args []string) (*api.App, *ap
 		return nil, nil, fmt.Errorf("--port: %w", err)
 	}
 
+	// A port needs a name, so the only one is named after its protocol. The default, tcp, stays out of the service.
 	app.Spec.Ports = map[string]api.Port{protocol: port}
 	servicePort := api.ServicePort{Port: number}
 	if protocol != "tcp" {
@@ -193,6 +194,7 @@ func (c commands) runNewApp(ctx context.Context, cl *client.Client, app *api.App
 
 	a := &appCommand{Env: c.Env, client: cl, app: created, result: c.Err}
 	if err := a.followGeneration(ctx, created); err != nil {
+		// The hint is for a failed rollout, not for a user who has interrupted the wait.
 		if ctx.Err() == nil {
 			err = fmt.Errorf("%w\n%s still exists. To remove it: %s",
 				err, created.Ref(), formatRemoval(svc, app, suffix))

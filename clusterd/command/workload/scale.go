@@ -45,6 +45,7 @@ func (a *appCommand) scale(ctx context.Context, replicas int) error {
 			a.app.Ref())
 	}
 
+	// The spec stays raw JSON, so that it keeps the fields that this version of the CLI does not know.
 	return a.replaceSpec(ctx, func(spec json.RawMessage) (json.RawMessage, error) {
 		fields := map[string]json.RawMessage{}
 		if err := json.Unmarshal(spec, &fields); err != nil {

@@ -152,6 +152,7 @@ func (a *appCommand) followVersion(ctx context.Context, follower *follow.Followe
 	}
 
 	// No rollout starts for a version that lacks a needed key, so there is none to wait for.
+	// The keys of a version that is no longer current are unknown, so that case is left to follow.Version.
 	for _, use := range a.app.Effective.FollowedUses(of) {
 		if isCurrent && !version.Satisfies(use) {
 			fmt.Fprintf(a.Err, "%s: does not get this version, because %s needs key %s, which is missing or not text\n",

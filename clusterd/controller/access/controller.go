@@ -63,6 +63,7 @@ func NewLoop() reconcile.Loop {
 				return reconcile.If(o.Spec.Access != nil, o.Ref())
 			}),
 			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, p *api.Pod) []api.Ref {
+				// Without rules there are no groups to update. But a restricted pod still waits to be listed.
 				if !p.Spec.Restricted && !hasRules(snap) {
 					return nil
 				}
@@ -94,6 +95,7 @@ func listAllOwners(snap *reconcile.Snapshot) (owners []api.Ref) {
 }
 
 // listOwnersOfPolicy returns the owners of the groups that have the defaults or the upper bound of a namespace.
+// It is also called with the previous version of the namespace, so the removal of either is not missed.
 func listOwnersOfPolicy(snap *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
 	return append(reconcile.If(netpolicy.DefaultsOf(ns.Effective) != nil, ns.Ref()), listBounded(snap, ns)...)
 }
@@ -177,6 +179,7 @@ func listPods(snap *reconcile.Snapshot, ref api.Ref) []*api.Pod {
 		return append(reconcile.By(snap, api.Pods, "job", ref.Namespace, ref.Name), oneOff...)
 	}
 
+	// The owner is a pod without an app or job, or a namespace. For a namespace, this finds nothing.
 	if pod := reconcile.Get(snap, api.Pods, ref.Namespace, ref.Name); pod != nil {
 		return []*api.Pod{pod}
 	}

@@ -150,6 +150,7 @@ func takeMembers(wanted map[string]bool, had []string, isListed map[string]bool)
 		}
 	}
 
+	// A full group takes no more members, so the remaining ones need not be sorted.
 	if len(members) >= api.MaxEndpoints {
 		return members
 	}

@@ -38,12 +38,15 @@ func NewLoop() reconcile.Loop {
 				return planIf(!ns.Status.PassiveSince.IsZero())
 			}),
 			workload.OnNodes(func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {
+				// A node can hold addresses only in the networks of its Ethernet links, which Networks lists.
 				return planIf(len(n.Status.Networks) > 0)
 			}),
 			reconcile.On(api.Services, func(_ *reconcile.Snapshot, s *api.Service) []api.Ref {
 				return planIf(hasRequest(s))
 			}),
 			reconcile.On(api.EndpointSlices, func(snap *reconcile.Snapshot, e *api.Endpoints) []api.Ref {
+				// Endpoints matter only with keep_client_address, whose address prefers the nodes that have the
+				// service's pods.
 				s := reconcile.Get(snap, api.Services, e.Meta.Namespace, e.Spec.Service)
 				return planIf(s != nil && hasRequest(s) && api.Deref(s.Effective.KeepClientAddress))
 			}),

@@ -118,7 +118,7 @@ func (p *planner) computeStatus(r request) api.ExternalStatus {
 
 	isMissing := func(a netip.Addr) bool { return !slices.Contains(holder.Status.ExternalAddresses, a.String()) }
 	switch {
-	case fit <= gone:
+	case fit <= gone: // includes a nil holder, so the cases below have one
 		nodes := "node"
 		if r.network != nil {
 			nodes = "edge node"

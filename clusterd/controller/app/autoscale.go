@@ -161,6 +161,7 @@ func estimateForRequests(target, current int, l load) int {
 // are more pods, so each increase would cause the next. They do count for a decrease, because they take a share of
 // the load. While pods start or the usage of some is unknown, it never returns less than the current number.
 func estimateForResources(s api.Scale, current int, l load) int {
+	// Canaries are left out of an increase, or one busy canary would make an idle app grow.
 	stable := slices.DeleteFunc(slices.Clone(l.ready), func(pod podUsage) bool { return pod.isCanary })
 	if required := countForUsage(s, stable, min(len(stable), current)); required > current {
 		return required
@@ -210,6 +211,8 @@ func countRequired(target *int, used, requested int64, known, ready int) int {
 	}
 
 	required := int(math.Ceil(float64(known)*ratio - 1e-9)) // a rounding error must not add a pod
+
+	// Below the target no pods are added for unknown usage: estimateForResources never scales down while there is any.
 	if ratio > 1 {
 		required += ready - known // assume that the other pods are at the target
 	}

@@ -35,6 +35,8 @@ func (p *planner) promoteCanary() {
 
 	// A request names its rollout, so that it cannot promote the next one too.
 	if p.Status.Intent.Promote != ro.Number {
+		// Without auto_promote, only a user promotes. awaitsRequests means that the HTTP requests to the new pods do
+		// not yet show whether the revision is worse than the stable one.
 		delay := p.update.AutoPromote.D()
 		if delay <= 0 || ro.HeldSince.IsZero() || !p.isCanaryHealthy() || p.awaitsRequests {
 			return
@@ -86,9 +88,9 @@ func (p *planner) holdCanary() {
 	ro := p.rollout
 	switch isHealthy := p.isCanaryHealthy(); {
 	case isHealthy && ro.HeldSince.IsZero() && !p.awaitsRequests:
-		// terraform apply succeeds with the hold, so that must not begin while the requests are suspicious.
+		// The hold makes terraform apply succeed, so it must not begin while HTTP errors may still fail the rollout.
 		ro.HeldSince = p.now
-		p.requeue(p.update.AutoPromote.D())
+		p.requeue(p.update.AutoPromote.D()) // does nothing without auto_promote
 		p.addEvent(api.ReasonCanaryHeld, "%s", p.describeCanary())
 	case !isHealthy && !ro.HeldSince.IsZero():
 		ro.HeldSince = time.Time{}

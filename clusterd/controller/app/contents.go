@@ -113,6 +113,8 @@ func restoreContents(
 		switch current := snap.Find(ref).(type) {
 		case *api.Secret:
 			status.UsedBy = current.Status.UsedBy
+
+			// The values of a secret cannot be read. The API server restores them from the version that Hash names.
 			spec := api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}
 			secret := &api.Secret{Meta: current.Meta, Spec: spec, Status: status}
 			writes = append(writes, batch.Put(api.Secrets, secret), batch.PutStatus(api.Secrets, secret))

@@ -143,6 +143,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	if app == nil {
 		c.roomFreedAt.Delete(r.Ref)
 
+		// The plan for a deleted app removes the pods that it has left.
 		return 0, c.apply(ctx, r, nil, ComputePlan(nil, workload.State{Pods: pods}), nil)
 	}
 
@@ -207,7 +208,7 @@ func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Ti
 	if slices.ContainsFunc(pods, isStopping) {
 		c.roomFreedAt.Store(ref, time.Time{})
 	} else {
-		c.roomFreedAt.CompareAndSwap(ref, time.Time{}, now)
+		c.roomFreedAt.CompareAndSwap(ref, time.Time{}, now) // only right after pods were stopping
 	}
 
 	stored, _ := c.roomFreedAt.Load(ref)
@@ -253,6 +254,7 @@ func hasAttachment(snap *reconcile.Snapshot, node, driver string) bool {
 // requireNodes returns the preconditions that the nodes on which a plan relies are unchanged: drained and tainted
 // nodes, and dead ones that may still run a pod. Their state lets the plan create or stop more pods than usual.
 func requireNodes(snap *reconcile.Snapshot, s workload.State, p Plan) []api.BatchPrecondition {
+	// A plan that neither creates nor stops pods does no harm if a node has changed.
 	if len(p.Create)+len(p.Stop) == 0 {
 		return nil
 	}
@@ -297,6 +299,7 @@ func (c *controller) apply(
 	preconditions = append(preconditions, unchanged...)
 	unfit, confirmNodes := c.assignNodes(app, &p)
 
+	// Not all new pods fit the nodes. Release their reservations, and let the caller plan again with a smaller surge.
 	if surge, isSmaller := p.shrinkSurge(len(p.Create) - unfit); isSmaller {
 		confirmNodes(false)
 		return noRoomError{surge}
@@ -304,7 +307,7 @@ func (c *controller) apply(
 
 	writes := append(p.Writes(r.Ref, app), restores...)
 	if len(writes) == 0 {
-		return nil
+		return nil // no pod is created, so there is nothing to confirm
 	}
 
 	r.LogPlan(p)
@@ -342,6 +345,7 @@ func (c *controller) assignNodes(app *api.App, p *Plan) (unfit int, done func(cr
 		return 0, func(bool) {}
 	}
 
+	// The scheduler reserves room by UID, so the pods need theirs before the API has created them.
 	for _, pod := range p.Create {
 		pod.Meta.UID = api.NewUID()
 	}

@@ -65,6 +65,7 @@ func (m *demandMonitor) newLoop() reconcile.Loop {
 }
 
 func (m *demandMonitor) measure(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	// Changes of apps trigger this loop too, and must not cause additional requests to the edges.
 	if left := demandInterval - time.Since(m.answeredAt); left > 0 {
 		return left, nil
 	}

@@ -9,6 +9,7 @@ import (
 )
 
 // evictions has the running pods that have to leave their nodes.
+// An eviction is forced (IsForced) if a drain or a taint empties the node. Any other only moves the pod.
 type evictions map[*api.Pod]workload.Eviction
 
 // findEvictions returns the pods that have to leave their nodes. It omits those that a stateful app needs for its
@@ -18,7 +19,7 @@ func findEvictions(app *api.App, pods []*api.Pod, s workload.State) (found evict
 	found = evictions{}
 	for _, pod := range pods {
 		e, isEvicted := s.EvictionOf(pod)
-		if !isEvicted || s.StaysForMove(pod) {
+		if !isEvicted || s.StaysForMove(pod) { // a pod whose volumes move to another node is stopped by that move
 			continue
 		}
 
@@ -93,6 +94,8 @@ func (p *planner) stopOverdue(pods []*api.Pod) (others []*api.Pod) {
 			others = append(others, pod)
 		default:
 			p.stopPod(pod, eviction.Reason, eviction.Message+", and the deadline has passed")
+
+			// Later steps of this plan must know that the pod is about to make room, or they would stop another one.
 			p.pods.stopping = append(slices.Clone(p.pods.stopping), pod)
 		}
 	}

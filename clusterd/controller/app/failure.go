@@ -48,7 +48,8 @@ func (p *planner) findFailure() *api.Cause {
 	}
 
 	// Without a fatal cause, a failure may be chance, so it takes several. All pods that have just ended add only one
-	// to the count, as in removeEndedPods, because a single accident may have ended them all.
+	// to the count, as in removeEndedPods, because a single accident may have ended them all. A pod is tolerated if it
+	// has crashed within initial_grace_period, as a program may until its database answers.
 	failed := workload.Filter(p.pods.ended, func(pod *api.Pod) bool { return p.isFailure(pod) && !p.isTolerated(pod) })
 	if n := p.Status.Failures + 1; len(failed) > 0 && n >= max(minFailures, budget+1) {
 		pod := failed[0]
@@ -75,6 +76,9 @@ func (p *planner) startInitialGrace() {
 	for _, pod := range slices.Concat(p.pods.current, p.pods.ended) {
 		if at := findCrash(pod); !at.IsZero() && p.isFailure(pod) {
 			ro.CrashedAt = at
+
+			// The deadline of the rollout starts again, too, so that the time before the crash does not cut the period
+			// short.
 			ro.ProgressAt = p.now
 
 			return

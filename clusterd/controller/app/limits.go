@@ -57,11 +57,14 @@ func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s
 
 	l.usesWaves = update.Strategy == api.StrategyRolling
 
+	// s.MaxSurge is set if the nodes or the quota had no room for the whole surge of the previous plan.
 	l.surge = update.Surge.Of(desired)
 	if s.MaxSurge > 0 {
 		l.surge = min(l.surge, s.MaxSurge)
 	}
 
+	// An eviction should not cause an outage, so the only pod counts as needed even if minAvailable is 0. A surge does
+	// not help a pod that must stop first, for example because it writes to a local volume.
 	needsAllPods := desired == 1 || l.minAvailable >= desired
 	if needsAllPods && len(evicted) > 0 && !evicted.mustStopFirst() {
 		l.surge = max(l.surge, 1) // otherwise the evicted pods could never be replaced
@@ -86,6 +89,8 @@ func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s
 // chooseHealthLimits returns how long pods must be ready, before a proof shortens that.
 func chooseHealthLimits(app *api.App, r revisions, pods podSets) healthLimits {
 	healthyFor := api.Deref(app.Effective.Update).HealthyFor.D()
+
+	// A stateful pod can be outdated although it has the target revision, for example if its ordinal is surplus.
 	replacesReady := slices.ContainsFunc(pods.outdated, func(pod *api.Pod) bool {
 		return pod.Status.Ready && pod.Spec.Revision != r.target.name
 	})

@@ -18,6 +18,9 @@ import (
 func (p *planner) describeStatus() (reason api.Reason, message string) {
 	st := p.Status
 	ro := p.rollout
+
+	// The plan that starts a rollback shows the cause of the failed rollout, which is first in the history. Later plans
+	// show the progress of the rollback.
 	hasJustRolledBack := ro.IsRollback() && ro.StartedAt.Equal(p.now)
 	hasFailed := ro.Phase == api.RolloutFailed || ro.Phase == api.RolloutPaused
 
@@ -56,6 +59,8 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 // describeQuotaWait returns the end of a message if pods of the last healthy revision lack quota, or "".
 func (p *planner) describeQuotaWait() string {
 	refusal := p.Status.Refused
+
+	// If the quota has also failed the rollout, the message says so already.
 	if api.Deref(refusal).Reason != api.ReasonQuota || api.Deref(p.rollout.Cause).Reason == api.ReasonQuota {
 		return ""
 	}
@@ -116,7 +121,7 @@ func (p *planner) describeWaveWait() string {
 	isStopping := len(p.pods.stopping)+len(p.Stop) > 0
 
 	switch {
-	case p.state.MaxSurge > 0:
+	case p.state.MaxSurge > 0: // set only if the previous plan had no room for the full surge
 		return fmt.Sprintf("; quota or nodes limit the surge to %d", p.surge)
 	case lacksPods && isStopping && len(p.Create) == 0 && p.countFreeSlots() == 0:
 		return fmt.Sprintf("; waits for old pods to end, because the surge is %d", p.surge)

@@ -92,6 +92,8 @@ func isOnDeadNode(pod *api.Pod, s workload.State) bool {
 // healthy, or nil. Dead nodes do not hold up a rollout, so a revision that crashes its node would reach one after
 // another.
 func (p *planner) findNodeCrash(budget int) *api.Cause {
+	// healthyFor is 0 if an earlier rollout has proved the revision. Without outdated pods, failing the rollout would
+	// save no working pod from the revision.
 	isUnproved := p.healthyFor > 0 && p.rollout.Healthy == 0
 	if !isUnproved || len(p.pods.outdated) == 0 {
 		return nil
@@ -216,7 +218,8 @@ func (p *perNode) selectPods() map[string]*api.Pod {
 
 func (p *perNode) stopUnneeded() { p.stopEvicted(p.pods.current) }
 
-// stopEvicted stops those of the pods whose nodes have to be emptied.
+// stopEvicted stops those of the pods whose nodes have to be emptied. A pod stays if the app still needs one on its
+// node, for example because a new revision tolerates the taint.
 func (p *perNode) stopEvicted(pods []*api.Pod) {
 	for _, pod := range pods {
 		if eviction := p.evictions[pod]; eviction.IsForced && !slices.Contains(p.goal.nodes, nodeOf(pod)) {
@@ -230,6 +233,7 @@ func (p *perNode) stopEvicted(pods []*api.Pod) {
 func (p *perNode) fillGaps(rev revision) {
 	p.stopEvicted(p.pods.running())
 
+	// A pod occupies its node even while it stops, until a plan removes it for good by adding it to p.Finalize.
 	hasPod := map[string]bool{}
 	for _, pod := range p.pods.all {
 		hasPod[nodeOf(pod)] = hasPod[nodeOf(pod)] || !slices.Contains(p.Finalize, pod)

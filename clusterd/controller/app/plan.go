@@ -132,6 +132,7 @@ func writeStatus(b *strings.Builder, st api.AppStatus) {
 	}
 
 	for i, r := range append([]api.Rollout{st.Rollout}, st.History...) {
+		// Generation 0 means that the app has had no rollout yet.
 		if r.Generation == 0 {
 			continue
 		}

@@ -64,9 +64,11 @@ func chooseGoal(app *api.App, s workload.State) goal {
 		nodes = selectNodes(app, s)
 		wanted = len(nodes)
 	} else if scale := app.Effective.Scale; scale != nil {
+		// s.Scaled is the autoscaler's number of replicas. While it has none, the app keeps its previous number.
 		wanted = min(max(cmp.Or(s.Scaled, app.Status.Desired), scale.MinAwake()), scale.Max)
 	}
 
+	// chooseRollout returns an event only for a new rollout.
 	status, events := chooseRollout(app, wanted, s)
 	startsRollout := len(events) > 0
 	status.Rollout.HostNodes = findHostNodes(status.Rollout, app, s)
@@ -139,6 +141,8 @@ type planner struct {
 // planPods returns the plan with the pods to create, stop and remove.
 func (p *planner) planPods() Plan {
 	p.allowedSurge = p.surge
+
+	// MaxSurge is set if nodes or quota had no room for the whole surge of the previous plan.
 	if p.state.MaxSurge > 0 {
 		p.requeue(batch.RefusalRetry) // room may become free without a change of the app's pods
 	}
@@ -265,6 +269,7 @@ func planDeletion(app *api.App, s workload.State) (p Plan) {
 		return p
 	}
 
+	// A last change of deletion_protection must still reach the volumes. The nil says that no others are planned.
 	p.Volumes = withVolumeProtection(nil, app, s)
 
 	p.Status = app.Status

@@ -50,6 +50,7 @@ func (p *planner) maintainPods() {
 
 	var removable []*api.Pod
 	for _, pod := range p.pods.ended {
+		// A pod that was lost with its node, or deleted on purpose, says nothing about why the rollout failed.
 		showsCause := pod.Status.Phase != api.PhaseLost && !pod.Meta.IsDeleting()
 		if left := maxBackoff - p.now.Sub(pod.Status.EndedAt); left > 0 && showsCause {
 			p.requeue(left)
@@ -72,6 +73,8 @@ func (p *planner) countRolledBackSurplus() int {
 
 	p.requeueUntilHealthy(p.pods.running())
 
+	// Until a pod of the rollback is healthy, the others stay even if they are too many. An app that is scaled to zero
+	// has no such pod to wait for.
 	recovered := p.countHealthy(p.pods.current)
 	if recovered == 0 && p.desired > 0 {
 		return 0
@@ -93,10 +96,14 @@ func (p *planner) removeEndedPods(ended []*api.Pod) {
 		}
 
 		p.Finalize = append(p.Finalize, pod)
+
+		// A deleted pod was stopped on purpose. If replaceFatalPod stopped it, its failure is counted already.
 		if pod.Meta.IsDeleting() {
 			continue
 		}
 
+		// Every failure adds to the backoff. Only a pod that can never run as declared (Status.Fatal) also counts
+		// against the failure_budget of the rollout.
 		hasFailure = hasFailure || p.isFailure(pod)
 		if pod.Status.Fatal != nil && p.isRolloutFailure(pod) {
 			p.rollout.Failed++
@@ -119,6 +126,7 @@ func (p *planner) removeEndedPods(ended []*api.Pod) {
 func (p *planner) replaceFatalPod() {
 	isRollingOut := p.rollout.Phase == api.RolloutInProgress
 	isReplaceable := func(pod *api.Pod) bool {
+		// Crashes within initial_grace_period are tolerated, because the program may still wait for a dependency.
 		if !cannotRun(pod) || p.isTolerated(pod) {
 			return false
 		}
@@ -180,6 +188,7 @@ func (p *planner) createPod(rev revision, node string) {
 		return // it could not start
 	}
 
+	// Replicas that share data on their host must wait until the first one has chosen the node for all.
 	if p.awaitsHostNode(rev) {
 		return
 	}
@@ -191,6 +200,7 @@ func (p *planner) createPod(rev revision, node string) {
 		return
 	}
 
+	// Only stateful apps have a host node for each ordinal. The pods created here share that of ordinal 0.
 	p.Create = append(p.Create, &api.Pod{
 		Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: p.app.Meta.Labels, Owner: &ref},
 		Spec: api.PodSpec{

@@ -168,6 +168,8 @@ func (p *replicated) sortOutdated(parallel int) []*api.Pod {
 func (p *replicated) mayRecover(pod *api.Pod, g podGroup) bool {
 	_, isEvicted := p.evictions[pod]
 	isProven := p.isStable(pod) && pod.Status.Fatal == nil && pod.Status.Phase == api.PhaseRunning
+
+	// If the API refuses new pods or they fit no node, this pod may hold the quota or the resources that they need.
 	isInTheWay := p.Status.Refused != nil || slices.ContainsFunc(g.current, workload.IsUnschedulable)
 
 	return p.Status.Ready == 0 && isProven && !isEvicted && !isInTheWay
@@ -206,6 +208,7 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 		p.requeue(recheck)
 
 		if lacksRoom {
+			// Missing pods use up a part of g.parallel, as in updateGroup.
 			early = g.parallel - max(0, g.desired-len(g.current)-len(g.replaced))
 			p.recreateToBorrow(g)
 		}
@@ -254,6 +257,7 @@ func (p *replicated) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Du
 func (p *replicated) fillGaps(rev revision) {
 	p.fillReplicas(rev)
 
+	// The pods of a failed rollback may recover later. No rollout is in progress then to stop those that they replace.
 	for _, pod := range workload.Ready(p.sortOutdated(p.maxParallel))[:p.countRolledBackSurplus()] {
 		p.stopPod(pod, oldRevision, "old revision")
 	}

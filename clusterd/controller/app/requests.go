@@ -67,7 +67,7 @@ type requestMonitor struct {
 
 // newLoop returns the loop that asks the edges while an app behind a route rolls out.
 func (m *requestMonitor) newLoop() reconcile.Loop {
-	all := api.Apps.Ref("", "")
+	all := api.Apps.Ref("", "") // the loop's only key, which stands for all apps
 	ifAnyIsJudged := func(snap *reconcile.Snapshot, _ api.Any) []api.Ref {
 		return reconcile.If(!judgedApps.IsEmpty(snap), all)
 	}
@@ -165,6 +165,8 @@ func judgeRollout(snap *reconcile.Snapshot, app *api.App, responses []api.Respon
 		Level:   comparison.Level,
 	}
 
+	// A new pod refuses connections. The rollout must wait long enough to see whether it listens within its grace
+	// period.
 	if comparison.Basis == verdict.Refusing {
 		v.Wait = time.Duration(ro.MaxRefusingSeconds)*time.Second + listenMargin
 	}
@@ -249,6 +251,7 @@ func describeComparison(c verdict.Comparison, ro verdict.Rollout, pods []*api.Po
 		cause.Message = fmt.Sprintf("%d of %d requests to the restarted pods failed again (%s)",
 			c.New.Failed, c.New.Requests, c.Example)
 	case verdict.Hanging:
+		// Edges round HangingSeconds up, so only one second less has certainly passed.
 		cause.Message = fmt.Sprintf("the new pods have answered no request for %d seconds and have %d open ones, "+
 			"while the others answer", c.Silence.HangingSeconds-1, c.Silence.Hanging)
 	case verdict.Refusing:
@@ -312,6 +315,8 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	// A new leader has no verdict yet, and waits up to catchUp for one. The new pods may have failed all requests while
 	// the cluster had no leader.
 	catchUp := p.state.CatchUpLeft(ro.StartedAt)
+
+	// While the verdict is pending, a suspicion that the previous leader has recorded still holds.
 	isSuspicious := v.Level == verdict.Suspicious || (v.IsPending && !ro.SuspectSince.IsZero())
 
 	switch {
@@ -326,7 +331,7 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	case isSuspicious && ro.SuspectSince.IsZero() && ro.Suspicions < maxSuspicions:
 		ro.SuspectSince = p.now
 		ro.Suspicions++
-	case ro.SuspectSince.IsZero():
+	case ro.SuspectSince.IsZero(): // nothing is suspicious, or the rollout has used up its maxSuspicions
 		return nil, false
 	}
 
@@ -340,7 +345,7 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	case p.now.Before(end):
 		p.requeue(end.Sub(p.now))
 		return nil, true
-	default:
+	default: // the wait has expired; SuspectSince stays, so that the same suspicion starts no other one
 		ro.ProgressAt = workload.SelectLatest(ro.ProgressAt, end)
 	}
 

@@ -92,6 +92,8 @@ func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisio
 
 // awaitsPromotion reports whether the rollout would be limited to a canary now, if the app has one.
 func (r revisions) awaitsPromotion() bool {
+	// A canary tries a new revision beside a healthy one. A first rollout has no healthy one, and a resize or a
+	// rollback has nothing new to try.
 	replacesHealthy := r.healthy.name != "" && !r.isResize && !r.rollout.IsRollback()
 	return replacesHealthy && r.rollout.Phase == api.RolloutInProgress && !r.rollout.Promoted
 }
@@ -124,6 +126,7 @@ func (r revisions) isTolerated(pod *api.Pod) bool {
 		return false
 	}
 
+	// The period counts from CrashedAt, when the first pod of the rollout was in a crash loop.
 	return exitedAt.Sub(r.rollout.CrashedAt) < r.initialGrace
 }
 

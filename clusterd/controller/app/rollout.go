@@ -42,9 +42,13 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	st.ObservedGeneration = generation
 
 	resolved := s.ResolveContents(spec.PodTemplate)
+
+	// Outdated is also a deleted config, secret or key, but one of which pods can still use an earlier version.
 	st.Missing = cmp.Or(resolved.Missing, resolved.Outdated)
 	st.HeldSecrets = nil
 
+	// The new version of a secret is held back until a job or stateful app, such as the database that has to accept a
+	// new password, has run with it (decision 6).
 	for _, held := range s.HeldSecrets {
 		if resolved.Contents[held.ContentName()] != held.Version { // an app that needs a new key cannot wait
 			st.HeldSecrets = append(st.HeldSecrets, held)
@@ -244,6 +248,7 @@ func (p *planner) continueRollout() {
 		return
 	}
 
+	// HeldSince is set while a healthy canary waits to be promoted or aborted.
 	if !ro.HeldSince.IsZero() || p.awaitsRequests {
 		return // the canary has no deadline, and the wait for requests has its own
 	}

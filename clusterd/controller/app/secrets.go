@@ -21,7 +21,8 @@ func listAppsAwaitingJob(snap *reconcile.Snapshot, job *api.Job) []api.Ref {
 	return reconcile.ListRefs(api.Apps, appsWithHeldSecrets.List(snap, job.Meta.Namespace)...)
 }
 
-// listAppsAwaitingApp returns the apps whose secrets a change of an app may release.
+// listAppsAwaitingApp returns the apps whose secrets a change of an app may release. Only a stateful app can be an
+// installer, so no app waits for any other.
 func listAppsAwaitingApp(snap *reconcile.Snapshot, app *api.App) []api.Ref {
 	if app.Effective.Stateful == nil {
 		return nil
@@ -35,6 +36,7 @@ func observeContents(snap *reconcile.Snapshot, app *api.App) (source api.Content
 	current := app.Status.Rollout.Contents
 	used := app.Effective.UsedContents()
 
+	// The versions of earlier rollouts are fallbacks for a declared version that is missing or cannot be used.
 	source = workload.NewContentSource(snap, app.Meta.Namespace)
 	source.Used = app.Status.ListRolloutContents()
 
@@ -135,6 +137,8 @@ func findInstaller(snap *reconcile.Snapshot, namespace, of, key, version string)
 			progress = namesOtherVersion
 		}
 
+		// Of installers with equal progress, the first by name wins, so that the app's status always names the same
+		// one.
 		order := cmp.Or(cmp.Compare(progress, furthest.progress), cmp.Compare(furthest.name, name))
 		if furthest.name == "" || order > 0 {
 			furthest = installer{name: name, progress: progress}

@@ -50,7 +50,7 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 			step.silentEdge = demand.Unreachable[0]
 		default:
 			step.state.Since = s.Now
-			step.state.Node = slices.MinFunc(ready, workload.CompareAge).Spec.Node
+			step.state.Node = slices.MinFunc(ready, workload.CompareAge).Spec.Node // a wake prefers its cached images
 			step.events = []api.Event{newEvent(api.ReasonSleeping, "no request for %s", app.Effective.Scale.Idle)}
 		}
 

@@ -22,6 +22,8 @@ func chooseSpread(nodes map[string]*api.Node, rev revision, pods []*api.Pod) str
 		return label
 	}
 
+	// By default, pods are spread over zones. With only one zone, the nodes that merely lack the label would count as a
+	// second one, and keep half of the pods.
 	zones := map[string]bool{}
 	for _, pod := range pods {
 		if n := nodes[pod.Spec.Node]; n != nil && n.Meta.Labels[api.DomainZone] != "" {

@@ -57,6 +57,8 @@ func listUpgraded(app *api.App, current []*api.Pod, now time.Time) []int {
 	}
 
 	for _, pod := range workload.Ready(current) {
+		// If the rollout keeps the revision, as when only replicas changes, the pods from before it have seen no
+		// change.
 		isChanged := healthy.Revision != ro.Revision || !pod.Meta.CreatedAt.Before(ro.StartedAt)
 
 		// Without a health check, a program is ready even if it exits at once, so it must have run for a while.
@@ -90,6 +92,7 @@ func (p *stateful) fillGaps(rev revision) {
 	if p.app.Effective.Scale != nil && len(p.Stop) == 0 {
 		p.stopSurplus(p.minAvailable)
 	} else if n := p.countRolledBackSurplus(); n > 0 {
+		// Pods of a failed rollback have recovered, so n ready pods of other revisions are no longer needed.
 		p.stopSurplus(p.Status.Ready - n)
 	}
 }
@@ -106,6 +109,7 @@ func (p *stateful) findLastRevision(ordinal int) revision {
 
 	rev := readRevision(&p.Status.History[i])
 	if rev.name == "" {
+		// The entry of the history has no spec from which to create a pod.
 		return p.target
 	}
 
@@ -273,6 +277,7 @@ func (p *stateful) fill(vacant []int, revisionOf func(ordinal int) revision) {
 
 		p.planVolumes(sizes)
 
+		// A member with local data must run where that data is, so it cannot wait for a node of its own.
 		if p.mustAvoidMembers(n) && !hasLocalData(template, p.state) {
 			template.Placement.OnePer = cmp.Or(template.Placement.OnePer, api.DomainNode)
 		}

@@ -56,6 +56,7 @@ func (s *autoscaler) measure(ctx context.Context, r *reconcile.Request) (requeue
 		return 0, nil
 	}
 
+	// The app sleeps or is being deleted, so there is nothing to measure. The watch in newLoop resumes when it wakes.
 	if !isAutoscaled(app) {
 		return 0, nil
 	}
@@ -95,7 +96,7 @@ func fetchUsage(ctx context.Context, r *reconcile.Request) map[string]*api.PodUs
 		return r.Client.Call(ctx, http.MethodGet, "/v1/usage", query, nil, &answer)
 	})
 	if err != nil {
-		return nil
+		return nil // the plan treats the pods like those of silent nodes, and the next sample asks again
 	}
 
 	used := map[string]*api.PodUsage{}

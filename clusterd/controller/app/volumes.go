@@ -70,6 +70,7 @@ func withVolumeProtection(planned []*api.Volume, app *api.App, s workload.State)
 		isUpToDate := reflect.DeepEqual(v.Spec.DeletionProtection, wanted)
 		isRefused := s.Refused[api.Volumes.Ref(app.Meta.Namespace, name)] != nil
 
+		// A volume has no owner if no app has created it, or if a user or a Terraform resource has taken it over.
 		if owner == "" || isUpToDate || isRefused || v.Meta.IsDeleting() {
 			continue
 		}
@@ -109,7 +110,8 @@ func isVolumeOfOrdinal(app *api.App, name string) bool {
 	return !isShared && slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), name)
 }
 
-// growVolumes enlarges the volumes of ordinals that have a pod.
+// growVolumes enlarges the volumes of ordinals that have a pod. It leaves out missing volumes, which are only created
+// together with a pod.
 func (p *stateful) growVolumes() {
 	if len(p.state.Volumes) == 0 {
 		return // saves a copy of the template for each ordinal

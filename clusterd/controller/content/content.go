@@ -196,6 +196,8 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 		}
 	} else if config := reconcile.Get(snap, api.Configs, ref.Namespace, ref.Name); config != nil {
 		meta = &config.Meta
+
+		// Unlike a secret, a config has its data in its spec, so the hash comes from that data.
 		s.Hash = config.Spec.FindContent(s.Of, s.Versions).Hash
 		s.Status = config.Status
 		s.PutStatus = newStatusWriter(api.Configs, config)
@@ -316,6 +318,7 @@ func nameOwner(pod *api.Pod) string {
 // newStatusWriter returns a function that returns the write of a status of the observed config or secret.
 func newStatusWriter[O api.Any](kind *api.Kind[O], observed O) func(api.VersionedStatus) batch.Write {
 	return func(status api.VersionedStatus) batch.Write {
+		// WithKind serves to make a copy, because the objects of a snapshot are shared.
 		next := observed.WithKind(kind.Name).(O)
 		*next.GetStatus().(*api.VersionedStatus) = status
 

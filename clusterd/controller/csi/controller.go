@@ -45,7 +45,8 @@ var (
 	podsByVolume = reconcile.NewIndex(api.Pods, func(p *api.Pod) []string {
 		return slices.Collect(maps.Keys(p.Spec.VolumeDrivers))
 	})
-	// waitingVolumes have a driver, and wait for something.
+	// waitingVolumes have a driver, and wait for something that a change of a node or of a driver's pod may bring.
+	// Those with ReasonNotMounted wait only for their first pod, whose own event reconciles them.
 	waitingVolumes = reconcile.NewSubset(api.Volumes, func(v *api.Volume) bool {
 		return v.Effective.Driver != nil && v.Status.Reason != "" && v.Status.Reason != api.ReasonNotMounted
 	})
@@ -102,6 +103,7 @@ func listWaiting(snap *reconcile.Snapshot) []api.Ref {
 func observe(snap *reconcile.Snapshot, v *api.Volume) (s state, controllers []*api.Pod) {
 	s = state{volume: v, nodes: snap.Nodes(), isPassive: snap.IsPassive()}
 	s.users = workload.Filter(podsByVolume.List(snap, v.Meta.Namespace, v.Meta.Name), func(p *api.Pod) bool {
+		// The UID leaves out the pods of an earlier volume with the same name.
 		return p.Spec.VolumeIDs[v.Meta.Name] == v.Meta.UID && !p.Status.Phase.HasEnded()
 	})
 
@@ -184,6 +186,8 @@ func (c *controller) callUntilSuccess(
 
 	for _, next := range calls {
 		result, err := c.callDriver(ctx, r, v, next, controller)
+
+		// The driver has definitely refused to create the storage, so a deleted volume leaves nothing behind.
 		hasNeverExisted := next.action == api.DriverCreate && api.Is(err, api.Invalid)
 
 		switch {
@@ -220,6 +224,7 @@ func (c *controller) callDriver(
 		recipient = controller.Meta.UID
 	}
 
+	// Await frees the worker during the call, and limits the concurrent calls for each name of a recipient.
 	err = r.Await(ctx, v.Effective.Driver.Name+" at "+recipient, func(ctx context.Context) (err error) {
 		// The call may have waited behind others for a pod that hangs, and has been replaced since.
 		if err := r.Refresh(ctx); err != nil {

@@ -305,8 +305,8 @@ func (p *planner) advance(a *api.Attachment) {
 		return
 	}
 
-	// The node cannot confirm the unmount. Go on only if it cannot write any more, or may share the volume
-	// (decision 96).
+	// The node cannot confirm the unmount. Go on only if it cannot write any more, or may share the volume (decision
+	// 96). Fences means that the driver can cut off a node that does not respond.
 	n := p.nodes[a.Node]
 	if n == nil || n.Status.ConfirmedOff() || p.driver.Fences || !p.volume.Effective.IsDisk() {
 		a.Phase = api.Detaching
@@ -368,6 +368,8 @@ func (p *planner) describeCalls() {
 func recordResult(v *api.Volume, c call, result api.DriverResult) api.DriverStatus {
 	st := api.Clone(v.Status.Driver)
 	st.Error = ""
+
+	// Calls such as DriverCreate have no attachment. The placeholder only avoids nil checks.
 	a := cmp.Or(st.FindAttachment(c.node), new(api.Attachment))
 
 	switch c.action {
@@ -395,6 +397,7 @@ func recordResult(v *api.Volume, c call, result api.DriverResult) api.DriverStat
 			break
 		}
 
+		// Grown gives later attachments MustGrow too, because no node may have the volume now to grow its file system.
 		st.Grown = true
 
 		for i := range st.Attachments {

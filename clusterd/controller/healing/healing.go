@@ -68,6 +68,7 @@ func selectGeneration[O api.Any](o O) any { return o.GetMeta().Generation }
 func selectOfApp(a *api.App) any {
 	st := &a.Status
 
+	// HeldSince is set while a canary waits to be promoted. That may last long, so the number of replicas counts then.
 	replicas := st.Replicas
 	if st.Rollout.Phase == api.RolloutInProgress && st.Rollout.HeldSince.IsZero() {
 		replicas = 0 // each step of a rollout changes the number, and its end causes a check anyway
@@ -107,8 +108,9 @@ func writeProblems(ctx context.Context, r *reconcile.Request, causes map[api.Ref
 	for _, app := range reconcile.List(r.Snapshot, api.Apps, r.Ref.Namespace) {
 		var cause api.Cause
 
-		// A first rollout reports for itself, and may wait for objects of the same apply. A per_node app without
-		// nodes wants no pod.
+		// An app that was never healthy is left out: the status of its first rollout shows the problem, and it may only
+		// wait for objects of the same apply. An app that wants no pod, such as a per_node app without nodes, has none
+		// to replace.
 		if app.Status.LastHealthy() != nil && api.DesiredAwake(app) > 0 {
 			cause = causes[batch.RefOf(api.Apps, app)]
 		}
@@ -144,6 +146,7 @@ func updateProblem(previous *api.HealingProblem, cause api.Cause) (next *api.Hea
 		return nil, previous != nil
 	}
 
+	// Since is when the workload became unable to heal, so it stays when the cause changes.
 	next = &api.HealingProblem{Reason: cause.Reason, Message: cause.Message, Since: api.Now()}
 	if previous != nil {
 		next.Since = previous.Since

@@ -137,6 +137,9 @@ func (a assessment) assessSilent() (api.NodeHealth, time.Duration) {
 
 	// If gossip reports a node that had left as dead, it was back for a moment and has failed since.
 	hasLeft := a.previous.Verdict == api.VerdictLeft && gossip != GossipDead
+
+	// Signals.Since is after startedAt only if the agent was connected to this server. The node has then reached this
+	// leader before it fell silent, so StartupGrace need not delay its verdict.
 	sawBothFail := gossip == GossipDead && a.signals.Since.After(a.startedAt) // gossip and the connection
 
 	switch {

@@ -80,6 +80,8 @@ func onUser[O api.Any](k *api.Kind[O], part func(O) any, listNames func(O) []str
 
 // These select what plans depend on. Most writes of a status change none of it.
 
+// selectOfApp needs only the length of the history: each entry was the current rollout before, so a new entry also
+// changes the number of that rollout.
 func selectOfApp(a *api.App) any {
 	ro := &a.Status.Rollout
 	return []any{a.Effective.Images(), ro.Number, ro.Generation, ro.Image, ro.Images, len(a.Status.History)}

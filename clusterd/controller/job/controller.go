@@ -53,7 +53,8 @@ func listJobsOfNode(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
 	return refs
 }
 
-// listUsers returns the jobs that use a config or secret, or may wait for it.
+// listUsers returns the jobs that use a config or secret, or may wait for it. The argument of names it, as
+// "config/NAME" or "secret/NAME".
 func listUsers(snap *reconcile.Snapshot, namespace, of string) []api.Ref {
 	users := append(jobsWithoutPullSecret.List(snap, namespace), workload.JobsByContent.List(snap, namespace, of)...)
 	return reconcile.ListRefs(api.Jobs, users...)

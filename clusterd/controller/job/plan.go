@@ -55,6 +55,7 @@ func (p plan) String() string {
 	for _, r := range p.status.Runs {
 		fmt.Fprintf(&b, "= %s %s", r.Name, r.Phase)
 
+		// A skipped run has no pods. Its entry can stand for several ticks, the times at which a run was due.
 		if r.Phase != api.RunSkipped {
 			fmt.Fprintf(&b, " succeeded=%d failed=%d active=%d", r.Succeeded, r.Failed, r.Active)
 		} else if r.Ticks > 1 {

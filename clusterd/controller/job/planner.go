@@ -28,7 +28,7 @@ type planner struct {
 }
 
 // computePlan returns the next step for a job. A nil job does not exist any more, and its pods are
-// removed.
+// removed. limitSize cuts each plan to one transaction, and the next plan does the rest.
 func computePlan(job *api.Job, s workload.State) plan {
 	if job == nil || job.Meta.IsDeleting() {
 		return planDeletion(job, s.Pods)
@@ -37,6 +37,8 @@ func computePlan(job *api.Job, s workload.State) plan {
 	p := newPlanner(job, s)
 	p.status = api.Clone(job.Status)
 	p.status.ObservedGeneration = job.Meta.Generation
+
+	// The steps below set Refused again if the API still refuses the pods.
 	p.status.Refused = nil
 
 	contents := s.ResolveContents(job.Effective.PodTemplate)

@@ -121,6 +121,7 @@ func hasSucceeded(pod *api.Pod) bool {
 
 // hasFailed reports whether a pod has failed, or cannot run as declared.
 func hasFailed(pod *api.Pod) bool {
+	// A pod that has lost its node does not count against the job, whatever it had reported before.
 	isFatal := pod.Status.Fatal != nil && pod.Status.Phase != api.PhaseLost
 	return (pod.Status.Phase == api.PhaseFailed || isFatal) && endedOnItsOwn(pod)
 }
@@ -195,6 +196,7 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 		}
 	}
 
+	// A pod that waits for room on a full node, or for a node to become ready, can still be scheduled later.
 	needsNode := func(pod *api.Pod) bool {
 		return workload.IsUnschedulable(pod) && !pod.Status.AwaitsCapacity && !pod.Status.AwaitsNode
 	}
@@ -250,6 +252,8 @@ func (p *planner) endRun(run *api.Run, phase api.RunPhase, reason api.Reason, me
 	run.Cause = c
 	run.EndedAt = p.now
 	run.RetryAt = time.Time{}
+
+	// The versions of configs and secrets that a run names are protected from removal, so release them.
 	run.Contents = nil
 
 	p.stopRemainingPods(run)
@@ -266,6 +270,7 @@ func (p *planner) stopRemainingPods(run *api.Run) {
 
 // createPods creates the pods that a run needs now.
 func (p *planner) createPods(run *api.Run) {
+	// A run from a restored snapshot waits until the cluster is activated: the original cluster may have finished it.
 	if run.Phase != api.RunRunning || p.findBlocker(run) != nil || p.awaitsActivation(run) {
 		return
 	}
@@ -317,7 +322,8 @@ func (p *planner) createPods(run *api.Run) {
 	}
 }
 
-// waitForContent fails a run if the missing config or secret was not created in time.
+// waitForContent fails a run if the missing config or secret was not created in time. It waits first, because the same
+// terraform apply may be about to create it.
 func (p *planner) waitForContent(run *api.Run, missing *api.Cause) {
 	if left := workload.ContentGrace - p.now.Sub(run.StartedAt); left > 0 {
 		p.requeue(min(left, time.Second))

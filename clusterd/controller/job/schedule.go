@@ -52,6 +52,7 @@ func (p *planner) startRuns() {
 		return
 	}
 
+	// Revision is only for jobs without a schedule. Once it is cleared, removing the schedule starts a run.
 	st.Revision = ""
 	p.decideTicks()
 }
@@ -161,6 +162,8 @@ func (p *planner) decideTicks() {
 // delayTick returns how long a tick waits before it is skipped for a run in progress, or replaces it. That run may
 // have ended while the control plane was away, which its nodes have yet to report.
 func (p *planner) delayTick(tick time.Time) (delay time.Duration) {
+	// Waiting cannot change the outcome of a tick that is skipped anyway (suspended or too late), or that starts anyway
+	// (concurrency = allow).
 	left := p.spec.CatchUp.D() - p.now.Sub(tick)
 	if api.Deref(p.spec.Suspend) || left < 0 || p.spec.Concurrency == api.ConcurrencyAllow {
 		return 0
@@ -172,6 +175,7 @@ func (p *planner) delayTick(tick time.Time) (delay time.Duration) {
 
 	if p.spec.Concurrency == api.ConcurrencyReplace && delay+time.Second > left {
 		// After the wait, the tick would be later than catch_up allows, and its run would be skipped.
+		// With concurrency = forbid, waiting loses nothing: the tick would be skipped now, too.
 		return 0
 	}
 

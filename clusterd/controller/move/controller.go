@@ -61,6 +61,7 @@ func listByVolume(snap *reconcile.Snapshot, v *api.Volume) []api.Ref {
 }
 
 func listByNode(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
+	// Any node can be or become the target of a move, so its change concerns all moving volumes in all namespaces.
 	volumes := movingVolumes.List(snap, "")
 	if n.Effective.Drain != nil {
 		volumes = append(volumes, reconcile.By(snap, api.Volumes, "node", "", n.Meta.Name)...)
@@ -125,7 +126,7 @@ func apply(ctx context.Context, r *reconcile.Request, p plan) error {
 	}
 
 	// The other ready pods of a stateful app must be unchanged too. Otherwise a rollout and this move could each stop
-	// the one pod that the app can spare.
+	// the one pod that the app can spare. The nil says that a move removes no ended pods.
 	writes = append(writes, workload.DeletePods(nil, p.stop)...)
 	unchanged = append(unchanged, workload.RequireMembers(r.Snapshot, p.stop)...)
 

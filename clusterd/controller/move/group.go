@@ -75,6 +75,7 @@ func (s state) findGroup(first *api.Volume, users []user) group {
 			isSameAttempt := v.Status.Move.IsUnderway() && v.Status.Move.ID == member.Status.Move.ID
 			isTied := isSameAttempt || slices.Contains(partners, v.Meta.Name)
 
+			// A volume that is being deleted, or is not on the disk of this node, has no data to move from here.
 			if isTied && api.IsMovable(v) && v.Status.Node == first.Status.Node && !slices.Contains(g.volumes, v) {
 				g.volumes = append(g.volumes, v)
 			}

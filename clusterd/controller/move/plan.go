@@ -152,6 +152,7 @@ func computePlan(s state) plan {
 		case move.Step != "" || s.mustLeave(v):
 			g := s.findGroup(v, users)
 			for _, member := range g.volumes {
+				// planGroup leaves a committed move alone, so such a volume still needs its own turn, for finish.
 				isPlanned[member] = !member.Status.Move.IsCommitted()
 			}
 
@@ -262,6 +263,7 @@ func (p *planner) findObstacle(g group) string {
 		return "only that node has the data, and it is not running: bring it back"
 	}
 
+	// g.absent has a stand-in for each app or job that would mount the volumes, but has no pod now.
 	for _, pod := range slices.Concat(g.pods, g.absent) {
 		if app := p.findApp(pod.Spec.App); app != nil && app.Effective.StaysWithHost() {
 			return fmt.Sprintf("app %s also writes to the host directory %s, which cannot move: "+
@@ -309,6 +311,8 @@ func (p *planner) findFailure(g group) string {
 // fail ends an attempt. The pods keep running on the source, or start there again.
 func (p *planner) fail(g group, failure string) {
 	move := p.newWaiting(g, api.ReasonMoveFailed, "")
+
+	// Ten doublings exceed maxRetryDelay already. Without that limit, the shift would overflow.
 	move.RetryAt = p.now.Add(min(minRetryDelay<<min(move.Failures, 10), maxRetryDelay))
 	move.Failures++
 	move.Message = fmt.Sprintf("attempt %d, to node %s, has failed and is repeated at %s: %s",
@@ -360,7 +364,7 @@ func (p *planner) chooseTarget(g group, declared string) (target, problem string
 
 	// Nodes with the volume of another member are avoided, so that the loss of one node does not take two members.
 	members := p.findMemberVolumes(g)
-	delete(members, source)
+	delete(members, source) // it is no candidate anyway, so the message below must not name its volume
 
 	isAllowed := func(node string) bool { return node != source && members[node] == "" }
 
@@ -449,6 +453,7 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 		}
 	}
 
+	// A drain is blocked only after its deadline, so both phases mean that the deadline has passed.
 	phase := api.Deref(source.Status.Drain).Phase
 	if hasConsent || phase == api.DrainDeadline || phase == api.DrainBlocked {
 		return "", ""
@@ -466,6 +471,7 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 			return api.ReasonMoveAwaitsPods, "waits until pod " + pod.Meta.Name + " has ended" + wayOut
 		}
 
+		// Stopping an unready pod costs no availability. A pod with an ordinal has passed the quorum check above.
 		if pod.Status.Ready && pod.Spec.Ordinal == nil && !p.canSpare(g, pod.Spec.App) {
 			return api.ReasonMoveAwaitsPods, "waits until more pods of app " + pod.Spec.App + " are ready" + wayOut
 		}

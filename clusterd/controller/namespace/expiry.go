@@ -51,6 +51,7 @@ func computeExpiry(ns *api.Namespace, warnedAt, now time.Time) expiry {
 
 	e := expiry{at: deadline, warnedAt: warnedAt, requeueAfter: expiryInterval}
 
+	// The notice is shorter than the warning, so that a warning that began on time does not postpone the deletion.
 	notice := min(warning/2, maxNotice)
 	if earliest := warnedAt.Add(notice).UTC().Truncate(time.Millisecond); earliest.After(deadline) {
 		e.at = earliest
@@ -88,10 +89,11 @@ func (c *controller) planExpiry(ns *api.Namespace) expiry {
 
 // expire deletes a namespace whose expiry is due. It returns why the API refuses that, or "".
 func expire(ctx context.Context, r *reconcile.Request, ns *api.Namespace) (refusal string, err error) {
-	deletion := &api.BatchDelete{Ref: r.Ref, UID: ns.Meta.UID, Force: true} // it lifts no protection
+	deletion := &api.BatchDelete{Ref: r.Ref, UID: ns.Meta.UID, Force: true} // Force lifts no deletion protection
 
 	err = r.Commit(ctx, []api.BatchWrite{{Delete: deletion}})
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == api.Conflict && len(e.Fields) > 0 {
+		// The refusal goes into the namespace's own status, so it need not repeat the name.
 		return strings.TrimPrefix(e.Fields[0].Message, r.Ref.String()+": "), nil
 	}
 

@@ -236,6 +236,8 @@ func (c *controller) reconcileActive(
 ) (requeueAfter time.Duration, err error) {
 	e := c.planExpiry(ns)
 	status := e.status()
+
+	// PassiveSince marks a restored cluster that is not yet activated. The API server sets it, so it is carried over.
 	status.PassiveSince = ns.Status.PassiveSince
 
 	if e.isDue {
@@ -270,7 +272,8 @@ func (c *controller) reconcileActive(
 	return requeueAfter, nil
 }
 
-// listObjects returns all objects in a namespace. A snapshot has no events.
+// listObjects returns all objects in a namespace. A snapshot has no events. An object does not count as protected while
+// a user has lifted its deletion protection for a limited time (IsUnprotected).
 func listObjects(snap *reconcile.Snapshot, namespace string) (objects []object) {
 	for _, k := range api.Kinds {
 		kind := k.Info()
@@ -291,7 +294,8 @@ func listObjects(snap *reconcile.Snapshot, namespace string) (objects []object) 
 }
 
 // isOnDeadNode reports whether o is a volume whose deletion waits for its dead node. A held volume, whose data is
-// missing or in doubt, also has the phase lost, but its deletion does not wait.
+// missing or in doubt, also has the phase lost, but its deletion does not wait. Nor is there anything to wait for once
+// the node has been deleted.
 func isOnDeadNode(snap *reconcile.Snapshot, o api.Any) bool {
 	v, isVolume := o.(*api.Volume)
 	return isVolume && v.Status.Phase == api.VolumeLost && !v.Status.IsHeld() && snap.Nodes()[v.Status.Node] != nil

@@ -29,7 +29,8 @@ func (c *controller) measureUsage(
 
 	sum := sumCharges(snap, ns)
 
-	// An empty namespace costs nothing to sum, so its first objects are reported at once.
+	// An empty namespace costs nothing to sum, so its first objects are reported at once. Without a quota, objects are
+	// not counted, so a sum of zero does not prove that it is empty.
 	if isEmpty := ns.Effective.Quota != nil && sum == (api.Charge{}); !isEmpty {
 		c.summedAt[ns.Meta.Name] = time.Now()
 	}
@@ -84,7 +85,7 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 	sum = sum.Plus(api.ChargeImages(reconcile.List(snap, api.Images, namespace)))
 
 	if hasQuota {
-		// Rounded up to whole KiB.
+		// Rounded up to whole KiB, because other sizes are displayed as a plain number of bytes.
 		sum[api.QuotaObjectBytes] = (sum[api.QuotaObjectBytes] + 1023) / 1024 * 1024
 	} else {
 		sum[api.QuotaObjects] = 0
@@ -98,11 +99,12 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 func isCharged(k api.Info, hasQuota bool) bool {
 	switch k.Name {
 	case api.Configs.Name, api.Secrets.Name, api.Contents.Name:
-		return hasQuota
+		return hasQuota // they add only to the number and size of objects
 	case api.Images.Name:
 		return true
 	}
 
+	// Derived objects, such as pods, are created by the cluster. sumCharges counts pods separately.
 	return k.Scope == api.Namespaced && !k.Derived
 }
 

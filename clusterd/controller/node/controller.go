@@ -68,6 +68,7 @@ func NewLoop(signals health.Source, leases Leases) reconcile.Loop {
 }
 
 // refsOfNode returns what to reconcile after a change of a pod or volume of a node: nothing, unless the node is gone.
+// A deleted node counts as gone, because its pods must be marked as lost, too.
 func refsOfNode(snap *reconcile.Snapshot, name string) []api.Ref {
 	if name == "" {
 		return nil

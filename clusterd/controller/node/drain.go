@@ -98,7 +98,8 @@ func computeDrainPlan(
 	}
 
 	var copies []string
-	// A loaded image is in no registry, so it is lost with the last node that has it (decision 107).
+	// A loaded image is in no registry, so it is lost with the last node that has it (decision 107). The drain waits
+	// for a copy on another node, but only until the deadline.
 	if left > 0 {
 		copies = describeLastCopies(n, images, nodes)
 	}
@@ -175,8 +176,10 @@ func holdsDrain(n *api.Node, v *api.Volume, isInTime bool) bool {
 
 	switch {
 	case n.Status.Health.Verdict == api.VerdictDead || n.Status.Health.Verdict == api.VerdictLeft:
+		// A node that is gone cannot send its data.
 		return false
 	case move.From == n.Meta.Name && (move.IsUnderway() || move.Step == api.MoveVerifying):
+		// During MoveVerifying, the target already has the volume, but this node still compares its file.
 		return true
 	case v.Status.Node != n.Meta.Name || !api.MustLeave(v, n):
 		return false
@@ -206,6 +209,7 @@ func describeMoves(n *api.Node, volumes []*api.Volume) (lines []string) {
 // describeLastCopies returns a line for each needed image that only drained or unreachable nodes have, n among them.
 // It returns none if no other node can take a copy, so the drain of the only node ends with its pods.
 func describeLastCopies(n *api.Node, images []*api.Image, nodes map[string]*api.Node) (lines []string) {
+	// Copies count per architecture, so a node with another one cannot take the place of n.
 	keepsImages := func(name string) bool {
 		other := nodes[name]
 
@@ -233,6 +237,7 @@ func describeLastCopies(n *api.Node, images []*api.Image, nodes map[string]*api.
 
 // describeWait returns why a pod is still on a node that is drained.
 func describeWait(n *api.Node, pod *api.Pod, volumes []*api.Volume, appOf appFinder) string {
+	// The number of replicas can be 0, because the mounts of a pod already name the volumes of its ordinal.
 	names := pod.Spec.VolumeNames(0)
 	mounted := slices.DeleteFunc(slices.Clone(volumes), func(v *api.Volume) bool {
 		return v.Meta.Namespace != pod.Meta.Namespace || !slices.Contains(names, v.Meta.Name)
@@ -293,7 +298,8 @@ func canReplace(app *api.App, evicted, other *api.Pod) bool {
 	return other.Spec.Revision == ro.Revision
 }
 
-// NewDrainLoop returns the controller that reports the progress of drains.
+// NewDrainLoop returns the controller that reports the progress of drains. It sets IgnoresStatus, so that its writes do
+// not fail when others write the status of the node.
 func NewDrainLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name: "drain",
@@ -330,6 +336,7 @@ func listDrained(snap *reconcile.Snapshot, names ...string) (refs []api.Ref) {
 
 // listVolumes returns the volumes that a node has, or has moved and not yet removed.
 func listVolumes(snap *reconcile.Snapshot, node string) []*api.Volume {
+	// During a move, both indexes have the volume until the target takes it over. It must not count twice.
 	moved := slices.DeleteFunc(reconcile.By(snap, api.Volumes, "source", "", node), func(v *api.Volume) bool {
 		return v.Status.Node == node
 	})
@@ -372,6 +379,7 @@ func reconcileDrain(ctx context.Context, r *reconcile.Request) (requeueAfter tim
 }
 
 func stopPods(ctx context.Context, r *reconcile.Request, n *api.Node, stops []workload.Stop) error {
+	// nil: there are no ended pods to remove.
 	if err := batch.Apply(ctx, r, workload.DeletePods(nil, stops)); err != nil {
 		return fmt.Errorf("stop the remaining pods of %s: %w", n.Ref(), err)
 	}

@@ -31,6 +31,7 @@ const agentDownGrace = 60 * time.Second
 // server to connect to before.
 func podGrace(h api.NodeHealth, startedAt, now time.Time) (left time.Duration, isGone bool) {
 	switch {
+	// If most agents are silent at once, they cannot reach this server or are being upgraded, so no pod has to move.
 	case !h.Gone() || h.Reason == api.ReasonAgentsSilent:
 		return 0, false
 	case h.Verdict == api.VerdictDead:
@@ -48,6 +49,7 @@ func DependsOnLease(pod *api.Pod) bool {
 // MayBeIsolated reports whether a node with this health may be disconnected from all servers. It then
 // stops its stateful pods when its run lease ends.
 func MayBeIsolated(h api.NodeHealth) bool {
+	// During and just after a mass failure, silent nodes are not declared dead, but their leases end all the same.
 	return h.Gone() || h.Reason == api.ReasonMassFailure || h.Reason == api.ReasonMassRecovery
 }
 
@@ -101,6 +103,7 @@ func (c *controller) withholdLeases(
 		}
 	}
 
+	// Orphans are the pods of deleted nodes, whose machines may still run them.
 	for _, pod := range orphans {
 		if DependsOnLease(pod) {
 			left[pod.Spec.Node] = c.leases.DenyLeases(pod.Spec.Node)

@@ -35,6 +35,8 @@ type nodeCounts struct {
 // add counts a node with its previous and its current health.
 func (c *nodeCounts) add(previous, current api.NodeHealth, s health.Signals, now time.Time) {
 	c.all++
+
+	// Only earlier deaths that still hold count here. declareDead gets the new ones as its silent nodes.
 	if previous.Verdict == api.VerdictDead && current.Verdict == api.VerdictDead {
 		ago := now.Sub(previous.Since)
 		if ago < massWindow {

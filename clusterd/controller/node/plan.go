@@ -105,6 +105,8 @@ func ComputePlan(s State) (p Plan) {
 	for i, n := range s.Nodes {
 		previous := n.Status.Health
 		current := healths[i]
+
+		// New deaths are decided together in declareDead, because many at once may mean that this server is cut off.
 		if current.Verdict == api.VerdictDead && previous.Verdict != api.VerdictDead {
 			silent = append(silent, Verdict{Node: n, Health: current})
 			counts.all++
@@ -158,6 +160,8 @@ func (p *Plan) assessNodes(s State) []api.NodeHealth {
 
 	health.CheckPodNetwork(s.Nodes, healths, func(node string) bool { return len(s.PodsOf(node)) > 0 })
 
+	// If most agents are silent while their machines answer, they cannot reach this server or are being upgraded. No
+	// pod has to move then.
 	if areMostAgentsSilent(healths) {
 		for i, h := range healths {
 			if h.Verdict == api.VerdictAgentDown {
@@ -264,6 +268,7 @@ func (p *Plan) losePod(
 
 	p.markUnreachable(pod, why)
 
+	// Such a pod stops when its run lease ends. No change announces that, so the next plan needs a timer.
 	if pod.Spec.OnIsolation == api.StopIsolated {
 		p.requeue(max(left, leaseCheck))
 	}

@@ -123,6 +123,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		return checkInterval, nil
 	}
 
+	// A changed spec is tried at once, so that its author soon sees whether the URLs work.
 	if s.generation != n.Meta.Generation {
 		s.generation = n.Meta.Generation
 		s.checkAt = time.Time{}
@@ -178,6 +179,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 		alerts = repeatOpen(alerts)
 	}
 
+	// The plan has two versions of the alerts: p.pending applies until the notices are delivered, then p.delivered.
 	p := computePlan(c.readState(r, alerts).limitTo(n.Spec), api.Now())
 	r.LogPlan(p)
 	s.status.Alerts = p.pending
@@ -211,6 +213,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 		s.status.SentTo = version
 	}
 
+	// A call that was cancelled is not the webhook's fault. The error keeps its failure out of the stored status.
 	return ctx.Err()
 }
 
@@ -234,6 +237,7 @@ func (c *controller) sendHeartbeat(ctx context.Context, n *api.Notification, s *
 	startedAt := time.Now()
 
 	if failed == nil {
+		// Without a body, the call is a GET.
 		failed = call(ctx, c.transport, target, nil)
 	}
 
@@ -282,6 +286,7 @@ func (c *controller) listProblems(snap *reconcile.Snapshot) explain.Report {
 		cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)
 	}
 
+	// The limit of half an interval keeps a notification from getting the same list at its next check.
 	c.reportUntil = time.Now().Add(min(time.Duration(len(cluster.Objects))*reusePerObject, checkInterval/2))
 	c.report = explain.ListProblems(cluster, api.Now())
 

@@ -29,7 +29,8 @@ var chatEscaper = strings.NewReplacer(
 
 // newPost returns one message for all notices. A test also says that the webhook works.
 func newPost(cluster, name string, notices []notice, isTest bool) post {
-	// Problems of nodes and servers have no namespace. They come first, so that maxText does not cut them off.
+	// Problems of nodes and servers have no namespace. They come first, so that maxText does not cut them off. The copy
+	// is never nil, so the JSON has an empty list instead of null.
 	notices = append([]notice{}, notices...)
 	slices.SortStableFunc(notices, func(a, b notice) int { return cmp.Compare(a.Object.Namespace, b.Object.Namespace) })
 

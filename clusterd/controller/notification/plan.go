@@ -47,6 +47,7 @@ func (s state) limitTo(spec api.NotificationSpec) state {
 		return s
 	}
 
+	// The notification's own alert says that problems were left out. It is kept whatever the namespaces are.
 	isForeign := func(p api.Problem) bool { return p.Object != s.self && !spec.Includes(p.Object.Namespace) }
 
 	s.alerts = slices.DeleteFunc(slices.Clone(s.alerts), func(a api.Alert) bool { return isForeign(a.Problem) })
@@ -122,7 +123,9 @@ func computePlan(s state, now time.Time) (p plan) {
 		case !isOver:
 			p.pending = append(p.pending, alert)
 			p.delivered = append(p.delivered, alert)
-		case !alert.Sent || alert.Problem.Reason == api.ReasonRolledBack: // dropped without a notice
+		// These end without a notice. The receiver does not know an unsent alert. A rollback is listed only for a
+		// while, so its end does not mean that anything was fixed.
+		case !alert.Sent || alert.Problem.Reason == api.ReasonRolledBack:
 		case s.gone[object]:
 			p.notices = append(p.notices, notice{deleted, alert.Problem})
 			p.pending = append(p.pending, alert)
@@ -199,6 +202,9 @@ func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
 	isRollback := p.Reason == api.ReasonRolledBack
 
 	alert.ClearedAt = time.Time{}
+
+	// Crashes marks a crash loop, which takes longer to count as resolved. A rollback may have a crash as its cause
+	// too, but that of a revision that no longer runs.
 	alert.Crashes = alert.Crashes || (p.Object.Kind == api.Apps.Name && !isRollback && explain.IsCrash(p.Cause))
 
 	// Pods in a crash loop come and go, so the worst state counts.

@@ -65,7 +65,8 @@ func parseURL(secret string, values map[string]string) (*url.URL, *failure) {
 
 // call posts JSON to a URL, or gets it if body is nil. It follows no redirect, and reads no body.
 func call(ctx context.Context, transport http.RoundTripper, u *url.URL, body []byte) *failure {
-	// The dialer sees only the address of a proxy.
+	// The dialer refuses cloud metadata services, but with a proxy it sees only the proxy's address. So an IP address
+	// in the URL is checked here too.
 	if address, err := netip.ParseAddr(u.Hostname()); err == nil {
 		if err := egress.CheckMetadata(address); err != nil {
 			return describeError(err)

@@ -46,7 +46,7 @@ func NewLoop() reconcile.Loop {
 			}),
 		},
 		Reconcile:     reconcilePods,
-		IgnoresStatus: true,
+		IgnoresStatus: true, // a write of the app's or job's status must not fail the plan
 	}
 }
 
@@ -92,6 +92,7 @@ func computePlan(ownerUID string, s workload.State) (p plan) {
 				p.stop = append(p.stop, workload.Stop{Pod: pod, Reason: reason})
 			}
 
+			// Poll, because no watched object changes when a lease expires or the node is drained.
 			p.requeueAfter = workload.Earlier(p.requeueAfter, api.OneOffRenewInterval/2)
 
 			continue

@@ -23,6 +23,8 @@ func NewLoop() reconcile.Loop {
 		Watch: []reconcile.Source{
 			reconcile.On(api.Volumes, func(_ *reconcile.Snapshot, v *api.Volume) []api.Ref {
 				refs := append(listTemporary(&v.Meta), api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
+
+				// Running names the temporary volume and job, which must be deleted if the tested volume is.
 				if running := v.Status.RestoreTest.Running; running != "" {
 					refs = append(refs, api.Volumes.Ref(v.Meta.Namespace, running))
 				}
@@ -100,6 +102,7 @@ func advance(ctx context.Context, r *reconcile.Request, v *api.Volume) (time.Dur
 		Volume:   v,
 		Restored: reconcile.Get(snap, api.Volumes, namespace, previous.Running),
 		Job:      reconcile.Get(snap, api.Jobs, namespace, previous.Running),
+		// The job that checks the restored data tolerates all taints that the namespace allows.
 		Tolerate: api.Deref(api.Deref(reconcile.Get(snap, api.Namespaces, "", namespace)).Effective.Allow).Tolerate,
 	}, api.Now())
 
@@ -112,6 +115,7 @@ func advance(ctx context.Context, r *reconcile.Request, v *api.Volume) (time.Dur
 		_, err = client.Of(r.Client, api.Jobs).Put(ctx, p.createJob)
 	}
 
+	// If the API rejects the volume or job itself, the test fails and its status says why. Other errors are retried.
 	if batch.IsRefusal(err) {
 		p = p.fail(err.Error())
 	} else if err != nil {

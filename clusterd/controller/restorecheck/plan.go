@@ -60,6 +60,9 @@ func planStart(v *api.Volume, now time.Time) plan {
 		last := cmp.Or(p.status.StartedAt, v.Meta.CreatedAt)
 
 		due := api.NextScheduled(api.Deref(v.Effective.Backup).RestoreTest, last)
+
+		// A scheduled test waits for the first backup. A requested one starts without it and fails, so that the user
+		// gets an answer.
 		if due.IsZero() || lastGood.ID == "" {
 			return p
 		}
@@ -116,6 +119,7 @@ func planStep(s state, now time.Time) plan {
 	case restore != nil: // still in progress
 	case v.Effective.Backup.Check == nil || run.Phase == api.RunSucceeded:
 		return p.pass(now)
+	// The node has restored a newer backup than the stored status names. describeFailedCheck reads the stored one.
 	case p.status.Snapshot != v.Status.RestoreTest.Snapshot: // the status must name it before the job starts
 	case s.Job == nil:
 		p.createJob = newJob(v, s.Tolerate)
@@ -171,6 +175,8 @@ func estimateSize(v *api.Volume) int64 {
 	size := v.Effective.Size.Bytes()
 	forInodes := size / 100 * int64(v.Status.Data.InodesPercent) // their number follows the size
 	needed := min(size, max(0, v.Status.Backup.LastGood.UsedBytes, forInodes))
+
+	// The margin is for the file system's own data. If it is too small, planStep doubles the size.
 	needed += needed/4 + minOverhead
 
 	if v.Effective.Backup.Check != nil {

@@ -119,6 +119,7 @@ func (c *accounts) forget() {
 
 // register finds the account of the stored key, or creates it.
 func (c *accounts) register(ctx context.Context, a *acmeClient, settings api.ACME) (account acme.Account, err error) {
+	// The hash names the stored key, so another authority or external account gets a key and an account of its own.
 	key, err := c.vault.ReadAccountKey(ctx, hash(settings.Directory, settings.ExternalAccount))
 	if err != nil {
 		return account, err

@@ -166,6 +166,7 @@ func awaitValidation(ctx context.Context, a *acmeClient, records *dns01.Attempt,
 	problem := findACMEProblem(err)
 	noRecord := []string{acme.ProblemTypeDNS, acme.ProblemTypeUnauthorized, acme.ProblemTypeIncorrectResponse}
 
+	// Only this attempt knows whether the name servers had the record. explainFailure words the errors of HTTP-01.
 	if c.Type == acme.ChallengeTypeDNS01 && isFailedValidation(err) && slices.Contains(noRecord, problem.Type) {
 		return records.ExplainRejection(c.host, problem.Detail)
 	}
@@ -188,13 +189,13 @@ func explainFailure(err error) (api.Reason, string) {
 	problem := findACMEProblem(err)
 	authz, isValidation := problem.Resource.(acme.Authorization)
 	host := authz.Identifier.Value
-	detail := fmt.Sprintf(" (%.500s)", problem.Detail)
+	detail := fmt.Sprintf(" (%.500s)", problem.Detail) // cut, because the message goes into the route's status
 	wrongServer := []string{acme.ProblemTypeUnauthorized, acme.ProblemTypeIncorrectResponse, acme.ProblemTypeTLS}
 
 	switch {
 	case problem.Type == acme.ProblemTypeRateLimited:
 		return api.ReasonRateLimited, rateLimited + detail
-	case !isValidation:
+	case !isValidation: // the explanations below need a host
 	case problem.Type == acme.ProblemTypeDNS:
 		return api.ReasonHostUnresolved, "the certificate authority finds no address for " + host + detail
 	case problem.Type == acme.ProblemTypeConnection:

@@ -82,6 +82,7 @@ func NewLoops(vault Vault, log hclog.Logger) []reconcile.Loop {
 			return listRefs(routesByService.List(snap, s.Meta.Namespace, s.Meta.Name))
 		}),
 		reconcile.On(api.Secrets, func(snap *reconcile.Snapshot, s *api.Secret) []api.Ref {
+			// Routes of any namespace may need the credentials of a DNS zone for their DNS-01 challenges.
 			if isDNSSecret(reconcile.Get(snap, api.Networks, "", api.NetworkName), s) {
 				return listRefs(reconcile.List(snap, api.Routes, ""))
 			}
@@ -150,6 +151,7 @@ func (c *controller) reconcile(
 	p := computePlan(s, now)
 	u := &update{controller: c, request: r, state: s, storedStatus: s.Route.Status, storedRecord: s.Record}
 
+	// Intent has the times at which a user last asked for a retry or a new key. The Observed fields acknowledge them.
 	status := &s.Route.Status
 	status.ObservedGeneration = s.Route.Meta.Generation
 	status.ObservedRetry = status.Intent.Retry
@@ -253,6 +255,7 @@ func (u *update) install(pair api.KeyPair, hosts []string) error {
 	c.Issuer = u.selectIssuer()
 	c.Missing = listOthers(u.listHosts(), hosts)
 
+	// Only the user can renew a certificate from a secret, so it gets no time of renewal.
 	halfway := now.Add(c.NotAfter.Sub(now) / 2)
 	if c.Issuer == api.IssuerSecret {
 		c.RenewAt = time.Time{}
@@ -274,6 +277,8 @@ func (u *update) save(ctx context.Context) error {
 	id := u.computeID()
 
 	status.Reason, status.Message = u.findProblem()
+
+	// The edges need the responses to HTTP-01 challenges only while an order is in progress.
 	if api.Deref(status.Issuance).Reason != api.ReasonIssuing {
 		status.Challenges = nil
 	}

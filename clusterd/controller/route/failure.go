@@ -80,12 +80,14 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 		}
 	}
 
+	// The number of silent edges is ignored, so routes are judged by the edges that answer.
 	responses, _, err := r.Client.ReadResponses(ctx, listRefs(routes))
 	if err != nil {
 		return err
 	}
 
 	for _, route := range routes {
+		// A route has one item for all edges, or none without requests. Only apps have several, one for each revision.
 		var last api.Responses
 		if items := responses[route.Ref()]; len(items) > 0 {
 			last = items[0]
@@ -122,6 +124,7 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 	current := route.Status.Failure
 
 	// Requests without a pod are no fault while the app has no replicas as declared, or once it has pods again.
+	// Method is empty if the edges remember no failed request. The stored reason applies then.
 	reason := current.Reason
 	if responses.LastFailure.Method != "" {
 		reason = responses.LastFailure.Reason

@@ -84,6 +84,7 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 			issuance.RetryAt = a.limitedUntil
 		}
 
+		// The authority may have lost the account, so the next order registers it again.
 		if issuance.Reason == api.ReasonACMEFailed {
 			u.accounts.forget()
 		}
@@ -111,6 +112,7 @@ func (u *update) orderCertificate(ctx context.Context, a *acmeClient, hosts []st
 		return err
 	}
 
+	// Show in the status that the certificate is being ordered, before the slow requests to the authority.
 	if err := u.save(ctx); err != nil {
 		return err
 	}
@@ -261,6 +263,8 @@ func (u *update) download(ctx context.Context, a *acmeClient, order acme.Order) 
 		return err // the next attempt downloads it again
 	}
 
+	// The order is also dropped if its certificate was refused or is unusable. Otherwise each attempt would continue
+	// the same order, and fail in the same way.
 	u.Record.Order = routecert.Order{}
 	// The first check waits, so that an authority that always asks for renewals causes no loop.
 	u.Record.CheckAt = api.Now().Add(checkInterval)

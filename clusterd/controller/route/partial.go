@@ -83,6 +83,7 @@ func (u *update) orderValidHosts(ctx context.Context, a *acmeClient) error {
 			first = *failures
 		}
 
+		// A failed partial order is forgotten, or the next attempt would take its hosts from it, see above.
 		if len(u.Record.Order.Hosts) < len(u.listHosts()) {
 			u.Record.Order = routecert.Order{} // the next attempt begins with all hosts again
 		}

@@ -50,6 +50,8 @@ func (s state) listHosts() []string { return slices.Sorted(slices.Values(s.Route
 // or if a user has asked for a new key.
 func (s state) getRenewalTime(c *api.Certificate) time.Time {
 	status := s.Route.Status
+
+	// The time of a user's request serves as its ID. ObservedReissue is that of the last request that was handled.
 	if asked := status.Intent.Reissue; !asked.IsZero() && !asked.Equal(status.ObservedReissue) {
 		return time.Time{}
 	}
@@ -104,7 +106,8 @@ func computePlan(s state, now time.Time) plan {
 	issuer := s.selectIssuer()
 
 	stored := s.Record.Certificate
-	// The record may be from a replaced route with the same hosts. Reusing it spares the rate limit (decision 53).
+	// The record may be from a replaced route with the same hosts. Reusing it spares the rate limit (decision 53). The
+	// copy of a secret may be outdated, so planSecret first compares it with the secret.
 	if stored != nil && now.Before(stored.NotAfter) && issuer != api.IssuerSecret {
 		p.certificate = stored
 	}
@@ -117,6 +120,7 @@ func computePlan(s state, now time.Time) plan {
 	case issuer == api.IssuerACME:
 		return planACME(p, s, now)
 	case hasOutlivedAccount(s, now):
+		// This undoes the choice of stored above, which would be a certificate of the cluster's authority.
 		p.certificate = s.Route.Status.Certificate
 		p.wakeAt = p.certificate.RenewAt
 	case now.Before(s.getRenewalTime(stored)):
@@ -134,6 +138,9 @@ func computePlan(s state, now time.Time) plan {
 func hasOutlivedAccount(s state, now time.Time) bool {
 	c := api.Deref(s.Route.Status.Certificate)
 	hadDefaultIssuer := api.Deref(s.Route.Effective.TLS).Issuer == "" && c.Issuer == api.IssuerACME
+
+	// Missing has the hosts that the certificate omits because their validation failed. They are no change of the
+	// route.
 	isForTheseHosts := slices.Equal(c.Hosts, listOthers(s.listHosts(), c.Missing))
 
 	return hadDefaultIssuer && now.Before(s.getRenewalTime(&c)) && isForTheseHosts
@@ -211,6 +218,7 @@ func planACME(p plan, s state, now time.Time) plan {
 	case now.Before(last.RetryAt):
 		p.issuance = &last
 		p.wakeAt = last.RetryAt
+	// The authority has set this rate limit. Unlike the backoff, no change or retry of a user ends it.
 	case now.Before(s.Record.LimitedUntil):
 		p.wakeAt = s.Record.LimitedUntil
 		p.issuance = &api.Issuance{

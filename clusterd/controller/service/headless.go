@@ -72,7 +72,8 @@ func listNamedPorts(pod *api.Pod) map[string]int {
 	return ports
 }
 
-// NewHeadlessLoop returns the controller of the names of apps and ordinals.
+// NewHeadlessLoop returns the controller of the names of apps and ordinals. Its plans do not read the status of the
+// app, so IgnoresStatus keeps a concurrent write of that status from failing them.
 func NewHeadlessLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name:    "headless",

@@ -44,6 +44,7 @@ func planService(
 	hasAllPorts := api.Deref(svc.Effective.AllPorts)
 	needsFallback := hasAllPorts && !isSleeping && !slices.ContainsFunc(pods, api.AcceptsConnections)
 
+	// A service can select pods by role, primary or standby. excluded has the IPs of those that certainly lack it.
 	selected, excluded := svc.Effective.SelectPods(pods)
 
 	wanted := map[string]api.Endpoint{}
@@ -64,7 +65,7 @@ func planService(
 			continue
 		}
 
-		e.Draining = e.Draining || isSleeping // before the pods stop, so that edges can confirm it
+		e.Draining = e.Draining || isSleeping // before the pods stop, so that edges can confirm the draining
 		if isFallback {
 			e.Draining = true
 			e.Fallback = true
@@ -249,7 +250,7 @@ func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration,
 	target := access.ReadTarget(r.Snapshot, api.Apps.Ref(namespace, next.Effective.App))
 
 	pods := listReachablePods(r.Snapshot, namespace, next.Effective.App)
-	if next.Effective.Pods == api.PodsPrimary { // no other pod can stand in for it
+	if next.Effective.Pods == api.PodsPrimary { // no other pod can replace the primary, even if it is unreachable
 		pods = reconcile.By(r.Snapshot, api.Pods, "app", namespace, next.Effective.App)
 	}
 

@@ -127,6 +127,8 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 		case n == 0 && t.spec.ServiceRevision != 0: // nodes acknowledge a changed service through this write
 			p.put = append(p.put, next)
 		case current == nil && len(list) == 0 && !wakesApp: // no need to create an empty slice
+		// The first slice stays even when it is empty. A stopping pod waits until all proxies have seen the revision of
+		// its service's slices, and without any slice it would not wait.
 		case len(list) == 0 && n > 0:
 			p.remove = append(p.remove, current)
 		case current == nil || !hasSameContent(current.Spec, next.Spec):

@@ -101,6 +101,8 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 			"if it never comes back, start with an empty volume by %s, or run clusterd delete volume %s -n %s --force",
 			st.Node, node.Status.Health.Verdict, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v),
 			v.Meta.Name, v.Meta.Namespace)
+
+		// Unlike a deleted node, this one is expected back, so the volume stays until its data is removed.
 		p.finalizesVolume = isDeleting && st.Data.Removed
 	case isDeleting:
 		st.Phase = api.VolumeBound
@@ -149,6 +151,8 @@ func (p *plan) bindForRestore(declared string, nodes []*api.Node) {
 	p.status.Phase = api.VolumeLost
 	p.status.Reason = api.ReasonNodeDeleted
 	p.status.Message = "is restored on node " + declared + ", which does not exist: let it join, or correct node"
+
+	// An event from addProblem would announce the reason that was just replaced.
 	p.events = nil
 	p.requeueAfter = nodeInterval
 }
@@ -238,6 +242,8 @@ func findWarning(v *api.Volume, nodes []*api.Node) *api.Cause {
 func listUsers(v *api.Volume, pods []*api.Pod) (names []string) {
 	for _, pod := range pods {
 		isMounted := slices.ContainsFunc(pod.Spec.Uses(), func(u api.VolumeUse) bool { return u.Name == v.Meta.Name })
+
+		// For a volume without a node, pods has the unscheduled ones, which mount nothing yet.
 		if isMounted && pod.Spec.Node != "" && !pod.Status.Phase.HasEnded() {
 			names = append(names, pod.Meta.Name)
 		}
@@ -303,6 +309,7 @@ func reconcileVolume(ctx context.Context, r *reconcile.Request) (time.Duration, 
 	p := computePlan(v, pods, node, reconcile.List(r.Snapshot, api.Nodes, ""))
 	r.LogPlan(p)
 
+	// The plan may give up data because its node is deleted or confirmed off. The write must fail if that has returned.
 	away := batch.RequireNodesStayAway(r.Snapshot, v.Status.Node)
 	if p.finalizesVolume {
 		return 0, batch.Remove(ctx, r, away...)

@@ -22,7 +22,7 @@ func (s *service) findDirKey(m mount) string {
 	switch {
 	case m.isSocket():
 		return ""
-	case s.result.HasPlaceholder(m.source):
+	case s.result.HasPlaceholder(m.source): // it has a variable without a value, so its real path is unknown
 		return "./" + path.Clean(m.source)
 	case m.kind != "bind" || path.IsAbs(m.source):
 		return ""
@@ -54,7 +54,7 @@ func (s *service) showsDataDir(m mount) bool {
 		return !m.isReadOnly
 	}
 
-	return len(files) == 0
+	return len(files) == 0 // a few files become a config; an empty directory waits for data
 }
 
 func (m mount) isSocket() bool {
@@ -95,6 +95,8 @@ func (m mount) reportLeftOut(format string, args ...any) {
 // mountDataDir mounts a volume in place of a directory. One within another data directory is a path in its volume,
 // so that services still share the files.
 func (s *service) mountDataDir(m mount) {
+	// Find the outermost data directory. A prefix that ends in .. need not contain the rest: ../../x is not within
+	// "..".
 	root := m.dirKey
 	for dir := root; strings.Contains(dir, "/"); dir = dir[:strings.LastIndex(dir, "/")] {
 		if s.isDataDir[dir] && path.Base(dir) != ".." {
@@ -131,7 +133,7 @@ func (s *service) mountHost(m mount) {
 	m.isReadOnly = m.isReadOnly || slices.Contains(clockFiles, source)
 
 	switch {
-	case !s.setMount(m, api.Mount{Host: source}):
+	case !s.setMount(m, api.Mount{Host: source}): // the mount was refused, so it needs no advice
 	case m.isReadOnly:
 		s.result.Report(
 			m.node.Position,
@@ -192,7 +194,7 @@ func (s *service) mountDirectory(m mount, files *content) {
 
 	directory := api.Mount{Config: files.config, Secret: files.secret}
 	if files.secret != "" {
-		directory.Mode = readableMode
+		directory.Mode = readableMode // as in Compose, every user of the container can read it
 	}
 
 	if !isKeyed { // the keys would appear as files with other names
@@ -211,7 +213,7 @@ func (s *service) mountDirectory(m mount, files *content) {
 	}
 
 	// The directory also shows what services write to the data directories in it.
-	prefix := strings.TrimSuffix(m.dirKey, "/.") + "/"
+	prefix := strings.TrimSuffix(m.dirKey, "/.") + "/" // the project's own directory has the key "./."
 
 	for _, key := range importer.SortedKeys(s.isDataDir) {
 		relative, isInside := strings.CutPrefix(key, prefix)
@@ -230,6 +232,7 @@ func (s *service) isLocal(name string) bool {
 }
 
 // isBuiltFrom reports whether a directory of the project has the source code of the service's image.
+// That is a guess: the build context, its directory src and the whole project count as source code.
 func (s *service) isBuiltFrom(dir string) bool {
 	build := s.node.Peek("build")
 	if !build.IsSet() || dir == "" {

@@ -120,6 +120,8 @@ func Import(project Project) (*importer.Result, error) {
 func (c *converter) listServices() {
 	for _, n := range c.root.Get("services").Entries() {
 		profiles := n.Get("profiles").Texts()
+
+		// Profiles are selected now, so variables get their defaults. One without a default matches only *.
 		for i := range profiles {
 			profiles[i], _ = c.result.Resolve(profiles[i])
 		}
@@ -155,6 +157,7 @@ func (c *converter) listServices() {
 		}
 	}
 
+	// This only reports unknown services. The routes are added later.
 	for _, route := range c.Routes {
 		c.findFlagged("--route", route.Service)
 	}

@@ -163,6 +163,7 @@ func (s *contentStore) addFile(name string, file projectFile) api.File {
 
 	importer.Put(&s.keys, key, true)
 
+	// Warn if the file names Docker's DNS server, which pods cannot reach.
 	s.reportResolver(importer.Position{File: s.formatPath(file.path)}, file.text)
 
 	var stored api.File
@@ -292,11 +293,13 @@ func (c *converter) addDeclared(n *node, isSecret bool) api.File {
 	case n.Get("content").IsSet():
 		text = n.Get("content").Text()
 	case name != "":
+		// Treat the variable like a plain ${NAME}: without an operator such as :-, its argument, or nesting.
 		text = c.substitute(n, name, "", "", 0)
 	default:
 		text = c.result.Declare(n.Position, variable)
 	}
 
+	// Warn if the text names Docker's DNS server, which pods cannot reach.
 	c.reportResolver(n.Position, text)
 
 	if isSecret {

@@ -33,8 +33,9 @@ func (s *service) readHealth() {
 	test := n.Get("test")
 	command := s.readTest(test)
 
+	// fix replaces variables by their defaults, so that the value can be read as a boolean or number.
 	if s.fix(n.Get("disable")).Bool() || slices.Equal(command, []string{"NONE"}) {
-		n.Use()
+		n.Use() // its other keys must not be reported as left out
 		return
 	}
 
@@ -51,6 +52,7 @@ func (s *service) readHealth() {
 	startPeriod := s.readDuration(n.Get("start_period"))
 	s.extendDeadline(n, check, startPeriod)
 
+	// Without a test, the settings adjust the HEALTHCHECK of the image, whose own values are then the defaults.
 	if len(command) == 0 {
 		s.useImageCheck(n, api.Health{
 			Interval:    check.Interval,

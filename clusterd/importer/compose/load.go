@@ -153,6 +153,7 @@ func listOneOrMore(n *node) []*node {
 func (c *converter) loadReferenced(n *node, isWhole bool) *node {
 	c.loads++
 
+	// findInProject refuses a path in which a variable has stayed unresolved.
 	name, _ := c.result.Resolve(n.Text())
 	name = c.findInProject(n, name)
 
@@ -173,6 +174,8 @@ func (c *converter) loadReferenced(n *node, isWhole bool) *node {
 	return nil
 }
 
+// reportOtherDotEnv reports the .env in the directory of an included file. Compose reads that for include, but not for
+// extends. The directory "." is that of the project itself.
 func (c *converter) reportOtherDotEnv(n *node, dir string, isIncluded bool) {
 	if _, err := fs.Stat(c.Dir, path.Join(dir, ".env")); err == nil && isIncluded && dir != "." {
 		n.Report("the .env beside this file was not read: copy its variables to that of the project")
@@ -211,6 +214,7 @@ func (c *converter) extend(root, service *node, depth int) {
 		return
 	}
 
+	// The key extends stays during the recursion, so that a cycle reaches maxDepth and is reported.
 	c.extend(root, base, depth+1)
 	remove(service, "extends")
 
@@ -291,6 +295,8 @@ func (c *converter) normalize(service *node) {
 		}
 	}
 
+	// In the list form of depends_on, a name means the condition service_started. Only the entries that listToMapping
+	// has made have no tag: a null in the file has !!null.
 	for _, n := range listChildren(service.Peek("depends_on")) {
 		if n.Kind == importer.Null && n.Tag == "" {
 			n.Kind = importer.Mapping
@@ -299,6 +305,7 @@ func (c *converter) normalize(service *node) {
 	}
 }
 
+// wrapScalar turns a scalar into a list or mapping with that one value. A scalar with !reset only removes its key.
 func wrapScalar(n *node, kind importer.Kind, key string) {
 	if n.Kind == importer.Scalar && n.Tag != "!reset" {
 		n.Kind = kind
@@ -348,6 +355,7 @@ func (c *converter) listToMapping(n *node) {
 
 // findInProject returns the path in the project of a path in the file of n, or "" if it is outside.
 func (c *converter) findInProject(n *node, name string) string {
+	// A backslash or a colon indicates a Windows path or a URL.
 	isElsewhere := name == "" || path.IsAbs(name) || name[0] == '~' || strings.ContainsAny(name, `\:`)
 
 	name = path.Join(c.dirs[n.File], name)

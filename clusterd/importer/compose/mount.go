@@ -107,6 +107,7 @@ func (s *service) parseMount(n *node) (m mount, isKnown bool) {
 		return m, false
 	}
 
+	// The source is cut off and the target has no placeholder, so one that remains is in the options, and may be "ro".
 	if options := strings.TrimPrefix(text, config.Source); s.result.HasPlaceholder(options) {
 		n.Report(unknownMode)
 
@@ -189,6 +190,7 @@ func (s *service) addMount(m mount) {
 		s.mountTmpfs(m)
 	case m.kind != "volume" && m.kind != "bind":
 		m.node.Report("left out: only volumes, binds and tmpfs have a counterpart")
+	// A source with an unresolved variable looks like the name of a volume, but may be a path. addBind decides.
 	case m.kind == "bind" || s.result.HasPlaceholder(m.source):
 		s.addBind(m)
 	case m.source != "":
@@ -216,6 +218,7 @@ func (s *service) mountTmpfs(m mount) {
 
 // setMount adds a mount, and reports whether the API accepts it.
 func (s *service) setMount(m mount, value api.Mount) bool {
+	// Mounts of configs and secrets are always read-only.
 	if m.isReadOnly && !value.IsContent() {
 		value.ReadOnly = new(true)
 	}
@@ -310,6 +313,8 @@ func (s *service) mountVolume(m mount, v *volume) {
 		return
 	}
 
+	// Docker fills a new volume from the image, even through a read-only mount. from_image needs a writable one, so
+	// reportUnfilledVolumes warns if no service has one.
 	value := api.Mount{Volume: v.Meta.Name, Path: m.subPath}
 	if !m.isEmpty && !m.isReadOnly {
 		value.FromImage = new(true)

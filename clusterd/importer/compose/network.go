@@ -21,6 +21,7 @@ import (
 
 // readNames finds the further names under which others reach the service.
 func (s *service) readNames() {
+	// A job gets no clusterd service, so it has neither aliases nor ports.
 	if s.name != s.node.Name && !s.isJob && !s.addAlias(s.node.Name) {
 		s.result.Report(s.node.Position, "is named %s, because names have only lower-case letters, digits and dashes: "+
 			"change the name in its clients", s.name)
@@ -111,6 +112,7 @@ func (s *service) readNetworkMode() {
 		return
 	}
 
+	// readFixed is called only to mark the value as used, for the modes that need no further action.
 	switch mode, _ := s.result.Resolve(n.Value); mode {
 	case "host":
 		s.readFixed(n)
@@ -175,6 +177,7 @@ func (s *service) parsePorts(n *node) []types.ServicePortConfig {
 			n.Get("host_ip").Text(),
 		) // an unknown one must not become all addresses
 
+		// Target is clamped, so that the conversion cannot wrap an invalid number into a valid port.
 		return []types.ServicePortConfig{{
 			Target:    uint32(min(max(s.fix(n.Get("target")).Int(), 0), 1<<16)),
 			Published: published,
@@ -188,7 +191,8 @@ func (s *service) parsePorts(n *node) []types.ServicePortConfig {
 		return ports
 	}
 
-	// A variable without a value may be in the host's part. The container's port, after the last colon, is enough.
+	// A variable without a value may be in the host's part. The container's port, after the last colon, is enough. If
+	// that is unknown too, resolve has reported the item as left out, so the import need not fail.
 	if s.result.HasPlaceholder(n.Value) {
 		target, isKnown := s.resolve(n, n.Value[strings.LastIndex(n.Value, ":")+1:])
 		if ports, err := types.ParsePortConfig(target); err == nil || !isKnown {
@@ -241,6 +245,7 @@ func (s *service) publish(n *node, p *port, config types.ServicePortConfig) {
 
 // isIsolated reports whether the service has no network that leads outside. Docker publishes none of its ports.
 func (s *service) isIsolated() bool {
+	// An unknown mode could be none, so it counts as isolated: a private port must not be published by mistake.
 	if mode, isKnown := s.result.Resolve(api.Deref(s.node.Peek("network_mode")).Value); mode != "" {
 		return mode == "none" || !isKnown
 	}
@@ -344,6 +349,7 @@ func (s *service) addRoutes() {
 		route.Spec.Hosts = []string{wanted.Host}
 		route.Spec.Service = s.name
 
+		// addService has added the port, so addPort only finds it. A route needs no port name if there is only one.
 		if p := s.addPort(s.findRoutedPort(wanted), "tcp"); p != nil && len(s.ports) > 1 {
 			route.Spec.Defaults = &api.RouteSettings{Port: s.namePort(*p)}
 		}

@@ -102,6 +102,7 @@ func (c *converter) toPlain(n *node) any {
 		return strings.EqualFold(n.Value, "true")
 	}
 
+	// Variables are validated with their defaults. One without a default stays a placeholder, which is a plain word.
 	text, _ := c.result.Resolve(n.Value)
 
 	return text

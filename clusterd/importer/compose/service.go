@@ -127,6 +127,7 @@ func (s *service) readImage() {
 	switch text := s.readFixed(policy); text {
 	case "always", "never":
 		s.spec.Pull = text
+	// These need no setting: the default pulls a missing image, and a build was reported above.
 	case "", "missing", "if_not_present", "build":
 	default:
 		policy.Report("left out: the cluster resolves the tag when the app changes; to pull at each start, set pull")
@@ -155,6 +156,8 @@ func (s *service) readCommand() {
 
 	if n := s.node.Get("working_dir"); n.IsSet() {
 		dir := n.Text()
+
+		// The root directory must keep its only slash.
 		if len(dir) > 1 {
 			dir = strings.TrimSuffix(dir, "/")
 		}
@@ -171,6 +174,7 @@ func (s *service) readWords(n *node) (words []string) {
 		words = s.splitWords(n)
 	}
 
+	// In Compose, [""] is another way to write an empty command.
 	if len(words) == 1 && words[0] == "" {
 		return nil
 	}
@@ -290,6 +294,8 @@ func (s *service) readDependencies() {
 
 		condition := s.readFixed(n.Get("condition"))
 		awaitsHealth := condition == "service_healthy"
+
+		// findOther has handled this key.
 		n.Get("required").Use()
 
 		s.dependencies = append(s.dependencies, dependency{other, awaitsHealth})
@@ -346,6 +352,7 @@ func (s *service) addObjects() {
 	s.addRoutes()
 	s.chooseUpdate()
 
+	// The spec is copied last, because addService and chooseUpdate still change it.
 	app.Spec = s.spec
 }
 
@@ -354,6 +361,7 @@ func (s *service) chooseUpdate() {
 	switch {
 	case s.spec.WritesData() && !s.hasReplicas():
 		s.spec.Stateful = &api.Stateful{}
+	// Replicas or a route suggest that the app should stay available, so it keeps the default rolling update.
 	case s.hasReplicas() || slices.ContainsFunc(s.ports, s.isRouted):
 		s.result.Report(s.node.Position, "during an update of %s, old and new pods run together: "+
 			`to stop the old ones first, set update.strategy = "recreate"`, importer.Subject(s.node.Name))
@@ -393,7 +401,8 @@ func (s *service) addDependencies() {
 
 		// Terraform cannot wait for the mere start of an app with a health check, only for its health. But d may need s
 		// to become healthy, as in a quorum. So both start together, and s waits for the dependencies of d instead. s
-		// does wait for d if Compose waits for its health too, if s is a job, or if d is its database.
+		// does wait for d if Compose waits for its health too, if s is a job, or if d is its database. A service with
+		// the same image counts as a peer, not as a database.
 		isDatabase := d.spec.WritesData() && d.spec.Image != s.spec.Image && !d.isJob
 		if d.spec.Health != nil && !d.awaitsHealth && !s.isJob && !isDatabase {
 			next = append(next, d.dependencies...)

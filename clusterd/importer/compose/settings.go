@@ -32,7 +32,7 @@ func parseSize(n *node, text string) api.Memory {
 		n.Fail("must be a size such as 512m or 2g")
 	}
 
-	switch mebibytes := (int64(bytes)-1)>>20 + 1; {
+	switch mebibytes := (int64(bytes)-1)>>20 + 1; { // rounded up
 	case bytes <= 0:
 		return ""
 	case mebibytes%1024 == 0:
@@ -117,6 +117,7 @@ func (s *service) readMemory(reservation, limit *node) {
 
 	if memory := s.readSize(limit); memory != "" {
 		s.apply(limit, func(spec *api.AppSpec) {
+			// A reservation is also the limit by default, so one attribute is enough for a limit alone.
 			if spec.Memory == "" {
 				spec.Memory = memory
 			} else {
@@ -139,6 +140,7 @@ func (s *service) readReplicas() {
 		mode.Report("left out, so this is an app: for work that ends, add --job %s", s.node.Name)
 	}
 
+	// One replica is the default, and needs no attribute.
 	if n := s.fix(cmp.Or(s.node.Get("deploy", "replicas"), s.node.Get("scale"))); n != nil && n.Int() != 1 {
 		s.apply(n, func(spec *api.AppSpec) { spec.Replicas = new(n.Int()) })
 	}
@@ -155,6 +157,7 @@ func (s *service) readRestart() {
 	if swarm := s.node.Get("deploy", "restart_policy"); swarm.IsSet() {
 		policy = cmp.Or(s.readFixed(swarm.Get("condition")), "any")
 
+		// The restarts of an app have no limit. Its max_attempts stays unread, so that it is reported as unused.
 		if s.isJob {
 			attempts = s.readFixed(swarm.Get("max_attempts"))
 		}
@@ -183,7 +186,7 @@ func (s *service) readLifecycle() {
 	}
 
 	if n := s.fix(s.node.Get("stop_grace_period")); n != nil {
-		period := cmp.Or(s.readDuration(n), "0s")
+		period := cmp.Or(s.readDuration(n), "0s") // an empty one would mean the default, not 0
 		s.apply(n, func(spec *api.AppSpec) { ensure(&spec.Stop).GracePeriod = period })
 	}
 
@@ -261,6 +264,7 @@ func (s *service) readDevice(n *node) {
 		security.Devices = append(security.Devices, parts[0])
 	})
 
+	// A device in clusterd has only a path, so another target or narrower permissions than rwm are lost.
 	isPlain := func(part string) bool { return part == "" || part == parts[0] || part == "rwm" }
 	if isApplied && len(slices.DeleteFunc(slices.Clone(parts), isPlain)) > 0 {
 		s.result.Report(n.Position, "is writable, and has the same path as on the node: use that path")

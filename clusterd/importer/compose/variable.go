@@ -103,6 +103,7 @@ func (c *converter) parseEnvValues(file File) map[string]string {
 
 	// Values that refer to earlier ones can grow exponentially, so reserve counts each use against a size limit.
 	lookup := func(name string) (string, bool) {
+		// As in Compose, a variable of .env takes precedence over an earlier line of this file.
 		value, isSet := values[name]
 		if n := c.env[name]; n != nil {
 			value = n.Value
@@ -112,6 +113,7 @@ func (c *converter) parseEnvValues(file File) map[string]string {
 		usesShell = usesShell || !isSet
 
 		if !c.reserve(at, len(value)) {
+			// The import has already failed. Calling the variable set avoids a second error from ${NAME?}.
 			return "", true
 		}
 
@@ -179,6 +181,7 @@ func (c *converter) interpolate(n *node, text string, depth int) string {
 		case strings.HasPrefix(after, "{"):
 			end := findClosingBrace(after)
 
+			// Without a closing brace, end is -1. The text is then empty, and fails as an invalid variable.
 			match := bracedVariable.FindStringSubmatch(after[1:max(1, end)])
 			if match == nil || depth > maxDepth {
 				n.Fail("has an invalid variable: write ${NAME} or ${NAME:-default}, and $$ for a dollar sign")
@@ -188,6 +191,7 @@ func (c *converter) interpolate(n *node, text string, depth int) string {
 			b.WriteString(c.substitute(n, match[1], match[2], match[3], depth))
 			text = after[end+1:]
 		default:
+			// $$ is an escaped dollar sign, and a single one without a name stays as it is.
 			b.WriteString("$")
 			text = strings.TrimPrefix(after, "$")
 		}
@@ -232,6 +236,7 @@ func (c *converter) substitute(n *node, name, operator, argument string, depth i
 		return c.interpolate(n, argument, depth+1)
 	case set != nil:
 		return c.declare(set, name, &set.Value)
+	// $NAME and ${NAME?message} have no default, so the variable is required.
 	case !strings.HasSuffix(operator, "-"):
 		return c.declare(n, name, nil)
 	}

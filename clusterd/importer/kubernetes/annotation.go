@@ -45,7 +45,8 @@ func (in *ingress) close(at *node, reason string) {
 		"%s, so the route refuses all clients: set allow or auth as needed, then remove deny", reason)
 }
 
-// option returns an annotation of ingress-nginx, or nil. Charts often set it with the earlier prefix, too.
+// option returns an annotation of ingress-nginx, or nil. Charts often repeat it with the earlier prefix, and an equal
+// copy needs no note. The earlier prefix is never translated: alone or with another value, it counts as unknown.
 func (in *ingress) option(name string) *node {
 	current := in.annotation(nginxPrefix + name)
 	earlier := in.annotation("ingress.kubernetes.io/" + name)
@@ -106,6 +107,8 @@ func (c *converter) readIngress(o *object) *ingress {
 
 	for _, annotation := range o.root.Get("metadata", "annotations").Entries() {
 		_, name, _ := strings.Cut(annotation.Name, "/")
+
+		// An access-log annotation only configures logging, although protectiveAnnotation matches its word "access".
 		isHarmless := translated[annotation] || bookkeepingAnnotation.MatchString(annotation.Name) ||
 			strings.HasSuffix(name, "access-log") || annotation.Kind == importer.Null
 
@@ -203,6 +206,7 @@ var translations = map[string]func(in *ingress, value string) bool{
 		return true
 	},
 	"proxy-request-buffering": func(in *ingress, value string) bool {
+		// Keep the limit from proxy-body-size, which readIngress has already applied because its name sorts first.
 		in.settings.Body = &api.RouteBody{Max: api.Deref(in.settings.Body).Max, Buffer: new(value == "on")}
 		return true
 	},
@@ -220,7 +224,9 @@ var translations = map[string]func(in *ingress, value string) bool{
 
 func needsNoSetting(*ingress, string) bool { return true }
 
-// isRaisedTimeout reports whether a timeout is at least the default of ingress-nginx. Routes have none.
+// isRaisedTimeout reports whether a timeout is at least 60 seconds, the default of ingress-nginx. Such a value only
+// allows slow requests, and needs no setting because routes have no timeout by default. A lower one is a deliberate
+// limit, so its loss is reported.
 func isRaisedTimeout(_ *ingress, value string) bool {
 	seconds, err := strconv.Atoi(value)
 	return err == nil && seconds >= 60
@@ -238,6 +244,7 @@ func translateBodySize(in *ingress, value string) bool {
 	size := strings.NewReplacer("k", "Ki", "m", "Mi", "g", "Gi").Replace(strings.ToLower(value))
 	// In nginx, 0 means no limit.
 	if value != "0" {
+		// Body is still unset: its other source, proxy-request-buffering, sorts later and is applied afterwards.
 		in.settings.Body = &api.RouteBody{Max: api.Memory(size)}
 	}
 
@@ -248,6 +255,7 @@ func translateProtocol(in *ingress, value string) bool {
 	switch strings.ToUpper(value) {
 	case "HTTPS", "GRPCS":
 		in.settings.Protocol = api.ProtocolHTTPS
+	// These need no setting: by default, the edge uses h2c for gRPC requests and HTTP/1.1 for the others.
 	case "HTTP", "GRPC":
 	default:
 		return false
@@ -324,6 +332,7 @@ func convertSignIn(n *node) string {
 			"add other parameters to auth.sign_in")
 	}
 
+	// $host is nginx's variable for the host of the request. A plain path means the same.
 	return strings.TrimPrefix(page, "https://$host")
 }
 
@@ -339,6 +348,7 @@ func reportForwardAuth(in *ingress) {
 
 // convertForwardAuth returns the login for a URL of a Service in the namespace of the Ingress, or else nil.
 func (c *converter) convertForwardAuth(in *ingress, address string) *api.RouteAuth {
+	// A route's auth names only a service, a port and a path. It cannot express TLS, credentials or nginx's $variables.
 	parsed, err := url.Parse(address)
 	if err != nil || parsed.Scheme != "http" || parsed.User != nil || strings.Contains(address, "$") {
 		return nil

@@ -15,6 +15,7 @@ import (
 
 // convertContainer translates a container. Only those that keep running have ports and checks.
 func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) api.Container {
+	// Fields that are never read are reported as not converted. skipKeys and Use prevent that.
 	c.skipKeys(n, "terminationMessagePath", "terminationMessagePolicy")
 	require(n, "name").Use()
 
@@ -30,14 +31,17 @@ func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) ap
 		n.Get("image").Fail("must be an image reference: use [registry/]name[:tag][@sha256:digest]")
 	}
 
+	// clusterd accepts only an absolute working_dir.
 	if container.WorkingDir != "" {
 		container.WorkingDir = path.Join("/", container.WorkingDir)
 	}
 
+	// Findings about secrets in the command line point to this position. The field "args" covers command too.
 	if words := cmp.Or(n.Get("args"), n.Get("command")); words != nil {
 		c.result.Locate(w.ref, "args", words.Position)
 	}
 
+	// The environment comes first, because convertWords looks up the variables that $(NAME) refers to.
 	c.convertEnvironment(w, n, &container)
 	container.Command = convertWords(n.Get("command"), &container)
 	container.Args = convertWords(n.Get("args"), &container)
@@ -56,6 +60,7 @@ func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) ap
 
 // convertResources sets what a container reserves and may use. As in Kubernetes, a limit is the default of a request.
 func (c *converter) convertResources(n *node, container *api.Container) {
+	// The API rejects less than 4Mi, because a container cannot start with it.
 	const minMemory = 4 << 20
 
 	requests := n.Get("resources", "requests")
@@ -101,10 +106,12 @@ func convertPorts(w *workload, n *node) (ports map[string]api.Port) {
 			item.Get("hostPort").Use()
 		}
 
+		// Services and probes may refer to a port by its name. As in Kubernetes, the first port with that name counts.
 		if _, isTaken := w.ports[name]; !isTaken && name != "" {
 			importer.Put(&w.ports, name, number)
 		}
 
+		// Kubernetes allows a pod to list a port several times. It is declared only once here.
 		if !slices.Contains(slices.Collect(maps.Values(all)), port) {
 			key := chooseKey(all, cmp.Or(name, namePort(number, port.Protocol(), len(items))))
 			all[key] = port

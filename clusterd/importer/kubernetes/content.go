@@ -23,6 +23,7 @@ func (c *converter) convertConfigMap(o *object) {
 		c.result.Locate(o.ref, "data."+entry.Name, entry.Position)
 	}
 
+	// The importer looks up the positions of all keys as data.KEY, also those of binary ones.
 	for _, entry := range o.root.Get("binaryData").Entries() {
 		importer.Put(&config.Spec.BinaryData, entry.Name, base64.StdEncoding.EncodeToString(decode(entry)))
 		c.result.Locate(o.ref, "data."+entry.Name, entry.Position)
@@ -57,6 +58,7 @@ func (c *converter) convertSecret(o *object) {
 		values[entry.Name] = secretValue{entry.Position, string(decode(entry))}
 	}
 
+	// stringData comes last, because it overrides data in Kubernetes.
 	for _, entry := range o.root.Get("stringData").Entries() {
 		values[entry.Name] = secretValue{entry.Position, entry.Text()}
 	}
@@ -196,6 +198,8 @@ func (c *converter) findContent(w *workload, kind string, reference *node) conte
 }
 
 // useKey returns the reference to a key, such as db/url, or "" if the pod does not get the key.
+// It adds the value to w.texts, the settings that later checks search, or an unresolved optional reference to w.absent.
+// A required reference to an object outside the input is kept, because the user may create that separately.
 func (s content) useKey(w *workload, key string, at *node) string {
 	isKnown := slices.Contains(s.keys, key)
 

@@ -69,6 +69,8 @@ var fieldVariables = map[string]string{
 // memberNameFields are NAME-ORDINAL in a StatefulSet. Here the name of a pod changes with each replacement.
 var memberNameFields = []string{"metadata.name", "metadata.labels['statefulset.kubernetes.io/pod-name']"}
 
+// convertVariable converts one entry of env. Use marks a part of the input as handled, so that it is not reported as
+// left out. Literal values also go into w.texts, which is later searched for the host names of services.
 func (c *converter) convertVariable(w *workload, variable *node, container *api.Container) {
 	name := require(variable, "name").Text()
 	from := variable.Get("valueFrom")
@@ -131,6 +133,7 @@ func (s content) setVariable(w *workload, container *api.Container, name, key st
 		return
 	}
 
+	// The reference is empty if the key is missing, which useKey has recorded for the report.
 	reference := s.useKey(w, key, at)
 	if reference == "" {
 		return

@@ -47,6 +47,8 @@ func (c *converter) convertFiles(w *workload, mount, volume *node, container *ap
 	case directory.IsContent():
 		importer.Put(&container.Mounts, target, directory)
 	default:
+		// The name has dots for slashes, and the subPath argument is empty. Otherwise nameScratch would warn that a
+		// directory cannot be shared with its parent, which does not matter for read-only files.
 		name := strings.ReplaceAll(path.Join(mount.Get("name").Text(), subPath), "/", ".")
 
 		importer.Put(&container.Mounts, target, api.Mount{
@@ -130,6 +132,7 @@ func (c *converter) listFiles(
 			}
 
 			switch key := from.useKey(w, item.key, item.at); {
+			// The object lacks the key, or may lack it. useKey has noted that for the report.
 			case key == "":
 			case kind == kindSecret:
 				files[item.path] = api.File{Secret: key, Mode: mode}

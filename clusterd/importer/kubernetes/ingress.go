@@ -53,6 +53,7 @@ func (c *converter) convertIngresses() {
 		namespace := c.mapNamespace(s.first.namespace)
 
 		isSame := func(route *api.Route) bool {
+			// Copying the hosts excludes them from the comparison.
 			spec.Hosts = route.Spec.Hosts
 			return route.Meta.Namespace == namespace && reflect.DeepEqual(route.Spec, spec)
 		}
@@ -77,6 +78,7 @@ func (c *converter) convertIngresses() {
 
 // allowHost lets the namespace of a route claim its host.
 func (c *converter) allowHost(s *site) {
+	// The default namespace needs no allow.hosts: it may use all hosts that no other namespace has.
 	if s.first.namespace == defaultNamespace {
 		return
 	}
@@ -123,6 +125,7 @@ func (c *converter) addIngress(sites []*site, in *ingress) []*site {
 			}
 		}
 
+		// The default backend becomes a rule for the prefix "/". If the host has such a rule, no request reaches it.
 		hasRoot := slices.ContainsFunc(rules, func(r rule) bool { return r.Path == "/" && r.Exact == nil })
 		if fallback.IsSet() && !hasRoot {
 			rules = append(rules, c.convertBackend(in, fallback, api.RoutePath{Path: "/"}))
@@ -237,11 +240,14 @@ func (c *converter) findCertificate(in *ingress, host string) string {
 		hosts := entry.Get("hosts").Texts()
 		secret := c.byID[id{kindSecret, in.namespace, entry.Get("secretName").Text()}]
 
+		// An entry without hosts applies to all hosts of the Ingress.
 		matches := func(pattern string) bool { return api.MatchesHost(pattern, host) }
 		if len(hosts) > 0 && !slices.ContainsFunc(hosts, matches) {
 			continue
 		}
 
+		// The secret must be in the input and have been converted. A certificate from cert-manager (hasIssuer) is not
+		// used, because nothing would renew it here.
 		if secret != nil && secret.counterpart != nil && !in.hasIssuer {
 			return secret.ref.Name
 		}
@@ -304,6 +310,8 @@ func (c *converter) isBackend(service *object) bool {
 func (c *converter) convertBackend(in *ingress, backend *node, match api.RoutePath) rule {
 	r := rule{RoutePath: match, ingress: in}
 	r.RouteSettings = api.Clone(in.settings)
+
+	// The settings of the Ingress have replaced the whole rewrite, but only its host is the same for all paths.
 	r.Rewrite = omitZero(api.RouteRewrite{
 		Host:   api.Deref(r.Rewrite).Host,
 		Path:   api.Deref(match.Rewrite).Path,
@@ -375,6 +383,7 @@ func (c *converter) reportRefusedClients(in *ingress, service *node) {
 		return err == nil && (peer.Type == api.PeerOutside || peer.Type == api.PeerNetwork)
 	}
 
+	// A nil list allows all clients, and an empty one none.
 	if from != nil && !slices.ContainsFunc(from, isClient) {
 		service.Report(
 			`access.from of the app refuses the clients of the route, so the apply warns: add "outside" to it`,

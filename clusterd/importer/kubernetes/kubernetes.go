@@ -46,7 +46,7 @@ func Import(files []File, options Options) (*importer.Result, error) {
 
 	for _, file := range files {
 		for _, document := range c.result.ParseYAML(file.Name, file.Data) {
-			c.readDocument(document, "")
+			c.readDocument(document, "") // only the items of a list have a default kind
 		}
 	}
 
@@ -82,11 +82,11 @@ type converter struct {
 	objects     []*object // in the order of the input
 	byID        map[id]*object
 	workloads   []*workload
-	bookkeeping []*node
+	bookkeeping []*node // entries that only Kubernetes and Helm need; one finding counts them all
 
-	passwords    map[string]string // placeholders by value
-	secretValues []string
-	lastNodePort int
+	passwords    map[string]string // placeholders of variables by password, so that equal ones share a variable
+	secretValues []string          // values of secrets, which must not be printed in other fields either
+	lastNodePort int               // the last one chosen for a service port that declares no nodePort
 }
 
 // convert adds the objects to the result, in the order in which they are printed. Each step may use

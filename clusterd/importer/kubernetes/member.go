@@ -46,6 +46,7 @@ func (c *converter) checkMemberNames(w *workload, spec *node) {
 
 	switch {
 	case service.Text() == "":
+	// A single member has no peers that would look up its name.
 	case c.findGoverningService(w) == nil && w.app().MostReplicas() > 1:
 		service.Report("the input does not have this Service, so names like %s.%s do not resolve: add it",
 			api.OrdinalName(w.ref.Name, 0), service.Text())
@@ -60,6 +61,7 @@ func (c *converter) checkMemberNames(w *workload, spec *node) {
 // checkHeadlessPorts reports the named ports of a headless Service whose SRV records the members of a StatefulSet
 // may miss. Clients can connect to any port.
 func checkHeadlessPorts(w *workload, ports *node) {
+	// Use marks the key as handled, so that the import does not report it as left out.
 	ports.Use()
 
 	if w.kind != kindStatefulSet {
@@ -72,6 +74,8 @@ func checkHeadlessPorts(w *workload, ports *node) {
 		declared := w.template.AllPorts()
 		protocol := strings.ToLower(cmp.Or(n.Get("protocol").Text(), "TCP"))
 
+		// A port without a name has no SRV record, and number is 0 if the pods lack the target port. If the app
+		// declares the port under the same name, the record stays the same.
 		if name == "" || number == 0 || declared[name].Number() == number || !w.hasSetting(srvLookup) {
 			continue
 		}

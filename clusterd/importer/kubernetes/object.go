@@ -140,6 +140,8 @@ func (c *converter) readDocument(root *node, itemKind string) {
 
 func (c *converter) readObject(o *object) {
 	metadata := require(o.root, "metadata")
+
+	// The final Get finds no further name. Unlike Peek, it records a failure if metadata is not a mapping.
 	name := cmp.Or(metadata.Peek("name"), metadata.Peek("generateName"), metadata.Get("name"))
 	namespace := metadata.Get("namespace")
 
@@ -202,6 +204,8 @@ func (c *converter) isGenerated(o *object) bool {
 		return c.isClaimOfOrdinal(o)
 	}
 
+	// A workload such as a Deployment creates its pods again after the import. If the owner is not in the input, or is
+	// no workload, nothing would create the object, so it stays.
 	for _, owner := range o.root.Get("metadata", "ownerReferences").Items() {
 		kind := owner.Get("kind").Text()
 		if c.byID[id{kind, o.namespace, owner.Get("name").Text()}] != nil && isWorkload(o.kind) && isWorkload(kind) {
@@ -221,6 +225,8 @@ func (c *converter) isClaimOfOrdinal(claim *object) bool {
 	for _, set := range c.list(kindStatefulSet) {
 		for _, template := range set.root.Get("spec", "volumeClaimTemplates").Items() {
 			name := template.Get("metadata", "name").Text() + "-" + set.name
+
+			// If base is the whole name, the claim has no ordinal and only resembles those of the set.
 			if set.namespace == claim.namespace && base == name && base != claim.name {
 				return true
 			}

@@ -172,6 +172,7 @@ func (c *converter) orderHooks(waits graph) {
 				"and runs again when it changes: remove it if it is only for upgrades, or only for installations")
 		}
 
+		// The nearest steps come first, so that the edges to earlier ones turn out to be redundant.
 		for _, earlier := range slices.Backward(ordered[:i]) {
 			if steps[earlier] == steps[w] {
 				continue

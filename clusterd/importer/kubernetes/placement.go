@@ -25,6 +25,7 @@ func (c *converter) convertPlacement(w *workload, spec *node) *api.Placement {
 		addNodeLabel(&placement.Require, label, label.Name, label.Text())
 	}
 
+	// placement.spread holds one label and the first wins, so spread constraints come before preferred anti-affinity.
 	convertNodeAffinity(spec.Get("affinity", "nodeAffinity"), &placement)
 	convertSpread(w, spec.Get("topologySpreadConstraints"), &placement)
 	c.convertPodAffinity(w, spec.Get("affinity", "podAffinity"), &placement)
@@ -38,6 +39,7 @@ func (c *converter) convertPlacement(w *workload, spec *node) *api.Placement {
 		case key == "":
 			toleration.Report("left out: list each taint in placement.tolerate")
 		default:
+			// placement.tolerate has no effects, and a key without a value does what the operator Exists does.
 			toleration.Get("operator").Use()
 			toleration.Get("effect").Use()
 

@@ -27,7 +27,7 @@ func (c *converter) convertPod(w *workload) {
 	}
 
 	main := findMainContainer(w, containers)
-	w.template.Container = c.convertContainer(w, main, true)
+	w.template.Container = c.convertContainer(w, main, true) // true: it keeps running, so it has ports and checks
 	w.template.Stop = convertStop(spec, main)
 
 	names := map[string]bool{api.MainContainer: true}
@@ -52,6 +52,7 @@ func (c *converter) convertPod(w *workload) {
 	}
 }
 
+// findMainContainer returns the container that kubectl would choose: that of the annotation, or else the first.
 func findMainContainer(w *workload, containers []*node) *node {
 	wanted := w.pod.Get("metadata", "annotations", "kubectl.kubernetes.io/default-container").Text()
 	isWanted := func(container *node) bool { return container.Get("name").Text() == wanted }
@@ -88,7 +89,7 @@ func (c *converter) convertInit(w *workload, names map[string]bool) {
 			c.result.Report(container.Position, "runs before the sidecars start: check that it does not need them")
 		}
 
-		step := api.Init(c.convertContainer(w, container, false))
+		step := api.Init(c.convertContainer(w, container, false)) // false: it ends, so it has no ports or checks
 		// The image of the main container is the default.
 		if step.Image == w.template.Image {
 			step.Image = ""
@@ -122,7 +123,7 @@ func convertStop(spec, main *node) *api.Stop {
 	return &api.Stop{
 		Signal:      lifecycle.Get("stopSignal").Text(),
 		PreStop:     lifecycle.Get("preStop", "exec", "command").Texts(),
-		GracePeriod: cmp.Or(formatSeconds(seconds), "0s"),
+		GracePeriod: cmp.Or(formatSeconds(seconds), "0s"), // an empty duration would mean the default
 	}
 }
 
@@ -133,6 +134,7 @@ func (c *converter) convertPull(w *workload, spec *node) {
 		policies = append(policies, readChoice(container.Get("imagePullPolicy"), "IfNotPresent", "Always", "Never"))
 	}
 
+	// Always is safe for the other containers, but Never would keep them from starting, so all must agree on it.
 	switch {
 	case slices.Contains(policies, "Always"):
 		w.template.Pull = api.PullAlways
@@ -147,6 +149,7 @@ func (c *converter) convertPull(w *workload, spec *node) {
 
 	secrets := spec.Get("imagePullSecrets").Items()
 
+	// As in Kubernetes, a pod without pull secrets gets those of its service account.
 	account := c.byID[id{kindAccount, w.namespace, cmp.Or(spec.Get("serviceAccountName").Text(), "default")}]
 	if len(secrets) == 0 && account != nil {
 		secrets = account.root.Get("imagePullSecrets").Items()

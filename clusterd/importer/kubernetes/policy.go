@@ -67,7 +67,7 @@ func (c *converter) convertNetworkPolicy(o *object) {
 	}
 
 	for _, w := range selected {
-		if w.template.HostNetwork != nil {
+		if w.template.HostNetwork != nil { // the importer stores false as nil
 			spec.ReportRisk(importer.RiskSecurity,
 				"does not apply to %s, which has host_network: use the firewall of the nodes", w.ref)
 			continue
@@ -116,7 +116,7 @@ func (c *converter) appendRules(entries []string, w *workload, spec *node, d dir
 
 		for _, port := range listPolicyPorts(w, rule.Get("ports"), d) {
 			for _, peer := range peers {
-				if port != "" && strings.Contains(peer, ":") {
+				if port != "" && strings.Contains(peer, ":") { // an IPv6 network
 					peer = "[" + peer + "]"
 				}
 
@@ -206,7 +206,7 @@ func (c *converter) selectNamespaces(selector *node) (selected []string) {
 
 	names := map[string]bool{selector.Get("matchLabels", nameLabel).Text(): true}
 	for _, o := range c.objects {
-		names[cmp.Or(o.namespace, o.name)] = true
+		names[cmp.Or(o.namespace, o.name)] = true // a Namespace object has only a name
 	}
 
 	delete(names, "")

@@ -52,6 +52,8 @@ func (c *converter) convertProbes(w *workload, n *node, container *api.Container
 		// Checks begin at once here, so the delay becomes further attempts.
 		start.threshold += (start.delay + start.period - 1) / start.period
 		health.Start = start.toCheck()
+
+		// toCheck omits a threshold of 3, but the default of a start check is 30.
 		health.Start.Threshold = &start.threshold
 	}
 
@@ -109,6 +111,7 @@ func (c *converter) readProbe(w *workload, parent *node, key string, container *
 		return nil
 	}
 
+	// The numbers are the fallback, the minimum and the maximum. In Kubernetes, an explicit 0 also means the default.
 	p := &probe{
 		delay:     readBounded(n.Get("initialDelaySeconds"), 0, 0, day),
 		period:    cmp.Or(readBounded(n.Get("periodSeconds"), 0, 0, hour), defaultPeriod),

@@ -19,6 +19,8 @@ const indexVariable = "JOB_COMPLETION_INDEX"
 // Kubernetes, or reports the difference. Kubernetes expands only the variables that the container has so far. clusterd
 // also expands later ones, and those of the image.
 func convertReferences(n *node, container *api.Container) string {
+	// literal collects the text since the last reference. It is escaped as a whole, because adjacent tokens, such as $$
+	// and (NAME), would otherwise join into a new reference.
 	var converted, literal strings.Builder
 
 	for _, token := range expansionToken.FindAllStringSubmatch(n.Text(), -1) {

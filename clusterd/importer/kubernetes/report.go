@@ -96,6 +96,7 @@ func useDefaults(n *node) (isDefault bool) {
 // reportUnused reports all keys that no conversion has used, and counts the bookkeeping.
 func (c *converter) reportUnused() {
 	for _, o := range c.list(kindAccount) {
+		// Kubernetes creates the account "default" itself. It matters only with annotations, which may set up a login.
 		if o.name == "default" && o.root.Peek("metadata").Peek("annotations") == nil {
 			c.skip(o.root)
 		} else {
@@ -145,6 +146,8 @@ var (
 	apiGroups      = []string{
 		"rbac.authorization.k8s.io", "apiextensions.k8s.io", "admissionregistration.k8s.io", "apiregistration.k8s.io",
 	}
+
+	// protectiveKind guesses from the name of a kind that it restricts access, such as AuthorizationPolicy.
 	protectiveKind = regexp.MustCompile(`Policy|Auth|Middleware|Firewall`)
 )
 

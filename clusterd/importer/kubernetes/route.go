@@ -22,7 +22,9 @@ var allClients = []string{"0.0.0.0/0", "::/0"}
 func (c *converter) buildRoute(s *site) api.RouteSpec {
 	var spec api.RouteSpec
 
-	// A request that a protected rule no longer matches, such as /Admin, could reach an open rule of another Ingress.
+	// One Ingress with a regular expression or a rewrite makes ingress-nginx ignore case in all paths of the host,
+	// which matters for every path but "/". A request that a protected rule no longer matches, such as /Admin, could
+	// reach an open rule of another Ingress. Rules of the same Ingress have the same protection.
 	ignoresCase := slices.ContainsFunc(s.rules, func(r rule) bool { return r.ingress.ignoresCase() })
 
 	for _, r := range s.rules {
@@ -171,6 +173,7 @@ func (in *ingress) convertMatch(n *node, text, pathType string) (match api.Route
 	case pathType == "Exact":
 		match.Path = text
 		match.Exact = new(true)
+	// Where ingress-nginx ignores case, it also reads the path as a regular expression.
 	case isInexact && !plainPath.MatchString(text):
 		match.Pattern = "^" + text
 
@@ -190,5 +193,6 @@ func (in *ingress) convertMatch(n *node, text, pathType string) (match api.Route
 		match.Rewrite = &api.RouteRewrite{Path: in.rewriteTarget}
 	}
 
+	// The path "/" matches the same requests under each of these readings.
 	return match, isInexact && text != "/"
 }

@@ -15,6 +15,8 @@ func (c *converter) convertAutoscaler(o *object) {
 
 	scaled := c.byID[id{target.Get("kind").Text(), o.namespace, target.Get("name").Text()}]
 
+	// The counterpart is what the target was converted to. An app with per_node takes its number of pods from the
+	// nodes, and one with scale already has an earlier autoscaler.
 	app, isApp := api.Deref(scaled).counterpart.(*api.App)
 	if !isApp || app.Spec.PerNode != nil || app.Spec.Scale != nil {
 		o.leaveOut("left out: the input has no app that it can scale; set scale of the app")
@@ -27,7 +29,8 @@ func (c *converter) convertAutoscaler(o *object) {
 		DownWindow: readWindow(spec.Get("behavior", "scaleDown")),
 	}
 
-	// With 0, an app would sleep until a route gets a request.
+	// The lower bound is 1, because with 0 an app would sleep until a route gets a request. 1 is also the default of
+	// scale.min, so it is not written.
 	least := readBounded(spec.Get("minReplicas"), 1, 1, api.MaxReplicas)
 	if least != 1 {
 		scale.Min = &least
@@ -53,6 +56,7 @@ func readWindow(behavior *node) api.Duration {
 		return ""
 	}
 
+	// formatSeconds returns "" for 0, which would select the default window.
 	return cmp.Or(formatSeconds(readBounded(window, 0, 0, hour)), "0s")
 }
 
@@ -61,6 +65,7 @@ func convertMetrics(spec *node, scale *api.Scale) {
 
 	metrics := spec.Get("metrics").Items()
 	if len(metrics) == 0 {
+		// autoscaling/v1 has this field instead of metrics.
 		scale.CPU = new(readCount(spec.Get("targetCPUUtilizationPercentage"), defaultCPU))
 	}
 
@@ -68,6 +73,8 @@ func convertMetrics(spec *node, scale *api.Scale) {
 
 	for _, metric := range metrics {
 		resource := metric.Get("resource")
+
+		// targetAverageUtilization is the form of autoscaling/v2beta1.
 		percent := cmp.Or(resource.Get("target", "averageUtilization"), resource.Get("targetAverageUtilization"))
 
 		if target := targets[resource.Get("name").Text()]; target != nil && percent.IsSet() {
@@ -80,6 +87,8 @@ func convertMetrics(spec *node, scale *api.Scale) {
 	}
 }
 
+// convertBudget turns a PodDisruptionBudget into update.min_available. That is a fixed number for one app, so it cannot
+// express a budget that workloads share, or be computed for an app whose size depends on the nodes.
 func (c *converter) convertBudget(o *object) {
 	spec := require(o.root, "spec")
 

@@ -35,6 +35,7 @@ func (c *converter) convertSecurity(pod, own *node) *api.Security {
 		AppArmor:     convertProfile(get("appArmorProfile")),
 	}
 
+	// A privileged container has no_new_privileges = false by default.
 	if own.Get("allowPrivilegeEscalation").Bool() && security.Privileged == nil {
 		security.NoNewPrivileges = new(false)
 	}
@@ -45,10 +46,12 @@ func (c *converter) convertSecurity(pod, own *node) *api.Security {
 		own.Get("capabilities", "add").Report("left out: list the capabilities in security.add instead of ALL")
 	}
 
+	// With an explicit user, the user of the image does not matter.
 	if nonRoot := get("runAsNonRoot"); nonRoot.Bool() && security.User == "" {
 		nonRoot.Report("left out: to refuse images that run as root, set allow = { root = false } on the namespace")
 	}
 
+	// Nothing is lost if fsGroup is the container's own group.
 	if group := get("fsGroup"); group.IsSet() && !strings.HasSuffix(security.User, ":"+group.Text()) {
 		group.Report("left out: mounts belong to the user of the container; for another owner, set owner of the mount")
 	}
@@ -111,6 +114,7 @@ func (c *converter) convertPodSecurity(w *workload, spec *node) {
 		importer.Put(&w.template.Sysctls, require(sysctl, "name").Text(), require(sysctl, "value").Text())
 	}
 
+	// Pods with host_network get the same resolv.conf as all others, so this policy needs no counterpart.
 	if policy := spec.Get("dnsPolicy"); policy != nil && policy.Value == "ClusterFirstWithHostNet" {
 		policy.Use()
 	}

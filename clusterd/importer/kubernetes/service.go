@@ -52,6 +52,7 @@ func (c *converter) convertService(o *object) {
 
 	ports := require(spec, "ports").Items()
 	for _, port := range ports {
+		// Kubernetes also gives a LoadBalancer node ports. Here its clients use the external address instead.
 		if kind != "NodePort" {
 			c.skip(port.Get("nodePort"))
 		}
@@ -134,7 +135,10 @@ func (c *converter) addServicePort(w *workload, service *api.Service, n *node, c
 	importer.Put(&service.Spec.Ports, name, port)
 
 	ports := w.template.AllPorts()
-	if usual, _ := service.Spec.TargetPort(name, ports); usual != target { // fails only with a target
+
+	// The output sets target only where the default would lead to another port. TargetPort cannot fail while
+	// port.Target is empty.
+	if usual, _ := service.Spec.TargetPort(name, ports); usual != target {
 		port.Target = formatPort(ports, target)
 		service.Spec.Ports[name] = port
 	}
@@ -209,6 +213,7 @@ func convertLoadBalancer(o *object, service *api.ServiceSpec) {
 				"list them in access.from of the app, and set external = true")
 	}
 
+	// All ports may have been left out, and the API refuses external for a service without ports.
 	service.External = omitZero(len(limits) == 0 && len(service.Ports) > 0)
 }
 

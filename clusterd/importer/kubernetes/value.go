@@ -41,7 +41,7 @@ func readCount(n *node, fallback int) int {
 func readBounded(n *node, fallback, least, most int) int {
 	count := readCount(n, fallback)
 	if !n.IsSet() {
-		return count
+		return count // the input has no value to report, so the fallback is not bounded
 	}
 
 	bounded := min(max(count, least), most)
@@ -100,6 +100,8 @@ func readQuantity(n *node) float64 {
 
 	if match := quantitySyntax.FindStringSubmatch(n.Text()); match != nil {
 		number, err := strconv.ParseFloat(match[1], 64)
+
+		// Below the limit, a float64 is exact for whole bytes, and an amount in millicores still fits an int64.
 		if amount := number * quantityUnits[match[2]]; err == nil && amount < 1<<52 {
 			return amount
 		}
@@ -117,7 +119,7 @@ func readCPU(n *node) api.CPU {
 		return ""
 	}
 
-	return api.CPU(api.Cores(max(1, int64(math.Round(cores*1000)))))
+	return api.CPU(api.Cores(max(1, int64(math.Round(cores*1000))))) // a tiny amount must not become 0
 }
 
 // readSize returns a size as it is written, if the API accepts that. It is empty for 0, and else at least least bytes.
@@ -130,7 +132,7 @@ func readSize(n *node, least int64) api.Memory {
 	case size < least:
 		n.Report("is raised to %s, the minimum here: check the unit", api.Size(least))
 		return api.Memory(api.Size(least))
-	case written.Bytes() > 0:
+	case written.Bytes() > 0: // Bytes is 0 for a notation that the API does not accept
 		return written
 	}
 
@@ -205,6 +207,6 @@ func chooseKey[V any](m map[string]V, wanted string) string {
 			return key
 		}
 
-		key = api.Label(base, fmt.Sprintf("-%d", i))
+		key = api.Label(base, fmt.Sprintf("-%d", i)) // shortens base if the suffix would not fit
 	}
 }

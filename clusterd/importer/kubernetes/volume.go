@@ -14,6 +14,7 @@ import (
 // In this file, the type node is a YAML node of the input. Use marks one as handled although it has no counterpart, and
 // Report tells the user about it.
 
+// minVolume is the smallest volume that the API accepts, in bytes.
 const minVolume = 16 << 20
 
 func (c *converter) convertClaim(o *object) {
@@ -64,6 +65,7 @@ func countPods(w *workload) int {
 		return 2
 	}
 
+	// The spec has no defaults yet, so MostReplicas is 0 for an app that leaves replicas out.
 	return max(1, w.app().MostReplicas())
 }
 
@@ -174,10 +176,12 @@ func (c *converter) convertStorage(w *workload, mount, volume *node) *api.Mount 
 		return nil
 	}
 
+	// Host paths and scratch spaces already have the subPath in their path or name.
 	if m.Volume != "" {
 		m.Path = subPath
 	}
 
+	// An extension suggests that the subPath is a file. Of these mounts, only a host path can be one.
 	if m.Host == "" && path.Ext(subPath) != "" {
 		mount.Get("subPath").Report("is mounted as a directory: if it is a file, mount the directory that has it")
 	}
@@ -283,7 +287,7 @@ func simplifyScratch(template *api.PodTemplate) {
 
 		isNeeded[m.Name] = isNeeded[m.Name] || isAtTwoPaths || sharesPath
 		targets[m.Name] = target
-		names[target] = cmp.Or(otherName, m.Name)
+		names[target] = cmp.Or(otherName, m.Name) // the first space at a path can stay unnamed
 	})
 
 	for _, mounts := range template.AllMounts() {

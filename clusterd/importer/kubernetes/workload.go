@@ -126,6 +126,7 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 	if w.kind == kindStatefulSet {
 		app.Stateful = &api.Stateful{}
 
+		// Kubernetes starts the pods in order by default. A single pod has no order, so the setting is left out.
 		if readChoice(spec.Get("podManagementPolicy"), "OrderedReady", "Parallel") != "Parallel" &&
 			app.MostReplicas() > 1 {
 			app.Stateful.Order = api.OrderOrdered
@@ -147,6 +148,7 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 func convertUpdate(spec *node, app *api.AppSpec) *api.Update {
 	const defaultDeadline = 600
 
+	// The numbers for readBounded are the value for an absent field, the minimum and the maximum.
 	update := api.Update{HealthyFor: formatSeconds(readBounded(spec.Get("minReadySeconds"), 0, 0, day))}
 
 	// Kubernetes adds its default to stored objects, so that value is no choice of the user.
@@ -196,6 +198,7 @@ func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 		return
 	}
 
+	// Without surge, max_parallel is 1 by default, and it cannot be 0.
 	if !unavailable.IsNone() && unavailable != "1" {
 		update.MaxParallel = unavailable
 	}
@@ -238,6 +241,7 @@ func (c *converter) convertSchedule(spec *node, job *api.JobSpec) {
 	c.skipMetadata(spec.Get("jobTemplate", "metadata"))
 	c.skip(spec.Get("jobTemplate", "metadata", "name"))
 
+	// In a schedule of Kubernetes, "?" means the same as "*".
 	job.Schedule = strings.ReplaceAll(require(spec, "schedule").Text(), "?", "*")
 	job.TimeZone = spec.Get("timeZone").Text()
 	job.CatchUp = formatSeconds(readBounded(spec.Get("startingDeadlineSeconds"), 0, 1, 7*day))

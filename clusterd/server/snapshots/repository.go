@@ -71,7 +71,7 @@ func parseSecret(content string) (map[string]string, error) {
 				i+1, strings.Join(restic.SecretKeys, ", "))
 		}
 
-		// A shell that reads the file for restic removes them, too.
+		// Quotes are removed, so that the password is the same as when a shell sources this file to run restic.
 		isQuoted := len(value) > 1 && value[0] == value[len(value)-1] && strings.ContainsAny(value[:1], `"'`)
 		if isQuoted {
 			value = value[1 : len(value)-1]
@@ -103,6 +103,7 @@ func List(ctx context.Context, repository *restic.Repository) (uploaded []Upload
 	}
 
 	for _, s := range all {
+		// A snapshot without the tag is some other backup in the same repository.
 		if cluster := s.Tag(clusterTag); cluster != "" {
 			uploaded = append(uploaded, Uploaded{Snapshot: s, Cluster: cluster, Server: s.Tag(serverTag)})
 		}

@@ -254,6 +254,7 @@ func (s *Saver) save(ctx context.Context, path string) error {
 // checkSpace returns an error unless the disk of dir has room for so many copies of the store. It leaves the
 // reserve of the daemons, and what etcd needs for its log and for one more copy when it defragments.
 func (s *Saver) checkSpace(dir string, copies int64) error {
+	// A platform that cannot report free space saves snapshots without this check.
 	usage, err := s.readDisk(dir)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil

@@ -20,7 +20,7 @@ var errUploaded = errors.New("the repository has the snapshot")
 func (s *Saver) uploadIfDue(ctx context.Context) error {
 	s.mu.Lock()
 	newest := s.saved
-	isComplete := s.uploadedAt.Equal(newest.time) && s.uploadErr == nil
+	isComplete := s.uploadedAt.Equal(newest.time) && s.uploadErr == nil // the removal of old ones may have failed
 	s.mu.Unlock()
 
 	if isComplete || s.cfg.Source.Role() != api.ServerLeader {
@@ -56,6 +56,8 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 
 	s.update(func() { s.uploadedAt = newest.time })
 
+	// Forget refuses a retention of only zeros. ErrDenied is expected from a remote store that is append-only, but for
+	// a directory it means wrong permissions.
 	err = repository.Forget(ctx, host, restic.Retention{Last: max(s.cfg.Keep.Last, 1), Daily: s.cfg.Keep.Daily})
 	if errors.Is(err, restic.ErrDenied) && !api.IsDirectoryRepository(s.cfg.To) {
 		s.cfg.Log.Info("old snapshots stay in an append-only store", "repository", s.cfg.To)
@@ -72,7 +74,7 @@ func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host 
 	// For a local repository, the check of the space also fails if the parent directory is missing. That may be a disk
 	// that is not mounted, and restic would create the directory.
 	if filepath.IsAbs(s.cfg.To) {
-		if err := s.checkSpace(findExisting(s.cfg.To), 1); err != nil {
+		if err := s.checkSpace(findExisting(s.cfg.To), 1); err != nil { // room for one copy of the store
 			return err
 		}
 	}
@@ -83,11 +85,13 @@ func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host 
 	}
 
 	opts := restic.BackupOptions{
-		Dir:      filepath.Join(s.cfg.StagingDir, "files"),
-		Host:     host,
-		Tags:     []string{clusterTag + "=" + cluster, serverTag + "=" + s.cfg.Server},
-		Time:     snapshot.time,
-		ReadsAll: true, // an attempt that has found a loss may have been interrupted
+		Dir:  filepath.Join(s.cfg.StagingDir, "files"),
+		Host: host,
+		Tags: []string{clusterTag + "=" + cluster, serverTag + "=" + s.cfg.Server},
+		Time: snapshot.time,
+		// restic must not skip unchanged files: the repository may have lost their data, and the attempt that noticed
+		// it may have been interrupted.
+		ReadsAll: true,
 	}
 	isIntact := true
 	isSame := func(other restic.Snapshot) bool { return other.Host == host && other.Time.Equal(snapshot.time) }

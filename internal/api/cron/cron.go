@@ -127,6 +127,8 @@ func expandSunday(item string) (days []string) {
 
 	step, err := strconv.Atoi(cmp.Or(stepText, "1"))
 	isValid := err == nil && step > 0 && first >= 0 && first <= sunday
+
+	// In "sun" and "sun-sun", Sunday is day 0. As day 7 it would turn them into the whole week.
 	wrapsByName := to == "sun" && first > 0
 
 	endsOnSunday := to == "7" || wrapsByName
@@ -158,6 +160,7 @@ func LoadZone(name string) (*time.Location, error) {
 }
 
 // Next returns the first run after t, in UTC.
+// It returns the zero time if the schedule never runs.
 func (s Schedule) Next(t time.Time) time.Time {
 	if s.hourly {
 		next := s.fields.Next(t.In(s.zone))
@@ -199,6 +202,7 @@ func (s Schedule) fromWallClock(wall time.Time) time.Time {
 	case shown.After(wall): // wall was skipped, and at is after the jump
 		at = start
 	case shown.Before(wall):
+		// wall was skipped, and at is before the jump. time.Date may choose either side.
 		at = end
 	case !start.IsZero(): // clocks may have shown wall before they were set back
 		_, offset := start.Add(-1).Zone()

@@ -65,7 +65,7 @@ func FormatValue(raw json.RawMessage) string {
 		return ""
 	}
 
-	if text, ok := value.(string); ok || value == nil {
+	if text, ok := value.(string); ok || value == nil { // null means unset, and is shown as empty text
 		return Shorten(text, maxValue)
 	}
 
@@ -97,7 +97,7 @@ func diffField(before, after json.RawMessage, path string) []api.Change {
 		return Specs(before, after, path)
 	}
 
-	// An added object is listed field by field.
+	// An added object is listed field by field. An empty one is listed as a whole, or its addition would not show.
 	if fields, _ := decodeFields(after); len(fields) > 0 {
 		return Specs(nil, after, path)
 	}
@@ -123,7 +123,7 @@ func decodeFields(raw json.RawMessage) (fields map[string]json.RawMessage, isObj
 
 func encodeMap(values map[string]string) json.RawMessage {
 	if len(values) == 0 {
-		return nil
+		return nil // a nil map would be encoded as null, which Specs does not compare by field
 	}
 
 	encoded, _ := json.Marshal(values) // strings can always be encoded

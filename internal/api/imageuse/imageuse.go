@@ -44,6 +44,7 @@ func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 
 			seen[user] = true
 
+			// An image from a registry is not found. The dropped result is no error: it is about other tags.
 			if image, _ := api.FindLoadedImage(images, ref.Namespace, user.Reference); image != nil {
 				users[image] = append(users[image], user)
 			}

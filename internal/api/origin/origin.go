@@ -148,6 +148,7 @@ func Detect(getenv func(string) string, selected string) api.Origin {
 		o.URL = cmp.Or(get("GITHUB_SERVER_URL"), "https://github.com") + "/" + repository + "/actions/runs/" + o.Run
 	}
 
+	// Format would omit a URL with credentials. Without them, the link can be kept.
 	if u, err := url.Parse(o.URL); err == nil && u.User != nil {
 		u.User = nil
 		o.URL = u.String()

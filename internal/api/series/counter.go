@@ -24,7 +24,9 @@ type Counter struct {
 func NewCounter() *Counter { return &Counter{since: time.Now(), targets: map[Target]*Traffic{}} }
 
 // Add counts a request that has ended. Its duration in seconds counts only if isTimed is set.
+// Websockets are not timed, because they last as long as their connection.
 func (c *Counter) Add(target Target, status int, seconds float64, isTimed bool) {
+	// The last bound is left out, so that the last bucket also takes all longer durations.
 	bucket, _ := slices.BinarySearch(bounds[:buckets-1], seconds)
 
 	c.mu.Lock()

@@ -38,6 +38,7 @@ type Window struct {
 
 // NewWindow returns the window with the finest steps for a length of at most Retention.
 func NewWindow(length time.Duration, until, now time.Time) Window {
+	// The finest step is ruled out if it gives too many points, or if nodes no longer keep it for the window's start.
 	step := Step
 	if length > time.Duration(MaxPoints)*Step || now.Sub(until) > FineRetention-length {
 		step = CoarseStep

@@ -93,7 +93,9 @@ func (t *total) addTraffic(traffic *Traffic) {
 	}
 }
 
-// Points returns a point for each step. One that ends less than a Step after since has no values. None ends after now.
+// Points returns a point for each step. None ends after now. since is the creation of the subject's namespace, or zero.
+// A point that ends less than a Step after it has no values, because they may be those of another team's earlier
+// namespace with the same name.
 func (s *Sum) Points(since, now time.Time) []api.SeriesPoint {
 	points := make([]api.SeriesPoint, s.Window.Points)
 

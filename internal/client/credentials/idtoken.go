@@ -16,6 +16,7 @@ import (
 )
 
 // IDTokenSource returns the current ID token of the process. Its errors are *api.Error.
+// The code api.Unready means that a retry may help, and api.Unauthenticated that it will not.
 type IDTokenSource func(context.Context) (string, error)
 
 // ErrNoIDToken means that the environment has no ID token.

@@ -86,6 +86,7 @@ func (s Settings) getenv(name string) string {
 }
 
 // devCluster returns the name of the local cluster that clusterd dev env has selected, or "".
+// It counts only together with the address that the same command has set. Any other address may be another cluster.
 func (s Settings) devCluster() string {
 	if s.Address != "" || s.getenv(EnvAddress) == "" {
 		return ""
@@ -121,6 +122,8 @@ func Resolve(s Settings, base client.Config) (*Connection, error) {
 	conn.Name = name
 	token := cmp.Or(s.Token, s.getenv(EnvToken))
 
+	// Any token wins over a login in the environment. Unlike a token, the name of a login is no credential of one
+	// cluster, so it also applies to a named cluster.
 	login := s.Login
 	if token == "" {
 		login = cmp.Or(login, os.Getenv(EnvLogin))

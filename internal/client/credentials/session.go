@@ -93,6 +93,8 @@ func (s *Session) exchange(ctx context.Context, renew string) (api.LoginResponse
 func (s *Session) keepRenewed(ctx context.Context, t *sessionToken) {
 	for wait.Sleep(ctx, max(t.timeLeft()/2, minRenewalDelay)) == nil && t.timeLeft() > 0 {
 		resp, err := s.renew(ctx, t)
+
+		// The server no longer accepts the token, so no retry can extend it. Other errors may pass.
 		if api.Is(err, api.Unauthenticated) {
 			return
 		}

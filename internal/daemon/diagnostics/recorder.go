@@ -146,6 +146,7 @@ func (r *Recorder) RecordCrashes() error {
 	}
 	defer file.Close()
 
+	// The backlog drops a write that would take it above maxPending bytes. Half of that leaves room for other lines.
 	report, err := io.ReadAll(io.LimitReader(file, maxPending/2))
 	if err != nil {
 		return err
@@ -161,7 +162,7 @@ func (r *Recorder) RecordCrashes() error {
 // Close stores the remaining lines, and the error with which the daemon ends. cause may be nil.
 func (r *Recorder) Close(cause error) {
 	if cause != nil {
-		r.enqueue(fmt.Appendf(nil, "Error: %s\n", cause))
+		r.enqueue(fmt.Appendf(nil, "Error: %s\n", cause)) // not to out: the caller reports the error itself
 	}
 
 	close(r.closed)

@@ -89,6 +89,7 @@ func (r *reader) yieldAvailable(q Query, yield func(Line, error) bool) bool {
 			continue
 		}
 
+		// seek has counted the records to skip without those after q.Until, so that filter must come first.
 		if r.skip[line.Stream] > 0 {
 			r.skip[line.Stream]--
 			continue
@@ -223,7 +224,7 @@ func (r *reader) openNext() (bool, error) {
 
 	r.use(files[next])
 	r.missed = r.missed || deleted
-	files[next] = nil
+	files[next] = nil // keeps the deferred closeAll from closing it
 
 	return true, nil
 }

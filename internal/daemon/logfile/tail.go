@@ -35,6 +35,7 @@ func (r *reader) seek(q Query) error {
 
 	for i, file := range slices.Backward(files) {
 		err := visitBackward(file, func(at int64, record Line) bool {
+			// The tail is counted back from q.Until, so later records do not use up its lines.
 			if q.isTooLate(record.At) {
 				return true
 			}
@@ -134,6 +135,7 @@ func visitBackward(file *os.File, visit func(at int64, record Line) bool) error 
 			at := before + 1
 			head, _, _ := bytes.Cut(block[at:min(n, at+headSize)], []byte("\n"))
 
+			// Damaged records are left out, as Read does, so that they do not count as lines.
 			record, err := Parse(head)
 			if err == nil && isComplete && !visit(start+int64(at), record) {
 				return nil

@@ -21,7 +21,7 @@ type Writer struct {
 	keep    int
 
 	mu      sync.Mutex
-	file    *os.File
+	file    *os.File // nil after Close or a failed rotation; the next write opens it again
 	size    int64
 	lost    int   // records dropped since the last successful write
 	lostErr error // of the last dropped record
@@ -111,8 +111,8 @@ func (w *Writer) Copy(stream string, r io.Reader) error {
 
 		ended := err != nil && tag != tagPartial
 
-		// All lines that are already buffered are written at once, and none is delayed, also if an
-		// unfinished one follows.
+		// All lines that are already buffered are written at once, and none is delayed, also if an unfinished one
+		// follows. Each record adds a timestamp, so the size limit keeps many short lines from making a huge batch.
 		rest, _ := in.Peek(in.Buffered())
 		isBatchComplete := ended || bytes.IndexByte(rest, '\n') < 0 || len(batch) > 4*MaxLine
 
@@ -164,7 +164,8 @@ func (w *Writer) write(stream string, b []byte, records int, last recordTag) {
 	}
 }
 
-// lowDiskSize is the size at which a file is rotated while the disk has only the reserve of the daemons left.
+// lowDiskSize is the size at which a file is rotated while the disk has only the reserve of the daemons left. Each
+// rotation drops the oldest file, so the log shrinks instead of using up that reserve.
 const lowDiskSize = 256 << 10
 
 func isDiskLow(dir string) bool {
@@ -186,6 +187,7 @@ func (w *Writer) shouldRotate(n int) bool {
 		limit += w.maxSize / 5
 	}
 
+	// Rotating an empty file would make no more room, and would drop the oldest file.
 	return w.size > 0 && w.size+int64(n) > limit
 }
 

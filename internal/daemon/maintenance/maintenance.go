@@ -49,7 +49,7 @@ const (
 type Request struct {
 	api.MaintenanceRequest
 
-	Level     int       `json:"level,omitempty"` // of the cluster; 0 on nodes
+	Level     int       `json:"level,omitempty"` // data format that the new version must support; 0 on nodes
 	CreatedAt time.Time `json:"created_at"`      // by the clock of this machine
 }
 

@@ -29,7 +29,8 @@ type Queue struct {
 // NewQueue returns the queue of a daemon, whose helper watches dir.
 func NewQueue(daemon Daemon, dir string) *Queue { return &Queue{daemon: daemon, dir: Dir(dir)} }
 
-// RecordStart tells the helper that the daemon has started. Without it, an installation is rolled back.
+// RecordStart tells the helper that the daemon has started. Without it, an installation is rolled back. The text is
+// random because the helper recognizes a start by a change of the file's content.
 func (q *Queue) RecordStart() error {
 	return atomicfile.WriteVolatile(q.dir.startPath(), []byte(rand.Text()))
 }
@@ -59,6 +60,8 @@ func (q *Queue) Submit(request Request, admit func() error) error {
 		return api.Errorf(api.Conflict, "the machine is busy with the request %q: try again later", last.Request)
 	}
 
+	// A server's admit checks that the other servers are idle. Reporting the request as pending first ensures that of
+	// two servers that are asked at the same time, at least one refuses.
 	q.admitting.Store(&request)
 	defer q.admitting.Store(nil)
 
@@ -104,6 +107,7 @@ func (q *Queue) readProgress() api.MaintenanceStatus {
 
 	switch {
 	case err != nil || result.Request.ID == request.ID:
+		// No readable request waits (usually there is no file), or the helper has already taken it up.
 		return result
 	case request.IsExpired(time.Now()):
 		return api.MaintenanceStatus{

@@ -126,10 +126,13 @@ func (s Script) Render() (string, error) {
 	return text.String(), nil
 }
 
+// valuePattern matches names, addresses and networks. The final % is for allocatable_memory, such as 70%.
 var valuePattern = regexp.MustCompile(`^[A-Za-z0-9._:/\[\]-]+%?$`)
 
 func (s Script) validate() error {
 	var errs api.Errors
+
+	// A local repository consists of packages that were copied to the machine, so it has no URL to check.
 	if s.Repository != nil && !s.Repository.IsLocal() {
 		errs.Add("repository_url", CheckRepositoryURL(s.Repository.URL))
 	}

@@ -96,6 +96,7 @@ func load(path string, own map[string]*pflag.Flag, env func(string) (string, boo
 			return fmt.Errorf("%s: unknown setting %s: must be one of %s", at, a.Name, names)
 		}
 
+		// An overridden setting is evaluated too, so that an invalid expression in the file does not stay hidden.
 		v, err := evaluate(a.Expr)
 		if err == nil && !given[a.Name] {
 			err = setFlag(f, v)

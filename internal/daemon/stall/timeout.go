@@ -38,6 +38,7 @@ func WithTimeout(ctx context.Context, d time.Duration) (context.Context, context
 		stepStart: time.Now(),
 	}
 
+	// The lock keeps a timer that fires at once from using t.timer before it is assigned.
 	t.mu.Lock()
 	defer t.mu.Unlock()
 

@@ -129,6 +129,7 @@ func Remove(path string) error {
 		return err
 	}
 
+	// The directory may be missing too, and SyncDir would then fail.
 	if isMissing(path) {
 		return nil
 	}

@@ -133,7 +133,8 @@ func view(path string, read func(*bbolt.Tx) error) (err error) {
 	})
 }
 
-// walk visits each entry of a bucket and of the buckets in it, both in order and by a search.
+// walk visits each entry of a bucket and of the buckets in it, both in order and by a search. Only a search reads the
+// keys in branch pages, so iteration alone would miss damage there.
 func walk(bucket *bbolt.Bucket) error {
 	var previous []byte
 
@@ -147,6 +148,7 @@ func walk(bucket *bbolt.Bucket) error {
 
 		previous = key
 
+		// Only an entry without a value can be a nested bucket.
 		if value != nil {
 			return nil
 		}

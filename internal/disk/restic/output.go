@@ -67,7 +67,7 @@ func (m *messages) addRetry(request, text string, now time.Time) {
 	}
 
 	failures := m.retries[request]
-	if now.Sub(failures.latest) > maxRetryGap {
+	if now.Sub(failures.latest) > maxRetryGap { // its first failure, or a new request with the same name
 		failures.first = now
 	}
 
@@ -107,7 +107,7 @@ func decodeMessage(line []byte) string {
 // report reads the output of backup and restore with --json.
 type report struct {
 	onProgress func(Progress) // may be nil
-	onChange   func()
+	onChange   func()         // resets the timeout that stops a restic without progress
 
 	progress Progress
 	files    int64
@@ -133,6 +133,7 @@ func (r *report) add(line []byte) {
 
 	switch object.Type {
 	case "status":
+		// A backup reports only bytes_done, and a restore only bytes_restored.
 		progress := Progress{DoneBytes: object.BytesDone + object.BytesRestored, TotalBytes: object.TotalBytes}
 		if progress != r.progress || object.FilesDone != r.files {
 			r.onChange()

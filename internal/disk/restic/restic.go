@@ -124,7 +124,8 @@ const (
 	maxListBytes = 32 << 20
 	// shortTimeout limits the commands that move little data.
 	shortTimeout = 2 * time.Minute
-	// backupTimeout is how long a backup may make no progress.
+	// backupTimeout is how long a backup may make no progress. Commands without a timeout, such as a prune or a
+	// restore, run for as long as they move data.
 	backupTimeout = 30 * time.Minute
 )
 
@@ -221,6 +222,7 @@ func (r *Repository) Forget(ctx context.Context, host string, keep Retention) er
 		return errors.New("removing old snapshots needs a host and a retention")
 	}
 
+	// By default, restic groups by host and path, and would keep a separate series for each Dir that was ever used.
 	return r.run(ctx, command{args: []string{
 		"forget", "--quiet", "--host=" + host, "--group-by=host",
 		"--prune=" + strconv.FormatBool(!keep.DefersPrune),

@@ -16,6 +16,7 @@ import (
 )
 
 const (
+	// defaultPatience is how long restic may retry one request, unless Repository.Patience is set.
 	defaultPatience = time.Minute
 	// defaultIdleTimeout is how long a command without a timeout may move no data.
 	defaultIdleTimeout = 5 * time.Minute
@@ -214,6 +215,7 @@ func readTraffic(pid int) (int64, error) {
 // contain the names of files and the answers of servers.
 func (r *Repository) sanitize(message string) string {
 	for _, key := range SecretKeys {
+		// The AWS region is stored with the credentials, but is not secret.
 		if value := r.Secret[key]; value != "" && key != regionKey {
 			message = strings.ReplaceAll(message, value, "<"+key+">")
 		}

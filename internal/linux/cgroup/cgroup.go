@@ -142,6 +142,7 @@ func LimitMemory(root, group, limit string, swap Swap) error {
 	for _, s := range settings {
 		err := write(dir, s.file, s.value)
 		if errors.Is(err, syscall.EBUSY) {
+			// Version 1 has refused a limit below the current usage.
 			return nil
 		}
 
@@ -234,6 +235,7 @@ func ListProcesses(root, group string) (pids []int) {
 		}
 	}
 
+	// With version 1, each hierarchy lists the same processes.
 	slices.Sort(pids)
 
 	return slices.Compact(pids)

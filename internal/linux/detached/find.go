@@ -123,7 +123,8 @@ func Identify(pid int) (Identity, error) {
 func Open(pid int) (*Process, error) {
 	pidfd, err := unix.PidfdOpen(pid, 0)
 
-	// If a thread has the ID by now, the error is EINVAL or ENOENT, depending on the kernel.
+	// If a thread has the ID by now, the error is EINVAL or ENOENT, depending on the kernel. An ID of 0 or less gives
+	// EINVAL too, but is the caller's mistake and must not pass for an exit.
 	isThread := pid > 0 && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT))
 	if isThread || errors.Is(err, unix.ESRCH) {
 		return nil, ErrExited

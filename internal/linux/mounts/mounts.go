@@ -62,6 +62,7 @@ func isolate(dir string) error {
 	lower := slices.IndexFunc(all, func(m *mountinfo.Info) bool { return isAtDir(m) && isUnbindable(m) })
 	isUpper := func(m *mountinfo.Info) bool { return isAtDir(m) && m.Parent == all[lower].ID }
 
+	// Both mounts exist. An earlier call may have been interrupted before its last step, so that step is repeated.
 	if lower >= 0 && slices.ContainsFunc(all, isUpper) {
 		return propagate(dir, unix.MS_SHARED)
 	}
@@ -174,6 +175,7 @@ func isolationDepth(fd int) (depth int, err error) {
 		byID[m.ID] = m
 	}
 
+	// Count the mounts up to the unbindable one that Isolate has made. The root of the mount tree is its own parent.
 	for m := byID[int(st.Mnt_id)]; m != nil && m.Parent != m.ID; m = byID[m.Parent] {
 		if isUnbindable(m) {
 			return depth, nil

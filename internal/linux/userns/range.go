@@ -40,6 +40,7 @@ const MachineAllocator Allocator = "/run/clusterd/users"
 
 // Allocate returns a range for the existing directory holder. No other holder gets it while the directory exists.
 func (a Allocator) Allocate(holder string) (Range, error) {
+	// The parent is created separately, so that it does not get the private mode of the allocator's directory.
 	if err := os.MkdirAll(filepath.Dir(string(a)), 0o755); err != nil {
 		return 0, err
 	}
@@ -73,7 +74,8 @@ func (a Allocator) Allocate(holder string) (Range, error) {
 	return 0, fmt.Errorf("all %d ranges of user IDs of the machine are in use", numRanges)
 }
 
-// Clean removes the allocations that have ended, and the directory if no others remain.
+// Clean removes the allocations that have ended, and the directory if no others remain. It ignores errors, because
+// Allocate reuses the ended allocations that stay behind.
 func (a Allocator) Clean() {
 	unlock, err := a.lock()
 	if err != nil {

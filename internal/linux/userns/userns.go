@@ -21,12 +21,13 @@ import (
 )
 
 // Create creates a user namespace with a range of IDs, and network, IPC and UTS namespaces that belong to it.
-// It calls use with the directory that has their files, like /proc/self/ns. Those that use does not
-// mount or enter end afterwards.
+// It calls the function use with a directory like /proc/self/ns, which has a file for each namespace. To keep a
+// namespace after Create has returned, that function must bind-mount its file or enter it.
 func Create(ids Range, use func(dir string) error) error {
 	raiseLimits()
 
-	// Only a new process can create a user namespace. Its parent must stay until it has ended.
+	// A process with several threads cannot move into a new user namespace, so a child process creates it. The thread
+	// that starts the child must outlive it, because Pdeathsig kills the child when that thread ends.
 	return thread.Run(func() error {
 		var child *os.Process
 
@@ -35,6 +36,7 @@ func Create(ids Range, use func(dir string) error) error {
 			return err
 		})
 
+		// AsRoot can fail after the child has started, so this comes before the check of err.
 		if child != nil {
 			defer killAndWait(child)
 		}
@@ -51,10 +53,11 @@ func Create(ids Range, use func(dir string) error) error {
 	})
 }
 
-// chooseCreator returns the user that creates a namespace, to which the kernel charges its inotify instances, signals
-// and message queues. If that is the node's root, one pod can use up those of the node and of all other pods.
-// But a root without CAP_SYS_RESOURCE can set the ulimits of containers only in its own namespaces.
-// The result is the range whose root is that user, and 0 stands for the node's root.
+// chooseCreator returns the range whose root user creates the namespace: ids, or 0 for the node's root.
+//
+// The kernel charges the inotify instances, signals and message queues of a namespace to its creator. The pod's own
+// root is preferred, so that one pod cannot use up those of the node and of all other pods. But if the node's root
+// lacks CAP_SYS_RESOURCE, it can set the ulimits of containers only in namespaces that it has created itself.
 func chooseCreator(ids Range) Range {
 	if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); has != 1 {
 		return 0
@@ -65,8 +68,9 @@ func chooseCreator(ids Range) Range {
 
 // startStopped starts a process in new namespaces. It is traced, so it stops before its first instruction.
 //
-// Until then it shares the memory of this process, like every other child of a Go program. Go would copy the page
-// tables instead, so that it can map the IDs before the child continues, and that costs more than all the rest.
+// CLONE_VM and CLONE_VFORK are only for speed: the child shares this process's memory until exec, which saves a costly
+// copy of the page tables. Go omits these flags for a new user namespace, so that the parent can map the IDs before
+// exec. This child never runs, so mapIDs can do that afterwards.
 func startStopped() (*os.Process, error) {
 	const namespaces = unix.CLONE_NEWUSER | unix.CLONE_NEWNET | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS
 

@@ -114,6 +114,7 @@ func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // choose returns the transport for a request.
 func (t *transport) choose(req *http.Request) (*http.Transport, error) {
+	// A request has a Response only if it follows a redirect.
 	isFromHTTPS := req.Response != nil && req.Response.Request.URL.Scheme == "https"
 	isHTTPAllowed := req.Context().Value(allowHTTPKey{}) != nil && !isFromHTTPS
 

@@ -178,6 +178,8 @@ func newTunedConfig() *memberlist.Config {
 	conf.GossipInterval = 200 * time.Millisecond
 	conf.GossipNodes = 8
 
+	// These are about half of memberlist's defaults, or less. A member whose probes fail slows them down less, full
+	// syncs repair lost announcements sooner, and an unreachable seed delays a join for a shorter time.
 	conf.AwarenessMaxMultiplier = 4
 	conf.PushPullInterval = 15 * time.Second
 	conf.TCPTimeout = 3 * time.Second
@@ -318,6 +320,8 @@ func (g *Gossip) join(all bool) bool {
 		return true
 	}
 
+	// Join contacts the seeds one after another, and each sends all members, so three are enough. The random choice
+	// spreads the load, and gives the others their turn in later calls.
 	rand.Shuffle(len(seeds), func(i, j int) { seeds[i], seeds[j] = seeds[j], seeds[i] })
 
 	n, err := g.list.Join(seeds[:min(len(seeds), 3)])

@@ -157,6 +157,8 @@ func (c *Conn) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	// A connection that was never counted, or is closed twice, has the empty user. That entry drops to -1 and is
+	// deleted.
 	l.users[c.user]--
 	if l.users[c.user] <= 0 {
 		delete(l.users, c.user)

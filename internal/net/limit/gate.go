@@ -96,7 +96,7 @@ type gatedConn struct {
 func (c *gatedConn) Read(p []byte) (int, error) {
 	// The wait follows the read, so that it also holds back readers that were blocked when the gate was paused.
 	n, err := c.Conn.Read(p)
-	if n > 0 && c.gate.Wait(c.closed) != nil {
+	if n > 0 && c.gate.Wait(c.closed) != nil { // a read without data has nothing to hold back
 		return 0, net.ErrClosed
 	}
 

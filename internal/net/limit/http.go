@@ -69,6 +69,8 @@ func ConfigureHTTP(server *http.Server) {
 	server.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){}
 	server.TLSNextProto[http2.NextProtoTLS] = func(_ *http.Server, c *tls.Conn, handler http.Handler) {
 		conn, _ := Unwrap[*Conn](c)
+
+		// The client's preface comes before the first frame, so it is skipped like a payload.
 		counter := &streamCounter{Conn: c, conn: conn, payload: len(http2.ClientPreface)}
 
 		// This method is how net/http passes the context to x/net.

@@ -44,6 +44,7 @@ func NewShares[K comparable](slots int) *Shares[K] {
 }
 
 // Acquire takes a slot, and reports whether the key was below its percentage.
+// The percentage is of the slots that the other keys leave: the key's own and the free ones.
 func (s *Shares[K]) Acquire(key K, percent int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -177,6 +177,7 @@ func (l *Listener) add(socket net.Conn) {
 
 func compareLoad(a, b *Conn) int { return cmp.Compare(a.from.load, b.from.load) }
 
+// compareBacklog also counts connections without a slot, so that a full queue refuses the address that floods it.
 func compareBacklog(a, b *Conn) int {
 	return cmp.Compare(a.from.load+a.from.connections, b.from.load+b.from.connections)
 }
@@ -186,7 +187,7 @@ func (l *Listener) dispatch() {
 	// A full channel means that nobody calls Accept at the moment. The next tick tries again.
 	for len(l.queue) > 0 && len(l.admitted) < cap(l.admitted) {
 		next := selectNext(l.queue)
-		if next.slots == 0 && next.age > 0 && hasLeft(next.Conn) { // its handshake would cost as much as any other
+		if next.slots == 0 && next.age > 0 && hasLeft(next.Conn) { // a client that gave up waiting gets no handshake
 			l.drop(next)
 			continue
 		}
@@ -196,6 +197,7 @@ func (l *Listener) dispatch() {
 			continue
 		}
 
+		// Acquire fails only while slots are taken, so there is a holder. MaxFunc returns the first, oldest, of equals.
 		oldestOfBusiest := slices.MaxFunc(l.holders, compareLoad)
 		if oldestOfBusiest.age < gracePeriod {
 			return
@@ -245,6 +247,8 @@ func (l *Listener) tick() {
 		c.age += tickInterval
 
 		switch {
+		// It needs more slots than one connection may have. It could wait until now, because it may have been an upload
+		// whose token was being checked.
 		case c.isAtLimit && c.age > queueTimeout:
 			l.refuse(c, TooLarge)
 		case c.age > anonymousTimeout:

@@ -111,6 +111,7 @@ func contains(outer, inner api.Peer) bool {
 	case api.PeerWorkload:
 		return inner.Type == api.PeerWorkload && inner.Namespace == outer.Namespace && inner.Name == outer.Name
 	case api.PeerNamespace:
+		// No check of the type is needed, because only workloads and namespaces have a Namespace.
 		return inner.Namespace == outer.Namespace
 	case api.PeerPods:
 		return !IsExternal(inner)

@@ -61,6 +61,7 @@ func Explain(client, server Party, port api.PeerPort) string {
 	toVerdict, toText := explainDirection(To, client, server.Endpoint, port)
 	fromVerdict, fromText := explainDirection(From, server, client.Endpoint, port)
 
+	// Metadata services are blocked regardless of the lists. Allow is empty for a hidden client, which proves nothing.
 	if client.IsPod() && !client.IsHidden && !api.Deref(client.Allow.Metadata) && isMetadata(server.Endpoint) {
 		toVerdict = refused
 		toText += fmt.Sprintf("%s is an address of metadata services, which namespace %s does not allow.\n"+
@@ -113,6 +114,8 @@ func explainDirection(d Direction, subject Party, peer Endpoint, port api.PeerPo
 // DescribeTemplateFix returns for people how to add an entry to the upper bound of a preview. It has the whole list,
 // because a list in the template replaces the default one.
 func (d Direction) DescribeTemplateFix(template, preview string, bound *api.Access, entry string) string {
+	// A preview replaces the template's name in the list by its own, so no entry can name a peer in the template. For
+	// the same reason, the loop below changes the preview's name back.
 	if strings.HasPrefix(entry, template+"/") {
 		return fmt.Sprintf("move the peer out of namespace %s, whose name stands for each of its previews", template)
 	}
@@ -140,7 +143,7 @@ func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (
 	switch {
 	case !subject.IsPod():
 		return allowed, ""
-	case subject.IsHidden && entries == nil:
+	case subject.IsHidden && entries == nil: // with its own list, hidden defaults do not matter
 		return unknown, fmt.Sprintf("%s is unknown: ask the team of namespace %s.\n", name, subject.Workload.Namespace)
 	case list == nil && d.Entries(subject.Allow.Access) != nil:
 		return allowed, name + " is not set, so allow.access of its namespace applies.\n"

@@ -86,6 +86,8 @@ func (e Endpoint) IsPod() bool { return e.Workload != api.Ref{} }
 
 // Matches reports whether an entry names the endpoint, on whichever port.
 func (e Endpoint) Matches(p api.Peer) bool {
+	// ExcludesNodes results from narrowing a list to allow.access. An address that one of them allows only as "outside"
+	// must not admit a node that has it.
 	if e.IsNode && p.ExcludesNodes {
 		return false
 	}

@@ -132,6 +132,7 @@ func (r *Resolver) configureHosts(registry string) ([]docker.RegistryHost, error
 	}
 
 	// The function credentials reads ownHost at each call, so this decides which host gets them.
+	// The server in _default stands in for all registries, so it must not get the credentials of each.
 	if filepath.Base(dir) != defaultFor {
 		ownHost = hosts[len(hosts)-1].Host // the operator has declared where this registry is
 	}
@@ -173,6 +174,7 @@ func insertEndpoints(hosts []docker.RegistryHost, named []*url.URL) (endpoints [
 		host.Authorizer = e
 	}
 
+	// tokenTransport limits the size of responses. Hosts can share a client, so the set makes sure it is wrapped once.
 	for client := range tokenClients {
 		client.Transport = tokenTransport{client.Transport}
 	}
@@ -311,6 +313,8 @@ func (e *endpoint) RoundTrip(req *http.Request) (*http.Response, error) {
 	outage := e.outage
 	e.mu.Unlock()
 
+	// Each layer would wait for the timeout of a dead mirror again. The registry itself has no fallback, so it is
+	// retried.
 	if outage != nil && e.isMirror {
 		return nil, outage
 	}

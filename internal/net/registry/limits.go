@@ -43,6 +43,8 @@ type limitedFetcher struct{ next remotes.Fetcher }
 
 // Fetch downloads a part of an image from its registry.
 func (f limitedFetcher) Fetch(ctx context.Context, part ocispec.Descriptor) (io.ReadCloser, error) {
+	// An image can name other URLs for a layer. containerd would request them with http.DefaultClient, which bypasses
+	// the checks of package egress.
 	part.URLs = nil // containerd requests them with http.DefaultClient
 
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -73,7 +75,7 @@ type download struct {
 func (d *download) Read(b []byte) (int, error) {
 	n, err := d.body.Read(b)
 	if err != nil && errors.Is(d.cause(), errTooSlow) {
-		return n, errTooSlow
+		return n, errTooSlow // instead of "context canceled", which would not say why
 	}
 
 	d.progress += n

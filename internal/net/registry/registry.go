@@ -55,6 +55,8 @@ func New(dir string, cluster func() egress.Cluster) (*Client, error) {
 	setLimits(base)
 
 	c := &Client{dir: dir, cluster: cluster}
+
+	// The nil is the list of hosts that a registry's settings name, which egress would treat as configured.
 	c.transport = c.newTransport(base, nil)
 
 	return c, nil
@@ -136,6 +138,7 @@ func ClassifyError(err error) *Error {
 		return classifyStatus(status.StatusCode)
 	case isUnverified:
 		return &Error{Message: certificate.Error(), Advice: adviseOnCertificate(certificate)}
+	// Both mean that the registry has answered the TLS handshake in plain HTTP.
 	case errors.Is(err, http.ErrSchemeMismatch), string(record.RecordHeader[:]) == "HTTP/":
 		return &Error{
 			Message: http.ErrSchemeMismatch.Error(),

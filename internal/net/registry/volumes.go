@@ -96,6 +96,7 @@ func readFirst(
 			return doc, err
 		}
 
+		// Unlike a plain JSON decoder, Documents bounds the memory and time that a hostile document can cost.
 		err = new(imagearchive.Documents).Decode(io.LimitReader(body, maxDocumentSize), &doc)
 
 		return doc, errors.Join(err, body.Close())
@@ -113,5 +114,6 @@ func cleanPaths(volumes map[string]struct{}) (paths []string) {
 
 	slices.Sort(paths)
 
+	// Without the copy, the result would keep all paths beyond the limit in memory.
 	return slices.Clone(slices.Compact(paths[:min(len(paths), maxVolumes)]))
 }

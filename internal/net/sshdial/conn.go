@@ -50,6 +50,7 @@ func (d *Dialer) recordFailure(a Address, err error) {
 	case errors.Is(err, ErrRefused):
 		f.retryAt = time.Now().Add(refusalDelay)
 	case hasFailed && time.Since(last.(failure).retryAt) < time.Minute:
+		// This is a repeated failure. Entries are never deleted, so one that is over a minute old counts as unrelated.
 		f.retryAt = time.Now().Add(failureDelay)
 	default:
 		f.retryAt = time.Now()
@@ -93,6 +94,7 @@ func (d *Dialer) Dial(a Address) (net.Conn, error) {
 		stdin.Close()
 		time.AfterFunc(closeDelay, stop)
 
+		// If ctx has ended, stop has killed ssh, and its exit status is no failure of the connection.
 		if err := cmd.Wait(); ctx.Err() == nil {
 			c.err = explain(a, err, stderr)
 		}
@@ -215,6 +217,7 @@ var (
 // explain returns the error of ssh, with the way out.
 func explain(a Address, err error, stderr *Tail) error {
 	switch {
+	// ErrWaitDelay means that ssh has succeeded, and only a jump host has kept stderr open.
 	case err == nil || errors.Is(err, exec.ErrWaitDelay):
 		return nil
 	case errors.Is(err, exec.ErrNotFound):

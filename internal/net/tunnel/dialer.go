@@ -46,6 +46,8 @@ func muxConfig(log hclog.Logger) *yamux.Config {
 	c.ConnectionWriteTimeout = heartbeatTimeout
 	c.StreamOpenTimeout = 10 * time.Second
 	c.StreamCloseTimeout = 30 * time.Second
+
+	// yamux rejects a configuration that has both LogOutput and Logger.
 	c.LogOutput = nil
 	c.Logger = log.Named("yamux").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
 

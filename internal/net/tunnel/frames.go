@@ -92,6 +92,7 @@ func (f *Frames) readFrame() (FrameType, []byte, error) {
 
 	data := f.buf[:size]
 	if _, err := io.ReadFull(f.r, data); err != nil {
+		// ReadFull may return io.EOF, which callers would take for a clean end although the frame is cut off.
 		return 0, nil, io.ErrUnexpectedEOF
 	}
 
@@ -141,6 +142,7 @@ type frameWriter struct {
 }
 
 func (w frameWriter) Write(b []byte) (int, error) {
+	// Frames.Write would send a needless empty frame.
 	if len(b) == 0 {
 		return 0, nil
 	}

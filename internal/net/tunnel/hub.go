@@ -151,6 +151,7 @@ func sendHeartbeats(ping func() (time.Duration, error), isProbing func() bool, e
 		case errors.Is(err, yamux.ErrSessionShutdown):
 			return false
 		case time.Since(began) < heartbeatTimeout+late:
+			// The ping has failed on time, so this server was not stalled and the peer is at fault.
 			return true
 		default:
 			delay = 0

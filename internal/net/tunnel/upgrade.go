@@ -149,6 +149,7 @@ func Accept(w http.ResponseWriter, r *http.Request, protocol string) (net.Conn, 
 		return nil, errors.New("this path requires HTTP/1.1")
 	}
 
+	// The timeouts of the HTTP server are meant for one request, and must not end a long-lived connection.
 	conn.SetDeadline(time.Time{})
 
 	_, err = fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n",

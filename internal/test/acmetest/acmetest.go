@@ -104,6 +104,8 @@ func (a *Authority) startPebble(t testing.TB, cfg Config) {
 
 	quiet := log.New(io.Discard, "", 0)
 
+	// The issuer has no OCSP responder, no alternate roots and a chain length of 1. Both true arguments select Pebble's
+	// strict mode. The later zeros are the port for TLS challenges and the Retry-After times.
 	issuer := ca.New(quiet, a.store, "", "ecdsa", 0, 1, map[string]ca.Profile{
 		"default": {ValidityPeriod: 90 * 24 * 3600},
 	})

@@ -47,6 +47,7 @@ func StartNameServer(t testing.TB, records ...string) *NameServer {
 		s.records = append(s.records, rr)
 	}
 
+	// The default MsgAcceptFunc would refuse updates.
 	server := &dns.Server{
 		Listener:      listener,
 		Handler:       s,
@@ -150,6 +151,7 @@ func (s *NameServer) update(zone string, changes []dns.RR) int {
 			return dns.RcodeNotZone
 		}
 
+		// RFC 2136 marks a removal with the class NONE. IsDuplicate compares classes, so the real one is put back.
 		isRemoval := h.Class == dns.ClassNONE
 		h.Class = dns.ClassINET
 

@@ -155,6 +155,7 @@ func (d *Driver) ControllerPublishVolume(
 		return nil, err
 	}
 
+	// The link is the lock: creating it fails while the disk is attached to another node.
 	return answer, os.Symlink(r.GetNodeId(), link)
 }
 
@@ -217,6 +218,7 @@ func (d *Driver) NodeStageVolume(
 	switch {
 	case r.GetPublishContext()["node"] != d.Node:
 		err = errors.New("the context is not that of an attachment to this node")
+	// CSI calls must be idempotent, so a volume that is staged already is a success.
 	case mounts.IsPoint(stage):
 	case r.GetVolumeContext()["nfs"] != "":
 		err = mountNFS(r.GetVolumeContext()["nfs"], r.GetVolumeId(), stage)

@@ -65,6 +65,8 @@ func New(t testing.TB, config Config) *Disk {
 	t.Cleanup(func() { d.durable.Close() })
 	d.must(d.durable.Truncate(cmp.Or(config.Size, 512<<20)))
 
+	// No blocks are reserved for root, and 4 KiB blocks suit both usual sector sizes. The new file reads as zeros, so
+	// neither mkfs nor the kernel needs to clear it.
 	d.run("mkfs.ext4", "-q", "-m", "0", "-b", "4096", "-E", "nodiscard,assume_storage_prezeroed=1",
 		fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), fd))
 

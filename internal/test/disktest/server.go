@@ -28,6 +28,7 @@ func Main() {
 		return
 	}
 
+	// The parent passes the mount point as the argument, and the file with the flushed data as descriptor 3.
 	if err := serve(os.Args[1], os.NewFile(3, "durable"), latency); err != nil {
 		fmt.Fprintln(os.Stderr, "serve the model of a disk:", err)
 		os.Exit(1)
@@ -94,6 +95,7 @@ func (m *model) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) s
 	return 0
 }
 
+// Open bypasses the page cache, so that each request reaches the model. As on a real disk, writes may overlap in time.
 func (m *model) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
 	return nil, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES, 0
 }

@@ -81,6 +81,7 @@ func EnableAuthWith(t testing.TB, conf clientv3.Config) *clientv3.Client {
 	c := NewClient(t, conf)
 	AddUser(t, c, Root)
 
+	// This client has no user, so etcd refuses it with ErrUserEmpty once an earlier attempt has succeeded.
 	apply(t, "authentication is enabled", rpctypes.ErrUserEmpty, func() (any, error) {
 		return c.AuthEnable(t.Context())
 	})

@@ -173,6 +173,7 @@ func (m *member) waitUntilReady(t testing.TB) {
 	t.Helper()
 
 	if _, err := m.stdout.ReadString('\n'); err != nil {
+		// kill waits for the process. Only then is stderr complete and safe to read.
 		m.kill()
 		t.Fatalf("%s did not start: %s", m.Name, m.stderr)
 	}

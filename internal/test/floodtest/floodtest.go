@@ -25,6 +25,7 @@ func NewEndlessHeader(firstLine string, size int) []byte {
 // NewCookieStreams returns an HTTP/2 connection whose requests have size bytes of cookies each. HPACK compresses
 // 3 kB of them to one byte.
 func NewCookieStreams(size int) []byte {
+	// The cookie must fit into HPACK's table of 4 kB, so that each repetition is only an index.
 	cookie := hpack.HeaderField{Name: "cookie", Value: strings.Repeat("a", 3000)}
 	return newStreams(slices.Repeat([]hpack.HeaderField{cookie}, size/len(cookie.Value)))
 }
@@ -95,9 +96,14 @@ func PrefixLength(message []byte) []byte {
 // NewPointerQuery returns a DNS query whose HIP record has n pointers to a name that takes 1 kB as text.
 func NewPointerQuery(n int) []byte {
 	header := []byte{0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1} // of one question and one additional record
+
+	// The name has four labels of 62 zero bytes, close to the limit of 255 bytes. As text, each byte becomes \000.
 	name := append(bytes.Repeat(append([]byte{62}, make([]byte, 62)...), 4), 0)
 	question := []byte{0, 1, 0, 1}               // A, IN
 	record := []byte{0, 0, 55, 0, 1, 0, 0, 0, 0} // the root, HIP, IN and a TTL
+
+	// Four zero bytes declare an empty host identity tag and key. Each pointer (0xc0) leads to the name after the
+	// header.
 	data := append(make([]byte, 4), bytes.Repeat([]byte{0xc0, byte(len(header))}, n)...)
 
 	return slices.Concat(header, name, question, record, PrefixLength(data))

@@ -82,6 +82,7 @@ func checkIgnoresMessages(t *testing.T, given map[string][]byte, plan func(*test
 		return
 	}
 
+	// Encoding changes spacing and the order of keys. Both inputs go through it, so that only their messages differ.
 	want := plan(t, reencode(t, given, func(any) {}))
 	if got := plan(t, withReasons); got != want {
 		t.Errorf("the plan depends on messages. With reasons instead of messages it is\n%s\nnot\n%s", got, want)

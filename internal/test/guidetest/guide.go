@@ -88,6 +88,7 @@ func Commands(t *testing.T, path string) (all []Command) {
 				all = append(all, parseCommands(line, m[1])...)
 			}
 
+			// A placeholder replaces each $(…), so that the outer command keeps its number of arguments.
 			all = append(all, parseCommands(line, substitution.ReplaceAllString(text, "word"))...)
 		}
 	}
@@ -213,6 +214,7 @@ func CheckCommand(root *cobra.Command, words []string) (*cobra.Command, error) {
 		return nil, err
 	}
 
+	// With --help, a command is valid without its required flags and arguments.
 	if help, err := cmd.Flags().GetBool("help"); err == nil && help {
 		return cmd, nil
 	}
@@ -247,6 +249,7 @@ func CheckSettings(t *testing.T, daemon func() *cobra.Command, path, file string
 			t.Fatal(err)
 		}
 
+		// PreRunE loads the settings without starting the daemon.
 		if err := cmd.PreRunE(cmd, nil); err != nil {
 			t.Errorf("%s:%d: %v", path, b.Line, err)
 		}

@@ -128,6 +128,7 @@ func (s *Session) runScript(ctx context.Context, script string) (string, error) 
 	ctx, cancel := context.WithTimeout(ctx, blockTimeout)
 	defer cancel()
 
+	// Each block gets a new shell. This trap saves its variables and working directory for the next one.
 	save := `trap '{ export -p; printf "cd %q\n" "$PWD"; } >` + s.state + `' EXIT`
 
 	cmd := exec.CommandContext(ctx, "bash", "-c", ". "+s.state+"\n"+save+"\nset -e\n"+script)

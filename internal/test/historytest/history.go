@@ -197,7 +197,7 @@ func (h *History) RunClient(ctx context.Context, cl *client.Client, id int) {
 
 		switch in.verb {
 		case verbReplace:
-			in.generation = max(known[in.name], 1)
+			in.generation = max(known[in.name], 1) // a guess if unknown; in the model, 0 means no object
 		case verbKeep:
 			in.verb = verbCreate
 			in.name = fmt.Sprintf("keep-%d-%d", id, n)
@@ -317,6 +317,7 @@ func execute(ctx context.Context, cl *client.Client, in call) reply {
 		}
 	}
 
+	// The client has retried after an attempt without a response, whose own write may be the cause of this error.
 	if e, ok := errors.AsType[*api.Error](err); ok && e.Uncertain {
 		return reply{unknown: true}
 	}

@@ -30,6 +30,7 @@ type Containerd struct {
 	State   string // directory of running containers
 }
 
+// containerdSettings disable the plugins opt and nri, whose default paths are outside the test's directory.
 const containerdSettings = `
 version = 2
 disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri", "io.containerd.grpc.v1.cri"]

@@ -47,6 +47,7 @@ func StartDocker(t testing.TB, config DockerConfig) *Docker {
 		ExecRoot:   dir + "/run",
 	}
 
+	// An empty configuration keeps dockerd from reading the machine's /etc/docker/daemon.json.
 	file := dir + "/daemon.json"
 	writeFile(t, file, []byte("{}"))
 

@@ -34,6 +34,8 @@ type cluster interface {
 	putInternalService(ctx context.Context, app string) error
 	// deleteWeb deletes the app web and its service.
 	deleteWeb(ctx context.Context) error
+
+	// putConfig writes a config. Kubernetes needs isNew, because it has different requests to create and to update.
 	putConfig(ctx context.Context, name, value string, isNew bool) error
 	// declare returns a Terraform configuration with an app and its service, and the source of its provider.
 	declare(a app) (source string, configuration object)

@@ -53,6 +53,7 @@ func (c *clusterdCluster) startServer(ctx context.Context) error {
 	})
 }
 
+// awaitAdmission returns at once. Only Kubernetes refuses pods for a while after its API answers.
 func (c *clusterdCluster) awaitAdmission(context.Context) error { return nil }
 
 func (c *clusterdCluster) startNode(ctx context.Context, m *machine) error {
@@ -60,6 +61,7 @@ func (c *clusterdCluster) startNode(ctx context.Context, m *machine) error {
 }
 
 // simulateNodes runs the nodes on a machine of their own, so that they do not count for the server.
+// With --idle they run no pods, so that only the control plane is measured.
 func (c *clusterdCluster) simulateNodes(ctx context.Context, n int) error {
 	m := c.nodes()[0]
 	return c.join(ctx, m, "hollow", "--nodes", fmt.Sprint(n), "--idle", "--address", m.address())
@@ -126,7 +128,7 @@ type clusterdObject struct {
 	}
 	Status struct {
 		ObservedGeneration int64 `json:"observed_generation"`
-		Ready              any   // of a pod: a boolean
+		Ready              any   // a boolean for a pod, but a count for an app
 		Health             struct{ Verdict api.Verdict }
 		Rollout            struct{ Phase api.RolloutPhase }
 	}
@@ -204,6 +206,7 @@ func (c *clusterdCluster) deleteWeb(ctx context.Context) error {
 	)
 }
 
+// putConfig need not know whether the config is new, because PUT both creates and updates.
 func (c *clusterdCluster) putConfig(ctx context.Context, name, value string, _ bool) error {
 	return c.put(ctx, clusterdNamespace+"configs/", name, object{"data": object{"value": value}})
 }

@@ -56,6 +56,7 @@ func runInit() error {
 		return err
 	}
 
+	// The parent process waits for this line.
 	fmt.Println("booted")
 
 	daemons := make(chan daemon)
@@ -155,7 +156,8 @@ func (cfg bootConfig) boot() error {
 }
 
 func (cfg bootConfig) mountFileSystems() error {
-	// Without securityfs, no runtime loads an AppArmor profile into the kernel.
+	// Without securityfs, no runtime loads an AppArmor profile into the kernel. The trailing slash selects only the
+	// mounts below /run, which itself is covered by a tmpfs further down.
 	if _, err := mounts.Unmount("/run/", "/sys/kernel/security"); err != nil {
 		return err
 	}
@@ -223,7 +225,8 @@ func enterCgroup(parent, name string) error {
 		return err
 	}
 
-	// In version 1, a new cpuset is empty and accepts no process.
+	// In version 1, a new cpuset is empty and accepts no process. The read fails in all other hierarchies, which do not
+	// have these files.
 	for _, file := range []string{"cpuset.cpus", "cpuset.mems"} {
 		inherited, err := os.ReadFile(filepath.Join(parent, file))
 		if err != nil || cgroup.IsUnified(cgroup.Root) {
@@ -235,6 +238,7 @@ func enterCgroup(parent, name string) error {
 		}
 	}
 
+	// The ID 0 stands for the writing process.
 	return os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte("0"), 0)
 }
 

@@ -176,6 +176,7 @@ func (c *kubernetesCluster) startNode(ctx context.Context, m *machine) error {
 		return err
 	}
 
+	// Directories such as that of volume plugins are moved to /var/lib, of which each test machine has its own.
 	settings := object{
 		"apiVersion":                  "kubelet.config.k8s.io/v1beta1",
 		"kind":                        "KubeletConfiguration",
@@ -188,6 +189,7 @@ func (c *kubernetesCluster) startNode(ctx context.Context, m *machine) error {
 		"imageGCHighThresholdPercent": 100,
 	}
 	if c.isTuned {
+		// A kubelet renews its lease after a quarter of this time, well within the grace period in tunedFlags.
 		settings["nodeLeaseDurationSeconds"] = 4
 		settings["kubeAPIQPS"] = 500
 		settings["kubeAPIBurst"] = 500

@@ -50,6 +50,8 @@ func (o kubernetesObject) isReady() bool {
 	return slices.Contains(o.Status.Conditions, condition{"Ready", "True"}) && o.Metadata.DeletionTimestamp == ""
 }
 
+// isReadyNode reports whether a node can take pods. A new node keeps its not-ready taint for a moment after it is
+// Ready.
 func (o kubernetesObject) isReadyNode() bool { return o.isReady() && len(o.Spec.Taints) == 0 }
 
 func (o kubernetesObject) toPod() pod {
@@ -83,6 +85,8 @@ func (c *kubernetesCluster) putApp(ctx context.Context, a app) error {
 	container := object{"name": a.name, "image": a.image, "readinessProbe": probe, "resources": containerResources}
 	spec := object{"containers": []object{container}}
 
+	// The system "tuned Kubernetes" notices ready pods and replaces lost ones sooner than the defaults do. The sleep
+	// keeps a stopping pod serving until it has left its service.
 	if c.isTuned {
 		probe["periodSeconds"] = 1
 		container["lifecycle"] = object{"preStop": object{"sleep": object{"seconds": 1}}}
@@ -147,6 +151,7 @@ func (c *kubernetesCluster) putConfig(ctx context.Context, name, value string, i
 	return c.api.call(ctx, http.MethodPut, kubernetesNamespace+"configmaps/"+name, configMap)
 }
 
+// declare returns a Terraform configuration with an app and its service, and the source of its provider.
 func (c *kubernetesCluster) declare(a app) (source string, configuration object) {
 	probe := object{"http_get": object{"path": healthPath, "port": 80}}
 	if c.isTuned {

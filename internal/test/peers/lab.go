@@ -82,6 +82,7 @@ func (l *lab) remove() error {
 		failures = append(failures, m.powerOff())
 	}
 
+	// powerOff does not wait, so all machines end in parallel. This loop waits for each one.
 	for _, m := range l.machines {
 		failures = append(failures, m.remove())
 	}

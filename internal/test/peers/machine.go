@@ -79,6 +79,7 @@ func (m *machine) boot(searchPath []string, fail func(error)) (err error) {
 		return err
 	}
 
+	// The init process prints one line when it has booted.
 	if _, err = bufio.NewReader(output).ReadString('\n'); err != nil {
 		<-m.ended // with the cause
 	}
@@ -98,6 +99,7 @@ func (m *machine) resolve(path string) string {
 }
 
 // powerOff disconnects the machine, and then kills its processes. It does not wait for them.
+// In this order other machines get no TCP resets, as after a real power cut.
 func (m *machine) powerOff() error {
 	m.stopped()
 
@@ -150,7 +152,7 @@ func readResources(machines ...*machine) (sum resources, err error) {
 			}
 
 			if err != nil || stat.Comm == "nginx" || stat.PID == 1 {
-				continue // it has ended, or is no part of the system
+				continue // it has ended, or is not the orchestrator's: nginx is the app, and PID 1 our own init
 			}
 
 			const ticksPerSecond = 100

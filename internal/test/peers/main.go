@@ -43,6 +43,7 @@ type config struct {
 }
 
 func main() {
+	// The program also starts itself as the first process of each machine.
 	if len(os.Args) == 2 && os.Args[1] == initCommand {
 		exit(runInit())
 	}
@@ -90,6 +91,7 @@ func (cfg config) run() error {
 		}
 	}
 
+	// This restarts the program in its own namespaces, so that nothing outlasts it.
 	testkit.Isolate()
 
 	// With more processors, each request and poll also wakes a thread that finds no work.

@@ -307,6 +307,7 @@ func (t *trial) measureBareScaling(ctx context.Context) error {
 		return err
 	}
 
+	// Otherwise the images would be written to disk during the measurement.
 	unix.Sync()
 
 	if err := t.awaitQuiet(ctx); err != nil {
@@ -436,6 +437,7 @@ func (t *trial) measureWrites(ctx context.Context) error {
 
 	var milliseconds []float64
 
+	// The first writes create the configs, which the last argument of putConfig says. Only the updates count.
 	for i := range configs + updates {
 		began := time.Now()
 
@@ -568,6 +570,7 @@ func (t *trial) startSimulation(ctx context.Context, nodes int) error {
 		return err
 	}
 
+	// true prepares the control plane for simulated nodes.
 	if err := t.startServer(ctx, true); err != nil {
 		return err
 	}

@@ -68,6 +68,7 @@ func (s series) String() string {
 	least := formatNumber(usage.Quantile(s.listNumbers(), 0))
 	most := formatNumber(usage.Quantile(s.listNumbers(), 1))
 
+	// A range would show a stopped measurement as if it were an exact result.
 	if least == most || median.isLowerBound {
 		return median.String()
 	}
@@ -85,7 +86,7 @@ func formatRatio(ours, peer series) string {
 
 	ratio := ours.computeMedian().n / divisor.n
 	if divisor.isLowerBound {
-		return "< " + formatNumber(math.Ceil(100*ratio)/100) + " ×"
+		return "< " + formatNumber(math.Ceil(100*ratio)/100) + " ×" // rounded up, so that "<" stays true
 	}
 
 	return formatNumber(ratio) + " ×"
@@ -119,6 +120,7 @@ func (r *results) add(row string, s system, one sample) {
 
 // formatTable returns a Markdown table, without the columns of peers that have no samples.
 func (r *results) formatTable() string {
+	// The first of systems is clusterd itself.
 	peers := slices.DeleteFunc(slices.Clone(systems[1:]), func(peer system) bool {
 		return !slices.ContainsFunc(r.rows, func(row string) bool { return len(r.cells[cell{row, peer}]) > 0 })
 	})

@@ -92,6 +92,7 @@ func (t *trial) bootMachines(nodes int) error {
 	t.lab = &lab{config: t.config}
 	t.lab.logs = filepath.Join(t.logs, fmt.Sprintf("%d-%s", t.round, strings.ReplaceAll(string(t.system), " ", "-")))
 
+	// Only Kubernetes needs the kernel-wide settings that a kubelet changes.
 	if t.system == clusterd {
 		return t.lab.boot(nodes, nil, t.fail)
 	}
@@ -145,7 +146,8 @@ func (t *trial) startServer(ctx context.Context, hasSimulatedNodes bool) error {
 	return nil
 }
 
-// startCluster starts the server, and then all nodes at once. It returns when the cluster can run pods.
+// startCluster starts the server, and then all nodes at once, none of them simulated. It returns when the cluster can
+// run pods.
 func (t *trial) startCluster(ctx context.Context) error {
 	if err := t.startServer(ctx, false); err != nil {
 		return err

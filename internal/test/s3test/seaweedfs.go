@@ -37,6 +37,7 @@ func (s *Server) startSeaweedFS(t testing.TB) {
 	}
 
 	for _, part := range []string{"master", "volume", "filer", "s3"} {
+		// Tests connect only to the S3 port. The other parts get free ports so that several servers can run at once.
 		address := s.backend
 		if part != "s3" {
 			address = testkit.FreeAddress(t)
@@ -88,7 +89,8 @@ func writeIdentities(t testing.TB) string {
 	return path
 }
 
-// call sends a request past the faults, and returns the body of the response. suffix follows the bucket in the URL.
+// call sends a request directly to SeaweedFS, bypassing the proxy that injects faults, and returns the body of the
+// response. suffix follows the bucket in the URL.
 func (s *Server) call(ctx context.Context, method, suffix string, body []byte) ([]byte, error) {
 	target := "http://" + s.backend + "/" + Bucket + suffix
 

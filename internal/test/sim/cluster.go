@@ -23,16 +23,16 @@ import (
 type cluster struct {
 	config
 	dir     string
-	keep    bool
+	keep    bool   // dir and its logs stay after the run
 	addr    string // of the first server's API
 	gossip  string
 	peer    string
 	server  *process // first server
 	others  []*process
-	hollows []*process
+	hollows []*process // each simulates many nodes
 	client  *client.Client
 
-	realNodes []*process
+	realNodes []*process // stopped by the code that starts them, not by stop
 	view      *view
 	filled    int      // number of apps
 	available chan app // those that no release is changing
@@ -131,6 +131,7 @@ func (c *cluster) listServers() []*process { return append([]*process{c.server},
 func (c *cluster) startServer(ctx context.Context) (err error) {
 	data := filepath.Join(c.dir, "server")
 
+	// Each node takes a subnet of --pods, so a large simulation needs more than the default /16.
 	c.server, err = run(filepath.Join(c.bin, "clusterd"), filepath.Join(c.dir, "server.log"), "server",
 		"--data-dir", data, "--name", "s1", "--listen", c.addr, "--advertise", "127.0.0.1", "--gossip", c.gossip,
 		"--peer", c.peer,
@@ -257,7 +258,7 @@ func (c *cluster) findExited() error {
 // stop stops all processes, simulated nodes first.
 func (c *cluster) stop() {
 	for _, p := range slices.Concat(c.hollows, c.listServers()) {
-		if p != nil {
+		if p != nil { // the first server is nil if it could not be started
 			p.stop()
 		}
 	}

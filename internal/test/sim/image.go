@@ -32,6 +32,7 @@ func (c *cluster) loadImage(ctx context.Context, a app, reference string) error 
 		return fmt.Errorf("load %s: %w", reference, err)
 	}
 
+	// The response streams the progress, so a failure may follow a successful HTTP status.
 	if bytes.Contains(progress, []byte(strconv.Quote(api.ImageFailed))) {
 		return fmt.Errorf("load %s: %s", reference, progress)
 	}

@@ -151,6 +151,8 @@ func (cfg config) listSteps() []phase {
 	}
 
 	steps := []phase{{"join", (*cluster).measureJoin}}
+
+	// Releases are first measured with few apps, to show how their cost grows with the cluster.
 	if slices.Contains(cfg.phases, "release") && cfg.baseApps > 0 && cfg.baseApps < cfg.apps {
 		steps = append(steps,
 			phase{"base-fill", fillTo(cfg.baseApps)}, phase{"base-release", (*cluster).measureReleases})

@@ -87,6 +87,7 @@ func (c *cluster) cordon(ctx context.Context, name string) error {
 		return err
 	}
 
+	// The cordon keeps pods away, and the taint keeps copies of images away.
 	node.Spec.Cordoned = true
 	node.Spec.Taints = map[string]string{"measured": "alone:" + api.NoSchedule}
 	_, err = nodes.Put(ctx, node)

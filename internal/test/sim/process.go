@@ -65,7 +65,8 @@ func (p *process) stop() {
 	}
 }
 
-// lowerPriority gives the process a third of the weight of others. Linux has a priority for each thread.
+// lowerPriority gives the process a third of the CPU weight of others, so that simulated nodes take less from the
+// servers. Linux has a priority for each thread.
 func (p *process) lowerPriority() {
 	const nice = 5
 

@@ -129,6 +129,7 @@ func (c *Cluster) AddServer() *Process {
 	p := &Process{name: fmt.Sprintf("s%d", i+1), t: c.t}
 	at := addresses{api: testkit.FreeAddress(c.t), gossip: testkit.FreeAddress(c.t), peer: testkit.FreeAddress(c.t)}
 
+	// The first server uses c.dir itself, where CAFile and Token expect its files.
 	dir := c.dir
 	if i > 0 {
 		dir = filepath.Join(c.dir, p.name)
@@ -165,6 +166,8 @@ func (c *Cluster) startServer(ctx context.Context, p *Process, dir string, at ad
 
 		Snapshots: c.cfg.Snapshots,
 	}
+
+	// The first server creates the cluster. The others join it at their first start, when they have no data yet.
 	if _, err := os.Stat(dir); name != "s1" && errors.Is(err, os.ErrNotExist) {
 		cfg.Join = []string{c.Addr()}
 		cfg.JoinToken = c.newToken(api.RoleServer)

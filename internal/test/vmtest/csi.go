@@ -25,6 +25,7 @@ rpc.nfsd --no-nfs-version 3 --grace-time 10 2`
 
 const stopNFS = "echo 0 >/proc/fs/nfsd/threads && systemctl stop mountd"
 
+// installDriver puts the driver and its tools into /srv/csi. The set command gives CopyTools its arguments.
 const installDriver = `mkdir -p /srv/csi && mv csi-driver /srv/csi && cd /srv/csi
 set mkfs.ext4 resize2fs
 ` + csitest.CopyTools
@@ -69,6 +70,8 @@ func (s *suite) testCSI() error {
 		s.succeeds(inWriter+"sh -ec 'for dir in disk files uploads; do echo kept >/$dir/first; done'"))
 	s.checkNow("the export squashes root, and has the files",
 		s.prints("cd /srv/export/clusterd-* && stat -c %U . && cat first uploads/first", "nobody\nkept\nkept")())
+
+	// The test driver numbers its loop devices from 100000, above any that a container may have got at its start.
 	s.checkNow("the disk is a new device with ext4",
 		s.succeeds(inWriter+"cat /proc/mounts | grep -E '^/dev/loop[0-9]{6} /disk ext4'")())
 

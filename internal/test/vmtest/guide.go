@@ -9,6 +9,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
+// s.check retries a function until it succeeds. s.checkNow records the result of a single attempt. s.follow runs the
+// commands below a heading of the guide.
+
 // answer is the content of the page in the image nginx:1.0.
 const answer = "answered"
 
@@ -59,7 +62,7 @@ func (s *suite) install() error {
 
 // createCluster starts the first server of a new cluster, and gives the operator its address and token.
 func (s *suite) createCluster() error {
-	s.cluster = nil
+	s.cluster = nil // makes connect create a client for the new cluster
 
 	if err := s.follow("Start the server"); err != nil {
 		return err
@@ -97,7 +100,7 @@ func (s *suite) testFirstApp() error {
 	err := s.follow("A first route")
 	s.checkNow("the app answers by HTTPS", err)
 
-	if err == nil && !s.began.IsZero() {
+	if err == nil && !s.began.IsZero() { // began is zero if this run has skipped install
 		fmt.Printf("      from the bare machine to an HTTPS answer: %s\n", time.Since(s.began).Round(time.Second))
 	}
 

@@ -41,6 +41,7 @@ func (s *suite) runTests(pkg string, tests ...string) error {
 	}
 
 	for _, test := range tests {
+		// The exit code is not enough: it is also 0 if the test is skipped, or no longer exists.
 		s.checkNow(test, s.prints(fmt.Sprintf("./%s -test.v -test.run '^%s$'", name, test), "--- PASS")())
 	}
 

@@ -206,6 +206,8 @@ func (s *suite) testPowerCut() error {
 	}
 
 	s.check("the node replaces the saved firewall without a server", s.prints("nft list table ip clusterd", newer.IP))
+
+	// With --no-fail, curl accepts an HTTP error. Only the TLS handshake matters here.
 	s.check("the edge has its certificate without a server", s.succeeds(requestRoute(edgeAddress)+" --no-fail"))
 
 	if _, err := s.run("systemctl enable --now clusterd"); err != nil {

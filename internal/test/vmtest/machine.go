@@ -107,7 +107,8 @@ func (m *machine) resetDisk() error {
 	return nil
 }
 
-// port returns the port on the host that is forwarded to the machine's ssh or API port.
+// port returns the port on the host that is forwarded to the machine's ssh or API port. It returns "" for a bridged
+// machine, which has no forwarded ports and so no such file.
 func (m *machine) port(service string) string {
 	b, _ := os.ReadFile(m.path(service + ".port"))
 	return string(b)
@@ -136,7 +137,8 @@ func (m *machine) boot(ctx context.Context) error {
 	if m.isRented {
 		memory = "2G"
 	} else if m.bridged > 0 {
-		// Debian 13 would compile its AppArmor profiles for minutes. Nodes load their own.
+		// Debian 13 would compile its AppArmor profiles for minutes. Nodes load their own. A rented machine keeps the
+		// service, because it stands for a host with everything that Ubuntu turns on.
 		options += " systemd.mask=apparmor.service"
 	}
 
@@ -185,6 +187,7 @@ func (m *machine) awaitBoot(ctx context.Context, previousBoot string) error {
 		out, err := m.run(ctx, "timeout 60 systemctl is-system-running --wait; "+readBootID)
 		state, boot, _ := strings.Cut(strings.TrimSpace(out), "\n")
 
+		// "degraded" means that the boot is complete and a unit has failed, so waiting longer would not help.
 		hasStarted := state == "running" || state == "degraded"
 		if err == nil && hasStarted && boot != previousBoot {
 			return nil
@@ -252,6 +255,7 @@ func (m *machine) controlPath() string {
 // disconnect closes the shared ssh connection, which would hang after a reboot.
 func (m *machine) disconnect() {
 	if _, err := os.Stat(m.controlPath()); err == nil {
+		// ssh requires a host, but the socket alone selects the connection. It fails if that has ended already.
 		_ = exec.Command("ssh", "-q", "-o", "ControlPath="+m.controlPath(), "-O", "exit", "127.0.0.1").Run()
 		os.Remove(m.controlPath())
 	}

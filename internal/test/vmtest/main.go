@@ -137,7 +137,7 @@ func run(ctx context.Context, opts options) (failed int, err error) {
 		fmt.Println(step.name)
 
 		if err := step.do(s); err != nil {
-			s.fail("the step can continue", err)
+			s.fail("the step can continue", err) // the text names the check that has failed
 		}
 
 		if ctx.Err() != nil {

@@ -98,7 +98,8 @@ func (s *suite) checkNetwork(when string) {
 	const (
 		fromFriend   = "clusterd -n guarded exec app/friend -- "
 		fromStranger = "clusterd exec app/hello -- "
-		// request requests the server's virtual IPs, and prints the results in one line.
+		// request requests the server's virtual IPs, and prints the results in one line. The IPv6 address is the
+		// cluster's prefix followed by the IPv4 address.
 		request = `sh -c 'for ip in 10.96.0.80 [fd00:c1::a60:50]; do timeout 10 wget -qO- http://$ip/ 2>&1; done'` +
 			` | grep -oE '` + answer + `|refused' | xargs`
 	)
@@ -153,6 +154,8 @@ func (s *suite) testNetworkd() error {
 	}
 
 	s.check("the routes are the same after a restart of systemd-networkd", s.prints(routes, before))
+
+	// Unlike check, checkNow does not retry.
 	s.checkNow("systemd-networkd manages no link of clusterd",
 		s.succeeds("! networkctl | grep -E ' (pod|clusterd)' | grep -v unmanaged")())
 	s.checkNetwork("after a restart of systemd-networkd")

@@ -35,6 +35,7 @@ func (m *machine) runScript(ctx context.Context, script string, args ...string) 
 	key := m.signingKey()
 	defer key.StopAgent()
 
+	// EARLIER names the site of a previous release to build on. It is cleared in case the developer has it set.
 	cmd := exec.CommandContext(ctx, script, args...)
 	cmd.Env = append(os.Environ(), "GZIP_LEVEL=1", "EARLIER=")
 	cmd.Env = append(cmd.Env, key.Env()...)

@@ -120,6 +120,7 @@ func (s *suite) testPods(kind, restart string) error {
 		return err
 	}
 
+	// Names of systemd slices have underscores for the dashes of the UID. The dots match both.
 	s.check("a deleted pod leaves no unit, cgroup or mount on "+kind, s.succeeds(
 		"! { systemctl list-units --all; find /sys/fs/cgroup /run/systemd -type d; findmnt -rn; } | grep "+
 			strings.ReplaceAll(pod.Meta.UID, "-", ".")))

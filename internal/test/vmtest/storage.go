@@ -79,6 +79,7 @@ func (s *suite) testStorage() error {
 
 	s.check("it gets the image", s.succeeds("clusterd image load /mnt/nginx.tar"))
 
+	// Declaring the node w2 requests the move. The volume has no backups (nil) from here on.
 	if err := s.putCounterVolume("w2", nil); err != nil {
 		return err
 	}

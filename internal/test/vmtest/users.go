@@ -91,6 +91,7 @@ func (s *suite) testApt() error {
 }
 
 // testExistingVolume creates a database without a user namespace, and continues it with one.
+// 102 is the ID of the user and group postgres in the image.
 func (s *suite) testExistingVolume() error {
 	err := put(s, api.Volumes, &api.Volume{
 		Meta: api.Meta{Namespace: "users", Name: "db"},

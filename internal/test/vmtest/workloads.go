@@ -45,6 +45,7 @@ func (s *suite) testContainers() error {
 		return err
 	})
 
+	// Debian sets fs.protected_regular. If the mount had the sticky bit, root could not append to another user's file.
 	scratch := map[string]api.Mount{"/shared": {Scratch: "16Mi"}}
 	root := shell("until [ -e /shared/log ]; do sleep 0.1; done; echo root >>/shared/log && exec sleep 100000")
 	root.Mounts = scratch
@@ -122,6 +123,7 @@ func (s *suite) testHostMounts() error {
 		s.check("a pod with a host mount of "+path+" runs", s.runs("monitoring", name))
 	}
 
+	// The host mounts contain the neighbour's mount points, and must not keep them busy.
 	s.checkNow("other pods can stop meanwhile", s.succeeds("timeout 120 clusterd delete app/neighbour")())
 
 	for name := range paths {

@@ -38,7 +38,8 @@ const (
 )
 
 var (
-	// sequenceRE matches a control sequence (CSI), and unfinishedRE the beginning of one or of CRLF.
+	// sequenceRE matches a control sequence (CSI), and unfinishedRE the beginning of one or of CRLF. The limit of 64
+	// bytes keeps a sequence that never ends from being buffered without bound.
 	sequenceRE   = regexp.MustCompile(`^\x1b\[[ -?]{0,64}[@-~]`)
 	unfinishedRE = regexp.MustCompile(`^(\r|\x1b(\[[ -?]{0,64})?)$`)
 	colourRE     = regexp.MustCompile(`^\x1b\[` + style + `(;` + style + `)*m$`)

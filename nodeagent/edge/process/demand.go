@@ -66,6 +66,7 @@ func (g *group) relayWakes(ctx context.Context, p *instance) {
 			continue
 		}
 
+		// A request may name at most MaxWakes services. The edge repeats the others.
 		err := g.cfg.wakeApps(ctx, services[:min(len(services), api.MaxWakes)])
 		if err != nil && !hasFailed && ctx.Err() == nil {
 			g.cfg.Log.Warn("sleeping app not woken; its requests wait", "error", err)

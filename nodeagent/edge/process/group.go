@@ -43,6 +43,7 @@ func (g *group) adopt(ctx context.Context) {
 		p.isOutdated = !p.isStartedAs(g.cfg.commandLine())
 		g.add(ctx, p)
 
+		// All processes have the same sockets, so one successful copy is enough.
 		if g.sockets != nil {
 			continue
 		}
@@ -62,6 +63,7 @@ func (g *group) add(ctx context.Context, p *instance) {
 	ctx, p.stopWatching = context.WithCancel(ctx)
 	go g.relayWakes(ctx, p)
 	go func() {
+		// This call blocks until the process stops accepting connections. It fails if the process exits before that.
 		if _, err := p.call(ctx, requestDraining, nil); err == nil {
 			p.isDraining.Store(true)
 		}
@@ -82,6 +84,7 @@ func (g *group) serve(ctx context.Context, wanted *selection, isFromDisk bool) (
 			return nil, ctx.Err()
 		}
 
+		// A draining process exits when its requests are done, which is no crash.
 		if err != nil && !p.isDraining.Load() {
 			g.cfg.Log.Error("edge has crashed or does not answer; restarting it", "pid", p.PID, "error", err)
 			copy(g.crashes[1:], g.crashes[:])
@@ -128,6 +131,7 @@ func (g *group) update(ctx context.Context, p *instance, wanted *selection, isFr
 	limited, cancel := stall.WithTimeout(ctx, g.timeout())
 	defer cancel()
 
+	// If ctx has ended, the agent is stopping and the process is not at fault. remove would kill it.
 	err := p.update(limited, wanted, isFromDisk)
 	if err != nil && ctx.Err() == nil {
 		g.remove(p)

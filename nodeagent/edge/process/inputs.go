@@ -52,6 +52,8 @@ func (in *inputs) routesToServe() map[string]*api.Route {
 
 // isFromDisk reports whether a running edge may have newer objects than the agent.
 func (in *inputs) isFromDisk() bool {
+	// The TLS keys arrive apart from the endpoints, and those from disk may be older than the edge's. The wait is
+	// limited, so that missing keys do not keep the edge on outdated endpoints.
 	isWaitingForKeys := !in.hasKeys && time.Since(in.listedAt) < listTimeout
 	return in.revision == 0 || isWaitingForKeys
 }
@@ -65,7 +67,7 @@ func (m *Manager) change(f func(in *inputs)) {
 	m.wake.Notify()
 }
 
-// SetRoutes replaces the routes.
+// SetRoutes replaces the routes. Like each change of what this node serves, it wakes the loop that fetches TLS keys.
 func (m *Manager) SetRoutes(s mirror.Snapshot[*api.Route]) {
 	m.change(func(in *inputs) {
 		in.Routes = indexByKey(s.Objects)
@@ -110,6 +112,7 @@ func (m *Manager) SetNodes(all []*api.Node) {
 		maps.Equal(m.in.ProbeAddresses, addresses)
 	m.mu.Unlock()
 
+	// Most changes of nodes do not concern the edge, and need not cause an update.
 	if !isUnchanged {
 		m.change(func(in *inputs) {
 			in.labels = labels
@@ -138,6 +141,7 @@ func listProbeAddresses(all []*api.Node, own string) map[string]netip.Addr {
 // Reset replaces all services and endpoints. The revision is 0 if they were read from disk.
 func (m *Manager) Reset(services []*api.Service, endpoints []*api.Endpoints, revision int64) {
 	m.change(func(in *inputs) {
+		// Only the first list from a server starts listTimeout. Later ones must not prolong the wait.
 		if in.revision == 0 {
 			in.listedAt = time.Now()
 		}
@@ -158,6 +162,8 @@ func (m *Manager) Service(event api.WatchEvent[*api.Service]) {
 func (m *Manager) Endpoints(event api.WatchEvent[*api.Endpoints]) {
 	m.change(func(in *inputs) {
 		applyEvent(in.Endpoints, in.changed.endpoints, event)
+
+		// Service need not do this, because the bookmarks of endpoints also cover the services.
 		in.revision = max(in.revision, event.ResumeFrom())
 	})
 }

@@ -83,6 +83,7 @@ func (c Config) commandLine() []string {
 
 // startInstance starts an edge in its own session. It accepts connections after its first update.
 func startInstance(cfg Config, s sockets) (*instance, error) {
+	// The access log is a FIFO. With O_RDWR it always has a reader, so writes do not fail while the agent restarts.
 	log, err := unix.Open(cfg.logPipePath(), unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", cfg.logPipePath(), err)
@@ -211,6 +212,7 @@ func (p *instance) update(ctx context.Context, wanted *selection, isFromDisk boo
 		body = &wanted.objects
 		p.hasFallback = true
 	case p.version > 0 && p.version == wanted.version-1:
+		// A patch only leads from the previous version to this one. Version 0 means that the process's is unknown.
 		request = requestPatch
 		body = &wanted.patch
 		p.version = wanted.version

@@ -118,6 +118,7 @@ func (f *secretFile[S]) save(secrets map[string]S) error {
 		return statefile.Remove(f.journal.Path)
 	}
 
+	// A missing file is created even for no secrets, because its existence shows that the node serves routes.
 	if f.saved != nil && maps.Equal(secrets, f.saved) {
 		return nil
 	}

@@ -82,6 +82,7 @@ func Main(argument string) error {
 		return fmt.Errorf("limit the resources of the edge: %w", err)
 	}
 
+	// This opens a file of the cgroup, which is out of reach after the chroot in dropPrivileges.
 	socketMemory := cgroup.OpenSocketMemory(cgroup.Root, settings.Cgroup)
 
 	root := settings.Root
@@ -123,6 +124,7 @@ func Main(argument string) error {
 	done := make(chan error, 3)
 	go func() { done <- http.Serve(control, server.newHandler(ctx.Done(), metrics)) }()
 
+	// Accept no connections before the agent has sent the routes, because every request would fail.
 	select {
 	case <-server.ready:
 	case <-ctx.Done():

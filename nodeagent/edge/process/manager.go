@@ -138,6 +138,8 @@ func New(cfg Config) *Manager {
 	m.in.ProbeAddresses = listProbeAddresses(cfg.Nodes, cfg.Node)
 	m.in.KeyPairs = m.keys.saved
 	m.in.Trust = m.trust.saved
+
+	// The key file exists only on a node that served routes. Such a node keeps serving them until a server answers.
 	m.in.wasEdge = m.keys.saved != nil
 
 	return m
@@ -182,6 +184,7 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 	in := m.in
 	m.mu.Unlock()
 
+	// The lookup of the cluster's own addresses can be slow too, so it shares this loop.
 	m.updateCluster(ctx, in)
 
 	// Only the answer of a server may remove saved keys: without one, they could not be fetched again.
@@ -195,6 +198,8 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 	trusted := m.trust.fetchChanged(ctx, m.cfg.Client, routes, in.Trust, errs)
 	err := errors.Join(m.keys.save(pairs), m.trust.save(trusted))
 
+	// The first fetch is passed on even if nothing has changed, because updateEdge waits for hasKeys. Errors are passed
+	// on so that WaitForRoute can report them.
 	if !in.hasKeys || len(errs) > 0 || !maps.Equal(pairs, in.KeyPairs) || !maps.Equal(trusted, in.Trust) {
 		m.change(func(in *inputs) {
 			in.KeyPairs = pairs
@@ -221,6 +226,7 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 
 	outcome := result{isWanted: len(m.wanted.Routes) > 0}
 	switch {
+	// Routes can arrive before the first list of services. Until then, they would have no pods to send requests to.
 	case outcome.isWanted && hasServices:
 		outcome.instance, outcome.err = m.group.serve(ctx, m.wanted, isFromDisk)
 		outcome.failure = m.group.describeFailure(outcome.err)

@@ -26,9 +26,11 @@ type objects struct {
 	Trust     map[string]*trust         `json:"trust"`     // by route
 	Services  map[string]*api.Service   `json:"services"`
 	Endpoints map[string]*api.Endpoints `json:"endpoints"`
-	// ProbeAddresses are those of the other nodes, by name. The map is replaced, never changed.
+	// ProbeAddresses are where the proxy checks whether the other nodes are alive, by name. The map is replaced, never
+	// changed.
 	ProbeAddresses map[string]netip.Addr `json:"probe_addresses"`
-	// Cluster has the addresses of the cluster, once a rule has a url. The slice is replaced, never changed.
+	// Cluster has the cluster's own addresses, to which the url of a routing rule must not lead. It is set only once a
+	// rule has a url. The slice is replaced, never changed.
 	Cluster    []netip.Prefix `json:"cluster"`
 	IsDraining *bool          `json:"draining"`
 }

@@ -28,6 +28,7 @@ type selection struct {
 	hasUnused bool            // used also has services of the previous routes
 }
 
+// newSelection returns an empty selection. Its version is 1, because 0 is that of a process that has got none yet.
 func newSelection() *selection {
 	return &selection{
 		objects: objects{Services: map[string]*api.Service{}, Endpoints: map[string]*api.Endpoints{}},
@@ -115,6 +116,7 @@ func addKeys[T any](keys map[string]bool, from ...map[string]T) {
 }
 
 // copyUsed makes selected equal to the used objects of all, for the given keys. It returns the patch.
+// In a patch, a nil value removes an object. Without changes the patch is nil, which the DeepEqual in update relies on.
 func copyUsed[T any](selected, all map[string]*T, keys map[string]bool, isUsed func(*T) bool) (patch map[string]*T) {
 	for key := range keys {
 		object := all[key]

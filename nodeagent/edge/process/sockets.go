@@ -86,6 +86,9 @@ func bindPort(kind, port int) (int, error) {
 
 	// The socket also works without these options.
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 0)
+
+	// SO_REUSEADDR lets TCP bind despite connections in TIME_WAIT. For UDP, it would let another program share the
+	// port.
 	if kind == unix.SOCK_STREAM {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
 	} else {

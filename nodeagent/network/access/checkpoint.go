@@ -79,6 +79,7 @@ func (f *Firewall) save() error {
 		return nil
 	}
 
+	// After a failed write, the content of the file is unknown, so the next save must not be skipped.
 	f.saved = nil
 	if err := statefile.Write(f.cfg.Path, c); err != nil {
 		return err
@@ -101,6 +102,9 @@ func (s *state) restore(path string) error {
 	for d, lists := range c.Lists {
 		for _, list := range lists {
 			s.setList(listKey{list.Owner, d}, list)
+
+			// The list may have been removed while no agent ran. Its owner is noted, so that the list is dropped if the
+			// access groups no longer have it.
 			s.restored = append(s.restored, list.Owner)
 		}
 	}

@@ -240,8 +240,8 @@ const rulesTimeout = 5 * time.Second
 
 var errNoRules = errors.New("waiting for the pod's access rules from the servers")
 
-// WaitForRules waits until the node has the rules of a restricted pod. A pod that has had an
-// address has waited before, so the saved rules are enough for it.
+// WaitForRules waits until the node has the rules of a restricted pod: one to which rules applied at its creation. A
+// pod that has had an address has waited before, so the saved rules are enough for it.
 func (f *Firewall) WaitForRules(ctx context.Context, p Pod, hadAddress bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, rulesTimeout, errNoRules)
 	defer cancel()
@@ -306,11 +306,13 @@ func (f *Firewall) RemovePod(uid string) error {
 		return nil
 	}
 
+	// Without any list, an old connection bypasses nothing, and there is no checkpoint to update.
 	if isActive {
 		if err := f.kernel.deleteConnections(addresses); err != nil {
 			return err
 		}
 
+		// These are deferred so that Run sees the state without the pod.
 		defer f.unsaved.Notify()
 		defer f.staleGate.Notify()
 	}

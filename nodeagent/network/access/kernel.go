@@ -65,7 +65,7 @@ func (k *kernel) invalidate() { k.isCurrent = false }
 func (k *kernel) apply(s *state) (err error) {
 	switch {
 	case !s.isActive():
-		s.changed = map[source]bool{}
+		s.changed = map[source]bool{} // no planner takes these changes, and the next one starts from the whole state
 
 		// A cluster without rules has no tables. Without a planner, a previous agent or a failed deletion may still
 		// have left some.
@@ -172,6 +172,7 @@ func (k *kernel) countRefused(d netpolicy.Direction) (n uint64, err error) {
 // run at the same time as other methods.
 func (k *kernel) deleteConnections(addresses []netip.Addr) error {
 	for _, a := range addresses {
+		// nftables numbers its IPv4 and IPv6 families like the address families of conntrack.
 		family := netlink.InetFamily(families[versionOf(a)].Table)
 		_, err := k.conntrack.ConntrackDeleteFilters(netlink.ConntrackTable, family, connectionsOf(a))
 		// An interrupted listing means only that the table has changed meanwhile, which must not fail the removal.

@@ -60,6 +60,7 @@ func (f *Firewall) AllowResolved(client netip.Addr, host string, addresses []net
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
+	// An unknown client gets the zero workload, which has no list, so nothing is allowed for it.
 	workload, _ := f.state.findWorkload(client)
 	list := api.Deref(f.state.findList(workload, netpolicy.To))
 

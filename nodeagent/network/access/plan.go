@@ -190,7 +190,8 @@ func (pod podAddress) planElements(p *planner) (all []element) {
 	return all
 }
 
-// planLocalPod returns the permissions that a pod of this node gives and gets.
+// planLocalPod returns the permissions that a pod of this node gives and gets. In permitRemote, the pod's own list
+// allows the workload or namespace ref. In permitLocal, the list that ref owns allows the pod.
 func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 	permit := func(d netpolicy.Direction, set string, ref api.Ref, port api.PeerPort) {
 		all = append(all, p.encodePermit(versionOf(a), qualify(d, set), ref, a, port))
@@ -268,6 +269,7 @@ func (p *planner) planNetwork(key listKey, network netip.Prefix, peer api.Peer) 
 		p.hasNewShape = true
 	}
 
+	// The namespace may have narrowed an entry so that it must not match a node. Such entries have a set of their own.
 	set := permitNetworks(network.Bits())
 	if peer.ExcludesNodes {
 		set = permitOutside

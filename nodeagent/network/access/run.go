@@ -26,6 +26,7 @@ const (
 // The checkpoint is the file from which a restarted agent enforces the rules without a server. The tables are those of
 // nftables.
 func (f *Firewall) Run(ctx context.Context) error {
+	// Watching one table is enough, because Watch reports the transactions of other programs on any table.
 	repairs := nft.RepairLoop{
 		Watch:     f.kernel.tables[ipv4].Watch,
 		IsMissing: f.areTablesMissing,
@@ -43,6 +44,7 @@ func (f *Firewall) Run(ctx context.Context) error {
 	wg.Go(func() { f.expireNames(ctx) })
 	wg.Wait()
 
+	// A change during the last pause has not been saved yet.
 	f.saveOrRetry()
 
 	return ctx.Err()

@@ -73,6 +73,7 @@ func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 	s.restored = nil
 	for owner, spec := range rules {
 		for _, d := range netpolicy.Directions {
+			// Bound is allow.access of the namespace. A connection must pass both it and the list.
 			hasChanged := s.setList(listKey{owner, d}, d.ParseWithin(owner, spec.Access, spec.Bound))
 			haveListsChanged = haveListsChanged || hasChanged
 		}
@@ -84,6 +85,8 @@ func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
 // updateAddresses replaces the published addresses of a group.
 func (s *state) updateAddresses(before, after api.AccessGroupSpec) {
 	for a := range subtractAddresses(before, after) {
+		// The entry exists, because the loop below added it when the group got the address. Only one is removed:
+		// another group of the workload may have the address, too.
 		i := slices.Index(s.published[a], before.Of)
 
 		s.published[a] = slices.Delete(s.published[a], i, i+1)

@@ -110,13 +110,15 @@ func (s shape) declare(l *nft.Layout) {
 	}
 
 	if !s.pods.IsValid() {
-		return
+		return // no pod has an address of this IP version, so no list applies
 	}
 
 	b.addMap(mapWorkloads)
 	b.addMap(mapNamespaces)
 	b.AddSet(nftables.Set{Name: setNodes, KeyType: s.family.Address})
 
+	// A connection from a pod to its own node passes the input hook, which needs toNode. The reverse has no
+	// counterpart, because connections from a node to its own pods are not checked.
 	to, toNode := check{builder: b, direction: netpolicy.To, subject: source, peer: destination}.declare()
 	from, _ := check{builder: b, direction: netpolicy.From, subject: destination, peer: source}.declare()
 
@@ -217,6 +219,8 @@ func (c check) addNodeChain(denied *nftables.Chain) *nftables.Chain {
 	// Only single addresses match a node. With networks, a pod could pass as an outside client (decision 54).
 	c.allowNetworks(chain, c.lengths[0])
 
+	// A node that relays a client hides its address, and has checked the client itself. So nodes may connect to the
+	// ports that the list opens to clients other than pods.
 	if c.direction == netpolicy.From {
 		c.AddRule(chain, isDNAT, nft.Goto(denied)) // at a node port, the other node is the client
 		c.addPermits(permitRelayed)
@@ -269,7 +273,7 @@ func (c check) addPermits(name string, address ...nftables.SetDatatype) {
 // allow adds the rules that look up a permission. findNumber and loadAddress may be nil.
 func (c check) allow(chain *nftables.Chain, name string, findNumber, loadAddress []expr.Any) {
 	name = qualify(c.direction, name)
-	words := 1
+	words := 1 // length of the key so far in 32-bit registers; the port follows it
 	if loadAddress != nil {
 		words += c.family.Words
 	}
@@ -280,7 +284,7 @@ func (c check) allow(chain *nftables.Chain, name string, findNumber, loadAddress
 }
 
 func (c check) allowNetworks(chain *nftables.Chain, bits int) {
-	mask := nft.Mask(nft.Reg(1), net.CIDRMask(bits, c.lengths[0]))
+	mask := nft.Mask(nft.Reg(1), net.CIDRMask(bits, c.lengths[0])) // lengths[0] is 32 or 128
 	loadNetwork := append(c.peer.Load(nft.Reg(1)), mask)
 	c.allow(chain, permitNetworks(bits), nil, loadNetwork)
 }

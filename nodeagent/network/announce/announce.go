@@ -100,6 +100,7 @@ func Open(cfg Config) (*Announcer, error) {
 		return nil, err
 	}
 
+	// The callback is set only now, so that reading the initial status does not count as a change.
 	if cfg.StatusChanged != nil {
 		a.statusChanged = cfg.StatusChanged
 	}
@@ -247,6 +248,7 @@ func (a *Announcer) probeRegularly(ctx context.Context, results chan<- map[netip
 		wanted := a.wanted
 		a.mu.Unlock()
 
+		// After an error, an address without a result counts as not probed: see planAddresses.
 		found, err := a.machine.findConflicts(wanted)
 		if err != nil {
 			a.log.Debug("external addresses not probed", "error", err)

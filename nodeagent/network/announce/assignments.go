@@ -13,7 +13,8 @@ import (
 
 // The leader assigns external addresses to a node, their holder, which answers for them on the local network. The owner
 // of an address is the object that it belongs to: a service or, for routes, the network. This file records the
-// assignments of this node, and Run applies them.
+// assignments of this node, and Run applies them. isLive tells those from a server apart from those from disk, which
+// may be outdated: for the latter, Run gives up no address, and probes before it takes one.
 
 // Reset replaces all services. revision is 0 if they were read from disk.
 func (a *Announcer) Reset(services []*api.Service, _ []*api.Endpoints, revision int64) {

@@ -103,8 +103,9 @@ type observed struct {
 func (m *machine) observe() (observed, error) {
 	state := observed{addresses: map[netip.Addr]netlink.Addr{}}
 
+	// The kernel interrupts the listing when addresses change, as when pods start or stop.
 	all, err := m.netlink.AddrList(nil, netlink.FAMILY_ALL)
-	for attempt := 0; errors.Is(err, netlink.ErrDumpInterrupted) && attempt < 10; attempt++ { // pods start or stop
+	for attempt := 0; errors.Is(err, netlink.ErrDumpInterrupted) && attempt < 10; attempt++ {
 		all, err = m.netlink.AddrList(nil, netlink.FAMILY_ALL)
 	}
 
@@ -118,6 +119,8 @@ func (m *machine) observe() (observed, error) {
 		p := netip.PrefixFrom(ip.Unmap(), bits)
 		state.addresses[p.Addr()] = a
 
+		// Only networks in which an external address could lie are of interest. A temporary IPv6 address repeats the
+		// network of a stable one, and a single IP, such as an external address itself, has no network.
 		isTemporary := p.Addr().Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0
 		if isTemporary || p.IsSingleIP() || !ip.IsGlobalUnicast() {
 			continue
@@ -293,6 +296,8 @@ func (m *machine) findConflicts(addresses owners) (conflicts, error) {
 // hasMAC reports whether a link of the node has the MAC address. A node with two links to one
 // switch answers its own probes.
 func (m *machine) hasMAC(mac net.HardwareAddr) bool {
-	all, _ := m.netlink.LinkList() // with an incomplete list, a server decides
+	// After an error, the node may take its own answer for a conflict. That is safe, because resolveConflicts then asks
+	// a server whether the node may hold the address.
+	all, _ := m.netlink.LinkList()
 	return slices.ContainsFunc(all, func(l netlink.Link) bool { return slices.Equal(l.Attrs().HardwareAddr, mac) })
 }

@@ -65,6 +65,7 @@ func openNeighbours() *neighbours {
 	return &neighbours{arp: arp, ndp: ndp}
 }
 
+// configureNDP makes the socket report the link of each packet, and keeps it from receiving its own multicasts.
 func configureNDP(fd int) error {
 	for option, value := range map[int]int{
 		unix.IPV6_RECVPKTINFO:    1,
@@ -90,6 +91,7 @@ func (n *neighbours) announce(address netip.Addr, l link) error {
 		return n.sendARP(l, address, address)
 	}
 
+	// The kernel fills in the checksum. The 1 is the length of the option, in units of 8 bytes.
 	packet := slices.Concat(
 		[]byte{typeAdvertisement, 0, 0, 0, flagOverride, 0, 0, 0},
 		address.AsSlice(),
@@ -140,7 +142,8 @@ func (n *neighbours) sendARP(l link, sender, target netip.Addr) error {
 	})
 }
 
-// probe asks for each address on its link, and waits for answers.
+// probe asks for each address on its link, and returns the first answer for each. isOwn recognizes the node's MAC
+// addresses, because a node with two links to one switch answers its own probes.
 func (n *neighbours) probe(links map[netip.Addr]link, isOwn func(net.HardwareAddr) bool) (found conflicts, err error) {
 	found = conflicts{}
 	record := func(address netip.Addr, mac net.HardwareAddr, linkIndex int) {
@@ -184,7 +187,8 @@ func (s socket) send(l link, packet []byte, to unix.Sockaddr) error {
 	return nil
 }
 
-// receive passes on the address that each waiting packet announces.
+// receive passes on the address that each waiting packet announces. The socket does not block, so an error is the
+// normal end. A socket that could not be opened is reported by send.
 func (s socket) receive(visit func(address netip.Addr, mac net.HardwareAddr, linkIndex int)) {
 	const maxPackets = 4096 // more than the socket's buffer holds; a flood must not block us
 
@@ -207,6 +211,7 @@ func (s socket) receive(visit func(address netip.Addr, mac net.HardwareAddr, lin
 
 // parseARP returns the sender of a request or reply, or zero values.
 func parseARP(packet []byte) (netip.Addr, net.HardwareAddr) {
+	// The sender's MAC and IP address follow 8 bytes of header and operation. Those of the target end at byte 28.
 	if len(packet) < 28 || !slices.Equal(packet[:len(arpHeader)], arpHeader) {
 		return netip.Addr{}, nil
 	}
@@ -216,6 +221,7 @@ func parseARP(packet []byte) (netip.Addr, net.HardwareAddr) {
 
 // parseAdvertisement returns the target of a neighbour advertisement, or zero values.
 func parseAdvertisement(packet []byte) (netip.Addr, net.HardwareAddr) {
+	// The layout is that in announce: 8 bytes of header, the address, the option's type and length, and the MAC.
 	if len(packet) < 32 || packet[0] != typeAdvertisement || packet[24] != optionTargetMAC {
 		return netip.Addr{}, nil
 	}

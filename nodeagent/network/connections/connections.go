@@ -79,6 +79,8 @@ func (t *Table) end(isSelected Selector, flows map[addresses]conntrack.Flow) (en
 		ended += len(sockets)
 
 		for _, s := range sockets {
+			// A kernel without CONFIG_INET_DIAG_DESTROY refuses this. disconnectSockets then aborts the socket in
+			// another way, and reports its own errors.
 			if err := t.destroy(s); err != nil {
 				remaining[uint64(s.INode)] = true
 			}
@@ -109,6 +111,7 @@ func (t *Table) Verify(isSelected Selector) error {
 		sockets, err := selectSockets(isSelected, flows)
 
 		for _, s := range sockets {
+			// A socket that is still connecting already sends packets, because it repeats its SYN.
 			if s.State != netlink.TCP_SYN_SENT {
 				err = cmp.Or(err, injectKeepalive(s.addresses))
 			}

@@ -87,6 +87,7 @@ func (r *Reaper) SetNodes(all []*api.Node) {
 			continue
 		}
 
+		// The API server gives each node a subnet. Without one, a node has no pods to which connections could lead.
 		subnet, err := netip.ParsePrefix(node.Effective.Subnet)
 		if err != nil {
 			continue
@@ -140,6 +141,7 @@ func (r *Reaper) listPending() (dead, alive []*watchedNode) {
 	for _, node := range r.nodes {
 		switch {
 		case node.roundsLeft == 0:
+		// This node is running whatever the verdict says, and must not end the connections to its own pods.
 		case node.health.Verdict == api.VerdictDead && node.name != r.cfg.Node:
 			dead = append(dead, node)
 		default:

@@ -83,7 +83,7 @@ func (e *RoleEnforcer) Reset(services []*api.Service, endpoints []*api.Endpoints
 
 // Service takes in a change of a service.
 func (e *RoleEnforcer) Service(event api.WatchEvent[*api.Service]) {
-	if event.Object == nil {
+	if event.Object == nil { // a bookmark
 		return
 	}
 
@@ -100,7 +100,7 @@ func (e *RoleEnforcer) Service(event api.WatchEvent[*api.Service]) {
 // Endpoints takes in a change of an endpoint slice.
 func (e *RoleEnforcer) Endpoints(event api.WatchEvent[*api.Endpoints]) {
 	slice := event.Object
-	if slice == nil {
+	if slice == nil { // a bookmark
 		return
 	}
 
@@ -118,6 +118,7 @@ func (e *RoleEnforcer) Endpoints(event api.WatchEvent[*api.Endpoints]) {
 		addresses: slice.Spec.Excluded,
 	}
 
+	// Only a newly excluded pod starts the attempts again. Those for the others have run, or are still scheduled.
 	if slices.ContainsFunc(slice.Spec.Excluded, func(ip string) bool { return !slices.Contains(before, ip) }) {
 		e.changed.Notify()
 	}
@@ -170,6 +171,7 @@ func (e *RoleEnforcer) selectExcluded() ServiceSelector {
 	for _, pods := range e.excluded {
 		for _, text := range pods.addresses {
 			for _, address := range parseFamilies(text, ipv6) {
+				// A service that is unknown or selects no role has the zero spec, which matches no connection.
 				excludedBy[address] = append(excludedBy[address], e.services[pods.service])
 			}
 		}
@@ -201,6 +203,7 @@ func isFrontendOf(service api.ServiceSpec, frontend netip.AddrPort, ipv6 netip.P
 	addresses := append(parseFamilies(service.IP, ipv6), service.ExternalAddresses()...)
 
 	for _, port := range service.Ports {
+		// A node port is open on the addresses of the node, so its number alone identifies the service.
 		isOwnPort := int(frontend.Port()) == port.Port && slices.Contains(addresses, frontend.Addr())
 		if isOwnPort || int(frontend.Port()) == api.Deref(port.NodePort) {
 			return true

@@ -30,12 +30,14 @@ type socket struct {
 // flows are the conntrack entries of connections that reach such a peer through the address of a service.
 func selectSockets(isSelected Selector, flows map[addresses]conntrack.Flow) (selected []socket, err error) {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+		// An interrupted dump means that sockets changed meanwhile. It may lack some, but the others are still valid.
 		all, err := netlink.SocketDiagTCP(family)
 		if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 			return selected, fmt.Errorf("list sockets, which needs the kernel module tcp_diag: %w", err)
 		}
 
 		for _, s := range all {
+			// A listener has no peer, and no program waits on a socket in TIME_WAIT.
 			if s.State == netlink.TCP_LISTEN || s.State == netlink.TCP_TIME_WAIT {
 				continue
 			}
@@ -97,6 +99,7 @@ func injectKeepalive(a addresses) error {
 	ips := slices.Concat(a.remote.Addr().AsSlice(), a.local.Addr().AsSlice())
 	pseudoHeader := slices.Concat(ips, []byte{0, unix.IPPROTO_TCP, 0, size})
 
+	// Byte 12 has the length of the TCP header in 32-bit words. The sequence number stays 0.
 	segment := []byte{12: size / 4 << 4, 13: flagACK, size - 1: 0}
 	binary.BigEndian.PutUint16(segment[0:], a.remote.Port())
 	binary.BigEndian.PutUint16(segment[2:], a.local.Port())

@@ -74,6 +74,7 @@ func (z *zone) parseReverse(name string) netip.Addr {
 	b, err := hex.DecodeString(strings.Join(labels, ""))
 	ip, _ := netip.AddrFromSlice(b)
 
+	// A complete name has one label for each of the 32 hex digits. The last 4 bytes are the embedded IPv4 address.
 	if err != nil || len(labels) != 32 || !z.ipv6.Contains(ip) {
 		return netip.Addr{}
 	}

@@ -41,13 +41,14 @@ func parsePlainQuery(query *dns.Msg, network string) (plainQuery, bool) {
 		return plain, records == 0
 	}
 
-	plain.udpSize = max(opt.UDPSize(), dns.MinMsgSize)
+	plain.udpSize = max(opt.UDPSize(), dns.MinMsgSize) // smaller sizes mean 512 (RFC 6891), and 0 would lose EDNS
 	plain.do = opt.Do()
 
 	hasOtherOptions := slices.ContainsFunc(opt.Option, func(o dns.EDNS0) bool {
 		return o.Option() != dns.EDNS0COOKIE && o.Option() != dns.EDNS0PADDING
 	})
 
+	// The one record is the OPT record of EDNS itself. buildMessage could not reproduce any other, nor another version.
 	return plain, records == 1 && opt.Version() == 0 && !hasOtherOptions
 }
 
@@ -72,6 +73,7 @@ func computeLifetime(q plainQuery, answer *dns.Msg) time.Duration {
 		return 0
 	}
 
+	// A faulty server's answer to another question must not be served to all clients that ask this one.
 	question := answer.Question[0]
 	if !strings.EqualFold(question.Name, q.name) || question.Qtype != q.qtype || question.Qclass != dns.ClassINET {
 		return 0
@@ -102,10 +104,11 @@ func visitTTLs(answer *dns.Msg, visit func(header *dns.RR_Header, ttl uint32)) {
 		}
 
 		ttl := header.Ttl
-		if ttl > math.MaxInt32 { // RFC 2181, section 8
+		if ttl > math.MaxInt32 { // a TTL with the highest bit set counts as 0 (RFC 2181, section 8)
 			ttl = 0
 		}
 
+		// An SOA record outside the answer section limits how long a negative answer lasts (RFC 2308, section 3).
 		if soa, ok := record.(*dns.SOA); ok && i >= len(answer.Answer) { // RFC 2308, section 3
 			ttl = min(ttl, soa.Minttl)
 		}

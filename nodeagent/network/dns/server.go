@@ -85,6 +85,7 @@ const startTimeout = 3 * time.Second
 func Listen(cfg Config) (*Server, error) {
 	sockets := cfg.Sockets
 	if sockets == nil {
+		// sockets.open duplicates the descriptors below, so these can be closed on return.
 		bound, err := Bind(cfg.Address)
 		if err != nil {
 			return nil, err
@@ -158,6 +159,8 @@ func (s *Server) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
+	// A query to an upstream server is overtaken if another server answers first. These goroutines await its result,
+	// which shows whether that server is slow or dead.
 	var wg sync.WaitGroup
 	for range maxOvertaken {
 		wg.Go(func() { finishOvertaken(ctx, s.overtaken) })
@@ -204,6 +207,7 @@ func (s *Server) answer(query *dns.Msg, from net.Addr) *dns.Msg {
 	}
 
 	if opt := query.IsEdns0(); opt != nil {
+		// The argument false clears the DNSSEC OK bit: the names of the cluster are not signed.
 		reply.SetEdns0(uint16(dns.DefaultMsgSize), false)
 	}
 

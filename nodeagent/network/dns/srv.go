@@ -40,7 +40,7 @@ func lookupPorts(targets []target, labels []string, q dns.Question) (exists bool
 		if len(labels) != 1 {
 			records = append(records, &dns.SRV{
 				Hdr:    newHeader(q.Name, dns.TypeSRV),
-				Weight: 100,
+				Weight: 100, // arbitrary: all targets have the same weight
 				Port:   uint16(t.port),
 				Target: t.host + ".",
 			})
@@ -60,7 +60,7 @@ func listServiceTargets(svc *api.Service) (targets []target) {
 	return targets
 }
 
-// listTaskTargets returns the ports of the ready pods of a service.
+// listTaskTargets returns the ports of the ready pods of a service, for the name tasks.<service>.
 func listTaskTargets(svc *api.Service, endpoints map[string]*api.Endpoints) (targets []target) {
 	domain := ".tasks." + api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name)
 
@@ -90,7 +90,7 @@ func listTaskTargets(svc *api.Service, endpoints map[string]*api.Endpoints) (tar
 func (z *zone) listOrdinalTargets(app key, domain string) (targets []target) {
 	for _, s := range z.headless[app] {
 		for _, e := range s.Spec.Addresses {
-			if e.Host == "" {
+			if e.Host == "" { // only a pod with an ordinal has a DNS label of its own
 				continue
 			}
 

@@ -237,6 +237,8 @@ func (u *upstreams) release(running *exchanges) {
 func (u *upstreams) askServer(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) *dns.Msg {
 	askedAt := time.Now()
 	answer := u.exchange(ctx, network, server, query)
+
+	// A quick failure delays no query, and a request that release has cancelled says nothing about its server.
 	hasTimedOut := time.Since(askedAt) >= nextServerDelay && !errors.Is(ctx.Err(), context.Canceled)
 
 	u.mu.Lock()

@@ -33,6 +33,7 @@ type key struct{ namespace, name string }
 //	<app>.<namespace>.app              the ready pods of an app
 //
 // An ordinal is a numbered pod of a stateful app. Its name, such as db-0, is a label below its app or service.
+// The ordinals are in the field headless. It has the slices for the app's own name, not those of headless services.
 type zone struct {
 	mu        sync.RWMutex
 	isKnown   bool          // Reset has provided the services
@@ -109,6 +110,7 @@ func (s *Server) Reset(services []*api.Service, endpoints []*api.Endpoints, _ in
 
 // Service takes in a change of a service.
 func (s *Server) Service(event api.WatchEvent[*api.Service]) {
+	// A bookmark has no object.
 	if event.Object == nil {
 		return
 	}
@@ -125,6 +127,7 @@ func (s *Server) Service(event api.WatchEvent[*api.Service]) {
 
 // Endpoints takes in a change of an endpoint slice.
 func (s *Server) Endpoints(event api.WatchEvent[*api.Endpoints]) {
+	// A bookmark has no object.
 	if event.Object == nil {
 		return
 	}
@@ -307,6 +310,7 @@ func (z *zone) lookup(name string, q dns.Question, from netip.Addr) (exists bool
 		return exists, z.addIPv6(records, api.Deref(svc.Effective.IPv6))
 	case kind == "app" && len(labels) == 3:
 		return z.lookupApp(k, q)
+	// A label with an underscore belongs to an SRV name, such as _http._tcp. Any other names an ordinal.
 	case kind == "app" && strings.HasPrefix(label(3), "_"):
 		return lookupPorts(z.listOrdinalTargets(k, formatAppName(k)), labels[3:], q)
 	case kind == "app" && len(labels) == 4:
@@ -422,11 +426,13 @@ func (z *zone) lookupTasks(svc *api.Service, below []string, q dns.Question) (ex
 		exists, _ = lookupPorts(listServiceTargets(svc), below, q) // also while no pod is ready
 		_, records = lookupPorts(listTaskTargets(svc, endpoints), below, q)
 
+		// The name tasks.<service> itself exists even if the service has no ports.
 		return exists || len(below) == 0, records
 	case len(below) > 1:
 		return false, nil
 	}
 
+	// The one remaining label names a pod by its address, such as 10-244-1-2, as the targets of SRV records do.
 	for _, s := range endpoints {
 		for _, e := range s.Spec.Addresses {
 			if ip, err := netip.ParseAddr(e.IP); err == nil && formatTaskLabel(e) == below[0] {

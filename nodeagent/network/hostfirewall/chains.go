@@ -60,6 +60,8 @@ var iptablesChains = map[nftables.ChainHook]string{input: "INPUT", forward: forw
 // isOfIptables reports whether a chain is a built-in one of iptables or ip6tables, on a hook of iptablesChains.
 func isOfIptables(c *nftables.Chain) bool {
 	isIP := c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyIPv6
+
+	// The table nat is left out, because callers look only for chains that filter packets.
 	isKnownTable := slices.Contains([]string{filterTable, "mangle", "raw", "security"}, c.Table.Name)
 
 	return isIP && isKnownTable && c.Hooknum != nil && c.Name == iptablesChains[*c.Hooknum]
@@ -74,6 +76,7 @@ func listLegacyFamilies(ns netns.NsHandle) (families []nftables.TableFamily) {
 		}
 	}
 
+	// The result only serves the diagnosis of blocked traffic, so an error counts as no legacy tables.
 	_ = thread.Run(func() error {
 		if err := netns.Set(ns); err != nil {
 			return err

@@ -100,6 +100,7 @@ func (d dockerRules) plan(networks []netip.Prefix) (changes ruleChanges, err err
 			d.hasDocker[chain.Table.Family] = true
 		}
 
+		// Without Docker, a policy of DROP is an operator's decision, which the node must not bypass.
 		if d.hasDocker[chain.Table.Family] {
 			changes.replace(own, newRules(chain, networks, bridges))
 		}
@@ -165,6 +166,7 @@ func newRules(chain *nftables.Chain, networks []netip.Prefix, bridges []string) 
 		// These drops come first. The next rule would otherwise let pods reach unpublished ports of Docker's
 		// containers.
 		for _, bridge := range bridges {
+			// Without the NUL byte, the rule would match every link whose name starts with that of the bridge.
 			toBridge := nft.MetaIs(expr.MetaKeyOIFNAME, []byte(bridge+"\x00")...)
 			add(from+" to "+bridge, slices.Concat(toBridge, family.Source.In(pods)), expr.VerdictDrop)
 		}

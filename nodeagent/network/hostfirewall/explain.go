@@ -49,7 +49,8 @@ type suspect struct {
 	isPersistent bool     // the commands also change the saved configuration
 }
 
-// Exist reports whether the machine has any firewall besides that of the node.
+// Exist reports whether the machine has any firewall besides that of the node. Chains that cannot be listed count as
+// none: the answer only decides whether the node waits for its firewall check, which runs either way.
 func (f *Firewalls) Exist() bool {
 	chains, _ := listForeignChains(f.conn)
 	return len(chains) > 0 || len(listLegacyFamilies(f.ns)) > 0
@@ -138,6 +139,8 @@ func (f *Firewalls) findSuspects(blocked []network.Traffic) (suspects []suspect)
 // describeChain prefers iptables for its own chains, because older versions cannot list what nft adds.
 func describeChain(chain *nftables.Chain, hasDocker bool, openings []firewall.Opening) suspect {
 	s := suspect{name: "chain " + formatChain(chain), commands: formatNFT(chain, openings)}
+
+	// Naming Docker is only a hint for the operator. Docker filters forwarded packets, so other hooks do not get it.
 	if hasDocker && *chain.Hooknum == forward {
 		s.name += " of Docker"
 	}

@@ -65,6 +65,7 @@ func Open(cfg Config) (_ *Firewalls, err error) {
 		return nil, fmt.Errorf("connect to nftables: %w", err)
 	}
 
+	// The IPv4 table is enough for both IP versions, because Watch reports the transactions of all tables.
 	if f.filter, err = nft.Open(nftables.TableFamilyIPv4, filterTable); err != nil {
 		f.ns.Close()
 		return nil, err

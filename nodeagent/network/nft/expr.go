@@ -98,6 +98,7 @@ func Mask(reg uint32, mask []byte) expr.Any {
 }
 
 // LoadPort loads the protocol into Reg(n), and the destination port into Reg(n+1).
+// Both TCP and UDP have that port at offset 2 of their header.
 func LoadPort(n int) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: Reg(n)},

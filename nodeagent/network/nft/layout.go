@@ -17,7 +17,7 @@ type Layout struct {
 	conn  *nftables.Conn
 	table *nftables.Table
 	sets  map[string]*nftables.Set
-	rules map[string]int // number of rules by chain
+	rules map[string]int // number of rules by chain, to detect changes by other programs
 	err   error
 }
 

@@ -55,6 +55,7 @@ func Open(family nftables.TableFamily, name string) (*Table, error) {
 
 // dial opens a new socket. After an error, the old one may have unread answers.
 func (t *Table) dial() error {
+	// Watch must stop ignoring the old port (see create), because another program may get it next.
 	siblings.Delete(t.senderAt(t.port.Load()))
 
 	conn, err := nftables.New(
@@ -328,6 +329,7 @@ func (t *Table) IsIntact(want Elements) (bool, error) {
 }
 
 // areSameElements reports whether two lists have the same keys, and the same values where want has one.
+// Elements of verdict maps are declared with VerdictData and without Val, so only their keys are compared.
 func areSameElements(have, want []nftables.SetElement) bool {
 	if len(have) != len(want) {
 		return false

@@ -57,6 +57,7 @@ func (p Peer) choose(probed Candidate) Candidate {
 	case p.IsOnLink:
 		return Direct
 	case p.Public.IsValid():
+		// A peer behind a gateway may be in another network, and reachable only at its public address.
 		return Public
 	}
 
@@ -114,8 +115,10 @@ func computeDelay(peers, rounds, silent int) time.Duration {
 	interval := max(5*time.Second, time.Duration(peers)*time.Second/10)
 	switch {
 	case silent > 0:
+		// Probes of a silent peer back off exponentially. The limit of 16 keeps the shift from overflowing.
 		return min(interval, roundTime<<min(silent-1, 16))
 	case rounds > 0:
+		// Another candidate is winning, so the rounds that confirm it follow without a pause.
 		return 0
 	}
 

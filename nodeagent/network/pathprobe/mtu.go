@@ -38,8 +38,8 @@ type mtuSearch struct {
 	silent  int // rounds in a row without a reply
 }
 
-// selectSizes returns the sizes to probe: all of them during a search, and otherwise the
-// current one and the next larger one.
+// selectSizes returns the sizes to probe: all of them during a search, and otherwise the current one and the next
+// larger one. A peer that has stopped replying also gets only those few, because it is probably down.
 func (s mtuSearch) selectSizes(all []int) []int {
 	sizes := []int{controlSize, s.current}
 	if s.rounds > 0 && s.silent == 0 {
@@ -130,6 +130,7 @@ func (p *MTUProber) SetPeers(peers []netip.Addr, linkMTU, overhead int) map[neti
 	for _, id := range peers {
 		mtu := linkMTU
 		if saved, ok := p.reduced[id]; ok && saved < linkMTU {
+			// The saved MTU may stem from a tunnel with another overhead, and lie below all sizes that are probed now.
 			mtu = max(saved, sizes[0])
 			reduced[id] = mtu
 		}
@@ -238,6 +239,7 @@ func (p *MTUProber) Receive(from netip.Addr, message []byte) {
 	switch size := int(binary.BigEndian.Uint16(message[1:])); {
 	case message[0] == typeMTURequest:
 		p.send(from, []byte{typeMTUReply, message[1], message[2]})
+	// No current probe exceeds the MTU of the link, so a larger reply is stale or forged.
 	case message[0] == typeMTUReply && size <= slices.Max(p.sizes):
 		t.largestAcked = max(t.largestAcked, size, p.sizes[0]) // the MTU never falls below the smallest size
 	}

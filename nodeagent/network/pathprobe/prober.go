@@ -220,6 +220,8 @@ func (p *Prober) endRound() map[netip.Addr]Candidate {
 			continue
 		}
 
+		// Direct is not probed in this mode. Without a reply in its name, the choice would needlessly change to
+		// Private.
 		if p.mode == TunnelsOnly && t.current == Direct && slices.Contains(t.replied, Private) {
 			t.replied = append(t.replied, Direct) // both have the same endpoint
 		}

@@ -76,11 +76,12 @@ func (k *netfilter) close() {
 	}
 }
 
-// watch calls changed after nftables transactions of others, until ctx ends.
+// watch calls changed after nftables transactions of others, until ctx ends. One watch reports those of all tables.
 func (k *netfilter) watch(ctx context.Context, changed func()) error {
 	return k.ipv4.Watch(ctx, changed)
 }
 
+// exists checks only the IPv4 table, because the one for IPv6 is optional.
 func (k *netfilter) exists() (bool, error) { return k.ipv4.Exists() }
 
 func (k *netfilter) read() (Ruleset, bool, error) {
@@ -214,7 +215,8 @@ func contents(rules Ruleset, r ranges) *changes {
 	return all
 }
 
-// addressesOf yields the addresses of a subnet, at most the first 8192.
+// addressesOf yields the addresses of a subnet, at most the first 8192. The limit only keeps an unexpectedly large
+// subnet from filling the set: that of a node has 256 addresses.
 func addressesOf(subnet netip.Prefix) iter.Seq[netip.Addr] {
 	return func(yield func(netip.Addr) bool) {
 		ip := subnet.Masked().Addr()

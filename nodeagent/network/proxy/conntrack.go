@@ -50,6 +50,7 @@ func (f flow) hasValidPod(candidates []Frontend, rules Ruleset) bool {
 			continue
 		}
 
+		// Any is the protocol of a service with all_ports, whose rule lists its pods with the port 0.
 		pod := f.pod
 		if frontend.Protocol == Any {
 			pod = netip.AddrPortFrom(pod.Addr(), 0)
@@ -147,6 +148,7 @@ func (c *connections) sweep(frontends frontendSet, readRules func() Ruleset) (de
 			conntrack.Flow{Zone: entry.Zone, TupleOrig: entry.TupleOrig, TupleReply: entry.TupleReply},
 		)
 
+		// ENOENT means that the connection has ended since it was listed.
 		switch {
 		case err == nil:
 			deleted++
@@ -159,6 +161,8 @@ func (c *connections) sweep(frontends frontendSet, readRules func() Ruleset) (de
 }
 
 func (c *connections) listLocalAddresses() (map[netip.Addr]bool, error) {
+	// The kernel interrupts the listing when addresses change, as when pods start or stop. The sweep then goes on with
+	// a list that may be incomplete.
 	addresses, err := c.links.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 		return nil, fmt.Errorf("list addresses: %w", err)

@@ -129,6 +129,7 @@ func newChanges() *changes { return &changes{remove: nft.Elements{}, add: nft.El
 // place is where a frontend is in the table: its set, and the chain and map of its slots.
 type place struct{ set, chain, slots string }
 
+// placeOf returns the place of a frontend. A closed one has no pods and refuses connections, so it needs no slots.
 func placeOf(f Frontend, b *Balance) place {
 	switch {
 	case b == nil:

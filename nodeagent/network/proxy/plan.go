@@ -218,7 +218,8 @@ func (d delta) listSweepTargets() frontendSet {
 	return targets
 }
 
-// hasLostPod reports whether a pod has lost its slots, or a draining pod is gone.
+// hasLostPod reports whether a pod has lost its slots, or a draining pod is gone. A draining pod keeps its connections
+// but gets no new ones. So both steps need a sweep: the first for unanswered TCP connections, the second for UDP flows.
 func (l deltaLine) hasLostPod() bool {
 	from := api.Deref(l.from)
 	to := api.Deref(l.to)

@@ -10,7 +10,7 @@
 // Invariants:
 //   - Every change is one transaction per table, and a connection gets a pod from the rules before or after it.
 //   - The cost of a change depends on its size and not on the number of services.
-//   - Only slots move whose pod is gone or has too many.
+//   - A slot (see below) moves to another pod only if its pod is gone or has too many slots.
 //   - A draining pod gets no new connections while another pod can take them.
 //   - all_ports translates only the address, so access rules see a connection to the pod itself.
 //   - A restart drops no connection: the rules of the previous agent stay until a
@@ -179,7 +179,7 @@ func (p *Proxy) Reset(services []*api.Service, endpoints []*api.Endpoints, revis
 
 // Service takes in a change of a service.
 func (p *Proxy) Service(event ServiceEvent) {
-	if event.Object == nil {
+	if event.Object == nil { // a bookmark has no object
 		return
 	}
 
@@ -262,6 +262,7 @@ const (
 func (p *Proxy) inheritRules() error {
 	rules, exists, err := p.kernel.read()
 	switch {
+	// It is unknown whether there is a table, and creating an empty one below could wipe working rules.
 	case err != nil && !exists:
 		return err
 	case err != nil:
@@ -476,7 +477,7 @@ func (p *Proxy) checkTable() (isIntact bool) {
 	p.log.Warn("another program changed the rules of services; restoring them",
 		"from_disk", p.inheritedActive, "error", err)
 	p.ready = false
-	p.inheritedActive = false
+	p.inheritedActive = false // the services on disk may be outdated, but are better than damaged rules
 
 	return false
 }
@@ -486,6 +487,7 @@ func (p *Proxy) requestSweep(frontends frontendSet) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	// Frontends that already wait have a sweep coming, which takes the new ones, too.
 	isRequested := len(p.stale) > 0
 	if !isRequested && len(frontends) > 0 {
 		p.sweeps.Notify()

@@ -183,6 +183,8 @@ func (p planner) planService(service *api.Service, endpoints []*api.Endpoints, h
 		}
 
 		inside, outside := p.selectTargets(spec, endpoints, name)
+
+		// A service without a virtual IP fails to parse here, and gets no such frontend.
 		if vip, _ := netip.ParseAddr(spec.IP); vip.Is4() {
 			add(vip, port.Port, inside)
 			add(api.EmbedIPv4(p.ipv6, vip), port.Port, inside)
@@ -222,6 +224,8 @@ func (p planner) selectTargets(
 	// than none.
 	if api.Deref(spec.KeepClientAddress) {
 		if local, _ := listBackends(endpoints, port, p.node); len(local) > 0 {
+			// The pods on other nodes count as draining, so that their connections survive when a local pod becomes
+			// ready.
 			isLocal := func(pod netip.AddrPort) bool { return slices.Contains(local, pod) }
 			others := slices.DeleteFunc(slices.Concat(inside.ready, inside.draining), isLocal)
 

@@ -22,6 +22,7 @@ var slotCounts = [...]int{12, 60, 240, 960}
 // 960 pods, not every pod has a slot on every node.
 func slotCountOf(n int, isSticky bool) int {
 	for _, count := range slotCounts {
+		// A sticky frontend starts with 60 slots, which last for 15 pods. It would outgrow 12 with its fourth pod.
 		if isSticky && count == slotCounts[0] {
 			continue
 		}

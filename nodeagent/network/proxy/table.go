@@ -197,6 +197,7 @@ func (l layout) addNodePortRule(chain *nftables.Chain, rule ...[]expr.Any) {
 		}
 	}
 
+	// The external addresses of the pool serve only the ports of their own services, even if this node holds them.
 	for _, r := range l.pool {
 		if l.isOfFamily(r.First) {
 			l.AddRule(chain, l.Destination.Between(r.First, r.Last), nft.Verdict(expr.VerdictReturn))
@@ -226,6 +227,7 @@ func (l layout) addSlots(m slotMap) {
 		DataType: nftables.MustConcatSetType(l.Address, nftables.TypeInetService),
 	})
 
+	// The slot is the last part of the key. The address takes l.Words registers, and protocol and port take one each.
 	loadSlot := []expr.Any{&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg(l.Words + 2)}}
 	dnat := append(l.Find(name, nft.Reg(0)),
 		&expr.NAT{
@@ -266,6 +268,7 @@ func (l layout) addMasquerading() {
 	toOtherNode := slices.Concat(isDNAT, from.NotIn(l.pods), to.In(l.pods), to.NotIn(l.subnet))
 	masquerade := []expr.Any{&expr.Masq{FullyRandom: true}}
 
+	// A pod that reaches itself through a service (hairpin) must see another source, or its reply would bypass the NAT.
 	l.AddRule(post, from.Load(nft.Reg(0)), to.Load(nft.Reg(l.Words)), l.InSet(setHairpin), masquerade)
 	l.AddRule(post, toOtherNode, nft.MasqueradeUDP(api.VXLANPort+1)) // that node would drop replies to VXLAN's port
 	l.AddRule(post, toOtherNode, masquerade)
@@ -290,6 +293,7 @@ func (l layout) addRefusals() {
 		addFilter("forward", nftables.ChainHookForward),
 		addFilter("local", nftables.ChainHookOutput),
 	} {
+		// These hooks run after DNAT, so a packet that still has the address of a service has found no pod.
 		l.AddRule(chain, l.Destination.In(l.services), refuse)
 		l.AddRule(chain, isNew, l.loadFrontend(), l.InSet(setClosed), refuse)
 	}

@@ -173,7 +173,7 @@ func parseResponse(r io.Reader) (*wgtypes.Device, error) {
 	lines := bufio.NewScanner(r)
 	for lines.Scan() {
 		key, value, _ := strings.Cut(lines.Text(), "=")
-		number, _ := strconv.Atoi(value)
+		number, _ := strconv.Atoi(value) // fails for the values that are not used as numbers
 		switch key {
 		case "listen_port":
 			dev.ListenPort = number

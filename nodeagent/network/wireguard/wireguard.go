@@ -89,6 +89,7 @@ func (d *Device) EnsureLink() (netlink.Link, error) {
 		return link, nil
 	}
 
+	// A TxQLen of -1 keeps the kernel's default. netlink would send 0 as the length of the queue.
 	err := netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: LinkName, TxQLen: -1}})
 	if errors.Is(err, errors.ErrUnsupported) {
 		if err := d.process.start(); err != nil {
@@ -170,6 +171,7 @@ func planPeers(have []wgtypes.Peer, applied, want map[wgtypes.Key]Peer) (changes
 		changes = append(changes, change)
 	}
 
+	// The order only makes the result deterministic.
 	slices.SortFunc(changes, func(a, b wgtypes.PeerConfig) int {
 		return slices.Compare(a.PublicKey[:], b.PublicKey[:])
 	})

@@ -81,7 +81,9 @@ const (
 	answerTimeout = 5 * time.Second
 )
 
-// NewChecks returns the checks of a machine with these parts.
+// NewChecks returns the checks of a machine with these parts. With IsAwaited, a node that starts is not ready before
+// the first result. With NeedsEvidence, a timeout does not count as the problem. With UpdatesMessage, a message is
+// reported again even if only its numbers, such as ports, have changed.
 func NewChecks(p Parts) []agent.Check {
 	return []agent.Check{
 		{

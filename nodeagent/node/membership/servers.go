@@ -107,7 +107,8 @@ func (s *Servers) Close() { s.Client.Close() }
 func (s *Servers) SetServers(all []*api.Server) {
 	var keys []api.KeyIDs
 	for _, srv := range all {
-		// A dead server keeps its old keys in its status, and would cause a renewal at each change of the list.
+		// Empty keys have not been reported yet, and a dead server keeps its old ones in its status. Both differ from
+		// the node's keys, and would cause a renewal at each change of the list.
 		if srv.Status.Keys != (api.KeyIDs{}) && srv.Status.Role != api.ServerDead {
 			keys = append(keys, srv.Status.Keys)
 		}
@@ -188,7 +189,8 @@ const (
 	keyRetryInterval = time.Second
 )
 
-// resolveAll returns the IP addresses (ip:port) of the known and the configured servers.
+// resolveAll returns the IP addresses (ip:port) of the known and the configured servers. One name may stand for several
+// servers, and a renewal must be able to try each, because only the leader grants it.
 func (s *Servers) resolveAll(ctx context.Context) []string {
 	all := Membership{Servers: s.Addresses(), Configured: s.cfg.Membership.Configured}.AllServers()
 

@@ -223,6 +223,9 @@ func (m *Node) collectPod(ctx context.Context, out sink, p pod.View) {
 
 	for name, c := range p.Containers {
 		labels := []string{p.Ref.Namespace, p.Ref.Name, name, c.Image, m.Name}
+
+		// The counter must stay while a killed container waits for its restart. Completed marks an init container that
+		// has succeeded, and does not run again.
 		if !c.Completed {
 			out.sendCounter(oomEventsDesc, float64(c.OOMKills), labels...)
 		}

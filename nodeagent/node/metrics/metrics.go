@@ -88,7 +88,7 @@ func (m *Node) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (m *Node) Collect(ch chan<- prometheus.Metric) {
 	pods := m.Pods()
-	named := selectNamed(pods)
+	named := selectNamed(pods) // an ended pod may share its name with a new one, but labels must be unique
 
 	m.collectMachine(ch)
 	m.collectContainers(ch, named)
@@ -124,7 +124,7 @@ func collectTotals(out sink, pods map[string]pod.View) {
 	for _, p := range pods {
 		phases[string(p.Phase)]++
 		for _, c := range p.Containers {
-			restarts += c.Attempt
+			restarts += c.Attempt // attempts count from 0
 			if c.Running {
 				running++
 			}
@@ -136,5 +136,5 @@ func collectTotals(out sink, pods map[string]pod.View) {
 	}
 
 	out.sendGauge(runningDesc, float64(running))
-	out.sendGauge(restartsDesc, float64(restarts))
+	out.sendGauge(restartsDesc, float64(restarts)) // no counter, because it falls when a pod is removed
 }

@@ -95,7 +95,8 @@ type Responder struct {
 	log     hclog.Logger
 }
 
-// NewResponder returns a Responder, which calls changed before it tells the agent. Nothing happens until Run.
+// NewResponder returns a Responder. When a request appears or is withdrawn, it calls changed before it tells the agent,
+// so that the edge proxy learns of a shutdown before the pods stop. Nothing happens until Run.
 func NewResponder(runDir string, agent Agent, changed func(isStopping bool), log hclog.Logger) *Responder {
 	return &Responder{runDir: runDir, agent: agent, changed: changed, log: log}
 }

@@ -136,7 +136,8 @@ func New(dir string, disk Disk, fetch Fetch) *Store {
 	}
 }
 
-// openKey reads the node's key, or creates it.
+// openKey reads the node's AES-256 key, or creates it. A file of another length is damaged, and is replaced. The stored
+// values then fail to decrypt, and are fetched again.
 func openKey(path string) ([]byte, error) {
 	key, err := os.ReadFile(path)
 	if err == nil && len(key) == 32 {
@@ -182,12 +183,14 @@ func (s *Store) Get(ctx context.Context, p *api.Pod) (Values, error) {
 
 		have[object] = values
 
+		// Once the budget is exceeded, CheckBudget below fails, so the incomplete values are never returned.
 		fetched += measureValues(values).Stored
 		if fetched > p.Spec.FileBudget() {
 			break // the rest would only take memory
 		}
 	}
 
+	// Nothing needs saving if all values were cached, or if the fetched objects have no keys.
 	if fetched == 0 {
 		return have, nil
 	}
@@ -255,7 +258,8 @@ func (s *Store) SaveIdentity(uid string, identity api.PodIdentity) error {
 	return s.save(uid+identitySuffix, identity)
 }
 
-// LoadIdentity returns what SaveIdentity has stored. The result has no tokens if there are none.
+// LoadIdentity returns what SaveIdentity has stored. If the file is missing or unreadable, the result has no tokens,
+// and the caller fetches new ones.
 func (s *Store) LoadIdentity(uid string) (identity api.PodIdentity) {
 	if err := s.load(uid+identitySuffix, &identity); err != nil {
 		return api.PodIdentity{}

@@ -25,6 +25,7 @@ func (p *planner) reportFullDisk() {
 	reportAt := since.Add(diskFullGracePeriod)
 	p.requeueAt(reportAt)
 
+	// A fatal cause that is already reported stays. That also keeps each later plan from repeating the warning.
 	if !p.hasReached(reportAt) || p.record.Status.Fatal != nil {
 		return
 	}

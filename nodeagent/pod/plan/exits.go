@@ -23,6 +23,9 @@ func (p *planner) recordRun(name string) {
 	run, created := p.currentRun(name)
 	exited := created && run.State == runtime.Exited
 	runsOnce := p.pod.Spec.Once && name == api.MainContainer
+
+	// The sandbox is the pod's network namespace and mounts, which a reboot destroys. If the runtime has lost the run
+	// too, Completed and Healthy in the record still show that the container had started.
 	wasInOldSandbox := p.observed.SandboxRecreated && (created || c.Completed || c.Healthy)
 	startError, hasStartError := p.observed.StartErrors[name]
 
@@ -41,6 +44,7 @@ func (p *planner) recordRun(name string) {
 		p.addWarning(api.ReasonRestarted, "restarting %s: %s", name, rebootMessage)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, LastExit: c.LastExit})
 	case c.Completed:
+		// An init container has succeeded. Its exit is already recorded, and it must not run again.
 	case hasStartError && startError.Attempt == c.Attempt:
 		// No process has run. 127 is what a shell reports for a command that it cannot find.
 		exit := &api.Exit{Code: 127, At: startError.At}
@@ -158,13 +162,15 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		cause.Message += c.Termination.Advice
 	}
 
+	// Each failure has had its own event above. This one reports the crash loop, once, when it begins.
 	if failures == crashLoopFailures {
 		p.addWarning(reason, "%s", cause.Message)
 	}
 
 	p.setFatal(cause)
 
-	// The job controller decides whether a pod that runs once is tried again.
+	// The job controller decides whether a pod that runs once is tried again. Once the main container has started, a
+	// failing sidecar does not end the pod, because that would abort the job's work.
 	failsJob := p.pod.Spec.Once && (name == api.MainContainer || !p.record.MainStarted)
 	if exhausted || failsJob {
 		p.endPod(cause)
@@ -210,6 +216,7 @@ func (p *planner) countOOMKills(name string) {
 func (p *planner) recordMainExit(r runtime.Status) {
 	const name = api.MainContainer
 
+	// The pod is already ending, and its first outcome stands.
 	if p.record.Outcome != "" {
 		return
 	}
@@ -296,6 +303,9 @@ func (s *state) describeExit(name string, r runtime.Status) (reason api.Reason, 
 		message = fmt.Sprintf("%s was restarted%s: %s", name, formatDuration(r), termination.Message)
 	}
 
+	// A program whose worker process was killed for memory exits or fails its health checks without saying why.
+	// termination.Reason is empty in both cases. If it is set, the node has stopped the run for another cause, such as
+	// disk usage.
 	if termination.Reason == "" && s.hasRecentOOMKill(name) {
 		reason = api.ReasonOutOfMemory
 		message = spec.DescribeOOMKill(name) + "; " + message

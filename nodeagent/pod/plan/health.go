@@ -109,7 +109,7 @@ type rejection interface {
 //
 // A starting container is checked more often than declared. To give it the time
 // that its author declared, the start and live checks count at most one failure per
-// interval. Within the grace period, live failures stay below a third of the threshold.
+// interval. Within the grace period, live failures count up to a third of the threshold.
 // A program that has not answered yet has a grace period of at least startupTime.
 func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, at, startedAt time.Time) {
 	if kind == CheckPrimary {
@@ -140,6 +140,7 @@ func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, 
 			grace = max(grace, startupTime)
 		}
 
+		// The cap prevents a restart within the grace period, and leaves most of the threshold for the time after it.
 		if at.Before(startedAt.Add(grace)) {
 			c.Live.Failures = min(c.Live.Failures, thresholdOf(live)/3)
 		}

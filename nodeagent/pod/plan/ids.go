@@ -24,7 +24,7 @@ const LabelImageCheck = "clusterd.image-check"
 // RunID returns the runtime's ID for one run of a container. Each attempt has its own
 // ID, so remains of a failed start never prevent the next one.
 func RunID(podUID, container string, attempt int) string {
-	// Runtimes limit the length of IDs and reject "--".
+	// Runtimes limit the length of IDs and reject "--". Other names are kept only so that people can read the ID.
 	if len(container) > 24 || strings.Contains(container, "--") {
 		container = fmt.Sprintf("c%08x", hash(container))
 	}
@@ -38,7 +38,7 @@ func PodUIDOf(runID string) string {
 	return uid
 }
 
-// AttemptOf returns the attempt number from the labels of a run.
+// AttemptOf returns the attempt number from the labels of a run. A run without a valid label counts as the first, 0.
 func AttemptOf(labels map[string]string) int {
 	n, _ := strconv.Atoi(labels[LabelAttempt])
 	return n

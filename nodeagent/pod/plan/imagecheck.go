@@ -62,6 +62,7 @@ func addImageCheck(declared *api.Health, run runtime.Status) *api.Health {
 	}
 
 	// The defaults are Docker's, for which the check was written. The limits protect the node from the image.
+	// Only the grace period defaults to our own 10 seconds, like health.grace_period.
 	const (
 		dockerDuration = 30 * time.Second
 		dockerRetries  = 3

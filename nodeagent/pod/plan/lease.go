@@ -36,6 +36,7 @@ const minLeaseToStart = 2 * time.Second
 // has expired. Without a lease, the pod must not start.
 // See decision 37.
 func (p *planner) checkLease() {
+	// A pod without on_isolation needs no lease. Isolated records that its lease has expired, which no new one undoes.
 	if p.pod.Spec.OnIsolation == "" || p.record.Isolated {
 		return
 	}
@@ -43,6 +44,7 @@ func (p *planner) checkLease() {
 	isKept := p.pod.Spec.OnIsolation == api.KeepIsolated
 	isNewBoot := p.observed.Rebooted || p.observed.SandboxRecreated
 
+	// Forgetting both terms makes the pod wait for a lease and for the API server's acknowledgement again.
 	if isKept && isNewBoot {
 		p.record.LeaseTerm = 0
 		p.record.AckedTerm = 0
@@ -51,6 +53,8 @@ func (p *planner) checkLease() {
 	lease := p.observed.Lease
 	held := lease.Remaining > 0
 	running := len(p.runningContainers()) > 0
+
+	// A pod that already runs takes a lease however short it is. Otherwise the last case below would kill it.
 	canStart := held && (running || lease.Remaining >= minLeaseToStart)
 
 	switch {
@@ -66,6 +70,7 @@ func (p *planner) checkLease() {
 
 		return
 	case isKept:
+		// The pod needed the lease only to start, so an expiry does not stop it.
 		return
 	case !held || p.record.LeaseTerm != lease.Term:
 		// Another term means that the lease had a gap, in which the servers may have replaced the pod.

@@ -49,10 +49,10 @@ type Observed struct {
 	// resource that ran out is set.
 	DiskUsage map[string]runtime.DiskUsage
 	Checks    map[string]CheckState // by CheckKey
-	Fill      FillState
+	Fill      FillState             // the copy of files from images into the pod's volumes
 	Drain     DrainState
 	PreStop   PreStopState
-	Lease     LeaseState
+	Lease     LeaseState // the node's run lease (decision 37)
 
 	// NodeShutdown is whether the node shuts down. Every pod then stops.
 	NodeShutdown bool

@@ -57,6 +57,7 @@ func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan
 
 	// The runtime does not answer. A container that seems to be missing may run, and must not start twice.
 	if observed.Unknown {
+		// After a reboot, it is certain even without the runtime that no container runs.
 		if observed.Rebooted && !p.record.Status.Phase.HasEnded() {
 			p.reportReboot()
 		}

@@ -89,6 +89,7 @@ type ContainerRecord struct {
 	Ready CheckResults `json:"ready,omitzero"`
 	Live  CheckResults `json:"live,omitzero"`
 
+	// Primary is the result of the check health.primary, which finds the primary among the pods of a stateful app.
 	Primary PrimaryRecord `json:"primary,omitzero"`
 
 	Termination Termination `json:"termination,omitzero"`
@@ -118,6 +119,8 @@ type Stop struct {
 
 // DrainDeadline returns when the containers of a pod are signalled, even if its connections are not drained.
 func (s Stop) DrainDeadline(pod *api.Pod) time.Time {
+	// Pending requests may take as long as the grace period. In a shutdown they get less, because systemd limits the
+	// total time, and the program still needs its grace period after the signal.
 	forRequests := gracePeriodOf(pod)
 	if s.NodeShutdown {
 		forRequests = min(forRequests, maxShutdownDrain)
@@ -134,6 +137,7 @@ func (r *Record) StartGracePeriod(s Step, now time.Time) {
 		return
 	}
 
+	// The pod's grace period follows the main container, which is signalled first. Sidecars share what is left of it.
 	if s.Container == api.MainContainer && !r.Stop.SignalAt.IsZero() {
 		r.Stop.SignalAt = r.Stop.SignalAt.Add(now.Sub(c.Termination.RequestedAt))
 	}
@@ -150,6 +154,7 @@ func (r *Record) Undo(steps []Step) {
 		case s.Action != SignalContainer || !ok:
 			continue
 		case s.Arg == sigkill && c.Termination.Killed:
+			// Only the final kill is repeated. The earlier stop signal and its grace period still count.
 			c.Termination.Killed = false
 		default:
 			c.Termination = Termination{}

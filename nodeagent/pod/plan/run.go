@@ -118,6 +118,7 @@ func (p *planner) advanceContainer(name string) {
 			return
 		}
 
+		// Volumes that start with files from an image must have them before a container is created.
 		if copies := p.listDueCopies(); len(copies) > 0 {
 			p.fillVolumes(copies)
 			return
@@ -155,7 +156,8 @@ func (p *planner) ensureImage(name, ref string) {
 		cause := p.newCause(name, reason, message)
 		p.setFatal(cause)
 
-		// The pod of a job fails instead of waiting forever. Its job decides about another attempt.
+		// The pod of a job fails instead of waiting forever. Its job decides about another attempt. Once the main
+		// container has started, a missing image, such as that of a sidecar, must not abort its work.
 		if p.pod.Spec.Once && !p.record.MainStarted {
 			p.endPod(cause)
 			return

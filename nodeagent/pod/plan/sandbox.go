@@ -39,11 +39,13 @@ func (l SandboxLoss) resetAt() time.Time {
 		return l.At
 	}
 
+	// The 0 turns jitter off, so that each plan computes the same time.
 	return l.At.Add(backoff(time.Second, maxSandboxBackoff, l.Repeats, 0))
 }
 
 // resetSandbox stops and removes all containers, and then the runtime's part of the sandbox.
 func (p *planner) resetSandbox() {
+	// The record may lack the last start of a container, if the previous agent died before it saved the record.
 	for _, name := range p.containers() {
 		p.adoptNewestRun(name)
 	}
@@ -52,6 +54,7 @@ func (p *planner) resetSandbox() {
 		p.endStartedJob()
 	}
 
+	// endStartedJob may have just ended the pod, which then needs no new sandbox.
 	if p.isStopping() {
 		return
 	}
@@ -61,6 +64,7 @@ func (p *planner) resetSandbox() {
 		return
 	}
 
+	// In the new sandbox, the containers must start in their order again.
 	p.record.MainStarted = false
 
 	for _, name := range p.containers() {
@@ -79,6 +83,7 @@ func (p *planner) resetSandbox() {
 
 // endStartedJob ends a pod that runs once, if its main container has started. Its job decides about another attempt.
 func (p *planner) endStartedJob() {
+	// If the main container has already exited, this ends the pod with that result.
 	p.recordRun(api.MainContainer)
 
 	if _, isRunning := p.runningContainers()[api.MainContainer]; isRunning {
@@ -88,6 +93,7 @@ func (p *planner) endStartedJob() {
 
 // stopForReset stops the running containers one after another, each with the grace period of the pod.
 func (p *planner) stopForReset(running map[string]runtime.Status) {
+	// All containers are about to stop, so none counts as healthy while it waits for its turn.
 	for name := range running {
 		c := p.container(name)
 		c.Healthy = false
@@ -113,6 +119,7 @@ func (p *planner) prepareRestart(name string) {
 	c := p.container(name)
 	run, created := p.currentRun(name)
 
+	// Completed marks an init container that has succeeded. It must run again, even if the runtime no longer has it.
 	hasExited := created && run.State == runtime.Exited
 	if !hasExited && !c.Completed {
 		return

@@ -96,6 +96,8 @@ func (s *state) olderAttempts(name string) []int {
 // isStopping reports whether the pod was asked to stop, or ends by itself.
 func (s *state) isStopping() bool { return !s.record.Stop.RequestedAt.IsZero() }
 
+// mustStop reports whether the pod has a reason to stop, or has begun to: a stop is never undone. A pod is orphaned if
+// the API server no longer has it, or has declared it lost.
 func (s *state) mustStop() bool {
 	return s.observed.Orphaned || s.pod.Meta.IsDeleting() || s.observed.NodeShutdown || s.isStopping() ||
 		s.record.Status.Phase == api.PhaseStopping

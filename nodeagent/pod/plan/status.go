@@ -20,6 +20,7 @@ func (p *planner) updateStatus() {
 	st := &p.record.Status
 	st.Phase = cmp.Or(st.Phase, api.PhasePending)
 
+	// A restarted agent observes no address until it has set up the sandbox again, so the recorded one stays.
 	if p.observed.IP != "" {
 		st.IP = p.observed.IP
 	}
@@ -229,6 +230,7 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 		st.State = api.ContainerExited
 		st.Restarts = c.Attempt
 	case created || s.holdStarts: // it is about to start, or the whole pod waits: it has no reason of its own
+	// One crash may be an accident, but a start that was refused will be refused again, so it is reported at once.
 	case c.Failures >= crashLoopFailures || c.Reason == api.ReasonCannotStart:
 		st.Reason = c.Reason
 		st.Message = c.Message
@@ -237,7 +239,7 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 		st.Message = c.Message
 	case !image.Present && image.Error != "":
 		st.Reason, st.Message = image.describeFailure(spec.Image)
-	case s.observed.Fill.Running:
+	case s.observed.Fill.Running: // files are being copied from images into the pod's volumes
 		st.Reason, st.Message = s.observed.Fill.describe()
 	// If the pod waits for files from this container's image, the pull below is the better explanation.
 	case s.blockedBy(name) != "" && !s.isCopiedFrom(name):

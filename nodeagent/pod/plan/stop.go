@@ -86,6 +86,7 @@ func (p *planner) recordExitsWhileStopping() {
 	for _, name := range p.containers() {
 		p.adoptNewestRun(name)
 
+		// An exit is Unknown if its status was lost, as in a power failure. It has no code or time to record.
 		r, created := p.currentRun(name)
 		if !created || r.State != runtime.Exited || r.Exit.Unknown {
 			continue
@@ -175,9 +176,12 @@ func PreStopTimeout(pod *api.Pod) time.Duration {
 func (p *planner) stopContainer(name string) {
 	c := p.container(name)
 	if c.Termination.RequestedAt.IsZero() {
+		// The grace period counts from SignalAt. With pre_stop it has already begun, because that command uses part of
+		// it. Otherwise it begins with this signal.
 		hasPreStop := len(api.Deref(p.pod.Spec.Stop).PreStop) > 0
 		if name == api.MainContainer && !hasPreStop {
-			p.record.Stop.SignalAt = p.now // an earlier attempt may have found the runtime away
+			// An earlier signal may have failed because the runtime was unavailable.
+			p.record.Stop.SignalAt = p.now
 		}
 
 		c.Termination = Termination{RequestedAt: p.now, Message: "the pod stops"}

@@ -145,7 +145,9 @@ func describeListeners(listeners []listener, port int) string {
 		case l.Addr().IsLoopback() && isPort:
 			onlyLocal = "; the program listens only at " + l.String() +
 				", which cannot be reached from outside the pod: make it listen at 0.0.0.0"
+		// Other ports on loopback are not suggested, because they cannot be reached from outside the pod either.
 		case l.Addr().IsLoopback():
+		// The program has begun to listen on the port since the probe.
 		case isPort:
 			return ""
 		default:

@@ -190,6 +190,7 @@ func isPermanent(status int) bool {
 
 // findRedirect returns the URL to which an answer redirects. That of a relative redirect has no scheme and no host.
 func findRedirect(resp *http.Response) (next *url.URL, ok bool) {
+	// A location such as mailto:x, which Go calls opaque, has no path to request and counts as no redirect.
 	location := resp.Header.Get("Location")
 	if resp.StatusCode < 300 || location == "" {
 		return nil, false
@@ -256,7 +257,8 @@ func newTransport(host string) *http.Transport {
 	}
 }
 
-// describeRequestError returns why an HTTP request has failed. The error of a malformed response quotes it.
+// describeRequestError returns why an HTTP request has failed. Errors of the connection contain no text of the pod. Any
+// other error may quote a malformed response, so it is marked as sensitive.
 func describeRequestError(ctx context.Context, err error) error {
 	_, isOfNetwork := errors.AsType[*net.OpError](err)
 	if isOfNetwork || errors.Is(err, io.EOF) || ctx.Err() != nil {

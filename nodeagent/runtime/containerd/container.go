@@ -65,6 +65,7 @@ func (r *Runtime) Create(ctx context.Context, c runtime.Container) error {
 // retryUnpacked calls a function that makes a snapshot of an image. If the image was not unpacked yet, it does
 // that and calls it again.
 func (r *Runtime) retryUnpacked(ctx context.Context, image client.Image, makeSnapshot func() error) error {
+	// A power cut may have damaged the image, so its first use since the agent's start checks and repairs it.
 	r.checkImageOnce(ctx, image)
 
 	if err := makeSnapshot(); !errdefs.IsNotFound(err) {
@@ -113,6 +114,8 @@ func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image c
 	}
 
 	labels[podLabel] = c.Pod
+
+	// The data directory identifies this node, so that a second node refuses to share an external containerd with it.
 	labels[ownerLabel] = r.config.DataDir
 	labels[digestLabel] = image.Target().Digest.String()
 
@@ -355,6 +358,7 @@ func (r *Runtime) RemovePod(_ context.Context, pod string) error {
 // limit, its cgroup stays until RemovePod: the memory of ended containers no longer counts without it.
 func (r *Runtime) removeCgroups(pod, id string, podMemoryLimit int64) {
 	if pod == "" {
+		// Without a pod, the path below would be the parent cgroup of all pods.
 		return
 	}
 

@@ -51,7 +51,8 @@ type Config struct {
 	// RegistriesDir has the settings for registries, see registry.DefaultDir. Empty: there are
 	// none.
 	RegistriesDir string
-	// Cluster returns the addresses that only configured registries may have. May be nil.
+	// Cluster returns the addresses of the cluster. A pull may reach them only for a registry in RegistriesDir, so that
+	// an image name cannot direct requests into the cluster. May be nil.
 	Cluster func() egress.Cluster
 	// External is whether the daemon is not part of nodeagent and may have any version.
 	External bool

@@ -76,6 +76,7 @@ func (d *download) run(ctx context.Context, root ocispec.Descriptor) error {
 		}
 	}
 
+	// A manifest may list other artifacts among its layers. They are no part of the container's file system.
 	layers := slices.DeleteFunc(manifest.Layers, func(l ocispec.Descriptor) bool {
 		return !images.IsLayerType(l.MediaType)
 	})
@@ -121,6 +122,7 @@ func (d *download) getDocument(ctx context.Context, blob ocispec.Descriptor, lim
 	}
 
 	if len(d.blobs) > maxDocuments {
+		// Two of the documents are the manifest and the config.
 		return fmt.Errorf("the image has more than %d nested indexes", maxDocuments-2)
 	}
 

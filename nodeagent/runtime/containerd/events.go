@@ -78,6 +78,7 @@ func forwardEvents(ctx context.Context, in <-chan *events.Envelope, errs <-chan 
 func (r *Runtime) waitForSubscription(ctx context.Context, in <-chan *events.Envelope, errs <-chan error) error {
 	name := fmt.Sprintf("s%d", time.Now().UnixNano())
 	for {
+		// No namespace changes: NamespaceUpdate only carries the name that tells this marker from those of other calls.
 		err := r.client.EventService().Publish(ctx, markerTopic, &eventsapi.NamespaceUpdate{Name: name})
 		if err != nil {
 			return err

@@ -56,10 +56,12 @@ func (r *Runtime) Exec(
 
 	cmd.spec.Terminal = tty
 	if tty {
+		// TERM comes first, so that a value of the container overrides it.
 		cmd.spec.Env = append([]string{"TERM=xterm"}, cmd.spec.Env...)
 		ioOptions = append(ioOptions, cio.WithTerminal)
 	}
 
+	// create and the start ignore the end of ctx (see startContext), so this is the last chance to run nothing.
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -113,6 +115,8 @@ func newCommand(ctx context.Context, c client.Container, args []string, streams 
 	cmd := &execCommand{task: t, spec: spec.Process, streams: streams}
 	cmd.spec.Args = args
 
+	// clusterd-init ends and reaps the processes of the command. A container from another version may lack it. A
+	// missing program is started without it, so that the user gets runc's error message.
 	cmd.usesInit = hasInit(spec) && canRun(cmd.containerPID(), cmd.spec)
 	if cmd.usesInit {
 		cmd.spec.Args = command.InitArgs(args, streams.KeepBackground)
@@ -174,6 +178,7 @@ func (c *execCommand) create(ctx context.Context, ioOptions []cio.Opt) (err erro
 	starting, cancel := startContext(ctx)
 	defer cancel()
 
+	// The serial keeps parallel commands apart, and the time those of an earlier agent.
 	name := "exec-" + strconv.FormatInt(time.Now().UnixNano(), 36) + strconv.FormatInt(execSerial.Add(1), 36)
 	c.process, err = c.task.Exec(starting, name, c.spec, cio.NewCreator(ioOptions...))
 
@@ -270,10 +275,12 @@ func (c *execCommand) cleanUp(ctx context.Context, code int, err error) error {
 
 	// A kill of clusterd-init would leave the processes of the command behind, so it is asked to end them first.
 	switch {
+	// This timeout is shorter, because clusterd-init may stay with the background processes.
 	case c.usesInit && err != nil && c.streams.KeepBackground:
 		stopInit(ctx, c.process, command.HangUpTimeout)
 	case c.usesInit && err != nil:
 		stopInit(ctx, c.process, command.StopTimeout)
+	// clusterd-init exits with such a code at the container's limit of processes, but so may the command itself.
 	case c.usesInit && command.IsInitFailure(code):
 		err = command.CheckPIDLimit(c.containerPID())
 	case errors.Is(err, runtime.ErrCannotStart) && !canRun(c.containerPID(), c.spec):

@@ -67,7 +67,8 @@ func (s *imageStore) image(ctx context.Context, name string) (client.Image, erro
 	return nil, fmt.Errorf("image %s: %w", name, runtime.ErrNotFound)
 }
 
-// describe returns an image's metadata. It only depends on the digest, so it is cached.
+// describe returns an image's metadata, which is cached by digest. Reference and IsPulled are always set anew, because
+// they can differ between the names of one digest.
 func (s *imageStore) describe(ctx context.Context, image client.Image) (runtime.Image, error) {
 	digest := image.Target().Digest.String()
 	isPulled := image.Labels()[pulledLabel] != ""

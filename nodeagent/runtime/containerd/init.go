@@ -50,7 +50,8 @@ func withInitProcess(mode string) oci.SpecOpts {
 }
 
 // stopInit ends a command with its processes and waits for that. It repeats the signal,
-// because clusterd-init misses signals while it starts.
+// because clusterd-init misses signals while it starts. It drops its errors: it only cleans up after an exec that
+// already has an error to report.
 func stopInit(ctx context.Context, p client.Process, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -24,6 +24,7 @@ import (
 
 // A containerd of the machine may have any version and settings, and both may change at its next restart.
 // So the functions in this file ask it each time.
+// Config.External is true for such a containerd, and false for the built-in one that the agent runs itself.
 
 // Info returns the version of containerd, and whether its directories allow user namespaces.
 func (r *Runtime) Info(ctx context.Context) (runtime.Info, error) {
@@ -51,6 +52,7 @@ func (r *Runtime) Info(ctx context.Context) (runtime.Info, error) {
 
 // checkCapabilities returns an error if a container needs something that containerd lacks.
 func (r *Runtime) checkCapabilities(ctx context.Context, c runtime.Container) error {
+	// Only a shortcut: Info reports no missing capabilities for the built-in containerd.
 	if !r.config.External {
 		return nil
 	}
@@ -186,6 +188,7 @@ func (p *idmapProbe) run(runDir, dir string) error {
 
 // checkOwner returns an error if another node of the machine uses this containerd. Each would remove the
 // containers of the other.
+// A container without the owner label proves no other node. The built-in containerd is never shared.
 func (c Config) checkOwner(all []containers.Container) error {
 	for _, container := range all {
 		if owner := cmp.Or(container.Labels[ownerLabel], c.DataDir); c.External && owner != c.DataDir {

@@ -164,6 +164,7 @@ func isCustomized(st unix.Stat_t, declared uint32) bool {
 		return false
 	}
 
+	// clusterd creates these directories for root, with the mode 0777.
 	mode := st.Mode &^ unix.S_IFMT
 	hasOtherMode := mode != 0o777 && mode != declared
 

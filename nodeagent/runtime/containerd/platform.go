@@ -36,6 +36,7 @@ func selectManifest(ctx context.Context, blobs content.Provider, root ocispec.De
 }
 
 // checkPlatform returns an error if the config of an image names a system or CPU that this node does not have.
+// A config that names no CPU passes, because it does not show that the image cannot run here.
 func checkPlatform(ctx context.Context, blobs content.Provider, config ocispec.Descriptor) error {
 	platform, err := images.ConfigPlatform(ctx, blobs, config)
 	if err != nil || platform.Architecture == "" {

@@ -112,6 +112,7 @@ func (s *imageStore) receive(ctx context.Context, t runtime.Transfer, from io.Re
 		return runtime.Image{}, err
 	}
 
+	// containerd never rewrites a blob that it knows, so the import would not repair one whose file is truncated.
 	if err := s.removeTruncatedBlobs(ctx); err != nil {
 		return runtime.Image{}, err
 	}
@@ -121,7 +122,8 @@ func (s *imageStore) receive(ctx context.Context, t runtime.Transfer, from io.Re
 		return runtime.Image{}, err
 	}
 
-	// containerd would use any blob that the node has.
+	// containerd would use any blob that the node has. An archive could then get parts of another team's image by
+	// naming their digests.
 	provider := sentBlobs{store: s.client.ContentStore(), isSent: sent.blobs}
 
 	manifest, err := images.Manifest(ctx, provider, sent.root, platforms.Default())
@@ -200,6 +202,7 @@ var layoutFileRE = regexp.MustCompile(`^(oci-layout|index\.json|blobs/[a-z0-9]{1
 // filterArchive copies the OCI layout in an archive, but with only one image in its index, and without its name.
 // containerd would create an image for each name in the index, so an archive could replace those of other teams.
 func filterArchive(to io.Writer, from io.Reader, root string) (sent sentImage, err error) {
+	// The limit bounds the memory of sent.blobs. Further files are ignored, and count as missing.
 	const maxBlobs = 10_000
 
 	in := tar.NewReader(from)

@@ -58,6 +58,8 @@ func (s *imageStore) pull(
 		return runtime.Image{}, err
 	}
 
+	// A stored blob is reused only if it has sourceLabel, which shows that this registry has sent it for the same
+	// credentials. Otherwise a manifest could get a private layer just by naming its digest.
 	d := &download{
 		store:       s.client.ContentStore(),
 		leases:      s.client.LeasesService(),

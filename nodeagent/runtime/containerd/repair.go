@@ -43,7 +43,8 @@ func (r *Runtime) checkImageOnce(ctx context.Context, image client.Image) {
 	}
 
 	// unpack checks the layers that exist, here only by the metadata of their files. keepReserve cancels it when the
-	// disk is low, and provides the containerd lease that protects its data from garbage collection.
+	// disk is low, and provides the containerd lease that protects its data from garbage collection. With leaveParts,
+	// the data of a failed attempt stays for a retry.
 	_, err := keepReserve(ctx, r, leaveParts, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, r.unpack(ctx, image, layerdir.Metadata)
 	})
@@ -66,6 +67,7 @@ func (s *imageStore) checkLayers(ctx context.Context, layers []unpackedLayer, de
 			return fmt.Errorf("snapshot %s has %d layers, want %d", top.snapshot, len(dirs), top.position+1)
 		}
 
+		// overlayfs lists the top layer first, but positions count from the bottom.
 		slices.Reverse(dirs)
 
 		for _, layer := range layers {
@@ -90,6 +92,7 @@ func (s *imageStore) checkLayer(ctx context.Context, layer unpackedLayer, dir st
 		return err
 	}
 
+	// A layer that cannot be read counts as damaged, too.
 	checksum, err := layerdir.ComputeChecksum(ctx, dir, depth)
 	if err == nil && checksum == info.Labels[checksumLabel(depth)] {
 		return nil

@@ -33,7 +33,8 @@ func (c Config) userFiles() string { return filepath.Join(c.RunDir, "users") }
 type viewCheck func(*rootfs.View, runtime.Container) error
 
 // withCheckedFiles checks the image and the mounts of a container, and then applies the options of its spec.
-// containerd's options open the files with users and groups before they check their type, so they get copies.
+// containerd's options open /etc/passwd and /etc/group before they check their type, and a FIFO there would block the
+// agent. So they get copies of the image's files, made before any mount can cover them.
 func (r *Runtime) withCheckedFiles(declared runtime.Container, opts []oci.SpecOpts, checks ...viewCheck) oci.SpecOpts {
 	return func(ctx context.Context, c oci.Client, container *containers.Container, s *oci.Spec) error {
 		snapshot, err := c.SnapshotService(snapshotter).Mounts(ctx, container.SnapshotKey)

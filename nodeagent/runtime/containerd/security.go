@@ -86,6 +86,7 @@ func kernelNames(capabilities []string) []string {
 // kernel requires them to be inheritable, too.
 func withAmbient(capabilities []string) oci.SpecOpts {
 	return func(_ context.Context, _ oci.Client, _ *containers.Container, s *oci.Spec) error {
+		// Root has the capabilities of the container without that.
 		if s.Process.User.UID != 0 {
 			s.Process.Capabilities.Inheritable = capabilities
 			s.Process.Capabilities.Ambient = capabilities

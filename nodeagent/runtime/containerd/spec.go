@@ -61,6 +61,7 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 	}
 
 	switch {
+	// A held container idles until an exec starts its program.
 	case c.Held:
 		opts = append(opts, withInitProcess("hold"))
 	case c.Init:
@@ -102,6 +103,7 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 	opts = append(opts, withLimits(c), withSharedRoot(c.Mounts), r.config.withOOMScore(memory))
 	opts = append(opts, securityOpts(c.Security, r.appArmor)...)
 
+	// These two need the container's user, which the options for security set.
 	return append(opts, withUserNamespace(c.Sandbox), withMountOwners(c.Mounts, c.Sandbox))
 }
 
@@ -147,6 +149,8 @@ func newMounts(all []runtime.Mount, sandbox runtime.Sandbox) []specs.Mount {
 	for _, m := range all {
 		options := []string{"rbind", "rprivate"}
 
+		// Shared and Follow are for directories of the host, whose devices must work. In any other mount, a device file
+		// or a setuid program could give the container more privileges.
 		switch {
 		case m.Shared:
 			options[1] = "rshared"
@@ -194,6 +198,7 @@ func withLimits(c runtime.Container) oci.SpecOpts {
 			resources.CPU = &specs.LinuxCPU{}
 		}
 
+		// The weight is set directly, because runc's conversion from shares is not proportional for small values.
 		if c.CPU > 0 && cgroup.IsUnified(cgroup.Root) {
 			resources.Unified = map[string]string{"cpu.weight": strconv.FormatInt(cgroup.Weight(c.CPU), 10)}
 		} else if c.CPU > 0 {

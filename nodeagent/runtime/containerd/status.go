@@ -103,6 +103,7 @@ func (r *Runtime) listWithoutShims(all []containers.Container) (list []runtime.S
 
 		status, err := r.newStatus(c, process)
 		if err != nil || status.Exit.Unknown {
+			// List then asks the shims, and reports an error that persists.
 			return nil, false
 		}
 
@@ -119,6 +120,7 @@ func (r *Runtime) newListedStatus(
 ) (runtime.Status, error) {
 	status, err := r.newStatus(c, process)
 
+	// A shim whose exit counts as lost is not asked again: if it hangs, it would delay every List.
 	_, isLost := r.lostExits.Load(c.ID)
 	if err != nil || !status.Exit.Unknown || isLost {
 		return status, err

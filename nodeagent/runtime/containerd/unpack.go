@@ -59,6 +59,7 @@ func (s *imageStore) unpack(ctx context.Context, image client.Image, depth layer
 		layer := rootfs.Layer{Blob: blob, Diff: ocispec.Descriptor{Digest: diffID}}
 		applier := &durableApplier{next: s.client.DiffService()}
 
+		// ApplyLayer appends to the list of lower layers, so it gets a copy.
 		isApplied, err := rootfs.ApplyLayer(ctx, layer, slices.Clone(diffIDs[:i]), service, applier, applier.setLabels)
 		if err != nil {
 			return err
@@ -152,7 +153,9 @@ func (s *imageStore) verifyDiffID(ctx context.Context, layer rootfs.Layer, isApp
 		return addLabels(ctx, store, layer.Blob, uncompressed)
 	}
 
-	layer.Blob.MediaType = "" // the content shows the compression
+	// If the manifest's media type says "uncompressed", GetDiffID trusts it and returns the blob's own digest. Without
+	// a media type, it detects the compression from the content.
+	layer.Blob.MediaType = ""
 
 	diffID, err := images.GetDiffID(ctx, store, layer.Blob)
 	if err == nil && diffID != layer.Diff.Digest {

@@ -81,6 +81,7 @@ func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
 	}
 
 	c, err := r.client.NewContainer(ctx, verifyID,
+		// 0 is the node's ID of the container's root, because the test has no user namespace.
 		r.withRuntime(0),
 		client.WithNewSpec(
 			oci.WithProcessArgs("/clusterd-init"),
@@ -122,6 +123,7 @@ func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
 
 // removeTestContainer removes the test container, if it exists.
 func (r *Runtime) removeTestContainer(ctx context.Context) error {
+	// Loading normally fails because there is no container. The cgroup and the mount may exist without one.
 	var err error
 	if c, loadErr := r.client.LoadContainer(ctx, verifyID); loadErr == nil {
 		err = errors.Join(deleteTaskOf(ctx, c), c.Delete(ctx))

@@ -94,7 +94,7 @@ func (d cgroupfsDriver) limit(_ context.Context, c *record, group string) error 
 		podgroup.LimitAll(podgroup.Path(d.node), d.podsMemory),
 		podgroup.Limit(d.path(c.Pod), c.PodCPU, c.PodMemory),
 	)
-	if err != nil || c.PIDLimit == 0 {
+	if err != nil || c.PIDLimit == 0 { // 0 means no limit
 		return err
 	}
 

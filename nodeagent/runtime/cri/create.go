@@ -105,6 +105,7 @@ func (r *Runtime) create(ctx context.Context, c runtime.Container, digest string
 
 	created.IsSystemd = isSystemd
 
+	// From here on, the caller cannot cancel: runtimes leave processes and mounts behind when a change is cancelled.
 	ctx, cancel := changeContext(ctx)
 	defer cancel()
 
@@ -197,6 +198,8 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 		return nil // it would stand for all containers
 	}
 
+	// Only the record says which pod to lock. If it is missing or damaged, as after a power failure, the remains of the
+	// container must still be removed, so that happens without the lock.
 	if c, err := r.config.loadRecord(id); err == nil {
 		defer r.pods.Lock(c.Pod)()
 	}
@@ -226,6 +229,7 @@ func (r *Runtime) remove(ctx context.Context, id string) error {
 		return fmt.Errorf("wait for the end of its keeper: %w", err)
 	}
 
+	// A concurrent read of the status may save the container's exit in one of the files that are removed here.
 	defer r.exits.Lock(id)()
 
 	return r.config.removeFiles(id)

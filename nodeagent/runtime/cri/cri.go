@@ -136,6 +136,7 @@ func Open(c Config) (_ *Runtime, err error) {
 		return nil, errors.Join(fmt.Errorf("watch the keepers: %w", err), r.registry.close(), r.conn.Close())
 	}
 
+	// Guarantees are the capabilities that the scheduler ignores, so pods run here even though they are missing.
 	for _, guarantee := range runtime.Guarantees {
 		if cause, isLacking := r.lacks[guarantee]; isLacking {
 			c.Log.Warn("container runtime lacks a capability", "capability", guarantee, "cause", cause)

@@ -163,6 +163,8 @@ func (e *execution) run(ctx context.Context, tty bool) (int, error) {
 	switch {
 	case isDetached:
 		return code, command.ErrBackground
+	// clusterd-init exits with such a code at the container's limit of processes, but so may the command itself.
+	// CheckPIDLimit returns an error only if it finds that limit reached.
 	case command.IsInitFailure(code):
 		return code, command.CheckPIDLimit(e.container.Process.PID)
 	default:
@@ -180,6 +182,7 @@ func (e *execution) start(ctx context.Context, tty bool) error {
 	order.Terminal = tty
 	order.Wrapper = command.InitArgs(nil, e.streams.KeepBackground)
 
+	// The launcher sets the exact ulimits, but cannot raise its own hard limits.
 	raiseUlimits(e.launcher.process.PID, order.Ulimits)
 
 	var (
@@ -258,6 +261,8 @@ func (e *execution) wait(ctx context.Context) (code int, isDetached bool, err er
 
 			e.resize(size)
 		case <-ticker.C:
+			// ExecSync does not return while clusterd-init stays with background processes. So clusterd-init puts the
+			// command's exit code into its process name, which must be polled.
 			if code, hasExited := command.ReadExit(e.launcher.process.PID); hasExited && e.streams.KeepBackground {
 				return code, true, nil
 			}

@@ -171,7 +171,7 @@ func toOCIType(mediaType string) string {
 	}
 }
 
-// offerPause returns an image with only clusterd-init.
+// offerPause returns the pause image for pod sandboxes. It has only clusterd-init, which runs as an unprivileged user.
 func (c Config) offerPause() (*offer, error) {
 	program, err := os.ReadFile(c.program(initProgram))
 	if err != nil {
@@ -257,6 +257,8 @@ func (r *Runtime) removeUnusedCopies(
 	}
 
 	for _, image := range copies.GetImages() {
+		// Only its name marks an image as our copy, so one without names may be another program's. Removal by ID
+		// deletes all names, so one name that must stay keeps the image.
 		if names := image.GetRepoTags(); len(names) == 0 || slices.ContainsFunc(names, mustStay) {
 			continue
 		}

@@ -105,6 +105,7 @@ func (s *socket) accept(ctx context.Context, check func(pid int) error) (*launch
 	for range maxStrangers {
 		conn, err := s.listener.AcceptUnix()
 		if err != nil {
+			// An earlier refusal, such as errNoProcess, explains more than the timeout that follows it.
 			return nil, cmp.Or(refusal, context.Cause(ctx), err)
 		}
 

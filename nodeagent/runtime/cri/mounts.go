@@ -114,6 +114,7 @@ func restrictTargets(all []mount, sources []unix.Statx_t) error {
 	var targets []target
 
 	for i, m := range all {
+		// The container controls the path, and a magic link of /proc could lead out of its mount namespace.
 		fd, err := unix.Openat2(unix.AT_FDCWD, m.Target, &unix.OpenHow{
 			Flags:   unix.O_PATH | unix.O_CLOEXEC,
 			Resolve: unix.RESOLVE_NO_MAGICLINKS,
@@ -183,6 +184,7 @@ func (t target) restrict(m mount) error {
 	case m.ReadOnly:
 		attributes.Attr_set |= unix.MOUNT_ATTR_RDONLY
 		flags |= unix.AT_RECURSIVE
+	// Only a mount that was writable before is reset, so that a source which is read-only on the node stays so.
 	case t.isWritable:
 		attributes.Attr_clr = unix.MOUNT_ATTR_RDONLY // it may be below a read-only mount
 	}

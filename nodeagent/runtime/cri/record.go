@@ -116,6 +116,8 @@ func (c Config) prepareDirs() error {
 		}
 	}
 
+	// Names with a leading dot are the temporary files of atomic writes. Those in statesDir stay, because keepers
+	// outlive the agent, and one may be writing now. A file that cannot be removed is harmless: listNames skips it.
 	for _, dir := range []string{c.recordsDir(), c.exitsDir(), pods} {
 		unfinished, _ := filepath.Glob(filepath.Join(dir, ".*")) // the pattern is valid
 		for _, file := range unfinished {
@@ -129,6 +131,7 @@ func (c Config) prepareDirs() error {
 	}
 
 	for _, id := range ids {
+		// Only a missing or damaged record makes the files useless. After any other error, the container may still run.
 		if _, err := c.loadRecord(id); !errors.Is(err, runtime.ErrNotFound) {
 			continue
 		}
@@ -204,7 +207,8 @@ func (c Config) listRecords(pod string) (records []*record, err error) {
 	return records, nil
 }
 
-// loadState returns nil if no keeper has let the container start. A power failure may leave an empty state.
+// loadState returns nil if no keeper has let the container start. A file that a power failure has damaged gives an
+// empty state instead, because its existence shows that the container may have run.
 func (c Config) loadState(id string) (*keeper.State, error) {
 	state := &keeper.State{}
 
@@ -219,7 +223,7 @@ func (c Config) loadState(id string) (*keeper.State, error) {
 	}
 }
 
-// removeFiles removes all files of a container, the record last.
+// removeFiles removes all files of a container. The record goes last, so that an interrupted removal can be repeated.
 func (c Config) removeFiles(id string) error {
 	if err := os.RemoveAll(c.workPath(id, "")); err != nil {
 		return err

@@ -35,7 +35,8 @@ type registry struct {
 type offer struct {
 	manifest []byte
 	blobs    map[string]blob // by digest
-	// isResolved is whether the runtime has asked for the manifest. It checks all other parts by their digests.
+	// isResolved is whether the runtime has asked for the manifest. If a pull succeeds without that, a mirror has
+	// supplied the image, which cannot be trusted. The runtime checks all other parts by their digests.
 	isResolved atomic.Bool
 }
 

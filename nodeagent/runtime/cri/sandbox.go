@@ -213,5 +213,6 @@ func (r *Runtime) Pods(ctx context.Context) ([]string, error) {
 
 	slices.Sort(pods)
 
+	// The test pod of Verify is internal to this package, which also removes it.
 	return slices.DeleteFunc(slices.Compact(pods), func(pod string) bool { return pod == verifyID }), nil
 }

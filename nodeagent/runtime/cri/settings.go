@@ -61,7 +61,8 @@ func Settings(product Product, s Setup) []File {
 		files = s.crioFiles()
 	}
 
-	// The kernel runs the first line. containerd calls a plugin with the name loopback beside those of the list.
+	// Each CNI plugin is a script with only a shebang line, which runs the keeper. containerd calls a plugin with the
+	// name loopback beside those of the conflist, so that file must exist, too.
 	plugin := "#!" + path.Join(s.ProgramDir, KeeperProgram) + " cni\n"
 
 	return append(files,
@@ -81,6 +82,7 @@ func podsDir(runDir string) string      { return path.Join(runDir, "pods") }
 func pauseImage(registry string) string { return registry + "/pause:1" }
 
 // containerdSettings has version 2, which containerd 1.6 to 2 read.
+// restrict_oom_score_adj lets containers start on machines where containerd lacks CAP_SYS_RESOURCE.
 const containerdSettings = `version = 2
 
 [plugins."io.containerd.grpc.v1.cri"]
@@ -112,6 +114,8 @@ func (s Setup) containerdFiles() []File {
 	return []File{{Path: s.etc("containerd/config.toml"), Mode: 0o644, Content: settingsHeader + content}}
 }
 
+// crioSettings is a drop-in file. The empty pause_command selects the entrypoint of the pause image, and the empty
+// default_sysctls leaves the kernel parameters of pods to nodeagent.
 const crioSettings = `[crio.image]
 pause_image = %q
 pause_command = ""
@@ -134,7 +138,7 @@ monitor_cgroup = %q
 
 func (s Setup) crioFiles() []File {
 	manager := "cgroupfs"
-	monitorGroup := "pod"
+	monitorGroup := "pod" // the cgroup of conmon; CRI-O accepts a slice only with systemd
 
 	if s.HasSystemd {
 		manager = "systemd"

@@ -95,6 +95,7 @@ func isStarting(state *keeper.State) bool {
 
 // startFirst starts a container that has no state.
 func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, error) {
+	// Start has read the record before it held the pod's lock, so the container may have been removed since.
 	c, err := r.config.loadRecord(id)
 	if err != nil {
 		return nil, err
@@ -122,7 +123,8 @@ func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, err
 	defer cancel()
 
 	if errors.Is(err, errForeignNetwork) {
-		// The sandbox has the wrong network for good. Once it is stopped, the next Create replaces it.
+		// The runtime's settings have changed, so Verify must test it again. The sandbox has the wrong network for
+		// good. Once it is stopped, the next Create replaces it.
 		r.verified.Store(nil)
 
 		request := &criapi.StopPodSandboxRequest{PodSandboxId: built.GetPodSandboxId()}
@@ -230,6 +232,7 @@ func (c Config) readLog(id, name string) string {
 func (r *Runtime) confine(ctx context.Context, c *record, process *detached.Process) (*stats.Group, error) {
 	pid := process.PID
 
+	// Without Net, the sandbox keeps the network namespace that the runtime gave it, so there is nothing to compare.
 	if c.Net != "" {
 		isOurs, err := isSameFile(c.Net, namespacePath(pid, "net"))
 		if err != nil {
@@ -336,6 +339,8 @@ func (c Config) handOver(started *record, first *launcher, group *stats.Group, k
 	defer conn.Close()
 
 	handover := keeper.Handover{PID: first.process.PID, OOMFile: group.OOMFile()}
+
+	// With cgroup version 1, the pod's cgroup does not count the OOM kills of its containers.
 	if cgroup.IsUnified(cgroup.Root) {
 		handover.PodOOMFile = stats.At(cgroup.Root, c.newDriver(started.IsSystemd).path(started.Pod)).OOMFile()
 	}

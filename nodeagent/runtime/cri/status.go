@@ -147,7 +147,8 @@ func (c Config) observeKeeper(id string) (state *keeper.State, isKept bool, err 
 // resolveExit returns the exit of a container whose keeper has finished or died, or nil if the runtime has not
 // noticed it yet. It saves an answer of the runtime, which may forget the container.
 func (r *Runtime) resolveExit(ctx context.Context, id string, state *keeper.State) (*runtime.Exit, error) {
-	// With the exit code known, the runtime could only add whether a failure was an out-of-memory kill.
+	// With the exit code known, the runtime could only add whether a failure was an out-of-memory kill. The keeper
+	// knows that too if it has counted the kills before the runtime removed the cgroup (HasAllKills).
 	if state.Code != nil && (*state.Code == 0 || state.HasAllKills) {
 		return new(newExit(state, nil)), nil
 	}
@@ -157,6 +158,7 @@ func (r *Runtime) resolveExit(ctx context.Context, id string, state *keeper.Stat
 	path := filepath.Join(r.config.exitsDir(), id)
 	exit := &runtime.Exit{}
 
+	// An earlier call may have saved the exit. If the file is missing or unreadable, the runtime is asked again.
 	if message.Read(path, exit) == nil {
 		return exit, nil
 	}
@@ -172,6 +174,7 @@ func (r *Runtime) resolveExit(ctx context.Context, id string, state *keeper.Stat
 	}
 
 	if c.isAlive() || reported.GetState() == criapi.ContainerState_CONTAINER_RUNNING {
+		// Subscribers are told to ask again, after a delay that grows with the time since the end.
 		r.watcher.notifyLater(id, time.Since(state.EndedAt))
 		return nil, nil
 	}

@@ -73,6 +73,7 @@ func (d systemdDriver) limit(ctx context.Context, c *record, group string) error
 
 	return callSystemd(ctx, func(conn *systemd.Conn) error {
 		for unit, properties := range d.listLimits(c, group, processes) {
+			// true makes the properties last only until a reboot, like systemctl set-property --runtime.
 			if err := conn.SetUnitPropertiesContext(ctx, unit, true, properties...); err != nil {
 				return fmt.Errorf("set the limits of %s: %w", unit, err)
 			}
@@ -82,7 +83,8 @@ func (d systemdDriver) limit(ctx context.Context, c *record, group string) error
 	})
 }
 
-// listLimits returns the properties by unit. processes is the limit of all pods.
+// listLimits returns the properties by unit. processes is the limit of all pods. Each memory limit also forbids swap,
+// because pods would otherwise fill the swap space and stall the machine.
 func (d systemdDriver) listLimits(c *record, group string, processes int64) map[string][]systemd.Property {
 	limits := map[string][]systemd.Property{}
 	set := func(unit, name string, value int64) {

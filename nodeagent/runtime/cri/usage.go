@@ -101,6 +101,8 @@ func (r *Runtime) DiskUsage(ctx context.Context, id string) (runtime.DiskUsage, 
 }
 
 func (r *Runtime) measureLayer(ctx context.Context, c *record) (runtime.DiskUsage, error) {
+	// c is our own record, and built is the container in the CRI runtime. The record can exist alone, as after
+	// RemoveLayer. There is no layer then, so the usage is zero.
 	built, err := r.findContainer(ctx, c.ID)
 	if err != nil || built == nil {
 		return runtime.DiskUsage{}, err
@@ -132,6 +134,8 @@ func (c *record) listPIDs() []uint32 {
 
 // RemoveLayer removes an ended container from the runtime. Its record and its exit stay.
 func (r *Runtime) RemoveLayer(ctx context.Context, id string) error {
+	// The record is read here only to find the pod to lock. Its error is handled below, where Status reads the record
+	// again and fails in the same way.
 	c, err := r.config.loadRecord(id)
 	if err == nil {
 		defer r.pods.Lock(c.Pod)()

@@ -72,6 +72,7 @@ var kubelets = []string{"kubelet", "k3s-server", "k3s-agent", "kubelite"}
 
 // findKubelet returns the ID of a kubelet of this machine, or 0. It ignores containers, in which any program
 // can take that name, and the processes of other users.
+// A process that cannot be read, as when it has just ended, counts as no kubelet.
 func findKubelet() int {
 	all, _ := procfs.AllProcs()
 
@@ -106,6 +107,8 @@ func (r *Runtime) checkSettings(ctx context.Context) error {
 		}
 	}
 
+	// The name is empty if the runtime does not show it as containerd does. Our own pause image need not be present
+	// yet, because the agent supplies it.
 	image := parseContainerdStatus(status).SandboxImage
 	if image == "" || image == pauseImage(r.config.Registry) {
 		return nil
@@ -156,6 +159,7 @@ func (r *Runtime) runTestPod(ctx context.Context) (err error) {
 
 	resolve := func() (*specs.Spec, string, error) { return spec, pauseImage(r.config.Registry), nil }
 
+	// The test container has no image digest to record.
 	if err := r.create(ctx, c, "", resolve); err != nil {
 		return fmt.Errorf("its pause image, CNI plugin or runc may be wrong: %s: %w", setupAdvice, err)
 	}

@@ -141,11 +141,13 @@ func (w *watcher) killAllUnkept() {
 }
 
 func (w *watcher) killIfUnkept(id string) {
+	// The record names the process, so nothing can be killed without it. A removed container has none.
 	c, err := w.config.loadRecord(id)
 	if err != nil || w.config.isKept(id) || !c.isAlive() {
 		return
 	}
 
+	// The warning is only for a program that was started. If the start has failed, Start reports that.
 	if state, _ := w.config.loadState(id); state != nil && state.Failure == nil {
 		w.config.Log.Warn("keeper of a container ended; killing the container", "container", id)
 	}
@@ -227,6 +229,7 @@ func (w *watcher) unsubscribeAll() {
 
 // Events returns the changes of containers until ctx or the connection to the runtime ends.
 func (r *Runtime) Events(ctx context.Context) (<-chan runtime.Event, error) {
+	// Info makes the connection ready. Otherwise WaitForStateChange below would end the subscription at once.
 	if _, err := r.Info(ctx); err != nil {
 		return nil, fmt.Errorf("subscribe to events: %w", err)
 	}

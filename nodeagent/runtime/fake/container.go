@@ -372,6 +372,8 @@ func (c *container) end(exit runtime.Exit) {
 	}
 
 	const oomWindow = 10 * time.Second // as in the real runtimes
+
+	// A failure soon after the OOM kill of a child process is attributed to that kill.
 	if time.Since(c.oomAt) < oomWindow && exit.Code != 0 {
 		exit.OOM = true
 	}

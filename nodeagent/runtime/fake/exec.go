@@ -58,6 +58,7 @@ func (r *Runtime) resolveHeld(id string, command []string) []string {
 	case c == nil || !c.spec.Held || !slices.Equal(command, runtime.ResumeCommand):
 		return command
 	case c.image.ArgsReplace && len(c.spec.Command) == 0:
+		// Such an image has the toolbox as its entrypoint, and takes the args as its script.
 		return slices.Concat([]string{"/toolbox"}, c.spec.Args)
 	default:
 		return slices.Concat(c.spec.Command, c.spec.Args)
@@ -131,6 +132,7 @@ func (p *process) run(ctx context.Context, command []string) (int, error) {
 			return p.run(ctx, strings.Fields(args[1]))
 		}
 
+		// An interactive shell is simulated by echoing its input.
 		return p.steps(ctx, []string{"cat"})
 	}
 

@@ -544,6 +544,7 @@ func (r *Runtime) Receive(_ context.Context, t runtime.Transfer, tar io.Reader) 
 	var image Image
 
 	if found, err := imagearchive.Read(bytes.NewReader(b), int64(len(b)), t.Omitted); err == nil {
+		// Named rejects the images that are in no registry, but an archive can still bring them.
 		var isNamed bool
 		if image, isNamed = Named(t.Reference); !isNamed {
 			image = Serve()
@@ -557,6 +558,7 @@ func (r *Runtime) Receive(_ context.Context, t runtime.Transfer, tar io.Reader) 
 
 		_ = json.Unmarshal(b, &archive) // otherwise it has no digest
 
+		// An archive that lacks a layer leaves image empty, so that the check of the digest below fails.
 		isMissing := func(l string) bool { return !slices.Contains(archive.Sent, l) && !slices.Contains(t.Omitted, l) }
 		if !slices.ContainsFunc(archive.Image.Layers, isMissing) {
 			image = archive.Image

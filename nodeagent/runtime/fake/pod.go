@@ -51,6 +51,7 @@ func (r *Runtime) joinPod(c runtime.Container) error {
 		return runtime.ErrSandboxLost
 	}
 
+	// For the first container, this creates the entry that Pods lists.
 	r.pods[c.Pod] = shared
 
 	return nil

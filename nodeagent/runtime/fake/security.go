@@ -18,6 +18,7 @@ func checkSecurity(s runtime.Security, i Image) string {
 	_, err := strconv.Atoi(name)
 	isName := err != nil && name != ""
 
+	// A fake image that lists no users has all of them.
 	if isName && len(i.Users) > 0 && !slices.Contains(i.Users, name) {
 		return fmt.Sprintf("user %s is not in the image's /etc/passwd or /etc/group", s.User)
 	}
@@ -50,6 +51,7 @@ func (c *container) tryAccess(verb, value string) string {
 			return "open " + value + ": no such file or directory"
 		}
 	case "fork":
+		// The process that forks counts against the limit, too.
 		if n := int64(number(value)); c.spec.PIDLimit > 0 && n >= c.spec.PIDLimit {
 			return "fork/exec: resource temporarily unavailable"
 		}

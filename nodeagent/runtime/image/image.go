@@ -211,6 +211,8 @@ func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (run
 		return runtime.Image{}, fmt.Errorf("%w: its registry is reserved for loaded images", runtime.ErrUnavailable)
 	}
 
+	// findLoaded uses what the node last heard. With the policy Always, Ensure must ask a server which image is
+	// current.
 	loaded, isLoaded := s.findLoaded(f)
 	if loaded != nil && policy != Always {
 		return s.rt.Image(ctx, api.NameOnNodes(loaded))
@@ -372,7 +374,7 @@ func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string) (runti
 	switch {
 	case copyErr == nil:
 		return img, nil
-	case errors.Is(copyErr, runtime.ErrNotFound):
+	case errors.Is(copyErr, runtime.ErrNotFound): // no node has it, which adds nothing to the registry's error
 		return img, cmp.Or(ctx.Err(), err)
 	}
 

@@ -221,6 +221,7 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 	has := map[string]bool{}
 	inUse := map[string]bool{}
 
+	// This only saves the calls to the runtime that inUse makes for the image of each pod.
 	if len(local) > 0 {
 		inUse = s.inUse(ctx)
 	}

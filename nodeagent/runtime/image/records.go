@@ -62,6 +62,7 @@ func (r records) allows(img runtime.Image, key string) bool {
 	return len(allowed) == 0 || slices.Contains(allowed, anonymous) || slices.Contains(allowed, key)
 }
 
+// loadRecords returns the saved records. An empty path means that records are kept only in memory.
 func loadRecords(path string, log hclog.Logger) records {
 	r := records{}
 	if path == "" {

@@ -51,6 +51,7 @@ func (s *Store) copyLoaded(ctx context.Context, f runtime.Fetch, loaded *api.Ima
 		defer s.changes.Lock(namespace + " " + layers[0])()
 	}
 
+	// The copy may use the layers of public pulled images, and of loaded images that the namespace may use.
 	present := s.listLayers(ctx, func(img runtime.Image) bool {
 		if !api.IsNameOnNodes(img.Reference) {
 			return s.allows(img, anonymous)
@@ -173,6 +174,7 @@ func (s *Store) Export(ctx context.Context, reference, grant string, omit []stri
 		return err
 	}
 
+	// IsNameOnNodes recognizes a loaded image. It has no registry, so grants do not apply to it.
 	if !api.IsNameOnNodes(reference) && !s.allows(img, grantKey(grant)) {
 		return fmt.Errorf("image %s: %w: this node has it only as a private image", reference, runtime.ErrNotFound)
 	}

@@ -20,8 +20,9 @@ import (
 // The kernel compares processes, not containers. Without this, many small workers that together are far above
 // their reservation would outlive a neighbour with one process within its own.
 func Update(pod string, pid int, m Memory, total int64) error {
-	// A container that cannot exceed its reservation keeps the score protected once it has it. It may not have it yet:
-	// it starts without a reservation while its pod borrows that of the pod which it replaces.
+	// This is a shortcut: the score of a container that cannot exceed its reservation stays at the constant protected.
+	// It may not have that score yet: it starts without a reservation while its pod borrows that of the pod which it
+	// replaces. If the score cannot be read, update handles the cause.
 	if score, _ := readScore(pid); score == protected && !m.CanExceedReservation() {
 		return nil
 	}
@@ -55,6 +56,8 @@ func update(pod string, pid int, m Memory, total int64) error {
 		m.Reserved = max(m.Reserved, used)
 	}
 
+	// The kernel sees only the memory of each process. Others is what the container uses beside its largest one, and
+	// raises the score by that much. A container within its reservation needs no such penalty.
 	if used > m.Reserved {
 		m.Others = max(0, used-findLargestRSS(group.ListPIDs()))
 	}
@@ -89,8 +92,8 @@ func findLargestRSS(pids []uint32) (largest int64) {
 	return largest
 }
 
-// replaceScore sets the score of a process, unless it is meant to be killed before the others of its container, which
-// have the previous score.
+// replaceScore sets the score of a process. previous is the score of its container so far. A process that has the
+// highest score (the constant unreserved) although its container does not is meant to be killed first, and keeps it.
 func replaceScore(pid, previous, score int) error {
 	if current, err := readScore(pid); err != nil || (current == unreserved && previous != unreserved) {
 		return err

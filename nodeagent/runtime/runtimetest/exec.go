@@ -11,6 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// /toolbox is the program of the test image. Its arguments, like those of s.run and s.container, are the steps of a
+// script. s.Beat is the time in which a process makes visible progress.
+
 func (s *suite) exec() {
 	id := s.run("forever")
 
@@ -106,6 +109,7 @@ func (s *suite) execTerminal() {
 
 	out := &promptWriter{want: "101x41", seen: func() { sizes <- runtime.Size{Cols: 90, Rows: 30} }}
 
+	// The step "size" prints the terminal's size. "size=101x41" waits for a size other than that one, and prints it.
 	command := []string{"/toolbox", "size", "size=101x41", "warn=both in one", "exit=6"}
 
 	code, err := s.Runtime.Exec(s.Context(), id, command, true, runtime.ExecIO{Stdin: in, Stdout: out, Resize: sizes})
@@ -146,7 +150,8 @@ func (s *suite) execEnds() {
 	}
 }
 
-// held requires that the program of a held container runs only on request, with its entrypoint and the streams.
+// held tests a container that idles instead of running its program. An Exec of ResumeCommand must run the program with
+// the container's entrypoint and the streams of the call. The container idles on until it is signalled.
 func (s *suite) held() {
 	c := s.container("print=a b", "cat", "exit=3")
 	c.Held = true

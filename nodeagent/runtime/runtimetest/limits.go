@@ -61,6 +61,7 @@ func (s *suite) pidLimit() {
 	c := s.container("fork=64", s.wait(1), "exit=0")
 	c.PIDLimit = 16
 
+	// Threads count against the limit, too. So the Go runtime may fail to start one before a fork fails.
 	got := s.output(c)
 	if !strings.Contains(got, "resource temporarily unavailable") && !strings.Contains(got, "pthread_create") &&
 		!strings.Contains(got, "newosproc") {
@@ -94,6 +95,7 @@ func (s *suite) user() {
 func (s *suite) forbiddenRoot() {
 	for _, security := range []runtime.Security{
 		{},
+		// "00" is root, too, which a comparison with "0" would miss.
 		{User: "00:7"},
 		{Privileged: true},
 		{User: "7", Ambient: []string{"SETUID"}},
@@ -111,6 +113,7 @@ func (s *suite) forbiddenRoot() {
 	c := s.container("rights")
 	c.Security = runtime.Security{User: "7", NewRights: true, ForbidsRoot: true}
 
+	// The four fields are explained at rights.
 	if got, want := s.output(c), "stdout: 0 0 1 2\n"; got != want {
 		s.Errorf("another user: got %q, want %q, which has no-new-privileges", got, want)
 	}
@@ -134,7 +137,8 @@ func (s *suite) readOnlyRoot() {
 }
 
 // rights checks effective and ambient capabilities, no-new-privileges and seccomp, as the
-// kernel reports them.
+// kernel reports them, in that order. Capabilities are hexadecimal masks: a00405fb is the default set, and 1000 is
+// NET_ADMIN. Seccomp is 2 with a filter, and 0 without.
 func (s *suite) rights() {
 	for _, c := range []struct {
 		security runtime.Security

@@ -79,6 +79,7 @@ func (s *suite) nodeDevices() {
 	c.Mounts = []runtime.Mount{{Source: "/dev", Target: "/dev", Follow: true}}
 	s.start(s.create(c))
 
+	// The device has the numbers of /dev/null, 1:3.
 	device := "/dev/test-" + rand.Text()
 	if err := unix.Mknod(device, unix.S_IFCHR|0o600, int(unix.Mkdev(1, 3))); err != nil {
 		s.Fatal(err)
@@ -220,7 +221,7 @@ func (s *suite) filesInMemory() {
 // userNamespaces requires that a container without capabilities can use what its user owns, and that the node
 // sees other owners only where nothing is stored beyond the pod.
 func (s *suite) userNamespaces() {
-	const user = 700_000
+	const user = 700_000 // far above 65535, but among the userns.Size IDs of a pod
 
 	if s.lacks(runtime.UserNamespaces) {
 		s.wantRefusal(runtime.UserNamespaces, s.containerIn(SandboxSpec{HasUsers: true}, "forever"))
@@ -266,6 +267,7 @@ func (s *suite) userNamespaces() {
 
 	var out strings.Builder
 
+	// The command repeats the container's steps without "forever". Each write step writes an x, also that to stdout.
 	command := append([]string{"/toolbox"}, c.Args[:len(c.Args)-1]...)
 	if _, err := s.Runtime.Exec(s.Context(), c.ID, command, false, runtime.ExecIO{Stdout: &out}); err != nil {
 		s.Fatal(err)

@@ -82,6 +82,8 @@ func (s *suite) initProcess() {
 	c.Init = true
 	first := s.start(s.create(c)).PID
 	s.printed(c, "ready")
+
+	// The init process and the program remain.
 	s.killUntilLeft(first, 2)
 	s.signal(c.ID, "SIGTERM")
 

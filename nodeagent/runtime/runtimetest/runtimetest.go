@@ -277,6 +277,7 @@ func (s *suite) end() {
 	}
 }
 
+// wait returns the step of a toolbox script that pauses for a multiple of Node.Beat.
 func (s *suite) wait(beats int) string { return fmt.Sprintf("wait=%v", time.Duration(beats)*s.Beat) }
 
 func (s *suite) life() {
@@ -314,6 +315,7 @@ func (s *suite) life() {
 		s.Errorf("start after the end: got %+v, want exited with code 3", st)
 	}
 
+	// The second call checks that Remove is idempotent.
 	for range 2 {
 		if err := s.Runtime.Remove(s.Context(), id); err != nil {
 			s.Error(err)
@@ -377,6 +379,7 @@ func (s *suite) cannotStart() {
 		c.Command = []string{program}
 		s.create(c)
 
+		// A retry must report the same cause.
 		for range 2 {
 			_, err := s.Runtime.Start(s.Context(), c.ID)
 			if !errors.Is(err, runtime.ErrCannotStart) || !strings.HasSuffix(err.Error(), ": "+reason) {
@@ -616,6 +619,7 @@ func (s *suite) images() {
 		s.Errorf("resolve: got %v, want %v", err, runtime.ErrUnavailable)
 	}
 
+	// The second call checks that RemoveImage is idempotent.
 	for range 2 {
 		if err := s.Runtime.RemoveImage(ctx, reference); err != nil {
 			s.Errorf("remove: %v", err)
@@ -718,6 +722,7 @@ func (s *suite) handover() {
 		s.Errorf("a refused image exists: %+v: got %v, want %v", i, err, runtime.ErrNotFound)
 	}
 
+	// The second call checks that a node can receive an image which it has already.
 	for range 2 {
 		i, err := s.Runtime.Receive(ctx, transfer, strings.NewReader(tar.String()))
 		if err != nil || !reflect.DeepEqual(i, loaded) {

@@ -119,7 +119,7 @@ func configure(sandbox runtime.Sandbox) error {
 	}
 
 	if sandbox.HostNetwork {
-		return nil
+		return nil // the loopback link belongs to the host
 	}
 
 	return netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}})

@@ -52,6 +52,8 @@ func (s *suite) runtimeCrash() {
 
 	pid := s.status(survivor.ID).PID
 
+	// Crash calls the function while the runtime is down. Its last sleep lets the containers that have printed "ending"
+	// exit before the runtime is back.
 	s.Crash(s.T, func() {
 		s.waitUntilClosed(events)
 
@@ -125,6 +127,7 @@ func (s *suite) lease() {
 	id, firstExpiry, secondExpiry := s.startAndRenew(path)
 	s.Crash(s.T, func() { time.Sleep(firstExpiry + lease.CheckInterval + s.Beat - lease.Boot()) })
 
+	// On a busy machine, the renewed lease may have expired too before the runtime is back.
 	if st := s.status(id); st.State != runtime.Running && lease.Boot() < secondExpiry {
 		s.Errorf("with a renewed lease: got %+v, want running", st)
 	}

@@ -136,7 +136,8 @@ func (g *Group) statLegacyMemory(path string, metrics *stats1.Metrics) error {
 	return cgroup1.NewMemory(g.root, cgroup1.IgnoreModules("memsw", "kmem", "kmem.tcp")).Stat(path, metrics)
 }
 
-// toLimit returns 0 for the huge numbers that stand for no limit.
+// toLimit returns 0 for the huge numbers that stand for no limit. These differ between the versions of cgroups, so it
+// uses a threshold, about 1 EiB, that no real limit reaches.
 func toLimit(value uint64) int64 {
 	if value > math.MaxInt64/8 {
 		return 0

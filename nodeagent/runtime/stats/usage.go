@@ -21,7 +21,8 @@ import (
 )
 
 // ReadUsage returns the usage and the limits of CPU, memory and disks.
-// The error is fs.ErrNotExist if the cgroup has been removed, or lacks the CPU or memory controller.
+// The error is fs.ErrNotExist if the cgroup has been removed, or lacks the CPU or memory controller. Each controller is
+// either in cgroup version 1 (legacy) or in version 2 (unified), and a machine can mix both.
 func (g *Group) ReadUsage() (runtime.Usage, error) {
 	var usage runtime.Usage
 

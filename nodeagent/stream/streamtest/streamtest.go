@@ -18,7 +18,7 @@ import (
 
 // Server answers the requests of one stream.
 type Server struct {
-	// Queries receives the query of each request: "" for a list.
+	// Queries receives the query of each request: "" for a list. It is buffered, so that tests need not read it.
 	Queries chan string
 
 	chunks chan string
@@ -45,6 +45,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		case chunk := <-s.chunks:
 			_, err := io.WriteString(w, chunk)
+
+			// As with a real server, only a watch stays open, and an error line ends it. An empty chunk is from Break.
 			if err != nil || chunk == "" || chunk == Gone+"\n" || r.URL.RawQuery == "" {
 				return
 			}

@@ -172,6 +172,7 @@ type stagedBackup struct {
 func (a attempt) stage(
 	ctx context.Context, v *api.Volume, repo *repository, earlier []restic.Snapshot,
 ) (stagedBackup, error) {
+	// An empty repository is normal for the first backup into it. st.Repository is set only after one has succeeded.
 	if _, st := a.read(); len(earlier) == 0 && st.Repository == repo.name {
 		a.recordAlarm(ctx, "repository "+repo.name+" is empty, so this node has none of the earlier backups")
 	}
@@ -195,7 +196,7 @@ func (a attempt) stage(
 		return stagedBackup{}, errors.Join(err, unmount())
 	}
 
-	hide := repo.showFiles(sandbox.Mount{Source: source}, nil)
+	hide := repo.showFiles(sandbox.Mount{Source: source}, nil) // nil: restic gets no further capabilities
 	release := func() {
 		hide()
 
@@ -269,12 +270,17 @@ func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository, cou
 	err := cmp.Or(a.markSuspects(ctx, repo), checkClock(st.LastGood.Time, time.Now()))
 
 	keep := toRetention(v.Effective.Backup.Keep)
+
+	// Freeing the data of removed backups reads all directories, so it happens only once per pruneInterval. Abs keeps a
+	// PrunedAt in the future, from a wrong clock, from deferring it until then.
 	keep.DefersPrune = time.Since(st.PrunedAt).Abs() < pruneInterval
 
+	// canPrune is false while an old backup may be needed: during a restore test, and until a move is verified.
 	if err == nil && canPrune(latest) {
 		err = repo.Forget(ctx, a.id, keep)
 
-		// The same key has just written a backup, so the denial is a protection, and no fault.
+		// The same credentials have just written a backup, so the store is append-only on purpose. A directory has no
+		// such mode, so a denial there is a fault.
 		if errors.Is(err, restic.ErrDenied) && !api.IsDirectoryRepository(repo.name) {
 			err = nil
 

@@ -61,6 +61,7 @@ type Keeper struct {
 }
 
 // New returns a Keeper. Nothing happens until Run.
+// A namespace may fill a pool of slots without blocking others: one that holds no slot always gets one.
 func New(cfg Config) *Keeper {
 	return &Keeper{
 		cfg:          cfg,
@@ -191,6 +192,7 @@ func haveSameTask(was, now *api.Volume) bool {
 		return now.Status.Data.HasExisted() || reflect.DeepEqual(was.Effective.From, now.Effective.From)
 	}
 
+	// A backup is cancelled only if its repository (To) has changed or is no longer declared.
 	return api.Deref(was.Effective.Backup).To == api.Deref(now.Effective.Backup).To
 }
 
@@ -203,6 +205,7 @@ func (w *worker) read() (*api.Volume, api.BackupStatus) {
 
 // run runs tasks until ctx ends or the volume leaves the node.
 func (w *worker) run(ctx context.Context) {
+	// This wakes the Keeper after hasEnded is set, so that it starts a new worker if the volume has come back.
 	defer w.wake.Notify()
 	defer w.hasEnded.Store(true)
 

@@ -63,8 +63,10 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 
 	switch {
 	case v.Meta.IsDeleting() || volumehold.MayBeStale(v.Status.Hold) || data.Reason == api.ReasonDataMissing:
+		// The data is about to be deleted, is missing, or may be outdated after a restore of the cluster.
 		return taskNone, now
 	case volumehold.NeedsBackupCheck(v, st.Check):
+		// This comes before the case of a held volume, because the check can end a hold.
 		return taskCheck, planCheck(v, st.Check, now)
 	case v.Status.IsHeld():
 		return taskNone, now
@@ -75,6 +77,7 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 	case api.FindPendingRestore(v) != nil:
 		return taskRestore, planRestore(v, st.Restore, now)
 	case v.Effective.Backup.IsEnabled() && data.Size != "" && !data.New:
+		// Without a size, the filesystem does not exist yet. A new one is empty, because no pod has had it.
 		return taskBackup, planBackup(v, st, now)
 	}
 
@@ -122,6 +125,7 @@ func findNewer(all []restic.Snapshot, v *api.Volume, restoresOwn bool) api.Backu
 }
 
 func planRestore(v *api.Volume, last api.BackupRun, now time.Time) time.Time {
+	// A new spec may have repaired the failure, so it does not wait for the retry delay.
 	if isUnfinished(last, now) || last.Generation != v.Meta.Generation {
 		return now
 	}
@@ -139,6 +143,7 @@ func planBackup(v *api.Volume, st api.BackupStatus, now time.Time) time.Time {
 	// A new spec may have repaired the failure, or names another repository, so it does not wait for the schedule.
 	isCorrected := last.Generation != v.Meta.Generation && (hasFailed || hasNewTarget)
 
+	// A user requests a backup by setting Intent.Backup to a new ID, which the run then repeats in Request.
 	if isUnfinished(last, now) || isCorrected || last.Request != v.Status.Intent.Backup {
 		return now
 	}
@@ -235,6 +240,7 @@ func checkNotReplaced(chosen restic.Snapshot, at string, all []restic.Snapshot) 
 func suggestSize(tooSmall, original, files int64) string {
 	const journal = 16 << 20
 
+	// The result is only an estimate, with a fifth as a margin beside the journal of the filesystem.
 	needed := max(tooSmall, files)
 	needed += needed/5 + journal
 

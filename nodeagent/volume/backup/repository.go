@@ -38,8 +38,12 @@ const (
 // repository is a restic repository whose commands run in a sandbox.
 type repository struct {
 	restic.Repository
-	name    string // as the user knows it
-	volume  string // UID of the volume whose backups latest refers to
+	name string // as the user knows it
+
+	// volume is the UID of the volume whose backups a restore prefers, unless it names a backup by ID. The repository
+	// may also have backups of earlier volumes with the same name.
+	volume string
+
 	cache   string // mount point on the node
 	sandbox sandbox.Sandbox
 	dir     *os.File // of a repository on the node
@@ -59,7 +63,8 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 		Repository: restic.Repository{
 			Location: access.Repository,
 			Secret:   access.Secret,
-			Env:      []string{"GOMAXPROCS=2", "GOMEMLIMIT=1GiB"},
+			// These settings help restic to stay within the sandbox's limits of CPU and memory.
+			Env: []string{"GOMAXPROCS=2", "GOMEMLIMIT=1GiB"},
 		},
 		name:   access.Repository,
 		volume: access.Volume,
@@ -118,6 +123,8 @@ func (w *worker) fetchAccess(ctx context.Context, t task) (access api.BackupAcce
 
 	err = w.cfg.Client.Call(ctx, http.MethodGet, path, url.Values{"for": {string(t)}}, nil, &access)
 	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Code == api.Conflict {
+		// Only the wording changes here. A conflict tells the user why the volume cannot use the repository, and its
+		// message is returned without the volume's name as a prefix.
 		return access, errors.New(refusal.Message)
 	}
 
@@ -140,6 +147,7 @@ func (r *repository) close() {
 // removePartialPacks deletes the temporary files of an interrupted restic in a directory, which prune does not see.
 // A team may control that directory, so no link is followed.
 func (r *repository) removePartialPacks() {
+	// restic keeps its packs in data/00 to data/ff. maxNames bounds the work in a directory that a team has flooded.
 	const packDirs, maxNames = 256, 10_000
 
 	for i := range packDirs {
@@ -208,6 +216,8 @@ func (r *repository) checkReachable(ctx context.Context) error {
 func newDialer(
 	namespace string, access api.BackupAccess, cluster func() egress.Cluster,
 ) func(context.Context, string) (net.Conn, error) {
+	// To is where the namespace's pods may connect by default (access.to), and Bound is the upper limit of that
+	// (allow.access.to). A server must be allowed by both. No pod is involved, so the namespace counts as the client.
 	owner := api.Namespaces.Ref("", namespace)
 	allowed := netpolicy.To.ParseWithin(owner, &api.Access{To: access.To}, &api.Access{To: access.Bound})
 

@@ -28,6 +28,7 @@ var restoreCapabilities = []int{unix.CAP_CHOWN, unix.CAP_FOWNER, unix.CAP_FSETID
 // The label is stored beside the data. IsNew marks data that no pod has used, and a label without data shows that the
 // node once had some.
 func (w *worker) hasData() bool {
+	// After an error, the restore may begin: Store.CreateFrom itself refuses to replace used data.
 	st, err := w.cfg.Store.Inspect(w.id)
 	return err == nil && !st.Label.IsNew && (st.Exists || st.Label.Name != "")
 }
@@ -49,6 +50,7 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 
 	snapshot, err := chooseSnapshot(all, at, repo.volume)
 	if err == nil {
+		// "latest" must not silently restore old data if the repository lacks a backup that the status lists.
 		err = checkNewest(snapshot, at, v.Status.Backup.Kept)
 	}
 
@@ -110,7 +112,7 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 }
 
 // awaitRoom waits a while for space on the disk. The data that a restore replaces is trimmed only after its pods have
-// stopped.
+// stopped. It returns no error, because the restore itself fails if the space is still missing.
 func (a attempt) awaitRoom(ctx context.Context, size int64) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -131,7 +133,8 @@ func (a attempt) download(ctx context.Context, repo *repository, snapshot restic
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	// Older versions of restic report no progress.
+	// restic before 0.16 reports no progress. So Restore gets no callback below, and the used space is measured
+	// instead.
 	measuring.Go(func() {
 		for wait.Sleep(ctx, progressInterval/2) == nil {
 			a.setProgress(volume.MeasureUsed(dir), describeSnapshot(snapshot).UsedBytes)

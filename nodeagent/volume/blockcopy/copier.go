@@ -181,6 +181,7 @@ func (c *Copier) HasSuspects() bool { return len(c.suspects) > 0 }
 func (c *Copier) FinishFrozen(ctx context.Context, limit time.Duration) (frozen time.Duration, err error) {
 	defer c.voidOnError(&err)
 
+	// The freeze flushes, too, but writers would have to wait for all of that.
 	if err := c.flush(); err != nil {
 		return 0, err
 	}
@@ -330,6 +331,7 @@ func (c *Copier) copyMarked(ctx context.Context, reused ChunkSet) error {
 		delete(c.suspects, offset)
 	}
 
+	// The clone protects c.unsettled, which may be the same slice.
 	offsets = slices.DeleteFunc(slices.Clone(offsets), c.omitted.has)
 
 	var done int64

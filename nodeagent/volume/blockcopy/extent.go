@@ -162,6 +162,7 @@ func (r reader) read(ranges ...span) ([]Extent, error) {
 		extents[i] = Extent{Offset: s.start, Length: length, Data: wholeChunks[:length]}
 
 		reads.Go(func() error {
+			// Direct I/O reads whole chunks, so a short last chunk gives an error although all its bytes have arrived.
 			if n, err := r.file.ReadAt(wholeChunks, s.start); int64(n) < length {
 				return fmt.Errorf("read %d bytes at %d: %w", length, s.start, err)
 			}
@@ -201,6 +202,7 @@ func (r reader) readNext(start, end int64) (Extent, error) {
 	case err != nil: // the file system does not know of holes
 		data = start
 	case data < end:
+		// A chunk with any data is read whole. If the hole reaches end, rounding would cut off a short last chunk.
 		data -= data % ChunkSize
 	}
 

@@ -68,7 +68,8 @@ func (f File) Hashes(offset, length int64) (hashes []Hash, err error) {
 	return hashes, err
 }
 
-// Stamp returns a number other than 0 that changes when the file is written or replaced.
+// Stamp returns a number that changes when the file is written or replaced. It is never 0, which means "no known copy"
+// to the tracker of changed chunks.
 func (f File) Stamp() (uint64, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(int(f.file.Fd()), &st); err != nil {

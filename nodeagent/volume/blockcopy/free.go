@@ -48,6 +48,7 @@ func (s ChunkSet) without(other ChunkSet) ChunkSet {
 func (s ChunkSet) spans() iter.Seq[span] {
 	return func(yield func(span) bool) {
 		for i := int64(0); i < int64(len(s))*8; i++ {
+			// This shortcut skips the rest of a byte without chunks.
 			if s[i/8] == 0 {
 				i |= 7
 				continue

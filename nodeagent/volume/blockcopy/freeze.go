@@ -44,6 +44,8 @@ func runFrozen(
 
 	freezer := exec.Command("/bin/sh", "-c", freezeScript, "freezer", point,
 		strconv.FormatFloat(limit.Seconds(), 'f', -1, 64))
+
+	// In its own session, the script survives a kill of the agent's process group, and can still thaw.
 	freezer.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	freezer.Stderr = &messages
 
@@ -78,6 +80,9 @@ func runFrozen(
 	}
 
 	took := time.Since(startedAt)
+
+	// At the limit, the script thaws and work is cancelled. Either may fail first, so the time tells the cause. If
+	// neither has failed, the copy ended before the thaw, and is valid however long all this took.
 	hasFailed := err != nil || thawErr != nil
 
 	switch {

@@ -29,6 +29,7 @@ func (d Device) CountWritten() (uint64, error) {
 
 // drain tries to hold back new requests until those in flight have completed. The kernel does that before it changes
 // the settings of a loop device, even to the same values.
+// Errors are dropped, because the caller trusts only its own counts of writes to tell whether the device was idle.
 func (d Device) drain() {
 	loop, err := os.Open(string(d))
 	if err != nil {

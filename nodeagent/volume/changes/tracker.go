@@ -170,6 +170,7 @@ func open(device Device, marks *ebpf.Map, l layout) (*Tracker, error) {
 // Resume returns the tracker of a device that is pinned in dir, a directory of a BPF file system. If there is
 // none, it starts one there. It continues after Close and after the end of this process, until dir is removed.
 func Resume(device Device, dir string) (*Tracker, error) {
+	// Whatever is wrong with the pins, a new start is safe: its stamp is 0, so callers compare the whole device.
 	if t, err := loadPinned(device, dir); err == nil {
 		return t, nil
 	}
@@ -219,7 +220,7 @@ func loadPinned(device Device, dir string) (*Tracker, error) {
 
 // Close releases the tracker. It stops unless it is pinned.
 func (t *Tracker) Close() {
-	if t.link != nil {
+	if t.link != nil { // nil if attach has failed, or if the tracker was loaded from its pins
 		t.link.Close()
 	}
 
@@ -279,6 +280,7 @@ func (t *Tracker) Take() (offsets []int64) {
 	})
 
 	takeEach(t.chunks, func(chunk int) {
+		// The layout is rounded up, so the last region also marks chunks beyond the end of the device.
 		if uint64(chunk)*chunkSectors < t.header.Device.Sectors {
 			offsets = append(offsets, int64(chunk)*ChunkSize)
 		}
@@ -291,7 +293,7 @@ func (t *Tracker) Take() (offsets []int64) {
 func takeEach(marks []byte, visit func(int)) {
 	for i := 0; i < len(marks); i += 8 {
 		word := (*atomic.Uint64)(unsafe.Pointer(&marks[i]))
-		if word.Load() == 0 {
+		if word.Load() == 0 { // only saves the costlier swap
 			continue
 		}
 

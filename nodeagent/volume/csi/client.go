@@ -72,6 +72,7 @@ func (c *client) callController(ctx context.Context, v api.DriverVolume, do func
 			return status.Error(codes.Unavailable, status.Convert(err).Message()) // no verdict about the volume
 		}
 
+		// In CSI, a driver that omits the field is ready.
 		if ready := answer.GetReady(); ready != nil && !ready.GetValue() {
 			return status.Error(codes.Unavailable, "it is not ready: check the logs of its app")
 		}
@@ -203,6 +204,7 @@ func (c *client) DescribeNode(ctx context.Context) (node api.NodeDriver, err err
 }
 
 // provisionerKey is the attribute that external-provisioner gives each volume that it has created.
+// This client sets it too, because drivers are only tested with Kubernetes' sidecars.
 const provisionerKey = "storage.kubernetes.io/csiProvisionerIdentity"
 
 func (c *client) Create(ctx context.Context, v api.DriverVolume) (result api.DriverResult, err error) {
@@ -234,6 +236,7 @@ func (c *client) Create(ctx context.Context, v api.DriverVolume) (result api.Dri
 		maps.Copy(result.Context, answer.GetVolume().GetVolumeContext())
 
 		for _, t := range answer.GetVolume().GetAccessibleTopology() {
+			// A topology without segments restricts nothing, and newRequirement could not parse its empty text.
 			if len(t.GetSegments()) > 0 {
 				result.Topology = append(result.Topology, formatTopology(t))
 			}
@@ -302,6 +305,8 @@ func (c *client) Grow(ctx context.Context, v api.DriverVolume) (result api.Drive
 			VolumeCapability: newCapability(v),
 			Secrets:          v.Secrets,
 		})
+
+		// The size is 0 if the call has failed, or if the driver has not reported one.
 		if size := answer.GetCapacityBytes(); 0 < size && size < v.Size {
 			return fmt.Errorf("it has provided %d bytes instead of %d", size, v.Size)
 		}

@@ -52,6 +52,7 @@ func OpenHost(dir string) (*Host, error) {
 }
 
 func (h *Host) socketDir(uid string) string {
+	// Base drops any directories in the UID, because Remove deletes this path recursively.
 	return filepath.Join(h.dir, "sockets", filepath.Base(uid))
 }
 func (h *Host) record(id string) string { return filepath.Join(h.dir, "records", id) }
@@ -195,6 +196,7 @@ func (h *Host) unmountBelow(ctx context.Context, dir string) error {
 				return nil, err
 			}
 
+			// The newest mount comes first, and it may cover or lie within older ones.
 			point := below[0].Mountpoint
 
 			err = unix.Unmount(point, unix.UMOUNT_NOFOLLOW)

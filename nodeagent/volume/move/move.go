@@ -41,6 +41,7 @@ type Storage interface {
 }
 
 // Image is an image that the target pulls before the pods stop.
+// Grant identifies its credentials to other nodes, see api.PullGrant.
 type Image struct {
 	Reference string `json:"reference"`
 	Policy    string `json:"policy,omitempty"`
@@ -120,6 +121,7 @@ func (m *Manager) SetOutgoing(ctx context.Context, volumes []*api.Volume) {
 
 // MayCompare reports whether a move may have yet to compare the sealed file with an ID. Any change of that file
 // would look like a mismatch.
+// Before the first SetOutgoing the moves are unknown, so any file may be needed.
 func (m *Manager) MayCompare(id string) bool {
 	volumes := m.outgoing.Load()
 
@@ -155,6 +157,7 @@ func (m *Manager) lookup(ctx context.Context, namespace, name string) (*api.Volu
 // Settle decides about the file that a move has left under an ID, if there is one. The volume's node uses it, and
 // a node that is no longer the target discards it. A sealed file on any other node stays.
 func (m *Manager) Settle(ctx context.Context, id string) error {
+	// Without a name in its label, the volume of a file cannot be looked up, so the file is left alone.
 	hasWork := func(st volume.State) bool { return (st.IsSealed || st.IsIncoming) && st.Label.Name != "" }
 
 	// Most volumes have no such file, and need not wait for the lock.

@@ -93,6 +93,7 @@ func appendNumbers(b []byte, numbers ...int64) []byte {
 }
 
 // open starts a session for a file of size bytes. Later requests carry the ID that the target returns.
+// The ID comes from another node and goes into each URL, so its length is limited.
 func (r *remote) open(ctx context.Context, size int64) error {
 	session, err := r.call(ctx, "open", appendNumbers(nil, size))
 	r.session = fmt.Sprintf("%.128s", session)
@@ -170,5 +171,6 @@ func (r *remote) finish(ctx context.Context) (string, error) {
 
 	digest, err := r.call(ctx, "finish", nil)
 
+	// The text comes from another node, so it is cut to the length of a digest.
 	return fmt.Sprintf("%.64s", digest), err
 }

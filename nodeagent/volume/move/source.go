@@ -166,6 +166,7 @@ func (t *task) keepReported(ctx context.Context) {
 		report := t.report
 		t.mu.Unlock()
 
+		// A report without a phase is not filled in yet, and must not erase the one that a previous agent has written.
 		stored := v.Status.CurrentCopy()
 		if report.Phase == "" || report == stored {
 			continue
@@ -233,6 +234,8 @@ func (t *task) transfer(ctx context.Context) (digest string, err error) {
 
 	out, err := t.Storage.OpenOutgoing(t.id, target, func(done, total int64) {
 		t.updateReport(func(r *api.VolumeCopy) {
+			// A ready copy keeps running rounds. Their progress would cause writes to the cluster for as long as it
+			// waits.
 			if r.Phase != api.CopyReady {
 				r.Percent = int(done * 100 / max(total, 1))
 			}
@@ -313,6 +316,7 @@ func (c *copier) converge(ctx context.Context) error {
 			return err
 		}
 
+		// Without tracking, each round compares the whole volume, so further rounds would not get shorter.
 		if err := c.runReportedRound(ctx); err != nil || c.took < shortRound || !c.out.IsTracked() {
 			return err
 		}
@@ -406,6 +410,8 @@ func (t *task) finish(ctx context.Context) {
 	st := t.first.Status
 	hasDiffered := st.Move.Step == api.MoveMismatch || st.CurrentCopy().Phase == api.CopyDiffers
 
+	// The comparison only decides whether to keep the file. It is needless if the volume is being deleted, or if a
+	// previous agent has already found a difference or removed the file.
 	if !hasDiffered && !t.first.Meta.IsDeleting() && !t.isRemoved() {
 		difference := t.compare(ctx)
 		if ctx.Err() != nil {

@@ -111,12 +111,13 @@ func (m *Manager) openSession(ctx context.Context, label volume.Label, moveID st
 		return nil, errors.New("it does not expect a copy of the volume")
 	}
 
+	// The source must not be able to fill this disk. Its file has at most the declared or the last reported size.
 	size, _ := cutNumber(body)
 	if limit := max(v.Effective.Size.Bytes(), v.Status.Data.Size.Bytes()); size <= 0 || size > limit {
 		return nil, fmt.Errorf("the file must have 1 to %d bytes, got %d", limit, size)
 	}
 
-	m.closeSession(id)
+	m.closeSession(id) // the source has started again
 
 	file, err := m.Storage.OpenIncoming(id, label, size)
 	if err != nil {
@@ -149,7 +150,7 @@ func (m *Manager) continueSession(r *http.Request, label volume.Label, body []by
 
 	query := r.URL.Query()
 	token := query.Get("session")
-	sequence, _ := strconv.ParseInt(query.Get("sequence"), 10, 64)
+	sequence, _ := strconv.ParseInt(query.Get("sequence"), 10, 64) // a missing number counts as 0, the oldest
 
 	_, id, _ := strings.Cut(token, ".")
 	if m.getSession(id) == nil { // an invented ID must get no lock
@@ -158,6 +159,8 @@ func (m *Manager) continueSession(r *http.Request, label volume.Label, body []by
 
 	defer m.locks.Lock(id)()
 
+	// The server has authorized only the volume and the move that the request names, so the session must be theirs. It
+	// may also have ended or been replaced during the wait for the lock.
 	s := m.getSession(id)
 	if s == nil || s.token != token || s.label != label || s.moveID != query.Get("move") {
 		return nil, errEnded
@@ -176,7 +179,7 @@ func (m *Manager) continueSession(r *http.Request, label volume.Label, body []by
 func (s *session) serve(ctx context.Context, operation string, body []byte) (response []byte, err error) {
 	switch {
 	case operation == "finish":
-		if s.digest == "" {
+		if s.digest == "" { // a repeated request gets the same digest
 			s.digest, err = s.file.Finish(ctx)
 		}
 

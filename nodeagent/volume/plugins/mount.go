@@ -133,7 +133,7 @@ func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) erro
 	current, st := m.read(v)
 	if current == nil {
 		current = &mount{Namespace: p.Meta.Namespace, Name: name, Volume: attached}
-		current.Volume.Secrets = nil
+		current.Volume.Secrets = nil // the record is saved on disk
 		m.setMount(v, current)
 	}
 
@@ -144,7 +144,7 @@ func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) erro
 	}
 
 	if st.Dir != "" {
-		return nil
+		return nil // the driver has already mounted it for another pod
 	}
 
 	return m.callMount(ctx, v, current, attached)
@@ -165,7 +165,7 @@ func (m *Manager) removeOutdated(ctx context.Context, v *volume, attached api.Dr
 	switch _, st = m.read(v); {
 	case st.Broken == "":
 		return nil
-	case st.Dir != "" && len(st.Pods) > 0:
+	case st.Dir != "" && len(st.Pods) > 0: // without Dir, the pods only wait for the mount, and none uses it
 		return errors.New("waits until the pods of its previous mount have stopped: " + st.Broken)
 	}
 
@@ -263,6 +263,7 @@ func (m *Manager) release(ctx context.Context, v *volume) error {
 	}
 
 	if err != nil {
+		// Clear takes the file system away. The mark keeps a new pod from using the directory that is left.
 		m.markBroken(v, current, "it is being unmounted")
 		return errors.Join(err, m.cfg.Host.Clear(ctx, st.Volume))
 	}
@@ -282,7 +283,7 @@ func (m *Manager) growMount(ctx context.Context, attached api.DriverVolume) (res
 	defer unlock()
 
 	if _, st := m.read(v); st.Dir == "" || st.Broken != "" {
-		return api.DriverResult{IsPostponed: true}, nil
+		return api.DriverResult{IsPostponed: true}, nil // only a working mount can grow
 	}
 
 	mounter, err := m.findMounter(attached)

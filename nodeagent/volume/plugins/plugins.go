@@ -192,6 +192,7 @@ func (m *Manager) register(p *api.Pod) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// Lookups take the first match, so the new pod of a driver takes over from one that is still there.
 	m.pods = slices.Insert(m.pods, 0, pod)
 	if pod.declared.ServesNode() {
 		m.start(func(ctx context.Context) { m.describe(ctx, pod) })
@@ -221,6 +222,7 @@ func (m *Manager) describe(ctx context.Context, pod *driverPod) {
 			return
 		}
 
+		// A driver is registered before its container starts, so it is normal that it does not answer at first.
 		if !errors.Is(err, driver.ErrUnavailable) {
 			m.cfg.Log.Warn("volume driver does not describe the node; retrying", "uid", pod.uid, "error", err)
 		}
@@ -285,6 +287,7 @@ func (m *Manager) Call(ctx context.Context, call api.DriverCall) (result api.Dri
 
 	v := call.Volume
 
+	// These actions concern the mount on this node, so they do not need the driver pod that call.Pod names.
 	switch call.Action {
 	case api.DriverRelease:
 		return result, m.releaseUnused(ctx, m.getVolume(v.ID))

@@ -50,6 +50,7 @@ func (m *Manager) keepWatching(v *volume) bool {
 
 // check returns an error unless the mount of a volume works. If it is broken, its pods fail.
 func (m *Manager) check(ctx context.Context, v *volume) error {
+	// current identifies the mount. st is a copy of its fields, which can be read without the lock.
 	current, st := m.read(v)
 
 	// The driver has not mounted it yet.
@@ -88,7 +89,8 @@ func (m *Manager) probe(ctx context.Context, v *volume, current *mount, st mount
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case err != nil && probeCtx.Err() != nil:
-		// The kernel's own clients, such as that of NFS, continue when their server is back.
+		// The mount hangs. Abort ends only FUSE mounts. Others are not marked as broken, because the kernel's own
+		// clients, such as that of NFS, continue when their server is back.
 		if !m.cfg.Host.Abort(st.Dir) {
 			return fmt.Errorf("the mount of volume %s has not answered for %s", st.Name, hangTimeout)
 		}

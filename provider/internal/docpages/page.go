@@ -23,6 +23,8 @@ func parsePage(file, text string) *page {
 
 	for text := range strings.SplitSeq(text, "\n") {
 		item, isItem := strings.CutPrefix(strings.TrimLeft(text, " "), "- ")
+
+		// Each level of a list is indented by two spaces.
 		depth := strings.Index(text, "-") / 2
 
 		switch {
@@ -36,6 +38,7 @@ func parsePage(file, text string) *page {
 			p.lines = append(p.lines, &line{text: text})
 			parents = nil
 
+			// Only headings such as "### Optional" start a list of attributes. Other lists stay plain lines.
 			if strings.HasPrefix(text, "### ") {
 				parents = append(parents, p.lines[len(p.lines)-1])
 			}

@@ -98,7 +98,8 @@ func (b *block) linkTo(source *block) {
 
 	switch {
 	case len(source.path) == 0 || len(shared) < len(except):
-		// A resource has more attributes than those under one heading, so "all" would be wrong.
+		// Under a heading (no path), "all" would be wrong, because the resource has further attributes. In an object,
+		// this form is only chosen because its list is shorter.
 		text = "As in " + link + ": " + strings.Join(shared, ", ") + "."
 	case len(except) > 0:
 		text = "All attributes of " + link + " except " + strings.Join(except, ", ") + "."

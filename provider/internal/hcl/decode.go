@@ -64,6 +64,7 @@ func (d *Decoder) addError(at path.Path, format string, args ...any) {
 
 // isSkipped reports whether the value v at a path is null, or is left out.
 func (d *Decoder) isSkipped(v tftypes.Value, at path.Path) bool {
+	// A value without a type is the zero value, which a lookup returns for an absent attribute.
 	return v.Type() == nil || v.IsNull() || !Overlaps(d.Only, at)
 }
 

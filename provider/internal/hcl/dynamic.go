@@ -93,6 +93,8 @@ func widenSequence(t tftypes.Type, elems []any) tftypes.Type {
 
 		return t
 	case tftypes.Set:
+		// A set sorts its elements and drops duplicates, so the type stays a set only if that leaves elems unchanged.
+		// isAscending can tell this only for strings.
 		if t.ElementType.Is(tftypes.String) && isAscending(elems) {
 			return t
 		}
@@ -107,6 +109,8 @@ func widenSequence(t tftypes.Type, elems []any) tftypes.Type {
 		}
 	}
 
+	// The set or tuple cannot hold elems. A list of strings holds any old and new elements, even of mixed types:
+	// scalars as text, and the others as JSON text (see wrap).
 	return tftypes.List{ElementType: tftypes.String}
 }
 
@@ -185,7 +189,9 @@ func getElementType(t tftypes.Type, i int) tftypes.Type {
 	return t.(tftypes.Tuple).ElementTypes[i]
 }
 
-// numberPattern matches numbers in the notation of formatScalar.
+// numberPattern matches numbers in the notation of formatScalar. Text such as 007 or 1.10 must stay a string, because
+// it would read back differently from a number. So would a very long number, which is rounded. 19 digits on each side
+// of the point are enough for every int64, and well within numberPrecision.
 var numberPattern = regexp.MustCompile(`^(0|-?[1-9][0-9]{0,18})(\.[0-9]{0,18}[1-9])?$`)
 
 // numberPrecision is the precision of Terraform's numbers, in bits.
@@ -251,6 +257,7 @@ func wrap(v any, t tftypes.Type) any {
 		return v
 	}
 
+	// A nested type, such as a list of lists, wraps v once per level. It is encoded only once, as unwrap expects.
 	text, isWrapped := v.(wrapped)
 	if !isWrapped {
 		text = wrapped(mustMarshal(v))
@@ -296,6 +303,8 @@ func hasPaths(state, config tftypes.Value) bool {
 		return config.Type().Is(tftypes.Set{})
 	}
 
+	// Only maps and objects have attributes, so the elements of lists are not compared. The types are compared inside
+	// the loop, because an empty config has no paths and therefore fits both a map and an object.
 	elems := GetAttributes(state)
 	for key, elem := range GetAttributes(config) {
 		if state.Type().Is(tftypes.Map{}) != config.Type().Is(tftypes.Map{}) || !hasPaths(elems[key], elem) {

@@ -22,6 +22,8 @@ func encodeFields(src reflect.Value, types map[string]tftypes.Type, prior Attrib
 	out := Attributes{}
 	for _, f := range listFields(src.Type()) {
 		v := src.FieldByIndex(f.index)
+
+		// For a list with the JSON option omitzero, the API tells an empty list from none, so [] must not become null.
 		isEmptyKept := f.keepsEmpty && !v.IsNil()
 
 		switch {

@@ -66,6 +66,8 @@ func ToAttributePath(at string, spec reflect.Type) path.Path {
 // Overlaps reports whether two paths are equal, or one is below the other.
 func Overlaps(a, b path.Path) bool {
 	stepsA := a.Steps()
+
+	// Every path is below the empty one.
 	if len(stepsA) == 0 {
 		return true
 	}

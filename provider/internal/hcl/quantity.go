@@ -65,6 +65,7 @@ func decodeNormalized(v tftypes.Value, t reflect.Type) (decoded reflect.Value, o
 }
 
 // normalizeQuantities rewrites all quantities in v in the same notation.
+// It skips slices, because no spec has a list of quantities.
 func normalizeQuantities(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Pointer:

@@ -65,12 +65,15 @@ func Find(history []api.RecordedChange, v Versions) []Edit {
 				t.isRolledBack = true
 			case !change.IsEdit():
 				// A write that is no edit, such as an apply, makes older edits irrelevant. The exception is one that a
-				// rollback has undone: the current value may then come from an edit before it.
+				// rollback has undone: the current value may then come from an edit before it. That search is needless
+				// if this write or a newer edit (t.author) has set the current value.
 				t.isDecided = isCurrent || !t.isRolledBack || t.author != nil
 			case t.author == nil && isCurrent:
 				t.author = &edits[i]
 			}
 
+			// This edit may be older than t.author. A plan that restores the value from before a series of edits is
+			// reported for the edit that wrote the current value.
 			if t.author != nil && change.IsEdit() && v.isReverted(f) {
 				t.author.Fields = append(t.author.Fields, f.Path)
 				t.isDecided = true
@@ -92,6 +95,8 @@ func (v Versions) isReverted(f api.FieldChange) bool {
 		return true
 	}
 
+	// A value that is known only after apply looks like a missing one. It must not count as the removal of a field that
+	// the edit has added.
 	planned := diff.FormatValue(v.Planned[f.Path])
 	if planned == "" && v.IsUnknown(f.Path) {
 		return false

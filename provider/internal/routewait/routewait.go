@@ -82,6 +82,7 @@ func Await(
 			return result, nil
 		case waitsForEdges && time.Since(since) >= edgeWait:
 			// One edge that is down or behind must not fail the apply while others serve the route.
+			// The timeout of 0 asks for the current state without waiting.
 			edges, err := c.RouteEdges(ctx, namespace, name, 0)
 			result.Answers = len(edges.Serving) > 0
 

@@ -42,8 +42,11 @@ func (c *policyCheck) checkAccess(access *api.Access) {
 		bound := netpolicy.Parse(api.Namespaces.Ref("", c.namespace), d.Entries(c.allow.Access))
 
 		for i, entry := range d.Entries(access) {
+			// The validation of the spec reports entries that do not parse.
 			if peer, err := api.ParsePeer(entry, c.namespace); err == nil && !bound.Covers(peer) {
 				fix := fmt.Sprintf("add it to allow.access.%s of the namespace", d)
+
+				// A preview inherits allow from its template namespace, so the fix belongs there.
 				if c.template != "" {
 					fix = d.DescribeTemplateFix(c.template, c.namespace, c.allow.Access, entry)
 				}
@@ -58,6 +61,7 @@ func (c *policyCheck) checkAccess(access *api.Access) {
 // markRestricted marks a new pod to which access rules apply. Pods and rules reach a node
 // separately, so the node could otherwise start the pod before it has the rules.
 func markRestricted(t *Txn, o *state.Object, pod *api.Pod) error {
+	// Pods with host_network cannot have access rules, and the defaults of the namespace do not apply to them.
 	if api.Deref(pod.Spec.HostNetwork) {
 		return nil
 	}

@@ -10,6 +10,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// appRules are the admission rules of apps. When Terraform replaces the resource of an app, replace sets
+// status.intent.restart, so that the app gets new pods.
 var appRules = Rules{
 	admit:   admitApp,
 	replace: func(t *Txn, o *state.Object) error { return restartWorkload(o, t.Now, "intent", "restart") },
@@ -31,8 +33,11 @@ var appRules = Rules{
 // a change of replicas would restart it, which no plan could foresee if the same apply changes the defaults.
 func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error {
 	app := o.(*api.App)
+
+	// The nil is the image digests, which admitApp adds.
 	app.Effective = app.Spec.Resolve(defaults, nil)
 
+	// A new app keeps the current defaults. So does one whose Terraform resource is replaced, which restarts it.
 	previous, err := state.View[*api.App](old)
 	if err != nil || previous == nil || in.Takeover.isReplacement() {
 		return err
@@ -50,6 +55,7 @@ func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Def
 	kept := app.Spec.Resolve(new(api.DefaultsOf(declared, effective)), nil)
 	revision := kept.Pinned(api.DigestsOf(declared, effective)).TemplateRevision()
 
+	// A container that no longer declares its cpu or memory has no previous default to keep.
 	if revision == previous.Effective.TemplateRevision() && !app.Spec.NeedsNewDefaults(declared) {
 		app.Effective = kept
 	}
@@ -66,6 +72,7 @@ func admitApp(t *Txn, old, o *state.Object, in *Write) error {
 	app := in.Typed.(*api.App)
 	app.Effective = app.Effective.Pinned(digests)
 
+	// A plan only records these rejections and goes on, because a change of another object may resolve them.
 	if err := t.postponeBlocked(checkAppWriters(t, app)); err != nil {
 		return err
 	}
@@ -196,6 +203,7 @@ func (p *Plan) addRollout(old, next *api.App) {
 	update := api.Deref(next.Effective.Update)
 	mayStopAll := update.Surge.IsNone() && update.MinAvailable != nil && *update.MinAvailable == 0
 
+	// An app that scales itself, or runs on each node, declares no replicas. Its status has the number.
 	p.Rolls = &api.Rolls{
 		Pods:        old.Status.Replicas,
 		MaxParallel: update.CountParallel(*cmp.Or(next.Effective.Replicas, &old.Status.Desired)),
@@ -235,6 +243,7 @@ func describeOutageAdvice(old, next *api.App) string {
 
 // warnDriverUpdate adds a warning if the write replaces the pods of a driver that mounts volumes. old may be nil.
 func (p *Plan) warnDriverUpdate(old *api.App) {
+	// A new app has no p.Rolls, so old is only read if it is not nil.
 	if p.Rolls == nil || !old.Effective.Driver.ServesNode() {
 		return
 	}
@@ -297,6 +306,7 @@ func WakeApp(t *Txn, service api.Ref) error {
 		return err
 	}
 
+	// status.wake names the sleep to end by its start time. If they are equal, the request was already written.
 	status := &app.Status
 	if !status.IsSleeping() || status.Wake.Equal(status.Sleep.Since) {
 		return nil

@@ -54,6 +54,8 @@ func (m dataMount) String() string {
 	return "volume " + m.Volume
 }
 
+// mayHaveData is always true for a host directory, whose content the cluster does not know. The volume of a storage
+// driver has a size in its status once the driver has created it.
 func (m dataMount) mayHaveData() bool {
 	status := api.Deref(m.volume).Status
 	return m.Host != "" || status.Data.HasExisted() || status.Driver.Size != ""
@@ -144,6 +146,8 @@ func (p *Plan) warnInheritedData(run *dryRun, app *api.App, added []dataMount) {
 
 // warnOtherHostWriters warns of new mounts of host directories to which another app of the namespace writes.
 func (p *Plan) warnOtherHostWriters(snap *state.Snapshot, app *api.App, added []dataMount) {
+	// Apps that are per_node or spread over nodes are exempt: their directories belong to the nodes, or are network
+	// mounts.
 	if !app.Effective.StaysWithHost() {
 		return
 	}
@@ -213,6 +217,7 @@ func (p *Plan) warnPartialBackup(t *Txn, previous, v *api.Volume) error {
 	apps, err := listAppsWithVolumes(t, v.Meta.Namespace)
 
 	for _, app := range apps {
+		// One ordinal is enough: the volumes of further ordinals belong to other pods, and must not count.
 		mounts := listWritableMounts(app, 1)
 		if _, isWritten := mounts[v.Meta.Name]; isWritten && len(mounts) > 1 {
 			p.warn(api.PlanWarning{
@@ -284,6 +289,7 @@ func (p *Plan) warnAnyHost(snap *state.Snapshot, template api.PodTemplate, pods 
 		}
 	}
 
+	// A single node leaves no choice, so it gets no warning even with 0 pods.
 	if selected > max(pods, 1) {
 		p.warn(api.PlanWarning{
 			Reason:  api.WarnOtherData,

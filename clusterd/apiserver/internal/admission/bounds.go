@@ -27,6 +27,7 @@ func applyPodBounds(t *Txn, o *state.Object, pod *api.Pod) error {
 		o.Spec = state.Marshal(pod.Spec)
 	}
 
+	// MemoryLimit is 0 if any container of the pod has no limit.
 	if c.hasQuota && pod.Spec.MemoryLimit() == 0 {
 		pod.Spec.PodTemplate = limitMemory(pod.Spec.PodTemplate)
 		o.Spec = state.Marshal(pod.Spec)
@@ -74,6 +75,7 @@ func (c *policyCheck) requireAtMost(field string, value *int, bound int, setting
 // lowerDefaults returns a copy of a pod's template in which no default is above its bound.
 func lowerDefaults(pod api.PodTemplate, allow api.Allow) api.PodTemplate {
 	lower := func(value *int, standard, bound int) *int {
+		// A pod's template has its defaults filled in, so a value that equals the default counts as undeclared.
 		if value == nil || *value == standard {
 			return new(min(standard, bound))
 		}

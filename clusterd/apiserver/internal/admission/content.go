@@ -24,6 +24,7 @@ var configRules = Rules{
 
 var contentRules = Rules{
 	release: func(t *Txn, old *state.Object, _ api.Any) error {
+		// The encrypted values of a secret's version have a store key of their own. A config's version has none.
 		t.RemoveIfExists(keyring.SealedKey(old.Meta.Namespace, old.Meta.Name))
 		return nil
 	},
@@ -117,6 +118,7 @@ func ReadContent(t *Txn, namespace, of, hash string) (*api.ContentSpec, map[stri
 		return nil, nil, nil
 	}
 
+	// Peek is enough for the encrypted values: they are removed only with the version, which was read above.
 	return t.admission.Keys.Contents(o, t.Peek)
 }
 

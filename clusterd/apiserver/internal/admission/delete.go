@@ -90,6 +90,7 @@ func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error)
 		return markDeleted(t, old), nil
 	}
 
+	// Pods can skip the mark, so that those which no node runs any more are removed in one step.
 	needsMark := k.Info.TwoStep && !t.rulesOf(k).canSkipMark
 
 	// A final deletion skips checkDeletion. Without the mark, it would bypass deletion_protection.
@@ -113,6 +114,7 @@ func checkDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err e
 		return check(t, old, d)
 	}
 
+	// The deletion was accepted when the object was marked, so repeating it must not fail.
 	if old.Meta.IsDeleting() {
 		return false, nil
 	}
@@ -152,6 +154,7 @@ func isProtected(o *state.Object, now time.Time) bool {
 		return false
 	}
 
+	// This reads the field from the effective spec of any kind. An object without such a field is not protected.
 	var spec struct {
 		DeletionProtection bool `json:"deletion_protection"`
 	}
@@ -189,6 +192,8 @@ func releaseResources(t *Txn, old *state.Object) error {
 		}
 	}
 
+	// A Terraform plan leaves a note when it replaces the resource of an object. Derived kinds have no such notes,
+	// because only the cluster writes them.
 	if !old.Kind.Info.Derived {
 		t.RemoveIfExists(replacementsKey(old.Ref()))
 	}

@@ -28,6 +28,7 @@ const (
 // ListUsableImages returns the loaded images that a namespace may use: only the shared ones for "". Callers must not
 // change them.
 func ListUsableImages(snap *state.Snapshot, namespace string) ([]*api.Image, error) {
+	// This is an ordinary namespace that also stores the shared images, so one list has both kinds.
 	if namespace == api.SharedImageNamespace {
 		return state.ViewIn(snap, api.Images, namespace)
 	}
@@ -41,6 +42,8 @@ func ListUsableImages(snap *state.Snapshot, namespace string) ([]*api.Image, err
 	}
 
 	own, err := state.ViewIn(snap, api.Images, namespace)
+
+	// An image with Shared counts only in api.SharedImageNamespace, even for the namespace that stores it.
 	own = slices.DeleteFunc(own, func(i *api.Image) bool { return i.Spec.Shared })
 
 	return append(own, images...), err
@@ -123,7 +126,7 @@ func retainImages(t *Txn, namespace string, effective api.PodTemplate) error {
 			continue
 		}
 
-		t.images.named = append(t.images.named, image.Ref())
+		t.images.named = append(t.images.named, image.Ref()) // so that t does not remove it to free quota
 
 		err = UpdateImageStatus(t, image.Ref(), func(status *api.ImageStatus) { status.UnusedSince = time.Time{} })
 		if err != nil {
@@ -307,7 +310,7 @@ func putImageSpec(t *Txn, ref api.Ref, spec api.ImageSpec) error {
 		return err
 	}
 
-	t.images.isLoad = true
+	t.images.isLoad = true // skips the checks for images that users write directly through the API
 	_, _, err = PutSpec(t, in, Precondition{})
 
 	return err
@@ -329,7 +332,7 @@ func checkImageLimit(t *Txn, added *api.Image) error {
 	count := 0
 
 	for _, image := range usable {
-		if image.Spec.Shared == added.Spec.Shared {
+		if image.Spec.Shared == added.Spec.Shared { // shared images have a limit of their own
 			count++
 		}
 	}

@@ -90,6 +90,7 @@ func hasOtherDigests(t *Txn, old *state.Object, in *Write) bool {
 	declared, effective, err := readPodTemplates(t, old)
 	current := api.DigestsOf(declared, effective)
 
+	// If old cannot be decoded, the write counts as a change, so that it is not skipped.
 	return err != nil || slices.ContainsFunc(declared.Floating(), func(image string) bool {
 		return in.Digests[image] != "" && in.Digests[image] != current[image]
 	})
@@ -118,6 +119,7 @@ func readCurrentDigests(
 		return digests, false, nil
 	}
 
+	// A new volume size alone replaces no pod, so it does not count as a change.
 	current := state.Marshal(effective.WithoutVolumeSizes())
 	next := state.Marshal(template.Pinned(digests).WithoutVolumeSizes())
 

@@ -79,11 +79,13 @@ func fitImages(t *Txn, namespace string, images []*api.Image, room int64) (image
 func chargeImage(t *Txn, image *api.Image) (none imageRoom, err error) {
 	namespace := image.Meta.Namespace
 
+	// A shared image is for all namespaces, and counts towards the quota of none.
 	ns, err := readNamespace(t, namespace)
 	if err != nil || image.Spec.Shared || api.Deref(ns.Quota).Storage == "" {
 		return none, err
 	}
 
+	// Concurrent transactions conflict on this key, so that they cannot both take the same free quota.
 	t.WriteGuard(quotaGuard(namespace))
 	t.images.named = append(t.images.named, image.Ref())
 
@@ -99,6 +101,7 @@ func chargeImage(t *Txn, image *api.Image) (none imageRoom, err error) {
 	before = slices.DeleteFunc(before, func(i *api.Image) bool { return isSame(i) && i.Spec.Loading })
 	after := append(slices.DeleteFunc(slices.Clone(before), isSame), image)
 
+	// This sum has everything but loaded images. The empty key means that no other object is left out.
 	room := ns.Quota.Storage.Bytes() - sumOtherCharges(t, namespace, "")[api.QuotaStorage]
 
 	fitted, err := fitImages(t, namespace, after, room)
@@ -156,6 +159,7 @@ func joinImages(images []*api.Image) string {
 
 // warnFewerImages adds a warning if a write takes the room of images to which apps could be rolled back.
 func (p *Plan) warnFewerImages(removed []*api.Image) {
+	// An empty Use means that not even an earlier rollout needs the image, so its removal needs no warning.
 	removed = slices.DeleteFunc(slices.Clone(removed), func(i *api.Image) bool { return i.Status.Use == "" })
 	if len(removed) == 0 {
 		return

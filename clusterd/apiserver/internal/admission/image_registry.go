@@ -97,6 +97,7 @@ func authorizeImageWrite(t *Txn, _ *state.Object, in *Write) error {
 	spec := in.Typed.(*api.Image).Spec
 	isExempt := spec.Approved || spec.Shared
 
+	// In a load, the server has built the Image itself. This check is for an Image that a user writes through the API.
 	if t.images.isLoad || !isExempt || CanApproveImages(t.By, in.Meta.Namespace) {
 		return nil
 	}
@@ -113,7 +114,8 @@ func allowsImage(allow api.Allow, image string) bool {
 	ref, err := api.ParseImage(image)
 	name := ref.Registry + "/" + ref.Repository
 
-	// Registry clients take a first element with a capital letter for a host.
+	// A name that is not canonical could match an allowed prefix and yet lead elsewhere: through "..", or through a
+	// first element with a capital letter, which registry clients take for a host.
 	isCanonical := err == nil && name == path.Clean(name) && name == strings.ToLower(name)
 
 	return isCanonical && isWithin(name, allow.Registries)
@@ -204,6 +206,7 @@ func (a *Admission) queryRegistry(ctx context.Context, t *Txn, q digestQuery) Di
 		return DigestResult{digest: digest}
 	}
 
+	// Any other error is not the fault of the pull secret, so the result must not name it.
 	if !api.Is(err, api.Denied) {
 		pullSecret = api.Ref{}
 	}

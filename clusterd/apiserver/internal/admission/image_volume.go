@@ -74,12 +74,14 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 	// pull = always, with which nothing has asked it yet.
 	isUnresolved := digest == "" && run.effective.Pull != api.PullAlways
 
+	// Dry runs that need no digests set NoQueries. UnknownImage stands for an image that is known only after the apply.
 	if !canList || isUnresolved || t.Digests.NoQueries || run.effective.Pull == api.PullNever ||
 		image == api.UnknownImage {
 		return nil
 	}
 
-	// Until the namespace exists, nobody has decided which registries may be asked.
+	// Until the namespace exists, nobody has decided which registries may be asked. run.base is the stored state,
+	// without the writes of the dry run.
 	settings, _ := state.View[*api.Namespace](run.base.Get(state.Namespaces.Key("", namespace)))
 	if settings == nil || !allowsImage(api.Deref(settings.Effective.Allow), image) {
 		return nil
@@ -93,7 +95,7 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 		return nil
 	}
 
-	release, err := t.admission.Queries.Acquire(ctx, namespace, nil)
+	release, err := t.admission.Queries.Acquire(ctx, namespace, nil) // nil: no callback if it has to wait for a slot
 	if err != nil {
 		return nil
 	}

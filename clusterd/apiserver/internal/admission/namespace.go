@@ -64,6 +64,7 @@ func readNamespace(t *Txn, name string) (spec api.NamespaceSpec, err error) {
 		return spec, nil
 	}
 
+	// This is only a shortcut: the object usually carries its decoded form.
 	if o.Namespace != nil {
 		return o.Namespace.Effective, nil
 	}
@@ -89,6 +90,7 @@ func checkNamespaceAccepts(t *Txn, in *Write) error {
 		return state.MissingNamespace(ref)
 	}
 
+	// Derived kinds, such as pods, are written only by the system. isRecreated gives other kinds the same exception.
 	canBeReplaced := in.Kind.Info.Derived || t.rulesOf(in.Kind).isRecreated
 
 	isReplacement := t.By.Role == state.RoleSystem && canBeReplaced
@@ -107,6 +109,7 @@ func checkNamespaceAccepts(t *Txn, in *Write) error {
 // because the deletion would never end. Without force or force_destroy, it also refuses to delete
 // one with objects that users have declared.
 func checkNamespaceDeletion(t *Txn, ns *state.Object, force bool) error {
+	// The deletion was already accepted, so a repeated request must not fail.
 	if ns.Meta.IsDeleting() {
 		return nil
 	}
@@ -123,6 +126,7 @@ func checkNamespaceDeletion(t *Txn, ns *state.Object, force bool) error {
 	var obstacles, declared []string
 
 	for _, k := range state.Kinds {
+		// Objects of derived kinds, such as pods, are written by the system and not declared by users.
 		if !k.Namespaced() || k.Info.Derived {
 			continue
 		}
@@ -186,6 +190,8 @@ const maxEventRingsPerWrite = 800
 // finalizeNamespace removes the events of a namespace, and fails if it has other objects. No
 // object can be created at the same time, because that reads the namespace as well.
 func finalizeNamespace(t *Txn, ns *state.Object, _ api.Any) error {
+	// The guard is a key that transactions write to serialize their quota checks. It is no object, so the loop below
+	// would leave it behind.
 	t.RemoveIfExists(quotaGuard(ns.Meta.Name))
 
 	for _, k := range state.Kinds {
@@ -252,6 +258,7 @@ func keepDefaultNamespace(t *Txn, old *state.Object, d Deletion) (isKept bool, e
 		return true, err
 	}
 
+	// The Terraform resource is going away, so it must no longer be recorded as the manager of the namespace.
 	in.Takeover.Release = true
 	_, err = ReplaceObject(t, old, in)
 
@@ -303,6 +310,7 @@ func admitNamespace(t *Txn, old *state.Object, ns *api.Namespace) error {
 
 	switch {
 	case ns.Spec.PreviewOf != "":
+		// A preview inherits its access rules from the template, which has passed checkDefaultAccess.
 		return admitPreview(t, old == nil, ns)
 	case ns.Spec.Previews != nil:
 		if err := admitTemplate(t, ns); err != nil {

@@ -43,6 +43,7 @@ func admitPreview(t *Txn, isNew bool, ns *api.Namespace) error {
 	ns.Effective = ns.Spec.InheritFrom(template, ns.Meta.Name)
 	t.WriteGuard(quotaGuard(name))
 
+	// An existing preview must stay writable, even if the template has reached or lowered previews.max.
 	if !isNew {
 		return nil
 	}
@@ -64,6 +65,8 @@ func checkNewPreview(t *Txn, template, ns *api.Namespace) error {
 			name, len(previews), limit)
 	}
 
+	// Grants are the allow.hosts of each namespace, and the most specific one wins. The preview's hosts are checked in
+	// the name of its template, so that it gets none that the template could not use.
 	grants, err := hosts.ReadGrants(t.Snapshot(), name, ns.Effective.Allow.Hosts...)
 	if err != nil {
 		return err
@@ -132,6 +135,7 @@ func admitTemplate(t *Txn, template *api.Namespace) error {
 
 // listPreviews returns the previews of a template, including those that are being deleted.
 func listPreviews(t *Txn, template string) ([]*api.Namespace, error) {
+	// SearchStaged also returns every namespace that this transaction writes, so the result needs filtering.
 	all, err := state.SearchStaged(t.Txn, api.Namespaces, state.PreviewsOf(template))
 	return slices.DeleteFunc(all, func(ns *api.Namespace) bool { return ns.Spec.PreviewOf != template }), err
 }

@@ -76,6 +76,7 @@ func readAddressRules(t *Txn, node *api.Node) (addressRules, error) {
 		return addressRules{}, err
 	}
 
+	// The address is invalid for a caller in the server's own process, which is therefore local.
 	from := t.By.Address
 	isSource := func(s *api.Server) bool { return hostOf(s.Spec.Address) == from.String() }
 	subnet, _ := netip.ParsePrefix(node.Effective.Subnet) // an invalid one contains nothing

@@ -52,6 +52,7 @@ func parseEnvelope(k *state.Kind, namespace, name string, raw []byte, check stri
 		errs.Addf("kind", "must be %s or left out, got %q", k.Info.Name, env.Kind)
 	}
 
+	// The name is empty if no URL gives it, as for the template of a batch of pods. The body's values then apply.
 	if name != "" {
 		if env.Meta.Name != "" && env.Meta.Name != name {
 			errs.Addf("meta.name", "must be %s, as in the URL, or left out", name)
@@ -114,7 +115,8 @@ func ParseSpec(k *state.Kind, namespace, name string, raw []byte) (*Write, error
 	return in, nil
 }
 
-// ParseStatus decodes and validates a request to write the status of an object.
+// ParseStatus decodes and validates a request to write the status of an object. check decides whether unknown fields
+// are refused. A node of a newer version may report some, whereas a spec must never have any.
 func ParseStatus(k *state.Kind, namespace, name string, raw []byte, check strictjson.Checker) (*Write, error) {
 	in, err := parseEnvelope(k, namespace, name, raw, check)
 	if err != nil {

@@ -64,6 +64,7 @@ func RecheckBackups(t *Txn, ref api.Ref) error {
 		return err
 	}
 
+	// A backup that the user has chosen stays right. A volume that has never had data has not been restored yet.
 	from := v.Status.RestoreFrom
 	if from == nil || cmp.Or(from.At, api.AtLatest) != api.AtLatest || !v.Status.Data.HasExisted() {
 		return nil

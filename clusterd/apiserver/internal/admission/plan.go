@@ -128,6 +128,7 @@ func (d *dryRun) stage(t *Txn, in *Write) (err error) {
 	d.next, _, err = PutSpec(t, in, Precondition{})
 	d.blocked = t.Blocked
 
+	// A rejected write is observed too: its effect on the quota may explain the rejection.
 	if observe := RulesOf(in.Kind).observe; observe != nil {
 		return cmp.Or(observe(t, in, d), err)
 	}
@@ -155,6 +156,8 @@ func (d *dryRun) removeReplaced(t *Txn, in *Write) error {
 	}
 
 	t.Remove(d.replaced.Key)
+
+	// Checks that read the snapshot do not see staged changes, so the removal becomes part of a new snapshot.
 	t.Txn = state.NewTxn(t.Result(), d.by)
 
 	return nil

@@ -87,6 +87,8 @@ func applyNamespaceRules(t *Txn, o *state.Object, pod *api.Pod) error {
 
 // releasePod frees the resources of a removed pod for the following writes of the transaction.
 func releasePod(t *Txn, old *state.Object, _ api.Any) error {
+	// boundLoad is this transaction's change to the load in the snapshot, so the pod is looked up there. removedPods
+	// keeps its load from being subtracted twice if a pod of that name is created and removed again.
 	if pod := t.Snapshot().Get(old.Key).NodeLoad(); pod.Node != "" && !t.removedPods[old.Key] {
 		t.removedPods[old.Key] = true
 		t.boundLoad[pod.Node] = t.boundLoad[pod.Node].Minus(pod.Load)
@@ -118,6 +120,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 		return err
 	}
 
+	// This template resolves only the pull secret, so the pod keeps the versions of its other configs and secrets.
 	onlyPull := api.PodTemplate{Container: api.Container{Memory: pod.Spec.Memory}, PullAuth: name}
 	resolved := api.ResolveContents(onlyPull, func(string) []api.ContentCandidate { return versions })
 	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
@@ -227,6 +230,7 @@ func countNewPod(t *Txn, owner *state.Object) (isBeyond bool, err error) {
 		return false, err
 	}
 
+	// The existing pods are counted only once, because a transaction may create many pods of one app.
 	if t.appPods[owner.Key] == 0 {
 		t.appPods[owner.Key] = sumPodCharges(t, owner)[api.QuotaReplicas]
 	}

@@ -22,7 +22,7 @@ func BindPod(t *Txn, b api.Binding) error {
 		return t.Missing(ref)
 	case b.UID != "" && b.UID != old.Meta.UID:
 		return state.Conflict(api.Precondition, ref, "was deleted and created again since it was read")
-	case state.BoundNode(old) == b.Node:
+	case state.BoundNode(old) == b.Node: // a repeated bind succeeds
 		return nil
 	case state.BoundNode(old) != "":
 		return state.Conflict(api.Conflict, ref, "is already bound to node %s", state.BoundNode(old))
@@ -199,7 +199,7 @@ type hostPort struct {
 // findHostPortConflict returns one of the ports that another pod of the node uses, and that
 // pod; "" if all are free.
 func findHostPortConflict(t *Txn, node string, ports []api.Port) (port api.Port, user string) {
-	if len(ports) == 0 {
+	if len(ports) == 0 { // only a shortcut
 		return "", ""
 	}
 

@@ -36,6 +36,8 @@ func CreateOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (*state.Ob
 		return nil, err
 	}
 
+	// This exempts the pod from checkDerivedWrite, which keeps users from writing pods past their quota. A one-off pod
+	// is charged itself, see chargeOneOff.
 	t.createsOneOff = true
 	o, _, err := PutSpec(t, in, Precondition{CreateOnly: true})
 
@@ -81,7 +83,8 @@ func buildOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (spec api.P
 		Once:        true,
 	}
 
-	// On another node, the command would not find the data in the app's host directories.
+	// On another node, the command would not find the data in the app's host directories. A stateful app has a node for
+	// each ordinal, and the command uses the data of the first.
 	if nodes := status.Rollout.HostNodes; len(nodes) > 0 {
 		spec.HostNode = nodes[0]
 	}
@@ -173,10 +176,12 @@ func adaptMounts(t *Txn, namespace string, template *api.PodTemplate, mayWrite b
 					return err
 				}
 
+				// A volume that does not exist yet may turn out to allow only one writer.
 				hasOneWriter = v == nil || !v.Effective.IsShared()
 			}
 
 			if hasOneWriter && !mayWrite && !api.Deref(m.ReadOnly) {
+				// This drops owner, mode and from_image, which would change the data when the container starts.
 				m = api.Mount{Volume: m.Volume, Path: m.Path, Host: m.Host, ReadOnly: new(true)}
 
 				// A container that prepares or replicates the data would fail, and the command would never start.

@@ -27,6 +27,7 @@ func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 
 	status.Primary = admitPrimaryReport(status.Primary, pod, t.Base().Revision)
 
+	// A stored address was checked when it was first reported. It stays accepted even if the node has changed since.
 	if status.IP == "" || status.IP == pod.Status.IP {
 		return nil
 	}

@@ -100,9 +100,9 @@ func recordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
 // the fields that are not allowed.
 type policyCheck struct {
 	namespace string
-	template  string // empty unless the namespace is a preview
+	template  string // the namespace from which a preview inherits allow; empty unless this is a preview
 	allow     api.Allow
-	hasQuota  bool
+	hasQuota  bool // pods then need a memory limit
 	errs      api.Errors
 }
 

@@ -22,6 +22,8 @@ func ReadImageUsers(pods []*api.Pod) ImageUsers {
 
 	for _, pod := range pods {
 		for name, c := range pod.Spec.All() {
+			// A node sets RootImage only once the container has started, and keeps it while it waits for a restart. So
+			// true always counts, but false says nothing about a waiting container.
 			if st, exists := pod.Status.Containers[name]; exists && (st.RootImage || st.State != api.ContainerWaiting) {
 				image := namespacedImage{pod.Meta.Namespace, c.Image}
 				users[image] = users[image] || st.RootImage
@@ -90,6 +92,7 @@ func (p *Plan) warnRootImages(run *dryRun) (err error) {
 	}
 
 	for _, c := range ReadImageUsers(pods).FindRootContainers(namespace, run.effective) {
+		// Only pods with root images were read, so every harmless image is unknown here, too.
 		if !c.IsKnown {
 			continue
 		}

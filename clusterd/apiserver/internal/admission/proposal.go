@@ -37,6 +37,7 @@ func ProposeDeletion(t *Txn, k *state.Kind, ref api.Ref) error {
 			return err
 		}
 
+		// Any non-nil Drain drains the node. A drain that is already declared keeps its settings.
 		drained := node.Effective
 		drained.Drain = new(api.Deref(drained.Drain))
 
@@ -47,6 +48,8 @@ func ProposeDeletion(t *Txn, k *state.Kind, ref api.Ref) error {
 
 		return nil
 	case state.Namespaces:
+		// The default namespace is reset instead of deleted, but only for the Terraform resource that manages it. The
+		// claim identifies that resource, so passing the object's own claim acts in its name.
 		if isKept, err := keepDefaultNamespace(t, old, Deletion{Claim: &old.Meta.Claim}); isKept {
 			return err
 		}
@@ -81,6 +84,8 @@ func (a *Admission) NewPodChecker(snap *state.Snapshot) PodChecker {
 // true. Each has a blocker.
 func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) (rejections []*api.Error, err error) {
 	t := c.t
+
+	// With isPlan, postponeBlocked collects rejections in t.Blocked. The previous call has left its own there.
 	t.isPlan = true
 	t.Blocked = nil
 
@@ -94,8 +99,8 @@ func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) 
 		return nil, err
 	}
 
-	// The quota never refuses the pods that their owner declares, see chargePod. Only the pods of an elastic owner may
-	// use more than it has been charged.
+	// The quota never refuses the pods that their owner declares, see chargePod. Only the pods of an elastic owner,
+	// which is a job or a per_node app, may use more than it has been charged.
 	ns, err := readNamespace(t, pod.Meta.Namespace)
 	if err != nil || ns.Quota == nil || !owner.Elastic {
 		return t.Blocked, err
@@ -117,6 +122,7 @@ func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) 
 
 	used, isSummed := c.used[pod.Meta.Namespace]
 	if !isSummed {
+		// The empty key leaves no object out, so that all owners can share the sum.
 		used = sumOtherCharges(t, pod.Meta.Namespace, "")
 		c.used[pod.Meta.Namespace] = used
 	}

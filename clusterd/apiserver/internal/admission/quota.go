@@ -259,11 +259,13 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 		before = others.Plus(currentCharge(t, old))
 	}
 
+	// An elastic workload (a job or a per_node app) declares no fixed number of pods, so its existing pods count.
 	own := quotaRequest{after: o.Charge} // the pods of an app follow its spec
 	if o.Elastic {
 		own.after = currentCharge(t, o)
 	}
 
+	// The previous object is passed as nil, because it only affects own.before, which is not used here.
 	if err := rules.charge(t, ns.Quota, nil, typed, &own); err != nil {
 		return nil, err
 	}
@@ -278,6 +280,8 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 	// If the write was refused for another resource than storage, it has removed no images. The effect still counts
 	// only the images that would stay once it is accepted.
 	after := others.Plus(own.after)
+
+	// A namespace that is above a lowered quota may keep the storage that it uses.
 	room := max(ns.Quota.Limit(api.QuotaStorage), before[api.QuotaStorage]) - after[api.QuotaStorage]
 
 	fitted, err := fitImages(t, in.Meta.Namespace, images, room)

@@ -115,6 +115,8 @@ func planProtections(_ context.Context, run *dryRun, p *Plan) error {
 			Message: problem.Message + ". " + problem.Fix,
 			Missing: lacksOwner || problem.Reason == api.ReasonDelegateMissing,
 		}
+
+		// Requires names another object that must be created or changed first, so it cannot be the route itself.
 		if problem.Ref != route.Ref() {
 			w.Requires = problem.Ref
 		}
@@ -148,6 +150,7 @@ func checkRoutePolicy(t *Txn, route *api.Route) error {
 	}
 
 	for _, key := range slices.Sorted(maps.Keys(route.Spec.Paths)) {
+		// The spec has been validated, so this fails only for a rule without a url.
 		if target, err := api.ParseTargetURL(route.Spec.Paths[key].URL); err == nil {
 			host := target.Hostname()
 			c.require(

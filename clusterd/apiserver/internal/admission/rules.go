@@ -20,7 +20,8 @@ type Rules struct {
 	admit admitFunc
 	// replace makes o start over when Terraform replaces its resource, or refuses that.
 	replace func(t *Txn, o *state.Object) error
-	// isRecreated lets controllers create objects in a namespace that is being deleted, like derived ones.
+	// isRecreated lets controllers create objects in a namespace that is being deleted, such as the volumes of an app
+	// that has not stopped yet. Kinds that only the system writes (Info.Derived) always allow that.
 	isRecreated bool
 
 	// charge completes the quota request of an object, which starts with the result of api.ChargeOf.
@@ -30,7 +31,8 @@ type Rules struct {
 
 	// admitReport checks a status from a node. Without it, no node can write the status.
 	admitReport statusFunc
-	// admitParts check parts of the status by name, whoever writes them.
+	// admitParts check parts of the status by name, whoever writes them. A part is a field that is written on its own,
+	// such as "data" of a volume.
 	admitParts map[string]statusFunc
 	// partVerbs has the permissions for the parts that users write. All others require api.VerbStatus.
 	partVerbs map[string]api.Verb

@@ -109,6 +109,7 @@ func checkCombinedValues(in *Write, spec api.SecretSpec, values map[string]strin
 		return nil
 	}
 
+	// Validate limits only declared values, so generated ones do not count here either.
 	declared := maps.Clone(values)
 	for key := range spec.Generate {
 		delete(declared, key)
@@ -182,6 +183,7 @@ func completeValues(
 			_, isGenerated := spec.Generate[key]
 			_, isWritten := values[key]
 
+			// The loop below decides about generated values. One that was removed from generate is dropped.
 			if wasGenerated || isGenerated || isWritten {
 				continue
 			}
@@ -252,7 +254,7 @@ func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate,
 	}
 
 	declared := version.Spec.Candidate()
-	declared.Declared = true
+	declared.Declared = true // it is the current version of a secret that exists
 
 	return []api.ContentCandidate{declared}, nil
 }

@@ -48,7 +48,7 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 	case isRetry(t, old):
 		// This precedes the preconditions, which the request's own first attempt has made false.
 		return old, false, nil
-	case pre.CreateOnly && !old.Meta.IsDeleting():
+	case pre.CreateOnly && !old.Meta.IsDeleting(): // otherwise a case below tells the caller to wait
 		return nil, false, state.Conflict(api.Conflict, ref, "already exists: %s", DescribeLastWrite(old))
 	case in.Meta.UID != "" && in.Meta.UID != old.Meta.UID:
 		return nil, false, state.Conflict(api.Precondition, ref, "was deleted and created again since it was read: %s",
@@ -61,6 +61,7 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 		).BlockedBy(api.BlockedDeleting, ref)
 	}
 
+	// A replacement must find the claim of the resource that it replaces, in place of the writer's own.
 	if err := checkClaim(old, cmp.Or(in.Takeover.Replaced, pre.Claim)); err != nil {
 		return nil, false, err
 	}
@@ -72,7 +73,7 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 
 // isRetry reports whether an earlier attempt of the request has written old, and its response was lost.
 func isRetry(t *Txn, old *state.Object) bool {
-	isStored := old.Meta.Revision != 0
+	isStored := old.Meta.Revision != 0 // 0: an earlier write of this transaction has only staged it
 	return isStored && t.By.RequestID != "" && old.Meta.WriteID == t.By.RequestID
 }
 
@@ -163,6 +164,7 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 
 	RecordWriter(t, o)
 
+	// EditedAt tells the provider that somebody has changed the object outside Terraform.
 	if t.By.Role == state.RoleUser && !api.IsProvider(t.By.Program) {
 		o.Meta.EditedAt = t.Now
 	}

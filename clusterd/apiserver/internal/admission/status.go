@@ -42,6 +42,7 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 		return nil, err
 	}
 
+	// All other callers are authorized first, so that they cannot probe which objects exist.
 	if old == nil {
 		return nil, t.Missing(in.Ref())
 	}
@@ -167,7 +168,7 @@ func admitReport(t *Txn, old *state.Object, status json.RawMessage, part string)
 	rules := t.rulesOf(old.Kind)
 
 	switch admitPart := rules.admitParts[part]; {
-	case admitPart != nil:
+	case admitPart != nil: // the rule of a part applies to every writer, not only to nodes
 		return admitPart(t, old, status)
 	case t.By.Role != state.RoleNode:
 		return status, nil

@@ -142,6 +142,7 @@ func (a *Admission) DryRun(ctx context.Context, by state.Caller, plan func(*Txn)
 // registries and calls run again.
 //
 // The queries happen between the attempts, because all writes of the server wait while a plan runs.
+// Without its digests, the result of plan is void, even if it is an error.
 func (a *Admission) withDigests(
 	ctx context.Context, plan func(*Txn) error, run func(func(*state.Txn) error) (int64, error),
 ) (int64, error) {
@@ -158,6 +159,8 @@ func (a *Admission) withDigests(
 
 			return err
 		})
+
+		// last is nil if run has failed before it called plan.
 		if err == nil || last == nil || len(last.Digests.missing) == 0 {
 			return revision, err
 		}

@@ -179,6 +179,8 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 		ids[use.Name] = api.VolumeDataID(v)
 		volumes = append(volumes, v)
 
+		// Only a local volume is bound to the node of its first pod. A driver can attach its volume to other nodes
+		// later.
 		if v.Status.Node != "" || v.Effective.Driver != nil {
 			continue
 		}
@@ -266,6 +268,7 @@ func eachPossibleUser(t *Txn, v *api.Volume, yield func(*state.Object) bool) {
 func findVolumeUser(t *Txn, v *api.Volume, isSelected userFilter) (user string) {
 	// The snapshot lacks the writes of this transaction, which could otherwise bind two writers at once.
 	for _, pod := range t.Staged {
+		// A nil entry is a staged deletion.
 		if pod == nil || pod.Kind != state.Pods || !canMountOn(v, state.BoundNode(pod)) {
 			continue
 		}
@@ -293,6 +296,7 @@ func findVolumeUser(t *Txn, v *api.Volume, isSelected userFilter) (user string) 
 // it stops these pods instead, and reports whether the volume must be removed at once, because
 // its node is dead or its driver fails, and cannot delete the data.
 func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
+	// A repeated deletion needs no second check. With Force it goes on, because it may have to end one that is stuck.
 	if old.Meta.IsDeleting() && !d.Force {
 		return false, nil
 	}
@@ -302,8 +306,10 @@ func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool,
 		return false, err
 	}
 
+	// The read makes this transaction conflict with one that binds a pod to the volume, see volumeGuard.
 	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
+	// Force does not override deletion protection: checkObstacles refuses a protected volume below.
 	if d.Force && !isProtected(old, t.Now) {
 		isStuck := v.Meta.IsDeleting() && v.Status.HasDriverProblem()
 		return v.Status.Phase == api.VolumeLost || isStuck, stopVolumeUsers(t, v)
@@ -351,6 +357,7 @@ func listVolumeUsers(t *Txn, v *api.Volume) (users []*state.Object) {
 // describeDataOnDeadNode returns why a volume on a dead node cannot be deleted: its data may come back. It returns ""
 // for other volumes, and if the node was deleted, because then the data is gone.
 func describeDataOnDeadNode(t *Txn, o *state.Object) string {
+	// A held volume is lost because its data is missing, unclaimed or ambiguous, and not because its node is dead.
 	v, err := state.View[*api.Volume](o)
 	if err != nil || v.Status.Phase != api.VolumeLost || v.Status.IsHeld() {
 		return ""

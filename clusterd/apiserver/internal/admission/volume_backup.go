@@ -39,6 +39,7 @@ func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
 	was := api.Deref(previous)
 	hasNewSource := v.Spec.From != nil && !reflect.DeepEqual(v.Spec.From, was.Spec.From)
 
+	// A volume ignores spec.from once a node has had its data, or a user has chosen other data, which sets DataID.
 	if hasNewSource && (was.Status.Data.HasExisted() || was.Status.DataID != "") {
 		return state.InvalidField(v.Ref(), "spec.from",
 			"applies only to a new volume, and this one has data: declare a volume with another name, or run %s",
@@ -58,9 +59,11 @@ func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
 		c.checkRepository("from.repository", v.Spec.From.Repository)
 	}
 
+	// Whether a restore is pending depends on the new spec and the stored status.
 	next := *v
 	next.Status = was.Status
 
+	// Only a write that chooses the source or the node is checked, so a later taint does not block other changes.
 	if from := api.FindPendingRestore(&next); from != nil && (hasNewSource || v.Spec.Node != was.Spec.Node) {
 		if err := c.checkRestoreNode(t, from, v.Spec.Node); err != nil {
 			return err
@@ -93,6 +96,7 @@ func authorizeCommands(t *Txn, was api.VolumeSpec, v *api.Volume) error {
 		return api.VolumeSpec{Backup: s.Backup, BeforeCopy: s.BeforeCopy, From: s.From}
 	}
 
+	// Plans are exempt, because the role planner may not write jobs, but must plan all that a deployer can apply.
 	if t.isPlan || reflect.DeepEqual(selectFields(was), selectFields(v.Spec)) {
 		return nil
 	}
@@ -159,6 +163,7 @@ func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
 		}
 	}
 
+	// A new namespace has no volumes yet.
 	previous, err := state.View[*api.Namespace](old)
 	if err != nil || previous == nil || reflect.DeepEqual(previous.Spec.Backup, ns.Spec.Backup) {
 		return err
@@ -189,7 +194,7 @@ func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
 
 func setEffectiveBackup(t *Txn, v *api.Volume, backup *api.Backup) (err error) {
 	o := t.Read(state.Volumes.Key(v.Meta.Namespace, v.Meta.Name)).Copy()
-	o.Meta.Generation++ // nodes detect corrections by it
+	o.Meta.Generation++ // so that nodes retry a failed backup, or use a new repository, at once
 
 	if o.Effective, err = setField(o.Effective, backup, "backup"); err != nil {
 		return err
@@ -252,7 +257,8 @@ func (p *Plan) warnFewerBackups(was, next *api.Backup) {
 
 // warnReadableKeys adds a warning if the namespace of a team gets an S3 store whose keys the team can read. It warns
 // even if no other namespace uses that store yet, because one apply may create both. A secret in the form
-// namespace/name is a deliberate choice, and gets no warning. was may be nil.
+// namespace/name is a deliberate choice, and gets no warning. Neither does a preview namespace, which may not use that
+// form. The default namespace does not count as that of a team. was may be nil.
 func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
 	next := ns.Spec.Backup
 	if !next.IsEnabled() || ns.Meta.Name == api.DefaultNamespace || ns.Spec.PreviewOf != "" {

@@ -77,6 +77,8 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 	data.Restored.ID = dataIDPattern.FindString(data.Restored.ID)
 	data.Size = cmp.Or(cleanSize(data.Size), previous.Size) // without a size, it could be created again, empty
 	data.Message = clip(data.Message, maxVolumeMessage)
+
+	// MoveID only matters if it equals the ID of the current move, so nothing longer needs to be stored.
 	data.MoveID = clip(data.MoveID, len(v.Status.Move.ID))
 	data.SpacePercent = min(max(data.SpacePercent, 0), 100)
 	data.InodesPercent = min(max(data.InodesPercent, 0), 100)
@@ -287,6 +289,7 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 		return nil, err
 	}
 
+	// Data.Size must not be empty: it marks that the data has existed, so that the volume is not created again.
 	status := api.VolumeStatus{
 		Phase:  api.VolumeBound,
 		Node:   twin.Node,
@@ -430,6 +433,7 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 
 	switch {
 	case v.Effective.Driver != nil: // it has no node of its own, but any node may have attached it since
+	// A volume without data in the snapshot may have got its first data, and backups of it, since then.
 	case isReplaced, hasBackups && !v.Status.Data.HasExisted():
 		event = volumehold.RestoredOutdated
 	case v.Status.Node == "":
@@ -455,6 +459,7 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 func changeStatusOfAll(
 	ctx context.Context, s store.Store, k *state.Kind, change func(*state.Object) (json.RawMessage, error),
 ) error {
+	// The store limits the number of operations and the size of a transaction.
 	const writesPerTxn = 16
 
 	page, err := s.List(ctx, store.Range{Prefix: k.Prefix("")})

@@ -36,6 +36,8 @@ func admitDriver(t *Txn, old *state.Object, v *api.Volume) error {
 	}
 
 	was := api.Deref(api.Deref(previous).Spec.Driver)
+
+	// In a Terraform plan, postponeBlocked only records a refusal by the policy, so that the other checks run, too.
 	if err := t.postponeBlocked(checkDriverPolicy(t, was, v)); err != nil {
 		return err
 	}
@@ -51,6 +53,8 @@ func admitDriver(t *Txn, old *state.Object, v *api.Volume) error {
 }
 
 // isUnused reports whether a volume certainly has no data, and no pod has got a node with it.
+// A volume is held while its data is missing or in doubt, for example after a restore of the cluster. Some node may
+// then have data that the status does not name.
 func isUnused(t *Txn, v *api.Volume) bool {
 	st := v.Status
 	mayBeLocal := st.Node != "" || st.DataID != "" || st.IsHeld()
@@ -93,6 +97,7 @@ func checkDriverUpdate(previous, v *api.Volume) (errs api.Errors) {
 		errs.Addf("spec.driver.name", "cannot be changed, because driver %s may have data: %s", was.Name, advice)
 	}
 
+	// Until the driver has created the volume and returned its handle, wrong parameters can still be corrected.
 	if !maps.Equal(was.Parameters, is.Parameters) && st.Handle != "" {
 		errs.Addf("spec.driver.parameters", "cannot be changed after the volume was created: %s", advice)
 	}
@@ -180,6 +185,7 @@ func checkDriverBinding(t *Txn, o *state.Object, pod *api.Pod, v *api.Volume) er
 		return nil
 	}
 
+	// Without the run lease, a node that is cut off would not stop the pod before another node mounts the disk.
 	if node.Status.Lacks.Has(api.CapabilityLease) {
 		return state.Conflict(api.Conflict, o.Ref(), "node %s lacks the capability lease", pod.Spec.Node)
 	}
@@ -219,6 +225,8 @@ func bindDrivers(o *state.Object, pod *api.Pod, volumes []*api.Volume) error {
 	return setDrivers(o, pod, drivers, onIsolation)
 }
 
+// setDrivers writes both values into the typed pod and into its stored JSON. Updates of a bound pod call it with the
+// previous values. on_isolation is kept only for a pod with drivers, because only there can bindDrivers have set it.
 func setDrivers(o *state.Object, pod *api.Pod, drivers map[string]string, onIsolation string) (err error) {
 	if !maps.Equal(drivers, pod.Spec.VolumeDrivers) {
 		pod.Spec.VolumeDrivers = drivers
@@ -249,6 +257,6 @@ func admitNodeDrivers(t *Txn, node string, status *api.NodeStatus) {
 	})
 
 	status.Drivers = slices.DeleteFunc(status.Drivers, func(d api.NodeDriver) bool {
-		return d.Name == "" || !hasPod[d.Name]
+		return d.Name == "" || !hasPod[d.Name] // pods that run no driver have set hasPod[""]
 	})
 }

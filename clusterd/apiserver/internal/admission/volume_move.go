@@ -44,6 +44,7 @@ func checkMoveStatus(t *Txn, old, o *state.Object, part string) error {
 
 	isSwitch := to.Move.Step == api.MoveSwitching && from.Move.Step != api.MoveSwitching
 	if isCommit || isSwitch {
+		// Binding a pod with the volume writes the same guard key, so no pod can be bound concurrently with this check.
 		t.WriteGuard(volumeGuard(old.Meta.Namespace, old.Meta.Name))
 
 		if pod := findVolumeUser(t, previous, anyUser); pod != "" {
@@ -62,11 +63,14 @@ func checkMoveStatus(t *Txn, old, o *state.Object, part string) error {
 // write to it after the last round (decision 94).
 func canCommit(st api.VolumeStatus, node string) bool {
 	isComplete := st.Move.Step == api.MoveSwitching && st.CurrentCopy().Phase == api.CopySealed
+
+	// After a restore of the cluster, the volume is on hold while another node may have newer data than the source.
 	return isComplete && st.Move.To == node && !volumehold.MayBeStale(st.Hold)
 }
 
 // clearMove returns the status of a volume without all that belongs to a move.
 func clearMove(status []byte) (cleared []byte, err error) {
+	// "copy" is the report of the source node, and "consent" is a user's acceptance of the downtime.
 	for _, field := range []string{"move", "copy", "consent"} {
 		if status, err = setField(status, struct{}{}, field); err != nil {
 			return nil, err
@@ -109,6 +113,7 @@ func listMovedIDs(t *Txn, node string, ids map[string]bool) (err error) {
 // their moves have ended, and may not even know the targets.
 func holdSealedVolumes(t *Txn, node string, stored []api.StoredVolume) error {
 	for _, data := range stored {
+		// The names come from the node and become part of a key in the store, so they must be valid.
 		if !data.Sealed || api.CheckName(data.Namespace) != nil || api.CheckName(data.Name) != nil {
 			continue
 		}
@@ -120,10 +125,12 @@ func holdSealedVolumes(t *Txn, node string, stored []api.StoredVolume) error {
 			return err
 		}
 
+		// The sealed file matters only if the restored cluster takes it for the current data of the volume.
 		if v == nil || v.Status.Node != node || api.VolumeDataID(v) != data.ID {
 			continue
 		}
 
+		// The empty argument means that no check of the backups is required.
 		if hold := volumehold.Next(v.Status.Hold, volumehold.NewerDataSuspected, ""); hold != v.Status.Hold {
 			if _, err := putHold(t, old, hold); err != nil {
 				return err
@@ -154,6 +161,7 @@ func findRefusal(t *Txn, node *api.Node, pod *api.Pod) (string, error) {
 	}
 
 	if api.StaysForMove(node, volumes) {
+		// A cordon is ignored too, because the pod can run nowhere else until its volumes have moved.
 		spec.Drain = nil
 		spec.Cordoned = false
 	}
@@ -168,6 +176,7 @@ func (p *Plan) warnMove(base *state.Snapshot, old *state.Object, v *api.Volume) 
 		return err
 	}
 
+	// Only the plan that changes the node warns, not each later one while the data is still elsewhere.
 	if !api.IsMisplaced(v) || v.Effective.Node == previous.Effective.Node {
 		return nil
 	}

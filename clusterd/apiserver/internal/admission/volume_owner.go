@@ -28,7 +28,8 @@ func listWritableMounts(app *api.App, ordinals int) map[string]writableMount {
 
 	app.Effective.EachWrittenVolume(func(field, volume string) { mounts[volume] = writableMount{field: field} })
 	app.Effective.EachMount(func(field, _ string, m api.Mount) {
-		// Only a mount with a size has a volume per ordinal. The limit bounds the work for a hostile spec.
+		// Only a mount with a size has a volume per ordinal. An app that is scaled to 0 still owns that of ordinal 0.
+		// The limit of 2*MaxReplicas bounds the work for a hostile spec.
 		for n := 0; m.Size != "" && n < max(ordinals, 1) && len(mounts) < 2*api.MaxReplicas; n++ {
 			mounts[api.VolumeOfOrdinal(m.Volume, n)] = writableMount{field: field, isOfOrdinal: true}
 		}
@@ -57,6 +58,8 @@ func checkVolumeOwners(t *Txn, app *api.App) error {
 			return err
 		}
 
+		// An app that was scaled down no longer mounts the volumes of its higher ordinals, but owns them as their
+		// creator.
 		other := cmp.Or(rivals[name], findCreator(t, v))
 		if other == "" || other == app.Meta.Name || api.Deref(v).Effective.IsShared() {
 			continue

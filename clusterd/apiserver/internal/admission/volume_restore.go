@@ -20,7 +20,8 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 	}
 
 	// A pending restore keeps its source, unless the cluster itself was restored to an earlier time. The volume's
-	// restore may have ended after that time, and its own backups are then newer than that source.
+	// restore may have ended after that time, and its own backups are then newer than that source. A hold, which makes
+	// pods wait until a user chooses the data, is the sign of that.
 	from := api.FindPendingRestore(v)
 	hasNewer := volumehold.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
 	isOutdated := from == nil || hasNewer || v.Status.Hold.State == api.HoldAmbiguous
@@ -57,8 +58,9 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		}
 	}
 
-	// A restored cluster may not know that another volume with this name has replaced this one. With
-	// BackupChosenInDoubt, the node refuses "latest" if such a volume has newer backups.
+	// A restored cluster may not know that another volume with this name has replaced this one, and a volume that never
+	// had data has no backups of its own. With BackupChosenInDoubt, the node refuses "latest" if another volume with
+	// this name has newer backups.
 	event := volumehold.DataChosen
 	if !v.Status.Data.HasExisted() || volumehold.NeedsBackupCheck(v, v.Status.Backup.Check) {
 		event = volumehold.BackupChosenInDoubt
@@ -104,6 +106,9 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 	isLatest := cmp.Or(at, api.AtLatest) == api.AtLatest
 	isID := !isLatest && err != nil
 	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups // a full list may omit older backups
+
+	// The list has short IDs, and the user may give a full one. An unrelated backup is of another volume with this
+	// name.
 	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
 	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Unrelated && !b.Time.After(limit) })
 	hasNone := v.Effective.Backup.IsEnabled() && len(kept) == 0 && v.Status.Backup.LastGood.ID == ""
@@ -148,6 +153,7 @@ func checkRoomForRestore(t *Txn, v *api.Volume, node string) error {
 	// would refill that first, so such a node is refused even if nothing more seems to be needed.
 	const noSpace = 1 << 20
 
+	// The free space is empty if it is unknown, which is no reason to refuse.
 	if free == "" || free.Bytes() >= max(needed, noSpace+1) {
 		return nil
 	}
@@ -163,11 +169,13 @@ func estimateReclaimed(v *api.Volume) (bytes int64) {
 	used := api.VolumeUsedBytes(v)
 	backup := v.Status.Backup
 
+	// A failed backup may have left no copy: the node removes it when the disk is full.
 	if v.Effective.Backup.IsEnabled() && backup.Run.Reason != api.ReasonBackupFailed {
 		bytes = min(max(0, backup.LastGood.UsedBytes), used)
 	}
 
-	// A tenth is for the journal and the inodes, and for what was written since the report.
+	// The node does not trim a damaged file system, so data with a problem may free nothing. A tenth of the size is for
+	// the journal and the inodes, and for what was written since the report.
 	if used > 0 && !v.Status.Data.HasProblem() {
 		bytes += max(0, size-used-size/10)
 	}

@@ -29,6 +29,7 @@ func checkAppWriters(t *Txn, app *api.App) error {
 
 		var errs api.Errors
 		for _, need := range needs {
+			// A missing volume is refused, too, because nothing shows yet that it will allow several writers.
 			if v == nil || !need.IsMetBy(v.Effective) {
 				errs.Addf("spec."+need.Field,
 					"lets several pods write to volume %s at the same time, which needs writers = %q there. "+
@@ -106,6 +107,7 @@ func checkFewerWriters(t *Txn, old *state.Object, v *api.Volume) error {
 }
 
 // findExtraWriter returns an app or a pod because of which a volume must be shared, and why. why is "" without one.
+// An app that sleeps (scaled to zero until a request comes) still counts as a writer, hence DesiredAwake.
 func findExtraWriter(t *Txn, v *api.Volume) (user api.Ref, why string, err error) {
 	apps, err := listWritingApps(t, v.Meta.Namespace, v.Meta.Name)
 	if err != nil {

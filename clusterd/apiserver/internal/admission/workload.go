@@ -44,6 +44,8 @@ func admitPodTemplate(t *Txn, old, o *state.Object, in *Write) (digests map[stri
 
 	declared, effective := workload.getTemplates(in.Typed)
 
+	// In a plan, postponeBlocked only records a rejection that another object can resolve, so the other checks run,
+	// too.
 	if err := t.postponeBlocked(checkFileBudget(t, old, in.Ref(), effective)); err != nil {
 		return nil, err
 	}
@@ -92,11 +94,11 @@ type workloadState struct {
 	declared, effective api.PodTemplate
 
 	images  ImageDigests
-	missing []missingContent
-	binary  []api.ContentUse
-	volumes []api.PlanWarning
-	shared  []*api.Volume
-	policy  api.PodPolicy // of the namespace
+	missing []missingContent  // references to configs and secrets that do not exist
+	binary  []api.ContentUse  // references that need text, and get binary data
+	volumes []api.PlanWarning // why pods would wait for their volumes
+	shared  []*api.Volume     // volumes that keep all pods on one node
+	policy  api.PodPolicy     // of the namespace
 }
 
 func observeWorkload(t *Txn, in *Write, d *dryRun) (err error) {
@@ -171,7 +173,9 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 		return nil
 	}
 
-	if run.replaced != nil { // under its name, the forecast counts the room of its pods as free
+	// The write takes the place of another workload. Under that name, the forecast counts the room of its pods
+	// as free.
+	if run.replaced != nil {
 		next.GetMeta().Namespace = run.replaced.Meta.Namespace
 		next.GetMeta().Name = run.replaced.Meta.Name
 	}
@@ -181,6 +185,7 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 		return fmt.Errorf("plan placement of %s: %w", next.Ref(), err)
 	}
 
+	// Without a declared number of pods, the warning points at the image, which every workload has.
 	p.warnInsufficientRoom(cmp.Or(countField, "spec.image"))
 	p.warnStalledRollout()
 	p.warnSkippedNodes()
@@ -408,6 +413,7 @@ func findLostVolumes(t *Txn, namespace string, names []string) (warnings []api.P
 			return nil, err
 		}
 
+		// A volume that is not declared yet is checked, too, because nodes may have data under its name.
 		if v == nil {
 			v = &api.Volume{Meta: api.Meta{Namespace: namespace, Name: name}}
 		}
@@ -438,6 +444,7 @@ func listSharedVolumes(t *Txn, o *state.Object, template api.PodTemplate) (share
 			return nil, err
 		}
 
+		// No pod can start on a volume whose data is in doubt (IsHeld), or that is switching nodes (HoldsPods).
 		if v != nil && v.Effective.Writers == api.WritersNode && !v.Status.IsHeld() && !v.Status.Move.HoldsPods() {
 			shared = append(shared, v)
 		}

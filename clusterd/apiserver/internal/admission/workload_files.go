@@ -91,6 +91,7 @@ func peekVersion(t *Txn, namespace string, use api.ContentUse) (none api.Content
 			return none, err
 		}
 
+		// A copy with only the spec saves decoding the effective spec and the status.
 		typed, err := (&state.Object{Kind: source.Kind, Meta: source.Meta, Spec: source.Spec}).View()
 		if err != nil {
 			return none, err

@@ -196,6 +196,8 @@ func takesPartInMove(node string, volume *state.Object) bool {
 	return move.ActiveSource() == node || move.To == node
 }
 
+// canNodeWriteStatus allows the parts of a status that a node reports. Others, such as its health, belong to
+// controllers. The part "copy" is the progress of a volume's move, which the node that sends the data reports.
 func canNodeWriteStatus(node string, a Action) bool {
 	switch a.Kind {
 	case state.Nodes:
@@ -245,6 +247,7 @@ func newUserDeniedError(by state.Caller, a Action) error {
 				by.Name, what, strings.Join(some, ", "), right.Rule().HCL())
 		}
 	case right.Namespace != "" && len(by.Rights.In(right.Namespace)) == 0 && len(by.Rights.Namespaces()) > 0:
+		// The token has rights only in other namespaces, so the user has probably selected the wrong one.
 		all := by.Rights.Namespaces()
 		noun := "namespace"
 		if len(all) > 1 {
@@ -256,6 +259,7 @@ func newUserDeniedError(by state.Caller, a Action) error {
 				"in Terraform, set namespace = %[4]q in the provider block",
 			by.Name, noun, strings.Join(all, ", "), strings.Replace(all[0], api.Every, "NAME", 1))
 	case right.Namespace != "" && a.Kind.Namespaced():
+		// The right to read a namespace also has Namespace set, but "read namespaces in shop" would make no sense.
 		what += " in " + right.Namespace
 	}
 
@@ -302,6 +306,7 @@ var readableByNodes = []string{
 // ReadAction returns the action of a list or watch. Nodes may list pods and volumes only with a
 // selector for their own.
 func ReadAction(s *state.Selector, id state.Identity) Action {
+	// The field "source" selects the volumes that are moving away from a node, which still has to copy them.
 	isOwn := s.Fields["node"] == id.Name || s.Fields["source"] == id.Name
 
 	return Action{
@@ -316,6 +321,7 @@ func ReadAction(s *state.Selector, id state.Identity) Action {
 // AuthorizeNode returns an error if the caller may not report the status of node. Nodes may do
 // that only for themselves.
 func AuthorizeNode(by state.Caller, node string) error {
+	// Authorize would refuse this, too. This message names the other node.
 	if by.Role == state.RoleNode && by.Name != node {
 		return api.Errorf(api.Denied, "%s may not write the status of node %s", by.Identity, node)
 	}

@@ -75,7 +75,8 @@ func (c *Connections) check(conn *connection) error {
 		return err
 	}
 
-	// Only the roles of users change. For machines, it is enough that their credentials are still valid.
+	// Only the roles of users change. For machines, it is enough that their credentials are still valid. Tunnels and
+	// node streams register an empty action, so there is no permission to check for them.
 	if conn.by.Role != state.RoleUser || conn.action.Kind == nil {
 		return nil
 	}

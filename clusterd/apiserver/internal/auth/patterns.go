@@ -83,6 +83,7 @@ func canManagePreview(rights api.Rights, verb api.Verb, ns *api.Namespace) bool 
 
 // IsLimitedToPreviews reports whether a caller who may write or plan a namespace may do so only for a preview.
 func IsLimitedToPreviews(by state.Caller, name string) bool {
+	// Only users get their rights from roles, so no other caller can owe its access to the verb preview.
 	if by.Role != state.RoleUser || by.Rights.Allows(rightToNamespace(api.VerbWrite, "")) {
 		return false
 	}

@@ -151,6 +151,7 @@ func (v *Vault) openSource(get func(string) *state.Object, namespace, of string)
 		return s, err
 	}
 
+	// The values are in a separate Content object for each version. Without it, the source counts as missing.
 	version := get(state.Contents.Key(namespace, api.ContentName(of, api.VersionOf(typed))))
 	if version == nil {
 		return s, nil
@@ -188,6 +189,7 @@ func (b *trustBuilder) add(use api.TrustUse, from source) api.TrustProblem {
 	_, key, _ := api.ContentKey(use.Ref)
 	value, hasKey := from.values[key]
 
+	// A reference is NAME/KEY for one value, or only NAME for all values of the secret.
 	values := from.values
 	if key != "" {
 		values = map[string]string{key: value}

@@ -126,7 +126,7 @@ func (v *Vault) ReadSecretIn(snap *state.Snapshot, namespace, name string) (map[
 	return secret.values, err
 }
 
-// ReadRecord returns the record of a certificate, which is empty if there is none.
+// ReadRecord returns the private state of a certificate, such as its key pair. It is empty if there is none.
 func (v *Vault) ReadRecord(ctx context.Context, namespace, id string) (record routecert.Record, err error) {
 	snap, err := v.Cache.Latest(ctx)
 	if err != nil {
@@ -166,7 +166,8 @@ func (v *Vault) Write(ctx context.Context, route *api.Route, id string, record *
 	return nil
 }
 
-// RemoveUnused removes the records that no route uses, once their KeepUntil has passed.
+// RemoveUnused removes the records that no route uses, once their KeepUntil has passed. An ACME certificate outlives
+// its route because Let's Encrypt limits how often it issues one for the same hosts.
 func (v *Vault) RemoveUnused(ctx context.Context) error {
 	snap, err := v.Cache.Stale(ctx)
 	if err != nil {

@@ -30,8 +30,8 @@ import (
 const (
 	// Prefix is the prefix of the store keys of records.
 	Prefix = "/changes/"
-	// trimKey is written with each removal of records. It is below state.Root: the watch of a
-	// cache does not learn of revisions without a change there.
+	// trimKey is written with each removal of records. Caches watch only the keys below state.Root, which records are
+	// not. Without this write, consistent reads would wait for a revision that their cache never sees.
 	trimKey = state.Root + ".trimmed"
 
 	trimInterval = 10 * time.Minute
@@ -230,7 +230,8 @@ func CanRead(by state.Caller, snap *state.Snapshot, ref api.Ref, at time.Time) b
 		return true
 	}
 
-	// An earlier namespace with the same name may have belonged to another team.
+	// An earlier namespace with the same name may have belonged to another team. Its changes are shown only to callers
+	// who may read the kind in all namespaces.
 	namespace := snap.Get(state.Namespaces.Key("", ref.Namespace))
 	isOfCurrentNamespace := namespace != nil && !at.Before(namespace.Meta.CreatedAt)
 
@@ -392,7 +393,8 @@ func (l *Log) findExcess(ctx context.Context) (excess []string, err error) {
 	return excess, nil
 }
 
-// readNamespace returns the namespace of the first change in an encoded record.
+// readNamespace returns the namespace whose share an encoded record counts against: that of its first change. An
+// unreadable record counts as cluster-scoped, so that it does not stop the trim.
 func readNamespace(encoded []byte) string {
 	var rec struct{ Changes []struct{ Ref api.Ref } }
 	if wire.Unmarshal(encoded, &rec) != nil || len(rec.Changes) == 0 {

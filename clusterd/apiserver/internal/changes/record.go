@@ -71,6 +71,7 @@ func Record(t *state.Txn) int {
 	slices.SortFunc(found, func(a, b change) int { return strings.Compare(a.Ref.String(), b.Ref.String()) })
 	limitFields(found)
 
+	// Program is the User-Agent header, whose first word has the name and version.
 	program, _, _ := strings.Cut(t.By.Program, " ")
 	r := record{
 		At:      t.Now,
@@ -107,7 +108,8 @@ func limitFields(changes []change) {
 func describeChange(by state.Role, old, next *state.Object) (c change) {
 	o := cmp.Or(next, old)
 
-	// The arguments are left out, because they may have a password.
+	// The pod of a one-off command is recorded as a run of its app or job. The command's arguments are left out,
+	// because they may have a password.
 	if old == nil && o != nil && o.Kind == state.Pods {
 		typed, _ := o.Shared() // admission has decoded it
 		if pod, ok := typed.(*api.Pod); ok && pod.Spec.OneOff != nil {
@@ -115,6 +117,7 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 		}
 	}
 
+	// A key without a kind holds no object. Derived kinds, such as pods, are not declared by users.
 	if o == nil || o.Kind == nil || o.Kind.Info.Derived {
 		return c
 	}

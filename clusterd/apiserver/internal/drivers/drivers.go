@@ -193,6 +193,7 @@ func (b *Broker) CallDriver(
 
 	call := api.DriverCall{Action: action, Volume: describeVolume(v, node)}
 	if action == api.DriverGrow {
+		// describeVolume has set the current size, but the driver needs the size to grow to.
 		call.Volume.Size = v.Effective.Size.Bytes()
 	}
 

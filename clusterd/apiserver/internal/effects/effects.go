@@ -75,6 +75,7 @@ func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, er
 		return isKnown && x.missing <= previous.missing
 	})
 
+	// The same apply may still create what is missing, so such a fault is reported only as a possible one.
 	for i, x := range faults {
 		if x.isPending {
 			faults[i] = x.asPossible()
@@ -100,6 +101,7 @@ func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, er
 		effects.Items = append(effects.Items, effect)
 	}
 
+	// Both views share one error, so this also covers the state before the change.
 	return effects, after.getError()
 }
 

@@ -35,6 +35,7 @@ func newBackendFault(object api.Ref, service *api.Service, problem api.ObjectCau
 // findRouteFaults returns the faults of the services and routes of a namespace, and of other routes that use it.
 func (v view) findRouteFaults(namespace string) (faults []fault) {
 	for _, route := range listUsers(v, api.Routes, namespace) {
+		// The view keeps the first error passed to v.fail. That voids all results, so stopping early only saves work.
 		if v.getError() != nil {
 			return nil
 		}
@@ -59,6 +60,7 @@ func (v view) checkRoute(route *api.Route) (faults []fault) {
 	for _, name := range route.Effective.ServiceNames() {
 		service := get(v, api.Services, namespace, name)
 		if service == nil {
+			// FindServiceProblems below reports a missing service.
 			continue
 		}
 
@@ -125,7 +127,8 @@ func (v view) readBackend(s *api.Service) explain.Backend {
 	}
 }
 
-// findRoutesWithoutEdge returns all routes if no node serves them.
+// findRoutesWithoutEdge returns a fault for each route if no node serves routes. Nodes that are being deleted do not
+// count.
 func (v view) findRoutesWithoutEdge() (faults []fault) {
 	network, err := v.snap.Network()
 	v.fail(err)

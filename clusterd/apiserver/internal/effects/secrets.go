@@ -29,6 +29,7 @@ func (v view) findLostSecrets(secrets map[api.Ref]bool) (faults []fault) {
 	}
 
 	for _, use := range v.listSecretUses(namespaces) {
+		// A user that is being deleted has nothing left to break.
 		if !secrets[use.secret] || !isStaying(v.getStored(use.user)) {
 			continue
 		}
@@ -43,6 +44,8 @@ func (v view) findLostSecrets(secrets map[api.Ref]bool) (faults []fault) {
 			})
 		}
 
+		// A missing secret lacks all its keys, too. Faults are compared before and after a change, so a key that is
+		// still missing once the secret is created does not count as new.
 		secret := get(v, api.Secrets, use.secret.Namespace, use.secret.Name)
 		if secret == nil {
 			add("", "does not exist")
@@ -106,7 +109,8 @@ func (v view) listSecretUses(namespaces []string) (uses []secretUse) {
 var backupKeys = []string{restic.PasswordKey, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"}
 
 // listBackupSources returns the namespace from which a volume inherits its backups, and the app that has created it.
-// It returns nothing for other objects.
+// A change of these can avoid the fault. It returns nothing for other objects, and for a volume that inherits no
+// backups because it declares its own or has none.
 func (v view) listBackupSources(user api.Ref) (sources []api.Ref) {
 	volume, isVolume := v.find(user).(*api.Volume)
 	if !isVolume || volume.Spec.Backup != nil || !volume.Effective.Backup.IsEnabled() {

@@ -87,15 +87,19 @@ func (x fault) asPossible() fault {
 
 // findLastingFaults returns why the next pods of workloads would not start, whatever the load and health of the nodes.
 func (v view) findLastingFaults(c scenario.Cluster, s scope) (faults []fault) {
+	// After an error all results are void, so the checks of getError in this file only save work.
 	if v.getError() != nil {
 		return nil
 	}
 
+	// The state after a change is checked first. The suspects are the workloads that are broken there, and only they
+	// need a check of the state before.
 	if s.suspects != nil {
 		isHealthy := func(w *scenario.Workload) bool { return !s.suspects[w.Ref] }
 		c.Workloads = slices.DeleteFunc(slices.Clone(c.Workloads), isHealthy)
 	}
 
+	// Only a change of placement or volumes alters where pods can run. After others, both states have the same faults.
 	var unplaceable map[api.Ref]string
 	if mayDiffer := s.hasPlacement || s.hasVolumes; mayDiffer && v.Simulator != nil && len(c.Workloads) > 0 {
 		unplaceable = v.Simulator.FindUnplaceable(c)
@@ -134,6 +138,7 @@ func (v view) simulate(c scenario.Cluster, lasting []fault) (faults []fault) {
 	// An app that already cannot heal loses each evicted pod, however much room there is.
 	refusals := map[api.Ref]string{}
 
+	// The loop runs backwards, so that the first fault of a workload wins. Placement is left to the simulation.
 	for _, x := range slices.Backward(lasting) {
 		if x.effect == api.EffectCannotHeal && x.cause != api.ReasonUnschedulable {
 			refusals[x.object] = x.message
@@ -173,6 +178,7 @@ func (v view) simulate(c scenario.Cluster, lasting []fault) (faults []fault) {
 func (v view) findRefusals(checker admission.PodChecker, w *scenario.Workload) (faults []fault) {
 	slot := w.Slots[0]
 
+	// With a current pod, the next one is checked as its replacement, and not as an additional pod.
 	rejections, err := checker.Check(v.getStored(w.Ref), *slot.Next, slot.Current != nil)
 	v.fail(err)
 
@@ -193,7 +199,7 @@ func (v view) findRefusals(checker admission.PodChecker, w *scenario.Workload) (
 			}
 
 			x := newHealingFault(w, cause, field.Path, message)
-			x.isPending = v.getStored(rejection.Blocker.Object) == nil
+			x.isPending = v.getStored(rejection.Blocker.Object) == nil // the same apply may still create it
 			faults = append(faults, x)
 		}
 	}
@@ -210,7 +216,7 @@ func findRootImages(w *scenario.Workload, readUsers func() admission.ImageUsers)
 
 	for _, c := range readUsers().FindRootContainers(w.Ref.Namespace, next.PodTemplate) {
 		x := newHealingFault(w, api.ReasonRefused, c.Name, c.String())
-		if !c.IsKnown {
+		if !c.IsKnown { // the user of the image is unknown, and may not be root
 			x = x.asPossible()
 		}
 
@@ -223,6 +229,8 @@ func findRootImages(w *scenario.Workload, readUsers func() admission.ImageUsers)
 // findMissingContent returns the config, secret or key of which the next pod of a workload has no version, or nil.
 func (v view) findMissingContent(w *scenario.Workload) *api.Cause {
 	source := v.snap.NewContentSource(w.Ref.Namespace, v.decode)
+
+	// An app can fall back to the versions that its earlier rollouts have used.
 	if w.App != nil {
 		source.Used = w.App.Status.ListRolloutContents()
 	}

@@ -100,6 +100,7 @@ func (rec *Recorder) serveEvent(w http.ResponseWriter, r *httpapi.Request) error
 	}
 
 	if errs := validateReport(k, report); errs != nil {
+		// The Ref is empty because the invalid fields belong to the report, and not to a stored object.
 		return state.Invalid(api.Ref{}, errs)
 	}
 
@@ -145,6 +146,7 @@ func validateReport(k *state.Kind, report api.EventReport) (errs api.Errors) {
 // A node cannot report in the name of somebody else.
 func completeEvent(e api.Event, by state.Caller) api.Event {
 	if by.Role != state.RoleSystem {
+		// Only the servers are trusted. Correct implausible values of others: such a time becomes the current one.
 		reported.Bound(&e, api.Now(), api.Now())
 	}
 
@@ -274,6 +276,8 @@ func (b *buffer) take(now time.Time, minInterval time.Duration) (due map[api.Ref
 	defer b.mu.Unlock()
 
 	due = map[api.Ref][]api.Event{}
+
+	// Without pending events, any long delay will do, because the next event wakes Run.
 	delay = time.Hour
 	for subject, events := range b.pending {
 		if left := minInterval - now.Sub(b.writtenAt[subject]); left > 0 {

@@ -74,7 +74,7 @@ type request struct {
 
 // New returns an empty queue.
 func New(cfg Config) *Queue {
-	const degree = 16
+	const degree = 16 // of the B-trees; it affects only their speed
 
 	return &Queue{
 		cfg:      cfg,
@@ -107,6 +107,7 @@ func (q *Queue) Acquire(ctx context.Context, client string, slots int) (release 
 
 	release = func() { q.release(client, r) }
 
+	// This shortcut saves the timer for a request that does not have to wait.
 	select {
 	case <-r.started:
 		return release, nil
@@ -127,6 +128,7 @@ func (q *Queue) Acquire(ctx context.Context, client string, slots int) (release 
 			"the server is busy: the request waited for %s; try again in a moment", QueueTimeout)
 	}
 
+	// This takes the request out of the queue, or returns its slots if it has got them just now.
 	release()
 
 	return nil, err

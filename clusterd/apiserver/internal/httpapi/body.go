@@ -59,10 +59,12 @@ func DecodeBody[T any](w http.ResponseWriter, r *Request, maxBytes int64, check 
 		return v, err
 	}
 
+	// The servers' own controllers are trusted, so only maxBytes limits their bodies.
 	if r.By.Role != state.RoleSystem && strictjson.HasMoreTokens(raw, maxTokens) {
 		return v, api.Errorf(api.TooLarge, "the request body has more than %d JSON tokens", maxTokens)
 	}
 
+	// The "" is the field path of the whole body. The Ref is empty because a body need not be a stored object.
 	if errs := check(raw, reflect.TypeFor[T](), ""); errs != nil {
 		return v, state.Invalid(api.Ref{}, errs)
 	}

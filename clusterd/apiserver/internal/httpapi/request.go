@@ -199,6 +199,7 @@ func (r *Request) ReleaseSlots() {
 func (r *Request) WithRevocation(connections *auth.Connections, a auth.Action) (open *Request, stop func()) {
 	r.ReleaseSlots()
 
+	// Such a caller, for example a user of the local socket, has no credential that could be revoked.
 	if r.By.GetRights == nil {
 		return r, func() {}
 	}

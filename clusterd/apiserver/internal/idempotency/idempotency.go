@@ -127,6 +127,7 @@ func (q *Request) Result(ctx context.Context) (Response, error) {
 		return response, nil
 	}
 
+	// This reads one key at a past revision. If the key did not exist then, the prefix may match a longer one.
 	written := store.Range{Prefix: record.Key, Limit: 1, Revision: response.Revision}
 
 	// The response to a deletion has the last version of the object.

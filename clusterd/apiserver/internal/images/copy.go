@@ -225,7 +225,7 @@ func (m *Manager) copyImage(
 ) (isSent bool, err error) {
 	r.ReleaseSlots() // of flow control, because a large image takes minutes
 
-	release, err := m.transfers.Acquire(r.Context(), r.PathValue("namespace"), nil)
+	release, err := m.transfers.Acquire(r.Context(), r.PathValue("namespace"), nil) // nil: no callback while it waits
 	if err != nil {
 		return false, err
 	}
@@ -234,6 +234,8 @@ func (m *Manager) copyImage(
 	// omit lists the layers that the receiver has already.
 	query["omit"] = r.URL.Query()["omit"]
 	architecture := findNode(snap, r.By.Name).Status.Arch
+
+	// The receiver counts as asked, so that it is never its own source. It is one entry on top of maxSources.
 	isAsked := map[string]bool{r.By.Name: true}
 
 	for _, source := range sources {

@@ -171,6 +171,8 @@ func (m *Manager) rankNodes(target loadTarget, offer api.ImageOffer) (map[string
 
 	for _, node := range nodes {
 		name, architecture := node.Meta.Name, node.Status.Arch
+
+		// A node has no architecture before its first report.
 		if architecture == "" || !isConnected[name] {
 			continue
 		}
@@ -191,6 +193,7 @@ func (m *Manager) rankNodes(target loadTarget, offer api.ImageOffer) (map[string
 		candidates[architecture] = append(candidates[architecture], candidate{node, layers})
 	}
 
+	// No taint is an obstacle to shared images, so target.ns is not nil here.
 	if len(candidates) == 0 && obstacle != "" {
 		return nil, api.Errorf(api.Conflict, "each connected node for the image has a taint that namespace %s may "+
 			"not tolerate: remove a taint, or set allow = { tolerate = [%q] } on the namespace",
@@ -266,6 +269,7 @@ func (m *Manager) serveRemoveImage(w http.ResponseWriter, r *httpapi.Request) er
 			return api.Errorf(api.Conflict,
 				"it was loaded for all namespaces: add --all-namespaces, which needs an admin")
 		case ref.Digest == "" && len(image.Spec.Tags) > 1:
+			// A reference with a digest names the image itself, and so removes it with all its tags.
 			return admission.RemoveImageTags(t, image, []string{ref.Tag})
 		}
 
@@ -308,6 +312,7 @@ func (m *Manager) serveCopyReport(w http.ResponseWriter, r *httpapi.Request) err
 			case !report.Present:
 				status.Nodes = slices.DeleteFunc(status.Nodes, isReporter)
 			case status.WantsCopyOn(name):
+				// Nodes lists only a few copies, however many nodes have the image. Targets lists those to come.
 				status.Nodes = slices.Sorted(slices.Values(append(status.Nodes, name)))
 				status.Targets = slices.DeleteFunc(status.Targets, isReporter)
 			}

@@ -56,7 +56,7 @@ func (m *Manager) serveLoad(w http.ResponseWriter, r *httpapi.Request) error {
 
 	r.ReleaseSlots() // a large image takes minutes
 
-	release, err := m.uploads.Acquire(r.Context(), namespace, nil)
+	release, err := m.uploads.Acquire(r.Context(), namespace, nil) // nil: the wait is not reported
 	if err != nil {
 		return err
 	}
@@ -92,6 +92,8 @@ func (m *Manager) serveLoad(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	image := newImageObject(namespace, upload)
+
+	// An approved image is exempt from allow.registries of the namespace.
 	image.Spec.Approved = admission.CanApproveImages(r.By, image.Meta.Namespace)
 
 	if image.Spec.Parts, err = measureUpload(r.Context(), upload, sent, target); err != nil {
@@ -131,7 +133,7 @@ func (m *Manager) serveLoad(w http.ResponseWriter, r *httpapi.Request) error {
 		m.releaseImage(r, image)
 		out.write(api.ImageProgress{Status: api.ImageFailed, Message: m.Problem(r.Request, err).Error()})
 
-		return nil
+		return nil // the response has begun, so its last line carries the error
 	}
 
 	outdated, err := listOutdated(target.snap, r.By, namespace, image.Spec)
@@ -226,6 +228,8 @@ func spoolUpload(file *os.File, body io.Reader, limit sizeLimit) (size int64, er
 		n, err = io.CopyN(file, content, min(chunkSize, limit.bytes+1-size))
 		size += n
 
+		// A failed measurement does not refuse the upload: a full disk still fails the write. After the last chunk, or
+		// an error of the copy, there is nothing left to stop.
 		if disk, diskErr := diskspace.Read(file.Name()); err == nil && diskErr == nil && disk.IsLow() {
 			return 0, api.Errorf(api.TooLarge, "the image does not fit the disk of the server, which holds it for now")
 		}
@@ -272,7 +276,7 @@ func readUpload(file io.ReaderAt, size int64, usable []*api.Image) (*imagearchiv
 func newArchiveError(err error) error {
 	code := api.BadRequest
 	if errors.Is(err, imagearchive.ErrMissingLayer) {
-		code = api.Precondition
+		code = api.Precondition // the CLI then tries again with all layers
 	}
 
 	return api.Errorf(code, "the archive is not usable: %s", err)
@@ -293,7 +297,7 @@ func measureUpload(
 
 	plausible := freeExpansion + sent*maxExpansion
 
-	// Known layers count for the size, although the upload may have left them out.
+	// Known layers count for the size, although the upload may have left them out. Each architecture may use them.
 	for _, layer := range upload.Spec.Layers {
 		plausible += known[layer] * int64(len(upload.Spec.Architectures))
 	}
@@ -401,7 +405,7 @@ func (m *Manager) sendImage(
 	archive, w := io.Pipe()
 	defer archive.Close()
 
-	go func() { w.CloseWithError(upload.Write(w, nil)) }()
+	go func() { w.CloseWithError(upload.Write(w, nil)) }() // nil: omit no further layers
 
 	unpackTime := time.Duration(api.SumImageStorage(image)/minUnpackRate) * time.Second
 
@@ -431,6 +435,8 @@ func listOutdated(snap *state.Snapshot, by state.Caller, namespace string, loade
 		isReplaced := image.Spec.Digest != loaded.Digest && (image.Spec.Shared || !loaded.Shared)
 
 		for _, user := range users {
+			// Only a workload that declares the tag and was pinned to a digest by the cluster stays behind unasked. One
+			// that declares a digest has chosen it.
 			declared, err := api.ParseImage(user.Declared)
 			namesTag := err == nil && declared.Digest == "" && loaded.Matches(declared)
 			isPinned := user.Reference != user.Declared

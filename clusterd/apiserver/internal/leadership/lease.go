@@ -40,11 +40,11 @@ const LeaseMargin = 5 * time.Second
 type LeaseTable struct {
 	Length, Margin time.Duration
 
-	fence          int64         // token of the current term; 0 while another server leads
-	termStart      time.Time     // no other server has granted leases since
-	previousLength time.Duration // maximum length of the leases that were granted earlier
-	granted        map[string]time.Time
-	denied         map[string]bool
+	fence          int64                // token of the current term; 0 while another server leads
+	termStart      time.Time            // no other server has granted leases since
+	previousLength time.Duration        // maximum length of the leases that were granted earlier
+	granted        map[string]time.Time // when each node got its last lease
+	denied         map[string]bool      // nodes whose pods are being replaced
 }
 
 // BeginTerm starts a term. previousLength is the length of the previous leader's leases.

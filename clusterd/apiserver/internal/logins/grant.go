@@ -95,6 +95,8 @@ func (g *grant) newSpec(now time.Time) (spec api.TokenSpec, err error) {
 		VerifiedAt: now,
 	}
 
+	// If any rule grants admin, GrantRoles returns it as the only role. A token has this built-in role in Role, and all
+	// other roles in Roles.
 	if roles[0] == api.RoleAdmin {
 		spec.Role = api.RoleAdmin
 	} else {

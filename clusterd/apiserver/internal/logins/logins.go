@@ -140,6 +140,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// A grant is the request for a new token, or for more time for the token in req.Renew.
 	g := &grant{secret: pki.NewUserToken(), isRenewal: req.Renew != ""}
 	if g.isRenewal {
 		if g.secret, err = pki.ParseUserToken(req.Renew); err != nil {
@@ -156,6 +157,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *httpapi.Request) error {
 			return err
 		}
 
+		// This names the subject in the audit log, in case the login refuses its claims.
 		r.Credential = req.Login + ":" + api.EscapeClaim(g.claims.First("sub"))
 	}
 
@@ -169,6 +171,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// The request came without authentication. These fields tell the audit log who has logged in.
 	r.By.Identity = state.Identity{Role: state.RoleUser, Name: spec.Login.User}
 	r.Credential = "token:" + g.secret.ID
 
@@ -242,6 +245,7 @@ func refuse(code api.Code, login *api.Login, reason error) error {
 
 // serveLogout serves DELETE, which revokes the caller's token. That needs no permission.
 func (h *Handler) serveLogout(w http.ResponseWriter, r *httpapi.Request) error {
+	// By.Login is also set for a token that was created with a login's token. Such a child must not revoke its parent.
 	token := r.By.Login
 	if token == nil || token.Meta.Name != r.By.Token {
 		return api.Errorf(api.Denied, "this token is not from a login: revoke it with clusterd delete token")

@@ -76,6 +76,8 @@ func (h *Handler) IdentifyPod(snap *state.Snapshot, token string) (user string, 
 			continue
 		}
 
+		// A grant is a request for a session token. No token is stored here: its spec only yields the user and the
+		// roles.
 		g := &grant{login: login, claims: claims}
 
 		spec, err := g.newSpec(time.Now())

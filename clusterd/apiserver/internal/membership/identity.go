@@ -63,6 +63,7 @@ func stageIdentity(t *admission.Txn, node string, old identity, req keyRequest) 
 	next := old
 	next.Holder = pki.Holder{Machine: req.machine, Serial: serial}
 
+	// A machine that cannot write to its disk renews with its current key, and gets only a new serial.
 	if req.key != old.Key {
 		next.Key = req.key
 		next.Previous = req.current.Key
@@ -91,6 +92,7 @@ func CheckCredential(snap *state.Snapshot, c pki.Credential) (hasKey bool, err e
 		return true, err
 	}
 
+	// Without a boot ID, equal values would not tell a machine from a copy of its disk.
 	isSameMachine := c.Holder.Boot != "" && c.Holder.Machine == id.Holder.Machine
 
 	switch {

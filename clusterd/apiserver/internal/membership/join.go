@@ -129,6 +129,7 @@ func (m *Manager) serveJoin(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// The route is public, so the audit log learns only now who the caller is.
 	r.By = by
 	resp := m.joinResponse(cert, node)
 	if req.Role == pki.Server {
@@ -264,6 +265,7 @@ func (m *Manager) joinNode(
 	case node == nil:
 		node, err = createNode(t, req, token)
 	case isSameRequest:
+		// This machine has already joined. takeOverNode would mistake it for another one that uses the name.
 	case id.Key != "" && token.Name != req.Name && !isRetry:
 		// Only a token for this name replaces a machine. Otherwise any join token could take over a node, with the
 		// secrets of its pods.
@@ -294,6 +296,8 @@ func (m *Manager) joinNode(
 // checkPodsOfDeletedNode returns an error while the machine of a deleted node may still run stateful pods, which the
 // next machine with its name would start a second time. A token for that name confirms that the old machine is off.
 func (m *Manager) checkPodsOfDeletedNode(snap *state.Snapshot, name string, token api.TokenSpec) error {
+	// Pods with on_isolation = "keep" run on without the control plane. Those with "stop" end with the node's run
+	// lease, its time-limited right to run them, which is checked last.
 	pod, err := findLivePod(snap, name, api.KeepIsolated)
 	if err != nil {
 		return err
@@ -362,6 +366,9 @@ func checkJoinToken(
 ) (spec api.TokenSpec, countUse func(), err error) {
 	var stored *state.Object
 	var token api.Token
+
+	// An ID with a character such as a slash could select another object's key. Like an unknown ID, it leaves token
+	// empty, so that the comparison of the hash fails below.
 	if httpapi.IsPlausibleName(req.ID) {
 		stored = t.Read(state.Tokens.Key("", req.ID))
 		if stored != nil {

@@ -52,6 +52,7 @@ func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) error {
 		return err
 	}
 
+	// A marker keeps a removed server from registering again. It must not lock out a new server with the same name.
 	t.RemoveIfExists(removedKey(req.Name))
 	countUse()
 
@@ -94,7 +95,8 @@ func (m *Manager) makeRoomForServer(t *admission.Txn, req pki.JoinRequest) error
 
 		switch {
 		case m.isDead(server):
-			// etcd adds no learner while a voter is down, so a dead server would block its own replacement.
+			// etcd adds no learner while a voter is down, so a dead server would block its own replacement. The read
+			// makes the transaction fail if the Server changes meanwhile.
 			t.Read(server.Key)
 			t.Remove(server.Key)
 			recordRemoval(t, name)
@@ -297,6 +299,8 @@ func removeStaleMembers(ctx context.Context, membership store.Membership, req pk
 
 	for _, member := range members {
 		isReplaced := member.Name == req.Name || member.Address == req.Peer
+
+		// A member that never started has no data to miss. It may be the learner from an earlier attempt of this join.
 		if hasStarted := member.Name != ""; !hasStarted || !isReplaced {
 			continue
 		}

@@ -96,6 +96,8 @@ func (m *Manager) RunLevel(ctx context.Context) error {
 			return err
 		}
 
+		// A follower keeps polling instead of waiting for a new revision, so that it notices when it becomes the
+		// leader.
 		if !m.Leadership.IsLeader() {
 			checked = none
 			continue
@@ -120,6 +122,7 @@ func readLevels(t *admission.Txn) (from, to int, err error) {
 	for _, server := range listServers(t) {
 		t.Read(server.Key) // a changed level must conflict with this transaction
 
+		// A server without a status counts as level 0, so the level is not raised until it has reported its own.
 		var status api.ServerStatus
 		if len(server.Status) > 0 {
 			if err := json.Unmarshal(server.Status, &status); err != nil {

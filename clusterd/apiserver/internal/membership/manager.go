@@ -66,6 +66,7 @@ func (m *Manager) isDead(server *state.Object) bool {
 func (m *Manager) Role() api.ServerRole {
 	membership := m.storeMembership()
 	if membership == nil {
+		// With an external etcd, the servers elect a leader among themselves. A store in memory has only this server.
 		if m.External != nil && !m.Leadership.IsLeader() {
 			return api.ServerStandby
 		}
@@ -107,6 +108,8 @@ func (m *Manager) StepDown(ctx context.Context) (bool, error) {
 	return m.Role() != api.ServerLeader || m.isOnlyMember(ctx), nil
 }
 
+// isOnlyMember reports whether no other member of the store could take over. It is also true with an external etcd,
+// where the server has done all that it can by resigning.
 func (m *Manager) isOnlyMember(ctx context.Context) bool {
 	membership := m.storeMembership()
 	if membership == nil {

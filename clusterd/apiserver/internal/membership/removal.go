@@ -96,6 +96,7 @@ func recordRemoval(t *admission.Txn, name string) {
 	t.Set(removedKey(name), state.Marshal(RemovedError{By: t.By.String(), At: t.Now}))
 }
 
+// decodeRemoval ignores damaged content, because the marker's existence proves the removal. Only the details are lost.
 func decodeRemoval(marker []byte) *RemovedError {
 	removal := &RemovedError{}
 	if json.Unmarshal(marker, removal) != nil {
@@ -131,7 +132,8 @@ func (m *Manager) ExplainStop() error {
 		}
 	}
 
-	// A removed member can stop before the marker has reached its cache.
+	// An embedded etcd stops itself when its member is removed, possibly before the marker has reached the cache. So
+	// its stop counts as a removal even without the marker.
 	return &RemovedError{}
 }
 

@@ -38,7 +38,8 @@ func (m *Manager) serveRenew(w http.ResponseWriter, r *httpapi.Request) error {
 	case m.Issuer == nil:
 		return api.Errorf(api.Unready, "this server has no CA, so it cannot renew certificates")
 	case !m.Leadership.IsLeader():
-		// After the servers have moved, a node may know only this one, and can ask for nothing else yet.
+		// After the servers have moved, a node may know only this one, and needs the others' addresses to find the
+		// leader. The handshake has not verified the certificate, so the signature check keeps them from strangers.
 		if chain := r.TLS.PeerCertificates; pki.IsSignedBy(chain[:min(len(chain), maxChain)], m.Issuer.CA()) {
 			w.Header()[pki.HeaderServers] = m.listServerAddresses()
 		}
@@ -96,7 +97,7 @@ func (m *Manager) limitUnknownKeys(w http.ResponseWriter, r *httpapi.Request, ca
 	if snap := m.Cache.Current(); snap != nil {
 		id, err := decodeIdentity(snap.Get(state.NodeIdentityKey(caller.ID.Name)))
 		if err == nil && id.Key == caller.Key {
-			limit.Trust(w, r.Request, r.Credential)
+			limit.Trust(w, r.Request, r.Credential) // lifts the limits for anonymous connections
 			return nil
 		}
 	}
@@ -116,7 +117,7 @@ var machineField = regexp.MustCompile(`^[\w.:-]{0,100}$`)
 func parseKeyRequest(csr, retry string, machine pki.Machine) (keyRequest, error) {
 	key, err := pki.ReadRequestKey([]byte(csr))
 	if err != nil {
-		return keyRequest{}, state.InvalidField(api.Ref{}, "csr", "cannot be signed: %s", err)
+		return keyRequest{}, state.InvalidField(api.Ref{}, "csr", "cannot be signed: %s", err) // about no object
 	}
 
 	for _, field := range []string{machine.Boot, machine.Address, machine.MAC} {
@@ -146,6 +147,8 @@ func (m *Manager) renew(
 		return next, err
 	}
 
+	// The caller has proved to be the node. Credential names a certificate only while that differs from the identity in
+	// By.
 	r.By = state.Caller{Identity: state.Identity{Role: state.RoleNode, Name: name}, Program: r.UserAgent()}
 	r.Credential = ""
 
@@ -207,7 +210,7 @@ func (m *Manager) authenticateRenewal(id identity, req keyRequest, chain []*x509
 	case current.Key == id.Key || id.isRetry(current.Key, req.retry):
 		// After a lost response, the caller still has the previous key. Its retry secret tells it from a copy.
 		return id.Holder.Machine, nil
-	case current.Key == id.Previous || isSigned():
+	case current.Key == id.Previous || isSigned(): // a former key of this node, which is worth an event
 		return pki.Machine{}, m.refuseMachine(current.ID.Name, id.Holder.Machine, req.machine)
 	}
 

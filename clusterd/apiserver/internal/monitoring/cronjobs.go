@@ -76,6 +76,7 @@ func countRunning(j *api.Job) (n int) {
 
 // findLastSchedule returns the scheduled time of the newest run that has one and was not skipped.
 func findLastSchedule(j *api.Job) time.Time {
+	// Runs are sorted newest first.
 	for _, run := range j.Status.Runs {
 		if run.Phase != api.RunSkipped && !run.ScheduledFor.IsZero() {
 			return run.ScheduledFor

@@ -50,6 +50,7 @@ func (h *Handler) open(r *httpapi.Request, kinds ...*state.Kind) (*view, error) 
 		}
 	}
 
+	// The caller may read none of the kinds, so this call only produces the usual refusal.
 	return nil, auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: kinds[0]})
 }
 
@@ -76,6 +77,7 @@ func (v *view) each(kind *state.Kind, yield func(*state.Object)) {
 			v.snap.Each(kind.Prefix(namespace), "", visit)
 		}
 
+		// A caller who may not list all namespaces may still read single ones.
 		if kind == state.Namespaces && auth.CanRead(v.by, kind.Ref("", namespace)) {
 			yield(v.snap.Get(kind.Key("", namespace)))
 		}

@@ -55,6 +55,8 @@ func (h *Handler) Routes() []httpapi.Route {
 
 // serveObjects answers GET /v1/metrics/objects.
 func (h *Handler) serveObjects(w http.ResponseWriter, r *httpapi.Request) error {
+	// The view has all kinds that the caller may read. A caller that may read neither pods nor apps is refused, because
+	// Prometheus would take an empty response for an empty cluster.
 	v, err := h.open(r, state.Pods, state.Apps)
 	if err != nil {
 		return err
@@ -274,6 +276,7 @@ type run struct {
 func listRuns(jobs []*api.Job) (all []run) {
 	for _, j := range jobs {
 		for i := range j.Status.Runs {
+			// A skipped run never started, so Kubernetes would have no Job for it.
 			if j.Status.Runs[i].Phase != api.RunSkipped {
 				all = append(all, run{j, &j.Status.Runs[i]})
 			}

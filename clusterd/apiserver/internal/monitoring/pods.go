@@ -120,7 +120,7 @@ var podPhases = []struct {
 	{"Running", []api.Phase{api.PhaseRunning, api.PhaseStopping}},
 	{"Succeeded", []api.Phase{api.PhaseSucceeded}},
 	{"Failed", []api.Phase{api.PhaseFailed, api.PhaseLost}},
-	{"Unknown", nil},
+	{"Unknown", nil}, // always 0, so that queries find all phases of Kubernetes
 }
 
 // waitingReasons has the names that Kubernetes gives to the reasons of a waiting container.

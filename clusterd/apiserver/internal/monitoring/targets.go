@@ -94,6 +94,7 @@ func listPodTargets(v *view, host string) ([]ScrapeTarget, error) {
 
 	targets := []ScrapeTarget{}
 	for _, pod := range pods {
+		// A one-off pod, such as a console, runs another command and does not count as a pod of its workload.
 		if pod.Status.Phase != api.PhaseRunning || pod.Status.IP == "" || pod.Spec.OneOff != nil {
 			continue
 		}

@@ -21,6 +21,7 @@ type metric[T any] struct {
 // writeMetrics writes the metrics of objects in the text format of Prometheus. identify returns the
 // labels that all metrics of an object have. Each metric is written for all objects before the next
 // one, as the format requires, so no metric has to be kept in memory.
+// identify must return at least one label, because the closing brace replaces the comma after the last label.
 func writeMetrics[T any](out *bufio.Writer, objects []T, identify func(T) []string, metrics []metric[T]) {
 	line := make([]byte, 0, 512)
 

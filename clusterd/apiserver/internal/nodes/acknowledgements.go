@@ -135,6 +135,8 @@ func (p *proxyReports) receive(ctx context.Context, node string, conn io.ReadWri
 
 		p.change(func() {
 			state.AppliedReport = report
+
+			// wanted may have risen while the previous question was open, or before this stream began.
 			state.askFor(p.wanted)
 		})
 	}
@@ -142,7 +144,8 @@ func (p *proxyReports) receive(ctx context.Context, node string, conn io.ReadWri
 	return cmp.Or(lines.Err(), io.EOF)
 }
 
-// decodeReport decodes a line from a node, which is not trusted. It sorts the pending pods.
+// decodeReport decodes a line from a node, which is not trusted. It sorts the pending pods (those with unanswered
+// requests at the node's edge) for the binary search in isPending.
 func decodeReport(line []byte) (report api.AppliedReport, err error) {
 	if wire.IsTooDeep(line) {
 		return report, errors.New("the report is nested too deeply")

@@ -59,6 +59,7 @@ func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any)
 		}
 	}()
 
+	// The Ref is only the subject of an error. Nodes have no namespace.
 	client, err := m.getAgentClient(state.Nodes.Ref("", node), node)
 	if err != nil {
 		return err
@@ -67,6 +68,7 @@ func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any)
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 
+	// The client sends through the tunnel that the agent has opened, which has TLS already.
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node+path, nil)
 	if err != nil {
 		return err

@@ -58,6 +58,7 @@ func (m *Manager) ServeServerDaemon(
 			return m.forwardToServer(w, r, action)
 		}
 
+		// The request is audited when it begins, because the response may be a long stream. forward does so, too.
 		m.Audit(r)
 
 		r, stop := r.WithRevocation(m.Connections, action)

@@ -70,7 +70,7 @@ func (m *Manager) sumDemand(ctx context.Context, snap *state.Snapshot, edges []*
 		}
 	}
 
-	answer.Items = slices.AppendSeq([]api.Demand{}, maps.Values(byService))
+	answer.Items = slices.AppendSeq([]api.Demand{}, maps.Values(byService)) // never nil, so that JSON has []
 	slices.SortFunc(answer.Items, func(a, b api.Demand) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Service, b.Service))
 	})
@@ -83,7 +83,7 @@ func addDemand(sums map[api.Ref]api.Demand, report []api.Demand, snap *state.Sna
 	now := time.Now()
 
 	for _, d := range report {
-		reported.Bound(&d, now, now)
+		reported.Bound(&d, now, now) // nodes are not trusted; implausible times become now
 
 		ref := api.Services.Ref(d.Namespace, d.Service)
 		if sum, exists := sums[ref]; exists {

@@ -21,7 +21,8 @@ import (
 func (m *Manager) checkDrained(
 	snap *state.Snapshot, uid string, revision int64, wasPending []string,
 ) (answer api.DrainedAnswer) {
-	// Edges outlive agents and servers, so the requests of a silent node count as pending until it is dead.
+	// The edge, a node's ingress proxy, outlives agents and servers. So the requests of a silent node count as pending
+	// until the node is dead. Revision 0 means that this server has no report from the node.
 	for _, node := range wasPending {
 		report, _ := m.applied.get(node)
 		if isSilent := report.Revision == 0 && mayServe(readHealth(snap, node)); isSilent || isPending(report, uid) {
@@ -110,6 +111,7 @@ func (m *Manager) waitUntilDrained(
 
 	removedAt, err := m.waitForRemoval(ctx, pod)
 	if err != nil || removedAt == 0 {
+		// A timeout is no error, but the answer "not drained". So only the context of the request counts, not ctx.
 		return answer, cmp.Or(err, r.Context().Err())
 	}
 

@@ -167,6 +167,7 @@ func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
 	}
 
 	for _, node := range all {
+		// A healthy node counts even without a tunnel to this server, so that it is reported as unreachable.
 		if _, err := m.Tunnels.Client(node.Meta.Name); err == nil || node.Status.Health.Schedulable() {
 			nodes = append(nodes, node.Meta.Name)
 		}
@@ -225,7 +226,7 @@ func (m *Manager) askEdge(
 		}
 	}
 
-	// The answer comes from a node, so its values are cut to their limits.
+	// The answer comes from a node, so its values are cut to their limits. Implausible times become zero.
 	reported.Bound(&problem, time.Now(), time.Time{})
 
 	return problem

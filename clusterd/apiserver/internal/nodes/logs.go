@@ -31,6 +31,7 @@ func (m *Manager) serveLogs(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// The nil is the stored pod, which no longer exists.
 	action := r.Action(r.Permission, nil)
 	if err := auth.Authorize(r.By, action); err != nil { // m.findPod does not refuse nodes if the pod does not exist
 		return err
@@ -113,6 +114,7 @@ func (m *Manager) findLog(r *httpapi.Request, ref api.Ref, uid string) (log api.
 		return found.Items[0], nil
 	}
 
+	// Report a missing namespace as such, and not as a missing log.
 	if snap.Get(state.Namespaces.Key("", ref.Namespace)) == nil {
 		return log, snap.Missing(ref)
 	}
@@ -187,6 +189,7 @@ func (m *Manager) listLogs(
 		return true
 	})
 
+	// The wait for the nodes must not hold slots of flow control, which would delay other requests.
 	r.ReleaseSlots()
 
 	ask := func(node string) (found api.PodLogs, err error) {
@@ -195,6 +198,8 @@ func (m *Manager) listLogs(
 	}
 
 	out.Unreachable = askAll(nodes, ask, func(node string, found api.PodLogs) {
+		// A node that has left out older logs sets NextUntil, the until of the next page. Only the latest of these
+		// times skips no node's logs.
 		if found.NextUntil.After(out.NextUntil) {
 			out.NextUntil = found.NextUntil
 		}

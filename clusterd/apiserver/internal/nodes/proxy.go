@@ -42,8 +42,10 @@ func (m *Manager) servePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 		return err
 	}
 
-	m.Audit(r)
+	m.Audit(r) // now, because the response may be a long stream
 
+	// End the request if the caller loses the permission meanwhile. The action names the pod by the URL, without the
+	// stored object.
 	r, stop := r.WithRevocation(m.Connections, r.Action(r.Permission, nil))
 	defer stop()
 

@@ -91,6 +91,7 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 	answer := sums.export(query.Objects)
 	answer.HasTraffic = hasTraffic
 
+	// A node that is dead or has long been unhealthy is assumed to serve no requests, so the sums lack nothing of it.
 	for _, node := range silent {
 		if mayServe(node.Status.Health) {
 			answer.Unreachable = append(answer.Unreachable, node.Meta.Name)
@@ -224,4 +225,5 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 	return answer
 }
 
+// isIdleSecond reports whether a second had no requests. Requests omits those with a sticky cookie, which Sticky has.
 func isIdleSecond(c api.ResponseCount) bool { return c.Requests+c.Sticky == 0 }

@@ -59,6 +59,7 @@ func (m *Manager) serveSeries(w http.ResponseWriter, r *httpapi.Request) error {
 		query.Set("since", time.Since(since).String())
 	}
 
+	// Waiting for slow nodes must not occupy the flow control slots that other requests need.
 	r.ReleaseSlots()
 
 	sum, unreachable, err := m.sumSeries(r.Context(), snap, window, query)
@@ -186,6 +187,8 @@ func (m *Manager) sumSeries(
 	}
 	add := func(node *api.Node, report *series.Report) { sum.Add(report, describeSource(node, network, machine)) }
 
+	// askAll returns the nodes that did not answer. One that cannot have served leaves no gap in the sum of an app or a
+	// route. The series of a machine has no other source, so its node is always named.
 	for _, node := range askAll(nodes, ask, add) {
 		if machine != "" || mayHaveServed(node, window) {
 			unreachable = append(unreachable, node.Meta.Name)
@@ -198,6 +201,7 @@ func (m *Manager) sumSeries(
 func describeSource(node *api.Node, network api.Network, machine string) series.Source {
 	capacity := node.Status.Capacity
 
+	// series.Usage counts CPU in millionths of a core.
 	return series.Source{
 		JoinedAt:  node.Meta.CreatedAt,
 		IsSubject: node.Meta.Name == machine,

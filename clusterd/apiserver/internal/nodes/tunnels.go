@@ -88,6 +88,8 @@ func (m *Manager) serveTunnel(w http.ResponseWriter, r *httpapi.Request) error {
 		return errNoTunnels()
 	}
 
+	// The tunnel closes when the node is deleted or its certificate expires. It needs no particular permission, so the
+	// action is empty.
 	r, stop := r.WithRevocation(m.Connections, auth.Action{})
 	defer stop()
 
@@ -147,6 +149,7 @@ func (m *Manager) streamFromPod(w http.ResponseWriter, r *httpapi.Request, pod *
 		return err
 	}
 
+	// With dry_run, a client only checks that it could open the stream.
 	if r.Flag("dry_run") {
 		w.WriteHeader(http.StatusNoContent)
 		return nil

@@ -60,6 +60,7 @@ func (m *Manager) serveUsage(w http.ResponseWriter, r *httpapi.Request) error {
 
 	pods := &state.Selector{Kind: state.Pods, Namespace: namespace}
 	if namespace == "" {
+		// A user whose roles name namespaces by patterns gets the pods of those namespaces, instead of a refusal.
 		pods.Within = auth.LimitToReadable(r.By, state.Pods)
 	}
 

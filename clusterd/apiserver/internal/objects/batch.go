@@ -26,7 +26,7 @@ func (h *Handler) batchRoutes() []httpapi.Route {
 			Pattern:    "POST /v1/batch",
 			Operation:  "batch",
 			Permission: api.VerbWrite,
-			Routine:    true,
+			Routine:    true, // batches of nodes skip flow control and the audit log
 			Serve:      h.serveBatch,
 			Summary:    "Make several writes in one transaction",
 			In:         reflect.TypeFor[api.Batch](),
@@ -67,6 +67,7 @@ func (h *Handler) serveBatch(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// The retry of a batch that was already applied writes nothing. It gets the revision of the first attempt.
 	if request.IsRepeated() {
 		revision = request.Revision()
 	}
@@ -238,7 +239,7 @@ func prepareStatus(by state.Caller, raw json.RawMessage) (stagedWrite, error) {
 	}
 
 	return func(t *admission.Txn) error {
-		_, err := admission.PutStatus(t, k.Key(ref.Namespace, ref.Name), in, "")
+		_, err := admission.PutStatus(t, k.Key(ref.Namespace, ref.Name), in, "") // "": the main status, not a part
 		return err
 	}, nil
 }

@@ -16,7 +16,7 @@ func describePodWrite(op api.BatchWrite) (api.Verb, api.Ref) {
 		return api.VerbBind, api.Pods.Ref(op.Bind.Namespace, op.Bind.Pod)
 	}
 
-	return api.VerbWrite, api.Ref{Kind: api.Pods.Name}
+	return api.VerbWrite, api.Ref{Kind: api.Pods.Name} // create_pods has many pods, so it names none
 }
 
 // prepareBind prepares the binding of a pod to a node.
@@ -43,6 +43,7 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 		}
 	}
 
+	// The namespace and name are empty because no URL gives them. Those in the template apply.
 	template, err := admission.ParseSpec(state.Pods, "", "", batch.Template)
 	if err != nil {
 		return nil, err
@@ -60,6 +61,7 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 			pod.Spec.Node = each.Node
 			in.Typed = &pod
 
+			// A write has the spec both decoded and as JSON, so the node must be set in both.
 			if each.Node != "" {
 				spec, err := admission.SetNodeInSpec(template.Spec, each.Node)
 				if err != nil {

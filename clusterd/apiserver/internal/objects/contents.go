@@ -30,6 +30,7 @@ func (h *Handler) contentRoutes() (all []httpapi.Route) {
 // serveVersion handles GET …/configs/{name}/versions/{hash} and GET
 // …/secrets/{name}/versions/{hash}. It returns the values of one version.
 func (h *Handler) serveVersion(w http.ResponseWriter, r *httpapi.Request) error {
+	// Key is called only to reject impossible names. A version is stored under a key of its own.
 	if _, err := r.Key(); err != nil {
 		return err
 	}

@@ -65,6 +65,7 @@ const maxSmallProposal = 64 << 10
 // computeEffects returns which other objects a proposal would break. It waits for its turn in EffectsQueue, and ends
 // the turn before the response is sent, because a client may read slowly.
 func (h *Handler) computeEffects(r *httpapi.Request, p api.Proposal) (effects api.Effects, revision int64, err error) {
+	// Each proposal takes one slot of the queue, whatever its size.
 	release, err := h.EffectsQueue.Acquire(r.Context(), r.By.Identity.String(), 1)
 	if err != nil {
 		return effects, 0, err
@@ -96,7 +97,7 @@ func (h *Handler) computeEffects(r *httpapi.Request, p api.Proposal) (effects ap
 }
 
 // checkProposal bounds the cost of a proposal. No quota applies to it, so a team could otherwise make up a thousand
-// large apps, and have them checked.
+// large apps, and have them checked. The errors have an empty Ref, because they are about the request, not an object.
 func checkProposal(p api.Proposal) error {
 	if n := len(p.Changes); n == 0 || n > api.MaxProposedChanges {
 		return state.InvalidField(api.Ref{}, "changes", "must have 1 to %d entries, got %d", api.MaxProposedChanges, n)
@@ -144,6 +145,7 @@ func stageProposedChange(t *admission.Txn, change api.ProposedChange) error {
 			return err
 		}
 
+		// ProposeDeletion authorizes the caller itself, because that needs the stored object.
 		return admission.ProposeDeletion(t, k, *change.Delete)
 	}
 

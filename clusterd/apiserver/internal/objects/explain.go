@@ -158,6 +158,8 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 		observed.Pods = append(observed.Pods, pods...)
 	}
 
+	// Grants are the hosts that namespaces may use (allow.hosts), which may have changed since the route was admitted.
+	// A delegated route needs none, because its hosts belong to the route that delegates to it.
 	grants, err := hosts.ReadGrants(snap, namespace, route.Spec.Hosts...)
 	if err != nil {
 		return observed, err
@@ -185,6 +187,7 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 	}
 
 	// An edge may take seconds to answer, which must not hold slots of flow control.
+	// The timeout 0 asks for the current state, without waiting for edges that lack the route.
 	r.ReleaseSlots()
 	observed.Edges, err = h.AskEdges(r.Context(), snap, snap.Get(r.Kind.Key(namespace, route.Meta.Name)), 0)
 

@@ -67,6 +67,8 @@ func (h *Handler) serveNodeStream(w http.ResponseWriter, r *httpapi.Request) err
 		return nil
 	}
 
+	// The stream ends if the node is deleted or its certificate expires. The action is empty, because it only serves to
+	// check the permissions of users again.
 	r, stop := r.WithRevocation(h.Connections, auth.Action{})
 	defer stop()
 
@@ -126,6 +128,7 @@ func writeNodeList(w http.ResponseWriter, r *httpapi.Request, snap *state.Snapsh
 // dropSuperseded removes the puts that a later put of the same object replaces. It keeps all events of pods and
 // volumes, which only their own node gets.
 func dropSuperseded(events []state.Event) []state.Event {
+	// A selector has Fields only if it selects the objects of one node. All other objects go to every node.
 	isSharedPut := func(e state.Event) bool { return e.Kind == api.EventPut && len(e.Selector.Fields) == 0 }
 
 	newest := map[string]int64{} // revision by UID

@@ -53,6 +53,7 @@ func (h *Handler) oneOffRoutes() (routes []httpapi.Route) {
 func (h *Handler) serveCreateOneOff(w http.ResponseWriter, r *httpapi.Request) error {
 	r.AddAuditedAction(api.VerbExec, r.Ref())
 
+	// The object of the write action is nil, because the app or job has not been read yet.
 	exec := auth.Action{Verb: api.VerbExec, Kind: state.Pods, Namespace: r.Ref().Namespace}
 	for _, action := range []auth.Action{r.Action(api.VerbWrite, nil), exec} {
 		if err := auth.Authorize(r.By, action); err != nil {
@@ -86,7 +87,7 @@ func (h *Handler) serveRenewOneOff(w http.ResponseWriter, r *httpapi.Request) er
 }
 
 func (h *Handler) serveStopOneOff(w http.ResponseWriter, r *httpapi.Request) error {
-	r.AddAuditedAction(api.VerbDelete, r.Ref())
+	r.AddAuditedAction(api.VerbDelete, r.Ref()) // it needs only exec, but the log must show the deletion
 	return h.changeOneOff(w, r, admission.StopOneOff)
 }
 

@@ -18,6 +18,7 @@ func (h *Handler) servePlan(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// The key is not needed. The call answers an impossible name in the path with "not found".
 	if _, err := r.Key(); err != nil {
 		return err
 	}
@@ -39,7 +40,7 @@ func (h *Handler) servePlan(w http.ResponseWriter, r *httpapi.Request) error {
 
 // planWrite runs the write of raw as a dry run on the latest state, and predicts the placement of its
 // pods. With ?nodes=true the placement covers each node, and image tags are not resolved. With
-// ?only_images=true it only resolves the tags.
+// ?only_images=true it only resolves the tags. ?replaces names an object that is deleted first, as in a rename.
 func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p admission.Plan, revision int64, err error) {
 	in, err := admission.ParseSpec(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw)
 	if err != nil {
@@ -66,6 +67,7 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p admission.Plan, r
 		Replaces:     r.Kind.Ref(r.URL.Query().Get("replaces_namespace"), r.URL.Query().Get("replaces")),
 	})
 
+	// A write that would be rejected may have no revision, but its plan is still a successful response.
 	return p, cmp.Or(revision, h.Cache.Revision()), err
 }
 

@@ -31,6 +31,7 @@ func (h *Handler) serveRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 	query := r.URL.Query()
 	namespace := query.Get("namespace")
 
+	// The router only authenticates the caller. It does not enforce the Permission of the route.
 	err := auth.Authorize(r.By, auth.Action{Verb: api.VerbMove, Kind: state.Pods, Namespace: namespace})
 	if err != nil {
 		return err

@@ -36,7 +36,8 @@ func (h *Handler) serveNoteReplacement(w http.ResponseWriter, r *httpapi.Request
 			return t.Missing(r.Ref())
 		}
 
-		// Only the object shows whether a namespace is a preview.
+		// The first check judged only the name. A user who may only manage previews (short-lived namespaces of CI
+		// pipelines) must not write other namespaces, and only the object shows the difference.
 		if err := auth.Authorize(t.By, r.Action(api.VerbWrite, o)); err != nil {
 			return err
 		}

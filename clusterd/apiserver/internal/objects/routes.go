@@ -12,6 +12,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
+// Parameters of writes. A claim (api.Claim) marks an object as managed by one Terraform resource, so that the resource
+// of another state does not change or delete it by accident.
 var (
 	digestParam = httpapi.Param{
 		Name: "digest",
@@ -210,6 +212,7 @@ func (h *Handler) commonRoutes(k *state.Kind, one string) []httpapi.Route {
 
 // optionalRoutes returns the routes below the path one that only the objects of some kinds have.
 func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Route) {
+	// Only the system writes derived kinds, so Terraform never plans or replaces their objects.
 	if !k.Info.Derived {
 		rows = append(rows, httpapi.Route{
 			Pattern:    "POST " + one + "/replacements",
@@ -273,6 +276,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 		})
 	}
 
+	// A part is a key of the status that has a writer of its own.
 	for _, part := range k.Info.Parts {
 		rows = append(rows, httpapi.Route{
 			Pattern:    "PUT " + one + "/" + part,
@@ -289,6 +293,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 	return rows
 }
 
+// statusHandler returns the handler that writes one part of a status, or the status itself if part is "".
 func (h *Handler) statusHandler(part string) httpapi.Handler {
 	return func(w http.ResponseWriter, r *httpapi.Request) error { return h.serveStatus(w, r, part) }
 }

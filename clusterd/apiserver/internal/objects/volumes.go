@@ -100,7 +100,8 @@ func (h *Handler) serveKeep(w http.ResponseWriter, r *httpapi.Request) error {
 	return h.changeExisting(w, r, api.VerbWrite, admission.KeepVolumeData)
 }
 
-// serveAdopt handles POST …/volumes/{name}/adopt.
+// serveAdopt handles POST …/volumes/{name}/adopt. Unknown data is data on a node that belongs to no volume. It may be
+// from another team's earlier namespace of the same name, so adopting it takes the permission in all namespaces.
 func (h *Handler) serveAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()
 

@@ -113,6 +113,7 @@ func eachSelected(snap *state.Snapshot, sel *state.Selector, yield func(*state.O
 	visit := func(o *state.Object) bool { return !sel.Matches(o) || yield(o) }
 
 	if len(sel.Fields) > 0 {
+		// The index of any one field narrows the search, and visit checks the others. Sorting makes the choice stable.
 		field := slices.Sorted(maps.Keys(sel.Fields))[0]
 		snap.EachWhereIn(sel.Kind, sel.Namespace, field, sel.Fields[field], visit)
 	} else {
@@ -179,6 +180,7 @@ func writeEvents(out *bufio.Writer, events []state.Event, encode encoder) {
 		line = append(line, `","revision":`...)
 		line = strconv.AppendInt(line, event.Revision, 10)
 
+		// A bookmark has no object. The nil means that the encoder gets no buffer to reuse.
 		if event.Object != nil {
 			line = append(line, `,"object":`...)
 			line = append(line, encode(event.Object, nil)...)

@@ -24,6 +24,7 @@ func (h *Handler) servePut(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
+	// Key is called only to reject an impossible name.
 	if _, err := r.Key(); err != nil {
 		return err
 	}
@@ -84,6 +85,8 @@ func parseWriteOptions(r *httpapi.Request, in *admission.Write) error {
 			"images must be \"resolve\" to resolve the image tags again, or empty, got %q", images)
 	}
 
+	// A takeover makes another Terraform resource the manager of an existing object. With the parameter replaces, the
+	// object starts over like a new one. With adopt, it continues as it is.
 	in.Takeover = admission.Takeover{Replaced: parseClaim(r, "replaces"), Adopt: r.Flag("adopt")}
 
 	return nil
@@ -198,7 +201,7 @@ func encodeIdentity(o *state.Object) []byte {
 
 // serveStatus handles PUT of an object's status, or of one part of the status if part is not empty.
 // The rest of the body is ignored. Status fields that this server's version does not know are
-// preserved.
+// preserved. admission.PutStatus authorizes the write, because the rights of a node depend on the stored object.
 func (h *Handler) serveStatus(w http.ResponseWriter, r *httpapi.Request, part string) error {
 	key, err := r.Key()
 	if err != nil {
@@ -234,7 +237,7 @@ func parseClaim(r *httpapi.Request, param string) *api.Claim {
 	return new(api.Claim(r.URL.Query().Get(param)))
 }
 
-// serveDelete handles DELETE of an object.
+// serveDelete handles DELETE of an object. admission.DeleteObject authorizes it.
 func (h *Handler) serveDelete(w http.ResponseWriter, r *httpapi.Request) error {
 	if _, err := r.Key(); err != nil {
 		return err
@@ -252,6 +255,8 @@ func (h *Handler) serveDelete(w http.ResponseWriter, r *httpapi.Request) error {
 		}
 	}
 
+	// A controller sets Final to remove an object that is marked as deleted, after it has cleaned up. Force also
+	// deletes a volume that is mounted or on a dead node, and a namespace with objects.
 	d := admission.Deletion{
 		UID:        r.URL.Query().Get("uid"),
 		Generation: pre.Generation,

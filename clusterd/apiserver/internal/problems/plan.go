@@ -87,6 +87,8 @@ func continueRecord(r record, p api.Problem) record {
 		r.Count++
 	}
 
+	// A topic covers several reasons. isExplained requires the same one, or a milder problem with a cause would replace
+	// the text of an outage.
 	isWorse := explain.IsOutage(p) && !explain.IsOutage(r.Problem)
 	isExplained := p.Reason == r.Problem.Reason && p.Cause != "" && r.Problem.Cause == ""
 
@@ -108,6 +110,7 @@ func addEnded(records []record, p api.Problem, endedAt time.Time) []record {
 		return append(records, record{RecordedProblem: api.RecordedProblem{Problem: p, EndedAt: endedAt, Count: 1}})
 	}
 
+	// An open record stays open: observe ends it. A period that overlaps the record is not counted a second time.
 	r := &records[i]
 	if !r.isOpen() {
 		if !p.Since.Before(r.EndedAt) {
@@ -117,6 +120,7 @@ func addEnded(records []record, p api.Problem, endedAt time.Time) []record {
 		r.EndedAt = later(r.EndedAt, endedAt)
 	}
 
+	// The text that was found afterwards wins, because it can say what has happened, such as a crash of the server.
 	p.Since = earlier(p.Since, r.Problem.Since)
 	r.Problem = p
 

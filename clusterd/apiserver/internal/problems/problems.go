@@ -34,7 +34,7 @@ type History struct {
 	Cache     *state.Cache
 	Committer *state.Committer
 	Space     *space.Monitor
-	Fence     int64 // of the leader that writes, or 0
+	Fence     int64 // fencing token that makes the writes of a deposed leader fail; 0 for none
 }
 
 // Record begins a period for each new problem of a report, and ends those of the problems that it lacks.
@@ -173,6 +173,7 @@ func (h *History) serveProblems(w http.ResponseWriter, r *httpapi.Request) error
 		hasName := name == "" || object.Name == name
 		isRecent := rec.isOpen() || rec.EndedAt.After(since)
 
+		// CanRead needs the time to hide the problems of an earlier namespace with the same name.
 		if !isInNamespace || !hasName || !isRecent || !changes.CanRead(r.By, snap, object, rec.Problem.Since) {
 			continue
 		}

@@ -87,6 +87,7 @@ func (b bounds) boundStruct(v reflect.Value) {
 			b.boundValue(v.Field(i), v.Type().Field(i))
 		}
 	case at.IsZero():
+		// A zero time means unset, so it must not become the fallback. It only loses its time zone.
 		*at = time.Time{}
 	case at.Unix() < 0 || at.After(b.latest):
 		*at = b.fallback

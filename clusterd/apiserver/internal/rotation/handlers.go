@@ -116,6 +116,7 @@ func (m *Manager) serveRotate(w http.ResponseWriter, r *httpapi.Request) error {
 }
 
 // rotate takes the requested step. The result counts the secrets and lists the keys that it affected.
+// Its errors have an empty Ref, because they are about a parameter and not about an object.
 func (m *Manager) rotate(r *httpapi.Request, what string, forget bool) (api.Keys, error) {
 	switch {
 	case what == api.KeysSecrets:

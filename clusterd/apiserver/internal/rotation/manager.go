@@ -41,6 +41,8 @@ func (m *Manager) Init(ctx context.Context) error {
 		return m.checkKeys(ctx)
 	}
 
+	// A Compare without a revision requires that the key does not exist. Keys that are already stored, as by an
+	// interrupted first start, must not be replaced.
 	_, err := m.Store.Commit(ctx, store.Txn{
 		If:   []store.Compare{{Key: keyring.Key}},
 		Then: []store.Op{store.Put(keyring.Key, m.Initial.Seal())},
@@ -68,6 +70,7 @@ func (m *Manager) checkKeys(ctx context.Context) error {
 		return fmt.Errorf("read the keys of the cluster: %w", err)
 	}
 
+	// The empty Meta has revision 0, which makes Open decrypt the value instead of using its cache.
 	_, err = m.Keyring.Open(&state.Object{Key: keyring.Key, Value: e.Value, Meta: new(api.Meta)})
 
 	return err
@@ -108,6 +111,7 @@ func (m *Manager) WatchKeys(ctx context.Context) iter.Seq[*keys.Set] {
 		var last int64 // revision of the keys that were read last
 
 		for {
+			// Get the channel before the snapshot, so that no change between the two is missed.
 			changed := m.Cache.Changed()
 			if snap := m.Cache.Current(); snap != nil && snap.RevisionOf(keyring.Key) != last {
 				last = snap.RevisionOf(keyring.Key)

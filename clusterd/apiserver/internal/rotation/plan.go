@@ -86,6 +86,7 @@ func planGossip(set *keys.Set, members []member) (s step) {
 }
 
 // planAuthorities returns the step that removes all authorities except the newest one.
+// There is no step if the authorities cannot be opened. KeyIDs returns that error.
 func planAuthorities(set *keys.Set, members []member) (s step) {
 	ca, err := pki.OpenCA(set.CA)
 	if err != nil || len(set.CA) == 1 {

@@ -93,6 +93,7 @@ func (m *Manager) reencryptSecrets(t *admission.Txn, storeKeys []string) (n int,
 			continue
 		}
 
+		// The encryption binds a value to its name, which is its store key without the prefix.
 		value, err := set.Secrets.Reseal(strings.TrimPrefix(key, keyring.SealedPrefix), o.Value)
 		if err != nil {
 			return 0, err

@@ -196,6 +196,7 @@ type defragmentation struct {
 // acquireDefragmentation returns whether this server may defragment its store now. If so, it records
 // that for the other servers, which then wait for defragmentPause.
 func (m *Monitor) acquireDefragmentation(ctx context.Context) (acquired bool, err error) {
+	// StepDown comes first, so that a server which may not pause does not use up the turn of the others.
 	mayPause, err := m.StepDown(ctx)
 	if err != nil || !mayPause {
 		return false, err

@@ -114,7 +114,10 @@ func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 	building.Revision = revision
 	frozen := building.freeze()
 
+	// The watch starts after this revision, so it may never return the pods that wait in ownWrites.
 	c.ownWrites.clear()
+
+	// The broadcaster stores the snapshot under its lock, so that a watch from the snapshot's revision misses nothing.
 	c.broadcaster.reset(frozen.Revision, func() { c.current.Store(frozen) })
 	c.confirm()
 	c.notify()
@@ -177,6 +180,7 @@ func (c *Cache) decodeAll(entries []store.Entry) []*Object {
 
 // decode returns the object of an entry, or nil if it is unreadable.
 func (c *Cache) decode(e store.Entry) *Object {
+	// The new version shares its unchanged sections with the previous one, which saves memory.
 	var previous *Object
 	if snap := c.Current(); snap != nil {
 		previous = snap.Get(e.Key)
@@ -241,6 +245,7 @@ func (c *Cache) apply(building *Snapshot, batch store.Batch) {
 			}
 		}
 
+		// An object that has become unreadable counts as deleted, because a load would leave it out, too.
 		if next != nil {
 			old = building.put(next)
 		} else {
@@ -250,6 +255,7 @@ func (c *Cache) apply(building *Snapshot, batch store.Batch) {
 		changes = appendChange(changes, event.Revision, old, next)
 	}
 
+	// A batch without events may have no revision, and must not move the cache backwards.
 	building.Revision = max(building.Revision, batch.Revision)
 	frozen := building.freeze()
 

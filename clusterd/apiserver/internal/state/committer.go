@@ -162,7 +162,7 @@ func (c *Committer) Run(ctx context.Context) {
 		committed := make(chan struct{})
 		commits.Go(func() {
 			retry := c.commitGroup(ctx, g)
-			close(committed)
+			close(committed) // first, because requeue blocks until Run receives proposals again
 			c.requeue(ctx, retry)
 		})
 
@@ -222,7 +222,7 @@ func (c *Committer) startGroup(ctx context.Context, waiting []*proposal) *group 
 
 	base, err := c.cache.WaitForRevision(waitCtx, after)
 	if err != nil {
-		base, err = c.cache.WaitForRevision(ctx, 0)
+		base, err = c.cache.WaitForRevision(ctx, 0) // any revision will do
 	}
 
 	if err != nil {
@@ -325,6 +325,8 @@ func (c *Committer) commitGroup(ctx context.Context, g *group) (retry []*proposa
 	// This precedes the commit, because the watch may deliver the writes before Commit returns.
 	c.cache.ownWrites.add(g.staged)
 	txn := g.transaction()
+
+	// If this server's reservation has served its purpose or has expired, the same transaction deletes it.
 	markReleased := c.reservations.release(&txn, g.isContested)
 
 	revision, err := c.cache.store.Commit(ctx, txn)

@@ -14,7 +14,8 @@ type Feed struct {
 	kinds []*Kind
 }
 
-// NewFeed returns the feed of some kinds. Without any, it has all kinds but events.
+// NewFeed returns the feed of some kinds, or of all if none is given. It always leaves out events, which the
+// controllers do not need.
 func NewFeed(cache *Cache, kinds ...api.AnyKind) *Feed {
 	if len(kinds) == 0 {
 		kinds = api.Kinds

@@ -70,7 +70,7 @@ func (g *group) snapshot() *Snapshot {
 
 // stored returns a staged object as the cache will have it, except for the revision.
 func (o *Object) stored() *Object {
-	if o.Kind == nil {
+	if o.Kind == nil { // the key holds no API object, so there is nothing to derive
 		return o
 	}
 
@@ -85,7 +85,7 @@ func (o *Object) stored() *Object {
 // merge makes the writes of t part of the group.
 func (g *group) merge(t *Txn) {
 	if len(g.members) == 0 {
-		g.reads = maps.Clone(t.reads)
+		g.reads = maps.Clone(t.reads) // its proposal keeps t.reads, which must not get the reads of later members
 		g.staged = t.Staged
 	} else {
 		maps.Copy(g.reads, t.reads)
@@ -106,6 +106,7 @@ func (g *group) hasRoomFor(p *proposal) bool {
 		return true
 	}
 
+	// A proposal is retried alone after the store has refused its group as too large. It is then the only member.
 	return !g.isFull && !p.isAlone && !g.members[0].isAlone
 }
 
@@ -130,6 +131,7 @@ func (g *group) writesReserved(t *Txn) bool {
 // hidesChange reports whether t changes an object that a member also changes. All writes
 // of a transaction have the same revision: watchers would miss the member's change, and
 // a client that watches from the revision of the member's answer would miss that of t.
+// Internal keys are exempt, because they hold no objects that clients could watch.
 func (g *group) hidesChange(t *Txn) bool {
 	for key := range t.Staged {
 		if _, staged := g.staged[key]; staged && !strings.HasPrefix(key, internalPrefix) {

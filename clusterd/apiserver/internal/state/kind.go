@@ -125,7 +125,7 @@ func Section(typed api.Any, field string) json.RawMessage {
 	return Marshal(reflect.ValueOf(typed).Elem().FieldByName(field).Interface())
 }
 
-// Marshal is json.Marshal without HTML escapes.
+// Marshal is json.Marshal without HTML escapes, which would alter specs that are stored byte for byte (decision 1).
 func Marshal(v any) json.RawMessage {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
@@ -150,6 +150,7 @@ func SameJSON(a, b json.RawMessage) bool {
 	sumA, errA := sumTokens(a)
 	sumB, errB := sumTokens(b)
 
+	// Equal sums prove nothing: [1,2] and [2,1] have the same. Decoding decides then, and also if a sum is missing.
 	if errA == nil && errB == nil && sumA != sumB {
 		return false
 	}

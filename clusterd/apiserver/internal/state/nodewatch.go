@@ -36,6 +36,8 @@ func SelectForNode(node string) []Selector {
 // isOnlyForUsers reports whether a write changes nothing but parts of a status that no node reads. Each release has
 // several such writes, which would go to every node.
 func isOnlyForUsers(old, next *Object) bool {
+	// hasKind is false for nil, so creations and deletions always reach the nodes. The test of the kind is a shortcut:
+	// selectStatusForNodes leaves nothing out for other kinds.
 	if !old.hasKind() || !next.hasKind() || !slices.Contains([]*Kind{Services, Images}, next.Kind) {
 		return false
 	}

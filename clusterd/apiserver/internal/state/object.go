@@ -47,7 +47,7 @@ type Object struct {
 	Namespace *api.Namespace // a namespace with its Go type, because each write in it reads it; shared
 
 	shared api.Any  // see Shared; nil while the object is written
-	terms  []string // names of the Terms that select it
+	terms  []string // names of the search terms (see Term) by which the cache finds it
 }
 
 // PodBrief has what an overview of many pods shows, in addition to the indexed fields and Load.
@@ -109,7 +109,7 @@ func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 	}
 
 	if o.shared != nil {
-		o.Meta = o.shared.GetMeta()
+		o.Meta = o.shared.GetMeta() // only saves memory: the two are equal
 	}
 
 	return o, o.Derive()
@@ -188,6 +188,7 @@ func (o *Object) Derive() error {
 		return nil
 	}
 
+	// Nodes, namespaces and images are found by search terms (see listTerms), even without indexed fields.
 	isSearched := len(o.Kind.Info.Indexes) > 0 || o.Kind == Nodes || o.Kind == Namespaces || o.Kind == Images
 	if !isSearched && !TakesQuota(o.Kind) {
 		return nil
@@ -274,6 +275,7 @@ func (o *Object) Encode() []byte {
 		panic(err) // cannot happen: meta has only strings, numbers and times
 	}
 
+	// The 100 bytes are an estimate for the head and the names of the sections.
 	b := make([]byte, 0, len(o.Spec)+len(o.Effective)+len(o.Status)+len(meta)+100)
 	b = append(b, o.encodeHead(o.Meta.Revision)...)
 	b = append(b, meta[len("{"):]...)

@@ -22,7 +22,7 @@ func (w *ownWrites) add(staged map[string]*Object) {
 	defer w.mu.Unlock()
 
 	for key, o := range staged {
-		if o == nil || o.Pod == nil {
+		if o == nil || o.Pod == nil { // a deletion, or no decoded pod
 			continue
 		}
 

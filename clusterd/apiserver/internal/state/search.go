@@ -109,6 +109,7 @@ func listTerms(k *Kind, typed api.Any) (names []string) {
 		addSecret(driver.Secret)
 		addSecret(api.Deref(o.Effective.Backup).Secret)
 
+		// The user declares the handle of an existing CSI volume. For a new one, the driver reports it in the status.
 		add(WithHandle(cmp.Or(driver.Handle, o.Status.Driver.Handle)))
 		add(MovingTo(o.Status.Move.To))
 	}

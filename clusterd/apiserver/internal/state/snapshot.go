@@ -165,6 +165,7 @@ func (s *Snapshot) remove(key string) (old *Object) {
 func (s *Snapshot) reindex(old, o *Object) {
 	if old != nil {
 		for i, name := range old.Index {
+			// This is only a shortcut: it saves deleting an entry that would be inserted again.
 			isReplacedBelow := o != nil && i < len(o.Index) && o.Index[i] == name
 			if name != "" && !isReplacedBelow {
 				s.indexes.Delete(indexEntry{name, old})
@@ -306,6 +307,7 @@ func applyStaged[O api.Any](t *Txn, kind *Kind, namespace string, all []O) ([]O,
 	})
 
 	for _, o := range t.Staged {
+		// A nil object is a staged deletion.
 		if o == nil || !strings.HasPrefix(o.Key, prefix) {
 			continue
 		}
@@ -338,6 +340,7 @@ func (s *Snapshot) IsEdge(name string) (bool, error) {
 
 // IsPassive reports whether the cluster was restored and not activated, or whether that is unknown.
 func (s *Snapshot) IsPassive() bool {
+	// The default namespace has this status for the whole cluster, because it is never deleted.
 	ns, err := View[*api.Namespace](s.Get(Namespaces.Key("", api.DefaultNamespace)))
 	return err != nil || !api.PassiveSince(ns).IsZero()
 }

@@ -68,7 +68,7 @@ func (c *Cache) LoadLastKnown(local store.Page) {
 	var lastWrite time.Time
 
 	for _, o := range c.decodeAll(local.Entries) {
-		if o == nil {
+		if o == nil { // the entry is unreadable
 			continue
 		}
 

@@ -34,7 +34,8 @@ func (g *group) begin(by Caller) *Txn {
 		reads:  map[string]int64{},
 	}
 
-	// Each new leader writes this key, so the store itself refuses the writes of a former one.
+	// Fence is a leader's fencing token: the revision that FenceKey must still have. Each new leader writes that key,
+	// so the store itself refuses the writes of a former one.
 	if by.Fence != 0 {
 		t.reads[FenceKey] = by.Fence
 	}
@@ -93,7 +94,7 @@ func (t *Txn) Result() *Snapshot {
 // Missing returns the error for an object that does not exist, see Snapshot.Missing.
 func (t *Txn) Missing(ref api.Ref) error { return t.group.base.Missing(ref) }
 
-// Put stages an object. Its key must have been read.
+// Put stages an object, and encodes it for the store (Value) and for API responses (Body). Its key must have been read.
 func (t *Txn) Put(o *Object) {
 	o.Meta.Revision = 0 // the store has a revision for each key
 	o.Value = o.Encode()

@@ -33,6 +33,7 @@ type change struct {
 	old, next *Object
 	published time.Time
 
+	// isOnlyForUsers is true if the write changes only parts of a status that no node reads.
 	isOnlyForUsers bool // the streams of nodes leave it out
 }
 
@@ -127,6 +128,7 @@ func (o *Object) IsWithin(namespaces []string) bool {
 // value in an index. It is not the same as NodeTopic.
 func (s *Selector) topic() string {
 	if len(s.Fields) > 0 {
+		// Any one field will do, because Matches checks the others. Sorting makes watch and Close choose the same one.
 		field := slices.Sorted(maps.Keys(s.Fields))[0]
 		return indexName(s.Kind, field, s.Fields[field])
 	}
@@ -161,6 +163,7 @@ type Watcher struct {
 	// Ready receives a value when Take has something to return.
 	Ready wait.Signal
 	// Urgent receives a value when that includes an object that was selected by a field, such as a pod of one node.
+	// It ends the delay in which the reader collects events into one batch.
 	Urgent wait.Signal
 
 	selectors   []Selector

@@ -38,7 +38,7 @@ type change struct {
 // NewMemory returns an empty Memory.
 func NewMemory() *Memory {
 	return &Memory{
-		revision: 1,
+		revision: 1, // as in etcd; 0 means "newest" in a Range
 		data:     map[string]Entry{},
 		changed:  make(chan struct{}),
 		closed:   make(chan struct{}),
@@ -203,6 +203,7 @@ func (m *Memory) apply(ops []Op) {
 	close(m.changed)
 	m.changed = make(chan struct{})
 
+	// Compaction copies the log, so it waits until the log has doubled.
 	if len(m.log) > 2*keepRevisions {
 		m.compact(m.log[len(m.log)-keepRevisions].Revision)
 	}
@@ -226,6 +227,7 @@ func (m *Memory) Watch(ctx context.Context, prefix string, from int64) iter.Seq2
 				return
 			}
 
+			// A batch without events is yielded, too: it tells the watcher that it is up to date with that revision.
 			if batch.Revision > from {
 				from = batch.Revision
 				if !yield(batch, nil) {

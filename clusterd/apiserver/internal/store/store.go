@@ -49,7 +49,8 @@ var (
 )
 
 // IsTooLarge reports whether the store had no space for a transaction, or the transaction
-// was too large. In both cases nothing was written.
+// was too large. In both cases nothing was written, and smaller transactions may still succeed. That is not so after
+// ErrDiskFull, which refuses all writes. ErrTooManyOps is left out because writes are grouped within MaxOps.
 func IsTooLarge(err error) bool {
 	return errors.Is(err, ErrFull) || errors.Is(err, ErrLimitsTooLow)
 }

@@ -27,6 +27,8 @@ func CountEntries(raw []byte, t reflect.Type) api.Extent {
 // countValue reads one value. t is nil if the value has no place in the type.
 func countValue(dec *jsontext.Decoder, t reflect.Type) (e api.Extent, err error) {
 	opening := dec.PeekKind()
+
+	// A json.RawMessage stays bytes when it is decoded, so it has no entries.
 	if isComposite := opening == '{' || opening == '['; !isComposite || t == nil || t == rawMessage {
 		return e, dec.SkipValue()
 	}

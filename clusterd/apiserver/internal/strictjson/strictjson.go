@@ -330,6 +330,8 @@ func DidYouMean(word string, known []string) string {
 	}
 
 	closest := ""
+
+	// A word is close if it is at most two edits away, or a third of its length if that is more.
 	least := max(2, len(word)/3) + 1
 	for _, candidate := range slices.Sorted(slices.Values(known)) {
 		if distance := levenshtein.Distance(strings.ToLower(word), candidate, nil); distance < least {

@@ -24,6 +24,8 @@ func DecodeKnown(raw []byte, into any) (hasUnknown bool, err error) {
 
 	reflect.ValueOf(into).Elem().SetZero()
 
+	// The first attempt may also have failed for duplicate names or invalid UTF-8. Accept these, as wire.Unmarshal
+	// does.
 	return true, jsonv2.Unmarshal(raw, into, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 }
 

@@ -67,6 +67,7 @@ func RestoreApp(ref api.Ref, declared client.Declared, rollout int64) Write {
 
 // CreatePods returns the writes that create pods. The pods of a revision differ only in name,
 // UID and node, so the API server receives and checks everything else once.
+// Pods of a per_node app also differ in Target, the only node that may run them, so they share no template.
 func CreatePods(pods []*api.Pod) (writes []Write) {
 	for len(pods) > 0 {
 		first := pods[0]
@@ -144,6 +145,7 @@ func Remove(ctx context.Context, r *reconcile.Request, further ...api.BatchPreco
 
 // RequireNodesStayAway returns the preconditions that those of the nodes which are deleted, or confirmed to be off,
 // have not returned. A plan needs them to give up pods or data there.
+// An empty name comes from an object that has no node, and must not be taken for a deleted node.
 func RequireNodesStayAway(snap *reconcile.Snapshot, names ...string) (preconditions []api.BatchPrecondition) {
 	for _, name := range names {
 		n := reconcile.Get(snap, api.Nodes, "", name)
@@ -206,6 +208,7 @@ func fitInOnePart(writes []Write) bool {
 // size returns how many objects the write changes, and their total size in bytes.
 func (w Write) size() (objects, bytes int) {
 	if pods := w.Op.CreatePods; pods != nil {
+		// The template is sent once, but the store gets a copy for each pod.
 		return len(pods.Pods), len(pods.Pods) * len(pods.Template)
 	}
 

@@ -88,6 +88,7 @@ func (g Pod) Build(app, revision string) *api.Pod {
 	pod.Spec.Ordinal = g.Ordinal
 	pod.Spec.Epoch = g.Epoch
 	if g.Ordinal != nil {
+		// The app controller usually chooses this for a stateful pod that could be replaced on another node.
 		pod.Spec.OnIsolation = api.StopIsolated
 	}
 

@@ -21,12 +21,14 @@ type ratioTest struct {
 }
 
 // add adds one period, whose likelihood ratio counts as at most maxRatio.
+// The limit keeps one unlucky period from deciding alone. own has the requests of the new revision.
 func (t *ratioTest) add(own, others api.ResponseCount, maxRatio float64) {
 	if own.Requests > maxSample {
 		own.Failed = own.Failed * maxSample / own.Requests
 		own.Requests = maxSample
 	}
 
+	// Returning early is only a shortcut: a period without failures has the ratio 1.
 	failed := own.Failed + others.Failed
 	if failed == 0 {
 		return

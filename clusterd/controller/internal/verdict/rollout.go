@@ -149,6 +149,7 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 	// The comparison with the past is no random sample anyway, so its sticky requests always count.
 	past.includeSticky()
 
+	// If both verdicts are NoWorse, the choice only decides which request counts are returned as evidence.
 	if byErrors := compareErrors(ro, &own, &others, &past); byErrors.Level > c.Level || c.Level == NoWorse {
 		c = byErrors
 	}
@@ -164,7 +165,8 @@ func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Compar
 	all, recent := own.sum(len(own)), others.sum(recentSeconds)
 	answers := all.Requests + all.Sticky - all.Refused
 
-	// A port on which no version listens is no fault of this one.
+	// A port on which no version listens is no fault of this one. The window reaches back from the newest request to
+	// the others, because their pods may have stopped since.
 	newest := max(0, slices.IndexFunc(others[:], hasRequests))
 	isNewRefusal := silence.RefusingSeconds > 0 && others.sum(newest+recentSeconds).Refused == 0
 
@@ -199,8 +201,9 @@ func compareErrors(ro Rollout, own, others, past *timeline) Comparison {
 
 	c := compareConcurrent(own, others)
 
-	// The past cannot tell a worse revision from an outage that has just begun. So it decides only where the revisions
-	// do not serve together. Elsewhere, the next requests to the others will show which it is.
+	// The past cannot tell a worse revision from an outage that has just begun. So it decides only where old pods stop
+	// first. While others serve, it can only raise suspicion: their next requests will show which it is. After the last
+	// old pod of any other rollout, it is ignored, because it rolled back too many good releases (decision 111).
 	isPastUseful := ro.HasOthers || ro.StopsFirst
 	if c.Level == Worse || c.New.Requests >= minOverlap || !isPastUseful {
 		return c

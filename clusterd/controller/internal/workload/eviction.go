@@ -50,7 +50,7 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 		return Eviction{
 			Reason:   NodeTainted,
 			Message:  fmt.Sprintf("node %s is tainted %s", n.Meta.Name, taint),
-			Deadline: n.Meta.WrittenAt.Add(taintDeadline),
+			Deadline: n.Meta.WrittenAt.Add(taintDeadline), // a taint has no time of its own
 			IsForced: true,
 		}, true
 	}
@@ -82,7 +82,7 @@ func findDrainStart(n *api.Node) time.Time {
 		return st.StartedAt // later writes of the node do not restart the drain
 	}
 
-	return n.Meta.WrittenAt
+	return n.Meta.WrittenAt // the status does not show the new drain yet
 }
 
 // DetectionTime is how long a pod may count as ready after its node has lost power.
@@ -92,6 +92,7 @@ const DetectionTime = 10 * time.Second
 // then, another pod of the app that failed before the drain may still count as ready. The result is zero or negative if
 // there is no need to wait. The node may be nil.
 func UntilPeersKnown(pod *api.Pod, n *api.Node, now time.Time) time.Duration {
+	// The wait protects a quorum. An app with one member has none, and a forced drain disregards it.
 	if !pod.Spec.HasPeers || n == nil || n.Effective.Drain == nil || api.IsDrainForced(n) {
 		return 0
 	}

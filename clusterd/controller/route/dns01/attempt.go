@@ -50,6 +50,7 @@ func (s *Solver) Begin(settings api.ACME, namespace string) *Attempt {
 func (a *Attempt) Close(ctx context.Context) {
 	var records []routecert.DNSRecord
 	for _, host := range a.published {
+		// Orders can share a challenge, so the solver counts the attempts that still need each record.
 		a.solver.addUsers(a.records[host], -1)
 		records = append(records, a.records[host])
 	}
@@ -115,7 +116,8 @@ func (a *Attempt) followCNAMEs(ctx context.Context, start, domain string) (strin
 			return name, err
 		}
 
-		// A CNAME for *.example.com also answers for this name, but only until the name has a record.
+		// A CNAME for *.example.com also answers for this name, but only until the name has a record. Such a CNAME is
+		// therefore not followed if the cluster can write the record here. No wildcard covers the apex of a zone.
 		if isWritable && name != zone.Zone {
 			_, parent, _ := strings.Cut(name, ".")
 			if wildcard, err := a.lookup.findCNAME(ctx, zone, "*."+parent); err != nil || wildcard == target {
@@ -144,6 +146,7 @@ func (a *Attempt) checkTarget(ctx context.Context, start, name, domain string) e
 		return newError(api.ReasonDNSNotDelegated, "%s is not a CNAME to a name in zone %s", start, own)
 	case !isWritable:
 		return newError(api.ReasonDNSNotDelegated, "%s is a CNAME to %s, which is in no zone of acme.dns", start, name)
+	// Without a CNAME, the name belongs to the host, which Prepare has already checked.
 	case name == start, isZoneForChallenges:
 		return nil
 	}

@@ -76,7 +76,7 @@ func NewSolver(store Store, log hclog.Logger) *Solver {
 	}
 }
 
-// addUsers changes the number of attempts that need a record.
+// addUsers changes the number of attempts that need a record. An attempt is one try at an ACME order.
 func (s *Solver) addUsers(record routecert.DNSRecord, delta int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -142,6 +142,7 @@ func (s *Solver) remove(ctx context.Context, record routecert.DNSRecord) error {
 
 // removeAll removes records, and reports whether all are gone or in use. It skips a zone after a failure, because
 // each one may take updateTimeout.
+// If ctx ends, the other records stay for the next leader, and do not count as failures.
 func (s *Solver) removeAll(ctx context.Context, records []routecert.DNSRecord) (isDone bool) {
 	hasFailed := map[string]bool{}
 	for _, record := range records {

@@ -97,6 +97,7 @@ func (l *lookup) query(ctx context.Context, server, name string, rrType uint16) 
 	}
 
 	for _, rr := range reply.Answer {
+		// A server that follows a CNAME also returns that record and those of its target, which is another name.
 		if rr.Header().Rrtype != rrType || toName(rr.Header().Name) != name {
 			continue
 		}

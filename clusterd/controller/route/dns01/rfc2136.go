@@ -74,6 +74,8 @@ func (p rfc2136) update(ctx context.Context, record routecert.DNSRecord, change 
 
 	client := &dns.Client{Timeout: updateTimeout, TsigSecret: map[string]string{p.keyName: p.secret}}
 
+	// A refusal is reported in preference to err. The reply to a wrong key also fails the check of its signature, and
+	// only its codes say what to correct.
 	reply, err := l.exchange(ctx, client, server, m)
 	if reply != nil && reply.Rcode != dns.RcodeSuccess {
 		return fmt.Errorf("%s %s", server, describeRefusal(reply))

@@ -31,7 +31,7 @@ type constraint struct {
 
 	rule   rule
 	domain string // label
-	app    string // whose pods are counted
+	app    string // whose pods are counted; for ruleHostNetwork, the port
 	owner  string // app whose anti-affinity this is, if not the pod's own
 }
 
@@ -82,6 +82,7 @@ func (s *State) updateConstraints(c *class) []constraint {
 	}
 
 	if r.maxSkew > 0 {
+		// Only pods of the same revision count, so those that a rollout is about to remove do not distort the spread.
 		// The bound applies before the new pod is added, hence the -1.
 		high := r.maxSkew - 1 + c.countEmptiest(s.countPerDomain(r.revision, r.spread))
 		add(constraint{rule: ruleMaxSkew, domain: r.spread, app: r.app, high: high}, r.revision)

@@ -37,6 +37,7 @@ func isRecovering(n *api.Node) bool {
 		return false
 	}
 
+	// A node that its spec closes, such as a cordoned one, would take no pods even when it is ready again.
 	return n.Spec.Closed() == ""
 }
 
@@ -251,6 +252,7 @@ func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 
 	refused := make([][]int, len(filters))
 	for i, n := range s.nodes {
+		// If the request targets one node, the others were never candidates, so their refusals would explain nothing.
 		if n.isDeleted || !c.request.isAllowed(n.name) {
 			continue
 		}
@@ -273,6 +275,7 @@ func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 		}
 	}
 
+	// These go backward, because nodes that only a later filter refuses are closer to fitting.
 	for f := len(filters) - 1; f >= 0; f-- {
 		if !filters[f].dependsOnLoad {
 			add(f)

@@ -39,6 +39,8 @@ func NewWorkload(o api.Any, policy api.PodPolicy) (w Workload, err error) {
 			w.pods = v.Effective.Scale.MinAwake()
 		}
 
+		// A canary runs beside all old pods, and a rolling update with surge beside min_available of them. Other
+		// updates stop an old pod first, so they need no extra room.
 		switch update := api.Deref(v.Effective.Update); {
 		case update.Canary != nil:
 			w.mustKeep = api.Desired(v)
@@ -74,7 +76,7 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 	r := newTemplateRequest(w.namespace, w.owner, forecastRevision, &w.template)
 	r.setNeeds(w.needs)
 
-	defer s.assumeShared(w, r)()
+	defer s.assumeShared(w, r)() // pins r to the node of w.Shared until the return
 
 	wanted := w.pods
 	if w.isPerNode {
@@ -97,6 +99,7 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 		current := newTemplateRequest(w.namespace, w.owner, forecastRevision, &pod.Spec.PodTemplate)
 		current.setNeeds(w.needs)
 
+		// mayFit checks that the node still accepts such pods. It ignores the load, which includes this pod.
 		isEqual := pod.Spec.Node != "" && !pod.Meta.IsDeleting() && current.key == r.key
 		if isEqual && q.mayFit(s.indexOf(pod.Spec.Node)) && out.Fits < wanted {
 			out.Fits++
@@ -159,7 +162,7 @@ func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep,
 		if node < 0 {
 			// No node has room. The pod may still start by borrowing what is reserved for an old pod, its lender.
 			lender, hint := s.findLender(c)
-			if lender == nil && n > 0 {
+			if lender == nil && n > 0 { // only added replicas need more than one new pod at a time
 				return c.message + hint + ". Add the replicas in an apply of their own, or lower update.min_available"
 			}
 

@@ -24,10 +24,12 @@ func (r *resources) toLoad() api.Load {
 
 // listPartners returns the UIDs of the placed pods with which a pod shares a reservation.
 func (s *State) listPartners(uid string, p placement) []string {
+	// This is only a shortcut, which saves an allocation for the many pods without a loan.
 	if p.lender == "" && len(s.borrowers[uid]) == 0 {
 		return nil
 	}
 
+	// A partner may have ended, and a reservation can only be shared within one node.
 	return slices.DeleteFunc(append([]string{p.lender}, s.borrowers[uid]...), func(partner string) bool {
 		other, isPlaced := s.placed[partner]
 		return !isPlaced || other.node != p.node
@@ -73,7 +75,7 @@ func (s *State) computeFreed(p placement, isGone map[string]bool) resources {
 // listLenders returns the pods from which those of a class may borrow, sorted by name.
 func (s *State) listLenders(c *class) []placement {
 	if c.replaced == nil {
-		c.replaced = []placement{}
+		c.replaced = []placement{} // not nil, so that an empty result is cached, too
 
 		for _, p := range s.placed {
 			if p.app == c.request.app && p.revision != c.request.revision && p.isBound() && !p.isLeaving() {
@@ -88,7 +90,7 @@ func (s *State) listLenders(c *class) []placement {
 
 	// A pod takes part in one loan at a time. Two borrowers would not both have room after their lender has ended.
 	return slices.DeleteFunc(slices.Clone(c.replaced), func(p placement) bool {
-		_, isCandidate := slices.BinarySearch(c.candidates, int32(p.node))
+		_, isCandidate := slices.BinarySearch(c.candidates, int32(p.node)) // the nodes that the class may use
 		return !isCandidate || len(s.listPartners(p.pod.Meta.UID, p)) > 0
 	})
 }

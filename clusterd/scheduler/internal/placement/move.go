@@ -61,6 +61,7 @@ func (s *State) FindMoveTarget(
 	rooms := s.reserveRooms()
 	defer rooms.releaseAll()
 
+	// The capacity that is reserved for the replicas of the moving volumes is theirs to use.
 	for _, v := range volumes {
 		rooms.releaseWith(v)
 	}
@@ -110,6 +111,8 @@ func (s *State) FindMoveTarget(
 	return "", joinTargetRefusals(refusals)
 }
 
+// isLocalVolume reports whether a mount has no CSI driver. An unknown volume counts as local, so that it is ignored and
+// rules out no target.
 func (s *State) isLocalVolume(m api.VolumeUse) bool {
 	v := s.volumes[m.Name]
 	return v == nil || v.object.Effective.Driver == nil
@@ -125,6 +128,7 @@ func (s *State) setAside(volumes []*api.Volume, pods []*api.Pod) (restore func()
 		}
 
 		for _, v := range volumes {
+			// The reservation was made for the state's own copy of the volume, which may differ from v.
 			if known := s.volumes[v.Meta.Namespace+"/"+v.Meta.Name]; known != nil {
 				s.reserveForMove(known.object, int64(sign))
 			}

@@ -140,6 +140,8 @@ func (s *State) newClass(r *request) *class {
 
 	// Followers are the apps that will have to run on the same node, because they share a volume with the request.
 	followers := s.sumFollowers(r)
+
+	// This is only a shortcut: without any of these, all nodes would score 0.
 	hasScores := len(r.prefer)+len(r.hostDirs) > 0 || r.lastNode != "" || s.failures[r.revision] != nil ||
 		followers != nil
 
@@ -158,6 +160,7 @@ func (s *State) newClass(r *request) *class {
 		d := s.domainsOf(r.spread)
 		c.hasCandidate = make([]bool, len(d.number))
 		for _, i := range c.candidates {
+			// A node without the label is in no domain, and has -1.
 			if n := d.of[i]; n >= 0 {
 				c.hasCandidate[n] = true
 			}
@@ -313,6 +316,7 @@ func (p *preemption) decidePending(c *class, pod Candidate) Decision {
 func (s *State) AssignNodes(pods []*api.Pod) (assigned []string) {
 	type template struct{ revision, target string } // identifies pods with equal requests
 
+	// This is only a shortcut, which saves reserving the rooms.
 	if len(pods) == 0 {
 		return nil
 	}
@@ -324,6 +328,7 @@ func (s *State) AssignNodes(pods []*api.Pod) (assigned []string) {
 	for _, pod := range pods {
 		rooms.releaseFor(pod)
 
+		// Target is the node for which a per_node app has made the pod.
 		key := template{pod.Spec.Revision, pod.Spec.Target}
 		c := classes[key]
 		if c == nil {

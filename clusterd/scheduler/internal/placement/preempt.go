@@ -25,6 +25,7 @@ func CountPreemptible(a *api.App, ready int) int {
 
 	update := api.Deref(a.Effective.Update)
 	if update.MinAvailable == nil {
+		// This needs Spec, not Effective: the default of max_parallel would allow more pods to stop.
 		return a.Spec.CountUnavailable(api.Desired(a))
 	}
 
@@ -215,6 +216,7 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 	for _, uid := range p.onNode[i] {
 		other := p.placed[uid]
 		switch {
+		// A protected pod may be part of a quorum, or has room reserved beside its local data.
 		case other.priority >= r.priority || p.isProtected(other):
 		// Its room becomes free anyway. Otherwise each plan would preempt further pods while it stops.
 		case other.isLeaving() || p.isPreempted[uid]:
@@ -237,6 +239,7 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 			violates(a)-violates(b),
 			a.priority-b.priority,
 			a.countPinned()-b.countPinned(),
+			// Larger pods come first, so that fewer have to stop.
 			cmp.Compare(b.size(), a.size()),
 			strings.Compare(a.pod.Meta.UID, b.pod.Meta.UID),
 		)

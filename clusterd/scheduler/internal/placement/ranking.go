@@ -107,6 +107,7 @@ func (c *class) findBest(penalties []float64) int {
 		i := int(c.candidates[t[1]])
 		score := float64(r.scores[t[1]]) - penalties[group]
 
+		// The first node wins a tie, so that the result does not depend on the order of the groups.
 		if winsTie := score == high && i < best; score > high || winsTie {
 			best = i
 			high = score
@@ -129,6 +130,7 @@ func (c *class) seedTournaments() {
 		sizes[c.groups.of(int(i))]++
 	}
 
+	// The first half is left for the matches. The next loop appends the leaves.
 	for group, size := range sizes {
 		r.tournaments[group] = make(tournament, size, 2*size)
 	}

@@ -67,6 +67,7 @@ func PlanRebalance(s *State, mayMove func(*api.Pod) bool, limit int) (plan Moves
 			break
 		}
 
+		// The limit is checked after the search, so that the message appears only if another move exists.
 		if len(plan.Moves) == limit {
 			plan.Message = fmt.Sprintf("no more than %d pods move at a time: ask again after them", limit)
 			break
@@ -131,6 +132,7 @@ func (r *rebalance) newMove(p placement, to int, isSpreading bool) api.PodMove {
 func listMovable(s *State, mayMove func(*api.Pod) bool) map[int][]*api.Pod {
 	movable := map[int][]*api.Pod{}
 	for _, p := range s.placed {
+		// A placement has no pod if it is only a forecast.
 		pod := p.pod
 		if pod == nil || !isMovable(pod) || len(p.mounts) > 0 || s.nodes[p.node].closed != "" || !mayMove(pod) {
 			continue
@@ -150,6 +152,7 @@ func listMovable(s *State, mayMove func(*api.Pod) bool) map[int][]*api.Pod {
 
 // isMovable reports whether a pod is a ready replica of an app that any node could replace.
 func isMovable(pod *api.Pod) bool {
+	// Target ties the pod of a per_node app to its node.
 	isReplica := pod.Spec.App != "" && pod.Spec.Target == "" && pod.Spec.Ordinal == nil
 	return isReplica && pod.Status.Ready && !pod.Meta.IsDeleting() && pod.Spec.WritesHost() == ""
 }
@@ -159,6 +162,7 @@ func listRequired(s *State) map[string][]string {
 	required := map[string][]string{}
 	for _, p := range s.placed {
 		for _, term := range p.affinity {
+			// The affinity of an app for itself is a constraint of the moving pod, which allowsMove checks.
 			if term.app != p.app && !slices.Contains(required[term.app], term.domain) {
 				required[term.app] = append(required[term.app], term.domain)
 			}
@@ -242,6 +246,7 @@ func (r *rebalance) isCrowded(p placement) bool {
 		return true
 	}
 
+	// Group 0 has the nodes without the label. The nil is an optional buffer for the counts.
 	g := r.groupNodes(p.request)
 	lacksLabel := p.spread != "" && g.of(p.node) == 0
 
@@ -301,6 +306,7 @@ func (r *rebalance) describeSpread(p placement, to int) string {
 // isRequired reports whether a pod is the last one of its app in a domain where other apps have an affinity for it.
 func (r *rebalance) isRequired(p placement) bool {
 	return slices.ContainsFunc(r.required[p.app], func(label string) bool {
+		// A node without the label is in no domain, and has the number -1.
 		d := r.domainsOf(label).of[p.node]
 		return d >= 0 && r.countPerDomain(p.app, label)[d] == 1
 	})

@@ -98,8 +98,8 @@ func newRequest(pod *api.Pod) *request {
 		r.key += " member"
 	}
 
-	// A renamed app, or one that shares a host directory, should find the data that is there. Members, per_node pods
-	// and pods with a spread are meant to be on different nodes.
+	// A renamed app, or one that shares a host directory, should find the data that is there. Members of a stateful app
+	// with several of them (HasPeers), per_node pods (target) and pods with a spread belong on different nodes.
 	if r.writesData && !pod.Spec.HasPeers && r.target == "" && r.spread == "" {
 		pod.Spec.EachMount(func(_, _ string, m api.Mount) {
 			if m.Host != "" && !api.Deref(m.ReadOnly) {

@@ -69,7 +69,8 @@ func (r *resources) add(n int64, other *resources) {
 // size combines all amounts into one number, to compare pods: a core counts like 1000 MiB.
 func (r *resources) size() int64 { return r[resourceCPU] + r[resourceMemory]>>20 }
 
-// describeShortage returns that nodes have too little of a resource: free now, or in total.
+// describeShortage explains that the refused nodes have too little of resource k. It names what is free now, or their
+// capacity if the request would not even fit an empty node.
 func describeShortage(s *State, k int, refused []int, request int64) cause {
 	n := len(refused)
 	if k == resourcePods {
@@ -104,6 +105,7 @@ func plural(n int, one, many string) string {
 	return many
 }
 
+// formatCPU returns whole cores without a unit, and other amounts in millicores. That 0 is "0m" is only cosmetic.
 func formatCPU(n int64) string {
 	if n%1000 == 0 && n > 0 {
 		return fmt.Sprint(n / 1000)
@@ -116,6 +118,7 @@ func formatMemory(n int64) string {
 	switch {
 	case n >= 1<<30 && n%(1<<30) == 0:
 		return fmt.Sprintf("%dGi", n>>30)
+	// Above 100Mi, rounding down to Mi loses less than 1%, and is easier to read.
 	case n%(1<<20) == 0 || n > 100<<20:
 		return fmt.Sprintf("%dMi", n>>20)
 	}

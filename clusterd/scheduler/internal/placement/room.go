@@ -59,6 +59,7 @@ func countRooms(app *api.App) int {
 		return 0
 	}
 
+	// Several replicas of an app that is not stateful have no ordinals that would tell their rooms apart.
 	if desired := api.Desired(app); app.Effective.Stateful != nil || desired == 1 {
 		return desired
 	}
@@ -79,6 +80,7 @@ func (s *State) setRooms(previous, current *api.App) (changes Changes) {
 		delete(s.rooms, ordinal{owner, n})
 
 		for _, name := range before[n].volumes {
+			// Another app may have declared a volume with this name since.
 			if s.volumeOwners[name] == owner {
 				delete(s.volumeOwners, name)
 			}
@@ -100,6 +102,7 @@ func (s *State) setRooms(previous, current *api.App) (changes Changes) {
 			s.volumeOwners[prefix+name] = owner
 		}
 
+		// VolumeNames(0) returns the volumes that all ordinals share.
 		for _, name := range append(spec.OrdinalVolumes(n), spec.VolumeNames(0)...) {
 			r.volumes = append(r.volumes, prefix+name)
 		}
@@ -117,6 +120,7 @@ func (s *State) setRooms(previous, current *api.App) (changes Changes) {
 
 // countOccupant records that a pod uses the room of its ordinal (sign +1), or does not any more (-1).
 func (s *State) countOccupant(p placement, sign int) {
+	// A placement without a pod is only a placeholder, such as a reserved room.
 	if p.pod == nil || !p.writesData {
 		return
 	}
@@ -145,6 +149,7 @@ func (s *State) findRoomNode(r *room) string {
 	}
 
 	for _, name := range r.volumes {
+		// IsMovable means that the volume is on the disk of a node, and is not being deleted.
 		if v := s.volumes[name]; v != nil && api.IsMovable(v.object) {
 			return v.object.Status.Node
 		}
@@ -222,6 +227,7 @@ func (r reservations) hold(o ordinal) {
 		needs.resources[k] = min(needs.resources[k], max(free, 0))
 	}
 
+	// A room is of no use while a host port, one_per or an anti-affinity would keep its pod off the node.
 	if allowsAll(r.updateConstraints(&class{request: &needs}), i) {
 		r.held[o] = placement{node: i, request: &needs}
 		r.count(r.held[o], +1)
@@ -235,6 +241,7 @@ func (r reservations) release(o ordinal) {
 
 // releaseFor gives a pod the room of its ordinal. It returns whether that was reserved.
 func (r reservations) releaseFor(pod *api.Pod) bool {
+	// This is only a shortcut.
 	if len(r.held) == 0 {
 		return false
 	}

@@ -198,6 +198,8 @@ func (s *simulation) addReplicas(w *scenario.Workload) {
 
 	if w.App != nil {
 		s.appOf[OwnerOf(w.Slots[0].Next)] = w.App
+
+		// This records what the app's pods need on the nodes of its volumes. The nil is its previous version.
 		s.SetApp(nil, w.App)
 	}
 }
@@ -268,6 +270,7 @@ func (p *preemption) explainNoReplacement(r *replica) string {
 	if c.awaitsCapacity && p.hasLowerPriority(r.request.priority) {
 		p.sortPods()
 
+		// The empty argument means that no earlier plan has nominated a node for the pod.
 		if _, canPreempt := p.chooseOption(c, ""); canPreempt {
 			return ""
 		}

@@ -23,12 +23,14 @@ func (s *simulation) moveVolumes(volumes []*api.Volume) {
 		first := s.volumes[o.Meta.Namespace+"/"+o.Meta.Name]
 		source := s.nodeOf[o.Status.Node]
 
+		// A move copies the data from its node, so a node that is gone cannot give up its volumes.
 		canSend := source != nil && source.Effective.Drain != nil && !source.Status.Health.Gone()
 		if !canSend || isDecided[first] || !api.MustLeave(o, source) {
 			continue
 		}
 
-		// The volumes of one pod move together.
+		// The volumes that a pod has on this node move together, because it can run on only one node. The group grows
+		// during the loop, as these volumes may have further users. The followers are all replicas that move with it.
 		group := []*volume{first}
 		isDecided[first] = true
 
@@ -56,7 +58,7 @@ func (s *simulation) moveVolumes(volumes []*api.Volume) {
 // moveGroup moves volumes of one node and the replicas that mount them, or strands the replicas.
 func (s *simulation) moveGroup(group []*volume, followers []*replica) {
 	source := group[0].node
-	declared := ""
+	declared := "" // the node that the spec of a volume names, which is then the only possible target
 
 	var volumes []*api.Volume
 
@@ -86,6 +88,7 @@ func (s *simulation) moveGroup(group []*volume, followers []*replica) {
 		return node != source && !hasMember[node]
 	})
 	if target == "" {
+		// hasMember includes the moving member's own node, so only a second entry is worth a mention.
 		if declared == "" && len(hasMember) > 1 {
 			problem += ", apart from those of other members"
 		}

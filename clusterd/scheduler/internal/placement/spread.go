@@ -87,6 +87,7 @@ func (s *State) updatePenalties(c *class) []float64 {
 	c.penalties = c.penalties[:0]
 
 	if c.request.spread != "" {
+		// A declared spread counts each peer beyond those in the emptiest domain. Group 0 is no domain.
 		emptiest := c.countEmptiest(c.peers[1:])
 
 		c.peers[0] = slices.Max(c.peers) + 1 // nodes without the label are the last choice
@@ -100,6 +101,7 @@ func (s *State) updatePenalties(c *class) []float64 {
 
 	// The default spread uses the rank of a zone instead of its number of peers. The difference in peers grows without
 	// limit if a zone is full or not preferred, and would outweigh what the app asks for.
+	// The constant capacity only avoids a heap allocation for the usual number of zones.
 	levels := append(make([]int32, 0, 8), c.peers...)
 	slices.Sort(levels)
 	levels = slices.Compact(levels)

@@ -190,6 +190,7 @@ func (s *State) findVacancy() int {
 	}
 
 	for i, n := range s.nodes {
+		// Each pod takes one unit of resourcePods, so a node is empty if all of them are free.
 		if !n.isDeleted || s.loads[i].free[resourcePods] != n.capacity[resourcePods] {
 			continue
 		}
@@ -231,6 +232,7 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 		changes |= anyChange
 	}
 
+	// New labels can move the node's pods to another domain, which changes the counts for affinity and spread.
 	if !maps.Equal(n.labels, o.Meta.Labels) {
 		n.labels = o.Meta.Labels
 		s.resetDomains()
@@ -371,6 +373,7 @@ func (s *State) place(uid string, r *request, i int, pod *api.Pod) {
 	s.countOccupant(p, +1)
 	s.countLoans(uid, p, +1)
 
+	// Only requests with equal keys are interchangeable: the key covers all that filters and scores depend on.
 	if c := s.counts[r.revision]; c.shared == nil {
 		c.shared = r
 	} else if c.shared.key == r.key {
@@ -397,6 +400,8 @@ func (s *State) count(p placement, sign int32) {
 		key := term.key(p.app)
 		s.countIn(key, i, sign)
 
+		// Anti-affinity works both ways. The app that the term names gets the reverse term, until the last pod with
+		// this term is removed.
 		switch terms := s.repelled[term.app]; {
 		case s.counts[key] == nil:
 			delete(terms, key)

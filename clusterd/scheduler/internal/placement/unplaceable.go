@@ -21,6 +21,7 @@ func (Simulator) FindUnplaceable(c scenario.Cluster) map[api.Ref]string {
 	}
 
 	// Check again with all nodes, but only the workloads that did not fit or have max_skew.
+	// Each workload has at least one slot (replica).
 	c.Workloads = slices.DeleteFunc(slices.Clone(c.Workloads), func(w *scenario.Workload) bool {
 		return causes[w.Ref] == "" && api.Deref(w.Slots[0].Next.Spec.Placement).MaxSkew == nil
 	})
@@ -129,11 +130,13 @@ func (s *State) explainUnplaceable(w *scenario.Workload) string {
 		hasOtherNode = true
 	}
 
+	// With placement.one_per, pods that each fit their current node may still exclude each other.
 	if allFitInPlace && r.onePer == "" {
 		return ""
 	}
 
 	// Each pod may fit alone, but all need room together, and may exclude each other.
+	// The request of the last slot now stands for all of them, so it loses what ties that one replica to its data.
 	r.mounts = nil
 	r.hostNode = ""
 	running := slices.DeleteFunc(slices.Clone(w.Slots), func(slot scenario.Slot) bool { return slot.Current == nil })

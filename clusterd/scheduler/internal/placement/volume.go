@@ -59,6 +59,7 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 		}
 	}
 
+	// Volumes have no kind of change of their own. Like the labels of a node, they decide where a pod may run.
 	changes := NodeChanged
 	if v.object != nil && v.object.Status.Move.IsUnderway() && !o.Status.Move.IsUnderway() {
 		changes |= RoomFreed
@@ -141,6 +142,8 @@ func (s *State) findVolumeProblem(r *request) (reason api.Reason, message string
 	for _, m := range r.mounts {
 		name := m.Name[len(r.namespace)+1:]
 		v := s.volumes[m.Name]
+
+		// Only the volumes of stateful apps' ordinals have an owner. Any other volume counts as the pod's own.
 		owner := cmp.Or(s.volumeOwners[m.Name], r.app)
 
 		switch {

@@ -29,7 +29,7 @@ func (j *job) runApt(ctx context.Context, program string, args ...string) (strin
 		"Acquire::AllowWeakRepositories=false",
 		"APT::Get::AllowUnauthenticated=false",
 		"APT::Get::force-yes=false",
-		"APT::Update::Error-Mode=any",
+		"APT::Update::Error-Mode=any", // or apt-get update only warns about an unreachable repository
 		"Acquire::Retries=3",
 		"DPkg::Lock::Timeout=300", // seconds; automatic updates may be running
 		"DPkg::Options::=--force-confdef",
@@ -41,6 +41,7 @@ func (j *job) runApt(ctx context.Context, program string, args ...string) (strin
 		options = append(options, "-o", setting)
 	}
 
+	// apt-get download writes to the working directory, and apt-get install looks in the archives.
 	return j.executeIn(ctx, j.archivesDir(), program, append(options, args...)...)
 }
 

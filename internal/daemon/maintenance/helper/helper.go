@@ -124,6 +124,7 @@ func (j *job) carryOut(ctx context.Context) (api.MaintenancePhase, error) {
 			maintenance.RequestTTL, j.daemon.HelperUnit())
 	}
 
+	// api.MaintenanceCheck needs no case: it only shows that the helper carries out requests.
 	switch j.request.Action {
 	case api.MaintenanceInstall:
 		return j.upgrade(ctx)
@@ -223,6 +224,7 @@ func (j *job) prepare(ctx context.Context, target string) (installed string, err
 		return "", err
 	}
 
+	// Neither case has a rollback to download. After a reinstallation, it would install the failed version again.
 	if j.request.NoRollback || installed == target {
 		return installed, nil
 	}
@@ -235,7 +237,8 @@ func (j *job) prepare(ctx context.Context, target string) (installed string, err
 	return installed, nil
 }
 
-// checkLevel returns an error if a server of this version would refuse to start in the cluster: see api.Level.
+// checkLevel returns an error if a server of this version would refuse to start in the cluster. The level is the
+// compatibility version that the servers share (see api.Level), so the package of a node is not checked.
 func (j *job) checkLevel(ctx context.Context, version string) error {
 	if j.daemon != maintenance.Server {
 		return nil

@@ -61,6 +61,7 @@ var plainPath = regexp.MustCompile(`^/[\w./-]+$`)
 
 // checkLocalSource returns an error unless only root can change the packages in a directory, or replace it.
 func checkLocalSource(dir, suites string) error {
+	// apt appends the suite to the directory, so another one could lead out of what is checked here.
 	if !plainPath.MatchString(dir) || dir != filepath.Clean(dir) || suites != "./" {
 		return fmt.Errorf("a source without a key must be one directory with Suites: ./, got %q and %q", dir, suites)
 	}

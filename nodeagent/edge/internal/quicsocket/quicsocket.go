@@ -78,6 +78,8 @@ func (c connectionIDs) GenerateConnectionID() (quic.ConnectionID, error) {
 func (c connectionIDs) isForeign(packet []byte) bool {
 	const longHeader = 0x80
 
+	// Handshake packets have a long header, and their ID may be the client's choice. They cause no reset. In a short
+	// header, the ID follows the first byte.
 	return len(packet) > 0 && packet[0]&longHeader == 0 && !bytes.HasPrefix(packet[1:], c.tag[:])
 }
 
@@ -122,6 +124,7 @@ func parseDestination(control []byte) netip.Addr {
 		case err != nil:
 			return netip.Addr{}
 		case header.Level == unix.IPPROTO_IP && header.Type == unix.IP_PKTINFO && len(data) >= unix.SizeofInet4Pktinfo:
+			// In struct in_pktinfo, the destination follows the interface index and the local address.
 			return netip.AddrFrom4([4]byte(data[8:]))
 		case header.Level == unix.IPPROTO_IPV6 && header.Type == unix.IPV6_PKTINFO && len(data) >= net.IPv6len:
 			return netip.AddrFrom16([16]byte(data)).Unmap()

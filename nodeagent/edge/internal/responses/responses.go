@@ -117,6 +117,7 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	worked := &r.worked[url%uint32(len(r.worked))]
 
 	switch {
+	// These count separately, because a client with a cookie could aim its errors at one revision to fail a rollout.
 	case req.IsSticky:
 		r.addSticky(s, client, req.Failure != nil)
 	case req.Failure == nil:

@@ -236,6 +236,8 @@ func (r *reader) readNext(p []byte) (int, error) {
 	for b := r.buffer; ; {
 		switch {
 		case r.offset < b.dropped:
+			// The next bytes of this reader are gone: a newer reader has read on without recording, or Close has freed
+			// them.
 			return 0, errReplaced
 		case r.offset < b.size():
 			return b.readAt(p, r.offset-b.dropped)

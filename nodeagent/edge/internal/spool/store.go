@@ -43,7 +43,8 @@ type Store struct {
 	namespaces *limit.Shares[string]
 }
 
-// Owner names who is charged for a buffer. The shares are percentages of the blocks that others leave.
+// Owner names who is charged for a buffer. A share is a percentage of the blocks that other namespaces, or other
+// clients, do not use.
 type Owner struct {
 	Namespace      string
 	NamespaceShare int

@@ -27,6 +27,8 @@ func (p *Pod) shouldKeepWaiting(ctx context.Context, err error) bool {
 // isBusy reports whether the pod has recently left a connection unanswered, and accepted none since.
 func (p *Pod) isBusy() bool { return p.findBusyPeriod() != nil }
 
+// findBusyPeriod returns the current busy period, or nil. A period expires after timeouts.Ejection, the time for which
+// an unreachable pod is avoided, so that a pod which got no more requests is tried again.
 func (p *Pod) findBusyPeriod() *busyPeriod {
 	period := p.busy.Load()
 	if period == nil || time.Since(period.until) >= p.timeouts.Ejection {

@@ -173,6 +173,7 @@ func (n *node) connect() error {
 	var dials sync.WaitGroup
 	defer dials.Wait()
 
+	// Time in which this process is stalled hardly counts, because it is no evidence against the node.
 	ctx, cancel := stall.WithTimeout(context.Background(), n.nodes.ProbeTimeout)
 	defer cancel()
 
@@ -182,14 +183,19 @@ func (n *node) connect() error {
 	for tries := 0; ; {
 		select {
 		case <-next:
+			// The tries rotate through the ports, because a firewall may permit only some of them.
 			port := n.nodes.ProbePorts[tries%len(n.nodes.ProbePorts)]
 			dials.Go(func() { results <- tryConnect(ctx, netip.AddrPortFrom(n.address, uint16(port))) })
 
 			tries++
+
+			// The last try begins two intervals before the timeout, which leaves time for its answer.
 			if tries < probeTries {
 				next = time.After(n.nodes.ProbeTimeout / (probeTries + 1))
 			}
 		case err := <-results:
+			// A local lack of file descriptors or memory must not run into the timeout, which would blame the node.
+			// Other errors count as silence, and a later try may still succeed.
 			if err == nil || stall.IsExhausted(err) {
 				return err
 			}

@@ -38,9 +38,9 @@ type Pod struct {
 	timeouts  Timeouts
 	pending   atomic.Int64 // requests that wait for response headers
 	ejectedAt atomic.Pointer[time.Time]
-	busy      atomic.Pointer[busyPeriod]
+	busy      atomic.Pointer[busyPeriod] // the time in which the pod has accepted no connection
 	isRemoved atomic.Bool
-	silence   silence
+	silence   silence // tracks whether the pod answers at all
 
 	mu   sync.Mutex
 	idle []*http1Conn // oldest first
@@ -84,6 +84,7 @@ func (p *Pod) send(
 ) (resp *http.Response, err error) {
 	p.silence.recordRequest()
 
+	// The edge's own HTTP/1.1 client supports neither TLS nor a custom dialer, so such pools use http.Transport.
 	if isHTTP2 || p.pool.needsTransport() {
 		resp, err = p.roundTripTransport(ctx, req, isHTTP2, informer)
 	} else {

@@ -78,11 +78,13 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 
 	byID := make(map[string]*Pod, len(targets))
 	for _, target := range targets {
+		// Clients get the ID in their sticky cookie. It depends only on the UID, so every edge computes the same one.
 		sum := sha256.Sum256([]byte(target.UID))
 		id := hex.EncodeToString(sum[:12])
 		pod := p.byID[id]
 		if pod == nil || pod.Target != target {
-			// With one doubt, its connections are reused only after it has left one open: see reuse.go.
+			// A new pod may close connections without notice, like uWSGI. With doubts above 0, its connections are
+			// reused only after it has left one open: see reuse.go.
 			pod = &Pod{Target: target, ID: id, pool: p, timeouts: p.Timeouts, doubts: 1}
 		}
 
@@ -177,8 +179,9 @@ func (p *Pool) pickAtRandom(failed []*Pod) *Pod {
 	return first
 }
 
-// pickNext compares the next pod in turn with a random one, and returns the one with fewer
-// pending requests ("the power of two choices").
+// pickNext compares the next pod in turn with a random one, and returns the one with fewer pending requests ("the power
+// of two choices"). The pod in turn wins a tie, so idle pods are used round robin. The loop only goes on to pass over
+// pods with a penalty. If all have one, the lowest wins.
 func (p *Pool) pickNext(failed []*Pod) *Pod {
 	best := p.pods[rand.N(len(p.pods))]
 	least := computePenalty(best, failed)

@@ -22,6 +22,7 @@ func (p *Pod) reuse() *http1Conn {
 			return nil
 		}
 
+		// An open connection of a trusted pod cannot change the count, so it skips the lock of recordIdle.
 		isOpen := c.isQuiet()
 		if !isOpen || !isTrusted {
 			isTrusted = p.recordIdle(isOpen)
@@ -31,6 +32,7 @@ func (p *Pod) reuse() *http1Conn {
 			return c
 		}
 
+		// While doubts remain, even an open connection has only served as a test: the pod may yet close it.
 		c.Close()
 	}
 }

@@ -51,6 +51,7 @@ func roundTripExclusive(transport *http.Transport, req *http.Request) (*http.Res
 
 	ctx := httptrace.WithClientTrace(req.Context(), &httptrace.ClientTrace{
 		GotConn: func(info httptrace.GotConnInfo) {
+			// Only connections to pods have a socket to relax. One without TLS is from Pool.Dial, see needsTransport.
 			if encrypted, ok := info.Conn.(*tls.Conn); ok {
 				s, _ := encrypted.NetConn().(*socket)
 				used.Store(s)
@@ -90,6 +91,7 @@ func (p *Pod) ensureTransport(isHTTP2 bool) *http.Transport {
 		return transport
 	}
 
+	// The HTTP/2 sizes are far below the defaults of net/http, to bound the memory that a slow client's response takes.
 	transport := &http.Transport{
 		DialContext:            func(ctx context.Context, _, _ string) (net.Conn, error) { return p.dialPlain(ctx) },
 		DialTLSContext:         func(ctx context.Context, _, _ string) (net.Conn, error) { return p.dialTLS(ctx, isHTTP2) },

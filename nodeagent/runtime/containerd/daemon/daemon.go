@@ -58,6 +58,7 @@ func (c Config) Prepare() (args []string, err error) {
 			c.RunDir, n-maxSocketPath)
 	}
 
+	// Containers in user namespaces are not root on the node, and must be able to traverse the path to their state.
 	for _, dir := range []string{c.DataDir, c.RunDir, c.socketDir()} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
 			return nil, fmt.Errorf("create the directories of containerd: %w", err)

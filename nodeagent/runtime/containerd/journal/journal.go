@@ -61,6 +61,7 @@ type Exit struct {
 
 // OOM reports whether the container ended because it ran out of memory.
 func (r Record) OOM() bool {
+	// The kill may have hit only a child process. A container that then succeeds, or ends much later, has survived it.
 	return r.Exit != nil && r.Exit.Code != 0 && !r.OOMAt.IsZero() && r.Exit.At.Sub(r.OOMAt) < oomWindow
 }
 

@@ -31,6 +31,7 @@ func ComputeChecksum(ctx context.Context, dir string, depth Depth) (string, erro
 	linked := checksums{}
 
 	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		// The directory itself only holds the layer, and Repair would not restore its mode or owner.
 		if err := errors.Join(err, ctx.Err()); err != nil || path == dir {
 			return err
 		}

@@ -58,6 +58,7 @@ func Open(layers []string) (*View, error) {
 // An image that was made from a container has their mount points, which do no harm.
 func (v *View) checkOwnPaths() error {
 	for name, kind := range map[string]uint32{runtime.InitPath: unix.S_IFREG, runtime.SocketsPath: unix.S_IFDIR} {
+		// Both paths are directly below the root, so one lookup finds them without following a link.
 		f, err := v.lookUp(v.root(), path.Base(name))
 		if err != nil {
 			return fmt.Errorf("look up %s in the image: %w", name, err)
@@ -96,6 +97,8 @@ func (v *View) Mount(m runtime.Mount) error {
 	// As in the kernel, a mount hides the earlier ones below it.
 	maps.DeleteFunc(v.mounts, func(earlier string, _ []place) bool { return isBelow(earlier, f.path) })
 	v.mounts[f.path] = []place{{root: m.Source}}
+
+	// Only the agent writes to a private mount, so FindSharedParent does not report it.
 	v.isPrivate[f.path] = m.Private
 
 	return nil
@@ -182,6 +185,8 @@ func (v *View) openRegular(name string) (file *os.File, size int64, err error) {
 }
 
 // openAs opens a file for reading if it has the type, such as unix.S_IFREG. Otherwise it returns errWrongType.
+// It checks the type on an O_PATH descriptor, and then reopens that through /proc. Opening a FIFO or a device of a
+// hostile image could already block or have effects.
 func (p place) openAs(kind uint32) (opened *os.File, size int64, err error) {
 	fd, err := p.open()
 	if err != nil {

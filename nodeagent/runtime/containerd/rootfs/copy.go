@@ -40,6 +40,7 @@ func (v *View) CopyDir(ctx context.Context, order runtime.FileCopy) error {
 
 	c := &copier{view: v, report: order.Progress}
 
+	// No retry helps if the image's directories are nested too deeply, so explain makes that a runtime.SettingError.
 	err = c.copyEntries(ctx, dir, order.Into)
 	if errors.Is(err, unix.ENAMETOOLONG) {
 		return explain(order.Dir, err)
@@ -170,6 +171,7 @@ func setAttributes(target string, f file) error {
 		return err
 	}
 
+	// Chmod would follow the link, which may point to any file of the node.
 	if !f.is(unix.S_IFLNK) {
 		if err := unix.Chmod(target, f.stat.Mode&^unix.S_IFMT); err != nil {
 			return err

@@ -72,7 +72,7 @@ func (v *View) resolve(name string) (file, error) {
 		}
 
 		dir := trail[len(trail)-1]
-		isMount := len(v.mounts[dir.path]) > 0 || dir.path == "/dev/shm"
+		isMount := len(v.mounts[dir.path]) > 0 || dir.path == "/dev/shm" // the containers of a pod share /dev/shm
 
 		if isMount && !v.isPrivate[dir.path] {
 			via = dir.path
@@ -148,6 +148,7 @@ func merge(name string, candidates []place) (file, error) {
 
 		merged.places = append(merged.places, p)
 
+		// A file hides all layers below. The test for the last layer is a shortcut: it has nothing to hide.
 		if i == len(candidates)-1 || !f.is(unix.S_IFDIR) {
 			break
 		}

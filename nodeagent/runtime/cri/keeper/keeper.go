@@ -218,6 +218,7 @@ func (k *keeper) start(copyOutput copyFunc) (drained chan struct{}, err error) {
 
 	startedAt := time.Now()
 
+	// The false means that the program gets no pipe for standard input.
 	streams, err := launch.SendOrder(k.launcher, k.Launch, false)
 	if err != nil {
 		return nil, fmt.Errorf("send the order to the launcher: %w", err)

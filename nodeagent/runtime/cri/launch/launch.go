@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// MaxGroups is the most supplementary groups of a Switch.
+	// MaxGroups is the most supplementary groups of a Switch. That many still fit into maxMessageSize.
 	MaxGroups = 1000
 
 	maxMessageSize = 16 << 10
@@ -119,6 +119,7 @@ func Receive(conn syscall.Conn, body any) (files []int, err error) {
 		return nil, err
 	}
 
+	// Control data that cannot be parsed counts as no files. ReceiveTerminal, which needs one, checks their number.
 	if messages, _ := unix.ParseSocketControlMessage(control[:controlSize]); len(messages) > 0 {
 		files, _ = unix.ParseUnixRights(&messages[0])
 	}

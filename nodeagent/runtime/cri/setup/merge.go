@@ -27,6 +27,7 @@ func mergeContainerdSettings(existing, needed []byte) (merged []byte, edits []st
 		return nil, nil, err
 	}
 
+	// This comes first: Docker's file has no version, and passes checkVersion only once it names no plugin.
 	edits = enableCRI(theirs)
 
 	if err := checkVersion(theirs, ours["version"]); err != nil {

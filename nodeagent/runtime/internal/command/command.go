@@ -19,7 +19,7 @@ import (
 // InitPath is the path of clusterd-init in a container.
 const InitPath = runtime.InitPath
 
-// StopSignal is the signal that makes clusterd-init end its command.
+// StopSignal is the signal that makes clusterd-init end its command. Terminals and shells never send SIGPWR.
 const StopSignal = syscall.SIGPWR
 
 const (
@@ -54,7 +54,7 @@ func ReadExit(pid int) (code int, exited bool) {
 }
 
 // IsInitFailure reports whether an exit code may mean that clusterd-init could not start
-// its command. A Go program that cannot create a thread exits with 2.
+// its command. It reports that with 126, and like any Go program exits with 2 if it cannot create a thread.
 func IsInitFailure(code int) bool { return code == 126 || code == 2 }
 
 // startPIDs is how many processes and threads a command needs to start.
@@ -68,6 +68,7 @@ func CheckPIDLimit(pid int) error {
 		return nil // the container has ended
 	}
 
+	// Without the numbers, the limit cannot be blamed, so an error is dropped. A limit of 0 means none.
 	used, limit, err := group.ReadPIDs()
 	if err != nil || limit == 0 || used+startPIDs <= limit {
 		return nil

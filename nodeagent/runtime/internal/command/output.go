@@ -40,6 +40,7 @@ func WatchOutput(streams *runtime.ExecIO) *Activity {
 }
 
 func (a *Activity) isQuiet() bool {
+	// A write that is blocked by a slow caller is no silence: more output may wait behind it.
 	return a.writing.Load() == 0 && time.Since(time.Unix(0, a.last.Load())) > QuietTime
 }
 
@@ -68,6 +69,7 @@ func (a *Activity) Discard() { a.discards.Store(true) }
 func WaitForOutput(ctx context.Context, done <-chan struct{}, output *Activity) error {
 	var ticks <-chan time.Time
 	if output != nil {
+		// QuietTime counts from now, because the last output of a command that was silent may still be on its way.
 		output.last.Store(time.Now().UnixNano())
 
 		ticker := time.NewTicker(QuietTime / 4)

@@ -78,6 +78,7 @@ func ExplainUlimit(err error, limits []specs.POSIXRlimit) error {
 // Explain returns ErrCannotStart with the part of the message for users if a retry
 // cannot help, and otherwise err.
 func Explain(err error) error {
+	// This error is explained already, for example by ExplainUlimit.
 	if _, ok := errors.AsType[*runtime.SettingError](err); ok {
 		return err
 	}

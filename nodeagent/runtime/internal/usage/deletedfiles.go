@@ -47,6 +47,7 @@ func statDeletedFile(link string, fsType int64) (file unix.Stat_t, isDeleted boo
 		return file, false
 	}
 
+	// The type separates the files of a writable layer (overlayfs) from those in volumes or in memory.
 	var system unix.Statfs_t
 	if err := unix.Statfs(link, &system); err != nil || system.Type != fsType {
 		return file, false

@@ -56,6 +56,8 @@ func main() {
 	}
 }
 
+// steps has the function of each step. "listen" and "deaf" do nothing here. They exist so that the scripts of package
+// fake also run, where they decide whether a simulated container answers probes.
 var steps = map[string]func(value string){
 	"print":       func(v string) { fmt.Println(v) },
 	"warn":        func(v string) { fmt.Fprintln(os.Stderr, v) },
@@ -98,7 +100,7 @@ func use(v string) {
 	milli, bytes, _ := strings.Cut(v, ",")
 
 	held = make([]byte, number(bytes))
-	for i := 0; i < len(held); i += 4096 {
+	for i := 0; i < len(held); i += 4096 { // the kernel allocates a page only when it is written
 		held[i] = 1
 	}
 

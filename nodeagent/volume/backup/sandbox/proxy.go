@@ -42,6 +42,9 @@ func startProxy(dial func(context.Context, string) (net.Conn, error)) (stop func
 
 	silent := log.New(io.Discard, "", 0) // the program reports what fails
 	p := &proxy{dial: dial}
+
+	// Responses must reach the program unchanged, so the transport does not decompress them. Their headers take memory
+	// outside the sandbox, so they are limited. Rewrite is empty, because a request to a proxy has its full URL.
 	transport := &http.Transport{DialContext: p.connect, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10}
 	p.plain = &httputil.ReverseProxy{Rewrite: func(*httputil.ProxyRequest) {}, Transport: transport, ErrorLog: silent}
 	server := &http.Server{Handler: p, ErrorLog: silent}

@@ -44,7 +44,7 @@ func cloneTrees(mounts []Mount) (trees []tree, err error) {
 		trees = append(trees, tree{fd: fd, target: m.Target})
 
 		attributes := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID, Propagation: unix.MS_PRIVATE}
-		if m.Source != os.DevNull {
+		if m.Source != os.DevNull { // it is a device, so NODEV would make it unusable
 			attributes.Attr_set |= unix.MOUNT_ATTR_NODEV
 		}
 
@@ -105,6 +105,7 @@ func (t tree) attach(point string) error {
 		return err
 	}
 
+	// The mount point must be a directory for a directory, and a file for anything else.
 	var err error
 	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
 		err = unix.Mkdir(point, 0o755)

@@ -11,6 +11,8 @@ import (
 )
 
 // deniedCalls reach beyond the sandbox, or into large parts of the kernel, even without capabilities.
+// clone3 is among them because a filter cannot read its flags. They fail with ENOSYS, as on an old kernel, so programs
+// fall back to other calls such as clone.
 var deniedCalls = []uint32{
 	unix.SYS_ADD_KEY, unix.SYS_BPF, unix.SYS_CLONE3, unix.SYS_IO_URING_SETUP, unix.SYS_KEYCTL,
 	unix.SYS_OPEN_BY_HANDLE_AT, unix.SYS_PERF_EVENT_OPEN, unix.SYS_PTRACE, unix.SYS_REQUEST_KEY, unix.SYS_SETNS,
@@ -51,6 +53,7 @@ func filterSystemCalls() error {
 		filter = append(filter, skipUnless(unix.BPF_JEQ, call, 1), fail(unix.ENOSYS))
 	}
 
+	// In a new user namespace, the program would have all capabilities again.
 	filter = append(filter,
 		failIf(unix.SYS_CLONE, offsetFirstArgument, unix.BPF_JSET, unix.CLONE_NEWUSER, unix.EPERM)...)
 

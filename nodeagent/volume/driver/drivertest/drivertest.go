@@ -47,6 +47,7 @@ func testNewVolume(s *suite) {
 	info, err := os.Stat(dir)
 	s.check(err)
 
+	// All users must be able to write to a new volume.
 	if len(entries) > 0 || info.Mode().Perm() != 0o777 {
 		s.Errorf("got the files %v and the mode %s, want none and 0777", entries, info.Mode())
 	}
@@ -62,6 +63,7 @@ func testPersistence(s *suite) {
 		s.Errorf("%s still has the file after Unmount", dir)
 	}
 
+	// A repeated Create must not erase the volume.
 	_, err := s.driver.Create(s.Context(), *v)
 	s.check(err)
 	s.expectFile(s.mount(v))
@@ -72,6 +74,7 @@ func testRestart(s *suite) {
 	dir := s.mount(v)
 	s.write(dir)
 
+	// The open file stands for a running pod, whose mount the restarted agent must leave intact.
 	open, err := os.Open(filepath.Join(dir, fileName))
 	s.check(err)
 
@@ -117,6 +120,7 @@ func testGrowth(s *suite) {
 	dir = s.mount(v)
 	s.twice(s.driver.GrowMount, v)
 
+	// The size need not double exactly, because the file system has an overhead.
 	if got := s.cfg.Size(*v, dir); got < before*3/2 {
 		s.Errorf("got %d bytes, want about twice %d", got, before)
 	}
@@ -199,6 +203,7 @@ func (s *suite) mount(v *api.DriverVolume) (dir string) {
 }
 
 func (s *suite) unmount(v *api.DriverVolume) {
+	// The contract of driver.Driver promises that Unmount needs no secrets.
 	withoutSecrets := *v
 	withoutSecrets.Secrets = nil
 	s.twice(s.driver.Unmount, &withoutSecrets)

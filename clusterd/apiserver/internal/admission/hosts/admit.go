@@ -50,6 +50,7 @@ func (g Grants) CheckRoute(route *api.Route) error {
 }
 
 // CheckIssuer refuses a route that needs a certificate from ACME for a wildcard outside of acme.dns.
+// ACME validates a wildcard only by a DNS challenge, and the network's acme.dns has the domains for those.
 func CheckIssuer(t *state.Txn, route *api.Route) error {
 	network, err := t.Snapshot().Network()
 	if err != nil {
@@ -127,6 +128,7 @@ func Reserve(t *state.Txn, grants Grants, old *state.Object, route *api.Route) e
 	}
 
 	if errs != nil {
+		// A blocker is the object whose change resolves the error. With several holders, no single one does.
 		var holder api.Ref
 		if len(slices.Compact(holders)) == 1 {
 			holder = holders[0]

@@ -88,6 +88,7 @@ func checkNodePorts(ref api.Ref, spec api.ServiceSpec, used usage) error {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(spec.Ports)) {
+		// Port 0 stands for a port of the service that has no node port.
 		port := api.Deref(spec.Ports[name].NodePort)
 		if machine, ok := used.ports[port]; ok && port != 0 {
 			return state.InvalidField(ref, "spec.ports."+name+".node_port",
@@ -167,6 +168,8 @@ func (n Networks) checkPool(spec api.NetworkSpec, used usage) error {
 		return state.Invalid(api.NetworkRef, errs)
 	}
 
+	// Only these errors have a blocker, because removing a machine resolves them. Its Ref is empty: there may be
+	// several machines, and the messages name them.
 	if taken != nil {
 		return state.Invalid(api.NetworkRef, taken).BlockedBy(api.BlockedTaken, api.Ref{})
 	}
@@ -270,6 +273,8 @@ func (a allocator) allocate(f family, address *string, previous string) error {
 		}
 	}
 
+	// A pool without this family needs a change of the network. A full pool gets room when any object releases an
+	// address, so that error names no blocking object.
 	const message = "the pool has no free %s address: add one to addresses of the network"
 	if !slices.ContainsFunc(a.pool, f.has) {
 		return refuse(a.owner, a.path+"external", message, f.name)

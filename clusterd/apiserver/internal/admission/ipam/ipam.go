@@ -214,6 +214,8 @@ func (n Networks) findFreeIP(t *state.Txn, ref api.Ref) (string, error) {
 
 	for i := range usable {
 		ip := addToIP(n.Services.Addr(), reservedIPs+(h.Sum32()+i)%usable).String()
+
+		// Unlike Read, Peek does not make the transaction depend on each address that it skips.
 		if t.Peek(vipKey(ip)) == nil {
 			return ip, nil
 		}

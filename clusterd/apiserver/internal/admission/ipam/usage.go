@@ -53,6 +53,7 @@ func (u *usage) addExternalAddresses(t *state.Txn, self api.Ref) error {
 		return err
 	}
 
+	// A cluster has at most one Network object.
 	for _, network := range networks {
 		u.network = network.Effective
 		add(api.NetworkRef, api.Deref(network.Effective.Edge).ExternalSpec)
@@ -100,6 +101,7 @@ func (u *usage) addNode(n *api.Node) {
 	for _, p := range api.ParseNetworks(n.Status.Networks) {
 		u.addMachine(ref, p.Addr().String())
 
+		// This fails only if an end of the network is no unicast address. Nothing is reserved then.
 		if r, err := api.ParseAddressRange(p.Masked().String()); err == nil {
 			u.addresses[r.First] = "its network, as the network address"
 			u.addresses[r.Last] = "its network, as the broadcast address"

@@ -90,6 +90,7 @@ func (c Config) embed() (cfg *embed.Config, socket string, err error) {
 	cfg.ListenClientUrls = client
 	cfg.AdvertiseClientUrls = client
 
+	// etcd must not open the peer port: this package serves it, because etcd's own server cannot be extended.
 	cfg.ListenPeerUrls = nil // see peerServer
 	cfg.AdvertisePeerUrls = []url.URL{{Scheme: "https", Host: c.getAddress()}}
 	cfg.PeerTLSInfo = c.peerTLS()

@@ -106,6 +106,8 @@ func (c Config) canFetchMissingEntries(self types.ID) bool {
 	members, err := readMembers(DatabasePath(c.Dir))
 	isOtherVoter := func(m membership.Member) bool { return m.ID != self && !m.IsLearner }
 
+	// Only another voter can be the leader that sends the entries, and a recovery to a single member leaves none. If
+	// the files cannot be read, the short log counts as damage.
 	if err != nil || c.singleMember || !slices.ContainsFunc(members, isOtherVoter) {
 		return false
 	}

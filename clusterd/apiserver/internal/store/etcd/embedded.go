@@ -123,7 +123,8 @@ func (c Config) open(ctx context.Context) (*Embedded, error) {
 	return s, nil
 }
 
-// waitForMajority is connect, within startTimeout unless the member can offer its data meanwhile.
+// waitForMajority waits until the member has a quorum. A member that has run before passes its local data to
+// c.WithoutMajority meanwhile, and so is useful however long it waits. Any other gives up after startTimeout.
 func (s *Embedded) waitForMajority(ctx context.Context, c Config, hadData bool) error {
 	if hadData && c.WithoutMajority != nil {
 		stop := s.offerLocalData(ctx, c)
@@ -175,6 +176,7 @@ func (s *Embedded) WatchLeadership(ctx context.Context) iter.Seq[bool] {
 		wasLeader := false
 
 		for isFirst := true; ; isFirst = false {
+			// Get the channel first, or a change right after the check would be missed.
 			changed := server.LeaderChangedNotify()
 			isLeader := server.Leader() == server.MemberID()
 
@@ -222,7 +224,7 @@ func (s *Embedded) Close() error {
 
 func (s *Embedded) close() error {
 	var err error
-	if s.watch != nil {
+	if s.watch != nil { // nil if open has failed
 		err = s.watch.Close()
 	}
 
@@ -231,6 +233,7 @@ func (s *Embedded) close() error {
 	s.peers.close()
 	removeSocketDir(s.socket)
 
+	// An etcd client without a connection, such as kv, returns its own cancellation from a successful Close.
 	if errors.Is(err, context.Canceled) {
 		err = nil
 	}

@@ -47,8 +47,9 @@ func (c ExternalConfig) clientConfig() (clientv3.Config, error) {
 		// Replace a member that no longer responds.
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 3 * time.Second,
-		MaxCallSendMsgSize:   maxRequest + 1<<20,
-		BackoffWaitBetween:   50 * time.Millisecond,
+		// maxRequest is the size of the largest transaction. The extra MiB leaves room for the message around it.
+		MaxCallSendMsgSize: maxRequest + 1<<20,
+		BackoffWaitBetween: 50 * time.Millisecond,
 	}
 	if len(c.Endpoints) == 0 {
 		return conf, errors.New("there is no etcd endpoint")
@@ -103,6 +104,7 @@ func checkEndpoints(endpoints []string) (isSecure bool, err error) {
 		}
 	}
 
+	// The etcd client has one TLS setting for all endpoints.
 	if secure > 0 && secure < len(endpoints) {
 		return false, errors.New("either all etcd endpoints must use https, or none of them")
 	}

@@ -176,6 +176,7 @@ func isSlow(err error) bool {
 // nothing, that the limits and permissions are sufficient. Then it creates the revision
 // key.
 func (s *External) verifyAccess(ctx context.Context) error {
+	// The one operation beyond store.MaxOps stands for the write of the revision key.
 	largest := slices.Repeat([]clientv3.Op{clientv3.OpGet(s.revisionKey, clientv3.WithCountOnly())}, store.MaxOps+1)
 	if _, err := s.client.Txn(ctx).Then(largest...).Commit(); err != nil {
 		return wrap("read", err)
@@ -210,6 +211,8 @@ func (s *External) Watch(ctx context.Context, prefix string, from int64) iter.Se
 	return func(yield func(store.Batch, error) bool) {
 		for tries := 0; ; tries++ {
 			retry := false
+
+			// The client shares a stream among watches with the same metadata, so a unique value forces a new stream.
 			streamID := strconv.FormatInt(s.watches.Add(1), 10)
 			streamCtx := metadata.AppendToOutgoingContext(ctx, "clusterd-watch", streamID)
 
@@ -318,6 +321,7 @@ func (s *External) Close() error {
 		case <-time.After(closeWait): // without a connection the lease expires
 		}
 
+		// The client cancels its own context when it closes, and may return that as an error.
 		s.closeErr = s.client.Close()
 		if errors.Is(s.closeErr, context.Canceled) {
 			s.closeErr = nil

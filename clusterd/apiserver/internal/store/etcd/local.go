@@ -49,6 +49,7 @@ func ReadDatabase(path string) (page store.Page, err error) {
 
 // readMembers returns the members in a database that has passed checkData, or boltfile.ErrInUse.
 func readMembers(path string) (members []membership.Member, err error) {
+	// A running member holds the lock of the file. A timeout of 0 would wait for it forever.
 	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Millisecond})
 	if errors.Is(err, bbolterrors.ErrTimeout) {
 		return nil, boltfile.ErrInUse
@@ -91,6 +92,7 @@ func (s *Embedded) offerLocalData(ctx context.Context, c Config) (stop func()) {
 			return
 		}
 
+		// A serializable read is answered from this member's data, so it needs no majority.
 		resp, err := s.kv.Get(ctx, "", clientv3.WithPrefix(), clientv3.WithSerializable())
 		if err != nil {
 			c.logger().Warn("local data of the store not read", "error", err)

@@ -56,7 +56,7 @@ func (s *Embedded) connect(ctx context.Context, c Config) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	if !c.singleMember {
+	if !c.singleMember { // a recovery to a single member removes all others, so there are none to find
 		background.Go(func() { cancel(s.searchMembers(ctx, c)) })
 	}
 
@@ -83,7 +83,7 @@ func (s *Embedded) startAtAddress(ctx context.Context, c Config) error {
 	}
 
 	isSaved := string(published) == c.getAddress()
-	hasMoved := len(published) > 0 && !isSaved
+	hasMoved := len(published) > 0 && !isSaved // the file does not exist until the first start has succeeded
 
 	// This comes first: a member that lags behind needs a snapshot, which the leader sends to its address.
 	if hasMoved || s.isListedElsewhere(c) {
@@ -247,6 +247,7 @@ func planMoves(members []store.Member, found []peerInfo) movedError {
 			continue
 		}
 
+		// A name can be in several answers. If one of them has the recorded address, that still works and is kept.
 		at := slices.IndexFunc(found, func(p peerInfo) bool { return p.Name == m.Name })
 		hasStayed := slices.ContainsFunc(found, func(p peerInfo) bool {
 			return p.Name == m.Name && p.Address == m.Address

@@ -72,7 +72,7 @@ type trustingListener struct{ net.Listener }
 func (l trustingListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if limited, ok := limit.Unwrap[*limit.Conn](conn); ok {
-		limited.Trust("")
+		limited.Trust("") // without a user, the limit of connections per user does not apply either
 	}
 
 	return conn, err
@@ -116,6 +116,7 @@ func (p *peerServer) serve(member *etcdserver.EtcdServer) {
 	mux := http.NewServeMux()
 	mux.Handle("/", etcd)
 
+	// Peers post Raft messages to these two paths, and take a 403 from them for their own removal.
 	mux.HandleFunc(rafthttp.RaftPrefix, guardSender(member, etcd))
 	mux.HandleFunc(rafthttp.RaftSnapshotPrefix, guardSender(member, etcd))
 

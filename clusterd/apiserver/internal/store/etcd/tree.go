@@ -108,6 +108,7 @@ func (t *tree) List(ctx context.Context, r store.Range) (store.Page, error) {
 		return store.Page{}, wrap("list", err)
 	}
 
+	// The header has etcd's current revision, even if the page was read at an earlier one.
 	page := store.Page{Entries: make([]store.Entry, len(resp.Kvs)), Revision: resp.Header.Revision, More: resp.More}
 	if r.Revision != 0 {
 		page.Revision = r.Revision
@@ -219,6 +220,7 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[s
 				return
 			}
 
+			// A response with neither events nor a progress notification has no revision to report.
 			batch := t.decodeBatch(prefix, resp)
 			if batch.Revision == 0 {
 				continue

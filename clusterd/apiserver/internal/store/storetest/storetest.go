@@ -180,6 +180,7 @@ func putAndGet(h *harness) {
 }
 
 func compare(h *harness) {
+	// A Compare without a revision requires that the key does not exist.
 	create := store.Txn{If: []store.Compare{{Key: "/a"}}, Then: []store.Op{store.Put("/a", []byte("1"))}}
 	rev, err := h.s.Commit(h.ctx, create)
 	h.ok(err)
@@ -246,6 +247,7 @@ func conflictChangesNothing(h *harness) {
 }
 
 func deletes(h *harness) {
+	// Deleting a key that does not exist must cause no event.
 	before := h.revision()
 	h.del("/absent")
 	h.put("/a", "1")
