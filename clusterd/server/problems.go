@@ -35,6 +35,8 @@ func (s *Server) recordProblems(ctx context.Context, cache *reconcile.Cache, fen
 			continue // a cache that is not filled yet would end all problems
 		}
 
+		// HidesAffected keeps the names of apps out of a node's problems, whose readers may have no access to those
+		// apps.
 		cluster := explain.Cluster{IsPassive: snap.IsPassive(), HidesAffected: true}
 		for _, kind := range explain.ProblemKinds {
 			cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)
