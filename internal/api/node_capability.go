@@ -102,7 +102,7 @@ func (m MissingCapabilities) String() string {
 
 // Needs returns the capabilities that the node of the pod must have.
 func (s *PodSpec) Needs() (needs []NodeCapability) {
-	// Only the pods of stateful apps have OnIsolation.
+	// The pods of stateful apps have OnIsolation, and so do bound pods with a disk (see VolumeSpec.IsDisk).
 	if s.OnIsolation != "" {
 		needs = append(needs, CapabilityLease)
 	}

@@ -116,7 +116,6 @@ type Any interface {
 	GetStatus() any
 	// WithKind returns a shallow copy with the name of its kind.
 	WithKind(name string) Any
-	// IsNil reports whether the pointer is nil.
 	IsNil() bool
 
 	setKind(name string)

@@ -47,7 +47,7 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 		// The pods are ready, but they are about to be replaced.
 		x.State = api.StateProgressing
 	case x.State == api.StateProgressing && hasCause(api.ReasonVolume):
-		// No pod starts until somebody provides the volume.
+		// A pod that needs the volume cannot start until it is usable.
 		x.State = api.StateWaiting
 	}
 }

@@ -138,7 +138,6 @@ type planner struct {
 	awaitsRequests bool // the errors of the new pods are suspicious, so the rollout goes no further
 }
 
-// planPods returns the plan with the pods to create, stop and remove.
 func (p *planner) planPods() Plan {
 	p.allowedSurge = p.surge
 

@@ -93,7 +93,7 @@ func (s *Store) UpdateLoaded(event api.WatchEvent[*api.Image]) {
 			at: time.Now(),
 		}
 	} else {
-		// A load writes the object twice: with Loading to reserve quota, and without it when the image is usable. Only
+		// A first load writes the object with Loading to reserve quota, and without it when the image is usable. Only
 		// LoadedAt shows that an existing image was loaded again.
 		previous, spec := s.catalog.images[name], event.Object.Spec
 		isNew := previous == nil || previous.Spec.Loading || !previous.Spec.LoadedAt.Equal(spec.LoadedAt)
