@@ -75,14 +75,12 @@ func (h Health) validate(ports map[string]Port) error {
 	switch {
 	case Deref(h.FromImage) && own.hasMethod():
 		errs.Addf("from_image", "cannot be combined with http, tcp, exec or grpc: remove one of them")
-	case Deref(h.FromImage):
+	// A health without any check also comes here, to get the error that asks for one.
+	case !Deref(h.FromImage) && (own.hasMethod() || !hasOtherChecks):
+		errs.Add("", own.validate(ports))
+	default: // the check of the image and the other checks inherit the timing
 		errs.Add("", own.validateRequest())
 		errs.Add("", own.validateTiming())
-	// A health without any check also comes here, to get the error that asks for one.
-	case own.hasMethod() || !hasOtherChecks:
-		errs.Add("", own.validate(ports))
-	default:
-		errs.Add("", own.validateRequest())
 	}
 
 	errs.Add("grace_period", h.GracePeriod.Check(0, 24*time.Hour))

@@ -113,3 +113,14 @@ func TestOnlyStatefulAppsCreateVolumes(t *testing.T) {
 		}
 	}
 }
+
+func TestInheritedHealthTimingIsValidated(t *testing.T) {
+	for value, isValid := range map[Duration]bool{"": true, "5s": true, "1ms": false, "often": false} {
+		for _, h := range []Health{{Interval: value}, {Timeout: value}} {
+			h.Live = &Check{Exec: []string{"ok"}}
+			if err := h.validate(nil); (err == nil) != isValid {
+				t.Errorf("interval %q, timeout %q: got error %v, want valid = %v", h.Interval, h.Timeout, err, isValid)
+			}
+		}
+	}
+}

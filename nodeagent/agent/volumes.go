@@ -282,8 +282,9 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 func (k *volumeKeeper) removeOwnData(ctx context.Context, v *api.Volume) error {
 	id := api.VolumeDataID(v)
 
-	st, err := k.Inspect(id)
-	if err == nil && st.Label.NamesOther(v.Meta.Namespace, v.Meta.Name) {
+	// Inspect returns the label even if it cannot reach the data. That error must not block the deletion.
+	st, _ := k.Inspect(id)
+	if st.Label.NamesOther(v.Meta.Namespace, v.Meta.Name) {
 		return nil
 	}
 

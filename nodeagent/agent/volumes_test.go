@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -14,12 +15,13 @@ import (
 // oneVolume is a Storage that has the same mounted data under every ID.
 type oneVolume struct {
 	Storage
-	label     volume.Label
-	isRemoved bool
+	label      volume.Label
+	isRemoved  bool
+	inspectErr error
 }
 
 func (s *oneVolume) Inspect(string) (volume.State, error) {
-	return volume.State{Label: s.label, Exists: true, IsMounted: true}, nil
+	return volume.State{Label: s.label, Exists: true, IsMounted: true}, s.inspectErr
 }
 
 func (s *oneVolume) Remove(context.Context, string) error {
@@ -61,5 +63,17 @@ func TestDataOfOtherVolumesIsLeftAlone(t *testing.T) {
 				t.Errorf("the data was removed: %t, want %t", storage.isRemoved, test.isOwn)
 			}
 		})
+	}
+}
+
+func TestFailedInspectionRemovesOnlyOwnData(t *testing.T) {
+	for namespace, want := range map[string]bool{"shop": true, "other": false} {
+		s := &oneVolume{label: volume.Label{Namespace: namespace, Name: "db"}, inspectErr: errors.New("I/O error")}
+		k := &volumeKeeper{Storage: s}
+
+		err := k.removeOwnData(t.Context(), &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "db"}})
+		if err != nil || s.isRemoved != want {
+			t.Errorf("data of %s: removed = %v (error %v), want %v", namespace, s.isRemoved, err, want)
+		}
 	}
 }

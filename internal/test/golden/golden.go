@@ -111,13 +111,16 @@ func Cases(t *testing.T, archive string, render func(t *testing.T, name string, 
 			continue
 		}
 
+		got := want[name+".txt"] // stays if -run leaves the case out, or if render ends the subtest
+
 		t.Run(name, func(t *testing.T) {
-			got := render(t, name, f.Data)
-			out.Files = append(out.Files, f, txtar.File{Name: name + ".txt", Data: []byte(got)})
+			got = render(t, name, f.Data)
 			if !*update && got != want[name+".txt"] {
 				t.Errorf("got\n%s\nwant (update it with go test -update)\n%s", got, want[name+".txt"])
 			}
 		})
+
+		out.Files = append(out.Files, f, txtar.File{Name: name + ".txt", Data: []byte(got)})
 	}
 
 	if *update {

@@ -112,7 +112,9 @@ type Store struct {
 	dir   string // empty: in memory
 	disk  Disk
 	fetch Fetch
-	key   func() ([]byte, error)
+
+	keyMu sync.Mutex // not mu, which Cached holds while it decrypts
+	key   []byte     // nil until openKey succeeds, so that an error such as a full disk does not last
 
 	mu   sync.Mutex
 	pods map[string]Values // by UID
@@ -127,13 +129,7 @@ const (
 
 // New returns the store in dir. If dir is empty, the store is kept in memory.
 func New(dir string, disk Disk, fetch Fetch) *Store {
-	return &Store{
-		dir:   dir,
-		disk:  disk,
-		fetch: fetch,
-		pods:  map[string]Values{},
-		key:   sync.OnceValues(func() ([]byte, error) { return openKey(filepath.Join(dir, keyFile)) }),
-	}
+	return &Store{dir: dir, disk: disk, fetch: fetch, pods: map[string]Values{}}
 }
 
 // openKey reads the node's AES-256 key, or creates it. A file of another length is damaged, and is replaced. The stored
@@ -320,12 +316,19 @@ func (s *Store) load(name string, v any) error {
 
 // aead returns AES-256-GCM with the node's key. It prepends a random nonce.
 func (s *Store) aead() (cipher.AEAD, error) {
-	key, err := s.key()
-	if err != nil {
-		return nil, err
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+
+	if s.key == nil {
+		key, err := openKey(filepath.Join(s.dir, keyFile))
+		if err != nil {
+			return nil, err
+		}
+
+		s.key = key
 	}
 
-	b, err := aes.NewCipher(key)
+	b, err := aes.NewCipher(s.key)
 	if err != nil {
 		return nil, err
 	}

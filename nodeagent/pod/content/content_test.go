@@ -125,3 +125,20 @@ func TestStoredCopyStaysWithinTheBudget(t *testing.T) {
 		t.Errorf("got %d bytes (%v), want at most %d", len(sealed), err, pod.Spec.FileBudget())
 	}
 }
+
+func TestKeyIsOpenedAgainAfterAnError(t *testing.T) {
+	s := New(t.TempDir(), nil, nil)
+
+	obstacle := filepath.Join(s.dir, keyFile)
+	if err := os.Mkdir(obstacle, 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	if s.SaveIdentity("u1", api.PodIdentity{}) == nil {
+		t.Fatal("saved without a key, want an error")
+	}
+
+	if err := errors.Join(os.Remove(obstacle), s.SaveIdentity("u1", api.PodIdentity{})); err != nil {
+		t.Errorf("got %v after the cause has gone, want no error", err)
+	}
+}
