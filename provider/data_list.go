@@ -291,7 +291,7 @@ func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.
 			Reason:  string(e.Reason),
 			Message: e.Message,
 			By:      e.By,
-			Count:   max(e.Count, 1),
+			Count:   e.Count,
 			Last:    formatRFC3339(e.Last),
 		}
 	}

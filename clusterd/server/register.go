@@ -80,6 +80,7 @@ func (s *Server) updateServers(ctx context.Context, self *api.Server, seen *serv
 
 	servers := client.Of(s.system, api.Servers)
 	if s.api.Revision() != seen.revision {
+		// This server's cache is enough: if it lags, its revision changes later, and the servers are listed again.
 		all, revision, err := servers.List(ctx, "", client.Filter{"stale": {"true"}})
 		if err != nil {
 			return err

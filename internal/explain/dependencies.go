@@ -277,9 +277,8 @@ func (x *explanation) addOOMKills(p *api.Pod) {
 		isKnown := slices.ContainsFunc(x.Causes, func(known api.ObjectCause) bool {
 			return known.OOM && known.Pod == p.Meta.Name && known.Container == name
 		})
-		isRunning := c.Ready || c.State == api.ContainerRunning
 
-		if isKnown || !isRunning || p.Meta.IsDeleting() {
+		if isKnown || c.State != api.ContainerRunning || p.Meta.IsDeleting() {
 			continue
 		}
 

@@ -352,7 +352,7 @@ func (x *explanation) addPods(pods []*api.Pod) {
 // addReplacedPod adds why the last pod of an app has failed. During the backoff, only an event has that.
 func (x *explanation) addReplacedPod() {
 	for _, e := range slices.Backward(x.deps.Events) {
-		if e.Reason == api.ReasonPodReplaced && e.Warning {
+		if e.Reason == api.ReasonPodReplaced {
 			x.State = api.StateFailing
 			x.add(x.Ref, api.Cause{Reason: e.Reason, Message: e.Message}, e.Last)
 

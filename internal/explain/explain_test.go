@@ -173,7 +173,7 @@ func TestPod(t *testing.T) {
 			api.PodStatus{
 				Phase:      api.PhaseRunning,
 				Ready:      true,
-				Containers: container(api.ContainerStatus{Ready: true, OOMKills: 12}),
+				Containers: container(api.ContainerStatus{State: api.ContainerRunning, Ready: true, OOMKills: 12}),
 			},
 			api.StateHealthy,
 			"out_of_memory: a process in container main was killed for exceeding its memory limit of 64Mi " +

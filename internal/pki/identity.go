@@ -270,6 +270,7 @@ func (id *Identity) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 			ClientCAs:    roots,
 			Time:         id.now,
 		},
+		// A renewal relies on the proof that the client has its key. A resumed session would skip that proof.
 		renewalConfig: &tls.Config{
 			MinVersion:             tls.VersionTLS13,
 			NextProtos:             protocols,

@@ -24,6 +24,7 @@ func (s *Store) ListVolumes() (uids []string, err error) {
 	}
 
 	for _, entry := range entries {
+		// Unlike IsDir, this includes a symbolic link to a volume's directory, which the store follows.
 		if checkUID(entry.Name()) == nil && !entry.Type().IsRegular() {
 			uids = append(uids, entry.Name())
 		}

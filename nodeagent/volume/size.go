@@ -98,6 +98,7 @@ func (s superblock) needsJournal() bool {
 	size := s.blocks * s.blockSize
 	hasRoom := s.freeBlocks >= s.blocks/8
 
+	// An interrupted renewal leaves no journal. Adding one to a full file system would fail before every mount.
 	if s.journalSize == 0 {
 		return size >= minSize && hasRoom
 	}

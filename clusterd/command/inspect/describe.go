@@ -218,7 +218,7 @@ func formatEvents(events []api.Event) []string {
 			reason = "! " + reason
 		}
 
-		t.AddRow(output.FormatAge(e.Last), fmt.Sprint(max(e.Count, 1)), string(reason), e.By, e.Message)
+		t.AddRow(output.FormatAge(e.Last), fmt.Sprint(e.Count), string(reason), e.By, e.Message)
 	}
 
 	return t.Lines()

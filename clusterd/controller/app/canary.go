@@ -75,7 +75,7 @@ func (p *planner) replaceFatalStablePod() {
 			continue
 		}
 
-		p.pods.outdated = slices.Delete(slices.Clone(p.pods.outdated), i, i+1)
+		p.pods.outdated = slices.Delete(p.pods.outdated, i, i+1)
 		p.stopFatalPod(pod)
 
 		return

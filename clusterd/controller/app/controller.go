@@ -341,6 +341,8 @@ func (c *controller) apply(
 // assignNodes lets the scheduler choose the nodes of new pods. Pods of stateful apps get theirs after
 // they have been created. The caller must call done after it has tried to create the pods.
 func (c *controller) assignNodes(app *api.App, p *Plan) (unfit int, done func(created bool)) {
+	// batch.CreatePods sends one template for all pods of a revision. Stateful pods cannot share one, because each has
+	// its own ordinal and volumes.
 	if c.scheduler == nil || len(p.Create) == 0 || app.Effective.Stateful != nil {
 		return 0, func(bool) {}
 	}

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
@@ -96,7 +95,7 @@ func (p *planner) stopOverdue(pods []*api.Pod) (others []*api.Pod) {
 			p.stopPod(pod, eviction.Reason, eviction.Message+", and the deadline has passed")
 
 			// Later steps of this plan must know that the pod is about to make room, or they would stop another one.
-			p.pods.stopping = append(slices.Clone(p.pods.stopping), pod)
+			p.pods.stopping = append(p.pods.stopping, pod)
 		}
 	}
 

@@ -184,7 +184,7 @@ func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 	case app == nil:
 	case p.finalizesApp:
 		writes = append(writes, batch.Finalize(ref, app.Meta.UID))
-	case p.StartsRollout || !reflect.DeepEqual(p.Status, app.Status):
+	case !reflect.DeepEqual(p.Status, app.Status):
 		o := *app
 		o.Status = p.Status
 		writes = append(writes, batch.PutStatus(api.Apps, &o))

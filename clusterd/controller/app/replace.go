@@ -145,7 +145,7 @@ func (p *planner) replaceFatalPod() {
 	}
 
 	pod := p.pods.current[i]
-	p.pods.current = slices.Delete(slices.Clone(p.pods.current), i, i+1)
+	p.pods.current = slices.Delete(p.pods.current, i, i+1)
 	p.stopFatalPod(pod)
 
 	recordFailure(&p.Status, p.now)
@@ -155,11 +155,13 @@ func (p *planner) replaceFatalPod() {
 	}
 }
 
+// cannotRun reports whether a pod has a fatal cause and does not serve. A node withdraws a cause such as a crash loop
+// only after the container has run for a while, so a pod that is ready again may still have one.
 func cannotRun(pod *api.Pod) bool { return pod.Status.Fatal != nil && !pod.Status.Ready }
 
 // stopFatalPod stops a pod that cannot run. The caller has removed it from the running pods.
 func (p *planner) stopFatalPod(pod *api.Pod) {
-	p.pods.stopping = append(slices.Clone(p.pods.stopping), pod)
+	p.pods.stopping = append(p.pods.stopping, pod)
 	p.stopPod(pod, pod.Status.Fatal.Reason, "cannot run: "+pod.Status.Fatal.Reason.Words())
 	p.addWarning(api.ReasonPodReplaced, "%s cannot run and is replaced: %s", pod.Meta.Name, explain.PodMessage(pod))
 }

@@ -118,6 +118,7 @@ func computePlan(s state) plan {
 	}
 
 	// A declared handle names data that exists already, so the driver creates nothing.
+	// Like any other volume, it stays pending until a pod needs it.
 	if p.driver.Handle == "" && p.declared.Handle != "" && len(p.wanted) > 0 {
 		p.driver.Handle = p.declared.Handle
 		p.driver.Context, p.driver.FSType = api.MergeParameters(nil, p.declared.Parameters)

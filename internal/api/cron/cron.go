@@ -163,12 +163,7 @@ func LoadZone(name string) (*time.Location, error) {
 // It returns the zero time if the schedule never runs.
 func (s Schedule) Next(t time.Time) time.Time {
 	if s.hourly {
-		next := s.fields.Next(t.In(s.zone))
-		if next.IsZero() {
-			return next
-		}
-
-		return next.UTC()
+		return s.fields.Next(t.In(s.zone)).UTC()
 	}
 
 	wall := toWallClock(t.In(s.zone))

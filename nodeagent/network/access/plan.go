@@ -158,6 +158,7 @@ type podAddress netip.Addr
 
 // planElements maps the addresses of a pod to its workload, its namespace and the owners of its lists.
 func (pod podAddress) planElements(p *planner) (all []element) {
+	// Groups have the addresses that nodes report. One outside of the pod network must not get a workload's rights.
 	workload, ok := p.findWorkload(netip.Addr(pod))
 	if !ok || !p.pods.Contains(netip.Addr(pod)) {
 		return nil

@@ -266,6 +266,9 @@ func (l layout) addMasquerading() {
 	to := l.Destination
 	isDNAT := nft.CtHas(expr.CtKeySTATUS, nft.StatusDNAT)
 	toOtherNode := slices.Concat(isDNAT, from.NotIn(l.pods), to.In(l.pods), to.NotIn(l.subnet))
+
+	// Source ports are random, as with --random-fully in kube-proxy. Otherwise concurrent connections may get the same
+	// port, and the kernel drops the first packet of one of them.
 	masquerade := []expr.Any{&expr.Masq{FullyRandom: true}}
 
 	// A pod that reaches itself through a service (hairpin) must see another source, or its reply would bypass the NAT.

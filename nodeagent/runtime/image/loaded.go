@@ -311,6 +311,7 @@ func (s *Store) isSpare(name string, now time.Time) bool {
 
 	neededAt, isKnown := s.catalog.neededAt[name]
 
+	// Before the list arrives, the saved objects have no status, so mustKeep is false even for the last copy.
 	return s.catalog.isListed && isKnown && !s.mustKeep(object) && now.Sub(neededAt) >= minUnusedTime
 }
 

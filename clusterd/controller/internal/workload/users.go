@@ -51,8 +51,9 @@ func ListPodContents(pod *api.Pod) []string { return slices.Collect(maps.Keys(po
 func ListContents(t api.PodTemplate) []string { return slices.Sorted(maps.Keys(t.UsedContents())) }
 
 // ListVolumeContents returns the secrets for the backups, the restore and the CSI driver of a volume.
+// A secret may occur twice, which indexes and work queues ignore.
 func ListVolumeContents(v *api.Volume) (contents []string) {
-	for _, name := range slices.Compact(v.Effective.SecretNames(v.Meta.Namespace)) {
+	for _, name := range v.Effective.SecretNames(v.Meta.Namespace) {
 		contents = append(contents, "secret/"+name)
 	}
 
