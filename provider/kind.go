@@ -280,7 +280,7 @@ func (r *kindResource[O]) IdentitySchema(
 func (r *kindResource[O]) Configure(_ context.Context, req resource.ConfigureRequest, _ *resource.ConfigureResponse) {
 	if c, ok := req.ProviderData.(*cluster); ok {
 		r.cluster = c
-		if c.client != nil {
+		if c.client != nil { // nil while the provider's configuration is unknown
 			r.objects = client.Of(c.client, r.kind)
 		}
 	}

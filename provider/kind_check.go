@@ -27,7 +27,8 @@ import (
 func (r *kindResource[O]) checkWrite(
 	ctx context.Context, plan, prior, config hcl.Attributes, renamed api.Ref, diags *diag.Diagnostics,
 ) {
-	// The namespace can have no stand-in: permissions, quotas and the objects that the resource names all depend on it.
+	// readKnown replaces unknown values with placeholders. That cannot work for the namespace: permissions, quotas and
+	// the objects that the resource names all depend on it.
 	if r.isNamespaced() && !plan["namespace"].IsKnown() {
 		return
 	}

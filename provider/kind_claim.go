@@ -61,7 +61,9 @@ func (r *kindResource[O]) findOwnership(claim api.Claim, m *api.Meta) ownership 
 // canDelete reports whether destroying the resource deletes the object.
 func (o ownership) canDelete() bool { return o == owned || o == claimable }
 
-// refreshClaim marks a claim in the state that the next update must change, so that the plan has that update.
+// refreshClaim marks a claim in the state that the next update must change. planClaim plans a marked claim as unknown,
+// which causes that update. The mark is pendingPrefix for a claimable resource, and the claim number 0 for a superseded
+// one.
 //
 // A resource is superseded in two cases: it was replaced and is still to be destroyed, or Terraform was interrupted
 // before it saved the replacement. A refresh cannot distinguish the two. Marking both is safe, because Terraform plans
@@ -201,14 +203,15 @@ func (r *kindResource[O]) recordManaged(ctx context.Context, state []byte) {
 
 	ref := r.kind.Ref(s.Namespace, s.Name)
 
+	// The plan may already create another resource for this object, as in a rename. If that creation runs before the
+	// destroy, it needs permission to take the object over: a note (api.Replacement) that the plan leaves in the
+	// cluster. No note is needed without such a creation, or once the apply is taking the object over.
 	known := r.cluster.inventory.update(ref, func(o *record) { o.claims = append(o.claims, s.Claim) })
 	if known.created == "" || known.takesOver {
 		return
 	}
 
-	// The plan already creates another resource for this object, as in a rename. If that creation comes before the
-	// destroy, it needs a note in the cluster to take the object over.
-	// The argument false says that the creation is not known to replace this resource.
+	// The last argument, isReplacement, is false because the resource may only have been renamed.
 	if now, exists := findForPlan(ctx, r, ref); exists {
 		noteReplacement(ctx, r, now, known, false)
 	}
@@ -227,7 +230,7 @@ func findForPlan[O api.Any](ctx context.Context, r *kindResource[O], ref api.Ref
 
 // planClaim returns the planned claim. It stays the same, unless refreshClaim has marked it or the update may adopt.
 func planClaim(plan, prior hcl.Attributes) tftypes.Value {
-	// Superseded sets the number of a claim to 0, so it leaves only a claim unchanged that has this mark already.
+	// A claim equals its superseded form only if its number is 0 already.
 	claim := getClaim(prior)
 	isMarked := claim == claim.Superseded() || strings.HasPrefix(string(claim), pendingPrefix)
 

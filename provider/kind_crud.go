@@ -28,6 +28,7 @@ import (
 //
 // A claim records which resource manages an object, and is stored both in the state and in the object. An object is
 // foreign if another state has claimed it, and claimable if it is ours but needs a new claim: see findOwnership.
+// A plan leaves the attribute claim unknown if apply may write a new claim.
 //
 // Create may take over an existing object. The origin says how: from the resource that this one replaces (replaced),
 // with adopt = true (adopted), or unchanged from a lost state (recovered).
@@ -156,7 +157,7 @@ func (r *kindResource[O]) followCreation(
 	onFailure, _ := plan.GetString("on_create_failure")
 
 	switch {
-	case fail.isWarning():
+	case fail.isWarning(): // a warning taints nothing
 	case source == adopted:
 		resp.State.RemoveResource(ctx) // the next apply must not replace an object that existed before
 	case mayBeHealthy: // it stays in the state
@@ -249,7 +250,11 @@ func (r *kindResource[O]) Read(ctx context.Context, req resource.ReadRequest, re
 	}
 }
 
-// readState returns the refreshed state, which is null if the object no longer exists.
+// readState returns the refreshed state, which is null if the object no longer exists. It updates the attributes
+// unfinished and claim in prior, from which buildState copies them.
+//
+// It also stores the object's problem in r.cluster.problems, which a plan without changes then shows. There is one
+// per object, and the last of these wins: that of findProblem, that of an app's volume, a foreign claim.
 func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, diags *diag.Diagnostics) tftypes.Value {
 	if !r.cluster.hasClient() {
 		return state // keep it until the cluster is known
@@ -261,7 +266,7 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 	current, err := getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
 	switch {
 	case api.Is(err, api.NotFound):
-		r.noteEdits(prior, nil)
+		r.noteEdits(prior, nil) // lets the plan warn of changes outside of Terraform
 		return tftypes.NewValue(state.Type(), nil)
 	case err != nil:
 		r.addError(diags, "Cannot read "+r.formatObject(&api.Meta{Namespace: ref.Namespace, Name: ref.Name}), err)
@@ -296,7 +301,7 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 	if isImported := prior["id"].IsNull(); isImported {
 		checkImport(r, current.GetMeta(), diags)
 	} else {
-		r.refreshClaim(prior, current.GetMeta()) // last, because its warning replaces the problems of the object
+		r.refreshClaim(prior, current.GetMeta()) // stores a problem if the object is foreign
 	}
 
 	return r.buildState(current, prior, state.Type())
@@ -382,52 +387,54 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 // errForeign is returned with an object that the resource may not update.
 var errForeign = errors.New("another resource has taken it over")
 
-// replaceObject writes o if the object still has the declaration in was, which the plan was made from. It does not
-// compare generations: an automatic rollback increases them without a change that the author would see. Images that
-// were deployed since the plan stay.
-func (r *kindResource[O]) replaceObject(ctx context.Context, o, was O, plan, prior hcl.Attributes) (next O, err error) {
+// replaceObject writes o if the object still has the declaration in previous, which the plan was made from. It does
+// not compare generations: an automatic rollback increases them without a change that the author would see. Images
+// that were deployed since the plan stay.
+func (r *kindResource[O]) replaceObject(
+	ctx context.Context, o, previous O, plan, prior hcl.Attributes,
+) (written O, err error) {
 	for {
-		now, err := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
+		current, err := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
 		switch {
 		case api.Is(err, api.NotFound):
-			return next, errors.New("it was deleted after the plan was made: plan again")
+			return written, errors.New("it was deleted after the plan was made: plan again")
 		case err != nil:
-			return next, err
-		case now.GetMeta().IsDeleting():
-			return next, fmt.Errorf("it is being deleted since %s: wait until it no longer exists, and plan again",
-				formatTime(*now.GetMeta().DeletedAt))
+			return written, err
+		case current.GetMeta().IsDeleting():
+			return written, fmt.Errorf("it is being deleted since %s: wait until it no longer exists, and plan again",
+				formatTime(*current.GetMeta().DeletedAt))
 		}
 
-		owner := r.findOwnership(getClaim(prior), now.GetMeta())
+		owner := r.findOwnership(getClaim(prior), current.GetMeta())
 		needsClaim := owner == claimable || owner == foreign
-		takesOver := needsClaim && !plan["claim"].IsKnown() // without a refresh, the plan keeps the claim
+		takesOver := needsClaim && !plan["claim"].IsKnown() // apply must not change a value that the plan knows
 
-		o, was := mergeDeployedImages(o, was, now)
-		isWritten := hasSameDeclaration(now, o)
+		o, previous := mergeDeployedImages(o, previous, current)
+		isWritten := hasSameDeclaration(current, o)
 
 		switch {
 		case owner == foreign && !isAdopting(plan, prior):
-			return now, errForeign
+			return current, errForeign
 		case isWritten && !takesOver:
-			return now, nil
-		case !isWritten && !hasSameDeclaration(now, was):
-			return next, fmt.Errorf(
+			return current, nil
+		case !isWritten && !hasSameDeclaration(current, previous):
+			return written, fmt.Errorf(
 				"it was changed by %s at %s, after the plan was made: "+
 					"plan again to review that change before it is overwritten",
-				now.GetMeta().WrittenBy, formatTime(now.GetMeta().WrittenAt),
+				current.GetMeta().WrittenBy, formatTime(current.GetMeta().WrittenAt),
 			)
 		}
 
-		next, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
+		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
 			if takesOver {
-				return r.objects.Adopt(ctx, o, now.GetMeta())
+				return r.objects.Adopt(ctx, o, current.GetMeta())
 			}
 
-			return r.objects.ReplaceClaimed(ctx, o, now.GetMeta())
+			return r.objects.ReplaceClaimed(ctx, o, current.GetMeta())
 		})
 		// A failed precondition means that another write came after the read. Compare with that one, too.
 		if !api.Is(err, api.Precondition) {
-			return next, err
+			return written, err
 		}
 	}
 }
@@ -477,7 +484,7 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 	m := object.GetMeta()
 	m.Claim = getClaim(state)
 
-	var kept *api.Meta
+	var kept *api.Meta // set if the object stays because this resource does not own it
 
 	// A volume that was empty when its deletion was planned must not be deleted if it has got data since.
 	wasEmpty := takeEmptyMark(ctx, resp.Private, &resp.Diagnostics)

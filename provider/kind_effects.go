@@ -20,10 +20,13 @@ import (
 //
 // Terraform plans the two resources in any order, and neither waits. checkEffects records the breaking change, noteKept
 // records the object that stays, and whichever comes second reports the effect.
+//
+// A remedy of an effect is an object whose change or deletion would avoid it. The remedy is "own" if this process plans
+// it: it has the same state and the same provider alias, as meta.claimed_from shows.
 
 const (
 	maxDetailedEffects = 10 // that a diagnostic explains; it only names the others
-	maxSeparateThreats = 3  // of one change that get a diagnostic each; more are folded into one
+	maxSeparateEffects = 3  // of one change that get a diagnostic each; more are folded into one
 )
 
 // proposal is a planned write or deletion that can break other objects.
@@ -36,12 +39,11 @@ type proposal struct {
 	// isTargeted is set if the change is often planned with -target, which hides the other resources.
 	isTargeted bool
 
-	own        []api.Effect // the effects with a remedy in this state, see threat
+	own        []api.Effect // the effects with an own remedy, see threat
 	isReported atomic.Bool  // the one diagnostic that folds all of own was added
 }
 
-// threat is an effect of a proposal with a remedy in this state. A remedy is an object whose change or deletion would
-// avoid the effect.
+// threat is an effect of a proposal whose report waits until its own remedy has been planned.
 type threat struct {
 	*proposal
 	effect api.Effect
@@ -97,10 +99,10 @@ func (r *kindResource[O]) checkWriteEffects(
 		return // apply checks it again, with all values
 	}
 
-	var now O
+	var stored O
 
 	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
-		now, err = getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
+		stored, err = getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
 		return err
 	})
 	if err != nil {
@@ -108,8 +110,8 @@ func (r *kindResource[O]) checkWriteEffects(
 	}
 
 	p := &proposal{change: put, subject: "Changing " + r.formatObject(m)}
-	if now.GetMeta().Claim == getClaim(c.prior) { // an adopted object still names its previous state
-		p.claimedFrom = now.GetMeta().ClaimedFrom
+	if stored.GetMeta().Claim == getClaim(c.prior) { // an adopted object still names its previous state
+		p.claimedFrom = stored.GetMeta().ClaimedFrom
 	}
 
 	if n, isNode := any(c.planned).(*api.Node); isNode && n.Spec.Drain != nil {
@@ -187,7 +189,9 @@ func (c *cluster) noteKept(ctx context.Context, ref api.Ref, update *api.Propose
 
 // judgeThreat reports an effect whose remedy the plan keeps, unless the update of that object avoids it.
 func (c *cluster) judgeThreat(ctx context.Context, t threat, kept *keptObject, diags *diag.Diagnostics) {
-	isFolded := len(t.own) > maxSeparateThreats && isCertain(t.effect)
+	// The first of many threats that proves real reports them all in one folded diagnostic. An uncertain effect is
+	// reported alone, because it does not prove that the change breaks anything.
+	isFolded := len(t.own) > maxSeparateEffects && isCertain(t.effect)
 	if isFolded && t.isReported.Load() {
 		return
 	}
@@ -195,7 +199,8 @@ func (c *cluster) judgeThreat(ctx context.Context, t threat, kept *keptObject, d
 	if kept.update != nil {
 		left := c.computeEffects(ctx, t.proposal, []api.ProposedChange{*kept.update}, diags).Items
 
-		// No pod has run a new image, so its user is unknown. The rollout of this apply will tell.
+		// An effect that is only possible after the update counts as avoided. For example, the cluster cannot know
+		// whether a new image runs as root before a pod has run it. The rollout of this apply will tell.
 		remains := func(e api.Effect) bool { return e.Object == t.effect.Object && isCertain(e) }
 		if !slices.ContainsFunc(left, remains) {
 			return
@@ -260,9 +265,9 @@ func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool,
 		// Another process plans the resources of another provider alias, and may destroy or repair them.
 		_, isOwn := c.findOwnRemedy(p, e)
 		isOfState := func(r api.Remedy) bool { return c.isOfState(r.ClaimedFrom, p.claimedFrom) }
-		isOfAlias := !isOwn && slices.ContainsFunc(e.Remedies, isOfState)
+		isOfOtherAlias := !isOwn && slices.ContainsFunc(e.Remedies, isOfState)
 
-		return isCertain(e) && !isOfAlias
+		return isCertain(e) && !isOfOtherAlias
 	})
 
 	switch {

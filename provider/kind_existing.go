@@ -16,18 +16,22 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
-// A plan creates a resource for an existing object if another configuration has the object, if the
-// resource was renamed without a moved block, or if it is tainted. The provider cannot tell these
-// apart, so its diagnostics are true for all three, except after a failed first apply. The delete of a rename
-// cannot know of the create, so the plan fails where that delete would lose something.
+// This file checks a plan that creates a resource (in Terraform) whose object (in the cluster) may exist. Its terms:
+//   - o is the object as declared, and now is the object as the cluster has it.
+//   - The claim of an object names the resource that manages it. Related claims belong to the same state.
+//   - The inventory has a record for each object, with what this run has seen of the state and the plan.
+//   - A note, which a plan stores in the cluster, lets the create of a replacement take the object over.
 //
-// A resource is Terraform's, and an object is the cluster's. The claim of an object names the resource that manages it.
-// The inventory collects what this run has seen of the state and the plan. A note is a record in the cluster by which a
-// plan lets the create of a replacement take the object over. In this file, o is the object as declared, and now is the
-// object as the cluster has it.
+// The object exists if another configuration has it, if the resource was renamed without a moved block, or if it is
+// tainted. The provider cannot tell these apart, except after a failed first apply, so its diagnostics cover all three.
+// Terraform applies such a rename as an unrelated delete and create, so the plan fails if the delete loses something.
 
 // planCreate checks the plan to create a resource whose object may exist. replaced is the object of the
 // resource that this one replaces, or the zero value.
+//
+// It first reports a conflict with the existing object. Unless that is an error, it records the create in the
+// inventory, where checkRename pairs it with a delete of the same object. A replacement deletes on purpose, so it skips
+// checkRename. The note comes last.
 func planCreate[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes, replaced api.Ref, unknown []path.Path,
 	diags *diag.Diagnostics,
@@ -36,7 +40,7 @@ func planCreate[O api.Any](
 
 	isNamespaceKnown := ref.Namespace != "" || !r.isNamespaced()
 	if ref.Name == "" || !isNamespaceKnown {
-		ref = replaced // it may turn out to be the same
+		ref = replaced // the name is unknown until apply, so assume that it stays the same
 	}
 
 	if ref.Name == "" {
@@ -47,7 +51,8 @@ func planCreate[O api.Any](
 
 	now, exists := findForPlan(ctx, r, ref)
 	if !exists {
-		if !isReplacement { // a failed read also ends here, so the object may exist after all
+		// exists is also false after a failed read, so a rename could still lose something.
+		if !isReplacement {
 			checkRename(r, ref, markRecreated, diags)
 		}
 
@@ -65,7 +70,7 @@ func planCreate[O api.Any](
 	case isReplacement, isUnmanaged(r, now): // no conflict: it is our own, or an unclaimed node or default namespace
 	case adopts:
 		warnOfAdoption(r, o, now, diags)
-	case isRetryOfCreation(ctx, r, o, now): // its error has announced the replacement
+	case isRetryOfCreation(ctx, r, o, now): // no warning: the failed apply has announced the replacement
 		if isLocked {
 			addUntaintError(r, now.GetMeta(), diags)
 		}
@@ -86,6 +91,7 @@ func planCreate[O api.Any](
 		n.created = computeFingerprint(r, o, listUnknownFields(unknown))
 	})
 
+	// A protected object must not be replaced, so it gets no note.
 	if !isLocked {
 		noteReplacement(ctx, r, now, known, isReplacement)
 	}
@@ -110,9 +116,11 @@ func checkImport[O api.Any](r *kindResource[O], m *api.Meta, diags *diag.Diagnos
 	}
 }
 
-// isRetryOfCreation reports whether this state manages the object now, and its creation has failed. Terraform shows
-// the provider a tainted resource before it plans the create. It may show the previous resource of a rename later, so
-// the claim must decide nothing about objects that have worked: their diagnostics would differ from plan to plan.
+// isRetryOfCreation reports whether this state manages the object, and its creation has failed.
+//
+// The resource is then tainted, and Terraform shows it to the provider before it plans the create, so the inventory has
+// its claim. An object that has worked may be part of a rename, whose previous resource Terraform may show later. The
+// result for such an object is always false, so that its diagnostics do not depend on that order.
 func isRetryOfCreation[O api.Any](ctx context.Context, r *kindResource[O], o, now O) bool {
 	if r.hasNeverWorked == nil || !r.hasNeverWorked(now) {
 		return false

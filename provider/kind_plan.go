@@ -72,15 +72,20 @@ func (r *kindResource[O]) ModifyPlan(
 		resp.RequiresReplace = append(resp.RequiresReplace, path.Root("namespace"))
 	}
 
-	// Terraform plans a replacement twice: as a change, and then as a create with the previous private data.
-	// replaced is the object that the resource had before the replacement, or the zero value.
+	// Terraform plans a replacement in two calls. The checks below need the old object, replaced, so that they do not
+	// report a conflict with it. It is the zero value if no object is known to be replaced.
+	//   - The first call has the prior state. If the name or namespace changes (isRenamed), planDeletion finds the old
+	//     object.
+	//   - The second call looks like a create. Only the private data, which Terraform passes on, names the old object.
 	var replaced api.Ref
 	if prior == nil {
 		replaced = readObjectRef(ctx, req.Private)
 	}
 
-	isReplaced := prior != nil && formatID(previous.GetMeta()) != formatID(o.GetMeta())
-	if isReplaced {
+	isRenamed := prior != nil && formatID(previous.GetMeta()) != formatID(o.GetMeta())
+	if isRenamed {
+		// planDeletion calls addProtectedFromReplacement to add the error if the old object has deletion protection. It
+		// returns nil unless apply is known to delete that object.
 		deleted := planDeletion(ctx, r, prior, addProtectedFromReplacement, &resp.Diagnostics)
 		if !deleted.IsNil() {
 			replaced = r.getRef(deleted.GetMeta())
@@ -97,7 +102,8 @@ func (r *kindResource[O]) ModifyPlan(
 			problem.(*failure).addWarning(&resp.Diagnostics)
 		}
 
-		// Report the other changes in this plan that would break this object. It has no update of its own, hence nil.
+		// Record that this object stays, with no update (nil). Changes of other resources in this plan that would break
+		// it are then reported, whether Terraform plans them before or after this one.
 		r.cluster.noteKept(ctx, r.getRef(o.GetMeta()), nil, &resp.Diagnostics)
 
 		return
@@ -116,20 +122,20 @@ func (r *kindResource[O]) ModifyPlan(
 	switch {
 	case prior == nil:
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
-	// The create of a replacement is already checked here, because Terraform drops the warnings of its second plan.
-	// planCreate checks the replaced object if the new name is unknown. The empty Ref leaves that to the second plan.
-	case isReplaced:
+	case isRenamed:
+		// Check the new name now, because Terraform drops the warnings of the second call. replaced is withheld: if the
+		// name is unknown, planCreate would check the old object instead, which is left to the second call.
 		planCreate(ctx, r, o, plan, api.Ref{}, dec.Unknown, &resp.Diagnostics)
 	default:
 		planUpdate(ctx, r, c, &resp.Diagnostics)
 	}
 
-	// Ask the cluster for the errors and warnings of the write, with the image digests that the plan changes.
+	// Ask the cluster for a dry run of the write, with the planned image digests and as if replaced were deleted.
 	r.withDigests(o, previous, plan, prior).checkWrite(ctx, plan, prior, config, replaced, &resp.Diagnostics)
 
-	// These checks take the prior state and the plan for the same object, which does not hold for a replacement. It
-	// gets them in its second plan, as a create.
-	if !isReplaced {
+	// These checks assume that the prior state and the plan describe one object. A renamed resource gets them in the
+	// second call, as a create.
+	if !isRenamed {
 		r.warnOfReverts(ctx, c, config, &resp.Diagnostics)
 		r.checkWriteEffects(ctx, c, config, &resp.Diagnostics)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
-// isProtected reports whether the spec of o protects it from deletion.
+// isProtected reports whether the spec of o, with its defaults, protects it from deletion. It sets o's effective spec.
 func isProtected[O api.Any](k *api.Kind[O], o O) bool {
 	k.Default(o)
 	return api.HasDeletionProtection(o)
@@ -28,12 +28,12 @@ func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Me
 		return false
 	}
 
-	now, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
+	stored, err := getCache(r.cluster, r.kind, m.Namespace).get(ctx, m.Name)
 	if err != nil {
 		return api.Is(err, api.NotFound)
 	}
 
-	return now.GetMeta().IsUnprotected(time.Now())
+	return stored.GetMeta().IsUnprotected(time.Now())
 }
 
 // planDeletion checks the plan to delete the object of a resource, which is destroyed or gets another name or
@@ -43,56 +43,57 @@ func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Me
 func planDeletion[O api.Any](
 	ctx context.Context, r *kindResource[O], prior hcl.Attributes,
 	refuse func(*kindResource[O], *api.Meta, *diag.Diagnostics), diags *diag.Diagnostics,
-) (deleted O) {
-	object, _ := r.readObject(prior)
-	meta := object.GetMeta()
+) (none O) {
+	inState, _ := r.readObject(prior)
+	meta := inState.GetMeta()
 
 	var (
-		now O
-		err error
+		stored O
+		err    error
 	)
 
+	// stored stays nil if the object is gone or cannot be read. The plan continues, and leaves a read error to apply.
 	if r.cluster.hasClient() {
-		now, err = getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name) // apply reports an error
+		stored, err = getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name)
 	}
 
 	// The claim of an object identifies the resource that manages it. If that is another resource by now, apply deletes
 	// nothing, so there is nothing to check.
-	if !now.IsNil() {
-		owner := r.findOwnership(getClaim(prior), now.GetMeta())
+	if !stored.IsNil() {
+		owner := r.findOwnership(getClaim(prior), stored.GetMeta())
 		if owner == foreign {
-			summary, detail := r.describeForeign(now.GetMeta(), prior)
+			summary, detail := r.describeForeign(stored.GetMeta(), prior)
 			diags.AddWarning(summary+", and will not be deleted", detail)
 		}
 
 		if !owner.canDelete() {
-			return deleted
+			return none
 		}
 	}
 
-	if isProtected(r.kind, object) && !isUnprotected(ctx, r, meta) {
+	if isProtected(r.kind, inState) && !isUnprotected(ctx, r, meta) {
 		refuse(r, meta, diags)
-		return deleted
+		return none
 	}
 
 	if !r.cluster.hasClient() || api.Is(err, api.NotFound) {
-		return deleted
+		return none
 	}
 
 	// Record what the deletion loses. If the plan also creates the object, its resource was renamed without a moved
-	// block, and checkRename refuses the loss. An object that could not be read (now is nil) may have data, too. One
+	// block, and checkRename refuses the loss. An object that could not be read (stored is nil) may have data, too. One
 	// that is already being deleted loses nothing through this plan.
-	if now.IsNil() || !now.GetMeta().IsDeleting() {
-		loss := describeLoss(ctx, r.cluster, now)
+	if stored.IsNil() || !stored.GetMeta().IsDeleting() {
+		loss := describeLoss(ctx, r.cluster, stored)
 		checkRename(r, r.getRef(meta), func(n *record) { n.loss = loss }, diags)
 	}
 
-	if !now.IsNil() {
-		checkContained(ctx, r, now, diags)
-		r.checkDeletionEffects(ctx, now.GetMeta(), diags)
+	if !stored.IsNil() {
+		checkContained(ctx, r, stored, diags)
+		r.checkDeletionEffects(ctx, stored.GetMeta(), diags)
 	}
 
-	return now
+	return stored
 }
 
 // planDestroy checks the plan to destroy a resource.
@@ -119,6 +120,7 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 		return
 	}
 
+	// This is a dry run of the deletion. "Not empty" is no error yet, because the same plan may destroy the contents.
 	refusal := r.cluster.callForPlan(ctx, func(ctx context.Context) error {
 		return r.objects.CheckDelete(ctx, m.Namespace, m.Name, m.UID, m.Claim)
 	})
@@ -140,7 +142,7 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 
 	var others []api.Ref
 
-	err := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
+	listErr := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
 		others, err = client.ListContainedFunc(ctx, r.cluster.client, m.Name, func(object *api.Meta) bool {
 			isOfSameState := trustsLocation && object.Claim != "" &&
 				r.cluster.isOfState(object.ClaimedFrom, m.ClaimedFrom)
@@ -157,12 +159,14 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 
 	notEmpty := "Namespace " + m.Name + " is deleted only if it is empty by then"
 
+	// The dry run decides what the warning says: after "not empty", objects that this state does not manage will block
+	// the deletion. Otherwise they will be deleted with the namespace.
 	switch {
-	case err != nil && isNotEmpty(refusal):
+	case listErr != nil && isNotEmpty(refusal):
 		diags.AddWarning(notEmpty, toSentence(refusal.Error())+advice)
-	case err != nil:
+	case listErr != nil:
 		diags.AddWarning("Cannot list the objects in namespace "+m.Name,
-			toSentence(err.Error())+" They may be deleted with it.")
+			toSentence(listErr.Error())+" They may be deleted with it.")
 	case len(others) == 0:
 	case isNotEmpty(refusal):
 		diags.AddWarning(notEmpty, "It contains "+explain.FormatObjectNames(others)+

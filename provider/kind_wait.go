@@ -255,11 +255,11 @@ func awaitUnlessStalled[O api.Any](
 		}
 
 		o, f = awaitEnd(limited, r, o, p, hasChanged)
-		hasStalled := limited.Err() != nil && ctx.Err() == nil
+		hasReachedLimit := limited.Err() != nil && ctx.Err() == nil
 
 		cancel()
 
-		if f != nil && hasStalled {
+		if f != nil && hasReachedLimit {
 			return o, nil
 		}
 	}

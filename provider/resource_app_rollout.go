@@ -27,7 +27,9 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 	generation := written.Meta.Generation
 	end, f := awaitRollout(ctx, r, written, follow.OfGeneration(generation), "the rollout", advice)
 
-	// After a change of a config or secret, a rollback does not change the spec.
+	// The cluster first marks a rollout as rolled back, and then restores the previous spec as a new generation. If the
+	// generation is still ours, apply waits for that. The exception is a rollback of only configs or secrets: it keeps
+	// the spec, so no new generation will come.
 	current := &end.App.Status.Rollout
 	keepsSpec := current.IsRollback() && current.Generation == generation
 
@@ -43,7 +45,7 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 }
 
 // awaitRollout waits for the selected rollout. It returns a failure unless the rollout is complete and served.
-// name and advice are those of its process.
+// Its message calls the rollout name, and gives advice if the wait times out.
 func awaitRollout(
 	ctx context.Context, r *appResource, app *api.App, selected follow.RolloutSelector, name, advice string,
 ) (follow.RolloutState, *failure) {
@@ -106,8 +108,9 @@ func findRolloutProblem(a *api.App) *failure {
 				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.",
 		)
 	case outcome == follow.Ongoing:
-		// A rollout with such a reason was not started by this resource, so it is only a warning here. After a change
-		// of a config or secret, the apply of that object waits for it. A restart may be the work of retryRollout.
+		// Reason is empty after a change of the spec, and a restart may be the work of retryRollout. This resource has
+		// not started any other rollout, so it only warns of it. After a change of a config or secret, the apply of
+		// that object waits for the rollout.
 		if reason := api.Deref(rollout).Reason; reason != "" && reason != api.ReasonRestart {
 			outcome = follow.NeedsAttention
 		}
@@ -246,7 +249,7 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 		}
 	default:
 		switch {
-		// Only a failed creation taints the resource, so an update needs no advice about a replacement.
+		// Only a failed creation (generation 1) taints the resource, so an update needs no advice about a replacement.
 		case failed.Generation != 1:
 		case api.Deref(a.Spec.DeletionProtection): // the next plan would replace it, which the protection prevents
 			next = remedy + ", run terraform untaint for the resource, and apply again: " +

@@ -221,7 +221,7 @@ func (r *joinResource) checkCluster(
 	return r.cluster.checkSame(ctx, hcl.GetAttributes(values), private, diags)
 }
 
-// Create creates the token. It first writes the user data, so that an error leaves no token behind.
+// Create creates the token. It first renders the user data, so that an error leaves no token behind.
 func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, resp *resource.CreateResponse) {
 	var m joinResourceModel
 	resp.Diagnostics.Append(req.Plan.Get(ctx, &m)...)

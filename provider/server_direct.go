@@ -103,7 +103,7 @@ func encode(t tftypes.Type, v tftypes.Value, diags *diag.Diagnostics) *tfprotov6
 }
 
 // upgrade converts a state of the current version from JSON. Terraform asks for this first for every resource in
-// the state, so it also records the resource.
+// the state, so this is also where the provider learns which objects the state manages (recordManaged).
 func (t *directType) upgrade(
 	ctx context.Context, req *tfprotov6.UpgradeResourceStateRequest,
 ) *tfprotov6.UpgradeResourceStateResponse {
@@ -164,6 +164,7 @@ func (t *directType) accept(
 func (t *directType) read(ctx context.Context, req *tfprotov6.ReadResourceRequest) *tfprotov6.ReadResourceResponse {
 	state, ok := t.decode(req.CurrentState)
 
+	// The ID is empty if c is nil, or the cluster has not been identified.
 	c := t.provider.cluster
 	if !ok || c.getID() == "" || c.isElsewhere(hcl.GetAttributes(state)) {
 		return nil

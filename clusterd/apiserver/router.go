@@ -70,9 +70,8 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.R
 func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpapi.Route) error {
 	by, err := s.identify(w, r, rt)
 	if err == nil {
-		// The listener limits a connection until its client has authenticated. Trust lifts those limits, and removes
-		// their header "Connection: close". It must run before the same header is set below. Otherwise the client would
-		// keep using its expired certificate.
+		// The listener limits a connection until its client has authenticated. Trust lifts those limits. It also
+		// removes the header "Connection: close", so it must run before that is set for an expired certificate below.
 		limit.Trust(w, r.Request, nameLimitedCaller(by))
 	}
 
@@ -320,7 +319,8 @@ func (s *Server) writeError(w http.ResponseWriter, r *http.Request, err error) a
 	h.Set("Content-Type", "application/problem+json")
 	h.Set("Cache-Control", "no-store")
 
-	if h.Get(api.HeaderRevision) != "" { // only authenticated callers may see it
+	// Only authenticated callers may see the revision. They have the header already, so it is updated but never added.
+	if h.Get(api.HeaderRevision) != "" {
 		s.setRevision(w)
 	}
 

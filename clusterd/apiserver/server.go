@@ -376,7 +376,7 @@ func (s *Server) initHandlers() {
 		Connections:    s.connections,
 		Planner:        s.cfg.Planner,
 		AskEdges:       s.nodes.AskEdges,
-		ResolveTrust:   s.Vault(0).ResolveTrust,
+		ResolveTrust:   s.Vault(0).ResolveTrust, // 0: without a fence token
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,
 		EffectsQueue:   flowcontrol.New(effectsLimits),
@@ -516,7 +516,7 @@ func (s *Server) bootstrap(ctx context.Context) error {
 		return err
 	}
 
-	t.Read(state.LevelKey)
+	t.Read(state.LevelKey) // makes the commit conflict instead of overwriting an existing level
 	t.Set(state.LevelKey, state.Marshal(state.Level{
 		Level:   s.members.Level,
 		Server:  s.cfg.Name,

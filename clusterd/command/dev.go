@@ -115,7 +115,13 @@ func (c *devCommands) findSimulated() *dev.Simulated {
 	return nil
 }
 
-// openAny returns the cluster with the name, whichever nodes it has.
+// openAny returns the cluster with the name, whether its nodes are simulated or real.
+//
+// If neither kind exists, down may still have to clean up: a removed cluster leaves its Terraform provider behind
+// until --purge, and each kind removes only its own. The first match then decides:
+//  1. The provider of a simulated cluster is left: simulated.
+//  2. The provider of a real cluster is left, or the user is root already: real.
+//  3. Otherwise simulated, which reports that the cluster does not exist. openMachines would call sudo for that.
 func (c *devCommands) openAny() (localCluster, error) {
 	simulated, err := c.openSimulated()
 	if err != nil {
@@ -123,13 +129,10 @@ func (c *devCommands) openAny() (localCluster, error) {
 		return c.openMachines()
 	}
 
-	// openMachines calls sudo, which is not worth it only to report that the cluster does not exist. So an absent
-	// cluster is opened as a simulated one. But a removed cluster leaves its Terraform provider behind until down
-	// --purge, and only the kind of cluster that has installed the provider can remove it.
-	hasNoTrace := os.Geteuid() != 0 && !dev.HasProvider(c.name)
-	isAbsent := !dev.Exists(c.name) && (simulated.HasProvider() || hasNoTrace)
+	wouldSudoInVain := os.Geteuid() != 0 && !dev.HasProvider(c.name)
+	defaultsToSimulated := !dev.Exists(c.name) && (simulated.HasProvider() || wouldSudoInVain)
 
-	if simulated.Exists() || isAbsent {
+	if simulated.Exists() || defaultsToSimulated {
 		return simulated, nil
 	}
 

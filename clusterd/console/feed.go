@@ -24,7 +24,7 @@ import (
 type feed struct {
 	client  *client.Client
 	log     hclog.Logger
-	changed wait.Signal // notified when the problems may have changed
+	changed wait.Signal // makes followProblems compute the list of the cluster's problems again
 
 	mu      sync.Mutex         // protects the fields below, and tab.changed
 	objects map[string]api.Any // by UID, for the list of problems
@@ -94,7 +94,7 @@ func (f *feed) run(ctx context.Context) error {
 	start(newKindFollower(f, api.Images, me.Namespaces, nil, summarizeImage))
 	start(newKindFollower(f, api.Pods, me.Namespaces, client.By("view", "brief"), summarizePod))
 	f.setPending(problemRows) // tabs are not synced until followProblems has computed the problems once
-	f.setConnected(startup)
+	f.setConnected(startup)   // removes the placeholder
 
 	wg.Go(func() { f.followProblems(ctx) })
 	f.pollCluster(ctx) // also if the user may read none of these objects: other pages work
@@ -246,7 +246,7 @@ func (w *watchedRows[O]) replaceAll(objects []O, _ int64) {
 }
 
 func (w *watchedRows[O]) handleEvent(event api.WatchEvent[O]) {
-	w.setConnected() // a watch begins with a bookmark
+	w.setConnected() // a resumed watch begins with a bookmark event, so this runs even if nothing changes
 
 	switch event.Type {
 	case api.EventPut:

@@ -33,7 +33,7 @@ type Cluster struct {
 // Open returns the cluster with the name cfg.Name. It does not start or create anything.
 func Open(cfg Config) (*Cluster, error) {
 	if !nameRE.MatchString(cfg.Name) {
-		return nil, Plan{Name: cfg.Name}.Check()
+		return nil, Plan{Name: cfg.Name}.Check() // returns the error for an invalid name
 	}
 
 	// dev down --purge would delete the providers of all local clusters.

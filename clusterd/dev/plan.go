@@ -59,9 +59,8 @@ func (p Plan) listRuntimes(size Size) ([]choice.Kind, error) {
 	switch {
 	case len(runtimes) == 0:
 		return p.Runtimes, nil
-	case len(runtimes) == 1 && nodes <= MaxNodes: // Check refuses more
-
-		// With fewer than one node, Repeat must not panic before Check can refuse the number.
+	case len(runtimes) == 1 && nodes <= MaxNodes:
+		// Check refuses a number of nodes that is out of range, but only later. Both bounds protect Repeat until then.
 		runtimes = slices.Repeat(runtimes, max(1, nodes))
 	case len(runtimes) != nodes:
 		return nil, fmt.Errorf("--runtime must have one value for all nodes, or one for each of the %d nodes, got %d",
@@ -237,10 +236,11 @@ func hostIn(network netip.Prefix, n int) netip.Addr {
 // ones. If wide routes, such as those of a VPN, leave no free network, it returns one inside
 // them: the kernel prefers the more specific route.
 func findFreeSubnet(taken []netip.Prefix) (netip.Prefix, error) {
-	for _, shortest := range []int{1, subnetBits} { // 0, the default route, never conflicts
+	// The first pass ignores only the default route (/0). The second ignores all routes that are wider than a subnet.
+	for _, minBits := range []int{1, subnetBits} {
 		for i := range 256 {
 			subnet := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 89, byte(i), 0}), subnetBits)
-			conflicts := func(route netip.Prefix) bool { return route.Bits() >= shortest && route.Overlaps(subnet) }
+			conflicts := func(route netip.Prefix) bool { return route.Bits() >= minBits && route.Overlaps(subnet) }
 
 			if !slices.ContainsFunc(taken, conflicts) {
 				return subnet, nil

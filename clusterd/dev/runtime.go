@@ -121,7 +121,8 @@ func (c *Cluster) startRuntimeDaemon(ctx context.Context, node Member, daemon ru
 		}
 	}
 
-	// nodeagent could not do this once the daemon has mounted something there.
+	// Keep the mounts in the run directory out of pods that mount a directory above it. nodeagent usually does that
+	// itself, but cannot once the daemon has mounted something there.
 	if err := mounts.Isolate(c.runDir(node)); err != nil {
 		return err
 	}
@@ -268,7 +269,8 @@ func (c *Cluster) setUpRuntime(ctx context.Context, node Member, etcDir string) 
 	cmd := exec.CommandContext(ctx, filepath.Join(c.cfg.Bin, "nodeagent"), append(args, c.newRuntimeFlags(node)...)...)
 	cmd.Env = newEnvironment()
 
-	return c.namespaceOf(node.Name).run(func() error { // where a kubelet of the machine does not count
+	// The setup refuses a kubelet in its own network namespace. In that of the node, it ignores one of the machine.
+	return c.namespaceOf(node.Name).run(func() error {
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("nodeagent runtime setup: %w: %s", err, bytes.TrimSpace(out))
 		}

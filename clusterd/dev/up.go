@@ -136,11 +136,13 @@ func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 	}
 
 	if !c.namespaceOf(m.Name).exists() {
+		// Remove what the previous run has left, such as mounts and cgroups. The data directory stays.
 		if _, err := c.removeMember(m); err != nil {
 			return fmt.Errorf("clean up after %s: %w", m.Name, err)
 		}
 
 		// awaitNodes needs the old boot ID to recognize a ready status that is from before this start.
+		// getBootID also removes the identity of a deleted node, for which newNodeArgs then creates a join token.
 		boot, err := c.getBootID(ctx, p, m)
 		if err != nil {
 			return err

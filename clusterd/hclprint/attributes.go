@@ -107,6 +107,7 @@ func (p *printer) linkKey(kind, namespace, text string) any {
 		return text
 	}
 
+	// Text that pins a version must keep doing so. The values of refs include the version, while name does not.
 	if version != "" {
 		return expression(fmt.Sprintf(`%s.refs["%s"]`, address, escape(key)))
 	}

@@ -196,7 +196,8 @@ func (m *Module) unquote(v any) any {
 	return v
 }
 
-// renameValues turns the values of a secret into write-only attributes.
+// renameValues turns the values of a secret into write-only attributes. It drops those without a placeholder, so that
+// no secret is printed.
 func (m *Module) renameValues(spec object) object {
 	isLiteral := func(a attribute) bool {
 		text, _ := a.value.(string)

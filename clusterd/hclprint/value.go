@@ -348,7 +348,7 @@ func formatHeredoc(s string, depth int) string {
 		marker += "_"
 	}
 
-	end := strings.Repeat("  ", depth)
+	indent := strings.Repeat("  ", depth)
 	s = strings.NewReplacer("${", "$${", "%{", "%%{").Replace(s)
 
 	var b strings.Builder
@@ -360,7 +360,7 @@ func formatHeredoc(s string, depth int) string {
 		for line := range strings.Lines(s) {
 			// HCL does not remove the indentation of a blank line, so it would become part of the text.
 			if strings.TrimSpace(line) != "" {
-				b.WriteString(end + "  ")
+				b.WriteString(indent + "  ")
 			}
 
 			b.WriteString(line)
@@ -370,11 +370,11 @@ func formatHeredoc(s string, depth int) string {
 	}
 
 	if strings.HasSuffix(s, "\n") {
-		return b.String() + end + marker
+		return b.String() + indent + marker
 	}
 
 	// A heredoc always ends with a line break, which this text does not have.
-	return "chomp(" + b.String() + "\n" + end + marker + "\n)"
+	return "chomp(" + b.String() + "\n" + indent + marker + "\n)"
 }
 
 // canIndent reports whether a line of the text has no indentation.

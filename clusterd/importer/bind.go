@@ -98,9 +98,9 @@ func (b *binder) setVariable(c *api.Container, name string, v *variable) {
 
 var shellName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 
-// findVariable returns the name of an environment variable of the container with a secret. It adds one if
+// ensureVariable returns the name of an environment variable of the container with a secret. It adds one if
 // there is none.
-func (b *binder) findVariable(c *api.Container, v *variable) string {
+func (b *binder) ensureVariable(c *api.Container, v *variable) string {
 	for _, name := range SortedKeys(c.Secrets) {
 		secret, key, _ := api.ContentKey(c.Secrets[name])
 
@@ -130,7 +130,7 @@ func (b *binder) findVariable(c *api.Container, v *variable) string {
 func (b *binder) replaceSecrets(c *api.Container, text string, format func(name string) string) string {
 	return b.result.module.ReplacePlaceholders(text, func(placeholder string) string {
 		if v := b.result.placeholders[placeholder]; v != nil && v.IsSecret {
-			return format(b.findVariable(c, v))
+			return format(b.ensureVariable(c, v))
 		}
 
 		return placeholder

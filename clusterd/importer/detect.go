@@ -175,7 +175,8 @@ func findSecrets(text string) (spans []span) {
 
 var reference = regexp.MustCompile(`^(\$+\{?[A-Z_][A-Z0-9_]*\}?[;,]?$|\$+\{\w+\}|\$+\(|` + "`" + `|\{\{)`)
 
-// syntax matches what only looks like a name with a value, from the two characters before the name.
+// syntax matches what only looks like a name with a value, and so is no secret. Its input starts two
+// characters before the name; a leading .. skips them.
 var syntax = regexp.MustCompile(`(?s)^(?:` +
 	`//[\w.-]+:\d{1,5}(?:/[^@]*)?|` + // a host with its port
 	`\$\{\w+:-\}.*|` + // a variable of the shell with an empty default
@@ -193,8 +194,11 @@ func isSyntax(text string, start, end int) bool {
 }
 
 // findNamedSecrets returns the values of a pattern of namedValues whose names suggest secrets.
+//
+// After a secret, the search resumes behind the value. Any other value can contain further names, as in
+// url=db?password=x, so the search resumes behind the name and rescans the value. A budget keeps the time linear: once
+// it is used up, a long value is hidden or skipped as a whole.
 func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
-	// A value can have further names, as in url=db?password=x, so it is read again. The budget keeps that linear.
 	budget := min(50*len(text), 1<<20) // bytes
 
 	for offset := 0; offset < len(text); {
@@ -203,35 +207,36 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 			break
 		}
 
+		// match has pairs of start and end, relative to offset: the whole match, the name, and the forms of the value.
 		name := text[offset+match[2] : offset+match[3]]
-		found := findGroup(match[4:], name)
-		found.start += offset
-		found.end += offset
+		valueSpan := findGroup(match[4:], name)
+		valueSpan.start += offset
+		valueSpan.end += offset
 
 		// Short values are cheap to read again, so they are exempt from the budget.
 		const shortValue = 200 // bytes
-		if length := found.end - found.start; length > shortValue {
+		if length := valueSpan.end - valueSpan.start; length > shortValue {
 			budget -= length
 		}
 
-		canRescan := budget > 0 || found.end-found.start <= shortValue
+		canRescan := budget > 0 || valueSpan.end-valueSpan.start <= shortValue
 		if canRescan {
-			found.end = findParameterEnd(text, offset+match[2], found)
+			valueSpan.end = findParameterEnd(text, offset+match[2], valueSpan)
 		}
 
-		content := text[found.start:found.end]
+		content := text[valueSpan.start:valueSpan.end]
 
 		isValue := !notValue.MatchString(content)
 
 		switch {
-		case isValue && IsSecretValue(name, content) && !isSyntax(text, offset+match[2], found.end):
-			spans = append(spans, found)
-			offset = found.end
+		case isValue && IsSecretValue(name, content) && !isSyntax(text, offset+match[2], valueSpan.end):
+			spans = append(spans, valueSpan)
+			offset = valueSpan.end
 		case canRescan:
 			offset += match[3]
 		// The budget is used up. Hide the whole value, rather than print a secret that may be in it.
 		case secretName.MatchString(strings.ToLower(content)):
-			spans = append(spans, found)
+			spans = append(spans, valueSpan)
 			offset += match[1]
 		default:
 			offset += match[1]
@@ -246,22 +251,22 @@ var notValue = regexp.MustCompile(`^(--|//|[|>][+-]?$)`)
 
 // findParameterEnd returns where a value ends, if its name is a parameter of a URL or a connection string. Users
 // set the variable to the secret alone, so further parameters must not be a part of it.
-func findParameterEnd(text string, nameStart int, found span) int {
+func findParameterEnd(text string, nameStart int, valueSpan span) int {
 	// A parameter has a separator before its name, and no quote before its value. A quoted value ends at its quote.
-	if nameStart == 0 || text[found.start-1] != '=' {
-		return found.end
+	if nameStart == 0 || text[valueSpan.start-1] != '=' {
+		return valueSpan.end
 	}
 
 	next := nextParameters[text[nameStart-1]]
 	if next == nil {
-		return found.end
+		return valueSpan.end
 	}
 
-	if at := next.FindStringIndex(text[found.start:found.end]); at != nil {
-		return found.start + at[0]
+	if at := next.FindStringIndex(text[valueSpan.start:valueSpan.end]); at != nil {
+		return valueSpan.start + at[0]
 	}
 
-	return found.end
+	return valueSpan.end
 }
 
 // nextParameters match the start of the next parameter, by the character before the current one. In a connection

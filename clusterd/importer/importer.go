@@ -145,7 +145,7 @@ func (r *Result) Finish() error {
 				o.Ref(), strings.TrimPrefix(f.Path, "spec."), f.Message)
 		}
 
-		r.announce(o)
+		r.announce(o) // adds findings about what its first apply needs
 	}
 
 	return r.Err()
@@ -154,6 +154,7 @@ func (r *Result) Finish() error {
 // Check returns the violations that the API finds in an object, if its variables have their defaults.
 // It leaves out those of fields that depend on a variable without a default.
 func (r *Result) Check(o api.Any) api.Errors {
+	// A sample text stands in for each variable without a default.
 	violations := r.checkSample(o, "unknownvalue")
 	if len(violations) == 0 {
 		return nil

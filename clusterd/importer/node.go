@@ -92,7 +92,8 @@ func (n *Node) Items() []*Node {
 	return n.Children
 }
 
-// open reports whether the node is set and of a kind. Another kind is a failure.
+// open reports whether the node is set and of a kind. Another kind is a failure. It also makes ReportUnused report the
+// node's children instead of the node itself.
 func (n *Node) open(kind Kind, description string) bool {
 	if n == nil {
 		return false

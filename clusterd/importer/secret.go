@@ -95,35 +95,38 @@ func (r *Result) declareSecret(at Position, owner, name, value string) (placehol
 		name = owner + "_" + name
 	}
 
+	// Declare moves the default of a secret variable to r.secretValues, so the value is not in the configuration.
 	return r.Declare(at, Variable{Name: name, Default: &value, IsSecret: true})
 }
 
 // hideWords hides the secrets in the words of a command. It also searches the joined words, because an option such as
 // --password shows that the next word is a secret.
 func (r *Result) hideWords(at Position, owner string, words []string) {
-	spans := findSecrets(strings.Join(words, " "))
+	inJoined := findSecrets(strings.Join(words, " "))
 
-	start := 0
+	wordStart := 0
 	for i, word := range words {
-		own := findSecrets(word)
+		inWord := findSecrets(word)
 
-		for _, s := range spans {
-			if s.start >= start && s.start < start+len(word) {
-				s.start -= start
-				s.end = min(s.end-start, len(word))
+		for _, s := range inJoined {
+			if s.start >= wordStart && s.start < wordStart+len(word) {
+				// The secret starts in this word. Make its offsets relative to the word.
+				s.start -= wordStart
+				s.end = min(s.end-wordStart, len(word))
 
-				// Without a shell, spaces and quotes do not end a value.
+				// findSecrets ends a value at a space or quote, as a shell would. No shell splits this word, so a
+				// secret that starts it, or follows --option=, extends to its end.
 				option, _, _ := strings.Cut(word, "=")
 				if isOptionValue := word[0] == '-' && s.start == len(option)+1; s.start == 0 || isOptionValue {
 					s.end = len(word)
 				}
 
-				own = append(own, s)
+				inWord = append(inWord, s)
 			}
 		}
 
-		start += len(word) + 1
-		words[i] = r.hideSpans(at, owner, word, mergeSpans(own))
+		wordStart += len(word) + 1
+		words[i] = r.hideSpans(at, owner, word, mergeSpans(inWord))
 	}
 }
 
@@ -207,6 +210,7 @@ func (r *Result) protectSecrets() {
 	r.module.Objects = objects
 }
 
+// hideData replaces the values of a Secret by secret variables.
 func (r *Result) hideData(secret *api.Secret) {
 	at := r.positions[secret.Ref()]
 
@@ -216,10 +220,12 @@ func (r *Result) hideData(secret *api.Secret) {
 
 			switch {
 			case data[key] == "":
+				// There is nothing to hide. The variable lets the user set a value.
 				data[key] = r.Declare(at, Variable{Name: name, Default: new(""), IsSecret: true})
 			case r.HasPlaceholder(data[key]) && r.module.Expression(data[key]) == "": // text mixed with variables
+				// Without a name, Hide replaces only the suspicious parts, so the rest of the template stays readable.
 				data[key] = r.Hide(at, secret.Meta.Name, "", data[key])
-			default:
+			default: // plain text or a single placeholder, which is secret as a whole
 				data[key] = r.hideValue(at, secret.Meta.Name, name, data[key])
 			}
 		}

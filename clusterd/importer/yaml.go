@@ -150,7 +150,7 @@ func (r *Result) convert(source *yaml.Node, at Position, depth int) *Node {
 		r.Fail(Position{File: at.File, Line: at.Line},
 			"has more than %d levels: check for an alias inside its own anchor", maxDepth)
 
-		r.nodes = maxNodes + 1 // ends the recursion
+		r.nodes = maxNodes + 1 // countNode now refuses all further nodes, without a second failure
 
 		return n
 	}

@@ -101,14 +101,14 @@ func (r Ring) RemoveUnused(inUse func(id string) bool) (next Ring, ids []string)
 
 // HashValues returns a keyed hash (HMAC) of the values of a secret. Without the ring, nobody can
 // check whether a guess of the values is right.
-func (r Ring) HashValues(secret string, values map[string]string) string {
+func (r Ring) HashValues(secretName string, values map[string]string) string {
 	b, err := json.Marshal(values) // sorts the keys
 	if err != nil {
 		panic(err) // strings can always be encoded
 	}
 
 	mac := hmac.New(sha256.New, r.Hash)
-	mac.Write([]byte(secret + "\x00"))
+	mac.Write([]byte(secretName + "\x00"))
 	mac.Write(b)
 
 	return hex.EncodeToString(mac.Sum(nil)[:8])

@@ -93,7 +93,7 @@ func (q *queue) schedule(r api.Ref, due time.Time) {
 	}
 
 	switch {
-	case it.tenant != nil && !it.busy: // it keeps its place
+	case it.tenant != nil && !it.busy: // it already waits for a worker, and keeps its place in the line
 		return
 	case it.busy:
 		// done schedules it again. Unless it is already dirty, it.due is left over from the run in progress.
@@ -297,7 +297,7 @@ func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 	}
 }
 
-// backOff ends the processing of a ref after a failure, and returns the delay until it is due again. There is none if
+// backOff ends the processing of a ref after a failure, and returns the delay until it is due again. The delay is 0 if
 // this is its first failure, the cause is outdated objects, and the ref was added again meanwhile. Any other failure
 // would probably repeat.
 func (q *queue) backOff(r api.Ref, wasOutdated bool) time.Duration {

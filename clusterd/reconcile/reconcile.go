@@ -192,7 +192,8 @@ func (l *runningLoop) runWorker(ctx context.Context) {
 			return
 		}
 
-		// A request gives up its worker during Request.Await, and then queues again for a worker to go on with.
+		// Request.Await pauses its request and starts a substitute worker. Afterwards the request queues again, and the
+		// worker that resumes it ends, so the number of workers stays the same.
 		wasPaused := l.queue.handOver(ref)
 		if wasPaused {
 			return // the goroutine of that request is this worker from now on

@@ -57,7 +57,7 @@ func (s *Snapshot) apply(set api.ChangeSet) (*Snapshot, Changes) {
 	next := &Snapshot{Revision: set.Revision, entries: s.entries.Clone(), nodes: s.nodes}
 
 	writes := set.Writes
-	if set.IsComplete {
+	if set.IsComplete { // it lists all objects instead of the changed ones
 		writes = s.subtractFrom(writes)
 	}
 
@@ -77,7 +77,7 @@ func (s *Snapshot) apply(set api.ChangeSet) (*Snapshot, Changes) {
 }
 
 // subtractFrom returns the writes that lead from s to a list of all objects. After a restore of the store, an
-// object can have a lower revision than in s.
+// object can have a lower revision than in s, so any other revision counts as a change.
 func (s *Snapshot) subtractFrom(all []api.ObjectWrite) (writes []api.ObjectWrite) {
 	exists := make(map[api.Ref]bool, len(all))
 	for _, w := range all {

@@ -74,7 +74,8 @@ func (s *Scheduler) bind(ctx context.Context, decisions placement.Decisions) err
 	return nil
 }
 
-// recordBinds removes bound pods from the queue. The cache shows their nodes soon.
+// recordBinds removes bound pods from the queue. Until the cache shows their nodes, boundAt keeps them from being
+// queued again.
 func (s *Scheduler) recordBinds(decisions placement.Decisions, revision int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,7 +109,7 @@ func (s *Scheduler) recordLoans(ctx context.Context, decisions placement.Decisio
 	}
 }
 
-// releaseNodes releases the resources of pods that were not bound.
+// releaseNodes releases the resources of pods that were not bound, and activates the pods that wait for them.
 func (s *Scheduler) releaseNodes(decisions placement.Decisions) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -45,6 +45,13 @@ type Config struct {
 }
 
 // Scheduler binds pods to nodes. Call Run to start it.
+//
+// A pod that needs a node is in one of these states:
+//   - Active: it is in the queue with WaitsFor == 0, so the next plan decides about it. New pods start here.
+//   - Waiting: a plan has found no node. WaitsFor has the kinds of change that may help. The setters of state return
+//     the kinds that have happened, and activate makes the matching pods active again.
+//   - Bound: the API has accepted its node, but the cache still shows it as pending. boundAt keeps it from being queued
+//     again.
 type Scheduler struct {
 	client *client.Client
 	pods   *client.Kind[*api.Pod]
@@ -52,8 +59,8 @@ type Scheduler struct {
 	wake   wait.Signal // there may be something to plan
 
 	mu         sync.Mutex
-	snapshot   *reconcile.Snapshot // the state has its objects, and the decisions since
-	state      *placement.State
+	snapshot   *reconcile.Snapshot // the latest one from the cache
+	state      *placement.State    // the objects of snapshot, plus the decisions that it does not show yet
 	queue      *queue
 	boundAt    map[string]int64     // revisions of binds that the cache does not show yet, by pod UID
 	reportedAt map[string]time.Time // when the status of a pending pod was last written, by UID
@@ -205,7 +212,7 @@ func (s *Scheduler) onPod(previous, current *api.Pod) {
 	}
 
 	if revision, isBound := s.boundAt[uid]; isBound && current.Meta.Revision < revision {
-		return // the cache shows the bind soon
+		return // this version predates the bind, so the pod must not be queued again
 	}
 
 	c, isKnown := s.queue.all[uid]
@@ -214,7 +221,7 @@ func (s *Scheduler) onPod(previous, current *api.Pod) {
 		s.wake.Notify()
 	}
 
-	c.Pod = current // the request of a pod never changes
+	c.Pod = current // the rest of a known candidate stays valid, because a pod's requirements never change
 	s.queue.put(c)
 }
 
@@ -250,8 +257,8 @@ func (s *Scheduler) removePending(uid string) (changes placement.Changes) {
 func (s *Scheduler) recordFailure(previous, current *api.Pod) {
 	hasFailed := func(pod *api.Pod) bool { return pod.Status.Phase == api.PhaseFailed || pod.Status.Fatal != nil }
 
-	isKnown := previous != nil && previous.Meta.UID == current.Meta.UID && hasFailed(previous)
-	if current.Spec.Node == "" || !hasFailed(current) || isKnown {
+	hadFailed := previous != nil && previous.Meta.UID == current.Meta.UID && hasFailed(previous)
+	if current.Spec.Node == "" || !hasFailed(current) || hadFailed {
 		return
 	}
 
@@ -259,6 +266,9 @@ func (s *Scheduler) recordFailure(previous, current *api.Pod) {
 }
 
 // schedule computes and applies one plan. If requeueAfter is positive, the next one is due after that time.
+//
+// It binds the pods that fit, preempts for the others, and then reports why those are pending. plan has already made
+// them wait, so a failed bind or preemption must reactivate them, or the retry would skip them.
 func (s *Scheduler) schedule(ctx context.Context) (requeueAfter time.Duration, err error) {
 	plan := s.plan()
 	if len(plan) == 0 {
@@ -310,6 +320,7 @@ func (s *Scheduler) plan() placement.Decisions {
 		return nil
 	}
 
+	// Plan already counts each placed pod on its node in s.state. bind undoes that if the write fails.
 	plan := s.state.Plan(s.queue.inOrder(), planSize, s.countPreemptible)
 	for _, d := range plan {
 		if d.Node == "" {

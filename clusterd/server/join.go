@@ -63,8 +63,9 @@ func (s *Server) loadStoreMembers() (members map[string]string, err error) {
 	return members, nil
 }
 
-// join joins the cluster of the configured servers, as a server that they reach at host. It returns
-// nothing if this server is already a member, or creates a new cluster.
+// join joins the cluster of the configured servers, as a server that they reach at host. The result is empty if this
+// server is already a member, or creates a new cluster. After a start that joined and then failed, it has only the
+// saved members.
 func (s *Server) join(ctx context.Context, host string) (joinResult, error) {
 	members, err := s.loadStoreMembers()
 	if err != nil {
@@ -216,7 +217,7 @@ func (s *Server) checkName() error {
 	}
 
 	previous, err := pki.LoadIdentity(filepath.Join(dir, identityDir))
-	if err == nil && previous.ID().Name != s.cfg.Name { // each start replaces the identity, also a damaged one
+	if err == nil && previous.ID().Name != s.cfg.Name { // an unreadable identity is fine: each start replaces it
 		return fmt.Errorf("%[1]s belongs to server %[2]s, not to %[3]s: use --name %[2]s, or another --data-dir",
 			dir, previous.ID().Name, s.cfg.Name)
 	}

@@ -116,8 +116,13 @@ func newPodTimer(m *metrics, since time.Time) podTimer {
 	return podTimer{metrics: m, since: since, placed: map[string]bool{}}
 }
 
-// observe records the durations that have ended with a change of a pod. Most pods have a node
-// from their creation on.
+// observe records the durations that have ended with a change of a pod. A pod is tracked while it has an entry in
+// t.placed:
+//  1. A pod that is new or has no node gets the entry false.
+//  2. When it has a node, its scheduling time is recorded, and the entry becomes true.
+//  3. When it is ready, its startup time is recorded, and the entry is removed.
+//
+// One call can take several steps: most pods are created with a node. A pod that ends or is deleted loses its entry.
 func (t podTimer) observe(was, is *api.Pod) {
 	if was != nil && (is == nil || is.Meta.UID != was.Meta.UID) {
 		delete(t.placed, was.Meta.UID)
@@ -129,10 +134,10 @@ func (t podTimer) observe(was, is *api.Pod) {
 
 	// A new leader sees all existing pods as added. It skips those with a node, which its predecessor has measured.
 	uid := is.Meta.UID
-	placed, known := t.placed[uid]
+	wasPlaced, isTracked := t.placed[uid]
 	isNew := (was == nil || was.Meta.UID != uid) && !is.Meta.CreatedAt.Before(t.since)
-	if !known && (isNew || is.Spec.Node == "") {
-		known = true
+	if !isTracked && (isNew || is.Spec.Node == "") {
+		isTracked = true
 		t.placed[uid] = false
 	}
 
@@ -140,11 +145,11 @@ func (t podTimer) observe(was, is *api.Pod) {
 	case is.Status.Phase.HasEnded():
 		delete(t.placed, uid)
 		return
-	case !known || is.Spec.Node == "":
+	case !isTracked || is.Spec.Node == "":
 		return
 	}
 
-	if !placed {
+	if !wasPlaced {
 		// The last write of a pod's spec is the one that has set its node.
 		t.metrics.scheduling.Observe(is.Meta.WrittenAt.Sub(is.Meta.CreatedAt).Seconds())
 		t.placed[uid] = true

@@ -76,7 +76,8 @@ const restoreNotesFile = "restore-notes.json"
 type restoreNotes struct {
 	KeptPods        []*api.Pod `json:"kept_pods"`        // still run, and replace those in the snapshot
 	ReplacedVolumes []api.Ref  `json:"replaced_volumes"` // have got other data since the snapshot
-	PassiveSince    *time.Time `json:"passive_since"`    // the zero time if the restore activates the cluster
+	// PassiveSince is the time of the restore, or zero if that activates the cluster. It is nil without a restore.
+	PassiveSince *time.Time `json:"passive_since"`
 }
 
 // loadRestoreNotes returns the contents of restoreNotesFile, if it exists.
@@ -160,7 +161,7 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 	}
 
 	s := &Server{cfg: cfg, log: cfg.Log}
-	if _, err := s.setAddresses(cfg.Listen); err != nil {
+	if _, err := s.setAddresses(cfg.Listen); err != nil { // for newStoreConfig
 		return head, err
 	}
 
@@ -250,7 +251,7 @@ func Recover(ctx context.Context, cfg Config) error {
 	}
 
 	s := &Server{cfg: cfg, log: cfg.Log}
-	if _, err := s.setAddresses(cfg.Listen); err != nil {
+	if _, err := s.setAddresses(cfg.Listen); err != nil { // for newStoreConfig
 		return err
 	}
 

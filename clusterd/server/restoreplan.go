@@ -91,12 +91,12 @@ func (p *RestorePlan) planPods(saved, current objectIndex) {
 
 	for _, owner := range slices.SortedFunc(maps.Keys(currentPods), compareRefs) {
 		pods := currentPods[owner]
-		kept := slices.DeleteFunc(slices.Clone(pods), isOnNewNode)
+		candidates := slices.DeleteFunc(slices.Clone(pods), isOnNewNode)
 		app, _ := saved.find(current[owner]).(*api.App)
 
-		isWorthKeeping := slices.ContainsFunc(kept, isNew) && canKeepPods(app, kept)
-		if isWorthKeeping && room.exchange(savedPods[owner], kept) {
-			p.Kept = append(p.Kept, kept...)
+		isWorthKeeping := slices.ContainsFunc(candidates, isNew) && canKeepPods(app, candidates)
+		if isWorthKeeping && room.exchange(savedPods[owner], candidates) {
+			p.Kept = append(p.Kept, candidates...)
 
 			// Only the pods that were not kept are left to stop.
 			pods = slices.DeleteFunc(pods, func(pod *api.Pod) bool { return !isOnNewNode(pod) })

@@ -86,7 +86,8 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// open prepares the parts of the server in the order of their dependencies.
+// open prepares the parts of the server in the order of their dependencies. The API server opens last, so earlier parts
+// reach s.api through callbacks.
 func (s *Server) open(ctx context.Context) (err error) {
 	// Other users may enter the directory, because it has the public CA certificate.
 	if err := os.MkdirAll(s.cfg.DataDir, 0o755); err != nil {

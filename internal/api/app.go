@@ -141,7 +141,7 @@ func (s AppSpec) Validate() error {
 func (s AppSpec) checkOrdinalVolumes(pods int) error {
 	const maxVolumes = MaxReplicas
 
-	// The volumes of one pod, without those that all pods mount by name.
+	// VolumeNames takes a number of pods. The difference is the number of volumes that each pod adds.
 	if each := len(s.VolumeNames(1)) - len(s.VolumeNames(0)); each*pods > maxVolumes {
 		return fmt.Errorf("must be at most %d, got %d: each pod has %d volumes, and an app can create %d",
 			maxVolumes/each, pods, each, maxVolumes)
@@ -215,7 +215,7 @@ func (s AppSpec) WithDefaults() AppSpec {
 		update.MinAvailable = or(update.MinAvailable, max(0, *s.Replicas-s.CountUnavailable(*s.Replicas)))
 	}
 
-	s.Update = &update
+	s.Update = &update // last, because CountUnavailable needs the update as it was declared
 
 	return s
 }

@@ -160,8 +160,8 @@ func (s *AppStatus) RolloutOfRestart(at time.Time) *Rollout {
 	return nil
 }
 
-// RolloutOf returns the newest rollout of a generation, or nil if it is unknown. If the
-// generation was changed by a rollback of configs, secrets or a restart, it returns the
+// RolloutOf returns the newest rollout of a generation, or nil if it is unknown. It returns a rollback only if the
+// generation has no other rollout: a rollback of configs, secrets or a restart keeps the generation, and would hide the
 // rollout that failed.
 func (s *AppStatus) RolloutOf(generation int64) *Rollout {
 	var rollback *Rollout
@@ -242,5 +242,5 @@ func (r *Rollout) ReadSpec() (spec AppSpec, ok bool) {
 		return AppSpec{}, false
 	}
 
-	return spec.In(&r.Defaults).WithDefaults().Pinned(r.Images), true // Resolve, without its copy
+	return spec.In(&r.Defaults).WithDefaults().Pinned(r.Images), true // like AppSpec.Resolve, but spec needs no clone
 }

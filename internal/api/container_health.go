@@ -81,7 +81,7 @@ func (h Health) validate(ports map[string]Port) error {
 	// A health without any check also comes here, to get the error that asks for one.
 	case own.hasMethod() || !hasOtherChecks:
 		errs.Add("", own.validate(ports))
-	default:
+	default: // it has no check of its own, only settings for the others
 		errs.Add("", own.validateRequest())
 	}
 
@@ -194,7 +194,8 @@ const steadyExecInterval = 15 * time.Second
 const defaultPrimaryInterval Duration = "1s"
 
 // withDefaults returns the health with its defaults. With from_image, those of its own check stay empty, because
-// only the node knows the image. Intervals stay empty if a check slows down, which a declared interval would prevent.
+// only the node knows the image. Default intervals also stay empty if readiness or liveness uses a command without an
+// interval: the empty value lets it slow down to steadyExecInterval.
 func (h Health) withDefaults() *Health {
 	interval := defaultCheckInterval
 	if slices.ContainsFunc([]Check{h.check(), Deref(h.Ready), Deref(h.Live)}, Check.slowsDown) {

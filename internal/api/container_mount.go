@@ -345,6 +345,7 @@ func checkSize(m Memory) error {
 	return err
 }
 
+// defaultFiles sets the default modes in place, and returns the same map.
 func defaultFiles(files map[string]File) map[string]File {
 	for p, f := range files {
 		f.Mode = f.EffectiveMode()

@@ -319,6 +319,7 @@ func resolveUses(t PodTemplate, listCandidates func(first ContentUse) []ContentC
 			r.resolve(first, uses, candidates)
 		}
 
+		// Both calls store the selected hash in r.Contents, or set r.Missing.
 		for _, c := range candidates {
 			if c.Hash == r.Contents[first.Of] {
 				footprints[first.Of] = c.Footprint
@@ -355,7 +356,7 @@ func GroupUses(uses []ContentUse) (groups [][]ContentUse) {
 	return groups
 }
 
-// resolveNamed selects the version that a template names. first is the first of all uses that references it.
+// resolveNamed selects the version that a template names. all has its uses, and first is all[0].
 func (r *ResolvedContents) resolveNamed(first ContentUse, all []ContentUse, candidates []ContentCandidate) {
 	i := slices.IndexFunc(candidates, func(c ContentCandidate) bool { return c.Hash == first.Version })
 	if i < 0 {
@@ -399,7 +400,7 @@ func (r *ResolvedContents) choose(of, hash string, isFollowed bool) {
 	r.Undeclared[of] = true
 }
 
-// resolve selects the version of one config or secret. first is the first of all uses that references it.
+// resolve selects the version of one config or secret. all has its uses, and first is all[0].
 func (r *ResolvedContents) resolve(first ContentUse, all []ContentUse, candidates []ContentCandidate) {
 	if len(candidates) > 0 && candidates[0].IsKept {
 		if candidates[0].findUnsatisfied(all) == nil {

@@ -34,12 +34,14 @@ const (
 	ImageCopies = 3
 	// ImageRetention is how long a loaded image stays after nothing needs it any more.
 	ImageRetention = 24 * time.Hour
-	// MaxImageLayers limits the layers of all platforms of a loaded image, and with maxImageTags its object.
+	// MaxImageLayers limits the layers of all platforms of a loaded image. Together with maxImageTags, it bounds the
+	// size of an Image object.
 	MaxImageLayers = 512
 	maxImageTags   = 500
 	// MaxImageParts leaves room for the manifests beside the layers.
 	MaxImageParts = MaxImageLayers + 64
-	// ImageLoadTimeout is how long nodes may take to receive an upload. After it, the server of a load has failed.
+	// ImageLoadTimeout is how long nodes may take to receive an upload. If an image is still loading after that, the
+	// server that handled the upload has failed.
 	ImageLoadTimeout = 2 * time.Hour
 	// SharedImageNamespace is the namespace that stores the images which were loaded for all namespaces.
 	SharedImageNamespace = DefaultNamespace

@@ -45,6 +45,7 @@ func isTenantClaim(name, pattern string) bool {
 	case !hasWildcard:
 		return true
 	case name == claimEmail:
+		// The domain names the customer, so it must have no wildcard, as in *@acme.com.
 		return strings.LastIndex(pattern, "@") > strings.LastIndex(pattern, "*")
 	}
 

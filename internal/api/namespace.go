@@ -147,7 +147,7 @@ func (s NamespaceSpec) Validate() error {
 		errs.Addf("description", "must be at most 1000 bytes, got %d", len(s.Description))
 	}
 
-	errs.Add("access", s.Access.validate(false)) // false: a namespace has no host_network, which forbids rules
+	errs.Add("access", s.Access.validate(false)) // false: the restriction for host_network does not apply
 	errs.Add("backup", s.Backup.validate())
 	errs.Add("expires_after", s.ExpiresAfter.Check(minExpiry, maxExpiry))
 	errs.Add("previews", Deref(s.Previews).validate())

@@ -51,8 +51,8 @@ func (c Charge) times(n int) Charge {
 	return c
 }
 
-// Exceeds reports whether c has more of any resource than was.
-func (c Charge) Exceeds(was Charge) bool { return c.Max(was) != was }
+// Exceeds reports whether c has more of any resource than d.
+func (c Charge) Exceeds(d Charge) bool { return c.Max(d) != d }
 
 // WithPods returns the charge of an app or job: the larger of c, which it declares, and live, which its pods use. Pods
 // of an earlier spec count until they have ended. One pod of the declared size is free, so that a rollout needs no

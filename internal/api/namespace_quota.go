@@ -194,8 +194,8 @@ func (q *Quota) Effect(before, after Charge) (out []QuotaEffect) {
 	return out
 }
 
-// column returns the used amounts, with the limit where one is declared. It leaves out resources with a
-// default limit, unless they have another one.
+// column formats the usage for a table: used/limit for each declared limit, and the amount alone for unlimited
+// resources in use. It leaves out resources that have only their default limit.
 func (q Quota) column(u Used) string {
 	var parts []string
 	for i, amount := range u.Charge() {

@@ -68,9 +68,8 @@ func Now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }
 // IsDeleting reports whether the deletion of the object was requested.
 func (m *Meta) IsDeleting() bool { return m.DeletedAt != nil }
 
-// IsDeletionCancelled reports whether the deletion that was requested in the state marked was
-// cancelled since. It is false if the object is older than marked, for example because it is
-// from a cache.
+// IsDeletionCancelled reports whether a deletion was cancelled. marked is the object's metadata from when it was being
+// deleted. The result is false if m is older than marked, for example because it is from a cache.
 func (m *Meta) IsDeletionCancelled(marked *Meta) bool {
 	return m.UID == marked.UID && !m.IsDeleting() && m.Revision > marked.Revision
 }

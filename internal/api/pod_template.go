@@ -153,7 +153,7 @@ func (t PodTemplate) validateSources() error {
 			"got %d: mount a directory that contains several", maxSources, len(mounts))
 	}
 
-	t.PullAuth = "" // the namespace can add it to a pod that is at the limit
+	t.PullAuth = "" // not counted, because the namespace can add it to a pod that is already at the limit
 	for _, uses := range GroupUses(t.listDeclaredUses()) {
 		contents = append(contents, uses[0].At)
 	}

@@ -227,7 +227,7 @@ func (r Rule) Allows(right Right) bool {
 		return right.Namespace == ""
 	}
 
-	return r.includes(right.Namespace)
+	return r.includes(right.Namespace) // "*" also matches the empty namespace of cluster-scoped kinds
 }
 
 // includes reports whether the rule applies in a namespace, or in all that a pattern matches.

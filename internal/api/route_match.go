@@ -59,7 +59,8 @@ func (m PathMatcher) Matches(path string) bool {
 // MatchesAll reports whether the rule matches every path.
 func (m PathMatcher) MatchesAll() bool { return m == PathMatcher{} }
 
-// computeStart returns the text with which all paths of a rule start, if a slash is appended to them.
+// computeStart returns the fixed text at the start of the paths that a rule matches: /api/ for the path /api, and
+// /api/v for the pattern ^/api/v[12]. A request for /api itself counts as /api/.
 func (p RoutePath) computeStart() string {
 	start := strings.TrimSuffix(p.Path, "/") + "/"
 	if p.Pattern == "" {
@@ -121,7 +122,7 @@ const (
 	maxPatternBytes = 256
 	maxPatternSteps = 2000 // instructions of all compiled patterns of a route
 
-	// A class is one instruction however much it costs to parse, so these count as steps, too.
+	// A class is one instruction however much it costs to parse, so its cost is converted to steps.
 	unicodeClassSteps = 20 // for each \p, which has up to 700 ranges
 	bytesPerStep      = 8  // at most, for a class that repeats its members
 	runesPerStep      = 64 // of a class, which the matcher copies for each repetition

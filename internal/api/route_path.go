@@ -269,6 +269,7 @@ func (p RoutePath) validateTarget() error {
 		errs.Addf("services", "must have at least one weight above 0")
 	}
 
+	// One case is enough, because checkOwnTarget refuses a second target, and settings that the target would ignore.
 	switch {
 	case p.Redirect != nil:
 		errs.Add("redirect", cmp.Or(p.checkOwnTarget("redirect"), p.Redirect.validate()))

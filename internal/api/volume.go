@@ -159,6 +159,7 @@ func (d VolumeData) HasProblem() bool { return d.Reason != "" }
 
 // VolumeSizeProblem returns why a volume is smaller than declared, or "".
 func VolumeSizeProblem(v *Volume) string {
+	// The agent reports a failed resize as node_error. For a deleted volume, that reason means a failed removal.
 	data := v.Status.Data
 	if data.Reason != ReasonNodeError || v.Meta.IsDeleting() {
 		return ""
@@ -296,17 +297,21 @@ func (t PodTemplate) EachMount(visit func(field, target string, m Mount)) {
 // in which they start must not matter.
 func (t PodTemplate) validateSharedMounts() error {
 	var errs Errors
-	first := map[string]Mount{}
 
-	// The field paths of the last containers that set owner and from_image, by source. One container may set them
-	// at several paths.
+	// Each mount is compared with the earlier mounts of its source, merged into one. The first owner and the first mode
+	// that are set win, and from_image is true if any of them sets it.
+	merged := map[string]Mount{}
+
+	// The field paths of the last containers that set owner and from_image, by source. One container may set them at
+	// several paths. The main container has the path "", like a missing entry, so an entry counts only if the merged
+	// mount has the setting.
 	ownerSetBy := map[string]string{}
 	filledBy := map[string]string{}
 
 	t.EachMount(func(at, target string, m Mount) {
 		source := m.Source(target)
 		container := strings.TrimSuffix(at, FieldPath("mounts", target))
-		isOwnerOfOther := ownerSetBy[source] != container
+		isOwnerSetByOther := ownerSetBy[source] != container
 		isFilledByOther := filledBy[source] != container
 
 		if m.Owner != "" {
@@ -317,9 +322,9 @@ func (t PodTemplate) validateSharedMounts() error {
 			filledBy[source] = container
 		}
 
-		seen, isShared := first[source]
+		seen, isShared := merged[source]
 		if !isShared {
-			first[source] = m
+			merged[source] = m
 			return
 		}
 
@@ -336,11 +341,11 @@ func (t PodTemplate) validateSharedMounts() error {
 		}
 
 		switch {
-		case m.Owner == "" || seen.Owner == "":
+		case m.Owner == "" || seen.Owner == "": // nothing to compare
 		case m.Owner != seen.Owner:
 			errs.Addf(at+".owner", "must be %s as in another container of the pod, which shares the storage",
 				seen.Owner)
-		case isOwnerOfOther && strings.Trim(m.Owner, "0123456789:") != "":
+		case isOwnerSetByOther && strings.Trim(m.Owner, "0123456789:") != "": // the owner has a name, not only numbers
 			errs.Addf(at+".owner",
 				"must be a number such as 999:999, because several containers of the pod set it, "+
 					"and their images can have different numbers for %s",
@@ -358,7 +363,7 @@ func (t PodTemplate) validateSharedMounts() error {
 		seen.FromImage = new(Deref(seen.FromImage) || Deref(m.FromImage))
 		seen.Owner = cmp.Or(seen.Owner, m.Owner)
 		seen.Mode = cmp.Or(seen.Mode, m.Mode)
-		first[source] = seen
+		merged[source] = seen
 	})
 
 	return errs.Err()

@@ -294,12 +294,15 @@ func (c *Client) doWithRetries(ctx context.Context, r Request) (*http.Response, 
 func (r Request) isWrite() bool { return r.Method != http.MethodGet && r.Method != http.MethodHead }
 
 // outcome is how one attempt has ended.
+//
+// A server is foreign if the user's CA has not signed its certificate, or if it refuses the SSH login. It may belong to
+// another cluster, so a retry there is useless, but another server may work.
 type outcome struct {
 	target
 
 	err       error
 	isUnsent  bool // there was no connection, so nothing was sent
-	isForeign bool // only another server can help: this one fails the check with a user's CA, or the login of ssh
+	isForeign bool // the certificate check or the SSH login has failed
 }
 
 // isServerFailure reports whether another server might have succeeded. That includes one that has not
@@ -309,7 +312,7 @@ func (o outcome) isServerFailure(ctx context.Context) bool {
 		return o.isUnsent && errors.Is(ctx.Err(), context.DeadlineExceeded)
 	}
 
-	return o.isForeign || api.CodeOf(o.err) >= api.Internal
+	return o.isForeign || api.CodeOf(o.err) >= api.Internal // any 5xx status, including Unready
 }
 
 // failedAttempts is what the attempts of one call have found out.
@@ -319,9 +322,9 @@ type failedAttempts struct {
 	isLeaderless   bool     // a server has answered that the cluster has no leader
 	mayHaveWritten bool     // a server may have executed the write
 	unreachable    []string // servers without a response
-	unready        error    // the last error with the code Unready
-	answer         error    // the last such error that a server returned
-	foreign        error    // the last error about a machine of another cluster
+	unready        error    // the last transient error (code Unready), which includes failed connections
+	answer         error    // the last transient error from a server that was reached
+	foreign        error    // the last error of an attempt with isForeign
 
 	last atomic.Pointer[error] // the timer of Config.Waiting reads it
 }
@@ -378,7 +381,7 @@ func (f *failedAttempts) canRetry(r Request, last outcome, hasOthers bool) bool 
 	case api.Is(last.err, api.Unready):
 		return hasOthers || hasAttempts
 	case last.isForeign || api.CodeOf(last.err) >= api.Internal:
-		mayRecover := f.unready != nil && hasAttempts // one of the other servers
+		mayRecover := f.unready != nil && hasAttempts // an earlier failure was transient, so try that server again
 		return hasOthers || mayRecover
 	}
 
@@ -471,8 +474,9 @@ func (c *Client) attempt(ctx context.Context, r Request, idempotencyKey string) 
 		return nil, outcome{target: at, err: c.explainFailure(ctx, at.base, err), isUnsent: true}
 	}
 
-	// The trace shows whether the request ever had a connection. Without one, no server can have executed it.
-	// dialTransport also reads isWaiting, to skip a dial that the request no longer needs.
+	// A request counts as unsent only if the trace proves it: it has waited for a connection, and never got one. The
+	// in-process transport calls no trace, so its requests always count as sent. dialTransport also reads isWaiting, to
+	// skip a dial that the request no longer needs.
 	var isWaiting, wasConnected atomic.Bool
 	defer isWaiting.Store(false)
 
@@ -574,8 +578,14 @@ func isUnreached(err error) bool {
 	return ok && e.Unreached
 }
 
-// chooseError returns the most useful error of all attempts. A server's answer explains more than a
-// failed connection. A foreign certificate is the cause only if no other server may recover.
+// chooseError returns the most useful error of all attempts. The first of these wins:
+//  1. The last error, unless its server was unreachable or foreign.
+//  2. f.answer, because a server's answer explains more than a failed connection.
+//  3. f.unready if the last server was foreign, because the unreachable server may recover.
+//  4. The last error.
+//
+// An earlier error inherits Uncertain from the last one. The error of a failed connection also names the other
+// unreachable servers, and a foreign one.
 func (f *failedAttempts) chooseError(last outcome) error {
 	err := last.err
 	if last.isForeign && f.unready != nil {

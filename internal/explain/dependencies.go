@@ -203,6 +203,8 @@ func (x *explanation) addWakeProblems(a *api.App) {
 // checkVolumeForWake returns why no new pod can start with a volume, or the zero value.
 func (x *explanation) checkVolumeForWake(namespace, name string) api.Cause {
 	v := x.deps.Volume(namespace, name)
+
+	// checkMount has a reason for a nil volume.
 	if c := checkMount(v, name); c.Reason != "" || v.Status.Node == "" {
 		return c
 	}
@@ -212,24 +214,24 @@ func (x *explanation) checkVolumeForWake(namespace, name string) api.Cause {
 		return api.Cause{}
 	}
 
-	closed := n.Spec.Closed()
+	whyClosed := n.Spec.Closed()
 
 	switch {
 	case !n.Status.Health.Schedulable():
-		closed = "not ready"
+		whyClosed = "not ready"
 	case api.StaysForMove(n, []*api.Volume{v}):
 		// A drained node keeps running the pods of a volume until that has moved (decision 94).
-		closed = ""
+		whyClosed = ""
 	}
 
-	if closed == "" {
+	if whyClosed == "" {
 		return api.Cause{}
 	}
 
 	return api.Cause{
 		Reason:  api.ReasonVolume,
 		Node:    n.Meta.Name,
-		Message: fmt.Sprintf("volume %s is on node %s, which is %s", name, n.Meta.Name, closed),
+		Message: fmt.Sprintf("volume %s is on node %s, which is %s", name, n.Meta.Name, whyClosed),
 	}
 }
 

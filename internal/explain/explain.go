@@ -23,6 +23,9 @@ func IsSupported(kind string) bool {
 }
 
 // explanation collects the causes of one object's state.
+//
+// State starts as healthy. The object's own status sets State and Summary first. The add methods then add causes, and
+// most of them may also change State. add and addWarning never do.
 type explanation struct {
 	api.Explanation
 	pods []*api.Pod // of the object, to find out whose logs can be read
@@ -46,7 +49,8 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 		x.Summary = problem.Message
 		x.add(x.Ref, *problem, cmp.Or(st.EndedAt, p.Meta.CreatedAt))
 
-		if p.Spec.Job != "" && isNodeLoss(problem.Reason) { // the retries of the job decide that
+		// The job's retries decide whether a lost pod is replaced, so the fix of the cause just added points there.
+		if p.Spec.Job != "" && isNodeLoss(problem.Reason) {
 			x.Causes[0].Fix = "To see whether another pod replaces it: " +
 				inNamespace("clusterd why job/"+p.Spec.Job, p.Meta.Namespace)
 		}
@@ -69,6 +73,14 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 }
 
 // App explains the state of an app from its rollout and its pods.
+//
+// The rollout gives the first state, and later steps override it in this order:
+//   - A missing primary makes a healthy app waiting.
+//   - A missing config or secret, a canary that awaits promotion, or a refused write makes the app waiting,
+//     unless it is failing.
+//   - If the app is still healthy or progressing, it gets the state of its worst pod.
+//   - A failed pod that has no replacement yet makes it failing, whatever its state was.
+//   - Volumes that keep it from waking, and failing routes, change the state only if it is still healthy.
 func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Apps.Ref(a.Meta.Namespace, a.Meta.Name), pods, deps)
 
@@ -77,7 +89,8 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	// An app that scales itself, or runs on each node, declares no number.
 	wanted := cmp.Or(api.Deref(a.Effective.Replicas), st.Replicas)
 
-	if a.Effective.CanSleep() { // the pod of its last sleep may still stop
+	// After a scale to zero, st.Replicas may still count a stopping pod, which is not wanted.
+	if a.Effective.CanSleep() {
 		wanted = st.Desired
 	}
 

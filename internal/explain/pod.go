@@ -93,9 +93,10 @@ func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 }
 
 // BlameOOMKills begins a cause with the processes that the kernel has killed for memory in its pod, if there are any.
+// It skips ReasonNotStopping: that cause is about a pod that is being stopped, whose kills may be weeks old.
 func BlameOOMKills(c *api.Cause, p *api.Pod) {
 	killed := listOOMKilled(p)
-	if len(killed) == 0 || c.Reason == api.ReasonNotStopping { // an old pod may have lost a worker weeks ago
+	if len(killed) == 0 || c.Reason == api.ReasonNotStopping {
 		return
 	}
 
@@ -151,7 +152,9 @@ func PodFailure(p *api.Pod) *api.Cause {
 	return PodCause(p, cmp.Or(p.Status.Reason, api.ReasonFailed), PodMessage(p))
 }
 
-// podProblem returns what is wrong with a pod, or nil, and the state of the pod.
+// podProblem returns what is wrong with a pod, or nil, and the state of the pod. If a scheduled pod is not ready, the
+// reason and message of its blocking container win over its own. If neither has a message, the container's last exit
+// provides it.
 func podProblem(p *api.Pod) (*api.Cause, string) {
 	st := p.Status
 	switch {
@@ -172,7 +175,8 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	}
 
 	name, container := blockingContainer(p)
-	if container.Reason == api.ReasonInitializing && st.Reason != "" { // the pod knows what holds up the others
+	if container.Reason == api.ReasonInitializing && st.Reason != "" {
+		// This container only waits for those that start before it. The pod's reason says what delays them.
 		container.Reason = st.Reason
 		container.Message = st.Message
 	}

@@ -46,18 +46,25 @@ type Report struct {
 }
 
 // ListProblems returns what needs the attention of a person. Its time is linear in the number of objects.
+//
+// A fault is reported once, at its cause: the problem of a node covers the apps that wait for it, and either covers
+// their routes. That takes this order:
+//  1. Find the problems of nodes, and index pods and images.
+//  2. Report the problems of each object, and note which apps have one or wait for a node.
+//  3. Report the routes without ready pods, unless their app was noted.
+//  4. Report the problems of nodes from step 1, which can now name the waiting apps.
 func ListProblems(cluster Cluster, now time.Time) Report {
 	nodes := map[string]*api.Node{}
-	down := map[string]api.Problem{}    // by node
-	pods := map[api.Ref][]*api.Pod{}    // by app
-	images := map[string][]*api.Image{} // by node
+	nodeProblems := map[string]api.Problem{} // by node
+	pods := map[api.Ref][]*api.Pod{}         // by app
+	images := map[string][]*api.Image{}      // by node
 
 	for _, o := range cluster.Objects {
 		switch o := o.(type) {
 		case *api.Node:
 			nodes[o.Meta.Name] = o
 			if p := findNodeProblem(o, now); p != nil {
-				down[o.Meta.Name] = *p
+				nodeProblems[o.Meta.Name] = *p
 			}
 		case *api.Image:
 			for _, node := range o.Status.Nodes {
@@ -72,10 +79,10 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 	}
 
 	report := Report{Undecided: map[api.Ref]bool{}}
-	affected := map[string][]string{} // apps by node
-	isCovered := map[api.Ref]bool{}   // apps that have a problem, or wait for a node with one
+	affected := map[string][]string{}   // apps by node
+	isAppReported := map[api.Ref]bool{} // apps that have a problem, or wait for a node with one
 
-	var podless []*api.Route
+	var routesWithoutPods []*api.Route
 
 	for _, o := range cluster.Objects {
 		meta := o.GetMeta()
@@ -98,7 +105,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 
 			// Whether a route without ready pods is reported depends on its app, which this loop may not have seen yet.
 			if o.Status.Failure.Reason == api.ReasonNoReadyPods && o.Status.Reason == api.ReasonPodsNotReady {
-				podless = append(podless, o)
+				routesWithoutPods = append(routesWithoutPods, o)
 			} else {
 				report.add(api.Routes, meta, findRouteProblem(o))
 			}
@@ -115,16 +122,16 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			report.add(api.Images, meta, findImageProblem(o))
 		case *api.App:
 			ref := api.Apps.Ref(meta.Namespace, meta.Name)
-			health := assessApp(o, pods[ref], down, now)
+			health := assessApp(o, pods[ref], nodeProblems, now)
 			report.add(api.Apps, meta, health.problem, findHealingProblem(o, health.problem))
-			isCovered[ref] = health.problem != nil || len(health.waitsFor) > 0
+			isAppReported[ref] = health.problem != nil || len(health.waitsFor) > 0
 
 			if health.isUndecided {
 				report.Undecided[ref] = true
 			}
 
 			if len(health.waitsFor) > 0 {
-				report.Covered = append(report.Covered, describeCovered(o, down[slices.Min(health.waitsFor)]))
+				report.Covered = append(report.Covered, describeCovered(o, nodeProblems[slices.Min(health.waitsFor)]))
 			}
 
 			for _, node := range health.waitsFor {
@@ -133,15 +140,14 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		}
 	}
 
-	// A route without pods fails because of its app or a node, which has the problem.
-	for _, route := range podless {
+	for _, route := range routesWithoutPods {
 		app := api.Apps.Ref(route.Meta.Namespace, route.Status.Failure.App)
-		if !isCovered[app] {
+		if !isAppReported[app] {
 			report.add(api.Routes, &route.Meta, findRouteProblem(route))
 		}
 	}
 
-	for name, p := range down {
+	for name, p := range nodeProblems {
 		if !cluster.HidesAffected {
 			p.Message += describeAffected(affected[name])
 		}
@@ -445,6 +451,7 @@ func findRouteProblem(r *api.Route) *api.Problem {
 	switch r.Status.Reason {
 	case "", api.Deref(r.Status.Issuance).Reason,
 		api.ReasonSleeping, api.ReasonNoReplicas, api.ReasonPodsNotReady, api.ReasonDeleting:
+		// These states are intended, or belong to the certificate or the app. So only failed requests count.
 		return findRequestsProblem(r.Status.Failure)
 	}
 

@@ -27,7 +27,7 @@ func IsCrash(cause api.Reason) bool {
 // appHealth is the result of assessApp.
 type appHealth struct {
 	problem     *api.Problem
-	isUndecided bool     // see Report.Undecided
+	isUndecided bool     // not healthy, but without a problem of its own: an earlier problem stays open
 	waitsFor    []string // nodes whose problems cover the app
 }
 
@@ -183,7 +183,8 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 
 // findBlocker returns why an app cannot create the pods that it needs, or "".
 func findBlocker(a *api.App) api.Reason {
-	if a.Status.Missing == nil && a.Status.Refused == nil { // a failed rollout keeps its reason
+	// A failed rollout keeps its Reason after the obstacle is gone. Only these two fields show that it still exists.
+	if a.Status.Missing == nil && a.Status.Refused == nil {
 		return ""
 	}
 

@@ -24,8 +24,9 @@ type RouteState struct {
 	Now         time.Time
 }
 
-// Route explains whether a route answers. A healthy route can have causes that need attention, such
-// as one of several edges that does not serve it.
+// Route explains whether a route answers. The first problem with the worst state sets the state and the summary (see
+// addProblem). A healthy route can have causes that need attention, such as one of several edges that does not serve
+// it.
 func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x := explain(api.Routes.Ref(r.Meta.Namespace, r.Meta.Name), s.Pods, deps)
 	addresses := describeAddresses(s, deps)

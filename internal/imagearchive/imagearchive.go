@@ -199,7 +199,8 @@ func readImage(archive files, root ocispec.Descriptor, isPresent map[string]bool
 	}
 
 	// An index often lists platforms that the archive lacks, and attestations. They are an error only if no platform is
-	// usable, and the most specific cause is reported then.
+	// usable, and the most specific cause is reported then: ErrMissingLayer, else errNotLinux, else errAbsent. Any
+	// other error rejects the image at once.
 	leftOut := errAbsent // why a platform is not used
 
 	var unused []ocispec.Descriptor

@@ -48,6 +48,7 @@ func (i *Image) Measure(ctx context.Context, known map[string]int64, limit int64
 
 	isAdded := map[string]bool{}
 
+	// add deducts each new part from limit, which from here on is the number of bytes that remain.
 	add := func(part api.ImagePart) {
 		if !isAdded[part.ID] {
 			isAdded[part.ID] = true
@@ -182,7 +183,7 @@ func (m *meter) Read(b []byte) (int, error) {
 func measureFiles(stream *meter) (int64, error) {
 	const ownInodes = 3 // the directories of a snapshot
 
-	var blocks, extraHeaders int64
+	var diskBytes, extraHeaders int64
 
 	inodes := int64(ownInodes)
 	entries := tar.NewReader(stream)
@@ -197,7 +198,7 @@ func measureFiles(stream *meter) (int64, error) {
 		isArtifact := n == 0 && isNoTar
 
 		if isArtifact || errors.Is(err, io.EOF) {
-			return max(blocks, inodes*inodeSize), nil
+			return max(diskBytes, inodes*inodeSize), nil
 		}
 
 		if err != nil {
@@ -217,19 +218,19 @@ func measureFiles(stream *meter) (int64, error) {
 		}
 
 		inodes += parents
-		blocks += parents*blockSize + roundToBlocks(extra)
+		diskBytes += parents*blockSize + roundToBlocks(extra)
 
 		// A hard link shares the inode and the data of its target, so only its name takes space.
 		if header.Typeflag == tar.TypeLink {
-			blocks += stream.count - start // more than its entry in a directory
+			diskBytes += stream.count - start // more than its entry in a directory
 		} else {
 			// The size of a sparse file includes its holes, which nodes fill. An entry without a size, such as a
 			// directory, counts as one block. The cap keeps a huge size from overflowing.
 			inodes++
-			blocks += roundToBlocks(min(max(header.Size, 1), stream.limit+1))
+			diskBytes += roundToBlocks(min(max(header.Size, 1), stream.limit+1))
 		}
 
-		if max(blocks, inodes*inodeSize) > stream.limit {
+		if max(diskBytes, inodes*inodeSize) > stream.limit {
 			return 0, ErrTooLarge
 		}
 

@@ -95,7 +95,8 @@ func (id *Identity) Save(dir string) error {
 	return id.save(id.current.Load())
 }
 
-// SaveCopyIfUnsaved writes the identity to dir if the current certificate could not be saved in id.dir.
+// SaveCopyIfUnsaved writes the identity to the fallback directory dir if a renewed certificate could not be saved in
+// its usual one, as on a full disk. Other processes of the node can then still read it.
 func (id *Identity) SaveCopyIfUnsaved(dir string) error {
 	id.mu.Lock()
 	defer id.mu.Unlock()
@@ -176,6 +177,8 @@ func (id *Identity) verifyServer(cs tls.ConnectionState) error {
 	s := id.current.Load()
 	server := cs.PeerCertificates[0]
 
+	// The issue time of our certificate comes from the cluster's clock. If the server's certificate outlasts it, verify
+	// the chain as of that certificate's own issue time, so that the local clock plays no part.
 	if server.NotAfter.After(IssuedAt(s.cert.Leaf).Add(clockSkew)) {
 		return verifyServer(cs, s.roots, IssuedAt(server))
 	}

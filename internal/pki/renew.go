@@ -45,9 +45,12 @@ var (
 )
 
 // renewal is the state of the renewals of an Identity.
+//
+// A certificate names the machine, by boot and address, for which it was issued. A machine that starts with the
+// certificate of another one is not admitted, and may only renew it. Its first successful renewal admits it.
 type renewal struct {
 	machine  Machine       // see UseOn; zero means the machine in the certificate
-	admitted chan struct{} // closed when the certificate is one of machine; nil if it was from the start
+	admitted chan struct{} // closed when the machine is admitted; nil if it was from the start
 
 	wake        wait.Signal // notified when isDemanded or isRejected was set
 	isDemanded  atomic.Bool
@@ -55,7 +58,7 @@ type renewal struct {
 	isContested atomic.Bool
 
 	mu   sync.Mutex // held during a renewal
-	seed Seed       // of an identity without a directory
+	seed Seed       // secret from which the next key is derived; an identity with a directory keeps it there
 }
 
 // UseOn sets the machine that this process runs on. Call it before any other method. A certificate of another
@@ -204,7 +207,7 @@ func computeRenewalTime(c *x509.Certificate, jitter float64) time.Time {
 func RenewAtAny(ctx context.Context, servers []string, program string, id *Identity) (*JoinResponse, error) {
 	var resp *JoinResponse
 
-	// The servers need no DNS lookup here, so there is no lookup error to pass.
+	// nil is the error of the DNS lookup, which is left to the caller.
 	_, err := tryAddresses(ctx, servers, nil, func(address string) (err error) {
 		resp, err = Renew(ctx, address, program, id)
 		return err
@@ -241,12 +244,13 @@ func Renew(ctx context.Context, addr, program string, id *Identity) (*JoinRespon
 		return nil, fmt.Errorf("renew at %s: invalid response: %w", addr, err)
 	}
 
-	// If the disk is full, the key and the seed that it has can repeat this renewal after a restart.
+	// With errNotSaved, as on a full disk, id uses the new certificate from memory. That is safe: the disk still has
+	// the previous key and the seed, with which a restarted process repeats this renewal.
 	if err := id.replace(renewed); err != nil && !errors.Is(err, errNotSaved) {
 		return nil, err
 	}
 
-	id.renewal.seed = ""
+	id.renewal.seed = "" // the next renewal must derive another key
 	if !id.isAdmitted() {
 		close(id.renewal.admitted)
 	}
@@ -287,7 +291,7 @@ func (id *Identity) ensureSeed(purpose string) (Seed, error) {
 		return id.renewal.seed, nil
 	}
 
-	// Until the current key is on the disk, the previous seed must stay there.
+	// EnsureSeed overwrites the previous seed. Until the current key is saved, a restart needs that to derive it again.
 	if err := id.ensureSaved(); err != nil {
 		return "", err
 	}

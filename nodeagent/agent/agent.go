@@ -301,8 +301,8 @@ func (a *Agent) PodsChanged() <-chan struct{} {
 	return changed
 }
 
-// Lease returns how long the node may still run stateful pods. ok is false if no pod
-// needs the lease.
+// Lease returns how long the node may still run stateful pods. ok is false if the node
+// has no valid lease, and no pod needs one.
 func (a *Agent) Lease() (left time.Duration, ok bool) {
 	_, left = a.lease.Current()
 	return left, left > 0 || a.lease.isNeeded()
@@ -370,7 +370,7 @@ func (a *Agent) followNodes(ctx context.Context, changes *stream.Subscription) {
 
 		own := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == a.cfg.Name })
 		if own >= 0 {
-			a.volumes.setReported(all[own].Status.Volumes)
+			a.volumes.setReported(all[own].Status.Volumes) // may trigger a new report of the volumes
 		}
 
 		if own >= 0 && !a.isCurrentStatus(all[own].Status) {

@@ -115,7 +115,7 @@ func (c *checks) run(ctx context.Context) {
 func (c *checks) repeat(ctx context.Context, check Check) {
 	run := checkRun{check: check}
 	failed := false             // the reported state
-	differs := checkConfirm - 1 // how many results in a row differ from it
+	differs := checkConfirm - 1 // results in a row that differ from it; preset so that a first failure is enough
 
 	endWait := func() {}
 	if check.IsAwaited {

@@ -20,8 +20,8 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 
 	name := containerOf(r)
-	view, ok, _ := a.pods.View(r.PathValue("uid"))
-	run, named := view.Containers[name]
+	view, hasPod, _ := a.pods.View(r.PathValue("uid"))
+	run, hasContainer := view.Containers[name]
 
 	command := q["command"]
 	memoryAdvice := "commands share the memory of their container: raise memory, or use clusterd job run"
@@ -53,9 +53,9 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	switch {
-	case !ok:
+	case !hasPod:
 		return api.Errorf(api.NotFound, "the pod is no longer on node %s", a.cfg.Name)
-	case !named:
+	case !hasContainer:
 		return a.noContainer(r.PathValue("uid"), name)
 	case !run.Running:
 		return api.Errorf(api.Conflict, "container %s is not running: try again later", name)

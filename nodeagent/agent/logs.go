@@ -59,7 +59,7 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	case exists && !named:
 		return a.noContainer(uid, container)
 	case len(attempts) == 0 && !exists:
-		// Either one is enough: logs outlast their pod, and a pod that has not started yet can be followed.
+		// Only the lack of both is an error: logs outlast their pod, and a pod without logs can be followed.
 		return a.noLog(uid, container)
 	case previous && len(attempts) < 2:
 		return api.Errorf(api.NotFound, "container %s has no previous run: omit previous", container)

@@ -125,7 +125,7 @@ type podLogDir struct {
 // cleanLogs removes the logs above maxOldLogs: first those that are not recent, then the oldest ones of the
 // workloads that have most. By age alone, one cron job would push out the logs of all apps.
 func (a *Agent) cleanLogs(now time.Time) {
-	// If the size of the disk is unknown, only maxOldPods limits the logs.
+	// ImageDisk measures the disk of the data directory. If its size is unknown, only maxOldPods limits the logs.
 	limit := int64(math.MaxInt64)
 	if a.cfg.ImageDisk != nil {
 		if _, size, err := a.cfg.ImageDisk(); err == nil {

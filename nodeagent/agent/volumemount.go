@@ -41,7 +41,8 @@ func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string
 
 var errBackupsUnchecked = errors.New("waits until its node has looked for newer backups in its repository")
 
-// prepareAfterCheck is like prepare, but allows for the usual duration of a backup check, which is no failure.
+// prepareAfterCheck calls prepare, and retries briefly while the node looks for newer backups of the volume. That wait
+// is normal, and should not be reported as a failed mount.
 func (k *volumeKeeper) prepareAfterCheck(ctx context.Context, id string, label volume.Label) error {
 	const patience, interval = 10 * time.Second, 250 * time.Millisecond
 
@@ -149,7 +150,7 @@ func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 		}
 	}
 
-	// Each case refuses. The status has the best explanation, and only errBackupsUnchecked is worth a quick retry.
+	// Only the error remains to be chosen. If the status makes pods wait (IsHeld), it has the best explanation.
 	if v.Status.IsHeld() {
 		return errors.New(v.Status.Message)
 	}

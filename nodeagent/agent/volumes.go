@@ -106,8 +106,8 @@ func (k *volumeKeeper) requestReport() {
 	k.wake.Notify()
 }
 
-// setReported takes in what the cluster has stored of the node's report. A restored cluster (Outdated) needs a new
-// report. So does freed data, because it is deleted only on the response to a report.
+// setReported requests a new report if the cluster's copy of the last one calls for it: the cluster was restored
+// (Outdated), or a user has freed data, which is deleted only on the response to a report.
 func (k *volumeKeeper) setReported(stored api.NodeVolumes) {
 	isFreed := func(v api.StoredVolume) bool { return v.Freed }
 	if stored.Outdated || slices.ContainsFunc(stored.Unknown, isFreed) {
@@ -115,8 +115,9 @@ func (k *volumeKeeper) setReported(stored api.NodeVolumes) {
 	}
 }
 
-// run resizes and removes the node's volumes as declared until ctx ends, and reports
-// their state.
+// run resizes and removes the node's volumes as declared until ctx ends. Each pass sends two kinds of report:
+// reconcileDue writes the status of each declared volume, and then reportStored lists the data on the disk in the
+// status of the node.
 func (k *volumeKeeper) run(ctx context.Context, changes *stream.Subscription) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -177,7 +178,7 @@ func isVolumeOutdated(v *api.Volume) bool {
 	return v.Meta.IsDeleting() || isTooSmall || data.HasProblem()
 }
 
-// reconcileDue reconciles the volumes whose time in retryAt has passed, and updates that time.
+// reconcileDue reconciles all volumes except those that retryAt still delays after a failure.
 func (k *volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, retryAt map[string]time.Time) {
 	maps.DeleteFunc(retryAt, func(_ string, at time.Time) bool { return !time.Now().Before(at) })
 
@@ -188,12 +189,13 @@ func (k *volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, 
 			continue
 		}
 
+		// reconcile does the work. It returns 0 on success, so that entry has expired by the next pass.
 		retryAt[key] = time.Now().Add(min(retryCost*k.reconcile(ctx, v), maxRetryDelay))
 	}
 }
 
-// reconcile resizes or removes one volume, and reports its state. It returns how long an attempt took that
-// has failed.
+// reconcile resizes or removes one volume, and reports its state. It returns the duration of a failed resize or
+// removal, and otherwise 0.
 func (k *volumeKeeper) reconcile(ctx context.Context, v *api.Volume) (wasted time.Duration) {
 	defer k.locks.Lock(api.VolumeDataID(v))()
 
@@ -255,7 +257,7 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 	case !st.Exists || st.Label.IsNew || st.IsSealed: // Mount reports missing and new data; sealed data is moving away
 		return previous, nil
 	case st.Damage != "":
-		data.Size = cmp.Or(data.Size, v.Effective.Size)
+		data.Size = cmp.Or(data.Size, v.Effective.Size) // an empty size would mean that it has no data yet
 		data.Reason = api.ReasonVolumeDamaged
 		data.Message = st.Damage
 
@@ -268,8 +270,8 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 	switch {
 	case data.Size != previous.Size && previous.Size != "": // it has grown, so the percentages in st are outdated
 	case st.IsMounted:
-		data.SpacePercent = followUsage(previous.SpacePercent, st.SpacePercent)
-		data.InodesPercent = followUsage(previous.InodesPercent, st.InodesPercent)
+		data.SpacePercent = chooseUsageToReport(previous.SpacePercent, st.SpacePercent)
+		data.InodesPercent = chooseUsageToReport(previous.InodesPercent, st.InodesPercent)
 	default: // no pod uses it, so the last percentages still hold
 		data.SpacePercent = previous.SpacePercent
 		data.InodesPercent = previous.InodesPercent
@@ -290,9 +292,9 @@ func (k *volumeKeeper) removeOwnData(ctx context.Context, v *api.Volume) error {
 	return k.Remove(ctx, id)
 }
 
-// followUsage returns the percentage to report. Small changes are not worth a write, unless the volume is
-// nearly full.
-func followUsage(reported, current int) int {
+// chooseUsageToReport returns the current percentage, or the reported one after a small change. That is not worth a
+// write, unless the volume is nearly full.
+func chooseUsageToReport(reported, current int) int {
 	const step = 5
 
 	isSmallChange := max(reported-current, current-reported) < step
@@ -316,15 +318,15 @@ func (k *volumeKeeper) reportData(ctx context.Context, v *api.Volume, data api.V
 	return err
 }
 
-// reportStored sends the list of all volumes on the disk if the server may need it, and deletes those that a
-// user has freed.
+// reportStored sends the list of all data on the disk if the server may need it. The response names the unknown data.
+// reportStored deletes that if a user has freed it, and otherwise trims it.
 func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume) error {
 	stored, err := k.listStored(ctx, declared)
 	if err != nil {
 		return err
 	}
 
-	free := k.followFreeSpace()
+	free := k.chooseFreeSpaceToReport()
 
 	isDue := k.isReportDue.Swap(false)
 	if !isDue && slices.Equal(stored, k.reported) && free == k.freeBytes {
@@ -366,22 +368,22 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	return nil
 }
 
-// followFreeSpace returns the free bytes to report. 0 means unknown, so a full disk reports 1 MiB. Small changes
-// are not worth a write, because every node receives it.
-func (k *volumeKeeper) followFreeSpace() int64 {
-	const least, minStep, stepsInAll = 1 << 20, 16 << 20, 20
+// chooseFreeSpaceToReport returns the free bytes. 0 means unknown, so a full disk reports 1 MiB. After a change below
+// 5 % or 16 MiB it repeats the last report, because every node would receive the write.
+func (k *volumeKeeper) chooseFreeSpaceToReport() int64 {
+	const minReported, minStep, stepDivisor = 1 << 20, 16 << 20, 20
 
 	free, err := k.FreeSpace()
 	if err != nil {
 		return 0
 	}
 
-	isSmallChange := max(free-k.freeBytes, k.freeBytes-free) < max(k.freeBytes/stepsInAll, minStep)
+	isSmallChange := max(free-k.freeBytes, k.freeBytes-free) < max(k.freeBytes/stepDivisor, minStep)
 	if isSmallChange && k.freeBytes > 0 {
 		return k.freeBytes
 	}
 
-	return max(free, least)
+	return max(free, minReported)
 }
 
 // listStored returns the data on the disk that pods may have used, which is all but the new data. It removes new

@@ -131,7 +131,7 @@ func runCommand(mode string, args []string) (code int) {
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, stopSignal)
 
-	command := start(args)
+	commandPID := start(args)
 
 	// A one-off command runs through the mode resume. PID 1 is then in the mode hold: it answers a signal by sending
 	// SIGTERM to all processes, and waits for them.
@@ -144,13 +144,13 @@ func runCommand(mode string, args []string) (code int) {
 		case isOneOff: // a hangup would give a data script no time to clean up
 			_ = syscall.Kill(1, syscall.SIGTERM)
 		case mode == modeKeep:
-			hangUp(command)
+			hangUp(commandPID)
 		default:
 			killDescendants()
 		}
 	}()
 
-	code = wait(command)
+	code = wait(commandPID)
 
 	// A script that handles SIGTERM may exit with 0, and a pipeline would take its work for complete.
 	if isOneOff && code == 0 && isHoldStopping() {
@@ -199,18 +199,18 @@ func runAsInit(args []string) (code int) {
 	signals := make(chan os.Signal, 64)
 	signal.Notify(signals)
 
-	command := start(args)
+	commandPID := start(args)
 
 	go func() {
 		for s := range signals {
 			// The Go runtime sends SIGURG to its own process.
 			if n, ok := s.(syscall.Signal); ok && n != syscall.SIGCHLD && n != syscall.SIGURG {
-				_ = syscall.Kill(command, n) // fails if the process has ended
+				_ = syscall.Kill(commandPID, n) // fails if the process has ended
 			}
 		}
 	}()
 
-	return wait(command)
+	return wait(commandPID)
 }
 
 func fail(code int, message string) {
@@ -234,14 +234,14 @@ func start(args []string) (pid int) {
 
 // wait reaps every child until the command has ended. It returns the exit code like a
 // shell.
-func wait(command int) int {
+func wait(commandPID int) int {
 	for {
 		var status syscall.WaitStatus
 		pid, err := syscall.Wait4(-1, &status, 0, nil)
 		switch {
 		case err == syscall.ECHILD:
 			return exitCannotStart // impossible: no other process can wait for the command
-		case err != nil || pid != command:
+		case err != nil || pid != commandPID:
 			continue
 		case status.Signaled():
 			return 128 + int(status.Signal())
@@ -252,7 +252,7 @@ func wait(command int) int {
 }
 
 // reap waits until there are no children, and reports whether that succeeded within
-// timeout. It calls kill before each check.
+// timeout. It calls kill whenever it finds that children still run.
 func reap(timeout time.Duration, kill func()) bool {
 	deadline := time.Now().Add(timeout)
 
@@ -278,7 +278,7 @@ func killDescendants() {
 
 // hangUp ends the processes of a session like a closed terminal does. Processes that
 // ignore SIGHUP, as after nohup, and those with another session continue.
-func hangUp(command int) {
+func hangUp(commandPID int) {
 	self := os.Getpid()
 	session, _ := unix.Getsid(self)
 	for _, p := range descendants(self) {
@@ -289,5 +289,5 @@ func hangUp(command int) {
 	}
 
 	time.Sleep(hangupTimeout)
-	_ = syscall.Kill(command, syscall.SIGKILL)
+	_ = syscall.Kill(commandPID, syscall.SIGKILL)
 }

@@ -35,7 +35,7 @@ type container struct {
 	lease string // file of the node's run lease, whose expiry kills the container; empty: not needed
 
 	mu       sync.Mutex
-	pid      int          // 0 until the container is created
+	pid      int          // 0 until the container is created, and after its exit
 	cgroup   *stats.Group // nil if it is unknown
 	record   journal.Record
 	recorded chan struct{} // closed once the exit status is in the journal

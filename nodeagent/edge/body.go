@@ -61,8 +61,9 @@ func (req *request) limitBody(maxBytes int64) *failure {
 	return nil
 }
 
-// outlastUploader returns the context of the request. That of a chunked upload ends closeGrace later, because ffmpeg
-// closes its connection after the last chunk, while the body is still in the buffer.
+// outlastUploader returns the context for forwarding a request. For a chunked HTTP/1 upload, it ends closeGrace after
+// the client disconnects. ffmpeg disconnects right after its last chunk, which would otherwise cancel the request
+// before the pod has received the buffered body.
 func outlastUploader(in *http.Request, closeGrace time.Duration) (context.Context, context.CancelFunc) {
 	if in.ProtoMajor > 1 || in.ContentLength >= 0 {
 		return in.Context(), func() {}
@@ -150,7 +151,8 @@ func (p *Proxy) fillBuffer(ctx context.Context, req *request, r *rule) (err erro
 		err = req.buffer.Fill(ctx, maxBufferedStart)
 	case hasLength, isDocument(req.in):
 		err = req.buffer.Fill(ctx, maxBuffered)
-	case r.isHTTP2(req): // it may be a stream, and HTTP/2 servers need neither a length nor protection
+	// The body may be a stream, and an HTTP/2 pod needs neither a length nor protection from slow uploads.
+	case r.isHTTP2(req):
 	default:
 		err = fillUntilPause(ctx, req.buffer, p.streamPause)
 	}
@@ -181,6 +183,7 @@ func isDocument(r *http.Request) bool {
 
 // fillUntilPause buffers a body of unknown length until it ends, or its client pauses. Nothing else
 // shows that the client of a duplex stream waits for the response.
+// After a pause, Fill is still blocked in a read. It adds that read's data to the buffer and stops, so nothing is lost.
 func fillUntilPause(ctx context.Context, buffer *spool.Buffer, pause time.Duration) error {
 	const ticksPerPause = 20 // a stall of the edge itself counts as one tick
 
@@ -226,7 +229,7 @@ func (req *request) settleBody() *failure {
 		return nil
 	}
 
-	req.buffer.Record(0)
+	req.buffer.Record(0) // stop keeping data for a retry
 
 	if req.body.failure.Load() == errBodyTooLarge {
 		return errBodyTooLarge
@@ -332,7 +335,7 @@ func (b *requestBody) endRead(err error) {
 func (b *requestBody) peek() bool {
 	first, err := io.ReadAll(io.LimitReader(b, 1))
 	b.reader = io.MultiReader(bytes.NewReader(first), b.reader)
-	b.isComplete.Store(false)
+	b.isComplete.Store(false) // if the read above reached EOF, Read would otherwise skip the byte that was put back
 
 	return len(first) > 0 || err != nil
 }

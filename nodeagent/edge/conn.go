@@ -207,7 +207,7 @@ func (c *clientConn) Close() error {
 func (c *clientConn) linger(ctx context.Context) {
 	defer c.cancel()
 
-	context.AfterFunc(ctx, func() { _ = c.closeNow() })
+	context.AfterFunc(ctx, func() { _ = c.closeNow() }) // c.cancel ends ctx, so returning closes it, too
 
 	_ = c.CloseWrite()
 
@@ -220,7 +220,7 @@ func (c *clientConn) linger(ctx context.Context) {
 
 func (c *clientConn) closeNow() error {
 	defer c.release()
-	defer c.markUsed()
+	defer c.markUsed() // a connection that never had a request must also leave Proxy.unused
 	defer c.cancel()
 	defer c.proxy.clients.Remove(&c.load)
 

@@ -19,7 +19,11 @@ import (
 const cookiePrefix = "clusterd-sticky-"
 
 // forward sends the request to a pod, and its response to the client.
+//
+// The route may change while the request waits. followRoute and send then choose another backend, which they store in
+// s.sent.backend. b remains the first choice, whose slot the request holds until it ends.
 func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure) {
+	// A request to an external URL gets a header, by which it is refused if it loops back to this rule.
 	if failed := m.rule.markOutbound(req.in.Header); failed != nil {
 		return delivery{}, failed
 	}
@@ -46,19 +50,22 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 	}
 
 	defer slots.release(b)
-	defer s.picker.endDemand() // stops counting the request for autoscaling
+	defer s.picker.endDemand() // send starts to count the request for autoscaling
 
+	// send enforces the access rules for all requests. This early check keeps a denied upload from taking a buffer.
 	if req.body != nil && !s.picker.mayReach(b) {
-		return s.sent, errAccessDenied // before its body takes a buffer
+		return s.sent, errAccessDenied
 	}
 
+	// A client may disconnect right after a chunked upload. ctx then lasts closeGrace longer, so the pod gets the body.
 	ctx, cancel := outlastUploader(req.in, p.closeGrace)
 	defer cancel()
 
 	ctx, stopTimeout := withTimeout(ctx, m.rule.timeout)
 	defer stopTimeout()
 
-	// The edge changes the ETag of a response that it compresses. A client that sends such a tag has a compressed copy.
+	// The edge changes the ETag of a response that it compresses. restoreTags changes such tags in the request back for
+	// the pod. A client that sends one has a compressed copy.
 	hasCompressedCopy := m.rule.restoreTags(req.in.Header)
 
 	out := m.rule.buildRequest(req)

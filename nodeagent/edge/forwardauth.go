@@ -127,7 +127,7 @@ func (p *Proxy) fetchVerdict(
 	}
 
 	picker := p.newPicker(req.client)
-	defer picker.endDemand()
+	defer picker.endDemand() // askPods counts the request as demand, by which the auth service's app scales
 
 	err = picker.tryWhenAwake(ctx, b, m.rule.timeout, func() (err error) {
 		resp, body, err = askPods(&picker, b, out)
@@ -139,10 +139,10 @@ func (p *Proxy) fetchVerdict(
 
 // askPods returns the first response of a pod, and its body.
 func askPods(picker *podPicker, b *backend, req *http.Request) (resp *http.Response, body []byte, _ error) {
-	var failed []*upstream.Pod
+	var tried []*upstream.Pod
 	for {
 		// The empty sticky ID allows any pod.
-		pod, err := picker.pickPod(b, "", failed)
+		pod, err := picker.pickPod(b, "", tried)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -155,8 +155,8 @@ func askPods(picker *podPicker, b *backend, req *http.Request) (resp *http.Respo
 			resp.Body.Close()
 		}
 
-		failed = append(failed, pod)
-		if err == nil || len(failed) == authTries || req.Context().Err() != nil {
+		tried = append(tried, pod)
+		if err == nil || len(tried) == authTries || req.Context().Err() != nil {
 			return resp, body, err
 		}
 	}

@@ -213,6 +213,6 @@ func (p *Proxy) newPacketGate() func(packets int) {
 			runtime.Gosched()
 		}
 
-		_ = p.gate.Wait(nil) // shedLoad outlives the reader
+		_ = p.gate.Wait(nil) // needs no cancellation: shedLoad, which ends each pause, outlives the reader
 	}
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // Servers disagree about what //, %2F, %5C, %2E and ; mean in a path. For some they are part of a file name, so the
-// edge must not change them. For others they lead to another directory, so the edge refuses a request whose rule
-// depends on the reading.
+// edge must not change them. For others they lead to another directory. A reading is the path as one kind of server
+// understands it. The edge refuses a request whose readings select different rules.
 
 const (
 	maxReadings = 32
@@ -43,8 +43,8 @@ func (r *route) selectRule(req *request, isDelegated bool) (*rule, *failure) {
 	return r.matchPath(req)
 }
 
-// matchPath finds the one rule that all readings of the path select. A reading is the path as one kind of server would
-// understand it. matchPath changes the path only by resolving its literal dot segments.
+// matchPath finds the one rule that all readings of the path select. It changes the path only by resolving its literal
+// dot segments.
 func (r *route) matchPath(req *request) (*rule, *failure) {
 	readings := []string{req.url.Path}
 	if !isPlainPath(&req.url) {
@@ -77,6 +77,7 @@ func (r *route) matchPath(req *request) (*rule, *failure) {
 		return nil, errNoRule
 	}
 
+	// The path must neither leave the directory to which the rule rewrites it, nor bypass a stricter rule.
 	if selected.escapesNewPath(&req.url) || r.missesProtection(req, selected, readings) {
 		return nil, errAmbiguousPath
 	}

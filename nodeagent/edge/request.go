@@ -97,6 +97,7 @@ func identifyClient(r *http.Request, trusted proxies) (client netip.Addr, scheme
 		scheme = last
 	}
 
+	// Each hop was appended by the address that client has so far, so it counts only if that is a trusted proxy.
 	for _, hop := range slices.Backward(splitList(r.Header["X-Forwarded-For"])) {
 		a := parseAddress(hop)
 		if !a.IsValid() || !trusted.contains(client) {

@@ -38,7 +38,10 @@ type sender struct {
 	sent     delivery
 }
 
-// send returns the response of a pod. It waits for a sleeping app, and follows a route that changes meanwhile.
+// send returns the response of a pod. Three nested loops repeat the attempt, from the inside out:
+//   - sendWithRetries picks a pod again after a failure, and sets s.sent.pod.
+//   - tryWhenAwake waits while a sleeping app has no pod.
+//   - send starts over if no pod was found, and followRoute has set s.sent.backend to another service.
 func (s *sender) send(ctx context.Context, out *http.Request, w upstream.Informer) (resp *http.Response, err error) {
 	for {
 		tried := s.sent.backend
@@ -76,13 +79,13 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 		}
 
 		if s.canForgeIdentity() {
-			s.sent.pod.Skip()
+			s.sent.pod.Skip() // pickPod has counted the request as pending on the pod
 			s.sent.pod = nil
 
 			return nil, errRouteChanged
 		}
 
-		s.picker.beginDemand(s.sent.backend)
+		s.picker.beginDemand(s.sent.backend) // counts the request for autoscaling, once for all attempts
 
 		began := time.Now()
 
@@ -114,6 +117,7 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 // canForgeIdentity reports whether the app of the picked pod trusts a header that was not removed from the request.
 // That can happen if the rule has got another service since then, or the service another app.
 func (s *sender) canForgeIdentity() bool {
+	// pickPod has set the app. A rule that leads to a url has none, so no app can be deceived.
 	app := api.Deref(s.picker.app)
 	if app.target.App == "" || s.wasAdmittedFor(s.sent.backend, app) {
 		return false
@@ -173,8 +177,8 @@ func (r *rule) shouldRetry(out *http.Request, resp *http.Response, err error, re
 	return hasFailed && isSafe && retries < r.retries
 }
 
-// followRoute chooses another service if the rule has left the chosen one while the request waited, for its
-// login, its body or a sleeping app. That service may be gone, and the edge no longer follows its pods.
+// followRoute replaces s.sent.backend if the routing table has dropped it while the request waited, for its login, its
+// body or a sleeping app. The edge no longer updates the pods of such a backend, so the current rule picks another.
 //
 // Only the previous route has admitted the request. So it is refused if the new service may have other protections.
 func (s *sender) followRoute() error {

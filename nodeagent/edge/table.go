@@ -45,7 +45,7 @@ type routeTable struct {
 	backends   map[backendKey]*backend
 	backendsOf map[objectName][]*backend // by service
 
-	delegated  map[delegation]hostIndex
+	delegated  map[delegation]hostIndex    // routes that get their requests from a route of another namespace
 	sharedAuth map[objectName]*api.Service // services that other namespaces may use for forward auth
 
 	// Identity headers tell an app who has logged in (auth.headers), so clients must not be able to set them.
@@ -64,7 +64,7 @@ type route struct {
 	hasPatterns bool
 	isUnknown   bool            // it has a protection that this version does not know
 	identity    map[string]bool // auth.headers of its rules, as foldHeaderName returns them
-	apps        []string        // behind its services, mirrors and urls; current only with hasIdentity
+	apps        []string        // behind its services, mirrors and urls; stale unless its namespace is in hasIdentity
 	keyPair     api.KeyPair
 	certificate *tls.Certificate
 	trust       trust

@@ -166,6 +166,7 @@ func (j *journal) write(hour int64, frames []byte) error {
 		target.position = files[len(files)-1].position + 1
 	}
 
+	// An existing file of this hour becomes target, and is taken out of files so that removeExcess counts it once.
 	switch i := slices.IndexFunc(files, func(f file) bool { return f.hour == hour }); {
 	case i < 0:
 	case i == len(files)-1:
@@ -310,6 +311,7 @@ func splitFrames(data []byte, atEOF bool) (advance int, payload []byte, err erro
 		size := binary.BigEndian.Uint32(frame[4:])
 		end := headerSize + int(size)
 
+		// Unless a case returns, the frame is damaged, and the search continues one byte later.
 		switch {
 		case size == 0 || size > maxPayload: // zeros, as a power cut leaves them, have a valid checksum
 		case end > len(frame) && !atEOF:

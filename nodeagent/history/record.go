@@ -29,8 +29,8 @@ const (
 // is missing.
 const (
 	hasEdge       = 1 << iota
-	lacksEntries  // subjects without requests may have had some
-	lacksRequests // those with requests may have had more
+	lacksEntries  // entries were dropped, so a subject that shows no requests may have had some
+	lacksRequests // counts were lost, so any subject may have had more requests than it shows
 	lacksUsage
 )
 

@@ -93,9 +93,9 @@ type Drivers struct {
 	zone  string
 	array *Array // its lock also guards the other fields
 
-	records map[string][]byte
+	records map[string][]byte       // what the agent has saved about its mounts, by ID
 	mounts  map[string]*driverMount // by directory
-	devices uint64
+	devices uint64                  // the last device number that a mount got
 }
 
 type driverMount struct {

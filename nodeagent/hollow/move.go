@@ -90,6 +90,7 @@ func (s *Storage) change(id string, place Place, change func(*Volume) error) (Vo
 	return v, err
 }
 
+// read returns a volume if it is in that place. A rename to the same place changes nothing.
 func (s *Storage) read(id string, place Place) (Volume, error) { return s.rename(id, place, place) }
 
 func (s *Storage) rename(id string, from, to Place) (Volume, error) {

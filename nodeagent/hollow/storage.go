@@ -239,11 +239,11 @@ func (s *Storage) Resize(_ context.Context, declared *api.Volume) (int64, error)
 }
 
 // Remove deletes a volume.
-func (s *Storage) Remove(_ context.Context, uid string) error {
+func (s *Storage) Remove(_ context.Context, id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	delete(s.volumes, uid)
+	delete(s.volumes, id)
 
 	return nil
 }

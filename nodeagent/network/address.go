@@ -152,7 +152,7 @@ func hasHostNetwork(dir string) (bool, error) {
 // acquire returns the lease of a pod, and creates it if there is none.
 func (l *leases) acquire(uid string, spec SandboxSpec) (lease, error) {
 	if existing, ok := l.Pods[uid]; ok {
-		existing.Hostname = cmp.Or(existing.Hostname, spec.Hostname) // see adopt
+		existing.Hostname = cmp.Or(existing.Hostname, spec.Hostname) // an adopted lease has none yet
 		existing.AllowsMetadata = spec.AllowsMetadata
 		l.Pods[uid] = existing
 

@@ -130,6 +130,7 @@ func (n *Network) subscribe(done <-chan struct{}) (*subscription, error) {
 }
 
 // watchLinks restores the network at once and after each change, until ctx or the subscription ends.
+// Events only reset the timer next, and the repair runs when it fires.
 func (n *Network) watchLinks(ctx context.Context) error {
 	done := make(chan struct{})
 	defer close(done)
@@ -145,14 +146,13 @@ func (n *Network) watchLinks(ctx context.Context) error {
 	next := time.NewTimer(0)
 	defer next.Stop()
 
-	// Checking the tunnels takes longer with every node, so changes of pods do not cause it. onlyPods is true while all
-	// events since the last success were about pods.
-	onlyPods := false
+	// Asserting the mesh takes longer with every node. It is skipped if the last repair succeeded, and all events since
+	// then were local: they cannot affect the paths to other nodes, which use IPv4. Local events are those of pod
+	// links, link-local addresses, IPv6 routes and this package's own routes.
+	canSkipMesh := false
 	for {
 		isSubscribed := true
-		// isOfPod is also set for other events that cannot influence the paths to other nodes. Those run over IPv4, so
-		// IPv6 routes do not matter, and neither do the routes that this package has installed itself.
-		isOfPod := false
+		isLocalEvent := false
 		delay := eventDelay
 
 		select {
@@ -160,26 +160,26 @@ func (n *Network) watchLinks(ctx context.Context) error {
 			return ctx.Err()
 		case event, isOpen := <-changes.links:
 			isSubscribed = isOpen
-			isOfPod = isOpen && hostLinkRE.MatchString(event.Attrs().Name)
+			isLocalEvent = isOpen && hostLinkRE.MatchString(event.Attrs().Name)
 		case event, isOpen := <-changes.addrs:
 			isSubscribed = isOpen
-			isOfPod = event.LinkAddress.IP.IsLinkLocalUnicast()
+			isLocalEvent = event.LinkAddress.IP.IsLinkLocalUnicast()
 		case event, isOpen := <-changes.routes:
 			isSubscribed = isOpen
-			isOfPod = event.Protocol == protocol || event.Family == unix.AF_INET6 // our own, or IPv6
+			isLocalEvent = event.Protocol == protocol || event.Family == unix.AF_INET6 // our own, or IPv6
 		case <-ticker.C:
 			delay = 0
 		case <-n.wake:
 			delay = 0
 		case <-next.C:
 			assert := n.Assert
-			if onlyPods {
+			if canSkipMesh {
 				assert = n.assertLocal
 			}
 
 			err := assert()
 
-			onlyPods = err == nil
+			canSkipMesh = err == nil
 			if err != nil {
 				n.log.Warn("restoring the pod network failed; retrying", "error", err)
 				next.Reset(retryDelay)
@@ -192,7 +192,7 @@ func (n *Network) watchLinks(ctx context.Context) error {
 			return errors.New("subscription closed")
 		}
 
-		onlyPods = onlyPods && isOfPod
+		canSkipMesh = canSkipMesh && isLocalEvent
 		next.Reset(delay)
 	}
 }
@@ -206,12 +206,12 @@ func (n *Network) Assert() error {
 	return errors.Join(err, n.Failure())
 }
 
-// assertMesh restores the tunnels and the firewall, and sets Failure.
+// assertMesh restores the tunnels and the firewall, and computes n.mesh.routes. Failure returns its error.
 func (n *Network) assertMesh() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	n.hasPeers = n.peers.Load() != nil
+	n.hasPeers = n.peers.Load() != nil // whether the peers are known yet, even if there are none
 	peers := api.Deref(n.peers.Load())
 
 	err := runInNamespace(n.ns, func() error { return n.mesh.assert(peers, planSettings(n.spec.Load(), peers)) })
@@ -286,7 +286,7 @@ func (n *Network) assertPods() (want []route, err error) {
 		delete(podLinks, name)
 
 		if !isPinned(n.dir(uid)) {
-			continue // its sandbox was not created since the reboot
+			continue // nothing to connect: the pod's sandbox has not been created since the reboot
 		}
 
 		routes, err := n.assertPod(uid, l.IP, link)
@@ -294,7 +294,8 @@ func (n *Network) assertPods() (want []route, err error) {
 		want = append(want, routes...)
 	}
 
-	for name, a := range podLinks { // a namespace outlives its sandbox while a process uses it
+	// The remaining links have no pod. A network namespace and its link outlive the sandbox while a process uses them.
+	for name, a := range podLinks {
 		if err := n.nl.LinkDel(&netlink.GenericLink{LinkAttrs: *a}); err != nil && !isNotFound(err) {
 			errs = append(errs, fmt.Errorf("remove link %s: %w", name, err))
 		}

@@ -18,7 +18,7 @@ import (
 )
 
 // The table makes the source addresses of pods trustworthy, and adapts connections to the tunnels.
-// It also keeps strangers out (strangers.go), and limits what pods may send (outbound.go).
+// It also filters packets from outside the cluster (strangers.go), and limits what pods may send (outbound.go).
 const tableName = "clusterd_network"
 
 // The sets of the table.

@@ -101,8 +101,11 @@ func (m *mesh) close() {
 	m.firewall.table.Close()
 }
 
-// assert configures the firewall and the tunnels, and computes the routes that the node needs.
-// These are valid even after an error. Call it in the node's network namespace.
+// assert configures the firewall and the tunnels, and computes the routes that the node needs. Call it in the node's
+// network namespace.
+//
+// Each step reads what the earlier ones have stored in m: first come m.settings, then choosePaths sets m.peers, then
+// assertTunnels sets m.mtus and creates the links. m.routes comes last, and is valid even after an error.
 func (m *mesh) assert(peers []peer, s settings) error {
 	// Record whether the machine had forwarding on by itself. That must happen before the node turns it on.
 	ownerErr := m.cfg.recordForwardingOwner("ipv4")
@@ -152,7 +155,7 @@ func (m *mesh) findLink(name string) int {
 	return 0
 }
 
-// choosePaths asks the kernel and the prober for the path to each peer.
+// choosePaths asks the kernel and the prober for the path to each peer. It changes peers, and stores them in m.peers.
 func (m *mesh) choosePaths(peers []peer) {
 	var targets []pathprobe.Peer
 	for i, p := range peers {
@@ -235,10 +238,10 @@ func (m *mesh) assertTunnels() error {
 	m.socket.source.Store(&source)
 	m.chooseMTUs(mtu)
 
-	// The VXLAN link always exists, because it receives probes.
 	var errs []error
 
-	// A node that routes nothing through it stays ready without it.
+	// The VXLAN link is always created, because it receives probes. A failure counts only if routes need the link:
+	// those to a peer, or the one to IPv6 services.
 	needsVXLAN := m.ipv6.IsValid() || slices.ContainsFunc(m.peers, func(p peer) bool { return p.path == api.PathVXLAN })
 	if err := m.assertVXLAN(source, mtu-vxlanOverhead); err != nil && needsVXLAN {
 		errs = append(errs, fmt.Errorf("VXLAN on UDP port %d: %w", api.VXLANPort, err))
@@ -271,7 +274,7 @@ func (m *mesh) findUplink() (source netip.Addr, mtu int, err error) {
 		}
 
 		if ip != m.cfg.Address {
-			source = netip.Addr{}
+			source = netip.Addr{} // the public address is on this machine too, and not behind NAT
 		}
 
 		if link, err := m.nl.LinkByIndex(a.LinkIndex); err == nil {

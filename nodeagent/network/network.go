@@ -175,6 +175,7 @@ func Open(cfg Config) (*Network, error) {
 		return nil, err
 	}
 
+	// The callback is set last, so that the first status from configure does not count as a change.
 	if cfg.StatusChanged != nil {
 		n.statusChanged = cfg.StatusChanged
 	}

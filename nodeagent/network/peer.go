@@ -155,7 +155,8 @@ func (s settings) toIPv6(p netip.Prefix) netip.Prefix {
 	return api.EmbedIPv4Network(s.ipv6, p)
 }
 
-// planPath returns the path to a peer, and the address at which it ends.
+// planPath returns the path to a peer, and the address at which it ends. probed is the way to reach the peer that the
+// path probes have chosen.
 func planPath(p peer, probed pathprobe.Candidate, s settings) (api.Path, netip.Addr) {
 	switch {
 	case s.isEncrypted:

@@ -112,7 +112,7 @@ var networkDefaults = map[string]string{
 	pingGroups:                            "0 2147483647",
 	"net.ipv4.ip_unprivileged_port_start": "0",
 
-	// Sockets with keepalive give up on a silent peer after 195 s instead of two hours. That needs no server.
+	// Sockets with keepalive give up on a silent peer after 195 s instead of two hours.
 	"net.ipv4.tcp_keepalive_time":  "60",
 	"net.ipv4.tcp_keepalive_intvl": "15",
 }

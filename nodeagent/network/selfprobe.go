@@ -19,8 +19,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
-// A node also probes itself from its namespace for probes. Silence alone proves nothing, because the machine may
-// be slow. So each probe has a control: the same exchange on a path that the rules for pods do not apply to.
+// A node probes itself from a network namespace that stands in for a pod, and is called pod below. Silence alone proves
+// nothing, because the machine may be slow. So each probe has a control: the same exchange on a path that the rules for
+// pods do not apply to.
 
 // Traffic is a kind of packets that pods need from their node. Its value is text for people.
 type Traffic string

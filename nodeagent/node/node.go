@@ -136,7 +136,8 @@ func Open(cfg Config, log hclog.Logger) (*Node, error) {
 // Run runs the subsystems until ctx ends or one of them fails. Containers and the edge keep
 // running after that.
 func (n *Node) Run(ctx context.Context) error {
-	// The resolver precedes the proxy, which acknowledges the changes for both.
+	// The subsystems get each change in this order. The resolver precedes the proxy, so that the proxy's
+	// acknowledgement to the servers holds for both.
 	services := mirror.NewServices(n.stream, n.cfg.DataDir, n.log, n.resolver, n.proxy, n.roles, n.announcer, n.edge)
 
 	return daemon.Run(ctx,

@@ -59,8 +59,9 @@ func (w *worker) saveCheckpoint() {
 	}
 }
 
-// writeCheckpoint waits for the disk only if a reboot needs the change. It finds that out from a second
-// encoding, of the durable part: the record changes in place, so an earlier one cannot be kept for comparison.
+// writeCheckpoint stores the whole checkpoint if it has changed. It waits for the disk only if the durable part has
+// changed, which leaves out what ends with the containers, such as readiness. It compares encodings (w.saved and
+// w.durable), because the record changes in place.
 func (w *worker) writeCheckpoint() error {
 	encoded, err := w.encodeCheckpoint(w.record)
 	if err != nil || bytes.Equal(encoded, w.saved) {

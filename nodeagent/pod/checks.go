@@ -28,7 +28,8 @@ var errNoAnswer = errors.New("no answer")
 var errCommandTimeout = errors.New("did not end")
 
 // runCheck runs one health check of a container in the background and records the result. s.Arg is the kind of the
-// check. An early check is one in the first moments of a container, whose failure does not count.
+// check. An early check is one in the first moments of a container, whose failure does not count. The primary check
+// tests a role, not health: a primary passes it, and a standby fails it.
 func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	spec := w.pod.Spec.All()[s.Container]
 	run := w.observed.Runs[w.runID(s)]
@@ -62,7 +63,7 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	w.async.Go(func() {
 		err := w.check(ctx, &pod, target, spec, check)
 
-		var queue probe.Queue
+		var queue probe.Queue // the zero value excuses nothing
 		if mayBeBusy && errors.Is(err, errNoAnswer) {
 			port, _ := check.PortOf(spec.Ports) // the check has used it
 			queue = w.cfg.Prober.ReadQueue(target.PID, port)

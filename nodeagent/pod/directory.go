@@ -100,7 +100,7 @@ func listKeyFiles(m api.Mount, values content.Values, inner map[string]string) (
 		content.KindConfig: {Config: m.Config, Mode: m.Mode},
 		content.KindSecret: {Secret: m.Secret, Mode: m.Mode},
 	} {
-		name, _, _ := api.ContentKey(file.Config + file.Secret)
+		name, _, _ := api.ContentKey(file.Config + file.Secret) // without its @version
 
 		mode, err := parseMode(file)
 		if err != nil {

@@ -8,12 +8,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// Drivers has the volume drivers that run on the node, and their mounts. Storage.Mount has prepared both.
+// Drivers gives access to the CSI drivers that run as pods on the node, and to the volumes that they have mounted. It
+// sets nothing up: Storage.Mount creates a pod's directories and mounts beforehand. uid is the UID of a pod.
 type Drivers interface {
 	// DirsOf returns the directories of a driver's pod: for its socket, and for the volumes that it mounts.
 	DirsOf(uid string) (socket, mounts string)
-	// KeepsIDs reports whether the mount of the volume with an ID must not be idmapped.
-	KeepsIDs(id string) bool
+	// KeepsIDs reports whether a volume stores the node's user and group IDs, so that its mount must not be idmapped.
+	KeepsIDs(volumeID string) bool
 	// Check returns an error unless the mounts of a pod work.
 	Check(ctx context.Context, uid string) error
 	// Abort ends the connections of a pod's mounts, on which its processes may hang.
@@ -70,6 +71,7 @@ func (w *worker) listDriverMounts(container string) []runtime.Mount {
 // addNodeDevices gives a driver that mounts volumes the node's /dev. A privileged container only has a copy from
 // its start, without later disks and the links of udev. The mount comes first, so that it covers no other one.
 func (w *worker) addNodeDevices(container string, mounts []runtime.Mount) []runtime.Mount {
+	// Driver is nil for an ordinary pod, and ServesNode is then false.
 	if container != api.MainContainer || !w.pod.Spec.Driver.ServesNode() {
 		return mounts
 	}

@@ -191,6 +191,7 @@ func (w *worker) writeContents(
 
 	mounts = slices.Concat(w.mountsOf(name), others, files)
 
+	// prepareDirectories changes mounts in place: it sets the sources of configs and secrets.
 	return env, mounts, w.prepareDirectories(name, values, mounts)
 }
 
@@ -254,7 +255,7 @@ func (w *worker) writeDeclaredFiles(
 			return nil, fmt.Errorf("write file %s: %w", path, err)
 		}
 
-		if source != "" {
+		if source != "" { // a nil Files has written nothing
 			mounts = append(mounts, runtime.Mount{Source: source, Target: path, ReadOnly: true, Owned: true})
 		}
 	}

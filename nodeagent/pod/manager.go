@@ -26,7 +26,12 @@ const (
 // of pods.
 
 // Manager runs the pods of a node. Use New.
-// Each pod has a worker with its own goroutine. Other goroutines reach the manager and the workers through enqueue.
+// Each pod has a worker with its own goroutine. Other goroutines reach the manager and the workers through enqueue. A
+// pod is in one of these states:
+//   - Active: setPod or restoreCheckpoints has given it a worker, which gets its changes.
+//   - Withdrawn: the API server no longer has it, so its worker stops it. If a restore brings the pod back meanwhile,
+//     it waits in worker.returned, and gets a new worker after the stop.
+//   - Finished: its worker has ended. The manager remembers it, so that a late report does not start it again.
 type Manager struct {
 	*taskQueue
 	cfg        Config
@@ -49,7 +54,8 @@ type Manager struct {
 
 	hold         *time.Timer // releases the restored pods
 	nodeShutdown bool
-	// perNodeDelay limits how long the pods of per_node apps wait for the others. Nil: they do not wait.
+	// perNodeDelay is set during a shutdown of the node, in which the pods of per_node apps stop last, because they
+	// serve the others. It limits their wait. Nil: they do not wait.
 	perNodeDelay *time.Timer
 }
 
@@ -184,7 +190,7 @@ func (m *Manager) RetryImages() {
 func (m *Manager) Replan() {
 	m.enqueue(func() {
 		for _, w := range m.pods {
-			w.enqueue(func() {})
+			w.enqueue(func() {}) // any task wakes the worker, which then plans
 		}
 	})
 }
@@ -272,12 +278,14 @@ func (m *Manager) addWorker(w *worker) {
 	uid := w.pod.Meta.UID
 	m.pods[uid] = w
 	w.observed.NodeShutdown = m.nodeShutdown
-	w.needsLease = w.pod.Spec.OnIsolation != ""
+	w.needsLease = w.pod.Spec.OnIsolation != "" // a setting of stateful pods
 
 	// Only the pods of per_node apps have a target node.
 	w.isPerNode = w.pod.Spec.Target != ""
 	m.countLeaseUser(w, 1)
 
+	// The worker adopts its runs from the last list. Without a list it must wait: an empty one would tell it that none
+	// of its containers runs.
 	if m.unownedRuns != nil {
 		runs := slices.Collect(maps.Values(m.unownedRuns[uid]))
 		delete(m.unownedRuns, uid)
@@ -288,7 +296,7 @@ func (m *Manager) addWorker(w *worker) {
 		m.views.set(uid, v)
 
 		if v.Phase.HasEnded() {
-			m.enqueue(func() {}) // the pods of per_node apps may be waiting for it
+			m.enqueue(func() {}) // wakes Run: in a shutdown, the pods of per_node apps may be waiting for this end
 		}
 	}
 	m.unstarted = append(m.unstarted, w)

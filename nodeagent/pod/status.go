@@ -14,6 +14,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A pod's worker keeps the status in w.record, which it saves on disk as a checkpoint. Two flags in w.observed depend
+// on the API server's version of the pod:
+//   - HoldStarts forbids starts in a pod that was loaded from a checkpoint, because the pod may have changed since.
+//     The hold ends at the latest when that version arrives, or when the pod is orphaned.
+//   - Orphaned means that the API server no longer has the pod, or considers it ended. The worker stops the pod, and
+//     reports neither status nor events. Only a restore of the cluster undoes that.
+
 const (
 	statusTimeout    = 10 * time.Second
 	maxStatusBackoff = 10 * time.Second
@@ -41,13 +48,14 @@ func (w *worker) setPod(p api.Pod, asOf int64) {
 		return
 	}
 
-	// An older pod at a newer revision of the store means that the cluster was restored from a snapshot.
+	// An older pod at a newer revision of the store means that the cluster was restored from a snapshot. The API
+	// server then has an orphaned pod again, so reports must resume for it to learn that the pod has stopped.
 	if p.Meta.Revision < w.status.revision {
-		w.observed.Orphaned = false // a restore has undone the reason, so the API server needs to learn of the stop
+		w.observed.Orphaned = false
 	}
 
 	w.pod = p
-	w.observed.HoldStarts = false // it forbids starts only until the current pod is known
+	w.observed.HoldStarts = false
 	w.status.podObserved = true
 	w.setAcked(p.Status, p.Meta.Revision)
 
@@ -69,7 +77,7 @@ func (w *worker) setAcked(st api.PodStatus, revision int64) {
 func (w *worker) orphan(reason string) {
 	if !w.observed.Orphaned {
 		w.observed.Orphaned = true
-		w.observed.HoldStarts = false // it waits for the API server's version of the pod, which will not come
+		w.observed.HoldStarts = false
 		w.log.Info("stopping the pod: it no longer belongs to this node", "reason", reason)
 	}
 }
@@ -161,8 +169,8 @@ func (w *worker) reportStatus(ctx context.Context) {
 	w.status.pending = false
 
 	st := api.Clone(w.record.Status)
-	term := w.record.StartTerm(&w.pod)
-	before := w.status.revision
+	leaseTerm := w.record.StartTerm(&w.pod)
+	oldRevision := w.status.revision
 	m := w.pod.Meta
 	p := &api.Pod{
 		Kind:   api.Pods.Name,
@@ -176,7 +184,7 @@ func (w *worker) reportStatus(ctx context.Context) {
 		defer cancel()
 
 		stored, err := w.cfg.API.PutStatus(ctx, p)
-		w.enqueue(func() { w.finishStatusWrite(st, term, before, stored, err) })
+		w.enqueue(func() { w.finishStatusWrite(st, leaseTerm, oldRevision, stored, err) })
 	})
 }
 
@@ -193,19 +201,19 @@ func (w *worker) nextStatusAt() time.Time {
 	return w.status.retry.at
 }
 
-// finishStatusWrite takes in the result of writing a status. term and before are from when the write began: the term of
-// the node's lease for which it confirms the pod's start (see Record.StartTerm), and the pod's known revision.
-func (w *worker) finishStatusWrite(st api.PodStatus, term, before int64, stored *api.Pod, err error) {
+// finishStatusWrite takes in the result of writing a status. leaseTerm is the term of the node's lease for which the
+// write confirms the pod's start (see Record.StartTerm). oldRevision is the pod's known revision when the write began.
+func (w *worker) finishStatusWrite(st api.PodStatus, leaseTerm, oldRevision int64, stored *api.Pod, err error) {
 	w.status.writing = false
 	switch api.CodeOf(err) {
-	case 0:
+	case 0: // no error
 		w.observed.APIUnreachable = false
 		w.status.retry.reset()
-		w.record.AckStatus(st.Phase, term)
+		w.record.AckStatus(st.Phase, leaseTerm)
 
 		// The response is the newest state, unless setPod has got a later one during the write. Comparing the revisions
 		// is not enough: after a restore, that of the response may be lower than the one known before.
-		if w.status.revision == before || stored.Meta.Revision >= w.status.revision {
+		if w.status.revision == oldRevision || stored.Meta.Revision >= w.status.revision {
 			w.setAcked(st, stored.Meta.Revision)
 		}
 

@@ -29,7 +29,7 @@ func (w *worker) applySteps(ctx context.Context, steps []plan.Step) (done int, p
 	for _, s := range steps {
 		if err := w.applyStep(ctx, s); err != nil {
 			if errors.Is(err, runtime.ErrSandboxLost) {
-				w.record.SandboxLoss.Begin(time.Now())
+				w.record.SandboxLoss.Begin(time.Now()) // a later plan answers with ResetSandbox
 			}
 
 			return done, true, fmt.Errorf("%s: %w", s, err)
@@ -41,7 +41,7 @@ func (w *worker) applySteps(ctx context.Context, steps []plan.Step) (done int, p
 		progress = progress || !s.IsAsync()
 
 		if w.observed.SandboxRecreated {
-			break // the other steps were planned for the previous sandbox
+			break // createSandbox has just replaced the sandbox for which the other steps were planned
 		}
 	}
 
@@ -102,25 +102,27 @@ func (w *worker) runID(s plan.Step) string {
 	return plan.RunID(w.pod.Meta.UID, s.Container, s.Attempt)
 }
 
+// createSandbox sets up the sandbox, or adopts the existing one. If a setting is refused, such as an unknown sysctl,
+// the step still succeeds and sets SandboxReady, because an error would be retried forever as a problem of the node.
+// The plan thus goes on to createContainer, which tries again and reports refusedSetting as a start error of the pod.
 func (w *worker) createSandbox(ctx context.Context) error {
 	sandbox, err := w.setUpSandbox(ctx)
 
-	// A refused setting, such as an unknown sysctl, is no failed step: that would be retried forever as an error of the
-	// node. createContainer reports it as a start error of the pod.
 	isRefused := errors.Is(err, runtime.ErrCannotStart)
 	if err != nil && !isRefused {
 		return err
 	}
 
-	// While a setting is refused, no container runs that a new sandbox could interrupt.
-	isNew := (sandbox.Fresh || isRefused) && w.refusedSetting == nil
+	// Earlier containers have lost their sandbox if this one is new or was refused. After a previous refusal, that loss
+	// is already handled, and no container has started since.
+	isPreviousLost := (sandbox.Fresh || isRefused) && w.refusedSetting == nil
 	hadContainers := len(w.observed.Runs) > 0 || len(w.record.Containers) > 0
 
 	w.refusedSetting = err
 	w.sandbox = sandbox
 	w.observed.SandboxReady = true
 	w.observed.IP = sandbox.IP
-	w.observed.SandboxRecreated = isNew && hadContainers
+	w.observed.SandboxRecreated = isPreviousLost && hadContainers
 
 	return nil
 }
@@ -251,7 +253,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 
 	others := slices.Concat(w.listDriverMounts(s.Container), etc, identity)
 
-	values, spare, err := w.loadContents(ctx, s)
+	values, spareBytes, err := w.loadContents(ctx, s)
 	if errors.Is(err, content.ErrTooLarge) {
 		w.setStartError(s, &runtime.SettingError{
 			Field:   "files",
@@ -276,7 +278,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
-	c, err := w.newContainer(s, w.addNodeDevices(s.Container, mounts), contents, spare)
+	c, err := w.newContainer(s, w.addNodeDevices(s.Container, mounts), contents, spareBytes)
 	if err != nil {
 		w.setStartError(s, err)
 		return nil
@@ -311,9 +313,9 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 }
 
 // newContainer returns the container as the runtime creates it. contents has the environment variables with values of
-// configs and secrets. References to variables may insert spare bytes. An error is permanent.
+// configs and secrets. References such as $(NAME) may insert at most spareBytes. An error is permanent.
 func (w *worker) newContainer(
-	s plan.Step, mounts []runtime.Mount, contents map[string]string, spare int,
+	s plan.Step, mounts []runtime.Mount, contents map[string]string, spareBytes int,
 ) (runtime.Container, error) {
 	spec := w.pod.Spec.All()[s.Container]
 	limits := api.Deref(spec.Limits)
@@ -377,7 +379,7 @@ func (w *worker) newContainer(
 		c.Labels[plan.LabelImageCheck] = label
 	}
 
-	return c, env.check(spare)
+	return c, env.check(spareBytes)
 }
 
 func (w *worker) startContainer(ctx context.Context, s plan.Step) error {
@@ -404,7 +406,7 @@ func (w *worker) startContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
-	if st.Labels == nil {
+	if st.Labels == nil { // setRun needs them for the container's name and attempt
 		st.Labels = w.observed.Runs[id].Labels
 	}
 

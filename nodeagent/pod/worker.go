@@ -22,9 +22,13 @@ import (
 // maxStepBackoff is the longest delay before a failed step is retried.
 const maxStepBackoff = 5 * time.Second
 
-// worker runs one pod. Its fields belong to the goroutine of run. Other goroutines change them with enqueue. record is
-// what the node remembers about the pod, and is saved in a checkpoint for the next agent. observed is what the worker
-// has seen; its field Unknown means that the runtime has not answered. A run is one start of a container.
+// worker runs one pod. Its fields belong to the goroutine of run. Other goroutines change them with enqueue.
+//
+// Each plan has three inputs: pod comes from the API server, observed is what the worker has seen, and record is what
+// the node remembers, and saves in a checkpoint for the next agent. A run is one start of a container.
+//
+// observed.Unknown means that the state of the runs is not known. It is true at first, and after a failed read from the
+// runtime. It becomes false when an answer of the runtime leaves staleRuns empty (observeRuns, setRuns).
 type worker struct {
 	*taskQueue
 	cfg        *Config
@@ -62,8 +66,8 @@ type worker struct {
 
 	// These fields do not change after the start, so Manager reads them, too.
 	name         string
-	dataKeys     []string // see listDataKeys
-	predecessors []predecessor
+	dataKeys     []string      // identify the pod's ordinal, host directories and volumes
+	predecessors []predecessor // pods that, if they are leaving, must be gone before this one starts
 	removed      chan struct{} // closed by Manager
 
 	// These fields belong to Manager.
@@ -176,7 +180,7 @@ func (w *worker) run(agentCtx context.Context) (finished bool) {
 		w.reportStatus(ctx)
 
 		if next.Finished {
-			w.recordLogOwner()
+			w.recordLogOwner() // notes next to the logs when the pod has left the node
 			return true
 		}
 
@@ -272,6 +276,9 @@ func (w *worker) requeueRetries(next *plan.Plan) {
 
 // carryOut applies steps, unless the delay after a failed step is not over. It reports
 // whether the observed state has changed, so that another plan is due.
+//
+// The plan has already recorded its signals as sent. Undo reverts that for each step that was not carried out, so that
+// it is planned again.
 func (w *worker) carryOut(ctx context.Context, steps []plan.Step) (progress bool) {
 	if time.Now().Before(w.stepRetry.at) {
 		w.record.Undo(steps)
@@ -280,7 +287,6 @@ func (w *worker) carryOut(ctx context.Context, steps []plan.Step) (progress bool
 
 	done, progress, err := w.applySteps(ctx, steps)
 
-	// The plan has recorded its signals as sent. Those that were not must be planned again.
 	w.record.Undo(steps[done:])
 
 	if err != nil && ctx.Err() == nil {

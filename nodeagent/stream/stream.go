@@ -132,7 +132,7 @@ func (s *Stream) read(ctx context.Context) error {
 			return err
 		}
 
-		batch.IsComplete = isList
+		batch.IsComplete = isList // it has all objects, not only changes
 		s.publish(ctx, batch)
 		s.revision = batch.Revision
 

@@ -105,8 +105,8 @@ func (s *Supervisor) joinWithToken(ctx context.Context, token pki.JoinToken) (me
 	}
 
 	// After a crash, the previous key together with the ID of the new token would count as a finished join.
-	previous, _, _ := pki.FilePaths(membership.IdentityDir(s.cfg.DataDir))
-	if err := atomicfile.Remove(previous); err != nil {
+	previousKeyFile, _, _ := pki.FilePaths(membership.IdentityDir(s.cfg.DataDir))
+	if err := atomicfile.Remove(previousKeyFile); err != nil {
 		return member, fmt.Errorf("remove the node's previous key: %w", err)
 	}
 

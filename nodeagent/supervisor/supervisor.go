@@ -75,7 +75,8 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		}
 	}
 
-	// Before the lock: systemd repeats a refused start, and that must not keep StopPods from taking over.
+	// chooseRuntime refuses another runtime while pods run, and systemd then repeats the start. It comes before the
+	// lock, so that these attempts do not keep StopPods from taking the lock.
 	if err := s.chooseRuntime(); err != nil {
 		return err
 	}
@@ -264,6 +265,8 @@ func (s *Supervisor) runChildren(ctx context.Context, g *gossip.Gossip, children
 		}
 	})
 
+	// err says why the children stopped, such as errRefused from followMembership, errLeave from the signal, or an
+	// addressChange from followAddress.
 	err := daemon.Run(ctx, children...)
 
 	// Another machine is the node now. This one must not announce that it leaves, because the other members of gossip

@@ -15,9 +15,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/changes"
 )
 
-// Backups and moves copy the image file of a volume in rounds, while it is in use (see package blockcopy). A tracker
-// marks the chunks that are written meanwhile. Backups copy to a file that is called the shadow. It is kept from one
-// backup to the next, and its tracker is pinned so that the marks are kept too.
+// Backups and moves copy the image file of a volume in rounds, while it is in use (see package blockcopy). A tracker, a
+// BPF program, marks the chunks of the volume's loop device that are written meanwhile.
+//
+// Backups copy to a second image file, the shadow, which is kept from one backup to the next. Its tracker is pinned in
+// the BPF file system and keeps running, so the next backup copies only the marked chunks.
 
 // maxFaults is the number of failed checks in a row after which the node no longer trusts change tracking.
 const maxFaults = 3
@@ -27,10 +29,10 @@ type copyState struct {
 	open       int  // copies, which keep the volume mounted and postpone its growth
 	isReadOnly bool // for the last round of a copy
 
-	hasTrimFailed bool // the check of a large file system is too costly to repeat
+	hasTrimFailed bool // e2fsck has failed in Trim, and is too costly to repeat
 
-	// device keeps the loop device of an unmounted volume with a shadow, because its marks are valid only for that
-	// device. image is the state of the file at the unmount.
+	// device holds the loop device of a volume with a shadow open from an unmount until the next mount, because the
+	// marks are valid only for that device. image is the state of the file at the unmount.
 	device *os.File
 	image  os.FileInfo
 }
@@ -77,7 +79,7 @@ func (s *Store) startTracker(device changes.Device, track trackFunc) *changes.Tr
 
 type trackFunc func(changes.Device) (*changes.Tracker, error)
 
-// countFault records the result of the last round of a tracked copy.
+// countFault counts the tracked copies in a row whose last round has failed its check. A success resets the count.
 func (s *Store) countFault(uid string, err error) {
 	if err == nil {
 		s.faults.Store(0)
@@ -106,7 +108,7 @@ func (s *Store) OpenCopy(uid string, target blockcopy.Target) (*Copy, error) {
 		return nil, err
 	}
 
-	// isPrimed is false, because the new tracker knows nothing about what the target lacks.
+	// false: the new tracker has missed all earlier writes, so the target may lack more than the marked chunks.
 	if c.Copier, err = blockcopy.New(c.source, target, false); err != nil {
 		c.Close()
 		return nil, err
@@ -183,26 +185,27 @@ func (c *Copy) FinishReadOnly(ctx context.Context) error {
 	return nil
 }
 
-func (c *Copy) setReadOnly(isReadOnly bool) error {
+func (c *Copy) setReadOnly(wantReadOnly bool) error {
 	s := c.store
 	defer s.locks.Lock(c.uid)()
 
 	state := s.copyState(c.uid)
 
 	switch {
-	case isReadOnly && s.isUsedByPod(c.uid):
+	case wantReadOnly && s.isUsedByPod(c.uid):
 		return errors.New("a pod still mounts the volume")
-	case isReadOnly && state.open > 1:
+	case wantReadOnly && state.open > 1:
 		return errors.New("another copy still reads the volume")
 	}
 
-	// An unmount would flush nothing while another mount namespace has the file system.
-	if err := remount(c.source.Point, isReadOnly); err != nil {
+	// A read-only remount flushes all writes to the image. An unmount would not, as long as another mount namespace has
+	// the file system.
+	if err := remount(c.source.Point, wantReadOnly); err != nil {
 		return err
 	}
 
-	c.isReadOnly = isReadOnly
-	state.isReadOnly = isReadOnly
+	c.isReadOnly = wantReadOnly
+	state.isReadOnly = wantReadOnly
 
 	return nil
 }
@@ -293,7 +296,7 @@ func (s *Store) unmountKeepingMarks(uid string) error {
 	}
 
 	state := s.copyState(uid)
-	state.releaseDevice()
+	state.releaseDevice() // in case an earlier unmount has kept one
 
 	if err := unmountImage(s.point(uid), 0); err != nil {
 		device.Close()
@@ -301,7 +304,7 @@ func (s *Store) unmountKeepingMarks(uid string) error {
 	}
 
 	state.device = device
-	state.image, _ = os.Stat(s.image(uid)) // without the file, releaseStaleDevice lets go
+	state.image, _ = os.Stat(s.image(uid)) // nil if the image is gone; the next line then releases the device
 	s.releaseStaleDevice(uid)
 
 	return nil
@@ -319,7 +322,8 @@ func (s *Store) releaseStaleDevice(uid string) {
 		return
 	}
 
-	// Another mount namespace may keep the device, so the marks must go, too.
+	// stopTracking closes the device and removes the marks. Closing is not enough: another mount namespace may keep the
+	// device, and the outdated marks with it.
 	if err := s.stopTracking(uid); err != nil {
 		s.log.Warn("marks of a volume not removed", "uid", uid, "error", err)
 	}

@@ -66,7 +66,7 @@ func (s *Store) Fill(
 
 // dirFill is the copy into one directory of a volume.
 type dirFill struct {
-	content, path        string // as for makeSubdir
+	content, path        string // the volume's content directory, and the target relative to it
 	partial, ready, done string
 }
 
@@ -132,7 +132,7 @@ func (f dirFill) prepare(write func(dir string) error) (isOccupied bool, err err
 		return false, err
 	}
 
-	if isOccupied, err := f.isOccupied(); err != nil || isOccupied { // another app may be running
+	if isOccupied, err := f.isOccupied(); err != nil || isOccupied { // another app may have written meanwhile
 		return isOccupied, err
 	}
 
@@ -155,7 +155,7 @@ const maxEmptyDepth = 64
 // hasFiles reports whether there is anything but directories below dir. Directories do not count, because they may have
 // been created as the paths of other mounts.
 func hasFiles(dir *os.File, depth int) (bool, error) {
-	for depth < maxEmptyDepth {
+	for depth < maxEmptyDepth { // one entry per iteration; at the depth limit, the loop is skipped
 		names, err := dir.Readdirnames(1)
 		if errors.Is(err, io.EOF) {
 			return false, nil

@@ -52,8 +52,9 @@ func create(image string, size int64, commit func(*atomicfile.File) error, flags
 	return commit(file)
 }
 
-// chooseLayout returns the flags of mkfs for a volume that may grow. For a small one, mkfs would choose blocks
-// of 1 KiB, which stay for good. Inodes come only with whole block groups, so it gets groups of 16 MiB.
+// chooseLayout returns the flags of mkfs for a volume that may grow. It sets blocks of 4 KiB, because mkfs would give a
+// small volume blocks of 1 KiB for good. A resize adds inodes only with new block groups, so a small volume gets groups
+// of 16 MiB, to gain inodes from a small resize too.
 func chooseLayout(size int64) []string {
 	const usualGroupSize = 128 << 20
 
@@ -337,8 +338,8 @@ func (e *damageError) Error() string {
 		e.image, e.cause)
 }
 
-// renewJournal gives a checked file system that has outgrown its journal one of the usual size. If it is
-// interrupted, the next call that finds room adds the missing journal.
+// renewJournal gives a checked file system that has outgrown its journal one of the usual size, if it has room for that
+// (needsJournal checks both). After an interruption, a later call adds the missing journal.
 func renewJournal(device string) error {
 	s, err := readSuperblock(device)
 	if err != nil || !s.needsJournal() {

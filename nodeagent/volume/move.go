@@ -57,7 +57,7 @@ func (s *Store) inspectMove(uid string, st *State) {
 	if file, err := os.Stat(s.sealedImage(uid)); err == nil {
 		st.Exists = true
 		st.IsSealed = true
-		st.IsMounted = false // a busy mount is read-only, and no pod has it
+		st.IsMounted = false // a mount may remain, but it is read-only, and no pod has it
 		st.Size = file.Size()
 	}
 }
@@ -140,7 +140,8 @@ func (s *Store) Unseal(uid string) error {
 		return err
 	}
 
-	if !s.copyState(uid).isReadOnly { // otherwise the end of the copy does it
+	// Seal has made the mount read-only. If its copy is still open, closing that makes the mount writable instead.
+	if !s.copyState(uid).isReadOnly {
 		s.makeWritable(uid)
 	}
 
@@ -176,6 +177,7 @@ func (s *Store) DigestSealed(ctx context.Context, uid string) (string, error) {
 	size := info.Size()
 	content := newSummedFile(file, size)
 
+	// Hashes also remembers the checksum of each chunk, from which digest is computed.
 	for offset := int64(0); offset < size; offset += blockcopy.MaxLength {
 		if _, err := content.Hashes(ctx, offset, min(blockcopy.MaxLength, size-offset)); err != nil {
 			return "", err

@@ -77,6 +77,7 @@ func (s *Store) RefreshShadow(ctx context.Context, uid string, opts ShadowOption
 			return result, err
 		}
 
+		// The failed attempt has committed nothing to the tracker, so the next one compares all chunks.
 		result.Faults = append(result.Faults, fault)
 		if len(result.Faults) > maxFaults {
 			return result, err
@@ -84,6 +85,11 @@ func (s *Store) RefreshShadow(ctx context.Context, uid string, opts ShadowOption
 	}
 }
 
+// tryRefreshShadow makes one attempt at a refresh, and fills in result.
+//
+// The shadow is primed if it is enough to copy the marked chunks. Its stamp, a number that changes whenever the file is
+// written or replaced, shows that. tracker.Begin returns the stored stamp and clears it, and tracker.Commit stores the
+// new one after a success. So the stamps match only if the last refresh succeeded and the shadow is unchanged.
 func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOptions, result *ShadowResult) error {
 	c, err := s.openSource(uid, func(device changes.Device) (*changes.Tracker, error) {
 		return s.resumeTracking(uid, device)
@@ -107,20 +113,17 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 	shadow := shadowFile{File: blockcopy.NewFile(file), handle: file}
 	tracker := c.source.Tracker
 
-	// A stamp is a number that changes whenever the file is written or replaced.
 	stamp, err := shadow.Stamp()
 	if err != nil {
 		return err
 	}
 
-	// The shadow is primed if it is enough to copy the marked chunks. That requires that the last refresh has ended
-	// well, and that nothing has changed the shadow since. Both hold if the shadow still has the stamp that the last
-	// refresh has committed to the tracker. Otherwise everything is compared.
+	// Without this list it is unknown which chunks the shadow lacks, so a read error means that it is not primed.
 	omitted, err := os.ReadFile(s.omittedFile(uid))
 
 	isPrimed := tracker != nil && tracker.Begin() == stamp && err == nil
 	if !isPrimed {
-		omitted = nil
+		omitted = nil // makes the copier compare all chunks in its first round
 	}
 
 	if c.Copier, err = blockcopy.NewSparse(c.source, shadow, omitted); err != nil {
@@ -141,7 +144,7 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 		return err
 	}
 
-	s.countFault(uid, err)
+	s.countFault(uid, err) // counts only a *blockcopy.Fault; nil resets the count
 
 	if err != nil {
 		return err
@@ -259,7 +262,7 @@ func (s *Store) openShadow(uid string, image *os.File) (*os.File, error) {
 	return file, nil
 }
 
-// resumeTracking returns the tracker of a shadow, which outlives the agent.
+// resumeTracking returns the tracker of a shadow. It is pinned in a BPF file system, so it outlives the agent.
 func (s *Store) resumeTracking(uid string, device changes.Device) (*changes.Tracker, error) {
 	s.trackersMu.Lock()
 	defer s.trackersMu.Unlock()

@@ -48,9 +48,16 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 )
 
-// The image of a volume is the file with its file system. Its label is a file beside the image that says for which
-// volume the data was created. While a volume is being copied, copyState.open is positive: the volume then stays
-// mounted, and can neither grow nor be removed.
+// Terms:
+//   - The image of a volume is the file with its file system. During a move, it is named sealed, moving or received.
+//   - The label is a file beside the image that says for which volume the data was created.
+//   - A use directory (usePrefix) in the directory of a pod records that the pod uses a volume.
+//   - The shadow is a second image, which backups read.
+//   - A tracker marks the chunks that are written, so that a copy can skip the others. Its marks are valid for only one
+//     loop device, so a volume with a shadow keeps its device while it is unmounted.
+//
+// While a volume is being copied for a backup or a move, copyState.open is positive: the volume then stays mounted, and
+// can neither grow nor be removed.
 
 // Config has the directories of a node's storage.
 type Config struct {
@@ -159,7 +166,7 @@ func (s *Store) mountVolume(dir, uid string) (string, error) {
 
 	defer s.locks.Lock(uid)()
 
-	// The mark of use comes first, because the end of another pod unmounts volumes that have none.
+	// The use directory comes first, because the end of another pod unmounts volumes that have none.
 	if err := os.MkdirAll(filepath.Join(dir, usePrefix+uid), 0o700); err != nil {
 		return "", err
 	}
@@ -185,7 +192,7 @@ func (s *Store) mountChecked(uid string) error {
 
 	// A loop device may have been kept from the last mount. It must not be reused if the image has changed since.
 	s.releaseStaleDevice(uid)
-	defer state.releaseDevice() // the mount keeps it
+	defer state.releaseDevice() // from then on, the mount holds the device open
 
 	// The check comes first, because the next steps write to the file, which may be the wrong one (decision 58).
 	if err := s.checkImage(uid); err != nil {
@@ -494,8 +501,8 @@ func (s *Store) unmountUnused(uid string) {
 
 // isUsedByPod reports whether a pod uses a volume.
 func (s *Store) isUsedByPod(uid string) bool {
-	marks, _ := filepath.Glob(filepath.Join(s.pods(), "*", usePrefix+uid))
-	return len(marks) > 0
+	useDirs, _ := filepath.Glob(filepath.Join(s.pods(), "*", usePrefix+uid))
+	return len(useDirs) > 0
 }
 
 // List returns the UIDs of the pods that have mounts or scratch space.

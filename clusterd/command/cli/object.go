@@ -138,7 +138,7 @@ func (e *Env) findKinds(ctx context.Context, name string, kinds []api.AnyKind) (
 	}
 
 	if len(found) == 0 {
-		// The object may be of a kind that the user cannot read, so "not found" could be wrong.
+		// denied is nil unless a kind was unreadable. The object may be of that kind, so "not found" could be wrong.
 		return nil, denied
 	}
 

@@ -162,6 +162,7 @@ func (c *collector) selectMembers(members []member) []member {
 		return members
 	}
 
+	// The nodes come from the flag, so a selected node is tried even if the list of nodes could not be read.
 	members = slices.DeleteFunc(members, func(m member) bool { return m.kind.Name == api.Nodes.Name })
 
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(c.opts.nodes))) {

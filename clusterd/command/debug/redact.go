@@ -54,8 +54,11 @@ const (
 	minPart  = 12 // bytes from which the beginning of a value is redacted, too
 )
 
-// redactor removes private values from objects. It remembers them, and after seal removes them from messages and
-// logs, too. It is safe for concurrent use.
+// redactor removes private values in two passes, because any message may quote a value of any object:
+//  1. redactFields removes the values from each object, and remembers them.
+//  2. After seal, redactMessages and redactText remove them from messages and logs.
+//
+// It is safe for concurrent use within each pass.
 type redactor struct {
 	mu      sync.Mutex
 	private map[string]bool // set of the values to search

@@ -120,8 +120,8 @@ func checkEmpty(ctx context.Context, cl *client.Client, ref api.Ref) error {
 		ref, explain.FormatKindCounts(contained), explain.FormatObjectNames(contained))
 }
 
-// listUsers returns the apps, jobs, routes and volumes that use a config, secret or volume, and the namespace if
-// its pods use a secret by default. It leaves out routes, volumes and the namespace if the user may not read them.
+// listUsers returns the apps, jobs, routes and volumes that use a config, secret or volume, and the namespaces that use
+// a secret for image pulls or backups. It leaves out routes, volumes and namespaces if the user may not read them.
 func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []string, err error) {
 	if ref.Kind == api.Secrets.Name {
 		namespace, err := client.Of(cl, api.Namespaces).Get(ctx, "", ref.Namespace)

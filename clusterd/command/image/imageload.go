@@ -228,6 +228,7 @@ func (c commands) loadImage(ctx context.Context, cl *client.Client, scopes []str
 
 	offer := api.ImageOffer{Architectures: image.Spec.Architectures, Layers: image.Spec.Layers}
 
+	// After the loop, namespace is the first scope that has not denied the user, and answer has its present layers.
 	for _, namespace = range scopes {
 		err = cl.Call(ctx, http.MethodPost, imagesPath(namespace)+"/offer", nil, offer, &answer)
 		if !api.Is(err, api.Denied) {

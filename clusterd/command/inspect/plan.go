@@ -49,6 +49,7 @@ is 1 if the cluster would reject the object.`,
 
 			printPlan(output.EscapeControls(c.Out), ref, p)
 
+			// The object is valid, but the cluster's current state may still forbid the write.
 			if rejection := p.FindRejection(); rejection != nil {
 				return fmt.Errorf("%s: the cluster would reject this object now: %s", ref, rejection.Message)
 			}

@@ -116,7 +116,7 @@ func readStatus(ctx context.Context, cl *client.Client, namespace string) (statu
 	}
 
 	cluster := explain.Cluster{IsPassive: me.Cluster.Passive}
-	denied := map[string][]string{} // plurals by the end of their description
+	denied := map[string][]string{} // plurals of the unreadable kinds, by scope: "" or " outside of shop"
 
 	for _, kind := range explain.ProblemKinds {
 		info := kind.Info()

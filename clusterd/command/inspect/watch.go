@@ -83,7 +83,7 @@ func (w *watcher) list(ctx context.Context) (revision int64, err error) {
 
 	var changes []change
 
-	deleted := maps.Clone(w.known)
+	deleted := maps.Clone(w.known) // add removes each listed object, which leaves the deleted ones
 	add := func(ch change) error {
 		ref, isNew, err := w.record(ch)
 		if isNew {

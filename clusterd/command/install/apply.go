@@ -181,12 +181,12 @@ func (in *installer) ensureDaemon(ctx context.Context, p *plan, m *member, daemo
 			return err
 		}
 
-		// Only a server is added to the login, as an address to which clients can fail over.
 		err := in.removeApprovals(ctx, p, func(token *api.Token) bool { return approves(token, m, daemon) })
 		if err != nil || daemon == maintenance.Node {
 			return err
 		}
 
+		// Only a server is added to the login, as an address to which clients can fail over.
 		return in.addToLogin(m)
 	})
 }

@@ -52,6 +52,7 @@ func (p *plan) findProblems() (problems []string) {
 			}
 		}
 
+		// Whether a machine may get join tokens matters only once it could run its daemons.
 		if len(found) == 0 {
 			found = p.checkJoins(m)
 		}

@@ -7,7 +7,7 @@
 // Invariants:
 //   - Nothing changes until all machines have passed all checks.
 //   - A daemon that has data is never configured, installed or restarted.
-//   - The facts of a machine can prevent its join, but never approve it: see approval.go.
+//   - A machine's own reports can prevent its join, but never approve it: see approval.go.
 //   - Tokens pass only through the standard input and output of ssh.
 package install
 
@@ -234,7 +234,8 @@ func (in *installer) check(ctx context.Context, req request, targets []string) (
 		err = in.do(ctx, "checking the ports", func(ctx context.Context) error { return in.checkPorts(ctx, &p) })
 	}
 
-	// This also runs after problems, so that the user can fix them all in one round. It uses the results of checkPorts.
+	// checkPorts has added to p.problems, and set p.blocked for this check. It also runs after problems, so that the
+	// user can fix them all in one round.
 	p.checkFirewalls()
 
 	if len(p.problems) > 0 {

@@ -139,7 +139,7 @@ func listPeerOpenings(to peer, peers []peer) (openings []firewall.Opening) {
 
 		ports := map[string][]uint16{}
 
-		for _, daemon := range roles["both"] {
+		for _, daemon := range roles["both"] { // server and node, each once: to.daemons may have duplicates
 			for _, needed := range listPorts(daemon) {
 				if slices.Contains(to.daemons, daemon) && needed.isUsedBy(from.daemons) {
 					ports[needed.protocol] = append(ports[needed.protocol], parsePort(needed.number))
@@ -147,6 +147,7 @@ func listPeerOpenings(to peer, peers []peer) (openings []firewall.Opening) {
 			}
 		}
 
+		// An opening without ports would open all of them. Neither list is empty: all daemons gossip over both.
 		for _, protocol := range []string{"tcp", "udp"} {
 			openings = append(openings, firewall.Opening{
 				Direction: firewall.Input,
@@ -167,6 +168,8 @@ var routeOpenings = []firewall.Opening{
 }
 
 // checkFirewalls adds all commands that the firewalls need to the plan, so that one round of changes is enough.
+// It has two sources: the rules that were read from each member, and p.blocked, the endpoints whose probes have failed.
+// Blocked traffic of pods or peers is a problem. Closed ports of routes alone are only a note.
 func (p *plan) checkFirewalls() {
 	peers := p.listPeers()
 
@@ -185,7 +188,8 @@ func (p *plan) checkFirewalls() {
 		closed := m.findClosed(slices.Concat(pods, listPeerOpenings(peers[i], peers)))
 		all := slices.Concat(closed, routes)
 
-		// The ports that firewalld allows are not known, so only a failed probe shows that one is closed.
+		// Of firewalld's rules, only the source networks are read. They decide about the openings for pods. A port
+		// for peers may be open although it is in closed, so it takes a failed probe.
 		isUnreached := slices.ContainsFunc(p.blocked, func(e endpoint) bool { return e.owner == m.name })
 		isKnownToBlock := isUnreached || len(m.findClosed(pods)) > 0
 
@@ -200,7 +204,7 @@ func (p *plan) checkFirewalls() {
 		}
 	}
 
-	// Go on only if a server that already runs was not reached.
+	// If a server that already runs was not reached, the cluster's other machines may block the new ones, too.
 	if !slices.ContainsFunc(p.blocked, func(e endpoint) bool { return !e.isNew }) {
 		return
 	}

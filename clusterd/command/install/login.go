@@ -30,7 +30,7 @@ type login struct {
 	ca     []byte
 	client *client.Client // nil until the cluster exists
 
-	unsaved *credentials.Cluster // from the admin token of a server
+	unsaved *credentials.Cluster // read from a server, for saveLogin to store; nil for a selected cluster
 }
 
 func (l *login) close() {
@@ -39,11 +39,13 @@ func (l *login) close() {
 	}
 }
 
-// findCluster returns the cluster that the machines are to be in: the selected one, that of the first machine, or
-// a new one. It connects to one that exists.
+// findCluster returns the cluster that the machines are to be in, and fills in.login. The first that applies wins:
+//  1. The selected cluster. connectToSelected sets login.ca and login.client.
+//  2. The cluster of an interrupted installation on the first machine. connectToMember also sets login.unsaved.
+//  3. A new cluster. login.client stays nil, and there is nothing to read.
 func (in *installer) findCluster(ctx context.Context, machines []machine) (c cluster, err error) {
 	settings := in.Cluster.Settings()
-	asked := cmp.Or(settings.Cluster, os.Getenv(credentials.EnvCluster))
+	askedName := cmp.Or(settings.Cluster, os.Getenv(credentials.EnvCluster))
 
 	file, err := credentials.Load()
 	if err != nil {
@@ -51,24 +53,24 @@ func (in *installer) findCluster(ctx context.Context, machines []machine) (c clu
 	}
 
 	name, stored, err := settings.FindCluster()
-	_, isKnown := file.Clusters[cmp.Or(asked, defaultName)]
+	_, isNameTaken := file.Clusters[cmp.Or(askedName, defaultName)]
 
 	// FindCluster fails for an unknown name, which here asks for a new cluster. Together with an address, the name is a
 	// mistake, and that error must stay.
-	isNewName := asked != "" && !isKnown && settings.Address == ""
+	isNewName := askedName != "" && !isNameTaken && settings.Address == ""
 
 	switch {
 	case err == nil:
 		in.login.name = name
 		c.label = cmp.Or(name, stored.Address)
 		err = in.connectToSelected()
-	// A new cluster would need the name that another login has already.
-	case errors.Is(err, credentials.ErrNoAddress) && isKnown:
+	// Nothing is selected, which asks for a new cluster under defaultName, but another login has that name.
+	case errors.Is(err, credentials.ErrNoAddress) && isNameTaken:
 		err = errors.New("no cluster is selected: set --cluster to one of clusterd cluster list, or to a new name")
 	case errors.Is(err, credentials.ErrNoAddress) || isNewName:
-		in.login.name = cmp.Or(asked, defaultName)
+		in.login.name = cmp.Or(askedName, defaultName)
 		c.label = in.login.name
-		c.name = asked
+		c.name = askedName
 		err = in.connectToMember(ctx, machines[0], file)
 	}
 
@@ -126,7 +128,8 @@ func (in *installer) connectToSelected() (err error) {
 }
 
 // connectToMember connects to the first server of an installation that has ended before it has stored the login.
-// A cluster that has a name on this computer gets no second one: the user has asked for another cluster.
+// It returns nil without connecting if m runs no such server. It does the same if that cluster already has a name on
+// this computer, because the user has then asked for another cluster.
 //
 // m is the first machine, which would otherwise create the cluster. Any other could offer a cluster of its own, which
 // this computer and the blank machines would then trust.
@@ -153,7 +156,7 @@ func (in *installer) connectAsAdmin(ctx context.Context, m machine, address stri
 	in.SetWaiting("the server to create the cluster; its log is journalctl -u clusterd on " + m.target)
 	defer in.SetWaiting("")
 
-	// The loop ends with the connection, because it writes to it.
+	// The echo fails once the ssh connection is closed, so the loop does not outlive it.
 	script := fmt.Sprintf("until [ -s %s ]; do echo && sleep 1 || exit; done; echo token && cat %[1]s %s",
 		adminTokenFile, serverCAFile)
 

@@ -115,7 +115,8 @@ func (p *plan) listEndpoints() (all []endpoint) {
 
 // mustReach reports whether the installation makes a member connect to an endpoint.
 func (m *member) mustReach(e endpoint) bool {
-	daemons := m.starts
+	daemons := m.starts // only its new daemons
+
 	// Daemons that already run must reach a new one, too. Connections between old ones are not checked.
 	if e.isNew {
 		daemons = m.daemons
@@ -158,6 +159,7 @@ func (in *installer) checkPorts(ctx context.Context, p *plan) error {
 			continue
 		}
 
+		// On a new server, probe.pl answers in place of the API.
 		switch url, err := in.findAPI(ctx, m.machine, m.address.String()); {
 		// The installation needs the API of the first server. The others are only for failover.
 		case err != nil && p.isFirst(&m):
@@ -188,9 +190,10 @@ func (in *installer) listen(ctx context.Context, m *member, endpoints []endpoint
 	var own []string
 
 	for _, e := range endpoints {
-		// This computer probes only by TCP. UDP keeps its address, so that answers come from the one that was asked.
+		// TCP listens on all addresses, because findAPI may connect from this computer to another one than the cluster
+		// uses. UDP keeps its address, so that answers come from the one that was asked.
 		if e.protocol == "tcp" {
-			e.host = "0.0.0.0" // this computer may use another address
+			e.host = "0.0.0.0"
 		}
 
 		if e.isNew && e.owner == m.name {

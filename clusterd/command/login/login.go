@@ -123,9 +123,10 @@ func (c commands) logIn(ctx context.Context, opts options) error {
 }
 
 // chooseCluster returns the name under which the credentials will be stored, and what is known about the cluster.
+// The name is that of --cluster, or else that of the stored cluster, or else the host. address may be empty.
 func (c commands) chooseCluster(address string) (name string, stored credentials.Cluster, err error) {
 	settings := c.Cluster.Settings()
-	given := settings.Cluster
+	nameFromFlag := settings.Cluster
 
 	switch {
 	case address == "" || strings.Contains(address, "://"):
@@ -135,8 +136,10 @@ func (c commands) chooseCluster(address string) (name string, stored credentials
 		address = "https://" + address
 	}
 
+	// FindCluster refuses a name together with an address. For a login, the address then selects the cluster, and
+	// --cluster only says under which name to store it.
 	if settings.Address = cmp.Or(address, settings.Address); settings.Address != "" {
-		settings.Cluster = "" // the name is new, or gets this address
+		settings.Cluster = ""
 	}
 
 	name, stored, err = settings.FindCluster()
@@ -153,7 +156,7 @@ func (c commands) chooseCluster(address string) (name string, stored credentials
 		return "", stored, err
 	}
 
-	return cmp.Or(given, name, server.Host), stored, nil
+	return cmp.Or(nameFromFlag, name, server.Host), stored, nil
 }
 
 func parseFirstServer(address string) (*url.URL, error) {
@@ -165,10 +168,11 @@ func parseFirstServer(address string) (*url.URL, error) {
 const fetchTimeout = 30 * time.Second
 
 // connect returns a connection without credentials. It never trusts a CA only because a server presents it.
+// The CA comes from the first of: --ca-fingerprint, --cacert, the stored cluster, CLUSTERD_CACERT.
 func (c commands) connect(ctx context.Context, to credentials.Cluster, opts options) (*credentials.Connection, error) {
 	settings := credentials.Settings{Address: to.Address, CAFile: c.Cluster.Settings().CAFile}
 
-	// CLUSTERD_CACERT may belong to another cluster, so it does not replace a CA that is known.
+	// With no CA in the settings, Connect would prefer CLUSTERD_CACERT, which may belong to another cluster.
 	if settings.CAFile == "" {
 		settings.CACertificate = to.CACertificate
 	}

@@ -98,7 +98,8 @@ With --volumes wait, it shows what the loss of the nodes would do.`,
 // a drain in progress, unless it is that of a reboot.
 func startDrain(n *api.Node, deadline time.Duration, volumes string, force bool) bool {
 	drain := api.Deref(n.Spec.Drain)
-	if drain.Reboot != "" { // a reboot must not end a drain that somebody has asked for, or keep its volumes
+	if drain.Reboot != "" {
+		// clusterd node reboot leaves the volumes in place, and ends its drain afterwards. This drain inherits neither.
 		drain = api.Drain{}
 	}
 

@@ -255,7 +255,8 @@ created by users are valid as at the time of the snapshot.`,
 
 			plan, err := c.printRestorePlan(cmd.Context(), cfg, previousDir)
 			if errors.Is(err, errNoPlan) && !isDryRun {
-				// A full temporary directory must not prevent a restore, which checks the snapshot itself.
+				// The snapshot could not be read for the preview, perhaps because the temporary directory is full. That
+				// must not prevent the restore, which checks the snapshot itself.
 				fmt.Fprintln(output.EscapeControls(c.Err), "Warning:", err)
 			} else if err != nil || isDryRun {
 				return err

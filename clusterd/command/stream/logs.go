@@ -252,8 +252,8 @@ type podSelection struct {
 // errNoLog is the result if the logs of all pods have failed. Their errors are already printed.
 var errNoLog = errors.New("could not read the log of any pod")
 
-// printPods prints the logs of the selected pods. With --follow, it includes new pods until
-// awaitEnd returns, and returns the error of awaitEnd.
+// printPods prints the logs of the selected pods. With --follow, it includes new pods until awaitEnd returns. The
+// result is the first that applies: an error that has cancelled all logs, errNoLog, or the exit code from awaitEnd.
 func (l *logPrinter) printPods(ctx context.Context, selection podSelection) error {
 	// The logs are listed before the pods, so that a new pod is not taken for a replaced one.
 	recentLogs, err := l.listRecentLogs(ctx, selection)
@@ -402,7 +402,7 @@ func (l *logPrinter) followPods(
 		finalCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalListTimeout)
 		defer cancel()
 
-		_, _ = watcher.List(finalCtx) // without it the result is still valid
+		_, _ = watcher.List(finalCtx) // calls printPod through Listed; its failure does not change the result
 	}
 
 	return err

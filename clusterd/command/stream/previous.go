@@ -131,7 +131,7 @@ func (l *logPrinter) listRecentLogs(ctx context.Context, selection podSelection)
 	query := url.Values{"since": {l.opts.since.String()}, "until": {l.opts.until.String()}}
 	maps.Copy(query, selection.filter)
 
-	isListed := map[string]bool{} // by UID
+	isListed := map[string]bool{} // by UID, because pages can overlap
 
 	for pages := 1; ; pages++ {
 		page, err := l.listLogs(ctx, query)
@@ -189,21 +189,23 @@ func (l *logPrinter) hasRestarted(p *api.Pod) bool {
 	return p.Status.Containers[cmp.Or(l.opts.container, api.MainContainer)].Restarts > 0
 }
 
-// findPreviousLogs returns the log of what ran before, by UID of the current pod. Each log belongs to one pod only.
-//   - For a pod that has not restarted, it is that of the earlier pod that ended last, with the same ordinal
-//     if it has one.
-//   - Pods of an app that are newer than the current ones are included: they have failed, and the app was rolled back.
-//   - If there is no current pod, it returns the logs of the last revision or run.
+// findPreviousLogs returns the logs of what ran before the current pods, each log at most once. It has three passes:
+//  1. Each current pod gets an entry under its UID: its own log from before a restart, or else that of its predecessor.
+//     That is the older pod with the same ordinal, if any, that ended last and is not assigned yet.
+//  2. Pods of an app that are newer than all current ones are added: they have failed, and the app was rolled back.
+//  3. If there is no current pod, the pods of the revision or run that ended last are added.
+//
+// The logs of passes 2 and 3 precede no current pod, so their key is the UID of their own pod.
 func findPreviousLogs(pods []*api.Pod, logs []api.PodLog, hasRestarted func(*api.Pod) bool) map[string]logSource {
-	current := selectCurrentPods(pods)
+	current := selectCurrentPods(pods) // newest first
 	out := map[string]logSource{}
 
-	used := map[string]bool{} // UIDs of pods
+	used := map[string]bool{} // UIDs of the current pods, and of the predecessors assigned so far
 	for _, p := range current {
 		used[p.Meta.UID] = true
 	}
 
-	logs = sortByEnd(logs, pods)
+	logs = sortByEnd(logs, pods) // logs[0] ended last
 
 	for _, p := range current {
 		if hasRestarted(p) {

@@ -301,6 +301,7 @@ func (l symlink) isLocal() bool {
 		steps = steps[1:]
 	}
 
+	// isSafeName rejects any ".." that is left.
 	return len(steps) == 0 || isSafeName(strings.Join(steps, "/"))
 }
 

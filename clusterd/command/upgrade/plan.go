@@ -96,7 +96,7 @@ func computePlan(s state) plan {
 }
 
 // findLastUpgraded returns the name of the node that was upgraded right before the node next. It returns "" if there
-// is none, or if it is skipped.
+// is none, or if it is skipped. Nodes are upgraded in the order of their names.
 func findLastUpgraded(s state, next string) (last string) {
 	for _, node := range s.Nodes {
 		if node.Status.Version == s.Version && node.Meta.Name < next {
@@ -104,7 +104,7 @@ func findLastUpgraded(s state, next string) (last string) {
 		}
 	}
 
-	// Nodes are upgraded in the order of their names. But this one may have the version without any upgrade.
+	// A node without a request for the version may have had it from the start, so it does not count as upgraded.
 	if s.Maintenance[nodeNamed(last).String()].Request.Version != s.Version {
 		return ""
 	}

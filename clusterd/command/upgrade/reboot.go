@@ -340,7 +340,9 @@ func isEmptyEnough(node *api.Node, pods []*api.Pod, volumes []*api.Volume) bool 
 	hasPinned := false
 
 	for _, pod := range pods {
-		isPerNode := pod.Spec.Target != "" // it stops after all others
+		// Only pods of per_node apps have a Target. A drain stops them last, so waiting for them is futile while a
+		// pinned pod remains.
+		isPerNode := pod.Spec.Target != ""
 
 		switch {
 		case pod.Status.Phase.HasEnded() || isPerNode:
@@ -409,8 +411,9 @@ func (r *reboot) checkOtherServers(ctx context.Context, node *api.Node) (string,
 	return r.describeOwnInstallation(ctx, node, servers), nil
 }
 
-// describeOwnInstallation returns the request that the server on the machine of a node works on, or "". A reboot
-// would end an installation without its check and its rollback. A server that is down does not hold up a reboot.
+// describeOwnInstallation returns what to wait for if the server on the node's machine is busy with a maintenance
+// request, such as an upgrade. A reboot would cut off the upgrade's check and rollback. It returns "" if that server is
+// idle or does not answer.
 func (r *reboot) describeOwnInstallation(ctx context.Context, node *api.Node, servers []*api.Server) string {
 	for _, server := range servers {
 		if !isSameMachine(node, server) {

@@ -218,7 +218,7 @@ func (u *upgrade) confirm(ctx context.Context) error {
 
 	fmt.Fprint(u.Err, "Enter yes to upgrade: ")
 
-	// The end of the input is no answer, and no other error.
+	// A read error, such as the end of the input, needs no handling: anything but "yes" cancels the upgrade.
 	answer, _ := cli.ReadUntilInterrupt(ctx, func() ([]byte, error) { return bufio.NewReader(u.In).ReadBytes('\n') })
 	if ctx.Err() != nil {
 		return ctx.Err()

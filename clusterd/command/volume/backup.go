@@ -96,7 +96,7 @@ func (c commands) followVolume(
 		if progress != "" && progress != printed {
 			printed = progress
 			fmt.Fprintln(output.EscapeControls(c.Err), progress)
-			c.SetWaiting("") // the delay counts from the last progress
+			c.SetWaiting("") // restarts the delay after which "waiting for node" is printed
 
 			if node := current.Status.Node; node != "" {
 				c.SetWaiting("node " + node)

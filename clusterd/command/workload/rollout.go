@@ -155,11 +155,11 @@ func (a *appCommand) abort(ctx context.Context) error {
 	}
 
 	// The rollout may have ended, or been superseded, since the app was read. The intent then has no effect.
-	now := api.Deref(written.Status.RolloutOfNumber(rollout.Number))
-	isCurrent := now.Phase == api.RolloutInProgress && written.Meta.Generation <= now.Generation
+	latest := api.Deref(written.Status.RolloutOfNumber(rollout.Number))
+	isCurrent := latest.Phase == api.RolloutInProgress && written.Meta.Generation <= latest.Generation
 
 	// A rollout that has ended by an abort is what the user asked for.
-	if !isCurrent && api.Deref(now.Cause).Reason != api.ReasonAborted {
+	if !isCurrent && api.Deref(latest.Cause).Reason != api.ReasonAborted {
 		return fmt.Errorf(
 			"%s: the rollout of generation %d ended before the abort; to see how: clusterd rollout history app/%s",
 			a.app.Ref(), rollout.Generation, a.app.Meta.Name)

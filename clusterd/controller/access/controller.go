@@ -4,6 +4,8 @@
 // A group belongs to one owner: an app, a job, a pod without either, or a namespace. A pod is restricted if rules
 // applied to it when it was created. Its node starts it only once a group lists it as starting.
 //
+// A namespace may have default rules, and an upper bound (allow.access) on what its workloads' rules can allow.
+//
 // Invariants:
 //   - A cluster without rules has no groups. With a rule, the groups have every pod from the
 //     moment that it has an address until it has ended.
@@ -39,7 +41,7 @@ var errUnpublished = api.Errorf(api.Precondition, "the rules of the namespace ar
 func NewLoop() reconcile.Loop {
 	// Groups list pods only while the cluster has a rule (decision 54). So its first rule, and the removal of its last
 	// one, change the groups of all workloads.
-	hadRules := false
+	hadRules := false // only the source below uses it, not the workers
 
 	return reconcile.Loop{
 		Name:    "access",
@@ -100,8 +102,8 @@ func listOwnersOfPolicy(snap *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
 	return append(reconcile.If(netpolicy.DefaultsOf(ns.Effective) != nil, ns.Ref()), listBounded(snap, ns)...)
 }
 
-// listBounded returns the owners of the published rules in a namespace, if it has an upper bound. That is allow.access,
-// of which each group with rules has a copy.
+// listBounded returns the owners of the published rules in a namespace, if it has an upper bound. Each group with rules
+// has a copy of the bound.
 func listBounded(snap *reconcile.Snapshot, namespace *api.Namespace) (owners []api.Ref) {
 	if netpolicy.BoundOf(namespace.Effective) == nil {
 		return nil

@@ -17,11 +17,14 @@ const agentGrace = 30 * time.Second
 
 // request is an object that has external addresses, or had them.
 type request struct {
-	owner    api.Ref
-	spec     api.ExternalSpec
-	status   api.ExternalStatus
-	network  *api.NetworkSpec // set for the addresses of routes, which need an edge node
-	podNodes map[string]bool  // preferred nodes; false if the node has only draining pods
+	owner   api.Ref
+	spec    api.ExternalSpec
+	status  api.ExternalStatus
+	network *api.NetworkSpec // set for the addresses of routes, which need an edge node
+
+	// podNodes has the nodes with pods of a service that sets keep_client_address, and is nil for other objects. The
+	// value is false if the node has only draining pods.
+	podNodes map[string]bool
 
 	// isPassive means that this cluster is a restored copy that is not activated. The original may hold the addresses.
 	isPassive bool
@@ -157,7 +160,7 @@ func (p *planner) chooseHolder(r request) (best *api.Node, bestFit fitness) {
 		fit := p.assessNode(n, r)
 		load := p.held[n.Meta.Name]
 		if n.Meta.Name == r.status.Node {
-			load = -1
+			load = -1 // the current holder wins every tie
 		} else if fit == gone {
 			continue
 		}

@@ -157,9 +157,11 @@ func estimateForRequests(target, current int, l load) int {
 
 // estimateForResources returns how many replicas the use of CPU and memory requires.
 //
-// Pods that a rollout or an eviction adds never raise the number: a pod does not need less memory because there
-// are more pods, so each increase would cause the next. They do count for a decrease, because they take a share of
-// the load. While pods start or the usage of some is unknown, it never returns less than the current number.
+// A rollout or an eviction adds surge pods, so more than current pods may be ready. The first step that applies wins:
+//  1. Increase: the average usage is multiplied by at most current pods. Memory per pod does not fall with more pods,
+//     so if surge pods counted, each increase would cause the next.
+//  2. Hold: the number stays while pods start, the usage of one is unknown, or none but canaries are ready.
+//  3. Decrease: all ready pods count, because surge pods take a share of the load.
 func estimateForResources(s api.Scale, current int, l load) int {
 	// Canaries are left out of an increase, or one busy canary would make an idle app grow.
 	stable := slices.DeleteFunc(slices.Clone(l.ready), func(pod podUsage) bool { return pod.isCanary })
@@ -199,22 +201,23 @@ func countForUsage(s api.Scale, pods []podUsage, n int) int {
 }
 
 // countRequired returns how many pods bring the usage of one resource to its target in percent, or 0 if there
-// is no target. used and requested are the sums of the known pods, which are some of the ready ones.
-func countRequired(target *int, used, requested int64, known, ready int) int {
+// is no target. used/requested is the average utilization. It applies to known of total pods; the usage of the others
+// is unknown.
+func countRequired(target *int, used, requested int64, known, total int) int {
 	if target == nil || requested == 0 {
 		return 0
 	}
 
 	ratio := float64(used) / float64(requested) * 100 / float64(*target)
 	if math.Abs(ratio-1) <= scaleTolerance {
-		return ready
+		return total
 	}
 
 	required := int(math.Ceil(float64(known)*ratio - 1e-9)) // a rounding error must not add a pod
 
 	// Below the target no pods are added for unknown usage: estimateForResources never scales down while there is any.
 	if ratio > 1 {
-		required += ready - known // assume that the other pods are at the target
+		required += total - known // assume that the other pods are at the target
 	}
 
 	return required
@@ -235,7 +238,8 @@ func limitToPlaced(app *api.App, ro api.Rollout, isStarting bool, wanted int, s 
 	running := newPodSets(s.Pods, "").running()
 	bound := workload.Filter(running, func(pod *api.Pod) bool { return pod.Spec.Node != "" })
 
-	_, owners := splitLenders(bound, bound) // two pods that share a reservation have room for one replica
+	// A new pod may borrow the reservation of the pod that it replaces, its lender. The pair counts as one replica.
+	_, owners := splitLenders(bound, bound)
 	placed = len(owners)
 
 	// A stateful app shrinks from its last ordinal, so all up to the last one with a node count as placed. That holds
@@ -251,7 +255,8 @@ func limitToPlaced(app *api.App, ro api.Rollout, isStarting bool, wanted int, s 
 	exceedsQuota := api.Deref(app.Status.Refused).Reason == api.ReasonQuota
 	lacksRoom := exceedsQuota || slices.ContainsFunc(running, workload.IsUnschedulable)
 
-	if lacksRoom && ro.HeldSince.IsZero() { // a canary that awaits its promotion waits for no pod
+	// HeldSince is set while a healthy canary awaits promotion. The rollout then waits for no pod, so needs no limit.
+	if lacksRoom && ro.HeldSince.IsZero() {
 		return max(placed, scale.MinAwake()), placed
 	}
 

@@ -130,8 +130,10 @@ func listPerNodeApps(snap *reconcile.Snapshot, namespace *api.Namespace) []api.R
 }
 
 // listUsers returns the apps that use a config or secret, or may wait for it.
-func listUsers(snap *reconcile.Snapshot, namespace, of string) []api.Ref {
-	users := append(appsWithoutPullSecret.List(snap, namespace), workload.AppsByContent.List(snap, namespace, of)...)
+func listUsers(snap *reconcile.Snapshot, namespace, content string) []api.Ref {
+	users := append(appsWithoutPullSecret.List(snap, namespace),
+		workload.AppsByContent.List(snap, namespace, content)...)
+
 	return reconcile.ListRefs(api.Apps, users...)
 }
 
@@ -147,12 +149,15 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		return 0, c.apply(ctx, r, nil, ComputePlan(nil, workload.State{Pods: pods}), nil)
 	}
 
+	// Contents are configs and secrets. held has the new versions of secrets that the app must not get yet.
 	contents, held := observeContents(snap, app)
 
 	state := workload.NewState(r, pods, api.Now())
 	state.Resolve = contents.Resolve
 	state.HeldSecrets = held
-	state.IsHealthyElsewhere = func(of, version string) bool { return isHealthyElsewhere(snap, app, of, version) }
+	state.IsHealthyElsewhere = func(content, version string) bool {
+		return isHealthyElsewhere(snap, app, content, version)
+	}
 	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
 	state.RoomFreedAt = c.trackStoppingPods(r.Ref, pods, state.Now)
@@ -189,9 +194,10 @@ func recordObstacle(state *workload.State, p Plan, err error) bool {
 		return true
 	}
 
+	// AddFrom adds the objects that the API has refused to state.Refused, which the search below reads.
 	hasNewRefusal := state.Refused.AddFrom(err)
 
-	// The quota has room for the pods before the first one that it refuses.
+	// The quota has room for the pods before the first one that it refuses. room is -1 if it has refused none.
 	room := slices.IndexFunc(p.Create, func(pod *api.Pod) bool {
 		return api.Deref(state.Refused[batch.RefOf(api.Pods, pod)]).Reason == api.ReasonQuota
 	})
@@ -219,20 +225,22 @@ func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Ti
 
 // isHealthyElsewhere reports whether another app has completed a rollout with a version of a config or
 // secret, and has made none since, or a job has run with it.
-func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, of, version string) bool {
-	// A database may have the new password. To restore the previous one would lock all its apps out.
-	isSecret := api.ContentRef(app.Meta.Namespace, of).Kind == api.Secrets.Name
-	if isSecret && findInstaller(snap, app.Meta.Namespace, of, "", version).progress == installed {
+func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, content, version string) bool {
+	// An installer is a job or stateful app that names a version of a secret, such as to set a database password. Once
+	// it has run, the version counts as healthy: rolling the secret back would lock all clients out.
+	isSecret := api.ContentRef(app.Meta.Namespace, content).Kind == api.Secrets.Name
+	if isSecret && findInstaller(snap, app.Meta.Namespace, content, "", version).progress == installed {
 		return true
 	}
 
-	return slices.ContainsFunc(workload.AppsByContent.List(snap, app.Meta.Namespace, of), func(other *api.App) bool {
-		healthy := other.Status.LastHealthy()
+	return slices.ContainsFunc(workload.AppsByContent.List(snap, app.Meta.Namespace, content),
+		func(other *api.App) bool {
+			healthy := other.Status.LastHealthy()
 
-		// A rollout without pods completes with any version, so it proves nothing.
-		return other.Meta.Name != app.Meta.Name && healthy != nil && healthy.Healthy > 0 &&
-			healthy.Contents[of] == version
-	})
+			// A rollout without pods completes with any version, so it proves nothing.
+			return other.Meta.Name != app.Meta.Name && healthy != nil && healthy.Healthy > 0 &&
+				healthy.Contents[content] == version
+		})
 }
 
 // listServed returns the pods on a node that belong to no per_node app. The pods of per_node apps, such as a log
@@ -273,10 +281,13 @@ func requireNodes(snap *reconcile.Snapshot, s workload.State, p Plan) []api.Batc
 		return strings.Compare(a.Ref.Name, b.Ref.Name)
 	})
 
+	// Nodes beyond the limit are not checked: for them, the plan relies on the snapshot alone.
 	return preconditions[:min(len(preconditions), maxNodePreconditions)]
 }
 
-// apply writes a plan in one transaction.
+// apply writes a plan in one transaction. app is nil if it was deleted. New pods first get nodes from the scheduler:
+//   - If some fit no node and the surge can shrink, apply writes nothing and returns a noRoomError.
+//   - If the API refuses a transaction whose pods have nodes, apply repeats it once without nodes.
 func (c *controller) apply(
 	ctx context.Context, r *reconcile.Request, app *api.App, p Plan, preconditions []api.BatchPrecondition,
 ) error {
@@ -291,6 +302,7 @@ func (c *controller) apply(
 		p.Status.Rollout.Spec = declared.Spec
 	}
 
+	// A rollback may also restore earlier versions of configs and secrets, provided that these are unchanged.
 	unchanged, restores, err := restoreContents(r.Snapshot, app, p.restores)
 	if err != nil {
 		return err

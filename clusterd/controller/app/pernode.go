@@ -66,17 +66,18 @@ func isAllowed(placement *api.Placement, n *api.Node, hasPod bool) bool {
 type perNode struct{ *planner }
 
 // classifyPerNode takes two groups of pods out of the plan, so that rollouts neither stop them nor wait for them.
-//   - A dead node may only be cut off, and its pod cannot be replaced elsewhere.
-//   - A lingering pod leaves its node after other pods, which may need it: a log collector, for example.
+//   - A pod on a dead node stays, because the node may only be cut off, and the pod cannot be replaced elsewhere.
+//     If the node is drained or no longer fits the placement, the pod remains in the plan so that it is stopped.
+//   - An evicted pod lingers until the other pods have left its node, which may need it: a log collector, for example.
 func classifyPerNode(pods podSets, g goal, s workload.State) podSets {
-	isIgnored := func(pod *api.Pod) bool {
+	staysOnDeadNode := func(pod *api.Pod) bool {
 		return isOnDeadNode(pod, s) && isAllowed(g.app.Effective.Placement, s.Nodes[pod.Spec.Node], true)
 	}
 	pods.lingering = workload.Filter(pods.running(), func(pod *api.Pod) bool {
-		return !isIgnored(pod) && mustLinger(pod, g, s)
+		return !staysOnDeadNode(pod) && mustLinger(pod, g, s)
 	})
 
-	isLeftOut := func(pod *api.Pod) bool { return isIgnored(pod) || slices.Contains(pods.lingering, pod) }
+	isLeftOut := func(pod *api.Pod) bool { return staysOnDeadNode(pod) || slices.Contains(pods.lingering, pod) }
 	pods.current = slices.DeleteFunc(pods.current, isLeftOut)
 	pods.outdated = slices.DeleteFunc(pods.outdated, isLeftOut)
 
@@ -122,6 +123,7 @@ func (p *planner) findNodeCrash(budget int) *api.Cause {
 // while the node may have one of the driver's volumes.
 func mustLinger(pod *api.Pod, g goal, s workload.State) bool {
 	node := pod.Spec.Node
+	// An eviction is forced if the node has to be emptied. Others only move a pod, and may be cancelled.
 	isLeaving := func(pod *api.Pod) bool {
 		eviction, _ := s.EvictionOf(pod)
 		return eviction.IsForced && !workload.HasEnded(pod)
@@ -130,12 +132,13 @@ func mustLinger(pod *api.Pod, g goal, s workload.State) bool {
 	// Rollouts do not wait for a lingering pod, and recreate promises that two revisions never run at once.
 	mustStopFirst := api.Deref(g.app.Effective.Update).Strategy == api.StrategyRecreate &&
 		pod.Spec.Revision != g.app.Status.Rollout.Revision
-	if s.ListServed == nil || mustStopFirst || !isLeaving(pod) {
+	if s.ListServed == nil || mustStopFirst || !isLeaving(pod) { // without ListServed, no pod needs this one
 		return false
 	}
 
 	isReplaced := slices.Contains(g.nodes, node) // a new revision tolerates the taint
 	hasVolumes := pod.Spec.Driver != nil && s.HasAttachment != nil && s.HasAttachment(node, pod.Spec.Driver.Name)
+	// ListServed returns the node's pods that belong to no per_node app.
 	isNeeded := hasVolumes || slices.ContainsFunc(s.ListServed(node), isLeaving)
 
 	return isNeeded && !isReplaced
@@ -177,7 +180,7 @@ func (p *perNode) updatePods(parallel int) {
 		}
 	}
 
-	slices.SortStableFunc(outdated, compareWorth)
+	slices.SortStableFunc(outdated, compareWorth) // unready pods first, because stopping them costs no availability
 
 	for _, pod := range outdated {
 		switch {

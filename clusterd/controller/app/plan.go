@@ -160,8 +160,8 @@ func writeStatus(b *strings.Builder, st api.AppStatus) {
 	}
 }
 
-// Writes returns the writes of the plan. The status comes after the changes that it reports. app is
-// nil if it does not exist any more.
+// Writes returns the writes of the plan, except those of p.restores, which come from restoreContents. The status comes
+// after the changes that it reports. app is nil if it does not exist any more.
 func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 	writes := workload.DeletePods(p.Finalize, p.Stop)
 	for _, v := range p.Volumes {

@@ -56,6 +56,10 @@ type goal struct {
 	events        []api.Event
 }
 
+// chooseGoal decides the number of pods in three steps. The last result becomes Status.Desired:
+//  1. wanted comes from replicas, the nodes of a per_node app, or the autoscaler.
+//  2. During a rollout, limitToPlaced drops the replicas that only the autoscaler wants, if they find no room.
+//  3. planSleep keeps that number, or lowers it to 0 for an app that sleeps because it gets no requests.
 func chooseGoal(app *api.App, s workload.State) goal {
 	var nodes []string
 
@@ -73,11 +77,10 @@ func chooseGoal(app *api.App, s workload.State) goal {
 	startsRollout := len(events) > 0
 	status.Rollout.HostNodes = findHostNodes(status.Rollout, app, s)
 
-	// During a rollout, replicas that only the autoscaler wants are dropped if they find no room.
-	awake, placed := limitToPlaced(app, status.Rollout, startsRollout, wanted, s)
+	desiredIfAwake, placed := limitToPlaced(app, status.Rollout, startsRollout, wanted, s)
 	status.Rollout.Placed = placed
 
-	sleep := planSleep(app, status.Rollout, awake, s)
+	sleep := planSleep(app, status.Rollout, desiredIfAwake, s)
 	status.Sleep = sleep.state
 	status.Desired = sleep.desired
 
@@ -108,9 +111,9 @@ func planStatus(g goal, pods podSets, s workload.State) Plan {
 		}
 	}
 
-	// A lingering pod of a per_node app waits until pods of other apps have left its node. Their end does not enqueue
-	// this app, so it polls. A node that is gone needs no polling: nothing stops there, and its return enqueues the
-	// app.
+	// A pod of a per_node app lingers if it must not stop until pods of other apps have left its node. Their end does
+	// not enqueue this app, so it polls. A node that is gone needs no polling: nothing stops there, and its return
+	// enqueues the app.
 	isReachable := func(pod *api.Pod) bool { return !s.Nodes[pod.Spec.Node].Status.Health.Gone() }
 	if slices.ContainsFunc(pods.lingering, isReachable) {
 		p.requeue(lingerInterval)
@@ -138,9 +141,11 @@ type planner struct {
 	awaitsRequests bool // the errors of the new pods are suspicious, so the rollout goes no further
 }
 
-// planPods returns the plan with the pods to create, stop and remove.
+// planPods returns the plan with the pods to create, stop and remove. Its steps add them to p.Plan. They may also end
+// the rollout or replace it with a rollback: p.rollout points into p.Status and shows that, while p.target stays the
+// revision with which the plan began.
 func (p *planner) planPods() Plan {
-	p.allowedSurge = p.surge
+	p.allowedSurge = p.surge // the Plan keeps this limit, so that a lack of room can lead to a lower one
 
 	// MaxSurge is set if nodes or quota had no room for the whole surge of the previous plan.
 	if p.state.MaxSurge > 0 {

@@ -131,7 +131,7 @@ func (p *planner) replaceFatalPod() {
 			return false
 		}
 
-		return isRollingOut || pod.Status.Fatal.ExitCode == nil
+		return isRollingOut || pod.Status.Fatal.ExitCode == nil // nil: the cause is not the exit of a container
 	}
 
 	i := slices.IndexFunc(p.pods.current, isReplaceable)

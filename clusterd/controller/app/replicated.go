@@ -49,7 +49,10 @@ func (p *replicated) updatePods(parallel int) {
 // revision.
 func (p *replicated) updateCanary(parallel int) {
 	current, evicted := p.evictions.split(p.pods.current)
-	decided := len(p.Stop) // overdue and failed pods stop in any case
+
+	// updateGroup appends to p.Stop, and keepReadyPods takes some of these stops back. The earlier stops are of overdue
+	// and failed pods, and stand in any case.
+	earlierStops := len(p.Stop)
 	p.updateGroup(podGroup{
 		revision: p.target,
 		current:  current,
@@ -57,7 +60,7 @@ func (p *replicated) updateCanary(parallel int) {
 		desired:  p.countCanary(),
 		parallel: parallel,
 	})
-	p.Stop = append(p.Stop[:decided], p.keepReadyPods(p.Stop[decided:])...)
+	p.Stop = append(p.Stop[:earlierStops], p.keepReadyPods(p.Stop[earlierStops:])...)
 
 	stable, others := splitPods(p.pods.outdated, p.isStable)
 	stable, moved := p.evictions.split(stable)
@@ -112,24 +115,26 @@ func (p *replicated) updateGroup(g podGroup) {
 	// Missing pods replace nothing, so g.parallel does not delay them, and they get the free slots first.
 	unhealthy := len(g.current) - p.countHealthy(g.current)
 	missing := max(0, g.desired-len(g.current)-len(g.replaced))
-	parallel := max(0, g.parallel-unhealthy-missing) // replacements that may start
+	maxReplacements := max(0, g.parallel-unhealthy-missing)
 	slots := p.countFreeSlots()
 
-	fill := min(missing, slots)
-	replacements := max(0, min(parallel, len(g.replaced), g.desired-len(g.current)-fill))
-	ahead := min(replacements, slots-fill) // replacements that start before a pod stops
+	// This plan creates newMissing + newReplacements pods. The other due replacements are blocked, by the backoff or
+	// until stopReplaced frees a slot.
+	newMissing := min(missing, slots)
+	dueReplacements := max(0, min(maxReplacements, len(g.replaced), g.desired-len(g.current)-newMissing))
+	newReplacements := min(dueReplacements, slots-newMissing)
 	if backoff := p.backoff(); backoff > 0 {
 		p.requeue(backoff)
-		fill = 0
-		ahead = 0
+		newMissing = 0
+		newReplacements = 0
 	}
 
-	for range fill + ahead {
+	for range newMissing + newReplacements {
 		p.createPod(g.revision, "")
 	}
 
-	extra := len(g.current) + fill + ahead + len(g.replaced) - g.desired
-	p.stopReplaced(g, replacements-ahead, extra)
+	extra := len(g.current) + newMissing + newReplacements + len(g.replaced) - g.desired
+	p.stopReplaced(g, dueReplacements-newReplacements, extra)
 }
 
 // stopSurplusPods stops the pods of a revision beyond the desired number, and returns the others.
@@ -196,7 +201,9 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 	serving := workload.Ready(g.replaced)
 	available := p.countHealthy(g.current) + len(serving)
 
-	early := 0 // pods that may stop before their replacements are ready
+	// early is how many ready pods may stop before their replacements are ready: to free slots if there is no surge, or
+	// to free resources if the nodes are full. If both apply, the second number wins.
+	early := 0
 	if p.surge == 0 {
 		early = blocked
 	}
@@ -273,8 +280,8 @@ func (p *replicated) fillReplicas(rev revision) {
 		p.stopSurplusPods(rev, own, p.desired)
 	}
 
-	// Ended pods that this plan keeps are not replaced: they show why a first rollout failed, and delay its next
-	// attempt.
+	// Unready pods of other revisions are from a failed rollout, and do not count as replicas. Ended pods count unless
+	// this plan removes them (p.Finalize): they show why a first rollout failed, and delay its next attempt.
 	useful, failed := splitPods(stay, rev.isUseful)
 	kept := len(p.pods.ended) - len(p.Finalize)
 	missing := max(0, p.desired-len(useful)-kept)
@@ -296,8 +303,9 @@ func (p *replicated) fillReplicas(rev revision) {
 		}
 	}
 
+	// evictPods keeps the given number of pods ready. Without a surge, a pod must stop before its replacement starts.
 	if p.surge == 0 {
-		p.evictPods(rev, p.minAvailable) // no replacement can be ready before
+		p.evictPods(rev, p.minAvailable)
 		return
 	}
 

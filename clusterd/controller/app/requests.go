@@ -30,12 +30,14 @@ const (
 	intervalPerNode  = 2 * time.Millisecond
 	heldInterval     = 2 * time.Second
 
-	// maxRequestsWait is how long a suspicious rollout waits for a conclusive verdict. Each wait renews the deadline,
-	// so an error rate that comes and goes may cause only maxSuspicions of them.
+	// maxRequestsWait is how long a rollout waits for more requests when its error rate is suspicious.
 	maxRequestsWait = time.Minute
-	maxSuspicions   = 5
-	// A pod may refuse connections for listenGrace if it has no health check, and else for checkedListenGrace.
-	// The wait outlasts that by listenMargin, or the old pods would stop for pods that never listen.
+	// maxSuspicions limits the number of those waits. Each one restarts the rollout's progress deadline
+	// (update.deadline), so an error rate that comes and goes could otherwise prolong it forever.
+	maxSuspicions = 5
+	// A new pod that refuses connections fails the rollout after listenGrace, or after checkedListenGrace if it has a
+	// health check. The rollout waits meanwhile, for at least listenMargin longer, so that the verdict arrives before
+	// old pods are stopped for pods that never listen.
 	listenGrace        = maxRequestsWait - listenMargin
 	checkedListenGrace = 20 * time.Second
 	listenMargin       = 10 * time.Second
@@ -132,11 +134,13 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 		next := judgeRollout(snap, app, responses[app.Ref()])
 		next.Silent = silent
 
-		// Worse is final. A verdict also does not improve while fewer edges answer than before, because a silent edge
-		// may be the one that has seen the errors.
+		// The levels are NoWorse < Suspicious < Worse, and Worse is final. While more edges are silent than before,
+		// only a higher level counts, because a silent edge may be the one that has seen the errors. An equal level is
+		// ignored too: storing its Silent would let the next round lower the level.
 		if last.Level == verdict.Worse || (silent > last.Silent && next.Level <= last.Level) {
 			next = last
 		} else if next.Level == verdict.Worse {
+			// Cause is a pointer, so the copy in verdicts gets the log too. It is published only after Wait.
 			logReads.Go(func() { next.Cause.Log = readLogTail(ctx, r, app.Meta.Namespace, next.Cause.Pod) })
 		}
 
@@ -199,14 +203,17 @@ func summarizeRollout(app *api.App, pods []*api.Pod, now time.Time) verdict.Roll
 	health := app.Effective.Health
 	st := &app.Status
 	healthy := st.LastHealthy()
-	changed := cmp.Or(st.RolloutOfNumber(healthy.Number+1), &st.Rollout) // the first that replaced its pods
+	// Ages, in seconds before now, select the requests to compare. Those of the new revision count since StartAge. The
+	// healthy revision was the declared one from the end of its rollout (HealthyAge) until the start of the next
+	// (ChangedAge). That is the current rollout, unless incomplete ones lie between.
+	afterHealthy := cmp.Or(st.RolloutOfNumber(healthy.Number+1), &st.Rollout)
 
 	ro := verdict.Rollout{
 		Revision:    st.Rollout.Revision,
 		StartAge:    ageOf(st.Rollout.StartedAt) + 1, // a pod may be ready within that second
 		Healthy:     healthy.Revision,
 		HealthyAge:  ageOf(healthy.EndedAt),
-		ChangedAge:  ageOf(changed.StartedAt),
+		ChangedAge:  ageOf(afterHealthy.StartedAt),
 		HasOthers:   len(workload.Ready(newPodSets(pods, st.Rollout.Revision).outdated)) > 0,
 		StopsFirst:  update.Surge.IsNone() || update.Strategy == api.StrategyRecreate || api.MinAvailable(app) == 0,
 		IsUnchecked: health.Readiness() == nil && api.Deref(health).Start == nil,
@@ -302,8 +309,13 @@ func readLogTail(ctx context.Context, r *reconcile.Request, namespace, pod strin
 	return tail.Log
 }
 
-// followRequests returns the cause if the requests show that the revision is worse. Otherwise it records since when
-// they are suspicious, and returns whether the rollout waits for more of them.
+// followRequests applies the verdict to the rollout. It returns the cause if the revision is worse, and otherwise
+// whether the rollout must wait for more requests. SuspectSince keeps the state between plans:
+//   - Zero: the rollout proceeds. A suspicious verdict sets it to now, subject to maxSuspicions.
+//   - Set, and the wait is running: the rollout waits.
+//   - Set, and the wait has expired: the rollout proceeds, and the same suspicion starts no second wait.
+//
+// A verdict that is no longer suspicious resets it to zero.
 func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	ro := p.rollout
 
@@ -326,7 +338,8 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 		p.requeue(catchUp)
 		return nil, true
 	case isSuspicious && ro.SuspectSince.IsZero() && v.Wait > 0:
-		// Each new pod may be slow to listen, so these waits do not count against maxSuspicions.
+		// Wait is set while a new pod refuses connections. Each pod may be slow to listen, so these waits do not count
+		// against maxSuspicions.
 		ro.SuspectSince = p.now
 	case isSuspicious && ro.SuspectSince.IsZero() && ro.Suspicions < maxSuspicions:
 		ro.SuspectSince = p.now
@@ -335,9 +348,10 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 		return nil, false
 	}
 
+	// SuspectSince is set from here on, by this plan or an earlier one.
 	end := ro.SuspectSince.Add(max(v.Wait, maxRequestsWait))
 
-	// The wait does not count against the deadline.
+	// The progress deadline runs from ProgressAt. It restarts when the wait ends, so that waiting fails no rollout.
 	switch {
 	case !isSuspicious:
 		ro.SuspectSince = time.Time{}
@@ -345,7 +359,7 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	case p.now.Before(end):
 		p.requeue(end.Sub(p.now))
 		return nil, true
-	default: // the wait has expired; SuspectSince stays, so that the same suspicion starts no other one
+	default: // the wait has expired
 		ro.ProgressAt = workload.SelectLatest(ro.ProgressAt, end)
 	}
 

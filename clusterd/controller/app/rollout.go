@@ -136,7 +136,7 @@ func describeTrigger(previous, current *api.Rollout) string {
 // complete rollout, because a rollback restores it.
 func archiveRollout(st *api.AppStatus, now time.Time) {
 	ended := st.Rollout
-	if ended.Generation == 0 {
+	if ended.Generation == 0 { // the app has had no rollout yet
 		return
 	}
 
@@ -146,7 +146,7 @@ func archiveRollout(st *api.AppStatus, now time.Time) {
 	}
 
 	st.History = append([]api.Rollout{ended}, st.History...)
-	st.Rollout = api.Rollout{}
+	st.Rollout = api.Rollout{} // so that LastHealthy points into the history
 
 	for isHistoryTooLarge(st.History) {
 		last := len(st.History) - 1
@@ -173,7 +173,11 @@ func isHistoryTooLarge(history []api.Rollout) bool {
 	return hasLargeSpecs || len(history) > maxHistory
 }
 
-// continueRollout plans the next step of the rollout in progress, or ends the rollout.
+// continueRollout plans the next step of the rollout in progress, or ends the rollout. The first outcome wins:
+//  1. It fails after an abort, if a config or secret stays missing, or if the new pods fail requests of a route.
+//  2. It completes if all pods are updated, healthy, and have stayed ready for the settling time.
+//  3. It fails because of its pods (findFailure).
+//  4. It plans the next pod changes, but drops them and fails if the API refuses them for good, or it has stalled.
 func (p *planner) continueRollout() {
 	ro := p.rollout
 	p.startInitialGrace()
@@ -202,9 +206,10 @@ func (p *planner) continueRollout() {
 		return
 	}
 
-	var worse *api.Cause
-	if worse, p.awaitsRequests = p.followRequests(); worse != nil {
-		p.failRollout(worse)
+	// awaitsRequests means that the results of requests are inconclusive so far, so the rollout must not complete.
+	var requestFailure *api.Cause
+	if requestFailure, p.awaitsRequests = p.followRequests(); requestFailure != nil {
+		p.failRollout(requestFailure)
 		return
 	}
 
@@ -230,6 +235,7 @@ func (p *planner) continueRollout() {
 	p.removeEndedPods(p.pods.ended)
 
 	// The end of an old pod is progress, or a long grace period would use up the deadline of its replacement.
+	// p.Finalize has the ended pods that this plan removes.
 	isStoppedOutdated := func(pod *api.Pod) bool { return pod.Meta.IsDeleting() && pod.Spec.Revision != ro.Revision }
 	if slices.ContainsFunc(p.Finalize, isStoppedOutdated) {
 		ro.ProgressAt = p.now
@@ -254,6 +260,7 @@ func (p *planner) continueRollout() {
 	}
 
 	// No rollout can make progress while the control plane is away, so a deadline that has passed then starts again.
+	// CatchUpLeft is positive shortly after such an outage, if it has ended after the last progress.
 	if p.now.Sub(ro.ProgressAt) >= p.update.Deadline.D()+p.healthyFor && p.state.CatchUpLeft(ro.ProgressAt) > 0 {
 		ro.ProgressAt = p.now
 	}
@@ -305,8 +312,8 @@ func (p *planner) failRollout(c *api.Cause) {
 	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro)
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
-	// Stateful pods that have been ready with the change may have upgraded their data, which the previous version may
-	// not be able to read (decision 103).
+	// Upgraded has the stateful pods that have been ready with the change. They may have upgraded their data, which the
+	// previous version may not be able to read (decision 103).
 	declared := api.Deref(p.app.Spec.Update).OnFailure
 	pausesByDefault := declared == "" && len(ro.Upgraded) > 0
 

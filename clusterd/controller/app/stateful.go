@@ -22,6 +22,9 @@ const maxElectionTime = 30 * time.Second
 // one is a revision of the store, so a new app with the name of a deleted one continues above its
 // epochs. All pods of a transaction share an epoch. The transaction requires the revision of the app
 // that the plan was computed from. An ended pod is removed only when the status has stored its epoch.
+//
+// stopPod only adds a pod to the plan. It does not change the sets in p.pods, so the later steps in this file
+// still count that pod as running.
 type stateful struct {
 	*planner
 
@@ -33,7 +36,7 @@ type stateful struct {
 func classifyMembers(pods podSets, app *api.App, s workload.State) podSets {
 	pods.byOrdinal = map[int]*api.Pod{}
 	for _, pod := range slices.Concat(pods.ended, pods.stopping, pods.outdated, pods.current) {
-		pods.byOrdinal[ordinalOf(pod)] = pod // an ended pod must not hide its successor
+		pods.byOrdinal[ordinalOf(pod)] = pod // the last one wins, so an ended pod does not hide its successor
 	}
 
 	outdated, current := splitPods(pods.current, func(pod *api.Pod) bool {
@@ -87,12 +90,13 @@ func (p *stateful) fillGaps(rev revision) {
 	})
 	p.evictPods(rev, p.desired-1) // the replacement needs the ordinal, so the pod stops first
 
-	// The autoscaler lowers the number without a rollout. stopSurplus would count a pod that was just evicted as ready,
-	// so it waits for the next plan then.
+	// Surplus pods stop here in two cases. First, the autoscaler lowers p.desired without a rollout. If this plan
+	// already stops a pod, that case waits for the next plan, because stopSurplus would count the pod as ready.
 	if p.app.Effective.Scale != nil && len(p.Stop) == 0 {
 		p.stopSurplus(p.minAvailable)
 	} else if n := p.countRolledBackSurplus(); n > 0 {
-		// Pods of a failed rollback have recovered, so n ready pods of other revisions are no longer needed.
+		// Second, a rollback has failed, but its pods have become healthy since. They take over from n ready pods of
+		// other revisions.
 		p.stopSurplus(p.Status.Ready - n)
 	}
 }
@@ -130,9 +134,15 @@ func (p *stateful) isOrdered() bool {
 	return api.Deref(p.app.Effective.Stateful).Order == api.OrderOrdered
 }
 
-// updatePods plans the next step towards one healthy pod of the target revision per ordinal.
+// updatePods plans the next step towards one healthy pod of the target revision per ordinal. It stops surplus pods,
+// fills vacant ordinals, and stops outdated pods, whose ordinals a later plan fills.
+//
+// It replaces at most parallel members at a time, except in an outage: if a rollout has pods to replace while no member
+// is ready, it replaces all at once, because one repaired member would find no peer and never become ready. An ordered
+// app keeps the limit even then: its members start one by one, so they need no peer.
 func (p *stateful) updatePods(parallel int) {
-	// While an app becomes stateful, there is no quorum to keep. Its earlier pods have this ordinal, see ordinalOf.
+	// Pods from before the app became stateful have the ordinal MaxReplicas. They are no members, so they cannot stand
+	// in for one.
 	isConverting := p.pods.byOrdinal[api.MaxReplicas] != nil
 	isUnreadyMember := func(pod *api.Pod) bool { return !p.isSurplus(pod) && !pod.Status.Ready && pod.Spec.Node != "" }
 
@@ -145,18 +155,17 @@ func (p *stateful) updatePods(parallel int) {
 	p.growVolumes()
 	p.fill(p.listDue(), func(int) revision { return p.target })
 
-	// The limit of parallel holds unless a rollout has pods to replace while no member is ready. For an ordered app it
-	// holds even then: its members start one by one, so they need no peer to become ready.
 	ro := p.rollout
 	if ro.Phase != api.RolloutInProgress || p.Status.Ready > 0 || len(p.pods.outdated) == 0 || p.isOrdered() {
+		// There is no outage that lifts the limit.
 		ro.DownSince = time.Time{}
 		p.stopOutdated(parallel)
 
 		return
 	}
 
-	// No member is ready, so all are replaced at once: one repaired member alone would find no peer. But if the outage
-	// began during the rollout, that may only have stopped their leader, and they first get time for an election.
+	// The rollout may have caused the outage by stopping the leader, so the members first get time for an election. A
+	// rollout that starts with this plan cannot be the cause, and does not wait.
 	ro.DownSince = cmp.Or(ro.DownSince, p.now)
 	electionLeft := min(maxElectionTime, p.update.Deadline.D()/2) - p.now.Sub(ro.DownSince)
 	p.requeue(electionLeft)
@@ -339,22 +348,25 @@ func (p *stateful) stopOutdated(parallel int) {
 	outdated := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return ordinalOf(pod) < p.desired })
 	stay, evicted := p.evictions.split(p.pods.current)
 
+	// An ordinal whose pod is neither healthy nor waiting to be stopped is already being replaced, and counts against
+	// parallel.
 	healthy := p.countHealthy(stay)
-	parallel -= p.desired - healthy - len(outdated) - len(evicted) // these replacements have started
+	parallel -= p.desired - healthy - len(outdated) - len(evicted)
 	available := healthy + len(workload.Ready(outdated)) + len(workload.Ready(evicted))
 
+	// Surplus members still run or are stopping. They may need a quorum to leave, so no ready member stops meanwhile.
 	isShrinking := len(outdated) < len(p.pods.outdated) || p.countLeaving() > 0
 
-	replaced := slices.Concat(outdated, evicted)
-	slices.SortFunc(replaced, compareLastFirst)
+	candidates := slices.Concat(outdated, evicted)
+	slices.SortFunc(candidates, compareLastFirst)
 
 	// The primary waits for the others, so that its role moves once, to a member that is already updated.
 	// A primary that is not ready cannot wait, because the others may be needed until it is repaired.
-	if primary := api.FindPrimary(p.pods.all); api.Deref(primary).Status.Ready && len(replaced) > 1 {
-		replaced = slices.DeleteFunc(replaced, func(pod *api.Pod) bool { return pod == primary })
+	if primary := api.FindPrimary(p.pods.all); api.Deref(primary).Status.Ready && len(candidates) > 1 {
+		candidates = slices.DeleteFunc(candidates, func(pod *api.Pod) bool { return pod == primary })
 	}
 
-	for _, pod := range slices.Concat(splitPods(replaced, isUnready)) {
+	for _, pod := range slices.Concat(splitPods(candidates, isUnready)) {
 		if parallel <= 0 {
 			return
 		}

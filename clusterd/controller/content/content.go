@@ -106,6 +106,7 @@ func computePlan(s state, now time.Time) (p plan) {
 // retentionLeft returns how long an unused version must still be kept.
 func retentionLeft(s state, version *api.Content, now time.Time) time.Duration {
 	if s.Hash == "" {
+		// Only a version that was current at a deletion has DeletedAt. For the others it is zero, so they go at once.
 		return deletedRetention - now.Sub(version.Status.DeletedAt)
 	}
 
@@ -259,6 +260,7 @@ func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
 		}
 	}
 
+	// Unlike appsByUse, this also finds apps that used it only in an earlier rollout, to which they may roll back.
 	for _, app := range workload.AppsByContent.List(snap, namespace, s.Of) {
 		s.Needed[app.Status.Rollout.Contents[s.Of]] = true
 

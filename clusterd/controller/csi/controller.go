@@ -147,40 +147,40 @@ func (c *controller) callWithBackoff(
 ) (time.Duration, error) {
 	stored, _ := c.retries.Load(r.Ref)
 
-	next, _ := stored.(*retry)
-	if next == nil || !slices.Equal(next.calls, calls) {
-		next = &retry{calls: calls, delays: wait.Backoff{Min: time.Second, Max: 30 * time.Second}}
+	backoff, _ := stored.(*retry)
+	if backoff == nil || !slices.Equal(backoff.calls, calls) {
+		backoff = &retry{calls: calls, delays: wait.Backoff{Min: time.Second, Max: 30 * time.Second}}
 	}
 
-	if left := time.Until(next.at); left > 0 {
+	if left := time.Until(backoff.at); left > 0 {
 		return left, nil
 	}
 
 	var controller *api.Pod
 	if len(controllers) > 0 {
-		controller = controllers[next.failures%len(controllers)]
+		controller = controllers[backoff.failures%len(controllers)]
 	}
 
-	hasSucceeded, err := c.callUntilSuccess(ctx, r, v, calls, controller)
-	if hasSucceeded {
+	skipsBackoff, err := c.callUntilSuccess(ctx, r, v, calls, controller)
+	if skipsBackoff {
 		c.retries.Delete(r.Ref)
 		return 0, err
 	}
 
-	delay := next.delays.Next()
-	next.failures++
-	next.at = time.Now().Add(delay)
-	c.retries.Store(r.Ref, next)
+	delay := backoff.delays.Next()
+	backoff.failures++
+	backoff.at = time.Now().Add(delay)
+	c.retries.Store(r.Ref, backoff)
 
 	return delay, err
 }
 
-// callUntilSuccess makes one call after another, and stores the first result, or else the first error.
-// It stops at the first result, because storing that starts a new plan. hasSucceeded is also true if the plan is
-// outdated or ctx has ended, which need no backoff either.
+// callUntilSuccess makes one call after another. It stops at the first result and stores it, which starts a new plan.
+// If all calls fail or are postponed, it stores the first failure, if any, in the status. Only then is skipsBackoff
+// false. err is never a failure of the driver: it reports a failed write or an outdated plan.
 func (c *controller) callUntilSuccess(
 	ctx context.Context, r *reconcile.Request, v *api.Volume, calls []call, controller *api.Pod,
-) (hasSucceeded bool, err error) {
+) (skipsBackoff bool, err error) {
 	status := v.Status
 	status.Driver.Error = ""
 
@@ -192,9 +192,10 @@ func (c *controller) callUntilSuccess(
 
 		switch {
 		case errors.Is(err, errOutdated):
+			// The volume itself may be unchanged, so no event need follow. The error makes the loop plan again.
 			return true, err
 		case api.Is(err, api.Precondition) || ctx.Err() != nil:
-			return true, nil // the change starts the next plan
+			return true, nil // the volume has changed, which starts the next plan, or the loop is stopping
 		case err == nil && next.action == api.DriverDelete, hasNeverExisted && v.Meta.IsDeleting():
 			return true, batch.Remove(ctx, r)
 		case err == nil && !result.IsPostponed: // postponed: the node has no mount to grow yet
@@ -248,6 +249,7 @@ var errOutdated = api.Errorf(api.Precondition, "the plan has changed while the c
 // isStillPlanned reports whether a plan on snap would have a call for the same version of a volume. controller may
 // be nil.
 func isStillPlanned(snap *reconcile.Snapshot, v *api.Volume, next call, controller *api.Pod) bool {
+	// RequireUnchanged has no side effect. It only supplies the revision in snap, or 0 if the volume is gone.
 	if snap.RequireUnchanged(v.Ref()).Revision != v.Meta.Revision {
 		return false
 	}

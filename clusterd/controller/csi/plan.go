@@ -92,6 +92,8 @@ type planner struct {
 }
 
 // computePlan returns the next steps towards a volume that is attached to exactly the nodes of its users.
+// It plans either the creation, or the attachments and then growth or deletion. Each step sees the status as the
+// earlier ones have left it. The first reason that is set wins, so an obstacle hides a pending call.
 func computePlan(s state) plan {
 	v := s.volume
 	p := &planner{state: s, plan: plan{status: api.Clone(v.Status)}, declared: v.Effective.Driver}
@@ -112,7 +114,7 @@ func computePlan(s state) plan {
 	needsDriver := p.driver.Handle != "" || p.driver.Requested || len(p.wanted) > 0
 	if s.isPassive && needsDriver {
 		p.status.Phase = cmp.Or(p.status.Phase, api.VolumePending)
-		p.wait(api.ReasonClusterPassive, "%s", api.DescribePassive("calls no CSI drivers"))
+		p.setReason(api.ReasonClusterPassive, "%s", api.DescribePassive("calls no CSI drivers"))
 
 		return p.plan
 	}
@@ -133,13 +135,13 @@ func computePlan(s state) plan {
 		p.planGrowthOrDeletion()
 	}
 
-	p.describeCalls()
+	p.filterAndReportCalls()
 
 	return p.plan
 }
 
-// wait sets the reason of the volume, unless it has one.
-func (p *planner) wait(reason api.Reason, format string, args ...any) {
+// setReason records what the volume waits for, unless an earlier step has set a reason.
+func (p *planner) setReason(reason api.Reason, format string, args ...any) {
 	if p.status.Reason == "" {
 		p.status.Reason = reason
 		p.status.Message = fmt.Sprintf(format, args...)
@@ -151,11 +153,11 @@ func (p *planner) getNodeID(name string) string {
 	return api.Deref(api.FindNodeDriver(api.Deref(p.nodes[name]).Status.Drivers, p.declared.Name)).NodeID
 }
 
-// findNodeDriver returns the driver on a node. Without one, the volume waits for it.
-func (p *planner) findNodeDriver(name string) *api.NodeDriver {
+// requireNodeDriver returns the driver on a node. Without one, it returns nil and sets the volume's reason.
+func (p *planner) requireNodeDriver(name string) *api.NodeDriver {
 	found := api.FindNodeDriver(api.Deref(p.nodes[name]).Status.Drivers, p.declared.Name)
 	if found == nil {
-		p.wait(api.ReasonDriverUnavailable, "waits for driver %s on node %s: check the pod of its app there",
+		p.setReason(api.ReasonDriverUnavailable, "waits for driver %s on node %s: check the pod of its app there",
 			p.declared.Name, name)
 	}
 
@@ -166,15 +168,16 @@ func (p *planner) findNodeDriver(name string) *api.NodeDriver {
 // a deleted volume, because only its result has the handle.
 func (p *planner) planCreation() {
 	switch {
-	case p.driver.Requested:
+	case p.driver.Requested: // the creation may have begun, so repeat the call
 	case p.volume.Meta.IsDeleting():
 		p.finalizesVolume = true
 		return
 	case len(p.wanted) == 0:
-		p.wait(api.ReasonNotMounted, "is requested from driver %s with the first pod that mounts it", p.declared.Name)
+		p.setReason(api.ReasonNotMounted,
+			"is requested from driver %s with the first pod that mounts it", p.declared.Name)
 		return
 	default:
-		first := p.findNodeDriver(p.wanted[0])
+		first := p.requireNodeDriver(p.wanted[0])
 		if first == nil {
 			return
 		}
@@ -191,7 +194,7 @@ func (p *planner) planCreation() {
 }
 
 func (p *planner) planAttachments() {
-	if volumehold.MayBeStale(p.status.Hold) {
+	if volumehold.MayBeStale(p.status.Hold) { // the status comes from a restored snapshot
 		p.distrustAttachments()
 	}
 
@@ -210,7 +213,7 @@ func (p *planner) planAttachments() {
 			continue
 		}
 
-		if p.findNodeDriver(name) != nil {
+		if p.requireNodeDriver(name) != nil {
 			p.addAttachment(name, api.Attaching)
 		}
 	}
@@ -256,6 +259,7 @@ func (p *planner) addCalls(action api.DriverAction, isDue func(api.Attachment) b
 // distrustAttachments handles a restore of the cluster. Since its snapshot, each attachment may have ended, and
 // any node may have got a disk.
 func (p *planner) distrustAttachments() {
+	// Clear the hold that marks the status as restored, so that this runs once. The phases below protect the data.
 	p.status.Hold = volumehold.Next(p.status.Hold, volumehold.NodesCleared, "")
 
 	for i, a := range p.driver.Attachments {
@@ -313,8 +317,9 @@ func (p *planner) advance(a *api.Attachment) {
 		return
 	}
 
-	p.wait(api.ReasonStillAttached, "may still be mounted on node %[1]s, which does not respond, and driver %[2]s "+
-		"cannot cut a node off: bring the node back, or when the machine is off, run clusterd node confirm-off %[1]s",
+	p.setReason(api.ReasonStillAttached,
+		"may still be mounted on node %[1]s, which does not respond, and driver %[2]s cannot cut a node off: "+
+			"bring the node back, or when the machine is off, run clusterd node confirm-off %[1]s",
 		a.Node, p.declared.Name)
 }
 
@@ -329,7 +334,7 @@ func (p *planner) planGrowthOrDeletion() {
 			return a.Phase == api.Attached && a.MustGrow && !p.isGone(a.Node)
 		})
 	case len(p.users) > 0:
-		p.wait(api.ReasonDeleting, "waits until its pods have stopped")
+		p.setReason(api.ReasonDeleting, "waits until its pods have stopped")
 	case len(p.driver.Attachments) > 0: // planAttachments detaches them first
 	case p.declared.Handle != "": // the cluster has not created the data
 		p.finalizesVolume = true
@@ -338,12 +343,13 @@ func (p *planner) planGrowthOrDeletion() {
 	}
 }
 
-// describeCalls leaves out the calls that nobody could get, and puts the first other one into the status.
-func (p *planner) describeCalls() {
+// filterAndReportCalls drops the calls to the driver's controller if that is not ready. It then reports the driver's
+// last error or the first remaining call as the reason.
+func (p *planner) filterAndReportCalls() {
 	name := p.declared.Name
 
 	if i := slices.IndexFunc(p.calls, func(c call) bool { return !c.isForNode() }); i >= 0 && !p.hasController {
-		p.wait(api.ReasonDriverUnavailable, "waits for driver %s to %s, but no pod of its controller is ready: "+
+		p.setReason(api.ReasonDriverUnavailable, "waits for driver %s to %s, but no pod of its controller is ready: "+
 			"check its app", name, p.calls[i])
 		p.calls = slices.DeleteFunc(p.calls, func(c call) bool { return !c.isForNode() })
 	}
@@ -352,9 +358,9 @@ func (p *planner) describeCalls() {
 	case len(p.calls) == 0:
 		p.driver.Error = ""
 	case p.driver.Error != "":
-		p.wait(api.ReasonDriverError, "%s", p.driver.Error)
+		p.setReason(api.ReasonDriverError, "%s", p.driver.Error)
 	default:
-		p.wait(api.ReasonDriverPending, "waits for driver %s to %s", name, p.calls[0])
+		p.setReason(api.ReasonDriverPending, "waits for driver %s to %s", name, p.calls[0])
 	}
 
 	if p.volume.Meta.IsDeleting() && p.status.HasDriverProblem() {

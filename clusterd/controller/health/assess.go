@@ -38,7 +38,7 @@ type assessment struct {
 }
 
 // Assess returns the health of a node, without the time of its last change, from its own signals alone.
-// recheck is the time after which the result may change without a new signal. startedAt is when this
+// recheck is the time after which the result may change without a new signal, or 0 if it cannot. startedAt is when this
 // server began to collect signals.
 //
 // Good signals count at once. A missing one must last, because a wrong verdict replaces healthy pods (decisions 35

@@ -78,7 +78,7 @@ func (p *planner) updateRun(run *api.Run) {
 	}
 
 	if run.Phase != api.RunRunning {
-		p.stopRemainingPods(run) // one plan may have been too small for all
+		p.stopRemainingPods(run) // a plan stops at most maxDeleted pods, so some may be left
 		return
 	}
 
@@ -109,7 +109,7 @@ func (p *planner) updateRun(run *api.Run) {
 		p.addEvent(api.ReasonRunSucceeded, "run %s succeeded after %s",
 			run.Name, p.now.Sub(run.StartedAt).Round(time.Second))
 	case run.Failed > retries:
-		p.failRun(run, run.Cause)
+		p.failRun(run, run.Cause) // recordFailure has set it to the last failure
 	case timeout != nil:
 		p.failRun(run, timeout)
 	}
@@ -293,19 +293,18 @@ func (p *planner) createPods(run *api.Run) {
 		contents = resolved.Contents
 	}
 
-	// An index counts as done if it needs no new pod: its pod has succeeded, or is still active.
 	isTaken := map[string]bool{} // names
-	isDone := map[int]bool{}     // indexes
+	needsNoPod := map[int]bool{} // indexes
 	for _, pod := range p.podsOf[run.Name] {
 		isTaken[pod.Meta.Name] = true
 		if !workload.HasEnded(pod) || hasSucceeded(pod) {
-			isDone[indexOf(pod)] = true
+			needsNoPod[indexOf(pod)] = true
 		}
 	}
 
 	slots := api.Deref(p.specOf(run).Parallelism) - run.Active
 	for i := 0; i < run.Completions && slots > 0 && len(p.create) < maxCreated; i++ {
-		if isDone[i] {
+		if needsNoPod[i] {
 			continue
 		}
 

@@ -105,7 +105,7 @@ func (p *planner) shouldRetry() bool {
 		return false
 	}
 
-	last := &p.status.Runs[i]
+	last := &p.status.Runs[i] // the newest run comes first
 
 	// Only a change after the cancellation counts, so the generation must be one that no plan has observed yet.
 	if last.Reason == api.ReasonCancelledByUser {
@@ -170,6 +170,7 @@ func (p *planner) delayTick(tick time.Time) (delay time.Duration) {
 	}
 
 	for _, run := range p.listRunning() {
+		// CatchUpLeft is the time that nodes still get to report. It is unrelated to the setting catch_up.
 		delay = max(delay, p.state.CatchUpLeft(run.StartedAt))
 	}
 

@@ -172,6 +172,7 @@ func (s state) mustLeave(v *api.Volume) bool {
 	return api.IsMisplaced(v) || (n != nil && api.MustLeave(v, n))
 }
 
+// set plans the next node and move of a volume, unless it has that move already. The node never changes alone.
 func (p *planner) set(v *api.Volume, node string, move api.VolumeMove) {
 	if move != v.Status.Move {
 		p.changes = append(p.changes, change{volume: v, node: node, move: move})
@@ -191,6 +192,11 @@ func (p *planner) setAll(g group, move api.VolumeMove) {
 
 func (p *planner) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.requeueAfter, d) }
 
+// planGroup plans the next step of a group. The first rule that applies wins:
+//  1. A move that is no longer needed is cancelled, and one with conflicting targets waits.
+//  2. A sealed copy is committed, even if the source is down: the target has all data.
+//  3. The move waits while the source cannot copy. That does not count as a failure.
+//  4. An attempt starts, fails or advances. While it is switching, it only waits for the seal.
 func (p *planner) planGroup(g group) {
 	move := g.move()
 	declared := g.findDeclaredNode()
@@ -212,7 +218,7 @@ func (p *planner) planGroup(g group) {
 
 	switch {
 	case isOnCourse && failure == "" && move.Step == api.MoveSwitching && g.hasReached(api.CopySealed):
-		p.commit(g) // the source is not needed for that
+		p.commit(g)
 	case obstacle != "":
 		p.setAll(g, p.newWaiting(g, api.ReasonMoveBlocked, obstacle))
 	case !isOnCourse:
@@ -326,6 +332,7 @@ func (p *planner) start(g group, declared string) {
 	previous := g.move()
 	isSameTarget := cmp.Or(declared, previous.To) == previous.To
 
+	// Wait for the backoff after a failed attempt, unless the user has declared another target since.
 	if left := previous.RetryAt.Sub(p.now); left > 0 && previous.Step == api.MoveWaiting && isSameTarget {
 		p.requeue(left)
 		return
@@ -349,8 +356,8 @@ func (p *planner) start(g group, declared string) {
 	p.setAll(g, move)
 }
 
-// chooseTarget returns a node for a group, or why there is none. The previous target has a part of the data, so it
-// is the first choice, except after every second failure.
+// chooseTarget returns a node for a group. problem says why there is none, and is meaningless if there is one. The
+// previous target has a part of the data, so it is the first choice, except after every second failure.
 func (p *planner) chooseTarget(g group, declared string) (target, problem string) {
 	source := g.volumes[0].Status.Node
 	previous := g.move()
@@ -369,10 +376,10 @@ func (p *planner) chooseTarget(g group, declared string) (target, problem string
 	isAllowed := func(node string) bool { return node != source && members[node] == "" }
 
 	if previous.To != "" {
-		staysWithIt := previous.Failures == 0 || previous.Failures%2 == 1
+		keepsTarget := previous.Failures == 0 || previous.Failures%2 == 1
 
 		target, _ = p.findTargetAmong(g, func(node string) bool {
-			return isAllowed(node) && (node == previous.To) == staysWithIt
+			return isAllowed(node) && (node == previous.To) == keepsTarget
 		})
 		if target != "" {
 			return target, ""
@@ -388,6 +395,7 @@ func (p *planner) chooseTarget(g group, declared string) (target, problem string
 	return target, problem + "; add a node, or drain with --volumes wait"
 }
 
+// findTargetAmong returns an allowed node that fits the volumes of a group, and the pods that will follow them.
 func (p *planner) findTargetAmong(g group, isAllowed func(node string) bool) (target, problem string) {
 	return p.findTarget(g.volumes, append(g.listFollowers(), g.absent...), isAllowed)
 }
@@ -447,6 +455,7 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 			return api.ReasonMoveAwaitsPods, "waits, because " + risk + "; to risk the quorum, run " + force
 		}
 
+		// Early in a drain, a member that has just failed may still count as ready in the quorum check above.
 		if left := workload.UntilPeersKnown(pod, source, p.now); left > 0 {
 			p.requeue(left)
 			return api.ReasonMoveAwaitsPods, "waits until the other members of app " + pod.Spec.App + " have stayed ready"
@@ -573,10 +582,10 @@ func (p *planner) finish(v *api.Volume) {
 	source := p.nodes[move.From]
 
 	isSourceGone := source == nil || source.Status.Health.Gone()
-	isInTheWay := source == nil || v.Meta.IsDeleting() || p.mustLeave(v)
+	cannotWait := source == nil || v.Meta.IsDeleting() || p.mustLeave(v)
 
 	switch {
-	case report.Phase == api.CopyRemoved, isSourceGone && isInTheWay:
+	case report.Phase == api.CopyRemoved, isSourceGone && cannotWait:
 		move = api.VolumeMove{}
 	case move.Step == api.MoveMismatch: // stays until a user has chosen one of the two files
 	case report.Phase == api.CopyDiffers:

@@ -162,7 +162,7 @@ func NewLoop() reconcile.Loop {
 		}),
 	}
 
-	// Watch each kind that can count towards the usage. Some count only in a namespace that has a quota.
+	// Watch each kind that counts towards the usage if there is a quota. Without one, fewer kinds count.
 	for _, k := range api.Kinds {
 		if kind := k.Info(); isCharged(kind, true) {
 			isAffected := func(ns *api.Namespace) bool { return isCharged(kind, ns.Effective.Quota != nil) }
@@ -234,7 +234,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 func (c *controller) reconcileActive(
 	ctx context.Context, r *reconcile.Request, ns *api.Namespace,
 ) (requeueAfter time.Duration, err error) {
-	e := c.planExpiry(ns)
+	e := c.planExpiry(ns) // also updates warnedAt
 	status := e.status()
 
 	// PassiveSince marks a restored cluster that is not yet activated. The API server sets it, so it is carried over.

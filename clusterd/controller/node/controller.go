@@ -115,7 +115,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		StartedAt: c.startedAt,
 		Now:       now,
 	})
-	if c.isProbing {
+	if c.isProbing { // set by collectSignals
 		p.requeue(probeRenewal)
 	}
 
@@ -150,7 +150,7 @@ func findOrphans(snap *reconcile.Snapshot) (orphans []*api.Pod) {
 }
 
 // collectSignals returns the signals of all nodes. It remembers when agents disconnected, because the
-// source only lists current connections.
+// source only lists current connections. Its call of Machines also starts or renews the probes of silent machines.
 func (c *controller) collectSignals(nodes []*api.Node, now time.Time) map[string]health.Signals {
 	gossip := c.signals.Gossip()
 	connections := c.signals.Connections()

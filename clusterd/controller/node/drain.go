@@ -67,7 +67,8 @@ func (p drainPlan) String() string {
 type appFinder func(*api.Pod) (*api.App, []*api.Pod)
 
 // computeDrainPlan returns the next step for a node. pods are those on the node, and volumes those that it has or
-// moves. images are all loaded ones. The status stores when the drain started, so that another leader can continue it.
+// moves. images are its loaded images that another node may take. The status stores when the drain started, so that
+// another leader can continue it.
 func computeDrainPlan(
 	n *api.Node, pods []*api.Pod, volumes []*api.Volume, images []*api.Image,
 	appOf appFinder, nodes map[string]*api.Node, now time.Time,
@@ -89,10 +90,10 @@ func computeDrainPlan(
 	slices.SortFunc(remaining, func(a, b *api.Pod) int { return strings.Compare(a.Ref().String(), b.Ref().String()) })
 
 	stopsAt := st.StartedAt.Add(drain.Deadline.D())
-	left := stopsAt.Sub(now)
+	untilDeadline := stopsAt.Sub(now)
 
 	for _, v := range volumes {
-		if holdsDrain(n, v, left > 0) {
+		if holdsDrain(n, v, untilDeadline > 0) {
 			st.Volumes++
 		}
 	}
@@ -100,7 +101,7 @@ func computeDrainPlan(
 	var copies []string
 	// A loaded image is in no registry, so it is lost with the last node that has it (decision 107). The drain waits
 	// for a copy on another node, but only until the deadline.
-	if left > 0 {
+	if untilDeadline > 0 {
 		copies = describeLastCopies(n, images, nodes)
 	}
 
@@ -119,12 +120,12 @@ func computeDrainPlan(
 	st.StopsAt = stopsAt
 	st.WaitingFor = append(describeMoves(n, volumes), copies...)
 
-	if left <= 0 {
+	if untilDeadline <= 0 {
 		st.Phase = api.DrainDeadline
 	}
 
 	for _, pod := range remaining {
-		if left <= 0 && pod.Spec.App == "" && !pod.Meta.IsDeleting() {
+		if untilDeadline <= 0 && pod.Spec.App == "" && !pod.Meta.IsDeleting() {
 			p.stop = append(p.stop, workload.Stop{
 				Pod:     pod,
 				Reason:  workload.NodeDrained,
@@ -134,7 +135,7 @@ func computeDrainPlan(
 
 		risk := describeQuorumRisk(n, pod, appOf, nodes)
 		// The deadline does not override a quorum. Only a forced drain does (decision 103).
-		if left <= 0 && risk != "" {
+		if untilDeadline <= 0 && risk != "" {
 			st.Phase = api.DrainBlocked
 			st.BlockedBy = risk
 		}
@@ -149,7 +150,7 @@ func computeDrainPlan(
 		}
 	}
 
-	p.requeueAfter = workload.Earlier(drainInterval, left)
+	p.requeueAfter = workload.Earlier(drainInterval, untilDeadline) // ignores a deadline that has passed
 
 	return p
 }

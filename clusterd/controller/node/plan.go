@@ -96,7 +96,11 @@ func (p Plan) String() string {
 // not positive.
 func (p *Plan) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.requeueAfter, d) }
 
-// ComputePlan decides how healthy each node is, and which pods are lost because their nodes are gone.
+// ComputePlan decides how healthy each node is, and which pods are lost because their nodes are gone:
+//  1. assessNodes proposes a health for each node. Changes go into p.Verdicts, except for new deaths.
+//  2. declareDead decides those together, because many at once may mean that this server is cut off. For each, it
+//     adds the verdict dead or partitioned, or leaves the stored health until a later plan.
+//  3. findLostPods uses the result: the health in p.Verdicts, or else the stored one.
 func ComputePlan(s State) (p Plan) {
 	healths := p.assessNodes(s)
 
@@ -106,10 +110,9 @@ func ComputePlan(s State) (p Plan) {
 		previous := n.Status.Health
 		current := healths[i]
 
-		// New deaths are decided together in declareDead, because many at once may mean that this server is cut off.
 		if current.Verdict == api.VerdictDead && previous.Verdict != api.VerdictDead {
 			silent = append(silent, Verdict{Node: n, Health: current})
-			counts.all++
+			counts.all++ // neither running nor dead yet
 			continue
 		}
 
@@ -139,18 +142,20 @@ func ComputePlan(s State) (p Plan) {
 // BenchmarkSimReconnect takes on two cores.
 const reconnectCost = 30 * time.Millisecond
 
-// assessNodes returns the health of each node, with the current time as the start of its verdict.
+// assessNodes returns the health of each node, in the order of s.Nodes and with Since set to now. Each of three passes
+// may override the previous ones: the node's own signals, the reachability of its pods, and the silence of most agents.
 func (p *Plan) assessNodes(s State) []api.NodeHealth {
-	reconnectsLeft := min(time.Duration(len(s.Nodes))*reconnectCost, agentDownGrace) - s.Now.Sub(s.StartedAt)
+	reconnectTimeLeft := min(time.Duration(len(s.Nodes))*reconnectCost, agentDownGrace) - s.Now.Sub(s.StartedAt)
 
 	healths := make([]api.NodeHealth, len(s.Nodes))
 	for i, n := range s.Nodes {
 		h, recheck := health.Assess(n, s.Signals[n.Meta.Name], s.StartedAt, s.Now)
 
-		// In a large cluster, agents wait longer than health.StartupGrace in the queue of the API's port.
-		if h.Reason == api.ReasonAgentSilent && n.Status.Health.Schedulable() && reconnectsLeft > 0 {
+		// After this server starts, the agents of a large cluster need longer than health.StartupGrace to reconnect.
+		// So a schedulable node keeps its stored health until all have had their turn.
+		if h.Reason == api.ReasonAgentSilent && n.Status.Health.Schedulable() && reconnectTimeLeft > 0 {
 			h = n.Status.Health
-			recheck = reconnectsLeft
+			recheck = reconnectTimeLeft
 		}
 
 		p.requeue(recheck)
@@ -187,13 +192,13 @@ func (p *Plan) findLostPods(s State) {
 			current.Status.Health = h
 		}
 
-		grace, isGone := podGrace(current.Status.Health, s.StartedAt, s.Now)
-		p.requeue(grace)
+		graceLeft, isGone := podGrace(current.Status.Health, s.StartedAt, s.Now)
+		p.requeue(graceLeft)
 
 		reason, message := describeLoss(&current)
 		for _, pod := range s.PodsOf(n.Meta.Name) {
 			switch {
-			case isGone && grace <= 0:
+			case isGone && graceLeft <= 0:
 				// A pinned pod cannot move, for example because its volume is on this node.
 				if pin := s.describePin(pod, &current); pin != "" {
 					p.keepPinnedPod(pod, &current, pin)

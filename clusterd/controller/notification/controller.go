@@ -32,7 +32,7 @@ const (
 	checkInterval     = 10 * time.Second
 	heartbeatInterval = time.Minute
 	maxBackoff        = 5 * time.Minute
-	// reusePerObject is how long each object of the cluster extends the use of one list of problems.
+	// reusePerObject, times the number of objects in the cluster, is how long listProblems caches its result.
 	reusePerObject = time.Millisecond
 	// workers is the number of receivers that must hang at once to delay another one.
 	workers = 32
@@ -67,9 +67,9 @@ type sender struct {
 	checkAt     time.Time
 	heartbeatAt time.Time
 
-	tried   string // version of the secret to which retryAt applies
-	retryAt time.Time
-	backoff wait.Backoff
+	triedVersion string // version of the secret to which retryAt applies
+	retryAt      time.Time
+	backoff      wait.Backoff
 }
 
 // NewLoop returns the controller of notifications. cluster is the name in its messages. If transport is nil, it uses
@@ -150,23 +150,30 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	return max(time.Until(s.checkAt), time.Millisecond), nil
 }
 
-// sendProblems updates the alerts of s, and posts those that are due.
-// An alert is a problem that the status tracks, and a notice is its entry in a message. A failed delivery is no error:
-// it is recorded in the status.
+// sendProblems updates the alerts in s.status, and posts those that are due. An alert is a problem that the status
+// tracks, and a notice is its entry in a message. There are four outcomes:
+//   - The secret has no usable URL: URLFailure says why, and nothing is posted.
+//   - Nothing is due, or the backoff still runs: URLFailure stays as it is.
+//   - The post fails: URLFailure says why, and the backoff grows.
+//   - The post succeeds: URLFailure is cleared. Only now do the notices count as delivered.
+//
+// None of them is an error. The caller stores s.status.
 func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *api.Notification, s *sender) error {
 	target, failed, err := c.readURL(ctx, n.Spec.URL)
 	if err != nil {
 		return err
 	}
 
+	// The URL is from the store, but its version is from the snapshot, which may not have a new secret yet. A delivery
+	// must be recorded with the version, so it then waits for the next check.
 	version := readVersion(r.Snapshot, n.Spec.URL)
 	if failed == nil && version == "" {
-		return nil // the secret is newer than the snapshot
+		return nil
 	}
 
 	// A corrected URL does not wait for the backoff of the wrong one.
-	if version != s.tried {
-		s.tried = version
+	if version != s.triedVersion {
+		s.triedVersion = version
 		s.retryAt = time.Time{}
 		s.backoff.Reset()
 	}
@@ -204,6 +211,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 		}
 	}
 
+	// failed is from readURL if the URL is unusable, and otherwise from the call. So nil means delivered.
 	s.status.URLFailure = toStatus("url", failed, s.status.URLFailure)
 
 	if failed == nil {
@@ -319,7 +327,7 @@ func toStatus(field string, failed *failure, previous *api.DeliveryFailure) *api
 }
 
 func writeStatus(ctx context.Context, r *reconcile.Request, n *api.Notification, status api.NotificationStatus) error {
-	// Unlike the values, their JSON does not depend on how times were decoded. A status always has one.
+	// Unlike the values, their JSON does not depend on how times were decoded. Encoding a status cannot fail.
 	stored, _ := json.Marshal(n.Status)
 	next, _ := json.Marshal(status)
 

@@ -168,7 +168,7 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[expl
 		switch {
 		case isTracked[explain.TopicOf(p)]:
 			continue
-		case namespace == "" && counts[""] < maxClusterAlerts:
+		case namespace == "" && counts[""] < maxClusterAlerts: // admitted below
 		case namespace != "" && counts[namespace] < maxAlertsOfTeam && ofTeams < maxAlertsOfAllTeams:
 			ofTeams++
 		default:

@@ -119,8 +119,9 @@ func planStep(s state, now time.Time) plan {
 	case restore != nil: // still in progress
 	case v.Effective.Backup.Check == nil || run.Phase == api.RunSucceeded:
 		return p.pass(now)
-	// The node has restored a newer backup than the stored status names. describeFailedCheck reads the stored one.
-	case p.status.Snapshot != v.Status.RestoreTest.Snapshot: // the status must name it before the job starts
+	// The node has restored a newer backup than the stored status names. This step only stores its ID, so that a failed
+	// check is reported for the right backup.
+	case p.status.Snapshot != v.Status.RestoreTest.Snapshot:
 	case s.Job == nil:
 		p.createJob = newJob(v, s.Tolerate)
 	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:

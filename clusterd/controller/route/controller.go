@@ -28,6 +28,7 @@ import (
 )
 
 // Vault stores private keys. It is not part of the API, so that no token can be allowed to use it.
+// A record is the private state of one certificate: its key pair and its open ACME order.
 type Vault interface {
 	dns01.Store
 
@@ -144,6 +145,9 @@ func (c *controller) reconcileIf(isOwn func(state) bool) reconcile.Func {
 }
 
 // reconcile takes the next step for a route. Each write enqueues the route again.
+//
+// The status changes in memory three times, and the later change wins: the plan sets Certificate and Issuance, the step
+// may replace them, and save derives Reason and Message from the result. s and u share the same route.
 func (c *controller) reconcile(
 	ctx context.Context, r *reconcile.Request, s state,
 ) (requeueAfter time.Duration, err error) {
@@ -160,6 +164,7 @@ func (c *controller) reconcile(
 
 	switch p.step {
 	case stepOrder:
+		// An order saves its own result, and chooses when to retry.
 		return reconcile.WithoutWorker(acmePeer, u.orderIfCurrent)(ctx, r)
 	case stepCheck:
 		err = r.Await(ctx, acmePeer, func(ctx context.Context) error {
@@ -201,8 +206,7 @@ func (c *controller) observe(ctx context.Context, snap *reconcile.Snapshot, rout
 	return s, nil
 }
 
-// update changes the status and the record of one route. The record is the private state of its certificate in the
-// Vault, with the key pair and the open ACME order.
+// update changes the status and the record of one route in memory, until save writes them.
 type update struct {
 	*controller
 	state
@@ -286,7 +290,7 @@ func (u *update) save(ctx context.Context) error {
 	// Writing a record that the route starts to use prevents its concurrent removal.
 	startsUse := api.Deref(status.Certificate).ID == id && api.Deref(u.storedStatus.Certificate).ID != id
 
-	var record *routecert.Record
+	var record *routecert.Record // nil: write only the status
 	if startsUse || !reflect.DeepEqual(u.Record, u.storedRecord) {
 		record = &u.Record
 		if u.selectIssuer() == api.IssuerACME {
@@ -297,7 +301,7 @@ func (u *update) save(ctx context.Context) error {
 	}
 
 	err := u.vault.Write(ctx, u.Route, id, record)
-	u.request.RecordWrite(u.Route.Meta.Revision, err)
+	u.request.RecordWrite(u.Route.Meta.Revision, err) // by itself, the loop sees only writes through its client
 
 	if err != nil {
 		return fmt.Errorf("store the status and the certificate: %w", err)

@@ -51,6 +51,7 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	a := newACMEClient(u.ACME)
 	defer a.Close()
 
+	// Copy this first: a certificate for only some hosts clears it, and the failure of the others must still count.
 	issuance := *u.Route.Status.Issuance
 	err = u.orderValidHosts(ctx, a)
 	_, isAPIError := errors.AsType[*api.Error](err)
@@ -183,7 +184,7 @@ func (u *update) openOrder(ctx context.Context, a *acmeClient, hosts []string) (
 	if url := u.Record.Order.URL; url != "" && slices.Equal(u.Record.Order.Hosts, hosts) {
 		stored, err := a.GetOrder(ctx, a.account, acme.Order{Location: url})
 		if !isRejection(err) && stored.Status != acme.StatusInvalid {
-			return stored, err
+			return stored, err // after a transient error, the next attempt asks for the same order
 		}
 	}
 

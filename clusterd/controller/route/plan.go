@@ -37,7 +37,9 @@ func (s state) selectIssuer() string {
 		return api.IssuerSecret
 	case tls.Issuer != "":
 		return tls.Issuer
-	case s.ACME != nil && s.ACME.CheckHosts(spec.Hosts) == nil: // otherwise the route is older than these settings
+	// Admission refuses hosts that ACME cannot validate, but the route may be older than the ACME settings. It then
+	// falls back to the cluster's authority.
+	case s.ACME != nil && s.ACME.CheckHosts(spec.Hosts) == nil:
 		return api.IssuerACME
 	}
 
@@ -100,14 +102,16 @@ type plan struct {
 	wakeAt      time.Time     // when to plan again; zero for never
 }
 
-// computePlan returns the plan for a route. The route keeps its current certificate until the next one exists.
+// computePlan returns the plan for a route. The route keeps the certificate in its status until the record has an
+// unexpired one, with two exceptions:
+//   - The record's copy of a secret may be outdated, so planSecret serves it only if it equals the secret.
+//   - A certificate of a removed ACME account wins over the record, see hasOutlivedAccount.
 func computePlan(s state, now time.Time) plan {
 	p := plan{certificate: s.Route.Status.Certificate}
 	issuer := s.selectIssuer()
 
 	stored := s.Record.Certificate
-	// The record may be from a replaced route with the same hosts. Reusing it spares the rate limit (decision 53). The
-	// copy of a secret may be outdated, so planSecret first compares it with the secret.
+	// The record may be from a replaced route with the same hosts. Reusing it spares the rate limit (decision 53).
 	if stored != nil && now.Before(stored.NotAfter) && issuer != api.IssuerSecret {
 		p.certificate = stored
 	}
@@ -194,11 +198,11 @@ func planACME(p plan, s state, now time.Time) plan {
 		renewAt = time.Time{}
 	}
 
-	// last has the backoff of failed orders. A change of the route or the ACME settings ends it, as does a retry
-	// that a user has requested.
+	// last has the backoff of failed orders, and in Account the hash of their settings. Other settings end the backoff.
+	// So does a new spec or a user's retry, either of which makes IsRouteObserved false.
 	last := api.Deref(status.Issuance)
-	account := s.hashSettings()
-	if !api.IsRouteObserved(s.Route) || last.Account != account {
+	settingsHash := s.hashSettings()
+	if !api.IsRouteObserved(s.Route) || last.Account != settingsHash {
 		last = api.Issuance{} // the user may have fixed the cause
 	}
 
@@ -225,7 +229,7 @@ func planACME(p plan, s state, now time.Time) plan {
 			Reason:  api.ReasonRateLimited,
 			Message: rateLimited,
 			RetryAt: p.wakeAt,
-			Account: account,
+			Account: settingsHash,
 		}
 	default:
 		p.step = stepOrder
@@ -233,7 +237,7 @@ func planACME(p plan, s state, now time.Time) plan {
 			Reason:   api.ReasonIssuing,
 			Message:  "ordering a certificate from " + s.ACME.Directory,
 			Failures: last.Failures,
-			Account:  account,
+			Account:  settingsHash,
 		}
 	}
 

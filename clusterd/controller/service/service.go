@@ -245,7 +245,7 @@ func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration,
 	svc := reconcile.Get(r.Snapshot, api.Services, namespace, r.Ref.Name)
 	existing := reconcile.By(r.Snapshot, api.EndpointSlices, "service", namespace, r.Ref.Name)
 
-	next := api.Deref(svc)
+	next := api.Deref(svc) // a copy that gets the new status; empty if the service was deleted
 	app := reconcile.Get(r.Snapshot, api.Apps, namespace, next.Effective.App)
 	target := access.ReadTarget(r.Snapshot, api.Apps.Ref(namespace, next.Effective.App))
 

@@ -63,6 +63,9 @@ func (p plan) String() string {
 // exist. nodes are all nodes, which may have other data with its name. The phases are:
 //
 //	pending → bound ⇄ lost ⇄ pending
+//
+// The state of the node gives the first phase and reason. A problem of the data (addProblem) overwrites them, and a
+// missing node for a restore (bindForRestore) overwrites both. A move is the reason only if there is no other.
 func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.Node) (p plan) {
 	p.status = v.Status
 	st := &p.status
@@ -119,9 +122,11 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		st.Message += describeKeptUser(st, pods)
 	}
 
-	// The absence of its node hides other problems, except that a user must choose the first data of the volume.
-	isNodeAway := st.Phase == api.VolumeLost && v.Status.Reason != api.ReasonDataUnclaimed
-	if !isDeleting && !isNodeAway {
+	// So far, lost means that the node is away, which hides the problems of the data. The exception is a volume that
+	// was already unclaimed: it has never had data, and stays held until a user chooses a twin, a backup or an empty
+	// start.
+	reportsOnlyNode := st.Phase == api.VolumeLost && v.Status.Reason != api.ReasonDataUnclaimed
+	if !isDeleting && !reportsOnlyNode {
 		p.addProblem(v, nodes)
 	}
 
@@ -148,11 +153,10 @@ func (p *plan) bindForRestore(declared string, nodes []*api.Node) {
 		return
 	}
 
+	// The missing node replaces the state of the restore that addProblem has reported, so its event is dropped too.
 	p.status.Phase = api.VolumeLost
 	p.status.Reason = api.ReasonNodeDeleted
 	p.status.Message = "is restored on node " + declared + ", which does not exist: let it join, or correct node"
-
-	// An event from addProblem would announce the reason that was just replaced.
 	p.events = nil
 	p.requeueAfter = nodeInterval
 }
@@ -169,9 +173,10 @@ func describeKeptUser(st *api.VolumeStatus, pods []*api.Pod) string {
 	return ""
 }
 
-// addProblem puts the worst problem of a volume's data into the status, with an event if it is new.
+// addProblem puts the worst problem of a volume's data into the status, with an event if it is new. A hold comes first,
+// then a pending restore, then a warning.
 func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
-	problem := volumehold.Find(v, nodes)
+	problem := volumehold.Find(v, nodes) // nil unless the volume is held
 
 	switch {
 	case problem == nil && p.status.Phase != api.VolumeLost && api.FindPendingRestore(v) != nil:
@@ -182,8 +187,8 @@ func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
 	case problem == nil && p.status.Phase == api.VolumeBound:
 		problem = findWarning(v, nodes)
 	case problem != nil && !problem.Reason.IsTemporaryHold():
-		// A temporary hold only waits for a node or the backup store to answer. It must not make the volume lost,
-		// because a lost volume has no protection against restore or adopt.
+		// This hold needs a user. The phase lost lets them give up the data, with accept-empty or a forced deletion. A
+		// temporary hold must not allow that: it only waits for a node or the backup store to answer.
 		p.status.Phase = api.VolumeLost
 	}
 
@@ -289,11 +294,12 @@ func listAffected(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
 		refs = append(refs, api.Volumes.Ref(stored.Namespace, stored.Name))
 	}
 
+	// Outdated means that the cluster was restored from a snapshot, and the node has not reported all its data since.
 	if !n.Status.Volumes.Outdated {
 		return refs
 	}
 
-	// After a restore of the cluster, these wait for the report of every node.
+	// The node may have a twin of any volume, so those without data or with possibly stale data wait for its report.
 	for _, v := range reconcile.List(snap, api.Volumes, "") {
 		if !v.Status.Data.HasExisted() || volumehold.MayBeStale(v.Status.Hold) {
 			refs = append(refs, api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))

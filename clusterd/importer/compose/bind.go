@@ -15,6 +15,9 @@ import (
 
 // The source of a bind mount is one of three things. An absolute path stays a path of the node. A file or small
 // directory of the project becomes a config. Any other directory is a data directory, and becomes a volume.
+//
+// Several mounts can have the same source, so there are two passes. The first enters a source in s.isDataDir if
+// showsDataDir is true for any of its mounts. In the second, addBind converts each mount.
 
 // findDirKey returns the key of a bind mount's source in s.isDataDir and s.volumes: its cleaned path with the prefix
 // ./, which keeps it apart from the names of volumes. It returns "" for other mounts, and for paths of the node.
@@ -34,9 +37,9 @@ func (s *service) findDirKey(m mount) string {
 // fileName matches the last element of a path that probably is a file. .n8n and conf.d are directories.
 var fileName = regexp.MustCompile(`^(.+\.([^d]|..+)|\.env|[A-Z]\w*file)$`)
 
-// showsDataDir reports whether a bind mount shows that its source is a data directory.
+// showsDataDir reports whether a bind mount is evidence that its source is a data directory.
 func (s *service) showsDataDir(m mount) bool {
-	name := s.findInProject(m.node, m.source)
+	name := s.findInProject(m.node, m.source) // "" if the source is outside the project
 
 	info, err := fs.Stat(s.Dir, name)
 	// There is nothing to look at, so the names decide. Docker would create a missing source as a directory.
@@ -63,12 +66,12 @@ func (m mount) isSocket() bool {
 
 // addBind adds a file or directory of the machine or of the project.
 func (s *service) addBind(m mount) {
-	name := s.findInProject(m.node, m.source)
+	name := s.findInProject(m.node, m.source) // "" if the source is outside the project
 
 	switch {
 	case m.isSocket():
 		m.node.Report("left out: pods get no sockets of their node, so programs that control Docker do not work")
-	case s.isDataDir[m.dirKey] && !s.isBuiltFrom(name):
+	case s.isDataDir[m.dirKey] && !s.isBuiltFrom(name): // another service's data may be this one's source code
 		s.mountDataDir(m)
 	case s.result.HasPlaceholder(m.source):
 		m.reportLeftOut(
@@ -175,7 +178,7 @@ func (s *service) addProjectBind(m mount, name string) {
 	if info.IsDir() {
 		s.mountDirectory(m, files)
 	} else {
-		s.setFile(m.node, m.target, files.byPath[""])
+		s.setFile(m.node, m.target, files.byPath[""]) // a single file has the empty path
 	}
 
 	if !m.isReadOnly {
@@ -190,14 +193,14 @@ func (s *service) mountDirectory(m mount, files *content) {
 
 	// A config can be mounted as a whole only if each path is a valid key. Otherwise the files are placed one by one
 	// into an empty directory.
-	isKeyed := !slices.ContainsFunc(paths, func(relative string) bool { return !api.IsValidKey(relative) })
+	hasValidKeys := !slices.ContainsFunc(paths, func(relative string) bool { return !api.IsValidKey(relative) })
 
 	directory := api.Mount{Config: files.config, Secret: files.secret}
 	if files.secret != "" {
 		directory.Mode = readableMode // as in Compose, every user of the container can read it
 	}
 
-	if !isKeyed { // the keys would appear as files with other names
+	if !hasValidKeys { // the keys would appear as files with other names
 		directory = api.Mount{Scratch: "1Mi", ReadOnly: new(true)}
 	}
 
@@ -207,7 +210,7 @@ func (s *service) mountDirectory(m mount, files *content) {
 
 	for _, relative := range paths {
 		// A mount has one mode for all its files, so an executable needs an entry of its own.
-		if file := files.byPath[relative]; !isKeyed || file.Mode == executableMode {
+		if file := files.byPath[relative]; !hasValidKeys || file.Mode == executableMode {
 			s.setFile(m.node, path.Join(m.target, relative), file)
 		}
 	}

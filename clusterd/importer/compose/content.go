@@ -266,6 +266,8 @@ func (c *converter) loadDeclared(section string, n *node) api.File {
 	return c.contents[key].byPath[""]
 }
 
+// addDeclared converts an entry of the section configs or secrets. Its contents come from the first of: a usable file,
+// content, environment, and a new variable that the user must set.
 func (c *converter) addDeclared(n *node, isSecret bool) api.File {
 	n.Get("name").Use() // only Docker needs it
 	n.Get("external").Use()

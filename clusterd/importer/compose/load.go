@@ -16,7 +16,12 @@ import (
 // maxLoads is the number of times that a project can include or extend a file.
 const maxLoads = 500
 
-// load merges all files into c.root, and validates the result.
+// load merges all files into c.root, and validates the result. In a conflict, a service wins over the one that it
+// extends, a file over those that it includes, and a later file or YAML document over an earlier one.
+//
+// Problems collect in c.result: Fail rejects the input, and Report adds a finding, which warns the user of a
+// difference. Keys that the import never uses become findings, too. Get, Items and Text take part in that tracking;
+// Peek and Children do not. All methods of a node do nothing on nil, which stands for a missing key.
 func (c *converter) load() {
 	c.loadDotEnv()
 
@@ -67,7 +72,8 @@ func (c *converter) loadFile(file File, dir string, isWhole bool) (root *node) {
 			continue
 		}
 
-		// An x- key with an anchor is a template. Each alias has a copy of it, so it needs no finding of its own.
+		// An x- key with an anchor is a template, of which each alias has a copy. Remove it, or it would be reported as
+		// unused.
 		document.Children = slices.DeleteFunc(document.Children, func(n *node) bool {
 			return isExtension(n) && hasAnchor(n)
 		})
@@ -339,7 +345,8 @@ func (c *converter) listToMapping(n *node) {
 			entry.Kind = importer.Scalar
 		}
 
-		if plainName.MatchString(name) { // anything else may be a misplaced value
+		// Messages print Key. An unusual name may be a misplaced value, such as a password, so it stays out of them.
+		if plainName.MatchString(name) {
 			entry.Key = n.Key + "." + name
 		}
 

@@ -24,13 +24,13 @@ type mount struct {
 	source     string
 	target     string
 	subPath    string
-	dirKey     string     // identifies the source of a bind mount that is not a path of the host, or ""
+	dirKey     string     // key of a bind mount's source in isDataDir; "" for absolute paths and other mounts
 	size       api.Memory // of a tmpfs
 	isReadOnly bool
 	isEmpty    bool // a new volume does not get the files of the image
 }
 
-// parseMounts finds the mounts of the service, and the directories among them that have data.
+// parseMounts sets s.mounts. It also records in isDataDir which sources of bind mounts hold data, not configuration.
 func (s *service) parseMounts() {
 	mounts := map[string]mount{} // the last one of a target wins, as in Compose
 

@@ -16,8 +16,10 @@ import (
 )
 
 // The type node is a YAML value, and s.node is the service's section in the Compose file. A value that is never used
-// becomes a finding: a note for the user, like those of Report. Peek looks at a value without affecting findings. A
-// placeholder stands for a Compose variable in a text, and Resolve and readFixed replace it by its default.
+// becomes a finding: a note for the user, like those of Report. Peek looks at a value without affecting findings.
+//
+// A placeholder stands for a Compose variable in a text. result.Resolve silently replaces it by its default. resolve
+// and readFixed do the same, but add a finding.
 
 // readNames finds the further names under which others reach the service.
 func (s *service) readNames() {
@@ -265,7 +267,7 @@ func (s *service) isIsolated() bool {
 	return !slices.ContainsFunc(networks, leadsOutside)
 }
 
-// findRoutedPort returns the number of the port to which a route leads, or 0.
+// findRoutedPort returns the port that a route names, or else the service's first TCP port, or else 0.
 func (s *service) findRoutedPort(route Route) int {
 	for _, p := range s.ports {
 		if route.Port == 0 && p.protocol == "tcp" {

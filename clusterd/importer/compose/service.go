@@ -206,7 +206,8 @@ func (s *service) splitWords(n *node) []string {
 		return resolved == want
 	}
 
-	// Compose splits and unquotes the values of variables, too.
+	// Compose splits and unquotes the values of variables, too. If that gives other words, the variables cannot stay
+	// references, so their values are inlined.
 	resolved, _ := s.result.Resolve(n.Value)
 	if split, err := parser.Parse(resolved); err == nil && !slices.EqualFunc(words, split, isSameWord) {
 		n.Report(

@@ -218,10 +218,10 @@ func findClosingBrace(text string) int {
 
 // substitute returns what stands for a variable, with an operator such as :- and its argument.
 func (c *converter) substitute(n *node, name, operator, argument string, depth int) string {
-	set := c.env[name]
+	envEntry := c.env[name]
 	// As in a shell, an operator with a colon treats an empty variable as unset.
-	if set != nil && set.Value == "" && strings.HasPrefix(operator, ":") {
-		set = nil
+	if envEntry != nil && envEntry.Value == "" && strings.HasPrefix(operator, ":") {
+		envEntry = nil
 	}
 
 	switch {
@@ -229,13 +229,13 @@ func (c *converter) substitute(n *node, name, operator, argument string, depth i
 		c.result.Report(n.Position, "depends on whether %s is set, which the import has decided: "+
 			"to change that, edit .env and import again", name)
 
-		if set == nil {
+		if envEntry == nil {
 			return ""
 		}
 
 		return c.interpolate(n, argument, depth+1)
-	case set != nil:
-		return c.declare(set, name, &set.Value)
+	case envEntry != nil:
+		return c.declare(envEntry, name, &envEntry.Value)
 	// $NAME and ${NAME?message} have no default, so the variable is required.
 	case !strings.HasSuffix(operator, "-"):
 		return c.declare(n, name, nil)
@@ -246,7 +246,8 @@ func (c *converter) substitute(n *node, name, operator, argument string, depth i
 		return c.declare(n, name, &fallback)
 	}
 
-	// A default in Terraform cannot refer to other variables. That of a secret must not be printed either.
+	// The default refers to other variables, which Terraform does not allow. So it is used in place of the variable. A
+	// secret becomes a required variable instead, because its default must not be printed.
 	if importer.IsSecretName(name) {
 		return c.declare(n, name, nil)
 	}
@@ -256,8 +257,10 @@ func (c *converter) substitute(n *node, name, operator, argument string, depth i
 	return fallback
 }
 
-// declare returns the placeholder of a variable. value is its default, or nil if the variable is required. Terraform
-// has one default for a variable, so each further default is another variable. Secrets have no default.
+// declare returns the placeholder of a variable. value is its default, or nil if the variable is required.
+//
+// Compose allows a default for each use, but Terraform only one for each variable, so ${A:-1} and ${A:-2} become two
+// variables. c.declared has the placeholder of each such variant, and c.variables that of the first one of each name.
 func (c *converter) declare(n *node, name string, value *string) (placeholder string) {
 	if !c.reserve(n.Position, len(api.Deref(value))) {
 		return ""
@@ -265,6 +268,7 @@ func (c *converter) declare(n *node, name string, value *string) (placeholder st
 
 	variant := "required"
 
+	// result.Declare drops a secret default, so such a use shares the variant without a default.
 	isSecret := value != nil && importer.IsSecretValue(name, *value)
 	if value != nil && !isSecret {
 		variant = "=" + *value

@@ -89,6 +89,8 @@ func parseSwitch(text string, fallback bool) bool {
 	return value
 }
 
+// readIngress translates the annotations that stand alone, in the order of their names, and then those for auth and
+// CORS. Any remaining annotation that may restrict access closes the Ingress.
 func (c *converter) readIngress(o *object) *ingress {
 	in := &ingress{object: o}
 	in.checkClass()

@@ -85,6 +85,7 @@ func (c *converter) allowHost(s *site) {
 
 	declared := api.Deref(c.byID[id{kindNamespace, "", s.first.namespace}])
 
+	// The counterpart is the converted object. It is nil if the Namespace is not in the input, or was left out.
 	namespace, isDeclared := declared.counterpart.(*api.Namespace)
 	if !isDeclared {
 		c.result.Report(s.first.position(), "the apply fails until namespace %s may use the host: "+
@@ -173,6 +174,7 @@ func (c *converter) readHost(in *ingress, host *node) string {
 }
 
 func (c *converter) addRules(s *site, in *ingress, rules []rule) {
+	// in.close marks only the Ingress. This makes the route of its host refuse all clients.
 	s.isClosed = s.isClosed || in.isClosed
 
 	if in.namespace != s.first.namespace {

@@ -162,7 +162,7 @@ func (c *converter) readObject(o *object) {
 		c.objects = append(c.objects, o)
 	}
 
-	useDefaults(o.root)
+	useDefaults(o.root) // keys that are empty or have their default are not reported
 }
 
 // selectObjects removes the objects that must not be created: those that Kubernetes creates itself, and

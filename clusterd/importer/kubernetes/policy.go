@@ -26,8 +26,8 @@ var (
 // everyPeer are the entries of access that together allow all connections.
 var everyPeer = []string{"*/*", "nodes", "outside"}
 
-// convertNetworkPolicies sets the access of the workloads. As in Kubernetes, the policies of a pod add up.
-// A peer or port that cannot be translated is refused.
+// convertNetworkPolicies sets the access of the workloads. As in Kubernetes, the policies of a pod add up. A peer or
+// port that cannot be translated is reported and left out, so its connections are refused.
 func (c *converter) convertNetworkPolicies() {
 	for _, o := range c.list(kindNetworkPolicy) {
 		c.convertNetworkPolicy(o)
@@ -177,7 +177,8 @@ func (c *converter) convertPeer(w *workload, peer *node) (entries []string) {
 	}
 
 	for _, namespace := range namespaces {
-		// The objects of the default namespace get that of the provider, whose name is not known here.
+		// The default namespace becomes the provider's namespace, whose name is not known here. So it cannot be written
+		// as NAMESPACE/*, and its workloads are listed one by one.
 		if isAllPods && namespace != defaultNamespace {
 			entries = append(entries, c.mapNamespace(namespace)+"/*")
 			continue

@@ -111,7 +111,7 @@ func findTarget(port *node) *node {
 	return port.Get("port")
 }
 
-func (c *converter) addServicePort(w *workload, service *api.Service, n *node, count int, hasNodePort bool) {
+func (c *converter) addServicePort(w *workload, service *api.Service, n *node, portCount int, hasNodePort bool) {
 	port := api.ServicePort{Port: readPortNumber(require(n, "port"))}
 	target := w.findPort(findTarget(n))
 	protocol := strings.ToLower(cmp.Or(readChoice(n.Get("protocol"), "TCP", "UDP", "SCTP"), "TCP"))
@@ -131,7 +131,7 @@ func (c *converter) addServicePort(w *workload, service *api.Service, n *node, c
 		port.NodePort = new(c.chooseNodePort(n))
 	}
 
-	name := chooseKey(service.Spec.Ports, cmp.Or(n.Get("name").Text(), namePort(port.Port, protocol, count)))
+	name := chooseKey(service.Spec.Ports, cmp.Or(n.Get("name").Text(), namePort(port.Port, protocol, portCount)))
 	importer.Put(&service.Spec.Ports, name, port)
 
 	ports := w.template.AllPorts()
@@ -187,7 +187,7 @@ func convertLoadBalancer(o *object, service *api.ServiceSpec) {
 	}
 
 	if class := spec.Get("loadBalancerClass"); class.Text() != "" {
-		limits = append(limits, class)
+		limits = append(limits, class) // it may select an internal load balancer
 	}
 
 	if address := spec.Get("loadBalancerIP"); address.IsSet() && hasPrivateAddress(address.Value) {

@@ -125,7 +125,8 @@ func (c *converter) convertMounts(w *workload, n *node, container *api.Container
 	}
 }
 
-// isKernelPath reports whether the API refuses mounts at a clean, absolute path.
+// isKernelPath reports whether the API refuses mounts at a clean, absolute path. It validates a sample app in which
+// only that path can be wrong.
 func isKernelPath(target string) bool {
 	var sample api.AppSpec
 	sample.Image = "sample"

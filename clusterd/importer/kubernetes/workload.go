@@ -198,7 +198,7 @@ func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 		return
 	}
 
-	// Without surge, max_parallel is 1 by default, and it cannot be 0.
+	// Only rollouts without surge get here. Their max_parallel is 1 by default, and it cannot be 0.
 	if !unavailable.IsNone() && unavailable != "1" {
 		update.MaxParallel = unavailable
 	}

@@ -98,7 +98,7 @@ func (s *Saver) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
-	// The links of a killed upload would keep the space of a removed snapshot.
+	// An upload stages hard links. Those that a killed server has left would keep the space of a removed snapshot.
 	if err := os.RemoveAll(s.cfg.StagingDir); err != nil {
 		s.cfg.Log.Warn("files of an interrupted upload not removed", "error", err)
 	}

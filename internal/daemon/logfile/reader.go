@@ -186,8 +186,8 @@ func (r *reader) fill() (bool, error) {
 }
 
 // openNext opens the file after the current one. It opens the oldest file at the
-// beginning, and if the current one was deleted by rotation. It returns false if there is
-// no next file.
+// beginning, and if the current one was deleted by rotation. It reports whether there is more to
+// read: in the next file, or in the current one, which stays open if it has grown.
 func (r *reader) openNext() (bool, error) {
 	files, err := r.openFiles()
 	if err != nil {

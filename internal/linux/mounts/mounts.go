@@ -78,7 +78,9 @@ func isolate(dir string) error {
 		}
 	}
 
-	if err := propagate(dir, unix.MS_PRIVATE); err != nil { // an unbindable mount cannot be copied
+	// The upper mount is a clone of the lower one, and an unbindable mount cannot be cloned. So the lower mount is
+	// private until the clone exists, and becomes unbindable before the clone covers it.
+	if err := propagate(dir, unix.MS_PRIVATE); err != nil {
 		return err
 	}
 

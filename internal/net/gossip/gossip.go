@@ -298,7 +298,7 @@ func (g *Gossip) join(all bool) bool {
 		}
 	}
 
-	missing := func() []string {
+	listSeedsToJoin := func() []string {
 		return slices.DeleteFunc(slices.Clone(g.lastSeeds), func(s string) bool {
 			isSkipped := alive[s] && !all
 			return s == g.Addr() || isSkipped
@@ -307,7 +307,7 @@ func (g *Gossip) join(all bool) bool {
 
 	// Seeds may need a request to an API server, so skip it while all seeds are alive.
 	isAlone := len(g.lastSeeds) == 0 && len(alive) == 1
-	if all || isAlone || len(missing()) > 0 || time.Since(g.seedsAt) > maxSeedsAge {
+	if all || isAlone || len(listSeedsToJoin()) > 0 || time.Since(g.seedsAt) > maxSeedsAge {
 		if known := g.seeds(); len(known) > 0 { // if there is no response, keep the previous seeds
 			g.lastSeeds = known
 		}
@@ -315,7 +315,7 @@ func (g *Gossip) join(all bool) bool {
 		g.seedsAt = time.Now()
 	}
 
-	seeds := missing()
+	seeds := listSeedsToJoin()
 	if len(seeds) == 0 {
 		return true
 	}

@@ -187,7 +187,8 @@ func (l *Listener) dispatch() {
 	// A full channel means that nobody calls Accept at the moment. The next tick tries again.
 	for len(l.queue) > 0 && len(l.admitted) < cap(l.admitted) {
 		next := selectNext(l.queue)
-		if next.slots == 0 && next.age > 0 && hasLeft(next.Conn) { // a client that gave up waiting gets no handshake
+		// A client that gave up in the queue gets no handshake. One that has just arrived (age 0) is not checked.
+		if next.slots == 0 && next.age > 0 && hasLeft(next.Conn) {
 			l.drop(next)
 			continue
 		}
@@ -232,7 +233,7 @@ func (l *Listener) grant(c *Conn) {
 		return
 	}
 
-	c.age = 0
+	c.age = 0 // the time in the queue does not count towards gracePeriod and the timeouts
 	l.holders = append(l.holders, c)
 	l.admitted <- c
 }

@@ -97,6 +97,7 @@ func explainDirection(d Direction, subject Party, peer Endpoint, port api.PeerPo
 	namespace := subject.Workload.Namespace
 	name := fmt.Sprintf("allow.access.%s of namespace %s", d, namespace)
 
+	// The question is about all ports, and the bound names the peer only with specific ones.
 	if port.Number == 0 && slices.ContainsFunc(bound.Peers, peer.Matches) {
 		return max(listVerdict, dependsOnPort), text + name + " allows only some ports.\n"
 	}

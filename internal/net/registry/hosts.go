@@ -78,20 +78,24 @@ func (r *Resolver) listHosts(registry string) ([]docker.RegistryHost, error) {
 	return hosts, nil
 }
 
-// configureHosts reads the settings of a registry, and sets file and endpoints.
+// configureHosts reads the settings of a registry, and sets file and endpoints if it has any.
+//
+// Only one host gets the credentials, never a mirror or the target of a redirect. It is the server in the registry's
+// own settings, or else the host in the image's name. The server in _default does not count: it stands in for all
+// registries, and would get the credentials of each.
 func (r *Resolver) configureHosts(registry string) ([]docker.RegistryHost, error) {
 	r.hosts = nil
 	r.file = ""
 	r.endpoints = nil
 
-	ownHost := registry
+	credentialHost := registry
 	if registry == "docker.io" {
-		ownHost = "registry-1.docker.io"
+		credentialHost = "registry-1.docker.io"
 	}
 
-	// Mirrors and the targets of redirects do not get the credentials.
+	// containerd calls this during requests, so it sees the final credentialHost, which the settings may change below.
 	credentials := func(host string) (string, string, error) {
-		if host != ownHost {
+		if host != credentialHost {
 			return "", "", nil
 		}
 
@@ -131,10 +135,8 @@ func (r *Resolver) configureHosts(registry string) ([]docker.RegistryHost, error
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
 
-	// The function credentials reads ownHost at each call, so this decides which host gets them.
-	// The server in _default stands in for all registries, so it must not get the credentials of each.
 	if filepath.Base(dir) != defaultFor {
-		ownHost = hosts[len(hosts)-1].Host // the operator has declared where this registry is
+		credentialHost = hosts[len(hosts)-1].Host // the operator has declared where this registry is
 	}
 
 	r.file = file
@@ -143,16 +145,18 @@ func (r *Resolver) configureHosts(registry string) ([]docker.RegistryHost, error
 	return hosts, nil
 }
 
-// insertEndpoints makes the requests of each host go through an endpoint. The last host is the registry itself.
-// named are the hosts in the file.
+// insertEndpoints makes the requests of each host go through an endpoint, which records failures for Explain. The last
+// host is the registry itself. named are the URLs in hosts.toml.
 func insertEndpoints(hosts []docker.RegistryHost, named []*url.URL) (endpoints []*endpoint) {
-	tokenClients := map[*http.Client]bool{} // the authorizers keep the original clients
+	// Each host gets a copy of its client. Its authorizer keeps the original, which then only requests tokens.
+	tokenClients := map[*http.Client]bool{}
 
 	for i := range hosts {
 		host := &hosts[i]
 		_, project, _ := strings.Cut(host.Path, "/v2/")
 
-		// containerd changes the scheme of a host to https if it has TLS settings, and falls back to http.
+		// Only the file shows whether the operator has chosen http: containerd changes host.Scheme to https if the host
+		// has TLS settings, and falls back to http.
 		isHTTPHost := func(u *url.URL) bool { return u.Scheme == "http" && u.Host == host.Host }
 		isSetToHTTP := slices.ContainsFunc(named, isHTTPHost)
 		isLocalWithoutURL := docker.IsLocalhost(host.Host) && len(named) == 0
@@ -220,7 +224,8 @@ func (c *Client) newClientUpdate(named []*url.URL) config.UpdateClientFunc {
 	}
 }
 
-// newTransport returns a transport for which the named hosts, and those with a directory, count as configured.
+// newTransport returns a transport that restricts where requests may go (see package egress). It trusts the operator's
+// choice of hosts: those in named, and those with a directory of settings.
 func (c *Client) newTransport(base *http.Transport, named []*url.URL) http.RoundTripper {
 	return egress.NewTransport(base, egress.Policy{
 		Cluster: c.cluster,
@@ -246,13 +251,15 @@ func (c *Client) hasDirectory(hostPort string) bool {
 }
 
 // Explain returns why a pull with the resolver failed. If the registry has settings, and no host
-// has returned the image, the message has the problem of each host, and the file.
+// has returned the image, the message has the problem of each host, and the file. Unreachable is then set only if it
+// applies to all failed hosts, because one that answers may have other images. The other fields are those of the last
+// failed host, normally the registry itself, which decides whether the image exists.
 func (r *Resolver) Explain(err error) *Error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	result := *ClassifyError(err)
-	isOutage := true
+	allUnreachable := true
 
 	var failures []string
 	for _, e := range r.endpoints {
@@ -260,14 +267,14 @@ func (r *Resolver) Explain(err error) *Error {
 		case succeeded:
 			return ClassifyError(err) // the cause is something else, such as a full disk
 		case problem != nil:
-			result = *problem // the last one is that of the registry itself, which decides whether the image exists
-			isOutage = isOutage && result.Unreachable
+			result = *problem
+			allUnreachable = allUnreachable && result.Unreachable
 			failures = append(failures, e.describe()+": "+problem.Message)
 		}
 	}
 
 	if len(failures) > 0 {
-		result.Unreachable = isOutage // otherwise a mirror may have other images
+		result.Unreachable = allUnreachable
 		result.Message = strings.Join(failures, "; ") + " (set in " + r.file + ")"
 	}
 

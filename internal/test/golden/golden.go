@@ -170,7 +170,7 @@ func replaceMessages(v any) (found bool) {
 
 				v[message] = v[reason]
 				if v[reason] == nil {
-					v[message] = "text"
+					v[message] = "text" // without a reason, any constant hides the wording
 				}
 			}
 		}

@@ -190,7 +190,7 @@ var attributeLine = regexp.MustCompile(`^\s*(?:const )?(\w+)\s*=`)
 // that sets the same attribute. A new attribute is inserted after the previous line.
 func edit(file, changed string) (string, error) {
 	lines := strings.Split(file, "\n")
-	at := -1
+	lastEdited := -1
 	for line := range strings.Lines(changed) {
 		line = strings.TrimSuffix(line, "\n")
 
@@ -205,13 +205,13 @@ func edit(file, changed string) (string, error) {
 		})
 		switch {
 		case found >= 0:
-			at = found
+			lastEdited = found
 			lines[found] = line
-		case at < 0:
+		case lastEdited < 0:
 			return "", fmt.Errorf("the file has no attribute %s", name[1])
 		default:
-			at++
-			lines = slices.Insert(lines, at, line)
+			lastEdited++
+			lines = slices.Insert(lines, lastEdited, line)
 		}
 	}
 

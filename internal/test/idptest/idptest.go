@@ -52,7 +52,7 @@ type Provider struct {
 	storage   *storage.Storage
 	handler   http.Handler
 	isDown    bool
-	challenge string // of the last device
+	challenge string // PKCE challenge of the last device authorization
 }
 
 // Start starts a provider that stops at the end of the test.
@@ -70,12 +70,12 @@ func StartAt(t testing.TB, ip, callback string) *Provider {
 	t.Cleanup(server.Close)
 
 	p.Issuer = server.URL + "/"
-	p.RotateKey()
+	p.RotateKey() // creates the first storage and handler
 
 	return p
 }
 
-// RotateKey replaces the signing key.
+// RotateKey replaces the signing key. It creates a new storage and handler for that, so all logins are forgotten.
 func (p *Provider) RotateKey() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -105,6 +105,8 @@ func (p *Provider) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
+	// The device flow is as strict as with real providers: Dex needs the client secret in the form, and Keycloak needs
+	// PKCE. The challenge is stored only if the form has the secret, so a poll for the token needs both.
 	switch {
 	case r.URL.Path == "/device_authorization" && r.FormValue("client_secret") == DeviceSecret:
 		p.challenge = r.FormValue("code_challenge")
@@ -116,6 +118,7 @@ func (p *Provider) serve(w http.ResponseWriter, r *http.Request) {
 	response := httptest.NewRecorder()
 	p.handler.ServeHTTP(response, r)
 
+	// ApproveDevice waits for this signal.
 	if bytes.Contains(response.Body.Bytes(), []byte("authorization_pending")) {
 		select {
 		case p.polled <- struct{}{}:

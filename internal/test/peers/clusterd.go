@@ -67,7 +67,8 @@ func (c *clusterdCluster) simulateNodes(ctx context.Context, n int) error {
 	return c.join(ctx, m, "hollow", "--nodes", fmt.Sprint(n), "--idle", "--address", m.address())
 }
 
-// runWatchingNodes returns at once, because the nodes end with their machine.
+// runWatchingNodes starts simulated nodes that watch what real ones do. It need not wait for ctx to stop them, because
+// they end with their machine.
 func (c *clusterdCluster) runWatchingNodes(ctx context.Context, n int) error {
 	m := c.nodes()[0]
 	return c.join(ctx, m, "hollow", "--nodes", fmt.Sprint(n), "--address", m.address())

@@ -238,7 +238,8 @@ func (n *bareNode) run(ctx context.Context, id string) error {
 		return err
 	}
 
-	// The list of sockets would cost more: for that, the kernel walks those of all namespaces.
+	// Any TCP socket counts as listening. Polling net/tcp instead of these counters would cost more, because the kernel
+	// walks the sockets of all namespaces for it.
 	counters := n.resolve(fmt.Sprintf("/proc/%d/net/sockstat", task.Pid()))
 
 	return retry(ctx, id+" listens", func() error {

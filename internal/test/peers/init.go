@@ -201,6 +201,8 @@ func (cfg bootConfig) enterCgroups() error {
 		}
 	}
 
+	// The cgroups just entered become the roots of the new namespace. The old mounts still show all cgroups of the
+	// host, so they are replaced next.
 	if err := unix.Unshare(unix.CLONE_NEWCGROUP); err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ import (
 // measurement records one or more rows of the table that compares clusterd with other systems. A trial runs the
 // measurements for one system, on a cluster that they share. The system tuned is Kubernetes with tuned settings.
 type measurement struct {
-	name          string // in ROWS
+	name          string // by which the user selects it in ROWS
 	systems       []system
 	run           func(*trial, context.Context) error
 	needsProvider bool
@@ -127,7 +127,7 @@ func (t *trial) measureUp(ctx context.Context) error {
 const (
 	// idleDelay is how long a cluster must be left alone before it counts as idle.
 	idleDelay = 10 * time.Second
-	// idleWindow is a multiple of the periods of both systems, which are at most 10 seconds.
+	// idleWindow is a multiple of the timer intervals of both systems, which are at most 10 seconds.
 	idleWindow = 20 * time.Second
 )
 
@@ -339,8 +339,9 @@ func newRollingUpdate(replicas int) measurement {
 
 // rollingUpdate is the result of a rolling update.
 type rollingUpdate struct {
-	reported, replaced time.Duration
-	failedRequests     int
+	reported       time.Duration // until the system calls the rollout complete
+	replaced       time.Duration // until only ready pods of the new version exist
+	failedRequests int
 }
 
 func (t *trial) measureRollingUpdates(ctx context.Context, replicas int) error {
@@ -370,7 +371,7 @@ func (t *trial) recordRollingUpdate(name string, update rollingUpdate) {
 	t.record(name+", failed requests", float64(update.failedRequests))
 }
 
-// roll replaces the image under load.
+// roll replaces the image under load. An empty healthyFor selects the default.
 func (t *trial) roll(ctx context.Context, replicas int, healthyFor string) (update rollingUpdate, err error) {
 	const margin = time.Second // of the load, before and after the update
 

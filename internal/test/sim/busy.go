@@ -91,6 +91,7 @@ func (c *cluster) measureBusy(ctx context.Context) error {
 		return err
 	}
 
+	// Remove the autoscalers and cron jobs again. isAutoscaled was set only in copies of the apps.
 	return errors.Join(
 		forEach(ctx, autoscaled, c.putApp),
 		forEach(ctx, withJob, func(ctx context.Context, a app) error {

@@ -33,9 +33,9 @@ type cluster struct {
 	client  *client.Client
 
 	realNodes []*process // stopped by the code that starts them, not by stop
-	view      *view
-	filled    int      // number of apps
-	available chan app // those that no release is changing
+	view      *view      // what watches report about the cluster
+	filled    int        // number of apps created so far
+	available chan app   // those that no release is changing
 
 	reservations []func() // each ends the reservation of an address
 }
@@ -176,13 +176,13 @@ func (c *cluster) startNodes(ctx context.Context) error {
 	}
 
 	for i := range c.processes {
-		some := c.nodes / c.processes
+		nodes := c.nodes / c.processes
 		if i < c.nodes%c.processes {
-			some++
+			nodes++
 		}
 
 		command := []string{
-			"hollow", "--nodes", fmt.Sprint(some), "--name", fmt.Sprintf("h%d", i),
+			"hollow", "--nodes", fmt.Sprint(nodes), "--name", fmt.Sprintf("h%d", i),
 			"--server", c.addr, "--token-file", file,
 		}
 		log := filepath.Join(c.dir, fmt.Sprintf("hollow-%d.log", i))

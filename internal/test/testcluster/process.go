@@ -28,7 +28,7 @@ type Process struct {
 	Level int
 
 	running
-	cancel context.CancelFunc
+	cancel context.CancelFunc // nil before Start, and after Stop or Kill
 	done   chan error
 }
 

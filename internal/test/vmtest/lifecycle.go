@@ -185,6 +185,8 @@ func (s *suite) reboot() error {
 
 // testPowerCut checks that everything starts again after a power failure. The server starts late.
 func (s *suite) testPowerCut() error {
+	// An earlier step has saved the firewall to /etc/nftables.conf, which the boot loads. This service is newer, so its
+	// address shows whether the agent has replaced those rules.
 	newer := api.ServiceSpec{App: "hello", IP: "10.96.0.83", Ports: map[string]api.ServicePort{"http": {Port: 80}}}
 
 	err := put(s, api.Services, &api.Service{Meta: api.Meta{Namespace: "default", Name: "newer"}, Spec: newer})

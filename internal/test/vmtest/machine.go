@@ -128,7 +128,7 @@ func (m *machine) boot(ctx context.Context) error {
 	if m.bridged > 0 {
 		network = fmt.Sprintf("tap,model=virtio-net-pci,ifname=%s,script=no,downscript=no,mac=52:54:00:00:01:%02d",
 			m.name(), m.bridged)
-		media = "file=null-co://"
+		media = "file=null-co://" // a blank disk, so its mount at /mnt is masked
 		options += " systemd.mask=mnt.mount systemd.hostname=" + m.name()
 	}
 

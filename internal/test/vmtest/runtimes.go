@@ -195,6 +195,7 @@ func (s *suite) testCRI() error {
 		return err
 	}
 
+	// This section sets runtime = "cri" and restarts the agent without stopping the pods, so the agent must refuse.
 	if err := s.followRuntimes("CRI"); err != nil {
 		return err
 	}

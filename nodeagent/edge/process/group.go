@@ -117,7 +117,8 @@ func (g *group) describeFailure(err error) string {
 	switch {
 	case errors.As(err, new(portError)):
 		return err.Error()
-	case g.failedStarts >= maxFailedStarts, errors.Is(err, context.DeadlineExceeded): // three hangs take minutes
+	// A start that times out counts at once, because waiting for maxFailedStarts timeouts would take too long.
+	case g.failedStarts >= maxFailedStarts, errors.Is(err, context.DeadlineExceeded):
 		return "the edge does not start; see the log of the node: clusterd logs node/<name>"
 	case time.Since(g.crashes[maxCrashes-1]) < crashWindow:
 		return "the edge keeps crashing; see the log of the node: clusterd logs node/<name>"
@@ -180,7 +181,8 @@ func (g *group) stop() {
 	g.terminateAllBut(nil)
 
 	for _, p := range slices.Clone(g.instances) {
-		// The process gets no more updates, so its list of the pods that still owe it responses would never be cleared.
+		// pending lists pods with unanswered requests, and delays their stop signal. Only updates refresh it, and this
+		// process gets no more, so clear it here.
 		p.pending = nil
 
 		if p.HasExited() || time.Since(p.terminatedAt) > exitTimeout {

@@ -44,7 +44,7 @@ type instance struct {
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
 	terminatedAt time.Time   // when the agent sent SIGTERM
 	isOutdated   bool        // it has another program or other settings than the agent would start
-	version      int64       // of the selection that it serves; 0 if that is unknown
+	version      int64       // of the routes and objects (selection) that it serves; 0 if that is unknown
 	hasFallback  bool        // it was offered the objects from disk
 	pending      []string    // UIDs of pods that get no new requests but still owe it responses, as last reported
 }

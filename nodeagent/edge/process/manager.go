@@ -35,8 +35,8 @@ type Config struct {
 	Settings Settings
 	// Nodes are the saved nodes of the cluster, for the time until SetNodes.
 	Nodes []*api.Node
-	// ReportPending gets the value for api.AppliedReport.Pending after each update of the edge, before HoldBack
-	// passes on its revision. May be nil.
+	// ReportPending gets the UIDs of removed pods that have yet to answer requests of the edge, which delays their stop
+	// signal. It is called after each update of the edge, before HoldBack passes on its revision. May be nil.
 	ReportPending func(uids []string)
 	// Cluster returns the addresses to which no url of a rule may lead. If it is nil, every url is refused.
 	Cluster func() egress.Cluster
@@ -55,11 +55,11 @@ type Manager struct {
 	cfg            Config
 	keys           secretFile[*keyPair]
 	trust          secretFile[*trust]
-	group          *group
+	group          *group // the processes of the edge
 	wake, wakeKeys wait.Signal
-	wanted         *selection
+	wanted         *selection  // the part of the inputs that the edge must serve
 	clusterAt      time.Time   // of the last call of cfg.Cluster
-	askAgain       *time.Timer // for pending requests; nil before the first
+	askAgain       *time.Timer // wakes updateEdge early while requests are pending; nil until needed
 
 	mu      sync.Mutex
 	in      inputs
@@ -198,8 +198,8 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 	trusted := m.trust.fetchChanged(ctx, m.cfg.Client, routes, in.Trust, errs)
 	err := errors.Join(m.keys.save(pairs), m.trust.save(trusted))
 
-	// The first fetch is passed on even if nothing has changed, because updateEdge waits for hasKeys. Errors are passed
-	// on so that WaitForRoute can report them.
+	// The first fetch is passed on even if nothing has changed, because inputs.isFromDisk waits for hasKeys. Errors are
+	// passed on so that WaitForRoute can report them.
 	if !in.hasKeys || len(errs) > 0 || !maps.Equal(pairs, in.KeyPairs) || !maps.Equal(trusted, in.Trust) {
 		m.change(func(in *inputs) {
 			in.KeyPairs = pairs
@@ -216,6 +216,9 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 }
 
 // updateEdge starts, updates or stops the edge. It is idle if no process runs or should run.
+//
+// While the inputs are from disk, an edge that outlived the previous agent may have newer routes and endpoints. So such
+// inputs may start an edge, but never stop one, and confirm no revision while one runs.
 func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 	m.mu.Lock()
 	m.updateWanted()
@@ -231,7 +234,6 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 		outcome.instance, outcome.err = m.group.serve(ctx, m.wanted, isFromDisk)
 		outcome.failure = m.group.describeFailure(outcome.err)
 	case !isFromDisk:
-		// The objects from disk may lack routes that a running edge serves, so they never stop it.
 		m.group.stop()
 	}
 
@@ -239,8 +241,8 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 		return false, ctx.Err()
 	}
 
-	// While the inputs are from disk, a running edge may have other endpoints, so no revision is confirmed for it.
-	// An error does not hold the revision back, because a process that missed the update was killed.
+	// A revision that stays 0 confirms nothing, so HoldBack keeps waiting. An error does not hold the revision back,
+	// because a process that missed the update was killed.
 	if !isFromDisk || len(m.group.instances) == 0 {
 		outcome.revision = revision
 	}

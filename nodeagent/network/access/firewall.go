@@ -193,7 +193,7 @@ func (f *Firewall) SetNodes(all []*api.Node) {
 }
 
 // indexNodes returns the addresses of all nodes, with true for those of this node. The edge admits these whatever the
-// rules say, so one that another node shares does not count.
+// rules say, so an address that another node shares is false.
 func indexNodes(nodes []*api.Node, own string) map[netip.Addr]bool {
 	isOwn := map[netip.Addr]bool{}
 	for _, n := range nodes {
@@ -222,7 +222,7 @@ func (f *Firewall) SetIPv6(prefix netip.Prefix) {
 	if prefix != f.state.ipv6 {
 		f.state.ipv6 = prefix
 
-		// The prefix is part of the rules, and an update changes only elements.
+		// Replace the tables: the prefix is part of their rules, and a normal update changes only elements.
 		f.kernel.invalidate()
 		f.programOrRetry()
 		f.staleGate.Notify()
@@ -276,7 +276,7 @@ func (f *Firewall) AddPod(p Pod, address netip.Addr) error {
 	f.state.local[address] = p
 	f.state.changed[podAddress(address)] = true
 	f.programOrRetry()
-	err := f.failure
+	err := f.failure // of this attempt, or of an earlier one that Run still retries
 	isActive := f.state.isActive()
 	f.mu.Unlock()
 

@@ -17,7 +17,8 @@ import (
 )
 
 // This file turns the lists access.from and access.to into elements of nftables sets. table.go declares the sets, and
-// explains their keys.
+// explains their keys. The owner of a list is the workload or namespace that declares it. In each direction, a pod
+// follows the list of its workload, or else that of its namespace.
 
 // version is the index of a version of IP.
 type version int
@@ -101,7 +102,8 @@ func newPlanner(s *state, resolver netip.AddrPort) *planner {
 
 	p.takeChanges()
 
-	// The caller creates the tables from these shapes.
+	// takeChanges has filled p.uses, and planNetwork may have added prefix lengths to the shapes. The caller creates
+	// the tables from this result, so those lengths do not count as new.
 	p.hasNewShape = false
 
 	return p
@@ -148,7 +150,8 @@ func (p *planner) takeChanges() (remove, add []element) {
 // maxUnusedNumbers limits the memory for the numbers of deleted workloads.
 const maxUnusedNumbers = 10_000
 
-// needsNewTables reports whether the tables must be replaced instead of updated.
+// needsNewTables reports whether the tables must be replaced instead of updated. Only a new planner drops the
+// numbers of deleted workloads. An element has at most one number, so the excess of numbers over elements is unused.
 func (p *planner) needsNewTables() bool {
 	return p.hasNewShape || len(p.numbers) > len(p.uses)+maxUnusedNumbers
 }
@@ -190,8 +193,10 @@ func (pod podAddress) planElements(p *planner) (all []element) {
 	return all
 }
 
-// planLocalPod returns the permissions that a pod of this node gives and gets. In permitRemote, the pod's own list
-// allows the workload or namespace ref. In permitLocal, the list that ref owns allows the pod.
+// planLocalPod returns the permissions between a pod of this node and other pods. The sets are named after the peer,
+// the end of the connection that a list allows:
+//   - permitRemote: this pod's list allows the workload or namespace ref, whose pods may be on any node.
+//   - permitLocal: the list that ref owns allows this pod.
 func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 	permit := func(d netpolicy.Direction, set string, ref api.Ref, port api.PeerPort) {
 		all = append(all, p.encodePermit(versionOf(a), qualify(d, set), ref, a, port))
@@ -218,7 +223,7 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 		}
 	}
 
-	// Add what the pod gets from the lists that name it.
+	// Add the lists that allow this pod as their peer.
 	self := netpolicy.Endpoint{Workload: workload}
 	for key, list := range p.listsNaming[workload.Namespace] {
 		for _, peer := range list.Peers {

@@ -81,8 +81,8 @@ func (f *Firewall) publishGate() {
 	f.cfg.GateChanged(gate)
 }
 
-// areTablesMissing checks only whether the tables exist as planned, without reading them. It is false if that is
-// unknown, or if the tables are about to be replaced anyway.
+// areTablesMissing is the cheap check, which reads no rules. It reports whether a table is missing, or exists although
+// none is planned. It is false if the lookup fails, or if the tables will be replaced anyway (!isCurrent).
 func (f *Firewall) areTablesMissing() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -46,32 +46,36 @@ type listKey struct {
 	Direction netpolicy.Direction
 }
 
-// setGroups takes in the groups that have changed. It reports whether a list has changed.
+// setGroups replaces all groups, and reports whether a list has changed.
+//
+// It first collects the new rules of each affected owner, and then sets the lists. An empty spec removes the owner's
+// lists. A changed group that has lists wins over such a removal, in whichever order the groups come.
 func (s *state) setGroups(groups []*api.AccessGroup) (haveListsChanged bool) {
-	rules := map[api.Ref]api.AccessGroupSpec{}
+	rulesByOwner := map[api.Ref]api.AccessGroupSpec{}
 
 	// A list from the checkpoint may have been removed while no agent ran, and no group would say so.
 	for _, owner := range s.restored {
-		rules[owner] = api.AccessGroupSpec{}
+		rulesByOwner[owner] = api.AccessGroupSpec{}
 	}
 
+	// before is empty for a new group, and after for a deleted one. Spec.Of is the owner.
 	for was, is := range mirror.Diff(s.groups, groups) {
 		before := api.Deref(was).Spec
 		after := api.Deref(is).Spec
 		s.updateAddresses(before, after)
 
-		if _, isSet := rules[before.Of]; before.Access != nil && !isSet {
-			rules[before.Of] = api.AccessGroupSpec{} // removed, unless another changed group has the owner's lists
+		if _, isSet := rulesByOwner[before.Of]; before.Access != nil && !isSet {
+			rulesByOwner[before.Of] = api.AccessGroupSpec{}
 		}
 
 		if after.Access != nil {
-			rules[after.Of] = after
+			rulesByOwner[after.Of] = after
 		}
 	}
 
 	s.groups = groups
 	s.restored = nil
-	for owner, spec := range rules {
+	for owner, spec := range rulesByOwner {
 		for _, d := range netpolicy.Directions {
 			// Bound is allow.access of the namespace. A connection must pass both it and the list.
 			hasChanged := s.setList(listKey{owner, d}, d.ParseWithin(owner, spec.Access, spec.Bound))
@@ -137,7 +141,7 @@ func (s *state) setList(key listKey, list *netpolicy.List) bool {
 	return true
 }
 
-// markDependents marks the sources whose elements depend on a list that has changed.
+// markDependents adds the sources to s.changed whose elements depend on a changed list. old or list may be nil.
 func (s *state) markDependents(key listKey, old, list *netpolicy.List) {
 	s.changed[key] = true
 	for name := range s.resolved[key.Owner] {
@@ -163,6 +167,7 @@ func (s *state) markDependents(key listKey, old, list *netpolicy.List) {
 
 	for _, g := range s.groups {
 		if isSubject(g.Spec.Of) {
+			// Subtracting an empty spec yields all addresses of the group.
 			for a := range subtractAddresses(g.Spec, api.AccessGroupSpec{}) {
 				s.changed[podAddress(a)] = true
 			}

@@ -92,7 +92,7 @@ func (s shape) declare(l *nft.Layout) {
 	b.allowed = l.AddChain("allowed")
 	b.refuse = l.AddRefuseChain()
 
-	// An allowed packet must not keep the number as its priority.
+	// The chain "allowed" only clears the priority. It does not accept, so the packet returns to its next check.
 	b.AddRule(b.allowed, []expr.Any{&expr.Immediate{Register: nft.Reg(0), Data: make([]byte, 4)}}, storeNumber)
 
 	forward := b.AddFilterChain("forward", nftables.ChainHookForward, nftables.ChainPriorityFilter)
@@ -122,8 +122,8 @@ func (s shape) declare(l *nft.Layout) {
 	to, toNode := check{builder: b, direction: netpolicy.To, subject: source, peer: destination}.declare()
 	from, _ := check{builder: b, direction: netpolicy.From, subject: destination, peer: source}.declare()
 
-	// The pod's node cannot check a client that this node masquerades. So the client waits until
-	// this node knows the pod.
+	// This node relays an outside client to a pod on another node by masquerading it, so only this node can check the
+	// client. A pod that it does not know yet would pass as one without a list, so the packet is dropped until then.
 	relay := b.AddChain("relay")
 	b.AddRuleTwice(relay, b.findNumber(mapWorkloads, destination), nft.Goto(b.allowed))
 	b.AddRule(relay, drop)
@@ -177,6 +177,10 @@ type check struct {
 
 // declare returns the first chain, and the chain for peers that are nodes. Both return if the
 // connection is allowed.
+//
+// The first chain lets a subject without a list pass. Otherwise it stores the number of the list's owner, and goes to
+// "list". That passes peers in the cluster on to "node" or "pod", and checks outside addresses itself. A matching
+// permission leads to "allowed", and a known peer without one to "denied".
 func (c check) declare() (first, node *nftables.Chain) {
 	owners := qualify(c.direction, mapOwners)
 	c.addMap(owners)
@@ -233,6 +237,12 @@ func (c check) addNodeChain(denied *nftables.Chain) *nftables.Chain {
 }
 
 // addPodChain returns the chain for connections whose peer is a pod.
+//
+// Each findNumber replaces the stored number for all later rules, so their order matters. The number is that of:
+//  1. the owner of the list, on entry;
+//  2. the subject's workload, for the second lookup of permitLocal;
+//  3. the peer's workload, on entry to "known_pod";
+//  4. the peer's namespace, for the second lookup of permitRemote.
 func (c check) addPodChain(denied *nftables.Chain) *nftables.Chain {
 	chain := c.addChain("pod")
 	c.addPermits(permitPods)
@@ -270,7 +280,8 @@ func (c check) addPermits(name string, address ...nftables.SetDatatype) {
 	})
 }
 
-// allow adds the rules that look up a permission. findNumber and loadAddress may be nil.
+// allow adds the rules that go to "allowed" if a permission has the packet's key, with or without its port. The key is
+// a number and an address. A nil findNumber keeps the stored number, and a nil loadAddress leaves the address out.
 func (c check) allow(chain *nftables.Chain, name string, findNumber, loadAddress []expr.Any) {
 	name = qualify(c.direction, name)
 	words := 1 // length of the key so far in 32-bit registers; the port follows it

@@ -4,6 +4,8 @@
 // adds them to the node's links, and notifies the neighbours with gratuitous ARP and unsolicited
 // neighbour advertisements. The proxy forwards their connections.
 //
+// A probe asks the network whether another machine answers for an address.
+//
 // Invariants:
 //   - The kernel answers for the addresses, so they work while the agent or all servers are down.
 //   - If another machine answers for an address, the node holds it only while a server confirms
@@ -129,6 +131,7 @@ func (a *Announcer) Run(ctx context.Context) error {
 	wg.Go(func() { a.probeRegularly(ctx, probed) })
 
 	for {
+		// Announcements are repeated only after a probe, whose interval paces them.
 		var toRepeat map[netip.Addr]bool
 
 		select {
@@ -150,9 +153,12 @@ func (a *Announcer) Run(ctx context.Context) error {
 
 // planAddresses returns the addresses that may be this node's, and those of them to hold now.
 //
-// Assignments from disk may be outdated. They do not remove an address, and add one only after
-// a probe. Those of a passive cluster need a probe, too.
-// A probe asks the network whether another machine answers for an address; mayHold has the results.
+// wanted has the assigned addresses. While the assignments are from disk, and may be outdated, it also keeps the held
+// ones. For each wanted address, the first match decides:
+//  1. It was probed: its result in mayHold applies, even if it is held.
+//  2. It is held: it stays.
+//  3. A server of an active cluster has assigned it: it is taken at once.
+//  4. Its assignment is from disk or from a passive cluster: it waits for a probe.
 func planAddresses(
 	assigned, held owners, isLive map[string]bool, isPassive map[api.Ref]bool, mayHold map[netip.Addr]bool,
 ) (wanted, hold owners) {
@@ -194,6 +200,7 @@ func (a *Announcer) reconcile(toRepeat map[netip.Addr]bool) error {
 	// An old probe must not decide about an address that is assigned to this node again later.
 	maps.DeleteFunc(a.mayHold, func(address netip.Addr, _ bool) bool { return wanted[address] == api.Ref{} })
 
+	// This updates a.machine.held. It may fail for only some addresses, so the others are announced despite err.
 	links, err := a.machine.hold(hold)
 	for address, link := range links {
 		_, wasHeld := before[address]

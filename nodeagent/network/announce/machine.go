@@ -253,8 +253,8 @@ func (m *machine) removeAddress(state observed, address netip.Addr) error {
 }
 
 // newAddress returns an address that the node does not choose for its own connections: it has
-// no network, and in IPv6 it is deprecated. It skips duplicate address detection, which takes a
-// second, and fails if the previous holder still answers.
+// no network, and in IPv6 it is deprecated. It skips duplicate address detection, which would take a
+// second, and would fail if the previous holder still answers.
 func newAddress(ip netip.Addr, linkIndex int) *netlink.Addr {
 	a := &netlink.Addr{IPNet: netlink.NewIPNet(net.IP(ip.AsSlice())), LinkIndex: linkIndex}
 	if ip.Is6() {
@@ -266,6 +266,7 @@ func newAddress(ip netip.Addr, linkIndex int) *netlink.Addr {
 	return a
 }
 
+// save writes the state file, and sets m.held only if that succeeds.
 func (m *machine) save(held owners) error {
 	if maps.Equal(held, m.held) {
 		return nil

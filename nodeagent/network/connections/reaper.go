@@ -140,7 +140,7 @@ func (r *Reaper) listPending() (dead, alive []*watchedNode) {
 
 	for _, node := range r.nodes {
 		switch {
-		case node.roundsLeft == 0:
+		case node.roundsLeft == 0: // done
 		// This node is running whatever the verdict says, and must not end the connections to its own pods.
 		case node.health.Verdict == api.VerdictDead && node.name != r.cfg.Node:
 			dead = append(dead, node)
@@ -239,6 +239,7 @@ func (r *Reaper) verifyConnections(alive []*watchedNode) error {
 		networks = append(networks, r.listFamilies(node.subnet)...)
 	}
 
+	// If this node was taken for dead, any peer may have ended its side of a connection.
 	if slices.ContainsFunc(alive, func(node *watchedNode) bool { return node.name == r.cfg.Node }) {
 		return r.cfg.Verify(func(peer netip.AddrPort) bool { return peer.Addr().IsGlobalUnicast() })
 	}

@@ -186,7 +186,7 @@ func (u *upstreams) ask(query *dns.Msg, network string) *dns.Msg {
 	ctx, cancel := context.WithTimeout(context.Background(), forwardTimeout)
 
 	running := &exchanges{cancel: cancel}
-	defer u.release(running)
+	defer u.detach(running)
 
 	servers := u.sortServers()
 	answers := make(chan *dns.Msg, len(servers))
@@ -222,8 +222,9 @@ func (u *upstreams) ask(query *dns.Msg, network string) *dns.Msg {
 	return nil
 }
 
-// release lets the exchanges of a query finish in the background. If too many do already, it ends them.
-func (u *upstreams) release(running *exchanges) {
+// detach hands the exchanges of a query to one of the maxOvertaken goroutines that run finishOvertaken. If all are
+// busy, it cancels the exchanges.
+func (u *upstreams) detach(running *exchanges) {
 	select {
 	case u.overtaken <- running:
 	default:
@@ -238,7 +239,7 @@ func (u *upstreams) askServer(ctx context.Context, network string, server netip.
 	askedAt := time.Now()
 	answer := u.exchange(ctx, network, server, query)
 
-	// A quick failure delays no query, and a request that release has cancelled says nothing about its server.
+	// A quick failure delays no query, and a request that detach has cancelled says nothing about its server.
 	hasTimedOut := time.Since(askedAt) >= nextServerDelay && !errors.Is(ctx.Err(), context.Canceled)
 
 	u.mu.Lock()

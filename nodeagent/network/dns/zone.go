@@ -33,7 +33,9 @@ type key struct{ namespace, name string }
 //	<app>.<namespace>.app              the ready pods of an app
 //
 // An ordinal is a numbered pod of a stateful app. Its name, such as db-0, is a label below its app or service.
-// The ordinals are in the field headless. It has the slices for the app's own name, not those of headless services.
+//
+// An endpoint slice belongs to a service or to an app. An app has its own slices if it is stateful or has no service.
+// Ordinals are always looked up in those, even below the name of a service.
 type zone struct {
 	mu        sync.RWMutex
 	isKnown   bool          // Reset has provided the services
@@ -42,9 +44,10 @@ type zone struct {
 	aliases   map[key]key                       // services by alias
 	endpoints map[key]map[string]*api.Endpoints // of services, by slice name
 	apps      map[key]map[string]bool           // names of the services of each app
-	headless  map[key]map[string]*api.Endpoints // of apps without a service, by slice name
+	headless  map[key]map[string]*api.Endpoints // of apps (not of headless services), by slice name
 	vips      map[netip.Addr]key                // services by virtual IP
-	names     map[string]int                    // number of services by namespace
+
+	serviceCounts map[string]int // by namespace
 
 	ipv6 netip.Prefix // not valid if pods have no IPv6 addresses
 	pods netip.Prefix
@@ -97,7 +100,7 @@ func (s *Server) Reset(services []*api.Service, endpoints []*api.Endpoints, _ in
 	z.headless = map[key]map[string]*api.Endpoints{}
 	z.apps = map[key]map[string]bool{}
 	z.vips = map[netip.Addr]key{}
-	z.names = map[string]int{}
+	z.serviceCounts = map[string]int{}
 
 	for _, service := range services {
 		z.putService(service)
@@ -151,7 +154,7 @@ func (s *Server) Endpoints(event api.WatchEvent[*api.Endpoints]) {
 func (z *zone) putService(svc *api.Service) {
 	k := key{svc.Meta.Namespace, svc.Meta.Name}
 	z.services[k] = svc
-	z.names[k.namespace]++
+	z.serviceCounts[k.namespace]++
 	if ip, err := netip.ParseAddr(svc.Effective.IP); err == nil {
 		z.vips[ip] = k
 	}
@@ -176,9 +179,9 @@ func (z *zone) removeService(k key) {
 
 	delete(z.services, k)
 
-	z.names[k.namespace]--
-	if z.names[k.namespace] == 0 {
-		delete(z.names, k.namespace)
+	z.serviceCounts[k.namespace]--
+	if z.serviceCounts[k.namespace] == 0 {
+		delete(z.serviceCounts, k.namespace)
 	}
 
 	// Another service may have taken over the address or an alias already.
@@ -296,7 +299,7 @@ func (z *zone) lookup(name string, q dns.Question, from netip.Addr) (exists bool
 	case len(labels) == 1:
 		return kind == "svc" || kind == "app", nil
 	case kind == "svc" && len(labels) == 2:
-		return z.names[k.namespace] > 0, nil
+		return z.serviceCounts[k.namespace] > 0, nil
 	case kind == "app" && len(labels) == 2:
 		return z.hasAppNames(k.namespace), nil
 	case kind == "svc":
@@ -372,7 +375,7 @@ func (z *zone) hasAppNames(namespace string) bool {
 		}
 	}
 
-	return z.names[namespace] > 0 // each service has an app
+	return z.serviceCounts[namespace] > 0 // each service has an app
 }
 
 // lookupService returns the records of a service, of its pods (tasks.<service>), of an ordinal, or of one
@@ -395,6 +398,7 @@ func (z *zone) lookupService(
 		targets = z.listOrdinalTargets(app, api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name))
 	}
 
+	// These are SRV records. The service's own name also gets addresses below, and answer picks the requested type.
 	exists, records = lookupPorts(targets, below, q)
 	if len(below) > 0 {
 		return exists, records

@@ -55,7 +55,7 @@ func Open(family nftables.TableFamily, name string) (*Table, error) {
 
 // dial opens a new socket. After an error, the old one may have unread answers.
 func (t *Table) dial() error {
-	// Watch must stop ignoring the old port (see create), because another program may get it next.
+	// Watch ignores transactions from the sockets in siblings. Remove the old port: another program may get it next.
 	siblings.Delete(t.senderAt(t.port.Load()))
 
 	conn, err := nftables.New(
@@ -233,8 +233,7 @@ func (t *Table) create(table *nftables.Table, declare func(*Layout), elements El
 		return nil, t.abort(err)
 	}
 
-	// siblings has the sockets of this process whose transactions Watch ignores. This one is added before the commit,
-	// because Watch may get the event before commit returns.
+	// Make Watch ignore this socket now, because it may get the event before commit returns.
 	siblings.Store(t.senderAt(t.port.Load()), nil)
 
 	return layout, t.commit()

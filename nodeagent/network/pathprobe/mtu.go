@@ -29,8 +29,9 @@ const (
 	maxMTUProbesPerRound = 100
 )
 
-// mtuSearch is what the probes have shown about the MTU of the tunnel to one peer. A search begins when the largest
-// size with a reply differs from current. It ends when current proves right, or after searchRounds with the best size.
+// mtuSearch is what the probes have shown about the MTU of the tunnel to one peer. Each round sends probes of several
+// sizes, and collects the replies. A search begins when the largest size with a reply differs from current. It ends
+// when current proves right, or after searchRounds with the best size.
 type mtuSearch struct {
 	current int
 	best    int // the largest size that has passed in this search

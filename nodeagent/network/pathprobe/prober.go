@@ -2,6 +2,9 @@
 // over every candidate path, and the peer replies over the same one. So both nodes get the
 // same results, whatever their routes are at that time. It also finds the MTU of tunnels.
 //
+// The candidates, best first, are Direct (no tunnel, for a peer on the same link), and Private and Public (tunnels to
+// these addresses of the peer).
+//
 // The MTU comes from padded probes, because networks drop ICMP and fragments.
 //
 // Invariants:
@@ -100,6 +103,7 @@ func (p *Prober) SetPeers(peers []Peer, mode Mode) map[netip.Prefix]Candidate {
 		id := peer.Subnet.Addr()
 		t := p.targets[id]
 		if t == nil || t.Peer != peer || mode != p.mode {
+			// Without a usable result of earlier probes, choose guesses the path. The new target is due at once.
 			t = &target{Peer: peer, choice: choice{current: peer.choose(p.probed[id])}}
 			p.wake.Notify()
 		}
@@ -220,8 +224,8 @@ func (p *Prober) endRound() map[netip.Addr]Candidate {
 			continue
 		}
 
-		// Direct is not probed in this mode. Without a reply in its name, the choice would needlessly change to
-		// Private.
+		// A peer on the same link starts with Direct in any mode, but TunnelsOnly never probes it. A reply over Private
+		// counts for both, or the choice would needlessly change to Private.
 		if p.mode == TunnelsOnly && t.current == Direct && slices.Contains(t.replied, Private) {
 			t.replied = append(t.replied, Direct) // both have the same endpoint
 		}
@@ -271,8 +275,7 @@ func (p *Prober) Receive(from netip.Addr, message []byte) {
 	}
 }
 
-// canSend reports whether a candidate may carry probes to a peer. Private and Public are tunnels to these addresses of
-// the peer. Direct has no tunnel, so the peer must be on the same link.
+// canSend reports whether a candidate may carry probes to a peer.
 func (p *Prober) canSend(t *target, c Candidate) bool {
 	if c == Direct {
 		return t.IsOnLink && p.mode == AllPaths

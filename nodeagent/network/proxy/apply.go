@@ -181,6 +181,7 @@ func (k *netfilter) isAsInherited(rules Ruleset) (bool, error) {
 		return false, err
 	}
 
+	// A flush empties the chains but leaves the maps, so the slots alone would not show it.
 	entry, err := k.ipv4.Rules("prerouting")
 
 	return len(entry) > 0 && maps.EqualFunc(have, rules, Balance.equal), err

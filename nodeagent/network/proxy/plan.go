@@ -19,7 +19,7 @@ import (
 // takePlans returns the frontends of the services that have changed, and clears their dirty marks. Deleted services
 // have none. They come first, because another service may have got their address. The caller holds p.mu.
 func (p *Proxy) takePlans() []servicePlan {
-	have := p.rules
+	currentRules := p.rules
 	if p.allDirty {
 		p.allDirty = false
 		clear(p.dirty)
@@ -35,7 +35,7 @@ func (p *Proxy) takePlans() []servicePlan {
 
 		// Slots keep the pods that the previous agent gave them, so that a restart moves no sticky client.
 		if p.inherited != nil {
-			have = p.inherited
+			currentRules = p.inherited
 		}
 	}
 
@@ -50,7 +50,7 @@ func (p *Proxy) takePlans() []servicePlan {
 		}
 
 		endpoints := slices.Collect(maps.Values(p.endpoints[ref]))
-		plans = append(plans, servicePlan{ref: ref, want: planner.planService(service, endpoints, have)})
+		plans = append(plans, servicePlan{ref: ref, want: planner.planService(service, endpoints, currentRules)})
 	}
 
 	clear(p.dirty)

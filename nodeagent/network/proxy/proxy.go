@@ -61,6 +61,12 @@ type Config struct {
 }
 
 // Proxy programs the services of the cluster on one node. It is a mirror.ServiceSink.
+//
+// Nothing is programmed before the first Reset. After that, the kernel's table is in one of three states:
+//   - Inherited (inheritedActive): it has the rules of the previous agent. They stay until a server has sent the
+//     services, or another program damages them.
+//   - Outdated (neither flag): the next call of program replaces the whole table, which makes it current.
+//   - Current (ready): program sends only differences. An error, new settings or damage make the table outdated.
 type Proxy struct {
 	cfg    Config
 	log    hclog.Logger
@@ -93,7 +99,7 @@ type Proxy struct {
 	owner           map[Frontend]api.Ref
 	owned           map[api.Ref][]Frontend
 	contested       map[api.Ref]bool // services that need a frontend which another service has
-	ready           bool             // the table was programmed by this Proxy
+	ready           bool             // the table is current, see above
 	inherited       Ruleset          // rules of the previous agent, whose slots are kept
 	inheritedActive bool             // the inherited rules are still in the kernel
 }
@@ -347,6 +353,8 @@ func (p *Proxy) program() error {
 		return nil
 	}
 
+	// applyPlans changes p.rules in memory, so a retry after an error finds no difference. p.unswept therefore keeps
+	// the frontends to sweep until the kernel has their rules.
 	changed := p.applyPlans(work.plans)
 	maps.Copy(p.unswept, changed.listSweepTargets())
 

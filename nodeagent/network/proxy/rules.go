@@ -138,8 +138,8 @@ func unspecifiedOf(a netip.Addr) netip.Addr {
 // planner computes the frontends of one node.
 type planner struct {
 	node string
-	pods netip.Prefix
-	ipv6 netip.Prefix // not valid if pods have no IPv6 addresses
+	pods netip.Prefix // IPv4 range of all pods of the cluster
+	ipv6 netip.Prefix // an IPv6 address is this prefix followed by the IPv4 address; not valid without IPv6
 }
 
 // otherPorts stands for the name of a port, and selects those that a service with all_ports does not list.
@@ -272,6 +272,7 @@ func listBackends(all []*api.Endpoints, port, node string) (ready, draining []ne
 			pod := netip.AddrPortFrom(ip, uint16(number))
 			wasDraining, isSeen := isDraining[pod]
 			isReadyElsewhere := isSeen && !wasDraining
+			// A fallback endpoint always has Draining set too, but must get new connections here.
 			isDraining[pod] = e.Draining && !e.Fallback && !isReadyElsewhere
 		}
 	}

@@ -18,6 +18,7 @@ import (
 // A frontend is an address and port of a service. It has a number of slots, each with the address of a pod, and a new
 // connection picks one slot. Below, SERVICES and PODS are the cluster's ranges, SUBNET is this node's part of PODS,
 // POOL has the external addresses, and NODE_NETWORKS the addresses with node ports (all, if none are set).
+// NODE is the unspecified address, which stands for any address of the node in the key of a node port.
 
 // The table in the syntax of nft. N is a number of slots, KIND is random or sticky:
 //

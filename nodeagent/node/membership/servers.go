@@ -245,6 +245,7 @@ func (s *Servers) renewCertificate(ctx context.Context) error {
 
 	defer s.cfg.KeysUpdated()
 
+	// Gossip runs in the supervisor, a separate process that reads the certificate from a file.
 	if err := s.cfg.Identity.SaveCopyIfUnsaved(IdentityDir(s.cfg.RunDir)); err != nil {
 		s.log.Warn("certificate is only in memory; the node may not gossip", "error", err)
 	}

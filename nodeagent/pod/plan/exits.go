@@ -10,13 +10,19 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
+// A run is one start of a container. p.observed has the runs that the runtime knows. p.record is what the node
+// remembers between plans, with a ContainerRecord for each container:
+//   - Attempt numbers the current run and is part of its ID, so raising it prepares a new run.
+//   - Termination is set if the node itself stops the run, such as after a failed health check.
+//
+// p.container returns a copy of that record. setContainer replaces all of it, which resets the omitted fields.
+
 const rebootMessage = "the node was rebooted or lost power"
 
-// recordRun records how the current run of a container ended, if it has, and prepares the next run. A run is one start
-// of a container. The cases for the main container of a job come first, because the later ones would start it a second
-// time.
+// recordRun records how the current run of a container ended, if it has, and prepares the next run. The cases for the
+// main container of a job come first, because the later ones would start it a second time.
 func (p *planner) recordRun(name string) {
-	p.adoptNewestRun(name)
+	p.adoptNewestRun(name) // may change which run is the current one
 	p.countOOMKills(name)
 
 	c := p.container(name)
@@ -53,7 +59,8 @@ func (p *planner) recordRun(name string) {
 	case exited:
 		p.recordExit(name, run)
 	case !created && p.wasRunning(name):
-		// The next run has the same ID, so that the runtime never has both if it still has a part of this one.
+		// Attempt stays, so the next run reuses the ID of the lost one. If the runtime still has a part of the lost
+		// run, the two cannot exist side by side.
 		p.addWarning(api.ReasonRestarted, "restarting %s: the container runtime has lost it", name)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt, Failures: c.Failures, LastExit: c.LastExit})
 	}
@@ -87,7 +94,7 @@ func (p *planner) recordExit(name string, run runtime.Status) {
 	default:
 		if !run.StartedAt.IsZero() && run.Exit.At.Sub(run.StartedAt) >= p.restartPolicy().ResetAfter.D() {
 			c.Failures = 0
-			p.setContainer(name, c)
+			p.setContainer(name, c) // recordFailure counts on from here
 		}
 
 		reason, message := p.describeExit(name, run)
@@ -110,11 +117,13 @@ func (p *planner) adoptNewestRun(name string) {
 	}
 }
 
-// recordFailure records a failed run and schedules the next one after a backoff. After
-// restart.attempts failures in a row the pod ends, because it may succeed on another
-// node. Sidecars are always restarted.
+// recordFailure records a failed run. It escalates in three steps:
+//  1. Every failure gets an event, and the next run is scheduled after a backoff.
+//  2. A persistent failure is also reported in Status.Fatal. That alone does not stop the restarts.
+//  3. The pod ends after restart.attempts failures in a row, because it may succeed on another node. Sidecars have
+//     no such limit. The pod of a job can already end at step 2.
 func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reason api.Reason, message string) {
-	c := p.container(name)
+	failed := p.container(name) // keeps the Termination, which setContainer resets below
 	policy := p.restartPolicy()
 
 	eventReason := reason
@@ -122,23 +131,23 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		eventReason = api.ReasonExited
 	}
 
-	if reason == api.ReasonOutOfMemory { // more time to start does not help
-		c.Termination.Advice = ""
+	if reason == api.ReasonOutOfMemory { // the advice to allow more time to start would mislead
+		failed.Termination.Advice = ""
 	}
 
-	p.addWarning(eventReason, "%s%s", message, c.Termination.Advice)
+	p.addWarning(eventReason, "%s%s", message, failed.Termination.Advice)
 
-	failures := c.Failures + 1
-	delay := backoff(policy.Backoff.D(), policy.MaxBackoff.D(), failures, jitter(p.pod.Meta.UID, name, c.Attempt))
+	failures := failed.Failures + 1
+	delay := backoff(policy.Backoff.D(), policy.MaxBackoff.D(), failures, jitter(p.pod.Meta.UID, name, failed.Attempt))
 	p.setContainer(name, ContainerRecord{
-		Attempt:   c.Attempt + 1,
+		Attempt:   failed.Attempt + 1,
 		Failures:  failures,
 		LastExit:  exit,
 		Reason:    reason,
 		Message:   message,
 		NotBefore: at.Add(delay),
 
-		CheckStatus: c.Termination.CheckStatus,
+		CheckStatus: failed.Termination.CheckStatus,
 	})
 
 	// One crash may be an accident, so it is not yet reported as fatal. A start that was refused will be refused again.
@@ -153,13 +162,13 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		cause.Message += "; " + cmp.Or(p.observed.StartErrors[name].Advice, "check its command and image")
 	} else {
 		p.addExitDetails(cause, exit)
-		cause.CheckStatus = c.Termination.CheckStatus
+		cause.CheckStatus = failed.Termination.CheckStatus
 
 		if failures > 1 {
 			cause.Message = fmt.Sprintf("%s, %d times in a row", message, failures)
 		}
 
-		cause.Message += c.Termination.Advice
+		cause.Message += failed.Termination.Advice
 	}
 
 	// Each failure has had its own event above. This one reports the crash loop, once, when it begins.
@@ -287,7 +296,8 @@ func (p *planner) clearFatal(name string, reasons ...api.Reason) {
 	}
 }
 
-// describeExit returns why a run ended.
+// describeExit returns why a run ended. An ordinary exit gets ReasonCrashLoop, which callers change to ReasonExited
+// where they report a single exit.
 func (s *state) describeExit(name string, r runtime.Status) (reason api.Reason, message string) {
 	spec := s.spec(name)
 	if r.Exit.OOM {

@@ -54,7 +54,7 @@ func CheckOf(h *api.Health, kind string) *api.Check {
 	return h.Readiness()
 }
 
-// kindOf returns the kind of the check that determines readiness or liveness.
+// kindOf returns checkHealth if a single check serves both readiness and liveness, and otherwise kind.
 func kindOf(h *api.Health, kind string) string {
 	if h := api.Deref(h); h.Ready == nil && h.Live == nil {
 		return checkHealth
@@ -67,7 +67,7 @@ func kindOf(h *api.Health, kind string) string {
 func thresholdOf(c *api.Check) int { return max(api.Deref(api.Deref(c).Threshold), 1) }
 
 // CheckResults summarizes the results of one check for the current run. It is part of
-// the record, so a restarted agent continues to count.
+// the ContainerRecord, which is saved on disk, so a restarted agent continues to count.
 type CheckResults struct {
 	Passed   bool   `json:"passed,omitempty"`   // the last check passed
 	Failures int    `json:"failures,omitempty"` // in a row
@@ -104,19 +104,20 @@ type rejection interface {
 	IsRejection() bool
 }
 
-// AddCheckResult records the result of a check of the current run, which was started at
-// startedAt.
+// AddCheckResult records the result of a check of the current run, which was started at startedAt.
 //
-// A starting container is checked more often than declared. To give it the time
-// that its author declared, the start and live checks count at most one failure per
-// interval. Within the grace period, live failures count up to a third of the threshold.
-// A program that has not answered yet has a grace period of at least startupTime.
+// Failures of start and live checks lead to a restart, so their count is capped:
+//   - At one per declared interval since the start, because a starting container is checked more often than declared.
+//   - For live checks within the grace period, also at a third of the threshold. Until the program has answered, the
+//     grace period is at least startupTime.
 func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, at, startedAt time.Time) {
 	if kind == CheckPrimary {
 		c.addPrimaryResult(h.Primary, err, at)
 		return
 	}
 
+	// The program counts as having answered once it has passed or rejected a check, or has been healthy. Any other
+	// failure may mean that it is still starting.
 	answer, isAnswer := errors.AsType[rejection](err)
 	isRejected := isAnswer && answer.IsRejection()
 	c.Answered = c.Answered || c.Healthy || isRejected || err == nil
@@ -152,7 +153,7 @@ func (c *ContainerRecord) addPrimaryResult(check *api.Check, err error, at time.
 	switch {
 	case err == nil:
 		c.Primary = PrimaryRecord{Since: orTime(c.Primary.Since, at.UTC())}
-	case c.Primary.Since.IsZero():
+	case c.Primary.Since.IsZero(): // a standby has no role to lose
 	case c.Primary.Failures+1 < thresholdOf(check):
 		c.Primary.Failures++
 	default:
@@ -167,6 +168,7 @@ type PrimaryRecord struct {
 	Failures int       `json:"failures,omitempty"` // in a row
 }
 
+// intervalsSince returns how many checks the declared interval allows from startedAt until at.
 func intervalsSince(c *api.Check, at, startedAt time.Time) int {
 	interval, _ := c.Intervals()
 	return 1 + int(at.Sub(startedAt)/max(interval, time.Millisecond))
@@ -233,8 +235,10 @@ func (c ContainerRecord) decideRestart(h *api.Health, now time.Time) (t Terminat
 	return t
 }
 
-// superviseContainer looks after a running container: disk usage, health checks, and
-// how long it has been healthy.
+// superviseContainer looks after a running container: disk usage, health checks, and how long it has been healthy.
+//
+// A restart for failed checks takes two steps. evaluateChecks sets Termination and sends the stop signal, after which
+// no more checks are scheduled. If the container outlasts the grace period for stopping, it is killed.
 func (p *planner) superviseContainer(name string, r runtime.Status) {
 	p.killForDiskUsage(name, r)
 
@@ -252,7 +256,8 @@ func (p *planner) superviseContainer(name string, r runtime.Status) {
 	}
 }
 
-// resetFailures forgets the failures of a container once it has run for restart.reset_after.
+// resetFailures forgets the failures of a container once it has run for restart.reset_after. It also clears them
+// from Status.Fatal, the reported cause for which the pod cannot run.
 func (p *planner) resetFailures(name string, r runtime.Status) {
 	c := p.container(name)
 	if c.Failures == 0 {
@@ -311,7 +316,7 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 
 		c.Healthy = true
 
-		// A separate live check may still fail while the ready check passes.
+		// Only a single check proves the recovery. A separate live check may still fail while the ready check passes.
 		if kindOf(h, checkLive) == checkHealth {
 			p.clearFatal(name, api.ReasonUnhealthy)
 		}
@@ -449,8 +454,8 @@ func (s CheckState) nextAt(startedAt time.Time, delay time.Duration) time.Time {
 	return s.LastAt.Add(delay)
 }
 
-// startupDelay returns the delay after the last check of a container that is not ready yet. It starts at 10 ms,
-// and doubles up to the declared interval. Checks that take long, such as commands, run less often.
+// startupDelay returns the delay after the last check of a container that is not ready yet: 10 ms plus the time since
+// the first check. So it doubles with each check, up to the declared interval, and grows faster if checks are slow.
 func (s CheckState) startupDelay(interval time.Duration) time.Duration {
 	const firstDelay = 10 * time.Millisecond
 

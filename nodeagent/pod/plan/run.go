@@ -8,8 +8,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// runPod keeps every container running. If a container's end also ends the pod, the plan begins to stop the pod
-// instead.
+// runPod keeps every container running. It adds steps to p.plan, and updates p.record, the node's checkpoint of the
+// pod. resetSandbox and runContainers may call endPod, as when a job completes. isStopping is true from then on, and
+// the steps that stop the pod replace all others.
 //
 // A run is one attempt of a container. While holdStarts is set, running containers are still supervised, but none is
 // created or started.
@@ -33,6 +34,7 @@ func (p *planner) runPod() {
 	// (decision 37). So this hold must come after the change of phase, which it would otherwise prevent.
 	p.holdStarts = p.holdStarts || p.record.needsStartAck(p.pod)
 
+	// If the runtime has lost the sandbox, all containers must be removed before any starts again.
 	if p.record.SandboxLoss.IsPending {
 		p.resetSandbox()
 	} else {
@@ -40,7 +42,8 @@ func (p *planner) runPod() {
 	}
 
 	if p.isStopping() {
-		// The steps so far were planned for a pod that keeps running.
+		// The steps so far were planned for a pod that keeps running. Their signals will not be sent, so Undo removes
+		// them from the record.
 		p.record.Undo(p.plan.Steps)
 		p.plan.Steps = nil
 		p.stopPod()
@@ -50,7 +53,7 @@ func (p *planner) runPod() {
 // runContainers records the runs that have ended, and starts the next ones.
 func (p *planner) runContainers() {
 	for _, name := range p.containers() {
-		p.recordRun(name)
+		p.recordRun(name) // may end the pod
 	}
 
 	if _, created := p.currentRun(api.MainContainer); created && !p.record.MainStarted {

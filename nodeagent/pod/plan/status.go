@@ -16,6 +16,9 @@ import (
 // the pod, and p.observed is what it sees now. A run lease is the node's timed permission to run the pod.
 
 // updateStatus computes the status that users and controllers read.
+//
+// The reason of a pod that has not ended is set in two passes. updateContainerStatuses resets it to that of a
+// container, or to none. The first case of the switch that applies to the whole pod then overrides it.
 func (p *planner) updateStatus() {
 	st := &p.record.Status
 	st.Phase = cmp.Or(st.Phase, api.PhasePending)
@@ -35,7 +38,7 @@ func (p *planner) updateStatus() {
 	st.AwaitsNode = false
 	st.Lacks = ""
 	p.updateContainerStatuses()
-	ready := p.isReady()
+	ready := p.isReady() // reads the container statuses that were just updated
 
 	switch {
 	case st.Phase == api.PhaseStopping && p.record.Outcome == api.PhaseFailed && st.Fatal != nil:
@@ -124,6 +127,7 @@ func (s *state) isReady() bool {
 	return st.Phase == api.PhaseRunning && st.Containers[api.MainContainer].Ready
 }
 
+// updateEndedStatus sets the final status. Isolation overrides the reason that the phase would give.
 func (p *planner) updateEndedStatus() {
 	st := &p.record.Status
 	st.Ready = false
@@ -208,7 +212,7 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 	r, created := s.currentRun(name)
 	image := s.observed.Images[spec.Image]
 
-	// Attempt already counts the next run, which becomes a restart only when it has started.
+	// While a container waits, Attempt is the number of its coming run, which counts as a restart only once started.
 	st := api.ContainerStatus{State: api.ContainerWaiting, Restarts: max(0, c.Attempt-1), Last: c.LastExit}
 
 	switch {

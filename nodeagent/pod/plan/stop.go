@@ -12,8 +12,8 @@ import (
 // stopPod is called in each plan until the pod is gone, and keeps its progress in record.Stop. A run is one start of a
 // container. A pod is orphaned if the API server no longer has it, or has declared it lost.
 
-// minStopTime is the least time that sidecars have to stop after the main container,
-// and the main container after pre_stop, even if the grace period is over.
+// minStopTime is the least time that a sidecar has to stop, even if the grace period is over. PreStopTimeout also
+// reserves up to this much of the grace period for the main container.
 const minStopTime = time.Second
 
 // DrainTimeout is the longest time from the request to stop a pod until its containers are signalled. It is long
@@ -46,11 +46,13 @@ func (p *planner) stopPod() {
 		return
 	}
 
+	// SignalAt is the start of the grace period, and setting it ends the drain for good. In a pod without pre_stop,
+	// stopContainer moves it to the time at which the main container is signalled.
 	if s.SignalAt.IsZero() {
 		s.SignalAt = p.now
 	}
 
-	p.runPreStop()
+	p.runPreStop() // sets PreStopDone once the command has ended or timed out
 
 	if p.isPreStopPending() {
 		return
@@ -127,7 +129,8 @@ func (p *planner) drainConnections() {
 }
 
 // isPreStopPending reports whether the main container must not be signalled yet, because the pod
-// has a pre_stop command that has neither ended nor timed out.
+// has a pre_stop command that has neither ended nor timed out. An orphaned pod skips the command, because its
+// replacement may already run.
 func (s *state) isPreStopPending() bool {
 	_, isRunning := s.runningContainers()[api.MainContainer]
 	isDeclared := len(api.Deref(s.pod.Spec.Stop).PreStop) > 0
@@ -176,11 +179,10 @@ func PreStopTimeout(pod *api.Pod) time.Duration {
 func (p *planner) stopContainer(name string) {
 	c := p.container(name)
 	if c.Termination.RequestedAt.IsZero() {
-		// The grace period counts from SignalAt. With pre_stop it has already begun, because that command uses part of
-		// it. Otherwise it begins with this signal.
+		// Restart the grace period, because an earlier signal may have failed while the runtime was unavailable. With
+		// pre_stop it keeps its start, because that command uses part of it.
 		hasPreStop := len(api.Deref(p.pod.Spec.Stop).PreStop) > 0
 		if name == api.MainContainer && !hasPreStop {
-			// An earlier signal may have failed because the runtime was unavailable.
 			p.record.Stop.SignalAt = p.now
 		}
 

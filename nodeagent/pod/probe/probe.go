@@ -190,7 +190,6 @@ func isPermanent(status int) bool {
 
 // findRedirect returns the URL to which an answer redirects. That of a relative redirect has no scheme and no host.
 func findRedirect(resp *http.Response) (next *url.URL, ok bool) {
-	// A location such as mailto:x, which Go calls opaque, has no path to request and counts as no redirect.
 	location := resp.Header.Get("Location")
 	if resp.StatusCode < 300 || location == "" {
 		return nil, false
@@ -199,6 +198,7 @@ func findRedirect(resp *http.Response) (next *url.URL, ok bool) {
 	requested := url.URL{Path: resp.Request.URL.Path, RawPath: resp.Request.URL.RawPath}
 	next, err := requested.Parse(location)
 
+	// A location such as mailto:x, which Go calls opaque, has no path to request and counts as no redirect.
 	return next, err == nil && next.Opaque == ""
 }
 

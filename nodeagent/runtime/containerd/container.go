@@ -195,7 +195,7 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	record, err := journal.Load(r.config.journal(), c.ID())
 	if err != nil || record != nil {
-		return err // nil if the container was started before
+		return err // nil if the container was started before: the shim records each start in the journal
 	}
 
 	if _, err := podgroup.MakeShimGroup(r.config.Cgroup); err != nil { // an empty group may have been removed
@@ -354,8 +354,8 @@ func (r *Runtime) RemovePod(_ context.Context, pod string) error {
 	return podgroup.Remove(r.config.podGroup(pod))
 }
 
-// removeCgroups removes the cgroup of a container, and that of its pod if it is empty. If the pod has a memory
-// limit, its cgroup stays until RemovePod: the memory of ended containers no longer counts without it.
+// removeCgroups removes the cgroup of a container, and that of its pod if it is empty. The cgroup of a pod with a
+// memory limit stays until RemovePod, so that memory left by ended containers still counts towards the limit.
 func (r *Runtime) removeCgroups(pod, id string, podMemoryLimit int64) {
 	if pod == "" {
 		// Without a pod, the path below would be the parent cgroup of all pods.

@@ -56,6 +56,7 @@ func newSourceLabel(host string, c runtime.Credentials) string {
 
 // run stores the image for the platform of this node. ctx must have a lease.
 func (d *download) run(ctx context.Context, root ocispec.Descriptor) error {
+	// selectManifest reads through d.ReaderAt, which downloads the indexes and the manifest and adds them to d.blobs.
 	manifest, err := selectManifest(ctx, d, root)
 	if err != nil {
 		return err
@@ -134,18 +135,18 @@ func (d *download) getDocument(ctx context.Context, blob ocispec.Descriptor, lim
 }
 
 func (d *download) getLayers(ctx context.Context, layers []ocispec.Descriptor) error {
-	var missing []ocispec.Descriptor
+	var distinct []ocispec.Descriptor
 
 	for _, layer := range layers {
 		if d.add(layer) {
-			missing = append(missing, layer)
+			distinct = append(distinct, layer)
 		}
 	}
 
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxParallelLayers)
 
-	for _, layer := range missing {
+	for _, layer := range distinct {
 		group.Go(func() error { return d.get(ctx, layer) })
 	}
 

@@ -89,7 +89,7 @@ func (r *Runtime) Exec(
 type execCommand struct {
 	task     client.Task // of the container
 	spec     *specs.Process
-	usesInit bool // it runs below clusterd-init
+	usesInit bool // it runs below clusterd-init, the wrapper that ends and reaps its processes
 	streams  runtime.ExecIO
 
 	stdinEnded chan struct{}     // nil without standard input
@@ -196,6 +196,7 @@ func (c *execCommand) run(ctx context.Context) (code int, err error) {
 	defer cancel()
 
 	if err := c.process.Start(starting); err != nil {
+		// If the container has reached its limit of processes, report that cause in place of the runtime's error.
 		if limitErr := command.CheckPIDLimit(c.containerPID()); limitErr != nil && ctx.Err() == nil {
 			return 0, limitErr
 		}
@@ -243,8 +244,8 @@ func (c *execCommand) wait(ctx context.Context, exited <-chan client.ExitStatus)
 
 			return int(code), waitForOutput(ctx, c.process, c.output)
 		case <-ticker.C:
-			// clusterd-init stays while background processes run, so no exit arrives. Its process name shows that the
-			// command has ended.
+			// If background processes are kept (c.output is set), clusterd-init stays with them, so no exit arrives.
+			// Its process name shows that the command has ended.
 			code, hasExited := command.ReadExit(int(c.process.Pid()))
 			if c.output == nil || !hasExited {
 				continue

@@ -28,8 +28,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 )
 
-// checkedStore opens only manifests and indexes that are safe to decode. containerd reads each blob into memory that
-// an image lists as one, also a layer of another image.
+// checkedStore refuses manifests and indexes that are not safe to decode. containerd reads them into memory, and an
+// image can declare any blob to be a manifest, even a large layer of another image.
 type checkedStore struct {
 	content.Store
 	documents imagearchive.Documents
@@ -256,6 +256,7 @@ func filterArchive(to io.Writer, from io.Reader, root string) (sent sentImage, e
 		sent.blobs[id.String()] = true
 	}
 
+	// The archive needs both the root blob and an index, which sets sent.root.
 	if !sent.blobs[root] || sent.root.Digest == "" {
 		return sent, fmt.Errorf("%w: the archive has no image with digest %s", runtime.ErrUnavailable, root)
 	}

@@ -31,9 +31,9 @@ const (
 // cpuPeriod is the period of the CPU limit in microseconds.
 const cpuPeriod = 100_000
 
-// newSpec returns the options for a container's OCI spec. containerd's default spec has
-// no-new-privileges. Options for security come last, because
-// the seccomp profile depends on the capabilities.
+// newSpec returns the options for a container's OCI spec, which apply in order. containerd's default spec has
+// no-new-privileges. Options for security follow the general ones, because the seccomp profile depends on the
+// capabilities.
 func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpts {
 	opts := []oci.SpecOpts{
 		oci.WithDefaultSpec(),

@@ -41,7 +41,7 @@ func (r *Runtime) Status(ctx context.Context, id string) (runtime.Status, error)
 	}
 
 	status, err := r.newStatus(c, task.GetProcess())
-	r.running.update(status)
+	r.running.update(status) // lets List find a running container without its shim
 
 	if err != nil || !status.Exit.Unknown {
 		return status, err
@@ -166,8 +166,8 @@ func (r *Runtime) waitForExits(ctx context.Context, list []runtime.Status) error
 	}
 }
 
-// loadExits fills in the unknown exit statuses that the journal has by now. It reports whether all others
-// count as lost.
+// loadExits fills in the unknown exit statuses that the journal has by now. isComplete means that none is left to wait
+// for: each exit is known, or counts as lost.
 func (r *Runtime) loadExits(list []runtime.Status) (isComplete bool, err error) {
 	isComplete = true
 

@@ -25,6 +25,7 @@ import (
 // withUserNamespace makes a container join the user namespace of its sandbox, if that has one.
 // It must come after the options that set the user.
 func withUserNamespace(sandbox runtime.Sandbox) oci.SpecOpts {
+	// User is the path of the user namespace. Without one, return an option that does nothing.
 	if sandbox.User == "" {
 		return oci.Compose()
 	}
@@ -63,5 +64,6 @@ func isIDMapped(m runtime.Mount, sandbox runtime.Sandbox) bool {
 
 	var system unix.Statfs_t
 
+	// Only tmpfs is exempt, as explained above. A source that cannot be examined is treated like one on a disk.
 	return unix.Statfs(m.Source, &system) != nil || system.Type != unix.TMPFS_MAGIC
 }

@@ -244,17 +244,17 @@ func (r *Runtime) removeFromRuntime(ctx context.Context, id string) error {
 	pause := wait.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
 
 	for {
-		built, err := r.findContainer(ctx, id)
-		if err != nil || built == nil {
+		existing, err := r.findContainer(ctx, id)
+		if err != nil || existing == nil {
 			return err
 		}
 
-		_, err = r.client.RemoveContainer(ctx, &criapi.RemoveContainerRequest{ContainerId: built.GetId()})
+		_, err = r.client.RemoveContainer(ctx, &criapi.RemoveContainerRequest{ContainerId: existing.GetId()})
 		if err == nil || grpcstatus.Code(err) == codes.NotFound {
 			return nil
 		}
 
-		if built.GetState() != criapi.ContainerState_CONTAINER_RUNNING || pause.Sleep(ctx) != nil {
+		if existing.GetState() != criapi.ContainerState_CONTAINER_RUNNING || pause.Sleep(ctx) != nil {
 			return err
 		}
 	}

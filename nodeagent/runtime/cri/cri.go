@@ -91,7 +91,7 @@ type Runtime struct {
 	images   criapi.ImageServiceClient
 	registry *registry
 	watcher  *watcher
-	lacks    map[runtime.Capability]string
+	lacks    map[runtime.Capability]string // why each missing capability is missing
 
 	pods     locks.Set              // by UID
 	exits    locks.Set              // by container ID; protects its file in exitsDir

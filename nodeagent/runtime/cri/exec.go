@@ -47,7 +47,7 @@ type execution struct {
 	streams   runtime.ExecIO
 	output    *command.Activity
 
-	cancel context.CancelFunc // makes the runtime kill the launcher, or what it has become
+	cancel context.CancelFunc // cancels ExecSync, so that the runtime kills the process that it has started
 	ended  chan struct{}      // closed when the runtime has set code and err
 	code   int
 	err    error
@@ -58,8 +58,10 @@ type execution struct {
 	copied   chan struct{} // closed after the end of the output
 }
 
+// exec runs ExecSync in a goroutine, waits for the launcher to connect, and then runs the command through it.
+// Afterwards it stops all processes of the command, unless background processes are to be kept.
 func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, streams runtime.ExecIO) (int, error) {
-	built, err := r.findContainer(ctx, c.ID)
+	criContainer, err := r.findContainer(ctx, c.ID)
 	if err != nil {
 		return 0, err
 	}
@@ -74,7 +76,7 @@ func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, 
 		return 0, runtime.ErrNotRunning
 	}
 
-	if built == nil {
+	if criContainer == nil {
 		return 0, errors.New("it runs, but the CRI runtime has lost it: replace the pod with clusterd delete")
 	}
 
@@ -86,32 +88,34 @@ func (r *Runtime) exec(ctx context.Context, c *record, args []string, tty bool, 
 	}
 
 	e := &execution{container: c, streams: streams, ended: make(chan struct{})}
-	e.output = command.WatchOutput(&e.streams)
+	e.output = command.WatchOutput(&e.streams) // wraps the writers in e.streams, to time or discard the output
 
-	waiting, stopWaiting := context.WithTimeout(ctx, callTimeout)
-	defer stopWaiting()
+	// The wait for the launcher also ends when ExecSync returns, because no launcher can connect after that.
+	acceptCtx, cancelAccept := context.WithTimeout(ctx, callTimeout)
+	defer cancelAccept()
 
-	// If this call ended with ctx, the runtime would kill only clusterd-init, and leave the processes of the command
-	// behind. stop cancels it once those have had their time.
-	call, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	// ExecSync must outlast ctx: on cancellation, the runtime kills only clusterd-init, and leaves the processes of the
+	// command behind. So e.stop first signals clusterd-init to end them, and cancels only after a timeout.
+	execCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	e.cancel = cancel
 
 	go func() {
-		defer stopWaiting()
+		defer cancelAccept()
 		defer close(e.ended)
 
-		request := &criapi.ExecSyncRequest{ContainerId: built.GetId(), Cmd: newLauncherArgs(name, args)}
-		reply, err := r.client.ExecSync(call, request)
+		request := &criapi.ExecSyncRequest{ContainerId: criContainer.GetId(), Cmd: newLauncherArgs(name, args)}
+		reply, err := r.client.ExecSync(execCtx, request)
 
 		e.code = int(reply.GetExitCode())
 		e.err = err
 	}()
 
-	e.launcher, err = socket.accept(waiting, func(pid int) error { return checkCommand(pid, c.Process.PID) })
+	e.launcher, err = socket.accept(acceptCtx, func(pid int) error { return checkCommand(pid, c.Process.PID) })
 	if err != nil {
 		e.stop() // without its socket, the launcher ends
 
-		if errors.Is(err, context.Canceled) { // by the end of ExecSync; Exec reports the end of ctx
+		// ExecSync has returned before a launcher connected. If ctx was cancelled instead, Exec replaces this error.
+		if errors.Is(err, context.Canceled) {
 			err = fmt.Errorf("%w, with the exit code %d", errNoLauncher, e.code)
 		}
 
@@ -151,6 +155,8 @@ func (e *execution) run(ctx context.Context, tty bool) (int, error) {
 		return 0, err
 	}
 
+	// Background processes can keep the streams open. With an Activity, the wait therefore also ends when the output
+	// goes quiet, with ErrBackground. With nil, it lasts until the streams are closed.
 	var background *command.Activity
 	if e.streams.KeepBackground {
 		background = e.output

@@ -59,7 +59,7 @@ func (r *Runtime) hasImage(ctx context.Context, name string) (bool, error) {
 
 // pull makes the runtime pull an image durably, unless it has it. Runtimes record an image before its files are on
 // the disk, so a marker exists until they are synced. A copy with a marker is replaced.
-func (r *Runtime) pull(ctx context.Context, name string, newOffer func() (*offer, error)) error {
+func (r *Runtime) pull(ctx context.Context, name string, makeOffer func() (*offer, error)) error {
 	defer r.pulls.Lock(name)()
 
 	isPresent, err := r.hasImage(ctx, name)
@@ -84,12 +84,12 @@ func (r *Runtime) pull(ctx context.Context, name string, newOffer func() (*offer
 		return err
 	}
 
-	if err := r.pullOffer(ctx, name, newOffer); err != nil {
+	if err := r.pullOffer(ctx, name, makeOffer); err != nil {
 		return err
 	}
 
 	if r.imagesDir.Load() == nil {
-		if err := r.findLayersDisk(ctx); err != nil {
+		if err := r.findLayersDisk(ctx); err != nil { // sets r.imagesDir
 			return fmt.Errorf("sync the images of the CRI runtime: %w", err)
 		}
 	}
@@ -102,8 +102,8 @@ func (r *Runtime) pull(ctx context.Context, name string, newOffer func() (*offer
 }
 
 // pullOffer makes the runtime pull an image from the node's registry.
-func (r *Runtime) pullOffer(ctx context.Context, name string, newOffer func() (*offer, error)) error {
-	image, err := newOffer()
+func (r *Runtime) pullOffer(ctx context.Context, name string, makeOffer func() (*offer, error)) error {
+	image, err := makeOffer()
 	if err != nil {
 		return err
 	}
@@ -237,7 +237,7 @@ func (r *Runtime) removeUnusedCopies(
 ) error {
 	copies, listErr := r.images.ListImages(ctx, &criapi.ListImagesRequest{})
 	stored, storeErr := listStored(ctx)
-	records, recordErr := r.config.listRecords("")
+	containers, recordErr := r.config.listRecords("") // of all pods
 
 	if err := cmp.Or(listErr, storeErr, recordErr); err != nil {
 		return err
@@ -248,7 +248,7 @@ func (r *Runtime) removeUnusedCopies(
 		isUsed[r.config.copyName(image.Digest)] = true
 	}
 
-	for _, c := range records {
+	for _, c := range containers {
 		isUsed[r.config.copyName(c.Image)] = true
 	}
 

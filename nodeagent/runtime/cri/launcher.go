@@ -221,8 +221,8 @@ func isSameFile(a, b string) (bool, error) {
 	return os.SameFile(first, second), cmp.Or(firstErr, secondErr)
 }
 
-// raiseUlimits raises the hard limits of a launcher, which it cannot do itself. It then sets the exact limits, and
-// reports those that the kernel refuses.
+// raiseUlimits raises the hard limits of a launcher, which it cannot do itself. Errors are ignored, because the
+// launcher sets the exact limits afterwards, and reports those that the kernel refuses.
 func raiseUlimits(pid int, limits []launch.Ulimit) {
 	for _, limit := range limits {
 		var current unix.Rlimit

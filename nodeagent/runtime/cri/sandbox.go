@@ -20,8 +20,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/cri/message"
 )
 
-// newSandboxConfig returns the sandbox of a container's pod. A pod with the network of its node gets that from the
-// CNI plugin, like any other. With CRI's own setting it would also get the host name of the node.
+// newSandboxConfig returns the sandbox of a container's pod. It never uses CRI's host network mode, which would also
+// give the pod the node's host name. A pod with host_network gets the node's network from the CNI plugin instead.
 func (c Config) newSandboxConfig(of runtime.Container, isSystemd bool) *criapi.PodSandboxConfig {
 	return &criapi.PodSandboxConfig{
 		Metadata: &criapi.PodSandboxMetadata{
@@ -76,7 +76,8 @@ func (r *Runtime) ensureSandbox(
 	}
 
 	if len(all) > 0 {
-		siblings, err := r.list(ctx, c.Pod) // also saves their exits
+		// list also saves the exits of the containers, which the runtime forgets when their sandbox is removed below.
+		siblings, err := r.list(ctx, c.Pod)
 		if err != nil {
 			return "", err
 		}
@@ -93,10 +94,13 @@ func (r *Runtime) ensureSandbox(
 	return r.runSandbox(ctx, c, config, isSystemd)
 }
 
+// runSandbox starts a new sandbox. changeContext lets the start finish even if ctx ends, because a cancelled one would
+// leave processes and mounts behind.
 func (r *Runtime) runSandbox(
 	ctx context.Context, c runtime.Container, config *criapi.PodSandboxConfig, isSystemd bool,
 ) (string, error) {
-	// Give the runtime the image for sandboxes. Its own pull would have no password.
+	// The agent builds the pause image, and serves it from its own registry. Pull it now, because the implicit pull in
+	// RunPodSandbox would lack that registry's password.
 	if err := r.pull(ctx, pauseImage(r.config.Registry), r.config.offerPause); err != nil {
 		return "", err
 	}
@@ -120,7 +124,7 @@ func (r *Runtime) runSandbox(
 
 	reply, err := r.client.RunPodSandbox(ctx, &criapi.RunPodSandboxRequest{Config: config})
 	if err != nil {
-		r.verified.Store(nil) // the settings of the runtime may have changed
+		r.verified.Store(nil) // make Verify test the runtime again, because its settings may have changed
 		return "", fmt.Errorf("start the sandbox of the pod: %w", err)
 	}
 
@@ -164,7 +168,7 @@ func (r *Runtime) RemovePod(ctx context.Context, pod string) error {
 }
 
 func (r *Runtime) removePod(ctx context.Context, pod string) error {
-	records, err := r.config.listRecords(pod)
+	records, err := r.config.listRecords(pod) // the agent keeps a record file for each container
 	if err != nil {
 		return err
 	}
@@ -193,7 +197,7 @@ func (r *Runtime) removePod(ctx context.Context, pod string) error {
 	return atomicfile.Remove(r.config.podFile(pod))
 }
 
-// Pods returns the pods that have a sandbox or a file.
+// Pods returns the pods that have a sandbox, a container record or a podFile.
 func (r *Runtime) Pods(ctx context.Context) ([]string, error) {
 	sandboxes, sandboxErr := r.listSandboxes(ctx, "")
 	records, recordErr := r.config.listRecords("")

@@ -57,13 +57,14 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 	return r.Status(ctx, id)
 }
 
+// start is idempotent: if the keeper of an earlier call has written a state, start returns the result of that call.
 func (r *Runtime) start(ctx context.Context, id string) error {
 	ctx, cancel := changeContext(ctx)
 	defer cancel()
 
-	state, err := r.config.waitForKeeper(ctx, id) // that of an earlier call
+	state, err := r.config.waitForKeeper(ctx, id)
 	if err == nil && state == nil {
-		state, err = r.startFirst(ctx, id)
+		state, err = r.startNew(ctx, id)
 	}
 
 	if err == nil && state.Failure != nil {
@@ -73,14 +74,15 @@ func (r *Runtime) start(ctx context.Context, id string) error {
 	return err
 }
 
-// waitForKeeper returns the state of a container once no keeper is starting it.
+// waitForKeeper returns the state of a container once no keeper is starting it. The state is nil if no keeper has let
+// the program start.
 func (c Config) waitForKeeper(ctx context.Context, id string) (state *keeper.State, err error) {
 	waitErr := waitUntil(ctx, func() bool {
 		// In this order: a keeper that has ended has written its last state before.
-		isKept := c.isKept(id)
+		hasKeeper := c.isKept(id)
 		state, err = c.loadState(id)
 
-		return err != nil || !isKept || !isStarting(state)
+		return err != nil || !hasKeeper || !isStarting(state)
 	})
 	if waitErr != nil {
 		return nil, fmt.Errorf("wait for its keeper: %w", waitErr)
@@ -93,8 +95,8 @@ func isStarting(state *keeper.State) bool {
 	return state == nil || (state.StartedAt.IsZero() && state.Failure == nil)
 }
 
-// startFirst starts a container that has no state.
-func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, error) {
+// startNew starts a container that has no state.
+func (r *Runtime) startNew(ctx context.Context, id string) (*keeper.State, error) {
 	// Start has read the record before it held the pod's lock, so the container may have been removed since.
 	c, err := r.config.loadRecord(id)
 	if err != nil {
@@ -110,7 +112,9 @@ func (r *Runtime) startFirst(ctx context.Context, id string) (*keeper.State, err
 		return nil, err
 	}
 
-	if built == nil || built.GetState() != criapi.ContainerState_CONTAINER_CREATED { // an agent was killed
+	// An agent that was killed halfway can leave a record whose CRI container is missing or was already started.
+	// Neither can start, so the caller must create the container again.
+	if built == nil || built.GetState() != criapi.ContainerState_CONTAINER_CREATED {
 		return nil, cmp.Or(r.remove(ctx, id), runtime.ErrNotFound)
 	}
 
@@ -152,22 +156,24 @@ func (r *Runtime) launch(ctx context.Context, c *record, builtID string) (*keepe
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 
+	// A launcher that exits will never connect, so its exit cancels the wait in accept.
 	go func() { stop(r.waitForExit(running, c.ID, builtID)) }()
 
-	first, err := socket.accept(running, checkFirst)
+	launched, err := socket.accept(running, checkFirst)
 	if err != nil {
 		return nil, fmt.Errorf("wait for its launcher: %w", err)
 	}
-	defer first.close()
+	defer launched.close()
 
-	group, err := r.confine(ctx, c, first.process)
+	group, err := r.confine(ctx, c, launched.process)
 	if err != nil {
 		return nil, err
 	}
 
+	// handOver takes no context. Closing the connection interrupts its wait for the keeper.
 	defer context.AfterFunc(ctx, func() { _ = keeperConn.Close() })()
 
-	if err := r.config.handOver(c, first, group, keeperConn); err != nil {
+	if err := r.config.handOver(c, launched, group, keeperConn); err != nil {
 		return nil, fmt.Errorf("hand it to its keeper: %w", cmp.Or(ctx.Err(), err))
 	}
 
@@ -303,6 +309,7 @@ func (c Config) startKeeper(of *record) (*os.File, error) {
 	return conn, nil
 }
 
+// writeOrder writes the keeper's configuration file, which it reads at its start.
 func (c Config) writeOrder(of *record) error {
 	keepers, err := podgroup.MakeShimGroup(c.Cgroup)
 	if err != nil {
@@ -320,30 +327,30 @@ func (c Config) writeOrder(of *record) error {
 
 // handOver records the process of a container, and waits until the keeper has started its program or has ended.
 // The keeper's file is already locked, so a recorded process without a lock has lost its keeper.
-func (c Config) handOver(started *record, first *launcher, group *stats.Group, keeperConn *os.File) (err error) {
-	if started.Process, err = first.process.Identify(); err != nil {
+func (c Config) handOver(started *record, launched *launcher, group *stats.Group, keeperConn *os.File) (err error) {
+	if started.Process, err = launched.process.Identify(); err != nil {
 		return err
 	}
 
 	started.Boot = lease.BootID()
-	started.Layer = findLayer(first.process.PID)
+	started.Layer = findLayer(launched.process.PID)
 
 	if err := c.saveRecord(started); err != nil {
 		return err
 	}
 
-	conn, err := first.conn.File()
+	conn, err := launched.conn.File()
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 
-	handover := keeper.Handover{PID: first.process.PID, OOMFile: group.OOMFile()}
+	handover := keeper.Handover{PID: launched.process.PID, OOMFile: group.OOMFile()}
 
 	// With cgroup version 1, the pod's cgroup does not count the OOM kills of its containers.
 	if cgroup.IsUnified(cgroup.Root) {
 		handover.PodOOMFile = stats.At(cgroup.Root, c.newDriver(started.IsSystemd).path(started.Pod)).OOMFile()
 	}
 
-	return handover.Send(keeperConn, conn.Fd(), first.process.FD())
+	return handover.Send(keeperConn, conn.Fd(), launched.process.FD())
 }

@@ -207,6 +207,7 @@ func (r *Runtime) askForStatus(ctx context.Context, id string) (*criapi.Containe
 }
 
 // newExit combines what the keeper has seen with the report of the runtime, which may be nil.
+// The keeper's exit code and time win. The report only fills in what the keeper has missed.
 func newExit(state *keeper.State, reported *criapi.ContainerStatus) runtime.Exit {
 	ended := journal.Exit{Code: int(reported.GetExitCode()), At: state.EndedAt}
 

@@ -21,6 +21,7 @@ import (
 // Each container has a keeper: a process that writes its log, records its start and end in a state file, and kills it
 // when the node's run lease (its time-limited permission to run the pod) expires. A keeper holds a lock file while it
 // lives. Both files are named after the container's ID. A container without a living keeper is "unkept".
+// The agent itself writes a third file for each container, the record, with its settings and its main process.
 
 // eventBuffer is how many events a subscriber may be behind, before it loses its subscription.
 const eventBuffer = 1024

@@ -15,7 +15,7 @@
 //   - An image that was pulled with credentials is only available to pods whose
 //     credentials the registry has accepted for it.
 //   - A loaded image is only available to pods whose namespace may use its object. No
-//     registry is asked for a name that was loaded, except for a tag that has its digest already.
+//     registry is asked for a name that was loaded, except for a reference with both a tag and a digest.
 //   - A loaded image stays while a pod needs it, or the cluster needs it and counts on this copy.
 package image
 
@@ -112,18 +112,21 @@ func New(cfg Config) *Store {
 	}
 }
 
-// Ensure returns an image. It pulls the image if the node does not have it, or if the
-// policy requires that.
+// Ensure returns an image, and brings it onto the node if necessary. The first source that applies wins:
+//  1. The node's copy, if Lookup allows it without asking anyone.
+//  2. The loaded image that matches the reference.
+//  3. Other nodes alone, if only other versions of the name were loaded. See isResolvedTag for the exception.
+//  4. The node's copy, if the registry confirms it.
+//  5. The registry, or other nodes while it is unavailable.
 func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
 	if img, err := s.Lookup(ctx, f, policy); !errors.Is(err, runtime.ErrNotFound) {
 		return img, err
 	}
 
-	// loaded is the image that matches the reference. isLoaded is also true if only other versions of its name exist.
-	switch loaded, isLoaded := s.askForLoaded(ctx, f); {
+	switch loaded, isNameLoaded := s.askForLoaded(ctx, f); {
 	case loaded != nil:
 		return s.ensureLoaded(ctx, f, loaded)
-	case isLoaded && !isResolvedTag(f.Reference):
+	case isNameLoaded && !isResolvedTag(f.Reference):
 		// Only other versions of this name were loaded. Anybody could publish an image under it, so no registry is
 		// asked. A node that has pulled this digest may still send it.
 		img, err := s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.copyPulled(ctx, f) })
@@ -213,13 +216,13 @@ func (s *Store) Lookup(ctx context.Context, f runtime.Fetch, policy string) (run
 
 	// findLoaded uses what the node last heard. With the policy Always, Ensure must ask a server which image is
 	// current.
-	loaded, isLoaded := s.findLoaded(f)
+	loaded, isNameLoaded := s.findLoaded(f)
 	if loaded != nil && policy != Always {
 		return s.rt.Image(ctx, api.NameOnNodes(loaded))
 	}
 
 	// The tag of a loaded name must not find an image that was pulled under the same name.
-	if isLoaded && !strings.Contains(f.Reference, "@") {
+	if isNameLoaded && !strings.Contains(f.Reference, "@") {
 		return runtime.Image{}, fmt.Errorf("image %s: %w among the loaded images", f.Reference, runtime.ErrNotFound)
 	}
 

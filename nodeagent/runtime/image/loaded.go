@@ -36,7 +36,7 @@ type catalog struct {
 	images   map[string]*api.Image // until isListed, the objects that the node has saved on its disk
 	isListed bool                  // SetLoaded has delivered the cluster's full list
 	deleted  map[string]deletion
-	neededAt map[string]time.Time // when the node's copy was last needed
+	neededAt map[string]time.Time // has each copy on the node: when it was last needed, or else first seen
 }
 
 // deletion records that the node has seen the deletion of an image's object. If an object is merely absent from the
@@ -128,7 +128,7 @@ func (s *Store) isNamedBy(object *api.Image) bool {
 }
 
 // findLoaded is api.FindLoadedImage for the images that the node knows. isLoaded is true, even without a match, if any
-// image was loaded under the repository's name. A registry is then asked only if isResolvedTag holds.
+// image was loaded under the repository's name. A registry is then asked only for a tag with a digest.
 func (s *Store) findLoaded(f runtime.Fetch) (found *api.Image, isLoaded bool) {
 	s.mu.Lock()
 	images := slices.Collect(maps.Values(s.catalog.images))
@@ -189,8 +189,12 @@ func (s *Store) followLoaded(ctx context.Context) {
 	}
 }
 
-// syncLoaded reports which loaded images the node has, removes those that it no longer needs, and copies those that
-// it must keep.
+// syncLoaded reconciles the node's copies of loaded images with their objects, in this order:
+//  1. It collects the objects that name this node.
+//  2. It keeps or removes each local copy, and also collects its object.
+//  3. It reports new and lost copies to the collected objects. A copy that step 2 has removed still counts as present,
+//     which is harmless: its object neither lists nor wants it.
+//  4. It fetches the copies that the node must get.
 func (s *Store) syncLoaded(ctx context.Context) error {
 	// Read the objects that name this node before listing the runtime's images. In the opposite order, a copy that
 	// arrives in between would be reported as lost.
@@ -242,6 +246,7 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 		has[img.Reference] = true
 		s.recordLoaded(img, objects[img.Reference])
 
+		// A deleted image no longer counts towards a quota, so only a pod that uses it by name keeps it.
 		isUsed := inUse[img.Digest]
 		if d, isDeleted := deleted[img.Reference]; isDeleted && isUsed {
 			isUsed = s.isNamedByPod(img.Reference, d.of)

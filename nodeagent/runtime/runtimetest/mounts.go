@@ -99,7 +99,8 @@ func (s *suite) nodeDevices() {
 }
 
 // mountOwners requires that the container's user gets a new directory, but not one that somebody has
-// changed, and that a declared owner and mode always apply.
+// changed, and that a declared owner and mode always apply. A directory counts as new if root owns it, and its mode is
+// 0777 or the declared one.
 func (s *suite) mountOwners() {
 	root := s.TempDir()
 	type state struct {

@@ -125,6 +125,8 @@ func (s *suite) lease() {
 	}
 
 	id, firstExpiry, secondExpiry := s.startAndRenew(path)
+
+	// The runtime stays down until the container would have been killed without the renewal.
 	s.Crash(s.T, func() { time.Sleep(firstExpiry + lease.CheckInterval + s.Beat - lease.Boot()) })
 
 	// On a busy machine, the renewed lease may have expired too before the runtime is back.

@@ -26,9 +26,16 @@ import (
 // restic does not read the volume, but its shadow: a copy of the image file at one point in time (decision 92). Usually
 // only the chunks that are marked as written are copied. A scrub compares all of them. If it finds a change without a
 // mark, the backups since the previous scrub are suspect.
+//
+// In the status, the suspect backups are those after ScrubbedAt, up to SuspectUntil. refreshShadow or recordLoss sets
+// SuspectUntil. After the next successful upload, markSuspects tags these backups in the repository, and resets
+// SuspectUntil to zero. Only then may ScrubbedAt advance.
 
-// backUp makes one backup. Refreshing the shadow freezes the writes to the volume for a moment. So the repository is
-// opened first, and one that does not work never causes a freeze.
+// backUp makes one backup, and prunes the old ones.
+//
+// Upload first checks the repository, then calls Stage, and then runs restic. Stage refreshes the shadow, which freezes
+// the volume for a moment, so this order keeps a broken repository from causing a freeze. If Upload fails, the cause to
+// report is the error of Stage, else a full disk, else Upload's own error.
 func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	repo, err := a.openRepository(ctx, taskBackup)
 	if err != nil {
@@ -39,6 +46,7 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	var staged stagedBackup
 	var stageErr error
 
+	// uploadCtx ends if the repository is on the node's disk, and is about to fill it.
 	uploadCtx, stopWatching := a.cfg.Store.WatchRoom(ctx, repo.dir)
 
 	summary, err := repo.Upload(uploadCtx, restic.Source{
@@ -51,7 +59,7 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 
 	roomErr := stopWatching()
 
-	if staged.release != nil {
+	if staged.release != nil { // nil unless Stage has succeeded
 		staged.release()
 	}
 
@@ -77,10 +85,10 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	a.log.Info("volume backed up", "snapshot", info.ID, "frozen", staged.shadow.Frozen)
 	a.setStep(api.StepPruning)
 
-	err = a.prune(ctx, v, repo, staged.earlier+1)
+	err = a.prune(ctx, v, repo, staged.earlierCount+1)
 
 	a.update(func(st *api.BackupStatus) {
-		// ScrubbedAt is where the suspect backups begin, so it stays until they are tagged.
+		// prune has called markSuspects. If SuspectUntil is still set, that has failed, and its retry needs ScrubbedAt.
 		if staged.shadow.IsScrubbed && st.SuspectUntil.IsZero() {
 			st.ScrubbedAt = info.Time
 		}
@@ -161,11 +169,11 @@ func (a attempt) refreshShadow(ctx context.Context, v *api.Volume) (volume.Shado
 
 // stagedBackup is a shadow that restic can read until release is called.
 type stagedBackup struct {
-	options   restic.BackupOptions
-	shadow    volume.ShadowResult
-	usedBytes int64
-	earlier   int // number of snapshots in the repository
-	release   func()
+	options      restic.BackupOptions
+	shadow       volume.ShadowResult
+	usedBytes    int64
+	earlierCount int // snapshots in the repository before this backup
+	release      func()
 }
 
 // stage refreshes the shadow, and shows its files to restic.
@@ -222,7 +230,13 @@ func (a attempt) stage(
 		OnProgress: func(p restic.Progress) { a.setProgress(p.DoneBytes, p.TotalBytes) },
 	}
 
-	return stagedBackup{options: options, shadow: shadow, usedBytes: used, earlier: len(earlier), release: release}, nil
+	return stagedBackup{
+		options:      options,
+		shadow:       shadow,
+		usedBytes:    used,
+		earlierCount: len(earlier),
+		release:      release,
+	}, nil
 }
 
 // describeFiles returns the directory that restic saves for dir, and the tags for what restic does not save.

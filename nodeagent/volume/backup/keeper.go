@@ -93,6 +93,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 
+	// Each task mounts a cache for restic below this directory. A crash of the agent leaves those mounts behind.
 	if _, err := mounts.Unmount(k.cacheDir()); err != nil {
 		k.cfg.Log.Warn("caches of interrupted backups not removed", "error", err)
 	}
@@ -228,7 +229,7 @@ func (w *worker) run(ctx context.Context) {
 
 		v, status := w.read()
 		if v == nil || !v.Effective.Backup.IsEnabled() {
-			w.stopBackups(status)
+			w.cleanUpBackups(status)
 		}
 
 		if v == nil {
@@ -273,9 +274,9 @@ func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.Backup
 	}
 }
 
-// stopBackups deletes the shadow, the point-in-time copy of the volume that backups read. It also withdraws the report
-// of a backup that is no longer declared.
-func (w *worker) stopBackups(status api.BackupStatus) {
+// cleanUpBackups deletes the shadow, the point-in-time copy of the volume that backups read. It also withdraws the
+// report of a backup that is no longer declared.
+func (w *worker) cleanUpBackups(status api.BackupStatus) {
 	if err := w.cfg.Store.RemoveShadow(w.id); err != nil {
 		w.log.Warn("shadow of a volume not removed", "error", err)
 	}

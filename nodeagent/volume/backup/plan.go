@@ -69,7 +69,7 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 		return taskCheck, planCheck(v, st.Check, now)
 	case v.Status.IsHeld():
 		return taskNone, now
-	case v.Status.Move.HoldsPods(): // the last round of a move must be the only copy
+	case v.Status.Move.HoldsPods(): // a backup would delay the last round of the move, while the pods are down
 		return taskNone, now
 	case v.Status.Move.IsCommitted() && data.MoveID != v.Status.Move.ID: // the received file is no image yet
 		return taskNone, now
@@ -93,11 +93,15 @@ func planCheck(v *api.Volume, last api.BackupCheck, now time.Time) time.Time {
 		return last.EndedAt.Add(minRestoreDelay)
 	}
 
-	return last.EndedAt.Add(minBackupDelay) // a user may remove the backups
+	// The last check has found newer backups. It is repeated, because it passes once a user has removed them.
+	return last.EndedAt.Add(minBackupDelay)
 }
 
-// findNewer returns the newest snapshot in the repository of a volume, unless the volume has that data, is about to
-// get it, or has left it behind. restoresOwn is true if its pending restore reads the same repository.
+// findNewer returns the newest snapshot in the repository of a volume, if that may be newer than the data which pods
+// would get. It returns the zero value if the snapshot is accounted for:
+//   - The volume has had data, and the snapshot is a backup of it, was restored into it, or was already in the
+//     repository at the last good backup (Backup.Kept).
+//   - The volume has no data yet, and its pending restore reads this repository (restoresOwn) and picks the snapshot.
 func findNewer(all []restic.Snapshot, v *api.Volume, restoresOwn bool) api.BackupInfo {
 	if len(all) == 0 {
 		return api.BackupInfo{}
@@ -105,18 +109,18 @@ func findNewer(all []restic.Snapshot, v *api.Volume, restoresOwn bool) api.Backu
 
 	newest := all[len(all)-1]
 	isKnown := func(b api.BackupInfo) bool { return b.ID == newest.ShortID() }
-	isCovered := false
+	isAccountedFor := false
 
 	switch st := v.Status; {
 	case st.Data.HasExisted():
 		isOwn := newest.Host == api.VolumeDataID(v)
-		isCovered = isOwn || isKnown(st.Data.Restored) || slices.ContainsFunc(st.Backup.Kept, isKnown)
+		isAccountedFor = isOwn || isKnown(st.Data.Restored) || slices.ContainsFunc(st.Backup.Kept, isKnown)
 	case restoresOwn:
 		chosen, err := chooseSnapshot(all, api.FindPendingRestore(v).At, v.Meta.UID)
-		isCovered = err != nil || chosen.ID == newest.ID // the restore reports the error
+		isAccountedFor = err != nil || chosen.ID == newest.ID // the restore reports the error
 	}
 
-	if isCovered {
+	if isAccountedFor {
 		return api.BackupInfo{}
 	}
 
@@ -326,7 +330,8 @@ func listKept(all []restic.Snapshot, uid string) (kept []api.BackupInfo) {
 	return kept
 }
 
-// listUnmarkedSuspects returns the IDs of the snapshots that the status calls suspect, and that lack the tag.
+// listUnmarkedSuspects returns the IDs of the suspect snapshots that still lack tagSuspect. Snapshots are suspect if
+// they are of the data with st.ID, and from after the last good scrub up to st.SuspectUntil.
 func listUnmarkedSuspects(all []restic.Snapshot, st api.BackupStatus) (ids []string) {
 	for _, s := range all {
 		if s.Host == st.ID && s.Time.After(st.ScrubbedAt) && !s.Time.After(st.SuspectUntil) && !isSuspect(s) {

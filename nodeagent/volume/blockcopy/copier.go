@@ -81,7 +81,7 @@ type Copier struct {
 	sparse  SparseTarget // the target, if free chunks are omitted
 	omitted ChunkSet     // free chunks that the target lacks, whether or not they have a mark
 
-	isPrimed  bool           // the target lacks only the chunks that are marked or unsettled
+	isPrimed  bool           // the target lacks only the chunks that are marked, unsettled or omitted
 	unsettled []int64        // chunks that were read while a write to them may have been in flight
 	suspects  map[int64]bool // chunks that differed in a scrub, and have had no mark since
 	written   int64          // bytes
@@ -104,8 +104,9 @@ func New(source Source, target Target, isPrimed bool) (*Copier, error) {
 	}, nil
 }
 
-// NewSparse returns a Copier that omits free chunks. If the target lacks only marked and omitted chunks, omitted is
-// the result of Omitted after the previous copy. Otherwise it is empty.
+// NewSparse returns a Copier that omits free chunks. If the target is still primed by the previous copy, pass the
+// result of its Omitted. That bitmap has a length even if no chunk is free. Otherwise pass nil, and the first round
+// compares everything.
 func NewSparse(source Source, target SparseTarget, omitted ChunkSet) (*Copier, error) {
 	c, err := New(source, target, len(omitted) > 0)
 	if err != nil {
@@ -139,7 +140,7 @@ func (c *Copier) Round(ctx context.Context) (round Round, err error) {
 	}
 
 	free := c.readFree()
-	reused := c.omitted.without(free)
+	reused := c.omitted.without(free) // in use again; computed before omit replaces c.omitted
 
 	if err := c.omit(free); err != nil {
 		return round, err
@@ -299,6 +300,7 @@ func (c *Copier) copyAudited(ctx context.Context, reused ChunkSet) error {
 		return err
 	}
 
+	// copyMarked has removed each suspect that a mark explains. The tracker has missed the changes of the others.
 	if len(c.suspects) > 0 {
 		return &Fault{IsUnmarked: true, Cause: fmt.Errorf("%d chunks differed without a mark", len(c.suspects))}
 	}
@@ -308,6 +310,7 @@ func (c *Copier) copyAudited(ctx context.Context, reused ChunkSet) error {
 
 // copyMarked copies the chunks that are marked, unsettled or reused. A reused chunk was omitted, and may have no
 // mark: an earlier round has taken it, or fallocate has written nothing.
+// It clears the marks, and removes these chunks from the suspects.
 func (c *Copier) copyMarked(ctx context.Context, reused ChunkSet) error {
 	offsets := append(c.source.Tracker.Take(), c.unsettled...)
 
@@ -322,7 +325,8 @@ func (c *Copier) copyMarked(ctx context.Context, reused ChunkSet) error {
 
 	c.unsettled = nil
 
-	// A write may complete after its chunk was read, and sets no second mark. So the next round copies these again.
+	// A mark is set before its write completes, so Settle waits until no write is in flight. If it gives up, a chunk
+	// may change after it was read, without a second mark. The next round then copies these chunks again.
 	if !c.source.Tracker.Settle() {
 		c.unsettled = offsets
 	}

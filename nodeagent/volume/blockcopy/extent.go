@@ -194,20 +194,20 @@ func (r reader) walk(start, end int64, visit func(Extent) error) error {
 
 // readNext returns the hole or the data at start.
 func (r reader) readNext(start, end int64) (Extent, error) {
-	data, err := unix.Seek(int(r.file.Fd()), start, unix.SEEK_DATA)
+	dataStart, err := unix.Seek(int(r.file.Fd()), start, unix.SEEK_DATA)
 
 	switch {
 	case errors.Is(err, unix.ENXIO): // only a hole follows
-		data = end
+		dataStart = end
 	case err != nil: // the file system does not know of holes
-		data = start
-	case data < end:
+		dataStart = start
+	case dataStart < end:
 		// A chunk with any data is read whole. If the hole reaches end, rounding would cut off a short last chunk.
-		data -= data % ChunkSize
+		dataStart -= dataStart % ChunkSize
 	}
 
-	if data > start {
-		return Extent{Offset: start, Length: min(data, end, start+MaxLength) - start}, nil
+	if dataStart > start {
+		return Extent{Offset: start, Length: min(dataStart, end, start+MaxLength) - start}, nil
 	}
 
 	extents, err := r.read(span{start, min(end, start+MaxData)})

@@ -33,18 +33,19 @@ const ChunkSize = 16 << 10
 
 const (
 	chunkSectors = ChunkSize / 512
-	// maxMarks limits the loop of the program. Requests with more chunks mark regions.
+	// maxMarks limits the loop of the program. Requests with more chunks mark regions, which are groups of chunks.
 	maxMarks = 256
 	// regionChunks makes maxMarks regions cover the largest request, which has 4 GiB.
 	regionChunks = 1024
 )
 
-// header starts the value that the program and the Tracker share. A byte for each chunk and each region follows.
-// It outlives upgrades of the agent: a new format needs new names of the pins.
+// header starts the value that the program and the Tracker share. A byte for each chunk and each region follows, which
+// is its mark. Pins, which are files in a BPF file system, keep the value and the program across upgrades of the agent.
+// So a new format needs new names of the pins.
 type header struct {
 	Seen   atomic.Uint64 // sectors that the program has marked; it must come first
 	Base   uint64        // the kernel's count minus Seen, at the last Reset
-	Stamp  atomic.Uint64 // of the copy that lacks only the marked chunks, or 0
+	Stamp  atomic.Uint64 // the caller's ID for the copy that lacks only the marked chunks; 0 if there is none
 	Device identity
 }
 
@@ -69,6 +70,12 @@ func computeLayout(device identity) layout {
 func (l layout) size() int { return headerSize + l.chunks + l.regions }
 
 // Tracker has the marks of one device for one copy. It is not safe for concurrent use.
+//
+// An update of the copy has these steps. Only a tracker from Resume needs Begin and Commit.
+//  1. Begin. Unless it returns the stamp of the copy, Reset and compare the whole device.
+//  2. While the device is in use, repeat: Take, Settle, and copy the taken chunks.
+//  3. With the writers frozen, Audit, and copy the last marked chunks.
+//  4. Commit the new stamp of the copy.
 type Tracker struct {
 	device Device
 	marks  *ebpf.Map
@@ -337,7 +344,7 @@ func (t *Tracker) isIdle() bool {
 // catchIdleMoment drains the device, and reports whether it was idle meanwhile. The kernel does not promise the
 // drain, so only the counts are proof.
 func (t *Tracker) catchIdleMoment() (wasIdle bool) {
-	const limit = 10 * time.Second // for a disk that hangs
+	const limit = 10 * time.Second // ends only the polling if the disk hangs; the drain is still awaited
 
 	drained := make(chan struct{}, 1)
 

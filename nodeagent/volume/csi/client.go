@@ -252,7 +252,7 @@ func (c *client) Attach(ctx context.Context, v api.DriverVolume) (result api.Dri
 	err = c.callController(ctx, v, func(conn *grpc.ClientConn) error {
 		attaches, err := askController(ctx, conn, spec.ControllerServiceCapability_RPC_PUBLISH_UNPUBLISH_VOLUME)
 		if !attaches {
-			return err
+			return err // nil if the driver needs no attachments
 		}
 
 		answer, err := spec.NewControllerClient(conn).ControllerPublishVolume(ctx, &spec.ControllerPublishVolumeRequest{
@@ -274,7 +274,7 @@ func (c *client) Detach(ctx context.Context, v api.DriverVolume) error {
 	return c.callController(ctx, v, func(conn *grpc.ClientConn) error {
 		attaches, err := askController(ctx, conn, spec.ControllerServiceCapability_RPC_PUBLISH_UNPUBLISH_VOLUME)
 		if !attaches {
-			return err
+			return err // nil if the driver needs no attachments
 		}
 
 		_, err = spec.NewControllerClient(conn).ControllerUnpublishVolume(ctx, &spec.ControllerUnpublishVolumeRequest{

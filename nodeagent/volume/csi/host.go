@@ -5,7 +5,7 @@
 //	sockets/POD-UID/            the directory of the driver's socket
 //	mounts/DRIVER/ID/stage      staging path of a volume
 //	mounts/DRIVER/ID/target     target path, which all pods of the node share
-//	records/ID                  see package plugins
+//	records/ID                  state of a volume, which package plugins saves across restarts of the agent
 //
 // Invariants:
 //   - No file below a mount is ever removed.
@@ -131,7 +131,8 @@ func (h *Host) await(ctx context.Context, key string, do func() (any, error)) (a
 // not count, because all nodes must store the same IDs.
 var idmappedTypes = []uint32{unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC}
 
-// Inspect returns the mount at a directory. statfs always reaches a FUSE process or a server.
+// Inspect returns the mount at a directory. statfs always reaches a FUSE process or a server, so it detects a
+// broken mount, but may hang.
 func (h *Host) Inspect(ctx context.Context, dir string) (plugins.MountState, error) {
 	result, err := h.await(ctx, "inspect "+dir, func() (any, error) {
 		var (

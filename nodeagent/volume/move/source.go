@@ -26,8 +26,8 @@ import (
 const (
 	// shortRound is the duration of a round after which the pods may stop.
 	shortRound = time.Second
-	// maxStaleRounds is after how many rounds that are not clearly shorter the copy is as ready as it gets.
-	maxStaleRounds = 3
+	// maxStalledRounds is how many rounds in a row may fail to get clearly shorter before the copy counts as ready.
+	maxStalledRounds = 3
 	// roundPause lies between the rounds of a copy that is ready, and hookInterval between the runs of before_copy.
 	roundPause   = time.Second
 	hookInterval = 15 * time.Second
@@ -44,10 +44,10 @@ var errNotReady = errors.New("the pods were stopped for a copy that a restart of
 // task is the work of the source in one attempt, before or after its commit.
 type task struct {
 	*Manager
-	first  *api.Volume // as it was at the start
-	id     string      // of the data
-	cancel context.CancelFunc
-	done   chan struct{}
+	initial *api.Volume // as it was at the start
+	id      string      // of the data
+	cancel  context.CancelFunc
+	done    chan struct{}
 
 	volumeChanged wait.Signal // for the work
 	reportDue     wait.Signal // for keepReported
@@ -66,7 +66,7 @@ func (m *Manager) startTask(ctx context.Context, v *api.Volume, previous *task) 
 
 	t := &task{
 		Manager:       m,
-		first:         v,
+		initial:       v,
 		id:            api.VolumeDataID(v),
 		cancel:        cancel,
 		done:          make(chan struct{}),
@@ -97,7 +97,7 @@ func (m *Manager) startTask(ctx context.Context, v *api.Volume, previous *task) 
 
 // isAbout reports whether v is still in the attempt of this task, and on the same side of the commit.
 func (t *task) isAbout(v *api.Volume) bool {
-	move := t.first.Status.Move
+	move := t.initial.Status.Move
 	return v.Status.Move.ID == move.ID && v.Status.Move.IsCommitted() == move.IsCommitted()
 }
 
@@ -123,11 +123,13 @@ func (t *task) getVolume() *api.Volume {
 	return t.volume
 }
 
+// updateReport changes the report, which keepReported then writes. CopyReady allows the controller to stop the pods, so
+// from that report on, setVolume no longer aborts the copy when they stop.
 func (t *task) updateReport(change func(*api.VolumeCopy)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	t.report.MoveID = t.first.Status.Move.ID
+	t.report.MoveID = t.initial.Status.Move.ID
 	change(&t.report)
 	t.reportDue.Notify()
 
@@ -139,7 +141,7 @@ func (t *task) updateReport(change func(*api.VolumeCopy)) {
 func (t *task) setReport(report api.VolumeCopy) {
 	const maxMessage = 1000 // runes
 
-	report.MoveID = t.first.Status.Move.ID
+	report.MoveID = t.initial.Status.Move.ID
 	report.Message = fmt.Sprintf("%.*s", maxMessage, report.Message)
 
 	t.updateReport(func(r *api.VolumeCopy) { *r = report })
@@ -199,7 +201,7 @@ func (t *task) writeReport(ctx context.Context, v *api.Volume) error {
 
 // work returns when the task has its final report, or ctx has ended.
 func (t *task) work(ctx context.Context) {
-	st := t.first.Status
+	st := t.initial.Status
 
 	switch phase := st.CurrentCopy().Phase; {
 	case st.Move.IsCommitted():
@@ -215,11 +217,12 @@ func (t *task) work(ctx context.Context) {
 		return
 	}
 
+	// If ctx has ended, its cause replaces err. The cause errNotReady is reported as a failure; a plain cancel is not.
 	if err = cmp.Or(context.Cause(ctx), err); errors.Is(context.Cause(ctx), context.Canceled) {
 		return // the attempt has ended, or the agent stops
 	}
 
-	t.Log.Warn("move of a volume failed", "ref", t.first.Ref(), "to", st.Move.To, "error", err)
+	t.Log.Warn("move of a volume failed", "ref", t.initial.Ref(), "to", st.Move.To, "error", err)
 	t.setReport(api.VolumeCopy{Phase: api.CopyFailed, Message: err.Error()})
 }
 
@@ -230,7 +233,7 @@ func (t *task) transfer(ctx context.Context) (digest string, err error) {
 		return "", err
 	}
 
-	target := newRemote(t.Client, t.first)
+	target := newRemote(t.Client, t.initial)
 
 	out, err := t.Storage.OpenOutgoing(t.id, target, func(done, total int64) {
 		t.updateReport(func(r *api.VolumeCopy) {
@@ -279,7 +282,7 @@ func (c *copier) pullImages(ctx context.Context) error {
 
 // pullNewImages lets the target pull the images that it has not pulled in this attempt.
 func (c *copier) pullNewImages(ctx context.Context) error {
-	images, err := c.ListImages(ctx, c.first)
+	images, err := c.ListImages(ctx, c.initial)
 	if err != nil {
 		return fmt.Errorf("list the images of its pods: %w", err)
 	}
@@ -311,7 +314,7 @@ func (c *copier) converge(ctx context.Context) error {
 		return err
 	}
 
-	for shortest, stale := c.took, 0; stale < maxStaleRounds; stale++ {
+	for shortest, stalled := c.took, 0; stalled < maxStalledRounds; stalled++ {
 		if err := c.runHook(ctx); err != nil {
 			return err
 		}
@@ -324,7 +327,7 @@ func (c *copier) converge(ctx context.Context) error {
 		// Rounds still shrink, so the count begins again.
 		if c.took < shortest*3/4 {
 			shortest = c.took
-			stale = -1
+			stalled = -1 // 0 after the increment
 		}
 	}
 
@@ -407,12 +410,12 @@ func (t *task) awaitSwitch(ctx context.Context, timeout <-chan time.Time) (isSwi
 
 // finish compares the sealed file with what the target has received, and removes it if they are equal.
 func (t *task) finish(ctx context.Context) {
-	st := t.first.Status
+	st := t.initial.Status
 	hasDiffered := st.Move.Step == api.MoveMismatch || st.CurrentCopy().Phase == api.CopyDiffers
 
 	// The comparison only decides whether to keep the file. It is needless if the volume is being deleted, or if a
 	// previous agent has already found a difference or removed the file.
-	if !hasDiffered && !t.first.Meta.IsDeleting() && !t.isRemoved() {
+	if !hasDiffered && !t.initial.Meta.IsDeleting() && !t.isRemoved() {
 		difference := t.compare(ctx)
 		if ctx.Err() != nil {
 			return
@@ -420,7 +423,7 @@ func (t *task) finish(ctx context.Context) {
 
 		hasDiffered = difference != ""
 		if hasDiffered {
-			t.Log.Error("final comparison of a move failed", "ref", t.first.Ref(), "error", difference)
+			t.Log.Error("final comparison of a move failed", "ref", t.initial.Ref(), "error", difference)
 			t.setReport(api.VolumeCopy{Phase: api.CopyDiffers, Message: difference})
 		}
 	}
@@ -454,7 +457,7 @@ func (t *task) compare(ctx context.Context) string {
 	switch {
 	case err != nil:
 		return fmt.Sprintf("node %s cannot read its file for the final comparison (%v)", t.Node, err)
-	case digest != t.first.Status.Move.Digest:
+	case digest != t.initial.Status.Move.Digest:
 		return fmt.Sprintf("the file on node %s differs from what the target has received", t.Node)
 	}
 
@@ -464,17 +467,18 @@ func (t *task) compare(ctx context.Context) string {
 // removeSealed removes the sealed file if the target has taken over, or the volume is being deleted. It reports whether
 // it has removed the file.
 func (t *task) removeSealed(ctx context.Context) bool {
-	isSpare := func(v *api.Volume) bool {
+	canRemove := func(v *api.Volume) bool {
+		// The target has reported the data of this attempt, so the sealed file is no longer needed.
 		hasArrived := v.Status.Data.MoveID == v.Status.Move.ID && v.Status.Phase == api.VolumeBound
 		return t.isAbout(v) && (hasArrived || v.Meta.IsDeleting())
 	}
 
-	if !isSpare(t.getVolume()) {
+	if !canRemove(t.getVolume()) {
 		return false
 	}
 
 	// The cached volume may be stale, and a user may just have chosen to go back to this file.
-	if v, err := t.lookup(ctx, t.first.Meta.Namespace, t.first.Meta.Name); err != nil || !isSpare(v) {
+	if v, err := t.lookup(ctx, t.initial.Meta.Namespace, t.initial.Meta.Name); err != nil || !canRemove(v) {
 		return false
 	}
 

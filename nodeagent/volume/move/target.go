@@ -126,7 +126,7 @@ func (m *Manager) openSession(ctx context.Context, label volume.Label, moveID st
 
 	s := &session{token: api.NewUID() + "." + id, moveID: moveID, label: label, file: file}
 	m.sessions.Store(id, s)
-	m.Changed()
+	m.Changed() // the node has a new file to report
 
 	return []byte(s.token), nil
 }

@@ -15,16 +15,19 @@ import (
 // leaveTimeout is how long the last pod of a volume waits for the driver to unmount it.
 const leaveTimeout = 15 * time.Second
 
-// volume is a volume that the node has had to do with.
+// volume is the entry of a volume in Manager.volumes. It outlasts its mounts.
 type volume struct {
 	id string
 
 	// These fields, and those of the mount, are guarded by Manager.mu.
 	mount     *mount // nil if the node has none
-	isWatched bool
+	isWatched bool   // watch is running: it checks the mount, and releases it once no pod uses it
 }
 
-// mount is the record of a volume that the driver may have mounted.
+// mount is the record of a volume that the driver may have mounted. It is saved on disk, and has three states:
+//   - Pending (no Dir): the driver has not succeeded yet, and Pods wait for it.
+//   - Mounted (Dir is set): Pods use it, and further pods may join.
+//   - Broken (set by markBroken, in either state): no pod may join. It must be released before the next mount.
 type mount struct {
 	Namespace string           `json:"namespace"`
 	Name      string           `json:"name"`
@@ -162,7 +165,7 @@ func (m *Manager) removeOutdated(ctx context.Context, v *volume, attached api.Dr
 		m.markBroken(v, current, "the volume was detached from the node")
 	}
 
-	switch _, st = m.read(v); {
+	switch _, st = m.read(v); { // again, because markBroken does not change the copy
 	case st.Broken == "":
 		return nil
 	case st.Dir != "" && len(st.Pods) > 0: // without Dir, the pods only wait for the mount, and none uses it
@@ -221,6 +224,7 @@ func (m *Manager) leave(ctx context.Context, v *volume, uid string) error {
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
 
+	// A failure does not hold up the pod, because watch retries the release.
 	if err := m.releaseUnused(ctx, v); err != nil {
 		m.cfg.Log.Warn("volume not unmounted; retrying", "uid", v.id, "error", err)
 	}
@@ -263,14 +267,14 @@ func (m *Manager) release(ctx context.Context, v *volume) error {
 	}
 
 	if err != nil {
-		// Clear takes the file system away. The mark keeps a new pod from using the directory that is left.
+		// Clear takes the file system away. Broken keeps a new pod from using the directory that is left.
 		m.markBroken(v, current, "it is being unmounted")
 		return errors.Join(err, m.cfg.Host.Clear(ctx, st.Volume))
 	}
 
 	m.setMount(v, nil)
 
-	return m.cfg.Host.SaveRecord(v.id, nil)
+	return m.cfg.Host.SaveRecord(v.id, nil) // deletes the record
 }
 
 func (m *Manager) growMount(ctx context.Context, attached api.DriverVolume) (result api.DriverResult, err error) {

@@ -84,9 +84,9 @@ type Manager struct {
 	locks locks.Set // by ID of the volume
 
 	mu        sync.Mutex
-	pods      []*driverPod       // the newest first
-	volumes   map[string]*volume // by ID
-	unstarted []func(context.Context)
+	pods      []*driverPod            // the newest first
+	volumes   map[string]*volume      // by ID
+	unstarted []func(context.Context) // watchers that Run has yet to start
 }
 
 // driverPod is a pod of the node that is a driver.
@@ -162,8 +162,8 @@ func (m *Manager) Mount(ctx context.Context, p *api.Pod) error {
 	return m.register(p)
 }
 
-// Unmount ends the use of volumes by a pod, and forgets it as a driver. A driver that fails does not keep the pod:
-// the volume stays attached until it is unmounted.
+// Unmount ends the use of volumes by a pod, and forgets it as a driver. A failing driver does not block the removal of
+// the pod: the volume stays attached until it is unmounted.
 func (m *Manager) Unmount(ctx context.Context, uid string) error {
 	for _, v := range m.listVolumesOf(uid) {
 		if err := m.leave(ctx, v, uid); err != nil {

@@ -28,7 +28,8 @@ type Decoder struct {
 	Lenient bool
 	// Only leaves out the values that do not overlap with this path.
 	Only path.Path
-	// Guess selects the values that replace unknown ones, from 1 to Guesses. With 0 they are zero.
+	// Guess selects the values that replace unknown ones, from 1 to Guesses. With 0 they are zero. Validation tries
+	// every guess, and reports only the violations that occur with all of them.
 	Guess int
 
 	Unknown []path.Path // paths of unknown values

@@ -52,6 +52,7 @@ func widenType(t tftypes.Type, v any) tftypes.Type {
 		return t
 	}
 
+	// Afterwards v is a scalar, sequence or mapping like t, so the type assertions below hold.
 	v = wrap(v, t)
 
 	switch t := t.(type) {

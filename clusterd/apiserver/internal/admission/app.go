@@ -31,6 +31,9 @@ var appRules = Rules{
 
 // applyAppDefaults gives an app the current defaults of its namespace only if its pods are replaced anyway. Otherwise
 // a change of replicas would restart it, which no plan could foresee if the same apply changes the defaults.
+//
+// It starts with the current defaults. Those of a restored rollout replace them, or else the previous ones if the pods
+// stay.
 func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error {
 	app := o.(*api.App)
 
@@ -106,7 +109,7 @@ func addExpected(t *Txn, quota *api.Quota, app *api.App, c api.Charge) api.Charg
 	switch {
 	case app == nil:
 		return c
-	case app.Effective.Elastic():
+	case app.Effective.Elastic(): // per_node
 		return c.Max(app.Effective.ChargePod())
 	case app.Effective.Stateful != nil:
 		return c.Plus(chargeOrdinalVolumes(t, quota, app))
@@ -159,6 +162,7 @@ func planApp(ctx context.Context, run *dryRun, p *Plan) error {
 	return planWorkload(ctx, run, p)
 }
 
+// planAppPods adds the rollout and its warnings to p. It returns the field that declares the number of pods, or "".
 func planAppPods(run *dryRun, next api.Any, p *Plan) (countField string, err error) {
 	old, err := state.View[*api.App](run.old)
 	if err != nil {

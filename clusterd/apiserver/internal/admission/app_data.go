@@ -80,6 +80,7 @@ func listDataMounts(snap *state.Snapshot, app *api.App) (mounts []dataMount, err
 
 // subtractMounts returns the writable mounts whose storage none of the others has.
 func subtractMounts(mounts, others []dataMount) []dataMount {
+	// Source needs no mount point to identify a volume or a host directory.
 	isKept := map[string]bool{}
 	for _, m := range others {
 		isKept[m.Source("")] = true
@@ -152,6 +153,7 @@ func (p *Plan) warnOtherHostWriters(snap *state.Snapshot, app *api.App, added []
 		return
 	}
 
+	// snap is the state before the write, so the app itself has none of the added mounts there.
 	snap.Each(state.Apps.Prefix(app.Meta.Namespace), "", func(o *state.Object) bool {
 		other, _ := state.View[*api.App](o) // one that cannot be decoded has no pods
 

@@ -87,7 +87,8 @@ func findImageUsers(
 ) (users map[*api.Image][]imageuse.User, err error) {
 	var images []*api.Image
 	if namespace == "" {
-		images, err = state.ViewAll(snap, api.Images) // an own image hides a shared one
+		// The shared images are not enough: a workload does not use one if its namespace has an image of that name.
+		images, err = state.ViewAll(snap, api.Images)
 	} else {
 		images, err = ListUsableImages(snap, namespace)
 	}
@@ -113,8 +114,8 @@ func listWorkloads(snap *state.Snapshot, namespace string) (w imageuse.Workloads
 	return w, err
 }
 
-// retainImages ends the countdown of the unused images that a workload names. That changes their objects, so a
-// controller that has not seen the workload yet cannot remove them.
+// retainImages clears UnusedSince of the images that a workload names, which cancels their garbage collection. That
+// changes their objects, so a controller that has not seen the workload yet cannot remove them.
 func retainImages(t *Txn, namespace string, effective api.PodTemplate) error {
 	for _, reference := range effective.Images() {
 		image, _, err := findLoadedImage(t, namespace, reference)
@@ -179,15 +180,15 @@ func ReserveImage(t *Txn, image *api.Image) error {
 		}
 	}
 
-	// Old images are removed only by RecordImage. The load may still fail, and an upload may omit layers that the nodes
-	// then take from those images.
+	// chargeImage returns the old images that must go to fit the quota, but only RecordImage removes them. The load may
+	// still fail, and an upload may omit layers that the nodes then take from those images.
 	merged := mergeImages(image, stored, t.Now)
 	if _, err := chargeImage(t, merged); err != nil {
 		return err
 	}
 
-	// No tag may lead to an image that no node has yet. One that was loaded before stays usable, and only its charge
-	// changes.
+	// A new image gets no tags, because no node has it yet. An image that was loaded before stays usable: only its
+	// Parts change, which are what the quota counts.
 	spec := merged.Spec
 	spec.Tags = nil
 	spec.Loading = true
@@ -228,7 +229,7 @@ func RecordImage(t *Txn, image *api.Image, nodes []string) (removed []*api.Image
 
 	merged := mergeImages(image, stored, t.Now)
 
-	room, err := chargeImage(t, merged)
+	eviction, err := chargeImage(t, merged)
 	if err != nil {
 		return nil, err
 	}
@@ -249,13 +250,13 @@ func RecordImage(t *Txn, image *api.Image, nodes []string) (removed []*api.Image
 		}
 	}
 
-	room.apply(t) // after the tags, whose write would create a removed image again
+	eviction.apply(t) // after the tags, whose write would create a removed image again
 
 	if err := putImageSpec(t, image.Ref(), merged.Spec); err != nil {
 		return nil, err
 	}
 
-	return room.remove, UpdateImageStatus(t, image.Ref(), func(status *api.ImageStatus) {
+	return eviction.remove, UpdateImageStatus(t, image.Ref(), func(status *api.ImageStatus) {
 		status.Nodes = mergeSorted(status.Nodes, nodes)
 		status.UnusedSince = time.Time{}
 	})
@@ -345,8 +346,8 @@ func checkImageLimit(t *Txn, added *api.Image) error {
 	return nil
 }
 
-// checkImageDeletion refuses to delete an image that a workload needs, unless it is lost anyway. Controllers
-// delete only images without users.
+// checkImageDeletion returns an error if a workload needs the image. It skips the check if no node has the image any
+// more, and for controllers, which delete only unused images. removeNow is always false.
 func checkImageDeletion(t *Txn, old *state.Object, _ Deletion) (removeNow bool, err error) {
 	image, err := state.View[*api.Image](old)
 	if err != nil || t.By.Role == state.RoleSystem || len(image.Status.Nodes) == 0 {

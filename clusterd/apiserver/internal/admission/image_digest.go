@@ -78,6 +78,7 @@ func LookUpDigests(t *Txn, in *Write) (map[string]string, error) {
 
 	digests, err := resolveDigests(t, nil, in, declared)
 
+	// Pinning and reading back drops the digests that the write carries for images which the template lacks.
 	return api.DigestsOf(declared, declared.Pinned(digests)), err
 }
 
@@ -206,8 +207,8 @@ func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error)
 	return nil, state.Conflict(api.Precondition, in.Ref(), "has no rollout %d in its history", in.RestoreRollout)
 }
 
-// lookUpDigest returns the digest of an image that was loaded, or the result of its
-// registry. If the registry has not been queried yet, it adds q to the missing queries.
+// lookUpDigest returns the digest of an image that was loaded, or the result of its registry. The result is zero if the
+// registry must not be queried, or has not been yet. In the latter case, it adds q to t.Digests.missing.
 func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 	switch loaded, isLoaded, err := findLoadedImage(t, q.namespace, q.reference); {
 	case err != nil:

@@ -155,8 +155,8 @@ type DigestResult struct {
 
 type digestResults map[digestQuery]DigestResult
 
-// queryRegistries runs the missing queries of t, and returns all results so far. A query that
-// timed out has a result too, so the write does not repeat it.
+// queryRegistries runs the queries for which t has no result yet, and returns all results so far. A query that timed
+// out has a result too, so the write does not repeat it.
 func (a *Admission) queryRegistries(ctx context.Context, t *Txn) digestResults {
 	ctx, cancel := context.WithTimeout(ctx, DigestTimeout)
 	defer cancel()

@@ -187,8 +187,8 @@ func joinFirstObjects(texts []string, separator string) string {
 // more event rings, the controller deletes them first.
 const maxEventRingsPerWrite = 800
 
-// finalizeNamespace removes the events of a namespace, and fails if it has other objects. No
-// object can be created at the same time, because that reads the namespace as well.
+// finalizeNamespace removes the events of a namespace, and fails if it has other objects. A concurrent creation of an
+// object has read the namespace, so it cannot commit after the removal.
 func finalizeNamespace(t *Txn, ns *state.Object, _ api.Any) error {
 	// The guard is a key that transactions write to serialize their quota checks. It is no object, so the loop below
 	// would leave it behind.

@@ -158,7 +158,7 @@ func (r addressRules) admitNetworks(status *api.NodeStatus) {
 }
 
 // admitOtherAddresses checks the further addresses that access rules count as the node. Nodes may share them,
-// such as that of Docker's bridge.
+// such as that of Docker's bridge, but must not claim the main address of another machine.
 func (r addressRules) admitOtherAddresses(t *Txn, status *api.NodeStatus) error {
 	if len(status.OtherAddresses) == 0 {
 		return nil

@@ -16,7 +16,7 @@ var podRules = Rules{
 	admitReport: admitBounded(admitPodStatus),
 	checkStatus: checkPhaseChange,
 	release:     releasePod,
-	canSkipMark: true, // for pods that no node runs any more
+	canSkipMark: true, // a pod that no node runs is removed at once, without first being marked as deleting
 	EncodeBrief: encodeBriefPod,
 	BriefDoc: "brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, " +
 		"node, revision, phase, ready, reason, the reason of fatal, restarts, and the sums of the requested " +
@@ -49,6 +49,7 @@ func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 		return err
 	}
 
+	// The lender is another pod whose reserved CPU and memory this one borrows. Only the scheduler may set it.
 	if err := checkLenderUnchanged(old, pod); err != nil {
 		return err
 	}
@@ -78,6 +79,7 @@ func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 
 // applyNamespaceRules gives a pod the bounds of its namespace, and refuses what that does not allow.
 func applyNamespaceRules(t *Txn, o *state.Object, pod *api.Pod) error {
+	// A real write fails here. A dry run only records a refusal that another object causes, and goes on checking.
 	if err := t.postponeBlocked(applyPodBounds(t, o, pod)); err != nil {
 		return err
 	}
@@ -120,7 +122,8 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 		return err
 	}
 
-	// This template resolves only the pull secret, so the pod keeps the versions of its other configs and secrets.
+	// This template resolves only the pull secret, so the pod keeps the versions of its other configs and secrets. It
+	// has Memory because ResolveContents also checks the secret's size against a budget that depends on it.
 	onlyPull := api.PodTemplate{Container: api.Container{Memory: pod.Spec.Memory}, PullAuth: name}
 	resolved := api.ResolveContents(onlyPull, func(string) []api.ContentCandidate { return versions })
 	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
@@ -167,7 +170,8 @@ func describeMissingRegistry(secret, namespace string) string {
 	)
 }
 
-// chargePod checks the quota for a new pod that the charge of its app or job may not cover.
+// chargePod checks the quota for a new pod. A charge is the quota that an object uses. The owner of a pod, its app or
+// job, was charged in advance for the pods that it declares, so only further or larger pods need a check.
 func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 	key := ""
 	switch {
@@ -181,7 +185,9 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 		return nil
 	}
 
-	owner := t.Read(key) // nil if the snapshot is older than the owner
+	// The snapshot may be older than the owner. That does not bypass the quota: Read makes the commit fail if the owner
+	// exists by then.
+	owner := t.Read(key)
 	if owner == nil {
 		return nil
 	}
@@ -211,6 +217,7 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 		perPod: o.Charge,
 	}
 
+	// currentCharge includes t.createdPods, so before is the owner's charge without this pod, and after with it.
 	t.createdPods[key] = t.createdPods[key].Plus(o.Charge)
 	r.after = currentCharge(t, owner)
 
@@ -264,7 +271,8 @@ func isCoveredBy(owner, pod *state.Object) bool {
 	return len(pod.Spec) <= 2*len(owner.Effective) // a pod has a few more fields than its template
 }
 
-// sumPodCharges returns the quota that the pods of an object use, including those that the transaction creates.
+// sumPodCharges returns the quota that the pods and the status of an app or job use. It includes the pods that the
+// transaction creates.
 func sumPodCharges(t *Txn, o *state.Object) api.Charge {
 	live := t.createdPods[o.Key]
 
@@ -273,7 +281,7 @@ func sumPodCharges(t *Txn, o *state.Object) api.Charge {
 		return live
 	}
 
-	// The status counts too, because it contains earlier specs.
+	// The status of o stores its earlier specs, so it counts against the quota of stored bytes, as its pods do.
 	live[api.QuotaObjectBytes] += int64(len(o.Status))
 
 	t.Snapshot().EachWhereIn(state.Pods, o.Meta.Namespace, workload.podIndex, o.Meta.Name, func(p *state.Object) bool {

@@ -47,6 +47,7 @@ func BindPod(t *Txn, b api.Binding) error {
 		return err
 	}
 
+	// o.Spec is the stored JSON, and pod becomes its decoded form, o.Pod. Each change must be made in both.
 	pod := *unbound
 	pod.Meta = *o.Meta
 	pod.Spec.Node = b.Node
@@ -61,7 +62,7 @@ func BindPod(t *Txn, b api.Binding) error {
 		}
 	}
 
-	if err := checkPlacement(t, old, o, &pod); err != nil {
+	if err := checkPlacement(t, old, o, &pod); err != nil { // also reserves the pod's resources in t
 		return err
 	}
 

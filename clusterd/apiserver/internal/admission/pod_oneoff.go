@@ -112,7 +112,7 @@ var variableReference = regexp.MustCompile(`\$\(` + api.VariableName + `\)`)
 // adaptTemplate gives a template the command of a request, and removes what only a serving pod needs.
 func adaptTemplate(t api.PodTemplate, of api.Ref, req api.OneOffRequest) api.PodTemplate {
 	t.Args = nil
-	for _, arg := range req.Args { // $(NAME) is meant for a shell here
+	for _, arg := range req.Args { // $(NAME) is meant for a shell here, so it is escaped as $$(NAME)
 		t.Args = append(t.Args, variableReference.ReplaceAllString(arg, `$$$0`))
 	}
 
@@ -247,7 +247,7 @@ func sumOneOffCharges(t *Txn, namespace string) (sum api.Charge) {
 	return sum
 }
 
-// RenewOneOff extends the lease of a one-off pod.
+// RenewOneOff extends the lease of a one-off pod, which counts from Meta.WrittenAt.
 func RenewOneOff(t *Txn, pod *state.Object) *state.Object {
 	next := pod.Copy()
 	next.Meta.WrittenAt = t.Now

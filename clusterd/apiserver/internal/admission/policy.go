@@ -156,7 +156,7 @@ func (c *policyCheck) checkContainer(path string, container api.Container) {
 		c.require(path+"privileged", privileged, "privileged containers", "privileged = true")
 	}
 
-	// Another user is not enough: a setuid program or the capability SETUID would lead back to root.
+	// A non-root user is not enough: a setuid program or the capability SETUID would lead back to root.
 	if c.allow.ForPods().ForbidsRoot {
 		const escalation, setting = "privilege escalation to root", "root = true"
 

@@ -54,6 +54,7 @@ func chargeSpec(t *Txn, old, o *state.Object, typed api.Any) error {
 		r.before = old.Charge
 	}
 
+	// The hook of the kind completes r. It sets the fields for messages, and for an app may add to before and after.
 	if charge := t.rulesOf(o.Kind).charge; charge != nil {
 		if err := charge(t, ns.Quota, old, typed, &r); err != nil {
 			return err
@@ -91,7 +92,8 @@ func checkDerivedWrite(t *Txn, o *state.Object) error {
 		o.Meta.Namespace, o.Kind.Info.Plural)
 }
 
-// checkQuota returns an error about ref if the quota of its namespace does not allow r.
+// checkQuota returns an error about ref if the quota of its namespace does not allow r. Otherwise it stages the removal
+// of the loaded images whose storage r needs. In a dry run for a plan, the rejection goes to t.Blocked instead.
 func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
 	if !r.after.Exceeds(r.before) {
 		return nil
@@ -233,6 +235,9 @@ func currentCharge(t *Txn, o *state.Object) api.Charge {
 // computeQuotaEffect returns how the write of a workload changes the use of its namespace's quota, even if the
 // quota does not allow it. The result is nil without a quota. old is the previous version of
 // the object, or nil.
+//
+// It runs after a dry run has tried the write in t. A rejected write leaves no object, so the charge is computed again
+// from in. The use before and the use after each have three parts: other objects, the workload, and loaded images.
 func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect, error) {
 	ns, err := readNamespace(t, in.Meta.Namespace)
 	if err != nil || ns.Quota == nil {
@@ -259,13 +264,14 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 		before = others.Plus(currentCharge(t, old))
 	}
 
-	// An elastic workload (a job or a per_node app) declares no fixed number of pods, so its existing pods count.
-	own := quotaRequest{after: o.Charge} // the pods of an app follow its spec
+	// The pods of most workloads will follow the new spec, so only that counts. An elastic workload (a job or a
+	// per_node app) declares no fixed number of pods, so its existing pods count, too.
+	own := quotaRequest{after: o.Charge}
 	if o.Elastic {
 		own.after = currentCharge(t, o)
 	}
 
-	// The previous object is passed as nil, because it only affects own.before, which is not used here.
+	// This completes own.after. The previous object is nil, because it only affects own.before, which is unused.
 	if err := rules.charge(t, ns.Quota, nil, typed, &own); err != nil {
 		return nil, err
 	}
@@ -275,15 +281,15 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 		return nil, err
 	}
 
+	// The list lacks the images that the write has removed, but they were part of the use before it.
 	before = before.Plus(api.ChargeImages(slices.Concat(images, t.images.removed)))
 
-	// If the write was refused for another resource than storage, it has removed no images. The effect still counts
-	// only the images that would stay once it is accepted.
 	after := others.Plus(own.after)
 
 	// A namespace that is above a lowered quota may keep the storage that it uses.
 	room := max(ns.Quota.Limit(api.QuotaStorage), before[api.QuotaStorage]) - after[api.QuotaStorage]
 
+	// A rejected write has removed no images. Count only those that would stay once it is accepted.
 	fitted, err := fitImages(t, in.Meta.Namespace, images, room)
 
 	return ns.Quota.Effect(before, after.Plus(api.ChargeImages(fitted.kept))), err

@@ -78,7 +78,8 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	concealed.Spec.BinaryData = nil
 	concealed.Spec.Hash = version.Hash
 
-	if isGuess { // nothing may depend on whether this version exists
+	// A guess is always a dry run. Without the hash, its result cannot reveal whether this version exists.
+	if isGuess {
 		concealed.Spec.Hash = ""
 		version.Hash = ""
 	}
@@ -90,7 +91,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	stored := *in
 	stored.Typed = &concealed
 	stored.Spec = state.Marshal(concealed.Spec)
-	concealed.Spec.Keys = version.Keys // only for the effective spec
+	concealed.Spec.Keys = version.Keys // after Marshal, so that only the effective spec has them
 
 	return &stored, nil
 }

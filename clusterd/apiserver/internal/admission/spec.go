@@ -92,6 +92,7 @@ func DescribeLastWrite(o *state.Object) string {
 }
 
 func createObject(t *Txn, in *Write) (*state.Object, error) {
+	// In a plan, postponeBlocked only records a rejection that another object can resolve, so that all checks run.
 	if err := t.postponeBlocked(checkNamespaceAccepts(t, in)); err != nil {
 		return nil, err
 	}
@@ -186,6 +187,7 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 			return nil, err
 		}
 
+		// AdmitSpec has resolved the digests into o.Effective, so only now is it known whether they differ.
 		changesOnlyImages := changesImages && o.Meta.Claim == old.Meta.Claim && state.SameJSON(old.Spec, o.Spec)
 		if changesOnlyImages && state.SameJSON(old.Effective, o.Effective) {
 			return old, nil // the object has these digests already

@@ -180,8 +180,8 @@ func admitReport(t *Txn, old *state.Object, status json.RawMessage, part string)
 	return rules.admitReport(t, old, status)
 }
 
-// admitBounded returns a rule that bounds all fields of a status, and lets admit check their meaning. The result is
-// encoded again, so that every reader finds the values that were checked.
+// admitBounded returns a rule that forces all fields of a status into their limits, and lets admit check their meaning.
+// The result is encoded again, so that every reader finds the values that were checked.
 func admitBounded[O api.Any, S any](admit func(*Txn, O, *S) error) statusFunc {
 	return func(t *Txn, old *state.Object, raw json.RawMessage) (json.RawMessage, error) {
 		previous, err := state.View[O](old)

@@ -14,7 +14,7 @@ import (
 var volumeRules = Rules{
 	admit:       admitVolume,
 	replace:     checkVolumeIsEmpty,
-	isRecreated: true, // for the ordinals of apps that have not stopped yet
+	isRecreated: true, // a stateful app may still create volumes while its namespace is being deleted
 	partVerbs:   map[string]api.Verb{"consent": api.VerbWrite},
 	admitParts: map[string]statusFunc{
 		"data":   admitVolumeData,
@@ -33,7 +33,7 @@ var volumeRules = Rules{
 
 func admitVolume(t *Txn, old, o *state.Object, in *Write) error {
 	if t.By.Role == state.RoleUser {
-		o.Meta.Owner = nil // the app that has created it no longer decides about its protection
+		o.Meta.Owner = nil // the user takes the volume over, so its app no longer sets deletion_protection
 	}
 
 	v := in.Typed.(*api.Volume)
@@ -130,6 +130,8 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 // bindVolumes checks that a pod can use its volumes on the node to which it is being bound. A
 // local volume that has no node yet is bound to the same node. Only one pod may write to a volume that
 // is not shared. The pod gets the IDs of the volumes' data.
+//
+// The pod is passed twice: o is the object to store, and pod its decoded form. Both are changed.
 func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 	var shared []string
 	var volumes []*api.Volume
@@ -171,6 +173,7 @@ func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
 				"volume %s is used by pod %s, and one pod at a time may write to it", use.Name, writer)
 		}
 
+		// A volume is held while a pod could get an empty volume or other data in place of its own.
 		if err := checkVolumeNotHeld(t, o.Ref(), v); err != nil {
 			return err
 		}

@@ -70,6 +70,7 @@ func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
 		}
 	}
 
+	// A plan records a violation of the policy and continues, so that its remaining checks run, too.
 	return t.postponeBlocked(c.err(v.Ref()))
 }
 

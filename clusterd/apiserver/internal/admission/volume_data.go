@@ -16,6 +16,8 @@ import (
 )
 
 // The data of a volume has an ID of its own, at first the UID of the volume, which only a user changes (decision 58).
+// An empty ID in a report stands for that UID.
+//
 // Data on a node that belongs to no volume is an unknown volume. If it has the name of a volume, it is a twin of that
 // volume. A volume is held while its pods must wait, because they could get empty or outdated data.
 //
@@ -105,7 +107,8 @@ func cleanSize(size api.Memory) api.Memory {
 	return size
 }
 
-// admitNodeVolumes returns those of the volumes on a node's disk that the cluster does not know.
+// admitNodeVolumes returns those of the volumes on a node's disk that the cluster does not know. The node lists
+// all its data in Volumes.Unknown, and only the server filters it.
 func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
 	node, err := state.View[*api.Node](old)
 	if err != nil {
@@ -117,7 +120,7 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 		return nil, state.InvalidField(old.Ref(), "status.volumes", "%v", err)
 	}
 
-	seen, err := listDataIDs(t, node.Meta.Name)
+	skipIDs, err := listDataIDs(t, node.Meta.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -138,11 +141,11 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 	next := api.NodeVolumes{Free: cleanSize(report.Volumes.Free)}
 
 	for _, stored := range report.Volumes.Unknown {
-		if seen[stored.ID] || !dataIDPattern.MatchString(stored.ID) {
+		if skipIDs[stored.ID] || !dataIDPattern.MatchString(stored.ID) {
 			continue
 		}
 
-		seen[stored.ID] = true
+		skipIDs[stored.ID] = true // drops duplicates
 
 		if len(next.Unknown) == api.MaxUnknownVolumes {
 			next.More++
@@ -215,16 +218,16 @@ func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 	}
 
 	hasData := v.Status.Data.HasExisted() && v.Status.Data.Reason != api.ReasonDataMissing
-	knowsOfBackups := volumehold.FindBackupHold(v) != nil
-	hasHeldSource := api.FindPendingRestore(v) != nil && knowsOfBackups
+	isHeldByBackups := volumehold.FindBackupHold(v) != nil // newer ones exist, or they could not be listed
+	hasHeldRestore := api.FindPendingRestore(v) != nil && isHeldByBackups
 
-	if !hasData && !hasHeldSource {
+	if !hasData && !hasHeldRestore {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"has no data to keep: clusterd get volumes -o wide says what it waits for")
 	}
 
-	if !volumehold.MayBeStale(v.Status.Hold) && !knowsOfBackups {
-		return old, nil
+	if !volumehold.MayBeStale(v.Status.Hold) && !isHeldByBackups {
+		return old, nil // neither nodes nor backups are known to put the data in doubt
 	}
 
 	return putHold(t, old, volumehold.Keep(v))
@@ -439,8 +442,9 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 		event = volumehold.RestoredUnbound
 	}
 
-	// Newer data may be on no node any more, and only in the backups.
-	checkID := ""
+	// Newer data may be on no node any more, and only in the backups. A new checkID voids earlier checks of the
+	// backups, so they are searched for newer data again.
+	checkID := "" // requests no check
 	if hasBackups {
 		checkID = api.NewUID()
 	}
@@ -491,17 +495,18 @@ func changeStatusOfAll(
 	return nil
 }
 
-// admitBackupStatus refuses the report of a node about data that the volume no longer has.
+// admitBackupStatus refuses the report of a node about data that the volume no longer has. It also replaces the
+// waiting pods of a volume without data that turns out to have newer backups. Only a user can end that hold, and the
+// new pods are unschedulable, which fails an apply before its deadline.
 func admitBackupStatus(t *Txn, v *api.Volume, status *api.VolumeStatus) error {
 	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
 		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
 	}
 
-	// A volume without data has turned out to have newer backups, and only a user can end that hold. Its waiting pods
-	// are replaced: their successors are unschedulable, which fails an apply before its deadline.
 	check := status.Backup.Check
 	hasNewer := check.Newer.ID != "" && volumehold.IsCheckCurrent(v, check)
 
+	// NeedsBackupCheck is false once a user has chosen the data. Newer backups then hold up no pod.
 	if hasNewer && volumehold.NeedsBackupCheck(v, check) && !v.Status.Data.HasExisted() {
 		replaceVolumeUsers(t, v)
 	}

@@ -120,6 +120,7 @@ func checkDriverPolicy(t *Txn, was api.VolumeDriver, v *api.Volume) error {
 	isAllowed := slices.Contains(c.allow.DriverSettings, is.Name)
 
 	require := func(field string, isSet, isSame bool) {
+		// A setting that the volume already has stays valid, even if the namespace no longer allows it.
 		isKept := isSame && was.Name == is.Name
 		c.require("driver."+field, isAllowed || !isSet || isKept,
 			"custom settings for the CSI driver "+is.Name, fmt.Sprintf("driver_settings = [%q]", is.Name))

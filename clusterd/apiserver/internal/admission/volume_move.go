@@ -14,6 +14,7 @@ import (
 
 // checkMoveStatus checks a write of the status o of a volume that moves. The last round and the commit need that
 // no pod has the volume. The commit also needs the source's report that the copy is complete.
+// If the write ends the move, it clears the fields of the move in o.Status.
 func checkMoveStatus(t *Txn, old, o *state.Object, part string) error {
 	// The node and the step change only in a write of the main status, not in one of a part such as "copy".
 	if part != "" {

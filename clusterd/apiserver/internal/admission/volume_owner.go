@@ -28,8 +28,9 @@ func listWritableMounts(app *api.App, ordinals int) map[string]writableMount {
 
 	app.Effective.EachWrittenVolume(func(field, volume string) { mounts[volume] = writableMount{field: field} })
 	app.Effective.EachMount(func(field, _ string, m api.Mount) {
-		// Only a mount with a size has a volume per ordinal. An app that is scaled to 0 still owns that of ordinal 0.
-		// The limit of 2*MaxReplicas bounds the work for a hostile spec.
+		// A mount with a size is a template, like a volumeClaimTemplate: each ordinal gets its own volume. Other mounts
+		// skip this loop. An app that is scaled to 0 still owns the volume of ordinal 0. The limit of 2*MaxReplicas
+		// bounds the work for a hostile spec.
 		for n := 0; m.Size != "" && n < max(ordinals, 1) && len(mounts) < 2*api.MaxReplicas; n++ {
 			mounts[api.VolumeOfOrdinal(m.Volume, n)] = writableMount{field: field, isOfOrdinal: true}
 		}

@@ -16,7 +16,7 @@ import (
 
 // checkAppWriters refuses an app that needs more writers than one of its volumes allows.
 func checkAppWriters(t *Txn, app *api.App) error {
-	needs := app.Effective.ListWritersNeeds()
+	needs := app.Effective.ListWritersNeeds() // settings that run several pods at once, such as replicas
 	if len(needs) == 0 {
 		return nil
 	}

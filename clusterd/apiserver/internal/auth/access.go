@@ -76,14 +76,15 @@ func checkReservedWrite(by state.Caller, a Action) error {
 	return nil
 }
 
-// AuthorizeAdoption refuses the write a if the caller may not also give a volume unknown data. Such data has only
-// the name of its namespace, which may have belonged to another team.
+// AuthorizeAdoption refuses the write a if the caller may not also adopt unknown data: data on a node that belongs to
+// no volume. Such data has only the name of its namespace, which may have belonged to another team.
 func AuthorizeAdoption(by state.Caller, a Action) error {
 	return requireAllNamespaces(by, a, "unknown data may be from an earlier namespace with this name; "+
 		"ask an administrator to adopt it")
 }
 
-// requireAllNamespaces refuses an action that the caller's roles allow only in some namespaces.
+// requireAllNamespaces refuses an action that the caller's roles allow only in some namespaces. If they do not allow it
+// at all, it returns nil and leaves the refusal to Authorize, whose error names the missing rule.
 func requireAllNamespaces(by state.Caller, a Action, reason string) error {
 	inAllNamespaces := Action{Verb: a.Verb, Kind: a.Kind}
 	if IsAllowed(by, a) && !IsAllowed(by, inAllNamespaces) {

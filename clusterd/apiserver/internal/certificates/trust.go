@@ -109,7 +109,8 @@ type source struct {
 	values map[string]string // nil if it does not exist
 }
 
-// readSource returns the first source of a reference that has its key, or else the first that exists.
+// readSource returns the source of a reference. Users are in a secret. Certificate authorities may also be in a config
+// of the same name: the first of the two that has the key wins, or else the first that exists.
 func (v *Vault) readSource(get func(string) *state.Object, namespace string, use api.TrustUse) (source, error) {
 	name, key, _ := api.ContentKey(use.Ref)
 

@@ -169,6 +169,7 @@ func (v *Vault) Write(ctx context.Context, route *api.Route, id string, record *
 // RemoveUnused removes the records that no route uses, once their KeepUntil has passed. An ACME certificate outlives
 // its route because Let's Encrypt limits how often it issues one for the same hosts.
 func (v *Vault) RemoveUnused(ctx context.Context) error {
+	// A stale snapshot is safe, because removeExpired keeps a record that a route has started to use since.
 	snap, err := v.Cache.Stale(ctx)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 // Package changes records who changed which declared object, for GET /v1/changes. The record of a
 // change is written in the same transaction, so there is none without a change, and no change
 // without one. Writes of controllers and nodes, such as pods and statuses, are not recorded.
+// The exceptions are the automatic rollback of an app and the expiry of a namespace, which have RoleSystem.
 //
 // The records have keys outside of state.Root, so servers do not keep them in memory.
 //
@@ -55,7 +56,7 @@ func Record(t *state.Txn) int {
 
 	var found []change
 	for key, next := range t.Staged {
-		if t.By.Role == state.RoleSystem && !isApp(next) && !isExpiry(next) {
+		if t.By.Role == state.RoleSystem && !isApp(next) && !isDeletingNamespace(next) {
 			continue // do not look up each of a thousand pods
 		}
 
@@ -122,7 +123,7 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 		return c
 	}
 
-	if by == state.RoleSystem && !isRollback(old, next) && !isExpiry(next) {
+	if by == state.RoleSystem && !isRollback(old, next) && !isDeletingNamespace(next) {
 		return c
 	}
 
@@ -138,7 +139,7 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 	case next == nil: // the deletion was recorded when it was requested
 	case wasDeleting && !isDeleting:
 		c.Verb = api.ChangeUndelete
-	case isExpiry(next): // only its status changes
+	case isDeletingNamespace(next): // it was already being deleted, so only its status changes
 	case by == state.RoleSystem:
 		c.Verb = api.ChangeRollback
 		c.addFields(old, next)
@@ -150,8 +151,9 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 	return c
 }
 
-// isExpiry reports whether a write of the system may be the deletion of a namespace that has expired.
-func isExpiry(next *state.Object) bool {
+// isDeletingNamespace reports whether a write leaves a namespace marked for deletion. The system sets that mark when
+// the namespace expires.
+func isDeletingNamespace(next *state.Object) bool {
 	return next != nil && next.Kind == state.Namespaces && next.Meta.IsDeleting()
 }
 

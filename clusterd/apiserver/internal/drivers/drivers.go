@@ -181,7 +181,7 @@ func (b *Broker) readSecret(snap *state.Snapshot, v *api.Volume, driver *api.Pod
 func (b *Broker) CallDriver(
 	ctx context.Context, v *api.Volume, action api.DriverAction, node string, controller *api.Pod,
 ) (result api.DriverResult, err error) {
-	// A former leader must not detach what its successor has attached.
+	// A former leader must not detach what its successor has attached, so v must be the newest revision.
 	snap, err := b.Cache.Latest(ctx)
 	if err != nil {
 		return result, err

@@ -92,8 +92,8 @@ func (v view) findLastingFaults(c scenario.Cluster, s scope) (faults []fault) {
 		return nil
 	}
 
-	// The state after a change is checked first. The suspects are the workloads that are broken there, and only they
-	// need a check of the state before.
+	// The state after a change is checked first, with nil suspects. The workloads that are broken there become the
+	// suspects, and only they need a check of the state before.
 	if s.suspects != nil {
 		isHealthy := func(w *scenario.Workload) bool { return !s.suspects[w.Ref] }
 		c.Workloads = slices.DeleteFunc(slices.Clone(c.Workloads), isHealthy)

@@ -48,7 +48,7 @@ type Queue struct {
 	// request puts its client's nextTime ahead by the slots that it takes, so other clients go first.
 	virtualTime uint64
 	clients     map[string]*client // those with requests in progress or waiting
-	// Clients whose next request fits into their share are in one of two sets.
+	// Clients whose next request fits into their share (SlotsPerClient) are in one of two sets.
 	// eligible has those whose virtual time has come, ordered by arrival; ahead has
 	// those that were served more than others, ordered by virtual time.
 	eligible, ahead ordered.Set[*client]

@@ -285,7 +285,7 @@ func (m *Manager) serveRemoveImage(w http.ResponseWriter, r *httpapi.Request) er
 }
 
 // serveCopyReport answers PUT …/images/{name}/copy, with which a node reports whether it has an image. A node can
-// only add and remove itself, and no receiver trusts what it sends.
+// only add and remove itself, and nodes that download the image from it do not trust the data.
 func (m *Manager) serveCopyReport(w http.ResponseWriter, r *httpapi.Request) error {
 	const maxReport = 1 << 10 // bytes
 
@@ -312,7 +312,7 @@ func (m *Manager) serveCopyReport(w http.ResponseWriter, r *httpapi.Request) err
 			case !report.Present:
 				status.Nodes = slices.DeleteFunc(status.Nodes, isReporter)
 			case status.WantsCopyOn(name):
-				// Nodes lists only a few copies, however many nodes have the image. Targets lists those to come.
+				// Nodes lists only a few copies, so further ones are ignored. Targets lists the copies to come.
 				status.Nodes = slices.Sorted(slices.Values(append(status.Nodes, name)))
 				status.Targets = slices.DeleteFunc(status.Targets, isReporter)
 			}

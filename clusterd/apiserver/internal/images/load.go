@@ -185,8 +185,8 @@ func (l sizeLimit) lowerToQuota(target loadTarget, slack int64) sizeLimit {
 			"make the image smaller, or raise quota.storage of the namespace", storage, target.ns.Meta.Name)}
 }
 
-// receiveUpload writes a request body to a file, from which all nodes can read at their own speed. It returns the
-// sizes of both.
+// receiveUpload decompresses a request body into a file, from which all nodes can read at their own speed. size is the
+// length of the file, and sent that of the body.
 func (m *Manager) receiveUpload(
 	file *os.File, w http.ResponseWriter, r *httpapi.Request, namespace string,
 ) (size, sent int64, err error) {
@@ -431,7 +431,7 @@ func listOutdated(snap *state.Snapshot, by state.Caller, namespace string, loade
 	var outdated []string
 
 	for image, users := range byImage {
-		// A new shared image does not replace one of a namespace, which hides it.
+		// A namespace's own image takes precedence over a shared one, so a new shared image does not replace it.
 		isReplaced := image.Spec.Digest != loaded.Digest && (image.Spec.Shared || !loaded.Shared)
 
 		for _, user := range users {

@@ -13,6 +13,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A term is the time in which one server leads. Each new leader writes the fence key, and the revision of that write is
+// the fencing token (fence) of its term.
+//
 // A node runs stateful pods only while it has a run lease. When the lease ends, the node stops
 // them itself. So the leader can replace stateful pods of an unreachable node after its lease
 // has ended. Leases are not stored. They are safe for these reasons:
@@ -24,10 +27,7 @@ import (
 //   - A new leader assumes that the previous one granted a lease to every node just before the
 //     new term.
 //   - A node gets no new lease once its pods are replaced. It starts a stateful pod only after
-//     the API server has stored that, during the same lease.
-//
-// A term is the time in which one server leads. Each new leader writes the fence key, and the revision of that write is
-// the fencing token (fence) of its term.
+//     the API server has acknowledged the start, during the same lease.
 
 // LeaseDefault is the length of run leases if Config sets none.
 const LeaseDefault = 20 * time.Second

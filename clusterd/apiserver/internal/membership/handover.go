@@ -13,9 +13,9 @@ import (
 
 // The holder of a node is the machine that got its current key. Decision 59 has the table of cases.
 
-// A machine that has the key of a node but is not its holder has rebooted, has a new address, or is a
-// copy. Only the holder can show which it is. If it still runs, it replaces its key when asked, and the
-// copy is refused at its next attempt. So a machine is never refused on suspicion.
+// A machine that has the key of a node but is not its holder has rebooted, has a new address, or is a copy. Only the
+// holder can show which it is: if it still runs, it replaces its key when asked, which locks the copy out for good. The
+// errors in this file only make the machine retry, until the holder is gone or an operator confirms that it is off.
 
 // handoverDelay is how long a holder that is not known to be dead must be disconnected before a machine
 // at another address replaces it. An upgrade of its nodeagent takes less time.
@@ -41,7 +41,8 @@ func (m *Manager) checkHandover(
 		return api.Errorf(pki.StatusContested, "the machine at %s is connected as node %s", holder, name)
 	}
 
-	if holder.Boot == next.Boot { // only the address has changed, and the machine keeps its run lease
+	// The same boot ID means the same running machine with a new address, so no pod can run twice.
+	if holder.Boot == next.Boot {
 		return nil
 	}
 

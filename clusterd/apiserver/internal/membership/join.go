@@ -276,6 +276,7 @@ func (m *Manager) joinNode(
 				"to replace the other, %s", describeRejoin(req.Name),
 		)
 	default:
+		// No machine has a key for the node, or the token is for this name, or the request is a retry.
 		err = m.takeOverNode(t, node)
 	}
 

@@ -15,7 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
-// A node is the machine that has its newest key, called its holder. Each renewal replaces the key, so of two machines
+// The holder of a node is the machine that has its newest key. Each renewal replaces the key, so of two machines
 // with copies of one disk only one remains (decision 59).
 
 // serveRenew handles POST /v1/renew, which gives a node a new key and certificate. A node calls it before
@@ -147,11 +147,12 @@ func (m *Manager) renew(
 		return next, err
 	}
 
-	// The caller has proved to be the node. Credential names a certificate only while that differs from the identity in
-	// By.
+	// The caller has proved to be the node, so the audit log names it as the author, and no longer needs the claim of
+	// its certificate in Credential.
 	r.By = state.Caller{Identity: state.Identity{Role: state.RoleNode, Name: name}, Program: r.UserAgent()}
 	r.Credential = ""
 
+	// Another machine with the same key must wait while the holder may still run, or pods would run twice.
 	if err := m.checkHandover(r.Context(), snap, node, holder, req.machine); err != nil {
 		return next, err
 	}

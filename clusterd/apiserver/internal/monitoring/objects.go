@@ -260,6 +260,7 @@ var rolloutMetrics = []metric[*api.App]{
 		"clusterd_app_has_primary",
 		"1 if a member passes health.primary. Only for apps with that check and a ready member.",
 		func(a *api.App, send sampler) {
+			// An app that is new or has no ready member cannot have elected a primary, so it gets no sample.
 			if a.Status.Primary != "" || a.Status.HasLostPrimary() {
 				send(number(!a.Status.LacksPrimary))
 			}

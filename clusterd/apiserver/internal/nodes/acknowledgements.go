@@ -101,7 +101,8 @@ func (m *Manager) dialProxy(ctx context.Context, node string) (io.ReadWriteClose
 
 // receive reads the reports of a node from conn, and writes the questions. It closes conn.
 func (p *proxyReports) receive(ctx context.Context, node string, conn io.ReadWriteCloser) error {
-	state := &proxyReport{asked: 1, ask: wait.NewSignal()} // a node sends its first revision unasked
+	// A node sends its first revision unasked. asked: 1 counts as an open question, so none is sent before that report.
+	state := &proxyReport{asked: 1, ask: wait.NewSignal()}
 
 	p.change(func() { p.byNode[node] = state })
 

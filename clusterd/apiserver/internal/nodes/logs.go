@@ -87,6 +87,7 @@ func (m *Manager) serveLogTail(w http.ResponseWriter, r *httpapi.Request) error 
 	}
 
 	tail.Log = tail.Log[:min(len(tail.Log), maxLines)]
+	// The node is not trusted: Bound corrects values that are out of range, and sets implausible times to zero.
 	reported.Bound(&tail, time.Now(), time.Time{})
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(tail))
 

@@ -77,8 +77,9 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 		sums.byObject[ref] = map[string]*responseSum{}
 	}
 
+	// A large cluster asks edges without traffic less often, see manyEdges.
 	hasTraffic := false
-	silent := askAll(m.quiet.selectDue(edges), ask, func(node *api.Node, report api.ResponsesAnswer) {
+	unreachable := askAll(m.quiet.selectDue(edges), ask, func(node *api.Node, report api.ResponsesAnswer) {
 		sums.add(report)
 
 		if report.HasTraffic || len(report.Items) > 0 {
@@ -92,7 +93,7 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 	answer.HasTraffic = hasTraffic
 
 	// A node that is dead or has long been unhealthy is assumed to serve no requests, so the sums lack nothing of it.
-	for _, node := range silent {
+	for _, node := range unreachable {
 		if mayServe(node.Status.Health) {
 			answer.Unreachable = append(answer.Unreachable, node.Meta.Name)
 		}

@@ -44,7 +44,7 @@ func (m *Manager) serveServed(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	var answer api.ServedAnswer
+	var answer api.ServedAnswer // stays "not served" if the endpoints have timed out
 
 	if len(endpoints.outdated) == 0 {
 		behind, err := m.waitForProxies(r.Context(), endpoints.revision)
@@ -110,7 +110,7 @@ func (m *Manager) waitForProxies(ctx context.Context, revision int64) ([]string,
 		})
 
 		if limited.Err() != nil {
-			m.applied.markOverdue(behind, revision)
+			m.applied.markOverdue(behind, revision) // leaves awaited empty, which ends the loop
 		}
 
 		awaited := slices.DeleteFunc(slices.Clone(behind), m.applied.isOverdue)

@@ -56,8 +56,8 @@ type Config struct {
 // Manager manages the connections to agents.
 type Manager struct {
 	Config
-	quiet   quietEdges
-	applied *proxyReports
+	quiet   quietEdges    // edge proxies that had no traffic when they were last asked
+	applied *proxyReports // the revision that each node's proxy has applied
 	usages  usageCache
 }
 
@@ -223,7 +223,7 @@ func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentReq
 	target, recipient := to.getTarget()
 	target.RawQuery = r.URL.RawQuery
 
-	answered := true
+	isForwarded := true
 	proxy := &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.Out.URL = &target
@@ -235,7 +235,7 @@ func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentReq
 		FlushInterval: -1,
 		ErrorLog:      m.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 		ErrorHandler: func(w http.ResponseWriter, failed *http.Request, err error) {
-			answered = false
+			isForwarded = false
 
 			switch why := auth.RevocationReason(failed.Context()); {
 			case why != nil:
@@ -248,7 +248,7 @@ func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentReq
 	}
 	proxy.ServeHTTP(w, r.Request)
 
-	if answered && auth.RevocationReason(r.Context()) != nil {
+	if isForwarded && auth.RevocationReason(r.Context()) != nil {
 		// The client's permission was revoked. Its connection is aborted, because the response would look
 		// complete otherwise. Clients that follow a stream then retry, and get the reason.
 		panic(http.ErrAbortHandler)

@@ -121,6 +121,7 @@ func (m *Manager) respondWithUsage(
 	out := api.UsageAnswer{Items: []api.PodUsage{}}
 	ask := func(node string) ([]api.PodUsage, error) { return m.fetchUsage(r.Context(), node) }
 
+	// askAll passes on one answer at a time, so the callback needs no lock.
 	out.Unreachable = askAll(slices.Sorted(maps.Keys(nodes)), ask, func(node string, items []api.PodUsage) {
 		for _, usage := range items {
 			// Nodes can report only their own pods, and each once.

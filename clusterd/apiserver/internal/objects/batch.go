@@ -219,7 +219,7 @@ func prepareDelete(op *api.BatchDelete) (stagedWrite, error) {
 		_, err := admission.DeleteObject(t, k, op.Ref, deletion)
 		isGone := api.Is(err, api.NotFound) || api.Is(err, api.Precondition)
 		if op.UID != "" && isGone {
-			return nil // the object with this UID was deleted before
+			return nil // the object with this UID was deleted before; Precondition means that another has its name
 		}
 
 		return err

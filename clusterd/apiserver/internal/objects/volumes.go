@@ -192,6 +192,7 @@ type repository struct {
 func findRepository(
 	snap *state.Snapshot, namespace api.NamespaceSpec, v *api.Volume, isRestore bool,
 ) (repository, error) {
+	// A backup goes to the repository that a restore from the volume itself would read.
 	from := &api.VolumeFrom{BackupOf: v.Meta.Name}
 	if isRestore {
 		from = api.FindPendingRestore(v)
@@ -209,6 +210,7 @@ func findRepository(
 			return repository{}, err
 		}
 
+		// source is nil if that volume was deleted. Its backups remain, so the namespace's settings are tried.
 		backup := api.Deref(source).Spec.ChooseBackup(namespace)
 		if backup == nil {
 			return repository{}, state.Conflict(api.Conflict, v.Ref(),

@@ -112,6 +112,7 @@ func parseDigests(r *httpapi.Request, in *admission.Write) error {
 }
 
 // parsePrecondition parses the headers If-None-Match: * and If-Match: GENERATION, and the parameter claim.
+// A claim identifies the resource that manages an object, such as a resource in a Terraform state.
 func parsePrecondition(r *httpapi.Request) (pre admission.Precondition, err error) {
 	if v := r.Header.Get("If-None-Match"); v != "" {
 		if v != "*" {
@@ -228,7 +229,6 @@ func (h *Handler) serveStatus(w http.ResponseWriter, r *httpapi.Request, part st
 
 // parseClaim returns the claim in a query parameter, or nil without the parameter. An empty
 // parameter means an object without a claim.
-// A claim identifies the resource that manages an object, such as a resource in a Terraform state.
 func parseClaim(r *httpapi.Request, param string) *api.Claim {
 	if !r.URL.Query().Has(param) {
 		return nil

@@ -42,10 +42,10 @@ type Monitor struct {
 	Log      hclog.Logger
 
 	last    atomic.Pointer[store.Space]
-	full    atomic.Bool
+	full    atomic.Bool  // set by RetryAsFull, and overwritten by each Measure
 	retries atomic.Int32 // number of running calls of RetryAsFull
-	// disarmed is true if the store's alarms were disarmed since it was last full. With an alarm, it
-	// refuses all writes except deletions, even if its quota is raised.
+	// A store that reaches its quota raises an alarm. It then refuses all writes except deletions until the alarm is
+	// disarmed, even if it has space again. disarmed is true if Measure has done that since the store was last full.
 	disarmed atomic.Bool
 }
 
@@ -56,8 +56,9 @@ func (m *Monitor) Last() *store.Space { return m.last.Load() }
 // accepted.
 func (m *Monitor) IsFull() bool { return m.full.Load() || m.retries.Load() > 0 }
 
-// RetryAsFull marks the store as nearly full after it has refused a write, and calls retry. IsFull is true until
-// retry returns, even if a measurement finds space. It does nothing if the store cannot be measured.
+// RetryAsFull marks the store as nearly full after it has refused a write, and calls retry. While IsFull is true,
+// writes omit their change record and idempotency key, so the store may now accept a deletion. IsFull stays true until
+// retry returns, even if a measurement finds space. RetryAsFull does nothing if the store cannot be measured.
 func (m *Monitor) RetryAsFull(ctx context.Context, retry func()) {
 	manager, ok := m.Store.(store.SpaceManager)
 	if !ok {
@@ -75,7 +76,7 @@ func (m *Monitor) RetryAsFull(ctx context.Context, retry func()) {
 		m.full.Store(true)
 	}
 
-	m.disarmed.Store(false)
+	m.disarmed.Store(false) // the refusal means that the store has an alarm
 
 	m.retries.Add(1)
 	defer m.retries.Add(-1)

@@ -24,7 +24,7 @@ type Cache struct {
 
 	current atomic.Pointer[Snapshot] // nil until the first load
 
-	confirmedAt atomic.Int64 // last contact with the store, in Unix nanoseconds
+	confirmedAt atomic.Int64 // last contact with the store, in Unix nanoseconds; set by confirm
 	isCutOff    atomic.Bool  // LatestOrLast has given up on the store since then
 
 	mu      sync.Mutex
@@ -114,7 +114,8 @@ func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 	building.Revision = revision
 	frozen := building.freeze()
 
-	// The watch starts after this revision, so it may never return the pods that wait in ownWrites.
+	// ownWrites keeps the pods that this server writes until the watch returns them. The new watch starts after this
+	// revision, so some would stay there forever.
 	c.ownWrites.clear()
 
 	// The broadcaster stores the snapshot under its lock, so that a watch from the snapshot's revision misses nothing.

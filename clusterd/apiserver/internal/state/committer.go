@@ -166,6 +166,7 @@ func (c *Committer) Run(ctx context.Context) {
 			c.requeue(ctx, retry)
 		})
 
+		// A commit that hangs must not block later writes. Going on is safe: the store refuses a group that conflicts.
 		select {
 		case <-committed:
 		case <-time.After(groupTimeout):
@@ -251,10 +252,13 @@ func (c *Committer) plan(g *group, waiting []*proposal) (later []*proposal) {
 	return later
 }
 
-// add runs the plan of p, and makes p a member of g if it has something to write. It returns
-// true if p has to be planned again in the next group.
+// add runs the plan of p. Unless that panics, there are three outcomes:
+//   - p becomes a member of g, and commitGroup answers it.
+//   - p is postponed, and has to be planned again in the next group.
+//   - p gets an empty result, because its caller is no longer the leader, or its plan fails or writes nothing. The
+//     snapshot of g may be stale, so the error is dropped, and Commit decides on the newest state.
 func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
-	if p.by.isFenced(g.base) { // perhaps the cache does not have the fence yet
+	if p.by.isFenced(g.base) { // a former leader, or a new one that the cache does not show yet
 		p.result <- result{}
 		return false
 	}
@@ -293,7 +297,7 @@ func (c *Committer) add(g *group, p *proposal) (isPostponed bool) {
 	return false
 }
 
-// run runs the plan, unless the request no longer waits.
+// run runs the plan, unless the request no longer waits. t then stays empty, so nothing is written.
 func (p *proposal) run(t *Txn) (panicked any, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -322,7 +326,7 @@ func (c *Committer) commitGroup(ctx context.Context, g *group) (retry []*proposa
 		}
 	}()
 
-	// This precedes the commit, because the watch may deliver the writes before Commit returns.
+	// ownWrites saves the cache from decoding these writes. The watch may deliver them before Commit returns.
 	c.cache.ownWrites.add(g.staged)
 	txn := g.transaction()
 

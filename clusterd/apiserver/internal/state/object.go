@@ -21,6 +21,12 @@ type Load = api.Load
 // and status stay bytes as their writers sent them, so a server never drops a field that it
 // does not know.
 // Effective is the spec with its defaults.
+//
+// An object passes through three states. In the first two, it "is written":
+//  1. New, or from Copy: the writer may change it. It has no Body.
+//  2. Staged by Txn.Put: Value and Body have its JSON, and its revision is 0. Put does not update the derived fields,
+//     so a reader that needs them calls Derive on a copy.
+//  3. Stored, as Decode returns it: Meta and Body have the revision, and the derived fields are current.
 type Object struct {
 	Key   string
 	Kind  *Kind     // nil for keys that hold no object
@@ -35,7 +41,7 @@ type Object struct {
 	// decode the object.
 	Index   []string        // names of its entries in the indexes of the kind, "" for none; nil while it is written
 	Load    Load            // what a pod reserves
-	Lender  string          // UID of the pod from which a pod that has not ended borrows its reservation
+	Lender  string          // UID of the pod whose Load a live pod shares, if its rollout found no room for both
 	Uses    []api.VolumeUse // volumes of a pod that has not ended
 	Ports   []api.Port      // ports of the node that a pod with host_network uses
 	Charge  api.Charge      // quota that the object uses in its namespace
@@ -98,7 +104,7 @@ func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 
 	stored := e.Value
 	if env.Meta.Revision != 0 {
-		stored = nil // it was not written by a server, so it is encoded again
+		stored = nil // servers store no revision, and setBody must not insert a second one: nil makes it encode anew
 	}
 
 	o.setBody(stored)
@@ -195,7 +201,7 @@ func (o *Object) Derive() error {
 	}
 
 	needed := o
-	if o.Kind == Apps || o.Kind == Jobs { // nothing derives from their other copies of the template
+	if o.Kind == Apps || o.Kind == Jobs { // their spec and status are not needed, and costly to decode
 		needed = &Object{Kind: o.Kind, Meta: o.Meta, Effective: o.Effective, shared: o.shared}
 	}
 
@@ -370,8 +376,8 @@ func (o *Object) viewAfter(previous *Object) (api.Any, error) {
 // Ref returns a reference to the object.
 func (o *Object) Ref() api.Ref { return o.Kind.Ref(o.Meta.Namespace, o.Meta.Name) }
 
-// Copy returns a copy that the caller may change and write. It lacks the derived fields that
-// would be outdated then.
+// Copy returns a copy that the caller may change and write. It lacks Body, the indexes and the decoded values. The
+// other derived fields, such as Charge and Load, keep their values until they are set again.
 func (o *Object) Copy() *Object {
 	c := *o
 	c.Meta = new(*o.Meta)

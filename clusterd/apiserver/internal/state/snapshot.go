@@ -161,7 +161,7 @@ func (s *Snapshot) remove(key string) (old *Object) {
 
 // reindex replaces old by o in the indexes and in the loads of nodes. Both may be nil.
 // An object has the names of its index entries in two lists. Index has one for each indexed field of its kind, or ""
-// for none. terms has one for each Term that selects the object.
+// for none. terms has one for each Term that selects the object. A Term is an internal search key of admission.
 func (s *Snapshot) reindex(old, o *Object) {
 	if old != nil {
 		for i, name := range old.Index {
@@ -283,8 +283,8 @@ func ViewWhere[O api.Any](s *Snapshot, k *api.Kind[O], namespace, field, value s
 	return all, err
 }
 
-// ViewStaged is like ViewIn, but includes the changes that t has staged. The transaction does not
-// depend on the result.
+// ViewStaged is like ViewIn, but includes the changes that t has staged. It records no reads, so a concurrent change of
+// these objects does not make the transaction conflict.
 func ViewStaged[O api.Any](t *Txn, k *api.Kind[O], namespace string) ([]O, error) {
 	stored, err := ViewIn(t.Snapshot(), k, namespace)
 	if err != nil {

@@ -197,7 +197,7 @@ func (m *Memory) apply(ops []Op) {
 	}
 
 	if m.revision != next {
-		return
+		return // no op has changed anything
 	}
 
 	close(m.changed)

@@ -76,7 +76,7 @@ func CreatePods(pods []*api.Pod) (writes []Write) {
 		template.Spec.Node = ""
 		common := marshalObject(api.Pods, &template)
 
-		// A write cannot be split later, so it must fit in one transaction.
+		// A write cannot be split later, so it must fit in one transaction. It has at least one pod, however large.
 		limit := min(len(pods), maxObjects, maxBytes/len(common))
 		n := 1
 		for n < limit && pods[n].Spec.Revision == first.Spec.Revision && pods[n].Spec.Target == first.Spec.Target {

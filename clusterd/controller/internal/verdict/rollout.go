@@ -149,7 +149,7 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 	// The comparison with the past is no random sample anyway, so its sticky requests always count.
 	past.includeSticky()
 
-	// If both verdicts are NoWorse, the choice only decides which request counts are returned as evidence.
+	// The worse verdict wins. A tie keeps that of judgeSilence, except that NoWorse gets the error counts as evidence.
 	if byErrors := compareErrors(ro, &own, &others, &past); byErrors.Level > c.Level || c.Level == NoWorse {
 		c = byErrors
 	}
@@ -163,7 +163,7 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 // judgeSilence returns the verdict about new pods that do not answer, or have only just begun to.
 func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Comparison {
 	all, recent := own.sum(len(own)), others.sum(recentSeconds)
-	answers := all.Requests + all.Sticky - all.Refused
+	answers := all.Requests + all.Sticky - all.Refused // Requests includes refusals, but no sticky requests yet
 
 	// A port on which no version listens is no fault of this one. The window reaches back from the newest request to
 	// the others, because their pods may have stopped since.
@@ -327,15 +327,16 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 }
 
 // compareWithPast compares all requests of the new revision with the last minutes of the healthy one.
-func compareWithPast(own, others *timeline) Comparison {
+func compareWithPast(own, past *timeline) Comparison {
 	c := Comparison{Basis: Past}
 
-	// The last requests show an outage that has begun shortly before the release, which may be its repair.
+	// The baseline is the healthy revision's highest error rate in any window that ends now. An average would hide an
+	// outage that began shortly before the release, and blame the release that may be its repair.
 	worstRecent := 0.0
 
 	for age := range own {
 		c.New = c.New.Plus(own[age])
-		c.Others = c.Others.Plus(others[age])
+		c.Others = c.Others.Plus(past[age])
 
 		if c.Others.Requests >= minRecent {
 			worstRecent = max(worstRecent, errorRate(c.Others))

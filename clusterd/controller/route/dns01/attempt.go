@@ -71,6 +71,7 @@ func (a *Attempt) Prepare(ctx context.Context, host string) error {
 			a.namespace, host)
 	}
 
+	// domain is the key of the host's entry in acme.dns. The entry names a DNS provider and the zone to write to.
 	domain := a.settings.FindDomain(host)
 	if _, _, err := a.solver.openProvider(ctx, a.settings.DNS[domain]); err != nil {
 		return err

@@ -21,7 +21,7 @@ import (
 
 const (
 	queryTimeout = 5 * time.Second
-	// maxFailures is the number of consecutive failures after which an attempt no longer asks a name server.
+	// maxFailures is the number of consecutive failures after which a lookup no longer asks a name server.
 	maxFailures = 3
 	// maxNameServers limits the connections that the NS records of a zone can cause.
 	maxNameServers = 16
@@ -231,7 +231,7 @@ func (l *lookup) findCNAME(ctx context.Context, zone api.ACMEZone, name string) 
 	}
 
 	if i := slices.IndexFunc(answers, func(a answer) bool { return a.hasReply }); i >= 0 {
-		return cmp.Or(answers[i].values...), nil
+		return cmp.Or(answers[i].values...), nil // the first value, or ""
 	}
 
 	targets, err := l.resolve(ctx, name, dns.TypeCNAME) // a firewall may allow only the resolvers

@@ -50,6 +50,7 @@ type query struct {
 	promisedDisk map[string]int64 // see getPromisedDisk
 }
 
+// newQuery returns the query of a class, which stands for the pods with equal requests.
 func (s *State) newQuery(c *class) *query {
 	return &query{State: s, request: c.request, constraints: s.updateConstraints(c)}
 }
@@ -245,8 +246,7 @@ type Refusal struct {
 	Message string // with their number, such as "2 are cordoned"
 }
 
-// explain returns why a class fits no node, and the changes that may help. Reasons that users can change come first. A
-// class stands for pods with equal requests.
+// explain returns why a class fits no node, and the changes that may help. Reasons that users can change come first.
 func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 	q := s.newQuery(c)
 

@@ -9,6 +9,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// A request is what a pod needs of a node. A class stands for pods with equal requests. When chooseNode finds no node
+// for a class, it returns -1, and stores why in the message and refusals of the class.
+
 // Workload is an app or a job for which pods would be placed.
 type Workload struct {
 	Shared []*api.Volume // volumes that keep all its pods on one node
@@ -68,11 +71,14 @@ func (w Workload) Owner() string { return w.owner }
 // forecastRevision is the revision of pods that exist only in a forecast.
 const forecastRevision = "plan"
 
-// Forecast returns how many pods of a workload would get a node. existing has its current pods. Those with an equal
-// request stay where they are. The others are ignored, because the new pods replace them. If perNode is true, the
-// result also has for each node why one more pod would not fit there now, or "". The state is unchanged when it
-// returns.
-func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool) *api.PlanPlacement {
+// Forecast returns how many pods of a workload would get a node. existing has its current pods. With withNodeReasons,
+// the result also has for each node why one more pod would not fit there now, or "".
+//
+// It works in three steps, after which the state is as before:
+//  1. Existing pods with an equal request stay, and count as fitting. The others are removed: new pods replace them.
+//  2. The missing pods are tried in the room that is then free.
+//  3. The removed pods are put back, to check that the rollout has room while old pods still run.
+func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReasons bool) *api.PlanPlacement {
 	r := newTemplateRequest(w.namespace, w.owner, forecastRevision, &w.template)
 	r.setNeeds(w.needs)
 
@@ -85,7 +91,7 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 	}
 
 	out := &api.PlanPlacement{Wanted: wanted}
-	if perNode {
+	if withNodeReasons {
 		out.Nodes = s.explainNodes(r)
 	}
 
@@ -111,7 +117,7 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 	}
 
 	c := s.newClass(r)
-	out.Fits += s.countFitting(c, wanted-out.Fits)
+	out.Fits += s.countFitting(c, wanted-out.Fits) // sets c.message and c.refusals if a pod does not fit
 
 	if out.Fits < wanted {
 		out.Message = c.message
@@ -120,7 +126,6 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, perNode bool)
 		}
 	}
 
-	// The end state may fit although the way there does not: during a rollout, old pods still take their room.
 	for _, pod := range replaced {
 		s.SetPod(pod)
 	}
@@ -151,7 +156,8 @@ func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep,
 		defer s.SetPod(pod)
 	}
 
-	// If the rollout also adds replicas, new pods must make up the rest of mustKeep first.
+	// mustKeep is now what the old ready pods fall short by, as when the rollout also adds replicas. New pods must make
+	// up for that, and one more must run before an old pod may stop.
 	c := s.newClass(r)
 
 	for n := range min(mustKeep+1, wanted) {
@@ -181,8 +187,7 @@ func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep,
 	return ""
 }
 
-// countFitting returns how many pods of a class fit together, up to limit. It places them, and removes them again. A
-// class stands for pods with equal requests.
+// countFitting returns how many pods of a class fit together, up to limit. It places them, and removes them again.
 func (s *State) countFitting(c *class, limit int) int {
 	var placed []string
 	for len(placed) < limit {

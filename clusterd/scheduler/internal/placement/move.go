@@ -83,7 +83,7 @@ func (s *State) FindMoveTarget(
 
 	var refusals []string
 
-	high := unfit
+	bestScore := unfit
 	promised := s.sumPromisedDisk()
 
 	for i, n := range s.nodes {
@@ -98,9 +98,9 @@ func (s *State) FindMoveTarget(
 
 		if refusal != "" {
 			refusals = append(refusals, n.name+" "+refusal)
-		} else if score := s.scoreTarget(classes, i); score > high {
+		} else if score := s.scoreTarget(classes, i); score > bestScore {
 			target = n.name
-			high = score
+			bestScore = score
 		}
 	}
 

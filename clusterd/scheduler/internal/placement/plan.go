@@ -108,6 +108,10 @@ func (ds Decisions) String() string {
 }
 
 // class has what pods with equal requests share within one plan.
+//
+// It caches two failures, so that its later pods do not repeat the searches. chooseNode sets fitsNoNode, with the
+// reasons. decidePending then sets cannotPreempt if preemption does not help either. Plan clears both when it places a
+// pod that the class waits for, and clears fitsNoNode for a pod that has reserved capacity.
 type class struct {
 	request      *request
 	candidates   []int32   // nodes that pass the filters that do not depend on the load
@@ -122,7 +126,7 @@ type class struct {
 	ranking      ranking
 	replaced     []placement // bound pods of the app's other revisions; nil until listLenders needs them
 
-	isFull         bool // the last pod of the class fits no node
+	fitsNoNode     bool // the fields from refusals to waitsFor say why
 	refusals       []Refusal
 	message        string
 	awaitsCapacity bool
@@ -131,7 +135,7 @@ type class struct {
 	volumeProblem  api.Reason
 	lacks          api.NodeCapability
 	waitsFor       Changes
-	isHopeless     bool // no pod can be preempted for the class
+	cannotPreempt  bool // no pod can be preempted for the class
 }
 
 func (s *State) newClass(r *request) *class {
@@ -172,7 +176,7 @@ func (s *State) newClass(r *request) *class {
 
 // chooseNode returns the node for the next pod of a class, or -1. In that case the class has the reasons.
 func (s *State) chooseNode(c *class) int {
-	if c.isFull {
+	if c.fitsNoNode {
 		return -1
 	}
 
@@ -183,7 +187,7 @@ func (s *State) chooseNode(c *class) int {
 	if reason, problem := s.findVolumeProblem(c.request); reason != "" {
 		c.volumeProblem = reason
 		c.awaitsNode = reason.IsTemporaryHold() || reason == api.ReasonVolumeMoving
-		c.isFull = true
+		c.fitsNoNode = true
 		c.waitsFor = NodeChanged | PodsChanged
 		c.refusals = []Refusal{{Nodes: len(c.candidates), Message: problem}}
 		c.message = joinRefusals(c.refusals)
@@ -193,7 +197,7 @@ func (s *State) chooseNode(c *class) int {
 
 	i := s.findNode(c)
 	if i < 0 {
-		c.isFull = true
+		c.fitsNoNode = true
 		c.refusals, c.waitsFor = s.explain(c)
 		c.dataNode = s.findDataNode(c.request)
 		c.message = joinRefusals(c.refusals)
@@ -218,6 +222,7 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 	p := preemption{State: s, allowance: allowance}
 	defer p.release()
 
+	// A room is capacity that is reserved for a pod on the node with its local data (room.go).
 	rooms := s.reserveRooms()
 	defer rooms.releaseAll()
 
@@ -235,10 +240,9 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 			}
 		}
 
-		// A pod with local data has a room: capacity that is reserved for it on its node (room.go). So it may fit
-		// although the last pod of its class did not.
+		// Releasing its room frees capacity, so this pod may fit although the last one of its class did not.
 		hasRoom := rooms.releaseFor(pod.Pod)
-		c.isFull = c.isFull && !hasRoom
+		c.fitsNoNode = c.fitsNoNode && !hasRoom
 
 		d := p.decide(c, pod)
 		decisions = append(decisions, d)
@@ -257,8 +261,8 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 		// This pod may satisfy the affinity or max_skew of a class that did not fit before.
 		for _, key := range []string{pod.app, pod.revision} {
 			for _, c := range waiting[key] {
-				c.isFull = false
-				c.isHopeless = false
+				c.fitsNoNode = false
+				c.cannotPreempt = false
 			}
 		}
 	}
@@ -273,6 +277,8 @@ func (p *preemption) decide(c *class, pod Candidate) Decision {
 		return Decision{Pod: pod.Pod, Node: p.nodes[i].name}
 	}
 
+	// chooseNode has left its reasons in c. A successful preemption clears AwaitsCapacity, so a pod borrows only if it
+	// has not preempted.
 	d := p.decidePending(c, pod)
 	if d.AwaitsCapacity && pod.Pod.Spec.MayBorrow {
 		return p.borrow(c, d)
@@ -293,11 +299,12 @@ func (p *preemption) decidePending(c *class, pod Candidate) Decision {
 		AwaitsNode:     c.awaitsNode,
 		WaitsFor:       c.waitsFor,
 	}
-	if c.awaitsCapacity && !c.isHopeless {
+	if c.awaitsCapacity && !c.cannotPreempt {
 		d.Nominated, d.Preempted = p.preempt(c, pod)
-		c.isHopeless = d.Nominated == ""
+		c.cannotPreempt = d.Nominated == ""
 
-		if c.isHopeless {
+		if c.cannotPreempt {
+			// A pod cannot be preempted until its bind is stored. If there are such pods, try again after that.
 			c.waitsFor |= p.awaitVictims(c.request.priority)
 			d.WaitsFor = c.waitsFor
 		}
@@ -341,7 +348,7 @@ func (s *State) AssignNodes(pods []*api.Pod) (assigned []string) {
 			continue
 		}
 
-		planned := *pod // without a node, so that it does not count as bound
+		planned := *pod // this copy gets no node, or it would count as bound and could be preempted
 		s.place(pod.Meta.UID, c.request, i, &planned)
 		pod.Spec.Node = s.nodes[i].name
 		assigned = append(assigned, pod.Meta.UID)

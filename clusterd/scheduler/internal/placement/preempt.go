@@ -48,8 +48,8 @@ type preemption struct {
 type option struct {
 	node       int
 	pods       []placement // to preempt
-	violations int         // apps that would have fewer ready pods than min_available
-	highest    int         // priority of the pods
+	violations int         // ready pods beyond the Allowance of their apps
+	highest    int         // highest priority among the pods
 	pinned     int         // pods that cannot be replaced on another node
 }
 
@@ -73,7 +73,7 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 		return "", nil
 	}
 
-	p.sortPods()
+	p.sortPods() // builds the indexes that chooseOption reads
 
 	best, isFound := p.chooseOption(c, pod.Nominated)
 	if !isFound {
@@ -141,7 +141,8 @@ func (p *preemption) release() {
 	}
 }
 
-// hasLowerPriority reports whether any bound pod has a lower priority.
+// hasLowerPriority reports whether any bound pod has a lower priority. Its first call in a plan sets p.lowest, and
+// collects p.unbound for awaitVictims.
 func (p *preemption) hasLowerPriority(priority int) bool {
 	if p.lowest == nil {
 		lowest := math.MaxInt
@@ -159,8 +160,9 @@ func (p *preemption) hasLowerPriority(priority int) bool {
 	return *p.lowest < priority
 }
 
-// awaitVictims marks the pods of a lower priority that have room but cannot be preempted yet, because their binds are
-// still on the way. It returns the change to wait for, if there are any. Call it after preempt.
+// awaitVictims returns VictimBound if pods of a lower priority are planned but not bound, and so cannot be preempted
+// yet. It sets their isAwaited, so that State reports this change at their bind, and the waiting pod is planned again.
+// Call it after preempt, which collects p.unbound.
 func (p *preemption) awaitVictims(priority int) (waitsFor Changes) {
 	for _, uid := range p.unbound {
 		if other := p.placed[uid]; other.priority < priority {
@@ -173,7 +175,7 @@ func (p *preemption) awaitVictims(priority int) (waitsFor Changes) {
 	return waitsFor
 }
 
-// sortPods groups the bound pods by node, once in a plan.
+// sortPods initializes onNode, ready and isPreempted, once in a plan. preempt updates the last two for each victim.
 func (p *preemption) sortPods() {
 	if p.onNode != nil {
 		return
@@ -200,11 +202,17 @@ func (p *preemption) sortPods() {
 }
 
 // findOption returns the pods that have to stop on node i so that the request fits. ok is false if that is
-// impossible.
+// impossible. It only simulates, in four passes:
+//  1. Count the room of lower-priority pods that stop anyway as free.
+//  2. Add the cheapest victim until the request fits. Each uses up allowance, which changes the cost of the others.
+//  3. Spare the victims that later ones have made unnecessary.
+//  4. Compute the cost of the remaining victims.
 func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 	o = option{node: i, highest: -1}
 
 	free := p.loads[i].free // after the pods have stopped
+
+	// A reservation that two pods share is free only when both have stopped, so computeFreed needs the stopped ones.
 	isGone := map[string]bool{}
 	stop := func(x placement) {
 		freed := p.computeFreed(x, isGone)
@@ -226,9 +234,9 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 		}
 	}
 
-	taken := map[string]int{} // ready pods in the option, by app
+	readyVictims := map[string]int{} // by app
 	violates := func(x placement) int {
-		if p.allowance != nil && x.pod.Status.Ready && p.allowance(x.app, p.ready[x.app]) <= taken[x.app] {
+		if p.allowance != nil && x.pod.Status.Ready && p.allowance(x.app, p.ready[x.app]) <= readyVictims[x.app] {
 			return 1
 		}
 
@@ -252,7 +260,7 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 
 		o.pods = append(o.pods, next)
 		if next.pod.Status.Ready {
-			taken[next.app]++
+			readyVictims[next.app]++
 		}
 	}
 
@@ -273,14 +281,14 @@ func (p *preemption) findOption(i int, r *request) (o option, ok bool) {
 	}
 
 	// Count again, without the pods that were kept.
-	clear(taken)
+	clear(readyVictims)
 
 	for _, x := range o.pods {
 		o.highest = max(o.highest, x.priority)
 		o.pinned += x.countPinned()
 		o.violations += violates(x)
 		if x.pod.Status.Ready {
-			taken[x.app]++
+			readyVictims[x.app]++
 		}
 	}
 

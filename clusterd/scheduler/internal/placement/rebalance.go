@@ -35,14 +35,14 @@ func (m Moves) String() string {
 // Their new nodes are those that the scheduler would choose for their replacements. The state is unchanged when it
 // returns.
 //
-// Pods whose revision is spread better afterwards move first. Then follow pods of the fullest node that has one whose
-// move is worth it. So every move reduces the number of pods of a revision in a domain, or on a node, or the loads of
-// the nodes, the fullest first, in this order. No plan therefore reverts another one. Pods on nodes that take no pods
-// do not move, because an operator has closed them on purpose.
+// Moves that spread a revision better come first. Then follow moves that relieve the fullest nodes, and never make a
+// spread worse. So no plan reverts another one. Pods on closed nodes, which take no new pods, do not move, because an
+// operator has closed them on purpose.
 func PlanRebalance(s *State, mayMove func(*api.Pod) bool, limit int) (plan Moves) {
 	plan.Moves = []api.PodMove{}
 	r := rebalance{State: s, movable: listMovable(s, mayMove), required: listRequired(s)}
 
+	// Each move is applied to the state, so that the next search sees it. All are undone on return.
 	movedFrom := map[string]int{} // node by UID
 	defer func() {
 		for uid, i := range movedFrom {
@@ -126,9 +126,9 @@ func (r *rebalance) newMove(p placement, to int, isSpreading bool) api.PodMove {
 	return m
 }
 
-// listMovable returns the pods that may move, by node and in the order of their names. A pod that is not ready has
-// just been created, or is missed already. Pods with an ordinal or a volume would have to stop before their
-// replacements start.
+// listMovable returns the pods that may move, by node and in the order of their names. A pod that is not ready stays:
+// it has just been created, or its app is short of a replica already. So do pods with an ordinal or a volume, which
+// would have to stop before their replacements start.
 func listMovable(s *State, mayMove func(*api.Pod) bool) map[int][]*api.Pod {
 	movable := map[int][]*api.Pod{}
 	for _, p := range s.placed {

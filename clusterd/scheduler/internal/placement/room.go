@@ -125,6 +125,7 @@ func (s *State) countOccupant(p placement, sign int) {
 		return
 	}
 
+	// The data outlasts the pod, so its node is remembered with either sign. So is the request of the room below.
 	for _, dir := range p.hostDirs {
 		s.hostDirs[dir] = s.nodes[p.node].name
 	}
@@ -171,30 +172,30 @@ type reservations struct {
 
 // reserveRooms reserves the rooms of the ordinals that have no pod on a node. The caller must call releaseAll.
 func (s *State) reserveRooms() reservations {
-	var used, unused []ordinal
+	var vacated, neverUsed []ordinal
 
 	for o, r := range s.rooms {
 		switch {
 		case s.occupants[o] > 0:
 		case r.hadPod:
-			used = append(used, o)
+			vacated = append(vacated, o)
 		default:
-			unused = append(unused, o)
+			neverUsed = append(neverUsed, o)
 		}
 	}
 
 	reserved := reservations{State: s, held: map[ordinal]placement{}}
 
 	compare := func(a, b ordinal) int { return cmp.Or(strings.Compare(a.app, b.app), a.number-b.number) }
-	slices.SortFunc(used, compare)
-	slices.SortFunc(unused, compare)
+	slices.SortFunc(vacated, compare)
+	slices.SortFunc(neverUsed, compare)
 
 	// Ordinals that have had a pod come first, so that a new one cannot displace them (decision 103). Rooms that do not
 	// fit come last, and get what is left. If they took their part earlier, they could keep another room from fitting,
 	// and neither pod would start.
 	var tooLarge []ordinal
 
-	for _, o := range append(used, unused...) {
+	for _, o := range append(vacated, neverUsed...) {
 		i, hasNode := s.index[s.findRoomNode(s.rooms[o])]
 
 		switch {

@@ -10,26 +10,30 @@ import (
 // The score of a node is the sum of these terms. The highest score wins, and the first node among equals. A domain is
 // the set of nodes with the same value of the label over which an app is spread, such as one zone.
 //
-// The free resources count 0 to 200: twice the smaller free share of cpu and memory after the pod has started,
-// so that neither is used up alone. Each pod of the same revision on the node outweighs that. Preferred labels,
-// recent failures and pods in the same domain weigh more, in this order, so an app is spread first. Pods of
-// other revisions count little, because they disappear after a rollout. Failures of other revisions do not
-// count, because a bad image says nothing about a node. The node on which an app fell asleep outweighs only the
-// free resources: requests would wait while another one pulls the images. Room for all apps that share a new
-// volume outweighs everything but preferred labels and what weighs more. The node on which a host directory was last
-// written counts like a preferred label.
-//
-// An app that declares no spread is spread over zones, and nodes without a zone count as one more. That yields to all
-// that the app asks for. It outweighs only two pods on a node, so a large app does not pile up in a small zone.
+// The base is 0 to 200 for free resources: twice the smaller free share of cpu and memory after the pod has started, so
+// that neither is used up alone. The other terms are sized against that and each other.
 const (
-	bonusLastNode      = 250
-	penaltyPodOnNode   = 300
-	penaltyOtherOnNode = 30  // other revisions of the app
-	penaltyFullerZone  = 850 // for each step in the order of the zones by their pods
-	bonusRoomForAll    = 5_000
-	bonusPreferred     = 10_000
-	penaltyFailure     = 20_000
-	penaltyPodInDomain = 100_000 // more than in the emptiest domain
+	// bonusLastNode is for the node on which an app fell asleep: requests would wait while another one pulls the
+	// images. It just outweighs the free resources.
+	bonusLastNode = 250
+	// penaltyPodOnNode is for each pod of the same revision on the node.
+	penaltyPodOnNode = 300
+	// penaltyOtherOnNode is for each pod of the app's other revisions. It is small, because a rollout removes them.
+	penaltyOtherOnNode = 30
+	// penaltyFullerZone spreads an app that declares no spread. Zones are ranked by its pods, and each rank costs this
+	// much. Nodes without a zone count as one more zone. It outweighs only two pods on a node, so a large app does not
+	// pile up in a small zone.
+	penaltyFullerZone = 850
+	// bonusRoomForAll is for a node with room for all apps that share a new volume.
+	bonusRoomForAll = 5_000
+	// bonusPreferred is for each preferred label, and for each host directory that was last written on the node.
+	bonusPreferred = 10_000
+	// penaltyFailure is for each recent failure of the revision on the node. Those of other revisions do not count,
+	// because a bad image says nothing about a node.
+	penaltyFailure = 20_000
+	// penaltyPodInDomain is for each pod that the node's domain has more than the emptiest one. It is the largest, so a
+	// declared spread comes first.
+	penaltyPodInDomain = 100_000
 )
 
 // maxScoredFailures limits how many failures on a node lower its score.
@@ -122,8 +126,8 @@ func (s *State) scoreRoom(followers *resources, i int) float32 {
 // A class stands for the pods with equal requests. Its candidates are the nodes that suit them, apart from the load.
 func (s *State) findNode(c *class) int {
 	constraints := s.updateConstraints(c)
-	penalties := s.updatePenalties(c)
-	s.updateRanking(c)
+	penalties := s.updatePenalties(c) // for the spread, by domain (c.groups)
+	s.updateRanking(c)                // sets c.ranking.scores: all other terms, by candidate
 
 	// findBest keeps a tournament tree of the scores for each domain. That costs more than a scan for the first pod, or
 	// if each node is its own domain. It also cannot check constraints.
@@ -139,19 +143,19 @@ func (s *State) findNode(c *class) int {
 // worse, so it need not look at the domains of most candidates.
 func (c *class) findAllowed(penalties []float64, constraints []constraint) int {
 	best := -1
-	high := float64(unfit)
-	for k := range c.ranking.scores {
-		score := float64(c.ranking.scores[k])
-		if score <= high {
+	bestScore := float64(unfit)
+	for candidate := range c.ranking.scores {
+		score := float64(c.ranking.scores[candidate])
+		if score <= bestScore {
 			continue
 		}
 
-		i := int(c.candidates[k])
-		score -= penalties[c.groups.of(i)]
+		node := int(c.candidates[candidate])
+		score -= penalties[c.groups.of(node)]
 
-		if score > high && allowsAll(constraints, i) {
-			best = i
-			high = score
+		if score > bestScore && allowsAll(constraints, node) {
+			best = node
+			bestScore = score
 		}
 	}
 

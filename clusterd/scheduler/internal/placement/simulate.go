@@ -38,7 +38,8 @@ type replica struct {
 	isStranded bool
 }
 
-// Simulate implements scenario.Simulator.
+// Simulate implements scenario.Simulator. Only a workload with a problem gets an outcome. Missing pods take precedence:
+// the outcome counts them, and explains the last one. Otherwise it explains the first pod that could not be replaced.
 func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
 	s := newSimulation(c)
 
@@ -47,7 +48,7 @@ func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
 	s.schedule(s.replicas)
 
 	outcomes := map[api.Ref]scenario.Outcome{}
-	others := &preemption{State: s.State}
+	preemptor := &preemption{State: s.State}
 
 	for _, r := range s.replicas {
 		ref := r.workload.Ref
@@ -61,7 +62,7 @@ func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
 		case r.isWanted && !s.IsPlaced(r.uid):
 			outcomes[ref] = scenario.Outcome{Missing: outcome.Missing + 1, Message: r.problem}
 		case !isBroken && !isSurplus:
-			if problem := others.explainNoReplacement(r); problem != "" {
+			if problem := preemptor.explainNoReplacement(r); problem != "" {
 				outcomes[ref] = scenario.Outcome{Message: problem}
 			}
 		}
@@ -147,11 +148,11 @@ func (s *simulation) addReplicas(w *scenario.Workload) {
 	var staying, vacant []*replica
 
 	requests := map[*api.Pod]*request{}
-	nodes := map[string]int{}
+	podsByNode := map[string]int{}
 
 	for _, slot := range w.Slots {
 		if slot.Current != nil {
-			nodes[slot.Current.Spec.Node]++
+			podsByNode[slot.Current.Spec.Node]++
 		}
 	}
 
@@ -181,9 +182,9 @@ func (s *simulation) addReplicas(w *scenario.Workload) {
 		// If each member had a node of its own, the app controller keeps a drained one off the nodes of the others. The
 		// simulation imitates that with one_per, unless the app sets it itself, or data binds the member to a node.
 		isDrained := slot.Current != nil && api.Deref(s.nodeOf[slot.Current.Spec.Node]).Effective.Drain != nil
-		isAlone := r.request.isMember && len(nodes) == len(w.Slots)
+		hadOwnNode := r.request.isMember && len(podsByNode) == len(w.Slots)
 
-		if isDrained && isAlone && r.request.onePer == "" && s.findDataNode(r.request) == "" {
+		if isDrained && hadOwnNode && r.request.onePer == "" && s.findDataNode(r.request) == "" {
 			r.request.onePer = api.DomainNode
 			r.request.key += " alone" // requests with equal keys count as equal
 		}
@@ -208,7 +209,9 @@ func (s *simulation) addReplicas(w *scenario.Workload) {
 func (s *simulation) schedule(replicas []*replica) {
 	allowance := func(app string, ready int) int { return CountPreemptible(s.appOf[app], ready) }
 
-	// This ends, because each round places a pod, or removes one for another of a higher priority.
+	// Plan places the pods that fit, so they are no candidates in the next round. For a preemption it only names the
+	// victims: they are removed here, and the next round uses their capacity. The loop ends, because each round places
+	// a pod, or removes one for another of a higher priority.
 	for hasChanged := true; hasChanged; {
 		hasChanged = false
 

@@ -373,7 +373,8 @@ func (s *State) place(uid string, r *request, i int, pod *api.Pod) {
 	s.countOccupant(p, +1)
 	s.countLoans(uid, p, +1)
 
-	// Only requests with equal keys are interchangeable: the key covers all that filters and scores depend on.
+	// count has ensured that the revision has an entry. Only requests with equal keys are interchangeable: the key
+	// covers all that filters and scores depend on.
 	if c := s.counts[r.revision]; c.shared == nil {
 		c.shared = r
 	} else if c.shared.key == r.key {
@@ -403,7 +404,7 @@ func (s *State) count(p placement, sign int32) {
 		// Anti-affinity works both ways. The app that the term names gets the reverse term, until the last pod with
 		// this term is removed.
 		switch terms := s.repelled[term.app]; {
-		case s.counts[key] == nil:
+		case s.counts[key] == nil: // countIn has removed the last pod
 			delete(terms, key)
 
 			if len(terms) == 0 {
@@ -417,6 +418,7 @@ func (s *State) count(p placement, sign int32) {
 	}
 }
 
+// countIn adds sign to the count of a key on node i. s.counts has the key only while it counts a pod.
 func (s *State) countIn(key string, i int, sign int32) {
 	c := s.counts[key]
 	if c == nil {

@@ -263,6 +263,7 @@ func (j *job) checkLevel(ctx context.Context, version string) error {
 
 // switchTo installs a downloaded version, and waits until its daemon has proved to keep running.
 func (j *job) switchTo(ctx context.Context, version string) error {
+	// The daemon records each start. Installing restarts it, so read the record first to recognize the new start.
 	previousStart := j.shared.ReadStart()
 
 	j.reportStep(fmt.Sprintf("installing %s %s", j.daemon, version))

@@ -22,9 +22,10 @@ import (
 const (
 	// hashBits is the size of the sets of paths and clients. Servers accept no larger number than 31 bits.
 	hashBits = 30
-	// maxText limits the method and the path of an example.
+	// maxText limits the method and the path of the last failed request, which is kept as an example.
 	maxText = 100
-	// stickySeconds is the time in which a sticky client counts with one success and one failure.
+	// stickySeconds is the period in which a sticky client, whose cookie chooses the pod, counts with at most one
+	// success and one failure.
 	stickySeconds = 10
 )
 
@@ -57,6 +58,7 @@ type History struct {
 	addedAt int64 // second of the last request
 }
 
+// record has the recent requests of one route, or of one revision of an app. Its times are seconds since epoch.
 type record struct {
 	seconds  []second // oldest first
 	failure  api.FailedRequest
@@ -98,7 +100,7 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	defer h.mu.Unlock()
 
 	if h.records == nil || at-h.sweptAt > api.ResponseSeconds {
-		h.sweep(at)
+		h.sweep(at) // also creates the maps of a zero History
 	}
 
 	h.addedAt = at
@@ -170,6 +172,7 @@ func (r *record) addSticky(s *second, client uint32, hasFailed bool) {
 		clear(r.counted[:])
 	}
 
+	// A client has two adjacent bits in r.counted: one for a success, and one for a failure.
 	i := 2 * client
 	if hasFailed {
 		i++
@@ -314,8 +317,8 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 	return out
 }
 
-// mostlyFails reports whether most requests have failed since any second that is at least api.RouteSeconds ago.
-// If that is true for the sum of all edges, it is true for one of them.
+// mostlyFails reports whether most requests have failed in some window that ends now, and is at least api.RouteSeconds
+// long. If that is true for the sum of all edges, it is true for one of them, so the leader misses no failing route.
 func (r *record) mostlyFails(now int64) bool {
 	if r.failure == (api.FailedRequest{}) || now-r.failedAt >= api.ResponseSeconds {
 		return false
@@ -323,6 +326,7 @@ func (r *record) mostlyFails(now int64) bool {
 
 	var requests, failed int64
 	for _, s := range slices.Backward(r.seconds) {
+		// The sums cover the window after s, which grows into the past. Judge it once it is long enough.
 		if now-s.at >= api.RouteSeconds && 2*failed > requests {
 			return true
 		}

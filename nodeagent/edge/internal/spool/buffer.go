@@ -39,12 +39,12 @@ type Buffer struct {
 	dropped  int64
 	file     file
 	tail     []byte
-	reserved int64 // memory of the store
+	reserved int64 // memory acquired from the store: the capacity of tail beyond firstSize, which is free
 
-	recordUntil int64 // see Record
-	isConsumed  bool  // a reader has taken data that was not recorded
-	newest      *reader
-	holders     int
+	recordUntil int64   // see Record
+	isConsumed  bool    // data was dropped, so the body cannot be read from its start again
+	newest      *reader // the only reader that may read from the source
+	holders     int     // calls of Close that remain until the data is freed
 }
 
 // NewBuffer returns an empty buffer for a source with the given length, or -1. Callers must close it.
@@ -104,8 +104,8 @@ func (b *Buffer) Record(limit int64) {
 	b.recordUntil = limit
 }
 
-// Open returns a reader from the first byte, or an error if that is gone. A complete buffer can have many
-// readers. Otherwise the earlier ones fail. Closing a reader does nothing.
+// Open returns a reader from the first byte, or an error if that is gone. Earlier readers can still read buffered data,
+// but fail when they need more from the source. Closing a reader does nothing.
 func (b *Buffer) Open() (io.ReadCloser, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -207,7 +207,7 @@ func (b *Buffer) readSource(p []byte) int {
 	b.isReading = false
 	b.readEnded.Broadcast()
 
-	if b.err != nil {
+	if b.err != nil { // only Close can have set it during the read
 		return 0
 	}
 

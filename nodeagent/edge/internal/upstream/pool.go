@@ -5,9 +5,11 @@
 //
 // The pool of HTTP/1.1 connections is ours, because http.Transport takes a third of a proxy's CPU time.
 //
-// One socket cannot tell a full listen queue from a dead node, so a probe of the pod's node decides. TCP_USER_TIMEOUT
-// would also end uploads to a pod that pauses. Connections are reused only after the pod has left one open: uWSGI
-// closes each after its response without saying so, and a POST that is sent in between is lost.
+// One socket cannot tell a full listen queue from a dead node, so a probe of the pod's node decides whether a silent
+// pod is busy or unreachable. TCP_USER_TIMEOUT is no substitute: it would also end uploads to a pod that pauses.
+//
+// Connections are reused only after the pod has left one open: uWSGI closes each after its response without saying so,
+// and a POST that is sent in between is lost.
 package upstream
 
 import (
@@ -52,7 +54,8 @@ var DefaultTimeouts = Timeouts{
 	KeepAlive: idleTimeout / 2,
 }
 
-// Pool has the ready pods behind one port of a service. The zero value has none.
+// Pool has the ready pods behind one port of a service. The zero value has none. It avoids pods with a penalty, which
+// ranks how likely a request fails on them.
 type Pool struct {
 	// Timeouts, Nodes and Gate apply to all pods. Assign them before the first call of Set. Nodes and Gate may be nil.
 	Timeouts Timeouts

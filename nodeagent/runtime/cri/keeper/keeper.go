@@ -290,8 +290,8 @@ func (k *keeper) openOOMFiles(h Handover) (err error) {
 func (k *keeper) countOOMKills() (isCounted bool) {
 	podKills, hasPod := k.readOOMKills(k.podOOMFile) // first, so that no kill falls between the two
 
-	kills, isCounted := k.readOOMKills(k.oomFile)
-	if !isCounted && hasPod {
+	kills, hasOwn := k.readOOMKills(k.oomFile)
+	if !hasOwn && hasPod {
 		kills = k.state.OOMKills + podKills - k.podOOMKills
 	}
 
@@ -302,7 +302,7 @@ func (k *keeper) countOOMKills() (isCounted bool) {
 		k.state.OOMAt = time.Now()
 	}
 
-	return isCounted || hasPod
+	return hasOwn || hasPod
 }
 
 // readOOMKills fails if the file is nil, or its cgroup has been removed.

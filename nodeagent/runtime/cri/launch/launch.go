@@ -237,7 +237,8 @@ func SendOrder(conn syscall.Conn, order Order, hasStdin bool) (*Streams, error) 
 			slices.Reverse(pipe[:])
 		}
 
-		_ = unix.Fchown(pipe[0], int(order.UID), int(order.GID)) // so that the command can open /dev/stdout
+		// Both ends share one owner. It must be the user of the command, which otherwise cannot open /dev/stdout.
+		_ = unix.Fchown(pipe[0], int(order.UID), int(order.GID))
 		_ = unix.SetNonblock(pipe[0], true)
 
 		*end = os.NewFile(uintptr(pipe[0]), "pipe")

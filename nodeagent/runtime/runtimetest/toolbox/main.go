@@ -10,6 +10,7 @@
 //	write=PATH     writes a file, or prints the error
 //	link=PATH      prints the target of a link, such as /proc/self/ns/net
 //	fork=N         starts N children that keep running
+//	workers=N,B    starts N children, and waits until each uses B bytes of memory
 //	exhaust=N      starts up to N paused children, until its limit of processes is reached
 //	flood=N        prints N numbered lines
 //	hostname       prints the host name

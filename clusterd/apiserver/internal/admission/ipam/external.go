@@ -54,7 +54,7 @@ func admitToNetwork(t *state.Txn, svc *api.Service, previous api.ExternalSpec) e
 
 	t.WriteGuard(networkGuard)
 
-	used, err := readUsage(t, ref)
+	used, err := readUsage(t, ref) // leaves out this service, so its own addresses count as free
 	if err != nil {
 		return err
 	}

@@ -2,7 +2,8 @@
 //
 // Each allocated address, port, alias and subnet has a key in the store, whose value is the reference
 // of the owner. The transaction that writes the owner also writes the key, so nothing is
-// allocated twice. External addresses have one guard key instead, because their pool can change.
+// allocated twice. External addresses have no keys, because their pool can change. Their transactions all
+// write the key networkGuard instead, so concurrent ones conflict.
 package ipam
 
 import (
@@ -126,6 +127,7 @@ func (n Networks) AllocateService(t *state.Txn, old *state.Object, svc *api.Serv
 		return err
 	}
 
+	// This also allocates the external addresses.
 	if err := admitToNetwork(t, svc, previous.ExternalSpec); err != nil {
 		return err
 	}
@@ -321,6 +323,7 @@ func (n Networks) findFreeSubnet(t *state.Txn) (string, bool) {
 	}
 	isFree := func(i int) bool { return t.Peek(subnetKey(at(i))) == nil }
 
+	// Double the index until it hits a free subnet. The previous try, end/2, is the lower bound of the search.
 	end := 0
 	for end < count && !isFree(end) {
 		end = 2*end + 1

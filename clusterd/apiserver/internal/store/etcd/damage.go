@@ -79,6 +79,7 @@ func (c Config) findDamage() error {
 			walDir, log.last, applied)
 	}
 
+	// The log is replayed from its last snapshot, so the database must have all entries up to that one.
 	if first := log.first; applied < first {
 		// The member has stopped while it replaced its database by the leader's. etcd completes that.
 		_, err := c.checkDatabase(filepath.Join(datadir.ToSnapDir(c.Dir), fmt.Sprintf("%016x.snap.db", first)))
@@ -102,6 +103,7 @@ func (c Config) findDamage() error {
 // canFetchMissingEntries reports whether a crash explains a log that ends before the database. A follower
 // that lags applies committed entries while it logs them. It acknowledges them only afterwards, so the
 // leader sends them again. A crash does not shorten the log's last file, whose space is reserved.
+// So a file below the reserved size was truncated, which is damage.
 func (c Config) canFetchMissingEntries(self types.ID) bool {
 	members, err := readMembers(DatabasePath(c.Dir))
 	isOtherVoter := func(m membership.Member) bool { return m.ID != self && !m.IsLearner }

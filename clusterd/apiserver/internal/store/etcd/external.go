@@ -327,7 +327,7 @@ func (s *External) Close() error {
 			s.closeErr = nil
 		}
 
-		<-ended
+		<-ended // closing the client has ended the calls of a campaign that was stuck
 	})
 
 	return s.closeErr
