@@ -192,7 +192,8 @@ const steadyExecInterval = 15 * time.Second
 const defaultPrimaryInterval Duration = "1s"
 
 // withDefaults returns the health with its defaults. With from_image, those of its own check stay empty, because
-// only the node knows the image. Intervals stay empty if a check slows down, which a declared interval would prevent.
+// only the node knows the image. Default intervals also stay empty if readiness or liveness uses a command without an
+// interval: the empty value lets it slow down to steadyExecInterval.
 func (h Health) withDefaults() *Health {
 	interval := defaultCheckInterval
 	if slices.ContainsFunc([]Check{h.check(), Deref(h.Ready), Deref(h.Live)}, Check.slowsDown) {
