@@ -27,7 +27,7 @@ import (
 func newRoute() resource.Resource {
 	return &routeResource{
 		kind: api.Routes,
-		// The name "-" gives the field requires no attribute, because only the server sets it.
+		// "-" leaves the field "requires" out of the Terraform schema, because only the server sets it.
 		hclNames: map[string]string{"requires": "-"},
 		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{
 			Optional: true,
@@ -46,7 +46,7 @@ func newRoute() resource.Resource {
 		},
 		retry: func(ctx context.Context, r *routeResource, route *api.Route) (*api.Route, error) {
 			route.Status.Intent.Retry = api.Now()
-			return writeIntent(ctx, r, route, func(*api.Route) bool { return true }) // followRoute waits for it
+			return writeIntent(ctx, r, route, func(*api.Route) bool { return true }) // no wait here: followRoute waits
 		},
 	}
 }

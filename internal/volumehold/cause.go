@@ -33,9 +33,9 @@ func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 	return twins
 }
 
-// Find returns why pods must wait for a volume, with the ways out. It returns nil if they may use
-// its data, or may start on an empty volume because it has never had any. The message follows the name
-// of the volume.
+// Find returns why pods must wait for a volume, with the ways out. It returns nil if they may use its data, or may
+// start on an empty volume because it has never had any. The message calls the volume "it", so callers must put its
+// name in front.
 func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 	if v.Effective.Driver != nil {
 		return nil // its data is on no node
@@ -70,10 +70,12 @@ func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 			twins[0].Node, api.VolumeCommand("adopt", v), startEmpty)
 
 		return &api.Cause{Reason: api.ReasonDataUnclaimed, Message: message}
+	// HoldAmbiguous records that newer data may exist after a restore of the cluster, but not whether in backups or on
+	// a node. No node reports any now, so the message points to backups if the volume makes them.
 	case st.Hold.State == api.HoldAmbiguous && v.Effective.Backup.IsEnabled():
 		message := "the cluster was restored to a time when it had no data, but it may have backups by now: "
 		return &api.Cause{Reason: api.ReasonDataUnclaimed, Message: message + startEmpty}
-	// These states remember that other data may exist, so that the hold outlasts the node or disk that had it.
+	// Otherwise these states mean that a node once had a twin. Losing that node or its disk must not end the hold.
 	case st.Hold.State == api.HoldEarlierData, st.Hold.State == api.HoldAmbiguous:
 		message := fmt.Sprintf("a node had the data of an earlier volume with this name, and none has it now: "+
 			"bring the data back and run %s; %s", api.VolumeCommand("adopt", v), startEmpty)
@@ -87,6 +89,8 @@ func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 // findRestoreHold returns why the data of a volume may not be the one that a user has chosen last, or nil. A restore of
 // the cluster undoes the choices that are newer than its snapshot.
 func findRestoreHold(v *api.Volume, nodes []*api.Node) *api.Cause {
+	// Only two states pass: HoldAwaitingNodes, in which nodes have yet to report their data, and HoldAmbiguous, in
+	// which newer data is suspected and a user must choose.
 	if !MayBeStale(v.Status.Hold) {
 		return nil
 	}

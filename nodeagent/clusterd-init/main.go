@@ -29,6 +29,16 @@
 //	hold COMMAND [ARG…]  as PID 1: waits for a signal, and does not start the command
 //	resume               becomes the command that PID 1 holds
 //
+// The sequence is:
+//  1. The container starts with "clusterd-init hold COMMAND" as PID 1.
+//  2. When the client connects, the agent runs "clusterd-init resume" like any other command. That nests two calls:
+//     "clusterd-init keep clusterd-init resume".
+//  3. The inner process reads COMMAND from the arguments of PID 1 and becomes it. The outer one waits for its exit
+//
+// code.
+//  4. To stop it early, the runtime signals PID 1, or the outer process does so on stopSignal. PID 1 sends SIGTERM to
+//     all processes and waits up to holdTimeout. The command then counts as failed, even if it exits with 0.
+//
 // With a CRI runtime it has two more modes:
 //
 //	launch SOCKET COMMAND [ARG…]  becomes the command once the node allows it, see package launch
@@ -133,15 +143,14 @@ func runCommand(mode string, args []string) (code int) {
 
 	commandPID := start(args)
 
-	// A one-off command runs through the mode resume. PID 1 is then in the mode hold: it answers a signal by sending
-	// SIGTERM to all processes, and waits for them.
+	// This is the outer process of a one-off command if its command is "clusterd-init resume".
 	isOneOff := slices.Equal(args, []string{os.Args[0], modeResume})
 
 	go func() {
 		<-stop
 
 		switch {
-		case isOneOff: // a hangup would give a data script no time to clean up
+		case isOneOff: // hangUp would kill a script, such as a database migration, before it can clean up
 			_ = syscall.Kill(1, syscall.SIGTERM)
 		case mode == modeKeep:
 			hangUp(commandPID)

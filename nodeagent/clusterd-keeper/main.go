@@ -4,7 +4,7 @@
 //
 // Usage:
 //
-//	clusterd-keeper keep ORDER   stays with one container, see package keeper
+//	clusterd-keeper keep ORDER   supervises the container that the file ORDER describes, see package keeper
 //	clusterd-keeper cni          answers a call of the runtime, see package cni
 package main
 
@@ -34,7 +34,8 @@ func main() {
 	}
 }
 
-// replaceMount does not mount on top, because the runtime unmounts the target only once.
+// replaceMount replaces the mount at target with a bind mount of source. Mounting on top would leak a mount, because
+// the runtime unmounts the target only once.
 func replaceMount(source, target string) error {
 	if err := unix.Unmount(target, unix.MNT_DETACH); err != nil {
 		return err

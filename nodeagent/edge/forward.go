@@ -50,7 +50,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 	}
 
 	defer slots.release(b)
-	defer s.picker.endDemand() // send starts to count the request for autoscaling
+	defer s.picker.endDemand() // stops counting the request for autoscaling, which send begins below
 
 	// send enforces the access rules for all requests. This early check keeps a denied upload from taking a buffer.
 	if req.body != nil && !s.picker.mayReach(b) {

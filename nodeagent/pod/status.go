@@ -20,6 +20,14 @@ import (
 //     The hold ends at the latest when that version arrives, or when the pod is orphaned.
 //   - Orphaned means that the API server no longer has the pod, or considers it ended. The worker stops the pod, and
 //     reports neither status nor events. Only a restore of the cluster undoes that.
+//
+// Two kinds of pods must not start once they were replaced: those with an ordinal, and those with on_isolation (what
+// the node does with the pod when it loses the control plane). They start only after the API server has accepted a
+// write of their status, which it refuses for a replaced pod. With on_isolation, that confirmation counts for one lease
+// term: a period in which the node holds its run lease without a gap. During a gap, the pod may be replaced.
+//
+// A restore of the cluster moves the revision of the store forward, but sets each pod's Meta.Revision, that of its last
+// change, back to the value in the snapshot.
 
 const (
 	statusTimeout    = 10 * time.Second
@@ -34,16 +42,16 @@ const (
 type statusReport struct {
 	podObserved bool   // the API server has reported the pod since this agent started
 	acked       []byte // status that the API server has
-	revision    int64  // of acked
+	revision    int64  // the pod's Meta.Revision that belongs to acked
 	writing     bool
 	pending     bool // acked is outdated and the next write waits for nextStatusAt
 	retry       retry
 	heldUntil   time.Time // see readinessWait
 }
 
-// setPod takes in the pod as the API server has it at the revision asOf.
+// setPod takes in the pod as the API server has it at asOf, a revision of the store.
 func (w *worker) setPod(p api.Pod, asOf int64) {
-	// The stream can lag behind the response to the worker's own write.
+	// The watch can lag behind the response to the worker's own write. A restore does not lower asOf.
 	if asOf < w.status.revision {
 		return
 	}
@@ -77,7 +85,7 @@ func (w *worker) setAcked(st api.PodStatus, revision int64) {
 func (w *worker) orphan(reason string) {
 	if !w.observed.Orphaned {
 		w.observed.Orphaned = true
-		w.observed.HoldStarts = false
+		w.observed.HoldStarts = false // nothing is left to wait for, and a stopping pod does not start
 		w.log.Info("stopping the pod: it no longer belongs to this node", "reason", reason)
 	}
 }
@@ -136,7 +144,7 @@ func (w *worker) reportEvents(agentCtx context.Context, events []api.Event) {
 	}
 
 	ref := w.pod.Ref()
-	ref.Kind = api.Pods.Name
+	ref.Kind = api.Pods.Name // Ref only copies w.pod.Kind, even if that is empty
 
 	startSending := w.events.add(events)
 	if !startSending {
@@ -157,8 +165,7 @@ func (w *worker) reportStatus(ctx context.Context) {
 		return
 	}
 
-	// A pod with an ordinal or on_isolation starts only after the API server has accepted a write of its status, which
-	// proves that it was not replaced. That write is needed even if the status is unchanged.
+	// A start that awaits its confirmation needs a write even if the status is unchanged.
 	changed := !bytes.Equal(encodeStatus(w.record.Status), w.status.acked) || w.record.HasUnackedStart(&w.pod)
 	w.status.pending = !w.status.writing && changed
 	if !w.status.pending || time.Now().Before(w.nextStatusAt()) {
@@ -211,8 +218,8 @@ func (w *worker) finishStatusWrite(st api.PodStatus, leaseTerm, oldRevision int6
 		w.status.retry.reset()
 		w.record.AckStatus(st.Phase, leaseTerm)
 
-		// The response is the newest state, unless setPod has got a later one during the write. Comparing the revisions
-		// is not enough: after a restore, that of the response may be lower than the one known before.
+		// The response is the newest state, unless setPod has got a later one during the write. If it has got none,
+		// even a lower revision counts: a restore may have set the pod's own revision back.
 		if w.status.revision == oldRevision || stored.Meta.Revision >= w.status.revision {
 			w.setAcked(st, stored.Meta.Revision)
 		}

@@ -12,7 +12,8 @@ import (
 )
 
 // directBlockSize is the smallest block size of a file system that gets direct I/O. The kernel gives its loop device
-// the sector size of the node's disk, which may be 4 KiB, and a file system with smaller blocks cannot be mounted there.
+// the sector size of the node's disk, which may be 4 KiB, and a file system with smaller blocks cannot be mounted
+// there.
 const directBlockSize = 4096
 
 // checkDirectIO returns why the loop devices of files on the disk of path must use the page cache, or nil.

@@ -19,6 +19,10 @@ import (
 //
 // Its methods read nodes, which are YAML values. A node's Report adds a note for the user, Fail marks the input as
 // invalid, and Use keeps a key that needs no translation from being reported as unused.
+//
+// A ${VARIABLE} in a value normally becomes a Terraform variable. Where the import itself needs the value, readFixed
+// returns the text with the current values filled in, and fix writes that text into the node and returns the node. They
+// return "" and nil for a value that is unset or unknown.
 type service struct {
 	*converter
 	node *node
@@ -100,6 +104,8 @@ func (s *service) readWorkload() {
 	}
 
 	s.addMounts()
+
+	// Warn if any of these values has the address of Docker's DNS server, which pods lack.
 	s.reportResolver(s.node.Position, fmt.Sprint(s.spec.Env, s.spec.Command, s.spec.Args))
 }
 
@@ -230,15 +236,16 @@ func (s *service) readEnvironment() {
 
 	for _, n := range append(entries, s.node.Get("environment").Entries()...) {
 		value := n.Text()
-		shared := s.env[n.Name]
+		dotEnv := s.env[n.Name]
 
 		switch {
 		case !variableName.MatchString(n.Name):
 			n.Report("left out: names of variables have only letters, digits, _, . and -; write NAME=value")
 			continue
-		// The value is from .env, by its name or as an env_file. It gets the same Terraform variable as ${NAME}.
-		case shared != nil && !n.IsSet(), shared != nil && shared.Position == n.Position:
-			value = s.declare(shared, n.Name, &shared.Value)
+		// The value comes from the project's .env in two cases: n is a name without a value, or n is that very line of
+		// .env, which the service lists as an env_file. Both get the same Terraform variable as ${NAME}.
+		case dotEnv != nil && !n.IsSet(), dotEnv != nil && dotEnv.Position == n.Position:
+			value = s.declare(dotEnv, n.Name, &dotEnv.Value)
 		case !n.IsSet():
 			delete(s.spec.Env, n.Name) // it also overrides env_file
 			n.Report("the import does not read %s from the shell: add a value to .env and import again, or set env",
@@ -400,11 +407,12 @@ func (s *service) addDependencies() {
 
 		isVisited[d] = true
 
-		// Terraform cannot wait for the mere start of an app with a health check, only for its health. But d may need s
-		// to become healthy, as in a quorum. So both start together, and s waits for the dependencies of d instead. s
-		// does wait for d if Compose waits for its health too, if s is a job, or if d is its database. A service with
-		// the same image counts as a peer, not as a database.
+		// A service that stores data counts as a database of s, unless the same image suggests that they are peers.
 		isDatabase := d.spec.WritesData() && d.spec.Image != s.spec.Image && !d.isJob
+
+		// If d has a health check, Terraform can only wait for its health, even where Compose waits just for its start.
+		// That deadlocks if d is healthy only once s runs, as in a quorum. So s waits for the dependencies of d
+		// instead. Jobs and clients of a database still wait for d, which is unlikely to need them.
 		if d.spec.Health != nil && !d.awaitsHealth && !s.isJob && !isDatabase {
 			next = append(next, d.dependencies...)
 			continue

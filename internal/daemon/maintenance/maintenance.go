@@ -85,7 +85,8 @@ func (d Dir) ReadRequest() (request Request, err error) {
 	return request, err
 }
 
-// WriteResult replaces the progress that the daemon reports. Other users cannot read it, because it can quote the journal.
+// WriteResult replaces the progress that the daemon reports. Other users cannot read it, because it can quote the
+// journal.
 func (d Dir) WriteResult(result api.MaintenanceStatus) error {
 	data, err := json.Marshal(result)
 	if err != nil {

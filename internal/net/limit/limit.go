@@ -43,8 +43,8 @@ func NewShares[K comparable](slots int) *Shares[K] {
 	return &Shares[K]{free: slots, used: map[K]int{}}
 }
 
-// Acquire takes a slot, and reports whether the key was below its percentage.
-// The percentage is of the slots that the other keys leave: the key's own and the free ones.
+// Acquire takes a slot for key and returns true, unless the key already holds the given percentage of the slots that
+// are available to it: its own plus the free ones.
 func (s *Shares[K]) Acquire(key K, percent int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -30,7 +30,8 @@ type Containerd struct {
 	State   string // directory of running containers
 }
 
-// containerdSettings disable the plugins opt and nri, whose default paths are outside the test's directory.
+// containerdSettings disable the plugins opt and nri, whose default paths are outside the test's directory. They also
+// disable CRI, which criSettings enable again.
 const containerdSettings = `
 version = 2
 disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri", "io.containerd.grpc.v1.cri"]
@@ -77,7 +78,8 @@ func StartContainerd(t testing.TB, config ContainerdConfig) *Containerd {
 	return c
 }
 
-// mergeTOML returns one document with the values of all. The imports of containerd 1 would replace whole plugins.
+// mergeTOML merges documents key by key. The "imports" setting of containerd 1.x cannot do that: it replaces all
+// settings of a plugin at once.
 func mergeTOML(t testing.TB, documents []string) []byte {
 	t.Helper()
 

@@ -46,6 +46,7 @@ func (r *Runtime) Verify(ctx context.Context) error {
 			"upgrade it, or use --runtime builtin", r.config.Address, version)
 	}
 
+	// Only the error matters: it reports a snapshotter that is missing, broken or unreadable.
 	if _, err := r.findImageDir(ctx); err != nil {
 		return err
 	}
@@ -81,7 +82,7 @@ func (r *Runtime) runTestContainer(ctx context.Context) (err error) {
 	}
 
 	c, err := r.client.NewContainer(ctx, verifyID,
-		// 0 is the node's ID of the container's root, because the test has no user namespace.
+		// The test has no user namespace, so the container's root user has UID 0 on the node, too.
 		r.withRuntime(0),
 		client.WithNewSpec(
 			oci.WithProcessArgs("/clusterd-init"),
@@ -138,8 +139,8 @@ func (r *Runtime) removeTestContainer(ctx context.Context) error {
 
 func (c Config) verifyRoot() string { return filepath.Join(c.RunDir, "verify") }
 
-// mountTestFiles mounts a file system with a program at root. So the test container starts only if containerd
-// sees the mounts of the agent, which the namespaces and volumes of pods are.
+// mountTestFiles mounts a tmpfs at root and copies the program into it. So the test container starts only if containerd
+// sees mounts that the agent makes. Pods need that for their namespaces and volumes.
 func mountTestFiles(root, program string) error {
 	if err := os.MkdirAll(root, 0o755); err != nil {
 		return err

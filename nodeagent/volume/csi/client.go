@@ -321,7 +321,8 @@ func (c *client) Grow(ctx context.Context, v api.DriverVolume) (result api.Drive
 
 // checkNodesGrow returns an error unless the driver grows volumes without its controller.
 func checkNodesGrow(ctx context.Context, conn *grpc.ClientConn) error {
-	// A controller need not have the node service, so its error means nothing.
+	// conn leads to the driver's controller, which may lack the node service. So after an error or a no, the
+	// capabilities of the whole plugin decide.
 	if grows, _ := askNode(ctx, conn, spec.NodeServiceCapability_RPC_EXPAND_VOLUME); grows {
 		return nil
 	}
@@ -431,6 +432,7 @@ func (c *client) Unmount(ctx context.Context, v api.DriverVolume) error {
 			return err
 		}
 
+		// The driver has answered, perhaps with an error. Clear unmounts whatever it has left.
 		if err := c.host.Clear(ctx, v); err != nil {
 			return err
 		}

@@ -42,13 +42,13 @@ type Caller struct {
 	GetRights GetRights   // for requests that last longer than the rights may
 	Rights    api.Rights  // of a user
 	Token     string      // name of a user's token
-	Login     *api.Token  // that token, or its parent, if it is from a login
+	Login     *api.Token  // the single sign-on session: the user's token or its parent; otherwise nil
 	Address   netip.Addr  // from which it connects; invalid in this process
 	Program   string      // User-Agent
 	Origin    *api.Origin // run that the caller belongs to; nil if unknown
 	Location  string      // of its Terraform state, see api.Meta.ClaimedFrom
 	RequestID string      // idempotency key
-	Fence     int64       // fencing token: revision that the fence key must have; 0 for none
+	Fence     int64       // fencing token: required revision of FenceKey, which each new leader writes; 0 for none
 }
 
 // GetRights returns the rights that a caller has in a snapshot, or an error if its credentials

@@ -34,6 +34,7 @@ func (q *query) listIncapable() (nodes []int) {
 		return nil
 	}
 
+	// newClass computes the candidates of a request. Without needs, they include the nodes that lack a capability.
 	undemanding := *q.request
 	undemanding.needs = nil
 

@@ -1,5 +1,6 @@
-// Command otelcol is the OpenTelemetry collector with the components that the module logs needs for OTLP and syslog.
-// Debian and conda-forge have no package of it. It is a module of its own, to keep these dependencies out of ours.
+// Command otelcol is the OpenTelemetry collector with the components that the Terraform module examples/modules/logs
+// needs for OTLP and syslog. Debian and conda-forge have no package of it. It is a separate Go module, to keep these
+// dependencies out of ours.
 package main
 
 import (
