@@ -56,6 +56,8 @@ var namespaceRules = Rules{
 	},
 }
 
+func namespaceRef(name string) api.Ref { return api.Namespaces.Ref("", name) }
+
 // readNamespace returns the effective spec of a namespace. It is empty if the namespace does
 // not exist: checkNamespaceAccepts reports that. The caller must not change it.
 func readNamespace(t *Txn, name string) (spec api.NamespaceSpec, err error) {

@@ -142,7 +142,7 @@ func (r quotaRequest) check(ref api.Ref, quota *api.Quota, others api.Charge) er
 	}
 
 	e := state.Conflict(api.Conflict, ref, "exceeds the quota of namespace %s", ref.Namespace).
-		BlockedBy(api.BlockedQuota, api.Namespaces.Ref("", ref.Namespace))
+		BlockedBy(api.BlockedQuota, namespaceRef(ref.Namespace))
 	e.Fields = fields
 
 	return e
