@@ -64,7 +64,7 @@ func (c commands) callVolume(
 	}
 
 	if v.Status.Hold.State == api.HoldAwaitingBackups && v.Effective.Backup.IsEnabled() {
-		fmt.Fprintln(c.Err, "Pods start only if the repository has no newer backup. Otherwise clusterd status names it.")
+		fmt.Fprintln(c.Err, "Pods start unless the repository has a newer backup, which clusterd status would name.")
 	}
 
 	return &v, nil

@@ -176,6 +176,7 @@ func (p *planner) planCreation() {
 	case len(p.wanted) == 0:
 		p.setReason(api.ReasonNotMounted,
 			"is requested from driver %s with the first pod that mounts it", p.declared.Name)
+
 		return
 	default:
 		first := p.requireNodeDriver(p.wanted[0])

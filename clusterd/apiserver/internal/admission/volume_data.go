@@ -328,7 +328,8 @@ func chooseTwin(t *Txn, v *api.Volume, node, id string) (volumehold.Twin, error)
 	}
 
 	return volumehold.Twin{}, state.Conflict(api.Conflict, v.Ref(),
-		"%d unknown volumes have its name: choose one with --node and --id; clusterd get volumes lists them", len(twins))
+		"%d unknown volumes have its name: choose one with --node and --id; clusterd get volumes lists them",
+		len(twins))
 }
 
 // replaceVolumeData gives a volume a status with other data. Its pods are stopped, because each is bound to
