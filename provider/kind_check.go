@@ -19,7 +19,8 @@ import (
 
 // The diagnostics of a planned write depend only on its resource and on the cluster. A provider
 // cannot know the rest of the plan: each alias is another process, and Terraform plans in any order.
-// So a rejection that another object can resolve is a warning, and apply waits for that object.
+// So a rejection that another object can resolve is a warning. Its Blocker says what must change, and apply waits for
+// that change.
 // A new resource gets no warning about a missing object, because the same apply usually creates both.
 
 // checkWrite asks the cluster what a planned write would do, and adds its errors and warnings at the
@@ -33,7 +34,7 @@ func (r *kindResource[O]) checkWrite(
 		return
 	}
 
-	o, unknown, isValid := r.readKnown(plan, prior, config)
+	o, unknown, isUsable := r.readKnown(plan, prior, config)
 
 	query := url.Values{}
 
@@ -58,28 +59,31 @@ func (r *kindResource[O]) checkWrite(
 		return
 	}
 
+	// With unknown values, an error counts only if they cannot have caused it. Validation compares the parts of an
+	// attribute with each other, so the whole attribute must be known. In clusterd_network, it also compares the
+	// attribute edge with addresses.
 	for _, f := range p.Errors {
 		at := r.toAttributePath(f.Path)
 
-		// With unknown values, an error counts only if they cannot have caused it. Validation compares the parts of an
-		// attribute with each other, so all of the attribute must be known. So must addresses, against which the
-		// attribute edge of clusterd_network is checked.
-		isDecided := isValid && !unknown.includeAny([]string{getAttributeName(at), "addresses"})
-		if len(unknown) == 0 || isDecided {
+		hasKnownInputs := !unknown.includeAny([]string{getAttributeName(at), "addresses"})
+		if isUsable && hasKnownInputs {
 			addAttributeError(hcl.AttributeError{Path: at, Message: f.Message, Reason: f.Reason}, diags)
 		}
 	}
 
 	for _, w := range p.Warnings {
 		isAboutUnknown := w.Path != "" && unknown.overlap(r.toAttributePath(w.Path))
+		if isAboutUnknown || unknown.includeAny(listInputs(w)) {
+			continue // the real values may not cause this warning
+		}
 
 		// A renamed object is treated like a new one, because a module renames its secrets together with its app. The
 		// exception is a missing object that blocks the write, such as a misspelt namespace: apply would delete the old
 		// object, and fail to create the new one.
 		isLikeNew := prior == nil || (isRenamed && w.Blocker == nil)
-		isExpected := w.Missing && isLikeNew && !r.isStrictError(w)
 
-		if !isAboutUnknown && !isExpected && !unknown.includeAny(listInputs(w)) {
+		mayBeInSameApply := w.Missing && isLikeNew
+		if !mayBeInSameApply || r.isStrictError(w) {
 			r.addPlanWarning(diags, w)
 		}
 	}
@@ -114,8 +118,8 @@ var standIns = map[string]string{
 
 // readKnown returns the object that a plan declares, as far as it is known. The cluster checks only
 // valid objects, so readKnown leaves out the attributes that are invalid without the unknown values.
-// isValid is false if that is not enough.
-func (r *kindResource[O]) readKnown(plan, prior, config hcl.Attributes) (o O, unknown unknownPaths, isValid bool) {
+// isUsable is false if the object stays invalid even so. It is always true for a plan without unknown values.
+func (r *kindResource[O]) readKnown(plan, prior, config hcl.Attributes) (o O, unknown unknownPaths, isUsable bool) {
 	_, dec := r.readObject(plan)
 	unknown = dec.Unknown
 

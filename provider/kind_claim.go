@@ -32,8 +32,8 @@ const (
 	foreign                     // another state has taken the object over, or somebody else has created it again
 )
 
-// pendingPrefix marks the claim of a resource that has yet to take its object over. The claim of the object follows
-// it. An import cannot write a claim itself, because it is part of a plan.
+// pendingPrefix marks a resource that has yet to take its object over. Its state has this prefix plus the object's
+// current claim. An import needs that: it is part of a plan, so it cannot write a new claim to the object.
 const pendingPrefix = "pending:"
 
 func newPendingClaim(m *api.Meta) tftypes.Value {
@@ -44,12 +44,14 @@ func newPendingClaim(m *api.Meta) tftypes.Value {
 func (r *kindResource[O]) findOwnership(claim api.Claim, m *api.Meta) ownership {
 	// A machine that joins again creates its Node without a claim. That is no takeover by somebody else.
 	hasJoinedAgain := r.isNode() && m.Claim == ""
+	isPending := claim == pendingPrefix+m.Claim
 
 	switch {
 	case claim == m.Claim:
 		return owned
-	// The claim in the state is ahead if the cluster was restored from an earlier snapshot.
-	case claim == pendingPrefix+m.Claim, claim.IsAheadOf(m), hasJoinedAgain:
+	case isPending, hasJoinedAgain:
+		return claimable
+	case claim.IsAheadOf(m): // the cluster was restored from an earlier snapshot
 		return claimable
 	case claim.IsRelated(m.Claim):
 		return superseded
@@ -187,6 +189,10 @@ func (r *kindResource[O]) getStateRef(state hcl.Attributes) api.Ref {
 
 // recordManaged records a resource in the state. Terraform sends every one of them to the
 // provider before it plans or applies its change.
+//
+// A plan may destroy this resource and create another one for the same object, as in a rename. If the create runs
+// first, it needs permission to take the object over: a note (api.Replacement) that the plan leaves in the cluster.
+// The provider sees the two resources in any order, so this function leaves the note if it has seen the new one.
 func (r *kindResource[O]) recordManaged(ctx context.Context, state []byte) {
 	if !r.cluster.hasClient() {
 		return
@@ -203,12 +209,9 @@ func (r *kindResource[O]) recordManaged(ctx context.Context, state []byte) {
 
 	ref := r.kind.Ref(s.Namespace, s.Name)
 
-	// The plan may already create another resource for this object, as in a rename. If that creation runs before the
-	// destroy, it needs permission to take the object over: a note (api.Replacement) that the plan leaves in the
-	// cluster. No note is needed without such a creation, or once the apply is taking the object over.
 	known := r.cluster.inventory.update(ref, func(o *record) { o.claims = append(o.claims, s.Claim) })
 	if known.created == "" || known.takesOver {
-		return
+		return // no new resource is known so far, or it no longer needs a note
 	}
 
 	// The last argument, isReplacement, is false because the resource may only have been renamed.

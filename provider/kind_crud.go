@@ -163,13 +163,14 @@ func (r *kindResource[O]) followCreation(
 	case mayBeHealthy: // it stays in the state
 	case source == replaced && fail.outcome == follow.RolledBack:
 		resp.State.RemoveResource(ctx) // the previous version serves again, and must not be replaced
-	case source == created && fail.hasNoData && ctx.Err() == nil:
+	case ctx.Err() != nil: // Terraform was interrupted, so no deletion is started
+	case source == created && fail.hasNoData:
 		// The object is a volume without data. Its deletion protection would prevent the replacement.
 		protection := client.Path(r.kind.Info(), written.GetMeta().Namespace, written.GetMeta().Name) + "/protection"
 		_ = r.cluster.client.Call(ctx, http.MethodDelete, protection, nil, nil, nil) // the deletion reports a failure
 
 		r.deleteFailed(ctx, written.GetMeta(), plan, resp)
-	case source == created && onFailure == deleteOnFailure && ctx.Err() == nil:
+	case source == created && onFailure == deleteOnFailure:
 		r.deleteFailed(ctx, written.GetMeta(), plan, resp)
 	}
 }
@@ -349,6 +350,8 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	r.addWarning(ctx, written, &resp.Diagnostics)
 
 	changesSpec := !hasSameSpec(declared, previous)
+
+	// A plan clears the attribute unfinished to make this apply resume what an earlier one has not completed.
 	resumes := hcl.IsSet(prior[unfinished]) && !hcl.IsSet(plan[unfinished])
 	hasWork := changesSpec || resumes
 
@@ -387,14 +390,14 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 // errForeign is returned with an object that the resource may not update.
 var errForeign = errors.New("another resource has taken it over")
 
-// replaceObject writes o if the object still has the declaration in previous, which the plan was made from. It does
-// not compare generations: an automatic rollback increases them without a change that the author would see. Images
-// that were deployed since the plan stay.
+// replaceObject writes declared if the object still has the declaration in previous, which the plan was made from.
+// It does not compare generations: an automatic rollback increases them without a change that the author would see.
+// Images that were deployed since the plan stay.
 func (r *kindResource[O]) replaceObject(
-	ctx context.Context, o, previous O, plan, prior hcl.Attributes,
+	ctx context.Context, declared, previous O, plan, prior hcl.Attributes,
 ) (written O, err error) {
 	for {
-		current, err := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
+		current, err := r.objects.Get(ctx, declared.GetMeta().Namespace, declared.GetMeta().Name)
 		switch {
 		case api.Is(err, api.NotFound):
 			return written, errors.New("it was deleted after the plan was made: plan again")
@@ -409,15 +412,15 @@ func (r *kindResource[O]) replaceObject(
 		needsClaim := owner == claimable || owner == foreign
 		takesOver := needsClaim && !plan["claim"].IsKnown() // apply must not change a value that the plan knows
 
-		o, previous := mergeDeployedImages(o, previous, current)
-		isWritten := hasSameDeclaration(current, o)
+		wanted, expected := mergeDeployedImages(declared, previous, current)
+		isUpToDate := hasSameDeclaration(current, wanted)
 
 		switch {
 		case owner == foreign && !isAdopting(plan, prior):
 			return current, errForeign
-		case isWritten && !takesOver:
+		case isUpToDate && !takesOver:
 			return current, nil
-		case !isWritten && !hasSameDeclaration(current, previous):
+		case !isUpToDate && !hasSameDeclaration(current, expected):
 			return written, fmt.Errorf(
 				"it was changed by %s at %s, after the plan was made: "+
 					"plan again to review that change before it is overwritten",
@@ -427,10 +430,10 @@ func (r *kindResource[O]) replaceObject(
 
 		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
 			if takesOver {
-				return r.objects.Adopt(ctx, o, current.GetMeta())
+				return r.objects.Adopt(ctx, wanted, current.GetMeta())
 			}
 
-			return r.objects.ReplaceClaimed(ctx, o, current.GetMeta())
+			return r.objects.ReplaceClaimed(ctx, wanted, current.GetMeta())
 		})
 		// A failed precondition means that another write came after the read. Compare with that one, too.
 		if !api.Is(err, api.Precondition) {

@@ -148,21 +148,23 @@ func assumeUnchanged(plan, prior, config hcl.Attributes) (assumed hcl.Attributes
 	return assumed, true
 }
 
-// checkEffects asks the cluster for the effects of a proposal, and reports those that are certain by now.
+// checkEffects asks the cluster for the effects of a proposal, and reports those that need not wait for a remedy.
 func (c *cluster) checkEffects(ctx context.Context, p *proposal, diags *diag.Diagnostics) {
 	effects := c.computeEffects(ctx, p, nil, diags)
 
 	// Defer the effects that this plan may still avoid. With -target, their resources may never be planned, so a
 	// targeted change warns at once. With strict_plans it defers them, too: a needless error blocks a correct plan.
 	if !p.isTargeted || c.hasStrictPlans {
-		effects.Items = slices.DeleteFunc(effects.Items, func(e api.Effect) bool {
-			_, isOwn := c.findOwnRemedy(p, e)
-			if isOwn {
+		var others []api.Effect
+		for _, e := range effects.Items {
+			if _, isOwn := c.findOwnRemedy(p, e); isOwn {
 				p.own = append(p.own, e)
+			} else {
+				others = append(others, e)
 			}
+		}
 
-			return isOwn
-		})
+		effects.Items = others
 	}
 
 	c.reportEffects(p, effects, false, diags)
@@ -172,7 +174,7 @@ func (c *cluster) checkEffects(ctx context.Context, p *proposal, diags *diag.Dia
 		remedy, _ := c.findOwnRemedy(p, effect)
 
 		known := c.inventory.update(remedy, func(r *record) { r.threats = append(r.threats, t) })
-		if known.kept != nil {
+		if known.kept != nil { // the remedy was planned first; otherwise noteKept judges the threat later
 			c.judgeThreat(ctx, t, known.kept, diags)
 		}
 	}
@@ -207,10 +209,9 @@ func (c *cluster) judgeThreat(ctx context.Context, t threat, kept *keptObject, d
 		}
 	}
 
-	switch {
-	case !isFolded:
+	if !isFolded {
 		c.reportEffects(t.proposal, api.Effects{Items: []api.Effect{t.effect}}, isFolded, diags)
-	case !t.isReported.Swap(true):
+	} else if wasReported := t.isReported.Swap(true); !wasReported { // resources are planned concurrently
 		c.reportEffects(t.proposal, api.Effects{Items: t.own}, isFolded, diags)
 	}
 }
@@ -236,7 +237,7 @@ func (c *cluster) computeEffects(
 }
 
 // reportEffects adds one diagnostic, unless there are no effects. With strict_plans, a certain one makes it an error.
-// isFolded is true if only one of the effects is known to remain.
+// With isFolded, only one of the effects is known to remain after the plan, so their number is an upper bound.
 func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool, diags *diag.Diagnostics) {
 	var broken string
 
@@ -262,7 +263,8 @@ func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool,
 	detail.WriteString("Adapt these first, unless this plan also repairs or destroys them.")
 
 	isBroken := effects.Hidden > 0 || slices.ContainsFunc(effects.Items, func(e api.Effect) bool {
-		// Another process plans the resources of another provider alias, and may destroy or repair them.
+		// A remedy in this state that is not own belongs to another provider alias. Another process plans it, and may
+		// destroy or repair it, so such an effect does not prove that anything breaks.
 		_, isOwn := c.findOwnRemedy(p, e)
 		isOfState := func(r api.Remedy) bool { return c.isOfState(r.ClaimedFrom, p.claimedFrom) }
 		isOfOtherAlias := !isOwn && slices.ContainsFunc(e.Remedies, isOfState)

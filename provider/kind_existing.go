@@ -20,18 +20,18 @@ import (
 //   - o is the object as declared, and now is the object as the cluster has it.
 //   - The claim of an object names the resource that manages it. Related claims belong to the same state.
 //   - The inventory has a record for each object, with what this run has seen of the state and the plan.
-//   - A note, which a plan stores in the cluster, lets the create of a replacement take the object over.
 //
 // The object exists if another configuration has it, if the resource was renamed without a moved block, or if it is
 // tainted. The provider cannot tell these apart, except after a failed first apply, so its diagnostics cover all three.
-// Terraform applies such a rename as an unrelated delete and create, so the plan fails if the delete loses something.
+//
+// Terraform plans such a rename as an unrelated delete and create, in either order. Each records itself in the
+// inventory, and the second one fails the plan if the delete would lose something, such as data (checkRename).
+//
+// With create_before_destroy, a create runs while the object still exists, and Terraform does not tell it what it
+// replaces. So the plan stores a note in the cluster, which allows that one create to take the object over.
 
 // planCreate checks the plan to create a resource whose object may exist. replaced is the object of the
 // resource that this one replaces, or the zero value.
-//
-// It first reports a conflict with the existing object. Unless that is an error, it records the create in the
-// inventory, where checkRename pairs it with a delete of the same object. A replacement deletes on purpose, so it skips
-// checkRename. The note comes last.
 func planCreate[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes, replaced api.Ref, unknown []path.Path,
 	diags *diag.Diagnostics,
@@ -51,7 +51,7 @@ func planCreate[O api.Any](
 
 	now, exists := findForPlan(ctx, r, ref)
 	if !exists {
-		// exists is also false after a failed read, so a rename could still lose something.
+		// The read may only have failed. checkRename needs no cluster, so it can still stop a harmful rename.
 		if !isReplacement {
 			checkRename(r, ref, markRecreated, diags)
 		}
@@ -60,6 +60,7 @@ func planCreate[O api.Any](
 	}
 
 	adopts := plan.GetBool("adopt", false)
+	// A user can lift the deletion protection for a limited time.
 	isLocked := isProtected(r.kind, now) && !now.GetMeta().IsUnprotected(time.Now())
 
 	switch {
@@ -82,7 +83,7 @@ func planCreate[O api.Any](
 		return
 	}
 
-	if !isReplacement {
+	if !isReplacement { // a replacement deletes the object on purpose
 		checkRename(r, ref, markRecreated, diags)
 	}
 
@@ -122,7 +123,7 @@ func checkImport[O api.Any](r *kindResource[O], m *api.Meta, diags *diag.Diagnos
 // its claim. An object that has worked may be part of a rename, whose previous resource Terraform may show later. The
 // result for such an object is always false, so that its diagnostics do not depend on that order.
 func isRetryOfCreation[O api.Any](ctx context.Context, r *kindResource[O], o, now O) bool {
-	if r.hasNeverWorked == nil || !r.hasNeverWorked(now) {
+	if r.hasNeverWorked == nil || !r.hasNeverWorked(now) { // only some kinds have this hook
 		return false
 	}
 
@@ -185,9 +186,10 @@ func checkExisting[O api.Any](
 		return
 	}
 
-	// During apply, Terraform plans a replacement again like a create. An error would leave the previous
-	// resource deposed, so the note of a replacement avoids it. Nodes are often replaced and have no
-	// protection to lift, so only checkRename fails for them.
+	// A possible loss is an error, with two exceptions:
+	//   - Nodes are often replaced and have no protection to lift, so only checkRename fails for them.
+	//   - A note shows that this is a planned replacement, which Terraform plans again during apply like a create. An
+	//     error at that point would leave the previous resource deposed.
 	if loss := describeLoss(ctx, r.cluster, now); loss != "" && !r.isNode() {
 		if isNoted, _ := hasNote(ctx, r, o, now); !isNoted {
 			diags.AddAttributeError(path.Root("name"), summary+", and has "+loss,
@@ -323,7 +325,8 @@ func isEmpty(ctx context.Context, c *cluster, o api.Any) bool {
 	return true
 }
 
-// emptyKey is the key of the private data that a plan to destroy a volume without data has.
+// emptyKey marks, in Terraform's private data, a volume that had no data when its destroy was planned. It may get data
+// before apply, so the delete of a marked volume calls checkStillEmpty.
 const emptyKey = "empty"
 
 // takeEmptyMark reports whether the private data has emptyKey. It removes the key, because Terraform stores

@@ -22,6 +22,9 @@ type change[O api.Any] struct {
 // ModifyPlan satisfies resource.ResourceWithModifyPlan. It sets computed attributes and
 // checks the planned change with the cluster. Terraform calls it again during apply, and
 // then requires the same result for everything that was known.
+//
+// Terraform plans a replacement, such as that of a renamed object, in two calls. The first has the prior state. The
+// second looks like a create: prior is nil, and only the private data names the old object.
 func (r *kindResource[O]) ModifyPlan(
 	ctx context.Context, req resource.ModifyPlanRequest, resp *resource.ModifyPlanResponse,
 ) {
@@ -72,20 +75,16 @@ func (r *kindResource[O]) ModifyPlan(
 		resp.RequiresReplace = append(resp.RequiresReplace, path.Root("namespace"))
 	}
 
-	// Terraform plans a replacement in two calls. The checks below need the old object, replaced, so that they do not
-	// report a conflict with it. It is the zero value if no object is known to be replaced.
-	//   - The first call has the prior state. If the name or namespace changes (isRenamed), planDeletion finds the old
-	//     object.
-	//   - The second call looks like a create. Only the private data, which Terraform passes on, names the old object.
-	var replaced api.Ref
-	if prior == nil {
-		replaced = readObjectRef(ctx, req.Private)
-	}
-
 	isRenamed := prior != nil && formatID(previous.GetMeta()) != formatID(o.GetMeta())
-	if isRenamed {
-		// planDeletion calls addProtectedFromReplacement to add the error if the old object has deletion protection. It
-		// returns nil unless apply is known to delete that object.
+
+	// replaced is the old object of a replacement, or the zero value. The checks must not report a conflict with it.
+	var replaced api.Ref
+
+	switch {
+	case prior == nil:
+		replaced = readObjectRef(ctx, req.Private)
+	case isRenamed:
+		// This fails if the old object has deletion protection. deleted is nil unless apply is known to delete it.
 		deleted := planDeletion(ctx, r, prior, addProtectedFromReplacement, &resp.Diagnostics)
 		if !deleted.IsNil() {
 			replaced = r.getRef(deleted.GetMeta())
@@ -123,8 +122,8 @@ func (r *kindResource[O]) ModifyPlan(
 	case prior == nil:
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
 	case isRenamed:
-		// Check the new name now, because Terraform drops the warnings of the second call. replaced is withheld: if the
-		// name is unknown, planCreate would check the old object instead, which is left to the second call.
+		// Check the new name in this first call, because Terraform drops the warnings of the second. The empty Ref
+		// keeps planCreate from falling back to the old name if the new one is unknown.
 		planCreate(ctx, r, o, plan, api.Ref{}, dec.Unknown, &resp.Diagnostics)
 	default:
 		planUpdate(ctx, r, c, &resp.Diagnostics)

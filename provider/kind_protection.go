@@ -43,22 +43,21 @@ func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Me
 func planDeletion[O api.Any](
 	ctx context.Context, r *kindResource[O], prior hcl.Attributes,
 	refuse func(*kindResource[O], *api.Meta, *diag.Diagnostics), diags *diag.Diagnostics,
-) (none O) {
+) O {
 	inState, _ := r.readObject(prior)
 	meta := inState.GetMeta()
 
-	var (
-		stored O
-		err    error
-	)
+	var stored, none O
+	var readErr error
 
-	// stored stays nil if the object is gone or cannot be read. The plan continues, and leaves a read error to apply.
+	// stored stays nil if the cluster is not known yet, or the object is gone or cannot be read. The checks that need
+	// only the state still run, and a read error is left to apply.
 	if r.cluster.hasClient() {
-		stored, err = getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name)
+		stored, readErr = getCache(r.cluster, r.kind, meta.Namespace).get(ctx, meta.Name)
 	}
 
 	// The claim of an object identifies the resource that manages it. If that is another resource by now, apply deletes
-	// nothing, so there is nothing to check.
+	// nothing, so there is nothing to check. That deserves a warning unless it is this resource's own replacement.
 	if !stored.IsNil() {
 		owner := r.findOwnership(getClaim(prior), stored.GetMeta())
 		if owner == foreign {
@@ -76,7 +75,7 @@ func planDeletion[O api.Any](
 		return none
 	}
 
-	if !r.cluster.hasClient() || api.Is(err, api.NotFound) {
+	if !r.cluster.hasClient() || api.Is(readErr, api.NotFound) {
 		return none
 	}
 
@@ -134,21 +133,21 @@ func checkContained[O api.Any](ctx context.Context, r *kindResource[O], o O, dia
 	// Previews and namespaces that expire are meant to go with their contents, so they get fewer warnings.
 	isDisposable := ns.Spec.PreviewOf != "" || ns.Spec.ExpiresAfter != ""
 
-	// The warnings leave out objects of this Terraform state, which are recognized by the state's location
-	// (ClaimedFrom). But two states can have the same location, such as in the containers of a CI service. That must
-	// not hide what force_destroy deletes. Without force_destroy, the cluster refuses to delete a namespace with such
-	// objects.
-	trustsLocation := isDisposable || !api.Deref(ns.Spec.ForceDestroy)
+	// The warnings leave out objects of this Terraform state, which the plan shows. ClaimedFrom identifies a state
+	// only by its backend or directory, so two states can look the same, such as in the containers of a CI service.
+	// Without force_destroy, that mistake is harmless: the cluster refuses to delete a namespace that is not empty.
+	// With it, objects would be lost without a warning, so all are listed.
+	omitsOwnState := isDisposable || !api.Deref(ns.Spec.ForceDestroy)
 
 	var others []api.Ref
 
 	listErr := r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
 		others, err = client.ListContainedFunc(ctx, r.cluster.client, m.Name, func(object *api.Meta) bool {
-			isOfSameState := trustsLocation && object.Claim != "" &&
+			isOmitted := omitsOwnState && object.Claim != "" &&
 				r.cluster.isOfState(object.ClaimedFrom, m.ClaimedFrom)
 
 			// Volumes that a stateful app has created belong to no state. They get their own warning below.
-			return !isOfSameState && api.AppOfVolume(object) == ""
+			return !isOmitted && api.AppOfVolume(object) == ""
 		})
 
 		return err

@@ -53,7 +53,9 @@ func createOrTakeOver[O api.Any](
 	limited, cancel := context.WithTimeout(ctx, predecessorTimeout)
 	defer cancel()
 
-	for vanished := false; ; {
+	hasRetriedNotFound := false
+
+	for {
 		written, err = completeWrite(ctx, func(ctx context.Context) (O, error) {
 			return r.objects.CreateClaimed(ctx, o)
 		})
@@ -63,8 +65,10 @@ func createOrTakeOver[O api.Any](
 
 		now, getErr := r.objects.Get(ctx, o.GetMeta().Namespace, o.GetMeta().Name)
 		switch {
-		case api.Is(getErr, api.NotFound) && !vanished:
-			vanished = true // it was deleted in between, or the conflict is with another object
+		case api.Is(getErr, api.NotFound) && !hasRetriedNotFound:
+			// The object may have been deleted since the conflict. Retry only once, because the conflict may instead be
+			// with an object of another name, and would then repeat forever.
+			hasRetriedNotFound = true
 			continue
 		case getErr != nil:
 			// There is no object to take over, so report the conflict, and not the failed read.
@@ -127,7 +131,8 @@ func takeOver[O api.Any](
 	}
 
 	// Record the takeover before the write. The delete of the previous resource can see the new claim before the
-	// response arrives, and must not warn about it (warnOfKept).
+	// response arrives, and must not warn about it (warnOfKept). The deferred update withdraws the record if the write
+	// fails.
 	r.cluster.inventory.update(r.getRef(meta), func(n *record) { n.takesOver = true })
 	defer r.cluster.inventory.update(r.getRef(meta), func(n *record) { n.takesOver = err == nil })
 
@@ -145,7 +150,8 @@ func takeOver[O api.Any](
 		return r.objects.Adopt(ctx, o, meta)
 	})
 	if unmanaged {
-		return written, created, err // nobody else declared it
+		// The origin adopted protects what somebody else has declared if this create fails. Nobody has declared this.
+		return written, created, err
 	}
 
 	return written, adopted, err

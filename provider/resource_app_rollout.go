@@ -108,9 +108,9 @@ func findRolloutProblem(a *api.App) *failure {
 				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.",
 		)
 	case outcome == follow.Ongoing:
-		// Reason is empty after a change of the spec, and a restart may be the work of retryRollout. This resource has
-		// not started any other rollout, so it only warns of it. After a change of a config or secret, the apply of
-		// that object waits for the rollout.
+		// The outcome Ongoing makes the next apply wait. That is right for the rollouts that this resource can start: a
+		// change of the spec, which has no Reason, and a restart by retryRollout. Any other rollout is only a warning.
+		// After a change of a config or secret, for example, the apply of that object does the waiting.
 		if reason := api.Deref(rollout).Reason; reason != "" && reason != api.ReasonRestart {
 			outcome = follow.NeedsAttention
 		}
@@ -219,13 +219,6 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 	summary := fmt.Sprintf("App %s: rollout of %s failed", formatID(&a.Meta), cmp.Or(failed.Image, a.Spec.Image))
 	outcome := follow.Failed
 
-	remedy := "Correct the configuration"
-	if waitsForData(failed.Cause) {
-		remedy = "Take one of these ways out"
-	}
-
-	next := remedy + " and apply again."
-
 	switch failed.Phase {
 	case api.RolloutRolledBack:
 		outcome = follow.RolledBack
@@ -234,30 +227,8 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 		if a.Spec.Image != failed.Image {
 			summary += " to " + a.Spec.Image
 		}
-
-		next += " Until then each plan shows this change."
 	case api.RolloutPaused:
 		summary += " and is paused"
-
-		// Upgraded lists the members of a stateful app that may have converted their data. With any, the cluster pauses
-		// by default.
-		if len(failed.Upgraded) > 0 && api.Deref(a.Spec.Update).OnFailure == "" {
-			next += " The current pods stay until then, because members have been ready with the change, " +
-				"and the previous version may not be able to use their data."
-		} else {
-			next += " Because of update.on_failure = \"pause\", the current pods stay until then."
-		}
-	default:
-		switch {
-		// Only a failed creation (generation 1) taints the resource, so an update needs no advice about a replacement.
-		case failed.Generation != 1:
-		case api.Deref(a.Spec.DeletionProtection): // the next plan would replace it, which the protection prevents
-			next = remedy + ", run terraform untaint for the resource, and apply again: " +
-				"that updates the app in place. Without untaint, the next plan replaces the app, " +
-				"which deletion_protection refuses."
-		default:
-			next += " The app and its logs are kept until then, and the next plan replaces the app."
-		}
 	}
 
 	cause := "The cluster recorded no cause."
@@ -267,13 +238,45 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	now := formatReadyPods(a)
 	if outcome == follow.RolledBack && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
-		now += fmt.Sprintf(
-			"; the failed version still runs in %d, until the rollback ends",
-			a.Status.Ready-a.Status.Updated,
-		)
+		now += fmt.Sprintf("; the failed version still runs in %d, until the rollback ends",
+			a.Status.Ready-a.Status.Updated)
 	}
 
-	return newFailure(outcome, a.Ref(), summary, fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, next))
+	return newFailure(outcome, a.Ref(), summary,
+		fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, adviseAfterRollout(a, failed)))
+}
+
+// adviseAfterRollout returns what the user should do about a failed rollout, and what happens until then.
+func adviseAfterRollout(a *api.App, failed *api.Rollout) string {
+	remedy := "Correct the configuration"
+	if waitsForData(failed.Cause) {
+		remedy = "Take one of these ways out"
+	}
+
+	retry := remedy + " and apply again."
+
+	// Upgraded lists the members of a stateful app that may have converted their data.
+	pausesByDefault := len(failed.Upgraded) > 0 && api.Deref(a.Spec.Update).OnFailure == ""
+	// A failed creation taints the resource, so the next plan replaces the app. A failed update does not.
+	isTainted := failed.Generation == 1
+
+	switch {
+	case failed.Phase == api.RolloutRolledBack:
+		return retry + " Until then each plan shows this change."
+	case failed.Phase == api.RolloutPaused && pausesByDefault:
+		return retry + " The current pods stay until then, because members have been ready with the change, " +
+			"and the previous version may not be able to use their data."
+	case failed.Phase == api.RolloutPaused:
+		return retry + " Because of update.on_failure = \"pause\", the current pods stay until then."
+	case isTainted && api.Deref(a.Spec.DeletionProtection):
+		return remedy + ", run terraform untaint for the resource, and apply again: " +
+			"that updates the app in place. Without untaint, the next plan replaces the app, " +
+			"which deletion_protection refuses."
+	case isTainted:
+		return retry + " The app and its logs are kept until then, and the next plan replaces the app."
+	}
+
+	return retry
 }
 
 // waitsForData reports whether the cause is a volume that waits for its data. Its message names the ways out.

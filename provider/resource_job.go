@@ -65,7 +65,7 @@ func followRun(ctx context.Context, r *jobResource, written *api.Job) *failure {
 // awaitRun waits for the selected run, and returns a failure unless it succeeds. advice is what to do if it takes
 // too long.
 func awaitRun(ctx context.Context, r *jobResource, job *api.Job, selected follow.RunSelector, advice string) *failure {
-	// Other resources of this apply may be blocked until it gets further. The run counts as progress for them.
+	// Blocked resources give up when the apply makes no progress. The run counts as progress, so they keep waiting.
 	defer r.cluster.waiter.BeginWork()()
 
 	run := process[*api.Job]{
@@ -116,8 +116,8 @@ func findRunProblem(j *api.Job) *failure {
 		return newFailure(outcome, j.Ref(), job+": the run has not ended", "Current state: "+formatRun(j, run)+".")
 	case runsOnce && outcome == follow.Failed:
 		return explainRun(j, run)
-	// Such a job has no next run. The cases below only warn, and are for scheduled and suspended jobs.
-	case runsOnce:
+	case runsOnce: // it has no next run to warn about
+	// The remaining cases only warn, and are for scheduled and suspended jobs.
 	case api.Deref(run).Phase == api.RunFailed:
 		f := explainRun(j, run)
 		f.outcome = follow.NeedsAttention

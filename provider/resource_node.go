@@ -153,7 +153,7 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 		next.Spec.Drain = &api.Drain{}
 
 		now, err := r.objects.ReplaceClaimed(ctx, &next, &n.Meta)
-		if api.Is(err, api.Precondition) {
+		if api.Is(err, api.Precondition) { // the node has changed meanwhile: try again with its current version
 			now, err = r.objects.Get(ctx, "", n.Meta.Name)
 		}
 
@@ -169,8 +169,8 @@ func drainBeforeDeletion(ctx context.Context, r *kindResource[*api.Node], n *api
 		n = now
 	}
 
-	// A needless watch would count as progress of the apply, which restarts the timeout of rejected requests that wait
-	// for another object to change (see package blocked).
+	// Do not watch a drain that has ended. A watch counts as progress of the apply, so it would restart the timeout of
+	// the requests that package blocked is retrying.
 	if isDrained(n) {
 		return nil
 	}

@@ -97,33 +97,32 @@ func (secretData) plan(
 		return
 	}
 
-	isKept := keepsData(prior, config)
-	canCompare := len(dec.Unknown) == 0 && compareVersion(dataWOVersion, prior, config) == versionUnset
-
-	if !isKept && canCompare && r.cluster.hasClient() {
-		stored, err := r.dryRun(ctx, secret)
-		if api.BlockerOf(err) != nil {
-			return // only new values need quota; checkWrite reports it
-		}
-
-		if err != nil {
-			r.addPlanError(diags, err)
-		}
-
-		// The cluster withholds the hash from a token that may only plan.
-		if err == nil && stored.Spec.Hash == "" {
-			diags.AddWarning("The values of "+r.formatObject(&previous.Meta)+" were not compared",
-				"The token may only plan this secret, and a comparison would let it guess the values. "+
-					"This plan assumes that they have not changed. To see changes here, set data_wo_version.")
-		}
-
-		// Without a comparison, assume that nothing has changed. Otherwise each such plan would show a new version.
-		isKept = err != nil || stored.Spec.Hash == "" || stored.Spec.Hash == previous.Spec.Hash
-	}
-
-	if isKept {
+	if keepsData(prior, config) {
 		plan["hash"] = prior["hash"]
+		return
 	}
+
+	canCompare := len(dec.Unknown) == 0 && r.cluster.hasClient()
+	if !canCompare || compareVersion(dataWOVersion, prior, config) != versionUnset {
+		return
+	}
+
+	// A dry run returns the hash of the configured values. If it does not, assume that they have not changed.
+	// Otherwise each such plan would show a new version.
+	switch stored, err := r.dryRun(ctx, secret); {
+	case api.BlockerOf(err) != nil:
+		return // the values are new, because only new ones can be blocked by the quota; checkWrite reports that
+	case err != nil:
+		r.addPlanError(diags, err)
+	case stored.Spec.Hash == "":
+		diags.AddWarning("The values of "+r.formatObject(&previous.Meta)+" were not compared",
+			"The token may only plan this secret, and a comparison would let it guess the values. "+
+				"This plan assumes that they have not changed. To see changes here, set data_wo_version.")
+	case stored.Spec.Hash != previous.Spec.Hash:
+		return
+	}
+
+	plan["hash"] = prior["hash"]
 }
 
 // keepsData reports whether an existing secret keeps its stored data, whatever values the configuration has.
@@ -153,7 +152,7 @@ func compareVersion(name string, prior, config hcl.Attributes) versionChange {
 	return versionChanged
 }
 
-// complete adds the values.
+// complete adds the configured values to o during apply, if the plan has left the hash unknown for a new version.
 //
 //nolint:unused // used as a writeOnlyHandler; the linter does not follow it through generics
 func (secretData) complete(o *api.Secret, plan, prior, config hcl.Attributes) {

@@ -177,9 +177,10 @@ func (t *directType) read(ctx context.Context, req *tfprotov6.ReadResourceReques
 	identity := encodeIdentity(ref, &diags)
 
 	// Terraform before 1.12 sends no identity, which counts as up to date.
-	known := api.Deref(cmp.Or(api.Deref(req.CurrentIdentity).IdentityData, identity))
+	sent := api.Deref(req.CurrentIdentity).IdentityData
+	isIdentityCurrent := sent == nil || bytes.Equal(sent.MsgPack, api.Deref(identity).MsgPack)
 
-	if !bytes.Equal(known.MsgPack, api.Deref(identity).MsgPack) || !c.isPrivateDataCurrent(req.Private, ref) {
+	if !isIdentityCurrent || !c.isPrivateDataCurrent(req.Private, ref) {
 		return nil
 	}
 

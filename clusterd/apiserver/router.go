@@ -275,12 +275,12 @@ func (s *Server) InProcess(id state.Identity) http.Handler {
 // toAPIError converts an error to the one that the client receives. Unexpected errors are logged, and
 // the client does not see their text.
 func (s *Server) toAPIError(r *http.Request, err error) *api.Error {
-	e, ok := errors.AsType[*api.Error](err)
+	e, isAPIError := errors.AsType[*api.Error](err)
 	switch {
 	// For an external etcd, a missing leader is reported as an outage of etcd. The case below would blame the servers.
 	case errors.Is(err, state.ErrStoreTimeout), errors.Is(err, store.ErrNoLeader) && s.cfg.External != nil:
 		e = s.storeTimeoutError()
-	case ok:
+	case isAPIError:
 		copied := *e // it may be a shared variable, and Title is set below
 		e = &copied
 	case errors.Is(err, store.ErrFull) && s.cfg.External != nil:

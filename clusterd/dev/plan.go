@@ -60,7 +60,7 @@ func (p Plan) listRuntimes(size Size) ([]choice.Kind, error) {
 	case len(runtimes) == 0:
 		return p.Runtimes, nil
 	case len(runtimes) == 1 && nodes <= MaxNodes:
-		// Check refuses a number of nodes that is out of range, but only later. Both bounds protect Repeat until then.
+		// Check validates the number of nodes only later, and Repeat must not get a huge or negative count.
 		runtimes = slices.Repeat(runtimes, max(1, nodes))
 	case len(runtimes) != nodes:
 		return nil, fmt.Errorf("--runtime must have one value for all nodes, or one for each of the %d nodes, got %d",

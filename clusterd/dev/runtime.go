@@ -222,7 +222,8 @@ containerd.runtimes.runc.options.Root = %q
 `
 
 func (c *Cluster) prepareContainerd(ctx context.Context, node Member) ([]string, error) {
-	etcDir := filepath.Join(c.runtimeDataDir(node), "etc") // has programs, which /run may forbid
+	// etcDir also gets programs, so it is not under /run, which may be mounted with noexec.
+	etcDir := filepath.Join(c.runtimeDataDir(node), "etc")
 	file := filepath.Join(etcDir, "containerd", "config.toml")
 
 	disabled := `"io.containerd.grpc.v1.cri"`
@@ -269,7 +270,8 @@ func (c *Cluster) setUpRuntime(ctx context.Context, node Member, etcDir string) 
 	cmd := exec.CommandContext(ctx, filepath.Join(c.cfg.Bin, "nodeagent"), append(args, c.newRuntimeFlags(node)...)...)
 	cmd.Env = newEnvironment()
 
-	// The setup refuses a kubelet in its own network namespace. In that of the node, it ignores one of the machine.
+	// The setup fails if it finds a kubelet in its network namespace. It runs in the node's namespace, so that a
+	// kubelet on the machine does not count.
 	return c.namespaceOf(node.Name).run(func() error {
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("nodeagent runtime setup: %w: %s", err, bytes.TrimSpace(out))

@@ -339,13 +339,8 @@ func (c *Cluster) awaitServer(ctx context.Context, p Plan, m Member) error {
 		}
 
 		if up, all := c.countServers(p); all > 1 && up <= all/2 {
-			c.cfg.Printf(
-				"server %s: running; %d of %d servers are no majority yet, "+
-					"start another one with clusterd dev server start",
-				m.Name,
-				up,
-				all,
-			)
+			c.cfg.Printf("server %s: running; %d of %d servers are no majority yet, "+
+				"start another one with clusterd dev server start", m.Name, up, all)
 
 			return nil
 		}

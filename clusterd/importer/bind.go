@@ -32,7 +32,7 @@ func (b *binder) bindContainer(c *api.Container) {
 
 		if v := b.result.placeholders[c.Env[name]]; v != nil && v.IsSecret {
 			delete(c.Env, name)
-			b.setVariable(c, name, v)
+			b.setSecretEnv(c, name, v)
 		}
 	}
 
@@ -91,16 +91,16 @@ func (b *binder) store(key, value string) string {
 	return b.secret.Meta.Name + "/" + key
 }
 
-// setVariable gives a container an environment variable with a secret.
-func (b *binder) setVariable(c *api.Container, name string, v *variable) {
+// setSecretEnv gives a container an environment variable with a secret.
+func (b *binder) setSecretEnv(c *api.Container, name string, v *variable) {
 	Put(&c.Secrets, name, b.store(ToKey(name), v.placeholder))
 }
 
 var shellName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 
-// ensureVariable returns the name of an environment variable of the container with a secret. It adds one if
+// ensureSecretEnv returns the name of an environment variable of the container with a secret. It adds one if
 // there is none.
-func (b *binder) ensureVariable(c *api.Container, v *variable) string {
+func (b *binder) ensureSecretEnv(c *api.Container, v *variable) string {
 	for _, name := range SortedKeys(c.Secrets) {
 		secret, key, _ := api.ContentKey(c.Secrets[name])
 
@@ -121,7 +121,7 @@ func (b *binder) ensureVariable(c *api.Container, v *variable) string {
 		name += "_"
 	}
 
-	b.setVariable(c, name, v)
+	b.setSecretEnv(c, name, v)
 
 	return name
 }
@@ -130,7 +130,7 @@ func (b *binder) ensureVariable(c *api.Container, v *variable) string {
 func (b *binder) replaceSecrets(c *api.Container, text string, format func(name string) string) string {
 	return b.result.module.ReplacePlaceholders(text, func(placeholder string) string {
 		if v := b.result.placeholders[placeholder]; v != nil && v.IsSecret {
-			return format(b.ensureVariable(c, v))
+			return format(b.ensureSecretEnv(c, v))
 		}
 
 		return placeholder

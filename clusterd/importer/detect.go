@@ -9,7 +9,7 @@ import (
 
 var (
 	wordBoundary = regexp.MustCompile(`([a-z0-9])([A-Z])`)
-	// secretName matches names in the form of toVariableName.
+	// secretName matches names that suggest a secret. Like the other patterns of names, it expects snake case.
 	secretName = regexp.MustCompile(`passw(or)?d|passphrase|passcode|pswd|mnemonic|secret|token|credential|` +
 		`(db|admin|root|user|smtp)_pass_|(api|master|encryption|signing)_key_|auth_?(code|users)$|` +
 		`(api|access|private|license|master|app|auth)key|(^|_)(creds?|salt|pepper|pw|psk|pin)(_|$)|` +
@@ -40,7 +40,8 @@ func IsSecretName(name string) bool {
 	return secretName.MatchString(name) && !isSetting
 }
 
-// IsSecretValue reports whether a value is secret because of its name.
+// IsSecretValue reports whether a value is secret because of its name. Switches such as AUTH=off and quantities such as
+// MAX_TOKENS=100 are not. A number under the name of a password or PIN never counts as a quantity.
 func IsSecretValue(name, value string) bool {
 	words := splitName(name)
 	isQuantity := quantityValue.MatchString(value) && quantityName.MatchString(words) &&
@@ -167,12 +168,12 @@ func findSecrets(text string) (spans []span) {
 
 	spans = append(spans, findRandomWords(text)...)
 
-	// The program reads a variable of its environment, such as $PASSWORD or $(cat /run/secrets/db).
-	isReference := func(s span) bool { return s.start == s.end || reference.MatchString(text[s.start:s.end]) }
+	isHarmless := func(s span) bool { return s.start == s.end || reference.MatchString(text[s.start:s.end]) }
 
-	return mergeSpans(slices.DeleteFunc(spans, isReference))
+	return mergeSpans(slices.DeleteFunc(spans, isHarmless))
 }
 
+// reference matches a value that only says where the secret comes from, such as $PASSWORD or $(cat /run/secrets/db).
 var reference = regexp.MustCompile(`^(\$+\{?[A-Z_][A-Z0-9_]*\}?[;,]?$|\$+\{\w+\}|\$+\(|` + "`" + `|\{\{)`)
 
 // syntax matches what only looks like a name with a value, and so is no secret. Its input starts two
@@ -208,7 +209,8 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 		}
 
 		// match has pairs of start and end, relative to offset: the whole match, the name, and the forms of the value.
-		name := text[offset+match[2] : offset+match[3]]
+		matchEnd, nameStart, nameEnd := offset+match[1], offset+match[2], offset+match[3]
+		name := text[nameStart:nameEnd]
 		valueSpan := findGroup(match[4:], name)
 		valueSpan.start += offset
 		valueSpan.end += offset
@@ -221,25 +223,24 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 
 		canRescan := budget > 0 || valueSpan.end-valueSpan.start <= shortValue
 		if canRescan {
-			valueSpan.end = findParameterEnd(text, offset+match[2], valueSpan)
+			valueSpan.end = findParameterEnd(text, nameStart, valueSpan)
 		}
 
 		content := text[valueSpan.start:valueSpan.end]
-
 		isValue := !notValue.MatchString(content)
 
 		switch {
-		case isValue && IsSecretValue(name, content) && !isSyntax(text, offset+match[2], valueSpan.end):
+		case isValue && IsSecretValue(name, content) && !isSyntax(text, nameStart, valueSpan.end):
 			spans = append(spans, valueSpan)
 			offset = valueSpan.end
 		case canRescan:
-			offset += match[3]
+			offset = nameEnd
 		// The budget is used up. Hide the whole value, rather than print a secret that may be in it.
 		case secretName.MatchString(strings.ToLower(content)):
 			spans = append(spans, valueSpan)
-			offset += match[1]
+			offset = matchEnd
 		default:
-			offset += match[1]
+			offset = matchEnd
 		}
 	}
 

@@ -109,20 +109,21 @@ func (r *Result) hideWords(at Position, owner string, words []string) {
 		inWord := findSecrets(word)
 
 		for _, s := range inJoined {
-			if s.start >= wordStart && s.start < wordStart+len(word) {
-				// The secret starts in this word. Make its offsets relative to the word.
-				s.start -= wordStart
-				s.end = min(s.end-wordStart, len(word))
-
-				// findSecrets ends a value at a space or quote, as a shell would. No shell splits this word, so a
-				// secret that starts it, or follows --option=, extends to its end.
-				option, _, _ := strings.Cut(word, "=")
-				if isOptionValue := word[0] == '-' && s.start == len(option)+1; s.start == 0 || isOptionValue {
-					s.end = len(word)
-				}
-
-				inWord = append(inWord, s)
+			s.start -= wordStart // the offsets become relative to the word
+			if s.start < 0 || s.start >= len(word) {
+				continue // the secret starts in another word
 			}
+
+			s.end = min(s.end-wordStart, len(word))
+
+			// findSecrets ends a value at a space or quote, as a shell would. No shell splits this word, so a secret
+			// that starts it, or follows --option=, extends to its end.
+			followsOption := word[0] == '-' && s.start == strings.Index(word, "=")+1
+			if s.start == 0 || followsOption {
+				s.end = len(word)
+			}
+
+			inWord = append(inWord, s)
 		}
 
 		wordStart += len(word) + 1
@@ -158,7 +159,8 @@ func (r *Result) listDistinctSecrets() (values []string) {
 // plainWord matches numbers and short words such as postgres, which are also ports and the names of users and hosts.
 var plainWord = regexp.MustCompile(`^([a-z_-]{1,15}|[0-9]+)$`)
 
-// protectSecrets moves all secrets into variables, which only objects of the kind Secret use.
+// protectSecrets moves all secrets into variables, which only objects of the kind Secret use. It first replaces
+// the secrets that a name or pattern reveals, then looks for copies of their values, and finally adds the Secrets.
 func (r *Result) protectSecrets() {
 	// Environments come first: equal secrets share one variable, which is named after the first use.
 	for _, o := range r.module.Objects {
@@ -217,12 +219,13 @@ func (r *Result) hideData(secret *api.Secret) {
 	for _, data := range []map[string]string{secret.Spec.Data, secret.Spec.BinaryData} {
 		for _, key := range SortedKeys(data) {
 			name := secret.Meta.Name + "_" + key
+			isOnePlaceholder := r.module.Expression(data[key]) != ""
 
 			switch {
 			case data[key] == "":
 				// There is nothing to hide. The variable lets the user set a value.
 				data[key] = r.Declare(at, Variable{Name: name, Default: new(""), IsSecret: true})
-			case r.HasPlaceholder(data[key]) && r.module.Expression(data[key]) == "": // text mixed with variables
+			case r.HasPlaceholder(data[key]) && !isOnePlaceholder: // text mixed with variables
 				// Without a name, Hide replaces only the suspicious parts, so the rest of the template stays readable.
 				data[key] = r.Hide(at, secret.Meta.Name, "", data[key])
 			default: // plain text or a single placeholder, which is secret as a whole

@@ -37,10 +37,8 @@ func (r *Result) Declare(at Position, v Variable) (placeholder string) {
 	// The hash of a commit looks as random as a key.
 	isCommit := commitName.MatchString(v.Name) && hexWord.MatchString(value)
 
-	isSecret := v.IsSecret || IsSecretValue(v.Name, value) || (ContainsSecret(value) && !isCommit)
-	if v.Default == nil {
-		isSecret = v.IsSecret || IsSecretName(v.Name)
-	}
+	hasSecretDefault := v.Default != nil && (IsSecretValue(v.Name, value) || (ContainsSecret(value) && !isCommit))
+	isSecret := v.IsSecret || hasSecretDefault || (v.Default == nil && IsSecretName(v.Name))
 
 	v.Name = r.chooseVariableName(v.Name)
 	declared := &variable{Variable: v, at: at, placeholder: r.module.Embed("var." + v.Name)}

@@ -16,6 +16,12 @@ import (
 //
 // Refs that are due wait in one line for each tenant. A free worker goes to the tenant with the fewest workers, and
 // among those to the one that has used the least time. So many or slow objects delay mostly their own tenant.
+//
+// A worker takes a ref with next, and finishes it with done or backOff. In between, its goroutine may give up its place
+// as a worker for the time of a slow call (see Request.Await):
+//  1. It calls pause, and starts a substitute worker.
+//  2. After the slow call, it calls resume and blocks, while the ref waits in its tenant's line again.
+//  3. The worker that gets the ref from next calls handOver and exits. The blocked goroutine continues in its place.
 type queue struct {
 	mu    sync.Mutex
 	items map[api.Ref]*item
@@ -30,7 +36,7 @@ type queue struct {
 	fairTime time.Duration
 }
 
-// tenant is a namespace with its previews.
+// tenant is the unit of fair queuing: a namespace, together with the namespaces that are previews of it.
 type tenant struct {
 	name    string
 	waiting []*item // oldest first
@@ -237,8 +243,8 @@ func (q *queue) resume(r api.Ref) <-chan struct{} {
 	return it.resumed
 }
 
-// handOver ends the pause of a ref that next has returned. It returns false if the ref was not paused.
-func (q *queue) handOver(r api.Ref) bool {
+// handOver wakes the goroutine that waits to resume a ref, if there is one. Workers call it for each ref from next.
+func (q *queue) handOver(r api.Ref) (wasPaused bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
@@ -297,9 +303,8 @@ func (q *queue) done(r api.Ref, requeueAfter time.Duration) {
 	}
 }
 
-// backOff ends the processing of a ref after a failure, and returns the delay until it is due again. The delay is 0 if
-// this is its first failure, the cause is outdated objects, and the ref was added again meanwhile. Any other failure
-// would probably repeat.
+// backOff ends the processing of a ref after a failure, and returns the delay until it is due again. wasOutdated means
+// that the attempt failed because its snapshot was outdated.
 func (q *queue) backOff(r api.Ref, wasOutdated bool) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -312,6 +317,8 @@ func (q *queue) backOff(r api.Ref, wasOutdated bool) time.Duration {
 		it.backoff = &wait.Backoff{Min: minBackoff, Max: maxBackoff}
 	}
 
+	// If the ref was added again meanwhile, the change that the snapshot lacked has probably arrived. So the first
+	// retry need not wait.
 	delay := it.backoff.Next()
 	if isFirst && wasOutdated && it.dirty {
 		delay = 0

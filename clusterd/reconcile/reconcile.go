@@ -194,8 +194,7 @@ func (l *runningLoop) runWorker(ctx context.Context) {
 
 		// Request.Await pauses its request and starts a substitute worker. Afterwards the request queues again, and the
 		// worker that resumes it ends, so the number of workers stays the same.
-		wasPaused := l.queue.handOver(ref)
-		if wasPaused {
+		if wasPaused := l.queue.handOver(ref); wasPaused {
 			return // the goroutine of that request is this worker from now on
 		}
 

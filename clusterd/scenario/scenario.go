@@ -2,7 +2,6 @@
 package scenario
 
 import (
-	"cmp"
 	"maps"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -100,10 +99,11 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 		hostNodes = rollout
 	}
 
-	next.Spec.HostNode = hostNodes.HostNode(0)
 	running := listRunning(pods)
 
 	if spec.Stateful == nil {
+		next.Spec.HostNode = hostNodes.HostNode(0) // all pods of a stateless app count as ordinal 0
+
 		w.Slots = make([]Slot, max(len(running), w.Wanted, 1))
 		for i := range w.Slots {
 			w.Slots[i].Next = next
@@ -116,6 +116,7 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 		return w
 	}
 
+	// A stateful app has one slot for each ordinal. Its pods differ, because each must run where its data is.
 	w.Slots = make([]Slot, max(w.Wanted, 1))
 
 	for _, pod := range running {
@@ -129,7 +130,8 @@ func OfApp(app *api.App, pods []*api.Pod, policy api.PodPolicy, hasVolume func(n
 	// for each, merely declaring many replicas would take much memory.
 	var blank *api.Pod
 
-	volume := "" // stands for all volumes of an ordinal, which are created together
+	// The volumes of an ordinal are created together, so any one of them shows whether the ordinal has data.
+	volume := "" // stays empty if the ordinals have no volumes
 	spec.EachMount(func(_, _ string, m api.Mount) {
 		// Only a mount with a size declares a volume for each ordinal.
 		if m.Size != "" {
@@ -169,7 +171,7 @@ func chooseSpec(app *api.App) (api.AppSpec, *api.Rollout) {
 
 	// With a newer generation, the spec has changed since, and the controller will act on that one.
 	if isStopped && current.Generation == app.Meta.Generation {
-		healthy := cmp.Or(app.Status.LastHealthy(), current)
+		healthy := app.Status.LastHealthy() // may be nil, for which ReadSpec returns false
 		if spec, ok := healthy.ReadSpec(); ok && healthy.Revision != current.Revision {
 			return spec, healthy
 		}

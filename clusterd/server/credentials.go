@@ -61,7 +61,7 @@ func openCredentials(cfg Config, hosts []string, joined *keys.Set) (*credentials
 	set, err := keys.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
 		set, err = createKeys(cfg, joined)
-	} else if _, isUnread := errors.AsType[*os.PathError](err); err != nil && !isUnread {
+	} else if _, isReadError := errors.AsType[*os.PathError](err); err != nil && !isReadError {
 		// ErrDamaged means that no restart can help. That holds for invalid content, but a failed read may be
 		// temporary.
 		err = fmt.Errorf("%w: %w, or copy it from another server", ErrDamaged, err)

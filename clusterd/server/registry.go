@@ -147,7 +147,8 @@ func (r *registries) ask(ctx context.Context, reference string, send func() erro
 		return api.Errorf(api.NotFound, "%s", why)
 	case failure.Denied:
 		return api.Errorf(api.Denied, "%s", why)
-	case failure.Advice != "" && !failure.Unreachable: // the nodes may reach a registry that the servers do not
+	case failure.Advice != "" && !failure.Unreachable:
+		// An unreachable registry gets no advice, because the nodes may reach it although the servers do not.
 		why += "; " + failure.Advice
 	}
 

@@ -95,15 +95,14 @@ func (p *RestorePlan) planPods(saved, current objectIndex) {
 		app, _ := saved.find(current[owner]).(*api.App)
 
 		isWorthKeeping := slices.ContainsFunc(candidates, isNew) && canKeepPods(app, candidates)
-		if isWorthKeeping && room.exchange(savedPods[owner], candidates) {
-			p.Kept = append(p.Kept, candidates...)
 
-			// Only the pods that were not kept are left to stop.
-			pods = slices.DeleteFunc(pods, func(pod *api.Pod) bool { return !isOnNewNode(pod) })
+		keepsCandidates := isWorthKeeping && room.exchange(savedPods[owner], candidates)
+		if keepsCandidates {
+			p.Kept = append(p.Kept, candidates...)
 		}
 
 		for _, pod := range pods {
-			if isNew(pod) {
+			if isKept := keepsCandidates && !isOnNewNode(pod); isNew(pod) && !isKept {
 				p.Stopped = append(p.Stopped, pod)
 			}
 		}

@@ -50,17 +50,15 @@ func (s ConfigSpec) Hash(of string) string {
 		hashed["binary_data"] = s.BinaryData
 	}
 
-	// The name is left out in one case: a config with only binary data and a short name. That keeps the hash that such
-	// configs have always had, and a new hash would roll out their apps. It is safe, because ContentName puts the
-	// config's name before the hash. But it cuts a name longer than maxContentPrefix, so two such configs with equal
-	// data would share a version unless the name is hashed.
-	//
-	// Empty data is hashed as nil, because encoding a spec turns an empty map into a missing one.
-	switch {
-	case len(s.Data) > 0:
+	// A config with only binary data has always been hashed without its name, and a new hash would roll out its apps.
+	// Its versions are still unique, because ContentName puts the name before the hash. But ContentName cuts a name
+	// longer than maxContentPrefix, so such a name must be hashed.
+	mayOmitName := len(s.BinaryData) > 0 && len(of) <= maxContentPrefix
+
+	if len(s.Data) > 0 {
 		hashed[of] = s.Data
-	case len(s.BinaryData) == 0 || len(of) > maxContentPrefix:
-		hashed[of] = nil
+	} else if !mayOmitName {
+		hashed[of] = nil // also for an empty map, which encoding a spec turns into a missing one
 	}
 
 	b, err := json.Marshal(hashed)

@@ -71,14 +71,14 @@ func (h Health) validate(ports map[string]Port) error {
 
 	own := h.check()
 	hasOtherChecks := h.Start != nil || h.Ready != nil || h.Live != nil || h.Primary != nil
+	needsOwnMethod := !Deref(h.FromImage) && !hasOtherChecks
 
 	switch {
 	case Deref(h.FromImage) && own.hasMethod():
 		errs.Addf("from_image", "cannot be combined with http, tcp, exec or grpc: remove one of them")
-	// A health without any check also comes here, to get the error that asks for one.
-	case !Deref(h.FromImage) && (own.hasMethod() || !hasOtherChecks):
+	case own.hasMethod() || needsOwnMethod:
 		errs.Add("", own.validate(ports))
-	default: // the check of the image and the other checks inherit the timing
+	default: // there is no own check, but that of the image and the other checks inherit its timing
 		errs.Add("", own.validateRequest())
 		errs.Add("", own.validateTiming())
 	}
@@ -192,15 +192,14 @@ const steadyExecInterval = 15 * time.Second
 const defaultPrimaryInterval Duration = "1s"
 
 // withDefaults returns the health with its defaults. With from_image, those of its own check stay empty, because
-// only the node knows the image. Default intervals also stay empty if readiness or liveness uses a command without an
-// interval: the empty value lets it slow down to steadyExecInterval.
+// only the node knows the image.
 func (h Health) withDefaults() *Health {
-	interval := defaultCheckInterval
-	if slices.ContainsFunc([]Check{h.check(), Deref(h.Ready), Deref(h.Live)}, Check.slowsDown) {
-		interval = ""
+	// An exec check slows down to steadyExecInterval only if its interval is empty. Checks inherit the shared interval,
+	// so that gets no default here if one of them can slow down. Check.Intervals supplies the default later.
+	interval := h.Interval
+	if interval == "" && !slices.ContainsFunc([]Check{h.check(), Deref(h.Ready), Deref(h.Live)}, Check.slowsDown) {
+		interval = defaultCheckInterval
 	}
-
-	interval = cmp.Or(h.Interval, interval)
 
 	if !Deref(h.FromImage) {
 		h.Interval = interval

@@ -306,7 +306,8 @@ func (c Container) listFilesAbove(target string) (files []string) {
 	return files
 }
 
-// cutLastName returns the directory of a clean path, or "" at the top. Unlike path.Dir, it does not read all of it.
+// cutLastName returns the directory of a clean path, or "" at the top. path.Dir would clean the whole path again
+// at each call, which is slow for deep paths.
 func cutLastName(p string) string { return p[:max(0, strings.LastIndexByte(p, '/'))] }
 
 // checkContainerPath accepts clean absolute paths outside the kernel's file systems.

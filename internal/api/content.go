@@ -256,6 +256,10 @@ func (t PodTemplate) listDeclaredUses() []ContentUse {
 }
 
 // ContentCandidate is a version of a config or secret that pods may use.
+//
+// Pods normally follow the declared version, which is the current one. There are three exceptions: the template names
+// a version, the app keeps an old one for now, or the pods fall back to an earlier one because the declared version
+// was deleted or lacks a key.
 type ContentCandidate struct {
 	Hash       string
 	Keys       []string // sorted
@@ -314,9 +318,9 @@ func resolveUses(t PodTemplate, listCandidates func(first ContentUse) []ContentC
 		candidates := listCandidates(first)
 
 		if first.Version != "" {
-			r.resolveNamed(first, uses, candidates)
+			r.resolveNamed(uses, candidates)
 		} else {
-			r.resolve(first, uses, candidates)
+			r.resolveUnnamed(uses, candidates)
 		}
 
 		// Both calls store the selected hash in r.Contents, or set r.Missing.
@@ -356,15 +360,17 @@ func GroupUses(uses []ContentUse) (groups [][]ContentUse) {
 	return groups
 }
 
-// resolveNamed selects the version that a template names. all has its uses, and first is all[0].
-func (r *ResolvedContents) resolveNamed(first ContentUse, all []ContentUse, candidates []ContentCandidate) {
+// resolveNamed selects the version that a template names. uses are its references to one config or secret.
+func (r *ResolvedContents) resolveNamed(uses []ContentUse, candidates []ContentCandidate) {
+	first := uses[0]
+
 	i := slices.IndexFunc(candidates, func(c ContentCandidate) bool { return c.Hash == first.Version })
 	if i < 0 {
 		r.addMissing(first, "has no version "+first.Version, "apply its resource again")
 		return
 	}
 
-	if use := candidates[i].findUnsatisfied(all); use != nil {
+	if use := candidates[i].findUnsatisfied(uses); use != nil {
 		problem, fix := candidates[i].explainUnsatisfied(*use)
 		r.addMissing(*use, "in version "+first.Version+" "+problem, fix)
 
@@ -400,33 +406,35 @@ func (r *ResolvedContents) choose(of, hash string, isFollowed bool) {
 	r.Undeclared[of] = true
 }
 
-// resolve selects the version of one config or secret. all has its uses, and first is all[0].
-func (r *ResolvedContents) resolve(first ContentUse, all []ContentUse, candidates []ContentCandidate) {
+// resolveUnnamed selects the first candidate that satisfies all uses of a config or secret. It is for a template that
+// names no version.
+func (r *ResolvedContents) resolveUnnamed(uses []ContentUse, candidates []ContentCandidate) {
+	isUsable := func(c ContentCandidate) bool { return c.findUnsatisfied(uses) == nil }
+
 	if len(candidates) > 0 && candidates[0].IsKept {
-		if candidates[0].findUnsatisfied(all) == nil {
-			r.choose(first.Of, candidates[0].Hash, false)
+		if isUsable(candidates[0]) {
+			r.choose(uses[0].Of, candidates[0].Hash, false)
 			return
 		}
 
-		candidates = candidates[1:] // the app needs a new key
+		candidates = candidates[1:] // the app needs a new key, so it cannot keep the old version
 	}
 
-	chosen := slices.IndexFunc(candidates, func(c ContentCandidate) bool {
-		return c.findUnsatisfied(all) == nil
-	})
+	// From here on, the first candidate is the declared version, if the config or secret exists.
+	chosen := slices.IndexFunc(candidates, isUsable)
 	if chosen < 0 {
-		r.addMissing(explainUnusable(first, all, candidates))
+		r.addMissing(explainUnusable(uses, candidates))
 		return
 	}
 
-	r.choose(first.Of, candidates[chosen].Hash, candidates[chosen].Declared)
+	r.choose(uses[0].Of, candidates[chosen].Hash, candidates[chosen].Declared)
 
 	if candidates[chosen].Declared {
 		return
 	}
 
 	// The pods can run, but only with an earlier version. Outdated tells the user why.
-	use, problem, fix := explainUnusable(first, all, candidates)
+	use, problem, fix := explainUnusable(uses, candidates)
 	used := "an earlier version"
 	if !candidates[0].Declared { // the config or secret was deleted
 		used = "its last version"
@@ -450,14 +458,12 @@ func (c ContentCandidate) findUnsatisfied(uses []ContentUse) *ContentUse {
 
 // explainUnusable returns why pods cannot use the declared version of a config or secret, and the use that
 // fails. The declared version, if there is one, is the first candidate and must not satisfy all uses.
-func explainUnusable(
-	first ContentUse, all []ContentUse, candidates []ContentCandidate,
-) (use ContentUse, problem, fix string) {
+func explainUnusable(uses []ContentUse, candidates []ContentCandidate) (use ContentUse, problem, fix string) {
 	if len(candidates) == 0 || !candidates[0].Declared {
-		return first, "does not exist", "create it"
+		return uses[0], "does not exist", "create it"
 	}
 
-	use = *candidates[0].findUnsatisfied(all)
+	use = *candidates[0].findUnsatisfied(uses)
 	problem, fix = candidates[0].explainUnsatisfied(use)
 
 	return use, problem, fix

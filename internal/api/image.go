@@ -266,7 +266,8 @@ func FindLoadedImage(images []*Image, namespace, reference string) (found *Image
 			continue
 		}
 
-		// A load that may still fail must not take a name from its registry.
+		// A load that may still fail must not take a name from its registry. It has no tags yet, so it counts only for
+		// a reference to its exact digest.
 		if i.Spec.Loading && !i.Spec.Matches(ref) {
 			continue
 		}

@@ -78,23 +78,22 @@ func (s LoginSpec) RequiredAudience() string { return cmp.Or(s.ClientID, s.Audie
 
 // WithDefaults returns s with its defaults.
 func (s LoginSpec) WithDefaults() LoginSpec {
-	if !s.IsForPeople() {
-		s.TTL = cmp.Or(s.TTL, programTTL)
-
-		// A longer ttl is its own maximum, see below.
-		if s.TTL.D() < programMaxTTL.D() {
-			s.MaxTTL = cmp.Or(s.MaxTTL, programMaxTTL)
-		}
-	} else {
+	if s.IsForPeople() {
 		s.TTL = cmp.Or(s.TTL, personTTL)
 		s.User = cmp.Or(s.User, claimEmail)
 
 		if len(s.Scopes) == 0 {
 			s.Scopes = []string{"openid", "email", "profile"}
 		}
+	} else {
+		s.TTL = cmp.Or(s.TTL, programTTL)
 	}
 
-	s.MaxTTL = cmp.Or(s.MaxTTL, s.TTL)
+	if s.IsForPeople() || s.TTL.D() >= programMaxTTL.D() {
+		s.MaxTTL = cmp.Or(s.MaxTTL, s.TTL)
+	} else {
+		s.MaxTTL = cmp.Or(s.MaxTTL, programMaxTTL)
+	}
 
 	return s
 }

@@ -216,6 +216,7 @@ func (s LoginSpec) explainClaims(claims LoginClaims, names ...string) error {
 }
 
 func (s LoginSpec) describeFailedClaim(claims LoginClaims, name string) string {
+	// Entra ID sends one of these markers in place of a claim with too many values, and calls that an overage.
 	isOverage := len(claims["_claim_names."+name]) > 0 || len(claims["has"+name]) > 0
 
 	switch {

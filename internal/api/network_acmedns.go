@@ -124,9 +124,8 @@ func (z ACMEZone) validate() error {
 
 	errs.Add("provider", checkOneOf(z.Provider, DNSProviderRFC2136, DNSProviderCloudflare, DNSProviderRoute53))
 
-	// Only Route 53 can do without a secret. One that it names must still be valid.
-	needsSecret := z.Secret != "" || z.Provider == DNSProviderRFC2136 || z.Provider == DNSProviderCloudflare
-	if needsSecret && !isQualifiedName(z.Secret) {
+	needsSecret := z.Provider == DNSProviderRFC2136 || z.Provider == DNSProviderCloudflare
+	if (needsSecret || z.Secret != "") && !isQualifiedName(z.Secret) {
 		errs.Addf("secret", "must be a secret as namespace/name, such as platform/dns, got %q", z.Secret)
 	}
 

@@ -190,9 +190,9 @@ func IsDrainForced(n *Node) bool { return n != nil && Deref(Deref(n.Effective.Dr
 // IsDrainBlocked reports whether the drain of a node is blocked, and was neither forced nor prolonged since.
 func IsDrainBlocked(n *Node) bool {
 	st := Deref(n.Status.Drain)
-	isCurrent := st.StopsAt.Equal(st.StartedAt.Add(Deref(n.Effective.Drain).Deadline.D()))
+	hasSameDeadline := st.StopsAt.Equal(st.StartedAt.Add(Deref(n.Effective.Drain).Deadline.D()))
 
-	return st.Phase == DrainBlocked && isCurrent && !IsDrainForced(n)
+	return st.Phase == DrainBlocked && hasSameDeadline && !IsDrainForced(n)
 }
 
 // Summary returns the progress in one line.

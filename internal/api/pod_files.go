@@ -6,8 +6,12 @@ import (
 	"strings"
 )
 
-// A node writes files for a pod that neither a cgroup nor a quota counts. They have one budget, which admission, the
-// controllers and the node compute alike. See decision 116.
+// A node writes files for a pod that neither a cgroup nor a quota counts:
+//   - one stored copy of each config and secret that the pod uses
+//   - another copy for each use in a container: as a variable, a file or a mounted directory
+//   - files with inline content, mount points, and the directories above them
+//
+// Together they have one budget, which admission, the controllers and the node compute alike. See decision 116.
 
 const (
 	// pageSize is the least that a file or directory takes, on a disk and in memory.
@@ -85,7 +89,9 @@ func addDirectories(dirs map[string]bool, p string) (bytes int64) {
 // FileBudget returns how many bytes a node writes for a pod at most. Call it on an effective template.
 func (t PodTemplate) FileBudget() int64 {
 	_, memory := t.Requests()
-	return min(max(memory/memoryPerFileByte/pageSize*pageSize, minFileBudget), maxFileBudget)
+	wholePages := memory / memoryPerFileByte / pageSize
+
+	return min(max(wholePages*pageSize, minFileBudget), maxFileBudget)
 }
 
 // FileUse is what a node writes for a pod.
@@ -98,10 +104,12 @@ type FileUse struct {
 // MeasureFiles returns what a node writes for a pod of an effective template. footprints has the versions by config or
 // secret, such as config/web. Missing ones count with the least that they can take.
 func (t PodTemplate) MeasureFiles(footprints map[string]Footprint) FileUse {
+	// Each use is counted in both maps, so that an error can name the largest field and the largest config or secret.
 	byField := map[string]int64{}
 	byContent := map[string]int64{}
 
-	// measureCopy counts one use of a config or secret. A reference without a key is a directory with all its keys.
+	// measureCopy returns the bytes of one use of a config or secret, and adds them to byContent. A reference without
+	// a key is a directory with all its keys.
 	measureCopy := func(prefix, ref string) int64 {
 		if ref == "" {
 			return 0
@@ -131,11 +139,13 @@ func (t PodTemplate) MeasureFiles(footprints map[string]Footprint) FileUse {
 			byField[at+"configs"] += measureCopy(configPrefix, ref)
 		}
 
+		// A file has either a copy or inline content, so max selects the one that it has.
 		for target, f := range c.Files {
 			copied := measureCopy(secretPrefix, f.Secret) + measureCopy(configPrefix, f.Config)
 			byField[at+"files"] += max(copied, roundToPages(len(f.Content))) + addDirectories(dirs, target)
 		}
 
+		// A mount without a copy, such as that of a volume, still takes a page for its mount point.
 		for target, m := range c.Mounts {
 			copied := measureCopy(secretPrefix, m.Secret) + measureCopy(configPrefix, m.Config)
 			byField[at+"mounts"] += max(copied, pageSize) + addDirectories(dirs, target)

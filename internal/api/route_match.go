@@ -168,12 +168,10 @@ func (p RoutePath) validatePattern() error {
 		errs.Addf("pattern", "cannot be combined with exact or delegate: remove one of them")
 	}
 
+	hasPattern := p.Pattern != ""
 	redirect := Deref(p.Redirect)
-	errs.Add("rewrite", Deref(p.Rewrite).validateGroups(p.Pattern != "", groups))
-	errs.Add(
-		"redirect",
-		RouteRewrite{Path: redirect.Path, Prefix: redirect.Prefix}.validateGroups(p.Pattern != "", groups),
-	)
+	errs.Add("rewrite", Deref(p.Rewrite).validateGroups(hasPattern, groups))
+	errs.Add("redirect", RouteRewrite{Path: redirect.Path, Prefix: redirect.Prefix}.validateGroups(hasPattern, groups))
 
 	return errs.Err()
 }

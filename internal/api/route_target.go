@@ -78,10 +78,10 @@ func ParseTargetURL(text string) (*url.URL, error) {
 
 // AllowsURLHost reports whether the url of a rule may have a host name or address.
 func (a Allow) AllowsURLHost(host string) bool {
-	address, err := netip.ParseAddr(host)
+	address, _ := netip.ParseAddr(host)
 
 	return slices.ContainsFunc(a.URLs, func(entry string) bool {
-		if err != nil {
+		if !address.IsValid() {
 			return MatchesHost(entry, host)
 		}
 
@@ -169,7 +169,8 @@ func (e RouteErrors) validate() error {
 
 func checkErrorStatus(status int) error { return checkRange(&status, 400, 599) }
 
-// checkOwnTarget refuses the attributes that have no effect on a rule whose target is not a service.
+// checkOwnTarget refuses the attributes that have no effect on a rule whose target is not a service. target is the
+// name of the attribute that takes the place of the service, such as "url".
 func (p RoutePath) checkOwnTarget(target string) error {
 	isSet := map[string]bool{
 		"service":  p.Service != "",

@@ -106,8 +106,10 @@ const (
 )
 
 // VolumeStatus is written by the volume controller, except where a field names its writer. The API server sets Node
-// in the transaction that assigns the first pod with the volume to a node, and DataID and Hold when a user chooses
-// data.
+// in the transaction that assigns the first pod with the volume to a node.
+//
+// It can be in doubt which data belongs to a volume, for example after a restore of the cluster. Hold records that
+// doubt. When a user then adopts existing data or accepts an empty volume, the API server sets DataID and Hold.
 type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
 	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes with a move, and when a user adopts other data or accepts an empty volume."`
@@ -298,37 +300,17 @@ func (t PodTemplate) EachMount(visit func(field, target string, m Mount)) {
 func (t PodTemplate) validateSharedMounts() error {
 	var errs Errors
 
-	// Each mount is compared with the earlier mounts of its source, merged into one. The first owner and the first mode
-	// that are set win, and from_image is true if any of them sets it.
-	merged := map[string]Mount{}
-
-	// The field paths of the last containers that set owner and from_image, by source. One container may set them at
-	// several paths. The main container has the path "", like a missing entry, so an entry counts only if the merged
-	// mount has the setting.
-	ownerSetBy := map[string]string{}
-	filledBy := map[string]string{}
+	// Each mount is compared with the earlier mounts of its source. These maps describe those, by source.
+	merged := map[string]Mount{}      // the first mount, with the first owner and the first mode that any has set
+	ownerSetBy := map[string]string{} // the last container that has set owner
+	filledBy := map[string]string{}   // the last container that has set from_image
 
 	t.EachMount(func(at, target string, m Mount) {
 		source := m.Source(target)
 		container := strings.TrimSuffix(at, FieldPath("mounts", target))
-		isOwnerSetByOther := ownerSetBy[source] != container
-		isFilledByOther := filledBy[source] != container
-
-		if m.Owner != "" {
-			ownerSetBy[source] = container
-		}
-
-		if Deref(m.FromImage) {
-			filledBy[source] = container
-		}
 
 		seen, isShared := merged[source]
-		if !isShared {
-			merged[source] = m
-			return
-		}
-
-		if m.Scratch != "" {
+		if isShared && m.Scratch != "" {
 			if seen.Scratch.Bytes() != m.Scratch.Bytes() {
 				errs.Addf(at+".scratch",
 					"must be %s as in another container of the pod, which shares the scratch space", seen.Scratch)
@@ -340,12 +322,14 @@ func (t PodTemplate) validateSharedMounts() error {
 			}
 		}
 
+		isOwnerNamed := strings.Trim(m.Owner, "0123456789:") != ""
+
 		switch {
 		case m.Owner == "" || seen.Owner == "": // nothing to compare
 		case m.Owner != seen.Owner:
 			errs.Addf(at+".owner", "must be %s as in another container of the pod, which shares the storage",
 				seen.Owner)
-		case isOwnerSetByOther && strings.Trim(m.Owner, "0123456789:") != "": // the owner has a name, not only numbers
+		case isOwnerNamed && ownerSetBy[source] != container:
 			errs.Addf(at+".owner",
 				"must be a number such as 999:999, because several containers of the pod set it, "+
 					"and their images can have different numbers for %s",
@@ -356,11 +340,23 @@ func (t PodTemplate) validateSharedMounts() error {
 			errs.Addf(at+".mode", "must be %s as in another container of the pod, which shares the storage", seen.Mode)
 		}
 
-		if Deref(m.FromImage) && Deref(seen.FromImage) && isFilledByOther {
-			errs.Addf(at+".from_image", "another mount of the pod sets it for the same directory: remove one of them")
+		if Deref(m.FromImage) {
+			if other, isFilled := filledBy[source]; isFilled && other != container {
+				errs.Addf(at+".from_image",
+					"another mount of the pod sets it for the same directory: remove one of them")
+			}
+
+			filledBy[source] = container
 		}
 
-		seen.FromImage = new(Deref(seen.FromImage) || Deref(m.FromImage))
+		if m.Owner != "" {
+			ownerSetBy[source] = container
+		}
+
+		if !isShared {
+			seen = m
+		}
+
 		seen.Owner = cmp.Or(seen.Owner, m.Owner)
 		seen.Mode = cmp.Or(seen.Mode, m.Mode)
 		merged[source] = seen
@@ -389,10 +385,9 @@ func (t PodTemplate) OwnsMount(container, source string) bool {
 	for _, name := range slices.Concat([]string{MainContainer}, sortedKeys(t.Sidecars), sortedKeys(t.Init)) {
 		for target, m := range all[name].Mounts {
 			switch {
-			case m.Source(target) != source || Deref(m.ReadOnly):
-			// A declared owner wins, and a directory of the host keeps the owner that it has.
+			case m.Source(target) != source || Deref(m.ReadOnly): // this mount cannot write to the storage
 			case m.Owner != "" || m.Host != "":
-				return false
+				return false // a declared owner wins, and a directory of the host keeps the owner that it has
 			case owner == "":
 				owner = name
 			}

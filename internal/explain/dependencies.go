@@ -107,7 +107,7 @@ func (x *explanation) addVolumeProblems(p *api.Pod) {
 
 		switch {
 		case v.Status.IsHeld():
-			// Pods wait for a held volume, because they could get an empty one or other data in place of its own.
+			// A volume is held while its data is missing or in doubt. Pods wait, so that they do not get wrong data.
 			cause.Message = mountProblem(v, u.Name)
 			x.add(ref, cause, time.Time{})
 		case v.Status.HasDriverProblem(), v.Status.Reason == api.ReasonDriverPending && !p.Status.Ready:
@@ -204,7 +204,7 @@ func (x *explanation) addWakeProblems(a *api.App) {
 func (x *explanation) checkVolumeForWake(namespace, name string) api.Cause {
 	v := x.deps.Volume(namespace, name)
 
-	// checkMount has a reason for a nil volume.
+	// A missing volume ends here, so v is not nil below. A volume without a node has no node to check.
 	if c := checkMount(v, name); c.Reason != "" || v.Status.Node == "" {
 		return c
 	}
@@ -214,24 +214,22 @@ func (x *explanation) checkVolumeForWake(namespace, name string) api.Cause {
 		return api.Cause{}
 	}
 
-	whyClosed := n.Spec.Closed()
+	var nodeState string
 
 	switch {
 	case !n.Status.Health.Schedulable():
-		whyClosed = "not ready"
-	case api.StaysForMove(n, []*api.Volume{v}):
-		// A drained node keeps running the pods of a volume until that has moved (decision 94).
-		whyClosed = ""
-	}
-
-	if whyClosed == "" {
+		nodeState = "not ready"
+	case n.Spec.Closed() != "" && !api.StaysForMove(n, []*api.Volume{v}):
+		// StaysForMove is the exception: a draining node runs the pods of a volume until that has moved (decision 94).
+		nodeState = n.Spec.Closed() // "draining" or "cordoned"
+	default:
 		return api.Cause{}
 	}
 
 	return api.Cause{
 		Reason:  api.ReasonVolume,
 		Node:    n.Meta.Name,
-		Message: fmt.Sprintf("volume %s is on node %s, which is %s", name, n.Meta.Name, whyClosed),
+		Message: fmt.Sprintf("volume %s is on node %s, which is %s", name, n.Meta.Name, nodeState),
 	}
 }
 

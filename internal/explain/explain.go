@@ -212,12 +212,8 @@ func (x *explanation) addMajority(a *api.App) {
 			x.addWarning(newCause(
 				api.Nodes.Ref("", node),
 				api.ReasonMajorityOnNode,
-				fmt.Sprintf(
-					"node %s has the majority, %d of %d members, so its failure costs the quorum",
-					node,
-					n,
-					desired,
-				),
+				fmt.Sprintf("node %s has the majority, %d of %d members, so its failure costs the quorum",
+					node, n, desired),
 				"Add nodes until each member can have its own, and drain "+node+". "+
 					`To keep members apart, set placement.one_per = "node".`,
 			))

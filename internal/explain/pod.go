@@ -68,21 +68,18 @@ func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 	}
 
 	name, container := blockingContainer(p)
-	if container.Last != nil {
-		c.Container = name
-		c.ExitCode = new(container.Last.Code)
-		c.OOM = container.Last.OOM
-	}
-
 	c.CheckStatus = container.CheckStatus
 	c.StorageFull = container.StorageFull
+	c.OOM = container.Reason == api.ReasonOutOfMemory || api.Deref(container.Last).OOM
+	c.NodeOOM = c.OOM && hasNoMemoryLimit(p, name)
 
-	if container.Reason == api.ReasonOutOfMemory {
-		c.Container = name
-		c.OOM = true
+	if container.Last != nil {
+		c.ExitCode = new(container.Last.Code)
 	}
 
-	c.NodeOOM = c.OOM && hasNoMemoryLimit(p, c.Container)
+	if container.Last != nil || c.OOM {
+		c.Container = name
+	}
 
 	// A program may pass its health check while the kernel kills its workers.
 	if p.Status.Ready && !c.OOM {
@@ -152,9 +149,7 @@ func PodFailure(p *api.Pod) *api.Cause {
 	return PodCause(p, cmp.Or(p.Status.Reason, api.ReasonFailed), PodMessage(p))
 }
 
-// podProblem returns what is wrong with a pod, or nil, and the state of the pod. If a scheduled pod is not ready, the
-// reason and message of its blocking container win over its own. If neither has a message, the container's last exit
-// provides it.
+// podProblem returns what is wrong with a pod, or nil, and the state of the pod.
 func podProblem(p *api.Pod) (*api.Cause, string) {
 	st := p.Status
 	switch {
@@ -175,22 +170,7 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	}
 
 	name, container := blockingContainer(p)
-	if container.Reason == api.ReasonInitializing && st.Reason != "" {
-		// This container only waits for those that start before it. The pod's reason says what delays them.
-		container.Reason = st.Reason
-		container.Message = st.Message
-	}
-
-	reason := cmp.Or(container.Reason, st.Reason)
-	message := cmp.Or(container.Message, st.Message)
-	if exit := container.Last; exit != nil && message == "" {
-		message = describeExit(p, name, *exit)
-		if exit.OOM {
-			reason = api.ReasonOutOfMemory
-		}
-
-		reason = cmp.Or(reason, api.ReasonExited)
-	}
+	reason, message := explainNotReady(p, name, container)
 
 	switch reason {
 	case "", api.ReasonPulling, api.ReasonCopying, api.ReasonStarting:
@@ -206,6 +186,28 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	}
 
 	return c, api.StateWaiting
+}
+
+// explainNotReady returns why a scheduled pod is not ready. It prefers the message of the blocking container, then that
+// of the pod, and then the container's last exit.
+func explainNotReady(p *api.Pod, name string, blocking api.ContainerStatus) (api.Reason, string) {
+	reason := cmp.Or(blocking.Reason, p.Status.Reason)
+	message := cmp.Or(blocking.Message, p.Status.Message)
+
+	if blocking.Reason == api.ReasonInitializing && p.Status.Reason != "" {
+		// This container only waits for those that start before it. The pod's reason says what delays them.
+		reason = p.Status.Reason
+		message = p.Status.Message
+	}
+
+	switch exit := blocking.Last; {
+	case message != "" || exit == nil:
+		return reason, message
+	case exit.OOM:
+		return api.ReasonOutOfMemory, describeExit(p, name, *exit)
+	default:
+		return cmp.Or(reason, api.ReasonExited), describeExit(p, name, *exit)
+	}
 }
 
 // blockingContainer returns the container that keeps a pod from serving: in start order,

@@ -118,7 +118,8 @@ func tallyPods(pods []*api.Pod, down map[string]api.Problem, settledAt, now time
 		}
 	}
 
-	// The cause must not depend on the order of the pods. Max prefers any reason to an empty one.
+	// The cause is chosen alphabetically, so that it does not depend on the order of the pods. others may contain empty
+	// reasons, which Min would pick.
 	if len(failures) > 0 {
 		tally.cause = slices.Min(failures)
 	} else if len(others) > 0 {

@@ -87,7 +87,8 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 
 	for _, name := range r.Effective.ServiceNames() {
 		for _, problem := range FindBackendProblems(r, s.Services[name], s.Backends[name]) {
-			if problem.Reason != api.ReasonPortMissing { // the status of the service has that, for the pods that run
+			// A missing port is left out, because the status of the service reports it for the running pods.
+			if problem.Reason != api.ReasonPortMissing {
 				x.addWarning(problem)
 			}
 		}
@@ -269,26 +270,24 @@ func (x *explanation) addEdgesWithoutAgent(s RouteState) {
 
 // FindRuleProblems returns the rules of a route that can serve no client.
 func FindRuleProblems(r *api.Route, services map[string]*api.Service) (problems []api.ObjectCause) {
-	add := func(problem api.ObjectCause) {
-		if problem.Reason != "" {
-			problems = append(problems, problem)
-		}
-	}
-
 	route := api.Routes.Ref(r.Meta.Namespace, r.Meta.Name)
 	spec := r.Effective
 
 	rules := spec.Rules()
 	for _, key := range slices.Sorted(maps.Keys(rules)) {
 		if isRedirectLoop(spec, key) {
-			add(newCause(route, api.ReasonRedirectLoop, fmt.Sprintf("the rule %q redirects to itself", key),
+			problems = append(problems, newCause(route, api.ReasonRedirectLoop,
+				fmt.Sprintf("the rule %q redirects to itself", key),
 				"Limit it with exact = true or when.headers.Host. The redirect from HTTP to HTTPS needs no rule."))
 		}
 
 		if page := api.Deref(rules[key].Errors); page.Service != "" {
 			ref := api.Services.Ref(route.Namespace, page.Service)
 			rule := api.RoutePath{RouteSettings: api.RouteSettings{Port: page.Port}}
-			add(checkService(ref, services[page.Service], rule))
+
+			if problem := checkService(ref, services[page.Service], rule); problem.Reason != "" {
+				problems = append(problems, problem)
+			}
 		}
 	}
 

@@ -8,6 +8,7 @@ package imagearchive
 
 import (
 	"archive/tar"
+	"cmp"
 	_ "crypto/sha256" // the algorithm of digests
 	"encoding/json"
 	"errors"
@@ -198,47 +199,46 @@ func readImage(archive files, root ocispec.Descriptor, isPresent map[string]bool
 		byArchitecture: map[string][]string{},
 	}
 
-	// An index often lists platforms that the archive lacks, and attestations. They are an error only if no platform is
-	// usable, and the most specific cause is reported then: ErrMissingLayer, else errNotLinux, else errAbsent. Any
-	// other error rejects the image at once.
-	leftOut := errAbsent // why a platform is not used
-
+	// An index often lists platforms that the archive lacks, and attestations. Their manifests are skipped, and are an
+	// error only if no platform is usable.
 	var unused []ocispec.Descriptor
+	var missingLayer, notLinux error
 
 	for queue, n := []ocispec.Descriptor{root}, 0; n < len(queue); n++ {
 		doc, file, err := readDocument(archive, queue[n])
 
 		switch {
-		case err != nil:
+		case err != nil: // handled below, together with the errors of addPlatform
 		case len(queue)+len(doc.Manifests) > maxManifests:
-			err = fmt.Errorf("it has more than %d manifests", maxManifests)
-		// A node could read such a document as a manifest, and unpack layers that addPlatform has not checked.
-		case len(doc.Manifests) > 0 && len(doc.Layers) > 0:
-			err = errors.New("it has an index with layers")
-		case len(doc.Manifests) > 0:
-			queue = append(queue, doc.Manifests...)
-		default:
+			return nil, fmt.Errorf("it has more than %d manifests", maxManifests)
+		case len(doc.Manifests) == 0: // the manifest of a platform, and not an index
 			err = image.addPlatform(archive, doc, isPresent)
+		case len(doc.Layers) > 0:
+			// A node could read this index as a manifest, and unpack layers that addPlatform has not checked.
+			return nil, errors.New("it has an index with layers")
 		}
 
-		if err != nil {
-			unused = append(unused, queue[n])
+		if err == nil {
+			image.addManifest(queue[n].Digest, file, doc)
+			queue = append(queue, doc.Manifests...)
+
+			continue
 		}
 
 		switch {
-		case err == nil:
-			image.addManifest(queue[n].Digest, file, doc)
 		case errors.Is(err, ErrMissingLayer):
-			leftOut = err
-		case errors.Is(err, errNotLinux) && errors.Is(leftOut, errAbsent):
-			leftOut = err
-		case !errors.Is(err, errAbsent) && !errors.Is(err, errNotLinux):
+			missingLayer = err
+		case errors.Is(err, errNotLinux):
+			notLinux = err
+		case !errors.Is(err, errAbsent):
 			return nil, err
 		}
+
+		unused = append(unused, queue[n])
 	}
 
 	if len(image.byArchitecture) == 0 {
-		return nil, leftOut
+		return nil, cmp.Or(missingLayer, notLinux, errAbsent) // the most specific cause
 	}
 
 	// An unused manifest must not reach nodes, neither inline in its descriptor (Data) nor as a layer or config. A node
@@ -359,15 +359,18 @@ func (i *Image) OpenBlob(id digest.Digest) (io.Reader, bool) {
 
 // Write writes the image as a tar archive in OCI layout, without the layers to omit. Several goroutines may call it.
 func (i *Image) Write(w io.Writer, omit []string) error {
-	names := []string{i.Spec.Repository + "@" + i.Spec.Digest}
+	var names []string
 	for _, tag := range i.Spec.Tags {
 		names = append(names, i.Spec.Repository+":"+tag)
 	}
 
+	if len(names) == 0 {
+		names = []string{i.Spec.Repository + "@" + i.Spec.Digest}
+	}
+
 	index := ocispec.Index{Versioned: specs.Versioned{SchemaVersion: 2}}
 
-	// The name with the digest is only for an image without tags.
-	for _, name := range names[min(1, len(i.Spec.Tags)):] {
+	for _, name := range names {
 		root := i.Root
 		root.Annotations = map[string]string{fullNameAnnotation: name}
 		index.Manifests = append(index.Manifests, root)

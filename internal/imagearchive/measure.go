@@ -40,20 +40,21 @@ const (
 // ErrTooLarge means that an image unpacks to more than the limit.
 var ErrTooLarge = errors.New("it unpacks to too many bytes")
 
-// Measure returns what the image takes on nodes when it is unpacked. It writes nothing, and stops with ErrTooLarge
-// beyond limit bytes. known has the sizes of layers that were measured before, by digest. Call Verify first.
+// Measure returns the disk space that the unpacked image takes on nodes, as one part for each manifest and layer. It
+// writes nothing, and stops with ErrTooLarge beyond limit bytes. known has the sizes of layers that were measured
+// before, by digest. Call Verify first.
 func (i *Image) Measure(ctx context.Context, known map[string]int64, limit int64) (parts []api.ImagePart, err error) {
 	sizes := map[string]int64{}
 	maps.Copy(sizes, known)
 
 	isAdded := map[string]bool{}
+	remaining := limit
 
-	// add deducts each new part from limit, which from here on is the number of bytes that remain.
 	add := func(part api.ImagePart) {
 		if !isAdded[part.ID] {
 			isAdded[part.ID] = true
 			parts = append(parts, part)
-			limit -= part.Size
+			remaining -= part.Size
 		}
 	}
 
@@ -72,7 +73,7 @@ func (i *Image) Measure(ctx context.Context, known map[string]int64, limit int64
 			id := layer.Digest.String()
 
 			if sizes[id] == 0 {
-				if sizes[id], err = measureLayer(ctx, i.blobs[layer.Digest], limit); err != nil {
+				if sizes[id], err = measureLayer(ctx, i.blobs[layer.Digest], remaining); err != nil {
 					return nil, fmt.Errorf("layer %s: %w", api.ShortDigest(id), err)
 				}
 			}
@@ -83,7 +84,7 @@ func (i *Image) Measure(ctx context.Context, known map[string]int64, limit int64
 	}
 
 	switch {
-	case limit < 0:
+	case remaining < 0:
 		return nil, ErrTooLarge
 	case len(parts) > api.MaxImageParts:
 		return nil, errTooManyLayers

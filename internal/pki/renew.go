@@ -207,7 +207,7 @@ func computeRenewalTime(c *x509.Certificate, jitter float64) time.Time {
 func RenewAtAny(ctx context.Context, servers []string, program string, id *Identity) (*JoinResponse, error) {
 	var resp *JoinResponse
 
-	// nil is the error of the DNS lookup, which is left to the caller.
+	// This function resolves no names, so it has no lookup error to pass on.
 	_, err := tryAddresses(ctx, servers, nil, func(address string) (err error) {
 		resp, err = Renew(ctx, address, program, id)
 		return err

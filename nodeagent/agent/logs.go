@@ -68,14 +68,13 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	out := logstream.NewWriter(w, options.Timestamps)
 	query := options.Query
 
-	attempt := 0
-	if len(attempts) > 0 {
-		attempt = attempts[len(attempts)-1]
-	}
-
-	if previous {
+	var attempt int // 0 if the container has no log yet
+	switch {
+	case previous:
 		attempt = attempts[len(attempts)-2]
 		query.Follow = false
+	case len(attempts) > 0:
+		attempt = attempts[len(attempts)-1]
 	}
 
 	hasRange := !query.Since.IsZero() || !query.Until.IsZero()
@@ -91,13 +90,12 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	for {
 		waitForNext := func(ctx context.Context) bool { return a.waitForNextRun(ctx, uid, container, attempt) }
 
-		hasNext := copyRun(r.Context(), out, pod.LogPath(dir, container, attempt), query, waitForNext)
-		if !hasNext {
+		if hasNext := copyRun(r.Context(), out, pod.LogPath(dir, container, attempt), query, waitForNext); !hasNext {
 			return nil
 		}
 
 		attempt++
-		query.Tail = 0
+		query.Tail = 0 // the following logs are sent in full
 	}
 }
 
@@ -111,7 +109,8 @@ func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string,
 	query.Follow = false
 	first := 0
 
-	// Go back from the newest log to the one in which the tail begins.
+	// Go back from the newest log to the one in which the tail begins. Each log on the way is sent in full, so its
+	// lines are subtracted. What remains of query.Tail is the number of lines to send from paths[first].
 	if query.Tail > 0 {
 		for first = len(paths) - 1; first > 0; first-- {
 			lines := 0
@@ -132,7 +131,7 @@ func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string,
 	for _, path := range paths[first : len(paths)-1] {
 		// The next restart may remove this log. If the client is gone, the next copy fails, too.
 		_ = out.Copy(ctx, path, query)
-		query.Tail = 0
+		query.Tail = 0 // the following logs are sent in full
 	}
 }
 
@@ -162,27 +161,27 @@ func copyRun(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	ended := make(chan struct{})
-	query.Done = ended
+	// With Follow, Copy waits for more lines until query.Done is closed.
+	runEnded := make(chan struct{})
+	query.Done = runEnded
 
-	var hasStarted bool
+	var hasNextStarted bool
 	go func() {
-		defer close(ended)
+		defer close(runEnded)
 
-		hasStarted = waitForNext(ctx)
+		hasNextStarted = waitForNext(ctx)
 	}()
 
-	err := out.Copy(ctx, path, query)
-	if err != nil || !query.Follow || ctx.Err() != nil {
-		cancel()
-		<-ended
+	err := out.Copy(ctx, path, query) // the response has started, so an error can only end the stream
 
-		return false // the response has started, so an error can only end the stream
+	keepsFollowing := err == nil && query.Follow && ctx.Err() == nil
+	if !keepsFollowing {
+		cancel() // ends waitForNext
 	}
 
-	<-ended
+	<-runEnded
 
-	return hasStarted
+	return keepsFollowing && hasNextStarted
 }
 
 // waitForNextRun returns true once the run after attempt has started. It returns false if

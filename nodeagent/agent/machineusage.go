@@ -15,11 +15,13 @@ const (
 	// minCPUPeriod is the shortest time over which the current CPU use of the machine is averaged.
 	minCPUPeriod = 5 * time.Second
 
-	// Images can have a million files. They are counted only on request, and the result lasts countRestFactor times
-	// as long as that took. A request waits for at most countPatience, and then gets the previous result.
-	countRestFactor = 50
-	minCountRest    = 5 * time.Second
-	countPatience   = 2 * time.Second
+	// The result of a disk count is cached for countTTLFactor times as long as the count took, and at least for
+	// minCountTTL.
+	countTTLFactor = 50
+	minCountTTL    = 5 * time.Second
+
+	// maxCountWait is how long a request waits for a new disk count.
+	maxCountWait = 2 * time.Second
 )
 
 // Gauges measure the machine of a node.
@@ -49,6 +51,10 @@ func (r MachineReading) usageSince(before MachineReading) api.MachineUsage {
 }
 
 // machineMeter measures the usage of the whole machine.
+//
+// The kernel's numbers are cheap to read. A disk count, which adds up the sizes of the node's files, is slow, because
+// images can have a million files. So run counts in the background, and only on demand: a request that finds the cached
+// result expired signals wantsCount, and waits for counted. After maxCountWait, it uses the previous result instead.
 type machineMeter struct {
 	gauges     Gauges
 	wantsCount wait.Signal
@@ -72,7 +78,8 @@ func (m *machineMeter) read(ctx context.Context) (MachineReading, error) {
 }
 
 // measureStep returns the usage since the previous call, or the zero value if it is unknown. It is called once per
-// step, the interval at which the node records its history.
+// step, the interval at which the node records its history. The first call only sets the baseline, and its result is
+// ignored.
 func (m *machineMeter) measureStep(ctx context.Context) api.MachineUsage {
 	now, err := m.read(ctx)
 	if err != nil {
@@ -108,7 +115,7 @@ func (m *machineMeter) run(ctx context.Context) {
 
 		m.mu.Lock()
 		m.disk = &disk
-		m.diskExpiresAt = time.Now().Add(max(minCountRest, countRestFactor*time.Since(start)))
+		m.diskExpiresAt = time.Now().Add(max(minCountTTL, countTTLFactor*time.Since(start)))
 		close(m.counted)
 		m.counted = make(chan struct{})
 		m.mu.Unlock()
@@ -131,7 +138,7 @@ func (m *machineMeter) refreshDisk(ctx context.Context) {
 	select {
 	case <-ctx.Done():
 	case <-counted:
-	case <-time.After(countPatience):
+	case <-time.After(maxCountWait):
 	}
 }
 

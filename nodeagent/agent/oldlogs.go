@@ -31,7 +31,7 @@ const (
 	minFileCost = 16 << 10
 	// maxOldPods keeps the directory small enough to list, also on a huge disk.
 	maxOldPods = 100_000
-	// recentLogs is the age up to which the logs of a workload do not give way to those of a noisier one.
+	// recentLogs is the age up to which workloads share the space for logs fairly. Older logs are removed first.
 	recentLogs = 7 * 24 * time.Hour
 )
 

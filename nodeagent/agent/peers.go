@@ -169,8 +169,7 @@ func (p *peerProbe) round(ctx context.Context) error {
 		return err
 	}
 
-	changed := p.update(reached)
-	if changed {
+	if changed := p.update(reached); changed {
 		p.changed()
 	}
 
@@ -189,7 +188,7 @@ func (p *peerProbe) update(reached map[netip.Addr]bool) (changed bool) {
 			continue
 		}
 
-		if answered != p.lost[name] { // the result agrees with the reported state
+		if isReportedReachable := !p.lost[name]; answered == isReportedReachable {
 			delete(p.count, name)
 			continue
 		}

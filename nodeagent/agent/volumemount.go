@@ -16,6 +16,9 @@ import (
 // A node stores data under an ID, which changes when a user gives the volume other data. The label beside the data
 // names its volume. It is marked as new until a server knows of the data, and as unconfirmed while newer data may exist
 // elsewhere. Only data whose label has neither mark is mounted without an answer from a server.
+//
+// A volume is held while its pods must wait, because they could get empty or outdated data. Status.Hold records whether
+// other data may be the right one. Status.IsHeld reports whether the status gives such a wait as its reason.
 
 // Mount prepares the mounts of a pod. It fails unless each volume has the data that the pod is bound to.
 func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
@@ -61,7 +64,8 @@ func (k *volumeKeeper) prepareAfterCheck(ctx context.Context, id string, label v
 }
 
 // prepare returns nil if a pod may mount the data with an ID. It creates a volume that has never existed.
-func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Label) error {
+// confirmed is the label that the data has once a server has confirmed it: the volume's name, without marks.
+func (k *volumeKeeper) prepare(ctx context.Context, id string, confirmed volume.Label) error {
 	defer k.locks.Lock(id)()
 
 	// A move may have left a received file here, or a sealed one, which its source has set aside. Settle makes the file
@@ -77,19 +81,19 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 		return err
 	case st.IsSealed:
 		return errors.New("moves or has moved to another node: clusterd get volumes -o wide says more")
-	case st.IsMounted && st.Label.NamesOther(label.Namespace, label.Name):
+	case st.IsMounted && st.Label.NamesOther(confirmed.Namespace, confirmed.Name):
 		return fmt.Errorf("%s belongs to volume %s", st.Path, st.Label)
 	case st.IsMounted:
 		return nil // a restarted agent must not disturb running pods
 	}
 
-	v, err := k.lookup(ctx, label.Namespace, label.Name)
+	v, err := k.lookup(ctx, confirmed.Namespace, confirmed.Name)
 
 	switch {
 	case isNotOnNode(err):
 		return fmt.Errorf("is not on this node: %w", err)
-	case err != nil && st.Exists && st.Label == label:
-		return nil // the stored label equals one without marks, so no server is needed
+	case err != nil && st.Exists && st.Label == confirmed:
+		return nil // no server answers, but one has confirmed this data before
 	case err != nil && st.Label.IsUnconfirmed:
 		return fmt.Errorf("its data was not confirmed after a restore, and no server answers: %w", err)
 	case err != nil:
@@ -124,8 +128,8 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, label volume.Labe
 	}
 
 	// A server has confirmed the data now, so this clears the marks new and unconfirmed.
-	if st.Label != label {
-		if err := k.SetLabel(id, label); err != nil {
+	if st.Label != confirmed {
+		if err := k.SetLabel(id, confirmed); err != nil {
 			return err
 		}
 	}
@@ -150,7 +154,7 @@ func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 		}
 	}
 
-	// Only the error remains to be chosen. If the status makes pods wait (IsHeld), it has the best explanation.
+	// The pod waits in any case. If the status already explains why, its message is the most precise.
 	if v.Status.IsHeld() {
 		return errors.New(v.Status.Message)
 	}

@@ -189,8 +189,9 @@ func (k *volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, 
 			continue
 		}
 
-		// reconcile does the work. It returns 0 on success, so that entry has expired by the next pass.
-		retryAt[key] = time.Now().Add(min(retryCost*k.reconcile(ctx, v), maxRetryDelay))
+		startedAt := time.Now()
+		wasted := k.reconcile(ctx, v) // 0 on success, so that the next pass is not delayed
+		retryAt[key] = startedAt.Add(min(retryCost*wasted, maxRetryDelay))
 	}
 }
 
@@ -220,7 +221,7 @@ func (k *volumeKeeper) reconcile(ctx context.Context, v *api.Volume) (wasted tim
 	return wasted
 }
 
-// resizeOrRemove changes the data of a volume as declared. It returns their state, also with an error.
+// resizeOrRemove changes the data of a volume as declared. It returns the status to report, even if it fails.
 func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.VolumeData, error) {
 	id := api.VolumeDataID(v)
 	previous := v.Status.Data
@@ -254,7 +255,9 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 		data.Message = loss
 
 		return data, nil
-	case !st.Exists || st.Label.IsNew || st.IsSealed: // Mount reports missing and new data; sealed data is moving away
+	case !st.Exists || st.Label.IsNew || st.IsSealed:
+		// There is nothing to resize. Mount creates the data for the first pod and sends its first report, and sealed
+		// data is moving to another node.
 		return previous, nil
 	case st.Damage != "":
 		data.Size = cmp.Or(data.Size, v.Effective.Size) // an empty size would mean that it has no data yet
@@ -356,10 +359,12 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	for _, unknown := range node.Status.Volumes.Unknown {
 		k.isReportDue.Store(true) // a later response may say that it was freed
 
-		// Data that a move may still compare with its copy is not trimmed: the change would look like a mismatch.
-		if unknown.Freed {
+		switch {
+		case unknown.Freed:
 			k.free(ctx, unknown.ID)
-		} else if !k.moves.MayCompare(unknown.ID) {
+		case k.moves.MayCompare(unknown.ID):
+		// A move may still compare this data with its copy, and would take the effect of Trim for a mismatch.
+		default:
 			if err := k.Trim(ctx, unknown.ID); err != nil {
 				k.log.Warn("unknown volume keeps its whole size", "uid", unknown.ID, "error", err)
 			}
@@ -406,7 +411,7 @@ func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (
 		switch {
 		case st.Label.IsNew && !isDeclared:
 			k.removeRejected(ctx, id)
-		case st.Label.IsNew:
+		case st.Label.IsNew: // its volume exists, so it stays for the first pod
 		case st.Exists || err != nil: // what cannot be read may be data, too
 			all = append(all, api.StoredVolume{
 				ID:        id,

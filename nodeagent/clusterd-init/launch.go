@@ -160,12 +160,9 @@ func connectStreams(conn *os.File, streams []int, hasTerminal bool) error {
 	}
 
 	// An order has its streams in this sequence. Those that it omits stay as the runtime has set them.
-	for i, standard := range []int{syscall.Stdout, syscall.Stderr, syscall.Stdin} {
-		if i == len(streams) {
-			break
-		}
-
-		if err := unix.Dup3(streams[i], standard, 0); err != nil {
+	standard := []int{syscall.Stdout, syscall.Stderr, syscall.Stdin}
+	for i := range min(len(streams), len(standard)) {
+		if err := unix.Dup3(streams[i], standard[i], 0); err != nil {
 			return err
 		}
 	}

@@ -34,8 +34,7 @@
 //  2. When the client connects, the agent runs "clusterd-init resume" like any other command. That nests two calls:
 //     "clusterd-init keep clusterd-init resume".
 //  3. The inner process reads COMMAND from the arguments of PID 1 and becomes it. The outer one waits for its exit
-//
-// code.
+//     code.
 //  4. To stop it early, the runtime signals PID 1, or the outer process does so on stopSignal. PID 1 sends SIGTERM to
 //     all processes and waits up to holdTimeout. The command then counts as failed, even if it exits with 0.
 //

@@ -56,8 +56,8 @@ func (b *backend) pick(stickyID string, failed []*upstream.Pod) (*upstream.Pod, 
 	return b.pods.Pick(stickyID, failed), b.app.Load()
 }
 
-// findBackend returns a backend of the current table, or nil. The table of a request that has waited may have one
-// whose pods are no longer updated, and other pods may have their addresses by now.
+// findBackend returns a backend of the current table, or nil. A request that has waited must look its backend up again:
+// the one in its old table may no longer be updated, and list addresses that belong to other pods by now.
 func (p *Proxy) findBackend(key backendKey) *backend { return p.table.Load().backends[key] }
 
 // openBackend sets how a new backend connects.
@@ -182,7 +182,7 @@ func (p *Proxy) ListPending() (uids []string) {
 	p.updateMu.Lock()
 	defer p.updateMu.Unlock()
 
-	p.addRemoved(nil)
+	p.addRemoved(nil) // only forgets the pods that have answered meanwhile
 
 	for _, pod := range p.removed {
 		uids = append(uids, pod.UID)

@@ -140,7 +140,7 @@ func selectOwner(req *request, r *route, percent int) spool.Owner {
 func (p *Proxy) fillBuffer(ctx context.Context, req *request, r *rule) (err error) {
 	isRequired := api.Deref(api.Deref(r.Body).Buffer)
 	hasLength := req.in.ContentLength >= 0
-	// The content type alone must not let a client bypass the buffer.
+	// Any client can send the content type of gRPC. That must not bypass the buffer of a rule that declares HTTP/1.
 	isGRPCCall := isGRPC(req.in) && r.Protocol != api.ProtocolHTTP1
 
 	switch {
@@ -222,8 +222,8 @@ func openBody(out *http.Request) (err error) {
 	return err
 }
 
-// settleBody is called when a pod has answered. The body is not sent again, and the answer to a
-// body that the limit has cut does not count.
+// settleBody is called when a pod has answered, after which the body is not sent again. If the size limit has cut the
+// body, the pod saw only a part of it, and the returned failure replaces its answer.
 func (req *request) settleBody() *failure {
 	if req.buffer == nil {
 		return nil

@@ -34,8 +34,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 		slots = p.webSockets // upgrades stay open for hours, and would leave no slot for other requests
 	}
 
-	hasSlot := slots.tryAcquireClient(req)
-	if !hasSlot {
+	if !slots.tryAcquireClient(req) {
 		return delivery{}, errTooManyOpen
 	}
 
@@ -44,8 +43,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 	b, stickyID := m.rule.selectBackend(req)
 	s := sender{picker: p.newPicker(req.client), req: req, match: m, stickyID: stickyID, sent: delivery{backend: b}}
 
-	hasSlot = slots.tryAcquire(b, slots.backendShare)
-	if !hasSlot {
+	if !slots.tryAcquire(b, slots.backendShare) {
 		return s.sent, errOverloaded
 	}
 
@@ -93,11 +91,10 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 		return s.sent, failed
 	}
 
-	// The timeout of the rule must not end a websocket. Any other 1xx here is a switch that the client has not offered,
-	// and net/http panics at a status above 999.
 	if isUpgraded(req, resp) {
-		stopTimeout()
+		stopTimeout() // the timeout of the rule must not end a websocket
 	} else if resp.StatusCode < http.StatusOK || resp.StatusCode > 999 {
+		// A 1xx here is a protocol switch that the client has not offered, and net/http panics at a status above 999.
 		return s.sent, errPodFailed
 	}
 

@@ -135,7 +135,9 @@ func (w *response) writeHeader(status int) {
 	w.applyResponseSettings(w.match.rule)
 
 	if w.match.delegator != nil {
-		removeHostHeaders(header) // a delegated route must not affect the whole host
+		// A delegated route must not affect the whole host. Removing such headers also removes the edge's own, so
+		// those are set again.
+		removeHostHeaders(header)
 		w.setHostHeaders(host)
 		w.applyResponseSettings(w.match.delegator.rule)
 	}

@@ -128,6 +128,7 @@ func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 	ctx, cancel := context.WithTimeout(ctx, p.config.ShutdownTimeout)
 	defer cancel()
 
+	// Responses now ask clients to close their connections. Give them time to do so.
 	awaitGroup(ctx, &p.open, p.closeNotice)
 
 	// Wait for the connections that have had no request yet. Shutdown would drop the first request of a slow client,

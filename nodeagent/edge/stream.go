@@ -19,8 +19,10 @@ const minReadAhead = 64 << 10
 
 // Inform passes on an informational response of the pod. The server sends 100 Continue itself.
 func (w *response) Inform(status int, interim http.Header) {
-	// Statuses 100 and 101 are sent elsewhere, and HTTP/1.0 has no interim responses. During an HTTP/1 upload, this
-	// write could race with the 100 Continue that the goroutine of the upload sends.
+	// The response is dropped in three cases:
+	//   - Its status is 100, which the server sends, or 101, which relay sends.
+	//   - The client uses HTTP/1.0, which has no informational responses.
+	//   - An HTTP/1 upload is in progress, whose goroutine may write 100 Continue at the same time.
 	if status < http.StatusProcessing || !w.req.in.ProtoAtLeast(1, 1) || w.req.isUploadingHTTP1() {
 		return
 	}
@@ -35,7 +37,9 @@ func (w *response) Inform(status int, interim http.Header) {
 		changeHeaders(interim, w.match.delegator.rule.ResponseHeaders)
 	}
 
-	// With this key, the HTTP/2 server copies the headers. It may still read them after the client's reset.
+	// If the client resets the stream, Go's HTTP/2 server may still read the header map after WriteHeader has returned,
+	// which would race with the changes below. It works on a copy if the map has the key Content-Length, so this line
+	// adds the key. A nil value sends no header.
 	interim["Content-Length"] = nil
 
 	// net/http has one header map for interim and final responses, so the final headers are set aside. The empty write

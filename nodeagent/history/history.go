@@ -80,12 +80,12 @@ func (s *Store) Record(end time.Time, measured Measurement) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if end := series.RoundUp(end, series.CoarseStep); !end.Equal(s.pending.end) {
+	if coarseEnd := series.RoundUp(end, series.CoarseStep); !coarseEnd.Equal(s.pending.end) {
 		if s.pending.steps > 0 {
 			s.coarse.add(s.pending.encode())
 		}
 
-		s.pending = record{end: end}
+		s.pending = record{end: coarseEnd}
 	}
 
 	s.pending.add(step)

@@ -108,7 +108,7 @@ func (j *journal) save() error {
 			return err
 		}
 
-		// add may have dropped records meanwhile, so their number does not tell which are saved.
+		// add may have dropped records meanwhile, so the last saved one is found by its address and not by counting.
 		j.mu.Lock()
 		saved := slices.IndexFunc(j.unsaved, func(payload []byte) bool { return &payload[0] == &last[0] })
 		j.unsaved = slices.Delete(j.unsaved, 0, saved+1)

@@ -18,7 +18,8 @@ import (
 const (
 	// maxSubjects is how many apps and routes with requests a step keeps.
 	maxSubjects = 2000
-	// maxEntries bounds the sum of steps whose names keep changing. It leaves room for apps without requests.
+	// maxEntries limits a record of several steps, each of which may have other subjects. It exceeds maxSubjects to
+	// leave room for apps without requests.
 	maxEntries = maxSubjects + 500
 	// maxPeriod is the longest period of counts that is taken for one step. The edge also counts while its agent
 	// is stopped, and those requests would look like a burst.
@@ -131,7 +132,7 @@ func (r *record) addEntry(k key, e entry) {
 	r.entries[k] = sum
 }
 
-// mergeUsage combines two times. It keeps the highest memory, because an average would hide the peak before a kill.
+// mergeUsage combines two steps. It keeps the highest memory, because an average would hide the peak before a kill.
 func mergeUsage(a, b series.Usage) series.Usage {
 	return series.Usage{Pods: max(a.Pods, b.Pods), CPU: a.CPU + b.CPU, Memory: max(a.Memory, b.Memory)}
 }
@@ -181,7 +182,7 @@ func (r *record) toSample(selected selection) series.Sample {
 }
 
 // encode returns the record as varints. Each entry has its key, a byte with its length, and its numbers without
-// the zeros at their end. These are at most 3×10 + 35×5 bytes.
+// the zeros at their end. These are at most 3×10 + 35×5 bytes, so one byte holds their length.
 func (r *record) encode() []byte {
 	data := appendNumbers(nil, r.end.Unix(), r.steps, r.flags, r.machine.CPU, r.machine.Memory, r.machine.Disk)
 

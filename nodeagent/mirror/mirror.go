@@ -112,7 +112,7 @@ func (m *Mirror[O]) Run(ctx context.Context) error {
 
 	// Follow calls RequestFlush when the stream breaks, because a node that restarts then has only the file.
 	m.changes.Follow(ctx, func(b *stream.Batch) {
-		next := applyBatch(current, b, m.topic)
+		next := applyBatch(current, b, m.topic) // the saver reads it later, when current may have changed
 		current = next
 
 		saver.Save(func() map[string]O { return indexByKey(next) })
@@ -169,7 +169,7 @@ func applyEvent[O api.Any](objects []O, event api.WatchEvent[O]) []O {
 func Diff[O object](before, after []O) iter.Seq2[O, O] {
 	return func(yield func(was, is O) bool) {
 		for i, j := 0, 0; i < len(before) || j < len(after); {
-			order := 0
+			order := 0 // negative: before[i] was deleted; positive: after[j] was created; 0: they have the same name
 			switch {
 			case i == len(before):
 				order = 1

@@ -184,7 +184,7 @@ func (l *leases) acquire(uid string, spec SandboxSpec) (lease, error) {
 		return lease{}, err
 	}
 
-	return l.Pods[uid], nil
+	return next, nil
 }
 
 func (l *leases) release(uid string) error {

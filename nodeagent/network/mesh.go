@@ -104,8 +104,7 @@ func (m *mesh) close() {
 // assert configures the firewall and the tunnels, and computes the routes that the node needs. Call it in the node's
 // network namespace.
 //
-// Each step reads what the earlier ones have stored in m: first come m.settings, then choosePaths sets m.peers, then
-// assertTunnels sets m.mtus and creates the links. m.routes comes last, and is valid even after an error.
+// The routes are stored in m.routes, and are valid even after an error.
 func (m *mesh) assert(peers []peer, s settings) error {
 	// Record whether the machine had forwarding on by itself. That must happen before the node turns it on.
 	ownerErr := m.cfg.recordForwardingOwner("ipv4")
@@ -122,8 +121,8 @@ func (m *mesh) assert(peers []peer, s settings) error {
 	}
 
 	m.settings = s
-	m.choosePaths(slices.Clone(peers))
-	err := m.assertTunnels()
+	m.peers = m.choosePaths(slices.Clone(peers))
+	tunnelErr := m.assertTunnels() // also sets m.mtus
 
 	links := tunnelLinks{vxlan: m.findLink(vxlanLink), wireguard: m.findLink(wireguard.LinkName)}
 	m.routes = nil
@@ -139,11 +138,12 @@ func (m *mesh) assert(peers []peer, s settings) error {
 	if s.ipv6.IsValid() {
 		m.routes = append(m.routes, blackholeRoute(s.toIPv6(m.cfg.Pods)))
 
-		// Services need any link except lo, on which the kernel refuses IPv6 packets.
+		// The node's own connections to a service need a route, although their destination is then changed to a pod.
+		// Any link will do except lo, on which the kernel refuses IPv6 packets.
 		m.routes = append(m.routes, route{dst: s.toIPv6(m.cfg.Services), link: links.vxlan})
 	}
 
-	return errors.Join(ownerErr, ipv6Err, err)
+	return errors.Join(ownerErr, ipv6Err, tunnelErr)
 }
 
 // findLink returns the index of a link that is up, or 0.
@@ -155,8 +155,9 @@ func (m *mesh) findLink(name string) int {
 	return 0
 }
 
-// choosePaths asks the kernel and the prober for the path to each peer. It changes peers, and stores them in m.peers.
-func (m *mesh) choosePaths(peers []peer) {
+// choosePaths fills in the path to each peer (direct, or through a tunnel), and returns peers. It logs the paths that
+// differ from those of the last assert.
+func (m *mesh) choosePaths(peers []peer) []peer {
 	var targets []pathprobe.Peer
 	for i, p := range peers {
 		peers[i].IsOnLink = m.isOnLink(p.Address)
@@ -181,7 +182,7 @@ func (m *mesh) choosePaths(peers []peer) {
 		}
 	}
 
-	m.peers = peers
+	return peers
 }
 
 func (m *mesh) selectProbeMode() pathprobe.Mode {

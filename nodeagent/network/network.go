@@ -10,9 +10,10 @@
 //
 // The pods of each other node are reached by a plain route, through VXLAN or through WireGuard.
 //
-// Each pair of nodes chooses its path, because one setting for the cluster would be wrong for some pairs. IPv6
-// addresses are the network's prefix followed by the IPv4 address, so dual stack needs no second allocator. The
-// connection limit is per pod, because one per namespace would need an nftables transaction for each start.
+// Design choices:
+//   - Each pair of nodes chooses its path, because one setting for the cluster would be wrong for some pairs.
+//   - An IPv6 address is the network's prefix followed by the IPv4 address, so dual stack needs no second allocator.
+//   - Connections are limited per pod. A limit per namespace would need an nftables transaction for each pod start.
 //
 // Invariants:
 //   - A pod can only send packets with its own source address.

@@ -20,8 +20,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
-// The checks of what pods send identify a pod by its link. That covers IPv4 and IPv6, and the name of
-// a link is never reused. A pod without allow.metadata is in no set, so its start needs no nftables transaction.
+// The outbound checks identify a pod by the name of its link, which covers IPv4 and IPv6 and is never reused. The rules
+// apply to all pod links, and setMetadata lists the exceptions: the pods with allow.metadata. Any other pod therefore
+// starts without an nftables transaction.
 
 // declareOutboundChecks refuses connections of pods to metadata services, and those above their limit.
 func (f *firewall) declareOutboundChecks(l *nft.Layout) {
@@ -31,7 +32,8 @@ func (f *firewall) declareOutboundChecks(l *nft.Layout) {
 	outbound := l.AddFilterChain("outbound", nftables.ChainHookPrerouting, nftables.ChainPriorityMangle)
 	l.AddRule(outbound, fromPod, nft.Jump(metadata))
 
-	// Other programs may translate an address from or to that of a metadata service.
+	// DNAT rules of other programs may translate an address from or to that of a metadata service. The chain above sees
+	// the original destination, and this one checks the translated one.
 	translated := l.AddFilterChain("outbound_translated", nftables.ChainHookForward, nftables.ChainPriorityMangle)
 	l.AddRule(translated, fromPod, isDNAT, nft.Jump(metadata))
 
@@ -45,18 +47,26 @@ func (f *firewall) declareOutboundChecks(l *nft.Layout) {
 }
 
 const (
-	// connectionSamples is the least number of counted connections of a pod at its limit. The error is about 3 %.
+	// connectionSamples sets the size of the random sample from which a pod's connections are estimated. About this
+	// many are sampled when the pod reaches its limit, which gives an error of about 3 %.
 	connectionSamples = 1024
 	// connectionPause is how long a pod above its limit can open no connection.
 	connectionPause = time.Second
-	// overLimitTimeout removes the links of deleted pods.
+	// overLimitTimeout lets entries of setOverLimit expire, so that those of deleted pods do not pile up.
 	overLimitTimeout = 24 * time.Hour
 )
 
-// declareConnectionLimit returns a chain that gets the first packet of each connection of a pod. It counts only a
-// random sample, because the kernel keeps a list of the counted connections, and walks it for each new one. Linux 6.1
-// also adds refused ones to it, and removes at most 9 closed ones per tick. If all were counted, a busy pod would reach
-// its limit with closed connections, and a flood would fill the memory.
+// declareConnectionLimit returns a chain that gets the first packet of each connection of a pod. A pod is in one of
+// three states:
+//  1. Normal: a random sample of its connections is counted in setConnections, against a limit that is scaled down
+//     by the same factor. If the count exceeds that, the pod enters setPaused and setOverLimit.
+//  2. In setPaused, for connectionPause: all its new connections are refused, and none is counted.
+//  3. Only in setOverLimit: its next connection is always counted, because sampling would let most pass unchecked.
+//     The pod is then paused again if it is still above the limit, and otherwise returns to normal.
+//
+// Sampling is needed because the kernel keeps a list of the counted connections, and walks it for each new one.
+// Linux 6.1 also adds refused ones to it, and removes at most 9 closed ones per tick. If all were counted, a busy pod
+// would reach its limit with closed connections, and a flood would fill the memory.
 func (f *firewall) declareConnectionLimit(l *nft.Layout, refused *nftables.Chain) *nftables.Chain {
 	l.AddSet(newLinkSet(setConnections, true))
 
@@ -73,8 +83,6 @@ func (f *firewall) declareConnectionLimit(l *nft.Layout, refused *nftables.Chain
 		&expr.Cmp{Register: nft.Reg(0), Data: make([]byte, 4)},
 	}
 
-	// A pod above its limit enters two sets. setPaused refuses its connections for connectionPause, without counting
-	// them. It stays in setOverLimit until a counted connection is within the limit again.
 	counted := l.AddChain("count_connection")
 	l.AddRule(counted, loadInputLink, l.HasMoreConnections(setConnections, f.maxConnections/oneIn),
 		l.Remember(setOverLimit), l.Remember(setPaused), nft.Goto(refused))
@@ -82,8 +90,6 @@ func (f *firewall) declareConnectionLimit(l *nft.Layout, refused *nftables.Chain
 
 	chain := l.AddChain("limit_connections")
 	l.AddRule(chain, loadInputLink, l.InSet(setPaused), nft.Goto(refused))
-
-	// After its pause, a pod is checked at once. With a sample, most of its connections would pass.
 	l.AddRule(chain, loadInputLink, l.InSet(setOverLimit), nft.Goto(counted))
 	l.AddRule(chain, isSample, nft.Goto(counted))
 
@@ -106,7 +112,7 @@ func (f *firewall) declareMetadataCheck(l *nft.Layout, refuse *nftables.Chain) *
 
 	chain := l.AddChain("check_metadata")
 
-	// The gateway of the pods is link-local, like most metadata services.
+	// The gateway of the pods is link-local, like most metadata services, so internal networks must pass first.
 	for _, internal := range f.listInternalNetworks() {
 		l.AddRule(chain, matchDestination(internal), pass)
 	}
@@ -153,7 +159,8 @@ var (
 		&expr.Cmp{Register: nft.Reg(0), Data: []byte{directionReply}},
 	}
 
-	// All packets of a UDP flow without replies have the state new. Linux 6.1 would count some of them twice.
+	// isFirstPacket matches a packet whose conntrack entry is not confirmed yet. The state new would not do: all
+	// packets of a UDP flow without replies have it, and Linux 6.1 would count some of them twice.
 	isFirstPacket = nft.CtLacks(expr.CtKeySTATUS, nft.StatusConfirmed)
 )
 

@@ -115,8 +115,8 @@ func (s *probeSocket) control(f func(fd int) error) error {
 		return err
 	}
 
-	if err := raw.Control(func(fd uintptr) { err = f(int(fd)) }); err != nil {
-		return err
+	if controlErr := raw.Control(func(fd uintptr) { err = f(int(fd)) }); controlErr != nil {
+		return controlErr
 	}
 
 	return err

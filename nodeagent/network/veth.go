@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -139,7 +140,8 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 		return nil, fmt.Errorf("find link %s: %w", podLink, podErr)
 	}
 
-	if err == nil && podErr == nil {
+	hasHostEnd, hasPodEnd := err == nil, podErr == nil
+	if hasHostEnd && hasPodEnd {
 		if err := n.nl.LinkSetUp(host); err != nil {
 			return nil, fmt.Errorf("bring up link %s: %w", name, err)
 		}
@@ -147,7 +149,7 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 		return host, nil
 	}
 
-	if err == nil { // its peer is in an earlier namespace
+	if hasHostEnd { // its peer is in an earlier namespace
 		if err := n.nl.LinkDel(host); err != nil && !isNotFound(err) {
 			return nil, fmt.Errorf("remove link %s: %w", name, err)
 		}
@@ -221,27 +223,23 @@ func (n *Network) findPodMTU() int {
 		return ethernetMTU
 	}
 
-	least := 0
+	var mtus []int
 	for _, l := range links {
 		a := l.Attrs()
 		isOwn := hostLinkRE.MatchString(a.Name) || strings.HasPrefix(a.Name, tunnelPrefix)
 		isUplink := a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !isOwn
 
 		// minMTU is the minimum of IPv6. With a smaller MTU, the kernel would disable IPv6 on the pod's link.
-		if !isUplink || a.MTU < minMTU {
-			continue
-		}
-
-		if least == 0 || a.MTU < least {
-			least = a.MTU
+		if isUplink && a.MTU >= minMTU {
+			mtus = append(mtus, a.MTU)
 		}
 	}
 
-	if least == 0 {
+	if len(mtus) == 0 {
 		return ethernetMTU
 	}
 
-	return least
+	return slices.Min(mtus)
 }
 
 // dump repeats a listing that the kernel has interrupted because of a concurrent change, such

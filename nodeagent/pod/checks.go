@@ -27,9 +27,10 @@ var errNoAnswer = errors.New("no answer")
 // errCommandTimeout is the error of a command that has timed out.
 var errCommandTimeout = errors.New("did not end")
 
-// runCheck runs one health check of a container in the background and records the result. s.Arg is the kind of the
-// check. An early check is one in the first moments of a container, whose failure does not count. The primary check
-// tests a role, not health: a primary passes it, and a standby fails it.
+// runCheck runs one health check of a container in the background and records the result.
+//
+// s.Arg is the kind of the check. One kind, plan.CheckPrimary, tests the role in a replicated app instead of health:
+// the primary passes it, and a standby fails it.
 func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	spec := w.pod.Spec.All()[s.Container]
 	run := w.observed.Runs[w.runID(s)]
@@ -45,10 +46,12 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	w.observed.Checks[key] = state
 
 	target := probe.Target{Container: w.runID(s), IP: w.observed.IP}
+
+	// Most programs need a moment before they listen, so the failure of an early check does not count.
 	isEarly := w.record.Containers[s.Container].IsEarlyCheck(s.Arg, state, time.Now())
 
-	// The PID only serves to examine a failure by the pod's listening sockets. An early check rarely reports one, and
-	// with host_network these would be the sockets of the whole node.
+	// With a PID, the prober can inspect the pod's listening sockets to explain a failure. An early failure needs no
+	// explanation, and with host_network the prober would see the sockets of the whole node.
 	if !isEarly && !api.Deref(w.pod.Spec.HostNetwork) {
 		target.PID = run.PID
 	}
@@ -77,8 +80,9 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	})
 }
 
-// excuseBusy returns the result of a check, or nil if it has only waited behind other connections that the program
-// keeps accepting. Without the pod, the others would be even busier, and a restart would lose its queue.
+// excuseBusy turns a timeout into a success if the program is only overloaded: connections wait in its listen queue,
+// but it has accepted new ones since the previous check. It returns any other result unchanged. Failing such a pod
+// would move its load to the app's other pods, and restarting it would drop the waiting connections.
 func (w *worker) excuseBusy(key string, queue probe.Queue, result error) error {
 	previous := w.queues[key]
 	w.queues[key] = queue
@@ -112,7 +116,7 @@ func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Tim
 		return
 	}
 
-	// A slow primary keeps its role until another member reports it.
+	// A timeout says nothing about the role. A slow primary keeps it until another pod reports that it is the primary.
 	hasTimedOut := errors.Is(result, errNoAnswer) || errors.Is(result, errCommandTimeout)
 	if s.Arg == plan.CheckPrimary && hasTimedOut {
 		return

@@ -48,10 +48,11 @@ func (w *worker) prepareDirectories(container string, values content.Values, all
 			mount.Source = filepath.Join(dir, container+".mount-"+strconv.Itoa(i))
 			err = writeDirectory(mount.Source, m, values, inner)
 		case mount.Private:
-			// This is scratch space that all containers mount read-only, so none can have put a link there.
+			// This is scratch space that all containers mount read-only. Only the agent writes to it.
 			err = createMountPoints(mount.Source, inner)
 		case m.Scratch != "" && mount.ReadOnly:
-			// Another container may have put a link there that this call refuses, but the runtime may follow.
+			// Another container can write to this scratch space, and may have put a symbolic link in the path.
+			// createMountPoints may refuse a link that the runtime can follow, so its error must not fail the start.
 			_ = createMountPoints(mount.Source, inner)
 		}
 
@@ -142,7 +143,8 @@ func writeDirectory(dir string, m api.Mount, values content.Values, inner map[st
 		return err
 	}
 
-	// The parent keeps the users of the node out, whatever modes the files have.
+	// Missing parents of dir get mode 0700, which keeps the users of the node out, whatever modes the files have. Only
+	// dir itself, which the container sees, is made readable below.
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}

@@ -165,7 +165,7 @@ func (w *worker) loadContents(ctx context.Context, s plan.Step) (values content.
 		err = api.Deref(w.cfg.Files).Disk.CheckRoom(use.Bytes)
 	}
 
-	return values, int(-use.Excess()) / len(containers), err
+	return values, int(use.Budget-use.Bytes) / len(containers), err
 }
 
 // writeContents returns the environment variables that a container has from configs and secrets, and all its

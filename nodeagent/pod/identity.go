@@ -63,7 +63,7 @@ func (w *worker) mountIdentity(ctx context.Context) ([]runtime.Mount, error) {
 	}
 
 	dir, err := w.cfg.Files.writeIdentity(w.pod.Meta.UID, renewal.latest)
-	if err != nil || dir == "" {
+	if err != nil || dir == "" { // an agent without Files has no directory to mount
 		return nil, err
 	}
 

@@ -20,18 +20,19 @@ const (
 	resyncInterval = time.Minute
 )
 
-// A run is one attempt of a container. The run lease is unrelated: it is the time for which the node may run stateful
-// pods without hearing from a server. A checkpoint is a pod as saved on the node's disk, from which a restarted agent
-// gets its "restored pods". "A restore" is that of the whole cluster from a snapshot, which brings back older versions
-// of pods.
+// Terms:
+//   - A run is one attempt of a container.
+//   - The run lease is the time for which the node may run stateful pods without hearing from a server.
+//   - A checkpoint is a pod as saved on the node's disk, from which a restarted agent continues.
+//   - A restore resets the whole cluster to a snapshot, which brings back older versions of pods.
 
 // Manager runs the pods of a node. Use New.
 // Each pod has a worker with its own goroutine. Other goroutines reach the manager and the workers through enqueue. A
 // pod is in one of these states:
-//   - Active: setPod or restoreCheckpoints has given it a worker, which gets its changes.
+//   - Active: setPod or loadCheckpoints has given it a worker, which gets its changes.
 //   - Withdrawn: the API server no longer has it, so its worker stops it. If a restore brings the pod back meanwhile,
 //     it waits in worker.returned, and gets a new worker after the stop.
-//   - Finished: its worker has ended. The manager remembers it, so that a late report does not start it again.
+//   - Finished: its worker has ended. The manager remembers it, so that a late update does not start it again.
 type Manager struct {
 	*taskQueue
 	cfg        Config
@@ -52,7 +53,7 @@ type Manager struct {
 	// mayHaveUnowned is whether a list of pods or runs has arrived since removeUnowned last ran.
 	mayHaveUnowned bool
 
-	hold         *time.Timer // releases the restored pods
+	hold         *time.Timer // lets the pods of checkpoints start without the API server
 	nodeShutdown bool
 	// perNodeDelay is set during a shutdown of the node, in which the pods of per_node apps stop last, because they
 	// serve the others. It limits their wait. Nil: they do not wait.
@@ -86,7 +87,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	m.restoreCheckpoints()
+	m.loadCheckpoints()
 	goroutines.Go(func() { m.watchRuntime(ctx) })
 	goroutines.Go(func() { m.watchDisk(ctx) })
 
@@ -195,8 +196,8 @@ func (m *Manager) Replan() {
 	})
 }
 
-// setPod takes in a pod as the store has it at the revision asOf. Only asOf shows which of two reports is newer:
-// a restore advances the revision of the store, but takes those of its objects back.
+// setPod takes in a pod as the store has it at the revision asOf. The revision of the store always grows, even in a
+// restore, so asOf shows which of two updates is newer. The pod's own revision goes back in a restore.
 func (m *Manager) setPod(p api.Pod, asOf int64) {
 	p.Kind = api.Pods.Name
 	if w := m.pods[p.Meta.UID]; w != nil {
@@ -212,14 +213,16 @@ func (m *Manager) setPod(p api.Pod, asOf int64) {
 		return
 	}
 
-	// A report about a finished pod must not start it again if it repeats the last known version, or is older than
-	// that. For a new pod, last is zero.
-	last := m.finished[p.Meta.UID]
-	if p.Meta.Revision == last.revision || asOf < last.revision || p.Status.Phase.HasEnded() {
+	// The pod has no worker, so it is new or finished. A stale update must not start a finished pod again.
+	last := m.finished[p.Meta.UID] // zero for a new pod
+
+	isStale := p.Meta.Revision == last.revision || asOf < last.revision
+	if isStale || p.Status.Phase.HasEnded() {
 		return
 	}
 
-	// If a restore has undone the end of the pod, the worker reports that end again, and starts nothing.
+	// A current update with an older version of the pod means that a restore has undone the pod's end. With the
+	// record of that end, the worker reports it again, and starts nothing.
 	var record plan.Record
 	if p.Meta.Revision < last.revision {
 		record = last.record
@@ -231,9 +234,9 @@ func (m *Manager) setPod(p api.Pod, asOf int64) {
 	m.addWorker(w)
 }
 
-// restoreCheckpoints starts a worker for each checkpoint. The workers start no container
+// loadCheckpoints starts a worker for each checkpoint. The workers start no container
 // until the API server has confirmed the pod, or HoldFor is over.
-func (m *Manager) restoreCheckpoints() {
+func (m *Manager) loadCheckpoints() {
 	saved, err := m.cfg.Store.Load()
 	if err != nil {
 		m.cfg.Log.Error("checkpoints not read; waiting for the API server", "error", err)
@@ -255,7 +258,7 @@ func (m *Manager) restoreCheckpoints() {
 	}
 }
 
-// releaseHeldPods lets restored pods start although the API server does not answer.
+// releaseHeldPods lets the pods of checkpoints start although the API server does not answer.
 func (m *Manager) releaseHeldPods() {
 	if m.synced {
 		return
@@ -315,7 +318,7 @@ func (m *Manager) removeWorker(w *worker) {
 	delete(m.pods, uid)
 	m.countLeaseUser(w, -1)
 
-	// The API server still has the pod. Without this entry, a late report about it would start it again.
+	// The API server still has the pod. Without this entry, a late update about it would start it again.
 	if !w.deleted {
 		last := finishedPod{revision: w.status.revision}
 

@@ -20,14 +20,6 @@ import (
 //     The hold ends at the latest when that version arrives, or when the pod is orphaned.
 //   - Orphaned means that the API server no longer has the pod, or considers it ended. The worker stops the pod, and
 //     reports neither status nor events. Only a restore of the cluster undoes that.
-//
-// Two kinds of pods must not start once they were replaced: those with an ordinal, and those with on_isolation (what
-// the node does with the pod when it loses the control plane). They start only after the API server has accepted a
-// write of their status, which it refuses for a replaced pod. With on_isolation, that confirmation counts for one lease
-// term: a period in which the node holds its run lease without a gap. During a gap, the pod may be replaced.
-//
-// A restore of the cluster moves the revision of the store forward, but sets each pod's Meta.Revision, that of its last
-// change, back to the value in the snapshot.
 
 const (
 	statusTimeout    = 10 * time.Second
@@ -49,9 +41,12 @@ type statusReport struct {
 	heldUntil   time.Time // see readinessWait
 }
 
-// setPod takes in the pod as the API server has it at asOf, a revision of the store.
+// setPod takes in the pod as the API server has it at asOf.
+//
+// asOf is a revision of the whole store, which even a restore of the cluster moves forward. p.Meta.Revision is the
+// revision of the pod's last change, which a restore sets back to its value in the snapshot.
 func (w *worker) setPod(p api.Pod, asOf int64) {
-	// The watch can lag behind the response to the worker's own write. A restore does not lower asOf.
+	// The watch can lag behind the response to the worker's own write. p is then outdated.
 	if asOf < w.status.revision {
 		return
 	}
@@ -158,22 +153,25 @@ func (w *worker) reportEvents(agentCtx context.Context, events []api.Event) {
 	})
 }
 
-// reportStatus writes the status to the API server if it has changed.
+// reportStatus writes the status to the API server if it has changed, or if the pod's start awaits its confirmation.
+//
+// Two kinds of pods must not start once they were replaced: those with an ordinal, and those with on_isolation (what
+// the node does with the pod when it loses the control plane). The API server refuses the status of a replaced pod, so
+// an accepted write confirms that the pod may start. With on_isolation, the pod may be replaced whenever the node's run
+// lease has expired. The confirmation therefore counts for one lease term, in which the lease is held without a gap.
 func (w *worker) reportStatus(ctx context.Context) {
-	if w.observed.Orphaned || !w.status.podObserved {
+	if w.observed.Orphaned || !w.status.podObserved || w.status.writing {
 		w.status.pending = false
 		return
 	}
 
-	// A start that awaits its confirmation needs a write even if the status is unchanged.
-	changed := !bytes.Equal(encodeStatus(w.record.Status), w.status.acked) || w.record.HasUnackedStart(&w.pod)
-	w.status.pending = !w.status.writing && changed
-	if !w.status.pending || time.Now().Before(w.nextStatusAt()) {
+	needsWrite := !bytes.Equal(encodeStatus(w.record.Status), w.status.acked) || w.record.HasUnackedStart(&w.pod)
+	w.status.pending = needsWrite && time.Now().Before(w.nextStatusAt())
+	if !needsWrite || w.status.pending {
 		return
 	}
 
 	w.status.writing = true
-	w.status.pending = false
 
 	st := api.Clone(w.record.Status)
 	leaseTerm := w.record.StartTerm(&w.pod)

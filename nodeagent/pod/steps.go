@@ -102,9 +102,11 @@ func (w *worker) runID(s plan.Step) string {
 	return plan.RunID(w.pod.Meta.UID, s.Container, s.Attempt)
 }
 
-// createSandbox sets up the sandbox, or adopts the existing one. If a setting is refused, such as an unknown sysctl,
-// the step still succeeds and sets SandboxReady, because an error would be retried forever as a problem of the node.
-// The plan thus goes on to createContainer, which tries again and reports refusedSetting as a start error of the pod.
+// createSandbox sets up the sandbox, or adopts the existing one.
+//
+// A refused setting, such as an unknown sysctl, is a fault of the pod, but only a container can have a start error.
+// So createSandbox keeps the error in w.refusedSetting, and sets SandboxReady although there is no sandbox. The plan
+// goes on to createContainer, which tries the sandbox again and reports the start error.
 func (w *worker) createSandbox(ctx context.Context) error {
 	sandbox, err := w.setUpSandbox(ctx)
 
@@ -113,16 +115,17 @@ func (w *worker) createSandbox(ctx context.Context) error {
 		return err
 	}
 
-	// Earlier containers have lost their sandbox if this one is new or was refused. After a previous refusal, that loss
-	// is already handled, and no container has started since.
-	isPreviousLost := (sandbox.Fresh || isRefused) && w.refusedSetting == nil
+	isAdopted := !isRefused && !sandbox.Fresh
+	wasRefused := w.refusedSetting != nil
 	hadContainers := len(w.observed.Runs) > 0 || len(w.record.Containers) > 0
 
-	w.refusedSetting = err
-	w.sandbox = sandbox
+	// Earlier containers have lost their sandbox unless it was adopted. If the previous call was refused, that loss is
+	// already handled, and no container has started since.
+	w.observed.SandboxRecreated = hadContainers && !isAdopted && !wasRefused
 	w.observed.SandboxReady = true
 	w.observed.IP = sandbox.IP
-	w.observed.SandboxRecreated = isPreviousLost && hadContainers
+	w.sandbox = sandbox
+	w.refusedSetting = err
 
 	return nil
 }
@@ -251,7 +254,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
-	others := slices.Concat(w.listDriverMounts(s.Container), etc, identity)
+	implicit := slices.Concat(w.listDriverMounts(s.Container), etc, identity) // mounts that are not in the spec
 
 	values, spareBytes, err := w.loadContents(ctx, s)
 	if errors.Is(err, content.ErrTooLarge) {
@@ -268,7 +271,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
-	contents, mounts, err := w.writeContents(s.Container, values, others)
+	contents, mounts, err := w.writeContents(s.Container, values, implicit)
 	if errors.Is(err, errInvalidReference) {
 		w.setStartError(s, err)
 		return nil
@@ -438,7 +441,8 @@ func (w *worker) setStartError(s plan.Step, err error) {
 		start.Advice = setting.Advice
 	}
 
-	// The name of the program can have the value of a secret. Other texts stay readable.
+	// A reference such as $(NAME) can put a secret into the command, which the error may quote. Without references, the
+	// error is not redacted, so that it stays readable.
 	spec := w.pod.Spec.All()[s.Container]
 	if slices.ContainsFunc(slices.Concat(spec.Command, spec.Args), reference.MatchString) {
 		start.Error = w.cfg.redactSecrets(&w.pod, []string{start.Error})[0]

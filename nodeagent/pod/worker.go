@@ -27,6 +27,9 @@ const maxStepBackoff = 5 * time.Second
 // Each plan has three inputs: pod comes from the API server, observed is what the worker has seen, and record is what
 // the node remembers, and saves in a checkpoint for the next agent. A run is one start of a container.
 //
+// A plan returns a new record and the steps to carry out. If a step sends a signal, that record already lists the
+// signal as sent. So it is normally saved after the step, and corrected with Undo if the step is not carried out.
+//
 // observed.Unknown means that the state of the runs is not known. It is true at first, and after a failed read from the
 // runtime. It becomes false when an answer of the runtime leaves staleRuns empty (observeRuns, setRuns).
 type worker struct {
@@ -200,7 +203,7 @@ func (w *worker) run(agentCtx context.Context) (finished bool) {
 		case <-w.wake:
 		case <-timer.C:
 		case <-w.lenderRemoved:
-			w.lenderRemoved = nil
+			w.lenderRemoved = nil // the pod no longer borrows, and updateView publishes that
 		}
 	}
 
@@ -246,14 +249,16 @@ func (w *worker) acceptPlan(next *plan.Plan) {
 		w.recordLogOwner()
 	}
 
-	// The lease term must be on disk before a container depends on it. Other changes must be saved before they are
-	// reported, unless the record lists a signal as sent that a step has yet to send. It is then saved after the step,
-	// so that an agent that dies in between sends the signal again.
-	if hasNewLeaseTerm || !slices.ContainsFunc(next.Steps, plan.Step.IsRecorded) {
+	// The record is saved before it is reported. With an unsent signal, run saves it after the steps instead, so that
+	// the next agent sends the signal if this one dies first. A new lease term cannot wait for that: it must be on disk
+	// before a container depends on it.
+	hasUnsentSignal := slices.ContainsFunc(next.Steps, plan.Step.IsRecorded)
+	if !hasUnsentSignal || hasNewLeaseTerm {
 		w.saveCheckpoint()
 	}
 
-	// While the runtime does not answer, a plan restarts nothing, so the next one must still see the reboot.
+	// A reboot or a new sandbox must restart the containers only once. This plan has handled them, unless the state of
+	// the runs was unknown.
 	if !w.observed.Unknown {
 		w.observed.SandboxRecreated = false
 		w.observed.Rebooted = false
@@ -276,9 +281,6 @@ func (w *worker) requeueRetries(next *plan.Plan) {
 
 // carryOut applies steps, unless the delay after a failed step is not over. It reports
 // whether the observed state has changed, so that another plan is due.
-//
-// The plan has already recorded its signals as sent. Undo reverts that for each step that was not carried out, so that
-// it is planned again.
 func (w *worker) carryOut(ctx context.Context, steps []plan.Step) (progress bool) {
 	if time.Now().Before(w.stepRetry.at) {
 		w.record.Undo(steps)

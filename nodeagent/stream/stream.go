@@ -148,7 +148,7 @@ func (s *Stream) readBatch(lines *bufio.Scanner) (*Batch, error) {
 	batch := &Batch{events: map[string][]Event{}}
 
 	for lines.Scan() {
-		// Each line starts with its topic, so those without a subscriber need no decoding.
+		// A line with an object starts with its topic, so those without a subscriber need no decoding.
 		if rest, hasTopic := bytes.CutPrefix(lines.Bytes(), []byte(nodestream.TopicPrefix)); hasTopic {
 			name, _, _ := bytes.Cut(rest, []byte(`"`))
 

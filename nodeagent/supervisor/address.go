@@ -148,10 +148,13 @@ func (s *Supervisor) followAddress(ctx context.Context) error {
 
 // awaitAddress waits until the machine has the node's address. It returns an addressChange if it gets another one.
 func (s *Supervisor) awaitAddress(ctx context.Context) error {
+	// hasAddress is also true for an invalid address. waitForAddress returns at once in both cases: with nil if the
+	// address is usable, and otherwise with the error.
 	if hasAddress(s.cfg.Address) {
-		return waitForAddress(ctx, s.cfg.Address, time.Second, s.log) // reports an invalid one
+		return waitForAddress(ctx, s.cfg.Address, time.Second, s.log)
 	}
 
+	// The address may never come back. If followAddress finds another one first, its addressChange ends the wait.
 	var follower sync.WaitGroup
 	defer follower.Wait()
 
@@ -177,11 +180,12 @@ func (c JoinConfig) listServers() (all []string) {
 	return all
 }
 
-// saveConfiguredServers writes the servers of the settings to the membership, if the node has one.
+// saveConfiguredServers writes the servers of the settings to the node's membership file. It leaves a missing or
+// unreadable file to Supervisor.join, which runs next, and either writes a new file or reports the error.
 func (s *Supervisor) saveConfiguredServers() error {
 	member, err := membership.Load(s.cfg.DataDir)
 	if err != nil || slices.Equal(member.Configured, s.cfg.Join.listServers()) {
-		return nil // the join replaces the file, or reports it
+		return nil
 	}
 
 	member.Configured = s.cfg.Join.listServers()

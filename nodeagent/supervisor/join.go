@@ -233,12 +233,11 @@ func retryJoin(ctx context.Context, log hclog.Logger, join func(context.Context)
 		}
 
 		refusal, refused := errors.AsType[*pki.RejectedError](err)
-		if refused && refusal.Status == http.StatusConflict && time.Since(startedAt) < nameConflictPeriod {
-			refused = false // the name is in use, perhaps by this machine before it was reinstalled
-		}
-
 		_, wrongCluster := errors.AsType[*pki.PinError](err)
-		if refused || wrongCluster || ctx.Err() != nil {
+
+		// A conflict means that the name is in use, perhaps by this machine before it was reinstalled.
+		mayBeOwnName := refused && refusal.Status == http.StatusConflict && time.Since(startedAt) < nameConflictPeriod
+		if (refused && !mayBeOwnName) || wrongCluster || ctx.Err() != nil {
 			return err
 		}
 

@@ -85,7 +85,7 @@ func newFill(content, path string) dirFill {
 
 func (f dirFill) run(write func(dir string) error) (isOccupied bool, err error) {
 	if _, err := os.Lstat(f.done); !errors.Is(err, fs.ErrNotExist) {
-		return false, err
+		return false, err // nil if the fill is already done
 	}
 
 	_, err = os.Lstat(f.ready)
@@ -155,7 +155,11 @@ const maxEmptyDepth = 64
 // hasFiles reports whether there is anything but directories below dir. Directories do not count, because they may have
 // been created as the paths of other mounts.
 func hasFiles(dir *os.File, depth int) (bool, error) {
-	for depth < maxEmptyDepth { // one entry per iteration; at the depth limit, the loop is skipped
+	if depth >= maxEmptyDepth {
+		return true, nil
+	}
+
+	for {
 		names, err := dir.Readdirnames(1)
 		if errors.Is(err, io.EOF) {
 			return false, nil
@@ -181,8 +185,6 @@ func hasFiles(dir *os.File, depth int) (bool, error) {
 			return found, err
 		}
 	}
-
-	return true, nil
 }
 
 // publish moves the files of a ready copy into the target directory. It cannot replace the directory as a whole,

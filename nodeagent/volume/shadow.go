@@ -24,6 +24,12 @@ import (
 // A tracker in the kernel marks each chunk of the volume that is written. A refresh copies the marked chunks in rounds
 // while the volume is in use, and then freezes the file system for a last round. Without a tracker, it compares all
 // chunks. A scrub also compares all chunks, to check the tracker: one that differs without a mark is a fault.
+//
+// Copying only the marked chunks is enough if the last refresh has succeeded and the shadow has not changed since. Such
+// a shadow is called primed. It is recognized by its stamp, a number that changes when the file is written or replaced:
+//  1. A refresh starts with Tracker.Begin, which returns the stamp that the tracker has stored, and clears it.
+//  2. Unless that stamp equals the shadow's, the refresh compares all chunks.
+//  3. Only a successful refresh stores the shadow's new stamp, with Tracker.Commit.
 
 // The rounds before the freeze end when one is small, or when they are many.
 const (
@@ -77,7 +83,7 @@ func (s *Store) RefreshShadow(ctx context.Context, uid string, opts ShadowOption
 			return result, err
 		}
 
-		// The failed attempt has committed nothing to the tracker, so the next one compares all chunks.
+		// The failed attempt has stored no stamp, so the next one compares all chunks.
 		result.Faults = append(result.Faults, fault)
 		if len(result.Faults) > maxFaults {
 			return result, err
@@ -86,10 +92,6 @@ func (s *Store) RefreshShadow(ctx context.Context, uid string, opts ShadowOption
 }
 
 // tryRefreshShadow makes one attempt at a refresh, and fills in result.
-//
-// The shadow is primed if it is enough to copy the marked chunks. Its stamp, a number that changes whenever the file is
-// written or replaced, shows that. tracker.Begin returns the stored stamp and clears it, and tracker.Commit stores the
-// new one after a success. So the stamps match only if the last refresh succeeded and the shadow is unchanged.
 func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOptions, result *ShadowResult) error {
 	c, err := s.openSource(uid, func(device changes.Device) (*changes.Tracker, error) {
 		return s.resumeTracking(uid, device)
@@ -118,10 +120,11 @@ func (s *Store) tryRefreshShadow(ctx context.Context, uid string, opts ShadowOpt
 		return err
 	}
 
+	hasSameStamp := tracker != nil && tracker.Begin() == stamp
+
 	// Without this list it is unknown which chunks the shadow lacks, so a read error means that it is not primed.
 	omitted, err := os.ReadFile(s.omittedFile(uid))
-
-	isPrimed := tracker != nil && tracker.Begin() == stamp && err == nil
+	isPrimed := hasSameStamp && err == nil
 	if !isPrimed {
 		omitted = nil // makes the copier compare all chunks in its first round
 	}
@@ -174,8 +177,9 @@ func (f shadowFile) Write(ctx context.Context, offset int64, data []byte) error 
 	length := int64(len(data))
 
 	if err := checkRoom(f.handle, length); err != nil {
+		// Overwriting allocated blocks takes no space, so the write fails only if its range has a hole.
 		hole, seekErr := f.handle.Seek(offset, unix.SEEK_HOLE)
-		if seekErr != nil || hole < offset+length { // overwriting takes no space
+		if seekErr != nil || hole < offset+length {
 			return err
 		}
 	}
@@ -213,7 +217,8 @@ func (c *Copy) prepareFreeze(ctx context.Context, opts ShadowOptions, isPrimed b
 }
 
 // scrubToVerdict scrubs, and returns a *blockcopy.Fault if chunks have differed without a mark. The scrub repairs
-// them, so its findings must not wait for a later step, which may fail.
+// those chunks, so no later attempt could find the fault again. It is therefore decided here, and not in the last round
+// of the refresh, which an error may prevent.
 func (c *Copy) scrubToVerdict(ctx context.Context, maxFreeze time.Duration) error {
 	if err := c.Scrub(ctx); err != nil {
 		return err

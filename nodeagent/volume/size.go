@@ -82,7 +82,9 @@ func parseSuperblock(b []byte) (superblock, error) {
 		s.blocks |= u32(blocksHigh) << 32
 	}
 
-	const bitmapsAndSpare = 2 + 1 + 50 // resize2fs drops a group that has less than 50 blocks for data
+	// A group has 2 blocks for bitmaps, and may have 1 for a copy of the superblock. resize2fs drops a last group that
+	// has less than 50 blocks for data.
+	const bitmapsAndSpare = 2 + 1 + 50
 
 	inodeTable := u32(inodesPerGroup) * u16(inodeSize) / s.blockSize
 	s.groupOverhead = inodeTable + u16(reservedGDTBlocks) + bitmapsAndSpare
@@ -90,20 +92,22 @@ func parseSuperblock(b []byte) (superblock, error) {
 	return s, nil
 }
 
-// needsJournal reports whether the journal is at most half of what mkfs would choose, and there is room for a
-// new one. mkfs chooses at least 1/64 of the size, up to 64 MiB.
+// needsJournal reports whether the file system should get a new journal. Growing a file system does not grow its
+// journal, so renewJournal removes one that has become too small, and then adds another.
 func (s superblock) needsJournal() bool {
-	const minSize, enough = 128 << 20, 64 << 20
+	const minFileSystem, ampleJournal = 128 << 20, 64 << 20
 
 	size := s.blocks * s.blockSize
-	hasRoom := s.freeBlocks >= s.blocks/8
+	hasRoom := s.freeBlocks >= s.blocks/8 // on a full file system, adding a journal would fail before every mount
 
-	// An interrupted renewal leaves no journal. Adding one to a full file system would fail before every mount.
+	// An interrupted renewJournal leaves no journal. That cannot happen below minFileSystem, where even the smallest
+	// journal of ext4 (1 MiB) is large enough.
 	if s.journalSize == 0 {
-		return size >= minSize && hasRoom
+		return size >= minFileSystem && hasRoom
 	}
 
-	return s.journalSize < min(size/128, enough) && hasRoom
+	// mkfs chooses at least 1/64 of the size, up to ampleJournal. Less than half of that share is too small.
+	return s.journalSize < min(size/128, ampleJournal) && hasRoom
 }
 
 // size returns the size of the file system in a file of the given size. If the file

@@ -19,7 +19,7 @@
 //   - Mount never creates a volume. Only Create does, and only Remove deletes one. The agent
 //     decides when.
 //   - Mount and Resize refuse a file that is truncated, or was created for another volume.
-//   - Host paths of pods never follow a symbolic link of the node, and paths in a volume none of the volume.
+//   - Neither a host path nor a path in a volume follows symbolic links.
 //   - Fill never replaces a file.
 package volume
 
@@ -192,7 +192,7 @@ func (s *Store) mountChecked(uid string) error {
 
 	// A loop device may have been kept from the last mount. It must not be reused if the image has changed since.
 	s.releaseStaleDevice(uid)
-	defer state.releaseDevice() // from then on, the mount holds the device open
+	defer state.releaseDevice() // the new mount holds the device open by itself
 
 	// The check comes first, because the next steps write to the file, which may be the wrong one (decision 58).
 	if err := s.checkImage(uid); err != nil {

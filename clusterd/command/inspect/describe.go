@@ -188,20 +188,14 @@ func (d *describer) printEvents(ctx context.Context, subject api.Ref) error {
 	ref := api.EventsOf(subject)
 
 	events, err := client.Of(d.client, api.EventRings).Get(ctx, ref.Namespace, ref.Name)
-	if api.Is(err, api.NotFound) {
-		return nil
-	}
-
-	if api.Is(err, api.Denied) { // the events of a node are in the default namespace
+	switch {
+	case err == nil:
+		d.printSection("Events", formatEvents(events.Spec.Entries))
+	case api.Is(err, api.Denied): // the events of a node are in the default namespace
 		d.printSection("Events", []string{"not shown: the token may not read events in namespace " + ref.Namespace})
-		return nil
-	}
-
-	if err != nil {
+	case !api.Is(err, api.NotFound):
 		return err
 	}
-
-	d.printSection("Events", formatEvents(events.Spec.Entries))
 
 	return nil
 }

@@ -246,28 +246,19 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 
 // listKinds returns the names of all kinds, in lines of the help text.
 func listKinds() string {
-	var b strings.Builder
-	column := len("Kinds: ")
-	for i, k := range api.Kinds {
+	const indent = "       " // as wide as "Kinds: "
+
+	lines := []string{api.Kinds[0].Info().Plural}
+	for _, k := range api.Kinds[1:] {
 		name := k.Info().Plural
-		if i > 0 {
-			b.WriteString(",")
-
-			column += len(", ") + len(name)
-			if column > 80 {
-				column = len("       ") + len(name)
-				b.WriteString("\n      ")
-			}
-
-			b.WriteString(" ")
+		if longer := lines[len(lines)-1] + ", " + name; len(indent+longer) <= 80 {
+			lines[len(lines)-1] = longer
 		} else {
-			column += len(name)
+			lines = append(lines, name)
 		}
-
-		b.WriteString(name)
 	}
 
-	return b.String()
+	return strings.Join(lines, ",\n"+indent)
 }
 
 func newTable(q cli.Query, objects []json.RawMessage, format string) (output.Table, error) {

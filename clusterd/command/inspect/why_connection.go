@@ -122,17 +122,19 @@ func findPeer(
 	p, err := api.ParsePeer(entry, namespace)
 	switch {
 	case err != nil:
+		return party, p.Port, err
 	case p.Type == api.PeerWorkload:
 		// A name without a kind may be that of an app or a job. If neither can be read, the app's error is reported.
 		party, err = readParty(ctx, c, api.Ref{Kind: cmp.Or(kind, api.Apps.Name), Namespace: p.Namespace, Name: p.Name})
 		if kind == "" && api.Is(err, api.NotFound) {
-			if job, err := readParty(ctx, c, api.Jobs.Ref(p.Namespace, p.Name)); err == nil {
+			if job, jobErr := readParty(ctx, c, api.Jobs.Ref(p.Namespace, p.Name)); jobErr == nil {
 				return job, p.Port, nil
 			}
 		}
 	case p.Network.IsSingleIP():
 		party, err = identifyAddress(ctx, c, p.Network.Addr())
 	case p.Type == api.PeerOutside || p.Type == api.PeerNodes || p.Type == api.PeerHost:
+		// A party that is neither a workload nor a node is outside the cluster.
 		party.IsNode = p.Type == api.PeerNodes
 		party.Host = p.Name
 	default:
@@ -233,20 +235,19 @@ func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpol
 // readWorkloadParty is readParty for an app or a job. The party is hidden if the user may not read it.
 func readWorkloadParty(ctx context.Context, c *client.Client, ref api.Ref) (netpolicy.Party, error) {
 	party, err := readOwnRules(ctx, c, ref)
-	if party.IsNode { // with host_network it counts as its node, which has no rules; never set with an error
+	switch {
+	case api.Is(err, api.Denied):
+		party.Workload = ref
+		party.IsHidden = true
+
+		return party, nil
+	case err != nil:
+		return party, err
+	case party.IsNode: // with host_network it counts as its node, which has no rules
 		return party, nil
 	}
 
 	party.Workload = ref
-
-	if api.Is(err, api.Denied) {
-		party.IsHidden = true
-		return party, nil
-	}
-
-	if err != nil {
-		return party, err
-	}
 
 	return addDefaultRules(ctx, c, party)
 }

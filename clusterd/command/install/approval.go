@@ -14,9 +14,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
-// The type member is the plan for one machine of the command. Its target is its ssh destination, and starts has its
-// daemons (server, node) that have yet to join. isMember reports whether the machine has joined already.
-
 // A compromised machine chooses all its facts: it can pose as blank, as another member, or as half installed. So only
 // the user approves a join: with --role, or by creating the cluster. See decision 99.
 //
@@ -27,7 +24,8 @@ const (
 	approvalTTL   = 24 * time.Hour
 )
 
-// hashTarget returns the value of approvalLabel, shortened to fit a label. The machine has no influence on it.
+// hashTarget returns the value of approvalLabel: a hash of the ssh destination (target), shortened to fit a label.
+// The machine has no influence on it.
 func (m *machine) hashTarget() string { return pki.HashSecret(m.target + " " + m.host)[:32] }
 
 // approves reports whether a token is the approval for a daemon of a member.
@@ -47,7 +45,8 @@ func (c cluster) isBeingCreated() bool {
 	return !c.exists || (c.isUnsaved && len(c.servers) <= 1 && len(c.nodes) == 0)
 }
 
-// checkJoins returns the first reason why a member may not get the join tokens of its new daemons.
+// checkJoins returns the first reason why a machine of the command may not get join tokens. m.starts has its daemons
+// (server, node) that have yet to join.
 func (p *plan) checkJoins(m *member) findings {
 	for _, daemon := range m.starts {
 		if p.cluster.hasApproval(m, daemon) {
@@ -64,7 +63,8 @@ func (p *plan) checkJoins(m *member) findings {
 
 // checkRole refuses a join that the user has not clearly asked for. p.daemons is nil if the command has no --role.
 func (p *plan) checkRole(m *member, daemon maintenance.Daemon) (f findings) {
-	namesMembers := slices.ContainsFunc(p.members, func(other member) bool {
+	// A command that also lists machines which have joined already may be meant as an upgrade.
+	mayBeUpgrade := slices.ContainsFunc(p.members, func(other member) bool {
 		return other.target != m.target && other.isMember()
 	})
 
@@ -78,9 +78,9 @@ func (p *plan) checkRole(m *member, daemon maintenance.Daemon) (f findings) {
 	case p.daemons == nil:
 		f.addf("it reports that it has not joined. If it had, it has lost its data or is compromised. "+
 			"If it is new, add it with clusterd install %s --role node, or server or both", m.target)
-	case daemon == maintenance.Server && namesMembers && hasWorkers:
-		// Adding --role to the command of an upgrade would make servers of all nodes. Only a command that names other
-		// members looks like an upgrade, and only a worker gains keys by posing as a blank machine.
+	case daemon == maintenance.Server && mayBeUpgrade && hasWorkers:
+		// A user who adds a new server and --role to the usual upgrade command would approve every listed machine. A
+		// compromised worker could then pose as blank, and become a server. Without workers, all have the keys anyway.
 		f.addf("it would become a server, and get all keys of the cluster: " +
 			"if you want that, leave the other members out of the command")
 	}
@@ -90,15 +90,18 @@ func (p *plan) checkRole(m *member, daemon maintenance.Daemon) (f findings) {
 
 // checkName refuses the name of another machine. A join token for that name would take over its pods and secrets.
 func (p *plan) checkName(m *member, daemon maintenance.Daemon) (f findings) {
-	for _, listed := range roles["both"] {
-		switch exists, hasStarted := p.cluster.findMember(listed, m.name); {
+	isNamedByUser := p.names[m.target] == m.name || shortenHost(m.host) == m.name // with --name, or as the ssh host
+
+	// Whichever daemon joins, its name is compared with both the servers and the nodes.
+	for _, kind := range roles["both"] {
+		switch exists, hasStarted := p.cluster.findMember(kind, m.name); {
 		// The cluster has seen a daemon of this name run, and this machine lacks its data, so it was another machine.
-		case hasStarted && !m.getDaemon(listed).hasData:
+		case hasStarted && !m.getDaemon(kind).hasData:
 			f.addf("the cluster has a %s %s: choose another name with --name %s=NAME, "+
 				"or if this machine replaces it, first run clusterd delete %[1]s %[2]s",
-				nameRole(listed), m.name, m.target)
-		// The name must come from the user, through --name or the host of ssh, and not only from the machine.
-		case exists && listed == daemon && p.names[m.target] != m.name && shortenHost(m.host) != m.name:
+				nameRole(kind), m.name, m.target)
+		// Terraform may declare a node before its machine joins. Only the user may say which machine that is.
+		case exists && kind == daemon && !isNamedByUser:
 			f.addf("it reports the name of the declared node %s, whose labels decide which secrets it gets: "+
 				"confirm that with --name %s=%[1]s", m.name, m.target)
 		}

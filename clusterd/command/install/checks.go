@@ -52,16 +52,14 @@ func (p *plan) findProblems() (problems []string) {
 			}
 		}
 
-		// Whether a machine may get join tokens matters only once it could run its daemons.
+		// Join tokens and scripts are checked only if all else is in order, because their errors may only be the result
+		// of another problem. For the same reason, scripts are not checked without an address.
 		if len(found) == 0 {
 			found = p.checkJoins(m)
 		}
 
-		// An error of a script may only be the result of another problem or of a missing address, so these hide it.
-		for _, script := range p.listScripts(m) {
-			if _, err := script.Render(); err != nil && len(found) == 0 && m.address.IsValid() {
-				found = append(found, "cannot write its settings: "+err.Error())
-			}
+		if len(found) == 0 && m.address.IsValid() {
+			found = p.checkScriptRendering(m)
 		}
 
 		for _, problem := range found {
@@ -76,6 +74,16 @@ func (p *plan) findProblems() (problems []string) {
 type findings []string
 
 func (f *findings) addf(format string, args ...any) { *f = append(*f, fmt.Sprintf(format, args...)) }
+
+func (p *plan) checkScriptRendering(m *member) findings {
+	for _, script := range p.listScripts(m) {
+		if _, err := script.Render(); err != nil {
+			return findings{"cannot write its settings: " + err.Error()}
+		}
+	}
+
+	return nil
+}
 
 func checkSystem(m *member) (f findings) {
 	if len(m.missing) > 0 {
@@ -156,7 +164,9 @@ func (p *plan) checkNetwork(m *member) (f findings) {
 		f.addf("it does not have the address %s: choose one of its own with --address %s=IP", m.address, m.target)
 	}
 
-	if m.node.hasData || m.node.isRunning || !p.knowsNetworks() { // a node adds routes to these networks
+	// The rest looks for routes that overlap the networks of pods and services, so it must know these networks. An
+	// existing node is skipped, because it adds such routes itself.
+	if m.node.hasData || m.node.isRunning || !p.knowsNetworks() {
 		return f
 	}
 
@@ -164,10 +174,10 @@ func (p *plan) checkNetwork(m *member) (f findings) {
 		flag   string
 		prefix netip.Prefix
 	}{{"pods", p.pods}, {"services", p.services}} {
-		// A wider route through a gateway, such as the default route, says nothing about the addresses in use.
+		// Neither the default route nor a wider route through a gateway says which addresses are in use.
 		i := slices.IndexFunc(m.routes, func(r route) bool {
-			isWider := r.hasGateway && r.to.Bits() < n.prefix.Bits()
-			return r.to.Overlaps(n.prefix) && r.to.Bits() > 0 && !isWider
+			isCatchAll := r.to.Bits() == 0 || (r.hasGateway && r.to.Bits() < n.prefix.Bits())
+			return r.to.Overlaps(n.prefix) && !isCatchAll
 		})
 		if i >= 0 {
 			f.addf("its network %s on %s overlaps that of the %s, %s: "+
@@ -204,8 +214,7 @@ func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 		f.addf("its %s has data, and does not run: start it with systemctl start %s", role, daemon)
 	case d.hasData && daemon == maintenance.Node && !isListed:
 		f.addf("its node %s was deleted from the cluster: to add it again, first %s", m.name, seeUninstall)
-	case d.hasData:
-	case hasOwnSettings:
+	case !d.hasData && hasOwnSettings:
 		f.addf("%s has your own settings, which may belong to data elsewhere: "+
 			"start the %s yourself, or remove the file", provision.SettingsFile(daemon), role)
 	}

@@ -234,8 +234,8 @@ func (in *installer) check(ctx context.Context, req request, targets []string) (
 		err = in.do(ctx, "checking the ports", func(ctx context.Context) error { return in.checkPorts(ctx, &p) })
 	}
 
-	// checkPorts has added to p.problems, and set p.blocked for this check. It also runs after problems, so that the
-	// user can fix them all in one round.
+	// Both checks add to p.problems. The firewalls come last, because their check uses the failed probes of checkPorts.
+	// They are checked even if there are other problems, so that the user can fix them all in one round.
 	p.checkFirewalls()
 
 	if len(p.problems) > 0 {

@@ -77,18 +77,19 @@ func parsePort(text string) uint16 {
 }
 
 // findClosed returns the openings that the firewall of a machine lacks.
-func (m *machine) findClosed(openings []firewall.Opening) []firewall.Opening {
-	return slices.DeleteFunc(slices.Clone(openings), func(o firewall.Opening) bool {
+func (m *machine) findClosed(openings []firewall.Opening) (closed []firewall.Opening) {
+	for _, o := range openings {
 		isClosed := func(port uint16) bool {
 			return !slices.ContainsFunc(m.allowed, func(r allowRule) bool { return r.mayAccept(o, port) })
 		}
 
-		if len(o.Ports) == 0 {
-			return !isClosed(0) // the opening is for all ports, and port 0 matches a rule for "any"
+		// An opening without ports is for all of them. Port 0 stands for that, and matches a rule for "any".
+		if slices.ContainsFunc(o.Ports, isClosed) || (len(o.Ports) == 0 && isClosed(0)) {
+			closed = append(closed, o)
 		}
+	}
 
-		return !slices.ContainsFunc(o.Ports, isClosed)
-	})
+	return closed
 }
 
 // peer is a machine of the cluster after the installation.
@@ -188,10 +189,10 @@ func (p *plan) checkFirewalls() {
 		closed := m.findClosed(slices.Concat(pods, listPeerOpenings(peers[i], peers)))
 		all := slices.Concat(closed, routes)
 
-		// Of firewalld's rules, only the source networks are read. They decide about the openings for pods. A port
-		// for peers may be open although it is in closed, so it takes a failed probe.
-		isUnreached := slices.ContainsFunc(p.blocked, func(e endpoint) bool { return e.owner == m.name })
-		isKnownToBlock := isUnreached || len(m.findClosed(pods)) > 0
+		// Of firewalld's rules, only the source networks are read. They show whether pods are blocked, but not whether
+		// a port is open for peers. So with firewalld, only a failed probe proves that peers are blocked.
+		hasFailedProbe := slices.ContainsFunc(p.blocked, func(e endpoint) bool { return e.owner == m.name })
+		isKnownToBlock := hasFailedProbe || len(m.findClosed(pods)) > 0
 
 		switch {
 		case m.firewall == ufw && len(closed) > 0:
@@ -204,7 +205,8 @@ func (p *plan) checkFirewalls() {
 		}
 	}
 
-	// If a server that already runs was not reached, the cluster's other machines may block the new ones, too.
+	// The peers that are not members need advice only if the probe of a running server has failed. They may then block
+	// the new machines, too.
 	if !slices.ContainsFunc(p.blocked, func(e endpoint) bool { return !e.isNew }) {
 		return
 	}

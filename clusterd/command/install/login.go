@@ -52,34 +52,40 @@ func (in *installer) findCluster(ctx context.Context, machines []machine) (c clu
 		return c, err
 	}
 
-	name, stored, err := settings.FindCluster()
+	name, stored, findErr := settings.FindCluster()
 	_, isNameTaken := file.Clusters[cmp.Or(askedName, defaultName)]
 
-	// FindCluster fails for an unknown name, which here asks for a new cluster. Together with an address, the name is a
-	// mistake, and that error must stay.
+	// The user asks for a new cluster by selecting none, or by giving an unknown name. FindCluster fails for both.
+	// A name together with --addr is a mistake, and stays an error.
+	selectsNone := errors.Is(findErr, credentials.ErrNoAddress)
 	isNewName := askedName != "" && !isNameTaken && settings.Address == ""
 
 	switch {
-	case err == nil:
+	case findErr == nil:
 		in.login.name = name
 		c.label = cmp.Or(name, stored.Address)
 		err = in.connectToSelected()
-	// Nothing is selected, which asks for a new cluster under defaultName, but another login has that name.
-	case errors.Is(err, credentials.ErrNoAddress) && isNameTaken:
+	case selectsNone && isNameTaken: // the new cluster would get defaultName, which another login has
 		err = errors.New("no cluster is selected: set --cluster to one of clusterd cluster list, or to a new name")
-	case errors.Is(err, credentials.ErrNoAddress) || isNewName:
+	case selectsNone || isNewName:
 		in.login.name = cmp.Or(askedName, defaultName)
 		c.label = in.login.name
 		c.name = askedName
 		err = in.connectToMember(ctx, machines[0], file)
+	default:
+		err = findErr
 	}
 
 	if err != nil {
 		return c, err
 	}
 
-	if err := in.login.checkMembership(machines, c.label); err != nil || in.login.client == nil {
+	if err := in.login.checkMembership(machines, c.label); err != nil {
 		return c, err
+	}
+
+	if in.login.client == nil { // a new cluster
+		return c, nil
 	}
 
 	if err := in.switchToSSH(ctx, machines[0]); err != nil {
@@ -210,8 +216,9 @@ func (l *login) checkMembership(machines []machine, label string) error {
 		for _, daemon := range roles["both"] {
 			d := m.getDaemon(daemon)
 
-			// A pin covers only one certificate, so a node that poses as the first server could send its own CA along
-			// with the real one. If l.ca was just read from a machine, each daemon must therefore have all of it.
+			// l.ca may hold several certificates, but the pin covers only one. A node that poses as the first server
+			// could add its own CA to the real one. So if l.ca was just read from a machine (l.unsaved is set), the CA
+			// file of each daemon must contain the whole text of l.ca.
 			isConfirmed := l.unsaved == nil || bytes.Contains(d.ca, bytes.TrimSpace(l.ca))
 			isOwn := pin != "" && d.pin == pin && isConfirmed
 
@@ -321,6 +328,10 @@ func (in *installer) addToLogin(m *member) error {
 
 	return credentials.Update(func(f *credentials.File) error {
 		named, err := f.Get(in.login.name)
+		if err != nil {
+			return err
+		}
+
 		servers := strings.Split(named.Address, ",")
 
 		if sshdial.IsAddress(url) { // each command would first wait for the closed port
@@ -331,6 +342,6 @@ func (in *installer) addToLogin(m *member) error {
 		named.Address = strings.Join(append(servers, url), ",")
 		f.Clusters[in.login.name] = named
 
-		return err
+		return nil
 	})
 }

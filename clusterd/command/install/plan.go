@@ -55,8 +55,8 @@ type plan struct {
 	blocked  []endpoint // that a member does not reach
 }
 
-// member is the plan for one machine, new or not. In contrast, machine.isMember reports whether the machine has joined
-// a cluster already, which shows in one of its daemons having data.
+// member is the plan for one machine of the command line. Despite the name, the machine may be new: isMember is true
+// only once it has joined a cluster, that is, once one of its daemons has data.
 type member struct {
 	machine
 
@@ -113,18 +113,16 @@ func computePlan(req request, existing cluster, machines []machine) plan {
 // chooseName returns the name of a machine. One that has joined keeps its name. A new one gets that of --name, or else
 // its short host name, which is the default of the daemons.
 func chooseName(m machine, asked string) string {
-	name := shortenHost(m.hostname)
-	if !m.isMember() {
-		return cmp.Or(asked, name)
+	switch {
+	case !m.isMember() && asked != "":
+		return asked
+	case m.node.hasData && m.node.settings["name"] != "":
+		return m.node.settings["name"]
+	case m.server.hasData && m.server.settings["name"] != "":
+		return m.server.settings["name"]
 	}
 
-	for _, d := range []daemonFacts{m.server, m.node} {
-		if d.hasData {
-			name = cmp.Or(d.settings["name"], name)
-		}
-	}
-
-	return name
+	return shortenHost(m.hostname)
 }
 
 func shortenHost(host string) string {
@@ -205,7 +203,9 @@ func chooseAddress(m machine, peers [][]netip.Addr) netip.Addr {
 		})
 
 		isApart := func(peer []netip.Addr) bool { return !m.sharesNetwork(a.device, peer) }
-		if !isPublicLink && len(peers) > 0 && !slices.ContainsFunc(peers, isApart) {
+		reachesAllPeers := len(peers) > 0 && !slices.ContainsFunc(peers, isApart)
+
+		if reachesAllPeers && !isPublicLink {
 			return a.ip
 		}
 	}
@@ -245,12 +245,7 @@ func (m *machine) sharesNetwork(device string, peer []netip.Addr) bool {
 // keepsSource reports whether the package repository of a machine stays untouched. The command never replaces that of a
 // machine which has joined, but it may add packages to a local one.
 func (m *machine) keepsSource(s source) bool {
-	wanted := signedSource
-	if s.repository.IsLocal() {
-		wanted = localSource
-	}
-
-	canAddPackages := m.source == localSource && wanted == localSource
+	canAddPackages := m.source == localSource && s.repository.IsLocal()
 
 	return m.isMember() && m.source != "" && !canAddPackages
 }
@@ -312,40 +307,41 @@ func (p *plan) newStartScript(m *member, daemon maintenance.Daemon, token pki.Jo
 	settings := []provision.Setting{provision.Text("name", m.name)}
 	add := func(more ...provision.Setting) { settings = append(settings, more...) }
 
-	// A daemon without an address in its settings follows its machine to a new one.
-	isDefault := m.address.IsValid() && m.address == m.findDefaultAddress() && !p.addresses[m.target].IsValid()
+	// The settings leave out an address that the daemon would choose anyway, unless the user has asked for it. The
+	// daemon then follows its machine when that gets a new address.
+	isDefaultAddress := m.address.IsValid() && m.address == m.findDefaultAddress() && !p.addresses[m.target].IsValid()
 
-	if daemon == maintenance.Server {
+	switch daemon {
+	case maintenance.Server:
 		// The setting host adds the name by which the user reaches the machine to the server's certificate.
 		add(provision.List("host", m.host))
 
 		// By default, a server takes the first address of its machine.
-		if !isDefault || m.addresses[0].ip != m.address {
+		if !isDefaultAddress || m.addresses[0].ip != m.address {
 			add(provision.Text("advertise", m.address.String()))
 		}
 
 		if p.cluster.name != "" {
 			add(provision.Text("cluster", p.cluster.name))
 		}
-	}
 
-	switch {
-	case daemon == maintenance.Node:
+		if p.isFirst(m) {
+			add(provision.Text("pods", p.pods.String()), provision.Text("services", p.services.String()))
+
+			token = pki.JoinToken{}
+		} else {
+			add(provision.List("join", p.listServers(m.name)...))
+		}
+	case maintenance.Node:
 		add(provision.Text("server", p.listServers("")...))
 
-		if !isDefault {
+		if !isDefaultAddress {
 			add(provision.Text("address", m.address.String()))
 		}
 
 		if m.has(maintenance.Server) || m.server.hasData {
 			add(provision.Text("allocatable_memory", "70%")) // the rest is for the server
 		}
-	case p.isFirst(m):
-		add(provision.Text("pods", p.pods.String()), provision.Text("services", p.services.String()))
-
-		token = pki.JoinToken{}
-	default:
-		add(provision.List("join", p.listServers(m.name)...))
 	}
 
 	return provision.Script{Services: []provision.Service{{Daemon: daemon, Settings: settings, Token: token}}}

@@ -76,18 +76,22 @@ func (o operator) peekStatus(ctx context.Context, m machine) api.MaintenanceStat
 
 var errResultLost = errors.New("the result is lost, because the machine has rebooted or got another request")
 
-// task takes one request to a machine, and follows it. If somebody has made the same request, it follows that.
+// task sends one request to a machine, and polls the machine's status until the request has ended.
+//
+// A machine works on one request at a time, and refuses others with a conflict. Its status shows only the last request,
+// and it ignores a repetition of that request's ID. If the machine is already busy with the same action and version
+// under another ID, the task follows that request instead of sending its own.
 type task struct {
 	operator
 
 	machine machine
 	request api.MaintenanceRequest
 
-	followedID    string
-	mayHaveSent   bool // the machine may have the request, and has not refused it
-	isAccepted    bool
-	lastStep      string
-	firstConflict time.Time
+	followedID    string    // ID of the request whose result is awaited
+	mayHaveSent   bool      // the machine may have the request, and has not refused it
+	isAccepted    bool      // the machine has confirmed that it got the request
+	lastStep      string    // last progress message, shown while the machine does not answer
+	firstConflict time.Time // start of conflictTimeout
 }
 
 func (o operator) newTask(m machine, request api.MaintenanceRequest) *task {
@@ -127,6 +131,7 @@ func (t *task) advance(ctx context.Context) (string, error) {
 		return "", errResultLost
 	}
 
+	// The request was not accepted yet, or an equal one has taken its place and has ended.
 	return t.submit(ctx)
 }
 
@@ -162,6 +167,7 @@ func (t *task) submit(ctx context.Context) (string, error) {
 		return t.judge(status)
 	case !api.Is(err, api.Conflict):
 		return "", err
+	// A conflict is retried until conflictTimeout, and only then counts as a refusal.
 	case t.firstConflict.IsZero():
 		t.firstConflict = time.Now()
 	case time.Since(t.firstConflict) > conflictTimeout:

@@ -86,8 +86,8 @@ func computePlan(s state) plan {
 		return cmp.Or(cmp.Compare(a.stage, b.stage), cmp.Compare(a.machine.String(), b.machine.String()))
 	})
 
-	// Only if a regular node comes first may an earlier run have stopped between two nodes. Otherwise it has not got
-	// past the servers, or the first step is the machine at which it stopped.
+	// If the plan begins with a regular node, an earlier run may have stopped between two nodes. In any other plan,
+	// that run has not got past the servers, or the first step is the machine at which it stopped.
 	if len(p.steps) > 0 && p.steps[0].stage == stageNode {
 		p.lastNode = findLastUpgraded(s, p.steps[0].machine.name)
 	}

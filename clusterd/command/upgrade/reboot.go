@@ -30,8 +30,8 @@ type reboot struct {
 
 	node       machine
 	bootID     string // of the boot that ends
-	hasDrained bool   // this run has started the drain
-	wasDrained bool   // by somebody else, so nothing records the reboot
+	ownsDrain  bool   // this run has started the drain, and so may cancel it
+	wasDrained bool   // somebody else had drained the node, so the drain does not record the reboot
 	task       *task
 }
 
@@ -123,7 +123,7 @@ func (o operator) chooseNext(ctx context.Context, names []string) (string, error
 		}
 
 		if api.Deref(node.Spec.Drain).Reboot != "" {
-			primaries[name] = -1
+			primaries[name] = -1 // an interrupted reboot goes before all others
 			continue
 		}
 
@@ -259,7 +259,7 @@ func (r *reboot) updateNode(ctx context.Context, change func(*api.Node) bool) er
 func (r *reboot) startDrain(node *api.Node) bool {
 	isNew := node.Spec.Drain == nil
 	if isNew {
-		r.hasDrained = true
+		r.ownsDrain = true
 		node.Spec.Drain = &api.Drain{
 			Deadline: api.Duration(r.deadline.String()),
 			Volumes:  api.DrainKeepsVolumes,
@@ -314,10 +314,8 @@ func (r *reboot) checkDrained(ctx context.Context) (string, error) {
 	}
 
 	if drain := node.Status.Drain; !isEmptyEnough(node, pods, volumes) {
-		return strings.Join(
-			append([]string{r.node.String() + ", " + drain.Summary()}, drain.WaitingFor...),
-			"\n  ",
-		), nil
+		lines := append([]string{r.node.String() + ", " + drain.Summary()}, drain.WaitingFor...)
+		return strings.Join(lines, "\n  "), nil
 	}
 
 	// Again, because a server may have failed during the drain.
@@ -469,8 +467,6 @@ func isSameMachine(node *api.Node, server *api.Server) bool {
 
 // checkRebooted is the condition that the node is ready in another boot. It requests the reboot.
 func (r *reboot) checkRebooted(ctx context.Context) (string, error) {
-	booting := r.node.String() + " to boot"
-
 	node, err := r.getNode(ctx)
 	if err != nil {
 		return "", err
@@ -486,16 +482,15 @@ func (r *reboot) checkRebooted(ctx context.Context) (string, error) {
 	}
 
 	waitingFor, err := r.task.advance(ctx)
-	isReportLate := errors.Is(err, errResultLost) || api.Is(err, api.Precondition) // the agent is in the next boot
+	isDone := err == nil && waitingFor == ""
 
-	switch {
-	case isReportLate:
-		return booting, nil
-	case err != nil || waitingFor != "":
-		return waitingFor, err
+	// These errors mean that the agent is in the next boot already, although the node's status does not show it yet.
+	isReportLate := errors.Is(err, errResultLost) || api.Is(err, api.Precondition)
+	if isDone || isReportLate {
+		return r.node.String() + " to boot", nil
 	}
 
-	return booting, nil
+	return waitingFor, err
 }
 
 // cleanUp cancels the drain of a reboot that will not happen, and says in which state the node is left.
@@ -504,7 +499,7 @@ func (r *reboot) cleanUp(ctx context.Context) {
 	defer cancel()
 
 	// If the machine may have the request, the drain stays: pods would return to a node that is about to go down.
-	if r.hasDrained && !r.task.mayHaveSent && r.updateNode(ctx, r.endDrain) == nil {
+	if r.ownsDrain && !r.task.mayHaveSent && r.updateNode(ctx, r.endDrain) == nil {
 		fmt.Fprintf(r.Err, "%s was not rebooted, and its drain is cancelled.\n", r.node)
 		return
 	}

@@ -190,42 +190,42 @@ func (c commands) runNewApp(ctx context.Context, cl *client.Client, app *api.App
 		return err
 	}
 
-	suffix := c.formatNamespaceFlag()
+	namespaceFlag := c.formatNamespaceFlag()
 
 	a := &appCommand{Env: c.Env, client: cl, app: created, result: c.Err}
 	if err := a.followGeneration(ctx, created); err != nil {
 		// The hint is for a failed rollout, not for a user who has interrupted the wait.
 		if ctx.Err() == nil {
 			err = fmt.Errorf("%w\n%s still exists. To remove it: %s",
-				err, created.Ref(), formatRemoval(svc, app, suffix))
+				err, created.Ref(), formatRemoval(svc, app, namespaceFlag))
 		}
 
 		return err
 	}
 
 	if svc != nil {
-		c.printAddress(svc, suffix)
+		c.printAddress(svc, namespaceFlag)
 	}
 
 	fmt.Fprintf(c.Err,
 		"To remove it: %s\nTo keep it, save this configuration in a .tf file, and run terraform apply:\n\n",
-		formatRemoval(svc, app, suffix))
+		formatRemoval(svc, app, namespaceFlag))
 
 	return hclprint.Print(c.Out, objects, hclprint.Options{Imports: true})
 }
 
 // formatRemoval returns the command that removes what clusterd run has created.
-func formatRemoval(svc *api.Service, app *api.App, suffix string) string {
-	text := "clusterd delete app/" + app.Meta.Name + suffix
+func formatRemoval(svc *api.Service, app *api.App, namespaceFlag string) string {
+	text := "clusterd delete app/" + app.Meta.Name + namespaceFlag
 	if svc != nil {
-		text += " && clusterd delete service/" + svc.Meta.Name + suffix
+		text += " && clusterd delete service/" + svc.Meta.Name + namespaceFlag
 	}
 
 	return text
 }
 
 // printAddress prints how pods and this machine reach a service.
-func (c commands) printAddress(svc *api.Service, suffix string) {
+func (c commands) printAddress(svc *api.Service, namespaceFlag string) {
 	for protocol, p := range svc.Spec.Ports {
 		fmt.Fprintf(c.Err, "Address in the cluster: %s:%d\n",
 			api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name), p.Port)
@@ -240,6 +240,6 @@ func (c commands) printAddress(svc *api.Service, suffix string) {
 		}
 
 		fmt.Fprintf(c.Err, "To reach it from here: clusterd port-forward app/%s %d:%d%s\n",
-			svc.Spec.App, local, p.Port, suffix)
+			svc.Spec.App, local, p.Port, namespaceFlag)
 	}
 }

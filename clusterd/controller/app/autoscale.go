@@ -194,15 +194,17 @@ func countForUsage(s api.Scale, pods []podUsage, n int) int {
 		requestedMemory += pod.memory
 	}
 
+	known = min(known, n) // surge pods contribute to the average, but not to the number of pods
+
 	return max(
-		countRequired(s.CPU, usedCPU, requestedCPU, min(known, n), n),
-		countRequired(s.Memory, usedMemory, requestedMemory, min(known, n), n),
+		countRequired(s.CPU, usedCPU, requestedCPU, known, n),
+		countRequired(s.Memory, usedMemory, requestedMemory, known, n),
 	)
 }
 
 // countRequired returns how many pods bring the usage of one resource to its target in percent, or 0 if there
-// is no target. used/requested is the average utilization. It applies to known of total pods; the usage of the others
-// is unknown.
+// is no target. total is the number of pods. known is how many of them were measured, and used/requested is their
+// average utilization.
 func countRequired(target *int, used, requested int64, known, total int) int {
 	if target == nil || requested == 0 {
 		return 0
@@ -227,30 +229,16 @@ func countRequired(target *int, used, requested int64, known, total int) int {
 // that only the autoscaler wants. It never goes below scale.min, and never gives up a replica that has had a node: a
 // revision that needs more room than the previous one must fail, not shrink the app.
 //
-// isStarting is true if this plan starts the rollout. placed is the next value of ro.Placed: the most replicas that
+// isNew is true if this plan starts the rollout. placed is the next value of ro.Placed: the most replicas that
 // have had a node at the same time.
-func limitToPlaced(app *api.App, ro api.Rollout, isStarting bool, wanted int, s workload.State) (desired, placed int) {
+func limitToPlaced(app *api.App, ro api.Rollout, isNew bool, wanted int, s workload.State) (desired, placed int) {
 	scale := app.Effective.Scale
 	if scale == nil || ro.Phase != api.RolloutInProgress {
 		return wanted, ro.Placed
 	}
 
 	running := newPodSets(s.Pods, "").running()
-	bound := workload.Filter(running, func(pod *api.Pod) bool { return pod.Spec.Node != "" })
-
-	// A new pod may borrow the reservation of the pod that it replaces, its lender. The pair counts as one replica.
-	_, owners := splitLenders(bound, bound)
-	placed = len(owners)
-
-	// A stateful app shrinks from its last ordinal, so all up to the last one with a node count as placed. That holds
-	// only at the start: later, a new ordinal may just have taken the room of a smaller one.
-	if isStarting {
-		for _, pod := range bound {
-			placed = max(placed, api.Deref(pod.Spec.Ordinal)+1)
-		}
-	}
-
-	placed = min(max(ro.Placed, placed), wanted)
+	placed = min(max(ro.Placed, countPlaced(running, isNew)), wanted)
 
 	exceedsQuota := api.Deref(app.Status.Refused).Reason == api.ReasonQuota
 	lacksRoom := exceedsQuota || slices.ContainsFunc(running, workload.IsUnschedulable)
@@ -261,4 +249,24 @@ func limitToPlaced(app *api.App, ro api.Rollout, isStarting bool, wanted int, s 
 	}
 
 	return wanted, placed
+}
+
+// countPlaced returns how many replicas have a node now.
+func countPlaced(running []*api.Pod, isNewRollout bool) int {
+	bound := workload.Filter(running, func(pod *api.Pod) bool { return pod.Spec.Node != "" })
+
+	// A new pod may borrow the reservation of the pod that it replaces, its lender. The pair is one replica, so a bound
+	// pod that lends to another bound pod does not count.
+	lenders, _ := splitLenders(bound, bound)
+	placed := len(bound) - len(lenders)
+
+	// A stateful app shrinks from its last ordinal, so all up to the last one with a node count as placed. That holds
+	// only at the start: later, a new ordinal may just have taken the room of a smaller one.
+	if isNewRollout {
+		for _, pod := range bound {
+			placed = max(placed, api.Deref(pod.Spec.Ordinal)+1)
+		}
+	}
+
+	return placed
 }

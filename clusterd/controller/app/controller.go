@@ -62,6 +62,7 @@ type controller struct {
 	requests   *requestMonitor
 
 	// roomFreedAt has the time at which the last stopping pod of an app has ended. It is zero while pods stop.
+	// After that time, the plan gives the scheduler schedulingGrace to place waiting pods in the freed room.
 	roomFreedAt sync.Map // api.Ref -> time.Time
 }
 
@@ -188,7 +189,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 }
 
 // recordObstacle adds to the state why a plan could not be applied. It returns whether that leads to another plan.
-func recordObstacle(state *workload.State, p Plan, err error) bool {
+func recordObstacle(state *workload.State, p Plan, err error) (canReplan bool) {
 	if noRoom, ok := errors.AsType[noRoomError](err); ok {
 		state.MaxSurge = noRoom.surge
 		return true
@@ -197,7 +198,8 @@ func recordObstacle(state *workload.State, p Plan, err error) bool {
 	// AddFrom adds the objects that the API has refused to state.Refused, which the search below reads.
 	hasNewRefusal := state.Refused.AddFrom(err)
 
-	// The quota has room for the pods before the first one that it refuses. room is -1 if it has refused none.
+	// The quota has room for the pods before the first one that it refuses. If it has refused none, room is -1, and the
+	// surge stays as it is.
 	room := slices.IndexFunc(p.Create, func(pod *api.Pod) bool {
 		return api.Deref(state.Refused[batch.RefOf(api.Pods, pod)]).Reason == api.ReasonQuota
 	})
@@ -309,7 +311,19 @@ func (c *controller) apply(
 	}
 
 	preconditions = append(preconditions, unchanged...)
-	unfit, confirmNodes := c.assignNodes(app, &p)
+	unfit, confirmNodes := 0, func(bool) {}
+
+	// Pods with nodes are created from one template for each revision (batch.CreatePods). Stateful pods cannot share a
+	// template, because each has its own ordinal and volumes. So they get their nodes after they have been created.
+	if c.scheduler != nil && len(p.Create) > 0 && app.Effective.Stateful == nil {
+		// The scheduler reserves room by UID, so the pods need theirs before the API has created them.
+		for _, pod := range p.Create {
+			pod.Meta.UID = api.NewUID()
+		}
+
+		p.createsWithNodes = true
+		unfit, confirmNodes = c.scheduler.AssignNodes(p.Create)
+	}
 
 	// Not all new pods fit the nodes. Release their reservations, and let the caller plan again with a smaller surge.
 	if surge, isSmaller := p.shrinkSurge(len(p.Create) - unfit); isSmaller {
@@ -348,23 +362,4 @@ func (c *controller) apply(
 	batch.RecordEvents(ctx, r, r.Ref, p.events)
 
 	return nil
-}
-
-// assignNodes lets the scheduler choose the nodes of new pods. Pods of stateful apps get theirs after
-// they have been created. The caller must call done after it has tried to create the pods.
-func (c *controller) assignNodes(app *api.App, p *Plan) (unfit int, done func(created bool)) {
-	// batch.CreatePods sends one template for all pods of a revision. Stateful pods cannot share one, because each has
-	// its own ordinal and volumes.
-	if c.scheduler == nil || len(p.Create) == 0 || app.Effective.Stateful != nil {
-		return 0, func(bool) {}
-	}
-
-	// The scheduler reserves room by UID, so the pods need theirs before the API has created them.
-	for _, pod := range p.Create {
-		pod.Meta.UID = api.NewUID()
-	}
-
-	p.createsWithNodes = true
-
-	return c.scheduler.AssignNodes(p.Create)
 }

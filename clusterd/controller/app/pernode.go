@@ -93,8 +93,8 @@ func isOnDeadNode(pod *api.Pod, s workload.State) bool {
 // healthy, or nil. Dead nodes do not hold up a rollout, so a revision that crashes its node would reach one after
 // another.
 func (p *planner) findNodeCrash(budget int) *api.Cause {
-	// healthyFor is 0 if an earlier rollout has proved the revision. Without outdated pods, failing the rollout would
-	// save no working pod from the revision.
+	// A revision is proved once a pod has been healthy with it. healthyFor is 0 if that happened in an earlier rollout.
+	// Failing the rollout protects only the nodes that still have outdated pods, so it is pointless without any.
 	isUnproved := p.healthyFor > 0 && p.rollout.Healthy == 0
 	if !isUnproved || len(p.pods.outdated) == 0 {
 		return nil
@@ -132,16 +132,18 @@ func mustLinger(pod *api.Pod, g goal, s workload.State) bool {
 	// Rollouts do not wait for a lingering pod, and recreate promises that two revisions never run at once.
 	mustStopFirst := api.Deref(g.app.Effective.Update).Strategy == api.StrategyRecreate &&
 		pod.Spec.Revision != g.app.Status.Rollout.Revision
-	if s.ListServed == nil || mustStopFirst || !isLeaving(pod) { // without ListServed, no pod needs this one
+	// The app may still want a pod here, for example because a new revision tolerates the taint that evicts this one.
+	blocksSuccessor := slices.Contains(g.nodes, node)
+
+	// ListServed and HasAttachment are optional, and nil means that there is nothing to wait for.
+	if s.ListServed == nil || mustStopFirst || !isLeaving(pod) || blocksSuccessor {
 		return false
 	}
 
-	isReplaced := slices.Contains(g.nodes, node) // a new revision tolerates the taint
 	hasVolumes := pod.Spec.Driver != nil && s.HasAttachment != nil && s.HasAttachment(node, pod.Spec.Driver.Name)
-	// ListServed returns the node's pods that belong to no per_node app.
-	isNeeded := hasVolumes || slices.ContainsFunc(s.ListServed(node), isLeaving)
 
-	return isNeeded && !isReplaced
+	// ListServed returns the node's pods that belong to no per_node app.
+	return hasVolumes || slices.ContainsFunc(s.ListServed(node), isLeaving)
 }
 
 // updatePods plans the next step towards one pod of the target revision on each node. The old pod on
@@ -203,7 +205,7 @@ func (p *perNode) updatePods(parallel int) {
 // pods, and then those of the target revision.
 func (p *perNode) selectPods() map[string]*api.Pod {
 	podOf := map[string]*api.Pod{}
-	running := p.pods.running()
+	running := p.pods.running() // those of the target revision come first
 	for _, pod := range slices.Concat(workload.Ready(running), workload.Filter(running, isUnready)) {
 		node := nodeOf(pod)
 		switch {
@@ -239,7 +241,9 @@ func (p *perNode) fillGaps(rev revision) {
 	// A pod occupies its node even while it stops, until a plan removes it for good by adding it to p.Finalize.
 	hasPod := map[string]bool{}
 	for _, pod := range p.pods.all {
-		hasPod[nodeOf(pod)] = hasPod[nodeOf(pod)] || !slices.Contains(p.Finalize, pod)
+		if !slices.Contains(p.Finalize, pod) {
+			hasPod[nodeOf(pod)] = true
+		}
 	}
 
 	backoff := p.backoff()

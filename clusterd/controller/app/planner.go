@@ -126,8 +126,8 @@ func planStatus(g goal, pods podSets, s workload.State) Plan {
 // awaitsRequests, and pods, in which overdue and failed ones move to stopping.
 type planner struct {
 	*Plan
-	revisions
-	limits
+	revisions // has rollout, and its target revision
+	limits    // has surge, the number of pods that may exist beyond the desired ones
 
 	app       *api.App // as it is stored, with the status of the previous plan
 	update    api.Update
@@ -145,9 +145,10 @@ type planner struct {
 // the rollout or replace it with a rollback: p.rollout points into p.Status and shows that, while p.target stays the
 // revision with which the plan began.
 func (p *planner) planPods() Plan {
-	p.allowedSurge = p.surge // the Plan keeps this limit, so that a lack of room can lead to a lower one
+	// If the nodes or the quota have no room for the pods of a plan, the controller plans again, with a state.MaxSurge
+	// below that plan's allowedSurge. computeLimits has already applied such a limit to p.surge.
+	p.allowedSurge = p.surge
 
-	// MaxSurge is set if nodes or quota had no room for the whole surge of the previous plan.
 	if p.state.MaxSurge > 0 {
 		p.requeue(batch.RefusalRetry) // room may become free without a change of the app's pods
 	}

@@ -19,7 +19,7 @@ const (
 	maxBackoff = 5 * time.Minute
 	// failureMemory is how long a failure counts for the backoff.
 	failureMemory = 10 * time.Minute
-	// recoveryTime is how long the pods of a failed rollback must be ready before other pods stop for them.
+	// recoveryTime is how long a pod must be ready to count as healthy after a rollback has failed.
 	recoveryTime = time.Minute
 )
 
@@ -63,8 +63,9 @@ func (p *planner) maintainPods() {
 	p.chooseMode().fillGaps(p.target)
 }
 
-// countRolledBackSurplus returns how many ready pods of other revisions are not needed any more, because pods of a
-// failed rollback have recovered. It requeues the app for the time when the next pod counts as healthy.
+// countRolledBackSurplus returns how many outdated pods may stop after a rollback has failed. By then, the current
+// pods are those of the last healthy revision, to which the app tried to return, and outdated pods still serve in their
+// place. These become surplus as current pods recover. The app is requeued for when the next pod counts as healthy.
 func (p *planner) countRolledBackSurplus() int {
 	losesPods := len(p.Stop) > 0 || len(p.evictions) > 0 // the counts below would include pods that are leaving
 	if !p.hasFailedRollback() || len(workload.Ready(p.pods.outdated)) == 0 || losesPods {
@@ -120,9 +121,7 @@ func (p *planner) removeEndedPods(ended []*api.Pod) {
 }
 
 // replaceFatalPod stops one running pod that cannot run as declared, since another node may have what
-// this one lacks. While a rollout is in progress the pod counts as a failure of it. Otherwise, a
-// container that has exited is first restarted up to restart.attempts times, after which its node ends
-// the pod.
+// this one lacks.
 func (p *planner) replaceFatalPod() {
 	isRollingOut := p.rollout.Phase == api.RolloutInProgress
 	isReplaceable := func(pod *api.Pod) bool {
@@ -131,7 +130,9 @@ func (p *planner) replaceFatalPod() {
 			return false
 		}
 
-		return isRollingOut || pod.Status.Fatal.ExitCode == nil // nil: the cause is not the exit of a container
+		// Outside a rollout, a container that exits is left to its node, which restarts it up to restart.attempts times
+		// and then ends the pod.
+		return isRollingOut || pod.Status.Fatal.ExitCode == nil
 	}
 
 	i := slices.IndexFunc(p.pods.current, isReplaceable)
@@ -187,7 +188,7 @@ func (p *planner) backoff() time.Duration {
 // createPod plans a pod of the revision. node is "" if the scheduler may choose any.
 func (p *planner) createPod(rev revision, node string) {
 	if !rev.isComplete() {
-		return // it could not start
+		return // a config or secret is missing or too large, so the pod could not start
 	}
 
 	// Replicas that share data on their host must wait until the first one has chosen the node for all.

@@ -104,6 +104,9 @@ type podGroup struct {
 	minAvailable int // pods that have to be ready at any time
 }
 
+// countMissing returns how many of the desired pods neither exist nor have a pod to replace.
+func (g podGroup) countMissing() int { return max(0, g.desired-len(g.current)-len(g.replaced)) }
+
 // updateGroup creates and stops pods towards the desired number of healthy ones.
 //
 // A ready pod that is replaced stops when the desired number of pods is ready without it. Without a
@@ -113,28 +116,29 @@ func (p *replicated) updateGroup(g podGroup) {
 	g.current = p.stopSurplusPods(g.revision, g.current, g.desired)
 
 	// Missing pods replace nothing, so g.parallel does not delay them, and they get the free slots first.
-	unhealthy := len(g.current) - p.countHealthy(g.current)
-	missing := max(0, g.desired-len(g.current)-len(g.replaced))
-	maxReplacements := max(0, g.parallel-unhealthy-missing)
 	slots := p.countFreeSlots()
+	additions := min(g.countMissing(), slots)
 
-	// This plan creates newMissing + newReplacements pods. The other due replacements are blocked, by the backoff or
-	// until stopReplaced frees a slot.
-	newMissing := min(missing, slots)
-	dueReplacements := max(0, min(maxReplacements, len(g.replaced), g.desired-len(g.current)-newMissing))
-	newReplacements := min(dueReplacements, slots-newMissing)
+	// Replacements are due as far as g.parallel allows. Missing pods count as unhealthy for that limit.
+	unhealthy := len(g.current) - p.countHealthy(g.current) + g.countMissing()
+	due := max(0, min(g.parallel-unhealthy, len(g.replaced), g.desired-len(g.current)-additions))
+	extra := len(g.current) + len(g.replaced) - g.desired
+
+	// No pod is created during a backoff, so all due replacements are blocked.
 	if backoff := p.backoff(); backoff > 0 {
 		p.requeue(backoff)
-		newMissing = 0
-		newReplacements = 0
+		p.stopReplaced(g, due, extra)
+
+		return
 	}
 
-	for range newMissing + newReplacements {
+	// Replacements that get no slot are blocked until stopReplaced frees one.
+	replacements := min(due, slots-additions)
+	for range additions + replacements {
 		p.createPod(g.revision, "")
 	}
 
-	extra := len(g.current) + newMissing + newReplacements + len(g.replaced) - g.desired
-	p.stopReplaced(g, dueReplacements-newReplacements, extra)
+	p.stopReplaced(g, due-replacements, extra+additions+replacements)
 }
 
 // stopSurplusPods stops the pods of a revision beyond the desired number, and returns the others.
@@ -187,7 +191,7 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 	unready := workload.Filter(g.replaced, isUnready)
 	slices.SortStableFunc(unready, compareWorth)
 
-	for _, pod := range unready[:max(0, min(len(unready), max(extra, blocked)))] {
+	for _, pod := range unready[:min(len(unready), max(0, extra, blocked))] {
 		// A pod that may recover stays, unless a replacement needs its slot.
 		if blocked <= 0 && p.surge > 0 && p.mayRecover(pod, g) {
 			continue
@@ -200,26 +204,7 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 
 	serving := workload.Ready(g.replaced)
 	available := p.countHealthy(g.current) + len(serving)
-
-	// early is how many ready pods may stop before their replacements are ready: to free slots if there is no surge, or
-	// to free resources if the nodes are full. If both apply, the second number wins.
-	early := 0
-	if p.surge == 0 {
-		early = blocked
-	}
-
-	// Pods beyond the desired number may fit no node, and ready ones must then make room. Without a surge, there are
-	// such pods only if the desired number has fallen.
-	if p.surge > 0 || len(g.current)+len(serving) > g.desired {
-		lacksRoom, recheck := p.checkRoom(g.current)
-		p.requeue(recheck)
-
-		if lacksRoom {
-			// Missing pods use up a part of g.parallel, as in updateGroup.
-			early = g.parallel - max(0, g.desired-len(g.current)-len(g.replaced))
-			p.recreateToBorrow(g)
-		}
-	}
+	early := p.planEarlyStops(g, len(serving), blocked)
 
 	for _, pod := range serving {
 		_, isEvicted := p.evictions[pod]
@@ -238,6 +223,29 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 
 		available--
 	}
+}
+
+// planEarlyStops returns how many of the serving pods may stop before their replacements are ready. If the nodes are
+// full, it also recreates the waiting pods whose successors could borrow a reservation.
+func (p *replicated) planEarlyStops(g podGroup, serving, blocked int) int {
+	// Pods beyond the desired number may fit no node, and ready ones must then make room. Without a surge, there are
+	// such pods only if the desired number has fallen.
+	if p.surge > 0 || len(g.current)+serving > g.desired {
+		lacksRoom, recheck := p.checkRoom(g.current)
+		p.requeue(recheck)
+
+		if lacksRoom {
+			p.recreateToBorrow(g)
+			return g.parallel - g.countMissing()
+		}
+	}
+
+	// Without a surge, each blocked replacement needs the slot of the pod that it replaces.
+	if p.surge == 0 {
+		return blocked
+	}
+
+	return 0
 }
 
 // checkRoom returns true if all unhealthy pods fit no node because other pods use its resources. New
@@ -296,7 +304,8 @@ func (p *replicated) fillReplicas(rev revision) {
 		p.createPod(rev, "")
 	}
 
-	// The pods of a failed rollout may use up the surge, and would block a drain until its deadline.
+	// The pods of a failed rollout may use up the surge, and would block a drain until its deadline. One of them
+	// stops for each missing pod that has no slot, and will not get that of a stopping pod.
 	if blocked := missing - n - len(p.pods.stopping); blocked > 0 && len(evicted) > 0 {
 		for _, pod := range failed[:min(blocked, len(failed))] {
 			p.stopPod(pod, api.ReasonFailed, "failed, and makes room for a replacement")

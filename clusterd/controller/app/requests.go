@@ -20,12 +20,18 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-// A rollout is judged by the requests that its pods get through routes. The monitor asks the edges, and the planner
-// follows its verdict. See decisions/0111-releases-are-judged-by-requests.md.
+// A rollout is judged by the requests that its pods get through routes. The edges, the reverse proxies that serve
+// routes, count the responses. requestMonitor polls these counts, and gives each rollout a verdict with one of three
+// levels, which the planner applies in followRequests. In ascending order:
+//   - NoWorse: the rollout proceeds.
+//   - Suspicious: it waits for more requests, for a limited time.
+//   - Worse: it fails. This verdict is final.
+//
+// See decisions/0111-releases-are-judged-by-requests.md.
 
 const (
-	// requestsInterval is the time between two questions to the edges. Each node adds intervalPerNode in a large
-	// cluster, and a canary that has been held for maxRequestsWait needs only heldInterval.
+	// The edges are polled every requestsInterval. That slows to heldInterval once all rollouts are canaries that have
+	// awaited their promotion for maxRequestsWait. Either way, the interval is at least intervalPerNode for each node.
 	requestsInterval = 250 * time.Millisecond
 	intervalPerNode  = 2 * time.Millisecond
 	heldInterval     = 2 * time.Second
@@ -57,9 +63,7 @@ func isJudged(app *api.App) bool {
 		api.Deref(app.Effective.Update).ChecksRequests()
 }
 
-// requestMonitor judges all rollouts at once, by the counts of the edges: the reverse proxies that serve routes. It has
-// a loop of its own, so that a slow edge delays no plan. The verdict Worse fails a rollout, and Suspicious makes it
-// wait for more requests.
+// requestMonitor judges all rollouts at once. It has a loop of its own, so that a slow edge delays no plan.
 type requestMonitor struct {
 	plans *reconcile.Trigger
 
@@ -134,10 +138,11 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 		next := judgeRollout(snap, app, responses[app.Ref()])
 		next.Silent = silent
 
-		// The levels are NoWorse < Suspicious < Worse, and Worse is final. While more edges are silent than before,
-		// only a higher level counts, because a silent edge may be the one that has seen the errors. An equal level is
-		// ignored too: storing its Silent would let the next round lower the level.
-		if last.Level == verdict.Worse || (silent > last.Silent && next.Level <= last.Level) {
+		// An edge that has stopped answering may be the one that has seen the errors. So while more edges are silent
+		// than at the last verdict, only a higher level replaces it. An equal level does not: its count of silent edges
+		// would become the baseline, and the next round could lower the level.
+		mayMissErrors := silent > last.Silent && next.Level <= last.Level
+		if last.Level == verdict.Worse || mayMissErrors {
 			next = last
 		} else if next.Level == verdict.Worse {
 			// Cause is a pointer, so the copy in verdicts gets the log too. It is published only after Wait.
@@ -220,16 +225,14 @@ func summarizeRollout(app *api.App, pods []*api.Pod, now time.Time) verdict.Roll
 		IsRetry:     isRetry(st),
 	}
 
-	grace := checkedListenGrace
-
 	switch {
-	case ro.IsUnchecked && ro.HasOthers:
-		grace = listenGrace
-	case ro.IsUnchecked: // a rollback would double the outage of a program that is only slow to start
-		grace = max(listenGrace, update.Deadline.D())
+	case !ro.IsUnchecked:
+		ro.MaxRefusingSeconds = int(checkedListenGrace.Seconds())
+	case ro.HasOthers: // without a health check, a refusal may be a slow start; old pods serve meanwhile
+		ro.MaxRefusingSeconds = int(listenGrace.Seconds())
+	default: // no old pod is ready, so a rollback would double the outage of a program that is only slow to start
+		ro.MaxRefusingSeconds = int(max(listenGrace, update.Deadline.D()).Seconds())
 	}
-
-	ro.MaxRefusingSeconds = int(grace.Seconds())
 
 	return ro
 }
@@ -337,18 +340,20 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	case v.IsPending && catchUp > 0:
 		p.requeue(catchUp)
 		return nil, true
-	case isSuspicious && ro.SuspectSince.IsZero() && v.Wait > 0:
-		// Wait is set while a new pod refuses connections. Each pod may be slow to listen, so these waits do not count
-		// against maxSuspicions.
+	case ro.SuspectSince.IsZero():
+		// Each new pod may be slow to listen, so the waits for that do not count against maxSuspicions.
+		awaitsListener := v.Wait > 0
+		if !isSuspicious || (!awaitsListener && ro.Suspicions >= maxSuspicions) {
+			return nil, false
+		}
+
 		ro.SuspectSince = p.now
-	case isSuspicious && ro.SuspectSince.IsZero() && ro.Suspicions < maxSuspicions:
-		ro.SuspectSince = p.now
-		ro.Suspicions++
-	case ro.SuspectSince.IsZero(): // nothing is suspicious, or the rollout has used up its maxSuspicions
-		return nil, false
+		if !awaitsListener {
+			ro.Suspicions++
+		}
 	}
 
-	// SuspectSince is set from here on, by this plan or an earlier one.
+	// A wait has begun, in this plan or an earlier one.
 	end := ro.SuspectSince.Add(max(v.Wait, maxRequestsWait))
 
 	// The progress deadline runs from ProgressAt. It restarts when the wait ends, so that waiting fails no rollout.

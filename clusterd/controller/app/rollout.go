@@ -43,14 +43,14 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 
 	resolved := s.ResolveContents(spec.PodTemplate)
 
-	// Outdated is also a deleted config, secret or key, but one of which pods can still use an earlier version.
+	// The status reports a deleted config, secret or key even if pods can still use an earlier version (Outdated).
 	st.Missing = cmp.Or(resolved.Missing, resolved.Outdated)
 	st.HeldSecrets = nil
 
 	// The new version of a secret is held back until a job or stateful app, such as the database that has to accept a
-	// new password, has run with it (decision 6).
+	// new password, has run with it (decision 6). An app that needs a new key cannot wait, and gets the version anyway.
 	for _, held := range s.HeldSecrets {
-		if resolved.Contents[held.ContentName()] != held.Version { // an app that needs a new key cannot wait
+		if getsNewVersion := resolved.Contents[held.ContentName()] == held.Version; !getsNewVersion {
 			st.HeldSecrets = append(st.HeldSecrets, held)
 		}
 	}
@@ -370,20 +370,21 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 	restores, keepsChange := p.findRestores(&failed, &healthy)
 	p.restores = restores
 
-	// The hash must be that of the versions which are declared after this plan. Otherwise the next plan would take the
-	// restores for a change, and supersede the rollback.
-	contents := maps.Clone(p.state.ResolveContents(template).Contents)
-	for _, r := range restores {
-		if contents[r.of] == r.from {
-			contents[r.of] = r.to
-		}
-	}
-
+	// The next plan supersedes the rollback if ContentsHash differs from that of the versions that are declared then.
 	if keepsChange && !keepsSpec {
-		contents = healthy.Contents // so that the next plan rolls out the changed versions with the healthy spec
-	}
+		// Let it differ, so that the kept versions are rolled out with the healthy spec.
+		rollback.ContentsHash = api.HashContents(healthy.Contents, st.Intent.Restart)
+	} else {
+		// Make it match, so that the restores do not count as a new change.
+		afterRestores := maps.Clone(p.state.ResolveContents(template).Contents)
+		for _, r := range restores {
+			if afterRestores[r.of] == r.from {
+				afterRestores[r.of] = r.to
+			}
+		}
 
-	rollback.ContentsHash = api.HashContents(contents, st.Intent.Restart)
+		rollback.ContentsHash = api.HashContents(afterRestores, st.Intent.Restart)
+	}
 
 	archiveRollout(st, p.now)
 	st.Rollout = rollback

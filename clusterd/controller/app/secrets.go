@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 
@@ -139,8 +138,8 @@ func findInstaller(snap *reconcile.Snapshot, namespace, of, key, version string)
 
 		// Of installers with equal progress, the first by name wins, so that the app's status always names the same
 		// one.
-		order := cmp.Or(cmp.Compare(progress, furthest.progress), cmp.Compare(furthest.name, name))
-		if furthest.name == "" || order > 0 {
+		winsTie := progress == furthest.progress && name < furthest.name
+		if furthest.name == "" || progress > furthest.progress || winsTie {
 			furthest = installer{name: name, progress: progress}
 		}
 	}

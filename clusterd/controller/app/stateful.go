@@ -90,13 +90,14 @@ func (p *stateful) fillGaps(rev revision) {
 	})
 	p.evictPods(rev, p.desired-1) // the replacement needs the ordinal, so the pod stops first
 
-	// Surplus pods stop here in two cases. First, the autoscaler lowers p.desired without a rollout. If this plan
-	// already stops a pod, that case waits for the next plan, because stopSurplus would count the pod as ready.
-	if p.app.Effective.Scale != nil && len(p.Stop) == 0 {
-		p.stopSurplus(p.minAvailable)
+	if len(p.Stop) > 0 {
+		return // stopSurplus would count the pods that this plan stops as ready, so it waits for the next plan
+	}
+
+	if p.app.Effective.Scale != nil {
+		p.stopSurplus(p.minAvailable) // the autoscaler lowers p.desired without a rollout
 	} else if n := p.countRolledBackSurplus(); n > 0 {
-		// Second, a rollback has failed, but its pods have become healthy since. They take over from n ready pods of
-		// other revisions.
+		// A rollback has failed, but its pods have recovered since. They take over from n pods of other revisions.
 		p.stopSurplus(p.Status.Ready - n)
 	}
 }
@@ -156,8 +157,9 @@ func (p *stateful) updatePods(parallel int) {
 	p.fill(p.listDue(), func(int) revision { return p.target })
 
 	ro := p.rollout
-	if ro.Phase != api.RolloutInProgress || p.Status.Ready > 0 || len(p.pods.outdated) == 0 || p.isOrdered() {
-		// There is no outage that lifts the limit.
+
+	isOutage := ro.Phase == api.RolloutInProgress && p.Status.Ready == 0 && len(p.pods.outdated) > 0
+	if !isOutage || p.isOrdered() {
 		ro.DownSince = time.Time{}
 		p.stopOutdated(parallel)
 
@@ -328,9 +330,8 @@ func (p *stateful) mustAvoidMembers(ordinal int) bool {
 	// A previous pod without a node was itself still waiting for one, so the drain of any node counts for it.
 	isDrained := false
 	for name, n := range p.state.Nodes {
-		if n.Effective.Drain != nil && cmp.Or(previous.Spec.Node, name) == name {
-			isDrained = true
-		}
+		isItsNode := previous.Spec.Node == name || previous.Spec.Node == ""
+		isDrained = isDrained || (isItsNode && n.Effective.Drain != nil)
 	}
 
 	nodes := map[string]bool{}
@@ -348,10 +349,9 @@ func (p *stateful) stopOutdated(parallel int) {
 	outdated := workload.Filter(p.pods.outdated, func(pod *api.Pod) bool { return ordinalOf(pod) < p.desired })
 	stay, evicted := p.evictions.split(p.pods.current)
 
-	// An ordinal whose pod is neither healthy nor waiting to be stopped is already being replaced, and counts against
-	// parallel.
+	// An ordinal whose pod is neither healthy nor waiting to be stopped is already being replaced.
 	healthy := p.countHealthy(stay)
-	parallel -= p.desired - healthy - len(outdated) - len(evicted)
+	replacing := p.desired - healthy - len(outdated) - len(evicted)
 	available := healthy + len(workload.Ready(outdated)) + len(workload.Ready(evicted))
 
 	// Surplus members still run or are stopping. They may need a quorum to leave, so no ready member stops meanwhile.
@@ -366,8 +366,9 @@ func (p *stateful) stopOutdated(parallel int) {
 		candidates = slices.DeleteFunc(candidates, func(pod *api.Pod) bool { return pod == primary })
 	}
 
-	for _, pod := range slices.Concat(splitPods(candidates, isUnready)) {
-		if parallel <= 0 {
+	unready, ready := splitPods(candidates, isUnready)
+	for _, pod := range slices.Concat(unready, ready) {
+		if replacing >= parallel {
 			return
 		}
 
@@ -384,7 +385,7 @@ func (p *stateful) stopOutdated(parallel int) {
 			message += ", not ready"
 		}
 
-		parallel--
+		replacing++
 		p.stopPod(pod, reason, message)
 	}
 }

@@ -187,25 +187,20 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 	}
 	s.Versions = reconcile.By(snap, api.Contents, "of", ref.Namespace, s.Of)
 
-	var meta *api.Meta
 	if ref.Kind == api.Secrets.Name {
 		if secret := reconcile.Get(snap, api.Secrets, ref.Namespace, ref.Name); secret != nil {
-			meta = &secret.Meta
+			s.WrittenAt = secret.Meta.WrittenAt
 			s.Hash = secret.Spec.Hash
 			s.Status = secret.Status
 			s.PutStatus = newStatusWriter(api.Secrets, secret)
 		}
 	} else if config := reconcile.Get(snap, api.Configs, ref.Namespace, ref.Name); config != nil {
-		meta = &config.Meta
+		s.WrittenAt = config.Meta.WrittenAt
 
 		// Unlike a secret, a config has its data in its spec, so the hash comes from that data.
 		s.Hash = config.Spec.FindContent(s.Of, s.Versions).Hash
 		s.Status = config.Status
 		s.PutStatus = newStatusWriter(api.Configs, config)
-	}
-
-	if meta != nil {
-		s.WrittenAt = meta.WrittenAt
 	}
 
 	if s.Hash != "" || len(s.Versions) > 0 {

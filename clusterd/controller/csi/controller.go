@@ -3,9 +3,13 @@
 // A disk is a volume that only one node at a time may use. A restored cluster is passive until a user activates it. A
 // pod that is called controller runs the CSI controller plugin of a driver.
 //
+// A volume advances in rounds. A plan has its next status, and the calls of the driver that follow from that status,
+// such as "attach" for an attachment in the phase attaching. The status is stored first. Then the calls are tried until
+// one succeeds, and its result is stored. Each write of the status starts a new plan.
+//
 // Invariants:
 //   - The users of a volume are its pods that have not ended. Nothing else is stored about them.
-//   - A call is made only while the stored status names it, so another leader repeats or undoes it.
+//   - A call is made only while the stored status shows that it is due, so another leader can repeat or undo it.
 //   - A disk is attached to a node only after it was detached from all others.
 //   - A passive cluster makes no calls, and changes no attachments.
 package csi
@@ -37,7 +41,8 @@ type Drivers interface {
 	) (api.DriverResult, error)
 }
 
-// workers also limits the calls of one namespace to one pod of a driver.
+// workers is how many volumes are reconciled at once. Request.Await applies the same limit to the concurrent calls of
+// one namespace to one pod of a driver.
 const workers = 8
 
 var (
@@ -175,7 +180,9 @@ func (c *controller) callWithBackoff(
 	return delay, err
 }
 
-// callUntilSuccess makes one call after another. It stops at the first result and stores it, which starts a new plan.
+// callUntilSuccess tries the calls in order. They are independent, so one that fails does not hold up the next. It
+// stops at the first success, because storing the result changes the volume, and the other calls then need a new plan.
+//
 // If all calls fail or are postponed, it stores the first failure, if any, in the status. Only then is skipsBackoff
 // false. err is never a failure of the driver: it reports a failed write or an outdated plan.
 func (c *controller) callUntilSuccess(
@@ -189,6 +196,7 @@ func (c *controller) callUntilSuccess(
 
 		// The driver has definitely refused to create the storage, so a deleted volume leaves nothing behind.
 		hasNeverExisted := next.action == api.DriverCreate && api.Is(err, api.Invalid)
+		isStorageDeleted := next.action == api.DriverDelete && err == nil
 
 		switch {
 		case errors.Is(err, errOutdated):
@@ -196,7 +204,7 @@ func (c *controller) callUntilSuccess(
 			return true, err
 		case api.Is(err, api.Precondition) || ctx.Err() != nil:
 			return true, nil // the volume has changed, which starts the next plan, or the loop is stopping
-		case err == nil && next.action == api.DriverDelete, hasNeverExisted && v.Meta.IsDeleting():
+		case isStorageDeleted || (hasNeverExisted && v.Meta.IsDeleting()):
 			return true, batch.Remove(ctx, r)
 		case err == nil && !result.IsPostponed: // postponed: the node has no mount to grow yet
 			status.Driver = recordResult(v, next, result)

@@ -191,8 +191,8 @@ func combineProblems(problems []api.NodeProblem) api.NodeHealth {
 
 // ShouldProbe reports whether the node controller needs to know if the machine of a node answers.
 // Probes start as soon as the agent has disconnected, so that there is a result when gossip declares
-// the node dead. Agents are not disconnected while they first connect to a server that has just
-// started. startedAt is when this server began to collect signals.
+// the node dead. A server that has just started does not probe nodes whose agents are still
+// connecting to it. startedAt is when this server began to collect signals.
 func ShouldProbe(v api.Verdict, s Signals, startedAt, now time.Time) bool {
 	switch v {
 	case "", api.VerdictJoining, api.VerdictDead:

@@ -146,8 +146,7 @@ func (p *planner) decideTicks() {
 			return
 		}
 
-		isStarted := p.decideRun(p.nameRunOfTick(next), next)
-		if isStarted {
+		if isStarted := p.decideRun(p.nameRunOfTick(next), next); isStarted {
 			started++
 		}
 
@@ -164,8 +163,8 @@ func (p *planner) decideTicks() {
 func (p *planner) delayTick(tick time.Time) (delay time.Duration) {
 	// Waiting cannot change the outcome of a tick that is skipped anyway (suspended or too late), or that starts anyway
 	// (concurrency = allow).
-	left := p.spec.CatchUp.D() - p.now.Sub(tick)
-	if api.Deref(p.spec.Suspend) || left < 0 || p.spec.Concurrency == api.ConcurrencyAllow {
+	untilTooLate := p.spec.CatchUp.D() - p.now.Sub(tick)
+	if api.Deref(p.spec.Suspend) || untilTooLate < 0 || p.spec.Concurrency == api.ConcurrencyAllow {
 		return 0
 	}
 
@@ -174,7 +173,7 @@ func (p *planner) delayTick(tick time.Time) (delay time.Duration) {
 		delay = max(delay, p.state.CatchUpLeft(run.StartedAt))
 	}
 
-	if p.spec.Concurrency == api.ConcurrencyReplace && delay+time.Second > left {
+	if p.spec.Concurrency == api.ConcurrencyReplace && delay+time.Second > untilTooLate {
 		// After the wait, the tick would be later than catch_up allows, and its run would be skipped.
 		// With concurrency = forbid, waiting loses nothing: the tick would be skipped now, too.
 		return 0

@@ -24,7 +24,9 @@ type user struct {
 
 // listUsers returns who mounts volumes, now or later. An app that sleeps could never wake if its volumes moved to
 // different nodes.
-// VolumeNames(0) leaves out the volumes that a template creates for each ordinal.
+//
+// VolumeNames(0) returns the volumes that a spec mounts by their full names. For a pod, those are all of its volumes.
+// For an app, they are the shared ones, and each ordinal of a stateful app adds its own.
 func (s state) listUsers() (users []user) {
 	for _, pod := range s.pods {
 		if names := pod.Spec.VolumeNames(0); len(names) > 0 && !pod.Status.Phase.HasEnded() {
@@ -39,7 +41,8 @@ func (s state) listUsers() (users []user) {
 		shared := pod.Spec.VolumeNames(0)
 		users = append(users, user{pod: pod, volumes: shared, isAbsent: true})
 
-		// Ordinals beyond the replicas keep their volumes, so the number of volumes bounds the loop instead.
+		// An app that has scaled down keeps the volumes of its higher ordinals, so the loop cannot stop at the number
+		// of replicas. It uses the number of volumes as an upper bound.
 		for ordinal := 0; app.Effective.Stateful != nil && ordinal < len(s.volumes); ordinal++ {
 			names := slices.Concat(shared, pod.Spec.OrdinalVolumes(ordinal))
 			users = append(users, user{pod: pod, volumes: names, isAbsent: true})
@@ -60,19 +63,20 @@ func (s state) listUsers() (users []user) {
 func (s state) findGroup(first *api.Volume, users []user) group {
 	g := group{volumes: []*api.Volume{first}}
 
+	// The loop also visits the volumes that it appends.
 	for i := 0; i < len(g.volumes); i++ {
-		member := g.volumes[i]
+		current := g.volumes[i]
 
 		var partners []string
 
 		for _, u := range users {
-			if slices.Contains(u.volumes, member.Meta.Name) {
+			if slices.Contains(u.volumes, current.Meta.Name) {
 				partners = append(partners, u.volumes...)
 			}
 		}
 
 		for _, v := range s.volumes {
-			isSameAttempt := v.Status.Move.IsUnderway() && v.Status.Move.ID == member.Status.Move.ID
+			isSameAttempt := v.Status.Move.IsUnderway() && v.Status.Move.ID == current.Status.Move.ID
 			isTied := isSameAttempt || slices.Contains(partners, v.Meta.Name)
 
 			// A volume that is being deleted, or is not on the disk of this node, has no data to move from here.

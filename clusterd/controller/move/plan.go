@@ -113,7 +113,7 @@ func (c change) listEvents() []api.Event {
 	switch {
 	case c.move.Step == api.MoveMismatch:
 		return nil // the volume controller raises the warning
-	case c.move.Step != "":
+	case c.move.Step != "": // the move goes on; in the cases below it has ended
 	case !previous.IsCommitted():
 		e.Reason = api.ReasonMoveCancelled
 		e.Message = "stays on node " + c.node
@@ -356,8 +356,8 @@ func (p *planner) start(g group, declared string) {
 	p.setAll(g, move)
 }
 
-// chooseTarget returns a node for a group. problem says why there is none, and is meaningless if there is one. The
-// previous target has a part of the data, so it is the first choice, except after every second failure.
+// chooseTarget returns a node for a group, or else the problem. The previous target has a part of the data, so it is
+// the first choice. After every second failure, the other nodes are tried first.
 func (p *planner) chooseTarget(g group, declared string) (target, problem string) {
 	source := g.volumes[0].Status.Node
 	previous := g.move()
@@ -376,23 +376,27 @@ func (p *planner) chooseTarget(g group, declared string) (target, problem string
 	isAllowed := func(node string) bool { return node != source && members[node] == "" }
 
 	if previous.To != "" {
-		keepsTarget := previous.Failures == 0 || previous.Failures%2 == 1
+		isFirstChoice := func(node string) bool { return isAllowed(node) && node == previous.To }
+		if previous.Failures > 0 && previous.Failures%2 == 0 {
+			isFirstChoice = func(node string) bool { return isAllowed(node) && node != previous.To }
+		}
 
-		target, _ = p.findTargetAmong(g, func(node string) bool {
-			return isAllowed(node) && (node == previous.To) == keepsTarget
-		})
-		if target != "" {
+		if target, _ = p.findTargetAmong(g, isFirstChoice); target != "" {
 			return target, ""
 		}
 	}
 
 	target, problem = p.findTargetAmong(g, isAllowed)
+	if target != "" {
+		return target, ""
+	}
+
 	if len(members) > 0 {
 		names := slices.Sorted(maps.Values(members))
 		problem += ", apart from those of other members (" + strings.Join(names, ", ") + ")"
 	}
 
-	return target, problem + "; add a node, or drain with --volumes wait"
+	return "", problem + "; add a node, or drain with --volumes wait"
 }
 
 // findTargetAmong returns an allowed node that fits the volumes of a group, and the pods that will follow them.
@@ -407,13 +411,12 @@ func (p *planner) stopWhenReady(g group) {
 	move.Message = ""
 	move.Reserves = g.sumRequests()
 
-	if !g.hasReached(api.CopyReady) {
-		p.setAll(g, move)
-		return
+	isReady := g.hasReached(api.CopyReady)
+	if isReady {
+		move.Reason, move.Message = p.findObjection(g)
 	}
 
-	move.Reason, move.Message = p.findObjection(g)
-	if move.Reason != "" {
+	if !isReady || move.Reason != "" {
 		p.setAll(g, move)
 		return
 	}
@@ -437,22 +440,22 @@ func (p *planner) stopWhenReady(g group) {
 // deadline of a drain, or with the consent of a user, only quorums count.
 func (p *planner) findObjection(g group) (api.Reason, string) {
 	running := workload.Filter(g.listBound(), func(pod *api.Pod) bool { return !pod.Meta.IsDeleting() })
-	wayOut := "; to stop its pods anyway, run " + api.VolumeCommand("move", g.volumes[0]) + " --now"
+	consentCommand := api.VolumeCommand("move", g.volumes[0]) + " --now"
 	source := p.nodes[g.move().From]
 	hasConsent := slices.ContainsFunc(g.volumes, func(v *api.Volume) bool { return v.Status.HasConsent() })
 
-	// Consent (volume move --now) also overrides the quorum, except on a drained node: only a forced drain does there.
-	isForced := hasConsent
-	force := api.VolumeCommand("move", g.volumes[0]) + " --now"
+	// A user can accept the risk to a quorum. Consent is enough for that, but a drained node needs a forced drain.
+	mayRiskQuorum := hasConsent
+	forceCommand := consentCommand
 
 	if source.Effective.Drain != nil {
-		isForced = api.IsDrainForced(source)
-		force = "clusterd node drain " + source.Meta.Name + " --force"
+		mayRiskQuorum = api.IsDrainForced(source)
+		forceCommand = "clusterd node drain " + source.Meta.Name + " --force"
 	}
 
 	for _, pod := range running {
-		if risk := p.describeQuorumRisk(pod); risk != "" && !isForced {
-			return api.ReasonMoveAwaitsPods, "waits, because " + risk + "; to risk the quorum, run " + force
+		if risk := p.describeQuorumRisk(pod); risk != "" && !mayRiskQuorum {
+			return api.ReasonMoveAwaitsPods, "waits, because " + risk + "; to risk the quorum, run " + forceCommand
 		}
 
 		// Early in a drain, a member that has just failed may still count as ready in the quorum check above.
@@ -467,6 +470,8 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 	if hasConsent || phase == api.DrainDeadline || phase == api.DrainBlocked {
 		return "", ""
 	}
+
+	wayOut := "; to stop its pods anyway, run " + consentCommand
 
 	for _, v := range g.volumes {
 		if report := v.Status.CurrentCopy(); len(running) > 0 && report.Downtime.D() > maxDowntime {

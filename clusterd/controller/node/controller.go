@@ -30,7 +30,7 @@ type controller struct {
 	signals health.Source
 	leases  Leases
 
-	startedAt   time.Time                 // of this term, or the end of the last stall
+	startedAt   time.Time                 // when this server became the leader, or last resumed after a freeze
 	connections map[string]health.Signals // by node, without gossip and machine
 	isProbing   bool                      // machines of silent nodes are being probed
 }

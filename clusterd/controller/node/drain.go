@@ -91,9 +91,10 @@ func computeDrainPlan(
 
 	stopsAt := st.StartedAt.Add(drain.Deadline.D())
 	untilDeadline := stopsAt.Sub(now)
+	isInTime := untilDeadline > 0
 
 	for _, v := range volumes {
-		if holdsDrain(n, v, untilDeadline > 0) {
+		if holdsDrain(n, v, isInTime) {
 			st.Volumes++
 		}
 	}
@@ -101,7 +102,7 @@ func computeDrainPlan(
 	var copies []string
 	// A loaded image is in no registry, so it is lost with the last node that has it (decision 107). The drain waits
 	// for a copy on another node, but only until the deadline.
-	if untilDeadline > 0 {
+	if isInTime {
 		copies = describeLastCopies(n, images, nodes)
 	}
 
@@ -115,17 +116,12 @@ func computeDrainPlan(
 		return p
 	}
 
-	st.Phase = api.DrainRunning
 	st.EndedAt = time.Time{}
 	st.StopsAt = stopsAt
 	st.WaitingFor = append(describeMoves(n, volumes), copies...)
 
-	if untilDeadline <= 0 {
-		st.Phase = api.DrainDeadline
-	}
-
 	for _, pod := range remaining {
-		if untilDeadline <= 0 && pod.Spec.App == "" && !pod.Meta.IsDeleting() {
+		if !isInTime && pod.Spec.App == "" && !pod.Meta.IsDeleting() {
 			p.stop = append(p.stop, workload.Stop{
 				Pod:     pod,
 				Reason:  workload.NodeDrained,
@@ -135,8 +131,7 @@ func computeDrainPlan(
 
 		risk := describeQuorumRisk(n, pod, appOf, nodes)
 		// The deadline does not override a quorum. Only a forced drain does (decision 103).
-		if untilDeadline <= 0 && risk != "" {
-			st.Phase = api.DrainBlocked
+		if !isInTime && risk != "" {
 			st.BlockedBy = risk
 		}
 
@@ -148,6 +143,15 @@ func computeDrainPlan(
 
 			st.WaitingFor = append(st.WaitingFor, fmt.Sprintf("%s/%s %s", pod.Meta.Namespace, pod.Meta.Name, why))
 		}
+	}
+
+	switch {
+	case isInTime:
+		st.Phase = api.DrainRunning
+	case st.BlockedBy != "":
+		st.Phase = api.DrainBlocked
+	default:
+		st.Phase = api.DrainDeadline
 	}
 
 	p.requeueAfter = workload.Earlier(drainInterval, untilDeadline) // ignores a deadline that has passed
@@ -255,7 +259,7 @@ func describeWait(n *api.Node, pod *api.Pod, volumes []*api.Volume, appOf appFin
 		return "runs until it ends or the deadline passes: it belongs to no app"
 	case pod.Spec.Driver.ServesNode():
 		return "stops when the node has no other pods, and no volumes of driver " + pod.Spec.Driver.Name
-	case pod.Spec.Target != "":
+	case pod.Spec.Target != "": // only pods of per_node apps have a target node
 		return "stops after the other pods of the node: it belongs to per_node app " + pod.Spec.App
 	case api.StaysForMove(n, mounted):
 		return "runs until its volume moves, or until the deadline if that cannot start"
@@ -285,7 +289,7 @@ func canReplace(app *api.App, evicted, other *api.Pod) bool {
 	}
 
 	if app == nil || app.Status.LastHealthy() == nil {
-		return true
+		return true // there is no healthy revision to prefer
 	}
 
 	// A canary or a pod of a failed rollout replaces no pod of the healthy revision, so the message must not name it.

@@ -118,8 +118,8 @@ func ComputePlan(s State) (p Plan) {
 
 		counts.add(previous, current, s.Signals[n.Meta.Name], s.Now)
 
-		// Since changes only with the verdict, and starts the grace period of the node's pods. It also restarts after
-		// most agents were silent at once, because that time does not count against this node.
+		// The grace period of the node's pods counts from current.Since, which restarts with a new verdict. It also
+		// restarts after most agents were silent at once, because that time does not count against this node.
 		if current.Verdict == previous.Verdict && previous.Reason != api.ReasonAgentsSilent {
 			current.Since = previous.Since
 		}

@@ -159,7 +159,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 //
 // None of them is an error. The caller stores s.status.
 func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *api.Notification, s *sender) error {
-	target, failed, err := c.readURL(ctx, n.Spec.URL)
+	target, badURL, err := c.readURL(ctx, n.Spec.URL)
 	if err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 	// The URL is from the store, but its version is from the snapshot, which may not have a new secret yet. A delivery
 	// must be recorded with the version, so it then waits for the next check.
 	version := readVersion(r.Snapshot, n.Spec.URL)
-	if failed == nil && version == "" {
+	if badURL == nil && version == "" {
 		return nil
 	}
 
@@ -181,7 +181,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 	alerts := s.status.Alerts
 
 	// A changed secret may name another webhook, which has not got the alerts that are still open.
-	isNewTarget := failed == nil && version != s.status.SentTo
+	isNewTarget := badURL == nil && version != s.status.SentTo
 	if isNewTarget {
 		alerts = repeatOpen(alerts)
 	}
@@ -191,30 +191,28 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 	r.LogPlan(p)
 	s.status.Alerts = p.pending
 
-	// A new webhook gets a test message. So does a failed one without notices: nothing else shows that it works again.
-	isTest := isNewTarget || (len(p.notices) == 0 && s.status.URLFailure != nil)
-
-	if failed == nil {
-		hasMessage := isTest || len(p.notices) > 0
-		if !hasMessage || time.Now().Before(s.retryAt) {
-			return nil
-		}
-
-		body, err := json.Marshal(newPost(c.cluster, n.Meta.Name, p.notices, isTest))
-		if err != nil {
-			return fmt.Errorf("encode the message of %s: %w", r.Ref, err)
-		}
-
-		failed = call(ctx, c.transport, target, body)
-		if failed != nil {
-			s.retryAt = time.Now().Add(max(s.backoff.Next(), failed.retryAfter))
-		}
+	if badURL != nil {
+		s.status.URLFailure = toStatus("url", badURL, s.status.URLFailure)
+		return ctx.Err()
 	}
 
-	// failed is from readURL if the URL is unusable, and otherwise from the call. So nil means delivered.
+	// A new webhook gets a test message. So does a failed one without notices: nothing else shows that it works again.
+	isTest := isNewTarget || (len(p.notices) == 0 && s.status.URLFailure != nil)
+	if hasMessage := isTest || len(p.notices) > 0; !hasMessage || time.Now().Before(s.retryAt) {
+		return nil
+	}
+
+	body, err := json.Marshal(newPost(c.cluster, n.Meta.Name, p.notices, isTest))
+	if err != nil {
+		return fmt.Errorf("encode the message of %s: %w", r.Ref, err)
+	}
+
+	failed := call(ctx, c.transport, target, body)
 	s.status.URLFailure = toStatus("url", failed, s.status.URLFailure)
 
-	if failed == nil {
+	if failed != nil {
+		s.retryAt = time.Now().Add(max(s.backoff.Next(), failed.retryAfter))
+	} else {
 		s.backoff.Reset()
 		s.status.Alerts = p.delivered
 		s.status.SentAt = api.Now()

@@ -11,10 +11,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-// A notification sends the problems of the cluster to a webhook. It tracks each one as an alert in its status. An alert
-// becomes Due when its problem has lasted for alertAfter, and Sent when the "firing" notice is delivered. ClearedAt is
-// since when the problem is absent, and ChangedAt since when it is more or less severe than was sent. The end of a sent
-// alert gets a last notice.
+// A notification sends the problems of the cluster to a webhook. It tracks each one as an alert in its status:
+//  1. The alert becomes Due when its problem has lasted for alertAfter.
+//  2. It changes from Due to Sent when the "firing" notice is delivered.
+//  3. If the problem then becomes an outage, or stops being one, ChangedAt records when. A change that lasts for
+//     alertAfter is stored in the alert. Only a change to an outage makes it Due again.
+//  4. If the problem disappears, ClearedAt records when. The alert is over once the problem has stayed away for long
+//     enough, or its object is deleted. It is then dropped, after a last notice if it was sent.
 
 const (
 	// alertAfter is how long a problem must last until it is sent.
@@ -73,7 +76,8 @@ type notice struct {
 	api.Problem
 }
 
-// plan has what to send, and the alerts to store afterwards.
+// plan has what to send, and the alerts to store afterwards. Either list replaces all alerts of the status, so an
+// alert is dropped by leaving it out.
 type plan struct {
 	notices   []notice
 	pending   []api.Alert // to store while the notices are not delivered
@@ -151,7 +155,6 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[expl
 		counts[alert.Problem.Object.Namespace]++
 	}
 
-	ofTeams := len(alerts) - counts[""]
 	untracked := 0
 
 	for _, p := range s.report.Problems {
@@ -162,22 +165,22 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[expl
 
 		// The detail may quote the output of a workload, which must not leave the cluster.
 		p.Detail = ""
-		current[explain.TopicOf(p)] = p
+		topic := explain.TopicOf(p)
+		current[topic] = p
+
 		namespace := p.Object.Namespace
+		ofTeams := len(alerts) - counts[""]
+		fitsCluster := namespace == "" && counts[""] < maxClusterAlerts
+		fitsTeam := namespace != "" && counts[namespace] < maxAlertsOfTeam && ofTeams < maxAlertsOfAllTeams
 
 		switch {
-		case isTracked[explain.TopicOf(p)]:
-			continue
-		case namespace == "" && counts[""] < maxClusterAlerts: // admitted below
-		case namespace != "" && counts[namespace] < maxAlertsOfTeam && ofTeams < maxAlertsOfAllTeams:
-			ofTeams++
+		case isTracked[topic]: // it already has an alert
+		case fitsCluster || fitsTeam:
+			counts[namespace]++
+			alerts = append(alerts, api.Alert{Problem: p, SeenAt: now})
 		default:
 			untracked++
-			continue
 		}
-
-		counts[namespace]++
-		alerts = append(alerts, api.Alert{Problem: p, SeenAt: now})
 	}
 
 	if untracked > 0 {
@@ -217,7 +220,8 @@ func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
 		}
 
 		alert.Due = alert.Due || now.Sub(alert.SeenAt) >= alertAfter
-	// A problem that was sent is sent again only if it has become an outage, and stayed one for alertAfter.
+
+	// The alert was sent, so only a lasting change to or from an outage matters (step 3 above).
 	case isBrieflyBetter || explain.IsOutage(p) == explain.IsOutage(alert.Problem):
 		alert.ChangedAt = time.Time{}
 	case alert.ChangedAt.IsZero():

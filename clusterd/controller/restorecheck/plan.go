@@ -85,43 +85,48 @@ func planStart(v *api.Volume, now time.Time) plan {
 	return p
 }
 
-// planStep continues the test in progress.
+// planStep continues the test in progress. It creates the temporary volume, waits for its restore, and runs the check.
 func planStep(s state, now time.Time) plan {
 	v := s.Volume
-	p := plan{status: v.Status.RestoreTest}
-	p.requeueAfter = p.status.StartedAt.Add(maxDuration).Sub(now)
+	timeLeft := v.Status.RestoreTest.StartedAt.Add(maxDuration).Sub(now)
+	p := plan{status: v.Status.RestoreTest, requeueAfter: timeLeft}
 
-	// restore has the progress or the failure of the restore, and is nil once the temporary volume has its data.
-	var restore *api.Cause
-	if s.Restored != nil {
-		restore = api.DescribeRestore(s.Restored)
-		p.status.Snapshot = cmp.Or(s.Restored.Status.Data.Restored.ID, p.status.Snapshot) // latest may be newer by now
-	}
+	// The node restores the latest backup, which may be newer than the one that was recorded at the start.
+	p.status.Snapshot = cmp.Or(api.Deref(s.Restored).Status.Data.Restored.ID, p.status.Snapshot)
 
-	job := api.Deref(s.Job)
-
-	switch run := job.Status.LastRun(); {
+	switch {
 	case !v.Effective.Backup.IsEnabled() || p.status.Snapshot == "":
 		return p.fail("the volume has no backup")
 	case v.Status.Phase == api.VolumeLost:
 		return p.fail("the volume is lost")
-	case p.requeueAfter <= 0:
+	case timeLeft <= 0:
 		return p.fail("it did not end within a day")
 	case s.Restored == nil:
 		p.putVolume = newVolume(v, estimateSize(v))
-	case restore != nil && s.Restored.Status.Backup.Restore.Generation < s.Restored.Meta.Generation:
-		// The node has yet to try this size.
-	case restore != nil && s.Restored.Status.Backup.Restore.TooSmall && isSmaller(s.Restored, v):
-		p.putVolume = newVolume(v, 2*s.Restored.Effective.Size.Bytes())
-	case restore != nil && restore.Reason == api.ReasonRestoreFailed:
-		return p.fail(fmt.Sprintf("backup %s was not restored: %s",
-			p.status.Snapshot, s.Restored.Status.Backup.Restore.Message))
-	case restore != nil: // still in progress
+		return p
+	}
+
+	if pending := api.DescribeRestore(s.Restored); pending != nil {
+		switch attempt := s.Restored.Status.Backup.Restore; {
+		case attempt.Generation < s.Restored.Meta.Generation:
+			// The node has yet to try the current size, so an earlier failure does not count.
+		case attempt.TooSmall && isSmaller(s.Restored, v):
+			p.putVolume = newVolume(v, 2*s.Restored.Effective.Size.Bytes())
+		case pending.Reason == api.ReasonRestoreFailed:
+			return p.fail(fmt.Sprintf("backup %s was not restored: %s", p.status.Snapshot, attempt.Message))
+		}
+
+		return p
+	}
+
+	// The data is restored, so only the check remains.
+	job := api.Deref(s.Job)
+
+	switch run := job.Status.LastRun(); {
 	case v.Effective.Backup.Check == nil || run.Phase == api.RunSucceeded:
 		return p.pass(now)
-	// The node has restored a newer backup than the stored status names. This step only stores its ID, so that a failed
-	// check is reported for the right backup.
 	case p.status.Snapshot != v.Status.RestoreTest.Snapshot:
+		// This step only stores the ID of the newer backup, so that a failed check is reported for the right one.
 	case s.Job == nil:
 		p.createJob = newJob(v, s.Tolerate)
 	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:
@@ -174,7 +179,9 @@ func estimateSize(v *api.Volume) int64 {
 	const minOverhead, roomForCheck = 32 << 20, 256 << 20 // a database that recovers writes some log segments
 
 	size := v.Effective.Size.Bytes()
-	forInodes := size / 100 * int64(v.Status.Data.InodesPercent) // their number follows the size
+
+	// A file system has inodes in proportion to its size, so many small files need more than their bytes.
+	forInodes := size / 100 * int64(v.Status.Data.InodesPercent)
 	needed := min(size, max(0, v.Status.Backup.LastGood.UsedBytes, forInodes))
 
 	// The margin is for the file system's own data. If it is too small, planStep doubles the size.

@@ -142,7 +142,7 @@ func (c *accounts) register(ctx context.Context, a *acmeClient, settings api.ACM
 	}
 
 	if findACMEProblem(err).Type != acme.ProblemTypeAccountDoesNotExist {
-		return found, err
+		return found, err // nil if the account exists and is up to date
 	}
 
 	account.Contact = contact

@@ -51,10 +51,10 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	a := newACMEClient(u.ACME)
 	defer a.Close()
 
-	// Copy this first: a certificate for only some hosts clears it, and the failure of the others must still count.
+	// Installing a certificate for only some hosts clears Status.Issuance. The copy keeps the count of failures.
 	issuance := *u.Route.Status.Issuance
-	err = u.orderValidHosts(ctx, a)
-	_, isAPIError := errors.AsType[*api.Error](err)
+	orderErr := u.orderValidHosts(ctx, a)
+	_, isAPIError := errors.AsType[*api.Error](orderErr)
 
 	// The status also reports the services, which may have become ready meanwhile.
 	if err := u.request.Refresh(ctx); err != nil {
@@ -62,20 +62,20 @@ func (u *update) order(ctx context.Context) (requeueAfter time.Duration, err err
 	}
 
 	switch {
-	case err == nil:
+	case orderErr == nil:
 		return 0, u.save(ctx)
 	case isAPIError || ctx.Err() != nil: // the authority is not at fault
-		return 0, err
-	case errors.Is(err, errNoEdge):
+		return 0, orderErr
+	case errors.Is(orderErr, errNoEdge):
 		issuance.Reason = api.ReasonNoEdge
-		issuance.Message = err.Error()
+		issuance.Message = orderErr.Error()
 		requeueAfter = edgeRecheck
-	case errors.Is(err, errTooManyOrders):
+	case errors.Is(orderErr, errTooManyOrders):
 		issuance.Reason = api.ReasonRateLimited
-		issuance.Message = err.Error()
+		issuance.Message = orderErr.Error()
 		issuance.RetryAt = api.Now().Add(orderRate.Interval)
 	default:
-		issuance.Reason, issuance.Message = explainFailure(err)
+		issuance.Reason, issuance.Message = explainFailure(orderErr)
 		issuance.Failures++
 		issuance.RetryAt = computeRetryTime(u.Route.Status.Certificate, issuance.Failures, api.Now())
 

@@ -110,23 +110,24 @@ func computePlan(s state, now time.Time) plan {
 	p := plan{certificate: s.Route.Status.Certificate}
 	issuer := s.selectIssuer()
 
-	stored := s.Record.Certificate
-	// The record may be from a replaced route with the same hosts. Reusing it spares the rate limit (decision 53).
-	if stored != nil && now.Before(stored.NotAfter) && issuer != api.IssuerSecret {
-		p.certificate = stored
-	}
-
 	switch {
 	case issuer == "":
 		return plan{}
 	case issuer == api.IssuerSecret:
 		return planSecret(p, s, now)
+	case issuer != api.IssuerACME && hasOutlivedAccount(s, now):
+		return plan{certificate: p.certificate, wakeAt: p.certificate.RenewAt}
+	}
+
+	// The record may be from a replaced route with the same hosts. Reusing it spares the rate limit (decision 53).
+	stored := s.Record.Certificate
+	if stored != nil && now.Before(stored.NotAfter) {
+		p.certificate = stored
+	}
+
+	switch {
 	case issuer == api.IssuerACME:
 		return planACME(p, s, now)
-	case hasOutlivedAccount(s, now):
-		// This undoes the choice of stored above, which would be a certificate of the cluster's authority.
-		p.certificate = s.Route.Status.Certificate
-		p.wakeAt = p.certificate.RenewAt
 	case now.Before(s.getRenewalTime(stored)):
 		p.wakeAt = stored.RenewAt
 	default:

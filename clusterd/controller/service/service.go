@@ -1,8 +1,11 @@
 // Package service keeps the endpoint slices from which nodes route services and resolve names.
 //
 // Invariants: all plans are pure. A ready pod of an app is an endpoint of its services. A pod that stops
-// stays in the slices as draining until it has ended, so that its connections can finish. A service with
-// all_ports lists running pods as fallback while none is ready. They are draining, too, so only proxies use them.
+// stays in the slices as draining until it has ended, so that its connections can finish.
+//
+// A service with all_ports forwards every port, and lets peers find each other before they are ready. So while no pod
+// is ready, it lists the running ones as fallback endpoints. The service proxies of nodes send connections to those.
+// Edges (ingress proxies) must use only ready pods, so a fallback endpoint is also marked as draining.
 package service
 
 import (
@@ -44,7 +47,8 @@ func planService(
 	hasAllPorts := api.Deref(svc.Effective.AllPorts)
 	needsFallback := hasAllPorts && !isSleeping && !slices.ContainsFunc(pods, api.AcceptsConnections)
 
-	// A service can select pods by role, primary or standby. excluded has the IPs of those that certainly lack it.
+	// A service can select pods by role, primary or standby. excluded has the IPs of the pods that certainly lack the
+	// role. Nodes end the service's open connections to them.
 	selected, excluded := svc.Effective.SelectPods(pods)
 
 	wanted := map[string]api.Endpoint{}
@@ -65,11 +69,9 @@ func planService(
 			continue
 		}
 
-		e.Draining = e.Draining || isSleeping // before the pods stop, so that edges can confirm the draining
-		if isFallback {
-			e.Draining = true
-			e.Fallback = true
-		}
+		// The pods of an app that goes to sleep drain before they stop, so that edges hold new requests.
+		e.Draining = e.Draining || isSleeping || isFallback
+		e.Fallback = isFallback
 
 		wanted[pod.Meta.UID] = e
 		if !e.Draining {
@@ -97,8 +99,9 @@ func planService(
 // newSliceSpec returns what all endpoint slices of a service have in common. The app may be nil.
 func newSliceSpec(svc *api.Service, app *api.App, target api.EndpointsTarget) api.EndpointsSpec {
 	spec := api.EndpointsSpec{Service: svc.Meta.Name, Target: target}
-	// Proxies acknowledge only revisions of endpoints (decision 39). So a changed service causes a write of its first
-	// slice, for which an apply can wait.
+
+	// An apply waits until the proxies have a changed service, but they acknowledge only revisions of endpoint slices
+	// (decision 39). ServiceRevision makes updateSlices write one slice even if its endpoints are the same.
 	if svc.Status.ObservedGeneration != svc.Meta.Generation {
 		spec.ServiceRevision = svc.Meta.Revision
 	}

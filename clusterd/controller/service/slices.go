@@ -11,8 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// maxSlices is the number of slices for the largest app. Slices are numbered, and deleted ones leave gaps, so it limits
-// how many numbers keepEndpoints tries.
+// maxSlices is the number of slices for the largest app.
 const maxSlices = api.MaxReplicas / api.MaxEndpoints
 
 // plan has the endpoint slices of one service or app to write and to delete.
@@ -107,32 +106,33 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 		byName[s.Meta.Name] = s
 	}
 
+	// keepEndpoints takes its endpoints out of wanted, so that only those without a slice are added.
 	addresses, found := keepEndpoints(t, byName, wanted)
 	addresses = addEndpoints(addresses, wanted)
 
-	// The first slice may be needed without any endpoint: see the cases below.
-	if len(addresses) == 0 {
+	// Empty slices are deleted, except for the first one, which is needed in three cases:
+	//   - The service has changed. Proxies acknowledge only slices, so one is written even if it stays the same.
+	//   - The app can scale to zero. Ingress proxies need WakePorts to hold requests until a pod is ready.
+	//   - It already exists. A stopping pod waits until all proxies have seen the revision of its service's slices,
+	//     and without any slice it would not wait.
+	isServiceChanged := t.spec.ServiceRevision != 0
+	needsFirst := isServiceChanged || len(t.spec.WakePorts) > 0 || byName[t.name(0)] != nil
+
+	if needsFirst && len(addresses) == 0 {
 		addresses = append(addresses, nil)
 	}
 
 	for n, list := range addresses {
 		current := byName[t.name(n)]
 		next := t.newSlice(n, list)
-
-		// An app that is scaled to zero has no pod. Edges (ingress proxies) still need the WakePorts of its first
-		// slice, to hold requests until a pod is ready.
-		wakesApp := n == 0 && len(t.spec.WakePorts) > 0
+		isNeeded := len(list) > 0 || (n == 0 && needsFirst)
+		isOutdated := current == nil || (n == 0 && isServiceChanged) || !hasSameContent(current.Spec, next.Spec)
 
 		switch {
-		case n == 0 && t.spec.ServiceRevision != 0: // nodes acknowledge a changed service through this write
+		case isNeeded && isOutdated:
 			p.put = append(p.put, next)
-		case current == nil && len(list) == 0 && !wakesApp: // no need to create an empty slice
-		// The first slice stays even when it is empty. A stopping pod waits until all proxies have seen the revision of
-		// its service's slices, and without any slice it would not wait.
-		case len(list) == 0 && n > 0:
+		case !isNeeded && current != nil:
 			p.remove = append(p.remove, current)
-		case current == nil || !hasSameContent(current.Spec, next.Spec):
-			p.put = append(p.put, next)
 		}
 	}
 
@@ -155,6 +155,9 @@ func keepEndpoints(
 	t sliceTemplate, existing map[string]*api.Endpoints, wanted map[string]api.Endpoint,
 ) (addresses [][]api.Endpoint, found map[string]bool) {
 	found = map[string]bool{}
+
+	// Deleted slices leave gaps in the numbers, so the search goes on until it has found all slices. The limit on n
+	// ends it if a slice has a name without such a number.
 	for n := 0; len(found) < len(existing) && n <= len(existing)+maxSlices; n++ {
 		s := existing[t.name(n)]
 		if s == nil {

@@ -64,69 +64,25 @@ func (p plan) String() string {
 //
 //	pending → bound ⇄ lost ⇄ pending
 //
-// The state of the node gives the first phase and reason. A problem of the data (addProblem) overwrites them, and a
-// missing node for a restore (bindForRestore) overwrites both. A move is the reason only if there is no other.
+// The status has room for one reason. In order of precedence, that is a missing node for a restore, a problem of the
+// data, the state of the volume's node, or a move. A deleted volume reports only the last two.
 func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.Node) (p plan) {
 	p.status = v.Status
 	st := &p.status
-	st.Phase = api.VolumePending
 	st.UsedBy = listUsers(v, pods)
-	st.Reason = ""
-	st.Message = ""
 	st.Hold = volumehold.Observe(v, node, nodes)
+	st.Phase, st.Reason, st.Message = describeBinding(v, node)
 
 	isDeleting := v.Meta.IsDeleting()
-	switch {
-	case st.Node == "":
-		st.Reason = api.ReasonNotMounted
-		st.Message = "gets its node with the first pod that mounts it"
-		if v.Effective.Node != "" {
-			st.Message = fmt.Sprintf("is created on node %s with the first pod that mounts it", v.Effective.Node)
-		}
+	isNodeAway := st.Phase == api.VolumeLost
 
-		p.finalizesVolume = isDeleting
-	case node == nil:
-		st.Phase = api.VolumeLost
-		st.Reason = api.ReasonNodeDeleted
-		st.Message = fmt.Sprintf("node %s, which had the data, was deleted: "+
-			"let the machine join again with its disk; %sto start with an empty volume, run %s",
-			st.Node, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v))
-		p.finalizesVolume = isDeleting
-	case node.Status.Health.Verdict == api.VerdictDead || node.Status.Health.Verdict == api.VerdictLeft:
-		st.Phase = api.VolumeLost
-		st.Reason = api.ReasonNodeDead
-		if node.Status.Health.Verdict == api.VerdictLeft {
-			st.Reason = api.ReasonNodeLeft
-		}
-
-		st.Message = fmt.Sprintf("node %s, which has the data, is %s: "+
-			"the volume is available again when the node is back; %s"+
-			"if it never comes back, start with an empty volume by %s, or run clusterd delete volume %s -n %s --force",
-			st.Node, node.Status.Health.Verdict, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v),
-			v.Meta.Name, v.Meta.Namespace)
-
-		// Unlike a deleted node, this one is expected back, so the volume stays until its data is removed.
-		p.finalizesVolume = isDeleting && st.Data.Removed
-	case isDeleting:
-		st.Phase = api.VolumeBound
-		p.finalizesVolume = st.Data.Removed
-		if !st.Data.Removed {
-			st.Reason = api.ReasonDeleting
-			st.Message = fmt.Sprintf("waits until node %s has removed the data", st.Node)
-		}
-	default:
-		st.Phase = api.VolumeBound
-	}
-
-	if st.Phase == api.VolumeLost {
+	if isNodeAway {
 		st.Message += describeKeptUser(st, pods)
 	}
 
-	// So far, lost means that the node is away, which hides the problems of the data. The exception is a volume that
-	// was already unclaimed: it has never had data, and stays held until a user chooses a twin, a backup or an empty
-	// start.
-	reportsOnlyNode := st.Phase == api.VolumeLost && v.Status.Reason != api.ReasonDataUnclaimed
-	if !isDeleting && !reportsOnlyNode {
+	// While the node is away, problems of the data are not reported. The exception is an unclaimed volume, which has
+	// never had data while a twin or a backup may exist. It must stay held until a user chooses what it starts with.
+	if !isDeleting && (!isNodeAway || v.Status.Reason == api.ReasonDataUnclaimed) {
 		p.addProblem(v, nodes)
 	}
 
@@ -139,14 +95,47 @@ func computePlan(v *api.Volume, pods []*api.Pod, node *api.Node, nodes []*api.No
 		st.Message = api.DescribeMove(v)
 	}
 
-	// A deleted volume stays until its move is verified. Otherwise the source node would never remove its file.
-	p.finalizesVolume = p.finalizesVolume && st.Move.Step != api.MoveVerifying
+	// A deleted volume stays until its node has removed the data. That includes a dead node, which is expected back.
+	// It also stays until its move is verified. Otherwise the source node would never remove its file.
+	isDataGone := st.Node == "" || node == nil || st.Data.Removed
+	p.finalizesVolume = isDeleting && isDataGone && st.Move.Step != api.MoveVerifying
 
 	return p
 }
 
-// bindForRestore gives a volume its declared node, if any, because a restore need not wait for a pod. It waits until
-// that node exists: a volume cannot move off a node that does not, so a wrong name could not be corrected.
+// describeBinding returns the phase, reason and message that follow from the state of a volume's node.
+func describeBinding(v *api.Volume, node *api.Node) (api.VolumePhase, api.Reason, string) {
+	switch name := v.Status.Node; {
+	case name == "" && v.Effective.Node == "":
+		return api.VolumePending, api.ReasonNotMounted, "gets its node with the first pod that mounts it"
+	case name == "":
+		return api.VolumePending, api.ReasonNotMounted,
+			fmt.Sprintf("is created on node %s with the first pod that mounts it", v.Effective.Node)
+	case node == nil:
+		return api.VolumeLost, api.ReasonNodeDeleted, fmt.Sprintf("node %s, which had the data, was deleted: "+
+			"let the machine join again with its disk; %sto start with an empty volume, run %s",
+			name, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v))
+	case node.Status.Health.Verdict == api.VerdictDead || node.Status.Health.Verdict == api.VerdictLeft:
+		reason := api.ReasonNodeDead
+		if node.Status.Health.Verdict == api.VerdictLeft {
+			reason = api.ReasonNodeLeft
+		}
+
+		return api.VolumeLost, reason, fmt.Sprintf("node %s, which has the data, is %s: "+
+			"the volume is available again when the node is back; %s"+
+			"if it never comes back, start with an empty volume by %s, or run clusterd delete volume %s -n %s --force",
+			name, node.Status.Health.Verdict, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v),
+			v.Meta.Name, v.Meta.Namespace)
+	case v.Meta.IsDeleting() && !v.Status.Data.Removed:
+		return api.VolumeBound, api.ReasonDeleting, fmt.Sprintf("waits until node %s has removed the data", name)
+	}
+
+	return api.VolumeBound, "", ""
+}
+
+// bindForRestore gives a volume its declared node, because a restore need not wait for a pod. Without a declared node,
+// the volume stays unbound. It also stays unbound until that node exists: a volume cannot move off a missing node, so
+// a mistyped name could not be corrected.
 func (p *plan) bindForRestore(declared string, nodes []*api.Node) {
 	if declared == "" || slices.ContainsFunc(nodes, func(n *api.Node) bool { return n.Meta.Name == declared }) {
 		p.status.Node = declared
@@ -166,7 +155,8 @@ func (p *plan) bindForRestore(declared string, nodes []*api.Node) {
 func describeKeptUser(st *api.VolumeStatus, pods []*api.Pod) string {
 	for _, pod := range pods {
 		if pod.Spec.OnIsolation == api.KeepIsolated && slices.Contains(st.UsedBy, pod.Meta.Name) {
-			return "; a stateful pod may still run there, and is replaced only after clusterd node confirm-off " + st.Node
+			return "; a stateful pod may still run there, and is replaced only after clusterd node confirm-off " +
+				st.Node
 		}
 	}
 

@@ -17,7 +17,7 @@ import (
 // directory of the project becomes a config. Any other directory is a data directory, and becomes a volume.
 //
 // Several mounts can have the same source, so there are two passes. The first enters a source in s.isDataDir if
-// showsDataDir is true for any of its mounts. In the second, addBind converts each mount.
+// suggestsDataDir is true for any of its mounts. In the second, addBind converts each mount.
 
 // findDirKey returns the key of a bind mount's source in s.isDataDir and s.volumes: its cleaned path with the prefix
 // ./, which keeps it apart from the names of volumes. It returns "" for other mounts, and for paths of the node.
@@ -34,11 +34,12 @@ func (s *service) findDirKey(m mount) string {
 	return "./" + path.Join(s.dirs[m.node.File], m.source)
 }
 
-// fileName matches the last element of a path that probably is a file. .n8n and conf.d are directories.
+// fileName matches the last element of a path that probably is a file: a name with an extension other than .d, the name
+// .env, or one like Caddyfile. Names such as .n8n and conf.d count as directories.
 var fileName = regexp.MustCompile(`^(.+\.([^d]|..+)|\.env|[A-Z]\w*file)$`)
 
-// showsDataDir reports whether a bind mount is evidence that its source is a data directory.
-func (s *service) showsDataDir(m mount) bool {
+// suggestsDataDir reports whether a bind mount is evidence that its source is a data directory.
+func (s *service) suggestsDataDir(m mount) bool {
 	name := s.findInProject(m.node, m.source) // "" if the source is outside the project
 
 	info, err := fs.Stat(s.Dir, name)
@@ -98,8 +99,8 @@ func (m mount) reportLeftOut(format string, args ...any) {
 // mountDataDir mounts a volume in place of a directory. One within another data directory is a path in its volume,
 // so that services still share the files.
 func (s *service) mountDataDir(m mount) {
-	// Find the outermost data directory. A prefix that ends in .. need not contain the rest: ../../x is not within
-	// "..".
+	// Find the outermost data directory among the prefixes of the key. Skip a prefix that ends in "..", because it need
+	// not be a parent: "../../x" is not within "..".
 	root := m.dirKey
 	for dir := root; strings.Contains(dir, "/"); dir = dir[:strings.LastIndex(dir, "/")] {
 		if s.isDataDir[dir] && path.Base(dir) != ".." {
@@ -138,19 +139,14 @@ func (s *service) mountHost(m mount) {
 	switch {
 	case !s.setMount(m, api.Mount{Host: source}): // the mount was refused, so it needs no advice
 	case m.isReadOnly:
-		s.result.Report(
-			m.node.Position,
+		s.result.Report(m.node.Position,
 			"create %s on each node that lacks it: Docker would create a missing directory",
-			importer.Subject(source),
-		)
+			importer.Subject(source))
 	default:
-		s.result.ReportRisk(
-			importer.RiskData,
-			m.node.Position,
+		s.result.ReportRisk(importer.RiskData, m.node.Position,
 			"the app writes to %s on whichever node it first runs: "+
 				"create the directory, and choose the node with your data in placement, or use a volume",
-			importer.Subject(source),
-		)
+			importer.Subject(source))
 	}
 }
 
@@ -191,17 +187,15 @@ func (s *service) addProjectBind(m mount, name string) {
 func (s *service) mountDirectory(m mount, files *content) {
 	paths := importer.SortedKeys(files.byPath)
 
-	// A config can be mounted as a whole only if each path is a valid key. Otherwise the files are placed one by one
-	// into an empty directory.
-	hasValidKeys := !slices.ContainsFunc(paths, func(relative string) bool { return !api.IsValidKey(relative) })
+	// A mounted config or secret shows its keys as file names, so each path must be a valid key. Otherwise the files
+	// are placed one by one into an empty directory.
+	hasInvalidKey := slices.ContainsFunc(paths, func(relative string) bool { return !api.IsValidKey(relative) })
 
 	directory := api.Mount{Config: files.config, Secret: files.secret}
-	if files.secret != "" {
-		directory.Mode = readableMode // as in Compose, every user of the container can read it
-	}
-
-	if !hasValidKeys { // the keys would appear as files with other names
+	if hasInvalidKey {
 		directory = api.Mount{Scratch: "1Mi", ReadOnly: new(true)}
+	} else if files.secret != "" {
+		directory.Mode = readableMode // as in Compose, every user of the container can read it
 	}
 
 	if !s.setMount(m, directory) {
@@ -210,27 +204,28 @@ func (s *service) mountDirectory(m mount, files *content) {
 
 	for _, relative := range paths {
 		// A mount has one mode for all its files, so an executable needs an entry of its own.
-		if file := files.byPath[relative]; !hasValidKeys || file.Mode == executableMode {
+		if file := files.byPath[relative]; hasInvalidKey || file.Mode == executableMode {
 			s.setFile(m.node, path.Join(m.target, relative), file)
 		}
 	}
 
-	// The directory also shows what services write to the data directories in it.
+	// On Docker, the container also sees the data directories within this one, so their volumes are mounted there.
 	prefix := strings.TrimSuffix(m.dirKey, "/.") + "/" // the project's own directory has the key "./."
 
 	for _, key := range importer.SortedKeys(s.isDataDir) {
-		relative, isInside := strings.CutPrefix(key, prefix)
+		relative, hasPrefix := strings.CutPrefix(key, prefix)
 		target := path.Join(m.target, relative)
 
 		_, hasOwnMount := s.mounts[target]
-		if isInside && !hasOwnMount && s.isLocal(relative) {
+		if hasPrefix && !hasOwnMount && s.isSubPath(relative) {
 			s.mountDataDir(mount{node: m.node, dirKey: key, target: target, isReadOnly: m.isReadOnly})
 		}
 	}
 }
 
-// isLocal reports whether the key of a source, without its ./, is a path in the project.
-func (s *service) isLocal(name string) bool {
+// isSubPath reports whether the rest of a key, after the prefix of a directory, is a path below that directory. The
+// prefix does not prove it: that of the project is "./", with which "./../data" and "./~/data" start, too.
+func (s *service) isSubPath(name string) bool {
 	return fs.ValidPath(name) && name != "." && name[0] != '~' && !s.result.HasPlaceholder(name)
 }
 

@@ -56,7 +56,7 @@ func (s *service) parseMounts() {
 		m.dirKey = s.findDirKey(m)
 		mounts[target] = m
 
-		if m.dirKey != "" && s.showsDataDir(m) {
+		if m.dirKey != "" && s.suggestsDataDir(m) {
 			s.isDataDir[m.dirKey] = true
 		}
 	}
@@ -345,12 +345,9 @@ func (s *service) mountVolume(m mount, v *volume) {
 func (c *converter) reportUnfilledVolumes() {
 	for _, key := range importer.SortedKeys(c.volumes) {
 		if v := c.volumes[key]; len(v.writers) == 0 {
-			v.unfilled.ReportRisk(
-				importer.RiskData,
-				"no service writes to volume %s, so it gets no files of the image: "+
-					"to fill it, remove :ro",
-				importer.Subject(v.Meta.Name),
-			)
+			v.unfilled.ReportRisk(importer.RiskData,
+				"no service writes to volume %s, so it gets no files of the image: to fill it, remove :ro",
+				importer.Subject(v.Meta.Name))
 		}
 	}
 }

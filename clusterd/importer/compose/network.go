@@ -23,7 +23,8 @@ import (
 
 // readNames finds the further names under which others reach the service.
 func (s *service) readNames() {
-	// A job gets no clusterd service, so it has neither aliases nor ports.
+	// A service that had to be renamed keeps its Compose name as an alias, if possible. A job gets no clusterd service,
+	// so it has neither aliases nor ports.
 	if s.name != s.node.Name && !s.isJob && !s.addAlias(s.node.Name) {
 		s.result.Report(s.node.Position, "is named %s, because names have only lower-case letters, digits and dashes: "+
 			"change the name in its clients", s.name)
@@ -40,26 +41,28 @@ func (s *service) readNames() {
 		s.readAlias(n, s.readFixed(n))
 	}
 
+	// Only the alias needs the current value of a variable. readHostname keeps the variable in the hostname itself.
 	if hostname := s.node.Get("hostname"); hostname.IsSet() {
 		name, _ := s.result.Resolve(hostname.Value)
 		s.readAlias(hostname, name)
 	}
 }
 
+// readAlias adds a name as an alias of the service, or reports why that is not possible.
 func (s *service) readAlias(n *node, name string) {
-	if name == "" || s.isJob {
-		return
-	}
-
-	cause := "another service has it, or this one has too many"
+	var cause string
 
 	switch {
+	case name == "" || s.isJob:
+		return
 	case s.result.HasPlaceholder(name):
 		cause = "its variable has no value"
 	case s.addAlias(name):
 		return
 	case api.CheckAlias(strings.ToLower(name)) != nil:
 		cause = "an alias is one DNS label, without dots"
+	default:
+		cause = "another service has it, or this one has too many"
 	}
 
 	s.result.Report(n.Position, "other pods cannot resolve this name, because %s: let them use %s",
@@ -114,7 +117,7 @@ func (s *service) readNetworkMode() {
 		return
 	}
 
-	// readFixed is called only to mark the value as used, for the modes that need no further action.
+	// readFixed marks a supported mode as used. A mode that is not listed here stays unused, and so gets a finding.
 	switch mode, _ := s.result.Resolve(n.Value); mode {
 	case "host":
 		s.readFixed(n)
@@ -174,10 +177,9 @@ func (s *service) parsePorts(n *node) []types.ServicePortConfig {
 		n.Get("name").Use() // for people
 
 		published, _ := s.result.Resolve(n.Get("published").Text())
-		hostIP, _ := s.resolve(
-			n.Get("host_ip"),
-			n.Get("host_ip").Text(),
-		) // an unknown one must not become all addresses
+
+		// readFixed would turn an unknown address into "", which means all addresses.
+		hostIP, _ := s.resolve(n.Get("host_ip"), n.Get("host_ip").Text())
 
 		// Target is clamped, so that the conversion cannot wrap an invalid number into a valid port.
 		return []types.ServicePortConfig{{
@@ -269,10 +271,9 @@ func (s *service) isIsolated() bool {
 
 // findRoutedPort returns the port that a route names, or else the service's first TCP port, or else 0.
 func (s *service) findRoutedPort(route Route) int {
-	for _, p := range s.ports {
-		if route.Port == 0 && p.protocol == "tcp" {
-			return p.number
-		}
+	firstTCP := slices.IndexFunc(s.ports, func(p port) bool { return p.protocol == "tcp" })
+	if route.Port == 0 && firstTCP >= 0 {
+		return s.ports[firstTCP].number
 	}
 
 	return route.Port

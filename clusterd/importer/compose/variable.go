@@ -279,17 +279,16 @@ func (c *converter) declare(n *node, name string, value *string) (placeholder st
 		return c.declared[key]
 	}
 
-	c.declared[key] = c.result.Declare(n.Position, importer.Variable{Name: name, Default: value})
+	placeholder = c.result.Declare(n.Position, importer.Variable{Name: name, Default: value})
+	c.declared[key] = placeholder
+	c.variables[name] = cmp.Or(c.variables[name], placeholder)
 
-	first := cmp.Or(c.variables[name], c.declared[key])
-	c.variables[name] = first
-
-	if first != c.declared[key] {
+	if first := c.variables[name]; first != placeholder {
 		c.result.Report(n.Position, "%s has another default here, so this is %s instead of %s: set both",
-			name, c.declared[key], first)
+			name, placeholder, first)
 	}
 
-	return c.declared[key]
+	return placeholder
 }
 
 // resolve returns a text of n with the defaults of its variables, for what must be known during the import.

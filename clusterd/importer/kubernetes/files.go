@@ -16,9 +16,12 @@ func isFileVolume(volume *node) bool {
 	return volume.Get("configMap").IsSet() || volume.Get("secret").IsSet() || volume.Get("projected").IsSet()
 }
 
-// convertFiles translates the mount of a configMap, secret or projected volume. If subPath names a file, the container
-// gets only that file. Otherwise it gets a directory, which can mount one whole config and one whole secret, or is
-// empty scratch space without either. All other keys become single files in that directory.
+// convertFiles translates the mount of a configMap, secret or projected volume. clusterd has two ways to provide files:
+//   - A mount is a directory with all keys of at most one config and one secret.
+//   - A single file has one key. It overrides a key of a mount at the same path.
+//
+// If subPath names a file, the container gets only that file. Otherwise it gets a mount, and single files for the keys
+// that the mount cannot provide.
 func (c *converter) convertFiles(w *workload, mount, volume *node, container *api.Container) {
 	mount.Get("readOnly").Use() // files always are
 
@@ -41,14 +44,14 @@ func (c *converter) convertFiles(w *workload, mount, volume *node, container *ap
 	_, isFile := files[subPath]
 
 	switch {
-	case isFile:
+	case isFile: // it needs no directory
 	case len(files) == 0 && subPath != "":
 		mount.Report("left out: the volume has no file at this subPath; add it to files")
 	case directory.IsContent():
 		importer.Put(&container.Mounts, target, directory)
 	default:
-		// The name has dots for slashes, and the subPath argument is empty. Otherwise nameScratch would warn that a
-		// directory cannot be shared with its parent, which does not matter for read-only files.
+		// There are only single files, so their directory is empty scratch space. Its name has no slashes, or
+		// nameScratch would warn that containers cannot exchange files through it, although it is read-only.
 		name := strings.ReplaceAll(path.Join(mount.Get("name").Text(), subPath), "/", ".")
 
 		importer.Put(&container.Mounts, target, api.Mount{
@@ -102,17 +105,17 @@ func (c *converter) listFiles(
 		from := c.findContent(w, kind, reference)
 		defaultMode := cmp.Or(reference.Get("defaultMode"), projected.Get("defaultMode"))
 
-		whole := &directory.Config
+		mountedName := &directory.Config
 		if kind == kindSecret {
-			whole = &directory.Secret
+			mountedName = &directory.Secret
 		}
 
-		// A later source replaces the files of an earlier one, as files replace the keys of a mount.
-		replacesFiles := slices.ContainsFunc(from.keys, func(key string) bool { return isTaken[key] })
-		isWhole := subPath == "" && *whole == "" && !replacesFiles && from.isMountedWhole(reference)
+		// In Kubernetes, a later source overrides the files of an earlier one. Here only single files can do that.
+		overridesFiles := slices.ContainsFunc(from.keys, func(key string) bool { return isTaken[key] })
+		isMountFree := *mountedName == ""
 
-		if isWhole {
-			*whole = from.name
+		if subPath == "" && isMountFree && !overridesFiles && from.isMountedWhole(reference) {
+			*mountedName = from.name
 			directory.Mode = formatMode(defaultMode)
 
 			for _, key := range from.keys {
@@ -147,19 +150,19 @@ func (c *converter) listFiles(
 	return directory, files
 }
 
-// isMountedWhole reports whether a source of a volume can become the mount of a whole config or secret. Pods wait until
-// such an object exists. So it must have been imported (have a counterpart), or, if the input lacks it (object is nil),
-// be required in Kubernetes too.
+// isMountedWhole reports whether a source of a volume can become the mount of a whole config or secret. Such a mount
+// has all keys, and makes pods wait until its object exists.
 func (s content) isMountedWhole(reference *node) bool {
 	if len(reference.Get("items").Items()) > 0 {
 		return false
 	}
 
+	// The input lacks the object. Waiting for it is correct only if Kubernetes would wait too.
 	if s.object == nil {
 		return !s.isOptional
 	}
 
-	return s.object.counterpart != nil
+	return s.object.counterpart != nil // the object was imported
 }
 
 // item is a key with its path in a volume.

@@ -53,9 +53,10 @@ func (c *converter) convertIngresses() {
 		namespace := c.mapNamespace(s.first.namespace)
 
 		isSame := func(route *api.Route) bool {
-			// Copying the hosts excludes them from the comparison.
-			spec.Hosts = route.Spec.Hosts
-			return route.Meta.Namespace == namespace && reflect.DeepEqual(route.Spec, spec)
+			other := route.Spec
+			other.Hosts = spec.Hosts // the hosts may differ
+
+			return route.Meta.Namespace == namespace && reflect.DeepEqual(other, spec)
 		}
 
 		i := slices.IndexFunc(routes, isSame)
@@ -119,10 +120,8 @@ func (c *converter) addIngress(sites []*site, in *ingress) []*site {
 			if r := c.convertPath(in, item); r != nil {
 				rules = append(rules, *r)
 			} else {
-				in.close(
-					item,
-					"this path is left out, because it or its rewrite is not valid here, or looks like a secret",
-				)
+				in.close(item,
+					"this path is left out, because it or its rewrite is not valid here, or looks like a secret")
 			}
 		}
 
@@ -187,10 +186,8 @@ func (c *converter) addRules(s *site, in *ingress, rules []rule) {
 
 	for _, r := range rules {
 		if slices.ContainsFunc(s.rules, r.hasSamePath) {
-			c.result.Report(
-				in.position(),
-				"a path is left out, because an earlier rule for the host has it: remove one",
-			)
+			c.result.Report(in.position(),
+				"a path is left out, because an earlier rule for the host has it: remove one")
 			s.closeFor(in)
 		} else {
 			s.rules = append(s.rules, r)

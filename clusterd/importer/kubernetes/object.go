@@ -113,7 +113,8 @@ func (c *converter) readDocument(root *node, itemKind string) {
 	version := root.Get("apiVersion").Text()
 
 	// Only an item of a typed list may omit its apiVersion.
-	if !kindSyntax.MatchString(kind) || version+itemKind == "" {
+	lacksVersion := version == "" && itemKind == ""
+	if !kindSyntax.MatchString(kind) || lacksVersion {
 		root.Fail("is not an object of Kubernetes: it must have apiVersion and kind, such as apps/v1 and Deployment")
 		return
 	}

@@ -45,6 +45,9 @@ func (g graph) listNext(w *workload) []*workload { return g[w] }
 
 // orderWorkloads makes each workload wait for the services that its settings name, and for hooks. Kubernetes
 // restarts pods until they find what they need, whereas an apply fails if that takes long.
+//
+// Normally a client waits for a service, and the service waits for its app, the server. If two apps need each other,
+// that would be a cycle in Terraform. Their services are therefore created early: they do not wait for their apps.
 func (c *converter) orderWorkloads() {
 	type use struct {
 		client, server *workload
@@ -53,7 +56,7 @@ func (c *converter) orderWorkloads() {
 
 	var uses []use
 
-	needs := graph{}
+	needs := graph{} // from clients to servers; it may have cycles
 	for _, w := range c.workloads {
 		for _, service := range c.findUsedServices(w) {
 			server := c.findApp(service)
@@ -62,7 +65,7 @@ func (c *converter) orderWorkloads() {
 		}
 	}
 
-	// Apps that need each other would form a cycle in Terraform, so their services do not wait for them.
+	// A use is mutual if the server also needs the client, directly or through other workloads.
 	isMutual := func(u use) bool { return importer.CanReach(u.server, u.client, needs.listNext) }
 
 	isEarly := map[api.Ref]bool{}
@@ -75,11 +78,12 @@ func (c *converter) orderWorkloads() {
 		}
 	}
 
-	waits := graph{}
+	waits := graph{} // needs without its cycles, which is the order that Terraform follows
 	for _, u := range slices.DeleteFunc(uses, isMutual) {
 		waits[u.client] = append(waits[u.client], u.server)
 
-		if isEarly[u.service] { // it does not wait for its app
+		// An early service does not wait for the server, so a client outside the cycle must do that itself.
+		if isEarly[u.service] {
 			c.result.DependOn(u.client.ref, u.server.ref)
 		}
 	}

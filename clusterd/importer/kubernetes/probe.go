@@ -146,7 +146,8 @@ func (c *converter) readProbe(w *workload, parent *node, key string, container *
 		return nil
 	}
 
-	if usual, err := p.method.PortOf(container.Ports); err != nil || usual != number {
+	// The port is omitted if a check without one would choose the same.
+	if implied, err := p.method.PortOf(container.Ports); err != nil || implied != number {
 		p.method.Port = formatPort(container.Ports, number)
 	}
 

@@ -29,8 +29,8 @@ func (c *converter) buildRoute(s *site) api.RouteSpec {
 
 	for _, r := range s.rules {
 		isInexact := r.isInexact || (ignoresCase && r.Path != "/")
-
 		isOfOtherIngress := func(other rule) bool { return other.ingress != r.ingress }
+
 		if isInexact && slices.ContainsFunc(s.rules, isOfOtherIngress) {
 			s.closeFor(r.ingress)
 		}
@@ -174,7 +174,7 @@ func (in *ingress) convertMatch(n *node, text, pathType string) (match api.Route
 		match.Path = text
 		match.Exact = new(true)
 	// Where ingress-nginx ignores case, it also reads the path as a regular expression.
-	case isInexact && !plainPath.MatchString(text):
+	case in.ignoresCase() && !plainPath.MatchString(text):
 		match.Pattern = "^" + text
 
 		n.Get("path").Report("is a pattern, which longer prefixes win over, and in which case matters: " +

@@ -137,7 +137,7 @@ func (c *converter) convertApp(w *workload, spec *node, app *api.AppSpec) {
 
 	app.Update = convertUpdate(spec, app)
 
-	// The app may exit until another workload answers, which must not fail the first apply.
+	// The app may crash until another workload, such as its database, has started. That must not fail the first apply.
 	if len(c.workloads) > 1 {
 		update := api.Deref(app.Update)
 		update.InitialGracePeriod = importer.InitialGracePeriod
@@ -170,8 +170,8 @@ func convertUpdate(spec *node, app *api.AppSpec) *api.Update {
 	return omitZero(update)
 }
 
-// convertWaves sets how many pods a rollout replaces at once. New pods start first, unless the input or the app
-// rules that out, so maxUnavailable matters only then.
+// convertWaves sets max_parallel, the number of pods that a rollout replaces at once. It comes from maxSurge if new
+// pods start first, and from maxUnavailable if old pods stop first.
 func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 	surge := api.Count(rolling.Get("maxSurge").Text())
 	unavailable := api.Count(rolling.Get("maxUnavailable").Text())
@@ -179,27 +179,22 @@ func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 	canSurge := app.Stateful == nil && app.PerNode == nil && !app.WritesData()
 	forbidsSurge := surge != "" && surge.IsNone()
 
-	switch {
-	case canSurge && forbidsSurge:
+	if canSurge && forbidsSurge {
 		update.Surge = "0"
-	case canSurge:
-		// The default of Kubernetes gives way to ours.
-		if surge != "25%" {
+	}
+
+	switch {
+	case canSurge && !forbidsSurge: // new pods start first
+		if surge != "25%" { // the default of Kubernetes gives way to ours
 			update.MaxParallel = surge
 		}
-
-		return
-	case surge != "" && !forbidsSurge:
+	case surge != "" && !forbidsSurge: // the input asks for a surge that the app cannot have
 		rolling.Report(
 			"an old pod stops before its replacement starts, because it has a volume or a node of its own: " +
 				"check that the app may be unavailable",
 		)
-
-		return
-	}
-
-	// Only rollouts without surge get here. Their max_parallel is 1 by default, and it cannot be 0.
-	if !unavailable.IsNone() && unavailable != "1" {
+	case !unavailable.IsNone() && unavailable != "1":
+		// Old pods stop first. max_parallel is then 1 by default, and it cannot be 0.
 		update.MaxParallel = unavailable
 	}
 }

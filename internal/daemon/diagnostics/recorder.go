@@ -69,7 +69,7 @@ func (r *Recorder) enqueue(lines []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.wake.Notify() // also without room: the file may not be open yet
+	r.wake.Notify() // even if the backlog is full, so that run tries again to open the file
 	r.backlog.add(lines)
 }
 

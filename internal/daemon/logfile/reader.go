@@ -153,19 +153,19 @@ func (r *reader) next() ([]byte, error) {
 			continue
 		}
 
-		moved, err := r.openNext()
+		more, err = r.openNext()
 		if err != nil {
 			return nil, err
 		}
 
-		if !moved {
+		if !more {
 			return nil, io.EOF
 		}
 	}
 }
 
 // fill reads from the current file, and reports whether it had more data.
-func (r *reader) fill() (bool, error) {
+func (r *reader) fill() (hasMore bool, err error) {
 	if r.file == nil {
 		return false, nil
 	}
@@ -188,7 +188,7 @@ func (r *reader) fill() (bool, error) {
 // openNext opens the file after the current one. It opens the oldest file at the
 // beginning, and if the current one was deleted by rotation. It reports whether there is more to
 // read: in the next file, or in the current one, which stays open if it has grown.
-func (r *reader) openNext() (bool, error) {
+func (r *reader) openNext() (hasMore bool, err error) {
 	files, err := r.openFiles()
 	if err != nil {
 		return false, err

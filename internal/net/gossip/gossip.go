@@ -392,12 +392,12 @@ func (v *view) NodeMeta(int) []byte {
 // that was disconnected reports all others as dead when it returns.
 const refuteTimeout = 500 * time.Millisecond
 
-func (v *view) NotifyJoin(n *memberlist.Node)   { v.set(n.Name, newMember(n, Alive)) }
-func (v *view) NotifyUpdate(n *memberlist.Node) { v.set(n.Name, newMember(n, Alive)) }
+func (v *view) NotifyJoin(n *memberlist.Node)   { v.set(newMember(n, Alive)) }
+func (v *view) NotifyUpdate(n *memberlist.Node) { v.set(newMember(n, Alive)) }
 
 func (v *view) NotifyLeave(n *memberlist.Node) {
 	if len(n.Meta) > 0 && n.Meta[0] == leaving {
-		v.set(n.Name, newMember(n, Left))
+		v.set(newMember(n, Left))
 		return
 	}
 
@@ -405,7 +405,7 @@ func (v *view) NotifyLeave(n *memberlist.Node) {
 	defer v.mu.Unlock()
 
 	m := newMember(n, Dead)
-	v.suspected[m.Name] = time.AfterFunc(refuteTimeout, func() { v.set(m.Name, m) })
+	v.suspected[m.Name] = time.AfterFunc(refuteTimeout, func() { v.set(m) })
 }
 
 func newMember(n *memberlist.Node, s State) Member {
@@ -418,26 +418,26 @@ func newMember(n *memberlist.Node, s State) Member {
 }
 
 // set records the state of a member, and ends the suspicion of it. Since changes only with the state.
-func (v *view) set(name string, m Member) {
+func (v *view) set(m Member) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	if t := v.suspected[name]; t != nil {
+	if t := v.suspected[m.Name]; t != nil {
 		t.Stop()
-		delete(v.suspected, name)
+		delete(v.suspected, m.Name)
 	} else if m.State == Dead {
 		return // refuted while the timer waited for the lock
 	}
 
-	old, known := v.members[name]
+	old, known := v.members[m.Name]
 	m.Since = time.Now()
 	if known && old.State == m.State {
 		m.Since = old.Since
 	}
 
-	v.members[name] = m
+	v.members[m.Name] = m
 	if !known || old.State != m.State {
-		v.log.Info("member state changed", "member", name, "state", m.State, "address", m.Addr)
+		v.log.Info("member state changed", "member", m.Name, "state", m.State, "address", m.Addr)
 	}
 
 	v.changed.Notify()

@@ -8,7 +8,10 @@ import (
 )
 
 // Conn is a connection of a Listener. It supports one reader at a time.
-// Until its client has authenticated, it needs slots: the units in which the listener rations memory (decision 115).
+//
+// A connection is anonymous until it is trusted or closed. While it is anonymous, it needs one slot for each slotBytes
+// that it reads. Slots are the units in which the listener rations memory (decision 115). The connection joins the
+// listener's queue to ask for one, Listener.dispatch grants it, and Listener.release takes all of them back.
 type Conn struct {
 	net.Conn
 	listener  *Listener
@@ -36,6 +39,8 @@ func newConn(socket net.Conn, l *Listener, from *client) *Conn {
 	}
 }
 
+func (c *Conn) isAnonymous() bool { return c.from != nil }
+
 // Unwrap returns the first connection of the type C among c and those below it. Wrappers take part with the method
 // NetConn, as that of TLS does.
 func Unwrap[C net.Conn](c net.Conn) (found C, ok bool) {
@@ -54,15 +59,15 @@ func Unwrap[C net.Conn](c net.Conn) (found C, ok bool) {
 // NetConn returns the socket.
 func (c *Conn) NetConn() net.Conn { return c.Conn }
 
-// Trust lifts the limits of a connection whose client has authenticated. It has no effect for a user with
-// MaxUserConnections. The empty user has no such limit.
+// Trust lifts the limits of a connection whose client has authenticated. The connection stays anonymous if the user
+// already has MaxUserConnections. The empty user has no such limit.
 func (c *Conn) Trust(user string) {
 	l := c.listener
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if c.from == nil {
+	if !c.isAnonymous() {
 		return
 	}
 
@@ -76,7 +81,8 @@ func (c *Conn) Trust(user string) {
 		l.users[user]++
 	}
 
-	// This bounds the memory. A forgotten address only loses its knownCredit until it authenticates again.
+	// The listener prefers known addresses, from which someone has authenticated. Clearing them bounds the memory, and
+	// an address loses that preference only until it authenticates again.
 	if len(l.known) >= maxKnown {
 		clear(l.known)
 	}
@@ -97,7 +103,7 @@ func (c *Conn) allowRequests() {
 	c.changed.Broadcast()
 }
 
-// Read takes a slot for each slotBytes of an anonymous connection. It waits for that also beyond its deadline.
+// Read takes a slot for each slotBytes of an anonymous connection. The wait for a slot ignores the read deadline.
 func (c *Conn) Read(p []byte) (int, error) {
 	if c.isTrusted.Load() {
 		return c.Conn.Read(p)
@@ -125,7 +131,7 @@ func (c *Conn) acquireSlot() error {
 	defer l.mu.Unlock()
 
 	// A connection at its limit waits instead of failing: it may be an upload whose token is being checked.
-	for c.from != nil && c.slots == c.maxSlots {
+	for c.isAnonymous() && c.slots == c.maxSlots {
 		c.isAtLimit = true
 		c.changed.Wait()
 	}
@@ -133,16 +139,16 @@ func (c *Conn) acquireSlot() error {
 	c.isAtLimit = false
 
 	before := c.slots
-	if c.from != nil {
+	if c.isAnonymous() {
 		l.queue = append(l.queue, c)
 		l.dispatch()
 	}
 
-	for c.from != nil && c.slots == before {
+	for c.isAnonymous() && c.slots == before {
 		c.changed.Wait()
 	}
 
-	if c.from == nil && !c.isTrusted.Load() {
+	if !c.isAnonymous() && !c.isTrusted.Load() {
 		return net.ErrClosed
 	}
 
@@ -157,14 +163,13 @@ func (c *Conn) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// A connection that was never counted, or is closed twice, has the empty user. That entry drops to -1 and is
-	// deleted.
-	l.users[c.user]--
-	if l.users[c.user] <= 0 {
+	if l.users[c.user] > 1 {
+		l.users[c.user]--
+	} else {
 		delete(l.users, c.user)
 	}
 
-	c.user = ""
+	c.user = "" // the empty user is never counted, so a second Close changes no count
 	l.release(c)
 	l.dispatch()
 

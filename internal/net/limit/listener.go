@@ -208,8 +208,8 @@ func (l *Listener) dispatch() {
 	}
 }
 
-// selectNext returns a connection of the address with the lowest load. One that has begun comes first, because it
-// will free its slots. Then comes the newest: the clients of the oldest have often given up.
+// selectNext returns a connection of the address with the lowest load. Among those, it prefers the one with the most
+// slots, which it frees when it finishes, and then the newest, because the clients of the oldest have often given up.
 func selectNext(queue []*Conn) *Conn {
 	next := queue[0]
 	for _, c := range queue {
@@ -248,8 +248,8 @@ func (l *Listener) tick() {
 		c.age += tickInterval
 
 		switch {
-		// It needs more slots than one connection may have. It could wait until now, because it may have been an upload
-		// whose token was being checked.
+		// The connection needs more slots than it may have. It is not refused at once, because it may be an upload
+		// whose token is still being checked.
 		case c.isAtLimit && c.age > queueTimeout:
 			l.refuse(c, TooLarge)
 		case c.age > anonymousTimeout:

@@ -202,15 +202,18 @@ func (c *Client) SettingsTime(registry string) time.Time {
 	return file.ModTime()
 }
 
-// newClientUpdate returns a function that prepares the clients of a file's hosts. The first client gets
-// our limits. containerd derives the others from that one, and then sets their dial_timeout.
+// newClientUpdate returns the hook that wraps the transports of containerd's HTTP clients with newTransport.
+//
+// containerd calls it first for its default client, and then for each copy that it makes for a host with its own
+// settings. Only the first call sets our limits: the copies inherit them, and setting them again would overwrite the
+// dial_timeout of a host.
 func (c *Client) newClientUpdate(named []*url.URL) config.UpdateClientFunc {
 	isFirst := true
 
 	return func(client *http.Client) error {
 		base, ok := client.Transport.(*http.Transport)
 		if !ok {
-			return nil // it has the transport of the first client
+			return nil // this copy shares the transport of the default client, which is wrapped already
 		}
 
 		if isFirst {
@@ -258,7 +261,7 @@ func (r *Resolver) Explain(err error) *Error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	result := *ClassifyError(err)
+	var last Error
 	allUnreachable := true
 
 	var failures []string
@@ -267,18 +270,20 @@ func (r *Resolver) Explain(err error) *Error {
 		case succeeded:
 			return ClassifyError(err) // the cause is something else, such as a full disk
 		case problem != nil:
-			result = *problem
-			allUnreachable = allUnreachable && result.Unreachable
+			last = *problem
+			allUnreachable = allUnreachable && problem.Unreachable
 			failures = append(failures, e.describe()+": "+problem.Message)
 		}
 	}
 
-	if len(failures) > 0 {
-		result.Unreachable = allUnreachable
-		result.Message = strings.Join(failures, "; ") + " (set in " + r.file + ")"
+	if len(failures) == 0 {
+		return new(*ClassifyError(err))
 	}
 
-	return &result
+	last.Unreachable = allUnreachable
+	last.Message = strings.Join(failures, "; ") + " (set in " + r.file + ")"
+
+	return &last
 }
 
 // endpoint is a mirror, or the registry itself. It records why its last request failed. A
@@ -364,9 +369,9 @@ func (e *endpoint) withScheme(ctx context.Context) context.Context {
 	return ctx
 }
 
-// withoutValues is a context without its values. With them, containerd requests a token for the
-// image's name in its own registry, too. A host that has the image under another name denies
-// that. The host's response has the right scope.
+// withoutValues hides the values of a context, in which containerd passes the token scope for the image's original
+// name. A host that has the image under another name would deny a token with that scope. Without the values, containerd
+// requests only the scope that the host's response names.
 type withoutValues struct{ context.Context }
 
 func (withoutValues) Value(any) any { return nil }

@@ -40,7 +40,8 @@ type Client struct {
 
 // New returns a client that reuses its connections. dir has the operator's settings for
 // registries, see DefaultDir. They are read again for each image. Empty: there are none.
-// cluster returns the addresses that only configured registries may have, beside local ones. It may be nil.
+// cluster returns the cluster's own addresses, and may be nil. Requests to these and to local addresses are refused,
+// unless the operator has configured the host.
 func New(dir string, cluster func() egress.Cluster) (*Client, error) {
 	// The library logs what its errors also contain.
 	if err := log.SetLevel("fatal"); err != nil {

@@ -66,11 +66,8 @@ func selectMeasurements(list string) ([]measurement, error) {
 
 	for _, name := range names {
 		if !slices.Contains(known, name) {
-			return nil, fmt.Errorf(
-				"ROWS must have names from %s, got %q",
-				strings.Join(slices.Compact(known), ","),
-				name,
-			)
+			return nil, fmt.Errorf("ROWS must have names from %s, got %q",
+				strings.Join(slices.Compact(known), ","), name)
 		}
 	}
 
@@ -438,7 +435,7 @@ func (t *trial) measureWrites(ctx context.Context) error {
 
 	var milliseconds []float64
 
-	// The first writes create the configs, which the last argument of putConfig says. Only the updates count.
+	// The first write of each config creates it. Only the updates after that count.
 	for i := range configs + updates {
 		began := time.Now()
 

@@ -107,7 +107,7 @@ func (c *cluster) fill(ctx context.Context, total int) error {
 		added = append(added, app{number: number})
 	}
 
-	// Neighbors are in different namespaces, because a server takes only one upload from each at a time.
+	// Interleave the namespaces, because a server takes only one image upload from each namespace at a time.
 	slices.SortStableFunc(added, func(a, b app) int { return a.number%appsPerNamespace - b.number%appsPerNamespace })
 
 	for _, step := range []func(context.Context, app) error{

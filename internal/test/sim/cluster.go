@@ -50,16 +50,14 @@ func start(ctx context.Context, cfg config) (*cluster, error) {
 		available: make(chan app, cfg.apps),
 	}
 
-	var err error
 	if c.keep {
-		err = os.MkdirAll(c.dir, 0o755)
+		if err := os.MkdirAll(c.dir, 0o755); err != nil {
+			return nil, err
+		}
 	}
 
-	if err == nil {
-		c.dir, err = os.MkdirTemp(c.dir, "clusterd-sim-")
-	}
-
-	if err != nil {
+	var err error
+	if c.dir, err = os.MkdirTemp(c.dir, "clusterd-sim-"); err != nil {
 		return nil, err
 	}
 
@@ -158,11 +156,12 @@ func (c *cluster) startServer(ctx context.Context) (err error) {
 				Token:     strings.TrimSpace(string(token)),
 				UserAgent: "sim",
 			})
+			if err != nil {
+				return false
+			}
 		}
 
-		if err == nil {
-			_, _, err = client.Of(c.client, api.Servers).List(ctx, "", nil)
-		}
+		_, _, err = client.Of(c.client, api.Servers).List(ctx, "", nil)
 
 		return err == nil
 	})

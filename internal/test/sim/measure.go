@@ -143,7 +143,7 @@ func (c *cluster) measureRestart(ctx context.Context) error {
 		err = c.await(ctx, "all nodes have reconnected", func() bool {
 			time.Sleep(250 * time.Millisecond) // metrics cost the server CPU
 
-			now, _ := c.readMetrics(ctx) // it is read again
+			now, _ := c.readMetrics(ctx) // after an error, the next poll tries again
 
 			return now[watches] >= before[watches] && int(now[readyNodes]) == c.nodes
 		})

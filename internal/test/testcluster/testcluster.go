@@ -70,7 +70,7 @@ type Cluster struct {
 	joinToken string      // for all nodes
 }
 
-// addresses has the addresses of a server as host:port. join is its setting of that name.
+// addresses has the addresses of a server as host:port. join becomes its server.Config.Join.
 type addresses struct {
 	api, gossip, peer string
 	join              []string

@@ -125,10 +125,10 @@ func (f *secretFile[S]) save(secrets map[string]S) error {
 
 	// Write appends to the file, and so leaves old values in it. A private key or password hash that was removed or
 	// replaced must not stay on the disk, so the whole file is rewritten in that case.
-	isRemoved := func(key string) bool { return secrets[key] != f.saved[key] }
+	isStale := func(key string) bool { return secrets[key] != f.saved[key] }
 
 	write := f.journal.Write
-	if f.saved == nil || slices.ContainsFunc(slices.Collect(maps.Keys(f.saved)), isRemoved) {
+	if f.saved == nil || slices.ContainsFunc(slices.Collect(maps.Keys(f.saved)), isStale) {
 		write = f.journal.Replace
 	}
 

@@ -275,12 +275,10 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	switch {
-	case c.objects == nil:
-		defer close(c.ready)
-	case r.Pattern == requestFallback:
-		// The objects from the agent's disk may be older than those of a running edge.
-		return
+	if c.objects == nil {
+		defer close(c.ready) // Main waits for the first objects
+	} else if r.Pattern == requestFallback {
+		return // a fallback comes from the agent's disk, and may be older than the objects that the edge has
 	}
 
 	if r.Pattern == requestPatch {

@@ -36,7 +36,7 @@ type Config struct {
 	// Nodes are the saved nodes of the cluster, for the time until SetNodes.
 	Nodes []*api.Node
 	// ReportPending gets the UIDs of removed pods that have yet to answer requests of the edge, which delays their stop
-	// signal. It is called after each update of the edge, before HoldBack passes on its revision. May be nil.
+	// signal. It is called after each update of the edge, before the node acknowledges it. May be nil.
 	ReportPending func(uids []string)
 	// Cluster returns the addresses to which no url of a rule may lead. If it is nil, every url is refused.
 	Cluster func() egress.Cluster
@@ -51,6 +51,9 @@ type Config struct {
 // Two loops work on the inputs, which are what the agent knows of the cluster. updateKeys fetches the key pairs of
 // routes and their trust: the users and certificate authorities that they name. updateEdge sends the inputs to the
 // edge, and publishes a result. After a start, the inputs come from disk until a server has answered.
+//
+// A stopping pod waits until the nodes have acknowledged the revision of the endpoints that removes it. HoldBack delays
+// that acknowledgement until a result confirms that the edge has the revision, too.
 type Manager struct {
 	cfg            Config
 	keys           secretFile[*keyPair]

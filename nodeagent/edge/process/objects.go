@@ -46,7 +46,7 @@ func indexByKey[O api.Any](all []O) map[string]O {
 	return byKey
 }
 
-// listServiceKeys returns the keys of the services and mirrors of a route.
+// listServiceKeys returns the keys of a route's services: backends, mirrors, error pages and forward auth.
 func listServiceKeys(r *api.Route) (keys []string) {
 	for _, rule := range r.Effective.Rules() {
 		if page := api.Deref(rule.Errors); page.Service != "" {
@@ -185,7 +185,8 @@ func (o objects) toRouting() edge.Routing {
 		s.KeyPairs[key] = pair.KeyPair
 
 		// Each pair comes with the node's keys for stateless resets of QUIC, which differ only after a restore. A
-		// change of them ends all HTTP/3 connections, so the largest wins, whatever the order of the map.
+		// change of them ends all HTTP/3 connections, so the choice must not depend on the order of the map. Taking the
+		// largest is an arbitrary but stable choice.
 		if pair.Reset.Node > s.ResetKeys.Node {
 			s.ResetKeys = pair.Reset
 		}

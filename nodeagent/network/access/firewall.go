@@ -166,8 +166,7 @@ func (f *Firewall) SetGroups(s mirror.Snapshot[*api.AccessGroup]) {
 
 	f.isKnown = true
 
-	haveListsChanged := f.state.setGroups(s.Objects)
-	if haveListsChanged {
+	if haveListsChanged := f.state.setGroups(s.Objects); haveListsChanged {
 		f.unsaved.Notify()
 		f.staleGate.Notify()
 	}
@@ -193,14 +192,13 @@ func (f *Firewall) SetNodes(all []*api.Node) {
 }
 
 // indexNodes returns the addresses of all nodes, with true for those of this node. The edge admits these whatever the
-// rules say, so an address that another node shares is false.
+// rules say, so an address that another node shares, such as that of a NAT gateway, is false.
 func indexNodes(nodes []*api.Node, own string) map[netip.Addr]bool {
 	isOwn := map[netip.Addr]bool{}
 	for _, n := range nodes {
 		for _, a := range netpolicy.AddressesOf(n) {
-			wasOwn, isShared := isOwn[a] // such as the public address of a NAT gateway
-			isOfOtherNode := isShared && !wasOwn
-			isOwn[a] = n.Meta.Name == own && !isOfOtherNode
+			wasOwn, isSeen := isOwn[a]
+			isOwn[a] = n.Meta.Name == own && (!isSeen || wasOwn)
 		}
 	}
 

@@ -16,9 +16,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
-// This file turns the lists access.from and access.to into elements of nftables sets. table.go declares the sets, and
-// explains their keys. The owner of a list is the workload or namespace that declares it. In each direction, a pod
-// follows the list of its workload, or else that of its namespace.
+// This file turns the access lists access.from and access.to into elements of the nftables maps and sets that table.go
+// declares. The owner of a list is the workload or namespace that declares it. In each direction, a pod follows the
+// list of its workload, or else that of its namespace. A peer is the other end of a connection.
+//
+// In the kernel, a number stands for each workload and namespace. The maps turn the address of a pod into such numbers.
+// The sets hold permissions, whose key is a number, optionally followed by an address and a port. A connection passes
+// a list if one of the sets has a key for it.
 
 // version is the index of a version of IP.
 type version int
@@ -52,8 +56,7 @@ type source interface {
 }
 
 // planner computes the contents of the tables from the state.
-// A shape is what the rules of a table depend on, so a new shape needs new tables. In keys and values, a number stands
-// for each workload and namespace.
+// A shape is what the rules of a table depend on, so a new shape needs new tables.
 type planner struct {
 	*state
 	shapes   [versions]shape
@@ -151,9 +154,10 @@ func (p *planner) takeChanges() (remove, add []element) {
 const maxUnusedNumbers = 10_000
 
 // needsNewTables reports whether the tables must be replaced instead of updated. Only a new planner drops the
-// numbers of deleted workloads. An element has at most one number, so the excess of numbers over elements is unused.
+// numbers of deleted workloads.
 func (p *planner) needsNewTables() bool {
-	return p.hasNewShape || len(p.numbers) > len(p.uses)+maxUnusedNumbers
+	unusedNumbers := len(p.numbers) - len(p.uses) // a lower bound, because an element uses at most one number
+	return p.hasNewShape || unusedNumbers > maxUnusedNumbers
 }
 
 // podAddress is the source for the pod with an IPv4 address.
@@ -194,10 +198,11 @@ func (pod podAddress) planElements(p *planner) (all []element) {
 	return all
 }
 
-// planLocalPod returns the permissions between a pod of this node and other pods. The sets are named after the peer,
-// the end of the connection that a list allows:
-//   - permitRemote: this pod's list allows the workload or namespace ref, whose pods may be on any node.
-//   - permitLocal: the list that ref owns allows this pod.
+// planLocalPod returns the permissions between a pod of this node and other pods. A node needs only those that concern
+// its own pods, so each key has this pod's address a, and the number of the workload or namespace at the other end.
+// The set depends on which end has the list:
+//   - permitRemote: this pod's list allows the other end, whose pods may be on any node.
+//   - permitLocal: the list of the other end allows this pod.
 func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 	permit := func(d netpolicy.Direction, set string, ref api.Ref, port api.PeerPort) {
 		all = append(all, p.encodePermit(versionOf(a), qualify(d, set), ref, a, port))
@@ -208,7 +213,7 @@ func (p *planner) planLocalPod(a netip.Addr, workload api.Ref) (all []element) {
 			continue
 		}
 
-		// Pods of one workload may always connect to each other.
+		// Pods of one workload may always connect to each other, whichever end's list is checked.
 		permit(d, permitLocal, workload, api.PeerPort{})
 		permit(d, permitRemote, workload, api.PeerPort{})
 
@@ -297,9 +302,11 @@ func (allNodes) planElements(p *planner) (all []element) {
 	return all
 }
 
-// encodeNumber returns the number of a workload or namespace, and assigns one at its first use. The first 65,535 are
-// encoded so that they read the same in both byte orders. The library cannot declare the byte order of a map's values,
-// so a ruleset that nft has printed and loaded would otherwise refuse allowed connections until it is repaired.
+// encodeNumber returns the number of a workload or namespace, and assigns one at its first use.
+//
+// The library cannot declare the byte order of a map's values. If nft prints the ruleset and loads it again, their
+// bytes may be reversed, and allowed connections would be refused until the ruleset is repaired. So the numbers up to
+// 65,535 are encoded to read the same in both directions. The XOR keeps larger numbers distinct.
 func (p *planner) encodeNumber(ref api.Ref) []byte {
 	if p.numbers[ref] == 0 {
 		p.numbers[ref] = uint32(len(p.numbers) + 1)

@@ -17,15 +17,19 @@ import (
 )
 
 // An access list names the peers that a pod may connect to ("to"), or accept connections from ("from"). Its owner is
-// the workload or namespace that declares it. The nftables rules here only look up maps and sets, whose elements hold
-// the lists. AddRuleTwice repeats a lookup that can miss while an element is being replaced.
+// the workload or namespace that declares it. The subject is the pod whose list applies: the source for "to", and the
+// destination for "from". The peer is the other end.
+//
+// The lists are not in the rules, but in the elements of maps and sets. There, a number stands for each workload and
+// namespace. The first packet of a connection is checked for "to" and then for "from", each time in three steps:
+//  1. A map turns the subject's address into the number of the owner. A subject that is not in the map has no list.
+//  2. The number is stored in the packet's priority field, which serves as a variable until the check ends. This is
+//     needed because the nft command cannot print a key that contains the result of another lookup.
+//  3. The stored number is looked up in the sets of permissions, mostly with an address. A match passes the check.
+//
+// AddRuleTwice repeats a lookup that can miss while an element is being replaced.
 
 // tableName is the name of two tables with the same rules, one for each version of IP.
-//
-// The first packet of a connection is checked in both directions. The subject is the pod whose
-// list applies: the source for to, and the destination for from. The peer is the other end.
-// Workloads and namespaces have numbers. nft cannot print a key with the result of another
-// lookup, so the number is kept in the packet's priority until the check ends.
 const tableName = "clusterd_access"
 
 // Maps from the address of a pod to a number, and the set of the nodes' addresses.
@@ -36,9 +40,11 @@ const (
 	setNodes      = "nodes"
 )
 
-// Sets of permissions, with their keys. Each exists for both directions, with and without a
-// protocol and port at the end of the key. One end of a connection between pods is on this
-// node, so a node needs only the permissions that concern its own pods.
+// Sets of permissions, with their keys, in which a dot joins a number and an address. Each set exists for both
+// directions, with and without a protocol and port at the end of the key.
+//
+// A node needs only the permissions that concern its own pods. So between pods, the key has the address of the end that
+// is on this node: the peer in permitLocal, and the subject in permitRemote.
 const (
 	permitPods    = "all_pods"     // owner
 	permitNodes   = "all_nodes"    // owner
@@ -63,7 +69,7 @@ const chainDenied = "denied"
 // shape is what the rules of one table depend on.
 type shape struct {
 	family       nft.Family
-	pods, subnet netip.Prefix   // invalid if pods have no addresses of the family
+	pods, subnet netip.Prefix   // of all pods, and of those on this node; invalid if pods do not use the family
 	resolver     netip.AddrPort // IPv4
 	lengths      []int          // prefix lengths of networks, first that of a single address
 }
@@ -220,7 +226,8 @@ func (c check) addNodeChain(denied *nftables.Chain) *nftables.Chain {
 	c.addPermits(permitNodes)
 	c.allow(chain, permitNodes, nil, nil)
 
-	// Only single addresses match a node. With networks, a pod could pass as an outside client (decision 54).
+	// Only single addresses match a node. A pod that connects through a node port arrives with the address of
+	// a node, so if wider networks matched nodes, any pod could pass as an outside client (decision 54).
 	c.allowNetworks(chain, c.lengths[0])
 
 	// A node that relays a client hides its address, and has checked the client itself. So nodes may connect to the
@@ -251,8 +258,8 @@ func (c check) addPodChain(denied *nftables.Chain) *nftables.Chain {
 	peer := c.peer.Load(nft.Reg(1))
 	subject := c.subject.Load(nft.Reg(1))
 
-	c.allow(chain, permitPods, nil, nil)
-	c.allow(chain, permitLocal, nil, peer)
+	c.allow(chain, permitPods, nil, nil)   // key: owner
+	c.allow(chain, permitLocal, nil, peer) // key: owner . peer
 	// Pods of one workload also reach each other if the owner of their list is a namespace.
 	c.allow(chain, permitLocal, c.findNumber(mapWorkloads, c.subject), peer)
 

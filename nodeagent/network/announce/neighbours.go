@@ -164,7 +164,7 @@ func (n *neighbours) probe(links map[netip.Addr]link, isOwn func(net.HardwareAdd
 		if failure := n.solicit(address, l); failure != nil {
 			err = errors.Join(err, failure)
 		} else {
-			found[address] = nil
+			found[address] = nil // probed, and without an answer so far
 		}
 	}
 

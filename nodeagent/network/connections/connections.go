@@ -74,7 +74,7 @@ func (t *Table) EndThroughServices(isSelected ServiceSelector) (ended int, err e
 func (t *Table) end(isSelected Selector, flows map[addresses]conntrack.Flow) (ended int, err error) {
 	remaining := map[uint64]bool{} // by inode
 
-	end := func() error {
+	abortSockets := func() error {
 		sockets, err := selectSockets(isSelected, flows)
 		ended += len(sockets)
 
@@ -89,8 +89,8 @@ func (t *Table) end(isSelected Selector, flows map[addresses]conntrack.Flow) (en
 		return err
 	}
 
-	podsErr := t.namespaces.RunInPods(end)
-	nodeErr := t.namespaces.RunInNode(end)
+	podsErr := t.namespaces.RunInPods(abortSockets)
+	nodeErr := t.namespaces.RunInNode(abortSockets)
 
 	if err := errors.Join(podsErr, nodeErr, disconnectSockets(remaining)); err != nil {
 		return ended, err // the next attempt needs the flows

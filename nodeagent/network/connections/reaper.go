@@ -29,7 +29,8 @@ const (
 type ReaperConfig struct {
 	Node string       // name of this node
 	Pods netip.Prefix // addresses of all pods
-	// End and Verify are the methods of a Table.
+	// End and Verify are the methods of a Table. Verify makes connections send a packet, so that a peer that no longer
+	// has one resets it.
 	End    func(Selector) (int, error)
 	Verify func(Selector) error
 	// Probe returns which addresses the pods of this node can reach.

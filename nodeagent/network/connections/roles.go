@@ -203,8 +203,9 @@ func isFrontendOf(service api.ServiceSpec, frontend netip.AddrPort, ipv6 netip.P
 	addresses := append(parseFamilies(service.IP, ipv6), service.ExternalAddresses()...)
 
 	for _, port := range service.Ports {
-		// A node port is open on the addresses of the node, so its number alone identifies the service.
 		isOwnPort := int(frontend.Port()) == port.Port && slices.Contains(addresses, frontend.Addr())
+
+		// A node port is open on the addresses of the node, so its number alone identifies the service.
 		if isOwnPort || int(frontend.Port()) == api.Deref(port.NodePort) {
 			return true
 		}

@@ -155,8 +155,9 @@ func (s *Server) answerPacked(packed []byte, from net.Addr) []byte {
 	return result
 }
 
-// skipQuery reads a message without decoding it. It reports whether that has one question, and no records but a
-// small one for EDNS and a signature. Others can list compressed names, which take 500 times their size.
+// skipQuery reads a message without decoding it, and reports whether it is safe to decode: it has one question, and no
+// records except small ones for EDNS and a signature. Other records can list compressed names, which grow to 500 times
+// their size when they are decoded.
 func skipQuery(parser *dnsmessage.Parser) bool {
 	const maxRecords, maxRecordBytes = 2, 512
 
@@ -170,7 +171,7 @@ func skipQuery(parser *dnsmessage.Parser) bool {
 		return false
 	}
 
-	for range maxRecords + 1 {
+	for range maxRecords + 1 { // the extra round must find the end of the section
 		record, err := parser.AdditionalHeader()
 		if err != nil {
 			return isEnd(err)

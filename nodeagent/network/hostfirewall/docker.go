@@ -18,9 +18,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
-// Docker sets the policy of the chain FORWARD to DROP if it turns on forwarding, so the order at boot would decide
-// whether pods work. The node appends rules that accept the packets of pods. All other rules come first.
-// That policy also protects the unpublished ports of containers, so the node keeps it for the bridges of Docker.
+// If Docker finds IP forwarding off, it turns it on and sets the policy of the chain FORWARD to DROP. That would cut
+// off pods whenever Docker starts before the agent. So the node appends rules that accept the packets of pods, after
+// all other rules. Packets from pods to Docker's bridges are still dropped, because Docker relies on the policy to
+// protect the unpublished ports of its containers.
 //
 // The rules only compare addresses and links: iptables refuses a whole chain with an expression that it does not know.
 

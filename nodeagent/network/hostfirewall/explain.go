@@ -103,8 +103,8 @@ func (f *Firewalls) findSuspects(blocked []network.Traffic) (suspects []suspect)
 	chains, _ := listForeignChains(f.conn) // without them, the advice is general
 	legacy := listLegacyFamilies(f.ns)
 
-	// One run of the commands must be enough for ufw and firewalld, so they get all openings. Most machines
-	// allow all outgoing packets.
+	// One run of the commands must be enough for ufw and firewalld, so they get all openings. Most machines allow all
+	// outgoing packets, so those openings are left out unless the traffic from the node to its pods is blocked.
 	all := slices.DeleteFunc(f.listOpenings(), func(o firewall.Opening) bool {
 		return o.Direction == firewall.Output && !slices.Contains(blocked, network.TrafficToPods)
 	})

@@ -55,7 +55,8 @@ func Open(family nftables.TableFamily, name string) (*Table, error) {
 
 // dial opens a new socket. After an error, the old one may have unread answers.
 func (t *Table) dial() error {
-	// Watch ignores transactions from the sockets in siblings. Remove the old port: another program may get it next.
+	// siblings lists the sockets of this process, whose transactions Watch ignores. Remove the old socket, because
+	// another program may get its port next.
 	siblings.Delete(t.senderAt(t.port.Load()))
 
 	conn, err := nftables.New(
@@ -303,7 +304,7 @@ func (t *Table) IsIntact(want Elements) (bool, error) {
 
 	for chain, count := range t.layout.rules {
 		have, err := t.readHandles(chain)
-		// The count detects changes before the handles were read.
+		// Replace reads t.handles after its commit. Only the count reveals a rule that was added or deleted in between.
 		if err != nil || len(have) != count || !slices.Equal(have, t.handles[chain]) {
 			return false, err
 		}

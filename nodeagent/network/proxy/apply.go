@@ -115,8 +115,7 @@ func (t table) readSlots(rules Ruleset) error {
 				continue
 			}
 
-			// This is the first element of the frontend, so it has no slots yet.
-			if rules[f].IsClosed() {
+			if len(rules[f].Slots) == 0 {
 				rules[f] = Balance{Sticky: m.isSticky, Slots: make([]netip.AddrPort, m.slots)}
 			}
 

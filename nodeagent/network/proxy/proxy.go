@@ -36,8 +36,12 @@ import (
 )
 
 // A frontend is an address and port of a service. It has slots, each with the address of a pod, and a new connection
-// picks one slot. A sweep deletes the stale conntrack entries of frontends whose rules have changed. Reset, Service and
-// Endpoints only record changes. Run programs them, requests a sweep, and reports the revision.
+// picks one slot. Reset, Service and Endpoints only record changes. Run then takes these steps (see program):
+//  1. It computes a plan for each changed service, which lists the frontends that the service should have.
+//  2. It applies the plans to the rules in memory, and sends the result to the kernel.
+//  3. It requests a sweep, which deletes the stale conntrack entries of the changed frontends.
+//  4. It acknowledges the revision to the servers through Config.Applied. A stopping pod waits for that, so that it
+//     gets no new connections after its stop signal (decision 39).
 
 // Changes of services and endpoint slices.
 type (
@@ -84,8 +88,8 @@ type Proxy struct {
 	revision  int64 // up to which all changes of endpoints are known; 0: they were read from disk
 	mustAck   bool  // a bookmark has completed the revision, so it must be passed to Applied
 
-	stale frontendSet // frontends that wait for a sweep
-	rules Ruleset     // changed only by the goroutine of Run, which reads them without the lock
+	sweepQueue frontendSet // frontends for the next sweep
+	rules      Ruleset     // changed only by the goroutine of Run, which reads them without the lock
 
 	settings       settings
 	hasNewSettings bool // the tables must be replaced
@@ -95,7 +99,7 @@ type Proxy struct {
 	sweeps  wait.Signal
 
 	// The following fields belong to the goroutine of Run.
-	unswept         frontendSet // frontends that need a sweep once the kernel has their rules
+	sweepLater      frontendSet // frontends that join sweepQueue once the kernel has their rules
 	owner           map[Frontend]api.Ref
 	owned           map[api.Ref][]Frontend
 	contested       map[api.Ref]bool // services that need a frontend which another service has
@@ -137,22 +141,22 @@ func newProxy(cfg Config, k kernel) *Proxy {
 	}
 
 	return &Proxy{
-		cfg:       cfg,
-		log:       cfg.Log.Named("proxy"),
-		kernel:    k,
-		close:     func() {},
-		services:  map[api.Ref]*api.Service{},
-		endpoints: map[api.Ref]map[string]*api.Endpoints{},
-		dirty:     map[api.Ref]bool{},
-		wake:      wait.NewSignal(),
-		applied:   make(chan int64, 1),
-		sweeps:    wait.NewSignal(),
-		stale:     frontendSet{},
-		unswept:   frontendSet{},
-		rules:     Ruleset{},
-		owner:     map[Frontend]api.Ref{},
-		owned:     map[api.Ref][]Frontend{},
-		contested: map[api.Ref]bool{},
+		cfg:        cfg,
+		log:        cfg.Log.Named("proxy"),
+		kernel:     k,
+		close:      func() {},
+		services:   map[api.Ref]*api.Service{},
+		endpoints:  map[api.Ref]map[string]*api.Endpoints{},
+		dirty:      map[api.Ref]bool{},
+		wake:       wait.NewSignal(),
+		applied:    make(chan int64, 1),
+		sweeps:     wait.NewSignal(),
+		sweepQueue: frontendSet{},
+		sweepLater: frontendSet{},
+		rules:      Ruleset{},
+		owner:      map[Frontend]api.Ref{},
+		owned:      map[api.Ref][]Frontend{},
+		contested:  map[api.Ref]bool{},
 	}
 }
 
@@ -218,7 +222,7 @@ func (p *Proxy) Endpoints(event EndpointsEvent) {
 
 	p.revision = max(p.revision, event.ResumeFrom())
 
-	// Stopping pods wait for this acknowledgement (decision 39).
+	// Several events can have the same revision. Only a bookmark shows that all of them have arrived.
 	p.mustAck = p.mustAck || event.Type == api.EventBookmark
 	p.mu.Unlock()
 	p.wake.Notify()
@@ -353,10 +357,10 @@ func (p *Proxy) program() error {
 		return nil
 	}
 
-	// applyPlans changes p.rules in memory, so a retry after an error finds no difference. p.unswept therefore keeps
-	// the frontends to sweep until the kernel has their rules.
+	// applyPlans changes p.rules in memory, so a retry after an error finds no difference. p.sweepLater therefore
+	// keeps the frontends to sweep until the kernel has their rules.
 	changed := p.applyPlans(work.plans)
-	maps.Copy(p.unswept, changed.listSweepTargets())
+	maps.Copy(p.sweepLater, changed.listSweepTargets())
 
 	var err error
 	if p.ready {
@@ -374,8 +378,8 @@ func (p *Proxy) program() error {
 	}
 
 	// The sweep follows the rules. Otherwise the next packet would create the stale connection again.
-	p.requestSweep(p.unswept)
-	p.unswept = frontendSet{}
+	p.requestSweep(p.sweepLater)
+	p.sweepLater = frontendSet{}
 
 	if work.mustAck && work.revision > 0 {
 		sendNewest(p.applied, work.revision)
@@ -429,8 +433,8 @@ func (p *Proxy) replaceTables(s settings) error {
 	}
 
 	// The previous contents of the table are unknown, so any frontend may have stale connections.
-	p.unswept.addAll(p.rules)
-	p.unswept.addAll(p.inherited) // a service may have been deleted while no agent ran
+	p.sweepLater.addAll(p.rules)
+	p.sweepLater.addAll(p.inherited) // a service may have been deleted while no agent ran
 	p.ready = true
 	p.inherited = nil
 
@@ -496,12 +500,12 @@ func (p *Proxy) requestSweep(frontends frontendSet) {
 	defer p.mu.Unlock()
 
 	// Frontends that already wait have a sweep coming, which takes the new ones, too.
-	isRequested := len(p.stale) > 0
+	isRequested := len(p.sweepQueue) > 0
 	if !isRequested && len(frontends) > 0 {
 		p.sweeps.Notify()
 	}
 
-	maps.Copy(p.stale, frontends)
+	maps.Copy(p.sweepQueue, frontends)
 }
 
 func (p *Proxy) copyRules() Ruleset {
@@ -559,8 +563,8 @@ func (p *Proxy) sweepConnections(ctx context.Context) {
 		}
 
 		p.mu.Lock()
-		stale := p.stale
-		p.stale = frontendSet{}
+		stale := p.sweepQueue
+		p.sweepQueue = frontendSet{}
 		p.mu.Unlock()
 
 		pause := sweepPause

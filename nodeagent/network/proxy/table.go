@@ -64,7 +64,9 @@ import (
 //
 // A transaction can move a frontend to another map between the two lookups of a packet, so that the second one
 // finds nothing. The verdict is therefore jump and not goto: the packet returns, and the next rule repeats the
-// first lookup (see AddRuleTwice). A packet that a stalled CPU holds across two such transactions can still be refused.
+// first lookup. A packet that a stalled CPU holds across two such transactions can still be refused.
+// The second lookup is repeated, too, because before Linux 6.17 a lookup can miss an element that is being replaced.
+// AddRuleTwice adds these repetitions, which the listing above leaves out.
 //
 // Administrators save all firewall rules of a machine in a file and load them at boot. So nft
 // must be able to load what it prints:

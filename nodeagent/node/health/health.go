@@ -77,7 +77,7 @@ const (
 	firewallInterval = 10 * time.Second
 	// damageInterval is how often the files of a runtime are checked while a request to it blocks.
 	damageInterval = 2 * time.Second
-	// answerTimeout is how long a runtime may take to answer before it is tested. A whole check may take twice as long.
+	// answerTimeout is how long checkCompatibility waits for the runtime to answer. It is half the time of a check.
 	answerTimeout = 5 * time.Second
 )
 

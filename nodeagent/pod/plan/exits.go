@@ -89,8 +89,8 @@ func (p *planner) recordExit(name string, run runtime.Status) {
 	case p.isInit(name) && run.Exit.Code == 0:
 		p.addEvent(api.ReasonInitDone, "%s completed%s", name, formatDuration(run))
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt, LastExit: newExit(run), Completed: true})
-		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory)
-		p.clearFatal(name, api.ReasonCannotStart, api.ReasonImageUnavailable)
+		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory,
+			api.ReasonCannotStart, api.ReasonImageUnavailable)
 	default:
 		if !run.StartedAt.IsZero() && run.Exit.At.Sub(run.StartedAt) >= p.restartPolicy().ResetAfter.D() {
 			c.Failures = 0
@@ -126,16 +126,17 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 	failed := p.container(name) // keeps the Termination, which setContainer resets below
 	policy := p.restartPolicy()
 
-	eventReason := reason
-	if reason == api.ReasonCrashLoop { // a single exit is not a loop
-		eventReason = api.ReasonExited
-	}
-
+	advice := failed.Termination.Advice
 	if reason == api.ReasonOutOfMemory { // the advice to allow more time to start would mislead
-		failed.Termination.Advice = ""
+		advice = ""
 	}
 
-	p.addWarning(eventReason, "%s%s", message, failed.Termination.Advice)
+	p.addWarning(reason, "%s%s", message, advice)
+
+	// The event above is about one exit. The status describes the restarts that follow, like CrashLoopBackOff.
+	if reason == api.ReasonExited {
+		reason = api.ReasonCrashLoop
+	}
 
 	failures := failed.Failures + 1
 	delay := backoff(policy.Backoff.D(), policy.MaxBackoff.D(), failures, jitter(p.pod.Meta.UID, name, failed.Attempt))
@@ -165,10 +166,10 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		cause.CheckStatus = failed.Termination.CheckStatus
 
 		if failures > 1 {
-			cause.Message = fmt.Sprintf("%s, %d times in a row", message, failures)
+			cause.Message += fmt.Sprintf(", %d times in a row", failures)
 		}
 
-		cause.Message += failed.Termination.Advice
+		cause.Message += advice
 	}
 
 	// Each failure has had its own event above. This one reports the crash loop, once, when it begins.
@@ -248,10 +249,6 @@ func (p *planner) recordMainExit(r runtime.Status) {
 	}
 
 	reason, message := p.describeExit(name, r)
-	if reason == api.ReasonCrashLoop { // it is not restarted
-		reason = api.ReasonExited
-	}
-
 	cause := p.newCause(name, reason, message)
 	p.addExitDetails(cause, c.LastExit)
 	p.endPod(cause)
@@ -296,15 +293,14 @@ func (p *planner) clearFatal(name string, reasons ...api.Reason) {
 	}
 }
 
-// describeExit returns why a run ended. An ordinary exit gets ReasonCrashLoop, which callers change to ReasonExited
-// where they report a single exit.
+// describeExit returns why a run ended.
 func (s *state) describeExit(name string, r runtime.Status) (reason api.Reason, message string) {
 	spec := s.spec(name)
 	if r.Exit.OOM {
 		return api.ReasonOutOfMemory, fmt.Sprintf("%s was killed%s %s", name, formatDuration(r), spec.ExplainOOMKill())
 	}
 
-	reason = api.ReasonCrashLoop
+	reason = api.ReasonExited
 	message = fmt.Sprintf("%s exited with code %d%s", name, r.Exit.Code, formatDuration(r))
 
 	termination := s.container(name).Termination

@@ -106,10 +106,8 @@ type rejection interface {
 
 // AddCheckResult records the result of a check of the current run, which was started at startedAt.
 //
-// Failures of start and live checks lead to a restart, so their count is capped:
-//   - At one per declared interval since the start, because a starting container is checked more often than declared.
-//   - For live checks within the grace period, also at a third of the threshold. Until the program has answered, the
-//     grace period is at least startupTime.
+// Enough failures of a start or live check restart the container. A starting container is checked more often than
+// declared, which must not restart it sooner. So at most one failure counts for each declared interval since the start.
 func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, at, startedAt time.Time) {
 	if kind == CheckPrimary {
 		c.addPrimaryResult(h.Primary, err, at)
@@ -141,7 +139,8 @@ func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, 
 			grace = max(grace, startupTime)
 		}
 
-		// The cap prevents a restart within the grace period, and leaves most of the threshold for the time after it.
+		// Within the grace period, the count stops at a third of the threshold. So the container is not restarted yet,
+		// and has most of the threshold left afterwards.
 		if at.Before(startedAt.Add(grace)) {
 			c.Live.Failures = min(c.Live.Failures, thresholdOf(live)/3)
 		}
@@ -179,7 +178,8 @@ func (c ContainerRecord) hasStarted(h *api.Health) bool {
 	return api.Deref(h).Start == nil || c.Start.Passed
 }
 
-// isAwaited reports whether the readiness of the container waits for a check of a kind.
+// isAwaited reports whether the readiness of the container waits for a check of a kind. It waits for the start check,
+// and for the ready or health check while the container is not healthy.
 func (c ContainerRecord) isAwaited(kind string) bool {
 	return kind == checkStart || (kind != checkLive && kind != CheckPrimary && !c.Healthy)
 }
@@ -205,7 +205,7 @@ func (c ContainerRecord) IsEarlyCheck(kind string, state CheckState, at time.Tim
 }
 
 // decideRestart returns why the current run must be restarted because of its health, or the
-// zero value.
+// zero value. The start check decides until it has passed, and the live check from then on.
 func (c ContainerRecord) decideRestart(h *api.Health, now time.Time) (t Termination) {
 	check := h.Liveness()
 	kind := kindOf(h, checkLive)
@@ -384,24 +384,7 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 			continue
 		}
 
-		delay, steadyInterval := check.Intervals()
-
-		// Once a pod has been ready for a while, its passing checks slow down to the steady interval.
-		if steadyInterval > delay && c.isPassing(kind) && p.wasSteady(r, state.LastAt) {
-			delay += untilSlot(p.pod.Meta.UID+CheckKey(name, kind), state.LastAt.Add(delay), steadyInterval)
-		}
-
-		// Only checks that the pod's readiness waits for run more often than declared.
-		if c.isAwaited(kind) {
-			delay = state.startupDelay(delay)
-		}
-
-		// The pod wakes a sleeping app, so requests are waiting for it.
-		if c.isAwaited(kind) && p.pod.Spec.Wake != nil {
-			delay = min(delay, state.wakeDelay())
-		}
-
-		dueAt := state.nextAt(r.StartedAt, delay)
+		dueAt := state.nextAt(r.StartedAt, p.computeCheckDelay(name, kind, check, r, state))
 		if !p.hasReached(dueAt) {
 			p.requeueAt(dueAt)
 			continue
@@ -409,6 +392,26 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 
 		p.addSteps(Step{Action: RunCheck, Container: name, Attempt: c.Attempt, Arg: kind})
 	}
+}
+
+// computeCheckDelay returns the time from the last check of a kind until the next one.
+func (p *planner) computeCheckDelay(name, kind string, check *api.Check, r runtime.Status, s CheckState) time.Duration {
+	c := p.container(name)
+	interval, steadyInterval := check.Intervals()
+
+	// Once a pod has been ready for a while, its passing checks slow down to the steady interval.
+	if steadyInterval > interval && c.isPassing(kind) && p.wasSteady(r, s.LastAt) {
+		interval += untilSlot(p.pod.Meta.UID+CheckKey(name, kind), s.LastAt.Add(interval), steadyInterval)
+	}
+
+	switch {
+	case !c.isAwaited(kind): // running it more often would not make the pod ready sooner
+		return interval
+	case p.pod.Spec.Wake != nil: // the pod wakes a sleeping app, so requests are waiting for it
+		return min(s.startupDelay(interval), s.wakeDelay())
+	}
+
+	return s.startupDelay(interval)
 }
 
 // steadyAfter is how long a pod must be ready until its checks may slow down. Rollouts judge a new pod in that time:

@@ -12,14 +12,14 @@ import (
 // pod. resetSandbox and runContainers may call endPod, as when a job completes. isStopping is true from then on, and
 // the steps that stop the pod replace all others.
 //
-// A run is one attempt of a container. While holdStarts is set, running containers are still supervised, but none is
-// created or started.
+// While holdStarts is set, running containers are still supervised, but none is created or started. It is already set
+// if the pod waits for the node's run lease, or was loaded from a checkpoint that the API server has yet to confirm.
 func (p *planner) runPod() {
-	if !p.observed.SandboxReady && !p.holdStarts {
-		p.addSteps(Step{Action: CreateSandbox})
-	}
-
 	if !p.holdStarts {
+		if !p.observed.SandboxReady {
+			p.addSteps(Step{Action: CreateSandbox})
+		}
+
 		p.advancePhase(api.PhaseStarting)
 	}
 
@@ -30,8 +30,8 @@ func (p *planner) runPod() {
 
 	p.reportFullDisk()
 
-	// A pod with an ordinal or a CSI volume starts only after the API server has acknowledged its phase "starting"
-	// (decision 37). So this hold must come after the change of phase, which it would otherwise prevent.
+	// A pod with an ordinal or a CSI volume also waits until the API server has acknowledged its phase "starting"
+	// (decision 37). This hold is added only here, or the pod would never have entered that phase above.
 	p.holdStarts = p.holdStarts || p.record.needsStartAck(p.pod)
 
 	// If the runtime has lost the sandbox, all containers must be removed before any starts again.
@@ -42,15 +42,15 @@ func (p *planner) runPod() {
 	}
 
 	if p.isStopping() {
-		// The steps so far were planned for a pod that keeps running. Their signals will not be sent, so Undo removes
-		// them from the record.
+		// Discard the steps that were planned for a running pod. A step that signals a container is recorded as soon
+		// as it is planned, so the record must forget it too.
 		p.record.Undo(p.plan.Steps)
 		p.plan.Steps = nil
 		p.stopPod()
 	}
 }
 
-// runContainers records the runs that have ended, and starts the next ones.
+// runContainers records the runs that have ended, and starts the next ones. A run is one attempt of a container.
 func (p *planner) runContainers() {
 	for _, name := range p.containers() {
 		p.recordRun(name) // may end the pod

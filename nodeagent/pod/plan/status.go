@@ -127,30 +127,26 @@ func (s *state) isReady() bool {
 	return st.Phase == api.PhaseRunning && st.Containers[api.MainContainer].Ready
 }
 
-// updateEndedStatus sets the final status. Isolation overrides the reason that the phase would give.
+// updateEndedStatus sets the final status.
 func (p *planner) updateEndedStatus() {
 	st := &p.record.Status
 	st.Ready = false
 	st.Primary = nil
-	st.Reason = ""
-	st.Message = ""
 
-	if st.Phase == api.PhaseFailed && st.Fatal != nil {
-		st.Reason = st.Fatal.Reason
-		st.Message = st.Fatal.Message
-	}
-
-	if st.Phase == api.PhaseLost {
+	switch {
+	case p.record.Isolated:
+		st.Reason = api.ReasonIsolated
+		st.Message = "node " + p.pod.Spec.Node +
+			" lost contact with the control plane and killed the pod, so that it can run on another node"
+	case st.Phase == api.PhaseLost:
 		st.Reason = api.ReasonNodeShutdown
 		st.Message = fmt.Sprintf("node %s stopped the pod because the node was shut down", p.pod.Spec.Node)
-	}
-
-	if p.record.Isolated {
-		st.Reason = api.ReasonIsolated
-		st.Message = fmt.Sprintf(
-			"node %s lost contact with the control plane and killed the pod, so that it can run on another node",
-			p.pod.Spec.Node,
-		)
+	case st.Phase == api.PhaseFailed && st.Fatal != nil:
+		st.Reason = st.Fatal.Reason
+		st.Message = st.Fatal.Message
+	default:
+		st.Reason = ""
+		st.Message = ""
 	}
 
 	if st.EndedAt.IsZero() {

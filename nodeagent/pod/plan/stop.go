@@ -11,6 +11,11 @@ import (
 
 // stopPod is called in each plan until the pod is gone, and keeps its progress in record.Stop. A run is one start of a
 // container. A pod is orphaned if the API server no longer has it, or has declared it lost.
+//
+// Before its containers are signalled, a pod is drained (decision 39):
+//  1. The API server learns that the pod stops, and all proxies stop sending it new connections.
+//  2. The pod begins to answer the pending requests of edges (ingress proxies).
+//  3. The pod accepts the connections in its listen backlog, which the kernel would otherwise reset.
 
 // minStopTime is the least time that a sidecar has to stop, even if the grace period is over. PreStopTimeout also
 // reserves up to this much of the grace period for the main container.
@@ -106,8 +111,8 @@ func (p *planner) recordExitsWhileStopping() {
 
 // needsDrain reports whether the pod may have clients that it is still worth waiting for.
 //
-// Without the API server it skips the wait for the listen backlog too. Proxies may still send connections, so the
-// backlog may never empty, or fill again before the signal. The wait would only hold up a node that shuts down, or
+// If the pod is orphaned or the API server is unreachable, proxies cannot be told to stop sending connections. Even the
+// listen backlog may then never empty, so the whole drain is skipped. It would only hold up a node that shuts down, or
 // keep an orphaned pod running beside its replacement.
 func (s *state) needsDrain() bool {
 	stop := s.record.Stop
@@ -119,7 +124,6 @@ func (s *state) needsDrain() bool {
 }
 
 // drainConnections starts the drain once the API server knows that the pod stops. A restarted agent starts it again.
-// Decision 39 has the steps of a drain.
 func (p *planner) drainConnections() {
 	p.requeueAt(p.record.Stop.DrainDeadline(p.pod))
 
@@ -179,8 +183,8 @@ func PreStopTimeout(pod *api.Pod) time.Duration {
 func (p *planner) stopContainer(name string) {
 	c := p.container(name)
 	if c.Termination.RequestedAt.IsZero() {
-		// Restart the grace period, because an earlier signal may have failed while the runtime was unavailable. With
-		// pre_stop it keeps its start, because that command uses part of it.
+		// This may be a retry: Undo clears Termination if the signal could not be sent. So the grace period starts
+		// again now. With pre_stop it keeps its start, because that command uses part of it.
 		hasPreStop := len(api.Deref(p.pod.Spec.Stop).PreStop) > 0
 		if name == api.MainContainer && !hasPreStop {
 			p.record.Stop.SignalAt = p.now
@@ -196,10 +200,10 @@ func (p *planner) stopContainer(name string) {
 	}
 
 	deadline := p.record.Stop.SignalAt.Add(p.gracePeriod())
-	if name != api.MainContainer {
-		if earliest := c.Termination.RequestedAt.Add(minStopTime); deadline.Before(earliest) {
-			deadline = earliest
-		}
+	earliestForSidecar := c.Termination.RequestedAt.Add(minStopTime)
+
+	if name != api.MainContainer && deadline.Before(earliestForSidecar) {
+		deadline = earliestForSidecar
 	}
 
 	p.killContainerAt(name, deadline)

@@ -94,14 +94,14 @@ func (r *Runtime) RemoveLayer(ctx context.Context, id string) error {
 	return os.RemoveAll(r.config.layer(id))
 }
 
-// Pull pulls an image, unless that takes the daemons' reserve of the disk.
+// Pull pulls an image. It is cancelled if the disk runs low, see keepReserve.
 func (r *Runtime) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, error) {
 	return keepReserve(ctx, r, leaveParts, func(ctx context.Context) (runtime.Image, error) {
 		return r.imageStore.Pull(ctx, f)
 	})
 }
 
-// Receive adds an image from an archive, unless that takes the daemons' reserve of the disk.
+// Receive adds an image from an archive. It is cancelled if the disk runs low, see keepReserve.
 func (r *Runtime) Receive(ctx context.Context, t runtime.Transfer, tar io.Reader) (runtime.Image, error) {
 	return keepReserve(ctx, r, freeParts, func(ctx context.Context) (runtime.Image, error) {
 		return r.imageStore.Receive(ctx, t, tar)
@@ -121,8 +121,11 @@ const reserveInterval = 50 * time.Millisecond
 
 var errDiskLow = fmt.Errorf("%w: the image does not fit the node's disk: %w", runtime.ErrUnavailable, syscall.ENOSPC)
 
-// keepReserve calls store, and cancels it when the disk is low. The size of an unpacked image is not known before.
-// The reserve is the part of the disk that stays free for the daemons (decision 62).
+// keepReserve calls store, and cancels it when the disk is low, so that a reserve stays free for the daemons
+// (decision 62). It measures the disk while store runs, because the size of an unpacked image is not known before.
+//
+// If store fails on a low disk, the stored parts are freed at once, and the error is errDiskLow. After any other
+// failure, onFailure decides about the parts.
 func keepReserve[T any](
 	ctx context.Context, r *Runtime, onFailure leftovers, store func(context.Context) (T, error),
 ) (out T, err error) {
@@ -131,6 +134,7 @@ func keepReserve[T any](
 		return out, err
 	}
 
+	// The spare file holds back some space while store runs, so that the cleanup has room even on a full disk.
 	spare, err := allocateSpare(dir)
 	if err != nil {
 		return out, err
@@ -156,33 +160,32 @@ func keepReserve[T any](
 
 	out, err = store(ctx)
 
+	// Measure once more, because a write may have failed on the full disk before the goroutine noticed.
 	disk, diskErr := diskspace.Read(dir)
-
-	// A write may have failed on the full disk before the next measurement.
 	isLowNow := diskErr == nil && disk.IsLow()
 	isLow := isLowNow || errors.Is(context.Cause(ctx), errDiskLow)
 
 	spare.Close()
 
-	release, done := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	cleanup, done := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer done()
 
+	// The lease is deleted in any case. With SynchronousDelete, that frees the stored parts at once.
 	var opts []leases.DeleteOpt
 
-	mustFree := isLow || onFailure == freeParts
-	if err != nil && mustFree {
-		opts = append(opts, leases.SynchronousDelete) // frees the parts that were stored
-	}
-
-	if err != nil && isLow {
+	switch {
+	case err != nil && isLow:
 		err = errDiskLow
+		opts = append(opts, leases.SynchronousDelete)
 
 		// containerd repeats a cleanup that failed on the full disk only when another snapshot is removed. So create an
 		// empty snapshot under the lease, which is removed with the lease below.
-		_, _ = r.client.SnapshotService(snapshotter).Prepare(release, lease.ID, "")
+		_, _ = r.client.SnapshotService(snapshotter).Prepare(cleanup, lease.ID, "")
+	case err != nil && onFailure == freeParts:
+		opts = append(opts, leases.SynchronousDelete)
 	}
 
-	_ = r.client.LeasesService().Delete(release, lease, opts...) // otherwise it expires
+	_ = r.client.LeasesService().Delete(cleanup, lease, opts...) // otherwise it expires
 
 	return out, err
 }

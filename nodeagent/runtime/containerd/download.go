@@ -111,11 +111,8 @@ func (d *download) ReaderAt(ctx context.Context, blob ocispec.Descriptor) (conte
 // getDocument stores a blob that will be read into memory.
 func (d *download) getDocument(ctx context.Context, blob ocispec.Descriptor, limit int64) error {
 	if blob.Size > limit {
-		return fmt.Errorf(
-			"a manifest or config of the image has %d bytes, and at most %d are allowed",
-			blob.Size,
-			limit,
-		)
+		return fmt.Errorf("a manifest or config of the image has %d bytes, and at most %d are allowed",
+			blob.Size, limit)
 	}
 
 	if !d.add(blob) {

@@ -35,13 +35,7 @@ const (
 var execSerial atomic.Int64
 
 // Exec runs a command in a container, with the container's user and environment.
-func (r *Runtime) Exec(
-	ctx context.Context,
-	id string,
-	args []string,
-	tty bool,
-	streams runtime.ExecIO,
-) (int, error) {
+func (r *Runtime) Exec(ctx context.Context, id string, args []string, tty bool, streams runtime.ExecIO) (int, error) {
 	c, err := r.load(ctx, id)
 	if err != nil {
 		return 0, fmt.Errorf("exec in %w", err)
@@ -275,16 +269,22 @@ func (c *execCommand) cleanUp(ctx context.Context, code int, err error) error {
 	}
 
 	// A kill of clusterd-init would leave the processes of the command behind, so it is asked to end them first.
+	if c.usesInit && err != nil {
+		timeout := command.StopTimeout
+		if c.streams.KeepBackground {
+			timeout = command.HangUpTimeout // shorter, because clusterd-init may stay with the background processes
+		}
+
+		stopInit(ctx, c.process, timeout)
+	}
+
+	// Two results of run may have a more specific cause.
 	switch {
-	// This timeout is shorter, because clusterd-init may stay with the background processes.
-	case c.usesInit && err != nil && c.streams.KeepBackground:
-		stopInit(ctx, c.process, command.HangUpTimeout)
-	case c.usesInit && err != nil:
-		stopInit(ctx, c.process, command.StopTimeout)
-	// clusterd-init exits with such a code at the container's limit of processes, but so may the command itself.
-	case c.usesInit && command.IsInitFailure(code):
+	// clusterd-init exits with such a code at the container's limit of processes. If the limit is not reached, the
+	// code is the command's own, and err stays nil.
+	case c.usesInit && err == nil && command.IsInitFailure(code):
 		err = command.CheckPIDLimit(c.containerPID())
-	case errors.Is(err, runtime.ErrCannotStart) && !canRun(c.containerPID(), c.spec):
+	case !c.usesInit && errors.Is(err, runtime.ErrCannotStart) && !canRun(c.containerPID(), c.spec):
 		err = &runtime.MissingProgramError{Err: err}
 	}
 

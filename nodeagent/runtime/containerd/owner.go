@@ -16,10 +16,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
-// Mount.Owner and Mount.Mode are declared, and always apply. Mount.Owned is a default: the container's user gets the
-// source, unless it is a directory whose owner or mode somebody has changed. Mount.KeepsIDs marks a file system without
-// idmapped mounts, whose owner changes only if Owner or Owned ask for it. Sandbox.User is the pod's user namespace, or
-// "", and Sandbox.FirstID is the ID that its root has on the node.
+// The source of a mount gets a new owner for one of three reasons:
+//  1. The pod declares one in Mount.Owner. That always applies, as does Mount.Mode.
+//  2. Mount.Owned makes the container's user the default owner. A directory whose owner or mode somebody has changed
+//     is exempt.
+//  3. The pod has a user namespace (Sandbox.User), and the source is on a tmpfs (decision 67).
+//
+// In a user namespace, the ID n of a container is Sandbox.FirstID+n on the node. Most mounts are idmapped: the kernel
+// translates the IDs, so their files store n. Files on a tmpfs must store FirstID+n instead, which is the third reason.
+// A file system with Mount.KeepsIDs also stores FirstID+n, but its owner changes only for the first two reasons.
 
 // withMountOwners sets the owners and the modes of the sources of mounts.
 func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOpts {
@@ -27,8 +32,8 @@ func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOp
 		for _, m := range mounts {
 			isDeclared := m.Owner != "" || m.Mode != 0
 
-			// In a user namespace, even an unchanged owner must have an ID that the pod has, and files in memory must
-			// be moved into the pod's range (decision 67).
+			// In a user namespace, even an unchanged owner must have an ID that the pod has, and may need the offset
+			// of FirstID.
 			needsCheck := sandbox.User != "" && !m.KeepsIDs
 
 			if !m.Owned && !isDeclared && !needsCheck {
@@ -62,7 +67,7 @@ func withMountOwners(mounts []runtime.Mount, sandbox runtime.Sandbox) oci.SpecOp
 				set = setTreeOwner
 			}
 
-			// Many network file systems refuse a change of the owner. That is no fault if nobody has asked for it.
+			// Many network file systems refuse a change of the owner. That is no error if it was only the default.
 			isOptional := m.KeepsIDs && !isDeclared
 			if err := set(m, user, sandbox); err != nil && !isOptional {
 				return fmt.Errorf("set owner and mode of %s: %w", m.Target, err)
@@ -92,9 +97,10 @@ func setOwner(m runtime.Mount, user specs.User, sandbox runtime.Sandbox) error {
 		offset = sandbox.FirstID
 	}
 
-	// seen has the owner as containers see it.
+	// seen has the owner as containers should see it. IDs below the offset have not been shifted yet, because the
+	// agent creates sources as the node's root.
 	seen := st
-	if st.Uid >= offset && st.Gid >= offset { // otherwise the agent has created it, for root
+	if st.Uid >= offset && st.Gid >= offset {
 		seen.Uid -= offset
 		seen.Gid -= offset
 	}
@@ -115,6 +121,7 @@ func setOwner(m runtime.Mount, user specs.User, sandbox runtime.Sandbox) error {
 		}
 	}
 
+	// Without getsOwner, the change only adds the missing offset, which KeepsIDs forbids.
 	isOutdated := uid+offset != st.Uid || gid+offset != st.Gid
 	if isOutdated && (getsOwner || !m.KeepsIDs) {
 		if err := unix.Fchown(fd, int(uid+offset), int(gid+offset)); err != nil {

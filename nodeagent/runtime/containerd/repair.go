@@ -98,6 +98,7 @@ func (s *imageStore) checkLayer(ctx context.Context, layer unpackedLayer, dir st
 		return nil
 	}
 
+	// Unpack an intact copy of the layer into a temporary snapshot, and repair dir from that.
 	return s.withSnapshot(ctx, info.Parent, func(intact []mount.Mount) error {
 		s.log.Warn("image layer damaged; unpacking it again", "layer", layer.Blob.Digest, "dir", dir)
 
@@ -164,7 +165,8 @@ func (s *imageStore) removeTruncatedBlobs(ctx context.Context) error {
 	return nil
 }
 
-// removeIfTruncated removes a blob whose file is missing or too short. containerd never writes a blob that it knows.
+// removeIfTruncated removes a blob whose file is missing or too short. Otherwise the damage would stay, because
+// containerd does not write a blob again while it has a record of it.
 func removeIfTruncated(ctx context.Context, store content.Store, manager leases.Manager, id digest.Digest) error {
 	if !isTruncated(ctx, store, id) {
 		return nil

@@ -74,7 +74,8 @@ func (r *Runtime) pull(ctx context.Context, name string, makeOffer func() (*offe
 			return nil
 		}
 
-		// CRI-O refuses if a container uses the same files under another name. They were synced for that one.
+		// CRI-O refuses the removal if a container uses the same files under another name. The files were synced for
+		// that container, so the pull can go on.
 		if _, err := r.images.RemoveImage(ctx, &criapi.RemoveImageRequest{Image: newImageSpec(name)}); err != nil {
 			r.config.Log.Warn("unsynced copy of an image not removed", "image", name, "error", err)
 		}

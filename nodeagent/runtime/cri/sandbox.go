@@ -22,6 +22,7 @@ import (
 
 // newSandboxConfig returns the sandbox of a container's pod. It never uses CRI's host network mode, which would also
 // give the pod the node's host name. A pod with host_network gets the node's network from the CNI plugin instead.
+// isSystemd selects the cgroup driver: systemd or cgroupfs.
 func (c Config) newSandboxConfig(of runtime.Container, isSystemd bool) *criapi.PodSandboxConfig {
 	return &criapi.PodSandboxConfig{
 		Metadata: &criapi.PodSandboxMetadata{

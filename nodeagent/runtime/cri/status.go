@@ -70,8 +70,10 @@ func (r *Runtime) list(ctx context.Context, pod string) (list []runtime.Status, 
 	}
 
 	for _, c := range records {
+		isHiddenTestPod := pod == "" && c.Pod == verifyID // the pod of Verify is listed only on request
+
 		status, err := r.newStatus(ctx, c, isBuilt[c.ID])
-		if errors.Is(err, runtime.ErrNotFound) || (pod == "" && c.Pod == verifyID) { // the test pod of Verify
+		if errors.Is(err, runtime.ErrNotFound) || isHiddenTestPod {
 			continue
 		}
 
@@ -100,7 +102,8 @@ func (r *Runtime) newStatus(ctx context.Context, c *record, isBuilt bool) (runti
 		return status, nil
 	}
 
-	// The keeper has died early. Without it, nothing would write the log or stop the container when its lease ends.
+	// A container that outlives its keeper is killed, because nothing would write its log or stop it when its lease
+	// ends.
 	if !isKept && state.EndedAt.IsZero() {
 		r.watcher.killIfUnkept(c.ID) // the watcher tries only once, and may have lacked a file descriptor
 	}
@@ -108,23 +111,23 @@ func (r *Runtime) newStatus(ctx context.Context, c *record, isBuilt bool) (runti
 	status.StartedAt = state.StartedAt
 	status.OOMKills = state.OOMKills
 
-	var exit *runtime.Exit
-
+	// The container runs as long as a live keeper has recorded no end. Otherwise resolveExit decides.
 	if !isKept || !state.EndedAt.IsZero() {
-		if exit, err = r.resolveExit(ctx, c.ID, state); err != nil {
+		exit, err := r.resolveExit(ctx, c.ID, state)
+		if err != nil {
 			return status, err
+		}
+
+		if exit != nil {
+			status.State = runtime.Exited
+			status.Exit = *exit
+
+			return status, nil
 		}
 	}
 
-	if exit == nil {
-		status.State = runtime.Running
-		status.PID = state.PID
-
-		return status, nil
-	}
-
-	status.State = runtime.Exited
-	status.Exit = *exit
+	status.State = runtime.Running
+	status.PID = state.PID
 
 	return status, nil
 }
@@ -222,7 +225,8 @@ func newExit(state *keeper.State, reported *criapi.ContainerStatus) runtime.Exit
 
 	seen := journal.Record{Exit: &ended, OOMAt: state.OOMAt}
 
-	// The runtime reports any kill in the life of the container.
+	// The runtime also gives this reason for an earlier kill that the container has survived. So it counts only if the
+	// keeper may have missed the last kill.
 	if !state.HasAllKills && reported.GetReason() == oomReason {
 		seen.OOMAt = ended.At
 	}

@@ -43,6 +43,7 @@ func (r *Runtime) Verify(ctx context.Context) error {
 		return nil
 	}
 
+	// findLayersDisk stores the runtime's disks in r, and fails if the runtime reports none.
 	err = cmp.Or(r.findLayersDisk(ctx), r.checkSettings(ctx))
 	if err == nil {
 		err = r.runTestPod(ctx)
@@ -125,7 +126,8 @@ func (r *Runtime) checkSettings(ctx context.Context) error {
 func (r *Runtime) runTestPod(ctx context.Context) (err error) {
 	defer r.pods.Lock(verifyID)()
 
-	// The test outlasts the caller's deadline, so that it can succeed on a slow machine. The next Verify sees that.
+	// changeContext replaces the caller's deadline by its own, so that the test can succeed on a slow machine. Verify
+	// remembers the success for its next call.
 	ctx, cancel := changeContext(ctx)
 	defer cancel()
 
@@ -164,8 +166,8 @@ func (r *Runtime) runTestPod(ctx context.Context) (err error) {
 		return fmt.Errorf("its pause image, CNI plugin or runc may be wrong: %s: %w", setupAdvice, err)
 	}
 
-	// A container starts with a launcher process, which connects to the agent through a socket. Under a runtime such as
-	// Kata or gVisor it cannot.
+	// A container starts with a launcher process, which connects to the agent through a socket. If it does not, either
+	// SELinux forbids it, or the runtime isolates containers as Kata and gVisor do. errNoProcess explains the latter.
 	err = r.start(ctx, verifyID)
 	if errors.Is(err, errNoLauncher) {
 		return fmt.Errorf("%w; unless SELinux forbids the connection, %w", err, errNoProcess)

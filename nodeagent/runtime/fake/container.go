@@ -173,8 +173,8 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 		return c.snapshot(), nil
 	}
 
-	if program, ok := c.image.findProgram(c.spec.Command); !ok && !c.spec.Held {
-		return c.snapshot(), fmt.Errorf("%w: %s", runtime.ErrCannotStart, program)
+	if why, ok := c.image.findProgram(c.spec.Command); !ok && !c.spec.Held {
+		return c.snapshot(), fmt.Errorf("%w: %s", runtime.ErrCannotStart, why)
 	}
 
 	left := time.Duration(0)

@@ -534,7 +534,8 @@ func (r *Runtime) Export(_ context.Context, reference string, omit []string, tar
 	return json.NewEncoder(tar).Encode(exported{Image: image, Sent: sent})
 }
 
-// Receive adds an image from the output of Export, or from a real archive. For that, Named selects the behaviour.
+// Receive adds an image from the output of Export, or from a real archive. A real archive has no script, so Named
+// selects one.
 func (r *Runtime) Receive(_ context.Context, t runtime.Transfer, tar io.Reader) (runtime.Image, error) {
 	b, err := io.ReadAll(tar)
 	if err != nil {
@@ -554,6 +555,7 @@ func (r *Runtime) Receive(_ context.Context, t runtime.Transfer, tar io.Reader) 
 		image.Size = found[0].Spec.Size
 		image.Layers = found[0].Spec.Layers
 	} else {
+		// It is no real archive, so it should be the JSON of Export.
 		var archive exported
 
 		_ = json.Unmarshal(b, &archive) // otherwise it has no digest

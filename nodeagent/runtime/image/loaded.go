@@ -128,7 +128,8 @@ func (s *Store) isNamedBy(object *api.Image) bool {
 }
 
 // findLoaded is api.FindLoadedImage for the images that the node knows. isLoaded is true, even without a match, if any
-// image was loaded under the repository's name. A registry is then asked only for a tag with a digest.
+// image was loaded under the repository's name. Anybody could publish an image under such a name, so a registry is then
+// asked only for a tag that is pinned by a digest.
 func (s *Store) findLoaded(f runtime.Fetch) (found *api.Image, isLoaded bool) {
 	s.mu.Lock()
 	images := slices.Collect(maps.Values(s.catalog.images))
@@ -189,19 +190,14 @@ func (s *Store) followLoaded(ctx context.Context) {
 	}
 }
 
-// syncLoaded reconciles the node's copies of loaded images with their objects, in this order:
-//  1. It collects the objects that name this node.
-//  2. It keeps or removes each local copy, and also collects its object.
-//  3. It reports new and lost copies to the collected objects. A copy that step 2 has removed still counts as present,
-//     which is harmless: its object neither lists nor wants it.
-//  4. It fetches the copies that the node must get.
+// syncLoaded keeps or removes each of the node's copies of loaded images, and then reports and fetches copies.
 func (s *Store) syncLoaded(ctx context.Context) error {
 	// Read the objects that name this node before listing the runtime's images. In the opposite order, a copy that
 	// arrives in between would be reported as lost.
 	s.mu.Lock()
 	deleted := maps.Clone(s.catalog.deleted)
 	isListed := s.catalog.isListed
-	objects := map[string]*api.Image{}
+	objects := map[string]*api.Image{} // those that name this node, and later also those of its other copies
 
 	for name, object := range s.catalog.images {
 		if s.isNamedBy(object) {
@@ -222,10 +218,10 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 	}
 
 	local = slices.DeleteFunc(local, func(img runtime.Image) bool { return !api.IsNameOnNodes(img.Reference) })
-	has := map[string]bool{}
+	hasCopy := map[string]bool{}
 	inUse := map[string]bool{}
 
-	// This only saves the calls to the runtime that inUse makes for the image of each pod.
+	// inUse calls the runtime for the image of each pod, so a node without copies skips it.
 	if len(local) > 0 {
 		inUse = s.inUse(ctx)
 	}
@@ -243,7 +239,7 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 
 		s.mu.Unlock()
 
-		has[img.Reference] = true
+		hasCopy[img.Reference] = true
 		s.recordLoaded(img, objects[img.Reference])
 
 		// A deleted image no longer counts towards a quota, so only a pod that uses it by name keeps it.
@@ -261,33 +257,39 @@ func (s *Store) syncLoaded(ctx context.Context) error {
 
 	s.mu.Lock()
 	maps.DeleteFunc(s.catalog.deleted, func(name string, d deletion) bool {
-		return !has[name] && time.Since(d.at) > api.ImageLoadTimeout // the image of an aborted load may yet appear
+		return !hasCopy[name] && time.Since(d.at) > api.ImageLoadTimeout // the image of an aborted load may yet appear
 	})
 	s.mu.Unlock()
 
+	// A copy that was just removed is still in hasCopy. That is harmless: its object neither lists nor wants it.
+	return errors.Join(append(errs, s.reportAndFetch(ctx, objects, hasCopy)...)...)
+}
+
+// reportAndFetch reports the node's new and lost copies, and fetches those that it must get.
+func (s *Store) reportAndFetch(ctx context.Context, objects map[string]*api.Image, hasCopy map[string]bool) []error {
+	var errs []error
 	var missing []*api.Image
 
-	// Correct what the objects say about this node.
 	for name, object := range objects {
-		isNew := has[name] && object.Status.WantsCopyOn(s.cfg.Node)
-		isLost := !has[name] && slices.Contains(object.Status.Nodes, s.cfg.Node)
+		isNew := hasCopy[name] && object.Status.WantsCopyOn(s.cfg.Node)
+		isLost := !hasCopy[name] && slices.Contains(object.Status.Nodes, s.cfg.Node)
 
 		switch {
 		case isNew || isLost:
-			errs = append(errs, s.cfg.Cluster.ReportCopy(ctx, object, has[name]))
-		case !has[name] && len(object.Status.Nodes) > 0 && slices.Contains(object.Status.Targets, s.cfg.Node):
+			errs = append(errs, s.cfg.Cluster.ReportCopy(ctx, object, hasCopy[name]))
+		case !hasCopy[name] && len(object.Status.Nodes) > 0 && slices.Contains(object.Status.Targets, s.cfg.Node):
 			// An image that no node has is left out, because there is no source for it.
 			missing = append(missing, object)
 		}
 	}
 
-	// Copies come last: they may take minutes, and must not delay the reports.
+	// Fetches come last: they may take minutes, and must not delay the reports.
 	for _, object := range missing {
 		_, err := s.ensureLoaded(ctx, runtime.Fetch{Namespace: object.Meta.Namespace}, object)
 		errs = append(errs, err)
 	}
 
-	return errors.Join(errs...)
+	return errs
 }
 
 // isNamedByPod reports whether a pod of the node has the name of a deleted image. The digest is not enough: a team

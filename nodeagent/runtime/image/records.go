@@ -22,7 +22,8 @@ type record struct {
 	Digest string `json:"digest,omitempty"`
 	// Loaded is the object of a loaded image, with only the fields that references are matched against.
 	Loaded *api.Image `json:"object,omitempty"`
-	// Credentials has the keys of the credentials and grants that may use a pulled image. Empty: all may.
+	// Credentials has the keys that may use a pulled image: hashes of credentials (keyOf), and grants (grantKey).
+	// All pods may use the image if the list has anonymous, or if it is empty, as it is for a loaded image.
 	Credentials []string  `json:"credentials,omitempty"`
 	UsedAt      time.Time `json:"used_at,omitzero"`
 }
@@ -143,14 +144,15 @@ func (s *Store) recordLoaded(img runtime.Image, object *api.Image) {
 // written.
 const useResolution = time.Minute
 
+// recordUse saves the time at which an image was last used, and the grant of f if that is new.
 func (s *Store) recordUse(img runtime.Image, f runtime.Fetch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	r := s.records[img.Reference]
+	savedUse := r.UsedAt // allowGrant may overwrite it
 
-	hasNewGrant := r.allowGrant(f)
-	if !hasNewGrant && time.Since(s.records[img.Reference].UsedAt) < useResolution {
+	if hasNewGrant := r.allowGrant(f); !hasNewGrant && time.Since(savedUse) < useResolution {
 		return
 	}
 

@@ -34,8 +34,7 @@ import (
 // backUp makes one backup, and prunes the old ones.
 //
 // Upload first checks the repository, then calls Stage, and then runs restic. Stage refreshes the shadow, which freezes
-// the volume for a moment, so this order keeps a broken repository from causing a freeze. If Upload fails, the cause to
-// report is the error of Stage, else a full disk, else Upload's own error.
+// the volume for a moment, so this order keeps a broken repository from causing a freeze.
 func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 	repo, err := a.openRepository(ctx, taskBackup)
 	if err != nil {
@@ -63,15 +62,17 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 		staged.release()
 	}
 
-	// WatchRoom has cancelled restic, whose own error does not say why.
-	if err != nil && stageErr == nil && roomErr != nil {
+	switch {
+	case err == nil:
+	case stageErr != nil:
+		return stageErr
+	case roomErr != nil: // WatchRoom has cancelled restic, whose own error does not say why
 		a.freeSpace(ctx, repo)
 
-		err = fmt.Errorf("the node's disk is full (%w): free space there, or back up to another disk", roomErr)
-	}
-
-	if err != nil {
-		return cmp.Or(stageErr, repo.explain(err))
+		return repo.explain(
+			fmt.Errorf("the node's disk is full (%w): free space there, or back up to another disk", roomErr))
+	default:
+		return repo.explain(err)
 	}
 
 	info := api.BackupInfo{ID: summary.ID, Time: staged.options.Time, UsedBytes: staged.usedBytes}
@@ -105,7 +106,8 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
 func (a attempt) freeSpace(ctx context.Context, repo *repository) {
 	err := a.cfg.Store.RemoveShadow(a.id)
 
-	if latest, _ := a.read(); canPrune(latest) {
+	// Nothing is removed from the repository during a restore test, or until a move of the volume is verified.
+	if v, _ := a.read(); canPrune(v) {
 		err = errors.Join(err, repo.RemoveLeftovers(ctx))
 		repo.removePartialPacks()
 	}
@@ -145,6 +147,7 @@ func (a attempt) refreshShadow(ctx context.Context, v *api.Volume) (volume.Shado
 	for _, fault := range result.Faults {
 		message := fault.Error() + "; the whole volume is compared again"
 
+		// A change without a mark can only be missing from backups that were made after the last scrub.
 		if fault.IsUnmarked && st.LastGood.Time.After(st.ScrubbedAt) {
 			message += ", and the backups after " + st.ScrubbedAt.Format(time.RFC3339) + " are suspect"
 
@@ -281,6 +284,9 @@ func hasOnlySockets(dir *os.File) (bool, error) {
 // prune marks suspect backups, removes old ones, and lists the rest. count is how many there are before.
 func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository, count int) error {
 	latest, st := a.read()
+
+	// After either error, the backups are only listed. Retention goes by their times, so with a wrong clock it would
+	// remove too many.
 	err := cmp.Or(a.markSuspects(ctx, repo), checkClock(st.LastGood.Time, time.Now()))
 
 	keep := toRetention(v.Effective.Backup.Keep)

@@ -221,9 +221,8 @@ func (w *worker) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		taskCtx, cancel := context.WithCancel(ctx)
 
+		// cancelTask is set before the volume is read, so that setVolume can cancel the task for any later change.
 		w.state.Lock()
-
-		// This comes before the read, so that no change of the volume falls between the two.
 		w.cancelTask = cancel
 		w.state.Unlock()
 

@@ -1,5 +1,12 @@
 // Package backup backs up the volumes of a node with restic, and restores backups into new volumes.
 //
+// Terms (decision 92):
+//   - The image is the file with a volume's filesystem. Backups read its shadow, a copy as of one point in time.
+//   - A snapshot is one backup in a restic repository, and a pack is a file in which restic stores data.
+//   - A scrub compares the whole image with the shadow. If it fails, the backups since the last scrub are suspect.
+//   - The check task searches the repository for backups that are newer than the data which pods would get.
+//   - A volume is held while its pods must wait, because they could get the wrong data.
+//
 // Invariants:
 //   - A backup is a complete snapshot of a shadow that has passed its checks. It takes nothing from a suspect
 //     backup, or from a pack that the store has lost.
@@ -23,13 +30,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
-
-// Terms (decision 92):
-//   - The image is the file with a volume's filesystem. Backups read its shadow, a copy as of one point in time.
-//   - A snapshot is one backup in a restic repository, and a pack is a file in which restic stores data.
-//   - A scrub compares the whole image with the shadow. If it fails, the backups since the last scrub are suspect.
-//   - The check task searches the repository for backups that are newer than the data which pods would get.
-//   - A volume is held while its pods must wait, because they could get the wrong data.
 
 // task is what a node does for a volume.
 type task string
@@ -83,7 +83,8 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 	return taskNone, now
 }
 
-// planCheck returns when the next search for newer backups is due.
+// planCheck returns when the next search for newer backups is due. A check has no delays of its own: it uses the short
+// one of restores after an error, and otherwise the long one of backups.
 func planCheck(v *api.Volume, last api.BackupCheck, now time.Time) time.Time {
 	switch {
 	case !volumehold.IsCheckCurrent(v, last) || last.EndedAt.After(now):
@@ -203,8 +204,8 @@ func chooseTime(earlier []restic.Snapshot, uid string, at time.Time) time.Time {
 // maxClockError is how far the clock of another node may have been ahead.
 const maxClockError = time.Hour
 
-// checkClock returns an error if the newest snapshot is from the future. Its successors follow within seconds, so
-// retention would keep only one of them.
+// checkClock returns an error if the newest snapshot is from the future. chooseTime then dates all further snapshots
+// one second apart, so hourly or daily retention would keep only one of them.
 func checkClock(newest, now time.Time) error {
 	if newest.Sub(now) <= maxClockError {
 		return nil
@@ -342,9 +343,10 @@ func listUnmarkedSuspects(all []restic.Snapshot, st api.BackupStatus) (ids []str
 	return ids
 }
 
-// canPrune reports whether old backups of a volume may be removed now. v may be nil. A restore takes no lock, so the
-// backup of a test could disappear while it is read. After a move, the new backups may be of damaged data until the
-// final comparison has passed, or a user has chosen.
+// canPrune reports whether old backups of a volume may be removed now. v may be nil. They must stay in two cases:
+//   - A restore test is running. It does not lock the repository, so its backup could disappear while it is read.
+//   - The volume has moved to another node, and the copy there is not yet verified or accepted by a user. If that copy
+//     is damaged, so are the new backups.
 func canPrune(v *api.Volume) bool {
 	return v != nil && v.Status.RestoreTest.Running == "" && !v.Status.Move.IsCommitted()
 }

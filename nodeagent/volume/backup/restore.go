@@ -24,16 +24,20 @@ import (
 // restoreCapabilities let restic create files of any owner, mode and type.
 var restoreCapabilities = []int{unix.CAP_CHOWN, unix.CAP_FOWNER, unix.CAP_FSETID, unix.CAP_MKNOD, unix.CAP_SETFCAP}
 
-// hasData reports whether the node has had data of the volume that pods may have used. A restore never replaces that.
-// The label is stored beside the data. IsNew marks data that no pod has used, and a label without data shows that the
-// node once had some.
+// hasData reports whether the node has, or once had, data of the volume that pods may have used. A restore never
+// replaces such data. The label is the metadata beside the data, and its IsNew means that no pod has used the data yet.
 func (w *worker) hasData() bool {
-	// After an error, the restore may begin: Store.CreateFrom itself refuses to replace used data.
 	st, err := w.cfg.Store.Inspect(w.id)
-	return err == nil && !st.Label.IsNew && (st.Exists || st.Label.Name != "")
+	hasEverExisted := st.Exists || st.Label.Name != ""
+
+	// After an error, the restore may begin: Store.CreateFrom itself refuses to replace used data.
+	return err == nil && hasEverExisted && !st.Label.IsNew
 }
 
-// restore creates the data of a volume from a backup.
+// restore creates the data of a volume from a backup, in three steps (decision 58):
+//  1. Store.CreateFrom writes the data and labels it IsNew, so that another attempt may replace it after a crash.
+//  2. A server records the data. Only then may pods use it.
+//  3. The label is written again without IsNew, which protects the data from further restores.
 func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 	repo, err := a.openRepository(ctx, taskRestore)
 	if err != nil {
@@ -54,8 +58,9 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		err = checkNewest(snapshot, at, v.Status.Backup.Kept)
 	}
 
-	// With a check ID, the cluster itself was restored, and may not know of a later volume with newer backups.
-	if err == nil && v.Status.Hold.CheckID != "" { // see volumehold.BackupChosenInDoubt
+	// CheckID is set if the cluster itself was restored, and its search for newer backups has not passed yet. The
+	// newest backups may then belong to a successor of this volume that the cluster does not know.
+	if err == nil && v.Status.Hold.CheckID != "" {
 		err = checkNotReplaced(snapshot, at, all)
 	}
 
@@ -81,7 +86,7 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		a.updateRun(func(run *api.BackupRun) { run.TooSmall = true })
 
 		// The size of the original may be too small: restic before 0.15 fills the holes of sparse files.
-		files, _ := repo.MeasureFiles(ctx, snapshot.ID) // the tag is the fallback
+		files, _ := repo.MeasureFiles(ctx, snapshot.ID) // after an error, the advice relies on the other sizes
 		original := api.Memory(snapshot.Tag(tagSize)).Bytes()
 
 		return fmt.Errorf("backup %s does not fit into %s: raise size to %s", snapshot.ShortID(), size,
@@ -96,7 +101,6 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		return err
 	}
 
-	// The label stays new until a server has recorded the data, so a crash leaves it unused or recorded (decision 58).
 	data := api.VolumeData{ID: a.id, Size: size, New: true, Restored: describeSnapshot(snapshot)}
 	if err := a.reportData(ctx, v, data); err != nil {
 		return err

@@ -309,7 +309,7 @@ func (c *Copier) copyAudited(ctx context.Context, reused ChunkSet) error {
 }
 
 // copyMarked copies the chunks that are marked, unsettled or reused. A reused chunk was omitted, and may have no
-// mark: an earlier round has taken it, or fallocate has written nothing.
+// mark: an earlier round has cleared the mark, or fallocate has allocated the chunk without a write.
 // It clears the marks, and removes these chunks from the suspects.
 func (c *Copier) copyMarked(ctx context.Context, reused ChunkSet) error {
 	offsets := append(c.source.Tracker.Take(), c.unsettled...)
@@ -389,6 +389,7 @@ func (c *Copier) compareAll(ctx context.Context, found func(offset int64)) error
 		return nil
 	}
 
+	// Compare the parts between the large omitted spans. Small ones are read along, and compare ignores their chunks.
 	var start int64
 
 	for gap := range c.omitted.spans() {

@@ -69,7 +69,8 @@ func (c *client) callController(ctx context.Context, v api.DriverVolume, do func
 
 		answer, err := spec.NewIdentityClient(conn).Probe(ctx, &spec.ProbeRequest{})
 		if ignoreCode(err, codes.Unimplemented) != nil {
-			return status.Error(codes.Unavailable, status.Convert(err).Message()) // no verdict about the volume
+			// A failed probe says nothing about the volume, so it only counts as an unavailable driver.
+			return status.Error(codes.Unavailable, status.Convert(err).Message())
 		}
 
 		// In CSI, a driver that omits the field is ready.

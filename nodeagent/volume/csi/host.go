@@ -226,8 +226,9 @@ func (h *Host) removeDirs(v api.DriverVolume) error {
 	return nil
 }
 
-// openToAll lets all users write to an empty volume, as to a new local one. Its owner does not matter: on an NFS
-// export with root_squash, that is nobody. A file system that refuses the change has owners of its own.
+// openToAll lets all users write to an empty volume, as to a new local one. It does not require root to be the owner,
+// because an NFS export with root_squash has the owner "nobody". Errors are ignored: a file system that refuses the
+// change manages its own permissions.
 func (h *Host) openToAll(ctx context.Context, dir string) {
 	_, _ = h.await(ctx, "change the mode of "+dir, func() (any, error) {
 		if !mounts.IsPoint(dir) {

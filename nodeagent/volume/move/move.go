@@ -119,8 +119,8 @@ func (m *Manager) SetOutgoing(ctx context.Context, volumes []*api.Volume) {
 	}
 }
 
-// MayCompare reports whether a move may have yet to compare the sealed file with an ID. Any change of that file
-// would look like a mismatch.
+// MayCompare reports whether a move may still compare the sealed file of id with the target's copy. The file must not
+// change until then, or the copy would seem to differ.
 // Before the first SetOutgoing the moves are unknown, so any file may be needed.
 func (m *Manager) MayCompare(id string) bool {
 	volumes := m.outgoing.Load()
@@ -188,8 +188,8 @@ func (m *Manager) Settle(ctx context.Context, id string) error {
 
 	switch {
 	case st.IsSealed && isOwn && !status.Move.HoldsPods() && !volumehold.MayBeStale(status.Hold):
-		// The attempt has ended without a commit. After a restore of the cluster that proves nothing until the data is
-		// confirmed: the target may have newer data (decision 94).
+		// The volume is still on this node and pods may start again, so the move has ended without a commit. The
+		// exception is a restored cluster (MayBeStale), which may have forgotten the commit (decision 94).
 		return m.Storage.Unseal(id)
 	case st.IsSealed:
 		return nil
@@ -198,7 +198,7 @@ func (m *Manager) Settle(ctx context.Context, id string) error {
 		return m.Storage.Arrive(id)
 	case status.Move.To != m.Node:
 		m.closeSession(id)
-		return m.Storage.Remove(ctx, id) // its source has the data until the target has arrived
+		return m.Storage.Remove(ctx, id) // no data is lost: a source keeps its file until a target has taken over
 	}
 
 	return nil

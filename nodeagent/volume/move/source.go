@@ -16,9 +16,12 @@ import (
 // A move takes the file of a volume from one node, the source, to another, the target. The controller directs it
 // through Status.Move, which has a new ID for each attempt. The source reports back in Status.Copy.
 //
-// The source copies in rounds while the pods run. When the copy is ready, the controller stops them. The source then
-// copies the rest, and seals its file: it renames it, so that nothing can mount it. After the commit, which gives the
-// volume to the target, it compares and removes that file (decision 94).
+// The steps of the source are (decision 94):
+//  1. It copies in rounds while the pods run, and reports CopyReady. The controller then stops the pods.
+//  2. At MoveSwitching, it copies the rest and seals its file: it renames it, so that nothing can mount it. It reports
+//     CopySealed with the digest of the target's file. The controller then commits: it gives the volume to the target.
+//  3. A new task compares the sealed file with that digest, and removes the file if they match. This reads the whole
+//     file, but the pods no longer wait for it.
 
 // If the source tracks writes (IsTracked), a round copies only what has changed. Otherwise each round compares the
 // whole volume. Such a full comparison is called a scrub.
@@ -217,11 +220,12 @@ func (t *task) work(ctx context.Context) {
 		return
 	}
 
-	// If ctx has ended, its cause replaces err. The cause errNotReady is reported as a failure; a plain cancel is not.
-	if err = cmp.Or(context.Cause(ctx), err); errors.Is(context.Cause(ctx), context.Canceled) {
+	cause := context.Cause(ctx)
+	if errors.Is(cause, context.Canceled) {
 		return // the attempt has ended, or the agent stops
 	}
 
+	err = cmp.Or(cause, err) // after an interrupt, only the cause says why the copy was aborted
 	t.Log.Warn("move of a volume failed", "ref", t.initial.Ref(), "to", st.Move.To, "error", err)
 	t.setReport(api.VolumeCopy{Phase: api.CopyFailed, Message: err.Error()})
 }
@@ -314,7 +318,8 @@ func (c *copier) converge(ctx context.Context) error {
 		return err
 	}
 
-	for shortest, stalled := c.took, 0; stalled < maxStalledRounds; stalled++ {
+	shortest := c.took
+	for stalled := 0; stalled < maxStalledRounds; {
 		if err := c.runHook(ctx); err != nil {
 			return err
 		}
@@ -324,10 +329,11 @@ func (c *copier) converge(ctx context.Context) error {
 			return err
 		}
 
-		// Rounds still shrink, so the count begins again.
 		if c.took < shortest*3/4 {
 			shortest = c.took
-			stalled = -1 // 0 after the increment
+			stalled = 0
+		} else {
+			stalled++
 		}
 	}
 

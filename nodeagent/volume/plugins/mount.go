@@ -107,7 +107,7 @@ func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) erro
 	defer cancel()
 
 	v := m.getVolume(p.Spec.VolumeIDs[name])
-	if _, st := m.read(v); st.Dir != "" && slices.Contains(st.Pods, p.Meta.UID) {
+	if _, seen := m.read(v); seen.Dir != "" && slices.Contains(seen.Pods, p.Meta.UID) {
 		return nil // a restarted agent must not disturb running pods
 	}
 
@@ -133,20 +133,20 @@ func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) erro
 	}
 
 	// The mount is recorded before the driver is called, so that a restarted agent can undo it.
-	current, st := m.read(v)
+	current, seen := m.read(v)
 	if current == nil {
 		current = &mount{Namespace: p.Meta.Namespace, Name: name, Volume: attached}
 		current.Volume.Secrets = nil // the record is saved on disk
 		m.setMount(v, current)
 	}
 
-	if !slices.Contains(st.Pods, p.Meta.UID) {
+	if !slices.Contains(seen.Pods, p.Meta.UID) {
 		if err := m.update(v, current, func() { current.Pods = append(current.Pods, p.Meta.UID) }); err != nil {
 			return err
 		}
 	}
 
-	if st.Dir != "" {
+	if seen.Dir != "" {
 		return nil // the driver has already mounted it for another pod
 	}
 
@@ -156,20 +156,20 @@ func (m *Manager) mountVolume(ctx context.Context, p *api.Pod, name string) erro
 // removeOutdated removes a mount that is broken, or from an earlier attachment. Another node may have written to
 // the volume since that.
 func (m *Manager) removeOutdated(ctx context.Context, v *volume, attached api.DriverVolume) error {
-	current, st := m.read(v)
+	current, seen := m.read(v)
 	if current == nil {
 		return nil
 	}
 
-	if st.Volume.Attachment.Epoch != attached.Attachment.Epoch {
+	if seen.Volume.Attachment.Epoch != attached.Attachment.Epoch {
 		m.markBroken(v, current, "the volume was detached from the node")
 	}
 
-	switch _, st = m.read(v); { // again, because markBroken does not change the copy
-	case st.Broken == "":
+	switch _, seen = m.read(v); { // again, because markBroken does not change the copy
+	case seen.Broken == "":
 		return nil
-	case st.Dir != "" && len(st.Pods) > 0: // without Dir, the pods only wait for the mount, and none uses it
-		return errors.New("waits until the pods of its previous mount have stopped: " + st.Broken)
+	case seen.Dir != "" && len(seen.Pods) > 0: // without Dir, the pods only wait for the mount, and none uses it
+		return errors.New("waits until the pods of its previous mount have stopped: " + seen.Broken)
 	}
 
 	return m.release(ctx, v)
@@ -183,14 +183,14 @@ func (m *Manager) callMount(ctx context.Context, v *volume, current *mount, atta
 
 	dir, err := mounter.Mount(ctx, attached)
 	if err != nil {
-		return m.retryFromScratch(v, current, fmt.Errorf("driver %s has not mounted it: %w", attached.Driver, err))
+		return m.recordFailedMount(v, current, fmt.Errorf("driver %s has not mounted it: %w", attached.Driver, err))
 	}
 
 	// Without a mount, pods would write to an empty directory of the node.
 	state, err := m.cfg.Host.Inspect(ctx, dir)
 	if err != nil {
 		err = fmt.Errorf("the mount of driver %s is unusable: %w", attached.Driver, err)
-		return m.retryFromScratch(v, current, err)
+		return m.recordFailedMount(v, current, err)
 	}
 
 	return m.update(v, current, func() {
@@ -199,9 +199,10 @@ func (m *Manager) callMount(ctx context.Context, v *volume, current *mount, atta
 	})
 }
 
-// retryFromScratch returns the error of an attempt to mount. The next one first removes what this one has left,
-// such as the mount of a FUSE process that has ended, unless the driver may still be working.
-func (m *Manager) retryFromScratch(v *volume, current *mount, err error) error {
+// recordFailedMount marks a mount as broken, and returns err. The next attempt then first removes what this one has
+// left, such as the mount of a FUSE process that has ended. An unavailable driver may still be working on the mount, so
+// that error does not mark it.
+func (m *Manager) recordFailedMount(v *volume, current *mount, err error) error {
 	if !errors.Is(err, driver.ErrUnavailable) {
 		m.markBroken(v, current, err.Error())
 	}
@@ -217,7 +218,7 @@ func (m *Manager) leave(ctx context.Context, v *volume, uid string) error {
 	err := m.update(v, current, func() {
 		current.Pods = slices.DeleteFunc(current.Pods, func(pod string) bool { return pod == uid })
 	})
-	if _, st := m.read(v); err != nil || len(st.Pods) > 0 {
+	if _, seen := m.read(v); err != nil || len(seen.Pods) > 0 {
 		return err
 	}
 
@@ -240,7 +241,7 @@ func (m *Manager) releaseUnused(ctx context.Context, v *volume) error {
 	}
 	defer unlock()
 
-	if _, st := m.read(v); len(st.Pods) > 0 {
+	if _, seen := m.read(v); len(seen.Pods) > 0 {
 		return errors.New("a pod on the node still uses it")
 	}
 
@@ -250,26 +251,26 @@ func (m *Manager) releaseUnused(ctx context.Context, v *volume) error {
 // release removes the mount of a locked volume. While the driver is away, it unmounts the file system itself, so
 // that nothing writes to it any more. The record stays until the driver has done its part.
 func (m *Manager) release(ctx context.Context, v *volume) error {
-	current, st := m.read(v)
+	current, seen := m.read(v)
 	if current == nil {
 		return nil
 	}
 
-	if st.Broken != "" { // many drivers fail on a mount that does not answer
-		if err := m.cfg.Host.Clear(ctx, st.Volume); err != nil {
+	if seen.Broken != "" { // many drivers fail on a mount that does not answer
+		if err := m.cfg.Host.Clear(ctx, seen.Volume); err != nil {
 			return err
 		}
 	}
 
-	mounter, err := m.findMounter(st.Volume)
+	mounter, err := m.findMounter(seen.Volume)
 	if err == nil {
-		err = mounter.Unmount(ctx, st.Volume)
+		err = mounter.Unmount(ctx, seen.Volume)
 	}
 
 	if err != nil {
 		// Clear takes the file system away. Broken keeps a new pod from using the directory that is left.
 		m.markBroken(v, current, "it is being unmounted")
-		return errors.Join(err, m.cfg.Host.Clear(ctx, st.Volume))
+		return errors.Join(err, m.cfg.Host.Clear(ctx, seen.Volume))
 	}
 
 	m.setMount(v, nil)
@@ -286,7 +287,7 @@ func (m *Manager) growMount(ctx context.Context, attached api.DriverVolume) (res
 	}
 	defer unlock()
 
-	if _, st := m.read(v); st.Dir == "" || st.Broken != "" {
+	if _, seen := m.read(v); seen.Dir == "" || seen.Broken != "" {
 		return api.DriverResult{IsPostponed: true}, nil // only a working mount can grow
 	}
 
@@ -326,6 +327,6 @@ func (m *Manager) List() (uids []string) {
 
 // KeepsIDs reports whether the mount of a volume must not be idmapped.
 func (m *Manager) KeepsIDs(id string) bool {
-	_, st := m.read(m.getVolume(id))
-	return st.State.KeepsIDs
+	_, seen := m.read(m.getVolume(id))
+	return seen.State.KeepsIDs
 }

@@ -52,7 +52,8 @@ func widenType(t tftypes.Type, v any) tftypes.Type {
 		return t
 	}
 
-	// Afterwards v is a scalar, sequence or mapping like t, so the type assertions below hold.
+	// If v has another shape than t (scalar, sequence or mapping), wrap puts its JSON text into a value of that shape.
+	// So the type assertions below hold.
 	v = wrap(v, t)
 
 	switch t := t.(type) {

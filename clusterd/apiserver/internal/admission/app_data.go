@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -27,9 +26,10 @@ func (p *Plan) warnAboutData(run *dryRun, old, app *api.App) error {
 		return err
 	}
 
-	p.warnLeftData(app, before, after)
-	p.warnInheritedData(run, app, subtractMounts(after, before))
-	p.warnOtherHostWriters(snap, app, subtractMounts(after, before))
+	added := subtractMounts(after, before)
+	p.warnLeftData(app, subtractMounts(before, after), added)
+	p.warnInheritedData(run, app, added)
+	p.warnOtherHostWriters(snap, app, added)
 
 	return errors.Join(p.warnSplitBackups(snap, app, after), p.warnHostNodes(snap, app))
 }
@@ -69,6 +69,7 @@ func listDataMounts(snap *state.Snapshot, app *api.App) (mounts []dataMount, err
 		}
 
 		if m.Scratch == "" {
+			// A host directory has no volume name, so v is nil for it.
 			v, failure := state.View[*api.Volume](snap.Get(state.Volumes.Key(app.Meta.Namespace, m.Volume)))
 			mounts = append(mounts, dataMount{Mount: m, field: field, volume: v})
 			err = errors.Join(err, failure)
@@ -80,7 +81,7 @@ func listDataMounts(snap *state.Snapshot, app *api.App) (mounts []dataMount, err
 
 // subtractMounts returns the writable mounts whose storage none of the others has.
 func subtractMounts(mounts, others []dataMount) []dataMount {
-	// Source needs no mount point to identify a volume or a host directory.
+	// The argument of Source is the mount point, which it ignores for volumes and host directories.
 	isKept := map[string]bool{}
 	for _, m := range others {
 		isKept[m.Source("")] = true
@@ -91,10 +92,9 @@ func subtractMounts(mounts, others []dataMount) []dataMount {
 	})
 }
 
-// warnLeftData warns of storage with data that an app replaces by other storage.
-func (p *Plan) warnLeftData(app *api.App, before, after []dataMount) {
-	added := subtractMounts(after, before)
-
+// warnLeftData warns of storage with data that an app replaces by other storage. A removed mount counts as replaced if
+// its mount point is still in use, or if the same write adds a mount. Otherwise it gets no warning.
+func (p *Plan) warnLeftData(app *api.App, removed, added []dataMount) {
 	// The fields of all mount points that are in use after the write, also by scratch space, configs and secrets.
 	isMounted := map[string]bool{}
 	app.Effective.EachMount(func(field, _ string, _ api.Mount) { isMounted[field] = true })
@@ -103,15 +103,14 @@ func (p *Plan) warnLeftData(app *api.App, before, after []dataMount) {
 		isMounted[use.At] = true
 	}
 
-	for _, left := range subtractMounts(before, after) {
-		// The new storage is at the same mount point, or else at one that was added. A mount that is only removed gets
-		// no warning.
-		field := left.field
-		if !isMounted[field] && len(added) > 0 {
-			field = added[0].field
-		}
+	for _, left := range removed {
+		isReplaced := isMounted[left.field] || len(added) > 0
+		if isReplaced && left.mayHaveData() {
+			field := left.field // the warning points at the new storage
+			if !isMounted[field] {
+				field = added[0].field
+			}
 
-		if isMounted[field] && left.mayHaveData() {
 			p.warn(api.PlanWarning{
 				Reason:  api.WarnOtherData,
 				Path:    "spec." + field,
@@ -130,10 +129,11 @@ func (p *Plan) warnInheritedData(run *dryRun, app *api.App, added []dataMount) {
 			continue
 		}
 
-		owner := cmp.Or(api.AppOfVolume(&m.volume.Meta), app.Meta.Name)
+		// owner is "" for a volume that a user manages. run.Replaces is the app's previous name in a planned rename.
+		owner := api.AppOfVolume(&m.volume.Meta)
 		isOwn := owner == app.Meta.Name || run.Replaces == api.Apps.Ref(app.Meta.Namespace, owner)
 
-		if !isOwn && run.base.Get(state.Apps.Key(app.Meta.Namespace, owner)) == nil {
+		if owner != "" && !isOwn && run.base.Get(state.Apps.Key(app.Meta.Namespace, owner)) == nil {
 			p.warn(api.PlanWarning{
 				Reason:  api.WarnOtherData,
 				Path:    "spec." + m.field,

@@ -76,26 +76,22 @@ func authorizeDeletion(t *Txn, a auth.Action) error {
 func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error) {
 	k := old.Kind
 
-	removeNow := d.Final || !k.Info.TwoStep
-	if !d.Final {
-		isLost, err := checkDeletion(t, old, d)
+	if d.Final {
+		// A final deletion skips checkDeletion, so it requires the mark as proof that the object has passed that check.
+		// Pods can skip the mark, so that those which no node runs any more are removed in one step.
+		needsMark := k.Info.TwoStep && !t.rulesOf(k).canSkipMark
+		if needsMark && !old.Meta.IsDeleting() {
+			return nil, state.Conflict(api.Conflict, old.Ref(), "is not being deleted: delete it without final first")
+		}
+	} else {
+		removeNow, err := checkDeletion(t, old, d)
 		if err != nil {
 			return nil, err
 		}
 
-		removeNow = removeNow || isLost
-	}
-
-	if !removeNow {
-		return markDeleted(t, old), nil
-	}
-
-	// Pods can skip the mark, so that those which no node runs any more are removed in one step.
-	needsMark := k.Info.TwoStep && !t.rulesOf(k).canSkipMark
-
-	// A final deletion skips checkDeletion. Without the mark, it would bypass deletion_protection.
-	if d.Final && needsMark && !old.Meta.IsDeleting() {
-		return nil, state.Conflict(api.Conflict, old.Ref(), "is not being deleted: delete it without final first")
+		if k.Info.TwoStep && !removeNow {
+			return markDeleted(t, old), nil
+		}
 	}
 
 	if err := releaseResources(t, old); err != nil {
@@ -110,6 +106,7 @@ func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error)
 // checkDeletion refuses to start the deletion of an object that is protected or in use. It
 // reports whether the object must be removed at once, because nothing is left to clean up.
 func checkDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
+	// The hook of a kind replaces the checks below. It calls checkObstacles itself if the kind can be protected.
 	if check := t.rulesOf(old.Kind).checkDeletion; check != nil {
 		return check(t, old, d)
 	}

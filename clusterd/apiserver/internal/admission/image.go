@@ -13,8 +13,11 @@ import (
 )
 
 // These are the rules for loaded images, which users upload in place of a registry (decision 107).
-// A load has three steps: ReserveImage charges the quota, nodes receive the image, and RecordImage gives it its tags. A
-// shared image can be used by all namespaces.
+// A load has three steps: ReserveImage charges the quota, nodes receive the image, and RecordImage gives it its tags.
+//
+// An image is private to its namespace, or shared with all namespaces. A shared image has Spec.Shared and is stored in
+// api.SharedImageNamespace. An image with Spec.Shared in any other namespace is usable nowhere, because the right to
+// write images in one namespace must not reach all others.
 
 var imageRules = Rules{authorize: authorizeImageWrite, checkDeletion: checkImageDeletion}
 
@@ -33,20 +36,16 @@ func ListUsableImages(snap *state.Snapshot, namespace string) ([]*api.Image, err
 		return state.ViewIn(snap, api.Images, namespace)
 	}
 
-	images, err := state.Search(snap, api.Images, state.SharedImages)
-
-	// The right to write images in one namespace must not reach all others.
-	images = slices.DeleteFunc(images, func(i *api.Image) bool { return i.Meta.Namespace != api.SharedImageNamespace })
+	shared, err := state.Search(snap, api.Images, state.SharedImages)
+	shared = slices.DeleteFunc(shared, func(i *api.Image) bool { return i.Meta.Namespace != api.SharedImageNamespace })
 	if err != nil || namespace == "" {
-		return images, err
+		return shared, err
 	}
 
-	own, err := state.ViewIn(snap, api.Images, namespace)
+	private, err := state.ViewIn(snap, api.Images, namespace)
+	private = slices.DeleteFunc(private, func(i *api.Image) bool { return i.Spec.Shared })
 
-	// An image with Shared counts only in api.SharedImageNamespace, even for the namespace that stores it.
-	own = slices.DeleteFunc(own, func(i *api.Image) bool { return i.Spec.Shared })
-
-	return append(own, images...), err
+	return append(private, shared...), err
 }
 
 // findLoadedImage is api.FindLoadedImage for the images in the store.
@@ -57,8 +56,8 @@ func findLoadedImage(t *Txn, namespace, reference string) (found *api.Image, isL
 	return found, isLoaded, err
 }
 
-// ListTagUsers returns the users of images among the apps and jobs that name a tag of a loaded image. They are those
-// of a namespace, or of all for "".
+// ListTagUsers finds the apps and jobs that name a tag of loaded, and returns them by the images that they use. It
+// searches one namespace, or all for "".
 func ListTagUsers(
 	snap *state.Snapshot, namespace string, loaded api.ImageSpec,
 ) (map[*api.Image][]imageuse.User, error) {
@@ -187,16 +186,18 @@ func ReserveImage(t *Txn, image *api.Image) error {
 		return err
 	}
 
-	// A new image gets no tags, because no node has it yet. An image that was loaded before stays usable: only its
-	// Parts change, which are what the quota counts.
+	// An image that was loaded before stays usable. Only its Parts change, which are what the quota counts.
+	if stored != nil && !stored.Spec.Loading {
+		spec := stored.Spec
+		spec.Parts = merged.Spec.Parts
+
+		return putImageSpec(t, image.Ref(), spec)
+	}
+
+	// A new image gets no tags, because no node has it yet.
 	spec := merged.Spec
 	spec.Tags = nil
 	spec.Loading = true
-
-	if stored != nil && !stored.Spec.Loading {
-		spec = stored.Spec
-		spec.Parts = merged.Spec.Parts
-	}
 
 	return putImageSpec(t, image.Ref(), spec)
 }
@@ -325,7 +326,7 @@ func RemoveImage(t *Txn, ref api.Ref) error {
 
 // checkImageLimit refuses a new image if its namespace has too many.
 func checkImageLimit(t *Txn, added *api.Image) error {
-	usable, err := ListUsableImages(t.Snapshot(), api.FindImageOwner(added))
+	usable, err := ListUsableImages(t.Snapshot(), api.FindImageOwner(added)) // its namespace, or "" if it is shared
 	if err != nil {
 		return err
 	}

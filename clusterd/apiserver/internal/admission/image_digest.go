@@ -17,8 +17,8 @@ import (
 //  3. the image that a user loaded into the namespace, or for all namespaces
 //  4. the registry, unless an image with this name was loaded
 //
-// ResolveImages skips the first two. A digest of the write has the same effect as one in the spec, so it
-// gives no other access: nodes ask for credentials in both cases.
+// A write with ResolveImages skips the first two. The digests that a write carries give no additional access to images:
+// the user could as well put them in the spec, and nodes ask for credentials in both cases.
 //
 // Registries are not queried while a transaction is planned. Instead, the transaction fails with
 // errDigestsMissing, the registries are queried, and the transaction is planned again, see

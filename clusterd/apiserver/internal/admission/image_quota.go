@@ -52,7 +52,7 @@ func listOwnImages(t *Txn, namespace string) ([]*api.Image, error) {
 	}), err
 }
 
-// fitImages removes images until the others take at most room bytes, or none is left that may go.
+// fitImages chooses images to remove until the others take at most room bytes, or none is left that may go.
 func fitImages(t *Txn, namespace string, images []*api.Image, room int64) (imageRoom, error) {
 	if len(images) == 0 || chargedBytes(images) <= room {
 		return imageRoom{kept: images}, nil

@@ -31,6 +31,8 @@ func copyPod(_ *Txn, _ *state.Object, in *Write) (*Write, error) {
 	return in, nil
 }
 
+// admitPod checks and completes the write of a pod. old is the stored version, or nil for a new pod. o is the encoded
+// version that will be stored, so a step that changes the decoded pod must change o, too.
 func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 	pod := in.Typed.(*api.Pod)
 	if old == nil {
@@ -89,8 +91,8 @@ func applyNamespaceRules(t *Txn, o *state.Object, pod *api.Pod) error {
 
 // releasePod frees the resources of a removed pod for the following writes of the transaction.
 func releasePod(t *Txn, old *state.Object, _ api.Any) error {
-	// boundLoad is this transaction's change to the load in the snapshot, so the pod is looked up there. removedPods
-	// keeps its load from being subtracted twice if a pod of that name is created and removed again.
+	// The load of a node is its load in the snapshot plus t.boundLoad, so subtract what the snapshot counts for the
+	// pod. Do that only once, even if the transaction creates and removes another pod with the same name.
 	if pod := t.Snapshot().Get(old.Key).NodeLoad(); pod.Node != "" && !t.removedPods[old.Key] {
 		t.removedPods[old.Key] = true
 		t.boundLoad[pod.Node] = t.boundLoad[pod.Node].Minus(pod.Load)
@@ -170,8 +172,11 @@ func describeMissingRegistry(secret, namespace string) string {
 	)
 }
 
-// chargePod checks the quota for a new pod. A charge is the quota that an object uses. The owner of a pod, its app or
-// job, was charged in advance for the pods that it declares, so only further or larger pods need a check.
+// chargePod checks the quota for a new pod. A charge is the quota that an object uses.
+//
+// The owner of a pod, its app or job, was charged in advance for a number of pods of a certain size. A pod within that
+// number and size is always admitted, so an app can replace failed pods even in a namespace that is above its quota.
+// Any other pod may raise the charge of its owner, and the quota must allow that increase.
 func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 	key := ""
 	switch {
@@ -199,13 +204,12 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 
 	o.SetCharge(pod)
 
-	isBeyond, err := countNewPod(t, owner)
+	exceedsCount, err := countNewPod(t, owner)
 	if err != nil {
 		return err
 	}
 
-	// The owner has been charged for this pod. So an app still heals in a namespace that is above its quota.
-	if !isBeyond && isCoveredBy(owner, o) {
+	if !exceedsCount && isCoveredBy(owner, o) {
 		t.createdPods[key] = t.createdPods[key].Plus(o.Charge)
 		return nil
 	}
@@ -224,9 +228,9 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 	return checkQuota(t, o.Ref(), r)
 }
 
-// countNewPod counts a new pod of an app or job. isBeyond is true if the owner then has more pods than it was charged
-// for, plus those that are free of charge. A surge in percent can lead to that.
-func countNewPod(t *Txn, owner *state.Object) (isBeyond bool, err error) {
+// countNewPod counts a new pod of an app or job. It reports whether the owner then has more pods than it was charged
+// for, not counting those that are free of charge. That happens in a rollout that starts several surge pods at once.
+func countNewPod(t *Txn, owner *state.Object) (exceedsCount bool, err error) {
 	// Jobs and per_node apps declare no fixed number of pods, so each of their pods is checked.
 	if owner.Elastic {
 		return true, nil
@@ -253,8 +257,8 @@ func countNewPod(t *Txn, owner *state.Object) (isBeyond bool, err error) {
 	return t.appPods[owner.Key] > owner.Charge[api.QuotaReplicas]+free, nil
 }
 
-// isCoveredBy reports whether a pod is one of those that its owner declares. After a failed rollout and during a
-// canary, an app gets the declared number of pods of an earlier spec, which may be much larger.
+// isCoveredBy reports whether a pod is no larger than those for which its owner was charged. Counting pods is not
+// enough: after a failed rollout and during a canary, an app gets pods of an earlier spec, which may be much larger.
 func isCoveredBy(owner, pod *state.Object) bool {
 	pods := owner.Charge[api.QuotaReplicas]
 	if pods == 0 {
@@ -297,7 +301,7 @@ func sumPodCharges(t *Txn, o *state.Object) api.Charge {
 
 // getPodCharge returns the quota that a stored pod uses. One that has ended only takes space in the store.
 func getPodCharge(pod *state.Object) api.Charge {
-	if pod.Load.Pods == 0 {
+	if hasEnded := pod.Load.Pods == 0; hasEnded {
 		return api.Charge{api.QuotaObjectBytes: pod.Charge[api.QuotaObjectBytes]}
 	}
 

@@ -162,7 +162,8 @@ func (c *policyCheck) checkContainer(path string, container api.Container) {
 
 		c.require(path+"user", !api.IsRootUser(security.User), "running as root", setting)
 
-		if api.Deref(security.Privileged) { // which makes false the default of no_new_privileges
+		// In a privileged container, no_new_privileges defaults to false. So privileged itself is refused.
+		if api.Deref(security.Privileged) {
 			c.require(path+"privileged", false, escalation, setting)
 		} else {
 			c.require(path+"no_new_privileges", security.NoNewPrivileges == nil || *security.NoNewPrivileges,

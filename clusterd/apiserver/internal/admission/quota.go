@@ -54,7 +54,8 @@ func chargeSpec(t *Txn, old, o *state.Object, typed api.Any) error {
 		r.before = old.Charge
 	}
 
-	// The hook of the kind completes r. It sets the fields for messages, and for an app may add to before and after.
+	// Apps and jobs have a hook that sets the fields for messages. For an app, it also charges in advance what the
+	// controller will create next: the volumes of its ordinals, or the first pod with per_node.
 	if charge := t.rulesOf(o.Kind).charge; charge != nil {
 		if err := charge(t, ns.Quota, old, typed, &r); err != nil {
 			return err
@@ -134,25 +135,13 @@ func (r quotaRequest) planImageRoom(t *Txn, namespace string, quota *api.Quota, 
 	return fitImages(t, namespace, images, quota.Storage.Bytes()-others.Plus(r.after)[api.QuotaStorage])
 }
 
-// check returns the result of compare as a rejection of ref, or nil.
-func (r quotaRequest) check(ref api.Ref, quota *api.Quota, others api.Charge) error {
-	fields := r.compare(ref.Namespace, quota, others)
-	if fields == nil {
-		return nil
-	}
-
-	e := state.Conflict(api.Conflict, ref, "exceeds the quota of namespace %s", ref.Namespace).
-		BlockedBy(api.BlockedQuota, namespaceRef(ref.Namespace))
-	e.Fields = fields
-
-	return e
-}
-
 func quotaGuard(namespace string) string { return state.GuardPrefix + "quota/" + namespace }
 
-// compare returns an error for each resource of which r requests more than is left. others is
+// check returns a rejection of ref that lists each resource of which r requests more than is left, or nil. others is
 // the use by all other objects of the namespace.
-func (r quotaRequest) compare(namespace string, quota *api.Quota, others api.Charge) (errs api.Errors) {
+func (r quotaRequest) check(ref api.Ref, quota *api.Quota, others api.Charge) error {
+	var errs api.Errors
+
 	others = others.Plus(api.ChargeImages(r.images.kept))
 
 	for _, limit := range quota.Limits() {
@@ -166,16 +155,24 @@ func (r quotaRequest) compare(namespace string, quota *api.Quota, others api.Cha
 
 		images := ""
 		if resource == api.QuotaStorage {
-			images = describeKeptImages(namespace, r.images.kept)
+			images = describeKeptImages(ref.Namespace, r.images.kept)
 		}
 
 		errs.Addf(r.field(resource.String()),
 			"%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of the namespace%s",
-			r.describe(resource), namespace, resource.Format(max(left, 0)), resource.Format(limit.Amount),
+			r.describe(resource), ref.Namespace, resource.Format(max(left, 0)), resource.Format(limit.Amount),
 			resource.Unit(), resource, images)
 	}
 
-	return errs
+	if errs == nil {
+		return nil
+	}
+
+	e := state.Conflict(api.Conflict, ref, "exceeds the quota of namespace %s", ref.Namespace).
+		BlockedBy(api.BlockedQuota, namespaceRef(ref.Namespace))
+	e.Fields = errs
+
+	return e
 }
 
 // describe returns how much of a resource r requests.
@@ -259,10 +256,6 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 	o.SetCharge(typed)
 
 	others := sumOtherCharges(t, in.Meta.Namespace, o.Key)
-	before := others
-	if old != nil {
-		before = others.Plus(currentCharge(t, old))
-	}
 
 	// The pods of most workloads will follow the new spec, so only that counts. An elastic workload (a job or a
 	// per_node app) declares no fixed number of pods, so its existing pods count, too.
@@ -271,7 +264,8 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 		own.after = currentCharge(t, o)
 	}
 
-	// This completes own.after. The previous object is nil, because it only affects own.before, which is unused.
+	// As in chargeSpec, the hook adds what the controller will create next. It gets nil for the previous object, which
+	// would only affect the unused own.before.
 	if err := rules.charge(t, ns.Quota, nil, typed, &own); err != nil {
 		return nil, err
 	}
@@ -282,9 +276,12 @@ func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect
 	}
 
 	// The list lacks the images that the write has removed, but they were part of the use before it.
-	before = before.Plus(api.ChargeImages(slices.Concat(images, t.images.removed)))
+	before := others.Plus(api.ChargeImages(slices.Concat(images, t.images.removed)))
+	if old != nil {
+		before = before.Plus(currentCharge(t, old))
+	}
 
-	after := others.Plus(own.after)
+	after := others.Plus(own.after) // without images, which get the storage that is left
 
 	// A namespace that is above a lowered quota may keep the storage that it uses.
 	room := max(ns.Quota.Limit(api.QuotaStorage), before[api.QuotaStorage]) - after[api.QuotaStorage]

@@ -19,6 +19,11 @@ import (
 // The values of secrets never leave this file unencrypted. The spec that is stored contains
 // only their hash. The values are encrypted and stored under a separate key that no route
 // serves.
+//
+// Clients cannot read values. To keep or restore those of a version and add others, a write sends that version's hash.
+//
+// A caller who may plan a secret but not write it can only make dry runs. Such a caller could send a guessed password
+// and compare the resulting hash with the stored one. So the answer to a possible guess has no hash.
 
 var secretRules = Rules{
 	prepare:       encryptSecret,
@@ -43,7 +48,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	values, binaryKeys := completeValues(secret.Spec, base, baseValues)
 
 	isGuess := mayBeGuess(t, in, secret.Spec)
-	if !isGuess { // the limit would reveal the length of the stored values
+	if !isGuess { // an error about the size limit would reveal the length of the stored values
 		if err := checkCombinedValues(in, secret.Spec, values, binaryKeys); err != nil {
 			return nil, err
 		}
@@ -58,9 +63,9 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	// name, so that it does not reveal that two secrets have equal values.
 	generators := api.Clone(secret.Spec).WithDefaults().Generate
 
-	hashed := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(generators))
+	metadata := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(generators))
 	if len(binaryKeys) > 0 {
-		hashed += "\x00" + string(state.Marshal(binaryKeys))
+		metadata += "\x00" + string(state.Marshal(binaryKeys))
 	}
 
 	version := api.ContentSpec{
@@ -68,7 +73,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		Keys:       slices.Sorted(maps.Keys(values)),
 		BinaryKeys: binaryKeys,
 		Generate:   secret.Spec.Generate,
-		Hash:       keys.Secrets.HashValues(hashed, values),
+		Hash:       keys.Secrets.HashValues(metadata, values),
 		Size:       measureValues(values),
 	}
 	version.Footprint = api.MeasureData(version.SplitData(values))
@@ -78,7 +83,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	concealed.Spec.BinaryData = nil
 	concealed.Spec.Hash = version.Hash
 
-	// A guess is always a dry run. Without the hash, its result cannot reveal whether this version exists.
+	// A guess is a dry run, so this version without a hash is never stored.
 	if isGuess {
 		concealed.Spec.Hash = ""
 		version.Hash = ""

@@ -153,13 +153,13 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 		o.Meta.Owner = in.Meta.Owner
 	}
 
-	// An unchanged spec still counts as a change if its image tags may now stand for other digests.
-	changesImages := in.RestoreRollout != 0 || in.ResolveImages || hasOtherDigests(t, old, in)
-	sameSpec := state.SameJSON(old.Spec, in.Spec) && !changesImages && !in.Takeover.isReplacement()
-	sameMeta := maps.Equal(old.Meta.Labels, o.Meta.Labels) && reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner)
-	sameManager := !in.Takeover.Adopt && !in.Takeover.Release
+	// A spec with the same text must still be admitted again if its image tags may now stand for other digests.
+	mayChangeDigests := in.RestoreRollout != 0 || in.ResolveImages || hasOtherDigests(t, old, in)
+	needsAdmission := !state.SameJSON(old.Spec, in.Spec) || mayChangeDigests || in.Takeover.isReplacement()
+	changesMeta := !maps.Equal(old.Meta.Labels, o.Meta.Labels) || !reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner)
+	changesManager := in.Takeover.Adopt || in.Takeover.Release
 
-	if sameSpec && sameMeta && sameManager {
+	if !needsAdmission && !changesMeta && !changesManager {
 		return old, nil
 	}
 
@@ -180,7 +180,7 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 		o.Meta.ClaimedFrom = t.By.Location
 	}
 
-	if !sameSpec {
+	if needsAdmission {
 		o.Spec = in.Spec
 		o.Meta.Generation++
 		if err := AdmitSpec(t, old, o, in); err != nil {
@@ -188,11 +188,12 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 		}
 
 		// AdmitSpec has resolved the digests into o.Effective, so only now is it known whether they differ.
-		changesOnlyImages := changesImages && o.Meta.Claim == old.Meta.Claim && state.SameJSON(old.Spec, o.Spec)
-		if changesOnlyImages && state.SameJSON(old.Effective, o.Effective) {
-			return old, nil // the object has these digests already
+		// If they do not, the write is skipped, unless it has a new claim to store.
+		isForDigests := mayChangeDigests && state.SameJSON(old.Spec, o.Spec)
+		if isForDigests && state.SameJSON(old.Effective, o.Effective) && o.Meta.Claim == old.Meta.Claim {
+			return old, nil
 		}
-	} else if !sameMeta {
+	} else if changesMeta {
 		if err := chargeLabels(t, old, o); err != nil {
 			return nil, err
 		}
@@ -226,9 +227,12 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 		}
 	}
 
-	// Check the quota. Derived kinds, which the system writes, are done after that: they have no effective spec.
-	if err := chargeSpec(t, old, o, in.Typed); err != nil || o.Kind.Info.Derived {
+	if err := chargeSpec(t, old, o, in.Typed); err != nil { // against the quota
 		return err
+	}
+
+	if o.Kind.Info.Derived { // the kinds that the system writes have no effective spec
+		return nil
 	}
 
 	// The defaults of the kind and of the namespace make the spec larger, so its size is checked with them. Otherwise

@@ -125,27 +125,24 @@ func mergeStatus(old, next json.RawMessage, parts []string, part string) (json.R
 		return nil, err
 	}
 
-	base := nextFields
-	source := oldFields
-	isFromSource := func(field string) bool {
+	isWritten := func(field string) bool {
+		if part != "" {
+			return field == part
+		}
+
 		// Go's JSON decoder ignores case, so a field "Health" would replace the part "health".
-		return slices.ContainsFunc(parts, func(p string) bool { return strings.EqualFold(p, field) })
-	}
-	if part != "" {
-		base = oldFields
-		source = nextFields
-		isFromSource = func(field string) bool { return field == part }
+		return !slices.ContainsFunc(parts, func(p string) bool { return strings.EqualFold(p, field) })
 	}
 
 	merged := map[string]json.RawMessage{}
-	for field, value := range base {
-		if !isFromSource(field) {
+	for field, value := range oldFields {
+		if !isWritten(field) {
 			merged[field] = value
 		}
 	}
 
-	for field, value := range source {
-		if isFromSource(field) {
+	for field, value := range nextFields {
+		if isWritten(field) {
 			merged[field] = value
 		}
 	}

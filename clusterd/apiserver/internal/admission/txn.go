@@ -59,7 +59,7 @@ type Txn struct {
 	Digests     ImageDigests
 	images      imageChanges
 
-	createsOneOff bool // the server has built the pod that it writes for a user
+	createsOneOff bool // it creates a one-off pod, which is charged itself and so skips checkDerivedWrite
 
 	// rulesOf is RulesOf. Rules must call this field, because a direct call is an initialization cycle.
 	rulesOf func(*state.Kind) *Rules
@@ -95,12 +95,12 @@ func (a *Admission) newTxn(t *state.Txn, known digestResults) *Txn {
 // it records the changes that users make to declared objects. If plan needs
 // image digests that are not known, Commit queries the registries and runs plan again.
 func (a *Admission) Commit(ctx context.Context, by state.Caller, plan func(*Txn) error) (int64, error) {
-	return a.withDigests(ctx, plan, func(plan func(*state.Txn) error) (int64, error) {
-		size := 0 // of the record of the last attempt
+	return a.withDigests(ctx, plan, func(stage func(*state.Txn) error) (int64, error) {
+		size := 0 // bytes of the change record that the last attempt has staged
 		recorded := func(t *state.Txn) error {
 			size = 0
 
-			if err := plan(t); err != nil {
+			if err := stage(t); err != nil {
 				return err
 			}
 
@@ -133,18 +133,20 @@ func (a *Admission) DryRun(ctx context.Context, by state.Caller, plan func(*Txn)
 		return plan(t)
 	}
 
-	return a.withDigests(ctx, marked, func(plan func(*state.Txn) error) (int64, error) {
-		return a.Committer.DryRun(ctx, by, plan)
+	return a.withDigests(ctx, marked, func(stage func(*state.Txn) error) (int64, error) {
+		return a.Committer.DryRun(ctx, by, stage)
 	})
 }
 
-// withDigests calls run with plan. As long as plan lacks image digests, it queries the
-// registries and calls run again.
+// withDigests repeats a commit or dry run until plan has all image digests that it needs. In each round:
+//  1. run passes stage to the Committer, which calls it for each attempt.
+//  2. stage wraps the attempt in a Txn with the digests known so far, and calls plan.
+//  3. If plan has asked for an unknown digest, its result is discarded, even an error. The registries are queried,
+//     and the next round begins.
 //
-// The queries happen between the attempts, because all writes of the server wait while a plan runs.
-// Without its digests, the result of plan is void, even if it is an error.
+// plan cannot query the registries itself, because all writes of the server wait while it runs.
 func (a *Admission) withDigests(
-	ctx context.Context, plan func(*Txn) error, run func(func(*state.Txn) error) (int64, error),
+	ctx context.Context, plan func(*Txn) error, run func(stage func(*state.Txn) error) (int64, error),
 ) (int64, error) {
 	var known digestResults
 	for {

@@ -114,13 +114,11 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 		return err
 	}
 
-	var errs api.Errors
-	if v.Spec.Size.Bytes() < findSmallestSize(previous).Bytes() {
+	if smallest := findSmallestSize(previous); v.Spec.Size.Bytes() < smallest.Bytes() {
+		var errs api.Errors
 		errs.Addf("spec.size", "cannot shrink from %s to %s: create a smaller volume and copy the data",
-			findSmallestSize(previous), v.Spec.Size)
-	}
+			smallest, v.Spec.Size)
 
-	if errs != nil {
 		return state.Invalid(v.Ref(), errs)
 	}
 

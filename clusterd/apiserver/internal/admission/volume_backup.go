@@ -220,7 +220,7 @@ func (p *Plan) warnLongFreeze(snap *state.Snapshot, backup *api.Backup, only str
 
 	for _, n := range nodes {
 		cause, lacks := n.Status.Lacks[api.CapabilityChangeTracking]
-		if !lacks || cmp.Or(only, n.Meta.Name) != n.Meta.Name {
+		if !lacks || (only != "" && only != n.Meta.Name) {
 			continue
 		}
 

@@ -42,8 +42,10 @@ func checkVolumeNotHeld(t *Txn, ref api.Ref, v *api.Volume) error {
 	return nil
 }
 
-// admitVolumeData checks what a node reports about the data of a volume. The report of a new file system
-// is what permits pods to use it.
+// admitVolumeData checks what a node reports about the data of a volume.
+//
+// A node that has created the file system reports it as New, and gives it to pods only once that report is accepted.
+// From then on, the stored size marks that the data has existed (HasExisted), so no empty file system can replace it.
 func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
 	v, err := state.View[*api.Volume](old)
 	if err != nil {
@@ -77,7 +79,7 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 	}
 
 	data.Restored.ID = dataIDPattern.FindString(data.Restored.ID)
-	data.Size = cmp.Or(cleanSize(data.Size), previous.Size) // without a size, it could be created again, empty
+	data.Size = cmp.Or(cleanSize(data.Size), previous.Size) // a report without a size must not reset HasExisted
 	data.Message = clip(data.Message, maxVolumeMessage)
 
 	// MoveID only matters if it equals the ID of the current move, so nothing longer needs to be stored.
@@ -130,8 +132,9 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 		isFreed[stored.ID] = stored.Freed
 	}
 
-	// Outdated means that the node has not reported all its data since a restore of the cluster. Sealed data was the
-	// source of a move, so another node may have a newer copy.
+	// A node is outdated from a restore of the cluster until it has reported all its data. The cluster may have
+	// forgotten a move, but the source node has marked its copy as sealed. Such a volume is held, because another node
+	// may have newer data.
 	if node.Status.Volumes.Outdated {
 		if err := holdSealedVolumes(t, node.Meta.Name, report.Volumes.Unknown); err != nil {
 			return nil, err
@@ -169,7 +172,8 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 	return state.Marshal(api.NodeStatus{Volumes: next}), nil
 }
 
-// listDataIDs returns the IDs of the data of the volumes on a node.
+// listDataIDs returns the IDs of the data that the cluster expects on a node: that of its volumes, and that which it
+// keeps as the source of a move.
 func listDataIDs(t *Txn, node string) (ids map[string]bool, err error) {
 	ids = map[string]bool{}
 	t.Snapshot().EachWhere(state.Volumes, "node", node, func(o *state.Object) bool {
@@ -227,7 +231,7 @@ func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 	}
 
 	if !volumehold.MayBeStale(v.Status.Hold) && !isHeldByBackups {
-		return old, nil // neither nodes nor backups are known to put the data in doubt
+		return old, nil // the data is not in doubt, so there is nothing to confirm
 	}
 
 	return putHold(t, old, volumehold.Keep(v))
@@ -260,13 +264,9 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 	}
 
 	if declared := v.Effective.Node; declared != "" && declared != twin.Node {
-		return nil, state.Conflict(
-			api.Conflict,
-			old.Ref(),
+		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"is declared on node %s, but the data is on node %s: change or remove node of the volume first",
-			declared,
-			twin.Node,
-		)
+			declared, twin.Node)
 	}
 
 	isWorking := v.Status.Phase == api.VolumeBound && v.Status.Data.HasExisted()
@@ -284,7 +284,7 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 			twin.Node, twin.Node)
 	}
 
-	// This write conflicts with one that frees the same data.
+	// The twin is no longer an unknown volume. This write conflicts with a concurrent request to delete its data.
 	_, err = changeUnknownVolume(t, twin.Node, twin.ID, func(all []api.StoredVolume, i int) []api.StoredVolume {
 		return slices.Delete(all, i, i+1)
 	})
@@ -301,7 +301,8 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 		Data:   api.VolumeData{ID: twin.ID, Size: cmp.Or(twin.Size, v.Effective.Size)},
 	}
 
-	if v.Effective.Backup.IsEnabled() { // without Kept, known backups would count as newer data
+	// Kept lists the backups that the cluster knows. It is carried over, or they would count as newer data.
+	if v.Effective.Backup.IsEnabled() {
 		status.Backup = api.BackupStatus{ID: twin.ID, Kept: v.Status.Backup.Kept}
 	}
 
@@ -432,15 +433,20 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 	}
 
 	hasBackups := v.Effective.Backup.IsEnabled()
-	event := volumehold.ClusterRestored
+	mayHaveFirstBackups := hasBackups && !v.Status.Data.HasExisted() // of data that it got after the snapshot
+
+	var event volumehold.Event
 
 	switch {
-	case v.Effective.Driver != nil: // it has no node of its own, but any node may have attached it since
-	// A volume without data in the snapshot may have got its first data, and backups of it, since then.
-	case isReplaced, hasBackups && !v.Status.Data.HasExisted():
+	case v.Effective.Driver != nil:
+		// A CSI volume has no node, but does not count as unbound, because any node may have attached it since.
+		event = volumehold.ClusterRestored
+	case isReplaced, mayHaveFirstBackups:
 		event = volumehold.RestoredOutdated
 	case v.Status.Node == "":
 		event = volumehold.RestoredUnbound
+	default:
+		event = volumehold.ClusterRestored
 	}
 
 	// Newer data may be on no node any more, and only in the backups. A new checkID voids earlier checks of the
@@ -496,9 +502,10 @@ func changeStatusOfAll(
 	return nil
 }
 
-// admitBackupStatus refuses the report of a node about data that the volume no longer has. It also replaces the
-// waiting pods of a volume without data that turns out to have newer backups. Only a user can end that hold, and the
-// new pods are unschedulable, which fails an apply before its deadline.
+// admitBackupStatus refuses the report of a node about data that the volume no longer has.
+//
+// If a volume without data turns out to have newer backups, it is held until a user chooses its data. Its waiting pods
+// are then replaced. The new ones are unschedulable, so an apply fails early instead of waiting for its deadline.
 func admitBackupStatus(t *Txn, v *api.Volume, status *api.VolumeStatus) error {
 	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
 		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")

@@ -159,8 +159,8 @@ func checkHandleIsFree(t *Txn, v *api.Volume) error {
 	return nil
 }
 
-// findSmallestSize returns the size below which a volume would shrink. A growth that its driver has not made can be
-// taken back.
+// findSmallestSize returns the size below which a volume would shrink. For a CSI volume that is its size in the driver,
+// so a user can take back a larger declared size until the driver has grown the volume.
 func findSmallestSize(v *api.Volume) api.Memory {
 	return cmp.Or(v.Status.Driver.Size, v.Effective.Size)
 }
@@ -213,17 +213,14 @@ func bindDrivers(o *state.Object, pod *api.Pod, volumes []*api.Volume) error {
 		}
 	}
 
-	onIsolation := pod.Spec.OnIsolation
-
-	switch {
-	case !hasDisk || onIsolation != "":
-	case len(drivers) < len(volumes):
-		onIsolation = api.KeepIsolated
+	switch hasLocalVolume := len(drivers) < len(volumes); {
+	case !hasDisk || pod.Spec.OnIsolation != "":
+		return setDrivers(o, pod, drivers, pod.Spec.OnIsolation)
+	case hasLocalVolume:
+		return setDrivers(o, pod, drivers, api.KeepIsolated)
 	default:
-		onIsolation = api.StopIsolated
+		return setDrivers(o, pod, drivers, api.StopIsolated)
 	}
-
-	return setDrivers(o, pod, drivers, onIsolation)
 }
 
 // setDrivers writes both values into the typed pod and into its stored JSON. Updates of a bound pod call it with the

@@ -19,18 +19,8 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		return nil, err
 	}
 
-	// A pending restore keeps its source, unless the cluster itself was restored to an earlier time. The volume's
-	// restore may have ended after that time, and its own backups are then newer than that source. A hold, which makes
-	// pods wait until a user chooses the data, is the sign of that.
-	from := api.FindPendingRestore(v)
-	hasNewer := volumehold.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
-	isOutdated := from == nil || hasNewer || v.Status.Hold.State == api.HoldAmbiguous
-
-	if isOutdated && v.Effective.Backup.IsEnabled() {
-		from = &api.VolumeFrom{BackupOf: v.Meta.Name}
-	}
-
-	if from = cmp.Or(from, v.Effective.From); from == nil {
+	from := chooseRestoreSource(v)
+	if from == nil {
 		return nil, state.Conflict(api.Conflict, old.Ref(), "has no backups: set backup on the volume or its namespace")
 	}
 
@@ -58,9 +48,9 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		}
 	}
 
-	// A restored cluster may not know that another volume with this name has replaced this one, and a volume that never
-	// had data has no backups of its own. With BackupChosenInDoubt, the node refuses "latest" if another volume with
-	// this name has newer backups.
+	// The user has chosen the data, which ends any hold. But the newest backups under this name may be those of another
+	// volume: if this one never had data, or if the cluster was restored and has not checked the repository since.
+	// BackupChosenInDoubt makes the node refuse "latest" if it finds such backups.
 	event := volumehold.DataChosen
 	if !v.Status.Data.HasExisted() || volumehold.NeedsBackupCheck(v, v.Status.Backup.Check) {
 		event = volumehold.BackupChosenInDoubt
@@ -76,6 +66,23 @@ func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*stat
 		RestoreFrom: from,
 		Backup:      api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
 	})
+}
+
+// chooseRestoreSource returns whose backups a volume gets, or nil. The order of preference is the source of a pending
+// restore, the volume's own backups, and the source in its spec.
+func chooseRestoreSource(v *api.Volume) *api.VolumeFrom {
+	pending := api.FindPendingRestore(v)
+
+	// A cluster that was itself restored from a snapshot may show a finished restore as pending. The volume's
+	// own backups are then the newer ones. The sign of that is a hold, which makes pods wait until a user chooses data.
+	hasNewerBackup := volumehold.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
+	keepsPending := pending != nil && !hasNewerBackup && v.Status.Hold.State != api.HoldAmbiguous
+
+	if !keepsPending && v.Effective.Backup.IsEnabled() {
+		return &api.VolumeFrom{BackupOf: v.Meta.Name}
+	}
+
+	return cmp.Or(pending, v.Effective.From)
 }
 
 // authorizeRestoreNode refuses a node that the namespace may not use. A restore has no pod, so the checks of a pod's
@@ -102,10 +109,10 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 
 	kept := v.Status.Backup.Kept
 	limit, err := time.Parse(time.RFC3339, at)
-
-	isLatest := cmp.Or(at, api.AtLatest) == api.AtLatest
-	isID := !isLatest && err != nil
-	isComplete := len(kept) > 0 && len(kept) < api.MaxListedBackups // a full list may omit older backups
+	isTime := err == nil
+	isLatest := at == "" || at == api.AtLatest
+	isID := !isLatest && !isTime
+	listsAll := len(kept) > 0 && len(kept) < api.MaxListedBackups // a full list may omit older backups
 
 	// The list has short IDs, and the user may give a full one. An unrelated backup is of another volume with this
 	// name.
@@ -119,9 +126,9 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 		return state.Conflict(api.Conflict, old.Ref(),
 			"has its data and is protected: to replace it, first run clusterd unprotect volume/%s -n %s; "+
 				"to restore into a new volume, add --to NAME", v.Meta.Name, v.Meta.Namespace)
-	case isID && isComplete && !hasID:
+	case isID && listsAll && !hasID:
 		return state.Conflict(api.Conflict, old.Ref(), "has no backup with the ID %s: %s lists them", at, list)
-	case err == nil && isComplete && !hasTime:
+	case isTime && listsAll && !hasTime:
 		return state.Conflict(api.Conflict, old.Ref(), "has no backup up to %s: %s lists them", at, list)
 	case isLatest && hasNone:
 		return state.Conflict(api.Conflict, old.Ref(),

@@ -234,10 +234,8 @@ func (b *trustBuilder) addUsers(ref, noun string, values map[string]string) api.
 
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if line := parseUsers(key, values[key], users); line > 0 {
-			message = cmp.Or(
-				message,
-				fmt.Sprintf("line %d of a value of %s is not a user with a bcrypt hash", line, noun),
-			)
+			problem := fmt.Sprintf("line %d of a value of %s is not a user with a bcrypt hash", line, noun)
+			message = cmp.Or(message, problem)
 		}
 	}
 

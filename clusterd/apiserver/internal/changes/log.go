@@ -259,7 +259,7 @@ func (l *Log) find(
 			break
 		}
 
-		f.after = e.Key
+		f.after = e.Key // the next page continues after the last record that this one has read
 		if !f.mayMatch(e.Value) {
 			continue
 		}

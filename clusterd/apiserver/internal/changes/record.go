@@ -56,8 +56,8 @@ func Record(t *state.Txn) int {
 
 	var found []change
 	for key, next := range t.Staged {
-		if t.By.Role == state.RoleSystem && !isApp(next) && !isDeletingNamespace(next) {
-			continue // do not look up each of a thousand pods
+		if t.By.Role == state.RoleSystem && !isRollback(t, key, next) && !isDeletingNamespace(next) {
+			continue
 		}
 
 		if c := describeChange(t.By.Role, t.Base().Get(key), next); c.Verb != "" {
@@ -123,10 +123,6 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 		return c
 	}
 
-	if by == state.RoleSystem && !isRollback(old, next) && !isDeletingNamespace(next) {
-		return c
-	}
-
 	c.Ref = o.Ref()
 	wasDeleting := old != nil && old.Meta.IsDeleting()
 	isDeleting := next == nil || next.Meta.IsDeleting()
@@ -140,12 +136,12 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 	case wasDeleting && !isDeleting:
 		c.Verb = api.ChangeUndelete
 	case isDeletingNamespace(next): // it was already being deleted, so only its status changes
-	case by == state.RoleSystem:
+	case by == state.RoleSystem: // apart from namespaces, Record passes on only its rollbacks
 		c.Verb = api.ChangeRollback
 		c.addFields(old, next)
 	default:
 		c.addFields(old, next)
-		c.Verb = c.chooseUpdateVerb(old, next)
+		c.Verb = chooseUpdateVerb(old, next, c.Fields)
 	}
 
 	return c
@@ -158,9 +154,9 @@ func isDeletingNamespace(next *state.Object) bool {
 }
 
 // chooseUpdateVerb returns the verb of a user's write to an object that stays, or "".
-func (c *change) chooseUpdateVerb(old, next *state.Object) api.ChangeVerb {
+func chooseUpdateVerb(old, next *state.Object, changed []api.FieldChange) api.ChangeVerb {
 	switch {
-	case len(c.Fields) > 0:
+	case len(changed) > 0:
 		return api.ChangeUpdate
 	case next.Meta.UnprotectedUntil.After(old.Meta.UnprotectedUntil):
 		return api.ChangeUnprotect
@@ -169,14 +165,16 @@ func (c *change) chooseUpdateVerb(old, next *state.Object) api.ChangeVerb {
 	return findRequest(old.Status, next.Status)
 }
 
-func isApp(o *state.Object) bool {
-	return o != nil && o.Kind == state.Apps
-}
-
 // isRollback reports whether a write of the system changes the spec of an app. Only automatic
 // rollbacks do so.
-func isRollback(old, next *state.Object) bool {
-	return old != nil && isApp(next) && next.Meta.Generation > old.Meta.Generation
+func isRollback(t *state.Txn, key string, next *state.Object) bool {
+	if next == nil || next.Kind != state.Apps {
+		return false
+	}
+
+	old := t.Base().Get(key)
+
+	return old != nil && next.Meta.Generation > old.Meta.Generation
 }
 
 // requests are the parts of a status with which users request something.

@@ -97,7 +97,7 @@ func (b *Broker) serveAttachment(w http.ResponseWriter, r *httpapi.Request) erro
 	return nil
 }
 
-// hasUserOn reports whether a pod on a node uses the volume, and has not ended.
+// hasUserOn reports whether a pod on a node uses the volume. Pods that have ended have no Uses, so they do not count.
 func hasUserOn(snap *state.Snapshot, v *api.Volume, node string) (isUsed bool) {
 	snap.EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
 		for _, use := range pod.Uses {

@@ -1,4 +1,5 @@
-// Package effects finds out what a change would break, and which workloads cannot heal. See decision 112.
+// Package effects finds out what a change would break, and which workloads cannot heal. A workload cannot heal if its
+// next pod would not start, even though its current pods may still run. See decision 112.
 //
 // It has no rules of its own. It asks admission, the scheduler and the checks of routes for the faults of a snapshot,
 // once with the change and once without. The effects are the faults that are new.
@@ -32,10 +33,10 @@ type Finder struct {
 // fault is something that is broken in one snapshot.
 type fault struct {
 	faultKey
-	missing  int // pods; more of them are a new fault
+	missing  int // number of pods that the workload lacks
 	summary  string
 	message  string
-	remedies []api.Ref // besides the object, see api.Effect
+	remedies []api.Ref // other objects whose change or deletion can avoid the fault
 	// isPending is true if the cause is an object that the same apply may create.
 	isPending bool
 }
@@ -70,6 +71,7 @@ func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, er
 		known[x.faultKey] = x
 	}
 
+	// A fault that existed before is no effect of the change, unless the workload now lacks more pods.
 	faults = slices.DeleteFunc(faults, func(x fault) bool {
 		previous, isKnown := known[x.faultKey]
 		return isKnown && x.missing <= previous.missing
@@ -92,6 +94,7 @@ func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, er
 
 		effect := api.Effect{Object: x.object, Reason: x.effect, Summary: x.summary, Message: x.message}
 
+		// Changing the broken object itself is the last remedy.
 		for _, ref := range append(x.remedies, x.object) {
 			if o := after.getStored(ref); o != nil && auth.CanRead(t.By, ref) {
 				effect.Remedies = append(effect.Remedies, api.Remedy{Object: ref, ClaimedFrom: o.Meta.ClaimedFrom})
@@ -152,9 +155,11 @@ func keepWorst(faults []fault) (worst []fault) {
 	return worst
 }
 
-// findFaults returns the faults within a scope.
-// The scope is the part of the cluster that a change can break. With hasPlacement, the nodes that pods can get have
-// changed, so the workloads of all namespaces ("") are checked.
+// findFaults returns the faults within a scope, which is the part of the cluster that a change can break.
+//
+// A lasting fault, such as a missing secret, keeps a pod from starting however much room the nodes have. If the nodes
+// that pods can get have changed (hasPlacement), the workloads of all namespaces ("") compete for them anew. A
+// simulation of the scheduler then also finds those that lack room.
 func (v view) findFaults(s scope) (faults []fault) {
 	if s.hasPlacement {
 		cluster := v.readScenario("")

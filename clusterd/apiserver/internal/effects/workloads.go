@@ -12,9 +12,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
+// This file finds the workloads that cannot heal, which means that they cannot replace their pods. Each workload has at
+// least one slot: the place of a replica, with its current pod and the next one.
+//
 // A fault is something that is broken in one snapshot. The faults before and after a change are compared by their
-// faultKey, whose detail (such as "ever" or "now") only tells those with the same cause apart. A workload heals by
-// replacing its pods. It has at least one slot: the place of a replica, with its current pod and the next one.
+// faultKey. Its detail tells faults with the same cause apart: a pod may fit no node "ever", or only lack room "now".
 
 // readScenario returns all nodes, and the other objects of a namespace, or of all if it is "".
 func (v view) readScenario(namespace string) scenario.Cluster {

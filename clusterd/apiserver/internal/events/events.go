@@ -146,7 +146,7 @@ func validateReport(k *state.Kind, report api.EventReport) (errs api.Errors) {
 // A node cannot report in the name of somebody else.
 func completeEvent(e api.Event, by state.Caller) api.Event {
 	if by.Role != state.RoleSystem {
-		// Only the servers are trusted. Correct implausible values of others: such a time becomes the current one.
+		// Only the servers are trusted. Bound corrects the values of others, and sets implausible times to now.
 		reported.Bound(&e, api.Now(), api.Now())
 	}
 

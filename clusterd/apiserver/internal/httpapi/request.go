@@ -59,8 +59,8 @@ func (r *Request) Ref() api.Ref { return r.Kind.Ref(r.PathValue("namespace"), r.
 func (r *Request) Key() (string, error) {
 	ref := r.Ref()
 
-	hasNamespace := !r.Kind.Namespaced() || IsPlausibleName(ref.Namespace)
-	if !hasNamespace || !IsPlausibleName(ref.Name) {
+	hasBadNamespace := r.Kind.Namespaced() && !IsPlausibleName(ref.Namespace)
+	if hasBadNamespace || !IsPlausibleName(ref.Name) {
 		return "", state.NotFound(ref)
 	}
 

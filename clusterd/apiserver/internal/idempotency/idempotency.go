@@ -27,7 +27,7 @@ import (
 //
 // A client without a response repeats its write, perhaps on another server, while the first
 // request may be finished or still in progress. The repeated request must not undo what somebody
-// else wrote in between. So each write of a user stores a record in its own transaction, which
+// else wrote in between. So each write of a user stores a record in the same transaction, which
 // fails if the record exists. Controllers and nodes need no records, because they compare the
 // state of the cluster before they write again.
 type Recorder struct {

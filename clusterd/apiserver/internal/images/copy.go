@@ -190,8 +190,9 @@ func shuffle(nodes []string) []string {
 	return nodes
 }
 
-// listPodsFor returns the pods whose images a node may get: its own, and those that follow a volume to it. The target
-// of a move pulls the images before the pods stop on the source.
+// listPodsFor returns the pods whose images a node may get: its own, and those that may follow a volume to it. The
+// target of a move pulls the images before the pods stop on the source. All pods of the volume's namespace on the
+// source count, whether or not they mount the volume.
 func listPodsFor(snap *state.Snapshot, node string) (pods []*api.Pod, err error) {
 	add := func(node string, isWanted func(*api.Pod) bool) {
 		snap.EachWhere(state.Pods, "node", node, func(o *state.Object) bool {

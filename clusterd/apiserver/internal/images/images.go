@@ -304,7 +304,7 @@ func (m *Manager) serveCopyReport(w http.ResponseWriter, r *httpapi.Request) err
 	_, err = m.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
 		node, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", name)))
 		if err != nil || node == nil || !node.Status.Health.IsLive() {
-			return err // it reports again when it is back
+			return err // nil ignores the report of a node that is not live; it reports again when it is back
 		}
 
 		return admission.UpdateImageStatus(t, r.Ref(), func(status *api.ImageStatus) {

@@ -34,8 +34,8 @@ import (
 const (
 	maxUploadSize   = 8 << 30
 	maxUnpackedSize = 32 << 30
-	// An upload may unpack to freeExpansion bytes, and maxExpansion more for each of its own. gzip reaches half of that
-	// for zeros. zstd, nested compression and sparse files have no such bound.
+	// Against decompression bombs, an upload may unpack to at most freeExpansion + maxExpansion times its size. gzip
+	// expands about 1000 times at most, but zstd, nested compression and sparse files have no such bound.
 	freeExpansion = 256 << 20
 	maxExpansion  = 2000
 	// archiveOverhead is for the headers, attestations and indexes of an archive, which no quota counts.

@@ -189,35 +189,37 @@ func (m *Manager) commitRenewal(
 	return next, err
 }
 
-// authenticateRenewal returns an error unless the caller has the current key of its node. It returns the
-// machine that runs as the node.
+// authenticateRenewal compares the caller's certificate with id, the stored identity of its node, and returns the
+// machine that runs as the node. It accepts a caller that has one of these:
+//   - The stored key. The handshake has proved that the caller owns it, so no signature of the CA is needed.
+//   - The previous key, with the retry secret of the last renewal. The response to that renewal was lost.
+//   - A certificate of the CA that is newer than the stored key. The store was restored from an older snapshot.
 func (m *Manager) authenticateRenewal(id identity, req keyRequest, chain []*x509.Certificate) (pki.Machine, error) {
-	current := req.current
+	caller := req.current
 
 	// The serial grows with each certificate of a node, so a higher one was issued after the key in the store.
-	isNewer := current.Holder.Serial > id.Holder.Serial
+	isNewer := caller.Holder.Serial > id.Holder.Serial
 	isSigned := func() bool { return pki.IsSignedBy(chain[:min(len(chain), maxChain)], m.Issuer.CA()) }
 
 	switch {
 	case id.Key == "": // the node was declared again, and no machine has joined since
-		return pki.Machine{}, newDeletedError(current.ID.Name)
-	case isNewer && isSigned(): // the store was restored from a snapshot that has an older key
-		return current.Holder.Machine, nil
+		return pki.Machine{}, newDeletedError(caller.ID.Name)
+	case isNewer && isSigned():
+		return caller.Holder.Machine, nil
 	// A higher serial without a valid signature is refused even with the current key. Otherwise the caller could choose
 	// the serial that the next certificate has to exceed.
 	case isNewer:
 		return pki.Machine{}, api.Errorf(api.Unauthenticated,
-			"the cluster does not know the authority of this certificate: %s", describeRejoin(current.ID.Name))
-	case current.Key == id.Key || id.isRetry(current.Key, req.retry):
-		// After a lost response, the caller still has the previous key. Its retry secret tells it from a copy.
+			"the cluster does not know the authority of this certificate: %s", describeRejoin(caller.ID.Name))
+	case caller.Key == id.Key || id.isRetry(caller.Key, req.retry):
 		return id.Holder.Machine, nil
-	case current.Key == id.Previous || isSigned(): // a former key of this node, which is worth an event
-		return pki.Machine{}, m.refuseMachine(current.ID.Name, id.Holder.Machine, req.machine)
+	case caller.Key == id.Previous || isSigned(): // a former key of this node, which is worth an event
+		return pki.Machine{}, m.refuseMachine(caller.ID.Name, id.Holder.Machine, req.machine)
 	}
 
 	// Anybody can make such a certificate, so the caller causes no event, and does not learn the holder.
 	return pki.Machine{}, api.Errorf(pki.StatusSuperseded, "this machine does not have the current key of node %s: %s",
-		current.ID.Name, describeRejoin(current.ID.Name))
+		caller.ID.Name, describeRejoin(caller.ID.Name))
 }
 
 // maxChain limits how many certificates of a caller are verified.

@@ -12,17 +12,22 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Pods stop without losing connections: the agent stops the pod's containers only after the proxies of all
-// nodes send new connections to other pods. The proxies report which revision of the endpoints they use, and
-// for which removed pods their edge still has requests.
+// Pods stop without losing connections, because the agent asks a server before it stops their containers:
+//  1. The server waits for the revision of the endpoints that removes the pod.
+//  2. It asks each connected node to report when its proxy has applied that revision. Until then, the answer lists the
+//     node as Waiting. The pod is Drained when no node is Waiting.
+//  3. A node also reports whether its edge, the ingress proxy, has requests that the pod has not begun to answer. The
+//     answer lists such a node as Pending.
+//
+// The agent sends the Pending nodes back with its next request, because that may reach a server without their reports.
+// A missing report reads as one with revision 0.
 
-// checkDrained returns what the nodes report about a pod that the endpoints lack since a revision. wasPending are
-// the nodes that had requests for it before.
+// checkDrained returns what the nodes report about a pod that was removed from the endpoints at a revision. wasPending
+// has the nodes that the agent has sent back.
 func (m *Manager) checkDrained(
 	snap *state.Snapshot, uid string, revision int64, wasPending []string,
 ) (answer api.DrainedAnswer) {
-	// The edge, a node's ingress proxy, outlives agents and servers. So the requests of a silent node count as pending
-	// until the node is dead. Revision 0 means that this server has no report from the node.
+	// An edge keeps serving without its agent and the servers. So a silent node stays pending until it is dead.
 	for _, node := range wasPending {
 		report, _ := m.applied.get(node)
 		if isSilent := report.Revision == 0 && mayServe(readHealth(snap, node)); isSilent || isPending(report, uid) {
@@ -79,7 +84,6 @@ func parseTimeout(r *httpapi.Request) (time.Duration, error) {
 
 // serveDrained answers GET …/pods/{name}/drained. It responds as soon as no node sends new connections to the
 // pod, or after the timeout. With answered=true, it also waits until no edge has pending requests for the pod.
-// The parameter pending repeats the nodes of the previous answer, which may have been that of another server.
 func (m *Manager) serveDrained(w http.ResponseWriter, r *httpapi.Request) error {
 	timeout, err := parseTimeout(r)
 	if err != nil {

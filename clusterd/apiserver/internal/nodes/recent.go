@@ -103,7 +103,8 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 }
 
 // By default every node is an edge, but the load balancer of a large cluster uses few of them. With more than
-// manyEdges, an edge without any request is asked again only after quietPerEdge for each edge: 50 of them a second.
+// manyEdges, an edge without traffic is not asked again for quietPerEdge times the number of edges. So a server asks
+// at most about 50 quiet edges a second, whatever the size of the cluster.
 const (
 	manyEdges    = 100
 	quietPerEdge = 20 * time.Millisecond

@@ -17,7 +17,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 )
 
-// Servers keep no series. They ask all nodes, because the store has no record of where deleted pods ran.
+// Agents record time series of traffic and resource usage, with one point for each interval, called a step. Servers
+// keep no series. They ask all nodes, because the store has no record of where deleted pods ran.
 
 // recordingDelay is the time that agents have to record a step after it has ended.
 const recordingDelay = 2 * time.Second

@@ -242,7 +242,8 @@ func (e *endpointsState) addSlices(
 		}
 	}
 
-	maps.Copy(e.outdated, routed) // these pods no longer serve
+	// The loop has removed the pods that accept connections. The slices still route to the rest, but should not.
+	maps.Copy(e.outdated, routed)
 
 	return nil
 }

@@ -50,13 +50,11 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 
 	setStreamHeaders(w, snap.Revision)
 
+	// Only the first round sends the existing objects.
 	for to := httpapi.NewBoundedWriter(w); ; existing = nil {
 		events, revision, isExpired := watcher.Take()
-		if !sendEvents(to, append(existing, events...), encode, revision, isExpired) {
-			return nil
-		}
-
-		if !h.awaitEvents(r.Context(), watcher, 0) {
+		isOpen := sendEvents(to, append(existing, events...), encode, revision, isExpired)
+		if !isOpen || !h.awaitEvents(r.Context(), watcher, 0) {
 			return nil
 		}
 	}

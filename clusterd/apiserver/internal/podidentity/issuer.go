@@ -204,7 +204,8 @@ func describePod(pod *api.Pod) (claims, error) {
 		Node:      pod.Spec.Node,
 	}
 
-	switch of := api.WorkloadOf(pod); of.Kind { // a one-off pod has neither field
+	// A one-off pod has neither App nor Job in its spec. It gets the identity of the workload that it belongs to.
+	switch of := api.WorkloadOf(pod); of.Kind {
 	case api.Apps.Name:
 		c.App = of.Name
 	case api.Jobs.Name:

@@ -71,6 +71,7 @@ func (h *History) update(ctx context.Context, plan func(*state.Snapshot, []recor
 	before := map[string]record{}
 	writes := map[string][]byte{} // nil removes the key
 
+	// Each stored record is removed unless the plan returns it. A new record has no key yet.
 	for _, r := range stored {
 		before[r.key] = r
 		writes[r.key] = nil

@@ -130,7 +130,7 @@ func boundString(v reflect.Value, field reflect.StructField) string {
 			return string(api.ReasonNodeError)
 		}
 
-	case reflect.TypeFor[api.Phase](): // an unknown one is refused, because no phase can replace it
+	case reflect.TypeFor[api.Phase](): // no phase can replace an unknown one, so it stays for the caller to refuse
 		return shorten(text, maxWord)
 	}
 

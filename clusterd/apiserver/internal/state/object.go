@@ -102,12 +102,12 @@ func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 	*o.Meta = env.Meta
 	o.Meta.Revision = e.Revision
 
-	stored := e.Value
-	if env.Meta.Revision != 0 {
-		stored = nil // servers store no revision, and setBody must not insert a second one: nil makes it encode anew
+	// Servers store no revision in the JSON. If it has one anyway, setBody would insert a second one.
+	if env.Meta.Revision == 0 {
+		o.setBody(e.Value)
+	} else {
+		o.shareBody(o.Encode())
 	}
-
-	o.setBody(stored)
 
 	// Decode all kinds but events at once: the leader's controllers need them, and any server may become the leader.
 	if k != EventRings {
@@ -124,18 +124,16 @@ func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 // hasKind reports whether o is an object of the API, and not nil or the value of an internal key.
 func (o *Object) hasKind() bool { return o != nil && o.Kind != nil }
 
-// setBody sets Body to the stored bytes with the revision inserted. That is faster than to
-// encode the object, which is only necessary if no server has written the bytes, or one of a
-// later version.
+// setBody sets Body to the stored bytes with the revision inserted, which is faster than encoding the object. That
+// works only if the bytes have the layout that Encode writes. Another program or a newer server may have stored them
+// differently, and the object is then encoded again.
 func (o *Object) setBody(stored []byte) {
 	rest, hasHead := bytes.CutPrefix(stored, o.encodeHead(0))
 
 	// The inserted revision ends with a comma, which would be invalid JSON in an empty meta.
-	if hasHead && !bytes.HasPrefix(rest, []byte("}")) {
-		isShared := o.shareBody(slices.Concat(o.encodeHead(o.Meta.Revision), rest))
-		if isShared {
-			return
-		}
+	canInsert := hasHead && !bytes.HasPrefix(rest, []byte("}"))
+	if canInsert && o.shareBody(slices.Concat(o.encodeHead(o.Meta.Revision), rest)) {
+		return
 	}
 
 	o.shareBody(o.Encode())
@@ -157,7 +155,7 @@ func (o *Object) encodeHead(revision int64) []byte {
 
 // shareBody sets Body, and makes spec, effective and status parts of it, so that each byte is
 // in memory once. It returns false if body does not end with them as Encode writes them.
-func (o *Object) shareBody(body []byte) bool {
+func (o *Object) shareBody(body []byte) (ok bool) {
 	lastToFirst := []struct {
 		section *json.RawMessage
 		before  string

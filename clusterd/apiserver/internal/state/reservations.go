@@ -15,6 +15,11 @@ import (
 // If it writes a key all the time, each transaction of the distant server conflicts. So
 // a server whose writes have conflicted several times reserves the keys: the other
 // servers do not write them until it has committed, or the reservation expires.
+//
+// Each server has at most one reservation, which is an entry in the store:
+//  1. reserve writes the entry, with the keys that have conflicted.
+//  2. The other servers see it in reservedByOthers, and delay their writes of these keys.
+//  3. The server retries its write, and release deletes the entry in the same transaction.
 
 const (
 	reservationPrefix = Root + ".reserved/" // by server; the value lists the keys
@@ -33,7 +38,7 @@ type reservations struct {
 
 	mu     sync.Mutex
 	own    reservation
-	others map[string]reservation // by key; only the committer's goroutine uses it
+	others map[string]reservation // by the store key of their entry; only the committer's goroutine uses it
 }
 
 // reservation keeps other servers from writing keys.
@@ -51,8 +56,8 @@ func (r *reservations) reservedByOthers(s *Snapshot) map[string]bool {
 
 	var keys map[string]bool
 	s.Each(reservationPrefix, "", func(o *Object) bool {
-		hasPriority := now.Before(own.expires) && own.revision < o.Meta.Revision
-		if o.Key == r.key || hasPriority {
+		isOwnFirst := now.Before(own.expires) && own.revision < o.Meta.Revision
+		if o.Key == r.key || isOwnFirst {
 			return true
 		}
 
@@ -149,15 +154,15 @@ func (r *reservations) reserve(ctx context.Context, st store.Store, failed []sto
 	return revision
 }
 
-// release adds the deletion of this server's reservation to txn, if the reservation has expired or txn is contested. A
-// contested transaction reads keys that have lately had conflicts, so it is what the reservation was made for. The
-// caller must call the returned function once txn is committed.
+// release adds the deletion of this server's reservation to txn, if the reservation has served its purpose or expired.
+// isContested means that txn reads keys with recent conflicts, so it counts as the retry that they were reserved for.
+// The caller must call the returned function once txn is committed.
 func (r *reservations) release(txn *store.Txn, isContested bool) (committed func()) {
 	own := r.getOwn()
+	isOver := isContested || !time.Now().Before(own.expires)
 
-	// The reservation stays while it is needed, or if txn has no room for the deletion. A later transaction deletes it.
-	isNeeded := !isContested && time.Now().Before(own.expires)
-	if own.keys == nil || isNeeded || len(txn.Then) >= store.MaxOps {
+	// If txn is full, a later transaction deletes the reservation.
+	if own.keys == nil || !isOver || len(txn.Then) >= store.MaxOps {
 		return func() {}
 	}
 

@@ -148,7 +148,7 @@ type Event struct {
 // gets none. An object that the selector no longer matches is deleted for the watcher.
 func (s *Selector) eventOf(c change) (Event, bool) {
 	switch {
-	case c.isOnlyForUsers && s.NodeTopic != "":
+	case c.isOnlyForUsers && s.NodeTopic != "": // the stream of a node gets no event
 	case s.Matches(c.next):
 		return Event{Kind: api.EventPut, Revision: c.revision, Object: c.next, Selector: s}, true
 	case s.Matches(c.old):
@@ -241,6 +241,7 @@ func (b *broadcaster) describeHistory() (oldest int64, size int) {
 }
 
 // prependHistory adds the changes after the revision from, up to until, unless the history no longer begins there.
+// They were read from the store for a node that resumes its watch, as many do after a restart of a server.
 func (b *broadcaster) prependHistory(from, until int64, changes []change) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -13,8 +13,14 @@ import (
 
 // Edges, the ingress proxies on the nodes, count requests by revision and second. Compare sorts them into three
 // timelines: "own" for the new revision, "others" for all other revisions, and "past" for the last healthy one. It
-// judges both unanswered requests and the error rate, and the worse result counts. Error rates are compared in periods:
-// runs of seconds in which the others had enough requests to be a baseline.
+// makes two checks, and the worse result counts:
+//   - judgeSilence looks for new pods that refuse connections or answer nothing.
+//   - compareErrors compares the error rate with that of the others in the same seconds. If too few requests overlap,
+//     it may fall back to the past.
+//
+// Error rates are compared in periods: runs of seconds in which the others had enough requests to be a baseline. Each
+// period gives a likelihood ratio, which says how much likelier its failures are for a worse revision than for an equal
+// one. ratioTest multiplies the ratios of all periods.
 //
 // A sticky request follows a cookie to its pod, so the edge has not chosen its revision at random. A refusal is a
 // connection that a pod has refused. Sets of clients and paths are bit masks of their hashes.
@@ -39,8 +45,9 @@ const (
 	// so this is higher than minExcess to leave room for the errors that the app always has.
 	maxRetryRate = 0.1
 
-	// maxPeriodRatio is the most evidence of one period. If an outage begins within the second in which a new pod
-	// gets its first requests, the others have answered most of theirs before it. That must not decide alone.
+	// maxPeriodRatio caps the likelihood ratio of one period, so that it cannot decide alone. If an outage begins in
+	// the second in which a new pod gets its first requests, only that pod looks broken: the others have already
+	// answered most of theirs.
 	maxPeriodRatio = 300
 	// minPeriodRequests is how many requests to other revisions make a period. A period is longer than a second only
 	// with little traffic.
@@ -132,7 +139,7 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 	}
 
 	// This needs the refused connections and the separate sticky requests, which the next steps change.
-	c := judgeSilence(ro, ownItem.Silence, &own, &others)
+	bySilence := judgeSilence(ro, ownItem.Silence, &own, &others)
 
 	if ro.IsUnchecked {
 		own.omitRefusals()
@@ -149,9 +156,10 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 	// The comparison with the past is no random sample anyway, so its sticky requests always count.
 	past.includeSticky()
 
-	// The worse verdict wins. A tie keeps that of judgeSilence, except that NoWorse gets the error counts as evidence.
-	if byErrors := compareErrors(ro, &own, &others, &past); byErrors.Level > c.Level || c.Level == NoWorse {
-		c = byErrors
+	// A problem that judgeSilence has found wins, unless the error rate gives a worse verdict.
+	c := compareErrors(ro, &own, &others, &past)
+	if bySilence.Level != NoWorse && bySilence.Level >= c.Level {
+		c = bySilence
 	}
 
 	c.Example = ownItem.LastFailure
@@ -185,8 +193,8 @@ func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Compar
 	case hangsAlone:
 		c.Level, c.Basis = Suspicious, Hanging
 	case own.sum(proofSeconds).Refused > 0 && answers < proofRequests && recent.Refused == 0:
-		// A new pod has only just begun to listen. Its start has used up healthy_for, so the rollout would otherwise go
-		// on before the pod has served requests.
+		// A new pod has only just begun to listen. The rollout's wait (update.healthy_for) has run while the pod was
+		// starting, so the rollout would otherwise go on before the pod has served requests.
 		c.Level, c.Basis = Suspicious, Refusing
 	}
 
@@ -285,30 +293,29 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 		return c
 	}
 
-	var (
-		periods        [][2]api.ResponseCount
-		excess         float64 // failures beyond those at the rate of the others
-		mine, baseline api.ResponseCount
-	)
+	type period struct{ own, others api.ResponseCount }
+
+	var periods []period
+	var p period       // still being filled
+	var excess float64 // failures beyond those at the rate of the others
 
 	// Cut the seconds into periods, oldest first. The last one ends with the newest request to the others.
 	for age := len(own) - 1; age >= newest; age-- {
-		mine = mine.Plus(own[age])
-		baseline = baseline.Plus(others[age])
+		p.own = p.own.Plus(own[age])
+		p.others = p.others.Plus(others[age])
 
-		if baseline.Requests < minPeriodRequests && age > newest {
+		if p.others.Requests < minPeriodRequests && age > newest {
 			continue
 		}
 
-		if mine.Requests > 0 {
-			periods = append(periods, [2]api.ResponseCount{mine, baseline})
-			excess += float64(mine.Failed) - float64(mine.Requests)*errorRate(baseline)
-			c.New = c.New.Plus(mine)
-			c.Others = c.Others.Plus(baseline)
+		if p.own.Requests > 0 {
+			periods = append(periods, p)
+			excess += float64(p.own.Failed) - float64(p.own.Requests)*errorRate(p.others)
+			c.New = c.New.Plus(p.own)
+			c.Others = c.Others.Plus(p.others)
 		}
 
-		mine = api.ResponseCount{}
-		baseline = api.ResponseCount{}
+		p = period{}
 	}
 
 	// With enough requests, the test would also find a difference that is too small for a rollback.
@@ -317,8 +324,8 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 	}
 
 	var test ratioTest
-	for _, period := range periods {
-		test.add(period[0], period[1], maxPeriodRatio)
+	for _, each := range periods {
+		test.add(each.own, each.others, maxPeriodRatio)
 	}
 
 	c.Level = test.decide(c.New.Failed)

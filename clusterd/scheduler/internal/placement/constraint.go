@@ -19,12 +19,11 @@ const (
 	ruleAntiAffinity rule = "anti_affinity"
 )
 
-// constraint limits the number of certain pods in the domain of a node. All placement rules about other pods
-// are constraints. Building those of a request takes time for each domain, checking a node one comparison.
-// A domain is the set of nodes with the same value of a label, such as one zone. A node is allowed if its domain has
-// from low to high such pods. domainOf is -1 for a node without the label.
+// constraint limits the number of certain pods in a domain, which is the set of nodes with the same value of a label,
+// such as one zone. A node is allowed if its domain has from low to high such pods. All placement rules about other
+// pods are constraints. The pods are counted in advance, so that checking a node is cheap.
 type constraint struct {
-	domainOf     []int32 // by node
+	domainOf     []int32 // by node; -1 for a node without the label
 	pods         []int32 // by domain; nil if there are none
 	low, high    int32
 	allowsOthers bool // nodes without the label are allowed
@@ -122,9 +121,8 @@ func (t affinityTerm) repel() constraint {
 	return constraint{rule: ruleAntiAffinity, domain: t.domain, app: t.app, allowsOthers: true}
 }
 
-// countEmptiest returns the number of pods in the domain that has the fewest, of those in which the class has a
-// candidate.
-// A domain that can take no pod stays empty, and would block all others through max_skew.
+// countEmptiest returns the number of pods in the domain that has the fewest. It ignores domains without a node that
+// could run the class, because they stay empty, and would block all others through max_skew.
 func (c *class) countEmptiest(perDomain []int32) int32 {
 	if perDomain == nil {
 		return 0

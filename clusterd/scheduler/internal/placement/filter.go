@@ -246,7 +246,8 @@ type Refusal struct {
 	Message string // with their number, such as "2 are cordoned"
 }
 
-// explain returns why a class fits no node, and the changes that may help. Reasons that users can change come first.
+// explain returns why a class fits no node, and the changes that may help. Reasons that depend on the load come first,
+// because those nodes have passed the earlier filters.
 func (s *State) explain(c *class) (refusals []Refusal, waitsFor Changes) {
 	q := s.newQuery(c)
 

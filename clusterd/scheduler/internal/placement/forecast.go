@@ -105,9 +105,10 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReaso
 		current := newTemplateRequest(w.namespace, w.owner, forecastRevision, &pod.Spec.PodTemplate)
 		current.setNeeds(w.needs)
 
-		// mayFit checks that the node still accepts such pods. It ignores the load, which includes this pod.
-		isEqual := pod.Spec.Node != "" && !pod.Meta.IsDeleting() && current.key == r.key
-		if isEqual && q.mayFit(s.indexOf(pod.Spec.Node)) && out.Fits < wanted {
+		hasSameRequest := pod.Spec.Node != "" && !pod.Meta.IsDeleting() && current.key == r.key
+
+		// mayFit checks that the node still accepts such pods. It ignores free room, which this pod already has.
+		if hasSameRequest && q.mayFit(s.indexOf(pod.Spec.Node)) && out.Fits < wanted {
 			out.Fits++
 			continue
 		}
@@ -137,18 +138,20 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReaso
 	return out
 }
 
-// explainStall returns why a rollout gets no node for a pod that it needs before an old one may stop, or "".
-// mustKeep is the number of pods that stay ready, and wanted that of all new ones.
+// explainStall returns why a rollout would get stuck, or "". An old pod may stop only while mustKeep others are ready,
+// so mustKeep+1 pods, old or new, must fit at the same time. wanted is the number of pods after the rollout. The
+// deferred calls undo all changes to the state.
 func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep, wanted int) string {
 	// The controller stops pods in the order of their names. So the last mustKeep ready ones stay, and the room of all
 	// others counts as free.
-	pods := slices.SortedFunc(maps.Values(existing), func(a, b *api.Pod) int {
+	lastFirst := slices.SortedFunc(maps.Values(existing), func(a, b *api.Pod) int {
 		return strings.Compare(b.Meta.Name, a.Meta.Name)
 	})
 
-	for _, pod := range pods {
-		if pod.Status.Ready && !pod.Meta.IsDeleting() && mustKeep > 0 {
-			mustKeep--
+	kept := 0
+	for _, pod := range lastFirst {
+		if pod.Status.Ready && !pod.Meta.IsDeleting() && kept < mustKeep {
+			kept++
 			continue
 		}
 
@@ -156,11 +159,10 @@ func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep,
 		defer s.SetPod(pod)
 	}
 
-	// mustKeep is now what the old ready pods fall short by, as when the rollout also adds replicas. New pods must make
-	// up for that, and one more must run before an old pod may stop.
 	c := s.newClass(r)
 
-	for n := range min(mustKeep+1, wanted) {
+	// New pods make up the rest. That is one pod, unless too few old ones are ready, as when the rollout adds replicas.
+	for n := range min(mustKeep+1-kept, wanted) {
 		planned := &api.Pod{}
 		planned.Meta.UID = fmt.Sprintf("%s %d", forecastRevision, n)
 

@@ -36,9 +36,13 @@ func (s *State) reserveForMove(v *api.Volume, sign int64) {
 func (q *query) isOpen(i int) bool {
 	n := &q.nodes[i]
 
-	// closed is why the node takes no pods, or "". draining is set only if a drain is the sole reason.
-	if n.closed == "" || n.draining == nil || len(q.mounts) == 0 {
-		return n.closed == ""
+	if n.closed == "" { // the node has no reason to refuse pods
+		return true
+	}
+
+	// Only a pod with volumes gets an exception, and only if a drain is the sole reason, which sets draining.
+	if n.draining == nil || len(q.mounts) == 0 {
+		return false
 	}
 
 	var volumes []*api.Volume
@@ -66,6 +70,7 @@ func (s *State) FindMoveTarget(
 		rooms.releaseWith(v)
 	}
 
+	// The pods are about to be tried on each node, and must not compete with their own placements and reservations.
 	defer s.setAside(volumes, pods)()
 
 	if len(pods) == 0 {
@@ -140,31 +145,25 @@ func (s *State) setAside(volumes []*api.Volume, pods []*api.Pod) (restore func()
 	return func() { count(+1) }
 }
 
-// tryPods returns why a pod of each class does not fit node i together with the others, or "". A pod may fit only
-// after one for which it has an affinity.
+// tryPods places one pod of each class on node i as a trial, and returns why they do not all fit, or "". A pod with an
+// affinity may fit only after its partner, so each step places the first remaining pod that no filter refuses.
 func (s *State) tryPods(classes []*class, i int) (refusal string) {
 	left := slices.Clone(classes)
 
-	var counted []placement
 	for len(left) > 0 {
 		k := slices.IndexFunc(left, func(c *class) bool { return s.newQuery(c).findRefusal(i) < 0 })
 		if k < 0 {
-			refusal = s.newQuery(left[0]).describeRefusal(i)
-			break
+			return s.newQuery(left[0]).describeRefusal(i)
 		}
 
 		p := placement{node: i, request: left[k].request}
 		left = slices.Delete(left, k, k+1)
 
 		s.count(p, +1)
-		counted = append(counted, p)
+		defer s.count(p, -1) // the pod counts until the whole trial ends
 	}
 
-	for _, p := range counted {
-		s.count(p, -1)
-	}
-
-	return refusal
+	return ""
 }
 
 // checkDiskForMove returns why the disk of node i has no room for volumes, or "". The target of an earlier attempt
@@ -188,7 +187,7 @@ func (s *State) checkDiskForMove(volumes []*api.Volume, i int, promised map[stri
 	return fmt.Sprintf("needs %s of disk and has %s free", formatMemory(needed), formatMemory(n.countDisk(promised)))
 }
 
-// scoreTarget returns how much pods would like node i. It weighs as for single pods.
+// scoreTarget returns the score of node i for all the pods together, with the same weights as for a single pod.
 func (s *State) scoreTarget(classes []*class, i int) (score float32) {
 	var sum resources
 
@@ -201,7 +200,8 @@ func (s *State) scoreTarget(classes []*class, i int) (score float32) {
 			score -= float32(count.onNode[i]) * penaltyPodOnNode
 		}
 
-		score -= float32(s.updatePenalties(c)[c.groups.of(i)])
+		spreadPenalties := s.updatePenalties(c) // by topology domain, such as a zone
+		score -= float32(spreadPenalties[c.groups.of(i)])
 	}
 
 	return score + s.loads[i].score(&sum)

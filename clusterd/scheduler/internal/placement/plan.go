@@ -109,9 +109,8 @@ func (ds Decisions) String() string {
 
 // class has what pods with equal requests share within one plan.
 //
-// It caches two failures, so that its later pods do not repeat the searches. chooseNode sets fitsNoNode, with the
-// reasons. decidePending then sets cannotPreempt if preemption does not help either. Plan clears both when it places a
-// pod that the class waits for, and clears fitsNoNode for a pod that has reserved capacity.
+// It caches two failures, fitsNoNode and cannotPreempt, so that its later pods do not repeat the searches. Plan clears
+// them when a new search may succeed.
 type class struct {
 	request      *request
 	candidates   []int32   // nodes that pass the filters that do not depend on the load
@@ -212,12 +211,14 @@ func (s *State) chooseNode(c *class) int {
 // Plan decides about the pods in their order. Each decision counts for the next ones. It ends after limit pods
 // have got a node.
 //
-// A class that fits no node is not checked again: within a plan, resources only become less, and only the start of
-// pods that the class waits for can help. A pod may preempt others of a lower priority. The resources are then
-// reserved for it until the end of the plan. Borrowing is the last resort, because the borrower may run out of memory.
+// Free resources only shrink within a plan, so a class that fits no node is checked again in just two cases: its next
+// pod has reserved capacity, or a pod was placed that may satisfy its affinity or max_skew.
+//
+// The resources that a pod gains by preemption are reserved for it until the end of the plan. Borrowing is the last
+// resort, because the borrower may run out of memory.
 func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (decisions Decisions) {
 	classes := map[string]*class{}
-	waiting := map[string][]*class{} // by the key of the pods that they wait for
+	waiting := map[string][]*class{} // by the app or revision on which their affinity or max_skew depends
 
 	p := preemption{State: s, allowance: allowance}
 	defer p.release()
@@ -241,15 +242,15 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 		}
 
 		// Releasing its room frees capacity, so this pod may fit although the last one of its class did not.
-		hasRoom := rooms.releaseFor(pod.Pod)
-		c.fitsNoNode = c.fitsNoNode && !hasRoom
+		wasReserved := rooms.releaseFor(pod.Pod)
+		c.fitsNoNode = c.fitsNoNode && !wasReserved
 
 		d := p.decide(c, pod)
 		decisions = append(decisions, d)
 
 		if d.Node == "" {
 			// Later pods of this plan must not take the room. After a preemption, it is reserved already.
-			if hasRoom && d.Nominated == "" {
+			if wasReserved && d.Nominated == "" {
 				rooms.hold(ordinalOf(pod.Pod))
 			}
 
@@ -299,21 +300,22 @@ func (p *preemption) decidePending(c *class, pod Candidate) Decision {
 		AwaitsNode:     c.awaitsNode,
 		WaitsFor:       c.waitsFor,
 	}
-	if c.awaitsCapacity && !c.cannotPreempt {
-		d.Nominated, d.Preempted = p.preempt(c, pod)
-		c.cannotPreempt = d.Nominated == ""
-
-		if c.cannotPreempt {
-			// A pod cannot be preempted until its bind is stored. If there are such pods, try again after that.
-			c.waitsFor |= p.awaitVictims(c.request.priority)
-			d.WaitsFor = c.waitsFor
-		}
+	if !c.awaitsCapacity || c.cannotPreempt {
+		return d
 	}
 
+	d.Nominated, d.Preempted = p.preempt(c, pod)
 	if d.Nominated != "" {
 		d.Message = "waits for room on node " + d.Nominated + ", which pods of a lower priority leave"
 		d.AwaitsCapacity = false // more room would not help
+
+		return d
 	}
+
+	// A pod cannot be preempted until its bind is stored. If there are such pods, try again after that.
+	c.cannotPreempt = true
+	c.waitsFor |= p.awaitVictims(c.request.priority)
+	d.WaitsFor = c.waitsFor
 
 	return d
 }

@@ -9,8 +9,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// A plan is one pass of the scheduler over the pending pods. A class has what pods with equal requests share in it. A
-// pod is first only planned on a node, and is bound once the API has stored that node. Only bound pods are preempted.
+// A plan is one pass of the scheduler over the pending pods. Pods with equal requests form a class, and share its
+// candidate nodes. A pod is first only planned on a node, and is bound once the API has stored that node.
+//
+// A pod that fits no node may preempt bound pods of a lower priority, its victims. It is then nominated for their node:
+// it stays pending while they stop, and each plan reserves the room for it again.
+//
 // Nodes are indexes into State.nodes.
 
 // Allowance returns how many of the ready pods of an app, namespace/name, may be preempted now. If it is nil, all
@@ -97,7 +101,8 @@ func (p *preemption) preempt(c *class, pod Candidate) (node string, preempted []
 		preempted = append(preempted, victim.pod)
 	}
 
-	// A placeholder takes the room, so that later pods of this plan do not count on the same victims.
+	// A placeholder takes the room, so that later pods of this plan do not count on the same victims. Its UID also
+	// serves as its app, so that it counts as a pod of no real app.
 	uid := "for " + pod.Pod.Meta.UID
 	p.place(uid, &request{resources: c.request.resources, app: uid, revision: revisionKey(uid, "")}, best.node, nil)
 	p.reserved = append(p.reserved, uid)

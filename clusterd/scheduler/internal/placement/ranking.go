@@ -7,16 +7,53 @@ import "math"
 // such as one zone. They share one penalty, so a search compares only the best node of each group, which a tournament
 // tree keeps ready.
 
+// tournament is a binary tree in a slice, like a heap. Its values are indexes of candidates. The second half has the
+// leaves, one for each candidate of a group. In the first half, t[m] is the winner of match m: whichever of t[2m] and
+// t[2m+1] has the higher score. So t[1] is the best candidate, and t[0] is unused.
+type tournament []int32
+
+func (t tournament) decideAll(scores []float32) {
+	for m := int32(len(t)/2) - 1; m > 0; m-- {
+		t.decideMatch(m, scores)
+	}
+}
+
+// repeatMatches decides the matches again that the new score of a leaf may change.
+func (t tournament) repeatMatches(leaf int32, scores []float32) {
+	for m := leaf / 2; m > 0; m /= 2 {
+		previous := t[m]
+		t.decideMatch(m, scores)
+
+		// Another candidate has won before and wins again, so no later match changes.
+		if previous != t[leaf] && t[m] == previous {
+			return
+		}
+	}
+}
+
+// decideMatch decides match m. The first candidate wins among equals.
+func (t tournament) decideMatch(m int32, scores []float32) {
+	winner := min(t[2*m], t[2*m+1])
+	if other := max(t[2*m], t[2*m+1]); scores[other] > scores[winner] {
+		winner = other
+	}
+
+	t[m] = winner
+}
+
 // ranking keeps the scores of a class's candidates between the searches. After the load of a node has changed,
 // only the score of that node is computed again.
 type ranking struct {
-	scores      []float32 // by candidate, without the domain of the spread label; unfit if the node does not fit
+	scores      []float32 // by candidate, before the penalty of its group; unfit if the node does not fit
 	candidateOf []int32   // by node, or -1
-	epoch, seen int       // position in the log of changed nodes
+
+	// State.changed is a log of the nodes whose load has changed, and starts a new epoch whenever it is emptied. The
+	// scores include the first seen entries of this epoch.
+	epoch, seen int
 
 	tournaments []tournament // by group; nil until findBest needs them
 	leafOf      []int32      // by candidate, in the tournament of its group
-	isDecided   bool         // the tournaments have the winners for the scores
+	isDecided   bool         // all winners are up to date; otherwise findBest decides all matches again
 }
 
 var unfit = float32(math.Inf(-1))
@@ -140,37 +177,4 @@ func (c *class) seedTournaments() {
 		r.leafOf[k] = int32(len(*t))
 		*t = append(*t, int32(k))
 	}
-}
-
-// tournament is a tournament tree: it has the winner of each match, as the index of a candidate. Match 1 is the final,
-// the children of match m are 2m and 2m+1, and the second half has the leaves.
-type tournament []int32
-
-func (t tournament) decideAll(scores []float32) {
-	for m := int32(len(t)/2) - 1; m > 0; m-- {
-		t.decideMatch(m, scores)
-	}
-}
-
-// repeatMatches decides the matches again that the new score of a leaf may change.
-func (t tournament) repeatMatches(leaf int32, scores []float32) {
-	for m := leaf / 2; m > 0; m /= 2 {
-		previous := t[m]
-		t.decideMatch(m, scores)
-
-		// Another candidate has won before and wins again, so no later match changes.
-		if previous != t[leaf] && t[m] == previous {
-			return
-		}
-	}
-}
-
-// decideMatch decides match m. The first candidate wins among equals.
-func (t tournament) decideMatch(m int32, scores []float32) {
-	winner := min(t[2*m], t[2*m+1])
-	if other := max(t[2*m], t[2*m+1]); scores[other] > scores[winner] {
-		winner = other
-	}
-
-	t[m] = winner
 }

@@ -193,16 +193,16 @@ func (r *rebalance) findRelievingMove(nodes []int) (best *api.Pod, to int) {
 		lowest := before
 		for pod, i := range r.findTargets(from, func(placement) bool { return true }) {
 			p := r.placed[pod.Meta.UID]
-			there, _ := r.loadOf(i, &p.resources, +1)
-			here, _ := r.loadOf(from, &p.resources, -1)
-			if here == before || r.compareSpread(p, i) > 0 {
+			toLoad, _ := r.loadOf(i, &p.resources, +1)
+			fromLoad, _ := r.loadOf(from, &p.resources, -1)
+			if fromLoad == before || r.compareSpread(p, i) > 0 {
 				continue // it relieves nothing, or its revision would be spread worse
 			}
 
-			if there <= before-minImprovement && max(there, here) < lowest {
+			if toLoad <= before-minImprovement && max(toLoad, fromLoad) < lowest {
 				best = pod
 				to = i
-				lowest = max(there, here)
+				lowest = max(toLoad, fromLoad)
 			}
 		}
 

@@ -22,7 +22,9 @@ func ordinalOf(pod *api.Pod) ordinal { return ordinal{OwnerOf(pod), api.Deref(po
 
 // room is what an ordinal needs on the node of its data.
 type room struct {
-	request *request // of its last pod, so that a change which does not fit takes nothing from other ordinals
+	// request is that of the ordinal's last pod. With the app's current one, an update that asks for more than fits
+	// would take capacity from other ordinals.
+	request *request
 	hadPod  bool     // otherwise request is that of the app
 	volumes []string // named namespace/name
 	// hostNode is the node that has the host directories of this ordinal, or "".
@@ -125,7 +127,7 @@ func (s *State) countOccupant(p placement, sign int) {
 		return
 	}
 
-	// The data outlasts the pod, so its node is remembered with either sign. So is the request of the room below.
+	// The data outlasts the pod, so removing a pod also records its node here, and its request below.
 	for _, dir := range p.hostDirs {
 		s.hostDirs[dir] = s.nodes[p.node].name
 	}

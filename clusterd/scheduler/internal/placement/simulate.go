@@ -54,8 +54,8 @@ func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
 		ref := r.workload.Ref
 		outcome, isBroken := outcomes[ref]
 
-		// An additional pod of a rollout needs no replacement. Jobs, and sleeping and per_node apps, have no wanted
-		// replicas, but must be able to start a pod.
+		// A pod beyond the wanted number, as during a rollout, needs no replacement. Wanted is 0 for jobs, and for
+		// sleeping and per_node apps. They must still be able to start a pod, so their replicas are never surplus.
 		isSurplus := !r.isWanted && r.workload.Wanted > 0
 
 		switch {
@@ -144,10 +144,12 @@ func mayStay(pod *api.Pod, n *api.Node) bool {
 	return pod.Spec.Target == "" || api.SelectsAll(api.Deref(pod.Spec.Placement).Require, n.Meta.Labels)
 }
 
+// addReplicas adds a replica for each slot of a workload. A replica is staying if its pod may remain on its node.
+// Otherwise it is vacant, and gets a made-up UID for the pod that schedule may create.
 func (s *simulation) addReplicas(w *scenario.Workload) {
 	var staying, vacant []*replica
 
-	requests := map[*api.Pod]*request{}
+	requests := map[*api.Pod]*request{} // slots with equal pods share one; each member has its own
 	podsByNode := map[string]int{}
 
 	for _, slot := range w.Slots {
@@ -186,7 +188,7 @@ func (s *simulation) addReplicas(w *scenario.Workload) {
 
 		if isDrained && hadOwnNode && r.request.onePer == "" && s.findDataNode(r.request) == "" {
 			r.request.onePer = api.DomainNode
-			r.request.key += " alone" // requests with equal keys count as equal
+			r.request.key += " alone" // the key identifies the constraints, so it must change with them
 		}
 	}
 

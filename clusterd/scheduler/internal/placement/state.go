@@ -5,14 +5,19 @@
 // numbers. Pods with equal requests share everything that does not depend on the load. Affinity and spread
 // are limits on the number of pods in a domain, such as a zone.
 //
-// The room of a preempting pod is reserved again in each plan, because a stored reservation can outlive its reason.
-// Each move of a rebalance improves first the spread and then the load, so no plan undoes another.
+// A pod that preempts others must wait until they have stopped. Each plan reserves its capacity again, because a stored
+// reservation can outlive its reason. A rebalance moves pods to improve first the spread and then the load. That order
+// is fixed, so no plan undoes another.
 //
-// Invariants: a pod is placed only on a node that passes all filters. The request of a pod counts from the
-// decision until the pod has ended. Equal states and pods lead to equal decisions. A pod that fits no node
-// gets a message that counts nodes per reason. Only pods of a lower priority are preempted. A pod takes part in one
-// loan at a time.
 // In a loan, a new pod (the borrower) shares the reserved CPU and memory of the pod that it replaces (the lender).
+//
+// Invariants:
+//   - A pod is placed only on a node that passes all filters.
+//   - The request of a pod counts from the decision until the pod has ended.
+//   - Equal states and pods lead to equal decisions.
+//   - A pod that fits no node gets a message that counts nodes per reason.
+//   - Only pods of a lower priority are preempted.
+//   - A pod takes part in one loan at a time.
 package placement
 
 import (
@@ -162,7 +167,8 @@ func (s *State) indexOf(name string) int {
 	if i >= 0 {
 		delete(s.index, s.nodes[i].name)
 
-		// The load of this index still includes the old capacity, which SetNode subtracts.
+		// One deleted node replaces another, so s.deleted stays the same. The capacity is inherited because
+		// s.loads[i].free still includes it, and SetNode adjusts free by the difference to the new capacity.
 		unknown.capacity = s.nodes[i].capacity
 		s.nodes[i] = unknown
 	} else {
@@ -255,7 +261,7 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 	}
 
 	var draining *api.Node
-	if o.Effective.Drain != nil && o.Status.Health.Schedulable() {
+	if o.Effective.Drain != nil && o.Status.Health.Verdict == api.VerdictReady {
 		draining = o
 	}
 
@@ -310,8 +316,9 @@ func (s *State) SetPod(pod *api.Pod) Changes {
 		return s.RemovePod(uid)
 	}
 
+	// The request of a pod never changes, so the sums stay correct while it has the same node and lender.
 	p, isKnown := s.placed[uid]
-	if isKnown && p.node == s.indexOf(pod.Spec.Node) && p.lender == pod.Spec.Lender { // its request never changes
+	if isKnown && p.node == s.indexOf(pod.Spec.Node) && p.lender == pod.Spec.Lender {
 		var changes Changes
 		if p.isAwaited {
 			changes = VictimBound

@@ -16,7 +16,7 @@ type volume struct {
 	isDeleting bool
 	hold       api.Cause       // why pods wait for its data; zero if they do not
 	writers    string          // as declared
-	users      map[string]bool // whether they write, by name of the pods that mount the volume
+	users      map[string]bool // names of the pods that mount the volume; true if the pod may write
 	planned    string          // node of the first pod that mounts the volume, until the API has stored that node
 }
 
@@ -62,7 +62,7 @@ func (s *State) SetVolume(o *api.Volume) Changes {
 	// Volumes have no kind of change of their own. Like the labels of a node, they decide where a pod may run.
 	changes := NodeChanged
 	if v.object != nil && v.object.Status.Move.IsUnderway() && !o.Status.Move.IsUnderway() {
-		changes |= RoomFreed
+		changes |= RoomFreed // the move has ended, and no longer reserves resources on its target
 	}
 
 	s.reserveForMove(v.object, -1)

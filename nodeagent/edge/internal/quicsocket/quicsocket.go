@@ -7,7 +7,7 @@
 // Invariants:
 //   - Only packets to the external addresses are answered with the key that all nodes share. Otherwise one node
 //     would tell anybody the token that resets a connection to another node (RFC 9000, 21.11).
-//   - While two processes read from the socket, neither resets the connections of the other.
+//   - While an edge process and its successor both read from the socket, neither resets the connections of the other.
 package quicsocket
 
 import (

@@ -39,7 +39,7 @@ type Buffer struct {
 	dropped  int64
 	file     file
 	tail     []byte
-	reserved int64 // memory acquired from the store: the capacity of tail beyond firstSize, which is free
+	reserved int64 // memory acquired from the store for tail; its first firstSize bytes are not counted
 
 	recordUntil int64   // see Record
 	isConsumed  bool    // data was dropped, so the body cannot be read from its start again

@@ -168,14 +168,14 @@ func (p *Pool) pickAtRandom(failed []*Pod) *Pod {
 		return nil
 	}
 
+	// The first pod decides the revision. The second only balances the load within that revision.
 	first, second := p.pods[rand.N(len(p.pods))], p.pods[rand.N(len(p.pods))]
-
-	switch {
-	case computePenalty(first, failed) != penaltyNone:
+	if computePenalty(first, failed) != penaltyNone {
 		return nil
-	case second.Revision != first.Revision || computePenalty(second, failed) != penaltyNone:
-		return first
-	case second.pending.Load() < first.pending.Load():
+	}
+
+	isAlternative := second.Revision == first.Revision && computePenalty(second, failed) == penaltyNone
+	if isAlternative && second.pending.Load() < first.pending.Load() {
 		return second
 	}
 

@@ -45,13 +45,14 @@ func (p *Pod) roundTripTransport(
 	return roundTripExclusive(p.ensureTransport(isHTTP2), req)
 }
 
-// roundTripExclusive sends a request with HTTP/1.1, and treats its connection as roundTripHTTP1 does.
+// roundTripExclusive sends a request with HTTP/1.1, where it has a connection to itself. If the response is a
+// long-lived stream, it relaxes the socket: its keepalive then tolerates short network outages.
 func roundTripExclusive(transport *http.Transport, req *http.Request) (*http.Response, error) {
 	var used atomic.Pointer[socket]
 
 	ctx := httptrace.WithClientTrace(req.Context(), &httptrace.ClientTrace{
 		GotConn: func(info httptrace.GotConnInfo) {
-			// Only connections to pods have a socket to relax. One without TLS is from Pool.Dial, see needsTransport.
+			// A connection without TLS comes from Pool.Dial (see needsTransport), so it has no *socket to relax.
 			if encrypted, ok := info.Conn.(*tls.Conn); ok {
 				s, _ := encrypted.NetConn().(*socket)
 				used.Store(s)
@@ -73,7 +74,6 @@ func roundTripExclusive(transport *http.Transport, req *http.Request) (*http.Res
 		context.AfterFunc(ctx, func() { body.Close() })
 	}
 
-	// A relaxed socket survives short network outages, which would otherwise end the stream.
 	isLongLived := isUpgraded || strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
 	if s := used.Load(); s != nil && isLongLived {
 		s.relax()
@@ -141,7 +141,7 @@ func (p *Pod) dialTLS(ctx context.Context, isHTTP2 bool) (net.Conn, error) {
 		config.NextProtos = []string{"h2"}
 	}
 
-	// The handshake of a busy pod waits in its listen queue.
+	// A busy pod answers the handshake only once it accepts the connection, so the timeout for accepting applies.
 	ctx, cancel := stall.WithTimeout(ctx, p.timeouts.Accept)
 	defer cancel()
 

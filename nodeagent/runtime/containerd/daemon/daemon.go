@@ -35,8 +35,7 @@ type Config struct {
 	LogLevel string // trace, debug, info, warn (default) or error
 }
 
-// maxSocketPath is the longest path of a Unix socket. The names of shim sockets have 64
-// hex digits.
+// maxSocketPath is the longest path of a Unix socket.
 const maxSocketPath = 107
 
 // Address returns the socket of the daemon.
@@ -53,6 +52,7 @@ func (c Config) Prepare() (args []string, err error) {
 		return nil, fmt.Errorf("the directories of containerd must be absolute, got %q and %q", c.DataDir, c.RunDir)
 	}
 
+	// The path of a shim's socket adds a slash and 64 hex digits.
 	if n := len(c.socketDir()) + 1 + 64; n > maxSocketPath {
 		return nil, fmt.Errorf("run directory %s is %d bytes too long for the paths of sockets: use a shorter one",
 			c.RunDir, n-maxSocketPath)

@@ -124,7 +124,7 @@ func Receive(conn syscall.Conn, body any) (files []int, err error) {
 		files, _ = unix.ParseUnixRights(&messages[0])
 	}
 
-	err = io.EOF
+	err = io.EOF // a read of 0 bytes means that the other side has closed the connection
 	if size > 0 {
 		err = message.Decode(data[:size], body)
 	}

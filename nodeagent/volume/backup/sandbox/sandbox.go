@@ -80,8 +80,8 @@ func (s Sandbox) Start(cmd *exec.Cmd) error {
 	return nil
 }
 
-// runOnThread confines its thread for good, and starts the command. It returns when that has ended, because the end of
-// the thread kills it.
+// runOnThread confines its thread for good, and starts the command. It returns only when the command has ended, because
+// Pdeathsig kills a process when the thread that started it ends.
 func (s Sandbox) runOnThread(cmd *exec.Cmd, onStart func()) error {
 	if err := s.enterNamespaces(cmd.Path); err != nil {
 		return fmt.Errorf("create the sandbox: %w", err)

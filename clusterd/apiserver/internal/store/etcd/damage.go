@@ -81,7 +81,8 @@ func (c Config) findDamage() error {
 
 	// The log is replayed from its last snapshot, so the database must have all entries up to that one.
 	if first := log.first; applied < first {
-		// The member has stopped while it replaced its database by the leader's. etcd completes that.
+		// The member may have stopped while it replaced its database by the leader's. That is no damage if the
+		// received file is intact, because etcd then completes the replacement.
 		_, err := c.checkDatabase(filepath.Join(datadir.ToSnapDir(c.Dir), fmt.Sprintf("%016x.snap.db", first)))
 		if errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("%s ends at entry %d, but the write-ahead log begins after %d", db, applied, first)

@@ -534,15 +534,14 @@ func concurrentWatch(h *harness) {
 	watch.Wait()
 	h.want(len(got[0]), writers*each+1)
 
-	next := map[string]int{}
+	next := map[int]int{} // the next value that each writer must have written
 	for _, line := range got[0][:len(got[0])-1] {
 		var w, i int
 		_, err := fmt.Sscanf(line, "/w/%d=%d", &w, &i)
 		h.ok(err)
 
-		key := strconv.Itoa(w)
-		h.want(i, next[key])
-		next[key]++
+		h.want(i, next[w])
+		next[w]++
 	}
 
 	for _, g := range got[1:] {
