@@ -36,6 +36,7 @@ var causesByPhrase = []struct {
 	{ErrLocked, []string{"repository is already locked"}},
 	{ErrNoSpace, []string{"no space left", "quota exceeded", "insufficient storage", "minimum free d"}},
 	{ErrDamaged, []string{"ciphertext verification failed", "invalid data returned", "hash does not match"}},
+	{ErrDamaged, []string{"repository already contains"}}, // init of a newer restic, where only the config is missing
 	{ErrNoRepository, []string{"specified bucket does not exist"}},
 	{ErrDenied, []string{
 		"access denied", "access key id", "signature we calculated", "permission denied", "read-only file system",

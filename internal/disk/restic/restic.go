@@ -119,6 +119,7 @@ type Retention struct {
 }
 
 const (
+	hexDigits     = "0123456789abcdef"
 	shortIDLength = 8
 	// maxListBytes limits a list of snapshots. It is enough for 30,000.
 	maxListBytes = 32 << 20
@@ -319,7 +320,7 @@ func (r *Repository) read(ctx context.Context, args ...string) ([]byte, error) {
 
 // isID reports whether id is the ID of a snapshot. restic could take other text for a flag, or for "latest".
 func isID(id string) bool {
-	return len(id) >= shortIDLength && strings.Trim(id, "0123456789abcdef") == ""
+	return len(id) >= shortIDLength && strings.Trim(id, hexDigits) == ""
 }
 
 func newIDError(id string) error {

@@ -44,9 +44,14 @@ type command struct {
 	timeout time.Duration
 }
 
-// run runs restic, and returns when it has ended. It removes stale locks that are in the way.
+// run runs restic, and returns when it has ended. It removes stray keys and stale locks that are in the way.
 func (r *Repository) run(ctx context.Context, c command) error {
-	if err := r.runOnce(ctx, c); !errors.Is(err, ErrLocked) {
+	err := r.runOnce(ctx, c)
+	if errors.Is(err, ErrDamaged) && r.removeStrayKey(ctx, err) {
+		err = r.runOnce(ctx, c)
+	}
+
+	if !errors.Is(err, ErrLocked) {
 		return err
 	}
 

@@ -1,6 +1,7 @@
 package restic
 
 import (
+	"errors"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -62,6 +63,38 @@ func TestUploadIsCompleteAfterTheStoreHasLostFiles(t *testing.T) {
 			t.Errorf("without %s: restored %q, %v, want content", dir, got, err)
 		}
 	}
+}
+
+func TestStrayKeyOfAnInterruptedInitIsRemoved(t *testing.T) {
+	testkit.Require(t, testkit.Program("restic"))
+	testkit.SkipIfRacing(t, "restic does the work")
+
+	repository := &Repository{Location: t.TempDir(), Secret: map[string]string{PasswordKey: password}}
+	opts := BackupOptions{Dir: t.TempDir(), Host: "own"}
+	mustSucceed(t, os.WriteFile(filepath.Join(opts.Dir, "file"), []byte("content"), 0o600))
+
+	other := &Repository{Location: t.TempDir(), Secret: repository.Secret}
+	mustSucceed(t, repository.run(t.Context(), command{args: []string{"init"}}))
+	mustSucceed(t, other.run(t.Context(), command{args: []string{"init"}}))
+	mustSucceed(t, os.CopyFS(repository.Location+"/keys", os.DirFS(other.Location+"/keys")))
+
+	// The file system decides which key restic tries first. Keep the config of the other one.
+	if repository.runOnce(t.Context(), command{args: []string{"snapshots"}}) == nil {
+		mustSucceed(t, os.Rename(other.Location+"/config", repository.Location+"/config"))
+	}
+
+	snapshot := repository.Location + "/snapshots/" + strings.Repeat("a", 64)
+	mustSucceed(t, os.WriteFile(snapshot, []byte("encrypted"), 0o600))
+
+	_, _, err := upload(t, repository, opts)
+	if keys, _ := os.ReadDir(repository.Location + "/keys"); len(keys) != 2 || !errors.Is(err, ErrDamaged) {
+		t.Fatalf("with a snapshot: got %d keys and error %v, want both keys and %v", len(keys), err, ErrDamaged)
+	}
+
+	mustSucceed(t, os.Remove(snapshot))
+
+	_, _, err = upload(t, repository, opts)
+	mustSucceed(t, err)
 }
 
 func TestBackupNeedsAtMostTwiceTheRequestsOfPlainRestic(t *testing.T) {
