@@ -97,7 +97,7 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 
 		// A dry run must not look like a write in the log. A denied one cannot be mistaken for a change, so it keeps
 		// the verb that shows what the caller has tried.
-		if isDryRun(r) && !denied {
+		if r.IsDryRun && !denied {
 			entry.Verb = api.VerbPlan
 		}
 
@@ -117,18 +117,16 @@ func isAudited(r *request) bool {
 		return false
 	case r.Method == http.MethodGet:
 		return r.Sensitive || r.Permission != api.VerbRead
-	case isDryRun(r): // for streams, it only checks the permission
+	case r.IsDryRun: // for streams, it only checks the permission
 		return r.Permission != api.VerbExec && r.Permission != api.VerbConnect
 	}
 
 	return true
 }
 
-func isDryRun(r *request) bool { return r.CanDryRun && r.Flag("dry_run") }
-
 // isRead reports whether r changes no object.
 func isRead(r *request) bool {
-	return r.Method == http.MethodGet || r.Permission == api.VerbPlan || isDryRun(r)
+	return r.Method == http.MethodGet || r.Permission == api.VerbPlan || r.IsDryRun
 }
 
 // Limits in bytes of the values that the client controls.

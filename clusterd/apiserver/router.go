@@ -47,8 +47,8 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.R
 		Permission: rt.Permission,
 		Routine:    rt.Routine,
 		Sensitive:  rt.Sensitive,
-		CanDryRun:  rt.CanDryRun(),
 	}
+	req.IsDryRun = rt.CanDryRun() && req.Flag("dry_run")
 
 	var err error
 	if rt.Public {

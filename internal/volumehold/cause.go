@@ -99,9 +99,13 @@ func findRestoreHold(v *api.Volume, nodes []*api.Node) *api.Cause {
 		api.VolumeDataID(v), v.Status.Node, api.VolumeCommand("keep", v))
 
 	if twins := FindTwins(v, nodes); len(twins) > 0 {
+		choice := fmt.Sprintf("--node %s --id %s", twins[0].Node, twins[0].ID)
+		if len(twins) > 1 { // the first need not be the newest
+			choice = fmt.Sprintf("--id ID with one of the %d that clusterd get volumes lists", len(twins))
+		}
+
 		message := fmt.Sprintf("the cluster was restored, and node %s has other data with its name, "+
-			"which may be newer: to use that, run %s --node %s --id %s; %s",
-			twins[0].Node, api.VolumeCommand("adopt", v), twins[0].Node, twins[0].ID, keep)
+			"which may be newer: to use that, run %s %s; %s", twins[0].Node, api.VolumeCommand("adopt", v), choice, keep)
 
 		return &api.Cause{Reason: api.ReasonDataAmbiguous, Message: message}
 	}

@@ -133,6 +133,12 @@ func Next(hold api.VolumeHold, event Event, checkID string) api.VolumeHold {
 // volume, or nil if it has none or that was deleted.
 func Observe(v *api.Volume, node *api.Node, nodes []*api.Node) api.VolumeHold {
 	hold := v.Status.Hold
+
+	// No report can hold such a volume. Nearly all are like that, so they are spared the search through all nodes.
+	if hold.State == api.HoldNone && v.Status.Data.HasExisted() {
+		return hold
+	}
+
 	hasTwin := len(FindTwins(v, nodes)) > 0 // a twin is other data with the name of the volume
 
 	switch {

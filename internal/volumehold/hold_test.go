@@ -1,6 +1,7 @@
 package volumehold
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -94,5 +95,21 @@ func TestNewVolumeWaitsAfterItsTwinIsGone(t *testing.T) {
 
 	if got := api.Deref(Find(v, nil)).Reason; got != api.ReasonDataUnclaimed {
 		t.Errorf("got %q, want %q", got, api.ReasonDataUnclaimed)
+	}
+}
+
+func TestAdviceChoosesNoneOfSeveralTwins(t *testing.T) {
+	v := &api.Volume{Meta: api.Meta{Namespace: "default", Name: "data"}}
+	v.Status.Data.Size = "1Gi"
+	v.Status.Hold.State = api.HoldAmbiguous
+	node := &api.Node{}
+
+	for _, step := range []struct{ twin, want string }{{"older", "--id older"}, {"newer", "--id ID"}} {
+		twin := api.StoredVolume{ID: step.twin, Namespace: "default", Name: "data"}
+		node.Status.Volumes.Unknown = append(node.Status.Volumes.Unknown, twin)
+
+		if got := api.Deref(Find(v, []*api.Node{node})).Message; !strings.Contains(got, step.want) {
+			t.Errorf("got %q, want it to contain %q", got, step.want)
+		}
 	}
 }

@@ -25,7 +25,7 @@ type Request struct {
 	Permission api.Verb    // permission that the route requires
 	Routine    bool        // nodes send such requests all the time
 	Sensitive  bool        // a read that is in the audit log, although its permission is only read
-	CanDryRun  bool        // the route has the parameter dry_run
+	IsDryRun   bool        // dry_run is true, and the route supports it
 	By         state.Caller
 	Credential string // credential of the request if it differs from the identity, such as "token:" and an ID
 
@@ -114,7 +114,7 @@ func (r *Request) CheckDryRun() error {
 	switch {
 	case err != nil:
 		return api.Errorf(api.BadRequest, "dry_run must be true or false, got %.20q", query.Get("dry_run"))
-	case isDryRun && !r.CanDryRun:
+	case isDryRun && !r.IsDryRun:
 		return api.Errorf(api.BadRequest, "this request does not support dry_run, so nothing was done")
 	}
 

@@ -68,7 +68,7 @@ type Request struct {
 // Begin returns the write of r.
 func (c *Recorder) Begin(r *httpapi.Request) *Request {
 	q := &Request{recorder: c}
-	if r.By.Role == state.RoleUser && r.By.RequestID != "" && !r.Flag("dry_run") {
+	if r.By.Role == state.RoleUser && r.By.RequestID != "" && !r.IsDryRun {
 		// With the caller and the URL in the key, a reused request ID never gets the response to another request.
 		q.key = Prefix + pki.HashSecret(fmt.Sprintf("%s\n%s\n%s %s", r.By, r.By.RequestID, r.Method, r.URL))
 	}

@@ -150,7 +150,7 @@ func (m *Manager) streamFromPod(w http.ResponseWriter, r *httpapi.Request, pod *
 	}
 
 	// With dry_run, a client only checks that it could open the stream.
-	if r.Flag("dry_run") {
+	if r.IsDryRun {
 		w.WriteHeader(http.StatusNoContent)
 		return nil
 	}

@@ -54,7 +54,7 @@ func (h *Handler) serveRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 		return err
 	}
 
-	if r.Flag("dry_run") || len(plan.Moves) == 0 {
+	if r.IsDryRun || len(plan.Moves) == 0 {
 		httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(plan))
 		return nil
 	}

@@ -16,7 +16,7 @@ import (
 // servePut handles PUT of an object.
 func (h *Handler) servePut(w http.ResponseWriter, r *httpapi.Request) error {
 	verb := api.VerbWrite
-	if r.Flag("dry_run") {
+	if r.IsDryRun {
 		verb = api.VerbPlan
 	}
 
@@ -141,7 +141,7 @@ func (h *Handler) commit(
 	w http.ResponseWriter, r *httpapi.Request, stage func(*admission.Txn) (*state.Object, int, error),
 ) error {
 	run := h.Admission.Commit
-	if r.Flag("dry_run") {
+	if r.IsDryRun {
 		run = h.Admission.DryRun
 	}
 
