@@ -30,7 +30,7 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 		return nil
 	}
 
-	stored, isCurrent, err := client.AwaitVersion(ctx, r.objects, written, r.newBackoff(ctx, written))
+	stored, isCurrent, err := client.AwaitVersion(ctx, &r.objects.Kind, written, r.newBackoff(ctx, written))
 	if err != nil {
 		return newWatchFailure(object, process, err)
 	}

@@ -85,7 +85,7 @@ func readPlacement(ctx context.Context, c *cluster, in hcl.Attributes, diags *di
 	app.Spec.Memory = input.Memory
 	app.Spec.Placement = input.Placement
 
-	plan, err := client.Of(c.client, api.Apps).Plan(ctx, app, url.Values{"nodes": {"true"}})
+	plan, err := client.Edit(c.client, api.Apps).Plan(ctx, app, url.Values{"nodes": {"true"}})
 	switch {
 	case err != nil:
 		diags.AddError("Cannot plan the placement", toSentence(err.Error()))

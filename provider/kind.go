@@ -76,7 +76,7 @@ type kindResource[O api.Any] struct {
 	describeBlocker func(O) string
 
 	cluster *cluster
-	objects *client.Kind[O]
+	objects *client.Editor[O]
 	// sendProgress shows the progress of a wait to the user. It is nil except in actions:
 	// Terraform shows no progress of resources.
 	sendProgress func(message string)
@@ -281,7 +281,7 @@ func (r *kindResource[O]) Configure(_ context.Context, req resource.ConfigureReq
 	if c, ok := req.ProviderData.(*cluster); ok {
 		r.cluster = c
 		if c.client != nil { // nil while the provider's configuration is unknown
-			r.objects = client.Of(c.client, r.kind)
+			r.objects = client.Edit(c.client, r.kind)
 		}
 	}
 }

@@ -85,7 +85,7 @@ func (r *kindResource[O]) watch(ctx context.Context, o O, handle func(O) (done b
 	// Other resources of this apply may be retrying a rejected write. BeginWork keeps them from timing out meanwhile.
 	defer r.cluster.waiter.BeginWork()()
 
-	return client.Follow(ctx, r.objects, o, r.newBackoff(ctx, o), handle)
+	return client.Follow(ctx, &r.objects.Kind, o, r.newBackoff(ctx, o), handle)
 }
 
 // newBackoff returns how a wait for o continues while the cluster does not respond.

@@ -199,7 +199,7 @@ func listWaits() (waits []string) {
 func newConfiguredResource[O api.Any](of func() resource.Resource, c *cluster) *kindResource[O] {
 	r := of().(*kindResource[O])
 	r.cluster = c
-	r.objects = client.Of(c.client, r.kind)
+	r.objects = client.Edit(c.client, r.kind)
 
 	return r
 }

@@ -101,7 +101,7 @@ func followOrdinalGrowth(ctx context.Context, c *cluster, a *api.App) *failure {
 		return nil
 	}
 
-	r := &kindResource[*api.Volume]{kind: api.Volumes, cluster: c, objects: client.Of(c.client, api.Volumes)}
+	r := &kindResource[*api.Volume]{kind: api.Volumes, cluster: c, objects: client.Edit(c.client, api.Volumes)}
 
 	volumes, _, err := r.objects.List(ctx, a.Meta.Namespace, nil)
 	if err != nil && !api.Is(err, api.Denied) { // the token may not read volumes

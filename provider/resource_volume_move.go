@@ -64,7 +64,7 @@ func followMove(ctx context.Context, r *kindResource[*api.Volume], v *api.Volume
 		return nil
 	}
 
-	apps := &appResource{kind: api.Apps, cluster: r.cluster, objects: client.Of(r.cluster.client, api.Apps)}
+	apps := &appResource{kind: api.Apps, cluster: r.cluster, objects: client.Edit(r.cluster.client, api.Apps)}
 
 	// Read the apps before the move stops their pods, to know how many must become ready again.
 	before, _, _ := apps.objects.List(ctx, v.Meta.Namespace, nil) // the token may not read apps

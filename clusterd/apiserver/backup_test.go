@@ -178,7 +178,7 @@ func TestPlanWarnsOfBackupsOnNodesThatTrackNoChanges(t *testing.T) {
 			v := &api.Volume{Meta: api.Meta{Namespace: "default", Name: "data"}}
 			v.Spec = api.VolumeSpec{Size: "1Gi", Node: node, Backup: &testBackup}
 
-			warnings := must(client.Of(c, api.Volumes).Plan(t.Context(), v, nil))(t).Warnings
+			warnings := must(client.Edit(c, api.Volumes).Plan(t.Context(), v, nil))(t).Warnings
 			if got := len(warnings) == 1 && warnings[0].Reason == api.WarnLongFreeze; got != want {
 				t.Errorf("node %q: got %+v, want a warning: %t", node, warnings, want)
 			}
@@ -340,7 +340,7 @@ func TestPlanWarnsOfFewerBackupsAndReadableKeys(t *testing.T) {
 			ns.Spec.Backup = &api.Backup{To: testBackup.To, Secret: tc.secret, Keep: tc.keep}
 
 			var got api.WarningReason
-			for _, w := range must(client.Of(c, api.Namespaces).Plan(t.Context(), ns, nil))(t).Warnings {
+			for _, w := range must(client.Edit(c, api.Namespaces).Plan(t.Context(), ns, nil))(t).Warnings {
 				got += w.Reason
 			}
 

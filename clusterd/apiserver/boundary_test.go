@@ -65,7 +65,7 @@ func TestQuotaLimitsTheMemoryOfNewPods(t *testing.T) {
 
 		ns := &api.Namespace{Meta: api.Meta{Name: "shop"}, Spec: api.NamespaceSpec{Quota: &api.Quota{}}}
 
-		warnings := must(client.Of(c, api.Namespaces).Plan(t.Context(), ns, nil))(t).Warnings
+		warnings := must(client.Edit(c, api.Namespaces).Plan(t.Context(), ns, nil))(t).Warnings
 		if len(warnings) != 1 || warnings[0].Reason != api.WarnMemoryLimit {
 			t.Errorf("the plan of a quota has the warnings %+v, want %s", warnings, api.WarnMemoryLimit)
 		}

@@ -114,7 +114,7 @@ func TestWriteCarriesDigests(t *testing.T) {
 			app := newApp("web")
 			app.Spec.Image = image
 
-			return client.Of(c, api.Apps).WithDigests(map[string]string{image: digest}).Put(t.Context(), app)
+			return client.Edit(c, api.Apps).WithDigests(map[string]string{image: digest}).Put(t.Context(), app)
 		}
 
 		for i, digest := range []string{fakeDigest(1), fakeDigest(2)} {
@@ -154,7 +154,7 @@ func TestLookUpDigests(t *testing.T) {
 		app.Spec.Image = "nginx:1"
 		app.Spec.Sidecars = map[string]api.Container{"log": {Image: "missing:1"}}
 
-		got := must(client.Of(c, api.Apps).LookUpDigests(t.Context(), app))(t)
+		got := must(client.Edit(c, api.Apps).LookUpDigests(t.Context(), app))(t)
 		if want := map[string]string{"nginx:1": fakeDigest(2)}; !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
@@ -163,7 +163,7 @@ func TestLookUpDigests(t *testing.T) {
 
 		app.Meta.Namespace = "later"
 
-		got = must(client.Of(c, api.Apps).LookUpDigests(t.Context(), app))(t)
+		got = must(client.Edit(c, api.Apps).LookUpDigests(t.Context(), app))(t)
 		if asked := r.takeQueries(); len(got) > 0 || asked != "" {
 			t.Errorf("without the namespace: got %v and the queries %q, want none", got, asked)
 		}
@@ -440,7 +440,7 @@ func TestRefreshImages(t *testing.T) {
 			before := must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
 			d := &client.Declared{Meta: api.Meta{Namespace: "default", Name: "web"}, Spec: json.RawMessage(spec)}
 
-			return client.Of(c, api.Apps).RefreshImages(t.Context(), d, before.Meta.Generation)
+			return client.Edit(c, api.Apps).RefreshImages(t.Context(), d, before.Meta.Generation)
 		}
 		if a := must(refresh())(t); a.Meta.Generation != 1 {
 			t.Errorf("refreshing unchanged images created generation %d, want 1", a.Meta.Generation)
@@ -462,6 +462,15 @@ func TestRefreshImages(t *testing.T) {
 		a = must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
 		if a.Meta.Generation != 2 || a.Effective.Sidecars["log"].Image != "log:1@"+fakeDigest(2) {
 			t.Errorf("generation %d runs %+v, want generation 2 unchanged", a.Meta.Generation, a.Effective)
+		}
+
+		r.set("log:1", fakeDigest(2))
+
+		labeled := &client.Declared{Meta: a.Meta, Spec: json.RawMessage(spec)}
+		labeled.Meta.Labels = map[string]string{"team": "a"}
+
+		if a := must(client.Edit(c, api.Apps).RefreshImages(t.Context(), labeled, 2))(t); a.Meta.Labels["team"] != "a" {
+			t.Errorf("a refresh without a new digest stored the labels %v, want team=a", a.Meta.Labels)
 		}
 	})
 }

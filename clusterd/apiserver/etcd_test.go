@@ -167,14 +167,14 @@ func TestEtcdRestart(t *testing.T) {
 	_, err = client.Of(s.c.WithFence(func() int64 { return fence }), api.Apps).Create(ctx, newApp("late"))
 	wantCode(t, err, api.Precondition)
 
-	for _, err := range apps.Watch(ctx, "", nil, 1) {
+	for _, err := range client.Watch(ctx, apps, "", nil, 1) {
 		wantCode(t, err, api.Gone)
 		break
 	}
 
 	must(apps.Create(ctx, newApp("new")))(t)
 
-	for ev, err := range apps.Watch(ctx, "", nil, rev2) {
+	for ev, err := range client.Watch(ctx, apps, "", nil, rev2) {
 		if err != nil {
 			t.Fatal(err)
 		}

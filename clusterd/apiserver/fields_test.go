@@ -339,7 +339,7 @@ func tryWrite[O api.Any](kind *api.Kind[O]) func(*testing.T, *client.Client, str
 		mustSucceed(t, json.Unmarshal([]byte(`{"meta": {"namespace": "shop", "name": "x"}, "spec": `+spec+`}`), &o))
 
 		written := ""
-		if _, err := client.Of(c, kind).DryRun(t.Context(), o); err != nil {
+		if _, err := client.Edit(c, kind).DryRun(t.Context(), o); err != nil {
 			written = err.Error()
 
 			if api.BlockerOf(err) == nil {
@@ -351,7 +351,7 @@ func tryWrite[O api.Any](kind *api.Kind[O]) func(*testing.T, *client.Client, str
 			}
 		}
 
-		plan := must(client.Of(c, kind).Plan(t.Context(), o, nil))(t)
+		plan := must(client.Edit(c, kind).Plan(t.Context(), o, nil))(t)
 
 		if heading := api.Deref(plan.FindRejection()).Summary; strings.HasSuffix(heading, "does not allow this") {
 			t.Errorf("%s: got the heading %q, want one that names the privilege", spec, heading)

@@ -157,7 +157,7 @@ func TestGroupedWritesHideNothing(t *testing.T) {
 			var watch sync.WaitGroup
 			watch.Go(func() {
 				seen := map[string]api.Meta{}
-				for ev, err := range configs.Watch(ctx, "default", nil, 0) {
+				for ev, err := range client.Watch(ctx, configs, "default", nil, 0) {
 					if err != nil {
 						return
 					}

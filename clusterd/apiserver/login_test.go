@@ -194,7 +194,7 @@ func TestChangeOfLoginEndsItsTokens(t *testing.T) {
 func TestAuthorOfLoginHoldsItsRoles(t *testing.T) {
 	runLoginTest(t, func(t *testing.T, lt *loginTest) {
 		write := func(token, role string) error {
-			_, err := client.Of(lt.as(token), api.Logins).DryRun(t.Context(), newCILogin(func(s *api.LoginSpec) {
+			_, err := client.Edit(lt.as(token), api.Logins).DryRun(t.Context(), newCILogin(func(s *api.LoginSpec) {
 				s.Rules = map[string]api.LoginRule{"a": {Claims: map[string]string{"sub": "a"}, Roles: []string{role}}}
 			}))
 
@@ -288,7 +288,7 @@ func TestSessionOutlastsItsTTL(t *testing.T) {
 				start := time.Now()
 				apps := client.Of(lt.as(must(session.Token(ctx, ""))(t)), api.Apps)
 
-				for _, err := range apps.Watch(ctx, "default", nil, 0) {
+				for _, err := range client.Watch(ctx, apps, "default", nil, 0) {
 					if err != nil {
 						break
 					}

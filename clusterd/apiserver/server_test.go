@@ -60,7 +60,7 @@ func TestAppLifecycle(t *testing.T) {
 		wantCode(t, err, api.NotFound)
 
 		var seen []api.EventType
-		for ev, err := range apps.Watch(ctx, "", nil, a.Meta.Revision-1) {
+		for ev, err := range client.Watch(ctx, apps, "", nil, a.Meta.Revision-1) {
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -175,7 +175,7 @@ func TestReplacementNotes(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const path, body = "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"1"}}}`
 
-		configs := client.Of(c, api.Configs)
+		configs := client.Edit(c, api.Configs)
 		m := requestMeta(t, s, "PUT", path+"?adopt=true", body, http.StatusCreated)
 
 		note := func(fingerprints ...string) {

@@ -98,7 +98,7 @@ func TestBriefPods(t *testing.T) {
 	whole[0].Status.Ready = false
 
 	whole[0] = must(pods.PutStatus(ctx, whole[0]))(t)
-	for ev, err := range remote.Watch(ctx, "", client.By("view", "brief"), revision) {
+	for ev, err := range client.Watch(ctx, remote, "", client.By("view", "brief"), revision) {
 		if err != nil {
 			t.Fatal(err)
 		}

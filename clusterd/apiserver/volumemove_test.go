@@ -133,7 +133,7 @@ func TestPlanShowsWhatAMoveCopies(t *testing.T) {
 			}
 
 			got := ""
-			for _, w := range must(client.Of(c, api.Volumes).Plan(t.Context(), v, nil))(t).Warnings {
+			for _, w := range must(client.Edit(c, api.Volumes).Plan(t.Context(), v, nil))(t).Warnings {
 				got += w.Summary + ": " + w.Message
 			}
 

@@ -47,7 +47,7 @@ func TestWatchReturnsEveryWrite(t *testing.T) {
 		watch := func(from int64) {
 			last := map[string]int64{}
 			previous := from
-			for ev, err := range apps.Watch(ctx, "default", nil, from) {
+			for ev, err := range client.Watch(ctx, apps, "default", nil, from) {
 				if err != nil {
 					t.Error(err)
 					return
@@ -109,7 +109,7 @@ func TestWatchFilters(t *testing.T) {
 		_, from, _ := pods.List(ctx, "", nil)
 		byNode := make(chan string, 100)
 		go func() {
-			for ev, err := range pods.Watch(ctx, "", client.By("node", "w1"), from) {
+			for ev, err := range client.Watch(ctx, pods, "", client.By("node", "w1"), from) {
 				if err != nil {
 					return
 				}
@@ -121,7 +121,7 @@ func TestWatchFilters(t *testing.T) {
 		}()
 		byLabel := make(chan string, 100)
 		go func() {
-			for ev, err := range pods.Watch(ctx, "", client.Filter{"label": {"team=a"}}, from) {
+			for ev, err := range client.Watch(ctx, pods, "", client.Filter{"label": {"team=a"}}, from) {
 				if err != nil {
 					return
 				}
@@ -175,7 +175,7 @@ func TestWatchWithoutFrom(t *testing.T) {
 		start := time.Now()
 
 		var got []string
-		for ev, err := range apps.Watch(ctx, "", nil, 0) {
+		for ev, err := range client.Watch(ctx, apps, "", nil, 0) {
 			if err != nil {
 				t.Fatal(err)
 			}

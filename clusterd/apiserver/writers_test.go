@@ -82,7 +82,7 @@ func TestAppsNeedNoMoreWritersThanAllowed(t *testing.T) {
 			mustSucceed(t, json.Unmarshal([]byte(body), &app))
 			app.Meta = api.Meta{Namespace: "default", Name: "web"}
 
-			_, err := client.Of(c, api.Apps).DryRun(t.Context(), &app)
+			_, err := client.Edit(c, api.Apps).DryRun(t.Context(), &app)
 			if isBlocked := api.BlockerOf(err) != nil; isBlocked != (test.want != "") || isBlocked != (err != nil) {
 				t.Errorf("write of %s: got %v, want the blocker %q", body, err, test.want)
 			}

@@ -58,7 +58,7 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 	put := func(spec string) {
 		t.Helper()
 
-		apps := client.Of(c.Client(), api.Apps)
+		apps := client.Edit(c.Client(), api.Apps)
 		d, err := apps.GetDeclared(t.Context(), api.DefaultNamespace, "steered")
 		if api.Is(err, api.NotFound) {
 			a := &api.App{Meta: api.Meta{Name: "steered", Namespace: api.DefaultNamespace}}

@@ -29,7 +29,7 @@ func TestDeployments(t *testing.T) {
 }
 
 func testSetAppImage(t *testing.T, c *testcluster.Cluster) {
-	apps := client.Of(c.Client(), api.Apps)
+	apps := client.Edit(c.Client(), api.Apps)
 
 	app := &api.App{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "web", Labels: map[string]string{"a": "b"}}}
 	app.Spec.Image = "nginx:1"
@@ -80,7 +80,7 @@ func testSetJobImage(t *testing.T, c *testcluster.Cluster) {
 }
 
 func testSecretSet(t *testing.T, c *testcluster.Cluster) {
-	secrets := client.Of(c.Client(), api.Secrets)
+	secrets := client.Edit(c.Client(), api.Secrets)
 
 	_, err := secrets.CreateClaimed(t.Context(), &api.Secret{
 		Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "db"},

@@ -145,7 +145,7 @@ func TestSlicesHaveTheRulesOfTheirPods(t *testing.T) {
 			ctx, cancel := context.WithTimeout(tc.ctx, time.Minute)
 			defer cancel()
 
-			for event, err := range endpoints.Watch(ctx, tc.ns, client.By("service", "shop"), revision) {
+			for event, err := range client.Watch(ctx, endpoints, tc.ns, client.By("service", "shop"), revision) {
 				must(nil, err)
 
 				if got := api.Deref(event.Object).Spec; len(got.Addresses) > 0 {

@@ -90,7 +90,7 @@ func TestFailedUpdateRollsBack(t *testing.T) {
 			t.Fatalf("reason of the rollback = %q, want %q", back.Reason, want)
 		}
 
-		got, err := client.Of(tc.client, api.Apps).GetDeclared(tc.ctx, tc.ns, "web")
+		got, err := client.Edit(tc.client, api.Apps).GetDeclared(tc.ctx, tc.ns, "web")
 		if err != nil || string(got.Spec) != spec {
 			t.Fatalf("the declared spec is %s (error: %v), want the exact text %s", got.Spec, err, spec)
 		}

@@ -532,7 +532,7 @@ func (m *machine) run(ctx context.Context) {
 	defer wg.Wait()
 
 	for ctx.Err() == nil {
-		for ev, err := range m.pods.Watch(ctx, "", client.By("node", m.name), 0) {
+		for ev, err := range client.Watch(ctx, m.pods, "", client.By("node", m.name), 0) {
 			if err != nil {
 				break
 			}

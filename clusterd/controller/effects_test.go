@@ -400,7 +400,7 @@ func TestPlansWarnBeforeTheLastRootPodStops(t *testing.T) {
 			renamed := &api.App{Meta: api.Meta{Namespace: s.ns, Name: "renamed"}, Spec: s.getApp("web").Spec}
 			renamed.Spec.Security = &api.Security{User: user}
 
-			plan, err := client.Of(s.client, api.Apps).Plan(s.ctx, renamed, nil)
+			plan, err := client.Edit(s.client, api.Apps).Plan(s.ctx, renamed, nil)
 			s.check(err)
 
 			if got := plan.FindRejection(); (got != nil) != want {

@@ -287,7 +287,7 @@ func watchLimits(tc *testCluster, app string, replicas, surge, floor int) (stop 
 	go func() {
 		defer close(done)
 
-		for ev, err := range client.Of(tc.client, api.Pods).Watch(ctx, tc.ns, client.By("app", app), 0) {
+		for ev, err := range client.Watch(ctx, client.Of(tc.client, api.Pods), tc.ns, client.By("app", app), 0) {
 			if err != nil {
 				return
 			}

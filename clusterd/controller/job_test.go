@@ -311,7 +311,7 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 		defer close(ended)
 
 		pods := client.Of(tc.client, api.Pods)
-		for ev, err := range pods.Watch(tc.ctx, tc.ns, client.By("job", "tick"), 0) {
+		for ev, err := range client.Watch(tc.ctx, pods, tc.ns, client.By("job", "tick"), 0) {
 			if err != nil {
 				return
 			}

@@ -164,7 +164,7 @@ func (tc *testCluster) watchHealthyPods() (stop func()) {
 	wg.Go(func() {
 		wasReady := map[string]bool{}
 
-		for event, err := range client.Of(tc.client, api.Pods).Watch(ctx, tc.ns, nil, 0) {
+		for event, err := range client.Watch(ctx, client.Of(tc.client, api.Pods), tc.ns, nil, 0) {
 			if err != nil {
 				if ctx.Err() == nil {
 					tc.t.Errorf("watch the pods: %v", err)

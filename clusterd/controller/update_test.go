@@ -23,7 +23,7 @@ func (tc *testCluster) changeIntent(name string, change func(*api.App, *api.Inte
 // changeNode replaces the spec and labels of a node.
 func (tc *testCluster) changeNode(name string, change func(*api.Node)) {
 	tc.t.Helper()
-	nodes := client.Of(tc.client, api.Nodes)
+	nodes := client.Edit(tc.client, api.Nodes)
 
 	n, err := nodes.GetDeclared(tc.ctx, "", name)
 	if err != nil {

@@ -362,7 +362,7 @@ func TestStopEndsWatches(t *testing.T) {
 		defer close(ended)
 
 		first := true
-		for _, err := range client.Of(c, api.Nodes).Watch(t.Context(), "", nil, 0) {
+		for _, err := range client.Watch(t.Context(), client.Of(c, api.Nodes), "", nil, 0) {
 			if first {
 				close(watching)
 				first = false

@@ -13,6 +13,7 @@ package api
 import (
 	"crypto/rand"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 )
@@ -129,7 +130,8 @@ const (
 	Cluster
 )
 
-// Kind describes a kind of object, such as Kind[*App].
+// Kind describes a kind of object, such as Kind[*App]. Go compiles its methods again in each package that uses a
+// kind, so the longer ones call plain functions.
 type Kind[O Any] struct {
 	Name    string // "App"
 	Plural  string // "apps"
@@ -208,11 +210,7 @@ type AnyKind interface {
 
 // Info returns the description of k without type parameters.
 func (k *Kind[O]) Info() Info {
-	object := reflect.TypeFor[O]().Elem()
-	spec, _ := object.FieldByName("Spec")
-	status, _ := object.FieldByName("Status")
-
-	return Info{
+	info := Info{
 		Name:    k.Name,
 		Plural:  k.Plural,
 		Doc:     k.Doc,
@@ -221,11 +219,24 @@ func (k *Kind[O]) Info() Info {
 		Derived: k.Derived,
 		TwoStep: k.TwoStep,
 		Parts:   k.Parts,
-		Indexes: sortedKeys(k.Indexes),
-		Object:  object,
-		Spec:    spec.Type,
-		Status:  status.Type,
 	}
+	info.addTypes(reflect.TypeFor[O](), k.Indexes)
+
+	return info
+}
+
+// addTypes sets the fields that depend on O. pointer is O, and indexes is Kind.Indexes.
+func (i *Info) addTypes(pointer reflect.Type, indexes any) {
+	i.Object = pointer.Elem()
+	spec, _ := i.Object.FieldByName("Spec")
+	status, _ := i.Object.FieldByName("Status")
+	i.Spec, i.Status = spec.Type, status.Type
+
+	for _, name := range reflect.ValueOf(indexes).MapKeys() {
+		i.Indexes = append(i.Indexes, name.String())
+	}
+
+	slices.Sort(i.Indexes)
 }
 
 // New returns an empty object of the kind.
@@ -240,28 +251,30 @@ func (k *Kind[O]) Make() O {
 }
 
 // Check validates the metadata and spec of an object.
-func (k *Kind[O]) Check(o Any) error {
+func (k *Kind[O]) Check(o Any) error { return checkObject(o, k.Name, k.OnlyName, k.Scope, k.Bounds()) }
+
+func checkObject(o Any, kind, onlyName string, scope Scope, bounds Bounds) error {
 	m := o.GetMeta()
 
 	// The bounds come first, because they limit the cost of all other checks.
-	errs := k.Bounds().Check("spec", Measure(o.GetSpec()))
+	errs := bounds.Check("spec", Measure(o.GetSpec()))
 
-	errs = append(errs, k.Bounds().Check("meta.labels", Measure(m.Labels))...)
+	errs = append(errs, bounds.Check("meta.labels", Measure(m.Labels))...)
 	if errs != nil {
 		return errs
 	}
 
-	if k.OnlyName != "" && m.Name != k.OnlyName {
+	if onlyName != "" && m.Name != onlyName {
 		errs.Addf("meta.name", "must be %q, got %q: a cluster has only one %s",
-			k.OnlyName, m.Name, strings.ToLower(k.Name))
+			onlyName, m.Name, strings.ToLower(kind))
 	} else {
 		errs.Add("meta.name", CheckName(m.Name))
 	}
 
-	if k.Scope == Namespaced {
+	if scope == Namespaced {
 		errs.Add("meta.namespace", CheckName(m.Namespace))
 	} else if m.Namespace != "" {
-		errs.Addf("meta.namespace", "must be empty: %s objects are cluster-scoped", k.Name)
+		errs.Addf("meta.namespace", "must be empty: %s objects are cluster-scoped", kind)
 	}
 
 	errs.Add("meta.labels", checkLabels(m.Labels))

@@ -19,7 +19,7 @@ type Declared struct {
 }
 
 // GetDeclared returns one object with its spec as raw JSON.
-func (k *Kind[O]) GetDeclared(ctx context.Context, namespace, name string) (*Declared, error) {
+func (k *Editor[O]) GetDeclared(ctx context.Context, namespace, name string) (*Declared, error) {
 	o := new(Declared)
 	if err := k.client.Call(ctx, http.MethodGet, k.path(namespace, name), nil, nil, o); err != nil {
 		return nil, err
@@ -29,23 +29,23 @@ func (k *Kind[O]) GetDeclared(ctx context.Context, namespace, name string) (*Dec
 }
 
 // ReplaceDeclared replaces spec and labels if the object still has this generation.
-func (k *Kind[O]) ReplaceDeclared(ctx context.Context, o *Declared, generation int64) (O, error) {
+func (k *Editor[O]) ReplaceDeclared(ctx context.Context, o *Declared, generation int64) (O, error) {
 	return k.replace(ctx, o, generation, nil)
 }
 
 // RestoreRollout is ReplaceDeclared with the spec of an earlier rollout of an app, given by
 // its number. The app gets the image digests of that rollout, wherever the tags point now.
-func (k *Kind[O]) RestoreRollout(ctx context.Context, o *Declared, generation, rollout int64) (O, error) {
+func (k *Editor[O]) RestoreRollout(ctx context.Context, o *Declared, generation, rollout int64) (O, error) {
 	return k.replace(ctx, o, generation, url.Values{"rollout": {strconv.FormatInt(rollout, 10)}})
 }
 
 // RefreshImages is ReplaceDeclared, and also resolves the digests of all image tags again.
 // The generation stays the same if no digest changed.
-func (k *Kind[O]) RefreshImages(ctx context.Context, o *Declared, generation int64) (O, error) {
+func (k *Editor[O]) RefreshImages(ctx context.Context, o *Declared, generation int64) (O, error) {
 	return k.replace(ctx, o, generation, url.Values{"images": {"resolve"}})
 }
 
-func (k *Kind[O]) replace(ctx context.Context, o *Declared, generation int64, query url.Values) (O, error) {
+func (k *Editor[O]) replace(ctx context.Context, o *Declared, generation int64, query url.Values) (O, error) {
 	o.Kind = k.kind.Name
 	return k.send(ctx, &o.Meta, "", ifMatch(generation), query, o)
 }

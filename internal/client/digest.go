@@ -9,7 +9,7 @@ import (
 
 // WithDigests returns a client whose writes and plans of an app or job use these digests, given by image
 // reference, wherever the tags point now.
-func (k *Kind[O]) WithDigests(digests map[string]string) *Kind[O] {
+func (k *Editor[O]) WithDigests(digests map[string]string) *Editor[O] {
 	pinned := *k
 	pinned.digests = digests
 
@@ -18,22 +18,22 @@ func (k *Kind[O]) WithDigests(digests map[string]string) *Kind[O] {
 
 // LookUpDigests returns the current digests of the images of an app or job, by reference. Those that the
 // cluster cannot determine are missing. The stored object and the other fields of o do not matter.
-func (k *Kind[O]) LookUpDigests(ctx context.Context, o O) (map[string]string, error) {
+func (k *Editor[O]) LookUpDigests(ctx context.Context, o O) (map[string]string, error) {
 	plan, err := k.Plan(ctx, o, url.Values{"only_images": {"true"}})
 	return plan.Images, err
 }
 
 // addDigests returns the query with the digests of WithDigests.
-func (k *Kind[O]) addDigests(query url.Values) url.Values {
-	if len(k.digests) == 0 {
+func addDigests(query url.Values, digests map[string]string) url.Values {
+	if len(digests) == 0 {
 		return query
 	}
 
 	all := url.Values{}
 	maps.Copy(all, query)
 
-	for _, reference := range slices.Sorted(maps.Keys(k.digests)) {
-		all.Add("digest", reference+"@"+k.digests[reference])
+	for _, reference := range slices.Sorted(maps.Keys(digests)) {
+		all.Add("digest", reference+"@"+digests[reference])
 	}
 
 	return all

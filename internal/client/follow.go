@@ -45,7 +45,7 @@ type follower[O api.Any] struct {
 }
 
 func (f *follower[O]) get(ctx context.Context) (revision int64, err error) {
-	current, revision, err := f.kind.getWithRevision(ctx, f.meta.Namespace, f.meta.Name)
+	current, revision, err := getWithRevision(ctx, f.kind, f.meta)
 	if api.Is(err, api.NotFound) {
 		f.visit(current)
 		return 0, errFollowDone
@@ -66,7 +66,7 @@ func (f *follower[O]) get(ctx context.Context) (revision int64, err error) {
 }
 
 func (f *follower[O]) watch(ctx context.Context, from int64) iter.Seq2[api.WatchEvent[O], error] {
-	return f.kind.Watch(ctx, f.meta.Namespace, nil, from)
+	return Watch(ctx, f.kind, f.meta.Namespace, nil, from)
 }
 
 func (f *follower[O]) handleEvent(event api.WatchEvent[O]) error {

@@ -12,7 +12,7 @@ import (
 
 // collectEvents returns the events of a watch of apps, and the error that ended it.
 func collectEvents(ctx context.Context, h http.HandlerFunc) (events []api.WatchEvent[*api.App], end error) {
-	for ev, err := range Of(InProcess(h), api.Apps).Watch(ctx, "", nil, 1) {
+	for ev, err := range Watch(ctx, Of(InProcess(h), api.Apps), "", nil, 1) {
 		if err != nil {
 			return events, err
 		}

@@ -18,8 +18,8 @@ import (
 
 // Kind reads and writes the objects of one kind.
 //
-// Go compiles its methods again in each package that uses a kind. So Follow, ListAndWatch and others that need
-// further generic types are functions.
+// Go compiles its methods again in each package that uses a kind. So it has only those that most callers need: the
+// others are functions, such as Watch and Follow, or belong to Editor.
 type Kind[O api.Any] struct {
 	client  *Client
 	kind    *api.Kind[O]
@@ -28,6 +28,12 @@ type Kind[O api.Any] struct {
 
 // Of returns a typed client for the objects of kind k.
 func Of[O api.Any](c *Client, k *api.Kind[O]) *Kind[O] { return &Kind[O]{client: c, kind: k} }
+
+// Editor adds what programs need that change specs for users: plans, claims, digests of images, and raw specs.
+type Editor[O api.Any] struct{ Kind[O] }
+
+// Edit returns an Editor for the objects of kind k.
+func Edit[O api.Any](c *Client, k *api.Kind[O]) *Editor[O] { return &Editor[O]{*Of(c, k)} }
 
 // Path returns the URL path of an object, or of the whole collection when name is empty.
 func Path(i api.Info, namespace, name string) string {
@@ -44,18 +50,20 @@ func Path(i api.Info, namespace, name string) string {
 	return p
 }
 
-func (k *Kind[O]) path(namespace, name string) string { return Path(k.kind.Info(), namespace, name) }
+func (k *Kind[O]) path(namespace, name string) string {
+	return Path(api.Info{Scope: k.kind.Scope, Plural: k.kind.Plural}, namespace, name)
+}
 
 // Get returns one object.
 func (k *Kind[O]) Get(ctx context.Context, namespace, name string) (O, error) {
-	o, _, err := k.getWithRevision(ctx, namespace, name)
-	return o, err
+	o := k.kind.Make()
+	return resultOrZero(o, k.client.Call(ctx, http.MethodGet, k.path(namespace, name), nil, nil, o))
 }
 
 // getWithRevision returns one object, and the revision of the snapshot that it was read from. A watch can start
 // there, whereas the object's own revision may be compacted.
-func (k *Kind[O]) getWithRevision(ctx context.Context, namespace, name string) (o O, revision int64, err error) {
-	req := Request{Method: http.MethodGet, Path: k.path(namespace, name)}
+func getWithRevision[O api.Any](ctx context.Context, k *Kind[O], meta *api.Meta) (o O, revision int64, err error) {
+	req := Request{Method: http.MethodGet, Path: k.path(meta.Namespace, meta.Name)}
 
 	resp, err := k.client.Do(ctx, req)
 	if err != nil {
@@ -124,7 +132,7 @@ func (k *Kind[O]) send(
 	body any,
 ) (O, error) {
 	if sub == "" { // the digests pin the images of a spec, which a subresource does not write
-		query = k.addDigests(query)
+		query = addDigests(query, k.digests)
 	}
 
 	out := k.kind.Make()
@@ -162,8 +170,17 @@ func (k *Kind[O]) PutStatus(ctx context.Context, o O) (O, error) {
 // PutPart replaces one part of the status, such as "health" of a node. It sends only that
 // part: an older server may not know other fields.
 func (k *Kind[O]) PutPart(ctx context.Context, o O, part string) (O, error) {
+	body, err := selectPart(k.kind.Name, o, part)
+	if err != nil {
+		return resultOrZero(o, err)
+	}
+
+	return k.send(ctx, o.GetMeta(), "/"+part, nil, nil, body)
+}
+
+// selectPart returns the body of a request with only the metadata of o, and one part of its status.
+func selectPart(kind string, o api.Any, part string) (map[string]any, error) {
 	var status map[string]json.RawMessage
-	meta := o.GetMeta()
 
 	encoded, err := json.Marshal(o.GetStatus())
 	if err == nil {
@@ -171,18 +188,12 @@ func (k *Kind[O]) PutPart(ctx context.Context, o O, part string) (O, error) {
 	}
 
 	if err != nil {
-		return resultOrZero(o, fmt.Errorf("encode the %s of %s: %w", part, k.kind.Ref(meta.Namespace, meta.Name), err))
+		return nil, fmt.Errorf("encode the %s of %s: %w", part, o.WithKind(kind).Ref(), err)
 	}
 
 	maps.DeleteFunc(status, func(key string, _ json.RawMessage) bool { return key != part })
 
-	partial := struct {
-		Kind   string                     `json:"kind"`
-		Meta   *api.Meta                  `json:"meta"`
-		Status map[string]json.RawMessage `json:"status"`
-	}{k.kind.Name, meta, status}
-
-	return k.send(ctx, meta, "/"+part, nil, nil, partial)
+	return map[string]any{"kind": kind, "meta": o.GetMeta(), "status": status}, nil
 }
 
 // Delete deletes an object. Kinds with a finalizer are only marked as deleted. An empty uid
@@ -205,8 +216,8 @@ func (k *Kind[O]) Finalize(ctx context.Context, namespace, name, uid string) err
 // Watch yields all changes after revision from, and bookmarks. It ends with an error when
 // the stream breaks. After api.Gone, list again. Events of unknown types, which newer
 // servers send, are skipped.
-func (k *Kind[O]) Watch(
-	ctx context.Context, namespace string, filter Filter, from int64,
+func Watch[O api.Any](
+	ctx context.Context, k *Kind[O], namespace string, filter Filter, from int64,
 ) iter.Seq2[api.WatchEvent[O], error] {
 	return func(yield func(api.WatchEvent[O], error) bool) {
 		q := url.Values{"watch": {"true"}, "from": {strconv.FormatInt(from, 10)}}

@@ -40,7 +40,7 @@ func NewWatcher[O api.Any](k *Kind[O], namespace string, filter Filter, h Handle
 			return revision, nil
 		},
 		Watch: func(ctx context.Context, from int64) iter.Seq2[api.WatchEvent[O], error] {
-			return k.Watch(ctx, namespace, filter, from)
+			return Watch(ctx, k, namespace, filter, from)
 		},
 		Changed: func(event api.WatchEvent[O]) error {
 			h.Changed(event)

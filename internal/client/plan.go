@@ -10,15 +10,15 @@ import (
 
 // Plan returns what a write of o would do, with errors and warnings. All kinds that users
 // declare support it.
-func (k *Kind[O]) Plan(ctx context.Context, o O, query url.Values) (plan api.WritePlan, err error) {
+func (k *Editor[O]) Plan(ctx context.Context, o O, query url.Values) (plan api.WritePlan, err error) {
 	path := k.path(o.GetMeta().Namespace, o.GetMeta().Name) + "/plan"
-	err = k.client.Call(ctx, http.MethodPost, path, k.addDigests(query), o, &plan)
+	err = k.client.Call(ctx, http.MethodPost, path, addDigests(query, k.digests), o, &plan)
 
 	return plan, err
 }
 
 // DryRun validates a write of o. It returns the object as Put would, but stores nothing.
-func (k *Kind[O]) DryRun(ctx context.Context, o O) (O, error) {
+func (k *Editor[O]) DryRun(ctx context.Context, o O) (O, error) {
 	return k.send(ctx, o.GetMeta(), "", nil, url.Values{"dry_run": {"true"}}, o)
 }
 

@@ -212,7 +212,7 @@ func TestBrokenWatchContinuesAtAnotherServer(t *testing.T) {
 
 			defer c.Close()
 
-			for _, err := range Of(c, api.Pods).Watch(t.Context(), "", nil, 1) {
+			for _, err := range Watch(t.Context(), Of(c, api.Pods), "", nil, 1) {
 				if hasSwitched := c.Address() != "https://"+first; hasSwitched != isBroken {
 					t.Errorf("got the server %s after %q, want another than %s: %t", c.Address(), err, first, isBroken)
 				}

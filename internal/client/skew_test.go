@@ -190,7 +190,7 @@ func TestWatchSkipsUnknownEvents(t *testing.T) {
 	}
 
 	var got []string
-	for ev, err := range Of(answerWith([]byte(strings.Join(lines, "\n"))), api.Pods).Watch(t.Context(), "", nil, 1) {
+	for ev, err := range Watch(t.Context(), Of(answerWith([]byte(strings.Join(lines, "\n"))), api.Pods), "", nil, 1) {
 		if err != nil {
 			got = append(got, err.Error())
 			break

@@ -116,7 +116,7 @@ func await[O api.Any](t *testing.T, c *client.Client, k *api.Kind[O], ok func(O)
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
 	defer cancel()
 
-	for ev, err := range client.Of(c, k).Watch(ctx, "", nil, 0) {
+	for ev, err := range client.Watch(ctx, client.Of(c, k), "", nil, 0) {
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -27,7 +27,7 @@ func (c *cluster) follow(name string) *history {
 	s := &history{}
 	ctx := c.Context()
 	go func() {
-		for ev, err := range c.pods.Watch(ctx, "default", nil, 0) {
+		for ev, err := range client.Watch(ctx, c.pods, "default", nil, 0) {
 			if err != nil {
 				return
 			}

@@ -76,7 +76,7 @@ func (a *appCommand) setIntent(ctx context.Context, change func(*api.Intent)) (*
 // replaceSpec writes the spec that change returns for the declared one, and follows the
 // rollout. It fails if somebody else has changed the app in the meantime.
 func (a *appCommand) replaceSpec(ctx context.Context, change func(json.RawMessage) (json.RawMessage, error)) error {
-	apps := client.Of(a.client, api.Apps)
+	apps := client.Edit(a.client, api.Apps)
 
 	declared, err := apps.GetDeclared(ctx, a.app.Meta.Namespace, a.app.Meta.Name)
 	if err != nil {

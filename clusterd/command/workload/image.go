@@ -57,7 +57,7 @@ ignore_changes: otherwise the next terraform apply reverts it.`,
 				return c.deployJob(ctx, cl, name, images)
 			}
 
-			app, err := writeImages(ctx, c, client.Of(cl, api.Apps), name, images)
+			app, err := writeImages(ctx, c, client.Edit(cl, api.Apps), name, images)
 			if err != nil {
 				return err
 			}
@@ -100,7 +100,7 @@ func parseImages(args []string) (map[string]string, error) {
 
 // writeImages changes the images of an app or job, and prints the changes. It overwrites no concurrent change.
 func writeImages[O api.Any](
-	ctx context.Context, c commands, objects *client.Kind[O], name string, images map[string]string,
+	ctx context.Context, c commands, objects *client.Editor[O], name string, images map[string]string,
 ) (written O, err error) {
 	var changes []api.Change
 
@@ -178,7 +178,7 @@ func replaceImages(declared json.RawMessage, images map[string]string) (json.Raw
 
 // deployJob changes the images of a job, and waits for the run that the change starts.
 func (c commands) deployJob(ctx context.Context, cl *client.Client, name string, images map[string]string) error {
-	jobs := client.Of(cl, api.Jobs)
+	jobs := client.Edit(cl, api.Jobs)
 
 	written, err := writeImages(ctx, c, jobs, name, images)
 	if err != nil {

@@ -249,7 +249,7 @@ func (a *appCommand) undo(ctx context.Context, generation int64) (err error) {
 // restore writes the spec of an earlier rollout, with the image digests that it ran, and
 // follows the new rollout.
 func (a *appCommand) restore(ctx context.Context, earlier api.Rollout) error {
-	apps := client.Of(a.client, api.Apps)
+	apps := client.Edit(a.client, api.Apps)
 
 	declared, err := apps.GetDeclared(ctx, a.app.Meta.Namespace, a.app.Meta.Name)
 	if err != nil {

@@ -98,7 +98,7 @@ func (a *appCommand) restart(ctx context.Context) error {
 // resolveImages resolves the tags of the app's images again, and follows the rollout if a
 // digest has changed.
 func (a *appCommand) resolveImages(ctx context.Context) error {
-	apps := client.Of(a.client, api.Apps)
+	apps := client.Edit(a.client, api.Apps)
 
 	declared, err := apps.GetDeclared(ctx, a.app.Meta.Namespace, a.app.Meta.Name)
 	if err != nil {

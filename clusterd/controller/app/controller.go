@@ -296,7 +296,7 @@ func (c *controller) apply(
 	if p.StartsRollout {
 		// Snapshots lack the spec as the user wrote it. If the app has changed since the snapshot, this reads a newer
 		// spec, but the transaction then fails.
-		declared, err := client.Of(r.Client, api.Apps).GetDeclared(ctx, r.Ref.Namespace, r.Ref.Name)
+		declared, err := client.Edit(r.Client, api.Apps).GetDeclared(ctx, r.Ref.Namespace, r.Ref.Name)
 		if err != nil {
 			return fmt.Errorf("read the declared spec of %s: %w", r.Ref, err)
 		}

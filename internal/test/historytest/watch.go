@@ -37,7 +37,7 @@ func (h *History) Watch(ctx context.Context, t testing.TB, cl *client.Client) {
 			from = rev
 		}
 
-		for event, err := range tokens.Watch(ctx, "", nil, from) {
+		for event, err := range client.Watch(ctx, tokens, "", nil, from) {
 			if api.Is(err, api.Gone) {
 				from = 0
 			}

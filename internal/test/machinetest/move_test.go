@@ -98,7 +98,7 @@ func (m drainedDatabase) drain(t *testing.T, step api.MoveStep, disturb func(api
 		t.Fatal(err)
 	}
 
-	for event, err := range volumes.Watch(ctx, api.DefaultNamespace, nil, revision) {
+	for event, err := range client.Watch(ctx, volumes, api.DefaultNamespace, nil, revision) {
 		if err != nil {
 			t.Fatalf("the move did not reach the step %s: %v\n%s", step, err, c.try("get", "volumes", "-o", "wide"))
 		}

@@ -102,7 +102,7 @@ func TestWatchAfterRestart(t *testing.T) {
 		t.Helper()
 
 		for !known[until] {
-			for ev, err := range namespaces.Watch(ctx, "", nil, rev) {
+			for ev, err := range client.Watch(ctx, namespaces, "", nil, rev) {
 				if api.Is(err, api.Gone) {
 					list()
 					break
