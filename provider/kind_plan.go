@@ -84,7 +84,8 @@ func (r *kindResource[O]) ModifyPlan(
 	case prior == nil:
 		replaced = readObjectRef(ctx, req.Private)
 	case isRenamed:
-		// This fails if the old object has deletion protection. deleted is nil unless apply is known to delete it.
+		// This fails if the old object has deletion protection. deleted is also nil if the object is gone, cannot be
+		// read, or belongs to another resource by now.
 		deleted := planDeletion(ctx, r, prior, addProtectedFromReplacement, &resp.Diagnostics)
 		if !deleted.IsNil() {
 			replaced = r.getRef(deleted.GetMeta())
@@ -120,10 +121,11 @@ func (r *kindResource[O]) ModifyPlan(
 
 	switch {
 	case prior == nil:
+		// If the name is unknown until apply, planCreate assumes that it stays the same, and checks replaced.
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
 	case isRenamed:
-		// Check the new name in this first call, because Terraform drops the warnings of the second. The empty Ref
-		// keeps planCreate from falling back to the old name if the new one is unknown.
+		// Check the new name in this first call, because Terraform drops the warnings of the second. planDeletion has
+		// just checked the old object, so the Ref is empty: an unknown name is left to the second call.
 		planCreate(ctx, r, o, plan, api.Ref{}, dec.Unknown, &resp.Diagnostics)
 	default:
 		planUpdate(ctx, r, c, &resp.Diagnostics)
@@ -191,20 +193,19 @@ func (r *kindResource[O]) planComputed(c change[O]) {
 			continue
 		}
 
-		// The value is empty unless it follows from the plan, for which the attributes in derivedFrom must be known.
+		// The value has one of three sources. First, it may follow from the attributes in derivedFrom.
 		switch value := attribute.value(o); {
 		case !areKnown(plan, attribute.derivedFrom):
 			plan[name] = hcl.UnknownString()
 		case value != "":
 			plan[name] = hcl.NewString(value)
-		// The cluster will assign no value, as with virtual_ip of a service without ports. absentBy lists the
-		// attributes that decide this.
+		// Second, the attributes in absentBy may rule out a value, as with virtual_ip of a service without ports.
 		case attribute.isAbsentFor(o) && areKnown(plan, attribute.absentBy):
 			plan[name] = hcl.NewString("")
 		// Unknown values decode as empty, so the attribute may only seem to be absent.
 		case attribute.isAbsentFor(o):
 			plan[name] = hcl.UnknownString()
-		// The cluster assigns the value. If it has already done so, keep it. Otherwise it is known only after apply.
+		// Third, the cluster assigns it. Keep an earlier choice if it still holds. Otherwise it is known after apply.
 		case isSameObject && !attribute.isAbsentFor(previous) && attribute.isKept(previous, plan, prior):
 			plan[name] = prior[name]
 		default:

@@ -34,7 +34,7 @@ type peerProbe struct {
 	self string
 	// probe returns which of the addresses answer.
 	probe   func(ctx context.Context, addresses []netip.Addr) (map[netip.Addr]bool, error)
-	changed func() // called after every change of unreachable
+	changed func() // called when a round of probes changes unreachable; setNodes does not call it
 	log     hclog.Logger
 
 	mu    sync.Mutex

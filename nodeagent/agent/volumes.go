@@ -52,7 +52,8 @@ const (
 	// volumeRetryInterval replaces it while a volume differs from its declaration. A volume may grow only
 	// after its last pod has stopped.
 	volumeRetryInterval = 2 * time.Second
-	// volumeRequestTimeout limits each request. After it, a starting pod uses the data on the node.
+	// volumeRequestTimeout limits each request. After it, a starting pod stops waiting for a server's answer, and uses
+	// the data on the node if a server has confirmed that before.
 	volumeRequestTimeout = 5 * time.Second
 )
 
@@ -257,7 +258,7 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 		return data, nil
 	case !st.Exists || st.Label.IsNew || st.IsSealed:
 		// There is nothing to resize. Mount creates the data for the first pod and sends its first report, and sealed
-		// data is moving to another node.
+		// data is moving to another node. Neither is a copy that a move has brought here, so there is no MoveID to add.
 		return previous, nil
 	case st.Damage != "":
 		data.Size = cmp.Or(data.Size, v.Effective.Size) // an empty size would mean that it has no data yet
@@ -283,7 +284,8 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 	return data, err
 }
 
-// removeOwnData deletes the data of a volume. Data of another volume under its ID stays, and becomes unknown.
+// removeOwnData deletes the data of a volume. If the label under its ID names another volume, as when files were put
+// back in the wrong place, the data stays and becomes unknown.
 func (k *volumeKeeper) removeOwnData(ctx context.Context, v *api.Volume) error {
 	id := api.VolumeDataID(v)
 
@@ -357,7 +359,7 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	k.freeBytes = free
 
 	for _, unknown := range node.Status.Volumes.Unknown {
-		k.isReportDue.Store(true) // a later response may say that it was freed
+		k.isReportDue.Store(true) // poll for Freed; setReported is faster, but needs the stream of nodes
 
 		switch {
 		case unknown.Freed:
@@ -438,6 +440,7 @@ func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
 
 	v, err := k.lookup(ctx, st.Label.Namespace, st.Label.Name)
 
+	// The ID changes when a user recreates the volume, adopts other data for it, or accepts an empty volume.
 	hasOtherData := err == nil && api.VolumeDataID(v) != id
 	if !hasOtherData && !isNotOnNode(err) {
 		return

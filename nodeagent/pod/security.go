@@ -12,6 +12,7 @@ import (
 // newUlimits returns the limits of a container's processes for the runtime.
 func newUlimits(declared map[string]string) (limits []runtime.Ulimit) {
 	for _, name := range slices.Sorted(maps.Keys(declared)) {
+		// The API server has validated the limits, so no error is expected.
 		if soft, hard, err := api.ParseUlimit(declared[name]); err == nil {
 			limits = append(limits, runtime.Ulimit{Name: api.Ulimits[name], Soft: soft, Hard: hard})
 		}
@@ -41,6 +42,7 @@ func newSecurity(s *api.Security) runtime.Security {
 		out.Capabilities = append([]string{}, s.Capabilities()...)
 	}
 
+	// A process of a user other than root gets the added capabilities only if they are ambient, too.
 	for _, c := range s.Add {
 		out.Ambient = append(out.Ambient, strings.TrimPrefix(c, "CAP_"))
 	}

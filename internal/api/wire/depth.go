@@ -10,7 +10,8 @@ import (
 // of stack.
 const MaxDepth = 32
 
-// IsTooDeep reports whether raw nests more than MaxDepth lists and objects before its first syntax error, if any.
+// IsTooDeep reports whether raw nests more than MaxDepth lists and objects. It does not check the syntax. The count may
+// be wrong after a syntax error, which is harmless because decoders stop there.
 func IsTooDeep(raw []byte) bool {
 	depth := 0
 

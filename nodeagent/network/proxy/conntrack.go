@@ -162,7 +162,7 @@ func (c *connections) sweep(frontends frontendSet, readRules func() Ruleset) (de
 
 func (c *connections) listLocalAddresses() (map[netip.Addr]bool, error) {
 	// The kernel interrupts the listing when addresses change, as when pods start or stop. The sweep then goes on with
-	// a list that may be incomplete.
+	// a list that may be incomplete. At worst, it misses an untranslated connection to a node port.
 	addresses, err := c.links.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 		return nil, fmt.Errorf("list addresses: %w", err)

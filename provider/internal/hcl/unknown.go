@@ -3,7 +3,7 @@ package hcl
 import "github.com/hashicorp/terraform-plugin-go/tftypes"
 
 // AssumeUnchanged returns a planned value whose unknown parts are those of the prior one, which may be null or the zero
-// value. A map loses new keys with unknown values. A list counts as a whole.
+// value. A partly unknown map loses all entries that end up null: new keys with unknown values, and known nulls, too.
 func AssumeUnchanged(planned, prior tftypes.Value) tftypes.Value {
 	if planned.IsFullyKnown() {
 		return planned
@@ -11,7 +11,9 @@ func AssumeUnchanged(planned, prior tftypes.Value) tftypes.Value {
 
 	var parts, priorParts map[string]tftypes.Value
 
+	// As fails unless the value is a map or an object. Anything else, such as a list, is replaced as a whole.
 	if !planned.IsKnown() || planned.As(&parts) != nil {
+		// The result must have the planned type. That of a dynamic attribute follows its value, so it may have changed.
 		if !IsSet(prior) || !prior.Type().Equal(planned.Type()) {
 			return tftypes.NewValue(planned.Type(), nil)
 		}
@@ -20,7 +22,7 @@ func AssumeUnchanged(planned, prior tftypes.Value) tftypes.Value {
 	}
 
 	if IsSet(prior) {
-		_ = prior.As(&priorParts) // it has the type of the planned value
+		_ = prior.As(&priorParts) // on failure there are no prior parts; the recursion checks each part's type
 	}
 
 	assumed := map[string]tftypes.Value{}

@@ -36,11 +36,12 @@ func copyPod(_ *Txn, _ *state.Object, in *Write) (*Write, error) {
 func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 	pod := in.Typed.(*api.Pod)
 	if old == nil {
-		o.Pod = pod // spares the cache from decoding it
+		o.Pod = pod // only an optimization: it spares the cache from decoding the new pod
 	}
 
 	// Controllers create pods from templates that were checked, but the namespace may have lost privileges
-	// since. As in Kubernetes, that applies to new pods, and running ones stay.
+	// since. As in Kubernetes, that applies to new pods, and running ones stay. A user's write comes from no checked
+	// template, so it is checked even if it is an update.
 	if old == nil || t.By.Role == state.RoleUser {
 		if err := applyNamespaceRules(t, o, pod); err != nil {
 			return err
@@ -81,7 +82,8 @@ func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 
 // applyNamespaceRules gives a pod the bounds of its namespace, and refuses what that does not allow.
 func applyNamespaceRules(t *Txn, o *state.Object, pod *api.Pod) error {
-	// A real write fails here. A dry run only records a refusal that another object causes, and goes on checking.
+	// applyPodBounds refuses a priority or limit above the namespace's bounds. A dry run records that and goes on,
+	// because the same apply may raise them.
 	if err := t.postponeBlocked(applyPodBounds(t, o, pod)); err != nil {
 		return err
 	}
@@ -187,6 +189,7 @@ func chargePod(t *Txn, o *state.Object, pod *api.Pod) error {
 	case pod.Spec.OneOff != nil:
 		return chargeOneOff(t, o, pod)
 	default:
+		// There is no owner to charge. That is why users cannot write pods in a namespace with a quota (decision 17).
 		return nil
 	}
 
@@ -271,8 +274,9 @@ func isCoveredBy(owner, pod *state.Object) bool {
 		}
 	}
 
-	// The quota also limits the bytes of stored objects.
-	return len(pod.Spec) <= 2*len(owner.Effective) // a pod has a few more fields than its template
+	// The quota also limits the bytes of stored objects. The factor 2 is a rough allowance for the fields that a pod
+	// adds to its template. A larger pod is not refused here, but checked against the quota.
+	return len(pod.Spec) <= 2*len(owner.Effective)
 }
 
 // sumPodCharges returns the quota that the pods and the status of an app or job use. It includes the pods that the

@@ -1,6 +1,7 @@
 // Package space monitors the disk space that the store uses. When the store uses 90 % of its quota,
-// writes of specs are refused: a full store would not even accept deletions and status updates. A
-// file with much unused space is defragmented by one server at a time, and never by the leader.
+// writes of specs are refused: a full store would refuse status updates, too, and deletions that write anything, such
+// as their change record. A file with much unused space is defragmented by one server at a time, and never by the
+// leader.
 package space
 
 import (
@@ -44,8 +45,8 @@ type Monitor struct {
 	last    atomic.Pointer[store.Space]
 	full    atomic.Bool  // set by RetryAsFull, and overwritten by each Measure
 	retries atomic.Int32 // number of running calls of RetryAsFull
-	// A store that reaches its quota raises an alarm. It then refuses all writes except deletions until the alarm is
-	// disarmed, even if it has space again. disarmed is true if Measure has done that since the store was last full.
+	// A store that reaches its quota raises an alarm. Until that is disarmed, it accepts only deletions that write
+	// nothing else, even if it has space again. disarmed is true if Measure has done so since the store was last full.
 	disarmed atomic.Bool
 }
 
