@@ -469,8 +469,9 @@ func TestRefreshImages(t *testing.T) {
 		labeled := &client.Declared{Meta: a.Meta, Spec: json.RawMessage(spec)}
 		labeled.Meta.Labels = map[string]string{"team": "a"}
 
-		if a := must(client.Edit(c, api.Apps).RefreshImages(t.Context(), labeled, 2))(t); a.Meta.Labels["team"] != "a" {
-			t.Errorf("a refresh without a new digest stored the labels %v, want team=a", a.Meta.Labels)
+		a = must(client.Edit(c, api.Apps).RefreshImages(t.Context(), labeled, 2))(t)
+		if a.Meta.Labels["team"] != "a" || a.Meta.Generation != 2 {
+			t.Errorf("a refresh without a new digest stored %+v, want team=a in generation 2", a.Meta)
 		}
 	})
 }

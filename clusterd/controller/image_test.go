@@ -183,7 +183,8 @@ func TestFiftyReleasesLeaveFewImages(t *testing.T) {
 		oldest := app.Status.History[len(app.Status.History)-1]
 		declared := &client.Declared{Meta: app.Meta, Spec: oldest.Spec}
 
-		app, err := client.Edit(tc.client, api.Apps).RestoreRollout(tc.ctx, declared, app.Meta.Generation, oldest.Number)
+		app, err := client.Edit(tc.client, api.Apps).
+			RestoreRollout(tc.ctx, declared, app.Meta.Generation, oldest.Number)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -101,7 +101,7 @@ func findRestoreHold(v *api.Volume, nodes []*api.Node) *api.Cause {
 	if twins := FindTwins(v, nodes); len(twins) > 0 {
 		choice := fmt.Sprintf("--node %s --id %s", twins[0].Node, twins[0].ID)
 		if len(twins) > 1 { // the first need not be the newest
-			choice = fmt.Sprintf("--id ID with one of the %d that clusterd get volumes lists", len(twins))
+			choice = fmt.Sprintf("--node NODE --id ID with one of the %d that clusterd get volumes lists", len(twins))
 		}
 
 		message := fmt.Sprintf("the cluster was restored, and node %s has other data with its name, "+

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"regexp"
+	"slices"
 )
 
 // `restic init` writes a key file, and then the config, which it encrypts with that key. If it is interrupted between
@@ -13,36 +14,56 @@ import (
 // strayKeyPattern matches what restic prints for a key that cannot decrypt the config.
 var strayKeyPattern = regexp.MustCompile(`config or key ([0-9a-f]{64}) is damaged`)
 
-// removeStrayKey reports whether failure was caused by a stray key, and that key is now removed.
-func (r *Repository) removeStrayKey(ctx context.Context, failure error) bool {
-	match := strayKeyPattern.FindStringSubmatch(failure.Error())
-	if match == nil {
-		return false
+// strayKeyError is ErrDamaged with the ID of the key that restic has tried.
+type strayKeyError struct {
+	error
+	id string
+}
+
+func (e strayKeyError) Unwrap() error { return e.error }
+
+// runWithOtherKey repeats a command that has failed with a stray key, or returns that failure.
+func (r *Repository) runWithOtherKey(ctx context.Context, c command, stray strayKeyError) error {
+	hint, hasSnapshots := r.findKeyHint(ctx, stray.id)
+
+	switch {
+	case hint == "":
+		return stray
+	case !hasSnapshots:
+		remove := command{args: []string{"key", "remove", stray.id, hint}, timeout: shortTimeout}
+		if r.runOnce(ctx, remove) != nil {
+			return stray
+		}
+	case !slices.Contains(c.args, "--no-lock"):
+		// The key stays: if the store has once lost the config, it is the only one for the earlier snapshots.
+		// Restores work, but writes fail, so that the user learns that plain restic cannot open the repository.
+		return stray
 	}
 
-	stray := match[1]
+	c.args = slices.Insert(slices.Clone(c.args), 1, hint)
 
-	// restic lists keys only after it has opened the repository, but --key-hint accepts any unique prefix of an ID.
-	// The right key differs from the stray one in its first digit, or else in one of the next two.
+	return r.runOnce(ctx, c)
+}
+
+// findKeyHint returns the flag with which restic opens the repository, or "".
+//
+// restic lists keys only after it has opened the repository, but --key-hint accepts any unique prefix of an ID.
+// The right key differs from the stray one in its first digit, or else nearly always in one of the next two.
+func (r *Repository) findKeyHint(ctx context.Context, stray string) (hint string, hasSnapshots bool) {
 	for shared := range 3 {
 		for _, digit := range hexDigits {
-			hint := "--key-hint=" + stray[:shared] + string(digit)
+			hint = "--key-hint=" + stray[:shared] + string(digit)
 			list := []string{"list", "snapshots", "--quiet", "--no-lock", hint}
 			snapshots := &limitedBuffer{limit: 1}
 
-			err := r.runOnce(ctx, command{args: list, stdout: snapshots, timeout: shortTimeout})
-			if errors.Is(err, ErrDamaged) {
-				continue
+			switch err := r.runOnce(ctx, command{args: list, stdout: snapshots, timeout: shortTimeout}); {
+			case err == nil:
+				return hint, len(snapshots.data) > 0
+			case !errors.Is(err, ErrDamaged):
+				return "", false
 			}
-
-			// If the store has once lost the config, the stray key is the only one for the earlier snapshots.
-			if err != nil || len(snapshots.data) > 0 {
-				return false
-			}
-
-			return r.runOnce(ctx, command{args: []string{"key", "remove", stray, hint}, timeout: shortTimeout}) == nil
 		}
 	}
 
-	return false
+	return "", false
 }

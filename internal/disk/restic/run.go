@@ -47,8 +47,8 @@ type command struct {
 // run runs restic, and returns when it has ended. It removes stray keys and stale locks that are in the way.
 func (r *Repository) run(ctx context.Context, c command) error {
 	err := r.runOnce(ctx, c)
-	if errors.Is(err, ErrDamaged) && r.removeStrayKey(ctx, err) {
-		err = r.runOnce(ctx, c)
+	if stray, ok := errors.AsType[strayKeyError](err); ok {
+		err = r.runWithOtherKey(ctx, c, stray)
 	}
 
 	if !errors.Is(err, ErrLocked) {

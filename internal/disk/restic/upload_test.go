@@ -86,7 +86,10 @@ func TestStrayKeyOfAnInterruptedInitIsRemoved(t *testing.T) {
 	snapshot := repository.Location + "/snapshots/" + strings.Repeat("a", 64)
 	mustSucceed(t, os.WriteFile(snapshot, []byte("encrypted"), 0o600))
 
-	_, _, err := upload(t, repository, opts)
+	_, err := repository.read(t.Context(), "cat", "config", "--no-lock")
+	mustSucceed(t, err)
+
+	err = repository.RemoveLeftovers(t.Context())
 	if keys, _ := os.ReadDir(repository.Location + "/keys"); len(keys) != 2 || !errors.Is(err, ErrDamaged) {
 		t.Fatalf("with a snapshot: got %d keys and error %v, want both keys and %v", len(keys), err, ErrDamaged)
 	}

@@ -188,10 +188,14 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 		}
 
 		// AdmitSpec has resolved the digests into o.Effective, so only now is it known whether they differ.
-		// If they do not, the write is skipped, unless it has a new claim to store.
-		isForDigests := mayChangeDigests && !changesMeta && state.SameJSON(old.Spec, o.Spec)
+		// If they do not, only a new claim needs a new generation, which could start a job again.
+		isForDigests := mayChangeDigests && state.SameJSON(old.Spec, o.Spec)
 		if isForDigests && state.SameJSON(old.Effective, o.Effective) && o.Meta.Claim == old.Meta.Claim {
-			return old, nil
+			if !changesMeta {
+				return old, nil
+			}
+
+			o.Meta.Generation = old.Meta.Generation
 		}
 	} else if changesMeta {
 		if err := chargeLabels(t, old, o); err != nil {
