@@ -46,8 +46,10 @@ VULNCHECK := .cache/tools/golang.org/x/vuln/cmd/govulncheck@v1.11.0/govulncheck
 TOFU      := .cache/tools/github.com/opentofu/opentofu@v1.12.6/tofu
 PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/*.js'
 
+# gotestsum only prints, so optimizing it would cost more time than it saves.
+$(GOTESTSUM): TOOL_FLAGS := -gcflags 'all=-dwarf=false -N -l' -gcflags std=-dwarf=false
 $(GOTESTSUM) $(GOLANGCI) $(NFPM) $(VULNCHECK):
-	GOGC=400 GOBIN='$(CURDIR)/$(@D)' go install -ldflags '-s -w' $(@D:.cache/tools/%=%)
+	GOGC=400 GOBIN='$(CURDIR)/$(@D)' go install $(TOOL_FLAGS) -ldflags '-s -w' $(@D:.cache/tools/%=%)
 
 # `go install` refuses OpenTofu, because its go.mod replaces a module. Without inlining it compiles faster.
 $(TOFU):
