@@ -250,7 +250,7 @@ soak-runtimes: deps build images-test .cache/installed/trixie
 .PHONY: chaos
 chaos: deps build images ## Run long simulations of partitions and crashes (SEEDS=300), and kill real daemons (KILLS=30)
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 34 )) go test -count 1 -timeout 0 -run 'TestSimulation$$' ./clusterd/controller
-	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestChaos$$|TestStalls$$|TestCrashBetweenAnyTwoWrites$$' ./clusterd/controller
+	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestChaos$$|TestSimulationOfDevices$$|TestStalls$$|TestCrashBetweenAnyTwoWrites$$' ./clusterd/controller
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 7 )) go test -count 1 -timeout 0 -run 'TestAccidentsOfMachines$$' ./clusterd/apiserver/internal/membership
 	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 4 )) go test -count 1 -timeout 0 -run 'TestDiskAccidents$$' ./clusterd/controller
 	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestMoveAccidents$$|TestQuorumAccidents$$|TestDriverAccidents$$|TestEffectsNameWhatCannotHeal$$' ./clusterd/controller

@@ -27,6 +27,7 @@ type nodeView struct {
 	CPU      string            `json:"cpu" doc:"Allocatable CPU."`
 	Memory   string            `json:"memory" doc:"Allocatable memory."`
 	Pods     int               `json:"pods" doc:"Maximum number of pods."`
+	Devices  map[string]int    `json:"devices" doc:"Number of devices that pods can request, by kind, such as nvidia.com/gpu."`
 	Version  string            `json:"version" doc:"Version of its agent."`
 	OS       string            `json:"os" doc:"Operating system."`
 	Arch     string            `json:"arch" doc:"CPU architecture."`
@@ -66,6 +67,7 @@ func readNodes(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.D
 			CPU:      string(allocatable.CPU),
 			Memory:   string(allocatable.Memory),
 			Pods:     allocatable.Pods,
+			Devices:  api.Devices{}.Plus(1, n.Status.Devices), // never null
 			Version:  n.Status.Version,
 			OS:       n.Status.OS,
 			Arch:     n.Status.Arch,

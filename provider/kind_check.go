@@ -162,7 +162,7 @@ func (r *kindResource[O]) readKnown(plan, prior, config hcl.Attributes) (o O, un
 // sizeAttributes determine the number and the size of the pods and volumes of an object.
 var sizeAttributes = []string{
 	"name", "replicas", "scale", "per_node", "stateful", "completions", "parallelism", "cpu", "memory", "limits",
-	"sidecars", "init", "mounts", "update", "size",
+	"sidecars", "init", "mounts", "update", "size", "devices",
 }
 
 // listInputs returns the attributes from which a warning follows, besides the one that it is about.

@@ -21,6 +21,7 @@ var leftOut = []struct{ resources, attributes, reason string }{
 	{"*/service.* */secret.* */volume.* */namespace.*", "timeouts", "the variable is for the app"},
 	{"*/secret.*", "data_wo binary_data_wo data_wo_version wait", "the cluster generates the values"},
 	{"*/job.*", "driver", "only apps can be drivers"},
+	{"postgres*/* redis-ha/* logs/* csi-s3/*", "devices", "their programs use no GPU"},
 	{"*/namespace.*", "preview_of", "a preview cannot have its own quota or allow"},
 	{"cron/job.*", "triggers wait on_create_failure", "apply starts no run of a job with a schedule"},
 	{

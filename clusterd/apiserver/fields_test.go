@@ -93,6 +93,7 @@ var fieldClasses = map[string]fieldClass{
 	"PodTemplate.host_network": needsAllow("host_network", "pod", `"host_network": true`),
 	"PodTemplate.host_users":   needsAllow("host_users", "pod", `"host_users": true`),
 	"PodTemplate.sysctls":      needsAllow("sysctls", "pod", `"sysctls": {"kernel.msgmax": "99"}`),
+	"PodTemplate.devices":      charged(api.QuotaDevices, "pod", `"devices": {"nvidia.com/gpu": 2}`),
 	"PodTemplate.pull":         bounded("pulls have slots for each namespace"),
 	"PodTemplate.pull_auth":    harmless("it names a secret of the same namespace"),
 
@@ -275,6 +276,7 @@ var probeNamespace = api.NamespaceSpec{
 		NodePorts:    new(0),
 		Hosts:        new(1),
 		ObjectBytes:  "128Ki",
+		Devices:      new(1),
 	},
 	Allow: &api.Allow{
 		Root:       new(false),

@@ -202,6 +202,10 @@ func (c *devCommands) up() *cobra.Command {
   clusterd dev up --simulated    # without root and containers, for terraform test`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if size.GPUs < 0 || size.GPUs > dev.MaxGPUs {
+				return fmt.Errorf("--gpus must be between 0 and %d, got %d", dev.MaxGPUs, size.GPUs)
+			}
+
 			cluster, err := c.openForUp(isSimulated)
 			if err != nil {
 				return err
@@ -230,6 +234,7 @@ func (c *devCommands) up() *cobra.Command {
 	f := cmd.Flags()
 	f.IntVar(&size.Nodes, "nodes", 3, "number of nodes")
 	f.IntVar(&size.Servers, "servers", 1, "number of servers")
+	f.IntVar(&size.GPUs, "gpus", 0, "number of imitated devices of the kind nvidia.com/gpu on each node")
 	f.IntVar(&size.Networks, "networks", 0,
 		"number of networks for the nodes of a new cluster, with a router between them (default 1)")
 	f.StringSliceVar(&runtimes, "runtime", nil,

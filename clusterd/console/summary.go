@@ -317,7 +317,7 @@ const (
 func summarizePod(p *api.Pod) any {
 	cpu, memory := p.Spec.Requests()
 
-	return []any{
+	row := []any{
 		p.Meta.UID,
 		p.Meta.Namespace,
 		p.Meta.Name,
@@ -332,6 +332,11 @@ func summarizePod(p *api.Pod) any {
 		cpu,    // requested, in thousandths of a core
 		memory, // requested, in bytes
 	}
+	if len(p.Spec.Devices) > 0 {
+		row = append(row, p.Spec.Devices)
+	}
+
+	return row
 }
 
 func getPodState(p *api.Pod) string {

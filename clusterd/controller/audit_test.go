@@ -459,6 +459,8 @@ func (audit *auditor) checkMachines(machines []*simulatedNode) {
 			continue
 		}
 
+		audit.checkDevices(h, runs)
+
 		for _, r := range runs {
 			p := audit.known[r.Labels[plan.LabelUID]]
 			if r.State != runtime.Running || p == nil || p.Spec.Ordinal == nil {

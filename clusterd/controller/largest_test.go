@@ -69,6 +69,7 @@ var fillers = map[string]filler{
 	"PodTemplate.Init":          {entry: `"i#":{"image":"good:1"}`},
 	"PodTemplate.Sidecars":      {entry: `"a#":{"image":"good:1","cpu":"1m","memory":"4Mi"}`},
 	"PodTemplate.Sysctls":       {entry: `"net.ipv4.a#":"1"`},
+	"PodTemplate.Devices":       {entry: `"a.test/a#":1`},
 	"PodTemplate.Identities":    {entry: `"a#":{"audience":"a#"}`},
 	"Placement.Require":         {entry: `"a#":"!b"`},
 	"Placement.Tolerate":        {entry: `"a=b#"`},

@@ -117,6 +117,7 @@ func (c *Cluster) computePlan(size Size) (Plan, error) {
 
 	p.Nodes = max(p.Nodes, size.Nodes)
 	p.Servers = max(p.Servers, size.Servers)
+	p.GPUs = max(p.GPUs, size.GPUs)
 
 	return p, p.Check()
 }

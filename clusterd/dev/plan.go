@@ -32,6 +32,7 @@ type Plan struct {
 	Subnet  netip.Prefix `json:"subnet"` // of the network between its members
 	Servers int          `json:"servers"`
 	Nodes   int          `json:"nodes"`
+	GPUs    int          `json:"gpus,omitempty"` // imitated ones, on each node
 
 	Routed []netip.Prefix `json:"routed,omitempty"` // further networks of nodes, behind a router
 
@@ -44,6 +45,7 @@ type Size struct {
 	Nodes    int
 	Servers  int
 	Networks int // 0: those of the existing cluster, or else one
+	GPUs     int // imitated ones, on each node
 
 	// Runtimes has one container runtime for all nodes, or one for each. Empty: existing nodes keep theirs,
 	// and new ones have the built-in one.
@@ -88,7 +90,8 @@ func (p Plan) listRuntimes(size Size) ([]choice.Kind, error) {
 const (
 	MaxNetworks = 8
 	MaxNodes    = 100 // limited by the addresses in a subnet
-	MaxServers  = 7   // more would not increase availability
+	MaxGPUs     = 16
+	MaxServers  = 7 // more would not increase availability
 )
 
 // networks returns all networks. The first has the servers and this machine.

@@ -38,6 +38,7 @@ const (
 // simulatedPlan is what Up asks the process to run.
 type simulatedPlan struct {
 	Nodes int `json:"nodes"`
+	GPUs  int `json:"gpus,omitempty"`
 }
 
 // simulatedProcess is what the process writes once its server is ready.
@@ -111,7 +112,7 @@ func (s *Simulated) up(ctx context.Context, size Size) error {
 	var ended <-chan struct{}
 
 	if !isRunning {
-		if ended, err = s.start(simulatedPlan{Nodes: size.Nodes}); err != nil {
+		if ended, err = s.start(simulatedPlan{Nodes: size.Nodes, GPUs: size.GPUs}); err != nil {
 			return err
 		}
 	}
@@ -119,6 +120,10 @@ func (s *Simulated) up(ctx context.Context, size Size) error {
 	plan, err := readJSON[simulatedPlan](s.planFile())
 	if err != nil {
 		return err
+	}
+
+	if plan.GPUs < size.GPUs {
+		s.cfg.Printf("cluster %s keeps its %d GPUs per node: to change that, remove it first", s.cfg.Name, plan.GPUs)
 	}
 
 	if plan.Nodes != size.Nodes {

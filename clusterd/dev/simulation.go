@@ -120,6 +120,7 @@ func (s *Simulated) runNodes(ctx context.Context, control *server.Server, plan s
 		CPU:     "8",
 		Memory:  "16Gi",
 		Pods:    250,
+		GPUs:    plan.GPUs,
 		Logs:    filepath.Join(s.dataDir(), "logs"),
 
 		ImitatesWorkloads: true,

@@ -102,6 +102,10 @@ func (c *Cluster) start(ctx context.Context, p Plan) error {
 	}
 
 	for _, node := range p.nodes() {
+		if err := imitateGPUs(c.cdiDir(node), p.GPUs); err != nil {
+			return fmt.Errorf("imitate the GPUs of %s: %w", node.Name, err)
+		}
+
 		if err := c.startMember(ctx, p, node); err != nil {
 			return err
 		}
@@ -272,6 +276,7 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 		"--data-dir", c.dataDir(m),
 		"--run-dir", c.runDir(m),
 		"--cgroup", c.cgroupOf(m.Name),
+		"--cdi-dirs", c.cdiDir(m), // with those of the machine, each node would hand out the same GPUs
 		"--allocatable-cpu", cpu,
 		"--allocatable-memory", memory,
 		"--writable-layers-size", cmp.Or(os.Getenv(layersSizeVariable), "1Gi"),

@@ -263,6 +263,7 @@ func withDecision(status api.PodStatus, d placement.Decision) api.PodStatus {
 	status.Message = d.Message
 	status.AwaitsCapacity = d.AwaitsCapacity
 	status.AwaitsNode = d.AwaitsNode
+	status.AwaitsDevicesOf = d.AwaitsDevicesOf
 	status.DataNode = d.DataNode
 	status.VolumeProblem = d.VolumeProblem
 	status.Lacks = d.Lacks
@@ -282,6 +283,7 @@ func hasSameDecision(a, b api.PodStatus) bool {
 		a.Message == b.Message &&
 		a.AwaitsCapacity == b.AwaitsCapacity &&
 		a.AwaitsNode == b.AwaitsNode &&
+		a.AwaitsDevicesOf == b.AwaitsDevicesOf &&
 		a.VolumeProblem == b.VolumeProblem &&
 		a.Lacks == b.Lacks &&
 		a.DataNode == b.DataNode

@@ -162,6 +162,8 @@ func (s *Scheduler) onNode(previous, current *api.Node) {
 }
 
 func (s *Scheduler) onApp(previous, current *api.App) {
+	s.activate(s.state.SetRollout(previous, current))
+
 	if previous == nil || current == nil || isRedeclared(&previous.Meta, &current.Meta) ||
 		hasOtherRooms(previous, current) {
 		s.activate(s.state.SetApp(previous, current))

@@ -22,7 +22,7 @@ type Security struct {
 	NoNewPrivileges *bool    `json:"no_new_privileges,omitempty" doc:"Programs cannot gain privileges, for example through setuid." default:"true"`
 	Seccomp         string   `json:"seccomp,omitempty" doc:"Seccomp profile for system calls. unconfined requires that the namespace allows privileged." enum:"default,unconfined" default:"default"`
 	AppArmor        string   `json:"apparmor,omitempty" doc:"AppArmor profile, on nodes with AppArmor. unconfined requires that the namespace allows privileged. Containers with the capability SYS_ADMIN have no profile, because the default profile forbids mounts." enum:"default,unconfined" default:"default"`
-	Devices         []string `json:"devices,omitempty" doc:"Devices of the node that the container can use, such as /dev/fuse. The namespace must allow them."`
+	Devices         []string `json:"devices,omitempty" doc:"Devices of the node that the container can use, such as /dev/fuse. Other pods can use them, too, and the namespace must allow them. For GPUs, use devices of the app or job."`
 	Privileged      *bool    `json:"privileged,omitempty" doc:"The container has all privileges of root on the node. The namespace must allow it. Default: false."`
 }
 

@@ -120,6 +120,7 @@ func (t PodTemplate) ChargePod() Charge {
 		QuotaMemory:   max(memory, t.sumMemoryLimits()),
 		QuotaReplicas: 1,
 		QuotaStorage:  t.sumScratchOnDisk(),
+		QuotaDevices:  int64(t.Devices.Total()),
 	}
 }
 

@@ -25,6 +25,7 @@ const (
 	QuotaHosts
 	QuotaObjects
 	QuotaObjectBytes
+	QuotaDevices
 )
 
 // resources describes each Resource. A new one needs a row here, and a field in Quota and in Used.
@@ -46,6 +47,7 @@ var resources = [...]struct {
 	QuotaHosts:             {"hosts", "hosts", "routes.hosts", 100},
 	QuotaObjects:           {"objects", "objects", "objects", 2000},
 	QuotaObjectBytes:       {"object_bytes", "object bytes", "objects.bytes", 64 << 20},
+	QuotaDevices:           {"devices", "devices", "requests.devices", 0},
 }
 
 // String returns the name of the resource's field in a quota.
@@ -101,6 +103,7 @@ type Quota struct {
 	Hosts             *int   `json:"hosts,omitempty" doc:"Total number of hosts of routes. Default: 100."`
 	Objects           *int   `json:"objects,omitempty" doc:"Number of apps, jobs, volumes, services, routes, configs, secrets, and versions of configs and secrets. Default: 2000."`
 	ObjectBytes       Memory `json:"object_bytes,omitempty" doc:"Total size of these objects in the store. Each counts with its spec, its labels and 2Ki. An app or job counts again for each pod, also for those of the runs that a job keeps. Default: 64Mi."`
+	Devices           *int   `json:"devices,omitempty" doc:"Total number of GPUs and other devices that pods request in devices, of all kinds together."`
 }
 
 // Used is a Charge with units, for a status.
@@ -117,6 +120,7 @@ type Used struct {
 	Hosts             int64  `json:"hosts,omitempty" doc:"Number of hosts of routes."`
 	Objects           int64  `json:"objects,omitempty" doc:"Number of objects. Only for a namespace with a quota."`
 	ObjectBytes       Memory `json:"object_bytes,omitempty" doc:"Size of the objects as they are declared, rounded up to Ki. Only for a namespace with a quota."`
+	Devices           int64  `json:"devices,omitempty" doc:"Number of devices that count towards the quota."`
 }
 
 func (q *Quota) validate() error {

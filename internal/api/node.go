@@ -25,6 +25,7 @@ var Nodes = &Kind[*Node]{
 		{Name: "TAINTS", Wide: true, Of: func(n *Node) string { return labelsColumn(n.Spec.Taints) }},
 		{Name: "VERSION", Wide: true, Of: func(n *Node) string { return n.Status.Version }},
 		{Name: "RUNTIME", Wide: true, Of: func(n *Node) string { return n.Status.Runtime.String() }},
+		{Name: "DEVICES", Wide: true, Of: func(n *Node) string { return dash(n.Status.Devices.String()) }},
 		{Name: "LACKS", Wide: true, Of: func(n *Node) string { return dash(n.Status.Lacks.String()) }},
 		{Name: "AGE", Of: func(n *Node) string { return Age(n.Meta.CreatedAt) }},
 	},
@@ -160,6 +161,9 @@ type NodeStatus struct {
 
 	Volumes NodeVolumes  `json:"volumes,omitzero" doc:"Free space on its disk, and data there that belongs to no volume of the cluster."`
 	Drivers []NodeDriver `json:"drivers,omitempty" doc:"CSI drivers that can mount volumes on the node."`
+
+	Devices       Devices `json:"devices,omitempty" doc:"Number of devices that pods can request, by kind, such as nvidia.com/gpu."`
+	DeviceFailure string  `json:"device_failure,omitempty" doc:"Why a CDI file of the node, or a device in it, cannot be used."`
 
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
 }

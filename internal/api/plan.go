@@ -113,7 +113,7 @@ func (r Rolls) String() string {
 
 // QuotaEffect is the effect of a write on one resource of the namespace's quota.
 type QuotaEffect struct {
-	Resource string `json:"resource" doc:"Resource of the quota." enum:"cpu,memory,replicas,volumes,storage,services,service_ports,node_ports,external_addresses,hosts,objects,object_bytes"`
+	Resource string `json:"resource" doc:"Resource of the quota." enum:"cpu,memory,replicas,volumes,storage,services,service_ports,node_ports,external_addresses,hosts,objects,object_bytes,devices"`
 	Before   string `json:"before" doc:"Current use."`
 	After    string `json:"after" doc:"Use after the write."`
 	Limit    string `json:"limit" doc:"Limit of the quota."`
@@ -137,6 +137,10 @@ type PlanPlacement struct {
 	Reasons []PlacementReason `json:"reasons,omitempty" doc:"The same reasons as a list."`
 	Skipped string            `json:"skipped,omitempty" doc:"Only for per_node apps: how many nodes get no pod because they lack a capability, and which one."`
 	Stalled string            `json:"stalled,omitempty" doc:"Why a rollout could not start a new pod beside the pods that must keep running, although all pods would fit after it."`
+
+	StopsFirst     bool   `json:"stops_first,omitempty" doc:"No device is free for a new pod, so a rollout stops an old pod first."`
+	UnknownDevices string `json:"unknown_devices,omitempty" doc:"Which requested kind of device no node has, and which kinds exist."`
+
 	// Nodes is set only if it is requested.
 	Nodes map[string]string `json:"nodes,omitempty" doc:"Only with ?nodes=true: why the pod cannot run on a node, by node. Empty for nodes where it can."`
 }

@@ -186,6 +186,9 @@ type PodStatus struct {
 	EndedAt        time.Time                  `json:"ended_at,omitzero" doc:"When the pod ended."`
 	Containers     map[string]ContainerStatus `json:"containers,omitempty" doc:"Containers of the pod by name. The main container is named main."`
 	Move           *Move                      `json:"move,omitempty" doc:"Request to replace the pod on another node."`
+
+	Devices         []string `json:"devices,omitempty" doc:"Devices of the main container, by their names in the CDI files of its node."`
+	AwaitsDevicesOf string   `json:"awaits_devices_of,omitempty" doc:"The pod is unschedulable, but it fits once this pod of another revision has ended and freed its devices."`
 }
 
 // States of a container.

@@ -43,6 +43,7 @@ type OneOffRequest struct {
 	Args         []string `json:"args" doc:"For an app, they replace command and args. For a job, they replace only args. $(NAME) is not expanded."`
 	NoEntrypoint bool     `json:"no_entrypoint,omitempty" doc:"args also replace the entrypoint of the image, and the command of a job."`
 	NoDeps       bool     `json:"no_deps,omitempty" doc:"Leaves out init containers and sidecars."`
+	NoDevices    bool     `json:"no_devices,omitempty" doc:"Leaves out devices, such as GPUs."`
 	Memory       Memory   `json:"memory,omitempty" doc:"Replaces the reservation and the limit of the main container."`
 	WriteVolumes bool     `json:"write_volumes,omitempty" doc:"Keeps host directories and volumes with a single writer writable. The app or job must have no running pod."`
 	Detach       bool     `json:"detach,omitempty" doc:"The command runs without a client."`

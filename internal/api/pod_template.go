@@ -20,6 +20,7 @@ type PodTemplate struct {
 	Container
 	Init        map[string]Init      `json:"init,omitempty" doc:"Containers that run to completion before the others start, one after another in alphabetical order."`
 	Sidecars    map[string]Container `json:"sidecars,omitempty" doc:"Containers that run beside the main container and share its network and storage. They start and become ready before it, and stop after it."`
+	Devices     Devices              `json:"devices,omitempty" doc:"Number of GPUs or other devices that the main container of each pod gets for itself, by their kind in the CDI files of the nodes, such as \"nvidia.com/gpu\" = 1. For a device file that pods share, such as /dev/fuse, use security.devices."`
 	Placement   *Placement           `json:"placement,omitempty" doc:"On which nodes the pods run."`
 	Restart     *Restart             `json:"restart,omitempty" doc:"How containers are restarted after they exit. The main container of a job is never restarted."`
 	Stop        *Stop                `json:"stop,omitempty" doc:"How containers are stopped."`
@@ -76,6 +77,7 @@ func (t PodTemplate) validateParts() error {
 	errs.Add("", t.validateFileCount())
 	errs.Add("", t.validateVersions())
 	errs.Add("sysctls", t.validateSysctls())
+	errs.Add("devices", t.Devices.validate())
 	errs.Add("", t.validateIdentities())
 	errs.Add("driver", t.validateDriver())
 

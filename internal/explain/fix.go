@@ -97,7 +97,14 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 				"For its problem and the way out: clusterd describe node NAME"
 		}
 
+		if pod != nil && len(pod.Spec.Devices) > 0 {
+			return "Add a node with such devices, stop a pod that has some, or lower the pod's requirements: " +
+				"devices, cpu, memory and placement. For the devices in use: clusterd top nodes"
+		}
+
 		return "Add a node, free capacity, or lower the pod's requirements: cpu, memory and placement."
+	case api.ReasonDeviceUnavailable, api.ReasonDeviceLost:
+		return "Check the driver and the CDI files of the node: clusterd describe node " + c.Node
 	case api.ReasonPreempting:
 		return "No action needed: the pod starts when the pods that it displaces have stopped."
 	case api.ReasonCanaryHeld:

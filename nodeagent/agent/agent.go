@@ -63,6 +63,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/history"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
@@ -91,6 +92,7 @@ type Config struct {
 	Network pod.Network
 	Storage Storage
 	Drivers plugins.Host
+	Devices devices.Source // nil: the node has none
 	Prober  probe.Prober
 	Store   pod.CheckpointStore
 	Logs    string     // directory of container logs; empty: logs are not kept
@@ -170,6 +172,7 @@ type Agent struct {
 	peers        *peerProbe
 	volumes      *volumeKeeper
 	drivers      *plugins.Manager
+	devices      *devices.Allocator
 	moves        *move.Manager
 	runtime      runtimeReport
 	written      atomic.Pointer[writtenStatus]
@@ -226,6 +229,13 @@ func New(cfg Config) *Agent {
 		DriversChanged: cfg.StatusChanged.Notify,
 		Log:            cfg.Log.Named("driver"),
 	})
+	a.devices = devices.New(devices.Config{
+		Source:  cfg.Devices,
+		BootID:  cfg.Status.BootID,
+		Changed: cfg.StatusChanged.Notify,
+		FailPod: func(uid, message string) { a.pods.FailDevice(uid, message) },
+		Log:     cfg.Log.Named("devices"),
+	})
 	a.pods = pod.New(pod.Config{
 		Lease:       a.lease.Current,
 		NeedLease:   a.lease.Need,
@@ -238,6 +248,7 @@ func New(cfg Config) *Agent {
 		Network:     cfg.Network,
 		Storage:     storageWithDrivers{a.volumes, a.drivers},
 		Drivers:     a.drivers,
+		Devices:     a.devices,
 		Images:      a.images,
 		API:         podAPI{server, a.statusWriter},
 		Prober:      cfg.Prober,
@@ -336,6 +347,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 
 	wg.Go(func() { a.drivers.Run(ctx) })
+	wg.Go(func() { a.devices.Run(ctx) })
 	wg.Go(func() { a.series.run(ctx) })
 	wg.Go(func() { a.machine.run(ctx) })
 
@@ -416,6 +428,7 @@ func isSameReport(a, b api.NodeStatus) bool {
 func (a *Agent) status() api.NodeStatus {
 	st := a.cfg.Status
 	a.runtime.fillStatus(&st)
+	a.devices.FillStatus(&st)
 
 	if a.cfg.Keys != nil {
 		st.Keys = a.cfg.Keys()

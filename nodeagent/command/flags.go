@@ -17,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices/cdifiles"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/choice"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/supervisor"
@@ -65,6 +66,8 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 		"socket of the machine's runtime; for docker, that of its containerd (default: found at the usual paths)")
 	f.StringVar(&cfg.RegistriesDir, "registries-dir", registry.DefaultDir,
 		"directory with mirrors, certificates and other settings for registries, in the format of containerd's certs.d")
+	f.StringSliceVar(&cfg.CDIDirs, "cdi-dirs", cdifiles.DefaultDirs,
+		"directories with the CDI files of GPUs and other devices that pods can request")
 	f.StringVar(&cfg.AllocatableCPU, "allocatable-cpu", "100%",
 		"CPU that pods may reserve: an amount such as 2 or 500m, or a percentage of the machine such as 33%")
 	f.StringVar(&cfg.AllocatableMemory, "allocatable-memory", "90%",

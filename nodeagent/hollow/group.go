@@ -35,10 +35,11 @@ type Group struct {
 	Address    string
 	GossipPort int
 
-	// CPU, Memory and Pods are what pods may reserve on each node.
+	// CPU, Memory, Pods and GPUs are what pods may reserve on each node.
 	CPU    string
 	Memory string
 	Pods   int
+	GPUs   int
 
 	// Idle makes the nodes ignore their pods.
 	Idle bool
@@ -112,6 +113,7 @@ func (c *Group) join(ctx context.Context, i int, log hclog.Logger) (m *Member, e
 		Node: Config{
 			Name:    name,
 			Has:     api.Resources{CPU: api.CPU(c.CPU), Memory: api.Memory(c.Memory), Pods: c.Pods},
+			GPUs:    c.GPUs,
 			Address: c.Address,
 			Idle:    c.Idle,
 			Log:     log.Named(name),

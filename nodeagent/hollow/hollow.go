@@ -33,6 +33,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -53,6 +54,7 @@ type Config struct {
 	Runtime *fake.Runtime  // nil: a new one
 	Subnet  netip.Prefix   // of pod addresses; default: 10.244.0.0/24
 	Has     api.Resources  // default: 8 cores, 16Gi and 250 pods
+	GPUs    int            // of the kind nvidia.com/gpu
 	Address string         // of the node; default: 127.0.0.1
 	Logs    string         // directory of container logs; empty: logs are not kept
 	Lease   string         // file of the run lease, the timed permission to run pods; empty: kept in memory
@@ -80,6 +82,7 @@ type Node struct {
 	Network *Network
 	Storage *Storage
 	Drivers *Drivers
+	Devices devices.Source        // of the agent that starts next; may be nil
 	Store   *pod.CheckpointMemory // the node's disk
 	Edge    agent.Edge            // replaces the simulated edge when the agent starts next
 	// Files writes the files of containers for the agent that starts next. Nil: none are written.
@@ -132,6 +135,7 @@ func New(cfg Config) *Node {
 		Network: network,
 		Storage: newStorage(),
 		Drivers: newDrivers(cfg),
+		Devices: newGPUs(cfg.GPUs),
 		Store:   &pod.CheckpointMemory{},
 		cfg:     cfg,
 	}
@@ -169,6 +173,7 @@ func (n *Node) Agent() *Agent {
 		Network:        n.Network,
 		Storage:        n.Storage,
 		Drivers:        n.Drivers,
+		Devices:        n.Devices,
 		Prober:         prober{n},
 		Edge:           cmp.Or[agent.Edge](n.Edge, edge{}),
 		Dial:           n.dial,

@@ -80,6 +80,7 @@ func (n *Node) openAgent() error {
 		Network:  podNetwork{Network: n.network, firewall: n.firewall, resolver: n.resolver, address: n.cfg.Address},
 		Storage:  podStorage{n.storage},
 		Drivers:  n.drivers,
+		Devices:  n.cfg.newDeviceSource(),
 		Prober:   probe.Dialer{},
 		Lease:    agent.Lease{Path: n.cfg.runPath("lease")},
 		Store:    checkpoints,

@@ -35,6 +35,8 @@ type Config struct {
 	RunDir string `json:"run_dir"`
 	// RegistriesDir has the settings for registries. See registry.DefaultDir.
 	RegistriesDir string `json:"registries_dir"`
+	// CDIDirs have the files that describe GPUs and other devices.
+	CDIDirs []string `json:"cdi_dirs,omitempty"`
 
 	// Cgroup is the parent of the cgroups of pods, shims and the edge.
 	Cgroup string `json:"cgroup"`

@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -109,6 +110,7 @@ type Config struct {
 	Network Network
 	Storage Storage
 	Drivers Drivers
+	Devices *devices.Allocator
 	Images  Images
 	API     API
 	Prober  probe.Prober

@@ -93,6 +93,8 @@ func (m *Manager) listRuns(ctx context.Context) error {
 		return err
 	}
 
+	m.cfg.Devices.Restore(all)
+
 	// This list only serves to clean up old pods, so its failure must not keep the statuses from the workers.
 	pods, err := m.cfg.Runtime.Pods(ctx)
 	if err != nil {

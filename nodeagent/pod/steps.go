@@ -209,6 +209,8 @@ func (c *Config) releaseSandbox(ctx context.Context, uid string) error {
 		return err
 	}
 
+	c.Devices.Release(uid)
+
 	if err := c.Network.Teardown(ctx, uid); err != nil {
 		return err
 	}
@@ -285,6 +287,10 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 	if err != nil {
 		w.setStartError(s, err)
 		return nil
+	}
+
+	if err := w.assignDevices(s, &c); err != nil {
+		return err
 	}
 
 	if c.LogPath != "" {
@@ -397,7 +403,7 @@ func (w *worker) startContainer(ctx context.Context, s plan.Step) error {
 	}
 	defer release()
 
-	st, err := w.cfg.Runtime.Start(ctx, id)
+	st, err := w.startWithDevices(ctx, s)
 	switch {
 	case errors.Is(err, runtime.ErrCannotStart):
 		w.setStartError(s, err)

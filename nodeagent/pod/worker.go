@@ -55,6 +55,8 @@ type worker struct {
 	// refusedSetting is why the sandbox could not be created as declared. The pod then has none.
 	refusedSetting error
 
+	lacksDevicesSince time.Time // zero unless the main container waits for devices
+
 	// lenderRemoved is closed when the pod that this one replaces, and whose reserved resources it borrows, has left
 	// the node. It is nil if the pod borrows nothing.
 	lenderRemoved <-chan struct{}

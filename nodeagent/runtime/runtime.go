@@ -86,6 +86,7 @@ type Container struct {
 	Held    bool // the container idles until it is signalled, and an Exec of ResumeCommand runs the program
 
 	Security Security
+	Devices  []*DeviceEdits // never with a CRI runtime, whose node reports no devices
 
 	CPU         int64 // reserved share of the CPU, in thousandths of a core; 0: none
 	CPULimit    int64 // in thousandths of a core; 0: no limit

@@ -41,6 +41,9 @@
 # certs.d. Changes apply to the next pull.
 #registries_dir = "/etc/clusterd/registries"
 
+# The CDI files of GPUs and other devices that pods can request. Changes apply within seconds.
+#cdi_dirs = ["/etc/cdi", "/var/run/cdi"]
+
 # What runs the containers: builtin, containerd, docker or cri. By default, its socket is looked
 # for at the usual paths. For cri, run: nodeagent runtime setup --config /etc/clusterd/nodeagent.hcl
 #runtime         = "builtin"

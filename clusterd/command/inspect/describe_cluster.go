@@ -151,6 +151,7 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"subnet", n.Effective.Subnet,
 		"capacity", formatResources(s.Capacity),
 		"allocatable", formatResources(s.Allocatable),
+		"devices", strings.Trim(s.Devices.String()+"; "+s.DeviceFailure, "; "),
 		"platform", strings.Trim(s.OS+"/"+s.Arch, "/"),
 		"runtime", s.Runtime.String(),
 		"users", describeUsers(s),

@@ -204,6 +204,7 @@ func (d *describer) printPod(ctx context.Context, p *api.Pod) {
 		"node", cmp.Or(p.Spec.Node, "none yet"),
 		"ip", s.IP,
 		"ipv6", ipv6,
+		"devices", strings.Join(s.Devices, ", "),
 		"reason", string(s.Reason),
 		"message", s.Message,
 		"started", output.FormatAge(s.StartedAt),

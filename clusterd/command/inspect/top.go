@@ -76,6 +76,8 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 
 	table := output.Table{Header: []string{"NAMESPACE", "NAME", "NODE", "CPU", "OF", "MEMORY", "OF"}}
 
+	var devices []string // by row
+
 	for _, used := range answer.Items {
 		pod := byUID[used.UID]
 		// The pod was removed between the two requests.
@@ -91,7 +93,11 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 		row := []string{used.Namespace, used.Pod, used.Node}
 		row = append(row, formatUsage(used.CPU, cpu, used.Memory, memory)...)
 		table.AddRow(row...)
+
+		devices = append(devices, pod.Spec.Devices.String())
 	}
+
+	addDevicesColumn(&table, devices)
 
 	return table.Print(output.EscapeControls(c.Out))
 }
@@ -110,7 +116,9 @@ machine has. The disk is that of the node's data directory, and is taken by:
   VOLUMES  local volumes and scratch space
   COPIES   copies of volumes for backups, restores and moves
   LOGS     logs of pods and routes
-  OTHER    the rest, such as the operating system and the store of a server`,
+  OTHER    the rest, such as the operating system and the store of a server
+
+DEVICES shows how many of its GPUs and other devices pods have, such as 1/2.`,
 		Args: cobra.NoArgs,
 		RunE: c.RunWithClient(c.printNodeUsage),
 	}
@@ -127,7 +135,70 @@ func (c commands) printNodeUsage(ctx context.Context, cl *client.Client, _ []str
 			"these nodes did not answer: %s\n", strings.Join(usages.Unreachable, ", "))
 	}
 
-	return newNodeUsageTable(usages).Print(output.EscapeControls(c.Out))
+	byNode, err := describeNodeDevices(ctx, cl)
+	if err != nil {
+		return err
+	}
+
+	table := newNodeUsageTable(usages)
+
+	var devices []string
+	for _, row := range table.Rows {
+		devices = append(devices, strings.Join(byNode[row[0]], ", "))
+	}
+
+	addDevicesColumn(&table, devices)
+
+	return table.Print(output.EscapeControls(c.Out))
+}
+
+// describeNodeDevices returns texts such as "1/2 nvidia.com/gpu" by node.
+func describeNodeDevices(ctx context.Context, cl *client.Client) (map[string][]string, error) {
+	nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
+	if err != nil || !slices.ContainsFunc(nodes, func(n *api.Node) bool { return len(n.Status.Devices) > 0 }) {
+		return nil, err
+	}
+
+	pods, _, err := client.Of(cl, api.Pods).List(ctx, "", client.By("view", "brief")) // ended pods have no devices here
+
+	isHidden := api.Is(err, api.Denied) // a team may read only its own pods
+	if err != nil && !isHidden {
+		return nil, err
+	}
+
+	used := map[string]api.Devices{}
+	for _, pod := range pods {
+		used[pod.Spec.Node] = used[pod.Spec.Node].Plus(1, pod.Spec.Devices)
+	}
+
+	texts := map[string][]string{}
+
+	for _, n := range nodes {
+		name := n.Meta.Name
+
+		for _, kind := range n.Status.Devices.Kinds() {
+			count := fmt.Sprint(used[name][kind])
+			if isHidden {
+				count = "?"
+			}
+
+			texts[name] = append(texts[name], fmt.Sprintf("%s/%d %s", count, n.Status.Devices[kind], kind))
+		}
+	}
+
+	return texts, nil
+}
+
+// addDevicesColumn adds a column with a cell for each row, unless all are empty.
+func addDevicesColumn(table *output.Table, cells []string) {
+	if cmp.Or(cells...) == "" {
+		return
+	}
+
+	table.Header = append(table.Header, "DEVICES")
+	for i, cell := range cells {
+		table.Rows[i] = append(table.Rows[i], cmp.Or(cell, "-"))
+	}
 }
 
 // newNodeUsageTable returns a row for each node. What is unknown gets no zeros.

@@ -49,6 +49,7 @@ func (o *oneOffOptions) newFlags() *pflag.FlagSet {
 	f.StringVar((*string)(&o.Memory), "memory", "", "memory of the command, such as 1Gi (default: as declared)")
 	f.BoolVar(&o.NoEntrypoint, "no-entrypoint", false, "skip the image's entrypoint, or the command of a job")
 	f.BoolVar(&o.NoDeps, "no-deps", false, "start no init containers and sidecars")
+	f.BoolVar(&o.NoDevices, "no-devices", false, "request no GPUs or other devices")
 	f.BoolVar(&o.WriteVolumes, "write-volumes", false, "write to the single-writer volumes of a stopped app or job")
 
 	return f
@@ -232,6 +233,8 @@ func describeFailedStart(pod *api.Pod) error {
 	lines := append([]string{"the command has not started"}, explain.FailureLines(cause)...)
 
 	switch {
+	case pod.Spec.Node == "" && len(pod.Spec.Devices) > 0:
+		lines = append(lines, "Add --no-devices, or run it in an existing pod with clusterd exec.")
 	case pod.Status.AwaitsCapacity:
 		lines = append(lines, "Reserve less with --memory, or run it in an existing pod with clusterd exec.")
 	case cause.Container != "" && cause.Container != api.MainContainer:

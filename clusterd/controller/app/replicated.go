@@ -217,12 +217,24 @@ func (p *replicated) stopReplaced(g podGroup, blocked, extra int) {
 		case early > 0 && available > g.minAvailable:
 			p.stopPod(pod, makesRoom, "makes room for its replacement")
 			early--
+		case early > 0 && p.mustHandOverDevices(pod, g):
+			p.stopPod(pod, makesRoom, "frees its devices for its replacement")
+			early--
 		default:
 			return
 		}
 
 		available--
 	}
+}
+
+// mustHandOverDevices reports whether the only pod of an app stops first, because it cannot lend its devices. The
+// scheduler must have named it: if the new pod would not fit anyway, the outage would be for nothing.
+func (p *replicated) mustHandOverDevices(pod *api.Pod, g podGroup) bool {
+	isWaiting := func(next *api.Pod) bool { return next.Status.AwaitsDevicesOf == pod.Meta.Name }
+
+	return g.desired == 1 && p.countCanary() == 0 && p.app.Spec.MayStopForDevices() &&
+		slices.ContainsFunc(g.current, isWaiting)
 }
 
 // planEarlyStops returns how many of the serving pods may stop before their replacements are ready. If the nodes are

@@ -31,7 +31,7 @@ var advice = []struct {
 	{matchEnd(`restart_policy\.\w+`), "containers restart with a backoff; tune that with restart"},
 	{matchEnd(`develop`), "a change of the code is a new image"},
 	{matchEnd(`runtime`), "containers run with the runtime of their node; check whether the image needs another one"},
-	{matchEnd(`gpus|reservations\.devices`), "list the device files in security.devices"},
+	{matchEnd(`gpus|reservations\.devices`), "request GPUs and other CDI devices in devices"},
 	{matchEnd(`group_add`), "a container has one group; set it in security.user"},
 	{matchEnd(`post_start|pre_start`), "run it in the command, in init, or as a clusterd_job"},
 	{matchEnd(`pre_stop`), "set stop.pre_stop"},

@@ -89,6 +89,8 @@ func (s *service) readResources() {
 		cmp.Or(limits.Get("memory"), s.node.Get("mem_limit")),
 	)
 
+	s.readGPUs(reservations.Get("devices"))
+
 	if cpu := s.readCPU(reservations.Get("cpus")); cpu != "" {
 		s.apply(reservations.Get("cpus"), func(spec *api.AppSpec) { spec.CPU = cpu })
 	}
@@ -257,6 +259,11 @@ func (s *service) readDevice(n *node) {
 		parts = []string{s.readFixed(n.Get("source")), s.readFixed(n.Get("target"))}
 	} else {
 		parts = append(strings.Split(s.readFixed(n), ":"), "")
+	}
+
+	if kind, _, isCDI := strings.Cut(parts[0], "="); isCDI && api.IsDeviceKind(kind) {
+		s.addDevices(n, kind, 1)
+		return
 	}
 
 	isApplied := s.apply(n, func(spec *api.AppSpec) {

@@ -29,6 +29,7 @@ func (c *converter) convertPod(w *workload) {
 	main := findMainContainer(w, containers)
 	w.template.Container = c.convertContainer(w, main, true) // true: it keeps running, so it has ports and checks
 	w.template.Stop = convertStop(spec, main)
+	convertDevices(w, spec, main)
 
 	names := map[string]bool{api.MainContainer: true}
 	for _, sidecar := range containers {

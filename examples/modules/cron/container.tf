@@ -180,6 +180,12 @@ variable "init_process" {
   default     = null
 }
 
+variable "devices" {
+  description = "Number of GPUs or other devices of each pod, by kind."
+  type        = map(number)
+  default     = null
+}
+
 variable "sysctls" {
   description = "Kernel parameters of the pods."
   type        = map(string)

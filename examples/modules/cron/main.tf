@@ -36,6 +36,7 @@ resource "clusterd_job" "this" {
   hostname            = var.hostname
   working_dir         = var.working_dir
   init_process        = var.init_process
+  devices             = var.devices
   sysctls             = var.sysctls
   ulimits             = var.ulimits
   host_network        = var.host_network

@@ -42,6 +42,7 @@ resource "clusterd_app" "this" {
   hostname            = var.hostname
   working_dir         = var.working_dir
   init_process        = var.init_process
+  devices             = var.devices
   sysctls             = var.sysctls
   ulimits             = var.ulimits
   host_network        = var.host_network

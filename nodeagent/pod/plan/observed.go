@@ -33,11 +33,15 @@ type Observed struct {
 
 	// BrokenMount is why the mount of a volume no longer works. Empty if all do.
 	BrokenMount string
+	// LostDevice is why the pod cannot have its devices on this node. Empty if it can.
+	LostDevice string
 
 	// StepError is the error of the last failed step. Empty if the last steps succeeded.
 	StepError string
 	// LacksIdentity is whether that error is ErrNoIdentity.
 	LacksIdentity bool
+	// LacksDevices is whether that error is ErrNoDevices.
+	LacksDevices bool
 	// DiskFullSince is when steps began to fail because the disk is full.
 	DiskFullSince time.Time
 
@@ -109,6 +113,7 @@ var ErrNoIdentity = errors.New("no tokens for the pod's identities")
 func (o *Observed) SetStepError(err error, now time.Time) {
 	o.StepError = strings.TrimLeft(err.Error(), "+-~>!? ") // drops the symbol that a step has in a printed plan
 	o.LacksIdentity = errors.Is(err, ErrNoIdentity)
+	o.LacksDevices = errors.Is(err, ErrNoDevices)
 
 	full := errors.Is(err, syscall.ENOSPC) || strings.Contains(o.StepError, syscall.ENOSPC.Error())
 	switch {
@@ -123,5 +128,6 @@ func (o *Observed) SetStepError(err error, now time.Time) {
 func (o *Observed) ClearStepError() {
 	o.StepError = ""
 	o.LacksIdentity = false
+	o.LacksDevices = false
 	o.DiskFullSince = time.Time{}
 }

@@ -74,11 +74,12 @@ func Compute(pod *api.Pod, record Record, observed Observed, now time.Time) Plan
 		return p.plan
 	}
 
-	// Both calls can end the pod, so they come before the choice below. Some pods may run only while their node holds a
+	// These can end the pod, so they come before the choice below. Some pods may run only while their node holds a
 	// run lease from the control plane. When it expires, such a pod is isolated. It is then killed without a graceful
 	// stop, because its replacement does not wait for one (decision 37).
 	p.checkLease()
 	p.failOnBrokenMount()
+	p.failOnLostDevice()
 
 	switch {
 	case p.record.Isolated:

@@ -37,6 +37,8 @@ func (p *planner) updateStatus() {
 	st.AwaitsCapacity = false
 	st.AwaitsNode = false
 	st.Lacks = ""
+
+	p.reportDevices()
 	p.updateContainerStatuses()
 	ready := p.isReady() // reads the container statuses that were just updated
 
@@ -49,6 +51,9 @@ func (p *planner) updateStatus() {
 	case p.waitsForLease:
 		st.Reason = api.ReasonNoLease
 		st.Message = fmt.Sprintf("waiting for a run lease: node %s cannot reach the leading server", p.pod.Spec.Node)
+	case !ready && p.observed.LacksDevices:
+		st.Reason = api.ReasonDeviceUnavailable
+		st.Message = p.observed.StepError
 	case !ready && p.observed.LacksIdentity:
 		st.Reason = api.ReasonIdentityUnavailable
 		st.Message = p.observed.StepError

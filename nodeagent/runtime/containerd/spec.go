@@ -102,6 +102,7 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 	memory := oomscore.Memory{Reserved: c.Memory, Limit: c.MemoryLimit}
 	opts = append(opts, withLimits(c), withSharedRoot(c.Mounts), r.config.withOOMScore(memory))
 	opts = append(opts, securityOpts(c.Security, r.appArmor)...)
+	opts = append(opts, r.config.withDevices(c))
 
 	// These two need the container's user, which the options for security set.
 	return append(opts, withUserNamespace(c.Sandbox), withMountOwners(c.Mounts, c.Sandbox))

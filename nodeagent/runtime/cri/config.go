@@ -39,6 +39,13 @@ func (c Config) newContainerConfig(
 
 	for _, variable := range spec.Process.Env {
 		name, value, _ := strings.Cut(variable, "=")
+
+		// If the machine's default runtime is that of NVIDIA or AMD, these would give the container any GPU. CUDA
+		// images set the first to "all".
+		if name == "NVIDIA_VISIBLE_DEVICES" || name == "AMD_VISIBLE_DEVICES" {
+			value = "void"
+		}
+
 		config.Envs = append(config.Envs, &criapi.KeyValue{Key: name, Value: []byte(value)})
 	}
 

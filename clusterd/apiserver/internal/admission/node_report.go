@@ -33,6 +33,7 @@ func admitNodeStatus(t *Txn, node *api.Node, status *api.NodeStatus) error {
 	}
 
 	admitNodeDrivers(t, node.Meta.Name, status)
+	admitNodeDevices(status.Devices)
 
 	// No pod needs a capability that only a newer agent knows.
 	maps.DeleteFunc(status.Lacks, func(c api.NodeCapability, _ string) bool {

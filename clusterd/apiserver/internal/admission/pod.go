@@ -20,7 +20,7 @@ var podRules = Rules{
 	EncodeBrief: encodeBriefPod,
 	BriefDoc: "brief: return only what an overview of many pods needs: name, namespace, uid, created_at, app, job, " +
 		"node, revision, phase, ready, reason, the reason of fatal, restarts, and the sums of the requested " +
-		"cpu and memory.",
+		"cpu, memory and devices.",
 }
 
 // copyPod returns a write with its own pod, because admission changes the pod, and the write may be planned again.
@@ -268,7 +268,7 @@ func isCoveredBy(owner, pod *state.Object) bool {
 		return false
 	}
 
-	for _, r := range []api.Resource{api.QuotaCPU, api.QuotaMemory, api.QuotaStorage} {
+	for _, r := range []api.Resource{api.QuotaCPU, api.QuotaMemory, api.QuotaStorage, api.QuotaDevices} {
 		if pod.Charge[r] > owner.Charge[r]/pods {
 			return false
 		}

@@ -174,6 +174,10 @@ func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) err
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s", name, shortage)
 	}
 
+	if err := reserveDevices(t, pod, node); err != nil {
+		return err
+	}
+
 	if err := bindVolumes(t, o, pod); err != nil {
 		return err
 	}

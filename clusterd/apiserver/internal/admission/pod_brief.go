@@ -34,6 +34,10 @@ func encodeBriefPod(o *state.Object, buffer []byte) []byte {
 		e.addText("memory", strconv.FormatInt(o.Load.Memory, 10))
 	}
 
+	if len(o.Devices) > 0 {
+		e.add("devices", string(state.Marshal(o.Devices)))
+	}
+
 	e.begin(`},"status":{`)
 	e.add("ready", strconv.FormatBool(o.Brief.Ready))
 	e.addText("phase", string(o.Brief.Phase))

@@ -135,6 +135,10 @@ func adaptTemplate(t api.PodTemplate, of api.Ref, req api.OneOffRequest) api.Pod
 		t.Sidecars = nil
 	}
 
+	if req.NoDevices {
+		t.Devices = nil
+	}
+
 	if req.Memory != "" {
 		t.Memory = req.Memory
 		t.Limits.Memory = req.Memory

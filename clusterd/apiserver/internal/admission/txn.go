@@ -59,6 +59,8 @@ type Txn struct {
 	Digests     ImageDigests
 	images      imageChanges
 
+	boundDevices map[string]api.Devices // by node: those of the pods that this transaction binds; may be nil
+
 	createsOneOff bool // it creates a one-off pod, which is charged itself and so skips checkDerivedWrite
 
 	// rulesOf is RulesOf. Rules must call this field, because a direct call is an initialization cycle.

@@ -188,6 +188,7 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 	// Without a declared number of pods, the warning points at the image, which every workload has.
 	p.warnInsufficientRoom(cmp.Or(countField, "spec.image"))
 	p.warnStalledRollout()
+	p.warnAboutDevices()
 	p.warnSkippedNodes()
 
 	return nil
@@ -302,7 +303,7 @@ func (p *Plan) warnSkippedNodes() {
 // warnInsufficientRoom adds a warning at a field if some pods of an app or job would not find a node.
 func (p *Plan) warnInsufficientRoom(field string) {
 	placement := p.Placement
-	if placement == nil || placement.Fits >= placement.Wanted {
+	if placement == nil || placement.Fits >= placement.Wanted || placement.UnknownDevices != "" {
 		return
 	}
 

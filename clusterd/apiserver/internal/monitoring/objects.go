@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -416,9 +417,11 @@ var nodeMetrics = []metric[*api.Node]{
 	}},
 	{"kube_node_status_capacity", "Resources of the machine.", func(n *api.Node, send sampler) {
 		sendResources(send, n.Status.Capacity)
+		sendDevices(send, n.Status.Devices)
 	}},
 	{"kube_node_status_allocatable", "Resources that pods can reserve.", func(n *api.Node, send sampler) {
 		sendResources(send, n.Status.Allocatable)
+		sendDevices(send, n.Status.Devices)
 	}},
 }
 
@@ -426,6 +429,25 @@ func sendResources(send sampler, r api.Resources) {
 	send(cores(r.CPU), "resource", "cpu", "unit", "core")
 	send(float64(r.Memory.Bytes()), "resource", "memory", "unit", "byte")
 	send(float64(r.Pods), "resource", "pods", "unit", "integer")
+}
+
+// deviceResources names kinds of devices as kube-state-metrics does: nvidia.com/gpu is nvidia_com_gpu.
+var deviceResources = strings.NewReplacer(".", "_", "/", "_", "-", "_")
+
+func sendDevices(send sampler, devices api.Devices, labels ...string) {
+	if len(devices) == 0 {
+		return
+	}
+
+	// Two kinds can get the same name, and Prometheus refuses a series that appears twice.
+	byName := api.Devices{}
+	for kind, n := range devices {
+		byName[deviceResources.Replace(kind)] += n
+	}
+
+	for _, name := range byName.Kinds() {
+		send(float64(byName[name]), append([]string{"resource", name, "unit", "integer"}, labels...)...)
+	}
 }
 
 func identifyNamespace(n *api.Namespace) []string { return []string{"namespace", n.Meta.Name} }

@@ -23,6 +23,7 @@ type podRow struct {
 	reason               api.Reason
 	startedAt            time.Time
 	containers           []containerRow
+	devices              api.Devices // of the main container
 }
 
 // containerRow is a container that is no init container.
@@ -49,6 +50,7 @@ func newPodRow(v *view, o *state.Object) (podRow, error) {
 		ready:       pod.Status.Ready,
 		reason:      pod.Status.Reason,
 		startedAt:   pod.Status.StartedAt,
+		devices:     pod.Spec.Devices,
 	}
 
 	row.ownerKind, row.ownerName = ownerOf(pod)
@@ -183,6 +185,10 @@ var podMetrics = []metric[podRow]{
 		func(p podRow, c containerRow, send sampler) {
 			send(c.cpu, "node", p.node, "resource", "cpu", "unit", "core")
 			send(c.memory, "node", p.node, "resource", "memory", "unit", "byte")
+
+			if c.name == api.MainContainer {
+				sendDevices(send, p.devices, "node", p.node)
+			}
 		}),
 	containers("kube_pod_container_resource_limits", "Limits of the container.",
 		func(p podRow, c containerRow, send sampler) {

@@ -44,6 +44,7 @@ type Object struct {
 	Lender  string          // UID of the pod whose Load a live pod shares, if its rollout found no room for both
 	Uses    []api.VolumeUse // volumes of a pod that has not ended
 	Ports   []api.Port      // ports of the node that a pod with host_network uses
+	Devices api.Devices     // of a pod that has not ended
 	Charge  api.Charge      // quota that the object uses in its namespace
 	Elastic bool            // its pods may use more than Charge
 	Node    *api.Node       // a node with its Go type, because each binding reads it; shared
@@ -231,6 +232,7 @@ func (o *Object) deriveFrom(typed api.Any) {
 	o.Lender = ""
 	o.Uses = nil
 	o.Ports = nil
+	o.Devices = nil
 
 	if pod, ok := typed.(*api.Pod); ok {
 		o.deriveFromPod(pod)
@@ -257,6 +259,7 @@ func (o *Object) deriveFromPod(pod *api.Pod) {
 	o.Lender = pod.Spec.Lender
 	o.Uses = pod.Spec.Uses()
 	o.Ports = pod.Spec.NodePorts()
+	o.Devices = pod.Spec.Devices
 }
 
 // Indexed returns the value of an indexed field; "" if the object has none, or while it is

@@ -107,6 +107,13 @@ export function Node({ name }) {
           <dd>
             ${cores(used('cpu'))} of ${cores(node.cpu)} CPU, ${bytes(used('memory'))} of ${bytes(node.memory)} memory
           </dd>
+          ${Object.entries(object?.status.devices ?? {}).map(
+            ([kind, total]) => html`
+              <dt>Devices</dt>
+              <dd>${live.reduce((n, p) => n + (p.devices?.[kind] ?? 0), 0)} of ${total} ${kind} requested</dd>
+            `,
+          )}
+          ${object?.status.device_failure && html`<dt>Device failure</dt><dd>${object.status.device_failure}</dd>`}
           <dt>Address</dt>
           <dd>${node.address}</dd>
           <dt>Version</dt>

@@ -150,6 +150,7 @@ var filters = append([]filter{
 		fits:          func(q *query, i int) bool { return allowsAll(q.constraints, i) },
 		describe:      describeConstraints,
 	},
+	deviceFilter,
 }, newResourceFilters()...)
 
 // newResourceFilters returns a filter for each resource.
@@ -158,9 +159,9 @@ func newResourceFilters() (list []filter) {
 		list = append(list, filter{
 			dependsOnLoad: true,
 			waitsFor:      RoomFreed,
-			fits:          func(q *query, i int) bool { return q.loads[i].free[k] >= q.resources[k] },
+			fits:          func(q *query, i int) bool { return q.loads[i].free.amounts[k] >= q.amounts[k] },
 			describe: func(q *query, refused []int) []cause {
-				return []cause{describeShortage(q.State, k, refused, q.resources[k])}
+				return []cause{describeShortage(q.State, k, refused, q.amounts[k])}
 			},
 		})
 	}

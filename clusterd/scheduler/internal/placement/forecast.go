@@ -24,6 +24,10 @@ type Workload struct {
 	isPerNode bool
 	// mustKeep is how many ready pods keep running until a new one is ready beside them.
 	mustKeep int
+	// surges is true if a new pod starts beside the old ones if there is room, and otherwise after one has stopped.
+	surges bool
+	// mayStopLast is true if even the last ready pod stops if its replacement needs its devices.
+	mayStopLast bool
 }
 
 // NewWorkload returns the workload of an app, or of one run of a job. policy is that of its namespace.
@@ -49,6 +53,8 @@ func NewWorkload(o api.Any, policy api.PodPolicy) (w Workload, err error) {
 			w.mustKeep = api.Desired(v)
 		case update.Strategy == api.StrategyRolling && !update.Surge.IsNone():
 			w.mustKeep = api.MinAvailable(v)
+			w.surges = true
+			w.mayStopLast = v.Spec.MayStopForDevices()
 		}
 	case *api.Job:
 		w = Workload{
@@ -90,7 +96,7 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReaso
 		r.onePer = api.DomainNode
 	}
 
-	out := &api.PlanPlacement{Wanted: wanted}
+	out := &api.PlanPlacement{Wanted: wanted, UnknownDevices: s.describeUnknownDevices(r.devices)}
 	if withNodeReasons {
 		out.Nodes = s.explainNodes(r)
 	}
@@ -132,7 +138,11 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReaso
 	}
 
 	if out.Fits == wanted && w.mustKeep > 0 {
-		out.Stalled = s.explainStall(r, existing, w.mustKeep, wanted)
+		out.Stalled = s.explainStall(r, existing, w, wanted)
+	}
+
+	if out.Fits == wanted && w.surges && out.Stalled == "" {
+		out.StopsFirst = wanted > 0 && s.needsHandover(r)
 	}
 
 	return out
@@ -141,7 +151,9 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReaso
 // explainStall returns why a rollout would get stuck, or "". An old pod may stop only while mustKeep others are ready,
 // so mustKeep+1 pods, old or new, must fit at the same time. wanted is the number of pods after the rollout. The
 // deferred calls undo all changes to the state.
-func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep, wanted int) string {
+func (s *State) explainStall(r *request, existing map[string]*api.Pod, w Workload, wanted int) string {
+	mustKeep := w.mustKeep
+
 	// The controller stops pods in the order of their names. So the last mustKeep ready ones stay, and the room of all
 	// others counts as free.
 	lastFirst := slices.SortedFunc(maps.Values(existing), func(a, b *api.Pod) int {
@@ -170,6 +182,14 @@ func (s *State) explainStall(r *request, existing map[string]*api.Pod, mustKeep,
 		if node < 0 {
 			// No node has room. The pod may still start by borrowing what is reserved for an old pod, its lender.
 			lender, hint := s.findLender(c)
+			if holder := s.findDeviceHolder(c); lender == nil && holder != "" {
+				if w.mayStopLast && wanted == 1 {
+					return ""
+				}
+
+				hint = describeDeviceHolder(holder)
+			}
+
 			if lender == nil && n > 0 { // only added replicas need more than one new pod at a time
 				return c.message + hint + ". Add the replicas in an apply of their own, or lower update.min_available"
 			}

@@ -15,11 +15,11 @@ import (
 // overlap returns the CPU and memory that a borrower shares with its lender. Both count towards the node's pod limit.
 func (r *resources) overlap(other *resources) resources {
 	shared := r.toLoad().Overlap(other.toLoad())
-	return resources{resourceCPU: shared.CPU, resourceMemory: shared.Memory}
+	return resources{amounts: amounts{resourceCPU: shared.CPU, resourceMemory: shared.Memory}}
 }
 
 func (r *resources) toLoad() api.Load {
-	return api.Load{CPU: r[resourceCPU], Memory: r[resourceMemory]}
+	return api.Load{CPU: r.amounts[resourceCPU], Memory: r.amounts[resourceMemory]}
 }
 
 // listPartners returns the UIDs of the placed pods with which a pod shares a reservation.
@@ -123,8 +123,8 @@ func (s *State) findLender(c *class) (lender *api.Pod, hint string) {
 
 	largest := slices.MaxFunc(lenders, func(a, b placement) int { return cmp.Compare(a.size(), b.size()) })
 
-	return nil, "; borrowing the " + formatCPU(largest.resources[resourceCPU]) + " cpu and " +
-		formatMemory(largest.resources[resourceMemory]) + " memory of pod " + largest.pod.Meta.Name + " is not enough"
+	return nil, "; borrowing the " + formatCPU(largest.amounts[resourceCPU]) + " cpu and " +
+		formatMemory(largest.amounts[resourceMemory]) + " memory of pod " + largest.pod.Meta.Name + " is not enough"
 }
 
 // wouldFitInstead reports whether a pod of a class would fit the node of another one after that has ended.

@@ -43,9 +43,9 @@ func TestLoansAreCountedInAnyOrder(t *testing.T) {
 		cpu, memory := api.SumReserved(placed)
 
 		want := s.nodes[0].capacity
-		want.add(-1, &resources{cpu, memory, int64(len(placed))})
+		want.add(-1, &resources{amounts: amounts{cpu, memory, int64(len(placed))}})
 
-		if got := s.loads[0].free; got != want {
+		if got := s.loads[0].free; got.amounts != want.amounts {
 			t.Errorf("free = %v, want %v", got, want)
 		}
 	})
@@ -116,7 +116,7 @@ func TestForecastFindsStalledRollouts(t *testing.T) {
 				t.Errorf("forecast = %+v, want that all fit, and the stall %q", got, c.want)
 			}
 
-			if after := s.loads[0].free; after != before {
+			if after := s.loads[0].free; after.amounts != before.amounts {
 				t.Errorf("free = %v after the forecast, want %v", after, before)
 			}
 		})

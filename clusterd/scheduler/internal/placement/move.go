@@ -25,11 +25,11 @@ func (s *State) reserveForMove(v *api.Volume, sign int64) {
 	i := s.indexOf(v.Status.Move.To)
 
 	s.logChange(i)
-	s.loads[i].free.add(-sign, &resources{
+	s.loads[i].free.add(-sign, &resources{amounts: amounts{
 		resourceCPU:    r.CPU.Milli(),
 		resourceMemory: r.Memory.Bytes(),
 		resourcePods:   int64(r.Pods),
-	})
+	}})
 }
 
 // isOpen reports whether node i takes the pod. A drained node takes the pods of volumes that have yet to move.

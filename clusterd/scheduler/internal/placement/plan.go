@@ -52,6 +52,8 @@ type Decision struct {
 	Lender *api.Pod
 	// AwaitsCapacity is true if the pod would fit without other pods.
 	AwaitsCapacity bool
+	// AwaitsDevicesOf is the name of a pod of another revision whose end would free the devices for this one, or "".
+	AwaitsDevicesOf string
 	// AwaitsNode is true if the pod would fit a node that is not ready now.
 	AwaitsNode bool
 	DataNode   string  // the only node where the pod can run, because it has the data
@@ -124,6 +126,7 @@ type class struct {
 	searches     int // calls of findNode
 	ranking      ranking
 	replaced     []placement // bound pods of the app's other revisions; nil until listLenders needs them
+	deviceHolder *string     // nil until findDeviceHolder needs it
 
 	fitsNoNode     bool // the fields from refusals to waitsFor say why
 	refusals       []Refusal
@@ -146,7 +149,7 @@ func (s *State) newClass(r *request) *class {
 
 	// This is only a shortcut: without any of these, all nodes would score 0.
 	hasScores := len(r.prefer)+len(r.hostDirs) > 0 || r.lastNode != "" || s.failures[r.revision] != nil ||
-		followers != nil
+		followers != nil || len(s.allDevices) > 0
 
 	for i := range s.nodes {
 		if !r.isAllowed(s.nodes[i].name) || !q.mayFit(i) {
@@ -227,6 +230,9 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 	rooms := s.reserveRooms()
 	defer rooms.releaseAll()
 
+	s.reserveHandovers()
+	defer s.releaseHandovers()
+
 	for pod := range pods {
 		if limit <= 0 {
 			break
@@ -245,7 +251,10 @@ func (s *State) Plan(pods iter.Seq[Candidate], limit int, allowance Allowance) (
 		wasReserved := rooms.releaseFor(pod.Pod)
 		c.fitsNoNode = c.fitsNoNode && !wasReserved
 
+		s.releaseHandover(pod.app)
 		d := p.decide(c, pod)
+		s.reserveHandover(pod.app)
+
 		decisions = append(decisions, d)
 
 		if d.Node == "" {
@@ -278,11 +287,27 @@ func (p *preemption) decide(c *class, pod Candidate) Decision {
 		return Decision{Pod: pod.Pod, Node: p.nodes[i].name}
 	}
 
+	holder := ""
+
+	if h := p.handovers[pod.app]; h != nil {
+		holder = p.findDeviceHolder(c)
+
+		// The Terraform plan has said that the old pod stops first, so the release must not end another team's job.
+		if holder != "" && h.mayStopFirst {
+			c.cannotPreempt = true
+		}
+	}
+
 	// chooseNode has left its reasons in c. A successful preemption clears AwaitsCapacity, so a pod borrows only if it
 	// has not preempted.
 	d := p.decidePending(c, pod)
 	if d.AwaitsCapacity && pod.Pod.Spec.MayBorrow {
-		return p.borrow(c, d)
+		d = p.borrow(c, d)
+	}
+
+	if d.AwaitsCapacity && holder != "" {
+		d.AwaitsDevicesOf = holder
+		d.Message = c.message + describeDeviceHolder(holder)
 	}
 
 	return d
@@ -333,6 +358,9 @@ func (s *State) AssignNodes(pods []*api.Pod) (assigned []string) {
 	rooms := s.reserveRooms()
 	defer rooms.releaseAll()
 
+	s.reserveHandovers()
+	defer s.releaseHandovers()
+
 	classes := map[template]*class{}
 	for _, pod := range pods {
 		rooms.releaseFor(pod)
@@ -344,6 +372,8 @@ func (s *State) AssignNodes(pods []*api.Pod) (assigned []string) {
 			c = s.newClass(newRequest(pod))
 			classes[key] = c
 		}
+
+		s.releaseHandover(c.request.app)
 
 		i := s.chooseNode(c)
 		if i < 0 {

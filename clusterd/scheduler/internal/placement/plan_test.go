@@ -24,6 +24,7 @@ type given struct {
 		Verdict            api.Verdict // ready by default
 		Cordoned, Draining bool
 		Lacks              api.MissingCapabilities
+		Devices            api.Devices
 	}
 	Pods    []givenPod
 	Volumes []struct {
@@ -47,6 +48,7 @@ type givenPod struct {
 	Mounts                                 map[string]api.Mount
 	Ports                                  map[string]api.Port
 	Policy                                 api.PodPolicy
+	Devices                                api.Devices
 	OnIsolation                            string
 	Ready, Deleting, HostNetwork           bool
 }
@@ -56,6 +58,7 @@ func (g givenPod) build(name string) *api.Pod {
 	pod.Spec.Mounts = g.Mounts
 	pod.Spec.Ports = g.Ports
 	pod.Spec.Policy = g.Policy
+	pod.Spec.Devices = g.Devices
 	pod.Spec.OnIsolation = g.OnIsolation
 	pod.Spec.HostNetwork = &g.HostNetwork
 
@@ -86,6 +89,7 @@ func (g given) build() (s *State, pending []Candidate) {
 		o.Meta.Labels = n.Labels
 		o.Spec.Taints = n.Taints
 		o.Status.Lacks = n.Lacks
+		o.Status.Devices = n.Devices
 
 		o.Spec.Cordoned = n.Cordoned
 		o.Status.Allocatable.Pods = n.Pods

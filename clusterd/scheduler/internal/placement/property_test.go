@@ -277,9 +277,9 @@ func newStateOf(nodes []*api.Node, pods []*api.Pod) *State {
 	return s
 }
 
-func getLoads(s *State) (free []resources) {
+func getLoads(s *State) (free []amounts) {
 	for _, l := range s.loads {
-		free = append(free, l.free)
+		free = append(free, l.free.amounts)
 	}
 
 	return free

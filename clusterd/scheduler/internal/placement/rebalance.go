@@ -354,10 +354,10 @@ func (r *rebalance) loadOf(i int, request *resources, sign int64) (percent, reso
 
 // shareOf returns the percentage of one resource that is requested on a node, as loadOf does.
 func (r *rebalance) shareOf(k, i int, request *resources, sign int64) int {
-	capacity := r.nodes[i].capacity[k]
-	used := capacity - r.loads[i].free[k]
+	capacity := r.nodes[i].capacity.amounts[k]
+	used := capacity - r.loads[i].free.amounts[k]
 	if request != nil {
-		used += sign * request[k]
+		used += sign * request.amounts[k]
 	}
 
 	return int(used * 100 / max(capacity, 1))

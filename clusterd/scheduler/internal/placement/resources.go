@@ -22,8 +22,14 @@ const numScored = resourcePods
 // defaultPods is the number of pods that fit a node which does not report it.
 const defaultPods = 110
 
-// resources has an amount of each resource.
-type resources [numResources]int64
+// amounts has an amount of each resource.
+type amounts [numResources]int64
+
+// resources is what a node has or a pod requests.
+type resources struct {
+	amounts amounts
+	devices api.Devices // shared between copies, so it is replaced and never changed
+}
 
 // resourceKinds describes the resources for messages.
 var resourceKinds = [numResources]struct {
@@ -40,34 +46,47 @@ func capacityOf(n *api.Node) resources {
 	a := n.Status.Allocatable
 	a.Pods = cmp.Or(a.Pods, defaultPods)
 
-	return resources{resourceCPU: a.CPU.Milli(), resourceMemory: a.Memory.Bytes(), resourcePods: int64(a.Pods)}
+	return resources{
+		amounts: amounts{resourceCPU: a.CPU.Milli(), resourceMemory: a.Memory.Bytes(), resourcePods: int64(a.Pods)},
+		devices: n.Status.Devices,
+	}
 }
 
 // requestOf returns what a pod with the template uses of its node.
 func requestOf(t *api.PodTemplate) resources {
 	cpu, memory := t.Requests()
-	return resources{resourceCPU: cpu, resourceMemory: memory, resourcePods: 1}
+	return resources{amounts: amounts{resourceCPU: cpu, resourceMemory: memory, resourcePods: 1}, devices: t.Devices}
 }
 
-// covers reports whether there is at least as much of each resource as in the request.
+// covers reports whether there is at least as much of each resource and kind of device as in the request.
 func (r *resources) covers(request *resources) bool {
+	return r.amounts.covers(&request.amounts) && r.hasDevices(request)
+}
+
+func (r *resources) hasDevices(request *resources) bool {
+	return request.devices == nil || r.devices.FindShortage(request.devices) == ""
+}
+
+func (a *amounts) covers(request *amounts) bool {
 	var missing int64 // negative if any amount is too small; this is faster than a branch for each
-	for k := range r {
-		missing |= r[k] - request[k]
+	for k := range a {
+		missing |= a[k] - request[k]
 	}
 
 	return missing >= 0
 }
 
-// add adds n times the other amounts.
+// add adds n times the other resources.
 func (r *resources) add(n int64, other *resources) {
-	for k := range r {
-		r[k] += n * other[k]
+	for k := range r.amounts {
+		r.amounts[k] += n * other.amounts[k]
 	}
+
+	r.devices = r.devices.Plus(int(n), other.devices)
 }
 
 // size combines all amounts into one number, to compare pods: a core counts like 1000 MiB.
-func (r *resources) size() int64 { return r[resourceCPU] + r[resourceMemory]>>20 }
+func (r *resources) size() int64 { return r.amounts[resourceCPU] + r.amounts[resourceMemory]>>20 }
 
 // describeShortage explains that the refused nodes have too little of resource k. It names what is free now, or their
 // capacity if the request would not even fit an empty node.
@@ -79,8 +98,8 @@ func describeShortage(s *State, k int, refused []int, request int64) cause {
 
 	var free, total int64 // of the node with most
 	for _, i := range refused {
-		free = max(free, s.loads[i].free[k])
-		total = max(total, s.nodes[i].capacity[k])
+		free = max(free, s.loads[i].free.amounts[k])
+		total = max(total, s.nodes[i].capacity.amounts[k])
 	}
 
 	kind := resourceKinds[k]

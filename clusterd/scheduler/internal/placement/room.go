@@ -2,6 +2,7 @@ package placement
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -226,8 +227,13 @@ func (r reservations) hold(o ordinal) {
 	needs.affinity = nil
 	needs.maxSkew = 0
 
-	for k, free := range r.loads[i].free {
-		needs.resources[k] = min(needs.resources[k], max(free, 0))
+	for k, free := range r.loads[i].free.amounts {
+		needs.amounts[k] = min(needs.amounts[k], max(free, 0))
+	}
+
+	needs.devices = maps.Clone(needs.devices)
+	for kind, n := range needs.devices {
+		needs.devices[kind] = min(n, max(r.loads[i].free.devices[kind], 0))
 	}
 
 	// A room is of no use while a host port, one_per or an anti-affinity would keep its pod off the node.

@@ -24,6 +24,9 @@ const (
 	// much. Nodes without a zone count as one more zone. It outweighs only two pods on a node, so a large app does not
 	// pile up in a small zone.
 	penaltyFullerZone = 850
+	// penaltyUnneededDevices keeps pods without devices off the nodes with some, whose CPU and memory the pods with
+	// devices will need. It outweighs the default spread over zones, and about 13 pods of the revision on a node.
+	penaltyUnneededDevices = 4_000
 	// bonusRoomForAll is for a node with room for all apps that share a new volume.
 	bonusRoomForAll = 5_000
 	// bonusPreferred is for each preferred label, and for each host directory that was last written on the node.
@@ -94,6 +97,10 @@ func (s *State) scoreStatic(r *request, i int) (score float32) {
 		}
 	}
 
+	if len(r.devices) == 0 && len(s.nodes[i].capacity.devices) > 0 {
+		score -= penaltyUnneededDevices
+	}
+
 	if s.nodes[i].name == r.lastNode {
 		score += bonusLastNode
 	}
@@ -115,8 +122,8 @@ func (s *State) scoreRoom(followers *resources, i int) float32 {
 	}
 
 	share := float32(1)
-	for k, needed := range followers {
-		share = min(share, float32(free[k])/float32(max(needed, 1)))
+	for k, needed := range followers.amounts {
+		share = min(share, float32(free.amounts[k])/float32(max(needed, 1)))
 	}
 
 	return share * bonusRoomForAll / 2
@@ -189,7 +196,10 @@ func (s *scorer) score(k int) float32 {
 
 	request := &s.request.resources
 	l := &s.loads[i]
-	if !l.free.covers(request) {
+
+	// This is l.free.covers, which is too large to be inlined. It runs for each node.
+	lacksDevices := request.devices != nil && !l.free.hasDevices(request)
+	if !l.free.amounts.covers(&request.amounts) || lacksDevices {
 		return unfit
 	}
 
@@ -212,9 +222,9 @@ func (s *scorer) score(k int) float32 {
 
 // score returns twice the smallest share of a scored resource, in percent, that is free after the request.
 func (l *load) score(request *resources) float32 {
-	least := float32(l.free[0]-request[0]) * l.percent[0]
+	least := float32(l.free.amounts[0]-request.amounts[0]) * l.percent[0]
 	for k := 1; k < numScored; k++ {
-		least = min(least, float32(l.free[k]-request[k])*l.percent[k])
+		least = min(least, float32(l.free.amounts[k]-request.amounts[k])*l.percent[k])
 	}
 
 	return 2 * least

@@ -63,6 +63,9 @@ type State struct {
 	volumeOwners map[string]string // the app whose ordinal has a volume, by namespace/name
 	// hostDirs has the node on which a host directory was last written, for renamed apps and others that share it.
 	hostDirs map[string]string
+
+	allDevices api.Devices          // of all nodes that are not deleted
+	handovers  map[string]*handover // by app
 }
 
 // node is what decisions depend on, apart from the load.
@@ -151,6 +154,7 @@ func NewStateWithoutVolumes() *State {
 		occupants:    map[ordinal]int{},
 		volumeOwners: map[string]string{},
 		hostDirs:     map[string]string{},
+		handovers:    map[string]*handover{},
 	}
 }
 
@@ -197,7 +201,7 @@ func (s *State) findVacancy() int {
 
 	for i, n := range s.nodes {
 		// Each pod takes one unit of resourcePods, so a node is empty if all of them are free.
-		if !n.isDeleted || s.loads[i].free[resourcePods] != n.capacity[resourcePods] {
+		if !n.isDeleted || s.loads[i].free.amounts[resourcePods] != n.capacity.amounts[resourcePods] {
 			continue
 		}
 
@@ -279,7 +283,11 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 	if n.isDeleted {
 		n.isDeleted = false
 		s.deleted--
+	} else {
+		s.allDevices = s.allDevices.Plus(-1, n.capacity.devices)
 	}
+
+	s.allDevices = s.allDevices.Plus(+1, capacity.devices)
 
 	l := &s.loads[i]
 	l.free.add(+1, &capacity)
@@ -287,7 +295,7 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 
 	n.capacity = capacity
 	for k := range l.percent {
-		l.percent[k] = 100 / float32(max(capacity[k], 1))
+		l.percent[k] = 100 / float32(max(capacity.amounts[k], 1))
 	}
 
 	return changes
@@ -303,6 +311,7 @@ func (s *State) DeleteNode(name string) Changes {
 	if !n.isDeleted {
 		n.isDeleted = true
 		s.deleted++
+		s.allDevices = s.allDevices.Plus(-1, n.capacity.devices)
 	}
 
 	return PodsChanged
@@ -344,6 +353,7 @@ func (s *State) RemovePod(uid string) Changes {
 		return 0
 	}
 
+	s.recordVacancy(p)
 	delete(s.placed, uid)
 	s.count(p, -1)
 	s.countOccupant(p, -1)

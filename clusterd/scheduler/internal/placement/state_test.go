@@ -23,7 +23,7 @@ func TestNodeChanges(t *testing.T) {
 		t.Error("a new node is no change for pending pods")
 	}
 
-	if free := s.loads[0].free; free[resourceCPU] != 500 || free[resourcePods] != 99 {
+	if free := s.loads[0].free; free.amounts[resourceCPU] != 500 || free.amounts[resourcePods] != 99 {
 		t.Errorf("free are %v, want 500m cpu and 99 pods", free)
 	}
 
@@ -42,7 +42,7 @@ func TestNodeChanges(t *testing.T) {
 
 	s.SetNode(placementtest.NewNode("w1", "2", "1Gi"))
 
-	if free := s.loads[0].free; free[resourceCPU] != 1500 {
+	if free := s.loads[0].free; free.amounts[resourceCPU] != 1500 {
 		t.Errorf("free are %v, want 1500m cpu", free)
 	}
 }
@@ -66,7 +66,7 @@ func TestPodsShareRequests(t *testing.T) {
 		t.Error("equal pods have different requests")
 	}
 
-	if a.request == c.request || c.resources[resourceCPU] != 1000 {
+	if a.request == c.request || c.amounts[resourceCPU] != 1000 {
 		t.Errorf("a pod that requests 1 cpu has the request %v, want its own with 1000m", c.resources)
 	}
 }
