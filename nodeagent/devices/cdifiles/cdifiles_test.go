@@ -52,7 +52,7 @@ var listCases = map[string]struct {
 	want, failure string
 }{
 	"no file":             {},
-	"index, UUID and all": {specs: []string{twoGPUs}, want: "GPU-a GPU-b"},
+	"three names for one": {specs: []string{twoGPUs}, want: "GPU-a GPU-b"},
 	"one GPU":             {specs: []string{formatSpec(gpu, "0 nvidia0", "all nvidia0")}, want: "0"},
 	"control file":        {specs: []string{formatSpec(gpu, "0 card0 nvidiactl", "1 card1 nvidiactl")}, want: "0 1"},
 	"unknown common file": {specs: []string{formatSpec(gpu, "0 nvidia0 card0", "1 nvidia0 card1")}, want: "0"},
