@@ -56,6 +56,13 @@ func buildAttribute(f field) schema.Attribute {
 			Optional:            optional,
 			ElementType:         types.StringType,
 		}
+	case goType.Kind() == reflect.Map && goType.Elem().Kind() == reflect.Int:
+		return schema.MapAttribute{
+			MarkdownDescription: doc,
+			Required:            f.required,
+			Optional:            optional,
+			ElementType:         types.NumberType,
+		}
 	case goType == reflect.TypeFor[map[string][]string]():
 		return schema.MapAttribute{
 			MarkdownDescription: doc,
@@ -171,6 +178,8 @@ func buildDataAttribute(f field) dataschema.Attribute {
 		return dataschema.ListAttribute{MarkdownDescription: doc, Computed: true, ElementType: types.StringType}
 	case goType.Kind() == reflect.Map && goType.Elem().Kind() == reflect.String:
 		return dataschema.MapAttribute{MarkdownDescription: doc, Computed: true, ElementType: types.StringType}
+	case goType.Kind() == reflect.Map && goType.Elem().Kind() == reflect.Int:
+		return dataschema.MapAttribute{MarkdownDescription: doc, Computed: true, ElementType: types.Int64Type}
 	case goType.Kind() == reflect.Map && goType.Elem().Kind() == reflect.Struct:
 		nested := dataschema.NestedAttributeObject{Attributes: BuildDataAttributes(goType.Elem())}
 		return dataschema.MapNestedAttribute{MarkdownDescription: doc, Computed: true, NestedObject: nested}
