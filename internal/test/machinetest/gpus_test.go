@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/linux/userns"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -138,7 +139,7 @@ func TestGPUs(t *testing.T) {
 	}
 
 	requireDifferentGPUs()
-	requireText(c.must(t, "exec", "app/a", "--", "cat", "/proc/self/uid_map"), "65536")
+	requireText(c.must(t, "exec", "app/a", "--", "cat", "/proc/self/uid_map"), fmt.Sprint(userns.Size))
 	requireText(c.must(t, "top", "nodes"), "2/2 nvidia.com/gpu")
 	requireText(c.must(t, "job", "run", "app/a", "--no-devices", "--", "sh", "-c", "echo /dev/nvi*"), "/dev/nvi*")
 
