@@ -293,6 +293,7 @@ output "busy" { value = length(setintersection(data.clusterd_app.live.nodes, key
 				resource.TestCheckResourceAttr("data.clusterd_nodes.all", "nodes.w1.health", "ready"),
 				resource.TestCheckResourceAttr("data.clusterd_nodes.all", "nodes.w1.runtime", "simulated"),
 				resource.TestCheckResourceAttr("data.clusterd_nodes.all", "nodes.w1.lacks.%", "0"),
+				resource.TestCheckResourceAttr("data.clusterd_nodes.all", "nodes.w1.devices.%", "0"),
 				resource.TestCheckResourceAttr("data.clusterd_nodes.all", "nodes.w3.lacks.exit_codes", "old kernel"),
 				resource.TestCheckResourceAttr("data.clusterd_nodes.none", "nodes.%", "0"),
 				resource.TestCheckOutput("busy", "true"),

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
@@ -125,7 +126,7 @@ func TestFirstStatusWaitsForAwaitedChecks(t *testing.T) {
 			return func(ctx context.Context) error { return cmp.Or(wait.Sleep(ctx, delay), errors.New("broken")) }
 		}
 
-		a := &Agent{peers: &peerProbe{}, drivers: &plugins.Manager{}}
+		a := &Agent{peers: &peerProbe{}, drivers: &plugins.Manager{}, devices: &devices.Allocator{}}
 		a.cfg.Name = "w1"
 		a.cfg.Client = client.InProcess(server)
 		a.checks = newChecks([]Check{

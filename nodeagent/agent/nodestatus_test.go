@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
@@ -16,7 +17,7 @@ import (
 func TestCorrectedNodeStatusIsNotWrittenAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"status":{}}`) })
-		a := &Agent{checks: &checks{}, peers: &peerProbe{}, drivers: &plugins.Manager{}}
+		a := &Agent{checks: &checks{}, peers: &peerProbe{}, drivers: &plugins.Manager{}, devices: &devices.Allocator{}}
 		a.cfg.Name = "w1"
 		a.cfg.Client = client.InProcess(server)
 		a.cfg.Status.OtherAddresses = []string{"10.0.0.2"}

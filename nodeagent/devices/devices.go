@@ -102,7 +102,7 @@ func (a *Allocator) refresh() []Device {
 
 	failure := ""
 	if err != nil {
-		failure = strings.Join(strings.Fields(err.Error()), " ")
+		failure = err.Error()
 	}
 
 	var counts api.Devices

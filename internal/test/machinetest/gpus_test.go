@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -44,11 +43,17 @@ ln -s "${3%::*}" "$bundle/rootfs${3#*::}"
 // installGPUDriver returns a directory with the files of an imitated driver, and its CDI file. Only root can open the
 // device files. Their major number is reserved for local use, so an open that is permitted fails with ENXIO.
 func installGPUDriver(t *testing.T) (dir string, cdiFile []byte) {
-	dir = t.TempDir()
+	// The hook runs as root of the pod, who may be unable to enter the parents of t.TempDir.
+	dir, err := os.MkdirTemp("/var/tmp", "clusterd-gpus")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+
 	spec, err := os.ReadFile("testdata/nvidia-cdi.yaml")
 
 	err = errors.Join(err,
-		os.Chmod(filepath.Dir(dir), 0o755), // the hook runs as root of the pod
 		os.Chmod(dir, 0o755),
 		os.WriteFile(filepath.Join(dir, "nvidia-cdi-hook"), []byte(cdiHook), 0o755),
 		os.WriteFile(filepath.Join(dir, "libcuda.so.570.86"), []byte("library\n"), 0o644))
@@ -156,8 +161,7 @@ func TestGPUs(t *testing.T) {
 
 	before := c.pids(t, kept)
 
-	endProcesses(t, syscall.SIGKILL, processes(t, "nodeagent run ", "/"+c.name+"/")...)
-	c.must(t, "dev", "node", "start", "w1", "--name", c.name)
+	c.killAgent(t, "w1")
 	requireDifferentGPUs()
 	c.waitForReadyNodes(t)
 

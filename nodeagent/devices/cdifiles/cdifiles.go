@@ -55,9 +55,13 @@ func (dirs Dirs) List() (found []devices.Device, failure error) {
 	}
 
 	if byPath := cache.GetErrors(); len(byPath) > 0 {
-		failure = slices.MinFunc(slices.Concat(slices.Collect(maps.Values(byPath))...), func(a, b error) int {
-			return strings.Compare(a.Error(), b.Error())
-		})
+		path := slices.Min(slices.Collect(maps.Keys(byPath)))
+		failure = byPath[path][0]
+
+		// Only conflicts give a file several errors. Their order is random, which would keep changing the status.
+		if len(byPath[path]) > 1 {
+			failure = fmt.Errorf("%s has the same devices as another file in its directory: remove one of them", path)
+		}
 	}
 
 	var (

@@ -59,7 +59,7 @@ var listCases = map[string]struct {
 	"group":               {specs: []string{formatSpec(gpu, "0 card0", "1 card1", "pair card0 card1")}, want: "0 1"},
 	"second kind":         {specs: []string{formatSpec(gpu+".coherent", "0 nvidia0"), twoGPUs}, want: "GPU-a GPU-b"},
 	"half-written file":   {specs: []string{twoGPUs, "kind: ["}, want: "GPU-a GPU-b", failure: "1.yaml"},
-	"file exists twice":   {specs: []string{twoGPUs, twoGPUs}, failure: `conflicting device "nvidia.com/gpu=0"`},
+	"file exists twice":   {specs: []string{twoGPUs, twoGPUs}, failure: "0.yaml has the same devices"},
 	"vanished":            {specs: []string{formatSpec(gpu, "0 nvidia0", "7 nvidia7")}, want: "0", failure: "nvidia7"},
 	"only a control file": {specs: []string{formatSpec("amd.com/gpu", "0 kfd")}, failure: "no device file of its own"},
 	"upgraded driver": {

@@ -170,12 +170,12 @@ func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) err
 		shortage = describeShortage(node.Status.Allocatable, used.Minus(loans.sum()), request.Minus(borrowed))
 	}
 
-	if shortage != "" {
-		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s", name, shortage)
+	if shortage == "" {
+		shortage = reserveDevices(t, pod, node)
 	}
 
-	if err := reserveDevices(t, pod, node); err != nil {
-		return err
+	if shortage != "" {
+		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s", name, shortage)
 	}
 
 	if err := bindVolumes(t, o, pod); err != nil {

@@ -7,11 +7,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// reserveDevices reserves the devices of a pod on its node. Unlike CPU and memory, they are never borrowed.
-func reserveDevices(t *Txn, pod *api.Pod, node *api.Node) error {
+// reserveDevices reserves the devices of a pod on its node, or returns which are missing. They are never borrowed.
+func reserveDevices(t *Txn, pod *api.Pod, node *api.Node) (shortage string) {
 	request := pod.Spec.Devices
 	if len(request) == 0 {
-		return nil
+		return ""
 	}
 
 	name := node.Meta.Name
@@ -26,8 +26,7 @@ func reserveDevices(t *Txn, pod *api.Pod, node *api.Node) error {
 	})
 
 	if kind := free.FindShortage(request); kind != "" {
-		return state.Conflict(api.Conflict, pod.Ref(), "does not fit node %s: needs %d %s and %d are free",
-			name, request[kind], kind, max(free[kind], 0))
+		return fmt.Sprintf("needs %d %s and %d are free", request[kind], kind, max(free[kind], 0))
 	}
 
 	if t.boundDevices == nil {
@@ -36,7 +35,7 @@ func reserveDevices(t *Txn, pod *api.Pod, node *api.Node) error {
 
 	t.boundDevices[name] = t.boundDevices[name].Plus(1, request)
 
-	return nil
+	return ""
 }
 
 // admitNodeDevices removes invalid and surplus kinds from the report of a node. They would appear in plans and metrics.

@@ -4,7 +4,22 @@ import { getKey } from './session.js'
 
 // Pod is a pod as the feed describes it.
 class Pod {
-  constructor([uid, namespace, name, app, job, node, state, reason, revision, created, restarts, cpu, memory, devices]) {
+  constructor([
+    uid,
+    namespace,
+    name,
+    app,
+    job,
+    node,
+    state,
+    reason,
+    revision,
+    created,
+    restarts,
+    cpu,
+    memory,
+    devices,
+  ]) {
     Object.assign(this, {
       uid,
       namespace,
