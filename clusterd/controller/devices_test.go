@@ -64,6 +64,8 @@ func (tc *testCluster) forecastRelease(name, spec string) string {
 // TestReleaseWithDevices compares plan and release while the quota is full. A neighbour has one more GPU. Unless
 // one is spare, a third app has waited longer for one.
 func TestReleaseWithDevices(t *testing.T) {
+	t.Parallel()
+
 	const low = `,"placement":{"priority":1}`
 
 	for name, c := range map[string]struct {

@@ -13,7 +13,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -69,8 +69,13 @@ type Config struct {
 type Allocator struct {
 	cfg Config
 
-	mu      sync.Mutex
-	held    map[string][]Device // by pod UID; nil until Restore
+	mu   sync.Mutex
+	held map[string][]Device // by pod UID; nil until Restore
+	report
+}
+
+// report is the part of the node's status that is about devices.
+type report struct {
 	counts  api.Devices
 	failure string
 }
@@ -121,9 +126,8 @@ func (a *Allocator) refresh() []Device {
 		}
 	}
 
-	if failure != a.failure || !maps.Equal(counts, a.counts) {
-		a.counts = counts
-		a.failure = failure
+	if next := (report{counts: counts, failure: failure}); !reflect.DeepEqual(next, a.report) {
+		a.report = next
 		a.cfg.Log.Info("devices changed", "devices", counts.String(), "device_failure", failure)
 		a.cfg.Changed()
 	}
