@@ -412,6 +412,15 @@ var attributeCases = map[string]*attributeCase{
 		},
 		replacements: []string{`{"name": "walked2"}`},
 	},
+	"NodePool": {
+		kind: api.NodePools.Info(),
+		base: `{"name": "walked", "max_nodes": 3, "taints": {"spot": "yes"}}`,
+		changes: []string{
+			`{"max_nodes": 5, "taints": {"spot": "yes:no_execute"}, "remove_after": "1h", "scale_down_after": "1m"}`,
+			`{"labels": {"team": "shop"}, "adopt": true, "timeouts": {"delete": "1m"}}`,
+		},
+		replacements: []string{`{"name": "walked2"}`},
+	},
 	"Notification": {
 		kind: api.Notifications.Info(),
 		base: `{"name": "walked", "url": {"secret": "hooks/chat"}}`,

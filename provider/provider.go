@@ -51,7 +51,7 @@ func (*clusterdProvider) Resources(context.Context) []func() resource.Resource {
 func listKindResources() []func() resource.Resource {
 	return []func() resource.Resource{
 		newNamespace, newNetwork, newNode, newApp, newJob, newService, newRoute, newVolume, newConfig, newSecret,
-		newRole, newToken, newLogin, newNotification,
+		newRole, newToken, newLogin, newNotification, newNodePool,
 	}
 }
 

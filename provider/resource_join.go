@@ -27,7 +27,8 @@ import (
 )
 
 // joinResource is clusterd_join: a join token for one machine, inside the user data that uses it. Only a change of
-// its arguments changes the user data, because most clouds then replace the machine.
+// its arguments changes the user data, because most clouds then replace the machine. resource_join_pool.go has
+// what differs for a node pool.
 type joinResource struct{ cluster *cluster }
 
 func newJoin() resource.Resource { return &joinResource{} }
@@ -35,6 +36,7 @@ func newJoin() resource.Resource { return &joinResource{} }
 // joinResourceModel has the attributes of clusterd_join.
 type joinResourceModel struct {
 	Machine       types.String `tfsdk:"machine"`
+	Pool          types.String `tfsdk:"pool"`
 	Labels        types.Map    `tfsdk:"labels"`
 	Servers       types.List   `tfsdk:"servers"`
 	RepositoryURL types.String `tfsdk:"repository_url"`
@@ -55,15 +57,23 @@ func (*joinResource) Metadata(_ context.Context, req resource.MetadataRequest, r
 // Schema satisfies resource.Resource.
 func (*joinResource) Schema(_ context.Context, _ resource.SchemaRequest, resp *resource.SchemaResponse) {
 	replaces := []planmodifier.String{stringplanmodifier.RequiresReplace()}
+	stays := []planmodifier.String{stringplanmodifier.UseStateForUnknown()}
 
 	resp.Schema = schema.Schema{
 		MarkdownDescription: "Creates the cloud-init data with which one new machine installs `nodeagent` and joins. " +
 			"The state contains its join token, which works once, for this name, and until `ttl` has passed. " +
 			"It is never renewed. Changing any argument replaces the resource, and destroying it revokes the token. " +
-			"See [Provision nodes with Terraform](../guides/machines.md).",
+			"See [Provision nodes with Terraform](../guides/machines.md). " +
+			"With `pool`, the token works for all machines of a [node pool](../guides/node-pools.md), " +
+			"and does not expire.",
 		Attributes: map[string]schema.Attribute{
+			"pool": schema.StringAttribute{
+				Optional:            true,
+				PlanModifiers:       replaces,
+				MarkdownDescription: "Name of the `clusterd_nodepool` that the machines join, instead of `machine`.",
+			},
 			"machine": schema.StringAttribute{
-				Required:            true,
+				Optional:            true,
 				PlanModifiers:       replaces,
 				MarkdownDescription: "Name of the node, whatever the host name of the machine is.",
 			},
@@ -98,10 +108,11 @@ func (*joinResource) Schema(_ context.Context, _ resource.SchemaRequest, resp *r
 				Computed: true,
 				PlanModifiers: []planmodifier.String{
 					stringplanmodifier.UseStateForUnknown(),
-					stringplanmodifier.RequiresReplace(),
+					stringplanmodifier.RequiresReplaceIf(replaceUnlessPool, "", ""),
 				},
 				MarkdownDescription: "Version of `nodeagent` to install, such as `0.1.0`. " +
-					"Default: that of the cluster when the resource is created. Upgrades do not change it.",
+					"Default: that of the cluster when the resource is created. Upgrades do not change it. " +
+					"With `pool`, it follows the cluster, and a change keeps the token.",
 			},
 			"ttl": schema.StringAttribute{
 				Optional:            true,
@@ -110,12 +121,14 @@ func (*joinResource) Schema(_ context.Context, _ resource.SchemaRequest, resp *r
 			},
 			"id": schema.StringAttribute{
 				Computed:            true,
+				PlanModifiers:       stays,
 				MarkdownDescription: "Name of the join token in the cluster.",
 			},
 			clusterID: clusterIDAttribute,
 			"expires_at": schema.StringAttribute{
 				Computed:            true,
-				MarkdownDescription: "When the join token expires, in RFC 3339 format.",
+				PlanModifiers:       stays,
+				MarkdownDescription: "When the join token expires, in RFC 3339 format. Empty with `pool`.",
 			},
 			"user_data": schema.StringAttribute{
 				Computed:            true,
@@ -151,11 +164,23 @@ func (*joinResource) ValidateConfig(
 	_, keyErr := provision.DecodeKey(m.RepositoryKey.ValueString())
 
 	report("machine", api.CheckName(m.Machine.ValueString()))
+	report("pool", api.CheckName(m.Pool.ValueString()))
 	report("labels", checkNodeLabels(labels))
 	report("servers", checkJoinServers(servers))
 	report("repository_url", provision.CheckRepositoryURL(m.RepositoryURL.ValueString()))
 	report("repository_key", keyErr)
 	report("version", provision.CheckVersion(m.Version.ValueString()))
+
+	if m.Machine.IsNull() && m.Pool.IsNull() {
+		missing := hcl.AttributeError{Path: path.Root("machine"), Message: "must be set, unless pool is set"}
+		addAttributeError(missing, &resp.Diagnostics)
+	}
+
+	if m.Pool.ValueString() != "" {
+		report("machine", errors.New("cannot be combined with pool: remove one of them"))
+		report("labels", errors.New("cannot be combined with pool: set them in the clusterd_nodepool"))
+		report("ttl", errors.New("cannot be combined with pool, whose token does not expire: remove it"))
+	}
 }
 
 // readLabelsAndServers returns the collections of a clusterd_join. Unknown values are empty.
@@ -205,6 +230,10 @@ func (r *joinResource) ModifyPlan(
 		return
 	}
 
+	if hcl.IsSet(prior["pool"]) && hcl.GetAttributes(req.Config.Raw)["version"].IsNull() {
+		r.planPoolVersion(ctx, plan)
+	}
+
 	plan[clusterID] = r.cluster.planID(prior)
 	resp.Plan.Raw = tftypes.NewValue(resp.Plan.Raw.Type(), map[string]tftypes.Value(plan))
 }
@@ -234,6 +263,7 @@ func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, r
 	labels, servers := readLabelsAndServers(hcl.GetAttributes(req.Plan.Raw))
 	config := cloudinit.Config{
 		Machine:       m.Machine.ValueString(),
+		Pool:          m.Pool.ValueString(),
 		Token:         token,
 		Servers:       servers,
 		RepositoryURL: m.RepositoryURL.ValueString(),
@@ -241,9 +271,11 @@ func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, r
 		Version:       m.Version.ValueString(),
 	}
 
+	subject := cmp.Or(config.Machine, "node pool "+config.Pool)
+
 	userData, err := r.renderUserData(ctx, &config)
 	if err != nil {
-		resp.Diagnostics.AddError("Cannot create the user data of "+config.Machine, toSentence(err.Error()))
+		resp.Diagnostics.AddError("Cannot create the user data of "+subject, toSentence(err.Error()))
 		return
 	}
 
@@ -256,18 +288,24 @@ func (r *joinResource) Create(ctx context.Context, req resource.CreateRequest, r
 		ExpiresAt:  api.Now().Add(ttl.D()),
 	}
 
+	m.ExpiresAt = types.StringValue(formatRFC3339(spec.ExpiresAt))
+
+	if config.Pool != "" { // a launch template starts machines long after the apply
+		spec = api.TokenSpec{Role: api.RoleNode, Pool: config.Pool}
+		m.ExpiresAt = types.StringValue("")
+	}
+
 	_, err = completeWrite(ctx, func(ctx context.Context) (*api.Token, error) {
 		return jointoken.Register(ctx, r.cluster.client, token, spec)
 	})
 	if err != nil {
-		resp.Diagnostics.AddError("Cannot create the join token of "+config.Machine, toSentence(err.Error()))
+		resp.Diagnostics.AddError("Cannot create the join token of "+subject, toSentence(err.Error()))
 		return
 	}
 
 	m.ID = types.StringValue(token.ID)
 	m.ClusterID = types.StringValue(r.cluster.getID())
 	m.Version = types.StringValue(config.Version)
-	m.ExpiresAt = types.StringValue(formatRFC3339(spec.ExpiresAt))
 	m.UserData = types.StringValue(userData)
 	resp.Diagnostics.Append(resp.State.Set(ctx, m)...)
 	r.cluster.storeDescription(ctx, resp.Private, &resp.Diagnostics)
@@ -290,13 +328,9 @@ func (r *joinResource) renderUserData(ctx context.Context, config *cloudinit.Con
 		if needsServers {
 			config.Servers = append(config.Servers, s.Spec.Address)
 		}
-
-		// The leader is upgraded last of the servers, so its version does not put the node ahead of a server.
-		if s.Status.Role == api.ServerLeader {
-			config.Version = cmp.Or(config.Version, strings.TrimPrefix(s.Status.Version, "v"))
-		}
 	}
 
+	config.Version = cmp.Or(config.Version, findLeaderVersion(servers))
 	if config.Version == "" {
 		return "", errors.New("no leader has reported the version of the cluster: apply again, or set version")
 	}
@@ -304,7 +338,19 @@ func (r *joinResource) renderUserData(ctx context.Context, config *cloudinit.Con
 	return cloudinit.Render(*config)
 }
 
-// Read checks the cluster. It keeps the state, also after the token was used, has expired or was removed.
+// findLeaderVersion returns the version of the leader, or "". The leader is upgraded last of the servers, so its
+// version does not put a node ahead of a server.
+func findLeaderVersion(servers []*api.Server) string {
+	for _, s := range servers {
+		if s.Status.Role == api.ServerLeader {
+			return strings.TrimPrefix(s.Status.Version, "v")
+		}
+	}
+
+	return ""
+}
+
+// Read checks the cluster. It keeps the state, also after one machine's token was used, has expired or was removed.
 func (r *joinResource) Read(ctx context.Context, req resource.ReadRequest, resp *resource.ReadResponse) {
 	state := hcl.GetAttributes(req.State.Raw)
 	r.cluster.identifyForPlan(ctx)
@@ -316,11 +362,12 @@ func (r *joinResource) Read(ctx context.Context, req resource.ReadRequest, resp 
 
 	if r.cluster.checkSame(ctx, state, req.Private, &resp.Diagnostics) {
 		r.cluster.storeDescription(ctx, resp.Private, &resp.Diagnostics)
+
+		if hcl.IsSet(state["pool"]) {
+			r.readPoolToken(ctx, state, resp)
+		}
 	}
 }
-
-// Update keeps the state. Only the sensitivity of an argument can change without a replacement.
-func (*joinResource) Update(context.Context, resource.UpdateRequest, *resource.UpdateResponse) {}
 
 // Delete revokes the token. A machine that has joined with it stays a member.
 func (r *joinResource) Delete(ctx context.Context, req resource.DeleteRequest, resp *resource.DeleteResponse) {

@@ -3,6 +3,7 @@
 package provider_test
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -19,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/debversion"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -106,6 +108,67 @@ func TestJoin(t *testing.T) {
 	}
 }
 
+// TestJoinPool keeps the token through changes of the pool and the version, and the nodes through a new token.
+func TestJoinPool(t *testing.T) {
+	requireTerraform(t)
+
+	const join = "clusterd_join.web"
+
+	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
+	configure := func(zone, version string) string {
+		return c.buildConfig("default", `resource "clusterd_nodepool" "web" {
+  name      = "web"
+  max_nodes = 5
+  labels    = { zone = %q }
+}
+resource "clusterd_join" "web" {
+  pool           = clusterd_nodepool.web.name
+  version        = %s
+  repository_url = "https://example.com"
+  repository_key = %s
+}
+`, zone, version, publicKey)
+	}
+
+	var state map[string]string
+
+	boot := func(s *terraform.State) error {
+		state = s.RootModule().Resources[join].Primary.Attributes
+		c.bootMachine(t, state["user_data"])
+
+		return nil
+	}
+
+	apply(t,
+		resource.TestStep{Config: configure("a", `"0.0.1"`), Check: boot},
+		resource.TestStep{
+			Config:           configure("b", `"0.0.1"`),
+			ConfigPlanChecks: expectPlan(join, plancheck.ResourceActionNoop),
+		},
+		resource.TestStep{ // the cluster has another version than the state, like after an upgrade
+			Config:           configure("b", "null"),
+			ConfigPlanChecks: expectPlan(join, plancheck.ResourceActionUpdate),
+			Check: resource.ComposeTestCheckFunc(boot, resource.TestMatchResourceAttr(join, "user_data",
+				regexp.MustCompile(regexp.QuoteMeta("nodeagent="+debversion.Convert(daemon.Version()))))),
+		},
+		resource.TestStep{
+			Config:      configure("b", "null") + `resource "clusterd_node" "own" { name = "web-0" }`,
+			ExpectError: matchWords("must be those of node pool web"),
+		},
+		resource.TestStep{
+			PreConfig:        func() { c.runCommand(t, "token revoke "+state["id"]) },
+			Config:           configure("b", "null"),
+			ConfigPlanChecks: expectPlan(join, plancheck.ResourceActionCreate),
+			Check:            boot,
+		},
+	)
+
+	nodes, _, err := client.Of(c.Client(), api.Nodes).List(t.Context(), "", nil)
+	if err != nil || len(nodes) != 3 || nodes[0].Meta.Labels["zone"] != "b" {
+		t.Errorf("got the nodes %+v, %v, want three in zone b", nodes, err)
+	}
+}
+
 // matchWords returns a pattern for phrases in this order, wherever Terraform breaks their lines.
 func matchWords(phrases ...string) *regexp.Regexp {
 	return regexp.MustCompile("(?is)" + strings.ReplaceAll(strings.Join(phrases, ".*"), " ", `\s+`))
@@ -139,6 +202,7 @@ func (c *cluster) bootMachine(t *testing.T, userData string) {
 
 	cmd := &cobra.Command{Run: func(*cobra.Command, []string) {}}
 	name := cmd.Flags().String("name", "", "")
+	prefix := cmd.Flags().String("name-prefix", "", "")
 	servers := cmd.Flags().String("server", "", "")
 
 	settings.Attach(cmd)
@@ -149,7 +213,7 @@ func (c *cluster) bootMachine(t *testing.T, userData string) {
 	}
 
 	_, token, _ := strings.Cut(findWrittenFile(t, userData, "nodeagent.env"), "CLUSTERD_JOIN_TOKEN=")
-	c.JoinNode(*name, strings.Split(*servers, ","), token)
+	c.JoinNode(cmp.Or(*name, fmt.Sprint(*prefix, "-", len(c.Nodes))), strings.Split(*servers, ","), token)
 }
 
 // findWrittenFile returns the indented content of a file in /etc/clusterd that user data writes.
@@ -181,6 +245,7 @@ func TestJoinRejectsInvalidArguments(t *testing.T) {
 		"repository_key": `"clusterd.gpg"`,
 		"version":        `"1; id"`,
 		"ttl":            `"1s"`,
+		"pool":           `""`,
 	} {
 		arguments := map[string]string{
 			"machine":        `"w1"`,

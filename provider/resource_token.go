@@ -29,7 +29,9 @@ func newToken() resource.Resource {
 	return &kindResource[*api.Token]{
 		kind: api.Tokens,
 		// These fields are only for join tokens and logins, and have no attributes.
-		hclNames: map[string]string{"name": "-", "max_uses": "-", "node_labels": "-", "login": "-", "parent": "-"},
+		hclNames: map[string]string{
+			"name": "-", "max_uses": "-", "node_labels": "-", "pool": "-", "login": "-", "parent": "-",
+		},
 		options: map[string]schema.Attribute{
 			"role": schema.StringAttribute{
 				Optional: true,

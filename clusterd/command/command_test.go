@@ -475,8 +475,18 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 
 	defer ok(t, "delete", "notification", "ops")
 
+	pool := &api.NodePool{Meta: api.Meta{Name: "spot"}}
+	pool.Spec = api.NodePoolSpec{MaxNodes: 3, Taints: map[string]string{"spot": "yes"}}
+
+	if _, err := client.Of(cl, api.NodePools).Create(t.Context(), pool); err != nil {
+		t.Fatal(err)
+	}
+
+	defer ok(t, "delete", "nodepool", "spot")
+
 	want := map[string][]string{
 		"Notification": {"secret hooks/chat does not exist"},
+		"NodePool":     {"max_nodes"},
 
 		"Login":       {"https://id.test", "claims"},
 		"Route":       {"https://shop.test", "serving"},

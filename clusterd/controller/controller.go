@@ -1,6 +1,6 @@
 // Package controller runs the controllers of the leading server. Each has a package of its own: app, job,
 // service, route, address, access, node, namespace, volume, csi, move, restorecheck, content, token, image,
-// oneoff, healing and notification.
+// oneoff, pool, healing and notification.
 //
 // Every controller is level-triggered. It reads one snapshot of the cluster, computes a plan with a pure
 // function, and applies the plan through the API. A plan prints like a Terraform plan, which is its debug
@@ -33,6 +33,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/node"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/notification"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/oneoff"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/pool"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/restorecheck"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/route"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/service"
@@ -85,6 +86,8 @@ func Run(ctx context.Context, cfg Config) error {
 		access.NewLoop(),
 		node.NewLoop(cfg.Signals, cfg.Leases),
 		node.NewDrainLoop(),
+		pool.NewNodeLoop(),
+		pool.NewSizeLoop(),
 	}
 	loops = append(loops, app.NewLoops(cfg.Scheduler)...)
 	loops = append(loops, route.NewLoops(cfg.Vault, cfg.Log)...)

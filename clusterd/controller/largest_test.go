@@ -36,6 +36,7 @@ var smallestSpecs = map[string]string{
 	"Login":        `"issuer":"https://a.test","client_id":"a","rules":{"a0":{"claims":{"sub":"a"},"roles":["admin"]}}`,
 	"Token":        `"roles":["admin"],"hash":"` + strings.Repeat("0", 64) + `"`,
 	"Notification": `"url":{"secret":"hooks/chat"}`,
+	"NodePool":     `"max_nodes":3`,
 }
 
 // filler makes valid entries of a map or list.

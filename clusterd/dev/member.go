@@ -90,7 +90,7 @@ func (c *Cluster) powerOff(node Member) error {
 // StartNode starts a node and waits until it is ready.
 func (c *Cluster) StartNode(ctx context.Context, name string) error {
 	p, node, err := c.startOne(ctx, kindNode, name)
-	if err != nil {
+	if err != nil || os.Getenv(joinConfigVariable) != "" {
 		return err
 	}
 

@@ -187,7 +187,7 @@ func (c *Cluster) startMember(ctx context.Context, p Plan, m Member) error {
 // getBootID returns the boot ID that the control plane has of a node; empty if unknown. If the
 // node was deleted from the cluster, it removes the node's certificate, so that it joins again.
 func (c *Cluster) getBootID(ctx context.Context, p Plan, m Member) (string, error) {
-	if m.Server {
+	if m.Server || os.Getenv(joinConfigVariable) != "" {
 		return "", nil
 	}
 
@@ -247,6 +247,10 @@ func (c *Cluster) newServerArgs(ctx context.Context, p Plan, m Member) ([]string
 	return args, nil
 }
 
+// joinConfigVariable is the environment variable with the absolute path of settings that replace the name and the token
+// of nodes that start, as for a node pool. Nothing waits for such nodes, because their names are unknown.
+const joinConfigVariable = "CLUSTERD_DEV_JOIN_CONFIG"
+
 // layersSizeVariable is the environment variable with the writable_layers_size of nodes that start.
 const layersSizeVariable = "CLUSTERD_DEV_LAYERS_SIZE"
 
@@ -258,9 +262,13 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 
 	cpu, memory := divideResources(runtime.NumCPU(), info.Totalram*uint64(info.Unit), p.Nodes)
 
+	join := []string{"--name", m.Name, "--token-file", c.tokenFile(m.Name)}
+
 	// A node with a key needs no token, so it can start without the control plane. The token is bound to the node's
 	// name, because the cluster may still have a node of that name whose data directory is gone.
-	if !c.hasKey(m) {
+	if file := os.Getenv(joinConfigVariable); file != "" {
+		join = []string{"--config", file}
+	} else if !c.hasKey(m) {
 		spec := api.TokenSpec{Role: api.RoleNode, Name: m.Name}
 		if err := c.createJoinToken(ctx, p, spec, c.tokenFile(m.Name)); err != nil {
 			return nil, err
@@ -268,11 +276,8 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 	}
 
 	args := []string{
-		"run",
-		"--name", m.Name,
 		"--address", m.Addr.String(),
 		"--server", p.servers()[0].apiAddress(),
-		"--token-file", c.tokenFile(m.Name),
 		"--data-dir", c.dataDir(m),
 		"--run-dir", c.runDir(m),
 		"--cgroup", c.cgroupOf(m.Name),
@@ -282,7 +287,7 @@ func (c *Cluster) newNodeArgs(ctx context.Context, p Plan, m Member) ([]string, 
 		"--writable-layers-size", cmp.Or(os.Getenv(layersSizeVariable), "1Gi"),
 	}
 
-	return append(args, c.newRuntimeFlags(m)...), nil
+	return slices.Concat([]string{"run"}, join, args, c.newRuntimeFlags(m)), nil
 }
 
 // hasKey reports whether a node has a key, and the cluster has not refused it.

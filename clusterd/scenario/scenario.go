@@ -20,6 +20,7 @@ type Simulator interface {
 // Cluster has the objects on which placement depends.
 type Cluster struct {
 	Nodes     []*api.Node // one that is being deleted is drained first
+	Pools     []*api.NodePool
 	Volumes   []*api.Volume
 	Pods      []*api.Pod
 	Workloads []*Workload

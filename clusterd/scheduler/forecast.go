@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placement"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -22,7 +23,7 @@ type Forecast struct {
 	podsOf map[string]map[string]*api.Pod // running pods by owner and UID
 }
 
-// NewForecast returns a Forecast that follows a cache of nodes and pods. The caller has to run that.
+// NewForecast returns a Forecast that follows a cache of nodes, pools and pods. The caller has to run that.
 func NewForecast(cache *reconcile.Cache) *Forecast {
 	f := &Forecast{cache: cache, state: placement.NewStateWithoutVolumes(), podsOf: map[string]map[string]*api.Pod{}}
 	cache.Subscribe(f.update)
@@ -33,6 +34,10 @@ func NewForecast(cache *reconcile.Cache) *Forecast {
 func (f *Forecast) update(_ *reconcile.Snapshot, changes reconcile.Changes) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
+	for was, is := range reconcile.Changed(changes, api.NodePools) {
+		f.state.SetPool(was, is)
+	}
 
 	for was, is := range reconcile.Changed(changes, api.Nodes) {
 		if is == nil {
@@ -119,3 +124,8 @@ func (f *Forecast) Rebalance(ctx context.Context, mayMove func(*api.Pod) bool) (
 
 // Simulator implements scenario.Simulator with the filters and scores of the scheduler. It has no state.
 type Simulator = placement.Simulator
+
+// SizePools returns how many nodes each pool of a cluster needs. It does not use the state of a Scheduler.
+func SizePools(c scenario.Cluster, apps []*api.App) map[string]int {
+	return placement.SizePools(c, apps)
+}

@@ -144,6 +144,10 @@ func (s *Scheduler) update(snap *reconcile.Snapshot, changes reconcile.Changes) 
 		s.onVolume(was, is)
 	}
 
+	for was, is := range reconcile.Changed(changes, api.NodePools) {
+		s.activate(s.state.SetPool(was, is))
+	}
+
 	for was, is := range reconcile.Changed(changes, api.Nodes) {
 		s.onNode(was, is)
 	}

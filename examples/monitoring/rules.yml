@@ -76,7 +76,7 @@ groups:
           summary: The snapshots of the cluster no longer reach their repository.
           fix: Run "clusterd get servers -o wide". Check that the leader has the setting snapshot_to.
       - alert: NodeNotReady
-        expr: kube_node_status_condition{condition="Ready",status="true"} == 0
+        expr: kube_node_status_condition{condition="Ready",status="true"} == 0 unless on (node) clusterd_node_departing
         for: 5m
         labels: { severity: warning }
         annotations:

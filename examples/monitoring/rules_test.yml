@@ -60,6 +60,8 @@ tests:
     interval: 1m
     input_series:
       - { series: 'kube_node_status_condition{node="w1",condition="Ready",status="true"}', values: '0x30' }
+      - { series: 'kube_node_status_condition{node="web-a",condition="Ready",status="true"}', values: '0x30' }
+      - { series: 'clusterd_node_departing{node="web-a"}', values: '1x30' }
       - { series: 'clusterd_leader{instance="s0"}', values: '1x30' }
     alert_rule_test:
       - eval_time: 10m

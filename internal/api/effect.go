@@ -70,7 +70,7 @@ const (
 // CanBreakOthers reports whether the cluster computes the effects of changing an object of this kind, such as "Node".
 func CanBreakOthers(kind string) bool {
 	switch kind {
-	case Namespaces.Name, Nodes.Name, Services.Name, Configs.Name, Secrets.Name, Volumes.Name:
+	case Namespaces.Name, Nodes.Name, NodePools.Name, Services.Name, Configs.Name, Secrets.Name, Volumes.Name:
 		return true
 	}
 

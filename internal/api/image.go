@@ -181,6 +181,7 @@ type ImageStatus struct {
 	Nodes       []string  `json:"nodes,omitempty" doc:"Live nodes that keep the image. Other nodes may have a copy for their pods."`
 	Targets     []string  `json:"targets,omitempty" doc:"Nodes that have yet to get a copy."`
 	Evicted     []string  `json:"evicted,omitempty" doc:"Nodes that must remove their copy, because the namespace may not tolerate their taints."`
+	LastNodes   []string  `json:"last_nodes,omitempty" doc:"While no live node has the image: the nodes of pools that had it last. They are not removed."`
 	Use         ImageUse  `json:"use,omitempty" doc:"in_use: an app, a job or a pod needs it. in_history: only an earlier rollout does." enum:"in_use,in_history"`
 	UsedBy      []string  `json:"used_by,omitempty" doc:"At most ten objects that need it, such as app/web. Empty for a shared image."`
 	UnusedSince time.Time `json:"unused_since,omitzero" doc:"Since when neither a use nor a recent tag keeps it. It is removed a day later."`

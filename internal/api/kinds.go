@@ -23,6 +23,7 @@ var Kinds = []AnyKind{
 	AccessGroups,
 	Networks,
 	Nodes,
+	NodePools,
 	Servers,
 	Images,
 	EventRings,

@@ -13,7 +13,7 @@ var Nodes = &Kind[*Node]{
 	Plural:  "nodes",
 	Aliases: []string{"node", "no"},
 	Scope:   Cluster,
-	Parts:   []string{"health", "drain", "off", "volumes"}, // keys of the status with their own writer and URL
+	Parts:   []string{"health", "drain", "off", "volumes", "kept"}, // keys of the status with their own writer and URL
 	Doc:     "A machine that runs pods, with its capacity, labels and health.",
 	Columns: []Column[*Node]{
 		{Name: "HEALTH", Of: nodeHealthColumn},
@@ -131,7 +131,7 @@ func (s NodeSpec) WithDefaults() NodeSpec {
 	return s
 }
 
-// NodeStatus is written by the node's agent, except Health, Off and Drain.
+// NodeStatus is written by the node's agent, except Health, Off, Drain and Kept.
 type NodeStatus struct {
 	Address      string        `json:"address,omitempty" doc:"IP address at which other nodes reach it."`
 	Gossip       string        `json:"gossip,omitempty" doc:"Address of its gossip as host:port, for UDP and TCP."`
@@ -166,6 +166,7 @@ type NodeStatus struct {
 	DeviceFailure string  `json:"device_failure,omitempty" doc:"Why a CDI file of the node, or a device in it, cannot be used."`
 
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
+	Kept  string       `json:"kept,omitempty" doc:"Why a dead node of a pool is not removed. Written only by the pool controller."`
 }
 
 // Phases of a drain.

@@ -129,6 +129,17 @@ func (o *Node) setKind(name string)      { o.Kind = name }
 func (o *Node) checkSpec() error         { return o.Spec.Validate() }
 func (o *Node) setEffective()            { o.Effective = Clone(o.Spec).WithDefaults() }
 
+func (o *NodePool) Ref() Ref                 { return Ref{o.Kind, o.Meta.Namespace, o.Meta.Name} }
+func (o *NodePool) GetMeta() *Meta           { return &o.Meta }
+func (o *NodePool) GetSpec() any             { return &o.Spec }
+func (o *NodePool) GetEffective() any        { return &o.Effective }
+func (o *NodePool) GetStatus() any           { return &o.Status }
+func (o *NodePool) WithKind(name string) Any { c := *o; c.Kind = name; return &c }
+func (o *NodePool) IsNil() bool              { return o == nil }
+func (o *NodePool) setKind(name string)      { o.Kind = name }
+func (o *NodePool) checkSpec() error         { return o.Spec.Validate() }
+func (o *NodePool) setEffective()            { o.Effective = Clone(o.Spec).WithDefaults() }
+
 func (o *Notification) Ref() Ref                 { return Ref{o.Kind, o.Meta.Namespace, o.Meta.Name} }
 func (o *Notification) GetMeta() *Meta           { return &o.Meta }
 func (o *Notification) GetSpec() any             { return &o.Spec }

@@ -141,6 +141,7 @@ type PlanPlacement struct {
 	StopsFirst     bool   `json:"stops_first,omitempty" doc:"No device is free for a new pod, so a rollout stops an old pod first."`
 	UnknownDevices string `json:"unknown_devices,omitempty" doc:"Which requested kind of device no node has, and which kinds exist."`
 
+	Pool string `json:"pool,omitempty" doc:"Node pool that can add nodes for all pods that do not fit now."`
 	// Nodes is set only if it is requested.
 	Nodes map[string]string `json:"nodes,omitempty" doc:"Only with ?nodes=true: why the pod cannot run on a node, by node. Empty for nodes where it can."`
 }

@@ -37,6 +37,7 @@ const (
 	ReasonJobStuck       Reason = "job_stuck"       // a run cannot start, or hangs
 
 	ReasonNodeDown        Reason = "node_down"         // the node or its agent does not answer
+	ReasonPoolTooSmall    Reason = "pool_too_small"    // pods wait for machines of a node pool
 	ReasonNodeNotReady    Reason = "node_not_ready"    // it answers, but cannot start or serve pods
 	ReasonDiskNearlyFull  Reason = "disk_nearly_full"  // the disk of a node has little more than its reserve left
 	ReasonServerDown      Reason = "server_down"       // the other servers cannot reach it

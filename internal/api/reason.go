@@ -195,6 +195,7 @@ const (
 	ReasonGossipSilent     Reason = "gossip_silent"     // gossip does not reach the machine
 	ReasonMassFailure      Reason = "mass_failure"      // too many nodes are silent to declare any of them dead
 	ReasonMassRecovery     Reason = "mass_recovery"     // nodes are coming back after a mass failure
+	ReasonMachineEnded     Reason = "machine_ended"     // the cloud has ended the machine of a pool
 	ReasonPodsUnreachable  Reason = "pods_unreachable"  // other nodes cannot reach its pods
 	ReasonPodNetworkDown   Reason = "pod_network_down"  // most nodes cannot reach remote pods: the node stays ready
 )

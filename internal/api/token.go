@@ -43,7 +43,9 @@ var Tokens = &Kind[*Token]{
 		{Name: "AGE", Of: func(t *Token) string { return Age(t.Meta.CreatedAt) }},
 		{
 			Name: "FOR",
-			Of:   func(t *Token) string { return cmp.Or(Deref(t.Spec.Login).User, t.Spec.Description, t.Spec.Name) },
+			Of: func(t *Token) string {
+				return cmp.Or(Deref(t.Spec.Login).User, t.Spec.Description, t.Spec.Name, t.Spec.Pool)
+			},
 		},
 	},
 }
@@ -69,6 +71,7 @@ type TokenSpec struct {
 	MaxUses     int       `json:"max_uses,omitempty" doc:"Only for join tokens: maximum number of joins. 0 is unlimited."`
 
 	NodeLabels map[string]string `json:"node_labels,omitempty" doc:"Only for join tokens of nodes: labels of the nodes that it creates. With labels or a name in the token, a machine cannot choose its own labels."`
+	Pool       string            `json:"pool,omitempty" doc:"Only for join tokens of nodes: the node pool that its machines join."`
 
 	Login  *LoginSession `json:"login,omitempty" doc:"Set by the server: the login that has created the token."`
 	Parent string        `json:"parent,omitempty" doc:"Set by the server, in effective: the token of a login with which this one was written. This one has the same user, and ends with it."`
@@ -104,6 +107,14 @@ func (s TokenSpec) Validate() error {
 
 		if s.Role != RoleNode {
 			errs.Addf("node_labels", "requires a join token with role %s", RoleNode)
+		}
+	}
+
+	if s.Pool != "" {
+		errs.Add("pool", CheckName(s.Pool))
+
+		if s.Role != RoleNode || s.Name != "" || len(s.NodeLabels) > 0 {
+			errs.Addf("pool", "requires a join token with role %s, and without name and node_labels", RoleNode)
 		}
 	}
 

@@ -14,6 +14,7 @@ import (
 
 const (
 	rebootGrace      = 15 * time.Minute    // how long a node may be off for clusterd node reboot
+	poolGrace        = 10 * time.Minute    // how long a cloud may take to start a machine
 	backupGrace      = time.Hour           // how long a scheduled backup may be late
 	expiryWarning    = 14 * 24 * time.Hour // before the end of a certificate that the cluster cannot renew
 	storeFullTenths  = 8                   // used part of a store; from 9 tenths on, it accepts no new objects
@@ -24,6 +25,7 @@ const (
 // ProblemKinds are the kinds that ListProblems reads.
 var ProblemKinds = []api.AnyKind{
 	api.Nodes, api.Servers, api.Notifications, api.Apps, api.Jobs, api.Routes, api.Volumes, api.Images, api.Pods,
+	api.NodePools,
 }
 
 // Cluster is a snapshot of the objects that a caller can read.
@@ -94,6 +96,8 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		case *api.Node:
 			report.add(api.Nodes, meta, findDiskProblem(o, images[meta.Name]))
 			report.add(api.Nodes, meta, findEdgeProblem(o))
+		case *api.NodePool:
+			report.add(api.NodePools, meta, findPoolProblem(o, now))
 		case *api.Server:
 			report.add(api.Servers, meta, listServerProblems(o)...)
 		case *api.Notification:
@@ -208,6 +212,12 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 	p := &api.Problem{Reason: api.ReasonNodeDown, Cause: health.Reason, Since: health.Since, Detail: health.Message}
 
 	switch {
+	case n.Status.Kept != "" && !health.IsLive():
+		p.Message = "is down, and its pool does not remove it"
+		p.Detail = n.Status.Kept + ": bring the machine back, or if it is gone for good, run clusterd delete node " +
+			n.Meta.Name
+	case api.IsDeparting(n) && (!health.IsLive() || now.Sub(health.Since) < rebootGrace):
+		return nil
 	case isRebootLate && health.Gone():
 		p.Message = "has not come back from its reboot"
 	case isDrained:
@@ -222,6 +232,21 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 	}
 
 	return p
+}
+
+func findPoolProblem(p *api.NodePool, now time.Time) *api.Problem {
+	st := p.Status
+	if st.ShortSince.IsZero() || now.Sub(st.ShortSince) < poolGrace {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonPoolTooSmall,
+		Since:   st.ShortSince,
+		Message: fmt.Sprintf("has %d of the %d nodes that its pods need", st.Ready, st.Needed),
+		Detail: "check that its autoscaling group follows clusterd_nodepool_needed_nodes, " +
+			"and see journalctl -u nodeagent on a new machine",
+	}
 }
 
 // findEdgeProblem returns why the edge, the node's ingress proxy, does not run, or nil. The last report of a node that

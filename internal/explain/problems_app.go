@@ -110,8 +110,8 @@ func tallyPods(pods []*api.Pod, down map[string]api.Problem, settledAt, now time
 			failures = append(failures, failure)
 		case p.Status.Ready:
 			tally.working++
-		case isNew && p.Status.Reason != api.ReasonUnschedulable:
-			// An unschedulable pod gets no grace period, because it has not begun to start.
+		case isNew && (p.Status.Reason != api.ReasonUnschedulable || p.Status.AwaitsNode):
+			// An unschedulable pod gets no grace period, unless a node is on its way: it has not begun to start.
 			tally.starting++
 		default:
 			others = append(others, p.Status.Reason)

@@ -74,6 +74,7 @@ type JoinServer struct {
 type JoinNode struct {
 	Name   string `json:"name"`
 	Subnet string `json:"subnet"` // CIDR of its pods
+	Pool   string `json:"pool,omitempty"`
 }
 
 // JoinCluster has the network ranges of the cluster.

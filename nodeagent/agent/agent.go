@@ -419,6 +419,7 @@ func isSameReport(a, b api.NodeStatus) bool {
 	a.Health = b.Health
 	a.Off = b.Off
 	a.Drain = b.Drain
+	a.Kept = b.Kept
 	a.Volumes = b.Volumes
 
 	return reflect.DeepEqual(a, b)

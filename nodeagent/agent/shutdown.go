@@ -25,6 +25,23 @@ func (a *Agent) SetNodeShutdown(shutdown bool) {
 	a.pods.SetNodeShutdown(shutdown)
 }
 
+// HandOverPods announces a shutdown, and stops no pod. If the node is in a pool, the cluster then replaces the pods of
+// stateless apps, and stops each when its replacement is ready. Call it until that is done.
+func (a *Agent) HandOverPods() (isDone bool) {
+	a.checks.report(api.ReasonShuttingDown, errors.New("the node hands its pods over to shut down"))
+
+	for _, view := range a.pods.Views() {
+		if view.CanHandOver() {
+			return false
+		}
+	}
+
+	// Without the announcement, the end of an empty machine would look like a failure.
+	written := a.written.Load()
+
+	return written != nil && written.sent.IsShuttingDown()
+}
+
 // PodsToStop returns the pods that are still running, as namespace/name, and the number
 // of pods whose end was not reported to the API server yet. It asks the runtime as well,
 // because an agent that has just started does not know its pods yet.

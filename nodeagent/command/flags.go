@@ -41,6 +41,8 @@ func registerFlags(cmd *cobra.Command, cfg *supervisor.Config) {
 		"join token; prefer --token-file or CLUSTERD_JOIN_TOKEN, which process lists do not show")
 	f.StringVar(&cfg.Join.TokenFile, "token-file", "", "file with the join token")
 	f.StringVar(&cfg.Name, "name", "", "name of the node (default: the machine's host name)")
+	f.StringVar(&cfg.NamePrefix, "name-prefix", "",
+		"name the node with this prefix and a random suffix, unless --name is set; for a node pool, its name")
 	f.StringVar(&cfg.Address, "address", "",
 		"IPv4 address for connections from other nodes (default: the one used to reach the server)")
 	f.StringVar(&cfg.PublicAddress, "public-address", "",

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/supervisor"
@@ -149,6 +150,12 @@ func newSupervisor(cfg *supervisor.Config) (*supervisor.Supervisor, error) {
 	if os.Geteuid() != 0 {
 		const why = "it starts containers and configures the network"
 		return nil, errors.New("nodeagent must run as root, because " + why + ": use sudo")
+	}
+
+	if cfg.Name == "" && cfg.NamePrefix != "" {
+		if cfg.Name, err = membership.EnsureName(cfg.DataDir, cfg.NamePrefix); err != nil {
+			return nil, fmt.Errorf("--name-prefix: %w", err)
+		}
 	}
 
 	if err := completeConfig(&cfg.Config); err != nil {

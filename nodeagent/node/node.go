@@ -140,6 +140,9 @@ func (n *Node) Run(ctx context.Context) error {
 	// acknowledgement to the servers holds for both.
 	services := mirror.NewServices(n.stream, n.cfg.DataDir, n.log, n.resolver, n.proxy, n.roles, n.announcer, n.edge)
 
+	responder := shutdown.NewResponder(n.cfg.RunDir, n.agent, n.edge.SetNodeShutdown, n.log)
+	responder.HandsOver = n.membership.Pool != ""
+
 	return daemon.Run(ctx,
 		daemon.WithName("stream", n.stream),
 		daemon.WithName("network settings", n.networks),
@@ -159,7 +162,7 @@ func (n *Node) Run(ctx context.Context) error {
 		daemon.WithName("OOM scores", daemon.Func(n.updateOOMScores)),
 		daemon.WithName("backups", n.backups),
 		daemon.WithName("credentials", daemon.Func(n.keepCredentials)),
-		daemon.WithName("shutdown", shutdown.NewResponder(n.cfg.RunDir, n.agent, n.edge.SetNodeShutdown, n.log)),
+		daemon.WithName("shutdown", responder),
 		daemon.Func(n.reportMissingAppArmor),
 		daemon.Func(n.reportMissingUserNamespaces),
 	)

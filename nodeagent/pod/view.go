@@ -112,3 +112,6 @@ func (m *Manager) ImagesInUse() []string {
 
 	return all
 }
+
+// CanHandOver reports whether the pod has not ended, and can be replaced before it stops.
+func (v View) CanHandOver() bool { return !v.Phase.HasEnded() && v.pod.Spec.CanHandOver() }

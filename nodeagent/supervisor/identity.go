@@ -35,8 +35,8 @@ func (s *Supervisor) mustJoinAgain(ctx context.Context) (servers []string, mustJ
 
 	token, err := s.cfg.Join.readToken()
 	// The token of the last join usually stays in the settings, also in those of a clone. Only a new one shows that a
-	// person wants this machine to join.
-	if err != nil || token.ID == member.Token {
+	// person wants this machine to join. The machine of a pool needs no person.
+	if err != nil || (token.ID == member.Token && !member.IsRemoved) {
 		return nil, false
 	}
 

@@ -93,6 +93,7 @@ func (s *Supervisor) joinWithToken(ctx context.Context, token pki.JoinToken) (me
 		Configured: servers,
 		GossipKeys: result.GossipKeys,
 		Token:      token.ID,
+		Pool:       result.Node.Pool,
 	}
 
 	// The answer lists the servers from a cache, which may have none yet.

@@ -10,7 +10,8 @@
 //   - The container runtime does not change while pods run.
 //   - Only the supervisor gossips, so other nodes can distinguish a crashed agent
 //     from a dead machine.
-//   - A machine that the cluster has refused runs nothing until it joins with a new token.
+//   - A machine that the cluster has refused runs nothing until it joins again: with a new token, or with that of
+//     the pool that has removed its node.
 //   - The supervisor holds the resolver's sockets, so DNS queries of pods are queued
 //     and not lost while the agent restarts.
 //   - The supervisor stores the log of all these processes, so it has the last lines of one that crashes.
@@ -44,6 +45,8 @@ type Config struct {
 	node.Config
 
 	Join JoinConfig
+	// NamePrefix is the start of a random name, for a node without Name.
+	NamePrefix string
 	// GossipPort is the UDP and TCP port for gossip.
 	GossipPort int
 	// LeaveOnExit makes the node leave the cluster when the supervisor is stopped.
@@ -131,6 +134,11 @@ func (s *Supervisor) runNode(ctx context.Context) error {
 
 	for {
 		err := s.runAtAddress(ctx, member)
+		if errors.Is(err, errRefused) && member.Pool != "" {
+			if member, err = s.join(ctx); err == nil {
+				continue
+			}
+		}
 
 		address, hasChanged := errors.AsType[addressChange](err)
 		if !hasChanged {

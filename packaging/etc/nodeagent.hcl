@@ -12,6 +12,9 @@
 #name    = "w1"
 #address = "10.0.0.11"
 
+# Instead of name, for a machine of a node pool: the name of the pool. The node gets a random suffix.
+#name_prefix = "web"
+
 # For servers and nodes that cannot reach that address, such as those in another cloud.
 #public_address = "203.0.113.11"
 

@@ -142,6 +142,7 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 		"message", s.Health.Message,
 		"unreachable", strings.Join(s.Unreachable, ", "),
 		"refuses", n.Spec.Closed(),
+		"kept", n.Status.Kept,
 		"taints", output.FormatMap(n.Spec.Taints),
 		"address", s.Address,
 		"public", s.PublicAddress,

@@ -207,6 +207,10 @@ func printPlan(w io.Writer, ref api.Ref, p api.WritePlan) {
 		fmt.Fprintf(w, "  %s\n", q)
 	}
 
+	if at := p.Placement; at != nil && at.Pool != "" {
+		fmt.Fprintf(w, "\n%d of %d pods fit now. Node pool %s can add nodes.\n", at.Fits, at.Wanted, at.Pool)
+	}
+
 	// Only success is printed here. Pods that do not fit, and a rollout that would stall for lack of room, are reported
 	// among the server's warnings.
 	if at := p.Placement; at != nil && at.Fits == at.Wanted && at.Stalled == "" {

@@ -39,6 +39,7 @@ func NewLoop(finder Finder) reconcile.Loop {
 			reconcile.OnChange(api.Secrets, selectGeneration, listOwnNamespace),
 			reconcile.OnChange(api.Namespaces, selectGeneration, listItself),
 			reconcile.OnChange(api.Nodes, selectOfNode, listAllNamespaces),
+			reconcile.OnChange(api.NodePools, selectOfPool, listAllNamespaces),
 		},
 		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
 			start := time.Now()
@@ -87,6 +88,10 @@ func selectOfNode(n *api.Node) any {
 	return []any{n.Meta.Generation, n.Meta.Labels, n.Status.Allocatable, n.Status.Devices, n.Status.Lacks}
 }
 
+func selectOfPool(p *api.NodePool) any {
+	return []any{p.Meta.Labels, p.Spec, p.Status.Template, p.Status.Ready}
+}
+
 func listOwnNamespace[O api.Any](_ *reconcile.Snapshot, o O) []api.Ref {
 	return []api.Ref{{Namespace: o.GetMeta().Namespace}}
 }
@@ -95,7 +100,7 @@ func listItself(_ *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
 	return []api.Ref{{Namespace: ns.Meta.Name}}
 }
 
-func listAllNamespaces(snap *reconcile.Snapshot, _ *api.Node) (refs []api.Ref) {
+func listAllNamespaces[O api.Any](snap *reconcile.Snapshot, _ O) (refs []api.Ref) {
 	for _, ns := range reconcile.List(snap, api.Namespaces, "") {
 		refs = append(refs, api.Ref{Namespace: ns.Meta.Name})
 	}

@@ -58,6 +58,9 @@ func computePlan(
 
 		if status.Use != "" || hasRecentTag[image] {
 			status.Targets = chooseTargets(image, ns, status.Nodes, nodes)
+			if len(status.Nodes) == 0 {
+				status.LastNodes = listLastPoolNodes(image, nodes)
+			}
 		} else {
 			status.UnusedSince = cmp.Or(image.Status.UnusedSince, now)
 		}
@@ -73,6 +76,17 @@ func computePlan(
 	}
 
 	return p
+}
+
+// listLastPoolNodes returns the nodes of pools that had an image before it was lost.
+func listLastPoolNodes(image *api.Image, nodes map[string]*api.Node) (last []string) {
+	for _, name := range slices.Concat(image.Status.LastNodes, image.Status.Nodes) {
+		if n := nodes[name]; n != nil && api.PoolOf(n) != "" && !slices.Contains(last, name) {
+			last = append(last, name)
+		}
+	}
+
+	return last
 }
 
 func isUnused(image *api.Image) bool { return !image.Status.UnusedSince.IsZero() }
@@ -170,15 +184,24 @@ func evictCopies(image *api.Image, ns *api.Namespace, nodes map[string]*api.Node
 	return slices.DeleteFunc(live, func(name string) bool { return slices.Contains(evicted, name) }), evicted
 }
 
-// chooseTargets returns the nodes that must get an image, so that api.ImageCopies nodes of each of its architectures
+// chooseTargets returns the nodes that must get an image. A pool can lose all its nodes at once, so those only make up
+// for a lack of others.
+func chooseTargets(image *api.Image, ns *api.Namespace, holders []string, nodes map[string]*api.Node) []string {
+	permanent := chooseAmong(image, ns, holders, nodes, func(n *api.Node) bool { return api.PoolOf(n) == "" })
+	others := chooseAmong(image, ns, slices.Concat(holders, permanent), nodes, func(*api.Node) bool { return true })
+
+	return append(permanent, others...)
+}
+
+// chooseAmong returns the nodes that must get an image, so that api.ImageCopies nodes of each of its architectures
 // have it. Copies on nodes that cannot be reached, or that are drained or tainted, do not count.
-func chooseTargets(
-	image *api.Image, ns *api.Namespace, holders []string, nodes map[string]*api.Node,
+func chooseAmong(
+	image *api.Image, ns *api.Namespace, holders []string, nodes map[string]*api.Node, counts func(*api.Node) bool,
 ) (targets []string) {
 	copies := map[string]int{} // by architecture
 
 	for _, name := range holders {
-		if n := nodes[name]; keepsCopies(n, ns) {
+		if n := nodes[name]; counts(n) && keepsCopies(n, ns) {
 			copies[n.Status.Arch]++
 		}
 	}
@@ -192,7 +215,7 @@ func chooseTargets(
 	ranks := map[string]uint32{}
 
 	for name, n := range nodes {
-		isNeeded := slices.Contains(image.Spec.Architectures, n.Status.Arch) && lacksCopies(n.Status.Arch)
+		isNeeded := counts(n) && slices.Contains(image.Spec.Architectures, n.Status.Arch) && lacksCopies(n.Status.Arch)
 		if isNeeded && n.Status.Health.Schedulable() && keepsCopies(n, ns) && !slices.Contains(holders, name) {
 			hash := fnv.New32a()
 			hash.Write([]byte(name + " " + image.Meta.Namespace + " " + image.Spec.Repository))

@@ -106,6 +106,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 
 	p := ComputePlan(State{
 		Nodes:     nodes,
+		Pools:     reconcile.List(r.Snapshot, api.NodePools, ""),
 		PodsOf:    func(node string) []*api.Pod { return reconcile.By(r.Snapshot, api.Pods, "node", "", node) },
 		VolumeOf:  func(ns, name string) *api.Volume { return reconcile.Get(r.Snapshot, api.Volumes, ns, name) },
 		AppOf:     func(ns, name string) *api.App { return reconcile.Get(r.Snapshot, api.Apps, ns, name) },
@@ -233,7 +234,7 @@ func newHealthEvent(h api.NodeHealth) api.Event {
 	failures := []api.Verdict{api.VerdictDead, api.VerdictAgentDown, api.VerdictPartitioned, api.VerdictNotReady}
 
 	return api.Event{
-		Warning: slices.Contains(failures, h.Verdict),
+		Warning: slices.Contains(failures, h.Verdict) && h.Reason != api.ReasonMachineEnded,
 		Reason:  cmp.Or(h.Reason, api.Reason(h.Verdict)),
 		Message: strings.TrimSuffix(fmt.Sprintf("verdict: %s: %s", h.Verdict, h.Message), ": "),
 		By:      eventSource,

@@ -19,6 +19,7 @@ import (
 // State is the observed state of all nodes.
 type State struct {
 	Nodes    []*api.Node
+	Pools    []*api.NodePool
 	PodsOf   func(node string) []*api.Pod
 	VolumeOf func(namespace, name string) *api.Volume // nil if it does not exist
 	AppOf    func(namespace, name string) *api.App    // nil if it does not exist
@@ -110,13 +111,16 @@ func ComputePlan(s State) (p Plan) {
 		previous := n.Status.Health
 		current := healths[i]
 
-		if current.Verdict == api.VerdictDead && previous.Verdict != api.VerdictDead {
+		isEnded := current.Reason == api.ReasonMachineEnded
+		if current.Verdict == api.VerdictDead && previous.Verdict != api.VerdictDead && !isEnded {
 			silent = append(silent, Verdict{Node: n, Health: current})
 			counts.all++ // neither running nor dead yet
 			continue
 		}
 
-		counts.add(previous, current, s.Signals[n.Meta.Name], s.Now)
+		if !isEnded {
+			counts.add(previous, current, s.Signals[n.Meta.Name], s.Now)
+		}
 
 		// The grace period of the node's pods counts from current.Since, which restarts with a new verdict. It also
 		// restarts after most agents were silent at once, because that time does not count against this node.
@@ -163,6 +167,7 @@ func (p *Plan) assessNodes(s State) []api.NodeHealth {
 		healths[i] = h
 	}
 
+	s.markEndedMachines(healths)
 	health.CheckPodNetwork(s.Nodes, healths, func(node string) bool { return len(s.PodsOf(node)) > 0 })
 
 	// If most agents are silent while their machines answer, they cannot reach this server or are being upgraded. No

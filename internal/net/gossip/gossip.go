@@ -56,7 +56,7 @@ type Member struct {
 
 // Source provides the members and their changes.
 type Source interface {
-	// Members returns all members that were ever seen, sorted by name.
+	// Members returns the members, sorted by name. Those that have been gone for long may be missing.
 	Members() []Member
 	// Changes returns a channel that receives a signal after members changed. It supports
 	// one reader.
@@ -417,6 +417,9 @@ func newMember(n *memberlist.Node, s State) Member {
 	return m
 }
 
+// goneRetention is how long a member that is dead or has left is remembered. The names of a pool never return.
+const goneRetention = 10 * time.Minute
+
 // set records the state of a member, and ends the suspicion of it. Since changes only with the state.
 func (v *view) set(m Member) {
 	v.mu.Lock()
@@ -430,6 +433,12 @@ func (v *view) set(m Member) {
 	}
 
 	old, known := v.members[m.Name]
+	if !known {
+		maps.DeleteFunc(v.members, func(_ string, other Member) bool {
+			return other.State != Alive && time.Since(other.Since) > goneRetention
+		})
+	}
+
 	m.Since = time.Now()
 	if known && old.State == m.State {
 		m.Since = old.Since

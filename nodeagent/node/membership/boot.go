@@ -2,12 +2,15 @@ package membership
 
 import (
 	"crypto/rand"
+	"errors"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
@@ -28,6 +31,29 @@ func EnsureBootID(runDir string) (string, error) {
 	id := prefix + strings.ToLower(rand.Text()[:8])
 
 	return id, atomicfile.WriteVolatile(path, []byte(id+"\n"))
+}
+
+// EnsureName returns the name of a node with a random suffix, which it saves at the first call. Host names do not
+// identify a machine, because clouds reuse them while its node still exists.
+func EnsureName(dataDir, prefix string) (string, error) {
+	path := filepath.Join(dataDir, "name")
+
+	saved, err := os.ReadFile(path)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return strings.TrimSpace(string(saved)), err
+	}
+
+	name := prefix + "-" + strings.ToLower(rand.Text()[:api.PoolSuffixLength])
+	if err := api.CheckName(name); err != nil {
+		return "", err
+	}
+
+	// Containers in user namespaces must be able to traverse the directory.
+	if err := os.MkdirAll(dataDir, 0o711); err != nil {
+		return "", err
+	}
+
+	return name, atomicfile.Write(path, []byte(name+"\n"))
 }
 
 // IdentifyMachine returns the current boot of the machine that has the address.

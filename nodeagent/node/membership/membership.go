@@ -35,6 +35,10 @@ type Membership struct {
 	Token      string   `json:"token,omitempty"` // ID of the join token
 	// Refusal is why the cluster has refused this machine as the node. Only a new join ends that.
 	Refusal string `json:"refusal,omitempty"`
+	// Pool is the node pool that the machine has joined, if any.
+	Pool string `json:"pool,omitempty"`
+	// IsRemoved is true if the refusal means that the pool has removed the node. The machine then joins again.
+	IsRemoved bool `json:"is_removed,omitempty"`
 }
 
 // AllServers returns all addresses (host:port) at which the node looks for a server.

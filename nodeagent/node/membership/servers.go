@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -97,7 +98,10 @@ const renewalLogInterval = 15 * time.Second
 
 // RecordRefusal saves why the cluster has refused this machine. The supervisor then ends the node.
 func (s *Servers) RecordRefusal(reason error) error {
-	return s.updateMembership(func(m *Membership) { m.Refusal = reason.Error() })
+	return s.updateMembership(func(m *Membership) {
+		m.Refusal = reason.Error()
+		m.IsRemoved = errors.Is(reason, removedError{})
+	})
 }
 
 // Close closes all connections.
@@ -239,6 +243,12 @@ func (s *Servers) Addresses() []string {
 // renewCertificate gets a new certificate and the current gossip keys from any server.
 func (s *Servers) renewCertificate(ctx context.Context) error {
 	res, err := pki.RenewAtAny(ctx, s.resolveAll(ctx), daemon.UserAgent("nodeagent"), s.cfg.Identity)
+
+	rejected, isRejected := errors.AsType[*pki.RejectedError](err)
+	if isRejected && rejected.Status == http.StatusUnauthorized && s.cfg.Membership.Pool != "" {
+		return removedError{}
+	}
+
 	if err != nil {
 		return err
 	}
@@ -256,3 +266,10 @@ func (s *Servers) renewCertificate(ctx context.Context) error {
 
 	return s.updateMembership(func(m *Membership) { m.GossipKeys = res.GossipKeys })
 }
+
+// removedError means that the node of a pool no longer exists. It is as final as a newer key: other nodes have its
+// pods, and may have its subnet.
+type removedError struct{}
+
+func (removedError) Error() string { return "the node was removed from its pool" }
+func (removedError) Unwrap() error { return pki.ErrSuperseded }

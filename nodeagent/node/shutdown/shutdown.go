@@ -81,6 +81,8 @@ func ReadProgress(runDir string) (progress Progress, at time.Time, ok bool) {
 
 // Agent is what stops the pods.
 type Agent interface {
+	// HandOverPods asks the cluster to replace the pods, and reports whether it has done so.
+	HandOverPods() (isDone bool)
 	// SetNodeShutdown sets whether all pods must stop.
 	SetNodeShutdown(shutdown bool)
 	// PodsToStop returns the fields of Progress.
@@ -89,6 +91,9 @@ type Agent interface {
 
 // Responder answers requests in the agent's process.
 type Responder struct {
+	// HandsOver makes pods wait for their replacements before they stop. Set it before Run.
+	HandsOver bool
+
 	runDir  string
 	agent   Agent
 	changed func(isStopping bool)
@@ -109,13 +114,20 @@ func (r *Responder) Run(ctx context.Context) error {
 		if isRequested := IsRequested(r.runDir); isRequested != isStopping {
 			isStopping = isRequested
 			r.changed(isStopping)
+
+			if isStopping && r.HandsOver {
+				r.handOver(ctx)
+
+				// A withdrawn request, or a restart of the agent, must not stop the pods that are left.
+				isStopping = IsRequested(r.runDir) && ctx.Err() == nil
+				r.changed(isStopping)
+			}
+
 			r.agent.SetNodeShutdown(isStopping)
 		}
 
 		if isStopping {
-			if err := r.respond(ctx); err != nil {
-				r.log.Debug("progress of stopping pods not written", "error", err)
-			}
+			r.respond(ctx, 0)
 		}
 
 		if wait.SleepUntilTick(ctx, Interval) != nil {
@@ -124,11 +136,36 @@ func (r *Responder) Run(ctx context.Context) error {
 	}
 }
 
-func (r *Responder) respond(ctx context.Context) error {
+// handOverTimeout leaves half of the two minutes that clouds commonly give a machine for stopping its pods.
+const handOverTimeout = time.Minute
+
+// handOver waits until the pods are replaced, the request is withdrawn, or handOverTimeout has passed.
+func (r *Responder) handOver(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
+	defer cancel()
+
+	for IsRequested(r.runDir) {
+		if isDone := r.agent.HandOverPods(); isDone {
+			return
+		}
+
+		r.respond(ctx, 1) // a node without pods still has to report the shutdown
+
+		if wait.Sleep(ctx, Interval) != nil {
+			r.log.Warn("not all pods were replaced before the shutdown", "timeout", handOverTimeout)
+			return
+		}
+	}
+}
+
+// respond writes the progress, with a number of further reports that the API server has yet to store.
+func (r *Responder) respond(ctx context.Context, reports int) {
 	running, unreported, err := r.agent.PodsToStop(ctx)
-	if err != nil {
-		return err
+	if err == nil {
+		err = WriteProgress(r.runDir, Progress{Running: running, Unreported: unreported + reports})
 	}
 
-	return WriteProgress(r.runDir, Progress{Running: running, Unreported: unreported})
+	if err != nil {
+		r.log.Debug("progress of stopping pods not written", "error", err)
+	}
 }

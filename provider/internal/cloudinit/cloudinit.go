@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/debversion"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/hostport"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
@@ -24,6 +25,7 @@ const MaxSize = 16 << 10
 // Config is what a machine needs to join.
 type Config struct {
 	Machine       string // name of the node
+	Pool          string // instead of Machine, for any number of machines
 	Token         pki.JoinToken
 	Servers       []string // see NormalizeServers
 	RepositoryURL string   // see provision.CheckRepositoryURL
@@ -38,7 +40,15 @@ func Render(c Config) (string, error) {
 	key, keyErr := provision.DecodeKey(c.RepositoryKey)
 
 	var errs api.Errors
-	errs.Add("machine", api.CheckName(c.Machine))
+
+	name := provision.Text("name", c.Machine)
+	if c.Pool == "" {
+		errs.Add("machine", api.CheckName(c.Machine))
+	} else {
+		errs.Add("pool", api.CheckName(c.Pool))
+		name = provision.Text("name_prefix", c.Pool)
+	}
+
 	errs.Add("servers", serversErr)
 	errs.Add("repository_url", provision.CheckRepositoryURL(c.RepositoryURL))
 	errs.Add("repository_key", keyErr)
@@ -54,7 +64,7 @@ func Render(c Config) (string, error) {
 		Version:    c.Version,
 		Services: []provision.Service{{
 			Daemon:   maintenance.Node,
-			Settings: []provision.Setting{provision.Text("name", c.Machine), provision.Text("server", servers...)},
+			Settings: []provision.Setting{name, provision.Text("server", servers...)},
 			Token:    c.Token,
 		}},
 	}.Render()
@@ -70,6 +80,18 @@ func Render(c Config) (string, error) {
 	}
 
 	return text, nil
+}
+
+// ReplaceVersion returns user data that installs another version, with the same token.
+func ReplaceVersion(userData, from, to string) (string, error) {
+	pin := func(version string) string {
+		return " " + string(maintenance.Node) + "=" + debversion.Convert(version) + "\n"
+	}
+	if !strings.Contains(userData, pin(from)) {
+		return "", fmt.Errorf("the user data does not install version %s: replace the resource", from)
+	}
+
+	return strings.Replace(userData, pin(from), pin(to), 1), provision.CheckVersion(to)
 }
 
 var lineStart = regexp.MustCompile(`(?m)^.`)

@@ -24,6 +24,8 @@ var finalRejections = map[string]int{
 	"ParseStatus":             1,
 	"checkDefaultAccess":      1,
 	"checkRole":               1,
+	"checkPoolName":           1,
+	"checkPoolNode":           2,
 	"checkLogin":              2,
 	"authorizeCommands":       1,
 	"passOnBackup":            2,

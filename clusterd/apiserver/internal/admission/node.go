@@ -7,6 +7,7 @@ import (
 )
 
 var nodeRules = Rules{
+	prepare: checkPoolNode,
 	admit: admitTyped(func(t *Txn, old *state.Object, node *api.Node) error {
 		return t.admission.Networks.AllocateSubnet(t.Txn, old, node)
 	}),

@@ -42,6 +42,11 @@ func checkToken(t *Txn, old *state.Object, token *api.Token) error {
 		return err
 	}
 
+	if pool := token.Spec.Pool; pool != "" && t.Read(state.NodePools.Key("", pool)) == nil {
+		return state.InvalidField(token.Ref(), "spec.pool", "node pool %s does not exist: create it first", pool).
+			BlockedBy(api.BlockedMissing, api.NodePools.Ref("", pool))
+	}
+
 	specs := []api.TokenSpec{token.Spec}
 	if old != nil {
 		var spec api.TokenSpec

@@ -111,6 +111,7 @@ var registered = []struct {
 	{api.EventRings, teamsRead, &Rules{hasNoEvents: true}},
 	{api.Networks, noAccess, &networkRules},
 	{api.Nodes, noAccess, &nodeRules},
+	{api.NodePools, noAccess, &nodePoolRules},
 	{api.Servers, noAccess, &serverRules},
 	{api.Roles, noAccess, &roleRules},
 	{api.Tokens, noAccess, &tokenRules},

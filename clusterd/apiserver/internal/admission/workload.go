@@ -303,7 +303,8 @@ func (p *Plan) warnSkippedNodes() {
 // warnInsufficientRoom adds a warning at a field if some pods of an app or job would not find a node.
 func (p *Plan) warnInsufficientRoom(field string) {
 	placement := p.Placement
-	if placement == nil || placement.Fits >= placement.Wanted || placement.UnknownDevices != "" {
+	if placement == nil || placement.Fits >= placement.Wanted || placement.UnknownDevices != "" ||
+		placement.Pool != "" {
 		return
 	}
 

@@ -133,8 +133,8 @@ func (v view) findRoutesWithoutEdge() (faults []fault) {
 	network, err := v.snap.Network()
 	v.fail(err)
 
-	isEdge := func(n *api.Node) bool { return network.Effective.IsEdge(n.Meta.Labels) }
-	if slices.ContainsFunc(listFunc(v, api.Nodes, "", isStaying), isEdge) {
+	isEdge := func(n *api.Node) bool { return !n.Meta.IsDeleting() && network.Effective.IsEdge(n.Meta.Labels) }
+	if slices.ContainsFunc(v.listNodes(), isEdge) {
 		return nil
 	}
 

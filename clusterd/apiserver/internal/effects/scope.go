@@ -32,7 +32,7 @@ func findScope(staged map[string]*state.Object, before, after view) scope {
 		}
 
 		switch namespace := o.Meta.Namespace; o.Kind {
-		case state.Nodes:
+		case state.Nodes, state.NodePools:
 			s.hasPlacement = true
 		case state.Namespaces:
 			name := o.Meta.Name

@@ -24,7 +24,8 @@ func (v view) readScenario(namespace string) scenario.Cluster {
 	isDeclared := func(pod *state.Object) bool { return pod.Indexed(api.OneOffIndex) == "" }
 
 	c := scenario.Cluster{
-		Nodes:   list(v, api.Nodes, ""),
+		Nodes:   v.listNodes(),
+		Pools:   list(v, api.NodePools, ""),
 		Volumes: list(v, api.Volumes, namespace),
 		Pods:    listFunc(v, api.Pods, namespace, isDeclared),
 	}
@@ -48,6 +49,22 @@ func (v view) readScenario(namespace string) scenario.Cluster {
 	}
 
 	return c
+}
+
+// listNodes returns all nodes as they are once they have followed a change of their pools.
+func (v view) listNodes() []*api.Node {
+	nodes := list(v, api.Nodes, "")
+	for i, n := range nodes {
+		if api.PoolOf(n) == "" {
+			continue
+		}
+
+		if pool := get(v, api.NodePools, "", api.PoolOf(n)); pool != nil {
+			nodes[i] = api.AsNodeOf(pool, *n)
+		}
+	}
+
+	return nodes
 }
 
 func groupByOwner(pods []*api.Pod) map[api.Ref][]*api.Pod {

@@ -2,6 +2,7 @@ package leadership
 
 import (
 	"encoding/json"
+	"maps"
 	"net/http"
 	"reflect"
 	"sync"
@@ -67,6 +68,11 @@ func (l *LeaseTable) Grant(node string, fence int64, now time.Time) error {
 
 	if l.denied[node] {
 		return api.Errorf(api.Conflict, "node %s gets no run lease, because its pods are being replaced", node)
+	}
+
+	// Nodes come and go, and a lease that has ended is the same as none.
+	if _, isKnown := l.granted[node]; !isKnown {
+		maps.DeleteFunc(l.granted, func(_ string, at time.Time) bool { return now.Sub(at) > l.Length+l.Margin })
 	}
 
 	l.granted[node] = now

@@ -139,10 +139,11 @@ func (c *cluster) startServer() {
 	l.identity = must(l.ca.NewIdentity(pki.ID{Role: pki.Server, Name: "s1"}))
 
 	l.api = must(apiserver.Open(ctx, apiserver.Config{
-		Store:   c.store,
-		Keys:    c.keys,
-		Issuer:  l,
-		Tunnels: l,
+		Store:     c.store,
+		Keys:      c.keys,
+		Issuer:    l,
+		Tunnels:   l,
+		Simulator: scheduler.Simulator{},
 		Peer: func(conn *tls.ConnectionState) (string, string, bool) {
 			role, name, ok := pki.IdentifyPeer(conn)
 			return string(role), name, ok

@@ -262,10 +262,16 @@ func (m *Manager) joinNode(
 	node := t.Read(state.Nodes.Key("", req.Name))
 
 	switch {
+	case node == nil && token.Pool != "":
+		node, err = createPoolNode(t, req, token.Pool)
 	case node == nil:
 		node, err = createNode(t, req, token)
 	case isSameRequest:
 		// This machine has already joined. takeOverNode would mistake it for another one that uses the name.
+	case token.Pool != "" && !isRetry:
+		// This includes a node that was declared and has no machine yet, with whatever labels.
+		err = state.Conflict(api.Denied, node.Ref(),
+			"exists, and the token of a node pool takes no existing name: start this machine with another --name")
 	case id.Key != "" && token.Name != req.Name && !isRetry:
 		// Only a token for this name replaces a machine. Otherwise any join token could take over a node, with the
 		// secrets of its pods.
@@ -291,7 +297,9 @@ func (m *Manager) joinNode(
 
 	countUse()
 
-	return pki.JoinNode{Name: req.Name, Subnet: effective.Subnet}, stageIdentity(t, req.Name, id, key), nil
+	joined = pki.JoinNode{Name: req.Name, Subnet: effective.Subnet, Pool: token.Pool}
+
+	return joined, stageIdentity(t, req.Name, id, key), nil
 }
 
 // checkPodsOfDeletedNode returns an error while the machine of a deleted node may still run stateful pods, which the
@@ -330,9 +338,11 @@ func createNode(t *admission.Txn, req pki.JoinRequest, token api.TokenSpec) (*st
 		}
 	}
 
-	in, err := admission.ParseSpec(state.Nodes, "", req.Name, state.Marshal(api.Node{
-		Meta: api.Meta{Name: req.Name, Labels: labels},
-	}))
+	return stageNode(t, &api.Node{Meta: api.Meta{Name: req.Name, Labels: labels}})
+}
+
+func stageNode(t *admission.Txn, n *api.Node) (*state.Object, error) {
+	in, err := admission.ParseSpec(state.Nodes, "", n.Meta.Name, state.Marshal(n))
 	if err != nil {
 		return nil, err
 	}

@@ -41,8 +41,9 @@ type machine struct {
 	isRefused    atomic.Bool
 	losesAnswers atomic.Bool // of renewals
 
-	booted    *hollow.Node // nil while it is off
-	stopAgent func()       // does nothing if the agent does not run
+	booted    *hollow.Node  // nil while it is off
+	agent     *hollow.Agent // the last one that was started
+	stopAgent func()        // does nothing if the agent does not run
 	link      atomic.Pointer[link]
 }
 
@@ -232,6 +233,7 @@ func (m *machine) startAgent() {
 
 	m.booted.Identity = identity
 	running := m.booted.Agent()
+	m.agent = running
 	ctx, cancel := context.WithCancel(m.t.Context())
 
 	var parts sync.WaitGroup

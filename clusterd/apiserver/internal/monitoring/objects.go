@@ -58,7 +58,8 @@ func (h *Handler) Routes() []httpapi.Route {
 func (h *Handler) serveObjects(w http.ResponseWriter, r *httpapi.Request) error {
 	// The view has all kinds that the caller may read. A caller that may read neither pods nor apps is refused, because
 	// Prometheus would take an empty response for an empty cluster.
-	v, err := h.open(r, state.Pods, state.Apps)
+	// An autoscaler may read only pools, which also keeps its scrapes small.
+	v, err := h.open(r, state.Pods, state.Apps, state.NodePools)
 	if err != nil {
 		return err
 	}
@@ -70,9 +71,10 @@ func (h *Handler) serveObjects(w http.ResponseWriter, r *httpapi.Request) error 
 	volumes, volumeErr := list[*api.Volume](v, state.Volumes)
 	routes, routeErr := list[*api.Route](v, state.Routes)
 	nodes, nodeErr := list[*api.Node](v, state.Nodes)
+	pools, poolErr := list[*api.NodePool](v, state.NodePools)
 	namespaces, namespaceErr := list[*api.Namespace](v, state.Namespaces)
 
-	if err := errors.Join(podErr, appErr, jobErr, volumeErr, routeErr, nodeErr, namespaceErr); err != nil {
+	if err := errors.Join(podErr, appErr, jobErr, volumeErr, routeErr, nodeErr, poolErr, namespaceErr); err != nil {
 		return err
 	}
 
@@ -92,6 +94,7 @@ func (h *Handler) serveObjects(w http.ResponseWriter, r *httpapi.Request) error 
 		writeMetrics(out, volumes, identifyVolume, volumeMetrics)
 		writeMetrics(out, routes, identifyRoute, routeMetrics)
 		writeMetrics(out, nodes, identifyNode, nodeMetrics)
+		writeMetrics(out, pools, identifyPool, poolMetrics)
 		writeMetrics(out, namespaces, identifyNamespace, namespaceMetrics)
 		writeInfoMetric(out, v, state.Services, "service")
 		writeInfoMetric(out, v, state.Configs, "configmap")
@@ -396,6 +399,11 @@ var nodeMetrics = []metric[*api.Node]{
 		"1 if the node gets no new pods because it is cordoned or draining.",
 		func(n *api.Node, send sampler) { send(number(n.Spec.Closed() != "")) },
 	},
+	{"clusterd_node_departing", "1 if a node of a pool shuts down or awaits removal.", func(n *api.Node, send sampler) {
+		if api.IsDeparting(n) {
+			send(1)
+		}
+	}},
 	{"kube_node_spec_taint", "Taints of the node.", func(n *api.Node, send sampler) {
 		for _, key := range sortedKeys(n.Spec.Taints) {
 			value, effect := api.SplitTaint(n.Spec.Taints[key])
@@ -481,6 +489,16 @@ var namespaceMetrics = []metric[*api.Namespace]{
 			send(float64(used[r])/perUnit, "resourcequota", "quota", "resource", r.Metric(), "type", "used")
 		}
 	}},
+}
+
+func identifyPool(p *api.NodePool) []string { return []string{"pool", p.Meta.Name} }
+
+var poolMetrics = []metric[*api.NodePool]{
+	{
+		"clusterd_nodepool_needed_nodes",
+		"Nodes that the pool needs for its running and waiting pods.",
+		func(p *api.NodePool, send sampler) { send(float64(p.Status.Needed)) },
+	},
 }
 
 func identifyRoute(r *api.Route) []string {

@@ -158,7 +158,7 @@ func newPodTarget(pod *api.Pod, container, port, number, host string) ScrapeTarg
 func listNodeTargets(v *view, host string) ([]ScrapeTarget, error) {
 	targets := []ScrapeTarget{}
 	v.each(state.Nodes, func(o *state.Object) {
-		if o.Node != nil && o.Node.Status.Health.Verdict == api.VerdictLeft {
+		if o.Node != nil && (o.Node.Status.Health.Verdict == api.VerdictLeft || api.IsDeparting(o.Node)) {
 			return
 		}
 

@@ -36,8 +36,13 @@ func (c *usageCache) get(node string) *nodeUsage {
 	}
 
 	if c.byNode[node] == nil {
+		// Nodes come and go.
+		maps.DeleteFunc(c.byNode, func(_ string, u *nodeUsage) bool { return time.Since(u.readAt) > time.Minute })
+
 		c.byNode[node] = &nodeUsage{lock: make(chan struct{}, 1)}
 	}
+
+	c.byNode[node].readAt = time.Now()
 
 	return c.byNode[node]
 }
@@ -46,6 +51,7 @@ func (c *usageCache) get(node string) *nodeUsage {
 type nodeUsage struct {
 	lock      chan struct{} // full during a request to the node, so that concurrent readers share its response
 	fetchedAt time.Time
+	readAt    time.Time // guarded by usageCache.mu
 	items     []api.PodUsage
 
 	// err is cached too. Otherwise each reader would wait for a hung node in turn.

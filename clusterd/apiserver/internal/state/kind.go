@@ -61,6 +61,7 @@ var (
 	AccessGroups   = Kinds[api.AccessGroups.Plural]
 	Networks       = Kinds[api.Networks.Plural]
 	Nodes          = Kinds[api.Nodes.Plural]
+	NodePools      = Kinds[api.NodePools.Plural]
 	Servers        = Kinds[api.Servers.Plural]
 	Images         = Kinds[api.Images.Plural]
 	EventRings     = Kinds[api.EventRings.Plural]

@@ -27,7 +27,7 @@ function describeProblems(problems) {
   if (!cluster.synced.value) return 'Reading the cluster…'
   if (!problems.length) return cluster.apps.size || cluster.jobs.size ? 'Everything is healthy.' : 'No apps yet.'
 
-  const kinds = ['App', 'Job', 'Route', 'Volume', 'Image', 'Node', 'Server', 'Notification', 'Cluster']
+  const kinds = ['App', 'Job', 'Route', 'Volume', 'Image', 'Node', 'NodePool', 'Server', 'Notification', 'Cluster']
   const counts = kinds.map(kind => [countObjects(problems, kind), kind.toLowerCase()]).filter(([n]) => n)
   const parts = counts.map(([n, kind]) => plural(n, kind))
   const isOne = counts.length === 1 && counts[0][0] === 1

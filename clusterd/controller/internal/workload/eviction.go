@@ -66,6 +66,11 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 		}, true
 	}
 
+	// The node of a pool waits for this before it stops its pods, and has its own deadline.
+	if api.PoolOf(n) != "" && n.Status.IsShuttingDown() && pod.Spec.CanHandOver() {
+		return Eviction{Reason: api.ReasonNodeShutdown, Message: "node " + n.Meta.Name + " shuts down"}, true
+	}
+
 	if m := pod.Status.Move; canMove && m.IsPending(s.Now) {
 		return Eviction{
 			Reason:   PodMoved,

@@ -142,6 +142,7 @@ var filters = append([]filter{
 		},
 	},
 	hostFilter,
+	poolFilter,
 	diskFilter,
 	driverFilter,
 	{

@@ -127,6 +127,10 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReaso
 	out.Fits += s.countFitting(c, wanted-out.Fits) // sets c.message and c.refusals if a pod does not fit
 
 	if out.Fits < wanted {
+		if !w.isPerNode {
+			out.Pool = s.findGrowingPool(r, wanted-out.Fits)
+		}
+
 		out.Message = c.message
 		for _, refusal := range c.refusals {
 			out.Reasons = append(out.Reasons, api.PlacementReason{Nodes: refusal.Nodes, Reason: refusal.Message})
@@ -143,6 +147,12 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReaso
 
 	if out.Fits == wanted && w.surges && out.Stalled == "" {
 		out.StopsFirst = wanted > 0 && s.needsHandover(r)
+	}
+
+	// A new node has the devices, and room beside the old pods.
+	if !w.isPerNode && s.findGrowingPool(r, 1) != "" {
+		out.UnknownDevices = ""
+		out.Stalled = ""
 	}
 
 	return out

@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -96,7 +97,7 @@ func (s *State) FindMoveTarget(
 			continue
 		}
 
-		refusal := s.tryPods(classes, i)
+		refusal := cmp.Or(n.checkPoolForMove(volumes, classes), s.tryPods(classes, i))
 		if refusal == "" {
 			refusal = s.checkDiskForMove(volumes, i, promised)
 		}

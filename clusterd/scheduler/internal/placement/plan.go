@@ -204,6 +204,12 @@ func (s *State) chooseNode(c *class) int {
 		c.dataNode = s.findDataNode(c.request)
 		c.message = joinRefusals(c.refusals)
 		c.awaitsNode = s.hasRecoveringNode(c.request)
+
+		if pool := s.findGrowingPool(c.request, 1); pool != "" {
+			c.awaitsNode = true
+			c.message += "; waits for a new node of pool " + pool
+		}
+
 		c.lacks = s.findBlockingCapability(c)
 		c.awaitsCapacity = slices.ContainsFunc(c.candidates, func(i int32) bool { return s.wouldFitAlone(c, int(i)) })
 	}

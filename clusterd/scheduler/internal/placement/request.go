@@ -41,6 +41,9 @@ type request struct {
 	writesData bool
 	hostDirs   []string // writable ones as namespace/path, if the pod should join their other writers
 
+	writesHost  bool // the pod will be tied to its node by a host directory
+	acceptsPool bool // its data may be on a node of a pool
+
 	needs []api.NodeCapability
 
 	require, prefer        map[string]string
@@ -109,6 +112,8 @@ func newRequest(pod *api.Pod) *request {
 		})
 	}
 
+	r.writesHost = len(r.hostDirs) > 0 || (r.isMember && pod.Spec.WritesHost() != "")
+
 	r.lastNode = api.Deref(pod.Spec.Wake).Node
 	if r.lastNode != "" {
 		r.key += " last on " + r.lastNode
@@ -136,6 +141,7 @@ func newTemplateRequest(namespace, owner, revision string, t *api.PodTemplate) *
 	}
 
 	r.require = at.Require
+	r.acceptsPool = at.Require[api.PoolLabel] != "" && !strings.HasPrefix(at.Require[api.PoolLabel], "!")
 	r.prefer = at.Prefer
 	r.tolerate = at.Tolerate
 	r.spread = at.Spread

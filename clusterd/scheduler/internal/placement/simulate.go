@@ -59,6 +59,7 @@ func (Simulator) Simulate(c scenario.Cluster) map[api.Ref]scenario.Outcome {
 		isSurplus := !r.isWanted && r.workload.Wanted > 0
 
 		switch {
+		case !r.isStranded && s.findGrowingPool(r.request, 1) != "": // its next pod gets a new node
 		case r.isWanted && !s.IsPlaced(r.uid):
 			outcomes[ref] = scenario.Outcome{Missing: outcome.Missing + 1, Message: r.problem}
 		case !isBroken && !isSurplus:
@@ -79,6 +80,8 @@ func newSimulation(c scenario.Cluster) *simulation {
 		appOf:     map[string]*api.App{},
 		replicaOf: map[string]*replica{},
 	}
+
+	s.setPools(c.Pools)
 
 	for _, n := range c.Nodes {
 		s.nodeOf[n.Meta.Name] = n
@@ -161,6 +164,7 @@ func (s *simulation) addReplicas(w *scenario.Workload) {
 	for i, slot := range w.Slots {
 		if requests[slot.Next] == nil {
 			requests[slot.Next] = newRequest(slot.Next)
+			requests[slot.Next].writesHost = requests[slot.Next].writesHost && !w.IsPerNode()
 		}
 
 		r := &replica{

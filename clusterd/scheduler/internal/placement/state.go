@@ -66,6 +66,7 @@ type State struct {
 
 	allDevices api.Devices          // of all nodes that are not deleted
 	handovers  map[string]*handover // by app
+	pools      map[string]*pool     // by name
 }
 
 // node is what decisions depend on, apart from the load.
@@ -75,6 +76,7 @@ type node struct {
 	// isRecovering is true if the node is closed only because it is not ready now.
 	isRecovering bool
 	isDeleted    bool
+	pool         string
 	labels       map[string]string
 	taints       map[string]string
 	capacity     resources
@@ -155,6 +157,7 @@ func NewStateWithoutVolumes() *State {
 		volumeOwners: map[string]string{},
 		hostDirs:     map[string]string{},
 		handovers:    map[string]*handover{},
+		pools:        map[string]*pool{},
 	}
 }
 
@@ -276,6 +279,7 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 	}
 
 	n.draining = draining
+	n.pool = api.PoolOf(o)
 	n.freeDisk = freeDisk
 	n.closed = closed
 	n.isRecovering = isRecovering(o)

@@ -60,6 +60,8 @@ func listUsedNodes(c scenario.Cluster) (used []*api.Node) {
 
 func findUnplaceable(c scenario.Cluster) map[api.Ref]string {
 	s := NewState()
+	s.setPools(c.Pools)
+
 	isLeaving := map[string]bool{}
 
 	for _, n := range c.Nodes {
@@ -113,7 +115,8 @@ func (s *State) explainUnplaceable(w *scenario.Workload) string {
 	for i, slot := range w.Slots {
 		if i == 0 || slot.Next != w.Slots[i-1].Next {
 			r = newRequest(slot.Next)
-			r.affinity = nil // other pods come and go
+			r.affinity = nil     // other pods come and go
+			r.acceptsPool = true // this state takes the volumes of drivers for local ones
 			hasOtherNode = false
 		}
 
@@ -122,7 +125,7 @@ func (s *State) explainUnplaceable(w *scenario.Workload) string {
 			continue
 		}
 
-		if c := s.newClass(r); s.chooseNode(c) < 0 {
+		if c := s.newClass(r); s.chooseNode(c) < 0 && s.findGrowingPool(r, 1) == "" {
 			return c.message
 		}
 
@@ -143,7 +146,11 @@ func (s *State) explainUnplaceable(w *scenario.Workload) string {
 
 	// countFitting leaves the cause in c.message if one of the pods does not fit.
 	c := s.newClass(r)
-	s.countFitting(c, min(len(running), w.Wanted))
+	wanted := min(len(running), w.Wanted)
+
+	if missing := wanted - s.countFitting(c, wanted); s.findGrowingPool(r, missing) != "" {
+		return ""
+	}
 
 	return c.message
 }

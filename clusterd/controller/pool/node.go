@@ -1,0 +1,159 @@
+// Package pool gives the nodes of pools their labels and taints, removes the dead ones, and computes how many nodes
+// each pool needs. See decision 129.
+//
+// Invariant: a removal never makes the cluster give up data, a disk or a pod for which it would wait otherwise.
+package pool
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// recheckInterval is how often a dead node is checked. That saves watching all pods, volumes, images and apps.
+const recheckInterval = 5 * time.Second
+
+var (
+	nodesByPool = reconcile.NewIndex(api.Nodes, func(n *api.Node) []string {
+		if api.PoolOf(n) == "" {
+			return nil
+		}
+
+		return []string{api.PoolOf(n)}
+	})
+	appsByHostNode   = reconcile.NewIndex(api.Apps, func(a *api.App) []string { return a.Status.Rollout.HostNodes })
+	imagesByLastNode = reconcile.NewIndex(api.Images, func(i *api.Image) []string { return i.Status.LastNodes })
+	volumesByUser    = reconcile.NewIndex(api.Volumes, func(v *api.Volume) (nodes []string) {
+		for _, a := range v.Status.Driver.Attachments {
+			nodes = append(nodes, a.Node)
+		}
+
+		return nodes
+	})
+)
+
+// NewNodeLoop returns the controller that updates and removes the nodes of pools.
+func NewNodeLoop() reconcile.Loop {
+	selectDeclared := func(p *api.NodePool) any { return []any{p.Meta.Labels, p.Effective} }
+
+	return reconcile.Loop{
+		Name: "pool-node",
+		Watch: []reconcile.Source{
+			reconcile.On(api.Nodes, func(_ *reconcile.Snapshot, n *api.Node) []api.Ref {
+				return reconcile.If(api.PoolOf(n) != "", n.Ref())
+			}),
+			reconcile.OnChange(api.NodePools, selectDeclared, func(s *reconcile.Snapshot, p *api.NodePool) []api.Ref {
+				return reconcile.ListRefs(api.Nodes, nodesByPool.List(s, "", p.Meta.Name)...)
+			}),
+		},
+		Reconcile: reconcileNode,
+	}
+}
+
+func reconcileNode(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
+	n := reconcile.Get(r.Snapshot, api.Nodes, "", r.Ref.Name)
+	if n == nil || api.PoolOf(n) == "" {
+		return 0, nil
+	}
+
+	pool := reconcile.Get(r.Snapshot, api.NodePools, "", api.PoolOf(n))
+	if pool != nil {
+		if next := api.AsNodeOf(pool, *n); !api.HasSameLabelsAndTaints(n, next) {
+			return 0, batch.Apply(ctx, r, []batch.Write{batch.Put(api.Nodes, next)})
+		}
+	}
+
+	next := *n
+	next.Status.Kept = ""
+
+	// A machine that ends right after its join is never declared dead.
+	if health := n.Status.Health; !health.IsLive() || health.Verdict == api.VerdictJoining {
+		requeueAfter = recheckInterval
+
+		// A machine cannot come back while no server leads, so that time does not count.
+		deadFor := time.Since(workload.SelectLatest(health.Since, r.ResumedAt()))
+
+		var isRemoved bool
+		if isRemoved, next.Status.Kept = planRemoval(r.Snapshot, pool, n, deadFor); isRemoved {
+			r.Log.Info("removing dead node of a pool", "ref", r.Ref, "pool", api.PoolOf(n), "since", health.Since)
+			return 0, batch.Apply(ctx, r, []batch.Write{batch.Delete(r.Ref, n.Meta.UID)})
+		}
+	}
+
+	if next.Status.Kept != n.Status.Kept {
+		_, err = client.Of(r.Client, api.Nodes).PutPart(ctx, &next, "kept")
+	}
+
+	return requeueAfter, err
+}
+
+// planRemoval decides whether to remove a dead node now. kept is why it needs a person, or "". The pool is nil if it
+// was deleted.
+func planRemoval(
+	snap *reconcile.Snapshot, pool *api.NodePool, n *api.Node, deadFor time.Duration,
+) (isRemoved bool, kept string) {
+	// The machines of a restored cluster may still be with the original.
+	if data := describeData(snap, n); data != "" || snap.IsPassive() {
+		return false, data
+	}
+
+	spec := api.Deref(pool).Spec.WithDefaults()
+	use := describeUse(snap, n)
+
+	if deadFor >= spec.RemoveAfter.D() {
+		return use == "", use
+	}
+
+	// Dead nodes must not keep their replacements out. The other controllers first get time to note what they had.
+	isCrowded := pool != nil && len(nodesByPool.List(snap, "", pool.Meta.Name)) >= spec.MaxWithDead()
+
+	return isCrowded && use == "" && !n.Status.Health.IsLive() && deadFor >= recheckInterval, ""
+}
+
+// describeData returns which data only the node has, or "".
+func describeData(snap *reconcile.Snapshot, n *api.Node) string {
+	name := n.Meta.Name
+
+	for _, index := range []string{"node", "source"} {
+		if volumes := reconcile.By(snap, api.Volumes, index, "", name); len(volumes) > 0 {
+			return fmt.Sprint("it has the data of ", volumes[0].Ref())
+		}
+	}
+
+	if apps := appsByHostNode.List(snap, "", name); len(apps) > 0 {
+		return fmt.Sprint("it has a host directory of ", apps[0].Ref())
+	}
+
+	if images := imagesByLastNode.List(snap, "", name); len(images) > 0 {
+		return "it has the last copy of image " + api.ShortImage(images[0].Spec.Reference())
+	}
+
+	if len(n.Status.Volumes.Unknown) > 0 {
+		return "it has data that belongs to no volume"
+	}
+
+	return ""
+}
+
+// describeUse returns what the node may still run or mount, or "". That usually ends by itself, as with a run lease.
+func describeUse(snap *reconcile.Snapshot, n *api.Node) string {
+	for _, pod := range reconcile.By(snap, api.Pods, "node", "", n.Meta.Name) {
+		endsWithNode := pod.Spec.Target != "" && pod.Spec.OnIsolation == ""
+		if !pod.Status.Phase.HasEnded() && !endsWithNode {
+			return fmt.Sprint("it may still run ", pod.Ref())
+		}
+	}
+
+	// The CSI controller takes the deletion of a node for proof that it no longer writes to its disks.
+	if volumes := volumesByUser.List(snap, "", n.Meta.Name); len(volumes) > 0 {
+		return fmt.Sprint("it may still have mounted ", volumes[0].Ref())
+	}
+
+	return ""
+}

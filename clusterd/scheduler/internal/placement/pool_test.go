@@ -1,0 +1,206 @@
+package placement
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placementtest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// newTestPool returns a pool of machines with 4 cores.
+func newTestPool(name string, maxNodes int) *api.NodePool {
+	p := &api.NodePool{Meta: api.Meta{Name: name}, Spec: api.NodePoolSpec{MaxNodes: maxNodes}}
+	p.Status.Template = &placementtest.NewNode("", "4", "4Gi").Status
+
+	return p
+}
+
+func newPoolNode(p *api.NodePool, name string) *api.Node { return (&pool{NodePool: p}).newNode(name) }
+
+func TestSizePools(t *testing.T) {
+	type sizes = map[string]int
+
+	inB := &api.Placement{Require: map[string]string{"pool": "b"}}
+
+	for name, test := range map[string]struct {
+		nodes  string // of pool a
+		pods   string // cpu@node
+		at     *api.Placement
+		change func(*scenario.Cluster)
+		want   sizes
+	}{
+		"from zero, for one pool": {pods: "2 2 2", want: sizes{"a": 2}},
+		"beyond the maximum":      {pods: "4 4 4 4", want: sizes{"a": 3, "b": 1}},
+		"by labels":               {pods: "1", at: inB, want: sizes{"b": 1}},
+		"too large":               {pods: "5"},
+		"one per node":            {pods: "1 1", at: &api.Placement{OnePer: "node"}, want: sizes{"a": 2}},
+		"one per pool":            {pods: "1 1 1", at: &api.Placement{OnePer: "pool"}, want: sizes{"a": 1, "b": 1}},
+		"gaps are too small":      {nodes: "x y", pods: "2@x 2@y 3", want: sizes{"a": 3}},
+		"empty nodes":             {nodes: "x y z", pods: "1@x", want: sizes{"a": 1}},
+		"any node can go":         {nodes: "x y", pods: "1@x 2@y", want: sizes{"a": 1}},
+		"only some nodes can go":  {nodes: "x y z", pods: "1@x 1@y 4@z", want: sizes{"a": 3}},
+		"per_node pods": {nodes: "x", pods: "1@x 4", change: func(c *scenario.Cluster) {
+			c.Pods[0].Spec.Target = "x"
+			c.Pods[1].Spec.Target = "x"
+		}},
+		"GPUs from zero": {pods: "1 1 1", want: sizes{"b": 2}, change: func(c *scenario.Cluster) {
+			c.Pools[1].Status.Template.Devices = api.Devices{"nvidia.com/gpu": 2}
+			for _, pod := range c.Pods {
+				pod.Spec.Devices = api.Devices{"nvidia.com/gpu": 1}
+			}
+		}},
+		"unknown machines": {
+			pods:   "9 9",
+			change: func(c *scenario.Cluster) { c.Pools[0].Status.Template = nil },
+			want:   sizes{"a": 1},
+		},
+		"pod waits on its dead node": {
+			nodes: "x y",
+			pods:  "1@x",
+			change: func(c *scenario.Cluster) {
+				c.Nodes[0].Status.Health.Verdict = api.VerdictDead
+				c.Nodes[1].Status.Health.Verdict = api.VerdictDead
+			},
+			want: sizes{"a": 1},
+		},
+	} {
+		c := scenario.Cluster{Pools: []*api.NodePool{newTestPool("a", 3), newTestPool("b", 3)}}
+		for node := range strings.FieldsSeq(test.nodes) {
+			c.Nodes = append(c.Nodes, newPoolNode(c.Pools[0], node))
+		}
+
+		for i, text := range strings.Fields(test.pods) {
+			cpu, node, _ := strings.Cut(text, "@")
+			c.Pods = append(c.Pods, placementtest.NewPod(fmt.Sprint(i), "web", cpu, "1Mi", test.at))
+			c.Pods[i].Spec.Node = node
+		}
+
+		if test.change != nil {
+			test.change(&c)
+		}
+
+		got := SizePools(c, nil)
+		maps.DeleteFunc(got, func(_ string, n int) bool { return n == 0 })
+
+		if !maps.Equal(got, test.want) {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
+		}
+	}
+}
+
+// The cloud follows the number, and ends any machine.
+func TestPoolSizeSettles(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		p := newTestPool("a", 100)
+		c := scenario.Cluster{Pools: []*api.NodePool{p}}
+
+		for app := range rapid.IntRange(1, 6).Draw(t, "apps") {
+			cpu := fmt.Sprint(rapid.IntRange(1, 30).Draw(t, "cpu"), "00m")
+			memory := fmt.Sprint(rapid.IntRange(1, 30).Draw(t, "memory"), "00Mi")
+
+			for i := range rapid.IntRange(1, 8).Draw(t, "replicas") {
+				pod := placementtest.NewPod(fmt.Sprint(app, "-", i), fmt.Sprint(app), cpu, memory, nil)
+				c.Pods = append(c.Pods, pod)
+			}
+		}
+
+		history := []int{rapid.IntRange(0, 30).Draw(t, "nodes")}
+		rebounds := 0
+
+		for round := 0; ; round++ {
+			size := history[round]
+			for len(c.Nodes) < size {
+				c.Nodes = append(c.Nodes, newPoolNode(p, fmt.Sprint(round, "-", len(c.Nodes))))
+			}
+
+			for len(c.Nodes) > size {
+				i := rapid.IntRange(0, len(c.Nodes)-1).Draw(t, "victim")
+				c.Nodes = slices.Delete(c.Nodes, i, i+1)
+			}
+
+			waiting := scheduleAll(c)
+			next := SizePools(c, nil)["a"]
+			history = append(history, next)
+
+			if round > 0 && size < history[round-1] && next > size {
+				rebounds++
+			}
+
+			if rebounds > 0 || (waiting > 0) != (next > size) {
+				t.Fatalf("got the sizes %v with %d waiting pods, want that they settle with none", history, waiting)
+			}
+
+			if next == size {
+				return
+			}
+		}
+	})
+}
+
+// scheduleAll gives nodes to the pods that have none or a deleted one, and returns how many fit none.
+func scheduleAll(c scenario.Cluster) (waiting int) {
+	for _, pod := range c.Pods {
+		if !slices.ContainsFunc(c.Nodes, func(n *api.Node) bool { return n.Meta.Name == pod.Spec.Node }) {
+			pod.Spec.Node = ""
+		}
+	}
+
+	s := newStateOf(c.Nodes, c.Pods)
+
+	for _, pod := range c.Pods {
+		if pod.Spec.Node != "" {
+			continue
+		}
+
+		if pod.Spec.Node = planOne(s, pod).Node; pod.Spec.Node == "" {
+			waiting++
+		}
+	}
+
+	return waiting
+}
+
+func TestLocalDataStaysOffPools(t *testing.T) {
+	for selector, want := range map[string]string{"!b": "", "a": "x"} {
+		p := newTestPool("a", 3)
+		s := NewState()
+		s.SetPool(nil, p)
+		s.SetNode(newPoolNode(p, "x"))
+		s.SetVolume(newDiskVolume("new", ""))
+
+		for name, mount := range map[string]api.Mount{"volume": {Volume: "new"}, "host": {Host: "/srv"}} {
+			at := &api.Placement{Require: map[string]string{"pool": selector}}
+			pod := placementtest.NewPod(name, name, "1", "1Mi", at)
+			pod.Spec.Mounts = map[string]api.Mount{"/d": mount}
+
+			d := planOne(s, pod)
+			if d.Node != want || d.AwaitsNode || (want == "" && !strings.Contains(d.Message, poolRefusal)) {
+				t.Errorf("%s with pool = %s: got %s, want the node %q", name, selector, d, want)
+			}
+
+			moving := []*api.Volume{newDiskVolume("old", "w1")}
+			if got, why := s.FindMoveTarget(moving, []*api.Pod{pod}, func(string) bool { return true }); got != want {
+				t.Errorf("move with pool = %s: got the target %q (%s), want %q", selector, got, why, want)
+			}
+		}
+	}
+}
+
+func TestForecastCountsOnPoolUpToItsMaximum(t *testing.T) {
+	s := NewStateWithoutVolumes()
+	s.SetPool(nil, newTestPool("a", 2))
+
+	for pods, want := range map[int]string{4: "a", 5: ""} {
+		w := Workload{pods: pods, template: placementtest.NewPod("", "", "2", "1Mi", nil).Spec.PodTemplate}
+		if got := s.Forecast(w, nil, false); got.Pool != want || got.Fits != 0 {
+			t.Errorf("%d pods: got %+v, want that none fits now, and the pool %q", pods, got, want)
+		}
+	}
+}
