@@ -40,7 +40,7 @@ func runCloud(t *testing.T, maxNodes int, f func(c *cloud)) {
 
 		pool := &api.NodePool{Meta: api.Meta{Name: "spot"}}
 		pool.Spec = api.NodePoolSpec{MaxNodes: maxNodes, RemoveAfter: "1m", ScaleDownAfter: "20s"}
-		must(client.Of(c.user(), api.NodePools).Create(t.Context(), pool))
+		must(client.Of(c.user(), api.NodePools).Create(c.t.Context(), pool))
 
 		c.rotateToken()
 		f(c)
@@ -215,7 +215,7 @@ func TestPoolHandoverHasADeadline(t *testing.T) {
 
 func TestPoolTokenIsLimited(t *testing.T) {
 	runCloud(t, 2, func(c *cloud) {
-		must(client.Of(c.user(), api.Nodes).Create(t.Context(), &api.Node{Meta: api.Meta{Name: "spot-declared"}}))
+		must(client.Of(c.user(), api.Nodes).Create(c.t.Context(), &api.Node{Meta: api.Meta{Name: "spot-declared"}}))
 		c.launch(2)
 		c.rotateToken()
 
@@ -254,11 +254,11 @@ func TestPoolSetsLabelsAndTaints(t *testing.T) {
 		pool.Spec.Taints = map[string]string{"spot": "yes"}
 
 		changes := []api.ProposedChange{must(api.ProposePut(pool.Ref(), pool.Meta.Labels, pool.Spec))}
-		if got := must(c.user().ComputeEffects(t.Context(), api.Proposal{Changes: changes})); got.Count() != 1 {
+		if got := must(c.user().ComputeEffects(c.t.Context(), api.Proposal{Changes: changes})); got.Count() != 1 {
 			t.Errorf("got the effects %+v, want that the taint breaks the app", got)
 		}
 
-		must(client.Of(c.user(), api.NodePools).Put(t.Context(), pool))
+		must(client.Of(c.user(), api.NodePools).Put(c.t.Context(), pool))
 		c.pass(time.Second)
 
 		for name, change := range map[string]func(*api.Node){
@@ -269,7 +269,7 @@ func TestPoolSetsLabelsAndTaints(t *testing.T) {
 			n := list(c, api.Nodes)[0]
 			change(n)
 
-			if _, err := client.Of(c.user(), api.Nodes).Put(t.Context(), n); (err == nil) != (name == "cordon") {
+			if _, err := client.Of(c.user(), api.Nodes).Put(c.t.Context(), n); (err == nil) != (name == "cordon") {
 				t.Errorf("%s: got %v, want that only a cordon is accepted", name, err)
 			}
 		}
@@ -305,7 +305,7 @@ func TestPoolKeepsNodeWithData(t *testing.T) {
 
 		v := &api.Volume{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "data"}}
 		v.Spec.Size = "1Gi"
-		must(client.Of(c.user(), api.Volumes).Create(t.Context(), v))
+		must(client.Of(c.user(), api.Volumes).Create(c.t.Context(), v))
 		c.putApp(1, `,"placement":{"require":{"pool":"spot"}},"mounts":{"/d":{"volume":"data"}}`)
 		c.pass(20 * time.Second)
 
@@ -335,7 +335,7 @@ func TestPoolLeavesNothingInTheStore(t *testing.T) {
 		c.pass(2 * time.Minute)
 		c.requireNodes(0)
 
-		for _, entry := range must(c.store.List(t.Context(), store.Range{Prefix: state.Root})).Entries {
+		for _, entry := range must(c.store.List(c.t.Context(), store.Range{Prefix: state.Root})).Entries {
 			if strings.Contains(entry.Key+string(entry.Value), "spot-") {
 				t.Fatalf("the store still has %s: %s", entry.Key, entry.Value)
 			}

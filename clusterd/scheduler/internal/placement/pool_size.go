@@ -187,30 +187,27 @@ func (s *sizing) countSurplus(nodes []int) int {
 		return slices.ContainsFunc(s.podsOn[i], s.mustStay)
 	})
 
-	canLoseAny := !slices.ContainsFunc(nodes, func(i int) bool {
+	used := slices.DeleteFunc(slices.Clone(nodes), s.isEmpty)
+	empty := len(nodes) - len(used)
+
+	isNeeded := func(i int) bool {
 		fits, undo := s.evacuate(i)
 		undo()
 
 		return !fits
+	}
+	if empty == 0 && slices.ContainsFunc(nodes, isNeeded) {
+		return 0
+	}
+
+	// The worst choice takes the fullest nodes.
+	slices.SortStableFunc(nodes, func(a, b int) int {
+		return cmp.Compare(s.loads[a].free.size(), s.loads[b].free.size())
 	})
-
-	var used []int
-
-	for _, i := range nodes {
-		if s.isEmpty(i) {
-			s.evacuate(i)
-		} else {
-			used = append(used, i)
-		}
-	}
-
-	if empty := len(nodes) - len(used); empty > 0 || !canLoseAny {
-		return empty
-	}
 
 	removed := 0
 
-	for _, i := range used {
+	for _, i := range nodes {
 		if fits, undo := s.evacuate(i); !fits {
 			undo()
 			break
@@ -219,8 +216,14 @@ func (s *sizing) countSurplus(nodes []int) int {
 		removed++
 	}
 
-	// That was one choice of many. Halving leaves slack for a worse one, and ends in single steps, which are all tried.
-	return (removed + 1) / 2
+	// An empty node takes the pods of any other one. Those of several are mixed, and may leave gaps.
+	certain := min(len(nodes), 1)
+	if len(used) <= 1 {
+		certain = max(certain, empty)
+	}
+
+	// Only one choice of several nodes was tried. Halving leaves slack for the others, and ends in single steps.
+	return max(certain, removed/2)
 }
 
 // mustStay reports whether a pod would lose its work or its data with its node.
