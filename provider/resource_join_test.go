@@ -156,7 +156,7 @@ resource "clusterd_join" "web" {
 			ExpectError: matchWords("must be those of node pool web"),
 		},
 		resource.TestStep{
-			PreConfig:        func() { c.runCommand(t, "token revoke "+state["id"]) },
+			PreConfig:        func() { c.runCommand(t, "delete token "+state["id"]) },
 			Config:           configure("b", "null"),
 			ConfigPlanChecks: expectPlan(join, plancheck.ResourceActionCreate),
 			Check:            boot,

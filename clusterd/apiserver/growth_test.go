@@ -86,7 +86,7 @@ func (c imageCluster) runLifecycle(k *state.Kind, team string) {
 
 	path := pathOf(k, team, name)
 	judge := func(spec string) {
-		if api.CanBreakOthers(k.Info.Name) && k != state.Nodes { // all workloads compete for the nodes
+		if api.CanBreakOthers(k.Info.Name) && k != state.Nodes && k != state.NodePools { // all teams share nodes
 			change := proposeChange(k.Info.Name+" "+team+"/"+name, spec)
 			mustCall(c.T, c.server, "POST", "/v1/effects", `{"changes":[`+change+`]}`)
 		}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"os"
 	"os/exec"
@@ -170,7 +171,13 @@ func TestPool(t *testing.T) {
 	cpu := fmt.Sprintf(`"%dm"`, c.nodes(t)[0].Status.Allocatable.CPU.Milli()*2/5)
 	app := strings.Replace(formatWebApp("nginx:1.0", 0, `placement = { require = { pool = "spot" } }`), `"50m"`, cpu, 1)
 	urls := c.nodeURLs(t, webPort)
-	scale := func(replicas int) { c.must(t, "scale", "web", fmt.Sprint(replicas)) }
+	scale := func(replicas int) { // the command would wait for the machines
+		web := get(t, c.cluster, api.Apps)[0]
+		web.Spec.Replicas = &replicas
+
+		_, err := client.Of(c.admin, api.Apps).Put(t.Context(), web)
+		requireNoError(t, err)
+	}
 
 	c.loadImages(t, "nginx-1.0")
 	c.terraform(t, app+`resource "clusterd_network" "default" { encrypt = true }`).apply(t)
@@ -235,6 +242,10 @@ func (c *cloud) returnAfterRemoval(member string) {
 func TestPoolChurn(t *testing.T) {
 	const size = 30
 
+	defer func(rate int) { runtime.MemProfileRate = rate }(runtime.MemProfileRate)
+
+	runtime.MemProfileRate = 16 << 10
+
 	c := testcluster.Start(t, testcluster.Config{})
 	admin := c.Client()
 	token := createPool(t, admin, c.CAFile(), size)
@@ -276,13 +287,7 @@ func TestPoolChurn(t *testing.T) {
 
 		time.Sleep(100 * time.Second) // until the history for watches has expired
 
-		var stats runtime.MemStats
-
-		runtime.GC()
-		runtime.GC() // empties each sync.Pool
-		runtime.ReadMemStats(&stats)
-
-		return int64(stats.HeapAlloc), runtime.NumGoroutine()
+		return measureHeap(), runtime.NumGoroutine()
 	}
 
 	heapBefore, goroutinesBefore := churn(0, 1)
@@ -293,6 +298,30 @@ func TestPoolChurn(t *testing.T) {
 	if heap-heapBefore > 2<<20 || goroutines-goroutinesBefore > 10 {
 		t.Error("the server has grown by more than 2 MiB or 10 goroutines")
 	}
+}
+
+// measureHeap estimates the live bytes without the store, which keeps a fixed number of revisions.
+// TestPoolLeavesNothingInTheStore checks its keys.
+func measureHeap() (bytes int64) {
+	for range 3 { // a sync.Pool takes two collections, and the profile lags behind
+		runtime.GC()
+	}
+
+	count, _ := runtime.MemProfile(nil, false)
+	records := make([]runtime.MemProfileRecord, 2*count)
+	count, _ = runtime.MemProfile(records, false)
+
+	isOfStore := func(pc uintptr) bool { return strings.Contains(runtime.FuncForPC(pc).Name(), "store.(*Memory)") }
+
+	for _, r := range records[:count] {
+		if !slices.ContainsFunc(r.Stack(), isOfStore) {
+			size := float64(r.AllocBytes / r.AllocObjects)
+			sampled := 1 - math.Exp(-size/float64(runtime.MemProfileRate)) // as in runtime/pprof
+			bytes += int64(float64(r.InUseBytes()) / sampled)
+		}
+	}
+
+	return bytes
 }
 
 // startHollowMachine joins a simulated machine. Unlike with those of testcluster, nothing refers to it after ctx.

@@ -17,6 +17,8 @@ type sizing struct {
 	needed  map[string]int      // by pool
 	isBusy  map[string]bool     // by pool: pods wait for it or are leaving its nodes, so it must not shrink
 	classes map[string]*class   // by the key of their request
+
+	isFinishing map[int]bool // by node: it has a pod that stops
 }
 
 // SizePools returns how many nodes each pool needs. It starts from where the pods are: the scheduler spreads them, so
@@ -29,6 +31,8 @@ func SizePools(c scenario.Cluster, apps []*api.App) map[string]int {
 		needed:  map[string]int{},
 		isBusy:  map[string]bool{},
 		classes: map[string]*class{},
+
+		isFinishing: map[int]bool{},
 	}
 
 	waiting := s.load(c, apps)
@@ -73,7 +77,9 @@ func (s *sizing) load(c scenario.Cluster, apps []*api.App) (waiting []Candidate)
 		s.SetPod(pod)
 
 		switch p, isPlaced := s.placed[pod.Meta.UID]; {
-		case pod.Spec.Target != "" || pod.Meta.IsDeleting() || pod.Status.Phase.HasEnded():
+		case pod.Spec.Target != "" || pod.Status.Phase.HasEnded():
+		case pod.Meta.IsDeleting():
+			s.isFinishing[p.node] = s.isFinishing[p.node] || isPlaced
 		case isPlaced:
 			s.podsOn[p.node] = append(s.podsOn[p.node], p)
 		case pod.Status.Reason != api.ReasonPreempting: // otherwise the replacements of its victims will wait
@@ -184,6 +190,11 @@ func (s *sizing) addNodeFor(pools []*api.NodePool, r *request) int {
 // moved, so that two pools do not count on the same room.
 func (s *sizing) countSurplus(nodes []int) int {
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(i int) bool {
+		// A worker that was scaled away may finish its task for longer than the cloud waits for a shutdown.
+		if s.isEmpty(i) {
+			return s.isFinishing[i]
+		}
+
 		return slices.ContainsFunc(s.podsOn[i], s.mustStay)
 	})
 

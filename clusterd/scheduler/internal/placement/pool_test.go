@@ -55,6 +55,9 @@ func TestSizePools(t *testing.T) {
 				pod.Spec.Devices = api.Devices{"nvidia.com/gpu": 1}
 			}
 		}},
+		"a pod still stops": {nodes: "x y", pods: "1@y", want: sizes{"a": 1}, change: func(c *scenario.Cluster) {
+			c.Pods[0].Meta.DeletedAt = new(api.Now())
+		}},
 		"unknown machines": {
 			pods:   "9 9",
 			change: func(c *scenario.Cluster) { c.Pools[0].Status.Template = nil },
