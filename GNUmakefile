@@ -232,7 +232,7 @@ soak: $(addprefix soak-,$(or $(PART),machines $(if $(RUN),,runtimes))) ## Test c
 .PHONY: soak-machines
 soak-machines: $(addprefix .cache/,registry otelcol conda/oauth2-proxy conda/vault conda/terraform-provider-vault)
 soak-machines: deps build images-test .cache/bind .cache/compose
-	@$(BUILD_IMAGES) wsgi etcd redis rabbitmq postgres-ha node-postgres
+	@$(BUILD_IMAGES) wsgi etcd redis redis-exporter rabbitmq postgres-ha node-postgres
 	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(value RUN)' ./internal/test/machinetest ./nodeagent/volume
 	$(if $(RUN),,$(LONG_TEST) -v -run TestLargestSpecsAreCheap ./clusterd/controller)
 

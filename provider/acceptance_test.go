@@ -52,6 +52,7 @@ func TestAcceptance(t *testing.T) {
 		"PlanWarnings":             testPlanWarnings,
 		"MissingObjects":           testMissingObjects,
 		"Effects":                  testEffects,
+		"Metric":                   testMetric,
 		"DryRun":                   testDryRun,
 		"InterruptedCreate":        testInterruptedCreate,
 		"ExistingObjects":          testExistingObjects,

@@ -186,6 +186,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"image": "nginx:2"}`,
 			`{"replicas": 2}`,
 			`{"replicas": null, "scale": {"min": 1, "max": 3, "cpu": 70, "memory": 80, "requests": 20, "idle": "1h", "down_window": "1m", "up_window": "1s"}}`,
+			`{"replicas": null, "ports": {"metrics": "9100"}, "scale": {"max": 3, "metric": {"app": "web", "name": "tasks", "labels": {"queue": "mail"}, "per_pod": 10}}}`,
 			`{"replicas": null, "per_node": true}`,
 			`{"driver": {"name": "ebs", "socket": "/run/csi/csi.sock", "role": "controller", "secret": "db", "parameters": {"type": "gp3"}}}`,
 			`{"stateful": {"on_isolation": "keep", "order": "parallel"}, "mounts": {"/data": {"volume": "data", "size": "64Mi"}},

@@ -23,6 +23,7 @@ var guidesWithMachines = map[string][]string{
 	"docs/guides/first-app.md":   nil,
 	"docs/guides/monitoring.md":  nil,
 	"docs/guides/networks.md":    nil,
+	"docs/guides/queues.md":      nil,
 	"docs/guides/quick-start.md": {"Network settings"}, // needs Let's Encrypt
 	"docs/guides/shop.md":        nil,
 	"docs/guides/stateful.md":    nil,

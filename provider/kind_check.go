@@ -208,7 +208,7 @@ func (r *kindResource[O]) addPlanWarning(diags *diag.Diagnostics, w api.PlanWarn
 			"If this apply makes that change, this resource waits for it. " + orderAdvice
 	case w.Reason == api.WarnNoRoute:
 		detail += " " + noRouteAdvice
-	case w.Reason == api.WarnUnserved && w.Requires != api.Ref{}:
+	case w.Reason == api.WarnNoMetric, w.Reason == api.WarnUnserved && w.Requires != api.Ref{}:
 		// Requires is another object that must change. It is empty if the fault is in the route itself.
 		detail += " " + sameApplyAdvice
 	case w.Reason == api.WarnMissingObject && !r.isNamespaced(): // it names the object as namespace/name

@@ -54,11 +54,23 @@ type keptObject struct {
 	update *api.ProposedChange // nil if it does not change
 }
 
+// canBreakOthers reports whether a change of an existing object can have effects. Most changes are releases of apps
+// that serve no gauge, and these need no request.
+func (r *kindResource[O]) canBreakOthers(existing O) bool {
+	if app, isApp := any(existing).(*api.App); isApp {
+		return app.Spec.MetricsPort() != 0
+	}
+
+	return api.CanBreakOthers(r.kind.Name)
+}
+
 // checkDeletionEffects reports what the deletion of an object would break.
-func (r *kindResource[O]) checkDeletionEffects(ctx context.Context, m *api.Meta, diags *diag.Diagnostics) {
-	if !api.CanBreakOthers(r.kind.Name) || diags.HasError() {
+func (r *kindResource[O]) checkDeletionEffects(ctx context.Context, stored O, diags *diag.Diagnostics) {
+	if !r.canBreakOthers(stored) || diags.HasError() {
 		return
 	}
+
+	m := stored.GetMeta()
 
 	r.cluster.checkEffects(ctx, &proposal{
 		change:      api.ProposedChange{Delete: new(r.getRef(m))},
@@ -90,6 +102,12 @@ func (r *kindResource[O]) checkWriteEffects(
 	mayExist := c.prior != nil || r.isNode() || isDefaultNamespace(ref) || c.plan.GetBool("adopt", false)
 	if !api.CanBreakOthers(ref.Kind) || !mayExist {
 		return
+	}
+
+	if c.prior != nil {
+		if prior, _ := r.readObject(c.prior); !r.canBreakOthers(prior) {
+			return
+		}
 	}
 
 	assumed, isComplete := assumeUnchanged(c.plan, c.prior, config)

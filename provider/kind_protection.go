@@ -89,7 +89,7 @@ func planDeletion[O api.Any](
 
 	if !stored.IsNil() {
 		checkContained(ctx, r, stored, diags)
-		r.checkDeletionEffects(ctx, stored.GetMeta(), diags)
+		r.checkDeletionEffects(ctx, stored, diags)
 	}
 
 	return stored

@@ -128,6 +128,9 @@ func findRolloutProblem(a *api.App) *failure {
 		return newMissingContentWarning(app, a.Status.Missing)
 	case len(a.Status.HeldSecrets) > 0:
 		return newWarning(app+" "+a.Status.HeldSecrets[0].Describe(), explain.SecretHeldFix)
+	case a.Status.MetricProblem.IsLasting(api.Now()):
+		return newWarning(app+" cannot scale by its metric",
+			toSentence(a.Status.MetricProblem.Message)+" "+explain.MetricFix)
 	case a.Status.Unrouted:
 		warning := api.NewNoRouteWarning(a)
 		return newWarning(warning.Summary, warning.Message+" "+noRouteAdvice)

@@ -114,6 +114,7 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbExec, "POST", one+"/lease", "")
 				try(api.VerbExec, "DELETE", one+"/lease", "")
 				try(api.VerbConnect, "POST", one+"/connect", "")
+				try(api.VerbConnect, "GET", one+"/gauge", "")
 				try(api.VerbMove, "POST", "/v1/rebalance?namespace="+ns, "")
 				batch(api.VerbBind, `"bind":{"pod":"none","node":"none","namespace":"`+ns+`"}`)
 			case api.Routes.Name:

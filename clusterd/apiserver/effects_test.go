@@ -39,6 +39,9 @@ func TestEffects(t *testing.T) {
 			{"namespaces/sso/services/login", `{` + webPorts + `,"auth_for":["shop"]}`},
 			{"namespaces/shop/apps/web", `{"image":"web:1","ports":{"http":"80"}}`},
 			{"namespaces/shop/apps/stopped", `{"image":"web:1","replicas":0}`},
+			{"namespaces/sso/apps/queue", `{"image":"a:1","ports":{"metrics":"9121"}}`},
+			{"namespaces/sso/apps/mail", `{"image":"a:1","scale":{"max":2,
+				"metric":{"app":"queue","name":"a","per_pod":1}}}`},
 			{"namespaces/shop/services/web", `{` + webPorts + `}`},
 			{"namespaces/shop/secrets/users", `{"data":{"list":` + user + `}}`},
 			{"namespaces/shop/secrets/keys", `{"data":{"RESTIC_PASSWORD":"x","token":"x","url":"https://a.test"}}`},
@@ -64,6 +67,8 @@ func TestEffects(t *testing.T) {
 
 		const route, registries = "route/shop/web unserved", `{"allow":{"registries":["a.test"]}}`
 
+		const exporter, follower = `{"image":"a:2","ports":{"metrics":"80"}`, "app/sso/mail metric_lost"
+
 		for name, test := range map[string]struct {
 			by                  bearer
 			object, spec, given string
@@ -73,6 +78,12 @@ func TestEffects(t *testing.T) {
 			"repaired app": {
 				admin, "Namespace /shop", registries, proposeChange("App shop/web", `{"image":"a.test/web:1"}`), "",
 			},
+			"deleted exporter": {neighbour, "App sso/queue", "", "", follower},
+			"removed metrics":  {neighbour, "App sso/queue", `{"image":"a:1"}`, "", follower},
+			"stopped exporter": {neighbour, "App sso/queue", exporter + `,"replicas":0}`, "", follower},
+			"sleepy exporter":  {neighbour, "App sso/queue", exporter + `,"scale":{"min":0,"max":1}}`, "", follower},
+			"updated exporter": {neighbour, "App sso/queue", exporter + `}`, "", ""},
+			"unused exporter":  {neighbour, "App sso/queue", "", proposeChange("App sso/mail", `{"image":"a:1"}`), ""},
 			"unknown users of images": {
 				admin, "Namespace /shop", `{"allow":{"root":false}}`, "",
 				"job/shop/report may_not_heal, app/shop/web may_not_heal",
@@ -131,7 +142,9 @@ func TestEffects(t *testing.T) {
 		}
 
 		app := proposeChange("App sso/a", `{"image":"a:1"}`)
-		neighbour.want("POST /v1/effects", `{"changes":[`+app+`]}`, 422, "must be a namespace")
+		job := proposeChange("Job sso/a", "")
+
+		neighbour.want("POST /v1/effects", `{"changes":[`+job+`]}`, 422, "must be a namespace")
 		neighbour.want("POST /v1/effects", `{"changes":[`+allowed+`,`+allowed+`]}`, 422, "must be a node")
 		neighbour.want("POST /v1/effects", `{"changes":[`+allowed+`],"given":[`+app+`,`+app+`]}`, 422, "at most 1")
 

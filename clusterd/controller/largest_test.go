@@ -76,6 +76,8 @@ var fillers = map[string]filler{
 	"Access.From":               {entry: `"a#/*"`},
 	"Access.To":                 {entry: `"a#/*"`},
 
+	"ScaleMetric.Labels": {entry: anyMap, beside: `"app":"a","name":"a","per_pod":1`, top: `"scale":{"max":1}`},
+
 	"Allow.Hosts":        {entry: `"a#.test"`},
 	"Allow.URLs":         {entry: `"a#.test"`},
 	"Allow.HostPaths":    {entry: `"/a#"`},

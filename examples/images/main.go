@@ -1,6 +1,6 @@
 // Command images builds the example images from Debian packages: nginx in two versions with
-// different pages, PostgreSQL alone and with Patroni, Redis, RabbitMQ, etcd, apt, gunicorn with uWSGI or Django,
-// node-postgres, and the JavaScript runtime Bun from its npm package.
+// different pages, PostgreSQL alone and with Patroni, Redis and its exporter, RabbitMQ, etcd, apt, gunicorn with uWSGI
+// or Django, node-postgres, and the JavaScript runtime Bun from its npm package.
 //
 //	go run ./examples/images -out .cache/images nginx postgres bun apt
 //
@@ -39,6 +39,7 @@ type recipe struct {
 var recipes = map[string]recipe{
 	"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt, "wsgi": wsgi, "etcd": etcd,
 	"redis": redis, "rabbitmq": rabbitmq, "postgres-ha": postgresHA, "django": django, "node-postgres": nodePostgres,
+	"redis-exporter": redisExporter,
 }
 
 func main() {

@@ -13,3 +13,13 @@ var redis = recipe{
 		Volumes:    map[string]struct{}{"/data": {}},
 	},
 }
+
+// redisExporter is the program of the image oliver006/redis_exporter.
+var redisExporter = recipe{
+	packages: []string{"prometheus-redis-exporter"},
+	tags:     []string{"1"},
+	config: v1.Config{
+		Entrypoint: []string{"prometheus-redis-exporter"},
+		Env:        []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"},
+	},
+}

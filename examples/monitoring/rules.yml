@@ -114,6 +114,13 @@ groups:
         annotations:
           summary: App {{ $labels.app }} in {{ $labels.namespace }} has no ready pod.
           fix: Run "clusterd why app/{{ $labels.app }} -n {{ $labels.namespace }}".
+      - alert: AppMetricUnavailable
+        expr: max by (namespace, app) (clusterd_app_metric_available) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: App {{ $labels.app }} in {{ $labels.namespace }} cannot scale by its metric.
+          fix: Run "clusterd why app/{{ $labels.app }} -n {{ $labels.namespace }}".
       - alert: AppHasNoPrimary
         expr: max by (namespace, app) (clusterd_app_has_primary) == 0
         for: 1m

@@ -95,6 +95,19 @@ tests:
             exp_annotations:
               summary: The last rollout of app api in shop failed.
               fix: Run "clusterd why app/api -n shop".
+  - name: AppMetricUnavailable
+    interval: 1m
+    input_series:
+      - { series: 'clusterd_app_metric_available{namespace="shop",app="mail"}', values: '0x30' }
+      - { series: 'clusterd_app_metric_available{namespace="shop",app="pdf"}', values: '1x30' }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: AppMetricUnavailable
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, app: mail }
+            exp_annotations:
+              summary: App mail in shop cannot scale by its metric.
+              fix: Run "clusterd why app/mail -n shop".
   - name: AppHasNoPrimary
     interval: 1m
     input_series:

@@ -44,7 +44,9 @@ type AppStatus struct {
 
 	Sleep    Sleep     `json:"sleep,omitzero" doc:"Only with scale.min = 0: whether the app sleeps."`
 	Wake     time.Time `json:"wake,omitzero" doc:"Value of sleep.since when an edge last held a request for the app. That sleep then ends."`
-	Unrouted bool      `json:"unrouted,omitempty" doc:"The app has scale.requests or scale.min = 0, but no route leads to it."`
+	Unrouted bool      `json:"unrouted,omitempty" doc:"The app has scale.requests, or scale.min = 0 without a metric, but no route leads to it."`
+
+	MetricProblem *MetricProblem `json:"metric_problem,omitempty" doc:"Why scale.metric has no usable value. The number of pods does not follow it meanwhile."`
 
 	CannotHeal *HealingProblem `json:"cannot_heal,omitempty" doc:"Why its next pod would not start. Running pods are not affected."`
 }
@@ -85,6 +87,7 @@ type Rollout struct {
 	SuspectSince time.Time         `json:"suspect_since,omitzero" doc:"Since when its pods fail more requests than the others, which may still be chance. The rollout waits meanwhile, for a bounded time."`
 	Suspicions   int               `json:"suspicions,omitempty" doc:"Number of times that it has waited because of its error rate. It does so at most five times."`
 	Promoted     bool              `json:"promoted,omitempty" doc:"Its canary was promoted."`
+	Metric       string            `json:"metric,omitempty" doc:"Hash of the gauge in scale.metric, once that has had a value. The rollout does not succeed before."`
 	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals that have been ready with a change since the last complete rollout. They may have upgraded their data, so a failure does not take them back by default."`
 	DownSince    time.Time         `json:"down_since,omitzero" doc:"Since when no member of a stateful app is ready, while some have yet to be replaced."`
 	HostNodes    []string          `json:"host_nodes,omitempty" doc:"Nodes that have the writable host directories of the app: one for each ordinal, or one for all pods."`

@@ -95,7 +95,7 @@ func NewNoRouteWarning(app *App) PlanWarning {
 			"Add a route to one of its services, or scale by cpu or memory.",
 	}
 
-	if app.Effective.CanSleep() {
+	if app.Effective.CanSleep() && app.Effective.Metric() == nil {
 		w.Path = "spec.scale.min"
 		w.Message = "With scale.min = 0 the app sleeps, and only requests through a route wake it. " +
 			"Connections to its services do not. Add a route to one of its services, or set min = 1."

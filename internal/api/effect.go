@@ -11,7 +11,7 @@ const MaxProposedChanges = 1000
 
 // Proposal is the body of POST /v1/effects: changes that are judged together, and not made.
 type Proposal struct {
-	Changes []ProposedChange `json:"changes" doc:"One change of a namespace, service, config, secret or volume, or up to 1000 of nodes."`
+	Changes []ProposedChange `json:"changes" doc:"One change of a namespace, app, service, config, secret or volume, or up to 1000 of nodes."`
 	Given   []ProposedChange `json:"given,omitempty" doc:"At most one change of any kind that counts as made before. Its own effects are left out."`
 }
 
@@ -42,7 +42,7 @@ type Effects struct {
 // Effect is how a change breaks one object.
 type Effect struct {
 	Object   Ref          `json:"object" doc:"Object that would break."`
-	Reason   EffectReason `json:"reason" doc:"Type of the effect, for programs." enum:"pods_lost,cannot_heal,may_not_heal,unserved,secret_lost"`
+	Reason   EffectReason `json:"reason" doc:"Type of the effect, for programs." enum:"pods_lost,cannot_heal,may_not_heal,unserved,secret_lost,metric_lost"`
 	Summary  string       `json:"summary" doc:"What happens, for people. It continues the name of the object."`
 	Message  string       `json:"message" doc:"The cause, for people."`
 	Remedies []Remedy     `json:"remedies" doc:"Objects whose change or deletion can avoid the effect, the most likely first. The broken object is the last."`
@@ -65,12 +65,13 @@ const (
 	EffectMayNotHeal EffectReason = "may_not_heal" // that depends on the user of an image, or on a new secret
 	EffectUnserved   EffectReason = "unserved"     // a route or service would fail requests
 	EffectSecretLost EffectReason = "secret_lost"  // backups, mounts, certificates or alerts would lack credentials
+	EffectMetricLost EffectReason = "metric_lost"  // an app would lack the gauge by which it scales
 )
 
 // CanBreakOthers reports whether the cluster computes the effects of changing an object of this kind, such as "Node".
 func CanBreakOthers(kind string) bool {
 	switch kind {
-	case Namespaces.Name, Nodes.Name, Services.Name, Configs.Name, Secrets.Name, Volumes.Name:
+	case Namespaces.Name, Nodes.Name, Apps.Name, Services.Name, Configs.Name, Secrets.Name, Volumes.Name:
 		return true
 	}
 

@@ -35,7 +35,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,fewer_backups,backup_keys,unprotected,unserved,nodes_skipped,no_route,driver_update,other_data,unmounted_data,split_backup,memory_limit,fewer_images"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,fewer_backups,backup_keys,unprotected,unserved,nodes_skipped,no_route,no_metric,driver_update,other_data,unmounted_data,split_backup,memory_limit,fewer_images"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`
@@ -70,6 +70,7 @@ const (
 	WarnBackupKeys    WarningReason = "backup_keys"    // a team could read the keys of its namespace's backups
 	WarnNodesSkipped  WarningReason = "nodes_skipped"  // nodes without a capability get no pod of a per_node app
 	WarnNoRoute       WarningReason = "no_route"       // no route leads to an app that scales by requests
+	WarnNoMetric      WarningReason = "no_metric"      // the app in scale.metric cannot serve a gauge
 	WarnDriverUpdate  WarningReason = "driver_update"  // the mounts of a driver may end with its pods
 	WarnOtherData     WarningReason = "other_data"     // pods may start on empty or other data in place of their own
 	WarnUnmountedData WarningReason = "unmounted_data" // a VOLUME of an image has no mount

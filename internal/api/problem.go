@@ -36,6 +36,8 @@ const (
 	ReasonJobFailed      Reason = "job_failed"      // the last run that has ended has failed
 	ReasonJobStuck       Reason = "job_stuck"       // a run cannot start, or hangs
 
+	ReasonMetricUnavailable Reason = "metric_unavailable" // the gauge in scale.metric of an app has no usable value
+
 	ReasonNodeDown        Reason = "node_down"         // the node or its agent does not answer
 	ReasonNodeNotReady    Reason = "node_not_ready"    // it answers, but cannot start or serve pods
 	ReasonDiskNearlyFull  Reason = "disk_nearly_full"  // the disk of a node has little more than its reserve left

@@ -73,7 +73,7 @@ const (
 	ReasonPodsCreated     Reason = "created"          // an app has created pods
 	ReasonPrimaryChanged  Reason = "primary_changed"  // another member of an app passes health.primary
 	ReasonPodReplaced     Reason = "replaced"         // an app replaces a pod that has ended or cannot run
-	ReasonScaled          Reason = "scaled"           // a rollout changes only the number of pods
+	ReasonScaled          Reason = "scaled"           // a rollout or a metric changes only the number of pods
 	ReasonRolloutStarted  Reason = "rollout_started"  // a rollout of another revision has started
 	ReasonRolloutComplete Reason = "rollout_complete" // all pods of a rollout are healthy
 	ReasonRolloutFailed   Reason = "rollout_failed"   // a rollout has failed, and is not rolled back

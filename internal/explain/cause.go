@@ -31,8 +31,9 @@ func CauseLines(c *api.Cause) []string {
 func FailureLines(c *api.Cause) []string {
 	lines := CauseLines(c)
 
-	// These three have such a setting: memory, the headers or path of health, and update.check_requests.
-	if !c.OOM && fixOfCheckStatus(c.CheckStatus) == "" && c.Reason != api.ReasonRequestsFailed {
+	// These have such a setting: memory, the headers or path of health, update.check_requests and scale.metric.
+	isOwnCheck := c.Reason == api.ReasonRequestsFailed || c.Reason == api.ReasonMetricUnavailable
+	if !c.OOM && fixOfCheckStatus(c.CheckStatus) == "" && !isOwnCheck {
 		return lines
 	}
 

@@ -160,6 +160,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.addWarning(newCause(x.Ref, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
 	}
 
+	x.addMetricProblem(st.MetricProblem)
 	x.addCannotHeal(st.CannotHeal)
 	x.addMajority(a)
 

@@ -61,6 +61,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "The node tries again. Check that it reaches the servers: clusterd describe node " + c.Node
 	case api.ReasonMissingSecret, api.ReasonMissingConfig, api.ReasonPreviousVersion:
 		return "Create it, or remove the reference to it."
+	case api.ReasonMetricUnavailable:
+		return MetricFix
 	case api.ReasonSecretHeld:
 		return SecretHeldFix
 	case api.ReasonFilesTooLarge:

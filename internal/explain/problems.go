@@ -124,6 +124,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			ref := api.Apps.Ref(meta.Namespace, meta.Name)
 			health := assessApp(o, pods[ref], nodeProblems, now)
 			report.add(api.Apps, meta, health.problem, findHealingProblem(o, health.problem))
+			report.add(api.Apps, meta, findMetricProblem(o, health.problem, now))
 			isAppReported[ref] = health.problem != nil || len(health.waitsFor) > 0
 
 			if health.isUndecided {

@@ -63,6 +63,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/gauge"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/history"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
@@ -103,6 +104,8 @@ type Config struct {
 	Dial func(ctx context.Context, address string) (io.ReadWriteCloser, error)
 	// DialLoopback connects to a port on the loopback of a pod. Nil: only its address is reached.
 	DialLoopback func(ctx context.Context, uid string, port uint16) (net.Conn, error)
+	// ReadGauge reads a gauge from the metrics of a pod. Nil: it is scraped through Dial.
+	ReadGauge func(context.Context, gauge.Target, api.Gauge) (float64, error)
 	// DaemonLog is the file with the log of the node's own processes. Empty: there is none.
 	DaemonLog string
 	// Maintenance takes the requests to install a version and to reboot. Nil: they are refused.
@@ -187,6 +190,10 @@ func New(cfg Config) *Agent {
 		cfg.Dial = func(ctx context.Context, address string) (io.ReadWriteCloser, error) {
 			return (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
 		}
+	}
+
+	if cfg.ReadGauge == nil {
+		cfg.ReadGauge = gauge.NewScraper().Read
 	}
 
 	if cfg.StatusChanged == nil {

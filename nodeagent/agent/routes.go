@@ -34,6 +34,7 @@ func (a *Agent) routes() http.Handler {
 	handle("POST /v1/pods/{uid}/exec", a.serveExec)
 	handle("POST /v1/pods/{uid}/connect", a.serveConnect)
 	handle("GET /v1/pods/{uid}/proxy", a.serveProxy)
+	handle("GET /v1/pods/{uid}/gauge", a.serveGauge)
 	handle("GET /v1/daemon/logs", a.serveDaemonLog)
 	handle("GET /v1/daemon/profile", diagnostics.ServeProfile)
 	handle("GET /v1/daemon/maintenance", a.serveMaintenanceStatus)

@@ -172,6 +172,7 @@ func (n *Node) Agent() *Agent {
 		Prober:         prober{n},
 		Edge:           cmp.Or[agent.Edge](n.Edge, edge{}),
 		Dial:           n.dial,
+		ReadGauge:      readGauge,
 		Gauges:         gauges{n},
 		History:        n.History,
 		ImageDisk:      n.cfg.Disk,

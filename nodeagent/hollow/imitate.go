@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/gauge"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
@@ -60,4 +61,13 @@ func shouldEnd(p *api.Pod, container string) bool {
 	_, isSidecar := p.Spec.Sidecars[container]
 
 	return !isSidecar
+}
+
+// readGauge imitates the metrics of all pods. The gauge named absent is missing, and all others are 0.
+func readGauge(_ context.Context, _ gauge.Target, g api.Gauge) (float64, error) {
+	if g.Name == "absent" {
+		return 0, fmt.Errorf("its metrics have no %s", g.Name)
+	}
+
+	return 0, nil
 }

@@ -12,6 +12,8 @@ import (
 const (
 	// scaleInterval is how often the usage of an app is measured.
 	scaleInterval = 15 * time.Second
+	// firstReadingInterval replaces it while a rollout, and so an apply, waits for the first value of a gauge.
+	firstReadingInterval = 2 * time.Second
 	// scaleTolerance is the relative difference between usage and target that is ignored.
 	scaleTolerance = 0.1
 )
@@ -29,6 +31,7 @@ type load struct {
 	// hasStarting is true if more pods are about to become ready. Pods that fit no node or cannot run are not.
 	hasStarting bool
 	demand      *workload.Demand // the requests that edges (ingress proxies) have reported; nil if unknown
+	metric      *workload.Metric // nil if unknown
 }
 
 // computeLoad returns the load of an app. used has the usage of pods by UID.
@@ -119,8 +122,8 @@ func selectWindow(estimates []estimate, window time.Duration, now time.Time) (re
 	return replicas
 }
 
-// estimateReplicas returns how many replicas the load requires: the larger number of those for resources and for
-// requests.
+// estimateReplicas returns how many replicas the load requires: the largest number of those for resources,
+// requests and the metric.
 func estimateReplicas(s api.Scale, current int, l load) int {
 	required := s.MinAwake()
 	if s.UsesResources() {
@@ -129,6 +132,10 @@ func estimateReplicas(s api.Scale, current int, l load) int {
 
 	if s.Requests != nil {
 		required = max(required, estimateForRequests(*s.Requests, current, l))
+	}
+
+	if s.Metric != nil {
+		required = max(required, estimateForMetric(s, current, l.metric))
 	}
 
 	return min(required, s.Max)

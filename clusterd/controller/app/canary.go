@@ -87,8 +87,8 @@ func (p *planner) replaceFatalStablePod() {
 func (p *planner) holdCanary() {
 	ro := p.rollout
 	switch isHealthy := p.isCanaryHealthy(); {
-	case isHealthy && ro.HeldSince.IsZero() && !p.awaitsRequests:
-		// The hold makes terraform apply succeed, so it must not begin while HTTP errors may still fail the rollout.
+	case isHealthy && ro.HeldSince.IsZero() && !p.awaitsRequests && !awaitsMetric(ro, p.app.Effective.Metric()):
+		// The hold makes terraform apply succeed, so it must not begin while requests or a metric may fail it.
 		ro.HeldSince = p.now
 		p.requeue(p.update.AutoPromote.D()) // does nothing without auto_promote
 		p.addEvent(api.ReasonCanaryHeld, "%s", p.describeCanary())

@@ -167,6 +167,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 
 	if isAutoscaled(app) {
 		state.Scaled = c.autoscaler.countReplicas(app, state)
+		state.Metric = c.autoscaler.findApp(app).findMetric(app)
 	}
 
 	// Only applying a plan shows what the API refuses and what fits the nodes. The next plan works around that, so that

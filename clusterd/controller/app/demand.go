@@ -135,7 +135,15 @@ func (m *demandMonitor) observe(snap *reconcile.Snapshot, app *api.App, state *w
 		return
 	}
 
-	state.IsUnrouted = !isRouted(snap, app)
+	if !isRouted(snap, app) {
+		state.IsUnrouted = app.Effective.NeedsRoute()
+
+		// The worker of a queue gets no requests, so an edge that does not answer must not keep it awake.
+		if !state.IsUnrouted {
+			state.Demand = &workload.Demand{At: state.Now}
+			return
+		}
+	}
 
 	if latest := m.latest.Load(); latest != nil {
 		state.Demand = latest.sum(listServices(snap, app))

@@ -33,6 +33,9 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 		return ro.Cause.Reason, "rollout " + string(ro.Phase) + ": " + ro.Cause.Message + p.describeQuotaWait()
 	case st.Refused != nil:
 		return st.Refused.Reason, batch.DescribeRefusal(st.Refused)
+	case st.IsSleeping() && p.app.Effective.Metric() != nil:
+		return api.ReasonSleeping, fmt.Sprintf("sleeping since %s, after %s; a value above 0 wakes it",
+			st.Sleep.Since.Format(time.RFC3339), describeIdleness(p.app.Effective))
 	case st.IsSleeping():
 		return api.ReasonSleeping, fmt.Sprintf(
 			"sleeping since %s, after %s without a request; the next request through a route wakes it",
@@ -105,6 +108,10 @@ func (p *planner) describeRollout() (reason api.Reason, message string) {
 		if !pod.Status.Ready && hasProblem {
 			return api.ReasonRollingOut, message + "; " + pod.Meta.Name + ": " + explain.PodMessage(pod)
 		}
+	}
+
+	if m := p.state.Metric; m != nil && awaitsMetric(ro, p.app.Effective.Metric()) {
+		message += "; waits for a value of scale.metric: " + m.Problem
 	}
 
 	return api.ReasonRollingOut, message + p.describeWaveWait()

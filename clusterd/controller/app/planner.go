@@ -70,12 +70,18 @@ func chooseGoal(app *api.App, s workload.State) goal {
 	} else if scale := app.Effective.Scale; scale != nil {
 		// s.Scaled is the autoscaler's number of replicas. While it has none, the app keeps its previous number.
 		wanted = min(max(cmp.Or(s.Scaled, app.Status.Desired), scale.MinAwake()), scale.Max)
+
+		// No pod works on the queue of a sleeping app, so it does not wait for up_window.
+		if app.Status.IsSleeping() {
+			wanted = max(wanted, estimateForMetric(*scale, wanted, s.Metric))
+		}
 	}
 
 	// chooseRollout returns an event only for a new rollout.
 	status, events := chooseRollout(app, wanted, s)
 	startsRollout := len(events) > 0
 	status.Rollout.HostNodes = findHostNodes(status.Rollout, app, s)
+	recordMetric(&status, app.Effective.Metric(), s.Metric)
 
 	desiredIfAwake, placed := limitToPlaced(app, status.Rollout, startsRollout, wanted, s)
 	status.Rollout.Placed = placed
@@ -83,6 +89,12 @@ func chooseGoal(app *api.App, s workload.State) goal {
 	sleep := planSleep(app, status.Rollout, desiredIfAwake, s)
 	status.Sleep = sleep.state
 	status.Desired = sleep.desired
+
+	// Values are not stored, so this event is the only record of why the number has changed.
+	if s.Metric.IsKnown() && status.Desired != app.Status.Desired {
+		events = append(events, newEvent(api.ReasonScaled, "scales from %d to %d pods; %s is %.10g",
+			app.Status.Desired, status.Desired, app.Effective.Metric().Name, s.Metric.Value))
+	}
 
 	next := *app
 	next.Status = status

@@ -174,7 +174,8 @@ func isHistoryTooLarge(history []api.Rollout) bool {
 }
 
 // continueRollout plans the next step of the rollout in progress, or ends the rollout. The first outcome wins:
-//  1. It fails after an abort, if a config or secret stays missing, or if the new pods fail requests of a route.
+//  1. It fails after an abort, if a config or secret stays missing, if the new pods fail requests of a route, or if
+//     a new scale.metric gets no value.
 //  2. It completes if all pods are updated, healthy, and have stayed ready for the settling time.
 //  3. It fails because of its pods (findFailure).
 //  4. It plans the next pod changes, but drops them and fails if the API refuses them for good, or it has stalled.
@@ -214,7 +215,16 @@ func (p *planner) continueRollout() {
 	}
 
 	isUpdated := len(p.pods.outdated) == 0 && len(p.pods.current) == p.desired && healthy == p.desired
-	if isUpdated && !p.awaitsRequests && p.countCanary() == 0 { // the loss of the other pods does not promote a canary
+	hasHealthyCanary := p.countCanary() > 0 && p.isCanaryHealthy()
+
+	lacksOnlyMetric := awaitsMetric(ro, p.app.Effective.Metric()) && (isUpdated || hasHealthyCanary)
+	if c := p.findMetricFailure(); lacksOnlyMetric && c != nil {
+		p.failRollout(c)
+		return
+	}
+
+	isWaiting := p.awaitsRequests || lacksOnlyMetric
+	if isUpdated && !isWaiting && p.countCanary() == 0 { // the loss of the other pods does not promote a canary
 		left := p.untilSettled(p.pods.current, p.now)
 		if left == 0 {
 			p.completeRollout()
@@ -255,8 +265,8 @@ func (p *planner) continueRollout() {
 	}
 
 	// HeldSince is set while a healthy canary waits to be promoted or aborted.
-	if !ro.HeldSince.IsZero() || p.awaitsRequests {
-		return // the canary has no deadline, and the wait for requests has its own
+	if !ro.HeldSince.IsZero() || isWaiting {
+		return // the canary has no deadline, and the waits for requests and for a metric have their own
 	}
 
 	// No rollout can make progress while the control plane is away, so a deadline that has passed then starts again.

@@ -18,6 +18,9 @@ import (
 // Edges are the ingress proxies on the nodes, and the demand is what they have reported about requests. The endpoints
 // of a sleeping app are draining, so edges hold new requests and ask for a wake. All state is in the status of the app,
 // and in the edges.
+//
+// With scale.metric, the gauge must have been 0 for the idle time as well, and a value above 0 wakes the app. An
+// unknown value does neither.
 
 // sleepStep is whether an app sleeps after a plan.
 type sleepStep struct {
@@ -45,13 +48,14 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 	if !app.Status.IsSleeping() {
 		switch ready := workload.Ready(newPodSets(s.Pods, "").running()); {
 		case !isIdle:
+		case app.Effective.Metric() != nil && !s.Metric.IsIdleFor(app.Effective.Scale.Idle.D()):
 		case ro.Phase != api.RolloutComplete || len(ready) == 0: // sleep would hide its problem
 		case len(demand.Unreachable) > 0: // that edge may be serving requests
 			step.silentEdge = demand.Unreachable[0]
 		default:
 			step.state.Since = s.Now
 			step.state.Node = slices.MinFunc(ready, workload.CompareAge).Spec.Node // a wake prefers its cached images
-			step.events = []api.Event{newEvent(api.ReasonSleeping, "no request for %s", app.Effective.Scale.Idle)}
+			step.events = []api.Event{newEvent(api.ReasonSleeping, "%s", describeIdleness(app.Effective))}
 		}
 
 		return step
@@ -66,6 +70,8 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 	switch {
 	case ro.Phase != api.RolloutComplete:
 		wake("a rollout must show that its pods start")
+	case s.Metric.HasWork():
+		wake(app.Effective.Metric().Name + " is above 0")
 	case app.Status.Wake.Equal(sleep.Since): // Wake repeats Since, so a late one cannot end the next sleep
 		wake("a request has arrived")
 	case app.Status.Desired == 0: // it has given up its pods, so no measurement matters any more
@@ -80,4 +86,13 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 	}
 
 	return step
+}
+
+// describeIdleness returns why an app falls asleep.
+func describeIdleness(spec api.AppSpec) string {
+	if metric := spec.Metric(); metric != nil {
+		return metric.Name + " was 0 for " + string(spec.Scale.Idle)
+	}
+
+	return "no request for " + string(spec.Scale.Idle)
 }

@@ -26,6 +26,21 @@ type scaledApp struct {
 	askedAt   time.Time                   // only the autoscaler's loop uses it
 	unread    atomic.Pointer[usageSample] // passes from that loop to the next plan
 	estimates []estimate                  // only plans use them
+
+	metric atomic.Pointer[workload.Metric] // the last reading, which every plan gets
+}
+
+// findMetric returns the last reading of the gauge that an app declares now, or nil. s may be nil.
+func (s *scaledApp) findMetric(app *api.App) *workload.Metric {
+	if s == nil {
+		return nil
+	}
+
+	if m := s.metric.Load(); m != nil && m.ID == app.Effective.Metric().ID() {
+		return m
+	}
+
+	return nil
 }
 
 // usageSample is one measurement of an app.
@@ -34,13 +49,27 @@ type usageSample struct {
 	used map[string]*api.PodUsage // by UID; pods of silent nodes are missing
 }
 
+// isAutoscaled reports whether an app is measured. A sleeping one has nothing to measure but the gauge that wakes it.
 func isAutoscaled(app *api.App) bool {
-	return app.Effective.Scale != nil && !app.Meta.IsDeleting() && !app.Status.IsSleeping()
+	hasLoad := !app.Status.IsSleeping() || app.Effective.Metric() != nil
+	return app.Effective.Scale != nil && !app.Meta.IsDeleting() && hasLoad
+}
+
+// chooseScaleInterval returns the time between two measurements of an app, or 0 if it needs none.
+func chooseScaleInterval(app *api.App) time.Duration {
+	switch {
+	case !isAutoscaled(app):
+		return 0
+	case awaitsMetric(&app.Status.Rollout, app.Effective.Metric()):
+		return firstReadingInterval
+	}
+
+	return scaleInterval
 }
 
 func (s *autoscaler) newLoop() reconcile.Loop {
 	start := reconcile.OnChange(api.Apps,
-		func(app *api.App) any { return isAutoscaled(app) },
+		func(app *api.App) any { return chooseScaleInterval(app) },
 		func(_ *reconcile.Snapshot, app *api.App) []api.Ref {
 			return reconcile.If(app.Effective.Scale != nil, app.Ref())
 		})
@@ -67,7 +96,8 @@ func (s *autoscaler) measure(ctx context.Context, r *reconcile.Request) (requeue
 		s.apps.Store(r.Ref, scaled)
 	}
 
-	if left := scaleInterval - time.Since(scaled.askedAt); left > 0 {
+	interval := chooseScaleInterval(app)
+	if left := interval - time.Since(scaled.askedAt); left > 0 {
 		return left, nil
 	}
 
@@ -79,10 +109,16 @@ func (s *autoscaler) measure(ctx context.Context, r *reconcile.Request) (requeue
 		sample.used = fetchUsage(ctx, r)
 	}
 
+	var metric *workload.Metric
+	if app.Effective.Metric() != nil {
+		metric = fetchMetric(ctx, r, app, scaled.findMetric(app))
+	}
+
+	scaled.metric.Store(metric)
 	scaled.unread.Store(sample)
 	s.plans.Enqueue(r.Ref)
 
-	return max(scaleInterval-time.Since(scaled.askedAt), time.Millisecond), nil // 0 would end the measurements
+	return max(interval-time.Since(scaled.askedAt), time.Millisecond), nil // 0 would end the measurements
 }
 
 // fetchUsage returns the usage of an app's pods by UID. It is empty if the API fails.
@@ -125,12 +161,20 @@ func (s *autoscaler) countReplicas(app *api.App, state workload.State) (replicas
 	}
 
 	sample := scaled.unread.Swap(nil)
+
+	// Estimates from before a wake would cover down_window, and take its pods away at the next reading.
+	if app.Status.IsSleeping() {
+		scaled.estimates = nil
+		return app.Status.Desired
+	}
+
 	if sample == nil {
 		return app.Status.Desired
 	}
 
 	l := computeLoad(app, state.Pods, sample.used, state.Now)
 	l.demand = state.Demand
+	l.metric = scaled.findMetric(app)
 	replicas, scaled.estimates = planScale(*app.Effective.Scale, app.Status.Desired, l, scaled.estimates, sample.at)
 
 	return replicas

@@ -82,7 +82,7 @@ func convertMetrics(spec *node, scale *api.Scale) {
 
 			metric.Use()
 		} else {
-			metric.Report("left out: set scale.cpu or scale.memory in percent, or scale.requests")
+			metric.Report("left out: set scale.cpu or scale.memory in percent, scale.requests or scale.metric")
 		}
 	}
 }

@@ -6,7 +6,7 @@ resource "clusterd_app" "this" {
   command    = var.command
   args       = var.args
   replicas   = var.scale == null ? var.replicas : null
-  scale      = one([for scale in [var.scale] : merge({ min = 1, cpu = 70 }, scale) if scale != null])
+  scale      = one([for scale in [var.scale] : merge({ min = 1, cpu = can(scale.metric.name) ? null : 70 }, scale) if scale != null])
   cpu        = var.cpu
   memory     = var.memory
   env        = var.env

@@ -75,6 +75,10 @@ func admitApp(t *Txn, old, o *state.Object, in *Write) error {
 	app := in.Typed.(*api.App)
 	app.Effective = app.Effective.Pinned(digests)
 
+	if err := checkOwnMetric(app); err != nil {
+		return err
+	}
+
 	// A plan only records these rejections and goes on, because a change of another object may resolve them.
 	if err := t.postponeBlocked(checkAppWriters(t, app)); err != nil {
 		return err
@@ -174,6 +178,10 @@ func planAppPods(run *dryRun, next api.Any, p *Plan) (countField string, err err
 		return "", err
 	}
 
+	if err := p.warnAboutMetricSource(run.base, app); err != nil {
+		return "", err
+	}
+
 	if err := p.warnAboutData(run, old, app); err != nil {
 		return "", err
 	}
@@ -264,7 +272,7 @@ func (p *Plan) warnDriverUpdate(old *api.App) {
 // warnUnrouted warns if a changed app scales by requests, and no route leads to it. A new app gets no warning: its
 // route refers to it, so the same plan creates that route afterwards. Parameter old may be nil.
 func (p *Plan) warnUnrouted(snap *state.Snapshot, old, app *api.App) error {
-	if old == nil || !app.Effective.FollowsDemand() {
+	if old == nil || !app.Effective.NeedsRoute() {
 		return nil
 	}
 

@@ -129,7 +129,8 @@ func (f *Finder) FindHealingProblems(ctx context.Context, namespace string) (map
 
 // bySeverity has the worst effect first.
 var bySeverity = []api.EffectReason{
-	api.EffectPodsLost, api.EffectUnserved, api.EffectSecretLost, api.EffectCannotHeal, api.EffectMayNotHeal,
+	api.EffectPodsLost, api.EffectUnserved, api.EffectSecretLost, api.EffectCannotHeal, api.EffectMetricLost,
+	api.EffectMayNotHeal,
 }
 
 // keepWorst returns the first of the worst faults of each object, sorted by severity and name.
@@ -174,6 +175,10 @@ func (v view) findFaults(s scope) (faults []fault) {
 
 	for _, namespace := range s.routes {
 		faults = append(faults, v.findRouteFaults(namespace)...)
+	}
+
+	for _, app := range s.apps {
+		faults = append(faults, v.findLostMetrics(app)...)
 	}
 
 	return append(faults, v.findLostSecrets(s.secrets)...)

@@ -15,6 +15,7 @@ type scope struct {
 	workloads    []string         // namespaces whose apps and jobs are checked
 	routes       []string         // namespaces whose services, and the routes that use them, are checked
 	secrets      map[api.Ref]bool // changed secrets, whose other users are checked, too
+	apps         []api.Ref        // changed apps, by whose gauges others may scale
 
 	// suspects limits findLastingFaults to these workloads; nil means all. The state after the changes is checked
 	// first, and only the workloads that are broken there need a check of the state before.
@@ -43,6 +44,8 @@ func findScope(staged map[string]*state.Object, before, after view) scope {
 			s.hasPlacement = s.hasPlacement || losesNodes
 			s.workloads = append(s.workloads, name)
 			s.routes = append(s.routes, name)
+		case state.Apps:
+			s.apps = append(s.apps, o.Ref())
 		case state.Services:
 			s.routes = append(s.routes, namespace)
 		case state.Volumes:

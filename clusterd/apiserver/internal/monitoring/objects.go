@@ -257,6 +257,15 @@ var rolloutMetrics = []metric[*api.App]{
 		},
 	},
 	{
+		"clusterd_app_metric_available",
+		"0 if the gauge in scale.metric has no usable value. Only for apps that scale by one.",
+		func(a *api.App, send sampler) {
+			if a.Effective.Metric() != nil {
+				send(number(a.Status.MetricProblem == nil))
+			}
+		},
+	},
+	{
 		"clusterd_app_has_primary",
 		"1 if a member passes health.primary. Only for apps with that check and a ready member.",
 		func(a *api.App, send sampler) {

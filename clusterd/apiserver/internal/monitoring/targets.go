@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,10 +16,6 @@ import (
 
 // metaLabel is the prefix of the labels that Prometheus removes after relabeling.
 const metaLabel = "__meta_clusterd_"
-
-// metricsPathLabel is the label of an app with the path of its metrics. Labels begin with a letter, so its
-// value has no slash at the beginning.
-const metricsPathLabel = "metrics_path"
 
 // ScrapeTargets is the response, in the format of http_sd_configs.
 type ScrapeTargets []ScrapeTarget
@@ -114,8 +109,7 @@ func listPodTargets(v *view, host string) ([]ScrapeTarget, error) {
 }
 
 func newPodTarget(pod *api.Pod, container, port, number, host string) ScrapeTarget {
-	// With "..", the path of a pod could lead Prometheus to any other path of the API.
-	metricsPath := path.Clean("/" + cmp.Or(pod.Meta.Labels[metricsPathLabel], "metrics"))
+	metricsPath := api.MetricsPath(pod)
 	address := pod.Status.IP + ":" + number
 
 	target := ScrapeTarget{

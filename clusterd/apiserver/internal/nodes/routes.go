@@ -115,6 +115,18 @@ func (m *Manager) Routes() []httpapi.Route {
 			Media:      "*/*",
 		},
 		{
+			Pattern:    "GET " + httpapi.PodPath + "/gauge",
+			Kind:       state.Pods,
+			Permission: api.VerbConnect,
+			Serve:      m.servePodGauge,
+			Summary:    "Read a Prometheus gauge at the port metrics of a pod, as scale.metric does",
+			Out:        reflect.TypeFor[api.GaugeReading](),
+			Query: []httpapi.Param{
+				{Name: "metric", Doc: "Name of the gauge."},
+				{Name: "label", Doc: "Only series with this label, as NAME=VALUE. It can be repeated."},
+			},
+		},
+		{
 			Pattern:    "GET " + httpapi.PodPath + "/drained",
 			Kind:       state.Pods,
 			Permission: api.VerbRead,

@@ -25,6 +25,9 @@ var (
 // UsersOf selects the routes that may use a service of a namespace, and the volumes and drivers with its secrets.
 func UsersOf(namespace string) Term { return Term{field: "uses", value: namespace} }
 
+// ScaledBy selects the apps whose scale.metric is a gauge of an app.
+func ScaledBy(namespace, app string) Term { return Term{field: "metric", value: namespace + "." + app} }
+
 // PreviewsOf selects the namespaces that are previews of a template.
 func PreviewsOf(template string) Term { return Term{field: "template", value: template} }
 
@@ -82,6 +85,7 @@ func listTerms(k *Kind, typed api.Any) (names []string) {
 	switch o := typed.(type) {
 	case *api.App:
 		addSecret(api.Deref(o.Effective.Driver).Secret)
+		addIf(o.Effective.Metric() != nil, ScaledBy(namespace, api.MetricSource(o)))
 	case *api.Image:
 		addIf(o.Spec.Shared, SharedImages)
 	case *api.Namespace:

@@ -128,7 +128,9 @@ function describe(app, why) {
   if (r.phase === 'in_progress') return [`Rolling out: ${updated} of ${plural(desired, 'pod')} ${are(updated)} new.`]
 
   if (why?.state === 'healthy' && app.status.reason === 'sleeping') {
-    return ['Healthy: sleeping until the next request.', why.summary]
+    if (app.status.metric_problem) return ['Sleeping, and its metric cannot wake it.', why.summary]
+
+    return [`Healthy: sleeping until ${r.metric ? 'there is work' : 'the next request'}.`, why.summary]
   }
 
   if (why?.state === 'healthy') {

@@ -36,6 +36,8 @@ type State struct {
 	Scaled int
 	// Demand has the requests of an app that scales by them, or nil if they are unknown.
 	Demand *Demand
+	// Metric is the last reading of scale.metric, or nil if this leader has none.
+	Metric *Metric
 	// IsUnrouted is true for an app that scales by requests, although no route leads to it.
 	IsUnrouted bool
 	// Requests is the verdict about the rollout of an app. It is zero if nothing speaks against it.
@@ -60,6 +62,28 @@ type Demand struct {
 	Average     float64   // number of open requests
 	HasPods     bool      // an edge would send the next request to a pod
 	Unreachable []string  // nodes whose requests are missing
+}
+
+// Metric is one reading of the gauge by which an app scales.
+type Metric struct {
+	ID        string // see api.ScaleMetric.ID
+	At        time.Time
+	Value     float64
+	Problem   string    // why there is no value
+	ZeroSince time.Time // since when all readings were 0; zero unless this one is
+	// IsSourceChanging is true if another app serves the gauge, and is rolling out.
+	IsSourceChanging bool
+}
+
+// IsKnown reports whether there is a reading, and it has a value.
+func (m *Metric) IsKnown() bool { return m != nil && m.Problem == "" }
+
+// HasWork reports whether the value is known, and above 0.
+func (m *Metric) HasWork() bool { return m.IsKnown() && m.Value > 0 }
+
+// IsIdleFor reports whether the value is known to have been 0 for a time.
+func (m *Metric) IsIdleFor(d time.Duration) bool {
+	return m.IsKnown() && m.Value == 0 && m.At.Sub(m.ZeroSince) >= d
 }
 
 // RequestVerdict is how the revision of one rollout answers requests, compared with the others.

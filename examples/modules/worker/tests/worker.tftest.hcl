@@ -48,3 +48,15 @@ run "passes_on_access" {
     error_message = "The module changes the access rules."
   }
 }
+
+run "follows_only_its_queue" {
+  command = plan
+  variables {
+    ports = { metrics = 9100 }
+    scale = { max = 3, metric = { name = "queue_length", per_pod = 10 } }
+  }
+  assert {
+    condition     = clusterd_app.this.scale.metric.per_pod == 10 && clusterd_app.this.scale.cpu == null
+    error_message = "The module drops the metric, or adds a target for cpu."
+  }
+}

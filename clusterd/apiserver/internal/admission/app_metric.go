@@ -1,0 +1,49 @@
+package admission
+
+import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// checkOwnMetric refuses an app that scales by a gauge of its own, and cannot serve it. A spec alone cannot tell,
+// because scale.metric.app may be the app's own name.
+func checkOwnMetric(app *api.App) error {
+	switch {
+	case api.MetricSource(app) != app.Meta.Name:
+		return nil
+	case app.Effective.CanSleep():
+		return state.InvalidField(app.Ref(), "spec.scale.min",
+			"must be at least 1, because the app serves its own gauge: for 0, name another app in scale.metric.app")
+	case app.Effective.MetricsPort() == 0:
+		return state.InvalidField(app.Ref(), "spec.scale.metric",
+			"needs a TCP port named metrics: add it to ports, or name another app in scale.metric.app")
+	}
+
+	return nil
+}
+
+// warnAboutMetricSource warns if another app cannot serve the gauge by which an app scales.
+func (p *Plan) warnAboutMetricSource(snap *state.Snapshot, app *api.App) error {
+	name := api.MetricSource(app)
+	if name == "" || name == app.Meta.Name {
+		return nil
+	}
+
+	source, err := state.View[*api.App](snap.Get(state.Apps.Key(app.Meta.Namespace, name)))
+	if err != nil {
+		return err
+	}
+
+	if problem := api.DescribeMetricSource(source); problem != "" {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnNoMetric,
+			Path:    "spec.scale.metric.app",
+			Summary: "App " + name + " " + problem,
+			Message: "App " + app.Meta.Name + " scales by its gauge " + app.Effective.Metric().Name +
+				". Give " + name + " at least one pod and a port named metrics, or name another app.",
+			Requires: api.Apps.Ref(app.Meta.Namespace, name),
+		})
+	}
+
+	return nil
+}

@@ -1,0 +1,39 @@
+package agent
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/gauge"
+)
+
+// serveGauge answers with the value of a gauge in the metrics of a pod, which are at the parameters port and path.
+func (a *Agent) serveGauge(w http.ResponseWriter, r *http.Request) error {
+	selected, err := api.ParseGauge(r.URL.Query())
+	if err != nil {
+		return err
+	}
+
+	view, _, _ := a.pods.View(r.PathValue("uid")) // dialPod reports a missing pod
+	target := gauge.Target{
+		Namespace: view.Ref.Namespace,
+		Path:      r.URL.Query().Get("path"),
+		Dial: func(ctx context.Context) (io.ReadWriteCloser, string, error) {
+			return a.dialPod(r.WithContext(ctx))
+		},
+	}
+
+	var reading api.GaugeReading
+
+	reading.Value, err = a.cfg.ReadGauge(r.Context(), target, selected)
+	if err != nil {
+		reading.Message = err.Error()
+	}
+
+	w.Header().Set("Content-Type", "application/json")
+
+	return json.NewEncoder(w).Encode(reading)
+}
