@@ -181,6 +181,8 @@ func listInputs(w api.PlanWarning) []string {
 		return sizeAttributes
 	case api.WarnOtherData, api.WarnUnmountedData:
 		return []string{"name", "mounts", "sidecars", "stateful"}
+	case api.WarnNoMetric:
+		return []string{"name", "ports", "sidecars"}
 	case api.WarnNoRoute:
 		return []string{"name", "scale"}
 	case api.WarnMissingImage, api.WarnUnknownImage:
@@ -208,8 +210,8 @@ func (r *kindResource[O]) addPlanWarning(diags *diag.Diagnostics, w api.PlanWarn
 			"If this apply makes that change, this resource waits for it. " + orderAdvice
 	case w.Reason == api.WarnNoRoute:
 		detail += " " + noRouteAdvice
-	case w.Reason == api.WarnNoMetric, w.Reason == api.WarnUnserved && w.Requires != api.Ref{}:
-		// Requires is another object that must change. It is empty if the fault is in the route itself.
+	case (w.Reason == api.WarnUnserved || w.Reason == api.WarnNoMetric) && w.Requires != api.Ref{}:
+		// Requires is another object that must change. It is empty if the fault is in the resource itself.
 		detail += " " + sameApplyAdvice
 	case w.Reason == api.WarnMissingObject && !r.isNamespaced(): // it names the object as namespace/name
 		detail += " If this configuration creates it, a reference to its id makes Terraform create it first."

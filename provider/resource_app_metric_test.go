@@ -22,14 +22,20 @@ resource "clusterd_app" "other" {
   image    = "nginx:1"
   replicas = 0
 }
+resource "terraform_data" "source" { # unknown in the first plan
+  input = clusterd_app.queue.name
+}
+locals {
+  source = var.follows != null ? var.follows : terraform_data.source.output
+}
 resource "clusterd_app" "worker" {
   name   = "worker"
   image  = "worker:1"
   update = { healthy_for = "0s", deadline = var.deadline }
   scale = {
-    min    = 0
+    min    = var.follows == "worker" ? 1 : 0
     max    = 3
-    metric = { app = coalesce(var.follows, clusterd_app.queue.name), name = var.gauge, per_pod = 10 }
+    metric = { app = local.source, name = var.gauge, per_pod = 10 }
   }
 }
 `
@@ -42,6 +48,7 @@ func testMetric(t *testing.T, shared *cluster) {
 	w.applyWithoutWarnings()
 
 	w.expect(0, "plan -var=follows=other", "App other has no TCP port named metrics")
+	w.expect(0, "plan -var=follows=worker", "App worker has no TCP port named metrics")
 	w.expect(0, "plan -var=port=http", "Changing app default/queue breaks app default/worker")
 	w.expect(0, "plan -var=queue=renamed -var=follows=queue", "Deleting app default/queue breaks app default/worker")
 	w.expect(1, "apply -auto-approve -var=gauge=absent -var=deadline=1s",

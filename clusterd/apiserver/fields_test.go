@@ -123,9 +123,8 @@ var fieldClasses = map[string]fieldClass{
 	"AppSpec.deletion_protection": harmless("it keeps only the team's own object"),
 	"Scale.max":                   charged(api.QuotaReplicas, "app", `"scale": {"max": 5, "cpu": 50}`),
 	"Scale.min cpu memory requests idle down_window up_window": bounded("scale.max is charged"),
-	"Scale.metric":                        bounded("a node limits the scrapes of each namespace"),
-	"ScaleMetric.app name labels per_pod": bounded("the app is in the same namespace"),
-	"Stateful.on_isolation order":         harmless("it decides only about the team's own pods"),
+	"ScaleMetric.app name labels per_pod":                      bounded("a node limits the scrapes of each namespace"),
+	"Stateful.on_isolation order":                              harmless("it decides only about the team's own pods"),
 
 	"Update.surge":  charged(api.QuotaReplicas, "app", `"update": {"surge": 5}`),
 	"Update.canary": charged(api.QuotaReplicas, "app", `"replicas": 3, "update": {"canary": 3}`),

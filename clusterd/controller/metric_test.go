@@ -199,7 +199,6 @@ func TestInvalidMetricsAreRefused(t *testing.T) {
 		for scale, want := range map[string]string{
 			`"min":0,"metric":{"name":"a","per_pod":1}`:                        "scale.min",
 			`"min":0,"metric":{"app":"web","name":"a","per_pod":1}`:            "scale.min",
-			`"metric":{"name":"a","per_pod":1}`:                                "port named metrics",
 			`"metric":{"app":"other/q","name":"a","per_pod":1}`:                "scale.metric.app",
 			`"metric":{"app":"q","name":"sum(a)","per_pod":1}`:                 "without PromQL",
 			`"metric":{"app":"q","name":"a","per_pod":0}`:                      "scale.metric.per_pod",

@@ -161,8 +161,8 @@ func ParseGauge(query url.Values) (Gauge, error) {
 
 // GaugeReading is the response to GET …/pods/{name}/gauge.
 type GaugeReading struct {
-	Value   float64 `json:"value" doc:"Sum of the matching series, unless there is a message."`
-	Message string  `json:"message,omitempty" doc:"Why the gauge has no usable value."`
+	Value   *float64 `json:"value,omitempty" doc:"Sum of the matching series. Missing if there is no usable one."`
+	Message string   `json:"message,omitempty" doc:"Why the gauge has no usable value."`
 }
 
 // MetricGrace is how long a gauge may be unavailable without a consequence, such as while its exporter restarts.

@@ -26,11 +26,11 @@ func (a *Agent) serveGauge(w http.ResponseWriter, r *http.Request) error {
 		},
 	}
 
-	var reading api.GaugeReading
+	value, err := a.cfg.ReadGauge(r.Context(), target, selected)
 
-	reading.Value, err = a.cfg.ReadGauge(r.Context(), target, selected)
+	reading := api.GaugeReading{Value: &value}
 	if err != nil {
-		reading.Message = err.Error()
+		reading = api.GaugeReading{Message: err.Error()}
 	}
 
 	w.Header().Set("Content-Type", "application/json")

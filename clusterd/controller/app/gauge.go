@@ -79,8 +79,8 @@ func readGauge(ctx context.Context, c *client.Client, pods []*api.Pod, g api.Gau
 	problem = "pod " + pods[0].Meta.Name + ": " + readings[0].Message
 
 	for _, reading := range readings {
-		if reading.Message == "" {
-			value = max(value, reading.Value)
+		if reading.Value != nil {
+			value = max(value, *reading.Value)
 			problem = ""
 		}
 	}

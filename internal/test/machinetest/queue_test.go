@@ -72,7 +72,12 @@ func TestWorkersFollowTheirQueue(t *testing.T) {
 	waitForWorkers("all workers stay", 5)
 	redis("-p", "6380", "config", "set", "port", "6379")
 
-	redis("set", "allowed", "850")
+	// In steps, so that a slow machine has time for each.
+	for _, n := range []string{"200", "400", "600", "850"} {
+		redis("set", "allowed", n)
+		testkit.Eventually(t, n+" tasks are done", func() bool { return redis("sismember", "distinct", n) == "1" })
+	}
+
 	waitForWorkers("150 tasks have two workers", 2)
 
 	redis("set", "allowed", "1000")

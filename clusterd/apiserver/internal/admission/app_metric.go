@@ -5,26 +5,30 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// checkOwnMetric refuses an app that scales by a gauge of its own, and cannot serve it. A spec alone cannot tell,
-// because scale.metric.app may be the app's own name.
+// checkOwnMetric refuses an app that only its own gauge could wake. A spec alone cannot tell, because scale.metric.app
+// may be the app's own name.
 func checkOwnMetric(app *api.App) error {
-	switch {
-	case api.MetricSource(app) != app.Meta.Name:
-		return nil
-	case app.Effective.CanSleep():
+	if api.MetricSource(app) == app.Meta.Name && app.Effective.CanSleep() {
 		return state.InvalidField(app.Ref(), "spec.scale.min",
 			"must be at least 1, because the app serves its own gauge: for 0, name another app in scale.metric.app")
-	case app.Effective.MetricsPort() == 0:
-		return state.InvalidField(app.Ref(), "spec.scale.metric",
-			"needs a TCP port named metrics: add it to ports, or name another app in scale.metric.app")
 	}
 
 	return nil
 }
 
-// warnAboutMetricSource warns if another app cannot serve the gauge by which an app scales.
+// warnAboutMetricSource warns if the gauge by which an app scales cannot be served. Even a missing port of its own is
+// no error, because its ports may be unknown during a plan.
 func (p *Plan) warnAboutMetricSource(snap *state.Snapshot, app *api.App) error {
 	name := api.MetricSource(app)
+	if name == app.Meta.Name && app.Effective.MetricsPort() == 0 {
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnNoMetric,
+			Path:    "spec.scale.metric.app",
+			Summary: "App " + name + " has no TCP port named metrics",
+			Message: "It scales by a gauge of its own. Add the port, or name another app in scale.metric.app.",
+		})
+	}
+
 	if name == "" || name == app.Meta.Name {
 		return nil
 	}

@@ -21,7 +21,7 @@ var finalRejections = map[string]int{
 	"ParseSpec":               3,
 	"AdmitSpec":               1,
 	"checkFileBudget":         1,
-	"checkOwnMetric":          2,
+	"checkOwnMetric":          1,
 	"ParseStatus":             1,
 	"checkDefaultAccess":      1,
 	"checkRole":               1,

@@ -55,7 +55,7 @@ func (m *Manager) readGauge(ctx context.Context, pod *api.Pod, gauge api.Gauge) 
 	path := "/v1/pods/" + url.PathEscape(pod.Meta.UID) + "/gauge?" + query.Encode()
 
 	// Nodes are not trusted. JSON has no NaN or infinity, so only the sign needs a check.
-	if err := m.readFromAgent(ctx, pod.Spec.Node, path, &reading); err != nil || reading.Value < 0 {
+	if err := m.readFromAgent(ctx, pod.Spec.Node, path, &reading); err != nil || api.Deref(reading.Value) < 0 {
 		return api.GaugeReading{Message: "its node " + pod.Spec.Node + " has sent no valid answer"}
 	}
 
