@@ -61,6 +61,7 @@ func (*joinResource) Update(ctx context.Context, req resource.UpdateRequest, res
 	resp.Diagnostics.Append(req.State.Get(ctx, &m)...)
 
 	version, _ := hcl.GetAttributes(req.Plan.Raw).GetString("version")
+
 	if m.Pool.IsNull() {
 		return
 	}

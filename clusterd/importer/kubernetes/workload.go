@@ -188,6 +188,7 @@ func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 		if surge != "25%" { // the default of Kubernetes gives way to ours
 			update.MaxParallel = surge
 		}
+
 	case surge != "" && !forbidsSurge: // the input asks for a surge that the app cannot have
 		rolling.Report(
 			"an old pod stops before its replacement starts, because it has a volume or a node of its own: " +

@@ -44,7 +44,7 @@ ln -s "${3%::*}" "$bundle/rootfs${3#*::}"
 // device files. Their major number is reserved for local use, so an open that is permitted fails with ENXIO.
 func installGPUDriver(t *testing.T) (dir string, cdiFile []byte) {
 	// The hook runs as root of the pod, who may be unable to enter the parents of t.TempDir.
-	dir, err := os.MkdirTemp("/var/tmp", "clusterd-gpus")
+	dir, err := os.MkdirTemp("/var/tmp", "clusterd-gpus") //nolint:usetesting // other users must reach it
 	if err != nil {
 		t.Fatal(err)
 	}
