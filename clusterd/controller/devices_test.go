@@ -142,6 +142,17 @@ func TestReleaseWithDevices(t *testing.T) {
 	}
 }
 
+func TestPlanNamesTheOutageOfTwoPodsThatBecomeOne(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		tc.reportDevices(api.Devices{api.NvidiaGPU: 2})
+		tc.completeApp("llm", `{"image":"good:1","replicas":2,`+oneGPU+`}`)
+
+		if got := tc.forecastRelease("llm", `{"image":"good:1","devices":{"nvidia.com/gpu":2}}`); got != "stops first" {
+			t.Errorf("plan = %q, want stops first", got)
+		}
+	})
+}
+
 func TestAPICountsDevices(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
 		hostile := api.Devices{"a.test/gpu": 3, "\x1b[2J": 1, "a.test/negative": -1}

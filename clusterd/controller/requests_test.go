@@ -130,6 +130,10 @@ func runVisitedCluster(t *testing.T, more string, f func(*testCluster, *visitors
 	v := &visitors{fails: failsWithTag500}
 
 	runFaultyCluster(t, 2, &v.faults, v.wrap, func(tc *testCluster) {
+		if strings.Contains(more, oneGPU) {
+			tc.reportDevices(api.Devices{api.NvidiaGPU: 1})
+		}
+
 		tc.putSpec(api.Services.Info(), "web", `{"app":"web","ports":{"http":{"port":80}}}`)
 		tc.putSpec(api.Routes.Info(), "web", `{"service":"web","hosts":["web.test"],"http":"only"}`)
 		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "1", more), time.Minute), api.RolloutComplete)
@@ -156,6 +160,7 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 		"old pod stops first": {`,"update":{"surge":0}`, api.RolloutRolledBack},
 		"recreate":            {`,"replicas":2,"update":{"strategy":"recreate"}`, api.RolloutRolledBack},
 		"per node":            {`,"per_node":true`, api.RolloutRolledBack},
+		"only GPU":            {"," + oneGPU, api.RolloutRolledBack},
 		"stateful":            {`,"replicas":2,"stateful":{}`, api.RolloutPaused},
 		"canary":              {`,"replicas":6,"update":{"canary":1,"auto_promote":"1s"}`, api.RolloutRolledBack},
 		"short deadline":      {`,"replicas":6,"update":{"deadline":"2s"}`, api.RolloutRolledBack},

@@ -220,7 +220,7 @@ func summarizeRollout(app *api.App, pods []*api.Pod, now time.Time) verdict.Roll
 		HealthyAge:  ageOf(healthy.EndedAt),
 		ChangedAge:  ageOf(afterHealthy.StartedAt),
 		HasOthers:   len(workload.Ready(newPodSets(pods, st.Rollout.Revision).outdated)) > 0,
-		StopsFirst:  update.Surge.IsNone() || update.Strategy == api.StrategyRecreate || api.MinAvailable(app) == 0,
+		StopsFirst:  mayStopFirst(app),
 		IsUnchecked: health.Readiness() == nil && api.Deref(health).Start == nil,
 		IsRetry:     isRetry(st),
 	}
@@ -369,4 +369,13 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	}
 
 	return nil, false
+}
+
+// mayStopFirst reports whether the last old pod can stop before a new one is ready.
+func mayStopFirst(app *api.App) bool {
+	update := api.Deref(app.Effective.Update)
+	handsOverDevices := app.Spec.MayStopForDevices() && api.Desired(app) == 1
+
+	return update.Surge.IsNone() || update.Strategy == api.StrategyRecreate || api.MinAvailable(app) == 0 ||
+		handsOverDevices
 }

@@ -130,6 +130,13 @@ func describeData(snap *reconcile.Snapshot, n *api.Node) string {
 		return fmt.Sprint("it has a host directory of ", apps[0].Ref())
 	}
 
+	// A job records no host node, so only the pods of the runs that it keeps tell where its data is.
+	for _, pod := range reconcile.By(snap, api.Pods, "node", "", name) {
+		if pod.Spec.Job != "" && pod.Spec.Target == "" && pod.Spec.WritesHost() != "" {
+			return fmt.Sprint("it has a host directory of ", api.WorkloadOf(pod))
+		}
+	}
+
 	if images := imagesByLastNode.List(snap, "", name); len(images) > 0 {
 		return "it has the last copy of image " + api.ShortImage(images[0].Spec.Reference())
 	}

@@ -38,6 +38,7 @@ func TestWhatKeepsADeadNode(t *testing.T) {
 		{api.Volumes.Make(), `"status":{"node":"y"}`, ""},
 		{api.Volumes.Make(), `"status":{"driver":{"attachments":[{"node":"x"}]}}`, "mounted"},
 		{api.Apps.Make(), `"status":{"rollout":{"host_nodes":["x"]}}`, "host directory"},
+		{api.Pods.Make(), `"spec":{"node":"x","job":"a","mounts":{"/a":{"host":"/a"}}}`, "host directory"},
 		{api.Images.Make(), `"status":{"last_nodes":["x"]}`, "last copy"},
 		{api.Nodes.Make(), `"status":{"volumes":{"unknown":[{"id":"a"}]}}`, "no volume"},
 		{api.Pods.Make(), `"spec":{"node":"x","on_isolation":"keep"}`, "still run"},

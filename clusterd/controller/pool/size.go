@@ -57,7 +57,7 @@ func reconcileSizes(ctx context.Context, r *reconcile.Request) (requeueAfter tim
 func planSizes(snap *reconcile.Snapshot, now time.Time) (writes []batch.Write, requeueAfter time.Duration) {
 	stored := allPools.List(snap, "")
 	cluster := scenario.Cluster{
-		Nodes:   reconcile.List(snap, api.Nodes, ""),
+		Nodes:   listNodesWithData(snap),
 		Volumes: reconcile.List(snap, api.Volumes, ""),
 		Pods:    reconcile.List(snap, api.Pods, ""),
 	}
@@ -98,6 +98,20 @@ func planSizes(snap *reconcile.Snapshot, now time.Time) (writes []batch.Write, r
 	}
 
 	return writes, requeueAfter
+}
+
+// listNodesWithData returns all nodes. Status.Kept says which data those of pools have, also while they are live.
+func listNodesWithData(snap *reconcile.Snapshot) (nodes []*api.Node) {
+	for _, n := range reconcile.List(snap, api.Nodes, "") {
+		if api.PoolOf(n) != "" {
+			n = new(*n)
+			n.Status.Kept = describeData(snap, n)
+		}
+
+		nodes = append(nodes, n)
+	}
+
+	return nodes
 }
 
 // observeNodes returns a pool with the number of its ready nodes, and with the newest one as its template.

@@ -116,7 +116,10 @@ func (s *State) needsHandover(r *request) bool {
 
 	lender, _ := s.findLender(c)
 
-	return lender == nil && s.findDeviceHolder(c) != ""
+	// If a new pod needs the devices of several old ones, none of them is its holder.
+	hasDevices := func(i int32) bool { return s.loads[i].free.hasDevices(&r.resources) }
+
+	return lender == nil && (s.findDeviceHolder(c) != "" || !slices.ContainsFunc(c.candidates, hasDevices))
 }
 
 // handover keeps what the ended pods of an app had for their replacements, while its rollout is in progress. Otherwise

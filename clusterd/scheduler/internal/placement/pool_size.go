@@ -23,6 +23,7 @@ type sizing struct {
 
 // SizePools returns how many nodes each pool needs. It starts from where the pods are: the scheduler spreads them, so
 // with the densest packing, pods would wait after each scale-in, and the number would oscillate (decision 129).
+// Status.Kept must be set for exactly those nodes of pools that have data.
 func SizePools(c scenario.Cluster, apps []*api.App) map[string]int {
 	s := &sizing{
 		State:   NewState(),
@@ -100,8 +101,14 @@ func (s *sizing) countNodes(nodes []*api.Node) {
 		i := s.index[n.Meta.Name]
 		hasPods := len(s.podsOn[i]) > 0
 
+		// A lower number would tell the cloud to end the machine with the data, also if that is only cut off.
+		hasData := n.Status.Kept != ""
+		if hasData {
+			s.needed[pool]++
+		}
+
 		switch health := n.Status.Health; {
-		case pool == "":
+		case pool == "", hasData && health.IsLive():
 		case !health.IsLive():
 			// Its pods stay on it until another node accepts them (decision 61), so they never wait for one.
 			if slices.ContainsFunc(s.podsOn[i], func(p placement) bool { return !p.writesData }) {

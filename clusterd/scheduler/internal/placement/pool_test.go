@@ -45,6 +45,11 @@ func TestSizePools(t *testing.T) {
 		"empty nodes":             {nodes: "x y z", pods: "1@x", want: sizes{"a": 1}},
 		"any node can go":         {nodes: "x y", pods: "1@x 2@y", want: sizes{"a": 1}},
 		"only some nodes can go":  {nodes: "x y z", pods: "1@x 1@y 4@z", want: sizes{"a": 3}},
+		"data without pods": {nodes: "x y z", want: sizes{"a": 2}, change: func(c *scenario.Cluster) {
+			c.Nodes[0].Status.Kept = "data"
+			c.Nodes[1].Status.Kept = "data"
+			c.Nodes[1].Status.Health.Verdict = api.VerdictDead
+		}},
 		"per_node pods": {nodes: "x", pods: "1@x 4", change: func(c *scenario.Cluster) {
 			c.Pods[0].Spec.Target = "x"
 			c.Pods[1].Spec.Target = "x"
