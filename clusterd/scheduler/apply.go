@@ -263,6 +263,7 @@ func withDecision(status api.PodStatus, d placement.Decision) api.PodStatus {
 	status.Message = d.Message
 	status.AwaitsCapacity = d.AwaitsCapacity
 	status.AwaitsNode = d.AwaitsNode
+	status.AwaitsPool = d.AwaitsPool
 	status.AwaitsDevicesOf = d.AwaitsDevicesOf
 	status.DataNode = d.DataNode
 	status.VolumeProblem = d.VolumeProblem
@@ -283,6 +284,7 @@ func hasSameDecision(a, b api.PodStatus) bool {
 		a.Message == b.Message &&
 		a.AwaitsCapacity == b.AwaitsCapacity &&
 		a.AwaitsNode == b.AwaitsNode &&
+		a.AwaitsPool == b.AwaitsPool &&
 		a.AwaitsDevicesOf == b.AwaitsDevicesOf &&
 		a.VolumeProblem == b.VolumeProblem &&
 		a.Lacks == b.Lacks &&

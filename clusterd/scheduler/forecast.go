@@ -14,7 +14,7 @@ import (
 const maxMoves = 50
 
 // Forecast predicts where pods would be placed. It has its own state of the cluster, and uses the same filters and
-// scores as the scheduler. It ignores volumes, except the shared ones that Place gets.
+// scores as the scheduler. It ignores volumes, except those that Place gets.
 type Forecast struct {
 	cache *reconcile.Cache
 
@@ -87,14 +87,14 @@ func (f *Forecast) removePod(pod *api.Pod) {
 // Place returns how many of the pods that an app, or a run of a job, needs would get a node. If perNode is true, it
 // also returns for each node whether one more pod would fit now, or why not.
 func (f *Forecast) Place(
-	ctx context.Context, o api.Any, policy api.PodPolicy, shared []*api.Volume, perNode bool,
+	ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume, perNode bool,
 ) (*api.PlanPlacement, error) {
 	w, err := placement.NewWorkload(o, policy)
 	if err != nil {
 		return nil, err
 	}
 
-	w.Shared = shared
+	w.Volumes = volumes
 
 	// Before the cache is filled, the cluster would seem to have no nodes.
 	if _, err := f.cache.WaitForRevision(ctx, 0); err != nil {

@@ -47,16 +47,16 @@ func (p *planner) Run(ctx context.Context) error {
 	return cache.Run(ctx)
 }
 
-// Place implements apiserver.Planner. shared are the volumes that keep all the pods on one node. If nodes is true, the
+// Place implements apiserver.Planner. volumes are those of the pods that exist already. If nodes is true, the
 // result also says for each node whether a pod could run there.
 func (p *planner) Place(
-	ctx context.Context, o api.Any, policy api.PodPolicy, shared []*api.Volume, nodes bool,
+	ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume, nodes bool,
 ) (*api.PlanPlacement, error) {
 	if err := p.awaitForecast(ctx); err != nil {
 		return nil, err
 	}
 
-	return p.forecast.Place(ctx, o, policy, shared, nodes)
+	return p.forecast.Place(ctx, o, policy, volumes, nodes)
 }
 
 // Rebalance implements apiserver.Planner.

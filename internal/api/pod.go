@@ -177,7 +177,8 @@ type PodStatus struct {
 	Reason         Reason                     `json:"reason,omitempty" doc:"Why the pod is not ready, such as unschedulable, pulling or crash_loop."`
 	Message        string                     `json:"message,omitempty" doc:"The reason for people."`
 	AwaitsCapacity bool                       `json:"awaits_capacity,omitempty" doc:"The pod is unschedulable because nodes are full. It fits when other pods leave."`
-	AwaitsNode     bool                       `json:"awaits_node,omitempty" doc:"The pod is unschedulable, but it fits a node that is not ready now, or one that a node pool can add."`
+	AwaitsNode     bool                       `json:"awaits_node,omitempty" doc:"The pod is unschedulable, but it fits a node that is not ready now."`
+	AwaitsPool     bool                       `json:"awaits_pool,omitempty" doc:"The pod is unschedulable, but it fits a node that a node pool can add."`
 	DataNode       string                     `json:"data_node,omitempty" doc:"The pod is unschedulable, and this is the only node on which it can run, because it has the data of a volume or host directory."`
 	VolumeProblem  Reason                     `json:"volume_problem,omitempty" doc:"The pod is unschedulable because it cannot use a volume on any node: volume, volume_in_use, volume_moving, data_missing, data_unclaimed, data_ambiguous, nodes_unreported or backups_unchecked."`
 	Lacks          NodeCapability             `json:"lacks,omitempty" doc:"The pod is unschedulable because the nodes that it could use lack this capability."`

@@ -96,8 +96,11 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 
 		if pod != nil && pod.Status.AwaitsNode {
 			return "Repair the node that is not ready, or add one. To find it: clusterd get nodes. " +
-				"For its problem and the way out: clusterd describe node NAME. " +
-				"If the pod waits for a pool, check its autoscaler: clusterd get nodepools"
+				"For its problem and the way out: clusterd describe node NAME"
+		}
+
+		if pod != nil && pod.Status.AwaitsPool {
+			return "Wait for the new machine. If none comes, check the autoscaler of the pool: clusterd get nodepools"
 		}
 
 		if pod != nil && len(pod.Spec.Devices) > 0 {

@@ -80,3 +80,22 @@ func TestPinnedPodIsNotPromisedAReplacement(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyPodThatAwaitsAPoolIsStarting(t *testing.T) {
+	now := time.Now()
+	pod := &api.Pod{Meta: api.Meta{CreatedAt: now}}
+	pod.Status = api.PodStatus{Reason: api.ReasonUnschedulable, AwaitsPool: true}
+
+	if got := tallyPods([]*api.Pod{pod}, map[string]api.Problem{"unrelated": {}}, now, now); got.starting != 1 {
+		t.Errorf("got %+v, want a starting pod", got)
+	}
+
+	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, pod); !strings.Contains(got, "nodepools") {
+		t.Errorf("fix is %q, want that it names the pools", got)
+	}
+
+	pod.Status = api.PodStatus{Reason: api.ReasonUnschedulable, AwaitsNode: true}
+	if got := tallyPods([]*api.Pod{pod}, nil, now, now); got.starting != 0 {
+		t.Errorf("got %+v without a pool, want no starting pod", got)
+	}
+}

@@ -110,7 +110,7 @@ func tallyPods(pods []*api.Pod, down map[string]api.Problem, settledAt, now time
 			failures = append(failures, failure)
 		case p.Status.Ready:
 			tally.working++
-		case isNew && (p.Status.Reason != api.ReasonUnschedulable || p.Status.AwaitsNode):
+		case isNew && (p.Status.Reason != api.ReasonUnschedulable || p.Status.AwaitsPool):
 			// An unschedulable pod gets no grace period, unless a node is on its way: it has not begun to start.
 			tally.starting++
 		default:

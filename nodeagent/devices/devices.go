@@ -90,7 +90,7 @@ func New(cfg Config) *Allocator {
 
 // Run follows the devices until ctx ends.
 func (a *Allocator) Run(ctx context.Context) {
-	for a.cfg.Source != nil && wait.Sleep(ctx, pollInterval) == nil {
+	for a.cfg.Source != nil && wait.SleepUntilTick(ctx, pollInterval) == nil {
 		a.mu.Lock()
 		a.refresh()
 		a.mu.Unlock()

@@ -145,7 +145,9 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 
 // mayStart reports whether an unhealthy pod may start without a change of the app or of the cluster's
 // nodes.
-func mayStart(pod *api.Pod) bool { return !workload.IsUnschedulable(pod) || pod.Status.AwaitsNode }
+func mayStart(pod *api.Pod) bool {
+	return !workload.IsUnschedulable(pod) || pod.Status.AwaitsNode || pod.Status.AwaitsPool
+}
 
 // describeStopping returns why the first of the pods has not stopped, and the names of the others.
 func describeStopping(pods []*api.Pod, nodes map[string]*api.Node) string {

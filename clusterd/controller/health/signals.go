@@ -31,7 +31,7 @@ const ProbeExpiry = 30 * time.Second
 type GossipState string
 
 const (
-	GossipUnknown GossipState = "" // never a member
+	GossipUnknown GossipState = "" // never a member, or gone for so long that gossip has forgotten it
 	GossipAlive   GossipState = "alive"
 	GossipDead    GossipState = "dead" // stopped answering
 	GossipLeft    GossipState = "left" // announced that it leaves

@@ -198,7 +198,8 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 
 	// A pod that waits for room on a full node, or for a node to become ready, can still be scheduled later.
 	needsNode := func(pod *api.Pod) bool {
-		return workload.IsUnschedulable(pod) && !pod.Status.AwaitsCapacity && !pod.Status.AwaitsNode
+		return workload.IsUnschedulable(pod) && !pod.Status.AwaitsCapacity && !pod.Status.AwaitsNode &&
+			!pod.Status.AwaitsPool
 	}
 	if len(active) == 0 || len(workload.Filter(active, needsNode)) < len(active) {
 		return nil, recheck // a pod runs, or will run when there is room

@@ -33,6 +33,7 @@ type controller struct {
 	startedAt   time.Time                 // when this server became the leader, or last resumed after a freeze
 	connections map[string]health.Signals // by node, without gossip and machine
 	isProbing   bool                      // machines of silent nodes are being probed
+	withheld    map[string]time.Duration  // last result of withholdLeases
 }
 
 // allNodes is the only object of the loop, because all nodes are assessed together.

@@ -110,6 +110,15 @@ func (c *controller) withholdLeases(
 		}
 	}
 
+	// A deleted node gets no lease anyway, so its name need not be kept.
+	for node := range c.withheld {
+		if _, isWithheld := left[node]; !isWithheld {
+			c.leases.AllowLeases(node)
+		}
+	}
+
+	c.withheld = left
+
 	return left
 }
 

@@ -45,3 +45,24 @@ func TestAddressOfPoolNodeIsReused(t *testing.T) {
 		}
 	}
 }
+
+type deniedLeases map[string]bool
+
+func (d deniedLeases) AllowLeases(node string) { delete(d, node) }
+
+func (d deniedLeases) DenyLeases(node string) time.Duration {
+	d[node] = true
+	return 0
+}
+
+func TestDeniedLeaseEndsWithTheLastPodOfADeletedNode(t *testing.T) {
+	denied := deniedLeases{}
+	c := &controller{leases: denied}
+	pod := &api.Pod{Spec: api.PodSpec{Node: "x", OnIsolation: "stop"}}
+
+	for _, orphans := range [][]*api.Pod{{pod}, {pod}, nil} {
+		if c.withholdLeases(nil, nil, orphans); len(denied) != len(orphans) {
+			t.Errorf("got the denied nodes %v, want %d", denied, len(orphans))
+		}
+	}
+}

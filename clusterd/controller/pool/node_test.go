@@ -13,19 +13,36 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
-// oneObject is a feed that never changes.
-type oneObject struct{ api.Any }
+// fixedFeed is a feed that never changes.
+type fixedFeed []api.Any
 
-func (oneObject) ReadRevision(context.Context) (int64, error) { return 1, nil }
+func (fixedFeed) ReadRevision(context.Context) (int64, error) { return 1, nil }
 
-func (f oneObject) Next(ctx context.Context, after int64) (api.ChangeSet, error) {
+func (f fixedFeed) Next(ctx context.Context, after int64) (api.ChangeSet, error) {
 	if after > 0 {
 		<-ctx.Done()
 	}
 
-	writes := []api.ObjectWrite{{Ref: f.Ref(), Revision: 1, Object: f.Any}}
+	var writes []api.ObjectWrite
+	for _, o := range f {
+		writes = append(writes, api.ObjectWrite{Ref: o.Ref(), Revision: 1, Object: o})
+	}
 
 	return api.ChangeSet{Revision: 1, Writes: writes, IsComplete: true}, ctx.Err()
+}
+
+func newSnapshot(t *testing.T, objects ...api.Any) *reconcile.Snapshot {
+	t.Helper()
+
+	cache := reconcile.NewCache(fixedFeed(objects), hclog.NewNullLogger())
+	go func() { _ = cache.Run(t.Context()) }()
+
+	snap, err := cache.WaitForRevision(t.Context(), 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	return snap
 }
 
 func TestWhatKeepsADeadNode(t *testing.T) {
@@ -48,20 +65,12 @@ func TestWhatKeepsADeadNode(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		cache := reconcile.NewCache(oneObject{test.object}, hclog.NewNullLogger())
-		go func() { _ = cache.Run(t.Context()) }()
-
-		snap, err := cache.WaitForRevision(t.Context(), 1)
-		if err != nil {
-			t.Fatal(err)
-		}
-
 		n, isNode := test.object.(*api.Node)
 		if !isNode {
 			n = &api.Node{Meta: api.Meta{Name: "x"}}
 		}
 
-		isRemoved, kept := planRemoval(snap, nil, n, time.Hour)
+		isRemoved, kept := planRemoval(newSnapshot(t, test.object), nil, n, time.Hour)
 		if isRemoved != (test.want == "") || !strings.Contains(kept, test.want) {
 			t.Errorf("%s: got removed = %t, kept = %q, want kept = %q", test.fields, isRemoved, kept, test.want)
 		}
@@ -79,7 +88,7 @@ func TestTemplateLacksWhatPerNodePodsTake(t *testing.T) {
 	perNode := ordinary
 	perNode.Spec.Target = "x"
 
-	template := newTemplate(n, []*api.Pod{&ordinary, &perNode})
+	template := newTemplate(n, []*api.Pod{&ordinary, &perNode}, api.NodeStatus{})
 	if template.Devices["nvidia.com/gpu"] != 2 {
 		t.Errorf("got the devices %v, want both GPUs", template.Devices)
 	}

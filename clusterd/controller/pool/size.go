@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
@@ -21,6 +22,10 @@ const (
 	minRest    = 2 * time.Second
 	maxRest    = time.Minute
 )
+
+// quietWait is how long a scale-in looks for a moment without jobs and stopping pods. Those that begin later do not
+// delay it, or a pool whose jobs overlap would never shrink.
+const quietWait = time.Hour
 
 var allPools = reconcile.NewSubset(api.NodePools, func(*api.NodePool) bool { return true })
 
@@ -74,11 +79,12 @@ func planSizes(snap *reconcile.Snapshot, now time.Time) (writes []batch.Write, r
 			st.SurplusSince = now
 		}
 
-		// The number rises at once, and falls only after a delay.
+		// The number rises at once, and falls only after a delay. Work postpones the fall, but does not restart the
+		// delay, because cron jobs may be more frequent than that.
 		left := pool.Effective.ScaleDownAfter.D() - now.Sub(st.SurplusSince)
 		size := sizes[pool.Meta.Name]
 
-		if size >= st.Needed || left <= 0 {
+		if size >= st.Needed || (left <= 0 && !hasWork(snap, pool, now.Add(left+quietWait))) {
 			st.Needed = size
 			st.SurplusSince = time.Time{}
 		} else {
@@ -98,6 +104,22 @@ func planSizes(snap *reconcile.Snapshot, now time.Time) (writes []batch.Write, r
 	}
 
 	return writes, requeueAfter
+}
+
+// hasWork reports whether a pool has a job's pod that was created before a time, or a pod that stops since before it.
+// The cloud may end just their machine, and not wait for them.
+func hasWork(snap *reconcile.Snapshot, pool *api.NodePool, before time.Time) bool {
+	isWorking := func(pod *api.Pod) bool {
+		isJob := pod.Spec.App == "" && pod.Meta.CreatedAt.Before(before)
+		isStopping := pod.Meta.IsDeleting() && pod.Meta.DeletedAt.Before(before)
+
+		return (isJob || isStopping) && pod.Spec.Target == "" && !pod.Status.Phase.HasEnded()
+	}
+
+	return slices.ContainsFunc(nodesByPool.List(snap, "", pool.Meta.Name), func(n *api.Node) bool {
+		pods := reconcile.By(snap, api.Pods, "node", "", n.Meta.Name)
+		return n.Status.Health.IsLive() && slices.ContainsFunc(pods, isWorking)
+	})
 }
 
 // observeNodes returns a pool with the number of its ready nodes, and with the newest one as its template.
@@ -121,16 +143,18 @@ func observeNodes(snap *reconcile.Snapshot, pool api.NodePool) *api.NodePool {
 	}
 
 	if newest != nil {
-		pool.Status.Template = newTemplate(newest, reconcile.By(snap, api.Pods, "node", "", newest.Meta.Name))
+		pods := reconcile.By(snap, api.Pods, "node", "", newest.Meta.Name)
+		pool.Status.Template = newTemplate(newest, pods, api.Deref(pool.Status.Template))
 	}
 
 	return &pool
 }
 
 // newTemplate returns all that the scheduler reads of a node's status, less what its pods of per_node apps take.
-func newTemplate(n *api.Node, pods []*api.Pod) *api.NodeStatus {
+func newTemplate(n *api.Node, pods []*api.Pod, previous api.NodeStatus) *api.NodeStatus {
 	free := n.Status.Allocatable
 	devices := n.Status.Devices
+	drivers := n.Status.Drivers
 
 	for _, pod := range pods {
 		if pod.Spec.Target != "" && !pod.Status.Phase.HasEnded() {
@@ -142,10 +166,25 @@ func newTemplate(n *api.Node, pods []*api.Pod) *api.NodeStatus {
 		}
 	}
 
+	// A CDI file or a driver may be late or broken. If the pool forgot them, their pods would never get a machine
+	// again. The memory of equal machines differs a little.
+	was, is := previous.Capacity, n.Status.Capacity
+	difference := was.Memory.Bytes() - is.Memory.Bytes()
+	isSameType := was.CPU == is.CPU && max(difference, -difference) <= was.Memory.Bytes()/20
+
+	if isSameType && len(n.Status.Devices) == 0 {
+		devices = previous.Devices
+	}
+
+	if isSameType && len(drivers) == 0 {
+		drivers = previous.Drivers
+	}
+
 	return &api.NodeStatus{
+		Capacity:    is,
 		Allocatable: free,
 		Devices:     devices,
 		Lacks:       n.Status.Lacks,
-		Drivers:     n.Status.Drivers,
+		Drivers:     drivers,
 	}
 }

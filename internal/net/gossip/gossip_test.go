@@ -11,6 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -234,5 +237,19 @@ func TestSetKeysRemovesAllOtherKeys(t *testing.T) {
 		if err := g.SetKeys(want); err != nil || len(g.ring.GetKeys()) != len(want) {
 			t.Errorf("got %d keys (%v), want %d", len(g.ring.GetKeys()), err, len(want))
 		}
+	}
+}
+
+func TestViewForgetsMembersThatAreLongGone(t *testing.T) {
+	long := time.Now().Add(-2 * goneRetention)
+	v := &view{changed: wait.NewSignal(), log: hclog.NewNullLogger(), members: map[string]Member{
+		"alive":  {State: Alive, Since: long},
+		"gone":   {State: Dead, Since: long},
+		"recent": {State: Dead, Since: time.Now()},
+	}}
+	v.set(Member{Name: "new", State: Alive})
+
+	if _, isKept := v.members["gone"]; isKept || len(v.members) != 3 {
+		t.Errorf("got %v, want alive, recent and new", v.members)
 	}
 }

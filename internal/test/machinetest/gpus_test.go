@@ -102,18 +102,10 @@ func TestGPUs(t *testing.T) {
 	c := startClusterWith(t, "gpus", 1, 1, "--gpus", "3")
 	c.waitForOutput(t, "0/3 nvidia.com/gpu", "top", "nodes")
 
-	check := func(err error) {
-		t.Helper()
-
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
 	cdiFile := filepath.Join("/var/lib/clusterd/dev", c.name, "w1/cdi/nvidia.yaml")
-	check(os.Remove(filepath.Join(filepath.Dir(cdiFile), "imitated.json")))
-	check(os.WriteFile(cdiFile, spec, 0o644))
-	check(c.put("/v1/namespaces/default", `{"spec":{"allow":{"host_users":true}}}`))
+	requireNoError(t, os.Remove(filepath.Join(filepath.Dir(cdiFile), "imitated.json")))
+	requireNoError(t, os.WriteFile(cdiFile, spec, 0o644))
+	requireNoError(t, c.put("/v1/namespaces/default", `{"spec":{"allow":{"host_users":true}}}`))
 	c.loadImages(t, "nginx-1.0")
 	c.waitForOutput(t, "0/2 nvidia.com/gpu", "top", "nodes")
 
@@ -179,12 +171,12 @@ func TestGPUs(t *testing.T) {
 	// If the node is declared dead meanwhile, its pods are replaced, and the third app has waited longest.
 	c.must(t, "scale", "c", "0")
 	c.must(t, "dev", "node", "stop", "w1", "--name", c.name)
-	check(os.Remove(cdiFile))
+	requireNoError(t, os.Remove(cdiFile))
 	c.must(t, "dev", "node", "start", "w1", "--name", c.name)
 	testkit.Eventually(t, "an app says that it lacks its GPU", func() bool {
 		return strings.Contains(c.try("why", "app/a"), "nvidia.com/gpu")
 	})
-	check(os.WriteFile(cdiFile, spec, 0o644))
+	requireNoError(t, os.WriteFile(cdiFile, spec, 0o644))
 	c.waitForGPU(t, "a")
 	c.waitForGPU(t, "b")
 	m.apply(t)
@@ -193,12 +185,20 @@ func TestGPUs(t *testing.T) {
 	t.Log("a GPU vanishes")
 
 	remaining := c.waitForGPU(t, "b")
-	check(os.Remove(filepath.Join(driver, c.waitForGPU(t, "a"))))
+	requireNoError(t, os.Remove(filepath.Join(driver, c.waitForGPU(t, "a"))))
 	c.waitForOutput(t, "1/1 nvidia.com/gpu", "top", "nodes")
 	c.waitForOutput(t, "has vanished", "events")
 	requireText(c.must(t, "describe", "node", "w1"), "which does not exist")
 
 	if got := c.waitForGPU(t, "b"); got != remaining {
 		t.Errorf("b has %s, had %s", got, remaining)
+	}
+}
+
+func requireNoError(t testing.TB, err error) {
+	t.Helper()
+
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -30,14 +30,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 )
 
-func requireNoError(t testing.TB, err error) {
-	t.Helper()
-
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // createPool creates the pool "spot", and returns its token.
 func createPool(t *testing.T, admin *client.Client, caFile string, maxNodes int) pki.JoinToken {
 	pool := &api.NodePool{Meta: api.Meta{Name: "spot"}}

@@ -36,6 +36,7 @@ func (p *planner) updateStatus() {
 	// These are left from the time before the pod had a node.
 	st.AwaitsCapacity = false
 	st.AwaitsNode = false
+	st.AwaitsPool = false
 	st.Lacks = ""
 
 	p.reportDevices()

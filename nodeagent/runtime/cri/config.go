@@ -41,8 +41,8 @@ func (c Config) newContainerConfig(
 		name, value, _ := strings.Cut(variable, "=")
 
 		// If the machine's default runtime is that of NVIDIA or AMD, these would give the container any GPU. CUDA
-		// images set the first to "all".
-		if name == "NVIDIA_VISIBLE_DEVICES" || name == "AMD_VISIBLE_DEVICES" {
+		// images set the first to "all". A privileged container has all devices anyway.
+		if (name == "NVIDIA_VISIBLE_DEVICES" || name == "AMD_VISIBLE_DEVICES") && !declared.Security.Privileged {
 			value = "void"
 		}
 

@@ -67,9 +67,10 @@ func (p *Plan) warnAboutDevices() {
 		return
 	}
 
-	p.Rolls.Outage = placement.Wanted == 1 // an autoscaled app may have only its minimum by then
+	// For an autoscaled app, Wanted is its minimum. However many pods it has now, it may have only those by the apply.
+	p.Rolls.Outage = placement.Wanted == 1
 
-	effect := fmt.Sprintf("Fewer than %d pods are ready during the rollout.", placement.Wanted)
+	effect := fmt.Sprintf("Fewer than %d pods are ready during the rollout.", max(placement.Wanted, p.Rolls.Pods))
 	if p.Rolls.Outage {
 		effect = "With only one pod, the app is unavailable until the new one is ready."
 	}

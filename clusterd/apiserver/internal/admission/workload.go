@@ -79,9 +79,9 @@ func restartWorkload(o *state.Object, value any, path ...string) (err error) {
 type Planner interface {
 	// Place returns how many pods of an app, or of a run of a job, would find a node. With nodes it
 	// also reports for each node whether a pod could run there. policy is that of the namespace.
-	// shared are the volumes that keep all the pods on one node.
+	// volumes are those of the pods that exist already.
 	Place(
-		ctx context.Context, o api.Any, policy api.PodPolicy, shared []*api.Volume, nodes bool,
+		ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume, nodes bool,
 	) (*api.PlanPlacement, error)
 	// Rebalance returns which of the movable pods to move, to spread apps and to relieve the fullest
 	// nodes.
@@ -97,7 +97,7 @@ type workloadState struct {
 	missing []missingContent  // references to configs and secrets that do not exist
 	binary  []api.ContentUse  // references that need text, and get binary data
 	volumes []api.PlanWarning // why pods would wait for their volumes
-	shared  []*api.Volume     // volumes that keep all pods on one node
+	mounted []*api.Volume     // volumes of the pods that exist already
 	policy  api.PodPolicy     // of the namespace
 }
 
@@ -126,7 +126,7 @@ func observeWorkload(t *Txn, in *Write, d *dryRun) (err error) {
 		return err
 	}
 
-	d.shared, err = listSharedVolumes(t, d.next, d.effective)
+	d.mounted, err = listMountedVolumes(t, d.next, d.effective)
 	if err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 		next.GetMeta().Name = run.replaced.Meta.Name
 	}
 
-	p.Placement, err = run.Planner.Place(ctx, next, run.policy, run.shared, run.EachNode)
+	p.Placement, err = run.Planner.Place(ctx, next, run.policy, run.mounted, run.EachNode)
 	if err != nil {
 		return fmt.Errorf("plan placement of %s: %w", next.Ref(), err)
 	}
@@ -375,19 +375,9 @@ func findVolumeWarnings(t *Txn, o *state.Object, template api.PodTemplate) ([]ap
 		return nil, nil
 	}
 
-	replicas := 1
-
-	if o.Kind == state.Apps {
-		app, err := state.View[*api.App](o)
-		if err != nil {
-			return nil, err
-		}
-
-		replicas = api.DesiredAwake(app)
-	}
-
-	if replicas == 0 {
-		return nil, nil
+	replicas, err := countOrdinals(o)
+	if err != nil || replicas == 0 {
+		return nil, err
 	}
 
 	lost, err := findLostVolumes(t, o.Meta.Namespace, template.VolumeNames(replicas))
@@ -437,22 +427,39 @@ func findLostVolumes(t *Txn, namespace string, names []string) (warnings []api.P
 	return warnings, nil
 }
 
-// listSharedVolumes returns the usable volumes that keep all pods of an app or job on one node.
-func listSharedVolumes(t *Txn, o *state.Object, template api.PodTemplate) (shared []*api.Volume, err error) {
-	// Asking for 0 replicas leaves out the volumes of which each ordinal has its own.
-	for _, name := range template.VolumeNames(0) {
+// listMountedVolumes returns the volumes of an app or job that exist.
+func listMountedVolumes(t *Txn, o *state.Object, template api.PodTemplate) (volumes []*api.Volume, err error) {
+	replicas, err := countOrdinals(o)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, name := range template.VolumeNames(replicas) {
 		v, err := state.View[*api.Volume](t.Peek(state.Volumes.Key(o.Meta.Namespace, name)))
 		if err != nil {
 			return nil, err
 		}
 
-		// No pod can start on a volume whose data is in doubt (IsHeld), or that is switching nodes (HoldsPods).
-		if v != nil && v.Effective.Writers == api.WritersNode && !v.Status.IsHeld() && !v.Status.Move.HoldsPods() {
-			shared = append(shared, v)
+		if v != nil {
+			volumes = append(volumes, v)
 		}
 	}
 
-	return shared, nil
+	return volumes, nil
+}
+
+// countOrdinals returns the replicas of an app while it is awake, and 1 for a job.
+func countOrdinals(o *state.Object) (int, error) {
+	if o.Kind != state.Apps {
+		return 1, nil
+	}
+
+	app, err := state.View[*api.App](o)
+	if err != nil {
+		return 0, err
+	}
+
+	return api.DesiredAwake(app), nil
 }
 
 // setField returns a copy of a JSON object in which the field at path has the value.

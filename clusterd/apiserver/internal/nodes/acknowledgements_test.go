@@ -19,3 +19,14 @@ func FuzzDecodeReport(f *testing.F) {
 		}
 	})
 }
+
+func TestOverdueForgetsRemovedNodes(t *testing.T) {
+	p := newProxyReports()
+	p.byNode["hung"] = &proxyReport{}
+	p.markOverdue([]string{"hung", "removed"}, 1)
+	p.markOverdue([]string{"new"}, 2)
+
+	if len(p.overdue) != 2 || p.isOverdue("removed") {
+		t.Errorf("got %v, want hung and new", p.overdue)
+	}
+}

@@ -131,6 +131,9 @@ func (p *proxyReports) markOverdue(nodes []string, revision int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	// Nodes come and go.
+	maps.DeleteFunc(p.overdue, func(node string, _ int64) bool { return p.byNode[node] == nil })
+
 	for _, node := range nodes {
 		p.overdue[node] = revision
 	}

@@ -64,6 +64,7 @@ type Pod struct {
 	Message        string
 	AwaitsCapacity bool `json:"awaits_capacity"`
 	AwaitsNode     bool
+	AwaitsPool     bool
 	Fatal          *api.Cause
 	IP             string
 	Ports, Sidecar map[string]api.Port
@@ -106,6 +107,7 @@ func (g Pod) Build(app, revision string) *api.Pod {
 		Message:        g.Message,
 		AwaitsCapacity: g.AwaitsCapacity,
 		AwaitsNode:     g.AwaitsNode,
+		AwaitsPool:     g.AwaitsPool,
 		Fatal:          g.Fatal,
 		IP:             g.IP,
 	}

@@ -51,7 +51,7 @@ func (q *query) listIncapable() (nodes []int) {
 // is the pods with equal requests. Its candidates are the nodes that fit them, regardless of the load.
 func (s *State) findBlockingCapability(c *class) api.NodeCapability {
 	// A capable node that is merely not ready makes this a wait, and not a lack.
-	if len(c.candidates) > 0 || c.awaitsNode {
+	if len(c.candidates) > 0 || c.awaitsNode || c.awaitsPool {
 		return ""
 	}
 

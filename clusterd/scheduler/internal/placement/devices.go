@@ -55,12 +55,17 @@ func describeDeviceShortage(q *query, refused []int) (causes []cause) {
 
 // describeUnknownDevices names a requested kind that no node has, and the kinds that exist. It returns "" otherwise.
 func (s *State) describeUnknownDevices(request api.Devices) string {
+	all := s.allDevices
+	for _, p := range s.pools {
+		all = all.Plus(1, p.sample.allDevices)
+	}
+
 	for _, kind := range request.Kinds() {
-		if s.allDevices[kind] > 0 {
+		if all[kind] > 0 {
 			continue
 		}
 
-		kinds := s.allDevices.Kinds()
+		kinds := all.Kinds()
 		known := strings.Join(kinds[:min(len(kinds), api.MaxDeviceKinds)], ", ")
 
 		return "no node has " + kind + " (the nodes have " + cmp.Or(known, "no devices") + ")"

@@ -14,7 +14,7 @@ import (
 
 // Workload is an app or a job for which pods would be placed.
 type Workload struct {
-	Shared []*api.Volume // volumes that keep all its pods on one node
+	Volumes []*api.Volume // those of its pods that exist
 
 	namespace string
 	owner     string // as in OwnerOf
@@ -28,6 +28,9 @@ type Workload struct {
 	surges bool
 	// mayStopLast is true if even the last ready pod stops if its replacement needs its devices.
 	mayStopLast bool
+
+	isStateful  bool
+	hasHostData bool // a node has its host directories
 }
 
 // NewWorkload returns the workload of an app, or of one run of a job. policy is that of its namespace.
@@ -41,6 +44,9 @@ func NewWorkload(o api.Any, policy api.PodPolicy) (w Workload, err error) {
 			needs:     v.Effective.Needs(policy),
 			pods:      api.Deref(v.Effective.Replicas),
 			isPerNode: api.Deref(v.Effective.PerNode),
+
+			isStateful:  v.Effective.Stateful != nil,
+			hasHostData: len(v.Status.Rollout.HostNodes) > 0,
 		}
 		if v.Effective.Scale != nil {
 			w.pods = v.Effective.Scale.MinAwake()
@@ -87,8 +93,10 @@ const forecastRevision = "plan"
 func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReasons bool) *api.PlanPlacement {
 	r := newTemplateRequest(w.namespace, w.owner, forecastRevision, &w.template)
 	r.setNeeds(w.needs)
+	r.isPlannedWithData = s.createsLocalData(w)
+	r.needsKnownPool = !r.acceptsPool // otherwise a new pool would hide the warnings of all apps
 
-	defer s.assumeShared(w, r)() // pins r to the node of w.Shared until the return
+	defer s.assumeShared(w, r)() // pins r to the node of its shared volumes until the return
 
 	wanted := w.pods
 	if w.isPerNode {

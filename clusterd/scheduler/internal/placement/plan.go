@@ -54,6 +54,8 @@ type Decision struct {
 	AwaitsCapacity bool
 	// AwaitsDevicesOf is the name of a pod of another revision whose end would free the devices for this one, or "".
 	AwaitsDevicesOf string
+	// AwaitsPool is true if the pod would fit a node that a pool can add.
+	AwaitsPool bool
 	// AwaitsNode is true if the pod would fit a node that is not ready now.
 	AwaitsNode bool
 	DataNode   string  // the only node where the pod can run, because it has the data
@@ -133,6 +135,7 @@ type class struct {
 	message        string
 	awaitsCapacity bool
 	awaitsNode     bool
+	awaitsPool     bool
 	dataNode       string
 	volumeProblem  api.Reason
 	lacks          api.NodeCapability
@@ -205,8 +208,8 @@ func (s *State) chooseNode(c *class) int {
 		c.message = joinRefusals(c.refusals)
 		c.awaitsNode = s.hasRecoveringNode(c.request)
 
-		if pool := s.findGrowingPool(c.request, 1); pool != "" {
-			c.awaitsNode = true
+		pool := s.findGrowingPool(c.request, 1)
+		if c.awaitsPool = pool != ""; c.awaitsPool {
 			c.message += "; waits for a new node of pool " + pool
 		}
 
@@ -329,6 +332,7 @@ func (p *preemption) decidePending(c *class, pod Candidate) Decision {
 		Lacks:          c.lacks,
 		AwaitsCapacity: c.awaitsCapacity,
 		AwaitsNode:     c.awaitsNode,
+		AwaitsPool:     c.awaitsPool,
 		WaitsFor:       c.waitsFor,
 	}
 	if !c.awaitsCapacity || c.cannotPreempt {

@@ -1,7 +1,9 @@
 package placement
 
 import (
+	"cmp"
 	"maps"
+	"reflect"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -18,6 +20,11 @@ func (s *State) SetPool(previous, current *api.NodePool) Changes {
 	if current == nil {
 		delete(s.pools, previous.Meta.Name)
 		return NodeChanged
+	}
+
+	selectUsed := func(p *api.NodePool) any { return []any{p.Meta.Labels, p.Spec, p.Status.Template, p.Status.Ready} }
+	if previous != nil && reflect.DeepEqual(selectUsed(previous), selectUsed(current)) {
+		return 0
 	}
 
 	p := &pool{NodePool: current, sample: NewStateWithoutVolumes()}
@@ -56,7 +63,7 @@ func (s *State) countPerNode(p *pool, r *request) (count int) {
 
 	// Only its first machine shows what the pool offers. Until then, labels and taints decide.
 	if p.Status.Template == nil {
-		if sample.fitsNode(&request{require: r.require, tolerate: r.tolerate}, 0) {
+		if !r.needsKnownPool && sample.fitsNode(&request{require: r.require, tolerate: r.tolerate}, 0) {
 			return defaultPods
 		}
 
@@ -107,13 +114,44 @@ var poolFilter = filter{
 			return true
 		}
 
-		createsHostData := q.writesHost && q.hostNode == ""
+		createsData := q.isPlannedWithData || (q.writesHost && q.hostNode == "")
 
-		return !createsHostData && q.sumNewVolumes() == 0
+		return !createsData && q.sumNewVolumes() == 0
 	},
 	describe: func(_ *query, refused []int) []cause {
 		return []cause{newCause(len(refused), "%s %s", plural(len(refused), "is", "are"), poolRefusal)}
 	},
+}
+
+// createsLocalData reports whether poolFilter will apply to the pods of a workload. A volume that the same apply
+// declares does not count, because it may have a driver.
+func (s *State) createsLocalData(w Workload) bool {
+	if len(s.pools) == 0 {
+		return false
+	}
+
+	isNew := map[string]bool{}
+	for _, name := range w.template.VolumeNames(w.pods) {
+		isNew[name] = true
+	}
+
+	for _, name := range w.template.VolumeNames(0) {
+		delete(isNew, name) // the app creates only those of its ordinals
+	}
+
+	for _, v := range w.Volumes {
+		node := cmp.Or(v.Status.Node, v.Effective.Node)
+		if i, isKnown := s.index[node]; isKnown && s.nodes[i].pool != "" {
+			return false // its pod may stay there, and a forecast does not tell pods apart
+		}
+
+		isNew[v.Meta.Name] = node == "" && v.Effective.Driver == nil
+	}
+
+	isTiedToHost := w.template.WritesHost() != "" && !w.isPerNode &&
+		(w.isStateful || api.Deref(w.template.Placement).Spread == "")
+
+	return (isTiedToHost && !w.hasHostData) || slices.Contains(slices.Collect(maps.Values(isNew)), true)
 }
 
 // checkPoolForMove is poolFilter for volumes that move with the pods of some classes. It returns the refusal, or "".

@@ -18,7 +18,8 @@ type sizing struct {
 	isBusy  map[string]bool     // by pool: pods wait for it or are leaving its nodes, so it must not shrink
 	classes map[string]*class   // by the key of their request
 
-	isFinishing map[int]bool // by node: it has a pod that stops
+	isFinishing map[int]bool    // by node: it has a pod that stops
+	hasGrown    map[string]bool // by pool
 }
 
 // SizePools returns how many nodes each pool needs. It starts from where the pods are: the scheduler spreads them, so
@@ -33,6 +34,7 @@ func SizePools(c scenario.Cluster, apps []*api.App) map[string]int {
 		classes: map[string]*class{},
 
 		isFinishing: map[int]bool{},
+		hasGrown:    map[string]bool{},
 	}
 
 	waiting := s.load(c, apps)
@@ -65,21 +67,23 @@ func (s *sizing) load(c scenario.Cluster, apps []*api.App) (waiting []Candidate)
 
 	for _, app := range apps {
 		s.SetApp(nil, app)
+		s.SetRollout(nil, app)
 	}
 
 	for _, pod := range c.Pods {
-		// A release that passes its devices from pod to pod needs no further machine.
-		isHandover := pod.Meta.IsDeleting() || pod.Status.AwaitsDevicesOf != ""
-		if isHandover && api.Deref(s.handovers[OwnerOf(pod)]).mayStopFirst {
-			continue
-		}
-
 		s.SetPod(pod)
 
-		switch p, isPlaced := s.placed[pod.Meta.UID]; {
-		case pod.Spec.Target != "" || pod.Status.Phase.HasEnded():
-		case pod.Meta.IsDeleting():
-			s.isFinishing[p.node] = s.isFinishing[p.node] || isPlaced
+		p, isPlaced := s.placed[pod.Meta.UID]
+		if isPlaced && pod.Meta.IsDeleting() && pod.Spec.Target == "" {
+			s.isFinishing[p.node] = true
+		}
+
+		isHandover := pod.Meta.IsDeleting() || pod.Status.AwaitsDevicesOf != ""
+
+		switch {
+		case isHandover && api.Deref(s.handovers[OwnerOf(pod)]).mayStopFirst:
+			s.RemovePod(pod.Meta.UID) // a release that passes its devices from pod to pod needs no further machine
+		case pod.Spec.Target != "" || pod.Status.Phase.HasEnded() || pod.Meta.IsDeleting():
 		case isPlaced:
 			s.podsOn[p.node] = append(s.podsOn[p.node], p)
 		case pod.Status.Reason != api.ReasonPreempting: // otherwise the replacements of its victims will wait
@@ -157,8 +161,8 @@ func (s *sizing) addNodeFor(pools []*api.NodePool, r *request) int {
 		name := object.Meta.Name
 		p := s.pools[name]
 
-		// If a real node is empty and does not take the pod, further ones would not either.
-		if s.countPerNode(p, r) == 0 || slices.ContainsFunc(s.open[name], s.isEmpty) {
+		empty := len(s.open[name]) - len(s.listUsed(s.open[name]))
+		if s.countPerNode(p, r) == 0 || (empty > 0 && p.Status.Template == nil) {
 			continue
 		}
 
@@ -175,8 +179,12 @@ func (s *sizing) addNodeFor(pools []*api.NodePool, r *request) int {
 		fits := s.fitsNode(r, i)
 		s.isBusy[name] = s.isBusy[name] || fits
 
-		if fits && s.needed[name] < p.Spec.MaxNodes {
+		// An empty node that does not take the pod may be broken, so one more is tried. With two, all may be.
+		mayGrow := empty == 0 || (empty == 1 && !s.hasGrown[name])
+		if fits && mayGrow && s.needed[name] < p.Spec.MaxNodes {
 			s.needed[name]++
+			s.hasGrown[name] = true
+
 			return i
 		}
 
@@ -198,7 +206,7 @@ func (s *sizing) countSurplus(nodes []int) int {
 		return slices.ContainsFunc(s.podsOn[i], s.mustStay)
 	})
 
-	used := slices.DeleteFunc(slices.Clone(nodes), s.isEmpty)
+	used := s.listUsed(nodes)
 	empty := len(nodes) - len(used)
 
 	isNeeded := func(i int) bool {
@@ -294,6 +302,10 @@ func (s *sizing) add(p placement) {
 }
 
 func (s *sizing) isEmpty(i int) bool { return len(s.podsOn[i]) == 0 }
+
+func (s *sizing) listUsed(nodes []int) []int {
+	return slices.DeleteFunc(slices.Clone(nodes), s.isEmpty)
+}
 
 // getClass returns the class of a request. With volumes or max_skew, it depends on what has moved, and is not reused.
 func (s *sizing) getClass(r *request) *class {

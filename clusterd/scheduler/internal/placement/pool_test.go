@@ -58,6 +58,8 @@ func TestSizePools(t *testing.T) {
 		"a pod still stops": {nodes: "x y", pods: "1@y", want: sizes{"a": 1}, change: func(c *scenario.Cluster) {
 			c.Pods[0].Meta.DeletedAt = new(api.Now())
 		}},
+		"one broken node":  {nodes: "x", pods: "4 4", want: sizes{"a": 2, "b": 1}, change: requestMissingGPUs},
+		"two broken nodes": {nodes: "x y", pods: "4", want: sizes{"a": 2, "b": 1}, change: requestMissingGPUs},
 		"unknown machines": {
 			pods:   "9 9",
 			change: func(c *scenario.Cluster) { c.Pools[0].Status.Template = nil },
@@ -190,7 +192,7 @@ func TestLocalDataStaysOffPools(t *testing.T) {
 			pod.Spec.Mounts = map[string]api.Mount{"/d": mount}
 
 			d := planOne(s, pod)
-			if d.Node != want || d.AwaitsNode || (want == "" && !strings.Contains(d.Message, poolRefusal)) {
+			if d.Node != want || d.AwaitsPool || (want == "" && !strings.Contains(d.Message, poolRefusal)) {
 				t.Errorf("%s with pool = %s: got %s, want the node %q", name, selector, d, want)
 			}
 
@@ -210,6 +212,116 @@ func TestForecastCountsOnPoolUpToItsMaximum(t *testing.T) {
 		w := Workload{pods: pods, template: placementtest.NewPod("", "", "2", "1Mi", nil).Spec.PodTemplate}
 		if got := s.Forecast(w, nil, false); got.Pool != want || got.Fits != 0 {
 			t.Errorf("%d pods: got %+v, want that none fits now, and the pool %q", pods, got, want)
+		}
+	}
+}
+
+var oneGPU = api.Devices{api.NvidiaGPU: 1}
+
+// requestMissingGPUs gives a GPU to all pods and templates, but not to the nodes.
+func requestMissingGPUs(c *scenario.Cluster) {
+	for _, p := range c.Pools {
+		p.Status.Template.Devices = oneGPU
+	}
+
+	for _, pod := range c.Pods {
+		pod.Spec.Devices = oneGPU
+	}
+}
+
+func TestHandoverKeepsTheSizeOfAPool(t *testing.T) {
+	app := newSharingApp("web", 1, "1")
+	app.Spec.Devices = oneGPU
+	app.Effective.Devices = oneGPU
+	app.Status.Rollout.Phase = api.RolloutInProgress
+
+	old := placementtest.NewPod("old", "web", "1", "1Mi", nil)
+	old.Spec.Node = "x"
+	next := placementtest.NewPod("next", "web", "1", "1Mi", nil)
+	next.Status.AwaitsDevicesOf = "old"
+
+	c := scenario.Cluster{Pools: []*api.NodePool{newTestPool("a", 3)}, Pods: []*api.Pod{old, next}}
+	requestMissingGPUs(&c)
+	c.Nodes = []*api.Node{newPoolNode(c.Pools[0], "x")}
+
+	for _, step := range []string{"runs", "stops"} {
+		if got := SizePools(c, []*api.App{app})["a"]; got != 1 {
+			t.Errorf("got %d nodes while the old pod %s, want 1", got, step)
+		}
+
+		old.Meta.DeletedAt = new(api.Now())
+	}
+}
+
+func TestForecastKeepsNewLocalDataOffPools(t *testing.T) {
+	p := newTestPool("a", 3)
+	s := NewStateWithoutVolumes()
+	s.SetPool(nil, p)
+	s.SetNode(newPoolNode(p, "x"))
+
+	csi := newDiskVolume("d-0", "")
+	csi.Effective.Driver = &api.VolumeDriver{}
+	named := api.Mount{Volume: "d"}
+	sized := api.Mount{Volume: "d", Size: "1Gi"}
+
+	for name, test := range map[string]struct {
+		mount api.Mount
+		w     Workload
+		want  int
+	}{
+		"new volume":     {named, Workload{Volumes: []*api.Volume{newDiskVolume("d", "")}}, 0},
+		"existing data":  {named, Workload{Volumes: []*api.Volume{newDiskVolume("d", "x")}}, 1},
+		"unknown volume": {named, Workload{}, 1},
+		"new ordinal":    {sized, Workload{}, 0},
+		"driver":         {sized, Workload{Volumes: []*api.Volume{csi}}, 1},
+		"new directory":  {api.Mount{Host: "/srv"}, Workload{}, 0},
+		"old directory":  {api.Mount{Host: "/srv"}, Workload{hasHostData: true}, 1},
+	} {
+		test.w.pods = 1
+		test.w.template.Mounts = map[string]api.Mount{"/d": test.mount}
+
+		if got := s.Forecast(test.w, nil, false); got.Fits != test.want || got.Pool != "" {
+			t.Errorf("%s: got %+v, want that %d pods fit, and no pool", name, got, test.want)
+		}
+	}
+}
+
+func TestUnknownPoolHidesOnlyTheWarningsOfItsApps(t *testing.T) {
+	pools := []*api.NodePool{newTestPool("a", 1), newTestPool("b", 1)}
+	pools[0].Status.Template = nil
+	pools[1].Status.Template.Devices = oneGPU
+
+	s := NewStateWithoutVolumes()
+	s.setPools(pools)
+
+	w := Workload{pods: 1}
+	w.template.Devices = api.Devices{"amd.com/gpu": 1}
+
+	if got := s.Forecast(w, nil, false); got.Pool != "" || !strings.Contains(got.UnknownDevices, api.NvidiaGPU) {
+		t.Errorf("got %+v, want no pool, and the kind of pool b", got)
+	}
+
+	w.template.Placement = &api.Placement{Require: map[string]string{"pool": "a"}}
+	if got := s.Forecast(w, nil, false); got.Pool != "a" || got.UnknownDevices != "" {
+		t.Errorf("got %+v, want the required pool", got)
+	}
+}
+
+func TestPodAwaitsPoolUntilThatIsFull(t *testing.T) {
+	s := NewState()
+	p := newTestPool("a", 1)
+	s.SetPool(nil, p)
+
+	for ready, want := range []Changes{0, NodeChanged} {
+		next := *p
+		next.Status.Needed = 1
+		next.Status.Ready = ready
+
+		got := s.SetPool(p, &next)
+		d := planOne(s, newDiskPod("web", "1", "", ""))
+
+		if got != want || d.AwaitsNode || d.AwaitsPool != (ready == 0) {
+			t.Errorf("%d ready: got the changes %d and %#v, want the changes %d", ready, got, d, want)
 		}
 	}
 }

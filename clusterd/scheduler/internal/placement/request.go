@@ -44,6 +44,10 @@ type request struct {
 	writesHost  bool // the pod will be tied to its node by a host directory
 	acceptsPool bool // its data may be on a node of a pool
 
+	// Only forecasts set these.
+	isPlannedWithData bool // see createsLocalData
+	needsKnownPool    bool // a pool without a template does not count
+
 	needs []api.NodeCapability
 
 	require, prefer        map[string]string

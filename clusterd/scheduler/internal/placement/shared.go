@@ -86,12 +86,19 @@ func (s *State) sumFollowers(r *request) *resources {
 // assumeShared makes a state without volumes keep the pods of a request together on the node of its shared
 // volumes, until the caller calls undo. It removes the other volumes from the request.
 func (s *State) assumeShared(w Workload, r *request) (undo func()) {
-	if len(w.Shared) == 0 {
+	common := w.template.VolumeNames(0) // without the volumes of which each ordinal has its own
+
+	// No pod can start on a volume whose data is in doubt (IsHeld), or that is switching nodes (HoldsPods).
+	shared := slices.DeleteFunc(slices.Clone(w.Volumes), func(v *api.Volume) bool {
+		return v.Effective.Writers != api.WritersNode || !slices.Contains(common, v.Meta.Name) ||
+			v.Status.IsHeld() || v.Status.Move.HoldsPods()
+	})
+	if len(shared) == 0 {
 		return func() {}
 	}
 
 	s.volumes = map[string]*volume{}
-	for _, v := range w.Shared {
+	for _, v := range shared {
 		s.SetVolume(v)
 	}
 
@@ -99,7 +106,7 @@ func (s *State) assumeShared(w Workload, r *request) (undo func()) {
 	s.addDemand(w)
 
 	return func() {
-		for _, v := range w.Shared {
+		for _, v := range shared {
 			s.DeleteVolume(v) // releases what a move reserves
 		}
 

@@ -101,7 +101,7 @@ func TestForecastKeepsPodsOfASharedVolumeTogether(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		w.Shared = test.shared
+		w.Volumes = test.shared
 		if got := s.Forecast(w, nil, false); got.Fits != test.want {
 			t.Errorf("%s: got %+v, want %d pods", test.name, got, test.want)
 		}
