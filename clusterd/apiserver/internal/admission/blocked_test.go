@@ -25,7 +25,7 @@ var finalRejections = map[string]int{
 	"ParseStatus":             1,
 	"checkDefaultAccess":      1,
 	"checkRole":               1,
-	"checkPoolName":           1,
+	"checkPoolMeta":           2,
 	"checkPoolNode":           2,
 	"checkLogin":              2,
 	"authorizeCommands":       1,

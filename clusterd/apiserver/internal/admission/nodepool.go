@@ -7,11 +7,15 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var nodePoolRules = Rules{admit: admitTyped(checkPoolName)}
+var nodePoolRules = Rules{admit: admitTyped(checkPoolMeta)}
 
-func checkPoolName(_ *Txn, _ *state.Object, pool *api.NodePool) error {
+func checkPoolMeta(_ *Txn, _ *state.Object, pool *api.NodePool) error {
 	if err := api.CheckName(pool.Meta.Name + "-" + strings.Repeat("x", api.PoolSuffixLength)); err != nil {
 		return state.InvalidField(pool.Ref(), "meta.name", "is too long for the names of its nodes: %s", err)
+	}
+
+	if label, isSet := pool.Meta.Labels[api.PoolLabel]; isSet && label != pool.Meta.Name {
+		return state.InvalidField(pool.Ref(), "meta.labels.pool", "is always the name of the pool: use another key")
 	}
 
 	return nil

@@ -259,6 +259,14 @@ func TestPoolSetsLabelsAndTaints(t *testing.T) {
 		}
 
 		must(client.Of(c.user(), api.NodePools).Put(c.t.Context(), pool))
+
+		mislabelled := *pool
+		mislabelled.Meta.Labels = map[string]string{api.PoolLabel: "other"}
+
+		if _, err := client.Of(c.user(), api.NodePools).Put(c.t.Context(), &mislabelled); !api.Is(err, api.Invalid) {
+			t.Errorf("got %v for another value of the label pool, want a rejection", err)
+		}
+
 		c.pass(time.Second)
 
 		for name, change := range map[string]func(*api.Node){
