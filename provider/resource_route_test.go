@@ -51,7 +51,7 @@ func createRouteTargets(t *testing.T, c *cluster, namespace string) {
 	c.changeAllow(t, namespace, func(p *api.Allow) { p.URLs = []string{"*.walk.test"} })
 	app := &api.App{Meta: api.Meta{Namespace: namespace, Name: "web"}}
 	app.Spec.Image = "nginx:1"
-	app.Spec.Ports = map[string]api.Port{"http": "80"}
+	app.Spec.Ports = map[string]api.Port{"http": "80", "metrics": "9100"} // an attribute case scales by it
 	check(client.Of(c.Client(), api.Apps).Create(t.Context(), app))
 
 	for _, name := range []string{"web", "next"} {
