@@ -7,18 +7,18 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var nodePoolRules = Rules{admit: admitTyped(checkPoolMeta)}
+var nodePoolRules = Rules{prepare: checkPoolMeta} // admit would not see a change of only the labels
 
-func checkPoolMeta(_ *Txn, _ *state.Object, pool *api.NodePool) error {
+func checkPoolMeta(_ *Txn, _ *state.Object, pool *Write) (*Write, error) {
 	if err := api.CheckName(pool.Meta.Name + "-" + strings.Repeat("x", api.PoolSuffixLength)); err != nil {
-		return state.InvalidField(pool.Ref(), "meta.name", "is too long for the names of its nodes: %s", err)
+		return nil, state.InvalidField(pool.Ref(), "meta.name", "is too long for the names of its nodes: %s", err)
 	}
 
 	if label, isSet := pool.Meta.Labels[api.PoolLabel]; isSet && label != pool.Meta.Name {
-		return state.InvalidField(pool.Ref(), "meta.labels.pool", "is always the name of the pool: use another key")
+		return nil, state.InvalidField(pool.Ref(), "meta.labels.pool", "is always the pool's name: use another key")
 	}
 
-	return nil
+	return pool, nil
 }
 
 // checkPoolNode keeps users from changing the pool of a node, or the labels and taints that it has from there.
