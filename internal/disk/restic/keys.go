@@ -3,6 +3,7 @@ package restic
 import (
 	"context"
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 )
@@ -28,16 +29,16 @@ func (r *Repository) runWithOtherKey(ctx context.Context, c command, stray stray
 
 	switch {
 	case hint == "":
-		return stray
+		return fmt.Errorf("%w: no key was found that decrypts its config", stray)
 	case !hasSnapshots:
 		remove := command{args: []string{"key", "remove", stray.id, hint}, timeout: shortTimeout}
-		if r.runOnce(ctx, remove) != nil {
-			return stray
+		if err := r.runOnce(ctx, remove); err != nil {
+			return fmt.Errorf("%w: its stray key %.8s was not removed: %s", stray, stray.id, err.Error())
 		}
 	case !slices.Contains(c.args, "--no-lock"):
 		// The key stays: if the store has once lost the config, it is the only one for the earlier snapshots.
 		// Restores work, but writes fail, so that the user learns that plain restic cannot open the repository.
-		return stray
+		return fmt.Errorf("%w: it has the stray key %.8s, so restic needs %s", stray, stray.id, hint)
 	}
 
 	c.args = slices.Insert(slices.Clone(c.args), 1, hint)
