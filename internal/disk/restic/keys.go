@@ -10,7 +10,14 @@ import (
 
 // `restic init` writes a key file, and then the config, which it encrypts with that key. If it is interrupted between
 // the two, the next init adds a second key with the same password. restic uses the first key file that the password
-// opens, so it may take the stray one, and then calls the repository damaged for good.
+// opens, so it may take the stray one, and then calls the repository damaged for good. A newer restic
+// refuses the second init instead.
+
+// maxStrayKeys ends a repair in a store that invents keys. restic itself tries no more than these.
+const maxStrayKeys = 20
+
+// interruptedInitFix is the way out where no command of restic repairs that.
+const interruptedInitFix = "if it has no files in snapshots/, its creation was interrupted: delete the repository"
 
 // strayKeyPattern matches what restic prints for a key that cannot decrypt the config.
 var strayKeyPattern = regexp.MustCompile(`config or key ([0-9a-f]{64}) is damaged`)
@@ -29,21 +36,28 @@ func (r *Repository) runWithOtherKey(ctx context.Context, c command, stray stray
 
 	switch {
 	case hint == "":
-		return fmt.Errorf("%w: no key was found that decrypts its config", stray)
-	case !hasSnapshots:
-		remove := command{args: []string{"key", "remove", stray.id, hint}, timeout: shortTimeout}
-		if err := r.runOnce(ctx, remove); err != nil {
-			return fmt.Errorf("%w: its stray key %.8s was not removed: %s", stray, stray.id, err.Error())
-		}
-	case !slices.Contains(c.args, "--no-lock"):
+		return fmt.Errorf("%w: no key was found that decrypts its config; %s", stray, interruptedInitFix)
+	case hasSnapshots && slices.Contains(c.args, "--no-lock"):
+		return r.runOnce(ctx, c.withFlags(hint))
+	case hasSnapshots:
 		// The key stays: if the store has once lost the config, it is the only one for the earlier snapshots.
 		// Restores work, but writes fail, so that the user learns that plain restic cannot open the repository.
 		return fmt.Errorf("%w: it has the stray key %.8s, so restic needs %s", stray, stray.id, hint)
 	}
 
-	c.args = slices.Insert(slices.Clone(c.args), 1, hint)
+	// The command gets no hint. With it, a backup would pass a second stray key, which its snapshot then makes stay.
+	for range maxStrayKeys {
+		remove := command{args: []string{"key", "remove", stray.id}, timeout: shortTimeout}
+		if err := r.runUnlocking(ctx, remove, hint); err != nil {
+			return fmt.Errorf("%w: its stray key %.8s was not removed: %s", stray, stray.id, err.Error())
+		}
 
-	return r.runOnce(ctx, c)
+		if err := r.runUnlocking(ctx, c); !errors.As(err, &stray) {
+			return err
+		}
+	}
+
+	return fmt.Errorf("%w: it has more than %d stray keys; %s", stray, maxStrayKeys, interruptedInitFix)
 }
 
 // findKeyHint returns the flag with which restic opens the repository, or "".

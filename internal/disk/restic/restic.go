@@ -146,10 +146,8 @@ func CheckLocation(location string) error {
 	}
 }
 
-// Unlock removes stale locks: those older than 30 minutes, and those of ended processes with this host name.
-func (r *Repository) Unlock(ctx context.Context) error {
-	return r.runOnce(ctx, command{args: []string{"unlock"}, timeout: shortTimeout})
-}
+// unlockCommand removes stale locks: those older than 30 minutes, and those of ended processes with this host name.
+var unlockCommand = command{args: []string{"unlock"}, timeout: shortTimeout}
 
 // backUp saves a directory. If a file cannot be read, it removes the snapshot again and returns ErrIncomplete.
 func (r *Repository) backUp(ctx context.Context, opts BackupOptions) (Summary, error) {

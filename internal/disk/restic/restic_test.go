@@ -175,7 +175,7 @@ func TestErrorsAreShortAndHaveNoSecrets(t *testing.T) {
 		i=$((i+1)); printf '%s \033[2J %s %0999d\n' $i "$RESTIC_PASSWORD" 0 >&2
 	done; exit 1`)
 
-	err := repository.Unlock(t.Context())
+	err := repository.runOnce(t.Context(), unlockCommand)
 	if err == nil {
 		t.Fatal("got no error")
 	}
@@ -239,7 +239,7 @@ func TestMissingProgram(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 
 	repository := Repository{Location: "s3:https://s3.example.com/b", Secret: s3test.Secret(password)}
-	if err := repository.Unlock(t.Context()); !errors.Is(err, ErrNotInstalled) {
+	if err := repository.runOnce(t.Context(), unlockCommand); !errors.Is(err, ErrNotInstalled) {
 		t.Errorf("got %v, want %v", err, ErrNotInstalled)
 	}
 }
@@ -261,7 +261,7 @@ func TestOldProgramIsRefusedUntilItsUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if err := repository.Unlock(t.Context()); !errors.Is(err, test.want) {
+		if err := repository.runOnce(t.Context(), unlockCommand); !errors.Is(err, test.want) {
 			t.Errorf("%s: got %v, want %v", test.version, err, test.want)
 		}
 	}
@@ -272,7 +272,7 @@ func TestLocationsThatRunProgramsAreRefused(t *testing.T) {
 		repository := runScript(t, "true")
 		repository.Location = location
 
-		if err := repository.Unlock(t.Context()); err == nil {
+		if err := repository.runOnce(t.Context(), unlockCommand); err == nil {
 			t.Errorf("restic ran with %q", location)
 		}
 	}

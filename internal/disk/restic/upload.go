@@ -21,7 +21,7 @@ func (r *Repository) Upload(ctx context.Context, source Source) (Summary, error)
 
 	earlier, err := r.Snapshots(ctx)
 	if errors.Is(err, ErrNoRepository) {
-		err = r.run(ctx, command{args: []string{"init"}, timeout: shortTimeout})
+		err = r.create(ctx)
 	} else if err == nil {
 		lost, err = r.countLostPacks(ctx)
 	}
@@ -59,6 +59,15 @@ func (r *Repository) Upload(ctx context.Context, source Source) (Summary, error)
 	opts.ReadsAll = true
 
 	return r.backUp(ctx, opts)
+}
+
+func (r *Repository) create(ctx context.Context) error {
+	err := r.runOnce(ctx, command{args: []string{"init"}, timeout: shortTimeout})
+	if errors.Is(err, ErrDamaged) {
+		return fmt.Errorf("%w; %s", err, interruptedInitFix)
+	}
+
+	return err
 }
 
 // rebuildIndex makes the index list exactly the packs that the store has.

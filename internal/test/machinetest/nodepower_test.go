@@ -74,7 +74,7 @@ func TestNodePowerLoss(t *testing.T) {
 	m := c.terraform(t, formatOn("w1")+databaseClient)
 	m.apply(t)
 
-	// A power cut while the first backup creates the repository can leave that unusable (decision 92).
+	// A power cut while the first backup creates the repository can need a repair by hand (decision 92).
 	c.must(t, "volume", "backup", "db")
 
 	t.Log("power cut after a transaction, with waiting clients")
