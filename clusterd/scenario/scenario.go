@@ -26,6 +26,11 @@ type Cluster struct {
 	Workloads []*Workload
 }
 
+// SelectOfPool returns the parts of a pool on which placement depends, to compare two of its versions.
+func SelectOfPool(p *api.NodePool) any {
+	return []any{p.Meta.Labels, p.Spec, p.Status.Template, p.Status.Ready}
+}
+
 // Outcome is how a workload ends up in a simulation.
 type Outcome struct {
 	Missing int    // wanted pods without a node; 0 if only a replacement would have none

@@ -125,7 +125,8 @@ func (f *Forecast) Rebalance(ctx context.Context, mayMove func(*api.Pod) bool) (
 // Simulator implements scenario.Simulator with the filters and scores of the scheduler. It has no state.
 type Simulator = placement.Simulator
 
-// SizePools returns how many nodes each pool of a cluster needs. It does not use the state of a Scheduler.
-func SizePools(c scenario.Cluster, apps []*api.App) map[string]int {
-	return placement.SizePools(c, apps)
+// SizePools returns how many nodes each pool of a cluster needs. A node for which hasData is true is always needed.
+// It does not use the state of a Scheduler.
+func SizePools(c scenario.Cluster, apps []*api.App, hasData func(*api.Node) bool) map[string]int {
+	return placement.SizePools(c, apps, hasData)
 }

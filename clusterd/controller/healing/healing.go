@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
@@ -39,7 +40,7 @@ func NewLoop(finder Finder) reconcile.Loop {
 			reconcile.OnChange(api.Secrets, selectGeneration, listOwnNamespace),
 			reconcile.OnChange(api.Namespaces, selectGeneration, listItself),
 			reconcile.OnChange(api.Nodes, selectOfNode, listAllNamespaces),
-			reconcile.OnChange(api.NodePools, selectOfPool, listAllNamespaces),
+			reconcile.OnChange(api.NodePools, scenario.SelectOfPool, listAllNamespaces),
 		},
 		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
 			start := time.Now()
@@ -86,10 +87,6 @@ func selectOfVolume(v *api.Volume) any {
 
 func selectOfNode(n *api.Node) any {
 	return []any{n.Meta.Generation, n.Meta.Labels, n.Status.Allocatable, n.Status.Devices, n.Status.Lacks}
-}
-
-func selectOfPool(p *api.NodePool) any {
-	return []any{p.Meta.Labels, p.Spec, p.Status.Template, p.Status.Ready}
 }
 
 func listOwnNamespace[O api.Any](_ *reconcile.Snapshot, o O) []api.Ref {

@@ -37,7 +37,7 @@ func NewSizeLoop() reconcile.Loop {
 	}
 
 	loop := reconcile.Loop{Name: "pool-size", Reconcile: reconcileSizes}
-	for _, kind := range []api.AnyKind{api.NodePools, api.Nodes, api.Pods, api.Volumes} {
+	for _, kind := range []api.AnyKind{api.NodePools, api.Nodes, api.Pods, api.Volumes, api.Apps, api.Images} {
 		loop.Watch = append(loop.Watch, reconcile.OnKind(kind, enqueue))
 	}
 
@@ -62,7 +62,7 @@ func reconcileSizes(ctx context.Context, r *reconcile.Request) (requeueAfter tim
 func planSizes(snap *reconcile.Snapshot, now time.Time) (writes []batch.Write, requeueAfter time.Duration) {
 	stored := allPools.List(snap, "")
 	cluster := scenario.Cluster{
-		Nodes:   listNodesWithData(snap),
+		Nodes:   reconcile.List(snap, api.Nodes, ""),
 		Volumes: reconcile.List(snap, api.Volumes, ""),
 		Pods:    reconcile.List(snap, api.Pods, ""),
 	}
@@ -71,7 +71,8 @@ func planSizes(snap *reconcile.Snapshot, now time.Time) (writes []batch.Write, r
 		cluster.Pools = append(cluster.Pools, observeNodes(snap, *pool))
 	}
 
-	sizes := scheduler.SizePools(cluster, reconcile.List(snap, api.Apps, ""))
+	hasData := func(n *api.Node) bool { return describeData(snap, n) != "" }
+	sizes := scheduler.SizePools(cluster, reconcile.List(snap, api.Apps, ""), hasData)
 
 	for i, pool := range cluster.Pools {
 		st := &pool.Status
@@ -104,20 +105,6 @@ func planSizes(snap *reconcile.Snapshot, now time.Time) (writes []batch.Write, r
 	}
 
 	return writes, requeueAfter
-}
-
-// listNodesWithData returns all nodes. Status.Kept says which data those of pools have, also while they are live.
-func listNodesWithData(snap *reconcile.Snapshot) (nodes []*api.Node) {
-	for _, n := range reconcile.List(snap, api.Nodes, "") {
-		if api.PoolOf(n) != "" {
-			n = new(*n)
-			n.Status.Kept = describeData(snap, n)
-		}
-
-		nodes = append(nodes, n)
-	}
-
-	return nodes
 }
 
 // hasWork reports whether a pool has a job's pod that was created before a time, or a pod that stops since before it.

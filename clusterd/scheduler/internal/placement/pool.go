@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -22,8 +23,7 @@ func (s *State) SetPool(previous, current *api.NodePool) Changes {
 		return NodeChanged
 	}
 
-	selectUsed := func(p *api.NodePool) any { return []any{p.Meta.Labels, p.Spec, p.Status.Template, p.Status.Ready} }
-	if previous != nil && reflect.DeepEqual(selectUsed(previous), selectUsed(current)) {
+	if previous != nil && reflect.DeepEqual(scenario.SelectOfPool(previous), scenario.SelectOfPool(current)) {
 		return 0
 	}
 

@@ -24,8 +24,7 @@ type sizing struct {
 
 // SizePools returns how many nodes each pool needs. It starts from where the pods are: the scheduler spreads them, so
 // with the densest packing, pods would wait after each scale-in, and the number would oscillate (decision 129).
-// Status.Kept must be set for exactly those nodes of pools that have data.
-func SizePools(c scenario.Cluster, apps []*api.App) map[string]int {
+func SizePools(c scenario.Cluster, apps []*api.App, hasData func(*api.Node) bool) map[string]int {
 	s := &sizing{
 		State:   NewState(),
 		podsOn:  map[int][]placement{},
@@ -39,7 +38,7 @@ func SizePools(c scenario.Cluster, apps []*api.App) map[string]int {
 	}
 
 	waiting := s.load(c, apps)
-	s.countNodes(c.Nodes)
+	s.countNodes(c.Nodes, hasData)
 	s.grow(c.Pools, waiting)
 
 	for _, p := range c.Pools {
@@ -99,20 +98,24 @@ func (s *sizing) load(c scenario.Cluster, apps []*api.App) (waiting []Candidate)
 }
 
 // countNodes counts the nodes that each pool has now.
-func (s *sizing) countNodes(nodes []*api.Node) {
+func (s *sizing) countNodes(nodes []*api.Node, hasData func(*api.Node) bool) {
 	for _, n := range nodes {
 		pool := api.PoolOf(n)
+		if pool == "" {
+			continue
+		}
+
 		i := s.index[n.Meta.Name]
 		hasPods := len(s.podsOn[i]) > 0
 
 		// A lower number would tell the cloud to end the machine with the data, also if that is only cut off.
-		hasData := n.Status.Kept != ""
-		if hasData {
+		isKept := hasData(n)
+		if isKept {
 			s.needed[pool]++
 		}
 
 		switch health := n.Status.Health; {
-		case pool == "", hasData && health.IsLive():
+		case isKept && health.IsLive():
 		case !health.IsLive():
 			// Its pods stay on it until another node accepts them (decision 61), so they never wait for one.
 			if slices.ContainsFunc(s.podsOn[i], func(p placement) bool { return !p.writesData }) {

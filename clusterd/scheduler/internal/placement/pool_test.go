@@ -23,6 +23,8 @@ func newTestPool(name string, maxNodes int) *api.NodePool {
 
 func newPoolNode(p *api.NodePool, name string) *api.Node { return (&pool{NodePool: p}).newNode(name) }
 
+func isKept(n *api.Node) bool { return n.Status.Kept != "" }
+
 func TestSizePools(t *testing.T) {
 	type sizes = map[string]int
 
@@ -95,7 +97,7 @@ func TestSizePools(t *testing.T) {
 			test.change(&c)
 		}
 
-		got := SizePools(c, nil)
+		got := SizePools(c, nil, isKept)
 		maps.DeleteFunc(got, func(_ string, n int) bool { return n == 0 })
 
 		if !maps.Equal(got, test.want) {
@@ -138,7 +140,7 @@ func TestPoolSizeSettles(t *testing.T) {
 			}
 
 			waiting := scheduleAll(c)
-			next := SizePools(c, nil)["a"]
+			next := SizePools(c, nil, isKept)["a"]
 			history = append(history, next)
 
 			if round > 0 && size < history[round-1] && next > size {
@@ -250,7 +252,7 @@ func TestHandoverKeepsTheSizeOfAPool(t *testing.T) {
 	c.Nodes = []*api.Node{newPoolNode(c.Pools[0], "x")}
 
 	for _, step := range []string{"runs", "stops"} {
-		if got := SizePools(c, []*api.App{app})["a"]; got != 1 {
+		if got := SizePools(c, []*api.App{app}, isKept)["a"]; got != 1 {
 			t.Errorf("got %d nodes while the old pod %s, want 1", got, step)
 		}
 
