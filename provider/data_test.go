@@ -19,7 +19,7 @@ func dataLists(t *testing.T, c *cluster, ns string) scenario {
 resource "clusterd_app" "web" {
   name     = "web"
   image    = "nginx:1"
-  replicas = 2
+  scale    = { min = 2, max = 3, cpu = 90 }
   ports    = { http = 80 }
   labels   = { team = "shop" }
   update   = { healthy_for = "0s" }
@@ -67,6 +67,7 @@ data "clusterd_placement" "nowhere" { cpu = "900" }
 			},
 			Config: data,
 			Check: resource.ComposeTestCheckFunc(
+				check("data.clusterd_apps.of_shop", "apps.web.replicas", "2"),
 				check("data.clusterd_apps.of_shop", "apps.web.ready", "2"),
 				check("data.clusterd_apps.of_shop", "apps.web.phase", "complete"),
 				check("data.clusterd_apps.none", "apps.%", "0"),
