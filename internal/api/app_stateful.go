@@ -43,7 +43,7 @@ const (
 
 // Stateful declares that the pods of an app have stable identities: db-0, db-1 and so on.
 type Stateful struct {
-	OnIsolation string `json:"on_isolation,omitempty" doc:"Reaction of a node that loses the control plane. stop: it stops the pod when its run lease has ended, and the pod can safely start on another node. keep: it keeps the pod running, and the pod is replaced only after somebody confirms that the node is off. auto: keep for a pod that can run nowhere else when it is created, because it has a local volume, writes to a host directory or only one node fits its placement, and otherwise stop." enum:"auto,stop,keep" default:"auto"`
+	OnIsolation string `json:"on_isolation,omitempty" doc:"Reaction of a node that loses the control plane. stop: it stops the pod when its run lease has ended, and the pod can safely start on another node. keep: it keeps the pod running, and the pod is replaced only after somebody confirms that the node is off. auto: keep for a pod that can run nowhere else when it is created, because it has a local volume, writes to a host directory or fits only one node, which is in no pool, and otherwise stop." enum:"auto,stop,keep" default:"auto"`
 	Order       string `json:"order,omitempty" doc:"How pods start. parallel: all together, which members need to form a quorum. ordered: in ascending order, each when the previous one is ready. Either way, updates replace one pod at a time by default, the last ordinal first." enum:"ordered,parallel" default:"parallel"`
 }
 

@@ -29,9 +29,16 @@ func chooseIsolation(app *api.App, t api.PodTemplate, s workload.State) string {
 	candidates := 0
 	for _, n := range s.Nodes {
 		isSelected := api.SelectsAll(want.Require, n.Meta.Labels) && api.Untolerated(n.Spec.Taints, want.Tolerate) == ""
-		if isSelected && !n.Status.Lacks.HasAny(needs) {
-			candidates++
+		if !isSelected || !workload.IsCapable(n, needs, t.Devices) {
+			continue
 		}
+
+		// The cloud replaces the machine of a pool, and nobody confirms that the old one is off.
+		if api.PoolOf(n) != "" {
+			return api.StopIsolated
+		}
+
+		candidates++
 	}
 
 	if candidates == 1 {

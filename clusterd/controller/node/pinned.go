@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -38,7 +39,7 @@ func (s State) describePin(pod *api.Pod, n *api.Node) string {
 
 	acceptsPod := func(other *api.Node) bool {
 		isReady := other.Meta.Name != n.Meta.Name && other.Status.Health.Schedulable()
-		isCapable := !other.Status.Lacks.HasAny(pod.Spec.Needs())
+		isCapable := workload.IsCapable(other, pod.Spec.Needs(), pod.Spec.Devices)
 
 		return isReady && isCapable && other.Spec.Refuses(other.Meta.Labels, pod.Spec.Placement) == ""
 	}

@@ -156,3 +156,8 @@ func Earlier(a, b time.Duration) time.Duration {
 
 	return a
 }
+
+// IsCapable reports whether a node has the capabilities and the devices for a pod, even if other pods use those now.
+func IsCapable(n *api.Node, needs []api.NodeCapability, devices api.Devices) bool {
+	return !n.Status.Lacks.HasAny(needs) && n.Status.Devices.FindShortage(devices) == ""
+}

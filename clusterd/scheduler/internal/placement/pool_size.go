@@ -50,7 +50,30 @@ func SizePools(c scenario.Cluster, apps []*api.App, hasData func(*api.Node) bool
 		s.needed[name] = min(s.needed[name], p.Spec.MaxNodes)
 	}
 
+	for _, n := range c.Nodes {
+		if n.Status.Health.Gone() && api.PoolOf(n) == "" { // countNodes has dealt with those of pools
+			s.startPoolsFor(c.Pools, s.podsOn[s.index[n.Meta.Name]])
+		}
+	}
+
 	return s.needed
+}
+
+// startPoolsFor asks for the first machine of a pool that can take over pods of a node that is gone. They are replaced
+// only when a ready node accepts them (decision 61), so an empty pool and they would wait for each other.
+func (s *sizing) startPoolsFor(pools []*api.NodePool, stranded []placement) {
+	for _, p := range stranded {
+		fits := func(o *api.NodePool) bool { return s.countPerNode(s.pools[o.Meta.Name], p.request) > 0 }
+
+		i := slices.IndexFunc(pools, fits)
+		if i < 0 || p.writesHost || p.pod.Spec.OnIsolation == api.KeepIsolated {
+			continue
+		}
+
+		if name := pools[i].Meta.Name; s.needed[name] == 0 && s.findNode(s.getClass(p.request)) < 0 {
+			s.needed[name] = 1
+		}
+	}
 }
 
 // load fills the state, and returns the pods without a node in the order of the scheduler's queue.

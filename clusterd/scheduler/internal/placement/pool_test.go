@@ -25,6 +25,12 @@ func newPoolNode(p *api.NodePool, name string) *api.Node { return (&pool{NodePoo
 
 func isKept(n *api.Node) bool { return n.Status.Kept != "" }
 
+func addDeadNode(c *scenario.Cluster) {
+	n := placementtest.NewNode("dead", "4", "4Gi")
+	n.Status.Health.Verdict = api.VerdictDead
+	c.Nodes = append(c.Nodes, n)
+}
+
 func TestSizePools(t *testing.T) {
 	type sizes = map[string]int
 
@@ -72,6 +78,12 @@ func TestSizePools(t *testing.T) {
 			change: func(c *scenario.Cluster) { c.Pools[0].Status.Template = nil },
 			want:   sizes{"a": 1},
 		},
+		"dead node outside of pools": {pods: "1@dead 1@dead", change: addDeadNode, want: sizes{"a": 1}},
+		"its new machine stays":      {nodes: "x", pods: "1@dead", change: addDeadNode, want: sizes{"a": 1}},
+		"its pod has another node": {pods: "1@dead", change: func(c *scenario.Cluster) {
+			addDeadNode(c)
+			c.Nodes = append(c.Nodes, placementtest.NewNode("other", "4", "4Gi"))
+		}},
 		"pod waits on its dead node": {
 			nodes: "x y",
 			pods:  "1@x",
