@@ -202,13 +202,23 @@ func (c *redisCluster) demotePrimary(t *testing.T) {
 
 	signalAll(sentinels, syscall.SIGCONT)
 	testkit.Eventually(t, "an event reports the next primary", func() bool {
-		return slices.ContainsFunc(get(t, c.cluster, api.EventRings), func(ring *api.Events) bool {
-			return slices.ContainsFunc(ring.Spec.Entries, func(e api.Event) bool {
-				return e.Reason == api.ReasonPrimaryChanged && e.Last.After(demotedAt)
-			})
-		})
+		return c.countNewPrimaries(t, demotedAt) > 0
 	})
 	subscribers.Wait() // Sentinel ends the other connection
+}
+
+// countNewPrimaries returns how many members have become the primary since a time. The epoch of Sentinel does not tell
+// that: it also counts elections that nobody has won.
+func (c *redisCluster) countNewPrimaries(t *testing.T, since time.Time) (count int) {
+	for _, ring := range get(t, c.cluster, api.EventRings) {
+		for _, e := range ring.Spec.Entries {
+			if e.Reason == api.ReasonPrimaryChanged && e.Last.After(since) {
+				count++
+			}
+		}
+	}
+
+	return count
 }
 
 // mustKeepPrimary runs a step, after which the same member must be the primary.
@@ -234,23 +244,12 @@ func (c *redisCluster) updateWhileWriting(t *testing.T, m *module) {
 			"until [ -e stop ]; do redis-cli -h redis -r 500 -i 0.01 incr counter 2>&1 || sleep 0.1; done")
 	}()
 
-	// Each failover has the next epoch.
-	readEpoch := func() int {
-		fields := strings.Fields(c.askMember(c.findPrimary(t, "redis"), "-p 26379 sentinel master main"))
-
-		epoch, err := strconv.Atoi(fields[slices.Index(fields, "config-epoch")+1])
-		if err != nil {
-			t.Fatalf("got %q from Sentinel, want config-epoch", fields)
-		}
-
-		return epoch
-	}
-	before := readEpoch()
+	start := time.Now()
 
 	m.write(t, formatRedis(0, "volatile-lru"))
 	m.apply(t)
 
-	if got := readEpoch() - before; got != 1 {
+	if got := c.countNewPrimaries(t, start); got != 1 {
 		t.Errorf("got %d failovers, want 1", got)
 	}
 
