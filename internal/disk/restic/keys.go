@@ -17,7 +17,7 @@ import (
 const maxStrayKeys = 20
 
 // interruptedInitFix is the way out where no command of restic repairs that.
-const interruptedInitFix = "if it has no files in snapshots/, its creation was interrupted: delete the repository"
+const interruptedInitFix = "if it has no files in data/, its creation was interrupted: delete the repository"
 
 // strayKeyPattern matches what restic prints for a key that cannot decrypt the config.
 var strayKeyPattern = regexp.MustCompile(`config or key ([0-9a-f]{64}) is damaged`)

@@ -50,6 +50,7 @@ func SizePools(c scenario.Cluster, apps []*api.App, hasData func(*api.Node) bool
 		s.needed[name] = min(s.needed[name], p.Spec.MaxNodes)
 	}
 
+	// This follows the scale-in, which would otherwise give up the new machine before the pods have moved to it.
 	for _, n := range c.Nodes {
 		if n.Status.Health.Gone() && api.PoolOf(n) == "" { // countNodes has dealt with those of pools
 			s.startPoolsFor(c.Pools, s.podsOn[s.index[n.Meta.Name]])
@@ -63,10 +64,14 @@ func SizePools(c scenario.Cluster, apps []*api.App, hasData func(*api.Node) bool
 // only when a ready node accepts them (decision 61), so an empty pool and they would wait for each other.
 func (s *sizing) startPoolsFor(pools []*api.NodePool, stranded []placement) {
 	for _, p := range stranded {
+		if p.writesHost || p.pod.Spec.OnIsolation == api.KeepIsolated {
+			continue // it waits for its own node, so a new machine would stay empty
+		}
+
 		fits := func(o *api.NodePool) bool { return s.countPerNode(s.pools[o.Meta.Name], p.request) > 0 }
 
 		i := slices.IndexFunc(pools, fits)
-		if i < 0 || p.writesHost || p.pod.Spec.OnIsolation == api.KeepIsolated {
+		if i < 0 {
 			continue
 		}
 
