@@ -31,7 +31,10 @@ func (s *suite) keepsServing(what string, do func() error) error {
 	loop := fmt.Sprintf(`while :; do %s -o /dev/null && echo ok; sleep 0.2; done >requests.log 2>&1`,
 		curlRoute("10.0.0.1"))
 
-	start := fmt.Sprintf("systemd-run --unit requests --collect --same-dir -p RuntimeMaxSec=1h sh -c %q", loop)
+	// The client gets the CPU weight of the daemons. With less, it can starve for longer than a TLS handshake may take.
+	const unit = "--unit requests --collect --same-dir -p RuntimeMaxSec=1h -p CPUWeight=1000"
+
+	start := fmt.Sprintf("systemd-run %s sh -c %q", unit, loop)
 	if _, err := s.run(start); err != nil {
 		return err
 	}
