@@ -169,6 +169,10 @@ func (p *planner) planPods() Plan {
 	p.pods.current = p.stopOverdue(p.pods.current)
 	p.pods.outdated = p.stopOverdue(p.pods.outdated)
 
+	// No event tells that a pod has become healthy. Even without a rollout, a drain may wait for that: a node whose
+	// clock is slightly ahead reports a ready time in the future.
+	p.requeueUntilHealthy(p.pods.running())
+
 	if p.rollout.Phase == api.RolloutInProgress {
 		p.continueRollout()
 	} else {

@@ -65,14 +65,12 @@ func (p *planner) maintainPods() {
 
 // countRolledBackSurplus returns how many outdated pods may stop after a rollback has failed. By then, the current
 // pods are those of the last healthy revision, to which the app tried to return, and outdated pods still serve in their
-// place. These become surplus as current pods recover. The app is requeued for when the next pod counts as healthy.
+// place. These become surplus as current pods recover.
 func (p *planner) countRolledBackSurplus() int {
 	losesPods := len(p.Stop) > 0 || len(p.evictions) > 0 // the counts below would include pods that are leaving
 	if !p.hasFailedRollback() || len(workload.Ready(p.pods.outdated)) == 0 || losesPods {
 		return 0
 	}
-
-	p.requeueUntilHealthy(p.pods.running())
 
 	// Until a pod of the rollback is healthy, the others stay even if they are too many. An app that is scaled to zero
 	// has no such pod to wait for.

@@ -65,7 +65,6 @@ func (p *replicated) updateCanary(parallel int) {
 	stable, others := splitPods(p.pods.outdated, p.isStable)
 	stable, moved := p.evictions.split(stable)
 
-	p.requeueUntilHealthy(stable)
 	p.updateGroup(podGroup{
 		revision:     p.healthy,
 		current:      stable,

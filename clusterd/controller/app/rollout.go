@@ -182,7 +182,6 @@ func isHistoryTooLarge(history []api.Rollout) bool {
 func (p *planner) continueRollout() {
 	ro := p.rollout
 	p.startInitialGrace()
-	p.requeueUntilHealthy(p.pods.current)
 
 	healthy := p.countHealthy(p.pods.current)
 	if healthy > ro.Healthy {
