@@ -72,6 +72,8 @@ func TestInstall(t *testing.T) {
 		{"join", l.testJoin},
 		{"upgrade", l.testUpgrade},
 		{"node is killed", l.testFailover},
+		{"machine joins a pool", l.testPoolJoin},
+		{"machine of a pool shuts down", l.testPoolShutdown},
 	} {
 		if !t.Run(step.name, step.do) {
 			return
@@ -280,6 +282,28 @@ func checkUnchanged(t *testing.T, m *machine, script string, do func()) {
 
 	if diff := gocmp.Diff(before, runOn(t, m, script)); diff != "" {
 		t.Errorf("%s has changed:\n%s", m.name(), diff)
+	}
+}
+
+// checkNoRequestFails runs a command that requests a page, every five seconds while do runs.
+func (l *lab) checkNoRequestFails(t *testing.T, request string, do func()) {
+	t.Helper()
+
+	var out strings.Builder
+
+	loop := l.command(t, "for i in $(seq 1000); do "+request+" >/dev/null; ! rm done 2>&- || break; sleep 5; done")
+	loop.Stdout = &out
+
+	if err := loop.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	do()
+	l.write(t, "home/done", "")
+
+	if err := loop.Wait(); err != nil {
+		t.Errorf("a request has failed: %v: %s", err, &out)
+		l.must(t, "clusterd logs app/web --tail 100; clusterd events")
 	}
 }
 
@@ -530,9 +554,12 @@ func (l *lab) testUpgrade(t *testing.T) {
 	l.await(t, fetchPage)
 }
 
-func (l *lab) testFailover(t *testing.T) {
-	runsOn := func(node string) string { return "clusterd get pods -o wide | grep -w running | grep -w " + node }
+// runsOn returns a script that succeeds if a pod runs on a node, or in a pool.
+func runsOn(name string) string {
+	return "clusterd get pods -o wide | grep -w running | grep -w " + name
+}
 
+func (l *lab) testFailover(t *testing.T) {
 	l.must(t, "clusterd node drain m1; clusterd node undrain m1")
 	l.must(t, runsOn("m2")+"; ! "+runsOn("m1"))
 	l.await(t, fetchPage)

@@ -238,28 +238,6 @@ func (l ownCodeLab) awaitUpload(t *testing.T) {
 	l.must(t, visit+"/documents/1", page)
 }
 
-// checkNoRequestFails requests a page that needs the database, every five seconds while do runs.
-func (l ownCodeLab) checkNoRequestFails(t *testing.T, do func()) {
-	t.Helper()
-
-	var out strings.Builder
-
-	loop := l.command(t, "for i in $(seq 1000); do "+visit+"/ >/dev/null; ! rm done 2>&- || break; sleep 5; done")
-	loop.Stdout = &out
-
-	if err := loop.Start(); err != nil {
-		t.Fatal(err)
-	}
-
-	do()
-	l.write(t, "home/done", "")
-
-	if err := loop.Wait(); err != nil {
-		t.Errorf("a request has failed: %v: %s", err, &out)
-		l.must(t, "clusterd logs app/web --tail 100; clusterd events")
-	}
-}
-
 // testRelease adds a column, without which the new code fails.
 func (l ownCodeLab) testRelease(t *testing.T) {
 	l.must(t, `cd django/app/files
@@ -271,7 +249,7 @@ class Migration(migrations.Migration):
     operations = [migrations.AddField("document", "note", models.TextField(null=True))]
 `)
 
-	l.checkNoRequestFails(t, func() { l.follow(t, "Release a change", "4 changed") })
+	l.checkNoRequestFails(t, visit+"/", func() { l.follow(t, "Release a change", "4 changed") })
 	l.must(t, visit+"/", "second release")
 }
 
@@ -296,7 +274,7 @@ func (l ownCodeLab) testUnattendedUpgrade(t *testing.T) {
 	before := runOn(t, l.m1, listServices)
 
 	checkUnchanged(t, l.m1, "pgrep clusterd-shim; pgrep gunicorn; pgrep -o postgres; "+listProcesses, func() {
-		l.checkNoRequestFails(t, func() {
+		l.checkNoRequestFails(t, visit+"/", func() {
 			runOn(t, l.m1, "apt-get update")
 			runOn(t, l.m1, "unattended-upgrade; dpkg-query --show libc6 | grep update1")
 			runOn(t, l.m1, "systemctl reload apparmor")
