@@ -101,7 +101,7 @@ func TestVault(t *testing.T) {
 	for namespace, want := range map[string]string{"shop": `["default" "shop"]`, "default": "invalid subject"} {
 		token := c.must(t, "exec", "--namespace", namespace, "app/api", "--", "cat", "/run/clusterd/identity/vault")
 
-		got, err := vault("write", "auth/clusterd/oidc", "role=shop-api", "jwt="+token)
+		got, err := vault("write", "auth/clusterd/login", "role=shop-api", "jwt="+token)
 		if !strings.Contains(got, want) {
 			t.Errorf("login from namespace %s: got %v and\n%s\nwant %s", namespace, err, got, want)
 		}
