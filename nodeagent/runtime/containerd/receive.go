@@ -6,6 +6,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -43,6 +44,12 @@ func (s *checkedStore) ReaderAt(ctx context.Context, blob ocispec.Descriptor) (c
 	}
 
 	return s.Store.ReaderAt(ctx, blob)
+}
+
+// Writer gives each write its own ref. containerd would derive that from the file's name in the archive, and lock it,
+// so one team's slow upload would stall every other image with the same layer.
+func (s *checkedStore) Writer(ctx context.Context, opts ...content.WriterOpt) (content.Writer, error) {
+	return s.Store.Writer(ctx, append(slices.Clip(opts), content.WithRef("archive-"+rand.Text()))...)
 }
 
 func checkDocument(ctx context.Context, from content.Store, blob ocispec.Descriptor, d *imagearchive.Documents) error {

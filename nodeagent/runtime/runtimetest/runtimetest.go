@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"reflect"
 	"slices"
 	"strings"
@@ -79,6 +80,7 @@ var commonParts = []part{
 	{"Images", (*suite).images},
 	{"ImageCheck", (*suite).imageCheck},
 	{"Handover", (*suite).handover},
+	{"StalledTransfer", (*suite).stalledTransfer},
 	{"OmittedLayers", (*suite).omittedLayers},
 	{"RuntimeCrash", (*suite).runtimeCrash},
 	{"Lease", (*suite).lease},
@@ -676,6 +678,47 @@ func (s *suite) omittedLayers() {
 
 	err = errors.Join(s.Runtime.RemoveImage(ctx, transfer.Reference), s.Runtime.RemoveImage(ctx, owner.Reference))
 	if err != nil {
+		s.Error(err)
+	}
+}
+
+// stalledTransfer requires that an archive which stalls within a layer does not hold up another one with that layer.
+func (s *suite) stalledTransfer() {
+	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+	defer cancel()
+
+	archive := s.Archive(s.T)
+	stalled, sender := io.Pipe()
+	ended := make(chan error, 1)
+
+	found, err := imagearchive.Read(bytes.NewReader(archive), int64(len(archive)), nil)
+	if err != nil {
+		s.Fatal(err)
+	}
+
+	go func() {
+		defer stalled.Close()
+
+		transfer := runtime.Transfer{Reference: "other.test/slow:1", Digest: found[0].Spec.Digest}
+
+		_, err := s.Runtime.Receive(ctx, transfer, stalled)
+		ended <- err
+	}()
+
+	if _, err := sender.Write(archive[:len(archive)/2]); err != nil {
+		s.Fatal(<-ended)
+	}
+
+	loaded, err := Load(ctx, s.Runtime, archive)
+
+	sender.Close()
+	testkit.Receive(s.T, "the stalled transfer ends", ended)
+
+	if err != nil {
+		s.Fatalf("beside a stalled transfer: %v", err)
+	}
+
+	if err := s.Runtime.RemoveImage(ctx, loaded.Reference); err != nil {
 		s.Error(err)
 	}
 }
