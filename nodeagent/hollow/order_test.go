@@ -358,6 +358,35 @@ func TestJobPodFails(t *testing.T) {
 	}
 }
 
+// The pull of a large image outlasts the grace period, and a single lost connection can end it.
+func TestSlowPullIsRetried(t *testing.T) {
+	for failures, want := range map[int]api.Phase{1: api.PhaseRunning, 2: api.PhaseFailed} {
+		t.Run(string(want), func(t *testing.T) {
+			run(t, func(c *cluster) {
+				pulls := 0
+
+				c.node.Runtime.SetDelays(time.Minute, 0)
+				c.node.Runtime.SetRegistry(func(ref string) (fake.Image, bool) {
+					if !strings.Contains(ref, "large") {
+						return fake.Named(ref)
+					}
+
+					pulls++
+
+					return fake.Serve(), pulls > failures
+				})
+
+				c.create("job-1", once("large"))
+				c.after(130 * time.Second)
+
+				if st := c.get("job-1").Status; st.Phase != want {
+					t.Errorf("after %d failed pulls: got %s (%+v), want %s", failures, st.Phase, st.Fatal, want)
+				}
+			})
+		})
+	}
+}
+
 // A pod that runs once never runs twice, even if the agent restarts, the checkpoint is
 // lost, or the node reboots.
 func TestJobPodNeverRunsTwice(t *testing.T) {

@@ -113,12 +113,14 @@ func (w *worker) finishPull(ref string, pulled runtime.Image, err error) {
 	img.Error = trimKind(err, kind)
 	img.Denied = errors.Is(err, runtime.ErrRefused)
 	img.NotLoaded = errors.Is(err, runtime.ErrNotLoaded)
-	img.Advice = "check its name, or load it with: clusterd image load"
+	img.Advice = ""
 
 	if failure, ok := errors.AsType[*runtime.PullError](err); ok {
 		img.Advice = failure.Advice
 	} else if errors.Is(err, syscall.ENOSPC) {
 		img.Advice = "free space on the node, or use a smaller image"
+	} else if errors.Is(err, runtime.ErrUnavailable) {
+		img.Advice = "check its name, or load it with: clusterd image load"
 	}
 
 	w.observed.Images[ref] = img

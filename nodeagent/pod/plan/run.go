@@ -150,7 +150,8 @@ func (p *planner) ensureImage(name, ref string) {
 		return
 	}
 
-	if image.Failures > 0 && image.LastFailure.Sub(image.FirstTry) >= imageGracePeriod {
+	// One failure is not enough: a large pull outlasts the grace period, and a lost connection would fail its release.
+	if image.Failures > 1 && image.LastFailure.Sub(image.FirstTry) >= imageGracePeriod {
 		reason, message := image.describeFailure(ref)
 		if p.record.Status.Fatal == nil {
 			p.addWarning(reason, "%s", message)
