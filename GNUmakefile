@@ -234,7 +234,6 @@ soak-machines: $(addprefix .cache/,registry otelcol conda/oauth2-proxy conda/vau
 soak-machines: deps build images-test .cache/bind .cache/compose
 	@$(BUILD_IMAGES) wsgi etcd redis redis-exporter rabbitmq postgres-ha node-postgres
 	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(value RUN)' ./internal/test/machinetest ./nodeagent/volume
-	$(if $(RUN),,$(LONG_TEST) -v -run TestLargestSpecsAreCheap ./clusterd/controller)
 
 # Debian's containerd, also by CRI, and its Docker: those of the machine's suite, and of a later one.
 .PHONY: soak-runtimes
