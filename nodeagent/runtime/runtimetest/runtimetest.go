@@ -712,7 +712,10 @@ func (s *suite) stalledTransfer() {
 	loaded, err := Load(ctx, s.Runtime, archive)
 
 	sender.Close()
-	testkit.Receive(s.T, "the stalled transfer ends", ended)
+
+	if testkit.Receive(s.T, "the stalled transfer ends", ended) == nil {
+		s.Error("half an archive was accepted")
+	}
 
 	if err != nil {
 		s.Fatalf("beside a stalled transfer: %v", err)
