@@ -404,7 +404,7 @@ func measureWrite(t *testing.T, k api.Info, body string) (cpu time.Duration, all
 }
 
 // TestLargestSpecsAreCheap admits and reconciles the largest specs of each kind. It judges the allocated memory.
-// The CPU time is about 200 ms at worst, but varies by a third between runs, so its limit only catches a blow-up.
+// The slowest spec takes 210 to 280 ms of CPU, depending on the run, so the time limit only catches a blow-up.
 func TestLargestSpecsAreCheap(t *testing.T) {
 	testkit.SkipIfShort(t, "starts a cluster for each spec")
 	testkit.SkipIfRacing(t, "measures costs")

@@ -29,13 +29,14 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/layerdir"
 )
 
-// checkedStore refuses manifests and indexes that are not safe to decode. containerd reads them into memory, and an
-// image can declare any blob to be a manifest, even a large layer of another image.
+// checkedStore is the content store for one untrusted image archive.
 type checkedStore struct {
 	content.Store
 	documents imagearchive.Documents
 }
 
+// ReaderAt refuses manifests and indexes that are not safe to decode. containerd reads them into memory, and an
+// image can declare any blob to be a manifest, even a large layer of another image.
 func (s *checkedStore) ReaderAt(ctx context.Context, blob ocispec.Descriptor) (content.ReaderAt, error) {
 	if images.IsManifestType(blob.MediaType) || images.IsIndexType(blob.MediaType) {
 		if err := checkDocument(ctx, s.Store, blob, &s.documents); err != nil {
