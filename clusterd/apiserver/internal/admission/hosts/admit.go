@@ -98,8 +98,6 @@ func Reserve(t *state.Txn, grants Grants, old *state.Object, route *api.Route) e
 		return nil
 	}
 
-	t.Read(guardKey)
-
 	routes, err := state.SearchStaged(t, api.Routes, state.Overlapping(route.Spec.Hosts...)...)
 	if err != nil {
 		return err
