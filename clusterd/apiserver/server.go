@@ -93,6 +93,9 @@ import (
 // Store holds the state of a cluster. Package etcdstore opens those that are not in memory.
 type Store = store.Store
 
+// StoreTxn is what a Store commits. Simulations need it to wrap one.
+type StoreTxn = store.Txn
+
 // MemoryStore is a Store that simulations can save and restore.
 type MemoryStore = store.Memory
 

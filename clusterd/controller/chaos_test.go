@@ -23,7 +23,7 @@ import (
 )
 
 // TestChaos lets machines, agents, connections and leaders fail at random, with old snapshots.
-// Everything is real except the containers: the API, all controllers, the scheduler and the agents.
+// Everything is real except the containers: two API servers, all controllers, the scheduler and the agents.
 // make chaos runs many seeds.
 func TestChaos(t *testing.T) {
 	skipIfRacing(t)
@@ -163,6 +163,8 @@ func (node *simulatedNode) updateSignals() {
 // runChaos runs a workload of each kind while failures happen. The nodes and the quota are too small
 // for all workloads at the same time, and some images do not run.
 func runChaos(tc *testCluster, rng *rand.Rand) {
+	defer tc.startFollower()()
+
 	var nodes []*simulatedNode
 	for i := range 3 {
 		nodes = append(nodes, tc.startNode(fmt.Sprintf("w%d", i+1), i+1))
@@ -176,9 +178,15 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 
 	allow := &api.Allow{MaxPriority: new(80)}
 	tc.setNamespace(api.NamespaceSpec{
-		Quota: &api.Quota{CPU: "1150m", Replicas: new(10 + rng.IntN(4)), Storage: "3Gi"},
+		Quota: &api.Quota{CPU: "1150m", Memory: "16Gi", Replicas: new(10 + rng.IntN(4)), Storage: "3Gi"},
 		Allow: allow,
 	})
+
+	// In a namespace with a quota, users cannot write pods.
+	operators := &api.Namespace{Meta: api.Meta{Name: "operators"}}
+	if _, err := client.Of(tc.client, api.Namespaces).Put(tc.ctx, operators); err != nil {
+		tc.t.Fatal(err)
+	}
 
 	stopAudit := tc.startAudit(nodes)
 
@@ -255,11 +263,18 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 		}
 	}()
 
-	for range 25 {
+	for step := range 25 {
 		time.Sleep(time.Duration(500+rng.IntN(12000)) * time.Millisecond)
 
 		node := nodes[rng.IntN(len(nodes))]
 		pause := time.Duration(1+rng.IntN(30)) * time.Second
+
+		if step%8 == 0 { // each of these takes more than half of the quota, or of the node
+			tc.compete(api.Jobs.Info(), tc.ns, `{"image":"report:1","schedule":"0 0 1 6 *","cpu":"1m","memory":"9Gi"}`)
+			tc.compete(api.Pods.Info(), operators.Meta.Name,
+				fmt.Sprintf(`{"image":"debug:1","cpu":"1m","memory":"1100Mi","node":%q}`, node.name))
+			note("two users compete for the quota, and for %s", node.name)
+		}
 
 		switch rng.IntN(12) {
 		case 0, 1:

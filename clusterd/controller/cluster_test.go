@@ -20,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/plantest"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -39,6 +40,7 @@ type testCluster struct {
 	ctx     context.Context
 	client  *client.Client // of a user
 	server  *apiserver.Server
+	config  apiserver.Config // of server
 	signals *fakeSignals
 	// machine has the machine of each node.
 	machine     map[string]*machine
@@ -72,13 +74,22 @@ func runFaultyCluster(
 		images := new(registry)
 		tunnels := &agentTunnels{agents: map[string]http.Handler{}}
 
-		server, err := apiserver.Open(ctx, apiserver.Config{
+		shared, err := keys.New("s1")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		config := apiserver.Config{
+			Store:     apiserver.NewMemoryStore(),
+			Keys:      shared,
 			PodsCIDR:  "10.128.0.0/9",
 			Log:       hclog.NewNullLogger(),
 			Registry:  images,
 			Tunnels:   tunnels,
 			Simulator: scheduler.Simulator{},
-		})
+		}
+
+		server, err := apiserver.Open(ctx, config)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -104,6 +115,7 @@ func runFaultyCluster(
 			ctx:      ctx,
 			client:   user,
 			server:   server,
+			config:   config,
 			signals:  newFakeSignals(),
 			machine:  map[string]*machine{},
 			ns:       api.DefaultNamespace,

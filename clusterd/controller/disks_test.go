@@ -331,6 +331,8 @@ type diskSim struct {
 	running    atomic.Pointer[apiserver.Server] // nil while the server is stopped
 	stopServer func()
 
+	stopFollower func() // nil without a follower
+
 	snapshot      *apiserver.MemoryStore
 	savedExpected map[string]string // expected at the time of the snapshot
 	replaced      []api.Ref         // the volumes of which a restore knows that they have got other data
@@ -421,6 +423,8 @@ func runDiskAccidents(t *testing.T, seed uint64) {
 	s := startDiskSim(t, seed)
 	defer s.stop()
 
+	s.addFollower()
+
 	for range 8 {
 		s.pause()
 		s.causeAccident()
@@ -492,7 +496,7 @@ func (s *diskSim) causeAccident() {
 
 // startServer runs a server with its controllers on a store.
 func (s *diskSim) startServer(store *apiserver.MemoryStore, isRestored bool) {
-	server, err := apiserver.Open(s.ctx, apiserver.Config{
+	s.config = apiserver.Config{
 		Store:           store,
 		Simulator:       scheduler.Simulator{},
 		Keys:            s.keys,
@@ -500,7 +504,9 @@ func (s *diskSim) startServer(store *apiserver.MemoryStore, isRestored bool) {
 		ResetServers:    isRestored,
 		ReplacedVolumes: s.replaced,
 		PassiveSince:    s.passiveSince,
-	})
+	}
+
+	server, err := apiserver.Open(s.ctx, s.config)
 	s.check(err)
 
 	s.store = store
@@ -517,7 +523,15 @@ func (s *diskSim) startServer(store *apiserver.MemoryStore, isRestored bool) {
 	leading.Go(func() { s.followLeadership(leaderCtx, system, server.Feed()) })
 	s.running.Store(server)
 
+	if s.stopFollower != nil {
+		s.addFollower()
+	}
+
 	s.stopServer = sync.OnceFunc(func() {
+		if s.stopFollower != nil {
+			s.stopFollower()
+		}
+
 		s.running.Store(nil)
 		stopLeading()
 		leading.Wait()
@@ -527,6 +541,9 @@ func (s *diskSim) startServer(store *apiserver.MemoryStore, isRestored bool) {
 		synctest.Wait()
 	})
 }
+
+// addFollower starts a follower, which stops and starts with the leader from now on.
+func (s *diskSim) addFollower() { s.stopFollower = s.startFollower() }
 
 func (s *diskSim) saveSnapshot() {
 	s.mu.Lock()

@@ -33,6 +33,8 @@ func TestDriverAccidents(t *testing.T) {
 
 	runSeeds(t, 6, func(t *testing.T, seed uint64) {
 		runDriverSim(t, seed, &hollow.Array{}, func(s *driverSim) {
+			s.addFollower()
+
 			for range 8 {
 				s.causeAccident()
 			}

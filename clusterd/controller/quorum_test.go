@@ -30,6 +30,7 @@ func TestQuorumAccidents(t *testing.T) {
 
 	runSeeds(t, 4, func(t *testing.T, seed uint64) {
 		runQuorumSim(t, seed, 3+int(seed%2), func(s *quorumSim) {
+			s.addFollower()
 			s.requirePhase(s.rollOut("wiki", hostSpec("good:0", ""), time.Minute), api.RolloutComplete)
 			home := s.listPodsOf("wiki")[0].Spec.Node
 

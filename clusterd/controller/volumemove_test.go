@@ -31,6 +31,8 @@ func TestMoveAccidents(t *testing.T) {
 
 	runSeeds(t, 4, func(t *testing.T, seed uint64) {
 		runMoveSim(t, seed, func(s *moveSim) {
+			s.addFollower()
+
 			for range 6 {
 				s.startRandomMove()
 				s.waitForRandomStep()
