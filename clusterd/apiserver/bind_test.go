@@ -223,6 +223,60 @@ func TestBindBorrowsOneReservation(t *testing.T) {
 	})
 }
 
+// TestOnlyAReplacementBorrows has a node with room for all pods. A wrong loan must be refused there, too, because later
+// binds would get what it seems to save.
+func TestOnlyAReplacementBorrows(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		makeNode(t, c, "w1", "8", "8Gi")
+		makeNamespace(t, c, "bank", api.NamespaceSpec{})
+
+		create := func(namespace, name, fields string) api.Meta {
+			body := `{"spec":{"image":"a:1","app":"web",` + fields + `}}`
+			return put(t, s, "/v1/namespaces/"+namespace+"/pods/"+name, body, 201).Meta
+		}
+
+		lender := create("default", "old", `"revision":"1","node":"w1"`)
+		remove := api.BatchWrite{Delete: &api.BatchDelete{Ref: api.Pods.Ref("default", "old"), Final: true}}
+
+		borrow := func(namespace, name, fields string) api.BatchWrite {
+			create(namespace, name, fields)
+			return api.BatchWrite{Bind: &api.Binding{Namespace: namespace, Pod: name, Node: "w1", Lender: lender.UID}}
+		}
+
+		const replacement = `"revision":"2","may_borrow":true`
+
+		next := borrow("default", "next", replacement)
+
+		for name, writes := range map[string][]api.BatchWrite{
+			"without may_borrow":       {borrow("default", "plain", `"revision":"2"`)},
+			"of the same revision":     {borrow("default", "twin", `"revision":"1","may_borrow":true`)},
+			"of another namespace":     {borrow("bank", "next", replacement)},
+			"after another in a batch": {next, borrow("default", "third", replacement)},
+			"from a removed pod":       {remove, next},
+		} {
+			if _, err := c.Batch(t.Context(), writes); !strings.Contains(fmt.Sprint(err), "cannot borrow") {
+				t.Errorf("%s: got the error %v, want one with %q", name, err, "cannot borrow")
+			}
+		}
+
+		must(c.Batch(t.Context(), []api.BatchWrite{next}))(t)
+	})
+}
+
+func TestNodeTakesItsNumberOfPods(t *testing.T) {
+	bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
+		node := makeNode(t, c, "w1", "8", "8Gi")
+		node.Status.Allocatable.Pods = 1
+		must(client.Of(c, api.Nodes).PutStatus(t.Context(), node))(t)
+
+		makePod(t, c, "a", "100m", "64Mi")
+		makePod(t, c, "b", "100m", "64Mi")
+
+		bindPod(t, c, "a", "w1")
+		wantError(t, tryBind(t, c, "b", "w1"), api.Conflict, "which is its maximum")
+	})
+}
+
 // TestConcurrentBindsNeverOvercommit checks that concurrent schedulers fill the nodes exactly.
 func TestConcurrentBindsNeverOvercommit(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {

@@ -102,6 +102,20 @@ func TestObjectsWithoutClaim(t *testing.T) {
 	})
 }
 
+// TestDestroyReleasesDefaultNamespace checks that the next state finds the namespace without a manager.
+func TestDestroyReleasesDefaultNamespace(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const path = "/v1/namespaces/default"
+
+		managed := requestMeta(t, s, "PUT", path+"?adopt=true", `{"spec":{}}`, http.StatusOK)
+		requestMeta(t, s, "DELETE", path+"?claim="+string(managed.Claim), "", http.StatusOK)
+
+		if got := requestMeta(t, s, "GET", path, "", http.StatusOK).Claim; got != "" {
+			t.Errorf("got the claim %s after the destroy, want none", got)
+		}
+	})
+}
+
 // requestMeta sends a request as a user and returns the meta of the object in the response.
 func requestMeta(t *testing.T, s *Server, method, path, body string, want int) api.Meta {
 	t.Helper()
