@@ -5,6 +5,12 @@ import "github.com/clusterd/terraform-provider-clusterd/internal/api"
 // SetLocation makes a configured provider work for the state in another directory.
 func (s *Server) SetLocation(dir string) { s.provider.cluster.location = dir }
 
+// DeclareLost makes a configured provider work as with CLUSTERD_LOST_CLUSTER and CLUSTERD_LOST_STATE.
+func (s *Server) DeclareLost(clusterID, stateID string) {
+	s.provider.cluster.lostID = clusterID
+	s.provider.cluster.lostStates = stateID
+}
+
 // MissDeadline makes a configured provider go on as if the cluster had not answered a check of the plan in time.
 func (s *Server) MissDeadline() {
 	s.provider.cluster.unreachable = api.Errorf(api.Unready, "no response")

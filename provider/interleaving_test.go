@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
+	"github.com/hashicorp/terraform-plugin-go/tftypes"
 	"pgregory.net/rapid"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -262,6 +263,70 @@ func TestCreateAwaitsDelete(t *testing.T) {
 
 	if now := o.read(); hasError(got) || now.UID == "" || now.UID == before.UID {
 		t.Errorf("got %q and the object %+v, want a new object", got, now)
+	}
+}
+
+// TestStateLeavesForeignObject lets a state try each way to an object that another one manages.
+func TestStateLeavesForeignObject(t *testing.T) {
+	t.Parallel()
+
+	f := newStatesFixture(t)
+
+	// The plan of a rename leaves a note, with which a create of the same configuration takes the object over.
+	renamed := f.newObject(t, "config").newState("owner")
+	renamed.mustApply(change{})
+	renamed.plan(change{action: rename})
+
+	// The first state needs no adopt for this namespace.
+	namespace := f.newObject(t, "namespace").newState("owner")
+	namespace.name = api.DefaultNamespace
+	namespace.mustApply(change{})
+
+	// The previous state still has adopt = true from its own creation.
+	adopted := f.newObject(t, "config")
+	previous := adopted.newState("previous")
+	previous.mustApply(change{adopts: true})
+	adopted.newState("owner").mustApply(change{adopts: true})
+
+	create := func(r *providerRun) string {
+		r.plugin.server.DeclareLost("", "third") // only the objects of that state may be recovered
+		_, diagnostics := r.create(change{})
+
+		return diagnostics
+	}
+	planUpdate := func(r *providerRun) string {
+		config := r.declare(change{adopts: true, label: "new"})
+		return formatDiagnostics(r.planChange(previous.resource.value, config, previous.resource.private).Diagnostics)
+	}
+	update := func(r *providerRun) string {
+		labels := tftypes.NewValue(tftypes.Map{ElementType: tftypes.String},
+			map[string]tftypes.Value{"version": newString("new")})
+		resp := r.plugin.change(r.typeName, previous.resource.value, attrs{"labels": labels})
+
+		return formatDiagnostics(resp.Diagnostics)
+	}
+	remove := func(r *providerRun) string { return r.delete(previous.resource) }
+
+	for name, test := range map[string]struct {
+		state *tfState
+		try   func(*providerRun) (diagnostics string)
+		want  string
+	}{
+		"create during a rename":       {renamed.newState("other"), create, "already exists"},
+		"create the default namespace": {namespace.newState("other"), create, "already exists"},
+		"plan an update":               {previous, planUpdate, "managed by another configuration"},
+		"apply a saved update":         {previous, update, "managed by another configuration"},
+		"destroy":                      {previous, remove, "was not deleted"},
+	} {
+		before := test.state.read()
+
+		if got := test.try(test.state.start(false)); !strings.Contains(got, test.want) {
+			t.Errorf("%s: got the diagnostics %q, want %q", name, got, test.want)
+		}
+
+		if after := test.state.read(); after != before {
+			t.Errorf("%s: got the object %+v, want it unchanged: %+v", name, after, before)
+		}
 	}
 }
 

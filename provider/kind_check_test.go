@@ -266,45 +266,6 @@ func TestPlanChecksWhatIsKnown(t *testing.T) {
 	}
 }
 
-// change applies the change from a state to a configuration, or the deletion if config is nil.
-func (p *plugin) change(
-	kind string,
-	prior *tfprotov6.DynamicValue,
-	config attrs,
-) *tfprotov6.ApplyResourceChangeResponse {
-	p.t.Helper()
-
-	t := p.schema.ResourceSchemas[kind].ValueType()
-	next := p.newNull(t)
-
-	if config != nil {
-		state, err := prior.Unmarshal(t)
-		if err != nil {
-			p.t.Fatal(err)
-		}
-
-		var values map[string]tftypes.Value
-		if err := state.As(&values); err != nil {
-			p.t.Fatal(err)
-		}
-
-		maps.Copy(values, config)
-		next = p.newValue(t, values)
-	}
-
-	resp, err := p.server.ApplyResourceChange(p.t.Context(), &tfprotov6.ApplyResourceChangeRequest{
-		TypeName:     kind,
-		PriorState:   prior,
-		PlannedState: next,
-		Config:       next,
-	})
-	if err != nil {
-		p.t.Fatal(err)
-	}
-
-	return resp
-}
-
 // TestApplyWaitsForBlocker checks that a create, an update and a delete succeed if their blocker is resolved after
 // the first rejection, and that they otherwise fail with the way out.
 func TestApplyWaitsForBlocker(t *testing.T) {

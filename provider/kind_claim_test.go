@@ -1,9 +1,13 @@
 package provider
 
 import (
+	"encoding/json"
+	"errors"
+	"net/http"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 func TestFindOwnership(t *testing.T) {
@@ -33,5 +37,30 @@ func TestFindOwnership(t *testing.T) {
 		if got := r.findOwnership(test.state, &api.Meta{UID: "uid", Claim: test.object}); got != test.want {
 			t.Errorf("%s: got ownership %d, want %d", name, got, test.want)
 		}
+	}
+}
+
+// TestDestroyDrainsNoNodeThatWasTakenOver lets another state adopt a node between the read and the drain.
+func TestDestroyDrainsNoNodeThatWasTakenOver(t *testing.T) {
+	adopted := &api.Node{Kind: "Node", Meta: api.Meta{Name: "w1", Claim: "theirs.2"}}
+
+	handler := func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method == http.MethodGet:
+			_ = json.NewEncoder(w).Encode(adopted)
+		case r.URL.Query().Get("claim") == string(adopted.Meta.Claim):
+			t.Error("got a write with the claim of the other state, want none")
+			w.WriteHeader(http.StatusForbidden)
+		default:
+			w.WriteHeader(http.StatusPreconditionFailed)
+			_ = json.NewEncoder(w).Encode(api.Errorf(api.Precondition, "was taken over"))
+		}
+	}
+
+	r := newConfiguredResource[*api.Node](newNode, &cluster{client: client.InProcess(http.HandlerFunc(handler))})
+
+	err := drainBeforeDeletion(t.Context(), r, &api.Node{Meta: api.Meta{Name: "w1", Claim: "ours.1"}})
+	if !errors.Is(err, errForeign) {
+		t.Errorf("got the error %v, want %v", err, errForeign)
 	}
 }

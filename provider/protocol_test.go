@@ -157,6 +157,45 @@ func (p *plugin) create(kind string, config attrs) *tfprotov6.ApplyResourceChang
 	return resp
 }
 
+// change applies the change from a state to a configuration, or the deletion if config is nil.
+func (p *plugin) change(
+	kind string,
+	prior *tfprotov6.DynamicValue,
+	config attrs,
+) *tfprotov6.ApplyResourceChangeResponse {
+	p.t.Helper()
+
+	t := p.schema.ResourceSchemas[kind].ValueType()
+	next := p.newNull(t)
+
+	if config != nil {
+		state, err := prior.Unmarshal(t)
+		if err != nil {
+			p.t.Fatal(err)
+		}
+
+		var values map[string]tftypes.Value
+		if err := state.As(&values); err != nil {
+			p.t.Fatal(err)
+		}
+
+		maps.Copy(values, config)
+		next = p.newValue(t, values)
+	}
+
+	resp, err := p.server.ApplyResourceChange(p.t.Context(), &tfprotov6.ApplyResourceChangeRequest{
+		TypeName:     kind,
+		PriorState:   prior,
+		PlannedState: next,
+		Config:       next,
+	})
+	if err != nil {
+		p.t.Fatal(err)
+	}
+
+	return resp
+}
+
 // formatDiagnostics formats diagnostics, one per line: severity path: summary: detail.
 func formatDiagnostics(diags []*tfprotov6.Diagnostic) string {
 	var b strings.Builder
