@@ -2,12 +2,17 @@ package agent
 
 import (
 	"context"
+	"fmt"
+	"os"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/lease"
 )
 
 // The lease is requested only while a pod needs it: immediately when the first one arrives,
@@ -73,4 +78,36 @@ func TestLeaseIsRenewedWhileNeeded(t *testing.T) {
 				n, left, term, first)
 		}
 	})
+}
+
+// The leader counts from its grant, which may precede the answer by any time.
+func TestLeaseStartsAtTheRequest(t *testing.T) {
+	now := time.Hour
+	answerLate := func(context.Context) (time.Duration, error) {
+		now += 2 * time.Second
+		return 20 * time.Second, nil
+	}
+
+	k := newLeaseKeeper(Lease{Clock: func() time.Duration { return now }}, answerLate, func() {}, hclog.NewNullLogger())
+	_, err := k.renewOnce(t.Context())
+
+	if _, left := k.Current(); err != nil || left != 18*time.Second {
+		t.Errorf("got %s left (%v), want 18s", left, err)
+	}
+}
+
+// The clock starts again at a reboot, so the old lease would last as long as the machine had been up.
+func TestLeaseEndsAtAReboot(t *testing.T) {
+	for boot, want := range map[string]time.Duration{lease.BootID(): time.Hour, "an earlier boot": 0} {
+		cfg := Lease{Path: filepath.Join(t.TempDir(), "lease"), Clock: func() time.Duration { return 0 }}
+
+		content := fmt.Appendf(nil, `{"boot":%q,"term":1,"until":%d}`, boot, time.Hour)
+		if err := os.WriteFile(cfg.Path, content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		if _, left := newLeaseKeeper(cfg, nil, nil, hclog.NewNullLogger()).Current(); left != want {
+			t.Errorf("lease of %q: got %s left, want %s", boot, left, want)
+		}
+	}
 }

@@ -510,3 +510,20 @@ func TestRejectedRenewalsAreRateLimited(t *testing.T) {
 		}
 	})
 }
+
+// The machine of the deleted node is cut off, and runs the ordinal until its lease ends.
+func TestNameOfDeletedNodeWaitsForItsLease(t *testing.T) {
+	runNode(t, api.StopIsolated, func(c *cluster, old *machine) {
+		old.cut()
+
+		if err := client.Of(c.leader.Load().admin, api.Nodes).Delete(c.t.Context(), "", old.node, ""); err != nil {
+			c.t.Fatal(err)
+		}
+
+		c.addNode(old.node)
+
+		if running := old.listRunning(); len(running) > 0 {
+			c.t.Errorf("the next machine has joined while the previous one runs %v, want it to wait", running)
+		}
+	})
+}

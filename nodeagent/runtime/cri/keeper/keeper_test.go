@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -117,5 +118,19 @@ func TestHandoverReturnsAfterTheStartIsSaved(t *testing.T) {
 
 	if err := handover.Send(conn, toLauncher.Fd(), uintptr(pidfd)); err != nil {
 		t.Errorf("handover to a keeper that has ended: got %v, want nil, so that the agent reads its log", err)
+	}
+}
+
+func TestStartsNothingWithoutALease(t *testing.T) {
+	dir := t.TempDir()
+	conn, result := startKeeper(t, Order{StatePath: filepath.Join(dir, "state"), Lease: filepath.Join(dir, "lease")})
+
+	// Both files of the handover are a closed connection, so a start would fail with another error.
+	toLauncher, launcher := connect(t)
+	must(t, launcher.Close())
+	must(t, Handover{OOMFile: os.DevNull}.Send(conn, toLauncher.Fd(), toLauncher.Fd()))
+
+	if err := <-result; err == nil || !strings.Contains(err.Error(), "no valid run lease") {
+		t.Errorf("got %v, want a refusal that names the lease", err)
 	}
 }
