@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestDamagedFilesHaveAWayOut also checks that a server without its store does not create an empty
@@ -42,5 +44,21 @@ func TestDamagedFilesHaveAWayOut(t *testing.T) {
 			!strings.Contains(err.Error(), "clusterd delete server s1") {
 			t.Errorf("%s: got %v, want damage with the file and the way out", c.file, err)
 		}
+	}
+}
+
+// The first run keeps its state in memory, so it leaves all files but the store.
+func TestServerWithoutItsStoreStartsNoEmptyCluster(t *testing.T) {
+	t.Parallel()
+
+	s, stop := start(t, t.TempDir())
+	stop()
+
+	cfg := s.cfg
+	cfg.InMemory = false
+	cfg.Peer = testkit.FreeAddress(t)
+
+	if _, err := Open(t.Context(), cfg); !errors.Is(err, ErrDamaged) {
+		t.Errorf("got %v, want damage", err)
 	}
 }

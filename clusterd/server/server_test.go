@@ -552,3 +552,14 @@ func TestUnchangedStatusIsNotWritten(t *testing.T) {
 		return nil
 	})
 }
+
+func TestStoreSyncsByDefault(t *testing.T) {
+	cfg, err := Config{Name: "s1", DataDir: t.TempDir(), Listen: "127.0.0.1:0"}.withDefaults()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if s := (&Server{cfg: cfg, log: cfg.Log}); s.newStoreConfig(nil).NoSync {
+		t.Error("got a store without fsync, want one whose writes survive a power loss")
+	}
+}

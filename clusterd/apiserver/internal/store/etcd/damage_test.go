@@ -3,6 +3,7 @@ package etcd
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -11,9 +12,15 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/storage/datadir"
+	"go.etcd.io/etcd/server/v3/storage/schema"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -253,5 +260,92 @@ func TestRestoresNeverShareRevisions(t *testing.T) {
 	wrongClock := time.Unix(0, 0)
 	if a, b := chooseBump(highest, wrongClock), chooseBump(highest, wrongClock); a == b || min(a, b) < 1e9 {
 		t.Errorf("with a wrong clock the bumps are %d and %d, want different ones of at least 10^9", a, b)
+	}
+}
+
+// progress describes the files of a member by indexes of log entries.
+type progress struct {
+	applied   uint64 // last entry in the database
+	snapshot  uint64 // the log begins after it
+	logged    uint64 // last entry in the log; 0: there is no log
+	committed uint64
+}
+
+// newConfig writes the files without running etcd, and returns the configuration of their member, whose ID is 0.
+func (p progress) newConfig(t *testing.T) Config {
+	t.Helper()
+
+	check := func(errs ...error) {
+		t.Helper()
+
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	conf := etcdConfig(t, t.TempDir())
+	check(os.MkdirAll(datadir.ToSnapDir(conf.Dir), 0o700))
+
+	db, err := bbolt.Open(DatabasePath(conf.Dir), 0o600, &bbolt.Options{NoSync: true, NoGrowSync: true})
+	check(err)
+	check(db.Update(func(tx *bbolt.Tx) error {
+		meta, err := tx.CreateBucket(schema.Meta.Name())
+		check(err)
+
+		return meta.Put(schema.MetaConsistentIndexKeyName, binary.BigEndian.AppendUint64(nil, p.applied))
+	}), db.Close())
+
+	if p.logged == 0 {
+		return conf
+	}
+
+	// The default reserves 128 MB. Parallel tests do not run meanwhile.
+	defer func(size int64) { wal.SegmentSizeBytes = size }(wal.SegmentSizeBytes)
+
+	wal.SegmentSizeBytes = 4096
+
+	log, err := wal.Create(zap.NewNop(), datadir.ToWALDir(conf.Dir), nil)
+	check(err)
+	log.SetUnsafeNoFsync()
+
+	var entries []*raftpb.Entry
+	for i := range p.logged {
+		entries = append(entries, &raftpb.Entry{Index: new(i + 1)})
+	}
+
+	check(
+		log.Save(&raftpb.HardState{Commit: &p.committed}, entries),
+		log.SaveSnapshot(&walpb.Snapshot{Index: &p.snapshot, Term: new(uint64(0)), ConfState: &raftpb.ConfState{}}),
+		log.Close(),
+	)
+
+	return conf
+}
+
+// Each file is intact, but the member would vote without writes that it has acknowledged.
+func TestMemberThatHasLostWritesDoesNotStart(t *testing.T) {
+	intact := progress{applied: 5, snapshot: 3, logged: 5, committed: 5}.newConfig(t)
+	if err := intact.checkData(); err != nil {
+		t.Fatalf("intact member: got %v, want no error", err)
+	}
+
+	rolledBack := intact
+	rolledBack.Log = nil
+	receiveCommitBeyondLog(t, rolledBack)
+
+	for want, conf := range map[string]Config{
+		"db is missing":        memberFiles{}.newConfig(t),
+		"wal is missing":       progress{applied: 5}.newConfig(t),
+		"the database has 5":   progress{applied: 5, logged: 4, committed: 4}.newConfig(t),
+		"5 is committed":       progress{applied: 4, logged: 4, committed: 5}.newConfig(t),
+		"log begins after 3":   progress{applied: 2, snapshot: 3, logged: 5, committed: 5}.newConfig(t),
+		"rollback of its disk": rolledBack,
+	} {
+		conf.PeerListen = "invalid" // so that etcd does not start if the damage is missed
+
+		_, err := Open(t.Context(), conf)
+		if !errors.Is(err, store.ErrDamaged) || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want damage with %q", err, want)
+		}
 	}
 }

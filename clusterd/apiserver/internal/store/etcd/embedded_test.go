@@ -298,3 +298,16 @@ func BenchmarkCommit(b *testing.B) {
 		})
 	}
 }
+
+// kill -9 leaves the page cache, so TestEtcdSurvivesKill would pass without fsync.
+func TestEtcdSyncsByDefault(t *testing.T) {
+	cfg, socket, err := etcdConfig(t, t.TempDir()).embed()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer removeSocketDir(socket)
+
+	if cfg.UnsafeNoFsync {
+		t.Error("got a member without fsync, want one whose writes survive a power loss")
+	}
+}
