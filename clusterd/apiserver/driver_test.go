@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -109,5 +110,9 @@ func TestVolumeGetsTheSecretOfItsDriver(t *testing.T) {
 		bindPod(t, c, "user", "w1")
 		put(t, s, path+"/status", `{"status":{"driver":{"attachments":[{"node":"w1","phase":"attached"}]}}}`, 200)
 		wantResponse(t, s, Identity{Role: RoleNode, Name: "w1"}, "GET", path+"/attachment", "", 200, "hunter2")
+
+		// After a restore, the attachment may be that of the original's node with this name.
+		mustSucceed(t, admission.SetPassiveSince(t.Context(), s.store, api.Now()))
+		wantResponse(t, s, nodeW1, "GET", path+"/attachment", "", 409, "clusterd activate")
 	})
 }

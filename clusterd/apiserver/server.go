@@ -471,7 +471,7 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 		steps = append(steps, s.members.CheckNotRemoved, s.rotation.Init)
 	}
 
-	for _, step := range append(steps, s.setPassiveSince, s.bootstrap) {
+	for _, step := range append(steps, s.bootstrap, s.setPassiveSince) {
 		if err := s.retryWithoutLeader(ctx, step); err != nil {
 			return err
 		}

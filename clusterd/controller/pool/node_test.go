@@ -99,3 +99,12 @@ func TestTemplateLacksWhatPerNodePodsTake(t *testing.T) {
 		t.Errorf("got %+v, want 1500m, 1Gi and 9 pods", got)
 	}
 }
+
+func TestPassiveClusterRemovesNoNode(t *testing.T) {
+	ns := &api.Namespace{Kind: api.Namespaces.Name, Meta: api.Meta{Name: api.DefaultNamespace}}
+	ns.Status.PassiveSince = api.Now()
+
+	if isRemoved, _ := planRemoval(newSnapshot(t, ns), nil, &api.Node{}, time.Hour); isRemoved {
+		t.Error("got a removal, want the node kept: its machine may still be with the original cluster")
+	}
+}
