@@ -100,7 +100,7 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, confirmed volume.
 		return fmt.Errorf("the node does not have its data, and no server answers: %w", err)
 	case v.Meta.IsDeleting():
 		return errors.New("is being deleted")
-	case api.VolumeDataID(v) != id:
+	case api.VolumeDataID(v) != id: // the pod would write to data that a user has replaced, and lose its writes
 		return errors.New("has got other data since the pod was placed")
 	}
 

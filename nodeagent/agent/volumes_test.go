@@ -3,8 +3,10 @@ package agent
 import (
 	"context"
 	"errors"
+	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -12,16 +14,28 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/move"
 )
 
-// oneVolume is a Storage that has the same mounted data under every ID.
+// oneVolume is a Storage that has the same data under every ID, and lists it as "id".
 type oneVolume struct {
 	Storage
-	label      volume.Label
+	volume.State
 	isRemoved  bool
 	inspectErr error
 }
 
-func (s *oneVolume) Inspect(string) (volume.State, error) {
-	return volume.State{Label: s.label, Exists: true, IsMounted: true}, s.inspectErr
+func (s *oneVolume) Inspect(string) (volume.State, error)               { return s.State, s.inspectErr }
+func (s *oneVolume) ListVolumes() ([]string, error)                     { return []string{"id"}, nil }
+func (s *oneVolume) FreeSpace() (int64, error)                          { return 0, errors.ErrUnsupported }
+func (s *oneVolume) Trim(context.Context, string) error                 { return nil }
+func (s *oneVolume) Resize(context.Context, *api.Volume) (int64, error) { return s.Size, nil }
+
+func (s *oneVolume) Create(_ string, label volume.Label, size int64) error {
+	s.State = volume.State{Label: label, Exists: true, Size: size}
+	return nil
+}
+
+func (s *oneVolume) SetLabel(_ string, label volume.Label) error {
+	s.Label = label
+	return nil
 }
 
 func (s *oneVolume) Remove(context.Context, string) error {
@@ -31,23 +45,21 @@ func (s *oneVolume) Remove(context.Context, string) error {
 
 // TestDataOfOtherVolumesIsLeftAlone gives the volume shop/db the ID of data with various labels.
 func TestDataOfOtherVolumesIsLeftAlone(t *testing.T) {
-	own := volume.Label{Namespace: "shop", Name: "db"}
-
 	for name, test := range map[string]struct {
 		label volume.Label
 		isOwn bool
 	}{
-		"its own":         {label: own, isOwn: true},
+		"its own":         {label: ownLabel, isOwn: true},
 		"no label":        {isOwn: true},
 		"other namespace": {label: volume.Label{Namespace: "bank", Name: "db"}},
 		"other name":      {label: volume.Label{Namespace: "shop", Name: "logs"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			storage := &oneVolume{label: test.label}
+			storage := &oneVolume{State: volume.State{Label: test.label, Exists: true, IsMounted: true}}
 			keeper := newVolumeKeeper(Config{Storage: storage})
 			keeper.moves = &move.Manager{Config: move.Config{Storage: storage}}
 
-			err := keeper.prepare(t.Context(), "id", own)
+			err := keeper.prepare(t.Context(), "id", ownLabel)
 			if isRefused := err != nil && strings.Contains(err.Error(), "belongs to"); isRefused == test.isOwn {
 				t.Errorf("mount: got %v, want a refusal: %t", err, !test.isOwn)
 			}
@@ -68,12 +80,66 @@ func TestDataOfOtherVolumesIsLeftAlone(t *testing.T) {
 
 func TestFailedInspectionRemovesOnlyOwnData(t *testing.T) {
 	for namespace, want := range map[string]bool{"shop": true, "other": false} {
-		s := &oneVolume{label: volume.Label{Namespace: namespace, Name: "db"}, inspectErr: errors.New("I/O error")}
+		s := &oneVolume{inspectErr: errors.New("I/O error")}
+		s.Label = volume.Label{Namespace: namespace, Name: "db"}
 		k := &volumeKeeper{Storage: s}
 
 		err := k.removeOwnData(t.Context(), &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "db"}})
 		if err != nil || s.isRemoved != want {
 			t.Errorf("data of %s: removed = %v (error %v), want %v", namespace, s.isRemoved, err, want)
+		}
+	}
+}
+
+func TestUnknownDataStaysUntilItIsFreedAndUnused(t *testing.T) {
+	for name, test := range map[string]struct{ isFreed, isMounted, wantsRemoval bool }{
+		"not freed":         {},
+		"freed but mounted": {isFreed: true, isMounted: true},
+		"freed":             {isFreed: true, wantsRemoval: true},
+	} {
+		n := newVolumeNode()
+		n.unknown = []api.StoredVolume{{ID: "id", Freed: test.isFreed}}
+		n.disk.IsMounted = test.isMounted
+
+		if err := n.reportStored(t.Context(), nil); err != nil || n.disk.isRemoved != test.wantsRemoval {
+			t.Errorf("%s: removed = %t (error %v), want %t", name, n.disk.isRemoved, err, test.wantsRemoval)
+		}
+	}
+}
+
+// The node's list of volumes may be outdated, and a pod may have got the data since it was seen as new.
+func TestOnlyUnusedDataThatAServerDisownsIsRemoved(t *testing.T) {
+	for name, test := range map[string]struct {
+		failure             api.Code
+		isNew, wantsRemoval bool
+	}{
+		"its volume exists":     {isNew: true},
+		"no server answers":     {failure: api.Unready, isNew: true},
+		"a pod has used it":     {failure: api.NotFound},
+		"its volume is deleted": {failure: api.NotFound, isNew: true, wantsRemoval: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newVolumeNode()
+			n.fails[http.MethodGet] = test.failure
+			n.disk.Label.IsNew = test.isNew
+			n.removeRejected(t.Context(), "id")
+
+			if n.disk.isRemoved != test.wantsRemoval {
+				t.Errorf("%s: removed = %t, want %t", name, n.disk.isRemoved, test.wantsRemoval)
+			}
+		})
+	}
+}
+
+// The source of a move removes its file on this report.
+func TestTargetConfirmsAMoveOnlyWithItsData(t *testing.T) {
+	for exists, want := range map[bool]string{true: "m", false: ""} {
+		n := newVolumeNode()
+		n.declared.Status.Move = api.VolumeMove{ID: "m", Step: api.MoveVerifying}
+		n.disk.Exists = exists
+
+		if data, err := n.resizeOrRemove(t.Context(), &n.declared); err != nil || data.MoveID != want {
+			t.Errorf("data exists = %t: got the move %q (error %v), want %q", exists, data.MoveID, err, want)
 		}
 	}
 }
