@@ -85,6 +85,18 @@ func TestLostVolumeNamesConfirmOff(t *testing.T) {
 	}
 }
 
+// Without the volume, the source of the move would never remove its file.
+func TestDeletedVolumeStaysUntilItsMoveIsVerified(t *testing.T) {
+	for step, want := range map[api.MoveStep]bool{"": true, api.MoveVerifying: false} {
+		v := &api.Volume{Meta: api.Meta{DeletedAt: new(plantest.Ago(1))}}
+		v.Status = api.VolumeStatus{Node: "w2", Data: api.VolumeData{Removed: true}, Move: api.VolumeMove{Step: step}}
+
+		if got := computePlan(v, nil, &api.Node{}, nil).finalizesVolume; got != want {
+			t.Errorf("step %q: the volume is removed: %t, want %t", step, got, want)
+		}
+	}
+}
+
 func TestRestoreGetsOnlyANodeThatExists(t *testing.T) {
 	nodes := []*api.Node{{Meta: api.Meta{Name: "w1"}}}
 
