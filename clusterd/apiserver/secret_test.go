@@ -258,6 +258,27 @@ func TestNodesReadOnlyContentsOfTheirPods(t *testing.T) {
 	})
 }
 
+func TestLengthOfASecretIsNotRevealed(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		var hash string
+
+		measure := func(password string, code int) api.Memory {
+			hash = put(t, s, secretPath, `{"spec":{"data":{"a":"`+password+`"}}}`, code).Spec.Hash
+			name := api.ContentName("secret/db", hash)
+
+			return must(client.Of(c, api.Contents).Get(t.Context(), "default", name))(t).Spec.Size
+		}
+
+		if short, long := measure("1234", 201), measure(strings.Repeat("x", 2000), 200); short != long {
+			t.Errorf("got the sizes %s and %s, want equal ones", short, long)
+		}
+
+		// Only the sum with the stored value exceeds the limit.
+		added := `{"spec":{"hash":"` + hash + `","data":{"b":"` + strings.Repeat("x", api.MaxContent-1000) + `"}}}`
+		newBearer(t, s, "default/planner").want("PUT "+secretPath+"?dry_run=true", added, 200, "")
+	})
+}
+
 // TestPodNeedsItsContents checks that a pod cannot be created if a version that it uses no longer
 // exists. It could never start.
 func TestPodNeedsItsContents(t *testing.T) {

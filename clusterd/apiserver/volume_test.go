@@ -146,6 +146,24 @@ func TestForcedDeletionStopsPods(t *testing.T) {
 	})
 }
 
+func TestForceDoesNotOverrideDeletionProtection(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi"})
+		wantResponse(t, s, system, "DELETE", backedUpPath+"?force=true", "", 409, "is protected")
+	})
+}
+
+func TestDataOnADeadNodeIsGivenUpOnlyWithForce(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		makeNode(t, c, "w1", "1", "1Gi")
+		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi", DeletionProtection: new(false)})
+		put(t, s, backedUpPath+"/status", `{"status":{"phase":"lost","reason":"node_dead","node":"w1"}}`, 200)
+
+		wantResponse(t, s, system, "DELETE", backedUpPath, "", 409, "which is dead")
+		wantResponse(t, s, system, "DELETE", backedUpPath+"?force=true", "", 200, "")
+	})
+}
+
 // TestVolumeHasOneWriter checks that a volume never has two writers, whether their pods are bound
 // concurrently or in one batch.
 func TestVolumeHasOneWriter(t *testing.T) {

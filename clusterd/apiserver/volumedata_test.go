@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -21,6 +22,12 @@ func reportVolumes(t *testing.T, s *Server, name string, report api.NodeVolumes)
 	node := &api.Node{Meta: api.Meta{Name: name}, Status: api.NodeStatus{Volumes: report}}
 
 	return must(client.Of(agent, api.Nodes).PutPart(t.Context(), node, "volumes"))(t).Status.Volumes
+}
+
+// expireVolumeReports changes the store as the restore of a snapshot does.
+func expireVolumeReports(t *testing.T, s *Server) {
+	t.Helper()
+	mustSucceed(t, admission.ExpireVolumeReports(t.Context(), s.store, nil))
 }
 
 // TestHostileVolumeReports checks that a node cannot store much, forge what users decide, or make the
@@ -186,6 +193,48 @@ func TestAdoptionNeedsConsent(t *testing.T) {
 		wantResponse(t, s, system, "POST", path+"/adopt", "", 409, "clusterd unprotect volume/db")
 		wantResponse(t, s, system, "DELETE", path+"/protection", "", 200, "")
 		wantResponse(t, s, system, "POST", path+"/adopt", "", 200, `"data_id":"second"`)
+	})
+}
+
+// A pod that kept running would write to data that no longer belongs to its volume.
+func TestOtherDataReplacesThePodsOfAVolume(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", Backup: &testBackup})
+		wantResponse(t, s, system, "POST", backedUpPath+"/restore", "", 200, "")
+		wantResponse(t, s, system, "GET", "/v1/namespaces/default/pods/a", "", 200, `"deleted_at"`)
+	})
+}
+
+func TestVolumeAdoptsOnlyDataOnItsDeclaredNode(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		makeNode(t, c, "w2", "1", "1Gi")
+		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi", Node: "w1"})
+
+		twin := api.StoredVolume{ID: "twin", Namespace: "default", Name: "data"}
+		reportVolumes(t, s, "w2", api.NodeVolumes{Unknown: []api.StoredVolume{twin}})
+		wantResponse(t, s, system, "POST", backedUpPath+"/adopt?node=w2", "", 409, "is declared on node w1")
+	})
+}
+
+// The part of a report that is cut off may have the newest data of any volume.
+func TestOnlyACompleteReportCountsAfterARestore(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		makeNode(t, c, "w1", "1", "1Gi")
+		expireVolumeReports(t, s)
+
+		var report api.NodeVolumes
+		for i := range api.MaxUnknownVolumes + 1 {
+			report.Unknown = append(report.Unknown, api.StoredVolume{ID: fmt.Sprint(i)})
+		}
+
+		if !reportVolumes(t, s, "w1", report).Outdated {
+			t.Error("after a truncated report: got a current node, want an outdated one")
+		}
+
+		report.Unknown = report.Unknown[1:]
+		if reportVolumes(t, s, "w1", report).Outdated {
+			t.Error("after a complete report: got an outdated node, want a current one")
+		}
 	})
 }
 

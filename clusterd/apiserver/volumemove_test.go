@@ -84,6 +84,26 @@ func TestCommitOfMoveIsGuarded(t *testing.T) {
 	})
 }
 
+// The move may have failed after the snapshot, and pods may have written to the source since.
+func TestRestoredClusterCommitsNoMove(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		startMove(t, c)
+		put(t, s, "/v1/namespaces/default/pods/a/status", `{"status":{"phase":"succeeded"}}`, 200)
+		expireVolumeReports(t, s)
+
+		v := must(client.Of(c, api.Volumes).Get(t.Context(), "default", "data"))(t)
+		if v.Status.Move.Step != "" {
+			t.Errorf("got the move %+v, want none", v.Status.Move)
+		}
+
+		const sealed = `{"status":{"copy":{"move_id":"m","phase":"sealed"}}}`
+
+		mustSucceed(t, setMove(t, c, api.MoveSwitching, "w1"))
+		wantResponse(t, s, nodeW1, "PUT", movedPath+"/copy", sealed, 200, "")
+		wantError(t, setMove(t, c, api.MoveVerifying, "w2"), api.Conflict, "no complete copy")
+	})
+}
+
 func TestOnlyTheSourceTakesPartInAMove(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		startMove(t, c)

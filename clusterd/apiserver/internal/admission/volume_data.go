@@ -340,7 +340,7 @@ func replaceVolumeData(t *Txn, old *state.Object, v *api.Volume, status api.Volu
 		return nil, state.Conflict(api.Conflict, old.Ref(), "is being deleted")
 	}
 
-	if d := v.Effective.Driver; d != nil {
+	if d := v.Effective.Driver; d != nil { // the new status would lack its handle, and so lose its data
 		return nil, state.Conflict(api.Conflict, old.Ref(), "takes no other data, because it has driver %s", d.Name)
 	}
 
