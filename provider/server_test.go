@@ -2,7 +2,9 @@ package provider_test
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -76,4 +78,31 @@ func isEqual(t testing.TB, of tftypes.Type, a, b *tfprotov6.DynamicValue) bool {
 	}
 
 	return x.Equal(y)
+}
+
+// Terraform keeps a value out of plan and state, or out of its output, only if the schema says so.
+func TestSchemaMarksSecrets(t *testing.T) {
+	schema, err := readSchema()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	all := map[string]*tfprotov6.Schema{"provider": schema.Provider}
+	maps.Copy(all, schema.ResourceSchemas)
+
+	for kind, s := range schema.EphemeralResourceSchemas {
+		all["ephemeral."+kind] = s
+	}
+
+	for kind, s := range all {
+		for _, a := range s.Block.Attributes {
+			if strings.HasSuffix(a.Name, "_wo") && !a.WriteOnly {
+				t.Errorf("%s.%s is stored in the state, want it write-only", kind, a.Name)
+			}
+
+			if (a.Name == "token" || a.Name == "user_data") && !a.Sensitive {
+				t.Errorf("%s.%s is printed, want it sensitive", kind, a.Name)
+			}
+		}
+	}
 }

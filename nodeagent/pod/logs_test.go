@@ -111,6 +111,19 @@ func TestStatusHasNoSecrets(t *testing.T) {
 	}
 }
 
+func TestNoPartOfASecretStaysInALine(t *testing.T) {
+	c := &Config{Contents: fakeContents{values: content.Values{"secret/db": {
+		"key":  {Text: "first-line\r\nsecond-line\n"},
+		"user": {Text: "postgres"},
+		"url":  {Text: "postgres:hunter2@db"},
+	}}}}
+
+	got := c.redactSecrets(&api.Pod{}, []string{"key: first-line", "second-line", "open postgres:hunter2@db"})
+	if want := []string{"key: (secret)", "(secret)", "open (secret)"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // TestLogPath checks that the path of a log names its owner as the kubelet's path does, so that collectors for
 // Kubernetes know it: <namespace>_<pod>_<UUID>/<container>/<run>.log.
 func TestLogPath(t *testing.T) {

@@ -122,6 +122,25 @@ func TestArchiveHasNoSecret(t *testing.T) {
 	}
 }
 
+func TestArchiveHasNoSecretOfVolumesOrIdentities(t *testing.T) {
+	lists := map[string]string{
+		"/v1/volumes": `{"spec":{"before_copy":["psql","MARKhook"],
+				"driver":{"parameters":{"key":"MARKparameter"},"mount_flags":["password=MARKflag"]}},
+			"status":{"driver":{"context":{"key":"MARKcontext"}}}}`,
+		"/v1/nodes": `{"meta":{"name":"w1"}}`,
+	}
+
+	files := collectFrom(t, 1<<20, lists, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintln(w, "login failed: token=eyJhbGciOi.eyJzdWIi.MARKsignature")
+	})
+
+	for _, name := range []string{"objects/volumes.json", "nodes/w1/log.txt"} {
+		if got := files[name]; strings.Contains(got, "MARK") || !strings.Contains(got, redacted) {
+			t.Errorf("%s: got\n%s\nwant its secrets redacted", name, got)
+		}
+	}
+}
+
 // The pod is deleted, so no object has the values that its event and the log of a server quote.
 func TestArchiveHasNoTextOfWorkloads(t *testing.T) {
 	message := sensitive.Mark("login -p MARK") + ": exited with code 1: " + sensitive.Mark("wrong key MARK»MARK")

@@ -142,3 +142,16 @@ func TestKeyIsOpenedAgainAfterAnError(t *testing.T) {
 		t.Errorf("got %v after the cause has gone, want no error", err)
 	}
 }
+
+func TestTokensLeaveTheNodeWithTheirPod(t *testing.T) {
+	dir := t.TempDir()
+	s := New(dir, nil, nil)
+
+	if err := errors.Join(s.SaveIdentity("u1", api.PodIdentity{}), s.Remove("u1")); err != nil {
+		t.Fatal(err)
+	}
+
+	if left, _ := filepath.Glob(filepath.Join(dir, "*"+ext)); len(left) > 0 {
+		t.Errorf("files left behind: %v, want none", left)
+	}
+}

@@ -274,6 +274,15 @@ func TestDialerGRPC(t *testing.T) {
 	}
 }
 
+// The message comes from the pod, so clusterd debug must be able to leave it out.
+func TestErrorOfGRPCServerIsSensitive(t *testing.T) {
+	server := grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
+		return errors.New("wrong password hunter2")
+	}))
+
+	checkProbe(t, Target{Port: serveGRPC(t, server), GRPC: new("")}, "«wrong password hunter2»")
+}
+
 // A refused connection says where the program listens instead.
 func TestRefusedConnectionNamesListeners(t *testing.T) {
 	for name, c := range map[string]struct {

@@ -12,6 +12,8 @@ import (
 
 	spec "github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -115,5 +117,17 @@ func TestGrowReadsTheAnswer(t *testing.T) {
 		if got.NodesMustGrow != test.needsNodes || (err != nil) != test.fails {
 			t.Errorf("%s: got %+v and the error %v, want %+v", name, got, err, test)
 		}
+	}
+}
+
+// The error goes into the status and the events of the volume.
+func TestErrorOfADriverHasNoSecrets(t *testing.T) {
+	v := api.DriverVolume{Secrets: map[string]string{"user": "admin", "key": "admin-hunter2"}}
+
+	err := new(client).call(v, func(*grpc.ClientConn) error {
+		return status.Error(codes.PermissionDenied, "login of admin with admin-hunter2 failed")
+	})
+	if want := "login of (secret) with (secret) failed"; err == nil || err.Error() != want {
+		t.Errorf("got the error %v, want %s", err, want)
 	}
 }
