@@ -72,6 +72,7 @@ func TestContainerRunsOnlyWithALease(t *testing.T) {
 				if err := errors.Join(err, test.change(path)); err != nil {
 					t.Fatal(err)
 				}
+
 				defer close(s.containers.get("main").recorded)
 
 				if _, err := s.Start(t.Context(), &taskapi.StartRequest{ID: "main"}); (err == nil) != test.mayRun {
