@@ -2,7 +2,7 @@ version: "2"
 
 run:
   timeout: 30m
-  build-tags: [long, chaos, upgrade]
+  build-tags: [long]
 
 linters:
   default: none

@@ -26,7 +26,8 @@ PROGRAMS      := clusterd provider/terraform-provider-clusterd
 NODE_PROGRAMS := nodeagent nodeagent/clusterd-init nodeagent/clusterd-keeper
 
 # The shim runs once for each pod. With this tag, containerd's API leaves out gRPC, which the other programs need.
-SHIM := -tags no_grpc ./nodeagent/clusterd-shim
+SHIM_PROGRAM := nodeagent/clusterd-shim
+SHIM         := -tags no_grpc ./$(SHIM_PROGRAM)
 
 # Nodes run only on Linux. Their runc is the only program with cgo, so it needs a C compiler for its architecture.
 WITH_NODE := $(filter linux,$(shell go env GOOS))
@@ -48,8 +49,16 @@ PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/
 
 # gotestsum only prints, so optimizing it would cost more time than it saves.
 $(GOTESTSUM): TOOL_FLAGS := -gcflags 'all=-dwarf=false -N -l' -gcflags std=-dwarf=false
-$(GOTESTSUM) $(GOLANGCI) $(NFPM) $(VULNCHECK):
-	GOGC=400 GOBIN='$(CURDIR)/$(@D)' go install $(TOOL_FLAGS) -ldflags '-s -w' $(@D:.cache/tools/%=%)
+INSTALL_TOOL = GOGC=400 GOBIN='$(CURDIR)/$(@D)' go install $(TOOL_FLAGS) -ldflags '-s -w' $(@D:.cache/tools/%=%)
+$(GOTESTSUM) $(NFPM) $(VULNCHECK):
+	$(INSTALL_TOOL)
+
+# Compiling the linter takes minutes, so conda-forge's build of the same version is tried first.
+# An older one will not do: 2.12 takes findings from the cache of another checkout, and then misses their //nolint.
+$(GOLANGCI):
+	@mkdir -p $(@D)
+	{ internal/test/installed/unpack-conda .cache/conda/$(@F) $(lastword $(subst @v, ,$(@D))) >/dev/null 2>&1 && \
+		mv .cache/conda/$(@F)/bin/$(@F) $@; } || $(INSTALL_TOOL)
 
 # `go install` refuses OpenTofu, because its go.mod replaces a module. Without inlining it compiles faster.
 $(TOFU):
@@ -89,11 +98,15 @@ bin/tofu: $(TOFU)
 	@touch $@
 
 # The S3 server.
-test-all test-provider soak-machines test-vm-own-code bench-storage bench-databases: .cache/conda/seaweedfs
+test-all test-provider bench-storage bench-databases: .cache/conda/seaweedfs
 
 # Tests use the programs of `make build`. The garbage collector would take a third of the time of the simulations.
-test test-all test-provider soak-machines soak-runtimes chaos test-upgrade bench-storage bench-databases bench-overhead: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
-test test-all lint check chaos: export GOGC ?= 400
+test test-all test-provider test-upgrade bench-storage bench-databases bench-overhead: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
+soak-% chaos-%: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
+test test-all lint check: export GOGC ?= 400
+chaos-%: export GOGC ?= 400
+
+PACKAGES_TO_TEST = $(addprefix ./,$(patsubst ./%,%,$(or $(PKG),...)))
 
 .DEFAULT_GOAL := help
 
@@ -113,7 +126,7 @@ test: ## Run the short tests, and an end-to-end test from apply to rollback; wor
 ifeq ($(PKG)$(value RUN),)
 	@GOTESTSUM=$(GOTESTSUM) .ci/test
 else # bin/ may be outdated, so a test that needs a program builds it
-	CLUSTERD_TEST_BIN= go test -short -vet off -run '$(value RUN)' $(addprefix ./,$(patsubst ./%,%,$(or $(PKG),...)))
+	CLUSTERD_TEST_BIN= go test -short -vet off -run '$(value RUN)' $(PACKAGES_TO_TEST)
 endif
 
 .PHONY: build
@@ -144,7 +157,7 @@ generate: ## Generate the methods of kinds, openapi.json and the provider docume
 
 .PHONY: help
 help: ## List these tasks
-	@awk -F ':.*## ' '/^##@/ { printf "%s%s\n", (n++ ? "\n" : ""), substr($$0, 5) } /^[a-z-]+:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@/ { printf "%s%s\n", (n++ ? "\n" : ""), substr($$0, 5) } /^[a-z-]+:.*## / { printf "  %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@printf '\nIn parentheses: optional variables, with example values.\n'
 
 ##@ Setup
@@ -190,22 +203,24 @@ clean: ## Remove build results and caches
 ##@ More tests; most need Debian, Terraform, micromamba, and root or sudo
 
 .PHONY: test-all
-test-all: deps build images-test $(GOTESTSUM) $(NFPM) .cache/compose ## Run all tests but the long ones, with real containers (RACE=yes)
+test-all: deps build images-test $(GOTESTSUM) $(NFPM) .cache/compose ## Run all tests but the long ones, with real containers and the race detector (PKG=nodeagent/edge/... RUN=REGEXP)
 	@command -v terraform >/dev/null || { echo 'make test-all needs terraform 1.11 or later in PATH' >&2; exit 1; }
-	@GOTESTSUM=$(GOTESTSUM) .ci/test-all
+	@GOTESTSUM=$(GOTESTSUM) PKG='$(PACKAGES_TO_TEST)' RUN='$(value RUN)' .ci/test-all
 
 .PHONY: test-provider
 test-provider: build $(NFPM) ## Run the provider's tests with another program; needs no root (TERRAFORM=tofu)
 	TF_ACC_TERRAFORM_PATH='$(TERRAFORM_PROGRAM)' go test -count 1 -parallel 4 -timeout 30m ./provider
 	TERRAFORM='$(TERRAFORM_PROGRAM)' go test -count 1 -run TestMirror ./packaging/release
 
-# The tests of the API server compare openapi.json.
+# The tests of the API server compare openapi.json. `make lint` finds the compile errors of the long tests.
 .PHONY: check
-check: ## Check the generated documentation, build for one platform of each system, and compile the long tests
+check: TYPECHECK := .cache/tools/typecheck
+check: ## Check the generated documentation, and the types of the code for other platforms
 	provider/generate-docs.sh --check
-	@$(MAKE) cross PLATFORMS='linux/arm64 darwin/arm64 windows/amd64'
-	GOOS=darwin GOARCH=arm64 go list -export -test -deps ./... >/dev/null
-	set -e; for tags in long long,chaos long,upgrade; do go list -export -test -tags $$tags ./internal/test/machinetest ./internal/test/vmtest >/dev/null; done
+	$(GOBUILD) -o .cache/tools/ ./internal/test/typecheck
+	GOOS=linux GOARCH=arm64 $(TYPECHECK) $(addprefix ./,$(PROGRAMS) $(NODE_PROGRAMS) $(SHIM_PROGRAM))
+	GOOS=windows GOARCH=amd64 $(TYPECHECK) $(addprefix ./,$(PROGRAMS))
+	GOOS=darwin GOARCH=arm64 $(TYPECHECK) -test ./...
 
 .PHONY: fuzz
 fuzz: ## Run each fuzz test for a few seconds (FUZZTIME=10s)
@@ -221,73 +236,140 @@ vulncheck-scan:
 	$(VULNCHECK) ./...
 	CGO_ENABLED=1 $(VULNCHECK) -C packaging/runc -tags seccomp,runc_nocriu,urfave_cli_no_docs github.com/opencontainers/runc
 
-##@ Long tests
+##@ Long tests; each part is a target, and needs the machine for itself
 
-# The build tag adds the long tests, and makes others repeat their steps and judge their speed.
-LONG_TEST := go test -tags long -count 1 -timeout 0 $(ASROOT)
+# The build tag adds the long tests. The variable makes others repeat their steps and judge their speed.
+LONG_TEST := CLUSTERD_TEST_LONG=yes go test -tags long -count 1 -timeout 0 $(ASROOT)
+
+# $(call select-tests,NAME...) is the regular expression for these tests, whose names lack the prefix Test.
+select-tests = '^Test($(subst $() ,|,$(strip $1)))$$'
+
+SOAK_PARTS  := servers nodes network releases storage databases postgres programs containerd containerd-trixie
+CHAOS_PARTS := controllers machines volumes plans waves rollouts kills
+VM_PARTS    := install own-code release
+
+.PHONY: checklist
+checklist: ## Run what a release must pass and has not passed for this commit, also after a failure
+	@.ci/checklist ci cross test-provider-tofu vulncheck test-upgrade \
+		$(SOAK_PARTS:%=soak-%) $(CHAOS_PARTS:%=chaos-%) $(VM_PARTS:%=test-vm-%)
+
+.PHONY: ci
+ci:
+	@.ci/run
 
 .PHONY: soak
-soak: $(addprefix soak-,$(or $(PART),machines $(if $(RUN),,runtimes))) ## Test crashes, partitions, full disks and recovery under load (PART='machines runtimes' RUN=REGEXP CUTS=10 OFF=5m)
+soak: $(addprefix soak-,$(if $(RUN),selected,$(or $(PART),$(SOAK_PARTS)))) ## Test crashes, partitions, full disks and recovery under load (PART='servers nodes' RUN=REGEXP CUTS=10 OFF=5m)
 
-.PHONY: soak-machines
-soak-machines: $(addprefix .cache/,registry otelcol conda/oauth2-proxy conda/vault conda/terraform-provider-vault)
-soak-machines: deps build images-test .cache/bind .cache/compose
+# The parts have those tests of SOAKED that do more than in test-all. A test in internal/test/arch checks that.
+SOAKED := ./internal/test/machinetest ./nodeagent/volume
+
+soak-servers: ## Leader changes, power loss, full disks, floods and the recovery of servers
+soak-servers: TESTS := Leaders PowerLoss ServersOff ServersReplaced RecoverWholeCluster AllDisksFull Floods
+soak-nodes: ## Failures of nodes, and pools
+soak-nodes: TESTS := Machine NodeFailures NodePowerLoss NodeAlone DegradedNodeIsNotDead Pool PoolChurn
+soak-network: ## Tunnels, external addresses and routes
+soak-network: TESTS := Networks ExternalAddresses ExternalAddressFailover Routes HTTP3Failover OAuth2Proxy
+soak-releases: ## Good and bad releases, and scaling by a queue
+soak-releases: TESTS := Workloads GoodReleases BadReleases SynchronousServers WorkersFollowTheirQueue
+soak-storage: ## Volumes, backups, moves and CSI drivers
+soak-storage: TESTS := State Backups Drivers MovesUnderKills PostgresModuleBackups ShadowUnderWrites CommitsSurvivePowerCuts
+soak-databases: ## Quorums, Redis, and the recovery of postgres-ha
+soak-databases: TESTS := Quorum RedisHA PostgresHARecovery PostgresHALosesAsynchronousCommits
+soak-postgres: ## 24 faults of postgres-ha
+soak-postgres: TESTS := PostgresHASurvivesFaults
+soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes
+soak-programs: TESTS := Compose ImportedStack LogShipping PrivateRegistry Vault Runtimes
+
+SOAK_TARGETS := $(addprefix soak-,selected $(filter-out containerd%,$(SOAK_PARTS)))
+
+.PHONY: $(SOAK_TARGETS)
+$(SOAK_TARGETS): $(addprefix .cache/conda/,seaweedfs oauth2-proxy vault terraform-provider-vault)
+$(SOAK_TARGETS): deps build images-test $(addprefix .cache/,bind compose registry otelcol)
 	@$(BUILD_IMAGES) wsgi etcd redis redis-exporter rabbitmq postgres-ha node-postgres
-	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 -run '$(value RUN)' ./internal/test/machinetest ./nodeagent/volume
+	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 \
+		-run $(if $(TESTS),$(call select-tests,$(TESTS)),'$(value RUN)') $(SOAKED)
 
-# Debian's containerd, also by CRI, and its Docker: those of the machine's suite, and of a later one.
-.PHONY: soak-runtimes
-soak-runtimes: deps build images-test .cache/installed/trixie
-	set -e; for suite in '' trixie; do \
-		export CLUSTERD_TEST_SUITE=$$suite; \
-		CLUSTERD_TEST_RUNTIME=containerd $(LONG_TEST) -parallel 1 -skip TestCRI ./nodeagent/runtime/containerd; \
-		$(LONG_TEST) -run TestCRI ./nodeagent/runtime/containerd; \
-		CLUSTERD_TEST_RUNTIME=docker $(LONG_TEST) -parallel 1 -run 'TestConformance$$' ./nodeagent/runtime/containerd; \
-		$(LONG_TEST) -run 'TestState$$/image_from_Docker' ./internal/test/machinetest; \
-	done
+.PHONY: soak-containerd soak-containerd-trixie
+soak-containerd: ## The runtime's tests with the machine's containerd, CRI and Docker
+soak-containerd-trixie: ## The same with those of Debian 13
+soak-containerd-trixie: export CLUSTERD_TEST_SUITE := trixie
+soak-containerd soak-containerd-trixie: deps build images-test .cache/installed/trixie
+	CLUSTERD_TEST_RUNTIME=containerd $(LONG_TEST) -parallel 1 -skip 'TestCRI|TestShortConformance' ./nodeagent/runtime/containerd
+	$(LONG_TEST) -run TestCRI ./nodeagent/runtime/containerd
+	CLUSTERD_TEST_RUNTIME=docker $(LONG_TEST) -parallel 1 -run $(call select-tests,Conformance) ./nodeagent/runtime/containerd
+	$(if $(CLUSTERD_TEST_SUITE),$(LONG_TEST) -run 'TestState$$/image_from_Docker' ./internal/test/machinetest)
 
 .PHONY: chaos
-chaos: deps build images ## Run long simulations of partitions and crashes (SEEDS=300), and kill real daemons (KILLS=30)
-	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 34 )) go test -count 1 -timeout 0 -run 'TestSimulation$$' ./clusterd/controller
-	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestChaos$$|TestSimulationOfDevices$$|TestStalls$$|TestCrashBetweenAnyTwoWrites$$' ./clusterd/controller
-	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 7 )) go test -count 1 -timeout 0 -run 'TestAccidentsOfMachines$$' ./clusterd/apiserver/internal/membership
-	CLUSTERD_SEEDS=$$(( $(or $(SEEDS),300) * 4 )) go test -count 1 -timeout 0 -run 'TestDiskAccidents$$' ./clusterd/controller
-	CLUSTERD_SEEDS=$(or $(SEEDS),300) go test -count 1 -timeout 0 -run 'TestMoveAccidents$$|TestQuorumAccidents$$|TestDriverAccidents$$|TestEffectsNameWhatCannotHeal$$' ./clusterd/controller
-	go test -count 1 -timeout 0 ./clusterd/controller/app ./clusterd/controller/job -rapid.checks $$(( $(or $(SEEDS),300) * 34 ))
-	CLUSTERD_KILLS=$(KILLS) $(LONG_TEST) -tags long,chaos -v -run TestKills ./internal/test/machinetest
+chaos: $(addprefix chaos-,$(or $(PART),$(CHAOS_PARTS))) ## Run long simulations of partitions and crashes, and kill real daemons (PART=volumes SEEDS=300 KILLS=30)
+
+# $(call simulate,FACTOR,NAME...) runs tests with FACTOR times SEEDS seeds. The package follows.
+SEEDS ?= 300
+simulate = CLUSTERD_SEEDS=$$(( $(SEEDS) * $1 )) go test -count 1 -timeout 0 -run $(call select-tests,$2)
+CHECK_PROPERTIES = go test -count 1 -timeout 0 ./clusterd/controller/app ./clusterd/controller/job -rapid.checks $$(( $(SEEDS) * 34 ))
+
+.PHONY: $(CHAOS_PARTS:%=chaos-%)
+chaos-controllers: ## Failures, stalls and crashes of leaders
+	$(call simulate,1,Chaos Stalls CrashBetweenAnyTwoWrites) ./clusterd/controller
+
+chaos-machines: ## Partitions, cloned machines, devices, and the effects of changes
+	$(call simulate,34,Simulation) ./clusterd/controller
+	$(call simulate,1,SimulationOfDevices EffectsNameWhatCannotHeal) ./clusterd/controller
+	$(call simulate,7,AccidentsOfMachines) ./clusterd/apiserver/internal/membership
+
+chaos-volumes: ## Accidents of disks, moves, quorums and drivers
+	$(call simulate,4,DiskAccidents) ./clusterd/controller
+	$(call simulate,1,MoveAccidents QuorumAccidents DriverAccidents) ./clusterd/controller
+
+chaos-plans: ## Invariants of the plans of apps and jobs
+	$(CHECK_PROPERTIES) -run Invariants
+
+chaos-waves: ## Properties of waves
+	$(CHECK_PROPERTIES) -run Wave -skip Invariants
+
+chaos-rollouts: ## The other properties of apps and jobs
+	$(CHECK_PROPERTIES) -skip 'Invariants|Wave'
+
+chaos-kills: TESTS := Kills
+chaos-kills: deps build images ## Random kills of real daemons
+	CLUSTERD_KILLS=$(KILLS) $(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/machinetest
 
 # The previous build: the last tag, or the previous commit. Until the first tag, formats change without a migration.
 PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~1)
 
 .PHONY: test-upgrade
+test-upgrade: TESTS := UpgradeBuilds UpgradeCommand
 test-upgrade: deps build images ## Test upgrades and downgrades under load, from an earlier build (PREVIOUS=REVISION)
 	rm -rf .cache/previous && mkdir -p .cache/previous
 	git archive $(PREVIOUS) | tar x -C .cache/previous
 	$(MAKE) -C .cache/previous build VERSION=$(PREVIOUS)
-	CLUSTERD_PREVIOUS=$(CURDIR)/.cache/previous/bin $(LONG_TEST) -tags long,upgrade -v -run TestUpgrade ./internal/test/machinetest
+	CLUSTERD_PREVIOUS=$(CURDIR)/.cache/previous/bin $(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/machinetest
 
-VM_TOFU := $(or $(shell command -v tofu),$(TOFU))
+ANY_TOFU := $(or $(shell command -v tofu),$(TOFU))
+
+.PHONY: test-provider-tofu
+test-provider-tofu: $(ANY_TOFU)
+	@$(MAKE) test-provider TERRAFORM='$(abspath $<)'
 
 .PHONY: test-vm
-test-vm: $(addprefix test-vm-,$(or $(PART),install own-code release)) ## Test clusterd install, the guide Your own code and a release in virtual machines; needs no KVM (PART=release STEPS='install|first app')
+test-vm: $(addprefix test-vm-,$(or $(PART),$(VM_PARTS))) ## Test clusterd install, the guide Your own code and a release in virtual machines; needs no KVM (PART=release STEPS='install|first app')
 
 .PHONY: test-vm-install
-test-vm-install: deps build images $(NFPM)
+test-vm-install: deps build images $(NFPM) ## The quick start and a pool, on Debian 12 and 13
 	@.ci/deps vm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm bookworm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/trixie trixie
 	$(LONG_TEST) -v -run TestInstall ./internal/test/vmtest
 
 .PHONY: test-vm-own-code
-test-vm-own-code: deps build images-test $(NFPM)
+test-vm-own-code: deps build images-test $(NFPM) .cache/conda/seaweedfs ## The guide Your own code, on a small machine with the defaults of Ubuntu (36 min)
 	@.ci/deps vm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/rented trixie rented
 	$(LONG_TEST) -v -run TestOwnCode ./internal/test/vmtest
 
 .PHONY: test-vm-release
-test-vm-release: deps build images-test $(NFPM) $(VM_TOFU)
+test-vm-release: deps build images-test $(NFPM) $(ANY_TOFU) ## Installation by hand, upgrades and other runtimes; builds OpenTofu if PATH has none
 	@.ci/deps vm
-	@go run $(ASROOT) ./internal/test/vmtest -tofu '$(VM_TOFU)' -run '$(value STEPS)'
+	@go run $(ASROOT) ./internal/test/vmtest -tofu '$(ANY_TOFU)' -run '$(value STEPS)'
 
 ##@ Benchmarks
 

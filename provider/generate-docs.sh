@@ -7,9 +7,11 @@ tool=github.com/hashicorp/terraform-plugin-docs/cmd/tfplugindocs@v0.25.0
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# Terraform runs the provider of this tree, without init and without network.
 # The flags are those of `make build`, so that both share the build cache.
-CGO_ENABLED=0 go build -trimpath -gcflags all=-dwarf=false -o "$work/bin/" \
+export CGO_ENABLED=0 GOFLAGS='-trimpath -gcflags=all=-dwarf=false'
+
+# Terraform runs the provider of this tree, without init and without network.
+go build -buildvcs=false -ldflags '-s -w' -o "$work/bin/" \
   ./provider/terraform-provider-clusterd ./provider/internal/docschema ./provider/internal/docpages
 cat >"$work/dev.tfrc" <<RC
 disable_checkpoint = true
@@ -31,7 +33,7 @@ TF_CLI_CONFIG_FILE="$work/dev.tfrc" terraform -chdir="$work" providers schema -j
 mkdir "$work/repo"
 cp -r examples "$work/repo/"
 cp -r provider/templates "$work/repo/"
-(cd "$work/repo" && GOFLAGS=-mod=mod go run "$tool" generate --provider-dir . --provider-name clusterd \
+(cd "$work/repo" && go run "$tool" generate --provider-dir . --provider-name clusterd \
   --rendered-provider-name clusterd --providers-schema "$work/schema.json" >"$work/log") || { cat "$work/log" >&2; exit 1; }
 
 # Names the types of dynamic attributes, and replaces repeated attributes with links.

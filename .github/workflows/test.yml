@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [test test-all SKIP_PASSED=yes, test-all RACE=yes, lint check]
+        targets: [test test-all SKIP_PASSED=yes, lint check]
     uses: ./.github/workflows/make.yml
     with:
       targets: ${{ matrix.targets }}

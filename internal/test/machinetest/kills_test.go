@@ -1,4 +1,4 @@
-//go:build linux && long && chaos
+//go:build linux && long
 
 package machinetest
 

@@ -1,4 +1,4 @@
-//go:build linux && long && upgrade
+//go:build linux && long
 
 package machinetest
 

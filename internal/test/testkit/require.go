@@ -9,6 +9,10 @@ import (
 	"testing"
 )
 
+// IsLong is true in `make soak`. Tests then repeat their steps, and judge how long they take.
+// With a build tag instead, every test that imports this package would be compiled twice.
+var IsLong = os.Getenv("CLUSTERD_TEST_LONG") != ""
+
 // Requirement is something that a test needs from its machine. It returns an error that names
 // what is missing, and how to get it.
 type Requirement func() error
