@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func onlyRolloutsStop(audit *auditor) { audit.onlyRolloutsStop = true }
@@ -69,6 +70,10 @@ func TestReleaseOnFullNodes(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "crash" && name != "one wave" {
+				testkit.SkipIfRacing(t, "two other cases run the same goroutines")
+			}
+
 			runCluster(t, c.nodes, nil, func(tc *testCluster) {
 				defer tc.startAudit(nil, onlyRolloutsStop)()
 
@@ -103,6 +108,7 @@ func hasLender(pod *api.Pod) bool { return pod.Spec.Lender != "" }
 // TestSimulationOfFullNodes lets apps that want more than the nodes have compete for them, with good and broken
 // releases that supersede each other, and pods that die. The audit checks the limits on pods and on capacity.
 func TestSimulationOfFullNodes(t *testing.T) {
+	skipIfRacing(t)
 	t.Parallel()
 
 	runSeeds(t, 12, func(t *testing.T, seed uint64) {

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // awaitedDrivers is plantest.ForbidWaiting for the calls to drivers, which do not pass through the API.
@@ -138,6 +139,7 @@ func countReadsOfChanges(t *testing.T, others int) map[string]int64 {
 }
 
 func TestWorkDoesNotGrowWithOtherApps(t *testing.T) {
+	testkit.SkipIfRacing(t, "it measures costs")
 	t.Parallel()
 
 	const others = 40

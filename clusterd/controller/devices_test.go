@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -93,6 +94,10 @@ func TestReleaseWithDevices(t *testing.T) {
 		"in vain": {replicas: 1, second: oneGPU + `,"memory":"2Gi"`, plan: "fails", rollsBack: true, fewestReady: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "crash" {
+				testkit.SkipIfRacing(t, "another case runs the same goroutines")
+			}
+
 			runCluster(t, 1, nil, func(tc *testCluster) {
 				defer tc.startAudit(nil)()
 

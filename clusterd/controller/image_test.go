@@ -21,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
 )
 
@@ -146,6 +147,7 @@ func (n imageNode) countImages(t *testing.T) int {
 }
 
 func TestFiftyReleasesLeaveFewImages(t *testing.T) {
+	testkit.SkipIfRacing(t, "tests with fewer releases run the same goroutines")
 	t.Parallel()
 
 	runCluster(t, 0, nil, func(tc *testCluster) {

@@ -447,6 +447,7 @@ func TestLargestSpecsAreCheap(t *testing.T) {
 // TestEveryCollectionIsBounded uses the check that the provider and the importer run without a server.
 func TestEveryCollectionIsBounded(t *testing.T) {
 	testkit.SkipIfShort(t, "builds hundreds of large specs")
+	testkit.SkipIfRacing(t, "it has no goroutines")
 
 	for _, kind := range api.Kinds {
 		k := kind.Info()

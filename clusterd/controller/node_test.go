@@ -562,6 +562,7 @@ func TestMostAgentsSilentMovesNothing(t *testing.T) {
 // evicted, and the health and events of the nodes must have the reason.
 func TestThirdOfManyFreezesEvictions(t *testing.T) {
 	testkit.SkipIfShort(t, "it simulates 300 nodes")
+	testkit.SkipIfRacing(t, "smaller clusters run the same goroutines")
 
 	const nodes, vanish = 300, 100
 	runCluster(t, nodes, nil, func(tc *testCluster) {

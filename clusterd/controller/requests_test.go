@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // visitors send requests to random ready pods of the app web, and answer for the edges.
@@ -167,6 +168,10 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 		"pause":               {`,"update":{"on_failure":"pause"}`, api.RolloutPaused},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "one replica" && name != "canary" {
+				testkit.SkipIfRacing(t, "two other cases run the same goroutines")
+			}
+
 			runVisitedCluster(t, c.more, func(tc *testCluster, _ *visitors) {
 				ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "500", c.more), 2*time.Minute)
 				tc.requireFailure(ro, c.want, api.ReasonRequestsFailed)

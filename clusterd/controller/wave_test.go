@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestWavesDoNotWaitForOldPods replaces pods that never end. New ones are ready after a second.
@@ -44,6 +45,10 @@ func TestWavesUseTheRoomThatIsLeft(t *testing.T) {
 		"some room left":  {quota: 99, cpu: "280m", most: 14, leastReady: 12},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "full nodes" {
+				testkit.SkipIfRacing(t, "another case runs the same goroutines")
+			}
+
 			runCluster(t, 2, nil, func(tc *testCluster) {
 				const spec = `{"image":"good:%d","replicas":12,"cpu":%q}`
 
