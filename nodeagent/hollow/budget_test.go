@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // measureWritten returns the bytes that the files of pods take, in pages.
@@ -45,6 +46,10 @@ func TestFilesStayWithinTheBudget(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "mount points" {
+				testkit.SkipIfRacing(t, "another case runs the same goroutines")
+			}
+
 			run(t, func(c *cluster) {
 				c.writeFiles()
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/fake"
 )
@@ -124,6 +125,10 @@ func TestTimeUntilAFailedCommandHasAnEffect(t *testing.T) {
 		"stateful":   {plain, time.Minute, isUnready, 6 * second, false, true},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "live check" {
+				testkit.SkipIfRacing(t, "another case runs the same goroutines")
+			}
+
 			run(t, func(c *cluster) {
 				var names []string
 
