@@ -333,6 +333,7 @@ func TestPoolKeepsNodeWithData(t *testing.T) {
 // Machines die faster than remove_after, and all at once. There are more of them than subnets.
 func TestPoolLeavesNothingInTheStore(t *testing.T) {
 	testkit.SkipIfShort(t, "300 machines join")
+	testkit.SkipIfRacing(t, "smaller pools run the same goroutines")
 
 	runCloud(t, 10, func(c *cloud) {
 		for range 30 {

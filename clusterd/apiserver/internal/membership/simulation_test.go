@@ -39,6 +39,10 @@ func TestAccidentsOfMachines(t *testing.T) {
 
 	for seed := first; seed < first+count; seed++ {
 		ok := t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			if seed >= first+2 {
+				testkit.SkipIfRacing(t, "two other seeds run the same goroutines")
+			}
+
 			runCluster(t, func(c *cluster) {
 				s := simulation{cluster: c, rng: rand.New(rand.NewPCG(seed, 59)), isRolledBack: map[string]bool{}}
 				s.onIsolation = []string{api.StopIsolated, api.KeepIsolated}[seed%2]
