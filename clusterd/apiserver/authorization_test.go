@@ -357,6 +357,8 @@ func TestAuthorizationTable(t *testing.T) {
 
 // TestRandomRoles checks random roles with random attempts.
 func TestRandomRoles(t *testing.T) {
+	testkit.SkipIfRacing(t, "it sends one request at a time")
+
 	draw := func(t *rapid.T, label string, minimum int, of ...string) []string {
 		return rapid.SliceOfNDistinct(rapid.SampledFrom(of), minimum, 3, rapid.ID).Draw(t, label)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // fieldClass says why a team cannot use a field to harm a node or another team.
@@ -429,6 +430,8 @@ func TestEveryFieldIsClassified(t *testing.T) {
 
 // TestQuotaAndPolicyRefuse checks each charged field, and each that must be allowed, wherever it can appear.
 func TestQuotaAndPolicyRefuse(t *testing.T) {
+	testkit.SkipIfRacing(t, "it sends one request at a time")
+
 	bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
 		makeNamespace(t, c, "shop", probeNamespace)
 

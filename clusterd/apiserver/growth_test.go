@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func pathOf(k *state.Kind, namespace, name string) string {
@@ -108,6 +109,8 @@ func (c imageCluster) runLifecycle(k *state.Kind, team string) {
 // TestCostIgnoresOtherNamespaces checks that a team's requests scan no object of another team, and allocate about as
 // much in a larger cluster.
 func TestCostIgnoresOtherNamespaces(t *testing.T) {
+	testkit.SkipIfRacing(t, "it measures costs")
+
 	type cost struct{ scanned, allocations int64 }
 
 	runImageCluster(t, func(c imageCluster) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // modelApp is the expected state of an app.
@@ -21,6 +22,8 @@ type modelApp struct {
 
 // TestAgainstModel sends random requests and compares all responses with a simple model.
 func TestAgainstModel(t *testing.T) {
+	testkit.SkipIfRacing(t, "it sends one request at a time")
+
 	rapid.Check(t, func(t *rapid.T) {
 		s, err := Open(context.Background(), Config{})
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 func newSizedApp(ns, name string, replicas int, cpu api.CPU) *api.App {
@@ -201,6 +202,8 @@ func TestRacingWritersNeverExceedQuota(t *testing.T) {
 // TestQuotaMatchesObjects checks with random writes and deletions that a write is accepted exactly
 // if the existing apps leave enough of the quota.
 func TestQuotaMatchesObjects(t *testing.T) {
+	testkit.SkipIfRacing(t, "it sends one request at a time")
+
 	rapid.Check(t, func(rt *rapid.T) {
 		wrong := ""
 		bubble(t, func(t *testing.T, s *Server, c *client.Client) {

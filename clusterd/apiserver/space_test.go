@@ -20,6 +20,7 @@ import (
 // TestFullStore checks that a store near its quota still accepts deletions and status updates, and
 // accepts all writes again after space was freed.
 func TestFullStore(t *testing.T) {
+	testkit.SkipIfRacing(t, "it sends one request at a time")
 	t.Parallel()
 	dir := t.TempDir()
 	s := runEtcdWith(t, dir, func(c *etcdstore.Config) { c.Quota = 16 << 20 })

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestTakeover checks for each kind that users declare that the previous Terraform resource cannot
@@ -186,6 +187,8 @@ func TestReplacementOfVolumeWithData(t *testing.T) {
 // TestReplacementNotes checks that notes need the permission to write, leave the object alone, exist side by
 // side, and end with their time, the claim and the object.
 func TestReplacementNotes(t *testing.T) {
+	testkit.SkipIfRacing(t, "it sends one request at a time")
+
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const path, body = "/v1/namespaces/default/configs/web", `{"spec":{"data":{"a":"1"}}}`
 
