@@ -174,18 +174,24 @@ func (c *cluster) mustRejectWrites(t *testing.T, server string) {
 		}
 	}
 
-	for n := range chooseRounds(1, 3) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		cmd := exec.CommandContext(ctx, "nsenter", "--net=/run/clusterd/dev/"+c.name+"/netns/"+server,
-			filepath.Join(c.bin, "clusterd"), "role", "set", fmt.Sprintf("deposed-%d", n), "--rule", "read nodes")
-		cmd.Env = append(append(os.Environ(), c.env...), "CLUSTERD_ADDR="+own)
-		out, err := cmd.CombinedOutput()
-		cancel()
+	env := c.clientEnv()
 
-		if err == nil || strings.Contains(string(out), "cannot reach") {
-			t.Errorf("write to the disconnected %s: %v %s", server, err, out)
+	// curl sends one request. The CLI would repeat it, and wait for the timeout of the server each time.
+	for n := range chooseRounds(1, 3) {
+		name := fmt.Sprintf("deposed-%d", n)
+		role := fmt.Sprintf(`{"kind":"Role","meta":{"name":%q},"spec":{"rules":{"nodes":%s}}}`,
+			name, `{"verbs":["read"],"kinds":["nodes"]}`)
+
+		out, err := exec.CommandContext(t.Context(), "nsenter", "--net=/run/clusterd/dev/"+c.name+"/netns/"+server,
+			"curl", "-sS", "--max-time", "60", "--cacert", env["CLUSTERD_CACERT"], "-w", "status %{http_code}",
+			"-X", "PUT", "-H", "Authorization: Bearer "+env["CLUSTERD_TOKEN"], "-H", "Content-Type: application/json",
+			"-d", role, own+"/v1/roles/"+name).CombinedOutput()
+
+		isRejected := strings.Contains(string(out), "status 5") || strings.Contains(string(out), "status 429")
+		if err != nil || !isRejected {
+			t.Errorf("write to the disconnected %s: got %s, error %v, want status 5xx or 429", server, out, err)
 		} else {
-			t.Logf("%s responded: %s", server, strings.TrimSpace(string(out)))
+			t.Logf("%s responded: %s", server, out)
 		}
 	}
 }
