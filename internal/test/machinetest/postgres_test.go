@@ -24,13 +24,15 @@ func TestState(t *testing.T) {
 	t.Parallel()
 
 	c := startCluster(t, "pg")
-	c.loadImages(t, "postgres-15", "nginx-1.0")
+	c.loadImages(t, "nginx-1.0")
 	t.Run("image from Docker", func(t *testing.T) { testImageFromDocker(t, c) })
 	t.Run("late image", func(t *testing.T) { testLateImage(t, c, "w3") })
 	t.Run("config", func(t *testing.T) { testConfig(t, c) })
 	t.Run("secret", func(t *testing.T) { testSecret(t, c) })
 	t.Run("storage owner", func(t *testing.T) { testStorageOwner(t, c) })
 	t.Run("shared volume", func(t *testing.T) { testSharedVolume(t, c) })
+
+	c.loadImages(t, "postgres-15") // only now, because testSecret reads every file of the nodes
 	db := c.terraform(t, formatDatabase(false))
 	t.Run("postgres", func(t *testing.T) { testPostgres(t, c, db) })
 	t.Run("partition", func(t *testing.T) { testPartition(t, c) })
