@@ -357,6 +357,7 @@ resource "clusterd_app" "prober" {
   name    = "prober"
   image   = "nginx:1.0"
   memory  = "32Mi"
+  stop    = { grace_period = "1s" }
   command = ["bash", "-c", <<-EOT
     while :; do
       line=none
@@ -464,6 +465,8 @@ resource "clusterd_app" "pair" {
   image   = "nginx:1.0"
   memory  = "32Mi"
   ports   = { http = 80 }
+  update  = { healthy_for = "1s" }
+  stop    = { grace_period = "1s" }
   command = `+ask(8081, "main")+`
   sidecars = {
     beside = {

@@ -44,6 +44,7 @@ resource "clusterd_app" "pg" {
   security = { user = "102:102" }
   mounts   = { "/var/lib/postgresql/data" = { volume = clusterd_volume.pg.name } }
   update   = { healthy_for = "0s" }
+  stop     = { grace_period = "1s" }
 }
 
 resource "clusterd_app" "queue" {
@@ -80,6 +81,7 @@ resource "clusterd_app" "queue" {
     }
   }
   update = { healthy_for = "0s" }
+  stop   = { grace_period = "1s" }
 }
 `
 
