@@ -17,6 +17,7 @@ import (
 // TestInterleavedPlans lets two states plan, save and apply changes of one object in any order. Each
 // apply does what its plan showed, or fails for a reason that its error names.
 func TestInterleavedPlans(t *testing.T) {
+	testkit.SkipIfRacing(t, "it makes one call at a time, and the other tests of this file make the same calls")
 	t.Parallel()
 
 	f := newStatesFixture(t)
