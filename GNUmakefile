@@ -280,6 +280,8 @@ soak-postgres: TESTS := PostgresHASurvivesFaults
 soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes
 soak-programs: TESTS := Compose ImportedStack LogShipping PrivateRegistry Vault Runtimes
 
+soak-selected: TESTS :=
+
 SOAK_TARGETS := $(addprefix soak-,selected $(filter-out containerd%,$(SOAK_PARTS)))
 
 .PHONY: $(SOAK_TARGETS)

@@ -29,6 +29,10 @@ func runRestricted(t *testing.T, restrict, f func() error) error {
 
 	err := <-result
 
+	if restrictErr != nil && os.Getenv("CI") != "" {
+		t.Fatal("CI must run this test, but cannot restrict a thread:", restrictErr)
+	}
+
 	if restrictErr != nil {
 		t.Skip("cannot restrict a thread:", restrictErr)
 	}
