@@ -158,7 +158,7 @@ generate: ## Generate the methods of kinds, openapi.json and the provider docume
 .PHONY: help
 help: ## List these tasks
 	@awk -F ':.*## ' '/^##@/ { printf "%s%s\n", (n++ ? "\n" : ""), substr($$0, 5) } /^[a-z-]+:.*## / { printf "  %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-	@printf '\nIn parentheses: optional variables, with example values.\n'
+	@printf '\nIn parentheses: times on two cores, and optional variables with example values.\n'
 
 ##@ Setup
 
@@ -310,7 +310,7 @@ simulate = CLUSTERD_SEEDS=$$(( $(SEEDS) * $1 )) go test -count 1 -timeout 0 -run
 CHECK_PROPERTIES = go test -count 1 -timeout 0 ./clusterd/controller/app ./clusterd/controller/job -rapid.checks $$(( $(SEEDS) * 34 ))
 
 .PHONY: $(CHAOS_PARTS:%=chaos-%)
-chaos-controllers: ## Failures, stalls and crashes of leaders
+chaos-controllers: ## Failures, stalls and crashes of leaders (11 min)
 	$(call simulate,1,Chaos Stalls CrashBetweenAnyTwoWrites) ./clusterd/controller
 
 chaos-machines: ## Partitions, cloned machines, devices, and the effects of changes
@@ -318,7 +318,7 @@ chaos-machines: ## Partitions, cloned machines, devices, and the effects of chan
 	$(call simulate,1,SimulationOfDevices EffectsNameWhatCannotHeal) ./clusterd/controller
 	$(call simulate,7,AccidentsOfMachines) ./clusterd/apiserver/internal/membership
 
-chaos-volumes: ## Accidents of disks, moves, quorums and drivers
+chaos-volumes: ## Accidents of disks, moves, quorums and drivers (13 min)
 	$(call simulate,4,DiskAccidents) ./clusterd/controller
 	$(call simulate,1,MoveAccidents QuorumAccidents DriverAccidents) ./clusterd/controller
 
@@ -332,7 +332,7 @@ chaos-rollouts: ## The other properties of apps and jobs
 	$(CHECK_PROPERTIES) -skip 'Invariants|Wave'
 
 chaos-kills: TESTS := Kills
-chaos-kills: deps build images ## Random kills of real daemons
+chaos-kills: deps build images ## Random kills of real daemons (2 min)
 	CLUSTERD_KILLS=$(KILLS) $(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/machinetest
 
 # The previous build: the last tag, or the previous commit. Until the first tag, formats change without a migration.
@@ -340,7 +340,7 @@ PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev
 
 .PHONY: test-upgrade
 test-upgrade: TESTS := UpgradeBuilds UpgradeCommand
-test-upgrade: deps build images ## Test upgrades and downgrades under load, from an earlier build (PREVIOUS=REVISION)
+test-upgrade: deps build images ## Test upgrades and downgrades under load, from an earlier build (3 min; PREVIOUS=REVISION)
 	rm -rf .cache/previous && mkdir -p .cache/previous
 	git archive $(PREVIOUS) | tar x -C .cache/previous
 	$(MAKE) -C .cache/previous build VERSION=$(PREVIOUS)
