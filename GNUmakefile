@@ -280,6 +280,7 @@ soak-postgres: TESTS := PostgresHASurvivesFaults
 soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes
 soak-programs: TESTS := Compose ImportedStack LogShipping PrivateRegistry Vault Runtimes
 
+# RUN selects its tests, even if the environment has a variable TESTS.
 soak-selected: TESTS :=
 
 SOAK_TARGETS := $(addprefix soak-,selected $(filter-out containerd%,$(SOAK_PARTS)))

@@ -471,7 +471,7 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 		steps = append(steps, s.members.CheckNotRemoved, s.rotation.Init)
 	}
 
-	for _, step := range append(steps, s.bootstrap, s.setPassiveSince) {
+	for _, step := range append(steps, s.bootstrap, s.setPassiveSince) { // the default namespace must exist first
 		if err := s.retryWithoutLeader(ctx, step); err != nil {
 			return err
 		}
