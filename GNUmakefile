@@ -246,7 +246,7 @@ select-tests = '^Test($(subst $() ,|,$(strip $1)))$$'
 
 SOAK_PARTS  := servers nodes network releases storage databases postgres programs containerd containerd-trixie
 CHAOS_PARTS := controllers machines volumes plans waves rollouts kills
-VM_PARTS    := install own-code release
+VM_PARTS    := install own-code nights pods restarts runtimes upgrades removal
 
 .PHONY: checklist
 checklist: ## Run what a release must pass and has not passed for this commit, also after a failure
@@ -267,7 +267,7 @@ soak-servers: ## Leader changes, power loss, full disks, floods and the recovery
 soak-servers: TESTS := Leaders PowerLoss ServersOff ServersReplaced RecoverWholeCluster AllDisksFull Floods
 soak-nodes: ## Failures of nodes, and pools
 soak-nodes: TESTS := Machine NodeFailures NodePowerLoss NodeAlone DegradedNodeIsNotDead Pool PoolChurn
-soak-network: ## Tunnels, external addresses and routes
+soak-network: ## Tunnels, external addresses and routes (8 min)
 soak-network: TESTS := Networks ExternalAddresses ExternalAddressFailover Routes HTTP3Failover OAuth2Proxy
 soak-releases: ## Good and bad releases, and scaling by a queue
 soak-releases: TESTS := Workloads GoodReleases BadReleases SynchronousServers WorkersFollowTheirQueue
@@ -354,25 +354,40 @@ test-provider-tofu: $(ANY_TOFU)
 	@$(MAKE) test-provider TERRAFORM='$(abspath $<)'
 
 .PHONY: test-vm
-test-vm: $(addprefix test-vm-,$(or $(PART),$(VM_PARTS))) ## Test clusterd install, the guide Your own code and a release in virtual machines; needs no KVM (PART=release STEPS='install|first app')
+test-vm: $(addprefix test-vm-,$(or $(PART),$(VM_PARTS))) ## Test clusterd install, the guide Your own code and a release in virtual machines; needs no KVM (PART=pods STEPS='install|first app')
 
 .PHONY: test-vm-install
+test-vm-install: TESTS := Install
 test-vm-install: deps build images $(NFPM) ## The quick start and a pool, on Debian 12 and 13
 	@.ci/deps vm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm bookworm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/trixie trixie
-	$(LONG_TEST) -v -run TestInstall ./internal/test/vmtest
+	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
-.PHONY: test-vm-own-code
-test-vm-own-code: deps build images-test $(NFPM) .cache/conda/seaweedfs ## The guide Your own code, on a small machine with the defaults of Ubuntu (36 min)
+test-vm-own-code: ## The guide Your own code, on a small machine with the defaults of Ubuntu
+test-vm-own-code: TESTS := OwnCodeReleases
+test-vm-nights: ## The same machine with unattended upgrades, an alert and a reboot
+test-vm-nights: TESTS := OwnCodeAtNight
+
+.PHONY: test-vm-own-code test-vm-nights
+test-vm-own-code test-vm-nights: deps build images-test $(NFPM) .cache/conda/seaweedfs
 	@.ci/deps vm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/rented trixie rented
-	$(LONG_TEST) -v -run TestOwnCode ./internal/test/vmtest
+	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
-.PHONY: test-vm-release
-test-vm-release: deps build images-test $(NFPM) $(ANY_TOFU) ## Installation by hand, upgrades and other runtimes; builds OpenTofu if PATH has none
+test-vm-pods: ## A release that is installed by hand: limits, volumes and tunnels
+test-vm-restarts: ## Its restarts, reboots and a power cut
+test-vm-runtimes: ## Its pods on CRI and Docker
+test-vm-upgrades: ## Its upgrades, by apt and by clusterd upgrade
+test-vm-removal: ## Its removal, and cloud-init
+
+# They build OpenTofu if PATH has none.
+RELEASE_TARGETS := $(addprefix test-vm-,pods restarts runtimes upgrades removal)
+
+.PHONY: $(RELEASE_TARGETS)
+$(RELEASE_TARGETS): deps build images-test $(NFPM) $(ANY_TOFU)
 	@.ci/deps vm
-	@go run $(ASROOT) ./internal/test/vmtest -tofu '$(ANY_TOFU)' -run '$(value STEPS)'
+	@go run $(ASROOT) ./internal/test/vmtest -part $(@:test-vm-%=%) -tofu '$(ANY_TOFU)' -run '$(value STEPS)'
 
 ##@ Benchmarks
 

@@ -116,7 +116,7 @@ func TestEachLongTestIsInOnePart(t *testing.T) {
 		}
 	}
 
-	for _, dir := range []string{"internal/test/machinetest", "nodeagent/volume"} {
+	for _, dir := range []string{"internal/test/machinetest", "internal/test/vmtest", "nodeagent/volume"} {
 		for _, test := range listLongTests(t, dir) {
 			if len(parts[test]) != 1 {
 				t.Errorf("%s is in the TESTS of %v in GNUmakefile, want one part", test, parts[test])
@@ -131,6 +131,31 @@ func TestEachLongTestIsInOnePart(t *testing.T) {
 	}
 }
 
+// TestSimulationsOfChaosExist exists because go test passes if a name matches no test.
+func TestSimulationsOfChaosExist(t *testing.T) {
+	testkit.Require(t, testkit.Program("grep"))
+
+	makefile, err := os.ReadFile(testkit.Path("GNUmakefile"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	calls := regexp.MustCompile(`call simulate,\d+,([\w ]+)\) (\S+)`).FindAllStringSubmatch(string(makefile), -1)
+	if len(calls) == 0 {
+		t.Fatal("GNUmakefile calls no simulation")
+	}
+
+	for _, call := range calls {
+		for name := range strings.FieldsSeq(call[1]) {
+			if exec.Command("grep", "-rqF", "func Test"+name+"(", testkit.Path(call[2])).Run() != nil {
+				t.Errorf("GNUmakefile runs Test%s, which %s does not have", name, call[2])
+			}
+		}
+	}
+}
+
+var longTag = regexp.MustCompile(`^//go:build .*\blong\b`)
+
 // listLongTests returns the tests of a package that have the build tag long, or lead to testkit.IsLong.
 // It follows functions and methods by their names alone.
 func listLongTests(t *testing.T, dir string) []string {
@@ -143,7 +168,7 @@ func listLongTests(t *testing.T, dir string) []string {
 			t.Fatal(err)
 		}
 
-		isTagged := len(file.Comments) > 0 && strings.HasSuffix(file.Comments[0].List[0].Text, "&& long")
+		isTagged := len(file.Comments) > 0 && longTag.MatchString(file.Comments[0].List[0].Text)
 
 		for _, declaration := range file.Decls {
 			function, ok := declaration.(*ast.FuncDecl)
@@ -152,7 +177,7 @@ func listLongTests(t *testing.T, dir string) []string {
 			}
 
 			name := function.Name.Name
-			if isTagged && strings.HasPrefix(name, "Test") {
+			if isTagged && strings.HasPrefix(name, "Test") && name != "TestMain" {
 				users["IsLong"] = append(users["IsLong"], name)
 			}
 

@@ -50,7 +50,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestInstall follows the guide Quick start with Debian 12 and Debian 13. Each subtest depends on the previous ones.
+// TestInstall follows the guide Quick start with Debian 12 and Debian 13.
 //
 // To repeat single subtests, use -keep, and run the test in a network namespace that lasts, with
 // CLUSTERD_TEST_ISOLATED=yes.
@@ -61,10 +61,7 @@ func TestInstall(t *testing.T) {
 		&machine{image: testkit.Path(".cache/vm")},
 		&machine{image: testkit.Path(".cache/vm/trixie")})
 
-	for _, step := range []struct {
-		name string
-		do   func(*testing.T)
-	}{
+	runInOrder(t, []subtest{
 		{"problems are named before any change", l.testProblems},
 		{"five commands", l.testFiveCommands},
 		{"second run", l.testSecondRun},
@@ -74,9 +71,19 @@ func TestInstall(t *testing.T) {
 		{"node is killed", l.testFailover},
 		{"machine joins a pool", l.testPoolJoin},
 		{"machine of a pool shuts down", l.testPoolShutdown},
-	} {
-		if !t.Run(step.name, step.do) {
-			return
+	})
+}
+
+type subtest struct {
+	name string
+	do   func(*testing.T)
+}
+
+// runInOrder ends the test at the first subtest that fails, because each depends on the previous ones.
+func runInOrder(t *testing.T, subtests []subtest) {
+	for _, s := range subtests {
+		if !t.Run(s.name, s.do) {
+			t.FailNow()
 		}
 	}
 }

@@ -1,65 +1,89 @@
 // Command vmtest tests clusterd's packages on the platform of the installation guide: Debian
 // 12 with systemd, cgroup v2, AppArmor and shared mounts. It boots an emulated virtual
 // machine, follows the guide there, and prints a line for each check. Run it with `make
-// test-vm PART=release`, which builds what it needs. The tests of this package cover clusterd install and
+// test-vm PART=pods`, which builds what it needs. The tests of this package cover clusterd install and
 // the guide Your own code.
 //
 // To work on a check, keep the machine and repeat single steps:
 //
-//	go run ./internal/test/vmtest -keep -run 'install|first app'
-//	go run ./internal/test/vmtest -keep -run 'limits'
+//	go run ./internal/test/vmtest -part pods -keep -run 'install|first app'
+//	go run ./internal/test/vmtest -part pods -keep -run 'limits'
 package main
 
 import (
 	"context"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"syscall"
 	"time"
 )
 
-// steps are executed in this order. Each step depends on the previous ones.
-var steps = []struct {
+// A step is a group of checks. It depends on the previous steps of its part.
+type step struct {
 	name string
 	do   func(*suite) error
-}{
+}
+
+// installSteps begin each part.
+var installSteps = []step{
 	{"install", (*suite).install},
 	{"first app", (*suite).testFirstApp},
-	{"mirror", (*suite).testMirror},
-	{"limits", (*suite).testLimits},
-	{"pressure", (*suite).testPressure},
-	{"containers", (*suite).testContainers},
-	{"user namespaces", (*suite).testUserNamespaces},
-	{"host mounts", (*suite).testHostMounts},
-	{"tracking", (*suite).testTracking},
-	{"storage", (*suite).testStorage},
-	{"csi", (*suite).testCSI},
-	{"tunnels", (*suite).testTunnels},
-	{"closed network", (*suite).testClosedNetwork},
-	{"neighbours", (*suite).testNeighbours},
+}
+
+// networkSteps leave all features of the network and a saved firewall, which later steps must keep working.
+var networkSteps = []step{
 	{"network", (*suite).testNetwork},
 	{"firewall", (*suite).testFirewall},
-	{"networkd", (*suite).testNetworkd},
-	{"agent restart", (*suite).testAgentRestart},
-	{"late address", (*suite).testLateAddress},
-	{"upgrade", (*suite).testUpgrade},
-	{"upgrade command", (*suite).testUpgradeCommand},
-	{"reboot", (*suite).testReboot},
-	{"reboot command", (*suite).testRebootCommand},
-	{"power cut", (*suite).testPowerCut},
-	{"cri", (*suite).testCRI},
-	{"docker", (*suite).testDocker},
-	{"removal", (*suite).testRemoval},
-	{"cloud-init", (*suite).testCloudInit},
+}
+
+// parts has the steps of each part of `make test-vm`. Each part gets a new machine.
+var parts = map[string][]step{
+	"pods": slices.Concat(installSteps, []step{
+		{"mirror", (*suite).testMirror},
+		{"limits", (*suite).testLimits},
+		{"pressure", (*suite).testPressure},
+		{"containers", (*suite).testContainers},
+		{"user namespaces", (*suite).testUserNamespaces},
+		{"host mounts", (*suite).testHostMounts},
+		{"tracking", (*suite).testTracking},
+		{"storage", (*suite).testStorage},
+		{"csi", (*suite).testCSI},
+		{"tunnels", (*suite).testTunnels},
+		{"closed network", (*suite).testClosedNetwork},
+		{"neighbours", (*suite).testNeighbours},
+	}),
+	"restarts": slices.Concat(installSteps, networkSteps, []step{
+		{"networkd", (*suite).testNetworkd},
+		{"agent restart", (*suite).testAgentRestart},
+		{"late address", (*suite).testLateAddress},
+		{"reboot", (*suite).testReboot},
+		{"reboot command", (*suite).testRebootCommand},
+		{"power cut", (*suite).testPowerCut},
+	}),
+	"runtimes": slices.Concat(installSteps, networkSteps, []step{
+		{"cri", (*suite).testCRI},
+		{"docker", (*suite).testDocker},
+	}),
+	"upgrades": slices.Concat(installSteps, networkSteps, []step{
+		{"upgrade", (*suite).testUpgrade},
+		{"upgrade command", (*suite).testUpgradeCommand},
+	}),
+	"removal": slices.Concat(installSteps, networkSteps, []step{
+		{"removal", (*suite).testRemoval},
+		{"cloud-init", (*suite).testCloudInit},
+	}),
 }
 
 // options are the flags of the command.
 type options struct {
 	dir     string
+	part    string
 	only    *regexp.Regexp // the steps to run
 	keep    bool
 	tofu    string // the program OpenTofu
@@ -68,6 +92,7 @@ type options struct {
 
 func main() {
 	dir := flag.String("dir", ".cache/vm", "directory of the disk image and the machine")
+	part := flag.String("part", "", "the part to run")
 	only := flag.String("run", "", "run only the steps that match this regular expression")
 	keep := flag.Bool("keep", false, "keep the machine at the end, and use it again if it exists")
 	timeout := flag.Duration("timeout", defaultTimeout, "how long a check is repeated before it fails")
@@ -86,6 +111,7 @@ func main() {
 	} else {
 		failed, err = run(ctx, options{
 			dir:     *dir,
+			part:    *part,
 			only:    regexp.MustCompile(*only),
 			keep:    *keep,
 			tofu:    *tofu,
@@ -106,6 +132,11 @@ func main() {
 // run executes the steps, and returns the number of failed checks.
 func run(ctx context.Context, opts options) (failed int, err error) {
 	began := time.Now()
+
+	steps, ok := parts[opts.part]
+	if !ok {
+		return 0, fmt.Errorf("-part is %q: choose one of %v", opts.part, slices.Sorted(maps.Keys(parts)))
+	}
 
 	dir, err := filepath.Abs(opts.dir)
 	if err != nil {

@@ -27,8 +27,30 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// TestOwnCode follows the guide Your own code on a small rented machine. Each subtest depends on the previous ones.
-func TestOwnCode(t *testing.T) {
+// TestOwnCodeReleases follows the guide Your own code to a release and its backups.
+func TestOwnCodeReleases(t *testing.T) {
+	l := deployOwnCode(t)
+
+	runInOrder(t, []subtest{
+		{"release", l.testRelease},
+		{"backups", l.testBackups},
+		{"new laptop", l.testNewLaptop},
+	})
+}
+
+// TestOwnCodeAtNight checks what the guide Your own code promises for the time in which nobody watches.
+func TestOwnCodeAtNight(t *testing.T) {
+	l := deployOwnCode(t)
+
+	runInOrder(t, []subtest{
+		{"unattended upgrade", l.testUnattendedUpgrade},
+		{"alert", l.testAlert},
+		{"reboot", l.testReboot},
+	})
+}
+
+// deployOwnCode follows the guide on a small rented machine, until the app has a user and a file.
+func deployOwnCode(t *testing.T) ownCodeLab {
 	testkit.Require(t, testkit.Root,
 		testkit.Program("qemu-system-x86_64", "ssh", "terraform", "curl", "script", "chromium"))
 
@@ -36,25 +58,14 @@ func TestOwnCode(t *testing.T) {
 	l.startInternet(t)
 	l.loadBaseImage(t, "django:3")
 
-	for _, step := range []struct {
-		name string
-		do   func(*testing.T)
-	}{
+	runInOrder(t, []subtest{
 		{"install", l.testInstall},
 		{"deploy", l.testDeploy},
 		{"command", l.testCommand},
 		{"upload", l.testUpload},
-		{"release", l.testRelease},
-		{"backups", l.testBackups},
-		{"unattended upgrade", l.testUnattendedUpgrade},
-		{"alert", l.testAlert},
-		{"reboot", l.testReboot},
-		{"new laptop", l.testNewLaptop},
-	} {
-		if !t.Run(step.name, step.do) {
-			return
-		}
-	}
+	})
+
+	return l
 }
 
 type ownCodeLab struct{ *lab }
