@@ -236,15 +236,13 @@ func (t *directType) plan(
 		Plan:   result.Plan,
 	}, &result)
 
+	// A plan that is Equal to the prior state must be encoded, too. Equal ignores the type of a null, such as that of
+	// an optional variable, but Terraform rejects a plan in which that type differs from the configuration.
 	resp := &tfprotov6.PlanResourceChangeResponse{
-		PlannedState:    req.PriorState,
+		PlannedState:    encode(t.valueType, result.Plan.Raw, &result.Diagnostics),
 		PlannedPrivate:  req.PriorPrivate,
 		PlannedIdentity: cmp.Or(req.PriorIdentity, noIdentity),
 	}
-	if !result.Plan.Raw.Equal(prior) { // only saves encoding an unchanged state
-		resp.PlannedState = encode(t.valueType, result.Plan.Raw, &result.Diagnostics)
-	}
-
 	resp.Diagnostics = convertDiagnostics(result.Diagnostics)
 
 	for _, at := range result.RequiresReplace {
