@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -86,6 +87,7 @@ func scrape(to io.Writer, from *io.LimitedReader, at *url.URL, g api.Gauge) (val
 	req := &http.Request{
 		Method: http.MethodGet,
 		URL:    at,
+		Host:   strings.TrimSuffix(at.Host, ":80"), // some programs redirect a request that names the default port
 		Header: http.Header{"Accept": {"text/plain;version=0.0.4"}, "Accept-Encoding": {"identity"}},
 		Close:  true,
 	}

@@ -8,6 +8,7 @@ import (
 	"math"
 	"net"
 	"net/http"
+	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -63,6 +64,22 @@ func TestSumSeries(t *testing.T) {
 			value, err := sumSeries(strings.NewReader(test.text), mail, now)
 			checkResult(t, value, err, test.want)
 		})
+	}
+}
+
+func TestHostHasNoDefaultPort(t *testing.T) {
+	for address, want := range map[string]string{
+		"10.0.0.1:80":   "10.0.0.1",
+		"[fd00::1]:80":  "[fd00::1]",
+		"10.0.0.1:8080": "10.0.0.1:8080",
+	} {
+		var sent strings.Builder
+
+		_, _, _ = scrape(&sent, &io.LimitedReader{}, &url.URL{Host: address}, mail) // it gets no response
+
+		if !strings.Contains(sent.String(), "Host: "+want+"\r\n") {
+			t.Errorf("got the request %q, want the host %s", sent.String(), want)
+		}
 	}
 }
 

@@ -210,8 +210,8 @@ func isLocal(u *url.URL, r *http.Request) bool {
 	return u.Host == "" || (strings.EqualFold(u.Hostname(), asked.Hostname()) && hasPort)
 }
 
-// sendRequest requests a path from the target on a new connection, like a new client. The body of the answer is closed.
-func sendRequest(ctx context.Context, t Target, path string) (*http.Response, error) {
+// newRequest returns the request for a path of the target.
+func newRequest(ctx context.Context, t Target, path string) (*http.Request, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, t.origin()+path, nil)
 	if err != nil {
 		return nil, errors.New(sensitive.Mark(err.Error())) // it quotes the URL
@@ -224,7 +224,23 @@ func sendRequest(ctx context.Context, t Target, path string) (*http.Response, er
 		r.Header.Set(name, value)
 	}
 
-	r.Host = cmp.Or(r.Header.Get("Host"), r.Host)
+	// Browsers leave out the default port. WordPress redirects a request that has it, which would fail the check.
+	defaultPort := ":80"
+	if t.HTTPS {
+		defaultPort = ":443"
+	}
+
+	r.Host = cmp.Or(r.Header.Get("Host"), strings.TrimSuffix(r.Host, defaultPort))
+
+	return r, nil
+}
+
+// sendRequest requests a path from the target on a new connection, like a new client. The body of the answer is closed.
+func sendRequest(ctx context.Context, t Target, path string) (*http.Response, error) {
+	r, err := newRequest(ctx, t, path)
+	if err != nil {
+		return nil, err
+	}
 
 	// A transport goes on to connect after its request has ended. A pod that never completes the handshake would
 	// keep one connection of the agent for each check.

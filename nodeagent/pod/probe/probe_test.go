@@ -114,6 +114,27 @@ func TestCheckAsksAsAVisitor(t *testing.T) {
 	}
 }
 
+func TestHostHasNoDefaultPort(t *testing.T) {
+	for want, target := range map[string]Target{
+		"10.0.0.1":      {IP: "10.0.0.1", Port: 80},
+		"10.0.0.2":      {IP: "10.0.0.2", Port: 443, HTTPS: true},
+		"[fd00::80]":    {IP: "fd00::80", Port: 80},
+		"10.0.0.1:8080": {IP: "10.0.0.1", Port: 8080},
+		"10.0.0.1:443":  {IP: "10.0.0.1", Port: 443},
+		"10.0.0.1:80":   {IP: "10.0.0.1", Port: 80, HTTPS: true},
+		"shop.test:80":  {IP: "10.0.0.1", Port: 80, Headers: map[string]string{"Host": "shop.test:80"}},
+	} {
+		r, err := newRequest(t.Context(), target, "/")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if r.Host != want {
+			t.Errorf("%+v: got the host %s, want %s", target, r.Host, want)
+		}
+	}
+}
+
 func TestLargeAnswersAreRefused(t *testing.T) {
 	large := strings.Repeat("x", 2*maxAnswerSize)
 
