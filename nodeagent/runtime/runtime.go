@@ -393,7 +393,8 @@ type Images interface {
 	// Export writes an image as an archive for Receive, without the layers to omit, or returns ErrNotFound.
 	Export(ctx context.Context, reference string, omit []string, tar io.Writer) error
 	// Receive adds one image of an archive in OCI layout, and ignores everything else in it. It repairs the layers
-	// that the node has. It returns ErrUnavailable if the archive lacks the image, or a part that is not in Omitted.
+	// that the node has, but reads their files only if it has the image, too. It returns ErrUnavailable if the archive
+	// lacks the image, or a part that is not in Omitted.
 	Receive(ctx context.Context, t Transfer, tar io.Reader) (Image, error)
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/containerd/containerd/v2/core/content"
 	"github.com/containerd/containerd/v2/core/images"
 	"github.com/containerd/containerd/v2/core/images/archive"
+	"github.com/containerd/errdefs"
 	"github.com/containerd/platforms"
 	"github.com/opencontainers/go-digest"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
@@ -150,7 +151,13 @@ func (s *imageStore) receive(ctx context.Context, t runtime.Transfer, from io.Re
 		record.Labels = map[string]string{pulledLabel: "true"}
 	}
 
-	return s.addImage(ctx, record, layerdir.Content)
+	// Loading the same image again is the way to repair it. A new release must not read all its unchanged files.
+	depth := layerdir.Content
+	if _, err := s.client.ImageService().Get(ctx, record.Name); errdefs.IsNotFound(err) {
+		depth = layerdir.Metadata
+	}
+
+	return s.addImage(ctx, record, depth)
 }
 
 // importBlobs stores the blobs of an archive, and creates no image.

@@ -53,6 +53,24 @@ func TestLoadRepairsAnImageInUse(t *testing.T) {
 	}
 }
 
+// TestLoadOfANewImageReadsNoUnchangedFile damages a file in a way that only its content shows.
+func TestLoadOfANewImageReadsNoUnchangedFile(t *testing.T) {
+	p := newPod(t)
+	shared := regular("unread/file", "content")
+	p.importImage("", shared, fifo("first"))
+
+	file := p.findUnpacked("unread/file")
+	must(t, os.WriteFile(file, []byte("changed"), 0))
+
+	for _, want := range []string{"changed", "content"} { // the second load repairs it
+		p.importImage("", shared, fifo("second"))
+
+		if got, err := os.ReadFile(file); string(got) != want {
+			t.Errorf("got %q (%v), want %s", got, err, want)
+		}
+	}
+}
+
 func TestPullRepairsLayersAndBlobs(t *testing.T) {
 	p := newPod(t)
 	r := newRawRegistry(p)
