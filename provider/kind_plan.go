@@ -129,6 +129,10 @@ func (r *kindResource[O]) ModifyPlan(
 		planCreate(ctx, r, o, plan, api.Ref{}, dec.Unknown, &resp.Diagnostics)
 	default:
 		planUpdate(ctx, r, c, &resp.Diagnostics)
+
+		if r.checkUpdate != nil {
+			r.checkUpdate(ctx, r, c, &resp.Diagnostics)
+		}
 	}
 
 	// Ask the cluster for a dry run of the write, with the planned image digests and as if replaced were deleted.

@@ -134,6 +134,41 @@ func TestDirectAnswersOfAllKinds(t *testing.T) {
 	}
 }
 
+// TestPlanKeepsTheTypeOfANull sets each dynamic attribute of an unchanged resource to an optional variable.
+func TestPlanKeepsTheTypeOfANull(t *testing.T) {
+	t.Parallel()
+
+	p, _ := newPlugin(t, attrs{"address": tftypes.NewValue(tftypes.String, tftypes.UnknownValue)})
+	null := tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"a": tftypes.String}}, nil)
+
+	for kind, schema := range p.schema.ResourceSchemas {
+		t.Run(kind, func(t *testing.T) {
+			config := attrs{"name": newString("default")}
+			r := &releasedResource{plugin: p, kind: kind, base: attrs{}, state: maps.Clone(config)}
+
+			for _, a := range schema.Block.Attributes {
+				if a.Computed && a.Type.Is(tftypes.String) {
+					r.state[a.Name] = newString("default")
+				}
+			}
+
+			for _, a := range schema.Block.Attributes {
+				if a.Type == nil || !a.Type.Is(tftypes.DynamicPseudoType) || a.WriteOnly {
+					continue
+				}
+
+				// The state becomes the result of a plan, so that the null is the only change.
+				r.state = r.decode(planBoth(t, r, config, nil).PlannedState, nil)
+				planned := r.decode(planBoth(t, r, config, attrs{a.Name: null}).PlannedState, nil)
+
+				if got := planned[a.Name].Type(); !got.Equal(null.Type()) {
+					t.Errorf("%s: got the type %v, want %v", a.Name, got, null.Type())
+				}
+			}
+		})
+	}
+}
+
 // TestExistingResources plans and refreshes objects that no controller changes.
 func TestExistingResources(t *testing.T) {
 	t.Parallel()
@@ -142,6 +177,7 @@ func TestExistingResources(t *testing.T) {
 
 	t.Run("direct plans", func(t *testing.T) { testDirectPlans(t, c) })
 	t.Run("direct reads", func(t *testing.T) { testDirectReads(t, c) })
+	t.Run("dropped ports", func(t *testing.T) { testDroppedPorts(t, c) })
 	t.Run("emptied secret", func(t *testing.T) { testEmptiedSecret(t, c) })
 }
 

@@ -1,0 +1,84 @@
+package provider
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/hashicorp/terraform-plugin-framework/diag"
+	"github.com/hashicorp/terraform-plugin-framework/path"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// warnOfDroppedPorts warns if the new pods of an app lack a port that a service targets.
+//
+// It is no effect in the sense of decision 112, which a change of the service in the same plan would avoid: Terraform
+// updates the service only after the rollout. Nor can the cluster choose another port by itself, because a service
+// may target a number that the app does not declare.
+func warnOfDroppedPorts(ctx context.Context, r *kindResource[*api.App], c change[*api.App], diags *diag.Diagnostics) {
+	before, after := c.previous.Spec.AllPorts(), c.planned.Spec.AllPorts()
+
+	// Unknown ports would seem to be dropped. Apply checks them again.
+	isUnknown := c.unknown.includeAny([]string{"ports"})
+	for name := range c.previous.Spec.Sidecars {
+		isUnknown = isUnknown || c.unknown.overlap(path.Root("sidecars").AtMapKey(name).AtName("ports"))
+	}
+
+	if isUnknown || maps.Equal(before, after) {
+		return
+	}
+
+	var services []*api.Service
+
+	m := &c.previous.Meta
+	ofApp := client.Filter{"app": {m.Name}}
+
+	// The warning is only advice, so a caller who may not read services can still plan.
+	_ = r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
+		services, _, err = client.Of(r.cluster.client, api.Services).List(ctx, m.Namespace, ofApp)
+		return err
+	})
+
+	for _, s := range services {
+		for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
+			target := findTargetName(s.Effective, name, before)
+			if target == "" || findTargetName(s.Effective, name, after) != "" {
+				continue
+			}
+
+			advice := fmt.Sprintf("To rename it, declare both names until the service targets the new one. "+
+				"To remove it, remove port %s of the service, too.", name)
+			if _, isKept := after[target]; isKept {
+				advice = fmt.Sprintf("Set target = %q in port %s of the service, and apply that first. "+
+					"A name finds the right number in each pod.", target, name)
+			}
+
+			diags.AddWarning(
+				fmt.Sprintf("App %s drops port %d (%s), which service %s targets",
+					formatID(m), before[target].Number(), target, s.Meta.Name),
+				fmt.Sprintf("Connections to port %s of the service will not reach the new pods, even if this plan "+
+					"changes its target: Terraform updates a service only after the rollout of its app.\n\n%s",
+					name, advice),
+			)
+		}
+	}
+}
+
+// findTargetName returns the name of the declared port to which a port of a service leads, or "".
+func findTargetName(s api.ServiceSpec, servicePort string, declared map[string]api.Port) string {
+	number, err := s.TargetPort(servicePort, declared)
+	if err != nil {
+		return ""
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(declared)) {
+		if p := declared[name]; p.Number() == number && p.Protocol() == s.Ports[servicePort].Protocol {
+			return name
+		}
+	}
+
+	return ""
+}
