@@ -330,6 +330,19 @@ func TestWaitUntilDrained(t *testing.T) {
 			t.Errorf("pod without a service: %+v after %s, want drained immediately", ans, took)
 		}
 
+		named := &api.Endpoints{
+			Meta: api.Meta{Namespace: "default", Name: "web-h0"},
+			Spec: api.EndpointsSpec{App: "web", Addresses: []api.Endpoint{{UID: pod.Meta.UID, IP: "10.244.0.2"}}},
+		}
+		must(client.Of(c, api.EndpointSlices).Put(ctx, named))(t)
+
+		if ans, took := drained("2s"); ans.Drained || took != time.Second {
+			t.Errorf("pod that only the name of its app has: %+v after %s, want a timeout after 1s", ans, took)
+		}
+
+		named.Spec.Addresses = nil
+		must(client.Of(c, api.EndpointSlices).Put(ctx, named))(t)
+
 		must(client.Of(c, api.Services).Create(ctx, newService("web", 0)))(t)
 		eps := &api.Endpoints{
 			Meta: api.Meta{Namespace: "default", Name: "web-0"},

@@ -221,6 +221,7 @@ func (n *Node) openResolver() error {
 		Ranges:        []netip.Prefix{n.membership.Pods, n.membership.Services},
 		Resolved:      n.firewall.AllowResolved,
 		FindNamespace: n.firewall.FindNamespace,
+		ReportCached:  n.applied.ReportCached,
 		Log:           n.log,
 	})
 	if err != nil {

@@ -22,6 +22,8 @@ type Acknowledger struct {
 	mu      sync.Mutex
 	report  api.AppliedReport // its revision is 0 while it is not known
 	servers []*listener
+
+	unanswered, cached []string // the two sources of report.Pending
 }
 
 // listener is the connection of one server, which sends a line with each revision that it waits for. asked is the last
@@ -55,6 +57,25 @@ func (a *Acknowledger) ReportApplied(_ context.Context, revision int64) error {
 func (a *Acknowledger) ReportPending(uids []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
+	a.unanswered = uids
+	a.updatePending()
+}
+
+// ReportCached sets the pods that the resolver has removed, but whose addresses its clients may still have cached.
+func (a *Acknowledger) ReportCached(uids []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	a.cached = uids
+	a.updatePending()
+}
+
+func (a *Acknowledger) updatePending() {
+	// Servers refuse a longer report, and with it the revision.
+	uids := slices.Concat(a.unanswered, a.cached)
+	uids = uids[:min(len(uids), api.MaxPendingPods)]
+	uids = slices.Compact(slices.Sorted(slices.Values(uids)))
 
 	if slices.Equal(uids, a.report.Pending) {
 		return

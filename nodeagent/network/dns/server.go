@@ -59,6 +59,10 @@ type Config struct {
 
 	// FindNamespace returns the namespace of the pod with an address, or "". May be nil.
 	FindNamespace func(client netip.Addr) string
+
+	// ReportCached gets the sorted UIDs of the pods that are no longer ready, but whose addresses clients may have
+	// cached. It learns of a pod before the call that changes its endpoint returns. May be nil.
+	ReportCached func(uids []string)
 }
 
 // Server answers the DNS queries of one node's pods. It is a mirror.ServiceSink.
@@ -131,6 +135,9 @@ func newServer(cfg Config) *Server {
 	s.zone.ranges = cfg.Ranges
 	s.zone.expandShort = s.expandShort
 	s.zone.localPods = map[netip.Addr]Pod{}
+	s.zone.answers.report = cfg.ReportCached
+	s.zone.answers.expiries = map[netip.Addr]time.Time{}
+	s.zone.answers.withdrawn = map[string]time.Time{}
 
 	return s
 }

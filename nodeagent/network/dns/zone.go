@@ -19,9 +19,9 @@ import (
 // Domain is the root of the cluster's names as a fully qualified name.
 const Domain = api.ClusterDomain + "."
 
-// ttl is the time to live of the cluster's records, in seconds. For that long, programs may
-// use the address of a pod that is gone.
-const ttl = 5
+// ttl is the time to live of the cluster's records, in seconds. It is short, because a stopping pod
+// waits until the answers with its address have expired.
+const ttl = 1
 
 // key identifies an object of the cluster.
 type key struct{ namespace, name string }
@@ -56,6 +56,8 @@ type zone struct {
 	expandShort func(name string) string // see Server.expandShort
 
 	localPods map[netip.Addr]Pod
+
+	answers answers
 }
 
 // Pod is a pod of this node.
@@ -92,6 +94,8 @@ func (s *Server) Reset(services []*api.Service, endpoints []*api.Endpoints, _ in
 	if !z.isKnown {
 		close(z.ready)
 	}
+
+	z.answers.withdraw(z.listSlices(), endpoints)
 
 	z.isKnown = true
 	z.services = map[key]*api.Service{}
@@ -138,12 +142,17 @@ func (s *Server) Endpoints(event api.WatchEvent[*api.Endpoints]) {
 	s.zone.mu.Lock()
 	defer s.zone.mu.Unlock()
 
+	byOwner, owner := s.zone.slicesOf(event.Object)
+	previous := []*api.Endpoints{byOwner[owner][event.Object.Meta.Name]}
+
 	if event.Type != api.EventDelete {
+		s.zone.answers.withdraw(previous, []*api.Endpoints{event.Object})
 		s.zone.putSlice(event.Object)
+
 		return
 	}
 
-	byOwner, owner := s.zone.slicesOf(event.Object)
+	s.zone.answers.withdraw(previous, nil)
 	delete(byOwner[owner], event.Object.Meta.Name)
 
 	if len(byOwner[owner]) == 0 {
@@ -213,6 +222,17 @@ func (z *zone) slicesOf(e *api.Endpoints) (byOwner map[key]map[string]*api.Endpo
 	return z.endpoints, key{e.Meta.Namespace, e.Spec.Service}
 }
 
+// listSlices returns the endpoint slices of all services and apps.
+func (z *zone) listSlices() (all []*api.Endpoints) {
+	for _, byOwner := range []map[key]map[string]*api.Endpoints{z.endpoints, z.headless} {
+		for _, byName := range byOwner {
+			all = slices.AppendSeq(all, maps.Values(byName))
+		}
+	}
+
+	return all
+}
+
 func (z *zone) putSlice(e *api.Endpoints) {
 	byOwner, owner := z.slicesOf(e)
 	if byOwner[owner] == nil {
@@ -250,6 +270,8 @@ func (z *zone) answer(q dns.Question, from netip.Addr, reply *dns.Msg) bool {
 			reply.Answer = append(reply.Answer, rr)
 		}
 	}
+
+	z.answers.add(reply.Answer)
 
 	if !exists {
 		reply.Rcode = dns.RcodeNameError

@@ -17,7 +17,7 @@ import (
 //  2. It asks each connected node to report when its proxy has applied that revision. Until then, the answer lists the
 //     node as Waiting. The pod is Drained when no node is Waiting.
 //  3. A node also reports whether its edge, the ingress proxy, has requests that the pod has not begun to answer. The
-//     answer lists such a node as Pending.
+//     answer lists such a node as Pending. So it does while clients of the node's resolver may have cached the pod.
 //
 // The agent sends the Pending nodes back with its next request, because that may reach a server without their reports.
 // A missing report reads as one with revision 0.
@@ -65,6 +65,8 @@ func isPending(report api.AppliedReport, uid string) bool {
 const (
 	defaultTimeout = 2 * time.Second
 	maxTimeout     = 30 * time.Second
+	// Few apps without a service have clients, so a node that hangs must not hold up their pods for long.
+	maxTimeoutWithoutService = time.Second
 )
 
 // parseTimeout returns how long a request may wait for nodes.
@@ -93,6 +95,15 @@ func (m *Manager) serveDrained(w http.ResponseWriter, r *httpapi.Request) error 
 	pod, snap, err := m.findPod(r, api.VerbRead)
 	if err != nil {
 		return err
+	}
+
+	services, err := state.ViewWhere(snap, api.Services, pod.Meta.Namespace, "app", pod.Indexed("app"))
+	if err != nil {
+		return err
+	}
+
+	if len(services) == 0 {
+		timeout = min(timeout, maxTimeoutWithoutService)
 	}
 
 	r.ReleaseSlots() // of flow control, so that the wait for the nodes delays no other request
@@ -160,21 +171,27 @@ func (m *Manager) waitForRemoval(ctx context.Context, pod *state.Object) (int64,
 	}
 }
 
-// noEndpoints is the result of findRemoval for a pod that no service has. It is lower than any revision that a proxy
-// reports, so no proxy is waited for.
+// noEndpoints is the result of findRemoval for a pod without endpoint slices. It is lower than any revision that a
+// proxy reports, so no proxy is waited for.
 const noEndpoints = -1
 
-// findRemoval returns the revision since which no service sends new connections to the pod: the newest one of
-// the endpoints of its app's services. It returns 0 if a service still uses the pod.
+// findRemoval returns the revision since which no service or DNS name sends new connections to the pod: the newest
+// one of the endpoints of its app and its app's services. It returns 0 if one of them still uses the pod.
 func findRemoval(snap *state.Snapshot, pod *state.Object) (int64, error) {
-	services, err := state.ViewWhere(snap, api.Services, pod.Meta.Namespace, "app", pod.Indexed("app"))
+	app := pod.Indexed("app")
+	if app == "" { // the pod of a job has no names
+		return noEndpoints, nil
+	}
+
+	services, err := state.ViewWhere(snap, api.Services, pod.Meta.Namespace, "app", app)
 	if err != nil {
 		return 0, err
 	}
 
-	// A fallback endpoint is draining, but still gets connections while no pod is ready.
-	getsConnections := func(e api.Endpoint) bool { return e.UID == pod.Meta.UID && (!e.Draining || e.Fallback) }
-	revision := int64(noEndpoints)
+	all, err := state.ViewWhere(snap, api.EndpointSlices, pod.Meta.Namespace, "app", app)
+	if err != nil {
+		return 0, err
+	}
 
 	for _, service := range services {
 		endpoints, err := state.ViewWhere(snap, api.EndpointSlices, pod.Meta.Namespace, "service", service.Meta.Name)
@@ -182,13 +199,19 @@ func findRemoval(snap *state.Snapshot, pod *state.Object) (int64, error) {
 			return 0, err
 		}
 
-		for _, slice := range endpoints {
-			if slices.ContainsFunc(slice.Spec.Addresses, getsConnections) {
-				return 0, nil
-			}
+		all = slices.Concat(all, endpoints)
+	}
 
-			revision = max(revision, slice.Meta.Revision)
+	// A fallback endpoint is draining, but still gets connections while no pod is ready.
+	getsConnections := func(e api.Endpoint) bool { return e.UID == pod.Meta.UID && (!e.Draining || e.Fallback) }
+	revision := int64(noEndpoints)
+
+	for _, slice := range all {
+		if slices.ContainsFunc(slice.Spec.Addresses, getsConnections) {
+			return 0, nil
 		}
+
+		revision = max(revision, slice.Meta.Revision)
 	}
 
 	return revision, nil
