@@ -260,7 +260,7 @@ func TestClientStopsReading(t *testing.T) {
 }
 
 func TestOpenRequestsAreShared(t *testing.T) {
-	f := startProxy(t, newProxy(Config{MaxSockets: 100})) // 30 requests
+	f := startProxy(t, newProxy(Config{MaxSockets: 100})) // 30 short requests and 50 long ones
 	f.setEdge(trustLoopback)
 	f.setPaths(`"/api": {"service": "api"}`)
 	f.startService("api", echo)
@@ -278,17 +278,19 @@ func TestOpenRequestsAreShared(t *testing.T) {
 		clients.Go(func() { f.expect(fmt.Sprintf("GET /slow | X-Forwarded-For: 10.99.0.%d -> 200", client)) })
 		testkit.Receive(t, "the request arrives", arrived)
 	}
-	for range 6 {
+	for range 6 + 10 {
 		occupy(1)
 	}
 
 	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 429 | Clusterd-Error: too_many_open", "GET / -> 200")
+	f.wantRefusal(false)
 
-	for i := range 9 {
+	for i := range 9 + 28 {
 		occupy(2 + i)
 	}
 
 	f.expect("GET / -> 503 | Clusterd-Error: overloaded", "GET /api -> 200")
+	f.waitForRefusal()
 	close(resume)
 	clients.Wait()
 	f.expect("GET / | X-Forwarded-For: 10.99.0.1 -> 200")
@@ -301,6 +303,8 @@ func TestConnectionsPerClient(t *testing.T) {
 	}
 
 	f.check("above the limit", f.sendRaw(rawGet+"\r\n"), "none")
+	f.wantRefusal(false)
+
 	other := dialFrom(2, f.listeners.HTTP.Addr().String())
 	defer other.Close()
 	_, _ = io.WriteString(other, rawGet+"\r\n")

@@ -22,12 +22,12 @@ func (m match) hasAuth() bool {
 func (p *Proxy) authenticate(w *response, req *request, m match, credentials []string) *failure {
 	// A check can wait for long, so it counts against the client's limit of open requests. Proxy.forward applies that
 	// limit only after the check.
-	hasSlot := p.requests.tryAcquireClient(req)
+	hasSlot := p.slots.short.tryAcquireClient(req)
 	if !hasSlot {
 		return errTooManyOpen
 	}
 
-	defer p.requests.releaseClient(req)
+	defer p.slots.short.releaseClient(req)
 
 	ctx, cancel := context.WithTimeout(req.in.Context(), p.authTimeout)
 	defer cancel()

@@ -66,6 +66,7 @@ func (l clientListener) newConn(socket net.Conn, peer netip.Addr, release func()
 	}
 	c.load.Peer = peer
 	c.load.Abort = c.abort
+	c.load.TryClose = c.tryClose
 
 	if p.table.Load().expectsProxyHeader(peer) {
 		c.Conn = proxyproto.NewConn(c.Conn,
@@ -99,7 +100,8 @@ type clientConn struct {
 
 	markUsed       func()      // stops counting it in Proxy.unused, the connections without a request so far
 	startLinger    func()      // runs linger in the background, once
-	isHTTP2        atomic.Bool // false until the first request
+	isHTTP1        atomic.Bool // false until the first request
+	isHTTP2        atomic.Bool // likewise
 	hasWriteFailed atomic.Bool // of the last write
 
 	encrypted      *tls.Conn            // nil for plain HTTP
@@ -124,9 +126,23 @@ func (p *Proxy) withTCPConnection(ctx context.Context, c net.Conn) context.Conte
 	return context.WithValue(withClient, connectionKey{}, &client.load)
 }
 
+// trackIdle tells Proxy.clients whether a connection is idle. The end of a handler would be too early, because the
+// server sends the last part of a response after that.
+func trackIdle(conn net.Conn, state http.ConnState) {
+	switch c := conn.(*clientConn); {
+	case state != http.StateIdle:
+		c.load.MarkBusy()
+	case c.isHTTP1.Load():
+		c.load.MarkIdle(0)
+	default:
+		c.load.MarkIdle(idleDelay)
+	}
+}
+
 // serveTCPRequest gives a request the TLS state of its connection, and answers it.
 func (p *Proxy) serveTCPRequest(w http.ResponseWriter, r *http.Request) {
 	client := r.Context().Value(clientConnKey{}).(*clientConn)
+	client.isHTTP1.Store(r.ProtoMajor == 1)
 	client.isHTTP2.Store(r.ProtoMajor == 2)
 	client.markUsed()
 
@@ -179,6 +195,18 @@ func (c *clientConn) abort() {
 	c.socket.Close() // first, because closing TLS would otherwise wait until it has sent an alert
 	_ = c.closeNow()
 	c.aborted.Notify()
+}
+
+// tryClose closes an idle connection, unless a slow client still receives its last response. The kernel would answer
+// its window updates with a reset, and the alert of TLS could block.
+func (c *clientConn) tryClose() bool {
+	if limit.HasUndelivered(c.socket) {
+		return false
+	}
+
+	_ = c.closeNow()
+
+	return true
 }
 
 func (c *clientConn) Write(p []byte) (int, error) {

@@ -64,9 +64,10 @@ type Config struct {
 	Metrics prometheus.Registerer
 	// AccessLog gets batches of JSON lines. If it blocks, lines are dropped.
 	AccessLog io.Writer
-	// ShutdownTimeout is how long Serve waits for open requests and websockets. Default: 30 s.
+	// ShutdownTimeout is how long Serve waits for open requests. Websockets and event streams end in the first
+	// quarter of it. Default: 30 s.
 	ShutdownTimeout time.Duration
-	// MaxSockets bounds the connections of clients and to pods. Websockets may open half as many
+	// MaxSockets bounds the connections of clients and to pods. Long requests may open half as many
 	// again. The default depends on the limit of open files and the machine's memory.
 	MaxSockets int
 	// MaxMemory is the number of bytes in use above which the proxy closes connections. The process needs twice
@@ -105,8 +106,8 @@ type Proxy struct {
 	buckets       ratelimit.Limiter[bucket]
 	refusals      *limit.Refusals
 	connections   *limit.Shares[netip.Addr]
-	requests      *budget
-	webSockets    *budget
+	slots         *requestSlots
+	longAfter     time.Duration // after which any request counts as long
 	headerTimeout time.Duration // for the TLS handshake, the headers of a request, and a lingering close
 	stallTimeout  time.Duration // for each read or write of a client's body
 	closeNotice   time.Duration // for clients to close their connections to a stopping edge
@@ -128,6 +129,11 @@ type Proxy struct {
 	clients         limit.Connections
 	gate            *limit.Gate // for reads from clients and pods; paused while memory is freed
 	quicConnections atomic.Int64
+	maxConnections  int
+	hasRefused      atomic.Bool // see TakeRefusal
+
+	roomMu       sync.Mutex // serializes makeRoom
+	lackedIdleAt time.Time  // when makeRoom last found too few idle connections
 
 	altSvc      []string                      // value of the header that announces HTTP/3
 	quicOverlap time.Duration                 // for which the previous edge process may still use the UDP socket
@@ -158,8 +164,9 @@ func New(config Config) *Proxy {
 		services:       newServiceIndex(),
 		nodes:          upstream.NewNodes(config.Log),
 		connections:    limit.NewShares[netip.Addr](connectionTenths * tenth),
-		requests:       newBudget(requestTenths*tenth, namespaceShare, backendShare),
-		webSockets:     newBudget(webSocketTenths*tenth, webSocketNamespaceShare, webSocketBackendShare),
+		maxConnections: connectionTenths * tenth,
+		slots:          newRequestSlots(tenth),
+		longAfter:      3 * time.Second,
 		headerTimeout:  10 * time.Second,
 		stallTimeout:   time.Minute,
 		closeNotice:    closeNotice,
@@ -198,8 +205,8 @@ func detectMaxSockets() int {
 
 	memory := min(machine.Totalram*uint64(machine.Unit)/4, uint64(debug.SetMemoryLimit(-1)))
 
-	// Websockets come on top of the ten tenths of MaxSockets, and need file descriptors, too.
-	openable := files.Cur / (10 + webSocketTenths) * 10
+	// Long requests come on top of the ten tenths of MaxSockets, and need file descriptors, too.
+	openable := files.Cur / (10 + longTenths) * 10
 
 	return int(min(openable, memory/bytesPerSocket))
 }

@@ -63,6 +63,7 @@ func newProxy(config Config) *Proxy {
 	p := New(config)
 	p.mirrorTimeout = testkit.Timeout
 	p.streamPause = 2 * testkit.Timeout
+	p.longAfter = 2 * testkit.Timeout
 	p.headerTimeout = testkit.Timeout
 	p.pageTimeout = testkit.Timeout
 	p.holdTimeout = testkit.Timeout

@@ -28,36 +28,25 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 		return delivery{}, failed
 	}
 
-	// Open requests are limited for each client and for each backend, so a request needs a slot of both.
-	slots := p.requests
-	if req.isUpgrade {
-		slots = p.webSockets // upgrades stay open for hours, and would leave no slot for other requests
-	}
-
-	if !slots.tryAcquireClient(req) {
-		return delivery{}, errTooManyOpen
-	}
-
-	defer slots.releaseClient(req)
-
 	b, stickyID := m.rule.selectBackend(req)
 	s := sender{picker: p.newPicker(req.client), req: req, match: m, stickyID: stickyID, sent: delivery{backend: b}}
 
-	if !slots.tryAcquire(b, slots.backendShare) {
-		return s.sent, errOverloaded
+	// A client may disconnect right after a chunked upload. ctx then lasts closeGrace longer, so the pod gets the body.
+	ctx, cancel := outlastUploader(req.in, p.closeGrace)
+	defer cancel()
+
+	ctx, refusal := p.slots.acquire(ctx, req, b)
+	if refusal != nil {
+		return s.sent, refusal
 	}
 
-	defer slots.release(b)
+	defer p.slots.release(req)
 	defer s.picker.endDemand() // stops counting the request for autoscaling, which send begins below
 
 	// send enforces the access rules for all requests. This early check keeps a denied upload from taking a buffer.
 	if req.body != nil && !s.picker.mayReach(b) {
 		return s.sent, errAccessDenied
 	}
-
-	// A client may disconnect right after a chunked upload. ctx then lasts closeGrace longer, so the pod gets the body.
-	ctx, cancel := outlastUploader(req.in, p.closeGrace)
-	defer cancel()
 
 	ctx, stopTimeout := withTimeout(ctx, m.rule.timeout)
 	defer stopTimeout()

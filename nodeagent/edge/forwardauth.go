@@ -114,12 +114,12 @@ func (p *Proxy) fetchVerdict(
 		return nil, nil, fmt.Errorf("it does not exist, or does not have %s in auth_for", m.route.namespace)
 	}
 
-	hasSlot := p.requests.tryAcquire(b, backendShare)
+	hasSlot := p.slots.short.tryAcquire(b, backendShare)
 	if !hasSlot {
 		return nil, nil, errOverloaded
 	}
 
-	defer p.requests.release(b)
+	defer p.slots.short.release(b)
 
 	out, err := buildAuthRequest(ctx, req, m.rule.Auth.Path, credentials)
 	if err != nil {

@@ -33,6 +33,10 @@ func (p *Proxy) serveHTTP(out http.ResponseWriter, r *http.Request) {
 	connection.Requests.Add(1)
 	defer connection.Requests.Add(-1)
 
+	if r.ProtoMajor == 3 {
+		defer connection.MarkIdle(idleDelay) // quic-go has no hook for trackIdle
+	}
+
 	// A name in the header Trailer takes thirty times its size, for as long as the request lasts (GO-2026-6603).
 	// There is no response, because a client that does not read it would make the request last.
 	if len(r.Trailer) > maxTrailers {

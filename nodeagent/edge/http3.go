@@ -179,7 +179,14 @@ func (p *Proxy) withQUICConnection(ctx context.Context, c *quic.Conn) context.Co
 	load := &limit.Connection{
 		Peer:  parseAddress(c.RemoteAddr().String()),
 		Abort: func() { _ = c.CloseWithError(quic.ApplicationErrorCode(http3.ErrCodeExcessiveLoad), "") },
+		TryClose: func() bool {
+			// Closing waits for the goroutine of the connection, which must not delay the admission of others.
+			go c.CloseWithError(quic.ApplicationErrorCode(http3.ErrCodeNoError), "") //nolint:errcheck // always nil
+
+			return true
+		},
 	}
+	load.MarkIdle(idleDelay)
 	p.clients.Add(load)
 	p.quicConnections.Add(1)
 	context.AfterFunc(c.Context(), func() {

@@ -38,7 +38,7 @@ func (p *Proxy) startMirrors(req *request, r *rule, out *http.Request) {
 
 func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2 bool) {
 	// mirrorShare is a small percentage of the free request slots, so a slow mirror cannot use up those of clients.
-	hasSlot := p.requests.tryAcquire(b, mirrorShare)
+	hasSlot := p.slots.short.tryAcquire(b, mirrorShare)
 	if !hasSlot {
 		return
 	}
@@ -47,7 +47,7 @@ func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2
 
 	pod, err := picker.pickPod(b, "", nil) // a copy has no sticky session, and no failed pods to avoid
 	if err != nil {
-		p.requests.release(b)
+		p.slots.short.release(b)
 		return
 	}
 
@@ -60,7 +60,7 @@ func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2
 	}
 
 	go func() {
-		defer p.requests.release(b)
+		defer p.slots.short.release(b)
 
 		if req.buffer != nil {
 			defer req.buffer.Close()

@@ -169,6 +169,10 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 		entry.Reason = failed.reason
 	}
 
+	if entry.Reason == errOverloaded.reason {
+		p.hasRefused.Store(true)
+	}
+
 	if cause := cmp.Or(api.Deref(failed).cause, req.bufferErr, w.pageErr); cause != nil {
 		entry.Error = clip(cause.Error())
 	}

@@ -59,14 +59,21 @@ func TestStalledUploadsAreShed(t *testing.T) {
 }
 
 func TestManyAddressesCannotTakeAllConnections(t *testing.T) {
-	f := startProxy(t, newProxy(Config{MaxSockets: 200})) // 120 connections
+	p := newProxy(Config{MaxSockets: 200}) // 120 connections
+	p.slots = newRequestSlots(1000)
+
+	f := startProxy(t, p)
+	f.setPaths("")
+	f.startService("web", stream("text/plain")) // no connection is idle
 
 	isServed := func(client int) bool {
 		c := dialFrom(client, f.listeners.HTTP.Addr().String())
 		t.Cleanup(func() { c.Close() })
 		_, _ = io.WriteString(c, rawGet+"\r\n")
 
-		return flatten(http.ReadResponse(bufio.NewReader(c), nil)).Get("Status") == "404"
+		_, err := http.ReadResponse(bufio.NewReader(c), nil)
+
+		return err == nil
 	}
 	client := 2
 	for opened := 0; opened < 120; {
@@ -78,6 +85,7 @@ func TestManyAddressesCannotTakeAllConnections(t *testing.T) {
 	}
 
 	testkit.Eventually(t, "a new client is served", func() bool { return isServed(1) })
+	f.waitForRefusal()
 }
 
 func TestAnAddressGetsFewQUICConnections(t *testing.T) {

@@ -55,12 +55,12 @@ func (p *Proxy) fetchErrorPage(req *request, r *rule, status int) (_ http.Header
 	}
 
 	// The fetch counts against the backend's limit of concurrent requests.
-	hasSlot := p.requests.tryAcquire(b, backendShare)
+	hasSlot := p.slots.short.tryAcquire(b, backendShare)
 	if !hasSlot {
 		return nil, "", errOverloaded
 	}
 
-	defer p.requests.release(b)
+	defer p.slots.short.release(b)
 
 	picker := p.newPicker(req.client)
 

@@ -35,6 +35,7 @@ type request struct {
 	query              url.Values // cache of parseQuery
 	origin             string     // the Origin header before a rule changes it
 	isUpgrade          bool       // to websocket or another protocol; set by sanitizeHeaders
+	slot               slot       // while the request is forwarded
 
 	body      *requestBody  // nil if the request has none
 	buffer    *spool.Buffer // of body; nil until bufferBody

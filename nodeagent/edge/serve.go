@@ -89,6 +89,7 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 		Handler:           http.HandlerFunc(p.serveTCPRequest),
 		BaseContext:       func(net.Listener) context.Context { return requests },
 		ConnContext:       p.withTCPConnection,
+		ConnState:         trackIdle,
 		ReadHeaderTimeout: p.headerTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
@@ -127,6 +128,8 @@ func serveTCP(ctx context.Context, server *http.Server, l net.Listener) error {
 func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 	ctx, cancel := context.WithTimeout(ctx, p.config.ShutdownTimeout)
 	defer cancel()
+
+	go p.slots.endGradually(ctx, p.config.ShutdownTimeout)
 
 	// Responses now ask clients to close their connections. Give them time to do so.
 	awaitGroup(ctx, &p.open, p.closeNotice)
@@ -173,10 +176,17 @@ func (t *table) selectClientShare(a netip.Addr) int {
 func (p *Proxy) admitConnection(peer netip.Addr, share int) (release func()) {
 	key := limit.ClientKey(peer)
 
+	p.makeRoom()
+
 	hasSlot := p.connections.Acquire(key, share)
 	if !hasSlot {
 		p.metrics.refused.Inc()
 		p.refusals.Report(limit.TooManyConnections, "client", key)
+
+		// makeRoom keeps twice as many slots free if it can. Above this, the client has only used up its own share.
+		if p.connections.CountFree()*16 < p.maxConnections {
+			p.hasRefused.Store(true)
+		}
 
 		return nil
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -65,6 +66,12 @@ func (w *response) relay(resp *http.Response, pod *upstream.Pod, hasCompressedCo
 		return nil
 	}
 
+	if isEventStream(resp) {
+		if failed := w.proxy.slots.markEndless(w.req); failed != nil {
+			return failed
+		}
+	}
+
 	upgrade := resp.Header["Upgrade"]
 	removeHopHeaders(resp.Header)
 
@@ -93,6 +100,11 @@ func (w *response) relay(resp *http.Response, pod *upstream.Pod, hasCompressedCo
 	}
 
 	return w.copyResponse(resp)
+}
+
+// isEventStream reports whether a response has server-sent events, whose clients reconnect when it ends.
+func isEventStream(resp *http.Response) bool {
+	return resp.ContentLength < 0 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
 }
 
 // chunk has room for one read of a response.

@@ -60,12 +60,12 @@ func (s *Shares[K]) Acquire(key K, percent int) bool {
 	return true
 }
 
-// IsFull reports whether all slots are taken.
-func (s *Shares[K]) IsFull() bool {
+// CountFree returns the number of free slots.
+func (s *Shares[K]) CountFree() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	return s.free == 0
+	return s.free
 }
 
 // Release returns a slot.

@@ -21,6 +21,14 @@ func countUnread(c net.Conn) (n int) {
 	return n
 }
 
+// HasUndelivered reports whether the peer of a TCP connection has yet to acknowledge something that was written.
+func HasUndelivered(c net.Conn) bool {
+	n := 0
+	control(c, func(fd int) { n, _ = unix.IoctlGetInt(fd, unix.SIOCOUTQ) })
+
+	return n > 0
+}
+
 // hasLeft reports whether the peer has closed a connection, although its input has not been read.
 func hasLeft(c net.Conn) bool {
 	events := 0
