@@ -151,6 +151,7 @@ type NodeStatus struct {
 	Networks          []string `json:"networks,omitempty" doc:"Addresses of the node's Ethernet links with their prefix lengths, such as 10.0.0.5/24. It can hold external addresses in these networks."`
 	ExternalAddresses []string `json:"external_addresses,omitempty" doc:"External addresses that the node holds."`
 	EdgeFailure       string   `json:"edge_failure,omitempty" doc:"Why the node cannot serve routes. Their external address then moves to another node."`
+	EdgeOverloaded    bool     `json:"edge_overloaded,omitempty" doc:"The edge has refused visitors within the last minute, for lack of slots or memory."`
 
 	PublicAddress  string      `json:"public_address,omitempty" doc:"IP address for nodes that cannot reach its address, such as those in another cloud."`
 	OtherAddresses []string    `json:"other_addresses,omitempty" doc:"Further IP addresses that the machine had when its agent started. Access rules count them as the node."`

@@ -54,6 +54,7 @@ const (
 	ReasonCertificateNotIssued Reason = "certificate_not_issued" // a route gets no first or next certificate
 	ReasonCertificateExpiring  Reason = "certificate_expiring"   // one from a secret expires soon, or has expired
 	ReasonEdgeDown             Reason = "edge_down"              // a node cannot serve routes
+	ReasonEdgeOverloaded       Reason = "edge_overloaded"        // it refuses visitors for lack of slots or memory
 	ReasonRouteFailing         Reason = "route_failing"          // a route cannot serve as declared, or fails most requests
 
 	ReasonNotificationFailing Reason = "notification_failing" // its webhook or heartbeat cannot be called

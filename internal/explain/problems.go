@@ -250,14 +250,23 @@ func findPoolProblem(p *api.NodePool, now time.Time) *api.Problem {
 	}
 }
 
-// findEdgeProblem returns why the edge, the node's ingress proxy, does not run, or nil. The last report of a node that
-// is gone is stale.
+// findEdgeProblem returns why the edge, the node's ingress proxy, does not serve all visitors, or nil. The last report
+// of a node that is gone is stale.
 func findEdgeProblem(n *api.Node) *api.Problem {
-	if n.Status.EdgeFailure == "" || n.Status.Health.Gone() {
-		return nil
+	switch {
+	case n.Status.Health.Gone():
+	case n.Status.EdgeFailure != "":
+		return &api.Problem{Reason: api.ReasonEdgeDown, Message: "serves no routes", Detail: n.Status.EdgeFailure}
+	case n.Status.EdgeOverloaded:
+		return &api.Problem{
+			Reason:  api.ReasonEdgeOverloaded,
+			Message: "refuses visitors: its edge has too many open connections or requests",
+			Detail: "give the node more memory, or spread the visitors over more nodes; " +
+				"if an app is slow to answer, scale it or set a timeout in its route",
+		}
 	}
 
-	return &api.Problem{Reason: api.ReasonEdgeDown, Message: "serves no routes", Detail: n.Status.EdgeFailure}
+	return nil
 }
 
 // describeCovered returns the problem of an app that waits for a node with a problem.

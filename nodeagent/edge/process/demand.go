@@ -34,8 +34,27 @@ func (c *controlServer) serveWakes(w http.ResponseWriter, r *http.Request) {
 
 // ReadDemand returns the requests that the edge has for apps that scale by them. It is empty if no edge runs.
 func (m *Manager) ReadDemand(ctx context.Context) (demand []api.Demand, err error) {
-	err = m.readFromEdge(ctx, requestDemand, &demand)
-	return demand, err
+	if err := m.readFromEdge(ctx, requestDemand, &demand); err != nil {
+		return nil, err
+	}
+
+	m.mu.Lock()
+	last := m.result
+	m.mu.Unlock()
+
+	// An app must not fall asleep during a download from a process that drains. That may exit at any time.
+	for _, p := range last.all {
+		if p == last.instance {
+			continue
+		}
+
+		var more []api.Demand
+		if err := p.read(ctx, requestDemand, &more); err == nil {
+			demand = append(demand, more...)
+		}
+	}
+
+	return demand, nil
 }
 
 // readFromEdge decodes the response of the edge into out, which stays unchanged if no edge runs.

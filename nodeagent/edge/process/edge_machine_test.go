@@ -104,6 +104,49 @@ func TestRestartsLoseNoRequest(t *testing.T) {
 	wantAnswer(t, "a") // waits in the backlog
 }
 
+func TestDrainingEdgeStaysOnlyBesideASuccessor(t *testing.T) {
+	arrived := make(chan bool, 1)
+
+	n := newNode(t)
+	n.paths = map[string]http.HandlerFunc{"/download": func(_ http.ResponseWriter, r *http.Request) {
+		arrived <- true
+		<-r.Context().Done()
+	}}
+	n.startAgent("a", 1)
+	n.waitForProblem("", "")
+	pid := n.waitForEdge(0)
+
+	c, err := net.Dial("tcp", "localhost:80")
+	check(t, err)
+
+	defer c.Close()
+
+	fmt.Fprint(c, "GET /download HTTP/1.1\r\nHost: localhost\r\n\r\n")
+	testkit.Receive(t, "the download begins", arrived)
+	check(t, syscall.Kill(pid, syscall.SIGTERM))
+	n.waitForEdge(pid)
+
+	if got := readFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid)); got != "1000\n" {
+		t.Errorf("the draining edge has the OOM score %q, want 1000", got)
+	}
+
+	n.stopAgent()
+
+	g := &group{cfg: n.cfg, changed: func() {}}
+	g.adopt(t.Context())
+	g.stop()
+
+	for _, p := range g.instances {
+		p.terminatedAt = p.terminatedAt.Add(-stopTimeout)
+	}
+
+	g.stop()
+
+	s, err := bindSockets()
+	s.close()
+	check(t, err)
+}
+
 func TestObjectsFromDiskAreOnlyForANewEdge(t *testing.T) {
 	n := newNode(t)
 	n.startAgent("current", 1)

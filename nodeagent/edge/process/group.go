@@ -19,6 +19,12 @@ const (
 	maxFailedStarts  = 3                      // after which connections are refused instead of waiting
 	maxCrashes       = 3                      // within crashWindow, after which the edge counts as failing
 	crashWindow      = time.Minute
+	// stopTimeout is the time for open requests if the process has no successor. It holds the ports meanwhile, where
+	// new connections hang.
+	stopTimeout = 30 * time.Second
+	// overloadWindow is how long an edge counts as overloaded after it has refused a visitor. It bounds how often the
+	// status of the node changes.
+	overloadWindow = time.Minute
 )
 
 // group has the edge processes of a node, which share its sockets. One accepts connections, and the
@@ -35,6 +41,7 @@ type group struct {
 	starts       atomic.Int64
 	failedStarts int                   // in a row
 	crashes      [maxCrashes]time.Time // newest first
+	refusedAt    time.Time             // when a process last reported a refused visitor
 }
 
 // adopt takes over the processes and sockets of the previous agent.
@@ -138,13 +145,21 @@ func (g *group) update(ctx context.Context, p *instance, wanted *selection, isFr
 		g.remove(p)
 	}
 
+	if hasRefused := p.hasRefused.Swap(false); hasRefused {
+		g.refusedAt = time.Now()
+	}
+
 	return err
 }
+
+// isOverloaded reports whether the edge has recently refused a visitor.
+func (g *group) isOverloaded() bool { return time.Since(g.refusedAt) < overloadWindow }
 
 // start starts a process and waits until it serves.
 func (g *group) start(ctx context.Context, wanted *selection, isFromDisk bool) (err error) {
 	if g.sockets == nil {
 		g.terminateAllBut(nil) // their sockets could not be copied
+		g.removeStopped()
 
 		if g.sockets, err = bindSockets(); err != nil {
 			return err
@@ -164,7 +179,14 @@ func (g *group) start(ctx context.Context, wanted *selection, isFromDisk bool) (
 	if err != nil {
 		g.failedStarts++
 		if g.failedStarts >= maxFailedStarts {
-			g.closeUnusedSockets()
+			// A process that has got SIGTERM from someone else has no deadline yet.
+			for _, p := range g.instances {
+				if p.isDraining.Load() {
+					p.terminate()
+				}
+			}
+
+			g.removeStopped()
 		}
 
 		return fmt.Errorf("start the edge: %w", err)
@@ -180,17 +202,28 @@ func (g *group) start(ctx context.Context, wanted *selection, isFromDisk bool) (
 func (g *group) stop() {
 	g.terminateAllBut(nil)
 
-	for _, p := range slices.Clone(g.instances) {
+	for _, p := range g.instances {
 		// pending lists pods with unanswered requests, and delays their stop signal. Only updates refresh it, and this
 		// process gets no more, so clear it here.
 		p.pending = nil
+	}
 
-		if p.HasExited() || time.Since(p.terminatedAt) > exitTimeout {
+	g.removeStopped()
+}
+
+// removeStopped removes the terminated processes that have exited or outlasted stopTimeout. If none is left, it frees
+// the ports, so that clients try another node.
+func (g *group) removeStopped() {
+	for _, p := range slices.Clone(g.instances) {
+		isLate := !p.terminatedAt.IsZero() && time.Since(p.terminatedAt) > stopTimeout
+		if isLate || p.HasExited() {
 			g.remove(p)
 		}
 	}
 
-	g.closeUnusedSockets()
+	if len(g.instances) == 0 {
+		g.sockets.close()
+	}
 }
 
 func (g *group) terminateAllBut(keep *instance) {
@@ -204,13 +237,6 @@ func (g *group) terminateAllBut(keep *instance) {
 func (g *group) remove(p *instance) {
 	p.remove()
 	g.instances = slices.DeleteFunc(g.instances, func(other *instance) bool { return other == p })
-}
-
-// closeUnusedSockets frees the ports if no process runs, so that clients try another node.
-func (g *group) closeUnusedSockets() {
-	if len(g.instances) == 0 {
-		g.sockets.close()
-	}
 }
 
 // release closes all handles. The processes keep running.

@@ -42,6 +42,7 @@ type instance struct {
 	stopWatching func() // ends the requests that wait for the process
 
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
+	hasRefused   atomic.Bool // it has reported a refused visitor since group.update last looked
 	terminatedAt time.Time   // when the agent sent SIGTERM
 	isOutdated   bool        // it has another program or other settings than the agent would start
 	version      int64       // of the routes and objects (selection) that it serves; 0 if that is unknown
@@ -186,6 +187,15 @@ func (p *instance) call(ctx context.Context, request string, in *objects) ([]byt
 	}
 	defer resp.Body.Close()
 
+	// The answer to requestDraining may come after a new agent has chosen the process that it keeps.
+	if resp.Header.Get(headerDraining) != "" {
+		p.isDraining.Store(true)
+	}
+
+	if resp.Header.Get(headerRefused) != "" {
+		p.hasRefused.Store(true)
+	}
+
 	out, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	if resp.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("%s: %s: %.200s", request, resp.Status, out)
@@ -233,6 +243,12 @@ func (p *instance) terminate() {
 	if p.terminatedAt.IsZero() {
 		p.terminatedAt = time.Now()
 		p.isDraining.Store(true)
+
+		// All processes share one memory limit. If they exceed it together, the kernel must spare the one that accepts.
+		if !p.HasExited() {
+			_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", p.PID), []byte("1000"), 0)
+		}
+
 		p.Terminate()
 	}
 }

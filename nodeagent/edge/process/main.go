@@ -41,11 +41,20 @@ const (
 	requestTraffic   = "POST /traffic" // takes the counts of requests
 )
 
+// Headers of the responses to updates and health checks. They are present or absent.
+const (
+	headerDraining = "Edge-Draining"
+	headerRefused  = "Edge-Refused" // see edge.Proxy.TakeRefusal
+)
+
 const (
 	// edgeUID is the user and group of the edge. Debian assigns no IDs from 65000 to 65533.
-	edgeUID      = 65080
-	drainTimeout = 30 * time.Second // for open requests after SIGTERM
+	edgeUID = 65080
+	// drainTimeout is the time for open requests after SIGTERM: 15 minutes for transfers, and one to end the rest.
+	drainTimeout = 16 * time.Minute
 	exitTimeout  = drainTimeout + 10*time.Second
+	// trimInterval is how often a draining edge returns unused memory to the kernel.
+	trimInterval = 10 * time.Second
 )
 
 // Settings are the settings of the edge's process.
@@ -118,11 +127,12 @@ func Main(argument string) error {
 			IsOnLoopback:    settings.IsOnLoopback,
 			Resolver:        settings.Resolver,
 		}),
-		ready: make(chan struct{}),
+		ready:    make(chan struct{}),
+		draining: ctx.Done(),
 	}
 
 	done := make(chan error, 3)
-	go func() { done <- http.Serve(control, server.newHandler(ctx.Done(), metrics)) }()
+	go func() { done <- http.Serve(control, server.newHandler(metrics)) }()
 
 	// Accept no connections before the agent has sent the routes, because every request would fail.
 	select {
@@ -139,7 +149,12 @@ func Main(argument string) error {
 
 	// Serve may never return: without an agent that reads the access log, its last write can block.
 	context.AfterFunc(ctx, func() {
-		time.Sleep(exitTimeout)
+		// The successor shares the limit of the cgroup, and needs the memory of the clients that have moved there.
+		for range exitTimeout / trimInterval {
+			time.Sleep(trimInterval)
+			debug.FreeOSMemory()
+		}
+
 		done <- nil
 	})
 
@@ -235,14 +250,15 @@ func openCopy[T any](fd int, open func(*os.File) (T, error)) (none T, err error)
 
 // controlServer answers the requests of the agent.
 type controlServer struct {
-	proxy *edge.Proxy
-	ready chan struct{} // closed when the proxy has objects
+	proxy    *edge.Proxy
+	ready    chan struct{}   // closed when the proxy has objects
+	draining <-chan struct{} // closed when it stops accepting connections
 
 	mu      sync.Mutex
 	objects *objects
 }
 
-func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.Gatherer) http.Handler {
+func (c *controlServer) newHandler(metrics prometheus.Gatherer) http.Handler {
 	mux := http.NewServeMux()
 	for _, pattern := range []string{requestReplace, requestPatch, requestFallback} {
 		mux.HandleFunc(pattern, c.serveUpdate)
@@ -250,11 +266,11 @@ func (c *controlServer) newHandler(draining <-chan struct{}, metrics prometheus.
 
 	mux.HandleFunc(requestDraining, func(_ http.ResponseWriter, r *http.Request) {
 		select {
-		case <-draining:
+		case <-c.draining:
 		case <-r.Context().Done():
 		}
 	})
-	mux.HandleFunc(requestHealth, func(w http.ResponseWriter, _ *http.Request) { c.writeStatus(w) })
+	mux.HandleFunc(requestHealth, func(w http.ResponseWriter, _ *http.Request) { c.writeState(w) })
 	mux.HandleFunc(requestTraffic, c.serveTraffic)
 	mux.HandleFunc(requestDemand, c.serveDemand)
 	mux.HandleFunc(requestResponses, c.serveResponses)
@@ -287,6 +303,21 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	} else {
 		c.objects = &body
 		c.proxy.Update(body.toState())
+	}
+
+	c.writeState(w)
+}
+
+// writeState answers an update or a health check.
+func (c *controlServer) writeState(w http.ResponseWriter) {
+	select {
+	case <-c.draining:
+		w.Header().Set(headerDraining, "true")
+	default:
+	}
+
+	if c.proxy.TakeRefusal() {
+		w.Header().Set(headerRefused, "true")
 	}
 
 	c.writeStatus(w)

@@ -79,6 +79,9 @@ type result struct {
 	instance *instance // that accepts connections; nil if there is none
 	failure  string    // for the status of the node
 	err      error
+
+	all          []*instance // also those that drain
+	isOverloaded bool        // for the status of the node
 }
 
 // repeat calls f now and after each notification, until ctx ends. If f fails or is not idle, it is also called again
@@ -236,6 +239,8 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 	case outcome.isWanted && hasServices:
 		outcome.instance, outcome.err = m.group.serve(ctx, m.wanted, isFromDisk)
 		outcome.failure = m.group.describeFailure(outcome.err)
+		outcome.all = slices.Clone(m.group.instances)
+		outcome.isOverloaded = m.group.isOverloaded()
 	case !isFromDisk:
 		m.group.stop()
 	}
@@ -284,7 +289,7 @@ func (m *Manager) updateWanted() {
 // publish stores the result of an update, and wakes the callers of waitUntil.
 func (m *Manager) publish(r result) {
 	m.mu.Lock()
-	isChanged := r.failure != m.result.failure
+	isChanged := r.failure != m.result.failure || r.isOverloaded != m.result.isOverloaded
 	m.result = r
 	close(m.updated)
 	m.updated = make(chan struct{})
@@ -303,12 +308,13 @@ func (m *Manager) IsListening() bool {
 	return m.result.instance != nil
 }
 
-// FillStatus sets the failure of the edge in the status of the node.
+// FillStatus sets the problems of the edge in the status of the node.
 func (m *Manager) FillStatus(s *api.NodeStatus) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
 	s.EdgeFailure = m.result.failure
+	s.EdgeOverloaded = m.result.isOverloaded
 }
 
 // waitUntil calls isDone with the lock held, now and after each update, until it returns true.
@@ -393,9 +399,15 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 
 // Stop stops the edge of a node whose agent does not run.
 func Stop(cfg Config) {
-	for _, p := range findInstances(cfg.RunDir) {
+	instances := findInstances(cfg.RunDir)
+	for _, p := range instances {
 		p.terminate()
-		p.WaitForExit(removeTimeout)
+	}
+
+	// Processes of earlier versions may still drain. They must not each add to the time of a shutdown.
+	deadline := time.Now().Add(removeTimeout)
+	for _, p := range instances {
+		p.WaitForExit(time.Until(deadline))
 		p.remove()
 	}
 }

@@ -5,11 +5,15 @@ package process
 import (
 	"context"
 	"errors"
+	"net"
+	"net/http"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
@@ -43,5 +47,50 @@ func TestRepeatPollsUnlessIdle(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestOverloadEndsAfterItsWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		changes := 0
+		m := &Manager{cfg: Config{StatusChanged: func() { changes++ }}, updated: make(chan struct{})}
+		g := &group{refusedAt: time.Now()}
+
+		for _, want := range []bool{true, true, false, false} {
+			m.publish(result{isOverloaded: g.isOverloaded()})
+
+			var s api.NodeStatus
+			if m.FillStatus(&s); s.EdgeOverloaded != want || s.EdgeFailure != "" {
+				t.Errorf("got %t and the failure %q, want %t and none", s.EdgeOverloaded, s.EdgeFailure, want)
+			}
+
+			time.Sleep(overloadWindow / 2)
+		}
+
+		if changes != 2 {
+			t.Errorf("got %d changes of the status, want 2", changes)
+		}
+	})
+}
+
+func TestUpdateLearnsTheStateOfAProcess(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "s")
+	listener, err := net.Listen("unix", socket)
+	check(t, err)
+
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set(headerDraining, "true")
+		w.Header().Set(headerRefused, "true")
+	})}
+	defer server.Close()
+
+	go func() { _ = server.Serve(listener) }()
+
+	g := &group{timeout: func() time.Duration { return time.Hour }}
+	p := newInstance(nil, socket)
+	check(t, g.update(t.Context(), p, newSelection(), false))
+
+	if !p.isDraining.Load() || !g.isOverloaded() {
+		t.Errorf("got draining %t and overloaded %t, want both", p.isDraining.Load(), g.isOverloaded())
 	}
 }

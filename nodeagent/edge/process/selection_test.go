@@ -32,7 +32,7 @@ type localEdge struct {
 
 func newLocalEdge() *localEdge {
 	server := &controlServer{proxy: edge.New(edge.Config{}), ready: make(chan struct{})}
-	e := &localEdge{proxy: server.proxy, handler: server.newHandler(nil, prometheus.NewRegistry())}
+	e := &localEdge{proxy: server.proxy, handler: server.newHandler(prometheus.NewRegistry())}
 	e.client = &http.Client{Transport: e}
 
 	return e
