@@ -43,6 +43,10 @@ func (e *lazyEdge) ReadResponses(_ context.Context, query api.ResponsesQuery) (a
 	return e.proxy.ReadResponses(query), nil
 }
 
+func (e *lazyEdge) CompareFrontPages(ctx context.Context, app api.Ref, revision string) (api.FrontPagesAnswer, error) {
+	return api.FrontPagesAnswer{Items: e.proxy.CompareFrontPages(ctx, app, revision)}, nil
+}
+
 func (e *lazyEdge) TakeTraffic(context.Context) (*series.Counts, error) {
 	return new(e.proxy.TakeTraffic()), nil
 }

@@ -35,7 +35,7 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 		return newWatchFailure(object, process, err)
 	}
 
-	var superseded, pending, unserved *failure
+	var superseded, pending, warning *failure
 
 	follower := r.newFollower(ctx, written)
 
@@ -49,7 +49,7 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 		switch f := followVersion(ctx, r, written, app, &follower); {
 		case f == nil:
 		case f.outcome == follow.NeedsAttention:
-			unserved = f
+			warning = f
 		case f.outcome == follow.AwaitsPromotion:
 			pending = f // a user has to promote it; continue with the other apps
 		case f.outcome == follow.Superseded:
@@ -59,7 +59,7 @@ func followApps[O api.Any](ctx context.Context, r *kindResource[O], written O) *
 		}
 	}
 
-	return cmp.Or(superseded, pending, unserved)
+	return cmp.Or(superseded, pending, warning)
 }
 
 // listUsers returns the apps that roll out each version of a config or secret. Apps that name a version do not.
@@ -137,6 +137,10 @@ func followVersion[O api.Any](
 	}
 
 	f := explainRolloutEnd(apps, end, "the rollout of "+content, "To wait longer, increase timeouts.")
+	if f == nil {
+		return reportChecks(ctx, end)
+	}
+
 	if end.Outcome == follow.Failed || end.Outcome == follow.RolledBack {
 		f.summary = capitalize(content) + ": the change broke app " + formatID(&app.Meta)
 	}

@@ -66,7 +66,12 @@ func testDroppedPorts(t *testing.T, c *cluster) {
 		"unknown of a sidecar": {sidecar(image, unknown), "", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			diagnostics := formatDiagnostics(planBoth(t, app, config, tc.change).Diagnostics)
+			resp, err := app.plugin.server.PlanResourceChange(t.Context(), newPlanRequest(app, config, tc.change))
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			diagnostics := formatDiagnostics(resp.Diagnostics)
 
 			var named []string
 			for _, match := range regexp.MustCompile(`service (\S+) targets:`).FindAllStringSubmatch(diagnostics, -1) {

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/notice"
 )
 
 // revertTimeout limits how long apply waits for the previous spec after a rollback. Only
@@ -41,7 +42,38 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 		return f
 	}
 
-	return followOrdinalGrowth(ctx, r.cluster, end.App)
+	if f := followOrdinalGrowth(ctx, r.cluster, end.App); f != nil {
+		return f
+	}
+
+	return reportChecks(ctx, end)
+}
+
+// reportChecks prints what the cluster has checked in a complete rollout, or returns a warning with its doubts. Without
+// that, a release that nobody has visited would look like one that has served thousands.
+func reportChecks(ctx context.Context, end follow.RolloutState) *failure {
+	checks := api.Deref(end.Rollout).Checks
+	if checks == nil {
+		return nil
+	}
+
+	app := "App " + formatID(&end.App.Meta)
+	if len(checks.ListDoubts()) == 0 {
+		notice.Print(ctx, app+": checked "+checks.Summary())
+		return nil
+	}
+
+	return newFailure(follow.NeedsAttention, end.App.Ref(), app+" is released, but may be broken for its visitors",
+		describeChecks(checks)+" If that is not intended, revert the change and apply again.")
+}
+
+// describeChecks returns the doubts about a rollout and what was checked, in sentences.
+func describeChecks(checks *api.RolloutChecks) (text string) {
+	for _, doubt := range checks.ListDoubts() {
+		text += toSentence(doubt) + " "
+	}
+
+	return text + "Checked " + checks.Summary() + "."
 }
 
 // awaitRollout waits for the selected rollout. It returns a failure unless the rollout is complete and served.
@@ -82,8 +114,13 @@ func getPromotionDelay(_ context.Context, _ *appResource, a *api.App) time.Durat
 
 // newPromotionNotice returns the notice that the canary of an app has to be promoted.
 func newPromotionNotice(a *api.App) *failure {
+	checked := ""
+	if checks := a.Status.Rollout.Checks; checks != nil {
+		checked = " " + describeChecks(checks)
+	}
+
 	return newFailure(follow.AwaitsPromotion, a.Ref(), "App "+formatID(&a.Meta)+": the canary is waiting for promotion",
-		capitalize(a.Status.Message)+".\n\nThe Terraform state has the new configuration. "+
+		capitalize(a.Status.Message)+"."+checked+"\n\nThe Terraform state has the new configuration. "+
 			"Until the canary is promoted, the previous pods keep running.")
 }
 
@@ -258,7 +295,7 @@ func adviseAfterRollout(a *api.App, failed *api.Rollout) string {
 
 	retry := remedy + " and apply again."
 
-	// Upgraded lists the members of a stateful app that may have converted their data.
+	// Upgraded lists the pods that may have converted their data.
 	pausesByDefault := len(failed.Upgraded) > 0 && api.Deref(a.Spec.Update).OnFailure == ""
 	// A failed creation taints the resource, so the next plan replaces the app. A failed update does not.
 	isTainted := failed.Generation == 1
@@ -267,8 +304,9 @@ func adviseAfterRollout(a *api.App, failed *api.Rollout) string {
 	case failed.Phase == api.RolloutRolledBack:
 		return retry + " Until then each plan shows this change."
 	case failed.Phase == api.RolloutPaused && pausesByDefault:
-		return retry + " The current pods stay until then, because members have been ready with the change, " +
-			"and the previous version may not be able to use their data."
+		return retry + " The current pods stay until then, because pods have been ready with the change, " +
+			"and the previous version may not be able to use their data. If it can, return to it now: " +
+			"clusterd rollout undo app/" + a.Meta.Name + " -n " + a.Meta.Namespace
 	case failed.Phase == api.RolloutPaused:
 		return retry + " Because of update.on_failure = \"pause\", the current pods stay until then."
 	case isTainted && api.Deref(a.Spec.DeletionProtection):

@@ -25,7 +25,10 @@ type visitors struct {
 	fails    func(pod *api.Pod) bool
 	requests []visit
 	isSilent bool // no edge answers
-	faults   faults
+	isBroken bool // the question about front pages fails
+	// frontPage returns the status of the front page at a pod. It is 200 if that is nil.
+	frontPage func(pod *api.Pod) int
+	faults    faults
 }
 
 type visit struct {
@@ -48,26 +51,87 @@ func (v *visitors) run(ctx context.Context, tc *testCluster, interval time.Durat
 	random := rand.New(rand.NewPCG(1, 1))
 
 	for wait.Sleep(ctx, interval) == nil {
-		pods, _, _ := client.Of(tc.client, api.Pods).List(ctx, tc.ns, nil)
-		if pods = slices.DeleteFunc(pods, func(p *api.Pod) bool { return !api.AcceptsConnections(p) }); len(pods) > 0 {
+		pods, withheld := listServing(ctx, tc)
+		if len(pods) == 0 {
+			pods = withheld
+		}
+
+		if len(pods) > 0 {
 			pod := pods[random.IntN(len(pods))]
 			v.change(func() { v.requests = append(v.requests, visit{time.Now(), pod, v.fails(pod)}) })
 		}
 	}
 }
 
-func (v *visitors) wrap(_ *testCluster, next http.Handler) http.Handler {
+// listServing returns the ready pods of the app web, apart from those that edges withhold.
+func listServing(ctx context.Context, tc *testCluster) (serving, withheld []*api.Pod) {
+	app, err := client.Of(tc.client, api.Apps).Get(ctx, tc.ns, "web")
+	if err != nil {
+		return nil, nil
+	}
+
+	pods, _, _ := client.Of(tc.client, api.Pods).List(ctx, tc.ns, nil)
+	for _, pod := range pods {
+		switch {
+		case !api.AcceptsConnections(pod):
+		case slices.Contains(api.DescribeRolloutToEdges(app).Withheld, pod.Spec.Revision):
+			withheld = append(withheld, pod)
+		default:
+			serving = append(serving, pod)
+		}
+	}
+
+	return serving, withheld
+}
+
+func (v *visitors) wrap(tc *testCluster, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path == "/v1/responses":
 			query, _ := api.ParseResponsesQuery(r.URL.Query())
 			v.change(func() { _ = json.NewEncoder(w).Encode(v.answer(query)) })
+		case r.URL.Path == "/v1/front-pages":
+			revision := r.FormValue("revision")
+			pods, withheld := listServing(r.Context(), tc)
+			pods = append(
+				pods,
+				slices.DeleteFunc(withheld, func(p *api.Pod) bool { return p.Spec.Revision != revision })...)
+			v.change(func() {
+				if v.isBroken {
+					w.WriteHeader(http.StatusBadRequest)
+				}
+
+				_ = json.NewEncoder(w).Encode(v.compareFrontPages(pods, revision))
+			})
 		case strings.HasSuffix(r.URL.Path, "/log-tail"):
 			_ = json.NewEncoder(w).Encode(api.LogTail{Log: []string{`"GET /cart?token=secret HTTP/1.1" 500`}})
 		default:
 			next.ServeHTTP(w, r)
 		}
 	})
+}
+
+func (v *visitors) compareFrontPages(pods []*api.Pod, revision string) api.FrontPagesAnswer {
+	if v.isSilent {
+		return api.FrontPagesAnswer{}
+	}
+
+	page := api.FrontPage{URL: "web.test/"}
+
+	for _, pod := range pods {
+		result := api.PageResult{Status: http.StatusOK}
+		if v.frontPage != nil {
+			result.Status = v.frontPage(pod)
+		}
+
+		if pod.Spec.Revision == revision {
+			page.New, page.Pod = result, pod.Meta.Name
+		} else {
+			page.Old = result
+		}
+	}
+
+	return api.FrontPagesAnswer{Items: []api.FrontPage{page}}
 }
 
 func (v *visitors) answer(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
@@ -135,6 +199,10 @@ func runVisitedCluster(t *testing.T, more string, f func(*testCluster, *visitors
 			tc.reportDevices(api.Devices{api.NvidiaGPU: 1})
 		}
 
+		if more == withVolume {
+			tc.putSpec(api.Volumes.Info(), "data", `{"size":"64Mi"}`)
+		}
+
 		tc.putSpec(api.Services.Info(), "web", `{"app":"web","ports":{"http":{"port":80}}}`)
 		tc.putSpec(api.Routes.Info(), "web", `{"service":"web","hosts":["web.test"],"http":"only"}`)
 		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "1", more), time.Minute), api.RolloutComplete)
@@ -163,6 +231,7 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 		"per node":            {`,"per_node":true`, api.RolloutRolledBack},
 		"only GPU":            {"," + oneGPU, api.RolloutRolledBack},
 		"stateful":            {`,"replicas":2,"stateful":{}`, api.RolloutPaused},
+		"volume":              {withVolume, api.RolloutPaused},
 		"canary":              {`,"replicas":6,"update":{"canary":1,"auto_promote":"1s"}`, api.RolloutRolledBack},
 		"short deadline":      {`,"replicas":6,"update":{"deadline":"2s"}`, api.RolloutRolledBack},
 		"pause":               {`,"update":{"on_failure":"pause"}`, api.RolloutPaused},
@@ -190,6 +259,131 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 	}
 }
 
+// withVolume lets the app write to the volume data.
+const withVolume = `,"mounts":{"/data":{"volume":"data"}}`
+
+func TestReleaseThatBreaksItsFrontPage(t *testing.T) {
+	for name, c := range map[string]struct {
+		more string
+		want api.RolloutPhase
+	}{
+		"one replica":         {"", api.RolloutRolledBack},
+		"no proof":            {`,"replicas":4,"update":{"healthy_for":"0s"}`, api.RolloutRolledBack},
+		"old pod stops first": {`,"update":{"surge":0}`, api.RolloutRolledBack},
+		"recreate":            {`,"update":{"strategy":"recreate"}`, api.RolloutRolledBack},
+		"stateful":            {`,"stateful":{}`, api.RolloutPaused},
+		"volume":              {withVolume, api.RolloutPaused},
+		"canary":              {`,"update":{"canary":1}`, api.RolloutRolledBack},
+		"turned off":          {`,"update":{"check_requests":false}`, api.RolloutComplete},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if name != "one replica" {
+				testkit.SkipIfRacing(t, "another case runs the same goroutines")
+			}
+
+			runVisitedCluster(t, c.more, func(tc *testCluster, v *visitors) {
+				v.change(func() { v.frontPage = answerTag401 })
+
+				ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "401", c.more), time.Minute)
+				if c.want == api.RolloutComplete {
+					tc.requirePhase(ro, c.want)
+					return
+				}
+
+				tc.requireFailure(ro, c.want, api.ReasonRequestsFailed)
+
+				if !strings.Contains(ro.Cause.Message, "web.test/ (401)") || len(ro.Cause.Log) == 0 ||
+					ro.Checks != nil {
+					t.Errorf(
+						"got %+v and %+v, want the page and the log of a revision that is withheld",
+						ro.Cause,
+						ro.Checks,
+					)
+				}
+
+				if c.want == api.RolloutPaused { // no old pod is left to compare with
+					tc.requireFailure(tc.retry(ro), c.want, api.ReasonRequestsFailed)
+
+					ro = tc.rollOut("web", fmt.Sprintf(visitedSpec, "401-too", c.more), time.Minute)
+					tc.requireFailure(ro, c.want, api.ReasonRequestsFailed)
+				}
+			})
+		})
+	}
+}
+
+// answerTag401 breaks the front page of the image good:401.
+func answerTag401(pod *api.Pod) int {
+	if strings.HasPrefix(pod.Spec.Image, "good:401") {
+		return http.StatusUnauthorized
+	}
+
+	return http.StatusOK
+}
+
+func TestReleaseSaysWhatWasChecked(t *testing.T) {
+	runVisitedCluster(t, "", func(tc *testCluster, _ *visitors) {
+		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), 7*time.Second)
+
+		if c := ro.Checks; c == nil || len(c.FrontPages) != 1 || c.Requests == 0 || len(c.ListDoubts()) > 0 {
+			t.Errorf("got the checks %+v, want a front page, requests and no doubt", c)
+		}
+	})
+}
+
+func TestUndoIsNotJudged(t *testing.T) {
+	runVisitedCluster(t, "", func(tc *testCluster, v *visitors) {
+		earlier := tc.rollOut("web", fmt.Sprintf(visitedSpec, "401", ""), time.Minute)
+		tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), time.Minute)
+		v.change(func() { v.frontPage = answerTag401 })
+
+		apps := client.Edit(tc.client, api.Apps)
+
+		declared, err := apps.GetDeclared(tc.ctx, tc.ns, "web")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		declared.Spec = earlier.Spec
+
+		undone, err := apps.RestoreRollout(tc.ctx, declared, declared.Meta.Generation, earlier.Number)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		tc.requirePhase(tc.waitForRollout("web", undone.Meta.Generation, time.Minute), api.RolloutComplete)
+
+		// The next change is judged again.
+		tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), time.Minute)
+		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "401", ""), time.Minute), api.RolloutRolledBack)
+	})
+}
+
+func TestRouteThatFailsAfterReleaseNamesIt(t *testing.T) {
+	runVisitedCluster(t, "", func(tc *testCluster, v *visitors) {
+		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), time.Minute)
+		v.change(func() { v.fails = func(*api.Pod) bool { return true } })
+
+		tc.waitFor("the route names the rollout", time.Minute, func() bool {
+			var x api.Explanation
+
+			err := tc.client.Call(
+				tc.ctx,
+				http.MethodGet,
+				client.Path(api.Routes.Info(), tc.ns, "web")+"/why",
+				nil,
+				nil,
+				&x,
+			)
+
+			return err == nil && slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool {
+				return strings.Contains(c.Message, fmt.Sprint("rollout of generation ", ro.Generation)) &&
+					strings.Contains(c.Fix, "clusterd rollout undo app/web")
+			})
+		})
+	})
+}
+
 func TestRetryOfPausedReleaseFailsAgain(t *testing.T) {
 	const more = `,"stateful":{}`
 
@@ -198,19 +392,132 @@ func TestRetryOfPausedReleaseFailsAgain(t *testing.T) {
 		tc.requireFailure(failed, api.RolloutPaused, api.ReasonRequestsFailed)
 		time.Sleep(api.ResponseSeconds * time.Second) // the edges forget the healthy revision
 
-		app := tc.getApp("web")
-		app.Status.Intent.Restart = api.Now()
+		tc.requireFailure(tc.retry(failed), api.RolloutPaused, api.ReasonRequestsFailed)
+	})
+}
 
-		if _, err := client.Of(tc.client, api.Apps).PutPart(tc.ctx, app, "intent"); err != nil {
+// retry restarts the app web like an apply after a pause, and returns that rollout after 20 seconds.
+func (tc *testCluster) retry(failed *api.Rollout) *api.Rollout {
+	tc.putIntent(func(intent *api.Intent) { intent.Restart = api.Now() })
+	time.Sleep(20 * time.Second)
+
+	return tc.getApp("web").Status.RolloutOfNumber(failed.Number + 1)
+}
+
+func (tc *testCluster) putIntent(change func(*api.Intent)) {
+	app := tc.getApp("web")
+	change(&app.Status.Intent)
+
+	if _, err := client.Of(tc.client, api.Apps).PutPart(tc.ctx, app, "intent"); err != nil {
+		tc.t.Fatal(err)
+	}
+}
+
+func TestAccidentDoesNotLetBrokenFrontPagePass(t *testing.T) {
+	answer404 := func(pod *api.Pod) int {
+		if strings.HasPrefix(pod.Spec.Image, "good:404") {
+			return http.StatusNotFound
+		}
+
+		return http.StatusOK
+	}
+
+	for name, c := range map[string]struct {
+		more     string
+		accident func(*visitors)
+	}{
+		"the agent is down": {"", func(v *visitors) {
+			v.change(func() { v.isSilent = true })
+			time.Sleep(15 * time.Second)
+			v.change(func() { v.isSilent = false })
+		}},
+		"the old pod fails once": {"", func(v *visitors) {
+			statuses := map[int]int{http.StatusOK: http.StatusInternalServerError, http.StatusNotFound: http.StatusNotFound}
+
+			v.change(func() { v.frontPage = func(pod *api.Pod) int { return statuses[answer404(pod)] } })
+			time.Sleep(time.Second)
+			v.change(func() { v.frontPage = answer404 })
+		}},
+		"the leader changes": {`,"update":{"surge":0}`, func(v *visitors) { v.faults.deaths.Notify() }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runVisitedCluster(t, c.more, func(tc *testCluster, v *visitors) {
+				v.change(func() { v.frontPage = answer404 })
+
+				generation := tc.applyApp("web", fmt.Sprintf(visitedSpec, "404", c.more))
+				time.Sleep(8 * time.Second)
+				c.accident(v)
+
+				ro := tc.waitForRollout("web", generation, time.Minute)
+				tc.requireFailure(ro, api.RolloutRolledBack, api.ReasonRequestsFailed)
+			})
+		})
+	}
+}
+
+func TestReleaseGoesOnIfNoEdgeAnswers(t *testing.T) {
+	runVisitedCluster(t, "", func(tc *testCluster, v *visitors) {
+		v.change(func() { v.isBroken = true })
+
+		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), 20*time.Second)
+		if tc.requirePhase(ro, api.RolloutComplete); len(ro.Checks.ListDoubts()) != 1 {
+			t.Errorf("got the checks %+v, want a warning", ro.Checks)
+		}
+	})
+}
+
+// The program answers 503 and then 404, each for less than its patience. Then it fails all pages but the first.
+func TestSlowStarterIsStillJudgedByRequests(t *testing.T) {
+	runVisitedCluster(t, "", func(tc *testCluster, v *visitors) {
+		began := time.Now()
+
+		v.change(func() {
+			v.fails = func(pod *api.Pod) bool { return failsWithTag500(pod) && time.Since(began) > 42*time.Second }
+			v.frontPage = func(pod *api.Pod) int {
+				if phase := int(time.Since(began) / (14 * time.Second)); failsWithTag500(pod) && phase < 3 {
+					return []int{503, 503, 404}[phase]
+				}
+
+				return http.StatusOK
+			}
+		})
+
+		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "500", ""), 2*time.Minute)
+		if tc.requireFailure(ro, api.RolloutRolledBack, api.ReasonRequestsFailed); ro.Checks == nil {
+			t.Errorf("got %+v, want a front page that has passed", ro.Cause)
+		}
+	})
+}
+
+func TestPausedAppKeepsTheVersionThatHasUpgradedItsData(t *testing.T) {
+	runVisitedCluster(t, withVolume, func(tc *testCluster, _ *visitors) {
+		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "500", withVolume), time.Minute)
+
+		pods, _, _ := client.Of(tc.client, api.Pods).List(tc.ctx, tc.ns, nil)
+		if err := client.Of(tc.client, api.Pods).Delete(tc.ctx, tc.ns, pods[0].Meta.Name, ""); err != nil {
 			t.Fatal(err)
 		}
 
-		time.Sleep(20 * time.Second)
-		tc.requireFailure(
-			tc.getApp("web").Status.RolloutOfNumber(failed.Number+1),
-			api.RolloutPaused,
-			api.ReasonRequestsFailed,
+		time.Sleep(time.Minute)
+
+		pods, _, _ = client.Of(tc.client, api.Pods).List(tc.ctx, tc.ns, nil)
+		if len(pods) != 1 || pods[0].Spec.Revision != ro.Revision {
+			t.Errorf("got the pods %v, want one of revision %s", pods, ro.Revision)
+		}
+	})
+}
+
+func TestAbortRollsBackAppWithVolume(t *testing.T) {
+	runVisitedCluster(t, withVolume, func(tc *testCluster, _ *visitors) {
+		generation := tc.applyApp("web", fmt.Sprintf(visitedSpec, "2", withVolume))
+		tc.waitFor(
+			"the new pod is ready",
+			time.Minute,
+			func() bool { return tc.getApp("web").Status.Rollout.Upgraded != nil },
 		)
+
+		tc.putIntent(func(intent *api.Intent) { intent.Abort = tc.getApp("web").Status.Rollout.Number })
+		tc.requirePhase(tc.waitForRollout("web", generation, time.Minute), api.RolloutRolledBack)
 	})
 }
 
@@ -339,4 +646,20 @@ func TestFailingRouteIsExplainedUntilRepaired(t *testing.T) {
 		})
 		tc.waitFor("the app is healthy", 25*time.Second, func() bool { return !isFailing(api.Apps.Info()) })
 	})
+}
+
+// The app is down while the new pod starts, so it does not get the three tries of one that runs beside its predecessor.
+func TestFirstCrashRollsBackAppThatStopsFirst(t *testing.T) {
+	for more, want := range map[string]bool{"": false, withVolume: true, `,"update":{"surge":0,"on_failure":"pause"}`: false} {
+		runVisitedCluster(t, more, func(tc *testCluster, _ *visitors) {
+			ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", more), time.Minute)
+			pods, _, _ := client.Of(tc.client, api.Pods).List(tc.ctx, tc.ns, nil)
+
+			for _, pod := range pods {
+				if pod.Spec.Revision == ro.Revision && pod.Spec.FailsFast != want {
+					t.Errorf("with %q, got fails_fast = %t, want %t", more, pod.Spec.FailsFast, want)
+				}
+			}
+		})
+	}
 }

@@ -86,9 +86,11 @@ type Rollout struct {
 	HeldSince    time.Time         `json:"held_since,omitzero" doc:"Since when its canary is healthy and waits to be promoted or aborted."`
 	SuspectSince time.Time         `json:"suspect_since,omitzero" doc:"Since when its pods fail more requests than the others, which may still be chance. The rollout waits meanwhile, for a bounded time."`
 	Suspicions   int               `json:"suspicions,omitempty" doc:"Number of times that it has waited because of its error rate. It does so at most five times."`
+	Baseline     []FrontPage       `json:"baseline,omitempty" doc:"Until checks is set, if old pods stop first: how the last healthy revision has answered the front pages."`
+	Checks       *RolloutChecks    `json:"checks,omitempty" doc:"Set once its front pages have passed. Missing if it is not judged by requests."`
 	Promoted     bool              `json:"promoted,omitempty" doc:"Its canary was promoted."`
 	Metric       string            `json:"metric,omitempty" doc:"Hash of the gauge in scale.metric, once that has had a value. The rollout does not succeed before."`
-	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals that have been ready with a change since the last complete rollout. They may have upgraded their data, so a failure does not take them back by default."`
+	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals that have been ready with a change since the last complete rollout, or 0 for the pods of another app that writes to a volume. They may have upgraded their data, so a failure does not take them back by default."`
 	DownSince    time.Time         `json:"down_since,omitzero" doc:"Since when no member of a stateful app is ready, while some have yet to be replaced."`
 	HostNodes    []string          `json:"host_nodes,omitempty" doc:"Nodes that have the writable host directories of the app: one for each ordinal, or one for all pods."`
 	Cause        *Cause            `json:"cause,omitempty" doc:"Why the rollout failed."`
@@ -214,8 +216,52 @@ func (s *AppStatus) rollouts(yield func(*Rollout) bool) {
 	}
 }
 
-// ReasonRestart is the reason of a rollout that only replaces the pods.
-const ReasonRestart = "restart"
+// Reasons of rollouts on which decisions depend.
+const (
+	ReasonRestart = "restart" // it only replaces the pods
+	ReasonUndo    = "undo"    // a user has restored an earlier generation
+)
+
+// IsJudged reports whether requests could fail a rollout of the app: it replaces the pods of a complete one. A rollback
+// is not judged, because nothing better could follow it, and neither is an undo, which a person has decided.
+func IsJudged(app *App, ro *Rollout) bool {
+	healthy := app.Status.LastHealthy()
+
+	return healthy != nil && healthy.Revision != ro.Revision && !ro.IsRollback() && ro.Reason != ReasonUndo &&
+		Deref(app.Effective.Update).ChecksRequests()
+}
+
+// DescribeRolloutToEdges returns what the endpoints of the app's services say about its rollouts.
+func DescribeRolloutToEdges(app *App) EndpointsRollout {
+	out := EndpointsRollout{IgnoresErrors: !Deref(app.Effective.Update).ChecksRequests()}
+
+	current, healthy := &app.Status.Rollout, app.Status.LastHealthy()
+	if healthy == nil {
+		return out
+	}
+
+	// A rollout of the healthy revision only changes the number of pods, unless it ends a failed one: as its rollback,
+	// or as an undo after a pause.
+	isReturn := len(app.Status.History) > 0 && app.Status.History[0].Revision != current.Revision
+	if current.Phase == RolloutInProgress && (current.Revision != healthy.Revision || isReturn) {
+		out.Revision = current.Revision
+		out.IsJudged = IsJudged(app, current)
+	}
+
+	// The pods of a failed or superseded rollout may still be ready, and must not get their first requests now.
+	for ro := range app.Status.rollouts {
+		if ro == healthy {
+			break
+		}
+
+		isRetried := ro != current && ro.Revision == current.Revision
+		if IsJudged(app, ro) && ro.Checks == nil && !isRetried {
+			out.Withheld = append(out.Withheld, ro.Revision)
+		}
+	}
+
+	return out
+}
 
 // Cause is why something failed. It is shown by terraform apply, clusterd why and clusterd
 // describe.

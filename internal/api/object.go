@@ -53,6 +53,8 @@ type Meta struct {
 
 	ClaimedFrom string `json:"claimed_from,omitempty" readOnly:"true" doc:"Hashes of the backend or directory, the workspace and the provider block with which Terraform last wrote the object. Objects with the same value are probably in the same state."`
 
+	RestoredRollout int64 `json:"restored_rollout,omitempty" readOnly:"true" doc:"Only for an app: number of the rollout whose spec the last change has restored."`
+
 	UnprotectedUntil time.Time `json:"unprotected_until,omitzero" readOnly:"true" doc:"Until when the object can be deleted despite its deletion_protection."`
 }
 

@@ -72,6 +72,8 @@ type PodSpec struct {
 
 	Restricted bool `json:"restricted,omitempty" doc:"Access rules applied to the pod when it was created. Its node waits for them before it starts the pod."`
 
+	FailsFast bool `json:"fails_fast,omitempty" doc:"Its app is down until it is ready, so its node reports the first crash as fatal, and not the third."`
+
 	Wake *PodWake `json:"wake,omitempty" doc:"Requests wait for the pod, because its app has slept. Its node runs the first health checks more often."`
 
 	Policy PodPolicy `json:"policy,omitzero" doc:"What the namespace allowed when the pod was created, as far as the scheduler and the node enforce it."`

@@ -78,6 +78,7 @@ type Responses struct {
 	Revision    string          `json:"revision,omitempty" doc:"Revision of an app's pods. Empty for the requests that found no ready pod."`
 	Seconds     []ResponseCount `json:"seconds" doc:"The seconds with requests among the last 180, newest first."`
 	LastFailure FailedRequest   `json:"last_failure,omitzero" doc:"The newest request that has failed."`
+	LastMiss    FailedRequest   `json:"last_miss,omitzero" doc:"The newest one that has neither failed nor succeeded."`
 	Silence     Silence         `json:"silence,omitzero" doc:"Only for an app: pods of the revision that get requests, and do not answer."`
 }
 
@@ -86,6 +87,7 @@ type Silence struct {
 	RefusingSeconds int `json:"refusing_seconds,omitempty" doc:"Longest time for which a pod has refused all connections to a port."`
 	HangingSeconds  int `json:"hanging_seconds,omitempty" doc:"Longest time since the first request to a pod that has open ones, and has never answered."`
 	Hanging         int `json:"hanging,omitempty" doc:"Number of those open requests."`
+	WarmingSeconds  int `json:"warming_seconds,omitempty" doc:"Longest time for which a pod has answered 503, and never anything else."`
 }
 
 // Plus returns the silence of the pods of both.
@@ -93,6 +95,7 @@ func (s Silence) Plus(other Silence) Silence {
 	s.RefusingSeconds = max(s.RefusingSeconds, other.RefusingSeconds)
 	s.HangingSeconds = max(s.HangingSeconds, other.HangingSeconds)
 	s.Hanging += other.Hanging
+	s.WarmingSeconds = max(s.WarmingSeconds, other.WarmingSeconds)
 
 	return s
 }
@@ -101,16 +104,21 @@ func (s Silence) Plus(other Silence) Silence {
 type ResponseCount struct {
 	Age      int `json:"age" doc:"Number of seconds before the current one."`
 	Requests int `json:"requests" doc:"Number of requests with a result."`
-	Failed   int `json:"failed,omitempty" doc:"Those with a status of 500 or more, or without a response."`
+	Failed   int `json:"failed,omitempty" doc:"Those with a status of 500 or more, an error of a gRPC server, a redirect to themselves, or no response."`
 	Refused  int `json:"refused,omitempty" doc:"Only for an app: the failed ones whose connection a pod has refused."`
+	Missed   int `json:"missed,omitempty" doc:"Those that have neither failed nor succeeded, such as with 302, 401 or 404."`
 
 	// These are bit sets, so that they can be merged over seconds and edges. The number of set bits is a lower bound
 	// for the number of different clients or paths.
 	Clients       int `json:"clients,omitempty" doc:"A bit for the hash of each client."`
 	FailedClients int `json:"failed_clients,omitempty" doc:"A bit for the hash of each client whose request has failed."`
+	ServedClients int `json:"served_clients,omitempty" doc:"A bit for the hash of each client whose request has succeeded."`
 	FailedPaths   int `json:"failed_paths,omitempty" doc:"A bit for the hash of the first segment of each path that has failed. All are set if the failure concerns the whole site."`
 
-	Sticky              int `json:"sticky,omitempty" doc:"Only for an app: requests that followed a sticky cookie, which the other fields omit. A client counts with one success and one failure in 10 seconds."`
+	Pinned       int `json:"pinned,omitempty" doc:"Only for an app: requests whose client has decided between revisions, by its address or a sticky cookie. The numbers above omit them."`
+	PinnedFailed int `json:"pinned_failed,omitempty" doc:"Those that have failed."`
+
+	Sticky              int `json:"sticky,omitempty" doc:"Pinned requests that followed a sticky cookie. A client counts with one success and one failure in 10 seconds."`
 	StickyFailed        int `json:"sticky_failed,omitempty" doc:"Those that have failed."`
 	StickyFailedClients int `json:"sticky_failed_clients,omitempty" doc:"A bit for the hash of each of their clients."`
 }
@@ -120,9 +128,13 @@ func (c ResponseCount) Plus(other ResponseCount) ResponseCount {
 	c.Requests += other.Requests
 	c.Failed += other.Failed
 	c.Refused += other.Refused
+	c.Missed += other.Missed
 	c.Clients |= other.Clients
 	c.FailedClients |= other.FailedClients
+	c.ServedClients |= other.ServedClients
 	c.FailedPaths |= other.FailedPaths
+	c.Pinned += other.Pinned
+	c.PinnedFailed += other.PinnedFailed
 	c.Sticky += other.Sticky
 	c.StickyFailed += other.StickyFailed
 	c.StickyFailedClients |= other.StickyFailedClients
@@ -136,7 +148,7 @@ type FailedRequest struct {
 	Method string `json:"method,omitempty"`
 	Path   string `json:"path,omitempty" doc:"Start of the path, without the query."`
 	Status int    `json:"status,omitempty" doc:"Status of the response. Missing if the request has a reason."`
-	Reason Reason `json:"reason,omitempty" doc:"Why there was no response, such as connection_refused or timeout."`
+	Reason Reason `json:"reason,omitempty" doc:"Why it has failed if its status does not tell, such as connection_refused, timeout or grpc_internal."`
 	App    string `json:"app,omitempty" doc:"App for which the request was meant."`
 	Pod    string `json:"pod,omitempty" doc:"Pod to which it was sent."`
 }
@@ -161,4 +173,6 @@ type RouteFailure struct {
 	App     string    `json:"app,omitempty" doc:"App whose request has failed last, at that time."`
 	Reason  Reason    `json:"reason,omitempty" doc:"Why that request got no response, such as no_ready_pods. Missing if a pod has answered it."`
 	Message string    `json:"message,omitempty" doc:"Numbers and an example of that time, for people."`
+
+	Generation int64 `json:"generation,omitempty" doc:"Generation of that app whose rollout had just ended, and is the likely cause."`
 }

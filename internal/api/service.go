@@ -312,6 +312,16 @@ type EndpointsSpec struct {
 
 	ReportsDemand bool           `json:"reports_demand,omitempty" doc:"The app scales by requests, so edges report those of the service."`
 	WakePorts     map[string]int `json:"wake_ports,omitempty" doc:"Only if the app can sleep: port numbers of its pods, by name of the service port. Edges hold requests for these ports while no pod is ready."`
+
+	Rollout EndpointsRollout `json:"rollout,omitzero" doc:"Only for a service: how edges treat the revisions of the pods."`
+}
+
+// EndpointsRollout is what edges know about the rollouts of an app (decision 111).
+type EndpointsRollout struct {
+	Revision      string   `json:"revision,omitempty" doc:"Revision that replaces another one now. Edges hold requests meanwhile if no pod is ready."`
+	IsJudged      bool     `json:"is_judged,omitempty" doc:"Its requests can fail the rollout, so edges give it a fair sample of them."`
+	Withheld      []string `json:"withheld,omitempty" doc:"Revisions whose front pages have not passed. Their pods get requests only if there are no others."`
+	IgnoresErrors bool     `json:"ignores_errors,omitempty" doc:"The app has check_requests = false, so no other revision answers a request that has failed."`
 }
 
 // EndpointsTarget is the app behind a service. It is a part of each slice, so that an edge cannot have pods without

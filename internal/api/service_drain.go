@@ -14,14 +14,14 @@ const AppliedProtocol = "clusterd-applied"
 // AppliedReport acknowledges the endpoints that the service proxy of a node has applied.
 type AppliedReport struct {
 	Revision int64    `json:"revision" doc:"All endpoint changes up to this revision are applied."`
-	Pending  []string `json:"pending,omitempty" doc:"UIDs of the pods that get no new requests from the node's edge, but have not begun to answer all earlier ones. At most 1000."`
+	Pending  []string `json:"pending,omitempty" doc:"UIDs of the pods that get no new requests from the node's edge, but have not answered all earlier ones, and of those that clients of its resolver may have cached. At most 1000."`
 }
 
 // DrainedAnswer is the response to GET …/pods/{name}/drained.
 type DrainedAnswer struct {
 	Drained bool     `json:"drained" doc:"No node sends new connections to the pod."`
 	Waiting []string `json:"waiting,omitempty" doc:"Nodes that may still send new connections to it."`
-	Pending []string `json:"pending,omitempty" doc:"Nodes whose edges have requests that the pod has not begun to answer."`
+	Pending []string `json:"pending,omitempty" doc:"Nodes whose edges have requests that the pod has not answered, or whose DNS answers with its address have not expired."`
 }
 
 // ServedAnswer is the response to GET …/served of a service or an app.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -35,6 +36,19 @@ func (c *Client) ReadResponses(
 func (c *Client) ListFailingRoutes(ctx context.Context) ([]api.Ref, error) {
 	answer, err := c.askEdges(ctx, api.ResponsesQuery{ListFailing: true})
 	return answer.Failing, err
+}
+
+// CompareFrontPages lets one edge ask two pods of an app for the front pages of its routes: one of the revision, and
+// one of another. It can take api.FrontPageTimeout.
+func (c *Client) CompareFrontPages(ctx context.Context, app api.Ref, revision string) ([]api.FrontPage, error) {
+	var answer api.FrontPagesAnswer
+
+	query := url.Values{"namespace": {app.Namespace}, "app": {app.Name}, "revision": {revision}}
+	if err := c.Call(ctx, http.MethodGet, "/v1/front-pages", query, nil, &answer); err != nil {
+		return nil, fmt.Errorf("ask an edge for the front pages of %s: %w", app, err)
+	}
+
+	return answer.Items, nil
 }
 
 func (c *Client) askEdges(ctx context.Context, query api.ResponsesQuery) (answer api.ResponsesAnswer, err error) {

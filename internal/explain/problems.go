@@ -487,7 +487,7 @@ func findRouteProblem(r *api.Route) *api.Problem {
 	case "", api.Deref(r.Status.Issuance).Reason,
 		api.ReasonSleeping, api.ReasonNoReplicas, api.ReasonPodsNotReady, api.ReasonDeleting:
 		// These states are intended, or belong to the certificate or the app. So only failed requests count.
-		return findRequestsProblem(r.Status.Failure)
+		return findRequestsProblem(r)
 	}
 
 	return &api.Problem{
@@ -498,9 +498,15 @@ func findRouteProblem(r *api.Route) *api.Problem {
 	}
 }
 
-func findRequestsProblem(failure api.RouteFailure) *api.Problem {
+func findRequestsProblem(r *api.Route) *api.Problem {
+	failure := r.Status.Failure
 	if failure.Since.IsZero() {
 		return nil
+	}
+
+	detail := describeRouteFailure(failure)
+	if failure.Generation > 0 {
+		detail += "; to restore the previous version: " + undoCommand(r)
 	}
 
 	return &api.Problem{
@@ -508,7 +514,7 @@ func findRequestsProblem(failure api.RouteFailure) *api.Problem {
 		Cause:   api.ReasonRequestsFailed,
 		Since:   failure.Since,
 		Message: "answers most visitors with errors",
-		Detail:  failure.Message,
+		Detail:  detail,
 	}
 }
 

@@ -118,10 +118,14 @@ func (x *explanation) addFailingRoute(r *api.Route) {
 		logs = "clusterd logs app/" + failure.App
 	}
 
+	fix := "Look for the error in the logs, and check what the app depends on, such as its database: " +
+		inNamespace(logs, r.Meta.Namespace)
+	if failure.Generation > 0 {
+		fix = "Restore the previous version: " + undoCommand(r) + "\n" + fix
+	}
+
 	c := newCause(r.Ref(), api.ReasonRequestsFailed,
-		"route "+r.Meta.Name+" answers most visitors with errors: "+failure.Message,
-		"Look for the error in the logs, and check what the app depends on, such as its database: "+
-			inNamespace(logs, r.Meta.Namespace))
+		"route "+r.Meta.Name+" answers most visitors with errors: "+describeRouteFailure(failure), fix)
 	c.Since = failure.Since
 
 	if x.State == api.StateHealthy {
@@ -129,6 +133,20 @@ func (x *explanation) addFailingRoute(r *api.Route) {
 	} else {
 		x.addWarning(c)
 	}
+}
+
+func describeRouteFailure(failure api.RouteFailure) string {
+	if failure.Generation == 0 {
+		return failure.Message
+	}
+
+	return fmt.Sprintf("%s, since the rollout of generation %d of app %s",
+		failure.Message, failure.Generation, failure.App)
+}
+
+// undoCommand returns the command that undoes the rollout after which a route has begun to fail.
+func undoCommand(r *api.Route) string {
+	return inNamespace("clusterd rollout undo app/"+r.Status.Failure.App, r.Meta.Namespace)
 }
 
 func newCause(ref api.Ref, reason api.Reason, message, fix string) api.ObjectCause {

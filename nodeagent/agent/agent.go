@@ -29,6 +29,7 @@
 //	GET    /v1/usage/machine
 //	GET    /v1/demand                                             open requests at the edge
 //	GET    /v1/responses?app=shop/web&route=shop/web&failing=true results of its recent requests
+//	GET    /v1/front-pages?namespace=shop&app=web&revision=…      asks two revisions for a page
 //	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s&step=30s&points=120
 //	GET    /v1/images
 //	GET    /v1/images/archive?reference=nginx@sha256:…&grant=…   returns an OCI layout tar

@@ -32,7 +32,7 @@ func (r podAPI) PutStatus(ctx context.Context, p *api.Pod) (*api.Pod, error) {
 }
 
 // WaitDrained returns once no proxy sends new connections to the pod, or fails at the deadline of ctx. edges are the
-// nodes whose edge proxies have requests that the pod has not begun to answer.
+// nodes whose edge proxies have requests that the pod has not answered.
 func (c control) WaitDrained(ctx context.Context, p *api.Pod) (edges []string, err error) {
 	const answerTime = 250 * time.Millisecond // so that the server responds before the request is canceled
 

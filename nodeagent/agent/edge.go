@@ -25,6 +25,8 @@ type Edge interface {
 	ReadDemand(ctx context.Context) ([]api.Demand, error)
 	// ReadResponses returns how the recent requests of routes and apps have ended.
 	ReadResponses(ctx context.Context, query api.ResponsesQuery) (api.ResponsesAnswer, error)
+	// CompareFrontPages asks a pod of the revision, and one of another, for the front pages of an app's routes.
+	CompareFrontPages(ctx context.Context, app api.Ref, revision string) (api.FrontPagesAnswer, error)
 	// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
 	TakeTraffic(ctx context.Context) (*series.Counts, error)
 }
@@ -113,13 +115,7 @@ func findTail(ctx context.Context, path string, q logfile.Query, isSelected func
 // serveDemand answers GET /v1/demand. It fails if the edge does not answer, and servers then count it as busy.
 func (h edgeHandler) serveDemand(w http.ResponseWriter, r *http.Request) error {
 	demand, err := h.edge.ReadDemand(r.Context())
-	if err != nil {
-		return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", h.node, err)
-	}
-
-	w.Header().Set("Content-Type", "application/json")
-
-	return json.NewEncoder(w).Encode(api.DemandAnswer{Items: demand})
+	return h.relay(w, api.DemandAnswer{Items: demand}, err)
 }
 
 // serveResponses answers GET /v1/responses.
@@ -130,6 +126,20 @@ func (h edgeHandler) serveResponses(w http.ResponseWriter, r *http.Request) erro
 	}
 
 	answer, err := h.edge.ReadResponses(r.Context(), query)
+
+	return h.relay(w, answer, err)
+}
+
+// serveFrontPages answers GET /v1/front-pages.
+func (h edgeHandler) serveFrontPages(w http.ResponseWriter, r *http.Request) error {
+	app := api.Apps.Ref(r.FormValue("namespace"), r.FormValue("app"))
+	answer, err := h.edge.CompareFrontPages(r.Context(), app, r.FormValue("revision"))
+
+	return h.relay(w, answer, err)
+}
+
+// relay responds with the answer of the edge, unless asking for it has failed with err.
+func (h edgeHandler) relay(w http.ResponseWriter, answer any, err error) error {
 	if err != nil {
 		return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", h.node, err)
 	}

@@ -59,6 +59,7 @@ func (a *Agent) routes() http.Handler {
 		handle("GET /v1/routes/{namespace}/{name}/logs", edge.serveAccessLog)
 		handle("GET /v1/demand", edge.serveDemand)
 		handle("GET /v1/responses", edge.serveResponses)
+		handle("GET /v1/front-pages", edge.serveFrontPages)
 	}
 
 	if a.cfg.Metrics != nil {

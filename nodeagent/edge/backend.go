@@ -33,6 +33,8 @@ type backend struct {
 	app  atomic.Pointer[backendApp] // nil if the service or its port does not exist
 	pods upstream.Pool
 
+	rollout atomic.Pointer[api.EndpointsRollout]
+	mix     atomic.Pointer[mix] // nil while the pods have one revision
 	scaling scaling
 }
 
@@ -49,11 +51,11 @@ func (b *backend) appName() string { return api.Deref(b.app.Load()).target.App }
 func (b *backend) appRef() api.Ref { return api.Apps.Ref(b.service.namespace, b.appName()) }
 
 // pick returns a pod like upstream.Pool.Pick, and the app to which it belongs.
-func (b *backend) pick(stickyID string, failed []*upstream.Pod) (*upstream.Pod, *backendApp) {
+func (b *backend) pick(prefer upstream.Preference, failed []*upstream.Pod) (*upstream.Pod, *backendApp) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 
-	return b.pods.Pick(stickyID, failed), b.app.Load()
+	return b.pods.Pick(prefer, failed), b.app.Load()
 }
 
 // findBackend returns a backend of the current table, or nil. A request that has waited must look its backend up again:
@@ -74,7 +76,7 @@ func (p *Proxy) openBackend(b *backend) {
 
 // update sets the ready pods, and returns those that it removed. version is that of the table of this update.
 // isOnLoopback means that the node itself has a loopback address. Only then may pods have one.
-func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*upstream.Pod {
+func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []removedPod {
 	isSameService := isSameRevision(s.service, b.source.service)
 	if isSameService && slices.EqualFunc(s.endpoints, b.source.endpoints, isSameRevision) {
 		return nil
@@ -85,8 +87,8 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*up
 	port, err := api.RouteSettings{Port: b.port}.SelectPort(api.Deref(s.service).Effective)
 	if err != nil {
 		// The service or its port does not exist. The backend then has no pods, reports no demand and wakes no app.
-		removed := b.set(nil, nil)
-		b.scaling.update(false, 0, false)
+		removed := b.set(nil, nil, api.EndpointsRollout{})
+		b.scaling.update(api.EndpointsSpec{}, 0, false)
 
 		return removed
 	}
@@ -114,19 +116,43 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []*up
 		app.clients = netpolicy.ParseTarget(b.service.namespace, settings.Target)
 	}
 
-	removed := b.set(app, targets)
-	b.scaling.update(settings.ReportsDemand, wakePort, len(targets) > 0)
+	// One write can start a rollout and remove the last pod. A request in between must be held already.
+	if settings.Rollout.Revision != "" {
+		b.scaling.awaitsPods.Store(true)
+	}
+
+	removed := b.set(app, targets, settings.Rollout)
+	b.scaling.update(settings, wakePort, len(targets) > 0)
 
 	return removed
 }
 
-func (b *backend) set(app *backendApp, targets []upstream.Target) (removed []*upstream.Pod) {
+func (b *backend) set(app *backendApp, targets []upstream.Target, rollout api.EndpointsRollout) []removedPod {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	b.app.Store(app)
+	b.rollout.Store(&rollout)
 
-	return b.pods.Set(targets)
+	removed := b.pods.Set(targets, rollout.Withheld...)
+	b.mix.Store(newMix(b.pods.List(), rollout, b.mix.Load()))
+
+	return b.listRemoved(removed)
+}
+
+// removedPod is a pod that gets no new requests.
+type removedPod struct {
+	*upstream.Pod
+
+	from *backend
+}
+
+func (b *backend) listRemoved(pods []*upstream.Pod) (removed []removedPod) {
+	for _, pod := range pods {
+		removed = append(removed, removedPod{pod, b})
+	}
+
+	return removed
 }
 
 // listPorts returns the ports of the pods, each once. Without pods, it is the port for a wake if there is one.
@@ -176,8 +202,8 @@ func canBePod(address netip.Addr, isOnLoopback bool) bool {
 	return address.Is4() && address.IsGlobalUnicast() && !cloudmetadata.Contains(address)
 }
 
-// ListPending returns the sorted UIDs of the pods that get no new requests, but have not begun to answer all
-// earlier ones. Those may wait in the pod's listen queue, which its stop signal would close.
+// ListPending returns the sorted UIDs of the pods that get no new requests, but have not answered all earlier ones.
+// Their stop signal would close the listen queue in which those may wait, and many programs cut their streams at it.
 func (p *Proxy) ListPending() (uids []string) {
 	p.updateMu.Lock()
 	defer p.updateMu.Unlock()
@@ -195,6 +221,11 @@ func (p *Proxy) ListPending() (uids []string) {
 
 // addRemoved remembers pods that get no new requests, and forgets those without pending ones. The caller holds
 // updateMu.
-func (p *Proxy) addRemoved(pods []*upstream.Pod) {
-	p.removed = slices.DeleteFunc(append(p.removed, pods...), func(pod *upstream.Pod) bool { return !pod.HasPending() })
+func (p *Proxy) addRemoved(pods []removedPod) {
+	p.removed = slices.DeleteFunc(append(p.removed, pods...), func(pod removedPod) bool {
+		// Where the old pod stops first, one endless event stream would make all new visitors wait until they fail.
+		isInTheWay := pod.from.scaling.waitlist.HasWaited(p.holdTimeout / 2)
+
+		return !pod.HasPending() && (!pod.IsAnswering() || isInTheWay)
+	})
 }

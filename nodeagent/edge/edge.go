@@ -19,9 +19,11 @@
 //	match    request.go for client and host, path.go for the rule
 //	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
 //	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go and outside.go
-//	send     send.go for pods and retries, sleep.go for apps that have scaled to zero
+//	send     send.go for pods and retries, revisions.go during rollouts, sleep.go while an app has no pod
 //	respond  stream.go, compress.go and upgrade.go for a pod; respond.go, failure.go and page.go for the edge
 //	record   observe.go for metrics and logs, responses.go for the verdicts about rollouts and routes
+//
+// frontpage.go sends requests of its own, before a new revision gets those of visitors.
 //
 // The proxy is our own, because those that reload their configuration close websockets, and cannot report when they
 // have stopped using a pod. net/http and quic-go parse every message. Edges share no state.
@@ -99,7 +101,7 @@ type Proxy struct {
 	routing  Routing // of the table
 	services serviceIndex
 	nodes    *upstream.Nodes
-	removed  []*upstream.Pod // that may have pending requests
+	removed  []removedPod // that may have pending requests
 
 	passwords     *basicauth.Checker
 	authTimeout   time.Duration
@@ -122,7 +124,7 @@ type Proxy struct {
 	closeGrace     time.Duration         // for a pod to take a chunked upload whose client has left
 	readAheadDelay time.Duration         // for a client to take a response, before it is buffered
 
-	holdTimeout time.Duration // for a sleeping app to get a pod
+	holdTimeout time.Duration // for an app that sleeps or rolls out to get a pod
 	held        wait.Signal   // notified when a request waits for one
 
 	memory          memoryLimit

@@ -69,6 +69,8 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 
 	p.startMirrors(req, m.rule, out)
 
+	defer s.retain(nil)
+
 	resp, err := s.send(ctx, out, w)
 	if err != nil {
 		return s.sent, classify(ctx, err, req.body, s.sent.backend)
@@ -82,12 +84,14 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 
 	if isUpgraded(req, resp) {
 		stopTimeout() // the timeout of the rule must not end a websocket
+		s.retain(nil) // and a websocket has no end for which the stop of its pod could wait
 	} else if resp.StatusCode < http.StatusOK || resp.StatusCode > 999 {
 		// A 1xx here is a protocol switch that the client has not offered, and net/http panics at a status above 999.
 		return s.sent, errPodFailed
 	}
 
-	err = w.relay(resp, s.sent.pod, hasCompressedCopy)
+	err = w.relay(resp, s.sent, hasCompressedCopy)
+	s.recordEnd(ctx, resp, err)
 
 	return s.sent, classify(ctx, err, req.body, s.sent.backend)
 }

@@ -142,7 +142,7 @@ func askPods(picker *podPicker, b *backend, req *http.Request) (resp *http.Respo
 	var tried []*upstream.Pod
 	for {
 		// The empty sticky ID allows any pod.
-		pod, err := picker.pickPod(b, "", tried)
+		pod, err := picker.pickPod(b, upstream.Preference{}, tried)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -67,8 +67,11 @@ func (p *Proxy) serveHTTP(out http.ResponseWriter, r *http.Request) {
 
 	p.observe(w, req, sent, failed)
 
-	if isTruncated {
-		panic(http.ErrAbortHandler) // the client must not take the response for complete
+	// The client must not take the response for complete. For gRPC, a reset would mean INTERNAL, which is not retried.
+	if isTruncated && failed.reason == errPodFailed.reason && isGRPC(r) {
+		out.Header().Set(http.TrailerPrefix+grpcStatusHeader, "14") // UNAVAILABLE
+	} else if isTruncated {
+		panic(http.ErrAbortHandler)
 	}
 }
 

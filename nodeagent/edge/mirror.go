@@ -7,6 +7,8 @@ import (
 	"io"
 	"math/rand/v2"
 	"net/http"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 const (
@@ -45,7 +47,11 @@ func (p *Proxy) startMirror(req *request, b *backend, out *http.Request, isHTTP2
 
 	picker := p.newPicker(req.client)
 
-	pod, err := picker.pickPod(b, "", nil) // a copy has no sticky session, and no failed pods to avoid
+	pod, err := picker.pickPod(
+		b,
+		upstream.Preference{},
+		nil,
+	) // a copy has no sticky session, and no failed pods to avoid
 	if err != nil {
 		p.slots.short.release(b)
 		return

@@ -119,6 +119,7 @@ type logEntry struct {
 	Host      string     `json:"host"`
 	Path      string     `json:"path"`
 	Status    int        `json:"status"`
+	GRPC      string     `json:"grpc_status,omitempty"`
 	Bytes     int64      `json:"bytes"`
 	Seconds   float64    `json:"seconds"`
 	Namespace string     `json:"namespace,omitempty"`
@@ -198,6 +199,7 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 
 	if req.table.hasAccessLog && p.config.AccessLog != nil {
 		entry.Time = req.start.UTC()
+		entry.GRPC = clip(sent.grpcStatus)
 		entry.Path = clip(req.in.URL.EscapedPath())
 		entry.RequestID = clip(req.id[0])
 		entry.UserAgent = clip(req.in.UserAgent())

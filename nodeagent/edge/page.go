@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 // maxErrorPage is the size of the largest page. It is read completely, so that one that breaks off is not shown.
@@ -65,7 +67,7 @@ func (p *Proxy) fetchErrorPage(req *request, r *rule, status int) (_ http.Header
 	picker := p.newPicker(req.client)
 
 	// Any pod will do: there is no sticky session, and no failed pod to avoid.
-	pod, err := picker.pickPod(b, "", nil)
+	pod, err := picker.pickPod(b, upstream.Preference{}, nil)
 	if err != nil {
 		return nil, "", err
 	}

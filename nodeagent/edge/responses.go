@@ -3,9 +3,11 @@
 package edge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
+	"net/url"
 	"slices"
 	"syscall"
 	"time"
@@ -64,8 +66,80 @@ func addSilence(items []api.Responses, pod api.Responses) []api.Responses {
 	return slices.Insert(items, 0, pod) // at the front, because servers accept only the first revisions of an app
 }
 
+// outcome is what the answer to a request says about a revision.
+type outcome int
+
+const (
+	served outcome = iota // 2xx, 304 or an upgrade
+	missed                // another answer that may be right, such as 302, 401 or 404
+	broken
+)
+
+// grpcErrors has the codes of gRPC that are the fault of the server. A client can cause the others.
+var grpcErrors = map[string]api.Reason{
+	"2":  "grpc_unknown",
+	"13": "grpc_internal",
+	"14": "grpc_unavailable",
+	"15": "grpc_data_loss",
+}
+
+const grpcStatusHeader = "Grpc-Status"
+
+// findGRPCStatus returns the code of a call, or "". It is a header only if the call has no response message.
+func findGRPCStatus(resp *http.Response) string {
+	if resp.ProtoMajor != 2 {
+		return ""
+	}
+
+	return cmp.Or(resp.Header.Get(grpcStatusHeader), resp.Trailer.Get(grpcStatusHeader))
+}
+
+// judgeAnswer returns the outcome of a response, and the reason of a failure that its status does not show.
+func judgeAnswer(req *request, resp *http.Response) (outcome, api.Reason) {
+	switch code := findGRPCStatus(resp); {
+	case isServerError(resp.StatusCode):
+		return broken, ""
+	case code != "" && grpcErrors[code] != "":
+		return broken, grpcErrors[code]
+	case isRedirectLoop(req, resp):
+		return broken, api.ReasonRedirectLoop
+	case code != "" && code != "0":
+		return missed, "grpc_error"
+	case resp.StatusCode >= http.StatusMultipleChoices && resp.StatusCode != http.StatusNotModified:
+		return missed, ""
+	}
+
+	return served, ""
+}
+
+// isRedirectLoop reports whether a browser would send the same request again and again. A redirect that sets a cookie
+// or tells the client to wait can lead to another answer.
+func isRedirectLoop(req *request, resp *http.Response) bool {
+	if resp.StatusCode/100 != 3 || !isVisit(req.in) {
+		return false
+	}
+
+	if resp.Header["Set-Cookie"] != nil || resp.Header["Retry-After"] != nil {
+		return false
+	}
+
+	from := &url.URL{Scheme: req.scheme, Host: req.in.Host, Path: req.in.URL.Path, RawQuery: req.in.URL.RawQuery}
+	to := findRedirect(from, resp)
+
+	return to != nil && to.Scheme == from.Scheme && to.Host == from.Host && to.RequestURI() == from.RequestURI()
+}
+
+// findReason returns why a request got no response, for an api.FailedRequest.
+func findReason(failed *failure) api.Reason {
+	if errors.Is(failed.cause, syscall.ECONNREFUSED) {
+		return api.ReasonConnectionRefused
+	}
+
+	return api.Reason(failed.reason)
+}
+
 // recordAttempt counts the result of an attempt for the revision of its pod, unless the result says nothing about that
-// revision.
+// revision. resp is nil if the attempt has failed with err.
 func (s *sender) recordAttempt(ctx context.Context, began time.Time, resp *http.Response, err error) {
 	// Revisions are compared on randomly assigned requests. A retry is not one, because it has already failed at
 	// another pod. A target outside the cluster has no revision.
@@ -73,21 +147,46 @@ func (s *sender) recordAttempt(ctx context.Context, began time.Time, resp *http.
 		return
 	}
 
-	result := responses.Request{At: began, Client: limit.ClientKey(s.req.client), IsSticky: s.sent.pod.ID == s.stickyID}
+	pod := s.sent.pod
+	result := responses.Request{At: began, Client: limit.ClientKey(s.req.client)}
+	result.IsSticky = s.mix != nil && pod.ID == s.stickyID
+	result.IsPinned = result.IsSticky || s.revision != ""
+
+	o, status, reason := broken, 0, api.Reason("")
 
 	switch failed := classify(ctx, err, s.req.body, s.sent.backend); {
-	case failed == nil && isServerError(resp.StatusCode):
-		result.Failure = describeFailure(s.req, s.sent, resp.StatusCode, "")
 	case failed == nil:
+		status = resp.StatusCode
+		o, reason = judgeAnswer(s.req, resp)
 	case errors.Is(err, syscall.ECONNREFUSED):
-		result.Failure = describeFailure(s.req, s.sent, 0, api.ReasonConnectionRefused)
-	case !isServerError(failed.status), upstream.IsOutOfReach(err):
-		return // the fault of the client, or of a node
+		// No client can cause this, and only the counts of unpinned requests tell it from an error.
+		reason = api.ReasonConnectionRefused
+		result.IsSticky, result.IsPinned = false, false
+	case !isServerError(failed.status), upstream.IsOutOfReach(err), failed == errOverloaded, failed == errDraining:
+		return // the fault of the client, of a node, or of this edge
 	default:
-		result.Failure = describeFailure(s.req, s.sent, 0, api.Reason(failed.reason))
+		reason = api.Reason(failed.reason)
 	}
 
-	s.picker.proxy.responses.Add(s.sent.backend.appRef(), s.sent.pod.Revision, result)
+	// Pages of the previous revision ask every good release for assets that it does not have.
+	if status == http.StatusNotFound && isAsset(s.req.in) {
+		return
+	}
+
+	if t := api.Deref(s.mix).trial; t != nil && t.revision == pod.Revision {
+		t.record(s.req.in, o)
+	}
+
+	switch {
+	case status == http.StatusServiceUnavailable && pod.IsWarmingUp():
+		return // it counts as silence
+	case o == broken:
+		result.Failure = describeFailure(s.req, s.sent, status, reason)
+	case o == missed:
+		result.Miss = describeRequest(s.req, s.sent, status, reason)
+	}
+
+	s.picker.proxy.responses.Add(s.sent.backend.appRef(), pod.Revision, result)
 }
 
 // recordResponse counts a request that has ended for its route. status is what a pod has answered, unless failed is
@@ -107,8 +206,8 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 		}
 	case failed != nil || sent.backend == nil:
 		return // redirects and refusals of the edge say nothing about the site
-	case isServerError(status):
-		result.Failure = describeFailure(req, sent, status, "")
+	case isServerError(status) || sent.fault != "":
+		result.Failure = describeFailure(req, sent, status, sent.fault)
 	}
 
 	p.responses.Add(api.Routes.Ref(route.namespace, route.name), "", result)
@@ -126,27 +225,25 @@ func isServerError(status int) bool {
 		status != http.StatusNotImplemented && status != http.StatusHTTPVersionNotSupported
 }
 
-// describeFailure returns a request that has failed with a status or for a reason. It omits the query, which often
-// contains tokens.
+// describeFailure returns a request that has failed with a status or for a reason.
 func describeFailure(req *request, sent delivery, status int, reason api.Reason) *responses.Failure {
-	failure := &responses.Failure{}
-	failure.Method = req.in.Method
-	failure.Path = req.in.URL.EscapedPath()
-	failure.Status = status
-	failure.Reason = reason
-
 	// A failing home page is enough to call the route failing (decision 111). With another method or a query, the
 	// client could have provoked the failure.
-	isVisit := req.in.Method == http.MethodGet || req.in.Method == http.MethodHead
-	failure.IsGeneral = isVisit && failure.Path == "/" && req.in.URL.RawQuery == ""
+	isGeneral := isVisit(req.in) && req.in.URL.EscapedPath() == "/" && req.in.URL.RawQuery == ""
 
+	return &responses.Failure{FailedRequest: describeRequest(req, sent, status, reason), IsGeneral: isGeneral}
+}
+
+// describeRequest returns a request with its result. It omits the query, which often contains tokens.
+func describeRequest(req *request, sent delivery, status int, reason api.Reason) api.FailedRequest {
+	r := api.FailedRequest{Method: req.in.Method, Path: req.in.URL.EscapedPath(), Status: status, Reason: reason}
 	if sent.backend != nil {
-		failure.App = sent.backend.appName()
+		r.App = sent.backend.appName()
 	}
 
 	if sent.pod != nil {
-		failure.Pod = sent.pod.Name
+		r.Pod = sent.pod.Name
 	}
 
-	return failure
+	return r
 }

@@ -49,10 +49,10 @@ func (f *fixture) startRevisions() {
 		pods = append(pods, pod)
 	}
 
-	f.setService("web", pods...)
+	f.setRollout(judgingNew, pods...)
 }
 
-func TestBothRevisionsGetEachPathOfAnAlternatingClient(t *testing.T) {
+func TestBothRevisionsGetTheBrokenPathOfAnAlternatingClient(t *testing.T) {
 	f := start(t)
 	f.setPaths("")
 	f.startRevisions()
@@ -64,8 +64,8 @@ func TestBothRevisionsGetEachPathOfAnAlternatingClient(t *testing.T) {
 
 	for _, revision := range []string{"old", "new"} {
 		sum, last := f.sumResponses(webApp, revision)
-		if sum.Failed == 0 || sum.Failed == sum.Requests {
-			t.Errorf("revision %s has the requests %+v, want some of each path", revision, sum)
+		if sum.Failed == 0 || sum.Failed != sum.Requests {
+			t.Errorf("revision %s has the requests %+v, want a sample of the broken path", revision, sum)
 		}
 
 		if got, want := last.String()+" "+last.Pod, "GET /broken: 500 "+revision; got != want {
@@ -83,12 +83,8 @@ func TestStickyRequestsAreCountedApart(t *testing.T) {
 	cookie, _, _ := strings.Cut(first.Get("Set-Cookie"), ";")
 	f.count(20, "GET /broken | Cookie: "+cookie, "Pod")
 
-	if sum, _ := f.sumResponses(
-		webApp,
-		first.Get("Pod"),
-	); sum.Requests != 1 || sum.Failed != 0 ||
-		sum.StickyFailed == 0 {
-		t.Errorf("got %+v, want only the first request, and sticky failures", sum)
+	if sum, _ := f.sumResponses(webApp, first.Get("Pod")); sum.Requests != 0 || sum.StickyFailed == 0 {
+		t.Errorf("got %+v, want only pinned requests, and sticky failures", sum)
 	}
 
 	f.expect("GET /broken -> 500 | Set-Cookie:")
@@ -102,7 +98,7 @@ func TestRefusedConnectionCountsForRevisionDespiteRetry(t *testing.T) {
 	refusing.Revision = "new"
 	working := f.startPod("old", echo)
 	working.Revision = "old"
-	f.setService("web", refusing, working)
+	f.setRollout(judgingNew, refusing, working)
 
 	if got := f.count(50, "GET /", "Status"); got["200"] != 50 {
 		t.Errorf("got the statuses %v, want only 200", got)
@@ -113,8 +109,8 @@ func TestRefusedConnectionCountsForRevisionDespiteRetry(t *testing.T) {
 		t.Errorf("got %+v and %q, want one refused connection", sum, last)
 	}
 
-	if sum, _ := f.sumResponses(webApp, "old"); sum.Requests != 49 {
-		t.Errorf("the other revision has %d requests, want 49 without the retry", sum.Requests)
+	if sum, _ := f.sumResponses(webApp, "old"); sum.Requests+sum.Pinned != 49 {
+		t.Errorf("the other revision has %+v, want 49 requests without the retry", sum)
 	}
 }
 
@@ -135,7 +131,7 @@ func TestRefusingPodIsReportedUntilItListens(t *testing.T) {
 	address := testkit.FreeAddress(t)
 	late := newEndpoint("late", must(net.ResolveTCPAddr("tcp", address)))
 	late.Revision = "new"
-	f.setService("web", late, f.startPod("old", echo))
+	f.setRollout(judgingNew, late, f.startPod("old", echo))
 	f.count(50, "GET /", "Pod")
 
 	if got := f.readSilence("new"); got.RefusingSeconds == 0 {
@@ -171,9 +167,9 @@ func TestOpenRequestsDoNotChooseTheRevision(t *testing.T) {
 	testkit.Eventually(t, "the request hangs", func() bool { return f.readSilence("old").Hanging == 1 })
 
 	// By pending requests, the slow pod would get a quarter.
-	f.setService("web", slow, f.startPod("other", echo))
+	f.setRollout(judgingNew, slow, f.startRevision("new", answerAs("new")))
 
-	if got := f.count(800, "GET /", "Pod"); got["slow"] < 300 {
+	if got := f.count(800, "POST /?new=500", "Pod"); got["slow"] < 300 {
 		t.Errorf("requests went to %v, want about half to each", got)
 	}
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/demand"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
@@ -27,6 +28,10 @@ type delivery struct {
 	backend *backend
 	pod     *upstream.Pod // of the last attempt; nil if that found none
 	retries int
+
+	keepsCookie bool       // the pod must not become that of a sticky client
+	grpcStatus  string     // of a call that has ended
+	fault       api.Reason // why the answer is a failure although its status is none
 }
 
 // sender makes the attempts to send one request to the services of its rule.
@@ -36,18 +41,30 @@ type sender struct {
 	stickyID string // of the pod that the client's cookie names
 	picker   podPicker
 	sent     delivery
+
+	mix        *mix          // of sent.backend; nil if that has one revision
+	revision   string        // to which the client is pinned; empty if chance decides
+	retained   *upstream.Pod // whose stop signal waits for this request
+	isCallOpen bool          // the result of the attempt is in the trailers of a gRPC call
 }
 
 // send returns the response of a pod. Three nested loops repeat the attempt, from the inside out:
-//   - sendWithRetries picks a pod again after a failure, and sets s.sent.pod.
-//   - tryWhenAwake waits while a sleeping app has no pod.
+//   - sendWithRetries picks a pod again after a failure, and sets s.sent.pod. tryOtherRevision has the last word.
+//   - tryWhenAwake waits while an app that sleeps or rolls out has no pod.
 //   - send starts over if no pod was found, and followRoute has set s.sent.backend to another service.
 func (s *sender) send(ctx context.Context, out *http.Request, w upstream.Informer) (resp *http.Response, err error) {
 	for {
 		tried := s.sent.backend
 
 		err = s.picker.tryWhenAwake(ctx, tried, s.match.rule.timeout, func() (err error) {
+			s.revision = ""
+			if s.mix = tried.mix.Load(); s.mix != nil && s.stickyID == "" {
+				s.revision = s.mix.pin(limit.ClientKey(s.req.client), s.req.in)
+			}
+
 			resp, err = s.sendWithRetries(ctx, out, w)
+			resp, err = s.tryOtherRevision(ctx, out, w, resp, err)
+
 			return err
 		})
 		if !hasFoundNoPod(err) && !errors.Is(err, errServiceMissing) {
@@ -74,15 +91,8 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 			return nil, err
 		}
 
-		if s.sent.pod, err = s.picker.pickPod(s.sent.backend, s.stickyID, failed); err != nil {
+		if err := s.pick(upstream.Preference{PodID: s.stickyID, Revision: s.revision}, failed); err != nil {
 			return nil, err
-		}
-
-		if s.canForgeIdentity() {
-			s.sent.pod.Skip() // pickPod has counted the request as pending on the pod
-			s.sent.pod = nil
-
-			return nil, errRouteChanged
 		}
 
 		s.picker.beginDemand(s.sent.backend) // counts the request for autoscaling, once for all attempts
@@ -94,7 +104,10 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 			continue // it has only waited for a busy pod while another one is free, which is no retry
 		}
 
-		s.recordAttempt(ctx, began, resp, err)
+		s.isCallOpen = err == nil && resp.ProtoMajor == 2 && resp.StatusCode == http.StatusOK && isGRPC(out)
+		if !s.isCallOpen {
+			s.recordAttempt(ctx, began, resp, err)
+		}
 
 		if !s.match.rule.shouldRetry(out, resp, err, s.sent.retries) || ctx.Err() != nil {
 			return resp, err
@@ -111,6 +124,51 @@ func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstr
 		}
 
 		s.sent.retries++
+	}
+}
+
+// pick sets s.sent.pod to the pod of the next attempt, or to nil with an error.
+func (s *sender) pick(prefer upstream.Preference, failed []*upstream.Pod) (err error) {
+	if s.sent.pod, err = s.picker.pickPod(s.sent.backend, prefer, failed); err != nil {
+		return err
+	}
+
+	if s.canForgeIdentity() {
+		s.sent.pod.Skip() // pickPod has counted the request as pending on the pod
+		s.sent.pod = nil
+
+		return errRouteChanged
+	}
+
+	return nil
+}
+
+// retain keeps a pod from getting its stop signal, instead of the previous one. Callers must end with nil.
+func (s *sender) retain(pod *upstream.Pod) {
+	if pod != nil {
+		pod.BeginAnswer()
+	}
+
+	if s.retained != nil {
+		s.retained.EndAnswer()
+	}
+
+	s.retained = pod
+}
+
+// recordEnd notes what only the end of a response shows. err is why it has broken off, or nil.
+func (s *sender) recordEnd(ctx context.Context, resp *http.Response, err error) {
+	if s.isCallOpen {
+		s.recordAttempt(ctx, time.Now(), resp, err)
+	}
+
+	if err != nil {
+		return // a buffer may still read the body, and write the trailers
+	}
+
+	s.sent.grpcStatus = findGRPCStatus(resp)
+	if o, reason := judgeAnswer(s.req, resp); o == broken {
+		s.sent.fault = reason
 	}
 }
 
@@ -150,8 +208,14 @@ func (s *sender) wasAdmittedFor(b *backend, app backendApp) bool {
 
 // tryPod makes one attempt with the pod that was picked last.
 func (s *sender) tryPod(ctx context.Context, out *http.Request, w upstream.Informer) (*http.Response, error) {
+	s.retain(s.sent.pod)
+
 	ctx, stopTimeout := withTimeout(ctx, s.match.rule.tryTimeout)
+
 	resp, err := s.sent.pod.RoundTrip(ctx, out, s.match.rule.isHTTP2(s.req), w)
+	if err != nil {
+		s.retain(nil) // the request may be held next, and must not delay the stop of the pod whose successor it awaits
+	}
 
 	isInTime := stopTimeout()
 	if isInTime {
@@ -241,14 +305,14 @@ type podPicker struct {
 func (p *Proxy) newPicker(client netip.Addr) podPicker { return podPicker{proxy: p, client: client} }
 
 // pickPod returns a pod whose access rules allow the client.
-func (p *podPicker) pickPod(b *backend, stickyID string, failed []*upstream.Pod) (*upstream.Pod, error) {
+func (p *podPicker) pickPod(b *backend, prefer upstream.Preference, failed []*upstream.Pod) (*upstream.Pod, error) {
 	// The rule leads to a url instead of a service. Its backend has no app, and so no access rules.
 	if b.outside != "" {
 		p.app = nil
-		return b.pods.Pick("", nil), nil
+		return b.pods.Pick(upstream.Preference{}, nil), nil
 	}
 
-	pod, app := b.pick(stickyID, failed)
+	pod, app := b.pick(prefer, failed)
 	p.app = app
 
 	switch {

@@ -15,27 +15,32 @@ import (
 )
 
 const (
-	// defaultHold is how long the edge holds a request for a sleeping app, which is one that has scaled to zero. A
-	// longer timeout of its rule raises that, up to maxHold. A held request still counts against the limits of
-	// concurrent requests, which bounds how many are held.
+	// defaultHold is how long the edge holds a request for an app that has scaled to zero, or whose old pod has stopped
+	// first in a rollout. A longer timeout of its rule raises that, up to maxHold. A held request still counts against
+	// the limits of concurrent requests, which bounds how many are held.
 	defaultHold = 30 * time.Second
 	maxHold     = 5 * time.Minute
 	// minConnectDelay is the first delay between two tries to reach a pod that does not listen yet.
 	minConnectDelay = 20 * time.Millisecond
 )
 
-// scaling is the part of a backend for apps that scale by requests.
+// scaling is the part of a backend for apps that scale by requests, or are without a pod for another good reason.
 type scaling struct {
 	meter    demand.Meter
 	waitlist demand.Waitlist
 	canSleep atomic.Bool
+	// awaitsPods is true if a pod will come when there is none: the app can sleep, or rolls out.
+	awaitsPods atomic.Bool
 }
 
 // update is called after the pods of the backend were set. wakePort is 0 unless the app can sleep.
-func (s *scaling) update(reportsDemand bool, wakePort uint16, hasPods bool) {
-	s.meter.Enable(reportsDemand)
+func (s *scaling) update(settings api.EndpointsSpec, wakePort uint16, hasPods bool) {
+	awaitsPods := wakePort != 0 || settings.Rollout.Revision != ""
+
+	s.meter.Enable(settings.ReportsDemand)
 	s.canSleep.Store(wakePort != 0)
-	s.waitlist.SetHolding(wakePort != 0 && !hasPods)
+	s.awaitsPods.Store(awaitsPods)
+	s.waitlist.SetHolding(awaitsPods && !hasPods)
 }
 
 // beginDemand counts the request for a backend, until endDemand. Call it when the access rules have allowed it. A
@@ -54,8 +59,8 @@ func (p *podPicker) endDemand() {
 	}
 }
 
-// tryWhenAwake calls try, which sends a request to a backend. While that finds no pod of an app that can sleep, it
-// waits and calls it again. Callers must call endDemand.
+// tryWhenAwake calls try, which sends a request to a backend. While that finds no pod of an app that awaits one,
+// it waits and calls it again. Callers must call endDemand.
 func (p *podPicker) tryWhenAwake(ctx context.Context, b *backend, ruleTimeout time.Duration, try func() error) error {
 	err := try()
 	if !b.shouldHold(err) {
@@ -94,7 +99,7 @@ func (p *podPicker) tryWhenAwake(ctx context.Context, b *backend, ruleTimeout ti
 // shouldHold reports whether a request that has failed with err waits for the app. A pod that shows a wrong
 // certificate has started already.
 func (b *backend) shouldHold(err error) bool {
-	return hasFoundNoPod(err) && b.scaling.canSleep.Load() && !isCertificateError(err)
+	return hasFoundNoPod(err) && b.scaling.awaitsPods.Load() && !isCertificateError(err)
 }
 
 // hasFoundNoPod reports whether a request has failed before any pod received it. A pod without a health check is
@@ -110,7 +115,11 @@ func (p *Proxy) WaitForWakes(ctx context.Context) (services []api.Ref) {
 		hasSleeping := false
 
 		for _, b := range p.table.Load().backends {
-			hasSleeping = hasSleeping || b.scaling.canSleep.Load()
+			if !b.scaling.canSleep.Load() {
+				continue
+			}
+
+			hasSleeping = true
 
 			if len(services) < api.MaxWakes && b.scaling.waitlist.TakeWake() {
 				services = append(services, api.Services.Ref(b.service.namespace, b.service.name))

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 // minReadAhead is the size up to which a response fits into the buffers of the kernel, and so needs no readAhead.
@@ -60,7 +59,7 @@ func (w *response) Inform(status int, interim http.Header) {
 
 // relay sends the response of a pod to the client, or the rule's error page for its status. hasCompressedCopy means
 // that the request had the ETag of a response which the edge has compressed, see restoreTags.
-func (w *response) relay(resp *http.Response, pod *upstream.Pod, hasCompressedCopy bool) error {
+func (w *response) relay(resp *http.Response, sent delivery, hasCompressedCopy bool) error {
 	hasPage := w.tryErrorPage(resp.StatusCode, resp.Header)
 	if hasPage {
 		return nil
@@ -84,8 +83,8 @@ func (w *response) relay(resp *http.Response, pod *upstream.Pod, hasCompressedCo
 	maps.Copy(h, resp.Header)
 
 	// A client that sticks to a failing pod would stay there, and its failures would not count against a rollout.
-	if w.match.rule.cookie != "" && !isServerError(resp.StatusCode) {
-		w.match.rule.setStickyCookie(w.out, w.req, pod.ID)
+	if w.match.rule.cookie != "" && !isServerError(resp.StatusCode) && !sent.keepsCookie {
+		w.match.rule.setStickyCookie(w.out, w.req, sent.pod.ID)
 	}
 
 	switch {

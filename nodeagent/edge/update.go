@@ -7,7 +7,6 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 // State is what a proxy serves. Objects must not change after the proxy has seen them.
@@ -114,7 +113,7 @@ func (p *Proxy) apply(change Change) {
 
 	p.table.Store(next)
 
-	var removed []*upstream.Pod
+	var removed []removedPod
 
 	// Only the backends of the previous table can have outdated pods. New ones have got theirs above.
 	for name := range changed {
@@ -141,14 +140,14 @@ func (p *Proxy) openNewBackends(previous, next *table) {
 }
 
 // releaseUnused releases the routes and backends that only the previous table has, and returns their pods.
-func (p *Proxy) releaseUnused(previous, next *table) (removed []*upstream.Pod) {
+func (p *Proxy) releaseUnused(previous, next *table) (removed []removedPod) {
 	for key, b := range previous.backends {
 		if next.backends[key] == nil {
-			removed = append(removed, b.pods.List()...)
+			removed = append(removed, b.listRemoved(b.pods.List())...)
 
 			// The backend stops reporting demand, and stops holding requests for a sleeping app. The requests that it
 			// has held follow their routes.
-			b.scaling.update(false, 0, false)
+			b.scaling.update(api.EndpointsSpec{}, 0, false)
 		}
 	}
 

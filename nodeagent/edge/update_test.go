@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 // describeTable returns what requests depend on, as sorted lines.
@@ -160,7 +161,7 @@ func TestForgedIdentityIsCheckedForTheAppOfThePickedPod(t *testing.T) {
 	previous.target.App = "admin"
 	next := b.app.Swap(&previous)
 
-	pod, err := s.picker.pickPod(b, "", nil)
+	pod, err := s.picker.pickPod(b, upstream.Preference{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

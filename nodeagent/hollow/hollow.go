@@ -235,6 +235,10 @@ func (edge) ReadResponses(context.Context, api.ResponsesQuery) (api.ResponsesAns
 	return api.ResponsesAnswer{}, nil
 }
 
+func (edge) CompareFrontPages(context.Context, api.Ref, string) (api.FrontPagesAnswer, error) {
+	return api.FrontPagesAnswer{}, nil
+}
+
 func (edge) TakeTraffic(context.Context) (*series.Counts, error) { return nil, nil }
 
 // prober checks the health of simulated containers.

@@ -25,7 +25,7 @@ type API interface {
 	// another UID.
 	PutStatus(ctx context.Context, p *api.Pod) (*api.Pod, error)
 	// WaitDrained returns once no proxy sends new connections to the pod. It fails at the deadline of ctx.
-	// In both cases it returns the nodes whose edges have requests that the pod has not begun to answer.
+	// In both cases it returns the nodes whose edges have requests that the pod has not answered.
 	WaitDrained(ctx context.Context, p *api.Pod) (edges []string, err error)
 	// WaitAnswered returns those nodes as soon as there are none, or after a few seconds. A node of the
 	// previous result stays while its agent or the server restarts.

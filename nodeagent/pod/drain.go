@@ -54,9 +54,9 @@ func (w *worker) drainConnections(ctx context.Context) {
 	})
 }
 
-// waitUntilAnswered waits until the pod has begun to answer all requests of edges, for at most its grace period.
+// waitUntilAnswered waits until the pod has answered all requests of edges, for at most its grace period.
 // Edges are the reverse proxies for routes, and the argument names the nodes of those that still wait. Their requests
-// may be in the pod's listen queue, or wait for room in it.
+// may be in the pod's listen queue, or get a streamed answer, which many programs cut at their stop signal.
 func (w *worker) waitUntilAnswered(ctx context.Context, pod *api.Pod, edges []string) {
 	limited, cancel := context.WithTimeout(ctx, api.Deref(pod.Spec.Stop).GracePeriod.D())
 	defer cancel()

@@ -175,6 +175,14 @@ func (a *appCommand) reportResult(end follow.RolloutState) error {
 		fmt.Fprintf(out, "%s: generation %d is complete, %d of %d pods are ready\n",
 			app.Ref(), end.Rollout.Generation, app.Status.Ready, api.Desired(app))
 
+		if checks := end.Rollout.Checks; checks != nil {
+			fmt.Fprintf(out, "%s: checked %s\n", app.Ref(), checks.Summary())
+
+			for _, doubt := range checks.ListDoubts() {
+				fmt.Fprintf(warnings, "%s: %s\n", app.Ref(), doubt)
+			}
+		}
+
 		if missing := app.Status.Missing; missing != nil {
 			fmt.Fprintf(warnings, "%s: %s\n", app.Ref(), missing.Message)
 		}

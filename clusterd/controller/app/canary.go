@@ -90,6 +90,7 @@ func (p *planner) holdCanary() {
 	case isHealthy && ro.HeldSince.IsZero() && !p.awaitsRequests && !awaitsMetric(ro, p.app.Effective.Metric()):
 		// The hold makes terraform apply succeed, so it must not begin while requests or a metric may fail it.
 		ro.HeldSince = p.now
+		p.recordChecks()
 		p.requeue(p.update.AutoPromote.D()) // does nothing without auto_promote
 		p.addEvent(api.ReasonCanaryHeld, "%s", p.describeCanary())
 	case !isHealthy && !ro.HeldSince.IsZero():

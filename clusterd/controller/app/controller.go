@@ -6,7 +6,7 @@
 //
 // A rollout proves the version with one pod for healthy_for, and then moves in waves. Waiting for each pod took 71 s
 // for 12 replicas. Not waiting at all would replace every pod with a version that crashes after three seconds.
-// It also fails if its pods answer the requests of routes with clearly more errors than the others.
+// It also fails if its pods break the front page of a route, or answer with clearly more errors than the others.
 //
 // The autoscaler asks agents and edges on demand, because stored metrics would outweigh all other writes. An app scales
 // to zero in two steps, since a request may arrive at any time: its endpoints drain, and its pods stop only when all
@@ -60,6 +60,7 @@ type controller struct {
 	autoscaler *autoscaler
 	demand     *demandMonitor
 	requests   *requestMonitor
+	frontPages *frontPageMonitor
 
 	// roomFreedAt has the time at which the last stopping pod of an app has ended. It is zero while pods stop.
 	// After that time, the plan gives the scheduler schedulingGrace to place waiting pods in the freed room.
@@ -74,6 +75,7 @@ func NewLoops(scheduler Scheduler) []reconcile.Loop {
 		autoscaler: &autoscaler{plans: plans},
 		demand:     &demandMonitor{plans: plans},
 		requests:   &requestMonitor{plans: plans},
+		frontPages: &frontPageMonitor{plans: plans},
 	}
 
 	watch := []reconcile.Source{
@@ -94,6 +96,7 @@ func NewLoops(scheduler Scheduler) []reconcile.Loop {
 		c.autoscaler.newLoop(),
 		c.demand.newLoop(),
 		c.requests.newLoop(),
+		c.frontPages.newLoop(),
 	}
 }
 
@@ -163,6 +166,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
 	state.RoomFreedAt = c.trackStoppingPods(r.Ref, pods, state.Now)
 	state.Requests = c.requests.findVerdict(snap, app)
+	state.IsRouted = isRouted(snap, app)
+	state.FrontPages = c.frontPages.find(app).FrontPageVerdict
 	c.demand.observe(snap, app, &state)
 
 	if isAutoscaled(app) {

@@ -135,7 +135,7 @@ func (m *demandMonitor) observe(snap *reconcile.Snapshot, app *api.App, state *w
 		return
 	}
 
-	if !isRouted(snap, app) {
+	if !state.IsRouted {
 		state.IsUnrouted = app.Effective.NeedsRoute()
 
 		// The worker of a queue gets no requests, so an edge that does not answer must not keep it awake.

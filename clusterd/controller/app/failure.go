@@ -66,6 +66,20 @@ func (p *planner) findFailure() *api.Cause {
 	return nil
 }
 
+// shouldFailFast reports whether the first crash of a new pod should roll the app back, because its old pods have
+// stopped first and nothing serves. Waiting for the third would take minutes with a program that starts slowly.
+func (p *planner) shouldFailFast() bool {
+	ro := p.rollout
+	isRelease := ro.Phase == api.RolloutInProgress && !p.isFirst && !p.isResize && !ro.IsRollback()
+	rollsBack := p.update.OnFailure != api.OnFailurePause && len(ro.Upgraded) == 0 &&
+		api.Deref(p.update.FailureBudget) == 0
+
+	// Members may crash until their peers run.
+	hasPeers := p.app.Effective.Stateful != nil && p.desired > 1
+
+	return isRelease && rollsBack && mayStopFirst(p.app) && p.Status.Ready == 0 && !hasPeers
+}
+
 // startInitialGrace starts initial_grace_period at the first crash loop, so that a slow pull does not use it up.
 func (p *planner) startInitialGrace() {
 	ro := p.rollout

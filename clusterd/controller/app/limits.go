@@ -31,6 +31,7 @@ type healthLimits struct {
 	healthyFor time.Duration // until a pod counts as healthy
 	stableFor  time.Duration // replaces healthyFor for pods in which no container has exited
 	settleFor  time.Duration // all pods, before the rollout ends
+	exposedAt  time.Time     // earlier readiness does not count
 }
 
 // computeLimits returns the limits of an app whose status has the number of pods that it needs now.
@@ -45,6 +46,8 @@ func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s
 		maxParallel:  update.CountParallel(desired),
 		minAvailable: api.MinAvailable(app),
 	}
+
+	l.exposedAt = findExposure(app, r.rollout, s)
 
 	// An ordinal has one pod at a time, and each has to prove itself.
 	if stateful := app.Effective.Stateful; stateful != nil {
@@ -113,7 +116,7 @@ func declaresHealthyFor(app *api.App) bool { return api.Deref(app.Spec.Update).H
 // untilHealthy returns how long a ready pod must stay ready until it counts as healthy. The time starts again when
 // a container exits, since the exit of a sidecar need not make the pod unready.
 func (l healthLimits) untilHealthy(pod *api.Pod, now time.Time) time.Duration {
-	since := pod.Status.ReadyAt
+	since := workload.SelectLatest(pod.Status.ReadyAt, l.exposedAt)
 	required := l.stableFor
 	for name, c := range pod.Status.Containers {
 		if c.Last == nil {

@@ -93,6 +93,8 @@ func (p *planner) describeRollout() (reason api.Reason, message string) {
 	}
 
 	switch {
+	case p.awaitsRequests && ro.Checks == nil:
+		return api.ReasonRollingOut, message + "; waits for the front pages of its routes"
 	case p.awaitsRequests && p.state.Requests.IsPending:
 		return api.ReasonRollingOut, message + "; waits for the edges to report its requests"
 	case p.awaitsRequests:

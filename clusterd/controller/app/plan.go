@@ -78,6 +78,10 @@ func (p Plan) String() string {
 			b.WriteString(" (may borrow)")
 		}
 
+		if pod.Spec.FailsFast {
+			b.WriteString(" (fails fast)")
+		}
+
 		if pod.Spec.Wake != nil {
 			fmt.Fprintf(&b, " (awaited, preferably on %s)", pod.Spec.Wake.Node)
 		}

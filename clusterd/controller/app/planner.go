@@ -116,8 +116,13 @@ func planStatus(g goal, pods podSets, s workload.State) Plan {
 	p.countPods(pods)
 	p.recordPrimary(pods)
 
+	// Without a health check, a program is ready even if it exits at once, so it must have run for a while.
+	healthyFor := api.Deref(g.app.Effective.Update).HealthyFor.D()
+	p.Status.Rollout.Upgraded = listUpgraded(g.app, pods.current, func(pod *api.Pod) bool {
+		return pod.Spec.Health != nil || s.Now.Sub(pod.Status.ReadyAt) >= healthyFor
+	})
+
 	if g.app.Effective.Stateful != nil {
-		p.Status.Rollout.Upgraded = listUpgraded(g.app, pods.current, s.Now)
 		for _, pod := range pods.all {
 			p.Status.Epoch = max(p.Status.Epoch, pod.Spec.Epoch)
 		}
@@ -150,7 +155,7 @@ type planner struct {
 	evictions evictions
 	names     podNames
 
-	awaitsRequests bool // the errors of the new pods are suspicious, so the rollout goes no further
+	awaitsRequests bool // front pages or requests are inconclusive, so the rollout goes no further
 }
 
 // planPods returns the plan with the pods to create, stop and remove. Its steps add them to p.Plan. They may also end
@@ -188,6 +193,12 @@ func (p *planner) planPods() Plan {
 	if p.app.Effective.CanSleep() && p.Status.Ready == 0 && !p.Status.Sleep.WokeAt.IsZero() {
 		for _, pod := range p.Create {
 			pod.Spec.Wake = &api.PodWake{Node: p.Status.Sleep.Node}
+		}
+	}
+
+	if p.shouldFailFast() {
+		for _, pod := range p.Create {
+			pod.Spec.FailsFast = true
 		}
 	}
 

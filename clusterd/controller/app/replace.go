@@ -43,7 +43,17 @@ func (p *planner) maintainPods() {
 	// The rollout has failed. healthy has a name only if an earlier rollout has completed.
 	if p.healthy.name != "" {
 		p.removeEndedPods(p.pods.ended)
-		p.chooseMode().fillGaps(p.healthy)
+
+		// The previous version may not be able to read upgraded data, unless it still runs with it. A stateful app
+		// decides that for each ordinal.
+		rev := p.healthy
+		isUpgraded := len(p.rollout.Upgraded) > 0 && p.app.Effective.Stateful == nil
+
+		if isUpgraded && !slices.ContainsFunc(workload.Ready(p.pods.running()), p.isStable) {
+			rev = p.target
+		}
+
+		p.chooseMode().fillGaps(rev)
 
 		return
 	}

@@ -17,7 +17,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 // A rollout is judged by the requests that its pods get through routes. The edges, the reverse proxies that serve
@@ -51,16 +50,11 @@ const (
 	logTimeout = time.Second
 )
 
-// judgedApps have a rollout that replaces the pods of a complete one. A rollback is not judged, because nothing
-// better could follow it.
+// judgedApps have a rollout in progress that requests can fail.
 var judgedApps = reconcile.NewSubset(api.Apps, isJudged)
 
 func isJudged(app *api.App) bool {
-	ro := &app.Status.Rollout
-	healthy := app.Status.LastHealthy()
-
-	return ro.Phase == api.RolloutInProgress && !ro.IsRollback() && healthy != nil && healthy.Revision != ro.Revision &&
-		api.Deref(app.Effective.Update).ChecksRequests()
+	return app.Status.Rollout.Phase == api.RolloutInProgress && api.IsJudged(app, &app.Status.Rollout)
 }
 
 // requestMonitor judges all rollouts at once. It has a loop of its own, so that a slow edge delays no plan.
@@ -150,6 +144,9 @@ func (m *requestMonitor) judgeRollouts(ctx context.Context, r *reconcile.Request
 		}
 
 		verdicts[app.Ref()] = next
+
+		// The numbers change with each request, and need no plan.
+		last.Requests, last.Failed, last.Doubt = next.Requests, next.Failed, next.Doubt
 		if next != last {
 			changed = append(changed, app.Ref())
 		}
@@ -172,16 +169,25 @@ func judgeRollout(snap *reconcile.Snapshot, app *api.App, responses []api.Respon
 		AppUID:  app.Meta.UID,
 		Rollout: app.Status.Rollout.Number,
 		Level:   comparison.Level,
+
+		Requests: comparison.Total.Requests,
+		Failed:   comparison.Total.Failed,
 	}
 
-	// A new pod refuses connections. The rollout must wait long enough to see whether it listens within its grace
-	// period.
-	if comparison.Basis == verdict.Refusing {
+	// The rollout must wait long enough to see whether a new pod starts to serve within its grace period.
+	switch comparison.Basis {
+	case verdict.Refusing:
 		v.Wait = time.Duration(ro.MaxRefusingSeconds)*time.Second + listenMargin
+	case verdict.Warming:
+		v.Wait = time.Duration(ro.MaxWarmingSeconds)*time.Second + listenMargin
+	default:
 	}
 
-	if v.Level == verdict.Worse {
+	switch {
+	case v.Level == verdict.Worse:
 		v.Cause = describeComparison(comparison, ro, pods)
+	case comparison.IsDoubtful, v.Level == verdict.Suspicious && v.Wait == 0:
+		v.Doubt = describeComparison(comparison, ro, pods).Message
 	}
 
 	return v
@@ -225,13 +231,19 @@ func summarizeRollout(app *api.App, pods []*api.Pod, now time.Time) verdict.Roll
 		IsRetry:     isRetry(st),
 	}
 
-	switch {
-	case !ro.IsUnchecked:
-		ro.MaxRefusingSeconds = int(checkedListenGrace.Seconds())
-	case ro.HasOthers: // without a health check, a refusal may be a slow start; old pods serve meanwhile
-		ro.MaxRefusingSeconds = int(listenGrace.Seconds())
-	default: // no old pod is ready, so a rollback would double the outage of a program that is only slow to start
-		ro.MaxRefusingSeconds = int(max(listenGrace, update.Deadline.D()).Seconds())
+	isServed := func(page api.FrontPage) bool { return page.New.IsServed() }
+	ro.ServesFrontPage = slices.ContainsFunc(api.Deref(st.Rollout.Checks).FrontPages, isServed)
+
+	// Without a ready old pod, a rollback would double the outage of a program that is only slow to start.
+	ro.MaxWarmingSeconds = int(listenGrace.Seconds())
+	if !ro.HasOthers {
+		ro.MaxWarmingSeconds = int(max(listenGrace, update.Deadline.D()).Seconds())
+	}
+
+	// Without a health check, a refusal may be a slow start, too.
+	ro.MaxRefusingSeconds = int(checkedListenGrace.Seconds())
+	if ro.IsUnchecked {
+		ro.MaxRefusingSeconds = ro.MaxWarmingSeconds
 	}
 
 	return ro
@@ -253,6 +265,12 @@ func describeComparison(c verdict.Comparison, ro verdict.Rollout, pods []*api.Po
 		c.New.Failed, c.New.Requests, c.Example, c.Others.Failed, c.Others.Requests)
 
 	switch c.Basis {
+	case verdict.Failing:
+		cause.Message = fmt.Sprintf("%d of %d requests to the new pods failed (%s)",
+			c.Total.Failed, c.Total.Requests, c.Example)
+	case verdict.Misses:
+		cause.Message = fmt.Sprintf("%d of %d compared requests to the new pods had no success (%s), and %d of %d "+
+			"to the others", c.New.Failed, c.New.Requests, c.Example, c.Others.Failed, c.Others.Requests)
 	case verdict.Concurrent:
 		cause.Message = counts + " to the others"
 	case verdict.Past:
@@ -264,6 +282,8 @@ func describeComparison(c verdict.Comparison, ro verdict.Rollout, pods []*api.Po
 		// Edges round HangingSeconds up, so only one second less has certainly passed.
 		cause.Message = fmt.Sprintf("the new pods have answered no request for %d seconds and have %d open ones, "+
 			"while the others answer", c.Silence.HangingSeconds-1, c.Silence.Hanging)
+	case verdict.Warming:
+		cause.Message = fmt.Sprintf("a new pod has answered only 503 for %d seconds", ro.MaxWarmingSeconds)
 	case verdict.Refusing:
 		cause.Message = fmt.Sprintf("a new pod has refused connections for %d seconds", ro.MaxRefusingSeconds)
 		if ro.IsUnchecked {
@@ -271,15 +291,11 @@ func describeComparison(c verdict.Comparison, ro verdict.Rollout, pods []*api.Po
 		}
 	}
 
-	// The name comes from an edge, and must not lead to the log of another app. Requests that hang name no pod.
-	isExample := func(pod *api.Pod) bool {
-		return pod.Meta.Name == c.Example.Pod || (c.Basis == verdict.Hanging && pod.Spec.Revision == ro.Revision)
-	}
-	if i := slices.IndexFunc(pods, isExample); i >= 0 {
-		cause.Pod = pods[i].Meta.Name
-		cause.Node = pods[i].Spec.Node
-		explain.BlameOOMKills(cause, pods[i])
-	}
+	// Silence names no pod.
+	isSilent := c.Basis == verdict.Hanging || c.Basis == verdict.Warming
+	blamePod(cause, pods, func(pod *api.Pod) bool {
+		return pod.Meta.Name == c.Example.Pod || (isSilent && pod.Spec.Revision == ro.Revision)
+	})
 
 	return cause
 }

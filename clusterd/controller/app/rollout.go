@@ -19,7 +19,7 @@ import (
 //	             all pods healthy
 //	in_progress ─────────────────────────────► complete
 //	     │ failed or aborted ───┬─ no healthy revision before, or a rollback ──► failed
-//	     │                      ├─ on_failure = pause, or upgraded members ────► paused
+//	     │                      ├─ on_failure = pause, or upgraded data ───────► paused
 //	     │                      └─ otherwise: last healthy revision restored ──► rolled_back
 //	     └─ a newer change has to be rolled out ───────────────────────────────► superseded
 //
@@ -94,8 +94,21 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 		st.Rollout.Origin = app.Meta.Origin
 	}
 
+	if previous.Generation != generation && app.Meta.RestoredRollout != 0 {
+		st.Rollout.Reason = api.ReasonUndo
+	}
+
 	if previous.Phase == api.RolloutInProgress {
 		st.Rollout.Placed = previous.Placed // a pod may just have stopped to make room
+	}
+
+	if previous.Phase == api.RolloutPaused || previous.Phase == api.RolloutInProgress {
+		st.Rollout.Baseline = previous.Baseline
+	}
+
+	// A change of replicas must not take the visitors from the new pods, which may be most of them by now.
+	if previous.Phase == api.RolloutInProgress && previous.Revision == st.Rollout.Revision {
+		st.Rollout.Checks = previous.Checks
 	}
 
 	st.Failures = 0 // the change may be the repair, and must not wait for a backoff
@@ -206,10 +219,15 @@ func (p *planner) continueRollout() {
 		return
 	}
 
-	// awaitsRequests means that the results of requests are inconclusive so far, so the rollout must not complete.
-	var requestFailure *api.Cause
-	if requestFailure, p.awaitsRequests = p.followRequests(); requestFailure != nil {
-		p.failRollout(requestFailure)
+	// awaitsRequests means that front pages or requests are inconclusive so far, so the rollout must not complete.
+	pageFailure, awaitsPages := p.followFrontPages()
+	requestFailure, awaitsRequests := p.followRequests()
+	p.awaitsRequests = awaitsRequests || awaitsPages
+
+	if c := cmp.Or(pageFailure, requestFailure); c != nil {
+		ro.Upgraded = listUpgraded(p.goal.app, p.pods.current, func(*api.Pod) bool { return true })
+		p.failRollout(c)
+
 		return
 	}
 
@@ -293,6 +311,7 @@ func (p *planner) completeRollout() {
 	ro.Suspicions = 0
 	ro.EndedAt = p.now
 	ro.HeldSince = time.Time{}
+	p.recordChecks()
 	p.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",
 		ro.Generation, p.desired, ro.Revision)
 
@@ -321,10 +340,11 @@ func (p *planner) failRollout(c *api.Cause) {
 	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro)
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
-	// Upgraded has the stateful pods that have been ready with the change. They may have upgraded their data, which the
-	// previous version may not be able to read (decision 103).
+	// Upgraded has the pods with data that have been ready with the change. They may have upgraded it, so that the
+	// previous version cannot read it (decision 103).
 	declared := api.Deref(p.app.Spec.Update).OnFailure
-	pausesByDefault := declared == "" && len(ro.Upgraded) > 0
+	isAbortedCanary := c.Reason == api.ReasonAborted && p.app.Effective.Stateful == nil // a person wants it gone
+	pausesByDefault := declared == "" && len(ro.Upgraded) > 0 && !isAbortedCanary
 
 	switch {
 	case healthy == nil || ro.IsRollback() || changesNothing: // there is nothing better to return to
@@ -365,6 +385,7 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 	rollback.Placed = failed.Placed
 	rollback.Failed = 0
 	rollback.Promoted = false
+	rollback.Checks = nil
 
 	template := p.target.template
 	if !keepsSpec {

@@ -49,13 +49,17 @@ func classifyMembers(pods podSets, app *api.App, s workload.State) podSets {
 }
 
 // listUpgraded returns the ordinals that have been ready with a change since the last complete rollout. They may have
-// converted their data, so by default they never get the previous version again (decision 103).
-func listUpgraded(app *api.App, current []*api.Pod, now time.Time) []int {
+// converted their data, so by default they never get the previous version again (decision 103). The pods of any other
+// app that writes data share the ordinal 0. hasStarted reports whether a ready pod has come far enough for that.
+func listUpgraded(app *api.App, current []*api.Pod, hasStarted func(*api.Pod) bool) []int {
 	ro := app.Status.Rollout
 	upgraded := slices.Clone(ro.Upgraded)
 
 	healthy := app.Status.LastHealthy()
-	if ro.Phase == api.RolloutComplete || ro.IsRollback() || healthy == nil {
+	isStateful := app.Effective.Stateful != nil
+	hasData := isStateful || app.Effective.Writes() != "" || app.Effective.StaysWithHost()
+
+	if ro.Phase == api.RolloutComplete || ro.IsRollback() || healthy == nil || !hasData {
 		return upgraded
 	}
 
@@ -64,12 +68,14 @@ func listUpgraded(app *api.App, current []*api.Pod, now time.Time) []int {
 		// change.
 		isChanged := healthy.Revision != ro.Revision || !pod.Meta.CreatedAt.Before(ro.StartedAt)
 
-		// Without a health check, a program is ready even if it exits at once, so it must have run for a while.
-		hasStarted := pod.Spec.Health != nil ||
-			now.Sub(pod.Status.ReadyAt) >= api.Deref(app.Effective.Update).HealthyFor.D()
+		ordinal := ordinalOf(pod)
+		if !isStateful {
+			// More pods of the same revision convert nothing.
+			ordinal, isChanged = 0, healthy.Revision != ro.Revision
+		}
 
-		if isChanged && hasStarted && !slices.Contains(upgraded, ordinalOf(pod)) {
-			upgraded = append(upgraded, ordinalOf(pod))
+		if isChanged && hasStarted(pod) && !slices.Contains(upgraded, ordinal) {
+			upgraded = append(upgraded, ordinal)
 		}
 	}
 

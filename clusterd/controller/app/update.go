@@ -26,6 +26,10 @@ func (p *planner) updatePods() {
 	hasOthers := len(p.pods.outdated) > 0 || slices.ContainsFunc(p.pods.stopping, isOther)
 
 	if p.update.Strategy == api.StrategyRecreate && hasOthers {
+		if p.awaitsRequests && len(p.pods.current) == 0 {
+			return // the old pods have yet to be asked for their front pages
+		}
+
 		for _, pod := range p.pods.outdated {
 			p.stopPod(pod, oldRevision, "old revision")
 		}

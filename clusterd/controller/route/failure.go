@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"time"
 
@@ -99,13 +100,17 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 		next := *route
 		next.Status.Failure = computeFailure(route, app, last, api.Now())
 
-		if isFailing(&next) == isFailing(route) {
+		if next.Status.Failure == route.Status.Failure {
 			continue
 		}
 
 		_, err := client.Of(r.Client, api.Routes).PutPart(ctx, &next, api.FailurePart)
 		if err != nil && !batch.IsGone(err) {
 			return fmt.Errorf("write the status of %s: %w", route.Ref(), err)
+		}
+
+		if isFailing(&next) == isFailing(route) {
+			continue
 		}
 
 		event := api.Event{Reason: api.ReasonHealthy, Message: "most requests no longer fail"}
@@ -121,7 +126,11 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 
 // computeFailure returns status.failure of a route. app is the app whose requests have failed, or nil.
 func computeFailure(route *api.Route, app *api.App, responses api.Responses, now time.Time) api.RouteFailure {
+	// After another change, such as the undo, the advice to undo would bring the bad version back.
 	current := route.Status.Failure
+	if current.Generation != api.Deref(app).Meta.Generation {
+		current.Generation = 0
+	}
 
 	// Requests without a pod are no fault while the app has no replicas as declared, or once it has pods again.
 	// Method is empty if the edges remember no failed request. The stored reason applies then.
@@ -163,5 +172,26 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 		App:     responses.LastFailure.App,
 		Reason:  responses.LastFailure.Reason,
 		Message: fmt.Sprintf("%d of %d requests failed (%s)", sum.Failed, sum.Requests, responses.LastFailure),
+
+		Generation: findSuspect(app, now),
 	}
+}
+
+// suspectTime is how long after its end a rollout is the likely cause of a failing route. With little traffic, the
+// failure takes up to three of those minutes to show.
+const suspectTime = 10 * time.Minute
+
+// findSuspect returns the generation of an app whose rollout has just ended, or 0. The app may be nil.
+func findSuspect(app *api.App, now time.Time) int64 {
+	// Only rollouts that were judged have checks. An undo restores only the spec, so it does not help after a rollout
+	// for another reason, such as a changed secret, or if a front page was broken before.
+	ro := api.Deref(app).Status.Rollout
+	wasBroken := func(page api.FrontPage) bool { return page.Old.Status >= http.StatusInternalServerError }
+
+	isRecent := ro.Phase == api.RolloutComplete && now.Sub(ro.EndedAt) < suspectTime
+	if !isRecent || ro.Checks == nil || ro.Reason != "" || slices.ContainsFunc(ro.Checks.FrontPages, wasBroken) {
+		return 0
+	}
+
+	return ro.Generation
 }

@@ -110,6 +110,8 @@ func newSliceSpec(svc *api.Service, app *api.App, target api.EndpointsTarget) ap
 		return spec
 	}
 
+	spec.Rollout = api.DescribeRolloutToEdges(app)
+
 	spec.ReportsDemand = app.Effective.FollowsDemand()
 	if !app.Effective.CanSleep() {
 		return spec

@@ -129,7 +129,7 @@ func (c *cluster) startShop(t *testing.T, first shopRelease) *module {
 	return m
 }
 
-// TestBadReleases rolls out releases that pass their health check, and fail visitors. Only make soak tries all.
+// TestBadReleases rolls out releases that pass their health check, and would fail visitors. Only make soak tries all.
 func TestBadReleases(t *testing.T) {
 	t.Parallel()
 
@@ -139,17 +139,26 @@ func TestBadReleases(t *testing.T) {
 		want      []string // in the error
 	}{
 		{"one broken path of two", `CART_COLUMN = "total"`, 8000, []string{"(GET /cart: 500)", "Last log lines"}},
-		{"missing column", `HOME_COLUMN = "title", CART_COLUMN = "title"`, 8000, []string{": 500)", "Last log lines"}},
-		{"wrong variable", `DB_HOST = "127.0.0.1"`, 8000, []string{": 500)", "Last log lines"}},
-		{"wrong port", "", 8080, []string{": connection refused)"}},
+		{
+			"missing column",
+			`HOME_COLUMN = "title", CART_COLUMN = "title"`,
+			8000,
+			[]string{"shop.test/ (500)", "Last log lines"},
+		},
+		{"wrong variable", `DB_HOST = "127.0.0.1"`, 8000, []string{"shop.test/ (500)", "Last log lines"}},
+		{"wrong port", "", 8080, []string{"(connection refused)"}},
 	}
 
 	c := startClusterWith(t, "release", 2, 1)
 	m := c.startShop(t, shopRelease{replicas: 1, port: 8000})
 
 	for _, replicas := range []int{1, 12}[:chooseRounds(1, 2)] {
-		m.write(t, shopRelease{replicas: replicas, port: 8000}.String())
-		m.apply(t)
+		m.write(t, shopRelease{replicas, 8000, fmt.Sprintf(`RELEASE = "%d"`, replicas)}.String())
+
+		out, code := m.run(t, "apply", "-auto-approve", "-input=false", "-no-color")
+		if code != 0 || !strings.Contains(out, "checked the front page shop.test/ (200) and 0 requests") {
+			t.Fatalf("got the exit code %d, want a good release that says what was checked:\n%s", code, out)
+		}
 
 		for _, release := range releases[:chooseRounds(1, len(releases))] {
 			t.Run(fmt.Sprintf("%s with %d replicas", release.name, replicas), func(t *testing.T) {
@@ -174,8 +183,8 @@ func TestBadReleases(t *testing.T) {
 					t.Error("the error has a query string")
 				}
 
-				if testkit.IsLong && failed > 40 { // that depends on the speed of the machine
-					t.Errorf("%d requests failed, want at most 40", failed)
+				if failed > 0 {
+					t.Errorf("%d requests failed, want the old pods to answer them", failed)
 				}
 			})
 		}

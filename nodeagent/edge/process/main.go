@@ -39,6 +39,8 @@ const (
 	requestResponses = "GET /responses"
 	requestMetrics   = "GET /metrics"
 	requestTraffic   = "POST /traffic" // takes the counts of requests
+
+	requestFrontPages = "GET /front-pages"
 )
 
 // Headers of the responses to updates and health checks. They are present or absent.
@@ -274,6 +276,7 @@ func (c *controlServer) newHandler(metrics prometheus.Gatherer) http.Handler {
 	mux.HandleFunc(requestTraffic, c.serveTraffic)
 	mux.HandleFunc(requestDemand, c.serveDemand)
 	mux.HandleFunc(requestResponses, c.serveResponses)
+	mux.HandleFunc(requestFrontPages, c.serveFrontPages)
 	mux.HandleFunc(requestWakes, c.serveWakes)
 	mux.Handle(requestMetrics, daemon.MetricsHandler(metrics))
 

@@ -45,7 +45,7 @@ func limitPending(uids []string) []string { return uids[:min(len(uids), api.MaxP
 
 // reportPending reports the pods for which any process of the edge has pending requests. While there are some,
 // it schedules the next check early.
-// A request is pending until its response headers arrive. The stop signal of its pod waits for that (decision 39).
+// A request is pending until its response has ended. The stop signal of its pod waits for that (decision 39).
 func (m *Manager) reportPending() {
 	var uids []string
 	for _, p := range m.group.instances {

@@ -24,13 +24,14 @@ type answers struct {
 	report func(uids []string) // see Config.ReportCached
 
 	mu        sync.Mutex
-	expiries  map[netip.Addr]time.Time // of the last answer with an IPv4 address, or with the IPv6 address of its pod
+	expiries  map[netip.Addr]time.Time // of the last answer with a pod, by its IPv4 address
 	prunedAt  time.Time
 	withdrawn map[string]time.Time // the same for pods that are no longer ready, by UID
 }
 
-// add records the addresses of an answer.
-func (a *answers) add(records []dns.RR) {
+// add notes the addresses of the ready pods in an answer, and returns their records. The name of an ordinal needs no
+// note: it resolves until its pod has ended, so no wait would help.
+func (a *answers) add(records []dns.RR) []dns.RR {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
@@ -41,19 +42,17 @@ func (a *answers) add(records []dns.RR) {
 	}
 
 	for _, rr := range records {
-		switch rr := rr.(type) {
-		case *dns.A:
+		if rr, ok := rr.(*dns.A); ok {
 			ip, _ := netip.AddrFromSlice(rr.A)
 			a.expiries[ip] = now.Add(clientCacheTime)
-		case *dns.AAAA: // it ends with the IPv4 address
-			a.expiries[netip.AddrFrom4([4]byte(rr.AAAA[12:]))] = now.Add(clientCacheTime)
 		}
 	}
+
+	return records
 }
 
 // withdraw reports the pods that are ready only in the previous slices, until the answers so far have expired. Slices
-// may be nil. Later answers do not count: the name of an ordinal resolves until its pod has ended, so clients that
-// keep asking for it would hold the pod up for its whole grace period.
+// may be nil.
 func (a *answers) withdraw(previous, current []*api.Endpoints) {
 	if a.report == nil {
 		return

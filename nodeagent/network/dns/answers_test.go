@@ -58,11 +58,10 @@ func TestPodIsReportedWhileClientsMayHaveCachedIt(t *testing.T) {
 		"tasks":                 {"tasks.web.shop.svc.", dns.TypeA, age, drain, "stops"},
 		"IPv6":                  {"tasks.web.shop.svc.", dns.TypeAAAA, age, drain, "stops"},
 		"app":                   {"db.shop.app.", dns.TypeA, age, drain, "stops"},
-		"ordinal":               {"db-0.db.shop.app.", dns.TypeA, age, drain, "stops"},
+		"ordinal":               {"db-0.db.shop.app.", dns.TypeA, age, drain, ""},
 		"deleted slices":        {"db.shop.app.", dns.TypeA, age, remove, "stays stops"},
 		"new list":              {"db.shop.app.", dns.TypeA, age, reset, "stops"},
 		"virtual IP":            {"web.shop.svc.", dns.TypeA, age, drain, ""},
-		"other ordinal":         {"db-1.db.shop.app.", dns.TypeA, age, drain, ""},
 		"expired answer":        {"peers.shop.svc.", dns.TypeA, clientCacheTime, drain, ""},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -271,8 +271,6 @@ func (z *zone) answer(q dns.Question, from netip.Addr, reply *dns.Msg) bool {
 		}
 	}
 
-	z.answers.add(reply.Answer)
-
 	if !exists {
 		reply.Rcode = dns.RcodeNameError
 	}
@@ -362,7 +360,7 @@ func (z *zone) lookupApp(app key, q dns.Question) (exists bool, records []dns.RR
 		return true, records
 	}
 
-	return true, z.addIPv6(listReadyPods(q.Name, endpoints...), z.hasIPv6Service(app))
+	return true, z.addIPv6(z.answers.add(listReadyPods(q.Name, endpoints...)), z.hasIPv6Service(app))
 }
 
 // lookupOrdinal returns the address of one ordinal of a stateful app, even if it is not
@@ -430,7 +428,8 @@ func (z *zone) lookupService(
 
 	switch {
 	case svc.Effective.IsHeadless():
-		records = append(records, listReadyPods(q.Name, z.endpoints[key{svc.Meta.Namespace, svc.Meta.Name}])...)
+		pods := listReadyPods(q.Name, z.endpoints[key{svc.Meta.Namespace, svc.Meta.Name}])
+		records = append(records, z.answers.add(pods)...)
 	case api.Deref(svc.Effective.AllPorts) && z.isPodOf(app, from):
 		// As in Docker Compose, a program can bind to the name of its own service. It could not bind to a virtual IP.
 		records = append(records, newA(q.Name, from))
@@ -447,7 +446,7 @@ func (z *zone) lookupTasks(svc *api.Service, below []string, q dns.Question) (ex
 
 	switch {
 	case len(below) == 0 && q.Qtype != dns.TypeSRV:
-		return true, listReadyPods(q.Name, endpoints)
+		return true, z.answers.add(listReadyPods(q.Name, endpoints))
 	case len(below) == 0 || strings.HasPrefix(below[0], "_"):
 		exists, _ = lookupPorts(listServiceTargets(svc), below, q) // also while no pod is ready
 		_, records = lookupPorts(listTaskTargets(svc, endpoints), below, q)

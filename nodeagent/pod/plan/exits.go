@@ -151,8 +151,12 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		CheckStatus: failed.Termination.CheckStatus,
 	})
 
-	// One crash may be an accident, so it is not yet reported as fatal. A start that was refused will be refused again.
-	persistent := failures >= crashLoopFailures || reason == api.ReasonCannotStart
+	// One crash may be an accident, so it is not yet reported as fatal, unless visitors wait for the pod to start. A
+	// start that was refused will be refused again.
+	hasServed := p.record.WasReady && at.Sub(p.record.Status.ReadyAt) > startingPeriod
+	failsFast := p.pod.Spec.FailsFast && failed.Attempt == 0 && !hasServed
+
+	persistent := failures >= crashLoopFailures || reason == api.ReasonCannotStart || failsFast
 	exhausted := !p.isSidecar(name) && failures >= *policy.Attempts
 	if !persistent && !exhausted {
 		return

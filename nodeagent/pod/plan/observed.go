@@ -93,7 +93,7 @@ type StartError struct {
 }
 
 // DrainState is how far the drain of the pod's connections is. It is done when no proxy sends new connections to the
-// pod, and the pod has accepted those that arrived, and has begun to answer the requests of edges.
+// pod, and the pod has accepted those that arrived, and has answered the requests of edges.
 type DrainState struct {
 	Running, Done bool
 	Edges         []string // nodes whose edges have had pending requests for seconds

@@ -312,8 +312,8 @@ func (s *state) describeDrain() string {
 		others = fmt.Sprintf(" and %d more", len(edges)-1)
 	}
 
-	return fmt.Sprintf("waiting until the pod answers the requests from the edge of %s%s, for at most %s "+
-		"(stop.grace_period)", edges[0], others, s.gracePeriod())
+	return fmt.Sprintf("waiting until the pod answers the requests from the edge of %s%s, and DNS caches expire, "+
+		"for at most %s (stop.grace_period)", edges[0], others, s.gracePeriod())
 }
 
 // explainStopping returns why a pod that was asked to stop has not ended yet.

@@ -14,7 +14,7 @@ import (
 //
 // Before its containers are signalled, a pod is drained (decision 39):
 //  1. The API server learns that the pod stops, and all proxies stop sending it new connections.
-//  2. The pod begins to answer the pending requests of edges (ingress proxies).
+//  2. The pod answers the pending requests of edges (ingress proxies).
 //  3. The pod accepts the connections in its listen backlog, which the kernel would otherwise reset.
 
 // minStopTime is the least time that a sidecar has to stop, even if the grace period is over. PreStopTimeout also

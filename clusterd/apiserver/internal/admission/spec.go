@@ -183,6 +183,8 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 	if needsAdmission {
 		o.Spec = in.Spec
 		o.Meta.Generation++
+		o.Meta.RestoredRollout = in.RestoreRollout
+
 		if err := AdmitSpec(t, old, o, in); err != nil {
 			return nil, err
 		}

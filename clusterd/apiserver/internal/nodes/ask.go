@@ -52,7 +52,13 @@ func askAll[Node, Answer any](nodes []Node, ask func(Node) (Answer, error), add 
 }
 
 // readFromAgent reads a JSON response of a node's agent into out.
-func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any) (err error) {
+func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any) error {
+	return m.readFromAgentWithin(ctx, agentTimeout, node, path, out)
+}
+
+func (m *Manager) readFromAgentWithin(
+	ctx context.Context, timeout time.Duration, node, path string, out any,
+) (err error) {
 	defer func() {
 		if err != nil {
 			m.Log.Debug("request to an agent failed", "node", node, "path", path, "error", err)
@@ -65,7 +71,7 @@ func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any)
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	// The client sends through the tunnel that the agent has opened, which has TLS already.

@@ -16,7 +16,7 @@ import (
 //  1. The server waits for the revision of the endpoints that removes the pod.
 //  2. It asks each connected node to report when its proxy has applied that revision. Until then, the answer lists the
 //     node as Waiting. The pod is Drained when no node is Waiting.
-//  3. A node also reports whether its edge, the ingress proxy, has requests that the pod has not begun to answer. The
+//  3. A node also reports whether its edge, the ingress proxy, has requests that the pod has not answered yet. The
 //     answer lists such a node as Pending. So it does while clients of the node's resolver may have cached the pod.
 //
 // The agent sends the Pending nodes back with its next request, because that may reach a server without their reports.
@@ -55,7 +55,7 @@ func (m *Manager) checkDrained(
 	return answer
 }
 
-// isPending reports whether the edge of a node has requests that a pod has not begun to answer.
+// isPending reports whether the edge of a node has requests that a pod has not answered.
 func isPending(report api.AppliedReport, uid string) bool {
 	_, isListed := slices.BinarySearch(report.Pending, uid)
 	return isListed
@@ -102,7 +102,7 @@ func (m *Manager) serveDrained(w http.ResponseWriter, r *httpapi.Request) error 
 		return err
 	}
 
-	if len(services) == 0 {
+	if len(services) == 0 && !r.Flag("answered") {
 		timeout = min(timeout, maxTimeoutWithoutService)
 	}
 

@@ -31,10 +31,9 @@ const (
 
 // serveResponses answers GET /v1/responses with the results of recent requests at all edges.
 func (m *Manager) serveResponses(w http.ResponseWriter, r *httpapi.Request) error {
-	for _, kind := range []*state.Kind{state.Apps, state.Routes} {
-		if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: kind}); err != nil {
-			return err
-		}
+	edges, revision, err := m.admitToEdges(r)
+	if err != nil {
+		return err
 	}
 
 	query, err := api.ParseResponsesQuery(r.URL.Query())
@@ -42,23 +41,67 @@ func (m *Manager) serveResponses(w http.ResponseWriter, r *httpapi.Request) erro
 		return err
 	}
 
-	snap, err := r.Latest(m.Cache)
+	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(m.sumResponses(r.Context(), edges, query)))
+
+	return nil
+}
+
+// serveFrontPages answers GET /v1/front-pages. It asks a random edge, so that the next try avoids a broken one.
+func (m *Manager) serveFrontPages(w http.ResponseWriter, r *httpapi.Request) error {
+	edges, revision, err := m.admitToEdges(r)
 	if err != nil {
 		return err
 	}
 
-	var edges []*api.Node
+	edges = slices.DeleteFunc(edges, func(node *api.Node) bool {
+		return node.Status.Health.Verdict != api.VerdictReady || node.Status.EdgeFailure != ""
+	})
+
+	answer := api.FrontPagesAnswer{Items: []api.FrontPage{}}
+
+	if len(edges) > 0 {
+		node, path := edges[rand.N(len(edges))].Meta.Name, "/v1/front-pages?"+r.URL.Query().Encode()
+		if err := m.readFromAgentWithin(
+			r.Context(),
+			api.FrontPageTimeout+agentTimeout,
+			node,
+			path,
+			&answer,
+		); err != nil {
+			return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", node, err)
+		}
+	}
+
+	answer.Items = answer.Items[:min(len(answer.Items), api.MaxFrontPages)]
+	reported.Bound(&answer, time.Now(), time.Now())
+	httpapi.Respond(w, http.StatusOK, revision, state.Marshal(answer))
+
+	return nil
+}
+
+// admitToEdges authorizes a question about requests. It returns the edges, and the revision of the store.
+func (m *Manager) admitToEdges(r *httpapi.Request) (edges []*api.Node, revision int64, err error) {
+	for _, kind := range []*state.Kind{state.Apps, state.Routes} {
+		if err := auth.Authorize(r.By, auth.Action{Verb: api.VerbRead, Kind: kind}); err != nil {
+			return nil, 0, err
+		}
+	}
+
+	snap, err := r.Latest(m.Cache)
+	if err != nil {
+		return nil, 0, err
+	}
+
 	if m.Tunnels != nil { // without tunnels, the server cannot reach any agent
 		if edges, err = listDeclaredEdges(snap); err != nil {
-			return err
+			return nil, 0, err
 		}
 	}
 
 	// Waiting for the nodes must not occupy slots of flow control.
 	r.ReleaseSlots()
-	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(m.sumResponses(r.Context(), edges, query)))
 
-	return nil
+	return edges, snap.Revision, nil
 }
 
 // sumResponses asks the nodes, and adds up their reports.
@@ -154,6 +197,7 @@ type responseSums struct {
 type responseSum struct {
 	byAge       [api.ResponseSeconds]api.ResponseCount
 	lastFailure api.FailedRequest
+	lastMiss    api.FailedRequest
 	silence     api.Silence
 }
 
@@ -189,19 +233,26 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 				// Edges are not trusted. A part must not exceed its whole, or a rate could be above 100 %.
 				count.Failed = min(count.Failed, count.Requests)
 				count.Refused = min(count.Refused, count.Failed)
+				count.Missed = min(count.Missed, count.Requests-count.Failed)
+				count.PinnedFailed = min(count.PinnedFailed, count.Pinned)
 				count.StickyFailed = min(count.StickyFailed, count.Sticky)
 				sum.byAge[count.Age] = count.Plus(sum.byAge[count.Age])
 			}
 		}
 
 		sum.silence = sum.silence.Plus(item.Silence)
-
-		// An empty Method means that there was no failure.
-		isNewer := sum.lastFailure.Method == "" || item.LastFailure.Age < sum.lastFailure.Age
-		if item.LastFailure.Method != "" && isNewer {
-			sum.lastFailure = item.LastFailure
-		}
+		sum.lastFailure = selectNewer(sum.lastFailure, item.LastFailure)
+		sum.lastMiss = selectNewer(sum.lastMiss, item.LastMiss)
 	}
+}
+
+// selectNewer returns the newer of two requests. One without a method does not exist.
+func selectNewer(a, b api.FailedRequest) api.FailedRequest {
+	if b.Method != "" && (a.Method == "" || b.Age < a.Age) {
+		return b
+	}
+
+	return a
 }
 
 // export returns the sums of the objects in their order.
@@ -219,6 +270,7 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 				Revision:    revision,
 				Seconds:     slices.DeleteFunc(slices.Clone(sum.byAge[:]), isIdleSecond),
 				LastFailure: sum.lastFailure,
+				LastMiss:    sum.lastMiss,
 				Silence:     sum.silence,
 			})
 		}
@@ -227,5 +279,5 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 	return answer
 }
 
-// isIdleSecond reports whether a second had no requests. Requests omits those with a sticky cookie, which Sticky has.
-func isIdleSecond(c api.ResponseCount) bool { return c.Requests+c.Sticky == 0 }
+// isIdleSecond reports whether a second had no requests.
+func isIdleSecond(c api.ResponseCount) bool { return c.Requests+c.Pinned == 0 }

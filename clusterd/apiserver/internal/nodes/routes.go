@@ -135,7 +135,7 @@ func (m *Manager) Routes() []httpapi.Route {
 			Out:        reflect.TypeFor[api.DrainedAnswer](),
 			Query: []httpapi.Param{
 				{Name: "timeout", Doc: "Maximum time to wait. Defaults to 2s."},
-				{Name: "answered", Doc: "true: also wait until the pod has begun to answer all requests of edges."},
+				{Name: "answered", Doc: "true: also wait until the pod has answered all requests of edges."},
 				{
 					Name: "pending",
 					Doc:  "A node of the previous answer. It stays pending until it reports or dies. Repeatable.",
@@ -211,6 +211,19 @@ func (m *Manager) Routes() []httpapi.Route {
 				{Name: "app", Doc: "An app, as NAMESPACE/NAME. It can be repeated, for at most 100 apps and routes."},
 				{Name: "route", Doc: "A route, in the same way."},
 				{Name: "failing", Doc: "true: also list the routes that fail most requests at any edge."},
+			},
+		},
+		{
+			Pattern:    "GET /v1/front-pages",
+			Permission: api.VerbRead,
+			Serve:      m.serveFrontPages,
+			Summary: "Let one edge ask two revisions of an app for the front pages of its routes. " +
+				"It requires the permission to read the apps and routes of all namespaces",
+			Out: reflect.TypeFor[api.FrontPagesAnswer](),
+			Query: []httpapi.Param{
+				{Name: "namespace", Doc: "Namespace of the app."},
+				{Name: "app", Doc: "Name of the app."},
+				{Name: "revision", Doc: "Its new revision."},
 			},
 		},
 		{

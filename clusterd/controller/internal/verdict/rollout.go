@@ -4,6 +4,7 @@
 package verdict
 
 import (
+	"cmp"
 	"math"
 	"math/bits"
 	"slices"
@@ -13,8 +14,9 @@ import (
 
 // Edges, the ingress proxies on the nodes, count requests by revision and second. Compare sorts them into three
 // timelines: "own" for the new revision, "others" for all other revisions, and "past" for the last healthy one. It
-// makes two checks, and the worse result counts:
-//   - judgeSilence looks for new pods that refuse connections or answer nothing.
+// makes three checks, and the worst result counts:
+//   - judgeSilence looks for new pods that refuse connections, answer only 503, or answer nothing.
+//   - compareSuccesses looks for a revision at which almost nothing succeeds, whatever the status.
 //   - compareErrors compares the error rate with that of the others in the same seconds. If too few requests overlap,
 //     it may fall back to the past.
 //
@@ -22,8 +24,9 @@ import (
 // period gives a likelihood ratio, which says how much likelier its failures are for a worse revision than for an equal
 // one. ratioTest multiplies the ratios of all periods.
 //
-// A sticky request follows a cookie to its pod, so the edge has not chosen its revision at random. A refusal is a
-// connection that a pod has refused. Sets of clients and paths are bit masks of their hashes.
+// The revision of a pinned request was not chosen at random, but by the address of its client, or for a sticky request
+// by a cookie. A refusal is a connection that a pod has refused. A miss is an answer such as 302, 401 or 404, which may
+// be right. Sets of clients and paths are bit masks of their hashes.
 
 // Level is how a revision compares with the others. A larger one is worse.
 type Level int
@@ -61,6 +64,12 @@ const (
 	// minStickyClients is how many sticky clients must have failures until their requests count.
 	minStickyClients = 5
 
+	// A revision serves nobody if fewer than one of clientsPerServed clients has had any success, minMissRate of its
+	// requests have none, and that has lasted minMissSeconds.
+	clientsPerServed = 4
+	minMissRate      = 0.9
+	minMissSeconds   = 5
+
 	// maxHangSeconds is how long a revision may answer nothing while the others do.
 	maxHangSeconds = 30
 	// minHanging is how many of its requests must be open then, and minAnswered how many the others must have served.
@@ -94,6 +103,10 @@ type Rollout struct {
 	IsRetry bool
 	// MaxRefusingSeconds is how long a pod may refuse all connections to a port.
 	MaxRefusingSeconds int
+	// MaxWarmingSeconds is how long a pod may answer only 503.
+	MaxWarmingSeconds int
+	// ServesFrontPage is true if the revision has served the front page of a route.
+	ServesFrontPage bool
 }
 
 // Basis is what a verdict rests on.
@@ -105,21 +118,27 @@ const (
 	Refusing                // a pod that refuses connections
 	Hanging                 // pods that have answered no request
 	Retry                   // its own error rate, since the others are known to be broken
+	Warming                 // a pod that has answered only 503
+	Misses                  // like Concurrent, but each request without success counts as failed
+	Failing                 // its own error rate, which only makes it doubtful
 )
 
 // Comparison is the verdict about a rollout, with its evidence.
 type Comparison struct {
 	Level       Level
+	IsDoubtful  bool // the evidence deserves a warning, also at the level NoWorse
 	Basis       Basis
 	New, Others api.ResponseCount
 	Example     api.FailedRequest // of the new revision
 	Silence     api.Silence       // of the new revision
+	Total       api.ResponseCount // of the new revision, with its pinned requests
 }
 
 // Compare returns whether the revision of a rollout fails more requests than the others. items are those of its app.
 func Compare(ro Rollout, items []api.Responses) Comparison {
 	var own, others, past timeline
 	var ownItem api.Responses
+	var othersSilence api.Silence
 
 	for _, item := range items {
 		switch item.Revision {
@@ -135,11 +154,16 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 			fallthrough
 		default:
 			others.add(item.Seconds, 0, len(others))
+			othersSilence = othersSilence.Plus(item.Silence)
 		}
 	}
 
-	// This needs the refused connections and the separate sticky requests, which the next steps change.
-	bySilence := judgeSilence(ro, ownItem.Silence, &own, &others)
+	if othersSilence.WarmingSeconds > 0 { // those 503 are in no count
+		ownItem.Silence.WarmingSeconds = 0
+	}
+
+	// This needs the refused connections, which the next step removes.
+	bySilence := judgeSilence(ro, ownItem.Silence, own.withPinned(), others.withPinned())
 
 	if ro.IsUnchecked {
 		own.omitRefusals()
@@ -147,23 +171,28 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 		past.omitRefusals()
 	}
 
-	// One client could stick to a new pod, and send it requests that would fail everywhere.
-	if countBits(own.sum(len(own)).StickyFailedClients) >= minStickyClients {
-		own.includeSticky()
-		others.includeSticky()
-	}
-
-	// The comparison with the past is no random sample anyway, so its sticky requests always count.
-	past.includeSticky()
-
-	// A problem that judgeSilence has found wins, unless the error rate gives a worse verdict.
+	// A problem that judgeSilence has found wins, unless the requests give a worse verdict.
 	c := compareErrors(ro, &own, &others, &past)
-	if bySilence.Level != NoWorse && bySilence.Level >= c.Level {
-		c = bySilence
+	c.Example = ownItem.LastFailure
+
+	byMisses := compareSuccesses(ro, own, others)
+	if byMisses.Level > c.Level || (byMisses.IsDoubtful && c.Level == NoWorse) {
+		c = byMisses
+		c.Example = cmp.Or(ownItem.LastMiss, ownItem.LastFailure)
 	}
 
-	c.Example = ownItem.LastFailure
+	if bySilence.Level != NoWorse && bySilence.Level >= c.Level {
+		c.Level, c.Basis = bySilence.Level, bySilence.Basis
+	}
+
 	c.Silence = ownItem.Silence
+	c.Total = own.withPinned().sum(len(own))
+
+	// The route is failing, whichever revision is to blame. Beside a front page that works, one path may be a scanner's.
+	isSpread := max(countBits(c.Total.FailedPaths), countBits(c.Total.FailedClients)) >= minSpread
+	if c.Level == NoWorse && 2*c.Total.Failed > c.Total.Requests && (isSpread || !ro.ServesFrontPage) {
+		c.IsDoubtful, c.Basis, c.Example = true, Failing, ownItem.LastFailure
+	}
 
 	return c
 }
@@ -171,23 +200,32 @@ func Compare(ro Rollout, items []api.Responses) Comparison {
 // judgeSilence returns the verdict about new pods that do not answer, or have only just begun to.
 func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Comparison {
 	all, recent := own.sum(len(own)), others.sum(recentSeconds)
-	answers := all.Requests + all.Sticky - all.Refused // Requests includes refusals, but no sticky requests yet
+	answers := all.Requests - all.Refused
 
 	// A port on which no version listens is no fault of this one. The window reaches back from the newest request to
 	// the others, because their pods may have stopped since.
 	newest := max(0, slices.IndexFunc(others[:], hasRequests))
-	isNewRefusal := silence.RefusingSeconds > 0 && others.sum(newest+recentSeconds).Refused == 0
+	last := others.sum(newest + recentSeconds)
+	isNewRefusal := silence.RefusingSeconds > 0 && last.Refused == 0
 
 	// If a dependency hangs, the others answer nothing either.
 	hangsAlone := silence.Hanging > 0 && answers == 0 && recent.Requests-recent.Failed >= minAnswered
 
-	c := Comparison{New: all, Others: recent}
+	var c Comparison
+
+	// The others fail too if a dependency is down, and then a release must be able to go out. With any other answer,
+	// this may be one client that has an edge for itself, and asks for a page that is always unavailable.
+	warmsAlone := silence.WarmingSeconds > 0 && answers == 0 && 2*last.Failed <= last.Requests
 
 	switch {
+	case warmsAlone && silence.WarmingSeconds > ro.MaxWarmingSeconds:
+		c.Level, c.Basis = Worse, Warming
 	case isNewRefusal && silence.RefusingSeconds > ro.MaxRefusingSeconds:
 		c.Level, c.Basis = Worse, Refusing
 	case hangsAlone && silence.HangingSeconds > maxHangSeconds && silence.Hanging >= minHanging:
 		c.Level, c.Basis = Worse, Hanging
+	case warmsAlone:
+		c.Level, c.Basis = Suspicious, Warming
 	case isNewRefusal:
 		c.Level, c.Basis = Suspicious, Refusing
 	case hangsAlone:
@@ -204,10 +242,18 @@ func judgeSilence(ro Rollout, silence api.Silence, own, others *timeline) Compar
 // compareErrors returns the verdict about the error rate of the new revision.
 func compareErrors(ro Rollout, own, others, past *timeline) Comparison {
 	if ro.IsRetry {
-		return judgeRetry(own.sum(len(own)))
+		return judgeRetry(own.withPinned().sum(len(own)))
 	}
 
-	c := compareConcurrent(own, others)
+	// One client could stick to a new pod, and send it requests that would fail everywhere.
+	all := own.sum(len(own))
+	ownSample, othersSample := own, others
+
+	if countBits(all.StickyFailedClients) >= minStickyClients {
+		ownSample, othersSample = own.withSticky(), others.withSticky()
+	}
+
+	c := compareConcurrent(ownSample, othersSample)
 
 	// The past cannot tell a worse revision from an outage that has just begun. So it decides only where old pods stop
 	// first. While others serve, it can only raise suspicion: their next requests will show which it is. After the last
@@ -217,14 +263,63 @@ func compareErrors(ro Rollout, own, others, past *timeline) Comparison {
 		return c
 	}
 
-	withPast := compareWithPast(own, past)
-	if ro.HasOthers {
+	// That comparison is no random sample anyway, so pinned requests count. They show that others have served, too.
+	withPast := compareWithPast(own.withPinned(), past.withPinned())
+
+	// A client can save its broken requests for the new pod. So the failures must reach several clients, if the site
+	// has them.
+	isSpread := countBits(all.FailedClients) >= min(minSpread, countBits(all.Clients))
+
+	if ro.HasOthers || all.Pinned >= minOverlap || !isSpread {
 		withPast.Level = min(withPast.Level, Suspicious)
 	}
 
 	if withPast.Level > c.Level {
 		return withPast
 	}
+
+	return c
+}
+
+// compareSuccesses returns whether the new revision serves almost nobody, while the others serve most requests.
+//
+// One client can drown all successes in requests for pages that the release has removed or closed. So a rollback takes
+// several clients without any success, or all clients of a site that has no front page. Anything less is only a doubt.
+func compareSuccesses(ro Rollout, own, others timeline) Comparison {
+	all := own.sum(len(own))
+	if all.Missed == 0 {
+		return Comparison{}
+	}
+
+	oldestMiss := 0
+
+	for age := range own {
+		if own[age].Missed > 0 {
+			oldestMiss = age
+		}
+
+		own[age].Failed += own[age].Missed
+		others[age].Failed += others[age].Missed
+	}
+
+	c := compareConcurrent(&own, &others)
+	if errorRate(c.New) < minMissRate || 2*c.Others.Failed >= c.Others.Requests {
+		return Comparison{}
+	}
+
+	hasAllClients := others.sum(len(others)).Clients&^all.Clients == 0
+	isSpread := countBits(all.Clients) >= minSpread || (hasAllClients && !ro.ServesFrontPage)
+
+	c.IsDoubtful = c.Level != NoWorse && c.New.Failed >= minFailed
+
+	switch {
+	case clientsPerServed*countBits(all.ServedClients) >= countBits(all.Clients):
+		c.Level = NoWorse
+	case oldestMiss < minMissSeconds || !isSpread:
+		c.Level = min(c.Level, Suspicious)
+	}
+
+	c.Basis = Misses
 
 	return c
 }
@@ -273,12 +368,27 @@ func (t *timeline) omitRefusals() {
 	}
 }
 
-func (t *timeline) includeSticky() {
+// withPinned returns a copy whose requests include the pinned ones.
+func (t *timeline) withPinned() *timeline {
+	all := *t
 	for age, s := range t {
-		t[age].Requests += s.Sticky
-		t[age].Failed += s.StickyFailed
-		t[age].FailedClients |= s.StickyFailedClients
+		all[age].Requests += s.Pinned
+		all[age].Failed += s.PinnedFailed
 	}
+
+	return &all
+}
+
+// withSticky returns a copy in which the few that count of the sticky requests stand for all pinned ones.
+func (t *timeline) withSticky() *timeline {
+	all := *t
+	for age, s := range t {
+		all[age].Requests += s.Sticky
+		all[age].Failed += s.StickyFailed
+		all[age].Pinned = 0
+	}
+
+	return &all
 }
 
 func hasRequests(c api.ResponseCount) bool { return c.Requests > 0 }
@@ -318,8 +428,10 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 		p = period{}
 	}
 
-	// With enough requests, the test would also find a difference that is too small for a rollback.
-	if excess < minExcess*float64(c.New.Requests) {
+	// With enough requests, the test would also find a difference that is too small for a rollback. Edges randomize
+	// only the paths that fail, so the difference is spread over the pinned requests, too.
+	both := c.New.Plus(c.Others)
+	if excess*float64(both.Requests) < minExcess*float64(c.New.Requests)*float64(both.Requests+both.Pinned) {
 		return c
 	}
 
@@ -328,7 +440,7 @@ func compareConcurrent(own, others *timeline) (c Comparison) {
 		test.add(each.own, each.others, maxPeriodRatio)
 	}
 
-	c.Level = test.decide(c.New.Failed)
+	c.Level = test.decide(c.New.Failed + c.New.PinnedFailed)
 
 	return c
 }
@@ -350,11 +462,7 @@ func compareWithPast(own, past *timeline) Comparison {
 		}
 	}
 
-	// Nothing is random here: a client can save its broken requests for the new pod. So the failures must reach
-	// several clients, if the site has them.
-	isSpread := countBits(c.New.FailedClients) >= min(minSpread, countBits(c.New.Clients))
-
-	if rate := errorRate(c.New); isSpread && rate > minPastFactor*worstRecent && rate >= worstRecent+minExcess {
+	if rate := errorRate(c.New); rate > minPastFactor*worstRecent && rate >= worstRecent+minExcess {
 		var test ratioTest
 		test.add(c.New, c.Others, math.Inf(1)) // the only period must be able to decide
 		c.Level = test.decide(c.New.Failed)

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -36,8 +37,19 @@ func TestCompare(t *testing.T) {
 	clean := answered(0, 180, 10, 0)
 	stopped := answered(5, 180, 20, 0)
 	sticky := func(failed, clients int) seconds {
-		return repeat(0, 10, api.ResponseCount{Sticky: 5, StickyFailed: failed, StickyFailedClients: clients})
+		return repeat(0, 10, api.ResponseCount{
+			Pinned: 50, PinnedFailed: 10 * failed, Sticky: 5, StickyFailed: failed, StickyFailedClients: clients,
+		})
 	}
+	pinned := func(oldest, requests, failed int) seconds {
+		return repeat(0, oldest, api.ResponseCount{Pinned: requests, PinnedFailed: failed})
+	}
+	missed := func(oldest, clients, servedClients int) seconds {
+		count := api.ResponseCount{Requests: 5, Missed: 5, Clients: clients, ServedClients: servedClients}
+		return repeat(0, oldest, count)
+	}
+	visited := repeat(0, 180, api.ResponseCount{Requests: 10, Clients: 0b11})
+	withFrontPage := Rollout{HasOthers: true, ServesFrontPage: true}
 	failedFor := func(clients, failedClients int) seconds {
 		return repeat(0, 2, api.ResponseCount{Requests: 20, Failed: 10, Clients: clients, FailedClients: failedClients})
 	}
@@ -47,6 +59,7 @@ func TestCompare(t *testing.T) {
 		own, old, podless, rolledBack seconds
 		silence                       api.Silence
 		want                          Level
+		isDoubtful                    bool // only checked if it is true, or with a front page
 	}{
 		"no requests":            {rollout: beside},
 		"no errors":              {rollout: beside, own: answered(0, 5, 10, 0), old: clean},
@@ -83,11 +96,29 @@ func TestCompare(t *testing.T) {
 			rolledBack: answered(33, 35, 20, 20),
 			want:       Worse,
 		},
-		"one of many clients fails alone": {rollout: alone, own: failedFor(0b1111, 0b1), old: stopped},
+		"one of many clients fails alone": {rollout: alone, own: failedFor(0b1111, 0b1), old: stopped, want: Suspicious},
 		"the only client fails":           {rollout: alone, own: failedFor(0b1, 0b1), old: stopped, want: Worse},
 
-		"one sticky client fails":  {rollout: beside, own: sticky(5, 0b1), old: sticky(0, 0)},
+		"one sticky client fails":  {rollout: beside, own: sticky(5, 0b1), old: sticky(0, 0), want: Suspicious},
 		"many sticky clients fail": {rollout: beside, own: sticky(5, 0b11111), old: sticky(0, 0), want: Worse},
+
+		"a pinned client fails":           {rollout: beside, own: pinned(10, 50, 50), old: clean, want: Suspicious},
+		"an outage after pinned requests": {rollout: alone, own: slices.Concat(answered(0, 3, 20, 20), pinned(8, 5, 0)), old: answered(9, 180, 20, 0), want: Suspicious},
+		"a rare path fails":               {rollout: beside, own: slices.Concat(answered(0, 30, 1, 1), pinned(30, 100, 0)), old: answered(0, 30, 1, 0)},
+
+		"nothing succeeds":                 {rollout: beside, own: missed(6, 1, 0), old: clean, want: Worse},
+		"others have yet to get through":   {rollout: beside, own: missed(3, 1, 0), old: clean, want: Suspicious},
+		"only a monitor succeeds":          {rollout: withFrontPage, own: missed(6, 0xff, 1), old: clean, want: Worse},
+		"the only client misses pages":     {rollout: withFrontPage, own: missed(30, 1, 0), old: clean, want: Suspicious},
+		"the visitor stays at the old pod": {rollout: beside, own: missed(30, 1, 0), old: visited, want: Suspicious},
+		"one client floods a removed page": {rollout: beside, own: missed(30, 0b11, 0b10), old: clean, isDoubtful: true},
+		"a scanner misses everywhere":      {rollout: beside, own: missed(30, 1, 0), old: missed(180, 1, 0)},
+		"a scanner fails everywhere":       {rollout: withFrontPage, own: answered(0, 30, 5, 5), old: answered(0, 180, 5, 5)},
+
+		"warms up":           {rollout: beside, old: clean, silence: api.Silence{WarmingSeconds: 50}, want: Suspicious},
+		"never gets warm":    {rollout: beside, old: clean, silence: api.Silence{WarmingSeconds: 51}, want: Worse},
+		"503 for one client": {rollout: beside, own: answered(0, 20, 5, 0), old: clean, silence: api.Silence{WarmingSeconds: 51}},
+		"503 during outage":  {rollout: beside, old: answered(0, 60, 5, 5), silence: api.Silence{WarmingSeconds: 51}},
 
 		"wrong port":                    {rollout: beside, own: refused(0, 6), old: clean, want: Worse},
 		"slow start":                    {rollout: unchecked, own: refused(0, 20), old: clean, silence: api.Silence{RefusingSeconds: 20}, want: Suspicious},
@@ -105,7 +136,7 @@ func TestCompare(t *testing.T) {
 			ro := c.rollout
 			ro.Revision, ro.Healthy = "new", "old"
 			ro.StartAge, ro.ChangedAge, ro.HealthyAge = 30, 40, 1000
-			ro.MaxRefusingSeconds = 50
+			ro.MaxRefusingSeconds, ro.MaxWarmingSeconds = 50, 50
 
 			got := Compare(ro, []api.Responses{
 				{Revision: "new", Seconds: c.own, Silence: c.silence},
@@ -113,6 +144,10 @@ func TestCompare(t *testing.T) {
 				{Revision: "bad", Seconds: c.rolledBack},
 				{Seconds: c.podless},
 			})
+			if got.Level == NoWorse && (c.isDoubtful || ro.ServesFrontPage) && got.IsDoubtful != c.isDoubtful {
+				t.Errorf("got %+v, want a doubt: %t", got, c.isDoubtful)
+			}
+
 			if got.Level != c.want {
 				t.Errorf("got %+v, want the level %d", got, c.want)
 			}
@@ -125,6 +160,7 @@ type release struct {
 	replicas   int
 	rate       float64 // requests a second
 	stopsFirst bool    // its only pod
+	clients    int     // with different addresses; 0 means 1
 	// chance returns the chance that a request fails, at a time in seconds after the start of the rollout.
 	chance func(isNew bool, at float64) float64
 }
@@ -147,23 +183,53 @@ func (r release) run(random *rand.Rand) (isRolledBack bool, failed int, waited f
 	nextRequest := -history
 	nextStep := startTime
 
+	// Like an edge, the model pins clients, except for a while after a failure of the new revision.
+	places := make([]float64, max(r.clients, 1))
+	for i := range places {
+		places[i] = random.Float64()
+	}
+
+	randomLeft, hasFirstClient := 0, false
+
 	for now := 0.0; ; now += step {
 		for ; nextRequest < now; nextRequest += random.ExpFloat64() / r.rate {
 			if oldPods+newPods == 0 {
 				continue
 			}
 
+			place := random.Float64()
+
+			isPinned := oldPods > 0 && newPods > 0 && randomLeft == 0
+			if isPinned {
+				client := random.IntN(len(places))
+				if !hasFirstClient {
+					places[client], hasFirstClient = 0, true
+				}
+
+				place = places[client]
+			}
+
 			revision := 0
-			if random.IntN(oldPods+newPods) < newPods {
+			if place*float64(oldPods+newPods) < float64(newPods) {
 				revision = 1
 			}
 
-			count := &counts[revision][int(offset+nextRequest)]
-			count.Requests++
-
+			failures := 0
 			if random.Float64() < r.chance(revision == 1, nextRequest) {
-				count.Failed++
-				failed += revision
+				failures = 1
+			}
+
+			result := api.ResponseCount{Requests: 1, Failed: failures}
+			if isPinned {
+				result = api.ResponseCount{Pinned: 1, PinnedFailed: failures}
+			}
+
+			count := &counts[revision][int(offset+nextRequest)]
+			*count = count.Plus(result)
+
+			if revision == 1 {
+				failed += failures
+				randomLeft = min(max(randomLeft+21*failures-1, 0), 100)
 			}
 		}
 
@@ -174,7 +240,7 @@ func (r release) run(random *rand.Rand) (isRolledBack bool, failed int, waited f
 		items := []api.Responses{{Revision: "old"}, {Revision: "new"}}
 		for revision := range items {
 			for second, count := range counts[revision][:int(offset+now)+1] {
-				if count.Age = int(offset+now) - second; count.Requests > 0 {
+				if count.Age = int(offset+now) - second; count.Requests+count.Pinned > 0 {
 					items[revision].Seconds = append(items[revision].Seconds, count)
 				}
 			}
@@ -218,6 +284,7 @@ func TestGoodReleasesPass(t *testing.T) {
 
 	for range releases {
 		r := release{replicas: int(pick(1, 1, 2, 3, 12)), rate: pick(0.3, 2, 20, 20, 200)}
+		r.clients = int(pick(1, 5, 100))
 		r.stopsFirst = r.replicas == 1 && random.IntN(3) == 0
 
 		background := pick(0, 0.01, 0.01, 0.05, 0.5)
@@ -255,7 +322,7 @@ func TestGoodReleasesPass(t *testing.T) {
 	}
 }
 
-// TestBadReleasesFail has the numbers of the guide about releases: with how much traffic a release is caught.
+// TestBadReleasesFail shows with how much traffic a release is caught whose front page works.
 func TestBadReleasesFail(t *testing.T) {
 	releases := 200
 	if testkit.IsShort(t) {
@@ -277,13 +344,13 @@ func TestBadReleasesFail(t *testing.T) {
 		{replicas: 1, rate: 5, share: 0.5, wantPercent: 90},
 		{replicas: 12, rate: 5, share: 0.5, wantPercent: 90},
 		{replicas: 1, rate: 1, share: 1, wantPercent: 75},
-		{replicas: 12, rate: 1, share: 1, wantPercent: 75},
+		{replicas: 12, rate: 1, share: 1, wantPercent: 50}, // the wait ends while one pod of 13 is new
 		{replicas: 1, rate: 1, share: 0.5, wantPercent: 40},
 		{replicas: 1, rate: 0.2, share: 1}, // too little traffic: only logged
 	} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(2, 2))
-			r := release{replicas: c.replicas, rate: c.rate, stopsFirst: c.stopsFirst}
+			r := release{replicas: c.replicas, rate: c.rate, stopsFirst: c.stopsFirst, clients: 10}
 			r.chance = func(isNew bool, _ float64) float64 {
 				if isNew {
 					return c.share
@@ -342,6 +409,53 @@ func TestJudgeRoute(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			if got, sum := JudgeRoute(c.seconds, c.wasFailing); got != c.want {
 				t.Errorf("got %t for %+v, want %t", got, sum, c.want)
+			}
+		})
+	}
+}
+
+func TestJudgeFrontPage(t *testing.T) {
+	status := func(code int) api.PageResult { return api.PageResult{Status: code} }
+	refused, loop := api.PageResult{Reason: api.ReasonConnectionRefused}, api.PageResult{Reason: api.ReasonRedirectLoop}
+
+	// waits is the time until the verdict is final, with a question each second.
+	for name, c := range map[string]struct {
+		old, new api.PageResult
+		waits    int
+		want     Level
+	}{
+		"served":          {status(200), status(200), 0, NoWorse},
+		"sent to a login": {status(200), status(302), 0, NoWorse},
+		"slow":            {status(200), api.PageResult{Status: 200, Millis: 9000}, 1, NoWorse},
+		"500":             {status(200), status(500), 2, Worse},
+		"401":             {status(302), status(401), 2, Worse},
+		"loop":            {status(200), loop, 2, Worse},
+		"404":             {status(200), status(404), 20, Worse},
+		"503":             {status(200), status(503), 50, Worse},
+		"refused":         {status(200), refused, 30, Worse},
+		"404 in both":     {status(404), status(404), 0, NoWorse},
+		"outage":          {status(503), status(503), 0, NoWorse},
+		"a repair starts": {status(500), refused, 4, NoWorse},
+		"an API starts":   {status(404), refused, 30, Worse},
+		"one old error":   {status(500), status(404), 4, NoWorse},
+		"no old pod":      {api.PageResult{}, status(500), 0, NoWorse},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ro := Rollout{MaxRefusingSeconds: 30, MaxWarmingSeconds: 50}
+
+			waits, got := -1, Suspicious
+			for got == Suspicious && waits < 100 {
+				waits++
+				got = JudgeFrontPage(
+					ro,
+					api.FrontPage{Old: c.old, New: c.new},
+					waits+1,
+					time.Duration(waits)*time.Second,
+				)
+			}
+
+			if got != c.want || waits != c.waits {
+				t.Errorf("got the level %d after %d s, want %d after %d s", got, waits, c.want, c.waits)
 			}
 		})
 	}

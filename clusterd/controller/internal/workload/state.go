@@ -42,6 +42,9 @@ type State struct {
 	IsUnrouted bool
 	// Requests is the verdict about the rollout of an app. It is zero if nothing speaks against it.
 	Requests RequestVerdict
+	// IsRouted is true if a route leads to an app. FrontPages is only set then.
+	IsRouted   bool
+	FrontPages FrontPageVerdict
 	// Refused has the objects that the API refused when the previous plan was applied.
 	Refused batch.Refusals
 	// MaxSurge is the surge for which nodes and quota had room when the previous plan was applied, or 0 for any.
@@ -92,12 +95,27 @@ type RequestVerdict struct {
 	Rollout int64 // its number
 	Level   verdict.Level
 	Cause   *api.Cause // only for verdict.Worse
-	// Wait is only set while a new pod refuses connections: how long the rollout must be able to wait for it.
+	// Wait is only set while a new pod refuses connections or warms up: how long the rollout must be able to wait.
 	Wait time.Duration
 	// IsPending is true until all edges have answered this leader once.
 	IsPending bool
 	// Silent is the number of edges that had not answered.
 	Silent int
+
+	// These are for api.RolloutChecks. They decide nothing.
+	Requests, Failed int
+	Doubt            string
+}
+
+// FrontPageVerdict is how the revision of one rollout answers the front pages of its routes, compared with the others.
+type FrontPageVerdict struct {
+	Rollout int64         // its number
+	Level   verdict.Level // verdict.Suspicious until it is decided
+	Cause   *api.Cause    // only for verdict.Worse
+	Pages   []api.FrontPage
+
+	HasBaseline  bool // an edge has answered once, so the old pods need not stay for that
+	IsUnanswered bool // it is verdict.NoWorse only because no edge answers
 }
 
 // catchUpTime is how long agents may need to report the statuses that have changed while no leader ran.

@@ -17,6 +17,7 @@ type Waitlist struct {
 	release chan struct{} // closed to release the requests; nil while holding is off
 	waiting int
 	askedAt time.Time
+	since   time.Time // when the first request came that has to wait for release; zero if none has
 }
 
 // SetHolding starts to hold requests, or releases all of them.
@@ -31,6 +32,7 @@ func (w *Waitlist) SetHolding(isHolding bool) {
 	case !isHolding && w.release != nil:
 		close(w.release)
 		w.release = nil
+		w.since = time.Time{}
 	}
 }
 
@@ -48,6 +50,11 @@ func (w *Waitlist) Wait(ctx context.Context, notify func()) {
 	release := w.release
 	w.waiting++
 	isFirst := w.waiting == 1
+
+	if release != nil && w.since.IsZero() {
+		w.since = time.Now()
+	}
+
 	w.mu.Unlock()
 
 	if release != nil {
@@ -64,6 +71,14 @@ func (w *Waitlist) Wait(ctx context.Context, notify func()) {
 	w.mu.Lock()
 	w.waiting--
 	w.mu.Unlock()
+}
+
+// HasWaited reports whether the first request that the waitlist holds or has held came at least d ago.
+func (w *Waitlist) HasWaited(d time.Duration) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	return !w.since.IsZero() && time.Since(w.since) >= d
 }
 
 // TakeWake reports whether the caller must ask for a wake now. It returns true at most once in WakeInterval.

@@ -1,7 +1,7 @@
 // Package responses remembers how the requests of the last minutes have ended, for each route and for each revision
 // of an app. The leader judges rollouts and routes by that: see decisions/0111-releases-are-judged-by-requests.md.
 //
-// Clients cannot choose the keys, so memory is bounded by the declared objects: 12 kB for one that is always busy.
+// Clients cannot choose the keys, so memory is bounded by the declared objects: 14 kB for one that is always busy.
 package responses
 
 import (
@@ -35,10 +35,12 @@ type Request struct {
 	Client netip.Addr
 	// URL is its path and query. Only a hash is kept.
 	URL string
-	// IsSticky is true if its cookie has chosen the pod.
-	IsSticky bool
-	// Failure is nil if it has succeeded.
+	// IsPinned is true if its client has decided between revisions, and IsSticky if it has done so with a cookie.
+	IsPinned, IsSticky bool
+	// Failure is nil unless it has failed.
 	Failure *Failure
+	// Miss is set if it has neither failed nor succeeded, as with the status 404.
+	Miss api.FailedRequest
 }
 
 // Failure is how a request has failed.
@@ -63,6 +65,8 @@ type record struct {
 	seconds  []second // oldest first
 	failure  api.FailedRequest
 	failedAt int64
+	miss     api.FailedRequest
+	missedAt int64
 
 	// worked has the hashes of URLs that have succeeded, each in the place that its hash selects.
 	worked [32]uint32
@@ -74,8 +78,10 @@ type record struct {
 // second is an api.ResponseCount in less memory. The fields for clients and paths are bit sets, see toBit.
 type second struct {
 	at                                        int64
-	requests, failed, refused                 int32
-	clients, failedClients, failedPaths       int32
+	requests, failed, refused, missed         int32
+	clients, failedClients, servedClients     int32
+	failedPaths                               int32
+	pinned, pinnedFailed                      int32
 	sticky, stickyFailed, stickyFailedClients int32
 }
 
@@ -118,37 +124,52 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	s := r.findSecond(at)
 	worked := &r.worked[url%uint32(len(r.worked))]
 
+	isMiss := req.Miss.Method != ""
+
+	// Pinned requests count separately, because a client could aim its errors at one revision to fail a rollout.
 	switch {
-	// These count separately, because a client with a cookie could aim its errors at one revision to fail a rollout.
-	case req.IsSticky:
-		r.addSticky(s, client, req.Failure != nil)
-	case req.Failure == nil:
+	case req.IsPinned:
+		s.pinned++
+
+		if req.Failure != nil {
+			s.pinnedFailed++
+		}
+	case req.Failure != nil:
+		s.addFailure(*req.Failure, *worked == url)
+	case isMiss:
 		s.requests++
-		s.clients |= toBit(client)
-		*worked = url
+		s.missed++
 	default:
-		s.addFailure(client, *req.Failure, *worked == url)
+		s.requests++
 	}
 
-	if req.Failure != nil {
-		r.failedAt = at
-		r.failure = req.Failure.FailedRequest
-		r.failure.Method = clip(r.failure.Method)
-		r.failure.Path = clip(r.failure.Path)
+	if req.IsSticky {
+		r.addSticky(s, client, req.Failure != nil)
+	}
+
+	s.clients |= toBit(client)
+
+	switch {
+	case req.Failure != nil:
+		s.failedClients |= toBit(client)
+		r.failedAt, r.failure = at, clipRequest(req.Failure.FailedRequest)
 
 		if object.Kind == api.Routes.Name {
 			h.failed[object] = r
 		}
+	case isMiss:
+		r.missedAt, r.miss = at, clipRequest(req.Miss)
+	default:
+		s.servedClients |= toBit(client)
+		*worked = url
 	}
 }
 
 // addFailure counts a failed request. hasWorked means that its URL has succeeded before, so the site has broken, and
 // this is not a scanner that tries URLs which always fail.
-func (s *second) addFailure(client uint32, failure Failure, hasWorked bool) {
+func (s *second) addFailure(failure Failure, hasWorked bool) {
 	s.requests++
 	s.failed++
-	s.clients |= toBit(client)
-	s.failedClients |= toBit(client)
 
 	// Only the first segment counts, because a scanner varies the end of a broken path, as in /item/1 and /item/2.
 	segment, _, _ := strings.Cut(strings.TrimPrefix(failure.Path, "/"), "/")
@@ -204,8 +225,13 @@ func hashClient(client netip.Addr) uint32 {
 // constant memory, and can be merged across edges.
 func toBit(hash uint32) int32 { return 1 << (hash % hashBits) }
 
-// clip copies the text, because a part of it would keep the whole request line in memory.
-func clip(s string) string { return strings.Clone(s[:min(len(s), maxText)]) }
+// clipRequest copies the texts that the client has chosen, because a part would keep the whole request line in memory.
+func clipRequest(r api.FailedRequest) api.FailedRequest {
+	r.Method = strings.Clone(r.Method[:min(len(r.Method), maxText)])
+	r.Path = strings.Clone(r.Path[:min(len(r.Path), maxText)])
+
+	return r
+}
 
 // findSecond returns the entry of a second, which it may add. A slow request ends after later ones.
 func (r *record) findSecond(at int64) *second {
@@ -298,10 +324,15 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 			Requests: int(s.requests),
 			Failed:   int(s.failed),
 			Refused:  int(s.refused),
+			Missed:   int(s.missed),
 
 			Clients:       int(s.clients),
 			FailedClients: int(s.failedClients),
+			ServedClients: int(s.servedClients),
 			FailedPaths:   int(s.failedPaths),
+
+			Pinned:       int(s.pinned),
+			PinnedFailed: int(s.pinnedFailed),
 
 			Sticky:              int(s.sticky),
 			StickyFailed:        int(s.stickyFailed),
@@ -312,6 +343,11 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 	if r.failure != (api.FailedRequest{}) {
 		out.LastFailure = r.failure
 		out.LastFailure.Age = int(now - r.failedAt)
+	}
+
+	if r.miss != (api.FailedRequest{}) {
+		out.LastMiss = r.miss
+		out.LastMiss.Age = int(now - r.missedAt)
 	}
 
 	return out

@@ -52,8 +52,8 @@ func TestStickyClientWeighsTheSameWithAnyNumberOfRequests(t *testing.T) {
 
 	for i := range 1000 {
 		client := netip.AddrFrom4([4]byte{192, 0, 2, byte(i % 2)})
-		h.Add(web, "a", Request{At: now, Client: client, IsSticky: true})
-		h.Add(web, "a", Request{At: now, Client: client, IsSticky: true, Failure: &Failure{}})
+		h.Add(web, "a", Request{At: now, Client: client, IsPinned: true, IsSticky: true})
+		h.Add(web, "a", Request{At: now, Client: client, IsPinned: true, IsSticky: true, Failure: &Failure{}})
 	}
 
 	if got := sumSeconds(&h, web); got.Requests != 0 || got.Sticky != 4 || got.StickyFailed != 2 {

@@ -37,6 +37,7 @@ type Pod struct {
 	pool      *Pool
 	timeouts  Timeouts
 	pending   atomic.Int64 // requests that wait for response headers
+	answering atomic.Int64 // requests whose response has not ended, see BeginAnswer
 	ejectedAt atomic.Pointer[time.Time]
 	busy      atomic.Pointer[busyPeriod] // the time in which the pod has accepted no connection
 	isRemoved atomic.Bool
@@ -79,19 +80,10 @@ func (p *Pod) RoundTrip(
 }
 
 // send makes one attempt to send a request.
-func (p *Pod) send(
-	ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer,
-) (resp *http.Response, err error) {
+func (p *Pod) send(ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer) (*http.Response, error) {
 	p.silence.recordRequest()
-
-	// The edge's own HTTP/1.1 client supports neither TLS nor a custom dialer, so such pools use http.Transport.
-	if isHTTP2 || p.pool.needsTransport() {
-		resp, err = p.roundTripTransport(ctx, req, isHTTP2, informer)
-	} else {
-		resp, err = p.roundTripHTTP1(ctx, req, informer)
-	}
-
-	p.silence.recordResult(err)
+	resp, err := p.Exchange(ctx, req, isHTTP2, informer)
+	p.silence.recordResult(resp, err)
 
 	// A client that has left, or an edge without file descriptors, is no evidence against the pod (decision 61).
 	if err != nil && ctx.Err() == nil && isUnreachable(err) && !stall.IsExhausted(err) {
@@ -99,6 +91,18 @@ func (p *Pod) send(
 	}
 
 	return resp, err
+}
+
+// Exchange is RoundTrip without its bookkeeping. It needs no Pick, and its result changes nothing for other requests.
+func (p *Pod) Exchange(
+	ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer,
+) (*http.Response, error) {
+	// The edge's own HTTP/1.1 client supports neither TLS nor a custom dialer, so such pools use http.Transport.
+	if isHTTP2 || p.pool.needsTransport() {
+		return p.roundTripTransport(ctx, req, isHTTP2, informer)
+	}
+
+	return p.roundTripHTTP1(ctx, req, informer)
 }
 
 // isUnreachable reports whether an error shows that a pod is down. Other errors must not eject it,
@@ -118,6 +122,15 @@ func IsOutOfReach(err error) bool {
 
 // HasPending reports whether the pod has not begun to answer all requests that picked it.
 func (p *Pod) HasPending() bool { return p.pending.Load() > 0 }
+
+// BeginAnswer counts a request until EndAnswer. Call it before RoundTrip, so that the pod is never without either count.
+func (p *Pod) BeginAnswer() { p.answering.Add(1) }
+
+// EndAnswer is called when the pod may stop without harm to the request.
+func (p *Pod) EndAnswer() { p.answering.Add(-1) }
+
+// IsAnswering reports whether the pod has not ended all its responses.
+func (p *Pod) IsAnswering() bool { return p.answering.Load() > 0 }
 
 func (p *Pod) findNode() *node { return p.pool.Nodes.find(p.Node) }
 

@@ -13,6 +13,7 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -22,6 +23,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sort"
 	"sync"
 	"time"
 
@@ -67,15 +69,14 @@ type Pool struct {
 	Dial func(context.Context) (net.Conn, error)
 
 	mu   sync.Mutex
-	pods []*Pod
-	byID map[string]*Pod
+	pods []*Pod          // that get requests, sorted by revision
+	byID map[string]*Pod // also has those that are withheld
 	next int
-
-	isMixed bool // the pods have several revisions
 }
 
-// Set replaces the pods, and returns those that it removed. No request picks them afterwards.
-func (p *Pool) Set(targets []Target) (removed []*Pod) {
+// Set replaces the pods, and returns those that it removed. No request picks them afterwards. Pods of the withheld
+// revisions are picked only if there are no others.
+func (p *Pool) Set(targets []Target, withheld ...string) (removed []*Pod) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -94,7 +95,7 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 		byID[id] = pod
 	}
 
-	for _, pod := range p.pods {
+	for _, pod := range p.byID {
 		if byID[pod.ID] != pod {
 			pod.isRemoved.Store(true)
 			pod.closeIdle()
@@ -103,13 +104,31 @@ func (p *Pool) Set(targets []Target) (removed []*Pod) {
 	}
 
 	p.byID = byID
-	p.pods = slices.Collect(maps.Values(byID))
-	p.isMixed = slices.ContainsFunc(p.pods, func(pod *Pod) bool { return pod.Revision != p.pods[0].Revision })
+	p.pods = slices.SortedFunc(maps.Values(byID), func(a, b *Pod) int { return cmp.Compare(a.Revision, b.Revision) })
+
+	isWithheld := func(pod *Pod) bool { return slices.Contains(withheld, pod.Revision) }
+	if slices.ContainsFunc(p.pods, func(pod *Pod) bool { return !isWithheld(pod) }) {
+		p.pods = slices.DeleteFunc(p.pods, isWithheld)
+	}
 
 	return removed
 }
 
-// List returns the pods.
+// Find returns a pod that matches and is most likely to answer, or nil. It also finds pods that are withheld.
+func (p *Pool) Find(matches func(*Pod) bool) (best *Pod) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, pod := range p.byID {
+		if matches(pod) && (best == nil || computePenalty(pod, nil) < computePenalty(best, nil)) {
+			best = pod
+		}
+	}
+
+	return best
+}
+
+// List returns the pods that get requests, sorted by revision.
 func (p *Pool) List() []*Pod {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -133,10 +152,12 @@ func (p *Pool) Has(id string) bool {
 	return p.byID[id] != nil
 }
 
-// Pick returns the pod for a request, or nil if the pool is empty. It prefers the pod with
-// stickyID, and avoids the pods on which the request has failed. Callers must call RoundTrip
-// or Skip of the pod exactly once.
-func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
+// Preference says which pods a request should get, as long as they can take it. Both fields are optional.
+type Preference struct{ PodID, Revision string }
+
+// Pick returns the pod for a request, or nil if the pool is empty. It avoids the pods on which the request has failed.
+// Callers must call RoundTrip or Skip of the pod exactly once.
+func (p *Pool) Pick(prefer Preference, failed []*Pod) *Pod {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -145,9 +166,9 @@ func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 	}
 
 	// A sticky client waits for its pod while that is only busy, because another one lacks its session.
-	pod := p.byID[stickyID]
+	pod := p.byID[prefer.PodID]
 	if pod == nil || computePenalty(pod, failed) > penaltyBusy {
-		pod = p.pickAtRandom(failed)
+		pod = p.pickByRevision(prefer.Revision, failed)
 	}
 
 	if pod == nil {
@@ -159,27 +180,60 @@ func (p *Pool) Pick(stickyID string, failed []*Pod) *Pod {
 	return pod
 }
 
-// pickAtRandom picks a pod so that chance alone decides its revision. It returns nil if there is only one revision, or
-// the pod has a penalty. Rollouts compare revisions by their errors, so each needs a fair sample. With round robin, a
-// client that alternates between two paths could send all requests for the broken path to one revision. If pending
-// requests decided, a client could steer its errors to a revision by keeping a request open.
-func (p *Pool) pickAtRandom(failed []*Pod) *Pod {
-	if !p.isMixed {
+// maxExcess is how many more pending requests than twice those of another pod a preferred one may have.
+const maxExcess = 32
+
+// pickByRevision picks a pod of the revision. Without one, chance alone decides the revision. It returns nil if there
+// is only one revision, or the pod has a penalty.
+//
+// Rollouts compare revisions by their errors, so each needs a fair sample. With round robin, a client that alternates
+// between two paths could send all requests for the broken path to one revision. If pending requests decided, a client
+// could steer its errors to a revision by keeping a request open.
+func (p *Pool) pickByRevision(revision string, failed []*Pod) *Pod {
+	if p.pods[0].Revision == p.pods[len(p.pods)-1].Revision {
 		return nil
 	}
 
-	// The first pod decides the revision. The second only balances the load within that revision.
-	first, second := p.pods[rand.N(len(p.pods))], p.pods[rand.N(len(p.pods))]
-	if computePenalty(first, failed) != penaltyNone {
-		return nil
+	random := p.pods[rand.N(len(p.pods))]
+
+	if revision != "" {
+		// One address may be a proxy with all visitors of the site, which the first new pod cannot serve alone.
+		pod := pickLeastBusy(p.listRevision(revision), failed, penaltyBusy)
+		if pod != nil && pod.pending.Load() <= 2*random.pending.Load()+maxExcess {
+			return pod
+		}
 	}
 
-	isAlternative := second.Revision == first.Revision && computePenalty(second, failed) == penaltyNone
-	if isAlternative && second.pending.Load() < first.pending.Load() {
-		return second
+	return pickLeastBusy(p.listRevision(random.Revision), failed, penaltyNone)
+}
+
+// listRevision returns the part of p.pods with a revision.
+func (p *Pool) listRevision(revision string) []*Pod {
+	from := sort.Search(len(p.pods), func(i int) bool { return p.pods[i].Revision >= revision })
+	to := sort.Search(len(p.pods), func(i int) bool { return p.pods[i].Revision > revision })
+
+	return p.pods[from:to]
+}
+
+// pickLeastBusy returns the better of two pods that have at most maxPenalty, from a random place on, or nil.
+func pickLeastBusy(pods, failed []*Pod, maxPenalty int) (best *Pod) {
+	start := rand.N(max(len(pods), 1))
+
+	for i := range pods {
+		pod := pods[(start+i)%len(pods)]
+
+		switch {
+		case computePenalty(pod, failed) > maxPenalty:
+		case best == nil:
+			best = pod
+		case pod.pending.Load() < best.pending.Load():
+			return pod
+		default:
+			return best
+		}
 	}
 
-	return first
+	return best
 }
 
 // pickNext compares the next pod in turn with a random one, and returns the one with fewer pending requests ("the power

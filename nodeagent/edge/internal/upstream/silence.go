@@ -5,6 +5,7 @@ package upstream
 import (
 	"errors"
 	"net"
+	"net/http"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -19,7 +20,16 @@ type silence struct {
 	hasAnswered atomic.Bool
 	refusedAt   atomic.Pointer[time.Time] // since when connections are refused; nil if they are not
 	isProbing   atomic.Bool
+
+	// warmUp is nil unless all answers of the pod were 503, as while a program migrates its data.
+	warmUp atomic.Pointer[warmUp]
 }
+
+// warmUp has the times of the first and the last 503.
+type warmUp struct{ first, last time.Time }
+
+// warmUpMemory is how long a 503 shows that a pod still warms up. Without a request, nothing would show the end.
+const warmUpMemory = 10 * time.Second
 
 func (s *silence) recordRequest() {
 	if s.askedAt.Load() == nil {
@@ -29,15 +39,37 @@ func (s *silence) recordRequest() {
 
 // recordResult notes how a request has ended. For a healthy pod it writes nothing, so that concurrent requests do not
 // contend for these fields.
-func (s *silence) recordResult(err error) {
-	switch {
-	case err == nil && (!s.hasAnswered.Load() || s.refusedAt.Load() != nil):
+func (s *silence) recordResult(resp *http.Response, err error) {
+	if err != nil {
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			s.refusedAt.CompareAndSwap(nil, new(time.Now()))
+		}
+
+		return
+	}
+
+	// warmUp is set before hasAnswered and read after it, so that concurrent answers never find neither.
+	isFirst := !s.hasAnswered.Load()
+	previous := s.warmUp.Load()
+
+	switch now := time.Now; {
+	case resp.StatusCode != http.StatusServiceUnavailable && previous != nil:
+		s.warmUp.Store(nil)
+	case resp.StatusCode != http.StatusServiceUnavailable:
+	case previous != nil:
+		s.warmUp.CompareAndSwap(previous, &warmUp{previous.first, now()})
+	case isFirst:
+		s.warmUp.Store(&warmUp{now(), now()})
+	}
+
+	if isFirst || s.refusedAt.Load() != nil {
 		s.hasAnswered.Store(true)
 		s.refusedAt.Store(nil)
-	case err != nil && errors.Is(err, syscall.ECONNREFUSED):
-		s.refusedAt.CompareAndSwap(nil, new(time.Now()))
 	}
 }
+
+// IsWarmingUp reports whether the pod has answered 503, and never anything else.
+func (p *Pod) IsWarmingUp() bool { return p.silence.warmUp.Load() != nil }
 
 // CheckSilence returns for how long the pod has not answered. If it refuses connections, it also tries one in the
 // background. So a pod that was only slow to start needs no visitor to show that, and gets requests again at once.
@@ -51,6 +83,10 @@ func (p *Pod) CheckSilence() (s api.Silence) {
 		if p.silence.isProbing.CompareAndSwap(false, true) {
 			go p.probePort()
 		}
+	}
+
+	if w := p.silence.warmUp.Load(); w != nil && time.Since(w.last) < warmUpMemory {
+		s.WarmingSeconds = int(w.last.Sub(w.first)/time.Second) + 1
 	}
 
 	// A pod counts as hanging only if requests wait for it, and it has never answered one.

@@ -27,7 +27,7 @@ func TestStalledEdgeEjectsNoPod(t *testing.T) {
 	defer pool.Set(nil)
 
 	stalled := stall.WithDependency(t.Context(), func(ctx context.Context) { <-ctx.Done() })
-	pod := pool.Pick("", nil)
+	pod := pool.Pick(Preference{}, nil)
 
 	req, err := http.NewRequestWithContext(stalled, http.MethodGet, server.URL, nil)
 	if err != nil {

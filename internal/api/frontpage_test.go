@@ -1,0 +1,68 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+)
+
+func TestDescribeRolloutToEdges(t *testing.T) {
+	complete := Rollout{Revision: "a", Phase: RolloutComplete}
+	running := Rollout{Revision: "b", Phase: RolloutInProgress}
+	checked := Rollout{Revision: "b", Phase: RolloutInProgress, Checks: &RolloutChecks{}}
+	ended := func(revision string, phase RolloutPhase) Rollout { return Rollout{Revision: revision, Phase: phase} }
+
+	for name, c := range map[string]struct {
+		rollouts []Rollout // newest first
+		want     string
+	}{
+		"first":      {[]Rollout{running}, "{ false [] false}"},
+		"complete":   {[]Rollout{complete, ended("b", RolloutRolledBack)}, "{ false [] false}"},
+		"resize":     {[]Rollout{ended("a", RolloutInProgress), complete}, "{ false [] false}"},
+		"unchecked":  {[]Rollout{running, complete}, "{b true [b] false}"},
+		"checked":    {[]Rollout{checked, complete}, "{b true [] false}"},
+		"paused":     {[]Rollout{ended("b", RolloutPaused), complete}, "{ false [b] false}"},
+		"retried":    {[]Rollout{checked, ended("b", RolloutPaused), complete}, "{b true [] false}"},
+		"superseded": {[]Rollout{checked, ended("c", RolloutSuperseded), complete}, "{b true [c] false}"},
+		"undo":       {[]Rollout{{Revision: "b", Phase: RolloutInProgress, Reason: ReasonUndo}, complete}, "{b false [] false}"},
+		"undo of a pause": {
+			[]Rollout{ended("a", RolloutInProgress), ended("b", RolloutPaused), complete},
+			"{a false [b] false}",
+		},
+		"rollback": {
+			[]Rollout{{Revision: "a", Phase: RolloutInProgress, RollbackOf: 2}, ended("b", RolloutRolledBack), complete},
+			"{a false [b] false}",
+		},
+	} {
+		app := &App{Status: AppStatus{Rollout: c.rollouts[0], History: c.rollouts[1:]}}
+		if got := fmt.Sprint(DescribeRolloutToEdges(app)); got != c.want {
+			t.Errorf("%s: got %s, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestDoubtsAboutFrontPages(t *testing.T) {
+	served := PageResult{Status: 200, Millis: 20}
+	login := PageResult{Status: 200, Location: "a/login"}
+
+	checks := RolloutChecks{FrontPages: []FrontPage{
+		{URL: "same/", Old: served, New: PageResult{Status: 200, Millis: 900}},
+		{URL: "login/", Old: login, New: login},
+		{URL: "api/", Old: PageResult{Status: 404}, New: PageResult{Status: 404}},
+		{URL: "asleep/", New: PageResult{Reason: ReasonConnectionRefused}},
+		{URL: "gone/", Old: served, New: PageResult{Status: 404}},
+		{URL: "down/", Old: PageResult{Status: 500}, New: PageResult{Status: 502}},
+		{URL: "moved/", Old: served, New: login},
+		{URL: "slow/", Old: served, New: PageResult{Status: 200, Millis: 2300}},
+	}}
+
+	want := []string{
+		"the front page gone/ fails (404)",
+		"the front page down/ fails (502)",
+		"the front page moved/ now redirects to a/login",
+		"the front page slow/ takes 2300 ms instead of 20",
+	}
+	if got := checks.ListDoubts(); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
