@@ -258,19 +258,19 @@ ci:
 	@.ci/run
 
 .PHONY: soak
-soak: $(addprefix soak-,$(if $(RUN),selected,$(or $(PART),$(SOAK_PARTS)))) ## Test crashes, partitions, full disks and recovery under load (PART='servers nodes' RUN=REGEXP CUTS=10 OFF=5m)
+soak: $(addprefix soak-,$(if $(RUN),selected,$(or $(PART),$(SOAK_PARTS)))) ## Test crashes, partitions, full disks and recovery under load (PART='servers nodes' RUN=REGEXP CUTS=10 OFF=5m RELEASES=10)
 
 # The parts have those tests of SOAKED that do more than in test-all. A test in internal/test/arch checks that.
 SOAKED := ./internal/test/machinetest ./nodeagent/volume
 
-soak-servers: ## Leader changes, power loss, full disks, floods and the recovery of servers
+soak-servers: ## Leader changes, power loss, full disks, floods and the recovery of servers (21 min)
 soak-servers: TESTS := Leaders PowerLoss ServersOff ServersReplaced RecoverWholeCluster AllDisksFull Floods
-soak-nodes: ## Failures of nodes, and pools
+soak-nodes: ## Failures of nodes, and pools (22 min)
 soak-nodes: TESTS := Machine NodeFailures NodePowerLoss NodeAlone DegradedNodeIsNotDead Pool PoolChurn
 soak-network: ## Tunnels, external addresses and routes (8 min)
 soak-network: TESTS := Networks ExternalAddresses ExternalAddressFailover Routes HTTP3Failover OAuth2Proxy
 soak-releases: ## Good and bad releases, and scaling by a queue
-soak-releases: TESTS := Workloads GoodReleases BadReleases SynchronousServers WorkersFollowTheirQueue
+soak-releases: TESTS := Workloads GoodReleases BadReleases FrontEndReleases SynchronousServers WorkersFollowTheirQueue
 soak-storage: ## Volumes, backups, moves and CSI drivers
 soak-storage: TESTS := State Backups Drivers MovesUnderKills PostgresModuleBackups ShadowUnderWrites CommitsSurvivePowerCuts
 soak-databases: ## Quorums, Redis, and the recovery of postgres-ha
@@ -288,8 +288,8 @@ SOAK_TARGETS := $(addprefix soak-,selected $(filter-out containerd%,$(SOAK_PARTS
 .PHONY: $(SOAK_TARGETS)
 $(SOAK_TARGETS): $(addprefix .cache/conda/,seaweedfs oauth2-proxy vault terraform-provider-vault)
 $(SOAK_TARGETS): deps build images-test $(addprefix .cache/,bind compose registry otelcol)
-	@$(BUILD_IMAGES) wsgi etcd redis redis-exporter rabbitmq postgres-ha node-postgres
-	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) $(LONG_TEST) -v -p 1 -parallel 1 \
+	@$(BUILD_IMAGES) wsgi etcd redis redis-exporter rabbitmq postgres-ha node-postgres socketio
+	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) CLUSTERD_RELEASES=$(RELEASES) $(LONG_TEST) -v -p 1 -parallel 1 \
 		-run $(if $(TESTS),$(call select-tests,$(TESTS)),'$(value RUN)') $(SOAKED)
 
 .PHONY: soak-containerd soak-containerd-trixie

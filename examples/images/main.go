@@ -1,10 +1,10 @@
 // Command images builds the example images from Debian packages: nginx in two versions with
 // different pages, PostgreSQL alone and with Patroni, Redis and its exporter, RabbitMQ, etcd, apt, gunicorn with uWSGI
-// or Django, node-postgres, and the JavaScript runtime Bun from its npm package.
+// or Django, and node-postgres. The JavaScript runtime Bun, Socket.IO and esbuild come from their npm packages.
 //
 //	go run ./examples/images -out .cache/images nginx postgres bun apt
 //
-// It needs apt-get and dpkg-deb, and npm for Bun, but neither root nor an image registry. It
+// It needs apt-get and dpkg-deb, and npm for those, but neither root nor an image registry. It
 // extracts the packages without running their scripts. The result is cached, and the same packages
 // always give an identical image. On other systems, nginx comes from its official image.
 package main
@@ -39,7 +39,7 @@ type recipe struct {
 var recipes = map[string]recipe{
 	"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt, "wsgi": wsgi, "etcd": etcd,
 	"redis": redis, "rabbitmq": rabbitmq, "postgres-ha": postgresHA, "django": django, "node-postgres": nodePostgres,
-	"redis-exporter": redisExporter,
+	"redis-exporter": redisExporter, "socketio": socketIO,
 }
 
 func main() {

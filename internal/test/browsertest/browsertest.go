@@ -1,4 +1,4 @@
-// Package browsertest starts Chromium for tests of the console.
+// Package browsertest starts Chromium for tests.
 package browsertest
 
 import (
