@@ -65,13 +65,17 @@ func (p *Proxy) serveHTTP(out http.ResponseWriter, r *http.Request) {
 		w.respondWithFailure(failed)
 	}
 
+	// For gRPC, a reset would mean INTERNAL, which is not retried.
+	isCallCut := isTruncated && failed.reason == errPodFailed.reason && isGRPC(r)
+	if isCallCut {
+		sent.grpcStatus = grpcUnavailable
+		out.Header().Set(http.TrailerPrefix+grpcStatusHeader, grpcUnavailable)
+	}
+
 	p.observe(w, req, sent, failed)
 
-	// The client must not take the response for complete. For gRPC, a reset would mean INTERNAL, which is not retried.
-	if isTruncated && failed.reason == errPodFailed.reason && isGRPC(r) {
-		out.Header().Set(http.TrailerPrefix+grpcStatusHeader, "14") // UNAVAILABLE
-	} else if isTruncated {
-		panic(http.ErrAbortHandler)
+	if isTruncated && !isCallCut {
+		panic(http.ErrAbortHandler) // the client must not take the response for complete
 	}
 }
 

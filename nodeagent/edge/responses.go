@@ -83,7 +83,10 @@ var grpcErrors = map[string]api.Reason{
 	"15": "grpc_data_loss",
 }
 
-const grpcStatusHeader = "Grpc-Status"
+const (
+	grpcStatusHeader = "Grpc-Status"
+	grpcUnavailable  = "14"
+)
 
 // findGRPCStatus returns the code of a call, or "". It is a header only if the call has no response message.
 func findGRPCStatus(resp *http.Response) string {

@@ -324,6 +324,34 @@ func TestVerdictSeesMoreThanStatus(t *testing.T) {
 	}
 }
 
+func TestCallWhosePodBreaksOffIsUnavailable(t *testing.T) {
+	lines := make(lineWriter, 2)
+	f := startProxy(t, newProxy(Config{AccessLog: lines}))
+	f.useProtocol(2)
+	f.setPaths("")
+	f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, "message")
+		_ = http.NewResponseController(w).Flush()
+
+		if r.URL.Path == "/breaks.Off" {
+			panic(http.ErrAbortHandler)
+		}
+
+		w.Header().Set(http.TrailerPrefix+grpcStatusHeader, "5")
+	})
+
+	for path, want := range map[string]string{"/breaks.Off": "14", "/not.Found": "5"} {
+		resp := must(f.client.Post("https://shop.test"+path, "application/grpc", nil))
+		if got := flatten(resp, nil).Get("Status"); got != "200" || findGRPCStatus(resp) != want {
+			t.Errorf("%s: got the status %s and the trailers %v, want 200 and the code %s", path, got, resp.Trailer, want)
+		}
+
+		if line := testkit.Receive(t, "the call is logged", lines); !strings.Contains(line, `"grpc_status":"`+want+`"`) {
+			t.Errorf("%s: got the line %s, want the code %s", path, line, want)
+		}
+	}
+}
+
 func TestUnavailablePodWarmsUpUntilItAnswersAnythingElse(t *testing.T) {
 	f := startVisited(t)
 	f.setService("web", f.startRevision("new", answerAs("new")))

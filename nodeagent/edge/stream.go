@@ -7,11 +7,11 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/spool"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 // minReadAhead is the size up to which a response fits into the buffers of the kernel, and so needs no readAhead.
@@ -65,7 +65,7 @@ func (w *response) relay(resp *http.Response, sent delivery, hasCompressedCopy b
 		return nil
 	}
 
-	if isEventStream(resp) {
+	if upstream.IsEventStream(resp) {
 		if failed := w.proxy.slots.markEndless(w.req); failed != nil {
 			return failed
 		}
@@ -99,11 +99,6 @@ func (w *response) relay(resp *http.Response, sent delivery, hasCompressedCopy b
 	}
 
 	return w.copyResponse(resp)
-}
-
-// isEventStream reports whether a response has server-sent events, whose clients reconnect when it ends.
-func isEventStream(resp *http.Response) bool {
-	return resp.ContentLength < 0 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
 }
 
 // chunk has room for one read of a response.

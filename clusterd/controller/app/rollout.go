@@ -103,7 +103,7 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	}
 
 	if previous.Phase == api.RolloutPaused || previous.Phase == api.RolloutInProgress {
-		st.Rollout.Baseline = previous.Baseline
+		st.Rollout.Baseline = previous.Baseline // no pod of the last healthy revision may be left to measure it again
 	}
 
 	// A change of replicas must not take the visitors from the new pods, which may be most of them by now.
@@ -225,6 +225,7 @@ func (p *planner) continueRollout() {
 	p.awaitsRequests = awaitsRequests || awaitsPages
 
 	if c := cmp.Or(pageFailure, requestFailure); c != nil {
+		// A pod that has answered has started, and may have converted its data.
 		ro.Upgraded = listUpgraded(p.goal.app, p.pods.current, func(*api.Pod) bool { return true })
 		p.failRollout(c)
 
@@ -343,8 +344,8 @@ func (p *planner) failRollout(c *api.Cause) {
 	// Upgraded has the pods with data that have been ready with the change. They may have upgraded it, so that the
 	// previous version cannot read it (decision 103).
 	declared := api.Deref(p.app.Spec.Update).OnFailure
-	isAbortedCanary := c.Reason == api.ReasonAborted && p.app.Effective.Stateful == nil // a person wants it gone
-	pausesByDefault := declared == "" && len(ro.Upgraded) > 0 && !isAbortedCanary
+	isReturnRequested := c.Reason == api.ReasonAborted && p.app.Effective.Stateful == nil
+	pausesByDefault := declared == "" && len(ro.Upgraded) > 0 && !isReturnRequested
 
 	switch {
 	case healthy == nil || ro.IsRollback() || changesNothing: // there is nothing better to return to

@@ -12,7 +12,8 @@ import (
 func TestLineDoesNotDisturbTheOutput(t *testing.T) {
 	// run returns when the process has ended, which stands for Terraform.
 	run := func(out io.Writer, flag string) {
-		cmd := exec.Command("sh", "-c", "echo >&2; read line; echo done", flag)
+		// Without the subshell, the standard output of the process itself would be its standard error for a moment.
+		cmd := exec.Command("sh", "-c", "(echo >&2); read line; echo done", flag)
 		cmd.Stdout = out
 		in, _ := cmd.StdinPipe()
 		started, _ := cmd.StderrPipe()

@@ -72,7 +72,7 @@ func (p *Pod) roundTripHTTP1(ctx context.Context, req *http.Request, informer In
 	case resp.StatusCode == http.StatusSwitchingProtocols:
 		body.reader = c.in
 		c.relax()
-	case strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream"):
+	case IsEventStream(resp):
 		c.relax()
 	default:
 		body.isKeepAlive = !resp.Close && !slices.ContainsFunc(req.Header["Authorization"], isConnectionAuth)

@@ -74,12 +74,17 @@ func roundTripExclusive(transport *http.Transport, req *http.Request) (*http.Res
 		context.AfterFunc(ctx, func() { body.Close() })
 	}
 
-	isLongLived := isUpgraded || strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
+	isLongLived := isUpgraded || IsEventStream(resp)
 	if s := used.Load(); s != nil && isLongLived {
 		s.relax()
 	}
 
 	return resp, nil
+}
+
+// IsEventStream reports whether a response has server-sent events, whose clients reconnect when it ends.
+func IsEventStream(resp *http.Response) bool {
+	return resp.ContentLength < 0 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
 }
 
 // ensureTransport returns the transport for one version of HTTP, which is created on its first use.
