@@ -555,18 +555,16 @@ func TestSuspiciousReleaseWaitsForBoundedTime(t *testing.T) {
 			return !tc.getApp("web").Status.Rollout.SuspectSince.IsZero()
 		})
 		v.change(func() { v.isSilent = true })
-		time.Sleep(55 * time.Second)
 
-		if st := tc.getApp(
-			"web",
-		).Status; st.Updated != 1 || st.Ready != 5 ||
-			!strings.Contains(st.Message, "waits for more") {
-			t.Errorf(
-				"got %d new and %d ready pods, and %q; want 1 beside all old ones, and why",
-				st.Updated,
-				st.Ready,
-				st.Message,
-			)
+		// It waits for a minute with the first pod, and for another one with the next wave.
+		for _, wait := range []struct{ seconds, updated int }{{55, 1}, {65, 2}} {
+			time.Sleep(time.Duration(wait.seconds) * time.Second)
+
+			st := tc.getApp("web").Status
+			if st.Updated != wait.updated || st.Ready != 5 || !strings.Contains(st.Message, "waits for more") {
+				t.Errorf("got %d new of %d ready pods, and %q; want %d of 5, and why",
+					st.Updated, st.Ready, st.Message, wait.updated)
+			}
 		}
 
 		tc.requirePhase(tc.waitForRollout("web", generation, 20*time.Second), api.RolloutComplete)

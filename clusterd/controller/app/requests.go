@@ -334,7 +334,7 @@ func readLogTail(ctx context.Context, r *reconcile.Request, namespace, pod strin
 //   - Set, and the wait is running: the rollout waits.
 //   - Set, and the wait has expired: the rollout proceeds, and the same suspicion starts no second wait.
 //
-// A verdict that is no longer suspicious resets it to zero.
+// A verdict that is no longer suspicious resets it to zero, and so does the second healthy pod.
 func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	ro := p.rollout
 

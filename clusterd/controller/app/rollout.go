@@ -198,6 +198,11 @@ func (p *planner) continueRollout() {
 
 	healthy := p.countHealthy(p.pods.current)
 	if healthy > ro.Healthy {
+		// The first pod of many gets too few requests to settle a suspicion, so the next ones get a wait of their own.
+		if ro.Healthy == 1 {
+			ro.SuspectSince = time.Time{}
+		}
+
 		ro.Healthy = healthy
 		ro.ProgressAt = p.now
 	}

@@ -181,7 +181,7 @@ func (r release) run(random *rand.Rand) (isRolledBack bool, failed int, waited f
 	offset := history + random.Float64() // rollouts do not begin with a second
 	oldPods, newPods := r.replicas, 0
 	nextRequest := -history
-	nextStep := startTime
+	nextStep, waitLimit := startTime, maxWait
 
 	// Like an edge, the model pins clients, except for a while after a failure of the new revision.
 	places := make([]float64, max(r.clients, 1))
@@ -253,7 +253,7 @@ func (r release) run(random *rand.Rand) (isRolledBack bool, failed int, waited f
 		case level == Worse:
 			return true, failed, waited
 		case now < nextStep:
-		case level == Suspicious && waited < maxWait:
+		case level == Suspicious && waited < waitLimit:
 			waited += step
 		case newPods == 0:
 			newPods = 1
@@ -262,6 +262,10 @@ func (r release) run(random *rand.Rand) (isRolledBack bool, failed int, waited f
 			oldPods = r.replicas - newPods
 			nextStep = now + startTime
 		case newPods < r.replicas:
+			if newPods == 1 {
+				waitLimit = waited + maxWait
+			}
+
 			newPods = min(newPods+(r.replicas+3)/4, r.replicas)
 		default:
 			return false, failed, waited
@@ -344,7 +348,7 @@ func TestBadReleasesFail(t *testing.T) {
 		{replicas: 1, rate: 5, share: 0.5, wantPercent: 90},
 		{replicas: 12, rate: 5, share: 0.5, wantPercent: 90},
 		{replicas: 1, rate: 1, share: 1, wantPercent: 75},
-		{replicas: 12, rate: 1, share: 1, wantPercent: 50}, // the wait ends while one pod of 13 is new
+		{replicas: 12, rate: 1, share: 1, wantPercent: 75},
 		{replicas: 1, rate: 1, share: 0.5, wantPercent: 40},
 		{replicas: 1, rate: 0.2, share: 1}, // too little traffic: only logged
 	} {
