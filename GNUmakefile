@@ -244,13 +244,16 @@ LONG_TEST := CLUSTERD_TEST_LONG=yes go test -tags long -count 1 -timeout 0 $(ASR
 # $(call select-tests,NAME...) is the regular expression for these tests, whose names lack the prefix Test.
 select-tests = '^Test($(subst $() ,|,$(strip $1)))$$'
 
-SOAK_PARTS  := servers nodes network releases storage databases postgres programs containerd containerd-trixie
-CHAOS_PARTS := controllers machines volumes plans waves rollouts kills
-VM_PARTS    := install own-code nights pods restarts runtimes upgrades removal
+# The parts of a suite are those that `make help` lists.
+HELP_MARK   := \#\#
+list-parts   = $(shell sed -n 's/^$1-\([a-z-]*\):.* $(HELP_MARK) .*/\1/p' GNUmakefile)
+SOAK_PARTS  := $(call list-parts,soak)
+CHAOS_PARTS := $(call list-parts,chaos)
+VM_PARTS    := $(call list-parts,test-vm)
 
 .PHONY: checklist
 checklist: ## Run what a release must pass and has not passed for this commit, also after a failure
-	@.ci/checklist ci cross test-provider-tofu vulncheck test-upgrade \
+	@.ci/checklist ci cross test-provider-tofu test-provider-newest vulncheck test-upgrade \
 		$(SOAK_PARTS:%=soak-%) $(CHAOS_PARTS:%=chaos-%) $(VM_PARTS:%=test-vm-%)
 
 .PHONY: ci
@@ -349,9 +352,12 @@ test-upgrade: deps build images ## Test upgrades and downgrades under load, from
 
 ANY_TOFU := $(or $(shell command -v tofu),$(TOFU))
 
-.PHONY: test-provider-tofu
-test-provider-tofu: $(ANY_TOFU)
+.PHONY: test-provider-tofu test-provider-newest
+test-provider-tofu: $(ANY_TOFU) ## The provider's tests with OpenTofu
 	@$(MAKE) test-provider TERRAFORM='$(abspath $<)'
+
+test-provider-newest: .cache/conda/terraform ## The same with a Terraform that has queries and actions
+	@$(MAKE) test-provider TERRAFORM='$(abspath $<)/bin/terraform'
 
 .PHONY: test-vm
 test-vm: $(addprefix test-vm-,$(or $(PART),$(VM_PARTS))) ## Test clusterd install, the guide Your own code and a release in virtual machines; needs no KVM (PART=pods STEPS='install|first app')

@@ -37,6 +37,8 @@ count_tests() {
 	cat "$results/$mode"-*.json | grep -c "\"Action\":\"$1\",\"Package\":\"[^\"]*\",\"Test\":" || true
 }
 
+# print_totals fails if a test has failed, even if its TestMain has hidden that.
 print_totals() {
 	echo "$(count_tests pass) passed, $(count_tests fail) failed, $(count_tests skip) skipped"
+	[ "$(count_tests fail)" = 0 ]
 }

@@ -115,6 +115,7 @@ type Proxy struct {
 	closeNotice   time.Duration // for clients to close their connections to a stopping edge
 	podTimeouts   upstream.Timeouts
 	pageTimeout   time.Duration          // for an error page
+	oldPageDelay  time.Duration          // for the front page of an old pod, after a new one has served it
 	checkOutside  func(netip.Addr) error // for each connection to the url of a rule
 
 	bodies         *spool.Store
@@ -174,6 +175,7 @@ func New(config Config) *Proxy {
 		closeNotice:    closeNotice,
 		podTimeouts:    upstream.DefaultTimeouts,
 		pageTimeout:    5 * time.Second,
+		oldPageDelay:   2 * time.Second,
 		quicOverlap:    quicOverlap,
 		keysChanged:    wait.NewSignal(),
 		bodies:         newBodyStore(config, tenth),

@@ -66,6 +66,7 @@ func newProxy(config Config) *Proxy {
 	p.longAfter = 2 * testkit.Timeout
 	p.headerTimeout = testkit.Timeout
 	p.pageTimeout = testkit.Timeout
+	p.oldPageDelay = testkit.Timeout
 	p.holdTimeout = testkit.Timeout
 	p.authTimeout = testkit.Timeout
 	p.podTimeouts = upstream.Timeouts{Connect: testkit.Timeout, Accept: testkit.Timeout, Ejection: testkit.Timeout}

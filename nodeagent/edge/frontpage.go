@@ -26,8 +26,6 @@ const (
 	// maxPageBytes and pageBodyTimeout limit what is read of a front page, which may be an endless stream.
 	maxPageBytes    = 1 << 20
 	pageBodyTimeout = time.Second
-	// oldPageTimeout is how long the old pod may take after the new one has served. It may hang, and this is its repair.
-	oldPageTimeout = 2 * time.Second
 	// visitorAddress is reserved for documentation (RFC 5737). Programs may trust a loopback or private address.
 	visitorAddress = "192.0.2.1"
 )
@@ -64,7 +62,8 @@ func (p *Proxy) CompareFrontPages(ctx context.Context, app api.Ref, revision str
 
 			running.Go(func() {
 				if page.New = v.load(ctx, pod); page.New.IsServed() {
-					time.AfterFunc(oldPageTimeout, func() { cancelOld(errTimeout) })
+					// The old pod may hang, and this release be its repair.
+					time.AfterFunc(p.oldPageDelay, func() { cancelOld(errTimeout) })
 				}
 			})
 		}

@@ -454,9 +454,7 @@ func TestStreamDoesNotKeepVisitorsWaiting(t *testing.T) {
 	f.setRollout(judgingNew)
 	f.expect("GET / -> 503 | Clusterd-Error: not_awake")
 
-	if got := f.proxy.ListPending(); len(got) != 0 {
-		t.Errorf("got the pending pods %v, want the old one to make way", got)
-	}
+	testkit.Eventually(t, "the old pod makes way", func() bool { return len(f.proxy.ListPending()) == 0 })
 }
 
 func TestCompareFrontPages(t *testing.T) {

@@ -241,22 +241,42 @@ func TestTransportsLimitHeaders(t *testing.T) {
 
 // TestTestsUseTestkit checks that tests leave two decisions to testkit: what -short leaves out, and what root may do.
 func TestTestsUseTestkit(t *testing.T) {
-	rules := map[*regexp.Regexp]string{
-		regexp.MustCompile(`testing\.Short\(`):     "use testkit.SkipIfShort or IsShort, so that CI runs the rest",
-		regexp.MustCompile(`Gete?uid\(\) [!=]= 0`): "require testkit.Root, because root in a container may do little",
+	rules := []struct {
+		files   string
+		pattern *regexp.Regexp
+		except  []string // directories
+		advice  string
+	}{
+		{
+			"*.go", regexp.MustCompile(`testing\.Short\(`), []string{"internal/test/testkit"},
+			"use testkit.SkipIfShort or IsShort, so that CI runs the rest",
+		},
+		{
+			"*_test.go", regexp.MustCompile(`Gete?uid\(\) [!=]= 0`), nil,
+			"require testkit.Root, because root in a container may do little",
+		},
+		{
+			"*_test.go", regexp.MustCompile(`(?m)^//go:build .*\blong\b|testkit\.IsLong\(`),
+			append([]string{"nodeagent/runtime/containerd"}, selectedByName...),
+			"no target of GNUmakefile runs the long tests of this package",
+		},
 	}
 
 	for _, p := range packages(t) {
-		tests, _ := filepath.Glob(filepath.Join(p.Dir, "*_test.go")) // the pattern is valid
-		for _, path := range tests {
-			source, err := os.ReadFile(path)
-			if err != nil {
-				t.Fatal(err)
+		for _, rule := range rules {
+			if slices.ContainsFunc(rule.except, func(dir string) bool { return testkit.Path(dir) == p.Dir }) {
+				continue
 			}
 
-			for pattern, advice := range rules {
-				if found := pattern.Find(source); found != nil {
-					t.Errorf("%s has %s: %s", path, found, advice)
+			paths, _ := filepath.Glob(filepath.Join(p.Dir, rule.files)) // the pattern is valid
+			for _, path := range paths {
+				source, err := os.ReadFile(path)
+				if err != nil {
+					t.Fatal(err)
+				}
+
+				if found := rule.pattern.Find(source); found != nil {
+					t.Errorf("%s has %s: %s", path, found, rule.advice)
 				}
 			}
 		}

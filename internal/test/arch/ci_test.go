@@ -100,6 +100,9 @@ echo -n $(cat .cache/ran): $status`, testkit.Path(".ci/checklist"))
 	}
 }
 
+// selectedByName has the packages of whose long tests each part selects some.
+var selectedByName = []string{"internal/test/machinetest", "internal/test/vmtest", "nodeagent/volume"}
+
 // TestEachLongTestIsInOnePart checks the lists of tests in GNUmakefile. A test that is missing would never run, and
 // one that does the same as in `make test-all` would only take time.
 func TestEachLongTestIsInOnePart(t *testing.T) {
@@ -116,10 +119,12 @@ func TestEachLongTestIsInOnePart(t *testing.T) {
 		}
 	}
 
-	for _, dir := range []string{"internal/test/machinetest", "internal/test/vmtest", "nodeagent/volume"} {
+	for _, dir := range selectedByName {
 		for _, test := range listLongTests(t, dir) {
 			if len(parts[test]) != 1 {
 				t.Errorf("%s is in the TESTS of %v in GNUmakefile, want one part", test, parts[test])
+			} else if part := parts[test][0]; strings.HasPrefix(part, "test-vm-") != strings.HasSuffix(dir, "vmtest") {
+				t.Errorf("%s is in the TESTS of %s, which does not run %s", test, part, dir)
 			}
 
 			delete(parts, test)

@@ -28,8 +28,9 @@ func (s *suite) checkEdgeIsConfined() {
 func (s *suite) keepsServing(what string, do func() error) error {
 	s.check("the route answers before "+what, s.prints(curlRoute("10.0.0.1"), answer))
 
-	loop := fmt.Sprintf(`while :; do %s -o /dev/null && echo ok; sleep 0.2; done >requests.log 2>&1`,
-		curlRoute("10.0.0.1"))
+	// Each request has a new connection. A new process for each would take most of the emulated CPU.
+	loop := curlRoute("10.0.0.1") + `'?[1-3600]' --rate 1/s --http1.1 -H Connection:close --no-sessionid ` +
+		`-o /dev/null -w '%{stderr}%{http_code}\n' 2>requests.log`
 
 	// The client gets the CPU weight of the daemons. With less, it can starve for longer than a TLS handshake may take.
 	const unit = "--unit requests --collect --same-dir -p RuntimeMaxSec=1h -p CPUWeight=1000"
@@ -43,7 +44,7 @@ func (s *suite) keepsServing(what string, do func() error) error {
 	s.check("one edge runs the installed program after "+what,
 		s.succeeds("test /proc/"+edgePID+"/exe -ef /usr/bin/nodeagent"))
 	s.checkNow("no request is lost during "+what,
-		s.succeeds("systemctl stop requests && grep -c ok requests.log && ! grep -vx ok requests.log")())
+		s.succeeds("systemctl stop requests && grep -cx 200 requests.log && ! grep -vx 200 requests.log")())
 
 	return err
 }
