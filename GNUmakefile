@@ -126,7 +126,7 @@ test: ## Run the short tests, and an end-to-end test from apply to rollback; wor
 ifeq ($(PKG)$(value RUN),)
 	@GOTESTSUM=$(GOTESTSUM) .ci/test
 else # bin/ may be outdated, so a test that needs a program builds it
-	CLUSTERD_TEST_BIN= go test -short -vet off -run '$(value RUN)' $(PACKAGES_TO_TEST)
+	@CLUSTERD_TEST_BIN= GOTESTSUM=$(GOTESTSUM) .ci/test -run '$(value RUN)' $(PACKAGES_TO_TEST)
 endif
 
 .PHONY: build
@@ -251,6 +251,9 @@ SOAK_PARTS  := $(call list-parts,soak)
 CHAOS_PARTS := $(call list-parts,chaos)
 VM_PARTS    := $(call list-parts,test-vm)
 
+soak-% chaos-% test-vm-% bench-%:
+	@echo 'There is no part $@. To list the parts: make help' >&2; exit 2
+
 .PHONY: checklist
 checklist: ## Run what a release must pass and has not passed for this commit, also after a failure
 	@.ci/checklist ci cross test-provider-tofu test-provider-newest vulncheck test-upgrade \
@@ -272,8 +275,10 @@ soak-nodes: ## Failures of nodes, and pools (22 min)
 soak-nodes: TESTS := Machine NodeFailures NodePowerLoss NodeAlone DegradedNodeIsNotDead Pool PoolChurn
 soak-network: ## Tunnels, external addresses and routes (8 min)
 soak-network: TESTS := Networks ExternalAddresses ExternalAddressFailover Routes HTTP3Failover OAuth2Proxy
-soak-releases: ## Good and bad releases, and scaling by a queue
-soak-releases: TESTS := Workloads GoodReleases BadReleases FrontEndReleases SynchronousServers WorkersFollowTheirQueue
+soak-releases: ## Good and bad releases
+soak-releases: TESTS := GoodReleases BadReleases FrontEndReleases
+soak-workloads: ## Updates under load, synchronous servers, and scaling by a queue
+soak-workloads: TESTS := Workloads SynchronousServers WorkersFollowTheirQueue
 soak-storage: ## Volumes, backups, moves and CSI drivers
 soak-storage: TESTS := State Backups Drivers MovesUnderKills PostgresModuleBackups ShadowUnderWrites CommitsSurvivePowerCuts
 soak-databases: ## Quorums, Redis, and the recovery of postgres-ha

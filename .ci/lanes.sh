@@ -37,8 +37,9 @@ count_tests() {
 	cat "$results/$mode"-*.json | grep -c "\"Action\":\"$1\",\"Package\":\"[^\"]*\",\"Test\":" || true
 }
 
-# print_totals fails if a test has failed, even if its TestMain has hidden that.
+# print_totals fails if a test has failed, even if its TestMain has hidden that, or if there was none.
 print_totals() {
 	echo "$(count_tests pass) passed, $(count_tests fail) failed, $(count_tests skip) skipped"
-	[ "$(count_tests fail)" = 0 ]
+	[ "$(count_tests fail)" = 0 ] || return 1
+	[ "$(count_tests pass)$(count_tests skip)" != 00 ] || { echo "No test has run: check PKG and RUN." >&2; return 1; }
 }

@@ -138,6 +138,11 @@ func run(ctx context.Context, opts options) (failed int, err error) {
 		return 0, fmt.Errorf("-part is %q: choose one of %v", opts.part, slices.Sorted(maps.Keys(parts)))
 	}
 
+	steps = slices.DeleteFunc(steps, func(s step) bool { return !opts.only.MatchString(s.name) })
+	if len(steps) == 0 {
+		return 0, fmt.Errorf("-run is %q, which matches no step of the part %s: see parts in main.go", opts.only, opts.part)
+	}
+
 	dir, err := filepath.Abs(opts.dir)
 	if err != nil {
 		return 0, err
@@ -161,10 +166,6 @@ func run(ctx context.Context, opts options) (failed int, err error) {
 	}
 
 	for _, step := range steps {
-		if !opts.only.MatchString(step.name) {
-			continue
-		}
-
 		fmt.Println(step.name)
 
 		if err := step.do(s); err != nil {
