@@ -36,6 +36,7 @@ package edge
 
 import (
 	"cmp"
+	"context"
 	"io"
 	"net/netip"
 	"runtime"
@@ -69,6 +70,9 @@ type Config struct {
 	// ShutdownTimeout is how long Serve waits for open requests. Websockets and event streams end in the first
 	// quarter of it. Default: 30 s.
 	ShutdownTimeout time.Duration
+	// UntilReplaced ends when another proxy serves the same sockets, and so forwards the packets of this one's HTTP/3
+	// connections. It may be nil.
+	UntilReplaced context.Context
 	// MaxSockets bounds the connections of clients and to pods. Long requests may open half as many
 	// again. The default depends on the limit of open files and the machine's memory.
 	MaxSockets int
@@ -139,7 +143,6 @@ type Proxy struct {
 	lackedIdleAt time.Time  // when makeRoom last found too few idle connections
 
 	altSvc      []string                      // value of the header that announces HTTP/3
-	quicOverlap time.Duration                 // for which the previous edge process may still use the UDP socket
 	resetKeys   atomic.Pointer[api.ResetKeys] // for the stateless resets of QUIC
 	keysChanged wait.Signal
 
@@ -176,7 +179,6 @@ func New(config Config) *Proxy {
 		podTimeouts:    upstream.DefaultTimeouts,
 		pageTimeout:    5 * time.Second,
 		oldPageDelay:   2 * time.Second,
-		quicOverlap:    quicOverlap,
 		keysChanged:    wait.NewSignal(),
 		bodies:         newBodyStore(config, tenth),
 		encoders:       limit.NewShares[string](tenth/16 + 1),

@@ -3,6 +3,7 @@
 package edge
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"net/netip"
 	"runtime"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/quic-go/quic-go"
@@ -19,15 +21,14 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/quicsocket"
 )
 
 const (
-	// quicShutdownTimeout is short because the next process needs the UDP socket for itself.
-	quicShutdownTimeout = time.Second
-	// quicOverlap is how long the previous process may still have connections on the socket.
-	quicOverlap = 2 * quicShutdownTimeout
+	// quicCloseDelay is the time for responses to arrive before the edge closes their connection.
+	quicCloseDelay = time.Second
 	// quicKeepAlive is shorter than the time after which NAT devices forget a UDP flow.
 	quicKeepAlive = 15 * time.Second
 	// maxUniStreams leaves room for extensions beside the three streams that HTTP/3 needs (RFC 9114, 6.2).
@@ -47,18 +48,15 @@ func (p *Proxy) setResetKeys(keys api.ResetKeys) {
 	}
 }
 
-// serveQUIC serves HTTP/3 until ctx ends or the socket fails. It closes the socket.
+// serveQUIC serves HTTP/3 until the socket fails, or ctx and the open requests have ended. It closes the socket.
 func (p *Proxy) serveQUIC(ctx context.Context, socket *net.UDPConn) error {
 	defer socket.Close()
 
-	start := time.Now()
-
-	// External addresses move between nodes, so they have their own reset key. While the socket is shared with the
-	// previous or next process, packets of its connections are dropped instead of being answered with a reset.
+	// External addresses move between nodes, so they have their own reset key.
 	cfg := quicsocket.Config{
-		IsExternal: func(a netip.Addr) bool { return slices.Contains(p.table.Load().externalAddresses, a) },
-		IsShared:   func() bool { return time.Since(start) < p.quicOverlap || p.isStopping.Load() },
-		AfterRead:  p.newPacketGate(),
+		IsExternal:    func(a netip.Addr) bool { return slices.Contains(p.table.Load().externalAddresses, a) },
+		UntilReplaced: cmp.Or(p.config.UntilReplaced, context.WithoutCancel(ctx)),
+		AfterRead:     p.newPacketGate(),
 	}
 
 	for ctx.Err() == nil {
@@ -72,7 +70,12 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket *net.UDPConn) error {
 			cfg.ExternalKey = new(quic.StatelessResetKey(sha256.Sum256([]byte(keys.External))))
 		}
 
-		if err := p.serveTransports(ctx, quicsocket.NewTransports(socket, cfg)); err != nil {
+		transports, err := quicsocket.NewTransports(socket, cfg)
+		if err != nil {
+			return fmt.Errorf("listen for HTTP/3: %w", err)
+		}
+
+		if err := p.serveTransports(ctx, transports); err != nil {
 			return err
 		}
 	}
@@ -82,8 +85,15 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket *net.UDPConn) error {
 
 // serveTransports serves HTTP/3 until ctx ends or the reset keys change. It closes the transports.
 func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transport) error {
+	var open atomic.Int64
+
 	server := &http3.Server{
-		Handler:           http.HandlerFunc(p.serveHTTP),
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			open.Add(1)
+			defer open.Add(-1)
+
+			p.serveHTTP(w, r)
+		}),
 		ConnContext:       p.withQUICConnection,
 		ReadHeaderTimeout: p.headerTimeout,
 		IdleTimeout:       idleTimeout,
@@ -107,10 +117,13 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 		go func() { failed <- server.ServeListener(listener) }()
 	}
 
+	timeout := quicCloseDelay
+
 	select {
 	case err := <-failed:
 		return fmt.Errorf("serve HTTP/3: %w", err)
 	case <-ctx.Done():
+		timeout = p.config.ShutdownTimeout
 	case <-p.keysChanged:
 	}
 
@@ -118,8 +131,21 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 		listener.Close()
 	}
 
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quicShutdownTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
+
+	// Shutdown waits until clients close their connections, which one that is gone never does.
+	go func() {
+		defer cancel()
+
+		for wait.Sleep(ctx, quicCloseDelay) == nil {
+			if open.Load() == 0 {
+				break
+			}
+		}
+
+		_ = wait.Sleep(ctx, quicCloseDelay) // the end of the last response may be on its way
+	}()
 
 	// An error means that requests have outlasted the timeout. Closing the transports ends them.
 	_ = server.Shutdown(ctx)

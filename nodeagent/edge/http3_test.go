@@ -6,15 +6,19 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
 	"net"
 	"net/http"
+	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/http3"
+	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -29,7 +33,6 @@ func startQUICEdge(t *testing.T, node string) int {
 	putRoute(&state, "shop", `"paths": {"/": {"respond": {}}}`)
 
 	p := newProxy(Config{})
-	p.quicOverlap = 0
 	p.Update(state)
 
 	socket := must(net.ListenPacket("udp", ":0"))
@@ -137,10 +140,7 @@ func TestResetTokensOfANodeAreNotToldElsewhere(t *testing.T) {
 }
 
 func TestHTTP3ContinuesWhenItsKeysArrive(t *testing.T) {
-	p := newProxy(Config{})
-	p.quicOverlap = 0
-
-	f := startProxy(t, p)
+	f := start(t)
 	f.setPaths(`"/": {"respond": {}}`)
 	f.useProtocol(3)
 	f.expect("GET / -> 200")
@@ -151,4 +151,65 @@ func TestHTTP3ContinuesWhenItsKeysArrive(t *testing.T) {
 
 	f.useProtocol(3)
 	f.expect("GET / -> 200")
+}
+
+// duplicate returns another descriptor of a socket. Its method File would make the original block for a moment.
+func duplicate(socket *net.UDPConn) net.PacketConn {
+	var file *os.File
+
+	must(0, must(socket.SyscallConn()).Control(func(fd uintptr) {
+		file = os.NewFile(uintptr(must(unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0))), "socket")
+	}))
+
+	defer file.Close()
+
+	return must(net.FilePacketConn(file))
+}
+
+// The transfer is larger than the window of the client, so it ends only if the packets of the client still arrive.
+func TestHTTP3TransferOutlastsItsEdge(t *testing.T) {
+	t.Parallel()
+
+	const size = 2 << 20
+
+	for name, hasSuccessor := range map[string]bool{"replaced": true, "stopped": false} {
+		t.Run(name, func(t *testing.T) {
+			untilReplaced, replace := context.WithCancel(t.Context())
+			defer replace()
+
+			f := startProxy(t, newProxy(Config{UntilReplaced: untilReplaced}))
+			f.proxy.config.ShutdownTimeout = 2 * testkit.Timeout
+			f.useProtocol(3)
+			f.setPaths("")
+			f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
+				_, _ = io.WriteString(w, strings.Repeat("x", size))
+			})
+
+			download := must(f.client.Get("https://shop.test/"))
+
+			if hasSuccessor {
+				// With keys, it would reset each connection that it does not know.
+				successor := newProxy(Config{})
+				f.state.ResetKeys = api.ResetKeys{Node: "a", External: "shared"}
+				successor.Update(f.state)
+				serve(t, successor, Listeners{QUIC: duplicate(f.listeners.QUIC.(*net.UDPConn))})
+				replace()
+			}
+
+			stopped := make(chan bool)
+			go func() {
+				f.stop()
+				close(stopped)
+			}()
+
+			testkit.Eventually(t, "the edge begins to stop", f.proxy.isStopping.Load)
+
+			if n, err := io.Copy(io.Discard, download.Body); n != size || err != nil {
+				t.Errorf("got %d bytes (%v), want %d", n, err, size)
+			}
+
+			download.Body.Close()
+			testkit.Receive(t, "the edge stops after its last transfer", stopped)
+		})
+	}
 }

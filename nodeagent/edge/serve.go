@@ -4,6 +4,7 @@ package edge
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -53,13 +54,27 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 
 	server := p.newServer(requests)
 
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+
+	// HTTP/3 waits for its own requests, at the same time as shutDown.
+	var quic errgroup.Group
+
 	group, ctx := errgroup.WithContext(ctx)
-	context.AfterFunc(ctx, func() { p.isStopping.Store(true) })
+	context.AfterFunc(ctx, func() {
+		p.isStopping.Store(true)
+		p.slots.endGradually(requests, p.config.ShutdownTimeout)
+	})
 
 	if listeners.QUIC != nil {
 		_, port, _ := net.SplitHostPort(listeners.QUIC.LocalAddr().String())
 		p.altSvc = []string{fmt.Sprintf("h3=%q; ma=3600", ":"+port)}
-		group.Go(func() error { return p.serveQUIC(ctx, listeners.QUIC.(*net.UDPConn)) })
+
+		quic.Go(func() error {
+			defer stop()
+
+			return p.serveQUIC(ctx, listeners.QUIC.(*net.UDPConn))
+		})
 	}
 
 	if listeners.HTTP != nil {
@@ -77,7 +92,7 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 	err := group.Wait()
 	p.shutDown(requests, server)
 
-	return err
+	return errors.Join(err, quic.Wait())
 }
 
 // newServer returns the server for HTTP/1.1 and HTTP/2. Its requests end with the context requests.
@@ -128,8 +143,6 @@ func serveTCP(ctx context.Context, server *http.Server, l net.Listener) error {
 func (p *Proxy) shutDown(ctx context.Context, server *http.Server) {
 	ctx, cancel := context.WithTimeout(ctx, p.config.ShutdownTimeout)
 	defer cancel()
-
-	go p.slots.endGradually(ctx, p.config.ShutdownTimeout)
 
 	// Responses now ask clients to close their connections. Give them time to do so.
 	awaitGroup(ctx, &p.open, p.closeNotice)

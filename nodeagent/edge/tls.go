@@ -134,7 +134,7 @@ func checkConnection(w http.ResponseWriter, req *request, r *route) *failure {
 	} else {
 		// quic-go cannot send GOAWAY on one connection. The delay lets the response arrive.
 		connection := req.in.Context().Value(connectionKey{}).(*limit.Connection)
-		time.AfterFunc(quicShutdownTimeout, connection.Abort)
+		time.AfterFunc(quicCloseDelay, connection.Abort)
 	}
 
 	return errMisdirected

@@ -228,9 +228,16 @@ func (g *group) removeStopped() {
 
 func (g *group) terminateAllBut(keep *instance) {
 	for _, p := range g.instances {
-		if p != keep {
-			p.terminate()
+		if p == keep {
+			continue
 		}
+
+		if keep != nil && !p.isReplaced {
+			p.isReplaced = true
+			p.Signal(signalReplaced)
+		}
+
+		p.terminate()
 	}
 }
 

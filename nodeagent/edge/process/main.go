@@ -43,6 +43,9 @@ const (
 	requestFrontPages = "GET /front-pages"
 )
 
+// signalReplaced tells a process that its successor serves.
+const signalReplaced = syscall.SIGUSR1
+
 // Headers of the responses to updates and health checks. They are present or absent.
 const (
 	headerDraining = "Edge-Draining"
@@ -76,6 +79,9 @@ type Settings struct {
 func Main(argument string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
+
+	untilReplaced, stopWatching := signal.NotifyContext(context.Background(), signalReplaced)
+	defer stopWatching()
 
 	signal.Ignore(syscall.SIGPIPE) // the reader of standard error may end with the supervisor
 
@@ -122,6 +128,7 @@ func Main(argument string) error {
 			Metrics:         metrics,
 			AccessLog:       os.NewFile(fdAccessLog, "access log"),
 			ShutdownTimeout: drainTimeout,
+			UntilReplaced:   untilReplaced,
 			MaxMemory:       settings.Memory / 2, // the garbage collector needs the other half
 			SocketMemory:    socketMemory,
 			BufferDir:       "/",

@@ -7,12 +7,15 @@
 // Invariants:
 //   - Only packets to the external addresses are answered with the key that all nodes share. Otherwise one node
 //     would tell anybody the token that resets a connection to another node (RFC 9000, 21.11).
-//   - While an edge process and its successor both read from the socket, neither resets the connections of the other.
+//   - No edge process resets the connections of another one that still runs. It forwards their packets, so that a
+//     replaced process can finish its transfers without reading from the socket.
 package quicsocket
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
+	"fmt"
 	"net"
 	"net/netip"
 	"sync"
@@ -29,17 +32,25 @@ type Config struct {
 	NodeKey, ExternalKey *quic.StatelessResetKey
 	// IsExternal reports whether an address moves between nodes.
 	IsExternal func(netip.Addr) bool
-	// IsShared reports whether another process may have connections on the socket.
-	IsShared func() bool
+	// UntilReplaced ends when another process reads from the socket.
+	UntilReplaced context.Context
 	// AfterRead may block to hold back the packets that were read.
 	AfterRead func(packets int)
 }
 
 // NewTransports returns a transport for the addresses of the node, and one for the external addresses.
 // Callers must listen on both, and close both when they need neither. That leaves the socket open.
-func NewTransports(socket *net.UDPConn, cfg Config) []*quic.Transport {
+func NewTransports(socket *net.UDPConn, cfg Config) ([]*quic.Transport, error) {
 	var ids connectionIDs
 	rand.Read(ids.tag[:])
+
+	inbox, err := openInbox(socket.LocalAddr(), ids.tag)
+	if err != nil {
+		return nil, fmt.Errorf("open the inbox: %w", err)
+	}
+
+	// This ends the read in progress. quic-go repeats it after a timeout, and then gets to the inbox.
+	context.AfterFunc(cfg.UntilReplaced, func() { _ = socket.SetReadDeadline(time.Now()) })
 
 	external := &externalConn{
 		UDPConn: socket,
@@ -51,18 +62,22 @@ func NewTransports(socket *net.UDPConn, cfg Config) []*quic.Transport {
 		batches:  ipv4.NewPacketConn(socket),
 		cfg:      cfg,
 		ids:      ids,
+		inbox:    inbox,
 		external: external,
 	}
 
 	return []*quic.Transport{
 		{Conn: node, StatelessResetKey: cfg.NodeKey, ConnectionIDGenerator: ids},
 		{Conn: external, StatelessResetKey: cfg.ExternalKey, ConnectionIDGenerator: ids},
-	}
+	}, nil
 }
+
+// tag identifies the transports of a process.
+type tag [4]byte
 
 // connectionIDs generates IDs that start with a tag of the process. The random rest is long enough
 // that nobody can collect the reset tokens of future IDs.
-type connectionIDs struct{ tag [4]byte }
+type connectionIDs struct{ tag tag }
 
 func (connectionIDs) ConnectionIDLen() int { return 12 }
 
@@ -74,13 +89,17 @@ func (c connectionIDs) GenerateConnectionID() (quic.ConnectionID, error) {
 	return quic.ConnectionIDFromBytes(id), nil
 }
 
-// isForeign reports whether a packet belongs to an established connection of another process.
-func (c connectionIDs) isForeign(packet []byte) bool {
+// findTag returns the tag in the packet of an established connection.
+func findTag(packet []byte) (_ tag, isEstablished bool) {
 	const longHeader = 0x80
 
 	// Handshake packets have a long header, and their ID may be the client's choice. They cause no reset. In a short
 	// header, the ID follows the first byte.
-	return len(packet) > 0 && packet[0]&longHeader == 0 && !bytes.HasPrefix(packet[1:], c.tag[:])
+	if len(packet) <= len(tag{}) || packet[0]&longHeader != 0 {
+		return tag{}, false
+	}
+
+	return tag(packet[1:]), true
 }
 
 // nodeConn reads from the socket, and keeps the packets to the node's own addresses.
@@ -89,12 +108,13 @@ type nodeConn struct {
 	batches  *ipv4.PacketConn
 	cfg      Config
 	ids      connectionIDs
+	inbox    *inbox
 	external *externalConn
 }
 
 // ReadBatch is how quic-go reads. It ignores the messages that are emptied here.
 func (c *nodeConn) ReadBatch(messages []ipv4.Message, flags int) (int, error) {
-	n, err := c.batches.ReadBatch(messages, flags)
+	n, err := c.read(messages, flags)
 	if err != nil {
 		return 0, err
 	}
@@ -103,8 +123,9 @@ func (c *nodeConn) ReadBatch(messages []ipv4.Message, flags int) (int, error) {
 
 	for i := range messages[:n] {
 		m := &messages[i]
-		switch {
-		case c.ids.isForeign(m.Buffers[0][:m.N]) && c.cfg.IsShared():
+
+		switch owner, isEstablished := findTag(m.Buffers[0][:m.N]); {
+		case isEstablished && owner != c.ids.tag && c.inbox.forward(m, owner):
 			m.N = 0
 		case c.cfg.IsExternal(parseDestination(m.OOB[:m.NN])):
 			c.external.push(m)
@@ -113,6 +134,33 @@ func (c *nodeConn) ReadBatch(messages []ipv4.Message, flags int) (int, error) {
 	}
 
 	return n, nil
+}
+
+// read leaves the socket to the successor, which would otherwise lose half of its handshakes.
+func (c *nodeConn) read(messages []ipv4.Message, flags int) (int, error) {
+	if c.cfg.UntilReplaced.Err() != nil {
+		return 1, c.inbox.read(&messages[0])
+	}
+
+	return c.batches.ReadBatch(messages, flags)
+}
+
+// SetReadDeadline also closes the inbox. quic-go calls it only to close its transport.
+func (c *nodeConn) SetReadDeadline(t time.Time) error {
+	c.inbox.Close()
+	return c.UDPConn.SetReadDeadline(t)
+}
+
+// formatDestination is the inverse of parseDestination.
+func formatDestination(a netip.Addr) []byte {
+	switch {
+	case a.IsUnspecified():
+		return nil
+	case a.Is4():
+		return unix.PktInfo4(&unix.Inet4Pktinfo{Addr: a.As4()})
+	}
+
+	return unix.PktInfo6(&unix.Inet6Pktinfo{Addr: a.As16()})
 }
 
 // parseDestination returns the address to which a packet was sent, or the zero address. quic-go

@@ -3,50 +3,121 @@
 package quicsocket
 
 import (
+	"bytes"
+	"context"
 	"net"
 	"net/netip"
 	"testing"
+	"time"
 
 	"golang.org/x/net/ipv4"
 )
 
-func TestPacketsOfAnotherProcessAreDroppedWhileItMayRun(t *testing.T) {
-	socket, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+// newNodeConn returns the connection of one process, with its own descriptor of a socket.
+func newNodeConn(untilReplaced context.Context, t *testing.T, socket *net.UDPConn) *nodeConn {
+	file, err := socket.File()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+
+	own, err := net.FilePacketConn(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() { own.Close() })
+
+	transports, err := NewTransports(own.(*net.UDPConn), Config{
+		AfterRead:     func(int) {},
+		IsExternal:    func(netip.Addr) bool { return false },
+		UntilReplaced: untilReplaced,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	conn := transports[0].Conn.(*nodeConn)
+	t.Cleanup(func() { conn.inbox.Close() })
+
+	return conn
+}
+
+func readOne(t *testing.T, c *nodeConn) (m ipv4.Message, packet []byte) {
+	messages := []ipv4.Message{{Buffers: [][]byte{make([]byte, 100)}, OOB: make([]byte, 128)}}
+	if _, err := c.ReadBatch(messages, 0); err != nil {
+		t.Fatal(err)
+	}
+
+	return messages[0], messages[0].Buffers[0][:messages[0].N]
+}
+
+func TestPacketsReachTheProcessOfTheirConnection(t *testing.T) {
+	socket, err := net.ListenUDP("udp4", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer socket.Close()
 
-	isShared := false
-	conn := NewTransports(socket, Config{
-		AfterRead:  func(int) {},
-		IsExternal: func(netip.Addr) bool { return false },
-		IsShared:   func() bool { return isShared },
-	})[0].Conn.(*nodeConn)
+	if err := ipv4.NewPacketConn(socket).SetControlMessage(ipv4.FlagDst, true); err != nil {
+		t.Fatal(err)
+	}
 
-	id, _ := conn.ids.GenerateConnectionID()
-	own := append([]byte{0x40}, id.Bytes()...)
-	foreign := append([]byte{0x40, ^own[1]}, own[2:]...)
-	handshake := append([]byte{0xc0}, foreign[1:]...)
+	address := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), socket.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 
-	for name, test := range map[string]struct {
-		packet           []byte
-		isShared, isKept bool
-	}{
-		"own connection":          {packet: own, isShared: true, isKept: true},
-		"new connection":          {packet: handshake, isShared: true, isKept: true},
-		"of a running process":    {packet: foreign, isShared: true},
-		"of a process that ended": {packet: foreign, isKept: true},
-	} {
-		isShared = test.isShared
+	client, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(address))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
 
-		if _, err := socket.WriteTo(test.packet, socket.LocalAddr()); err != nil {
+	replaced, replace := context.WithCancel(t.Context())
+	replace()
+
+	previous, next := newNodeConn(replaced, t, socket), newNodeConn(t.Context(), t, socket)
+	ofPrevious := append([]byte{0x40}, previous.ids.tag[:]...)
+
+	isKept := func(packet []byte) bool {
+		if _, err := client.Write(packet); err != nil {
 			t.Fatal(err)
 		}
 
-		messages := []ipv4.Message{{Buffers: [][]byte{make([]byte, 100)}}}
-		if _, err := conn.ReadBatch(messages, 0); err != nil || (messages[0].N > 0) != test.isKept {
-			t.Errorf("%s: got %d bytes (%v), want the packet kept: %t", name, messages[0].N, err, test.isKept)
+		_, got := readOne(t, next)
+
+		return bytes.Equal(got, packet)
+	}
+
+	for name, packet := range map[string][]byte{
+		"own connection": append([]byte{0x40}, next.ids.tag[:]...),
+		"new connection": append([]byte{0xc0}, ofPrevious[1:]...),
+		"truncated":      ofPrevious[:3],
+	} {
+		if !isKept(packet) {
+			t.Errorf("%s: the packet is gone", name)
 		}
+	}
+
+	// Anybody may write to an inbox.
+	if _, err := next.inbox.WriteTo([]byte("short"), previous.inbox.LocalAddr()); err != nil {
+		t.Fatal(err)
+	}
+
+	// These are more than an inbox holds.
+	for range 2000 {
+		if isKept(ofPrevious) {
+			t.Fatal("the next process would reset a connection of the previous one")
+		}
+	}
+
+	m, got := readOne(t, previous)
+	from, to := m.Addr.String(), parseDestination(m.OOB[:m.NN])
+
+	if !bytes.Equal(got, ofPrevious) || from != client.LocalAddr().String() || to != address.Addr() {
+		t.Errorf("got %x from %s to %s, want %x from %s to %s", got, from, to, ofPrevious, client.LocalAddr(), address)
+	}
+
+	// Closing the inbox also frees its packets.
+	if err := previous.SetReadDeadline(time.Now()); err != nil || !isKept(ofPrevious) {
+		t.Errorf("a connection of a process that has ended gets no reset (%v)", err)
 	}
 }
