@@ -54,9 +54,9 @@ func TestHTTP3UploadOutlastsAnUpgrade(t *testing.T) {
 
 	_, _ = upload.Write(part)
 
-	testkit.Eventually(t, "the outdated edge leaves handshakes to the next one", func() bool {
-		return answersAfterPause(t, next)
-	})
+	if !answersAfterPause(t, next) {
+		t.Fatal("the outdated edge has taken a handshake from the next one")
+	}
 
 	upload.Close()
 
@@ -85,7 +85,7 @@ func answersAfterPause(t *testing.T, pid int) bool {
 
 	time.Sleep(50 * time.Millisecond)
 	check(t, syscall.Kill(pid, syscall.SIGCONT))
-	check(t, c.SetReadDeadline(time.Now().Add(time.Second)))
+	check(t, c.SetReadDeadline(time.Now().Add(testkit.Timeout)))
 
 	_, err = c.Read(packet)
 
