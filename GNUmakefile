@@ -27,7 +27,8 @@ NODE_PROGRAMS := nodeagent nodeagent/clusterd-init nodeagent/clusterd-keeper
 
 # The shim runs once for each pod. With this tag, containerd's API leaves out gRPC, which the other programs need.
 SHIM_PROGRAM := nodeagent/clusterd-shim
-SHIM         := -tags no_grpc ./$(SHIM_PROGRAM)
+SHIM_TAG     := no_grpc
+SHIM         := -tags $(SHIM_TAG) ./$(SHIM_PROGRAM)
 
 # Nodes run only on Linux. Their runc is the only program with cgo, so it needs a C compiler for its architecture.
 WITH_NODE := $(filter linux,$(shell go env GOOS))
@@ -218,7 +219,8 @@ check: TYPECHECK := .cache/tools/typecheck
 check: ## Check the generated documentation, and the types of the code for other platforms
 	provider/generate-docs.sh --check
 	$(GOBUILD) -o .cache/tools/ ./internal/test/typecheck
-	GOOS=linux GOARCH=arm64 $(TYPECHECK) $(addprefix ./,$(PROGRAMS) $(NODE_PROGRAMS) $(SHIM_PROGRAM))
+	GOOS=linux GOARCH=arm64 $(TYPECHECK) $(addprefix ./,$(PROGRAMS) $(NODE_PROGRAMS))
+	GOOS=linux GOARCH=arm64 GOFLAGS='$(GOFLAGS) -tags=$(SHIM_TAG)' $(TYPECHECK) ./$(SHIM_PROGRAM)
 	GOOS=windows GOARCH=amd64 $(TYPECHECK) $(addprefix ./,$(PROGRAMS))
 	GOOS=darwin GOARCH=arm64 $(TYPECHECK) -test ./...
 
