@@ -36,7 +36,6 @@ package edge
 
 import (
 	"cmp"
-	"context"
 	"io"
 	"net/netip"
 	"runtime"
@@ -70,9 +69,9 @@ type Config struct {
 	// ShutdownTimeout is how long Serve waits for open requests. Websockets and event streams end in the first
 	// quarter of it. Default: 30 s.
 	ShutdownTimeout time.Duration
-	// UntilReplaced ends when another proxy serves the same sockets, and so forwards the packets of this one's HTTP/3
+	// Replaced is closed when another proxy serves the same sockets, and so forwards the packets of this one's HTTP/3
 	// connections. It may be nil.
-	UntilReplaced context.Context
+	Replaced <-chan struct{}
 	// MaxSockets bounds the connections of clients and to pods. Long requests may open half as many
 	// again. The default depends on the limit of open files and the machine's memory.
 	MaxSockets int

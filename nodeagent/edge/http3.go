@@ -3,7 +3,6 @@
 package edge
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -54,9 +53,9 @@ func (p *Proxy) serveQUIC(ctx context.Context, socket *net.UDPConn) error {
 
 	// External addresses move between nodes, so they have their own reset key.
 	cfg := quicsocket.Config{
-		IsExternal:    func(a netip.Addr) bool { return slices.Contains(p.table.Load().externalAddresses, a) },
-		UntilReplaced: cmp.Or(p.config.UntilReplaced, context.WithoutCancel(ctx)),
-		AfterRead:     p.newPacketGate(),
+		IsExternal: func(a netip.Addr) bool { return slices.Contains(p.table.Load().externalAddresses, a) },
+		Replaced:   p.config.Replaced,
+		AfterRead:  p.newPacketGate(),
 	}
 
 	for ctx.Err() == nil {
@@ -134,10 +133,9 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 
-	// Shutdown waits until clients close their connections, which one that is gone never does.
+	// Shutdown waits until clients close their connections, which one that is gone does only by its idle timeout.
+	// Without a successor, new visitors would hang at the ports that long.
 	go func() {
-		defer cancel()
-
 		for wait.Sleep(ctx, quicCloseDelay) == nil {
 			if open.Load() == 0 {
 				break
@@ -145,6 +143,12 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 		}
 
 		_ = wait.Sleep(ctx, quicCloseDelay) // the end of the last response may be on its way
+
+		select {
+		case <-p.config.Replaced: // a slow client would discard what it has received and not read
+		default:
+			cancel()
+		}
 	}()
 
 	// An error means that requests have outlasted the timeout. Closing the transports ends them.

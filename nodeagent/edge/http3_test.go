@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"os"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -166,34 +165,35 @@ func duplicate(socket *net.UDPConn) net.PacketConn {
 	return must(net.FilePacketConn(file))
 }
 
-// The transfer is larger than the window of the client, so it ends only if the packets of the client still arrive.
+// The transfer is larger than the window of the client, so it ends only if its packets still arrive.
 func TestHTTP3TransferOutlastsItsEdge(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits until the edge would close the connection")
+
 	t.Parallel()
 
-	const size = 2 << 20
+	const size, tail = 2 << 20, 100 << 10
 
 	for name, hasSuccessor := range map[string]bool{"replaced": true, "stopped": false} {
 		t.Run(name, func(t *testing.T) {
-			untilReplaced, replace := context.WithCancel(t.Context())
-			defer replace()
+			replaced := make(chan struct{})
+			keys := api.ResetKeys{Node: "a", External: "shared"} // with these, a successor can reset the connection
 
-			f := startProxy(t, newProxy(Config{UntilReplaced: untilReplaced}))
+			p := newProxy(Config{Replaced: replaced})
+			p.setResetKeys(keys)
+
+			f := startProxy(t, p)
 			f.proxy.config.ShutdownTimeout = 2 * testkit.Timeout
 			f.useProtocol(3)
 			f.setPaths("")
-			f.startService("web", func(w http.ResponseWriter, _ *http.Request) {
-				_, _ = io.WriteString(w, strings.Repeat("x", size))
-			})
+			f.startService("web", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, size)) })
 
 			download := must(f.client.Get("https://shop.test/"))
 
 			if hasSuccessor {
-				// With keys, it would reset each connection that it does not know.
 				successor := newProxy(Config{})
-				f.state.ResetKeys = api.ResetKeys{Node: "a", External: "shared"}
-				successor.Update(f.state)
+				successor.setResetKeys(keys)
 				serve(t, successor, Listeners{QUIC: duplicate(f.listeners.QUIC.(*net.UDPConn))})
-				replace()
+				close(replaced)
 			}
 
 			stopped := make(chan bool)
@@ -202,10 +202,18 @@ func TestHTTP3TransferOutlastsItsEdge(t *testing.T) {
 				close(stopped)
 			}()
 
-			testkit.Eventually(t, "the edge begins to stop", f.proxy.isStopping.Load)
+			time.Sleep(3 * quicCloseDelay)
 
-			if n, err := io.Copy(io.Discard, download.Body); n != size || err != nil {
-				t.Errorf("got %d bytes (%v), want %d", n, err, size)
+			if _, err := io.CopyN(io.Discard, download.Body, size-tail); err != nil {
+				t.Fatalf("got %v while the edge has to send the response", err)
+			}
+
+			if hasSuccessor {
+				time.Sleep(3 * quicCloseDelay)
+
+				if n, err := io.Copy(io.Discard, download.Body); n != tail || err != nil {
+					t.Errorf("got %d bytes (%v) after the edge has sent all, want %d", n, err, tail)
+				}
 			}
 
 			download.Body.Close()

@@ -343,7 +343,7 @@ func TestCallWhosePodBreaksOffIsUnavailable(t *testing.T) {
 	for path, want := range map[string]string{"/breaks.Off": "14", "/not.Found": "5"} {
 		resp := must(f.client.Post("https://shop.test"+path, "application/grpc", nil))
 		if got := flatten(resp, nil).Get("Status"); got != "200" || findGRPCStatus(resp) != want {
-			t.Errorf("%s: got the status %s and the trailers %v, want 200 and the code %s", path, got, resp.Trailer, want)
+			t.Errorf("%s: got %s with the trailers %v, want 200 and the code %s", path, got, resp.Trailer, want)
 		}
 
 		if line := testkit.Receive(t, "the call is logged", lines); !strings.Contains(line, `"grpc_status":"`+want+`"`) {

@@ -140,7 +140,7 @@ func run(ctx context.Context, opts options) (failed int, err error) {
 
 	steps = slices.DeleteFunc(steps, func(s step) bool { return !opts.only.MatchString(s.name) })
 	if len(steps) == 0 {
-		return 0, fmt.Errorf("-run is %q, which matches no step of the part %s: see parts in main.go", opts.only, opts.part)
+		return 0, fmt.Errorf("-run %q matches no step of the part %s: see parts in main.go", opts.only, opts.part)
 	}
 
 	dir, err := filepath.Abs(opts.dir)

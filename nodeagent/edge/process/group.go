@@ -232,12 +232,12 @@ func (g *group) terminateAllBut(keep *instance) {
 			continue
 		}
 
+		p.terminate()
+
 		if keep != nil && !p.isReplaced {
 			p.isReplaced = true
 			p.Signal(signalReplaced)
 		}
-
-		p.terminate()
 	}
 }
 

@@ -128,7 +128,7 @@ func Main(argument string) error {
 			Metrics:         metrics,
 			AccessLog:       os.NewFile(fdAccessLog, "access log"),
 			ShutdownTimeout: drainTimeout,
-			UntilReplaced:   untilReplaced,
+			Replaced:        untilReplaced.Done(),
 			MaxMemory:       settings.Memory / 2, // the garbage collector needs the other half
 			SocketMemory:    socketMemory,
 			BufferDir:       "/",

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"syscall"
 
 	"golang.org/x/net/ipv4"
@@ -26,17 +27,16 @@ const maxPacketBytes = 1500
 
 // inbox is the socket on which a replaced process gets the packets of its connections from its successor. Its name is
 // abstract, so it needs no file system, and ends with the process.
-//
-// Any process in the network namespace can write to it. That gives no more than UDP with a forged source address.
 type inbox struct {
 	*net.UnixConn
 	raw    syscall.RawConn
 	prefix string // of the names of all inboxes for one UDP socket
+	uid    int    // of the processes that may write to it
 	buffer [headerBytes + maxPacketBytes]byte
 }
 
 func openInbox(socket net.Addr, own tag) (*inbox, error) {
-	b := &inbox{prefix: fmt.Sprintf("@clusterd-edge/%s/", socket)}
+	b := &inbox{prefix: fmt.Sprintf("@clusterd-edge/%s/", socket), uid: os.Getuid()}
 
 	var err error
 	if b.UnixConn, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: b.nameOf(own)}); err != nil {
@@ -44,6 +44,12 @@ func openInbox(socket net.Addr, own tag) (*inbox, error) {
 	}
 
 	b.raw, _ = b.SyscallConn() // fails only for a nil connection
+	_ = b.raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
+
+	if err != nil {
+		b.Close()
+		return nil, err
+	}
 
 	return b, nil
 }
@@ -73,13 +79,16 @@ func (b *inbox) forward(m *ipv4.Message, to tag) bool {
 
 // read waits for a packet, and fills m as if it came from the UDP socket.
 func (b *inbox) read(m *ipv4.Message) error {
+	control := make([]byte, unix.CmsgSpace(unix.SizeofUcred))
+
 	for {
-		n, err := b.Read(b.buffer[:])
+		n, controlBytes, _, _, err := b.ReadMsgUnix(b.buffer[:], control)
 		if err != nil {
 			return err
 		}
 
-		if n < headerBytes {
+		// Any user can write to an abstract socket. With a forged destination, they would get the resets of another key.
+		if n < headerBytes || parseSender(control[:controlBytes]) != b.uid {
 			continue
 		}
 
@@ -93,4 +102,19 @@ func (b *inbox) read(m *ipv4.Message) error {
 
 		return nil
 	}
+}
+
+// parseSender returns the user ID in the control messages of a datagram, or -1.
+func parseSender(control []byte) int {
+	messages, err := unix.ParseSocketControlMessage(control)
+	if err != nil || len(messages) == 0 {
+		return -1
+	}
+
+	credentials, err := unix.ParseUnixCredentials(&messages[0])
+	if err != nil {
+		return -1
+	}
+
+	return int(credentials.Uid)
 }

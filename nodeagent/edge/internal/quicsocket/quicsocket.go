@@ -13,7 +13,6 @@ package quicsocket
 
 import (
 	"bytes"
-	"context"
 	"crypto/rand"
 	"fmt"
 	"net"
@@ -32,8 +31,8 @@ type Config struct {
 	NodeKey, ExternalKey *quic.StatelessResetKey
 	// IsExternal reports whether an address moves between nodes.
 	IsExternal func(netip.Addr) bool
-	// UntilReplaced ends when another process reads from the socket.
-	UntilReplaced context.Context
+	// Replaced is closed when another process reads from the socket. It may be nil.
+	Replaced <-chan struct{}
 	// AfterRead may block to hold back the packets that were read.
 	AfterRead func(packets int)
 }
@@ -49,9 +48,6 @@ func NewTransports(socket *net.UDPConn, cfg Config) ([]*quic.Transport, error) {
 		return nil, fmt.Errorf("open the inbox: %w", err)
 	}
 
-	// This ends the read in progress. quic-go repeats it after a timeout, and then gets to the inbox.
-	context.AfterFunc(cfg.UntilReplaced, func() { _ = socket.SetReadDeadline(time.Now()) })
-
 	external := &externalConn{
 		UDPConn: socket,
 		packets: make(chan ipv4.Message, queueLength),
@@ -65,6 +61,15 @@ func NewTransports(socket *net.UDPConn, cfg Config) ([]*quic.Transport, error) {
 		inbox:    inbox,
 		external: external,
 	}
+
+	go func() {
+		select {
+		case <-cfg.Replaced:
+			// This ends the read in progress. quic-go repeats it after a timeout, and then gets to the inbox.
+			_ = socket.SetReadDeadline(time.Now())
+		case <-external.stopped:
+		}
+	}()
 
 	return []*quic.Transport{
 		{Conn: node, StatelessResetKey: cfg.NodeKey, ConnectionIDGenerator: ids},
@@ -124,8 +129,13 @@ func (c *nodeConn) ReadBatch(messages []ipv4.Message, flags int) (int, error) {
 	for i := range messages[:n] {
 		m := &messages[i]
 
-		switch owner, isEstablished := findTag(m.Buffers[0][:m.N]); {
-		case isEstablished && owner != c.ids.tag && c.inbox.forward(m, owner):
+		isForwarded := false
+		if owner, isEstablished := findTag(m.Buffers[0][:m.N]); isEstablished && owner != c.ids.tag {
+			isForwarded = c.inbox.forward(m, owner)
+		}
+
+		switch {
+		case isForwarded:
 			m.N = 0
 		case c.cfg.IsExternal(parseDestination(m.OOB[:m.NN])):
 			c.external.push(m)
@@ -138,11 +148,12 @@ func (c *nodeConn) ReadBatch(messages []ipv4.Message, flags int) (int, error) {
 
 // read leaves the socket to the successor, which would otherwise lose half of its handshakes.
 func (c *nodeConn) read(messages []ipv4.Message, flags int) (int, error) {
-	if c.cfg.UntilReplaced.Err() != nil {
+	select {
+	case <-c.cfg.Replaced:
 		return 1, c.inbox.read(&messages[0])
+	default:
+		return c.batches.ReadBatch(messages, flags)
 	}
-
-	return c.batches.ReadBatch(messages, flags)
 }
 
 // SetReadDeadline also closes the inbox. quic-go calls it only to close its transport.

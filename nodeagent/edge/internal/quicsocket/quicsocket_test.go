@@ -4,9 +4,10 @@ package quicsocket
 
 import (
 	"bytes"
-	"context"
+	"errors"
 	"net"
 	"net/netip"
+	"os"
 	"testing"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 )
 
 // newNodeConn returns the connection of one process, with its own descriptor of a socket.
-func newNodeConn(untilReplaced context.Context, t *testing.T, socket *net.UDPConn) *nodeConn {
+func newNodeConn(t *testing.T, socket *net.UDPConn, replaced <-chan struct{}) *nodeConn {
 	file, err := socket.File()
 	if err != nil {
 		t.Fatal(err)
@@ -29,18 +30,19 @@ func newNodeConn(untilReplaced context.Context, t *testing.T, socket *net.UDPCon
 	t.Cleanup(func() { own.Close() })
 
 	transports, err := NewTransports(own.(*net.UDPConn), Config{
-		AfterRead:     func(int) {},
-		IsExternal:    func(netip.Addr) bool { return false },
-		UntilReplaced: untilReplaced,
+		AfterRead:  func(int) {},
+		IsExternal: func(netip.Addr) bool { return false },
+		Replaced:   replaced,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	conn := transports[0].Conn.(*nodeConn)
-	t.Cleanup(func() { conn.inbox.Close() })
+	for _, transport := range transports {
+		t.Cleanup(func() { _ = transport.Conn.SetReadDeadline(time.Now()) }) // like quic-go
+	}
 
-	return conn
+	return transports[0].Conn.(*nodeConn)
 }
 
 func readOne(t *testing.T, c *nodeConn) (m ipv4.Message, packet []byte) {
@@ -71,10 +73,10 @@ func TestPacketsReachTheProcessOfTheirConnection(t *testing.T) {
 	}
 	defer client.Close()
 
-	replaced, replace := context.WithCancel(t.Context())
-	replace()
+	replaced := make(chan struct{})
+	close(replaced)
 
-	previous, next := newNodeConn(replaced, t, socket), newNodeConn(t.Context(), t, socket)
+	previous, next := newNodeConn(t, socket, replaced), newNodeConn(t, socket, nil)
 	ofPrevious := append([]byte{0x40}, previous.ids.tag[:]...)
 
 	isKept := func(packet []byte) bool {
@@ -97,7 +99,6 @@ func TestPacketsReachTheProcessOfTheirConnection(t *testing.T) {
 		}
 	}
 
-	// Anybody may write to an inbox.
 	if _, err := next.inbox.WriteTo([]byte("short"), previous.inbox.LocalAddr()); err != nil {
 		t.Fatal(err)
 	}
@@ -114,6 +115,13 @@ func TestPacketsReachTheProcessOfTheirConnection(t *testing.T) {
 
 	if !bytes.Equal(got, ofPrevious) || from != client.LocalAddr().String() || to != address.Addr() {
 		t.Errorf("got %x from %s to %s, want %x from %s to %s", got, from, to, ofPrevious, client.LocalAddr(), address)
+	}
+
+	previous.inbox.uid++
+	_ = previous.inbox.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+
+	if err := previous.inbox.read(&m); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("got %v for the packets of another user, want a timeout", err)
 	}
 
 	// Closing the inbox also frees its packets.
