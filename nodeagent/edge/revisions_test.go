@@ -346,7 +346,8 @@ func TestCallWhosePodBreaksOffIsUnavailable(t *testing.T) {
 			t.Errorf("%s: got %s with the trailers %v, want 200 and the code %s", path, got, resp.Trailer, want)
 		}
 
-		if line := testkit.Receive(t, "the call is logged", lines); !strings.Contains(line, `"grpc_status":"`+want+`"`) {
+		line := testkit.Receive(t, "the call is logged", lines)
+		if !strings.Contains(line, `"grpc_status":"`+want+`"`) {
 			t.Errorf("%s: got the line %s, want the code %s", path, line, want)
 		}
 	}
