@@ -277,14 +277,16 @@ soak-nodes: ## Failures of nodes, and pools (22 min)
 soak-nodes: TESTS := Machine NodeFailures NodePowerLoss NodeAlone DegradedNodeIsNotDead Pool PoolChurn
 soak-network: ## Tunnels, external addresses and routes (8 min)
 soak-network: TESTS := Networks ExternalAddresses ExternalAddressFailover Routes HTTP3Failover OAuth2Proxy
-soak-releases: ## Good and bad releases
+soak-releases: ## Good and bad releases (20 min)
 soak-releases: TESTS := GoodReleases BadReleases FrontEndReleases
 soak-workloads: ## Updates under load, synchronous servers, and scaling by a queue
 soak-workloads: TESTS := Workloads SynchronousServers WorkersFollowTheirQueue
-soak-storage: ## Volumes, backups, moves and CSI drivers
+soak-storage: ## Volumes, backups, moves and CSI drivers (21 min)
 soak-storage: TESTS := State Backups Drivers MovesUnderKills PostgresModuleBackups ShadowUnderWrites CommitsSurvivePowerCuts
-soak-databases: ## Quorums, Redis, and the recovery of postgres-ha
-soak-databases: TESTS := Quorum RedisHA PostgresHARecovery PostgresHALosesAsynchronousCommits
+soak-databases: ## Quorums, Redis, and postgres-ha with asynchronous commits (12 min)
+soak-databases: TESTS := Quorum RedisHA PostgresHALosesAsynchronousCommits
+soak-recovery: ## Backups and the recovery of postgres-ha (22 min)
+soak-recovery: TESTS := PostgresHARecovery
 soak-postgres: ## 24 faults of postgres-ha
 soak-postgres: TESTS := PostgresHASurvivesFaults
 soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes
@@ -303,7 +305,7 @@ $(SOAK_TARGETS): deps build images-test $(addprefix .cache/,bind compose registr
 		-run $(if $(TESTS),$(call select-tests,$(TESTS)),'$(value RUN)') $(SOAKED)
 
 .PHONY: soak-containerd soak-containerd-trixie
-soak-containerd: ## The runtime's tests with the machine's containerd, CRI and Docker
+soak-containerd: ## The runtime's tests with the machine's containerd, CRI and Docker (11 min)
 soak-containerd-trixie: ## The same with those of Debian 13
 soak-containerd-trixie: export CLUSTERD_TEST_SUITE := trixie
 soak-containerd soak-containerd-trixie: deps build images-test .cache/installed/trixie
@@ -336,10 +338,10 @@ chaos-volumes: ## Accidents of disks, moves, quorums and drivers (13 min)
 chaos-plans: ## Invariants of the plans of apps and jobs
 	$(CHECK_PROPERTIES) -run Invariants
 
-chaos-waves: ## Properties of waves
+chaos-waves: ## Properties of waves (8 min)
 	$(CHECK_PROPERTIES) -run Wave -skip Invariants
 
-chaos-rollouts: ## The other properties of apps and jobs
+chaos-rollouts: ## The other properties of apps and jobs (8 min)
 	$(CHECK_PROPERTIES) -skip 'Invariants|Wave'
 
 chaos-kills: TESTS := Kills
@@ -377,7 +379,7 @@ test-vm-install: deps build images $(NFPM) ## The quick start and a pool, on Deb
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/trixie trixie
 	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
-test-vm-own-code: ## The guide Your own code, on a small machine with the defaults of Ubuntu
+test-vm-own-code: ## The guide Your own code, on a small machine with the defaults of Ubuntu (28 min)
 test-vm-own-code: TESTS := OwnCodeReleases
 test-vm-nights: ## The same machine with unattended upgrades, an alert and a reboot
 test-vm-nights: TESTS := OwnCodeAtNight
@@ -389,9 +391,9 @@ test-vm-own-code test-vm-nights: deps build images-test $(NFPM) .cache/conda/sea
 	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
 test-vm-pods: ## A release that is installed by hand: limits, volumes and tunnels
-test-vm-restarts: ## Its restarts, reboots and a power cut
+test-vm-restarts: ## Its restarts, reboots and a power cut (19 min)
 test-vm-runtimes: ## Its pods on CRI and Docker
-test-vm-upgrades: ## Its upgrades, by apt and by clusterd upgrade
+test-vm-upgrades: ## Its upgrades, by apt and by clusterd upgrade (21 min)
 test-vm-removal: ## Its removal, and cloud-init
 
 # They build OpenTofu if PATH has none.
