@@ -390,14 +390,15 @@ test-vm-own-code test-vm-nights: deps build images-test $(NFPM) .cache/conda/sea
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/rented trixie rented
 	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
-test-vm-pods: ## A release that is installed by hand: limits, volumes and tunnels
+test-vm-pods: ## A release that is installed by hand: limits, user namespaces and tunnels
+test-vm-storage: ## Its volumes, backups, moves and CSI drivers
 test-vm-restarts: ## Its restarts, reboots and a power cut (19 min)
 test-vm-runtimes: ## Its pods on CRI and Docker
 test-vm-upgrades: ## Its upgrades, by apt and by clusterd upgrade (21 min)
 test-vm-removal: ## Its removal, and cloud-init
 
 # They build OpenTofu if PATH has none.
-RELEASE_TARGETS := $(addprefix test-vm-,pods restarts runtimes upgrades removal)
+RELEASE_TARGETS := $(addprefix test-vm-,pods storage restarts runtimes upgrades removal)
 
 .PHONY: $(RELEASE_TARGETS)
 $(RELEASE_TARGETS): deps build images-test $(NFPM) $(ANY_TOFU)

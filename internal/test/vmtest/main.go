@@ -51,12 +51,14 @@ var parts = map[string][]step{
 		{"containers", (*suite).testContainers},
 		{"user namespaces", (*suite).testUserNamespaces},
 		{"host mounts", (*suite).testHostMounts},
-		{"tracking", (*suite).testTracking},
-		{"storage", (*suite).testStorage},
-		{"csi", (*suite).testCSI},
 		{"tunnels", (*suite).testTunnels},
 		{"closed network", (*suite).testClosedNetwork},
 		{"neighbours", (*suite).testNeighbours},
+	}),
+	"storage": slices.Concat(installSteps, []step{
+		{"tracking", (*suite).testTracking},
+		{"storage", (*suite).testStorage},
+		{"csi", (*suite).testCSI},
 	}),
 	"restarts": slices.Concat(installSteps, networkSteps, []step{
 		{"networkd", (*suite).testNetworkd},
