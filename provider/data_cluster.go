@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/datasource"
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
@@ -62,9 +65,32 @@ func newClusterData() datasource.DataSource {
 	}
 }
 
+// listServersWithLeader lists the servers, and waits briefly until one of them is the leader. A server reports its role
+// once a second, so none has it right after a start or an election, although the API already answers.
+func (c *cluster) listServersWithLeader(ctx context.Context) ([]*api.Server, error) {
+	deadline := time.Now().Add(10 * time.Second)
+	isLeader := func(s *api.Server) bool { return s.Status.Role == api.ServerLeader }
+
+	for {
+		servers, _, err := client.Of(c.client, api.Servers).List(ctx, "", nil)
+		if err != nil || slices.ContainsFunc(servers, isLeader) || time.Now().After(deadline) {
+			return servers, err
+		}
+
+		if err := wait.Sleep(ctx, 200*time.Millisecond); err != nil {
+			return nil, err
+		}
+	}
+}
+
 func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.Diagnostics) *clusterView {
+	servers, err := c.listServersWithLeader(ctx)
+	if err != nil {
+		diags.AddError("Cannot list the servers", toSentence(err.Error()))
+	}
+
 	view := &clusterView{Servers: map[string]serverView{}}
-	for _, s := range listAll(ctx, c, api.Servers, "", nil, diags) {
+	for _, s := range servers {
 		view.Servers[s.Meta.Name] = serverView{
 			Address: s.Spec.Address,
 			Role:    string(s.Status.Role),

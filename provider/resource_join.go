@@ -319,7 +319,7 @@ func (r *joinResource) renderUserData(ctx context.Context, config *cloudinit.Con
 		return cloudinit.Render(*config)
 	}
 
-	servers, _, err := client.Of(r.cluster.client, api.Servers).List(ctx, "", nil)
+	servers, err := r.cluster.listServersWithLeader(ctx)
 	if err != nil {
 		return "", fmt.Errorf("list the servers: %w; to do without that, set servers and version", err)
 	}
