@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// DefaultHold is how long an edge holds a request for an app that has scaled to zero, or whose old pod has stopped
+// first in a rollout.
+const DefaultHold = 30 * time.Second
+
 // RouteSettings are the attributes of a rule that are neither its match nor its target. The defaults of a route
 // have the same type, so a new field is in both. Its zero value must mean that it is not set.
 type RouteSettings struct {

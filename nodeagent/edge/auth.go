@@ -6,11 +6,12 @@ import (
 	"context"
 	"net/http"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // defaultAuthTimeout limits the check of one request, including its wait for the CPU or for a sleeping service.
-const defaultAuthTimeout = defaultHold
+const defaultAuthTimeout = api.DefaultHold
 
 // hasAuth reports whether the rule, or the one that has delegated the request, requires a login.
 func (m match) hasAuth() bool {

@@ -186,7 +186,7 @@ func New(config Config) *Proxy {
 		closeGrace:     5 * time.Second,
 		readAheadDelay: time.Second,
 		memory:         newMemoryLimit(config),
-		holdTimeout:    defaultHold,
+		holdTimeout:    api.DefaultHold,
 		held:           wait.NewSignal(),
 	}
 	p.gate = limit.NewGate(p.memory.isCritical)

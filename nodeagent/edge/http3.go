@@ -133,20 +133,8 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 
-	// Shutdown waits until clients close their connections, which one that is gone does only by its idle timeout.
-	// Without a successor, new visitors would hang at the ports that long.
 	go func() {
-		for wait.Sleep(ctx, quicCloseDelay) == nil {
-			if open.Load() == 0 {
-				break
-			}
-		}
-
-		_ = wait.Sleep(ctx, quicCloseDelay) // the end of the last response may be on its way
-
-		select {
-		case <-p.config.Replaced: // a slow client would discard what it has received and not read
-		default:
+		if p.awaitLastResponse(ctx, &open) {
 			cancel()
 		}
 	}()
@@ -155,6 +143,27 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 	_ = server.Shutdown(ctx)
 
 	return nil
+}
+
+// awaitLastResponse waits until no request is open, and reports whether the connections should be closed now.
+//
+// A shutdown waits until clients close their connections, which one that is gone does only by its idle timeout.
+// Without a successor, new visitors would hang at the ports that long.
+func (p *Proxy) awaitLastResponse(ctx context.Context, open *atomic.Int64) (shouldClose bool) {
+	for wait.Sleep(ctx, quicCloseDelay) == nil {
+		if open.Load() == 0 {
+			break
+		}
+	}
+
+	_ = wait.Sleep(ctx, quicCloseDelay) // the end of the last response may be on its way
+
+	select {
+	case <-p.config.Replaced: // a slow client would discard what it has received and not read
+		return false
+	default:
+		return true
+	}
 }
 
 func (p *Proxy) listenQUIC(transport *quic.Transport) (*quic.Listener, error) {

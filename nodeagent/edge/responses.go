@@ -77,10 +77,10 @@ const (
 
 // grpcErrors has the codes of gRPC that are the fault of the server. A client can cause the others.
 var grpcErrors = map[string]api.Reason{
-	"2":  "grpc_unknown",
-	"13": "grpc_internal",
-	"14": "grpc_unavailable",
-	"15": "grpc_data_loss",
+	"2":             "grpc_unknown",
+	"13":            "grpc_internal",
+	grpcUnavailable: "grpc_unavailable",
+	"15":            "grpc_data_loss",
 }
 
 const (

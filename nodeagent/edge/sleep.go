@@ -15,11 +15,9 @@ import (
 )
 
 const (
-	// defaultHold is how long the edge holds a request for an app that has scaled to zero, or whose old pod has stopped
-	// first in a rollout. A longer timeout of its rule raises that, up to maxHold. A held request still counts against
+	// maxHold is the limit up to which the timeout of a rule raises api.DefaultHold. A held request still counts against
 	// the limits of concurrent requests, which bounds how many are held.
-	defaultHold = 30 * time.Second
-	maxHold     = 5 * time.Minute
+	maxHold = 5 * time.Minute
 	// minConnectDelay is the first delay between two tries to reach a pod that does not listen yet.
 	minConnectDelay = 20 * time.Millisecond
 )

@@ -332,9 +332,9 @@ func readLogTail(ctx context.Context, r *reconcile.Request, namespace, pod strin
 // whether the rollout must wait for more requests. SuspectSince keeps the state between plans:
 //   - Zero: the rollout proceeds. A suspicious verdict sets it to now, subject to maxSuspicions.
 //   - Set, and the wait is running: the rollout waits.
-//   - Set, and the wait has expired: the rollout proceeds, and the same suspicion starts no second wait.
+//   - Set, and the wait has expired: the rollout proceeds.
 //
-// A verdict that is no longer suspicious resets it to zero, and so does the second healthy pod.
+// Only a reset to zero allows another wait: by a verdict that is no longer suspicious, or by the second healthy pod.
 func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	ro := p.rollout
 

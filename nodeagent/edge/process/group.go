@@ -234,8 +234,7 @@ func (g *group) terminateAllBut(keep *instance) {
 
 		p.terminate()
 
-		if keep != nil && !p.isReplaced {
-			p.isReplaced = true
+		if keep != nil {
 			p.Signal(signalReplaced)
 		}
 	}

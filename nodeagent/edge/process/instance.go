@@ -44,7 +44,6 @@ type instance struct {
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
 	hasRefused   atomic.Bool // it has reported a refused visitor since group.update last looked
 	terminatedAt time.Time   // when the agent sent SIGTERM
-	isReplaced   bool        // the agent has sent signalReplaced
 	isOutdated   bool        // it has another program or other settings than the agent would start
 	version      int64       // of the routes and objects (selection) that it serves; 0 if that is unknown
 	hasFallback  bool        // it was offered the objects from disk

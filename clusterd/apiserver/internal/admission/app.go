@@ -230,7 +230,8 @@ func (p *Plan) addRollout(old, next *api.App) {
 		Reason:  api.WarnOutage,
 		Path:    "spec.update",
 		Summary: p.Rolls.String(),
-		Message: "The app is unavailable until new pods are ready. Routes hold their requests for 30 seconds. " +
+		Message: "The app is unavailable until new pods are ready. " +
+			fmt.Sprintf("Routes hold their requests for %.0f seconds. ", api.DefaultHold.Seconds()) +
 			describeOutageAdvice(old, next),
 	})
 }
