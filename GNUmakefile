@@ -287,8 +287,12 @@ soak-databases: ## Quorums, Redis, and postgres-ha with asynchronous commits (12
 soak-databases: TESTS := Quorum RedisHA PostgresHALosesAsynchronousCommits
 soak-recovery: ## Backups and the recovery of postgres-ha (22 min)
 soak-recovery: TESTS := PostgresHARecovery
-soak-postgres: ## 24 faults of postgres-ha
-soak-postgres: TESTS := PostgresHASurvivesFaults
+soak-postgres-cuts: ## Power cuts of postgres-ha
+soak-postgres-cuts: TESTS := PostgresHASurvivesPowerCuts
+soak-postgres-pauses: ## Its partitions, pauses and crashes
+soak-postgres-pauses: TESTS := PostgresHASurvivesPauses
+soak-postgres-moves: ## Its updates, drains and lost disks
+soak-postgres-moves: TESTS := PostgresHASurvivesReplacements
 soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes
 soak-programs: TESTS := Compose ImportedStack LogShipping PrivateRegistry Vault Runtimes
 

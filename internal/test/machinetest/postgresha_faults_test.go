@@ -27,39 +27,51 @@ type haFault struct {
 	inject func(*haCluster, *testing.T)
 }
 
-var haFaults = []haFault{
-	{"power cut of the primary", (*haCluster).cutPrimary},
-	{"power cut of a standby", (*haCluster).cutStandby},
-	{"power cut with lagging standbys", (*haCluster).cutPrimaryWithLag},
-	{"power cut with the leading server", (*haCluster).cutPrimaryAndLeader},
-	{"power cut during a bulk load", (*haCluster).cutPrimaryInBulkLoad},
-	{"power cut while S3 hangs", (*haCluster).cutPrimaryWithoutS3},
-	{"expired key", (*haCluster).expireKey},
-	{"switchover while S3 is down", (*haCluster).switchOverWithoutS3},
-	{"lost disk while S3 is down", (*haCluster).loseDiskWithoutS3},
-	{"stalled standbys", (*haCluster).stallStandbys},
-	{"partition", (*haCluster).partitionPrimary},
-	{"paused primary", (*haCluster).pausePrimary},
-	{"paused machine", (*haCluster).pauseMachine},
-	{"paused etcd", (*haCluster).pauseEtcdTwice},
-	{"killed postgres", (*haCluster).killPostgres},
-	{"drain", (*haCluster).drainPrimary},
-	{"update of PostgreSQL", func(c *haCluster, t *testing.T) { c.updatePostgres(t) }},
-	{"update of etcd and PostgreSQL", (*haCluster).updateImage},
-	{"lost disk of the primary", func(c *haCluster, t *testing.T) { c.loseDisk(t, c.database.findPrimary(t)) }},
-	{"lost disk of a standby", func(c *haCluster, t *testing.T) { c.loseDisk(t, c.findSynchronousStandby(t)) }},
-	{"cold start", func(c *haCluster, t *testing.T) { c.cycleAllPower(t) }},
+func TestPostgresHASurvivesPowerCuts(t *testing.T) {
+	mustSurviveFaults(t, []haFault{
+		{"power cut of the primary", (*haCluster).cutPrimary},
+		{"power cut of a standby", (*haCluster).cutStandby},
+		{"power cut with lagging standbys", (*haCluster).cutPrimaryWithLag},
+		{"power cut with the leading server", (*haCluster).cutPrimaryAndLeader},
+		{"power cut during a bulk load", (*haCluster).cutPrimaryInBulkLoad},
+		{"power cut while S3 hangs", (*haCluster).cutPrimaryWithoutS3},
+		{"cold start", func(c *haCluster, t *testing.T) { c.cycleAllPower(t) }},
+	})
 }
 
-// TestPostgresHASurvivesFaults takes postgres-ha through 24 faults in random order, each kind at least once.
+func TestPostgresHASurvivesPauses(t *testing.T) {
+	mustSurviveFaults(t, []haFault{
+		{"expired key", (*haCluster).expireKey},
+		{"stalled standbys", (*haCluster).stallStandbys},
+		{"partition", (*haCluster).partitionPrimary},
+		{"paused primary", (*haCluster).pausePrimary},
+		{"paused machine", (*haCluster).pauseMachine},
+		{"paused etcd", (*haCluster).pauseEtcdTwice},
+		{"killed postgres", (*haCluster).killPostgres},
+	})
+}
+
+func TestPostgresHASurvivesReplacements(t *testing.T) {
+	mustSurviveFaults(t, []haFault{
+		{"switchover while S3 is down", (*haCluster).switchOverWithoutS3},
+		{"drain", (*haCluster).drainPrimary},
+		{"update of PostgreSQL", func(c *haCluster, t *testing.T) { c.updatePostgres(t) }},
+		{"update of etcd and PostgreSQL", (*haCluster).updateImage},
+		{"lost disk of the primary", func(c *haCluster, t *testing.T) { c.loseDisk(t, c.database.findPrimary(t)) }},
+		{"lost disk of a standby", func(c *haCluster, t *testing.T) { c.loseDisk(t, c.findSynchronousStandby(t)) }},
+		{"lost disk while S3 is down", (*haCluster).loseDiskWithoutS3},
+	})
+}
+
+// mustSurviveFaults takes postgres-ha through 8 faults in random order, each kind at least once.
 // CLUSTERD_SEED repeats an order, and CLUSTERD_FAULTS is another number. Each fault is a subtest.
-func TestPostgresHASurvivesFaults(t *testing.T) {
-	count, err := strconv.Atoi(cmp.Or(os.Getenv("CLUSTERD_FAULTS"), "24"))
+func mustSurviveFaults(t *testing.T, kinds []haFault) {
+	count, err := strconv.Atoi(cmp.Or(os.Getenv("CLUSTERD_FAULTS"), "8"))
 	if err != nil {
 		t.Fatalf("CLUSTERD_FAULTS must be a number: %v", err)
 	}
 
-	faults := chooseFaults(newRandom(t), count)
+	faults := chooseFaults(newRandom(t), kinds, count)
 
 	machines := startPoweredCluster(t, "faults", 5, 3)
 	s3 := s3test.StartTLSAt(t, findOwnAddress(t, machines.serverAddress(t, "s1")))
@@ -79,8 +91,8 @@ func TestPostgresHASurvivesFaults(t *testing.T) {
 	c.must(t, "job", "run", "db-archive", "--wait")
 }
 
-// TestPostgresHALosesAsynchronousCommits shows that TestPostgresHASurvivesFaults can fail: one of its faults loses
-// commits without a synchronous standby.
+// TestPostgresHALosesAsynchronousCommits shows that mustSurviveFaults can fail: one of the power cuts loses commits
+// without a synchronous standby.
 func TestPostgresHALosesAsynchronousCommits(t *testing.T) {
 	c := startHACluster(t, startPoweredCluster(t, "async", 4, 1), `parameters = { synchronous_commit = "local" }`)
 	defer c.explainFailure(t, time.Now())
@@ -108,10 +120,10 @@ func newRandom(t testing.TB) *rand.Rand {
 }
 
 // chooseFaults returns count faults in random order. It has no kind twice before it has all of them.
-func chooseFaults(random *rand.Rand, count int) (faults []haFault) {
+func chooseFaults(random *rand.Rand, kinds []haFault, count int) (faults []haFault) {
 	for len(faults) < count {
-		for _, i := range random.Perm(len(haFaults)) {
-			faults = append(faults, haFaults[i])
+		for _, i := range random.Perm(len(kinds)) {
+			faults = append(faults, kinds[i])
 		}
 	}
 
@@ -154,7 +166,8 @@ func (c *haCluster) explainFailure(t testing.TB, since time.Time) {
 	}
 
 	for _, app := range []string{"app/db", "app/db-etcd", "app/client", "app/node-client"} {
-		logs := c.try("logs", app, "--timestamps", "--tail", "150", "--since", time.Since(since).String())
+		// A member that cannot start repeats its error, which must not hide the decision of Patroni before it.
+		logs := c.try("logs", app, "--timestamps", "--tail", "3000", "--since", time.Since(since).String())
 		t.Logf("%s\n%s", c.try("why", app), logs)
 	}
 }
