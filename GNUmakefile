@@ -377,7 +377,7 @@ test-vm: $(addprefix test-vm-,$(or $(PART),$(VM_PARTS))) ## Test clusterd instal
 
 .PHONY: test-vm-install
 test-vm-install: TESTS := Install
-test-vm-install: deps build images $(NFPM) ## The quick start and a pool, on Debian 12 and 13
+test-vm-install: deps build images $(NFPM) ## The quick start and a pool, on Debian 12 and 13 (25 min)
 	@.ci/deps vm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm bookworm
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/trixie trixie
@@ -385,7 +385,7 @@ test-vm-install: deps build images $(NFPM) ## The quick start and a pool, on Deb
 
 test-vm-own-code: ## The guide Your own code, on a small machine with the defaults of Ubuntu (28 min)
 test-vm-own-code: TESTS := OwnCodeReleases
-test-vm-nights: ## The same machine with unattended upgrades, an alert and a reboot
+test-vm-nights: ## The same machine with unattended upgrades, an alert and a reboot (23 min)
 test-vm-nights: TESTS := OwnCodeAtNight
 
 .PHONY: test-vm-own-code test-vm-nights
@@ -394,15 +394,16 @@ test-vm-own-code test-vm-nights: deps build images-test $(NFPM) .cache/conda/sea
 	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/rented trixie rented
 	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
-test-vm-pods: ## A release that is installed by hand: limits, user namespaces and tunnels
-test-vm-storage: ## Its volumes, backups, moves and CSI drivers
+test-vm-pods: ## A release that is installed by hand: limits, user namespaces and tunnels (18 min)
+test-vm-storage: ## Its volumes, backups, moves and CSI drivers (13 min)
 test-vm-restarts: ## Its restarts, reboots and a power cut (19 min)
-test-vm-runtimes: ## Its pods on CRI and Docker
+test-vm-cri: ## Its pods on CRI (19 min)
+test-vm-docker: ## Its pods on Docker, behind ufw (17 min)
 test-vm-upgrades: ## Its upgrades, by apt and by clusterd upgrade (21 min)
-test-vm-removal: ## Its removal, and cloud-init
+test-vm-removal: ## Its removal, and cloud-init (16 min)
 
 # They build OpenTofu if PATH has none.
-RELEASE_TARGETS := $(addprefix test-vm-,pods storage restarts runtimes upgrades removal)
+RELEASE_TARGETS := $(addprefix test-vm-,pods storage restarts cri docker upgrades removal)
 
 .PHONY: $(RELEASE_TARGETS)
 $(RELEASE_TARGETS): deps build images-test $(NFPM) $(ANY_TOFU)

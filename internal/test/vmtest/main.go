@@ -68,8 +68,10 @@ var parts = map[string][]step{
 		{"reboot command", (*suite).testRebootCommand},
 		{"power cut", (*suite).testPowerCut},
 	}),
-	"runtimes": slices.Concat(installSteps, networkSteps, []step{
+	"cri": slices.Concat(installSteps, networkSteps, []step{
 		{"cri", (*suite).testCRI},
+	}),
+	"docker": slices.Concat(installSteps, networkSteps, []step{
 		{"docker", (*suite).testDocker},
 	}),
 	"upgrades": slices.Concat(installSteps, networkSteps, []step{
