@@ -279,7 +279,7 @@ soak-network: ## Tunnels, external addresses and routes (8 min)
 soak-network: TESTS := Networks ExternalAddresses ExternalAddressFailover Routes HTTP3Failover OAuth2Proxy
 soak-releases: ## Good and bad releases (20 min)
 soak-releases: TESTS := GoodReleases BadReleases FrontEndReleases
-soak-workloads: ## Updates under load, synchronous servers, and scaling by a queue
+soak-workloads: ## Updates under load, synchronous servers, and scaling by a queue (10 min)
 soak-workloads: TESTS := Workloads SynchronousServers WorkersFollowTheirQueue
 soak-storage: ## Volumes, backups, moves and CSI drivers (21 min)
 soak-storage: TESTS := State Backups Drivers MovesUnderKills PostgresModuleBackups ShadowUnderWrites CommitsSurvivePowerCuts
@@ -287,11 +287,11 @@ soak-databases: ## Quorums, Redis, and postgres-ha with asynchronous commits (12
 soak-databases: TESTS := Quorum RedisHA PostgresHALosesAsynchronousCommits
 soak-recovery: ## Backups and the recovery of postgres-ha (22 min)
 soak-recovery: TESTS := PostgresHARecovery
-soak-postgres-cuts: ## Power cuts of postgres-ha
+soak-postgres-cuts: ## Power cuts of postgres-ha (16 min)
 soak-postgres-cuts: TESTS := PostgresHASurvivesPowerCuts
-soak-postgres-pauses: ## Its partitions, pauses and crashes
+soak-postgres-pauses: ## Its partitions, pauses and crashes (16 min)
 soak-postgres-pauses: TESTS := PostgresHASurvivesPauses
-soak-postgres-moves: ## Its updates, drains and lost disks
+soak-postgres-moves: ## Its updates, drains and lost disks (16 min)
 soak-postgres-moves: TESTS := PostgresHASurvivesReplacements
 soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes
 soak-programs: TESTS := Compose ImportedStack LogShipping PrivateRegistry Vault Runtimes
@@ -310,7 +310,7 @@ $(SOAK_TARGETS): deps build images-test $(addprefix .cache/,bind compose registr
 
 .PHONY: soak-containerd soak-containerd-trixie
 soak-containerd: ## The runtime's tests with the machine's containerd, CRI and Docker (11 min)
-soak-containerd-trixie: ## The same with those of Debian 13
+soak-containerd-trixie: ## The same with those of Debian 13 (12 min)
 soak-containerd-trixie: export CLUSTERD_TEST_SUITE := trixie
 soak-containerd soak-containerd-trixie: deps build images-test .cache/installed/trixie
 	CLUSTERD_TEST_RUNTIME=containerd $(LONG_TEST) -parallel 1 -skip 'TestCRI|TestShortConformance' ./nodeagent/runtime/containerd
@@ -330,7 +330,7 @@ CHECK_PROPERTIES = go test -count 1 -timeout 0 ./clusterd/controller/app ./clust
 chaos-controllers: ## Failures, stalls and crashes of leaders (11 min)
 	$(call simulate,1,Chaos Stalls CrashBetweenAnyTwoWrites) ./clusterd/controller
 
-chaos-machines: ## Partitions, cloned machines, devices, and the effects of changes
+chaos-machines: ## Partitions, cloned machines, devices, and the effects of changes (17 min)
 	$(call simulate,34,Simulation) ./clusterd/controller
 	$(call simulate,1,SimulationOfDevices EffectsNameWhatCannotHeal) ./clusterd/controller
 	$(call simulate,7,AccidentsOfMachines) ./clusterd/apiserver/internal/membership
@@ -339,7 +339,7 @@ chaos-volumes: ## Accidents of disks, moves, quorums and drivers (13 min)
 	$(call simulate,4,DiskAccidents) ./clusterd/controller
 	$(call simulate,1,MoveAccidents QuorumAccidents DriverAccidents) ./clusterd/controller
 
-chaos-plans: ## Invariants of the plans of apps and jobs
+chaos-plans: ## Invariants of the plans of apps and jobs (8 min)
 	$(CHECK_PROPERTIES) -run Invariants
 
 chaos-waves: ## Properties of waves (8 min)
@@ -366,10 +366,10 @@ test-upgrade: deps build images ## Test upgrades and downgrades under load, from
 ANY_TOFU := $(or $(shell command -v tofu),$(TOFU))
 
 .PHONY: test-provider-tofu test-provider-newest
-test-provider-tofu: $(ANY_TOFU) ## The provider's tests with OpenTofu
+test-provider-tofu: $(ANY_TOFU) ## The provider's tests with OpenTofu (9 min)
 	@$(MAKE) test-provider TERRAFORM='$(abspath $<)'
 
-test-provider-newest: .cache/conda/terraform ## The same with a Terraform that has queries and actions
+test-provider-newest: .cache/conda/terraform ## The same with a Terraform that has queries and actions (10 min)
 	@$(MAKE) test-provider TERRAFORM='$(abspath $<)/bin/terraform'
 
 .PHONY: test-vm
@@ -398,7 +398,7 @@ test-vm-pods: ## A release that is installed by hand: limits, user namespaces an
 test-vm-storage: ## Its volumes, backups, moves and CSI drivers (13 min)
 test-vm-restarts: ## Its restarts, reboots and a power cut (19 min)
 test-vm-cri: ## Its pods on CRI (19 min)
-test-vm-docker: ## Its pods on Docker, behind ufw (17 min)
+test-vm-docker: ## Its pods on Docker, behind ufw (19 min)
 test-vm-upgrades: ## Its upgrades, by apt and by clusterd upgrade (21 min)
 test-vm-removal: ## Its removal, and cloud-init (16 min)
 
