@@ -293,7 +293,7 @@ soak-postgres-pauses: ## Its partitions, pauses and crashes (16 min)
 soak-postgres-pauses: TESTS := PostgresHASurvivesPauses
 soak-postgres-moves: ## Its updates, drains and lost disks (16 min)
 soak-postgres-moves: TESTS := PostgresHASurvivesReplacements
-soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes
+soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes (23 min)
 soak-programs: TESTS := Compose ImportedStack LogShipping PrivateRegistry Vault Runtimes
 
 # RUN selects its tests, even if the environment has a variable TESTS.
