@@ -65,15 +65,26 @@ func newClusterData() datasource.DataSource {
 	}
 }
 
-// listServersWithLeader lists the servers, and waits briefly until one of them is the leader. A server reports its role
-// once a second, so none has it right after a start or an election, although the API already answers.
+// findLeader returns the name and the version of the leader, or empty ones. The leader is upgraded last of the servers,
+// so its version does not put a node ahead of a server.
+func findLeader(servers []*api.Server) (name, version string) {
+	for _, s := range servers {
+		if s.Status.Role == api.ServerLeader {
+			return s.Meta.Name, strings.TrimPrefix(s.Status.Version, "v")
+		}
+	}
+
+	return "", ""
+}
+
+// listServersWithLeader lists the servers, and waits briefly until one of them is the leader. The API answers before a
+// new leader has written its role.
 func (c *cluster) listServersWithLeader(ctx context.Context) ([]*api.Server, error) {
 	deadline := time.Now().Add(10 * time.Second)
-	isLeader := func(s *api.Server) bool { return s.Status.Role == api.ServerLeader }
 
 	for {
 		servers, _, err := client.Of(c.client, api.Servers).List(ctx, "", nil)
-		if err != nil || slices.ContainsFunc(servers, isLeader) || time.Now().After(deadline) {
+		if leader, _ := findLeader(servers); err != nil || leader != "" || time.Now().After(deadline) {
 			return servers, err
 		}
 
@@ -90,16 +101,13 @@ func readCluster(ctx context.Context, c *cluster, _ hcl.Attributes, diags *diag.
 	}
 
 	view := &clusterView{Servers: map[string]serverView{}}
+	view.Leader, view.Version = findLeader(servers)
+
 	for _, s := range servers {
 		view.Servers[s.Meta.Name] = serverView{
 			Address: s.Spec.Address,
 			Role:    string(s.Status.Role),
 			Version: s.Status.Version,
-		}
-
-		if s.Status.Role == api.ServerLeader {
-			view.Leader = s.Meta.Name
-			view.Version = strings.TrimPrefix(s.Status.Version, "v")
 		}
 	}
 

@@ -60,7 +60,9 @@ func (w *workspace) followRecoveryGuide(t *testing.T, section string, replacemen
 // isOnlyImport reports whether a plan imports count objects, and changes nothing but their claims.
 func isOnlyImport(plan string, count int) bool {
 	// OpenTofu 1.11 marks all write-only attributes of a resource that changes, although it cannot compare them.
-	plan = regexp.MustCompile(`~ \w+ += \(write-only attribute\)`).ReplaceAllString(plan, "")
+	if version, _ := readProgramVersion(); version.isOpenTofu() {
+		plan = regexp.MustCompile(`~ \w+ += \(write-only attribute\)`).ReplaceAllString(plan, "")
+	}
 
 	changes := regexp.MustCompile(`(?m)^ {4,}[~+-] `).FindAllString(plan, -1)
 	summary := fmt.Sprintf("%[1]d to import, 0 to add, %[1]d to change, 0 to destroy", count)

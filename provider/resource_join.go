@@ -330,24 +330,14 @@ func (r *joinResource) renderUserData(ctx context.Context, config *cloudinit.Con
 		}
 	}
 
-	config.Version = cmp.Or(config.Version, findLeaderVersion(servers))
+	_, leaderVersion := findLeader(servers)
+
+	config.Version = cmp.Or(config.Version, leaderVersion)
 	if config.Version == "" {
 		return "", errors.New("no leader has reported the version of the cluster: apply again, or set version")
 	}
 
 	return cloudinit.Render(*config)
-}
-
-// findLeaderVersion returns the version of the leader, or "". The leader is upgraded last of the servers, so its
-// version does not put a node ahead of a server.
-func findLeaderVersion(servers []*api.Server) string {
-	for _, s := range servers {
-		if s.Status.Role == api.ServerLeader {
-			return strings.TrimPrefix(s.Status.Version, "v")
-		}
-	}
-
-	return ""
 }
 
 // Read checks the cluster. It keeps the state, also after one machine's token was used, has expired or was removed.

@@ -34,7 +34,7 @@ func (r *joinResource) planPoolVersion(ctx context.Context, plan hcl.Attributes)
 	})
 
 	planned, _ := plan.GetString("version")
-	if version := findLeaderVersion(servers); version != "" && version != planned {
+	if _, version := findLeader(servers); version != "" && version != planned {
 		plan["version"] = tftypes.NewValue(tftypes.String, version)
 		plan["user_data"] = hcl.UnknownString()
 	}

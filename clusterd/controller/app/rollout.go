@@ -347,8 +347,7 @@ func (p *planner) failRollout(c *api.Cause) {
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
 	// Upgraded has the pods with data that have been ready with the change. They may have upgraded it, so that the
-	// previous version cannot read it (decision 103). Abort asks for the return all the same. A stateful app needs the
-	// more deliberate undo, because a downgrade of several members can cost it its quorum.
+	// previous version cannot read it (decision 103). Abort asks for the return all the same, unless the app is stateful.
 	declared := api.Deref(p.app.Spec.Update).OnFailure
 	isReturnRequested := c.Reason == api.ReasonAborted && p.app.Effective.Stateful == nil
 	pausesByDefault := declared == "" && len(ro.Upgraded) > 0 && !isReturnRequested
