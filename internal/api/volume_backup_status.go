@@ -82,6 +82,7 @@ type BackupRun struct {
 	AddedBytes   int64  `json:"added_bytes,omitempty" doc:"What was new to the repository, before compression."`
 	FrozenMillis int64  `json:"frozen_millis,omitempty" doc:"How long writes to the volume had to wait."`
 	TooSmall     bool   `json:"too_small,omitempty" doc:"The restore has failed because the backup does not fit into the volume."`
+	Unreachable  bool   `json:"unreachable,omitempty" doc:"The backup has failed before it copied anything, because the repository did not answer."`
 
 	Reason  Reason `json:"reason,omitempty" doc:"Type of its problem: backup_failed, backups_not_pruned or restore_failed. It stays while the next attempt runs."`
 	Message string `json:"message,omitempty" doc:"The problem for people."`

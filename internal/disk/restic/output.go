@@ -55,9 +55,6 @@ func (m *messages) add(line []byte) {
 	}
 
 	m.cause = cmp.Or(findCause(text), m.cause)
-	if match := strayKeyPattern.FindStringSubmatch(text); match != nil {
-		m.cause = strayKeyError{error: ErrDamaged, id: match[1]}
-	}
 
 	if text = m.repository.sanitize(text); !slices.Contains(m.last, text) {
 		m.last = append(m.last[max(0, len(m.last)-keptMessages+1):], text)

@@ -14,6 +14,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -49,6 +50,10 @@ type Repository struct {
 	// Dir, Env and SysProcAttr. All paths of this package are those that the confined process sees. The process
 	// gets SIGINT when it shall end, and on Linux SIGKILL when the calling thread ends.
 	Start func(cmd *exec.Cmd) error
+	// Dir and Dial lead this process to the files of a repository that restic is confined to: the path of a directory,
+	// or connections to host:port of S3. By default it uses Location.
+	Dir  string
+	Dial func(ctx context.Context, address string) (net.Conn, error)
 
 	// Patience is how long restic may retry one request before the call fails. The default is a minute.
 	Patience time.Duration

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -45,29 +44,13 @@ type command struct {
 	timeout time.Duration
 }
 
-func (c command) withFlags(flags ...string) command {
-	c.args = slices.Concat(c.args[:1], flags, c.args[1:])
-	return c
-}
-
-// run runs restic, and returns when it has ended. It removes stray keys and stale locks that are in the way.
+// run runs restic, and returns when it has ended. It repeats a command that finds a lock, after removing the stale ones.
 func (r *Repository) run(ctx context.Context, c command) error {
-	err := r.runUnlocking(ctx, c)
-	if stray, ok := errors.AsType[strayKeyError](err); ok {
-		return r.runWithOtherKey(ctx, c, stray)
-	}
-
-	return err
-}
-
-// runUnlocking repeats a command that finds a lock, after removing the stale ones. Each run gets the flags.
-func (r *Repository) runUnlocking(ctx context.Context, c command, flags ...string) error {
-	c = c.withFlags(flags...)
 	if err := r.runOnce(ctx, c); !errors.Is(err, ErrLocked) {
 		return err
 	}
 
-	if err := r.runOnce(ctx, unlockCommand.withFlags(flags...)); err != nil {
+	if err := r.runOnce(ctx, unlockCommand); err != nil {
 		return fmt.Errorf("%w, and stale locks were not removed: %s", ErrLocked, err.Error())
 	}
 

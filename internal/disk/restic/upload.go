@@ -61,15 +61,6 @@ func (r *Repository) Upload(ctx context.Context, source Source) (Summary, error)
 	return r.backUp(ctx, opts)
 }
 
-func (r *Repository) create(ctx context.Context) error {
-	err := r.runOnce(ctx, command{args: []string{"init"}, timeout: shortTimeout})
-	if errors.Is(err, ErrDamaged) {
-		return fmt.Errorf("%w; %s", err, interruptedInitFix)
-	}
-
-	return err
-}
-
 // rebuildIndex makes the index list exactly the packs that the store has.
 func (r *Repository) rebuildIndex(ctx context.Context) error {
 	if err := r.run(ctx, command{args: []string{"rebuild-index", "--quiet"}}); err != nil {

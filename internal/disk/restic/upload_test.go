@@ -1,7 +1,6 @@
 package restic
 
 import (
-	"errors"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -38,8 +37,7 @@ func TestUploadIsCompleteAfterTheStoreHasLostFiles(t *testing.T) {
 	testkit.SkipIfRacing(t, "restic does the work")
 
 	repository := &Repository{Location: t.TempDir(), Secret: map[string]string{PasswordKey: password}}
-	opts := BackupOptions{Dir: t.TempDir(), Host: "own"}
-	mustSucceed(t, os.WriteFile(filepath.Join(opts.Dir, "file"), []byte("content"), 0o600))
+	opts := newBackupOptions(t)
 
 	_, _, err := upload(t, repository, opts)
 	mustSucceed(t, err)
@@ -63,73 +61,6 @@ func TestUploadIsCompleteAfterTheStoreHasLostFiles(t *testing.T) {
 			t.Errorf("without %s: restored %q, %v, want content", dir, got, err)
 		}
 	}
-}
-
-// addStrayKeys creates a repository with further keys, all of which restic tries before the right one.
-func addStrayKeys(t *testing.T, repository *Repository, count int) {
-	t.Helper()
-
-	configs := map[byte]string{} // by the first digit of their key, which is all that a hint needs then
-
-	for len(configs) <= count {
-		other := &Repository{Location: t.TempDir(), Secret: repository.Secret}
-		mustSucceed(t, other.run(t.Context(), command{args: []string{"init"}}))
-
-		if digit := listKeys(t, other)[0][0]; configs[digit] == "" {
-			configs[digit] = filepath.Join(t.TempDir(), "config")
-			mustSucceed(t, os.Rename(other.Location+"/config", configs[digit]))
-			mustSucceed(t, os.CopyFS(repository.Location, os.DirFS(other.Location)))
-		}
-	}
-
-	last := listKeys(t, repository)[count]
-	mustSucceed(t, os.Rename(configs[last[0]], repository.Location+"/config"))
-}
-
-// listKeys returns the IDs of the keys in the order of the file system, in which restic tries them.
-func listKeys(t *testing.T, repository *Repository) []string {
-	t.Helper()
-
-	dir, err := os.Open(repository.Location + "/keys")
-	mustSucceed(t, err)
-
-	defer dir.Close()
-
-	ids, err := dir.Readdirnames(0)
-	mustSucceed(t, err)
-
-	return ids
-}
-
-func TestStrayKeysOfInterruptedInitsAreRemoved(t *testing.T) {
-	testkit.Require(t, testkit.Program("restic"))
-	testkit.SkipIfRacing(t, "restic does the work")
-
-	repository := &Repository{Location: t.TempDir(), Secret: map[string]string{PasswordKey: password}}
-	opts := BackupOptions{Dir: t.TempDir(), Host: "own"}
-	mustSucceed(t, os.WriteFile(filepath.Join(opts.Dir, "file"), []byte("content"), 0o600))
-
-	addStrayKeys(t, repository, 2)
-
-	snapshot := repository.Location + "/snapshots/" + strings.Repeat("a", 64)
-	mustSucceed(t, os.WriteFile(snapshot, []byte("encrypted"), 0o600))
-
-	_, err := repository.read(t.Context(), "cat", "config", "--no-lock")
-	mustSucceed(t, err)
-
-	err = repository.RemoveLeftovers(t.Context())
-	if keys := listKeys(t, repository); len(keys) != 3 || !errors.Is(err, ErrDamaged) {
-		t.Fatalf("with a snapshot: got %d keys and error %v, want all keys and %v", len(keys), err, ErrDamaged)
-	}
-
-	mustSucceed(t, os.Remove(snapshot))
-
-	// After an init, the backup is the first command. No key can be removed once it has added its snapshot.
-	_, err = repository.backUp(t.Context(), opts)
-	mustSucceed(t, err)
-
-	_, _, err = upload(t, repository, opts)
-	mustSucceed(t, err)
 }
 
 func TestBackupNeedsAtMostTwiceTheRequestsOfPlainRestic(t *testing.T) {

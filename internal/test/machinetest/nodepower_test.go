@@ -74,9 +74,6 @@ func TestNodePowerLoss(t *testing.T) {
 	m := c.terraform(t, formatOn("w1")+databaseClient)
 	m.apply(t)
 
-	// A power cut while the first backup creates the repository can need a repair by hand (decision 92).
-	c.must(t, "volume", "backup", "db")
-
 	t.Log("power cut after a transaction, with waiting clients")
 	c.must(t, c.db.formatExec("psql", "-c", "CREATE TABLE kept AS SELECT 1 AS n")...)
 	c.checkWaitingClients(t)

@@ -35,15 +35,21 @@ import (
 //
 // Upload first checks the repository, then calls Stage, and then runs restic. Stage refreshes the shadow, which freezes
 // the volume for a moment, so this order keeps a broken repository from causing a freeze.
-func (a attempt) backUp(ctx context.Context, v *api.Volume) error {
+func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
+	var staged stagedBackup
+	var stageErr error
+
+	defer func() {
+		if errors.Is(err, restic.ErrUnreachable) && staged.release == nil && stageErr == nil {
+			a.updateRun(func(run *api.BackupRun) { run.Unreachable = true })
+		}
+	}()
+
 	repo, err := a.openRepository(ctx, taskBackup)
 	if err != nil {
 		return err
 	}
 	defer repo.close()
-
-	var staged stagedBackup
-	var stageErr error
 
 	// uploadCtx ends if the repository is on the node's disk, and is about to fill it.
 	uploadCtx, stopWatching := a.cfg.Store.WatchRoom(ctx, repo.dir)

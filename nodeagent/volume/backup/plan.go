@@ -48,6 +48,8 @@ const (
 	minRestoreDelay = 15 * time.Second
 	minBackupDelay  = 5 * time.Minute
 	maxRetryDelay   = time.Hour
+
+	unreachableDelay = 30 * time.Second
 )
 
 // scrubInterval is a bit less than a day, so that each daily backup is a scrub.
@@ -167,7 +169,13 @@ func isUnfinished(run api.BackupRun, now time.Time) bool {
 }
 
 func computeRetryTime(run api.BackupRun, minDelay time.Duration) time.Time {
+	// Such an attempt has only waited. The failure is a problem until the next one, even if the store is back.
+	if run.Unreachable {
+		return run.EndedAt.Add(unreachableDelay)
+	}
+
 	delay := retryCost * run.EndedAt.Sub(run.StartedAt)
+
 	return run.EndedAt.Add(min(max(delay, minDelay), maxRetryDelay))
 }
 

@@ -35,6 +35,10 @@ func TestPlanTask(t *testing.T) {
 		"failed":               {fail, taskBackup, noon.Add(time.Second + minBackupDelay)},
 		"failed and corrected": {func(v *api.Volume) { fail(v); v.Meta.Generation++ }, taskBackup, now},
 		"other change":         {func(v *api.Volume) { v.Meta.Generation++ }, taskBackup, noon.Add(time.Hour)},
+		"store was unreachable": {
+			func(v *api.Volume) { fail(v); v.Status.Backup.Run.Unreachable = true },
+			taskBackup, noon.Add(time.Second + unreachableDelay),
+		},
 		"new repository": {
 			func(v *api.Volume) { v.Effective.Backup.To = "/new"; v.Meta.Generation++ }, taskBackup, now,
 		},

@@ -76,6 +76,7 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 		},
 	}
 	r.Start = func(cmd *exec.Cmd) error { return r.sandbox.Start(cmd) }
+	r.Dial = r.sandbox.Dial
 
 	if api.IsDirectoryRepository(r.name) {
 		err = r.mountDirectory(t)
@@ -270,11 +271,8 @@ func (r *repository) mountDirectory(t task) (err error) {
 	}
 
 	r.Location = repositoryPath
-	r.sandbox.Mounts = []sandbox.Mount{{
-		Source:     fmt.Sprintf("/proc/self/fd/%d", r.dir.Fd()),
-		Target:     repositoryPath,
-		IsWritable: isForBackup,
-	}}
+	r.Dir = fmt.Sprintf("/proc/self/fd/%d", r.dir.Fd())
+	r.sandbox.Mounts = []sandbox.Mount{{Source: r.Dir, Target: repositoryPath, IsWritable: isForBackup}}
 
 	return nil
 }
