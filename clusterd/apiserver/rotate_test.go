@@ -2,10 +2,12 @@ package apiserver
 
 import (
 	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/rotation"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -88,6 +90,40 @@ func TestRotationSteps(t *testing.T) {
 
 		if end := getKeys(); strings.Contains(end.Authorities, ",") || end.Authorities == start.Authorities {
 			t.Errorf("authorities after the rotation: %s, want one new authority", end.Authorities)
+		}
+	})
+}
+
+// TestNoSequenceOfRotationsLosesASecret runs all sequences of three commands, one after the other.
+func TestNoSequenceOfRotationsLosesASecret(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		for sequence := range 1 << 3 {
+			for step := range 3 {
+				put(
+					t,
+					s,
+					fmt.Sprint("/v1/namespaces/default/secrets/s", 3*sequence+step),
+					`{"spec":{"data":{"a":"b"}}}`,
+					201,
+				)
+				wantResponse(
+					t,
+					s,
+					system,
+					"POST",
+					fmt.Sprint("/v1/keys/secrets?forget=", sequence>>step&1 == 1),
+					"",
+					200,
+					"",
+				)
+
+				snap := must(s.cache.Latest(t.Context()))(t)
+				ring := must(s.keyring.Open(snap.Get(keyring.Key)))(t).Secrets
+
+				for _, key := range rotation.ListSealedKeys(snap) {
+					must(ring.Open(strings.TrimPrefix(key, keyring.SealedPrefix), snap.Get(key).Value))(t)
+				}
+			}
 		}
 	})
 }

@@ -3,10 +3,17 @@ package keys
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // TestSaveAndSeal checks that a set can be read again from its file and from the store, but not
@@ -89,5 +96,36 @@ func TestParseIncompleteSet(t *testing.T) {
 
 	if _, err := Parse([]byte("{")); err == nil {
 		t.Error("Parse accepts half a file")
+	}
+}
+
+// TestNoSequenceOfRotationsInvalidatesAnIdentityToken tries all orders of six rotations and waits.
+func TestNoSequenceOfRotationsInvalidatesAnIdentityToken(t *testing.T) {
+	for sequence := range 1 << 6 {
+		now := time.Now()
+		set := new(Set).ReplaceIdentityKeys(jose.JSONWebKey{KeyID: "first"}, now)
+		validUntil := map[string]time.Time{} // of the last token of each key
+
+		for step := range 6 {
+			validUntil[set.Identity.Signing(now).JWK.KeyID] = now.Add(api.MaxIdentityTTL)
+
+			if sequence>>step&1 == 0 {
+				now = now.Add(IdentityNotice * 2 / 3)
+			} else if next, err := set.AddIdentityKey(jose.JSONWebKey{KeyID: fmt.Sprint(step)}, now); err == nil {
+				set = next
+			}
+
+			for id, until := range validUntil {
+				hasID := func(k IdentityKey) bool { return k.JWK.KeyID == id }
+				if until.After(now) && !slices.ContainsFunc(set.Identity.Published(now), hasID) {
+					t.Fatalf(
+						"sequence %06b, step %d: key %s is not published, and has valid tokens",
+						sequence,
+						step,
+						id,
+					)
+				}
+			}
+		}
 	}
 }

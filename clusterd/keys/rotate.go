@@ -52,6 +52,12 @@ func (s *Set) RemoveOldGossipKeys() *Set {
 // AddAuthority returns a set with a new authority, which signs all new certificates. Members that
 // trust only the previous authority accept it, because that one has signed it.
 func (s *Set) AddAuthority(cluster string) (*Set, error) {
+	// A certificate has only one such signature. Users and stores that trust only the oldest authority would be locked out.
+	if len(s.CA) > 1 {
+		return nil, errors.New("a rotation of the authorities is already in progress: end it with " +
+			"clusterd keys rotate authorities --forget; to see what that waits for: clusterd keys show")
+	}
+
 	a, err := pki.NewAuthority(cluster, &s.CA[len(s.CA)-1])
 	if err != nil {
 		return nil, err

@@ -184,9 +184,6 @@ func OpenCA(all []Authority) (*CA, error) {
 // PEM returns the certificates that members and users trust, newest first.
 func (ca *CA) PEM() []byte { return ca.all }
 
-// CreatedAt returns when the authority that signs was created.
-func (ca *CA) CreatedAt() time.Time { return ca.cert.NotAfter.Add(-caLifetime) }
-
 // ExpiresAt returns when the authority that signs certificates expires.
 func (ca *CA) ExpiresAt() time.Time { return ca.cert.NotAfter }
 

@@ -1,10 +1,14 @@
 package access
 
 import (
+	"context"
+	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,6 +17,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 func (c commands) newKeysCommand() *cobra.Command {
@@ -123,6 +128,12 @@ identity     the key that signs the identity tokens of pods. The new key is publ
 		Args:      cobra.MatchAll(cobra.ExactArgs(1), cobra.OnlyValidArgs),
 		ValidArgs: []string{api.KeysGossip, api.KeysAuthorities, api.KeysSecrets, api.KeysIdentity},
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if forget && args[0] == api.KeysAuthorities {
+				if err := c.checkOwnTrust(cmd.Context()); err != nil {
+					return err
+				}
+			}
+
 			query := url.Values{"forget": {strconv.FormatBool(forget)}}
 
 			keys, err := c.requestKeys(cmd, http.MethodPost, "/v1/keys/"+args[0], query)
@@ -154,4 +165,29 @@ identity     the key that signs the identity tokens of pods. The new key is publ
 			"unreadable; identity: replace all keys at once")
 
 	return cmd
+}
+
+// checkOwnTrust returns an error if this client trusts the servers only through the previous authority, whose removal
+// would lock it out.
+func (c commands) checkOwnTrust(ctx context.Context) error {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+
+	resp, err := cl.Do(ctx, client.Request{Method: http.MethodGet, Path: "/healthz"})
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+
+	// A chain from the previous authority also has the cross-signed certificate of the new one.
+	isDirect := func(chain []*x509.Certificate) bool { return len(chain) == 2 }
+	if resp.TLS == nil || slices.ContainsFunc(resp.TLS.VerifiedChains, isDirect) {
+		return nil
+	}
+
+	return errors.New("your copy of ca.crt lacks the new authority, so this would lock you out: " +
+		"first copy the ca.crt of a server to everyone who uses the old one")
 }

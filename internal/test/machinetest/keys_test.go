@@ -5,6 +5,8 @@ package machinetest
 import (
 	"encoding/json"
 	"fmt"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -55,10 +57,14 @@ func testKeys(t *testing.T, c *cluster) {
 		t.Errorf("the gossip key is %s, and was %s", after.Gossip, before.Gossip)
 	}
 
+	previousCA := filepath.Join(t.TempDir(), "ca.crt")
+	failOn(t, exec.Command("cp", c.clientEnv()["CLUSTERD_CACERT"], previousCA).Run())
+
 	c.must(t, "keys", "rotate", "authorities")
 	both := waitForKeys("all have a certificate of the new authority", func(k api.Keys) bool {
 		return k.Next != "" && len(k.WaitingFor) == 0
 	})
+	requireContains(t, c.try("keys", "rotate", "authorities", "--forget", "--cacert", previousCA), "would lock you out")
 	c.must(t, "keys", "rotate", "authorities", "--forget")
 
 	newest, old, _ := strings.Cut(both.Authorities, ",")

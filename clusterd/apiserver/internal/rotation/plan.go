@@ -1,11 +1,9 @@
 package rotation
 
 import (
-	"encoding/json"
-	"fmt"
+	"cmp"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
@@ -28,9 +26,10 @@ type member struct {
 	keys        api.KeyIDs
 	unreachable string // why the member cannot fetch new keys; empty if it can
 
-	// startedAt is set for servers with peers. A server's store trusts the authorities that
-	// existed when the server started.
-	startedAt time.Time
+	isDead bool // it fetches the current keys when it returns
+
+	// storeAuthorities is set for servers with peers. It has the IDs of those that the server's store trusts.
+	storeAuthorities string
 }
 
 // step is the next step of a rotation. The zero value means that there is none.
@@ -100,8 +99,13 @@ func planAuthorities(set *keys.Set, members []member) (s step) {
 	s.addBlockers(members, authorityIDs, func(ids []string) bool { return ids[0] == newest })
 
 	for _, m := range members {
-		if !m.startedAt.IsZero() && m.startedAt.Before(ca.CreatedAt()) {
-			s.blockers = append(s.blockers, m.name+" started before the new authority was created, "+
+		switch {
+		case m.storeAuthorities == "":
+		// A server gets new keys only through the store, which would refuse its certificate.
+		case m.isDead:
+			s.blockers = append(s.blockers, m.name+" is down, and could not return: start it, or delete it")
+		case !slices.Contains(strings.Split(m.storeAuthorities, ","), newest):
+			s.blockers = append(s.blockers, m.name+" started before it had the new authority, "+
 				"so its store does not trust it: restart the servers, one at a time")
 		}
 	}
@@ -116,6 +120,7 @@ func authorityIDs(ids api.KeyIDs) string { return ids.Authorities }
 func (s *step) addBlockers(members []member, selectIDs func(api.KeyIDs) string, isReady func(ids []string) bool) {
 	for _, m := range members {
 		switch ids := selectIDs(m.keys); {
+		case m.isDead:
 		case ids == "":
 			s.blockers = append(s.blockers, m.name+" does not report its keys yet")
 		case isReady(strings.Split(ids, ",")):
@@ -127,30 +132,27 @@ func (s *step) addBlockers(members []member, selectIDs func(api.KeyIDs) string, 
 	}
 }
 
-// listMembers returns the servers and nodes that a rotation waits for. It omits dead ones:
-// they fetch the current keys when they return.
-func (m *Manager) listMembers(snap *state.Snapshot) (all []member, err error) {
-	snap.Each(state.Servers.Prefix(""), "", func(o *state.Object) bool {
-		var status api.ServerStatus
-		if len(o.Status) > 0 {
-			err = json.Unmarshal(o.Status, &status)
-		}
+// newServerMember returns the member of a server. hasPeers is whether it connects to the stores of other servers.
+func newServerMember(server *api.Server, hasPeers bool) member {
+	status := server.Status
+	m := member{name: "server " + server.Meta.Name, keys: status.Keys, isDead: status.Role == api.ServerDead}
 
-		if err == nil && status.Role != api.ServerDead {
-			all = append(all, member{name: "server " + o.Meta.Name, keys: status.Keys, startedAt: status.StartedAt})
-		}
-
-		return err == nil
-	})
-
-	if err != nil {
-		return nil, fmt.Errorf("decode the status of a server: %w", err)
+	if hasPeers {
+		m.storeAuthorities = cmp.Or(status.StoreAuthorities, "unknown") // it has not reported them yet
 	}
 
-	if len(all) < 2 || !m.HasPeers { // no server connects to the store of another one
-		for i := range all {
-			all[i].startedAt = time.Time{}
-		}
+	return m
+}
+
+// listMembers returns the servers and nodes that a rotation may wait for. It omits dead nodes.
+func (m *Manager) listMembers(snap *state.Snapshot) (all []member, err error) {
+	servers, err := state.ViewAll(snap, api.Servers)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, server := range servers {
+		all = append(all, newServerMember(server, m.HasPeers && len(servers) > 1))
 	}
 
 	snap.Each(state.Nodes.Prefix(""), "", func(o *state.Object) bool {

@@ -3,7 +3,6 @@ package rotation
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -89,44 +88,5 @@ func TestPlanGossip(t *testing.T) {
 	if len(stages) != 4 || len(last.GossipKeys()) != 1 || idsOf(t, last).Gossip == idsOf(t, first).Gossip {
 		t.Errorf("after %d stages the gossip keys are %s, before the rotation %s; want 4 stages and one new key",
 			len(stages), idsOf(t, last).Gossip, idsOf(t, first).Gossip)
-	}
-}
-
-// TestAuthoritiesWaitForRestarts checks that old authorities are removed only after all
-// servers have restarted. Their stores trust the authorities that existed at their start.
-func TestAuthoritiesWaitForRestarts(t *testing.T) {
-	set, err := keys.New("test")
-	if err == nil {
-		set, err = set.AddAuthority("test")
-	}
-
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	ids := idsOf(t, set)
-	now := time.Now()
-	for name, tc := range map[string]struct {
-		startedAt time.Time
-		blockers  int
-	}{
-		"started before the rotation": {now.Add(-time.Minute), 1},
-		"restarted":                   {now.Add(time.Second), 0},
-		"without peers":               {time.Time{}, 0},
-	} {
-		t.Run(name, func(t *testing.T) {
-			next := planAuthorities(set, []member{
-				{name: "server s1", keys: ids, startedAt: tc.startedAt},
-				{name: "node w1", keys: ids},
-			})
-			if len(next.blockers) != tc.blockers {
-				t.Fatalf("got the blockers %q, want %d", next.blockers, tc.blockers)
-			}
-
-			const want = "server s1 started before the new authority"
-			if tc.blockers > 0 && !strings.Contains(next.blockers[0], want) {
-				t.Errorf("got the blocker %q, want %q", next.blockers[0], want)
-			}
-		})
 	}
 }
