@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"reflect"
+	"strconv"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -68,13 +69,18 @@ func (s *Server) serveHealth(w http.ResponseWriter, _ *request) error {
 // wait longer.
 const readyTimeout = 2 * time.Second
 
-// serveReady serves GET /readyz. It succeeds if the server can read and write.
+// serveReady serves GET /readyz. It succeeds if the server can read and write. Another server also learns how many
+// nodes this one reaches.
 func (s *Server) serveReady(w http.ResponseWriter, r *request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), readyTimeout)
 	defer cancel()
 
 	if _, err := s.cache.Latest(ctx); err != nil {
 		return api.Errorf(api.Unready, "the store does not respond yet")
+	}
+
+	if id, ok := s.authenticator.identifyPeer(r.TLS); ok && id.Role == state.RoleServer && s.cfg.CountNodes != nil {
+		w.Header().Set(api.HeaderNodes, strconv.Itoa(s.cfg.CountNodes()))
 	}
 
 	w.Write([]byte("ok\n"))

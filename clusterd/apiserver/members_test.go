@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -72,9 +73,8 @@ func (s *memberStore) Remove(_ context.Context, id uint64) error {
 	return nil
 }
 
-func (s *memberStore) Self() store.Member                     { return s.list()[0] }
-func (*memberStore) Promote(context.Context, uint64) error    { return nil }
-func (*memberStore) TransferLeadership(context.Context) error { return nil }
+func (s *memberStore) Self() store.Member                  { return s.list()[0] }
+func (*memberStore) Promote(context.Context, uint64) error { return nil }
 
 func makeServers(t *testing.T, s *Server, names ...string) {
 	t.Helper()
@@ -156,27 +156,114 @@ func TestReplacedServerJoinsWithoutAVote(t *testing.T) {
 
 		makeServers(t, s, "s1", "s2", "s3")
 
-		token := pki.NewJoinToken(ca.Pin())
-		must(client.Of(client.InProcess(s.InProcess(system)), api.Tokens).Create(t.Context(), &api.Token{
-			Meta: api.Meta{Name: token.ID},
-			Spec: api.TokenSpec{Role: api.RoleServer, Hash: token.Hash()},
-		}))(t)
-
-		request := state.Marshal(pki.JoinRequest{
-			ID:      token.ID,
-			Secret:  token.Secret,
-			Role:    pki.Server,
-			Name:    "s3",
-			Address: "s3:7443",
-			Gossip:  "s3:7946",
-			Peer:    "s3:2380",
-			Level:   api.Level,
-			CSR:     string(must(signingRequest())(t)),
-		})
-		wantResponse(t, s, system, "POST", "/v1/join", string(request), 200, "")
+		wantResponse(t, s, system, "POST", "/v1/join", newServerJoin(t, s, ca, "s3"), 200, "")
 
 		if got := st.list(); !slices.Equal(got, want) {
 			t.Errorf("got the members %+v, want %+v", got, want)
 		}
 	})
+}
+
+// TestIdleStoreProvesItsDisks exists because a member whose disk hangs answers reads until the next write.
+func TestIdleStoreProvesItsDisks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		counted := &commitCounter{Store: store.NewMemory()}
+
+		s, stop := run(t, Config{Name: "s1", Store: newMemberStore(counted, "s1")})
+		defer s.Close()
+		defer stop()
+
+		self := &api.Server{Meta: api.Meta{Name: "s1"}, Spec: api.ServerSpec{Address: "s1:7443", Peer: "s1:2380"}}
+		must(client.Of(client.InProcess(s.InProcess(system)), api.Servers).Put(t.Context(), self))(t)
+		time.Sleep(time.Minute)
+
+		commits, revision := counted.commits.Load(), s.Revision()
+		time.Sleep(35 * time.Second)
+
+		if counted.commits.Load() == commits || s.Revision() != revision {
+			t.Errorf("got %d commits and %d revisions, want a commit that changes nothing",
+				counted.commits.Load()-commits, s.Revision()-revision)
+		}
+	})
+}
+
+type commitCounter struct {
+	store.Store
+
+	commits atomic.Int64
+}
+
+func (c *commitCounter) Commit(ctx context.Context, txn store.Txn) (int64, error) {
+	c.commits.Add(1)
+	return c.Store.Commit(ctx, txn)
+}
+
+func TestCutOffServerCountsAsMissingForADeletion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, stop := run(t, Config{Store: newMemberStore(store.NewMemory(), "s1", "s2", "s3")})
+		defer s.Close()
+		defer stop()
+
+		makeServers(t, s, "s1", "s2", "s3")
+		put(t, s, "/v1/servers/s3/status", `{"status":{"role":"dead"}}`, 200)
+		wantResponse(t, s, system, "DELETE", "/v1/servers/s2", "", 409, "needs a majority")
+	})
+}
+
+func TestServerJoinsNoStoreThatWouldRefuseIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ca := must(pki.NewCA("test"))(t)
+
+		s, stop := run(t, Config{Store: newMemberStore(store.NewMemory(), "s1"), Issuer: testIssuer{ca}})
+		defer s.Close()
+		defer stop()
+
+		makeServers(t, s, "s1")
+		request := newServerJoin(t, s, ca, "s2")
+
+		wantResponse(
+			t,
+			s,
+			system,
+			"PUT",
+			"/v1/servers/s1/status",
+			`{"status":{"store_authorities":"a","keys":{"authorities":"b"}}}`,
+			200,
+			"",
+		)
+		wantResponse(t, s, system, "POST", "/v1/join", request, 409, "restart that server")
+
+		wantResponse(
+			t,
+			s,
+			system,
+			"PUT",
+			"/v1/servers/s1/status",
+			`{"status":{"store_authorities":"a","keys":{"authorities":"b,a"}}}`,
+			200,
+			"",
+		)
+		wantResponse(t, s, system, "POST", "/v1/join", request, 200, "")
+	})
+}
+
+// newServerJoin creates a token, and returns the request with which a server joins.
+func newServerJoin(t *testing.T, s *Server, ca *pki.CA, name string) string {
+	token := pki.NewJoinToken(ca.Pin())
+	must(client.Of(client.InProcess(s.InProcess(system)), api.Tokens).Create(t.Context(), &api.Token{
+		Meta: api.Meta{Name: token.ID},
+		Spec: api.TokenSpec{Role: api.RoleServer, Hash: token.Hash()},
+	}))(t)
+
+	return string(state.Marshal(pki.JoinRequest{
+		ID:      token.ID,
+		Secret:  token.Secret,
+		Role:    pki.Server,
+		Name:    name,
+		Address: name + ":7443",
+		Gossip:  name + ":7946",
+		Peer:    name + ":2380",
+		Level:   api.Level,
+		CSR:     string(must(signingRequest())(t)),
+	}))
 }

@@ -10,9 +10,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -33,9 +35,10 @@ func (s *stalledStore) Commit(ctx context.Context, txn store.Txn) (int64, error)
 }
 
 func (s *stalledStore) Revision(ctx context.Context) (int64, error) {
-	if s.isStalled.Load() {
-		<-ctx.Done()
-		return 0, ctx.Err()
+	for s.isStalled.Load() {
+		if err := wait.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return 0, err
+		}
 	}
 
 	return s.Store.Revision(ctx)
@@ -98,6 +101,13 @@ func TestRequestsWithoutQuorum(t *testing.T) {
 		synctest.Wait()
 		st.isStalled.Store(true)
 
+		short, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+
+		if _, err := apps.Create(short, newApp("web")); err == nil || strings.Contains(err.Error(), "majority") {
+			t.Errorf("write with a short timeout: got %v, want only the timeout", err)
+		}
+
 		_, writeErr := apps.Create(ctx, newApp("web"))
 		_, readErr := apps.Get(ctx, "default", "web")
 		for what, err := range map[string]error{"write": writeErr, "read": readErr} {
@@ -107,12 +117,66 @@ func TestRequestsWithoutQuorum(t *testing.T) {
 				t.Errorf("%s: got %v, want an error about the missing majority", what, err)
 			}
 		}
+	})
+}
 
-		short, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
+// TestCutOffServerSendsItsClientsAway checks each kind of request that would otherwise stay with such a server.
+func TestCutOffServerSendsItsClientsAway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		st := &stalledStore{Store: store.NewMemory()}
 
-		if _, err := apps.Create(short, newApp("web")); err == nil || strings.Contains(err.Error(), "majority") {
-			t.Errorf("write with a short timeout: got %v, want only the timeout", err)
+		s, stop := run(t, Config{Store: st})
+		defer s.Close()
+		defer stop()
+
+		c := client.InProcess(s.InProcess(system))
+		makeNode(t, c, "w1", "1", "1Gi")
+		put(t, s, "/v1/namespaces/default/services/web", `{"spec":{"app":"web"}}`, http.StatusCreated)
+
+		node := state.Identity{Role: state.RoleNode, Name: "w1"}
+		ended := make(chan string, 3)
+
+		begin := func(caller state.Identity, path string) {
+			go func() {
+				call(s, caller, "GET", path, "")
+				ended <- path
+			}()
 		}
+
+		begin(system, "/v1/nodes?watch=true")
+		begin(node, "/v1/nodes/w1/objects?watch=true&from=1")
+		synctest.Wait()
+
+		st.isStalled.Store(true)
+		time.Sleep(time.Second)
+		st.isStalled.Store(false)
+		time.Sleep(time.Minute)
+
+		if len(ended) > 0 {
+			t.Fatalf("an election has ended %s", <-ended)
+		}
+
+		begin(system, "/v1/namespaces/default/services/web/served") // no controller writes its endpoints
+		synctest.Wait()
+
+		st.isStalled.Store(true)
+		time.Sleep(8 * time.Second)
+
+		if len(ended) != cap(ended) {
+			t.Fatalf("%d of %d watches and waits have ended, want all", len(ended), cap(ended))
+		}
+
+		began := time.Now()
+
+		wantResponse(t, s, node, "PUT", "/v1/nodes/w1/status", `{"status":{}}`, 503, "ask another server")
+		wantResponse(t, s, system, "GET", "/v1/nodes", "", 503, "ask another server")
+
+		if took := time.Since(began); took > 0 {
+			t.Errorf("the refusals took %s, in which a client may give up instead of failing over", took)
+		}
+
+		st.isStalled.Store(false)
+		time.Sleep(6 * time.Second)
+		wantResponse(t, s, system, "GET", "/v1/nodes", "", 200, "w1")
 	})
 }

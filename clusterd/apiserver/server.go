@@ -33,6 +33,7 @@
 //   - The spec is stored as it was sent. Defaults are applied to effective when the spec is written.
 //     Writes of a status change neither.
 //   - A watch never skips a change. If changes are missing, it ends with the error gone.
+//   - A server whose store does not answer ends its watches and waits, so that their clients fail over.
 //   - Only health checks, logins, joins, renewals and the public identity keys work without a token or a valid
 //     certificate.
 //
@@ -184,6 +185,8 @@ type Config struct {
 	// IsReachable reports within seconds whether a server answers at the host:port of its API. Nil:
 	// stale reads name no missing servers.
 	IsReachable func(ctx context.Context, address string) bool
+	// CountNodes returns how many nodes this server reaches, for the leader. Nil: that is unknown.
+	CountNodes func() int
 	// Keys are the shared keys of a new cluster. For an existing cluster, only their root key is used.
 	// By default, Open creates keys that are lost when the server stops.
 	Keys      *keys.Set
@@ -560,6 +563,7 @@ func (s *Server) Run(ctx context.Context) error {
 	ctx, stopParts := context.WithCancel(ctx)
 	defer stopParts()
 
+	parts.Go(func() { s.cache.Monitor(ctx) })
 	parts.Go(func() { s.leadership.Run(ctx) })
 	parts.Go(func() { s.events.Run(ctx) })
 	parts.Go(func() { s.reviewStreams(ctx) })
@@ -594,13 +598,25 @@ func (s *Server) Close() error { return s.store.Close() }
 // ends.
 func (s *Server) Keys(ctx context.Context) iter.Seq[*keys.Set] { return s.rotation.WatchKeys(ctx) }
 
+// Self returns the object of this server from the cache, or nil. Callers must not change it.
+func (s *Server) Self() *api.Server {
+	snap := s.cache.Current()
+	if snap == nil {
+		return nil
+	}
+
+	self, _ := state.View[*api.Server](snap.Get(state.Servers.Key("", s.cfg.Name))) // nil after an error
+
+	return self
+}
+
 // Role returns the role of this server in the store.
 func (s *Server) Role() api.ServerRole { return s.members.Role() }
 
-// TransferLeadership makes another server the leader, if there is one. A server calls it before it
-// stops, so that the cluster always has a leader.
-func (s *Server) TransferLeadership(ctx context.Context) error {
-	return s.members.TransferLeadership(ctx)
+// TransferLeadership makes another server the leader, if there is one: successor, or with "" a healthy one. A server
+// calls it before it stops, so that the cluster always has a leader.
+func (s *Server) TransferLeadership(ctx context.Context, successor string) error {
+	return s.members.TransferLeadership(ctx, successor)
 }
 
 // StoreUsed returns the used share of the store's quota, in tenths.

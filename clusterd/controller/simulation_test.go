@@ -24,8 +24,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 )
 
-// The simulation runs a small cluster through partitions, power cuts, frozen agents, slow probes, and
-// leaders that stall or change. The plans of apps, nodes and pods and the table of leases are the real ones.
+// The simulation runs a small cluster through partitions, power cuts, frozen agents, hung disks, old streams, slow
+// probes, and leaders that stall, change or miss a node. The plans of apps, nodes and pods and the table of leases are the real ones.
 // The store, the machines and the clock are values. After every step it checks what must always be true.
 
 // chooseCount returns how many seeds a campaign runs: few with -short.
@@ -149,6 +149,7 @@ type simMachine struct {
 	linked    bool
 	agent     bool // false if the agent is frozen or has crashed
 	isStopped bool // nodeagent is stopped, so that only the kernel answers
+	halfAlive halfAliveFault
 	since     time.Time
 	leaseTerm int64
 	until     time.Time
@@ -156,6 +157,15 @@ type simMachine struct {
 	pods      map[string]*api.Pod
 	shown     map[string]*api.Pod // previous pods from the API, which the machine may get again
 }
+
+// halfAliveFault is a fault of a machine whose agent answers.
+type halfAliveFault string
+
+const (
+	hungDisk   halfAliveFault = "hung disk"   // it renews its lease, but starts and stops nothing
+	oldStream  halfAliveFault = "old stream"  // its server is cut off, so it gets no changes, but can still write
+	lostLeader halfAliveFault = "lost leader" // it reaches the other servers, but gets no lease and counts as silent
+)
 
 const (
 	simNodes    = 3
@@ -311,8 +321,8 @@ func (s *sim) isLeaderStalled() bool { return s.now.Before(s.stalledUntil) }
 // injectFault breaks or repairs something.
 func (s *sim) injectFault() {
 	m := s.machines[s.rng.IntN(simNodes)]
-	well := m.power && m.linked && m.agent
-	switch s.rng.IntN(26) {
+	well := m.power && m.linked && m.agent && m.halfAlive == ""
+	switch s.rng.IntN(27) {
 	case 0, 1:
 		if m.linked && s.chance(2) {
 			m.linked = false
@@ -351,6 +361,7 @@ func (s *sim) injectFault() {
 			m.linked = true
 			m.agent = true
 			m.isStopped = false
+			m.halfAlive = ""
 			m.since = s.now
 			s.log("%s is back", m.name)
 		}
@@ -358,6 +369,12 @@ func (s *sim) injectFault() {
 		if s.chance(4) {
 			s.stalledUntil = s.now.Add(time.Duration(3+s.rng.IntN(30)) * time.Second)
 			s.log("the leader stalls for %s", s.stalledUntil.Sub(s.now))
+		}
+	case 10:
+		if well {
+			m.halfAlive = []halfAliveFault{hungDisk, oldStream, lostLeader}[s.rng.IntN(3)]
+			m.since = s.now
+			s.log("%s has a %s", m.name, m.halfAlive)
 		}
 	}
 }
@@ -397,7 +414,7 @@ func (s *sim) runAgent(m *simMachine) {
 
 	hasServer := m.linked && !s.isLeaderStalled()
 
-	if hasServer && !s.chance(4) {
+	if hasServer && m.halfAlive != lostLeader && !s.chance(4) {
 		// The lease counts from the time of the request.
 		asked := s.now.Add(-time.Duration(s.rng.IntN(1500)) * time.Millisecond)
 		if s.leases.Grant(m.name, s.fence, s.now) == nil {
@@ -411,7 +428,11 @@ func (s *sim) runAgent(m *simMachine) {
 		}
 	}
 
-	if hasServer && !s.chance(3) {
+	if m.halfAlive == hungDisk {
+		return
+	}
+
+	if hasServer && m.halfAlive != oldStream && !s.chance(3) {
 		s.readPods(m)
 	}
 
@@ -589,9 +610,17 @@ func (s *sim) probe(m *simMachine, signals health.Signals) health.Machine {
 }
 
 func (s *sim) planNodes() {
-	for _, m := range s.machines {
+	for i, m := range s.machines {
+		reported := *s.nodes[i]
+		reported.Status.Problems = nil
+		s.nodes[i] = &reported
+
+		if m.halfAlive == hungDisk && s.now.Sub(m.since) > 10*time.Second {
+			reported.Status.Problems = []api.NodeProblem{{Reason: api.ReasonDiskUnwritable}}
+		}
+
 		t, known := s.signals[m.name]
-		connected := m.power && m.linked && m.agent
+		connected := m.power && m.linked && m.agent && m.halfAlive != lostLeader
 		switch {
 		case !known:
 			t = health.Signals{Since: s.started, Connected: connected}

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"gopkg.in/natefinch/lumberjack.v2"
@@ -25,6 +26,14 @@ const (
 	maxExcessFiles = 1  // the same for the entries beyond the rate limit of their caller
 )
 
+// A request waits for its entry for auditTimeout. The entry is then written later, unless too many wait.
+const (
+	auditTimeout      = time.Second
+	maxPendingEntries = 10_000
+)
+
+var errAuditHangs = errors.New("the disk does not answer")
+
 // auditLog writes requests to a file that only its owner can read, as one JSON object per
 // line, and rotates it. If writing fails, requests continue and the server logs an error.
 type auditLog struct {
@@ -33,6 +42,8 @@ type auditLog struct {
 	server string
 	log    hclog.Logger
 	broken atomic.Bool
+
+	pending atomic.Int32 // entries that wait for the disk
 }
 
 // openAudit returns an audit log, or nil for an empty path.
@@ -63,9 +74,32 @@ func (a *auditLog) Record(entry apiserver.AuditEntry) {
 		file = &a.excess
 	}
 
-	err := a.write(file, entry)
+	// A disk that hangs must not hold the response back, which may be what sends the client to another server.
+	if a.pending.Add(1) > maxPendingEntries {
+		a.pending.Add(-1)
+		a.reportResult(file, errAuditHangs)
 
-	// Only changes are logged. A full disk would otherwise cause a line for each request.
+		return
+	}
+
+	written := make(chan struct{})
+
+	go func() {
+		defer close(written)
+		defer a.pending.Add(-1)
+
+		a.reportResult(file, a.write(file, entry))
+	}()
+
+	select {
+	case <-written:
+	case <-time.After(auditTimeout):
+		a.reportResult(file, errAuditHangs)
+	}
+}
+
+// reportResult logs only changes. A full disk would otherwise cause a line for each request.
+func (a *auditLog) reportResult(file *lumberjack.Logger, err error) {
 	wasBroken := a.broken.Swap(err != nil)
 
 	switch {

@@ -27,8 +27,8 @@ func (s *Server) registerDiagnostics(reg prometheus.Registerer) {
 	reg.MustRegister(own, authority)
 }
 
-// newServerTransport returns the transport for requests to the other servers. They are rare, so it keeps no
-// connection.
+// newServerTransport returns the transport for requests to the other servers. They are few, so it keeps no
+// connection, which would hide that new ones fail.
 func (s *Server) newServerTransport() http.RoundTripper {
 	const connectTimeout = 5 * time.Second
 

@@ -22,6 +22,8 @@ func (s *Server) lead(ctx context.Context) error {
 		endTerm()
 		endTerm = func() {}
 
+		s.termChanged.Notify()
+
 		if fence == 0 {
 			s.log.Info("lost leadership")
 			continue
@@ -71,6 +73,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 		cache,
 		daemon.Func(func(ctx context.Context) error { return s.metrics.observeCluster(ctx, cache) }),
 		daemon.Func(func(ctx context.Context) error { return s.recordProblems(ctx, cache, fence) }),
+		daemon.Func(func(ctx context.Context) error { return s.superviseServers(ctx, system) }),
 		daemon.WithName("scheduler", daemon.Func(pods.Run)),
 		daemon.WithName("controllers", daemon.Func(func(ctx context.Context) error {
 			return controller.Run(ctx, controller.Config{

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	statusInterval = time.Second     // between two updates of the servers' statuses
+	statusInterval = time.Second     // between two updates of this server's status
 	statusTimeout  = 5 * time.Second // for one update
 	unreadyRetry   = time.Second     // before a request is repeated while the store is not ready
 )
@@ -25,9 +25,14 @@ func (s *Server) register(ctx context.Context) error {
 
 	servers := client.Of(s.system, api.Servers)
 	self := &api.Server{
-		Meta:   api.Meta{Name: s.cfg.Name},
-		Spec:   api.ServerSpec{Address: s.addr, Gossip: s.gossip.Addr(), Peer: s.peer},
-		Status: api.ServerStatus{Version: daemon.Version(), Level: s.cfg.Level, StartedAt: api.Now()},
+		Meta: api.Meta{Name: s.cfg.Name},
+		Spec: api.ServerSpec{Address: s.addr, Gossip: s.gossip.Addr(), Peer: s.peer},
+		Status: api.ServerStatus{
+			Version:          daemon.Version(),
+			Level:            s.cfg.Level,
+			StartedAt:        api.Now(),
+			StoreAuthorities: s.storeAuthorities,
+		},
 	}
 
 	err := s.retryUntilReady(ctx, func() error {
@@ -40,109 +45,70 @@ func (s *Server) register(ctx context.Context) error {
 
 	close(s.ready)
 
-	var seen serverList
 	for {
-		if err := s.updateServers(ctx, self, &seen); err != nil {
+		if err := s.updateStatus(ctx, self); err != nil {
 			s.log.Debug("update of server status failed", "error", err)
 		}
 
-		if wait.SleepUntilTick(ctx, statusInterval) != nil {
+		select {
+		case <-ctx.Done():
 			return nil
+		case <-s.termChanged: // clients look for the leader as soon as the API answers
+		case <-wait.NextTick(statusInterval):
 		}
 	}
 }
 
-// serverList is a list of the servers at a revision.
-type serverList struct {
-	all      []*api.Server
-	revision int64
-}
+// updateStatus writes the status of this server if it has changed.
+func (s *Server) updateStatus(ctx context.Context, self *api.Server) error {
+	listed := s.api.Self()
+	if listed == nil { // it was deleted, or the cache lags
+		return nil
+	}
 
-// updateServers writes the status of this server if it has changed. The leader also marks
-// unreachable servers as dead, and the previous leader as a follower. The servers are
-// listed again only after a change of the cluster.
-func (s *Server) updateServers(ctx context.Context, self *api.Server, seen *serverList) error {
+	status := self.Status
+	status.Role = s.api.Role()
+	status.StoreUsed = s.api.StoreUsed()
+	status.Keys = s.creds.getKeyIDs()
+
+	if s.snapshots != nil {
+		status.Snapshots = s.snapshots.Status()
+	}
+
+	if status.Role == api.ServerLearner {
+		status.Message = "copying the store; becomes a voter automatically afterwards"
+	}
+
+	status = keepVerdicts(status, listed.Status)
+	if status == listed.Status {
+		return nil
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
-	self.Status.Role = s.api.Role()
-	self.Status.StoreUsed = s.api.StoreUsed()
-	self.Status.Keys = s.creds.getKeyIDs()
-	self.Status.Message = ""
+	updated := *listed
+	updated.Status = status
+	_, err := client.Of(s.system, api.Servers).PutStatus(ctx, &updated)
 
-	if s.snapshots != nil {
-		self.Status.Snapshots = s.snapshots.Status()
-	}
-
-	if self.Status.Role == api.ServerLearner {
-		self.Status.Message = "copying the store; becomes a voter automatically afterwards"
-	}
-
-	servers := client.Of(s.system, api.Servers)
-	if s.api.Revision() != seen.revision {
-		// This server's cache is enough: if it lags, its revision changes later, and the servers are listed again.
-		all, revision, err := servers.List(ctx, "", client.Filter{"stale": {"true"}})
-		if err != nil {
-			return err
-		}
-
-		*seen = serverList{all: all, revision: revision}
-	}
-
-	for _, listed := range seen.all {
-		status := s.computeStatus(self, listed)
-		if status == listed.Status {
-			continue
-		}
-
-		if status.Role == api.ServerDead {
-			s.log.Warn("server unreachable", "server", listed.Meta.Name, "address", listed.Spec.Address)
-		}
-
-		updated := *listed // the list is used again
-		updated.Status = status
-
-		if _, err := servers.PutStatus(ctx, &updated); err != nil {
-			return err
-		}
-	}
-
-	return nil
+	return err
 }
 
-// computeStatus returns the status that a listed server should have, as far as this one knows.
-func (s *Server) computeStatus(self, listed *api.Server) api.ServerStatus {
-	name := listed.Meta.Name
-	if name == self.Meta.Name {
-		return self.Status
+// keepVerdicts returns a server's own status with what the leader has written about this process. A server that can
+// write, but does not answer the leader, would otherwise alternate between dead and alive.
+func keepVerdicts(own, listed api.ServerStatus) api.ServerStatus {
+	if !listed.StartedAt.Equal(own.StartedAt) {
+		return own
 	}
 
-	status := listed.Status
-	// A dead server that returns writes its own status again.
-	if self.Status.Role != api.ServerLeader || status.Role == api.ServerDead {
-		return status
+	own.Partitioned = listed.Partitioned
+
+	if listed.Role == api.ServerDead && own.Role != api.ServerLeader {
+		own.Role = listed.Role
+		own.Message = listed.Message
 	}
 
-	// The creation time lets isDead ignore reports about a previous server with the same name.
-	if s.signals.isDead(name, listed.Meta.CreatedAt) {
-		status.Role = api.ServerDead
-		status.Message = "unreachable for the other servers: start it again, " +
-			"or remove it with clusterd delete server " + name
-	} else if status.Role == api.ServerLeader {
-		status.Role = s.getFollowerRole() // the previous leader may be unable to update its status
-	}
-
-	return status
-}
-
-// getFollowerRole returns the role of a running server that is not the leader.
-func (s *Server) getFollowerRole() api.ServerRole {
-	// The servers are not members of an external etcd, so they have no vote.
-	if s.cfg.Etcd.isSet() {
-		return api.ServerStandby
-	}
-
-	return api.ServerVoter
+	return own
 }
 
 // retryUntilReady calls f until it returns no error of code Unready.

@@ -33,6 +33,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/diagnostics"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
@@ -64,9 +65,13 @@ type Server struct {
 	lock     *os.File  // of the data directory
 	ready    chan struct{}
 
+	termChanged      wait.Signal // this server has become the leader, or ceased to be
+	storeAuthorities string      // IDs of those that the embedded etcd trusts: it reads them only at its start
+
 	snapshots *snapshots.Saver // nil if this server saves none
 
 	seedsWarning sync.Once // see listStoreSeeds
+	handedOverAt time.Time // belongs to superviseServers, and outlasts its terms
 }
 
 // Open listens on the server's addresses and opens its state. The first start with an empty
@@ -77,7 +82,7 @@ func Open(ctx context.Context, cfg Config) (*Server, error) {
 		return nil, err
 	}
 
-	s := &Server{cfg: cfg, log: cfg.Log, ready: make(chan struct{})}
+	s := &Server{cfg: cfg, log: cfg.Log, ready: make(chan struct{}), termChanged: wait.NewSignal()}
 	if err := s.open(ctx); err != nil {
 		_ = s.close() // err is the cause
 		return nil, recordRemoval(s.cfg.DataDir, s.cfg.Name, s.cfg.explainDamage(err))
@@ -210,6 +215,7 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 		Lease:        s.cfg.Lease,
 		IsDead:       s.signals.isDead,
 		IsReachable:  s.isReachable,
+		CountNodes:   s.signals.countNodes,
 		Peer:         getPeer,
 		Issuer:       issuer{s.creds},
 		Tunnels:      tunnels{s.hub},
@@ -302,6 +308,7 @@ func (s *Server) openStore(
 		return nil, err
 	}
 
+	s.storeAuthorities = s.creds.getKeyIDs().Authorities
 	store := s.newStoreConfig(members)
 
 	// Two things show that the first start has not succeeded yet: a joining server still has members to join, and the
@@ -444,7 +451,7 @@ func (s *Server) Run(ctx context.Context) error {
 		daemon.Func(s.recordDowntime),
 	)
 
-	s.transferLeadership()
+	s.transferLeadership("")
 	stopAPI()
 	<-apiEnded
 
@@ -456,16 +463,16 @@ func (s *Server) Run(ctx context.Context) error {
 	return err
 }
 
-// transferTimeout is how long a server that stops waits for the transfer of its leadership.
+// transferTimeout is how long a server waits for the transfer of its leadership.
 const transferTimeout = 2 * time.Second
 
-// transferLeadership transfers leadership before the store stops, so that the other servers do
-// not have to wait for an election timeout.
-func (s *Server) transferLeadership() {
+// transferLeadership transfers leadership to a server, or with "" to any healthy one. After that, the others do not
+// have to wait for an election timeout when the store stops.
+func (s *Server) transferLeadership(successor string) {
 	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
 	defer cancel()
 
-	if err := s.api.TransferLeadership(ctx); err != nil {
+	if err := s.api.TransferLeadership(ctx, successor); err != nil {
 		s.log.Warn("leadership transfer failed", "error", err)
 	}
 }

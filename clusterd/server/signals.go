@@ -116,6 +116,20 @@ func (s *signals) isDead(server string, joined time.Time) bool {
 // each connection.
 func (s *signals) Connections() map[string]time.Time { return s.hub.Connected() }
 
+// countNodes returns how many nodes this server would take for running if it led: their agents are connected, and gossip
+// has them. It counts one that gossip has just lost, because that happens to slow members again and again.
+func (s *signals) countNodes() (count int) {
+	members := s.Gossip()
+
+	for node := range s.Connections() {
+		if m := members[node]; m.State == health.GossipAlive || time.Since(m.Since) < health.PartitionDelay {
+			count++
+		}
+	}
+
+	return count
+}
+
 // Changes returns a channel that receives a value after a signal has changed. It supports one
 // reader.
 func (s *signals) Changes() <-chan struct{} { return s.changed }

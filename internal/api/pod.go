@@ -136,7 +136,7 @@ const (
 	PhaseStopping  Phase = "stopping"  // waits until nodes send no new connections to it, then stops
 	PhaseSucceeded Phase = "succeeded" // ended with exit code 0, or was stopped on request
 	PhaseFailed    Phase = "failed"    // ended, and is not restarted on this node
-	PhaseLost      Phase = "lost"      // ended because its node died or shut down
+	PhaseLost      Phase = "lost"      // given up because its node died, shut down, or cannot start or stop it
 )
 
 // orderEnded is the position of all final phases in phaseOrder.

@@ -42,9 +42,11 @@ const (
 	ReasonPoolTooSmall    Reason = "pool_too_small"    // pods wait for machines of a node pool
 	ReasonNodeNotReady    Reason = "node_not_ready"    // it answers, but cannot start or serve pods
 	ReasonDiskNearlyFull  Reason = "disk_nearly_full"  // the disk of a node has little more than its reserve left
-	ReasonServerDown      Reason = "server_down"       // the other servers cannot reach it
+	ReasonServerDown      Reason = "server_down"       // it does not answer the leader, or is cut off from the store
 	ReasonSnapshotFailed  Reason = "snapshot_failed"   // a scheduled snapshot was not saved or uploaded
 	ReasonStoreNearlyFull Reason = "store_nearly_full" // the store of a server will soon accept no new objects
+
+	ReasonServerPartitioned Reason = "server_partitioned" // other servers reach nodes that it does not
 
 	ReasonBackupOverdue     Reason = "backup_overdue"     // a scheduled backup is missing
 	ReasonVolumeUnavailable Reason = "volume_unavailable" // the data is lost or damaged, or waits for a user

@@ -177,7 +177,7 @@ const (
 	ReasonRuncOutdated        Reason = "runc_outdated"         // its runc has known ways out of a container
 	ReasonDiskFull            Reason = "disk_full"             // of the agent's data; also of a pod that it blocks
 	ReasonInodesExhausted     Reason = "inodes_exhausted"      // of the agent's data
-	ReasonDiskReadOnly        Reason = "disk_read_only"        // of the agent's data
+	ReasonDiskUnwritable      Reason = "disk_unwritable"       // a disk of the agent hangs, fails or is read-only
 	ReasonCgroupsMissing      Reason = "cgroups_missing"       // no container can start
 	ReasonServiceRulesFailing Reason = "service_rules_failing" // its pods cannot reach services
 	ReasonTunnelFailing       Reason = "tunnel_failing"        // VXLAN or WireGuard does not work

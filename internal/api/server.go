@@ -83,19 +83,22 @@ const (
 	ServerVoter   ServerRole = "voter"   // votes in the etcd cluster
 	ServerLearner ServerRole = "learner" // receives the data of the store, and has no vote yet
 	ServerStandby ServerRole = "standby" // can become leader; the store is an external etcd
-	ServerDead    ServerRole = "dead"    // the other servers cannot reach it
+	ServerDead    ServerRole = "dead"    // does not answer the leader, or is cut off from the store
 )
 
-// ServerStatus is written by the server itself, with two exceptions: the leader writes that a
-// server is dead, and the server that adds a member writes that it is joining.
+// ServerStatus is written by the server itself, with two exceptions: the leader writes whether a
+// server is dead or partitioned, and the server that adds a member writes that it is joining.
 type ServerStatus struct {
-	Role      ServerRole `json:"role,omitempty" doc:"Role in the cluster. leader: runs the scheduler and the controllers. voter: votes in the etcd cluster. learner: receives the data and has no vote yet. standby: can become leader, with an external etcd. joining: has not started to serve yet. dead: the other servers cannot reach it." enum:"joining,leader,voter,learner,standby,dead"`
+	Role      ServerRole `json:"role,omitempty" doc:"Role in the cluster. leader: runs the scheduler and the controllers. voter: votes in the etcd cluster. learner: receives the data and has no vote yet. standby: can become leader, with an external etcd. joining: has not started to serve yet. dead: does not answer the leader, or is cut off from the store." enum:"joining,leader,voter,learner,standby,dead"`
 	Message   string     `json:"message,omitempty" doc:"Why the server has no vote."`
 	Version   string     `json:"version,omitempty" doc:"Version of clusterd."`
 	StartedAt time.Time  `json:"started_at,omitzero" doc:"When the server started."`
 	StoreUsed int        `json:"store_used,omitempty" doc:"Used share of its store in tenths, from 0 to 10. From 9 on, the store accepts only deletes and status updates."`
 	Level     int        `json:"level,omitempty" doc:"Highest data format that its version supports. The cluster uses the lowest level of its servers."`
 	Keys      KeyIDs     `json:"keys,omitzero" doc:"Shared keys that the server has."`
+
+	Partitioned      bool   `json:"partitioned,omitempty" doc:"Other servers reach nodes that this one does not."`
+	StoreAuthorities string `json:"store_authorities,omitempty" doc:"IDs of the certificate authorities that its embedded etcd trusts, separated by commas. They are those that it had at its start."`
 
 	Snapshots SnapshotStatus `json:"snapshots,omitzero" doc:"Scheduled snapshots of the cluster that this server saves."`
 }

@@ -143,7 +143,10 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 			"Then: clusterd volume backup NAME"
 	case api.ReasonDriverPending:
 		return "No action needed. Progress: " + volumesCommand(pod)
-	case api.ReasonDriverUnavailable, api.ReasonDriverError, api.ReasonMountBroken:
+	case api.ReasonMountBroken:
+		return "The next pod mounts the volume again. If this recurs, check the disk of node " + c.Node +
+			", or the logs of the volume's CSI driver."
+	case api.ReasonDriverUnavailable, api.ReasonDriverError:
 		return "Check the CSI driver's app, its logs, and the driver settings of the volume. Details: " +
 			volumesCommand(pod)
 	case api.ReasonClusterPassive:

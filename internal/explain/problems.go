@@ -61,8 +61,12 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 	pods := map[api.Ref][]*api.Pod{}         // by app
 	images := map[string][]*api.Image{}      // by node
 
+	var servers []*api.Server
+
 	for _, o := range cluster.Objects {
 		switch o := o.(type) {
+		case *api.Server:
+			servers = append(servers, o)
 		case *api.Node:
 			nodes[o.Meta.Name] = o
 			if p := findNodeProblem(o, now); p != nil {
@@ -99,7 +103,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		case *api.NodePool:
 			report.add(api.NodePools, meta, findPoolProblem(o, now))
 		case *api.Server:
-			report.add(api.Servers, meta, listServerProblems(o)...)
+			report.add(api.Servers, meta, listServerProblems(o, servers)...)
 		case *api.Notification:
 			report.add(api.Notifications, meta, findNotificationProblem(o, cluster.IsPassive))
 		case *api.Job:
@@ -339,10 +343,43 @@ func describeLargestImages(images []*api.Image) (text string) {
 	return text
 }
 
-func listServerProblems(s *api.Server) (problems []*api.Problem) {
+// describeQuorum returns the end of the message of a server that is down: how many more may fail.
+func describeQuorum(servers []*api.Server) string {
+	members, up := 0, 0
+
+	for _, s := range servers {
+		switch role := s.Status.Role; {
+		case s.Spec.Peer == "": // an external etcd has its own quorum
+			return ""
+		case role == api.ServerDead:
+			members++
+		case role == api.ServerLeader || role == api.ServerVoter:
+			members++
+			up++
+		}
+	}
+
+	if spare := up - (members/2 + 1); spare > 0 {
+		return fmt.Sprintf("; the quorum tolerates the failure of %d more", spare)
+	}
+
+	return "; the quorum tolerates no further failure"
+}
+
+func listServerProblems(s *api.Server, all []*api.Server) (problems []*api.Problem) {
 	st := s.Status
 	if st.Role == api.ServerDead {
-		return []*api.Problem{{Reason: api.ReasonServerDown, Message: "is down", Detail: st.Message}}
+		message := "is down" + describeQuorum(all)
+		return []*api.Problem{{Reason: api.ReasonServerDown, Message: message, Detail: st.Message}}
+	}
+
+	if st.Partitioned {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonServerPartitioned,
+			Message: "does not reach nodes that other servers reach",
+			Detail: fmt.Sprintf("check that all nodes can reach its API at %s, and its gossip at %s by TCP and UDP",
+				s.Spec.Address, s.Spec.Gossip),
+		})
 	}
 
 	if st.Snapshots.Error != "" {

@@ -120,12 +120,13 @@ func TestListProblems(t *testing.T) {
 			[]string{node("dead"), app(""), pod("w1", ""), pod("w2", `"reason":"crash_loop"`)},
 			"node_down app_unavailable:crash_loop",
 		},
-		"node not ready":    {[]string{node("not_ready")}, "node_not_ready"},
-		"node has left":     {[]string{node("left")}, ""},
-		"drained and off":   {[]string{drained("")}, ""},
-		"reboot has failed": {[]string{drained(`"reboot":"a"`)}, "node_down"},
-		"disk":              {[]string{`node w1 "status":{"volumes":{"free":"900Mi"}}`}, "disk_nearly_full"},
-		"dead server":       {[]string{`server s1 "status":{"role":"dead","store_used":9}`}, "server_down"},
+		"node not ready":       {[]string{node("not_ready")}, "node_not_ready"},
+		"node has left":        {[]string{node("left")}, ""},
+		"drained and off":      {[]string{drained("")}, ""},
+		"reboot has failed":    {[]string{drained(`"reboot":"a"`)}, "node_down"},
+		"disk":                 {[]string{`node w1 "status":{"volumes":{"free":"900Mi"}}`}, "disk_nearly_full"},
+		"dead server":          {[]string{`server s1 "status":{"role":"dead","store_used":9}`}, "server_down"},
+		"server without nodes": {[]string{`server s1 "status":{"partitioned":true}`}, "server_partitioned"},
 		"server": {
 			[]string{`server s1 "status":{"store_used":8,"snapshots":{"error":"PRIVATE"}}`},
 			"snapshot_failed store_nearly_full",
@@ -201,6 +202,27 @@ func TestListProblems(t *testing.T) {
 				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})
+	}
+}
+
+func TestDeadServerSaysWhatTheQuorumTolerates(t *testing.T) {
+	for roles, want := range map[string]string{
+		"dead leader voter":             "is down; the quorum tolerates no further failure",
+		"dead leader voter learner":     "is down; the quorum tolerates no further failure",
+		"dead leader voter voter voter": "is down; the quorum tolerates the failure of 1 more",
+	} {
+		var cluster Cluster
+		for role := range strings.FieldsSeq(roles) {
+			server := &api.Server{
+				Spec:   api.ServerSpec{Peer: "peer"},
+				Status: api.ServerStatus{Role: api.ServerRole(role)},
+			}
+			cluster.Objects = append(cluster.Objects, server)
+		}
+
+		if got := ListProblems(cluster, time.Now()).Problems[0].Message; got != want {
+			t.Errorf("%s: got %q, want %q", roles, got, want)
+		}
 	}
 }
 

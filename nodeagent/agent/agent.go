@@ -278,6 +278,7 @@ func New(cfg Config) *Agent {
 	}
 	a.moves = a.newMoveManager()
 	a.volumes.moves = a.moves
+	a.volumes.failPods = a.pods.FailVolume
 	a.mux = a.routes()
 	a.subscribe()
 

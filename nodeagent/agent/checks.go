@@ -23,7 +23,7 @@ import (
 type Check struct {
 	Reason   api.Reason
 	Interval time.Duration // 0: checkInterval
-	// Run returns the problem with its solution as text for people, or nil. It must
+	// Run returns the problem with its solution as text for people, or nil. It should
 	// return when ctx ends. A run that takes longer than checkTimeout counts as a
 	// problem.
 	Run func(ctx context.Context) error

@@ -84,7 +84,7 @@ func TestCheckThatNeverEnds(t *testing.T) {
 		disk := make(chan struct{})
 		var runs atomic.Int64
 		c := newChecks([]Check{{
-			Reason: api.ReasonDiskReadOnly,
+			Reason: api.ReasonDiskUnwritable,
 			Run: func(context.Context) error {
 				runs.Add(1)
 				<-disk

@@ -181,7 +181,7 @@ func (a *Agent) listOldLogs() (out []podLogDir) {
 	}
 
 	for _, e := range entries {
-		if path := filepath.Join(a.cfg.Logs, e.Name()); !inUse[path] {
+		if path := filepath.Join(a.cfg.Logs, e.Name()); e.IsDir() && !inUse[path] {
 			out = append(out, measureLogDir(path))
 		}
 	}

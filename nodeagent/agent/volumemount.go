@@ -83,6 +83,8 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, confirmed volume.
 		return errors.New("moves or has moved to another node: clusterd get volumes -o wide says more")
 	case st.IsMounted && st.Label.NamesOther(confirmed.Namespace, confirmed.Name):
 		return fmt.Errorf("%s belongs to volume %s", st.Path, st.Label)
+	case st.IsBroken: // a further pod would keep it mounted, and so from being checked
+		return errors.New(st.Damage)
 	case st.IsMounted:
 		return nil // a restarted agent must not disturb running pods
 	}

@@ -79,6 +79,8 @@ type volumeKeeper struct {
 	log    hclog.Logger
 	notify func([]*api.Volume) // may be nil
 
+	failPods func(id, message string) // ends the pods that use the data with an ID
+
 	checksBackups bool // the node reports api.BackupCheck, so Mount may wait for that check
 
 	locks       locks.Set // by ID
@@ -208,6 +210,9 @@ func (k *volumeKeeper) reconcile(ctx context.Context, v *api.Volume) (wasted tim
 		wasted = time.Since(startedAt)
 		data.Reason = api.ReasonNodeError
 		data.Message = err.Error()
+	}
+
+	if err != nil && data.Message != v.Status.Data.Message { // the status has a failure that lasts
 		k.log.Warn("volume not resized or removed; retrying", "ref", v.Ref(), "error", err)
 	}
 
@@ -243,6 +248,11 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 	st, err := k.Inspect(id)
 	if err != nil {
 		return data, err
+	}
+
+	// A program that ignores failed writes would pass for healthy, and keep the volume from being checked.
+	if st.IsBroken {
+		k.failPods(id, "volume "+v.Meta.Name+" is read-only after errors of its disk")
 	}
 
 	// Report that this node has taken over the copy that the move has made.

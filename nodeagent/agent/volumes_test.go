@@ -78,6 +78,27 @@ func TestDataOfOtherVolumesIsLeftAlone(t *testing.T) {
 	}
 }
 
+func TestReadOnlyVolumeFailsItsPodsAndTakesNoOthers(t *testing.T) {
+	storage := &oneVolume{State: volume.State{Exists: true, IsMounted: true, IsBroken: true, Damage: "errors"}}
+	keeper := newVolumeKeeper(Config{Storage: storage})
+	keeper.moves = &move.Manager{Config: move.Config{Storage: storage}}
+
+	failed := ""
+	keeper.failPods = func(id, _ string) { failed = id }
+
+	if _, err := keeper.resizeOrRemove(
+		t.Context(),
+		&api.Volume{Meta: api.Meta{UID: "id"}},
+	); err != nil ||
+		failed != "id" {
+		t.Errorf("got %v, and the pods of %q have failed, want those of the volume", err, failed)
+	}
+
+	if err := keeper.prepare(t.Context(), "id", ownLabel); err == nil {
+		t.Error("a further pod has got the mount, which keeps the volume from being checked")
+	}
+}
+
 func TestFailedInspectionRemovesOnlyOwnData(t *testing.T) {
 	for namespace, want := range map[string]bool{"shop": true, "other": false} {
 		s := &oneVolume{inspectErr: errors.New("I/O error")}

@@ -109,6 +109,7 @@ func (n *Node) openAgent() error {
 func (n *Node) newChecks() []agent.Check {
 	return health.NewChecks(health.Parts{
 		DataDir:           n.cfg.DataDir,
+		OtherDirs:         []string{n.cfg.ContainerdDirs().DataDir, n.cfg.dataPath("volumes"), n.cfg.dataPath("logs")},
 		Disk:              health.Statfs,
 		Cgroups:           cgroup.Root,
 		Runtime:           n.cfg.Runtime.String(),

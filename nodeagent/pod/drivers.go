@@ -2,7 +2,9 @@ package pod
 
 import (
 	"context"
+	"maps"
 	"path"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -28,6 +30,15 @@ func (m *Manager) FailMount(uid, message string) {
 			w.enqueue(func() { w.observed.BrokenMount = message })
 		}
 	})
+}
+
+// FailVolume is FailMount for the running pods that use the data of a volume with an ID.
+func (m *Manager) FailVolume(id, message string) {
+	for uid, view := range m.Views() {
+		if view.Phase == api.PhaseRunning && slices.Contains(slices.Collect(maps.Values(view.pod.Spec.VolumeIDs)), id) {
+			m.FailMount(uid, message)
+		}
+	}
 }
 
 // hasDriver reports whether a driver provides the volume with a name.

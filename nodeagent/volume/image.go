@@ -234,7 +234,8 @@ func mountImage(image, point string) error {
 	}
 	defer release()
 
-	if err := unix.Mount(device, point, "ext4", mountFlags, ""); err != nil {
+	// By default ext4 goes on writing after most errors, which can spread the damage.
+	if err := unix.Mount(device, point, "ext4", mountFlags, "errors=remount-ro"); err != nil {
 		return fmt.Errorf("mount %s: %w", device, err)
 	}
 

@@ -82,6 +82,7 @@ func (s *Store) Inspect(uid string) (State, error) {
 		st.Damage = (&damageError{image: image, cause: err}).Error()
 	case super.hasErrors:
 		st.Damage = "the file system has errors; it is checked when its pods have stopped and one starts again"
+		st.IsBroken = st.IsMounted
 	}
 
 	var usage unix.Statfs_t

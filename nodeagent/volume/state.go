@@ -25,6 +25,7 @@ type State struct {
 	IsMounted bool   // for pods; a mount for a copy alone does not count
 	Size      int64  // of the file system in bytes; 0 if it is unreadable
 	Damage    string // what is wrong with the file system, and how to repair it
+	IsBroken  bool   // it is mounted, and has become read-only after errors
 
 	IsSealed   bool // the data exists, but is set aside as the source of a move
 	IsIncoming bool // the node has received a part of the data, or all; that does not count for Exists

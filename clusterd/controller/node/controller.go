@@ -68,14 +68,15 @@ func NewLoop(signals health.Source, leases Leases) reconcile.Loop {
 	}
 }
 
-// refsOfNode returns what to reconcile after a change of a pod or volume of a node: nothing, unless the node is gone.
-// A deleted node counts as gone, because its pods must be marked as lost, too.
+// refsOfNode returns what to reconcile after a change of a pod or volume of a node: nothing, unless the node is gone or
+// strands its pods. A deleted node counts as gone, because its pods must be marked as lost, too.
 func refsOfNode(snap *reconcile.Snapshot, name string) []api.Ref {
 	if name == "" {
 		return nil
 	}
 
-	if n := reconcile.Get(snap, api.Nodes, "", name); n != nil && !n.Status.Health.Gone() {
+	n := reconcile.Get(snap, api.Nodes, "", name)
+	if n != nil && !n.Status.Health.Gone() && findStrandingProblem(n) == "" {
 		return nil
 	}
 

@@ -214,7 +214,7 @@ func (p *Plan) findLostPods(s State) {
 			// Neither the grace period nor a mass failure saves such a pod: its own node stops it (decision 37).
 			case DependsOnLease(pod) && MayBeIsolated(current.Status.Health):
 				p.losePodAfterLease(pod, s.Leases, reason, message)
-			case isStranded(pod, &current): // the node has rebooted, and its container runtime does not start
+			case s.isStranded(pod, &current):
 				p.loseStrandedPod(pod, &current, s.Now)
 			}
 		}

@@ -29,6 +29,8 @@ import (
 // Parts are the parts of a machine that pods depend on.
 type Parts struct {
 	DataDir string
+	// OtherDirs are directories below DataDir that may have disks of their own.
+	OtherDirs []string
 	// Disk returns the state of the file system of a path. See Statfs.
 	Disk func(path string) (unix.Statfs_t, error)
 	// Cgroups is where the control groups are mounted.
@@ -103,7 +105,12 @@ func NewChecks(p Parts) []agent.Check {
 		{Reason: api.ReasonRuncOutdated, Run: p.VerifyRunc},
 		{Reason: api.ReasonDiskFull, Run: p.checkSpace},
 		{Reason: api.ReasonInodesExhausted, Run: p.checkInodes},
-		{Reason: api.ReasonDiskReadOnly, Run: p.checkWritable},
+		{
+			Reason: api.ReasonDiskUnwritable,
+			Run:    newDiskCheck(append([]string{p.DataDir}, p.OtherDirs...)),
+			TimeoutMessage: "a disk of " + p.DataDir + " hangs: see dmesg on the node, " +
+				"and check whether its file system is frozen, such as for a snapshot",
+		},
 		{Reason: api.ReasonCgroupsMissing, Run: p.checkCgroups},
 		{Reason: api.ReasonServiceRulesFailing, Run: p.checkServiceRules},
 		{Reason: api.ReasonTunnelFailing, Run: p.checkTunnels},
@@ -202,7 +209,7 @@ func (p Parts) checkFirewalls(ctx context.Context) error {
 	return nil
 }
 
-// checkSpace and checkInodes ignore a disk that cannot be read, which checkWritable reports.
+// checkSpace and checkInodes ignore a disk that cannot be read, which newDiskCheck reports.
 func (p Parts) checkSpace(context.Context) error {
 	st, err := p.Disk(p.DataDir)
 	if free := int64(st.Bavail) * st.Bsize; err == nil && free < minFreeBytes {
@@ -218,19 +225,6 @@ func (p Parts) checkInodes(context.Context) error {
 	if err == nil && st.Files > 0 && st.Ffree < minFreeInodes { // file systems without a fixed number report 0
 		return fmt.Errorf("the file system of %s has only %d free inodes (see df -i): delete small files",
 			p.DataDir, st.Ffree)
-	}
-
-	return nil
-}
-
-func (p Parts) checkWritable(context.Context) error {
-	st, err := p.Disk(p.DataDir)
-	switch {
-	case err != nil:
-		return fmt.Errorf("the disk of %s does not work: %w", p.DataDir, err)
-	case st.Flags&unix.ST_RDONLY != 0:
-		return fmt.Errorf("the file system of %s is read-only, probably after a disk error: see dmesg on the node",
-			p.DataDir)
 	}
 
 	return nil

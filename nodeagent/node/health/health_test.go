@@ -57,7 +57,7 @@ func TestNodeChecks(t *testing.T) {
 		},
 		api.ReasonDiskFull:            {disk(func(st *unix.Statfs_t) { st.Bavail = 10 }), "delete files"},
 		api.ReasonInodesExhausted:     {disk(func(st *unix.Statfs_t) { st.Ffree = 3 }), "df -i"},
-		api.ReasonDiskReadOnly:        {disk(func(st *unix.Statfs_t) { st.Flags |= unix.ST_RDONLY }), "dmesg"},
+		api.ReasonDiskUnwritable:      {func(p *Parts) { p.OtherDirs = []string{"/proc"} }, "dmesg"},
 		api.ReasonCgroupsMissing:      {func(p *Parts) { p.Cgroups = t.TempDir() }, "mount"},
 		api.ReasonTunnelFailing:       {func(p *Parts) { p.Tunnels = func() error { return broken } }, "vxlan"},
 		api.ReasonServiceRulesFailing: {func(p *Parts) { p.ServiceRules = func() error { return broken } }, "nft"},
@@ -140,7 +140,8 @@ func healthyParts(t *testing.T) Parts {
 	fine := func(context.Context) error { return nil }
 
 	return Parts{
-		DataDir:           "/var/lib/clusterd/agent",
+		DataDir:           t.TempDir(),
+		OtherDirs:         []string{"/missing"},
 		Cgroups:           cgroups,
 		ListContainers:    fine,
 		VerifyRuntime:     fine,

@@ -216,6 +216,17 @@ func (r *Request) WithRevocation(connections *auth.Connections, a auth.Action) (
 	}
 }
 
+// UntilCutOff returns r for a watch or a wait, with a context that also ends when the server is cut off from the
+// store. Its client then continues at another server. The caller must call stop.
+func (r *Request) UntilCutOff(cache *state.Cache) (waiting *Request, stop func()) {
+	ctx, stop := cache.UntilCutOff(r.Context())
+
+	copied := *r
+	copied.Request = r.WithContext(ctx)
+
+	return &copied, stop
+}
+
 // Respond writes a response with a JSON body.
 func Respond(w http.ResponseWriter, code int, revision int64, body []byte) {
 	h := w.Header()

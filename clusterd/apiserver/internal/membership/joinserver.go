@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
@@ -44,6 +46,10 @@ func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) error {
 		return err
 	}
 
+	if err := checkStoresTrustJoiner(t); err != nil {
+		return err
+	}
+
 	if err := m.makeRoomForServer(t, req); err != nil {
 		return err
 	}
@@ -55,6 +61,25 @@ func (m *Manager) joinServer(t *admission.Txn, req pki.JoinRequest) error {
 	// A marker keeps a removed server from registering again. It must not lock out a new server with the same name.
 	t.RemoveIfExists(removedKey(req.Name))
 	countUse()
+
+	return nil
+}
+
+// checkStoresTrustJoiner returns an error if the store of a server would refuse the certificate of a new one. A store
+// trusts the authorities from its start, and a single server needs no restart to remove them.
+func checkStoresTrustJoiner(t *admission.Txn) error {
+	servers, err := state.ViewAll(t.Base(), api.Servers)
+	if err != nil || len(servers) != 1 {
+		return err
+	}
+
+	status := servers[0].Status
+	isCurrent := func(id string) bool { return strings.Contains(status.Keys.Authorities, id) }
+
+	if !slices.ContainsFunc(strings.Split(status.StoreAuthorities, ","), isCurrent) {
+		return state.Conflict(api.Conflict, servers[0].Ref(),
+			"its store trusts only authorities that were removed since its start: restart that server first")
+	}
 
 	return nil
 }

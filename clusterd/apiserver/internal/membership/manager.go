@@ -8,6 +8,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -84,14 +85,32 @@ func (m *Manager) Role() api.ServerRole {
 	return api.ServerVoter
 }
 
-// TransferLeadership makes another server the leader, if there is one. A leader calls it before
-// it stops, so that the cluster is never without a leader.
-func (m *Manager) TransferLeadership(ctx context.Context) error {
+// TransferLeadership makes another server the leader, if there is one: successor, or with "" a healthy one. A leader
+// calls it before it stops, so that the cluster is never without a leader.
+func (m *Manager) TransferLeadership(ctx context.Context, successor string) error {
 	if transferrer, ok := m.Store.(store.LeadershipTransferrer); ok {
-		return transferrer.TransferLeadership(ctx)
+		return transferrer.TransferLeadership(ctx, cmp.Or(successor, m.findHealthyFollower()))
 	}
 
 	return nil
+}
+
+// findHealthyFollower returns the name of a server that could lead, or "". A transfer to one that does not replicate
+// would take all the time that a stopping leader has.
+func (m *Manager) findHealthyFollower() string {
+	snap := m.Cache.Current()
+	if snap == nil {
+		return ""
+	}
+
+	servers, _ := state.ViewAll(snap, api.Servers) // without them, the store chooses
+	for _, s := range servers {
+		if s.Meta.Name != m.Server && s.Status.Role == api.ServerVoter && !s.Status.Partitioned {
+			return s.Meta.Name
+		}
+	}
+
+	return ""
 }
 
 // StepDown makes another server the leader. It returns whether this server is no longer the
@@ -101,7 +120,7 @@ func (m *Manager) StepDown(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 
-	if err := m.TransferLeadership(ctx); err != nil {
+	if err := m.TransferLeadership(ctx, ""); err != nil {
 		return false, err
 	}
 

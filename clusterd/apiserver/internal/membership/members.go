@@ -117,10 +117,26 @@ func (m *Manager) RunMembers(ctx context.Context) {
 			m.Log.Warn("reconciliation of the store's members failed", "error", err)
 		}
 
-		if matches {
-			m.Cache.AwaitChange(ctx, revision)
+		if !matches {
+			continue
+		}
+
+		m.Cache.AwaitChange(ctx, revision)
+
+		if m.Cache.Revision() == revision {
+			m.probeDisks(ctx)
 		}
 	}
+}
+
+// probeDisks makes every member of an idle store sync a write to its log. One whose disk hangs then stops answering,
+// and is reported. The deletion of a missing key changes nothing, not even the revision.
+func (m *Manager) probeDisks(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
+	defer cancel()
+
+	// The result does not matter: the member that hangs is another one.
+	_, _ = m.Store.Commit(ctx, store.Txn{Then: []store.Op{store.Delete(state.Root + ".probe")}})
 }
 
 // reconcileTimeout limits one reconciliation of the store's members.
@@ -147,7 +163,7 @@ func (m *Manager) reconcileMembers(ctx context.Context, membership store.Members
 
 	plan := planMembers(members, servers)
 	if plan.transferLeadership {
-		return false, membership.TransferLeadership(ctx)
+		return false, m.TransferLeadership(ctx, "")
 	}
 
 	for _, member := range plan.remove {

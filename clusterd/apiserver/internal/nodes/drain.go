@@ -108,6 +108,9 @@ func (m *Manager) serveDrained(w http.ResponseWriter, r *httpapi.Request) error 
 
 	r.ReleaseSlots() // of flow control, so that the wait for the nodes delays no other request
 
+	r, release := r.UntilCutOff(m.Cache)
+	defer release()
+
 	answer, err := m.waitUntilDrained(r, pod, timeout)
 	if err != nil {
 		return err

@@ -39,6 +39,9 @@ func (m *Manager) serveServed(w http.ResponseWriter, r *httpapi.Request) error {
 
 	r.ReleaseSlots() // a request that only waits must not occupy flow control
 
+	r, release := r.UntilCutOff(m.Cache)
+	defer release()
+
 	endpoints, err := m.waitForEndpoints(r.Context(), snap, object)
 	if err != nil {
 		return err

@@ -72,6 +72,9 @@ func (h *Handler) serveNodeStream(w http.ResponseWriter, r *httpapi.Request) err
 	r, stop := r.WithRevocation(h.Connections, auth.Action{})
 	defer stop()
 
+	r, release := r.UntilCutOff(h.Cache)
+	defer release()
+
 	watcher, ok := h.Cache.WatchForNode(r.Context(), node, from)
 	if !ok {
 		return newGoneError(from)

@@ -48,6 +48,9 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 	r, stop := r.WithRevocation(h.Connections, auth.ReadAction(sel, r.By.Identity))
 	defer stop()
 
+	r, release := r.UntilCutOff(h.Cache)
+	defer release()
+
 	setStreamHeaders(w, snap.Revision)
 
 	// Only the first round sends the existing objects.

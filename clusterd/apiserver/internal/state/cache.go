@@ -24,8 +24,8 @@ type Cache struct {
 
 	current atomic.Pointer[Snapshot] // nil until the first load
 
-	confirmedAt atomic.Int64 // last contact with the store, in Unix nanoseconds; set by confirm
-	isCutOff    atomic.Bool  // LatestOrLast has given up on the store since then
+	confirmedAt atomic.Int64               // last contact with the store, in Unix nanoseconds; set by confirm
+	connection  atomic.Pointer[connection] // has ended while the server is cut off
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced with every new snapshot
@@ -38,7 +38,10 @@ type Cache struct {
 
 // NewCache returns an empty cache of st. Call Run to fill it.
 func NewCache(st store.Store, log hclog.Logger) *Cache {
-	return &Cache{store: st, log: log, changed: make(chan struct{}), broadcaster: newBroadcaster()}
+	c := &Cache{store: st, log: log, changed: make(chan struct{}), broadcaster: newBroadcaster()}
+	c.connection.Store(newConnection())
+
+	return c
 }
 
 const (
@@ -337,8 +340,12 @@ func (c *Cache) Stale(ctx context.Context) (*Snapshot, error) {
 }
 
 // Latest returns a snapshot that has every write that any server acknowledged before the
-// call.
+// call. It fails at once while the server is cut off.
 func (c *Cache) Latest(ctx context.Context) (*Snapshot, error) {
+	if err := c.checkConnection(); err != nil {
+		return nil, err
+	}
+
 	ctx, cancel := context.WithTimeoutCause(ctx, readTimeout, ErrStoreTimeout)
 	defer cancel()
 

@@ -93,6 +93,11 @@ const (
 // propose hands p to the committer and waits for its result. It returns revision 0
 // if the plan refused the write or had nothing to write.
 func (c *Committer) propose(ctx context.Context, p *proposal) (int64, error) {
+	// A node is authenticated without the store. Its write would wait until its own timeout, and not fail over.
+	if err := c.cache.checkConnection(); err != nil {
+		return 0, err
+	}
+
 	p.result = make(chan result, 1)
 	select {
 	case c.proposed <- p:

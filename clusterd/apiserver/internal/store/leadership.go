@@ -37,5 +37,7 @@ func (l *Leadership) Get() (isLeader bool, changed <-chan struct{}) {
 
 // LeadershipTransferrer is implemented by stores that can make another server the leader.
 type LeadershipTransferrer interface {
-	TransferLeadership(ctx context.Context) error
+	// TransferLeadership makes another server the leader, if this one leads and there is one. It prefers the server
+	// with the name successor, where the store can choose.
+	TransferLeadership(ctx context.Context, successor string) error
 }

@@ -30,9 +30,6 @@ type Membership interface {
 	// Remove removes a member. It returns ErrUnsettled if the remaining members would lose
 	// their majority.
 	Remove(ctx context.Context, id uint64) error
-	// TransferLeadership makes another voting member the leader, if this member is the
-	// leader and there is one.
-	TransferLeadership(ctx context.Context) error
 }
 
 // ErrUnsettled means that members cannot be changed at the moment.

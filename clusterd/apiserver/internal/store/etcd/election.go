@@ -112,7 +112,7 @@ func (s *External) runTerm() error {
 
 // TransferLeadership resigns if this server is the leader. The candidate that has waited
 // longest becomes the leader.
-func (s *External) TransferLeadership(ctx context.Context) error {
+func (s *External) TransferLeadership(ctx context.Context, _ string) error {
 	isLeader, changed := s.leadership.Get()
 	if !isLeader {
 		return nil

@@ -251,11 +251,11 @@ func TestExternalElection(t *testing.T) {
 	}
 	awaitCandidates()
 
-	if err := two.TransferLeadership(ctx); err != nil {
+	if err := two.TransferLeadership(ctx, ""); err != nil {
 		t.Errorf("TransferLeadership on a follower returned %v", err)
 	}
 
-	if err := one.TransferLeadership(ctx); err != nil {
+	if err := one.TransferLeadership(ctx, ""); err != nil {
 		t.Fatal(err)
 	}
 
@@ -281,7 +281,7 @@ func TestExternalElection(t *testing.T) {
 		}
 
 		if string(leader.Value) != "s3" {
-			return errors.Join(fmt.Errorf("the leader is %s, want s3", leader.Value), one.TransferLeadership(ctx))
+			return errors.Join(fmt.Errorf("the leader is %s, want s3", leader.Value), one.TransferLeadership(ctx, ""))
 		}
 
 		if isLeader, _ := three.leadership.Get(); !isLeader {

@@ -13,7 +13,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 )
 
-var _ store.Membership = (*Embedded)(nil)
+var (
+	_ store.Membership            = (*Embedded)(nil)
+	_ store.LeadershipTransferrer = (*Embedded)(nil)
+)
 
 // Members implements store.Membership.
 func (s *Embedded) Members(ctx context.Context) ([]store.Member, error) {
@@ -121,8 +124,8 @@ func wrapMembershipError(what string, err error) error {
 	return wrap(what, err)
 }
 
-// TransferLeadership implements store.Membership.
-func (s *Embedded) TransferLeadership(ctx context.Context) error {
+// TransferLeadership implements store.LeadershipTransferrer.
+func (s *Embedded) TransferLeadership(ctx context.Context, successor string) error {
 	srv := s.member.Server
 	if srv.Leader() != srv.MemberID() {
 		return nil
@@ -131,6 +134,10 @@ func (s *Embedded) TransferLeadership(ctx context.Context) error {
 	members, err := s.Members(ctx)
 	if err != nil {
 		return err
+	}
+
+	if i := slices.IndexFunc(members, func(m store.Member) bool { return m.Name == successor }); i > 0 {
+		members[0], members[i] = members[i], members[0]
 	}
 
 	for _, m := range members {

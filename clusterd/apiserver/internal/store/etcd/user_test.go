@@ -439,7 +439,7 @@ func TestExternalTokenExpires(t *testing.T) {
 		return isLeader
 	})
 
-	if err := s.TransferLeadership(ctx); err != nil {
+	if err := s.TransferLeadership(ctx, ""); err != nil {
 		t.Error(err)
 	}
 
