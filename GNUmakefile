@@ -258,7 +258,7 @@ soak-% chaos-% test-vm-% bench-%:
 
 .PHONY: checklist
 checklist: ## Run what a release must pass and has not passed for this commit, also after a failure
-	@.ci/checklist ci cross test-provider-tofu test-provider-newest vulncheck test-upgrade \
+	@.ci/checklist ci cross test-provider-tofu test-provider-newest vulncheck test-upgrade gameday \
 		$(SOAK_PARTS:%=soak-%) $(CHAOS_PARTS:%=chaos-%) $(VM_PARTS:%=test-vm-%)
 
 .PHONY: ci
@@ -266,13 +266,13 @@ ci:
 	@.ci/run
 
 .PHONY: soak
-soak: $(addprefix soak-,$(if $(RUN),selected,$(or $(PART),$(SOAK_PARTS)))) ## Test crashes, partitions, full disks and recovery under load (PART='servers nodes' RUN=REGEXP CUTS=10 OFF=5m RELEASES=10)
+soak: $(addprefix soak-,$(if $(RUN),selected,$(or $(PART),$(SOAK_PARTS)))) ## Test crashes, partitions, full disks and recovery under load (PART='servers nodes' RUN=REGEXP CUTS=10 RELEASES=10)
 
 # The parts have those tests of SOAKED that do more than in test-all. A test in internal/test/arch checks that.
-SOAKED := ./internal/test/machinetest ./nodeagent/volume
+SOAKED := ./internal/test/machinetest ./nodeagent/volume ./internal/disk/restic
 
 soak-servers: ## Leader changes, power loss, full disks, floods and the recovery of servers (21 min)
-soak-servers: TESTS := Leaders PowerLoss ServersOff ServersReplaced RecoverWholeCluster AllDisksFull Floods
+soak-servers: TESTS := Leaders PowerLoss ServersReplaced RecoverWholeCluster AllDisksFull Floods
 soak-nodes: ## Failures of nodes, and pools (22 min)
 soak-nodes: TESTS := Machine NodeFailures NodePowerLoss NodeAlone DegradedNodeIsNotDead Pool PoolChurn
 soak-network: ## Tunnels, external addresses and routes (8 min)
@@ -282,7 +282,7 @@ soak-releases: TESTS := GoodReleases BadReleases FrontEndReleases
 soak-workloads: ## Updates under load, synchronous servers, and scaling by a queue (10 min)
 soak-workloads: TESTS := Workloads SynchronousServers WorkersFollowTheirQueue
 soak-storage: ## Volumes, backups, moves and CSI drivers (21 min)
-soak-storage: TESTS := State Backups Drivers MovesUnderKills PostgresModuleBackups ShadowUnderWrites CommitsSurvivePowerCuts
+soak-storage: TESTS := State Backups Drivers PostgresModuleBackups ShadowUnderWrites CommitsSurvivePowerCuts FirstBackupSurvivesCuts
 soak-databases: ## Quorums, Redis, and postgres-ha with asynchronous commits (12 min)
 soak-databases: TESTS := Quorum RedisHA PostgresHALosesAsynchronousCommits
 soak-recovery: ## Backups and the recovery of postgres-ha (22 min)
@@ -302,10 +302,10 @@ soak-selected: TESTS :=
 SOAK_TARGETS := $(addprefix soak-,selected $(filter-out containerd%,$(SOAK_PARTS)))
 
 .PHONY: $(SOAK_TARGETS)
-$(SOAK_TARGETS): $(addprefix .cache/conda/,seaweedfs oauth2-proxy vault terraform-provider-vault)
+$(SOAK_TARGETS): $(addprefix .cache/conda/,seaweedfs restic oauth2-proxy vault terraform-provider-vault)
 $(SOAK_TARGETS): deps build images-test $(addprefix .cache/,bind compose registry otelcol)
 	@$(BUILD_IMAGES) wsgi etcd redis redis-exporter rabbitmq postgres-ha node-postgres socketio
-	CLUSTERD_CUTS=$(CUTS) CLUSTERD_OFF=$(OFF) CLUSTERD_RELEASES=$(RELEASES) $(LONG_TEST) -v -p 1 -parallel 1 \
+	CLUSTERD_CUTS=$(CUTS) CLUSTERD_RELEASES=$(RELEASES) $(LONG_TEST) -v -p 1 -parallel 1 \
 		-run $(if $(TESTS),$(call select-tests,$(TESTS)),'$(value RUN)') $(SOAKED)
 
 .PHONY: soak-containerd soak-containerd-trixie
@@ -319,7 +319,7 @@ soak-containerd soak-containerd-trixie: deps build images-test .cache/installed/
 	$(if $(CLUSTERD_TEST_SUITE),$(LONG_TEST) -run 'TestState$$/image_from_Docker' ./internal/test/machinetest)
 
 .PHONY: chaos
-chaos: $(addprefix chaos-,$(or $(PART),$(CHAOS_PARTS))) ## Run long simulations of partitions and crashes, and kill real daemons (PART=volumes SEEDS=300 KILLS=30)
+chaos: $(addprefix chaos-,$(or $(PART),$(CHAOS_PARTS))) ## Run long simulations of partitions and crashes (PART=volumes SEEDS=300)
 
 # $(call simulate,FACTOR,NAME...) runs tests with FACTOR times SEEDS seeds. The package follows.
 SEEDS ?= 300
@@ -348,9 +348,12 @@ chaos-waves: ## Properties of waves (8 min)
 chaos-rollouts: ## The other properties of apps and jobs (8 min)
 	$(CHECK_PROPERTIES) -skip 'Invariants|Wave'
 
-chaos-kills: TESTS := Kills
-chaos-kills: deps build images ## Random kills of real daemons (2 min)
-	CLUSTERD_KILLS=$(KILLS) $(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/machinetest
+.PHONY: gameday
+gameday: TESTS := Gameday
+gameday: deps build images .cache/conda/seaweedfs ## Judge one real cluster during random operations and faults (28 min; MINUTES=20 SEED=1 BURSTS='release@4 hang-disk:leader@10+70')
+	@$(BUILD_IMAGES) postgres-ha
+	CLUSTERD_TEST_BIN='$(CURDIR)/bin' CLUSTERD_MINUTES=$(MINUTES) CLUSTERD_SEED=$(SEED) CLUSTERD_BURSTS='$(BURSTS)' \
+		$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/machinetest
 
 # The previous build: the last tag, or the previous commit. Until the first tag, formats change without a migration.
 PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~1)

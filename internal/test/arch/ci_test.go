@@ -101,7 +101,12 @@ echo -n $(cat .cache/ran): $status`, testkit.Path(".ci/checklist"))
 }
 
 // selectedByName has the packages of whose long tests each part selects some.
-var selectedByName = []string{"internal/test/machinetest", "internal/test/vmtest", "nodeagent/volume"}
+var selectedByName = []string{
+	"internal/test/machinetest",
+	"internal/test/vmtest",
+	"nodeagent/volume",
+	"internal/disk/restic",
+}
 
 // TestEachLongTestIsInOnePart checks the lists of tests in GNUmakefile. A test that is missing would never run, and
 // one that does the same as in `make test-all` would only take time.

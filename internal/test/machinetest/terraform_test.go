@@ -48,6 +48,16 @@ func (m *module) write(t testing.TB, hcl string) {
 	}
 }
 
+func (m *module) command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, "terraform", args...)
+	cmd.Dir = m.dir
+	// Terraform generates keys for each start of a provider, five times per plan, which
+	// takes half of the time of a run. The demo runs without this variable.
+	cmd.Env = append(append(os.Environ(), m.c.env...), "TF_DISABLE_PLUGIN_TLS=1")
+
+	return cmd
+}
+
 // run runs terraform and returns its output and exit code.
 func (m *module) run(t testing.TB, args ...string) (string, int) {
 	t.Helper()
@@ -55,11 +65,7 @@ func (m *module) run(t testing.TB, args ...string) (string, int) {
 	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(m.limit, 4*time.Minute))
 	defer cancel()
 
-	cmd := exec.CommandContext(ctx, "terraform", args...)
-	cmd.Dir = m.dir
-	// Terraform generates keys for each start of a provider, five times per plan, which
-	// takes half of the time of a run. The demo runs without this variable.
-	cmd.Env = append(append(os.Environ(), m.c.env...), "TF_DISABLE_PLUGIN_TLS=1")
+	cmd := m.command(ctx, args...)
 
 	out, err := cmd.CombinedOutput()
 	if err != nil && cmd.ProcessState == nil {

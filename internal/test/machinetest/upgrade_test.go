@@ -188,7 +188,12 @@ func (c *cluster) startHelpers(t *testing.T) (packages string) {
 	var helpers sync.WaitGroup
 	t.Cleanup(helpers.Wait)
 
-	for _, member := range []string{"s1", "s2", "s3", "w1", "w2", "w3"} {
+	members := []string{"s1", "s2", "s3"}
+	for _, node := range c.nodes(t) {
+		members = append(members, node.Meta.Name)
+	}
+
+	for _, member := range members {
 		helpers.Go(func() { c.runHelper(t.Context(), t, packages, member) })
 	}
 
