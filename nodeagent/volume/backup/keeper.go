@@ -98,7 +98,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 		k.cfg.Log.Warn("caches of interrupted backups not removed", "error", err)
 	}
 
-	workers := map[string]*worker{}
+	workers := map[api.Ref]*worker{}
 
 	for {
 		select {
@@ -111,17 +111,18 @@ func (k *Keeper) Run(ctx context.Context) error {
 		volumes := k.volumes
 		k.mu.Unlock()
 
-		// A volume that comes back gets its next worker when the previous one has ended.
-		maps.DeleteFunc(workers, func(_ string, w *worker) bool { return w.hasEnded.Load() })
+		maps.DeleteFunc(workers, func(_ api.Ref, w *worker) bool { return w.hasEnded.Load() })
 
-		for id, w := range workers {
-			w.setVolume(volumes[id])
+		for _, w := range workers {
+			w.setVolume(volumes[w.id])
 		}
 
-		for id, v := range volumes {
-			if workers[id] == nil {
+		// A volume that comes back, or has other data, gets its next worker when the previous one has ended. The restic
+		// of each would take the locks of the other for stale.
+		for _, v := range volumes {
+			if workers[api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name)] == nil {
 				w := k.newWorker(v)
-				workers[id] = w
+				workers[w.ref] = w
 
 				running.Go(func() { w.run(ctx) })
 			}

@@ -57,8 +57,7 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 		return nil, err
 	}
 
-	// Each run has the same host name, so that restic recognizes the locks of a killed predecessor as stale.
-	name := fmt.Sprintf("restic-%.8x", sha256.Sum256([]byte(w.cfg.Node+"/"+w.id)))
+	name := w.getHostname()
 	r := &repository{
 		Repository: restic.Repository{
 			Location: access.Repository,
@@ -94,6 +93,12 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 	}
 
 	return r, nil
+}
+
+// getHostname returns the host name of each run of restic, by which it recognizes the locks of a killed predecessor as
+// stale. That does not follow the ID of the data: a restore or an adoption changes it, and kills the running task.
+func (w *worker) getHostname() string {
+	return fmt.Sprintf("restic-%.8x", sha256.Sum256([]byte(w.cfg.Node+"/"+w.ref.String())))
 }
 
 func (k *Keeper) cacheDir() string { return filepath.Join(k.cfg.RunDir, "cache") }

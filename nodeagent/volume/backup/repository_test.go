@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 )
@@ -77,5 +79,16 @@ func TestOnlyPartialPacksOfTheRepositoryAreRemoved(t *testing.T) {
 		if _, err := os.Stat(path); (err == nil) != want {
 			t.Errorf("%s: got %v, want that it stays: %t", path, err, want)
 		}
+	}
+}
+
+func TestLocksOfReplacedDataAreRecognized(t *testing.T) {
+	k := New(Config{Node: "w1", Log: hclog.NewNullLogger()})
+	getHostname := func(name, uid string) string {
+		return k.newWorker(&api.Volume{Meta: api.Meta{Namespace: "shop", Name: name, UID: uid}}).getHostname()
+	}
+
+	if before := getHostname("db", "a"); before != getHostname("db", "b") || before == getHostname("other", "a") {
+		t.Error("the host name of restic must follow the name of the volume, and not its data")
 	}
 }
