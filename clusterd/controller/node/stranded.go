@@ -37,7 +37,11 @@ func (s State) isStranded(pod *api.Pod, node *api.Node) bool {
 	st := pod.Status
 	isMovable := pod.Spec.Ordinal == nil && pod.Spec.Target == "" && len(pod.Spec.Uses()) == 0
 	isDown := st.Reason == api.ReasonNodeRebooted && !st.Ready
-	isWaiting := isDown || st.Phase == api.PhasePending || (pod.Meta.IsDeleting() && s.mayOverlap(pod))
+	isUntouched := st.Phase == "" || st.Phase == api.PhasePending
+
+	// Its containers may run, or begin to when the node recovers.
+	isInTransition := pod.Meta.IsDeleting() || st.Phase == api.PhaseStarting
+	isWaiting := isDown || isUntouched || (isInTransition && s.mayOverlap(pod))
 
 	return isMovable && isWaiting && !st.Phase.HasEnded()
 }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"fmt"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
@@ -18,6 +19,7 @@ func TestPodsLeaveANodeThatCannotStartThem(t *testing.T) {
 		{Name: "down", Reason: api.ReasonNodeRebooted},
 		{Name: "unknown"},
 		{Name: "new", Phase: api.PhasePending},
+		{Name: "starting", Phase: api.PhaseStarting},
 		{Name: "old", Deleting: new(5.0)},
 		{Name: "with-volume", Reason: api.ReasonNodeRebooted, Writes: "data"},
 		{Name: "per-node", Reason: api.ReasonNodeRebooted, Target: "w1"},
@@ -27,21 +29,27 @@ func TestPodsLeaveANodeThatCannotStartThem(t *testing.T) {
 		pods = append(pods, pod.Build("web", "r"))
 	}
 
+	bound := plantest.Pod{Name: "bound", Node: "w1"}.Build("web", "r")
+	bound.Status = api.PodStatus{} // a pod that gets its node at once has no phase until that reports one
+	pods = append(pods, bound)
+
 	apps := map[string]*api.App{"web": {}, "single": {}}
 	apps["single"].Effective.Update = &api.Update{Strategy: api.StrategyRecreate}
 
 	for _, app := range []string{"single", ""} { // the second is the pod of a job
-		pod := plantest.Pod{
-			Name:     "must-stop",
-			Node:     "w1",
-			Phase:    api.PhaseRunning,
-			Deleting: new(5.0),
-		}.Build(
-			"web",
-			"r",
-		)
-		pod.Spec.App = app
-		pods = append(pods, pod)
+		for _, given := range []plantest.Pod{
+			{Name: "must-stop", Node: "w1", Phase: api.PhaseRunning, Deleting: new(5.0)},
+			{Name: "may-start", Node: "w1", Phase: api.PhaseStarting},
+		} {
+			pod := given.Build("web", "r")
+			pod.Spec.App = app
+			pods = append(pods, pod)
+		}
+	}
+
+	listLost := func(reason api.Reason) string {
+		return fmt.Sprintf("- down lost: %[1]s\n- new lost: %[1]s\n- starting lost: %[1]s\n- old lost: %[1]s\n"+
+			"- bound lost: %[1]s\n", string(reason))
 	}
 
 	for _, c := range []struct {
@@ -50,10 +58,8 @@ func TestPodsLeaveANodeThatCannotStartThem(t *testing.T) {
 		want    string
 	}{
 		{20, api.ReasonRuntimeUnavailable, "requeue after 10s\n"},
-		{31, api.ReasonRuntimeUnavailable, "- down lost: runtime_unavailable\n- new lost: runtime_unavailable\n" +
-			"- old lost: runtime_unavailable\n"},
-		{31, api.ReasonDiskUnwritable, "- down lost: disk_unwritable\n- new lost: disk_unwritable\n" +
-			"- old lost: disk_unwritable\n"},
+		{31, api.ReasonRuntimeUnavailable, listLost(api.ReasonRuntimeUnavailable)},
+		{31, api.ReasonDiskUnwritable, listLost(api.ReasonDiskUnwritable)},
 		{31, api.ReasonClockSkew, ""},
 	} {
 		seconds, want := c.seconds, c.want
