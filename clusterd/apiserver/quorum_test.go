@@ -23,6 +23,7 @@ import (
 type stalledStore struct {
 	store.Store
 	isStalled atomic.Bool
+	isLocked  bool // reads even ignore their context, as when a commit hangs on the disk
 }
 
 func (s *stalledStore) Commit(ctx context.Context, txn store.Txn) (int64, error) {
@@ -35,6 +36,10 @@ func (s *stalledStore) Commit(ctx context.Context, txn store.Txn) (int64, error)
 }
 
 func (s *stalledStore) Revision(ctx context.Context) (int64, error) {
+	if s.isLocked {
+		ctx = context.WithoutCancel(ctx)
+	}
+
 	for s.isStalled.Load() {
 		if err := wait.Sleep(ctx, 100*time.Millisecond); err != nil {
 			return 0, err
@@ -123,7 +128,7 @@ func TestRequestsWithoutQuorum(t *testing.T) {
 // TestCutOffServerSendsItsClientsAway checks each kind of request that would otherwise stay with such a server.
 func TestCutOffServerSendsItsClientsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		st := &stalledStore{Store: store.NewMemory()}
+		st := &stalledStore{Store: store.NewMemory(), isLocked: true}
 
 		s, stop := run(t, Config{Store: st})
 		defer s.Close()

@@ -31,6 +31,7 @@ type Cache struct {
 	changed chan struct{} // closed and replaced with every new snapshot
 
 	readIndex   readIndex
+	probeIndex  readIndex // for Monitor
 	broadcaster broadcaster
 	ownWrites   ownWrites
 	replay      replay

@@ -57,7 +57,9 @@ func (c *Cache) Monitor(ctx context.Context) {
 
 // probe is like Latest, but also tries while the server is cut off, and does not queue behind a read that hangs.
 func (c *Cache) probe(ctx context.Context) (*Snapshot, error) {
-	revision, err := c.store.Revision(ctx)
+	// While a commit hangs on the disk, a read of the embedded etcd waits for its lock and ignores its context. So
+	// it runs aside, one at a time. Nobody shares its answer, so it need not outlast ctx.
+	revision, err := c.probeIndex.get(ctx, func(context.Context) (int64, error) { return c.store.Revision(ctx) })
 	if err != nil {
 		return nil, err
 	}
