@@ -24,7 +24,7 @@ const (
 	partitionedRounds = 15 // in which a server has lacked nodes
 	// handoverRounds is short enough for the nodes to renew their run leases at the next leader.
 	handoverRounds   = 3
-	handoverInterval = time.Minute // the shortest time between two handovers of one server
+	handoverInterval = time.Minute // the shortest time between two handovers of a server with nodes
 )
 
 // serverProbe is the result of one probe of a server.
@@ -68,8 +68,7 @@ func (s *Server) superviseServers(ctx context.Context, system *client.Client) er
 			s.log.Debug("verdicts about servers not written", "error", err)
 		}
 
-		successor := chooseSuccessor(s.cfg.Name, all, records)
-		if successor != "" && time.Since(s.handedOverAt) > handoverInterval {
+		if successor := chooseSuccessor(s.cfg.Name, all, records, time.Since(s.handedOverAt)); successor != "" {
 			s.log.Warn("another server reaches more nodes; handing over leadership", "server", successor,
 				"its_nodes", records[successor].nodes, "own_nodes", records[s.cfg.Name].nodes)
 			s.handedOverAt = time.Now()
@@ -112,7 +111,7 @@ func probeServer(ctx context.Context, transport http.RoundTripper, address strin
 	defer cancel()
 
 	failed := serverProbe{
-		failure: "the leader cannot reach its API at " + address + ": start it again, open that port",
+		failure: "the leader cannot reach its API at " + address + ": start it, open the ports between the servers",
 		nodes:   unknownNodes,
 	}
 
@@ -178,10 +177,15 @@ func recordProbes(previous map[string]serverRecord, all []*api.Server, probes []
 }
 
 // chooseSuccessor returns the server to which the leader should hand over, or "". There is none if the nodes are really
-// down, because no server reaches them then.
-func chooseSuccessor(leader string, all []*api.Server, records map[string]serverRecord) (successor string) {
+// down, because no server reaches them then. sinceLast is the time since the leader last handed over.
+func chooseSuccessor(
+	leader string, all []*api.Server, records map[string]serverRecord, sinceLast time.Duration,
+) (successor string) {
 	own := records[leader]
-	if own.lacking < handoverRounds {
+
+	// A server without any node can be elected again at once. All run leases would expire while it waited.
+	isTooSoon := sinceLast < handoverInterval && own.nodes > 0
+	if own.lacking < handoverRounds || isTooSoon {
 		return ""
 	}
 

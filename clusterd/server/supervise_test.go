@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"testing"
@@ -32,6 +33,7 @@ func TestLeaderJudgesServers(t *testing.T) {
 	for name, c := range map[string]struct {
 		probes func(round int) []serverProbe
 		s3     api.ServerStatus // at first; a voter without a role
+		last   time.Duration    // since s1 has handed over; 0 for long
 		want   string           // changes, with their rounds
 	}{
 		"healthy":                    {probes: during(0, off)},
@@ -53,9 +55,11 @@ func TestLeaderJudgesServers(t *testing.T) {
 			want:   "6:s3=voter",
 		},
 
-		"the leader lacks its nodes": {probes: always(reaches(0), reaches(2), reaches(3)), want: "3:successor=s3"},
-		"the leader lacks one node":  {probes: always(reaches(2), reaches(3), reaches(3)), want: "3:successor=s2"},
-		"the nodes are down":         {probes: always(reaches(0), reaches(0), reaches(0))},
+		"the leader lacks its nodes":  {probes: always(reaches(0), reaches(2), reaches(3)), want: "3:successor=s3"},
+		"the leader lacks one node":   {probes: always(reaches(2), reaches(3), reaches(3)), want: "3:successor=s2"},
+		"it has just handed over":     {probes: always(reaches(2), reaches(3), reaches(3)), last: time.Second, want: "15:s1=leader,partitioned"},
+		"it is back, and has no node": {probes: always(reaches(0), reaches(3), reaches(3)), last: time.Second, want: "3:successor=s2"},
+		"the nodes are down":          {probes: always(reaches(0), reaches(0), reaches(0))},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var all []*api.Server
@@ -87,7 +91,7 @@ func TestLeaderJudgesServers(t *testing.T) {
 					}
 				}
 
-				if successor := chooseSuccessor("s1", all, records); successor != "" {
+				if successor := chooseSuccessor("s1", all, records, cmp.Or(c.last, time.Hour)); successor != "" {
 					changes = append(changes, fmt.Sprintf("%d:successor=%s", round, successor))
 					break
 				}

@@ -18,7 +18,16 @@ var Servers = &Kind[*Server]{
 	Doc:     "A server of the control plane.",
 	Columns: []Column[*Server]{
 		{Name: "ADDRESS", Of: func(s *Server) string { return s.Spec.Address }},
-		{Name: "ROLE", Of: func(s *Server) string { return string(s.Status.Role) }},
+		{
+			Name: "ROLE",
+			Of: func(s *Server) string {
+				if s.Status.Partitioned {
+					return string(s.Status.Role) + ",partitioned"
+				}
+
+				return string(s.Status.Role)
+			},
+		},
 		{
 			Name: "STORE",
 			Of: func(s *Server) string {
