@@ -58,7 +58,9 @@ func testKeys(t *testing.T, c *cluster) {
 	}
 
 	previousCA := filepath.Join(t.TempDir(), "ca.crt")
-	failOn(t, exec.Command("cp", c.clientEnv()["CLUSTERD_CACERT"], previousCA).Run())
+	if err := exec.Command("cp", c.clientEnv()["CLUSTERD_CACERT"], previousCA).Run(); err != nil {
+		t.Fatal(err)
+	}
 
 	c.must(t, "keys", "rotate", "authorities")
 	both := waitForKeys("all have a certificate of the new authority", func(k api.Keys) bool {
