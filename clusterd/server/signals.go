@@ -61,8 +61,7 @@ func newGossipHealth(member gossip.Member) health.Gossip {
 }
 
 // Machines returns whether the machines of unreachable nodes answer on their gossip ports. A
-// node without an address counts as off. So does a hollow node: it ends with its process,
-// even if the machine is still running.
+// node without an address, such as a hollow one, counts as off.
 // silent has the gossip address of each unreachable node, by name.
 func (s *signals) Machines(silent map[string]string) map[string]health.Machine {
 	// This is only a shortcut. The call ends the probes that still run.
@@ -72,12 +71,6 @@ func (s *signals) Machines(silent map[string]string) map[string]health.Machine {
 
 	addresses := maps.Clone(silent)
 	maps.DeleteFunc(addresses, func(_, address string) bool { return address == "" })
-
-	for _, member := range s.gossip.Members() {
-		for _, node := range member.GroupNodes() {
-			delete(addresses, node)
-		}
-	}
 
 	out := s.machines.setTargets(addresses)
 	for node := range silent {

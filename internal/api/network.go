@@ -65,7 +65,7 @@ type ACME struct {
 type Edge struct {
 	ExternalSpec
 
-	Nodes map[string]string `json:"nodes,omitempty" doc:"Labels of the nodes that serve routes. Only these nodes get the private keys of certificates. Defaults to all nodes."`
+	Nodes map[string]string `json:"nodes,omitempty" doc:"Labels of the nodes that serve routes. Only these nodes get the private keys of certificates. Defaults to all nodes that have no taint and belong to no pool."`
 
 	TrustedProxies []string `json:"trusted_proxies,omitempty" doc:"Addresses and networks of load balancers in front of the edge. Only they can pass on a client's address, in X-Forwarded-For or with the PROXY protocol, and X-Forwarded-Host."`
 	DefaultHost    string   `json:"default_host,omitempty" doc:"Host whose certificate is shown to clients that send no TLS server name, such as the load balancers of AWS. Their requests are then routed by the Host header. By default, such clients are refused."`
@@ -104,15 +104,33 @@ func (s NetworkSpec) WithDefaults() NetworkSpec {
 	return s
 }
 
-// IsEdge reports whether a node with the given labels serves routes.
-func (s NetworkSpec) IsEdge(labels map[string]string) bool {
-	for key, want := range Deref(s.Edge).Nodes {
-		if value, ok := labels[key]; !ok || value != want {
+// IsEdge reports whether a node serves routes, and so gets the private keys of all of them.
+func (s NetworkSpec) IsEdge(n *Node) bool {
+	selector := Deref(s.Edge).Nodes
+	if len(selector) == 0 {
+		return !IsSetApart(n)
+	}
+
+	for key, want := range selector {
+		if value, ok := n.Meta.Labels[key]; !ok || value != want {
 			return false
 		}
 	}
 
 	return true
+}
+
+// SuggestEdges returns how to make some of the nodes edges, as a part of a sentence.
+func SuggestEdges(nodes []*Node) string {
+	const why = "by default, nodes of pools and tainted nodes are no edges, because an edge gets the keys of all routes. "
+
+	for _, n := range nodes {
+		if pool := PoolOf(n); pool != "" && len(n.Spec.Taints) == 0 {
+			return why + fmt.Sprintf("Set edge = { nodes = { %s = %q } } in clusterd_network", PoolLabel, pool)
+		}
+	}
+
+	return why + `Give nodes a label such as edge = "true", and set edge = { nodes = { edge = "true" } } in clusterd_network`
 }
 
 // IPv6Prefix returns the /96 with the IPv6 addresses of pods and services, or the zero prefix

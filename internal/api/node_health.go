@@ -41,3 +41,8 @@ func (h NodeHealth) IsLive() bool { return h.Verdict != VerdictDead && h.Verdict
 
 // Schedulable reports whether new pods may be placed on the node.
 func (h *NodeHealth) Schedulable() bool { return h.Verdict == VerdictReady }
+
+// IsSuspect reports whether some nodes cannot reach the pods of the node. All others then check it, too.
+func (h NodeHealth) IsSuspect() bool {
+	return h.Reason == ReasonLinksBroken || h.Reason == ReasonPodsUnreachable
+}

@@ -86,6 +86,10 @@ func PoolOf(n *Node) string {
 	return ""
 }
 
+// IsSetApart reports whether a node gets the keys and the traffic of all teams only if an operator says so. Anybody
+// with the token of a pool can add a node to it, and a taint reserves a node for some teams, which may be hostile.
+func IsSetApart(n *Node) bool { return PoolOf(n) != "" || len(n.Spec.Taints) > 0 }
+
 // AsNodeOf returns a copy of a node that belongs to the pool, and has its labels and taints.
 func AsNodeOf(p *NodePool, n Node) *Node {
 	n.Meta.Owner = new(NodePools.Ref("", p.Meta.Name))

@@ -41,6 +41,7 @@ const (
 	ReasonNodeDown        Reason = "node_down"         // the node or its agent does not answer
 	ReasonPoolTooSmall    Reason = "pool_too_small"    // pods wait for machines of a node pool
 	ReasonNodeNotReady    Reason = "node_not_ready"    // it answers, but cannot start or serve pods
+	ReasonNodeDegraded    Reason = "node_degraded"     // it is ready, but some nodes do not reach its pods
 	ReasonDiskNearlyFull  Reason = "disk_nearly_full"  // the disk of a node has little more than its reserve left
 	ReasonServerDown      Reason = "server_down"       // it does not answer the leader, or is cut off from the store
 	ReasonSnapshotFailed  Reason = "snapshot_failed"   // a scheduled snapshot was not saved or uploaded

@@ -196,6 +196,6 @@ const (
 	ReasonMassFailure      Reason = "mass_failure"      // too many nodes are silent to declare any of them dead
 	ReasonMassRecovery     Reason = "mass_recovery"     // nodes are coming back after a mass failure
 	ReasonMachineEnded     Reason = "machine_ended"     // the cloud has ended the machine of a pool
-	ReasonPodsUnreachable  Reason = "pods_unreachable"  // other nodes cannot reach its pods
-	ReasonPodNetworkDown   Reason = "pod_network_down"  // most nodes cannot reach remote pods: the node stays ready
+	ReasonPodsUnreachable  Reason = "pods_unreachable"  // most other nodes cannot reach its pods
+	ReasonLinksBroken      Reason = "links_broken"      // some cannot, or the whole network fails: it stays ready
 )

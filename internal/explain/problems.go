@@ -99,7 +99,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		switch o := o.(type) {
 		case *api.Node:
 			report.add(api.Nodes, meta, findDiskProblem(o, images[meta.Name]))
-			report.add(api.Nodes, meta, findEdgeProblem(o))
+			report.add(api.Nodes, meta, findEdgeProblem(o), findLinkProblem(o))
 		case *api.NodePool:
 			report.add(api.NodePools, meta, findPoolProblem(o, now))
 		case *api.Server:
@@ -271,6 +271,20 @@ func findEdgeProblem(n *api.Node) *api.Problem {
 	}
 
 	return nil
+}
+
+// findLinkProblem returns why requests between the pods of a ready node and those of some others are lost, or nil.
+func findLinkProblem(n *api.Node) *api.Problem {
+	health := n.Status.Health
+	if health.Reason != api.ReasonLinksBroken {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonNodeDegraded,
+		Message: "does not reach the pods of some nodes",
+		Detail:  health.Message,
+	}
 }
 
 // describeCovered returns the problem of an app that waits for a node with a problem.

@@ -14,7 +14,7 @@ func TopicOf(p api.Problem) Topic {
 	switch p.Reason {
 	case api.ReasonAppDegraded, api.ReasonNoPrimary, api.ReasonRolloutFailed:
 		return Topic{p.Object, api.ReasonAppUnavailable}
-	case api.ReasonNodeNotReady:
+	case api.ReasonNodeNotReady, api.ReasonNodeDegraded:
 		return Topic{p.Object, api.ReasonNodeDown}
 	case api.ReasonBackupOverdue:
 		return Topic{p.Object, api.ReasonBackupFailed}

@@ -51,7 +51,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addProblem(problem.state, problem.ObjectCause)
 	}
 
-	x.addEdges(s.Edges)
+	x.addEdges(s)
 	x.addEdgesWithoutAgent(s)
 
 	if sleeping := DescribeSleep(r, s.Services); sleeping != "" && x.State == api.StateHealthy {
@@ -246,8 +246,10 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string, now 
 }
 
 // addEdges adds the nodes that do not serve a route.
-func (x *explanation) addEdges(edges api.RouteEdges) {
+func (x *explanation) addEdges(s RouteState) {
 	const maxListed = 3
+
+	edges := s.Edges
 
 	add := func(state string, problems []api.EdgeProblem) {
 		for _, p := range problems[:min(len(problems), maxListed)] {
@@ -264,8 +266,12 @@ func (x *explanation) addEdges(edges api.RouteEdges) {
 	case len(edges.Failing) > 0:
 		add(api.StateWaiting, edges.Failing)
 	default:
-		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes",
-			"Start a node, or give one the labels in edge.nodes of clusterd_network."))
+		fix := "Start a node that is an edge."
+		if !slices.ContainsFunc(s.Nodes, s.Network.Effective.IsEdge) {
+			fix = "No node is an edge: " + api.SuggestEdges(s.Nodes) + "."
+		}
+
+		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes", fix))
 	}
 }
 
@@ -275,7 +281,7 @@ func (x *explanation) addEdgesWithoutAgent(s RouteState) {
 		"Details: clusterd describe node "
 
 	for _, n := range s.Nodes {
-		if n.Status.Health.Verdict != api.VerdictAgentDown || !s.Network.Effective.IsEdge(n.Meta.Labels) {
+		if n.Status.Health.Verdict != api.VerdictAgentDown || !s.Network.Effective.IsEdge(n) {
 			continue
 		}
 

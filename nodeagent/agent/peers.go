@@ -19,7 +19,9 @@ import (
 
 const (
 	// maxPeers is how many other nodes a node probes. As many probe it.
-	maxPeers      = 8
+	maxPeers = 8
+	// maxSuspects is how many further nodes it probes, because others cannot reach them. Each probe takes a thread.
+	maxSuspects   = 128
 	peersInterval = 5 * time.Second
 	peersRetry    = 2 * time.Second // after a round whose results differ from the reported state
 	// A peer is reported as unreachable after lostRounds rounds without an answer, and as
@@ -27,7 +29,15 @@ const (
 	// machine or a short outage must not cause it.
 	lostRounds  = 6
 	foundRounds = 3
+	// In a large cluster, the first reports only make the node a suspect. The last rounds are then those of the majority.
+	suspectRounds = 2
 )
+
+// peer is a node that is probed.
+type peer struct {
+	address    netip.Addr
+	lostRounds int
+}
 
 // peerProbe finds the nodes whose pods the pods of this node cannot reach.
 type peerProbe struct {
@@ -36,9 +46,10 @@ type peerProbe struct {
 	probe   func(ctx context.Context, addresses []netip.Addr) (map[netip.Addr]bool, error)
 	changed func() // called when a round of probes changes unreachable; setNodes does not call it
 	log     hclog.Logger
+	wake    wait.Signal // there is a new suspect
 
 	mu    sync.Mutex
-	peers map[string]netip.Addr // by node
+	peers map[string]peer // by node
 	lost  map[string]bool       // nodes reported as unreachable
 	count map[string]int        // results in a row that differ from the reported state, by node
 }
@@ -54,6 +65,7 @@ func newPeerProbe(
 		probe:   probe,
 		changed: changed,
 		log:     log,
+		wake:    wait.NewSignal(),
 		lost:    map[string]bool{},
 		count:   map[string]int{},
 	}
@@ -64,6 +76,12 @@ func (p *peerProbe) setNodes(all []*api.Node) {
 	peers := choosePeers(p.self, all)
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
+	for name, peer := range peers {
+		if _, isKnown := p.peers[name]; !isKnown && peer.lostRounds == suspectRounds {
+			p.wake.Notify()
+		}
+	}
 
 	p.peers = peers
 	for name := range p.lost {
@@ -81,14 +99,16 @@ func (p *peerProbe) setNodes(all []*api.Node) {
 
 // choosePeers returns the nodes that a node probes: its successors on a ring that is
 // ordered by the hashes of the names. So every node is probed by equally many others.
-func choosePeers(self string, all []*api.Node) map[string]netip.Addr {
+// Suspects are probed by all, because only a majority takes a node out of service.
+func choosePeers(self string, all []*api.Node) map[string]peer {
 	hash := func(name string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(name))) }
 
-	type peer struct {
+	type member struct {
 		name, position string
 		address        netip.Addr
+		isSuspect      bool
 	}
-	var ring []peer
+	var ring []member
 	own := hash(self)
 	for _, n := range all {
 		verdict := n.Status.Health.Verdict
@@ -107,14 +127,24 @@ func choosePeers(self string, all []*api.Node) map[string]netip.Addr {
 			position = "g" + position // after all hexadecimal digits: the ring starts again
 		}
 
-		ring = append(ring, peer{n.Meta.Name, position, address})
+		ring = append(ring, member{n.Meta.Name, position, address, n.Status.Health.IsSuspect()})
 	}
 
-	slices.SortFunc(ring, func(a, b peer) int { return strings.Compare(a.position, b.position) })
+	slices.SortFunc(ring, func(a, b member) int { return strings.Compare(a.position, b.position) })
 
-	peers := map[string]netip.Addr{}
-	for _, p := range ring[:min(len(ring), maxPeers)] {
-		peers[p.name] = p.address
+	rounds := lostRounds
+	if len(ring) > maxPeers {
+		rounds -= suspectRounds
+	}
+
+	peers := map[string]peer{}
+	for i, m := range ring {
+		switch {
+		case i < maxPeers:
+			peers[m.name] = peer{m.address, rounds}
+		case m.isSuspect && len(peers) < maxPeers+maxSuspects:
+			peers[m.name] = peer{m.address, suspectRounds}
+		}
 	}
 
 	return peers
@@ -136,8 +166,11 @@ func (p *peerProbe) run(ctx context.Context) {
 			delay = peersRetry
 		}
 
-		if wait.Sleep(ctx, delay) != nil {
+		select {
+		case <-ctx.Done():
 			return
+		case <-p.wake:
+		case <-time.After(delay):
 		}
 
 		if err := p.round(ctx); err != nil && ctx.Err() == nil {
@@ -156,8 +189,12 @@ func (p *peerProbe) hasUnconfirmedResults() bool {
 
 // round probes every peer once.
 func (p *peerProbe) round(ctx context.Context) error {
+	var addresses []netip.Addr
+
 	p.mu.Lock()
-	addresses := slices.Collect(maps.Values(p.peers))
+	for _, peer := range p.peers {
+		addresses = append(addresses, peer.address)
+	}
 	p.mu.Unlock()
 
 	if len(addresses) == 0 {
@@ -181,8 +218,8 @@ func (p *peerProbe) update(reached map[netip.Addr]bool) (changed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	for name, address := range p.peers {
-		answered, probed := reached[address]
+	for name, peer := range p.peers {
+		answered, probed := reached[peer.address]
 		if !probed {
 			// setNodes has added this peer while the round was running.
 			continue
@@ -197,7 +234,7 @@ func (p *peerProbe) update(reached map[netip.Addr]bool) (changed bool) {
 		switch {
 		case answered && p.count[name] >= foundRounds:
 			delete(p.lost, name)
-		case !answered && p.count[name] >= lostRounds:
+		case !answered && p.count[name] >= peer.lostRounds:
 			p.lost[name] = true
 		default:
 			continue

@@ -64,6 +64,7 @@ func (c commands) updateNode(
 	err = cli.RetryConflicts(func() (err error) {
 		n, err = nodes.Get(ctx, "", name)
 		if err == nil && change(n) {
+			c.warnAboutEdges(ctx, cl, n)
 			n, err = nodes.Replace(ctx, n, n.Meta.Generation)
 		}
 
@@ -71,6 +72,17 @@ func (c commands) updateNode(
 	})
 
 	return n, err
+}
+
+// warnAboutEdges prints what a change of a node means for routes. The write reports what is wrong with it.
+func (c commands) warnAboutEdges(ctx context.Context, cl *client.Client, changed *api.Node) {
+	plan, _ := client.Edit(cl, api.Nodes).Plan(ctx, changed, nil)
+
+	for _, w := range plan.Warnings {
+		if w.Reason == api.WarnFewerEdges || w.Reason == api.WarnUnserved {
+			fmt.Fprintf(c.Err, "Warning: %s. %s\n", w.Summary, w.Message)
+		}
+	}
 }
 
 // nodeChange describes a command that changes one node and has no other arguments.
@@ -148,7 +160,7 @@ func (c commands) newTaintCommand() *cobra.Command {
 		check: checkTaint,
 	})
 	cmd.Long = fmt.Sprintf(`Set or remove taints of a node. A taint keeps away all pods that do not tolerate it.
-A namespace needs allow.tolerate for that.
+A namespace needs allow.tolerate for that. A tainted node serves no routes, unless edge.nodes selects it.
 
 Effects:
   %-12s place no new pods without the toleration

@@ -65,6 +65,7 @@ const (
 	edgeFailing                // cannot serve the routes whose address this is
 	impaired                   // runs, but is not ready
 	draining
+	setApart // ready, but not trusted with the traffic of every team
 	ready
 	preferred // ready, and has a pod that must see the addresses of clients
 )
@@ -152,7 +153,7 @@ func (p *planner) chooseHolder(r request) (best *api.Node, bestFit fitness) {
 	addresses := r.spec.ExternalAddresses()
 	bestLoad := 0
 	for _, n := range p.nodes {
-		lacksEdge := r.network != nil && !r.network.IsEdge(n.Meta.Labels)
+		lacksEdge := r.network != nil && !r.network.IsEdge(n)
 		if lacksEdge || !isOnLink(p.networks[n.Meta.Name], addresses) {
 			continue
 		}
@@ -207,6 +208,8 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 		return draining
 	case hasReadyPod, hasPod && isHolder: // connections to a draining pod may finish
 		return preferred
+	case r.network == nil && api.IsSetApart(n): // for routes, edge.nodes has chosen it
+		return setApart
 	}
 
 	return ready

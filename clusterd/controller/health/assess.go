@@ -71,11 +71,20 @@ func (a assessment) assessConnected() (api.NodeHealth, time.Duration) {
 	connected := a.now.Sub(a.signals.Since)
 	missing := a.now.Sub(a.signals.Gossip.Since)
 
-	switch gossip := a.signals.Gossip.State; {
-	case gossip == GossipAlive && len(a.node.Status.Problems) > 0:
+	// Any member can spread that another has died or left, which would send all new pods to itself. So a node that has
+	// been in service stays there while this server reaches its gossip port.
+	gossip := a.signals.Gossip.State
+	isProbed := isGossipInDoubt(a.previous.Verdict, a.signals)
+	isMember := gossip == GossipAlive || (isProbed && a.signals.Machine.State == MachineOpen)
+
+	switch {
+	case isMember && len(a.node.Status.Problems) > 0:
 		return combineProblems(a.node.Status.Problems), 0
-	case gossip == GossipAlive:
+	case isMember:
 		return api.NodeHealth{Verdict: api.VerdictReady}, 0
+	case isProbed && a.signals.Machine.State == MachineUnknown:
+		// The result of the probe is a new signal, so this needs no recheck.
+		return a.previous, 0
 	case a.listening < StartupGrace:
 		// This server may not have caught up with the gossip yet.
 		return a.previous, StartupGrace - a.listening
@@ -194,6 +203,10 @@ func combineProblems(problems []api.NodeProblem) api.NodeHealth {
 // the node dead. A server that has just started does not probe nodes whose agents are still
 // connecting to it. startedAt is when this server began to collect signals.
 func ShouldProbe(v api.Verdict, s Signals, startedAt, now time.Time) bool {
+	if isGossipInDoubt(v, s) {
+		return true
+	}
+
 	switch v {
 	case "", api.VerdictJoining, api.VerdictDead:
 		return false // no result would change these
@@ -204,6 +217,12 @@ func ShouldProbe(v api.Verdict, s Signals, startedAt, now time.Time) bool {
 	isConnecting := s.Gossip.State == GossipAlive && !s.Since.After(startedAt) && now.Sub(startedAt) < StartupGrace
 
 	return !s.Connected && !isConnecting
+}
+
+// isGossipInDoubt reports whether gossip has lost a running node whose agent is connected.
+func isGossipInDoubt(v api.Verdict, s Signals) bool {
+	wasNeverMember := v == api.VerdictPartitioned && s.Gossip.State == GossipUnknown
+	return IsRunning(v) && s.Connected && s.Gossip.State != GossipAlive && !wasNeverMember
 }
 
 // IsRunning reports whether a node with this verdict is known to run.

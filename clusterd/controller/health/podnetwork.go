@@ -10,19 +10,33 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Agents report the nodes whose pods their own pods cannot reach. Requests between such nodes are lost,
-// so nodes are taken out of service until all remaining ones reach each other.
+// Agents report the nodes whose pods their own pods cannot reach. Either end of such a broken link may be at fault, or
+// may lie to get the pods and secrets of the other. So a report is a suspicion, and only a majority takes a node out of
+// service. Each node has one vote, but a pool has one for all its nodes, because its token creates any number of them.
 
-// CheckPodNetwork changes the health of nodes whose pods cannot be reached from other nodes. If
-// more than half of the nodes with pods were affected, the network is probably at fault, and moving the
-// pods would not help: the nodes then stay in service (decision 35). healths has the order of nodes.
+// CheckPodNetwork changes the health of one end of each broken link. The node is isolated if most others cannot reach
+// it, and otherwise stays ready with ReasonLinksBroken. If more than half of the nodes with pods would be isolated, the
+// network is probably at fault, and moving the pods would not help (decision 35). healths has the order of nodes.
 func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(node string) bool) {
-	links := findBrokenLinks(nodes, healths)
+	voting := listVotingNodes(nodes, healths)
+
+	links := findBrokenLinks(nodes, voting)
 	if len(links) == 0 {
 		return
 	}
 
-	isolated := chooseIsolated(nodes, links)
+	voterSizes := map[api.Ref]int{}
+	for _, i := range voting {
+		voterSizes[getVoter(nodes[i])]++
+	}
+
+	isAtFault := map[int]bool{}
+	for i, peers := range links {
+		_, hasFirewall := findFirewallProblem(nodes[i]) // its own report, so one broken link confirms it
+		isAtFault[i] = hasFirewall || isOutvoted(nodes, i, peers, voterSizes)
+	}
+
+	suspects := chooseSuspects(nodes, links, isAtFault)
 
 	withPods := 0
 	affected := 0
@@ -30,14 +44,14 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 		if IsRunning(healths[i].Verdict) && hasPods(n.Meta.Name) {
 			withPods++
 
-			if slices.Contains(isolated, i) {
+			if isAtFault[i] && slices.Contains(suspects, i) {
 				affected++
 			}
 		}
 	}
 
 	isMassFailure := affected >= 2 && 2*affected > withPods // a single node is no mass failure, even with all pods
-	for _, i := range isolated {
+	for _, i := range suspects {
 		var peers []string
 		for peer := range links[i] {
 			peers = append(peers, nodes[peer].Meta.Name)
@@ -47,26 +61,72 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 
 		h := &healths[i]
 		keepsPods := isMassFailure && hasPods(nodes[i].Meta.Name)
+		message := describeUnreachable(nodes[i], peers)
 
+		switch {
 		// A node that is not ready here has reported a firewall, and keeps the message that names it. It only needs
 		// ReasonPodsUnreachable, which moves its pods and takes them out of their services.
-		if h.Verdict == api.VerdictNotReady {
+		case h.Verdict == api.VerdictNotReady:
 			if !keepsPods {
 				h.Reason = api.ReasonPodsUnreachable
 			}
-
-			continue
-		}
-
-		h.Message = describeUnreachable(nodes[i], peers)
-		if keepsPods {
-			h.Reason = api.ReasonPodNetworkDown
-			h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + h.Message
-		} else {
+		case !isAtFault[i]:
+			h.Reason = api.ReasonLinksBroken
+			h.Message = message + ". No pod is moved, because either end may be at fault: drain the node that is"
+		case keepsPods:
+			h.Reason = api.ReasonLinksBroken
+			h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + message
+		default:
 			h.Verdict = api.VerdictNotReady
 			h.Reason = api.ReasonPodsUnreachable
+			h.Message = message
 		}
 	}
+}
+
+// getVoter returns who votes for a node: its pool, or the node itself.
+func getVoter(n *api.Node) api.Ref {
+	if pool := api.PoolOf(n); pool != "" {
+		return api.NodePools.Ref("", pool)
+	}
+
+	return api.Nodes.Ref("", n.Meta.Name)
+}
+
+// isOutvoted reports whether most other voters cannot reach node i. peers are the nodes to which its links are broken,
+// and voterSizes has the number of nodes of each voter. A pool votes as most of its nodes do.
+func isOutvoted(nodes []*api.Node, i int, peers map[int]bool, voterSizes map[api.Ref]int) bool {
+	// One vote is never enough: of two voters, each would outvote the other.
+	isMajority := func(votes, voters int) bool { return votes >= 2 && 2*votes > voters }
+	own := getVoter(nodes[i])
+
+	if len(voterSizes) == 1 { // the cluster is one pool, so nobody is trusted more than its nodes
+		return isMajority(len(peers), voterSizes[own]-1)
+	}
+
+	broken := map[api.Ref]int{}
+	for peer := range peers {
+		broken[getVoter(nodes[peer])]++
+	}
+
+	votes := 0
+	for voter, count := range broken {
+		others := voterSizes[voter]
+		if voter == own {
+			others--
+		}
+
+		if 2*count > others {
+			votes++
+		}
+	}
+
+	voters := len(voterSizes)
+	if voterSizes[own] == 1 {
+		voters--
+	}
+
+	return isMajority(votes, voters)
 }
 
 // describeUnreachable returns the message of a node whose pods cannot be reached from peers.
@@ -94,10 +154,9 @@ func findFirewallProblem(n *api.Node) (_ api.NodeProblem, ok bool) {
 	return api.NodeProblem{}, false
 }
 
-// findBrokenLinks returns the pairs of nodes of which one reports the other as unreachable. Each pair is in the map
-// twice, by the indexes of the nodes. Ready nodes count, and so do those that are not ready and report a firewall,
-// because their pods still get requests.
-func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[int]bool {
+// listVotingNodes returns the indexes of the nodes whose links count, by name. Ready nodes count, and so do those that
+// are not ready and report a firewall, because their pods still get requests.
+func listVotingNodes(nodes []*api.Node, healths []api.NodeHealth) map[string]int {
 	index := map[string]int{}
 	for i, n := range nodes {
 		_, hasFirewall := findFirewallProblem(n)
@@ -108,6 +167,12 @@ func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[in
 		}
 	}
 
+	return index
+}
+
+// findBrokenLinks returns the pairs of voting nodes of which one reports the other as unreachable. Each pair is in the
+// map twice, by the indexes of the nodes.
+func findBrokenLinks(nodes []*api.Node, voting map[string]int) map[int]map[int]bool {
 	links := map[int]map[int]bool{}
 	add := func(a, b int) {
 		if links[a] == nil {
@@ -117,9 +182,9 @@ func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[in
 		links[a][b] = true
 	}
 
-	for _, i := range index {
+	for _, i := range voting {
 		for _, name := range nodes[i].Status.Unreachable {
-			if peer, ok := index[name]; ok {
+			if peer, ok := voting[name]; ok && peer != i {
 				add(i, peer)
 				add(peer, i)
 			}
@@ -129,10 +194,9 @@ func findBrokenLinks(nodes []*api.Node, healths []api.NodeHealth) map[int]map[in
 	return links
 }
 
-// chooseIsolated returns the nodes to take out of service so that no broken link is left. It repeatedly
-// takes the node with most broken links.
-func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []int) {
-	broken := map[int]int{} // number of broken links to nodes that stay in service
+// chooseSuspects returns nodes without which no broken link would be left. It repeatedly takes the most suspicious one.
+func chooseSuspects(nodes []*api.Node, links map[int]map[int]bool, isAtFault map[int]bool) (suspects []int) {
+	broken := map[int]int{} // number of broken links to nodes that are no suspects
 	for i, peers := range links {
 		broken[i] = len(peers)
 	}
@@ -140,12 +204,12 @@ func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []i
 	for {
 		candidates := slices.DeleteFunc(slices.Collect(maps.Keys(broken)), func(i int) bool { return broken[i] == 0 })
 		if len(candidates) == 0 {
-			slices.Sort(isolated)
-			return isolated
+			slices.Sort(suspects)
+			return suspects
 		}
 
-		worst := slices.MaxFunc(candidates, func(a, b int) int { return compareLinks(nodes, broken, a, b) })
-		isolated = append(isolated, worst)
+		worst := slices.MaxFunc(candidates, func(a, b int) int { return compareLinks(nodes, broken, isAtFault, a, b) })
+		suspects = append(suspects, worst)
 		delete(broken, worst)
 
 		for peer := range links[worst] {
@@ -156,30 +220,31 @@ func chooseIsolated(nodes []*api.Node, links map[int]map[int]bool) (isolated []i
 	}
 }
 
-// compareLinks orders nodes so that the greatest is the one to take out of service: that with most broken links. A tie
-// goes to a node that reports a firewall, which is the likely cause. Next it goes to one that is already out of
-// service, so that pods do not move back and forth, and finally to the younger one.
-func compareLinks(nodes []*api.Node, broken map[int]int, a, b int) int {
-	isOut := func(i int) int {
-		if nodes[i].Status.Health.Reason == api.ReasonPodsUnreachable {
+// compareLinks orders nodes so that the greatest is the most suspicious: one that is at fault, and then that with most
+// broken links. A tie goes to a node that reports a firewall, which is the likely cause. Next it goes to one that is
+// already a suspect, so that pods do not move back and forth, and finally to the younger one.
+func compareLinks(nodes []*api.Node, broken map[int]int, isAtFault map[int]bool, a, b int) int {
+	prefer := func(is func(i int) bool) int {
+		switch {
+		case is(a) == is(b):
+			return 0
+		case is(a):
 			return 1
 		}
 
-		return 0
+		return -1
 	}
 
-	isBlocked := func(i int) int {
-		if _, ok := findFirewallProblem(nodes[i]); ok {
-			return 1
-		}
-
-		return 0
+	hasFirewall := func(i int) bool {
+		_, ok := findFirewallProblem(nodes[i])
+		return ok
 	}
 
 	return cmp.Or(
+		prefer(func(i int) bool { return isAtFault[i] }),
 		cmp.Compare(broken[a], broken[b]),
-		cmp.Compare(isBlocked(a), isBlocked(b)),
-		cmp.Compare(isOut(a), isOut(b)),
+		prefer(hasFirewall),
+		prefer(func(i int) bool { return nodes[i].Status.Health.IsSuspect() }),
 		nodes[a].Meta.CreatedAt.Compare(nodes[b].Meta.CreatedAt),
 		strings.Compare(nodes[a].Meta.Name, nodes[b].Meta.Name),
 	)

@@ -49,7 +49,7 @@ type MachineState string
 const (
 	MachineUnknown MachineState = ""        // no probe has a result yet
 	MachineRefused MachineState = "refused" // the machine runs, and nodeagent does not
-	MachineOpen    MachineState = "open"    // the machine runs, and nodeagent hangs
+	MachineOpen    MachineState = "open"    // the machine runs, and nodeagent may hang
 	MachineSilent  MachineState = "silent"  // the machine is off or cannot be reached
 )
 
@@ -64,7 +64,7 @@ func (m Machine) isRunning() bool { return m.State == MachineRefused || m.State 
 // Signals are the signals of one node.
 type Signals struct {
 	Gossip    Gossip
-	Machine   Machine // unknown unless the node is silent
+	Machine   Machine // unknown unless gossip or the agent is silent
 	Connected bool    // the agent has a connection to this server
 	// Since is when the agent connected or disconnected. If it has never been connected, it is the start
 	// of this server.

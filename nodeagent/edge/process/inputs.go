@@ -24,7 +24,7 @@ const listTimeout = 5 * time.Second
 type inputs struct {
 	objects
 	changed   changes
-	labels    map[string]string // of this node
+	node      *api.Node // this one, as of the last change of its labels or taints; nil until a server has sent it
 	wasEdge   bool              // the previous agent served routes
 	keyErrors map[string]error  // by route
 	revision  int64             // up to which all changes of endpoints are known
@@ -32,15 +32,15 @@ type inputs struct {
 
 	hasDrain, isShuttingDown bool // of this node
 
-	hasLabels, hasNetwork, hasRoutes, hasKeys bool // a server has sent them
+	hasNetwork, hasRoutes, hasKeys bool // a server has sent them
 }
 
 // routesToServe returns all routes, or none if this node is not an edge.
 func (in *inputs) routesToServe() map[string]*api.Route {
 	// Until a server answers, the node stays what it was, so that it serves routes after a reboot without servers.
 	isEdge := in.wasEdge
-	if in.hasLabels && in.hasNetwork {
-		isEdge = in.Network.IsEdge(in.labels)
+	if in.node != nil && in.hasNetwork {
+		isEdge = in.Network.IsEdge(in.node)
 	}
 
 	if !isEdge {
@@ -96,27 +96,26 @@ func (m *Manager) SetNodeShutdown(isShuttingDown bool) {
 	m.change(func(in *inputs) { in.isShuttingDown = isShuttingDown })
 }
 
-// SetNodes takes the labels and the drain of this node, and the probe addresses of the others.
+// SetNodes takes the labels, the taints and the drain of this node, and the probe addresses of the others.
 func (m *Manager) SetNodes(all []*api.Node) {
 	i := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == m.cfg.Node })
 	if i < 0 {
 		return
 	}
 
-	labels := all[i].Meta.Labels
-	hasDrain := all[i].Spec.Drain != nil
+	node := all[i]
+	hasDrain := node.Spec.Drain != nil
 	addresses := listProbeAddresses(all, m.cfg.Node)
 
 	m.mu.Lock()
-	isUnchanged := m.in.hasLabels && maps.Equal(m.in.labels, labels) && m.in.hasDrain == hasDrain &&
+	isUnchanged := m.in.node != nil && api.HasSameLabelsAndTaints(m.in.node, node) && m.in.hasDrain == hasDrain &&
 		maps.Equal(m.in.ProbeAddresses, addresses)
 	m.mu.Unlock()
 
 	// Most changes of nodes do not concern the edge, and need not cause an update.
 	if !isUnchanged {
 		m.change(func(in *inputs) {
-			in.labels = labels
-			in.hasLabels = true
+			in.node = node
 			in.hasDrain = hasDrain
 			in.ProbeAddresses = addresses
 		})

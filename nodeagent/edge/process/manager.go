@@ -194,7 +194,7 @@ func (m *Manager) updateKeys(ctx context.Context) (isIdle bool, _ error) {
 	m.updateCluster(ctx, in)
 
 	// Only the answer of a server may remove saved keys: without one, they could not be fetched again.
-	if !in.hasLabels || !in.hasNetwork || !in.hasRoutes {
+	if in.node == nil || !in.hasNetwork || !in.hasRoutes {
 		return false, nil
 	}
 

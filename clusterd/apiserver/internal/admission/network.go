@@ -17,7 +17,7 @@ var networkRules = Rules{
 		return t.admission.Networks.AllocateNetwork(t.Txn, network)
 	}),
 	release: func(t *Txn, _ *state.Object, _ api.Any) error { return ipam.ReleaseNetwork(t.Txn) },
-	plan:    warnDNSSecrets,
+	plan:    planAll(warnDNSSecrets, warnAboutEdges),
 }
 
 // warnDNSSecrets warns of the secrets in acme.dns of a network that are missing, or lack a key. It leaves out

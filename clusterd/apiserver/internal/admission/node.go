@@ -11,6 +11,7 @@ var nodeRules = Rules{
 	admit: admitTyped(func(t *Txn, old *state.Object, node *api.Node) error {
 		return t.admission.Networks.AllocateSubnet(t.Txn, old, node)
 	}),
+	plan:        warnAboutEdges,
 	admitReport: admitBounded(admitNodeStatus),
 	partVerbs:   map[string]api.Verb{"off": api.VerbWrite},
 	admitParts:  map[string]statusFunc{"volumes": admitNodeVolumes},

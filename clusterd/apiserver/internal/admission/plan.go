@@ -183,3 +183,19 @@ func (d *dryRun) newSpec(in *Write) json.RawMessage {
 
 	return d.oldSpec()
 }
+
+// planFunc adds the warnings and effects of a write that would be accepted.
+type planFunc func(ctx context.Context, run *dryRun, p *Plan) error
+
+// planAll combines several planFuncs.
+func planAll(plans ...planFunc) planFunc {
+	return func(ctx context.Context, run *dryRun, p *Plan) error {
+		for _, plan := range plans {
+			if err := plan(ctx, run, p); err != nil {
+				return err
+			}
+		}
+
+		return nil
+	}
+}

@@ -13,7 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-var routeRules = Rules{admit: admitTyped(admitRoute), plan: planProtections}
+var routeRules = Rules{admit: admitTyped(admitRoute), plan: planAll(planProtections, warnAboutEdges)}
 
 // admitRoute checks that a route may use its hosts, external targets and certificate issuer, and reserves the hosts.
 // The grants are allow.hosts of the namespaces. In a plan, postponeBlocked records a rejection that the change of

@@ -2,7 +2,6 @@ package admission
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -58,7 +57,7 @@ type Rules struct {
 	// observe reads what plan needs in the transaction of a planned write, also of a rejected one.
 	observe func(t *Txn, in *Write, run *dryRun) error
 	// plan adds the warnings and effects of a write that would be accepted.
-	plan func(ctx context.Context, run *dryRun, p *Plan) error
+	plan planFunc
 	// hasSecretSpec makes plans show only the spec that prepare returns.
 	hasSecretSpec bool
 

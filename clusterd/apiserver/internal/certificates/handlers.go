@@ -101,7 +101,7 @@ func authorizeEdge(id state.Identity, snap *state.Snapshot) error {
 
 	if id.Role != state.RoleNode || !isEdge {
 		return api.Errorf(api.Denied, "%s may not read the keys and users of routes: "+
-			"only nodes that match edge.nodes of the network may read them", id)
+			"only edges may read them, see edge.nodes of the network", id)
 	}
 
 	return nil

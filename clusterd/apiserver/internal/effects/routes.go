@@ -133,12 +133,12 @@ func (v view) findRoutesWithoutEdge() (faults []fault) {
 	network, err := v.snap.Network()
 	v.fail(err)
 
-	isEdge := func(n *api.Node) bool { return !n.Meta.IsDeleting() && network.Effective.IsEdge(n.Meta.Labels) }
+	isEdge := func(n *api.Node) bool { return !n.Meta.IsDeleting() && network.Effective.IsEdge(n) }
 	if slices.ContainsFunc(v.listNodes(), isEdge) {
 		return nil
 	}
 
-	cause := api.Cause{Reason: api.ReasonNoEdge, Message: "no node serves routes, see edge.nodes of the network"}
+	cause := api.Cause{Reason: api.ReasonNoEdge, Message: "no node serves routes: " + api.SuggestEdges(v.listNodes())}
 
 	v.snap.Each(state.Routes.Prefix(""), "", func(route *state.Object) bool {
 		faults = append(faults, newUnservedFault(route.Ref(), "", api.ObjectCause{Cause: cause}))

@@ -215,7 +215,10 @@ func (m *Manager) rankNodes(target loadTarget, offer api.ImageOffer) (map[string
 
 // countFlaws returns how many reasons there are to prefer another node.
 func (c candidate) countFlaws() (flaws int) {
-	for _, isFlaw := range []bool{!c.Status.Health.Schedulable(), c.Status.Health.Gone(), c.Effective.Drain != nil} {
+	health := c.Status.Health
+	isOfPool := api.PoolOf(c.Node) != "" // it may go at any time, and could claim to have all layers
+
+	for _, isFlaw := range []bool{!health.Schedulable(), health.Gone(), c.Effective.Drain != nil, isOfPool} {
 		if isFlaw {
 			flaws++
 		}

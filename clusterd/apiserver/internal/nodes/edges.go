@@ -176,7 +176,7 @@ func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
 	return nodes, nil
 }
 
-// listDeclaredEdges returns the nodes that edge.nodes of the network selects, sorted by name.
+// listDeclaredEdges returns the nodes that should serve routes, sorted by name.
 func listDeclaredEdges(snap *state.Snapshot) (edges []*api.Node, err error) {
 	network, err := snap.Network()
 	if err != nil {
@@ -189,7 +189,7 @@ func listDeclaredEdges(snap *state.Snapshot) (edges []*api.Node, err error) {
 	}
 
 	for _, node := range all {
-		if network.Effective.IsEdge(node.Meta.Labels) {
+		if network.Effective.IsEdge(node) {
 			edges = append(edges, node)
 		}
 	}

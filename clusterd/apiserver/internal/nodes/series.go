@@ -206,7 +206,7 @@ func describeSource(node *api.Node, network api.Network, machine string) series.
 	return series.Source{
 		JoinedAt:  node.Meta.CreatedAt,
 		IsSubject: node.Meta.Name == machine,
-		IsEdge:    network.Effective.IsEdge(node.Meta.Labels),
+		IsEdge:    network.Effective.IsEdge(node),
 		Capacity: series.Usage{
 			Pods:   int64(node.Status.Allocatable.Pods),
 			CPU:    capacity.CPU.Milli() * 1000,

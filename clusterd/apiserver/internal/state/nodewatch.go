@@ -38,7 +38,7 @@ func SelectForNode(node string) []Selector {
 func isOnlyForUsers(old, next *Object) bool {
 	// hasKind is false for nil, so creations and deletions always reach the nodes. The test of the kind is a shortcut:
 	// selectStatusForNodes leaves nothing out for other kinds.
-	if !old.hasKind() || !next.hasKind() || !slices.Contains([]*Kind{Services, Images}, next.Kind) {
+	if !old.hasKind() || !next.hasKind() || !slices.Contains([]*Kind{Services, Images, Nodes}, next.Kind) {
 		return false
 	}
 
@@ -63,6 +63,11 @@ func selectStatusForNodes(object api.Any) any {
 		status := o.Status
 		status.Use = ""
 		status.UsedBy = nil
+
+		return status
+	case *api.Node: // all nodes report a suspect at once
+		status := o.Status
+		status.Unreachable = nil
 
 		return status
 	}

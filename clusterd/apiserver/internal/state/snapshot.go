@@ -330,12 +330,16 @@ func (s *Snapshot) Network() (api.Network, error) {
 	return api.Deref(network), err
 }
 
-// IsEdge reports whether a node exists, and matches edge.nodes of the network.
+// IsEdge reports whether a node exists, and should serve routes.
 func (s *Snapshot) IsEdge(name string) (bool, error) {
 	network, err := s.Network()
-	node := s.Get(Nodes.Key("", name))
+	if err != nil {
+		return false, err
+	}
 
-	return err == nil && node != nil && network.Effective.IsEdge(node.Meta.Labels), err
+	node, err := View[*api.Node](s.Get(Nodes.Key("", name)))
+
+	return node != nil && network.Effective.IsEdge(node), err
 }
 
 // IsPassive reports whether the cluster was restored and not activated, or whether that is unknown.

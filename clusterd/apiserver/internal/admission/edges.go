@@ -1,0 +1,83 @@
+package admission
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// warnAboutEdges warns if a write takes routes from a node, to which DNS or a load balancer may still send visitors.
+// It also warns if routes have no edge after the write.
+func warnAboutEdges(_ context.Context, run *dryRun, p *Plan) error {
+	after := run.txn.Result()
+
+	hasRoutes := false
+	after.Each(state.Routes.Prefix(""), "", func(*state.Object) bool {
+		hasRoutes = true
+		return false
+	})
+
+	if !hasRoutes {
+		return nil
+	}
+
+	_, was, err := listEdges(run.base)
+	if err != nil {
+		return err
+	}
+
+	nodes, edges, err := listEdges(after)
+	if err != nil {
+		return err
+	}
+
+	lost := slices.DeleteFunc(was, func(name string) bool { return name == "" || slices.Contains(edges, name) })
+
+	switch {
+	case len(edges) == 0 && len(nodes) > 0: // without any node, the machines are still to come
+		p.warn(api.PlanWarning{
+			Reason:   api.WarnUnserved,
+			Summary:  "No node serves routes",
+			Message:  "No node is an edge: " + api.SuggestEdges(nodes) + ".",
+			Requires: api.Networks.Ref("", api.NetworkName),
+		})
+	case len(lost) > 0:
+		p.warn(api.PlanWarning{
+			Reason:  api.WarnFewerEdges,
+			Summary: "Routes are no longer served by " + strings.Join(lost[:min(len(lost), 10)], ", "),
+			Message: "Remove such a node from DNS and your load balancer first, or select it with edge.nodes of the " +
+				"network. A cordon or a drain, unlike a taint, leaves it an edge.",
+		})
+	}
+
+	return nil
+}
+
+// listEdges returns all nodes, and the names of the edges among them. Each pool adds its next node, which has no name.
+func listEdges(snap *state.Snapshot) (nodes []*api.Node, edges []string, err error) {
+	network, err := snap.Network()
+	if err != nil {
+		return nil, nil, err
+	}
+
+	nodes, err = state.ViewAll(snap, api.Nodes)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	pools, err := state.ViewAll(snap, api.NodePools)
+	for _, pool := range pools {
+		nodes = append(slices.Clip(nodes), api.AsNodeOf(pool, api.Node{}))
+	}
+
+	for _, n := range nodes {
+		if network.Effective.IsEdge(n) {
+			edges = append(edges, n.Meta.Name)
+		}
+	}
+
+	return nodes, edges, err
+}
