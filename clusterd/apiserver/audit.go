@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 	"strings"
@@ -15,7 +16,7 @@ import (
 type Auditor interface{ Record(AuditEntry) }
 
 // AuditEntry is an entry of the audit log: an action that was done, denied or failed. It names
-// objects, but never has their contents, or the commands that ran in containers.
+// objects, but never has their contents, or the arguments of commands, which may be secret.
 type AuditEntry struct {
 	At        time.Time `json:"at"`
 	Who       string    `json:"who,omitempty"`  // identity, such as user:ci; empty without authentication
@@ -26,6 +27,8 @@ type AuditEntry struct {
 	Kind      string    `json:"kind,omitempty"`
 	Namespace string    `json:"namespace,omitempty"`
 	Name      string    `json:"name,omitempty"`
+	Command   string    `json:"command,omitempty"` // program of an exec
+	Port      string    `json:"port,omitempty"`    // of the pod, for a tunnel or the proxy
 	Outcome   Outcome   `json:"outcome"`
 	Code      int       `json:"code,omitempty"`   // HTTP status, if the action failed
 	Reason    string    `json:"reason,omitempty"` // error message, if the action was denied
@@ -48,15 +51,15 @@ const (
 	OutcomeExcess Outcome = "excess" // no action: it counts the caller's entries with IsExcess
 )
 
-// audit records the actions of a request. Ordinary reads and routine reports of nodes are only
-// recorded if they were denied.
+// audit records the actions of a request. Ordinary reads and routine reports of nodes are only recorded if they were
+// denied, or are the first that a user sends from an address within an hour.
 func (s *Server) audit(r *request, code api.Code, err error) {
 	if s.cfg.Audit == nil || r.Audited {
 		return
 	}
 
 	denied := code == api.Denied || code == api.Unauthenticated
-	if !denied && !isAudited(r) {
+	if !denied && !isAudited(r) && !s.auditBudgets.noteFirstRead(r) {
 		return
 	}
 
@@ -69,6 +72,14 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 		Outcome:   OutcomeDone,
 		RequestID: clip(r.Header.Get(api.HeaderRequestID), maxAuditValue),
 	}
+
+	switch r.Permission {
+	case api.VerbExec:
+		entry.Command = clip(r.URL.Query().Get("command"), maxAuditValue)
+	case api.VerbConnect:
+		entry.Port = clip(cmp.Or(r.PathValue("port"), r.URL.Query().Get("port")), maxAuditValue)
+	}
+
 	if err != nil {
 		entry.Outcome = OutcomeFailed
 		entry.Code = int(code)

@@ -78,7 +78,8 @@ func TestAudit(t *testing.T) {
 			want               string
 		}{
 			{system, "PUT", "/v1/namespaces/default/apps/web", `{"spec":{"image":"nginx"}}`, ""},
-			{ann, "GET", "/v1/apps", "", ""},
+			{ann, "GET", "/v1/apps", "", "user:ann read App// done 0\n"},
+			{ann, "GET", "/v1/jobs", "", ""},
 			{
 				ann,
 				"PUT",
@@ -122,7 +123,7 @@ func TestAudit(t *testing.T) {
 			{
 				ann,
 				"POST",
-				"/v1/namespaces/default/pods/web-1/exec?command=" + secret,
+				"/v1/namespaces/default/pods/web-1/exec?command=echo&command=" + secret,
 				"",
 				"user:ann exec Pod/default/web-1 done 0\n",
 			},

@@ -39,6 +39,8 @@ type auditedRead struct {
 	auditSource
 	verb    api.Verb
 	ref     api.Ref
+	port    string
+	token   string // only in the key of all ordinary reads
 	outcome Outcome
 }
 
@@ -57,10 +59,7 @@ func (b *auditBudgets) charge(e *AuditEntry, host string, isRead bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if b.excess == nil {
-		b.readAt = map[auditedRead]time.Time{}
-		b.excess = map[auditSource]int{}
-	}
+	b.init()
 
 	switch {
 	case e.Who == "":
@@ -72,7 +71,7 @@ func (b *auditBudgets) charge(e *AuditEntry, host string, isRead bool) bool {
 	default:
 		ref := api.Ref{Kind: e.Kind, Namespace: e.Namespace, Name: e.Name}
 
-		read := auditedRead{auditSource{e.Who, host}, e.Verb, ref, e.Outcome}
+		read := auditedRead{auditSource: auditSource{e.Who, host}, verb: e.Verb, ref: ref, port: e.Port, outcome: e.Outcome}
 		if _, isRepeated := b.readAt[read]; isRepeated {
 			return false
 		}
@@ -90,6 +89,39 @@ func (b *auditBudgets) charge(e *AuditEntry, host string, isRead bool) bool {
 	}
 
 	return true
+}
+
+// init creates the maps. The caller holds the lock.
+func (b *auditBudgets) init() {
+	if b.excess == nil {
+		b.readAt = map[auditedRead]time.Time{}
+		b.excess = map[auditSource]int{}
+	}
+}
+
+// maxAuditedReads bounds the memory for a token that comes from ever new addresses. Each of its reads is then recorded.
+const maxAuditedReads = 100_000
+
+// noteFirstRead remembers the ordinary read of a user, and reports whether it is the first with its token from its
+// address within auditRepeatInterval.
+func (b *auditBudgets) noteFirstRead(r *request) bool {
+	if r.By.Role != state.RoleUser {
+		return false
+	}
+
+	key := auditedRead{auditSource: auditSource{r.By.Name, r.RemoteHost()}, token: r.By.Token}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	b.init()
+
+	_, isRepeated := b.readAt[key]
+	if !isRepeated && len(b.readAt) < maxAuditedReads {
+		b.readAt[key] = api.Now()
+	}
+
+	return !isRepeated
 }
 
 func measureEntry(e *AuditEntry) int { return len(state.Marshal(e)) }

@@ -3,14 +3,15 @@ package apiserver
 import (
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // slowReader is the connection of a client that reads rate bytes per second.
@@ -58,11 +59,11 @@ func TestSlowClients(t *testing.T) {
 		}
 
 		for _, query := range []string{"", "?watch=true"} {
-			for rate, limit := range map[int]time.Duration{
+			for rate, timeout := range map[int]time.Duration{
 				50_000: 2 * objects * size / 50_000 * time.Second,
-				0:      httpapi.WriteTimeout + time.Second,
+				0:      limit.WriteTimeout + time.Second,
 			} {
-				ctx, cancel := context.WithTimeout(t.Context(), limit)
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
 				connection, expire := context.WithCancel(ctx)
 				w := &slowReader{ResponseWriter: httptest.NewRecorder(), ctx: connection, expire: expire, rate: rate}
 				served := make(chan struct{})
@@ -85,7 +86,7 @@ func TestSlowClients(t *testing.T) {
 				}
 
 				if rate == 0 && ctx.Err() != nil {
-					t.Errorf("%q: the connection of a client that reads nothing is still open after %s", query, limit)
+					t.Errorf("%q: the connection of a client that reads nothing is still open after %s", query, timeout)
 				}
 
 				if w.maxWrite > 2*size {
@@ -94,6 +95,53 @@ func TestSlowClients(t *testing.T) {
 
 				cancel()
 			}
+		}
+	})
+}
+
+// No kind of response, and no body that does not arrive, keeps a slot from others.
+func TestDeafAndMuteClientsHoldNoSlot(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const configs = "/v1/namespaces/default/configs/"
+
+		put(t, s, configs+"small", `{"spec":{"data":{"k":"v"}}}`, http.StatusCreated)
+
+		for _, path := range []string{configs + "small", configs + "missing", "/v1/me", "/v1/openapi.json", "/v1/none"} {
+			connection, expire := context.WithCancel(t.Context())
+			w := &slowReader{ResponseWriter: httptest.NewRecorder(), ctx: connection, expire: expire}
+
+			go s.InProcess(ann).ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+
+			time.Sleep(2 * time.Second)
+
+			if taken := s.adminQueue.Stats().InUse; taken > 0 {
+				t.Errorf("%s: uses %d slots, want 0", path, taken)
+			}
+
+			if time.Sleep(limit.WriteTimeout); connection.Err() == nil {
+				t.Errorf("%s: the write has no deadline", path)
+			}
+
+			expire()
+		}
+
+		body, send := io.Pipe()
+		w := httptest.NewRecorder()
+
+		go s.InProcess(ann).ServeHTTP(w, httptest.NewRequest(http.MethodPut, configs+"late", body))
+
+		time.Sleep(2 * time.Second)
+
+		if taken := s.adminQueue.Stats().InUse; taken > 0 {
+			t.Errorf("a late body: uses %d slots, want 0", taken)
+		}
+
+		_, _ = io.WriteString(send, `{"spec":{"data":{"k":"v"}}}`)
+		send.Close()
+		time.Sleep(time.Second)
+
+		if code, got := call(s, ann, http.MethodGet, configs+"late", ""); code != http.StatusOK {
+			t.Errorf("a late body: got %d %s, want it stored", code, got)
 		}
 	})
 }

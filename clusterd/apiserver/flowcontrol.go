@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
@@ -30,40 +31,79 @@ const objectsPerSlot = 250
 // adminRight is a right that only admins have.
 var adminRight = api.Right{Namespace: api.Every, Kind: api.Every, Verb: api.Every}
 
-// A user or node can have openShare percent of the open requests that others leave: 2,000 at most. That bounds
-// watches and streams, which hold memory, but no slot.
+// Budgets in bytes for the connections, open requests and unread responses of callers. An allowance is enough for a
+// Terraform apply, and with the reserve a user can have about 700 open requests. Servers and admins have no limit.
 const (
-	maxOpenRequests = 200_000
-	openShare       = 1
+	userAllowance = 3 << 20
+	userReserve   = 24 << 20
+	nodeAllowance = 32 << 20 // without a reserve, so that the number of nodes does not matter
 )
 
-// nameLimitedCaller returns the name under which the connections and open requests of a caller are counted.
-// It is empty for servers and admins, which have no limit.
-func nameLimitedCaller(by state.Caller) string {
-	isTenant := by.Role == state.RoleUser && !by.Rights.Allows(adminRight)
-	if isTenant || by.Role == state.RoleNode {
-		return by.Identity.String()
-	}
-
-	return ""
-}
-
-// beginRequest counts an authenticated request until the caller calls end.
-func (s *Server) beginRequest(r *request) (end func(), err error) {
-	name := nameLimitedCaller(r.By)
+// describeUser returns as whom the connections of a caller are limited.
+func (s *Server) describeUser(by state.Caller) limit.User {
+	user := limit.User{Name: by.Identity.String()}
 
 	switch {
-	case name == "":
-		return func() {}, nil
-	case limit.IsAnonymous(r.Request):
-		// After authentication, a connection stays anonymous only if its caller has too many others.
-		return nil, api.Errorf(api.TooMany, "%s has %d connections to this server, which is the limit: close some",
-			name, limit.MaxUserConnections)
-	case !s.openRequests.Acquire(name, openShare):
-		return nil, api.Errorf(api.TooMany, "%s has too many open requests: end some watches or streams", name)
+	case by.Role == state.RoleNode:
+		user.Budget = s.nodeBudget
+	case by.Role == state.RoleUser && !by.Rights.Allows(adminRight):
+		user.Budget = s.userBudget
 	}
 
-	return func() { s.openRequests.Release(name) }, nil
+	if getRights := by.GetRights; getRights != nil {
+		user.IsValid = func() bool {
+			_, err := getRights(s.cache.Current()) // it has authenticated the caller, so it is loaded
+			return err == nil
+		}
+	}
+
+	return user
+}
+
+// checkBudget refuses the request of a caller who holds too much memory.
+func checkBudget(r *request, user limit.User) error {
+	// After authentication, a connection stays anonymous only if the budget has no room for it.
+	if user.Budget == nil || (!limit.IsAnonymous(r.Request) && limit.HasRoom(r.Request, 0)) {
+		return nil
+	}
+
+	user.Budget.ReportExceeded()
+
+	return api.Errorf(api.TooMany,
+		"%s has too many connections, open requests or unread responses on this server: end some", user.Name)
+}
+
+// throttleMemory is how long the status of a server names a caller who has exhausted a limit.
+const throttleMemory = time.Minute
+
+// throttledCaller is a caller who has exhausted a limit lately. Its zero value has none.
+type throttledCaller struct {
+	mu   sync.Mutex
+	name string
+	at   time.Time
+}
+
+// record keeps the first of several callers, because each change of the name is a write to the store.
+func (t *throttledCaller) record(name string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if name == t.name || time.Since(t.at) > throttleMemory {
+		t.name = name
+		t.at = time.Now()
+	}
+}
+
+// Throttled returns a caller who has exhausted a limit of this server within the last minute, such as user:ci, or "".
+func (s *Server) Throttled() string {
+	s.throttled.mu.Lock()
+	defer s.throttled.mu.Unlock()
+
+	if time.Since(s.throttled.at) > throttleMemory {
+		return ""
+	}
+
+	return s.throttled.name
 }
 
 // acquireSlots waits until flow control lets r start. Requests that keep the cluster
@@ -78,14 +118,16 @@ func (s *Server) acquireSlots(r *request) error {
 		queue = s.adminQueue
 	}
 
-	release, err := queue.Acquire(r.Context(), r.By.Identity.String(), s.slotsFor(r))
-	if err != nil {
+	r.Acquire = func() error {
+		release, err := queue.Acquire(r.Context(), r.By.Identity.String(), s.slotsFor(r))
+		if err == nil {
+			r.Release = sync.OnceFunc(release)
+		}
+
 		return err
 	}
 
-	r.Release = sync.OnceFunc(release)
-
-	return nil
+	return r.Acquire()
 }
 
 // slotsFor returns how many slots r needs. The size of a list is only known afterwards,

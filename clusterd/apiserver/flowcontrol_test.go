@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,8 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
-	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // TestOverload fills the queue of one client. Its next request is rejected, while
@@ -159,33 +158,49 @@ func TestListsUseMoreSlots(t *testing.T) {
 
 func TestOpenWatchesOfACallerAreBounded(t *testing.T) {
 	t.Parallel()
-	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		const watches = 3
 
-		s.openRequests = limit.NewShares[string](watches * 100 / openShare)
+	c := startTLS(t, Config{})
+	connect := func(name string) *client.Client {
+		return c.client(t, must(createToken(c.Server, name, []api.Rule{rule("default", "apps", "read")}))(t), nil)
+	}
 
-		makeNode(t, c, "w1", "1", "1Gi")
-		makeNode(t, c, "w2", "1", "1Gi")
+	watch := func(ctx context.Context, cl *client.Client) error {
+		ctx, cancel := context.WithCancel(ctx)
+		t.Cleanup(cancel)
 
-		ctx, cancel := context.WithCancel(t.Context())
-		for range watches {
-			watch := httptest.NewRequestWithContext(ctx, "GET", "/v1/nodes?watch=true", nil)
-			go s.InProcess(state.Identity{Role: state.RoleNode, Name: "w1"}).ServeHTTP(httptest.NewRecorder(), watch)
+		resp, err := cl.Do(ctx, client.Request{Method: "GET", Path: "/v1/namespaces/default/apps?watch=true"})
+		if err == nil {
+			t.Cleanup(func() { resp.Body.Close() })
 		}
 
-		check := func(node string, want int) {
-			t.Helper()
-			synctest.Wait()
+		return err
+	}
 
-			code, body := call(s, state.Identity{Role: state.RoleNode, Name: node}, "GET", "/v1/nodes/"+node, "")
-			if code != want {
-				t.Errorf("%s: got %d %s, want %d", node, code, body, want)
-			}
+	greedy := connect("greedy")
+	ctx, endWatches := context.WithCancel(t.Context())
+
+	defer endWatches()
+
+	open := 0
+
+	for ; open < 1000 && c.Throttled() == ""; open++ {
+		attempt, cancel := context.WithCancel(ctx)
+		timer := time.AfterFunc(2*time.Second, cancel)
+		_ = watch(attempt, greedy)
+
+		timer.Stop()
+	}
+
+	if got := c.Throttled(); got != "user:greedy" || open < 500 {
+		t.Errorf("after %d watches, the server names %q; want user:greedy after 500 to 1000", open, got)
+	}
+
+	for other, i := connect("other"), 0; i < 50; i++ {
+		if err := watch(t.Context(), other); err != nil {
+			t.Fatalf("another caller: %v", err)
 		}
+	}
 
-		check("w1", http.StatusTooManyRequests)
-		check("w2", http.StatusOK)
-		cancel()
-		check("w1", http.StatusOK)
-	})
+	endWatches()
+	testkit.EventuallyNoError(t, "the caller is served again", func() error { return watch(t.Context(), greedy) })
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/membership"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -78,6 +79,8 @@ func startTLS(t testing.TB, cfg Config) *tlsCluster {
 	h.TLS = id.ServerTLS()
 	h.EnableHTTP2 = true
 	h.Config.ErrorLog = s.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
+	h.Listener = limit.Listen(h.Listener, limit.NewRefusals(s.log, "api"))
+	limit.ConfigureHTTP(h.Config)
 	h.StartTLS()
 	t.Cleanup(func() {
 		cancel()

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -224,5 +225,56 @@ func TestRouteKeys(t *testing.T) {
 			`expiration_timestamp_seconds{namespace="default",route="shop",issuer="cluster"}`) {
 			t.Errorf("the metrics lack the certificate:\n%s", got)
 		}
+	})
+}
+
+func TestNodesThatAreSetApartAreNoEdgesByDefault(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const (
+			route   = "/v1/namespaces/default/routes/shop"
+			tainted = `{"spec":{"taints":{"dedicated":"guests:no_schedule"}}}`
+			fix     = `edge = { nodes = { pool = \"spot\" } }`
+		)
+
+		checkPlan := func(path, body, want string) {
+			t.Helper()
+
+			_, plan := call(s, system, "POST", path+"/plan", body)
+			if !strings.Contains(plan, want) || (want == "" && strings.Contains(plan, "warnings")) {
+				t.Errorf("%s %s: got the plan %s, want the warning %q", path, body, plan, want)
+			}
+		}
+
+		checkEdges := func(want ...string) {
+			t.Helper()
+
+			for _, node := range []string{"w1", "w2", "spot-1"} {
+				code, _ := call(s, state.Identity{Role: state.RoleNode, Name: node}, "GET", route+"/trust", "")
+				if (code == 200) != slices.Contains(want, node) {
+					t.Errorf("%s gets %d for the users of a route, want only the edges %v", node, code, want)
+				}
+			}
+		}
+
+		checkPlan(route, formatRoute("shop.test"), "") // the machines are still to come
+		put(t, s, "/v1/nodepools/spot", `{"spec":{"max_nodes":3}}`, 201)
+		checkPlan(route, formatRoute("shop.test"), fix)
+
+		pool := must(client.Of(c, api.NodePools).Get(t.Context(), "", "spot"))(t)
+		must(client.Of(c, api.Nodes).Create(t.Context(), api.AsNodeOf(pool, api.Node{Meta: api.Meta{Name: "spot-1"}})))(t)
+		put(t, s, "/v1/nodes/w1", `{"spec":{"cordoned":true}}`, 201)
+		put(t, s, "/v1/nodes/w2", `{}`, 201)
+		checkPlan("/v1/nodes/w2", tainted, "") // there is no route yet
+		put(t, s, route, formatRoute("shop.test"), 201)
+
+		checkPlan("/v1/nodes/w2", `{"spec":{"drain":{}}}`, "")
+		checkPlan("/v1/nodes/w2", tainted, "no longer served by w2")
+		put(t, s, "/v1/nodes/w2", tainted, 200)
+		checkPlan("/v1/nodes/w1", tainted, fix)
+		checkPlan("/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"pool":"typo"}}}}`, fix)
+		checkEdges("w1")
+
+		put(t, s, "/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"pool":"spot"}}}}`, 201)
+		checkEdges("spot-1")
 	})
 }

@@ -31,6 +31,7 @@ func (s *Server) newMux() http.Handler {
 	}
 
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		w = httpapi.NewBoundedWriter(w, &request{Request: r}) // the error quotes the path
 		s.writeError(w, r, s.explainNotFound(mux, w, r))
 	})
 
@@ -49,6 +50,7 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.R
 		Sensitive:  rt.Sensitive,
 	}
 	req.IsDryRun = rt.CanDryRun() && req.Flag("dry_run")
+	w = httpapi.NewBoundedWriter(w, req)
 
 	var err error
 	if rt.Public {
@@ -69,10 +71,12 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.R
 // serveAuthenticated authenticates the caller, waits for a slot of flow control and calls the handler.
 func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpapi.Route) error {
 	by, err := s.identify(w, r, rt)
+	user := s.describeUser(by)
+
 	if err == nil {
 		// The listener limits a connection until its client has authenticated. Trust lifts those limits. It also
 		// removes the header "Connection: close", so it must run before that is set for an expired certificate below.
-		limit.Trust(w, r.Request, nameLimitedCaller(by))
+		limit.Trust(w, r.Request, user)
 	}
 
 	if isCertificateExpired(r.TLS) {
@@ -99,16 +103,11 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 	r.By.Address = r.RemoteAddress()
 	s.setRevision(w)
 
-	if err := cmp.Or(parseCallerHeaders(r), r.CheckDryRun()); err != nil {
+	s.tokenUses.record(by.Token)
+
+	if err := cmp.Or(parseCallerHeaders(r), r.CheckDryRun(), checkBudget(r, user)); err != nil {
 		return err
 	}
-
-	end, err := s.beginRequest(r)
-	if err != nil {
-		return err
-	}
-
-	defer end()
 
 	if err := s.acquireSlots(r); err != nil {
 		return err
@@ -261,7 +260,7 @@ func (s *Server) trustCachedToken(w http.ResponseWriter, r *http.Request) {
 
 	by, err := s.authenticator.identifyUser(r, func(context.Context) (*state.Snapshot, error) { return snap, nil })
 	if err == nil {
-		limit.Trust(w, r, nameLimitedCaller(by))
+		limit.Trust(w, r, s.describeUser(by))
 	}
 }
 

@@ -224,26 +224,28 @@ type Server struct {
 	space     *space.Monitor
 
 	// Serving of requests.
-	handler               http.Handler
-	authenticator         *authenticator
-	userQueue, adminQueue *flowcontrol.Queue
-	openRequests          *limit.Shares[string] // by caller
-	listSizes             sync.Map              // *state.Kind to *atomic.Int64: estimated number of objects in a list
-	objects               *objects.Handler
-	logins                *logins.Handler
-	nodes                 *nodes.Manager
-	images                *images.Manager
-	drivers               *drivers.Broker
-	monitoring            *monitoring.Handler
-	podIdentity           *podidentity.Issuer
-	events                *events.Recorder
-	admission             *admission.Admission
-	idempotency           *idempotency.Recorder
-	changes               *changes.Log
-	auditBudgets          auditBudgets
-	connections           *auth.Connections
-	openapi               func() ([]byte, error)
-	storeWarnedAt         atomic.Pointer[time.Time] // last log message that the store does not respond
+	handler                http.Handler
+	authenticator          *authenticator
+	userQueue, adminQueue  *flowcontrol.Queue
+	userBudget, nodeBudget *limit.Budget
+	throttled              throttledCaller
+	tokenUses              tokenUses
+	listSizes              sync.Map // *state.Kind to *atomic.Int64: estimated number of objects in a list
+	objects                *objects.Handler
+	logins                 *logins.Handler
+	nodes                  *nodes.Manager
+	images                 *images.Manager
+	drivers                *drivers.Broker
+	monitoring             *monitoring.Handler
+	podIdentity            *podidentity.Issuer
+	events                 *events.Recorder
+	admission              *admission.Admission
+	idempotency            *idempotency.Recorder
+	changes                *changes.Log
+	auditBudgets           auditBudgets
+	connections            *auth.Connections
+	openapi                func() ([]byte, error)
+	storeWarnedAt          atomic.Pointer[time.Time] // last log message that the store does not respond
 
 	// Servers of the cluster.
 	missing    atomic.Pointer[missingServers]
@@ -452,9 +454,14 @@ func (s *Server) initRouter() {
 	s.logins = &logins.Handler{Cache: s.cache, Admission: s.admission, Verifier: s.cfg.Logins, Pods: s.podIdentity}
 	s.authenticator.logins = s.logins
 
-	s.userQueue = flowcontrol.New(userLimits)
+	limits := userLimits
+	limits.Overflowed = s.throttled.record
+
+	s.userQueue = flowcontrol.New(limits)
 	s.adminQueue = flowcontrol.New(adminLimits)
-	s.openRequests = limit.NewShares[string](maxOpenRequests)
+	s.userBudget = &limit.Budget{Allowance: userAllowance, Reserve: userReserve, Exceeded: s.throttled.record}
+	s.nodeBudget = &limit.Budget{Allowance: nodeAllowance, Exceeded: s.throttled.record}
+	s.members.Budget = s.userBudget
 
 	s.openapi = sync.OnceValues(OpenAPI)
 	s.handler = s.newMux()
@@ -573,6 +580,7 @@ func (s *Server) Run(ctx context.Context) error {
 	parts.Go(func() { s.idempotency.Run(ctx) })
 	parts.Go(func() { s.changes.Run(ctx) })
 	parts.Go(func() { s.summarizeAuditExcess(ctx) })
+	parts.Go(func() { s.saveTokenUses(ctx) })
 
 	levelErr := make(chan error, 1)
 	parts.Go(func() {

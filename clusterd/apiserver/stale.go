@@ -128,7 +128,7 @@ func NewLastKnownHandler(cfg Config, local LocalData) (http.Handler, error) {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// Nodes ask until the server has started, and would need a new connection for each refusal.
 		if id, ok := members.identifyPeer(r.TLS); ok {
-			limit.Trust(w, r, id.String())
+			limit.Trust(w, r, limit.User{Name: id.String(), Budget: s.nodeBudget})
 		}
 
 		if !isStaleAllowed(r) {

@@ -69,6 +69,7 @@ func (s *Server) updateStatus(ctx context.Context, self *api.Server) error {
 	status := self.Status
 	status.Role = s.api.Role()
 	status.StoreUsed = s.api.StoreUsed()
+	status.Throttled = s.api.Throttled()
 	status.Keys = s.creds.getKeyIDs()
 
 	if s.snapshots != nil {

@@ -48,6 +48,7 @@ const (
 	ReasonStoreNearlyFull Reason = "store_nearly_full" // the store of a server will soon accept no new objects
 
 	ReasonServerPartitioned Reason = "server_partitioned" // other servers reach nodes that it does not
+	ReasonCallerThrottled   Reason = "caller_throttled"   // a user or node exhausts a limit of a server
 
 	ReasonBackupOverdue     Reason = "backup_overdue"     // a scheduled backup is missing
 	ReasonVolumeUnavailable Reason = "volume_unavailable" // the data is lost or damaged, or waits for a user

@@ -40,6 +40,16 @@ var Tokens = &Kind[*Token]{
 				return t.Spec.ExpiresAt.UTC().Format(time.RFC3339)
 			},
 		},
+		{
+			Name: "LAST USED",
+			Of: func(t *Token) string {
+				if t.Status.LastUsed.IsZero() {
+					return "never"
+				}
+
+				return Age(t.Status.LastUsed) + " ago"
+			},
+		},
 		{Name: "AGE", Of: func(t *Token) string { return Age(t.Meta.CreatedAt) }},
 		{
 			Name: "FOR",
@@ -162,5 +172,5 @@ func (s TokenSpec) WithDefaults() TokenSpec { return s }
 // TokenStatus is written by the API server.
 type TokenStatus struct {
 	Uses     int       `json:"uses" doc:"Number of joins with the token."`
-	LastUsed time.Time `json:"last_used,omitzero" doc:"When the token was last used to join."`
+	LastUsed time.Time `json:"last_used,omitzero" doc:"When the token was last used. For the token of a user, that may have been up to ten minutes later."`
 }

@@ -396,6 +396,14 @@ func listServerProblems(s *api.Server, all []*api.Server) (problems []*api.Probl
 		})
 	}
 
+	if st.Throttled != "" {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonCallerThrottled,
+			Message: "refuses some requests of a caller who has too many open",
+			Detail:  st.Throttled + " has exhausted its limits: slow it down, or revoke its credential",
+		})
+	}
+
 	if st.Snapshots.Error != "" {
 		problems = append(problems, &api.Problem{
 			Reason:  api.ReasonSnapshotFailed,

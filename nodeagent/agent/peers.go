@@ -50,8 +50,8 @@ type peerProbe struct {
 
 	mu    sync.Mutex
 	peers map[string]peer // by node
-	lost  map[string]bool       // nodes reported as unreachable
-	count map[string]int        // results in a row that differ from the reported state, by node
+	lost  map[string]bool // nodes reported as unreachable
+	count map[string]int  // results in a row that differ from the reported state, by node
 }
 
 func newPeerProbe(

@@ -106,3 +106,42 @@ func TestPeersAreReported(t *testing.T) {
 		synctest.Wait()
 	})
 }
+
+// In a large cluster, the reports of its neighbours make a node a suspect. All others then confirm that at once, so
+// that a majority takes no longer than the reports in a small cluster.
+func TestAllNodesCheckASuspect(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all := probedNodes(50)
+		neighbours := choosePeers("w0", all)
+
+		suspect := all[1+slices.IndexFunc(all[1:], func(n *api.Node) bool { return neighbours[n.Meta.Name] == peer{} })]
+		p := newPeerProbe("w0", func(_ context.Context, addresses []netip.Addr) (map[netip.Addr]bool, error) {
+			reached := map[netip.Addr]bool{}
+			for _, a := range addresses {
+				reached[a] = a.String() != suspect.Status.ProbeAddress
+			}
+
+			return reached, nil
+		}, func() {}, hclog.NewNullLogger())
+
+		p.setNodes(all)
+		go p.run(t.Context())
+
+		time.Sleep(time.Minute + time.Second)
+
+		suspect.Status.Health.Reason = api.ReasonLinksBroken
+		p.setNodes(all)
+		time.Sleep((suspectRounds - 1) * peersRetry)
+		synctest.Wait()
+
+		if got := p.unreachable(); !slices.Equal(got, []string{suspect.Meta.Name}) {
+			t.Errorf("got the unreachable nodes %v, want %s", got, suspect.Meta.Name)
+		}
+
+		for name, neighbour := range neighbours {
+			if got := neighbour.lostRounds + suspectRounds; got != lostRounds {
+				t.Errorf("%s is isolated after %d rounds, want %d", name, got, lostRounds)
+			}
+		}
+	})
+}

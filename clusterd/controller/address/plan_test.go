@@ -39,6 +39,7 @@ func TestComputePlan(t *testing.T) {
 			w1.Spec.Drain = &api.Drain{}
 			w2.Status.Health = dead
 		}, stays},
+		"tainted":   {func(_ *request, w1, _ *api.Node) { w1.Spec.Taints = map[string]string{"a": "b"} }, moves},
 		"link down": {func(_ *request, w1, _ *api.Node) { w1.Status.Networks = nil }, moves},
 		"agent restarts": {
 			func(_ *request, w1, _ *api.Node) { w1.Status.Health = silent(api.ReasonAgentSilent, time.Second) },

@@ -2,7 +2,7 @@
 # have. For deployments, use the built-in role deployer.
 resource "clusterd_role" "on_call" {
   name        = "on-call"
-  description = "Can inspect and restart the shop."
+  description = "Can inspect and restart the shop, and so read its secrets."
   rules = {
     restart = {
       namespaces = ["shop"]

@@ -75,7 +75,7 @@ func (t *transport) serve(conn *limit.Conn) {
 		return
 	}
 
-	conn.Trust("") // lifts the limits for unauthenticated clients; "" means that no limit per user applies either
+	conn.Trust(limit.User{}) // lifts the limits for unauthenticated clients
 
 	select {
 	case t.streams <- conn:

@@ -17,6 +17,11 @@ type Conn struct {
 	listener  *Listener
 	isTrusted atomic.Bool
 	allowance int // bytes that the reader can take without a further slot
+	account   account
+
+	// For HTTP/1.1, whose requests follow each other.
+	isBetweenRequests atomic.Bool
+	headerBytes       atomic.Int64 // charged for the headers of the next or current request
 
 	// The mutex of the listener guards the rest.
 	from      *client // nil once the connection is trusted or closed
@@ -24,8 +29,7 @@ type Conn struct {
 	maxSlots  int
 	isAtLimit bool          // the reader waits for more than maxSlots
 	age       time.Duration // in the queue, and then since the first slot
-	user      string
-	changed   sync.Cond // signalled when from, slots or maxSlots change
+	changed   sync.Cond     // signalled when from, slots or maxSlots change
 }
 
 func newConn(socket net.Conn, l *Listener, from *client) *Conn {
@@ -33,6 +37,7 @@ func newConn(socket net.Conn, l *Listener, from *client) *Conn {
 		Conn:      socket,
 		listener:  l,
 		allowance: slotBytes,
+		account:   account{bytes: connBytes},
 		from:      from,
 		maxSlots:  1,
 		changed:   sync.Cond{L: &l.mu},
@@ -59,9 +64,13 @@ func Unwrap[C net.Conn](c net.Conn) (found C, ok bool) {
 // NetConn returns the socket.
 func (c *Conn) NetConn() net.Conn { return c.Conn }
 
-// Trust lifts the limits of a connection whose client has authenticated. The connection stays anonymous if the user
-// already has MaxUserConnections. The empty user has no such limit.
-func (c *Conn) Trust(user string) {
+// Trust lifts the limits of a connection whose client has authenticated, and gives it to that user. It changes nothing
+// if the user's budget has no room for the connection.
+func (c *Conn) Trust(user User) {
+	if !c.assign(user) || c.isTrusted.Load() {
+		return
+	}
+
 	l := c.listener
 
 	l.mu.Lock()
@@ -69,16 +78,6 @@ func (c *Conn) Trust(user string) {
 
 	if !c.isAnonymous() {
 		return
-	}
-
-	if l.users[user] >= MaxUserConnections {
-		l.refusals.Report(TooManyConnections, "client", c.from.key, "user", user)
-		return
-	}
-
-	if user != "" {
-		c.user = user
-		l.users[user]++
 	}
 
 	// The listener prefers known addresses, from which someone has authenticated. Clearing them bounds the memory, and
@@ -105,6 +104,17 @@ func (c *Conn) allowRequests() {
 
 // Read takes a slot for each slotBytes of an anonymous connection. The wait for a slot ignores the read deadline.
 func (c *Conn) Read(p []byte) (int, error) {
+	n, err := c.readWithinSlots(p)
+
+	if c.isBetweenRequests.Load() {
+		c.headerBytes.Add(int64(n * headerFactor))
+		c.charge(n * headerFactor)
+	}
+
+	return n, err
+}
+
+func (c *Conn) readWithinSlots(p []byte) (int, error) {
 	if c.isTrusted.Load() {
 		return c.Conn.Read(p)
 	}
@@ -158,18 +168,13 @@ func (c *Conn) acquireSlot() error {
 // Close closes the connection, and frees its slots.
 func (c *Conn) Close() error {
 	err := c.Conn.Close()
+	c.account.close()
+
 	l := c.listener
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.users[c.user] > 1 {
-		l.users[c.user]--
-	} else {
-		delete(l.users, c.user)
-	}
-
-	c.user = "" // the empty user is never counted, so a second Close changes no count
 	l.release(c)
 	l.dispatch()
 

@@ -3,8 +3,11 @@ package limit
 import (
 	"context"
 	"crypto/tls"
+	"encoding/binary"
 	"net"
 	"net/http"
+	"sync"
+	"time"
 
 	"golang.org/x/net/http2"
 )
@@ -21,6 +24,9 @@ const (
 	// maxHeaderBytes applies to HTTP/1.1, where large headers take further slots. It is high because the URL of an exec
 	// contains its script.
 	maxHeaderBytes = 128 << 10
+
+	// WriteTimeout is how long a client may take to read one chunk of a response.
+	WriteTimeout = 30 * time.Second
 )
 
 // PatchHTTP2 makes a server use the HTTP/2 of golang.org/x/net. The copy in net/http is as old as the Go of the
@@ -39,7 +45,7 @@ func PatchHTTP2(server *http.Server) *http2.Server {
 //
 //nolint:staticcheck // see PatchHTTP2
 func ConfigureHTTP(server *http.Server) {
-	server.Handler = closeAnonymous(server.Handler)
+	server.Handler = limitRequests(server.Handler)
 	server.MaxHeaderBytes = maxHeaderBytes
 	server.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		conn, _ := Unwrap[*Conn](c)
@@ -58,7 +64,7 @@ func ConfigureHTTP(server *http.Server) {
 	// HTTP/2 has its own server. Go 1.27 would bypass the TLSNextProto of one that x/net has configured.
 	config := &http.Server{
 		MaxHeaderBytes: maxCompressedHeaderBytes,
-		HTTP2:          &http.HTTP2Config{MaxReadFrameSize: MaxFrameBytes},
+		HTTP2:          &http.HTTP2Config{MaxReadFrameSize: MaxFrameBytes, WriteByteTimeout: WriteTimeout},
 		IdleTimeout:    server.IdleTimeout,
 		ErrorLog:       server.ErrorLog,
 	}
@@ -70,8 +76,8 @@ func ConfigureHTTP(server *http.Server) {
 	server.TLSNextProto[http2.NextProtoTLS] = func(_ *http.Server, c *tls.Conn, handler http.Handler) {
 		conn, _ := Unwrap[*Conn](c)
 
-		// The client's preface comes before the first frame, so it is skipped like a payload.
-		counter := &streamCounter{Conn: c, conn: conn, payload: len(http2.ClientPreface)}
+		counter := &streamCounter{Conn: c, conn: conn, open: map[uint32]int{}}
+		counter.in.payload = len(http2.ClientPreface) // it comes before the first frame
 
 		// This method is how net/http passes the context to x/net.
 		ctx := handler.(interface{ BaseContext() context.Context }).BaseContext()
@@ -83,82 +89,221 @@ func ConfigureHTTP(server *http.Server) {
 // connKey is the key of the *Conn in the context of a request.
 type connKey struct{}
 
+// getConn returns the connection of a request, or nil if that is not from a Listener.
+func getConn(r *http.Request) *Conn {
+	conn, _ := r.Context().Value(connKey{}).(*Conn)
+	return conn
+}
+
 // IsAnonymous reports whether the limits of a Listener apply to the connection of a request.
 func IsAnonymous(r *http.Request) bool {
-	conn, ok := r.Context().Value(connKey{}).(*Conn)
-	return ok && !conn.isTrusted.Load()
+	conn := getConn(r)
+	return conn != nil && !conn.isTrusted.Load()
 }
 
 // Trust calls Conn.Trust for the connection of a request, if that is from a Listener. Call it before the response.
-func Trust(w http.ResponseWriter, r *http.Request, user string) {
-	if IsAnonymous(r) {
-		r.Context().Value(connKey{}).(*Conn).Trust(user)
+func Trust(w http.ResponseWriter, r *http.Request, user User) {
+	if conn := getConn(r); conn != nil {
+		conn.Trust(user)
 	}
 
-	// Undo closeAnonymous. The connection is still anonymous if its user has too many others.
+	// Undo limitRequests. The connection is still anonymous if its user is over the budget.
 	if !IsAnonymous(r) {
 		w.Header().Del("Connection")
 	}
 }
 
-// closeAnonymous keeps idle connections from holding a slot, and from reaching their timeout in a later request.
-func closeAnonymous(next http.Handler) http.Handler {
+// Charge counts bytes that a request holds against the user of its connection, until the caller calls release. If the
+// user is far over the budget, the connection is closed.
+func Charge(r *http.Request, bytes int) (release func()) {
+	conn := getConn(r)
+	if conn == nil {
+		return func() {}
+	}
+
+	conn.charge(bytes)
+
+	return func() { conn.charge(-bytes) }
+}
+
+// HasRoom reports whether the user of a request's connection is within the budget with further bytes.
+func HasRoom(r *http.Request, bytes int) bool {
+	conn := getConn(r)
+	if conn == nil {
+		return true
+	}
+
+	budget, excess := conn.account.add(0)
+
+	return budget == nil || excess+bytes <= 0
+}
+
+// limitRequests does for each request what its handler cannot.
+func limitRequests(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// An idle anonymous connection would hold a slot, and reach its timeout in a later request.
 		if IsAnonymous(r) {
 			w.Header().Set("Connection", "close") // GOAWAY in HTTP/2
 		}
 
+		if conn := getConn(r); conn != nil && r.ProtoMajor == 1 {
+			defer conn.beginHTTP1(r)()
+		}
+
 		next.ServeHTTP(w, r)
+
+		// The server sends the end of the response, and all of a small one, after its handler has returned.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(WriteTimeout))
 	})
 }
 
-// frameHeaderBytes is the size of the header of an HTTP/2 frame: three bytes of length, the type, and others
-// (RFC 9113, 4.1).
+// beginHTTP1 charges a request of HTTP/1.1 until the caller calls end.
+func (c *Conn) beginHTTP1(r *http.Request) (end func()) {
+	bytes := streamBytes
+
+	// Read charges the headers of later requests while they arrive. Those of the first had slots until now.
+	if isFirst := !c.isBetweenRequests.Swap(false); isFirst {
+		bytes += len(r.RequestURI)
+
+		for name, values := range r.Header {
+			for _, value := range values {
+				bytes += len(name) + len(value) + 8*headerFactor
+			}
+		}
+	}
+
+	c.charge(bytes)
+
+	return func() {
+		c.charge(-bytes - int(c.headerBytes.Swap(0)))
+		c.isBetweenRequests.Store(true)
+	}
+}
+
+// frameHeaderBytes is the size of the header of an HTTP/2 frame: three bytes of length, the type, the flags, and the
+// stream (RFC 9113, 4.1).
 const frameHeaderBytes = 9
 
-// streamCounter takes a slot for each HTTP/2 stream of an anonymous connection but the first. A handler could not
-// count them: the server itself answers invalid requests, and holds them until the client reads the answer.
+// frameScanner finds the frames in one direction of an HTTP/2 connection.
+type frameScanner struct {
+	header  []byte // what was seen of the header of the next frame
+	payload int    // bytes until that header
+}
+
+// countNext returns the bytes until the end of the current header or payload.
+func (s *frameScanner) countNext() int {
+	if s.payload > 0 {
+		return s.payload
+	}
+
+	return frameHeaderBytes - len(s.header)
+}
+
+// scan calls found for each header that ends in the next bytes of the connection.
+func (s *frameScanner) scan(p []byte, found func(http2.FrameHeader)) {
+	for len(p) > 0 {
+		n := min(len(p), s.countNext())
+
+		if s.payload > 0 {
+			s.payload -= n
+		} else {
+			s.header = append(s.header, p[:n]...)
+		}
+
+		p = p[n:]
+
+		if len(s.header) == frameHeaderBytes {
+			frame := http2.FrameHeader{
+				Length:   binary.BigEndian.Uint32(s.header) >> 8,
+				Type:     http2.FrameType(s.header[3]),
+				Flags:    http2.Flags(s.header[4]),
+				StreamID: binary.BigEndian.Uint32(s.header[5:]) &^ (1 << 31), // the first bit is reserved
+			}
+			s.payload = int(frame.Length)
+			s.header = s.header[:0]
+
+			found(frame)
+		}
+	}
+}
+
+// streamCounter charges each HTTP/2 stream from its first frame to its last, and takes a slot for each one of an
+// anonymous connection but the first. A handler could not count them: the server itself answers invalid requests, and
+// holds every response until the client reads it.
 type streamCounter struct {
 	*tls.Conn
-	conn *Conn
+	conn    *Conn
+	in, out frameScanner
+	lastID  uint32 // of the newest stream
 
-	header    []byte // what was read of the header of the next frame
-	payload   int    // bytes until that header
-	hasStream bool   // the first stream has begun
+	mu   sync.Mutex
+	open map[uint32]int // the bytes that were charged, by stream
 }
 
 // Read never crosses the end of a frame. So it does not hold back the request that authenticates the connection
 // while a later one waits for its slot.
 func (s *streamCounter) Read(p []byte) (int, error) {
-	if s.conn.isTrusted.Load() {
-		return s.Conn.Read(p)
-	}
+	n, err := s.Conn.Read(p[:min(len(p), s.in.countNext())])
+	needsSlot := false
 
-	if s.payload > 0 {
-		n, err := s.Conn.Read(p[:min(len(p), s.payload)])
-		s.payload -= n
+	s.in.scan(p[:n], func(frame http2.FrameHeader) {
+		switch id := frame.StreamID; frame.Type {
+		case http2.FrameHeaders:
+			needsSlot = s.lastID > 0
 
-		return n, err
-	}
+			if id > s.lastID { // otherwise these are trailers
+				s.lastID = id
+				s.resize(id, func(int) int { return streamBytes })
+			}
+		case http2.FrameData:
+			s.resize(id, func(bytes int) int {
+				if bytes == 0 { // the server drops the data of a stream that has ended
+					return 0
+				}
 
-	n, err := s.Conn.Read(p[:min(len(p), frameHeaderBytes-len(s.header))])
+				return min(bytes+int(frame.Length), windowBytes)
+			})
+		case http2.FrameRSTStream:
+			s.end(id)
+		}
+	})
 
-	s.header = append(s.header, p[:n]...)
-	if len(s.header) < frameHeaderBytes {
-		return n, err
-	}
-
-	isStream := http2.FrameType(s.header[3]) == http2.FrameHeaders
-	s.payload = int(s.header[0])<<16 | int(s.header[1])<<8 | int(s.header[2])
-	s.header = s.header[:0]
-
-	if isStream && s.hasStream {
+	if needsSlot && !s.conn.isTrusted.Load() {
 		if err := s.conn.acquireSlot(); err != nil {
 			return 0, err
 		}
 	}
 
-	s.hasStream = s.hasStream || isStream
+	return n, err
+}
+
+func (s *streamCounter) Write(p []byte) (int, error) {
+	n, err := s.Conn.Write(p)
+
+	s.out.scan(p[:n], func(frame http2.FrameHeader) {
+		canEnd := frame.Type == http2.FrameData || frame.Type == http2.FrameHeaders
+		if frame.Type == http2.FrameRSTStream || (canEnd && frame.Flags.Has(http2.FlagDataEndStream)) {
+			s.end(frame.StreamID)
+		}
+	})
 
 	return n, err
+}
+
+func (s *streamCounter) end(id uint32) { s.resize(id, func(int) int { return 0 }) }
+
+// resize changes the bytes of a stream. They are 0 for one that is not open.
+func (s *streamCounter) resize(id uint32, compute func(before int) int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	before := s.open[id]
+	after := compute(before)
+
+	s.open[id] = after
+	if after == 0 {
+		delete(s.open, id)
+	}
+
+	s.conn.charge(after - before)
 }

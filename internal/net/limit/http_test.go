@@ -52,7 +52,7 @@ func TestStreamsAreBoundedUntilAuthentication(t *testing.T) {
 
 				conn := dialHTTP2(t, func(w http.ResponseWriter, r *http.Request) {
 					if started.Add(1) == maxConnSlots && c.isTrusted {
-						Trust(w, r, "")
+						Trust(w, r, User{})
 					}
 
 					<-t.Context().Done()

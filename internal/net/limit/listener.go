@@ -41,9 +41,6 @@ const (
 	maxKnown    = 1 << 14
 )
 
-// MaxUserConnections is how many connections of one user a Listener frees from the limits of anonymous ones.
-const MaxUserConnections = 500
-
 // Listener bounds the memory, number and time of connections until their clients authenticate. Its connections are
 // of the type *Conn.
 //
@@ -61,10 +58,9 @@ type Listener struct {
 	slots   *Shares[netip.Addr]
 	clients map[netip.Addr]*client // with an anonymous connection
 	known   map[netip.Addr]bool
-	users   map[string]int // connections by user
-	holders []*Conn        // with slots, oldest first
-	queue   []*Conn        // that wait for their first or a further slot, oldest first
-	ticker  *time.Timer    // nil without anonymous connections
+	holders []*Conn     // with slots, oldest first
+	queue   []*Conn     // that wait for their first or a further slot, oldest first
+	ticker  *time.Timer // nil without anonymous connections
 }
 
 // client has the anonymous connections of an address.
@@ -84,7 +80,6 @@ func Listen(inner net.Listener, refusals *Refusals) *Listener {
 		slots:    NewShares[netip.Addr](anonymousSlots),
 		clients:  map[netip.Addr]*client{},
 		known:    map[netip.Addr]bool{},
-		users:    map[string]int{},
 	}
 
 	go l.run()

@@ -23,12 +23,17 @@ type port struct {
 	arrivals     chan net.Conn
 	closed       chan struct{}
 	log          bytes.Buffer
+	budget       Budget
 	read         atomic.Int64 // bytes
 	served       atomic.Int64 // open connections
 }
 
+// userConnections is how many connections a user with a name can have at a port.
+const userConnections = 500
+
 func newPort(t *testing.T) *port {
 	p := &port{t: t, arrivals: make(chan net.Conn), closed: make(chan struct{})}
+	p.budget.Allowance = userConnections * connBytes
 	p.limited = Listen(p, NewRefusals(hclog.New(&hclog.LoggerOptions{Output: &p.log}), "test"))
 	t.Cleanup(func() { p.limited.Close() })
 
@@ -79,7 +84,12 @@ func startPort(t *testing.T) *port {
 			p.read.Add(int64(n))
 
 			if user, ok := strings.CutPrefix(string(buffer[:n]), password); ok {
-				c.(*Conn).Trust(user)
+				trusted := User{Name: user}
+				if user != "" {
+					trusted.Budget = &p.budget
+				}
+
+				c.(*Conn).Trust(trusted)
 			}
 		}
 	}
@@ -243,7 +253,7 @@ func TestOnlyTheConnectionsThatAUserMayHaveOutlastTheTimeout(t *testing.T) {
 
 		for range 2 { // closed connections no longer count
 			all := []net.Conn{p.dial(1)}
-			for range MaxUserConnections + 5 {
+			for range userConnections + 5 {
 				c := p.dial(1)
 				_, _ = io.WriteString(c, password+"deployer")
 				all = append(all, c)
@@ -251,8 +261,8 @@ func TestOnlyTheConnectionsThatAUserMayHaveOutlastTheTimeout(t *testing.T) {
 
 			time.Sleep(anonymousTimeout + time.Second)
 
-			if got := p.served.Load(); got != MaxUserConnections {
-				t.Errorf("got %d connections, want %d", got, MaxUserConnections)
+			if got := p.served.Load(); got != userConnections {
+				t.Errorf("got %d connections, want %d", got, userConnections)
 			}
 
 			for _, c := range all {

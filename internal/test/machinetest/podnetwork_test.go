@@ -17,37 +17,25 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
-// testPodNetworkCut drops the packets between the pods of two nodes, like a cloud network
-// that does not route pod addresses. One of the two nodes must be taken out of service and
-// report why. The other nodes must then serve all requests. When the packets pass again,
-// the node must become ready.
+// testPodNetworkCut drops the packets between the pods of one node and those of the others, like a cloud network that
+// does not route its pod addresses. That node must be taken out of service and report why. The other nodes must then
+// serve all requests. When the packets pass again, the node must become ready.
 func testPodNetworkCut(t *testing.T, c *cluster) {
 	nodes := c.nodes(t)
-	a := nodes[0]
-	b := nodes[1]
+	out := nodes[0].Meta.Name
 
-	subnet, err := netip.ParsePrefix(b.Effective.Subnet)
-	if err != nil {
-		t.Fatal(err)
+	var matches [][]expr.Any
+
+	for _, other := range nodes[1:] {
+		subnet := netip.MustParsePrefix(other.Effective.Subnet)
+		matches = append(matches, matchSubnet(12, subnet), matchSubnet(16, subnet))
 	}
 
-	out := ""
 	t.Run("cut", func(t *testing.T) {
-		hooks := []nftables.ChainHook{*nftables.ChainHookForward}
-		dropPackets(t, c.machine(t, a.Meta.Name), hooks, matchSubnet(12, subnet), matchSubnet(16, subnet))
-		testkit.Eventually(t, "one of the nodes is out of service", func() bool {
-			for _, n := range c.nodes(t) {
-				if n.Status.Health.Reason == api.ReasonPodsUnreachable {
-					out = n.Meta.Name
-				}
-			}
-
-			return out != ""
+		dropPackets(t, c.machine(t, out), []nftables.ChainHook{*nftables.ChainHookForward}, matches...)
+		testkit.Eventually(t, "the node is out of service", func() bool {
+			return c.nodes(t)[0].Status.Health.Reason == api.ReasonPodsUnreachable
 		})
-
-		if out != a.Meta.Name && out != b.Meta.Name {
-			t.Fatalf("%s is out of service; the packets between %s and %s are dropped", out, a.Meta.Name, b.Meta.Name)
-		}
 
 		described := c.must(t, "describe", "node", out)
 		if !strings.Contains(described, string(api.ReasonPodsUnreachable)) ||

@@ -24,11 +24,11 @@ const listTimeout = 5 * time.Second
 type inputs struct {
 	objects
 	changed   changes
-	node      *api.Node // this one, as of the last change of its labels or taints; nil until a server has sent it
-	wasEdge   bool              // the previous agent served routes
-	keyErrors map[string]error  // by route
-	revision  int64             // up to which all changes of endpoints are known
-	listedAt  time.Time         // when a server first sent the endpoints
+	node      *api.Node        // this one, as of the last change of its labels or taints; nil until a server has sent it
+	wasEdge   bool             // the previous agent served routes
+	keyErrors map[string]error // by route
+	revision  int64            // up to which all changes of endpoints are known
+	listedAt  time.Time        // when a server first sent the endpoints
 
 	hasDrain, isShuttingDown bool // of this node
 

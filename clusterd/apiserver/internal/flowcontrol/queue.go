@@ -29,6 +29,8 @@ type Config struct {
 	SlotsPerClient int
 	// QueuedPerClient is the number of requests that one client may have waiting.
 	QueuedPerClient int
+	// Overflowed is called for a client that sends more. It may be nil.
+	Overflowed func(client string)
 }
 
 // Queue hands out slots to requests. Its methods may be called concurrently.
@@ -100,6 +102,10 @@ func (q *Queue) Acquire(ctx context.Context, client string, slots int) (release 
 	q.mu.Unlock()
 
 	if r == nil {
+		if q.cfg.Overflowed != nil {
+			q.cfg.Overflowed(client)
+		}
+
 		return nil, api.Errorf(api.TooMany,
 			"%s already has %d requests waiting: try again in a moment, and send fewer requests at a time",
 			client, q.cfg.QueuedPerClient)

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // BodyTimeout is how long a client may take to send a body. Without it, a client could keep a
@@ -23,7 +24,18 @@ func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error)
 	controller := http.NewResponseController(w)
 	_ = controller.SetReadDeadline(time.Now().Add(BodyTimeout)) // not all writers support deadlines
 
+	size := maxBytes
+	if r.ContentLength >= 0 {
+		size = min(size, r.ContentLength)
+	}
+
+	stop := r.releaseSlotsIfSlow()
+	release := limit.Charge(r.Request, int(size))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBytes))
+	hasLostSlots := stop()
+
+	defer release()
+
 	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge {
 		return nil, api.Errorf(api.TooLarge, "the request body is larger than the limit of %d bytes", maxBytes)
 	}
@@ -33,6 +45,10 @@ func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error)
 	}
 
 	_ = controller.SetReadDeadline(time.Time{})
+
+	if hasLostSlots {
+		return body, r.Acquire()
+	}
 
 	return body, nil
 }

@@ -9,10 +9,15 @@ import (
 	"sync"
 
 	"github.com/klauspost/compress/gzip"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // minCompressed is the size in bytes from which compression saves more than it costs.
 const minCompressed = 4 << 10
+
+// compressorBytes is the memory of a compressor.
+const compressorBytes = 1 << 20
 
 var (
 	buffers     = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, MaxChunk) }}
@@ -30,7 +35,12 @@ var (
 func RespondLarge(w http.ResponseWriter, r *Request, write func(out *bufio.Writer)) {
 	w.Header().Add("Vary", "Accept-Encoding")
 
-	body := &largeBody{to: NewBoundedWriter(w), header: w.Header(), mayCompress: isGzipAccepted(r.Header)}
+	// Encoding is most of the work of a list, so it keeps its slots for a while.
+	r.writer.keepsSlots = true
+	defer r.releaseSlotsIfSlow()()
+
+	body := &largeBody{to: w, header: w.Header(), request: r.Request}
+	body.mayCompress = isGzipAccepted(r.Header)
 	_ = WriteBuffered(body, write)
 
 	body.finish()
@@ -78,14 +88,17 @@ func isGzipAccepted(h http.Header) bool {
 type largeBody struct {
 	to          io.Writer
 	header      http.Header
+	request     *http.Request
 	mayCompress bool
+	release     func() // the memory of the compressor
 
 	compressor *gzip.Writer  // nil for a plain body
 	compressed *bufio.Writer // the compressor writes a few hundred bytes at a time
 }
 
 func (b *largeBody) Write(chunk []byte) (int, error) {
-	if b.mayCompress && len(chunk) >= minCompressed {
+	if b.mayCompress && len(chunk) >= minCompressed && limit.HasRoom(b.request, 2*compressorBytes) {
+		b.release = limit.Charge(b.request, compressorBytes)
 		b.header.Set("Content-Encoding", "gzip")
 
 		b.compressed = getBuffer(b.to)
@@ -108,4 +121,6 @@ func (b *largeBody) finish() {
 
 	compressors.Put(b.compressor)
 	_ = flushAndRelease(b.compressed)
+
+	b.release()
 }

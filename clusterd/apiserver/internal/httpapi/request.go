@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -36,7 +37,11 @@ type Request struct {
 	AuditedActions []AuditedAction // for the audit log; empty if route and path describe the action
 	Audited        bool            // the request is already in the audit log
 
-	Release func() // releases the slots of flow control; nil if the request has none
+	// Acquire waits for the slots of flow control, and sets Release. Both are nil if the request needs none.
+	Acquire func() error
+	Release func()
+
+	writer *BoundedWriter
 }
 
 // AuditedAction is an action of a request in the audit log.
@@ -192,6 +197,18 @@ func (r *Request) ReleaseSlots() {
 	}
 }
 
+// releaseSlotsIfSlow releases the slots after slotTimeout, unless the caller calls stop first. That reports whether the
+// request has lost them.
+func (r *Request) releaseSlotsIfSlow() (stop func() (isReleased bool)) {
+	if r.Release == nil {
+		return func() bool { return false }
+	}
+
+	timer := time.AfterFunc(slotTimeout, r.Release)
+
+	return func() bool { return !timer.Stop() }
+}
+
 // WithRevocation returns r for a long-lived connection, with a context that ends when the caller
 // may no longer do a: its node or server was deleted, its certificate or token has expired, the
 // token was revoked, or its roles have changed. See auth.RevocationReason. The caller must call
@@ -235,13 +252,10 @@ func Respond(w http.ResponseWriter, code int, revision int64, body []byte) {
 	h.Set("Content-Length", strconv.Itoa(len(body)+1))
 	w.WriteHeader(code)
 
-	var out io.Writer = w
-	if len(body) > MaxChunk { // smaller bodies fit into buffers
-		out = NewBoundedWriter(w)
+	// The cache may share body with other requests, so nothing is appended to it.
+	if _, err := w.Write(body); err == nil {
+		_, _ = io.WriteString(w, "\n") // fails if the client has disconnected
 	}
-
-	// The cache may share body with other requests. Clip makes append copy it.
-	_, _ = out.Write(append(slices.Clip(body), '\n')) // fails if the client has disconnected
 }
 
 // RespondAnonymous writes body as JSON for a caller who has not authenticated, so without the revision of the store.

@@ -271,7 +271,7 @@ func (m *Manager) copyFrom(ctx context.Context, w http.ResponseWriter, source st
 	w.Header().Set("Content-Type", "application/x-tar")
 
 	archive := progressReader{resp.Body, func() { timer.Reset(progressTimeout) }}
-	if _, err := io.Copy(httpapi.NewBoundedWriter(w), archive); err != nil {
+	if _, err := io.Copy(w, archive); err != nil {
 		m.Log.Warn("image transfer failed", "image", query.Get("reference"), "from", source,
 			"error", explainCancel(ctx, err))
 		panic(http.ErrAbortHandler) // otherwise the node could take the part for the whole archive

@@ -148,18 +148,35 @@ func (m *Manager) serveJoin(w http.ResponseWriter, r *httpapi.Request) error {
 	return nil
 }
 
+// trustIf reports whether the cache accepts the credential of a request. Its connection is then freed from the limits
+// for anonymous clients, for as long as that lasts.
+func (m *Manager) trustIf(w http.ResponseWriter, r *httpapi.Request, isAccepted func(*state.Snapshot) bool) bool {
+	isValid := func() bool {
+		snap := m.Cache.Current()
+		return snap != nil && isAccepted(snap)
+	}
+
+	if !isValid() {
+		return false
+	}
+
+	limit.Trust(w, r.Request, limit.User{Name: r.Credential, Budget: m.Budget, IsValid: isValid})
+
+	return true
+}
+
 // limitInvalidTokens returns an error if a host asks too often without a valid join token. It reads only the
 // cache. Callers with such a token always pass, so nobody can lock out a machine from the same address.
 func (m *Manager) limitInvalidTokens(w http.ResponseWriter, r *httpapi.Request, req pki.JoinRequest) error {
-	if snap := m.Cache.Current(); snap != nil {
+	hasToken := func(snap *state.Snapshot) bool {
 		token, _ := state.View[*api.Token](snap.Get(state.Tokens.Key("", req.ID))) // the join reports an error
-
 		isKnown := token != nil && pki.HashMatches(token.Spec.Hash, req.Secret)
-		if isKnown && token.Spec.Joins() && !auth.IsExpired(token, time.Now()) {
-			// Lift the limits for anonymous clients from this connection.
-			limit.Trust(w, r.Request, r.Credential)
-			return nil
-		}
+
+		return isKnown && token.Spec.Joins() && !auth.IsExpired(token, time.Now())
+	}
+
+	if m.trustIf(w, r, hasToken) {
+		return nil
 	}
 
 	if !m.invalidTokens.Take(r.RemoteHost(), invalidTokenRate, 1) {

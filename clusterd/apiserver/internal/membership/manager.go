@@ -21,10 +21,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Manager manages which servers and nodes belong to a cluster.
 type Manager struct {
+	Budget *limit.Budget // for the connections of machines that join, or renew their certificates
+
 	Server  string // name of this server
 	Version string // of this server
 	Level   int    // highest level of a cluster that this server supports

@@ -11,7 +11,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -94,12 +93,13 @@ func (m *Manager) serveRenew(w http.ResponseWriter, r *httpapi.Request) error {
 // limitUnknownKeys returns an error if a host asks too often without the current key of a node. It reads
 // only the cache. Callers with that key always pass, so nobody can lock out a node from the same address.
 func (m *Manager) limitUnknownKeys(w http.ResponseWriter, r *httpapi.Request, caller pki.Credential) error {
-	if snap := m.Cache.Current(); snap != nil {
+	hasKey := func(snap *state.Snapshot) bool {
 		id, err := decodeIdentity(snap.Get(state.NodeIdentityKey(caller.ID.Name)))
-		if err == nil && id.Key == caller.Key {
-			limit.Trust(w, r.Request, r.Credential) // lifts the limits for anonymous connections
-			return nil
-		}
+		return err == nil && id.Key == caller.Key
+	}
+
+	if m.trustIf(w, r, hasKey) {
+		return nil
 	}
 
 	if !m.unknownKeys.Take(r.RemoteHost(), unknownKeyRate, 1) {

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -80,10 +79,6 @@ func (h *Handler) serveObjects(w http.ResponseWriter, r *httpapi.Request) error 
 
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	w.Header().Set(api.HeaderRevision, strconv.FormatInt(v.snap.Revision, 10))
-
-	// A client that reads slowly must not keep its slots of flow control.
-	release := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
-	defer release.Stop()
 
 	httpapi.RespondLarge(w, r, func(out *bufio.Writer) {
 		writeMetrics(out, pods, identifyPod, podMetrics)

@@ -4,12 +4,14 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Only these headers pass the proxy, in both directions. A pod never sees a credential of the caller. The
@@ -30,9 +32,14 @@ var (
 )
 
 // servePodProxy answers GET …/pods/{name}/proxy/{port}/{path…} with the response of a pod to the same GET
-// request. It needs the same permission as a connection to the port.
+// request. A scrape of its metrics needs only the permission read, and all else the same as a connection to the port.
 func (m *Manager) servePodProxy(w http.ResponseWriter, r *httpapi.Request) error {
-	pod, _, err := m.findPod(r, r.Permission)
+	pod, _, err := m.findPod(r, api.VerbRead)
+	if err != nil || !isScrape(r, pod) {
+		r.Permission = api.VerbConnect
+		pod, _, err = m.findPod(r, r.Permission)
+	}
+
 	if err != nil {
 		return err
 	}
@@ -48,6 +55,8 @@ func (m *Manager) servePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 	// stored object.
 	r, stop := r.WithRevocation(m.Connections, r.Action(r.Permission, nil))
 	defer stop()
+
+	defer limit.Charge(r.Request, tunnelBytes)()
 
 	query := url.Values{"port": {r.PathValue("port")}, "path": {podURL(r)}}
 	target := "http://" + node + "/v1/pods/" + url.PathEscape(pod.Meta.UID) + "/proxy?" + query.Encode()
@@ -79,11 +88,21 @@ func (m *Manager) servePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 	forbidScripts(w.Header())
 	w.WriteHeader(resp.StatusCode)
 
-	if _, err := io.Copy(httpapi.NewBoundedWriter(w), resp.Body); err != nil {
+	if _, err := io.Copy(w, resp.Body); err != nil {
 		panic(http.ErrAbortHandler) // otherwise the part would look like the whole response
 	}
 
 	return nil
+}
+
+// isScrape reports whether a user asks for the metrics of a pod. Its app may serve other paths at the same port.
+func isScrape(r *httpapi.Request, o *state.Object) bool {
+	pod, err := state.View[*api.Pod](o)
+	if err != nil || r.By.Role != state.RoleUser || pod.Spec.MetricsPort() == 0 {
+		return false
+	}
+
+	return r.PathValue("port") == strconv.Itoa(pod.Spec.MetricsPort()) && podURL(r) == api.MetricsPath(pod)
 }
 
 // podURL returns path and query of the request to the pod, as the caller has escaped them.

@@ -109,10 +109,11 @@ func (m *Manager) Routes() []httpapi.Route {
 		{
 			Pattern:    "GET " + httpapi.PodPath + "/proxy/{port}/{path...}",
 			Kind:       state.Pods,
-			Permission: api.VerbConnect,
+			Permission: api.VerbRead,
 			Serve:      m.servePodProxy,
-			Summary:    "Send a GET request to a port of a pod. Credentials, cookies and redirects do not pass",
-			Media:      "*/*",
+			Summary: "Send a GET request to a port of a pod. Credentials, cookies and redirects do not pass. " +
+				"All but a scrape of its port metrics requires the permission connect",
+			Media: "*/*",
 		},
 		{
 			Pattern:    "GET " + httpapi.PodPath + "/gauge",

@@ -22,6 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Tunnels are connections that the agents of nodes have opened to this server. The server sends its requests to
@@ -212,6 +213,9 @@ func (a agentRequest) getTarget() (target url.URL, recipient string) {
 	return url.URL{Scheme: "http", Host: a.node, Path: a.path}, "node " + a.node
 }
 
+// tunnelBytes is how much of a response a tunnel buffers while the client does not read.
+const tunnelBytes = 256 << 10
+
 // forward forwards the request to an agent, and streams the response to the client. It also supports upgraded
 // connections.
 func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentRequest) {
@@ -219,6 +223,9 @@ func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentReq
 
 	r, stop := r.WithRevocation(m.Connections, to.action)
 	defer stop()
+
+	r.AllowPager()
+	defer limit.Charge(r.Request, tunnelBytes)()
 
 	target, recipient := to.getTarget()
 	target.RawQuery = r.URL.RawQuery

@@ -87,9 +87,9 @@ func (h *Handler) serveNodeStream(w http.ResponseWriter, r *httpapi.Request) err
 
 	setStreamHeaders(w, snap.Revision)
 
-	for to := httpapi.NewBoundedWriter(w); ; {
+	for {
 		events, revision, isExpired := watcher.Take()
-		if !sendEvents(to, dropSuperseded(events), encodeWhole, revision, isExpired) {
+		if !sendEvents(w, dropSuperseded(events), encodeWhole, revision, isExpired) {
 			return nil
 		}
 
@@ -118,10 +118,6 @@ func writeNodeList(w http.ResponseWriter, r *httpapi.Request, snap *state.Snapsh
 	}
 
 	events = append(events, state.Event{Kind: api.EventBookmark, Revision: snap.Revision})
-
-	// A node that reads slowly must not keep its slots of flow control.
-	slowClient := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
-	defer slowClient.Stop()
 
 	setStreamHeaders(w, snap.Revision)
 

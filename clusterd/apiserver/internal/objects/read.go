@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
@@ -144,10 +143,6 @@ func (h *Handler) serveList(w http.ResponseWriter, r *httpapi.Request) error {
 	if limit == 0 {
 		h.RecordListSize(r.Kind, len(p.objects))
 	}
-
-	// A client that reads slowly must not keep its slots of flow control.
-	slowClient := time.AfterFunc(httpapi.SlotTimeout, r.ReleaseSlots)
-	defer slowClient.Stop()
 
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set(api.HeaderRevision, strconv.FormatInt(p.revision, 10))

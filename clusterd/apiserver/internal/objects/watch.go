@@ -54,9 +54,9 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 	setStreamHeaders(w, snap.Revision)
 
 	// Only the first round sends the existing objects.
-	for to := httpapi.NewBoundedWriter(w); ; existing = nil {
+	for ; ; existing = nil {
 		events, revision, isExpired := watcher.Take()
-		isOpen := sendEvents(to, append(existing, events...), encode, revision, isExpired)
+		isOpen := sendEvents(w, append(existing, events...), encode, revision, isExpired)
 		if !isOpen || !h.awaitEvents(r.Context(), watcher, 0) {
 			return nil
 		}
@@ -146,7 +146,7 @@ func (h *Handler) awaitEvents(ctx context.Context, watcher *state.Watcher, delay
 
 // sendEvents sends a result of Watcher.Take. It returns false if the watch has expired, or the client has
 // disconnected or does not read.
-func sendEvents(to *httpapi.BoundedWriter, events []state.Event, encode encoder, revision int64, isExpired bool) bool {
+func sendEvents(to http.ResponseWriter, events []state.Event, encode encoder, revision int64, isExpired bool) bool {
 	if err := httpapi.WriteBuffered(to, func(out *bufio.Writer) { writeEvents(out, events, encode) }); err != nil {
 		return false
 	}
@@ -159,7 +159,7 @@ func sendEvents(to *httpapi.BoundedWriter, events []state.Event, encode encoder,
 		_ = json.NewEncoder(to).Encode(map[string]any{"type": api.EventError, "revision": revision, "error": tooSlow})
 	}
 
-	return to.Flush() == nil && !isExpired
+	return http.NewResponseController(to).Flush() == nil && !isExpired
 }
 
 // writeEvents writes events as lines of JSON. They can be all objects of a kind, which should not be in memory twice.

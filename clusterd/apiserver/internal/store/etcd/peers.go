@@ -72,7 +72,7 @@ type trustingListener struct{ net.Listener }
 func (l trustingListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if limited, ok := limit.Unwrap[*limit.Conn](conn); ok {
-		limited.Trust("") // without a user, the limit of connections per user does not apply either
+		limited.Trust(limit.User{})
 	}
 
 	return conn, err

@@ -1,0 +1,217 @@
+package limit
+
+import (
+	"bytes"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/net/http2"
+)
+
+// meteredServer is a server at which the path /NAME authenticates a user, in the bubble of a synctest.
+type meteredServer struct {
+	*port
+	budget    Budget
+	isRevoked atomic.Bool
+	named     atomic.Value // the last user who has exceeded the budget
+}
+
+func startMetered(t *testing.T) *meteredServer {
+	s := &meteredServer{port: newPort(t)}
+	s.budget.Allowance = 1 << 20
+	s.budget.Reserve = 2 << 20
+	s.budget.Exceeded = func(user string) { s.named.Store(user) }
+
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if name := r.URL.Path[1:]; name != "" {
+			Trust(w, r, User{Name: name, Budget: &s.budget, IsValid: func() bool { return !s.isRevoked.Load() }})
+		}
+
+		_, _ = io.WriteString(w, "answer")
+	})
+
+	server := &httptest.Server{Listener: s.limited, Config: &http.Server{Handler: handler}, EnableHTTP2: true}
+	server.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+	ConfigureHTTP(server.Config)
+	server.StartTLS()
+
+	return s
+}
+
+func (s *meteredServer) countBytes(user string) int {
+	synctest.Wait()
+
+	s.budget.mu.Lock()
+	defer s.budget.mu.Unlock()
+
+	return s.budget.used[user]
+}
+
+// meteredClient is a connection that discards what it gets.
+type meteredClient struct {
+	net.Conn
+	isClosed atomic.Bool
+	streams  uint32
+}
+
+func (s *meteredServer) connect(protocol string) *meteredClient {
+	c := &meteredClient{
+		Conn: tls.Client(s.dial(1), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}}),
+	}
+
+	go func() {
+		_, _ = io.Copy(io.Discard, c.Conn)
+		c.isClosed.Store(true)
+	}()
+
+	return c
+}
+
+// connectHTTP2 authenticates a new connection. With a window of 0, it accepts no response body.
+func (s *meteredServer) connectHTTP2(user string, window uint32) *meteredClient {
+	c := s.connect("h2")
+
+	_, _ = io.WriteString(c, http2.ClientPreface)
+	_ = http2.NewFramer(c, nil).WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})
+
+	c.send(1, fmt.Sprintf("\x82\x87\x04%c/%s", len(user)+1, user), 0)
+
+	return c
+}
+
+// In HPACK: GET, https and /. The server itself refuses the header te.
+const (
+	anonymousGet = "\x82\x87\x84"
+	invalidGet   = anonymousGet + "\x00\x02te\x01x"
+)
+
+// send opens streams with these headers, and sends the beginning of a body in each.
+func (c *meteredClient) send(count int, headers string, bodyFrames int) {
+	framer := http2.NewFramer(c, nil)
+
+	for range count {
+		id := 2*c.streams + 1
+		c.streams++
+
+		_ = framer.WriteHeaders(http2.HeadersFrameParam{
+			StreamID: id, BlockFragment: []byte(headers), EndHeaders: true, EndStream: bodyFrames == 0,
+		})
+
+		for range bodyFrames {
+			_ = framer.WriteData(id, false, make([]byte, MaxFrameBytes))
+		}
+
+		synctest.Wait()
+	}
+}
+
+func TestAUserPaysForAllThatItsConnectionsHold(t *testing.T) {
+	for name, hold := range map[string]func(s *meteredServer) *meteredClient{
+		"unread answers to requests without a credential": func(s *meteredServer) *meteredClient {
+			c := s.connectHTTP2("thief", 0)
+			c.send(120, anonymousGet, 0)
+
+			return c
+		},
+		"unread answers that no handler writes": func(s *meteredServer) *meteredClient {
+			c := s.connectHTTP2("thief", 0)
+			c.send(120, invalidGet, 0)
+
+			return c
+		},
+		"bodies that no handler reads": func(s *meteredServer) (c *meteredClient) {
+			var all []*meteredClient
+			for range 5 {
+				all = append(all, s.connectHTTP2("thief", 0))
+			}
+
+			for _, c = range all {
+				c.send(1, invalidGet, 50)
+			}
+
+			return c
+		},
+		"headers that never end": func(s *meteredServer) (c *meteredClient) {
+			for range 3 {
+				c = s.connect("http/1.1")
+				_, _ = io.WriteString(c, "GET /thief HTTP/1.1\r\nHost: x\r\n\r\n")
+
+				synctest.Wait()
+
+				_, _ = io.WriteString(c, "GET / HTTP/1.1\r\n"+strings.Repeat("a:\r\n", 22_000))
+			}
+
+			return c
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := startMetered(t)
+				last := hold(s)
+
+				most := s.budget.Allowance + s.budget.Reserve + overdraftBytes
+				if got := s.countBytes("thief"); got > most || !last.isClosed.Load() || s.named.Load() != "thief" {
+					t.Errorf("got %d bytes, closed %v and the name %v; want at most %d, true and thief",
+						got, last.isClosed.Load(), s.named.Load(), most)
+				}
+
+				other := s.connectHTTP2("other", 1<<16)
+				if other.send(200, anonymousGet, 0); other.isClosed.Load() || s.countBytes("other") != connBytes {
+					t.Errorf("another user has %d bytes, want those of an open connection", s.countBytes("other"))
+				}
+			})
+		})
+	}
+}
+
+func TestEndedRequestsCostNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startMetered(t)
+
+		deaf := s.connectHTTP2("ann", 0)
+		deaf.send(1, anonymousGet, 1)
+
+		// The client ends one stream, and the server the other.
+		_ = http2.NewFramer(deaf, nil).WriteRSTStream(1, http2.ErrCodeCancel)
+		time.Sleep(WriteTimeout + time.Second)
+
+		old := s.connect("http/1.1")
+		_, _ = old.Write(bytes.Repeat([]byte("GET /ann HTTP/1.1\r\nHost: x\r\n\r\n"), 3))
+
+		if got := s.countBytes("ann"); got != 2*connBytes {
+			t.Errorf("got %d bytes, want those of two connections", got)
+		}
+
+		deaf.Close()
+		old.Close()
+
+		if got := s.countBytes("ann"); got != 0 || s.budget.drawn != 0 {
+			t.Errorf("without connections: got %d bytes, and %d of the reserve", got, s.budget.drawn)
+		}
+	})
+}
+
+func TestConnectionsEndWithTheirCredential(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startMetered(t)
+		c := s.connectHTTP2("ann", 1<<16)
+
+		time.Sleep(time.Minute)
+		s.isRevoked.Store(true)
+
+		for _, wantClosed := range []bool{false, true} { // its streams get five seconds to say why
+			if time.Sleep(5 * time.Second); c.isClosed.Load() != wantClosed {
+				t.Errorf("at %s: got closed %v, want %v", time.Now(), c.isClosed.Load(), wantClosed)
+			}
+		}
+	})
+}
