@@ -111,13 +111,32 @@ func TestWaysToRootAreRefused(t *testing.T) {
 			"user":              `{"user":"0:7"}`,
 			"no_new_privileges": `{"no_new_privileges":false}`,
 			"privileged":        `{"privileged":true}`,
-			"add[1]":            `{"user":"7","add":["CHOWN","CAP_SETUID"]}`,
+			"add[1]":            `{"user":"7","add":["NET_BIND_SERVICE","CAP_SETUID"]}`,
 		} {
 			code, got := call(s, system, "PUT", "/v1/namespaces/shop/apps/web?dry_run=true",
 				`{"spec":{"image":"nginx:1","security":`+security+`}}`)
 			if code != 422 || strings.Count(got, `"path":`) != 1 ||
 				!strings.Contains(got, `"path":"spec.security.`+field+`"`) || !strings.Contains(got, "root = true") {
 				t.Errorf("%s: got %d %s, want one error at %s", security, code, got, field)
+			}
+		}
+	})
+}
+
+func TestDefaultCapabilitiesNeedAllowWithoutRoot(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		allow := &api.Allow{Root: new(false), Capabilities: []string{"CHOWN"}}
+		makeNamespace(t, c, "shop", api.NamespaceSpec{Allow: allow})
+
+		for _, name := range api.DefaultCapabilities {
+			want := 422
+			if name == "NET_BIND_SERVICE" || name == "CHOWN" {
+				want = 201
+			}
+
+			spec := `{"spec":{"image":"nginx:1","security":{"user":"7","add":["` + name + `"]}}}`
+			if code, got := call(s, system, "PUT", "/v1/namespaces/shop/apps/web?dry_run=true", spec); code != want {
+				t.Errorf("%s: got %d %s, want %d", name, code, got, want)
 			}
 		}
 	})

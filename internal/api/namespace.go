@@ -100,7 +100,7 @@ type Allow struct {
 	Drivers        []string `json:"drivers,omitempty" doc:"Names of the CSI drivers that apps may provide. A driver gets the data and credentials of the volumes of all namespaces that use it."`
 	DriverSettings []string `json:"driver_settings,omitempty" doc:"Names of the CSI drivers for which volumes may set parameters, mount_flags and handle. With these, a volume can reach all data that the driver reaches."`
 
-	Root                       *bool `json:"root,omitempty" doc:"Containers may run as root. Otherwise their image or security.user must name another user, and they cannot gain privileges. Default: true."`
+	Root                       *bool `json:"root,omitempty" doc:"Containers may run as root. Otherwise their image or security.user must name another user, they cannot gain privileges, and they have only the capabilities of security.add, of which all but NET_BIND_SERVICE need allow.capabilities. Default: true."`
 	HostUsers                  *bool `json:"host_users,omitempty" doc:"Pods may set host_users. Default: false."`
 	NodesWithoutUserNamespaces *bool `json:"nodes_without_user_namespaces,omitempty" doc:"Pods may run on nodes that do not support user namespaces, where root in a pod is root on the node. Default: true."`
 

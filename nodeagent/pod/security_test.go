@@ -57,3 +57,14 @@ func TestDefaultCapabilitiesAreThoseOfTheAPI(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestContainerWithoutRootHasOnlyAddedCapabilities(t *testing.T) {
+	for _, added := range [][]string{nil, {"NET_BIND_SERVICE"}} {
+		security := newSecurity(&api.Security{Add: added})
+		security.ForbidsRoot = true
+
+		if got := security.BoundingSet(); !reflect.DeepEqual(got, added) {
+			t.Errorf("got the bounding set %v, want %v", got, added)
+		}
+	}
+}

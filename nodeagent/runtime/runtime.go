@@ -159,7 +159,7 @@ type Security struct {
 	NoAppArmor   bool     // no AppArmor profile
 	Devices      []string // devices of the node, such as /dev/fuse
 	Privileged   bool     // all capabilities, devices and system calls, like root on the node
-	ForbidsRoot  bool     // it must not run as root; overrides NewRights
+	ForbidsRoot  bool     // it must not run as root; overrides NewRights and Capabilities
 }
 
 // Mount makes a file or directory of the node available in a container.

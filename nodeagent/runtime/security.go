@@ -10,6 +10,11 @@ var DefaultCapabilities = []string{
 
 // BoundingSet returns the capabilities that the processes of an unprivileged container can have at most.
 func (s Security) BoundingSet() []string {
+	// Only root could use the others. Kubernetes' Pod Security level "restricted" requires that they are dropped.
+	if s.ForbidsRoot {
+		return s.Ambient
+	}
+
 	if s.Capabilities == nil {
 		return DefaultCapabilities
 	}

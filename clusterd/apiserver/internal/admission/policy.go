@@ -199,7 +199,15 @@ func (c *policyCheck) checkContainer(path string, container api.Container) {
 
 // allowsCapability reports whether containers may add a capability, given without CAP_.
 func (c *policyCheck) allowsCapability(name string) bool {
-	return slices.Contains(api.DefaultCapabilities, name) ||
+	isFree := slices.Contains(api.DefaultCapabilities, name)
+
+	// A user with DAC_OVERRIDE or CHOWN is almost root, so Kubernetes' level "restricted" allows only NET_BIND_SERVICE.
+	// SETUID has its own error, because allow.capabilities cannot permit it.
+	if c.allow.ForPods().ForbidsRoot {
+		isFree = name == "NET_BIND_SERVICE" || name == "SETUID"
+	}
+
+	return isFree ||
 		slices.ContainsFunc(c.allow.Capabilities, func(p string) bool { return strings.TrimPrefix(p, "CAP_") == name })
 }
 
