@@ -128,13 +128,14 @@ func TestPreviewsFollowTheirTemplate(t *testing.T) {
 		want := api.NamespaceSpec{
 			PreviewOf:    "rev",
 			ExpiresAfter: "30h",
-			Quota:        &api.Quota{CPU: "1"},
+			Quota:        &api.Quota{CPU: "1", Devices: new(0)},
 			Defaults:     &api.Defaults{Memory: "64Mi"},
 			Access:       &api.Access{From: []string{"rev-1/*", "db/pg"}},
 			Allow: &api.Allow{
-				Hosts:  []string{"rev-1.rev.test", "*.rev-1.rev.test"},
-				Root:   new(false),
-				Access: bound,
+				Hosts:     []string{"rev-1.rev.test", "*.rev-1.rev.test"},
+				Root:      new(false),
+				NodePorts: new(false),
+				Access:    bound,
 			},
 		}
 		check := func() {
@@ -152,14 +153,36 @@ func TestPreviewsFollowTheirTemplate(t *testing.T) {
 
 		put(t, s, "/v1/namespaces/rev", `{"spec":{"quota":{"cpu":"3"},"previews":{"expires_after":"2h"}}}`, 200)
 
-		want = api.NamespaceSpec{PreviewOf: "rev", ExpiresAfter: "2h", Quota: &api.Quota{CPU: "3"}}
-		want.Allow = &api.Allow{Access: bound}
+		want = api.NamespaceSpec{PreviewOf: "rev", ExpiresAfter: "2h", Quota: &api.Quota{CPU: "3", Devices: new(0)}}
+		want.Allow = &api.Allow{NodePorts: new(false), Access: bound}
 
 		check()
 
 		put(t, s, "/v1/namespaces/rev", `{"spec":{"previews":{}}}`, 422)
 		put(t, s, "/v1/namespaces/rev-1", `{}`, 422)
 		put(t, s, "/v1/namespaces/other", previewOfRev, 422)
+	})
+}
+
+func TestPreviewsGetDevicesAndNodePortsOnlyFromTheirTemplate(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const (
+			app     = `{"spec":{"image":"a:1","devices":{"nvidia.com/gpu":1}}}`
+			service = `{"spec":{"app":"web","ports":{"http":{"port":80,"node_port":30080}}}}`
+		)
+
+		put(t, s, "/v1/namespaces/rev", previewTemplate, 201)
+		put(t, s, "/v1/namespaces/rev-1", previewOfRev, 201)
+
+		ci := newBearer(t, s, "rev-*/deployer")
+		ci.want("PUT /v1/namespaces/rev-1/apps/web", app, 409, "quota.devices of its template rev")
+		ci.want("PUT /v1/namespaces/rev-1/services/web", service, 422, "node_ports = true } on its template rev")
+
+		const generous = `{"spec":{"quota":{"devices":1},"allow":{"node_ports":true},"previews":{}}}`
+
+		put(t, s, "/v1/namespaces/rev", generous, 200)
+		ci.want("PUT /v1/namespaces/rev-1/apps/web", app, 201, "")
+		ci.want("PUT /v1/namespaces/rev-1/services/web", service, 201, "")
 	})
 }
 

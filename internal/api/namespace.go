@@ -95,7 +95,7 @@ type Allow struct {
 	Devices      []string `json:"devices,omitempty" doc:"Devices of nodes that containers may use, such as /dev/fuse."`
 	Capabilities []string `json:"capabilities,omitempty" doc:"Capabilities that containers may add with security.add, such as NET_ADMIN."`
 	Sysctls      []string `json:"sysctls,omitempty" doc:"Kernel parameters that pods may set in addition to the safe ones, such as net.core.somaxconn or net.ipv4.*."`
-	NodePorts    *bool    `json:"node_ports,omitempty" doc:"Services may have node ports. Default: true."`
+	NodePorts    *bool    `json:"node_ports,omitempty" doc:"Services may have node ports. Default: true, and false in previews."`
 
 	Drivers        []string `json:"drivers,omitempty" doc:"Names of the CSI drivers that apps may provide. A driver gets the data and credentials of the volumes of all namespaces that use it."`
 	DriverSettings []string `json:"driver_settings,omitempty" doc:"Names of the CSI drivers for which volumes may set parameters, mount_flags and handle. With these, a volume can reach all data that the driver reaches."`

@@ -58,7 +58,8 @@ func (s NamespaceSpec) validatePreview() error {
 	return errs.Err()
 }
 
-// InheritFrom returns the effective spec of the preview with this name and the spec s. template must have previews.
+// InheritFrom returns the effective spec of the preview with this name and the spec s. template must have previews,
+// and so a quota.
 func (s NamespaceSpec) InheritFrom(template *Namespace, name string) NamespaceSpec {
 	from := Clone(template.Effective).WithDefaults()
 
@@ -70,6 +71,11 @@ func (s NamespaceSpec) InheritFrom(template *Namespace, name string) NamespaceSp
 	s.Allow.Access = from.boundPreviews(template.Meta.Name)
 	s.Access.renameNamespace(template.Meta.Name, name)
 	s.Allow.Access.renameNamespace(template.Meta.Name, name)
+
+	// Code that nobody has reviewed must not take the only GPU, or open ports on every node. The effective spec of the
+	// template has the default of node_ports, so only its spec shows whether it has asked for them.
+	s.Allow.NodePorts = or(Deref(template.Spec.Allow).NodePorts, false)
+	s.Quota.Devices = or(s.Quota.Devices, 0)
 
 	// Admission refuses a preview with a longer expiry, but the template's limit may have been lowered since.
 	s.ExpiresAfter = cmp.Or(s.ExpiresAfter, from.Previews.ExpiresAfter)

@@ -139,3 +139,13 @@ func listPreviews(t *Txn, template string) ([]*api.Namespace, error) {
 	all, err := state.SearchStaged(t.Txn, api.Namespaces, state.PreviewsOf(template))
 	return slices.DeleteFunc(all, func(ns *api.Namespace) bool { return ns.Spec.PreviewOf != template }), err
 }
+
+// describeSettingsOwner returns where allow and quota of a namespace are set, for the advice in an error. template is
+// its preview_of.
+func describeSettingsOwner(template string) string {
+	if template == "" {
+		return "the namespace"
+	}
+
+	return "its template " + template
+}

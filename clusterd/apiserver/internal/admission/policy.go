@@ -127,8 +127,8 @@ func newPolicyCheck(t *Txn, namespace string) (*policyCheck, error) {
 func (c *policyCheck) require(field string, allowed bool, privilege, setting string) {
 	if !allowed {
 		c.errs.AddNotAllowed("spec."+field, privilege,
-			"namespace %q does not allow %s: remove this setting, or set allow = { %s } on the namespace",
-			c.namespace, privilege, setting)
+			"namespace %q does not allow %s: remove this setting, or set allow = { %s } on %s",
+			c.namespace, privilege, setting, describeSettingsOwner(c.template))
 	}
 }
 

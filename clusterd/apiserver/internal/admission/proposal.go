@@ -132,7 +132,7 @@ func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) 
 		return nil, err
 	}
 
-	err = t.postponeBlocked(r.check(o.Ref(), ns.Quota, used))
+	err = t.postponeBlocked(r.check(o.Ref(), ns.Quota, ns.PreviewOf, used))
 
 	return t.Blocked, err
 }

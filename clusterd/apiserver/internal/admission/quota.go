@@ -112,7 +112,7 @@ func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
 		return err
 	}
 
-	if err := r.check(ref, ns.Quota, others); err != nil {
+	if err := r.check(ref, ns.Quota, ns.PreviewOf, others); err != nil {
 		return t.postponeBlocked(err)
 	}
 
@@ -138,8 +138,8 @@ func (r quotaRequest) planImageRoom(t *Txn, namespace string, quota *api.Quota, 
 func quotaGuard(namespace string) string { return state.GuardPrefix + "quota/" + namespace }
 
 // check returns a rejection of ref that lists each resource of which r requests more than is left, or nil. others is
-// the use by all other objects of the namespace.
-func (r quotaRequest) check(ref api.Ref, quota *api.Quota, others api.Charge) error {
+// the use by all other objects of the namespace, and template its preview_of.
+func (r quotaRequest) check(ref api.Ref, quota *api.Quota, template string, others api.Charge) error {
 	var errs api.Errors
 
 	others = others.Plus(api.ChargeImages(r.images.kept))
@@ -159,9 +159,9 @@ func (r quotaRequest) check(ref api.Ref, quota *api.Quota, others api.Charge) er
 		}
 
 		errs.Addf(r.field(resource.String()),
-			"%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of the namespace%s",
+			"%s, but namespace %s has only %s of %s %s left: request less, or raise quota.%s of %s%s",
 			r.describe(resource), ref.Namespace, resource.Format(max(left, 0)), resource.Format(limit.Amount),
-			resource.Unit(), resource, images)
+			resource.Unit(), resource, describeSettingsOwner(template), images)
 	}
 
 	if errs == nil {
