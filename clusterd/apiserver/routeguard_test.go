@@ -100,15 +100,25 @@ func TestPlanOfForwardAuth(t *testing.T) {
 
 		spec := fmt.Sprintf(route, `"/oauth2":{"auth":{"none":true}}`)
 
+		// A team must not learn whether a service exists that it may not use.
+		team := newBearer(t, s, "default/deployer")
+
+		var whileMissing string
+
 		step(t, "the login service is missing", func() {
 			put(t, s, path, spec, 201)
 			wantProblem(t, s, path, spec, "sso/proxy does not exist")
+			whileMissing = team.want("POST "+path+"/plan", spec, 200, "")
 		})
 
 		step(t, "it permits another namespace", func() {
 			put(t, s, "/v1/namespaces/sso", `{}`, 201)
 			put(t, s, "/v1/namespaces/sso/services/proxy", fmt.Sprintf(service, "shop"), 201)
 			wantProblem(t, s, path, spec, "does not permit namespace default")
+
+			if got := team.want("POST "+path+"/plan", spec, 200, ""); got != whileMissing {
+				t.Errorf("got the plan %s, want the same as without the service: %s", got, whileMissing)
+			}
 		})
 
 		step(t, "it permits the route's namespace", func() {

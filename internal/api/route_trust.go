@@ -83,5 +83,5 @@ type TrustStatus struct {
 // Reasons why a route refuses clients that it should serve.
 const (
 	ReasonTrustInvalid  Reason = "trust_invalid"  // a secret or config has no usable users or certificates
-	ReasonAuthForbidden Reason = "auth_forbidden" // auth_for of the auth service does not have the route's namespace
+	ReasonAuthForbidden Reason = "auth_forbidden" // no such auth service has the route's namespace in auth_for
 )

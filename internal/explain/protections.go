@@ -77,11 +77,12 @@ func (g Protections) checkAuthService(namespace, at string, auth api.RouteAuth) 
 	}
 
 	switch {
-	case service == nil:
+	case service == nil && ref.Namespace == namespace:
 		return describe(api.ReasonServiceMissing, "does not exist", "Create it.")
-	case !api.IsAuthFor(service, namespace):
-		return describe(api.ReasonAuthForbidden, "does not permit namespace "+namespace,
-			fmt.Sprintf("Its team must add %q to auth_for of the service.", namespace))
+	case service == nil || !api.IsAuthFor(service, namespace):
+		// Both cases have one answer, so that a plan does not tell which services another team has.
+		return describe(api.ReasonAuthForbidden, "does not exist or does not permit namespace "+namespace,
+			fmt.Sprintf("Check its name. Its team must have %q in auth_for of the service.", namespace))
 	}
 
 	if _, err := auth.SelectPort(service.Effective); err != nil {
