@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -194,19 +195,29 @@ func TestCallsFailWithoutTheirURL(t *testing.T) {
 		plain.URL + "/s3cr3t/gone":                         "status 404",
 		untrusted.URL + "/s3cr3t/ok":                       "does not trust",
 		"http://127.0.0.1:1/s3cr3t":                        "refused the connection",
-		"http://169.254.169.254/s3cr3t":                    "metadata service",
-		"http://[64:ff9b::a9fe:a9fe]/s3cr3t":               "metadata service",
 		"file:///s3cr3t":                                   "must have the key url",
 		"https://chat.test/%s3cr3t":                        "must have the key url",
 	} {
 		u, failed := parseURL("hooks/chat", map[string]string{"url": address})
 		if failed == nil {
-			failed = call(t.Context(), newTransport(), u, []byte("{}"))
+			// The receivers are on loopback, which newTransport refuses.
+			failed = call(t.Context(), &http.Transport{DisableKeepAlives: true}, u, []byte("{}"))
 		}
 
 		got := api.Deref(failed).message
 		if (failed == nil) != (want == "") || !strings.Contains(got, want) || strings.Contains(got, "s3cr3t") {
 			t.Errorf("%s: got the failure %q, want %q without the URL", address, got, want)
+		}
+	}
+}
+
+func TestLocalReceiversAreRefused(t *testing.T) {
+	for _, host := range []string{
+		"127.0.0.1", "localhost", "[::1]", "0.0.0.0", "[::ffff:127.0.0.1]", "169.254.169.254", "[64:ff9b::a9fe:a9fe]",
+	} {
+		failed := call(t.Context(), newTransport(), &url.URL{Scheme: "http", Host: host + ":1"}, nil)
+		if got := api.Deref(failed).message; !strings.Contains(got, "loopback") {
+			t.Errorf("%s: got the failure %q, want a refusal", host, got)
 		}
 	}
 }

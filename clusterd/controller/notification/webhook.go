@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"strconv"
 	"strings"
@@ -36,12 +35,12 @@ type failure struct {
 // newTransport returns a transport that uses the proxy of the environment. It reaches the cluster's own addresses,
 // because a chat server may run there.
 func newTransport() http.RoundTripper {
-	return &http.Transport{
+	return egress.NewAdminTransport(&http.Transport{
 		Proxy:                  http.ProxyFromEnvironment,
-		DialContext:            egress.NewDialer(egress.CheckMetadata).DialContext,
+		DialContext:            (&net.Dialer{Timeout: egress.DialTimeout}).DialContext,
 		DisableKeepAlives:      true,
 		MaxResponseHeaderBytes: maxHeaderBytes,
-	}
+	})
 }
 
 // parseURL returns the URL in the values of a secret, which are nil if it does not exist.
@@ -65,15 +64,7 @@ func parseURL(secret string, values map[string]string) (*url.URL, *failure) {
 
 // call posts JSON to a URL, or gets it if body is nil. It follows no redirect, and reads no body.
 func call(ctx context.Context, transport http.RoundTripper, u *url.URL, body []byte) *failure {
-	// The dialer refuses cloud metadata services, but with a proxy it sees only the proxy's address. So an IP address
-	// in the URL is checked here too.
-	if address, err := netip.ParseAddr(u.Hostname()); err == nil {
-		if err := egress.CheckMetadata(address); err != nil {
-			return describeError(err)
-		}
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(egress.AllowHTTP(ctx), callTimeout)
 	defer cancel()
 
 	method := http.MethodGet
@@ -130,7 +121,8 @@ func describeError(err error) *failure {
 
 	switch {
 	case isRefused:
-		message = "the URL leads to a cloud's metadata service, which is not allowed"
+		message = "the URL leads to the leader's loopback, a link-local address or a cloud's metadata service: " +
+			"use another address of the receiver"
 	case isLookup:
 		message = "the leader cannot resolve the host of the URL"
 	case isCertificate:

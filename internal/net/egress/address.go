@@ -82,12 +82,16 @@ func (c Cluster) Check(address netip.Addr) error {
 	return nil
 }
 
-// CheckMetadata returns a *RefusedError only for a cloud's metadata service. It is for URLs of admins, which may lead
-// into the cluster.
-func CheckMetadata(address netip.Addr) error {
-	embedded, _ := findEmbeddedIPv4(address.WithZone(""))
-	if cloudmetadata.Contains(address) || cloudmetadata.Contains(embedded) {
-		return refuse("%s is an address of a cloud's metadata service", address)
+// checkAdminTarget returns a *RefusedError for a cloud's metadata service and for a local address, such as loopback,
+// where programs often trust every client. Unlike Cluster.Check, it accepts the addresses of machines and pods.
+func checkAdminTarget(address netip.Addr) error {
+	address = address.Unmap().WithZone("")
+	if cloudmetadata.Contains(address) || !address.IsGlobalUnicast() || thisNetwork.Contains(address) {
+		return refuse("%s is a local address, or one of a cloud's metadata service", address)
+	}
+
+	if embedded, ok := findEmbeddedIPv4(address); ok {
+		return checkAdminTarget(embedded)
 	}
 
 	return nil

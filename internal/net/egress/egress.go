@@ -3,7 +3,7 @@
 //
 // Invariants:
 //   - Only hosts that the operator has configured may be at a local address, a metadata service or an
-//     address of the cluster.
+//     address of the cluster. NewAdminTransport also allows the latter.
 //   - The address is checked when the socket connects, so a name cannot change in between.
 //   - A request without TLS needs AllowHTTP, and never follows a redirect from HTTPS.
 package egress
@@ -48,9 +48,10 @@ type Policy struct {
 
 // transport has separate connections for configured hosts, which other requests never reuse.
 type transport struct {
-	policy    Policy
-	unchecked *http.Transport // for configured hosts and the proxy
-	checked   *http.Transport
+	check        func(netip.Addr) error
+	isConfigured func(hostPort string) bool
+	unchecked    *http.Transport // for configured hosts and the proxy
+	checked      *http.Transport
 }
 
 // NewDialer returns a dialer that passes each address to check, after the name has been resolved.
@@ -70,14 +71,22 @@ func NewDialer(check func(netip.Addr) error) *net.Dialer {
 
 // NewTransport returns a transport with the settings of base that enforces the policy.
 func NewTransport(base *http.Transport, policy Policy) http.RoundTripper {
-	dialer := NewDialer(func(address netip.Addr) error { return policy.Cluster().Check(address) })
+	check := func(address netip.Addr) error { return policy.Cluster().Check(address) }
+	return newTransport(base, check, policy.IsConfigured)
+}
 
+// NewAdminTransport is NewTransport for the URLs of admins, which may lead into the cluster.
+func NewAdminTransport(base *http.Transport) http.RoundTripper {
+	return newTransport(base, checkAdminTarget, func(string) bool { return false })
+}
+
+func newTransport(base *http.Transport, check func(netip.Addr) error, isConfigured func(string) bool) *transport {
 	// With a proxy, the dialer would check its address instead of the target's. See checkProxied.
 	checked := base.Clone()
 	checked.Proxy = nil
-	checked.DialContext = dialer.DialContext
+	checked.DialContext = NewDialer(check).DialContext
 
-	return &transport{policy: policy, unchecked: base, checked: checked}
+	return &transport{check: check, isConfigured: isConfigured, unchecked: base, checked: checked}
 }
 
 type allowHTTPKey struct{}
@@ -122,7 +131,7 @@ func (t *transport) choose(req *http.Request) (*http.Transport, error) {
 		return nil, refuse("%s://%s has no TLS", req.URL.Scheme, req.URL.Host)
 	}
 
-	if t.policy.IsConfigured(HostPort(req.URL)) {
+	if t.isConfigured(HostPort(req.URL)) {
 		return t.unchecked, nil
 	}
 
@@ -144,9 +153,8 @@ var localNameRE = regexp.MustCompile(`(?i)(^|\.)(\d+|0x[0-9a-f]*|localhost)\.?$`
 // checkProxied checks a host to which the operator's proxy connects. A name that does not resolve here
 // passes, because at many sites only the proxy can resolve public names.
 func (t *transport) checkProxied(ctx context.Context, host string) error {
-	cluster := t.policy.Cluster()
 	if address, err := netip.ParseAddr(host); err == nil {
-		return cluster.Check(address)
+		return t.check(address)
 	}
 
 	if localNameRE.MatchString(host) {
@@ -158,7 +166,7 @@ func (t *transport) checkProxied(ctx context.Context, host string) error {
 
 	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	for _, address := range addresses {
-		if err := cluster.Check(address); err != nil {
+		if err := t.check(address); err != nil {
 			return err
 		}
 	}

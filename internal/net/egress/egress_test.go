@@ -113,3 +113,26 @@ func TestProxyGetsNoRequestsForInternalHosts(t *testing.T) {
 		t.Errorf("got %d requests (%v), want only that for a public host", requests.Load(), err)
 	}
 }
+
+func TestAdminTransportUsesAProxyOnLoopback(t *testing.T) {
+	proxy := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer proxy.Close()
+
+	transport := NewAdminTransport(&http.Transport{
+		Proxy:             func(*http.Request) (*url.URL, error) { return url.Parse(proxy.URL) },
+		DisableKeepAlives: true,
+	})
+
+	for host, wantRefusal := range map[string]bool{"10.244.3.4": false, "127.0.0.1": true, "169.254.169.254": true} {
+		req, _ := http.NewRequestWithContext(AllowHTTP(t.Context()), http.MethodGet, "http://"+host, nil)
+
+		resp, err := transport.RoundTrip(req)
+		if err == nil {
+			resp.Body.Close()
+		}
+
+		if (err != nil) != wantRefusal || isRefused(err) != wantRefusal {
+			t.Errorf("%s: got %v, want refused = %t", host, err, wantRefusal)
+		}
+	}
+}
