@@ -3,9 +3,11 @@ package pod
 import (
 	"cmp"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -222,7 +224,7 @@ func (c *Config) redactSecrets(p *api.Pod, lines []string) []string {
 			for line := range strings.Lines(string(v.Bytes())) {
 				line = strings.TrimSpace(line)
 				if len(line) >= minSecretLength {
-					values = append(values, line)
+					values = append(values, listSpellings(line)...)
 				}
 			}
 		}
@@ -237,6 +239,58 @@ func (c *Config) redactSecrets(p *api.Pod, lines []string) []string {
 		}
 
 		lines[i] = line
+	}
+
+	return redactBase64(lines, values)
+}
+
+// listSpellings returns a value as it is, and as programs print it in a URL, in JSON and in a quoted string.
+func listSpellings(value string) []string {
+	unquote := func(quoted string) string { return quoted[1 : len(quoted)-1] }
+	inJSON, _ := json.Marshal(value) // a string cannot fail
+
+	return slices.Compact([]string{
+		value,
+		url.QueryEscape(value),
+		url.PathEscape(value),
+		url.User(value).String(),
+		unquote(string(inJSON)),
+		unquote(strconv.Quote(value)),
+	})
+}
+
+// base64Pattern matches the words that could be base64 of minSecretLength bytes or more, in either alphabet.
+var base64Pattern = regexp.MustCompile(`[\w+/-]{8,}=*`)
+
+// redactBase64 removes the words from lines that are base64 of a part of a value. It decodes the words, because a value
+// is often encoded together with other text, as in a header for basic auth, or wrapped over several lines.
+func redactBase64(lines, values []string) []string {
+	parts := map[string]bool{}
+
+	for _, v := range values {
+		for start := 0; start < len(v); start += minSecretLength {
+			parts[v[min(start, len(v)-minSecretLength):][:minSecretLength]] = true
+		}
+	}
+
+	normalize := strings.NewReplacer("-", "+", "_", "/", "=", "")
+	redact := func(word string) string {
+		// The encoded text may begin anywhere in the word, and base64 has groups of four characters.
+		for offset := range 4 {
+			decoded, _ := base64.RawStdEncoding.DecodeString(normalize.Replace(word[offset:])) // the start is enough
+
+			for ; len(decoded) >= minSecretLength; decoded = decoded[1:] {
+				if parts[string(decoded[:minSecretLength])] {
+					return "(secret)"
+				}
+			}
+		}
+
+		return word
+	}
+
+	for i, line := range lines {
+		lines[i] = base64Pattern.ReplaceAllStringFunc(line, redact)
 	}
 
 	return lines

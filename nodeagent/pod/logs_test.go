@@ -2,6 +2,7 @@ package pod
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"os"
@@ -121,6 +122,29 @@ func TestNoPartOfASecretStaysInALine(t *testing.T) {
 	got := c.redactSecrets(&api.Pod{}, []string{"key: first-line", "second-line", "open postgres:hunter2@db"})
 	if want := []string{"key: (secret)", "(secret)", "open (secret)"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestEncodedSecretsAreRedacted(t *testing.T) {
+	const password = `p@ss "w/rd"<?>~~~`
+
+	key := strings.Repeat("0123456789abcdefg", 9)
+	c := &Config{Contents: fakeContents{values: content.Values{"secret/db": {"a": {Text: password}, "b": {Text: key}}}}}
+	encode := func(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
+
+	for name, test := range map[string]struct{ line, want string }{
+		"base64":            {"got " + encode(password) + ".", "got (secret)."},
+		"basic auth":        {"Basic " + encode("user:"+password), "Basic (secret)"},
+		"in a path":         {"GET /a/" + base64.RawURLEncoding.EncodeToString([]byte(password)), "GET (secret)"},
+		"a wrapped line":    {encode(key)[76:152], "(secret)"},
+		"password of a URL": {"db://u:p%40ss%20%22w%2Frd%22%3C%3F%3E~~~@db", "db://u:(secret)@db"},
+		"query":             {"?p=p%40ss+%22w%2Frd%22%3C%3F%3E~~~", "?p=(secret)"},
+		"JSON":              {`{"p":"p@ss \"w/rd\"<?>~~~"}`, `{"p":"(secret)"}`},
+		"other base64":      {encode("nothing to hide"), encode("nothing to hide")},
+	} {
+		if got := c.redactSecrets(&api.Pod{}, []string{test.line})[0]; got != test.want {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
 	}
 }
 
