@@ -150,6 +150,7 @@ func TestPreviewsFollowTheirTemplate(t *testing.T) {
 
 		put(t, s, "/v1/namespaces/rev-1/pods/p", `{"spec":{"image":"a:1"}}`, 201)
 		wantResponse(t, s, system, "GET", "/v1/namespaces/rev-1/pods/p", "", 200, `"restricted":true`)
+		wantResponse(t, s, system, "GET", "/v1/namespaces/rev-1/pods/p", "", 200, `"preview_of":"rev"`)
 
 		put(t, s, "/v1/namespaces/rev", `{"spec":{"quota":{"cpu":"3"},"previews":{"expires_after":"2h"}}}`, 200)
 

@@ -79,11 +79,13 @@ type PodSpec struct {
 	Policy PodPolicy `json:"policy,omitzero" doc:"What the namespace allowed when the pod was created, as far as the scheduler and the node enforce it."`
 }
 
-// PodPolicy is the part of Allow that cannot be checked when a spec is written. The zero value is the default.
+// PodPolicy has the rules of a namespace that cannot be checked when a spec is written. The zero value is the default.
 type PodPolicy struct {
 	ForbidsRoot           bool `json:"forbids_root,omitempty" doc:"Its containers do not start as root."`
 	RequiresUserNamespace bool `json:"requires_user_namespace,omitempty" doc:"It runs only on a node that supports user namespaces."`
 	Metadata              bool `json:"metadata,omitempty" doc:"It may connect to the metadata service of the cloud."`
+
+	PreviewOf string `json:"preview_of,omitempty" doc:"Template of its namespace, if that is a preview. All previews of a template have one share of the disk for images."`
 }
 
 // Validate returns all violations.

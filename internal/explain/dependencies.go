@@ -73,10 +73,18 @@ func (x *explanation) addNode(p *api.Pod) {
 	}
 
 	if reason := nodeReason(n.Status.Health); reason != "" {
+		message := n.Status.Health.Message
+
+		// The message of a full disk names the namespaces of other teams, and this caller may not read nodes.
+		isDiskFull := func(p api.NodeProblem) bool { return p.Reason == api.ReasonDiskFull }
+		if reason == api.ReasonDiskFull || slices.ContainsFunc(n.Status.Problems, isDiskFull) {
+			message = "its disk is full; an administrator sees what uses it with clusterd status"
+		}
+
 		x.add(api.Nodes.Ref("", n.Meta.Name), api.Cause{
 			Reason:  reason,
 			Node:    n.Meta.Name,
-			Message: "node " + n.Meta.Name + ": " + n.Status.Health.Message,
+			Message: "node " + n.Meta.Name + ": " + message,
 		}, n.Status.Health.Since)
 	}
 }

@@ -29,6 +29,13 @@ var unhealthyDependencies = Dependencies{
 			n.Effective.Drain = &api.Drain{}
 		case "w3":
 			n.Status.Health = api.NodeHealth{Verdict: api.VerdictLeft, Message: "it left the cluster"}
+		case "full":
+			n.Status.Problems = []api.NodeProblem{{Reason: api.ReasonDiskFull}}
+			n.Status.Health = api.NodeHealth{
+				Verdict: api.VerdictNotReady,
+				Reason:  api.ReasonDiskFull,
+				Message: "namespace blog has 900 MiB of pulled images",
+			}
 		}
 
 		return n
@@ -137,6 +144,14 @@ func TestDependencies(t *testing.T) {
 			got:    Pod(newPodOn("w3"), unhealthyDependencies),
 			state:  api.StateHealthy,
 			causes: []string{"node/w3 node_left: node w3: it left the cluster"},
+		},
+		"full disk names no other team": {
+			got:   Pod(newPodOn("full"), unhealthyDependencies),
+			state: api.StateHealthy,
+			causes: []string{
+				"node/full disk_full: node full: " +
+					"its disk is full; an administrator sees what uses it with clusterd status",
+			},
 		},
 		"volume is too small": {
 			got:    Pod(newPodOn("w2", "small"), unhealthyDependencies),

@@ -220,14 +220,15 @@ func New(cfg Config) *Agent {
 
 	// Images, lease and pods call each other, but only once they run.
 	a.images = image.New(image.Config{
-		Runtime:    cfg.Runtime,
-		Path:       cfg.ImageRecords,
-		Disk:       cfg.ImageDisk,
-		Log:        cfg.Log.Named("image"),
-		ImageAdded: func() { a.pods.RetryImages() },
-		InUse:      func() []string { return a.pods.ImagesInUse() },
-		Node:       cfg.Name,
-		Cluster:    server,
+		Runtime:      cfg.Runtime,
+		Path:         cfg.ImageRecords,
+		Disk:         cfg.ImageDisk,
+		Log:          cfg.Log.Named("image"),
+		ImageAdded:   func() { a.pods.RetryImages() },
+		InUse:        func() []string { return a.pods.ImagesInUse() },
+		ImagesByTeam: func() map[string][]runtime.Image { return a.pods.ImagesByTeam() },
+		Node:         cfg.Name,
+		Cluster:      server,
 	})
 	a.lease = newLeaseKeeper(cfg.Lease, leader.renewLease(cfg.Name), func() { a.pods.Replan() }, cfg.Log.Named("lease"))
 	a.drivers = plugins.New(plugins.Config{

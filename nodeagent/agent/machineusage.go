@@ -1,14 +1,19 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 )
 
 const (
@@ -176,4 +181,40 @@ func (m *machineMeter) describe(now MachineReading) api.NodeUsage {
 	}
 
 	return usage
+}
+
+// DescribeDiskUse returns what takes the disk, and the namespaces whose pulled images take the most.
+func (a *Agent) DescribeDiskUse(ctx context.Context) string {
+	a.machine.refreshDisk(ctx)
+	now, _ := a.machine.read(ctx) // only the other files are missing without it
+
+	// A runtime on a full disk may hang.
+	ctx, cancel := context.WithTimeout(ctx, maxCountWait)
+	defer cancel()
+
+	return formatDiskUse(a.machine.describe(now).Disk, a.images.MeasureTeams(ctx))
+}
+
+// formatDiskUse returns a list such as "images 900 MiB, …". disk is nil until the files have been counted.
+func formatDiskUse(disk *api.DiskParts, images map[string]diskspace.Amount) string {
+	const maxTeams = 3
+
+	text := "the node still counts its files"
+	if disk != nil {
+		text = fmt.Sprintf("images take %d MiB, volumes and their copies %d MiB, writable layers %d MiB, "+
+			"logs %d MiB, other files %d MiB",
+			disk.Images>>20, (disk.Volumes+disk.Copies)>>20, disk.Layers>>20, disk.Logs>>20, disk.Other>>20)
+	}
+
+	teams := slices.SortedFunc(maps.Keys(images), func(a, b string) int {
+		return cmp.Or(cmp.Compare(images[b].Bytes, images[a].Bytes), cmp.Compare(a, b))
+	})
+
+	for _, team := range teams[:min(len(teams), maxTeams)] {
+		if size := images[team].Bytes >> 20; size > 0 {
+			text += fmt.Sprintf("; namespace %s has %d MiB of pulled images", team, size)
+		}
+	}
+
+	return text
 }

@@ -61,6 +61,7 @@ func (a *Agent) listImagesOfVolume(ctx context.Context, v *api.Volume) (images [
 			images = append(images, move.Image{
 				Reference: fetch.Reference,
 				Policy:    p.Spec.Pull,
+				Team:      fetch.Team,
 				Grant:     fetch.Grant,
 				Username:  fetch.Credentials.Username,
 				Password:  fetch.Credentials.Password,
@@ -88,6 +89,7 @@ func (a *Agent) pullForMove(ctx context.Context, namespace string, image move.Im
 		Reference:   image.Reference,
 		Credentials: runtime.Credentials{Username: image.Username, Password: image.Password},
 		Namespace:   namespace,
+		Team:        image.Team,
 		Grant:       image.Grant,
 	}, image.Policy)
 

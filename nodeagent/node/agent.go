@@ -111,6 +111,7 @@ func (n *Node) newChecks() []agent.Check {
 		DataDir:           n.cfg.DataDir,
 		OtherDirs:         []string{n.cfg.ContainerdDirs().DataDir, n.cfg.dataPath("volumes"), n.cfg.dataPath("logs")},
 		Disk:              health.Statfs,
+		DescribeDiskUse:   func(ctx context.Context) string { return n.agent.DescribeDiskUse(ctx) },
 		Cgroups:           cgroup.Root,
 		Runtime:           n.cfg.Runtime.String(),
 		HasFirewalls:      n.hostFirewalls.Exist(),

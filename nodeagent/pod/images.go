@@ -1,6 +1,7 @@
 package pod
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -176,7 +177,7 @@ func explainRefusal(err error, fetch runtime.Fetch, secret string) error {
 // NewFetch returns the request for an image, with the credentials of the pod's pull_auth. Its Grant names the version
 // of that secret. Other nodes share a private image only if the registry has accepted a pull with that version.
 func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
-	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace, Grant: api.PullGrant(p)}
+	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace, Team: findTeam(p), Grant: api.PullGrant(p)}
 	if secret := values[content.KindSecret+"/"+p.Spec.PullAuth]; p.Spec.PullAuth != "" {
 		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {
 			v, exists := secret[key]
@@ -186,6 +187,9 @@ func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 
 	return f
 }
+
+// findTeam returns runtime.Fetch.Team. Previews count as their template, or a pipeline could multiply its share.
+func findTeam(p *api.Pod) string { return cmp.Or(p.Spec.Policy.PreviewOf, p.Meta.Namespace) }
 
 // formatWait returns the progress of a pull that waits for a slot, or has just got one.
 func formatWait(isWaiting bool, namespace string) string {

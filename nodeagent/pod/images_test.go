@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -30,5 +31,30 @@ func TestPullAdviceFitsTheLastFailure(t *testing.T) {
 				t.Errorf("advice = %q, want %q", got, test.want)
 			}
 		})
+	}
+}
+
+func TestPreviewsPullAsTheirTemplate(t *testing.T) {
+	for template, want := range map[string]string{"": "shop-pr-7", "shop-pr": "shop-pr"} {
+		p := &api.Pod{Meta: api.Meta{Namespace: "shop-pr-7"}}
+		p.Spec.Policy.PreviewOf = template
+
+		if got := NewFetch(p, "web:1", nil).Team; got != want {
+			t.Errorf("got the team %q, want %q", got, want)
+		}
+	}
+}
+
+// A pod that waits for something else has no other change that would publish its image.
+func TestImageCountsBeforeItsContainerStarts(t *testing.T) {
+	m := &Manager{views: views{pods: map[string]View{}, changed: make(chan struct{})}}
+	v := View{pod: &api.Pod{Meta: api.Meta{Namespace: "shop"}}}
+	m.views.set("a", v)
+
+	v.present = []runtime.Image{{Digest: "1"}}
+	m.views.set("a", v)
+
+	if got := m.ImagesByTeam(); len(got["shop"]) != 1 {
+		t.Errorf("got %v, want one image of shop", got)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 // View is the state of a pod on the node, for logs, exec and metrics.
@@ -20,7 +21,8 @@ type View struct {
 	Containers map[string]Run
 	Images     []string // references of the images it needs
 
-	pod *api.Pod // a copy, to find its secrets
+	pod     *api.Pod        // a copy, to find its secrets
+	present []runtime.Image // those of Images that it has got
 }
 
 // Run is the current run of a container.
@@ -55,10 +57,12 @@ func (v *views) set(uid string, view View) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	// An unchanged view must not wake those who wait for a change. Only these three fields follow the state of the pod;
+	// An unchanged view must not wake those who wait for a change. Only these four fields follow the state of the pod;
 	// the others describe what was declared.
 	old, ok := v.pods[uid]
-	if ok && old.Phase == view.Phase && old.IP == view.IP && maps.Equal(old.Containers, view.Containers) {
+	hasSameParts := maps.Equal(old.Containers, view.Containers) && len(old.present) == len(view.present)
+
+	if ok && old.Phase == view.Phase && old.IP == view.IP && hasSameParts {
 		return
 	}
 
@@ -107,6 +111,23 @@ func (m *Manager) ImagesInUse() []string {
 	for _, v := range m.views.pods {
 		if !v.Phase.HasEnded() {
 			all = append(all, v.Images...)
+		}
+	}
+
+	return all
+}
+
+// ImagesByTeam returns the images that pods of the node have got, by runtime.Fetch.Team.
+func (m *Manager) ImagesByTeam() map[string][]runtime.Image {
+	m.views.mu.Lock()
+	defer m.views.mu.Unlock()
+
+	all := map[string][]runtime.Image{}
+
+	for _, v := range m.views.pods {
+		if len(v.present) > 0 && !v.Phase.HasEnded() {
+			team := findTeam(v.pod)
+			all[team] = append(all[team], v.present...)
 		}
 	}
 

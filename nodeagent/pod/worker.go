@@ -324,6 +324,10 @@ func (w *worker) updateView() {
 	}
 	for name, c := range w.pod.Spec.All() {
 		v.Images = append(v.Images, w.findImageName(c.Image))
+		if img := w.observed.Images[c.Image]; img.Present {
+			v.present = append(v.present, img.Image)
+		}
+
 		record := w.record.Containers[name]
 		id := plan.RunID(v.UID, name, record.Attempt)
 		v.Containers[name] = Run{

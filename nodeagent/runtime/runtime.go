@@ -15,6 +15,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 )
 
 var (
@@ -272,6 +274,9 @@ type Image struct {
 	Check      ImageCheck
 	IsRoot     bool // it names no user, or root
 	IsPulled   bool // it came from a registry, so it may be private
+
+	// Parts has what its blobs and unpacked layers take on the disk. A part that images share has the same key in each.
+	Parts map[string]diskspace.Amount
 }
 
 // Fetch is a request for an image from a registry.
@@ -283,6 +288,11 @@ type Fetch struct {
 	Namespace string               // whose loaded images and pull slots it uses
 	Grant     string               // identifies the credentials to other nodes; see api.PullGrant
 	Waiting   func(isWaiting bool) // called when the wait for a pull slot starts and ends; may be nil
+
+	// Team is whose share of the disk the image uses: the namespace, or the template of a preview.
+	Team string
+	// Held is what the team's other images take. Beyond its diskspace.Share, the pull fails with ENOSPC.
+	Held diskspace.Amount
 }
 
 // FileCopy is a request for the files of an image.
@@ -406,4 +416,6 @@ type Transfer struct {
 	// Omitted has the layers that may be taken from the node. No others are, because a digest would then be enough
 	// to read the layer of another team.
 	Omitted []string
+	// Held is as in Fetch. It applies only with IsPulled, because a quota limits the other images.
+	Held diskspace.Amount
 }

@@ -18,5 +18,13 @@ const (
 
 // IsLow reports whether only the reserve of the daemons is left. Nothing may then grow on behalf of a workload.
 func (u Usage) IsLow() bool {
-	return u.Free < min(u.Size/20, maxReservedBytes) || u.FreeFiles < min(u.Files/20, maxReservedFiles)
+	free := u.freeBeyondReserve()
+	return free.Bytes < 0 || free.Files < 0
+}
+
+func (u Usage) freeBeyondReserve() Amount {
+	return Amount{
+		Bytes: u.Free - min(u.Size/20, maxReservedBytes),
+		Files: u.FreeFiles - min(u.Files/20, maxReservedFiles),
+	}
 }

@@ -33,6 +33,8 @@ type Parts struct {
 	OtherDirs []string
 	// Disk returns the state of the file system of a path. See Statfs.
 	Disk func(path string) (unix.Statfs_t, error)
+	// DescribeDiskUse returns what takes the disk of DataDir.
+	DescribeDiskUse func(ctx context.Context) string
 	// Cgroups is where the control groups are mounted.
 	Cgroups string
 
@@ -210,11 +212,12 @@ func (p Parts) checkFirewalls(ctx context.Context) error {
 }
 
 // checkSpace and checkInodes ignore a disk that cannot be read, which newDiskCheck reports.
-func (p Parts) checkSpace(context.Context) error {
+func (p Parts) checkSpace(ctx context.Context) error {
 	st, err := p.Disk(p.DataDir)
 	if free := int64(st.Bavail) * st.Bsize; err == nil && free < minFreeBytes {
-		return fmt.Errorf("the disk of %s has %d MiB free, but pods need %d MiB to start: "+
-			"delete files that do not belong to clusterd, or enlarge the disk", p.DataDir, free>>20, minFreeBytes>>20)
+		return fmt.Errorf("the disk of %s has %d MiB free, but pods need %d MiB to start (%s): "+
+			"delete files, volumes or apps that are not needed, or enlarge the disk",
+			p.DataDir, free>>20, minFreeBytes>>20, p.DescribeDiskUse(ctx))
 	}
 
 	return nil

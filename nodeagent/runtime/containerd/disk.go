@@ -96,14 +96,21 @@ func (r *Runtime) RemoveLayer(ctx context.Context, id string) error {
 
 // Pull pulls an image. It is cancelled if the disk runs low, see keepReserve.
 func (r *Runtime) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, error) {
-	return keepReserve(ctx, r, leaveParts, func(ctx context.Context) (runtime.Image, error) {
+	share := &diskspace.Share{Held: f.Held}
+
+	return keepReserve(ctx, r, share, leaveParts, func(ctx context.Context) (runtime.Image, error) {
 		return r.imageStore.Pull(ctx, f)
 	})
 }
 
 // Receive adds an image from an archive. It is cancelled if the disk runs low, see keepReserve.
 func (r *Runtime) Receive(ctx context.Context, t runtime.Transfer, tar io.Reader) (runtime.Image, error) {
-	return keepReserve(ctx, r, freeParts, func(ctx context.Context) (runtime.Image, error) {
+	var share *diskspace.Share
+	if t.IsPulled {
+		share = &diskspace.Share{Held: t.Held}
+	}
+
+	return keepReserve(ctx, r, share, freeParts, func(ctx context.Context) (runtime.Image, error) {
 		return r.imageStore.Receive(ctx, t, tar)
 	})
 }
@@ -112,7 +119,7 @@ func (r *Runtime) Receive(ctx context.Context, t runtime.Transfer, tar io.Reader
 type leftovers int
 
 const (
-	leaveParts leftovers = iota // until the next garbage collection, so that a retry can use them
+	leaveParts leftovers = iota // for a retry, until the next garbage collection, if a quarter of the disk is free
 	freeParts                   // at once, because no quota counts those of a failed load
 )
 
@@ -123,15 +130,27 @@ var errDiskLow = fmt.Errorf("%w: the image does not fit the node's disk: %w", ru
 
 // keepReserve calls store, and cancels it when the disk is low, so that a reserve stays free for the daemons
 // (decision 62). It measures the disk while store runs, because the size of an unpacked image is not known before.
+// The disk also counts as low when share, which may be nil, is exceeded.
 //
 // If store fails on a low disk, the stored parts are freed at once, and the error is errDiskLow. After any other
 // failure, onFailure decides about the parts.
 func keepReserve[T any](
-	ctx context.Context, r *Runtime, onFailure leftovers, store func(context.Context) (T, error),
+	ctx context.Context,
+	r *Runtime,
+	share *diskspace.Share,
+	onFailure leftovers,
+	store func(context.Context) (T, error),
 ) (out T, err error) {
 	dir, err := r.findImageDir(ctx)
 	if err != nil {
 		return out, err
+	}
+
+	exceedsShare := func(disk diskspace.Usage) bool { return share != nil && share.Update(disk) }
+
+	// A small image could be complete before the first measurement below, and many small ones fill a disk, too.
+	if disk, err := diskspace.Read(dir); err == nil && exceedsShare(disk) {
+		return out, errDiskLow
 	}
 
 	// The spare file holds back some space while store runs, so that the cleanup has room even on a full disk.
@@ -152,7 +171,12 @@ func keepReserve[T any](
 
 	go func() {
 		for wait.Sleep(ctx, reserveInterval) == nil {
-			if disk, err := diskspace.Read(dir); err == nil && disk.IsLow() {
+			disk, err := diskspace.Read(dir)
+			if err != nil {
+				continue
+			}
+
+			if disk.IsLow() || exceedsShare(disk) {
 				cancel(errDiskLow)
 			}
 		}
@@ -164,6 +188,10 @@ func keepReserve[T any](
 	disk, diskErr := diskspace.Read(dir)
 	isLowNow := diskErr == nil && disk.IsLow()
 	isLow := isLowNow || errors.Is(context.Cause(ctx), errDiskLow)
+
+	// No share counts the parts of a failed pull, so a registry could fill the disk with images that fail at their end.
+	hasRoomForParts := disk.Free >= disk.Size/4 && disk.FreeFiles >= disk.Files/4
+	keepsParts := onFailure == leaveParts && hasRoomForParts
 
 	spare.Close()
 
@@ -181,7 +209,7 @@ func keepReserve[T any](
 		// containerd repeats a cleanup that failed on the full disk only when another snapshot is removed. So create an
 		// empty snapshot under the lease, which is removed with the lease below.
 		_, _ = r.client.SnapshotService(snapshotter).Prepare(cleanup, lease.ID, "")
-	case err != nil && onFailure == freeParts:
+	case err != nil && !keepsParts:
 		opts = append(opts, leases.SynchronousDelete)
 	}
 

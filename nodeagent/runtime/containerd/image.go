@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	client "github.com/containerd/containerd/v2/client"
@@ -14,9 +15,12 @@ import (
 	"github.com/containerd/errdefs"
 	"github.com/distribution/reference"
 	"github.com/hashicorp/go-hclog"
+	"github.com/opencontainers/image-spec/identity"
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/signals"
@@ -110,6 +114,11 @@ func (s *imageStore) describe(ctx context.Context, image client.Image) (runtime.
 		layers = append(layers, layer.Digest.String())
 	}
 
+	parts, err := s.measureParts(ctx, image, manifest, size)
+	if err != nil {
+		return runtime.Image{}, fmt.Errorf("image %s: %w", image.Name(), err)
+	}
+
 	described := runtime.Image{
 		Reference:  image.Name(),
 		Digest:     digest,
@@ -120,10 +129,40 @@ func (s *imageStore) describe(ctx context.Context, image client.Image) (runtime.
 		Check:      check,
 		IsRoot:     spec.Config.User == "" || api.IsRootUser(spec.Config.User),
 		IsPulled:   isPulled,
+		Parts:      parts,
 	}
 	s.described.Store(digest, described)
 
 	return described, nil
+}
+
+// measureParts returns runtime.Image.Parts. size is the sum of all blobs, as the image declares them. containerd has
+// recorded the usage of each layer, so no file is read.
+func (s *imageStore) measureParts(
+	ctx context.Context, image client.Image, manifest ocispec.Manifest, size int64,
+) (map[string]diskspace.Amount, error) {
+	diffIDs, err := image.RootFS(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	// A part that is missing or damaged counts as empty: the image must stay usable, so that it can be repaired.
+	parts := map[string]diskspace.Amount{}
+
+	for _, layer := range manifest.Layers {
+		blob, _ := image.ContentStore().Info(ctx, layer.Digest)
+		parts["blob "+layer.Digest.String()] = diskspace.Amount{Bytes: blob.Size, Files: 1}
+		size -= layer.Size
+	}
+
+	parts["documents "+image.Target().Digest.String()] = diskspace.Amount{Bytes: max(size, 0), Files: 2}
+
+	for _, id := range identity.ChainIDs(slices.Clone(diffIDs)) {
+		files, _ := s.client.SnapshotService(snapshotter).Usage(ctx, id.String())
+		parts["snapshot "+id.String()] = diskspace.Amount{Bytes: files.Size, Files: files.Inodes}
+	}
+
+	return parts, ctx.Err() // the result is cached, so it must not lack parts because of a cancellation
 }
 
 // readCheck returns the HEALTHCHECK of an image, which containerd does not decode.

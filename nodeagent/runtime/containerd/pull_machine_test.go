@@ -349,3 +349,31 @@ func TestDecompressionBomb(t *testing.T) {
 		return err
 	})
 }
+
+// An image has the size of its unpacked layers, and a team that has its share of the disk gets no further image.
+func TestPullsStayWithinAShare(t *testing.T) {
+	const size = 8 << 20
+
+	p := newPod(t)
+	r := newRawRegistry(p)
+	layer, diffID := r.addLayer(size)
+	root := r.addManifest(r.addConfig(diffID), layer)
+	r.parts.Store(root.hash(), root)
+
+	f := runtime.Fetch{Reference: r.host + "/web:" + root.hash(), Held: diskspace.Amount{Bytes: 1 << 60}}
+	if _, err := p.m.runtime.Pull(t.Context(), f); !errors.Is(err, unix.ENOSPC) {
+		t.Errorf("beyond the share: got %v, want ENOSPC", err)
+	}
+
+	f.Held = diskspace.Amount{}
+	img, err := p.m.runtime.Pull(t.Context(), f)
+
+	var sum int64
+	for _, part := range img.Parts {
+		sum += part.Bytes
+	}
+
+	if err != nil || sum < size || sum > size+1<<20 {
+		t.Errorf("got the parts %v (%v), want about %d bytes", img.Parts, err, size)
+	}
+}

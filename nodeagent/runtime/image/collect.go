@@ -83,7 +83,11 @@ func (s *Store) Collect(ctx context.Context) error {
 		return nil
 	}
 
-	for _, img := range p.remove {
+	return s.removeImages(ctx, p.remove)
+}
+
+func (s *Store) removeImages(ctx context.Context, unused []runtime.Image) error {
+	for _, img := range unused {
 		if err := s.rt.RemoveImage(ctx, img.Reference); err != nil {
 			return err
 		}

@@ -10,6 +10,7 @@
 // Invariants:
 //   - An image is pulled once, however many pods of a namespace wait for it.
 //   - Only a few images are pulled at a time, but no namespace waits for the pulls of another.
+//   - The pulled images of a team take only a share of the disk, see diskspace.Share.
 //   - An image that is on the node is used without asking a registry, unless the pod's
 //     policy requires that. So pods start without a registry.
 //   - An image that was pulled with credentials is only available to pods whose
@@ -29,6 +30,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -61,6 +63,9 @@ type Config struct {
 
 	Disk  func() (used, size int64, err error) // usage of the images' disk in bytes; nil: images are never removed
 	InUse func() []string                      // references of the images that pods of the node need
+
+	// ImagesByTeam returns the images that pods of the node have got, by runtime.Fetch.Team. May be nil.
+	ImagesByTeam func() map[string][]runtime.Image
 
 	Node    string  // name of this node
 	Cluster Cluster // nil: images come only from registries
@@ -129,7 +134,9 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 	case isNameLoaded && !isResolvedTag(f.Reference):
 		// Only other versions of this name were loaded. Anybody could publish an image under it, so no registry is
 		// asked. A node that has pulled this digest may still send it.
-		img, err := s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.copyPulled(ctx, f) })
+		get := func(f runtime.Fetch) (runtime.Image, error) { return s.copyPulled(ctx, f) }
+
+		img, err := s.pullOnce(ctx, f, s.limitToShare(ctx, get))
 		if errors.Is(err, runtime.ErrNotFound) {
 			err = runtime.ErrNotLoaded
 		}
@@ -142,7 +149,9 @@ func (s *Store) Ensure(ctx context.Context, f runtime.Fetch, policy string) (run
 		return img, err
 	}
 
-	return s.pullOnce(ctx, f, func(f runtime.Fetch) (runtime.Image, error) { return s.pull(ctx, f, policy) })
+	get := func(f runtime.Fetch) (runtime.Image, error) { return s.pull(ctx, f, policy) }
+
+	return s.pullOnce(ctx, f, s.limitToShare(ctx, get))
 }
 
 // isResolvedTag reports whether a reference has both a tag and a digest. Such a reference may be pulled even if its
@@ -368,7 +377,7 @@ func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string) (runti
 		return img, nil
 	}
 
-	if policy == Always || !errors.Is(err, runtime.ErrUnavailable) {
+	if policy == Always || !errors.Is(err, runtime.ErrUnavailable) || errors.Is(err, syscall.ENOSPC) {
 		return img, err
 	}
 

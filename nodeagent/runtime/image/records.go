@@ -26,6 +26,8 @@ type record struct {
 	// All pods may use the image if the list has anonymous, or if it is empty, as it is for a loaded image.
 	Credentials []string  `json:"credentials,omitempty"`
 	UsedAt      time.Time `json:"used_at,omitzero"`
+	// Team has last got a pulled image from its registry. The image counts towards its share while no pod uses it.
+	Team string `json:"team,omitempty"`
 }
 
 // anonymous is the key of a pull without credentials.
@@ -100,6 +102,7 @@ func (s *Store) recordAccess(img runtime.Image, f runtime.Fetch) {
 			*r = record{Digest: img.Digest}
 		}
 
+		r.Team = f.Team
 		r.allow(keyOf(f.Credentials))
 		r.allowGrant(f)
 	})

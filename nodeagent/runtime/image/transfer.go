@@ -136,7 +136,13 @@ func (s *Store) copyPulled(ctx context.Context, f runtime.Fetch) (runtime.Image,
 		}
 		defer archive.Close()
 
-		transfer := runtime.Transfer{Reference: f.Reference, Digest: ref.Digest, Omitted: omit, IsPulled: true}
+		transfer := runtime.Transfer{
+			Reference: f.Reference,
+			Digest:    ref.Digest,
+			Omitted:   omit,
+			IsPulled:  true,
+			Held:      f.Held,
+		}
 
 		return s.rt.Receive(ctx, transfer, archive)
 	})

@@ -45,6 +45,7 @@ type Storage interface {
 type Image struct {
 	Reference string `json:"reference"`
 	Policy    string `json:"policy,omitempty"`
+	Team      string `json:"team,omitempty"` // see runtime.Fetch
 	Grant     string `json:"grant,omitempty"`
 	Username  string `json:"username,omitempty"`
 	Password  string `json:"password,omitempty"`

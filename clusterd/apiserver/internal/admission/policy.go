@@ -84,6 +84,8 @@ func recordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
 	}
 
 	policy := c.allow.ForPods()
+	policy.PreviewOf = c.template
+
 	if previous != nil {
 		policy = previous.Spec.Policy
 	}
