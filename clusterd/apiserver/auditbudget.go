@@ -40,7 +40,7 @@ type auditedRead struct {
 	verb    api.Verb
 	ref     api.Ref
 	port    string
-	token   string // only in the key of all ordinary reads
+	token   string
 	outcome Outcome
 }
 
@@ -71,7 +71,14 @@ func (b *auditBudgets) charge(e *AuditEntry, host string, isRead bool) bool {
 	default:
 		ref := api.Ref{Kind: e.Kind, Namespace: e.Namespace, Name: e.Name}
 
-		read := auditedRead{auditSource: auditSource{e.Who, host}, verb: e.Verb, ref: ref, port: e.Port, outcome: e.Outcome}
+		read := auditedRead{
+			auditSource: auditSource{e.Who, host},
+			verb:        e.Verb,
+			ref:         ref,
+			port:        e.Port,
+			token:       e.With,
+			outcome:     e.Outcome,
+		}
 		if _, isRepeated := b.readAt[read]; isRepeated {
 			return false
 		}

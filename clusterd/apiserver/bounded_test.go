@@ -100,7 +100,7 @@ func TestSlowClients(t *testing.T) {
 }
 
 // No kind of response, and no body that does not arrive, keeps a slot from others.
-func TestDeafAndMuteClientsHoldNoSlot(t *testing.T) {
+func TestStalledClientsHoldNoSlot(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const configs = "/v1/namespaces/default/configs/"
 

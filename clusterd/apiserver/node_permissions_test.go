@@ -59,7 +59,7 @@ func startTwoNodes(t *testing.T) *twoNodes {
 		agents:  map[string]*countingAgent{"w1": {}, "w2": {}},
 	}
 	tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
-	p.tlsCluster = startTLS(t, Config{Tunnels: tunnels})
+	p.tlsCluster = startTLS(t, Config{Tunnels: tunnels, Logins: plainVerifier{}})
 	ctx := t.Context()
 	// Neither node is an edge.
 	put(t, p.Server, "/v1/networks/"+api.NetworkName, `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 201)

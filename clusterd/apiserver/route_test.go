@@ -228,7 +228,7 @@ func TestRouteKeys(t *testing.T) {
 	})
 }
 
-func TestNodesThatAreSetApartAreNoEdgesByDefault(t *testing.T) {
+func TestNodesThatAreSetApartAreNotEdgesByDefault(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const (
 			route   = "/v1/namespaces/default/routes/shop"
@@ -261,7 +261,8 @@ func TestNodesThatAreSetApartAreNoEdgesByDefault(t *testing.T) {
 		checkPlan(route, formatRoute("shop.test"), fix)
 
 		pool := must(client.Of(c, api.NodePools).Get(t.Context(), "", "spot"))(t)
-		must(client.Of(c, api.Nodes).Create(t.Context(), api.AsNodeOf(pool, api.Node{Meta: api.Meta{Name: "spot-1"}})))(t)
+		member := api.AsNodeOf(pool, api.Node{Meta: api.Meta{Name: "spot-1"}})
+		must(client.Of(c, api.Nodes).Create(t.Context(), member))(t)
 		put(t, s, "/v1/nodes/w1", `{"spec":{"cordoned":true}}`, 201)
 		put(t, s, "/v1/nodes/w2", `{}`, 201)
 		checkPlan("/v1/nodes/w2", tainted, "") // there is no route yet
@@ -271,10 +272,15 @@ func TestNodesThatAreSetApartAreNoEdgesByDefault(t *testing.T) {
 		checkPlan("/v1/nodes/w2", tainted, "no longer served by w2")
 		put(t, s, "/v1/nodes/w2", tainted, 200)
 		checkPlan("/v1/nodes/w1", tainted, fix)
-		checkPlan("/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"pool":"typo"}}}}`, fix)
+		checkPlan("/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"pool":"typo"}}}}`, "none has the labels")
 		checkEdges("w1")
 
 		put(t, s, "/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"pool":"spot"}}}}`, 201)
 		checkEdges("spot-1")
+
+		put(t, s, "/v1/nodepools/spot", `{"meta":{"labels":{"edge":"yes"}},"spec":{"max_nodes":3}}`, 200)
+		put(t, s, "/v1/nodes/w1", `{"meta":{"labels":{"edge":"yes"}}}`, 200)
+		put(t, s, "/v1/networks/cluster", `{"spec":{"edge":{"nodes":{"edge":"yes"}}}}`, 200)
+		checkPlan("/v1/nodepools/spot", `{"meta":{"labels":{"edge":"no"}},"spec":{"max_nodes":3}}`, "served by spot-1")
 	})
 }

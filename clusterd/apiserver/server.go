@@ -383,6 +383,7 @@ func (s *Server) initHandlers() {
 		Idempotency:    s.idempotency,
 		Connections:    s.connections,
 		Planner:        s.cfg.Planner,
+		Audit:          s.auditStream,
 		AskEdges:       s.nodes.AskEdges,
 		ResolveTrust:   s.Vault(0).ResolveTrust, // 0: without a fence token
 		RecordListSize: s.recordListSize,

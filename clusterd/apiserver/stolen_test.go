@@ -6,10 +6,12 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -64,7 +66,20 @@ func TestWhatAStolenCredentialGives(t *testing.T) {
 	transport := &http.Transport{TLSClientConfig: anonymous, ForceAttemptHTTP2: true}
 	t.Cleanup(transport.CloseIdleConnections)
 
+	put(t, p.Server, "/v1/nodepools/spot", `{"spec":{"max_nodes":2}}`, 201)
+
 	join := p.token(t, api.TokenSpec{})
+	pool := p.token(t, api.TokenSpec{Pool: "spot"})
+	asBearer := func(token pki.JoinToken) string { return pki.UserToken{ID: token.ID, Secret: token.Secret}.Reveal() }
+
+	member := must(pki.Join(t.Context(), p.addr, pool, pki.JoinRequest{Name: "spot-aaaaa", Address: "10.0.0.9:7946"}))(t)
+	p.clients["spot"] = &http.Client{Transport: &http.Transport{TLSClientConfig: member.Identity.ClientTLS()}}
+	t.Cleanup(p.clients["spot"].CloseIdleConnections)
+
+	must(createToken(p.Server, "granter", []api.Rule{rule("", "tokens", "*")}))(t) // the login names this role
+	must(client.Of(p.system, api.Logins).Put(t.Context(), newCILogin(func(*api.LoginSpec) {})))(t)
+
+	login := &loginTest{t: t, anonymous: client.InProcess(p.Server)}
 	admin := pki.UserToken{ID: "root", Secret: pki.NewUserToken().Secret}
 	put(t, p.Server, "/v1/tokens/root", fmt.Sprintf(`{"spec":{"role":"admin","hash":%q}}`, admin.Hash()), 201)
 
@@ -74,7 +89,9 @@ func TestWhatAStolenCredentialGives(t *testing.T) {
 		token, node string
 	}{
 		{name: "nobody"},
-		{name: "join", row: "join token", token: pki.UserToken{ID: join.ID, Secret: join.Secret}.Reveal()},
+		{name: "join", row: "join token", token: asBearer(join)},
+		{name: "pool", row: "token of a pool", token: asBearer(pool)},
+		{name: "pool-node", node: "spot"},
 		{
 			name:  "monitoring",
 			row:   "token of Prometheus",
@@ -84,6 +101,7 @@ func TestWhatAStolenCredentialGives(t *testing.T) {
 		{name: "other-team", token: createTokenWithRoles(t, p.Server, "shop", "shop/deployer")},
 		{name: "other-edge", row: "edge", node: "w2"},
 		{name: "node", row: "node", node: "w1"},
+		{name: "login", row: "ID token", token: login.logIn("acme/shop")},
 		{name: "deployer", row: "deployer token", token: createTokenWithRoles(t, p.Server, "ci", "default/deployer")},
 		{name: "admin", row: "admin token", token: admin.Reveal()},
 	}
@@ -96,6 +114,24 @@ func TestWhatAStolenCredentialGives(t *testing.T) {
 		}
 
 		for _, rt := range p.routes() {
+			if rt.Path() == "/v1/join" { // its credential is in the body
+				token, _ := pki.ParseUserToken(c.token) // a node has none
+				request := pki.JoinRequest{Name: "spot-bbbbb", Address: "10.0.0.8:7946"}
+				if c.name != "pool" {
+					request.Name = "new-" + c.name
+				}
+
+				stolen := join
+				stolen.ID = token.ID
+				stolen.Secret = token.Secret
+
+				if _, err := pki.Join(t.Context(), p.addr, stolen, request); err == nil {
+					passed[rt.Pattern] = append(passed[rt.Pattern], c.name)
+				}
+
+				continue
+			}
+
 			path, body := p.buildRequest(rt, "w1")
 			path = strings.Replace(path, "x-w1/served", "missing/served", 1) // it would wait for the nodes
 
@@ -113,6 +149,10 @@ func TestWhatAStolenCredentialGives(t *testing.T) {
 
 			resp.Body.Close()
 			cancel()
+
+			if c.name == "login" && rt.Pattern == "DELETE /v1/login" {
+				c.token = login.logIn("acme/shop")
+			}
 
 			// A list of all namespaces leaves out what its caller may not read.
 			isFiltered := rt.Operation == "list" && c.name == "other-team" && !strings.Contains(string(answer), "x-w1")
@@ -195,6 +235,44 @@ func TestConnectionsEndWithTokensAndNodes(t *testing.T) {
 	testkit.Eventually(t, "the idle connections are closed", func() bool { return open[0].Load()+open[1].Load() == 0 })
 }
 
+// gatheringAgent answers its requests when all of them have arrived.
+type gatheringAgent struct{ arrived sync.WaitGroup }
+
+func (a *gatheringAgent) RoundTrip(r *http.Request) (*http.Response, error) {
+	a.arrived.Done()
+	a.arrived.Wait()
+
+	return new(countingAgent).RoundTrip(r)
+}
+
+func TestTheLogsOfALargeAppFitTheBudget(t *testing.T) {
+	t.Parallel()
+
+	const pods = 200
+
+	p := startTwoNodes(t)
+	agent := new(gatheringAgent)
+	agent.arrived.Add(pods)
+	p.nodes.Tunnels = &fakeTunnels{nodes: map[string]*http.Client{"w1": {Transport: agent}}}
+
+	deployer := p.client(t, createTokenWithRoles(t, p.Server, "ci", "default/deployer"), nil)
+	must(client.Of(deployer, api.Pods).Get(t.Context(), "default", "x-w1"))(t) // all streams share this connection
+
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Timeout)
+	defer cancel()
+
+	results := make(chan error, pods)
+	for range pods {
+		go func() { results <- deployer.Call(ctx, "GET", "/v1/namespaces/default/pods/x-w1/logs", nil, nil, nil) }()
+	}
+
+	for range pods {
+		if err := <-results; err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 func TestTheUseOfATokenLeavesTraces(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		auditor := &testAuditor{}
@@ -224,7 +302,13 @@ func TestTheUseOfATokenLeavesTraces(t *testing.T) {
 		const pod = "/v1/namespaces/default/pods/web/"
 
 		time.Sleep(auditRepeatInterval)
-		sendRequest(s, nil, token, "GET", "/v1/namespaces/default/configs")
+
+		watch := httptest.NewRequestWithContext(t.Context(), "GET", "/v1/namespaces/default/configs?watch=true", nil)
+		watch.Header.Set("Authorization", "Bearer "+token)
+
+		go s.ServeHTTP(httptest.NewRecorder(), watch) // it is still open below
+
+		synctest.Wait()
 		sendRequest(s, nil, token, "POST", pod+"exec?command=psql&command=hunter2")
 		sendRequest(s, nil, token, "POST", pod+"connect?port=5432")
 
@@ -255,7 +339,8 @@ func TestReadingPodsAllowsOnlyScrapes(t *testing.T) {
 			"9102/metrics": 200, "80/metrics": 403, "9102/admin": 403, "9102/metrics?reset=1": 403,
 			"9102/metrics/%2e%2e/admin": 403,
 		} {
-			if got := sendRequest(s, nil, token, "GET", "/v1/namespaces/default/pods/web/proxy/"+path); got.Code != want {
+			got := sendRequest(s, nil, token, "GET", "/v1/namespaces/default/pods/web/proxy/"+path)
+			if got.Code != want {
 				t.Errorf("%s: got %d %s, want %d", path, got.Code, got.Body, want)
 			}
 		}

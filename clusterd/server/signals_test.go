@@ -48,7 +48,7 @@ func TestGossipOfHollowNodes(t *testing.T) {
 }
 
 // TestMachinesOfSilentNodes checks that the machine of a silent node is probed at its gossip
-// address. A hollow node ends with its process, so its machine is not probed.
+// address, also if a gossip member claims to stand for it.
 func TestMachinesOfSilentNodes(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -68,9 +68,9 @@ func TestMachinesOfSilentNodes(t *testing.T) {
 	silent := map[string]string{"h-1": l.Addr().String(), "w1": l.Addr().String(), "w2": ""}
 
 	got := s.Machines(silent)
-	if got["h-1"].State != health.MachineSilent || got["w1"].State != health.MachineUnknown ||
+	if got["h-1"].State != health.MachineUnknown || got["w1"].State != health.MachineUnknown ||
 		got["w2"].State != health.MachineSilent {
-		t.Errorf("before the probe: got %v, want h-1 and w2 silent, and w1 unknown", got)
+		t.Errorf("before the probe: got %v, want w2 silent, and the others unknown", got)
 	}
 
 	testkit.Eventually(t, "the probe has a result", func() bool {

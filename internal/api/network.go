@@ -121,8 +121,12 @@ func (s NetworkSpec) IsEdge(n *Node) bool {
 }
 
 // SuggestEdges returns how to make some of the nodes edges, as a part of a sentence.
-func SuggestEdges(nodes []*Node) string {
-	const why = "by default, nodes of pools and tainted nodes are no edges, because an edge gets the keys of all routes. "
+func (s NetworkSpec) SuggestEdges(nodes []*Node) string {
+	const why = "by default, an edge has no taint and no pool, because it gets the keys of all routes. "
+
+	if len(Deref(s.Edge).Nodes) > 0 {
+		return "none has the labels in edge.nodes of clusterd_network. Label a node, or change these"
+	}
 
 	for _, n := range nodes {
 		if pool := PoolOf(n); pool != "" && len(n.Spec.Taints) == 0 {

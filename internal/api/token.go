@@ -172,5 +172,5 @@ func (s TokenSpec) WithDefaults() TokenSpec { return s }
 // TokenStatus is written by the API server.
 type TokenStatus struct {
 	Uses     int       `json:"uses" doc:"Number of joins with the token."`
-	LastUsed time.Time `json:"last_used,omitzero" doc:"When the token was last used. For the token of a user, that may have been up to ten minutes later."`
+	LastUsed time.Time `json:"last_used,omitzero" doc:"When the token was last used. For the token of a user, it lags by up to ten minutes."`
 }

@@ -399,7 +399,7 @@ func listServerProblems(s *api.Server, all []*api.Server) (problems []*api.Probl
 	if st.Throttled != "" {
 		problems = append(problems, &api.Problem{
 			Reason:  api.ReasonCallerThrottled,
-			Message: "refuses some requests of a caller who has too many open",
+			Message: "is rate limiting a caller with too many open requests",
 			Detail:  st.Throttled + " has exhausted its limits: slow it down, or revoke its credential",
 		})
 	}

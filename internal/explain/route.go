@@ -268,7 +268,7 @@ func (x *explanation) addEdges(s RouteState) {
 	default:
 		fix := "Start a node that is an edge."
 		if !slices.ContainsFunc(s.Nodes, s.Network.Effective.IsEdge) {
-			fix = "No node is an edge: " + api.SuggestEdges(s.Nodes) + "."
+			fix = "No node is an edge: " + s.Network.Effective.SuggestEdges(s.Nodes) + "."
 		}
 
 		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes", fix))

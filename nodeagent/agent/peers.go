@@ -78,7 +78,14 @@ func (p *peerProbe) setNodes(all []*api.Node) {
 	defer p.mu.Unlock()
 
 	for name, peer := range peers {
-		if _, isKnown := p.peers[name]; !isKnown && peer.lostRounds == suspectRounds {
+		if peer.lostRounds != suspectRounds {
+			continue
+		}
+
+		if known, isKnown := p.peers[name]; isKnown {
+			peer.lostRounds = known.lostRounds // see update
+			peers[name] = peer
+		} else {
 			p.wake.Notify()
 		}
 	}
@@ -195,6 +202,7 @@ func (p *peerProbe) round(ctx context.Context) error {
 	for _, peer := range p.peers {
 		addresses = append(addresses, peer.address)
 	}
+
 	p.mu.Unlock()
 
 	if len(addresses) == 0 {
@@ -223,6 +231,12 @@ func (p *peerProbe) update(reached map[netip.Addr]bool) (changed bool) {
 		if !probed {
 			// setNodes has added this peer while the round was running.
 			continue
+		}
+
+		// A suspect can stay one for days. If it answers, a short outage must not count more than for other nodes.
+		if answered && peer.lostRounds == suspectRounds {
+			peer.lostRounds = lostRounds
+			p.peers[name] = peer
 		}
 
 		if isReportedReachable := !p.lost[name]; answered == isReportedReachable {

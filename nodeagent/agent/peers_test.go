@@ -145,3 +145,26 @@ func TestAllNodesCheckASuspect(t *testing.T) {
 		}
 	})
 }
+
+func TestASuspectThatAnswersSurvivesAShortOutage(t *testing.T) {
+	all := probedNodes(50)
+	for _, n := range all {
+		n.Status.Health.Reason = api.ReasonLinksBroken
+	}
+
+	p := newPeerProbe("w0", nil, nil, hclog.NewNullLogger())
+
+	for _, isAnswered := range []bool{true, false, false, false} {
+		reached := map[netip.Addr]bool{}
+		for _, n := range all {
+			reached[netip.MustParseAddr(n.Status.ProbeAddress)] = isAnswered
+		}
+
+		p.setNodes(all)
+		p.update(reached)
+	}
+
+	if got := p.unreachable(); len(got) > 0 {
+		t.Errorf("got the unreachable nodes %v, want none", got)
+	}
+}

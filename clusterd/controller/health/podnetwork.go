@@ -72,7 +72,7 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 			}
 		case !isAtFault[i]:
 			h.Reason = api.ReasonLinksBroken
-			h.Message = message + ". No pod is moved, because either end may be at fault: drain the node that is"
+			h.Message = message + ". No pod is moved, because either end may be at fault: drain the faulty node"
 		case keepsPods:
 			h.Reason = api.ReasonLinksBroken
 			h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + message

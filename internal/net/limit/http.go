@@ -152,8 +152,11 @@ func limitRequests(next http.Handler) http.Handler {
 
 		next.ServeHTTP(w, r)
 
-		// The server sends the end of the response, and all of a small one, after its handler has returned.
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(WriteTimeout))
+		// The server sends the end of the response, and all of a small one, after its handler has returned. For a
+		// stream that its client has reset, nothing would stop the timer, which keeps the stream in memory.
+		if r.ProtoMajor == 1 || r.Context().Err() == nil {
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(WriteTimeout))
+		}
 	})
 }
 
@@ -237,7 +240,8 @@ type streamCounter struct {
 	lastID  uint32 // of the newest stream
 
 	mu   sync.Mutex
-	open map[uint32]int // the bytes that were charged, by stream
+	open map[uint32]int // the bytes of the body that have arrived, by stream
+	body int            // their sum
 }
 
 // Read never crosses the end of a frame. So it does not hold back the request that authenticates the connection
@@ -253,15 +257,14 @@ func (s *streamCounter) Read(p []byte) (int, error) {
 
 			if id > s.lastID { // otherwise these are trailers
 				s.lastID = id
-				s.resize(id, func(int) int { return streamBytes })
+				s.change(func() { s.open[id] = 0 })
 			}
 		case http2.FrameData:
-			s.resize(id, func(bytes int) int {
-				if bytes == 0 { // the server drops the data of a stream that has ended
-					return 0
+			s.change(func() {
+				if _, isOpen := s.open[id]; isOpen { // the server drops the data of a stream that has ended
+					s.open[id] += int(frame.Length)
+					s.body += int(frame.Length)
 				}
-
-				return min(bytes+int(frame.Length), windowBytes)
 			})
 		case http2.FrameRSTStream:
 			s.end(id)
@@ -290,20 +293,21 @@ func (s *streamCounter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (s *streamCounter) end(id uint32) { s.resize(id, func(int) int { return 0 }) }
+func (s *streamCounter) end(id uint32) {
+	s.change(func() {
+		s.body -= s.open[id]
+		delete(s.open, id)
+	})
+}
 
-// resize changes the bytes of a stream. They are 0 for one that is not open.
-func (s *streamCounter) resize(id uint32, compute func(before int) int) {
+// change calls update with the lock held, and charges the difference that it makes.
+func (s *streamCounter) change(update func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	before := s.open[id]
-	after := compute(before)
+	count := func() int { return len(s.open)*streamBytes + min(s.body, windowBytes) }
+	before := count()
 
-	s.open[id] = after
-	if after == 0 {
-		delete(s.open, id)
-	}
-
-	s.conn.charge(after - before)
+	update()
+	s.conn.charge(count() - before)
 }

@@ -19,7 +19,7 @@ type User struct {
 const (
 	connBytes   = 64 << 10 // the buffers of TLS and HTTP, and goroutines
 	streamBytes = 40 << 10 // a request with the largest headers of HTTP/2, and its goroutine
-	windowBytes = 1 << 20  // the most of a body that HTTP/2 buffers for a handler
+	windowBytes = 1 << 20  // the most that a connection of HTTP/2 buffers of all its bodies
 	// headerFactor is how much memory a byte of tiny HTTP/1.1 headers takes.
 	headerFactor = 16
 	// overdraftBytes is how far a user can exceed a budget before its connections are closed. That leaves room to
@@ -70,6 +70,7 @@ func (b *Budget) ReportExceeded() {
 			heaviest = user
 		}
 	}
+
 	b.mu.Unlock()
 
 	if heaviest != "" {

@@ -177,11 +177,11 @@ func TestEndedRequestsCostNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startMetered(t)
 
-		deaf := s.connectHTTP2("ann", 0)
-		deaf.send(1, anonymousGet, 1)
+		stalled := s.connectHTTP2("ann", 0)
+		stalled.send(1, anonymousGet, 1)
 
 		// The client ends one stream, and the server the other.
-		_ = http2.NewFramer(deaf, nil).WriteRSTStream(1, http2.ErrCodeCancel)
+		_ = http2.NewFramer(stalled, nil).WriteRSTStream(1, http2.ErrCodeCancel)
 		time.Sleep(WriteTimeout + time.Second)
 
 		old := s.connect("http/1.1")
@@ -191,7 +191,7 @@ func TestEndedRequestsCostNothing(t *testing.T) {
 			t.Errorf("got %d bytes, want those of two connections", got)
 		}
 
-		deaf.Close()
+		stalled.Close()
 		old.Close()
 
 		if got := s.countBytes("ann"); got != 0 || s.budget.drawn != 0 {

@@ -40,6 +40,7 @@ func (s *Store) MeasureTeams(ctx context.Context) map[string]diskspace.Amount {
 			byTeam[team] = append(byTeam[team], img)
 		}
 	}
+
 	s.mu.Unlock()
 
 	held := map[string]diskspace.Amount{}
@@ -69,20 +70,20 @@ func sumPulled(images []runtime.Image) (sum diskspace.Amount) {
 }
 
 // limitToShare returns a function that calls get within the team's share of the disk. If the image does not fit, it
-// removes the unused images and tries once more.
+// removes the team's unused images and tries once more.
 func (s *Store) limitToShare(ctx context.Context, get getFunc) getFunc {
 	return func(f runtime.Fetch) (runtime.Image, error) {
 		f.Held = s.MeasureTeams(ctx)[f.Team]
 
 		img, err := get(f)
-		if errors.Is(err, syscall.ENOSPC) && s.removeUnusedPulled(ctx) > 0 {
+		if errors.Is(err, syscall.ENOSPC) && s.removeUnusedPulled(ctx, f.Team) > 0 {
 			f.Held = s.MeasureTeams(ctx)[f.Team]
 			img, err = get(f)
 		}
 
 		if errors.Is(err, syscall.ENOSPC) {
-			advice := fmt.Sprintf("the other images of namespace %s take %d MiB on this node, and a fifth of the room "+
-				"for its images must stay free: use fewer or smaller images, or free space on the node",
+			advice := fmt.Sprintf("the other images of namespace %s take %d MiB on this node, and this one exceeds "+
+				"their share of its disk: use fewer or smaller images, or free space on the node",
 				f.Team, f.Held.Bytes>>20)
 			err = &runtime.PullError{Err: err, Advice: advice}
 		}
@@ -91,14 +92,16 @@ func (s *Store) limitToShare(ctx context.Context, get getFunc) getFunc {
 	}
 }
 
-// removeUnusedPulled removes the pulled images that no pod needs, and returns their number. It removes all of them,
-// because the size of the image that needs the room is not known before it is unpacked.
-func (s *Store) removeUnusedPulled(ctx context.Context) int {
+// removeUnusedPulled removes the images that a team has pulled and no pod needs, and returns their number. It removes
+// all of them, because the size of the image that needs the room is not known before it is unpacked.
+func (s *Store) removeUnusedPulled(ctx context.Context, team string) int {
 	all, _ := s.rt.Images(ctx) // the caller reports the full disk
-	all = slices.DeleteFunc(all, func(img runtime.Image) bool { return api.IsNameOnNodes(img.Reference) })
 	inUse := s.inUse(ctx)
 
 	s.mu.Lock()
+	all = slices.DeleteFunc(all, func(img runtime.Image) bool {
+		return api.IsNameOnNodes(img.Reference) || s.records[img.Reference].Team != team
+	})
 	p := planCollect(all, s.records, inUse, math.MaxInt64, time.Now())
 	s.mu.Unlock()
 

@@ -98,5 +98,9 @@ func TestUnusedImagesMakeRoomInAShare(t *testing.T) {
 		if err := pull("shop", "web:3"); err != nil {
 			t.Errorf("with an unused image: got %v, want no error", err)
 		}
+
+		if s.MeasureTeams(t.Context())["blog"].Bytes == 0 {
+			t.Error("the unused image of another team was removed")
+		}
 	})
 }

@@ -34,6 +34,11 @@ func warnAboutEdges(_ context.Context, run *dryRun, p *Plan) error {
 		return err
 	}
 
+	network, err := after.Network()
+	if err != nil {
+		return err
+	}
+
 	lost := slices.DeleteFunc(was, func(name string) bool { return name == "" || slices.Contains(edges, name) })
 
 	switch {
@@ -41,7 +46,7 @@ func warnAboutEdges(_ context.Context, run *dryRun, p *Plan) error {
 		p.warn(api.PlanWarning{
 			Reason:   api.WarnUnserved,
 			Summary:  "No node serves routes",
-			Message:  "No node is an edge: " + api.SuggestEdges(nodes) + ".",
+			Message:  "No node is an edge: " + network.Effective.SuggestEdges(nodes) + ".",
 			Requires: api.Networks.Ref("", api.NetworkName),
 		})
 	case len(lost) > 0:
@@ -69,8 +74,16 @@ func listEdges(snap *state.Snapshot) (nodes []*api.Node, edges []string, err err
 	}
 
 	pools, err := state.ViewAll(snap, api.NodePools)
+	nodes = slices.Clone(nodes)
+
 	for _, pool := range pools {
-		nodes = append(slices.Clip(nodes), api.AsNodeOf(pool, api.Node{}))
+		for i, n := range nodes {
+			if api.PoolOf(n) == pool.Meta.Name { // a controller passes a change of the pool on
+				nodes[i] = api.AsNodeOf(pool, *n)
+			}
+		}
+
+		nodes = append(nodes, api.AsNodeOf(pool, api.Node{}))
 	}
 
 	for _, n := range nodes {

@@ -7,7 +7,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var nodePoolRules = Rules{prepare: checkPoolMeta} // admit would not see a change of only the labels
+var nodePoolRules = Rules{
+	prepare: checkPoolMeta, // admit would not see a change of only the labels
+	plan:    warnAboutEdges,
+}
 
 func checkPoolMeta(_ *Txn, _ *state.Object, pool *Write) (*Write, error) {
 	if err := api.CheckName(pool.Meta.Name + "-" + strings.Repeat("x", api.PoolSuffixLength)); err != nil {

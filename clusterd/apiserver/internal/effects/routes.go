@@ -138,7 +138,8 @@ func (v view) findRoutesWithoutEdge() (faults []fault) {
 		return nil
 	}
 
-	cause := api.Cause{Reason: api.ReasonNoEdge, Message: "no node serves routes: " + api.SuggestEdges(v.listNodes())}
+	advice := network.Effective.SuggestEdges(v.listNodes())
+	cause := api.Cause{Reason: api.ReasonNoEdge, Message: "no node serves routes: " + advice}
 
 	v.snap.Each(state.Routes.Prefix(""), "", func(route *state.Object) bool {
 		faults = append(faults, newUnservedFault(route.Ref(), "", api.ObjectCause{Cause: cause}))

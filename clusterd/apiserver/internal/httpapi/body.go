@@ -29,6 +29,10 @@ func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error)
 		size = min(size, r.ContentLength)
 	}
 
+	if !limit.HasRoom(r.Request, int(size)) {
+		return nil, api.Errorf(api.TooMany, "%s sends too many large requests at once", r.By.Identity)
+	}
+
 	stop := r.releaseSlotsIfSlow()
 	release := limit.Charge(r.Request, int(size))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBytes))

@@ -16,6 +16,8 @@ const (
 	slotTimeout = time.Second
 	// pagerTimeout replaces limit.WriteTimeout for a response that a person may read in a pager.
 	pagerTimeout = 15 * time.Minute
+	// stallTime is how long a write takes before the buffer of its source counts as full.
+	stallTime = 200 * time.Millisecond
 )
 
 // BoundedWriter is the writer of every response. It bounds what a client costs that does not read: a write holds no
@@ -26,6 +28,8 @@ type BoundedWriter struct {
 	request    *Request
 	timeout    time.Duration
 	keepsSlots bool // RespondLarge releases them
+	// sourceBytes is how much the source of the response buffers while the client does not read.
+	sourceBytes int
 }
 
 // NewBoundedWriter returns the writer for the response to r.
@@ -36,6 +40,10 @@ func NewBoundedWriter(w http.ResponseWriter, r *Request) *BoundedWriter {
 
 // AllowPager gives the client of a stream, such as a log, minutes instead of seconds to read on.
 func (r *Request) AllowPager() { r.writer.timeout = pagerTimeout }
+
+// ChargeStalls counts bytes against the memory of the caller while it does not read. The source of the response, such
+// as a tunnel, buffers that much then. A constant charge would refuse the logs of an app with a hundred pods.
+func (r *Request) ChargeStalls(bytes int) { r.writer.sourceBytes = bytes }
 
 // Unwrap is for http.ResponseController.
 func (w *BoundedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
@@ -72,16 +80,35 @@ func (w *BoundedWriter) beginWrite() (stop func()) {
 		w.request.ReleaseSlots()
 	}
 
-	expired := make(chan struct{})
-	timer := time.AfterFunc(w.timeout, func() {
-		defer close(expired)
-
+	stopDeadline := callAfter(w.timeout, func() {
 		_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now()) // not all support deadlines
+	})
+	if w.sourceBytes == 0 {
+		return stopDeadline
+	}
+
+	release := func() {}
+	stopCharge := callAfter(stallTime, func() { release = limit.Charge(w.request.Request, w.sourceBytes) })
+
+	return func() {
+		stopDeadline()
+		stopCharge()
+		release()
+	}
+}
+
+// callAfter is time.AfterFunc, whose stop waits for f: a response must not be used after its handler has returned.
+func callAfter(delay time.Duration, f func()) (stop func()) {
+	done := make(chan struct{})
+	timer := time.AfterFunc(delay, func() {
+		defer close(done)
+
+		f()
 	})
 
 	return func() {
 		if !timer.Stop() {
-			<-expired // a response must not be used after its handler has returned
+			<-done
 		}
 	}
 }

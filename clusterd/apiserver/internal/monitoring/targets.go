@@ -74,7 +74,19 @@ func (h *Handler) serveTargets(w http.ResponseWriter, r *httpapi.Request) error 
 
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set(api.HeaderRevision, strconv.FormatInt(v.snap.Revision, 10))
-	httpapi.RespondLarge(w, r, func(out *bufio.Writer) { _, _ = out.Write(append(state.Marshal(targets), '\n')) })
+	httpapi.RespondLarge(w, r, func(out *bufio.Writer) {
+		_ = out.WriteByte('[')
+
+		for i, target := range targets { // all in one write could exceed the memory budget of the caller
+			if i > 0 {
+				_ = out.WriteByte(',')
+			}
+
+			_, _ = out.Write(state.Marshal(target))
+		}
+
+		_, _ = out.WriteString("]\n")
+	})
 
 	return nil
 }

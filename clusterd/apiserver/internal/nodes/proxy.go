@@ -11,7 +11,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Only these headers pass the proxy, in both directions. A pod never sees a credential of the caller. The
@@ -56,7 +55,7 @@ func (m *Manager) servePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 	r, stop := r.WithRevocation(m.Connections, r.Action(r.Permission, nil))
 	defer stop()
 
-	defer limit.Charge(r.Request, tunnelBytes)()
+	r.ChargeStalls(tunnelBytes)
 
 	query := url.Values{"port": {r.PathValue("port")}, "path": {podURL(r)}}
 	target := "http://" + node + "/v1/pods/" + url.PathEscape(pod.Meta.UID) + "/proxy?" + query.Encode()

@@ -145,7 +145,7 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 	return answer
 }
 
-// By default every node is an edge, but the load balancer of a large cluster uses few of them. With more than
+// By default most nodes are edges, but the load balancer of a large cluster uses few of them. With more than
 // manyEdges, an edge without traffic is not asked again for quietPerEdge times the number of edges. So a server asks
 // at most about 50 quiet edges a second, whatever the size of the cluster.
 const (

@@ -225,7 +225,11 @@ func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentReq
 	defer stop()
 
 	r.AllowPager()
-	defer limit.Charge(r.Request, tunnelBytes)()
+	r.ChargeStalls(tunnelBytes)
+
+	if r.Header.Get("Upgrade") != "" { // its writes bypass w
+		defer limit.Charge(r.Request, tunnelBytes)()
+	}
 
 	target, recipient := to.getTarget()
 	target.RawQuery = r.URL.RawQuery

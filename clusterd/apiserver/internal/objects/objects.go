@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/effects"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/flowcontrol"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -31,6 +32,9 @@ type Handler struct {
 	ResolveTrust admission.TrustResolver
 	Effects      *effects.Finder
 	EffectsQueue *flowcontrol.Queue
+
+	// Audit records a watch when it begins.
+	Audit func(*httpapi.Request)
 
 	// AskEdges returns which nodes serve the current revision of a route.
 	AskEdges func(

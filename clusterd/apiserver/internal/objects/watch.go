@@ -51,6 +51,7 @@ func (h *Handler) ServeWatch(w http.ResponseWriter, r *httpapi.Request, sel *sta
 	r, release := r.UntilCutOff(h.Cache)
 	defer release()
 
+	h.Audit(r)
 	setStreamHeaders(w, snap.Revision)
 
 	// Only the first round sends the existing objects.
