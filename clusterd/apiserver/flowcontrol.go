@@ -70,7 +70,8 @@ func checkBudget(r *request, user limit.User) error {
 	user.Budget.ReportExceeded()
 
 	return api.Errorf(api.TooMany,
-		"%s has too many connections, open requests or unread responses on this server: end some", user.Name)
+		"%s has too many connections, open requests or unread responses for the memory that other callers leave: "+
+			"end some, or see clusterd status", user.Name)
 }
 
 // throttleMemory is how long the status of a server names a caller who has exhausted a limit.

@@ -30,10 +30,17 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 		voterSizes[getVoter(nodes[i])]++
 	}
 
+	// Nodes that are down count, too. A reboot of the only other node must not give a pool one vote for each of its own.
+	isOnePool := !slices.ContainsFunc(nodes, func(n *api.Node) bool { return getVoter(n) != getVoter(nodes[0]) })
+
+	judge := func(i int, peers map[int]bool) bool {
+		_, hasFirewall := findFirewallProblem(nodes[i]) // its own report, so one broken link confirms it
+		return hasFirewall || isOutvoted(nodes, i, peers, voterSizes, isOnePool)
+	}
+
 	isAtFault := map[int]bool{}
 	for i, peers := range links {
-		_, hasFirewall := findFirewallProblem(nodes[i]) // its own report, so one broken link confirms it
-		isAtFault[i] = hasFirewall || isOutvoted(nodes, i, peers, voterSizes)
+		isAtFault[i] = judge(i, peers)
 	}
 
 	suspects := chooseSuspects(nodes, links, isAtFault)
@@ -52,6 +59,20 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 
 	isMassFailure := affected >= 2 && 2*affected > withPods // a single node is no mass failure, even with all pods
 	for _, i := range suspects {
+		// An isolated node reaches nobody. It must not vote, or one more voter could isolate any other.
+		if !isMassFailure && isAtFault[i] {
+			isAtFault[i] = judge(i, links[i])
+		}
+
+		if !isMassFailure && isAtFault[i] {
+			voterSizes[getVoter(nodes[i])]--
+			maps.DeleteFunc(voterSizes, func(_ api.Ref, size int) bool { return size == 0 })
+
+			for peer := range links[i] {
+				delete(links[peer], i)
+			}
+		}
+
 		var peers []string
 		for peer := range links[i] {
 			peers = append(peers, nodes[peer].Meta.Name)
@@ -72,7 +93,7 @@ func CheckPodNetwork(nodes []*api.Node, healths []api.NodeHealth, hasPods func(n
 			}
 		case !isAtFault[i]:
 			h.Reason = api.ReasonLinksBroken
-			h.Message = message + ". No pod is moved, because either end may be at fault: drain the faulty node"
+			h.Message = message + ". No pod is moved, because either end may be at fault, or lie"
 		case keepsPods:
 			h.Reason = api.ReasonLinksBroken
 			h.Message = "its pods are not moved, because most nodes do not reach each other's pods: " + message
@@ -95,12 +116,12 @@ func getVoter(n *api.Node) api.Ref {
 
 // isOutvoted reports whether most other voters cannot reach node i. peers are the nodes to which its links are broken,
 // and voterSizes has the number of nodes of each voter. A pool votes as most of its nodes do.
-func isOutvoted(nodes []*api.Node, i int, peers map[int]bool, voterSizes map[api.Ref]int) bool {
+func isOutvoted(nodes []*api.Node, i int, peers map[int]bool, voterSizes map[api.Ref]int, isOnePool bool) bool {
 	// One vote is never enough: of two voters, each would outvote the other.
 	isMajority := func(votes, voters int) bool { return votes >= 2 && 2*votes > voters }
 	own := getVoter(nodes[i])
 
-	if len(voterSizes) == 1 { // the cluster is one pool, so nobody is trusted more than its nodes
+	if isOnePool { // nobody is trusted more than its nodes
 		return isMajority(len(peers), voterSizes[own]-1)
 	}
 
@@ -194,7 +215,7 @@ func findBrokenLinks(nodes []*api.Node, voting map[string]int) map[int]map[int]b
 	return links
 }
 
-// chooseSuspects returns nodes without which no broken link would be left. It repeatedly takes the most suspicious one.
+// chooseSuspects returns nodes without which no broken link would be left. The most suspicious one is first.
 func chooseSuspects(nodes []*api.Node, links map[int]map[int]bool, isAtFault map[int]bool) (suspects []int) {
 	broken := map[int]int{} // number of broken links to nodes that are no suspects
 	for i, peers := range links {
@@ -204,7 +225,6 @@ func chooseSuspects(nodes []*api.Node, links map[int]map[int]bool, isAtFault map
 	for {
 		candidates := slices.DeleteFunc(slices.Collect(maps.Keys(broken)), func(i int) bool { return broken[i] == 0 })
 		if len(candidates) == 0 {
-			slices.Sort(suspects)
 			return suspects
 		}
 

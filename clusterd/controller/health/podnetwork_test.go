@@ -122,3 +122,41 @@ func TestANodeThatNobodyReachesIsTakenOutOfService(t *testing.T) {
 		}
 	})
 }
+
+// A liar may wait until the cluster is weak.
+func TestAFaultGivesAPoolNoMajority(t *testing.T) {
+	newCluster := func() []*api.Node {
+		nodes := []*api.Node{{Meta: api.Meta{Name: "w1"}}, {Meta: api.Meta{Name: "w2"}}}
+		for _, name := range []string{"p1", "p2", "p3"} {
+			pool := &api.NodePool{Meta: api.Meta{Name: "spot"}}
+			nodes = append(nodes, api.AsNodeOf(pool, api.Node{Meta: api.Meta{Name: name}}))
+		}
+
+		return nodes
+	}
+
+	t.Run("a node has lost its network", func(t *testing.T) {
+		nodes := newCluster()
+		nodes[1].Status.Unreachable = []string{"w1", "p1", "p2", "p3"}
+		judge(nodes)
+
+		nodes[0].Status.Unreachable = []string{"p1", "p2", "p3"}
+
+		if got := judge(nodes); !got[0].Schedulable() || got[1].Schedulable() {
+			t.Errorf("got %+v, want w1 in service, and w2 isolated", got)
+		}
+	})
+
+	t.Run("all other nodes are down", func(t *testing.T) {
+		nodes := newCluster()
+		nodes[2].Status.Unreachable = []string{"p2", "p3"}
+
+		healths := slices.Repeat([]api.NodeHealth{{Verdict: api.VerdictReady}}, len(nodes))
+		healths[0].Verdict = api.VerdictDead
+		healths[1].Verdict = api.VerdictDead
+
+		if CheckPodNetwork(nodes, healths, func(string) bool { return true }); !healths[2].Schedulable() {
+			t.Errorf("got %+v, want p1 in service", healths[2])
+		}
+	})
+}

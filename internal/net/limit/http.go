@@ -76,7 +76,7 @@ func ConfigureHTTP(server *http.Server) {
 	server.TLSNextProto[http2.NextProtoTLS] = func(_ *http.Server, c *tls.Conn, handler http.Handler) {
 		conn, _ := Unwrap[*Conn](c)
 
-		counter := &streamCounter{Conn: c, conn: conn, open: map[uint32]int{}}
+		counter := &streamCounter{Conn: c, conn: conn, open: map[uint32]int{}, isReset: map[uint32]bool{}}
 		counter.in.payload = len(http2.ClientPreface) // it comes before the first frame
 
 		// This method is how net/http passes the context to x/net.
@@ -126,6 +126,21 @@ func Charge(r *http.Request, bytes int) (release func()) {
 	return func() { conn.charge(-bytes) }
 }
 
+// TryCharge is Charge for a request that can be refused. If the budget lacks the room, it charges nothing.
+func TryCharge(r *http.Request, bytes int) (release func(), ok bool) {
+	conn := getConn(r)
+	if conn == nil {
+		return func() {}, true
+	}
+
+	if _, excess := conn.account.add(bytes); excess > 0 {
+		conn.charge(-bytes)
+		return nil, false
+	}
+
+	return func() { conn.charge(-bytes) }, true
+}
+
 // HasRoom reports whether the user of a request's connection is within the budget with further bytes.
 func HasRoom(r *http.Request, bytes int) bool {
 	conn := getConn(r)
@@ -151,6 +166,11 @@ func limitRequests(next http.Handler) http.Handler {
 		}
 
 		next.ServeHTTP(w, r)
+
+		// The server would discard an unread body later, when it counts as the headers of the next request.
+		if r.ProtoMajor == 1 && w.Header().Get("Connection") != "close" && r.Header.Get("Expect") == "" {
+			_ = r.Body.Close()
+		}
 
 		// The server sends the end of the response, and all of a small one, after its handler has returned. For a
 		// stream that its client has reset, nothing would stop the timer, which keeps the stream in memory.
@@ -182,6 +202,12 @@ func (c *Conn) beginHTTP1(r *http.Request) (end func()) {
 		c.isBetweenRequests.Store(true)
 	}
 }
+
+const (
+	maxBacklog   = 10_000      // frames, beyond which the server closes a connection
+	framesPerKiB = 16          // of that backlog
+	resetTime    = time.Second // for which a stream that was reset is still charged
+)
 
 // frameHeaderBytes is the size of the header of an HTTP/2 frame: three bytes of length, the type, the flags, and the
 // stream (RFC 9113, 4.1).
@@ -239,9 +265,12 @@ type streamCounter struct {
 	in, out frameScanner
 	lastID  uint32 // of the newest stream
 
-	mu   sync.Mutex
-	open map[uint32]int // the bytes of the body that have arrived, by stream
-	body int            // their sum
+	mu      sync.Mutex
+	isReset map[uint32]bool
+	open    map[uint32]int // the bytes of the body that have arrived, by stream
+	body    int            // their sum
+	// backlog is how many answers to frames, such as pings, the server may have queued. It sends them before all else.
+	backlog int
 }
 
 // Read never crosses the end of a frame. So it does not hold back the request that authenticates the connection
@@ -251,6 +280,8 @@ func (s *streamCounter) Read(p []byte) (int, error) {
 	needsSlot := false
 
 	s.in.scan(p[:n], func(frame http2.FrameHeader) {
+		s.change(func() { s.backlog = min(s.backlog+1, maxBacklog) })
+
 		switch id := frame.StreamID; frame.Type {
 		case http2.FrameHeaders:
 			needsSlot = s.lastID > 0
@@ -267,7 +298,7 @@ func (s *streamCounter) Read(p []byte) (int, error) {
 				}
 			})
 		case http2.FrameRSTStream:
-			s.end(id)
+			s.endLater(id)
 		}
 	})
 
@@ -285,6 +316,14 @@ func (s *streamCounter) Write(p []byte) (int, error) {
 
 	s.out.scan(p[:n], func(frame http2.FrameHeader) {
 		canEnd := frame.Type == http2.FrameData || frame.Type == http2.FrameHeaders
+
+		s.change(func() {
+			s.backlog = max(s.backlog-1, 0)
+			if canEnd {
+				s.backlog = 0
+			}
+		})
+
 		if frame.Type == http2.FrameRSTStream || (canEnd && frame.Flags.Has(http2.FlagDataEndStream)) {
 			s.end(frame.StreamID)
 		}
@@ -297,7 +336,19 @@ func (s *streamCounter) end(id uint32) {
 	s.change(func() {
 		s.body -= s.open[id]
 		delete(s.open, id)
+		delete(s.isReset, id)
 	})
+}
+
+// endLater ends a stream that the client has reset. Its handler may not even have started (CVE-2023-44487).
+func (s *streamCounter) endLater(id uint32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if _, isOpen := s.open[id]; isOpen && !s.isReset[id] {
+		s.isReset[id] = true
+		time.AfterFunc(resetTime, func() { s.end(id) })
+	}
 }
 
 // change calls update with the lock held, and charges the difference that it makes.
@@ -305,9 +356,14 @@ func (s *streamCounter) change(update func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	count := func() int { return len(s.open)*streamBytes + min(s.body, windowBytes) }
+	count := func() int {
+		return len(s.open)*streamBytes + min(s.body, windowBytes) + s.backlog/framesPerKiB<<10
+	}
 	before := count()
 
 	update()
-	s.conn.charge(count() - before)
+
+	if after := count(); after != before {
+		s.conn.charge(after - before)
+	}
 }

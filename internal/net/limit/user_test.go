@@ -3,11 +3,13 @@ package limit
 import (
 	"bytes"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -69,8 +71,8 @@ func (s *meteredServer) connect(protocol string) *meteredClient {
 	}
 
 	go func() {
-		_, _ = io.Copy(io.Discard, c.Conn)
-		c.isClosed.Store(true)
+		_, err := io.Copy(io.Discard, c.Conn)
+		c.isClosed.Store(!errors.Is(err, os.ErrDeadlineExceeded))
 	}()
 
 	return c
@@ -140,6 +142,15 @@ func TestAUserPaysForAllThatItsConnectionsHold(t *testing.T) {
 
 			return c
 		},
+		"streams that it resets": func(s *meteredServer) *meteredClient {
+			c := s.connectHTTP2("thief", 0)
+			for range 120 {
+				c.send(1, anonymousGet, 0)
+				_ = http2.NewFramer(c, nil).WriteRSTStream(2*c.streams-1, http2.ErrCodeCancel)
+			}
+
+			return c
+		},
 		"headers that never end": func(s *meteredServer) (c *meteredClient) {
 			for range 3 {
 				c = s.connect("http/1.1")
@@ -173,6 +184,31 @@ func TestAUserPaysForAllThatItsConnectionsHold(t *testing.T) {
 	}
 }
 
+func TestUnreadAnswersToPingsAreCharged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startMetered(t)
+		c := s.connectHTTP2("thief", 1<<16)
+
+		ping := func() (bytes int) {
+			for range 2000 {
+				_ = http2.NewFramer(c, nil).WritePing(false, [8]byte{})
+			}
+
+			return s.countBytes("thief") - connBytes
+		}
+
+		if got := ping(); got != 0 {
+			t.Errorf("while it reads: got %d further bytes, want 0", got)
+		}
+
+		_ = c.SetReadDeadline(time.Now())
+
+		if got := ping(); got < 64<<10 {
+			t.Errorf("got %d further bytes, want at least 64 KiB", got)
+		}
+	})
+}
+
 func TestEndedRequestsCostNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startMetered(t)
@@ -186,6 +222,8 @@ func TestEndedRequestsCostNothing(t *testing.T) {
 
 		old := s.connect("http/1.1")
 		_, _ = old.Write(bytes.Repeat([]byte("GET /ann HTTP/1.1\r\nHost: x\r\n\r\n"), 3))
+		_, _ = io.WriteString(old, "PUT /ann HTTP/1.1\r\nHost: x\r\nContent-Length: 50000\r\n\r\n")
+		_, _ = old.Write(make([]byte, 50_000)) // no handler reads it
 
 		if got := s.countBytes("ann"); got != 2*connBytes {
 			t.Errorf("got %d bytes, want those of two connections", got)

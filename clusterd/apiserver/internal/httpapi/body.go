@@ -29,16 +29,16 @@ func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error)
 		size = min(size, r.ContentLength)
 	}
 
-	if !limit.HasRoom(r.Request, int(size)) {
+	release, hasRoom := limit.TryCharge(r.Request, int(size))
+	if !hasRoom {
 		return nil, api.Errorf(api.TooMany, "%s sends too many large requests at once", r.By.Identity)
 	}
 
+	defer release()
+
 	stop := r.releaseSlotsIfSlow()
-	release := limit.Charge(r.Request, int(size))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBytes))
 	hasLostSlots := stop()
-
-	defer release()
 
 	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge {
 		return nil, api.Errorf(api.TooLarge, "the request body is larger than the limit of %d bytes", maxBytes)

@@ -1,10 +1,12 @@
 package httpapi
 
 import (
+	"context"
 	"net/http"
 	"slices"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
@@ -38,8 +40,17 @@ func NewBoundedWriter(w http.ResponseWriter, r *Request) *BoundedWriter {
 	return r.writer
 }
 
-// AllowPager gives the client of a stream, such as a log, minutes instead of seconds to read on.
-func (r *Request) AllowPager() { r.writer.timeout = pagerTimeout }
+// AllowPager gives the client of a stream, such as a log, minutes instead of seconds to read on, unless its permission
+// is revoked: see WithRevocation. The caller must call stop before its handler returns.
+func (r *Request) AllowPager() (stop func()) {
+	r.writer.timeout = pagerTimeout
+
+	return callLater(func(f func()) func() bool { return context.AfterFunc(r.Context(), f) }, func() {
+		if auth.RevocationReason(r.Context()) != nil {
+			_ = http.NewResponseController(r.writer).SetWriteDeadline(time.Now().Add(time.Second))
+		}
+	})
+}
 
 // ChargeStalls counts bytes against the memory of the caller while it does not read. The source of the response, such
 // as a tunnel, buffers that much then. A constant charge would refuse the logs of an app with a hundred pods.
@@ -97,17 +108,23 @@ func (w *BoundedWriter) beginWrite() (stop func()) {
 	}
 }
 
-// callAfter is time.AfterFunc, whose stop waits for f: a response must not be used after its handler has returned.
+// callAfter calls f after a delay, see callLater.
 func callAfter(delay time.Duration, f func()) (stop func()) {
+	return callLater(func(f func()) func() bool { return time.AfterFunc(delay, f).Stop }, f)
+}
+
+// callLater passes f to schedule. Its stop waits for f, because a response must not be used after its handler has
+// returned.
+func callLater(schedule func(f func()) (cancel func() bool), f func()) (stop func()) {
 	done := make(chan struct{})
-	timer := time.AfterFunc(delay, func() {
+	cancel := schedule(func() {
 		defer close(done)
 
 		f()
 	})
 
 	return func() {
-		if !timer.Stop() {
+		if !cancel() {
 			<-done
 		}
 	}

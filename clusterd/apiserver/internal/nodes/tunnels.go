@@ -224,7 +224,8 @@ func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentReq
 	r, stop := r.WithRevocation(m.Connections, to.action)
 	defer stop()
 
-	r.AllowPager()
+	defer r.AllowPager()()
+
 	r.ChargeStalls(tunnelBytes)
 
 	if r.Header.Get("Upgrade") != "" { // its writes bypass w
