@@ -69,6 +69,7 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 		With:      clip(r.Credential, maxAuditValue),
 		From:      r.RemoteAddr,
 		Program:   clip(r.UserAgent(), maxAuditValue),
+		Command:   clip(r.AuditedCommand, maxAuditValue),
 		Outcome:   OutcomeDone,
 		RequestID: clip(r.Header.Get(api.HeaderRequestID), maxAuditValue),
 	}

@@ -61,13 +61,14 @@ func (s *Server) describeUser(by state.Caller) limit.User {
 }
 
 // checkBudget refuses the request of a caller who holds too much memory.
-func checkBudget(r *request, user limit.User) error {
+func (s *Server) checkBudget(r *request, user limit.User) error {
 	// After authentication, a connection stays anonymous only if the budget has no room for it.
 	if user.Budget == nil || (!limit.IsAnonymous(r.Request) && limit.HasRoom(r.Request, 0)) {
 		return nil
 	}
 
 	user.Budget.ReportExceeded()
+	s.overBudget.Add(1)
 
 	return api.Errorf(api.TooMany,
 		"%s has too many connections, open requests or unread responses for the memory that other callers leave: "+

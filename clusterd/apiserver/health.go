@@ -154,6 +154,7 @@ func (s *Server) Stats(ctx context.Context) Stats {
 		Behind:   -1,
 	}
 	stats.Transactions, stats.Conflicts = s.committer.Transactions()
+	stats.Requests.Rejected = s.overBudget.Load()
 
 	for _, queue := range []*flowcontrol.Queue{s.userQueue, s.adminQueue} {
 		load := queue.Stats()

@@ -105,7 +105,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 
 	s.tokenUses.record(by.Token)
 
-	if err := cmp.Or(parseCallerHeaders(r), r.CheckDryRun(), checkBudget(r, user)); err != nil {
+	if err := cmp.Or(parseCallerHeaders(r), r.CheckDryRun(), s.checkBudget(r, user)); err != nil {
 		return err
 	}
 

@@ -229,6 +229,7 @@ type Server struct {
 	userQueue, adminQueue  *flowcontrol.Queue
 	userBudget, nodeBudget *limit.Budget
 	throttled              throttledCaller
+	overBudget             atomic.Int64 // requests that the budgets have refused
 	tokenUses              tokenUses
 	listSizes              sync.Map // *state.Kind to *atomic.Int64: estimated number of objects in a list
 	objects                *objects.Handler

@@ -312,9 +312,14 @@ func TestTheUseOfATokenLeavesTraces(t *testing.T) {
 		sendRequest(s, nil, token, "POST", pod+"exec?command=psql&command=hunter2")
 		sendRequest(s, nil, token, "POST", pod+"connect?port=5432")
 
+		run := httptest.NewRequest("POST", "/v1/namespaces/default/apps/web/one-off", strings.NewReader(`{"args":["nc"]}`))
+		run.Header.Set("Authorization", "Bearer "+token)
+		s.ServeHTTP(httptest.NewRecorder(), run)
+
 		_, entries := auditor.take()
 		for text, want := range map[string]bool{
 			`"kind":"Config"`: true, `"command":"psql"`: true, `"port":"5432"`: true, "hunter2": false,
+			`"command":"nc"`: true,
 		} {
 			if strings.Contains(entries, text) != want {
 				t.Errorf("got the entries\n%swant %s in them: %v", entries, text, want)

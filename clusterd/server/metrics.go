@@ -254,7 +254,7 @@ var (
 		"Slots of flow control that requests in progress use: one each, and one more for every 250 objects of a list.")
 	waitingDesc = newDesc("clusterd_api_requests_waiting", "Requests that wait for a slot.")
 	refusedDesc = newDesc("clusterd_api_requests_refused_total",
-		"Requests that flow control answered with 429, because their client had too many waiting "+
+		"Requests that flow control answered with 429, because their client had too many open or waiting, "+
 			"or they waited too long.")
 	commitsDesc  = newDesc("clusterd_store_transactions_total", "Committed transactions of this server.")
 	conflictDesc = newDesc("clusterd_store_conflicts_total",

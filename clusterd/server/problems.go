@@ -38,6 +38,8 @@ func (s *Server) recordProblems(ctx context.Context, cache *reconcile.Cache, fen
 		// HidesAffected keeps the names of apps out of a node's problems, whose readers may have no access to those
 		// apps.
 		cluster := explain.Cluster{IsPassive: snap.IsPassive(), HidesAffected: true}
+		cluster.Network = new(api.Deref(reconcile.Get(snap, api.Networks, "", api.NetworkName)).Effective)
+
 		for _, kind := range explain.ProblemKinds {
 			cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)
 		}

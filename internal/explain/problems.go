@@ -32,6 +32,8 @@ var ProblemKinds = []api.AnyKind{
 type Cluster struct {
 	Objects   []api.Any // of ProblemKinds, in any order. Pods need only the fields of view=brief
 	IsPassive bool      // the cluster was restored, and has not been activated yet
+	// Network is the effective spec of the network. It is nil if the caller may not read it.
+	Network *api.NetworkSpec
 	// HidesAffected keeps the names of apps out of the problems of nodes, for readers who may not read all Objects.
 	HidesAffected bool
 }
@@ -163,6 +165,8 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 
 		report.add(api.Nodes, &nodes[name].Meta, &p)
 	}
+
+	report.add(api.Networks, &api.Meta{Name: api.NetworkName}, findNoEdgeProblem(cluster, nodes))
 
 	if cluster.IsPassive {
 		report.Problems = append(report.Problems, api.Problem{
@@ -538,6 +542,28 @@ func findCertificateProblem(r *api.Route, now time.Time) *api.Problem {
 	}
 
 	return nil
+}
+
+// findNoEdgeProblem reports routes while none of the nodes should serve them.
+func findNoEdgeProblem(cluster Cluster, byName map[string]*api.Node) *api.Problem {
+	nodes := slices.Collect(maps.Values(byName))
+	isRoute := func(o api.Any) bool {
+		_, ok := o.(*api.Route)
+		return ok
+	}
+
+	if cluster.Network == nil || len(nodes) == 0 || slices.ContainsFunc(nodes, cluster.Network.IsEdge) ||
+		!slices.ContainsFunc(cluster.Objects, isRoute) {
+		return nil
+	}
+
+	slices.SortFunc(nodes, func(a, b *api.Node) int { return cmp.Compare(a.Meta.Name, b.Meta.Name) })
+
+	return &api.Problem{
+		Reason:  api.ReasonEdgeDown,
+		Message: "has no edge, so no route is served",
+		Detail:  cluster.Network.SuggestEdges(nodes),
+	}
 }
 
 // findRouteProblem returns a fault of the route itself. Its certificate and its apps have their own problems.

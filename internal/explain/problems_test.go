@@ -266,3 +266,27 @@ func BenchmarkListProblems(b *testing.B) {
 		ListProblems(cluster, problemTime)
 	}
 }
+
+func TestRoutesWithoutAnEdgeAreAProblem(t *testing.T) {
+	const tainted = `node w1 "spec":{"taints":{"dedicated":"x:no_schedule"}}`
+
+	for name, test := range map[string]struct {
+		objects []string
+		want    bool
+	}{
+		"no edge":  {[]string{tainted, "route web "}, true},
+		"one edge": {[]string{tainted, "node w2 ", "route web "}, false},
+		"no route": {[]string{tainted}, false},
+		"no node":  {[]string{"route web "}, false},
+	} {
+		cluster := Cluster{Network: &api.NetworkSpec{}}
+		for _, text := range test.objects {
+			cluster.Objects = append(cluster.Objects, parseProblemObject(t, text))
+		}
+
+		problems := ListProblems(cluster, problemTime).Problems
+		if slices.ContainsFunc(problems, func(p api.Problem) bool { return p.Reason == api.ReasonEdgeDown }) != test.want {
+			t.Errorf("%s: got %+v, want edge_down: %v", name, problems, test.want)
+		}
+	}
+}

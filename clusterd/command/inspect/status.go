@@ -148,6 +148,13 @@ func readStatus(ctx context.Context, cl *client.Client, namespace string) (statu
 		cluster.Objects = append(cluster.Objects, objects...)
 	}
 
+	if len(denied) == 0 { // others are unlikely to have the right
+		network, err := client.Of(cl, api.Networks).Get(ctx, "", api.NetworkName)
+		if err == nil || api.Is(err, api.NotFound) {
+			cluster.Network = new(api.Deref(network).Effective)
+		}
+	}
+
 	// Not nil, so that the JSON has [] instead of null.
 	st := status{Problems: append([]api.Problem{}, explain.ListProblems(cluster, api.Now()).Problems...)}
 	for _, scope := range slices.Sorted(maps.Keys(denied)) {

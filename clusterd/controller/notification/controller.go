@@ -287,7 +287,9 @@ func (c *controller) listProblems(snap *reconcile.Snapshot) explain.Report {
 		return c.report
 	}
 
-	var cluster explain.Cluster
+	network := api.Deref(reconcile.Get(snap, api.Networks, "", api.NetworkName))
+
+	cluster := explain.Cluster{Network: &network.Effective}
 	for _, kind := range explain.ProblemKinds {
 		cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)
 	}

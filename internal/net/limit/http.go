@@ -107,9 +107,12 @@ func Trust(w http.ResponseWriter, r *http.Request, user User) {
 		conn.Trust(user)
 	}
 
-	// Undo limitRequests. The connection is still anonymous if its user is over the budget.
-	if !IsAnonymous(r) {
-		w.Header().Del("Connection")
+	switch {
+	case r.ProtoMajor == 1 && r.Header.Get("Upgrade") == "" && user.Budget.isDrawing(user.Name):
+		// A scraper keeps an idle connection for each of its targets, which would take the reserve from all others.
+		w.Header().Set("Connection", "close")
+	case !IsAnonymous(r): // it is still anonymous if its user is over the budget
+		w.Header().Del("Connection") // undo limitRequests
 	}
 }
 

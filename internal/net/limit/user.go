@@ -60,6 +60,18 @@ func (b *Budget) add(user string, bytes int) (excess int) {
 	return min(after-b.Allowance, b.drawn-b.Reserve)
 }
 
+// isDrawing reports whether a user has more than its allowance. b may be nil.
+func (b *Budget) isDrawing(user string) bool {
+	if b == nil {
+		return false
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	return b.used[user] > b.Allowance
+}
+
 // ReportExceeded calls Exceeded. The user who is refused may only be a victim of the one who has taken the reserve.
 func (b *Budget) ReportExceeded() {
 	heaviest := ""

@@ -152,12 +152,15 @@ func TestAUserPaysForAllThatItsConnectionsHold(t *testing.T) {
 			return c
 		},
 		"headers that never end": func(s *meteredServer) (c *meteredClient) {
+			var all []*meteredClient
 			for range 3 {
-				c = s.connect("http/1.1")
-				_, _ = io.WriteString(c, "GET /thief HTTP/1.1\r\nHost: x\r\n\r\n")
+				all = append(all, s.connect("http/1.1"))
+				_, _ = io.WriteString(all[len(all)-1], "GET /thief HTTP/1.1\r\nHost: x\r\n\r\n")
 
 				synctest.Wait()
+			}
 
+			for _, c = range all {
 				_, _ = io.WriteString(c, "GET / HTTP/1.1\r\n"+strings.Repeat("a:\r\n", 22_000))
 			}
 
@@ -205,6 +208,22 @@ func TestUnreadAnswersToPingsAreCharged(t *testing.T) {
 
 		if got := ping(); got < 64<<10 {
 			t.Errorf("got %d further bytes, want at least 64 KiB", got)
+		}
+	})
+}
+
+func TestIdleConnectionsLeaveTheReserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startMetered(t)
+
+		for range 100 {
+			_, _ = io.WriteString(s.connect("http/1.1"), "GET /scraper HTTP/1.1\r\nHost: x\r\n\r\n")
+
+			synctest.Wait()
+		}
+
+		if got := s.countBytes("scraper"); got > s.budget.Allowance || s.named.Load() != nil {
+			t.Errorf("got %d bytes and the name %v, want at most the allowance", got, s.named.Load())
 		}
 	})
 }

@@ -1,7 +1,10 @@
 package httpapi
 
 import (
+	"bufio"
 	"context"
+	"crypto/tls"
+	"net"
 	"net/http"
 	"slices"
 	"time"
@@ -75,6 +78,28 @@ func (w *BoundedWriter) Write(b []byte) (written int, err error) {
 	}
 
 	return written, nil
+}
+
+// Hijack takes over the connection, for http.ResponseController. After ChargeStalls, its writes stay bounded.
+func (w *BoundedWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := http.NewResponseController(w.ResponseWriter).Hijack()
+	if secure, isTLS := conn.(*tls.Conn); isTLS && w.sourceBytes > 0 {
+		conn = boundedConn{secure, w}
+	}
+
+	return conn, buffered, err
+}
+
+// boundedConn is the connection of a shell or a tunnel.
+type boundedConn struct {
+	*tls.Conn
+	writer *BoundedWriter
+}
+
+func (c boundedConn) Write(b []byte) (int, error) {
+	defer c.writer.beginWrite()()
+
+	return c.Conn.Write(b)
 }
 
 // FlushError sends buffered data. It is for http.ResponseController.

@@ -22,7 +22,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
-	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 )
 
 // Tunnels are connections that the agents of nodes have opened to this server. The server sends its requests to
@@ -227,10 +226,6 @@ func (m *Manager) forward(w http.ResponseWriter, r *httpapi.Request, to agentReq
 	defer r.AllowPager()()
 
 	r.ChargeStalls(tunnelBytes)
-
-	if r.Header.Get("Upgrade") != "" { // its writes bypass w
-		defer limit.Charge(r.Request, tunnelBytes)()
-	}
 
 	target, recipient := to.getTarget()
 	target.RawQuery = r.URL.RawQuery
