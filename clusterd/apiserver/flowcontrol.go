@@ -32,7 +32,7 @@ const objectsPerSlot = 250
 var adminRight = api.Right{Namespace: api.Every, Kind: api.Every, Verb: api.Every}
 
 // Budgets in bytes for the connections, open requests and unread responses of callers. An allowance is enough for a
-// Terraform apply, and with the reserve a user can have about 700 open requests. Servers and admins have no limit.
+// Terraform apply, and with the reserve a user can have about 400 open requests. Servers and admins have no limit.
 const (
 	userAllowance = 3 << 20
 	userReserve   = 24 << 20

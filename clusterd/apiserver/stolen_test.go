@@ -72,7 +72,11 @@ func TestWhatAStolenCredentialGives(t *testing.T) {
 	pool := p.token(t, api.TokenSpec{Pool: "spot"})
 	asBearer := func(token pki.JoinToken) string { return pki.UserToken{ID: token.ID, Secret: token.Secret}.Reveal() }
 
-	member := must(pki.Join(t.Context(), p.addr, pool, pki.JoinRequest{Name: "spot-aaaaa", Address: "10.0.0.9:7946"}))(t)
+	member := must(
+		pki.Join(t.Context(), p.addr, pool, pki.JoinRequest{Name: "spot-aaaaa", Address: "10.0.0.9:7946"}),
+	)(
+		t,
+	)
 	p.clients["spot"] = &http.Client{Transport: &http.Transport{TLSClientConfig: member.Identity.ClientTLS()}}
 	t.Cleanup(p.clients["spot"].CloseIdleConnections)
 
@@ -312,7 +316,11 @@ func TestTheUseOfATokenLeavesTraces(t *testing.T) {
 		sendRequest(s, nil, token, "POST", pod+"exec?command=psql&command=hunter2")
 		sendRequest(s, nil, token, "POST", pod+"connect?port=5432")
 
-		run := httptest.NewRequest("POST", "/v1/namespaces/default/apps/web/one-off", strings.NewReader(`{"args":["nc"]}`))
+		run := httptest.NewRequest(
+			"POST",
+			"/v1/namespaces/default/apps/web/one-off",
+			strings.NewReader(`{"args":["nc"]}`),
+		)
 		run.Header.Set("Authorization", "Bearer "+token)
 		s.ServeHTTP(httptest.NewRecorder(), run)
 

@@ -285,7 +285,10 @@ func TestRoutesWithoutAnEdgeAreAProblem(t *testing.T) {
 		}
 
 		problems := ListProblems(cluster, problemTime).Problems
-		if slices.ContainsFunc(problems, func(p api.Problem) bool { return p.Reason == api.ReasonEdgeDown }) != test.want {
+		if slices.ContainsFunc(
+			problems,
+			func(p api.Problem) bool { return p.Reason == api.ReasonEdgeDown },
+		) != test.want {
 			t.Errorf("%s: got %+v, want edge_down: %v", name, problems, test.want)
 		}
 	}

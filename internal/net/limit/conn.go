@@ -64,10 +64,22 @@ func Unwrap[C net.Conn](c net.Conn) (found C, ok bool) {
 // NetConn returns the socket.
 func (c *Conn) NetConn() net.Conn { return c.Conn }
 
-// Trust lifts the limits of a connection whose client has authenticated, and gives it to that user. It changes nothing
-// if the user's budget has no room for the connection.
+// Trust lifts the limits of a connection whose client has authenticated, and gives it to that user. If the user's budget
+// has no room for it, an anonymous connection has only refusalTime left.
 func (c *Conn) Trust(user User) {
-	if !c.assign(user) || c.isTrusted.Load() {
+	isAssigned := c.assign(user)
+	if c.isTrusted.Load() {
+		return
+	}
+
+	// If its client did not read the refusal, it would hold slots that new connections need, and outlive a revocation.
+	if !isAssigned {
+		time.AfterFunc(refusalTime, func() {
+			if !c.isTrusted.Load() {
+				_ = c.Close()
+			}
+		})
+
 		return
 	}
 

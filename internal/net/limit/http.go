@@ -76,6 +76,8 @@ func ConfigureHTTP(server *http.Server) {
 	server.TLSNextProto[http2.NextProtoTLS] = func(_ *http.Server, c *tls.Conn, handler http.Handler) {
 		conn, _ := Unwrap[*Conn](c)
 
+		conn.charge(http2Bytes)
+
 		counter := &streamCounter{Conn: c, conn: conn, open: map[uint32]int{}, isReset: map[uint32]bool{}}
 		counter.in.payload = len(http2.ClientPreface) // it comes before the first frame
 
@@ -279,6 +281,11 @@ type streamCounter struct {
 // Read never crosses the end of a frame. So it does not hold back the request that authenticates the connection
 // while a later one waits for its slot.
 func (s *streamCounter) Read(p []byte) (int, error) {
+	// TLS still has the rest of its record, which can open hundreds of streams that nobody would pay for.
+	if s.conn.account.hasEnded() {
+		return 0, net.ErrClosed
+	}
+
 	n, err := s.Conn.Read(p[:min(len(p), s.in.countNext())])
 	needsSlot := false
 

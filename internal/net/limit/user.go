@@ -15,16 +15,17 @@ type User struct {
 	IsValid func() bool // reports whether the credential is still accepted; nil: it never ends
 }
 
-// Estimates of memory, in bytes.
+// Estimates of memory, in bytes. Those of requests are generous, because ended ones stay until a garbage collection.
 const (
-	connBytes   = 64 << 10 // the buffers of TLS and HTTP, and goroutines
-	streamBytes = 40 << 10 // a request with the largest headers of HTTP/2, and its goroutine
-	windowBytes = 1 << 20  // the most that a connection of HTTP/2 buffers of all its bodies
+	connBytes   = 64 << 10  // the buffers of TLS and HTTP, and goroutines
+	http2Bytes  = 128 << 10 // further buffers and tables of an HTTP/2 connection
+	streamBytes = 64 << 10  // a request with the largest headers of HTTP/2, and its goroutine
+	windowBytes = 1 << 20   // the most that a connection of HTTP/2 buffers of all its bodies
 	// headerFactor is how much memory a byte of tiny HTTP/1.1 headers takes.
 	headerFactor = 16
 	// overdraftBytes is how far a user can exceed a budget before its connections are closed. That leaves room to
 	// answer its requests with a refusal.
-	overdraftBytes = 1 << 20
+	overdraftBytes = 512 << 10
 )
 
 // Budget rations memory among users. Each has an allowance, which nobody can take from it. Beyond that, all draw on a
@@ -128,6 +129,9 @@ const (
 	failedReviews  = 3
 )
 
+// refusalTime is how long the client of a connection that does not fit its budget can take to read that.
+const refusalTime = 2 * time.Second
+
 // assign makes user the owner of a connection, unless its budget lacks the room.
 func (c *Conn) assign(user User) bool {
 	a := &c.account
@@ -185,6 +189,13 @@ func (c *Conn) reviewCredential() {
 	if hasEnded {
 		_ = c.Close()
 	}
+}
+
+func (a *account) hasEnded() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	return a.isClosed
 }
 
 func (a *account) close() {

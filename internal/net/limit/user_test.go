@@ -24,6 +24,7 @@ type meteredServer struct {
 	*port
 	budget    Budget
 	isRevoked atomic.Bool
+	requests  atomic.Int64
 	named     atomic.Value // the last user who has exceeded the budget
 }
 
@@ -34,6 +35,8 @@ func startMetered(t *testing.T) *meteredServer {
 	s.budget.Exceeded = func(user string) { s.named.Store(user) }
 
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s.requests.Add(1)
+
 		if name := r.URL.Path[1:]; name != "" {
 			Trust(w, r, User{Name: name, Budget: &s.budget, IsValid: func() bool { return !s.isRevoked.Load() }})
 		}
@@ -132,12 +135,12 @@ func TestAUserPaysForAllThatItsConnectionsHold(t *testing.T) {
 		},
 		"bodies that no handler reads": func(s *meteredServer) (c *meteredClient) {
 			var all []*meteredClient
-			for range 5 {
+			for range 4 {
 				all = append(all, s.connectHTTP2("thief", 0))
 			}
 
 			for _, c = range all {
-				c.send(1, invalidGet, 50)
+				c.send(1, invalidGet, 42)
 			}
 
 			return c
@@ -179,7 +182,12 @@ func TestAUserPaysForAllThatItsConnectionsHold(t *testing.T) {
 				}
 
 				other := s.connectHTTP2("other", 1<<16)
-				if other.send(200, anonymousGet, 0); other.isClosed.Load() || s.countBytes("other") != connBytes {
+				if other.send(
+					200,
+					anonymousGet,
+					0,
+				); other.isClosed.Load() ||
+					s.countBytes("other") != connBytes+http2Bytes {
 					t.Errorf("another user has %d bytes, want those of an open connection", s.countBytes("other"))
 				}
 			})
@@ -197,7 +205,7 @@ func TestUnreadAnswersToPingsAreCharged(t *testing.T) {
 				_ = http2.NewFramer(c, nil).WritePing(false, [8]byte{})
 			}
 
-			return s.countBytes("thief") - connBytes
+			return s.countBytes("thief") - connBytes - http2Bytes
 		}
 
 		if got := ping(); got != 0 {
@@ -228,6 +236,41 @@ func TestIdleConnectionsLeaveTheReserve(t *testing.T) {
 	})
 }
 
+func TestAClosedConnectionOpensNoFurtherStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startMetered(t)
+		c := s.connectHTTP2("thief", 0)
+
+		var record bytes.Buffer
+		for i := range uint32(200) {
+			_ = http2.NewFramer(&record, nil).WriteHeaders(http2.HeadersFrameParam{
+				StreamID: 2*i + 3, BlockFragment: []byte(anonymousGet), EndHeaders: true, EndStream: true,
+			})
+		}
+
+		_, _ = c.Write(record.Bytes())
+
+		synctest.Wait()
+
+		most := (s.budget.Allowance + s.budget.Reserve + overdraftBytes) / streamBytes
+		if got := int(s.requests.Load()); got > most {
+			t.Errorf("got %d requests, want at most %d", got, most)
+		}
+	})
+}
+
+func TestARefusedConnectionDoesNotLinger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startMetered(t)
+		s.budget.add("thief", s.budget.Allowance+s.budget.Reserve)
+
+		c := s.connectHTTP2("thief", 0)
+		if time.Sleep(refusalTime + time.Second); !c.isClosed.Load() {
+			t.Error("the connection is still open")
+		}
+	})
+}
+
 func TestEndedRequestsCostNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startMetered(t)
@@ -244,7 +287,7 @@ func TestEndedRequestsCostNothing(t *testing.T) {
 		_, _ = io.WriteString(old, "PUT /ann HTTP/1.1\r\nHost: x\r\nContent-Length: 50000\r\n\r\n")
 		_, _ = old.Write(make([]byte, 50_000)) // no handler reads it
 
-		if got := s.countBytes("ann"); got != 2*connBytes {
+		if got := s.countBytes("ann"); got != 2*connBytes+http2Bytes {
 			t.Errorf("got %d bytes, want those of two connections", got)
 		}
 
