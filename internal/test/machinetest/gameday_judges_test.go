@@ -38,7 +38,7 @@ type disturbance struct {
 	began, ended  time.Time // ended is zero while it lasts
 }
 
-// timeline has all disturbances of a game day.
+// timeline has all disturbances of a burst.
 type timeline struct {
 	mu  sync.Mutex
 	all []disturbance
@@ -73,8 +73,15 @@ func (l *timeline) since(from time.Time) disturbances {
 	})
 }
 
-func (l *timeline) countFaults() int {
-	return len(slices.DeleteFunc(l.since(time.Time{}), func(d disturbance) bool { return d.isMaintenance }))
+// reset forgets all disturbances, and returns how many were faults. They must have ended.
+func (l *timeline) reset() (faults int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	faults = len(slices.DeleteFunc(l.all, func(d disturbance) bool { return d.isMaintenance }))
+	l.all = nil
+
+	return faults
 }
 
 type disturbances []disturbance

@@ -49,6 +49,7 @@ type gameday struct {
 	s3        *s3test.Server
 	outside   *outsideWorld
 	timeline  timeline
+	faults    int // in all bursts that have ended
 	serial    atomic.Int64
 
 	platform, shop, trial *gameState
@@ -88,7 +89,7 @@ func TestGameday(t *testing.T) {
 		g.runBurst(t, planBurst(random))
 	}
 
-	t.Logf("%d faults; %d and %d acknowledged rows, and %d commits", g.timeline.countFaults(),
+	t.Logf("%d faults; %d and %d acknowledged rows, and %d commits", g.faults,
 		len(g.writers["ledger"].list()), len(g.writers["notes"].list()), len(g.commits.list()))
 }
 
@@ -288,6 +289,9 @@ func (g *gameday) runBurst(t *testing.T, items []burstItem) {
 			time.Since(healed).Seconds(),
 		)
 	})
+
+	// The cluster has recovered. Its last fault would count as a second one for a while, and so excuse the next burst.
+	g.faults += g.timeline.reset()
 
 	if !passed {
 		t.Errorf("replay: make gameday BURSTS='%s'", line)
