@@ -32,10 +32,10 @@ const objectsPerSlot = 250
 var adminRight = api.Right{Namespace: api.Every, Kind: api.Every, Verb: api.Every}
 
 // Budgets in bytes for the connections, open requests and unread responses of callers. An allowance is enough for a
-// Terraform apply, and with the reserve a user can have about 400 open requests. Servers and admins have no limit.
+// Terraform apply, and with the reserve a user can have about 280 open requests. Servers and admins have no limit.
 const (
-	userAllowance = 3 << 20
-	userReserve   = 24 << 20
+	userAllowance = 2 << 20
+	userReserve   = 16 << 20
 	nodeAllowance = 32 << 20 // without a reserve, so that the number of nodes does not matter
 )
 

@@ -191,11 +191,11 @@ func TestOpenWatchesOfACallerAreBounded(t *testing.T) {
 		timer.Stop()
 	}
 
-	if got := c.Throttled(); got != "user:greedy" || open < 500 {
-		t.Errorf("after %d watches, the server names %q; want user:greedy after 500 to 1000", open, got)
+	if got := c.Throttled(); got != "user:greedy" || open < 250 {
+		t.Errorf("after %d watches, the server names %q; want user:greedy after 250 to 1000", open, got)
 	}
 
-	for other, i := connect("other"), 0; i < 50; i++ {
+	for other, i := connect("other"), 0; i < 25; i++ {
 		if err := watch(t.Context(), other); err != nil {
 			t.Fatalf("another caller: %v", err)
 		}
