@@ -126,7 +126,7 @@ func followVersion[O api.Any](
 	case follow.Held:
 		// The cluster holds the new secret back from the app until a job or database has it. To wait would be a
 		// deadlock, because Terraform changes that job or database only after the secret.
-		held := end.App.Status.FindHeld("secret/"+meta.Name, api.VersionOf(written))
+		held := end.App.Status.SecretWaits["secret/"+meta.Name]
 
 		return newWarning(capitalize(content)+": apps that do not use its refs get the new version later",
 			fmt.Sprintf("App %s %s. Then such apps roll out, and apply does not wait for them. "+

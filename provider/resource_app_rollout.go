@@ -163,8 +163,8 @@ func findRolloutProblem(a *api.App) *failure {
 		return newWarning(app+" cannot replace its pods", toSentence(a.Status.CannotHeal.Message))
 	case a.Status.Missing != nil:
 		return newMissingContentWarning(app, a.Status.Missing)
-	case len(a.Status.HeldSecrets) > 0:
-		return newWarning(app+" "+a.Status.HeldSecrets[0].Describe(), explain.SecretHeldFix)
+	case len(a.Status.SecretWaits) > 0:
+		return newWarning(app+" "+a.Status.SecretWaits.List()[0].Describe(), explain.SecretHeldFix)
 	case a.Status.MetricProblem.IsLasting(api.Now()):
 		return newWarning(app+" cannot scale by its metric",
 			toSentence(a.Status.MetricProblem.Message)+" "+explain.MetricFix)

@@ -110,7 +110,7 @@ func TestServerGetsSecretBeforeItsClients(t *testing.T) {
 					_, _, version := api.ContentKey(ref)
 					st := tc.getApp("web").Status
 
-					held := append(st.HeldSecrets, api.HeldSecret{})[0]
+					held := st.SecretWaits["secret/api"]
 					if got := st.Rollout.Contents["secret/api"]; got != version || held.Awaits != awaits {
 						tc.t.Fatalf("got version %s, awaiting %q, want %s and %q", got, held.Awaits, version, awaits)
 					}
@@ -151,6 +151,11 @@ func TestFailedClientDoesNotRestoreInstalledSecret(t *testing.T) {
 		_, _, want := api.ContentKey(second)
 		if got := tc.getApp("web").Status.Rollout.Contents["secret/api"]; got != want {
 			tc.t.Errorf("got version %s after the rollback, want %s", got, want)
+		}
+
+		secret, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "api")
+		if err != nil || secret.Spec.Hash != want {
+			tc.t.Errorf("got the secret %+v (%v), want version %s", secret, err, want)
 		}
 	})
 }

@@ -23,24 +23,24 @@ func (p RolloutPhase) Terminal() bool { return p != "" && p != RolloutInProgress
 
 // AppStatus is written by the app controller, except Intent, Wake and CannotHeal.
 type AppStatus struct {
-	ObservedGeneration int64        `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
-	Desired            int          `json:"desired" doc:"Number of pods that the app should have now: replicas, or the number that the autoscaler or the nodes require."`
-	Replicas           int          `json:"replicas" doc:"Number of pods that have not ended."`
-	Ready              int          `json:"ready" doc:"Number of ready pods of any revision."`
-	Updated            int          `json:"updated" doc:"Number of pods of the current revision that have not ended."`
-	Failures           int          `json:"failures,omitempty" doc:"Number of recently failed and replaced pods. Each one increases the delay of the next replacement."`
-	FailedAt           time.Time    `json:"failed_at,omitzero" doc:"When the last of them was replaced."`
-	Epoch              int64        `json:"epoch,omitempty" doc:"Epoch of the newest pod of a stateful app. The next pod gets a larger one."`
-	Primary            string       `json:"primary,omitempty" doc:"Only with health.primary: the member that is the primary, such as db-1. Empty if none is."`
-	LacksPrimary       bool         `json:"lacks_primary,omitempty" doc:"All members have health.primary, and none is the primary."`
-	Reason             Reason       `json:"reason,omitempty" doc:"Why the app is not in its declared state: deleting, rolling_out, rolled_back, canary_held, pods_not_ready, files_too_large, missing_config, missing_secret, quota, store_full or refused; after a failed rollout, the reason of its cause; while pods leave a node: node_drained, node_tainted, pods_unreachable or moved. sleeping: it is idle, which is as declared. Empty if all pods are ready."`
-	Message            string       `json:"message,omitempty" doc:"The reason for people: what the app does or waits for."`
-	Missing            *Cause       `json:"missing,omitempty" doc:"A config, secret or key that the app references and that does not exist. Pods use its last version, if there is one."`
-	HeldSecrets        []HeldSecret `json:"held_secrets,omitempty" doc:"Secrets whose new versions the app does not get yet."`
-	Refused            *Cause       `json:"refused,omitempty" doc:"Why the API rejects a pod or volume of the app. The cluster retries every 10 seconds."`
-	Rollout            Rollout      `json:"rollout,omitzero" doc:"The current or last rollout."`
-	History            []Rollout    `json:"history,omitempty" doc:"Earlier rollouts, newest first, at most 10."`
-	Intent             Intent       `json:"intent,omitzero" doc:"Requests of users."`
+	ObservedGeneration int64       `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
+	Desired            int         `json:"desired" doc:"Number of pods that the app should have now: replicas, or the number that the autoscaler or the nodes require."`
+	Replicas           int         `json:"replicas" doc:"Number of pods that have not ended."`
+	Ready              int         `json:"ready" doc:"Number of ready pods of any revision."`
+	Updated            int         `json:"updated" doc:"Number of pods of the current revision that have not ended."`
+	Failures           int         `json:"failures,omitempty" doc:"Number of recently failed and replaced pods. Each one increases the delay of the next replacement."`
+	FailedAt           time.Time   `json:"failed_at,omitzero" doc:"When the last of them was replaced."`
+	Epoch              int64       `json:"epoch,omitempty" doc:"Epoch of the newest pod of a stateful app. The next pod gets a larger one."`
+	Primary            string      `json:"primary,omitempty" doc:"Only with health.primary: the member that is the primary, such as db-1. Empty if none is."`
+	LacksPrimary       bool        `json:"lacks_primary,omitempty" doc:"All members have health.primary, and none is the primary."`
+	Reason             Reason      `json:"reason,omitempty" doc:"Why the app is not in its declared state: deleting, rolling_out, rolled_back, canary_held, pods_not_ready, files_too_large, missing_config, missing_secret, quota, store_full or refused; after a failed rollout, the reason of its cause; while pods leave a node: node_drained, node_tainted, pods_unreachable or moved. sleeping: it is idle, which is as declared. Empty if all pods are ready."`
+	Message            string      `json:"message,omitempty" doc:"The reason for people: what the app does or waits for."`
+	Missing            *Cause      `json:"missing,omitempty" doc:"A config, secret or key that the app references and that does not exist. Pods use its last version, if there is one."`
+	SecretWaits        SecretWaits `json:"secret_waits,omitempty" doc:"Secrets whose new versions the app does not get yet."`
+	Refused            *Cause      `json:"refused,omitempty" doc:"Why the API rejects a pod or volume of the app. The cluster retries every 10 seconds."`
+	Rollout            Rollout     `json:"rollout,omitzero" doc:"The current or last rollout."`
+	History            []Rollout   `json:"history,omitempty" doc:"Earlier rollouts, newest first, at most 10."`
+	Intent             Intent      `json:"intent,omitzero" doc:"Requests of users."`
 
 	Sleep    Sleep     `json:"sleep,omitzero" doc:"Only with scale.min = 0: whether the app sleeps."`
 	Wake     time.Time `json:"wake,omitzero" doc:"Value of sleep.since when an edge last held a request for the app. That sleep then ends."`

@@ -109,12 +109,13 @@ func MergeData(data, binary map[string]string) map[string]string {
 
 // VersionedStatus is the status of a config or secret, written by the content controller.
 type VersionedStatus struct {
-	Hash       string   `json:"hash,omitempty" doc:"Version that apps get."`
-	Keys       []string `json:"keys,omitempty" doc:"Keys of that version."`
-	BinaryKeys []string `json:"binary_keys,omitempty" doc:"Keys with binary data, which containers can only use in files."`
-	UsedBy     []string `json:"used_by,omitempty" doc:"Apps, jobs, routes and volumes that use it, such as app/web."`
-	Reason     Reason   `json:"reason,omitempty" doc:"Why apps do not get the last declared version. rolled_back: its rollout failed."`
-	Message    string   `json:"message,omitempty" doc:"The reason for people."`
+	Hash       string        `json:"hash,omitempty" doc:"Version that apps get, unless released has another."`
+	Keys       []string      `json:"keys,omitempty" doc:"Keys of that version."`
+	BinaryKeys []string      `json:"binary_keys,omitempty" doc:"Keys with binary data, which containers can only use in files."`
+	UsedBy     []string      `json:"used_by,omitempty" doc:"Apps, jobs, routes and volumes that use it, such as app/web."`
+	Released   []ReleasedKey `json:"released,omitempty" doc:"Only for secrets: the keys that a job or stateful app gets first, those with the oldest version first."`
+	Reason     Reason        `json:"reason,omitempty" doc:"Why apps do not get the last declared version. rolled_back: its rollout failed."`
+	Message    string        `json:"message,omitempty" doc:"The reason for people."`
 }
 
 // Maximum size in bytes, and maximum number of keys, of a config or secret.

@@ -79,7 +79,8 @@ func (s ContentSpec) WithDefaults() ContentSpec { return s }
 
 // ContentStatus is written by the API server.
 type ContentStatus struct {
-	DeletedAt time.Time `json:"deleted_at,omitzero" doc:"When the config or secret was deleted while this was its current version. Apps and jobs that still reference it keep using this version."`
+	DeletedAt time.Time     `json:"deleted_at,omitzero" doc:"When the config or secret was deleted while this was its current version. Apps and jobs that still reference it keep using this version."`
+	Released  []ReleasedKey `json:"released,omitempty" doc:"Released keys of the secret at that time."`
 }
 
 // Prefixes of ContentSpec.Of.
@@ -258,18 +259,18 @@ func (t PodTemplate) listDeclaredUses() []ContentUse {
 // ContentCandidate is a version of a config or secret that pods may use.
 //
 // Pods normally follow the declared version, which is the current one. There are three exceptions: the template names
-// a version, the app keeps an old one for now, or the pods fall back to an earlier one because the declared version
+// a version, a key of the secret is held, or the pods fall back to an earlier one because the declared version
 // was deleted or lacks a key.
 type ContentCandidate struct {
 	Hash       string
 	Keys       []string // sorted
 	BinaryKeys []string // the keys among them that cannot be used as text, sorted
 	Footprint  Footprint
-	// Declared reports that this is the current version of an existing config or secret.
+	// Declared reports that this is the current version of an existing config or secret, or stands in for it.
 	Declared bool
-	// IsKept reports that an app keeps this old version until another workload has run with the new one, see
-	// HeldSecret. Only the first candidate can be kept.
-	IsKept bool
+
+	hasInstaller bool        // for one of the keys that the pods use
+	wait         *SecretWait // why it stands in for the current version, or nil
 }
 
 // Candidate returns the version as one that pods may use.
@@ -300,22 +301,21 @@ type ResolvedContents struct {
 	// Outdated is the first config or secret that was deleted or lacks a needed key, while
 	// pods can use an earlier version.
 	Outdated *Cause
+	// Released has the part of Contents that installers decide, see ReleasedKey.
+	Released map[string]string
+	// Waits has the secrets with a held key.
+	Waits SecretWaits
 }
 
 // ResolveContents selects a version of each config and secret that a template references: the
 // candidate that the template names, or else the first one with all referenced keys.
-// candidates returns the versions in the order of preference: the kept one, the declared one, then earlier ones.
-func ResolveContents(t PodTemplate, candidates func(of string) []ContentCandidate) ResolvedContents {
-	return resolveUses(t, func(first ContentUse) []ContentCandidate { return candidates(first.Of) })
-}
-
-// resolveUses is ResolveContents with candidates that depend on the first use of a config or secret.
-func resolveUses(t PodTemplate, listCandidates func(first ContentUse) []ContentCandidate) (r ResolvedContents) {
+// listCandidates gets the uses of one, and returns its versions in the order of preference: the declared one first.
+func ResolveContents(t PodTemplate, listCandidates func([]ContentUse) []ContentCandidate) (r ResolvedContents) {
 	footprints := map[string]Footprint{}
 
 	for _, uses := range GroupUses(t.ContentUses()) {
 		first := uses[0]
-		candidates := listCandidates(first)
+		candidates := listCandidates(uses)
 
 		if first.Version != "" {
 			r.resolveNamed(uses, candidates)
@@ -387,23 +387,22 @@ func (r *ResolvedContents) addMissing(use ContentUse, problem, fix string) {
 }
 
 // choose records the version of a config or secret. isFollowed is false if the pods do not follow the declared version,
-// because they use a named, kept or earlier one.
+// because they use a named, held or earlier one.
 func (r *ResolvedContents) choose(of, hash string, isFollowed bool) {
-	if r.Contents == nil {
-		r.Contents = map[string]string{}
+	putEntry(&r.Contents, of, hash)
+
+	if !isFollowed {
+		putEntry(&r.Undeclared, of, true)
+	}
+}
+
+// putEntry sets an entry of a map that may be nil.
+func putEntry[M ~map[string]V, V any](m *M, key string, value V) {
+	if *m == nil {
+		*m = M{}
 	}
 
-	r.Contents[of] = hash
-
-	if isFollowed {
-		return
-	}
-
-	if r.Undeclared == nil {
-		r.Undeclared = map[string]bool{}
-	}
-
-	r.Undeclared[of] = true
+	(*m)[key] = value
 }
 
 // resolveUnnamed selects the first candidate that satisfies all uses of a config or secret. It is for a template that
@@ -411,25 +410,25 @@ func (r *ResolvedContents) choose(of, hash string, isFollowed bool) {
 func (r *ResolvedContents) resolveUnnamed(uses []ContentUse, candidates []ContentCandidate) {
 	isUsable := func(c ContentCandidate) bool { return c.findUnsatisfied(uses) == nil }
 
-	if len(candidates) > 0 && candidates[0].IsKept {
-		if isUsable(candidates[0]) {
-			r.choose(uses[0].Of, candidates[0].Hash, false)
-			return
-		}
-
-		candidates = candidates[1:] // the app needs a new key, so it cannot keep the old version
-	}
-
-	// From here on, the first candidate is the declared version, if the config or secret exists.
+	// The first candidate is the declared version, if the config or secret exists.
 	chosen := slices.IndexFunc(candidates, isUsable)
 	if chosen < 0 {
 		r.addMissing(explainUnusable(uses, candidates))
 		return
 	}
 
-	r.choose(uses[0].Of, candidates[chosen].Hash, candidates[chosen].Declared)
+	of, version := uses[0].Of, candidates[chosen]
+	r.choose(of, version.Hash, version.Declared && version.wait == nil)
 
-	if candidates[chosen].Declared {
+	if version.hasInstaller {
+		putEntry(&r.Released, of, version.Hash)
+	}
+
+	if version.wait != nil {
+		putEntry(&r.Waits, of, *version.wait)
+	}
+
+	if version.Declared {
 		return
 	}
 

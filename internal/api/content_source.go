@@ -1,14 +1,14 @@
 package api
 
+import "slices"
+
 // ContentSource gives access to the configs and secrets of a namespace, and to their versions. A version is an
 // immutable Content, identified by its hash. The maps have such hashes by config/NAME or secret/NAME, which is also the
 // form of each parameter named "of".
 type ContentSource struct {
 	Namespace string
-	// Used has the versions that earlier pods have used, the preferred ones first.
-	Used []map[string]string
-	// Kept has the old versions that an app keeps until another workload has run with the new ones, see HeldSecret.
-	Kept map[string]string
+	// App is the app of the pods, or nil for those of a job.
+	App *App
 	// Find returns an object, or nil.
 	Find func(Ref) Any
 	// ListVersions returns the versions of a config or secret, such as config/web.
@@ -16,26 +16,26 @@ type ContentSource struct {
 }
 
 // Resolve finds the versions for the pods of a template. Unless the template names a version, the order of preference
-// is: the kept version, the declared (current) one, the used ones, and the one at which the config or secret was
-// deleted. A version that lacks a key which the template needs is skipped.
+// is: the released version of a held key, the declared (current) one, those of the app's complete rollouts and of its
+// current one, and the one at which the config or secret was deleted. A version that lacks a needed key is skipped.
 func (s ContentSource) Resolve(t PodTemplate) ResolvedContents {
-	// The callback runs once for each config or secret, and gets the template's first reference to it.
-	return resolveUses(t, func(first ContentUse) []ContentCandidate {
-		of := first.Of
-		if first.Version != "" {
-			return s.findVersion(of, first.Version)
+	return ResolveContents(t, func(uses []ContentUse) []ContentCandidate {
+		of := uses[0].Of
+		if uses[0].Version != "" {
+			return s.findVersion(of, uses[0].Version)
 		}
 
 		versions := s.ListVersions(of)
+		candidates := s.findDeclared(of, uses, versions)
 
-		candidates := s.findVersion(of, s.Kept[of])
-		if candidates != nil {
-			candidates[0].IsKept = true
-		}
+		if s.App != nil {
+			for r := range s.App.Status.rollouts {
+				if r.Phase == RolloutComplete {
+					candidates = append(candidates, s.findVersion(of, r.Contents[of])...)
+				}
+			}
 
-		candidates = append(candidates, s.findDeclared(of, versions)...)
-		for _, contents := range s.Used {
-			candidates = append(candidates, s.findVersion(of, contents[of])...)
+			candidates = append(candidates, s.findVersion(of, s.App.Status.Rollout.Contents[of])...)
 		}
 
 		if v := DeletedVersion(versions); v != nil {
@@ -56,8 +56,8 @@ func (s ContentSource) findVersion(of, hash string) []ContentCandidate {
 	return []ContentCandidate{v.Spec.Candidate()}
 }
 
-// findDeclared returns the current version of a config or secret if that exists.
-func (s ContentSource) findDeclared(of string, versions []*Content) []ContentCandidate {
+// findDeclared returns the current version of a config or secret if that exists, or the released one in its place.
+func (s ContentSource) findDeclared(of string, uses []ContentUse, versions []*Content) []ContentCandidate {
 	var declared ContentCandidate
 
 	switch o := s.Find(ContentRef(s.Namespace, of)).(type) {
@@ -69,6 +69,11 @@ func (s ContentSource) findDeclared(of string, versions []*Content) []ContentCan
 		if stored := s.findVersion(of, o.Spec.Hash); stored != nil {
 			declared = stored[0]
 		}
+
+		// A hold must not hide that the current version lacks a key, or no plan would warn of it.
+		if declared.findUnsatisfied(uses) == nil {
+			declared = s.applyHold(o, declared, uses, o.Status.ListReleasedKeys(versions))
+		}
 	default:
 		return nil
 	}
@@ -76,6 +81,41 @@ func (s ContentSource) findDeclared(of string, versions []*Content) []ContentCan
 	declared.Declared = true
 
 	return []ContentCandidate{declared}
+}
+
+// applyHold returns the version of a secret that pods get: the oldest released one among their keys, or else current.
+func (s ContentSource) applyHold(
+	secret *Secret, current ContentCandidate, uses []ContentUse, released []ReleasedKey,
+) ContentCandidate {
+	for _, r := range released {
+		if !slices.ContainsFunc(uses, func(u ContentUse) bool { return u.Key == r.Key || u.Key == "" }) {
+			continue
+		}
+
+		current.hasInstaller = true
+
+		if r.FailedVersion != "" && r.Version != current.Hash && Deref(s.App).Effective.Stateful != nil {
+			r.Version = r.FailedVersion
+		}
+
+		// Pods that need a new key cannot use the released version.
+		held := s.findVersion(uses[0].Of, r.Version)
+		if r.Version == current.Hash || held == nil || held[0].findUnsatisfied(uses) != nil {
+			continue
+		}
+
+		held[0].Declared, held[0].hasInstaller = true, true
+		held[0].wait = &SecretWait{
+			Name:    secret.Meta.Name,
+			Version: current.Hash,
+			Since:   secret.Meta.WrittenAt,
+			Awaits:  r.Installer,
+		}
+
+		return held[0]
+	}
+
+	return current
 }
 
 // DeletedVersion returns the version at which a config or secret was last deleted, or nil.
@@ -92,16 +132,4 @@ func DeletedVersion(versions []*Content) (last *Content) {
 	}
 
 	return last
-}
-
-// ListRolloutContents returns the versions that the rollouts of an app used: those of the complete rollouts,
-// newest first, and then those of the current rollout.
-func (s *AppStatus) ListRolloutContents() (versions []map[string]string) {
-	for r := range s.rollouts {
-		if r.Phase == RolloutComplete {
-			versions = append(versions, r.Contents)
-		}
-	}
-
-	return append(versions, s.Rollout.Contents)
 }

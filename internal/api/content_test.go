@@ -138,7 +138,7 @@ func TestBinaryDataAsVariable(t *testing.T) {
 		Container: Container{ContainerSettings: ContainerSettings{Files: map[string]File{"/key": {Secret: "jks/key"}}}},
 	}
 	resolve := func(t PodTemplate, all ...ContentCandidate) ResolvedContents {
-		return ResolveContents(t, func(string) []ContentCandidate { return all })
+		return ResolveContents(t, func([]ContentUse) []ContentCandidate { return all })
 	}
 	if r := resolve(file, binary); r.Missing != nil || r.Contents["secret/jks"] != "b" {
 		t.Errorf("a file: got %+v, want the binary version", r)
@@ -157,7 +157,7 @@ func TestBinaryDataAsVariable(t *testing.T) {
 func TestNamedVersions(t *testing.T) {
 	const first, second = "1111111111111111", "2222222222222222"
 
-	candidates := func(string) []ContentCandidate {
+	candidates := func([]ContentUse) []ContentCandidate {
 		return []ContentCandidate{
 			{Hash: second, Keys: []string{"a", "b", "new"}, Declared: true},
 			{Hash: first, Keys: []string{"a", "b"}},
@@ -232,8 +232,8 @@ func TestMountsSelectVersions(t *testing.T) {
 	var template PodTemplate
 	template.Mounts = map[string]Mount{"/a": {Config: "web", Secret: "db@" + older}, "/b": {Secret: "missing"}}
 
-	got := ResolveContents(template, func(of string) []ContentCandidate {
-		if of == "secret/missing" {
+	got := ResolveContents(template, func(uses []ContentUse) []ContentCandidate {
+		if uses[0].Of == "secret/missing" {
 			return nil
 		}
 

@@ -205,15 +205,16 @@ func (p RunPhase) HasEnded() bool { return p != "" && p != RunRunning }
 
 // JobStatus is written by the job controller, except Intent and CannotHeal.
 type JobStatus struct {
-	ObservedGeneration int64     `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
-	Reason             Reason    `json:"reason,omitempty" doc:"What the job does or waits for: run_in_progress, run_blocked, run_failed, suspend, deleting, quota, store_full or refused. Empty if it waits for its schedule, or if its last run succeeded."`
-	Message            string    `json:"message,omitempty" doc:"The reason for people."`
-	Missing            *Cause    `json:"missing,omitempty" doc:"A config, secret or key that the job references and that does not exist. Pods use its last version, if there is one."`
-	Refused            *Cause    `json:"refused,omitempty" doc:"Why the API rejects a pod of the job. The cluster retries every 10 seconds."`
-	Next               time.Time `json:"next,omitzero" doc:"Next scheduled run."`
-	LastSuccess        time.Time `json:"last_success,omitzero" doc:"When a run last succeeded, also if it is no longer kept."`
-	Runs               []Run     `json:"runs,omitempty" doc:"Runs, newest first: all that are in progress, and as many finished ones as keep allows."`
-	Specs              []RunSpec `json:"specs,omitempty" doc:"Effective specs with which the runs in progress began, one for each generation."`
+	ObservedGeneration int64       `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
+	Reason             Reason      `json:"reason,omitempty" doc:"What the job does or waits for: run_in_progress, run_blocked, run_failed, suspend, deleting, quota, store_full or refused. Empty if it waits for its schedule, or if its last run succeeded."`
+	Message            string      `json:"message,omitempty" doc:"The reason for people."`
+	Missing            *Cause      `json:"missing,omitempty" doc:"A config, secret or key that the job references and that does not exist. Pods use its last version, if there is one."`
+	SecretWaits        SecretWaits `json:"secret_waits,omitempty" doc:"Secrets whose new versions the job does not get yet."`
+	Refused            *Cause      `json:"refused,omitempty" doc:"Why the API rejects a pod of the job. The cluster retries every 10 seconds."`
+	Next               time.Time   `json:"next,omitzero" doc:"Next scheduled run."`
+	LastSuccess        time.Time   `json:"last_success,omitzero" doc:"When a run last succeeded, also if it is no longer kept."`
+	Runs               []Run       `json:"runs,omitempty" doc:"Runs, newest first: all that are in progress, and as many finished ones as keep allows."`
+	Specs              []RunSpec   `json:"specs,omitempty" doc:"Effective specs with which the runs in progress began, one for each generation."`
 
 	Revision       string    `json:"revision,omitempty" doc:"Revision of template and triggers for which a run was last started."`
 	Schedule       string    `json:"schedule,omitempty" doc:"Schedule and time zone to which scheduled_until applies."`
@@ -264,7 +265,7 @@ type Run struct {
 	RetryAt      time.Time `json:"retry_at,omitzero" doc:"No replacement for a failed pod is created before this time."`
 	Cause        *Cause    `json:"cause,omitempty" doc:"Why the run failed, or why its last failed pod did."`
 
-	Contents map[string]string `json:"contents,omitempty" doc:"While it is in progress: versions of the configs and secrets that all its pods use."`
+	Contents map[string]string `json:"contents,omitempty" doc:"While it is in progress: versions of the configs and secrets that its pods use. Only the release of a held secret changes them."`
 }
 
 // RunOf returns the run with the given name, or nil.

@@ -32,7 +32,7 @@ const (
 	ReasonAppDegraded    Reason = "app_degraded"    // some pods are not ready, or keep crashing
 	ReasonNoPrimary      Reason = "no_primary"      // no member passes health.primary
 	ReasonCannotHeal     Reason = "cannot_heal"     // the next pod of an app or job would not start
-	ReasonSecretHeld     Reason = "secret_held"     // an app does not get the new version of a secret, see HeldSecret
+	ReasonSecretHeld     Reason = "secret_held"     // pods do not get the new version of a secret, see ReleasedKey
 	ReasonJobFailed      Reason = "job_failed"      // the last run that has ended has failed
 	ReasonJobStuck       Reason = "job_stuck"       // a run cannot start, or hangs
 

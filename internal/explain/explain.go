@@ -152,9 +152,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.addReplacedPod()
 	}
 
-	for _, held := range st.HeldSecrets {
-		x.add(x.Ref, api.Cause{Reason: api.ReasonSecretHeld, Message: "the app " + held.Describe()}, held.Since)
-	}
+	x.addSecretWaits("the app", st.SecretWaits)
 
 	if st.Unrouted {
 		x.addWarning(newCause(x.Ref, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
@@ -267,6 +265,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 	}
 
 	x.addMissing(st.Missing)
+	x.addSecretWaits("the job", st.SecretWaits)
 	x.addRefused(st.Refused)
 
 	// The run's cause covers pods that ended, or other pods have replaced them.
@@ -385,6 +384,12 @@ func (x *explanation) addMissing(missing *api.Cause) {
 	}
 
 	x.add(x.Ref, *missing, time.Time{})
+}
+
+func (x *explanation) addSecretWaits(subject string, waits api.SecretWaits) {
+	for _, wait := range waits.List() {
+		x.add(x.Ref, api.Cause{Reason: api.ReasonSecretHeld, Message: subject + " " + wait.Describe()}, wait.Since)
+	}
 }
 
 // hasMessage reports whether the explanation has a cause with this message.

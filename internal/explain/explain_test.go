@@ -289,7 +289,7 @@ func TestApp(t *testing.T) {
 			ContainerSettings: api.ContainerSettings{Configs: map[string]string{"LEVEL": "web/level"}},
 		},
 	}
-	listVersions := func(string) []api.ContentCandidate {
+	listVersions := func([]api.ContentUse) []api.ContentCandidate {
 		return []api.ContentCandidate{{Hash: "a", Keys: []string{"level"}}}
 	}
 	lastConfig.Status.Missing = api.ResolveContents(template, listVersions).Outdated

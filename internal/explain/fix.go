@@ -196,9 +196,9 @@ func fixOfOOM(c api.Cause) (fix string) {
 	return fix
 }
 
-// The ways out for an app that does not get the new version of a secret.
+// The ways out for an app or job that does not get the new version of a secret.
 const (
-	SecretFirstFix = "If this app must get the secret first, let it use the secret's refs."
+	SecretFirstFix = "If this workload must get the secret first, let it use the secret's refs."
 	SecretHeldFix  = "Apply the configuration of that job or app, until it succeeds. " + SecretFirstFix
 )
 

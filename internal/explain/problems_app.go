@@ -270,7 +270,7 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 	}
 
 	// A new version of a secret is held back from an app until a job or a stateful app, such as its database, has it.
-	for _, held := range st.HeldSecrets {
+	for _, held := range st.SecretWaits.List() {
 		if now.Sub(held.Since) > secretGrace {
 			return &api.Problem{Reason: api.ReasonSecretHeld, Since: held.Since, Message: held.Describe()}
 		}

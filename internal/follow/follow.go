@@ -24,7 +24,7 @@ const (
 	RolledBack      Outcome = "rolled_back"      // it has failed, and the cluster restores the previous declaration
 	Superseded      Outcome = "superseded"       // a newer change or request has replaced it
 	Unused          Outcome = "unused"           // the app no longer uses the changed config or secret
-	Held            Outcome = "held"             // the app gets the changed secret later, see api.HeldSecret
+	Held            Outcome = "held"             // the app gets the changed secret later, see api.ReleasedKey
 	Deleted         Outcome = "deleted"          // the object no longer exists, or is being deleted
 
 	// After these, the change continues in the cluster.

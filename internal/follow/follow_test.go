@@ -55,7 +55,7 @@ func TestOutcomeOfRollout(t *testing.T) {
 	}
 
 	held := newApp(2, complete)
-	held.Status.HeldSecrets = []api.HeldSecret{{Name: "db"}}
+	held.Status.SecretWaits = api.SecretWaits{"secret/db": {Name: "db"}}
 
 	for name, test := range map[string]struct {
 		selected RolloutSelector

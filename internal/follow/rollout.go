@@ -87,7 +87,7 @@ func ofVersion(content, hash string, writtenAt time.Time) RolloutSelector {
 			return nil, Unused
 		}
 
-		if app.Status.FindHeld(content, hash) != nil {
+		if app.Status.SecretWaits[content].Version == hash {
 			return nil, Held
 		}
 
@@ -132,11 +132,11 @@ func OfLastChange(read *api.App) RolloutSelector {
 }
 
 // AfterHolds is like selected, but a complete rollout does not count while the app has yet to get a held secret.
-// A new version of a secret is held back from an app until a job or stateful app has run with it, see api.HeldSecret.
+// A new version of a secret is held back from an app until a job or stateful app has run with it, see api.ReleasedKey.
 func AfterHolds(selected RolloutSelector) RolloutSelector {
 	return func(app *api.App) (*api.Rollout, Outcome) {
 		rollout, outcome := selected(app)
-		if outcome == Done && len(app.Status.HeldSecrets) > 0 {
+		if outcome == Done && len(app.Status.SecretWaits) > 0 {
 			return nil, Ongoing
 		}
 

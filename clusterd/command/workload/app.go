@@ -150,9 +150,8 @@ func formatRolloutWait(s follow.RolloutState) string {
 	case s.Outcome == follow.Done:
 		// After the rollout is done, the follower still waits until the new pods get requests.
 		return "the nodes to route to the pods of " + app.Ref().String()
-	case s.Rollout == nil && len(app.Status.HeldSecrets) > 0:
-		// HeldSecrets have new versions that the app does not get yet.
-		return fmt.Sprintf("%s, which %s", app.Ref(), app.Status.HeldSecrets[0].Describe())
+	case s.Rollout == nil && len(app.Status.SecretWaits) > 0:
+		return fmt.Sprintf("%s, which %s", app.Ref(), app.Status.SecretWaits.List()[0].Describe())
 	case s.Rollout == nil:
 		return cli.LeadingServer + " to start the rollout of " + app.Ref().String()
 	case app.Status.Message == "":

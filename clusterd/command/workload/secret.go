@@ -169,9 +169,8 @@ func (a *appCommand) followVersion(ctx context.Context, follower *follow.Followe
 		fmt.Fprintf(a.Out, "%s: no longer uses the secret\n", a.app.Ref())
 		return nil
 	case follow.Held:
-		// The app gets this version only after a job or stateful app has run with it, see api.HeldSecret.
-		held := end.App.Status.FindHeld(of, written.Spec.Hash)
-		fmt.Fprintf(a.Out, "%s: %s, which needs a terraform apply\n", a.app.Ref(), held.Describe())
+		wait := end.App.Status.SecretWaits[of]
+		fmt.Fprintf(a.Out, "%s: %s, which needs a terraform apply\n", a.app.Ref(), wait.Describe())
 
 		return nil
 	case follow.Superseded:

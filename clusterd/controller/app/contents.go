@@ -113,6 +113,7 @@ func restoreContents(
 		switch current := snap.Find(ref).(type) {
 		case *api.Secret:
 			status.UsedBy = current.Status.UsedBy
+			status.Released = current.Status.Released
 
 			// The values of a secret cannot be read. The API server restores them from the version that Hash names.
 			spec := api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}

@@ -85,8 +85,6 @@ func NewLoops(scheduler Scheduler) []reconcile.Loop {
 		reconcile.On(api.Volumes, listAppsOfMove),
 		workload.OnNodes(listAppsOfNode),
 		reconcile.OnChange(api.Namespaces, workload.SelectPolicy, listPerNodeApps),
-		reconcile.On(api.Jobs, listAppsAwaitingJob),
-		reconcile.On(api.Apps, listAppsAwaitingApp),
 		plans.Source(),
 	}
 	watch = slices.Concat(watch, workload.OnContents(listUsers), c.demand.sources())
@@ -153,12 +151,11 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 		return 0, c.apply(ctx, r, nil, ComputePlan(nil, workload.State{Pods: pods}), nil)
 	}
 
-	// Contents are configs and secrets. held has the new versions of secrets that the app must not get yet.
-	contents, held := observeContents(snap, app)
+	contents := workload.NewContentSource(snap, app.Meta.Namespace)
+	contents.App = app
 
 	state := workload.NewState(r, pods, api.Now())
 	state.Resolve = contents.Resolve
-	state.HeldSecrets = held
 	state.IsHealthyElsewhere = func(content, version string) bool {
 		return isHealthyElsewhere(snap, app, content, version)
 	}
@@ -234,10 +231,11 @@ func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Ti
 // isHealthyElsewhere reports whether another app has completed a rollout with a version of a config or
 // secret, and has made none since, or a job has run with it.
 func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, content, version string) bool {
-	// An installer is a job or stateful app that names a version of a secret, such as to set a database password. Once
-	// it has run, the version counts as healthy: rolling the secret back would lock all clients out.
-	isSecret := api.ContentRef(app.Meta.Namespace, content).Kind == api.Secrets.Name
-	if isSecret && findInstaller(snap, app.Meta.Namespace, content, "", version).progress == installed {
+	// A released version counts as healthy: the database has its password, so a restore would lock all clients out.
+	secret, isSecret := snap.Find(api.ContentRef(app.Meta.Namespace, content)).(*api.Secret)
+	isReleased := func(r api.ReleasedKey) bool { return r.Version == version }
+
+	if isSecret && slices.ContainsFunc(secret.Status.Released, isReleased) {
 		return true
 	}
 

@@ -45,15 +45,7 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 
 	// The status reports a deleted config, secret or key even if pods can still use an earlier version (Outdated).
 	st.Missing = cmp.Or(resolved.Missing, resolved.Outdated)
-	st.HeldSecrets = nil
-
-	// The new version of a secret is held back until a job or stateful app, such as the database that has to accept a
-	// new password, has run with it (decision 6). An app that needs a new key cannot wait, and gets the version anyway.
-	for _, held := range s.HeldSecrets {
-		if getsNewVersion := resolved.Contents[held.ContentName()] == held.Version; !getsNewVersion {
-			st.HeldSecrets = append(st.HeldSecrets, held)
-		}
-	}
+	st.SecretWaits = resolved.Waits
 
 	restart := st.Intent.Restart
 	contentsHash := api.HashContents(resolved.Contents, restart)

@@ -1,7 +1,7 @@
-// Package content removes versions of configs and secrets that nobody needs any more, and reports which
-// apps and jobs use each config and secret.
+// Package content removes versions of configs and secrets that nobody needs any more, reports which
+// apps and jobs use each config and secret, and ends the holds of secrets (decision 6).
 //
-// Invariants: a version is kept while it is the current one, while a pod or run that has not ended uses it,
+// Invariants: a version is kept while it is current or released, while a pod or run that has not ended uses it,
 // while an app or job names it, and while an app may roll back to it. The last version of a deleted config or
 // secret is kept while an app or job refers to it. Because a snapshot may be old, a version is removed only some
 // time after the last change, and only if the config or secret and the version have not changed since.
@@ -67,6 +67,8 @@ type state struct {
 	Versions  []*api.Content
 	Needed    map[string]bool // versions that specs name, and that pods, rollouts and runs use
 	UsedBy    []string        // such as app/web
+	// Installers has the workloads that get the versions of a secret first, by key.
+	Installers map[string][]installer
 	// PutStatus returns the write of a new status. It is nil if the config or secret is deleted.
 	PutStatus func(api.VersionedStatus) batch.Write
 }
@@ -74,7 +76,7 @@ type state struct {
 // computePlan removes the versions that nobody needs.
 func computePlan(s state, now time.Time) (p plan) {
 	if s.Hash != "" {
-		p.status = api.VersionedStatus{Hash: s.Hash, UsedBy: s.UsedBy}
+		p.status = api.VersionedStatus{Hash: s.Hash, UsedBy: s.UsedBy, Released: computeReleased(s)}
 		if s.Status.Hash == s.Hash {
 			p.status.Reason = s.Status.Reason
 			p.status.Message = s.Status.Message // why this version was restored
@@ -140,7 +142,13 @@ func NewLoop() reconcile.Loop {
 // Other writes of the status, such as each step of a rollout, cause no plan (decision 125).
 func selectOfApp(a *api.App) any {
 	st := &a.Status
-	return []any{a.Effective.UsedContents(), st.Rollout.Number, st.Rollout.Contents, len(st.History)}
+
+	selected := []any{a.Effective.UsedContents(), st.Rollout.Number, st.Rollout.Contents, len(st.History)}
+	if a.Effective.Stateful != nil { // it may be an installer
+		selected = append(selected, st.Rollout.Phase, a.Meta.IsDeleting())
+	}
+
+	return selected
 }
 
 // toRefs returns a function that lists the configs and secrets of an object as references.
@@ -193,6 +201,7 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 			s.Hash = secret.Spec.Hash
 			s.Status = secret.Status
 			s.PutStatus = newStatusWriter(api.Secrets, secret)
+			s.Installers = findInstallers(snap, ref.Namespace, s.Of)
 		}
 	} else if config := reconcile.Get(snap, api.Configs, ref.Namespace, ref.Name); config != nil {
 		s.WrittenAt = config.Meta.WrittenAt
@@ -201,6 +210,10 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 		s.Hash = config.Spec.FindContent(s.Of, s.Versions).Hash
 		s.Status = config.Status
 		s.PutStatus = newStatusWriter(api.Configs, config)
+	}
+
+	for _, r := range s.Status.Released {
+		s.Needed[r.Version], s.Needed[r.FailedVersion] = true, true
 	}
 
 	if s.Hash != "" || len(s.Versions) > 0 {

@@ -4,7 +4,7 @@
 // Invariants: computePlan is pure. Each tick of a schedule is decided exactly once, whichever server
 // leads and however old its snapshot is, because a plan is applied only to the revision of the job that
 // it was computed from. A run ends once, and never starts again. All pods of a run have the same spec
-// and the same versions of configs and secrets.
+// and the same versions of configs and secrets, unless a held secret is released meanwhile.
 package job
 
 import (

@@ -43,6 +43,7 @@ func computePlan(job *api.Job, s workload.State) plan {
 
 	contents := s.ResolveContents(job.Effective.PodTemplate)
 	p.status.Missing = cmp.Or(contents.Missing, contents.Outdated)
+	p.status.SecretWaits = contents.Waits
 
 	// Runs end before others start. Otherwise a tick would be skipped for a run that has just finished.
 	for i := range p.status.Runs {

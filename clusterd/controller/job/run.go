@@ -283,14 +283,15 @@ func (p *planner) createPods(run *api.Run) {
 	}
 
 	// Contents are the versions of the configs and secrets that the pods get.
-	contents := run.Contents
-	if contents == nil { // the first pod decides about the versions for all
-		resolved := p.state.ResolveContents(p.specOf(run).PodTemplate)
-		if resolved.Missing != nil {
-			p.waitForContent(run, resolved.Missing)
-			return
-		}
+	contents := maps.Clone(run.Contents)
 
+	switch resolved := p.state.ResolveContents(p.specOf(run).PodTemplate); {
+	case contents != nil: // the first pod has decided, but a retry with the password of then could not log in
+		maps.Copy(contents, resolved.Released)
+	case resolved.Missing != nil:
+		p.waitForContent(run, resolved.Missing)
+		return
+	default:
 		contents = resolved.Contents
 	}
 

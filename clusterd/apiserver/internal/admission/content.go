@@ -17,7 +17,7 @@ var configRules = Rules{
 		return in, putContent(t, in, in.Typed.(*api.Config).Spec.Content("config/"+in.Meta.Name), nil)
 	},
 	release: func(t *Txn, old *state.Object, typed api.Any) error {
-		markContentDeleted(t, old.Ref(), typed.(*api.Config).Spec.Hash("config/"+old.Meta.Name))
+		markContentDeleted(t, old.Ref(), typed.(*api.Config).Spec.Hash("config/"+old.Meta.Name), nil)
 		return nil
 	},
 }
@@ -85,7 +85,7 @@ func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]st
 // Apps and jobs that still name the config or secret keep using the marked version. If the
 // store is nearly full, the version stays unmarked, because only deletions are allowed. Apps
 // then use the versions that their rollouts recorded.
-func markContentDeleted(t *Txn, ref api.Ref, hash string) {
+func markContentDeleted(t *Txn, ref api.Ref, hash string, released []api.ReleasedKey) {
 	if t.admission.Space.IsFull() {
 		return
 	}
@@ -98,7 +98,7 @@ func markContentDeleted(t *Txn, ref api.Ref, hash string) {
 	}
 
 	marked := version.Copy()
-	marked.Status = state.Marshal(api.ContentStatus{DeletedAt: t.Now})
+	marked.Status = state.Marshal(api.ContentStatus{DeletedAt: t.Now, Released: released})
 	t.Put(marked)
 }
 

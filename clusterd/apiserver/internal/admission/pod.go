@@ -129,7 +129,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 	// This template resolves only the pull secret, so the pod keeps the versions of its other configs and secrets. It
 	// has Memory because ResolveContents also checks the secret's size against a budget that depends on it.
 	onlyPull := api.PodTemplate{Container: api.Container{Memory: pod.Spec.Memory}, PullAuth: name}
-	resolved := api.ResolveContents(onlyPull, func(string) []api.ContentCandidate { return versions })
+	resolved := api.ResolveContents(onlyPull, func([]api.ContentUse) []api.ContentCandidate { return versions })
 	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
 		return v.Hash == resolved.Contents["secret/"+name] && slices.Contains(v.Keys, api.PullRegistryKey)
 	})

@@ -71,10 +71,7 @@ func buildOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (spec api.P
 		return spec, err
 	}
 
-	var status api.AppStatus
-	if app, isApp := typed.(*api.App); isApp {
-		status = app.Status
-	}
+	app, _ := typed.(*api.App) // nil for a job
 
 	_, template := t.rulesOf(owner.Kind).workload.getTemplates(typed)
 	spec = api.PodSpec{
@@ -85,7 +82,7 @@ func buildOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (spec api.P
 
 	// On another node, the command would not find the data in the app's host directories. A stateful app has a node for
 	// each ordinal, and the command uses the data of the first.
-	if nodes := status.Rollout.HostNodes; len(nodes) > 0 {
+	if nodes := api.Deref(app).Status.Rollout.HostNodes; len(nodes) > 0 {
 		spec.HostNode = nodes[0]
 	}
 
@@ -93,7 +90,7 @@ func buildOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (spec api.P
 		return spec, err
 	}
 
-	resolved, err := resolveContents(t, owner.Meta.Namespace, spec.PodTemplate, &status)
+	resolved, err := resolveContents(t, owner.Meta.Namespace, spec.PodTemplate, app)
 	if err != nil {
 		return spec, err
 	}
@@ -201,9 +198,7 @@ func adaptMounts(t *Txn, namespace string, template *api.PodTemplate, mayWrite b
 }
 
 // resolveContents returns the versions of configs and secrets that a controller would give to a new pod.
-func resolveContents(
-	t *Txn, namespace string, template api.PodTemplate, status *api.AppStatus,
-) (api.ResolvedContents, error) {
+func resolveContents(t *Txn, namespace string, template api.PodTemplate, app *api.App) (api.ResolvedContents, error) {
 	var errs []error
 
 	source := t.Snapshot().NewContentSource(namespace, func(o *state.Object) api.Any {
@@ -213,15 +208,7 @@ func resolveContents(
 		return typed
 	})
 
-	// The app may hold back the new version of a secret until its database has it (decision 6). The command needs the
-	// same password as the app.
-	source.Used = status.ListRolloutContents()
-	source.Kept = map[string]string{}
-
-	for _, held := range status.HeldSecrets {
-		source.Kept[held.ContentName()] = status.Rollout.Contents[held.ContentName()]
-	}
-
+	source.App = app
 	resolved := source.Resolve(template)
 
 	return resolved, errors.Join(errs...)

@@ -29,7 +29,9 @@ var secretRules = Rules{
 	prepare:       encryptSecret,
 	hasSecretSpec: true,
 	release: func(t *Txn, old *state.Object, typed api.Any) error {
-		markContentDeleted(t, old.Ref(), typed.(*api.Secret).Spec.Hash)
+		secret := typed.(*api.Secret)
+		markContentDeleted(t, old.Ref(), secret.Spec.Hash, secret.Status.Released)
+
 		return nil
 	},
 }

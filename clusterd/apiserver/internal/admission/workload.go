@@ -204,8 +204,8 @@ type missingContent struct {
 // exist, one for each of them. It leaves out references with a version: a plan computes those from the
 // resource that writes the version, which therefore need not exist yet.
 func findMissingContents(t *Txn, o *state.Object, declared api.PodTemplate) (missing []missingContent, err error) {
-	lastVersions := api.ResolveContents(declared, func(of string) []api.ContentCandidate {
-		return listLastVersions(t, o.Meta.Namespace, of)
+	lastVersions := api.ResolveContents(declared, func(uses []api.ContentUse) []api.ContentCandidate {
+		return listLastVersions(t, o.Meta.Namespace, uses[0].Of)
 	}).Contents
 
 	for _, uses := range api.GroupUses(declared.ContentUses()) {

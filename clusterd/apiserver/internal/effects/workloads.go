@@ -248,11 +248,7 @@ func findRootImages(w *scenario.Workload, readUsers func() admission.ImageUsers)
 // findMissingContent returns the config, secret or key of which the next pod of a workload has no version, or nil.
 func (v view) findMissingContent(w *scenario.Workload) *api.Cause {
 	source := v.snap.NewContentSource(w.Ref.Namespace, v.decode)
-
-	// An app can fall back to the versions that its earlier rollouts have used.
-	if w.App != nil {
-		source.Used = w.App.Status.ListRolloutContents()
-	}
+	source.App = w.App
 
 	return source.Resolve(w.Slots[0].Next.Spec.PodTemplate).Missing
 }

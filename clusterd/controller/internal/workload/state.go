@@ -23,8 +23,6 @@ type State struct {
 	// Resolve returns the versions of the configs and secrets that pods with a template use. If
 	// it is nil, there are none.
 	Resolve func(api.PodTemplate) api.ResolvedContents
-	// HeldSecrets has the secrets of an app for which Resolve prefers the previous version.
-	HeldSecrets []api.HeldSecret
 	// IsHealthyElsewhere reports whether another app or a job runs with a version of a config or secret. If
 	// it is nil, there is none.
 	IsHealthyElsewhere func(of, version string) bool

@@ -1,0 +1,140 @@
+package content
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// installer is a workload that gets the versions of a secret first, see api.ReleasedKey.
+type installer struct {
+	name     string    // such as job/db-setup
+	version  string    // that its spec names
+	progress progress  // with that version
+	endedAt  time.Time // of its run or rollout
+}
+
+// progress is how far an installer is with a version. A larger value is further.
+type progress int
+
+const (
+	namesOtherVersion progress = iota
+	jobFailed
+	installing
+	installed
+)
+
+// computeReleased returns the next status.released of a secret. A key that has lost its installers is no longer held.
+func computeReleased(s state) (released []api.ReleasedKey) {
+	createdAt := map[string]time.Time{}
+	for _, v := range s.Versions {
+		createdAt[v.Spec.Hash] = v.Meta.CreatedAt
+	}
+
+	previous := map[string]api.ReleasedKey{}
+	for _, r := range s.Status.ListReleasedKeys(s.Versions) {
+		previous[r.Key] = r
+	}
+
+	// Each key counts by itself: a job that uploads assets with one does not make the password in another valid.
+	for _, key := range slices.Sorted(maps.Keys(s.Installers)) {
+		// Pods have followed the current version of a key that had no installer, so there is none to go back to.
+		r := cmp.Or(previous[key], api.ReleasedKey{Key: key, Version: s.Hash})
+		furthest := namesOtherVersion
+
+		for i, in := range s.Installers[key] {
+			if in.version != s.Hash {
+				// The secret was written again while the installer ran, so the database now has a version in between.
+				isBetween := createdAt[in.version].After(createdAt[r.Version]) && !in.endedAt.Before(s.WrittenAt)
+				if in.progress == installed && isBetween && r.Version != s.Hash {
+					r.Version, r.FailedVersion = in.version, ""
+				}
+
+				in.progress = namesOtherVersion
+			}
+
+			if i == 0 || in.progress > furthest {
+				r.Installer, furthest = in.name, in.progress
+			}
+		}
+
+		switch {
+		case furthest == installed || r.Version == s.Hash:
+			// One installer is enough. The others may be clients, such as a migration that is applied next week.
+			r.Version, r.FailedVersion = s.Hash, ""
+		case furthest == jobFailed:
+			// The job may be a migration that cannot log in until a stateful app has the new password.
+			r.FailedVersion = s.Hash
+		}
+
+		released = append(released, r)
+	}
+
+	slices.SortStableFunc(released, func(a, b api.ReleasedKey) int {
+		return createdAt[a.Version].Compare(createdAt[b.Version])
+	})
+
+	return released
+}
+
+// findInstallers returns the installers of a secret, such as secret/db, by key, sorted by name.
+func findInstallers(snap *reconcile.Snapshot, namespace, of string) map[string][]installer {
+	byKey := map[string][]installer{}
+	add := func(in installer, t *api.PodTemplate) {
+		for _, use := range t.ContentUses() {
+			if use.Of != of || use.Version == "" {
+				continue
+			}
+
+			keys := []string{use.Key}
+			if use.Key == "" { // a mount of the whole secret
+				version := reconcile.Get(snap, api.Contents, namespace, api.ContentName(of, use.Version))
+				keys = api.Deref(version).Spec.Keys
+			}
+
+			in.version = use.Version
+			for _, key := range keys {
+				byKey[key] = append(byKey[key], in)
+			}
+		}
+	}
+
+	for _, app := range workload.AppsByContent.List(snap, namespace, of) {
+		if app.Effective.Stateful == nil || app.Meta.IsDeleting() {
+			continue
+		}
+
+		healthy := api.Deref(app.Status.LastHealthy())
+
+		in := installer{name: "app/" + app.Meta.Name, progress: installing, endedAt: healthy.EndedAt}
+		if healthy.Contents[of] == app.Effective.NamedVersion(of) {
+			in.progress = installed
+		}
+
+		add(in, &app.Effective.PodTemplate)
+	}
+
+	for _, job := range workload.JobsByContent.List(snap, namespace, of) {
+		run := job.Status.LastRun()
+		in := installer{name: "job/" + job.Meta.Name, progress: installing, endedAt: run.EndedAt}
+
+		switch {
+		case !api.StartsRun(job) || job.Meta.IsDeleting():
+			continue
+		case job.Status.ObservedGeneration < job.Meta.Generation: // the run is that of another version
+		case run.Phase == api.RunSucceeded:
+			in.progress = installed
+		case run.Phase == api.RunFailed:
+			in.progress = jobFailed
+		}
+
+		add(in, &job.Effective.PodTemplate)
+	}
+
+	return byKey
+}

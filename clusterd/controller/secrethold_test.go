@@ -1,0 +1,220 @@
+package controller
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+const (
+	followsToken = `{"image":"good:1","secrets":{"T":"api/token"}}`
+	// namesToken is a job with an image and a version.
+	namesToken = `{"image":%q,"secrets":{"T":"api/token@%s"},"retries":0}`
+)
+
+// writePassword writes the key token of the secret api, and returns the version.
+func (tc *testCluster) writePassword(value string) string {
+	return tc.writeSecret(map[string]string{"token": value})
+}
+
+// installPassword writes a password, and waits until job/setup has run with it.
+func (tc *testCluster) installPassword(value string) (version string) {
+	version = tc.writePassword(value)
+	tc.runJob("setup", fmt.Sprintf(namesToken, "good:1", version), time.Minute)
+
+	return version
+}
+
+func (tc *testCluster) requestDeletion(kind api.Info, name string) {
+	tc.t.Helper()
+
+	if err := tc.client.Call(tc.ctx, http.MethodDelete, client.Path(kind, tc.ns, name), nil, nil, nil); err != nil {
+		tc.t.Fatal(err)
+	}
+}
+
+// requirePodVersion ends the test unless the newest pod of an app or job, such as app/web, has a version of secret api.
+func (tc *testCluster) requirePodVersion(owner, want string) {
+	tc.t.Helper()
+
+	pods := slices.DeleteFunc(tc.listPods(), func(pod *api.Pod) bool {
+		return owner != "app/"+pod.Spec.App && owner != "job/"+pod.Spec.Job
+	})
+	if len(pods) == 0 {
+		tc.t.Fatalf("%s has no pod", owner)
+	}
+
+	newest := slices.MaxFunc(pods, func(a, b *api.Pod) int { return a.Meta.CreatedAt.Compare(b.Meta.CreatedAt) })
+	if got := newest.Spec.Contents["secret/api"]; got != want {
+		tc.t.Fatalf("got version %s for pod %s, want %s", got, newest.Meta.Name, want)
+	}
+}
+
+// TestNoConsumerGetsAHeldPassword starts each kind of consumer after job/setup has failed to set a new password, and
+// when nothing but the hold keeps the previous version.
+func TestNoConsumerGetsAHeldPassword(t *testing.T) {
+	for name, test := range map[string]struct {
+		kind    api.Info
+		consume func(tc *testCluster)
+	}{
+		"new app": {api.Apps.Info(), func(tc *testCluster) { tc.applyApp("web", followsToken) }},
+		"app that begins to use it": {api.Apps.Info(), func(tc *testCluster) {
+			tc.rollOut("web", `{"image":"good:1"}`, time.Minute)
+			tc.applyApp("web", followsToken)
+		}},
+		"job": {api.Jobs.Info(), func(tc *testCluster) { tc.applyJob("web", followsToken) }},
+		"scheduled run": {api.Jobs.Info(), func(tc *testCluster) {
+			tc.applyJob("web", `{"image":"good:1","secrets":{"T":"api/token"},"schedule":"* * * * *"}`)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 1, nil, func(tc *testCluster) {
+				owner := strings.ToLower(test.kind.Name) + "/web"
+				path := client.Path(test.kind, tc.ns, "web")
+
+				requireVersion := func(want string, isHeld bool) {
+					tc.t.Helper()
+					time.Sleep(90 * time.Second)
+					tc.requirePodVersion(owner, want)
+
+					var why api.Explanation
+
+					err := tc.client.Call(tc.ctx, http.MethodGet, path+"/why", nil, nil, &why)
+					namesSetup := slices.ContainsFunc(why.Causes, func(c api.ObjectCause) bool {
+						return c.Reason == api.ReasonSecretHeld && strings.Contains(c.Message, "job/setup")
+					})
+					if err != nil || namesSetup != isHeld {
+						tc.t.Errorf("got the causes %+v (%v), want job/setup among them: %t", why.Causes, err, isHeld)
+					}
+
+					var command api.Pod
+
+					request := api.OneOffRequest{Args: []string{"sh"}}
+					err = tc.client.Call(tc.ctx, http.MethodPost, path+"/one-off", nil, request, &command)
+
+					if got := command.Spec.Contents["secret/api"]; got != want {
+						tc.t.Errorf("got version %s (%v) for a one-off command, want %s", got, err, want)
+					}
+				}
+
+				first := tc.installPassword("first")
+				second := tc.writePassword("second")
+				tc.runJob("setup", fmt.Sprintf(namesToken, "bad:1", second), time.Minute)
+				time.Sleep(5 * time.Minute) // unused versions are removed by then
+
+				test.consume(tc)
+				requireVersion(first, true)
+
+				tc.installPassword("second")
+
+				if name == "job" {
+					time.Sleep(time.Second)
+					tc.requestRun("web")
+				}
+
+				requireVersion(second, false)
+			})
+		})
+	}
+}
+
+func TestRetryGetsTheReleasedPassword(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		first := tc.installPassword("first")
+		tc.applyJob("report", `{"image":"bad:1","secrets":{"T":"api/token"},"retries":20}`)
+
+		second := tc.writePassword("second")
+		time.Sleep(time.Minute)
+		tc.requirePodVersion("job/report", first)
+
+		tc.installPassword("second")
+		time.Sleep(2 * time.Minute)
+		tc.requirePodVersion("job/report", second)
+	})
+}
+
+func TestWriteDuringARotationDoesNotHoldTheInstalledPassword(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		tc.installPassword("first")
+		tc.rollOut("web", followsToken, time.Minute)
+
+		second := tc.writePassword("second")
+		tc.applyJob("setup", fmt.Sprintf(namesToken, "slow:1", second))
+		time.Sleep(10 * time.Second)
+
+		tc.writePassword("third")
+		tc.waitForVersion("web", "secret/api", second)
+	})
+}
+
+func TestReplacedSecretIsHeld(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		tc.installPassword("first")
+		tc.rollOut("web", followsToken, time.Minute)
+		tc.requestDeletion(api.Secrets.Info(), "api")
+		time.Sleep(time.Second)
+
+		second := tc.writePassword("second")
+		time.Sleep(3 * time.Minute)
+
+		if got := tc.getApp("web").Status.Rollout.Number; got != 1 {
+			tc.t.Errorf("got rollout %d before job/setup has run, want 1", got)
+		}
+
+		tc.installPassword("second")
+		tc.waitForVersion("web", "secret/api", second)
+	})
+}
+
+func TestHoldEndsWithItsInstaller(t *testing.T) {
+	for name, kind := range map[string]api.Info{"job": api.Jobs.Info(), "stateful app": api.Apps.Info()} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 1, nil, func(tc *testCluster) {
+				first := tc.writeToken("first")
+				if name == "job" {
+					tc.applyJob("db", fmt.Sprintf(`{"image":"good:1","secrets":{"T":%q}}`, first))
+				} else {
+					tc.applyApp("db", fmt.Sprintf(`{"image":"good:1","secrets":{"T":%q},"stateful":{}}`, first))
+				}
+
+				tc.rollOut("web", followsToken, time.Minute)
+
+				second := tc.writePassword("second")
+				time.Sleep(3 * time.Minute)
+
+				tc.requestDeletion(kind, "db")
+				tc.waitForVersion("web", "secret/api", second)
+			})
+		})
+	}
+}
+
+// TestRestoreOfASecretKeepsItsHolds lets an app fail with a key that has no installer, which restores the secret.
+func TestRestoreOfASecretKeepsItsHolds(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		write := func(value string) string { return tc.writeSecret(map[string]string{"cdn": value, "token": value}) }
+
+		first := write("first")
+		tc.runJob("setup", fmt.Sprintf(namesToken, "good:1", first), time.Minute)
+		tc.rollOut("web", followsToken, time.Minute)
+		tc.rollOut("static", `{"image":"good:1","secrets":{"C":"api/cdn"}}`, time.Minute)
+
+		second := write("second")
+		tc.waitForVersion("static", "secret/api", second)
+
+		tc.badVersions.Store(write("third"), true)
+		time.Sleep(3 * time.Minute)
+
+		if got := tc.getApp("web").Status.SecretWaits["secret/api"].Version; got != second {
+			tc.t.Errorf("got a wait for version %q, want one for the restored version %s", got, second)
+		}
+
+		tc.requirePodVersion("app/web", first)
+	})
+}
