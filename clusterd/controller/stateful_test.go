@@ -11,6 +11,27 @@ import (
 
 // TestOrdinalsHaveVolumes checks that each ordinal has its own volume, which grows with the app and is
 // kept when the app is deleted.
+func TestNewOrdinalsGetTheDriverOfTheFirst(t *testing.T) {
+	runCluster(t, 3, nil, func(tc *testCluster) {
+		volumes := client.Of(tc.client, api.Volumes)
+
+		first := &api.Volume{Meta: api.Meta{Namespace: tc.ns, Name: "data-0"}}
+		first.Spec = api.VolumeSpec{Size: "1Gi", Driver: &api.VolumeDriver{Name: "disks"}}
+
+		if _, err := volumes.Create(tc.ctx, first); err != nil {
+			t.Fatal(err)
+		}
+
+		tc.applyApp("db", `{"image":"good:1","replicas":2,"stateful":{"order":"parallel"},`+
+			`"mounts":{"/data":{"volume":"data","size":"1Gi"}}}`)
+
+		tc.waitFor("data-1 has the driver", time.Minute, func() bool {
+			v, err := volumes.Get(tc.ctx, tc.ns, "data-1")
+			return err == nil && api.Deref(v.Spec.Driver).Name == "disks"
+		})
+	})
+}
+
 func TestOrdinalsHaveVolumes(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		spec := func(size string) string {

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -39,7 +40,11 @@ func (p *stateful) planVolumes(sizes map[string]api.Memory) {
 					Labels:    p.app.Meta.Labels,
 					Owner:     new(api.Apps.Ref(p.app.Meta.Namespace, p.app.Meta.Name)),
 				},
-				Spec: api.VolumeSpec{Size: size, DeletionProtection: chooseVolumeProtection(p.app)},
+				Spec: api.VolumeSpec{
+					Size:               size,
+					Driver:             chooseDriver(p.state.Volumes[name[:strings.LastIndex(name, "-")]+"-0"]),
+					DeletionProtection: chooseVolumeProtection(p.app),
+				},
 			})
 		} else if !existing.Meta.IsDeleting() {
 			larger := *existing
@@ -47,6 +52,16 @@ func (p *stateful) planVolumes(sizes map[string]api.Memory) {
 			p.Volumes = append(p.Volumes, &larger)
 		}
 	}
+}
+
+// chooseDriver returns the driver for the volume of a new ordinal: that of the first one, which may be nil.
+func chooseDriver(first *api.Volume) *api.VolumeDriver {
+	d := api.Deref(first).Spec.Driver
+	if d != nil && d.Handle != "" { // its parameters describe that one volume
+		return &api.VolumeDriver{Name: d.Name, Secret: d.Secret, MountFlags: d.MountFlags}
+	}
+
+	return d
 }
 
 // chooseVolumeProtection returns deletion_protection for the volumes of an app's ordinals. nil leaves them protected.
