@@ -1,5 +1,5 @@
 # Judges a restored backup in /data: PostgreSQL must recover it, and all tables and indexes must be
-# readable and agree with each other. The arguments are the owner and the name of the database.
+# readable and agree with each other. The arguments are a superuser and the name of the database.
 set -euo pipefail
 export PGDATA=/data/pgdata PGHOST=/tmp PGUSER=$1 PGDATABASE=$2
 as=()

@@ -1,7 +1,16 @@
-# The cluster generates the password. Plan and state do not contain it.
+# The cluster generates the passwords. Plan and state do not contain them.
 resource "clusterd_secret" "this" {
   namespace = var.namespace
   name      = var.name
+  labels    = var.labels
+  adopt     = var.adopt
+  generate  = { password = { length = 32, version = var.password_version } }
+}
+
+# It is a secret of its own, because an app may mount all of the other.
+resource "clusterd_secret" "admin" {
+  namespace = var.namespace
+  name      = "${var.name}-admin"
   labels    = var.labels
   adopt     = var.adopt
   generate  = { password = { length = 32, version = var.password_version } }
@@ -14,7 +23,7 @@ locals {
       image     = var.image
       pull_auth = var.pull_auth
       memory    = var.memory
-      command   = ["bash", "-c", file("${path.module}/check.sh"), "check", var.user, var.database]
+      command   = ["bash", "-c", file("${path.module}/check.sh"), "check", "admin", var.database]
     }
   }
 }
@@ -31,7 +40,7 @@ resource "clusterd_volume" "this" {
   backup              = var.backup == null ? null : merge(local.restore_test, var.backup)
   from                = var.from
   # A copy is consistent without the checkpoint. With it, the database starts sooner.
-  before_copy = ["bash", "-c", "PGPASSWORD=$POSTGRES_PASSWORD psql -h 127.0.0.1 -U \"$POSTGRES_USER\" -d postgres -c CHECKPOINT"]
+  before_copy = ["bash", "-c", "PGPASSWORD=$ADMIN_PASSWORD psql -h 127.0.0.1 -U admin -d postgres -c CHECKPOINT"]
 
   driver = var.driver
   node   = var.node
@@ -51,11 +60,13 @@ resource "clusterd_app" "this" {
   memory    = var.memory
   ports     = merge({ postgres = 5432 }, var.ports)
   env       = merge({ POSTGRES_DB = var.database, POSTGRES_USER = var.user, PGDATA = "/var/lib/postgresql/data/pgdata" }, var.env)
-  secrets   = merge({ POSTGRES_PASSWORD = clusterd_secret.this.refs["password"] }, var.secrets)
+  secrets   = merge({ POSTGRES_PASSWORD = clusterd_secret.this.refs["password"], ADMIN_PASSWORD = clusterd_secret.admin.refs["password"] }, var.secrets)
   mounts    = merge({ "/var/lib/postgresql/data" = { volume = "${var.name}-data", size = var.storage } }, var.mounts)
-  # The image sets the password only when it creates the data. start.sh also sets it for
-  # existing data.
-  command = ["bash", "-c", file("${path.module}/start.sh")]
+  command   = ["bash", "-c", file("${path.module}/start.sh")]
+  # The image runs these scripts when it creates the data. What the later ones create must belong to the owner.
+  files = merge({
+    "/docker-entrypoint-initdb.d/00-owner.sql" = { content = "CREATE USER \"${var.user}\" SUPERUSER; ALTER USER admin SET role = \"${var.user}\";\n" }
+  }, var.files)
   health = merge({
     exec         = ["pg_isready", "-h", "127.0.0.1", "-U", var.user]
     interval     = "2s"
@@ -72,7 +83,6 @@ resource "clusterd_app" "this" {
   restart    = var.restart
   limits     = var.limits
   configs    = var.configs
-  files      = var.files
   identities = var.identities
   pull       = var.pull
   sysctls    = var.sysctls

@@ -18,3 +18,9 @@ output "password" {
   value       = clusterd_secret.this.refs["password"]
   depends_on  = [clusterd_app.this] # apps get a new password only when the database has it
 }
+
+output "admin_password" {
+  description = "Reference to the password of the superuser admin. Give it to no app: a superuser can run programs in the database's container."
+  value       = clusterd_secret.admin.refs["password"]
+  depends_on  = [clusterd_app.this]
+}

@@ -35,14 +35,18 @@ variable "database" {
 }
 
 variable "user" {
-  description = "Owner of the database."
+  description = "Owner of the database. It is not a superuser."
   type        = string
   default     = "app"
   nullable    = false
+  validation {
+    condition     = var.user != "admin"
+    error_message = "user must not be admin, which is the superuser."
+  }
 }
 
 variable "password_version" {
-  description = "A new number generates a new password, and restarts the database and the apps that use it."
+  description = "A new number generates new passwords for the owner and for admin, and restarts the database and the apps that use them."
   type        = number
   default     = 0
   nullable    = false

@@ -301,6 +301,10 @@ func testDestroy(t *testing.T, c *cluster, m *module) {
 		t.Errorf("login with the new password to the existing database: got %q, want app", got)
 	}
 
+	checkOwnerIsNoSuperuser(t, c, "app/db", "PGPASSWORD=$POSTGRES_PASSWORD PGHOST=$HOSTNAME PGUSER=app")
+	c.must(t, "exec", "app/db", "--", "bash", "-c",
+		"PGPASSWORD=$ADMIN_PASSWORD psql -h $HOSTNAME -U admin -c 'CREATE ROLE reports' app")
+
 	m.must(t, "destroy", "-auto-approve", "-input=false", "-no-color")
 
 	if left := volumes(); len(left) > 0 {
@@ -405,4 +409,26 @@ func testConfig(t *testing.T, c *cluster) {
 	m.write(t, good)
 	m.mustBeEmpty(t)
 	m.must(t, "destroy", "-auto-approve", "-no-color")
+}
+
+// checkOwnerIsNoSuperuser runs psql in a pod of an app, with further variables. It must be allowed what migrations and
+// the tests of frameworks do, and nothing that reaches beyond its databases.
+func checkOwnerIsNoSuperuser(t *testing.T, c *cluster, app, variables string) {
+	t.Helper()
+
+	for statement, want := range map[string]string{
+		"CREATE DATABASE test_app":               "CREATE DATABASE",
+		"CREATE EXTENSION earthdistance CASCADE": "CREATE EXTENSION",
+		"COPY (SELECT) TO PROGRAM 'true'":        "ERROR",
+		"SELECT pg_read_file('PG_VERSION')":      "permission denied",
+		"ALTER SYSTEM SET work_mem = '5MB'":      "ERROR",
+		"CREATE EXTENSION file_fdw":              "permission denied",
+		"CREATE ROLE backdoor LOGIN":             "permission denied",
+		"SET ROLE admin":                         "permission denied",
+	} {
+		got := c.try("exec", app, "--", "bash", "-c", variables+` psql -wc "$0" app`, statement)
+		if !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", statement, got, want)
+		}
+	}
 }
