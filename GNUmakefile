@@ -291,6 +291,8 @@ soak-postgres-cuts: ## Power cuts of postgres-ha (16 min)
 soak-postgres-cuts: TESTS := PostgresHASurvivesPowerCuts
 soak-postgres-pauses: ## Its partitions, pauses and crashes (16 min)
 soak-postgres-pauses: TESTS := PostgresHASurvivesPauses
+soak-postgres-fence: ## Faults after which its previous primary is alive (12 min)
+soak-postgres-fence: TESTS := PostgresHAKeepsOnePrimary
 soak-postgres-moves: ## Its updates, drains and lost disks (16 min)
 soak-postgres-moves: TESTS := PostgresHASurvivesReplacements
 soak-programs: ## Compose stacks, a registry, Vault, a log collector and mixed runtimes (23 min)

@@ -36,8 +36,8 @@ var leftOut = []struct{ resources, attributes, reason string }{
 	{"*-ha/volume.*", "node from before_copy", "members are on different nodes, and copy each other's data"},
 	{
 		"postgres-ha/app.etcd postgres-ha/job.*",
-		"args configs cpu memory limits health ports init sidecars identities restart stop update sysctls ulimits " +
-			"hostname host_network host_users init_process working_dir ignore_image_changes timeouts wait " +
+		"args configs files cpu memory limits health ports init sidecars identities restart stop update sysctls " +
+			"ulimits hostname host_network host_users init_process working_dir ignore_image_changes timeouts wait " +
 			"on_create_failure deletion_protection schedule time_zone catch_up concurrency completions " +
 			"parallelism deadline keep suspend triggers",
 		"they are internal, and the variables are for the members",

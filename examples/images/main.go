@@ -30,6 +30,7 @@ type recipe struct {
 	packages    []string
 	executable  string                  // a file that the packages must contain; may be empty
 	official    string                  // the image to use if the packages are not available; may be empty
+	sources     string                  // a directory that postInstall copies, so a change needs a new image; may be empty
 	postInstall func(root string) error // does the work of the packages' scripts; may be nil
 	tags        []string
 	applyTag    func(root, tag string) error // applies the differences of a tag; may be nil
@@ -63,9 +64,15 @@ func main() {
 
 // buildImages builds the images of a recipe, unless they exist.
 func buildImages(out, name string, program recipe) error {
+	sources, _ := os.ReadDir(program.sources) // postInstall reports an error
+
 	isMissing := func(tag string) bool {
-		_, err := os.Stat(archivePath(out, name, tag))
-		return err != nil
+		archive, err := os.Stat(archivePath(out, name, tag))
+
+		return err != nil || slices.ContainsFunc(sources, func(source os.DirEntry) bool {
+			info, err := source.Info()
+			return err != nil || info.ModTime().After(archive.ModTime())
+		})
 	}
 
 	if !slices.ContainsFunc(program.tags, isMissing) {

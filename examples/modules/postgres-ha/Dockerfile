@@ -16,4 +16,7 @@ RUN mkdir -p /etc/postgresql-common/createcluster.d \
       postgresql-17-pgvector postgresql-client-17 prometheus-postgres-exporter python3-etcd zstd \
  && rm -rf /var/lib/apt/lists/* /etc/ssl/private/ssl-cert-snakeoil.key /etc/ssl/certs/ssl-cert-snakeoil.pem
 
+COPY scripts /scripts
+RUN chmod -R a=rX /scripts && bash /scripts/trust-extensions.sh /
+
 USER postgres

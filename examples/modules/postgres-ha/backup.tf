@@ -18,14 +18,13 @@ locals {
   backup_sidecars = !local.has_backup ? {} : {
     backup = {
       image    = var.image
-      command  = ["bash", "/scripts/backup-server.sh"]
+      command  = concat(local.run, ["backup-server.sh"])
       cpu      = "50m"
       security = local.security
       ports    = { pgbackrest = 8432 }
       env      = local.server_env
       secrets  = merge(local.member_secrets, local.backup_secrets)
       mounts   = merge(local.member_mounts.backup, local.server_mounts)
-      files    = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["backup-server.sh"])
     }
   }
 }
@@ -41,11 +40,10 @@ resource "clusterd_job" "prepare" {
   pull_auth = var.pull_auth
   access    = { from = [], to = local.destinations }
   security  = local.security
-  command   = ["bash", "/scripts/backup.sh", "prepare"]
+  command   = concat(local.run, ["backup.sh", "prepare"])
   env       = merge(local.job_env, local.backup_env)
   secrets   = merge(local.member_secrets, local.backup_secrets)
   mounts    = local.member_mounts.main
-  files     = merge(local.job_files, local.scripts["backup.sh"])
   retries   = 2
   timeouts  = { create = "24h", update = "24h" }
 
@@ -68,11 +66,10 @@ resource "clusterd_job" "backup" {
   security  = local.security
   schedule  = each.key == "archive" ? "*/5 * * * *" : try(coalesce(var.backup.schedule), "0 3 * * *")
   catch_up  = "12h"
-  command   = ["bash", "/scripts/backup.sh", each.key]
+  command   = concat(local.run, ["backup.sh", each.key])
   env       = merge(local.job_env, local.backup_env, { KEEP_DAYS = try(var.backup.keep_days, "14"), ACCEPT_GAPS_UNTIL = try(var.backup.accept_gaps_until, "1970-01-01T00:00:00Z") })
   secrets   = merge(local.member_secrets, local.backup_secrets)
   mounts    = local.member_mounts.main
-  files     = merge(local.job_files, local.scripts["backup.sh"], local.scripts["gaps.py"])
   retries   = 1
 
   # The checks go on while one of them makes a backup.

@@ -40,10 +40,9 @@ resource "clusterd_app" "etcd" {
   security     = local.security
   init_process = true
   ports        = { client = 2379, peer = 2380, health = 2381 }
-  command      = ["bash", "/scripts/etcd.sh"]
+  command      = concat(local.run, ["etcd.sh"])
   env          = merge(local.etcd_env, { OWN_HOST = local.own_host, DNS_NAMES = join(" ", local.etcd_hosts) })
   secrets      = local.member_secrets
-  files        = merge(local.scripts["certificate.sh"], local.scripts["etcd.sh"])
   mounts       = merge(local.member_mounts.main, { "/data" = { volume = local.etcd_name, size = local.etcd_storage } })
   health       = { port = "health", http = "/health", timeout = "3s" }
 

@@ -7,6 +7,15 @@ resource "clusterd_secret" "this" {
   generate  = { password = { length = 32, version = var.password_version } }
 }
 
+# It is a secret of its own, because an app may mount all of the other.
+resource "clusterd_secret" "admin" {
+  namespace = var.namespace
+  name      = "${var.name}-admin"
+  labels    = var.labels
+  adopt     = var.adopt
+  generate  = { password = { length = 32, version = var.password_version } }
+}
+
 resource "clusterd_secret" "members" {
   namespace = var.namespace
   name      = "${var.name}-members"
@@ -25,7 +34,13 @@ locals {
   own_host  = "$(CLUSTERD_APP_NAME)-$(CLUSTERD_ORDINAL).$(CLUSTERD_APP_NAME).${local.domain}"
   data_path = "/var/lib/postgresql/data"
 
-  scripts = { for name in fileset("${path.module}/scripts", "*.{sh,py}") : name => { "/scripts/${name}" = { content = file("${path.module}/scripts/${name}") } } }
+  # The command of all containers, which a script and its arguments follow. The check is not in a script, because
+  # another image may lack them all.
+  scripts_hash = substr(sha256(join("", [for name in sort(fileset("${path.module}/scripts", "[a-z]*.*")) : file("${path.module}/scripts/${name}")])), 0, 16)
+  run = ["bash", "-c", join(" ", [
+    "cat /scripts/[a-z]*.* | sha256sum | grep -q ^${local.scripts_hash} && exec bash /scripts/$0 $@;",
+    "echo 'The image does not fit this version of the module. Build it from the Dockerfile of the module, with a new tag.'; exit 1",
+  ])]
 
   # What all containers with a certificate have.
   security       = { user = "postgres", drop = ["ALL"] }
@@ -103,7 +118,7 @@ resource "clusterd_app" "this" {
   memory    = var.memory
   security  = local.security
   ports     = merge({ postgres = 5432, patroni = 8008, ready = 8009 }, var.ports)
-  command   = ["bash", "/scripts/patroni.sh"]
+  command   = concat(local.run, ["patroni.sh"])
   secrets   = merge(local.member_secrets, local.backup_secrets, var.secrets)
   mounts    = merge(local.member_mounts.main, local.server_mounts, { "/dev/shm" = { scratch = var.memory, memory = true } }, var.mounts) # for parallel queries
 
@@ -114,23 +129,23 @@ resource "clusterd_app" "this" {
     PATRONICTL_CONFIG_FILE             = "/etc/patroni.yml"
   }, var.env)
 
-  files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["patroni.sh"], local.scripts["clone.sh"], local.scripts["fetch-wal.sh"], local.scripts["pgbackrest-push.sh"], local.scripts["ready.py"], {
+  files = merge({
     "/etc/patroni.yml"         = { content = yamlencode(local.patroni) }
     "/etc/patroni-shared.json" = { content = jsonencode(local.patroni_shared) }
   }, var.files)
 
   init = merge({
     create = {
-      command  = ["bash", "/scripts/create.sh"]
+      command  = concat(local.run, ["create.sh"])
       cpu      = var.cpu
       memory   = var.memory
       security = local.security
       env      = merge(local.server_env, local.etcd_env, local.from_env, { DATABASE = var.database, OWNER = var.user })
       secrets  = merge(local.member_secrets, local.backup_secrets)
       mounts   = merge(local.member_mounts.create, local.server_mounts, local.from_mounts)
-      files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"], local.scripts["create.sh"], {
+      files = {
         "/etc/parameters.conf" = { content = join("", [for name, value in local.parameters : "${name} = '${replace(value, "'", "''")}'\n"]) }
-      })
+      }
     }
   }, var.init)
 
@@ -219,11 +234,10 @@ resource "clusterd_service" "standby" {
 }
 
 locals {
-  job_env   = merge(local.client_env, { PGHOST = clusterd_service.primary.dns_name })
-  job_files = merge(local.scripts["certificate.sh"], local.scripts["functions.sh"])
+  job_env = merge(local.client_env, { PGHOST = clusterd_service.primary.dns_name })
 }
 
-# Sets the password. It uses the reference with the version, so apps get a new password only after it has succeeded.
+# Sets the passwords. It uses the references with a version, so apps get a new password only after it has succeeded.
 resource "clusterd_job" "setup" {
   namespace = var.namespace
   name      = "${var.name}-setup"
@@ -233,11 +247,10 @@ resource "clusterd_job" "setup" {
   pull_auth = var.pull_auth
   access    = { from = [], to = local.destinations }
   security  = local.security
-  command   = ["bash", "/scripts/setup.sh"]
+  command   = concat(local.run, ["setup.sh"])
   env       = merge(local.job_env, { DATABASE = var.database, OWNER = var.user, MEMBERS = join(" ", local.hosts) })
-  secrets   = merge(local.member_secrets, { OWNER_PASSWORD = clusterd_secret.this.refs["password"] })
+  secrets   = merge(local.member_secrets, { OWNER_PASSWORD = clusterd_secret.this.refs["password"], ADMIN_PASSWORD = clusterd_secret.admin.refs["password"] })
   mounts    = local.member_mounts.main
-  files     = merge(local.job_files, local.scripts["setup.sh"])
   retries   = 2
   triggers  = local.patroni_shared.postgresql.parameters
 

@@ -26,6 +26,12 @@ output "password" {
   depends_on  = [clusterd_job.setup] # apps get a new password only when the database has it
 }
 
+output "admin_password" {
+  description = "Reference to the password of the superuser admin. Give it to no app: a superuser can run programs in the database's container."
+  value       = clusterd_secret.admin.refs["password"]
+  depends_on  = [clusterd_job.setup]
+}
+
 output "repository" {
   description = "Where the backups are, for from.repository of another module. Null without backup."
   value       = local.repository

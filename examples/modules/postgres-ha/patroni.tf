@@ -9,6 +9,9 @@ locals {
     jit                      = "off"
     archive_timeout          = local.has_backup ? "5min" : "0"
 
+    # A standby without a primary notices its promotion, or a new primary, only after this time.
+    wal_retrieve_retry_interval = "500ms"
+
     # VACUUM on the primary does not cancel a report on read_host.
     hot_standby_feedback = "on"
 
@@ -43,10 +46,10 @@ locals {
     "max_wal_senders", "max_worker_processes", "track_commit_timestamp", "wal_keep_size", "wal_level",
   ]
 
-  # The settings in etcd. The lease (ttl) is the shortest that Patroni allows.
+  # The settings in etcd. The lease (ttl) is the shortest that Patroni allows. scripts/failover.py ends it sooner.
   patroni_shared = {
     ttl                   = 20
-    loop_wait             = 2
+    loop_wait             = 1
     retry_timeout         = 8
     primary_start_timeout = 30
     member_slots_ttl      = "30d"
@@ -99,10 +102,14 @@ locals {
       use_unix_socket        = true
       use_unix_socket_repl   = true
       authentication         = { superuser = local.superuser, replication = local.superuser }
+      pre_promote            = "python3 /scripts/failover.py"
       create_replica_methods = ["clone"]
       clone                  = { command = "bash /scripts/clone.sh" }
       recovery_conf          = local.has_backup ? { restore_command = "bash /scripts/fetch-wal.sh %f %p" } : {}
       parameters             = { for name, value in local.parameters : name => value if !contains(local.shared_parameters, name) }
+
+      # The primary has all commits, and the spool is beside the data.
+      remove_data_directory_on_rewind_failure = true
 
       pg_hba = [
         "local all,replication postgres peer",

@@ -11,7 +11,7 @@ variable "name" {
 }
 
 variable "image" {
-  description = "Image that was built from the module's Dockerfile."
+  description = "Image that was built from the Dockerfile of this version of the module."
   type        = string
   nullable    = false
   validation {
@@ -38,18 +38,18 @@ variable "database" {
 }
 
 variable "user" {
-  description = "Owner of the database. It is a superuser."
+  description = "Owner of the database. It is not a superuser."
   type        = string
   default     = "app"
   nullable    = false
   validation {
-    condition     = !contains(["postgres", "metrics"], var.user)
-    error_message = "user must not be postgres or metrics, which belong to the module."
+    condition     = !contains(["postgres", "admin", "metrics"], var.user)
+    error_message = "user must not be postgres, admin or metrics, which belong to the module."
   }
 }
 
 variable "password_version" {
-  description = "A new number generates a new password, and restarts the apps that use it."
+  description = "A new number generates new passwords for the owner and for admin, and restarts the apps that use them."
   type        = number
   default     = 0
   nullable    = false

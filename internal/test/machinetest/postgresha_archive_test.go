@@ -84,6 +84,24 @@ func (c *haCluster) stallStandbys(t *testing.T) {
 	c.mustRestore(t, within)
 }
 
+// pauseReplay lets both standbys receive the log without applying it, until clusterd status reports that. Commits with
+// remote_apply hang then.
+func (c *haCluster) pauseReplay(t *testing.T) {
+	_, standbys := c.findMembers(t)
+	callOnStandbys := func(function string) {
+		for _, p := range standbys {
+			c.must(t, "exec", "pod/"+p.Meta.Name, "--", "psql", "-c", "SELECT "+function)
+		}
+	}
+
+	callOnStandbys("pg_wal_replay_pause()")
+	defer callOnStandbys("pg_wal_replay_resume()")
+
+	testkit.Eventually(t, "status reports both standbys", func() bool {
+		return strings.Contains(c.try("status"), "is degraded: 1 of 3 pods work")
+	})
+}
+
 // writeSegments completes three segments of the log with commits, and returns a time in the last one.
 func (c *haCluster) writeSegments(t *testing.T) (within time.Time) {
 	for range 3 {

@@ -9,13 +9,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Limits of BenchmarkPostgresHA.
 const (
 	maxSecondsAfterPromotion = 3
-	maxSecondsAfterPowerCut  = 30
+	maxSecondsAfterPowerCut  = 10
 	minServiceShare          = 0.95
 )
 
@@ -83,12 +84,15 @@ func (c *haCluster) measureService(b *testing.B) {
 	}
 }
 
-// measureFailovers cuts the power of the primary five times, and measures until the last client has written again.
+// measureFailovers cuts the power of the primary ten times, and measures until the last client has written again. In
+// three of them, its node also has the leader of etcd.
 func (c *haCluster) measureFailovers(b *testing.B) {
 	var afterCut, afterPromotion []float64
 
-	for range 5 {
+	for i := range 10 {
 		node := c.database.findPrimary(b).Spec.Node
+		c.placeEtcdLeader(b, node, i%3 == 2)
+
 		cutAt := time.Now()
 
 		c.powerOff(b, node)
@@ -97,6 +101,8 @@ func (c *haCluster) measureFailovers(b *testing.B) {
 		_, resumedAt := c.commits.findPause(cutAt)
 		afterCut = append(afterCut, resumedAt.Sub(cutAt).Seconds())
 		afterPromotion = append(afterPromotion, resumedAt.Sub(c.findPromotion(b, cutAt)).Seconds())
+
+		b.Logf("cut %d: %.1f s", i, afterCut[i])
 
 		c.powerOn(b, node)
 		c.waitForRecovery(b)
@@ -111,7 +117,17 @@ func (c *haCluster) measureFailovers(b *testing.B) {
 	}
 }
 
-// findPromotion returns when Patroni reported the promotion of the primary, which was after since.
+// placeEtcdLeader gives the leadership of etcd to the member on a node, or to one on another.
+func (c *haCluster) placeEtcdLeader(b *testing.B, node string, isOnNode bool) {
+	const move = `etcdctl move-leader $(etcdctl member list | grep -F "$0:2379" | cut -d, -f1)`
+
+	members := c.pods(b, "db-etcd")
+	leader := members[slices.IndexFunc(members, func(p *api.Pod) bool { return (p.Spec.Node == node) == isOnNode })]
+
+	c.must(b, "exec", "app/db", "--", "bash", "-c", move, leader.Spec.Member()+".db-etcd.default.app.cluster.local")
+}
+
+// findPromotion returns when PostgreSQL reported the promotion of the primary, which was after since.
 func (c *haCluster) findPromotion(b *testing.B, since time.Time) time.Time {
 	logs := c.must(b, "logs", "pod/"+c.database.findPrimary(b).Meta.Name, "--timestamps")
 
@@ -119,7 +135,7 @@ func (c *haCluster) findPromotion(b *testing.B, since time.Time) time.Time {
 		stamp, text, _ := strings.Cut(line, " ")
 
 		at, err := time.Parse(time.RFC3339Nano, stamp)
-		if err == nil && at.After(since) && strings.Contains(text, "promoted self to leader") {
+		if err == nil && at.After(since) && strings.Contains(text, "database system is ready to accept connections") {
 			return at
 		}
 	}

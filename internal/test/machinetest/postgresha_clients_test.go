@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"strings"
@@ -21,6 +22,7 @@ import (
 const initialImageRef = "postgres-ha:17"
 
 // committingClients is the number of clients of a haCluster. The last one uses node-postgres, the others libpq.
+// Each member has a further one in its own pod, with a larger number, which writes whenever that member lets it.
 const committingClients = 4
 
 // haCluster has postgres-ha, and clients that write to it. They run on the last node, which has no member.
@@ -30,6 +32,7 @@ type haCluster struct {
 	module   *module
 	commits  *commitLog
 	settings haSettings
+	random   *rand.Rand     // for the details of faults
 	s3       *s3test.Server // nil without backups
 	s3KeyID  string         // of the key in the secret backup
 }
@@ -66,7 +69,22 @@ func startHACluster(t testing.TB, machines poweredCluster, attributes string) *h
 }
 
 func (c *haCluster) formatDatabase() string {
-	hcl := c.database.format(fmt.Sprintf("memory = \"%dMi\"\n%s", c.settings.memoryMiB, c.settings.attributes))
+	hcl := c.database.format(fmt.Sprintf(`
+memory = "%dMi"
+sidecars = {
+  client = {
+    image    = "postgres-ha:17"
+    command  = ["python3", "-c", file(%q), %q, "%d", "member"]
+    cpu      = "10m"
+    memory   = "64Mi"
+    security = { user = "postgres" }
+    env      = { PGHOST = "/run/postgresql", PGDATABASE = "app" }
+    mounts   = { "/run/postgresql" = { scratch = "1Mi", memory = true } }
+  }
+}
+%s`, c.settings.memoryMiB, testkit.Path("internal/test/machinetest/testdata/commits.py"),
+		c.commits.address.IP, c.commits.address.Port, c.settings.attributes))
+
 	return strings.Replace(hcl, initialImageRef, c.settings.image, 1)
 }
 
@@ -185,7 +203,7 @@ func (l *commitLog) countSince(since time.Time) int {
 	counts := make([]int, committingClients)
 
 	for _, c := range l.list() {
-		if c.id > since.UnixNano() {
+		if c.client < committingClients && c.id > since.UnixNano() {
 			counts[c.client]++
 		}
 	}
@@ -209,6 +227,10 @@ func (l *commitLog) findPause(since time.Time) (longest time.Duration, resumedAt
 	pauses := make([]time.Duration, committingClients)
 
 	for _, c := range l.list() {
+		if c.client >= committingClients {
+			continue
+		}
+
 		if pause := c.at.Sub(previous[c.client]); c.at.After(since) && pause > pauses[c.client] {
 			pauses[c.client] = pause
 			ends[c.client] = c.at

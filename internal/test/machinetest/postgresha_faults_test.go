@@ -43,6 +43,7 @@ func TestPostgresHASurvivesPauses(t *testing.T) {
 	mustSurviveFaults(t, []haFault{
 		{"expired key", (*haCluster).expireKey},
 		{"stalled standbys", (*haCluster).stallStandbys},
+		{"standbys that do not apply", (*haCluster).pauseReplay},
 		{"partition", (*haCluster).partitionPrimary},
 		{"paused primary", (*haCluster).pausePrimary},
 		{"paused machine", (*haCluster).pauseMachine},
@@ -71,13 +72,15 @@ func mustSurviveFaults(t *testing.T, kinds []haFault) {
 		t.Fatalf("CLUSTERD_FAULTS must be a number: %v", err)
 	}
 
-	faults := chooseFaults(newRandom(t), kinds, count)
+	random := newRandom(t)
+	faults := chooseFaults(random, kinds, count)
 
 	machines := startPoweredCluster(t, "faults", 5, 3)
 	s3 := s3test.StartTLSAt(t, findOwnAddress(t, machines.serverAddress(t, "s1")))
 	machines.storeBackupSecret(t, s3, s3test.Secret("right"))
 
 	c := startHACluster(t, machines, fmt.Sprintf(`backup = { to = %q, secret = "backup" }`, s3.Location("prod")))
+	c.random = random
 	c.s3 = s3
 	c.s3KeyID = s3test.AccessKeyID
 

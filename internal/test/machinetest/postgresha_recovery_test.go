@@ -5,6 +5,7 @@ package machinetest
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -25,7 +26,7 @@ resource "clusterd_app" "client" {
   image        = "postgres-ha:17"
   command      = ["sleep", "infinity"]
   init_process = true
-  secrets      = { PGPASSWORD = module.db.password }
+  secrets      = { PGPASSWORD = module.db.password, ADMIN_PASSWORD = module.db.admin_password }
   env = {
     PGHOST     = module.db.host
     READ_HOST  = module.db.read_host
@@ -69,6 +70,8 @@ func TestPostgresHARecovery(t *testing.T) {
 		t.Run("invalid parameter", r.testInvalidParameter)
 		t.Run("rotation", r.testRotation)
 		t.Run("wrong backup secret", r.testWrongBackupSecret)
+		t.Run("other image", r.testOtherImage)
+		t.Run("conflict", r.testConflict)
 		t.Run("reported gap", r.testReportedGap)
 		t.Run("failing archive", r.testFailingArchive)
 
@@ -151,15 +154,16 @@ func (r *haRecoveryTest) testLogin(t *testing.T) {
 }
 
 func (r *haRecoveryTest) testMigration(t *testing.T) {
-	for _, statement := range []string{
-		"CREATE ROLE reports LOGIN",
-		"CREATE DATABASE queue",
-		"CREATE EXTENSION vector; SELECT '[1,2]'::vector <-> '[3,4]'",
-		"CREATE EXTENSION pg_stat_statements; SELECT count(*) FROM pg_stat_statements",
-	} {
-		r.db.c.must(t, "exec", "app/client", "--", "psql", "-wc", statement)
-	}
+	checkOwnerIsNoSuperuser(t, r.db.c, "app/client", "")
+
+	r.checkClient(t, `psql -wAtc "CREATE EXTENSION vector; SELECT '[1,2]'::vector <-> '[4,6]'"`, "\n5")
+	r.checkClient(t, asAdmin+`psql -wc "CREATE ROLE reports LOGIN PASSWORD 'hunter2'"`, "CREATE ROLE")
+	r.checkClient(t, `psql -wAtc "CREATE EXTENSION pg_stat_statements" `+
+		`-c "SELECT 'leaks: ' || count(*) FROM pg_stat_statements WHERE query ~ 'PASSWORD'"`, "leaks: 0")
 }
+
+// asAdmin makes the next command of the client log in as the superuser.
+const asAdmin = "PGUSER=admin PGPASSWORD=$ADMIN_PASSWORD "
 
 func (r *haRecoveryTest) testAccess(t *testing.T) {
 	c := r.db.c
@@ -249,7 +253,51 @@ func (r *haRecoveryTest) testRotation(t *testing.T) {
 	testkit.Eventually(t, "the client logs in with the new password", func() bool {
 		return strings.Contains(r.db.c.try("exec", "app/client", "--", "bash", "-c", psqlLogin), "logged in")
 	})
+	r.checkClient(t, asAdmin+psqlLogin, "logged in")
 	r.module.mustBeEmpty(t)
+}
+
+// testOtherImage changes a script of the module, as a new version of it would.
+func (r *haRecoveryTest) testOtherImage(t *testing.T) {
+	original := testkit.Path("examples/modules/postgres-ha")
+	changed := filepath.Join(t.TempDir(), "postgres-ha")
+
+	failOn(t, os.CopyFS(changed, os.DirFS(original)))
+	writeTestFile(t, filepath.Join(changed, "scripts/new.sh"), "true")
+
+	r.module.write(t, strings.Replace(r.format(t), original, changed, 1))
+	r.module.must(t, "get")
+	r.module.mustFailToApply(t, "The image does not fit this version of the module")
+
+	r.module.write(t, r.format(t))
+	r.module.must(t, "get")
+	r.module.apply(t)
+	r.db.waitForMembers(t)
+}
+
+// testConflict gives a member other content for a file that the archive has. Both must be kept, and reported.
+func (r *haRecoveryTest) testConflict(t *testing.T) {
+	const spoolChanged = `pgbackrest archive-get $0 /tmp/$0 && printf x | dd of=/tmp/$0 bs=1 seek=9999999 conv=notrunc &&
+		zstd </tmp/$0 >$WAL_SPOOL/new && mv $WAL_SPOOL/new $WAL_SPOOL/$0.zst`
+
+	c := r.db.c
+	segment := r.db.mustSQL(t, "CREATE TABLE twice (); SELECT pg_walfile_name(pg_switch_wal())")
+
+	c.must(t, "job", "run", "db-archive", "--wait")
+	c.must(t, "exec", "app/db", "--", "bash", "-c", spoolChanged, segment)
+
+	var kept []string
+
+	testkit.Eventually(t, "the repository has the other content", func() bool {
+		kept = r.s3.Keys(t, "postgres/default/db/conflicts/"+segment)
+		return len(kept) > 0
+	})
+
+	c.must(t, "job", "run", "db-archive")
+	testkit.Eventually(t, "the status has a gap", func() bool { return strings.Contains(c.try("status"), "has a gap") })
+
+	r.s3.Delete(t, kept[0])
+	c.must(t, "job", "run", "db-archive", "--wait")
 }
 
 // testFailingArchive also writes a row that the restores can only get from the log of the outage.

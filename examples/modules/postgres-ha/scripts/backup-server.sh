@@ -19,9 +19,10 @@ push() {
 	pgbackrest archive-push --io-timeout=10 --log-level-console=error "$file" || status=$?
 	rm "$file"
 
-	# 45: the archive has it with other content. Members differ in the segment in which a timeline has ended,
-	# and a recovery reads that one from the next timeline.
-	((status == 0 || status == 45))
+	# 45: the archive has it with other content. That is harmless for the segment in which a timeline has ended, because
+	# a recovery reads it from the next one. For any other, gaps.py reports a gap.
+	((status == 45)) || return $status
+	repo put "conflicts/$1-$HOSTNAME.zst" <"$WAL_SPOOL/$1.zst"
 }
 
 push_spool() {

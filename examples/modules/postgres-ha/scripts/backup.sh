@@ -6,7 +6,9 @@
 . /scripts/functions.sh
 
 # pgBackRest refuses a second backup, and changes of the stanza, while one runs.
-is_backing_up() { [[ $(psql -Atc "SELECT 1 FROM pg_stat_activity WHERE application_name = 'pgBackRest [backup]'") ]]; }
+is_backing_up() {
+	[[ $(psql -Atc "SELECT 1 FROM pg_stat_activity WHERE (usename, application_name) = (user, 'pgBackRest [backup]')") ]]
+}
 
 wait_for_primary
 

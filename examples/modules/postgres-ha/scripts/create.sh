@@ -12,20 +12,7 @@ if [[ -e $PGDATA/PG_VERSION && $(<"$PGDATA/PG_VERSION") != $((version / 10000)) 
 		'A major upgrade needs a new module.'
 fi
 
-# Backup settings that do not work fail here, on the first standby, which rolls the change back. Only a change is
-# checked, because members must restart and be replaced while S3 is down.
-if [[ ${REPOSITORY-} ]]; then
-	configure_repository "$REPOSITORY" /run/secrets/backup
-	settings=$(cat "$PGBACKREST_CONFIG" /run/secrets/backup/* | sha256sum | cut -c-32)
-
-	if [[ $settings != "$(readlink "$PGDATA.backup")" ]]; then
-		[[ ! -e $PGDATA/PG_VERSION ]] || check_repository
-		ln -sfn "$settings" "$PGDATA.backup" # a link needs no space on a full volume
-		sync "${PGDATA%/*}"
-	fi
-else
-	rm -rf "$PGDATA.backup" "$WAL_SPOOL" # nothing would ever empty it
-fi
+check_backup_settings /run/secrets/backup
 
 [[ $CLUSTERD_ORDINAL == 0 && ! -e $PGDATA/PG_VERSION ]] || exit 0
 
@@ -76,7 +63,14 @@ create() {
 
 	psql -q -v ON_ERROR_STOP=1 -v database="$DATABASE" -v owner="$OWNER" <<-'END'
 		CREATE USER metrics IN ROLE pg_monitor;
-		CREATE USER :"owner" SUPERUSER;
+		CREATE USER admin SUPERUSER;
+		CREATE USER :"owner" CREATEDB IN ROLE pg_read_all_stats; -- for the tests of frameworks, and the lag of standbys
+
+		-- The owner must not see the statements of superusers, which may have passwords.
+		SELECT format('ALTER USER %I SET %s', rolname, setting)
+		FROM pg_roles, unnest('{track_activities = off, pg_stat_statements.track = none}'::text[]) setting
+		WHERE rolsuper \gexec
+
 		CREATE DATABASE :"database" OWNER :"owner";
 	END
 }

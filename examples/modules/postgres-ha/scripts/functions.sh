@@ -74,3 +74,25 @@ check_repository() {
 	repo put --raw write-test <<<test && repo rm write-test ||
 		fail "Cannot write and delete in $REPOSITORY. Check the permissions of the key in backup.secret."
 }
+
+# check_backup_settings SECRET_DIRECTORY fails for settings that do not work, on the first standby, which rolls the change
+# back. Only new ones are checked: members must restart and be replaced while S3 is down, and a rollback may return to a
+# key that has expired.
+check_backup_settings() {
+	local settings=none current previous
+
+	if [[ ${REPOSITORY-} ]]; then
+		configure_repository "$REPOSITORY" "$1"
+		settings=$(cat "$PGBACKREST_CONFIG" "$1"/* | sha256sum | cut -c-24)
+	elif compgen -G "$WAL_SPOOL/*" >/dev/null; then
+		echo "$WAL_SPOOL has $(du -sh "$WAL_SPOOL" | cut -f1) of log that waits for S3. Set backup again, or delete it."
+	fi
+
+	# The link has the current and the previous settings. It is short enough to need no space on a full volume.
+	IFS=, read -r current previous <<<"$(readlink "$PGDATA.backup")"
+	[[ $settings != "$current" ]] || return 0
+
+	[[ ! ${REPOSITORY-} || $settings == "$previous" || ! -e $PGDATA/PG_VERSION ]] || check_repository
+	ln -sfn "$settings,$current" "$PGDATA.backup"
+	sync "${PGDATA%/*}"
+}

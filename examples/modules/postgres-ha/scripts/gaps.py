@@ -74,6 +74,12 @@ def main(segment):
     # The files come first: if a backup expired in between, its log would seem to be missing.
     listing = run("pgbackrest", "repo-ls", "--log-level-console=off", "--recurse", "archive")
     archived = {m[1]: m[0] for m in re.finditer(r"^.*/(\w{24}(?=-)|\w{8}\.history).*", listing, re.M)}
+
+    # A member had other content than the archive, and nothing tells which is right. See backup-server.sh.
+    conflicts = run("pgbackrest", "repo-ls", "--log-level-console=off", "conflicts")
+    for name in re.findall(r"^(\w{24})-", conflicts, re.M):
+        archived.pop(name, None)
+
     backups = json.loads(run("pgbackrest", "info", "--output=json"))[0]["backup"]
 
     history = run("psql", "-Atc", f"SELECT pg_read_file('pg_wal/{segment[:8]}.history', true)")
@@ -88,7 +94,7 @@ def main(segment):
             continue
 
         start = format_time(max(backup["timestamp"]["stop"], find_last_commit(replayed, archived)))
-        print(f"The archive lacks {missing}.", file=sys.stderr)
+        print(f"The archive lacks {missing}{', or has it twice: see conflicts/' * (missing in conflicts)}.", file=sys.stderr)
 
         if not end:
             print(f"The WAL archive has a gap: no restore from {start} until the next backup.", file=sys.stderr)

@@ -11,26 +11,31 @@ import time
 
 import psycopg2
 
+import failover
+
 # Seconds. An idle standby hears from the primary every 30, and the primary's lease lasts 20 more. So a standby stays
 # ready throughout a failover.
 PATIENCE = 55
 
 # On a full volume, a new receiver starts and fails every few seconds, so a young one does not count.
 QUERY = """SELECT
-    (SELECT extract(epoch FROM now() - last_msg_receipt_time)::float
-        FROM pg_stat_wal_receiver JOIN pg_stat_activity USING (pid)
-        WHERE status = 'streaming' AND backend_start < now() - interval '1s'),
+    extract(epoch FROM now() - last_msg_receipt_time)::float,
+    (SELECT pg_last_wal_replay_lsn() WHERE pg_last_wal_replay_lsn() < flushed_lsn),
     (SELECT pg_current_wal_flush_lsn() FROM pg_stat_activity
-        WHERE NOT pg_is_in_recovery() AND wait_event ~* '^wal(init)?(write|sync)$' LIMIT 1)"""
+        WHERE NOT pg_is_in_recovery() AND wait_event ~* '^wal(init)?(write|sync)$' LIMIT 1),
+    pg_is_in_recovery() AND current_setting('synchronous_commit') NOT IN ('off', 'local'), pid, sender_host
+FROM (SELECT) AS always LEFT JOIN (pg_stat_wal_receiver JOIN pg_stat_activity USING (pid))
+    ON status = 'streaming' AND backend_start < now() - interval '1s'"""
 
 tls = ssl.create_default_context(cafile=os.environ["PGSSLROOTCERT"])
 heard_at = float("-inf")  # when this standby last heard from the primary, or had none
-stuck_for = 0  # how long this primary has been writing the same log
+stuck_for = 0  # how long this standby has been applying the same log, or this primary has been writing it
+receiver = None  # see failover.watch
 reported = None
 
 
 def observe():
-    global heard_at, stuck_for
+    global heard_at, stuck_for, receiver
     connection = previous = None
 
     while True:
@@ -39,15 +44,22 @@ def observe():
             connection.autocommit = True
             cursor = connection.cursor()
             cursor.execute(QUERY)
-            silence, writing = cursor.fetchone()
+            silence, applying, writing, is_synchronous_standby, pid, sender = cursor.fetchone()
         except psycopg2.Error:
-            connection = silence = writing = None
+            connection = silence = applying = writing = is_synchronous_standby = None
 
         if silence is not None:
             heard_at = time.monotonic() - silence
 
-        stuck_for = stuck_for + 1 if writing and writing == previous else 0
-        previous = writing
+        # Without synchronous commits, a failover loses some, so a short outage must not cause one.
+        if not is_synchronous_standby:
+            receiver = None
+        elif sender:
+            receiver = (pid, sender)
+
+        busy_with = applying or writing
+        stuck_for = stuck_for + 1 if busy_with and busy_with == previous else 0
+        previous = busy_with
         time.sleep(1)
 
 
@@ -71,6 +83,9 @@ def find_problem():
     if state["role"] == "replica" and time.monotonic() - heard_at > PATIENCE:
         return "This standby does not replicate. Commits hang unless the other one does."
 
+    if state["role"] == "replica" and stuck_for > PATIENCE:
+        return "This standby does not apply its log. With remote_apply, commits hang unless the other one does."
+
     if stuck_for > PATIENCE:
         return "Commits hang, because the primary cannot write to its volume. Check the disk of its node."
 
@@ -81,15 +96,22 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         global reported
 
+        if self.path == "/silent":
+            return self.respond(200, failover.silent_address)
+
         problem = find_problem()
         if problem != reported:
             print(f"Not ready: {problem}" if problem else "Ready.", flush=True)
             reported = problem
 
-        self.send_response_only(503 if problem else 200)
+        self.respond(503 if problem else 200, problem)
+
+    def respond(self, status, text):
+        self.send_response_only(status)
         self.end_headers()
-        self.wfile.write((problem or "").encode())
+        self.wfile.write((text or "").encode())
 
 
 threading.Thread(target=observe, daemon=True).start()
+threading.Thread(target=failover.watch, args=(lambda: receiver,), daemon=True).start()
 http.server.ThreadingHTTPServer(("", 8009), Handler).serve_forever()

@@ -1,4 +1,4 @@
-# Completes a change of parameters, and gives the owner of the database its password.
+# Completes a change of parameters, and gives admin and the owner of the database their passwords.
 # It never uses S3, so that a leaked password can be changed during an outage.
 . /scripts/certificate.sh
 . /scripts/functions.sh
@@ -42,5 +42,5 @@ wait_for_primary
 
 # This comes last, because apps get a new password only after the job has succeeded.
 # \password sends only a hash, so no log of the server can contain the password.
-printf '%s\n' '\password :"owner"' "$OWNER_PASSWORD" "$OWNER_PASSWORD" |
+printf '%s\n' '\password admin' "$ADMIN_PASSWORD" "$ADMIN_PASSWORD" '\password :"owner"' "$OWNER_PASSWORD" "$OWNER_PASSWORD" |
 	psql -q -v ON_ERROR_STOP=1 -v owner="$OWNER" 2> >(grep -v '^Enter ' >&2)

@@ -1,0 +1,194 @@
+"""Fails over before the lease of the primary has ended. Decision 131 explains why that loses no commit.
+
+watch ends the lease when both standbys miss the primary's machine, and Patroni then elects one of them. That verdict
+may be wrong, so Patroni runs this file before each promotion: see fence."""
+import base64
+import http.client
+import json
+import os
+import queue
+import socket
+import subprocess
+import sys
+import threading
+import time
+import urllib.parse
+
+import psycopg2
+
+# A kernel refuses a connection to a closed port, however busy PostgreSQL is. Misses are counted, and not timed, because
+# this process may be the one that has not run.
+CLOSED_PORT = 8010
+PROBE_SECONDS = 0.25
+MAX_MISSES = 8
+
+FENCE_SECONDS = 15
+
+APP = os.environ["CLUSTERD_APP_NAME"]
+ME = f"{APP}-{os.environ['CLUSTERD_ORDINAL']}"
+PREFIX = f"/service/{APP}/"
+
+# The position comes last, so that it has all that the previous receiver has written.
+ASK_SENDER = "SELECT (SELECT sender_host FROM pg_stat_wal_receiver)"
+ASK_POSITION = "SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0'"
+
+silent_address = None  # of the primary, while this standby misses it
+
+
+def get_host(member):
+    return f"{member}.{os.environ['MEMBER_DOMAIN']}"
+
+
+def call_etcd(*arguments):
+    """Returns the answer of etcdctl. It tries again, because the lost machine may have led etcd."""
+    for _ in range(8):
+        done = subprocess.run(["etcdctl", "--command-timeout=700ms", "--write-out=json", *arguments], capture_output=True)
+        if done.returncode == 0:
+            return json.loads(done.stdout)
+
+    raise OSError(done.stderr.decode().strip().split("\n")[-1])
+
+
+def decode(entry, field="value"):
+    return base64.b64decode(entry.get(field, "")).decode()
+
+
+def parse(entry):
+    """Returns the JSON of an entry of etcd, which may be None or empty."""
+    return json.loads(decode(entry or {}) or "{}")
+
+
+def read_entries(*options):
+    """Returns Patroni's entries in etcd, by name."""
+    entries = call_etcd("get", "--prefix", PREFIX, *options).get("kvs", [])
+    return {decode(entry, "key").removeprefix(PREFIX): entry for entry in entries}
+
+
+def list_voters(sync):
+    return set((sync.get("sync_standby") or "").split(",")) - {""}
+
+
+def is_answering(address):
+    try:
+        socket.create_connection((address, CLOSED_PORT), timeout=PROBE_SECONDS).close()
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError)
+
+    return True
+
+
+def is_silent_for(standby, address):
+    other = http.client.HTTPConnection(get_host(standby), 8009, timeout=1)
+    other.request("GET", "/silent")
+    return other.getresponse().read().decode() == address
+
+
+def end_lease(primary, address):
+    """Ends the lease if the member at that address has it, and both standbys confirm its commits."""
+    entries = read_entries()
+    if decode(entries.get("leader", {})) != primary:
+        return
+
+    # The member may lead again with a new pod.
+    has_address = urllib.parse.urlsplit(parse(entries.get("members/" + primary)).get("api_url", "")).hostname == address
+
+    if has_address and len(list_voters(parse(entries.get("sync")))) == 2:
+        print(f"Both standbys miss the machine of {primary}. Ending its lease.", flush=True)
+        subprocess.run(["etcdctl", "lease", "revoke", f"{entries['leader']['lease']:x}"], capture_output=True)
+
+
+def watch(get_receiver):
+    """Probes the primary from which this member has last streamed. get_receiver returns the process ID and the host of
+    that stream, which stay after it has broken, or None if there is no primary to watch."""
+    global silent_address
+    resolved = address = None
+    misses = 0
+
+    while True:
+        next_probe = time.monotonic() + PROBE_SECONDS
+        receiver = get_receiver()
+
+        try:
+            if receiver and receiver != resolved:
+                address, resolved = socket.gethostbyname(receiver[1]), receiver
+
+            misses = misses + 1 if receiver and not is_answering(address) else 0
+            silent_address = address if misses >= MAX_MISSES else None
+
+            if silent_address:
+                primary = receiver[1].split(".")[0]
+                others = {f"{APP}-{ordinal}" for ordinal in range(3)} - {ME, primary}
+
+                if all(is_silent_for(standby, address) for standby in others):
+                    end_lease(primary, address)
+                    misses = 0
+        except (OSError, http.client.HTTPException):
+            pass  # the next probe tries again, and the lease ends by itself
+
+        time.sleep(max(0, next_probe - time.monotonic()))
+
+
+def connect(**where):
+    """Returns a function that runs a query, and returns its only value."""
+    connection = psycopg2.connect(connect_timeout=2, application_name="fence", **where)
+    connection.autocommit = True
+    cursor = connection.cursor()
+
+    return lambda query: cursor.execute(query) or cursor.fetchone()[0]
+
+
+def wait_for_follower(member, followers):
+    """Puts the name and the position of a member into a queue, as soon as it streams from this one."""
+    while True:
+        try:
+            ask = connect(host=get_host(member))
+            while ask(ASK_SENDER) != get_host(ME):
+                time.sleep(0.05)
+
+            return followers.put((member, ask(ASK_POSITION)))
+        except psycopg2.Error:
+            time.sleep(0.2)
+
+
+def fence():
+    """Returns why this member, which has just won the lease, must give it back, or None.
+
+    The previous primary may be alive, and commits as long as one standby confirms. So this repeats Patroni's election,
+    and counts only the votes of members that stream from this one: they can confirm nothing more."""
+    entries = read_entries()
+    if parse(entries.get("sync")).get("leader") in (None, ME):
+        return None  # no other member has been the primary since
+
+    # Patroni has deleted the request of a person when it won.
+    if parse(read_entries(f"--rev={entries['leader']['create_revision']}").get("failover")).get("member") == ME:
+        return None
+
+    # The previous primary changes its voters only if it has seen the newest revision of this entry.
+    sync = parse(call_etcd("put", "--ignore-value", "--prev-kv", PREFIX + "sync")["prev_kv"])
+    members = list_voters(sync) | {sync["leader"]}
+    missing_votes = sync.get("quorum", 0) + (ME not in members)
+
+    followers = queue.Queue()
+    for member in members - {ME}:
+        threading.Thread(target=wait_for_follower, args=(member, followers), daemon=True).start()
+
+    end = time.monotonic() + FENCE_SECONDS
+    ask = connect()
+
+    while missing_votes > 0:
+        try:
+            member, position = followers.get(timeout=max(0, end - time.monotonic()))
+        except queue.Empty:
+            return f"no other member follows it, so {sync['leader']} could still commit"
+
+        if position <= ask(ASK_POSITION):
+            missing_votes -= 1
+        elif member != sync["leader"]:  # a primary also has log that it never acknowledged
+            return f"{member} has newer commits"
+
+    return None
+
+
+if __name__ == "__main__":
+    if objection := fence():
+        sys.exit(f"{ME} is not promoted: {objection}.")
