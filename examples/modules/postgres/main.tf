@@ -65,7 +65,7 @@ resource "clusterd_app" "this" {
   command   = ["bash", "-c", file("${path.module}/start.sh")]
   # The image runs these scripts when it creates the data. What the later ones create must belong to the owner.
   files = merge({
-    "/docker-entrypoint-initdb.d/00-owner.sql" = { content = "CREATE USER \"${var.user}\" SUPERUSER; ALTER USER admin SET role = \"${var.user}\";\n" }
+    "/docker-entrypoint-initdb.d/00000000-owner.sql" = { content = "CREATE USER \"${var.user}\" SUPERUSER; ALTER USER admin SET role = \"${var.user}\";\n" }
   }, var.files)
   health = merge({
     exec         = ["pg_isready", "-h", "127.0.0.1", "-U", var.user]

@@ -6,9 +6,9 @@ if command -v docker-entrypoint.sh >/dev/null; then
 	entrypoint=(docker-entrypoint.sh postgres)
 fi
 entrypoint=(env POSTGRES_USER=admin POSTGRES_PASSWORD="$ADMIN_PASSWORD" "${entrypoint[@]}")
-# The owner may create these extensions, too. None of them gives it files, the network or the data of others.
-for name in amcheck autoinc bloom earthdistance insert_username moddatetime pg_buffercache pg_prewarm \
-	pg_stat_statements pgrowlocks pgstattuple sslinfo vector; do
+# The owner may create these extensions, too. Their scripts then run as a superuser, so they must name nothing that the
+# owner could have created: earthdistance does.
+for name in autoinc bloom insert_username moddatetime pg_stat_statements sslinfo vector; do
 	for file in /usr/{,local/}share/postgresql/{,*/}extension/$name.control; do
 		[[ ! -w $file ]] || echo 'trusted = true' >>"$file"
 	done
@@ -30,11 +30,12 @@ fi
 # Errors are logged without the statement, because it contains a password. PG_GRANDPARENT_PID makes PostgreSQL ignore the
 # lock file of a killed container, whose process had the same PID. OID 10 has created the data, and stays a superuser.
 failed=0
-said=$(PG_GRANDPARENT_PID=$$ "${as[@]}" postgres --single -j -D "$PGDATA" -c log_min_error_statement=panic postgres 2>&1 >/dev/null <<END
-DO 'BEGIN CREATE USER admin; EXCEPTION WHEN duplicate_object THEN END';
+said=$(PG_GRANDPARENT_PID=$$ "${as[@]}" postgres --single -j -D "$PGDATA" -c log_min_error_statement=panic -c search_path=pg_catalog postgres 2>&1 >/dev/null <<END
+DO 'BEGIN CREATE USER admin SUPERUSER; EXCEPTION WHEN duplicate_object THEN END';
+DO 'BEGIN ASSERT (SELECT rolsuper FROM pg_roles WHERE rolname = ''admin''), ''The data has another role admin. Rename it.''; END';
 DO 'BEGIN CREATE USER "$POSTGRES_USER"; EXCEPTION WHEN duplicate_object THEN END';
 ALTER USER admin RESET role;
-ALTER USER admin SUPERUSER PASSWORD '$ADMIN_PASSWORD';
+ALTER USER admin LOGIN PASSWORD '$ADMIN_PASSWORD';
 ALTER USER "$POSTGRES_USER" CREATEDB PASSWORD '$POSTGRES_PASSWORD';
 ALTER DATABASE "$POSTGRES_DB" OWNER TO "$POSTGRES_USER";
 DO 'BEGIN IF to_regrole(''"$POSTGRES_USER"'') = 10

@@ -11,7 +11,7 @@ variable "name" {
 }
 
 variable "image" {
-  description = "PostgreSQL image that creates the database from POSTGRES_DB, POSTGRES_USER and POSTGRES_PASSWORD, like the official one. It needs bash and setpriv."
+  description = "PostgreSQL image that creates the database from POSTGRES_DB, POSTGRES_USER and POSTGRES_PASSWORD, like the official one. It needs bash, and the setpriv of util-linux."
   type        = string
   default     = "postgres:15"
   nullable    = false

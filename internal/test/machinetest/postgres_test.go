@@ -417,14 +417,14 @@ func checkOwnerIsNoSuperuser(t *testing.T, c *cluster, app, variables string) {
 	t.Helper()
 
 	for statement, want := range map[string]string{
-		"CREATE DATABASE test_app":               "CREATE DATABASE",
-		"CREATE EXTENSION earthdistance CASCADE": "CREATE EXTENSION",
-		"COPY (SELECT) TO PROGRAM 'true'":        "ERROR",
-		"SELECT pg_read_file('PG_VERSION')":      "permission denied",
-		"ALTER SYSTEM SET work_mem = '5MB'":      "ERROR",
-		"CREATE EXTENSION file_fdw":              "permission denied",
-		"CREATE ROLE backdoor LOGIN":             "permission denied",
-		"SET ROLE admin":                         "permission denied",
+		"CREATE DATABASE test_app":          "CREATE DATABASE",
+		"CREATE EXTENSION moddatetime":      "CREATE EXTENSION",
+		"COPY (SELECT) TO PROGRAM 'true'":   "ERROR",
+		"SELECT pg_read_file('PG_VERSION')": "permission denied",
+		"ALTER SYSTEM SET work_mem = '5MB'": "ERROR",
+		"CREATE EXTENSION file_fdw":         "permission denied",
+		"CREATE ROLE backdoor LOGIN":        "permission denied",
+		"SET ROLE admin":                    "permission denied",
 	} {
 		got := c.try("exec", app, "--", "bash", "-c", variables+` psql -wc "$0" app`, statement)
 		if !strings.Contains(got, want) {

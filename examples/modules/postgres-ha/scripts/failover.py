@@ -35,6 +35,10 @@ ASK_POSITION = "SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_ls
 silent_address = None  # of the primary, while this standby misses it
 
 
+def list_others():
+    return {f"{APP}-{ordinal}" for ordinal in range(3)} - {ME}
+
+
 def get_host(member):
     return f"{member}.{os.environ['MEMBER_DOMAIN']}"
 
@@ -117,9 +121,8 @@ def watch(get_receiver):
 
             if silent_address:
                 primary = receiver[1].split(".")[0]
-                others = {f"{APP}-{ordinal}" for ordinal in range(3)} - {ME, primary}
 
-                if all(is_silent_for(standby, address) for standby in others):
+                if all(is_silent_for(standby, address) for standby in list_others() - {primary}):
                     end_lease(primary, address)
                     misses = 0
         except (OSError, http.client.HTTPException):
@@ -154,7 +157,7 @@ def fence():
     """Returns why this member, which has just won the lease, must give it back, or None.
 
     The previous primary may be alive, and commits as long as one standby confirms. So this repeats Patroni's election,
-    and counts only the votes of members that stream from this one: they can confirm nothing more."""
+    and needs the vote of a member that streams from this one: it can confirm nothing more."""
     entries = read_entries()
     if parse(entries.get("sync")).get("leader") in (None, ME):
         return None  # no other member has been the primary since
@@ -165,28 +168,29 @@ def fence():
 
     # The previous primary changes its voters only if it has seen the newest revision of this entry.
     sync = parse(call_etcd("put", "--ignore-value", "--prev-kv", PREFIX + "sync")["prev_kv"])
-    members = list_voters(sync) | {sync["leader"]}
-    missing_votes = sync.get("quorum", 0) + (ME not in members)
+    voters = list_voters(sync)
+
+    # Patroni would let a single voter win alone. But it may lack what the other standby confirmed before that left.
+    peers = list_others() if ME in voters else voters | {sync["leader"]}
 
     followers = queue.Queue()
-    for member in members - {ME}:
+    for member in peers:
         threading.Thread(target=wait_for_follower, args=(member, followers), daemon=True).start()
 
     end = time.monotonic() + FENCE_SECONDS
     ask = connect()
 
-    while missing_votes > 0:
+    while True:
         try:
             member, position = followers.get(timeout=max(0, end - time.monotonic()))
         except queue.Empty:
-            return f"no other member follows it, so {sync['leader']} could still commit"
+            return f"no other member follows it, so {sync['leader']} could have further commits"
 
         if position <= ask(ASK_POSITION):
-            missing_votes -= 1
-        elif member != sync["leader"]:  # a primary also has log that it never acknowledged
-            return f"{member} has newer commits"
+            return None
 
-    return None
+        if member != sync["leader"]:  # a primary also has log that it never acknowledged
+            return f"{member} has newer commits"
 
 
 if __name__ == "__main__":
