@@ -293,8 +293,8 @@ func (c ContentCandidate) Satisfies(u ContentUse) bool {
 // ResolvedContents are the versions of configs and secrets for the pods of a template.
 type ResolvedContents struct {
 	Contents map[string]string // hash by config/name or secret/name
-	// Undeclared has the keys of Contents whose pods do not follow the declared version.
-	Undeclared map[string]bool
+	// Followed has the entries of Contents that are the declared version, and not a named, held or earlier one.
+	Followed map[string]string
 	// Missing is the first missing config, secret or key that prevents pods from running. If all exist, it
 	// reports that they exceed the budget of a pod.
 	Missing *Cause
@@ -377,23 +377,13 @@ func (r *ResolvedContents) resolveNamed(uses []ContentUse, candidates []ContentC
 		return
 	}
 
-	r.choose(first.Of, first.Version, false)
+	putEntry(&r.Contents, first.Of, first.Version)
 }
 
 // addMissing records why pods cannot run, unless there is an earlier reason.
 func (r *ResolvedContents) addMissing(use ContentUse, problem, fix string) {
 	message := fmt.Sprintf("%s %s; %s, or correct %s", use.Noun(), problem, fix, use.At)
 	r.Missing = cmp.Or(r.Missing, &Cause{Reason: missingReason(use.Of), Message: message})
-}
-
-// choose records the version of a config or secret. isFollowed is false if the pods do not follow the declared version,
-// because they use a named, held or earlier one.
-func (r *ResolvedContents) choose(of, hash string, isFollowed bool) {
-	putEntry(&r.Contents, of, hash)
-
-	if !isFollowed {
-		putEntry(&r.Undeclared, of, true)
-	}
 }
 
 // putEntry sets an entry of a map that may be nil.
@@ -418,7 +408,7 @@ func (r *ResolvedContents) resolveUnnamed(uses []ContentUse, candidates []Conten
 	}
 
 	of, version := uses[0].Of, candidates[chosen]
-	r.choose(of, version.Hash, version.Declared && version.wait == nil)
+	putEntry(&r.Contents, of, version.Hash)
 
 	if version.hasInstaller {
 		putEntry(&r.Released, of, version.Hash)
@@ -426,6 +416,8 @@ func (r *ResolvedContents) resolveUnnamed(uses []ContentUse, candidates []Conten
 
 	if version.wait != nil {
 		putEntry(&r.Waits, of, *version.wait)
+	} else if version.Declared {
+		putEntry(&r.Followed, of, version.Hash)
 	}
 
 	if version.Declared {

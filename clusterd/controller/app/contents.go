@@ -58,7 +58,7 @@ func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []content
 
 		// A restore needs a different version to return to. The failed version must also still be the declared one, and
 		// the pods must follow that instead of naming a version.
-		if to == "" || to == from || declared.Contents[of] != from || declared.Undeclared[of] {
+		if to == "" || to == from || declared.Followed[of] != from {
 			continue
 		}
 
