@@ -44,9 +44,12 @@ def get_host(member):
 
 
 def call_etcd(*arguments):
-    """Returns the answer of etcdctl. It tries again, because the lost machine may have led etcd."""
-    for _ in range(8):
-        done = subprocess.run(["etcdctl", "--command-timeout=700ms", "--write-out=json", *arguments], capture_output=True)
+    """Returns the answer of etcdctl. It tries again soon, because the lost machine may have led etcd, and then waits
+    longer, because this one may be overloaded."""
+    for seconds in (0.7, 0.7, 0.7, 1, 2, 5, 10):
+        timeouts = [f"--command-timeout={seconds}s", "--dial-timeout=10s"]
+
+        done = subprocess.run(["etcdctl", *timeouts, "--write-out=json", *arguments], capture_output=True)
         if done.returncode == 0:
             return json.loads(done.stdout)
 
@@ -133,7 +136,7 @@ def watch(get_receiver):
 
 def connect(**where):
     """Returns a function that runs a query, and returns its only value."""
-    connection = psycopg2.connect(connect_timeout=2, application_name="fence", **where)
+    connection = psycopg2.connect(connect_timeout=FENCE_SECONDS, application_name="fence", **where)
     connection.autocommit = True
     cursor = connection.cursor()
 
