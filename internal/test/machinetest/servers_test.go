@@ -330,6 +330,11 @@ func (c *cluster) freeDisk(t testing.TB, server string) {
 	if err := os.Remove(filepath.Join(c.disk(server), "filler")); err != nil {
 		t.Fatal(err)
 	}
+
+	// A power cut would bring the file back.
+	if err := exec.Command("sync", c.disk(server)).Run(); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // serverAddress returns the address of a server, based on the number in its name.
