@@ -35,7 +35,8 @@ func TestPostgresHAChecksOnlyNewBackupSettings(t *testing.T) {
 		"rollback of a removal": {"a - a", "checked a"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			out, err := exec.CommandContext(t.Context(), "bash", "-c", startWithKeys, t.TempDir(), test.keys).CombinedOutput()
+			out, err := exec.CommandContext(t.Context(), "bash", "-c", startWithKeys, t.TempDir(), test.keys).
+				CombinedOutput()
 
 			got := strings.Join(strings.Fields(string(out)), " ")
 			if want := test.want + " waiting.zst"; err != nil || got != want {
