@@ -165,6 +165,8 @@ func TestAUserPaysForAllThatItsConnectionsHold(t *testing.T) {
 
 			for _, c = range all {
 				_, _ = io.WriteString(c, "GET / HTTP/1.1\r\n"+strings.Repeat("a:\r\n", 22_000))
+
+				synctest.Wait() // or an earlier connection could be the one that exceeds the budget
 			}
 
 			return c
