@@ -516,7 +516,7 @@ release-build:
 	@$(MAKE) --silent cross
 	@SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) packaging/release/assemble dist '$(VERSION)' dist/release $(PLATFORMS)
 	@packaging/release/notes '$(VERSION)' >dist/release/notes.md
-	@echo 'The release $(VERSION) is in dist/release. Nothing was published: see Releases in CONTRIBUTING.md.'
+	@echo 'The release $(VERSION) is in dist/release. Nothing was published: see RELEASING.md.'
 
 .PHONY: release-draft
 release-draft: ## Run `make release` with the versions that GitHub has, and upload it there as a draft; for the workflow

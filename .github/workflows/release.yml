@@ -1,4 +1,4 @@
-# Uploads the release of a tag as a draft. See Releases in CONTRIBUTING.md.
+# Uploads the release of a tag as a draft. See RELEASING.md.
 name: release
 
 on:

@@ -12,12 +12,12 @@ fail() {
 # require_key fails unless gpg has one secret key SIGNING_KEY, of a type that Terraform's registry accepts.
 require_key() {
 	[[ ${SIGNING_KEY-} ]] ||
-		fail "SIGNING_KEY is not set: set it to a fingerprint from \`gpg --list-secret-keys\`, see Releases in CONTRIBUTING.md"
+		fail "SIGNING_KEY is not set: set it to a fingerprint from \`gpg --list-secret-keys\`, see RELEASING.md"
 
 	local algorithms
 	algorithms=$(gpg --batch --with-colons --list-secret-keys "$SIGNING_KEY" 2>/dev/null |
 		awk -F : '$1 == "sec" { print $4 }') ||
-		fail "gpg has no secret key $SIGNING_KEY: import it with \`gpg --import\`, see Releases in CONTRIBUTING.md"
+		fail "gpg has no secret key $SIGNING_KEY: import it with \`gpg --import\`, see RELEASING.md"
 
 	local rsa=1 # RFC 4880, section 9.1
 	[[ $algorithms == "$rsa" ]] ||

@@ -124,7 +124,7 @@ func TestNoLeftovers(t *testing.T) {
 	}
 }
 
-// TestDependenciesHaveReasons checks that CONTRIBUTING.md gives a reason for each direct
+// TestDependenciesHaveReasons checks that DEPENDENCIES.md gives a reason for each direct
 // dependency, and lists no others.
 func TestDependenciesHaveReasons(t *testing.T) {
 	mod, err := os.ReadFile(testkit.Path("go.mod"))
@@ -132,7 +132,7 @@ func TestDependenciesHaveReasons(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	reasons, err := os.ReadFile(testkit.Path("CONTRIBUTING.md"))
+	reasons, err := os.ReadFile(testkit.Path("DEPENDENCIES.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,14 +147,14 @@ func TestDependenciesHaveReasons(t *testing.T) {
 	_, table, _ := strings.Cut(string(reasons), "| module | why |")
 	for _, m := range regexp.MustCompile("`([a-z0-9]+[.][^`]+)`").FindAllStringSubmatch(table, -1) {
 		if !direct[m[1]] {
-			t.Errorf("CONTRIBUTING.md gives a reason for %s, which is not a direct dependency", m[1])
+			t.Errorf("DEPENDENCIES.md gives a reason for %s, which is not a direct dependency", m[1])
 		}
 
 		delete(direct, m[1])
 	}
 
 	for path := range direct {
-		t.Errorf("CONTRIBUTING.md gives no reason for %s", path)
+		t.Errorf("DEPENDENCIES.md gives no reason for %s", path)
 	}
 }
 

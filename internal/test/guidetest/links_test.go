@@ -147,7 +147,7 @@ func TestSourceNames(t *testing.T) {
 
 	identifier := regexp.MustCompile("`([A-Za-z]+(?:\\.[A-Za-z]+)*)(?:\\(\\))?`")
 	inner := regexp.MustCompile(`[a-z][A-Z]`)
-	for _, page := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md"} {
+	for _, page := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md", "RELEASING.md"} {
 		b, err := os.ReadFile(testkit.Path(page))
 		if err != nil {
 			t.Fatal(err)
