@@ -216,7 +216,7 @@ test-provider: build $(NFPM) ## Run the provider's tests with another program; n
 # The tests of the API server compare openapi.json. `make lint` finds the compile errors of the long tests.
 .PHONY: check
 check: TYPECHECK := .cache/tools/typecheck
-check: ## Check the generated documentation, and the types of the code for other platforms
+check: ## Check that the documentation is up to date and valid for the registry, and the types of the code for other platforms
 	provider/generate-docs.sh --check
 	$(GOBUILD) -o .cache/tools/ ./internal/test/typecheck
 	GOOS=linux GOARCH=arm64 $(TYPECHECK) $(addprefix ./,$(PROGRAMS) $(NODE_PROGRAMS))

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Writes the registry's pages to docs/ from the provider's schema and the
-# examples. With --check it changes nothing, and fails if they are out of date.
+# examples. With --check it changes nothing, and fails if they are out of date,
+# or if the registry would not accept a file in docs/.
 set -eu
 cd "$(dirname "$0")/.."
 tool=github.com/hashicorp/terraform-plugin-docs/cmd/tfplugindocs@v0.25.0
@@ -43,6 +44,8 @@ if [ "${1:-}" = --check ]; then
   for made in index.md resources data-sources ephemeral-resources list-resources actions functions; do
     diff -ru "docs/$made" "$work/repo/docs/$made" || { echo "docs/ is out of date: run provider/generate-docs.sh" >&2; exit 1; }
   done
+  go run "$tool" validate --provider-name clusterd --providers-schema "$work/schema.json" >"$work/log" ||
+    { cat "$work/log" >&2; exit 1; }
   exit 0
 fi
 mkdir -p docs

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"unicode"
@@ -17,7 +18,7 @@ import (
 func findPages(t *testing.T) (pages []string) {
 	t.Helper()
 
-	for _, pattern := range []string{"*.md", "docs/index.md", "docs/guides/*.md", "decisions/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/guides/*.md", "decisions/*.md"} {
 		found, err := filepath.Glob(testkit.Path(pattern))
 		if err != nil || len(found) == 0 {
 			t.Fatalf("no pages match %s (%v)", pattern, err)
@@ -29,20 +30,60 @@ func findPages(t *testing.T) (pages []string) {
 	return pages
 }
 
-// TestLinks checks that relative links in the documentation lead to an existing file and
-// heading.
-func TestLinks(t *testing.T) {
-	link := regexp.MustCompile(`\]\(([^)#:]*)(#[^)]*)?\)`)
-	for _, page := range findPages(t) {
-		b, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
+// findLinks returns the targets of the links and images of a page.
+func findLinks(t *testing.T, page string) (links []string) {
+	t.Helper()
 
-		for _, m := range link.FindAllStringSubmatch(string(b), -1) {
-			target := page
-			if m[1] != "" {
-				target = filepath.Join(filepath.Dir(page), m[1])
+	b, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	link := regexp.MustCompile(`\]\(([^)]*)\)|<(?:img|source) [^>]*src(?:set)?="([^"]*)"`)
+	for _, m := range link.FindAllStringSubmatch(string(b), -1) {
+		links = append(links, m[1]+m[2])
+	}
+
+	return links
+}
+
+// resolveLink returns the file to which a link without an anchor leads, or "" if it leaves the project.
+func resolveLink(page, link string) string {
+	const repository = "clusterd/terraform-provider-clusterd"
+
+	for _, prefix := range []string{
+		"https://github.com/" + repository + "/blob/main/",
+		"https://github.com/" + repository + "/tree/main/",
+		"https://raw.githubusercontent.com/" + repository + "/main/",
+	} {
+		if path, found := strings.CutPrefix(link, prefix); found {
+			return testkit.Path(path)
+		}
+	}
+
+	path, isInRegistry := strings.CutPrefix(link, "https://registry.terraform.io/providers/clusterd/clusterd/latest/")
+
+	switch {
+	case isInRegistry:
+		return testkit.Path(path + ".md")
+	case strings.Contains(link, ":"):
+		return ""
+	case link == "":
+		return page
+	}
+
+	return filepath.Join(filepath.Dir(page), link)
+}
+
+// TestLinks checks that links within the project lead to an existing file and heading.
+func TestLinks(t *testing.T) {
+	for _, page := range findPages(t) {
+		for _, link := range findLinks(t, page) {
+			link, anchor, _ := strings.Cut(link, "#")
+
+			target := resolveLink(page, link)
+			if target == "" {
+				continue
 			}
 
 			if _, err := os.Stat(target); err != nil {
@@ -50,21 +91,45 @@ func TestLinks(t *testing.T) {
 				continue
 			}
 
-			if m[2] == "" {
+			if anchor == "" {
 				continue
 			}
 
-			if text, err := os.ReadFile(target); err != nil || !hasHeading(string(text), m[2][1:]) {
-				t.Errorf("%s: broken link: %s has no heading %s (%v)", page, target, m[2], err)
+			if text, err := os.ReadFile(target); err != nil || !hasHeading(string(text), anchor) {
+				t.Errorf("%s: broken link: %s has no heading #%s (%v)", page, target, anchor, err)
 			}
 		}
 	}
 }
 
-// TestGuidesAreOnTheMap checks that each guide has a subcategory, and that docs/index.md lists it
+// TestLinksWorkInRegistry checks the relative links of the pages that Terraform's registry shows. It serves only
+// the Markdown files in the directories of docs, and removes ".md" from links. It serves index.md as ".../docs",
+// without a slash, so no relative link from or to that page works both there and on GitHub.
+func TestLinksWorkInRegistry(t *testing.T) {
+	pages, err := filepath.Glob(testkit.Path("docs/*/*.md"))
+	if err != nil || len(pages) == 0 {
+		t.Fatalf("no pages in docs (%v)", err)
+	}
+
+	index := testkit.Path("docs/index.md")
+	for _, page := range append([]string{index}, pages...) {
+		for _, link := range findLinks(t, page) {
+			link, _, _ := strings.Cut(link, "#")
+			if link == "" || strings.Contains(link, ":") {
+				continue
+			}
+
+			if page == index || !slices.Contains(pages, resolveLink(page, link)) {
+				t.Errorf("%s: the registry cannot resolve %s: use an absolute URL", page, link)
+			}
+		}
+	}
+}
+
+// TestGuidesAreOnTheMap checks that each guide has a subcategory, and that docs/README.md lists it
 // under the heading of that name.
 func TestGuidesAreOnTheMap(t *testing.T) {
-	index, err := os.ReadFile(testkit.Path("docs/index.md"))
+	index, err := os.ReadFile(testkit.Path("docs/README.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +155,7 @@ func TestGuidesAreOnTheMap(t *testing.T) {
 		group, _, _ = strings.Cut(group, "\n## ")
 
 		if !strings.Contains(group, "](guides/"+filepath.Base(page)+")") {
-			t.Errorf("%s is not listed under %q: add it to provider/templates/index.md.tmpl", page, m[1])
+			t.Errorf("%s is not listed under %q: add it to docs/README.md", page, m[1])
 		}
 	}
 }
