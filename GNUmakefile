@@ -44,6 +44,7 @@ ASROOT := -exec "'$(CURDIR)/.ci/as-root'"
 GOTESTSUM := .cache/tools/gotest.tools/gotestsum@v1.13.0/gotestsum
 GOLANGCI  := .cache/tools/github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0/golangci-lint
 NFPM      := .cache/tools/github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0/nfpm
+CYCLONEDX := .cache/tools/github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0/cyclonedx-gomod
 VULNCHECK := .cache/tools/golang.org/x/vuln/cmd/govulncheck@v1.11.0/govulncheck
 TOFU      := .cache/tools/github.com/opentofu/opentofu@v1.12.6/tofu
 PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/*.js'
@@ -51,7 +52,7 @@ PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/
 # gotestsum only prints, so optimizing it would cost more time than it saves.
 $(GOTESTSUM): TOOL_FLAGS := -gcflags 'all=-dwarf=false -N -l' -gcflags std=-dwarf=false
 INSTALL_TOOL = GOGC=400 GOBIN='$(CURDIR)/$(@D)' go install $(TOOL_FLAGS) -ldflags '-s -w' $(@D:.cache/tools/%=%)
-$(GOTESTSUM) $(NFPM) $(VULNCHECK):
+$(GOTESTSUM) $(NFPM) $(CYCLONEDX) $(VULNCHECK):
 	$(INSTALL_TOOL)
 
 # Compiling the linter takes minutes, so conda-forge's build of the same version is tried first.
@@ -412,7 +413,7 @@ test-vm-removal: ## Its removal, and cloud-init (16 min)
 RELEASE_TARGETS := $(addprefix test-vm-,pods storage restarts cri docker upgrades removal)
 
 .PHONY: $(RELEASE_TARGETS)
-$(RELEASE_TARGETS): deps build images-test $(NFPM) $(ANY_TOFU)
+$(RELEASE_TARGETS): deps build images-test $(NFPM) $(CYCLONEDX) $(ANY_TOFU)
 	@.ci/deps vm
 	@go run $(ASROOT) ./internal/test/vmtest -part $(@:test-vm-%=%) -tofu '$(ANY_TOFU)' -run '$(value STEPS)'
 
@@ -480,10 +481,12 @@ cross: ## Build our programs for all PLATFORMS, into dist/; `make packages` adds
 		test $$os != linux || GOOS=$$os GOARCH=$$arch $(GOBUILD) -o $(DIST)/$${os}_$$arch/ $(SHIM); \
 	done
 
-# packaging/build asks for the path of its tool.
-.PHONY: nfpm
+# The scripts in packaging ask for the paths of their tools.
+.PHONY: nfpm cyclonedx
 nfpm: $(NFPM)
-	@echo $(CURDIR)/$<
+cyclonedx: $(CYCLONEDX)
+nfpm cyclonedx:
+	@echo $(CURDIR)/$^
 
 # The computer that runs clusterd install and Terraform.
 CLIENT := $(shell go env GOHOSTOS)/$(shell go env GOHOSTARCH)
@@ -506,7 +509,7 @@ packages-build:
 LINUX_ARCHS := $(patsubst linux/%,%,$(filter linux/%,$(PLATFORMS)))
 
 .PHONY: release
-release: $(NFPM) ## Build and sign the release of the checked-out tag, into dist/release (SIGNING_KEY=FINGERPRINT EARLIER=SITE)
+release: $(NFPM) $(CYCLONEDX) ## Build and sign the release of the checked-out tag, into dist/release (SIGNING_KEY=FINGERPRINT EARLIER=SITE)
 	@packaging/release/check '$(VERSION)'
 	+@$(MAKE_WITH_NEWEST_GO) release-build
 

@@ -43,8 +43,12 @@ func newShell(t *testing.T) *shell {
 		"SCRIPTS="+testkit.Path("packaging/release"),
 		"SOURCE_DATE_EPOCH=1700000000",
 		"EARLIER=",
+		"SBOM_TOOL="+s.path("sbom-tool"),
 	)
 	s.useNewKey("rsa2048")
+
+	// The programs of these tests are scripts, which cyclonedx-gomod cannot read. The releases of test-vm use it.
+	s.write("sbom-tool", "#!/bin/bash\necho \"${@:1:$#-1}\" of \"$(\"${!#}\")\"\n")
 
 	return s
 }
@@ -164,7 +168,7 @@ func TestAssetsAreWhatRegistriesExpect(t *testing.T) {
 
 	const prefix = provider + "_1.2.3_"
 
-	got := strings.Fields(s.run("LC_ALL=C ls"))
+	got := strings.Fields(s.run("LC_ALL=C ls --ignore '*.cdx.json'"))
 	want := []string{
 		"clusterd.gpg",
 		"clusterd_1.2.3_checksums.txt",
@@ -201,6 +205,27 @@ func TestAssetsAreWhatRegistriesExpect(t *testing.T) {
 	s.run("tar -xf clusterd_1.2.3_darwin_arm64.tar.gz && ./clusterd", "clusterd 1.2.3 darwin/arm64")
 	s.run("tar -xf clusterd_1.2.3_site.tar && cat site/apt/dists/stable/main/binary-arm64/Packages",
 		"pool/clusterd_1.2.3_arm64.deb", "pool/nodeagent_1.2.3_arm64.deb")
+}
+
+func TestEveryProgramHasSignedSBOM(t *testing.T) {
+	s := newShell(t)
+	s.run(s.prepare("1.2.3", "linux/arm64", "windows/amd64"))
+
+	s.run(`cd 1.2.3/assets
+		gpgv --keyring ./clusterd.gpg clusterd_1.2.3_checksums.txt{.sig,}
+		sha256sum --check clusterd_1.2.3_checksums.txt >../../signed`)
+
+	for _, program := range strings.Fields(s.run("cd programs && ls */*")) {
+		target, name, _ := strings.Cut(program, "/")
+		sbom := "clusterd_1.2.3_" + target + "." + strings.TrimSuffix(name, ".exe") + ".cdx.json"
+
+		s.run("cat signed", sbom+": OK")
+
+		got := s.run("cat 1.2.3/assets/"+sbom, " of "+s.run("programs/"+program))
+		if strings.Contains(got, "-version v1.2.3") == (name == "clusterd-runc") {
+			t.Errorf("got %q, want the version of the release for all programs but runc", got)
+		}
+	}
 }
 
 func TestPackagesAndArchivesAreReproducible(t *testing.T) {
