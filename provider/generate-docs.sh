@@ -44,8 +44,8 @@ if [ "${1:-}" = --check ]; then
   for made in index.md resources data-sources ephemeral-resources list-resources actions functions; do
     diff -ru "docs/$made" "$work/repo/docs/$made" || { echo "docs/ is out of date: run provider/generate-docs.sh" >&2; exit 1; }
   done
-  go run "$tool" validate --provider-name clusterd --providers-schema "$work/schema.json" >"$work/log" ||
-    { cat "$work/log" >&2; exit 1; }
+  go run "$tool" validate --provider-name clusterd --providers-schema "$work/schema.json" >"$work/log" 2>&1 ||
+    { grep -vF '[DEBUG]' "$work/log" >&2; exit 1; }
   exit 0
 fi
 mkdir -p docs
