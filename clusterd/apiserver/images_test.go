@@ -280,10 +280,8 @@ func TestOldImagesMakeRoomInTheQuota(t *testing.T) {
 		earlier.Status.Use = api.ImageInHistory
 		must(client.Of(c.client, api.Images).PutStatus(c.Context(), &earlier))(c.T)
 
-		for _, want := range []string{`"before":"61Mi","after":"57Mi"`, string(api.WarnFewerImages)} {
-			app := `{"spec":{"image":"web:1","mounts":{"/tmp":{"scratch":"16Mi"}}}}`
-			c.send("shop", "POST", "/v1/namespaces/shop/apps/new/plan", strings.NewReader(app), want)
-		}
+		app := `{"spec":{"image":"web:1","mounts":{"/tmp":{"scratch":"16Mi"}}}}`
+		c.send("shop", "POST", "/v1/namespaces/shop/apps/new/plan", strings.NewReader(app), string(api.WarnFewerImages))
 
 		c.wantTags("web:1 web:3 web:4 web:5")
 

@@ -203,7 +203,6 @@ func TestCluster(t *testing.T) {
 	t.Run("cordon", testCordon)
 	t.Run("drain", testDrain)
 	t.Run("label and taint", testLabelAndTaint)
-	t.Run("plan", testPlan)
 	t.Run("why", testWhy)
 	t.Run("rebalance", testRebalance)
 	t.Run("token", func(t *testing.T) { testToken(t, c) })
@@ -1061,53 +1060,6 @@ func testLabelAndTaint(t *testing.T) {
 	}
 }
 
-func testPlan(t *testing.T) {
-	web := ok(t, "get", "app", "web", "-o", "json")
-	withCPU := func(cpu string) string { return strings.Replace(web, `"spec": {`, `"spec": {"cpu": "`+cpu+`", `, 1) }
-
-	for name, tc := range map[string]struct {
-		object string
-		want   []string
-	}{
-		"the same app": {web, []string{"no changes"}},
-		"too much CPU": {withCPU("900"), []string{`+ spec.cpu = "900"`, "no node fits"}},
-		"a new job": {
-			`{"kind":"Job","meta":{"name":"once"},"spec":{"image":"report:1","completions":2}}`,
-			[]string{"The job runs.", "Images\n  report:1 is sha256:", "All 1 pods fit."},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			r := clusterd(tc.object, "plan", "-f", "-")
-
-			for _, want := range tc.want {
-				if r.code != 0 || !strings.Contains(r.out, want) {
-					t.Errorf("got %+v, want success and %q", r, want)
-				}
-			}
-		})
-	}
-
-	r := clusterd(withCPU("900"), "diff", "-f", "-")
-	if want := `+ spec.cpu = "900"`; r.code != 0 || strings.TrimSpace(r.out) != want {
-		t.Errorf("diff: got %+v, want only %s", r, want)
-	}
-
-	r = clusterd(
-		`{"kind":"Config","meta":{"name":"a","namespace":"later"},"spec":{"data":{"a":"1"}}}`,
-		"plan",
-		"-f",
-		"-",
-	)
-	if r.code != 1 || !strings.Contains(r.out, `Namespace "later" does not exist`) {
-		t.Errorf("plan in a missing namespace: got %+v, want a failure that names it", r)
-	}
-
-	r = clusterd(withCPU("much"), "plan", "-f", "-")
-	if r.code != 1 || !strings.Contains(r.err, "spec.cpu") || r.out != "" {
-		t.Errorf("invalid plan: got %+v, want only an error about spec.cpu", r)
-	}
-}
-
 // testRebalance checks that rebalance makes the moves that --plan prints, and that no move
 // is left afterwards.
 func testRebalance(t *testing.T) {
@@ -1139,14 +1091,6 @@ func TestCommandsNameAMissingCapability(t *testing.T) {
 
 	eventuallyPrints(t, []string{"ready", runtime, "lease"}, "get", "nodes", "-o", "wide")
 	eventuallyPrints(t, []string{runtime, "lease (required by stateful): it has its own kernel"}, "describe", "node/w1")
-
-	testkit.EventuallyNoError(t, "the plan names the capability", func() error {
-		if r := clusterd(db, "plan", "-f", "-"); !strings.Contains(r.out, refusal) {
-			return fmt.Errorf("got %+v, want %q", r, refusal)
-		}
-
-		return nil
-	})
 
 	var app api.App
 	if err := json.Unmarshal([]byte(db), &app); err != nil {

@@ -23,8 +23,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
-const appFile = "testdata/app.json"
-
 // calls has the arguments of a call of each command that uses a cluster. For commands
 // that do not wait for a cluster, local has the reason.
 var calls = map[string]struct {
@@ -36,8 +34,6 @@ var calls = map[string]struct {
 	"why":                 {args: []string{"app/web"}},
 	"ui":                  {args: []string{"--no-browser"}},
 	"logs":                {args: []string{"-f", "app/web"}},
-	"plan":                {args: []string{"-f", appFile}},
-	"diff":                {args: []string{"-f", appFile}},
 	"export hcl":          {},
 	"debug":               {},
 	"changes":             {},

@@ -356,7 +356,11 @@ func (audit *auditor) checkQuotas() {
 		previous := audit.charges[name]
 		audit.charges[name] = sum
 
-		if slices.ContainsFunc(q.Effect(previous, sum), func(e api.QuotaEffect) bool { return e.Exceeded }) {
+		isExceeded := func(limit api.QuotaLimit) bool {
+			return sum[limit.Resource] > max(previous[limit.Resource], limit.Amount)
+		}
+
+		if slices.ContainsFunc(q.Limits(), isExceeded) {
 			audit.fail("namespace %s uses %+v, its quota is %+v", ns.Meta.Name, sum.Used(), *q)
 		}
 	}

@@ -141,9 +141,8 @@ func (q *Quota) validate() error {
 
 // QuotaLimit is the limit of one resource.
 type QuotaLimit struct {
-	Resource  Resource
-	Amount    int64
-	IsDefault bool // the quota does not declare it
+	Resource Resource
+	Amount   int64
 }
 
 // Limits returns the resources that the quota limits. Without a quota, there are none.
@@ -156,7 +155,7 @@ func (q *Quota) Limits() (limits []QuotaLimit) {
 		if !r.field(q).IsZero() {
 			limits = append(limits, QuotaLimit{Resource: r, Amount: r.amount(q)})
 		} else if amount := resources[r].defaultLimit; amount > 0 {
-			limits = append(limits, QuotaLimit{Resource: r, Amount: amount, IsDefault: true})
+			limits = append(limits, QuotaLimit{Resource: r, Amount: amount})
 		}
 	}
 
@@ -172,30 +171,6 @@ func (q *Quota) Limit(r Resource) int64 {
 	}
 
 	return math.MaxInt64
-}
-
-// Effect returns the effect of a change on the quota, for each resource that the quota limits
-// and the change affects. It has default limits only if the change exceeds them.
-func (q *Quota) Effect(before, after Charge) (out []QuotaEffect) {
-	for _, limit := range q.Limits() {
-		r := limit.Resource
-
-		// A namespace that is already over its limit may still make changes that use no more.
-		isExceeded := after[r] > before[r] && after[r] > limit.Amount
-		isShown := after[r] != before[r] && !limit.IsDefault
-
-		if isExceeded || isShown {
-			out = append(out, QuotaEffect{
-				Resource: r.String(),
-				Before:   r.Format(before[r]),
-				After:    r.Format(after[r]),
-				Limit:    r.Format(limit.Amount),
-				Exceeded: isExceeded,
-			})
-		}
-	}
-
-	return out
 }
 
 // column formats the usage for a table: used/limit for each declared limit, and the amount alone for unlimited

@@ -26,7 +26,7 @@ func TestQuotaColumn(t *testing.T) {
 	}
 }
 
-// TestResourcesMatchFields requires that the table of resources, Quota, Used and QuotaEffect agree.
+// TestResourcesMatchFields requires that the table of resources, Quota and Used agree.
 func TestResourcesMatchFields(t *testing.T) {
 	var names []string
 	for _, resource := range resources {
@@ -44,10 +44,6 @@ func TestResourcesMatchFields(t *testing.T) {
 		if got := strings.Join(fields, ","); got != want {
 			t.Errorf("%s has the fields %s, want %s", of, got, want)
 		}
-	}
-
-	if got := reflect.TypeFor[QuotaEffect]().Field(0).Tag.Get("enum"); got != want {
-		t.Errorf("QuotaEffect has the resources %s, want %s", got, want)
 	}
 
 	charge := Charge{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12}

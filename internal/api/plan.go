@@ -11,10 +11,7 @@ import (
 type WritePlan struct {
 	Errors    []FieldError      `json:"errors,omitempty" doc:"Violations for which the write would always be rejected."`
 	Warnings  []PlanWarning     `json:"warnings,omitempty" doc:"Problems that the write would have now. They may be solved before the write."`
-	Changes   []Change          `json:"changes,omitempty" doc:"Differences between the declared spec and the stored one."`
 	Rolls     *Rolls            `json:"rolls,omitempty" doc:"Pods that the change would replace."`
-	Runs      bool              `json:"runs,omitempty" doc:"The change would start a run of the job."`
-	Quota     []QuotaEffect     `json:"quota,omitempty" doc:"Effects on the quota of the namespace."`
 	Images    map[string]string `json:"images,omitempty" doc:"Digests of the images, by declared reference. To deploy them wherever the tags point by then, pass them to the write in the parameter digest."`
 	Placement *PlanPlacement    `json:"placement,omitempty" doc:"Whether the pods would fit on nodes."`
 }
@@ -86,17 +83,6 @@ type Change struct {
 	To   json.RawMessage `json:"to,omitempty" doc:"New value."`
 }
 
-func (c Change) String() string {
-	switch {
-	case c.From == nil:
-		return fmt.Sprintf("+ %s = %s", c.Path, c.To)
-	case c.To == nil:
-		return fmt.Sprintf("- %s = %s", c.Path, c.From)
-	}
-
-	return fmt.Sprintf("~ %s = %s -> %s", c.Path, c.From, c.To)
-}
-
 // Rolls are the effects of a change on the pods of an app.
 type Rolls struct {
 	Pods        int    `json:"pods" doc:"Number of pods that are replaced."`
@@ -111,24 +97,6 @@ func (r Rolls) String() string {
 	}
 
 	return fmt.Sprintf("Replaces %s, %d at a time", countOf(r.Pods, "pod"), r.MaxParallel)
-}
-
-// QuotaEffect is the effect of a write on one resource of the namespace's quota.
-type QuotaEffect struct {
-	Resource string `json:"resource" doc:"Resource of the quota." enum:"cpu,memory,replicas,volumes,storage,services,service_ports,node_ports,external_addresses,hosts,objects,object_bytes,devices"`
-	Before   string `json:"before" doc:"Current use."`
-	After    string `json:"after" doc:"Use after the write."`
-	Limit    string `json:"limit" doc:"Limit of the quota."`
-	Exceeded bool   `json:"exceeded,omitempty" doc:"The write exceeds the limit and would be rejected."`
-}
-
-func (q QuotaEffect) String() string {
-	s := fmt.Sprintf("%s: %s -> %s of %s", q.Resource, q.Before, q.After, q.Limit)
-	if q.Exceeded {
-		s += ", which exceeds the quota"
-	}
-
-	return s
 }
 
 // PlanPlacement is whether pods would fit on nodes now, as the scheduler sees it.

@@ -1,5 +1,5 @@
 // Package inspect has the commands that show the state of a cluster and change nothing:
-// status, get, describe, why, events, changes, whoami, top, plan, diff and export.
+// status, get, describe, why, events, changes, whoami, top and export.
 package inspect
 
 import (
@@ -24,8 +24,6 @@ func Commands(env *cli.Env) []*cobra.Command {
 		c.newChangesCommand(),
 		c.newWhoamiCommand(),
 		c.newTopCommand(),
-		c.newPlanCommand(),
-		c.newDiffCommand(),
 		c.newExportCommand(),
 		c.newPsCommand(),
 		c.newLsCommand(),

@@ -119,11 +119,6 @@ func testSecret(t *testing.T, c *cluster) {
 
 	c.env = env
 
-	object := filepath.Join(t.TempDir(), "app.json")
-	if err := os.WriteFile(object, []byte(c.must(t, "get", "app", "keeper", "-o", "json")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-
 	testkit.Eventually(t, "only the new pod is left", func() bool { return len(c.pods(t, "keeper")) == 1 })
 
 	pod := c.pods(t, "keeper")[0].Meta.Name
@@ -134,8 +129,7 @@ func testSecret(t *testing.T, c *cluster) {
 	for _, line := range []string{
 		"get secrets", "get secret db -o json", "describe secret db", "describe app keeper", "describe pod " + pod,
 		"why app keeper", "why pod " + pod,
-		"events", "events secret/db", "events app/keeper", "logs app/keeper", "plan -f " + object,
-		"diff -f " + object, "rollout history app/keeper",
+		"events", "events secret/db", "events app/keeper", "logs app/keeper", "rollout history app/keeper",
 	} {
 		shown[line] = c.must(t, strings.Fields(line)...)
 	}

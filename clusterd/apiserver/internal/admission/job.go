@@ -46,19 +46,10 @@ func chargeJob(_ *Txn, _ *api.Quota, _ *state.Object, typed api.Any, r *quotaReq
 	return nil
 }
 
-// planJobPods adds to p whether the write of a job starts a run. It returns the field that declares the number of pods,
+// planJobPods adds the warnings about the pods of a job to p. It returns the field that declares the number of pods,
 // or "" if the job does not set it.
 func planJobPods(run *dryRun, next api.Any, p *Plan) (countField string, err error) {
-	old, err := state.View[*api.Job](run.old)
-	if err != nil {
-		return "", err
-	}
-
 	job := next.(*api.Job)
-	isChanged := old == nil || job.Effective.Revision() != old.Status.Revision
-
-	// A job without a schedule runs once for each revision.
-	p.Runs = isChanged && job.Spec.Schedule == "" && !api.Deref(job.Spec.Suspend)
 
 	if err := p.warnAnyHost(run.base, job.Effective.PodTemplate, 1); err != nil {
 		return "", err

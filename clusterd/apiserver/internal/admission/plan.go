@@ -3,13 +3,11 @@ package admission
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 )
 
 // Plan collects the errors, warnings and effects of a planned write.
@@ -69,11 +67,6 @@ func (a *Admission) PlanWrite(
 		p.warnFewerImages(run.txn.images.removed)
 	}
 
-	p.Quota = run.quota
-	if auth.CanRead(by, in.Ref()) { // even the paths would tell whether a guessed value is right
-		p.Changes = diff.Specs(run.oldSpec(), run.newSpec(in), "spec")
-	}
-
 	if err != nil {
 		err = p.AddRejection(err)
 	} else if plan := RulesOf(in.Kind).plan; plan != nil {
@@ -111,7 +104,6 @@ type dryRun struct {
 	next     *state.Object   // nil if the write is rejected
 	replaced *state.Object   // nil unless the plan has left out the object of Replaces
 	blocked  []*api.Error    // rejections that other objects can resolve
-	quota    []api.QuotaEffect
 	workloadState
 }
 
@@ -130,9 +122,8 @@ func (d *dryRun) stage(t *Txn, in *Write) (err error) {
 	d.next, _, err = PutSpec(t, in, Precondition{})
 	d.blocked = t.Blocked
 
-	// A rejected write is observed too: its effect on the quota may explain the rejection.
-	if observe := RulesOf(in.Kind).observe; observe != nil {
-		return cmp.Or(observe(t, in, d), err)
+	if observe := RulesOf(in.Kind).observe; observe != nil && err == nil {
+		return observe(t, in, d)
 	}
 
 	return err
@@ -163,27 +154,6 @@ func (d *dryRun) removeReplaced(t *Txn, in *Write) error {
 	t.Txn = state.NewTxn(t.Result(), d.by)
 
 	return nil
-}
-
-// oldSpec returns the spec before the write, which is empty for a new object.
-func (d *dryRun) oldSpec() json.RawMessage {
-	if d.old == nil {
-		return json.RawMessage(`{}`)
-	}
-
-	return d.old.Spec
-}
-
-// newSpec returns the spec after the write. That of a secret never has its values.
-func (d *dryRun) newSpec(in *Write) json.RawMessage {
-	switch {
-	case !RulesOf(in.Kind).hasSecretSpec:
-		return in.Spec
-	case d.next != nil:
-		return d.next.Spec
-	}
-
-	return d.oldSpec()
 }
 
 // planFunc adds the warnings and effects of a write that would be accepted.

@@ -2,7 +2,6 @@ package admission
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -227,67 +226,4 @@ func sumOtherCharges(t *Txn, namespace, key string) (sum api.Charge) {
 // use if that is more.
 func currentCharge(t *Txn, o *state.Object) api.Charge {
 	return o.Charge.WithPods(sumPodCharges(t, o), o.Elastic)
-}
-
-// computeQuotaEffect returns how the write of a workload changes the use of its namespace's quota, even if the
-// quota does not allow it. The result is nil without a quota. old is the previous version of
-// the object, or nil.
-//
-// It runs after a dry run has tried the write in t. A rejected write leaves no object, so the charge is computed again
-// from in. The use before and the use after each have three parts: other objects, the workload, and loaded images.
-func computeQuotaEffect(t *Txn, in *Write, old *state.Object) ([]api.QuotaEffect, error) {
-	ns, err := readNamespace(t, in.Meta.Namespace)
-	if err != nil || ns.Quota == nil {
-		return nil, err
-	}
-
-	o := &state.Object{Key: in.Kind.Key(in.Meta.Namespace, in.Meta.Name), Kind: in.Kind, Meta: &in.Meta, Spec: in.Spec}
-
-	typed, err := o.Typed()
-	if err != nil {
-		return nil, err
-	}
-
-	rules := t.rulesOf(in.Kind)
-	if err := rules.workload.applyDefaults(typed, old, in, ns.Defaults); err != nil {
-		return nil, err
-	}
-
-	o.SetCharge(typed)
-
-	others := sumOtherCharges(t, in.Meta.Namespace, o.Key)
-
-	// The pods of most workloads will follow the new spec, so only that counts. An elastic workload (a job or a
-	// per_node app) declares no fixed number of pods, so its existing pods count, too.
-	own := quotaRequest{after: o.Charge}
-	if o.Elastic {
-		own.after = currentCharge(t, o)
-	}
-
-	// As in chargeSpec, the hook adds what the controller will create next. It gets nil for the previous object, which
-	// would only affect the unused own.before.
-	if err := rules.charge(t, ns.Quota, nil, typed, &own); err != nil {
-		return nil, err
-	}
-
-	images, err := listOwnImages(t, in.Meta.Namespace)
-	if err != nil {
-		return nil, err
-	}
-
-	// The list lacks the images that the write has removed, but they were part of the use before it.
-	before := others.Plus(api.ChargeImages(slices.Concat(images, t.images.removed)))
-	if old != nil {
-		before = before.Plus(currentCharge(t, old))
-	}
-
-	after := others.Plus(own.after) // without images, which get the storage that is left
-
-	// A namespace that is above a lowered quota may keep the storage that it uses.
-	room := max(ns.Quota.Limit(api.QuotaStorage), before[api.QuotaStorage]) - after[api.QuotaStorage]
-
-	// A rejected write has removed no images. Count only those that would stay once it is accepted.
-	fitted, err := fitImages(t, in.Meta.Namespace, images, room)
-
-	return ns.Quota.Effect(before, after.Plus(api.ChargeImages(fitted.kept))), err
 }

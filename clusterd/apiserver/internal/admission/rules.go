@@ -54,12 +54,10 @@ type Rules struct {
 	// ContainsObjects is set if objects of the kind contain others. A deletion with force deletes those too.
 	ContainsObjects bool
 
-	// observe reads what plan needs in the transaction of a planned write, also of a rejected one.
+	// observe reads what plan needs in the transaction of a planned write.
 	observe func(t *Txn, in *Write, run *dryRun) error
 	// plan adds the warnings and effects of a write that would be accepted.
 	plan planFunc
-	// hasSecretSpec makes plans show only the spec that prepare returns.
-	hasSecretSpec bool
 
 	// EncodeBrief appends an object to buffer for lists and watches with view=brief.
 	EncodeBrief func(o *state.Object, buffer []byte) []byte

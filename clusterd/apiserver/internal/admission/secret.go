@@ -26,8 +26,7 @@ import (
 // and compare the resulting hash with the stored one. So the answer to a possible guess has no hash.
 
 var secretRules = Rules{
-	prepare:       encryptSecret,
-	hasSecretSpec: true,
+	prepare: encryptSecret,
 	release: func(t *Txn, old *state.Object, typed api.Any) error {
 		secret := typed.(*api.Secret)
 		markContentDeleted(t, old.Ref(), secret.Spec.Hash, secret.Status.Released)

@@ -102,12 +102,6 @@ type workloadState struct {
 }
 
 func observeWorkload(t *Txn, in *Write, d *dryRun) (err error) {
-	// A rejected write has no d.next. It shows only its effect on the quota, which may be the reason.
-	d.quota, err = computeQuotaEffect(t, in, d.old)
-	if err != nil || d.next == nil {
-		return err
-	}
-
 	d.workload = t.rulesOf(in.Kind).workload
 	d.images = t.Digests
 
