@@ -45,7 +45,7 @@ func describeNodeData(n *api.Node, volumes []*api.Volume) string {
 	// Freed data does not count, because a user has given it up.
 	for _, stored := range n.Status.Volumes.Unknown {
 		if !stored.Freed {
-			names = append(names, "unknown volume "+stored.ID)
+			names = append(names, "orphaned volume "+stored.ID)
 		}
 	}
 

@@ -181,8 +181,8 @@ func TestJoin(t *testing.T) {
 	must(client.Of(c.system, api.Nodes).Put(ctx, n))(t)
 
 	_, err = pki.Join(ctx, c.addr, tok, pki.JoinRequest{Name: "w1", Address: "10.0.0.1:7946"})
-	if err == nil || !strings.Contains(err.Error(), "--for w1") {
-		t.Errorf("join as w1 with a token for any name: got %v, want the advice to use --for w1", err)
+	if err == nil || !strings.Contains(err.Error(), "--machine w1") {
+		t.Errorf("join as w1 with a token for any name: got %v, want the advice to use --machine w1", err)
 	}
 
 	must(pki.Join(ctx, c.addr, tok, pki.JoinRequest{Name: "w2", Address: "10.0.0.2:7946"}))(t)

@@ -141,12 +141,12 @@ func TestAdoptAndFree(t *testing.T) {
 
 		wantError(t, tryBind(t, c, "a", "w1"), api.Conflict, "clusterd volume adopt logs")
 		wantResponse(t, s, system, "POST", path+"/keep", "", 409, "no data to keep")
-		wantResponse(t, s, system, "POST", path+"/adopt", "", 409, "2 unknown volumes")
+		wantResponse(t, s, system, "POST", path+"/adopt", "", 409, "2 orphaned volumes")
 		wantResponse(t, s, system, "POST", path+"/adopt?id=foreign", "", 409, "no node has")
 		wantResponse(t, s, system, "POST", path+"/adopt?id=second", "", 409, "add --node w2")
 		wantResponse(t, s, system, "POST", path+"/adopt?id=second&node=w2", "", 200, `"node":"w2"`)
 		wantResponse(t, s, system, "POST", path+"/accept-empty", "", 409, "not lost")
-		wantResponse(t, s, system, "DELETE", "/v1/nodes/w2/volumes?id=second", "", 409, "no unknown volume")
+		wantResponse(t, s, system, "DELETE", "/v1/nodes/w2/volumes?id=second", "", 409, "no orphaned volume")
 		wantResponse(t, s, system, "DELETE", "/v1/nodes/w2/volumes?id=first", "", 200, "freed")
 		wantResponse(t, s, system, "POST", path+"/adopt?id=first", "", 409, "no node has")
 

@@ -713,18 +713,18 @@ func testToken(t *testing.T, c *testcluster.Cluster) {
 	refused(t, "--ttl must be positive, or 0 for no expiry, got -1h0m0s",
 		"token", "create", "--role", "admin", "--ttl=-1h")
 
-	join, err := pki.ParseJoinToken(ok(t, "token", "create", "--role", "node", "--ttl", "1h", "--uses", "2"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	for flags, uses := range map[string]int{"--role node": 1, "--role server": 1, "--role node --uses 2": 2} {
+		join, err := pki.ParseJoinToken(ok(t, strings.Fields("token create "+flags)...))
+		if err != nil {
+			t.Fatal(err)
+		}
 
-	if out := ok(t, "get", "token", join.ID); !strings.Contains(out, " 0/2 ") {
-		t.Errorf("want 0 of 2 uses:\n%s", out)
-	}
+		prints(t, fmt.Sprintf(" 0/%d ", uses), "get", "token", join.ID)
 
-	tok, err := client.Of(c.Client(), api.Tokens).Get(t.Context(), "", join.ID)
-	if err != nil || tok.Spec.MaxUses != 2 || time.Until(tok.Spec.ExpiresAt) > time.Hour {
-		t.Errorf("token = %+v (%v), want 2 uses and an expiry within an hour", tok, err)
+		token, err := client.Of(c.Client(), api.Tokens).Get(t.Context(), "", join.ID)
+		if err != nil || time.Until(token.Spec.ExpiresAt).Round(10*time.Minute) != time.Hour {
+			t.Errorf("%s: got %+v (%v), want an expiry in an hour", flags, token, err)
+		}
 	}
 
 	t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", "--role", "admin")))
@@ -1060,17 +1060,17 @@ func testLabelAndTaint(t *testing.T) {
 	}
 }
 
-// testRebalance checks that rebalance makes the moves that --plan prints, and that no move
+// testRebalance checks that rebalance makes the moves that --dry-run prints, and that no move
 // is left afterwards.
 func testRebalance(t *testing.T) {
 	podNames(t) // the replacements of the cancelled drain are gone
 
-	plan := ok(t, "rebalance", "--plan")
+	plan := ok(t, "rebalance", "--dry-run")
 	if out := ok(t, "rebalance", "-n", "default"); !strings.HasPrefix(out, plan) {
 		t.Errorf("planned\n%s\ngot\n%s", plan, out)
 	}
 
-	eventuallyBegins(t, "Nothing to move: the fullest node has ", "rebalance", "--plan")
+	eventuallyBegins(t, "Nothing to move: the fullest node has ", "rebalance", "--dry-run")
 }
 
 func TestCommandsNameAMissingCapability(t *testing.T) {

@@ -215,7 +215,7 @@ func (c *accidentCluster) changeAfterSnapshot(t *testing.T) {
 	c.replace = []string{
 		"/var/lib/clusterd/server", c.dir,
 		"cluster.snap", snapshot + " --data-dir " + c.dir,
-		"--passphrase-file passphrase", "--keys " + filepath.Join(c.dir, "keys.json"),
+		"--passphrase-file passphrase", "--keys-file " + filepath.Join(c.dir, "keys.json"),
 		"--advertise 10.0.0.1", "--peer " + c.specs["s1"].Peer,
 	}
 

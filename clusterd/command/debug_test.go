@@ -50,7 +50,7 @@ func TestDiagnosis(t *testing.T) {
 	testkit.Eventually(t, "the archive has the files of all machines", func() bool {
 		_ = os.Remove(path) // of the previous attempt
 
-		if r := clusterd("", "debug", "-o", path, "--cpu-profile", "0"); r.code != 0 {
+		if r := clusterd("", "debug", "--file", path, "--cpu-profile", "0"); r.code != 0 {
 			return false
 		}
 

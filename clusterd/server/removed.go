@@ -44,7 +44,7 @@ func recordRemoval(dataDir, name string, err error) error {
 	}
 
 	err = fmt.Errorf("%w; to join again: empty %s, and start with --join and a new token from "+
-		"clusterd token create --role server --uses 1 --ttl 1h --for %s", err, dataDir, name)
+		"clusterd token create --role server --machine %s", err, dataDir, name)
 
 	return errors.Join(err, saveRemoval(dataDir, removal))
 }

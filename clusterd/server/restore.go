@@ -224,11 +224,11 @@ func (c RestoreConfig) readRootKey(head Snapshot) ([]byte, error) {
 		return set.Root, nil
 	case head.Root == nil:
 		return nil, errors.New(
-			"the snapshot was saved without a passphrase: use --keys with the keys.json of a server of that cluster",
+			"the snapshot was saved without a passphrase: use --keys-file with the keys.json of one of its servers",
 		)
 	case c.Passphrase == "":
 		return nil, errors.New("the keys in the snapshot are encrypted: " +
-			"use --passphrase-file with its passphrase, or --keys with the keys.json of a server")
+			"use --passphrase-file with its passphrase, or --keys-file with the keys.json of a server")
 	}
 
 	return head.Root.Unwrap(c.Passphrase)

@@ -173,7 +173,7 @@ func DescribeMove(v *Volume) string {
 			cmp.Or(m.Message, "after a final comparison"))
 	case MoveMismatch:
 		return fmt.Sprintf("may have wrong data since its move to node %s: %s; check the data, then "+
-			"delete the kept file with clusterd volume free %s %s, or go back to it with %s --node %[3]s",
+			"delete the kept file with clusterd volume delete-orphan %s %s, or go back to it with %s --node %[3]s",
 			m.To, m.Message, m.From, VolumeDataID(v), VolumeCommand("adopt", v))
 	}
 

@@ -378,7 +378,7 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 		// A move may still compare this data with its copy, and would take the effect of Trim for a mismatch.
 		default:
 			if err := k.Trim(ctx, unknown.ID); err != nil {
-				k.log.Warn("unknown volume keeps its whole size", "uid", unknown.ID, "error", err)
+				k.log.Warn("orphaned volume keeps its whole size", "uid", unknown.ID, "error", err)
 			}
 		}
 	}

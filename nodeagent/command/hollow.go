@@ -43,7 +43,7 @@ them to a cluster with real workloads, whose pods and loaded images they would t
 	f.StringVar(&join.Server, "server", "", "host:port of a server, to join its cluster")
 	f.StringVar(&join.Token, "token", "",
 		"join token; better in a file or in CLUSTERD_JOIN_TOKEN, where no process list shows it")
-	f.StringVar(&join.TokenFile, "token-file", "", "file with the join token, which must be valid for all nodes")
+	f.StringVar(&join.TokenFile, "token-file", "", "file with the join token, whose --uses must cover all nodes")
 	f.StringVar(&group.Address, "address", "127.0.0.1", "address of this process, for gossip")
 	f.IntVar(&group.GossipPort, "gossip-port", 0, "UDP and TCP port for gossip; 0 selects a free one")
 	f.IntVar(&group.Zones, "zones", 3, "number of zones: the nodes get the labels zone=z0, zone=z1, …")

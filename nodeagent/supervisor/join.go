@@ -42,7 +42,7 @@ func (s *Supervisor) join(ctx context.Context) (membership.Membership, error) {
 	identity, err := pki.LoadIdentity(membership.IdentityDir(s.cfg.DataDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return membership.Membership{}, fmt.Errorf("load the node's identity: %w; if it is damaged, remove %s, "+
-			"and join again with a token from clusterd token create --role node --for %s",
+			"and join again with a token from clusterd token create --role node --machine %s",
 			err, membership.IdentityDir(s.cfg.DataDir), s.cfg.Name)
 	}
 

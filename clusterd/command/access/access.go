@@ -31,7 +31,7 @@ func Commands(env *cli.Env) []*cobra.Command {
 }
 
 // defaultJoinTTL is how long a join token is valid if --ttl is not set.
-const defaultJoinTTL = 24 * time.Hour
+const defaultJoinTTL = time.Hour
 
 func (c commands) newTokenCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "token", Short: "Create tokens for users, nodes and servers"}
@@ -49,6 +49,7 @@ type tokenOptions struct {
 	ttl         time.Duration
 	hasTTL      bool // --ttl is set, which may be to 0
 	uses        int
+	hasUses     bool // --uses is set
 	description string
 }
 
@@ -67,9 +68,10 @@ Roles:
   admin              a user with all permissions
   <role>             a user with the permissions of a role; see clusterd get roles
   <namespace>/<role> the same, only in this namespace`,
-		Example: `  clusterd token create --role node --ttl 1h             # for: nodeagent run --token …
-  clusterd token create --role node --uses 1 --for w1    # for a machine that replaces node w1
-  clusterd token create --role server --uses 1 --for s2  # for: clusterd server --join … --token-file …
+		Example: `  clusterd token create --role node                 # for: nodeagent run --token …
+  clusterd token create --role node --uses 10       # for ten machines
+  clusterd token create --role node --machine w1    # for a machine that replaces node w1
+  clusterd token create --role server --machine s2  # for: clusterd server --join … --token-file …
   clusterd token create ci --role shop/deployer --ttl 720h
   clusterd token create previews --role 'shop-pr-*/deployer'
   clusterd token create alice --role admin`,
@@ -80,6 +82,7 @@ Roles:
 			}
 
 			opts.hasTTL = cmd.Flags().Changed("ttl")
+			opts.hasUses = cmd.Flags().Changed("uses")
 
 			return c.createToken(cmd.Context(), opts)
 		},
@@ -88,13 +91,13 @@ Roles:
 	f := cmd.Flags()
 	f.StringSliceVar(&opts.roles, "role", nil,
 		"role of the token: node, server, admin, <role> or <namespace>/<role>; repeat for several roles of a user")
-	f.StringVar(&opts.machine, "for", "",
+	f.StringVar(&opts.machine, "machine", "",
 		"name of the only machine that may join with the token; required to replace the machine of a node")
 	f.StringToStringVar(&opts.nodeLabels, "node-label", nil,
 		"label of the nodes that the token creates, as key=value; their machines then cannot choose others")
 	f.DurationVar(&opts.ttl, "ttl", 0,
-		"how long the token is valid; 0 for no expiry (default for node and server: 24h)")
-	f.IntVar(&opts.uses, "uses", 0, "how many machines may join with the token; 0 for no limit")
+		"how long the token is valid; 0 for no expiry (default for node and server: 1h)")
+	f.IntVar(&opts.uses, "uses", 1, "how many machines may join with the token; 0 for no limit")
 	f.StringVar(&opts.description, "description", "", "purpose of the token")
 	_ = cmd.RegisterFlagCompletionFunc("role", c.completeRole) // fails only for a flag that does not exist
 
@@ -143,7 +146,7 @@ func (c commands) createToken(ctx context.Context, opts tokenOptions) error {
 
 // newSpec returns the spec of a token, without its hash.
 func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
-	spec = api.TokenSpec{Description: o.description, MaxUses: o.uses, Name: o.machine, NodeLabels: o.nodeLabels}
+	spec = api.TokenSpec{Description: o.description, Name: o.machine, NodeLabels: o.nodeLabels}
 	switch {
 	case len(o.roles) == 0:
 		return spec, fmt.Errorf(
@@ -159,6 +162,10 @@ func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
 		spec.Roles = o.roles
 	}
 
+	if spec.Joins() {
+		spec.MaxUses = o.uses
+	}
+
 	ttl := o.ttl
 	if spec.Joins() && !o.hasTTL {
 		ttl = defaultJoinTTL
@@ -172,9 +179,9 @@ func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
 		spec.ExpiresAt = api.Now().Add(ttl)
 	}
 
-	hasJoinFlags := o.uses > 0 || o.machine != ""
+	hasJoinFlags := o.hasUses || o.machine != ""
 	if hasJoinFlags && !spec.Joins() {
-		return spec, errors.New("--uses and --for are only valid with --role node or --role server")
+		return spec, errors.New("--uses and --machine are only valid with --role node or --role server")
 	}
 
 	return spec, nil

@@ -23,12 +23,12 @@ func (c commands) newIdentityCommand() *cobra.Command {
 
 func (c commands) newIdentityPublishCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "publish DIR",
+		Use:   "publish <directory>",
 		Short: "Write the documents that verify identity tokens, for a bucket or web server",
 		Long: `Write the documents that verify identity tokens, for a bucket or web server.
 
 AWS and Azure fetch them from the URL in the server setting issuer, which needs a public
-certificate. Serve DIR at that URL. The documents have no secrets.
+certificate. Serve the directory at that URL. The documents have no secrets.
 
 Run the command again after clusterd keys rotate identity, before the new key signs.`,
 		Example: `  clusterd identity publish /var/www/id.example.com`,

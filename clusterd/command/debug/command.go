@@ -54,13 +54,13 @@ What cannot be collected is listed in missing.txt. Servers come first, then node
 with problems. The token needs the permissions read for all kinds, and logs for
 nodes and servers.`,
 		Example: `  clusterd debug
-  clusterd debug --node w1 --cpu-profile 30s -o w1.tar.gz`,
+  clusterd debug --node w1 --cpu-profile 30s --file w1.tar.gz`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), env, opts) },
 	}
 
 	f := cmd.Flags()
-	f.StringVarP(&opts.file, "output", "o", "", "file to create (default: clusterd-debug-<time>.tar.gz)")
+	f.StringVar(&opts.file, "file", "", "file to create (default: clusterd-debug-<time>.tar.gz)")
 	f.StringSliceVar(&opts.nodes, "node", nil, "node whose log and profiles to collect; can be repeated (default: all)")
 	f.IntVar(&opts.tail, "tail", 10_000, "number of last lines of each log")
 	f.DurationVar(&opts.cpuProfile, "cpu-profile", 5*time.Second, "how long to profile each CPU; 0 for no profile")
@@ -108,7 +108,7 @@ func run(ctx context.Context, env *cli.Env, opts options) error {
 
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("create the archive: %w; name another file with --output", err)
+		return fmt.Errorf("create the archive: %w; name another file with --file", err)
 	}
 
 	out := newArchive(file, api.Memory(opts.maxSize).Bytes())

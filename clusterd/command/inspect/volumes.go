@@ -25,7 +25,7 @@ func (c commands) printUnknownVolumes(ctx context.Context, cl *client.Client, qu
 	}
 
 	if lines := formatUnknownVolumes(nodes, query.Namespace); len(lines) > 0 {
-		fmt.Fprintf(output.EscapeControls(c.Err), "\nUnknown volumes:\n%s\n", strings.Join(lines, "\n"))
+		fmt.Fprintf(output.EscapeControls(c.Err), "\nOrphaned volumes:\n%s\n", strings.Join(lines, "\n"))
 	}
 }
 
@@ -61,6 +61,6 @@ func formatUnknownVolumes(nodes []*api.Node, namespace string) []string {
 
 	return append(
 		t.Lines(),
-		"To use one: clusterd volume adopt <volume>. To delete one: clusterd volume free <node> <id>",
+		"To use one: clusterd volume adopt <volume>. To delete one: clusterd volume delete-orphan <node> <id>",
 	)
 }

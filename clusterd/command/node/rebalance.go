@@ -17,7 +17,7 @@ import (
 )
 
 func (c commands) newRebalanceCommand() *cobra.Command {
-	var planOnly bool
+	var isDryRun bool
 
 	cmd := &cobra.Command{
 		Use:   "rebalance",
@@ -29,13 +29,13 @@ A pod stops when its replacement is ready. At most max_parallel pods of an app m
 the same time, and no app falls below its min_available. These pods do not move: those
 with volumes or ordinals, those of apps with a rollout in progress, and those on nodes
 that take no new pods. With --namespace, only pods of that namespace move.`,
-		Example: `  clusterd rebalance --plan
+		Example: `  clusterd rebalance --dry-run
   clusterd rebalance -n shop`,
 		Args: cobra.NoArgs,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
 			// Only an explicit --namespace limits the moves. Without it, pods of all namespaces may move.
 			params := url.Values{"namespace": {c.Cluster.NamespaceFlag()}}
-			if planOnly {
+			if isDryRun {
 				params.Set("dry_run", "true")
 			}
 
@@ -46,7 +46,7 @@ that take no new pods. With --namespace, only pods of that namespace move.`,
 
 			printRebalance(output.EscapeControls(c.Out), plan)
 
-			if planOnly || len(plan.Moves) == 0 {
+			if isDryRun || len(plan.Moves) == 0 {
 				return nil
 			}
 
@@ -54,7 +54,7 @@ that take no new pods. With --namespace, only pods of that namespace move.`,
 		}),
 	}
 
-	cmd.Flags().BoolVar(&planOnly, "plan", false, "print the planned moves and do not start them")
+	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show the planned moves")
 
 	return cmd
 }

@@ -282,7 +282,7 @@ created by users are valid as at the time of the snapshot.`,
 
 	addOfflineFlags(cmd, &cfg.Config, &log)
 	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file with the passphrase of the snapshot")
-	cmd.Flags().StringVar(&cfg.KeysFile, "keys", "",
+	cmd.Flags().StringVar(&cfg.KeysFile, "keys-file", "",
 		"keys.json of a server of the cluster, if the snapshot has no passphrase")
 	cmd.Flags().StringVar(&previousDir, "previous-data-dir", "",
 		"data directory of a stopped server to compare with (default: the newest of <data-dir>.*)")
@@ -290,7 +290,7 @@ created by users are valid as at the time of the snapshot.`,
 	cmd.Flags().BoolVar(&cfg.Activate, "activate", false,
 		"take the place of the original cluster, which must be off for good; never for a recovery drill")
 	repository.add(cmd)
-	cmd.MarkFlagsMutuallyExclusive("from", "keys")
+	cmd.MarkFlagsMutuallyExclusive("from", "keys-file")
 	cmd.MarkFlagsMutuallyExclusive("from", "passphrase-file")
 
 	return cmd

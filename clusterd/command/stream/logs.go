@@ -46,7 +46,7 @@ func (c commands) newLogsCommand() *cobra.Command {
 For route/<name>, print its access log from all nodes. For node/<name> and
 server/<name>, print the log of clusterd itself on that machine.
 
-With --selector, print the logs of all apps that have the labels.
+With --label, print the logs of all apps that have the labels.
 
 With --follow, the command ends when the app is deleted, or when the run of the job
 ends; its exit code is then that of the run.
@@ -73,7 +73,7 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 		Args: func(_ *cobra.Command, args []string) error {
 			switch {
 			case len(labels) > 0 && len(args) > 0:
-				return fmt.Errorf("%q cannot be combined with --selector: use one of them", args[0])
+				return fmt.Errorf("%q cannot be combined with --label: use one of them", args[0])
 			case len(labels) == 0 && len(args) != 1:
 				return errors.New("name an app, a job or a pod, or select apps with -l <key>=<value>")
 			case opts.until.IsSet() && opts.follow:
@@ -98,7 +98,7 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 	f.Var(&opts.until, "until", "print the lines that are older than this; --tail counts back from it")
 	f.BoolVarP(&opts.previous, "previous", "p", false, "print the logs from before the last restart or replacement")
 	f.BoolVar(&opts.timestamps, "timestamps", false, "print the time of each line")
-	f.StringSliceVarP(&labels, "selector", "l", nil,
+	f.StringSliceVarP(&labels, "label", "l", nil,
 		"print the logs of all apps with this label, as key=value; can be repeated")
 
 	return cmd

@@ -77,7 +77,7 @@ func parseSelector(labels []string) (map[string]string, error) {
 	for _, label := range labels {
 		key, value, hasValue := strings.Cut(label, "=")
 		if !hasValue {
-			return nil, fmt.Errorf("invalid --selector %q: use <key>=<value>", label)
+			return nil, fmt.Errorf("invalid --label %q: use <key>=<value>", label)
 		}
 
 		required[key] = value

@@ -287,7 +287,7 @@ func (c commands) newRestoreCommand() *cobra.Command {
 		Use:   "restore <volume> | --lost",
 		Short: "Restore a backup of a volume, in its place or into a new one",
 		Long: `Replace the data of a volume by one of its backups, and show the progress. Its pods are
-replaced, and wait for the restore. Data that it has is kept as an unknown volume, and
+replaced, and wait for the restore. Data that it has is kept as an orphaned volume, and
 a protected volume that works needs clusterd unprotect first. Without --at, it gets the
 newest backup, or the one of a restore that has not succeeded yet.
 
@@ -348,7 +348,7 @@ func (c commands) startRestore(
 			return nil, err
 		}
 
-		// After several restores, nothing else tells which of the unknown volumes was replaced last.
+		// After several restores, nothing else tells which of the orphaned volumes was replaced last.
 		if source.Status.Phase == api.VolumeBound && source.Status.Data.HasExisted() {
 			fmt.Fprintf(c.Err, "The previous data is kept. To go back to it: %s --node %s --id %s\n",
 				api.VolumeCommand("adopt", v), source.Status.Node, api.VolumeDataID(source))

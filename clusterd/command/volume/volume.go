@@ -25,7 +25,7 @@ func Commands(env *cli.Env) []*cobra.Command {
 func (c commands) newVolumeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "volume", Short: "Back up, restore and move volumes, and choose their data"}
 	cmd.AddCommand(c.newBackupCommand(), c.newBackupsCommand(), c.newRestoreCommand(), c.newTestRestoreCommand())
-	cmd.AddCommand(c.newAcceptEmptyCommand(), c.newAdoptCommand(), c.newFreeCommand(), c.newKeepCommand())
+	cmd.AddCommand(c.newAcceptEmptyCommand(), c.newAdoptCommand(), c.newDeleteOrphanCommand(), c.newKeepCommand())
 	cmd.AddCommand(c.newMoveCommand())
 
 	return cmd
@@ -38,8 +38,8 @@ func (c commands) newAcceptEmptyCommand() *cobra.Command {
 		Long: `Let a lost volume start empty, once. Its pods are replaced. A stateful pod on a dead or
 deleted node may still run, so by default it also needs clusterd node confirm-off.
 
-No data is deleted. If the previous data comes back, it is an unknown volume, which
-you can adopt or free.`,
+No data is deleted. If the previous data comes back, it is an orphaned volume, which
+you can adopt or delete.`,
 		Example:           "  clusterd volume accept-empty data-0",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),
@@ -91,7 +91,7 @@ func (c commands) newAdoptCommand() *cobra.Command {
 know, such as after a restore. clusterd get volumes lists such data.
 
 Declare the volume first. Its pods are replaced. If it has data already, that is kept
-as an unknown volume, and a protected volume needs clusterd unprotect first.
+as an orphaned volume, and a protected volume needs clusterd unprotect first.
 
 You need the right to write volumes in all namespaces.`,
 		Example:           "  clusterd volume adopt data-0 --node w1",
@@ -134,7 +134,7 @@ func (c commands) newKeepCommand() *cobra.Command {
 has other data with its name or has not reported yet, or its repository has newer backups.
 A new volume gets the backup that its from names, although it has backups of its own.
 
-No data is deleted. Other data stays an unknown volume, which you can adopt or free.`,
+No data is deleted. Other data stays an orphaned volume, which you can adopt or delete.`,
 		Example:           "  clusterd volume keep data-0",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),
@@ -153,20 +153,20 @@ func (c commands) keepVolume(ctx context.Context, cl *client.Client, args []stri
 	return nil
 }
 
-func (c commands) newFreeCommand() *cobra.Command {
+func (c commands) newDeleteOrphanCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "free <node> <id>",
-		Short: "Delete the data of an unknown volume",
+		Use:   "delete-orphan <node> <id>",
+		Short: "Delete the data of an orphaned volume",
 		Long: `Delete data on a node that belongs to no volume of the cluster. This cannot be undone.
 clusterd get volumes lists such data with its node and ID.`,
-		Example:           "  clusterd volume free w1 k3vq7hz2m5xw4ty6rb2nd7fjca",
+		Example:           "  clusterd volume delete-orphan w1 k3vq7hz2m5xw4ty6rb2nd7fjca",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: c.CompleteNode,
-		RunE:              c.RunWithClient(c.freeVolume),
+		RunE:              c.RunWithClient(c.deleteOrphan),
 	}
 }
 
-func (c commands) freeVolume(ctx context.Context, cl *client.Client, args []string) error {
+func (c commands) deleteOrphan(ctx context.Context, cl *client.Client, args []string) error {
 	_, node, err := c.FindObject(ctx, args[:1], api.Nodes)
 	if err != nil {
 		return err

@@ -228,7 +228,7 @@ func findWarning(v *api.Volume, nodes []*api.Node) *api.Cause {
 		return &api.Cause{Reason: api.ReasonVolumeTwin, Message: message}
 	case len(twins) == 1:
 		message := fmt.Sprintf("is not the only data with its name: node %s has other data; "+
-			"to use that instead, run %s; to delete it, run clusterd volume free %s %s",
+			"to use that instead, run %s; to delete it, run clusterd volume delete-orphan %s %s",
 			twins[0].Node, api.VolumeCommand("adopt", v), twins[0].Node, twins[0].ID)
 
 		return &api.Cause{Reason: api.ReasonVolumeTwin, Message: message}

@@ -556,7 +556,7 @@ func (g *gameday) findLeftovers(t *testing.T) error {
 	for _, n := range g.nodes(t) {
 		for _, unknown := range n.Status.Volumes.Unknown {
 			if unknown.Name == "notes" {
-				g.try("volume", "free", n.Meta.Name, unknown.ID)
+				g.try("volume", "delete-orphan", n.Meta.Name, unknown.ID)
 			}
 		}
 	}

@@ -110,7 +110,7 @@ func TestRunbookReinstall(t *testing.T) {
 	waitForData("the app has its first data", func(born string) bool { return born == first })
 
 	c.waitForOutput(t, second, "describe", "node", "w1")
-	c.must(t, "volume", "free", "w1", second)
+	c.must(t, "volume", "delete-orphan", "w1", second)
 	testkit.Eventually(t, "only the adopted data is left", func() bool {
 		left, _ := filepath.Glob(filepath.Join(c.disk("w1"), "volumes", "*"))
 		return slices.Equal(left, []string{filepath.Join(c.disk("w1"), "volumes", id)})

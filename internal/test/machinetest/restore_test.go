@@ -140,7 +140,7 @@ func TestServersReplaced(t *testing.T) {
 // start.
 func (c *cluster) storeServerToken(t testing.TB, server string) {
 	t.Helper()
-	token := lastWord(c.must(t, "token", "create", "--role", "server", "--uses", "1", "--ttl", "1h", "--for", server))
+	token := lastWord(c.must(t, "token", "create", "--role", "server", "--machine", server))
 
 	err := os.WriteFile(filepath.Join("/run/clusterd/dev", c.name, "server.token"), []byte(token+"\n"), 0o600)
 	if err != nil {

@@ -24,7 +24,7 @@ func TestRemovedServer(t *testing.T) {
 			"was removed from the cluster" + by,
 			"empty " + dir,
 			"clusterd token create --role server",
-			"--for " + p.name,
+			"--machine " + p.name,
 		} {
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: got %v, want %q", p.name, err, want)

@@ -17,7 +17,7 @@ link set eth0 up
 address add 198.19.0.2/24 dev eth0
 route add default via 198.19.0.1
 END
-clusterd token create --role node --uses 1 >w2.token
+clusterd token create --role node >w2.token
 cat >w2.hcl <<END
 name       = "w2"
 server     = "10.0.0.1:7443"

@@ -323,13 +323,13 @@ func chooseTwin(t *Txn, v *api.Volume, node, id string) (volumehold.Twin, error)
 	switch len(twins) {
 	case 0:
 		return volumehold.Twin{}, state.Conflict(api.Conflict, v.Ref(),
-			"no node has such data with its name: clusterd get volumes lists the unknown volumes")
+			"no node has such data with its name: clusterd get volumes lists the orphaned volumes")
 	case 1:
 		return twins[0], nil
 	}
 
 	return volumehold.Twin{}, state.Conflict(api.Conflict, v.Ref(),
-		"%d unknown volumes have its name: choose one with --node and --id; clusterd get volumes lists them",
+		"%d orphaned volumes have its name: choose one with --node and --id; clusterd get volumes lists them",
 		len(twins))
 }
 
@@ -393,7 +393,7 @@ func changeUnknownVolume(
 	i := slices.IndexFunc(volumes.Unknown, func(stored api.StoredVolume) bool { return stored.ID == id })
 	if i < 0 {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
-			"has no unknown volume with the ID %q: clusterd describe node %s lists them", id, name)
+			"has no orphaned volume with the ID %q: clusterd describe node %s lists them", id, name)
 	}
 
 	volumes.Unknown = change(slices.Clone(volumes.Unknown), i)

@@ -244,7 +244,7 @@ func (m *Manager) refuseMachine(node string, holder, refused pki.Machine) error 
 
 // describeRejoin returns how a machine without the key of a node becomes that node.
 func describeRejoin(node string) string {
-	return "start nodeagent with a token from clusterd token create --role node --uses 1 --for " + node
+	return "start nodeagent with a token from clusterd token create --role node --machine " + node
 }
 
 func newDeletedError(node string) error {

@@ -82,7 +82,7 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 			Kind:       state.Nodes,
 			Permission: api.VerbDelete,
 			Serve:      h.serveFree,
-			Summary:    "Ask a node to delete the data of an unknown volume",
+			Summary:    "Ask a node to delete the data of an orphaned volume",
 			Out:        reflect.TypeFor[api.Node](),
 			Query:      []httpapi.Param{{Name: "id", Doc: "ID of the data."}},
 			Header:     writeHeaders,
