@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -38,8 +39,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 )
 
-// Main runs the command line and returns the exit code: 0 for success, 1 for an error,
-// 130 after an interrupt. `exec` returns the exit code of the program that it ran.
+// Main runs the command line and returns the exit code, which the help of clusterd explains.
 func Main(args []string, in io.Reader, out, errOut io.Writer) int {
 	ctx, stop := daemon.WithSignals(context.Background())
 	defer stop()
@@ -59,7 +59,7 @@ func Main(args []string, in io.Reader, out, errOut io.Writer) int {
 
 	fmt.Fprintln(output.EscapeControls(errOut), "Error:", cli.Message(err))
 
-	return 1
+	return int(cli.ChooseExitCode(err))
 }
 
 // execute runs the command that args name. It writes nothing after it has returned.
@@ -69,7 +69,29 @@ func execute(ctx context.Context, env *cli.Env, args []string) error {
 	root := newRoot(env)
 	root.SetArgs(args)
 
-	return root.ExecuteContext(ctx)
+	hasStarted := false
+	noteStart(root, &hasStarted)
+
+	err := root.ExecuteContext(ctx)
+	if !hasStarted { // cobra has refused the command line, and its errors have no type
+		return cli.Usage(err)
+	}
+
+	return err
+}
+
+// noteStart makes the commands below cmd set hasStarted when their arguments and flags have been accepted.
+func noteStart(cmd *cobra.Command, hasStarted *bool) {
+	for _, sub := range cmd.Commands() {
+		noteStart(sub, hasStarted)
+	}
+
+	if run := cmd.RunE; run != nil && !cmd.HasSubCommands() {
+		cmd.RunE = func(cmd *cobra.Command, args []string) error {
+			*hasStarted = true
+			return run(cmd, args)
+		}
+	}
 }
 
 func newRoot(env *cli.Env) *cobra.Command {
@@ -82,7 +104,17 @@ This program is the control plane (clusterd server), a local cluster for tests
 (clusterd dev), and the tool to inspect and operate a cluster.
 
 Commands name an object as <kind> <name> or <kind>/<name>, such as app/web. The name
-is enough where only one kind is possible.`,
+is enough where only one kind is possible.
+
+Commands that list or explain something print JSON with -o json. Commands that start
+something wait for its result, unless you add --no-wait.
+
+Exit codes:
+  0    success
+  1    a bad answer: a problem in status, a failed rollout or run, a refusal, a missing object
+  2    no answer: wrong usage, an unreachable cluster, or missing or expired credentials
+  130  interrupted
+exec, job run with a command, and logs --follow of a job pass on the program's exit code.`,
 		Example: `  clusterd run nginx:1.27 --port 80
   clusterd get pods
   clusterd why app/web
@@ -184,28 +216,44 @@ func reportUsageErrors(cmd *cobra.Command) {
 }
 
 func newVersionCommand(env *cli.Env) *cobra.Command {
-	return &cobra.Command{
+	return env.WithOutput(&cobra.Command{
 		Use:   "version",
 		Short: "Print the versions of this program and of the cluster's servers",
 		Args:  cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			fmt.Fprintln(env.Out, "clusterd", daemon.Version())
+		RunE:  func(cmd *cobra.Command, _ []string) error { return printVersions(cmd.Context(), env) },
+	})
+}
 
-			if !env.Cluster.HasAddress() {
-				return nil
-			}
+// versions is the JSON of clusterd version.
+type versions struct {
+	Version string            `json:"version"`
+	Servers map[string]string `json:"servers,omitempty"` // by name
+}
 
-			servers, err := cli.ListAll(cmd.Context(), &env.Cluster, api.Servers)
-			if err != nil { // not an error of the command, which has printed its own version
-				errOut := output.EscapeControls(env.Err)
-				fmt.Fprintln(errOut, "cannot get the versions of the servers:", cli.Message(err))
-			}
-
-			for _, s := range servers {
-				fmt.Fprintf(env.Out, "server %s %s\n", s.Meta.Name, s.Status.Version)
-			}
-
-			return nil
-		},
+func printVersions(ctx context.Context, env *cli.Env) error {
+	found := versions{Version: daemon.Version(), Servers: map[string]string{}}
+	if !env.IsJSON() { // at once, because the cluster may be slow
+		fmt.Fprintln(env.Out, "clusterd", found.Version)
 	}
+
+	if env.Cluster.HasAddress() {
+		servers, err := cli.ListAll(ctx, &env.Cluster, api.Servers)
+		if err != nil { // not an error of the command, which still has its own version
+			fmt.Fprintln(output.EscapeControls(env.Err), "cannot get the versions of the servers:", cli.Message(err))
+		}
+
+		for _, s := range servers {
+			found.Servers[s.Meta.Name] = s.Status.Version
+		}
+	}
+
+	if env.IsJSON() {
+		return env.PrintJSON(found)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(found.Servers)) {
+		fmt.Fprintf(env.Out, "server %s %s\n", name, found.Servers[name])
+	}
+
+	return nil
 }

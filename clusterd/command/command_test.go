@@ -103,13 +103,25 @@ func ok(t *testing.T, args ...string) string {
 	return r.out
 }
 
-// refused runs a command that must fail with an error that contains want.
+// refused runs a command that must get a bad answer, and fail with an error that contains want.
 func refused(t *testing.T, want string, args ...string) {
+	t.Helper()
+	fails(t, 1, want, args)
+}
+
+// unanswered is refused for a command that cannot ask, such as because of wrong arguments.
+func unanswered(t *testing.T, want string, args ...string) {
+	t.Helper()
+	fails(t, 2, want, args)
+}
+
+func fails(t *testing.T, code int, want string, args []string) {
 	t.Helper()
 
 	r := clusterd("", args...)
-	if r.code != 1 || !strings.Contains(r.err, want) {
-		t.Errorf("clusterd %s: got exit code %d, want 1 and %q in\n%s", strings.Join(args, " "), r.code, want, r.err)
+	if r.code != code || !strings.Contains(r.err, want) {
+		t.Errorf("clusterd %s: got exit code %d, want %d and %q in\n%s",
+			strings.Join(args, " "), r.code, code, want, r.err)
 	}
 
 	if r.out != "" {
@@ -122,26 +134,26 @@ func TestUsageErrors(t *testing.T) {
 		t.Setenv(name, "")
 	}
 
-	refused(t, "CLUSTERD_ADDR is not set", "get", "pods")
-	refused(t, `unknown kind "ports": use one of`, "get", "ports")
-	refused(t, "--output must be table, wide or json, got", "get", "pods", "-o", "yaml")
-	refused(t, "use app/<name>, job/<name>, pod/<name>, route/<name>, node/<name> or server/<name>",
+	unanswered(t, "CLUSTERD_ADDR is not set", "get", "pods")
+	unanswered(t, `unknown kind "ports": use one of`, "get", "ports")
+	unanswered(t, "want one of text, json, wide", "get", "pods", "-o", "yaml")
+	unanswered(t, "use app/<name>, job/<name>, pod/<name>, route/<name>, node/<name> or server/<name>",
 		"logs", "volume/data", "--addr", "https://127.0.0.1:1")
 	t.Setenv("CLUSTERD_ADDR", "https://127.0.0.1:1")
-	refused(t, "CLUSTERD_TOKEN is not set", "get", "pods")
+	unanswered(t, "CLUSTERD_TOKEN is not set", "get", "pods")
 	t.Setenv("CLUSTERD_TOKEN", pki.NewJoinToken(strings.Repeat("a", 64)).Reveal())
-	refused(t, "this is a join token", "get", "pods")
+	unanswered(t, "this is a join token", "get", "pods")
 	t.Setenv("CLUSTERD_TOKEN", pki.NewUserToken().Reveal())
-	refused(t, "CLUSTERD_CACERT: read the CA certificate", "get", "pods", "--cacert", "/nonexistent")
-	refused(t, "contains no certificate", "get", "pods", "--cacert", "-----BEGIN NOTHING-----")
-	refused(t, "use pod/<name>", "describe", "pod/")
-	refused(t, `"pod" has no name: use clusterd describe pod/<name>`, "describe", "pod")
-	refused(t, "no command to run", "exec", "pod/web")
-	refused(t, "--role", "token", "create")
-	refused(t, "usage: clusterd get <kind> [name]", "get")
-	refused(t, `unknown command "drian" for "clusterd node": available commands are confirm-off, cordon, drain`,
+	unanswered(t, "CLUSTERD_CACERT: read the CA certificate", "get", "pods", "--cacert", "/nonexistent")
+	unanswered(t, "contains no certificate", "get", "pods", "--cacert", "-----BEGIN NOTHING-----")
+	unanswered(t, "use pod/<name>", "describe", "pod/")
+	unanswered(t, `"pod" has no name: use clusterd describe pod/<name>`, "describe", "pod")
+	unanswered(t, "no command to run", "exec", "pod/web")
+	unanswered(t, "--role", "token", "create")
+	unanswered(t, "usage: clusterd get <kind> [name]", "get")
+	unanswered(t, `unknown command "drian" for "clusterd node": available commands are confirm-off, cordon, drain`,
 		"node", "drian", "w1")
-	refused(t, `"zone": use <key>=<value> to set a key, or <key>- to remove it`, "node", "label", "w1", "zone")
+	unanswered(t, `"zone": use <key>=<value> to set a key, or <key>- to remove it`, "node", "label", "w1", "zone")
 
 	if out := ok(t, "node"); !strings.Contains(out, "uncordon") {
 		t.Errorf("clusterd node: got %q, want the list of its commands", out)
@@ -204,6 +216,7 @@ func TestCluster(t *testing.T) {
 	t.Run("drain", testDrain)
 	t.Run("label and taint", testLabelAndTaint)
 	t.Run("why", testWhy)
+	t.Run("json", testJSON)
 	t.Run("rebalance", testRebalance)
 	t.Run("token", func(t *testing.T) { testToken(t, c) })
 	t.Run("role", testRole)
@@ -261,9 +274,11 @@ func testGet(t *testing.T) {
 		t.Errorf("get app web: got\n%swant 2/2 pods and no namespace", out)
 	}
 
-	if out := ok(t, "get", "app/web", "-o", "json"); !strings.Contains(out, `"items": [`) ||
-		!strings.Contains(out, `"image": "nginx:1.27"`) {
-		t.Errorf("one object as JSON: got\n%swant a list with its image", out)
+	var app api.App
+
+	out := ok(t, "get", "app/web", "-o", "json")
+	if json.Unmarshal([]byte(out), &app) != nil || app.Meta.Name != "web" {
+		t.Errorf("one object as JSON: got\n%swant the app, not a list", out)
 	}
 
 	if out := ok(t, "get", "apps", "-A"); !strings.Contains(out, "NAMESPACE") {
@@ -613,11 +628,11 @@ func testExec(t *testing.T) {
 		}
 
 		refused(t, "nope", "exec", pod, "-c", "nope", "--", "true")
-		refused(t, "unknown flag: --nope", "exec", pod, "--nope", "--", "true")
-		refused(t, "no command to run", "exec", pod, "-t")
+		unanswered(t, "unknown flag: --nope", "exec", pod, "--nope", "--", "true")
+		unanswered(t, "no command to run", "exec", pod, "-t")
 	})
 	refused(t, "not found", "exec", "pod/nope", "--", "true")
-	refused(t, "use app/<name> or pod/<name>", "exec", "node/w1", "--", "true")
+	unanswered(t, "use app/<name> or pod/<name>", "exec", "node/w1", "--", "true")
 	refused(t, "app/default/nope", "exec", "app/nope", "--", "true")
 }
 
@@ -710,7 +725,7 @@ func testCordon(t *testing.T) {
 }
 
 func testToken(t *testing.T, c *testcluster.Cluster) {
-	refused(t, "--ttl must be positive, or 0 for no expiry, got -1h0m0s",
+	unanswered(t, "--ttl must be positive, or 0 for no expiry, got -1h0m0s",
 		"token", "create", "--role", "admin", "--ttl=-1h")
 
 	for flags, uses := range map[string]int{"--role node": 1, "--role server": 1, "--role node --uses 2": 2} {
@@ -730,7 +745,7 @@ func testToken(t *testing.T, c *testcluster.Cluster) {
 	t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", "--role", "admin")))
 	ok(t, "get", "nodes")
 	t.Setenv("CLUSTERD_TOKEN", pki.NewUserToken().Reveal())
-	refused(t, "CLUSTERD_TOKEN", "get", "nodes")
+	unanswered(t, "CLUSTERD_TOKEN", "get", "nodes")
 
 	if pem, err := os.ReadFile(c.CAFile()); err != nil {
 		t.Error(err)
@@ -753,9 +768,9 @@ func testRole(t *testing.T) {
 	}
 
 	refused(t, "nodes are cluster-scoped", "role", "set", "looker", "--rule", "read nodes in default")
-	refused(t, "cannot be combined with other roles", "token", "create", "--role", "admin", "--role", "looker")
+	unanswered(t, "cannot be combined with other roles", "token", "create", "--role", "admin", "--role", "looker")
 	refused(t, "role none does not exist", "token", "create", "--role", "none")
-	refused(t, "--role is required", "token", "create")
+	unanswered(t, "--role is required", "token", "create")
 
 	secret := strings.TrimSpace(ok(t, "token", "create", "ci", "--role", "looker", "--ttl", "1h"))
 	if !strings.HasPrefix(secret, "ct_ci_") {
@@ -823,7 +838,7 @@ func testChanges(t *testing.T) {
 		t.Errorf("changes of a namespace without any: got %+v, want only a note on stderr", r)
 	}
 
-	refused(t, "--since", "changes", "--since", "yesterday")
+	unanswered(t, "--since", "changes", "--since", "yesterday")
 }
 
 func testDelete(t *testing.T) {
@@ -1029,7 +1044,7 @@ func testDrain(t *testing.T) {
 	}
 
 	refused(t, "no node is labelled zone=x", "node", "drain", "--dry-run", "--label", "zone=x")
-	refused(t, "need --dry-run", "node", "drain", "w1", "w2")
+	unanswered(t, "need --dry-run", "node", "drain", "w1", "w2")
 	omits(t, "drain", "get", "nodes")
 
 	ok(t, "node", "cordon", "w2") // so that the drain cannot end
@@ -1053,7 +1068,7 @@ func testLabelAndTaint(t *testing.T) {
 	prints(t, "dedicated=shop:no_schedule", "get", "nodes", "-o", "wide")
 
 	refused(t, "no_execute", "node", "taint", "w1", "dedicated=shop:never")
-	refused(t, "use dedicated=shop:no_schedule", "node", "taint", "w1", "dedicated=shop")
+	unanswered(t, "use dedicated=shop:no_schedule", "node", "taint", "w1", "dedicated=shop")
 
 	if out := ok(t, "node", "taint", "w1", "dedicated-"); out != "node/w1 has no taints\n" {
 		t.Errorf("removing the last taint: got %q, want that node/w1 has no taints", out)
@@ -1111,5 +1126,5 @@ func testWhy(t *testing.T) {
 	eventuallyBegins(t, "job/default/report is waiting: ", "why", "job/report")
 
 	refused(t, "nope", "why", "pod/nope")
-	refused(t, "clusterd describe node w1", "why", "node/w1")
+	unanswered(t, "clusterd describe node w1", "why", "node/w1")
 }

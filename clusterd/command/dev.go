@@ -203,7 +203,7 @@ func (c *devCommands) up() *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if size.GPUs < 0 || size.GPUs > dev.MaxGPUs {
-				return fmt.Errorf("--gpus must be between 0 and %d, got %d", dev.MaxGPUs, size.GPUs)
+				return cli.Usagef("--gpus must be between 0 and %d, got %d", dev.MaxGPUs, size.GPUs)
 			}
 
 			cluster, err := c.openForUp(isSimulated)
@@ -280,7 +280,7 @@ func (c *devCommands) down() *cobra.Command {
 }
 
 func (c *devCommands) status() *cobra.Command {
-	return &cobra.Command{
+	return c.WithOutput(&cobra.Command{
 		Use:   "status",
 		Short: "Show the servers and nodes of a local cluster",
 		Args:  cobra.NoArgs,
@@ -290,6 +290,10 @@ func (c *devCommands) status() *cobra.Command {
 				return err
 			}
 
+			if c.IsJSON() {
+				return c.PrintJSON(output.NewList(states))
+			}
+
 			table := output.Table{Header: []string{"NAME", "ADDRESS", "PROCESS", "LINK", "HEALTH", "LOG"}}
 			for _, s := range states {
 				table.AddRow(s.Name, s.Addr.String(), s.Process, s.Link, s.Health, s.Log)
@@ -297,7 +301,7 @@ func (c *devCommands) status() *cobra.Command {
 
 			return table.Print(c.Out)
 		}),
-	}
+	})
 }
 
 func (c *devCommands) env() *cobra.Command {
@@ -378,7 +382,7 @@ func (c *devCommands) link() *cobra.Command {
 		Args: cobra.ExactArgs(2),
 		RunE: c.runAsRoot(func(_ context.Context, cluster machineCluster, args []string) error {
 			if args[1] != "up" && args[1] != "down" {
-				return fmt.Errorf("the state of a link must be up or down, got %q", args[1])
+				return cli.Usagef("the state of a link must be up or down, got %q", args[1])
 			}
 
 			return cluster.Link(args[0], args[1] == "up")

@@ -32,7 +32,7 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 	job("bad", api.JobSpec{Retries: new(1)}, "print=hello", "exit=3")
 	job("nightly", api.JobSpec{Schedule: "0 0 1 1 *"}, "print=hello", "wait=500ms", "exit=3")
 
-	if out := ok(t, "job", "run", "nightly", "-n", "default"); !strings.HasSuffix(out,
+	if out := ok(t, "job", "run", "nightly", "--no-wait", "-n", "default"); !strings.HasSuffix(out,
 		" running; to see its logs: clusterd logs -f job/nightly -n default\n") {
 		t.Errorf("job run: got %q, want the command that follows its logs", out)
 	}
@@ -55,6 +55,9 @@ func testFollowEnds(t *testing.T, c *testcluster.Cluster) {
 			t.Errorf("logs -f job/%s: want exit code %d and %d lines, got %+v", want.name, want.code, want.lines, r)
 		}
 	}
+
+	refused(t, "failed", "job", "run", "bad")
+	prints(t, " succeeded; ", "job", "run", "good")
 
 	// While there is no pod, the command reports what it waits for. It ends when the job or
 	// app is deleted.

@@ -24,7 +24,7 @@ func testHabits(t *testing.T) {
 	}
 
 	ok(t, "image", "ls")
-	refused(t, "need a single kind", "get", "all", "--watch")
+	unanswered(t, "needs a single kind", "get", "all", "--watch")
 	refused(t, "app/default/nope: not found", "rollback", "nope")
-	refused(t, "use clusterd exec or clusterd job run", "run", "--rm", "nginx:1.27")
+	unanswered(t, "use clusterd exec or clusterd job run", "run", "--rm", "nginx:1.27")
 }

@@ -98,7 +98,7 @@ func TestLogin(t *testing.T) {
 
 	refused(t, "--ca-fingerprint", "login", c.URL())
 	refused(t, "does not have this fingerprint", "login", c.URL(), "--ca-fingerprint", strings.Repeat("0", 64))
-	refused(t, "--login must be one of okta, tv", "login", c.URL(), "--cacert", c.CAFile())
+	unanswered(t, "--login must be one of okta, tv", "login", c.URL(), "--cacert", c.CAFile())
 
 	logInAs(t, idp.LogIn, c.URL(), "--cluster", "prod", "--cacert", c.CAFile(), "--login", "okta",
 		"--no-browser", "--port", "0")
@@ -122,11 +122,11 @@ func TestLogin(t *testing.T) {
 	wantOutput(t, `user:tv:alice`, "whoami", "--cluster", "prod")
 
 	ok(t, "delete", "login", "tv")
-	refused(t, "run clusterd login --cluster prod", "get", "apps", "--cluster", "prod")
+	unanswered(t, "run clusterd login --cluster prod", "get", "apps", "--cluster", "prod")
 
 	logInAs(t, idp.LogIn, "--cluster", "prod", "--login", "okta", "--no-browser", "--port", "0")
 	ok(t, "logout")
-	refused(t, "you are not logged in to prod", "get", "apps")
+	unanswered(t, "you are not logged in to prod", "get", "apps")
 
 	t.Setenv(credentials.EnvLogin, "ci")
 	t.Setenv("CLUSTERD_LOGIN_TOKEN", idp.Sign(map[string]any{"project_path": "acme/shop", "job_id": "11"}))

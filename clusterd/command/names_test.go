@@ -43,10 +43,10 @@ var commandsForKinds = map[string]struct{ args, kinds string }{
 // testNames checks that each command for some kinds of objects accepts KIND/NAME and only NAME.
 func testNames(t *testing.T) {
 	for _, path := range slices.Sorted(maps.Keys(commandsForKinds)) {
-		run := func(name string) string {
+		run := func(name string, code int) string {
 			r := clusterd("", strings.Fields(path+" "+strings.ReplaceAll(commandsForKinds[path].args, "NAME", name))...)
-			if r.code != 1 {
-				t.Errorf("clusterd %s for the missing object %s: got exit code %d, want 1", path, name, r.code)
+			if r.code != code {
+				t.Errorf("clusterd %s for %s: got exit code %d, want %d", path, name, r.code, code)
 			}
 
 			return r.err
@@ -54,7 +54,7 @@ func testNames(t *testing.T) {
 
 		kinds := strings.Fields(commandsForKinds[path].kinds)
 		for _, kind := range kinds {
-			if got := run(kind + "/nope"); !regexp.MustCompile(kind + `/(default/)?nope: not found`).MatchString(got) {
+			if got := run(kind+"/nope", 1); !regexp.MustCompile(kind + `/(default/)?nope: not found`).MatchString(got) {
 				t.Errorf("clusterd %s %s/nope: got %q, want that it is not found", path, kind, got)
 			}
 		}
@@ -65,11 +65,15 @@ func testNames(t *testing.T) {
 				` is named "nope" in namespace default`
 		}
 
-		if got := run("nope"); !regexp.MustCompile(want).MatchString(got) {
+		if got := run("nope", 1); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("clusterd %s nope: %swant %s", path, got, want)
 		}
 
-		if got := run("config/nope"); path != "cp" && !strings.Contains(got, "use "+kinds[0]+"/<name>") {
+		if path == "cp" {
+			continue
+		}
+
+		if got := run("config/nope", 2); !strings.Contains(got, "use "+kinds[0]+"/<name>") {
 			t.Errorf("clusterd %s config/nope: got %q, want the kinds that it accepts", path, got)
 		}
 	}
@@ -82,7 +86,7 @@ func testNames(t *testing.T) {
 		t.Errorf("logs web: got\n%swant a line of each of 2 pods", out)
 	}
 
-	refused(t, `"web" is ambiguous: use app/web or service/web`, "port-forward", "web", "0:80")
+	unanswered(t, `"web" is ambiguous: use app/web or service/web`, "port-forward", "web", "0:80")
 
 	for _, path := range []string{"why", "describe", "events"} { // these also work with other kinds
 		if out := ok(t, path, "web"); !strings.Contains(out, "app/default/web") {
@@ -90,10 +94,10 @@ func testNames(t *testing.T) {
 		}
 
 		refused(t, `no app, job or pod is named "nope" in namespace default`, path, "nope")
-		refused(t, `"node" has no name: use clusterd `+path+` node/<name>`, path, "node")
+		unanswered(t, `"node" has no name: use clusterd `+path+` node/<name>`, path, "node")
 	}
 
-	refused(t, `unknown kind "web"`, "delete", "web")
+	unanswered(t, `unknown kind "web"`, "delete", "web")
 }
 
 // TestCommandsForKinds checks that commandsForKinds is complete, from the usage of all commands.

@@ -82,8 +82,8 @@ func TestExpiredTokenEndsWait(t *testing.T) {
 			go func() { ended <- clusterd("", args...) }()
 
 			r := testkit.Receive(t, "the command ends", ended)
-			if r.code != 1 || !strings.Contains(r.err, "the token expired") {
-				t.Errorf("got %+v, want exit code 1 because the token expired", r)
+			if r.code != 2 || !strings.Contains(r.err, "the token expired") {
+				t.Errorf("got %+v, want exit code 2 because the token expired", r)
 			}
 		})
 	}

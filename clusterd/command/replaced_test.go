@@ -118,8 +118,8 @@ func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	refused(t, "no app in namespace default has the labels team=shop,tier=back", "logs", "-l", "team=shop,tier=back")
-	refused(t, `invalid --label "team"`, "logs", "-l", "team")
-	refused(t, "cannot be combined with --label", "logs", "web", "-l", "team=shop")
+	unanswered(t, `invalid --label "team"`, "logs", "-l", "team")
+	unanswered(t, "cannot be combined with --label", "logs", "web", "-l", "team=shop")
 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

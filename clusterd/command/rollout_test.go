@@ -87,7 +87,7 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 	refused(t, "no canary waits for a promotion", "rollout", "promote", "app/steered")
 	refused(t, "no rollout to abort", "rollout", "abort", "app/steered")
 	refused(t, "no other healthy generation", "rollout", "undo", "app/steered")
-	refused(t, "use app/<name>", "rollout", "status", "node/w1")
+	unanswered(t, "use app/<name>", "rollout", "status", "node/w1")
 
 	put(`{"image":"nginx:2.0","replicas":2` + fast)
 
@@ -104,9 +104,20 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 	put(`{"image":"nginx:3.0","replicas":2` + fast)
 	ok(t, "rollout", "status", "app/steered")
 	ok(t, "rollout", "abort", "app/steered")
+
+	app, err := client.Of(c.Client(), api.Apps).Get(t.Context(), api.DefaultNamespace, "steered")
+	if rollout := api.Deref(app).Status.Rollout; !rollout.IsRollback() || rollout.Phase != api.RolloutComplete {
+		t.Errorf("after the abort: got %+v (%v), want a complete rollback", rollout, err)
+	}
+
 	c.Await("the old spec is back", steered(c, func(a *api.App) bool {
 		return a.Meta.Generation == 4 && a.Status.Rollout.Phase == api.RolloutComplete
 	}))
+
+	r := clusterd("", "rollout", "status", "app/steered", "-o", "json")
+	if r.code != 1 || !json.Valid([]byte(r.out)) || !strings.Contains(r.out, `"outcome": "rolled_back"`) {
+		t.Errorf("status as JSON: got %+v, want exit code 1 and the outcome", r)
+	}
 
 	refused(t, "generation 3 failed and was rolled back", "rollout", "status", "app/steered")
 

@@ -42,10 +42,10 @@ func testRun(t *testing.T, c *testcluster.Cluster) {
 
 	refused(t, "clusterd delete app/broken", "run", "exit-3:1", "--name", "broken")
 	ok(t, "delete", "app/broken")
-	refused(t, `unexpected argument "sh": put the arguments of the program after --`, "run", "nginx", "sh")
-	refused(t, "no image to run", "run", "--port", "80")
-	refused(t, "--port: ", "run", "nginx", "--port", "http")
-	refused(t, `invalid --env "A"`, "run", "nginx", "--env", "A")
-	refused(t, "Hello", "run", "ghcr.io/shop/Hello:1")
-	refused(t, "set --name", "run", "ghcr.io/shop/7zip")
+	unanswered(t, `unexpected argument "sh": put the arguments of the program after --`, "run", "nginx", "sh")
+	unanswered(t, "no image to run", "run", "--port", "80")
+	unanswered(t, "--port: ", "run", "nginx", "--port", "http")
+	unanswered(t, `invalid --env "A"`, "run", "nginx", "--env", "A")
+	unanswered(t, "Hello", "run", "ghcr.io/shop/Hello:1")
+	unanswered(t, "set --name", "run", "ghcr.io/shop/7zip")
 }

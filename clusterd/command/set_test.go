@@ -42,8 +42,8 @@ func testSetAppImage(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	refused(t, `no container "proxy": use one of log, main`, "set", "image", "web", "proxy=nginx:2")
-	refused(t, "container main has two images", "set", "image", "web", "nginx:2", "nginx:3")
-	refused(t, "is not an image reference", "set", "image", "web", "nginx:")
+	unanswered(t, "container main has two images", "set", "image", "web", "nginx:2", "nginx:3")
+	unanswered(t, "is not an image reference", "set", "image", "web", "nginx:")
 
 	for range 2 { // the second time changes nothing
 		if out := ok(t, "set", "image", "web", "nginx:2", "log=nginx:3"); !strings.Contains(out, "2 is complete") {
@@ -104,10 +104,10 @@ func testSecretSet(t *testing.T, c *testcluster.Cluster) {
 		}
 	}
 
-	expect(1, "must not be an argument", "", "url=hunter2")
-	expect(1, "open its file", "", "url=@hunter2")
-	expect(1, "only one key", "hunter2", "url", "user")
-	expect(1, "it is empty", "\n", "url")
+	expect(2, "must not be an argument", "", "url=hunter2")
+	expect(2, "open its file", "", "url=@hunter2")
+	expect(2, "only one key", "hunter2", "url", "user")
+	expect(2, "it is empty", "\n", "url")
 	expect(1, "the cluster generates key password", "hunter2", "password")
 	expect(0, "wrote version", "hunter2-first\n", "url", "key.jks=@"+file)
 	expect(0, "no change", "hunter2-first", "url")

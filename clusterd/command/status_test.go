@@ -29,7 +29,7 @@ func TestStatusExitsWithOneWhileThereIsAProblem(t *testing.T) {
 
 	eventuallyBegins(t, "No problems.\n", "status")
 	prints(t, `"problems": []`, "status", "-o", "json")
-	refused(t, "--output must be text or json", "status", "-o", "wide")
+	unanswered(t, "want one of text, json", "status", "-o", "wide")
 	prints(t, "No earlier problems", "status", "--since", "24h")
 	refused(t, "shopp", "status", "-n", "shopp")
 

@@ -90,9 +90,9 @@ func testPortForward(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	refused(t, "service front has no port 80: its ports are 8080", "port-forward", "service/front", "80")
-	refused(t, "invalid port", "port-forward", "app/web", "80:x")
+	unanswered(t, "invalid port", "port-forward", "app/web", "80:x")
 	refused(t, "app/default/nope", "port-forward", "app/nope", "80")
-	refused(t, "use app/<name>, service/<name> or pod/<name>", "port-forward", "node/w1", "80")
+	unanswered(t, "use app/<name>, service/<name> or pod/<name>", "port-forward", "node/w1", "80")
 }
 
 // testRevokedPermissions checks that open logs, exec and port-forward commands end when the
@@ -249,7 +249,7 @@ func testImages(t *testing.T) {
 	refused(t, "--all-namespaces", "image", "rm", "own:1")
 	ok(t, "image", "rm", shared, "--all-namespaces")
 	refused(t, "no loaded image has this name", "image", "rm", "own:1")
-	refused(t, "not an image reference", "image", "rm", "No!")
+	unanswered(t, "not an image reference", "image", "rm", "No!")
 }
 
 // testOneOff runs commands with the role deployer.
@@ -282,6 +282,6 @@ func testOneOff(t *testing.T) {
 	refused(t, "runs no one-off command", "job", "cancel", "pod/"+podNames(t)[0])
 
 	for _, args := range []string{"app/web", "report -it", "report --", "report sh"} {
-		refused(t, "must follow --", strings.Fields("job run "+args)...)
+		unanswered(t, "must follow --", strings.Fields("job run "+args)...)
 	}
 }

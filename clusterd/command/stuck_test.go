@@ -112,11 +112,7 @@ func TestWaitReportsStuckObject(t *testing.T) {
 	}{
 		{"job cancel web", stuck{"jobs": &hanging}, "waiting for the leading server to cancel run web-1"},
 		{"job run web", stuck{"jobs": requested}, "waiting for the leading server to start the run of job/default/web"},
-		{
-			"job run web --wait",
-			stuck{"jobs": requested},
-			"waiting for the leading server to start the run of job/default/web",
-		},
+		{"rollout abort web", stuck{"apps": app(rolling(noImage))}, "the rollback of app/default/web: " + noImage},
 		{"rollout status app/web", stuck{"apps": app(rolling(noImage))}, noImage},
 		{"rollout status app/web", stuck{"apps": app(rolling(noNode))}, noNode},
 		{

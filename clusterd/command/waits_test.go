@@ -68,7 +68,7 @@ var calls = map[string]struct {
 	"image load":           {args: []string{"testdata/image.tar"}},
 	"image rm":             {args: []string{"nginx:1.0"}},
 	"job cancel":           {args: []string{"web"}},
-	"job run":              {args: []string{"web", "--wait"}},
+	"job run":              {args: []string{"web"}},
 	"node cordon":          {args: []string{"w1"}},
 	"node uncordon":        {args: []string{"w1"}},
 	"node drain":           {args: []string{"w1"}},

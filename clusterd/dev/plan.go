@@ -132,19 +132,19 @@ var nameRE = regexp.MustCompile(`^[a-z][a-z0-9-]{0,29}$`)
 // State is the state of a member.
 type State struct {
 	Member
-	Process string // running (pid 12), ended, stopped
-	Link    string // up, down, none
-	Health  string // as reported by the cluster
-	Log     string
+	Process string `json:"process"` // running (pid 12), ended, stopped
+	Link    string `json:"link"`    // up, down, none
+	Health  string `json:"health"`  // as reported by the cluster
+	Log     string `json:"log"`
 }
 
 // Member is a server or node of the cluster.
 type Member struct {
-	Name   string
-	Addr   netip.Addr
-	Server bool
+	Name   string     `json:"name"`
+	Addr   netip.Addr `json:"address"`
+	Server bool       `json:"server"`
 	// Runtime is the container runtime of a node.
-	Runtime choice.Kind
+	Runtime choice.Kind `json:"runtime,omitempty"`
 }
 
 // Members returns the servers s1, s2, … and then the nodes w1, w2, …. Nodes are assigned to

@@ -126,7 +126,7 @@ func (c commands) createToken(ctx context.Context, opts tokenOptions) error {
 
 	spec, err := opts.newSpec()
 	if err != nil {
-		return err
+		return cli.Usage(err)
 	}
 
 	create := createUserToken
@@ -211,13 +211,13 @@ func (c commands) createJoinToken(
 	}
 
 	if len(ca) == 0 {
-		return "", errors.New("CLUSTERD_CACERT is not set: a join token contains the hash of the cluster's CA; " +
+		return "", cli.Usagef("CLUSTERD_CACERT is not set: a join token contains the hash of the cluster's CA; " +
 			"set it to the ca.crt in a server's data directory")
 	}
 
 	token, err := jointoken.Generate(ca)
 	if err != nil {
-		return "", fmt.Errorf("CLUSTERD_CACERT: %w", err)
+		return "", cli.Usagef("CLUSTERD_CACERT: %w", err)
 	}
 
 	token.ID = cmp.Or(name, token.ID)
@@ -282,7 +282,7 @@ func (c commands) setRole(ctx context.Context, cl *client.Client, name string, o
 	for i, text := range opts.rules {
 		rule, err := api.ParseRule(text)
 		if err != nil {
-			return fmt.Errorf("--rule %w", err)
+			return cli.Usagef("--rule %w", err)
 		}
 
 		role.Spec.Rules[fmt.Sprintf("rule-%d", i+1)] = rule

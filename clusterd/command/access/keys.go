@@ -3,7 +3,6 @@ package access
 import (
 	"context"
 	"crypto/x509"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -28,27 +26,18 @@ func (c commands) newKeysCommand() *cobra.Command {
 }
 
 func (c commands) newKeysShowCommand() *cobra.Command {
-	var format string
-
 	cmd := &cobra.Command{
 		Use:   "show",
 		Short: "List the cluster's keys by ID, and what a rotation waits for",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if format != output.Default && format != output.JSON {
-				return fmt.Errorf("--output must be table or json, got %q", format)
-			}
-
 			keys, err := c.requestKeys(cmd, http.MethodGet, "/v1/keys", nil)
 			if err != nil {
 				return err
 			}
 
-			if format == output.JSON {
-				encoder := json.NewEncoder(c.Out)
-				encoder.SetIndent("", "  ")
-
-				return encoder.Encode(keys)
+			if c.IsJSON() {
+				return c.PrintJSON(keys)
 			}
 
 			c.printKeys(keys)
@@ -57,9 +46,7 @@ func (c commands) newKeysShowCommand() *cobra.Command {
 		},
 	}
 
-	cmd.Flags().StringVarP(&format, "output", "o", output.Default, "output format: table or json")
-
-	return cmd
+	return c.WithOutput(cmd)
 }
 
 func (c commands) requestKeys(cmd *cobra.Command, method, path string, query url.Values) (keys api.Keys, err error) {

@@ -24,7 +24,7 @@ type Condition func(ctx context.Context) (waitingFor string, err error)
 func (e *Env) Await(ctx context.Context, check Condition) error {
 	defer e.SetWaiting("")
 
-	last := "the cluster"
+	last := errors.New("the cluster") // an error, so that the exit code can tell an outage from a slow result
 
 	for {
 		call, cancel := context.WithTimeout(ctx, CallTimeout)
@@ -38,18 +38,18 @@ func (e *Env) Await(ctx context.Context, check Condition) error {
 		// The check was cut off. Keep the last reason for the error below.
 		case ctx.Err() != nil:
 		case err == nil:
-			last = waitingFor
+			last = errors.New(waitingFor)
 		case IsTransient(err):
-			last = "the cluster: " + err.Error()
+			last = fmt.Errorf("the cluster: %w", err)
 		default:
 			return err
 		}
 
-		e.SetWaiting(last)
+		e.SetWaiting(last.Error())
 
 		err = wait.Sleep(ctx, pollInterval)
 		if errors.Is(err, context.DeadlineExceeded) {
-			return fmt.Errorf("--timeout has passed while waiting for %s", last)
+			return fmt.Errorf("--timeout has passed while waiting for %w", last)
 		}
 
 		if err != nil {

@@ -98,13 +98,13 @@ func (c *Cluster) connect() (*credentials.Connection, error) {
 
 	conn, err := credentials.Resolve(c.settings, c.BaseConfig())
 	if err != nil {
-		return nil, nameCASetting(err)
+		return nil, Usage(nameCASetting(err))
 	}
 
 	// A login supplies its tokens through Tokens. Without one, the user has set Token, which may be mistyped.
 	if conn.Config.Tokens == nil {
 		if _, err := pki.ParseUserToken(conn.Config.Token); err != nil {
-			return nil, fmt.Errorf("%s: %w", credentials.EnvToken, err)
+			return nil, Usagef("%s: %w", credentials.EnvToken, err)
 		}
 	}
 
@@ -177,7 +177,9 @@ func (c *Cluster) newConsistentClient() (*client.Client, error) {
 		return nil, err
 	}
 
-	return client.New(conn.Config)
+	cl, err := client.New(conn.Config)
+
+	return cl, Usage(err)
 }
 
 // ListAll returns all objects of a kind, or those in the command's namespace if the

@@ -30,13 +30,16 @@ type Env struct {
 	Err     *Stderr
 	Cluster Cluster
 
+	Format string // value of --output
+	NoWait bool   // value of --no-wait
+
 	progress progress
 	filters  []*terminal.Filter
 }
 
 // New returns the environment of a command that uses these streams.
 func New(in io.Reader, out, errOut io.Writer) *Env {
-	e := &Env{In: in, RawOut: out}
+	e := &Env{In: in, RawOut: out, Format: output.Text}
 	e.Out = e.filterTerminal(out)
 	e.Err = &Stderr{to: e.filterTerminal(errOut)}
 	e.progress.out = e.Err

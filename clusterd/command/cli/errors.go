@@ -14,6 +14,47 @@ type ExitCode int
 
 func (e ExitCode) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
 
+// Exit codes of all commands. The help of clusterd promises them to scripts.
+const (
+	ExitBadAnswer ExitCode = 1 // a problem, a failure or a refusal
+	ExitNoAnswer  ExitCode = 2 // wrong usage, or the cluster is unreachable or does not know the user
+)
+
+// usageError is a mistake in the arguments, flags or environment of a command.
+type usageError struct{ error }
+
+func (e usageError) Unwrap() error { return e.error }
+
+// Usage marks err as a mistake in the arguments, flags or environment of a command. It returns nil for nil.
+func Usage(err error) error {
+	if err == nil {
+		return nil
+	}
+
+	return usageError{err}
+}
+
+// Usagef is fmt.Errorf for an error that Usage marks.
+func Usagef(format string, args ...any) error { return Usage(fmt.Errorf(format, args...)) }
+
+// ChooseExitCode returns the exit code of a command that has failed with err.
+func ChooseExitCode(err error) ExitCode {
+	if errors.As(err, new(usageError)) || errors.As(err, new(*credentials.Error)) {
+		return ExitNoAnswer
+	}
+
+	e, isOfAPI := errors.AsType[*api.Error](err)
+	if !isOfAPI {
+		return ExitBadAnswer
+	}
+
+	if e.Unreached || api.IsTransient(e) || e.Code == api.Unauthenticated || e.Code == api.BadRequest {
+		return ExitNoAnswer
+	}
+
+	return ExitBadAnswer
+}
+
 // Message returns the text of err for users: the object, a line per invalid field,
 // and what to do about errors that only the command line can explain.
 func Message(err error) string {

@@ -30,18 +30,18 @@ func ParseObject(args []string) (kind api.AnyKind, name string, err error) {
 	word, name, hasSlash := strings.Cut(args[0], "/")
 	switch {
 	case hasSlash && len(args) > 1:
-		return nil, "", fmt.Errorf("unexpected argument %q after %q: name one object", args[1], args[0])
+		return nil, "", Usagef("unexpected argument %q after %q: name one object", args[1], args[0])
 	case !hasSlash && len(args) > 1:
 		name = args[1]
 	}
 
 	kind, err = api.Lookup(word)
 	if err != nil {
-		return nil, "", err
+		return nil, "", Usage(err)
 	}
 
 	if hasSlash && name == "" {
-		return nil, "", fmt.Errorf("%q has no name: use %s/<name>", args[0], word)
+		return nil, "", Usagef("%q has no name: use %s/<name>", args[0], word)
 	}
 
 	return kind, name, nil
@@ -54,7 +54,7 @@ func (e *Env) ParseOneObject(cmd *cobra.Command, args []string) (q Query, err er
 	}
 
 	if q.Name == "" {
-		return q, fmt.Errorf("%q has no name: use clusterd %s %s/<name>", args[0], cmd.Name(), args[0])
+		return q, Usagef("%q has no name: use clusterd %s %s/<name>", args[0], cmd.Name(), args[0])
 	}
 
 	if q.Kind.Info().Scope == api.Namespaced {
@@ -85,7 +85,7 @@ func (e *Env) FindObject(
 	if len(args) > 1 || strings.Contains(args[0], "/") {
 		kind, name, err = ParseObject(args)
 		if err == nil && !containsKind(kinds, kind) {
-			err = fmt.Errorf("%q has the wrong kind: use %s", strings.Join(args, " "), listKinds(kinds, "/<name>"))
+			err = Usagef("%q has the wrong kind: use %s", strings.Join(args, " "), listKinds(kinds, "/<name>"))
 		}
 
 		return kind, name, err
@@ -104,7 +104,7 @@ func (e *Env) FindObject(
 		return nil, "", fmt.Errorf("no %s is named %q in namespace %s",
 			listKinds(kinds, ""), name, e.Cluster.Namespace())
 	case len(found) > 1:
-		return nil, "", fmt.Errorf("%q is ambiguous: use %s", name, listKinds(found, "/"+name))
+		return nil, "", Usagef("%q is ambiguous: use %s", name, listKinds(found, "/"+name))
 	}
 
 	return found[0], name, nil

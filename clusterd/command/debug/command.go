@@ -92,7 +92,7 @@ func (o options) validate() error {
 // run writes the archive. It fails only if the file cannot be written, or if the cluster returns nothing.
 func run(ctx context.Context, env *cli.Env, opts options) error {
 	if err := opts.validate(); err != nil {
-		return err
+		return cli.Usage(err)
 	}
 
 	// The archive must also work for a cluster without quorum, whose servers have only their last known state.

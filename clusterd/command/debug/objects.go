@@ -103,7 +103,7 @@ func (c *collector) writeObjects(list *objectList) {
 	}
 
 	var text bytes.Buffer
-	if err := output.PrintJSON(&text, list.items); err != nil {
+	if err := output.PrintJSON(&text, output.NewList(list.items)); err != nil {
 		c.archive.addMissing(list.file, err)
 		return
 	}

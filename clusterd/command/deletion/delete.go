@@ -22,7 +22,6 @@ import (
 
 // deleteOptions are the flags of `clusterd delete`.
 type deleteOptions struct {
-	wait    bool
 	force   bool
 	timeout time.Duration
 }
@@ -55,11 +54,10 @@ An object that is in use is deleted only with --force:
 	}
 
 	f := cmd.Flags()
-	f.BoolVar(&opts.wait, "wait", true, "wait until the object no longer exists")
 	f.BoolVar(&opts.force, "force", false, "delete the object even if it is in use")
 	f.DurationVar(&opts.timeout, "timeout", 5*time.Minute, "how long to wait")
 
-	return cmd
+	return c.WithNoWait(cmd)
 }
 
 func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Query, opts deleteOptions) error {
@@ -86,7 +84,12 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 	}
 
 	// Objects of a TwoStep kind are only marked, and a controller removes them later. All others are already gone.
-	if opts.wait && q.Kind.Info().TwoStep {
+	if q.Kind.Info().TwoStep {
+		if c.NoWait {
+			fmt.Fprintf(c.Out, "%s is being deleted\n", object.Ref())
+			return nil
+		}
+
 		ctx, cancel := context.WithTimeout(ctx, opts.timeout)
 		defer cancel()
 
@@ -170,7 +173,7 @@ declared spec does not change, so a Terraform plan shows no difference.`,
 		ValidArgsFunction: c.CompleteObjects(),
 		RunE: c.RunForObject(c.ParseOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
 			if !q.Kind.Info().HasProtection() {
-				return fmt.Errorf("%s has no deletion_protection: delete it with clusterd delete", q.Kind.Info().Plural)
+				return cli.Usagef("%s has no deletion_protection: delete it with clusterd delete", q.Kind.Info().Plural)
 			}
 
 			o := q.Kind.New()

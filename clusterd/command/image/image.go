@@ -4,7 +4,6 @@ package image
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -57,7 +56,7 @@ An image in the state lost is in use and on no live node: load it again.`,
 	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false, "list the loaded images of all namespaces")
 	f.BoolVar(&onNodes, "nodes", false, "list what the connected nodes have instead, with the images of registries")
 
-	return cmd
+	return c.WithOutput(cmd)
 }
 
 func (c commands) listLoadedImages(ctx context.Context, cl *client.Client, allNamespaces bool) (err error) {
@@ -71,6 +70,10 @@ func (c commands) listLoadedImages(ctx context.Context, cl *client.Client, allNa
 
 	if err != nil {
 		return err
+	}
+
+	if c.IsJSON() {
+		return c.PrintJSON(output.NewList(images))
 	}
 
 	if len(images) == 0 {
@@ -101,6 +104,12 @@ func (c commands) listLoadedImages(ctx context.Context, cl *client.Client, allNa
 	return table.Print(output.EscapeControls(c.Out))
 }
 
+// imageOnNodes is an item of image list --nodes.
+type imageOnNodes struct {
+	api.NodeImage
+	Nodes []string `json:"nodes"`
+}
+
 func (c commands) listNodeImages(ctx context.Context, cl *client.Client) error {
 	nodes, _, err := client.Of(cl, api.Nodes).List(ctx, "", nil)
 	if err != nil {
@@ -123,10 +132,18 @@ func (c commands) listNodeImages(ctx context.Context, cl *client.Client) error {
 		}
 	}
 
-	table := output.Table{Header: []string{"REFERENCE", "DIGEST", "SIZE", "NODES"}}
-
+	var found []imageOnNodes
 	for _, image := range slices.SortedFunc(maps.Keys(nodesByImage), compareImages) {
-		nodes := strings.Join(nodesByImage[image], ",")
+		found = append(found, imageOnNodes{image, nodesByImage[image]})
+	}
+
+	if c.IsJSON() {
+		return c.PrintJSON(output.NewList(found))
+	}
+
+	table := output.Table{Header: []string{"REFERENCE", "DIGEST", "SIZE", "NODES"}}
+	for _, image := range found {
+		nodes := strings.Join(image.Nodes, ",")
 		table.AddRow(api.ShortImage(image.Reference), api.ShortDigest(image.Digest), api.ImageSize(image.Size), nodes)
 	}
 
@@ -177,7 +194,7 @@ job needs, also for a rollback, is not removed. Nodes delete their copies within
 func (c commands) chooseImageScopes(isForAll, prefersAll bool) ([]string, error) {
 	switch {
 	case isForAll && c.Cluster.NamespaceFlag() != "":
-		return nil, errors.New("--all-namespaces and --namespace exclude each other: leave out one")
+		return nil, cli.Usagef("--all-namespaces and --namespace exclude each other: leave out one")
 	case isForAll:
 		return []string{""}, nil
 	case prefersAll && !c.Cluster.HasNamespace():

@@ -1,7 +1,6 @@
 package importing
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -83,7 +82,7 @@ func (o composeOptions) readProject(files []string) (compose.Project, error) {
 	for _, text := range o.routes {
 		match := routeFlag.FindStringSubmatch(text)
 		if match == nil {
-			return project, fmt.Errorf(
+			return project, cli.Usagef(
 				"--route must be <service>[:<port>]=<host>, such as web=example.com, got %q",
 				text,
 			)

@@ -2,7 +2,6 @@
 package importing
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -30,7 +29,7 @@ func addNamespaceFlag(env *cli.Env, cmd *cobra.Command, creates *bool) {
 
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		if name := env.Cluster.NamespaceFlag(); *creates && (name == "" || name == "default") {
-			return errors.New("--create-namespace needs the name of a new namespace: add --namespace NAME")
+			return cli.Usagef("--create-namespace needs the name of a new namespace: add --namespace NAME")
 		}
 
 		return nil

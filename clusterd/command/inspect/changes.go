@@ -62,7 +62,7 @@ The cluster keeps changes for 30 days. You see those of objects that you may rea
 	f.Var(&since, "since", "list only changes since this time, such as 24h or 2026-01-02")
 	f.IntVar(&limit, "limit", 100, "number of changes, from 1 to 1000")
 
-	return cmd
+	return c.WithOutput(cmd)
 }
 
 func (c commands) listChanges(ctx context.Context, query url.Values) error {
@@ -75,6 +75,10 @@ func (c commands) listChanges(ctx context.Context, query url.Values) error {
 	var found api.RecordedChanges
 	if err := cl.Call(ctx, http.MethodGet, "/v1/changes", query, nil, &found); err != nil {
 		return err
+	}
+
+	if c.IsJSON() {
+		return c.PrintJSON(found)
 	}
 
 	if len(found.Items) == 0 {

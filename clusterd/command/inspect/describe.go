@@ -19,7 +19,7 @@ import (
 )
 
 func (c commands) newDescribeCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithOutput(&cobra.Command{
 		Use:   "describe [kind] <name>",
 		Short: "Show the details of an object: spec, status, related objects and events",
 		Example: `  clusterd describe web
@@ -30,10 +30,15 @@ func (c commands) newDescribeCommand() *cobra.Command {
 		ValidArgsFunction: c.CompleteObjects(),
 		PreRun:            func(*cobra.Command, []string) { c.AllowStaleReads() },
 		RunE: c.RunForObject(c.FindOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
+			if c.IsJSON() {
+				return c.printObjects(ctx, q, getOptions{})
+			}
+
 			d := &describer{client: cl, w: output.EscapeControls(c.Out)}
+
 			return d.describe(ctx, q)
 		}),
-	}
+	})
 }
 
 // describer prints the description of one object, in sections. It keeps the first error

@@ -72,7 +72,7 @@ With --follow, the last %d events are printed, and then each new one.`, recentEv
 	f.BoolVarP(&opts.allNamespaces, "all-namespaces", "A", false, "list the events of all namespaces")
 	f.BoolVar(&opts.warningsOnly, "warnings", false, "list only warnings")
 
-	return cmd
+	return c.WithOutput(cmd)
 }
 
 // printEvents prints the events in the objects that q selects.
@@ -87,6 +87,7 @@ func (c commands) printEvents(ctx context.Context, q cli.Query, opts eventOption
 		out:          output.EscapeControls(c.Out),
 		errOut:       output.EscapeControls(c.Err),
 		warningsOnly: opts.warningsOnly,
+		isJSON:       c.IsJSON(),
 		printed:      map[string]printedEvent{},
 	}
 
@@ -96,15 +97,20 @@ func (c commands) printEvents(ctx context.Context, q cli.Query, opts eventOption
 	}
 
 	objects, _, err := q.List(ctx, cl)
-	if api.Is(err, api.NotFound) { // the object has no events
-		return nil
+	if err != nil && !api.Is(err, api.NotFound) { // an object may have no events
+		return err
 	}
 
+	if !c.IsJSON() {
+		return p.print(objects)
+	}
+
+	events, err := p.takeNew(objects)
 	if err != nil {
 		return err
 	}
 
-	return p.print(objects)
+	return c.PrintJSON(output.NewList(events))
 }
 
 // eventPrinter prints each event once, and again when it has been repeated.
@@ -112,6 +118,7 @@ type eventPrinter struct {
 	out          io.Writer
 	errOut       io.Writer
 	warningsOnly bool
+	isJSON       bool
 	limit        int // how many events the first call of print prints; 0 for all
 	printed      map[string]printedEvent
 }
@@ -136,7 +143,7 @@ func (p *eventPrinter) printChanges(changes ...change) error {
 type subjectEvent struct {
 	api.Event
 
-	subject api.Ref
+	Subject api.Ref `json:"subject"`
 }
 
 // print prints the new events in objects of kind Event, in order of time.
@@ -146,8 +153,6 @@ func (p *eventPrinter) print(objects []json.RawMessage) error {
 		return err
 	}
 
-	slices.SortStableFunc(events, func(a, b subjectEvent) int { return a.Last.Compare(b.Last) })
-
 	if omitted := len(events) - p.limit; p.limit > 0 && omitted > 0 {
 		events = events[omitted:]
 		fmt.Fprintf(p.errOut, "%d older events are not shown: list them without --follow\n", omitted)
@@ -156,7 +161,13 @@ func (p *eventPrinter) print(objects []json.RawMessage) error {
 	p.limit = 0
 
 	for _, event := range events {
-		if _, err := fmt.Fprintln(p.out, event.format()); err != nil {
+		if p.isJSON {
+			err = output.PrintJSONLine(p.out, event)
+		} else {
+			_, err = fmt.Fprintln(p.out, event.format())
+		}
+
+		if err != nil {
 			return err
 		}
 	}
@@ -164,7 +175,8 @@ func (p *eventPrinter) print(objects []json.RawMessage) error {
 	return nil
 }
 
-// takeNew returns the events that were not printed yet or have been repeated since, and marks them as printed.
+// takeNew returns the events that were not printed yet or have been repeated since, in order of time. It marks them as
+// printed.
 func (p *eventPrinter) takeNew(objects []json.RawMessage) (events []subjectEvent, err error) {
 	for _, raw := range objects {
 		var ring api.Events
@@ -187,9 +199,11 @@ func (p *eventPrinter) takeNew(objects []json.RawMessage) (events []subjectEvent
 			}
 
 			p.printed[key] = state
-			events = append(events, subjectEvent{Event: event, subject: subject})
+			events = append(events, subjectEvent{Event: event, Subject: subject})
 		}
 	}
+
+	slices.SortStableFunc(events, func(a, b subjectEvent) int { return a.Last.Compare(b.Last) })
 
 	return events, nil
 }
@@ -200,7 +214,7 @@ func (e subjectEvent) format() string {
 		mark = "!"
 	}
 
-	line := fmt.Sprintf("%s %s %-28s %-18s %s", e.Last.Local().Format("15:04:05"), mark, e.subject, e.Reason, e.Message)
+	line := fmt.Sprintf("%s %s %-28s %-18s %s", e.Last.Local().Format("15:04:05"), mark, e.Subject, e.Reason, e.Message)
 	if e.Count > 1 {
 		line += fmt.Sprintf(" (%d times)", e.Count)
 	}

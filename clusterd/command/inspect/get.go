@@ -3,7 +3,6 @@ package inspect
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/url"
 	"slices"
@@ -18,7 +17,6 @@ import (
 
 // getOptions are the flags of `clusterd get`.
 type getOptions struct {
-	format        string
 	labels        []string
 	allNamespaces bool
 	watch         bool
@@ -108,14 +106,13 @@ func (c commands) makeGetCommand(cmd *cobra.Command, defaultKind string) *cobra.
 	}
 
 	f := cmd.Flags()
-	f.StringVarP(&opts.format, "output", "o", output.Default, "output format: table, wide or json")
 	f.BoolVarP(&opts.allNamespaces, "all-namespaces", "A", false, "list the objects of all namespaces")
 	f.StringSliceVarP(&opts.labels, "label", "l", nil, "list only objects with this label, as key=value")
 	f.BoolVarP(&opts.watch, "watch", "w", false, "after the list, print each change")
 	f.BoolVar(&opts.consistent, "consistent", false,
 		"fail if the servers have no majority, instead of showing the last known state")
 
-	return cmd
+	return c.WithOutput(cmd, output.Wide)
 }
 
 // newQuery checks the arguments and flags, and returns what they select.
@@ -125,12 +122,8 @@ func (o getOptions) newQuery(args []string, namespace string) (cli.Query, error)
 		return cli.Query{}, err
 	}
 
-	if !slices.Contains([]string{output.Default, output.Wide, output.JSON}, o.format) {
-		return cli.Query{}, fmt.Errorf("--output must be table, wide or json, got %q", o.format)
-	}
-
 	if o.allNamespaces && name != "" {
-		return cli.Query{}, fmt.Errorf(
+		return cli.Query{}, cli.Usagef(
 			"--all-namespaces cannot show a single object: select the namespace of %q with -n", name)
 	}
 
@@ -154,7 +147,7 @@ func (c commands) printObjects(ctx context.Context, query cli.Query, opts getOpt
 	defer cl.Close()
 
 	if opts.watch {
-		return newWatcher(c.Env, cl, query, c.newChangePrinter(query, opts.format)).run(ctx)
+		return newWatcher(c.Env, cl, query, c.newChangePrinter(query)).run(ctx)
 	}
 
 	objects, _, err := query.List(ctx, cl)
@@ -162,8 +155,12 @@ func (c commands) printObjects(ctx context.Context, query cli.Query, opts getOpt
 		return err
 	}
 
-	if opts.format == output.JSON {
-		return output.PrintJSON(c.Out, objects)
+	if c.IsJSON() && query.Name != "" {
+		return c.PrintJSON(objects[0]) // List fails if the object is missing
+	}
+
+	if c.IsJSON() {
+		return c.PrintJSON(output.NewList(objects))
 	}
 
 	// A list of volumes, even an empty one, is followed by the data on nodes that belongs to no volume.
@@ -174,7 +171,7 @@ func (c commands) printObjects(ctx context.Context, query cli.Query, opts getOpt
 		return nil
 	}
 
-	table, err := newTable(query, objects, opts.format)
+	table, err := newTable(query, objects, c.Format)
 	if err != nil {
 		return err
 	}
@@ -185,8 +182,8 @@ func (c commands) printObjects(ctx context.Context, query cli.Query, opts getOpt
 // printWorkloadKinds prints a table for each of workloadKinds that has objects. It names the kinds that the user
 // may not read, and fails if those are all.
 func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error {
-	if opts.watch || opts.format == output.JSON {
-		return errors.New("--watch and -o json need a single kind, such as clusterd get apps")
+	if opts.watch {
+		return cli.Usagef("--watch needs a single kind, such as clusterd get apps")
 	}
 
 	cl, err := c.Cluster.NewClient()
@@ -195,7 +192,10 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 	}
 	defer cl.Close()
 
-	var tables, denied []string
+	var (
+		tables, denied []string
+		all            []json.RawMessage
+	)
 
 	for _, kind := range workloadKinds {
 		plural := kind.Info().Plural
@@ -218,7 +218,9 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 			continue
 		}
 
-		table, err := newTable(query, objects, opts.format)
+		all = append(all, objects...)
+
+		table, err := newTable(query, objects, c.Format)
 		if err != nil {
 			return err
 		}
@@ -233,6 +235,10 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 
 	if len(denied) > 0 {
 		fmt.Fprintf(c.Err, "Left out, because your token may not read them: %s.\n", strings.Join(denied, ", "))
+	}
+
+	if c.IsJSON() {
+		return c.PrintJSON(output.NewList(all))
 	}
 
 	if len(tables) == 0 {

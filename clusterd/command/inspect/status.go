@@ -31,13 +31,13 @@ type status struct {
 }
 
 func (c commands) newStatusCommand() *cobra.Command {
-	var format string
 	var since cli.TimeFlag
 
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "List the problems of the cluster, and exit with 1 if there is one",
-		Long: `List the problems of the cluster, and exit with 1 if there is one.
+		Long: `List the problems of the cluster, and exit with 1 if there is one. If the cluster does
+not answer, the exit code is 2.
 
 The console and notifications show the same problems. The command checks all that
 your token may read, and names the rest. With --namespace, it lists only the problems
@@ -49,26 +49,18 @@ They are kept for 30 days, and do not change the exit code.`,
   clusterd status --since 24h
   clusterd status -n shop -o json`,
 		Args: cobra.NoArgs,
-		PreRunE: func(*cobra.Command, []string) error {
-			if format != "text" && format != "json" {
-				return fmt.Errorf("--output must be text or json, got %q", format)
-			}
-
-			return nil
-		},
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
-			return c.printStatus(ctx, cl, since, format == "json")
+			return c.printStatus(ctx, cl, since)
 		}),
 	}
 
-	cmd.Flags().StringVarP(&format, "output", "o", "text", "output format: text or json")
 	cmd.Flags().Var(&since, "since", "also list the problems since this time, such as 24h or 2026-01-02")
 
-	return cmd
+	return c.WithOutput(cmd)
 }
 
-// printStatus prints the problems of the cluster. It returns cli.ExitCode(1) if there is one.
-func (c commands) printStatus(ctx context.Context, cl *client.Client, since cli.TimeFlag, asJSON bool) error {
+// printStatus prints the problems of the cluster. It returns cli.ExitBadAnswer if there is one.
+func (c commands) printStatus(ctx context.Context, cl *client.Client, since cli.TimeFlag) error {
 	st, err := readStatus(ctx, cl, c.Cluster.NamespaceFlag())
 	if err != nil {
 		return err
@@ -85,16 +77,14 @@ func (c commands) printStatus(ctx context.Context, cl *client.Client, since cli.
 		st.History = recorded.Items
 	}
 
-	if asJSON {
-		encoder := json.NewEncoder(c.Out)
-		encoder.SetIndent("", "  ")
-		err = encoder.Encode(st)
+	if c.IsJSON() {
+		err = c.PrintJSON(st)
 	} else {
 		_, err = io.WriteString(output.EscapeControls(c.Out), formatStatus(st))
 	}
 
 	if err == nil && len(st.Problems) > 0 {
-		return cli.ExitCode(1)
+		return cli.ExitBadAnswer
 	}
 
 	return err

@@ -46,7 +46,7 @@ containers that have ended.`,
 
 	cmd.Flags().BoolVarP(&allNamespaces, "all-namespaces", "A", false, "show the pods of all namespaces")
 
-	return cmd
+	return c.WithOutput(cmd)
 }
 
 // printPodUsage prints what the pods of a namespace use, or all pods if it is empty.
@@ -62,6 +62,12 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 		return err
 	}
 
+	slices.SortStableFunc(answer.Items, func(a, b api.PodUsage) int { return cmp.Compare(b.CPU, a.CPU) })
+
+	if c.IsJSON() {
+		return c.PrintJSON(answer)
+	}
+
 	pods, _, err := client.Of(cl, api.Pods).List(ctx, namespace, nil)
 	if err != nil {
 		return err
@@ -71,8 +77,6 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 	for _, pod := range pods {
 		byUID[pod.Meta.UID] = pod
 	}
-
-	slices.SortStableFunc(answer.Items, func(a, b api.PodUsage) int { return cmp.Compare(b.CPU, a.CPU) })
 
 	table := output.Table{Header: []string{"NAMESPACE", "NAME", "NODE", "CPU", "OF", "MEMORY", "OF"}}
 
@@ -103,7 +107,7 @@ func (c commands) printPodUsage(ctx context.Context, namespace string) error {
 }
 
 func (c commands) newTopNodesCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithOutput(&cobra.Command{
 		Use:   "nodes",
 		Short: "Show the CPU, memory and disk usage of each machine",
 		Long: `Show the CPU, memory and disk usage of each machine.
@@ -121,7 +125,7 @@ machine has. The disk is that of the node's data directory, and is taken by:
 DEVICES shows how many of its GPUs and other devices pods have, such as 1/2.`,
 		Args: cobra.NoArgs,
 		RunE: c.RunWithClient(c.printNodeUsage),
-	}
+	})
 }
 
 func (c commands) printNodeUsage(ctx context.Context, cl *client.Client, _ []string) error {
@@ -133,6 +137,10 @@ func (c commands) printNodeUsage(ctx context.Context, cl *client.Client, _ []str
 	if len(usages.Unreachable) > 0 {
 		fmt.Fprintf(output.EscapeControls(c.Err),
 			"these nodes did not answer: %s\n", strings.Join(usages.Unreachable, ", "))
+	}
+
+	if c.IsJSON() {
+		return c.PrintJSON(usages)
 	}
 
 	byNode, err := describeNodeDevices(ctx, cl)

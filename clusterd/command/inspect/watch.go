@@ -205,8 +205,8 @@ func (w *watcher) updateProgress() {
 
 // newChangePrinter returns a function that prints changes as rows of a table, or for the
 // format json as one JSON object per line.
-func (c commands) newChangePrinter(query cli.Query, format string) func(...change) error {
-	if format == output.JSON {
+func (c commands) newChangePrinter(query cli.Query) func(...change) error {
+	if c.IsJSON() {
 		return c.printChangesAsJSON
 	}
 
@@ -217,7 +217,7 @@ func (c commands) newChangePrinter(query cli.Query, format string) func(...chang
 			return nil
 		}
 
-		table, err := newWatchTable(query, changes, format)
+		table, err := newWatchTable(query, changes, c.Format)
 		if err != nil {
 			return err
 		}
@@ -234,10 +234,9 @@ func (c commands) newChangePrinter(query cli.Query, format string) func(...chang
 }
 
 func (c commands) printChangesAsJSON(changes ...change) error {
-	encoder := json.NewEncoder(c.Out)
 
 	for _, ch := range changes {
-		if err := encoder.Encode(change{Type: ch.Type, Object: ch.Object}); err != nil {
+		if err := output.PrintJSONLine(c.Out, change{Type: ch.Type, Object: ch.Object}); err != nil {
 			return err
 		}
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 func (c commands) newWhoamiCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithOutput(&cobra.Command{
 		Use:   "whoami",
 		Short: "Show the cluster, your token and what it may do",
 		Args:  cobra.NoArgs,
@@ -26,12 +26,16 @@ func (c commands) newWhoamiCommand() *cobra.Command {
 				return err
 			}
 
+			if c.IsJSON() {
+				return c.PrintJSON(me)
+			}
+
 			lines := formatMe(me, cl.Address(), c.readFingerprint())
 			_, err := fmt.Fprintln(output.EscapeControls(c.Out), strings.Join(lines, "\n"))
 
 			return err
 		}),
-	}
+	})
 }
 
 // readFingerprint returns the fingerprint of the CA that the user trusts, or "" if there is none.

@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -24,15 +23,16 @@ func (c commands) newWhyCommand() *cobra.Command {
 	explainObject := c.RunForObject(c.FindOneObject, func(ctx context.Context, cl *client.Client, q cli.Query) error {
 		ref := q.Ref()
 		if connection != (connectionFlags{}) {
-			text, err := connection.explain(ctx, cl, ref)
-			fmt.Fprint(output.EscapeControls(c.Out), text)
-
-			return err
+			return c.printConnection(ctx, cl, ref, connection)
 		}
 
 		x, err := getExplanation(ctx, cl, ref)
 		if err != nil {
 			return err
+		}
+
+		if c.IsJSON() {
+			return c.PrintJSON(x)
 		}
 
 		printExplanation(output.EscapeControls(c.Out), x)
@@ -41,16 +41,16 @@ func (c commands) newWhyCommand() *cobra.Command {
 	})
 
 	listProblems := c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
-		// This is clusterd status without its options: no start time, and text instead of JSON.
-		return c.printStatus(ctx, cl, cli.TimeFlag{}, false)
+		return c.printStatus(ctx, cl, cli.TimeFlag{})
 	})
 
-	return connection.addTo(&cobra.Command{
+	return c.WithOutput(connection.addTo(&cobra.Command{
 		Use:   "why [[kind] <name>]",
 		Short: "Explain the state of an app, job, pod, service or route, and how to fix it",
 		Long: `Explain the state of an app, job, pod, service or route, and how to fix it.
 
-Without a name, list the problems of the cluster, like clusterd status.`,
+Without a name, list the problems of the cluster, like clusterd status. With a name,
+the exit code is 0 in any state of the object.`,
 		Example: `  clusterd why web
   clusterd why app/web
   clusterd why job/report
@@ -66,12 +66,12 @@ Without a name, list the problems of the cluster, like clusterd status.`,
 				c.AllowStaleReads()
 				return explainObject(cmd, args)
 			case connection != (connectionFlags{}):
-				return errors.New("--from, --to and --port need an object, such as clusterd why app/db --from app/web")
+				return cli.Usagef("--from, --to and --port need an object, such as clusterd why app/db --from app/web")
 			}
 
 			return listProblems(cmd, args)
 		},
-	})
+	}))
 }
 
 func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.Explanation, err error) {
@@ -83,7 +83,7 @@ func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.E
 	if !explain.IsSupported(ref.Kind) {
 		kind := strings.ToLower(ref.Kind)
 
-		return x, fmt.Errorf(
+		return x, cli.Usagef(
 			"clusterd why supports apps, jobs, pods, services and routes, not %s; use clusterd describe %s %s",
 			k.Info().Plural, kind, ref.Name,
 		)

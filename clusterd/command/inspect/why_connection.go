@@ -3,7 +3,6 @@ package inspect
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -12,6 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
@@ -33,36 +34,48 @@ func (f *connectionFlags) addTo(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-func (f connectionFlags) explain(ctx context.Context, c *client.Client, ref api.Ref) (string, error) {
+// printConnection prints whether access rules allow the connection of an object that the flags describe.
+func (c commands) printConnection(ctx context.Context, cl *client.Client, ref api.Ref, f connectionFlags) error {
 	if f.from == "" && f.to == "" {
-		return "", errors.New("--port needs --from or --to")
+		return cli.Usagef("--port needs --from or --to")
 	}
 
-	subject, err := readParty(ctx, c, ref)
+	subject, err := readParty(ctx, cl, ref)
 	if err != nil {
-		return "", err
+		return err
 	}
 
-	peer, port, err := findPeer(ctx, c, cmp.Or(f.from, f.to), ref.Namespace)
+	peer, port, err := findPeer(ctx, cl, cmp.Or(f.from, f.to), ref.Namespace)
 	if err != nil {
-		return "", err
+		return err
 	}
 
 	if f.port != "" {
 		port, err = api.ParsePeerPort(f.port)
 		if err != nil {
-			return "", err
+			return cli.Usage(err)
 		}
 	}
 
-	switch {
-	case f.to != "":
-		return netpolicy.Explain(subject, peer, port) + describeForwarding(ctx, c, peer.Workload, port), nil
-	case peer.Host != "":
-		return "", fmt.Errorf("--from must not be a DNS name, got %q: use the address of the client", f.from)
+	from, to := subject, peer
+	if f.from != "" {
+		from, to = peer, subject
 	}
 
-	return netpolicy.Explain(peer, subject, port) + describeForwarding(ctx, c, subject.Workload, port), nil
+	if from.Host != "" {
+		return cli.Usagef("--from must not be a DNS name, got %q: use the address of the client", f.from)
+	}
+
+	x := netpolicy.Explain(from, to, port)
+	x.Message += describeForwarding(ctx, cl, to.Workload, port)
+
+	if c.IsJSON() {
+		return c.PrintJSON(x)
+	}
+
+	_, err = fmt.Fprint(output.EscapeControls(c.Out), x.Message)
+
+	return err
 }
 
 // describeForwarding returns a note for each service that forwards a port to another port of an
@@ -122,7 +135,7 @@ func findPeer(
 	p, err := api.ParsePeer(entry, namespace)
 	switch {
 	case err != nil:
-		return party, p.Port, err
+		return party, p.Port, cli.Usage(err)
 	case p.Type == api.PeerWorkload:
 		// A name without a kind may be that of an app or a job. If neither can be read, the app's error is reported.
 		party, err = readParty(ctx, c, api.Ref{Kind: cmp.Or(kind, api.Apps.Name), Namespace: p.Namespace, Name: p.Name})
@@ -138,7 +151,7 @@ func findPeer(
 		party.IsNode = p.Type == api.PeerNodes
 		party.Host = p.Name
 	default:
-		err = fmt.Errorf("%q names many peers: name one app, job or address", text)
+		err = cli.Usagef("%q names many peers: name one app, job or address", text)
 	}
 
 	return party, p.Port, err
@@ -228,7 +241,7 @@ func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpol
 
 		return readParty(ctx, c, api.Apps.Ref(ref.Namespace, service.Spec.App))
 	default:
-		return party, fmt.Errorf("%s has no access rules: name an app, job, pod or service", ref)
+		return party, cli.Usagef("%s has no access rules: name an app, job, pod or service", ref)
 	}
 }
 

@@ -168,7 +168,7 @@ type installer struct {
 func run(ctx context.Context, env *cli.Env, opts options, targets []string) error {
 	req, err := opts.parse(targets)
 	if err != nil {
-		return err
+		return cli.Usage(err)
 	}
 
 	req.source, err = findSource(opts)

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
@@ -43,7 +44,7 @@ func findSource(opts options) (s source, err error) {
 
 	version, err := os.ReadFile(filepath.Join(s.dir, versionFile))
 	if err != nil {
-		return s, fmt.Errorf("--packages must be the directory dist after make packages: %w", err)
+		return s, cli.Usagef("--packages must be the directory dist after make packages: %w", err)
 	}
 
 	s.version = strings.TrimSpace(string(version))
@@ -59,17 +60,17 @@ func findSource(opts options) (s source, err error) {
 
 func readRepository(url, keyFile string) (provision.Repository, error) {
 	if err := provision.CheckRepositoryURL(url); err != nil {
-		return provision.Repository{}, fmt.Errorf("--repository-url %w", err)
+		return provision.Repository{}, cli.Usagef("--repository-url %w", err)
 	}
 
 	key, err := os.ReadFile(keyFile)
 	if err != nil {
-		return provision.Repository{}, fmt.Errorf("--repository-key: %w", err)
+		return provision.Repository{}, cli.Usagef("--repository-key: %w", err)
 	}
 
 	key, err = provision.DecodeKeyFile(key)
 	if err != nil {
-		return provision.Repository{}, fmt.Errorf(
+		return provision.Repository{}, cli.Usagef(
 			"--repository-key must be an OpenPGP public key, such as clusterd.gpg of the site, got %s", keyFile)
 	}
 

@@ -103,12 +103,12 @@ func (c commands) revoke(ctx context.Context, name string, stored credentials.Cl
 func (c commands) newClusterCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "cluster", Short: "List and select the clusters of clusterd login"}
 	cmd.AddCommand(
-		&cobra.Command{
+		c.WithOutput(&cobra.Command{
 			Use:   "list",
 			Short: "List the named clusters",
 			Args:  cobra.NoArgs,
 			RunE:  func(*cobra.Command, []string) error { return c.listClusters() },
-		},
+		}),
 		&cobra.Command{
 			Use:               "use <name>",
 			Short:             "Select the cluster for commands and Terraform configurations that name none",
@@ -128,10 +128,40 @@ func (c commands) newClusterCommand() *cobra.Command {
 	return cmd
 }
 
+// namedCluster is an item of cluster list. Unlike credentials.Cluster, it has no token.
+type namedCluster struct {
+	Name      string    `json:"name"`
+	Selected  bool      `json:"selected"`
+	Address   string    `json:"address"`
+	User      string    `json:"user,omitempty"`
+	HasToken  bool      `json:"has_token"`
+	ExpiresAt time.Time `json:"expires_at,omitzero"`
+}
+
 func (c commands) listClusters() error {
 	file, err := credentials.Load()
 	if err != nil {
 		return err
+	}
+
+	selected, _, _ := c.Cluster.Settings().FindCluster() // none is marked after an error
+
+	if c.IsJSON() {
+		var items []namedCluster
+
+		for _, name := range file.Names() {
+			stored := file.Clusters[name]
+			items = append(items, namedCluster{
+				Name:      name,
+				Selected:  name == selected,
+				Address:   stored.Address,
+				User:      stored.User,
+				HasToken:  stored.Token != "",
+				ExpiresAt: stored.ExpiresAt,
+			})
+		}
+
+		return c.PrintJSON(output.NewList(items))
 	}
 
 	if len(file.Clusters) == 0 {
@@ -139,7 +169,6 @@ func (c commands) listClusters() error {
 		return nil
 	}
 
-	selected, _, _ := c.Cluster.Settings().FindCluster() // none is marked after an error
 	table := output.Table{Header: []string{"NAME", "SELECTED", "ADDRESS", "USER", "EXPIRES"}}
 
 	for _, name := range file.Names() {

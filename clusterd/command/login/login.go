@@ -241,7 +241,7 @@ func (c commands) readToken(ctx context.Context, config client.Config, to *crede
 
 	token, err := pki.ParseUserToken(line)
 	if err != nil {
-		return fmt.Errorf("--token-stdin: %w", err)
+		return cli.Usagef("--token-stdin: %w", err)
 	}
 
 	config.Token = token.Reveal()
@@ -345,7 +345,7 @@ func (c commands) buildRequest(
 
 	switch {
 	case len(names) > 0:
-		return req, fmt.Errorf("--login must be one of %s", strings.Join(names, ", "))
+		return req, cli.Usagef("--login must be one of %s", strings.Join(names, ", "))
 	case name != "":
 		return req, fmt.Errorf("login %s is not for people, and %w", name, credentials.ErrNoIDToken)
 	}

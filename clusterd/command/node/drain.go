@@ -20,7 +20,6 @@ func (c commands) newDrainCommand() *cobra.Command {
 	var (
 		deadline time.Duration
 		volumes  string
-		noWait   bool
 		force    bool
 		isDryRun bool
 		labels   []string
@@ -54,6 +53,8 @@ With --volumes wait, it shows what the loss of the nodes would do.`,
   clusterd node drain --dry-run --label zone=a --volumes wait`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			switch isForSeveral := len(args) > 1 || len(labels) > 0; {
+			case c.IsJSON() && !isDryRun:
+				return errors.New("-o json needs --dry-run")
 			case !isForSeveral:
 				return cobra.ExactArgs(1)(cmd, args)
 			case !isDryRun:
@@ -75,7 +76,7 @@ With --volumes wait, it shows what the loss of the nodes would do.`,
 				return err
 			}
 
-			if noWait {
+			if c.NoWait {
 				fmt.Fprintf(c.Out, "%s is draining\n", n.Ref())
 				return nil
 			}
@@ -87,11 +88,10 @@ With --volumes wait, it shows what the loss of the nodes would do.`,
 	cmd.Flags().DurationVar(&deadline, "deadline", 0, "when to stop pods that cannot be replaced (default 10m)")
 	cmd.Flags().StringVar(&volumes, "volumes", "", "move, or wait to leave the volumes on the node (default move)")
 	cmd.Flags().BoolVar(&force, "force", false, "stop members of stateful apps even if that costs their quorum")
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "start the drain and do not wait for its end")
 	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show what the drain would break")
 	cmd.Flags().StringSliceVarP(&labels, "label", "l", nil, "with --dry-run: the nodes with this label, as key=value")
 
-	return cmd
+	return c.WithOutput(c.WithNoWait(cmd))
 }
 
 // startDrain declares a drain, and reports whether the node has changed. Zero values keep the settings of

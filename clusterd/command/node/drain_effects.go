@@ -14,7 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// printDrainEffects prints what draining some nodes at once would break, and returns cli.ExitCode(1) if anything would.
+// printDrainEffects prints what draining some nodes at once would break. It returns cli.ExitBadAnswer then.
 // start sets the drain in the spec of a node. The changed specs are only proposed to the server, never written.
 func (c commands) printDrainEffects(
 	ctx context.Context, cl *client.Client, args, labels []string, start func(*api.Node) bool,
@@ -44,20 +44,24 @@ func (c commands) printDrainEffects(
 		return err
 	}
 
-	out := output.EscapeControls(c.Out)
-
-	if effects.Count() == 0 {
+	switch out := output.EscapeControls(c.Out); {
+	case c.IsJSON():
+		err = c.PrintJSON(effects)
+	case effects.Count() == 0:
 		fmt.Fprintf(out, "Draining %s would break nothing that works now.\n", strings.Join(names, ", "))
-		return nil
+	default:
+		fmt.Fprintf(out, "After draining %s:\n", strings.Join(names, ", "))
+
+		for _, line := range effects.Lines(len(effects.Items)) {
+			fmt.Fprintln(out, "  "+line)
+		}
 	}
 
-	fmt.Fprintf(out, "After draining %s:\n", strings.Join(names, ", "))
-
-	for _, line := range effects.Lines(len(effects.Items)) {
-		fmt.Fprintln(out, "  "+line)
+	if err == nil && effects.Count() > 0 {
+		return cli.ExitBadAnswer
 	}
 
-	return cli.ExitCode(1)
+	return err
 }
 
 // selectNodes returns the nodes that arguments name, and those with all the labels, by name.

@@ -228,7 +228,7 @@ func checkTaint(key, value string) error {
 		return nil
 	}
 
-	return fmt.Errorf("taint %s=%s has no effect: use %[1]s=%[2]s:%[3]s to keep new pods away, "+
+	return cli.Usagef("taint %s=%s has no effect: use %[1]s=%[2]s:%[3]s to keep new pods away, "+
 		"or %[1]s=%[2]s:%[4]s to also move running pods",
 		key, value, api.NoSchedule, api.NoExecute)
 }
@@ -245,7 +245,7 @@ func parseEdits(args []string) (map[string]*string, error) {
 		case !hasValue && len(arg) > 1 && strings.HasSuffix(arg, "-"):
 			edits[strings.TrimSuffix(arg, "-")] = nil
 		default:
-			return nil, fmt.Errorf("invalid argument %q: use <key>=<value> to set a key, or <key>- to remove it", arg)
+			return nil, cli.Usagef("invalid argument %q: use <key>=<value> to set a key, or <key>- to remove it", arg)
 		}
 	}
 

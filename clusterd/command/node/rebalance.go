@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -33,6 +34,10 @@ that take no new pods. With --namespace, only pods of that namespace move.`,
   clusterd rebalance -n shop`,
 		Args: cobra.NoArgs,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
+			if c.IsJSON() && !isDryRun {
+				return cli.Usagef("-o json needs --dry-run")
+			}
+
 			// Only an explicit --namespace limits the moves. Without it, pods of all namespaces may move.
 			params := url.Values{"namespace": {c.Cluster.NamespaceFlag()}}
 			if isDryRun {
@@ -44,9 +49,13 @@ that take no new pods. With --namespace, only pods of that namespace move.`,
 				return err
 			}
 
+			if c.IsJSON() {
+				return c.PrintJSON(plan)
+			}
+
 			printRebalance(output.EscapeControls(c.Out), plan)
 
-			if isDryRun || len(plan.Moves) == 0 {
+			if isDryRun || c.NoWait || len(plan.Moves) == 0 {
 				return nil
 			}
 
@@ -56,7 +65,7 @@ that take no new pods. With --namespace, only pods of that namespace move.`,
 
 	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show the planned moves")
 
-	return cmd
+	return c.WithOutput(c.WithNoWait(cmd))
 }
 
 func printRebalance(out io.Writer, plan api.Rebalance) {

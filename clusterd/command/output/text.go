@@ -15,9 +15,9 @@ import (
 
 // Values of the flag --output.
 const (
-	Default = "table"
-	Wide    = "wide"
-	JSON    = "json"
+	Text = "text"
+	Wide = "wide"
+	JSON = "json"
 )
 
 // FormatFields returns a line "name  value" for each pair of arguments whose value is
@@ -53,19 +53,24 @@ func FormatAge(t time.Time) string {
 	return api.Age(t) + " ago"
 }
 
-// PrintJSON prints objects as {"items": [...]}, which is the format of -o json for one
-// object as well as for many.
-func PrintJSON(w io.Writer, objects []json.RawMessage) error {
-	if objects == nil {
-		objects = []json.RawMessage{}
-	}
+// List is the JSON of all lists, as in the API.
+type List[T any] struct {
+	Items []T `json:"items"`
+}
 
-	text, err := json.MarshalIndent(map[string]any{"items": objects}, "", "  ")
-	if err != nil {
-		return fmt.Errorf("encode the objects: %w", err)
-	}
+// NewList returns a list whose JSON has [] instead of null if it is empty.
+func NewList[T any](items []T) List[T] { return List[T]{Items: append([]T{}, items...)} }
 
-	_, err = w.Write(append(text, '\n'))
+// PrintJSON prints a value as indented JSON.
+func PrintJSON(w io.Writer, value any) error { return printJSON(w, value, "  ") }
 
-	return err
+// PrintJSONLine prints a value of a stream as JSON on one line.
+func PrintJSONLine(w io.Writer, value any) error { return printJSON(w, value, "") }
+
+func printJSON(w io.Writer, value any, indent string) error {
+	encoder := json.NewEncoder(w)
+	encoder.SetEscapeHTML(false) // commands contain && and >
+	encoder.SetIndent("", indent)
+
+	return encoder.Encode(value)
 }

@@ -78,7 +78,7 @@ store it in an etcd cluster that you operate.`,
 // run runs a server until ctx ends. Its log goes to logOutput and to its data directory.
 func (o *serverOptions) run(ctx context.Context, logOutput io.Writer) (err error) {
 	if o.config.DataDir == "" {
-		return errors.New("--data-dir is required")
+		return cli.Usagef("--data-dir is required")
 	}
 
 	recorder := diagnostics.NewRecorder(diagnostics.LogPath(o.config.DataDir), logOutput)
@@ -200,7 +200,7 @@ func readJoinToken(file string) (string, error) {
 	}
 
 	if err != nil {
-		return "", fmt.Errorf("--token-file: %w", err)
+		return "", cli.Usagef("--token-file: %w", err)
 	}
 
 	return string(b), nil

@@ -56,13 +56,13 @@ func readPassphrase(file string) (string, error) {
 
 	b, err := os.ReadFile(file)
 	if err != nil {
-		return "", fmt.Errorf("--passphrase-file: %w", err)
+		return "", cli.Usagef("--passphrase-file: %w", err)
 	}
 
 	line, _, _ := strings.Cut(string(b), "\n")
 	line = strings.TrimSpace(line)
 	if line == "" {
-		return "", fmt.Errorf("--passphrase-file: the first line of %s is empty", file)
+		return "", cli.Usagef("--passphrase-file: the first line of %s is empty", file)
 	}
 
 	return line, nil
@@ -172,7 +172,7 @@ func formatContent(s server.Snapshot) string {
 }
 
 func (c commands) newSnapshotInspectCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithOutput(&cobra.Command{
 		Use:     "inspect <file>",
 		Short:   "Verify a snapshot and show its metadata",
 		Example: "  clusterd snapshot inspect nightly.snap",
@@ -183,11 +183,15 @@ func (c commands) newSnapshotInspectCommand() *cobra.Command {
 				return err
 			}
 
+			if c.IsJSON() {
+				return c.PrintJSON(describeFile(args[0], snapshot))
+			}
+
 			fmt.Fprintf(c.Out, "%s is valid: %s\n", args[0], formatSnapshot(snapshot))
 
 			return nil
 		},
-	}
+	})
 }
 
 func (c commands) newSnapshotRestoreCommand() *cobra.Command {

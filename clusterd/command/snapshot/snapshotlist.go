@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
@@ -34,12 +36,12 @@ func (c commands) listRepository(
 	ctx context.Context, flags repositoryFlags,
 ) (*restic.Repository, []snapshots.Uploaded, error) {
 	if err := restic.CheckLocation(flags.from); err != nil {
-		return nil, nil, fmt.Errorf("--from: %w", err)
+		return nil, nil, cli.Usagef("--from: %w", err)
 	}
 
 	repository, err := snapshots.OpenRepository(flags.from, flags.secretFile)
 	if err != nil {
-		return nil, nil, fmt.Errorf("--secret-file: %w", err)
+		return nil, nil, cli.Usagef("--secret-file: %w", err)
 	}
 
 	repository.OnRetry = func(cause string) { c.SetWaiting(flags.from + ": " + cause) }
@@ -79,6 +81,30 @@ func (c commands) downloadSnapshot(ctx context.Context, flags repositoryFlags, i
 	return nil
 }
 
+// snapshotInfo is the JSON of a snapshot in a file or a repository. Unlike server.Snapshot, it has no encrypted keys.
+type snapshotInfo struct {
+	File      string    `json:"file,omitempty"`
+	ID        string    `json:"id,omitempty"` // in a repository
+	ClusterID string    `json:"cluster_id,omitempty"`
+	Server    string    `json:"server,omitempty"`
+	CreatedAt time.Time `json:"created_at,omitzero"`
+	Revision  int64     `json:"revision,omitempty"`
+	SizeBytes int64     `json:"size_bytes,omitempty"`
+	HasKeys   bool      `json:"has_keys"`
+	Error     string    `json:"error,omitempty"` // why the file is not valid
+}
+
+func describeFile(path string, s server.Snapshot) snapshotInfo {
+	return snapshotInfo{
+		File:      path,
+		Server:    s.Server,
+		CreatedAt: s.CreatedAt,
+		Revision:  s.Revision,
+		SizeBytes: s.Size,
+		HasKeys:   s.Root != nil,
+	}
+}
+
 func (c commands) newSnapshotListCommand() *cobra.Command {
 	var (
 		repository repositoryFlags
@@ -99,17 +125,7 @@ The command needs no running cluster.`,
 				return c.printSavedSnapshots(filepath.Join(dataDir, server.SnapshotsDir))
 			}
 
-			_, all, err := c.listRepository(cmd.Context(), repository)
-			if err != nil {
-				return err
-			}
-
-			table := output.Table{Header: []string{"ID", "TIME", "AGE", "CLUSTER", "SERVER"}}
-			for _, s := range all {
-				table.AddRow(s.ShortID(), s.Time.UTC().Format(time.RFC3339), api.Age(s.Time), s.Cluster, s.Server)
-			}
-
-			return table.Print(output.EscapeControls(c.Out))
+			return c.printUploadedSnapshots(cmd.Context(), repository)
 		},
 	}
 
@@ -117,7 +133,35 @@ The command needs no running cluster.`,
 	cmd.Flags().StringVar(&dataDir, "data-dir", provision.ServerDataDir, "data directory of the server")
 	cmd.MarkFlagsMutuallyExclusive("from", "data-dir")
 
-	return cmd
+	return c.WithOutput(cmd)
+}
+
+// printUploadedSnapshots lists the snapshots in a repository.
+func (c commands) printUploadedSnapshots(ctx context.Context, repository repositoryFlags) error {
+	_, all, err := c.listRepository(ctx, repository)
+	if err != nil {
+		return err
+	}
+
+	var items []snapshotInfo
+
+	table := output.Table{Header: []string{"ID", "TIME", "AGE", "CLUSTER", "SERVER"}}
+	for _, s := range all {
+		table.AddRow(s.ShortID(), s.Time.UTC().Format(time.RFC3339), api.Age(s.Time), s.Cluster, s.Server)
+		items = append(items, snapshotInfo{
+			ID:        s.ID,
+			ClusterID: s.Cluster,
+			Server:    s.Server,
+			CreatedAt: s.Time,
+			HasKeys:   true,
+		})
+	}
+
+	if c.IsJSON() {
+		return c.PrintJSON(output.NewList(items))
+	}
+
+	return table.Print(output.EscapeControls(c.Out))
 }
 
 // printSavedSnapshots verifies and lists the snapshots in a directory.
@@ -126,6 +170,8 @@ func (c commands) printSavedSnapshots(dir string) error {
 	if err != nil {
 		return fmt.Errorf("list the snapshots of this server: %w", err)
 	}
+
+	var items []snapshotInfo
 
 	table := output.Table{Header: []string{"FILE", "AGE", "SIZE", "STATE"}}
 
@@ -137,18 +183,24 @@ func (c commands) printSavedSnapshots(dir string) error {
 			continue
 		}
 
-		state := "valid"
-
 		// With an empty destination, the snapshot is only verified, and not extracted.
 		snapshot, err := server.OpenSnapshot(path, "")
+		item := describeFile(path, snapshot)
+
 		if err != nil {
-			state = err.Error()
+			item.Error = err.Error()
 		}
 
-		table.AddRow(path, api.Age(snapshot.CreatedAt), fmt.Sprintf("%.1f MB", float64(snapshot.Size)/1e6), state)
+		size := fmt.Sprintf("%.1f MB", float64(snapshot.Size)/1e6)
+		table.AddRow(path, api.Age(snapshot.CreatedAt), size, cmp.Or(item.Error, "valid"))
+		items = append(items, item)
 	}
 
 	c.SetWaiting("")
+
+	if c.IsJSON() {
+		return c.PrintJSON(output.NewList(items))
+	}
 
 	return table.Print(c.Out)
 }

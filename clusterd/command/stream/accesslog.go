@@ -2,15 +2,16 @@ package stream
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 )
 
 // printRoute prints the access log of a route from all edges.
 func (l *logPrinter) printRoute(ctx context.Context, name string) error {
 	if l.opts.previous || l.opts.container != "" {
-		return errors.New("a route has only its access log: omit --previous and --container")
+		return cli.Usagef("a route has only its access log: omit --previous and --container")
 	}
 
 	edges, err := l.client.RouteEdges(ctx, l.namespace, name, 0)

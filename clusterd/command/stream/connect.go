@@ -73,7 +73,7 @@ func (c commands) openStream(
 	}
 
 	if c.Cluster.Socket != "" {
-		return nil, errors.New("--socket does not support exec, cp and port-forward: " +
+		return nil, cli.Usagef("--socket does not support exec, cp and port-forward: " +
 			"create a token with clusterd token create --role admin, and use CLUSTERD_ADDR and CLUSTERD_TOKEN")
 	}
 

@@ -46,11 +46,11 @@ names with control characters, and links that may lead out of the target.`,
 			source := parseLocation(args[0])
 			target := parseLocation(args[1])
 			if (source.pod == "") == (target.pod == "") {
-				return errors.New("cp needs one local path and one path in a container, written as <app or pod>:<path>")
+				return cli.Usagef("cp needs one local path and one path in a container, written as <app or pod>:<path>")
 			}
 
 			if source.path == "" || target.path == "" {
-				return errors.New("the source and the target both need a path")
+				return cli.Usagef("the source and the target both need a path")
 			}
 
 			cp := copier{commands: c, container: container}

@@ -50,12 +50,12 @@ controls your terminal, as with ssh: use it only for containers that you trust.`
 		RunE: func(cmd *cobra.Command, args []string) error {
 			// Flags may follow the name. Parsing ends at -- or at the command.
 			if err := cmd.ParseFlags(args[1:]); err != nil {
-				return err
+				return cli.Usage(err)
 			}
 
 			p.args = cmd.Flags().Args()
 			if len(p.args) == 0 {
-				return fmt.Errorf("no command to run: use clusterd exec %s -- <command>", args[0])
+				return cli.Usagef("no command to run: use clusterd exec %s -- <command>", args[0])
 			}
 
 			pod, err := c.findPod(cmd.Context(), args[0])

@@ -107,7 +107,7 @@ func (l *logPrinter) awaitRunEnd(ctx context.Context, job *api.Job, run api.Run)
 		return cli.ExitCode(*c.ExitCode)
 	}
 
-	return cli.ExitCode(1)
+	return cli.ExitBadAnswer
 }
 
 // awaitAppDeletion waits until an app is deleted. After that it gets no new pods.

@@ -101,7 +101,7 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 	f.StringSliceVarP(&labels, "label", "l", nil,
 		"print the logs of all apps with this label, as key=value; can be repeated")
 
-	return cmd
+	return c.WithOutput(cmd)
 }
 
 // printLogs prints the logs of the object that args name, or else of the apps with the labels.
@@ -195,7 +195,7 @@ func (l *logPrinter) print(ctx context.Context, kind api.Info, name string) erro
 // printDaemon prints the log of a node or a server.
 func (l *logPrinter) printDaemon(ctx context.Context, kind api.Info, name string) error {
 	if l.opts.previous || l.opts.container != "" {
-		return fmt.Errorf("a %s has one log, which includes earlier starts: omit --previous and --container",
+		return cli.Usagef("a %s has one log, which includes earlier starts: omit --previous and --container",
 			strings.ToLower(kind.Name))
 	}
 
@@ -488,11 +488,7 @@ func (l *logPrinter) printLog(ctx context.Context, source logSource, prefix stri
 			last = line.At
 		}
 
-		if l.opts.timestamps && line.Stamp != "" {
-			line.Text = line.Stamp + " " + line.Text
-		}
-
-		return l.printLine(prefix, line.Text)
+		return l.printLine(source, prefix, line)
 	}
 
 	params := l.opts.newLogQuery(source)
@@ -548,12 +544,28 @@ func (l *logPrinter) readLog(
 	return connected, err
 }
 
-// printLine prints a line of a log.
-func (l *logPrinter) printLine(prefix, text string) error {
+// jsonLine is the JSON of a line of a log.
+type jsonLine struct {
+	Time time.Time `json:"time,omitzero"`
+	Pod  string    `json:"pod,omitempty"`
+	Node string    `json:"node,omitempty"`
+	Text string    `json:"text"`
+}
+
+// printLine prints a line of a log. Only text has the prefix.
+func (l *logPrinter) printLine(source logSource, prefix string, line client.LogLine) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	_, err := io.WriteString(l.env.Out, prefix+text+"\n")
+	if l.env.IsJSON() {
+		return output.PrintJSONLine(l.env.Out, jsonLine{line.At, source.pod, source.node, line.Text})
+	}
+
+	if l.opts.timestamps && line.Stamp != "" {
+		prefix += line.Stamp + " "
+	}
+
+	_, err := io.WriteString(l.env.Out, prefix+line.Text+"\n")
 
 	return err
 }

@@ -140,7 +140,7 @@ func parsePortPair(arg string) (portPair, error) {
 	remote, remoteErr := strconv.ParseUint(remoteText, 10, 16)
 
 	if localErr != nil || remoteErr != nil || remote == 0 {
-		return portPair{}, fmt.Errorf("invalid port %q: use <port> or <local>:<port>, such as 8080:80", arg)
+		return portPair{}, cli.Usagef("invalid port %q: use <port> or <local>:<port>, such as 8080:80", arg)
 	}
 
 	return portPair{local: int(local), remote: int(remote)}, nil

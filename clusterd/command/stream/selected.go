@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -77,7 +78,7 @@ func parseSelector(labels []string) (map[string]string, error) {
 	for _, label := range labels {
 		key, value, hasValue := strings.Cut(label, "=")
 		if !hasValue {
-			return nil, fmt.Errorf("invalid --label %q: use <key>=<value>", label)
+			return nil, cli.Usagef("invalid --label %q: use <key>=<value>", label)
 		}
 
 		required[key] = value

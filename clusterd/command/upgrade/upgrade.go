@@ -74,7 +74,7 @@ An older version works too, as long as it supports the level of the cluster.`,
 
 func (u *upgrade) run(ctx context.Context) error {
 	if err := errors.Join(api.CheckVersion(u.version), checkPositive("--timeout", u.timeout)); err != nil {
-		return err
+		return cli.Usage(err)
 	}
 
 	p, err := u.readPlan(ctx)
@@ -116,7 +116,7 @@ func (u *upgrade) run(ctx context.Context) error {
 
 func checkPositive(flag string, value time.Duration) error {
 	if value <= 0 {
-		return fmt.Errorf("%s must be positive, got %s", flag, value)
+		return cli.Usagef("%s must be positive, got %s", flag, value)
 	}
 
 	return nil

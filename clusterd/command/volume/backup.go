@@ -18,7 +18,7 @@ import (
 )
 
 func (c commands) newBackupCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithNoWait(&cobra.Command{
 		Use:   "backup <volume>",
 		Short: "Back up a volume now",
 		Long: `Back up a volume now, as its attribute backup declares, and show the progress. Its pods
@@ -27,7 +27,7 @@ keep running. If you interrupt the command, the backup continues.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),
 		RunE:              c.RunWithClient(c.backUpVolume),
-	}
+	})
 }
 
 func (c commands) getVolume(ctx context.Context, cl *client.Client, args []string) (*api.Volume, error) {
@@ -118,6 +118,11 @@ func (c commands) backUpVolume(ctx context.Context, cl *client.Client, args []st
 		return err
 	}
 
+	if c.NoWait {
+		fmt.Fprintf(c.Out, "%s: a backup is requested\n", v.Ref())
+		return nil
+	}
+
 	v, err = c.followVolume(ctx, cl, v, checkBackup)
 	if err != nil {
 		return err
@@ -156,7 +161,7 @@ func checkBackup(v *api.Volume) (progress string, err error) {
 }
 
 func (c commands) newBackupsCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithOutput(&cobra.Command{
 		Use:   "backups <volume>",
 		Short: "List the backups of a volume",
 		Long: `List the newest 64 backups of a volume, as of its last good one. That also works while
@@ -165,7 +170,7 @@ its node is dead. restic snapshots lists all.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),
 		RunE:              c.RunWithClient(c.listBackups),
-	}
+	})
 }
 
 func (c commands) listBackups(ctx context.Context, cl *client.Client, args []string) error {
@@ -178,6 +183,10 @@ func (c commands) listBackups(ctx context.Context, cl *client.Client, args []str
 	if !v.Effective.Backup.IsEnabled() && len(st.Kept) == 0 {
 		// checkCanBackUp always fails here, with the advice on how to enable backups.
 		return checkCanBackUp(v)
+	}
+
+	if c.IsJSON() {
+		return c.PrintJSON(output.NewList(st.Kept))
 	}
 
 	table := output.Table{Header: []string{"ID", "TIME", "AGE", "USED", "NOTE"}}
@@ -227,7 +236,7 @@ func describeBackup(b api.BackupInfo) string {
 }
 
 func (c commands) newTestRestoreCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithNoWait(&cobra.Command{
 		Use:   "test-restore <volume>",
 		Short: "Test the restore of a volume's last good backup now",
 		Long: `Restore the last good backup into a temporary volume, and run backup.check on it, as
@@ -236,7 +245,7 @@ backup.restore_test does on a schedule. If you interrupt the command, the test c
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),
 		RunE:              c.RunWithClient(c.testRestore),
-	}
+	})
 }
 
 // requestRestoreTest refuses a test without a backup, whose failure would stay until the next test.
@@ -254,6 +263,11 @@ func (c commands) testRestore(ctx context.Context, cl *client.Client, args []str
 	v, err := c.requestOfVolume(ctx, cl, args, requestRestoreTest)
 	if err != nil {
 		return err
+	}
+
+	if c.NoWait {
+		fmt.Fprintf(c.Out, "%s: a restore test is requested\n", v.Ref())
+		return nil
 	}
 
 	v, err = c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
@@ -316,6 +330,11 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 				return err
 			}
 
+			if c.NoWait {
+				fmt.Fprintf(c.Out, "%s: the restore is requested\n", v.Ref())
+				return nil
+			}
+
 			return c.followRestore(ctx, cl, v)
 		}),
 	}
@@ -326,7 +345,9 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 	cmd.Flags().StringVar(&to, "to", "", "name of a new volume that gets the data")
 	cmd.Flags().BoolVar(&allLost, "lost", false, "restore all lost volumes of the cluster")
 
-	for _, other := range []string{"at", "node", "to"} {
+	c.WithNoWait(cmd)
+
+	for _, other := range []string{"at", "node", "to", "no-wait"} {
 		cmd.MarkFlagsMutuallyExclusive("lost", other)
 	}
 

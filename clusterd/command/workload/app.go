@@ -122,7 +122,31 @@ func (a *appCommand) followGeneration(ctx context.Context, written *api.App) err
 
 // followRollout prints the progress of the selected rollout until it has an outcome, and reports that.
 func (a *appCommand) followRollout(ctx context.Context, app *api.App, selected follow.RolloutSelector) error {
-	return a.reportResult(newFollower(a.Env, a.client).Rollout(ctx, app, selected, a.newProgressPrinter()))
+	if a.NoWait {
+		fmt.Fprintf(a.result, "%s: the rollout is requested; to follow it: clusterd rollout status app/%s -n %s\n",
+			app.Ref(), app.Meta.Name, app.Meta.Namespace)
+
+		return nil
+	}
+
+	end := newFollower(a.Env, a.client).Rollout(ctx, app, selected, a.newProgressPrinter())
+
+	// Without contact to the cluster there is no result.
+	if a.IsJSON() && end.Outcome != follow.Unknown && end.Outcome != follow.Interrupted {
+		a.result = io.Discard
+
+		if err := a.PrintJSON(rolloutResult{end.Outcome, end.Rollout}); err != nil {
+			return err
+		}
+	}
+
+	return a.reportResult(end)
+}
+
+// rolloutResult is the JSON of rollout status.
+type rolloutResult struct {
+	Outcome follow.Outcome `json:"outcome"`
+	Rollout *api.Rollout   `json:"rollout,omitempty"`
 }
 
 func newFollower(env *cli.Env, cl *client.Client) follow.Follower {

@@ -26,7 +26,7 @@ func (c commands) newSetCommand() *cobra.Command {
 }
 
 func (c commands) newSetImageCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithNoWait(&cobra.Command{
 		Use:   "image <app or job> [<container>=]<image>...",
 		Short: "Deploy images to an app or job, and wait for the result",
 		Long: `Change the images of an app or job, and nothing else. An image without a container is
@@ -45,7 +45,7 @@ ignore_changes: otherwise the next terraform apply reverts it.`,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 			images, err := parseImages(args[1:])
 			if err != nil {
-				return err
+				return cli.Usage(err)
 			}
 
 			kind, name, err := c.FindObject(ctx, args[:1], api.Apps, api.Jobs)
@@ -66,7 +66,7 @@ ignore_changes: otherwise the next terraform apply reverts it.`,
 
 			return follower.followGeneration(ctx, app)
 		}),
-	}
+	})
 }
 
 // parseImages returns the images in the arguments IMAGE and CONTAINER=IMAGE, by container.

@@ -25,20 +25,14 @@ func (c commands) newJobCommand() *cobra.Command {
 	return cmd
 }
 
-// runJobOptions are the flags of `job run`.
-type runJobOptions struct {
-	wait bool // until the run has ended
-}
-
 func (c commands) newJobRunCommand() *cobra.Command {
-	var opts runJobOptions
 	var oneOff oneOffOptions
 
 	cmd := &cobra.Command{
 		Use:   "run <job or app> [flags] [-- <command> [argument…]]",
 		Short: "Start a run of a job, or a one-off command",
 		Long: `Start a run of a job now, independent of its schedule. This works for suspended jobs,
-too.
+too. The command waits until the run has ended, and exits with 1 if it has failed.
 
 With a command after --, run that once in a new pod with the image, environment, secrets
 and access rules of an app or job. You get its output and exit code. The pod gets no
@@ -48,7 +42,7 @@ The image's entrypoint gets the command as arguments, as with docker compose run
 app declares a command, yours replaces it. A job keeps its command, and gets other args.
 Volumes that allow only one writer are read-only.`,
 		Example: `  clusterd job run report
-  clusterd job run migrate --wait
+  clusterd job run import --no-wait
   clusterd job run report -- --month 2026-01
   clusterd job run app/web -it -- python3 manage.py shell
   clusterd job run app/web --detach --memory 1Gi -- ./import.sh`,
@@ -61,6 +55,8 @@ Volumes that allow only one writer are read-only.`,
 	cmd.RunE = c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 		if len(args) > 1 && cmd.ArgsLenAtDash() == 1 {
 			oneOff.Args = args[1:]
+			oneOff.Detach = oneOff.Detach || c.NoWait
+
 			return c.runOneOff(ctx, cl, args[0], oneOff)
 		}
 
@@ -69,7 +65,7 @@ Volumes that allow only one writer are read-only.`,
 		oneOffFlags.VisitAll(func(f *pflag.Flag) { needsCommand = needsCommand || f.Changed })
 
 		if needsCommand {
-			return fmt.Errorf("a one-off command must follow --: use clusterd job run %s -- <command>", args[0])
+			return cli.Usagef("a one-off command must follow --: use clusterd job run %s -- <command>", args[0])
 		}
 
 		_, name, err := c.FindObject(ctx, args, api.Jobs)
@@ -77,21 +73,22 @@ Volumes that allow only one writer are read-only.`,
 			return err
 		}
 
-		return c.startRun(ctx, cl, name, opts)
+		return c.startRun(ctx, cl, name)
 	})
 
-	cmd.Flags().BoolVar(&opts.wait, "wait", false, "wait until the run has ended; the exit code is 1 if it failed")
+	c.WithNoWait(cmd)
 	cmd.Flags().AddFlagSet(oneOffFlags)
 
-	for _, attached := range []string{"wait", "stdin", "tty"} {
+	for _, attached := range []string{"stdin", "tty"} {
 		cmd.MarkFlagsMutuallyExclusive("detach", attached)
+		cmd.MarkFlagsMutuallyExclusive("no-wait", attached)
 	}
 
 	return cmd
 }
 
 // startRun requests a run of a job, and reports what has become of it.
-func (c commands) startRun(ctx context.Context, cl *client.Client, name string, opts runJobOptions) error {
+func (c commands) startRun(ctx context.Context, cl *client.Client, name string) error {
 	jobs := client.Of(cl, api.Jobs)
 
 	job, err := jobs.Get(ctx, c.Cluster.Namespace(), name)
@@ -108,21 +105,23 @@ func (c commands) startRun(ctx context.Context, cl *client.Client, name string, 
 		return err
 	}
 
-	return c.followRun(ctx, cl, requested, func(job *api.Job) (*api.Run, follow.Outcome) {
-		run, outcome := follow.RunOfIntent(requested.Status.Intent)(job)
-		if !opts.wait && run != nil && outcome == follow.Ongoing {
-			return run, follow.Done // it has started
-		}
-
-		return run, outcome
-	})
+	return c.followRun(ctx, cl, requested, follow.RunOfIntent(requested.Status.Intent))
 }
 
 // followRun shows the progress of the selected run until it has an outcome, and reports that.
 func (c commands) followRun(ctx context.Context, cl *client.Client, job *api.Job, selected follow.RunSelector) error {
+	untilResult := func(job *api.Job) (*api.Run, follow.Outcome) {
+		run, outcome := selected(job)
+		if c.NoWait && run != nil && outcome == follow.Ongoing {
+			return run, follow.Done // it has started, and has a name to print
+		}
+
+		return run, outcome
+	}
+
 	hasStarted := false
 
-	end := newFollower(c.Env, cl).Run(ctx, job, selected, func(s follow.RunState) {
+	end := newFollower(c.Env, cl).Run(ctx, job, untilResult, func(s follow.RunState) {
 		if s.Run == nil {
 			c.SetWaiting(cli.LeadingServer + " to start the run of " + job.Ref().String())
 			return

@@ -46,7 +46,7 @@ With pod/<name>, stop and remove the pod of a one-off command.`,
 
 	cmd.Flags().StringVar(&run, "run", "", "cancel only the run with this name")
 
-	return cmd
+	return c.WithNoWait(cmd)
 }
 
 // cancelRuns cancels one run of a job, or all that are in progress if only is empty.
@@ -83,6 +83,11 @@ func (c commands) cancelRuns(ctx context.Context, jobs *client.Kind[*api.Job], n
 	job, err = jobs.PutPart(ctx, job, "intent")
 	if err != nil {
 		return err
+	}
+
+	if c.NoWait {
+		fmt.Fprintf(c.Out, "%s: cancelling %s\n", job.Ref(), strings.Join(runs, ", "))
+		return nil
 	}
 
 	return c.awaitCancelled(ctx, jobs, job, runs)

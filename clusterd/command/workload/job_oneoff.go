@@ -277,6 +277,10 @@ func (c commands) removeOneOff(ctx context.Context, cl *client.Client, name stri
 		return err
 	}
 
+	if c.NoWait {
+		return nil
+	}
+
 	return client.Follow(ctx, client.Of(cl, api.Pods), pod, c.NewBackoff(), (*api.Pod).IsNil)
 }
 

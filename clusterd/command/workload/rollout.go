@@ -1,10 +1,13 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -48,7 +51,7 @@ The command also ends when a canary is healthy and waits for clusterd rollout pr
 or clusterd rollout abort. With update.auto_promote, it continues until the end.`
 	cmd.Example = "  clusterd rollout status web"
 
-	return cmd
+	return c.WithOutput(cmd)
 }
 
 // followStatus follows the rollout of the last change. It also waits while the cluster holds back a new version of a
@@ -63,18 +66,21 @@ func (c commands) newRolloutHistoryCommand() *cobra.Command {
 	cmd := c.newAppCommand("history", short, (*appCommand).printHistory)
 	cmd.Example = "  clusterd rollout history web"
 
-	return cmd
+	return c.WithOutput(cmd)
 }
 
 func (a *appCommand) printHistory(context.Context) error {
-	out := output.EscapeControls(a.Out)
 	rollouts := append([]api.Rollout{a.app.Status.Rollout}, a.app.Status.History...) // newest first
 
-	for i, rollout := range rollouts {
-		if rollout.Generation == 0 { // the app has had no rollout yet
-			continue
-		}
+	// A new app has had no rollout yet.
+	rollouts = slices.DeleteFunc(rollouts, func(r api.Rollout) bool { return r.Generation == 0 })
+	if a.IsJSON() {
+		return a.PrintJSON(output.NewList(rollouts))
+	}
 
+	out := output.EscapeControls(a.Out)
+
+	for i, rollout := range rollouts {
 		line := fmt.Sprintf("#%d generation %d revision %s %s",
 			rollout.Number, rollout.Generation, rollout.Revision, formatPhase(rollout.Phase))
 		if rollout.Reason != "" {
@@ -87,7 +93,7 @@ func (a *appCommand) printHistory(context.Context) error {
 			fmt.Fprintf(out, "    %s: %s\n", rollout.Cause.Reason, rollout.Cause.Message)
 		}
 
-		if i+1 < len(rollouts) && rollouts[i+1].Generation > 0 {
+		if i+1 < len(rollouts) {
 			previous := rollouts[i+1]
 			printChanges(out, diffRollouts(previous, rollout))
 			printChanges(out, diff.Maps(previous.Contents, rollout.Contents, "contents"))
@@ -113,7 +119,7 @@ func (c commands) newRolloutPromoteCommand() *cobra.Command {
 	cmd := c.newAppCommand("promote", "Promote a healthy canary: replace all other pods, too", (*appCommand).promote)
 	cmd.Example = "  clusterd rollout promote web"
 
-	return cmd
+	return c.WithNoWait(cmd)
 }
 
 // promote requests the promotion through the app's intent: the part of the status in which users ask the controller for
@@ -139,7 +145,7 @@ func (c commands) newRolloutAbortCommand() *cobra.Command {
 	cmd := c.newAppCommand("abort", short, (*appCommand).abort)
 	cmd.Example = "  clusterd rollout abort web"
 
-	return cmd
+	return c.WithNoWait(cmd)
 }
 
 func (a *appCommand) abort(ctx context.Context) error {
@@ -160,12 +166,53 @@ func (a *appCommand) abort(ctx context.Context) error {
 
 	// A rollout that has ended by an abort is what the user asked for.
 	if !isCurrent && api.Deref(latest.Cause).Reason != api.ReasonAborted {
-		return fmt.Errorf(
-			"%s: the rollout of generation %d ended before the abort; to see how: clusterd rollout history app/%s",
-			a.app.Ref(), rollout.Generation, a.app.Meta.Name)
+		return a.explainLateAbort(rollout)
+	}
+
+	if !a.NoWait {
+		if err := a.awaitRollback(ctx, written, rollout); err != nil {
+			return err
+		}
 	}
 
 	fmt.Fprintf(a.Out, "%s: aborted the rollout of generation %d\n", a.app.Ref(), rollout.Generation)
+
+	return nil
+}
+
+func (a *appCommand) explainLateAbort(rollout api.Rollout) error {
+	return fmt.Errorf(
+		"%s: the rollout of generation %d ended before the abort; to see how: clusterd rollout history app/%s",
+		a.app.Ref(), rollout.Generation, a.app.Meta.Name)
+}
+
+// awaitRollback waits until an aborted rollout has ended, and so has its rollback if it gets one.
+func (a *appCommand) awaitRollback(ctx context.Context, written *api.App, aborted api.Rollout) error {
+	defer a.SetWaiting("")
+
+	check := func(app *api.App) follow.Outcome {
+		current := app.Status.Rollout
+		isOfAbort := current.Number == aborted.Number || current.IsRollback()
+
+		if isOfAbort && current.Phase == api.RolloutInProgress {
+			a.SetWaiting(fmt.Sprintf("the rollback of %s: %s", app.Ref(), cmp.Or(app.Status.Message, "requested")))
+			return follow.Ongoing
+		}
+
+		return follow.Done
+	}
+
+	app, outcome, err := follow.Until(ctx, newFollower(a.Env, a.client), api.Apps, written, check)
+	if outcome != follow.Done {
+		return explainEarlyEnd(a.app.Ref(), "the rollback", outcome, err)
+	}
+
+	switch ended := api.Deref(app.Status.RolloutOfNumber(aborted.Number)); {
+	case api.Deref(ended.Cause).Reason != api.ReasonAborted:
+		return a.explainLateAbort(aborted)
+	case app.Status.Rollout.IsRollback() && app.Status.Rollout.Phase == api.RolloutFailed:
+		return errors.New(formatFailure(app, &app.Status.Rollout))
+	}
 
 	return nil
 }
@@ -185,7 +232,7 @@ generation is restored exactly, including its number of pods.`
   clusterd rollout undo web --to 4`
 	cmd.Flags().Int64Var(&generation, "to", 0, "generation to restore; see clusterd rollout history")
 
-	return cmd
+	return c.WithNoWait(cmd)
 }
 
 // findGeneration returns the healthy rollout of a generation in the app's history.

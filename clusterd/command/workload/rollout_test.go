@@ -31,7 +31,7 @@ func TestAbortThatComesTooLateFails(t *testing.T) {
 				_ = json.NewEncoder(w).Encode(api.App{Meta: meta, Status: api.AppStatus{Rollout: c.atWrite}})
 			})
 			command := &appCommand{
-				Env:    &cli.Env{Out: io.Discard},
+				Env:    &cli.Env{Out: io.Discard, NoWait: true},
 				client: client.InProcess(server),
 				app:    &api.App{Meta: meta, Status: api.AppStatus{Rollout: inProgress}},
 			}

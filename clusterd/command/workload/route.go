@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 func (c commands) newRouteCommand() *cobra.Command {
@@ -20,7 +22,7 @@ func (c commands) newRouteCommand() *cobra.Command {
 }
 
 func (c commands) newRouteCACommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithOutput(&cobra.Command{
 		Use:     "ca",
 		Short:   "Print the certificate authority of routes with the issuer cluster",
 		Example: `  clusterd route ca > route-ca.crt`,
@@ -31,15 +33,19 @@ func (c commands) newRouteCACommand() *cobra.Command {
 				return err
 			}
 
+			if c.IsJSON() {
+				return c.PrintJSON(ca)
+			}
+
 			_, err := fmt.Fprint(c.Out, ca.Certificate)
 
 			return err
 		}),
-	}
+	})
 }
 
 func (c commands) newRouteRetryCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithNoWait(&cobra.Command{
 		Use:   "retry <route>",
 		Short: "Repeat a failed ACME order now",
 		Long: `Repeat a failed ACME order without waiting for the backoff. Rate limits of the authority
@@ -57,16 +63,14 @@ still apply. If the route has its certificate, ask the authority whether to rene
 			// pending reissue.
 			intent := route.Status.Intent
 			intent.Retry = api.Now()
-			if err := putRouteIntent(ctx, cl, route, intent); err != nil {
+			written, err := putRouteIntent(ctx, cl, route, intent)
+			if err != nil {
 				return err
 			}
 
-			_, err = fmt.Fprintf(c.Out, "Retry requested. To see the result: clusterd why route/%s -n %s\n",
-				route.Meta.Name, route.Meta.Namespace)
-
-			return err
+			return c.followCertificate(ctx, cl, written)
 		}),
-	}
+	})
 }
 
 func (c commands) newRouteReissueCommand() *cobra.Command {
@@ -99,72 +103,119 @@ The previous certificate is not revoked. Rate limits of an ACME authority apply.
 				return err
 			}
 
-			if route.Effective.HTTP == api.HTTPOnly {
-				return fmt.Errorf("%s has no certificate, because it serves only HTTP", route.Ref())
-			}
-
-			return c.reissue(ctx, cl, route)
+			return c.reissue(ctx, cl, []*api.Route{route})
 		}),
 	}
 
 	cmd.Flags().BoolVar(&all, "all", false, "all routes with a certificate, in all namespaces")
 
-	return cmd
+	return c.WithNoWait(cmd)
 }
 
-// reissueAll asks for new certificates for all routes. It continues after an error.
+// reissueAll replaces the certificates of all routes that have one.
 func (c commands) reissueAll(ctx context.Context, cl *client.Client) error {
 	routes, _, err := client.Of(cl, api.Routes).List(ctx, "", client.Filter{})
 	if err != nil {
 		return err
 	}
 
-	var errs []error
+	routes = slices.DeleteFunc(routes, func(r *api.Route) bool { return !r.Effective.HasCertificate() })
+
+	return c.reissue(ctx, cl, routes)
+}
+
+// reissue replaces the certificates of routes. It continues after an error.
+func (c commands) reissue(ctx context.Context, cl *client.Client, routes []*api.Route) error {
+	var (
+		requested []*api.Route
+		errs      []error
+	)
+
+	// All requests come first, so that a slow order or an interrupt leaves no stolen key in use.
 	for _, route := range routes {
-		if route.Effective.HTTP != api.HTTPOnly {
-			errs = append(errs, c.reissue(ctx, cl, route))
+		if written, err := requestReissue(ctx, cl, route); err != nil {
+			errs = append(errs, err)
+		} else {
+			requested = append(requested, written)
 		}
+	}
+
+	for _, route := range requested {
+		errs = append(errs, c.followCertificate(ctx, cl, route))
 	}
 
 	return errors.Join(errs...)
 }
 
-func (c commands) reissue(ctx context.Context, cl *client.Client, route *api.Route) error {
+func requestReissue(ctx context.Context, cl *client.Client, route *api.Route) (*api.Route, error) {
 	if secret := api.Deref(route.Effective.TLS).Secret; secret != "" {
-		return fmt.Errorf("%s gets its certificate from secret %s: write a new certificate and key into it",
+		return nil, fmt.Errorf("%s gets its certificate from secret %s: write a new certificate and key into it",
 			route.Ref(), secret)
 	}
 
 	now := api.Now()
+
 	// Retry also ends the backoff after a failed order.
-	if err := putRouteIntent(ctx, cl, route, api.RouteIntent{Retry: now, Reissue: now}); err != nil {
-		return err
-	}
-
-	_, err := fmt.Fprintf(c.Out, "New certificate requested. To see the result: clusterd why route/%s -n %s\n",
-		route.Meta.Name, route.Meta.Namespace)
-
-	return err
+	return putRouteIntent(ctx, cl, route, api.RouteIntent{Retry: now, Reissue: now})
 }
 
-// getRoute returns the route that args name.
+// followCertificate waits until a route with a written intent needs no certificate, or its order has failed.
+func (c commands) followCertificate(ctx context.Context, cl *client.Client, written *api.Route) error {
+	if c.NoWait {
+		fmt.Fprintf(c.Out, "%s: requested; to see the result: clusterd why route/%s -n %s\n",
+			written.Ref(), written.Meta.Name, written.Meta.Namespace)
+
+		return nil
+	}
+
+	c.SetWaiting("the certificate of " + written.Ref().String())
+	defer c.SetWaiting("")
+
+	check := func(r *api.Route) follow.Outcome {
+		switch issuance := r.Status.Issuance; {
+		case !api.IsRouteObserved(r), api.Deref(issuance).Reason == api.ReasonIssuing:
+			return follow.Ongoing
+		case issuance != nil:
+			return follow.Failed
+		}
+
+		return follow.Done
+	}
+
+	switch route, outcome, err := follow.Until(ctx, newFollower(c.Env, cl), api.Routes, written, check); outcome {
+	case follow.Done:
+		fmt.Fprintf(c.Out, "%s has its certificate\n", route.Ref())
+		return nil
+	case follow.Failed:
+		return fmt.Errorf("%s has no new certificate: %s", route.Ref(), route.Status.Issuance.Message)
+	default:
+		return explainEarlyEnd(route.Ref(), "the order", outcome, err)
+	}
+}
+
+// getRoute returns the route that args name, which must have a certificate.
 func (c commands) getRoute(ctx context.Context, cl *client.Client, args []string) (*api.Route, error) {
 	_, name, err := c.FindObject(ctx, args, api.Routes)
 	if err != nil {
 		return nil, err
 	}
 
-	return client.Of(cl, api.Routes).Get(ctx, c.Cluster.Namespace(), name)
+	route, err := client.Of(cl, api.Routes).Get(ctx, c.Cluster.Namespace(), name)
+	if err == nil && !route.Effective.HasCertificate() {
+		return nil, fmt.Errorf("%s has no certificate, because it serves only HTTP or is delegated", route.Ref())
+	}
+
+	return route, err
 }
 
 // putRouteIntent replaces the intent of a route, also if the controller has changed the route since it was read.
-func putRouteIntent(ctx context.Context, cl *client.Client, route *api.Route, intent api.RouteIntent) error {
+func putRouteIntent(
+	ctx context.Context, cl *client.Client, route *api.Route, intent api.RouteIntent,
+) (*api.Route, error) {
 	update := &api.Route{
 		Meta:   api.Meta{Namespace: route.Meta.Namespace, Name: route.Meta.Name},
 		Status: api.RouteStatus{Intent: intent},
 	}
 
-	_, err := client.Of(cl, api.Routes).PutPart(ctx, update, "intent")
-
-	return err
+	return client.Of(cl, api.Routes).PutPart(ctx, update, "intent")
 }

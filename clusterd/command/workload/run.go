@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/hclprint"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -52,7 +53,7 @@ It is the only output on stdout. Arguments after -- replace those of the image.`
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 			app, svc, err := opts.build(c.Cluster.Namespace(), args[0], args[1:])
 			if err != nil {
-				return err
+				return cli.Usage(err)
 			}
 
 			return c.runNewApp(ctx, cl, app, svc)
@@ -74,7 +75,7 @@ It is the only output on stdout. Arguments after -- replace those of the image.`
 			"for a one-off command, use clusterd exec or clusterd job run", err)
 	})
 
-	return cmd
+	return c.WithNoWait(cmd)
 }
 
 // invalidInName matches what image names may contain, but names of apps may not.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -15,7 +16,7 @@ import (
 )
 
 func (c commands) newScaleCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithNoWait(&cobra.Command{
 		Use:   "scale <app> <replicas>",
 		Short: "Change the number of pods of an app",
 		Long: `Change the number of pods of an app.
@@ -28,14 +29,14 @@ terraform apply reverts it.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			replicas, err := strconv.Atoi(args[1])
 			if err != nil || replicas < 0 {
-				return fmt.Errorf("the number of replicas must be a whole number, 0 or more, got %q", args[1])
+				return cli.Usagef("the number of replicas must be a whole number, 0 or more, got %q", args[1])
 			}
 
 			return c.runForApp(cmd.Context(), args[:1], func(a *appCommand, ctx context.Context) error {
 				return a.scale(ctx, replicas)
 			})
 		},
-	}
+	})
 }
 
 func (a *appCommand) scale(ctx context.Context, replicas int) error {
@@ -82,7 +83,7 @@ only if a tag points to a new image.`
 	cmd.Flags().BoolVar(&pull, "pull", false,
 		"resolve image tags again, and replace the pods only if an image has changed")
 
-	return cmd
+	return c.WithNoWait(cmd)
 }
 
 // restart requests a restart, and follows its rollout.

@@ -21,7 +21,7 @@ func (c commands) newSecretCommand() *cobra.Command {
 }
 
 func (c commands) newSecretSetCommand() *cobra.Command {
-	return &cobra.Command{
+	return c.WithNoWait(&cobra.Command{
 		Use:   "set <secret> <key>[=@<file>]...",
 		Short: "Set values of a secret, and wait for the rollouts of its apps",
 		Long: `Set values of a secret, and keep its other values. A secret that does not exist is created.
@@ -47,12 +47,12 @@ A clusterd_secret resource keeps these values, unless it has data_wo or binary_d
 
 			values, err := c.readValues(ctx, args[1:])
 			if err != nil {
-				return err
+				return cli.Usage(err)
 			}
 
 			return c.setValues(ctx, cl, name, values)
 		}),
-	}
+	})
 }
 
 // setValues adds values to a secret, and follows the rollouts of its apps.
@@ -74,6 +74,10 @@ func (c commands) setValues(ctx context.Context, cl *client.Client, name string,
 		return nil
 	default:
 		fmt.Fprintf(c.Out, "%s: wrote version %s\n", written.Ref(), written.Spec.Hash)
+	}
+
+	if c.NoWait {
+		return nil
 	}
 
 	return c.followSecret(ctx, cl, written)

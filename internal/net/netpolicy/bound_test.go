@@ -87,7 +87,7 @@ func TestExplainNamesWhatTheNamespaceAllows(t *testing.T) {
 	} {
 		client := Party{Endpoint: web, Own: &api.Access{To: []string{"outside"}}, Allow: c.allow}
 
-		got := Explain(client, Party{Endpoint: c.server}, api.PeerPort{})
+		got := Explain(client, Party{Endpoint: c.server}, api.PeerPort{}).Message
 		if !strings.Contains(got, c.verdict) || !strings.Contains(got, c.want) {
 			t.Errorf("%s: want %q and %q in:\n%s", name, c.verdict, c.want, got)
 		}
@@ -106,7 +106,7 @@ func TestExplainNamesTheTemplateOfAPreview(t *testing.T) {
 		"pr":   "move the peer out of namespace pr,",
 	} {
 		server := Party{Endpoint: Endpoint{Workload: api.Apps.Ref(namespace, "db")}}
-		if got := Explain(client, server, api.PeerPort{}); !strings.Contains(got, want) {
+		if got := Explain(client, server, api.PeerPort{}).Message; !strings.Contains(got, want) {
 			t.Errorf("got\n%s\nwant %q", got, want)
 		}
 	}

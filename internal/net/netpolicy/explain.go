@@ -48,16 +48,22 @@ const (
 	refused
 )
 
-var verdictTexts = map[verdict]string{
-	allowed:       "are allowed",
-	dependsOnPort: "depend on the port",
-	unknown:       "depend on rules that you may not read",
-	refused:       "are refused",
+var verdicts = map[verdict]struct{ name, text string }{
+	allowed:       {"allowed", "are allowed"},
+	dependsOnPort: {"depends_on_port", "depend on the port"},
+	unknown:       {"unknown", "depend on rules that you may not read"},
+	refused:       {"refused", "are refused"},
 }
 
-// Explain returns for people whether a client may connect to a server, why, and the HCL that
+// Explanation is the answer to whether a client may connect to a server.
+type Explanation struct {
+	Verdict string `json:"verdict"` // allowed, depends_on_port, unknown or refused
+	Message string `json:"message"` // for people
+}
+
+// Explain returns whether a client may connect to a server, why, and the HCL that
 // would allow it. A zero port asks about all ports.
-func Explain(client, server Party, port api.PeerPort) string {
+func Explain(client, server Party, port api.PeerPort) Explanation {
 	toVerdict, toText := explainDirection(To, client, server.Endpoint, port)
 	fromVerdict, fromText := explainDirection(From, server, client.Endpoint, port)
 
@@ -74,8 +80,12 @@ func Explain(client, server Party, port api.PeerPort) string {
 		target = fmt.Sprintf("port %s of %s", port, server)
 	}
 
-	return fmt.Sprintf("Connections from %s to %s %s.\n\n%s%s",
-		client, target, verdictTexts[max(toVerdict, fromVerdict)], toText, fromText)
+	result := verdicts[max(toVerdict, fromVerdict)]
+
+	return Explanation{
+		Verdict: result.name,
+		Message: fmt.Sprintf("Connections from %s to %s %s.\n\n%s%s", client, target, result.text, toText, fromText),
+	}
 }
 
 // Gateway is the gateway and resolver of pods. It is link-local, but no metadata service.

@@ -87,7 +87,7 @@ func TestExplain(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := Explain(c.client, c.server, api.PeerPort{Number: c.port})
+			got := Explain(c.client, c.server, api.PeerPort{Number: c.port}).Message
 			for _, want := range c.want {
 				if !strings.Contains(got, want) {
 					t.Errorf("%q is missing in:\n%s", want, got)

@@ -115,7 +115,7 @@ func (c *haCluster) writeSegments(t *testing.T) (within time.Time) {
 // mustRestore restores a copy. It must have each commit that was acknowledged before a time, and none that began later.
 func (c *haCluster) mustRestore(t *testing.T, at time.Time) {
 	c.waitForRecovery(t)
-	c.must(t, "job", "run", "db-archive", "--wait")
+	c.must(t, "job", "run", "db-archive")
 
 	past := haDatabase{c.cluster, "past"}
 	hcl := past.format(fmt.Sprintf(`from = { repository = %q, secret = "backup", at = %q }`,

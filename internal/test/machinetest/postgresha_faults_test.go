@@ -91,7 +91,7 @@ func mustSurviveFaults(t *testing.T, kinds []haFault) {
 	}
 
 	// It fails unless the write-ahead log of the last primary reaches S3, and no fault has left a gap.
-	c.must(t, "job", "run", "db-archive", "--wait")
+	c.must(t, "job", "run", "db-archive")
 }
 
 // TestPostgresHALosesAsynchronousCommits shows that mustSurviveFaults can fail: one of the power cuts loses commits

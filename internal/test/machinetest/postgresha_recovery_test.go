@@ -283,7 +283,7 @@ func (r *haRecoveryTest) testConflict(t *testing.T) {
 	c := r.db.c
 	segment := r.db.mustSQL(t, "CREATE TABLE twice (); SELECT pg_walfile_name(pg_switch_wal())")
 
-	c.must(t, "job", "run", "db-archive", "--wait")
+	c.must(t, "job", "run", "db-archive")
 	c.must(t, "exec", "app/db", "--", "bash", "-c", spoolChanged, segment)
 
 	var kept []string
@@ -293,11 +293,11 @@ func (r *haRecoveryTest) testConflict(t *testing.T) {
 		return len(kept) > 0
 	})
 
-	c.must(t, "job", "run", "db-archive")
+	c.must(t, "job", "run", "db-archive", "--no-wait")
 	testkit.Eventually(t, "the status has a gap", func() bool { return strings.Contains(c.try("status"), "has a gap") })
 
 	r.s3.Delete(t, kept[0])
-	c.must(t, "job", "run", "db-archive", "--wait")
+	c.must(t, "job", "run", "db-archive")
 }
 
 // testFailingArchive also writes a row that the restores can only get from the log of the outage.
@@ -313,7 +313,7 @@ func (r *haRecoveryTest) testFailingArchive(t *testing.T) {
 
 	r.db.mustSQL(t, "INSERT INTO orders VALUES ('outage'); SELECT pg_switch_wal()")
 
-	if out := c.try("job", "run", "db-archive", "--wait"); !strings.Contains(out, "exit status") {
+	if out := c.try("job", "run", "db-archive"); !strings.Contains(out, "exit status") {
 		t.Errorf("got\n%s\nwant db-archive to fail", out)
 	}
 
@@ -321,7 +321,7 @@ func (r *haRecoveryTest) testFailingArchive(t *testing.T) {
 	testkit.Eventually(t, "the status has a problem of db-archive", hasProblem)
 
 	r.s3.SetFault(nil)
-	c.must(t, "job", "run", "db-archive", "--wait")
+	c.must(t, "job", "run", "db-archive")
 	testkit.Eventually(t, "the problem is gone", func() bool { return !hasProblem() })
 }
 
@@ -337,7 +337,7 @@ func (r *haRecoveryTest) testWrongBackupSecret(t *testing.T) {
 		c.storeBackupSecret(t, r.s3, data)
 		c.waitForOutput(t, reason, "get", "app", "db", "-o", "json")
 		r.db.waitForMembers(t)
-		c.must(t, "job", "run", "db-backup", "--wait")
+		c.must(t, "job", "run", "db-backup")
 	}
 
 	c.storeBackupSecret(t, r.s3, s3test.Secret("right"))
@@ -360,7 +360,7 @@ func (r *haRecoveryTest) testReportedGap(t *testing.T) {
 
 	r.db.mustSQL(t, "CREATE TABLE lost ()")
 	segment := r.db.mustSQL(t, "SELECT pg_walfile_name(pg_switch_wal())")
-	c.must(t, "job", "run", "db-archive", "--wait")
+	c.must(t, "job", "run", "db-archive")
 
 	for _, pod := range c.pods(t, "db") {
 		testkit.Eventually(t, pod.Meta.Name+" could not push the file again", func() bool {
@@ -369,7 +369,7 @@ func (r *haRecoveryTest) testReportedGap(t *testing.T) {
 	}
 
 	r.deleteSegment(t, segment)
-	c.must(t, "job", "run", "db-archive")
+	c.must(t, "job", "run", "db-archive", "--no-wait")
 
 	var times []string
 
@@ -385,7 +385,7 @@ func (r *haRecoveryTest) testReportedGap(t *testing.T) {
 	accept := fmt.Sprintf(`"backup", accept_gaps_until = %q }`, times[2])
 	r.module.write(t, strings.Replace(r.format(t), `"backup" }`, accept, 1))
 	r.module.apply(t)
-	c.must(t, "job", "run", "db-archive", "--wait")
+	c.must(t, "job", "run", "db-archive")
 }
 
 // deleteSegment deletes a file of the log in the archive of the original.
@@ -413,7 +413,7 @@ func (r *haRecoveryTest) dropAfterFailover(t *testing.T) {
 		SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"') FROM pg_sleep(1);
 		DROP TABLE orders`)
 
-	c.must(t, "job", "run", "db-backup", "--wait") // too new for the restores
+	c.must(t, "job", "run", "db-backup") // too new for the restores
 }
 
 // checkOrders checks the rows of the table that was dropped.
@@ -436,10 +436,10 @@ func (r *haRecoveryTest) testRestore(t *testing.T) {
 	checkOrders(t, r.db, ordersBeforeDrop)
 
 	r.segment = r.db.mustSQL(t, "INSERT INTO orders VALUES ('recent'); SELECT pg_walfile_name(pg_switch_wal())")
-	r.db.c.must(t, "job", "run", "db-archive", "--wait")
+	r.db.c.must(t, "job", "run", "db-archive")
 
 	restored.mustSQL(t, "INSERT INTO orders VALUES ('drill')")
-	r.db.c.must(t, "job", "run", "restored-archive", "--wait")
+	r.db.c.must(t, "job", "run", "restored-archive")
 
 	// The original writes too, but only the copy is on this timeline.
 	timeline := restored.mustSQL(t, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")

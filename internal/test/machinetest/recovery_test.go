@@ -47,7 +47,7 @@ func TestRecoverWholeCluster(t *testing.T) {
 	// The snapshot knows of neither the cake nor the dump, whose volume has no data yet.
 	c.must(t, "exec", "app/db", "--", "psql", "-h", "/tmp", "-U", "shop",
 		"-c", "INSERT INTO products VALUES ('cake', 5)")
-	c.must(t, "job", "run", "backup", "--wait")
+	c.must(t, "job", "run", "backup")
 	c.must(t, "volume", "backup", "db")
 	c.must(t, "volume", "backup", "backups")
 
