@@ -129,6 +129,7 @@ exec, job run with a command, and logs --follow of a job pass on the program's e
 	root.SetErr(env.Err)
 	root.SetVersionTemplate("{{.Version}}\n")
 	env.Cluster.RegisterFlags(root)
+	_ = root.RegisterFlagCompletionFunc("namespace", env.CompleteNamespace) // fails only for a missing flag
 
 	root.AddGroup(
 		&cobra.Group{ID: cli.GroupConnect, Title: "Connect to a cluster:"},
@@ -208,6 +209,15 @@ func reportUsageErrors(cmd *cobra.Command) {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return cmd.Help()
+		}
+
+		// These work for all kinds, so the group of a kind does not repeat them.
+		_, err := api.Lookup(cmd.Name())
+		isOfKind := err == nil && cmd.Parent() == cmd.Root()
+
+		if isOfKind && slices.Contains([]string{"get", "describe", "delete"}, args[0]) {
+			return fmt.Errorf("unknown command %q for %q: use clusterd %[1]s %[3]s <name>",
+				args[0], cmd.CommandPath(), cmd.Name())
 		}
 
 		return fmt.Errorf("unknown command %q for %q: available commands are %s",

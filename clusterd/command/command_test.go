@@ -155,6 +155,9 @@ func TestUsageErrors(t *testing.T) {
 		"node", "drian", "w1")
 	unanswered(t, `"zone": use <key>=<value> to set a key, or <key>- to remove it`, "node", "label", "w1", "zone")
 
+	unanswered(t, "use clusterd delete token <name>", "token", "delete", "ci")
+	unanswered(t, "use clusterd describe node <name>", "node", "describe", "w1")
+
 	if out := ok(t, "node"); !strings.Contains(out, "uncordon") {
 		t.Errorf("clusterd node: got %q, want the list of its commands", out)
 	}
@@ -295,6 +298,10 @@ func testGet(t *testing.T) {
 	}
 
 	refused(t, "app/default/nope", "get", "app", "nope")
+
+	for _, selector := range []string{"a!=b", "a==b", "!a", "a in (b)"} {
+		unanswered(t, "form key=value", "get", "apps", "-l", selector)
+	}
 }
 
 func testWatch(t *testing.T) {
@@ -568,6 +575,7 @@ func testComplete(t *testing.T) {
 		{[]string{"rollout", "status", "w"}, "web\n"},
 		{[]string{"rollout", "status", "app/w"}, "app/web\n"},
 		{[]string{"node", "drain", "w1"}, "w1\n"},
+		{[]string{"logs", "-n", "def"}, "default\n"},
 	} {
 		t.Run(strings.Join(try.words, " "), func(t *testing.T) {
 			// Completion offers no names if the cluster is slow.
@@ -767,7 +775,7 @@ func testRole(t *testing.T) {
 		t.Errorf("get roles: got\n%swant the rules of looker", out)
 	}
 
-	refused(t, "nodes are cluster-scoped", "role", "set", "looker", "--rule", "read nodes in default")
+	unanswered(t, "nodes are cluster-scoped", "role", "set", "looker", "--rule", "read nodes in default")
 	unanswered(t, "cannot be combined with other roles", "token", "create", "--role", "admin", "--role", "looker")
 	refused(t, "role none does not exist", "token", "create", "--role", "none")
 	unanswered(t, "--role is required", "token", "create")

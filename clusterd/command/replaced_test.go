@@ -68,7 +68,7 @@ func testReplacedLogs(t *testing.T, c *testcluster.Cluster) {
 		}
 	}
 
-	refused(t, "swap them", "logs", "pair", "--since", "1h", "--until", "2h")
+	unanswered(t, "swap them", "logs", "pair", "--since", "1h", "--until", "2h")
 	refused(t, "not found, and no node has its log", "logs", "pod/nope")
 	refused(t, "app/default/nope: not found", "logs", "app/nope", "--previous")
 }
@@ -118,7 +118,7 @@ func testLabelledLogs(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	refused(t, "no app in namespace default has the labels team=shop,tier=back", "logs", "-l", "team=shop,tier=back")
-	unanswered(t, `invalid --label "team"`, "logs", "-l", "team")
+	unanswered(t, "form key=value", "logs", "-l", "team")
 	unanswered(t, "cannot be combined with --label", "logs", "web", "-l", "team=shop")
 
 	ctx, cancel := context.WithCancel(t.Context())

@@ -161,6 +161,11 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 		t.Errorf("app after undo = %+v (%v), want 1 replica of nginx:1.0", a, err)
 	}
 
-	refused(t, "must be a whole number", "scale", "app/steered", "many")
+	unanswered(t, "must be a whole number", "scale", "app/steered", "many")
+
+	put(`{"image":"nginx:1.0","scale":{"min":0,"max":1}` + fast)
+	refused(t, "is autoscaled", "scale", "app/steered", "2")
+	prints(t, "0 of 0 pods are ready", "scale", "app/steered", "0")
+	prints(t, "the rollout is requested", "scale", "app/steered", "1", "--no-wait")
 	ok(t, "delete", "app/steered")
 }

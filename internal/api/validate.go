@@ -48,6 +48,23 @@ func checkLabels(labels map[string]string) error {
 	return errs.Err()
 }
 
+// ParseLabelSelector returns the labels that an object must have, from texts of the form key=value. It refuses what
+// no object can have, because a!=b would otherwise be the label "a!", and silently select nothing.
+func ParseLabelSelector(texts []string) (map[string]string, error) {
+	labels := map[string]string{}
+
+	for _, text := range texts {
+		key, value, hasValue := strings.Cut(text, "=")
+		if !hasValue || !labelRE.MatchString(key) || !isLabelValue(value) {
+			return nil, Errorf(BadRequest, "label must have the form key=value, without other operators, got %q", text)
+		}
+
+		labels[key] = value
+	}
+
+	return labels, nil
+}
+
 func sortedKeys[V any](m map[string]V) []string {
 	keys := make([]string, 0, len(m))
 	for k := range m {

@@ -111,3 +111,8 @@ func (e *Env) CompleteNode(cmd *cobra.Command, args []string, prefix string) ([]
 
 	return e.CompleteObjects(api.Nodes)(cmd, nil, prefix)
 }
+
+// CompleteNamespace completes the value of --namespace.
+func (e *Env) CompleteNamespace(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
+	return e.CompleteObjects(api.Namespaces)(cmd, nil, prefix)
+}

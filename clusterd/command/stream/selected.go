@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -13,7 +12,7 @@ import (
 // printSelected prints the logs of all pods of the apps with the labels, each as key=value.
 // With --follow, it includes new apps, and continues until the command is interrupted.
 func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
-	required, err := parseSelector(labels)
+	required, err := api.ParseLabelSelector(labels)
 	if err != nil {
 		return err
 	}
@@ -69,22 +68,6 @@ func (l *logPrinter) printSelected(ctx context.Context, labels []string) error {
 			return ctx.Err()
 		},
 	})
-}
-
-// parseSelector reads labels of the form key=value.
-func parseSelector(labels []string) (map[string]string, error) {
-	required := map[string]string{}
-
-	for _, label := range labels {
-		key, value, hasValue := strings.Cut(label, "=")
-		if !hasValue {
-			return nil, cli.Usagef("invalid --label %q: use <key>=<value>", label)
-		}
-
-		required[key] = value
-	}
-
-	return required, nil
 }
 
 // hasLabels reports whether labels contain all required ones.

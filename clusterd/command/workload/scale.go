@@ -22,7 +22,9 @@ func (c commands) newScaleCommand() *cobra.Command {
 		Long: `Change the number of pods of an app.
 
 Make the same change in your Terraform configuration: otherwise the next
-terraform apply reverts it.`,
+terraform apply reverts it.
+
+An autoscaled app accepts only 0, which removes its scale until that apply.`,
 		Example:           "  clusterd scale web 5",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: c.CompleteObjects(api.Apps),
@@ -40,9 +42,11 @@ terraform apply reverts it.`,
 }
 
 func (a *appCommand) scale(ctx context.Context, replicas int) error {
-	if a.app.Spec.Scale != nil || api.Deref(a.app.Spec.PerNode) {
-		return fmt.Errorf(
-			"%s: cannot scale an app that sets scale or per_node: change these in its Terraform configuration",
+	switch {
+	case api.Deref(a.app.Spec.PerNode):
+		return fmt.Errorf("%s: cannot scale an app that sets per_node: change its Terraform configuration", a.app.Ref())
+	case a.app.Spec.Scale != nil && replicas > 0:
+		return fmt.Errorf("%s is autoscaled: change scale in its Terraform configuration, or stop it with 0 replicas",
 			a.app.Ref())
 	}
 
@@ -53,6 +57,7 @@ func (a *appCommand) scale(ctx context.Context, replicas int) error {
 			return nil, fmt.Errorf("decode the declared spec: %w", err)
 		}
 
+		delete(fields, "scale")
 		fields["replicas"] = json.RawMessage(strconv.Itoa(replicas))
 
 		return json.Marshal(fields)

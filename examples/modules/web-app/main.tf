@@ -14,8 +14,8 @@ resource "clusterd_app" "this" {
   image      = var.image
   command    = var.command
   args       = var.args
-  replicas   = var.scale == null ? var.replicas : null
-  scale      = one([for scale in [var.scale] : merge({ min = 2, cpu = can(scale.metric.name) ? null : 70 }, scale) if scale != null])
+  replicas   = var.scale == null || var.replicas == 0 ? var.replicas : null
+  scale      = one([for scale in [var.scale] : merge({ min = 2, cpu = can(scale.metric.name) ? null : 70 }, scale) if scale != null && var.replicas != 0])
   cpu        = var.cpu
   memory     = var.memory
   env        = var.env

@@ -5,13 +5,13 @@ variable "name" {
 }
 
 variable "replicas" {
-  description = "Number of pods, at least two. Ignored if scale is set."
+  description = "Number of pods, at least two. Ignored if scale is set, except for 0, which stops the app."
   type        = number
   default     = 2
   nullable    = false
   validation {
-    condition     = var.replicas >= 2
-    error_message = "replicas must be at least 2. A single pod is down while its node is updated."
+    condition     = var.replicas >= 2 || var.replicas == 0
+    error_message = "replicas must be at least 2, or 0 to stop the app. A single pod is down while its node is updated."
   }
 }
 

@@ -83,14 +83,12 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 			return nil, api.Errorf(api.BadRequest, "unknown parameter %q for %s%s (supported: %s)",
 				name, r.Kind.Info.Plural, strictjson.DidYouMean(name, known), strings.Join(known, ", "))
 		case name == "label":
-			for _, label := range values {
-				key, value, hasValue := strings.Cut(label, "=")
-				if key == "" || !hasValue {
-					return nil, api.Errorf(api.BadRequest, "label must have the form key=value, got %q", label)
-				}
-
-				sel.Labels[key] = value
+			labels, err := api.ParseLabelSelector(values)
+			if err != nil {
+				return nil, err
 			}
+
+			sel.Labels = labels
 
 		case slices.Contains(options, name): // valid, but not a filter
 		case values[0] == "":

@@ -26,6 +26,17 @@ run "scales_instead" {
   }
 }
 
+run "stops_despite_scale" {
+  variables {
+    replicas = 0
+    scale    = { max = 4 }
+  }
+  assert {
+    condition     = clusterd_app.this.replicas == 0 && clusterd_app.this.scale == null
+    error_message = "The app keeps its pods."
+  }
+}
+
 run "refuses_latest" {
   command = plan
   variables {
