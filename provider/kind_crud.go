@@ -52,7 +52,7 @@ const (
 // sets none.
 func getTimeout(v hcl.Attributes, operation string, unset time.Duration) time.Duration {
 	s, _ := hcl.GetAttributes(v["timeouts"]).GetString(operation)
-	if d, err := time.ParseDuration(s); err == nil {
+	if d, err := api.ParseDuration(s); err == nil {
 		return d
 	}
 

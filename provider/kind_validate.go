@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
@@ -117,7 +116,7 @@ func (r *kindResource[O]) checkTimeouts(timeouts tftypes.Value) []hcl.AttributeE
 			continue
 		}
 
-		if _, err := time.ParseDuration(text); err != nil {
+		if _, err := api.ParseDuration(text); err != nil {
 			errs = append(errs, hcl.AttributeError{
 				Path:    path.Root("timeouts").AtName(operation),
 				Message: fmt.Sprintf("must be a duration with a unit, such as 45s or 10m, got %q", text),

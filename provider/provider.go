@@ -194,7 +194,7 @@ func (p *clusterdProvider) Configure(
 func (s settings) readDependencyTimeout() (time.Duration, error) {
 	text := cmp.Or(s.DependencyTimeout.ValueString(), os.Getenv("CLUSTERD_DEPENDENCY_TIMEOUT"), "1m")
 
-	timeout, err := time.ParseDuration(text)
+	timeout, err := api.ParseDuration(text)
 	if err != nil || timeout < 0 {
 		return 0, fmt.Errorf("must be a duration with a unit, such as 0s or 5m, got %q", text)
 	}

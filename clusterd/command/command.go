@@ -161,6 +161,7 @@ exec, job run with a command, and logs --follow of a job pass on the program's e
 	for _, cmd := range root.Commands() {
 		addListCommand(env, cmd)
 		reportUsageErrors(cmd)
+		cli.AcceptDays(cmd)
 	}
 
 	return root

@@ -72,7 +72,7 @@ Roles:
   clusterd token create --role node --uses 10       # for ten machines
   clusterd token create --role node --machine w1    # for a machine that replaces node w1
   clusterd token create --role server --machine s2  # for: clusterd server --join … --token-file …
-  clusterd token create ci --role shop/deployer --ttl 720h
+  clusterd token create ci --role shop/deployer --ttl 30d
   clusterd token create previews --role 'shop-pr-*/deployer'
   clusterd token create alice --role admin`,
 		Args: cobra.MaximumNArgs(1),
@@ -257,7 +257,7 @@ For deployments and plans, use the existing roles deployer and planner:
 clusterd token create ci --role shop/deployer`,
 		Example: `  clusterd role set on-call --rule "read,write apps in *" --rule "read,logs,exec pods in *" --rule "read nodes"
   clusterd role set auditor --rule "read * in *"
-  clusterd token create alice --role on-call --ttl 720h`,
+  clusterd token create alice --role on-call --ttl 30d`,
 		Args: cobra.ExactArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 			return c.setRole(ctx, cl, args[0], opts)

@@ -2,10 +2,9 @@ package cli
 
 import (
 	"errors"
-	"fmt"
-	"strconv"
-	"strings"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // TimeFlag is the value of --since or --until. The zero value is no limit.
@@ -19,12 +18,7 @@ func (t *TimeFlag) IsSet() bool { return !t.At.IsZero() }
 
 // Set implements pflag.Value.
 func (t *TimeFlag) Set(text string) error {
-	number, isDays := strings.CutSuffix(text, "d")
-	if days, err := strconv.ParseUint(number, 10, 16); err == nil && isDays {
-		text = fmt.Sprint(24*days, "h")
-	}
-
-	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
+	if ago, err := api.ParseDuration(text); err == nil && ago >= 0 {
 		*t = TimeFlag{}
 		if ago > 0 {
 			*t = TimeFlag{At: time.Now().Add(-ago), isRelative: true}

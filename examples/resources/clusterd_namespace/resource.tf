@@ -21,7 +21,7 @@ resource "clusterd_namespace" "previews" {
   name     = "shop-pr"
   quota    = { cpu = "2", memory = "4Gi", replicas = 10, storage = "5Gi" }
   allow    = { hosts = ["*.preview.example.com"] }
-  previews = { max = 20, expires_after = "168h" }
+  previews = { max = 20, expires_after = "7d" }
 }
 
 # It has the quota of the template, and the host shop-pr-7.preview.example.com.

@@ -3,7 +3,6 @@ package hcl
 import (
 	"reflect"
 	"strconv"
-	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
@@ -25,7 +24,7 @@ var quantityParsers = map[reflect.Type]func(string) (int64, error){
 		return int64(number), err
 	},
 	reflect.TypeFor[api.Duration](): func(s string) (int64, error) {
-		d, err := time.ParseDuration(s)
+		d, err := api.ParseDuration(s)
 		return int64(d), err
 	},
 }

@@ -126,7 +126,7 @@ func parseFilter(q url.Values, now time.Time) (f filter, err error) {
 
 // ParseSince parses a time, or a duration before now.
 func ParseSince(text string, now time.Time) (time.Time, error) {
-	if ago, err := time.ParseDuration(text); err == nil {
+	if ago, err := api.ParseDuration(text); err == nil {
 		return now.Add(-ago), nil
 	}
 

@@ -79,7 +79,7 @@ func (m *Manager) serveSeries(w http.ResponseWriter, r *httpapi.Request) error {
 
 // parseWindow returns the time that a request asks for. now is the end of the last recorded step.
 func parseWindow(query url.Values, now time.Time) (none series.Window, err error) {
-	length, err := time.ParseDuration(cmp.Or(query.Get("range"), "1h"))
+	length, err := api.ParseDuration(cmp.Or(query.Get("range"), "1h"))
 	if err != nil || length < series.Step || length > series.Retention {
 		return none, api.Errorf(api.BadRequest,
 			"range must be a duration from 30s to 168h, got %.40q", query.Get("range"))

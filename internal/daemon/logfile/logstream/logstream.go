@@ -43,7 +43,7 @@ func ParseOptions(params url.Values) (o Options, err error) {
 
 	for name, at := range map[string]*time.Time{"since": &o.Since, "until": &o.Until} {
 		if text := params.Get(name); text != "" {
-			if d, err := time.ParseDuration(text); err == nil {
+			if d, err := api.ParseDuration(text); err == nil {
 				*at = time.Now().Add(-d)
 			} else if *at, err = time.Parse(time.RFC3339, text); err != nil {
 				return o, badParameter(name, text, "a duration such as 5m, or a time such as 2026-01-02T15:04:05Z")

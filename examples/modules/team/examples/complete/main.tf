@@ -6,5 +6,5 @@ module "shop_pr" {
   labels      = { team = "shop" }
   description = "Previews of the shop, on call: shop@example.com"
   quota       = { cpu = "2", memory = "2Gi" }
-  previews    = { max = 20, expires_after = "168h" }
+  previews    = { max = 20, expires_after = "7d" }
 }
