@@ -349,3 +349,17 @@ func TestDryRunsAreNeverCarriedOut(t *testing.T) {
 		}
 	})
 }
+
+func TestWritesRefuseUnknownParameters(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		for _, rt := range s.routes() {
+			if rt.Method() == "GET" {
+				continue
+			}
+
+			path := strings.NewReplacer("{namespace}", "default", "{name}", "x").Replace(rt.Path())
+			wantResponse(t, s, system, rt.Method(), path+"?dryRun=All", "{}", 400, "unknown parameter")
+			wantResponse(t, s, system, rt.Method(), path+"?dry_run=true;", "{}", 400, "invalid query")
+		}
+	})
+}

@@ -53,10 +53,10 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, rt httpapi.R
 	w = httpapi.NewBoundedWriter(w, req)
 
 	var err error
-	if rt.Public {
-		err = rt.Serve(w, req)
-	} else {
+	if !rt.Public {
 		err = s.serveAuthenticated(w, req, rt)
+	} else if err = rt.CheckQuery(r.URL.RawQuery); err == nil {
+		err = rt.Serve(w, req)
 	}
 
 	code := api.Code(http.StatusOK)
@@ -105,7 +105,8 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 
 	s.tokenUses.record(by.Token)
 
-	if err := cmp.Or(parseCallerHeaders(r), r.CheckDryRun(), s.checkBudget(r, user)); err != nil {
+	err = cmp.Or(parseCallerHeaders(r), r.CheckDryRun(), rt.CheckQuery(r.URL.RawQuery), s.checkBudget(r, user))
+	if err != nil {
 		return err
 	}
 

@@ -2,6 +2,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -131,7 +132,8 @@ func (r *Request) CheckDryRun() error {
 func CheckParameters(q url.Values, known ...string) error {
 	for name := range q {
 		if !slices.Contains(known, name) {
-			return api.Errorf(api.BadRequest, "unknown parameter %q (supported: %s)", name, strings.Join(known, ", "))
+			return api.Errorf(api.BadRequest, "unknown parameter %.80q (supported: %s)",
+				name, cmp.Or(strings.Join(known, ", "), "none"))
 		}
 	}
 

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"net/http"
+	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -44,6 +45,27 @@ func (rt Route) Path() string { return strings.Fields(rt.Pattern)[1] }
 // CanDryRun reports whether the route has the parameter dry_run.
 func (rt Route) CanDryRun() bool {
 	return slices.Contains(rt.Query, DryRunParam) || slices.Contains(rt.Query, CheckOnlyParam)
+}
+
+// CheckQuery refuses a write with a parameter that the route does not have. Its sender expects an effect of it, and
+// with Kubernetes' dryRun=All, that is to write nothing.
+func (rt Route) CheckQuery(rawQuery string) error {
+	if rawQuery == "" || rt.Method() == http.MethodGet {
+		return nil
+	}
+
+	// URL.Query would drop a malformed parameter.
+	query, err := url.ParseQuery(rawQuery)
+	if err != nil {
+		return api.Errorf(api.BadRequest, "invalid query: %v", err)
+	}
+
+	var known []string
+	for _, p := range rt.Query {
+		known = append(known, p.Name)
+	}
+
+	return CheckParameters(query, known...)
 }
 
 // PodPath is the path of one pod.

@@ -19,6 +19,11 @@ var (
 		Name: "digest",
 		Doc:  "Image of an app or job with the digest to use for it, such as nginx:1.27@sha256:…. It may be repeated.",
 	}
+	versionParams = []httpapi.Param{
+		digestParam,
+		{Name: "images", Doc: "resolve: resolve the image tags of an app or job again."},
+		{Name: "rollout", Doc: "Number of the earlier rollout of an app that the write restores."},
+	}
 	ifMatch = httpapi.Param{
 		Name: "If-Match",
 		Doc:  "Generation that the object must have, or the request fails with 412.",
@@ -144,6 +149,10 @@ func (h *Handler) deleteRoute(k *state.Kind, path string) httpapi.Route {
 			Doc: "Delete the object only if it has this claim, or no claim if the value is empty. " +
 				"Otherwise the object is returned unchanged.",
 		},
+		{
+			Name: "force",
+			Doc:  "true: also delete a namespace with objects, or a volume that is mounted or on a dead node.",
+		},
 		httpapi.DryRunParam,
 	}
 	if k.Info.TwoStep {
@@ -151,13 +160,6 @@ func (h *Handler) deleteRoute(k *state.Kind, path string) httpapi.Route {
 		query = append(query, httpapi.Param{
 			Name: "final",
 			Doc:  "true: remove an object whose deletion was requested. Only controllers may use it.",
-		})
-	}
-
-	if admission.RulesOf(k).ContainsObjects {
-		query = append(query, httpapi.Param{
-			Name: "force",
-			Doc:  "true: also delete the objects in it, as with force_destroy.",
 		})
 	}
 
@@ -191,7 +193,7 @@ func (h *Handler) commonRoutes(k *state.Kind, one string) []httpapi.Route {
 			Serve:      h.servePut,
 			Summary:    "Create one object, or replace its spec and labels",
 			In:         k.Info.Object,
-			Query:      append([]httpapi.Param{httpapi.DryRunParam, digestParam}, ownershipParams...),
+			Query:      slices.Concat([]httpapi.Param{httpapi.DryRunParam}, versionParams, ownershipParams),
 			Header: append(
 				[]httpapi.Param{httpapi.IfAbsentHeader, ifMatch, originParam, locationParam}, writeHeaders...,
 			),
