@@ -41,7 +41,7 @@ var healthCheckTypes = [...]string{
 	`"http": "/up", "https": true, "headers": {"Host": "shop.test"}`,
 	`"tcp": true`,
 	`"exec": ["/up", "-q"]`,
-	`"grpc": "web.v1"`,
+	`"grpc": true, "grpc_service": "web.v1"`,
 }
 
 // buildHealthCheck returns the attributes of one check.

@@ -18,7 +18,8 @@ type Health struct {
 	Headers     map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". X-Forwarded-Proto defaults to https. They are not secret: every reader of the pod sees them."`
 	TCP         *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
 	Exec        []string          `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
-	GRPC        *string           `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
+	GRPC        *bool             `json:"grpc,omitempty" doc:"true: healthy if the server reports that by the gRPC health checking protocol."`
+	GRPCService string            `json:"grpc_service,omitempty" doc:"Only with grpc: name of the service to check. By default, the whole server is checked."`
 	FromImage   *bool             `json:"from_image,omitempty" doc:"true: runs the HEALTHCHECK of the image. The image then also has the defaults of interval, timeout, grace_period and threshold. The container does not start if its image has none."`
 	Port        string            `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to the only port, or to the one named http."`
 	Interval    Duration          `json:"interval,omitempty" doc:"Time between checks. Defaults to 2s. By default, an exec check slows down to 15s while it passes, once the pod has been ready for 30s, except in stateful apps."`
@@ -33,37 +34,39 @@ type Health struct {
 
 // Check is one way to check a container.
 type Check struct {
-	HTTP      string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy, except a redirect to the same path on HTTPS, or a permanent one to another host. Redirects to the same host are followed."`
-	HTTPS     *bool             `json:"https,omitempty" doc:"Only with http: the request uses TLS. The certificate is not verified. Default: false."`
-	Headers   map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". X-Forwarded-Proto defaults to https. They are not secret: every reader of the pod sees them."`
-	TCP       *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
-	Exec      []string          `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
-	GRPC      *string           `json:"grpc,omitempty" doc:"Service name for the gRPC health checking protocol. An empty name checks the whole server."`
-	Port      string            `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to health.port."`
-	Interval  Duration          `json:"interval,omitempty" doc:"Time between checks. Defaults to health.interval."`
-	Timeout   Duration          `json:"timeout,omitempty" doc:"Time after which a check has failed. Defaults to health.timeout."`
-	Threshold *int              `json:"threshold,omitempty" doc:"Number of consecutive failures that have an effect. Defaults to 3, and to 30 for start."`
+	HTTP        string            `json:"http,omitempty" doc:"Path for HTTP GET requests. Any status from 200 to 399 is healthy, except a redirect to the same path on HTTPS, or a permanent one to another host. Redirects to the same host are followed."`
+	HTTPS       *bool             `json:"https,omitempty" doc:"Only with http: the request uses TLS. The certificate is not verified. Default: false."`
+	Headers     map[string]string `json:"headers,omitempty" doc:"Only with http: headers of the request, such as Host = \"shop.example.com\". X-Forwarded-Proto defaults to https. They are not secret: every reader of the pod sees them."`
+	TCP         *bool             `json:"tcp,omitempty" doc:"true: healthy if the port accepts a TCP connection."`
+	Exec        []string          `json:"exec,omitempty" doc:"Command to run in the container. Exit code 0 is healthy. All processes that it starts are stopped when it ends."`
+	GRPC        *bool             `json:"grpc,omitempty" doc:"true: healthy if the server reports that by the gRPC health checking protocol."`
+	GRPCService string            `json:"grpc_service,omitempty" doc:"Only with grpc: name of the service to check. By default, the whole server is checked."`
+	Port        string            `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to health.port."`
+	Interval    Duration          `json:"interval,omitempty" doc:"Time between checks. Defaults to health.interval."`
+	Timeout     Duration          `json:"timeout,omitempty" doc:"Time after which a check has failed. Defaults to health.timeout."`
+	Threshold   *int              `json:"threshold,omitempty" doc:"Number of consecutive failures that have an effect. Defaults to 3, and to 30 for start."`
 }
 
 // check returns the health's own check.
 func (h Health) check() Check {
 	return Check{
-		HTTP:      h.HTTP,
-		HTTPS:     h.HTTPS,
-		Headers:   h.Headers,
-		TCP:       h.TCP,
-		Exec:      h.Exec,
-		GRPC:      h.GRPC,
-		Port:      h.Port,
-		Interval:  h.Interval,
-		Timeout:   h.Timeout,
-		Threshold: h.Threshold,
+		HTTP:        h.HTTP,
+		HTTPS:       h.HTTPS,
+		Headers:     h.Headers,
+		TCP:         h.TCP,
+		Exec:        h.Exec,
+		GRPC:        h.GRPC,
+		GRPCService: h.GRPCService,
+		Port:        h.Port,
+		Interval:    h.Interval,
+		Timeout:     h.Timeout,
+		Threshold:   h.Threshold,
 	}
 }
 
 // hasMethod reports whether a check method is set.
 func (c Check) hasMethod() bool {
-	return c.HTTP != "" || Deref(c.TCP) || len(c.Exec) > 0 || c.GRPC != nil
+	return c.HTTP != "" || Deref(c.TCP) || len(c.Exec) > 0 || Deref(c.GRPC)
 }
 
 func (h Health) validate(ports map[string]Port) error {
@@ -103,7 +106,7 @@ func (c Check) validate(ports map[string]Port) error {
 	errs.Add("exec", checkWords(c.Exec))
 
 	methods := 0
-	for _, set := range []bool{c.HTTP != "", Deref(c.TCP), len(c.Exec) > 0, c.GRPC != nil} {
+	for _, set := range []bool{c.HTTP != "", Deref(c.TCP), len(c.Exec) > 0, Deref(c.GRPC)} {
 		if set {
 			methods++
 		}
@@ -113,7 +116,7 @@ func (c Check) validate(ports map[string]Port) error {
 	case methods > 1:
 		errs.Addf("http", "set only one of http, tcp, exec and grpc")
 	case methods == 0:
-		errs.Addf("http", "set a check: http = \"/path\", tcp = true, exec = [\"command\"] or grpc = \"\"")
+		errs.Addf("http", "set a check: http = \"/path\", tcp = true, exec = [\"command\"] or grpc = true")
 	case c.HTTP != "" && !strings.HasPrefix(c.HTTP, "/"):
 		errs.Addf("http", "%q is not a path: it must start with /", c.HTTP)
 	case len(c.Exec) > 0 && c.Exec[0] == "":
@@ -135,12 +138,16 @@ func (c Check) validate(ports map[string]Port) error {
 // maxCheckHeaders is the maximum number of headers of a check.
 const maxCheckHeaders = 16
 
-// validateRequest checks the fields that only HTTP checks have. Its errors do not contain the values of headers,
-// which may be secret.
+// validateRequest checks the fields that only HTTP or gRPC checks have. Its errors do not contain the values of
+// headers, which may be secret.
 func (c Check) validateRequest() error {
 	var errs Errors
 	if c.HTTP == "" && Deref(c.HTTPS) {
 		errs.Addf("https", "requires http in the same check, which sets the path")
+	}
+
+	if c.GRPCService != "" && !Deref(c.GRPC) {
+		errs.Addf("grpc_service", "requires grpc = true in the same check")
 	}
 
 	if c.HTTP == "" && len(c.Headers) > 0 {

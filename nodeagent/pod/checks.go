@@ -151,7 +151,10 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 	t.HTTP = c.HTTP
 	t.HTTPS = api.Deref(c.HTTPS)
 	t.Headers = c.Headers
-	t.GRPC = c.GRPC
+
+	if api.Deref(c.GRPC) {
+		t.GRPC = &c.GRPCService
+	}
 
 	ctx, cancel := stall.WithTimeout(ctx, c.Timeout.D())
 	defer cancel()

@@ -7,7 +7,7 @@ resource "clusterd_app" "checks" {
   memory = "16Mi"
   limits = { cpu = "20m", memory = "32Mi" }
   ports  = { admin = 9000 }
-  health = { start = { tcp = true }, live = { grpc = "", port = "admin" }, ready = { exec = ["true"] } }
+  health = { start = { tcp = true }, live = { grpc = true, port = "admin" }, ready = { exec = ["true"] } }
   scale  = { min = 4, max = 6, memory = 80 }
   update = { min_available = 4, surge = 1, canary = 2, auto_promote = "1m" }
   init   = { setup = { args = ["-x"], env = { A = "1" } } }

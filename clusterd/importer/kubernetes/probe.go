@@ -91,16 +91,17 @@ func (p *probe) toCheck() *api.Check {
 
 func toHealth(check api.Check) api.Health {
 	return api.Health{
-		HTTP:      check.HTTP,
-		HTTPS:     check.HTTPS,
-		Headers:   check.Headers,
-		TCP:       check.TCP,
-		Exec:      check.Exec,
-		GRPC:      check.GRPC,
-		Port:      check.Port,
-		Interval:  check.Interval,
-		Timeout:   check.Timeout,
-		Threshold: check.Threshold,
+		HTTP:        check.HTTP,
+		HTTPS:       check.HTTPS,
+		Headers:     check.Headers,
+		TCP:         check.TCP,
+		Exec:        check.Exec,
+		GRPC:        check.GRPC,
+		GRPCService: check.GRPCService,
+		Port:        check.Port,
+		Interval:    check.Interval,
+		Timeout:     check.Timeout,
+		Threshold:   check.Threshold,
 	}
 }
 
@@ -134,7 +135,8 @@ func (c *converter) readProbe(w *workload, parent *node, key string, container *
 		p.method.TCP = new(true)
 		port = require(n, "tcpSocket", "port")
 	case n.Get("grpc").IsSet():
-		p.method.GRPC = new(n.Get("grpc", "service").Text())
+		p.method.GRPC = new(true)
+		p.method.GRPCService = n.Get("grpc", "service").Text()
 		port = require(n, "grpc", "port")
 	default:
 		n.Fail("must have exec, httpGet, tcpSocket or grpc")

@@ -151,7 +151,7 @@ func (d *Decoder) decodeTime(v tftypes.Value, dst reflect.Value, at path.Path) {
 	dst.Set(reflect.ValueOf(t.UTC()))
 }
 
-// decodeScalar stores a string, number or bool. A string may be written as a number or bool: 80 equals "80".
+// decodeScalar stores a string, number or bool. A string may be written as a number: 80 equals "80".
 // Errors quote no string, which may be a secret at the wrong key.
 func (d *Decoder) decodeScalar(v tftypes.Value, dst reflect.Value, at path.Path) {
 	text, isScalar := formatScalar(v)
@@ -160,8 +160,16 @@ func (d *Decoder) decodeScalar(v tftypes.Value, dst reflect.Value, at path.Path)
 	case reflect.String:
 		dst.SetString(text)
 
-		if !isScalar {
+		// In a map such as env, DEBUG = true is meant as text. Elsewhere, false is meant to turn something off, and
+		// would turn it on with the name "false".
+		lastStep, _ := at.Steps().LastStep()
+		_, isInMap := lastStep.(path.PathStepElementKeyString)
+
+		switch {
+		case !isScalar:
 			d.addError(at, "must be a string")
+		case v.Type().Is(tftypes.Bool) && !isInMap && !d.Lenient:
+			d.addError(at, "must be a string, got a bool")
 		}
 	case reflect.Bool:
 		dst.SetBool(text == "true")
@@ -172,7 +180,8 @@ func (d *Decoder) decodeScalar(v tftypes.Value, dst reflect.Value, at path.Path)
 		case !v.Type().Is(tftypes.Bool) && !d.Lenient:
 			d.addError(at, "must be true or false, got a string: remove the quotes, or use tobool(). "+
 				"Terraform also makes strings of -var for a variable without a type, and of the values of "+
-				"a map(any): use the type bool or any. Write a condition as x ? { … } : null, not x ? { … } : {}")
+				"a map(any): use the type bool or any. Write a condition as x ? { … } : null, "+
+				"or give both results the same keys, with null for the unused ones")
 		}
 	case reflect.Int:
 		i, err := strconv.Atoi(text)

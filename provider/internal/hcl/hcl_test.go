@@ -108,8 +108,8 @@ func TestDecodeNestedObjects(t *testing.T) {
 		"unsupported key": {
 			"health",
 			o(Attributes{"htpp": str("/")}),
-			"health.htpp: unsupported attribute; supported are http, https, headers, tcp, exec, grpc, from_image, " +
-				"port, interval, timeout, grace_period, threshold, start, ready, live, primary",
+			"health.htpp: unsupported attribute; supported are http, https, headers, tcp, exec, grpc, grpc_service, " +
+				"from_image, port, interval, timeout, grace_period, threshold, start, ready, live, primary",
 		},
 		"unsupported null key": {
 			"stop",
@@ -132,6 +132,17 @@ func TestDecodeNestedObjects(t *testing.T) {
 			o(Attributes{"log": o(Attributes{"env": str("x")})}),
 			"sidecars[\"log\"].env: must be a map: { key = value }",
 		},
+		"bool for a name": {
+			"health",
+			o(Attributes{"grpc_service": tftypes.NewValue(tftypes.Bool, false)}),
+			"health.grpc_service: must be a string, got a bool",
+		},
+		"bool for free text": {
+			"sidecars",
+			o(Attributes{"log": o(Attributes{"env": o(Attributes{"DEBUG": tftypes.NewValue(tftypes.Bool, true)})})}),
+			"",
+		},
+		"bool for grpc": {"health", o(Attributes{"grpc": tftypes.NewValue(tftypes.Bool, true)}), ""},
 		"string for a bool": {
 			"health",
 			o(Attributes{"tcp": str("perhaps")}),
