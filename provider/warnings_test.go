@@ -41,10 +41,11 @@ func testMissingObjects(t *testing.T, c *cluster) {
 	}
 
 	for want, change := range map[string]attrs{
-		"Config flags does not exist yet":  {"configs": refer("flags/level")},
-		"Secret db does not exist yet":     {"secrets": refer("db/url")},
-		"No digest for image private:1":    {"image": newString("private:1"), "pull_auth": newString("hub")},
-		`Namespace "never" does not exist`: {"namespace": newString("never")},
+		"Config flags does not exist yet":     {"configs": refer("flags/level")},
+		"Secret db does not exist yet":        {"secrets": refer("db/url")},
+		"Secret (name hidden) does not exist": {"secrets": refer("k3x9q/Zt7PLm2vB8")},
+		"No digest for image private:1":       {"image": newString("private:1"), "pull_auth": newString("hub")},
+		`Namespace "never" does not exist`:    {"namespace": newString("never")},
 		`Namespace "never" does not allow host networking`: {
 			"namespace":    newString("never"),
 			"host_network": tftypes.NewValue(tftypes.Bool, true),

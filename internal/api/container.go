@@ -194,11 +194,7 @@ func (c Container) validateReferences() error {
 func (c Container) checkReference(field, variable, ref string) error {
 	var errs Errors
 	errs.Add("", checkVariableName(variable))
-
-	if !isKeyReference(ref) {
-		errs.Addf("", "%q is not valid: use the name and a key of one of the namespace's %s, such as db/url",
-			ref, field)
-	}
+	errs.Add("", checkKeyReference(ref, field == "secrets"))
 
 	if _, dup := c.Env[variable]; dup {
 		errs.Addf("", "env also sets %s: remove one of them", variable)

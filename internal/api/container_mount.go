@@ -56,6 +56,18 @@ func isKeyReference(ref string) bool {
 	return IsValidKey(key) && contentRE.MatchString(strings.Replace(ref, "/"+key, "", 1))
 }
 
+// checkKeyReference requires a reference to a key of a secret, or else of a config. The error never quotes ref.
+func checkKeyReference(ref string, isSecret bool) error {
+	switch {
+	case isKeyReference(ref):
+		return nil
+	case isSecret:
+		return newReferenceError("an element of its refs, or its name and a key, such as db/url")
+	}
+
+	return errors.New("is not valid: use an element of a config's refs, or its name and a key, such as web/nginx.conf")
+}
+
 // ContentKey splits a reference to a key of a config or secret, such as db/url or
 // db/url@4f1c09a7d2e6b835, or to all its keys, such as db@4f1c09a7d2e6b835. The parts that it lacks are empty.
 func ContentKey(ref string) (name, key, version string) {
@@ -95,10 +107,12 @@ func (c Container) validateFiles() error {
 
 func (f File) validate() error {
 	var errs Errors
-	for _, ref := range []string{f.Config, f.Secret} {
-		if ref != "" && !isKeyReference(ref) {
-			errs.Addf("", "%q is not valid: use a name and a key, such as web/nginx.conf", ref)
-		}
+	if f.Config != "" {
+		errs.Add("config", checkKeyReference(f.Config, false))
+	}
+
+	if f.Secret != "" {
+		errs.Add("secret", checkKeyReference(f.Secret, true))
 	}
 
 	if countSet(f.Content, f.Config, f.Secret) > 1 { // with none of them, the file is empty
@@ -185,10 +199,12 @@ func (m Mount) validate() error {
 // checkContent checks the mount of a config or secret.
 func (m Mount) checkContent() error {
 	var errs Errors
-	for _, f := range []struct{ name, ref string }{{"config", m.Config}, {"secret", m.Secret}} {
-		if f.ref != "" && !contentRE.MatchString(f.ref) {
-			errs.Addf(f.name, "%q is not valid: use the name of a %s, or files for a single key", f.ref, f.name)
-		}
+	if m.Config != "" && !contentRE.MatchString(m.Config) {
+		errs.Addf("config", "is not valid: use the name of a config, or files for a single key")
+	}
+
+	if m.Secret != "" && !contentRE.MatchString(m.Secret) {
+		errs.Add("secret", newReferenceError("its ref or its name, or files for a single key"))
 	}
 
 	if m.ReadOnly != nil && !*m.ReadOnly {

@@ -403,7 +403,13 @@ func (r *ResolvedContents) resolveUnnamed(uses []ContentUse, candidates []Conten
 	// The first candidate is the declared version, if the config or secret exists.
 	chosen := slices.IndexFunc(candidates, isUsable)
 	if chosen < 0 {
-		r.addMissing(explainUnusable(uses, candidates))
+		use, problem, fix := explainUnusable(uses, candidates)
+		if name, isSecret := strings.CutPrefix(use.Of, secretPrefix); isSecret && len(candidates) == 0 {
+			use.Of = secretPrefix + MaskName(name)
+		}
+
+		r.addMissing(use, problem, fix)
+
 		return
 	}
 

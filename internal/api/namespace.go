@@ -164,9 +164,7 @@ func (s NamespaceSpec) Validate() error {
 		errs.Add("defaults.cpu", checkReservedCPU(d.CPU))
 		errs.Add("defaults.memory", checkReservedMemory(d.Memory))
 
-		if d.PullAuth != "" {
-			errs.Add("defaults.pull_auth", CheckName(d.PullAuth))
-		}
+		errs.Add("defaults.pull_auth", checkSecretName(d.PullAuth))
 	}
 
 	if p := s.Allow; p != nil {

@@ -10,7 +10,7 @@ import (
 // Previews makes a namespace the template of other namespaces, which pipelines may create.
 type Previews struct {
 	Max          *int     `json:"max,omitempty" doc:"Maximum number of previews, at most 100. Lowering it deletes none." default:"10"`
-	ExpiresAfter Duration `json:"expires_after,omitempty" doc:"Default and upper bound for expires_after of the previews, such as 168h. Without it, a preview expires only if it says so."`
+	ExpiresAfter Duration `json:"expires_after,omitempty" doc:"Default and upper bound for expires_after of the previews, such as 7d. Without it, a preview expires only if it says so."`
 }
 
 // Limits of previews and of the expiry of namespaces.
@@ -39,7 +39,7 @@ func (s NamespaceSpec) validatePreview() error {
 
 	// Teams write previews, and could send the credentials to any address.
 	if secret := Deref(s.Backup).Secret; isQualifiedName(secret) {
-		errs.Addf("backup.secret", "must be the name of a secret in the preview itself, got %s", secret)
+		errs.Addf("backup.secret", "must be the name of a secret in the preview itself")
 	}
 
 	isSet := map[string]bool{

@@ -126,7 +126,7 @@ func (z ACMEZone) validate() error {
 
 	needsSecret := z.Provider == DNSProviderRFC2136 || z.Provider == DNSProviderCloudflare
 	if (needsSecret || z.Secret != "") && !isQualifiedName(z.Secret) {
-		errs.Addf("secret", "must be a secret as namespace/name, such as platform/dns, got %q", z.Secret)
+		errs.Add("secret", newReferenceError("namespace/name, such as platform/dns"))
 	}
 
 	if z.Zone != "" {

@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -60,8 +59,7 @@ func (u SecretURL) SecretRef() Ref {
 
 func (u SecretURL) checkSecret() error {
 	if !isQualifiedName(u.Secret) {
-		// It does not quote the value, which may be the URL itself.
-		return fmt.Errorf("must name a secret with the key %s as namespace/name, such as hooks/chat", SecretURLKey)
+		return newReferenceError("namespace/name, such as hooks/chat")
 	}
 
 	return nil

@@ -99,9 +99,7 @@ func (t PodTemplate) validateParts() error {
 
 	errs.Add("pull", checkOneOf(t.Pull, PullIfAbsent, PullAlways, PullNever))
 
-	if t.PullAuth != "" {
-		errs.Add("pull_auth", CheckName(t.PullAuth))
-	}
+	errs.Add("pull_auth", checkSecretName(t.PullAuth))
 
 	return errs.Err()
 }

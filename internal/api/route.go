@@ -74,7 +74,7 @@ type RouteTLS struct {
 	Secret string `json:"secret,omitempty" doc:"Secret in the same namespace with your own certificate as PEM, in the keys tls.crt and tls.key. Replaces issuer."`
 
 	MinVersion string        `json:"min_version,omitempty" doc:"Lowest version of TLS that clients may use. Defaults to 1.2." enum:"1.2,1.3"`
-	HSTS       Duration      `json:"hsts,omitempty" doc:"How long browsers use only HTTPS for the hosts, such as 8760h (Strict-Transport-Security). 0s makes them forget that. By default, the edge sends no such header."`
+	HSTS       Duration      `json:"hsts,omitempty" doc:"How long browsers use only HTTPS for the hosts, such as 365d (Strict-Transport-Security). 0s makes them forget that. By default, the edge sends no such header."`
 	Clients    *RouteClients `json:"clients,omitempty" doc:"Requires client certificates. The pods get them in the header Client-Cert (RFC 9440)."`
 }
 
@@ -146,9 +146,7 @@ func (s RouteSpec) validateTLS() error {
 	errs.Add("issuer", checkOneOf(tls.Issuer, IssuerACME, IssuerCluster))
 	errs.Add("", tls.validateConnections())
 
-	if tls.Secret != "" {
-		errs.Add("secret", CheckName(tls.Secret))
-	}
+	errs.Add("secret", checkSecretName(tls.Secret))
 
 	return errs.Err()
 }

@@ -91,8 +91,7 @@ func (a *RouteAuth) validate() error {
 
 	var errs Errors
 	if a.Basic != "" && CheckName(a.Basic) != nil && checkTrustKey(a.Basic) != nil {
-		// The value is not quoted, because it may be a password.
-		errs.Addf("basic", "must name a secret or one of its keys, such as users or users/htpasswd")
+		errs.Add("basic", newReferenceError("its name with an optional key, such as users or users/htpasswd"))
 	}
 
 	return errs.Err()

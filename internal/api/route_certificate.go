@@ -64,8 +64,7 @@ func (a *ACME) validate() error {
 	}
 
 	if a.ExternalAccount != "" && !isQualifiedName(a.ExternalAccount) {
-		errs.Addf("external_account", "must be a secret as namespace/name, such as platform/acme, got %q",
-			a.ExternalAccount)
+		errs.Add("external_account", newReferenceError("namespace/name, such as platform/acme"))
 	}
 
 	errs.Add("", a.validateDNS())

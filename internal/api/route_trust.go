@@ -1,7 +1,6 @@
 package api
 
 import (
-	"fmt"
 	"strings"
 )
 
@@ -50,8 +49,7 @@ func (s RouteSpec) TrustUses() (uses []TrustUse) {
 // checkTrustKey requires a key of a config or secret. It refuses a version (@), because edges follow the latest one.
 func checkTrustKey(ref string) error {
 	if !isKeyReference(ref) || strings.Contains(ref, "@") {
-		return fmt.Errorf("must be the key of a config or secret as name/key, without a version, "+
-			"such as trust/ca.crt, got %.80q", ref)
+		return newReferenceError("name/key without a version, such as trust/ca.crt; a config works, too")
 	}
 
 	return nil

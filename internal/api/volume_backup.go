@@ -118,11 +118,14 @@ func checkRequiredName(name string) error {
 }
 
 func checkBackupSecret(secret string) error {
-	if isQualifiedName(secret) {
+	switch {
+	case secret == "":
+		return ErrRequired
+	case isQualifiedName(secret):
 		return nil
 	}
 
-	return checkRequiredName(secret)
+	return checkSecretName(secret)
 }
 
 // ResolveSecret returns the secret that an object in a namespace means by name or namespace/name.
@@ -236,9 +239,7 @@ func (c *RestoreCheck) validate() error {
 		errs.Add("user", checkUser(c.User))
 	}
 
-	if c.PullAuth != "" {
-		errs.Add("pull_auth", CheckName(c.PullAuth))
-	}
+	errs.Add("pull_auth", checkSecretName(c.PullAuth))
 
 	return errs.Err()
 }

@@ -55,9 +55,7 @@ func (t PodTemplate) validateDriver() error {
 	errs.Add("socket", checkContainerPath(d.Socket))
 	errs.Add("parameters", checkParameters(d.Parameters))
 
-	if d.Secret != "" {
-		errs.Add("secret", CheckName(d.Secret))
-	}
+	errs.Add("secret", checkSecretName(d.Secret))
 
 	// The node replaces the directory of the socket with an empty one, which would hide a mount or the whole image.
 	if _, isMount := t.Mounts[path.Dir(d.Socket)]; isMount || path.Dir(d.Socket) == "/" {
@@ -115,9 +113,7 @@ func (s VolumeSpec) validateDriver() error {
 	errs.Add("driver.name", checkRequiredName(d.Name))
 	errs.Add("driver.parameters", checkParameters(d.Parameters))
 
-	if d.Secret != "" {
-		errs.Add("driver.secret", CheckName(d.Secret))
-	}
+	errs.Add("driver.secret", checkSecretName(d.Secret))
 
 	if len(d.Handle) > MaxDriverHandle {
 		errs.Addf("driver.handle", "must have at most %d bytes, got %d", MaxDriverHandle, len(d.Handle))

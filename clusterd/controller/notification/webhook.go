@@ -46,7 +46,8 @@ func newTransport() http.RoundTripper {
 // parseURL returns the URL in the values of a secret, which are nil if it does not exist.
 func parseURL(secret string, values map[string]string) (*url.URL, *failure) {
 	if values == nil {
-		return nil, &failure{reason: api.ReasonMissingSecret, message: "secret " + secret + " does not exist"}
+		message := "secret " + api.MaskName(secret) + " does not exist"
+		return nil, &failure{reason: api.ReasonMissingSecret, message: message}
 	}
 
 	u, err := url.Parse(strings.TrimSpace(values[api.SecretURLKey]))

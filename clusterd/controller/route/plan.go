@@ -158,7 +158,11 @@ func planSecret(p plan, s state, now time.Time) plan {
 
 	switch {
 	case s.Secret == nil:
-		p.issuance = &api.Issuance{Reason: api.ReasonMissingSecret, Message: "secret " + name + " does not exist"}
+		p.issuance = &api.Issuance{
+			Reason:  api.ReasonMissingSecret,
+			Message: "secret " + api.MaskName(name) + " does not exist",
+		}
+
 	case pair.Chain == "" || pair.Key == "":
 		p.issuance = &api.Issuance{
 			Reason:  api.ReasonCertificateInvalid,

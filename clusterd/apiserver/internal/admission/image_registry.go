@@ -225,7 +225,7 @@ func (a *Admission) readPullSecret(
 
 	o := snap.Get(state.Secrets.Key(q.namespace, q.pullAuth))
 	if o == nil {
-		return "", "", fmt.Errorf("pull secret %s (pull_auth) does not exist", q.pullAuth)
+		return "", "", fmt.Errorf("pull secret %s (pull_auth) does not exist", api.MaskName(q.pullAuth))
 	}
 
 	var secret api.SecretSpec

@@ -55,7 +55,7 @@ func warnDNSSecrets(_ context.Context, run *dryRun, p *Plan) error {
 		switch {
 		case secret == nil:
 			w.Reason = api.WarnMissingObject
-			w.Summary = "Secret " + zone.Secret + " does not exist yet"
+			w.Summary = "Secret " + api.MaskName(zone.Secret) + " does not exist yet"
 		case len(missing) > 0:
 			w.Reason = api.WarnMissingKey
 			w.Summary = "Secret " + zone.Secret + " needs " + strings.Join(missing, " and ")

@@ -274,17 +274,22 @@ func (p *Plan) warnBinaryVariables(namespace string, binary []api.ContentUse) {
 func (p *Plan) warnMissingContents(namespace string, missing []missingContent) {
 	for _, m := range missing {
 		ref := api.ContentRef(namespace, m.Of)
+		name := ref.Name
 		summary := "does not exist yet"
 		message := "Pods wait until it exists."
+
 		if m.hasLastVersion {
 			summary = "was deleted"
 			message = "Pods use its last version until it is created again."
+		} else if ref.Kind == api.Secrets.Name {
+			name = api.MaskName(name)
+			message += " This attribute takes a reference: a value belongs into a clusterd_secret."
 		}
 
 		p.warn(api.PlanWarning{
 			Reason:   api.WarnMissingObject,
 			Path:     "spec." + m.At,
-			Summary:  ref.Kind + " " + ref.Name + " " + summary,
+			Summary:  ref.Kind + " " + name + " " + summary,
 			Message:  message,
 			Requires: ref,
 		})

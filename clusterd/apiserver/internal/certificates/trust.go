@@ -114,9 +114,9 @@ type source struct {
 func (v *Vault) readSource(get func(string) *state.Object, namespace string, use api.TrustUse) (source, error) {
 	name, key, _ := api.ContentKey(use.Ref)
 
-	found := source{ref: api.Secrets.Ref(namespace, name), noun: "secret " + name}
+	found := source{ref: api.Secrets.Ref(namespace, name), noun: "secret " + api.MaskName(name)}
 	if use.IsCA {
-		found.noun = "config or secret " + name
+		found.noun = "config or secret " + api.MaskName(name)
 	}
 
 	for _, of := range use.Sources() {

@@ -249,7 +249,7 @@ func (h *Handler) readBackupSecret(snap *state.Snapshot, v *api.Volume, name str
 	}
 
 	if !exists {
-		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s does not exist: create it", name)
+		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s does not exist: create it", api.MaskName(name))
 	}
 
 	if texts[restic.PasswordKey] == "" {

@@ -56,7 +56,7 @@ func (s *Solver) readCredentials(ctx context.Context, zone api.ACMEZone) (creden
 
 	if values == nil {
 		return nil, newError(api.ReasonDNSCredentialsInvalid, "secret %s for zone %s does not exist",
-			zone.Secret, zone.Zone)
+			api.MaskName(zone.Secret), zone.Zone)
 	}
 
 	c := credentials{}
