@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"slices"
 
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
@@ -13,11 +14,11 @@ import (
 //
 //	configs = { LOG_LEVEL = clusterd_config.web.refs["log_level"] } # web/log_level@4f1c09a7d2e6b835
 //
-// A new version is then a change of the app, which rolls out and back together with its other changes.
+// A new value is then a change of the apps that use it, which rolls out and back together with their other changes.
 const (
 	refsAttribute = "refs"
-	refsDoc       = "References with the version, by key, for `configs`, `secrets` and `files` of apps and jobs. " +
-		"These then get a new version with their own update: the plan shows it, " +
+	refsDoc       = "References with the version of each key, for `configs`, `secrets` and `files` of apps and jobs. " +
+		"These then get a new value with their own update: the plan shows it, " +
 		"and it rolls out and back together with their image. A job without a `schedule` runs again."
 )
 
@@ -34,27 +35,24 @@ func newRef[O api.Any](derivedFrom ...string) map[string]computedAttribute[O] {
 
 // newConfigRefs returns the attribute refs of a config. The plan computes it from the data.
 func newConfigRefs() *computedMap[*api.Config] {
-	value := func(c *api.Config) tftypes.Value { return buildRefs(c, c.Spec.Keys()) }
+	build := func(c *api.Config) hcl.Attributes {
+		return buildRefs(c.Meta.Name, c.Spec.Content("config/"+c.Meta.Name).Candidate())
+	}
 
 	return &computedMap[*api.Config]{
 		name:  refsAttribute,
 		doc:   refsDoc,
-		value: value,
+		value: func(c *api.Config) tftypes.Value { return newStringMap(build(c)) },
 		plan: func(_ context.Context, _ *kindResource[*api.Config], c change[*api.Config]) tftypes.Value {
-			plan := c.plan
-			if !plan["data"].IsKnown() || !plan["binary_data"].IsKnown() {
+			if !c.plan["data"].IsKnown() || !c.plan["binary_data"].IsKnown() {
 				return newUnknownStringMap()
 			}
 
-			if plan["name"].IsKnown() && plan["data"].IsFullyKnown() && plan["binary_data"].IsFullyKnown() {
-				return value(c.planned)
-			}
-
-			// The version covers all values, so one unknown value makes every reference unknown. The keys are still
-			// known.
-			refs := hcl.Attributes{}
-			for _, key := range c.planned.Spec.Keys() {
-				refs[key] = hcl.UnknownString()
+			refs := build(c.planned)
+			for key := range refs {
+				if !c.plan["name"].IsKnown() || hasUnknownValue(key, c.plan["data"], c.plan["binary_data"]) {
+					refs[key] = hcl.UnknownString()
+				}
 			}
 
 			return newStringMap(refs)
@@ -62,32 +60,71 @@ func newConfigRefs() *computedMap[*api.Config] {
 	}
 }
 
-// newSecretRefs returns the attribute refs of a secret. For a new version even its keys are unknown,
-// because write-only values may differ between plan and apply.
+// newSecretRefs returns the attribute refs of a secret.
 func newSecretRefs() *computedMap[*api.Secret] {
 	return &computedMap[*api.Secret]{
 		name:  refsAttribute,
 		doc:   refsDoc + " A reference reveals nothing about the value.",
-		value: func(s *api.Secret) tftypes.Value { return buildRefs(s, s.Effective.Keys) },
-		plan: func(_ context.Context, _ *kindResource[*api.Secret], c change[*api.Secret]) tftypes.Value {
-			// secretData.plan has run before, and leaves the hash known only if the version stays.
-			if hcl.IsSet(c.plan["hash"]) {
-				return c.prior[refsAttribute]
-			}
-
-			return newUnknownStringMap()
-		},
+		value: func(s *api.Secret) tftypes.Value { return newStringMap(buildSecretRefs(s)) },
+		plan:  planSecretRefs,
 	}
 }
 
-// buildRefs returns the references to keys in the version that a config or secret declares.
-func buildRefs(o api.Any, keys []string) tftypes.Value {
-	version := api.VersionOf(o)
+// planSecretRefs keeps the references to the values that stay. Only the cluster can tell which those are. The others
+// are unknown, because generated and ephemeral values differ between plan and apply.
+func planSecretRefs(ctx context.Context, r *kindResource[*api.Secret], c change[*api.Secret]) tftypes.Value {
+	// secretData.plan has run before, and leaves the hash known only if the version stays.
+	if hcl.IsSet(c.plan["hash"]) {
+		return c.prior[refsAttribute]
+	}
 
-	refs := hcl.Attributes{}
-	for _, key := range keys {
-		refs[key] = hcl.NewString(api.FormatContentKey(o.GetMeta().Name, key, version))
+	data, binary := c.config[dataWO], c.config[binaryDataWO]
+	hasKnownKeys := data.IsKnown() && binary.IsKnown() && areKnown(c.config, []string{"generate", dataWOVersion})
+	isNew := c.prior == nil || formatID(&c.planned.Meta) != formatID(&c.previous.Meta)
+
+	if isNew || !hasKnownKeys || !r.cluster.hasClient() {
+		return newUnknownStringMap()
+	}
+
+	secret := &api.Secret{Meta: c.planned.Meta, Spec: api.Clone(c.planned.Spec)}
+	secretData{}.complete(secret, c.plan, c.prior, c.config)
+
+	stored, err := r.dryRun(ctx, secret)
+	if err != nil {
+		return newUnknownStringMap() // checkWrite reports it
+	}
+
+	refs := buildSecretRefs(stored)
+	previous := hcl.GetAttributes(c.prior[refsAttribute])
+
+	for key, ref := range refs {
+		if !ref.Equal(previous[key]) || hasUnknownValue(key, data, binary) {
+			refs[key] = hcl.UnknownString()
+		}
 	}
 
 	return newStringMap(refs)
+}
+
+// hasUnknownValue reports whether the value of a key in one of the maps is known only after apply.
+func hasUnknownValue(key string, maps ...tftypes.Value) bool {
+	return slices.ContainsFunc(maps, func(m tftypes.Value) bool {
+		value, exists := hcl.GetAttributes(m)[key]
+		return exists && !value.IsKnown()
+	})
+}
+
+func buildSecretRefs(s *api.Secret) hcl.Attributes {
+	version := api.ContentCandidate{Hash: s.Spec.Hash, Keys: s.Effective.Keys, KeyVersions: s.Effective.KeyVersions}
+	return buildRefs(s.Meta.Name, version)
+}
+
+// buildRefs returns the references to the keys of a config or secret.
+func buildRefs(name string, version api.ContentCandidate) hcl.Attributes {
+	refs := hcl.Attributes{}
+	for _, key := range version.Keys {
+		refs[key] = hcl.NewString(api.FormatContentKey(name, key, version.VersionOfKey(key)))
+	}
+
+	return refs
 }

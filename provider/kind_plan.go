@@ -15,6 +15,7 @@ import (
 // change is the planned change of a resource, as attributes and as the objects that they declare.
 type change[O api.Any] struct {
 	plan, prior       hcl.Attributes // prior is nil for a new resource
+	config            hcl.Attributes // unlike the plan, it has the write-only values
 	planned, previous O
 	unknown           unknownPaths // in the plan
 }
@@ -63,7 +64,7 @@ func (r *kindResource[O]) ModifyPlan(
 	}
 
 	o, dec := r.readObject(plan)
-	c := change[O]{plan: plan, prior: prior, planned: o, previous: previous, unknown: dec.Unknown}
+	c := change[O]{plan: plan, prior: prior, config: config, planned: o, previous: previous, unknown: dec.Unknown}
 	r.planComputed(c)
 
 	if m := r.computedMap; m != nil {

@@ -185,6 +185,7 @@ func TestReleases(t *testing.T) {
 
 	t.Run("planned digests", func(t *testing.T) { testPlannedDigests(t, c, registry) })
 	t.Run("deploy after the plan", func(t *testing.T) { testDeployAfterPlan(t, c, registry) })
+	t.Run("one changed key", func(t *testing.T) { testOneChangedKey(t, c) })
 	t.Run("refs of a config", func(t *testing.T) { testConfigRefs(t, c) })
 	t.Run("revision", func(t *testing.T) { testRevision(t, c, registry) })
 	t.Run("reverts", func(t *testing.T) { testReverts(t, c) })
@@ -293,13 +294,53 @@ func testConfigRefs(t *testing.T, c *cluster) {
 		refs := hcl.GetAttributes(planned["refs"])
 		ref := refs["beta"]
 
-		key, _ := refs.GetString("beta")
-		if got := planned["ref"]; !got.Equal(newString(strings.Replace(key, "/beta", "", 1))) {
-			t.Errorf("got the ref %v, want the name and the version of %q", got, key)
+		hash := api.ConfigSpec{Data: map[string]string{"beta": value}}.Hash("config/flags")
+		if got := planned["ref"]; !got.Equal(newString("flags@" + hash)) {
+			t.Errorf("got the ref %v, want the name and the version %s", got, hash)
 		}
 
 		flags.converge(config)
 		app.converge(attrs{"image": newString("flagged:1"), "configs": newSingleMap("BETA", ref)})
+	}
+}
+
+// testOneChangedKey checks that a plan changes only the reference to the key that changes.
+func testOneChangedKey(t *testing.T, c *cluster) {
+	for kind, attribute := range map[string]string{"clusterd_config": "data", "clusterd_secret": "data_wo"} {
+		resource := newReleasedResource(t, c, kind, "one-key")
+		declare := func(others attrs) attrs {
+			values := map[string]tftypes.Value{"kept": newString("same")}
+			maps.Copy(values, others)
+
+			return attrs{attribute: tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, values)}
+		}
+
+		resource.converge(declare(attrs{"level": newString("")}))
+
+		for _, step := range []struct {
+			changed string
+			others  attrs
+		}{
+			{"level", attrs{"level": hcl.UnknownString()}},
+			{"level", attrs{"level": newString("debug")}},
+			{"added", attrs{"level": newString("debug"), "added": newString("same")}},
+			{"level", attrs{"added": newString("same")}},
+		} {
+			config := declare(step.others)
+			before := hcl.GetAttributes(resource.state["refs"])
+			planned := resource.planChange(config)
+			refs := hcl.GetAttributes(planned["refs"])
+
+			for _, key := range []string{"kept", "level", "added"} {
+				if isSame := refs[key].Equal(before[key]); isSame == (key == step.changed) {
+					t.Errorf("%s: got the refs %v after %v, want only %s changed", kind, refs, before, step.changed)
+				}
+			}
+
+			if config[attribute].IsFullyKnown() {
+				resource.applyPlan(planned, config)
+			}
+		}
 	}
 }
 

@@ -27,8 +27,9 @@ import (
 // compute the hash.
 func newSecret() resource.Resource {
 	return &kindResource[*api.Secret]{
-		kind:     api.Secrets,
-		hclNames: map[string]string{"data": dataWO, "binary_data": binaryDataWO, "keys": "-"}, // "-": no attribute
+		kind: api.Secrets,
+		// "-" means no attribute.
+		hclNames: map[string]string{"data": dataWO, "binary_data": binaryDataWO, "keys": "-", "key_versions": "-"},
 		options: map[string]schema.Attribute{
 			"wait": waitForApps,
 			dataWO: schema.MapAttribute{
@@ -153,8 +154,6 @@ func compareVersion(name string, prior, config hcl.Attributes) versionChange {
 }
 
 // complete adds the configured values to o during apply, if the plan has left the hash unknown for a new version.
-//
-//nolint:unused // used as a writeOnlyHandler; the linter does not follow it through generics
 func (secretData) complete(o *api.Secret, plan, prior, config hcl.Attributes) {
 	if hcl.IsSet(plan["hash"]) {
 		return // the version stays

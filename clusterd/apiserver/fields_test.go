@@ -242,14 +242,14 @@ var fieldClasses = map[string]fieldClass{
 	"RouteCORS.origins methods headers expose credentials max_age": harmless("it changes only responses of the route"),
 	"RouteRetry.attempts statuses timeout backoff":                 bounded("at most 10 retries"),
 
-	"ConfigSpec.data":          charged(api.QuotaObjectBytes, "config", `"data": {"a": "`+bulk+`"}`),
-	"ConfigSpec.binary_data":   charged(api.QuotaObjectBytes, "config", `"binary_data": {"b": "`+bulk+`"}`),
-	"SecretSpec.data":          charged(api.QuotaObjectBytes, "secret", `"data": {"a": "`+bulk+`"}`),
-	"SecretSpec.binary_data":   charged(api.QuotaObjectBytes, "secret", `"binary_data": {"b": "`+bulk+`"}`),
-	"SecretSpec.hash":          harmless("it names a version of the same secret"),
-	"SecretSpec.keys":          harmless("a write must not set it"),
-	"Generate.length":          charged(api.QuotaObjectBytes, "secret", `"generate": {`+generateKeys(150)+`}`),
-	"Generate.charset version": harmless("it changes only the team's own value"),
+	"ConfigSpec.data":              charged(api.QuotaObjectBytes, "config", `"data": {"a": "`+bulk+`"}`),
+	"ConfigSpec.binary_data":       charged(api.QuotaObjectBytes, "config", `"binary_data": {"b": "`+bulk+`"}`),
+	"SecretSpec.data":              charged(api.QuotaObjectBytes, "secret", `"data": {"a": "`+bulk+`"}`),
+	"SecretSpec.binary_data":       charged(api.QuotaObjectBytes, "secret", `"binary_data": {"b": "`+bulk+`"}`),
+	"SecretSpec.hash":              harmless("it names a version of the same secret"),
+	"SecretSpec.keys key_versions": harmless("a write must not set it"),
+	"Generate.length":              charged(api.QuotaObjectBytes, "secret", `"generate": {`+generateKeys(150)+`}`),
+	"Generate.charset version":     harmless("it changes only the team's own value"),
 }
 
 const ordinalVolume = `"mounts": {"/d": {"volume": "data", "size": "600Mi"}}`

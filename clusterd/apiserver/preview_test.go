@@ -394,6 +394,33 @@ func TestPlansConfirmNoGuess(t *testing.T) {
 	})
 }
 
+// TestVersionsOfKeysConfirmNoGuess checks that nobody can get the version of a password by storing it elsewhere: in
+// another key, secret, namespace or cluster.
+func TestVersionsOfKeysConfirmNoGuess(t *testing.T) {
+	versions := map[string]bool{}
+
+	for range 2 {
+		bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+			put(t, s, "/v1/namespaces/shop", `{"spec":{}}`, 201)
+
+			for _, id := range [][2]string{{"default", "a"}, {"default", "b"}, {"shop", "a"}} {
+				secret := must(client.Of(c, api.Secrets).Put(t.Context(), &api.Secret{
+					Meta: api.Meta{Namespace: id[0], Name: id[1]},
+					Spec: api.SecretSpec{Data: map[string]string{"pin": "1234", "same": "1234"}},
+				}))(t)
+
+				for _, version := range secret.Effective.KeyVersions {
+					versions[version] = true
+				}
+			}
+		})
+	}
+
+	if len(versions) != 12 {
+		t.Errorf("got %d different versions of one value, want 12", len(versions))
+	}
+}
+
 // TestHashNamesOnlyOwnVersions checks that a hash cannot spell the name of another secret's version, which would
 // let a planner compare secrets.
 func TestHashNamesOnlyOwnVersions(t *testing.T) {

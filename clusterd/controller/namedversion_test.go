@@ -3,6 +3,7 @@ package controller
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
@@ -214,5 +215,142 @@ func TestSecretIsHeldByKey(t *testing.T) {
 		install("db", second)
 		tc.waitForVersion("whole", "secret/api", second)
 		tc.waitForVersion("web", "secret/api", second)
+	})
+}
+
+// writeKeys writes the secret api, and returns the references to its keys, each with its own version.
+func (tc *testCluster) writeKeys(data map[string]string) map[string]string {
+	tc.writeSecret(data)
+
+	secret, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "api")
+	if err != nil {
+		tc.t.Fatal(err)
+	}
+
+	refs := map[string]string{}
+	for i, key := range secret.Effective.Keys {
+		refs[key] = api.FormatContentKey("api", key, secret.Effective.KeyVersions[i])
+	}
+
+	time.Sleep(3 * time.Minute) // rollouts end, and unused versions are removed
+
+	return refs
+}
+
+// listPodUIDs returns the pods of an app.
+func (tc *testCluster) listPodUIDs(app string) (uids []string) {
+	pods, _, err := client.Of(tc.client, api.Pods).List(tc.ctx, tc.ns, client.Filter{"app": {app}})
+	if err != nil {
+		tc.t.Fatal(err)
+	}
+
+	for _, pod := range pods {
+		uids = append(uids, pod.Meta.UID)
+	}
+
+	return uids
+}
+
+func TestOnlyUsersOfAChangedKeyRestart(t *testing.T) {
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		refs := tc.writeKeys(map[string]string{"a": "1", "b": "1"})
+		uses := map[string]string{
+			"named":    fmt.Sprintf(`"secrets":{"A":%q}`, refs["a"]),
+			"followed": `"secrets":{"A":"api/a"}`,
+			"mixed":    fmt.Sprintf(`"secrets":{"A":%q,"B":"api/b"}`, refs["a"]),
+			"mounted":  `"mounts":{"/keys":{"secret":"api"}}`,
+		}
+
+		for app, use := range uses {
+			tc.rollOut(app, `{"image":"good:1",`+use+`}`, time.Minute)
+		}
+
+		for _, step := range []struct {
+			data     map[string]string
+			restarts []string
+		}{
+			{map[string]string{"a": "1", "b": "2"}, []string{"mixed", "mounted"}},
+			{map[string]string{"a": "1", "b": "2", "c": "1"}, []string{"mounted"}},
+			{map[string]string{"a": "1", "b": "2"}, []string{"mounted"}},
+			{map[string]string{"a": "2", "b": "2"}, []string{"followed", "mounted"}},
+		} {
+			before := map[string][]string{}
+			for app := range uses {
+				before[app] = tc.listPodUIDs(app)
+			}
+
+			tc.writeKeys(step.data)
+
+			for app := range uses {
+				got, want := !slices.Equal(tc.listPodUIDs(app), before[app]), slices.Contains(step.restarts, app)
+				if got != want {
+					tc.t.Errorf("%v: app %s has new pods: %t, want %t", step.data, app, got, want)
+				}
+			}
+		}
+
+		if got := tc.getApp("named").Status.Rollout.Number; got != 1 {
+			tc.t.Errorf("got %d rollouts of the app that names its version, want 1", got)
+		}
+
+		// Newer versions have its value, too. None of them may supersede the rollback.
+		pods := tc.listPodUIDs("named")
+		failed := tc.rollOut("named", `{"image":"bad:1",`+uses["named"]+`}`, 10*time.Minute)
+		tc.requirePhase(failed, api.RolloutRolledBack)
+		time.Sleep(3 * time.Minute)
+
+		if st := tc.getApp("named").Status; !st.HasRolledBack() || !slices.Equal(tc.listPodUIDs("named"), pods) {
+			tc.t.Errorf("got the rollout %+v, want a rollback that keeps the pods", st.Rollout)
+		}
+	})
+}
+
+func TestOnlyAChangedKeyIsHeld(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		const job = `{"image":"good:1","secrets":{"T":%q}}`
+
+		refs := tc.writeKeys(map[string]string{"db": "1", "other": "1"})
+		tc.runJob("setup", fmt.Sprintf(job, refs["db"]), time.Minute)
+		tc.rollOut("web", `{"image":"good:1","secrets":{"D":"api/db","O":"api/other"}}`, time.Minute)
+
+		requireHeld := func(pods []string, want bool) {
+			tc.t.Helper()
+
+			waits := tc.getApp("web").Status.SecretWaits
+			if isSame := slices.Equal(tc.listPodUIDs("web"), pods); isSame != want || (len(waits) > 0) != want {
+				tc.t.Fatalf("got the same pods: %t, and the waits %v, want held: %t", isSame, waits, want)
+			}
+		}
+
+		// The job does not run again for these, so a hold would never end.
+		for _, other := range []string{"2", "3", "4"} {
+			pods := tc.listPodUIDs("web")
+			tc.writeKeys(map[string]string{"db": "1", "other": other})
+			requireHeld(pods, false)
+		}
+
+		pods := tc.listPodUIDs("web")
+		refs = tc.writeKeys(map[string]string{"db": "2", "other": "4"})
+		requireHeld(pods, true)
+
+		tc.runJob("setup", fmt.Sprintf(job, refs["db"]), time.Minute)
+		time.Sleep(3 * time.Minute)
+		requireHeld(pods, false)
+	})
+}
+
+func TestJobKeepsOneVersionWithItsKey(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		ref := tc.writeKeys(map[string]string{"a": "1", "b": "1"})["a"]
+		tc.applyJob("report", fmt.Sprintf(`{"image":"good:1","schedule":"0 0 1 6 *","secrets":{"A":%q}}`, ref))
+
+		tc.writeKeys(map[string]string{"a": "1", "b": "2"})
+		tc.writeKeys(map[string]string{"a": "1", "b": "3"})
+		tc.writeKeys(map[string]string{"a": "2", "b": "3"})
+
+		versions, _, err := client.Of(tc.client, api.Contents).List(tc.ctx, tc.ns, nil)
+		if err != nil || len(versions) != 2 {
+			tc.t.Errorf("%d versions are kept (%v), want the named and the current one", len(versions), err)
+		}
 	})
 }

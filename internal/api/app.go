@@ -236,7 +236,7 @@ func (s AppSpec) defaultSurge() Count {
 }
 
 // Revision returns a short hash of everything that requires new pods when it changes: the
-// template, the versions of configs and secrets, and the time of the last requested restart.
+// template, the versions of the keys that it uses, and the time of the last requested restart.
 // The size of volumes of ordinals is left out, because these grow without a restart. Call it
 // on an effective spec.
 func (s AppSpec) Revision(contents map[string]string, restarted time.Time) string {

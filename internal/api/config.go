@@ -19,7 +19,7 @@ var Configs = &Kind[*Config]{
 	Plural:  "configs",
 	Aliases: []string{"config", "cfg"},
 	Scope:   Namespaced,
-	Doc:     "Texts for containers, by key. Containers get them as environment variables (configs), files (files) or a directory (mounts). A change rolls out the apps that use the config, unless they name a version. If that rollout fails, they get the previous texts back.",
+	Doc:     "Texts for containers, by key. Containers get them as environment variables (configs), files (files) or a directory (mounts). A change rolls out the apps that use a changed key, unless they name a version. If that rollout fails, they get the previous texts back.",
 	Columns: []Column[*Config]{
 		{Name: "KEYS", Of: func(c *Config) string { return dash(strings.Join(c.Effective.Keys(), ",")) }},
 		{Name: "HASH", Of: func(c *Config) string { return dash(c.Status.Hash) }},
@@ -71,15 +71,27 @@ func (s ConfigSpec) Hash(of string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
+// listKeyVersions returns the version of each key, in the order of Keys. of names the config, as in config/web.
+func (s ConfigSpec) listKeyVersions(of string) (versions []string) {
+	for _, key := range s.Keys() {
+		// Base64 text has another version as binary data than as a text, because pods get other bytes.
+		sum := sha256.Sum256([]byte(of + "/" + key + "\x00" + s.Data[key] + "\x00" + s.BinaryData[key]))
+		versions = append(versions, hex.EncodeToString(sum[:8]))
+	}
+
+	return versions
+}
+
 // Content returns the version of a config with this spec, as it is stored. of names the config, as in config/web.
 func (s ConfigSpec) Content(of string) ContentSpec {
 	return ContentSpec{
-		Of:         of,
-		Hash:       s.Hash(of),
-		Keys:       s.Keys(),
-		BinaryKeys: sortedKeys(s.BinaryData),
-		Data:       MergeData(s.Data, s.BinaryData),
-		Footprint:  MeasureData(s.Data, s.BinaryData),
+		Of:          of,
+		Hash:        s.Hash(of),
+		Keys:        s.Keys(),
+		KeyVersions: s.listKeyVersions(of),
+		BinaryKeys:  sortedKeys(s.BinaryData),
+		Data:        MergeData(s.Data, s.BinaryData),
+		Footprint:   MeasureData(s.Data, s.BinaryData),
 	}
 }
 

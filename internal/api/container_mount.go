@@ -77,7 +77,7 @@ func ContentKey(ref string) (name, key, version string) {
 	return name, key, version
 }
 
-// FormatContentKey returns the reference to a key in one version of a config or secret.
+// FormatContentKey returns the reference to one version of a key of a config or secret.
 func FormatContentKey(name, key, version string) string { return name + "/" + key + "@" + version }
 
 var (

@@ -42,7 +42,7 @@ func TestMountValidation(t *testing.T) {
 			"",
 		},
 		{`"/d": {"config": "a", "volume": "v"}`, ``, `mounts["/d"]: set exactly one of`},
-		{`"/d": {"config": "a/key"}`, ``, `mounts["/d"].config: "a/key" is not valid`},
+		{`"/d": {"config": "a/key"}`, ``, `mounts["/d"].config: is not valid`},
 		{`"/d": {"secret": "a", "mode": "4755"}`, ``, `mounts["/d"].mode: "4755" is not valid`},
 		{`"/d": {"secret": "a", "owner": "1"}`, ``, `mounts["/d"].owner: cannot be set for a config or secret`},
 		{`"/d": {"secret": "a", "read_only": false}`, ``, `mounts["/d"].read_only: cannot be false`},

@@ -31,14 +31,15 @@ type Content Derived[ContentSpec, ContentStatus]
 
 // ContentSpec is written by the API server when a config or secret changes. It is immutable.
 type ContentSpec struct {
-	Of         string              `json:"of" doc:"Config or secret of this version: config/web or secret/db."`
-	Hash       string              `json:"hash" doc:"Identifier of the version. The hash of a secret reveals nothing about its values."`
-	Keys       []string            `json:"keys,omitempty" doc:"Keys of the version."`
-	BinaryKeys []string            `json:"binary_keys,omitempty" doc:"Keys with binary data."`
-	Data       map[string]string   `json:"data,omitempty" doc:"Texts by key, and binary data as base64 text. Only for configs: the values of secrets are in no object."`
-	Generate   map[string]Generate `json:"generate,omitempty" doc:"Keys of a secret with generated values, and how they were generated."`
-	Size       Memory              `json:"size,omitempty" doc:"Size of the values of a secret, rounded up to 4Ki. It counts towards the quota."`
-	Footprint  Footprint           `json:"footprint,omitzero" doc:"What the version takes on a node, in multiples of 4Ki."`
+	Of          string              `json:"of" doc:"Config or secret of this version: config/web or secret/db."`
+	Hash        string              `json:"hash" doc:"Identifier of the version. The hash of a secret reveals nothing about its values."`
+	Keys        []string            `json:"keys,omitempty" doc:"Keys of the version."`
+	KeyVersions []string            `json:"key_versions,omitempty" doc:"Version of each key, in the order of keys. It changes only with the value. That of a secret reveals nothing about it."`
+	BinaryKeys  []string            `json:"binary_keys,omitempty" doc:"Keys with binary data."`
+	Data        map[string]string   `json:"data,omitempty" doc:"Texts by key, and binary data as base64 text. Only for configs: the values of secrets are in no object."`
+	Generate    map[string]Generate `json:"generate,omitempty" doc:"Keys of a secret with generated values, and how they were generated."`
+	Size        Memory              `json:"size,omitempty" doc:"Size of the values of a secret, rounded up to 4Ki. It counts towards the quota."`
+	Footprint   Footprint           `json:"footprint,omitzero" doc:"What the version takes on a node, in multiples of 4Ki."`
 }
 
 // SplitData returns the texts and the binary data among the values of the version.
@@ -135,45 +136,45 @@ type ContentUse struct {
 	Key    string // empty for a mount, which has all keys
 	At     string // field with the reference, such as secrets.DATABASE_URL
 	IsFile bool   // otherwise it must be text
-	// Version is the hash of the version that the template names. Without one, pods follow the current version.
+	// Version is what the reference names: the version of its key, or the hash of a whole version. Without one, pods
+	// follow the current version.
 	Version string
 }
 
 // Noun returns the config or secret as messages name it, such as "secret db".
 func (u ContentUse) Noun() string { return strings.Replace(u.Of, "/", " ", 1) }
 
-// ContentUses returns the references of a template to configs and secrets, in a fixed order. A pod
-// has one version of each, so the version of one reference also applies to those that name none.
-func (t PodTemplate) ContentUses() []ContentUse {
-	uses := t.listDeclaredUses()
-	versioned := findVersionedUses(uses)
-
-	for i, use := range uses {
-		uses[i].Version = versioned[use.Of].Version
+// FindNamedUse returns the first use that names a version, or nil.
+func FindNamedUse(uses []ContentUse) *ContentUse {
+	if i := slices.IndexFunc(uses, func(u ContentUse) bool { return u.Version != "" }); i >= 0 {
+		return &uses[i]
 	}
 
-	return uses
+	return nil
 }
 
-// FollowedUses returns the references to a config or secret such as config/web, if the pods follow its
-// current version. It returns none if the template names a version.
+// UsesOf returns the references to one config or secret, such as config/web.
+func (t PodTemplate) UsesOf(of string) []ContentUse {
+	return slices.DeleteFunc(t.ContentUses(), func(u ContentUse) bool { return u.Of != of })
+}
+
+// FollowedUses returns the references to a config or secret such as config/web, if the pods get each of its
+// versions. It returns none if the template names a version.
 func (t PodTemplate) FollowedUses(of string) []ContentUse {
-	return slices.DeleteFunc(t.ContentUses(), func(u ContentUse) bool { return u.Of != of || u.Version != "" })
+	if t.UsedContents()[of] {
+		return nil
+	}
+
+	return t.UsesOf(of)
 }
 
-// NamedVersion returns the version of a config or secret such as config/web that the template names, or "".
-func (t PodTemplate) NamedVersion(of string) string { return t.UsedContents()[of] }
-
-// UsedContents returns the configs and secrets of ContentUses, each with the version that the template names, or "".
+// UsedContents returns the configs and secrets of ContentUses, each with whether a reference names a version.
 // It is much faster, because it needs neither an order nor field paths.
-func (t PodTemplate) UsedContents() map[string]string {
-	versions := map[string]string{}
+func (t PodTemplate) UsedContents() map[string]bool {
+	isNamed := map[string]bool{}
 	add := func(prefix, ref string) {
 		if name, _, version := ContentKey(ref); ref != "" {
-			// A reference without a version must not erase the version that another one names.
-			if _, isKnown := versions[prefix+name]; !isKnown || version != "" {
-				versions[prefix+name] = version
-			}
+			isNamed[prefix+name] = isNamed[prefix+name] || version != ""
 		}
 	}
 
@@ -199,29 +200,24 @@ func (t PodTemplate) UsedContents() map[string]string {
 		}
 	}
 
-	return versions
+	return isNamed
 }
 
-// findVersionedUses returns the first use with a version, by config or secret.
-func findVersionedUses(uses []ContentUse) map[string]ContentUse {
-	first := map[string]ContentUse{}
-	for _, use := range slices.Backward(uses) {
-		if use.Version != "" {
-			first[use.Of] = use
-		}
-	}
-
-	return first
-}
-
-// validateVersions rejects references to different versions of one config or secret.
+// validateVersions rejects references to different versions of one key, or of one mounted config or secret.
 func (t PodTemplate) validateVersions() error {
-	uses := t.listDeclaredUses()
-	versioned := findVersionedUses(uses)
-
 	var errs Errors
-	for _, use := range uses {
-		if first := versioned[use.Of]; use.Version != "" && use.Version != first.Version {
+
+	firstUses := map[[2]string]ContentUse{}
+
+	for _, use := range t.ContentUses() {
+		if use.Version == "" {
+			continue
+		}
+
+		id := [2]string{use.Of, use.Key}
+		if first, exists := firstUses[id]; !exists {
+			firstUses[id] = use
+		} else if use.Version != first.Version {
 			errs.Addf(
 				use.At,
 				"names another version of %s than %s: a pod has only one version, so use the same in both",
@@ -234,8 +230,8 @@ func (t PodTemplate) validateVersions() error {
 	return errs.Err()
 }
 
-// listDeclaredUses returns the references of a template, each with the version that it names itself.
-func (t PodTemplate) listDeclaredUses() []ContentUse {
+// ContentUses returns the references of a template to configs and secrets, in a fixed order.
+func (t PodTemplate) ContentUses() []ContentUse {
 	uses := t.appendContentUses(nil, "")
 
 	for _, name := range sortedKeys(t.Init) {
@@ -262,10 +258,11 @@ func (t PodTemplate) listDeclaredUses() []ContentUse {
 // a version, a key of the secret is held, or the pods fall back to an earlier one because the declared version
 // was deleted or lacks a key.
 type ContentCandidate struct {
-	Hash       string
-	Keys       []string // sorted
-	BinaryKeys []string // the keys among them that cannot be used as text, sorted
-	Footprint  Footprint
+	Hash        string
+	Keys        []string // sorted
+	KeyVersions []string // in the order of Keys
+	BinaryKeys  []string // the keys among them that cannot be used as text, sorted
+	Footprint   Footprint
 	// Declared reports that this is the current version of an existing config or secret, or stands in for it.
 	Declared bool
 
@@ -275,7 +272,29 @@ type ContentCandidate struct {
 
 // Candidate returns the version as one that pods may use.
 func (s ContentSpec) Candidate() ContentCandidate {
-	return ContentCandidate{Hash: s.Hash, Keys: s.Keys, BinaryKeys: s.BinaryKeys, Footprint: s.Footprint}
+	return ContentCandidate{
+		Hash:        s.Hash,
+		Keys:        s.Keys,
+		KeyVersions: s.KeyVersions,
+		BinaryKeys:  s.BinaryKeys,
+		Footprint:   s.Footprint,
+	}
+}
+
+// VersionOfKey returns the version of a key. For any other key, such as the empty one of a mount, it is the hash.
+func (c ContentCandidate) VersionOfKey(key string) string {
+	if i, exists := slices.BinarySearch(c.Keys, key); exists && i < len(c.KeyVersions) {
+		return c.KeyVersions[i]
+	}
+
+	return c.Hash
+}
+
+// HasVersions reports whether this version has all the versions that uses name.
+func (c ContentCandidate) HasVersions(uses ...ContentUse) bool {
+	return !slices.ContainsFunc(uses, func(u ContentUse) bool {
+		return u.Version != "" && u.Version != c.Hash && u.Version != c.VersionOfKey(u.Key)
+	})
 }
 
 // Satisfies reports whether pods with the use can use the version.
@@ -308,7 +327,7 @@ type ResolvedContents struct {
 }
 
 // ResolveContents selects a version of each config and secret that a template references: the
-// candidate that the template names, or else the first one with all referenced keys.
+// first candidate with the versions that the template names, or else the first one with all referenced keys.
 // listCandidates gets the uses of one, and returns its versions in the order of preference: the declared one first.
 func ResolveContents(t PodTemplate, listCandidates func([]ContentUse) []ContentCandidate) (r ResolvedContents) {
 	footprints := map[string]Footprint{}
@@ -317,7 +336,7 @@ func ResolveContents(t PodTemplate, listCandidates func([]ContentUse) []ContentC
 		first := uses[0]
 		candidates := listCandidates(uses)
 
-		if first.Version != "" {
+		if FindNamedUse(uses) != nil {
 			r.resolveNamed(uses, candidates)
 		} else {
 			r.resolveUnnamed(uses, candidates)
@@ -360,24 +379,42 @@ func GroupUses(uses []ContentUse) (groups [][]ContentUse) {
 	return groups
 }
 
-// resolveNamed selects the version that a template names. uses are its references to one config or secret.
+// resolveNamed selects the first candidate with the versions that a template names. uses are its references to one
+// config or secret.
 func (r *ResolvedContents) resolveNamed(uses []ContentUse, candidates []ContentCandidate) {
-	first := uses[0]
+	// Each use narrows the choice, so the error is at the first one that no version has together with those before it.
+	left := slices.Clone(candidates)
+	for _, use := range uses {
+		left = slices.DeleteFunc(left, func(c ContentCandidate) bool { return !c.HasVersions(use) })
+		if len(left) == 0 && use.Version != "" {
+			r.addMissing(use, "has no version "+use.Version, "apply its resource again")
+			return
+		}
+	}
 
-	i := slices.IndexFunc(candidates, func(c ContentCandidate) bool { return c.Hash == first.Version })
-	if i < 0 {
-		r.addMissing(first, "has no version "+first.Version, "apply its resource again")
+	chosen := slices.IndexFunc(left, func(c ContentCandidate) bool { return c.findUnsatisfied(uses) == nil })
+	if chosen < 0 {
+		use := *left[0].findUnsatisfied(uses)
+		problem, fix := left[0].explainUnsatisfied(use)
+		r.addMissing(use, "in version "+left[0].Hash+" "+problem, fix)
+
 		return
 	}
 
-	if use := candidates[i].findUnsatisfied(uses); use != nil {
-		problem, fix := candidates[i].explainUnsatisfied(*use)
-		r.addMissing(*use, "in version "+first.Version+" "+problem, fix)
+	r.choose(uses[0].Of, left[chosen])
+}
 
-		return
+// choose records the version of a config or secret that pods get.
+func (r *ResolvedContents) choose(of string, version ContentCandidate) {
+	putEntry(&r.Contents, of, version.Hash)
+
+	if version.hasInstaller {
+		putEntry(&r.Released, of, version.Hash)
 	}
 
-	putEntry(&r.Contents, first.Of, first.Version)
+	if version.wait != nil {
+		putEntry(&r.Waits, of, *version.wait)
+	}
 }
 
 // addMissing records why pods cannot run, unless there is an earlier reason.
@@ -414,15 +451,9 @@ func (r *ResolvedContents) resolveUnnamed(uses []ContentUse, candidates []Conten
 	}
 
 	of, version := uses[0].Of, candidates[chosen]
-	putEntry(&r.Contents, of, version.Hash)
+	r.choose(of, version)
 
-	if version.hasInstaller {
-		putEntry(&r.Released, of, version.Hash)
-	}
-
-	if version.wait != nil {
-		putEntry(&r.Waits, of, *version.wait)
-	} else if version.Declared {
+	if version.Declared && version.wait == nil {
 		putEntry(&r.Followed, of, version.Hash)
 	}
 

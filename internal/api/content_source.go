@@ -1,6 +1,9 @@
 package api
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // ContentSource gives access to the configs and secrets of a namespace, and to their versions. A version is an
 // immutable Content, identified by its hash. The maps have such hashes by config/NAME or secret/NAME, which is also the
@@ -15,17 +18,26 @@ type ContentSource struct {
 	ListVersions func(of string) []*Content
 }
 
-// Resolve finds the versions for the pods of a template. Unless the template names a version, the order of preference
-// is: the released version of a held key, the declared (current) one, those of the app's complete rollouts and of its
-// current one, and the one at which the config or secret was deleted. A version that lacks a needed key is skipped.
+// Resolve finds the versions for the pods of a template. The order of preference is: the released version of a held
+// key, the declared (current) one, those of the app's complete rollouts and of its current one, and the one at which
+// the config or secret was deleted. A version is skipped if it lacks a needed key, or a named version.
 func (s ContentSource) Resolve(t PodTemplate) ResolvedContents {
 	return ResolveContents(t, func(uses []ContentUse) []ContentCandidate {
 		of := uses[0].Of
-		if uses[0].Version != "" {
-			return s.findVersion(of, uses[0].Version)
+		versions := s.ListVersions(of)
+
+		// All versions with the named values are equal to these pods. The app keeps the one that it has, because
+		// another would start a rollout. The last healthy one is first, so that a rollback finds it before and after.
+		if !slices.ContainsFunc(uses, func(u ContentUse) bool { return u.Version == "" }) {
+			var running []ContentCandidate
+			if s.App != nil {
+				running = s.findVersion(of, Deref(s.App.Status.LastHealthy()).Contents[of])
+				running = append(running, s.findVersion(of, s.App.Status.Rollout.Contents[of])...)
+			}
+
+			return append(running, ListNewestFirst(versions)...)
 		}
 
-		versions := s.ListVersions(of)
 		candidates := s.findDeclared(of, uses, versions)
 
 		if s.App != nil {
@@ -42,8 +54,46 @@ func (s ContentSource) Resolve(t PodTemplate) ResolvedContents {
 			candidates = append(candidates, v.Spec.Candidate())
 		}
 
+		if FindNamedUse(uses) != nil {
+			candidates = append(candidates, ListNewestFirst(versions)...)
+		}
+
 		return candidates
 	})
+}
+
+// ListNewestFirst returns the versions of a config or secret in a fixed order.
+func ListNewestFirst(versions []*Content) (candidates []ContentCandidate) {
+	for _, v := range slices.SortedFunc(slices.Values(versions), func(a, b *Content) int {
+		return cmp.Or(b.Meta.CreatedAt.Compare(a.Meta.CreatedAt), cmp.Compare(a.Spec.Hash, b.Spec.Hash))
+	}) {
+		candidates = append(candidates, v.Spec.Candidate())
+	}
+
+	return candidates
+}
+
+// ListUsedKeys returns the versions of the keys that a template uses, by config/NAME/KEY or secret/NAME/KEY.
+// contents has the versions that its pods get. Pods with equal results get equal values.
+func (s ContentSource) ListUsedKeys(t PodTemplate, contents map[string]string) (keys map[string]string) {
+	for _, uses := range GroupUses(t.ContentUses()) {
+		of := uses[0].Of
+
+		version := ContentCandidate{Hash: contents[of]}
+		if stored := s.findVersion(of, contents[of]); stored != nil {
+			version = stored[0]
+		}
+
+		if of == secretPrefix+t.PullAuth && slices.Contains(version.Keys, PullRegistryKey) {
+			uses = append(uses, ContentUse{Key: PullRegistryKey})
+		}
+
+		for _, use := range uses {
+			putEntry(&keys, of+"/"+use.Key, version.VersionOfKey(use.Key))
+		}
+	}
+
+	return keys
 }
 
 // findVersion returns a version if it exists.
@@ -98,9 +148,13 @@ func (s ContentSource) applyHold(
 			r.Version = r.FailedVersion
 		}
 
-		// Pods that need a new key cannot use the released version.
+		// Pods that need a new key, or name a new value, cannot use the released version.
 		held := s.findVersion(uses[0].Of, r.Version)
-		if r.Version == current.Hash || held == nil || held[0].findUnsatisfied(uses) != nil {
+		if held == nil || held[0].findUnsatisfied(uses) != nil || !held[0].HasVersions(uses...) {
+			continue
+		}
+
+		if held[0].VersionOfKey(r.Key) == current.VersionOfKey(r.Key) { // only other keys have changed
 			continue
 		}
 

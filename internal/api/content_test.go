@@ -156,11 +156,12 @@ func TestBinaryDataAsVariable(t *testing.T) {
 
 func TestNamedVersions(t *testing.T) {
 	const first, second = "1111111111111111", "2222222222222222"
+	const a, b1, b2 = "aaaaaaaaaaaaaaaa", "b1b1b1b1b1b1b1b1", "b2b2b2b2b2b2b2b2"
 
 	candidates := func([]ContentUse) []ContentCandidate {
 		return []ContentCandidate{
-			{Hash: second, Keys: []string{"a", "b", "new"}, Declared: true},
-			{Hash: first, Keys: []string{"a", "b"}},
+			{Hash: second, Keys: []string{"a", "b", "new"}, KeyVersions: []string{a, b2, a}, Declared: true},
+			{Hash: first, Keys: []string{"a", "b"}, KeyVersions: []string{a, b1}},
 		}
 	}
 
@@ -170,7 +171,10 @@ func TestNamedVersions(t *testing.T) {
 		"only in the file":  {"web/a", "web/b@" + first, first},
 		"a key it lacks":    {"web/new", "web/b@" + first, "in version " + first + " has no key new"},
 		"a missing version": {"web/a@3333333333333333", "web/b", "has no version 3333333333333333"},
-		"two versions":      {"web/a@" + first, "web/b@" + second, "names another version of config web than configs.A"},
+		"two versions":      {"web/b@" + b1, "web/b@" + b2, "names another version of config web than configs.A"},
+		"an unchanged key":  {"web/a@" + a, "web/b", second},
+		"an earlier key":    {"web/a@" + a, "web/b@" + b1, first},
+		"never together":    {"web/new@" + a, "web/b@" + b1, "has no version " + b1},
 		"not a version":     {"web/a@latest", "web/b", "is not valid"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -154,7 +154,7 @@ func (t PodTemplate) validateSources() error {
 	}
 
 	t.PullAuth = "" // not counted, because the namespace can add it to a pod that is already at the limit
-	for _, uses := range GroupUses(t.listDeclaredUses()) {
+	for _, uses := range GroupUses(t.ContentUses()) {
 		contents = append(contents, uses[0].At)
 	}
 

@@ -12,7 +12,7 @@ var Secrets = &Kind[*Secret]{
 	Plural:  "secrets",
 	Aliases: []string{"secret"},
 	Scope:   Namespaced,
-	Doc:     "Confidential values for containers, by key. Containers get them as environment variables (secrets) or files in memory (files, mounts). They are stored encrypted, only nodes with a pod that uses them can read them, and the API never returns them. A change rolls out the apps that use the secret, unless they name a version. If that rollout fails because of it, they get the previous values back, unless another app runs with the new ones.",
+	Doc:     "Confidential values for containers, by key. Containers get them as environment variables (secrets) or files in memory (files, mounts). They are stored encrypted, only nodes with a pod that uses them can read them, and the API never returns them. A change rolls out the apps that use a changed key, unless they name a version. If that rollout fails because of it, they get the previous values back, unless another app runs with the new ones.",
 	Columns: []Column[*Secret]{
 		{Name: "KEYS", Of: func(s *Secret) string { return dash(strings.Join(s.Status.Keys, ",")) }},
 		{Name: "HASH", Of: func(s *Secret) string { return dash(s.Spec.Hash) }},
@@ -27,11 +27,12 @@ type Secret Declared[SecretSpec, VersionedStatus]
 
 // SecretSpec declares the values, or refers to the version that has them.
 type SecretSpec struct {
-	Data       map[string]string   `json:"data,omitzero" writeOnly:"true" doc:"Values by key, such as url. At most 512 KiB in total, including binary_data. A write with data or binary_data, even if empty, removes the keys that it omits, unless it has hash. A write with neither keeps them. The values can only be written, not read. When the object is read, hash replaces them."`
-	BinaryData map[string]string   `json:"binary_data,omitzero" writeOnly:"true" doc:"Binary values by key, as base64 text, such as the contents of a keystore. Containers get the decoded bytes, and only as files. Like data, they are written together and cannot be read."`
-	Generate   map[string]Generate `json:"generate,omitempty" doc:"Values that the cluster generates, by key. A value is kept until its entry here changes."`
-	Hash       string              `json:"hash,omitempty" doc:"Version of the values, set by the cluster. It reveals nothing about them. A write with hash keeps the values of that version, or restores them, and adds those in data and binary_data. It is missing in a dry run with values by a caller who may not write the secret."`
-	Keys       []string            `json:"keys,omitempty" readOnly:"true" doc:"Only in effective: the keys of the version, sorted."`
+	Data        map[string]string   `json:"data,omitzero" writeOnly:"true" doc:"Values by key, such as url. At most 512 KiB in total, including binary_data. A write with data or binary_data, even if empty, removes the keys that it omits, unless it has hash. A write with neither keeps them. The values can only be written, not read. When the object is read, hash replaces them."`
+	BinaryData  map[string]string   `json:"binary_data,omitzero" writeOnly:"true" doc:"Binary values by key, as base64 text, such as the contents of a keystore. Containers get the decoded bytes, and only as files. Like data, they are written together and cannot be read."`
+	Generate    map[string]Generate `json:"generate,omitempty" doc:"Values that the cluster generates, by key. A value is kept until its entry here changes."`
+	Hash        string              `json:"hash,omitempty" doc:"Version of the values, set by the cluster. It reveals nothing about them. A write with hash keeps the values of that version, or restores them, and adds those in data and binary_data. It is missing in a dry run with values by a caller who may not write the secret."`
+	Keys        []string            `json:"keys,omitempty" readOnly:"true" doc:"Only in effective: the keys of the version, sorted."`
+	KeyVersions []string            `json:"key_versions,omitempty" readOnly:"true" doc:"Only in effective: the version of each key, in the order of keys. It reveals nothing about the value, and is missing if hash is."`
 }
 
 // Generate declares how the cluster generates a value.
@@ -60,6 +61,10 @@ func (s SecretSpec) Validate() error {
 	var errs Errors
 	if len(s.Keys) > 0 {
 		errs.Addf("keys", "is set by the cluster: remove it")
+	}
+
+	if len(s.KeyVersions) > 0 {
+		errs.Addf("key_versions", "is set by the cluster: remove it")
 	}
 
 	errs.Add("", checkData(s.Data, s.BinaryData))

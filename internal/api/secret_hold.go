@@ -6,8 +6,8 @@ import (
 )
 
 // ReleasedKey is the version of a secret that pods get for one key, if they name none. Only a key with an installer has
-// one: a stateful app, or a job without a schedule, that names a version. The key is held while the secret has another
-// version, so a write starts the hold. That is how a database gets a password before its clients, see decision 6.
+// one: a stateful app, or a job without a schedule, that names a version. The key is held while it has another
+// value, so a write starts the hold. That is how a database gets a password before its clients, see decision 6.
 type ReleasedKey struct {
 	Key           string `json:"key" doc:"Key of the secret."`
 	Version       string `json:"version" doc:"Version that pods get, unless they name one."`

@@ -127,7 +127,7 @@ func (c commands) followSecret(ctx context.Context, cl *client.Client, written *
 
 	for _, app := range apps {
 		switch {
-		case app.Effective.NamedVersion(of) != "":
+		case app.Effective.UsedContents()[of]:
 			fmt.Fprintf(
 				c.Out,
 				"%s: names a version of the secret, and gets the new one with the next terraform apply\n",

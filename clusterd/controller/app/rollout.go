@@ -64,10 +64,17 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 
 	archiveRollout(&st, s.Now)
 
+	// A change of other keys keeps the revision, and so the pods. Its rollout only records the version, which a later
+	// rollback must restore: an older one would also take back that change.
+	usedKeys := resolved.Contents
+	if s.ListUsedKeys != nil {
+		usedKeys = s.ListUsedKeys(spec.PodTemplate, resolved.Contents)
+	}
+
 	st.Rollout = api.Rollout{
 		Number:       previous.Number + 1,
 		Generation:   generation,
-		Revision:     spec.Revision(resolved.Contents, restart),
+		Revision:     spec.Revision(usedKeys, restart),
 		Phase:        api.RolloutInProgress,
 		Image:        app.Spec.Image,
 		Images:       api.DigestsOf(app.Spec.PodTemplate, spec.PodTemplate),

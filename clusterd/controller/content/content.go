@@ -201,7 +201,7 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 			s.Hash = secret.Spec.Hash
 			s.Status = secret.Status
 			s.PutStatus = newStatusWriter(api.Secrets, secret)
-			s.Installers = findInstallers(snap, ref.Namespace, s.Of)
+			s.Installers = findInstallers(snap, ref.Namespace, s)
 		}
 	} else if config := reconcile.Get(snap, api.Configs, ref.Namespace, ref.Name); config != nil {
 		s.WrittenAt = config.Meta.WrittenAt
@@ -226,27 +226,20 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 // These indexes find apps and jobs by the results of listUses.
 var (
 	appsByUse = reconcile.NewIndex(api.Apps, func(app *api.App) []string { return listUses(app.Effective.PodTemplate) })
-	jobsByUse = reconcile.NewIndex(api.Jobs, func(job *api.Job) []string {
-		templates := []api.PodTemplate{job.Effective.PodTemplate}
-		for _, used := range job.Status.Specs {
-			templates = append(templates, used.Spec.PodTemplate)
-		}
-
-		return listUses(templates...)
-	})
+	jobsByUse = reconcile.NewIndex(api.Jobs, func(job *api.Job) []string { return listUses(listTemplates(job)...) })
 )
 
-// listUses returns the configs and secrets that templates use, and the versions that they name, such as config/web
-// and config/web@4f1c09a7d2e6b835.
+// listUses returns the configs and secrets that templates use, such as config/web. Those of which they name a version
+// are also listed with an @ at the end.
 func listUses(templates ...api.PodTemplate) []string {
 	isUsed := map[string]bool{}
 
 	for _, t := range templates {
-		for of, version := range t.UsedContents() {
+		for of, isNamed := range t.UsedContents() {
 			isUsed[of] = true
 
-			if version != "" {
-				isUsed[of+"@"+version] = true
+			if isNamed {
+				isUsed[of+"@"] = true
 			}
 		}
 	}
@@ -254,18 +247,71 @@ func listUses(templates ...api.PodTemplate) []string {
 	return slices.Collect(maps.Keys(isUsed))
 }
 
+// listTemplates returns the templates of a job and of its runs.
+func listTemplates(job *api.Job) []api.PodTemplate {
+	templates := []api.PodTemplate{job.Effective.PodTemplate}
+	for _, used := range job.Status.Specs {
+		templates = append(templates, used.Spec.PodTemplate)
+	}
+
+	return templates
+}
+
+// findNamedVersions adds one version for each template that names versions of keys. To keep all that have one of them
+// would keep every version of a config in which one key never changes.
+func findNamedVersions(snap *reconcile.Snapshot, namespace string, s *state) {
+	// Reading a spec again for each of its configs is quadratic, so it must be rare.
+	isUnused := func(v *api.Content) bool { return v.Spec.Hash != s.Hash && !s.Needed[v.Spec.Hash] }
+	if !slices.ContainsFunc(s.Versions, isUnused) {
+		return
+	}
+
+	var templates []api.PodTemplate
+
+	for _, app := range appsByUse.List(snap, namespace, s.Of+"@") {
+		if rollout := &app.Status.Rollout; rollout.Generation != app.Meta.Generation || rollout.Contents[s.Of] == "" {
+			templates = append(templates, app.Effective.PodTemplate) // otherwise, its rollout has the version
+		}
+	}
+
+	for _, job := range jobsByUse.List(snap, namespace, s.Of+"@") {
+		templates = append(templates, listTemplates(job)...)
+	}
+
+	for _, t := range templates {
+		if uses := t.UsesOf(s.Of); api.FindNamedUse(uses) != nil {
+			s.Needed[findNewest(s.Versions, uses).Hash] = true
+		}
+	}
+}
+
+// findNewest returns the newest version that has the versions that uses name, or the zero value.
+func findNewest(versions []*api.Content, uses []api.ContentUse) (none api.ContentCandidate) {
+	for _, version := range api.ListNewestFirst(versions) {
+		if version.HasVersions(uses...) {
+			return version
+		}
+	}
+
+	return none
+}
+
+// findVersion returns the version with a hash. If it does not exist, the result has only the hash.
+func (s state) findVersion(hash string) api.ContentCandidate {
+	for _, v := range s.Versions {
+		if v.Spec.Hash == hash {
+			return v.Spec.Candidate()
+		}
+	}
+
+	return api.ContentCandidate{Hash: hash}
+}
+
 // findUsers adds the objects that use a config or secret, and the versions that they need.
 func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
 	// Indexes answer what the specs say. Reading a spec again for each of its configs would be quadratic.
 	for _, app := range appsByUse.List(snap, namespace, s.Of) {
 		s.UsedBy = append(s.UsedBy, "app/"+app.Meta.Name)
-	}
-
-	for _, v := range s.Versions {
-		named := s.Of + "@" + v.Spec.Hash
-		if len(appsByUse.List(snap, namespace, named))+len(jobsByUse.List(snap, namespace, named)) > 0 {
-			s.Needed[v.Spec.Hash] = true
-		}
 	}
 
 	// Unlike appsByUse, this also finds apps that used it only in an earlier rollout, to which they may roll back.
@@ -308,6 +354,8 @@ func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
 			s.UsedBy = append(s.UsedBy, nameOwner(pod))
 		}
 	}
+
+	findNamedVersions(snap, namespace, s)
 
 	slices.Sort(s.UsedBy)
 	s.UsedBy = slices.Compact(s.UsedBy)

@@ -14,7 +14,7 @@ import (
 // installer is a workload that gets the versions of a secret first, see api.ReleasedKey.
 type installer struct {
 	name     string    // such as job/db-setup
-	version  string    // that its spec names
+	version  string    // that has the value which its spec names; the current one if possible
 	progress progress  // with that version
 	endedAt  time.Time // of its run or rollout
 }
@@ -45,6 +45,10 @@ func computeReleased(s state) (released []api.ReleasedKey) {
 	for _, key := range slices.Sorted(maps.Keys(s.Installers)) {
 		// Pods have followed the current version of a key that had no installer, so there is none to go back to.
 		r := cmp.Or(previous[key], api.ReleasedKey{Key: key, Version: s.Hash})
+		if s.findVersion(r.Version).VersionOfKey(key) == s.findVersion(s.Hash).VersionOfKey(key) {
+			r.Version = s.Hash // only other keys have changed, so no installer will run
+		}
+
 		furthest := namesOtherVersion
 
 		for i, in := range s.Installers[key] {
@@ -82,22 +86,35 @@ func computeReleased(s state) (released []api.ReleasedKey) {
 	return released
 }
 
-// findInstallers returns the installers of a secret, such as secret/db, by key, sorted by name.
-func findInstallers(snap *reconcile.Snapshot, namespace, of string) map[string][]installer {
+// findInstallers returns the installers of a secret by key, sorted by name.
+func findInstallers(snap *reconcile.Snapshot, namespace string, s state) map[string][]installer {
+	of := s.Of
+	current := s.findVersion(s.Hash)
+
 	byKey := map[string][]installer{}
-	add := func(in installer, t *api.PodTemplate) {
-		for _, use := range t.ContentUses() {
-			if use.Of != of || use.Version == "" {
+	add := func(in installer, uses []api.ContentUse) {
+		if api.FindNamedUse(uses) == nil {
+			return
+		}
+
+		newest := findNewest(s.Versions, uses)
+
+		for _, use := range uses {
+			if use.Version == "" {
 				continue
+			}
+
+			version := newest
+			if current.HasVersions(use) {
+				version = current
 			}
 
 			keys := []string{use.Key}
 			if use.Key == "" { // a mount of the whole secret
-				version := reconcile.Get(snap, api.Contents, namespace, api.ContentName(of, use.Version))
-				keys = api.Deref(version).Spec.Keys
+				keys = version.Keys
 			}
 
-			in.version = use.Version
+			in.version = version.Hash
 			for _, key := range keys {
 				byKey[key] = append(byKey[key], in)
 			}
@@ -110,13 +127,14 @@ func findInstallers(snap *reconcile.Snapshot, namespace, of string) map[string][
 		}
 
 		healthy := api.Deref(app.Status.LastHealthy())
+		uses := app.Effective.UsesOf(of)
 
 		in := installer{name: "app/" + app.Meta.Name, progress: installing, endedAt: healthy.EndedAt}
-		if healthy.Contents[of] == app.Effective.NamedVersion(of) {
+		if s.findVersion(healthy.Contents[of]).HasVersions(uses...) {
 			in.progress = installed
 		}
 
-		add(in, &app.Effective.PodTemplate)
+		add(in, uses)
 	}
 
 	for _, job := range workload.JobsByContent.List(snap, namespace, of) {
@@ -133,7 +151,7 @@ func findInstallers(snap *reconcile.Snapshot, namespace, of string) map[string][
 			in.progress = jobFailed
 		}
 
-		add(in, &job.Effective.PodTemplate)
+		add(in, job.Effective.UsesOf(of))
 	}
 
 	return byKey

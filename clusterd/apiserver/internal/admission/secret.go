@@ -79,6 +79,13 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	}
 	version.Footprint = api.MeasureData(version.SplitData(values))
 
+	// The version of a key is an HMAC, too: a plain hash of a short password is as good as the password.
+	for _, key := range version.Keys {
+		scope := fmt.Sprintf("%s/%s/%s\x00%t", in.Meta.Namespace, of, key, slices.Contains(binaryKeys, key))
+		hash := keys.Secrets.HashValues(scope, map[string]string{key: values[key]})
+		version.KeyVersions = append(version.KeyVersions, hash)
+	}
+
 	concealed := *secret
 	concealed.Spec.Data = nil
 	concealed.Spec.BinaryData = nil
@@ -88,6 +95,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	if isGuess {
 		concealed.Spec.Hash = ""
 		version.Hash = ""
+		version.KeyVersions = nil
 	}
 
 	if err := putContent(t, in, version, values); err != nil {
@@ -98,6 +106,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 	stored.Typed = &concealed
 	stored.Spec = state.Marshal(concealed.Spec)
 	concealed.Spec.Keys = version.Keys // after Marshal, so that only the effective spec has them
+	concealed.Spec.KeyVersions = version.KeyVersions
 
 	return &stored, nil
 }

@@ -219,7 +219,7 @@ func findMissingContents(t *Txn, o *state.Object, declared api.PodTemplate) (mis
 			return nil, err
 		}
 
-		if source == nil && use.Version == "" {
+		if source == nil && api.FindNamedUse(uses) == nil {
 			missing = append(missing, missingContent{use, lastVersions[use.Of] != ""})
 		}
 	}

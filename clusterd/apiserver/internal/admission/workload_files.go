@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -65,12 +66,15 @@ func peekVersions(t *Txn, namespace string, effective api.PodTemplate) (map[stri
 	left := effective.FileBudget()
 
 	for _, uses := range api.GroupUses(effective.ContentUses()) {
-		version, err := peekVersion(t, namespace, uses[0])
+		version, err := peekVersion(t, namespace, cmp.Or(api.FindNamedUse(uses), &uses[0]))
 		if err != nil {
 			return nil, err
 		}
 
-		versions[uses[0].Of] = version
+		// A plan names values that the same apply writes first, so another version says nothing about its pods.
+		if version.Candidate().HasVersions(uses...) {
+			versions[uses[0].Of] = version
+		}
 
 		left -= version.Footprint.Stored
 		if left < 0 {
@@ -81,12 +85,16 @@ func peekVersions(t *Txn, namespace string, effective api.PodTemplate) (map[stri
 	return versions, nil
 }
 
-// peekVersion returns at least the binary keys and the footprint of the version that a reference names, or else of
-// the current one. The result is zero if there is none.
-func peekVersion(t *Txn, namespace string, use api.ContentUse) (none api.ContentSpec, err error) {
+// peekVersion returns at least the binary keys and the footprint of the version whose hash a reference names, or else
+// of the current one. The result is zero if there is none.
+func peekVersion(t *Txn, namespace string, use *api.ContentUse) (none api.ContentSpec, err error) {
+	peek := func(hash string) *state.Object {
+		return t.Peek(state.Contents.Key(namespace, api.ContentName(use.Of, hash)))
+	}
+
 	hash := use.Version
-	if hash == "" {
-		source, err := peekContentSource(t, namespace, use)
+	if hash == "" || peek(hash) == nil {
+		source, err := peekContentSource(t, namespace, *use)
 		if err != nil || source == nil {
 			return none, err
 		}
@@ -97,7 +105,7 @@ func peekVersion(t *Txn, namespace string, use api.ContentUse) (none api.Content
 			return none, err
 		}
 
-		if config, isConfig := typed.(*api.Config); isConfig { // its hash would cost more than all the rest
+		if config, isConfig := typed.(*api.Config); isConfig && hash == "" { // its hash costs more than all the rest
 			return api.ContentSpec{
 				BinaryKeys: slices.Sorted(maps.Keys(config.Spec.BinaryData)),
 				Footprint:  api.MeasureData(config.Spec.Data, config.Spec.BinaryData),
@@ -107,7 +115,7 @@ func peekVersion(t *Txn, namespace string, use api.ContentUse) (none api.Content
 		hash = api.VersionOf(typed)
 	}
 
-	version, err := state.View[*api.Content](t.Peek(state.Contents.Key(namespace, api.ContentName(use.Of, hash))))
+	version, err := state.View[*api.Content](peek(hash))
 
 	return api.Deref(version).Spec, err
 }

@@ -23,6 +23,8 @@ type State struct {
 	// Resolve returns the versions of the configs and secrets that pods with a template use. If
 	// it is nil, there are none.
 	Resolve func(api.PodTemplate) api.ResolvedContents
+	// ListUsedKeys is that of api.ContentSource. If it is nil, keys have no versions of their own.
+	ListUsedKeys func(t api.PodTemplate, contents map[string]string) map[string]string
 	// IsHealthyElsewhere reports whether another app or a job runs with a version of a config or secret. If
 	// it is nil, there is none.
 	IsHealthyElsewhere func(of, version string) bool
@@ -146,14 +148,17 @@ func ReadState(snap *reconcile.Snapshot, namespace string, pods []*api.Pod, now 
 		volumes[v.Meta.Name] = v
 	}
 
+	contents := NewContentSource(snap, namespace)
+
 	return State{
-		Pods:    pods,
-		Nodes:   snap.Nodes(),
-		Volumes: volumes,
-		Policy:  ReadPolicy(snap, namespace),
-		Resolve: NewContentSource(snap, namespace).Resolve,
-		Refused: batch.Refusals{},
-		Now:     now,
+		Pods:         pods,
+		Nodes:        snap.Nodes(),
+		Volumes:      volumes,
+		Policy:       ReadPolicy(snap, namespace),
+		Resolve:      contents.Resolve,
+		ListUsedKeys: contents.ListUsedKeys,
+		Refused:      batch.Refusals{},
+		Now:          now,
 
 		PassiveSince: snap.PassiveSince(),
 	}
