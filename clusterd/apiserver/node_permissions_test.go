@@ -382,7 +382,7 @@ func TestNodeForgesRequests(t *testing.T) {
 		{"PUT", pods + "x-w1%2f..%2fx-w2/status", `{"status":{"phase":"failed"}}`, 404},
 		{
 			"PUT",
-			pods + "x-w2/status?node=w1",
+			pods + "x-w2/status",
 			`{"meta":{"labels":{"node":"w1"}},"spec":{"node":"w1"},"status":{"phase":"failed"}}`,
 			403,
 		},

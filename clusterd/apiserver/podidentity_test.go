@@ -393,7 +393,7 @@ func TestAccessEndsWithTheNode(t *testing.T) {
 			}
 		}
 
-		wantResponse(c.T, c.server, system, "DELETE", "/v1/nodes/w1?final=true&force=true", "", 200, "")
+		wantResponse(c.T, c.server, system, "DELETE", "/v1/nodes/w1", "", 200, "")
 		wantRefusals()
 
 		makeNode(c.T, c.client, "w1", "8", "8Gi")

@@ -819,7 +819,12 @@ func (s *diskSim) choose(v *api.Volume, action string, choice volumehold.Twin) {
 	})
 
 	path := client.Path(api.Volumes.Info(), s.ns, v.Meta.Name) + action
-	query := url.Values{"node": {choice.Node}, "id": {choice.ID}}
+
+	var query url.Values
+	if action == "/adopt" {
+		query = url.Values{"node": {choice.Node}, "id": {choice.ID}}
+	}
+
 	s.check(s.client.Call(s.ctx, http.MethodPost, path, query, nil, nil))
 	synctest.Wait()
 }
