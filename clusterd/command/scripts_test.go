@@ -8,6 +8,8 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
@@ -63,7 +66,16 @@ func TestCommandsThatListOrExplainHaveJSON(t *testing.T) {
 
 // testJSON checks that each command with -o json prints JSON and nothing else.
 func testJSON(t *testing.T) {
-	// These replace the arguments in calls. Tests without a cluster have the commands without any.
+	dataDir := t.TempDir()
+	snapshot := filepath.Join(dataDir, server.SnapshotsDir, "a.snap")
+
+	if err := os.Mkdir(filepath.Dir(snapshot), 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	ok(t, "snapshot", "save", snapshot)
+
+	// These replace the arguments in calls. nil leaves out a command that needs more than this cluster has.
 	variants := map[string][]string{
 		"get":              {"pods", "app web", "all"},
 		"why":              {"app/web", "", "app/web --from outside"},
@@ -74,8 +86,8 @@ func testJSON(t *testing.T) {
 		"node drain":       {"w1 --dry-run"},
 		"rebalance":        {"--dry-run"},
 		"volume backups":   nil,
-		"snapshot inspect": nil,
-		"snapshot list":    nil,
+		"snapshot inspect": {snapshot},
+		"snapshot list":    {"--data-dir " + dataDir},
 		"dev status":       nil,
 	}
 

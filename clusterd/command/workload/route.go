@@ -63,6 +63,7 @@ still apply. If the route has its certificate, ask the authority whether to rene
 			// pending reissue.
 			intent := route.Status.Intent
 			intent.Retry = api.Now()
+
 			written, err := putRouteIntent(ctx, cl, route, intent)
 			if err != nil {
 				return err
