@@ -71,6 +71,7 @@ func TestAcceptance(t *testing.T) {
 		"TakeBack":                 testTakeBack,
 		"RebuiltCluster":           testRebuiltCluster,
 		"RestoredCluster":          testRestoredCluster,
+		"ValueForReference":        testValueForReference,
 		"PlannerSecret":            testPlannerSecret,
 		"KeepRun":                  testKeepRun,
 		"EphemeralToken":           testEphemeralToken,

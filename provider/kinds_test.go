@@ -161,6 +161,11 @@ func testBadConfig(t *testing.T, c *cluster) {
 			"app", "web", nginx + `on_create_failure = "shrug"`,
 			`Invalid on_create_failure.*Must be keep or delete, got "shrug"`,
 		},
+		{
+			"app", "web", nginx + `health = { port = 80, grpc = true, grpc_service = false }`,
+			`Invalid health.grpc_service.*got a bool`,
+		},
+		{"app", "web", nginx + `health = { port = 80, grpc = false }`, `Invalid health.http.*Set a check`},
 		{"app", "web", nginx + `imagee = "x"`, `Unsupported argument`},
 		{"app", "web", nginx + `stop = "now"`, `Invalid stop.*Must be an object`},
 		{"job", "mend", nginx + `schedule = "@reboot"`, `Invalid schedule`},

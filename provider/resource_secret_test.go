@@ -181,3 +181,33 @@ resource "clusterd_app" "api" {
 		t.Errorf("only %d files were searched, want at least 20", files)
 	}
 }
+
+// testValueForReference puts a sensitive value where a reference belongs. The second one is a valid reference, so only
+// the rollout fails. TestNoErrorQuotesASecret in internal/api has all such attributes.
+func testValueForReference(t *testing.T, c *cluster) {
+	w := newWorkspace(t, c.provider(), c.Env())
+	w.write("main.tf", `
+variable "password" { sensitive = true }
+resource "clusterd_app" "web" {
+  name      = "web"
+  namespace = "`+c.createNamespace(t)+`"
+  image     = "nginx:1"
+  secrets   = { PASSWORD = var.password }
+}`)
+
+	for value, want := range map[string]string{
+		"postgres://shop:Zt7PLm2vB8@k3x9q/shop": "clusterd_secret",
+		"k3x9q/Zt7PLm2vB8":                      "secrets.PASSWORD",
+	} {
+		w.env["TF_VAR_password"] = value
+
+		out, code := w.terraform("apply", "-auto-approve")
+		if code == 0 || !strings.Contains(out, want) {
+			t.Errorf("got the exit code %d, want an error with %s:\n%s", code, want, out)
+		}
+
+		if strings.Contains(out, "k3x9q") || strings.Contains(out, "Zt7PLm2vB8") {
+			t.Errorf("got a part of %s in the output:\n%s", value, out)
+		}
+	}
+}

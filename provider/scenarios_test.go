@@ -32,7 +32,7 @@ func testScenarios(t *testing.T, c *cluster) {
 		appAllowedSecurity,
 		jobLifecycle, jobAllAttributes, serviceLifecycle, volumeLifecycle, namespaceLifecycle, namespaceQuota,
 		quotaPerNamespace, secretVersion, renamedConfig, removedConfigKey, tokenLifecycle, refreshManyObjects,
-		emptyContents, serviceGetsPorts)
+		emptyContents, oneChangedKey, serviceGetsPorts)
 }
 
 // testFailedUpdates runs scenarios with failed updates. Only the last one may leave changes in the plan
@@ -165,6 +165,48 @@ resource "clusterd_app" "emptied" {
 		step(`{}`, `[]`, "0"),
 		step(`{ key = "" }`, `["key"]`, "1"),
 		step(`{}`, `[]`, "0"),
+	}}
+}
+
+// oneChangedKey checks that a change of a config and the rotation of a secret leave an app alone that uses other keys.
+func oneChangedKey(*testing.T, *cluster, string) scenario {
+	step := func(version int, user, other plancheck.ResourceActionType) resource.TestStep {
+		return resource.TestStep{
+			Config: fmt.Sprintf(`
+resource "clusterd_config" "keyed" {
+  name = "keyed"
+  data = { changed = %[1]d, kept = "same" }
+}
+
+resource "clusterd_secret" "keyed" {
+  name     = "keyed"
+  data_wo  = { changed = %[1]d, kept = "same" }
+  generate = { rotated = { version = %[1]d }, generated = {} }
+}
+
+resource "clusterd_app" "keyed" {
+  name    = "keyed"
+  image   = "nginx:1"
+  update  = { healthy_for = "0s" }
+  configs = { C = clusterd_config.keyed.refs["changed"] }
+  secrets = clusterd_secret.keyed.refs
+}
+
+resource "clusterd_app" "untouched" {
+  name    = "untouched"
+  image   = "nginx:1"
+  update  = { healthy_for = "0s" }
+  configs = { C = clusterd_config.keyed.refs["kept"] }
+  secrets = { S = clusterd_secret.keyed.refs["kept"], G = clusterd_secret.keyed.refs["generated"] }
+}`, version),
+			ConfigPlanChecks: expectPlan("clusterd_app.keyed", user,
+				plancheck.ExpectResourceAction("clusterd_app.untouched", other)),
+		}
+	}
+
+	return scenario{steps: []resource.TestStep{
+		step(1, plancheck.ResourceActionCreate, plancheck.ResourceActionCreate),
+		step(2, plancheck.ResourceActionUpdate, plancheck.ResourceActionNoop),
 	}}
 }
 
