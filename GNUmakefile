@@ -363,8 +363,8 @@ gameday: deps build images .cache/conda/seaweedfs ## Judge one real cluster duri
 PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~1)
 
 .PHONY: test-upgrade
-test-upgrade: TESTS := UpgradeBuilds UpgradeCommand
-test-upgrade: deps build images ## Test upgrades and downgrades under load, from an earlier build (3 min; PREVIOUS=REVISION)
+test-upgrade: TESTS := UpgradeBuilds UpgradeCommand VersionsMeet
+test-upgrade: deps build images ## Test upgrades and downgrades under load, from an earlier build and against a later one (10 min; PREVIOUS=REVISION)
 	rm -rf .cache/previous && mkdir -p .cache/previous
 	git archive $(PREVIOUS) | tar x -C .cache/previous
 	$(MAKE) -C .cache/previous build VERSION=$(PREVIOUS)

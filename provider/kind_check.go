@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
+	"reflect"
 	"strings"
 	"time"
 
@@ -89,7 +90,20 @@ func (r *kindResource[O]) checkWrite(
 		}
 	}
 
+	// The provider plans the revision with its own defaults, whereas an app keeps those with which it was created.
+	previous, _ := r.readObject(prior)
+
+	hidesRollout := p.Rolls != nil && plan[revisionAttribute].IsKnown() && len(unknown) == 0
+	if hidesRollout && !hasSameTemplate(o, previous) {
+		diags.AddWarning(capitalize(r.formatObject(o.GetMeta()))+" gets new pods, although its revision seems to stay",
+			"The change declares or removes an attribute whose default differs between versions of clusterd.")
+	}
+
 	return api.Deref(p.Placement).Preempts > 0
+}
+
+func hasSameTemplate(a, b api.Any) bool {
+	return reflect.DeepEqual(getPodTemplate(a.GetSpec()), getPodTemplate(b.GetSpec()))
 }
 
 // warnOfMissingObjects names the secrets and other objects that a created object still lacks. Its plan has not warned

@@ -101,6 +101,8 @@ func planUpdate[O api.Any](ctx context.Context, r *kindResource[O], c change[O],
 
 	switch {
 	case err != nil: // apply reports it
+	case now.GetMeta().CheckSpecIsKnown() != nil && (len(c.unknown) > 0 || !hasSameDeclaration(c.planned, c.previous)):
+		r.addError(diags, "Cannot update "+r.formatObject(now.GetMeta()), now.GetMeta().CheckSpecIsKnown())
 	case r.findOwnership(getClaim(c.prior), now.GetMeta()) != foreign:
 	case isAdopting(c.plan, c.prior):
 		warnOfAdoption(r, c.planned, now, diags)

@@ -27,8 +27,6 @@ import (
 func newRoute() resource.Resource {
 	return &routeResource{
 		kind: api.Routes,
-		// "-" leaves the field "requires" out of the Terraform schema, because only the server sets it.
-		hclNames: map[string]string{"requires": "-"},
 		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{
 			Optional: true,
 			MarkdownDescription: "Wait until the route has its certificate, the edges serve it and its services have " +

@@ -212,7 +212,6 @@ var fieldClasses = map[string]fieldClass{
 	"RoutePath.pattern":      bounded("RE2 takes linear time, and the size of patterns and paths is limited"),
 	"RoutePath.delegate":     harmless("it gives away only paths of the route's own hosts"),
 	"RouteSpec.delegated_by": harmless("the route gets only the requests that another one delegates to it"),
-	"RouteSpec.requires":     harmless("a write must not set it"),
 
 	"RouteAuth.service port path": bounded("a service of another namespace must permit it with auth_for"),
 	"RouteAuth.basic": bounded(

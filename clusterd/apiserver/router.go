@@ -102,6 +102,7 @@ func (s *Server) serveAuthenticated(w http.ResponseWriter, r *request, rt httpap
 	r.By = by
 	r.By.Address = r.RemoteAddress()
 	s.setRevision(w)
+	w.Header().Set(api.HeaderVersion, s.cfg.Version)
 
 	s.tokenUses.record(by.Token)
 

@@ -337,6 +337,7 @@ func (s *Server) initState(networks ipam.Networks) {
 		Changes:   s.changes,
 
 		IdentityIssuer: cmp.Or(s.cfg.IdentityIssuer, s.cfg.Keys.DefaultIssuer()),
+		Version:        s.cfg.Version,
 	}
 
 	s.idempotency = &idempotency.Recorder{
@@ -484,13 +485,18 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 		steps = append(steps, s.members.CheckNotRemoved, s.rotation.Init)
 	}
 
-	for _, step := range append(steps, s.bootstrap, s.setPassiveSince) { // the default namespace must exist first
+	// setPassiveSince needs the default namespace, which bootstrap creates.
+	for _, step := range append(steps, s.registerFields, s.bootstrap, s.setPassiveSince) {
 		if err := s.retryWithoutLeader(ctx, step); err != nil {
 			return err
 		}
 	}
 
 	return nil
+}
+
+func (s *Server) registerFields(ctx context.Context) error {
+	return admission.RegisterFields(ctx, s.store, s.cfg.Name, s.cfg.Version)
 }
 
 func (s *Server) expireVolumeReports(ctx context.Context) error {
@@ -542,7 +548,7 @@ func (s *Server) bootstrap(ctx context.Context) error {
 	_, err := s.store.Commit(ctx, t.Transaction())
 	if _, exists := errors.AsType[*store.ConflictError](err); exists {
 		// The transaction was planned on an empty snapshot, so it conflicts if the cluster exists.
-		return nil
+		return admission.ExtendDefaultRoles(ctx, s.store, t.By)
 	}
 
 	if err != nil {

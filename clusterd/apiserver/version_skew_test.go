@@ -9,9 +9,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
@@ -238,5 +241,101 @@ func TestNewerMachines(t *testing.T) {
 				t.Errorf("machines use %s %s: add a test case with an unknown field", rt.Method(), rt.Path())
 			}
 		}
+	})
+}
+
+// editStored replaces text in the value of a key, as another version would have written it.
+func editStored(t *testing.T, s *Server, key, old, replacement string) {
+	t.Helper()
+
+	value := string(must(s.store.Get(t.Context(), key))(t).Value)
+	if !strings.Contains(value, old) {
+		t.Fatalf("%s is %s, want it to contain %s", key, value, old)
+	}
+
+	edited := []byte(strings.ReplaceAll(value, old, replacement))
+	must(s.store.Commit(t.Context(), store.Txn{Then: []store.Op{store.Put(key, edited)}}))(t)
+	synctest.Wait()
+}
+
+func TestAFieldNeedsAllServers(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const path = "/v1/namespaces/shop"
+
+		older := &api.Server{Meta: api.Meta{Name: "s2"}, Spec: api.ServerSpec{Address: "10.0.0.2:7443"}}
+		must(client.Of(c, api.Servers).Create(t.Context(), older))(t)
+		mustSucceed(t, admission.RegisterFields(t.Context(), s.store, "s2", "0.1.0"))
+		editStored(t, s, state.Root+".fields/s2", `"devices":`, `"other":`)
+
+		wantResponse(t, s, system, "PUT", path, `{"spec":{"quota":{"devices":0}}}`, 422, "spec.quota.devices")
+		wantResponse(t, s, system, "PUT", path, `{"spec":{"quota":{"objects":9}}}`, 201, "")
+
+		mustSucceed(t, admission.RegisterFields(t.Context(), s.store, "s2", "0.2.0"))
+		synctest.Wait()
+		wantResponse(t, s, system, "PUT", path, `{"spec":{"quota":{"devices":0}}}`, 200, "")
+
+		// Now s2 is a later version, and has written one of its fields.
+		editStored(t, s, state.Root+".fields/s2", `"devices":`, `"later":null,"devices":`)
+		editStored(t, s, state.Namespaces.Key("", "shop"), `"devices":`, `"later":1,"devices":`)
+
+		want := "namespace/shop has the field spec.quota.later"
+		if err := s.prepareCluster(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("the start of a server: got %v, want %q", err, want)
+		}
+	})
+}
+
+func TestAWriteKeepsTheDefaultsOfAnEarlierVersion(t *testing.T) {
+	const check = `"image":"a:1","ports":{"http":"80"},"health":{"tcp":true}`
+
+	for kind, tc := range map[*state.Kind]struct{ spec, change, current, earlier string }{
+		state.Apps:    {check, `"replicas":2`, `"timeout":"1s"`, `"timeout":"7s"`},
+		state.Jobs:    {`"image":"a:1"`, `"retries":1`, `"pull":"if_absent"`, `"pull":"always"`},
+		state.Routes:  {`"hosts":["a.test"]`, `"service":"b"`, `"http":"redirect"`, `"http":"allow"`},
+		state.Volumes: {`"size":"1Gi"`, `"deletion_protection":false`, `"writers":"pod"`, `"writers":"node"`},
+	} {
+		t.Run(kind.Info.Name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+				path := client.Path(kind.Info, "default", "a")
+
+				first := tc.spec
+				if kind == state.Routes {
+					first += `,"service":"a"`
+				}
+
+				wantResponse(t, s, system, "PUT", path, `{"spec":{`+first+`}}`, 201, tc.current)
+				editStored(t, s, kind.Key("default", "a"), tc.current, tc.earlier)
+				wantResponse(t, s, system, "PUT", path, `{"spec":{`+tc.spec+`,`+tc.change+`}}`, 200, tc.earlier)
+			})
+		})
+	}
+}
+
+func TestDefaultRolesGetNewRightsUnlessChanged(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		roles := client.Of(c, api.Roles)
+		hasJobs := func(name string) bool {
+			return strings.Contains(string(state.Marshal(must(roles.Get(t.Context(), "", name))(t).Effective)), `"jobs"`)
+		}
+
+		planner := must(roles.Get(t.Context(), "", api.Planner))(t)
+		planner.Spec.Description = "ours"
+		must(roles.Put(t.Context(), planner))(t)
+
+		for _, name := range []string{api.Deployer, api.Planner} {
+			editStored(t, s, state.Roles.Key("", name), `"jobs",`, "")
+		}
+
+		mustSucceed(t, s.prepareCluster(t.Context()))
+
+		if !hasJobs(api.Deployer) || hasJobs(api.Planner) {
+			t.Errorf("jobs in deployer: %t, in planner: %t; want only in the unchanged deployer",
+				hasJobs(api.Deployer), hasJobs(api.Planner))
+		}
+
+		// An older server takes nothing away.
+		editStored(t, s, state.Roles.Key("", api.Deployer), `"jobs",`, `"jobs","widgets",`)
+		mustSucceed(t, s.prepareCluster(t.Context()))
+		wantResponse(t, s, system, "GET", "/v1/roles/"+api.Deployer, "", 200, "widgets")
 	})
 }

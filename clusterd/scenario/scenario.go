@@ -188,7 +188,7 @@ func chooseSpec(app *api.App) (api.AppSpec, *api.Rollout) {
 	// With a newer generation, the spec has changed since, and the controller will act on that one.
 	if isStopped && current.Generation == app.Meta.Generation {
 		healthy := app.Status.LastHealthy() // may be nil, for which ReadSpec returns false
-		if spec, ok := healthy.ReadSpec(); ok && healthy.Revision != current.Revision {
+		if spec, ok := app.ReadSpec(healthy); ok && healthy.Revision != current.Revision {
 			return spec, healthy
 		}
 	}

@@ -12,6 +12,18 @@ func (s AppSpec) Resolve(defaults *Defaults, digests map[string]string) AppSpec 
 	return Clone(s).In(defaults).WithDefaults().Pinned(digests)
 }
 
+// Resolve is AppSpec.Resolve without digests, for a later or an earlier spec of an existing app. The app keeps its
+// built-in defaults: see KeepDefaults.
+func (a *App) Resolve(spec AppSpec, defaults *Defaults) AppSpec {
+	declared, stored := a.Spec.PodTemplate, a.Effective.PodTemplate
+	recomputed := a.Spec.Resolve(new(DefaultsOf(declared, stored)), DigestsOf(declared, stored))
+
+	effective := spec.Resolve(defaults, nil)
+	KeepDefaults(&effective, spec, a.Effective, recomputed)
+
+	return effective
+}
+
 // DefaultsOf returns the cpu and memory that a template got from its namespace. Both templates must belong to the
 // same object.
 func DefaultsOf(declared, effective PodTemplate) (d Defaults) {

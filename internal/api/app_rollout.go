@@ -286,11 +286,12 @@ type Cause struct {
 	VolumeProblem Reason `json:"volume_problem,omitempty" doc:"Why the pod cannot use a volume on any node, as in the status of pods."`
 }
 
-// ReadSpec returns the effective spec that was rolled out. ok is false if the rollout is nil or has none.
-func (r *Rollout) ReadSpec() (spec AppSpec, ok bool) {
+// ReadSpec returns the effective spec that one of the app's rollouts has rolled out. ok is false if the rollout is nil
+// or has none.
+func (a *App) ReadSpec(r *Rollout) (spec AppSpec, ok bool) {
 	if r == nil || json.Unmarshal(r.Spec, &spec) != nil {
 		return AppSpec{}, false
 	}
 
-	return spec.In(&r.Defaults).WithDefaults().Pinned(r.Images), true // like AppSpec.Resolve, but spec needs no clone
+	return a.Resolve(spec, &r.Defaults).Pinned(r.Images), true
 }

@@ -45,7 +45,7 @@ type Error struct {
 type FieldError struct {
 	Path    string `json:"path"` // such as spec.health.port
 	Message string `json:"message"`
-	Reason  Reason `json:"reason,omitempty" doc:"Kind of the violation, where programs need it: required."`
+	Reason  Reason `json:"reason,omitempty" doc:"Kind of the violation, where programs need it: required or unknown_field."`
 
 	// Privilege names what the field asks of its namespace, such as "host networking". It ends the heading of a
 	// warning. Terraform folds warnings with the same heading, so it leaves out values that differ between many

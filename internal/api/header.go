@@ -7,6 +7,7 @@ const (
 	HeaderOrigin    = "Clusterd-Origin"     // run that makes the write, see package origin
 	HeaderLocation  = "Clusterd-Location"   // stored in Meta.ClaimedFrom
 	HeaderRevision  = "Clusterd-Revision"   // revision of the state that the response shows
+	HeaderVersion   = "Clusterd-Version"    // of the server, only for authenticated callers
 	HeaderNodes     = "Clusterd-Nodes"      // of /readyz, for other servers: how many nodes the server reaches
 
 	HeaderAllowStale = "Clusterd-Allow-Stale" // true: the caller accepts the last known state, see Stale

@@ -175,6 +175,8 @@ type NodeStatus struct {
 	Devices       Devices `json:"devices,omitempty" doc:"Number of devices that pods can request, by kind, such as nvidia.com/gpu."`
 	DeviceFailure string  `json:"device_failure,omitempty" doc:"Why a CDI file of the node, or a device in it, cannot be used."`
 
+	UnknownField string `json:"unknown_field,omitempty" doc:"A field of an object that the version of nodeagent does not know."`
+
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
 	Kept  string       `json:"kept,omitempty" doc:"Why a dead node of a pool is not removed. Written only by the pool controller."`
 }

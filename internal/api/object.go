@@ -56,6 +56,8 @@ type Meta struct {
 	RestoredRollout int64 `json:"restored_rollout,omitempty" readOnly:"true" doc:"Only for an app: number of the rollout whose spec the last change has restored."`
 
 	UnprotectedUntil time.Time `json:"unprotected_until,omitzero" readOnly:"true" doc:"Until when the object can be deleted despite its deletion_protection."`
+
+	Unknown *UnknownField `json:"unknown,omitempty" readOnly:"true" doc:"Never set by a server. A program sets it in its own copy if it does not know a field of the spec."`
 }
 
 // UnprotectedFor is how long a user lifts the protection of an object with one request.

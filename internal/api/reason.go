@@ -157,6 +157,10 @@ const (
 // ReasonRequired is the reason of a field error for a required field that is not set.
 const ReasonRequired Reason = "required"
 
+// ReasonUnknownField is the reason of a field error for a field that the server does not know, and of a pod or a
+// problem for one that a node does not know.
+const ReasonUnknownField Reason = "unknown_field"
+
 // Reasons of runs that were skipped or cancelled.
 const (
 	ReasonSkippedForbid       Reason = "forbid"     // the previous run was still in progress

@@ -57,8 +57,7 @@ type RouteSpec struct {
 
 	Defaults *RouteSettings `json:"defaults,omitempty" doc:"Settings for all rules, and for the service of the route. A rule overrides one only by setting the same attribute. Changes of headers add up, and body is merged."`
 
-	DelegatedBy string   `json:"delegated_by,omitempty" doc:"Namespace of the route that has the hosts, and delegates some of their paths to this namespace. This route then reserves no host, and has no certificate. Defaults to the namespace of such a route, if there is one."`
-	Requires    []string `json:"requires,omitempty" readOnly:"true" doc:"Only in effective: the protections of the route. An edge whose version does not know one of them refuses all requests."`
+	DelegatedBy string `json:"delegated_by,omitempty" doc:"Namespace of the route that has the hosts, and delegates some of their paths to this namespace. This route then reserves no host, and has no certificate. Defaults to the namespace of such a route, if there is one."`
 }
 
 // Values of RouteSpec.HTTP.
@@ -126,10 +125,6 @@ func (s RouteSpec) Validate() error {
 	errs.Add("paths", s.validatePaths())
 	errs.Add("http", checkOneOf(s.HTTP, HTTPRedirect, HTTPAllow, HTTPOnly))
 
-	if len(s.Requires) > 0 {
-		errs.Addf("requires", "is set by the cluster: remove it")
-	}
-
 	return errs.Err()
 }
 
@@ -173,7 +168,6 @@ func (s RouteSpec) URL() string {
 // WithDefaults returns the spec with its defaults.
 func (s RouteSpec) WithDefaults() RouteSpec {
 	s.HTTP = cmp.Or(s.HTTP, HTTPRedirect)
-	s.Requires = s.listProtections()
 
 	for key, p := range s.Paths {
 		s.Paths[key] = p.withDefaults(key)

@@ -24,4 +24,6 @@ const (
 )
 
 // IsLasting reports whether the problem stays until an operator acts.
-func (p EdgeProblem) IsLasting() bool { return p.Reason == ReasonEdgePortUnavailable }
+func (p EdgeProblem) IsLasting() bool {
+	return p.Reason == ReasonEdgePortUnavailable || p.Reason == ReasonUnknownField
+}

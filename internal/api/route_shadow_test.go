@@ -133,10 +133,6 @@ func TestRulesInheritDefaults(t *testing.T) {
 			t.Errorf("rule %s: got %+v, want %+v", key, got, want)
 		}
 	}
-
-	if want := []string{"auth", "defaults"}; !slices.Equal(effective.Requires, want) {
-		t.Errorf("got the protections %v, want %v", effective.Requires, want)
-	}
 }
 
 func TestRegularExpressionsGetAdvice(t *testing.T) {

@@ -30,13 +30,13 @@ func (k *Editor[O]) ReplaceResource(ctx context.Context, o O, generation int64, 
 // ReplaceClaimed replaces spec and labels if the object still has the generation and the claim in read.
 func (k *Editor[O]) ReplaceClaimed(ctx context.Context, o O, read *api.Meta) (O, error) {
 	query := url.Values{"claim": {string(read.Claim)}}
-	return k.send(ctx, o.GetMeta(), "", ifMatch(read.Generation), query, o.WithKind(k.kind.Name))
+	return k.send(ctx, read, "", ifMatch(read.Generation), query, o.WithKind(k.kind.Name))
 }
 
 // Adopt is ReplaceClaimed, and makes another resource the manager of the object.
 func (k *Editor[O]) Adopt(ctx context.Context, o O, read *api.Meta) (O, error) {
 	query := url.Values{"claim": {string(read.Claim)}, "adopt": {"true"}}
-	return k.send(ctx, o.GetMeta(), "", ifMatch(read.Generation), query, o.WithKind(k.kind.Name))
+	return k.send(ctx, read, "", ifMatch(read.Generation), query, o.WithKind(k.kind.Name))
 }
 
 // NoteReplacement records that a Terraform plan replaces the resource that manages an object.

@@ -6,6 +6,7 @@
 //     of writing twice.
 //   - Every returned error is an *api.Error or the error of a context.
 //   - A call fails because of a server only after it has tried all others, and all addresses of their names.
+//   - No write of a typed object removes a field that this version does not know.
 //   - A watch never skips a change silently.
 package client
 
@@ -507,10 +508,15 @@ func (c *Client) attempt(ctx context.Context, r Request, idempotencyKey string) 
 		}
 	}
 
+	c.servers.setVersion(resp.Header.Get(api.HeaderVersion))
+
 	if resp.StatusCode >= 300 {
 		defer resp.Body.Close()
 
-		return nil, outcome{target: at, err: decodeError(resp)}
+		failure := decodeError(resp)
+		c.explainUnknownFields(failure.Fields)
+
+		return nil, outcome{target: at, err: failure}
 	}
 
 	return resp, outcome{target: at}
@@ -627,7 +633,7 @@ func unwrapURL(err error) error {
 	return err
 }
 
-func decodeError(resp *http.Response) error {
+func decodeError(resp *http.Response) *api.Error {
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<20)) // the status is enough if the body is lost
 	excerpt := strings.TrimSpace(string(body[:min(len(body), 300)]))
 
@@ -682,17 +688,16 @@ func (c *Client) call(ctx context.Context, r Request, in, out any) error {
 		return err
 	}
 
-	return readResponse(ctx, r, resp, out)
+	return c.readResponse(ctx, r, resp, out)
 }
 
 // readResponse decodes the response to r into out, which may be nil, and closes it.
-func readResponse(ctx context.Context, r Request, resp *http.Response, out any) (err error) {
+func (c *Client) readResponse(ctx context.Context, r Request, resp *http.Response, out any) error {
 	defer resp.Body.Close()
 
-	if out == nil {
-		_, err = io.Copy(io.Discard, resp.Body)
-	} else {
-		err = wire.Read(resp.Body, out)
+	body, err := io.ReadAll(resp.Body)
+	if err == nil && out != nil {
+		err = wire.Receive(body, out, c.Versions())
 	}
 
 	switch {

@@ -71,7 +71,7 @@ func getWithRevision[O api.Any](ctx context.Context, k *Kind[O], meta *api.Meta)
 	}
 
 	found := k.kind.Make()
-	if err := readResponse(ctx, req, resp, found); err != nil {
+	if err := k.client.readResponse(ctx, req, resp, found); err != nil {
 		return o, 0, err
 	}
 
@@ -122,7 +122,8 @@ func resultOrZero[O any](result O, err error) (O, error) {
 	return result, nil
 }
 
-// send writes body to the object that meta names, or to a subresource of it.
+// send writes body to the object that meta names, or to a subresource of it. meta must be from the read on which the
+// write is based, if there was one.
 func (k *Kind[O]) send(
 	ctx context.Context,
 	meta *api.Meta,
@@ -131,7 +132,11 @@ func (k *Kind[O]) send(
 	query url.Values,
 	body any,
 ) (O, error) {
-	if sub == "" { // the digests pin the images of a spec, which a subresource does not write
+	if sub == "" { // a subresource does not write the spec
+		if err := meta.CheckSpecIsKnown(); err != nil {
+			return resultOrZero(k.kind.Make(), err)
+		}
+
 		query = addDigests(query, k.digests)
 	}
 
@@ -235,8 +240,13 @@ func Watch[O api.Any](
 
 		read := wire.Stream(resp.Body)
 		for {
+			var line json.RawMessage
 			var event api.WatchEvent[O]
-			err := read(&event)
+
+			err := read(&line)
+			if err == nil {
+				err = wire.Receive(line, &event, k.client.Versions())
+			}
 
 			switch {
 			case err != nil && ctx.Err() != nil:

@@ -13,6 +13,7 @@ import (
 func (k *Editor[O]) Plan(ctx context.Context, o O, query url.Values) (plan api.WritePlan, err error) {
 	path := k.path(o.GetMeta().Namespace, o.GetMeta().Name) + "/plan"
 	err = k.client.Call(ctx, http.MethodPost, path, addDigests(query, k.digests), o, &plan)
+	k.client.explainUnknownFields(plan.Errors)
 
 	return plan, err
 }

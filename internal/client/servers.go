@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,22 @@ type servers struct {
 	current int      // index in bases
 	// resolved has the addresses of the current base that have not failed. The first one is in use.
 	resolved []string
+	version  string // of the server that has answered last
+}
+
+// setVersion records the version in a response. An empty one is ignored.
+func (s *servers) setVersion(version string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.version = cmp.Or(version, s.version)
+}
+
+func (s *servers) getVersion() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return s.version
 }
 
 // target is the machine to which an attempt goes.

@@ -112,9 +112,56 @@ func answerWith(body []byte) *Client {
 	return InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write(body) }))
 }
 
-// TestUnknownFieldsAreIgnored checks that additional fields of a newer server change
-// nothing in the decoded object, and that unknown enum values do not break tables.
-func TestUnknownFieldsAreIgnored(t *testing.T) {
+// listObjects returns the objects in an answer.
+func listObjects(answer any) []api.Any {
+	switch answer := answer.(type) {
+	case api.Any:
+		return []api.Any{answer}
+	case *api.List[*api.Pod]:
+		return []api.Any{answer.Items[0]}
+	}
+
+	return nil
+}
+
+// TestNoWriteRemovesAnUnknownField tries each write that is based on a read.
+func TestNoWriteRemovesAnUnknownField(t *testing.T) {
+	for section, want := range map[string]string{
+		`"spec":{"quota":{"later":0}}`: "a change would remove a setting: " +
+			"clusterd 0.1.0 does not know spec.quota.later, and the servers have 0.2.0: upgrade clusterd",
+		`"spec":{},"effective":{"later":1},"status":{"later":1}`: "<nil>",
+	} {
+		c := InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set(api.HeaderVersion, "0.2.0")
+			fmt.Fprint(w, `{"meta":{"name":"shop"},`+section+`}`)
+		}))
+		c.userAgent = "clusterd/0.1.0 (linux)"
+
+		ctx := t.Context()
+		namespaces := Edit(c, api.Namespaces)
+		declared := &api.Namespace{Meta: api.Meta{Name: "shop"}}
+
+		read, err := namespaces.Get(ctx, "", "shop")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for name, write := range map[string]func() (*api.Namespace, error){
+			"Put":            func() (*api.Namespace, error) { return namespaces.Put(ctx, read) },
+			"Replace":        func() (*api.Namespace, error) { return namespaces.Replace(ctx, read, 1) },
+			"ReplaceClaimed": func() (*api.Namespace, error) { return namespaces.ReplaceClaimed(ctx, declared, &read.Meta) },
+			"Adopt":          func() (*api.Namespace, error) { return namespaces.Adopt(ctx, declared, &read.Meta) },
+		} {
+			if _, err := write(); fmt.Sprint(err) != want {
+				t.Errorf("%s after a read of %s: got %v, want %s", name, section, err, want)
+			}
+		}
+	}
+}
+
+// TestUnknownFieldsAreReadAndNotOverwritten checks that additional fields of a newer server only mark the decoded
+// object, which then cannot be written, and that unknown enum values do not break tables.
+func TestUnknownFieldsAreReadAndNotOverwritten(t *testing.T) {
 	answers := map[string]any{
 		"problem":   &api.Error{},
 		"batch":     &api.BatchAnswer{},
@@ -161,6 +208,16 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 			}
 
 			err = answerWith(later).Call(t.Context(), http.MethodGet, "/v1/"+path, nil, nil, is)
+			for _, o := range listObjects(is) {
+				if unknown := o.GetMeta().Unknown; o.GetMeta().CheckSpecIsKnown() == nil {
+					t.Errorf("got the unknown field %+v, want one of the spec", unknown)
+				}
+			}
+
+			for _, o := range append(listObjects(is), listObjects(was)...) {
+				o.GetMeta().Unknown = nil
+			}
+
 			if err != nil || more == 0 || !reflect.DeepEqual(was, is) {
 				t.Errorf("with %d more fields: got (%v)\n%+v\nwant\n%+v", more, err, is, was)
 			}

@@ -111,6 +111,8 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 		return "Add a node, free capacity, or lower the pod's requirements: cpu, memory and placement."
 	case api.ReasonDeviceUnavailable, api.ReasonDeviceLost:
 		return "Check the driver and the CDI files of the node: clusterd describe node " + c.Node
+	case api.ReasonUnknownField:
+		return "Upgrade the nodes with clusterd upgrade, or remove the attribute until then."
 	case api.ReasonPreempting:
 		return "No action needed: the pod starts when the pods that it displaces have stopped."
 	case api.ReasonCanaryHeld:

@@ -100,7 +100,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		switch o := o.(type) {
 		case *api.Node:
 			report.add(api.Nodes, meta, findDiskProblem(o, images[meta.Name]))
-			report.add(api.Nodes, meta, findEdgeProblem(o), findLinkProblem(o))
+			report.add(api.Nodes, meta, findEdgeProblem(o), findLinkProblem(o), findVersionProblem(o))
 		case *api.NodePool:
 			report.add(api.NodePools, meta, findPoolProblem(o))
 		case *api.Server:
@@ -253,6 +253,19 @@ func findPoolProblem(p *api.NodePool) *api.Problem {
 		Message: "has not got the machine that pods need, so other pools are asked first",
 		Detail: "check that its autoscaling group has capacity and follows the pool, " +
 			"and see journalctl -u nodeagent on a new machine",
+	}
+}
+
+// findVersionProblem returns a problem if a node is too old for one of its objects, or nil.
+func findVersionProblem(n *api.Node) *api.Problem {
+	if n.Status.UnknownField == "" || n.Status.Health.Gone() {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonUnknownField,
+		Message: "is too old for a setting that is in use",
+		Detail:  n.Status.UnknownField,
 	}
 }
 

@@ -293,6 +293,8 @@ func (a *Agent) subscribe() {
 		a.followers = append(a.followers, func(ctx context.Context) { run(ctx, changes) })
 	}
 
+	a.cfg.Stream.UnknownChanged = a.cfg.StatusChanged
+
 	follow(nodestream.Volumes, a.volumes.run)
 	follow(nodestream.OutgoingVolumes, a.followMoves)
 
@@ -456,6 +458,7 @@ func (a *Agent) status() api.NodeStatus {
 	st.Drivers = a.drivers.Drivers()
 	st.Problems = a.checks.problems()
 	st.Unreachable = a.peers.unreachable()
+	st.UnknownField = a.cfg.Stream.DescribeUnknown()
 
 	return st
 }

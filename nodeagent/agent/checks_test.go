@@ -20,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
@@ -129,6 +130,7 @@ func TestFirstStatusWaitsForAwaitedChecks(t *testing.T) {
 		a := &Agent{peers: &peerProbe{}, drivers: &plugins.Manager{}, devices: &devices.Allocator{}}
 		a.cfg.Name = "w1"
 		a.cfg.Client = client.InProcess(server)
+		a.cfg.Stream = &stream.Stream{}
 		a.checks = newChecks([]Check{
 			{Reason: api.ReasonRuntimeIncompatible, Run: failAfter(time.Second), IsAwaited: true},
 			{Reason: api.ReasonDiskFull, Run: failAfter(2 * time.Second)},

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
@@ -20,6 +21,7 @@ func TestCorrectedNodeStatusIsNotWrittenAtOnce(t *testing.T) {
 		a := &Agent{checks: &checks{}, peers: &peerProbe{}, drivers: &plugins.Manager{}, devices: &devices.Allocator{}}
 		a.cfg.Name = "w1"
 		a.cfg.Client = client.InProcess(server)
+		a.cfg.Stream = &stream.Stream{}
 		a.cfg.Status.OtherAddresses = []string{"10.0.0.2"}
 		a.writeStatus(t.Context())
 

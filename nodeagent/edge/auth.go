@@ -40,7 +40,7 @@ func (p *Proxy) authenticate(w *response, req *request, m match, credentials []s
 		return p.askAuthService(ctx, w, req, m, credentials)
 	}
 
-	return errUnknownProtection // a kind of auth that a later version has added
+	return errUnknownField // a kind of auth that a later version has added
 }
 
 // checkPassword is basic auth (RFC 7617). The pod gets the user instead of the credentials.

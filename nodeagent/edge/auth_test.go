@@ -280,12 +280,21 @@ func TestBasicAuth(t *testing.T) {
 	f.expect(as("ann:second") + " -> 503")
 }
 
-func TestUnknownProtectionClosesTheRoute(t *testing.T) {
+func TestUnknownFieldClosesTheRouteUntilTheUpgrade(t *testing.T) {
 	f := start(t)
 	f.startService("web", echo)
-	putRoute(&f.state, "shop", `"service": "web"`).Effective.Requires = []string{"auth", "captcha"}
+
+	saved := putRoute(&f.state, "shop", `"service": "web"`)
+	saved.Meta.Revision = 7
+	saved.Meta.Unknown = &api.UnknownField{Path: "spec.captcha"}
 	f.proxy.Update(f.state)
 	f.expect("GET / -> 503 | Clusterd-Error: edge_outdated")
+
+	listed := putRoute(&f.state, "shop", `"service": "web"`)
+	listed.Meta = saved.Meta
+	listed.Meta.Unknown = nil
+	f.proxy.Update(f.state)
+	f.expect("GET / -> 200")
 }
 
 func TestDelegation(t *testing.T) {

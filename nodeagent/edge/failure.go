@@ -182,10 +182,10 @@ var (
 		reason:  "auth_unavailable",
 		message: "The route requires a login, which cannot be checked now. Try again later.",
 	}
-	errUnknownProtection = &failure{
+	errUnknownField = &failure{
 		status:  http.StatusServiceUnavailable,
 		reason:  "edge_outdated",
-		message: "The route has a protection that the version of this edge does not know.",
+		message: "The route has a setting that the version of this edge does not know.",
 	}
 	errTimeout = &failure{
 		status:  http.StatusGatewayTimeout,

@@ -92,9 +92,9 @@ func (p *Proxy) serve(w *response, req *request) (sent delivery, failed *failure
 
 	// A rule can delegate a request to a route of another namespace. The loop then runs again with that route.
 	for failed == nil && !w.hasBegun() {
-		// A newer server has added a protection. Serving the route without it would make it public.
-		if m.route.isUnknown {
-			return sent, errUnknownProtection
+		// The field of a later version may be a restriction. Serving the route without it could make it public.
+		if m.route.source.Meta.Unknown != nil {
+			return sent, errUnknownField
 		}
 
 		// Identity headers tell pods who the user is, so those from the client are removed. Authorization may be one of

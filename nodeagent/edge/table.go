@@ -62,7 +62,6 @@ type route struct {
 	source      *api.Route
 	rules       []*rule // by precedence
 	hasPatterns bool
-	isUnknown   bool            // it has a protection that this version does not know
 	identity    map[string]bool // auth.headers of its rules, as foldHeaderName returns them
 	apps        []string        // behind its services, mirrors and urls; stale unless its namespace is in hasIdentity
 	keyPair     api.KeyPair
@@ -120,7 +119,6 @@ func compileRoutes(state Routing, services serviceIndex, previous *routeTable, l
 			r.rules = compileRules(r)
 			r.tls = compileTLSPolicy(r)
 			r.hasPatterns = slices.ContainsFunc(r.rules, func(r *rule) bool { return r.Pattern != "" })
-			r.isUnknown = source.Effective.FindUnknownProtection() != ""
 		}
 
 		if err := r.setKeyPair(state.KeyPairs[name.String()]); err != nil {
@@ -160,7 +158,10 @@ func isSameRevision[T any, O interface {
 		return a == b
 	}
 
-	return a.GetMeta().UID == b.GetMeta().UID && a.GetMeta().Revision == b.GetMeta().Revision
+	// After an upgrade of the node, the saved copy lacks a field that the server's copy of the same revision has.
+	x, y := a.GetMeta(), b.GetMeta()
+
+	return x.UID == y.UID && x.Revision == y.Revision && (x.Unknown == nil) == (y.Unknown == nil)
 }
 
 func (t *routeTable) addRoute(r *route) {

@@ -34,6 +34,7 @@ type cluster struct {
 	inodes atomic.Int64 // percent of the disk's inodes that are used
 	disk   atomic.Int64 // percent of the node's disk, of 100 GiB, that is used
 	queued atomic.Bool  // the edge of w2 has pending requests for all pods
+	later  atomic.Bool  // the server has a later version, whose pods have one more field
 	stop   func()
 }
 
@@ -96,6 +97,10 @@ func run(t *testing.T, f func(c *cluster)) {
 				fmt.Fprint(w, `{"drained":true,"pending":["w2"]}`)
 
 				return
+			}
+
+			if c.later.Load() && strings.HasSuffix(r.URL.Path, "/objects") {
+				w = laterWriter{w}
 			}
 
 			own.ServeHTTP(w, r)

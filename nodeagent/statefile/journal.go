@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"maps"
 	"os"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // Journal is a file with a map, of which a write saves only the changed entries. Values are compared with ==, so
@@ -39,7 +42,7 @@ func (j *Journal[V]) Read() (map[string]V, error) {
 	for i, line := range lines {
 		var changes map[string]V
 
-		err := json.Unmarshal(line, &changes)
+		err := wire.Receive(line, &changes, api.Versions{}) // before a downgrade, a later version has written it
 		if err != nil && i > 0 && i == len(lines)-1 {
 			break // a power cut or a full disk has interrupted this write
 		}

@@ -15,10 +15,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
+	"sync/atomic"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -26,6 +28,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
 // A topic is a set of objects of one kind, to which a part of the agent subscribes. A batch has the events up to the
@@ -38,6 +41,8 @@ type Event = api.WatchEvent[api.Any]
 type Stream struct {
 	// Decode decodes a put or delete. Simulated nodes replace it before Run, to share their objects.
 	Decode func(topic nodestream.Topic, line []byte) (Event, error)
+	// UnknownChanged gets a signal when the result of DescribeUnknown has changed. It may be nil. Set it before Run.
+	UnknownChanged wait.Signal
 
 	client *client.Client
 	path   string
@@ -46,6 +51,9 @@ type Stream struct {
 	topics        map[string]nodestream.Topic // those with a subscriber, by name
 	subscriptions []*Subscription
 	revision      int64 // of the last batch; 0 if the node has to list
+
+	unknown     map[string]string // for each object with an unknown field, by its reference: a sentence about it
+	description atomic.Value      // string: the first sentence in unknown
 }
 
 // New returns the stream of a node. It sends no request until Run.
@@ -56,6 +64,8 @@ func New(c *client.Client, node string, log hclog.Logger) *Stream {
 		path:   client.Path(api.Nodes.Info(), "", node) + "/objects",
 		log:    log,
 		topics: map[string]nodestream.Topic{},
+
+		unknown: map[string]string{},
 	}
 }
 
@@ -133,6 +143,7 @@ func (s *Stream) read(ctx context.Context) error {
 		}
 
 		batch.IsComplete = isList // it has all objects, not only changes
+		s.noteUnknown(batch)
 		s.publish(ctx, batch)
 		s.revision = batch.Revision
 
@@ -187,14 +198,53 @@ func (s *Stream) readBatch(lines *bufio.Scanner) (*Batch, error) {
 
 // DecodeEvent decodes a line with a put or delete.
 func DecodeEvent(topic nodestream.Topic, line []byte) (Event, error) {
-	event := Event{Object: topic.Kind.New()}
+	decoded := struct {
+		Event
+		Topic string `json:"topic"` // without it, every line would have an unknown field, and be decoded twice
+	}{Event: Event{Object: topic.Kind.New()}}
 
-	err := wire.Unmarshal(line, &event)
-	if err == nil && event.Object == nil {
+	err := wire.Receive(line, &decoded, api.Versions{})
+	if err == nil && decoded.Object == nil {
 		err = errors.New("the event has no object")
 	}
 
-	return event, err
+	return decoded.Event, err
+}
+
+// DescribeUnknown names a field of a current object that this version does not know, or returns "".
+func (s *Stream) DescribeUnknown() string {
+	description, _ := s.description.Load().(string)
+	return description
+}
+
+// noteUnknown adds the versions to the unknown fields of a batch, and updates the result of DescribeUnknown.
+func (s *Stream) noteUnknown(batch *Batch) {
+	if batch.IsComplete {
+		clear(s.unknown)
+	}
+
+	for _, events := range batch.events {
+		for _, event := range events {
+			switch o := event.Object; {
+			case o == nil: // a simulated node decodes only what it needs
+			case o.GetMeta().Unknown != nil && event.Type == api.EventPut:
+				o.GetMeta().Unknown.Versions = s.client.Versions()
+				s.unknown[o.Ref().String()] = o.Ref().String() + ": " + o.GetMeta().Unknown.Error()
+			case len(s.unknown) > 0:
+				delete(s.unknown, o.Ref().String())
+			}
+		}
+	}
+
+	first := ""
+	if len(s.unknown) > 0 {
+		first = slices.Min(slices.Collect(maps.Values(s.unknown)))
+	}
+
+	if first != s.DescribeUnknown() {
+		s.description.Store(first)
+		s.UnknownChanged.Notify()
+	}
 }
 
 // publish passes a batch to the subscribers that it concerns.

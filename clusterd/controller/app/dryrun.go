@@ -85,7 +85,7 @@ func (p Plan) toStep(app *api.App) workload.Step {
 	switch rollout := &next.Status.Rollout; {
 	case p.Rollback != nil:
 		next.Meta.Generation = rollout.Generation
-		next.Effective, _ = rollout.ReadSpec() // the plan has read it, too
+		next.Effective, _ = app.ReadSpec(rollout) // the plan has read it, too
 	case p.StartsRollout:
 		rollout.Spec, _ = json.Marshal(app.Spec) // it was decoded from JSON
 	}

@@ -35,8 +35,8 @@ func newRevision(spec api.AppSpec, ro *api.Rollout) revision {
 }
 
 // readRevision returns the revision of an earlier rollout. Its name is "" if the rollout is nil or has no spec.
-func readRevision(ro *api.Rollout) revision {
-	spec, ok := ro.ReadSpec()
+func readRevision(app *api.App, ro *api.Rollout) revision {
+	spec, ok := app.ReadSpec(ro)
 	if !ok {
 		return revision{}
 	}
@@ -69,7 +69,7 @@ func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisio
 	r := revisions{
 		rollout:  ro,
 		target:   newRevision(app.Effective, ro),
-		healthy:  readRevision(last),
+		healthy:  readRevision(app, last),
 		isFirst:  last == nil,
 		isResize: last != nil && last.Revision == ro.Revision,
 	}

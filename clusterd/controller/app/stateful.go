@@ -118,7 +118,7 @@ func (p *stateful) findLastRevision(ordinal int) revision {
 		return p.target
 	}
 
-	rev := readRevision(&p.Status.History[i])
+	rev := readRevision(p.app, &p.Status.History[i])
 	if rev.name == "" {
 		// The entry of the history has no spec from which to create a pod.
 		return p.target

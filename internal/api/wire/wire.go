@@ -20,9 +20,6 @@ var lenient = json.JoinOptions(
 // Unmarshal decodes raw, which holds one value.
 func Unmarshal(raw []byte, into any) error { return json.Unmarshal(raw, into, lenient) }
 
-// Read decodes one value, which must be all that from returns.
-func Read(from io.Reader, into any) error { return json.UnmarshalRead(from, into, lenient) }
-
 // Stream returns a function that decodes one value per call. It returns io.EOF after the
 // last one.
 func Stream(from io.Reader) func(into any) error {

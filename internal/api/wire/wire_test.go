@@ -56,7 +56,7 @@ func TestUnknownFieldsAreIgnored(t *testing.T) {
 	var got struct {
 		Known string `json:"known"`
 	}
-	if err := Read(strings.NewReader(`{"later":{"it":[1]},"known":"x"}`+"\n"), &got); err != nil || got.Known != "x" {
+	if err := Unmarshal([]byte(`{"later":{"it":[1]},"known":"x"}`+"\n"), &got); err != nil || got.Known != "x" {
 		t.Errorf("got %+v (error %v), want the value x", got, err)
 	}
 }

@@ -15,7 +15,8 @@ import (
 // TestUpgradeBuilds upgrades servers and nodes one by one from an earlier build, whose programs
 // are in CLUSTERD_PREVIOUS. One of each is downgraded in between. Meanwhile there are about
 // 200 writes per second and requests to pods. The history must be linearizable, no
-// acknowledged write lost, no request failed, and no container restarted.
+// acknowledged write lost, no request failed, and no container restarted. Afterwards both providers must
+// have no changes for the state of the earlier one, and scale its app without replacing a pod.
 func TestUpgradeBuilds(t *testing.T) {
 	old := os.Getenv("CLUSTERD_PREVIOUS")
 	if old == "" {
@@ -24,7 +25,7 @@ func TestUpgradeBuilds(t *testing.T) {
 
 	current := requirePrograms(t)
 	c := startClusterFrom(t, old, "builds", 3, 3)
-	c.startFleet(t, 30097)
+	m := c.startFleet(t, 30097)
 	c.waitForServers(t, 3)
 
 	before := c.pids(t, "steady")
@@ -34,46 +35,70 @@ func TestUpgradeBuilds(t *testing.T) {
 		{"s1", current}, {"s2", current}, {"s2", old}, {"s2", current}, {"s3", current},
 	} {
 		w.waitForWrites(t, 200)
-		c.must(t, "dev", "server", "stop", step.server, "--name", c.name)
-		c.bin = step.bin
-		c.must(t, "dev", "server", "start", step.server, "--name", c.name)
-		c.waitForServers(t, 3)
+		c.restartServer(t, step.server, step.bin)
 		w.NextRound()
-		c.waitForVersion(t, "server "+step.server, step.bin, func() string {
-			for _, s := range get(t, c, api.Servers) {
-				if s.Meta.Name == step.server {
-					return s.Status.Version
-				}
-			}
-
-			return ""
-		})
 	}
 
 	for _, step := range []struct{ node, bin string }{
 		{"w1", current}, {"w1", old}, {"w1", current}, {"w2", current}, {"w3", current},
 	} {
 		w.waitForWrites(t, 200)
-
-		c.bin = step.bin
-		// A graceful stop takes seconds, but a restart by the package does not wait for it.
-		endProcesses(t, syscall.SIGKILL, c.supervisors(t, step.node)...)
-		c.must(t, "dev", "up", "--name", c.name, "--nodes", "3", "--servers", "3")
-		c.waitForServers(t, 3)
-		c.waitForVersion(t, "node "+step.node, step.bin, func() string {
-			for _, n := range c.nodes(t) {
-				if n.Meta.Name == step.node {
-					return n.Status.Version
-				}
-			}
-
-			return ""
-		})
+		c.restartNode(t, step.node, step.bin, "--nodes", "3", "--servers", "3")
 	}
 
 	w.end(t)
 	load.mustBeClean(t, "upgrades and downgrades")
 	c.mustBeUnaffected(t, before)
+
+	for i, provider := range []string{old, current} {
+		c.useProvider(t, provider)
+		m.mustBeEmpty(t)
+		m.write(t, formatServedApp("steady", "nginx:1.0", 7+i, 30097, ""))
+		m.apply(t)
+		c.mustHaveKept(t, before)
+	}
+}
+
+// restartServer starts one of three servers again with the programs in bin.
+func (c *cluster) restartServer(t *testing.T, name, bin string) {
+	t.Helper()
+
+	c.must(t, "dev", "server", "stop", name, "--name", c.name)
+	c.bin = bin
+	c.must(t, "dev", "server", "start", name, "--name", c.name)
+	c.waitForServers(t, 3)
+
+	c.waitForVersion(t, "server "+name, bin, func() string {
+		for _, s := range get(t, c, api.Servers) {
+			if s.Meta.Name == name {
+				return s.Status.Version
+			}
+		}
+
+		return ""
+	})
+}
+
+// restartNode starts a node again with the programs in bin. size has the flags with which the cluster was started.
+func (c *cluster) restartNode(t *testing.T, name, bin string, size ...string) {
+	t.Helper()
+
+	// A graceful stop takes seconds, but a restart by the package does not wait for it.
+	endProcesses(t, syscall.SIGKILL, c.supervisors(t, name)...)
+
+	c.bin = bin
+	c.must(t, append([]string{"dev", "up", "--name", c.name}, size...)...)
+	c.waitForServers(t, 3)
+
+	c.waitForVersion(t, "node "+name, bin, func() string {
+		for _, n := range c.nodes(t) {
+			if n.Meta.Name == name {
+				return n.Status.Version
+			}
+		}
+
+		return ""
+	})
 }
 
 // waitForVersion waits until a server or node reports the version of a build.

@@ -106,11 +106,14 @@ func TestLeaders(t *testing.T) {
 }
 
 // startFleet runs six pods with a service.
-func (c *cluster) startFleet(t *testing.T, port int) {
+func (c *cluster) startFleet(t *testing.T, port int) *module {
 	t.Helper()
 
 	c.loadImages(t, "nginx-1.0")
-	c.terraform(t, formatServedApp("steady", "nginx:1.0", 6, port, "")).apply(t)
+	m := c.terraform(t, formatServedApp("steady", "nginx:1.0", 6, port, ""))
+	m.apply(t)
+
+	return m
 }
 
 // waitForServers waits until this many servers can vote and all nodes are ready.

@@ -5,6 +5,7 @@
 package testbuild
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -70,7 +71,49 @@ func Programs(dir string, packages ...string) error {
 
 // Version builds programs of this module that report another version, and puts them into dir.
 func Version(dir, version string, packages ...string) error {
-	return build(dir, packages, "-ldflags=-s -w -X "+module+"internal/daemon.version="+version)
+	return Edited(dir, version, nil, packages...)
+}
+
+// Edit inserts text into a source file, whose path is relative to the module.
+type Edit struct{ File, After, Insert string }
+
+// Edited is Version with changes of the source, at most one for each file. The files themselves stay as they are.
+func Edited(dir, version string, edits []Edit, packages ...string) error {
+	overlay, err := os.MkdirTemp("", "overlay")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(overlay)
+
+	replaced := map[string]string{}
+
+	for i, edit := range edits {
+		source, err := os.ReadFile(testkit.Path(edit.File))
+		if err != nil {
+			return err
+		}
+
+		before, after, isFound := strings.Cut(string(source), edit.After)
+		if !isFound {
+			return fmt.Errorf("%s does not contain %q", edit.File, edit.After)
+		}
+
+		edited := filepath.Join(overlay, fmt.Sprint(i, ".go"))
+		if err := os.WriteFile(edited, []byte(before+edit.After+edit.Insert+after), 0o600); err != nil {
+			return err
+		}
+
+		replaced[testkit.Path(edit.File)] = edited
+	}
+
+	index, _ := json.Marshal(map[string]any{"Replace": replaced}) // strings cannot fail
+	if err := os.WriteFile(filepath.Join(overlay, "index.json"), index, 0o600); err != nil {
+		return err
+	}
+
+	return build(dir, packages,
+		"-overlay="+filepath.Join(overlay, "index.json"),
+		"-ldflags=-s -w -X "+module+"internal/daemon.version="+version)
 }
 
 func findPrebuilt(pkg string) (program string, ok bool) {

@@ -380,11 +380,8 @@ func (r result) findProblem(key string, revision int64, keyErr error) api.EdgePr
 			Reason:  api.ReasonEdgeOutdated,
 			Message: "the edge has not received the last change of the route yet",
 		}
-	case route.Effective.FindUnknownProtection() != "":
-		return api.EdgeProblem{
-			Reason:  api.ReasonEdgeOutdated,
-			Message: "its version does not know " + route.Effective.FindUnknownProtection() + "; upgrade the node",
-		}
+	case route.Meta.Unknown != nil:
+		return api.EdgeProblem{Reason: api.ReasonUnknownField, Message: route.Meta.Unknown.Error()}
 	case r.served.KeyPairs[key].isCurrent(route) && r.served.Trust[key].isCurrent(route):
 		return api.EdgeProblem{}
 	case keyErr != nil:

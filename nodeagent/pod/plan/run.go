@@ -41,12 +41,28 @@ func (p *planner) runPod() {
 		p.runContainers()
 	}
 
+	p.failOnUnknownField()
+
 	if p.isStopping() {
 		// Discard the steps that were planned for a running pod. A step that signals a container is recorded as soon
 		// as it is planned, so the record must forget it too.
 		p.record.Undo(p.plan.Steps)
 		p.plan.Steps = nil
 		p.stopPod()
+	}
+}
+
+// failOnUnknownField ends a pod instead of creating a container without a field that this version does not know, which
+// may be a restriction. Containers that run stay, as after a downgrade of the agent.
+func (p *planner) failOnUnknownField() {
+	unknown := p.pod.Meta.Unknown
+	if unknown == nil || p.holdStarts || p.isStopping() {
+		return
+	}
+
+	isCreation := func(s Step) bool { return s.Action == CreateContainer }
+	if !p.record.MainStarted || slices.ContainsFunc(p.plan.Steps, isCreation) {
+		p.endPod(p.newCause(api.MainContainer, api.ReasonUnknownField, unknown.Error()))
 	}
 }
 

@@ -48,19 +48,21 @@ func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Def
 
 	// A rollback takes the defaults of its rollout. With the current ones, it could start other pods than it had.
 	if restored := previous.Status.RolloutOfNumber(in.RestoreRollout); in.RestoreRollout != 0 && restored != nil {
-		app.Effective = app.Spec.Resolve(&restored.Defaults, nil)
+		app.Effective = previous.Resolve(app.Spec, &restored.Defaults)
 		return nil
 	}
 
 	// Try the new spec with the previous defaults and digests. If the pods would stay, so do the defaults.
 	declared := previous.Spec.PodTemplate
 	effective := previous.Effective.PodTemplate
-	kept := app.Spec.Resolve(new(api.DefaultsOf(declared, effective)), nil)
+	kept := previous.Resolve(app.Spec, new(api.DefaultsOf(declared, effective)))
 	revision := kept.Pinned(api.DigestsOf(declared, effective)).TemplateRevision()
 
 	// A container that no longer declares its cpu or memory has no previous default to keep.
 	if revision == previous.Effective.TemplateRevision() && !app.Spec.NeedsNewDefaults(declared) {
 		app.Effective = kept
+	} else {
+		app.Effective = previous.Resolve(app.Spec, defaults)
 	}
 
 	return nil

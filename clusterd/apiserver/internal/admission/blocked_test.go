@@ -20,6 +20,7 @@ var finalRejections = map[string]int{
 	"parseEnvelope":           2,
 	"ParseSpec":               3,
 	"AdmitSpec":               1,
+	"checkServersKnow":        1,
 	"checkFileBudget":         1,
 	"checkOwnMetric":          1,
 	"ParseStatus":             1,

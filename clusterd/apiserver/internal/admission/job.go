@@ -20,13 +20,26 @@ var jobRules = Rules{
 			job := o.(*api.Job)
 			return job.Spec.PodTemplate, job.Effective.PodTemplate
 		},
-		applyDefaults: func(o api.Any, _ *state.Object, _ *Write, defaults *api.Defaults) error {
-			job := o.(*api.Job)
-			job.Effective = api.Clone(job.Spec).In(defaults).WithDefaults()
-
-			return nil
-		},
+		applyDefaults: applyJobDefaults,
 	},
+}
+
+// applyJobDefaults gives a job the current defaults of its namespace. It keeps its built-in ones, because a job without
+// a schedule runs again if they change.
+func applyJobDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error {
+	job := o.(*api.Job)
+	job.Effective = api.Clone(job.Spec).In(defaults).WithDefaults()
+
+	previous, err := state.View[*api.Job](old)
+	if err != nil || previous == nil || in.Takeover.isReplacement() {
+		return err
+	}
+
+	declared, stored := previous.Spec.PodTemplate, previous.Effective.PodTemplate
+	recomputed := api.Clone(previous.Spec).In(new(api.DefaultsOf(declared, stored))).WithDefaults()
+	api.KeepDefaults(&job.Effective, job.Spec, previous.Effective, recomputed.Pinned(api.DigestsOf(declared, stored)))
+
+	return nil
 }
 
 func admitJob(t *Txn, old, o *state.Object, in *Write) error {

@@ -1,12 +1,16 @@
 package admission
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 var (
@@ -111,7 +115,7 @@ func checkEscalation(t *Txn, ref api.Ref, rights api.Rights) error {
 // WriteDefaultRoles creates the roles of a new cluster. If an administrator deletes one, it must not be
 // created again: that would restore the permissions of tokens that still name it.
 func WriteDefaultRoles(t *Txn) error {
-	for name, spec := range map[string]api.RoleSpec{api.Deployer: newDeployerRole(), api.Planner: newPlannerRole()} {
+	for name, spec := range listDefaultRoles() {
 		in, err := ParseSpec(state.Roles, "", name, state.Marshal(map[string]any{"spec": spec}))
 		if err != nil {
 			return err
@@ -123,6 +127,56 @@ func WriteDefaultRoles(t *Txn) error {
 	}
 
 	return nil
+}
+
+// ExtendDefaultRoles gives the default roles of an existing cluster the rights that this version has added. It leaves
+// out a role that somebody else than author has written last, and one that lacks nothing: an older server that starts
+// during an upgrade must not take rights away.
+func ExtendDefaultRoles(ctx context.Context, s store.Store, author state.Caller) error {
+	for name, spec := range listDefaultRoles() {
+		entry, err := s.Get(ctx, state.Roles.Key("", name))
+		if errors.Is(err, store.ErrNotFound) {
+			continue
+		}
+
+		if err != nil {
+			return fmt.Errorf("read role %s: %w", name, err)
+		}
+
+		var role api.Role
+		if err := wire.Unmarshal(entry.Value, &role); err != nil {
+			return fmt.Errorf("decode role %s: %w", name, err)
+		}
+
+		_, lacksRights := role.Spec.Rights().FirstMissing(spec.Rights())
+		if !lacksRights || role.Meta.WrittenBy != author.String() {
+			continue
+		}
+
+		role.Meta.Generation++
+		role.Meta.WrittenAt = api.Now()
+		extended := state.Object{
+			Kind:      state.Roles,
+			Meta:      &role.Meta,
+			Spec:      state.Marshal(spec),
+			Effective: state.Marshal(api.Clone(spec).WithDefaults()),
+		}
+
+		_, err = s.Commit(ctx, store.Txn{
+			If:   []store.Compare{{Key: entry.Key, Revision: entry.Revision}},
+			Then: []store.Op{store.Put(entry.Key, extended.Encode())},
+		})
+		// After a conflict, a user has just changed the role, or another server has extended it.
+		if _, isConflict := errors.AsType[*store.ConflictError](err); err != nil && !isConflict {
+			return fmt.Errorf("extend role %s: %w", name, err)
+		}
+	}
+
+	return nil
+}
+
+func listDefaultRoles() map[string]api.RoleSpec {
+	return map[string]api.RoleSpec{api.Deployer: newDeployerRole(), api.Planner: newPlannerRole()}
 }
 
 // newDeployerRole returns the permissions of the role api.Deployer: everything that Terraform needs

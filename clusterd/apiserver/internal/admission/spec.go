@@ -225,7 +225,9 @@ func RecordWriter(t *Txn, o *state.Object) {
 // AdmitSpec checks a new spec, reserves the resources that it needs, and sets the effective
 // spec of o. old is the previous version of the object, or nil.
 func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
-	o.Kind.Default(in.Typed)
+	if err := setEffective(t, o.Kind, in, old); err != nil {
+		return err
+	}
 
 	if admit := t.rulesOf(o.Kind).admit; admit != nil {
 		if err := t.postponeBlocked(admit(t, old, o, in)); err != nil {
@@ -250,7 +252,7 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 
 	o.Effective = state.Section(in.Typed, "Effective")
 
-	return nil
+	return checkServersKnow(t, o)
 }
 
 func prepareWrite(t *Txn, old *state.Object, in *Write) (*Write, error) {

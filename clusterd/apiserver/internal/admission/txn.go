@@ -41,6 +41,8 @@ type Admission struct {
 	Changes *changes.Log
 	// IdentityIssuer is the claim iss of the identity tokens of pods.
 	IdentityIssuer string
+	// Version is that of this server, for messages.
+	Version string
 }
 
 // Txn is a transaction with the resources that its writes have reserved so far. The writes of one batch share a Txn, so

@@ -8,6 +8,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // CountEntries counts the entries of the maps and lists that raw would have as a value of a type, up to a syntax
@@ -42,7 +43,7 @@ func countValue(dec *jsontext.Decoder, t reflect.Type) (e api.Extent, err error)
 
 	switch t.Kind() {
 	case reflect.Struct:
-		fields = fieldsOf(t)
+		fields = wire.MembersOf(t)
 	case reflect.Map, reflect.Slice:
 		element = t.Elem()
 	}

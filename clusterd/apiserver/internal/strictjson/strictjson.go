@@ -4,7 +4,6 @@ package strictjson
 
 import (
 	"bytes"
-	"cmp"
 	"encoding"
 	"encoding/json"
 	"errors"
@@ -15,7 +14,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 
 	"github.com/agext/levenshtein"
 	jsonv2 "github.com/go-json-experiment/json"
@@ -198,7 +196,7 @@ func (w *walker) readElements(path string, element func(at string) error) error 
 }
 
 func (w *walker) checkStruct(t reflect.Type, path string) error {
-	fields := fieldsOf(t)
+	fields := wire.MembersOf(t)
 
 	return w.readMembers(path, func(name, at string) error {
 		if ft, ok := fields[name]; ok {
@@ -210,7 +208,11 @@ func (w *walker) checkStruct(t reflect.Type, path string) error {
 		}
 
 		if len(w.errs) < api.MaxErrors { // suggestions are slow
-			w.errs.Addf(at, "unknown field%s", DidYouMean(name, slices.Collect(maps.Keys(fields))))
+			w.errs = append(w.errs, api.FieldError{
+				Path:    at,
+				Message: "unknown field" + DidYouMean(name, slices.Collect(maps.Keys(fields))),
+				Reason:  api.ReasonUnknownField,
+			})
 		}
 
 		return w.skip()
@@ -293,31 +295,6 @@ func (w *walker) addTypeError(t reflect.Type, path, got string) {
 
 func isBytes(t reflect.Type) bool {
 	return t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8
-}
-
-// fieldsByType caches the results of fieldsOf.
-var fieldsByType sync.Map
-
-// fieldsOf returns the JSON members of a struct, including those of embedded structs.
-func fieldsOf(t reflect.Type) map[string]reflect.Type {
-	if known, ok := fieldsByType.Load(t); ok {
-		return known.(map[string]reflect.Type)
-	}
-
-	fields := map[string]reflect.Type{}
-	for _, f := range reflect.VisibleFields(t) {
-		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		isEmbedded := f.Anonymous && name == ""
-		if !f.IsExported() || name == "-" || isEmbedded {
-			continue
-		}
-
-		fields[cmp.Or(name, f.Name)] = f.Type
-	}
-
-	fieldsByType.Store(t, fields)
-
-	return fields
 }
 
 // DidYouMean returns text that suggests the known word closest to a misspelt one, or "" if

@@ -10,6 +10,8 @@ import (
 
 	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // A newer agent may report fields that this server does not know, and must keep (decision 22). But a hostile one must
@@ -79,10 +81,10 @@ func (c *copier) copyObject(to, from json.RawMessage, t reflect.Type) json.RawMe
 		case isKnown && t.Kind() == reflect.Map:
 			target[name] = c.copyValue(known, value, t.Elem())
 		case isKnown:
-			target[name] = c.copyValue(known, value, fieldsOf(t)[name])
+			target[name] = c.copyValue(known, value, wire.MembersOf(t)[name])
 		case t.Kind() == reflect.Map: // the entry was removed
-		case isStruct(fieldsOf(t)[name]): // it was left out because it is empty
-			if copied := c.copyObject([]byte("{}"), value, fieldsOf(t)[name]); len(copied) > len("{}") {
+		case isStruct(wire.MembersOf(t)[name]): // it was left out because it is empty
+			if copied := c.copyObject([]byte("{}"), value, wire.MembersOf(t)[name]); len(copied) > len("{}") {
 				target[name] = copied
 			}
 		case c.canCopy(t, name, value):
@@ -102,7 +104,7 @@ func (c *copier) canCopy(t reflect.Type, name string, value json.RawMessage) boo
 		return false
 	}
 
-	for known := range fieldsOf(t) {
+	for known := range wire.MembersOf(t) {
 		if strings.EqualFold(stripDelimiters(known), stripDelimiters(name)) {
 			return false
 		}

@@ -1,0 +1,150 @@
+package admission
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+)
+
+// No server runs beside a declared field that it does not know (decision 22). As the leader it would create pods
+// without the field, and it would not enforce a new limit. So each server stores the fields that it knows. A write may
+// use only those that all servers know, and a server does not start on a store that has others.
+
+// knownFieldsPrefix begins the key of each server's knownFields.
+const knownFieldsPrefix = state.Root + ".fields/"
+
+// knownFields has the fields that a server knows, by the name of each declared kind.
+type knownFields map[string]wire.Fields
+
+// encodeOwnFields returns the JSON of this version's knownFields.
+var encodeOwnFields = sync.OnceValue(func() []byte {
+	known := knownFields{}
+
+	for _, k := range api.Kinds {
+		if info := k.Info(); !info.Derived {
+			known[info.Name] = wire.FieldsOf(info.Spec)
+		}
+	}
+
+	return state.Marshal(known)
+})
+
+// RegisterFields stores the fields that a starting server knows. It fails if a stored object has another one.
+func RegisterFields(ctx context.Context, s store.Store, server, version string) error {
+	registered, err := s.List(ctx, store.Range{Prefix: knownFieldsPrefix})
+	if err != nil {
+		return fmt.Errorf("list the fields that the servers know: %w", err)
+	}
+
+	own := encodeOwnFields()
+	key := knownFieldsPrefix + server
+
+	// Without another version, the search is useless, and a large cluster would start seconds later.
+	if slices.ContainsFunc(registered.Entries, func(e store.Entry) bool { return !bytes.Equal(e.Value, own) }) {
+		if err := checkStoredFields(ctx, s, version); err != nil {
+			return err
+		}
+	}
+
+	isCurrent := func(e store.Entry) bool { return e.Key == key && bytes.Equal(e.Value, own) }
+	if slices.ContainsFunc(registered.Entries, isCurrent) {
+		return nil
+	}
+
+	if _, err := s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, own)}}); err != nil {
+		return fmt.Errorf("store the fields that this server knows: %w", err)
+	}
+
+	return nil
+}
+
+// checkStoredFields returns an error if an object of a declared kind has a field that this version does not know.
+func checkStoredFields(ctx context.Context, s store.Store, version string) error {
+	for _, k := range api.Kinds {
+		kind := state.KindOf(k)
+		if kind.Info.Derived {
+			continue
+		}
+
+		page, err := s.List(ctx, store.Range{Prefix: kind.Prefix("")})
+		if err != nil {
+			return fmt.Errorf("list %s: %w", kind.Info.Plural, err)
+		}
+
+		for _, entry := range page.Entries {
+			o := k.New()
+			if err := wire.Receive(entry.Value, o, api.Versions{}); err != nil || o.GetMeta().Unknown == nil {
+				continue // the cache reports an object that cannot be decoded
+			}
+
+			return fmt.Errorf("%s has the field %s, which this server (version %s) does not know: "+
+				"start the later version that has written it; to downgrade, remove the field with that version first",
+				o.Ref(), o.GetMeta().Unknown.Path, version)
+		}
+	}
+
+	return nil
+}
+
+// checkServersKnow refuses an object of a declared kind if another server does not know one of its fields. A dead
+// server counts, because it may return.
+func checkServersKnow(t *Txn, o *state.Object) (err error) {
+	t.Base().Each(state.Servers.Prefix(""), "", func(server *state.Object) bool {
+		registered := t.Peek(knownFieldsPrefix + server.Meta.Name)
+		if registered == nil || bytes.Equal(registered.Value, encodeOwnFields()) {
+			return true
+		}
+
+		var known knownFields
+		if err = wire.Unmarshal(registered.Value, &known); err != nil {
+			return false
+		}
+
+		// A server has no controller and no rules for a kind that it does not know, so it does its objects no harm.
+		path := known[o.Kind.Info.Name].FindUnknown(o.Encode())
+		if path == "" {
+			return true
+		}
+
+		older, _ := state.View[*api.Server](server) // without it, the message lacks only the version
+		err = state.InvalidField(o.Ref(), path,
+			"server %s (version %s) does not know this field of version %s: upgrade all servers first",
+			server.Meta.Name, api.Deref(older).Status.Version, t.admission.Version)
+
+		return false
+	})
+
+	return err
+}
+
+// setEffective sets the effective spec of a write, with the defaults that old has. old may be nil.
+func setEffective(t *Txn, k *state.Kind, in *Write, old *state.Object) error {
+	k.Default(in.Typed)
+
+	// Workloads get the defaults of their namespace, too: see workloadRules.applyDefaults.
+	if old == nil || k.Info.Derived || in.Takeover.isReplacement() || t.rulesOf(k).workload != nil {
+		return nil
+	}
+
+	previous, err := old.View()
+	if err != nil {
+		return err
+	}
+
+	stored := reflect.ValueOf(previous.GetEffective()).Elem().Interface()
+
+	k.Default(previous)
+	recomputed := reflect.ValueOf(previous.GetEffective()).Elem().Interface()
+
+	api.KeepDefaults(in.Typed.GetEffective(), in.Typed.GetSpec(), stored, recomputed)
+
+	return nil
+}
