@@ -152,6 +152,13 @@ func TestVersionsMeet(t *testing.T) {
 	apply(current, reverted, "Cannot update namespace shop", "does not know spec.later", laterVersion)
 	apply(later, config, "No changes")
 
+	c.useProvider(t, later)
+	m.write(t, strings.Replace(config.String(), `http = "/"`, `http = "/", timeout = "10s"`, 1)) // the later default
+
+	if out := m.must(t, "plan", "-no-color"); !strings.Contains(out, "gets new pods") {
+		t.Errorf("the plan hides that the app has another default:\n%s", out)
+	}
+
 	t.Log("an earlier agent meets later servers")
 
 	before := c.pids(t, "steady")
