@@ -166,6 +166,7 @@ func testBadConfig(t *testing.T, c *cluster) {
 			`Invalid health.grpc_service.*got a bool`,
 		},
 		{"app", "web", nginx + `health = { port = 80, grpc = false }`, `Invalid health.http.*Set a check`},
+		{"app", "web", nginx + `stop = { grace_period = "700d" }`, `Invalid stop.grace_period.*got 16800h`},
 		{"app", "web", nginx + `imagee = "x"`, `Unsupported argument`},
 		{"app", "web", nginx + `stop = "now"`, `Invalid stop.*Must be an object`},
 		{"job", "mend", nginx + `schedule = "@reboot"`, `Invalid schedule`},

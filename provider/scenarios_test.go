@@ -176,6 +176,8 @@ func oneChangedKey(*testing.T, *cluster, string) scenario {
 resource "clusterd_config" "keyed" {
   name = "keyed"
   data = { changed = %[1]d, kept = "same" }
+
+  timeouts = { create = "1d" }
 }
 
 resource "clusterd_secret" "keyed" {

@@ -11,6 +11,7 @@ func TestResolveHeldSecret(t *testing.T) {
 	secret.Status.Hash = "b" // the controller has not seen the write
 	secret.Status.Released = []ReleasedKey{
 		{Key: "password", Version: "a", FailedVersion: "b", Installer: "job/setup"},
+		{Key: "same", Version: "a", Installer: "job/same"},
 		{Key: "cdn", Version: "b", Installer: "job/upload"},
 		{Key: "done", Version: "c", Installer: "job/done"},
 	}
@@ -18,8 +19,9 @@ func TestResolveHeldSecret(t *testing.T) {
 	objects := map[Ref]Any{Secrets.Ref("", "db"): secret}
 
 	for hash, key := range map[string]string{"a": "removed", "b": "removed", "c": "new"} {
-		spec := ContentSpec{Hash: hash, Keys: []string{"cdn", "done", "free", key, "password"}}
+		spec := ContentSpec{Hash: hash, Keys: []string{"cdn", "done", "free", key, "password", "same"}}
 		slices.Sort(spec.Keys)
+		spec.KeyVersions = []string{hash, hash, hash, hash, hash, "same"}
 		objects[Contents.Ref("", ContentName("secret/db", hash))] = &Content{Spec: spec}
 	}
 
@@ -33,6 +35,7 @@ func TestResolveHeldSecret(t *testing.T) {
 	}{
 		"held key":              {[]string{"password"}, nil, "a", "job/setup"},
 		"released key":          {[]string{"done"}, nil, "c", ""},
+		"unchanged key":         {[]string{"same"}, nil, "c", ""},
 		"key without installer": {[]string{"free"}, nil, "c", ""},
 		"the oldest version":    {[]string{"cdn", "done", "password"}, &App{}, "a", "job/setup"},
 		"new key":               {[]string{"new", "password"}, nil, "c", ""},

@@ -44,7 +44,8 @@ func fillEachText(v reflect.Value, at string, isSecret bool, value string, check
 				other.SetString("/backups")
 			}
 
-			refers := strings.Contains(name, "secret") || secretFieldRE.MatchString(f.Tag.Get("doc"))
+			isPart := isSecret && (name == "name" || name == "namespace")
+			refers := isPart || strings.Contains(name, "secret") || secretFieldRE.MatchString(f.Tag.Get("doc"))
 			fillEachText(field, join(at, name), refers, value, check)
 		}
 	}

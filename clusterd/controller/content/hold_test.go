@@ -66,3 +66,20 @@ func TestComputeReleased(t *testing.T) {
 		})
 	}
 }
+
+func TestUnchangedKeyIsReleasedWithoutItsInstaller(t *testing.T) {
+	s := state{
+		Hash:       "b",
+		Status:     api.VersionedStatus{Hash: "a", Released: []api.ReleasedKey{{Key: "password", Version: "a"}}},
+		Installers: map[string][]installer{"password": {{name: "setup", version: "b", progress: jobFailed}}},
+	}
+	for _, hash := range []string{"a", "b"} {
+		spec := api.ContentSpec{Hash: hash, Keys: []string{"password"}, KeyVersions: []string{"same"}}
+		s.Versions = append(s.Versions, &api.Content{Spec: spec})
+	}
+
+	want := []api.ReleasedKey{{Key: "password", Version: "b", Installer: "setup"}}
+	if got := computeReleased(s); !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
