@@ -68,14 +68,14 @@ const containerAttributes = `
 	"cpu": "50m", "memory": "32Mi", "limits": {"cpu": 1, "memory": "64Mi", "pids": 100}, "ulimits": {"nofile": 65536, "core": "0:unlimited"},
 	"secrets": {"URL": "db/url"}, "configs": {"MODE": "web/mode"},
 	"files": {"/etc/it/a": {"content": "hello\n", "mode": "0444"}, "/etc/it/b": {"config": "web/mode"}, "/run/it/c": {"secret": "db/url", "mode": "0400"}},
-	"mounts": {"/data": {"volume": "data", "read_only": true, "path": "html", "from_image": false}, "/tmp": {"scratch": "8Mi", "name": "tmp", "memory": true, "owner": "999:999", "mode": "0700"}, "/logs": {"host": "/var/log"},
+	"mounts": {"/data": {"volume": "data", "read_only": true, "path": "html", "from_image": false}, "/tmp": {"scratch": "8Mi", "name": "tmp", "in_memory": true, "owner": "999:999", "mode": "0700"}, "/logs": {"host": "/var/log"},
 		"/etc/web": {"config": "web", "secret": "db"}},
 	"security": {"user": "10001:10001", "read_only_root": true, "add": ["NET_ADMIN"], "drop": ["ALL"], "no_new_privileges": true,
 		"seccomp": "unconfined", "apparmor": "unconfined", "devices": ["/dev/fuse"], "privileged": true}`
 
 const backupAttributes = `{"to": "s3:https://s3.test/backups", "secret": "backup", "schedule": "@daily", "max_freeze": "1m",
 	"keep": {"last": 1, "hourly": 2, "daily": 3, "weekly": 4, "monthly": 5, "yearly": 6}, "restore_test": "@weekly", "enabled": true,
-	"check": {"image": "check:1", "command": ["true"], "user": "999", "memory": "64Mi", "pull_auth": "registry", "deadline": "1m"}}`
+	"check": {"image": "check:1", "command": ["true"], "user": "999", "memory": "64Mi", "pull_secret": "registry", "deadline": "1m"}}`
 
 // podTemplates has the attributes of the pods of apps and jobs, except for the main container.
 var podTemplates = []string{
@@ -104,7 +104,7 @@ var podTemplates = []string{
 	`{"access": {"from": ["api:80", "billing/*"], "to": []}}`,
 	`{"access": {"from": [], "to": ["*.example.com"]}}`,
 	`{"sysctls": {"net.core.somaxconn": 1024, "kernel.shm_rmid_forced": "1"}}`,
-	`{"pull": "always", "pull_auth": "db"}`,
+	`{"pull": "always", "pull_secret": "db"}`,
 	`{"identities": {"aws": {"audience": "sts.amazonaws.com", "ttl": "2h"}}}`,
 	`{"labels": {"team": "shop"}}`,
 }
@@ -186,7 +186,7 @@ var attributeCases = map[string]*attributeCase{
 		changes: append(append([]string{
 			`{"image": "nginx:2"}`,
 			`{"replicas": 2}`,
-			`{"replicas": null, "scale": {"min": 1, "max": 3, "cpu": 70, "memory": 80, "requests": 20, "idle": "1h", "down_window": "1m", "up_window": "1s"}}`,
+			`{"replicas": null, "scale": {"min": 1, "max": 3, "cpu_percent": 70, "memory_percent": 80, "requests": 20, "idle": "1h", "down_window": "1m", "up_window": "1s"}}`,
 			`{"replicas": null, "ports": {"metrics": "9100"}, "scale": {"max": 3, "metric": {"app": "web", "name": "tasks", "labels": {"queue": "mail"}, "per_pod": 10}}}`,
 			`{"replicas": null, "per_node": true}`,
 			`{"driver": {"name": "ebs", "socket": "/run/csi/csi.sock", "role": "controller", "secret": "db", "parameters": {"type": "gp3"}}}`,
@@ -303,8 +303,8 @@ var attributeCases = map[string]*attributeCase{
 					"timeout": "30s", "retry": {"attempts": 2, "statuses": [503], "timeout": "5s", "backoff": "10ms"}, "sticky": true,
 					"body": {"max": "50Mi", "buffer": true}, "compress": true, "rate_limit": "50/s", "allow": ["10.0.0.0/8"], "deny": ["10.0.0.1"],
 					"auth": {"service": "next", "port": "http", "path": "/auth", "sign_in": "https://sso.test/start", "headers": ["X-User"]}},
-				"paths": {"/open": {"auth": {"none": true}, "deny": []}, "/ops": {"auth": {"basic": "users"}}}}`,
-			`{"service": "web", "defaults": {"rewrite": {"path": "/closed"}, "auth": {"basic": "users/ann"}}}`,
+				"paths": {"/open": {"auth": {"none": true}, "deny": []}, "/ops": {"auth": {"basic_secret": "users"}}}}`,
+			`{"service": "web", "defaults": {"rewrite": {"path": "/closed"}, "auth": {"basic_secret": "users"}}}`,
 			`{"wait": false, "service": "web", "defaults": {"auth": {"none": true}}, "paths": {"/billing": {"delegate": "billing"},
 				"user": {"pattern": "^/u/([^/]+)$", "rewrite": {"path": "/users/$1"},
 					"auth": {"service": "next", "port": "http", "path": "/auth", "sign_in": "/start", "headers": ["X-User"]}}}}`,
@@ -350,7 +350,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"force_destroy": true}`,
 			`{"quota": {"cpu": 4, "memory": "8Gi", "replicas": 10, "volumes": 3, "storage": "10Gi"}}`,
 			`{"quota": {"services": 5, "service_ports": 9, "node_ports": 0, "external_addresses": 1, "hosts": 3, "objects": 50, "object_bytes": "1Mi", "devices": 2}}`,
-			`{"defaults": {"cpu": "50m", "memory": "64Mi", "pull_auth": "registry"}}`,
+			`{"defaults": {"cpu": "50m", "memory": "64Mi", "pull_secret": "registry"}}`,
 			`{"allow": {"privileged": true, "host_network": true, "hosts": ["*.walked.test"], "urls": ["old.test", "10.1.0.0/16"], "host_paths": ["/srv"], "devices": ["/dev/fuse"], "capabilities": ["NET_ADMIN"], "sysctls": ["net.core.*"], "node_ports": false, "external": true}}`,
 			`{"allow": {"root": false, "host_users": true, "nodes_without_user_namespaces": false, "metadata": true, "registries": ["docker.io/library"], "max_priority": 70, "tolerate": ["spot"], "max_pids": 1000}}`,
 			`{"allow": {"drivers": ["ebs"], "driver_settings": ["ebs"]}}`,
@@ -378,7 +378,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"edge": {"nodes": {"edge": "yes"}, "trusted_proxies": ["198.18.0.0/24"], "default_host": "a.test", "proxy_protocol": true, "http3": false, "access_log": false}}`,
 			`{"node_ports": {"allow": [1883, "8000-8099"], "addresses": ["198.18.0.0/24"]}}`,
 			fmt.Sprintf(
-				`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca": %q, "external_account": "default/acme"}}`,
+				`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca_certificate": %q, "external_account": "default/acme"}}`,
 				acmeCA,
 			),
 			`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "resolvers": ["198.18.0.2"], "dns": {` +

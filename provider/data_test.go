@@ -19,7 +19,7 @@ func dataLists(t *testing.T, c *cluster, ns string) scenario {
 resource "clusterd_app" "web" {
   name     = "web"
   image    = "nginx:1"
-  scale    = { min = 2, max = 3, cpu = 90 }
+  scale    = { min = 2, max = 3, cpu_percent = 90 }
   ports    = { http = 80 }
   labels   = { team = "shop" }
   update   = { healthy_for = "0s" }

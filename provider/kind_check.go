@@ -203,7 +203,7 @@ func listInputs(w api.PlanWarning) []string {
 	case api.WarnNoRoute:
 		return []string{"name", "scale"}
 	case api.WarnMissingImage, api.WarnUnknownImage:
-		return []string{"pull", "pull_auth"}
+		return []string{"pull", "pull_secret"}
 	}
 
 	return nil

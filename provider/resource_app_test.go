@@ -260,7 +260,7 @@ resource "clusterd_app" "canary" {
 		},
 		{
 			PreConfig:        promote,
-			Config:           app("nginx:2", canaryUpdate+"scale = { min = 2, max = 4, cpu = 70 }"),
+			Config:           app("nginx:2", canaryUpdate+"scale = { min = 2, max = 4, cpu_percent = 70 }"),
 			ConfigPlanChecks: expectPlan(address, plancheck.ResourceActionUpdate),
 		},
 		{

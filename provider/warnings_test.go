@@ -44,7 +44,7 @@ func testMissingObjects(t *testing.T, c *cluster) {
 		"Config flags does not exist yet":     {"configs": refer("flags/level")},
 		"Secret db does not exist yet":        {"secrets": refer("db/url")},
 		"Secret (name hidden) does not exist": {"secrets": refer("k3x9q/Zt7PLm2vB8")},
-		"No digest for image private:1":       {"image": newString("private:1"), "pull_auth": newString("hub")},
+		"No digest for image private:1":       {"image": newString("private:1"), "pull_secret": newString("hub")},
 		`Namespace "never" does not exist`:    {"namespace": newString("never")},
 		`Namespace "never" does not allow host networking`: {
 			"namespace":    newString("never"),
@@ -71,7 +71,7 @@ func testMissingObjects(t *testing.T, c *cluster) {
 	} {
 		config := attrs{"name": newString("idle"), "namespace": app["namespace"]}
 		config["secrets"] = refer("misspelt/url")
-		config["image"], config["pull_auth"] = newString("private:1"), newString("hub")
+		config["image"], config["pull_secret"] = newString("private:1"), newString("hub")
 		maps.Copy(config, idle)
 
 		got := formatDiagnostics(p.create(kind, config).Diagnostics)

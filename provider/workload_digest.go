@@ -134,9 +134,9 @@ func readDigests(template *api.PodTemplate, values hcl.Attributes) map[string]st
 func lookUpDigests[O api.Any](
 	ctx context.Context, r *kindResource[O], o O, plan hcl.Attributes, kept map[string]string,
 ) (found map[string]string) {
-	// The request needs the object's name. The namespace and pull_auth decide which registries are asked, and with
+	// The request needs the object's name. The namespace and pull_secret decide which registries are asked, and with
 	// which credentials.
-	isKnown := plan["name"].IsKnown() && plan["namespace"].IsKnown() && plan["pull_auth"].IsKnown()
+	isKnown := plan["name"].IsKnown() && plan["namespace"].IsKnown() && plan["pull_secret"].IsKnown()
 	if !isKnown || !r.cluster.hasClient() {
 		return nil
 	}

@@ -128,7 +128,7 @@ func TestPlanWarnsIfNoRouteWakesApp(t *testing.T) {
 		put(t, s, "/v1/namespaces/default/services/front", webService, 201)
 		expect("only a service", sleepyApp, true)
 		expect("scale by requests", `{"image":"nginx:1","scale":{"max":2,"requests":5}}`, true)
-		expect("scale by cpu", `{"image":"nginx:1","scale":{"max":2,"cpu":50}}`, false)
+		expect("scale by cpu", `{"image":"nginx:1","scale":{"max":2,"cpu_percent":50}}`, false)
 
 		put(t, s, "/v1/namespaces/default/routes/site", `{"spec":{"service":"front","hosts":["shop.test"]}}`, 201)
 		expect("with a route", sleepyApp, false)

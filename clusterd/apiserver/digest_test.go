@@ -278,15 +278,15 @@ func TestLoadedImageHasPriority(t *testing.T) {
 	})
 }
 
-// TestRegistryGetsPullSecret checks that the credentials of pull_auth are sent to the registry, and do not
+// TestRegistryGetsPullSecret checks that the credentials of pull_secret are sent to the registry, and do not
 // appear in plans.
 func TestRegistryGetsPullSecret(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		r := useFakeRegistry(s, map[string]string{"r.example/web:1": fakeDigest(1)})
 
-		p := planApp(t, c, `{"image":"r.example/web:1","pull_auth":"hub"}`)
+		p := planApp(t, c, `{"image":"r.example/web:1","pull_secret":"hub"}`)
 		if len(p.Warnings) != 2 ||
-			!strings.Contains(p.Warnings[0].Message, "pull secret hub (pull_auth) does not exist") ||
+			!strings.Contains(p.Warnings[0].Message, "pull secret hub (pull_secret) does not exist") ||
 			p.Warnings[1].Summary != "Secret hub does not exist yet" || r.takeQueries() != "" {
 			t.Errorf("without its secret: got %+v, want two warnings and no query", p)
 		}
@@ -299,20 +299,20 @@ func TestRegistryGetsPullSecret(t *testing.T) {
 			Spec: api.SecretSpec{Data: map[string]string{"username": "ada", "password": "sesame"}},
 		}))(t)
 
-		a := writeApp(t, c, `{"image":"r.example/web:1","pull_auth":"hub"}`)
+		a := writeApp(t, c, `{"image":"r.example/web:1","pull_secret":"hub"}`)
 		asked := r.takeQueries()
 		if asked != "r.example/web:1 ada sesame" || a.Effective.Image != "r.example/web:1@"+fakeDigest(1) {
 			t.Errorf("got the query %q and the image %s, want credentials and a digest", asked, a.Effective.Image)
 		}
 
-		p = planApp(t, c, `{"image":"r.example/web:2","pull_auth":"hub"}`)
+		p = planApp(t, c, `{"image":"r.example/web:2","pull_secret":"hub"}`)
 		if text := string(state.Marshal(p)); strings.Contains(text, "sesame") || len(p.Warnings) != 1 {
 			t.Errorf("got the plan %s, want one warning and no password", text)
 		}
 	})
 }
 
-// TestRegistryGetsDefaultPullSecret checks that the namespace's default pull_auth is used for apps
+// TestRegistryGetsDefaultPullSecret checks that the namespace's default pull_secret is used for apps
 // without their own, and does not become part of them. Only the registry that the secret names gets
 // the credentials.
 func TestRegistryGetsDefaultPullSecret(t *testing.T) {
@@ -325,7 +325,7 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 		})
 
 		before := writeApp(t, c, `{"image":"r.example/web:1"}`)
-		makeNamespace(t, c, "default", api.NamespaceSpec{Defaults: &api.Defaults{PullAuth: "hub"}})
+		makeNamespace(t, c, "default", api.NamespaceSpec{Defaults: &api.Defaults{PullSecret: "hub"}})
 
 		for name, user := range map[string]string{"hub": "ada", "own": "eve"} {
 			must(client.Of(c, api.Secrets).Create(t.Context(), &api.Secret{
@@ -342,7 +342,7 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 		r.takeQueries()
 
 		a := writeApp(t, c, `{"image":"r.example/web:1","replicas":2}`)
-		if a.Effective.PullAuth != "" ||
+		if a.Effective.PullSecret != "" ||
 			a.Effective.Revision(nil, time.Time{}) != before.Effective.Revision(nil, time.Time{}) {
 			t.Errorf("the default changes the app: %+v", a.Effective)
 		}
@@ -353,14 +353,14 @@ func TestRegistryGetsDefaultPullSecret(t *testing.T) {
 			t.Errorf("got the query %q, want the default credentials", asked)
 		}
 
-		writeApp(t, c, `{"image":"r.example/web:1","pull_auth":"own"}`)
+		writeApp(t, c, `{"image":"r.example/web:1","pull_secret":"own"}`)
 
 		if asked := r.takeQueries(); asked != "r.example/web:1 eve sesame" {
 			t.Errorf("got the query %q, want the app's own credentials", asked)
 		}
 
 		writeApp(t, c, `{"image":"nginx:1"}`)
-		writeApp(t, c, `{"image":"nginx:2","pull_auth":"own"}`)
+		writeApp(t, c, `{"image":"nginx:2","pull_secret":"own"}`)
 
 		if asked := r.takeQueries(); asked != "nginx:1, nginx:2" {
 			t.Errorf("queried %q, want no credentials for another registry", asked)

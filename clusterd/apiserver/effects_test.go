@@ -50,7 +50,7 @@ func TestEffects(t *testing.T) {
 			{"notifications/ops", `{"url":{"secret":"shop/keys"}}`},
 			{"namespaces/shop/routes/web", `{"hosts":["shop.test"],"paths":{
 				"/":{"service":"web","port":"http","auth":{"service":"sso/login"}},
-				"/admin":{"service":"web","port":"http","auth":{"basic":"users/list"}}}}`},
+				"/admin":{"service":"web","port":"http","auth":{"basic_secret":"users"}}}}`},
 		} {
 			put(t, s, "/v1/"+o[0], `{"spec":`+o[1]+`}`, 201)
 		}
@@ -102,7 +102,7 @@ func TestEffects(t *testing.T) {
 				proposeChange("App shop/web", `{"image":"web:1","ports":{"w":"80"}}`), "",
 			},
 			"pull secret that may be new": {
-				admin, "Namespace /shop", `{"defaults":{"pull_auth":"hub"}}`, "",
+				admin, "Namespace /shop", `{"defaults":{"pull_secret":"hub"}}`, "",
 				"job/shop/report may_not_heal, app/shop/web may_not_heal",
 			},
 			"deleted users":           {planner, "Secret shop/users", "", "", route},

@@ -96,7 +96,7 @@ var fieldClasses = map[string]fieldClass{
 	"PodTemplate.sysctls":      needsAllow("sysctls", "pod", `"sysctls": {"kernel.msgmax": "99"}`),
 	"PodTemplate.devices":      charged(api.QuotaDevices, "pod", `"devices": {"nvidia.com/gpu": 2}`),
 	"PodTemplate.pull":         bounded("pulls have slots for each namespace"),
-	"PodTemplate.pull_auth":    harmless("it names a secret of the same namespace"),
+	"PodTemplate.pull_secret":  harmless("it names a secret of the same namespace"),
 
 	"Identity.audience ttl": bounded("at most 8 tokens every 5m, whose subject names the team's own namespace"),
 
@@ -123,7 +123,7 @@ var fieldClasses = map[string]fieldClass{
 	"AppSpec.replicas":            charged(api.QuotaReplicas, "app", `"replicas": 5`),
 	"AppSpec.per_node":            charged(api.QuotaCPU, "app", `"per_node": true, "cpu": "3"`),
 	"AppSpec.deletion_protection": harmless("it keeps only the team's own object"),
-	"Scale.max":                   charged(api.QuotaReplicas, "app", `"scale": {"max": 5, "cpu": 50}`),
+	"Scale.max":                   charged(api.QuotaReplicas, "app", `"scale": {"max": 5, "cpu_percent": 50}`),
 	"Scale.min cpu memory requests idle down_window up_window": bounded("scale.max is charged"),
 	"ScaleMetric.app name labels per_pod":                      bounded("a node limits the scrapes of each namespace"),
 	"Stateful.on_isolation order":                              harmless("it decides only about the team's own pods"),
@@ -172,8 +172,8 @@ var fieldClasses = map[string]fieldClass{
 	"Backup.secret max_freeze": bounded("a secret of another namespace opens only the team's own backups"),
 	"Backup.schedule":          bounded("restic has limits, and a namespace has a share of a node's slots"),
 	"Backup.restore_test":      bounded("one test at a time, whose volume and job are charged"),
-	"RestoreCheck.image command user memory pull_auth deadline": bounded("it is admitted as a job"),
-	"VolumeFrom.backup_of secret at":                            harmless("it names objects of the same namespace"),
+	"RestoreCheck.image command user memory pull_secret deadline": bounded("it is admitted as a job"),
+	"VolumeFrom.backup_of secret at":                              harmless("it names objects of the same namespace"),
 	"VolumeFrom.repository": needsAllow("host_paths", "volume",
 		`"from": {"repository": "/srv", "secret": "s"}`),
 

@@ -462,7 +462,7 @@ func TestPlansSendSecretsOnlyToTheirRegistry(t *testing.T) {
 			{"pull", "evil.test", ""},
 			{"pull", "good.test", "p"},
 		} {
-			body := fmt.Sprintf(`{"spec":{"image":"%s/a:1","pull_auth":%q}}`, tc.registry, tc.secret)
+			body := fmt.Sprintf(`{"spec":{"image":"%s/a:1","pull_secret":%q}}`, tc.registry, tc.secret)
 			planner.want("POST /v1/namespaces/default/apps/a/plan", body, 200, "")
 
 			got := ""

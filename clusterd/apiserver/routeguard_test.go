@@ -30,7 +30,7 @@ func TestRouteTrust(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		const base = "/v1/namespaces/default/"
 		const path = base + "routes/shop"
-		const spec = `{"spec":{"hosts":["shop.test"],"service":"web","defaults":{"auth":{"basic":"users"}},
+		const spec = `{"spec":{"hosts":["shop.test"],"service":"web","defaults":{"auth":{"basic_secret":"users"}},
 			"tls":{"clients":{"ca":"partners/ca.crt"}}}}`
 
 		hash := "$2y$05$" + strings.Repeat("a", 53)

@@ -62,7 +62,7 @@ func TestAppsNeedNoMoreWritersThanAllowed(t *testing.T) {
 			{one, ``, ""},
 			{one, `,"replicas":2`, "spec.replicas" + tooFew},
 			{one, `,"replicas":2,"stateful":{}`, "spec.replicas" + tooFew},
-			{one, `,"scale":{"max":2,"cpu":70}`, "spec.scale" + tooFew},
+			{one, `,"scale":{"max":2,"cpu_percent":70}`, "spec.scale" + tooFew},
 			{one, `,"update":{"surge":1}`, "spec.update.surge" + tooFew},
 			{one, `,"update":{"canary":1}`, "spec.update.canary" + tooFew},
 			{one + `,"read_only":true`, `,"replicas":2`, ""},

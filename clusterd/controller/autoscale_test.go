@@ -17,7 +17,7 @@ func TestAppFollowsItsLoad(t *testing.T) {
 	measure := reportUsage(func(*api.Pod) int64 { return percent.Load() })
 
 	runCluster(t, 3, measure, func(tc *testCluster) {
-		const spec = `{"image":"good:%d","cpu":"100m","scale":{"min":2,"max":5,"cpu":50}}`
+		const spec = `{"image":"good:%d","cpu":"100m","scale":{"min":2,"max":5,"cpu_percent":50}}`
 
 		g := tc.applyApp("web", fmt.Sprintf(spec, 1))
 		ro := tc.waitForRollout("web", g, 20*time.Second)

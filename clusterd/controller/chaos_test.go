@@ -204,7 +204,7 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 	}
 	specs := map[string]func() string{
 		"web": func() string {
-			count := []string{`"replicas":%d`, `"scale":{"max":%d,"cpu":50,"down_window":"15s"}`}[rng.IntN(2)]
+			count := []string{`"replicas":%d`, `"scale":{"max":%d,"cpu_percent":50,"down_window":"15s"}`}[rng.IntN(2)]
 			extra := []string{
 				``,
 				`,"placement":{"spread":"zone","max_skew":1}`,

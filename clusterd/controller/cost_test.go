@@ -29,7 +29,7 @@ func (d awaitedDrivers) CallDriver(
 
 func TestHungNodeDelaysNoPlanAndNoOtherMeasurement(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
-		const spec = `{"image":"good:1","cpu":"100m","scale":{"min":1,"max":2,"cpu":50},
+		const spec = `{"image":"good:1","cpu":"100m","scale":{"min":1,"max":2,"cpu_percent":50},
 			"placement":{"require":{"zone":%q}}}`
 
 		var asked atomic.Int64
@@ -107,7 +107,7 @@ func countReadsOfChanges(t *testing.T, others int) map[string]int64 {
 
 		tc.ns = api.DefaultNamespace
 		tc.putCompleteApp("web", 1, 2)
-		tc.applyApp("scaled", `{"image":"web:1","cpu":"1m","scale":{"min":1,"max":2,"cpu":50,"requests":5}}`)
+		tc.applyApp("scaled", `{"image":"web:1","cpu":"1m","scale":{"min":1,"max":2,"cpu_percent":50,"requests":5}}`)
 		time.Sleep(62 * time.Second)
 
 		count("no change", func() {})

@@ -67,7 +67,7 @@ func TestReleaseWithDevices(t *testing.T) {
 		"only pod":        {replicas: 1, plan: "stops first"},
 		"no preemption":   {replicas: 1, isLow: true, plan: "stops first"},
 		"three pods":      {replicas: 3, more: `,"replicas":3`, plan: "stops first", fewestReady: 2},
-		"autoscaled":      {replicas: 1, more: `,"scale":{"min":1,"max":1,"cpu":50}`, plan: "stops first"},
+		"autoscaled":      {replicas: 1, more: `,"scale":{"min":1,"max":1,"cpu_percent":50}`, plan: "stops first"},
 		"crash":           {replicas: 1, image: "bad", plan: "stops first", rollsBack: true},
 		"pods fail":       {replicas: 1, image: "dies", plan: "stops first", rollsBack: true},
 		"recreate":        {replicas: 2, more: `,"replicas":2,"update":{"strategy":"recreate"}`},

@@ -124,7 +124,7 @@ func (s *effectSim) chooseChange() randomChange {
 			`{"allow":{"root":false,`+looseAllow+`}}`,
 			`{"allow":{"registries":["registry.example.com"],`+looseAllow+`}}`,
 			`{"allow":{`+looseAllow+`},"quota":{"replicas":1}}`,
-			`{"allow":{`+looseAllow+`},"defaults":{"pull_auth":"keys"}}`,
+			`{"allow":{`+looseAllow+`},"defaults":{"pull_secret":"keys"}}`,
 		)}
 	case n == 2:
 		ref := api.ContentRef(s.ns, s.pick("config/flags", "secret/keys"))

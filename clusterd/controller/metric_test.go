@@ -193,7 +193,7 @@ func TestRolloutWaitsForAnExporterThatStarts(t *testing.T) {
 
 // ownGaugeSpec takes the tag of the image, and more attributes of the metric.
 const ownGaugeSpec = `{"image":"good:%d","cpu":"100m","ports":{"metrics":"9121"},
-	"scale":{"min":2,"max":6,"cpu":70,"metric":{"name":"tasks","labels":{"key":"a=b"},"per_pod":100%s}}}`
+	"scale":{"min":2,"max":6,"cpu_percent":70,"metric":{"name":"tasks","labels":{"key":"a=b"},"per_pod":100%s}}}`
 
 func TestGaugeOfANamedAppCountsOnceBesideCPU(t *testing.T) {
 	runQueueCluster(t, func(c *queueCluster) {

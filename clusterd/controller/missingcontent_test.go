@@ -167,7 +167,7 @@ func testJobUsesLastVersion(t *testing.T, s *faults) {
 		jobs := client.Of(tc.client, api.Jobs)
 		job := &api.Job{Meta: api.Meta{Name: "tidy", Namespace: tc.ns}}
 		job.Spec.Image = "good:1"
-		job.Spec.PullAuth = "db"
+		job.Spec.PullSecret = "db"
 		job.Spec.Schedule = "* * * * *"
 
 		job, err := jobs.Create(tc.ctx, job)
@@ -204,15 +204,15 @@ func testJobUsesLastVersion(t *testing.T, s *faults) {
 	})
 }
 
-// TestDefaultPullAuth checks that new pods get the default pull secret of their namespace. Pods
+// TestDefaultPullSecret checks that new pods get the default pull secret of their namespace. Pods
 // wait for a missing secret, and start as soon as it exists. Setting or changing the default
 // replaces no pods.
-func TestDefaultPullAuth(t *testing.T) {
+func TestDefaultPullSecret(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		setDefault := func(secret string) {
 			ns := &api.Namespace{
 				Meta: api.Meta{Name: tc.ns},
-				Spec: api.NamespaceSpec{Defaults: &api.Defaults{PullAuth: secret}},
+				Spec: api.NamespaceSpec{Defaults: &api.Defaults{PullSecret: secret}},
 			}
 			if _, err := client.Of(tc.client, api.Namespaces).Put(tc.ctx, ns); err != nil {
 				t.Fatal(err)
@@ -227,7 +227,7 @@ func TestDefaultPullAuth(t *testing.T) {
 		generation := tc.applyApp("web", spec)
 		job := tc.applyJob("once", `{"image":"good:1"}`)
 
-		missing := "secret db does not exist; create it, or correct pull_auth in the defaults of namespace " + tc.ns
+		missing := "secret db does not exist; create it, or correct pull_secret in the defaults of namespace " + tc.ns
 		tc.waitFor("app and job name the missing secret", 5*time.Second, func() bool {
 			app := api.Deref(tc.getApp("web").Status.Refused)
 			job := api.Deref(tc.getJob("once").Status.Refused)
@@ -261,9 +261,9 @@ func TestDefaultPullAuth(t *testing.T) {
 		for _, p := range tc.listPods() {
 			want := map[string]string{"web": "db"}[p.Spec.App]
 			hasOtherVersion := want != "" && p.Spec.Contents["secret/db"] != one.Spec.Hash
-			if p.Spec.App != "" && (p.Spec.PullAuth != want || hasOtherVersion) {
-				t.Errorf("%s has pull_auth %q and contents %v, want %q in its first version",
-					p.Meta.Name, p.Spec.PullAuth, p.Spec.Contents, want)
+			if p.Spec.App != "" && (p.Spec.PullSecret != want || hasOtherVersion) {
+				t.Errorf("%s has pull_secret %q and contents %v, want %q in its first version",
+					p.Meta.Name, p.Spec.PullSecret, p.Spec.Contents, want)
 			}
 		}
 

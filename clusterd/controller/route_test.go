@@ -167,7 +167,7 @@ func TestRouteFollowsItsUsers(t *testing.T) {
 			last = r.Status.Trust.Version
 		}
 
-		defaults := &api.RouteSettings{Auth: &api.RouteAuth{Basic: meta.Name}}
+		defaults := &api.RouteSettings{Auth: &api.RouteAuth{BasicSecret: meta.Name}}
 		check(routes.Create(tc.ctx, &api.Route{
 			Meta: meta,
 			Spec: api.RouteSpec{Hosts: []string{"shop.test"}, Service: "web", Defaults: defaults},

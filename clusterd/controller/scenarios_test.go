@@ -156,7 +156,7 @@ func getUsageByImage(p *api.Pod) int64 {
 func runScaleScenario(tc *testCluster) {
 	stopAudit := tc.startAudit(nil)
 	spec := func(image string) string {
-		return fmt.Sprintf(`{"image":%q,"cpu":"100m","scale":{"min":2,"max":4,"cpu":50}}`, image)
+		return fmt.Sprintf(`{"image":%q,"cpu":"100m","scale":{"min":2,"max":4,"cpu_percent":50}}`, image)
 	}
 	g := tc.rollOut("web", spec("good:1"), 10*time.Minute).Generation
 	tc.waitForStored("two pods are ready", 5*time.Minute, func() bool {

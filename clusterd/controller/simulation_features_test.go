@@ -49,7 +49,7 @@ func (s *sim) addFeatures(spec *api.AppSpec) {
 
 	if f.rng.IntN(2) == 0 {
 		spec.Replicas = nil
-		spec.Scale = &api.Scale{Max: simReplicas, CPU: new(50)}
+		spec.Scale = &api.Scale{Max: simReplicas, CPUPercent: new(50)}
 	}
 }
 

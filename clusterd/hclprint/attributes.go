@@ -148,18 +148,12 @@ func (p *printer) linkRoute(r *api.Route, spec object) object {
 // linkAuth replaces the names of the service and of the secret of a login by references.
 func (p *printer) linkAuth(namespace string, auth object) {
 	auth.replace("service", func(name string) any { return p.linkName(api.Services.Ref(namespace, name)) })
-	auth.replace("basic", func(ref string) any {
-		if strings.Contains(ref, "/") {
-			return p.linkKey(api.Secrets.Name, namespace, ref)
-		}
-
-		return p.linkName(api.Secrets.Ref(namespace, ref))
-	})
+	auth.replace("basic_secret", func(name string) any { return p.linkName(api.Secrets.Ref(namespace, name)) })
 }
 
 // linkPod replaces the names of other objects in a pod template by references.
 func (p *printer) linkPod(namespace string, template object) {
-	template.replace("pull_auth", func(name string) any { return p.linkName(api.Secrets.Ref(namespace, name)) })
+	template.replace("pull_secret", func(name string) any { return p.linkName(api.Secrets.Ref(namespace, name)) })
 	p.linkContainer(namespace, template)
 
 	for _, kind := range []string{"init", "sidecars"} {

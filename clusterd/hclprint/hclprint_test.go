@@ -126,10 +126,10 @@ func TestPrintedConfigurationIsComplete(t *testing.T) {
 // linked. Random specs hardly ever name an object of their own namespace.
 func TestReferencesKeepTheirText(t *testing.T) {
 	const (
-		appSpec = `{"pull_auth":REF,"secrets":{"A":REF},"configs":{"B":REF},"files":{"/a":{"secret":REF,"config":REF}},
+		appSpec = `{"pull_secret":REF,"secrets":{"A":REF},"configs":{"B":REF},"files":{"/a":{"secret":REF,"config":REF}},
 			"mounts":{"/b":{"secret":REF,"config":REF,"volume":REF}}}`
 		routeSpec = `{"hosts":[],"service":REF,"tls":{"secret":REF},
-			"paths":{"/":{"services":{REF:1},"auth":{"basic":REF,"service":REF}}}}`
+			"paths":{"/":{"services":{REF:1},"auth":{"basic_secret":REF,"service":REF}}}}`
 	)
 
 	for _, ref := range []string{"db", "db/", "db/url", "db//", "db/${x}"} {

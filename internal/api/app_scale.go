@@ -8,14 +8,14 @@ import (
 // Scale declares how the number of pods follows their load. The autoscaler writes the required
 // number to status.desired, and never changes the spec.
 type Scale struct {
-	Min        *int     `json:"min,omitempty" doc:"Minimum number of pods. With 0, the app sleeps while it is idle: it has no pod until the next request, which waits for one. Only requests through a route, or a metric above 0, wake it and keep it awake, and it wakes only while a server runs." default:"1"`
-	Max        int      `json:"max" doc:"Maximum number of pods, up to 10000. It counts towards the quota, also while the app sleeps."`
-	CPU        *int     `json:"cpu,omitempty" doc:"Target for the average CPU use of the pods, in percent of the cpu that the main container and the sidecars reserve. Set at least one of cpu, memory, requests and metric, unless max is 1. The one that needs the most pods decides."`
-	Memory     *int     `json:"memory,omitempty" doc:"Target for the average memory use of the pods, in percent of the memory that the main container and the sidecars reserve."`
-	Requests   *int     `json:"requests,omitempty" doc:"Target for the average number of requests that are open at the same time, for each pod. Only requests through routes count, including websockets. It is not a limit."`
-	Idle       Duration `json:"idle,omitempty" doc:"Time without an open request, and with a metric of 0, after which the app sleeps. It has an effect only with min = 0." default:"15m"`
-	DownWindow Duration `json:"down_window,omitempty" doc:"Time for which fewer pods must have been enough before the number decreases." default:"5m"`
-	UpWindow   Duration `json:"up_window,omitempty" doc:"Time for which more pods must have been needed before the number increases." default:"15s"`
+	Min           *int     `json:"min,omitempty" doc:"Minimum number of pods. With 0, the app sleeps while it is idle: it has no pod until the next request, which waits for one. Only requests through a route, or a metric above 0, wake it and keep it awake, and it wakes only while a server runs." default:"1"`
+	Max           int      `json:"max" doc:"Maximum number of pods, up to 10000. It counts towards the quota, also while the app sleeps."`
+	CPUPercent    *int     `json:"cpu_percent,omitempty" doc:"Target for the average CPU use of the pods, in percent of the cpu that the main container and the sidecars reserve. Set at least one of cpu_percent, memory_percent, requests and metric, unless max is 1. The one that needs the most pods decides."`
+	MemoryPercent *int     `json:"memory_percent,omitempty" doc:"Target for the average memory use of the pods, in percent of the memory that the main container and the sidecars reserve."`
+	Requests      *int     `json:"requests,omitempty" doc:"Target for the average number of requests that are open at the same time, for each pod. Only requests through routes count, including websockets. It is not a limit."`
+	Idle          Duration `json:"idle,omitempty" doc:"Time without an open request, and with a metric of 0, after which the app sleeps. It has an effect only with min = 0." default:"15m"`
+	DownWindow    Duration `json:"down_window,omitempty" doc:"Time for which fewer pods must have been enough before the number decreases." default:"5m"`
+	UpWindow      Duration `json:"up_window,omitempty" doc:"Time for which more pods must have been needed before the number increases." default:"15s"`
 
 	Metric *ScaleMetric `json:"metric,omitempty" doc:"Prometheus gauge that the number of pods follows, such as the length of a queue. While it has no usable value, the number does not fall. With the gauge of another app, min can be 0."`
 }
@@ -30,16 +30,16 @@ func (s Scale) validate() error {
 
 	// With at most one pod, the app only sleeps and wakes, which needs no target.
 	if s.Max != 1 && !s.UsesResources() && s.Requests == nil && s.Metric == nil {
-		errs.Addf("cpu",
-			"set cpu or memory, in percent of the reserved amount, or requests, which are open per pod, or metric")
+		errs.Addf("cpu_percent",
+			"set cpu_percent or memory_percent of the reserved amount, or requests, which are open per pod, or metric")
 	}
 
 	if s.Metric != nil {
 		errs.Add("metric", s.Metric.validate())
 	}
 
-	errs.Add("cpu", checkRange(s.CPU, 1, 1000))
-	errs.Add("memory", checkRange(s.Memory, 1, 1000))
+	errs.Add("cpu_percent", checkRange(s.CPUPercent, 1, 1000))
+	errs.Add("memory_percent", checkRange(s.MemoryPercent, 1, 1000))
 	errs.Add("requests", checkRange(s.Requests, 1, maxRequestsPerPod))
 	errs.Add("idle", s.Idle.Check(time.Second, 30*24*time.Hour))
 
@@ -67,7 +67,7 @@ func (s Scale) withDefaults() Scale {
 func (s Scale) MinAwake() int { return max(Deref(s.Min), 1) }
 
 // UsesResources reports whether the number of pods depends on their use of CPU or memory.
-func (s Scale) UsesResources() bool { return s.CPU != nil || s.Memory != nil }
+func (s Scale) UsesResources() bool { return s.CPUPercent != nil || s.MemoryPercent != nil }
 
 // CanSleep reports whether the app has no pod while it is idle.
 func (s AppSpec) CanSleep() bool { return s.Scale != nil && s.Scale.Min != nil && *s.Scale.Min == 0 }

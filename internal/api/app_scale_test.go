@@ -11,12 +11,12 @@ func TestValidateScale(t *testing.T) {
 
 	for fields, wantPath := range map[string]string{
 		`"scale":{"min":0,"max":5,"requests":20,"idle":"15m"}`:   "",
-		`"scale":{"min":0,"max":5,"cpu":70}`:                     "",
+		`"scale":{"min":0,"max":5,"cpu_percent":70}`:             "",
 		`"scale":{"min":2,"max":5,"requests":20,"idle":"15m"}`:   "",
 		`"scale":{"min":0,"max":1}` + volume:                     "",
 		`"scale":{"min":0,"max":1},"update":{"min_available":1}`: "",
 
-		`"scale":{"min":0,"max":5}`:                    "scale.cpu",
+		`"scale":{"min":0,"max":5}`:                    "scale.cpu_percent",
 		`"scale":{"min":0,"max":0,"requests":20}`:      "scale.max",
 		`"scale":{"min":-1,"max":1}`:                   "scale.min",
 		`"scale":{"max":5,"requests":0}`:               "scale.requests",

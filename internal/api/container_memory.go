@@ -20,7 +20,7 @@ func (c Container) computeReservation() Memory {
 
 	var scratch int64
 	for _, m := range c.Mounts {
-		if Deref(m.Memory) {
+		if Deref(m.InMemory) {
 			scratch = addAmounts(scratch, m.Scratch.Bytes())
 		}
 	}

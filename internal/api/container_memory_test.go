@@ -7,7 +7,7 @@ import (
 
 func TestOnlyDeclaredMemoryIsALimit(t *testing.T) {
 	scratch := ContainerSettings{Mounts: map[string]Mount{
-		"/memory": {Scratch: "64Mi", Memory: new(true)},
+		"/memory": {Scratch: "64Mi", InMemory: new(true)},
 		"/disk":   {Scratch: "1Gi"},
 	}}
 

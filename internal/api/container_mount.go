@@ -32,7 +32,7 @@ type Mount struct {
 	Host      string `json:"host,omitempty" doc:"Absolute path of a directory or a regular file on the node. The namespace must allow it. Unless it is read-only, it counts as data: the app stays on its node, and an old pod stops before a new one starts. It must not lead through a symbolic link, except for a read-only mount of a link in /etc to a file in /usr, such as /etc/localtime."`
 	Config    string `json:"config,omitempty" doc:"Name of a config, or its ref. The mount is a read-only directory with a file for each key, and hides what the image has there. An entry of files replaces the key with the same path."`
 	Secret    string `json:"secret,omitempty" doc:"Name of a secret, or its ref. It is mounted like config, and kept in memory only. With both, the directory has the keys of both, which must differ."`
-	Memory    *bool  `json:"memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
+	InMemory  *bool  `json:"in_memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
 	ReadOnly  *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
 	Owner     string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. On a volume with several writers there is no default. The default applies until somebody changes the owner or mode of the directory."`
 	Mode      string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them. With config or secret: permissions of the files, by default 0444, and 0400 for those of the secret."`
@@ -179,8 +179,8 @@ func (m Mount) validate() error {
 		errs.Add("host", checkHostPath(m.Host))
 	}
 
-	if Deref(m.Memory) && m.Scratch == "" {
-		errs.Addf("memory", "requires scratch, which sets the size")
+	if Deref(m.InMemory) && m.Scratch == "" {
+		errs.Addf("in_memory", "requires scratch, which sets the size")
 	}
 
 	errs.Add("name", m.checkScratchName())

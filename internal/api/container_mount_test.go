@@ -15,8 +15,8 @@ func TestMountValidation(t *testing.T) {
 		{`"/d": {"volume": "v", "owner": "999", "mode": "0700"}`, ``, ""},
 		{`"/d": {"volume": "v", "owner": "postgres:postgres", "mode": "2770"}`, `"/d": {"volume": "v"}`, ""},
 		{
-			`"/d": {"scratch": "8Mi", "memory": true, "owner": "1:1"}`,
-			`"/d": {"scratch": "8Mi", "memory": true, "owner": "1:1"}`,
+			`"/d": {"scratch": "8Mi", "in_memory": true, "owner": "1:1"}`,
+			`"/d": {"scratch": "8Mi", "in_memory": true, "owner": "1:1"}`,
 			"",
 		},
 		{`"/d": {"volume": "v", "path": "a/b", "owner": "1"}`, `"/d": {"volume": "v", "owner": "2"}`, ""},
@@ -54,7 +54,7 @@ func TestMountValidation(t *testing.T) {
 		},
 		{`"/d": {"scratch": "8Mi", "name": "/x"}`, ``, `mounts["/d"].name: "/x" is not a valid name`},
 		{`"/d": {"volume": "v", "name": "tmp"}`, ``, `mounts["/d"].name: requires scratch`},
-		{`"/d": {"volume": "v", "memory": true}`, ``, `mounts["/d"].memory: requires scratch`},
+		{`"/d": {"volume": "v", "in_memory": true}`, ``, `mounts["/d"].in_memory: requires scratch`},
 		{`"/d": {"host": "/srv", "owner": "999"}`, ``, `mounts["/d"].owner: cannot be set for a directory of the node`},
 		{`"/d": {"host": "/srv", "mode": "0700"}`, ``, `mounts["/d"].mode: cannot be set for a directory of the node`},
 		{
@@ -72,8 +72,8 @@ func TestMountValidation(t *testing.T) {
 		{`"/d": {"volume": "v", "mode": "000"}`, ``, `mounts["/d"].mode: "000" is not valid`},
 		{
 			`"/d": {"scratch": "8Mi"}`,
-			`"/d": {"scratch": "8Mi", "memory": true}`,
-			`sidecars.s.mounts["/d"].memory: must be false as in another container`,
+			`"/d": {"scratch": "8Mi", "in_memory": true}`,
+			`sidecars.s.mounts["/d"].in_memory: must be false as in another container`,
 		},
 		{
 			`"/d": {"volume": "v", "owner": "1"}`,

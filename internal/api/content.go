@@ -178,7 +178,7 @@ func (t PodTemplate) UsedContents() map[string]bool {
 		}
 	}
 
-	add(secretPrefix, t.PullAuth)
+	add(secretPrefix, t.PullSecret)
 
 	for _, c := range t.All() {
 		for _, ref := range c.Secrets {
@@ -242,10 +242,10 @@ func (t PodTemplate) ContentUses() []ContentUse {
 		uses = t.Sidecars[name].appendContentUses(uses, "sidecars."+keyPath(name))
 	}
 
-	if t.PullAuth != "" {
+	if t.PullSecret != "" {
 		uses = append(uses,
-			ContentUse{Of: secretPrefix + t.PullAuth, Key: "username", At: "pull_auth"},
-			ContentUse{Of: secretPrefix + t.PullAuth, Key: "password", At: "pull_auth"},
+			ContentUse{Of: secretPrefix + t.PullSecret, Key: "username", At: "pull_secret"},
+			ContentUse{Of: secretPrefix + t.PullSecret, Key: "password", At: "pull_secret"},
 		)
 	}
 

@@ -84,7 +84,7 @@ func (s ContentSource) ListUsedKeys(t PodTemplate, contents map[string]string) (
 			version = stored[0]
 		}
 
-		if of == secretPrefix+t.PullAuth && slices.Contains(version.Keys, PullRegistryKey) {
+		if of == secretPrefix+t.PullSecret && slices.Contains(version.Keys, PullRegistryKey) {
 			uses = append(uses, ContentUse{Key: PullRegistryKey})
 		}
 

@@ -295,11 +295,11 @@ func (s ImageSpec) Matches(ref ImageRef) bool {
 // PullGrant identifies the version of the pull secret of a pod, and is "" without one. A node gives a private image
 // to another node only for a grant with which its registry has accepted a pull.
 func PullGrant(p *Pod) string {
-	if p.Spec.PullAuth == "" {
+	if p.Spec.PullSecret == "" {
 		return ""
 	}
 
-	return p.Meta.Namespace + "/" + p.Spec.PullAuth + "/" + p.Spec.Contents["secret/"+p.Spec.PullAuth]
+	return p.Meta.Namespace + "/" + p.Spec.PullSecret + "/" + p.Spec.Contents["secret/"+p.Spec.PullSecret]
 }
 
 // ImageSize formats the size of an image or upload, rounded up.

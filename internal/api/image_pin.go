@@ -62,11 +62,11 @@ func (t PodTemplate) Images() map[string]string {
 // OnlyImages returns the template with only the fields that decide about the digests of its images.
 func (t PodTemplate) OnlyImages() PodTemplate {
 	only := PodTemplate{
-		Container: Container{Image: t.Image},
-		Init:      map[string]Init{},
-		Sidecars:  map[string]Container{},
-		Pull:      t.Pull,
-		PullAuth:  t.PullAuth,
+		Container:  Container{Image: t.Image},
+		Init:       map[string]Init{},
+		Sidecars:   map[string]Container{},
+		Pull:       t.Pull,
+		PullSecret: t.PullSecret,
 	}
 	for name, c := range t.Init {
 		only.Init[name] = Init{Image: c.Image}

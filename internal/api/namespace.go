@@ -73,15 +73,15 @@ type NamespaceSpec struct {
 // QuotaPath is the path of the field error for a pod that exceeds its namespace's quota.
 const QuotaPath = "quota"
 
-// DefaultPullAuthPath is the path of the field error for a pod whose namespace has a default
-// pull_auth without its secret.
-const DefaultPullAuthPath = "pull_auth"
+// DefaultPullSecretPath is the path of the field error for a pod whose namespace has a default
+// pull_secret without its secret.
+const DefaultPullSecretPath = "pull_secret"
 
 // Defaults are the values for apps and jobs that do not declare them.
 type Defaults struct {
-	CPU      CPU    `json:"cpu,omitempty" doc:"CPU of containers without cpu, such as 100m. A change restarts nothing: it reaches an app with the next change of its pod template, and a job when it is next written."`
-	Memory   Memory `json:"memory,omitempty" doc:"Memory of containers without memory, such as 128Mi. It is also their limit, unless they set limits.memory. A change restarts nothing: it reaches an app with the next change of its pod template, and a job when it is next written."`
-	PullAuth string `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for a registry, for pods without pull_auth. It needs the keys registry, username and password: only images of this registry get them. It applies to new pods; a change replaces no pods."`
+	CPU        CPU    `json:"cpu,omitempty" doc:"CPU of containers without cpu, such as 100m. A change restarts nothing: it reaches an app with the next change of its pod template, and a job when it is next written."`
+	Memory     Memory `json:"memory,omitempty" doc:"Memory of containers without memory, such as 128Mi. It is also their limit, unless they set limits.memory. A change restarts nothing: it reaches an app with the next change of its pod template, and a job when it is next written."`
+	PullSecret string `json:"pull_secret,omitempty" doc:"Name of the secret with the credentials for a registry, for pods without pull_secret. It needs the keys registry, username and password: only images of this registry get them. It applies to new pods; a change replaces no pods."`
 }
 
 // Allow lists the privileges that pods of a namespace may use.
@@ -164,7 +164,7 @@ func (s NamespaceSpec) Validate() error {
 		errs.Add("defaults.cpu", checkReservedCPU(d.CPU))
 		errs.Add("defaults.memory", checkReservedMemory(d.Memory))
 
-		errs.Add("defaults.pull_auth", checkSecretName(d.PullAuth))
+		errs.Add("defaults.pull_secret", checkSecretName(d.PullSecret))
 	}
 
 	if p := s.Allow; p != nil {

@@ -130,7 +130,7 @@ func (t PodTemplate) sumScratchOnDisk() (sum int64) {
 	isCounted := map[string]bool{} // by source, which several mounts can share
 	for _, mounts := range t.AllMounts() {
 		for target, m := range mounts {
-			if m.Scratch != "" && !Deref(m.Memory) && !isCounted[m.Source(target)] {
+			if m.Scratch != "" && !Deref(m.InMemory) && !isCounted[m.Source(target)] {
 				isCounted[m.Source(target)] = true
 				sum = addAmounts(sum, m.Scratch.Bytes())
 			}

@@ -82,7 +82,7 @@ func TestChargesDoNotOverflow(t *testing.T) {
 }
 
 func TestScratchIsChargedOnce(t *testing.T) {
-	mounts := map[string]Mount{"/disk": {Scratch: "3Mi"}, "/memory": {Scratch: "1Gi", Memory: new(true)}}
+	mounts := map[string]Mount{"/disk": {Scratch: "3Mi"}, "/memory": {Scratch: "1Gi", InMemory: new(true)}}
 
 	pod := PodTemplate{
 		Container: Container{ContainerSettings: ContainerSettings{Mounts: mounts}},

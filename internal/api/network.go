@@ -55,7 +55,7 @@ type NetworkSpec struct {
 type ACME struct {
 	Email           string `json:"email" doc:"Contact address of the account."`
 	Directory       string `json:"directory,omitempty" doc:"URL of the authority's ACME directory." default:"https://acme-v02.api.letsencrypt.org/directory"`
-	CA              string `json:"ca,omitempty" doc:"PEM certificates with which servers verify the directory's HTTPS certificate. Defaults to those of the operating system."`
+	CACertificate   string `json:"ca_certificate,omitempty" doc:"PEM certificates with which servers verify the directory's HTTPS certificate. Defaults to those of the operating system."`
 	ExternalAccount string `json:"external_account,omitempty" doc:"Secret with the keys key_id and hmac_key, as namespace/name, for authorities that require an external account binding, such as ZeroSSL."`
 
 	DNS       map[string]ACMEZone `json:"dns,omitempty" doc:"Domains whose hosts are validated by DNS-01, such as example.com with all names below it. They get certificates for wildcards, and before DNS points to the cluster. Other hosts are validated by HTTP-01."`

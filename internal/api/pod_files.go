@@ -162,10 +162,10 @@ func (t PodTemplate) MeasureFiles(footprints map[string]Footprint) FileUse {
 		measureContainer("sidecars."+name+".", c)
 	}
 
-	if t.PullAuth != "" {
-		// The pull secret has only its stored copy, which is added below. This entry lets Field name pull_auth if no
+	if t.PullSecret != "" {
+		// The pull secret has only its stored copy, which is added below. This entry lets Field name pull_secret if no
 		// other field takes anything.
-		byField["pull_auth"] = 0
+		byField["pull_secret"] = 0
 	}
 
 	use := FileUse{Budget: t.FileBudget(), Field: findLargest(byField)}

@@ -29,7 +29,7 @@ type PodTemplate struct {
 	HostUsers   *bool                `json:"host_users,omitempty" doc:"The pods have no user namespace, so root in a pod is root on its node. The namespace must allow it. Pods with other privileges on their node, such as host_network, never have a user namespace. Default: false."`
 	Sysctls     map[string]string    `json:"sysctls,omitempty" doc:"Kernel parameters of the pod's own network and IPC namespaces, such as \"net.ipv4.ip_local_port_range\" = \"1024 65535\". The namespace must allow those that are not safe in Kubernetes either."`
 	Pull        string               `json:"pull,omitempty" doc:"When a node pulls an image. if_absent: if it does not have the image. always: before each start of a container. never: it uses only images that it already has." enum:"if_absent,always,never" default:"if_absent"`
-	PullAuth    string               `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for the registry of the images. It needs the keys username and password. If it also has the key registry, such as registry.example.com, only images of this registry get them."`
+	PullSecret  string               `json:"pull_secret,omitempty" doc:"Name of the secret with the credentials for the registry of the images. It needs the keys username and password. If it also has the key registry, such as registry.example.com, only images of this registry get them."`
 	Identities  map[string]Identity  `json:"identities,omitempty" doc:"Signed tokens (JWT) with which the pods prove to clouds, Vault or the API to which app or job they belong, by name. All containers have each one in the file /run/clusterd/identity/<name>, which is renewed."`
 	Driver      *Driver              `json:"driver,omitempty" doc:"Only for apps: the main container is a CSI driver, which provides volumes."`
 }
@@ -99,7 +99,7 @@ func (t PodTemplate) validateParts() error {
 
 	errs.Add("pull", checkOneOf(t.Pull, PullIfAbsent, PullAlways, PullNever))
 
-	errs.Add("pull_auth", checkSecretName(t.PullAuth))
+	errs.Add("pull_secret", checkSecretName(t.PullSecret))
 
 	return errs.Err()
 }
@@ -153,7 +153,7 @@ func (t PodTemplate) validateSources() error {
 			"got %d: mount a directory that contains several", maxSources, len(mounts))
 	}
 
-	t.PullAuth = "" // not counted, because the namespace can add it to a pod that is already at the limit
+	t.PullSecret = "" // not counted, because the namespace can add it to a pod that is already at the limit
 	for _, uses := range GroupUses(t.ContentUses()) {
 		contents = append(contents, uses[0].At)
 	}

@@ -10,13 +10,13 @@ import (
 
 // RouteAuth requires a login for the requests of a rule.
 type RouteAuth struct {
-	Service string   `json:"service,omitempty" doc:"Service that the edge asks about each request (forward auth), as name or namespace/name. A status from 200 to 299 lets the request pass. A service of another namespace must have the route's namespace in auth_for."`
-	Port    string   `json:"port,omitempty" doc:"Name of that service's port. Defaults to its only TCP port, or else to the port http."`
-	Path    string   `json:"path,omitempty" doc:"Path and query that the edge requests from that service, such as /oauth2/auth. Defaults to /."`
-	SignIn  string   `json:"sign_in,omitempty" doc:"URL or path to which a GET is redirected if that service answers 401, such as /oauth2/start. The edge adds the requested URL as the parameter rd."`
-	Headers []string `json:"headers,omitempty" doc:"Headers that the pods get from the answer of that service, such as X-Auth-Request-User. They are removed from client requests under every routing rule of this route."`
-	Basic   string   `json:"basic,omitempty" doc:"Secret in the same namespace with the users of basic auth, as name or name/key. A value is the output of htpasswd -B, or one bcrypt hash whose key is the user. The pods get the user in X-Forwarded-User, and no password."`
-	None    *bool    `json:"none,omitempty" doc:"true: the rule needs no login, although the defaults or another rule require one."`
+	Service     string   `json:"service,omitempty" doc:"Service that the edge asks about each request (forward auth), as name or namespace/name. A status from 200 to 299 lets the request pass. A service of another namespace must have the route's namespace in auth_for."`
+	Port        string   `json:"port,omitempty" doc:"Name of that service's port. Defaults to its only TCP port, or else to the port http."`
+	Path        string   `json:"path,omitempty" doc:"Path and query that the edge requests from that service, such as /oauth2/auth. Defaults to /."`
+	SignIn      string   `json:"sign_in,omitempty" doc:"URL or path to which a GET is redirected if that service answers 401, such as /oauth2/start. The edge adds the requested URL as the parameter rd."`
+	Headers     []string `json:"headers,omitempty" doc:"Headers that the pods get from the answer of that service, such as X-Auth-Request-User. They are removed from client requests under every routing rule of this route."`
+	BasicSecret string   `json:"basic_secret,omitempty" doc:"Name of a secret in the same namespace with the users of basic auth. Each value is the output of htpasswd -B, or one bcrypt hash whose key is the user. The pods get the user in X-Forwarded-User, and no password."`
+	None        *bool    `json:"none,omitempty" doc:"true: the rule needs no login, although the defaults or another rule require one."`
 }
 
 const maxAuthHeaders = 32
@@ -73,7 +73,7 @@ func (a *RouteAuth) validate() error {
 		return nil
 	}
 
-	kinds := countSet(a.Service, a.Basic)
+	kinds := countSet(a.Service, a.BasicSecret)
 	if Deref(a.None) {
 		kinds++
 	}
@@ -82,7 +82,7 @@ func (a *RouteAuth) validate() error {
 
 	switch {
 	case kinds != 1:
-		return errors.New("must have exactly one of service, basic and none = true")
+		return errors.New("must have exactly one of service, basic_secret and none = true")
 	case a.Service != "":
 		return a.validateForward()
 	case hasForwardSettings:
@@ -90,9 +90,7 @@ func (a *RouteAuth) validate() error {
 	}
 
 	var errs Errors
-	if a.Basic != "" && CheckName(a.Basic) != nil && checkTrustKey(a.Basic) != nil {
-		errs.Add("basic", newReferenceError("its name with an optional key, such as users or users/htpasswd"))
-	}
+	errs.Add("basic_secret", checkSecretName(a.BasicSecret))
 
 	return errs.Err()
 }

@@ -59,8 +59,8 @@ func (a *ACME) validate() error {
 			a.Directory)
 	}
 
-	if a.CA != "" && !isPEMCertificate(a.CA) {
-		errs.Addf("ca", `must be certificates as PEM, such as file("ca.crt")`)
+	if a.CACertificate != "" && !isPEMCertificate(a.CACertificate) {
+		errs.Addf("ca_certificate", `must be certificates as PEM, such as file("ca.crt")`)
 	}
 
 	if a.ExternalAccount != "" && !isQualifiedName(a.ExternalAccount) {

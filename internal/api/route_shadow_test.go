@@ -25,7 +25,7 @@ func parseRoute(t *testing.T, fields string) RouteSpec {
 // for another one, and OFF for the value that turns it off.
 func TestRulesDropNoProtectionInSilence(t *testing.T) {
 	protections := map[string]*strings.Replacer{
-		"auth": strings.NewReplacer("GUARD", `"auth": {"basic": "a"}`, "OTHER", `"auth": {"basic": "b"}`,
+		"auth": strings.NewReplacer("GUARD", `"auth": {"basic_secret": "a"}`, "OTHER", `"auth": {"basic_secret": "b"}`,
 			"OFF", `"auth": {"none": true}`),
 		"allow": strings.NewReplacer("GUARD", `"allow": ["10.0.0.1"]`, "OTHER", `"allow": ["10.0.0.2"]`,
 			"OFF", `"allow": ["0.0.0.0/0", "::/0"]`),
@@ -99,7 +99,7 @@ func TestRulesInheritDefaults(t *testing.T) {
 		t,
 		`"defaults": {"auth": {"service": "sso", "headers": ["A"]}, "allow": ["10.0.0.1"], "deny": ["10.0.0.2"],
 			"sticky": true, "response_headers": {"set": {"A": "1", "B": "1", "C": "1"}, "remove": ["D"]}},
-		"paths": {"/a": {"timeout": "1s"}, "/b": {"auth": {"basic": "users"}, "deny": [], "sticky": false,
+		"paths": {"/a": {"timeout": "1s"}, "/b": {"auth": {"basic_secret": "users"}, "deny": [], "sticky": false,
 			"response_headers": {"set": {"b": "2"}, "remove": ["c"]}}}`,
 	)
 
@@ -118,7 +118,7 @@ func TestRulesInheritDefaults(t *testing.T) {
 		"/":  *spec.Defaults,
 		"/a": withTimeout,
 		"/b": {
-			Auth:   &RouteAuth{Basic: "users"},
+			Auth:   &RouteAuth{BasicSecret: "users"},
 			Allow:  []string{"10.0.0.1"},
 			Deny:   []string{},
 			Sticky: new(false),

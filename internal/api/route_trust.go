@@ -10,8 +10,8 @@ const TrustPart = "trust"
 // TrustUse is a reference of a route to the users of basic auth, or to certificate authorities. The edges, which are
 // the HTTP proxies on the nodes, need these to verify clients and backends.
 type TrustUse struct {
-	Ref string // name/key; for users also the name alone, which means all keys
-	At  string // field with the reference, such as defaults.auth.basic
+	Ref string // name/key for certificate authorities, and the name of a secret for users
+	At  string // field with the reference, such as defaults.auth.basic_secret
 	// IsCA is set for certificate authorities, which are in a secret or a config. Users are in a secret.
 	IsCA bool
 }
@@ -39,7 +39,7 @@ func (s RouteSpec) TrustUses() (uses []TrustUse) {
 
 	all := s.listSettings()
 	for _, at := range sortedKeys(all) {
-		add(TrustUse{Ref: Deref(all[at].Auth).Basic, At: at + ".auth.basic"})
+		add(TrustUse{Ref: Deref(all[at].Auth).BasicSecret, At: at + ".auth.basic_secret"})
 		add(TrustUse{Ref: Deref(all[at].Verify).CA, At: at + ".verify.ca", IsCA: true})
 	}
 

@@ -316,9 +316,9 @@ func (t PodTemplate) validateSharedMounts() error {
 					"must be %s as in another container of the pod, which shares the scratch space", seen.Scratch)
 			}
 
-			if Deref(seen.Memory) != Deref(m.Memory) {
+			if Deref(seen.InMemory) != Deref(m.InMemory) {
 				errs.Addf(at+".memory", "must be %t as in another container of the pod, which shares the scratch space",
-					Deref(seen.Memory))
+					Deref(seen.InMemory))
 			}
 		}
 

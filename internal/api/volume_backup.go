@@ -37,12 +37,12 @@ type BackupKeep struct {
 
 // RestoreCheck is the job that judges the files of a restore test.
 type RestoreCheck struct {
-	Image    string   `json:"image" doc:"Image of the command."`
-	Command  []string `json:"command" doc:"Program and its arguments. It runs as a job, with the restored files in /data, which it may change."`
-	User     string   `json:"user,omitempty" doc:"User of the command, as in security.user. Defaults to that of the image."`
-	Memory   Memory   `json:"memory,omitempty" doc:"Memory of the command, such as 512Mi, as in memory of a job."`
-	PullAuth string   `json:"pull_auth,omitempty" doc:"Name of the secret with the credentials for the image's registry."`
-	Deadline Duration `json:"deadline,omitempty" doc:"Time after which the command is stopped, and the test has failed." default:"1h"`
+	Image      string   `json:"image" doc:"Image of the command."`
+	Command    []string `json:"command" doc:"Program and its arguments. It runs as a job, with the restored files in /data, which it may change."`
+	User       string   `json:"user,omitempty" doc:"User of the command, as in security.user. Defaults to that of the image."`
+	Memory     Memory   `json:"memory,omitempty" doc:"Memory of the command, such as 512Mi, as in memory of a job."`
+	PullSecret string   `json:"pull_secret,omitempty" doc:"Name of the secret with the credentials for the image's registry."`
+	Deadline   Duration `json:"deadline,omitempty" doc:"Time after which the command is stopped, and the test has failed." default:"1h"`
 }
 
 // VolumeFrom names the backup with which a volume starts.
@@ -239,7 +239,7 @@ func (c *RestoreCheck) validate() error {
 		errs.Add("user", checkUser(c.User))
 	}
 
-	errs.Add("pull_auth", checkSecretName(c.PullAuth))
+	errs.Add("pull_secret", checkSecretName(c.PullSecret))
 
 	return errs.Err()
 }

@@ -72,13 +72,13 @@ func (a *Agent) listImagesOfVolume(ctx context.Context, v *api.Volume) (images [
 	return images, nil
 }
 
-// fetchPullSecret returns the values of a pod's pull_auth, or nil if it has none.
+// fetchPullSecret returns the values of a pod's pull_secret, or nil if it has none.
 func (a *Agent) fetchPullSecret(ctx context.Context, p *api.Pod) (content.Values, error) {
-	if p.Spec.PullAuth == "" {
+	if p.Spec.PullSecret == "" {
 		return nil, nil
 	}
 
-	secret := content.KindSecret + "/" + p.Spec.PullAuth
+	secret := content.KindSecret + "/" + p.Spec.PullSecret
 	values, err := control{a.cfg.Client}.fetchVersion(ctx, p.Meta.Namespace, secret, p.Spec.Contents[secret])
 
 	return content.Values{secret: values}, err

@@ -34,7 +34,7 @@ func (p *Proxy) authenticate(w *response, req *request, m match, credentials []s
 	defer cancel()
 
 	switch auth := m.rule.Auth; {
-	case auth.Basic != "":
+	case auth.BasicSecret != "":
 		return p.checkPassword(ctx, w, req, m, credentials)
 	case auth.Service != "":
 		return p.askAuthService(ctx, w, req, m, credentials)
@@ -46,7 +46,7 @@ func (p *Proxy) authenticate(w *response, req *request, m match, credentials []s
 // checkPassword is basic auth (RFC 7617). The pod gets the user instead of the credentials.
 func (p *Proxy) checkPassword(ctx context.Context, w *response, req *request, m match, credentials []string) *failure {
 	// Basic names a list of users. If the edge lacks that list, the rule fails closed.
-	users := m.route.trust.users[m.rule.Auth.Basic]
+	users := m.route.trust.users[m.rule.Auth.BasicSecret]
 	if users == nil {
 		return errTrustMissing
 	}

@@ -248,7 +248,7 @@ func TestOnlyUsersWakeAnApp(t *testing.T) {
 func TestBasicAuth(t *testing.T) {
 	f := start(t)
 	f.startService("web", echo)
-	f.setRoute("shop", `"service": "web", "defaults": {"auth": {"basic": "users"}}`)
+	f.setRoute("shop", `"service": "web", "defaults": {"auth": {"basic_secret": "users"}}`)
 
 	setPassword := func(password string) {
 		hash := must(bcrypt.GenerateFromPassword([]byte(password), bcrypt.MinCost))

@@ -17,7 +17,7 @@ func TestOtherSpellingsOfAProtectedPathAreRefused(t *testing.T) {
 	f := start(t)
 	f.startService("web", echo)
 	f.setRoute("shop", `"service": "web", "defaults": {"deny": ["10.99.0.0/16"]}, "paths": {
-		"/users": {"auth": {"basic": "users"}}, "/users/open": {"auth": {"none": true}},
+		"/users": {"auth": {"basic_secret": "users"}}, "/users/open": {"auth": {"none": true}},
 		"/Office": {"allow": ["10.99.0.0/16"]}, "/closed": {"deny": ["0.0.0.0/0"]},
 		"/login": {"rate_limit": "1/h"}, "/debug": {"respond": {"status": 404}},
 		"/metrics": {"exact": true, "allow": ["10.99.0.0/16"]},

@@ -53,7 +53,7 @@ func TestWaitingRequestFollowsItsRouteUnlessProtectionsChange(t *testing.T) {
 		want   string
 	}{
 		"another service": {setShop(`"service": "next"`), "200 | Pod: next | Body: hi"},
-		"with a login":    {setShop(`"service": "next", "defaults": {"auth": {"basic": "users"}}`), refused},
+		"with a login":    {setShop(`"service": "next", "defaults": {"auth": {"basic_secret": "users"}}`), refused},
 		"with a protected rule": {
 			setShop(`"service": "next", "paths": {"/": {"exact": true, "allow": ["192.0.2.0/24"]}}`), refused,
 		},

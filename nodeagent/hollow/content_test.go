@@ -195,7 +195,7 @@ func TestBinaryDataInVariable(t *testing.T) {
 
 // A private image is available to a pod with valid credentials, and not to another pod on
 // the node.
-func TestPullAuth(t *testing.T) {
+func TestPullSecret(t *testing.T) {
 	run(t, func(c *cluster) {
 		secret := must(client.Of(c.client, api.Secrets).Create(c.Context(), &api.Secret{
 			Meta: api.Meta{Namespace: "default", Name: "registry"},
@@ -203,7 +203,7 @@ func TestPullAuth(t *testing.T) {
 		}))
 		c.create("web-1", func(s *api.PodSpec) {
 			s.Image = "private"
-			s.PullAuth = "registry"
+			s.PullSecret = "registry"
 			s.Contents = map[string]string{"secret/registry": secret.Spec.Hash}
 		})
 		c.after(5 * time.Second)
@@ -216,7 +216,7 @@ func TestPullAuth(t *testing.T) {
 		c.after(15 * time.Second)
 
 		f := c.get("web-2").Status.Fatal
-		if f == nil || f.Reason != "pull_refused" || !strings.Contains(f.Message, "pull_auth") {
+		if f == nil || f.Reason != "pull_refused" || !strings.Contains(f.Message, "pull_secret") {
 			t.Errorf("without: %+v, want pull_refused", c.get("web-2").Status)
 		}
 
@@ -228,7 +228,7 @@ func TestPullAuth(t *testing.T) {
 		}))
 		c.create("web-3", func(s *api.PodSpec) {
 			s.Image = "private"
-			s.PullAuth = "other"
+			s.PullSecret = "other"
 			s.Contents = map[string]string{"secret/other": other.Spec.Hash}
 		})
 		c.after(15 * time.Second)

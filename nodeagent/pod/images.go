@@ -23,7 +23,7 @@ func (w *worker) observeImages(ctx context.Context) {
 
 	// values has the pull secret. cfg.Contents, the source of configs and secrets, is nil only in tests.
 	var values content.Values
-	if w.pod.Spec.PullAuth != "" && w.cfg.Contents != nil {
+	if w.pod.Spec.PullSecret != "" && w.cfg.Contents != nil {
 		values = w.cfg.Contents.Cached(&w.pod)
 	}
 
@@ -127,13 +127,13 @@ func (w *worker) finishPull(ref string, pulled runtime.Image, err error) {
 	w.observed.Images[ref] = img
 }
 
-// ensureImage pulls an image with the credentials of the pod's pull_auth. It runs in its
+// ensureImage pulls an image with the credentials of the pod's pull_secret. It runs in its
 // own goroutine and uses no state of the worker.
 func (w *worker) ensureImage(
 	ctx context.Context, p *api.Pod, ref string, setProgress func(progress string),
 ) (runtime.Image, error) {
 	var values content.Values
-	if p.Spec.PullAuth != "" && w.cfg.Contents != nil {
+	if p.Spec.PullSecret != "" && w.cfg.Contents != nil {
 		var err error
 		if values, err = w.cfg.Contents.Get(ctx, p); err != nil {
 			return runtime.Image{}, err
@@ -146,7 +146,7 @@ func (w *worker) ensureImage(
 
 	img, err := w.cfg.Images.Ensure(ctx, fetch, p.Spec.Pull)
 	if errors.Is(err, runtime.ErrRefused) {
-		err = explainRefusal(err, fetch, p.Spec.PullAuth)
+		err = explainRefusal(err, fetch, p.Spec.PullSecret)
 	}
 
 	return img, err
@@ -159,26 +159,26 @@ func explainRefusal(err error, fetch runtime.Fetch, secret string) error {
 	// Docker Hub and others also refuse a name that does not exist, so that they reveal no private ones.
 	switch {
 	case secret == "":
-		refusal.Advice = "if the name is right, set pull_auth to a secret with username and password"
+		refusal.Advice = "if the name is right, set pull_secret to a secret with username and password"
 	case fetch.Credentials == runtime.Credentials{}:
 		name, _ := api.ParseImage(fetch.Reference) // the API server has validated it
 
 		refusal.Err = fmt.Errorf("%w; no credentials were sent", err)
 		refusal.Advice = "set the key registry of the pull secret to " + name.Registry +
-			" if username and password in it are for this registry, or set pull_auth to another secret"
+			" if username and password in it are for this registry, or set pull_secret to another secret"
 	default:
 		refusal.Advice = "check username and password in secret " + secret +
-			" (pull_auth), and that this user may pull an image of this name"
+			" (pull_secret), and that this user may pull an image of this name"
 	}
 
 	return refusal
 }
 
-// NewFetch returns the request for an image, with the credentials of the pod's pull_auth. Its Grant names the version
+// NewFetch returns the request for an image, with the credentials of the pod's pull_secret. Its Grant names the version
 // of that secret. Other nodes share a private image only if the registry has accepted a pull with that version.
 func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace, Team: findTeam(p), Grant: api.PullGrant(p)}
-	if secret := values[content.KindSecret+"/"+p.Spec.PullAuth]; p.Spec.PullAuth != "" {
+	if secret := values[content.KindSecret+"/"+p.Spec.PullSecret]; p.Spec.PullSecret != "" {
 		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {
 			v, exists := secret[key]
 			return v.Text, exists

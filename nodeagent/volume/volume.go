@@ -375,7 +375,7 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 	}
 
 	// Scratch space on the disk is an image like a volume. Pods get only its content directory, without lost+found.
-	isOnDisk := m.Host == "" && !api.Deref(m.Memory)
+	isOnDisk := m.Host == "" && !api.Deref(m.InMemory)
 
 	switch {
 	case mounts.IsPoint(point) && isOnDisk:
@@ -384,7 +384,7 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 		return point, nil
 	case m.Host != "":
 		return point, mountHost(field+".host", resolveHost(p, m.Host), point)
-	case api.Deref(m.Memory):
+	case api.Deref(m.InMemory):
 		return point, mountMemory(m.Scratch.Bytes(), target, point)
 	}
 

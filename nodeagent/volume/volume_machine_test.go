@@ -221,7 +221,7 @@ func TestSizeIsEnforced(t *testing.T) {
 	p := pod("a", map[string]api.Mount{
 		"/data":   {Volume: "data"},
 		"/tmp":    {Scratch: "8Mi"},
-		"/memory": {Scratch: "8Mi", Memory: new(true)},
+		"/memory": {Scratch: "8Mi", InMemory: new(true)},
 	})
 	p.Spec.Sidecars = map[string]api.Container{
 		"log": {
@@ -281,7 +281,7 @@ func TestSizeIsEnforced(t *testing.T) {
 // Scratch space in memory is there again after a reboot, and takes no space on the disk.
 func TestScratchInMemory(t *testing.T) {
 	n := newNode(t)
-	p := pod("a", map[string]api.Mount{"/memory": {Scratch: "8Mi", Memory: new(true)}})
+	p := pod("a", map[string]api.Mount{"/memory": {Scratch: "8Mi", InMemory: new(true)}})
 	for range 2 {
 		at := n.mount(p)["scratch:/memory"]
 

@@ -8,7 +8,7 @@ resource "clusterd_app" "checks" {
   limits = { cpu = "20m", memory = "32Mi" }
   ports  = { admin = 9000 }
   health = { start = { tcp = true }, live = { grpc = true, port = "admin" }, ready = { exec = ["true"] } }
-  scale  = { min = 4, max = 6, memory = 80 }
+  scale  = { min = 4, max = 6, memory_percent = 80 }
   update = { min_available = 4, surge = 1, canary = 2, auto_promote = "1m" }
   init   = { setup = { args = ["-x"], env = { A = "1" } } }
 }
@@ -21,10 +21,10 @@ resource "clusterd_app" "readers" {
   mounts = {
     "/a" = { volume = "a", read_only = true }
     "/b" = { volume = "b", read_only = true }
-    "/s" = { scratch = "8Mi", memory = true, owner = "www", mode = "0700" }
+    "/s" = { scratch = "8Mi", in_memory = true, owner = "www", mode = "0700" }
   }
   sidecars = {
-    s = { image = "nginx:1", mounts = { "/s" = { scratch = "8Mi", memory = true, owner = "www", mode = "0700" } } }
+    s = { image = "nginx:1", mounts = { "/s" = { scratch = "8Mi", in_memory = true, owner = "www", mode = "0700" } } }
   }
 }
 

@@ -125,7 +125,7 @@ func checkEmpty(ctx context.Context, cl *client.Client, ref api.Ref) error {
 func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []string, err error) {
 	if ref.Kind == api.Secrets.Name {
 		namespace, err := client.Of(cl, api.Namespaces).Get(ctx, "", ref.Namespace)
-		if err == nil && api.Deref(namespace.Effective.Defaults).PullAuth == ref.Name {
+		if err == nil && api.Deref(namespace.Effective.Defaults).PullSecret == ref.Name {
 			users = append(users, "namespace/"+ref.Namespace)
 		}
 

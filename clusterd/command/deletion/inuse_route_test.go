@@ -9,7 +9,7 @@ import (
 func TestRouteUsesWhatItNames(t *testing.T) {
 	route := api.RouteSpec{
 		TLS:      &api.RouteTLS{Secret: "tls", Clients: &api.RouteClients{CA: "partners/ca.crt"}},
-		Defaults: &api.RouteSettings{Auth: &api.RouteAuth{Basic: "users/auth"}},
+		Defaults: &api.RouteSettings{Auth: &api.RouteAuth{BasicSecret: "users"}},
 	}
 
 	for ref, want := range map[api.Ref]bool{

@@ -205,8 +205,8 @@ func countForUsage(s api.Scale, pods []podUsage, n int) int {
 	known = min(known, n) // surge pods contribute to the average, but not to the number of pods
 
 	return max(
-		countRequired(s.CPU, usedCPU, requestedCPU, known, n),
-		countRequired(s.Memory, usedMemory, requestedMemory, known, n),
+		countRequired(s.CPUPercent, usedCPU, requestedCPU, known, n),
+		countRequired(s.MemoryPercent, usedMemory, requestedMemory, known, n),
 	)
 }
 

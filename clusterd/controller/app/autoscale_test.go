@@ -41,7 +41,7 @@ func (l load) withCanary(percent ...int64) load {
 }
 
 func TestEstimateReplicas(t *testing.T) {
-	s := api.Scale{Min: new(1), Max: 10, CPU: new(50)}
+	s := api.Scale{Min: new(1), Max: 10, CPUPercent: new(50)}
 	for _, test := range []struct {
 		name    string
 		current int
@@ -79,7 +79,7 @@ func TestEstimateReplicas(t *testing.T) {
 		})
 	}
 
-	both := api.Scale{Min: new(1), Max: 10, CPU: new(100), Memory: new(25)}
+	both := api.Scale{Min: new(1), Max: 10, CPUPercent: new(100), MemoryPercent: new(25)}
 	if got := estimateReplicas(both, 2, newUsages(50, 50)); got != 4 {
 		t.Errorf("cpu requires 1 and memory 4 replicas: got %d, want 4", got)
 	}
@@ -93,7 +93,7 @@ func TestPlanScaleKeepsInvariants(t *testing.T) {
 		s := api.Scale{
 			Min:        &low,
 			Max:        low + rapid.IntRange(0, 10).Draw(t, "max-min"),
-			CPU:        new(rapid.IntRange(10, 200).Draw(t, "cpu")),
+			CPUPercent: new(rapid.IntRange(10, 200).Draw(t, "cpu")),
 			UpWindow:   "30s",
 			DownWindow: "2m",
 		}
@@ -131,7 +131,7 @@ func TestPlanScaleKeepsInvariants(t *testing.T) {
 
 func TestEstimateReplicasForRequests(t *testing.T) {
 	requests := api.Scale{Min: new(0), Max: 10, Requests: new(20)}
-	withCPU := api.Scale{Min: new(0), Max: 10, Requests: new(20), CPU: new(50)}
+	withCPU := api.Scale{Min: new(0), Max: 10, Requests: new(20), CPUPercent: new(50)}
 
 	for _, test := range []struct {
 		name   string

@@ -80,7 +80,7 @@ func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []content
 func (p *planner) canCauseFailure(of string, c *api.Cause) bool {
 	switch c.Reason {
 	case api.ReasonImageUnavailable, api.ReasonPullRefused:
-		return of == "secret/"+p.target.template.PullAuth
+		return of == "secret/"+p.target.template.PullSecret
 	case api.ReasonUnschedulable, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
 		return false
 	}

@@ -253,7 +253,7 @@ func TestReleaseOfTheOnlyGPUPodWaitsForAMachine(t *testing.T) {
 func TestRolloutKeepsThePodsThatAwaitMachines(t *testing.T) {
 	w := newWorld(t, "a")
 	w.hasScript = false
-	w.putApp("web", `"cpu":"3","scale":{"min":1,"max":5,"cpu":50}`)
+	w.putApp("web", `"cpu":"3","scale":{"min":1,"max":5,"cpu_percent":50}`)
 
 	app := *w.getApp("web")
 	app.Status.Desired = 4

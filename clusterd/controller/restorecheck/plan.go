@@ -219,7 +219,7 @@ func newJob(v *api.Volume, tolerate []string) *api.Job {
 	job.Spec.Image = check.Image
 	job.Spec.Command = check.Command
 	job.Spec.Memory = check.Memory
-	job.Spec.PullAuth = check.PullAuth
+	job.Spec.PullSecret = check.PullSecret
 	job.Spec.Security = &api.Security{User: check.User}
 	job.Spec.Placement = &api.Placement{Tolerate: tolerate}
 	job.Spec.Mounts = map[string]api.Mount{checkPath: {Volume: job.Meta.Name}}

@@ -34,9 +34,9 @@ type acmeClient struct {
 // newACMEClient returns a client without an account. The caller must call Close.
 func newACMEClient(settings *api.ACME) *acmeClient {
 	config := &tls.Config{}
-	if settings.CA != "" {
+	if settings.CACertificate != "" {
 		config.RootCAs = x509.NewCertPool()
-		config.RootCAs.AppendCertsFromPEM([]byte(settings.CA))
+		config.RootCAs.AppendCertsFromPEM([]byte(settings.CACertificate))
 	}
 
 	a := &acmeClient{transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config}}

@@ -140,11 +140,11 @@ func (c *testCluster) putAccount(zones map[string]api.ACMEZone) {
 	c.check(client.Of(c.client, api.Networks).Put(c.t.Context(), &api.Network{
 		Meta: api.Meta{Name: api.NetworkName},
 		Spec: api.NetworkSpec{ACME: &api.ACME{
-			Email:     "ops@example.com",
-			Directory: c.authority.Directory,
-			CA:        c.authority.CA,
-			DNS:       zones,
-			Resolvers: []string{c.primary.Address},
+			Email:         "ops@example.com",
+			Directory:     c.authority.Directory,
+			CACertificate: c.authority.CA,
+			DNS:           zones,
+			Resolvers:     []string{c.primary.Address},
 		}},
 	}))
 }

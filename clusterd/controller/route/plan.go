@@ -77,7 +77,9 @@ func hash(parts ...string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-func hashAccount(a *api.ACME) string { return hash(a.Directory, a.Email, a.CA, a.ExternalAccount) }
+func hashAccount(a *api.ACME) string {
+	return hash(a.Directory, a.Email, a.CACertificate, a.ExternalAccount)
+}
 
 // hashSettings returns a hash of everything with which the platform team can mend a failed order.
 func (s state) hashSettings() string {

@@ -208,7 +208,7 @@ func (s *service) mountTmpfs(m mount) {
 		"and has %s unless it sets a size: let the program remove stale PID files, and set scratch",
 		importer.Subject(m.target), defaultScratch)
 
-	scratch := api.Mount{Scratch: cmp.Or(m.size, defaultScratch), Memory: new(true)}
+	scratch := api.Mount{Scratch: cmp.Or(m.size, defaultScratch), InMemory: new(true)}
 	if !m.isReadOnly {
 		scratch.Mode = "1777" // some programs refuse a shared directory without the sticky bit
 	}

@@ -293,7 +293,7 @@ func (c *converter) convertAuth(in *ingress) (options []*node) {
 			return nil
 		}
 
-		settings.Auth = &api.RouteAuth{Basic: c.findName(kindSecret, in.namespace, secret.Value)}
+		settings.Auth = &api.RouteAuth{BasicSecret: c.findName(kindSecret, in.namespace, secret.Value)}
 		options = []*node{kind, secret, in.option("auth-secret-type"), in.option("auth-realm")}
 
 		secret.Report("basic auth needs this secret with bcrypt hashes: " +

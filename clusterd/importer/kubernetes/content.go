@@ -112,7 +112,7 @@ func (c *converter) declareSecret(o *object, key string, value secretValue, form
 	return placeholder
 }
 
-// splitDockerConfig replaces the login file of Docker by the keys that pull_auth needs.
+// splitDockerConfig replaces the login file of Docker by the keys that pull_secret needs.
 func (c *converter) splitDockerConfig(values map[string]secretValue) {
 	const key = ".dockerconfigjson"
 
@@ -132,7 +132,7 @@ func (c *converter) splitDockerConfig(values map[string]secretValue) {
 	if json.Unmarshal([]byte(file.text), &config) != nil || len(config.Auths) == 0 {
 		c.result.Report(
 			file.at,
-			"has no login: for pull_auth, give the secret the keys registry, username and password",
+			"has no login: for pull_secret, give the secret the keys registry, username and password",
 		)
 
 		return

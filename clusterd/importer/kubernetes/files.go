@@ -57,7 +57,7 @@ func (c *converter) convertFiles(w *workload, mount, volume *node, container *ap
 		importer.Put(&container.Mounts, target, api.Mount{
 			Scratch:  emptyScratch,
 			Name:     w.nameScratch(name, "", mount),
-			Memory:   new(true),
+			InMemory: new(true),
 			ReadOnly: new(true),
 		})
 	}

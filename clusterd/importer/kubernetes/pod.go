@@ -158,9 +158,9 @@ func (c *converter) convertPull(w *workload, spec *node) {
 
 	for i, secret := range secrets {
 		if i > 0 {
-			secret.Report("left out: pods have one pull_auth; put another into the defaults of the namespace")
+			secret.Report("left out: pods have one pull_secret; put another into the defaults of the namespace")
 		} else if secret.Get("name").Text() != "" {
-			w.template.PullAuth = c.findContent(w, kindSecret, secret).name
+			w.template.PullSecret = c.findContent(w, kindSecret, secret).name
 
 			secret.Get("name").Report("the cluster finds no digests until this secret exists: " +
 				"if the input does not have it, add it with the keys username and password")

@@ -66,10 +66,10 @@ func convertMetrics(spec *node, scale *api.Scale) {
 	metrics := spec.Get("metrics").Items()
 	if len(metrics) == 0 {
 		// autoscaling/v1 has this field instead of metrics.
-		scale.CPU = new(readCount(spec.Get("targetCPUUtilizationPercentage"), defaultCPU))
+		scale.CPUPercent = new(readCount(spec.Get("targetCPUUtilizationPercentage"), defaultCPU))
 	}
 
-	targets := map[string]**int{"cpu": &scale.CPU, "memory": &scale.Memory}
+	targets := map[string]**int{"cpu": &scale.CPUPercent, "memory": &scale.MemoryPercent}
 
 	for _, metric := range metrics {
 		resource := metric.Get("resource")
@@ -82,7 +82,7 @@ func convertMetrics(spec *node, scale *api.Scale) {
 
 			metric.Use()
 		} else {
-			metric.Report("left out: set scale.cpu or scale.memory in percent, scale.requests or scale.metric")
+			metric.Report("left out: set scale.cpu_percent or scale.memory_percent, scale.requests or scale.metric")
 		}
 	}
 }

@@ -236,7 +236,7 @@ func convertScratch(volume *node, m *api.Mount) {
 	}
 
 	if volume.Get("emptyDir", "medium").Text() != "" {
-		m.Memory = new(true)
+		m.InMemory = new(true)
 		fallback = memoryScratch
 	}
 

@@ -18,7 +18,7 @@ resource "clusterd_job" "this" {
   configs     = var.configs
   files       = var.files
   mounts      = var.mounts
-  pull_auth   = var.pull_auth
+  pull_secret = var.pull_secret
   access      = var.access
   identities  = var.identities
 

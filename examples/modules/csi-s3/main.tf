@@ -50,7 +50,7 @@ resource "clusterd_app" "this" {
   ulimits      = var.ulimits
   timeouts     = var.timeouts
   args         = var.args
-  pull_auth    = var.pull_auth
+  pull_secret  = var.pull_secret
   access       = var.access
   host_network = var.host_network
   wait         = var.wait

@@ -177,7 +177,7 @@ variable "args" {
   default     = null
 }
 
-variable "pull_auth" {
+variable "pull_secret" {
   description = "Secret with the credentials of the registry."
   type        = string
   default     = null

@@ -159,7 +159,7 @@ resource "clusterd_app" "this" {
   sysctls      = var.sysctls
   ulimits      = var.ulimits
   timeouts     = var.timeouts
-  pull_auth    = var.pull_auth
+  pull_secret  = var.pull_secret
   access       = var.access
   host_network = var.host_network
   wait         = var.wait

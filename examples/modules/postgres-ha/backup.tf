@@ -31,21 +31,21 @@ locals {
 
 # Prepares the repository, and makes the first backup. Apply waits for it.
 resource "clusterd_job" "prepare" {
-  count     = local.has_backup ? 1 : 0
-  namespace = var.namespace
-  name      = "${var.name}-prepare"
-  labels    = var.labels
-  adopt     = var.adopt
-  image     = var.image
-  pull_auth = var.pull_auth
-  access    = { from = [], to = local.destinations }
-  security  = local.security
-  command   = concat(local.run, ["backup.sh", "prepare"])
-  env       = merge(local.job_env, local.backup_env)
-  secrets   = merge(local.member_secrets, local.backup_secrets)
-  mounts    = local.member_mounts.main
-  retries   = 2
-  timeouts  = { create = "24h", update = "24h" }
+  count       = local.has_backup ? 1 : 0
+  namespace   = var.namespace
+  name        = "${var.name}-prepare"
+  labels      = var.labels
+  adopt       = var.adopt
+  image       = var.image
+  pull_secret = var.pull_secret
+  access      = { from = [], to = local.destinations }
+  security    = local.security
+  command     = concat(local.run, ["backup.sh", "prepare"])
+  env         = merge(local.job_env, local.backup_env)
+  secrets     = merge(local.member_secrets, local.backup_secrets)
+  mounts      = local.member_mounts.main
+  retries     = 2
+  timeouts    = { create = "24h", update = "24h" }
 
   placement = var.placement
   pull      = var.pull
@@ -55,22 +55,22 @@ resource "clusterd_job" "prepare" {
 
 # A failed job is a problem in clusterd status. "archive" verifies that the write-ahead log arrives in S3.
 resource "clusterd_job" "backup" {
-  for_each  = toset(local.has_backup ? ["backup", "archive"] : [])
-  namespace = var.namespace
-  name      = "${var.name}-${each.key}"
-  labels    = var.labels
-  adopt     = var.adopt
-  image     = var.image
-  pull_auth = var.pull_auth
-  access    = { from = [], to = local.destinations }
-  security  = local.security
-  schedule  = each.key == "archive" ? "*/5 * * * *" : try(coalesce(var.backup.schedule), "0 3 * * *")
-  catch_up  = "12h"
-  command   = concat(local.run, ["backup.sh", each.key])
-  env       = merge(local.job_env, local.backup_env, { KEEP_DAYS = try(var.backup.keep_days, "14"), ACCEPT_GAPS_UNTIL = try(var.backup.accept_gaps_until, "1970-01-01T00:00:00Z") })
-  secrets   = merge(local.member_secrets, local.backup_secrets)
-  mounts    = local.member_mounts.main
-  retries   = 1
+  for_each    = toset(local.has_backup ? ["backup", "archive"] : [])
+  namespace   = var.namespace
+  name        = "${var.name}-${each.key}"
+  labels      = var.labels
+  adopt       = var.adopt
+  image       = var.image
+  pull_secret = var.pull_secret
+  access      = { from = [], to = local.destinations }
+  security    = local.security
+  schedule    = each.key == "archive" ? "*/5 * * * *" : try(coalesce(var.backup.schedule), "0 3 * * *")
+  catch_up    = "12h"
+  command     = concat(local.run, ["backup.sh", each.key])
+  env         = merge(local.job_env, local.backup_env, { KEEP_DAYS = try(var.backup.keep_days, "14"), ACCEPT_GAPS_UNTIL = try(var.backup.accept_gaps_until, "1970-01-01T00:00:00Z") })
+  secrets     = merge(local.member_secrets, local.backup_secrets)
+  mounts      = local.member_mounts.main
+  retries     = 1
 
   # The checks go on while one of them makes a backup.
   concurrency = "allow"

@@ -31,7 +31,7 @@ resource "clusterd_app" "etcd" {
   labels       = var.labels
   adopt        = var.adopt
   image        = var.image
-  pull_auth    = var.pull_auth
+  pull_secret  = var.pull_secret
   replicas     = 3
   stateful     = { on_isolation = "keep" }
   placement    = merge({ one_per = "node" }, var.placement)

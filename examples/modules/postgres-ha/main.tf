@@ -44,7 +44,7 @@ locals {
 
   # What all containers with a certificate have.
   security       = { user = "postgres", drop = ["ALL"] }
-  member_mounts  = { for name in ["main", "create", "backup"] : name => { "/run/member" = { scratch = "1Mi", memory = true, name = name } } }
+  member_mounts  = { for name in ["main", "create", "backup"] : name => { "/run/member" = { scratch = "1Mi", in_memory = true, name = name } } }
   member_secrets = { CA_KEY = clusterd_secret.members.refs["ca_key"] }
 
   # libpq and pgBackRest read these, also in commands of clusterd exec.
@@ -70,7 +70,7 @@ locals {
     ]
   ])
 
-  socket_mounts = { "/run/postgresql" = { scratch = "1Mi", memory = true } }
+  socket_mounts = { "/run/postgresql" = { scratch = "1Mi", in_memory = true } }
   server_mounts = merge(local.socket_mounts, local.backup_mounts, {
     (local.data_path) = { volume = "${var.name}-data", size = var.storage }
   })
@@ -104,23 +104,23 @@ resource "clusterd_volume" "data" {
 }
 
 resource "clusterd_app" "this" {
-  namespace = var.namespace
-  name      = var.name
-  labels    = var.labels
-  adopt     = var.adopt
-  image     = var.image
-  pull_auth = var.pull_auth
-  replicas  = 3
-  stateful  = { on_isolation = "keep" } # Patroni demotes a primary that is cut off
-  placement = merge({ one_per = "node" }, var.placement)
-  access    = { from = concat(local.clients, local.jobs), to = local.destinations }
-  cpu       = var.cpu
-  memory    = var.memory
-  security  = local.security
-  ports     = merge({ postgres = 5432, patroni = 8008, ready = 8009 }, var.ports)
-  command   = concat(local.run, ["patroni.sh"])
-  secrets   = merge(local.member_secrets, local.backup_secrets, var.secrets)
-  mounts    = merge(local.member_mounts.main, local.server_mounts, { "/dev/shm" = { scratch = var.memory, memory = true } }, var.mounts) # for parallel queries
+  namespace   = var.namespace
+  name        = var.name
+  labels      = var.labels
+  adopt       = var.adopt
+  image       = var.image
+  pull_secret = var.pull_secret
+  replicas    = 3
+  stateful    = { on_isolation = "keep" } # Patroni demotes a primary that is cut off
+  placement   = merge({ one_per = "node" }, var.placement)
+  access      = { from = concat(local.clients, local.jobs), to = local.destinations }
+  cpu         = var.cpu
+  memory      = var.memory
+  security    = local.security
+  ports       = merge({ postgres = 5432, patroni = 8008, ready = 8009 }, var.ports)
+  command     = concat(local.run, ["patroni.sh"])
+  secrets     = merge(local.member_secrets, local.backup_secrets, var.secrets)
+  mounts      = merge(local.member_mounts.main, local.server_mounts, { "/dev/shm" = { scratch = var.memory, in_memory = true } }, var.mounts) # for parallel queries
 
   env = merge(local.server_env, local.etcd_env, {
     PATRONI_NAME                       = "${var.name}-$(CLUSTERD_ORDINAL)"
@@ -239,20 +239,20 @@ locals {
 
 # Sets the passwords. It uses the references with a version, so apps get a new password only after it has succeeded.
 resource "clusterd_job" "setup" {
-  namespace = var.namespace
-  name      = "${var.name}-setup"
-  labels    = var.labels
-  adopt     = var.adopt
-  image     = var.image
-  pull_auth = var.pull_auth
-  access    = { from = [], to = local.destinations }
-  security  = local.security
-  command   = concat(local.run, ["setup.sh"])
-  env       = merge(local.job_env, { DATABASE = var.database, OWNER = var.user, MEMBERS = join(" ", local.hosts) })
-  secrets   = merge(local.member_secrets, { OWNER_PASSWORD = clusterd_secret.this.refs["password"], ADMIN_PASSWORD = clusterd_secret.admin.refs["password"] })
-  mounts    = local.member_mounts.main
-  retries   = 2
-  triggers  = local.patroni_shared.postgresql.parameters
+  namespace   = var.namespace
+  name        = "${var.name}-setup"
+  labels      = var.labels
+  adopt       = var.adopt
+  image       = var.image
+  pull_secret = var.pull_secret
+  access      = { from = [], to = local.destinations }
+  security    = local.security
+  command     = concat(local.run, ["setup.sh"])
+  env         = merge(local.job_env, { DATABASE = var.database, OWNER = var.user, MEMBERS = join(" ", local.hosts) })
+  secrets     = merge(local.member_secrets, { OWNER_PASSWORD = clusterd_secret.this.refs["password"], ADMIN_PASSWORD = clusterd_secret.admin.refs["password"] })
+  mounts      = local.member_mounts.main
+  retries     = 2
+  triggers    = local.patroni_shared.postgresql.parameters
 
   placement = var.placement
   pull      = var.pull

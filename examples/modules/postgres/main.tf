@@ -20,10 +20,10 @@ locals {
   restore_test = {
     restore_test = "0 4 * * 0"
     check = {
-      image     = var.image
-      pull_auth = var.pull_auth
-      memory    = var.memory
-      command   = ["bash", "-c", file("${path.module}/check.sh"), "check", "admin", var.database]
+      image       = var.image
+      pull_secret = var.pull_secret
+      memory      = var.memory
+      command     = ["bash", "-c", file("${path.module}/check.sh"), "check", "admin", var.database]
     }
   }
 }
@@ -47,22 +47,22 @@ resource "clusterd_volume" "this" {
 }
 
 resource "clusterd_app" "this" {
-  namespace = var.namespace
-  name      = var.name
-  labels    = var.labels
-  adopt     = var.adopt
-  image     = var.image
-  pull_auth = var.pull_auth
-  access    = var.access
-  stateful  = { on_isolation = var.on_isolation }
-  replicas  = 1
-  cpu       = var.cpu
-  memory    = var.memory
-  ports     = merge({ postgres = 5432 }, var.ports)
-  env       = merge({ POSTGRES_DB = var.database, POSTGRES_USER = var.user, PGDATA = "/var/lib/postgresql/data/pgdata" }, var.env)
-  secrets   = merge({ POSTGRES_PASSWORD = clusterd_secret.this.refs["password"], ADMIN_PASSWORD = clusterd_secret.admin.refs["password"] }, var.secrets)
-  mounts    = merge({ "/var/lib/postgresql/data" = { volume = "${var.name}-data", size = var.storage } }, var.mounts)
-  command   = ["bash", "-c", file("${path.module}/start.sh")]
+  namespace   = var.namespace
+  name        = var.name
+  labels      = var.labels
+  adopt       = var.adopt
+  image       = var.image
+  pull_secret = var.pull_secret
+  access      = var.access
+  stateful    = { on_isolation = var.on_isolation }
+  replicas    = 1
+  cpu         = var.cpu
+  memory      = var.memory
+  ports       = merge({ postgres = 5432 }, var.ports)
+  env         = merge({ POSTGRES_DB = var.database, POSTGRES_USER = var.user, PGDATA = "/var/lib/postgresql/data/pgdata" }, var.env)
+  secrets     = merge({ POSTGRES_PASSWORD = clusterd_secret.this.refs["password"], ADMIN_PASSWORD = clusterd_secret.admin.refs["password"] }, var.secrets)
+  mounts      = merge({ "/var/lib/postgresql/data" = { volume = "${var.name}-data", size = var.storage } }, var.mounts)
+  command     = ["bash", "-c", file("${path.module}/start.sh")]
   # The image runs these scripts when it creates the data. What the later ones create must belong to the owner.
   files = merge({
     "/docker-entrypoint-initdb.d/00000000-owner.sql" = { content = "CREATE USER \"${var.user}\" SUPERUSER; ALTER USER admin SET role = \"${var.user}\";\n" }

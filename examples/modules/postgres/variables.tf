@@ -21,7 +21,7 @@ variable "image" {
   }
 }
 
-variable "pull_auth" {
+variable "pull_secret" {
   description = "Secret with username and password of the registry. Default: none."
   type        = string
   default     = null

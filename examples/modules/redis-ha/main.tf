@@ -49,25 +49,25 @@ locals {
 }
 
 resource "clusterd_app" "this" {
-  namespace = var.namespace
-  name      = var.name
-  labels    = var.labels
-  adopt     = var.adopt
-  image     = var.image
-  pull_auth = var.pull_auth
-  access    = merge(var.access, { from = local.from })
-  stateful  = {}
-  replicas  = 3
-  placement = merge({ one_per = "node" }, var.placement)
-  cpu       = var.cpu
-  memory    = var.memory
-  ports     = merge({ redis = 6379 }, var.ports)
-  command   = ["bash", "/scripts/redis.sh"]
-  env       = merge({ PARAMETERS = join("\n", [for name, value in local.parameters : "${name} ${value}"]) }, var.env)
-  secrets   = merge(local.secrets, { PASSWORD = clusterd_secret.this.refs["password"] }, var.secrets)
-  files     = merge(local.files, var.files)
-  mounts    = merge(local.mounts, var.mounts)
-  security  = local.security
+  namespace   = var.namespace
+  name        = var.name
+  labels      = var.labels
+  adopt       = var.adopt
+  image       = var.image
+  pull_secret = var.pull_secret
+  access      = merge(var.access, { from = local.from })
+  stateful    = {}
+  replicas    = 3
+  placement   = merge({ one_per = "node" }, var.placement)
+  cpu         = var.cpu
+  memory      = var.memory
+  ports       = merge({ redis = 6379 }, var.ports)
+  command     = ["bash", "/scripts/redis.sh"]
+  env         = merge({ PARAMETERS = join("\n", [for name, value in local.parameters : "${name} ${value}"]) }, var.env)
+  secrets     = merge(local.secrets, { PASSWORD = clusterd_secret.this.refs["password"] }, var.secrets)
+  files       = merge(local.files, var.files)
+  mounts      = merge(local.mounts, var.mounts)
+  security    = local.security
 
   # A sidecar stops after Redis, so it can still hand the role over.
   sidecars = merge({

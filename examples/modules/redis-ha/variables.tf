@@ -17,7 +17,7 @@ variable "image" {
   nullable    = false
 }
 
-variable "pull_auth" {
+variable "pull_secret" {
   description = "Secret with username and password of the registry. Default: none."
   type        = string
   default     = null

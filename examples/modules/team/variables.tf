@@ -29,7 +29,7 @@ variable "quota" {
 }
 
 variable "defaults" {
-  description = "Requests of containers that have none (cpu, memory), and the pull secret of pods that have none (pull_auth)."
+  description = "Requests of containers that have none (cpu, memory), and the pull secret of pods that have none (pull_secret)."
   type        = any
   default     = {}
   nullable    = false

@@ -84,7 +84,7 @@ variable "mounts" {
   nullable    = false
 }
 
-variable "pull_auth" {
+variable "pull_secret" {
   description = "Secret with username and password of the registry. Default: none."
   type        = string
   default     = null

@@ -8,27 +8,27 @@ locals {
 }
 
 resource "clusterd_app" "this" {
-  namespace  = var.namespace
-  name       = var.name
-  labels     = var.labels
-  image      = var.image
-  command    = var.command
-  args       = var.args
-  replicas   = var.scale == null || var.replicas == 0 ? var.replicas : null
-  scale      = one([for scale in [var.scale] : merge({ min = 2, cpu = can(scale.metric.name) ? null : 70 }, scale) if scale != null && var.replicas != 0])
-  cpu        = var.cpu
-  memory     = var.memory
-  env        = var.env
-  secrets    = var.secrets
-  configs    = var.configs
-  files      = var.files
-  pull_auth  = var.pull_auth
-  access     = var.access
-  identities = var.identities
-  ports      = merge({ http = var.port }, var.ports)
-  health     = merge(local.default_health, var.health)
-  security   = merge({ read_only_root = true, drop = ["ALL"] }, var.security)
-  mounts     = merge({ for path, size in merge({ "/tmp" = "64Mi" }, var.writable) : path => { scratch = size } }, var.mounts)
+  namespace   = var.namespace
+  name        = var.name
+  labels      = var.labels
+  image       = var.image
+  command     = var.command
+  args        = var.args
+  replicas    = var.scale == null || var.replicas == 0 ? var.replicas : null
+  scale       = one([for scale in [var.scale] : merge({ min = 2, cpu_percent = can(scale.metric.name) ? null : 70 }, scale) if scale != null && var.replicas != 0])
+  cpu         = var.cpu
+  memory      = var.memory
+  env         = var.env
+  secrets     = var.secrets
+  configs     = var.configs
+  files       = var.files
+  pull_secret = var.pull_secret
+  access      = var.access
+  identities  = var.identities
+  ports       = merge({ http = var.port }, var.ports)
+  health      = merge(local.default_health, var.health)
+  security    = merge({ read_only_root = true, drop = ["ALL"] }, var.security)
+  mounts      = merge({ for path, size in merge({ "/tmp" = "64Mi" }, var.writable) : path => { scratch = size } }, var.mounts)
 
   ignore_image_changes = var.ignore_image_changes
 

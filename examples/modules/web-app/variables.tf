@@ -16,7 +16,7 @@ variable "replicas" {
 }
 
 variable "scale" {
-  description = "Autoscaling instead of replicas, as in clusterd_app. It needs max. Default of min: 2, of cpu: 70 unless there is a metric."
+  description = "Autoscaling instead of replicas, as in clusterd_app. It needs max. Default of min: 2, of cpu_percent: 70 unless there is a metric."
   type        = any
   default     = null
 }

@@ -1,24 +1,24 @@
 resource "clusterd_app" "this" {
-  namespace  = var.namespace
-  name       = var.name
-  labels     = var.labels
-  image      = var.image
-  command    = var.command
-  args       = var.args
-  replicas   = var.scale == null ? var.replicas : null
-  scale      = one([for scale in [var.scale] : merge({ min = 1, cpu = can(scale.metric.name) ? null : 70 }, scale) if scale != null])
-  cpu        = var.cpu
-  memory     = var.memory
-  env        = var.env
-  secrets    = var.secrets
-  configs    = var.configs
-  files      = var.files
-  mounts     = var.mounts
-  pull_auth  = var.pull_auth
-  access     = var.access
-  identities = var.identities
-  stop       = merge({ grace_period = var.finish_within }, var.stop)
-  update     = merge({ strategy = var.overlap ? "rolling" : "recreate" }, var.update)
+  namespace   = var.namespace
+  name        = var.name
+  labels      = var.labels
+  image       = var.image
+  command     = var.command
+  args        = var.args
+  replicas    = var.scale == null ? var.replicas : null
+  scale       = one([for scale in [var.scale] : merge({ min = 1, cpu_percent = can(scale.metric.name) ? null : 70 }, scale) if scale != null])
+  cpu         = var.cpu
+  memory      = var.memory
+  env         = var.env
+  secrets     = var.secrets
+  configs     = var.configs
+  files       = var.files
+  mounts      = var.mounts
+  pull_secret = var.pull_secret
+  access      = var.access
+  identities  = var.identities
+  stop        = merge({ grace_period = var.finish_within }, var.stop)
+  update      = merge({ strategy = var.overlap ? "rolling" : "recreate" }, var.update)
 
   ignore_image_changes = var.ignore_image_changes
 

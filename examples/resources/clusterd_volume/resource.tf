@@ -15,7 +15,7 @@ resource "clusterd_app" "db" {
   image = "redis:7"
   mounts = {
     "/data" = { volume = clusterd_volume.data.name }
-    "/tmp"  = { scratch = "64Mi", memory = true } # in memory; without it, on the node's disk
+    "/tmp"  = { scratch = "64Mi", in_memory = true } # in memory; without it, on the node's disk
   }
 }
 

@@ -168,7 +168,7 @@ func classifyStatus(code int) *Error {
 	case http.StatusUnauthorized, http.StatusForbidden:
 		return &Error{Denied: true, Message: accessDenied}
 	case http.StatusTooManyRequests:
-		return &Error{Message: message, Advice: "for a higher rate limit, log in with pull_auth, or use a mirror"}
+		return &Error{Message: message, Advice: "for a higher rate limit, log in with pull_secret, or use a mirror"}
 	}
 
 	return &Error{Message: message, Advice: "check the registry and its log" + orLoad}

@@ -18,7 +18,7 @@ import (
 
 const acmeConfig = `
 resource "clusterd_network" "cluster" {
-  acme = { email = "ops@example.com", directory = %q, ca = %q }
+  acme = { email = "ops@example.com", directory = %q, ca_certificate = %q }
 }
 
 resource "clusterd_route" "public" {

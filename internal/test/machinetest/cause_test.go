@@ -71,7 +71,7 @@ func testCauses(t *testing.T, c *cluster) {
 		"private": {
 			hcl:    fmt.Sprintf("image = %q", r.image),
 			reason: "pull_refused",
-			words:  []string{"the registry refuses image " + r.image, "pull_auth"},
+			words:  []string{"the registry refuses image " + r.image, "pull_secret"},
 		},
 		"big": {
 			hcl:    fmt.Sprintf(`mounts = { "/big" = { scratch = "%dGi" } }`, tooMuch),

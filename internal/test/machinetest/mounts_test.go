@@ -55,13 +55,13 @@ resource "clusterd_app" "queue" {
   command  = ["sh", "-c", "echo main > /spool/main && exec sleep infinity"]
   security = { user = "103:103" }
   mounts = {
-    "/spool"   = { scratch = "8Mi", memory = true }
-    "/dev/shm" = { scratch = "16Mi", memory = true }
+    "/spool"   = { scratch = "8Mi", in_memory = true }
+    "/dev/shm" = { scratch = "16Mi", in_memory = true }
     "/queue"   = { volume = clusterd_volume.queue.name, owner = "104:105", mode = "2750" }
 
     "/etc/nginx"           = { config = clusterd_config.queue.ref, secret = clusterd_secret.queue.ref }
-    "/etc/nginx/cache/tmp" = { scratch = "1Mi", memory = true }
-    "/var/lib"             = { scratch = "1Mi", memory = true, read_only = true }
+    "/etc/nginx/cache/tmp" = { scratch = "1Mi", in_memory = true }
+    "/var/lib"             = { scratch = "1Mi", in_memory = true, read_only = true }
   }
   files = {
     "/etc/nginx/run.sh" = { content = "run", mode = "0555" }
@@ -75,7 +75,7 @@ resource "clusterd_app" "queue" {
       command  = ["sh", "-c", "echo log > /spool/log && exec sleep infinity"]
       security = { user = "104:104" }
       mounts = {
-        "/spool"     = { scratch = "8Mi", memory = true }
+        "/spool"     = { scratch = "8Mi", in_memory = true }
         "/etc/nginx" = { config = clusterd_config.queue.ref, mode = "0400" }
       }
     }

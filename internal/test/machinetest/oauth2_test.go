@@ -103,7 +103,7 @@ resource "clusterd_route" "shop" {
   paths = {
     "/oauth2"  = { delegate = "sso", auth = { none = true } }
     "/public"  = { auth = { none = true } }
-    "/metrics" = { auth = { basic = clusterd_secret.users.name } }
+    "/metrics" = { auth = { basic_secret = clusterd_secret.users.name } }
   }
 }
 

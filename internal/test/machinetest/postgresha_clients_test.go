@@ -79,7 +79,7 @@ sidecars = {
     memory   = "64Mi"
     security = { user = "postgres" }
     env      = { PGHOST = "/run/postgresql", PGDATABASE = "app" }
-    mounts   = { "/run/postgresql" = { scratch = "1Mi", memory = true } }
+    mounts   = { "/run/postgresql" = { scratch = "1Mi", in_memory = true } }
   }
 }
 %s`, c.settings.memoryMiB, testkit.Path("internal/test/machinetest/testdata/commits.py"),

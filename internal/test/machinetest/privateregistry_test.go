@@ -47,7 +47,7 @@ func TestPrivateRegistry(t *testing.T) {
 resource "clusterd_app" "web" {
   name      = %q
   image     = "%s/shop/web:%s"
-  pull_auth = %s
+  pull_secret = %s
   update    = { deadline = "1m" }
 }
 `, app, address, tag, secret))
@@ -55,7 +55,7 @@ resource "clusterd_app" "web" {
 
 	advice := map[string]string{
 		"certificate": "set ca in",
-		"anonymous":   "set pull_auth",
+		"anonymous":   "set pull_secret",
 		"password":    "check username and password in secret mistyped",
 		"name":        "check its name",
 		"platform":    "--platform linux/" + runtime.GOARCH,

@@ -24,11 +24,11 @@ resource "clusterd_secret" "dns" {
 
 resource "clusterd_network" "cluster" {
   acme = {
-    email     = "ops@example.com"
-    directory = %q
-    ca        = %q
-    resolvers = [%q]
-    dns       = { "wild.test" = { provider = "rfc2136", secret = clusterd_secret.dns.id } }
+    email          = "ops@example.com"
+    directory      = %q
+    ca_certificate = %q
+    resolvers      = [%q]
+    dns            = { "wild.test" = { provider = "rfc2136", secret = clusterd_secret.dns.id } }
   }
 }
 

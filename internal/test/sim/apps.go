@@ -80,7 +80,7 @@ func (a app) newAppSpec() object {
 		"access":  object{"from": []string{a.namespace() + "/*", "outside"}},
 	}
 	if a.isAutoscaled {
-		spec["scale"] = object{"min": replicas, "max": 2 * replicas, "cpu": 70}
+		spec["scale"] = object{"min": replicas, "max": 2 * replicas, "cpu_percent": 70}
 	} else {
 		spec["replicas"] = replicas
 	}

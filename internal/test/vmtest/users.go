@@ -42,7 +42,7 @@ func (s *suite) testNginx() error {
 			Container: api.Container{
 				Image: "nginx:1.0",
 				ContainerSettings: api.ContainerSettings{
-					Mounts: map[string]api.Mount{"/memory": {Scratch: "4Mi", Memory: new(true)}},
+					Mounts: map[string]api.Mount{"/memory": {Scratch: "4Mi", InMemory: new(true)}},
 					Files:  map[string]api.File{"/etc/note": {Content: "private", Mode: "0400"}},
 				},
 			},

@@ -40,7 +40,7 @@ func TestTrustFollowsTheRoute(t *testing.T) {
 	} {
 		served = step.served
 		route := &api.Route{
-			Effective: api.RouteSpec{Defaults: &api.RouteSettings{Auth: &api.RouteAuth{Basic: step.basic}}},
+			Effective: api.RouteSpec{Defaults: &api.RouteSettings{Auth: &api.RouteAuth{BasicSecret: step.basic}}},
 			Status:    api.RouteStatus{Trust: step.status},
 		}
 

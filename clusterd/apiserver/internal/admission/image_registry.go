@@ -131,18 +131,18 @@ type Registry interface {
 
 // digestQuery asks for the digest of an image.
 type digestQuery struct {
-	namespace string
-	pullAuth  string // name of the pull secret; "" for none
-	isDefault bool   // pullAuth is the default of the namespace
-	reference string
+	namespace  string
+	pullSecret string // name of the pull secret; "" for none
+	isDefault  bool   // pullSecret is the default of the namespace
+	reference  string
 }
 
 // newDigestQuery returns the query for the images of a template, without a reference.
 func newDigestQuery(namespace string, settings api.NamespaceSpec, template api.PodTemplate) digestQuery {
 	return digestQuery{
-		namespace: namespace,
-		pullAuth:  cmp.Or(template.PullAuth, api.Deref(settings.Defaults).PullAuth),
-		isDefault: template.PullAuth == "",
+		namespace:  namespace,
+		pullSecret: cmp.Or(template.PullSecret, api.Deref(settings.Defaults).PullSecret),
+		isDefault:  template.PullSecret == "",
 	}
 }
 
@@ -186,8 +186,8 @@ func (a *Admission) queryRegistries(ctx context.Context, t *Txn) digestResults {
 // queryRegistry asks the registry of one image for its digest, with the credentials of its pull secret.
 func (a *Admission) queryRegistry(ctx context.Context, t *Txn, q digestQuery) DigestResult {
 	var pullSecret api.Ref
-	if q.pullAuth != "" {
-		pullSecret = state.Secrets.Ref(q.namespace, q.pullAuth)
+	if q.pullSecret != "" {
+		pullSecret = state.Secrets.Ref(q.namespace, q.pullSecret)
 	}
 
 	username, password, err := a.readPullSecret(t.Base(), t.By, q)
@@ -219,13 +219,13 @@ func (a *Admission) queryRegistry(ctx context.Context, t *Txn, q digestQuery) Di
 func (a *Admission) readPullSecret(
 	snap *state.Snapshot, by state.Caller, q digestQuery,
 ) (username, password string, err error) {
-	if q.pullAuth == "" {
+	if q.pullSecret == "" {
 		return "", "", nil
 	}
 
-	o := snap.Get(state.Secrets.Key(q.namespace, q.pullAuth))
+	o := snap.Get(state.Secrets.Key(q.namespace, q.pullSecret))
 	if o == nil {
-		return "", "", fmt.Errorf("pull secret %s (pull_auth) does not exist", api.MaskName(q.pullAuth))
+		return "", "", fmt.Errorf("pull secret %s (pull_secret) does not exist", api.MaskName(q.pullSecret))
 	}
 
 	var secret api.SecretSpec
@@ -233,9 +233,9 @@ func (a *Admission) readPullSecret(
 		return "", "", fmt.Errorf("decode %s: %w", o.Ref(), err)
 	}
 
-	version := snap.Get(state.Contents.Key(q.namespace, api.ContentName("secret/"+q.pullAuth, secret.Hash)))
+	version := snap.Get(state.Contents.Key(q.namespace, api.ContentName("secret/"+q.pullSecret, secret.Hash)))
 	if version == nil {
-		return "", "", fmt.Errorf("pull secret %s (pull_auth) has no values", q.pullAuth)
+		return "", "", fmt.Errorf("pull secret %s (pull_secret) has no values", q.pullSecret)
 	}
 
 	_, values, err := a.Keys.Contents(version, snap.Get)
@@ -245,12 +245,12 @@ func (a *Admission) readPullSecret(
 
 	// The default applies to all images of the namespace, so each of their registries would get the password.
 	if q.isDefault && values[api.PullRegistryKey] == "" {
-		return "", "", errors.New(describeMissingRegistry(q.pullAuth, q.namespace))
+		return "", "", errors.New(describeMissingRegistry(q.pullSecret, q.namespace))
 	}
 
 	if values[api.PullRegistryKey] == "" && !canRunPods(by, q.namespace) {
-		return "", "", fmt.Errorf("pull secret %s (pull_auth) has no key registry, so a token that only plans "+
-			"could send it to any registry: add the key, such as registry.example.com", q.pullAuth)
+		return "", "", fmt.Errorf("pull secret %s (pull_secret) has no key registry, so a token that only plans "+
+			"could send it to any registry: add the key, such as registry.example.com", q.pullSecret)
 	}
 
 	username, password = api.PullCredentials(q.reference, func(key string) (string, bool) {

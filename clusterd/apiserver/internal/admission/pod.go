@@ -69,7 +69,7 @@ func admitPod(t *Txn, old, o *state.Object, in *Write) error {
 		return err
 	}
 
-	if err := setDefaultPullAuth(t, o, pod); err != nil {
+	if err := setDefaultPullSecret(t, o, pod); err != nil {
 		return err
 	}
 
@@ -103,11 +103,11 @@ func releasePod(t *Txn, old *state.Object, _ api.Any) error {
 	return nil
 }
 
-// setDefaultPullAuth gives a new pod without pull_auth the default pull secret of its namespace.
+// setDefaultPullSecret gives a new pod without pull_secret the default pull secret of its namespace.
 // This is not part of the spec of apps and jobs, so that a change of the default replaces no
 // pods. Without the secret, the pod is refused, and its controller tries again.
-func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
-	if pod.Spec.PullAuth != "" || pod.Spec.Pull == api.PullNever {
+func setDefaultPullSecret(t *Txn, o *state.Object, pod *api.Pod) error {
+	if pod.Spec.PullSecret != "" || pod.Spec.Pull == api.PullNever {
 		return nil
 	}
 
@@ -116,7 +116,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 		return err
 	}
 
-	name := api.Deref(ns.Defaults).PullAuth
+	name := api.Deref(ns.Defaults).PullSecret
 	if name == "" {
 		return nil
 	}
@@ -128,7 +128,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 
 	// This template resolves only the pull secret, so the pod keeps the versions of its other configs and secrets. It
 	// has Memory because ResolveContents also checks the secret's size against a budget that depends on it.
-	onlyPull := api.PodTemplate{Container: api.Container{Memory: pod.Spec.Memory}, PullAuth: name}
+	onlyPull := api.PodTemplate{Container: api.Container{Memory: pod.Spec.Memory}, PullSecret: name}
 	resolved := api.ResolveContents(onlyPull, func([]api.ContentUse) []api.ContentCandidate { return versions })
 	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
 		return v.Hash == resolved.Contents["secret/"+name] && slices.Contains(v.Keys, api.PullRegistryKey)
@@ -145,7 +145,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 	if problem != "" {
 		e := state.Conflict(api.Conflict, pod.Ref(), "needs the default pull secret of namespace %s",
 			pod.Meta.Namespace).BlockedBy(api.BlockedMissing, api.Secrets.Ref(pod.Meta.Namespace, name))
-		e.Fields = api.Errors{{Path: api.DefaultPullAuthPath, Message: problem}}
+		e.Fields = api.Errors{{Path: api.DefaultPullSecretPath, Message: problem}}
 
 		return e
 	}
@@ -157,7 +157,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 
 	maps.Copy(contents, resolved.Contents)
 
-	pod.Spec.PullAuth = name
+	pod.Spec.PullSecret = name
 	pod.Spec.Contents = contents
 	o.Spec = state.Marshal(pod.Spec)
 
@@ -169,7 +169,7 @@ func setDefaultPullAuth(t *Txn, o *state.Object, pod *api.Pod) error {
 func describeMissingRegistry(secret, namespace string) string {
 	return fmt.Sprintf(
 		"secret %s has no key registry, which names the only registry that gets the credentials, "+
-			"such as registry.example.com; add the key, or correct pull_auth in the defaults of namespace %s",
+			"such as registry.example.com; add the key, or correct pull_secret in the defaults of namespace %s",
 		secret, namespace,
 	)
 }

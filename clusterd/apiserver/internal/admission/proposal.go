@@ -95,7 +95,7 @@ func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) 
 		return nil, err
 	}
 
-	if err := t.postponeBlocked(setDefaultPullAuth(t, o, &pod)); err != nil {
+	if err := t.postponeBlocked(setDefaultPullSecret(t, o, &pod)); err != nil {
 		return nil, err
 	}
 

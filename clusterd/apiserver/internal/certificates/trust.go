@@ -190,7 +190,7 @@ func (b *trustBuilder) add(use api.TrustUse, from source) api.TrustProblem {
 	_, key, _ := api.ContentKey(use.Ref)
 	value, hasKey := from.values[key]
 
-	// A reference is NAME/KEY for one value, or only NAME for all values of the secret.
+	// Certificate authorities are in one value, and users in all values of a secret.
 	values := from.values
 	if key != "" {
 		values = map[string]string{key: value}

@@ -100,7 +100,7 @@ func classifyRefusal(code api.Code, ref api.Ref, field string) api.Reason {
 		return api.ReasonStoreFull
 	case code != api.Conflict:
 		return api.ReasonRefused
-	case ref.Kind == api.Pods.Name && field == api.DefaultPullAuthPath:
+	case ref.Kind == api.Pods.Name && field == api.DefaultPullSecretPath:
 		return api.ReasonMissingSecret
 	case isQuotaField(ref, field):
 		return api.ReasonQuota

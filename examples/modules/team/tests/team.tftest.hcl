@@ -2,12 +2,12 @@ variables {
   name        = "bazaar-team"
   description = "Bazaar, on call: bazaar@example.com"
   quota       = { cpu = "2", memory = "2Gi", replicas = 20 }
-  defaults    = { pull_auth = "registry" }
+  defaults    = { pull_secret = "registry" }
 }
 
 run "grants" {
   assert {
-    condition     = clusterd_namespace.this.quota.cpu == "2" && clusterd_namespace.this.defaults.memory == "128Mi" && clusterd_namespace.this.defaults.pull_auth == "registry"
+    condition     = clusterd_namespace.this.quota.cpu == "2" && clusterd_namespace.this.defaults.memory == "128Mi" && clusterd_namespace.this.defaults.pull_secret == "registry"
     error_message = "The namespace has another quota or other defaults."
   }
   assert {

@@ -1,7 +1,7 @@
 variables {
   name   = "module-worker"
   image  = "nginx:1.0"
-  mounts = { "/tmp" = { scratch = "8Mi", memory = true, owner = "999:999", mode = "0700" } }
+  mounts = { "/tmp" = { scratch = "8Mi", in_memory = true, owner = "999:999", mode = "0700" } }
 }
 
 run "works" {
@@ -14,7 +14,7 @@ run "works" {
 run "passes_on_all_settings_of_mounts" {
   command = plan
   assert {
-    condition     = clusterd_app.this.mounts["/tmp"].memory && clusterd_app.this.mounts["/tmp"].owner == "999:999" && clusterd_app.this.mounts["/tmp"].mode == "0700"
+    condition     = clusterd_app.this.mounts["/tmp"].in_memory && clusterd_app.this.mounts["/tmp"].owner == "999:999" && clusterd_app.this.mounts["/tmp"].mode == "0700"
     error_message = "The module drops settings of mounts."
   }
 }
@@ -56,7 +56,7 @@ run "follows_only_its_queue" {
     scale = { max = 3, metric = { name = "queue_length", per_pod = 10 } }
   }
   assert {
-    condition     = clusterd_app.this.scale.metric.per_pod == 10 && clusterd_app.this.scale.cpu == null
+    condition     = clusterd_app.this.scale.metric.per_pod == 10 && clusterd_app.this.scale.cpu_percent == null
     error_message = "The module drops the metric, or adds a target for cpu."
   }
 }

@@ -53,7 +53,7 @@ resource "clusterd_app" "api" {
   name    = "api"
   image   = "nginx:1.0"
   cpu     = "20m"
-  scale   = { min = 2, max = 3, cpu = 70, down_window = "1m" }
+  scale   = { min = 2, max = 3, cpu_percent = 70, down_window = "1m" }
   secrets = { KEY = "${clusterd_secret.key.name}/key" }
   ports   = { http = 80 }
   health  = { http = "/healthz" }
