@@ -126,7 +126,7 @@ func TestEveryKindHasCasesAndExample(t *testing.T) {
 		}
 
 		for _, file := range []string{"resource.tf", "import.sh"} {
-			dir := testkit.Path("examples/resources/clusterd_" + strings.ToLower(i.Name))
+			dir := testkit.Path("examples/resources/" + api.ResourceType(i.Name))
 			if _, err := os.Stat(filepath.Join(dir, file)); err != nil {
 				t.Errorf("kind %s has no example: %v", i.Name, err)
 			}

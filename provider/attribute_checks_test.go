@@ -112,7 +112,7 @@ func (s *attributeCase) run(t *testing.T, c *cluster) {
 	}
 }
 
-func (s *attributeCase) getResourceType() string { return "clusterd_" + strings.ToLower(s.kind.Name) }
+func (s *attributeCase) getResourceType() string { return api.ResourceType(s.kind.Name) }
 
 // startPlugin returns a new provider, like a new run of Terraform.
 func (w *attributeTest) startPlugin() *plugin {

@@ -35,11 +35,11 @@ func testExistingObjects(t *testing.T, c *cluster) {
 	count := 0
 	add := func(kind, id string) {
 		count++
-		fmt.Fprintf(&imports, "import {\n  to = clusterd_%s.it%d\n  id = %q\n}\n", kind, count, id)
+		fmt.Fprintf(&imports, "import {\n  to = %s.it%d\n  id = %q\n}\n", api.ResourceType(kind), count, id)
 	}
 
-	add("node", "w1")
-	add("network", "cluster")
+	add("Node", "w1")
+	add("Network", "cluster")
 
 	for _, kind := range slices.Sorted(maps.Keys(attributeCases)) {
 		if kind == api.Networks.Name {
@@ -66,7 +66,7 @@ func testExistingObjects(t *testing.T, c *cluster) {
 				continue
 			}
 
-			add(strings.ToLower(kind), strings.TrimPrefix(meta.Namespace+"/"+name, "/"))
+			add(kind, strings.TrimPrefix(meta.Namespace+"/"+name, "/"))
 		}
 	}
 

@@ -142,12 +142,12 @@ func formatID(m *api.Meta) string {
 
 // getResourceType returns the name of the resource type: clusterd_app.
 func (r *kindResource[O]) getResourceType() string {
-	return providerName + "_" + strings.ToLower(r.kind.Name)
+	return api.ResourceType(r.kind.Name)
 }
 
 // Metadata satisfies resource.Resource.
-func (r *kindResource[O]) Metadata(_ context.Context, req resource.MetadataRequest, resp *resource.MetadataResponse) {
-	resp.TypeName = req.ProviderTypeName + "_" + strings.ToLower(r.kind.Name)
+func (r *kindResource[O]) Metadata(_ context.Context, _ resource.MetadataRequest, resp *resource.MetadataResponse) {
+	resp.TypeName = r.getResourceType()
 }
 
 // Schema satisfies resource.Resource.

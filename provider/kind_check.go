@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/url"
 	"reflect"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -233,7 +232,7 @@ func (r *kindResource[O]) addPlanWarning(diags *diag.Diagnostics, w api.PlanWarn
 	case w.Reason == api.WarnMissingObject && !r.isNamespaced(): // it names the object as namespace/name
 		detail += " If this configuration creates it, a reference to its id makes Terraform create it first."
 	case w.Reason == api.WarnMissingObject:
-		detail += " If this configuration creates it, a reference to clusterd_" + strings.ToLower(w.Requires.Kind) +
+		detail += " If this configuration creates it, a reference to " + api.ResourceType(w.Requires.Kind) +
 			".NAME.name makes Terraform create it first."
 	}
 

@@ -380,18 +380,17 @@ func describeLastWrite(m *api.Meta) string {
 
 // describeImport returns how to manage an object of somebody else here.
 func describeImport[O api.Any](k *api.Kind[O], m *api.Meta) string {
-	kind := strings.ToLower(k.Name)
 	alternative := "choose another name"
 	if k.OnlyName != "" {
-		alternative = "move these settings to the resource that manages it: a cluster has only one " + kind
+		alternative = "move these settings to the resource that manages it: a cluster has only one " + strings.ToLower(k.Name)
 	}
 
 	return fmt.Sprintf(`To manage the object of another configuration or user with this resource, import it:
 
   import {
-    to = clusterd_%s.NAME # as this resource is called here
+    to = %s.NAME # as this resource is called here
     id = %q
   }
 
-Or set adopt = true to take it over as it is declared here, or %s.`, kind, formatID(m), alternative)
+Or set adopt = true to take it over as it is declared here, or %s.`, api.ResourceType(k.Name), formatID(m), alternative)
 }

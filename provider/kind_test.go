@@ -66,7 +66,7 @@ func TestEveryKindHasAResource(t *testing.T) {
 	}
 
 	for _, k := range api.Kinds {
-		if i := k.Info(); !i.Derived && !have["clusterd_"+strings.ToLower(i.Name)] {
+		if i := k.Info(); !i.Derived && !have[api.ResourceType(i.Name)] {
 			t.Errorf("kind %s has no resource", i.Name)
 		}
 	}

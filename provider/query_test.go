@@ -47,8 +47,8 @@ func checkQueryGenerates(t *testing.T, c *cluster, atLeast int) {
 			config = "config { all_namespaces = true }"
 		}
 
-		fmt.Fprintf(&query, "list \"clusterd_%s\" \"all\" {\n  provider = clusterd\n  limit = 1000\n  %s\n}\n",
-			strings.ToLower(kind.Name), config)
+		fmt.Fprintf(&query, "list %q \"all\" {\n  provider = clusterd\n  limit = 1000\n  %s\n}\n",
+			api.ResourceType(kind.Name), config)
 	}
 
 	w := newWorkspace(t, c.provider(), c.Env())

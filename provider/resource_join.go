@@ -70,7 +70,7 @@ func (*joinResource) Schema(_ context.Context, _ resource.SchemaRequest, resp *r
 			"pool": schema.StringAttribute{
 				Optional:            true,
 				PlanModifiers:       replaces,
-				MarkdownDescription: "Name of the `clusterd_nodepool` that the machines join, instead of `machine`.",
+				MarkdownDescription: "Name of the `clusterd_node_pool` that the machines join, instead of `machine`.",
 			},
 			"machine": schema.StringAttribute{
 				Optional:            true,
@@ -178,7 +178,7 @@ func (*joinResource) ValidateConfig(
 
 	if m.Pool.ValueString() != "" {
 		report("machine", errors.New("cannot be combined with pool: remove one of them"))
-		report("labels", errors.New("cannot be combined with pool: set them in the clusterd_nodepool"))
+		report("labels", errors.New("cannot be combined with pool: set them in the clusterd_node_pool"))
 		report("ttl", errors.New("cannot be combined with pool, whose token does not expire: remove it"))
 	}
 }

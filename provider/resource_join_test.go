@@ -116,13 +116,13 @@ func TestJoinPool(t *testing.T) {
 
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
 	configure := func(zone, version string) string {
-		return c.buildConfig("default", `resource "clusterd_nodepool" "web" {
+		return c.buildConfig("default", `resource "clusterd_node_pool" "web" {
   name      = "web"
   max_nodes = 5
   labels    = { zone = %q }
 }
 resource "clusterd_join" "web" {
-  pool           = clusterd_nodepool.web.name
+  pool           = clusterd_node_pool.web.name
   version        = %s
   repository_url = "https://example.com"
   repository_key = %s

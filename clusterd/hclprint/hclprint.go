@@ -75,7 +75,7 @@ func newPrinter(objects []api.Any) *printer {
 	for _, o := range objects {
 		ref := o.Ref()
 		qualified := toLabel(ref.Namespace + "_" + ref.Name)
-		p.addresses[ref] = p.chooseAddress("clusterd_"+strings.ToLower(ref.Kind), toLabel(ref.Name), qualified)
+		p.addresses[ref] = p.chooseAddress(api.ResourceType(ref.Kind), toLabel(ref.Name), qualified)
 	}
 
 	return p

@@ -317,7 +317,7 @@ func checkConfiguration(t rapid.TB, objects []api.Any, text []byte) {
 	}
 
 	for _, o := range objects {
-		body := bodies[imported["clusterd_"+strings.ToLower(o.Ref().Kind)+" "+importID(o.GetMeta())]]
+		body := bodies[imported[api.ResourceType(o.Ref().Kind)+" "+importID(o.GetMeta())]]
 		if body == nil {
 			t.Fatalf("%s is not imported\n%s", o.Ref(), text)
 		}

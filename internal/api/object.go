@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 )
 
 // Ref identifies an object. It is comparable, and prints as kind/namespace/name.
@@ -31,6 +32,20 @@ func (r Ref) String() string {
 	}
 
 	return strings.ToLower(r.Kind) + "/" + r.Namespace + "/" + r.Name
+}
+
+// ResourceType returns the type of the Terraform resource for a kind: clusterd_node_pool for NodePool.
+func ResourceType(kind string) string {
+	name := "clusterd"
+	for _, c := range kind {
+		if unicode.IsUpper(c) {
+			name += "_"
+		}
+
+		name += string(unicode.ToLower(c))
+	}
+
+	return name
 }
 
 // Meta is the metadata of an object.

@@ -16,13 +16,13 @@ import (
 const labSite = "10.0.1.254:8080"
 
 const poolConfig = `
-resource "clusterd_nodepool" "spot" {
+resource "clusterd_node_pool" "spot" {
   name      = "spot"
   max_nodes = 2
 }
 
 resource "clusterd_join" "spot" {
-  pool           = clusterd_nodepool.spot.name
+  pool           = clusterd_node_pool.spot.name
   repository_url = "http://` + labSite + `/apt"
   repository_key = filebase64("../site/clusterd.gpg")
 }

@@ -499,7 +499,7 @@ func identifyPool(p *api.NodePool) []string { return []string{"pool", p.Meta.Nam
 
 var poolMetrics = []metric[*api.NodePool]{
 	{
-		"clusterd_nodepool_needed_nodes",
+		"clusterd_node_pool_needed_nodes",
 		"Nodes that the pool needs for its running and waiting pods. Do not lower a group to it: the pool names the machines.",
 		func(p *api.NodePool, send sampler) { send(float64(p.Status.Needed)) },
 	},

@@ -1,4 +1,4 @@
 # terraform query -generate-config-out=generated.tf
-list "clusterd_nodepool" "all" {
+list "clusterd_node_pool" "all" {
   provider = clusterd
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// newNodePool returns clusterd_nodepool. Its tokens are resources of their own, see clusterd_join.
+// newNodePool returns clusterd_node_pool. Its tokens are resources of their own, see clusterd_join.
 func newNodePool() resource.Resource {
 	return &kindResource[*api.NodePool]{kind: api.NodePools}
 }

@@ -1,0 +1,1 @@
+terraform import clusterd_node_pool.batch batch

@@ -1,1 +1,0 @@
-terraform import clusterd_nodepool.batch batch
