@@ -234,7 +234,7 @@ var attributeCases = map[string]*attributeCase{
 		}, podTemplates...), terraformOptions...),
 		replacements: []string{`{"name": "mend2"}`, `{"namespace": "default"}`},
 		unsupported: []string{"mounts.*.size", "init.*.mounts.*.size", "sidecars.*.mounts.*.size",
-			"driver", "health.primary", "sidecars.*.health.primary"},
+			"health.primary", "sidecars.*.health.primary"},
 	},
 	"Config": {
 		kind: api.Configs.Info(),
@@ -434,12 +434,12 @@ var attributeCases = map[string]*attributeCase{
 	},
 	"Token": {
 		kind: api.Tokens.Info(),
-		base: `{"name": "walked", "role": "admin", "secret_wo": "0123456789abcdefghijklmnopqrstuvwxyzABCD"}`,
+		base: `{"name": "walked", "roles": ["admin"], "secret_wo": "0123456789abcdefghijklmnopqrstuvwxyzABCD"}`,
 		changes: []string{
 			`{"secret_wo": "1123456789abcdefghijklmnopqrstuvwxyzABCD"}`,
 			`{"description": "For CI."}`,
 			`{"expires_at": "2099-12-31T23:59:59+01:00"}`,
-			`{"role": null, "roles": ["looks", "walks"]}`,
+			`{"roles": ["looks", "walks"]}`,
 			`{"secret_wo_version": 1}`,
 			`{"labels": {"team": "shop"}}`,
 			`{"adopt": true}`, `{"timeouts": {"delete": "1m"}}`,

@@ -33,7 +33,7 @@ var everyResource = map[string]string{
 	"namespace": `description = "A team."`,
 	"node":      `labels = { disk = "ssd" }`,
 	"role":      `rules = { read = { kinds = ["nodes"], verbs = ["read"] } }`,
-	"token":     `role = "admin"` + "\n  " + `secret_wo = "0123456789abcdefghijklmnopqrstuvwxyzABCD"`,
+	"token":     `roles = ["admin"]` + "\n  " + `secret_wo = "0123456789abcdefghijklmnopqrstuvwxyzABCD"`,
 }
 
 // getObjectName returns the name of the objects in everyResource. Nodes have the name of their machine.

@@ -181,10 +181,10 @@ func testBadConfig(t *testing.T, c *cluster) {
 		{"service", "web", `app = "web"` + "\n  " + `ip = "10.96.0.9"`, `Invalid ip.*Requires a port`},
 		{"config", "web", `data = { "a b" = "" }`, `Invalid data\["a b"\]`},
 		{"secret", "db", `generate = { password = { length = 4 } }`, `Invalid generate.password.length`},
-		{"token", "short", `role = "admin"` + "\n  " + `secret_wo = "hunter2"`, `Invalid secret_wo.*40 to 128`},
-		{"token", "machine", secret + `role = "node"`, `Invalid role.*ephemeral\s+resource\s+clusterd_join_token`},
+		{"token", "short", `roles = ["admin"]` + "\n  " + `secret_wo = "hunter2"`, `Invalid secret_wo.*40 to 128`},
+		{"token", "machine", secret + `roles = ["node"]`, `Invalid roles.*ephemeral\s+resource\s+clusterd_join_token`},
 		{
-			"token", "when", secret + "role = \"admin\"\n  expires_at = \"soon\"",
+			"token", "when", secret + "roles = [\"admin\"]\n  expires_at = \"soon\"",
 			`Invalid expires_at.*RFC\s+3339.*got\s+"soon"`,
 		},
 	}

@@ -469,7 +469,7 @@ func testEndedToken(t *testing.T, c *cluster) {
 
 		tok, err := tokens.Create(t.Context(), &api.Token{
 			Meta: api.Meta{Name: user.ID},
-			Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: user.Hash()},
+			Spec: api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: user.Hash()},
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -30,7 +30,7 @@ func TestResourcesOfAnotherCluster(t *testing.T) {
 		}
 
 		if kind == "clusterd_node" { // a create that is not refused would wait for the machine
-			values["wait"] = newString("1ms")
+			values["timeouts"] = newStringObject("create", "1ms")
 		}
 
 		state := p.newValue(schema.ValueType(), values)

@@ -28,7 +28,8 @@ import (
 // runs of a job with a schedule.
 func newJob() resource.Resource {
 	return &kindResource[*api.Job]{
-		kind: api.Jobs,
+		kind:     api.Jobs,
+		hclNames: map[string]string{"driver": "-"}, // only apps can be CSI drivers
 		options: map[string]schema.Attribute{
 			"wait": schema.BoolAttribute{
 				Optional: true,

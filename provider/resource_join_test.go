@@ -44,9 +44,9 @@ func TestJoin(t *testing.T) {
 	example += `resource "terraform_data" "key" { input = ` + publicKey + " }\n"
 
 	withNode := example + `resource "clusterd_node" "w9" {
-  name   = clusterd_join.w9.machine
-  labels = clusterd_join.w9.labels
-  wait   = "2m"
+  name     = clusterd_join.w9.machine
+  labels   = clusterd_join.w9.labels
+  timeouts = { create = "2m" }
 }
 `
 	withoutLabels := mustReplace(t, example, `labels         = { zone = "a" }`, `version = "0.2.0-rc1"`)
@@ -234,8 +234,8 @@ func TestJoinRejectsInvalidArguments(t *testing.T) {
 	requireTerraform(t)
 
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
-	config := c.buildConfig("default", "resource \"clusterd_node\" \"wait\" {\n  name = \"w1\"\n  wait = true\n}\n")
-	want := map[string]string{"clusterd_node.wait": "Invalid wait"}
+	config := c.buildConfig("default", "")
+	want := map[string]string{}
 
 	for attribute, mistake := range map[string]string{
 		"machine":        `"w1\nruncmd:"`,

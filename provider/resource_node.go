@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/resource"
-	"github.com/hashicorp/terraform-plugin-framework/resource/schema"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
@@ -17,7 +16,7 @@ import (
 
 // nodeTimeouts are the timeouts of a node.
 type nodeTimeouts struct {
-	Create api.Duration `json:"create,omitempty" doc:"Timeout until the machine is ready, unless wait is set, and then until it is drained if drain is set." default:"30m"`
+	Create api.Duration `json:"create,omitempty" doc:"Timeout until the machine is ready, and then again until it is drained if drain is set." default:"30m"`
 	Update api.Duration `json:"update,omitempty" doc:"Timeout until the node is drained if drain is set." default:"30m"`
 	Delete api.Duration `json:"delete,omitempty" doc:"Timeout until the node is drained and deleted." default:"10m"`
 }
@@ -34,12 +33,6 @@ func newNode() resource.Resource {
 				value: func(n *api.Node) string { return n.Status.Address },
 			},
 		},
-		options: map[string]schema.Attribute{nodeWait: schema.StringAttribute{
-			Optional: true,
-			MarkdownDescription: "How long the creation waits until the machine has joined and is ready, " +
-				"such as `10m`. It then fails with the cause, and taints nothing. Default: `timeouts.create`.",
-		}},
-		checkOptions:    checkNodeWait,
 		awaitObject:     prepareNode,
 		follow:          awaitDrained,
 		findProblem:     findDrainProblem,

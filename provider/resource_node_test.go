@@ -61,7 +61,7 @@ func TestNode(t *testing.T) {
 			ResourceName:            w9,
 			ImportState:             true,
 			ImportStateVerify:       true,
-			ImportStateVerifyIgnore: []string{"claim", "timeouts", "wait"},
+			ImportStateVerifyIgnore: []string{"claim", "timeouts"},
 		},
 		step(`  labels   = { zone = "b" }
   cordoned = true`, plancheck.ResourceActionUpdate),
@@ -150,7 +150,6 @@ func TestNodeAttributes(t *testing.T) {
 			`{"subnet": "` + n.Effective.Subnet + `"}`,
 			`{"drain": {"deadline": "1m", "volumes": "wait", "reboot": "boot-1"}}`,
 			`{"drain": {"deadline": "1m", "volumes": "wait", "surplus": true}}`,
-			`{"wait": "2m"}`,
 			`{"adopt": true}`, `{"timeouts": {"create": "2m", "update": "2m", "delete": "1m"}}`,
 		},
 		replacements: []string{`{"name": "w10"}`},

@@ -198,9 +198,8 @@ func TestNodeIsNotTaintedByItsDrain(t *testing.T) {
 	p, _ := newPlugin(t, c.buildSettings())
 	resp := p.create("clusterd_node", attrs{
 		"name":     newString("w1"),
-		"wait":     newString("2m"),
 		"drain":    newStringObject("deadline", "1h"),
-		"timeouts": newStringObject("create", "1s"),
+		"timeouts": newStringObject("create", "3s"), // also for the watch of the ready node
 	})
 
 	got := formatDiagnostics(resp.Diagnostics)

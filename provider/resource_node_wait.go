@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/terraform-plugin-framework/path"
 	"github.com/hashicorp/terraform-plugin-log/tflog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -17,38 +16,13 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
-// nodeWait is the attribute that limits the wait for a machine.
-const nodeWait = "wait"
-
 // machineLogsAdvice names where a machine logs why it has not joined.
 const machineLogsAdvice = "On the machine, read /var/log/cloud-init-output.log and journalctl -u nodeagent."
-
-// checkNodeWait rejects a wait that is no positive duration.
-func checkNodeWait(v hcl.Attributes) []hcl.AttributeError {
-	text, isSet := v.GetString(nodeWait)
-	if !isSet || api.Duration(text).D() > 0 {
-		return nil
-	}
-
-	return []hcl.AttributeError{{
-		Path:    path.Root(nodeWait),
-		Message: fmt.Sprintf("must be a positive duration with a unit, such as 45s or 10m, got %q", text),
-	}}
-}
-
-// getNodeWait returns how long the creation of a node waits for its machine.
-func getNodeWait(plan hcl.Attributes) time.Duration {
-	if text, isSet := plan.GetString(nodeWait); isSet {
-		return api.Duration(text).D()
-	}
-
-	return getTimeout(plan, operationCreate, rolloutTimeout)
-}
 
 // awaitNode waits until the machine has joined and is ready, for the time that plan allows. It runs before
 // the resource is in the state, so an error taints nothing, and the next apply waits again.
 func awaitNode(ctx context.Context, r *kindResource[*api.Node], o *api.Node, plan hcl.Attributes) (*api.Node, error) {
-	limit := getNodeWait(plan)
+	limit := getTimeout(plan, operationCreate, rolloutTimeout)
 
 	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -2,7 +2,6 @@ package provider
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -30,15 +29,9 @@ func newToken() resource.Resource {
 		kind: api.Tokens,
 		// These fields are only for join tokens and logins, and have no attributes.
 		hclNames: map[string]string{
-			"name": "-", "max_uses": "-", "node_labels": "-", "pool": "-", "login": "-", "parent": "-",
+			"role": "-", "name": "-", "max_uses": "-", "node_labels": "-", "pool": "-", "login": "-", "parent": "-",
 		},
 		options: map[string]schema.Attribute{
-			"role": schema.StringAttribute{
-				Optional: true,
-				MarkdownDescription: "`" + api.RoleAdmin +
-					"` for all permissions. Omit it if `roles` is set. " +
-					"For tokens with which machines join, use the ephemeral resource `clusterd_join_token`.",
-			},
 			secretWO: schema.StringAttribute{
 				Optional:  true,
 				WriteOnly: true,
@@ -69,19 +62,8 @@ const (
 	secretWOVersion = "secret_wo_version"
 )
 
-// checkUserToken rejects roles of join tokens and invalid secrets.
+// checkUserToken rejects invalid secrets.
 func checkUserToken(v hcl.Attributes) (errs []hcl.AttributeError) {
-	if role, ok := v.GetString("role"); ok && role != api.RoleAdmin {
-		errs = append(errs, hcl.AttributeError{
-			Path: path.Root("role"),
-			Message: fmt.Sprintf(
-				"must be %s or omitted, got %q; for tokens with which machines join, "+
-					"use the ephemeral resource clusterd_join_token",
-				api.RoleAdmin, role,
-			),
-		})
-	}
-
 	if secret, ok := v.GetString(secretWO); ok {
 		if err := pki.CheckSecret(secret); err != nil {
 			errs = append(errs, hcl.AttributeError{Path: path.Root(secretWO), Message: err.Error()})

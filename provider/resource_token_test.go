@@ -32,7 +32,7 @@ func tokenLifecycle(t *testing.T, c *cluster, _ string) scenario {
 		return fmt.Sprintf(`
 resource "clusterd_token" "it" {
   name      = "accepted"
-  role      = "admin"
+  roles     = ["admin"]
   secret_wo = %q
   %s
 }`, secret(n), more)

@@ -17,7 +17,7 @@ func (c *tlsCluster) adminToken(ctx context.Context, fatal func(...any)) string 
 
 	_, err := client.Of(c.system, api.Tokens).Create(ctx, &api.Token{
 		Meta: api.Meta{Name: u.ID},
-		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: u.Hash()},
+		Spec: api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: u.Hash()},
 	})
 	if err != nil {
 		fatal(err)

@@ -132,11 +132,11 @@ func TestChanges(t *testing.T) {
 				`{"status":{"off":{"since":"2026-01-01T00:00:00Z"}}}`,
 				"confirm_off node/w1 by user:ann",
 			},
-			{"PUT", "/v1/tokens/ci", `{"spec":{"role":"admin","hash":"` + hash + `"}}`, "create token/ci by user:ann"},
+			{"PUT", "/v1/tokens/ci", `{"spec":{"roles":["admin"],"hash":"` + hash + `"}}`, "create token/ci by user:ann"},
 			{
 				"PUT",
 				"/v1/tokens/ci",
-				`{"spec":{"role":"admin","description":"CI","hash":"` + strings.Repeat("1", 64) + `"}}`,
+				`{"spec":{"roles":["admin"],"description":"CI","hash":"` + strings.Repeat("1", 64) + `"}}`,
 				"update token/ci by user:ann: description  -> CI",
 			},
 		} {

@@ -54,7 +54,7 @@ func TestInvalidCredentials(t *testing.T) {
 	for u, ends := range map[pki.UserToken]time.Time{user: {}, expired: time.Now().Add(-time.Minute)} {
 		must(client.Of(c.system, api.Tokens).Create(ctx, &api.Token{
 			Meta: api.Meta{Name: u.ID},
-			Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: u.Hash(), ExpiresAt: ends},
+			Spec: api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: u.Hash(), ExpiresAt: ends},
 		}))(t)
 	}
 
@@ -254,7 +254,7 @@ func TestBearerTokens(t *testing.T) {
 		return u
 	}
 
-	good := issue(api.TokenSpec{Role: api.RoleAdmin})
+	good := issue(api.TokenSpec{Roles: []string{api.RoleAdmin}})
 	a := must(client.Of(c.client(t, good.Reveal(), nil), api.Apps).Create(ctx, newApp("web")))(t)
 	if !strings.HasPrefix(a.Meta.WrittenBy, "user:"+good.ID) {
 		t.Errorf("the app was written by %s, want the user of the token", a.Meta.WrittenBy)
@@ -262,7 +262,7 @@ func TestBearerTokens(t *testing.T) {
 
 	wrong := good
 	wrong.Secret = strings.Repeat("0", len(good.Secret))
-	expired := issue(api.TokenSpec{Role: api.RoleAdmin, ExpiresAt: time.Now().Add(-time.Minute)})
+	expired := issue(api.TokenSpec{Roles: []string{api.RoleAdmin}, ExpiresAt: time.Now().Add(-time.Minute)})
 	join := issue(api.TokenSpec{Role: api.RoleNode})
 
 	for name, tc := range map[string]struct{ token, want string }{

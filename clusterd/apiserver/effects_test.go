@@ -56,7 +56,7 @@ func TestEffects(t *testing.T) {
 		}
 
 		token := pki.NewUserToken()
-		put(t, s, "/v1/tokens/"+token.ID, `{"spec":{"role":"admin","hash":"`+token.Hash()+`"}}`, 201)
+		put(t, s, "/v1/tokens/"+token.ID, `{"spec":{"roles":["admin"],"hash":"`+token.Hash()+`"}}`, 201)
 
 		admin := bearer{t, s, token.Reveal()}
 		planner := newBearer(t, s, "shop/planner")

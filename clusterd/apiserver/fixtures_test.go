@@ -188,7 +188,7 @@ var samples = map[string]string{
 	"Image":       `{"repository":"docker.io/shop/web","digest":"sha256:` + strings.Repeat("0", 64) + `"}`,
 	"Role":        `{"rules":{"see":{"kinds":["nodes"],"verbs":["read"]}}}`,
 	"Login":       `{"issuer":"https://id.test","client_id":"a","rules":{"a":{"claims":{"sub":"a"},"roles":["admin"]}}}`,
-	"Token":       `{"role":"admin","hash":"` + strings.Repeat("0", 64) + `"}`,
+	"Token":       `{"roles":["admin"],"hash":"` + strings.Repeat("0", 64) + `"}`,
 }
 
 // sampleName is a name that objects of every kind can have.

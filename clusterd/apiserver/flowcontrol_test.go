@@ -39,7 +39,7 @@ func TestOverload(t *testing.T) {
 		}
 		flood := issue("flood", api.TokenSpec{Roles: []string{"reader"}})
 		other := issue("other", api.TokenSpec{Roles: []string{"reader"}})
-		admin := issue("boss", api.TokenSpec{Role: api.RoleAdmin})
+		admin := issue("boss", api.TokenSpec{Roles: []string{api.RoleAdmin}})
 		makeNode(t, c, "w1", "1", "1Gi")
 		var releases []func()
 		occupy := func(client string) {

@@ -323,6 +323,6 @@ func TestRevokedStreamIsAborted(t *testing.T) {
 func newUserToken(id, hash string) *api.Token {
 	return &api.Token{
 		Meta: api.Meta{Name: id},
-		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: hash, ExpiresAt: time.Now().Add(time.Hour)},
+		Spec: api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: hash, ExpiresAt: time.Now().Add(time.Hour)},
 	}
 }

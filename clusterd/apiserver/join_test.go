@@ -102,7 +102,7 @@ func (c *tlsCluster) token(t *testing.T, spec api.TokenSpec) pki.JoinToken {
 	tok := pki.NewJoinToken(c.ca.Pin())
 
 	spec.Hash = tok.Hash()
-	if spec.Role == "" {
+	if len(spec.Named()) == 0 {
 		spec.Role = api.RoleNode
 	}
 
@@ -226,8 +226,8 @@ func TestJoin(t *testing.T) {
 			want: "the join token expired on",
 		},
 		"user token": {
-			tok:  c.token(t, api.TokenSpec{Role: api.RoleAdmin}),
-			want: "this is not a join token, but a token with the role admin",
+			tok:  c.token(t, api.TokenSpec{Roles: []string{api.RoleAdmin}}),
+			want: "this is not a join token, but the token of a user",
 		},
 		"pin of another cluster": {tok: foreign, want: "does not match the token's pin"},
 		"node token for a server": {

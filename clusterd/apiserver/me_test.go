@@ -26,7 +26,7 @@ func TestMe(t *testing.T) {
 		u := pki.NewUserToken()
 		u.ID = "boss"
 		put(t, s, "/v1/tokens/boss",
-			`{"spec":{"role":"admin","expires_at":"`+expires.Format(time.RFC3339Nano)+`","hash":"`+u.Hash()+`"}}`,
+			`{"spec":{"roles":["admin"],"expires_at":"`+expires.Format(time.RFC3339Nano)+`","hash":"`+u.Hash()+`"}}`,
 			201)
 		synctest.Wait() // until the cache has the node and the server
 		all := []string{"default", "shop"}

@@ -27,7 +27,7 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 		}))(t)
 		put(t, s, "/v1/roles/strong",
 			`{"spec":{"rules":{"r0":{"namespaces":["*"],"kinds":["apps"],"verbs":["read"]}}}}`, 201)
-		put(t, s, "/v1/tokens/boss", `{"spec":{"role":"admin","hash":"`+hash+`"}}`, 201)
+		put(t, s, "/v1/tokens/boss", `{"spec":{"roles":["admin"],"hash":"`+hash+`"}}`, 201)
 		put(t, s, "/v1/tokens/strong", `{"spec":{"roles":["strong"],"hash":"`+hash+`"}}`, 201)
 
 		role := func(rules ...api.Rule) string {
@@ -52,13 +52,13 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 			{"/v1/tokens/t1", tok(`"roles":["lead"]`), ""},
 			{"/v1/tokens/t1", tok(`"roles":["lead"],"description":"again"`), ""},
 			{"/v1/tokens/t1", tok(`"roles":["lead","strong"]`), "cannot grant permissions it does not have"},
-			{"/v1/tokens/t1", tok(`"role":"admin"`), "cannot grant permissions it does not have"},
+			{"/v1/tokens/t1", tok(`"roles":["admin"]`), "cannot grant permissions it does not have"},
 			{"/v1/tokens/t1", tok(`"role":"node"`), `kinds = ["nodes"], verbs = ["join"]`},
 			{"/v1/tokens/t1", tok(`"role":"server"`), `kinds = ["servers"], verbs = ["join"]`},
 			// With a new secret for another token, the caller could use the permissions of that token.
 			{
 				"/v1/tokens/boss",
-				tok(`"role":"admin","description":"mine"`),
+				tok(`"roles":["admin"],"description":"mine"`),
 				"cannot grant permissions it does not have",
 			},
 			{"/v1/tokens/boss", tok(`"roles":["lead"]`), "cannot grant permissions it does not have"},

@@ -65,17 +65,16 @@ func TestLastKnownState(t *testing.T) {
 		role := `{"spec":{"rules":{"see":{"kinds":["apps"],"verbs":["read"],"namespaces":["default"]}}}}`
 		put(t, s, "/v1/roles/team", role, http.StatusCreated)
 
-		newToken := func(role string, roles ...string) string {
+		newToken := func(roles ...string) string {
 			user := pki.NewUserToken()
 			token := newUserToken(user.ID, user.Hash())
-			token.Spec.Role = role
 			token.Spec.Roles = roles
 			must(client.Of(c, api.Tokens).Create(ctx, token))(t)
 
 			return user.Reveal()
 		}
 		admin := newToken(api.RoleAdmin)
-		team := newToken("", "team")
+		team := newToken("team")
 
 		if code, stale := requestStale(t, s, admin, "GET", apps); code != http.StatusOK || stale != nil {
 			t.Errorf("with a majority: got %d and %v, want a current response", code, stale)

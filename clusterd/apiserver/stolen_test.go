@@ -85,7 +85,7 @@ func TestWhatAStolenCredentialGives(t *testing.T) {
 
 	login := &loginTest{t: t, anonymous: client.InProcess(p.Server)}
 	admin := pki.UserToken{ID: "root", Secret: pki.NewUserToken().Secret}
-	put(t, p.Server, "/v1/tokens/root", fmt.Sprintf(`{"spec":{"role":"admin","hash":%q}}`, admin.Hash()), 201)
+	put(t, p.Server, "/v1/tokens/root", fmt.Sprintf(`{"spec":{"roles":["admin"],"hash":%q}}`, admin.Hash()), 201)
 
 	// Those that change most come last.
 	credentials := []struct {

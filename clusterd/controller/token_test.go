@@ -97,7 +97,7 @@ func TestTokensOfLoginsAreRemoved(t *testing.T) {
 
 		for name := range spec.Rules {
 			token := &api.Token{Meta: api.Meta{Name: name}}
-			token.Spec = api.TokenSpec{Role: api.RoleAdmin, Hash: strings.Repeat("ab", 32)}
+			token.Spec = api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: strings.Repeat("ab", 32)}
 			token.Spec.ExpiresAt = api.Now().Add(time.Hour)
 			token.Spec.Login = &api.LoginSession{
 				Name:       "ci",

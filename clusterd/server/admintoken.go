@@ -80,7 +80,7 @@ func (s *Server) revokeAdminTokens(ctx context.Context, all []*api.Token, keep s
 
 	for _, token := range all {
 		isByServer := strings.HasPrefix(token.Meta.WrittenBy, string(apiserver.RoleSystem)+":")
-		if token.Meta.Name == keep || token.Spec.Role != api.RoleAdmin || !isByServer {
+		if token.Meta.Name == keep || !token.Spec.IsAdmin() || !isByServer {
 			continue
 		}
 
@@ -113,7 +113,7 @@ func findValidToken(path string, all []*api.Token) (id string, err error) {
 	}
 
 	for _, t := range all {
-		if t.Meta.Name == token.ID && t.Spec.Hash == token.Hash() && t.Spec.Role == api.RoleAdmin {
+		if t.Meta.Name == token.ID && t.Spec.Hash == token.Hash() && t.Spec.IsAdmin() {
 			return token.ID, nil
 		}
 	}
@@ -151,7 +151,7 @@ func (s *Server) createAdminToken(ctx context.Context, path, name string) (id st
 	object := &api.Token{
 		Meta: api.Meta{Name: token.ID},
 		Spec: api.TokenSpec{
-			Role:        api.RoleAdmin,
+			Roles:       []string{api.RoleAdmin},
 			Hash:        token.Hash(),
 			Description: AdminTokenFile + " of server " + s.cfg.Name,
 		},

@@ -181,7 +181,7 @@ func TestAdminToken(t *testing.T) {
 
 	_, err := client.Of(first, api.Tokens).Create(t.Context(), &api.Token{
 		Meta: api.Meta{Name: own.ID},
-		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: own.Hash()},
+		Spec: api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: own.Hash()},
 	})
 	if err != nil {
 		t.Fatal(err)

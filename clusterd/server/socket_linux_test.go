@@ -74,7 +74,7 @@ func TestAdminSocket(t *testing.T) {
 	tok := pki.NewUserToken()
 	if _, err := local().Create(t.Context(), &api.Token{
 		Meta: api.Meta{Name: tok.ID},
-		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: tok.Hash()},
+		Spec: api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: tok.Hash()},
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -72,8 +73,8 @@ const (
 
 // TokenSpec declares a token.
 type TokenSpec struct {
-	Role        string    `json:"role,omitempty" doc:"admin: a user with all permissions. node, server: a join token for machines of this type. Set either role or roles." enum:"admin,node,server"`
-	Roles       []string  `json:"roles,omitempty" doc:"Names of roles of a user, who has the permissions of all of them. A role with a namespace, such as shop/deployer, or with a pattern, such as pr-*/deployer, applies only there. Roles that do not exist grant nothing."`
+	Role        string    `json:"role,omitempty" doc:"Only for join tokens, which have no roles: whether machines join as node or server." enum:"node,server"`
+	Roles       []string  `json:"roles,omitempty" doc:"Names of roles of a user, who has the permissions of all of them. The built-in role admin has all permissions. A role with a namespace, such as shop/deployer, or with a pattern, such as pr-*/deployer, applies only there. Roles that do not exist grant nothing."`
 	Hash        string    `json:"hash" doc:"SHA-256 hash of the secret, as 64 hexadecimal digits. The cluster does not know the secret itself."`
 	Description string    `json:"description,omitempty" doc:"Purpose of the token."`
 	ExpiresAt   time.Time `json:"expires_at,omitzero" doc:"When the token expires. By default it never does."`
@@ -92,12 +93,14 @@ func (s TokenSpec) Validate() error {
 	var errs Errors
 	switch {
 	case s.Role == "" && len(s.Roles) == 0:
-		errs.Addf("role", "must be set, unless roles is set")
+		errs.Addf("roles", "must have a role, such as admin or shop/deployer")
 	case s.Role != "" && len(s.Roles) > 0:
 		errs.Addf("roles", "cannot be combined with role %s: remove one of them", s.Role)
-	case s.Role != "" && !BuiltIn(s.Role):
-		errs.Addf("role", "must be %s, %s or %s, got %q; set other roles in roles",
-			RoleAdmin, RoleNode, RoleServer, s.Role)
+	case s.Role != "" && !s.Joins():
+		errs.Addf("role", "must be %s or %s, got %q; set other roles in roles", RoleNode, RoleServer, s.Role)
+	case slices.Contains(s.Roles, RoleNode), slices.Contains(s.Roles, RoleServer):
+		errs.Addf("roles", "cannot have %s or %s: machines need a join token, such as one of the ephemeral "+
+			"resource clusterd_join_token", RoleNode, RoleServer)
 	}
 
 	for i, role := range s.Roles {
@@ -153,6 +156,9 @@ func checkRoleReference(role string) error {
 
 // Joins reports whether the token is a join token for machines.
 func (s TokenSpec) Joins() bool { return s.Role == RoleNode || s.Role == RoleServer }
+
+// IsAdmin reports whether the token has all permissions.
+func (s TokenSpec) IsAdmin() bool { return slices.Contains(s.Roles, RoleAdmin) }
 
 // BuiltIn reports whether a role is built in and has no Role object.
 func BuiltIn(role string) bool { return role == RoleAdmin || role == RoleNode || role == RoleServer }

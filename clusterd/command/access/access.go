@@ -153,9 +153,9 @@ func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
 			"--role is required: %s, %s, %s, or a role such as shop/deployer; see clusterd get roles",
 			api.RoleNode, api.RoleServer, api.RoleAdmin,
 		)
-	case len(o.roles) == 1 && api.BuiltIn(o.roles[0]):
+	case len(o.roles) == 1 && (o.roles[0] == api.RoleNode || o.roles[0] == api.RoleServer):
 		spec.Role = o.roles[0]
-	case slices.ContainsFunc(o.roles, api.BuiltIn):
+	case len(o.roles) > 1 && slices.ContainsFunc(o.roles, api.BuiltIn):
 		return spec, fmt.Errorf("--role %s: %s, %s and %s cannot be combined with other roles",
 			strings.Join(o.roles, ","), api.RoleNode, api.RoleServer, api.RoleAdmin)
 	default:

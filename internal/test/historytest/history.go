@@ -294,7 +294,7 @@ func execute(ctx context.Context, cl *client.Client, in call) reply {
 	tokens := client.Of(cl, api.Tokens)
 	token := &api.Token{
 		Meta: api.Meta{Name: in.name},
-		Spec: api.TokenSpec{Role: api.RoleAdmin, Hash: strings.Repeat("0", 64), Description: in.value},
+		Spec: api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: strings.Repeat("0", 64), Description: in.value},
 	}
 	var err error
 	switch in.verb {

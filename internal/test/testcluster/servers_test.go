@@ -145,7 +145,7 @@ func TestSnapshotAndRecovery(t *testing.T) {
 
 		admins := 0
 		for _, tok := range mustList(t, c.Client(), api.Tokens) {
-			if tok.Spec.Role == api.RoleAdmin {
+			if tok.Spec.IsAdmin() {
 				admins++
 			}
 		}

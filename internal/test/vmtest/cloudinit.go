@@ -19,9 +19,9 @@ resource "clusterd_join" "w1" {
 }
 
 resource "clusterd_node" "w1" {
-  name   = clusterd_join.w1.machine
-  labels = { zone = "a" }
-  wait   = "10m"
+  name     = clusterd_join.w1.machine
+  labels   = { zone = "a" }
+  timeouts = { create = "10m" }
 }
 
 output "user_data" {

@@ -59,11 +59,6 @@ func checkLogin(t *Txn, _ *state.Object, login *api.Login) error {
 		granted.Roles = append(granted.Roles, roles...)
 	}
 
-	// TokenRights recognizes the built-in admin only in Role. It looks up Roles in the store, and ignores missing ones.
-	if slices.Contains(granted.Roles, api.RoleAdmin) {
-		granted.Role = api.RoleAdmin
-	}
-
 	rights, err := auth.TokenRights(granted, t.Read)
 	if err != nil {
 		return err

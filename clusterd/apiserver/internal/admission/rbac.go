@@ -81,8 +81,7 @@ func checkRolesExist(t *Txn, object api.Ref, path string, roles []string) error 
 	for i, role := range roles {
 		_, name := api.SplitRole(role)
 
-		isAdmin := role == api.RoleAdmin && object.Kind == api.Logins.Name // a token has it in another field
-		if isAdmin || t.Read(state.Roles.Key("", name)) != nil {
+		if role == api.RoleAdmin || t.Read(state.Roles.Key("", name)) != nil {
 			continue
 		}
 

@@ -10,12 +10,12 @@ import (
 // TokenRights returns the rights of a token. get returns an object by its store key. Roles that do
 // not exist are ignored.
 func TokenRights(t api.TokenSpec, get func(key string) *state.Object) (all api.Rights, err error) {
-	switch t.Role {
-	case api.RoleAdmin:
+	switch {
+	case t.IsAdmin():
 		return api.AllRights(), nil
-	case api.RoleNode:
+	case t.Role == api.RoleNode:
 		return rightsToJoin(state.Nodes), nil
-	case api.RoleServer:
+	case t.Role == api.RoleServer:
 		return rightsToJoin(state.Servers), nil
 	}
 

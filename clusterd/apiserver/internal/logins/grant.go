@@ -84,6 +84,7 @@ func (g *grant) newSpec(now time.Time) (spec api.TokenSpec, err error) {
 	}
 
 	spec.Hash = g.secret.Hash()
+	spec.Roles = roles
 	spec.Login = &api.LoginSession{
 		Name:       g.login.Meta.Name,
 		UID:        g.login.Meta.UID,
@@ -93,14 +94,6 @@ func (g *grant) newSpec(now time.Time) (spec api.TokenSpec, err error) {
 		Subject:    api.EscapeClaim(g.claims.First("sub")),
 		Claims:     login.SelectClaims(g.claims),
 		VerifiedAt: now,
-	}
-
-	// If any rule grants admin, GrantRoles returns it as the only role. A token has this built-in role in Role, and all
-	// other roles in Roles.
-	if roles[0] == api.RoleAdmin {
-		spec.Role = api.RoleAdmin
-	} else {
-		spec.Roles = roles
 	}
 
 	return spec, nil

@@ -414,7 +414,7 @@ func checkJoinToken(
 	case !pki.HashMatches(token.Spec.Hash, req.Secret):
 		return reject("unknown join token: it was revoked or mistyped; %s", fix)
 	case !token.Spec.Joins():
-		return reject("this is not a join token, but a token with the role %s; %s", token.Spec.Role, fix)
+		return reject("this is not a join token, but the token of a user; %s", fix)
 	case token.Spec.Role != string(req.Role):
 		return reject("this join token is for a %s, not for a %s; %s", token.Spec.Role, req.Role, fix)
 	case auth.IsExpired(&token, t.Now):
