@@ -3,8 +3,6 @@ package provider
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework/datasource"
 	"github.com/hashicorp/terraform-plugin-framework/datasource/schema"
@@ -219,80 +217,6 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 				Draining: e.Draining && !e.Fallback,
 				Fallback: e.Fallback,
 			}
-		}
-	}
-
-	return view
-}
-
-// eventsView has the events of an object.
-type eventsView struct {
-	Namespace string               `json:"namespace" doc:"Namespace of the object. Default: the provider's."`
-	Events    map[string]eventView `json:"events" doc:"The events by two-digit number, the oldest first: 01, 02, …"`
-}
-
-type eventView struct {
-	Warning bool   `json:"warning" doc:"Whether the event is a warning."`
-	Reason  string `json:"reason" doc:"Machine-readable reason."`
-	Message string `json:"message" doc:"Human-readable description."`
-	By      string `json:"by" doc:"Component that reported the event."`
-	Count   int    `json:"count" doc:"How often the event happened."`
-	Last    string `json:"last" doc:"Time of the last occurrence in RFC 3339 format."`
-}
-
-// newEventsData returns the data source clusterd_events.
-func newEventsData() datasource.DataSource {
-	return &dataSource[eventsView]{
-		name: "events",
-		doc:  "Reads the recent events of an object.",
-		inputs: map[string]schema.Attribute{
-			"kind": schema.StringAttribute{
-				Required:            true,
-				MarkdownDescription: "Kind of the object, such as `app`, `pod` or `node`.",
-			},
-			"name":      inputName,
-			"namespace": inputNamespace,
-		},
-		read: readEvents,
-	}
-}
-
-func readEvents(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag.Diagnostics) *eventsView {
-	kind, _ := in.GetString("kind")
-	name, _ := in.GetString("name")
-
-	objectKind, err := api.Lookup(kind)
-	if err != nil {
-		diags.AddAttributeError(path.Root("kind"), "Invalid kind", toSentence(err.Error()))
-		return nil
-	}
-
-	view := &eventsView{Namespace: c.getNamespace(in), Events: map[string]eventView{}}
-	subject := api.Ref{Kind: objectKind.Info().Name, Name: name}
-	if objectKind.Info().Scope == api.Namespaced {
-		subject.Namespace = view.Namespace
-	}
-
-	at := api.EventsOf(subject)
-
-	ring, err := client.Of(c.client, api.EventRings).Get(ctx, at.Namespace, at.Name)
-	switch {
-	case api.Is(err, api.NotFound):
-		return view // the object has no events
-	case err != nil:
-		diags.AddError("Cannot read the events of "+strings.ToLower(subject.Kind)+" "+name, toSentence(err.Error()))
-		return nil
-	}
-
-	for i, e := range ring.Spec.Entries {
-		// Terraform sorts the keys of a map as text. The leading zero keeps the events in order.
-		view.Events[fmt.Sprintf("%02d", i+1)] = eventView{
-			Warning: e.Warning,
-			Reason:  string(e.Reason),
-			Message: e.Message,
-			By:      e.By,
-			Count:   e.Count,
-			Last:    formatRFC3339(e.Last),
 		}
 	}
 

@@ -37,23 +37,6 @@ data "clusterd_apps" "none" { labels = { team = "nobody" } }
 data "clusterd_pods" "of_web" { app = "web" }
 data "clusterd_service" "of_web" { name = "web" }
 data "clusterd_cluster" "all" {}
-data "clusterd_events" "of_web" {
-  kind = "app"
-  name = "web"
-}
-data "clusterd_events" "quiet" {
-  kind = "app"
-  name = "nobody"
-}
-data "clusterd_logs" "of_web" {
-  app  = "web"
-  tail = 1
-}
-data "clusterd_placement" "all" {
-  replicas  = 4
-  placement = { one_per = "node" }
-}
-data "clusterd_placement" "nowhere" { cpu = "900" }
 `
 
 	return scenario{steps: []resource.TestStep{
@@ -82,32 +65,7 @@ data "clusterd_placement" "nowhere" { cpu = "900" }
 				check("data.clusterd_cluster.all", "servers.s1.role", "leader"),
 				resource.TestMatchResourceAttr("data.clusterd_cluster.all", "free.millicpu",
 					regexp.MustCompile(`^[1-9]\d+$`)),
-				check("data.clusterd_events.of_web", "events.01.reason", "rollout_started"),
-				check("data.clusterd_events.quiet", "events.%", "0"),
-				check("data.clusterd_logs.of_web", "pods.%", "2"),
-				check("data.clusterd_placement.all", "fits", "3"),
-				check("data.clusterd_placement.all", "nodes.w2.fits", "true"),
-				check("data.clusterd_placement.nowhere", "fits", "0"),
-				resource.TestMatchResourceAttr("data.clusterd_placement.nowhere", "nodes.w1.reason",
-					regexp.MustCompile(`^needs 900 cpu and has `)),
-				resource.TestMatchResourceAttr("data.clusterd_placement.nowhere", "message",
-					regexp.MustCompile(`^no node fits: 3 need 900 cpu`)),
 			),
-		},
-		{
-			Config: data + `data "clusterd_events" "no" {
-  kind = "nonsense"
-  name = "web"
-}`,
-			ExpectError: regexp.MustCompile(`(?s)Invalid kind.*nonsense`),
-		},
-		{
-			Config:      data + `data "clusterd_logs" "no" { app = "nobody" }`,
-			ExpectError: regexp.MustCompile(`Cannot read app`),
-		},
-		{
-			Config:      data + `data "clusterd_placement" "no" { placement = { one_pair = "node" } }`,
-			ExpectError: regexp.MustCompile(`Unsupported\s+attribute`),
 		},
 		{
 			Config:      data + `data "clusterd_service" "no" { name = "nobody" }`,

@@ -57,8 +57,8 @@ func listKindResources() []func() resource.Resource {
 
 func (*clusterdProvider) DataSources(context.Context) []func() datasource.DataSource {
 	return []func() datasource.DataSource{
-		newAppData, newAppsData, newClusterData, newEventsData, newImageData, newLogsData, newNodesData,
-		newPlacementData, newPodsData, newRouteCAData, newServiceData,
+		newAppData, newAppsData, newClusterData, newImageData, newNodesData, newPodsData, newRouteCAData,
+		newServiceData,
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -18,7 +17,7 @@ import (
 type fakePlanner int
 
 func (n fakePlanner) Place(
-	_ context.Context, o api.Any, _ api.PodPolicy, _ []*api.Volume, nodes bool,
+	_ context.Context, o api.Any, _ api.PodPolicy, _ []*api.Volume,
 ) (*api.PlanPlacement, error) {
 	wanted := 0
 	switch v := o.(type) {
@@ -35,10 +34,6 @@ func (n fakePlanner) Place(
 	p := &api.PlanPlacement{Wanted: wanted, Fits: min(wanted, int(n))}
 	if p.Fits < wanted {
 		p.Message = "no node fits: 1 needs 2 cpu and has 1 free"
-	}
-
-	if nodes {
-		p.Nodes = map[string]string{"w1": "is cordoned"}
 	}
 
 	return p, nil
@@ -65,7 +60,7 @@ func planApp(t *testing.T, c *client.Client, spec string) (p api.WritePlan) {
 // stalledPlanner finds room for all pods, but not beside the old ones.
 type stalledPlanner struct{ fakePlanner }
 
-func (stalledPlanner) Place(context.Context, api.Any, api.PodPolicy, []*api.Volume, bool) (*api.PlanPlacement, error) {
+func (stalledPlanner) Place(context.Context, api.Any, api.PodPolicy, []*api.Volume) (*api.PlanPlacement, error) {
 	return &api.PlanPlacement{Wanted: 1, Fits: 1, Stalled: "no node fits"}, nil
 }
 
@@ -111,16 +106,6 @@ func TestPlanOfApp(t *testing.T) {
 		p := planApp(t, c, `{"image":"nginx:1","replicas":3}`)
 		if len(p.Errors) > 0 || p.Rolls != nil || p.Placement.Fits != 2 || p.Placement.Wanted != 3 {
 			t.Errorf("plan of a new app: got %+v, want room for 2 of 3 pods", p)
-		}
-
-		var perNode api.WritePlan
-		body := json.RawMessage(`{"spec":{"image":"nginx:1"}}`)
-
-		err := c.Call(t.Context(), http.MethodPost, client.Path(api.Apps.Info(), "default", "web")+"/plan",
-			url.Values{"nodes": {"true"}}, body, &perNode)
-		if err != nil || perNode.Placement.Nodes["w1"] != "is cordoned" || p.Placement.Nodes != nil {
-			t.Errorf("placement with nodes=true: %+v, without: %+v (%v); only the first must list nodes",
-				perNode.Placement, p.Placement, err)
 		}
 
 		if len(p.Warnings) != 1 || p.Warnings[0].Path != "spec.replicas" ||

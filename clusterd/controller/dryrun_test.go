@@ -27,7 +27,7 @@ type testPlanner struct {
 }
 
 func (p *testPlanner) Place(
-	ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume, nodes bool,
+	ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume,
 ) (*api.PlanPlacement, error) {
 	var cache *reconcile.Cache
 	if cache = p.tc.cache.Load(); cache == nil {
@@ -40,7 +40,7 @@ func (p *testPlanner) Place(
 		p.forecasts.Store(cache, forecast)
 	}
 
-	return forecast.(*scheduler.Forecast).Place(ctx, o, policy, volumes, nodes)
+	return forecast.(*scheduler.Forecast).Place(ctx, o, policy, volumes)
 }
 
 func (tc *testCluster) planApp(name, spec string) api.WritePlan {

@@ -83,10 +83,9 @@ func (f *Forecast) removePod(pod *api.Pod) {
 	}
 }
 
-// Place returns how many of the pods that an app, or a run of a job, needs would get a node. If perNode is true, it
-// also returns for each node whether one more pod would fit now, or why not.
+// Place returns how many of the pods that an app, or a run of a job, needs would get a node.
 func (f *Forecast) Place(
-	ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume, perNode bool,
+	ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume,
 ) (*api.PlanPlacement, error) {
 	w, err := placement.NewWorkload(o, policy)
 	if err != nil {
@@ -103,7 +102,7 @@ func (f *Forecast) Place(
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	return f.state.Forecast(w, f.podsOf[w.Owner()], perNode), nil
+	return f.state.Forecast(w, f.podsOf[w.Owner()]), nil
 }
 
 // Rebalance returns which pods to move so that apps are spread and the fullest nodes have less load. It only moves pods

@@ -2,7 +2,7 @@ package scheduler
 
 import (
 	"context"
-	"maps"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -11,8 +11,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// TestForecastExplainsNodes checks that a forecast has a reason for each node that a pod does not fit, if requested.
-func TestForecastExplainsNodes(t *testing.T) {
+// TestForecastFollowsTheCache checks that a forecast knows the nodes of the cache, and says why pods do not fit.
+func TestForecastFollowsTheCache(t *testing.T) {
 	runWithCache(t, nil, func(ctx context.Context, c *client.Client, cache *reconcile.Cache) {
 		for name, cpu := range map[string]string{"big": "4", "closed": "4", "small": "1"} {
 			addNode(t, ctx, c, name, cpu)
@@ -32,7 +32,10 @@ func TestForecastExplainsNodes(t *testing.T) {
 
 		app, err := client.Of(c, api.Apps).Create(ctx, &api.App{
 			Meta: api.Meta{Namespace: "default", Name: "web"},
-			Spec: api.AppSpec{PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1", CPU: "2"}}},
+			Spec: api.AppSpec{
+				PodTemplate: api.PodTemplate{Container: api.Container{Image: "nginx:1", CPU: "3"}},
+				Replicas:    new(2),
+			},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -42,20 +45,13 @@ func TestForecastExplainsNodes(t *testing.T) {
 
 		f := NewForecast(cache)
 
-		const withNodes, withoutNodes = true, false
-
-		got, err := f.Place(ctx, app, api.PodPolicy{}, nil, withNodes)
+		got, err := f.Place(ctx, app, api.PodPolicy{}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		want := map[string]string{"big": "", "closed": "is cordoned", "small": "needs 2 cpu and has 1"}
-		if got.Fits != 1 || !maps.Equal(got.Nodes, want) {
-			t.Errorf("the forecast is %+v, want 1 pod and nodes %v", got, want)
-		}
-
-		if got, err := f.Place(ctx, app, api.PodPolicy{}, nil, withoutNodes); err != nil || got.Nodes != nil {
-			t.Errorf("forecast = %+v (error: %v), want no nodes, which were not requested", got, err)
+		if got.Fits != 1 || !strings.Contains(got.Message, "is cordoned") {
+			t.Errorf("got the forecast %+v, want 1 pod, and the cordoned node among the reasons", got)
 		}
 	})
 }

@@ -50,13 +50,13 @@ func (p *planner) Run(ctx context.Context) error {
 // Place implements apiserver.Planner. volumes are those of the pods that exist already. If nodes is true, the
 // result also says for each node whether a pod could run there.
 func (p *planner) Place(
-	ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume, nodes bool,
+	ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume,
 ) (*api.PlanPlacement, error) {
 	if err := p.awaitForecast(ctx); err != nil {
 		return nil, err
 	}
 
-	return p.forecast.Place(ctx, o, policy, volumes, nodes)
+	return p.forecast.Place(ctx, o, policy, volumes)
 }
 
 // Rebalance implements apiserver.Planner.

@@ -116,8 +116,6 @@ type PlanPlacement struct {
 	UnknownDevices string `json:"unknown_devices,omitempty" doc:"Which requested kind of device no node has, and which kinds exist."`
 
 	Pool string `json:"pool,omitempty" doc:"Node pools that can add nodes for all pods that do not fit now."`
-	// Nodes is set only if it is requested.
-	Nodes map[string]string `json:"nodes,omitempty" doc:"Only with ?nodes=true: why the pod cannot run on a node, by node. Empty for nodes where it can."`
 }
 
 // PlacementReason is why some nodes do not fit.

@@ -8,11 +8,7 @@
 // and ignore_changes by paths that tell maps from objects.
 package hcl
 
-import (
-	"math/big"
-
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
-)
+import "github.com/hashicorp/terraform-plugin-go/tftypes"
 
 // Attributes are the attributes of a resource, a data source or a nested object by name.
 type Attributes map[string]tftypes.Value
@@ -44,17 +40,6 @@ func (a Attributes) GetString(name string) (s string, ok bool) {
 func (a Attributes) GetBool(name string, unset bool) (b bool) {
 	if IsSet(a[name]) && a[name].As(&b) == nil {
 		return b
-	}
-
-	return unset
-}
-
-// GetInt returns a whole number, or unset if the attribute is null or unknown.
-func (a Attributes) GetInt(name string, unset int) int {
-	var n big.Float
-	if IsSet(a[name]) && a[name].As(&n) == nil {
-		i, _ := n.Int64()
-		return int(i)
 	}
 
 	return unset

@@ -47,7 +47,6 @@ type PlanOptions struct {
 	// Rehearse completes a tight placement of an app, which the snapshot has with its planned spec.
 	Rehearse     func(ctx context.Context, snap *state.Snapshot, app api.Ref, p *api.PlanPlacement) error
 	ResolveTrust TrustResolver
-	EachNode     bool // the placement covers each node, and registries are not queried
 	// Replaces is an object of the same kind that is deleted before the write, as in a rename. It may be zero.
 	Replaces api.Ref
 }
@@ -114,7 +113,6 @@ func (d *dryRun) stage(t *Txn, in *Write) (err error) {
 	}
 
 	t.isPlan = true
-	t.Digests.NoQueries = d.EachNode
 
 	d.old = t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name))
 	d.txn = t

@@ -77,12 +77,9 @@ func restartWorkload(o *state.Object, value any, path ...string) (err error) {
 
 // Planner predicts decisions of the scheduler, which implements it.
 type Planner interface {
-	// Place returns how many pods of an app, or of a run of a job, would find a node. With nodes it
-	// also reports for each node whether a pod could run there. policy is that of the namespace.
-	// volumes are those of the pods that exist already.
-	Place(
-		ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume, nodes bool,
-	) (*api.PlanPlacement, error)
+	// Place returns how many pods of an app, or of a run of a job, would find a node. policy is that of the
+	// namespace. volumes are those of the pods that exist already.
+	Place(ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume) (*api.PlanPlacement, error)
 	// Rebalance returns which of the movable pods to move, to spread apps and to relieve the fullest
 	// nodes.
 	Rebalance(ctx context.Context, movable func(*api.Pod) bool) (*api.Rebalance, error)
@@ -174,7 +171,7 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 		next.GetMeta().Name = run.replaced.Meta.Name
 	}
 
-	p.Placement, err = run.Planner.Place(ctx, next, run.policy, run.mounted, run.EachNode)
+	p.Placement, err = run.Planner.Place(ctx, next, run.policy, run.mounted)
 	if err != nil {
 		return fmt.Errorf("plan placement of %s: %w", next.Ref(), err)
 	}

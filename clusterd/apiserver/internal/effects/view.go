@@ -32,7 +32,7 @@ func (f *Finder) newView(ctx context.Context, snap *state.Snapshot) view {
 		checkCaller: ctx.Err,
 		runDry:      func(c scenario.Cluster) map[api.Ref]scenario.Outcome { return f.Simulator.DryRun(ctx, c) },
 		place: func(app *api.App, policy api.PodPolicy, volumes []*api.Volume) (*api.PlanPlacement, error) {
-			return f.Planner.Place(ctx, app, policy, volumes, false)
+			return f.Planner.Place(ctx, app, policy, volumes)
 		},
 	}}
 }

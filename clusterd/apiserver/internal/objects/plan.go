@@ -40,8 +40,8 @@ func (h *Handler) servePlan(w http.ResponseWriter, r *httpapi.Request) error {
 }
 
 // planWrite runs the write of raw as a dry run on the latest state, and predicts the placement of its
-// pods. With ?nodes=true the placement covers each node, and image tags are not resolved. With
-// ?only_images=true it only resolves the tags. ?replaces names an object that is deleted first, as in a rename.
+// pods. With ?only_images=true it only resolves the tags of images. ?replaces names an object that is deleted first,
+// as in a rename.
 func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p admission.Plan, revision int64, err error) {
 	in, err := admission.ParseSpec(r.Kind, r.PathValue("namespace"), r.PathValue("name"), raw)
 	if err != nil {
@@ -73,7 +73,6 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p admission.Plan, r
 			return h.Effects.Rehearse(ctx, snap, app, at)
 		},
 		ResolveTrust: h.ResolveTrust,
-		EachNode:     r.Flag("nodes"),
 		Replaces:     r.Kind.Ref(r.URL.Query().Get("replaces_namespace"), r.URL.Query().Get("replaces")),
 	})
 

@@ -240,7 +240,6 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			In:         k.Info.Object,
 			Out:        reflect.TypeFor[api.WritePlan](),
 			Query: []httpapi.Param{
-				{Name: "nodes", Doc: "true: also return for each node whether a pod could run there."},
 				{Name: "replaces", Doc: "Name of an object of this kind that is deleted first, as in a rename."},
 				{Name: "replaces_namespace", Doc: "Namespace of that object."},
 				{

@@ -22,13 +22,13 @@ func TestForecastNamesTheMissingCapability(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		return s.Forecast(w, nil, true)
+		return s.Forecast(w, nil)
 	}
 
 	stateful := api.AppSpec{Stateful: &api.Stateful{}}
 
 	const want = "lacks the capability lease (required by stateful)"
-	if got := forecast(stateful, api.PodPolicy{}); got.Fits != 0 || got.Nodes["w1"] != want {
+	if got := forecast(stateful, api.PodPolicy{}); got.Fits != 0 || !strings.Contains(got.Message, want) {
 		t.Errorf("stateful: got %+v, want no pod, because w1 %s", got, want)
 	}
 

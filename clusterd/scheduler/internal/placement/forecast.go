@@ -79,15 +79,14 @@ func (w Workload) Owner() string { return w.owner }
 // forecastRevision is the revision of pods that exist only in a forecast.
 const forecastRevision = "plan"
 
-// Forecast returns how many pods of a workload would get a node. existing has its current pods. With withNodeReasons,
-// the result also has for each node why one more pod would not fit there now, or "".
+// Forecast returns how many pods of a workload would get a node. existing has its current pods.
 //
 // It works in three steps, after which the state is as before:
 //  1. Existing pods with an equal request stay, and count as fitting. The others are removed: new pods replace them.
 //  2. The missing pods are tried in the room that is then free.
 //  3. The removed pods are put back, to see whether the new ones have room beside them. If not, the result is tight:
 //     only a dry run can tell which pods stop first, borrow or are preempted.
-func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReasons bool) *api.PlanPlacement {
+func (s *State) Forecast(w Workload, existing map[string]*api.Pod) *api.PlanPlacement {
 	r := newTemplateRequest(w.namespace, w.owner, forecastRevision, &w.template)
 	r.setNeeds(w.needs)
 	r.isPlannedWithData = s.createsLocalData(w)
@@ -102,9 +101,6 @@ func (s *State) Forecast(w Workload, existing map[string]*api.Pod, withNodeReaso
 	}
 
 	out := &api.PlanPlacement{Wanted: wanted, UnknownDevices: s.describeUnknownDevices(r.devices)}
-	if withNodeReasons {
-		out.Nodes = s.explainNodes(r)
-	}
 
 	q := &query{State: s, request: r}
 	if w.isPerNode {
@@ -185,18 +181,4 @@ func (s *State) countFitting(c *class, limit int) int {
 	}
 
 	return len(placed)
-}
-
-// explainNodes returns for each node why the request does not fit there now, or "" if it does.
-func (s *State) explainNodes(r *request) map[string]string {
-	q := s.newQuery(s.newClass(r))
-
-	out := map[string]string{}
-	for i, n := range s.nodes {
-		if !n.isDeleted {
-			out[n.name] = q.describeRefusal(i)
-		}
-	}
-
-	return out
 }

@@ -50,7 +50,7 @@ func TestForecastCountsOnPoolUpToItsMaximum(t *testing.T) {
 
 	for pods, want := range map[int]string{4: "a", 5: ""} {
 		w := Workload{pods: pods, template: placementtest.NewPod("", "", "2", "1Mi", nil).Spec.PodTemplate}
-		if got := s.Forecast(w, nil, false); got.Pool != want || got.Fits != 0 {
+		if got := s.Forecast(w, nil); got.Pool != want || got.Fits != 0 {
 			t.Errorf("%d pods: got %+v, want that none fits now, and the pool %q", pods, got, want)
 		}
 	}
@@ -85,7 +85,7 @@ func TestForecastKeepsNewLocalDataOffPools(t *testing.T) {
 		test.w.pods = 1
 		test.w.template.Mounts = map[string]api.Mount{"/d": test.mount}
 
-		if got := s.Forecast(test.w, nil, false); got.Fits != test.want || got.Pool != "" {
+		if got := s.Forecast(test.w, nil); got.Fits != test.want || got.Pool != "" {
 			t.Errorf("%s: got %+v, want that %d pods fit, and no pool", name, got, test.want)
 		}
 	}
@@ -102,12 +102,12 @@ func TestUnknownPoolHidesOnlyTheWarningsOfItsApps(t *testing.T) {
 	w := Workload{pods: 1}
 	w.template.Devices = api.Devices{"amd.com/gpu": 1}
 
-	if got := s.Forecast(w, nil, false); got.Pool != "" || !strings.Contains(got.UnknownDevices, api.NvidiaGPU) {
+	if got := s.Forecast(w, nil); got.Pool != "" || !strings.Contains(got.UnknownDevices, api.NvidiaGPU) {
 		t.Errorf("got %+v, want no pool, and the kind of pool b", got)
 	}
 
 	w.template.Placement = &api.Placement{Require: map[string]string{"pool": "a"}}
-	if got := s.Forecast(w, nil, false); got.Pool != "a" || got.UnknownDevices != "" {
+	if got := s.Forecast(w, nil); got.Pool != "a" || got.UnknownDevices != "" {
 		t.Errorf("got %+v, want the required pool", got)
 	}
 }

@@ -102,7 +102,7 @@ func TestForecastKeepsPodsOfASharedVolumeTogether(t *testing.T) {
 		}
 
 		w.Volumes = test.shared
-		if got := s.Forecast(w, nil, false); got.Fits != test.want {
+		if got := s.Forecast(w, nil); got.Fits != test.want {
 			t.Errorf("%s: got %+v, want %d pods", test.name, got, test.want)
 		}
 	}
