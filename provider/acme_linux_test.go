@@ -142,7 +142,7 @@ resource "clusterd_secret" "acme" {
   data_wo = { key_id = %q, hmac_key = %q }
 }
 resource "clusterd_network" "cluster" {
-  acme = { email = "ops@example.com", directory = %q, ca_certificate = %q, external_account = clusterd_secret.acme.id }
+  acme = { email = "ops@example.com", directory = %q, ca_certificate = %q, external_account = { namespace = clusterd_secret.acme.namespace, name = clusterd_secret.acme.name } }
 }
 resource "clusterd_route" "shop" {
   name       = %q

@@ -73,7 +73,7 @@ const containerAttributes = `
 	"security": {"user": "10001:10001", "read_only_root": true, "add": ["NET_ADMIN"], "drop": ["ALL"], "no_new_privileges": true,
 		"seccomp": "unconfined", "apparmor": "unconfined", "devices": ["/dev/fuse"], "privileged": true}`
 
-const backupAttributes = `{"to": "s3:https://s3.test/backups", "secret": "backup", "schedule": "@daily", "max_freeze": "1m",
+const backupAttributes = `{"to": "s3:https://s3.test/backups", "secret": {"name": "backup"}, "schedule": "@daily", "max_freeze": "1m",
 	"keep": {"last": 1, "hourly": 2, "daily": 3, "weekly": 4, "monthly": 5, "yearly": 6}, "restore_test": "@weekly", "enabled": true,
 	"check": {"image": "check:1", "command": ["true"], "user": "999", "memory": "64Mi", "pull_secret": "registry", "deadline": "1m"}}`
 
@@ -378,11 +378,11 @@ var attributeCases = map[string]*attributeCase{
 			`{"edge": {"nodes": {"edge": "yes"}, "trusted_proxies": ["198.18.0.0/24"], "default_host": "a.test", "proxy_protocol": true, "http3": false, "access_log": false}}`,
 			`{"node_ports": {"allow": [1883, "8000-8099"], "addresses": ["198.18.0.0/24"]}}`,
 			fmt.Sprintf(
-				`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca_certificate": %q, "external_account": "default/acme"}}`,
+				`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "ca_certificate": %q, "external_account": {"namespace": "default", "name": "acme"}}}`,
 				acmeCA,
 			),
 			`{"acme": {"email": "ops@example.com", "directory": "https://127.0.0.1:1/dir", "resolvers": ["198.18.0.2"], "dns": {` +
-				`"a.test": {"provider": "rfc2136", "secret": "default/dns", "server": "198.18.0.3", "name_servers": ["ns.a.test"]}, ` +
+				`"a.test": {"provider": "rfc2136", "secret": {"namespace": "default", "name": "dns"}, "server": "198.18.0.3", "name_servers": ["ns.a.test"]}, ` +
 				`"b.test": {"provider": "route53", "zone": "acme.test", "zone_id": "Z1", "propagation_timeout": "5m"}}}}`,
 			`{"encrypt": true, "ipv6": "fd00:c1::/96", "dns": {"corp.example": ["198.18.0.2"]}}`,
 			`{"labels": {"team": "platform"}}`,
@@ -424,9 +424,9 @@ var attributeCases = map[string]*attributeCase{
 	},
 	"Notification": {
 		kind: api.Notifications.Info(),
-		base: `{"name": "walked", "url": {"secret": "hooks/chat"}}`,
+		base: `{"name": "walked", "url": {"secret": {"namespace": "hooks", "name": "chat"}}}`,
 		changes: []string{
-			`{"url": {"secret": "hooks/other"}, "heartbeat": {"secret": "hooks/ping"}}`,
+			`{"url": {"secret": {"namespace": "hooks", "name": "other"}}, "heartbeat": {"secret": {"namespace": "hooks", "name": "ping"}}}`,
 			`{"namespaces": ["shop", "shop-*"]}`,
 			`{"labels": {"team": "shop"}, "adopt": true, "timeouts": {"delete": "1m"}}`,
 		},
@@ -470,7 +470,7 @@ var attributeCases = map[string]*attributeCase{
 		changes: []string{
 			`{"before_copy": ["sync"], "backup": ` + backupAttributes + `}`,
 			`{"from": {"backup_of": "other", "at": "latest"}}`,
-			`{"from": {"repository": "s3:https://s3.test/backups/default/data", "secret": "backup"}}`,
+			`{"from": {"repository": "s3:https://s3.test/backups/default/data", "secret": {"name": "backup"}}}`,
 			`{"deletion_protection": true}`,
 			`{"writers": "node"}`,
 			`{"writers": "cluster", "driver": {"name": "ebs", "parameters": {"a": "b"}, "secret": "db", "mount_flags": ["noatime"], "handle": "vol-1"}}`,

@@ -183,7 +183,7 @@ func TestPlanWarnsOfHostDirectories(t *testing.T) {
 // TestPlanWarnsOfSplitBackups checks for apps with two volumes whose backups would be of different moments.
 func TestPlanWarnsOfSplitBackups(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		const withBackups = `{"spec":{"size":"1Gi","backup":{"to":"s3:https://s3.example.com/b","secret":"backup"}}}`
+		const withBackups = `{"spec":{"size":"1Gi","backup":{"to":"s3:https://s3.example.com/b","secret":{"name":"backup"}}}}`
 
 		mountDataAnd := func(second api.Mount) string {
 			return formatMounting(t, api.AppSpec{}, api.Mount{Volume: "data"}, second)

@@ -12,7 +12,7 @@ import (
 
 const backedUpPath = "/v1/namespaces/default/volumes/data"
 
-var testBackup = api.Backup{To: "s3:https://s3.test/backups", Secret: "backup"}
+var testBackup = api.Backup{To: "s3:https://s3.test/backups", Secret: api.SecretRef{Name: "backup"}}
 
 func TestVolumesFollowTheBackupOfTheirNamespace(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
@@ -292,7 +292,7 @@ func TestSecretOfThePlatformOpensOnlyTheRepositoriesOfTheNamespace(t *testing.T)
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const path = backedUpPath + "/repository"
 
-		granted := &api.Backup{To: testBackup.To, Secret: "platform/backup"}
+		granted := &api.Backup{To: testBackup.To, Secret: api.SecretRef{Namespace: "platform", Name: "backup"}}
 
 		makeNamespace(t, c, "platform", api.NamespaceSpec{})
 		makeNamespace(t, c, "default", api.NamespaceSpec{Backup: granted})
@@ -309,15 +309,15 @@ func TestSecretOfThePlatformOpensOnlyTheRepositoriesOfTheNamespace(t *testing.T)
 			"s3:https://evil.test/backups/default/db": 409,
 		} {
 			put(t, s, backedUpPath,
-				`{"spec":{"size":"1Gi","from":{"secret":"platform/backup","repository":"`+repository+`"}}}`, 200)
+				`{"spec":{"size":"1Gi","from":{"secret":{"namespace":"platform","name":"backup"},"repository":"`+repository+`"}}}`, 200)
 			wantResponse(t, s, agent, "GET", path+"?for=restore", "", code, "")
 		}
 
-		put(t, s, backedUpPath, `{"spec":{"size":"1Gi","backup":{"secret":"platform/db","to":"`+granted.To+`"}}}`, 200)
+		put(t, s, backedUpPath, `{"spec":{"size":"1Gi","backup":{"secret":{"namespace":"platform","name":"db"},"to":"`+granted.To+`"}}}`, 200)
 		wantResponse(t, s, agent, "GET", path, "", 409, "may not use secret")
 
 		wantResponse(t, s, system, "PUT", "/v1/namespaces/default-pr",
-			`{"spec":{"preview_of":"default","backup":{"secret":"platform/backup","to":"s3:https://evil.test/b"}}}`,
+			`{"spec":{"preview_of":"default","backup":{"secret":{"namespace":"platform","name":"backup"},"to":"s3:https://evil.test/b"}}}`,
 			422, "in the preview itself")
 	})
 }
@@ -327,14 +327,14 @@ func TestPlanWarnsOfFewerBackupsAndReadableKeys(t *testing.T) {
 		makeNamespace(t, c, "shop", api.NamespaceSpec{Backup: &testBackup})
 
 		for name, tc := range map[string]struct {
-			secret string
+			secret api.SecretRef
 			keep   *api.BackupKeep
 			want   api.WarningReason
 		}{
-			"period added":      {"backup", &api.BackupKeep{Monthly: new(12)}, ""},
-			"period off":        {"backup", &api.BackupKeep{Daily: new(0)}, api.WarnFewerBackups},
-			"team's secret":     {"other", nil, api.WarnBackupKeys},
-			"platform's secret": {"platform/backup", nil, ""},
+			"period added":      {testBackup.Secret, &api.BackupKeep{Monthly: new(12)}, ""},
+			"period off":        {testBackup.Secret, &api.BackupKeep{Daily: new(0)}, api.WarnFewerBackups},
+			"team's secret":     {api.SecretRef{Name: "other"}, nil, api.WarnBackupKeys},
+			"platform's secret": {api.SecretRef{Namespace: "platform", Name: "backup"}, nil, ""},
 		} {
 			ns := &api.Namespace{Meta: api.Meta{Name: "shop"}}
 			ns.Spec.Backup = &api.Backup{To: testBackup.To, Secret: tc.secret, Keep: tc.keep}

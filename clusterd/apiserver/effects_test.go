@@ -46,8 +46,8 @@ func TestEffects(t *testing.T) {
 			{"namespaces/shop/secrets/users", `{"data":{"list":` + user + `}}`},
 			{"namespaces/shop/secrets/keys", `{"data":{"RESTIC_PASSWORD":"x","token":"x","url":"https://a.test"}}`},
 			{"namespaces/shop/jobs/report", `{"image":"a.test/b:1","schedule":"@daily","secrets":{"A":"keys/token"}}`},
-			{"namespaces/shop/volumes/data", `{"size":"1Gi","backup":{"to":"s3:https://a.test/b","secret":"keys"}}`},
-			{"notifications/ops", `{"url":{"secret":"shop/keys"}}`},
+			{"namespaces/shop/volumes/data", `{"size":"1Gi","backup":{"to":"s3:https://a.test/b","secret":{"name":"keys"}}}`},
+			{"notifications/ops", `{"url":{"secret":{"namespace":"shop","name":"keys"}}}`},
 			{"namespaces/shop/routes/web", `{"hosts":["shop.test"],"paths":{
 				"/":{"service":"web","port":"http","auth":{"service":"sso/login"}},
 				"/admin":{"service":"web","port":"http","auth":{"basic_secret":"users"}}}}`},

@@ -171,7 +171,7 @@ func sendRequest(s *Server, conn *tls.ConnectionState, token, method, path strin
 
 // samples has a valid spec for each kind whose empty spec is invalid.
 var samples = map[string]string{
-	"Notification": `{"url":{"secret":"hooks/chat"}}`,
+	"Notification": `{"url":{"secret":{"namespace":"hooks","name":"chat"}}}`,
 	"NodePool":     `{"max_nodes":3}`,
 
 	"App":         `{"image":"nginx:1"}`,

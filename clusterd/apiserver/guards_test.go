@@ -299,7 +299,7 @@ func withholdTxn(t *testing.T, s *Server, st *pacedStore, w write) store.Txn {
 
 const (
 	dataVolume = inDefault + "volumes/data"
-	backupToS3 = `"backup":{"to":"s3:https://s3.test/backups","secret":"backup"}`
+	backupToS3 = `"backup":{"to":"s3:https://s3.test/backups","secret":{"name":"backup"}}`
 )
 
 func send(method, path, body string) write {

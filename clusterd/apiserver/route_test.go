@@ -87,7 +87,7 @@ func TestPlansOfDNSChallenges(t *testing.T) {
 			networkPath = "/v1/networks/cluster"
 			routePath   = "/v1/namespaces/default/routes/shop"
 			network     = `{"spec":{"acme":{"email":"ops@example.com",` +
-				`"dns":{"shop.test":{"provider":"rfc2136","secret":"default/dns"}}}}}`
+				`"dns":{"shop.test":{"provider":"rfc2136","secret":{"namespace":"default","name":"dns"}}}}}}`
 			explicit = `{"spec":{"service":"web","hosts":["*.shop.test"],"tls":{"issuer":"acme"}}}`
 		)
 

@@ -488,7 +488,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	hook := &api.Notification{Meta: api.Meta{Name: "ops"}}
-	hook.Spec.URL.Secret = "hooks/chat"
+	hook.Spec.URL.Secret = api.SecretRef{Namespace: "hooks", Name: "chat"}
 
 	if _, err := client.Of(cl, api.Notifications).Create(t.Context(), hook); err != nil {
 		t.Fatal(err)

@@ -35,7 +35,7 @@ var smallestSpecs = map[string]string{
 	"Role":         `"rules":{"a0":{"kinds":["apps"],"verbs":["read"],"namespaces":["a"]}}`,
 	"Login":        `"issuer":"https://a.test","client_id":"a","rules":{"a0":{"claims":{"sub":"a"},"roles":["admin"]}}`,
 	"Token":        `"roles":["admin"],"hash":"` + strings.Repeat("0", 64) + `"`,
-	"Notification": `"url":{"secret":"hooks/chat"}`,
+	"Notification": `"url":{"secret":{"namespace":"hooks","name":"chat"}}`,
 	"NodePool":     `"max_nodes":3`,
 }
 
@@ -51,7 +51,7 @@ const (
 	anyList   = `"a#"`
 	anyMap    = `"a#":"b"`
 	addresses = `"2001:db8::^"`
-	toBucket  = `"backup":{"to":"s3:https://a.test/b","secret":"s0"}`
+	toBucket  = `"backup":{"to":"s3:https://a.test/b","secret":{"name":"s0"}}`
 )
 
 // fillers has those fields, as Type.Field, that anyList or anyMap does not fill.
@@ -117,7 +117,7 @@ var fillers = map[string]filler{
 	"NetworkSpec.DNS.*":          {entry: `"192.0.2.1:^"`},
 	"NodePortSettings.Allow":     {entry: `"^"`},
 	"NodePortSettings.Addresses": {entry: `"192.0.~.0/24"`},
-	"ACME.DNS":                   {entry: `"a#.test":{"provider":"cloudflare","secret":"default/s0"}`},
+	"ACME.DNS":                   {entry: `"a#.test":{"provider":"cloudflare","secret":{"namespace":"default","name":"s0"}}`},
 	"ACME.Resolvers":             {entry: `"192.0.2.1:^"`},
 	"ACMEZone.NameServers":       {entry: `"a#.test"`},
 	"Edge.TrustedProxies":        {entry: addresses},

@@ -156,8 +156,8 @@ func (tc *testCluster) addNotification(name string) {
 	tc.putHook(name+"-ping", name+"-ping")
 
 	n := &api.Notification{Meta: api.Meta{Name: name}}
-	n.Spec.URL.Secret = tc.ns + "/" + name
-	n.Spec.Heartbeat = &api.SecretURL{Secret: tc.ns + "/" + name + "-ping"}
+	n.Spec.URL.Secret = api.SecretRef{Namespace: tc.ns, Name: name}
+	n.Spec.Heartbeat = &api.SecretURL{Secret: api.SecretRef{Namespace: tc.ns, Name: name + "-ping"}}
 
 	if _, err := client.Of(tc.client, api.Notifications).Create(tc.ctx, n); err != nil {
 		tc.t.Fatal(err)

@@ -41,11 +41,11 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 	case *api.Volume:
 		spec.replace("node", func(name string) any { return p.linkName(api.Nodes.Ref("", name)) })
 
-		for _, field := range []string{"backup", "from", "driver"} {
-			spec.get(field).replace("secret", func(name string) any {
-				return p.linkName(api.Secrets.Ref(m.Namespace, name))
-			})
-		}
+		spec.get("driver").replace("secret", func(name string) any {
+			return p.linkName(api.Secrets.Ref(m.Namespace, name))
+		})
+		p.linkSecret(spec.get("backup").get("secret"), api.Deref(o.Spec.Backup).Secret.Resolve(m.Namespace))
+		p.linkSecret(spec.get("from").get("secret"), api.Deref(o.Spec.From).Secret.Resolve(m.Namespace))
 	case *api.Secret:
 		if p.module != nil {
 			spec = p.module.renameValues(spec)
@@ -96,6 +96,11 @@ func (p *printer) linkName(ref api.Ref) any {
 	}
 
 	return ref.Name
+}
+
+// linkSecret replaces the name in an api.SecretRef by a reference to the secret that it means.
+func (p *printer) linkSecret(attributes object, secret api.Ref) {
+	attributes.replace("name", func(string) any { return p.linkName(secret) })
 }
 
 // linkKey returns a reference to a key of a config or secret, such as db/url. Text of another form stays as it is,

@@ -14,7 +14,7 @@ locals {
   env     = { HOST = var.host, PGHOST = module.db.host, PGUSER = module.db.user, PGDATABASE = module.db.database }
   secrets = { PGPASSWORD = module.db.password, SECRET_KEY = clusterd_secret.django.refs["key"] }
   mounts  = { "/uploads" = { volume = clusterd_volume.uploads.name } }
-  backup  = { to = var.backup_to, secret = clusterd_secret.backup.name }
+  backup  = { to = var.backup_to, secret = { name = clusterd_secret.backup.name } }
 }
 
 resource "clusterd_secret" "django" {
@@ -115,5 +115,5 @@ resource "clusterd_secret" "chat" {
 
 resource "clusterd_notification" "ops" {
   name = "ops"
-  url  = { secret = clusterd_secret.chat.id }
+  url  = { secret = { namespace = clusterd_secret.chat.namespace, name = clusterd_secret.chat.name } }
 }

@@ -38,8 +38,8 @@ func (s NamespaceSpec) validatePreview() error {
 	errs.Add("preview_of", CheckName(s.PreviewOf))
 
 	// Teams write previews, and could send the credentials to any address.
-	if secret := Deref(s.Backup).Secret; isQualifiedName(secret) {
-		errs.Addf("backup.secret", "must be the name of a secret in the preview itself")
+	if Deref(s.Backup).Secret.Namespace != "" {
+		errs.Addf("backup.secret.namespace", "must be omitted: the secret must be in the preview itself")
 	}
 
 	isSet := map[string]bool{

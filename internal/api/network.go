@@ -53,10 +53,10 @@ type NetworkSpec struct {
 
 // ACME is an account at a certificate authority that supports RFC 8555.
 type ACME struct {
-	Email           string `json:"email" doc:"Contact address of the account."`
-	Directory       string `json:"directory,omitempty" doc:"URL of the authority's ACME directory." default:"https://acme-v02.api.letsencrypt.org/directory"`
-	CACertificate   string `json:"ca_certificate,omitempty" doc:"PEM certificates with which servers verify the directory's HTTPS certificate. Defaults to those of the operating system."`
-	ExternalAccount string `json:"external_account,omitempty" doc:"Secret with the keys key_id and hmac_key, as namespace/name, for authorities that require an external account binding, such as ZeroSSL."`
+	Email           string    `json:"email" doc:"Contact address of the account."`
+	Directory       string    `json:"directory,omitempty" doc:"URL of the authority's ACME directory." default:"https://acme-v02.api.letsencrypt.org/directory"`
+	CACertificate   string    `json:"ca_certificate,omitempty" doc:"PEM certificates with which servers verify the directory's HTTPS certificate. Defaults to those of the operating system."`
+	ExternalAccount SecretRef `json:"external_account,omitzero" doc:"Secret with the keys key_id and hmac_key, for authorities that require an external account binding, such as ZeroSSL."`
 
 	DNS       map[string]ACMEZone `json:"dns,omitempty" doc:"Domains whose hosts are validated by DNS-01, such as example.com with all names below it. They get certificates for wildcards, and before DNS points to the cluster. Other hosts are validated by HTTP-01."`
 	Resolvers []string            `json:"resolvers,omitempty" doc:"Recursive DNS servers with which the leader finds name servers and CNAMEs for dns. With split DNS, name some that see the public zones, such as 9.9.9.9. Defaults to those of the server's machine."`

@@ -11,11 +11,11 @@ import (
 
 // ACMEZone says how the cluster writes the TXT records of DNS-01 challenges for the hosts of one domain.
 type ACMEZone struct {
-	Provider string `json:"provider" doc:"How records are written. rfc2136: dynamic updates with a TSIG key, as for BIND, Knot and PowerDNS." enum:"rfc2136,cloudflare,route53"`
-	Secret   string `json:"secret,omitempty" doc:"Secret with the credentials, as namespace/name. Its keys are key_name, key_secret and optionally key_algorithm for rfc2136, api_token for cloudflare, and access_key_id and secret_access_key for route53. Without a secret, route53 uses the IAM role of the server's machine."`
-	Zone     string `json:"zone,omitempty" doc:"Zone that gets the records: one that contains the domain, or one to which _acme-challenge of each host is a CNAME. Defaults to the domain."`
-	Server   string `json:"server,omitempty" doc:"For rfc2136: host or IP address that accepts the updates, with an optional port. Defaults to the primary server in the SOA record of the zone."`
-	ZoneID   string `json:"zone_id,omitempty" doc:"For route53: ID of the public hosted zone. Set it if a private zone has the same name."`
+	Provider string    `json:"provider" doc:"How records are written. rfc2136: dynamic updates with a TSIG key, as for BIND, Knot and PowerDNS." enum:"rfc2136,cloudflare,route53"`
+	Secret   SecretRef `json:"secret,omitzero" doc:"Secret with the credentials. Its keys are key_name, key_secret and optionally key_algorithm for rfc2136, api_token for cloudflare, and access_key_id and secret_access_key for route53. Without a secret, route53 uses the IAM role of the server's machine."`
+	Zone     string    `json:"zone,omitempty" doc:"Zone that gets the records: one that contains the domain, or one to which _acme-challenge of each host is a CNAME. Defaults to the domain."`
+	Server   string    `json:"server,omitempty" doc:"For rfc2136: host or IP address that accepts the updates, with an optional port. Defaults to the primary server in the SOA record of the zone."`
+	ZoneID   string    `json:"zone_id,omitempty" doc:"For route53: ID of the public hosted zone. Set it if a private zone has the same name."`
 
 	NameServers        []string `json:"name_servers,omitempty" doc:"Authoritative servers that must have a record before the authority is asked to validate it, as hosts or IP addresses with optional ports. Defaults to the NS records of the zone."`
 	PropagationTimeout Duration `json:"propagation_timeout,omitempty" doc:"How long to wait until all name servers have a record. Then the authority is asked anyway." default:"2m"`
@@ -51,12 +51,6 @@ func (z ACMEZone) ListSecretKeys() []string {
 	}
 
 	return []string{"access_key_id", "secret_access_key"}
-}
-
-// SecretRef refers to the secret of the zone. Its name is empty if there is none.
-func (z ACMEZone) SecretRef() Ref {
-	namespace, name, _ := strings.Cut(z.Secret, "/")
-	return Secrets.Ref(namespace, name)
 }
 
 // IsInDomain reports whether a name is the domain itself, or below it. Neither has a dot at the end.
@@ -125,8 +119,8 @@ func (z ACMEZone) validate() error {
 	errs.Add("provider", checkOneOf(z.Provider, DNSProviderRFC2136, DNSProviderCloudflare, DNSProviderRoute53))
 
 	needsSecret := z.Provider == DNSProviderRFC2136 || z.Provider == DNSProviderCloudflare
-	if (needsSecret || z.Secret != "") && !isQualifiedName(z.Secret) {
-		errs.Add("secret", newReferenceError("namespace/name, such as platform/dns"))
+	if needsSecret || z.Secret != (SecretRef{}) {
+		errs.Add("secret", z.Secret.validateClusterWide())
 	}
 
 	if z.Zone != "" {

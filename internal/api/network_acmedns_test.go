@@ -8,7 +8,7 @@ import (
 )
 
 func TestACMEZonesAreValidated(t *testing.T) {
-	const valid = `"provider": "rfc2136", "secret": "platform/dns"`
+	const valid = `"provider": "rfc2136", "secret": {"namespace": "platform", "name": "dns"}`
 
 	for _, c := range []struct{ domain, attrs, want string }{
 		{"a.test", valid, ""},
@@ -18,10 +18,10 @@ func TestACMEZonesAreValidated(t *testing.T) {
 		{"*.a.test", valid, "is not a domain"},
 		{"a.test.", valid, "is not a domain"},
 		{"a.test", valid + `, "zone": "A.test"`, `acme.dns["a.test"].zone`},
-		{"a.test", `"secret": "platform/dns"`, "is required"},
+		{"a.test", `"secret": {"namespace": "platform", "name": "dns"}`, "is required"},
 		{"a.test", `"provider": "bind"`, "must be rfc2136, cloudflare or route53"},
-		{"a.test", `"provider": "cloudflare"`, "namespace/name"},
-		{"a.test", `"provider": "route53", "secret": "dns"`, "namespace/name"},
+		{"a.test", `"provider": "cloudflare"`, "secret: required"},
+		{"a.test", `"provider": "route53", "secret": {"name": "dns"}`, "secret.namespace: required"},
 		{"a.test", `"provider": "route53", "server": "10.0.0.2"`, "only to the provider rfc2136"},
 		{"a.test", valid + `, "zone_id": "Z1"`, "only to the provider route53"},
 		{"a.test", valid + `, "server": "ns1.a.test:0"`, "not the address of a name server"},

@@ -15,11 +15,11 @@ var Notifications = &Kind[*Notification]{
 	Scope:   Cluster,
 	Doc:     "A webhook, such as one of Slack or Mattermost, that gets a message when a problem has lasted two minutes, and when it ends. It can report the problems of all namespaces, so the default roles have no access to it.",
 	Columns: []Column[*Notification]{
-		{Name: "URL", Of: func(n *Notification) string { return n.Spec.URL.Secret }},
+		{Name: "URL", Of: func(n *Notification) string { return n.Spec.URL.Secret.String() }},
 		{Name: "NAMESPACES", Of: func(n *Notification) string {
 			return cmp.Or(strings.Join(n.Spec.Namespaces, ","), "all")
 		}},
-		{Name: "HEARTBEAT", Of: func(n *Notification) string { return dash(Deref(n.Spec.Heartbeat).Secret) }},
+		{Name: "HEARTBEAT", Of: func(n *Notification) string { return dash(Deref(n.Spec.Heartbeat).Secret.String()) }},
 		{Name: "LAST SENT", Of: func(n *Notification) string { return Age(n.Status.SentAt) }},
 		{Name: "AGE", Of: func(n *Notification) string { return Age(n.Meta.CreatedAt) }},
 		{Name: "FAILURE", Of: func(n *Notification) string { return dash(Deref(n.Status.Failure()).Message) }},
@@ -45,33 +45,19 @@ func (s NotificationSpec) Includes(namespace string) bool {
 
 // SecretURL is a URL that is stored in a secret, because it is a credential.
 type SecretURL struct {
-	Secret string `json:"secret" doc:"Secret whose key url has the URL, as namespace/name. Whoever may write it can redirect the calls, so keep it in a namespace of admins."`
+	Secret SecretRef `json:"secret" doc:"Secret whose key url has the URL. Whoever may write it can redirect the calls, so keep it in a namespace of admins."`
 }
 
 // SecretURLKey is the key of the secret that has a SecretURL.
 const SecretURLKey = "url"
 
-// SecretRef refers to the secret.
-func (u SecretURL) SecretRef() Ref {
-	namespace, name, _ := strings.Cut(u.Secret, "/")
-	return Secrets.Ref(namespace, name)
-}
-
-func (u SecretURL) checkSecret() error {
-	if !isQualifiedName(u.Secret) {
-		return newReferenceError("namespace/name, such as hooks/chat")
-	}
-
-	return nil
-}
-
 // Validate returns all violations.
 func (s NotificationSpec) Validate() error {
 	var errs Errors
-	errs.Add("url.secret", s.URL.checkSecret())
+	errs.Add("url.secret", s.URL.Secret.validateClusterWide())
 
 	if s.Heartbeat != nil {
-		errs.Add("heartbeat.secret", s.Heartbeat.checkSecret())
+		errs.Add("heartbeat.secret", s.Heartbeat.Secret.validateClusterWide())
 	}
 
 	// A list that an expression leaves empty must not send the problems of all teams to one of them.

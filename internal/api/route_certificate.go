@@ -63,8 +63,8 @@ func (a *ACME) validate() error {
 		errs.Addf("ca_certificate", `must be certificates as PEM, such as file("ca.crt")`)
 	}
 
-	if a.ExternalAccount != "" && !isQualifiedName(a.ExternalAccount) {
-		errs.Add("external_account", newReferenceError("namespace/name, such as platform/acme"))
+	if a.ExternalAccount != (SecretRef{}) {
+		errs.Add("external_account", a.ExternalAccount.validateClusterWide())
 	}
 
 	errs.Add("", a.validateDNS())

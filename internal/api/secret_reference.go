@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 )
@@ -32,4 +33,55 @@ func MaskName(name string) string {
 	}
 
 	return name
+}
+
+// SecretRef names a secret that may be in another namespace. It is an object, because the text a/b means a secret and
+// its key everywhere else.
+type SecretRef struct {
+	Name      string `json:"name" doc:"Name of the secret."`
+	Namespace string `json:"namespace,omitempty" doc:"Namespace of the secret. Only backups have a default: the namespace of the volume."`
+}
+
+// String returns name or namespace/name, for people.
+func (s SecretRef) String() string {
+	if s.Namespace == "" {
+		return s.Name
+	}
+
+	return s.Namespace + "/" + s.Name
+}
+
+// Resolve returns the secret that an object in a namespace means. Objects without a namespace pass "".
+func (s SecretRef) Resolve(namespace string) Ref {
+	return Secrets.Ref(cmp.Or(s.Namespace, namespace), s.Name)
+}
+
+// validate requires a name.
+func (s SecretRef) validate() error {
+	if s == (SecretRef{}) {
+		return ErrRequired
+	}
+
+	var errs Errors
+	if CheckName(s.Name) != nil {
+		errs.Add("name", newReferenceError("its name, without a namespace or a key"))
+	}
+
+	if s.Namespace != "" && CheckName(s.Namespace) != nil {
+		errs.Add("namespace", newReferenceError("its namespace"))
+	}
+
+	return errs.Err()
+}
+
+// validateClusterWide is validate for the settings of the cluster, which have no namespace of their own.
+func (s SecretRef) validateClusterWide() error {
+	var errs Errors
+	errs.Add("", s.validate())
+
+	if s.Name != "" && s.Namespace == "" {
+		errs.Add("namespace", ErrRequired)
+	}
+
+	return errs.Err()
 }

@@ -101,3 +101,39 @@ func TestPasswordThatLooksLikeAReferenceIsNotQuoted(t *testing.T) {
 		t.Errorf("got %+v, want %s", missing, want)
 	}
 }
+
+func TestSecretsOfOtherNamespacesAreObjects(t *testing.T) {
+	const bucket = "s3:https://s3.test/b"
+
+	validateACME := func(a ACME) error {
+		a.Email = "ops@a.test"
+		return a.validate()
+	}
+
+	for field, place := range map[string]struct {
+		validate      func(SecretRef) error
+		isClusterWide bool
+	}{
+		"backup.secret":         {func(s SecretRef) error { return (&Backup{To: bucket, Secret: s}).validate() }, false},
+		"from.secret":           {func(s SecretRef) error { return (&VolumeFrom{Repository: bucket, Secret: s}).Validate() }, false},
+		"url.secret":            {func(s SecretRef) error { return NotificationSpec{URL: SecretURL{s}}.Validate() }, true},
+		"acme.external_account": {func(s SecretRef) error { return validateACME(ACME{ExternalAccount: s}) }, true},
+		"acme.dns.secret": {func(s SecretRef) error {
+			return validateACME(ACME{DNS: map[string]ACMEZone{"a.test": {Provider: DNSProviderRoute53, Secret: s}}})
+		}, true},
+	} {
+		for secret, isValid := range map[SecretRef]bool{
+			{Namespace: "platform", Name: "keys"}:         true,
+			{Name: "keys"}:                                !place.isClusterWide,
+			{Namespace: "platform"}:                       false,
+			{Name: "platform/a"}:                    false,
+			{Namespace: "platform", Name: "keys/a"}: false,
+			{Namespace: "platform/a", Name: "keys"}: false,
+		} {
+			err := place.validate(secret)
+			if (err == nil) != isValid {
+				t.Errorf("%s = %#v: got %v, want valid = %t", field, secret, err, isValid)
+			}
+		}
+	}
+}

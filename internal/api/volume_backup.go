@@ -16,7 +16,7 @@ import (
 // Backup declares the backups of a volume.
 type Backup struct {
 	To          string        `json:"to,omitempty" doc:"Where the backups go: s3:https://HOST/BUCKET/PREFIX, or an existing directory of the volume's node within allow.host_paths of the namespace. Each volume has the restic repository <to>/<namespace>/<name>. Required unless enabled is false."`
-	Secret      string        `json:"secret,omitempty" doc:"Name of the secret with the key RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN and AWS_DEFAULT_REGION. Other keys are ignored. A namespace can name a secret that its team cannot read, such as platform/backup. Its volumes can use that only with the same to. Keep the password outside the cluster, too. Required unless enabled is false."`
+	Secret      SecretRef     `json:"secret,omitzero" doc:"Secret with the key RESTIC_PASSWORD, and for S3 with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN and AWS_DEFAULT_REGION. Other keys are ignored. A namespace can name a secret that its team cannot read. Its volumes can use that only with the same to. Keep the password outside the cluster, too. Required unless enabled is false."`
 	Schedule    string        `json:"schedule,omitempty" doc:"When to back up, in cron syntax and UTC. The first backup is made as soon as the volume has data, and a missed one is made up for." default:"@hourly"`
 	Keep        *BackupKeep   `json:"keep,omitempty" doc:"Which backups to keep. The newest is always kept. Each period has its own default, and 0 turns it off."`
 	MaxFreeze   Duration      `json:"max_freeze,omitempty" doc:"How long writes to the volume may wait for a backup, which fails after that. Raise it only on nodes that cannot track changes." default:"5s"`
@@ -47,10 +47,10 @@ type RestoreCheck struct {
 
 // VolumeFrom names the backup with which a volume starts.
 type VolumeFrom struct {
-	BackupOf   string `json:"backup_of,omitempty" doc:"Name of a volume in the same namespace. If it no longer exists, the namespace's backup says where its backups are. Set either this or repository."`
-	Repository string `json:"repository,omitempty" doc:"A restic repository: <to>/<namespace>/<name> of the volume that was backed up."`
-	Secret     string `json:"secret,omitempty" doc:"Only with repository, and required with it: name of a secret like that of backup."`
-	At         string `json:"at,omitempty" doc:"Which backup: latest, the last one up to a time such as 2027-01-31T12:00:00Z, or an ID. Only the backups of the volume that backup_of names count. Without those, a repository with backups of several volumes needs an ID." default:"latest"`
+	BackupOf   string    `json:"backup_of,omitempty" doc:"Name of a volume in the same namespace. If it no longer exists, the namespace's backup says where its backups are. Set either this or repository."`
+	Repository string    `json:"repository,omitempty" doc:"A restic repository: <to>/<namespace>/<name> of the volume that was backed up."`
+	Secret     SecretRef `json:"secret,omitzero" doc:"Only with repository, and required with it: a secret like that of backup."`
+	At         string    `json:"at,omitempty" doc:"Which backup: latest, the last one up to a time such as 2027-01-31T12:00:00Z, or an ID. Only the backups of the volume that backup_of names count. Without those, a repository with backups of several volumes needs an ID." default:"latest"`
 }
 
 // AtLatest is the value of VolumeFrom.At for the newest backup.
@@ -117,26 +117,6 @@ func checkRequiredName(name string) error {
 	return CheckName(name)
 }
 
-func checkBackupSecret(secret string) error {
-	switch {
-	case secret == "":
-		return ErrRequired
-	case isQualifiedName(secret):
-		return nil
-	}
-
-	return checkSecretName(secret)
-}
-
-// ResolveSecret returns the secret that an object in a namespace means by name or namespace/name.
-func ResolveSecret(namespace, secret string) Ref {
-	if other, name, isQualified := strings.Cut(secret, "/"); isQualified {
-		return Secrets.Ref(other, name)
-	}
-
-	return Secrets.Ref(namespace, secret)
-}
-
 func checkOptionalSchedule(schedule string) error {
 	if schedule == "" {
 		return nil
@@ -154,7 +134,7 @@ func (b *Backup) validate() error {
 
 	var errs Errors
 	errs.Add("to", checkRepository(b.To))
-	errs.Add("secret", checkBackupSecret(b.Secret))
+	errs.Add("secret", b.Secret.validate())
 	errs.Add("schedule", checkOptionalSchedule(b.Schedule))
 	errs.Add("keep", b.Keep.validate())
 	errs.Add("max_freeze", b.MaxFreeze.Check(100*time.Millisecond, time.Hour))
@@ -274,8 +254,8 @@ func (f *VolumeFrom) Validate() error {
 		errs.Addf("", "set exactly one of backup_of and repository")
 	case f.Repository != "":
 		errs.Add("repository", checkRepository(f.Repository))
-		errs.Add("secret", checkBackupSecret(f.Secret))
-	case f.Secret != "":
+		errs.Add("secret", f.Secret.validate())
+	case f.Secret != SecretRef{}:
 		errs.Addf("secret", "requires repository: backup_of uses the secret of that volume's backup")
 	default:
 		errs.Add("backup_of", CheckName(f.BackupOf))
@@ -329,8 +309,8 @@ func (s VolumeSpec) maxDiskBytes() int64 {
 // SecretNames returns the secrets in the volume's namespace for its backups, restore and driver. Call it on an
 // effective spec.
 func (s VolumeSpec) SecretNames(namespace string) (names []string) {
-	for _, secret := range []string{Deref(s.Backup).Secret, Deref(s.From).Secret, Deref(s.Driver).Secret} {
-		if ref := ResolveSecret(namespace, secret); secret != "" && ref.Namespace == namespace {
+	for _, secret := range []SecretRef{Deref(s.Backup).Secret, Deref(s.From).Secret, {Name: Deref(s.Driver).Secret}} {
+		if ref := secret.Resolve(namespace); ref.Name != "" && ref.Namespace == namespace {
 			names = append(names, ref.Name)
 		}
 	}

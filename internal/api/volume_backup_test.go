@@ -22,8 +22,8 @@ func TestRepositoriesThatRunProgramsOrHoldPasswordsAreRefused(t *testing.T) {
 		"/srv/../etc":                               false,
 	} {
 		for _, spec := range []VolumeSpec{
-			{Size: "1Gi", Backup: &Backup{To: repository, Secret: "s"}},
-			{Size: "1Gi", From: &VolumeFrom{Repository: repository, Secret: "s"}},
+			{Size: "1Gi", Backup: &Backup{To: repository, Secret: SecretRef{Name: "s"}}},
+			{Size: "1Gi", From: &VolumeFrom{Repository: repository, Secret: SecretRef{Name: "s"}}},
 		} {
 			err := spec.Validate()
 			if (err == nil) != isValid || (err != nil && strings.Contains(err.Error(), "hunter2")) {
@@ -35,7 +35,7 @@ func TestRepositoriesThatRunProgramsOrHoldPasswordsAreRefused(t *testing.T) {
 
 // Otherwise the next scheduled backup would replace one that was made before a risky change.
 func TestDefaultRetentionKeepsSeveralBackupsOfOneHour(t *testing.T) {
-	if keep := (&Backup{To: "/backups", Secret: "backup"}).withDefaults().Keep; Deref(keep.Last) < 2 {
+	if keep := (&Backup{To: "/backups", Secret: SecretRef{Name: "backup"}}).withDefaults().Keep; Deref(keep.Last) < 2 {
 		t.Errorf("got last = %d, want several", Deref(keep.Last))
 	}
 }

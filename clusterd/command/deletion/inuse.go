@@ -135,7 +135,7 @@ func listUsers(ctx context.Context, cl *client.Client, ref api.Ref) (users []str
 		}
 
 		for _, other := range namespaces {
-			if api.Deref(other.Spec.Backup).Secret == ref.Namespace+"/"+ref.Name {
+			if api.Deref(other.Spec.Backup).Secret == (api.SecretRef{Namespace: ref.Namespace, Name: ref.Name}) {
 				users = append(users, "namespace/"+other.Meta.Name)
 			}
 		}

@@ -255,21 +255,21 @@ func (c *controller) sendHeartbeat(ctx context.Context, n *api.Notification, s *
 
 // readURL returns a URL, or why its secret has none. An error means that the store did not answer.
 func (c *controller) readURL(ctx context.Context, from api.SecretURL) (*url.URL, *failure, error) {
-	ref := from.SecretRef()
+	ref := from.Secret.Resolve("")
 
 	values, err := c.secrets.ReadSecret(ctx, ref.Namespace, ref.Name)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read %s: %w", ref, err)
 	}
 
-	target, failed := parseURL(from.Secret, values)
+	target, failed := parseURL(from.Secret.String(), values)
 
 	return target, failed, nil
 }
 
 // readVersion returns a text that changes with a secret and reveals nothing about it, or "" if it does not exist.
 func readVersion(snap *reconcile.Snapshot, of api.SecretURL) string {
-	secret := snap.Find(of.SecretRef())
+	secret := snap.Find(of.Secret.Resolve(""))
 	if secret == nil {
 		return ""
 	}

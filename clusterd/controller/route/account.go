@@ -120,7 +120,7 @@ func (c *accounts) forget() {
 // register finds the account of the stored key, or creates it.
 func (c *accounts) register(ctx context.Context, a *acmeClient, settings api.ACME) (account acme.Account, err error) {
 	// The hash names the stored key, so another authority or external account gets a key and an account of its own.
-	key, err := c.vault.ReadAccountKey(ctx, hash(settings.Directory, settings.ExternalAccount))
+	key, err := c.vault.ReadAccountKey(ctx, hash(settings.Directory, settings.ExternalAccount.String()))
 	if err != nil {
 		return account, err
 	}
@@ -154,14 +154,15 @@ func (c *accounts) register(ctx context.Context, a *acmeClient, settings api.ACM
 	return a.NewAccount(ctx, account)
 }
 
-// bindExternalAccount binds a new account to the credentials in a secret, namespace/name. It does nothing for "".
-func (c *accounts) bindExternalAccount(ctx context.Context, a *acmeClient, account *acme.Account, secret string) error {
-	namespace, name, ok := strings.Cut(secret, "/")
-	if !ok {
+// bindExternalAccount binds a new account to the credentials in a secret, if there is one.
+func (c *accounts) bindExternalAccount(
+	ctx context.Context, a *acmeClient, account *acme.Account, secret api.SecretRef,
+) error {
+	if secret.Name == "" {
 		return nil
 	}
 
-	values, err := c.vault.ReadSecret(ctx, namespace, name)
+	values, err := c.vault.ReadSecret(ctx, secret.Namespace, secret.Name)
 	if err != nil {
 		return err
 	}

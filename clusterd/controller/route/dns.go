@@ -48,7 +48,7 @@ func newDNSCleanupLoop(solver *dns01.Solver) reconcile.Loop {
 // isDNSSecret reports whether a secret has the credentials of a zone. network may be nil.
 func isDNSSecret(network *api.Network, secret *api.Secret) bool {
 	for _, zone := range api.Deref(api.Deref(network).Effective.ACME).DNS {
-		if zone.Secret == secret.Meta.Namespace+"/"+secret.Meta.Name {
+		if zone.Secret.Resolve("") == secret.Ref() {
 			return true
 		}
 	}
@@ -59,8 +59,7 @@ func isDNSSecret(network *api.Network, secret *api.Secret) bool {
 // listDNSSecretVersions returns strings that change with the credentials of the zones, and reveal nothing about them.
 func listDNSSecretVersions(snap *reconcile.Snapshot, settings *api.ACME) (versions []string) {
 	for _, zone := range api.Deref(settings).DNS {
-		ref := zone.SecretRef()
-		if secret := reconcile.Get(snap, api.Secrets, ref.Namespace, ref.Name); secret != nil {
+		if secret := reconcile.Get(snap, api.Secrets, zone.Secret.Namespace, zone.Secret.Name); secret != nil {
 			versions = append(versions, fmt.Sprint(secret.Meta.UID, "/", secret.Meta.Generation))
 		}
 	}

@@ -17,7 +17,7 @@ import (
 
 // newZone returns the settings of a zone at the primary name server.
 func (c *testCluster) newZone() api.ACMEZone {
-	return api.ACMEZone{Provider: api.DNSProviderRFC2136, Secret: "default/dns", Server: c.primary.Address}
+	return api.ACMEZone{Provider: api.DNSProviderRFC2136, Secret: api.SecretRef{Namespace: "default", Name: "dns"}, Server: c.primary.Address}
 }
 
 // putKey stores the TSIG key of newZone.
@@ -189,7 +189,7 @@ func TestDNSFailuresHaveReasons(t *testing.T) {
 			api.ReasonDNSNotDelegated, "is not a CNAME to a name in zone challenges.example",
 		},
 		"no-secret": {
-			func(z *api.ACMEZone) { z.Secret = "default/none" },
+			func(z *api.ACMEZone) { z.Secret = api.SecretRef{Namespace: "default", Name: "none"} },
 			api.ReasonDNSCredentialsInvalid, "secret default/none for zone no-secret.test does not exist",
 		},
 		"no-token": {

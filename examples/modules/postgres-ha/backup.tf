@@ -6,9 +6,9 @@ locals {
 
   backup_env     = local.has_backup ? { REPOSITORY = local.repository } : {}
   backup_secrets = local.has_backup ? { PGBACKREST_STANZA = clusterd_secret.members.refs["stanza"] } : {}
-  backup_mounts  = local.has_backup ? { "/run/secrets/backup" = { secret = var.backup.secret } } : {}
+  backup_mounts  = local.has_backup ? { "/run/secrets/backup" = { secret = var.backup.secret.name } } : {}
 
-  from_mounts = var.from == null ? {} : { "/run/secrets/from" = { secret = try(var.from.secret, var.backup.secret) } }
+  from_mounts = var.from == null ? {} : { "/run/secrets/from" = { secret = try(var.from.secret.name, var.backup.secret.name) } }
   from_env = var.from == null ? {} : {
     FROM_REPOSITORY = try(trimsuffix(var.from.repository, "/"), "${local.repositories}/${var.from.backup_of}")
     FROM_TIME       = try(coalesce(var.from.at), "latest")

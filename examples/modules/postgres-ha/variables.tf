@@ -111,7 +111,7 @@ variable "adopt" {
 
 variable "backup" {
   description = "WAL archiving and base backups to S3: to and secret as for a volume, and optionally schedule, keep_days and accept_gaps_until. Default: no point-in-time recovery."
-  type        = map(string)
+  type        = any
   default     = null
   validation {
     condition     = var.backup == null ? true : length(setsubtract(keys(var.backup), ["to", "secret", "schedule", "keep_days", "accept_gaps_until"])) == 0
@@ -130,14 +130,14 @@ variable "backup" {
     error_message = "backup.accept_gaps_until must be a time such as 2027-01-31T12:00:00Z."
   }
   validation {
-    condition     = !can(regex("/", var.backup.secret))
-    error_message = "backup.secret must name a secret of the database's own namespace, because its pods read the key. Use a key of this team that is limited to <backup.to>/<namespace>/."
+    condition     = !can(var.backup.secret) || try(join(" ", keys(var.backup.secret)), "") == "name"
+    error_message = "backup.secret must be { name = NAME }, a secret of the database's own namespace, because its pods read the key. Use a key of this team that is limited to <backup.to>/<namespace>/."
   }
 }
 
 variable "from" {
   description = "The archive from which a new database is restored: backup_of, or repository and secret, and optionally the time at. database and user must be those of the original. Default: an empty database."
-  type        = map(string)
+  type        = any
   default     = null
   validation {
     condition = var.from == null ? true : contains(
@@ -154,8 +154,8 @@ variable "from" {
     error_message = "from.repository must look like s3:https://HOST/BUCKET/PREFIX/NAMESPACE/NAME."
   }
   validation {
-    condition     = !can(regex("/", var.from.secret))
-    error_message = "from.secret must name a secret of the database's own namespace, because its pods read the key."
+    condition     = !can(var.from.secret) || try(join(" ", keys(var.from.secret)), "") == "name"
+    error_message = "from.secret must be { name = NAME }, a secret of the database's own namespace, because its pods read the key."
   }
   validation {
     condition     = try(var.from.at, "latest") == "latest" || can(timeadd(var.from.at, "0s"))

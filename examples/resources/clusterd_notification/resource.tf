@@ -11,5 +11,5 @@ resource "clusterd_secret" "chat" {
 
 resource "clusterd_notification" "ops" {
   name = "ops"
-  url  = { secret = clusterd_secret.chat.id } # hooks/chat
+  url  = { secret = { namespace = clusterd_secret.chat.namespace, name = clusterd_secret.chat.name } }
 }

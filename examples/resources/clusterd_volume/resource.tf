@@ -44,7 +44,7 @@ resource "clusterd_volume" "orders" {
   size = "20Gi"
   backup = {
     to           = "s3:https://s3.example.com/backups/prod"
-    secret       = "backup"
+    secret       = { name = "backup" }
     restore_test = "0 4 * * 0"
   }
 

@@ -87,7 +87,7 @@ resource "clusterd_namespace" "default" {
 `, b.dir) + formatBenchDatabase("db", "192Mi", fmt.Sprintf(`node = "w1"
   backup = {
     to         = %q
-    secret     = "backup"
+    secret     = { name = "backup" }
     schedule   = "@yearly"
     keep       = { last = 2, hourly = 0, daily = 0, weekly = 0 }
     max_freeze = "1m"
@@ -366,7 +366,7 @@ resource "clusterd_volume" "files" {
   name                = "files"
   size                = "16Mi"
   deletion_protection = false
-  backup              = { to = %q, secret = "backup", max_freeze = "1m" }
+  backup              = { to = %q, secret = { name = "backup" }, max_freeze = "1m" }
 }
 
 resource "clusterd_job" "files" {
@@ -384,7 +384,7 @@ resource "clusterd_volume" "again" {
   name                = "again"
   size                = "16Mi"
   deletion_protection = false
-  from                = { repository = "%s/default/files", secret = "backup" }
+  from                = { repository = "%s/default/files", secret = { name = "backup" } }
 }
 
 resource "clusterd_job" "again" {

@@ -64,7 +64,7 @@ func TestNodePowerLoss(t *testing.T) {
 	(&backupTest{cluster: c.cluster, dir: t.TempDir()}).setPassword(t, "right")
 
 	formatOn := func(node string) string {
-		const attributes = "node = %q\nbackup = { to = %q, secret = \"backup\", schedule = \"@yearly\" }"
+		const attributes = "node = %q\nbackup = { to = %q, secret = { name = \"backup\" }, schedule = \"@yearly\" }"
 
 		hcl := formatBenchDatabase("db", "192Mi", fmt.Sprintf(attributes, node, s3.Location("prod")))
 

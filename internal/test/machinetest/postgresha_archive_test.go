@@ -118,7 +118,7 @@ func (c *haCluster) mustRestore(t *testing.T, at time.Time) {
 	c.must(t, "job", "run", "db-archive")
 
 	past := haDatabase{c.cluster, "past"}
-	hcl := past.format(fmt.Sprintf(`from = { repository = %q, secret = "backup", at = %q }`,
+	hcl := past.format(fmt.Sprintf(`from = { repository = %q, secret = { name = "backup" }, at = %q }`,
 		c.s3.Location("prod/default/db"), at.Format(time.RFC3339Nano)))
 
 	m := c.terraform(t, strings.Replace(hcl, "100m", "20m", 1)) // otherwise no node has room for the jobs

@@ -245,7 +245,7 @@ func TestPostgresModuleBackups(t *testing.T) {
 			name, testkit.Path("examples/modules/postgres"), attribute)
 	}
 
-	original := formatModule("db", fmt.Sprintf(`backup = { to = %q, secret = "backup" }`, s3.Location("volumes")))
+	original := formatModule("db", fmt.Sprintf(`backup = { to = %q, secret = { name = "backup" } }`, s3.Location("volumes")))
 	m := c.terraform(t, original)
 	m.apply(t)
 

@@ -252,7 +252,7 @@ func (s *storageBench) measureBackups(b *testing.B, cp time.Duration) {
 
 	s3 := s3test.StartAt(b, findOwnAddress(b, s.serverAddress(b, "s1")))
 	s.module.write(b, formatBenchDatabase("db", "4Gi", fmt.Sprintf(`node = "w2"
-  backup = { to = %q, secret = "backup", schedule = "@yearly" }`, s3.Location("bench"))))
+  backup = { to = %q, secret = { name = "backup" }, schedule = "@yearly" }`, s3.Location("bench"))))
 
 	isCopying := func(v *api.Volume) bool { return v.Status.Backup.Run.Step == api.StepCopying }
 	copied := s.measureStep(b, isCopying, func() {

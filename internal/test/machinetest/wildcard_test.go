@@ -28,7 +28,7 @@ resource "clusterd_network" "cluster" {
     directory      = %q
     ca_certificate = %q
     resolvers      = [%q]
-    dns            = { "wild.test" = { provider = "rfc2136", secret = clusterd_secret.dns.id } }
+    dns            = { "wild.test" = { provider = "rfc2136", secret = { namespace = clusterd_secret.dns.namespace, name = clusterd_secret.dns.name } } }
   }
 }
 

@@ -176,7 +176,7 @@ resource "clusterd_app" "web" {
 }
 
 locals {
-  backup = { to = var.backup_to, secret = clusterd_secret.backup.name, max_freeze = "30s" }
+  backup = { to = var.backup_to, secret = { name = clusterd_secret.backup.name }, max_freeze = "30s" }
 }
 `
 

@@ -33,7 +33,7 @@ func warnDNSSecrets(_ context.Context, run *dryRun, p *Plan) error {
 	for _, domain := range slices.Sorted(maps.Keys(zones)) {
 		zone := zones[domain]
 
-		ref := zone.SecretRef()
+		ref := zone.Secret.Resolve("")
 		if ref.Name == "" || !auth.CanRead(run.by, ref) {
 			continue
 		}
@@ -55,10 +55,10 @@ func warnDNSSecrets(_ context.Context, run *dryRun, p *Plan) error {
 		switch {
 		case secret == nil:
 			w.Reason = api.WarnMissingObject
-			w.Summary = "Secret " + api.MaskName(zone.Secret) + " does not exist yet"
+			w.Summary = "Secret " + api.MaskName(zone.Secret.String()) + " does not exist yet"
 		case len(missing) > 0:
 			w.Reason = api.WarnMissingKey
-			w.Summary = "Secret " + zone.Secret + " needs " + strings.Join(missing, " and ")
+			w.Summary = "Secret " + zone.Secret.String() + " needs " + strings.Join(missing, " and ")
 		default:
 			continue
 		}

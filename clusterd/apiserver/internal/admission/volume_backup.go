@@ -135,8 +135,8 @@ func AllowsRepository(allow api.Allow, repository string) bool {
 // AllowsSecret reports whether the volumes of a namespace may open a repository with a secret. granted is the backup
 // that the namespace declares. A secret of another namespace must be the one in granted, and opens only the
 // repositories <to>/<namespace>/<name>.
-func AllowsSecret(namespace string, granted *api.Backup, secret, repository string) bool {
-	if api.ResolveSecret(namespace, secret).Namespace == namespace {
+func AllowsSecret(namespace string, granted *api.Backup, secret api.SecretRef, repository string) bool {
+	if secret.Resolve(namespace).Namespace == namespace {
 		return true
 	}
 
@@ -257,9 +257,9 @@ func (p *Plan) warnFewerBackups(was, next *api.Backup) {
 }
 
 // warnReadableKeys adds a warning if the namespace of a team gets an S3 store whose keys the team can read. It warns
-// even if no other namespace uses that store yet, because one apply may create both. A secret in the form
-// namespace/name is a deliberate choice, and gets no warning. Neither does a preview namespace, which may not use that
-// form. The default namespace does not count as that of a team. was may be nil.
+// even if no other namespace uses that store yet, because one apply may create both. A secret with a
+// namespace is a deliberate choice, and gets no warning. Neither does a preview namespace, whose secret may have
+// none. The default namespace does not count as that of a team. was may be nil.
 func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
 	next := ns.Spec.Backup
 	if !next.IsEnabled() || ns.Meta.Name == api.DefaultNamespace || ns.Spec.PreviewOf != "" {
@@ -267,7 +267,7 @@ func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
 	}
 
 	isUnchanged := was.IsEnabled() && was.To == next.To && was.Secret == next.Secret
-	if isUnchanged || api.IsDirectoryRepository(next.To) || strings.Contains(next.Secret, "/") {
+	if isUnchanged || api.IsDirectoryRepository(next.To) || next.Secret.Namespace != "" {
 		return
 	}
 
@@ -276,7 +276,7 @@ func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
 		Path:    "spec.backup",
 		Summary: "Deployers of namespace " + ns.Meta.Name + " can read the keys of the backup store",
 		Message: fmt.Sprintf("They can read and delete all backups that these keys open, also those of other teams. "+
-			`Keep the secret in another namespace, as in secret = "platform/%[1]s". `+
-			`If the keys belong to this team alone, set secret = "%[2]s/%[1]s".`, next.Secret, ns.Meta.Name),
+			`Keep the secret in another namespace, as in secret = { namespace = "platform", name = %q }. `+
+			`If the keys belong to this team alone, set its namespace to %q.`, next.Secret.Name, ns.Meta.Name),
 	})
 }

@@ -63,8 +63,8 @@ func (v view) findLostSecrets(secrets map[api.Ref]bool) (faults []fault) {
 
 // listSecretUses returns at least the uses of the secrets of some namespaces.
 func (v view) listSecretUses(namespaces []string) (uses []secretUse) {
-	add := func(user api.Ref, secret, summary string, keys ...string) {
-		ref := api.ResolveSecret(user.Namespace, secret)
+	add := func(user api.Ref, secret api.SecretRef, summary string, keys ...string) {
+		ref := secret.Resolve(user.Namespace)
 		uses = append(uses, secretUse{user: user, secret: ref, keys: keys, summary: summary})
 	}
 
@@ -76,13 +76,13 @@ func (v view) listSecretUses(namespaces []string) (uses []secretUse) {
 		}
 
 		if driver := volume.Effective.Driver; driver != nil {
-			add(ref, driver.Secret, "could no longer be mounted")
+			add(ref, api.SecretRef{Name: driver.Secret}, "could no longer be mounted")
 		}
 	}
 
 	for _, app := range listUsers(v, api.Apps, namespaces...) {
 		ref := api.Apps.Ref(app.Meta.Namespace, app.Meta.Name)
-		add(ref, api.Deref(app.Effective.Driver).Secret, "could no longer mount volumes")
+		add(ref, api.SecretRef{Name: api.Deref(app.Effective.Driver).Secret}, "could no longer mount volumes")
 	}
 
 	for _, n := range list(v, api.Notifications, "") {

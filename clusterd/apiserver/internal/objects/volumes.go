@@ -184,7 +184,7 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 // repository says where the backups of a volume are.
 type repository struct {
 	location string
-	secret   string // name, or namespace/name
+	secret   api.SecretRef
 	volume   string // UID; empty if the volume no longer exists
 }
 
@@ -240,8 +240,10 @@ func findRepository(
 }
 
 // readBackupSecret returns the current values of those keys of a secret that restic may get.
-func (h *Handler) readBackupSecret(snap *state.Snapshot, v *api.Volume, name string) (map[string]string, error) {
-	ref := api.ResolveSecret(v.Meta.Namespace, name)
+func (h *Handler) readBackupSecret(
+	snap *state.Snapshot, v *api.Volume, name api.SecretRef,
+) (map[string]string, error) {
+	ref := name.Resolve(v.Meta.Namespace)
 
 	texts, exists, err := h.Keyring.ReadSecret(snap, ref.Namespace, ref.Name)
 	if err != nil {
@@ -249,7 +251,8 @@ func (h *Handler) readBackupSecret(snap *state.Snapshot, v *api.Volume, name str
 	}
 
 	if !exists {
-		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s does not exist: create it", api.MaskName(name))
+		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s does not exist: create it",
+api.MaskName(name.String()))
 	}
 
 	if texts[restic.PasswordKey] == "" {

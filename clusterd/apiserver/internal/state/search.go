@@ -80,11 +80,11 @@ func listTerms(k *Kind, typed api.Any) (names []string) {
 	add := func(t Term) { addIf(t.value != "", t) }
 
 	namespace := typed.GetMeta().Namespace
-	addSecret := func(name string) { addIf(name != "", UsersOf(api.ResolveSecret(namespace, name).Namespace)) }
+	addSecret := func(s api.SecretRef) { addIf(s.Name != "", UsersOf(s.Resolve(namespace).Namespace)) }
 
 	switch o := typed.(type) {
 	case *api.App:
-		addSecret(api.Deref(o.Effective.Driver).Secret)
+		addSecret(api.SecretRef{Name: api.Deref(o.Effective.Driver).Secret})
 		addIf(o.Effective.Metric() != nil, ScaledBy(namespace, api.MetricSource(o)))
 	case *api.Image:
 		addIf(o.Spec.Shared, SharedImages)
@@ -110,7 +110,7 @@ func listTerms(k *Kind, typed api.Any) (names []string) {
 		addIf(o.Effective.IsExternal(), ExternalServices)
 	case *api.Volume:
 		driver := api.Deref(o.Effective.Driver)
-		addSecret(driver.Secret)
+		addSecret(api.SecretRef{Name: driver.Secret})
 		addSecret(api.Deref(o.Effective.Backup).Secret)
 
 		// The user declares the handle of an existing CSI volume. For a new one, the driver reports it in the status.

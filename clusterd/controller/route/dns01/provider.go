@@ -44,7 +44,7 @@ func (c credentials) redact(err error) string {
 
 // readCredentials returns the current credentials of a zone. They are empty if it has no secret.
 func (s *Solver) readCredentials(ctx context.Context, zone api.ACMEZone) (credentials, error) {
-	secret := zone.SecretRef()
+	secret := zone.Secret
 	if secret.Name == "" {
 		return nil, nil
 	}
@@ -56,7 +56,7 @@ func (s *Solver) readCredentials(ctx context.Context, zone api.ACMEZone) (creden
 
 	if values == nil {
 		return nil, newError(api.ReasonDNSCredentialsInvalid, "secret %s for zone %s does not exist",
-			api.MaskName(zone.Secret), zone.Zone)
+			api.MaskName(zone.Secret.String()), zone.Zone)
 	}
 
 	c := credentials{}

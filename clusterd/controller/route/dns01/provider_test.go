@@ -59,7 +59,7 @@ func testProvider(t *testing.T, zone api.ACMEZone, client *http.Client, list fun
 	solver := NewSolver(store, hclog.NewNullLogger())
 	solver.http = client
 	zone.Zone = "shop.test"
-	zone.Secret = "platform/dns"
+	zone.Secret = api.SecretRef{Namespace: "platform", Name: "dns"}
 
 	newRecord := func(value string) routecert.DNSRecord {
 		return routecert.DNSRecord{Name: recordName, Value: value, Zone: zone, CreatedAt: api.Now()}

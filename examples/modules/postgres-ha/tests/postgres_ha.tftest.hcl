@@ -30,7 +30,7 @@ run "opens_only_postgres_and_metrics_to_clients" {
 run "restores_beside_the_original" {
   command = plan
   variables {
-    backup = { to = "s3:https://s3.example.com/backups/", secret = "backup", schedule = "@daily" }
+    backup = { to = "s3:https://s3.example.com/backups/", secret = { name = "backup" }, schedule = "@daily" }
     from   = { backup_of = "original", at = "2027-01-31T12:00:00Z" }
 
     placement = { spread = "rack" }
@@ -60,7 +60,7 @@ run "refuses_invalid_values" {
     user    = "postgres"
     storage = "512Mi"
     access  = { from = ["api:8008"] }
-    backup  = { to = "s3:http://s3.example.com/backups", secret = "backup" }
+    backup  = { to = "s3:http://s3.example.com/backups", secret = { name = "backup" } }
   }
   expect_failures = [var.image, var.user, var.storage, var.access, var.backup]
 }
@@ -68,7 +68,7 @@ run "refuses_invalid_values" {
 run "refuses_secrets_of_another_namespace" {
   command = plan
   variables {
-    backup = { to = "s3:https://s3.example.com/backups", secret = "platform/backup" }
+    backup = { to = "s3:https://s3.example.com/backups", secret = { namespace = "platform", name = "backup" } }
   }
   expect_failures = [var.backup]
 }
@@ -76,7 +76,7 @@ run "refuses_secrets_of_another_namespace" {
 run "refuses_a_time_without_a_zone" {
   command = plan
   variables {
-    from = { repository = "s3:https://s3.example.com/backups/shop/db", secret = "backup", at = "2027-01-31 12:00" }
+    from = { repository = "s3:https://s3.example.com/backups/shop/db", secret = { name = "backup" }, at = "2027-01-31 12:00" }
   }
   expect_failures = [var.from]
 }
@@ -85,7 +85,7 @@ run "refuses_unknown_keys" {
   command = plan
   variables {
     access = { too = ["api"] }
-    backup = { to = "s3:https://s3.example.com/backups", secret = "backup", keep = 7 }
+    backup = { to = "s3:https://s3.example.com/backups", secret = { name = "backup" }, keep = 7 }
   }
   expect_failures = [var.access, var.backup]
 }

@@ -63,7 +63,7 @@ run "adds_a_restore_test_to_backups" {
   command = plan
   variables {
     storage = "2Gi"
-    backup  = { to = "s3:https://s3.example.com/backups", secret = "module-db", restore_test = "@daily" }
+    backup  = { to = "s3:https://s3.example.com/backups", secret = { name = "module-db" }, restore_test = "@daily" }
   }
   assert {
     condition     = clusterd_volume.this.backup.restore_test == "@daily" && clusterd_volume.this.backup.check.image == var.image

@@ -3,5 +3,5 @@ module "db" {
   source = "../.."
   name   = "module-db"
   image  = "postgres-ha:17"
-  backup = sensitive({ to = "s3:https://s3.example.com/backups", secret = "backup" })
+  backup = sensitive({ to = "s3:https://s3.example.com/backups", secret = { name = "backup" } })
 }

@@ -44,7 +44,7 @@ resource "clusterd_namespace" "team" {
   name     = each.key
   quota    = { cpu = "1", memory = "4Gi", replicas = 40, storage = "2Gi" }
   allow    = { hosts = ["*.${each.key}.test"] }
-  backup   = { to = var.repository, secret = clusterd_secret.backup.id, schedule = "*/4 * * * *" }
+  backup   = { to = var.repository, secret = { namespace = clusterd_secret.backup.namespace, name = clusterd_secret.backup.name }, schedule = "*/4 * * * *" }
 }
 
 # Its volume follows drains.
