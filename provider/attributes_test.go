@@ -86,7 +86,7 @@ var podTemplates = []string{
 	`{"health": ` + buildHealthChecks(3) + `}`,
 	`{"health": {"from_image": true}, "sidecars": {"log": {"image": "vector:1", "health": {"from_image": true}}}}`,
 	`{"ports": {"http": 80, "dns": "53/udp"}}`,
-	`{"init": {"first": {"image": "setup:1", ` + containerAttributes + `}, "then": {}}}`,
+	`{"init": [{"name": "first", "image": "setup:1", ` + containerAttributes + `}, {"name": "then"}]}`,
 	`{"sidecars": {"log": {"image": "vector:1", "init_process": true, "ports": {"metrics": 9100}, "health": ` +
 		buildHealthChecks(0) + `, ` + containerAttributes + `}}}`,
 	`{"sidecars": {"log": {"image": "vector:1", "health": ` + buildHealthChecks(1) +
@@ -191,7 +191,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"replicas": null, "per_node": true}`,
 			`{"driver": {"name": "ebs", "socket": "/run/csi/csi.sock", "role": "controller", "secret": "db", "parameters": {"type": "gp3"}}}`,
 			`{"stateful": {"on_isolation": "keep", "order": "parallel"}, "mounts": {"/data": {"volume": "data", "size": "64Mi"}},
-				"init": {"first": {"mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}, "sidecars": {"log": {"image": "log:1", "mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}}`,
+				"init": [{"name": "first", "mounts": {"/data": {"volume": "data", "size": "64Mi"}}}], "sidecars": {"log": {"image": "log:1", "mounts": {"/data": {"volume": "data", "size": "64Mi"}}}}}`,
 			buildPrimaryCheck(0),
 			buildPrimaryCheck(1),
 			buildPrimaryCheck(2),
@@ -200,7 +200,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"update": {"max_parallel": "50%", "surge": "25%", "healthy_for": "0s"}}`,
 			`{"update": {"strategy": "rolling", "canary": 1, "auto_promote": "1s", "healthy_for": "0s"}}`,
 			`{"env": {"TEXT": "żółć 🦀 \"${x}\" %{y}\n  indented\n", "EMPTY": ""}, "args": ["", " a "], "cpu": "0.250", "memory": "67108864", "stop": {"grace_period": "0m1.5s"}}`,
-			`{"env": {}, "args": [], "command": [], "labels": {}, "ports": {}, "sidecars": {}, "init": {}, "placement": {"require": {}}, "files": {}, "mounts": {}, "stop": {}, "restart": {}}`,
+			`{"env": {}, "args": [], "command": [], "labels": {}, "ports": {}, "sidecars": {}, "init": [], "placement": {"require": {}}, "files": {}, "mounts": {}, "stop": {}, "restart": {}}`,
 			`{"deletion_protection": true}`,
 		}, podTemplates...), terraformOptions...),
 		equivalent: [][2]string{

@@ -44,9 +44,15 @@ func (w *attributeTest) buildConfig(change string) attrs {
 	return out
 }
 
-// recordCovered records which attributes a value sets. All keys of a map count as the same attribute.
+// recordCovered records which attributes a value sets. All entries of a map or list count as the same attribute.
 func (w *attributeTest) recordCovered(at string, v any) {
 	w.covered[at] = true
+
+	list, _ := v.([]any)
+	for _, e := range list {
+		w.recordCovered(at+".*", e)
+	}
+
 	if m, ok := v.(map[string]any); ok {
 		for k, e := range m {
 			w.recordCovered(at+"."+k, e)
@@ -78,7 +84,7 @@ func listLeaves(at string, t reflect.Type) (out []string) {
 	}
 
 	switch {
-	case t.Kind() == reflect.Map && t.Elem().Kind() == reflect.Struct:
+	case (t.Kind() == reflect.Map || t.Kind() == reflect.Slice) && t.Elem().Kind() == reflect.Struct:
 		return listLeaves(at+".*", t.Elem())
 	case t.Kind() != reflect.Struct, t == reflect.TypeFor[time.Time]():
 		return []string{at}

@@ -126,8 +126,9 @@ var apps = rapid.Custom(func(t *rapid.T) *api.App {
 
 	if maybe("init") {
 		c := container()
-		a.Spec.Init = map[string]api.Init{
-			"first": {
+		a.Spec.Init = []api.Init{
+			{
+				Name:   "first",
 				Image:  pick("first", "", "setup"),
 				CPU:    c.CPU,
 				Memory: c.Memory,

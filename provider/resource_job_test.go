@@ -116,7 +116,7 @@ func jobAllAttributes(t *testing.T, c *cluster, ns string) scenario {
   cpu         = "50m"
   memory      = "32Mi"
   labels      = { team = "shop" }
-  init        = { first = { command = ["/init"], image = "exit-0:1" } }
+  init        = [{ name = "first", command = ["/init"], image = "exit-0:1" }]
   sidecars    = { log = { image = "vector:1" } }
   placement   = { prefer = { disk = "ssd" }, priority = 10 }
   stop        = { grace_period = "1s" }

@@ -32,7 +32,7 @@ resource "clusterd_volume" "data" {
 resource "clusterd_app" "report" {
   name   = "report"
   image  = "shop/report:1"
-  init   = { prepare = { image = "shop/api:1" } }
+  init   = [{ name = "prepare", image = "shop/api:1" }]
   ports  = { http = 80 }
   health = { http = "/" }
   mounts = { "/data" = { volume = clusterd_volume.data.name } }

@@ -286,9 +286,9 @@ resource "clusterd_app" "ignored" {
   name     = "ignored"
   image    = "nginx:1"
   replicas = 0
-  init     = tomap({ i = { env = tomap({ A = "a" }) } })
+  init     = tolist([{ name = "i", env = tomap({ A = "a" }) }])
   stop     = tomap({ signal = "SIGINT" })
-  lifecycle { ignore_changes = [init["i"].env["A"], stop] }
+  lifecycle { ignore_changes = [init[0].env["A"], stop] }
 }
 import {
   to = clusterd_app.imported
@@ -298,7 +298,7 @@ resource "clusterd_app" "imported" {
   name     = "imported"
   image    = "nginx:1"
   replicas = 0
-  init     = tomap({ i = { env = { A = var.secret } } })
+  init     = [{ name = "i", env = tomap({ A = var.secret }) }]
 }
 `
 
@@ -310,7 +310,7 @@ func testValuesAfterDrift(t *testing.T, c *cluster) {
 	imported := &api.App{Meta: api.Meta{Namespace: ns, Name: "imported"}}
 	imported.Spec.Image = "nginx:1"
 	imported.Spec.Replicas = new(0)
-	imported.Spec.Init = map[string]api.Init{"i": {Program: api.Program{Env: map[string]string{"A": "hunter2"}}}}
+	imported.Spec.Init = []api.Init{{Name: "i", Program: api.Program{Env: map[string]string{"A": "hunter2"}}}}
 
 	if _, err := client.Of(c.Client(), api.Apps).Create(t.Context(), imported); err != nil {
 		t.Fatal(err)
@@ -335,7 +335,7 @@ func testValuesAfterDrift(t *testing.T, c *cluster) {
 	}
 
 	c.writeApp(t, ns, "ignored", func(a *api.App) {
-		a.Spec.Init["i"].Env["A"] = "b"
+		a.Spec.Init[0].Env["A"] = "b"
 		a.Spec.Stop.PreStop = []string{"true"}
 	})
 	c.awaitRollouts(t, ns)

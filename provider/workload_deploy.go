@@ -71,9 +71,8 @@ func mergeDeployedImages[O api.Any](planned, was, now O) (mergedPlanned, mergedW
 
 // setImage sets the image of a container that the template has.
 func setImage(t *api.PodTemplate, container, image string) {
-	if c, ok := t.Init[container]; ok {
-		c.Image = image
-		t.Init[container] = c
+	if i := t.FindInit(container); i >= 0 {
+		t.Init[i].Image = image
 	} else if c, ok := t.Sidecars[container]; ok {
 		c.Image = image
 		t.Sidecars[container] = c

@@ -106,10 +106,13 @@ func planDigests[O api.Any](ctx context.Context, r *kindResource[O], c change[O]
 // hasKnownImages reports whether the plan knows all containers, their images, and whether these get digests.
 func hasKnownImages(plan hcl.Attributes) bool {
 	values := []tftypes.Value{plan["image"], plan["pull"], plan["init"], plan["sidecars"]}
-	for _, field := range []string{"init", "sidecars"} {
-		for _, container := range hcl.GetAttributes(plan[field]) {
-			values = append(values, container, hcl.GetAttributes(container)["image"])
-		}
+	for _, container := range hcl.GetAttributes(plan["sidecars"]) {
+		values = append(values, container, hcl.GetAttributes(container)["image"])
+	}
+
+	for _, container := range hcl.GetElements(plan["init"]) {
+		attributes := hcl.GetAttributes(container)
+		values = append(values, container, attributes["name"], attributes["image"])
 	}
 
 	return !slices.ContainsFunc(values, func(v tftypes.Value) bool { return !v.IsKnown() })

@@ -47,7 +47,7 @@ func TestQuotaLimitsTheMemoryOfNewPods(t *testing.T) {
 
 		app := newSizedApp("shop", "web", 1, "")
 		app.Spec.Sidecars = map[string]api.Container{"log": {Image: "log:1"}}
-		app.Spec.Init = map[string]api.Init{"migrate": {}}
+		app.Spec.Init = []api.Init{{Name: "migrate"}}
 		stored := must(apps.Create(t.Context(), app))(t)
 
 		checkNewPod := func(name string, want int64) {
@@ -236,7 +236,7 @@ func TestErrorsOfHostileSpecsAreSmall(t *testing.T) {
 			"unknown fields": `{` + strings.Join(variables, ",") + `}`,
 			"invalid values": `{"env": {` + strings.Join(variables, ",") + `}}`,
 		} {
-			body := `{"spec": {"image": "a:1", "init": {"` + key + `": ` + container + `}}}`
+			body := `{"spec": {"image": "a:1", "sidecars": {"` + key + `": ` + container + `}}}`
 
 			code, got := call(s, ann, "PUT", "/v1/namespaces/default/jobs/a", body)
 			if code != int(api.Invalid) || len(got) > 256<<10 {
@@ -277,13 +277,11 @@ func TestIntentsAreBounded(t *testing.T) {
 
 func TestContainersOfAPodAreBounded(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-		var containers []string
-		for i := range 17 {
-			containers = append(containers, fmt.Sprintf(`"c%d": {"image": "a:1"}`, i))
-		}
-
-		for _, field := range []string{"init", "sidecars"} {
-			body := `{"spec": {"image": "a:1", "` + field + `": {` + strings.Join(containers, ",") + `}}}`
+		for _, containers := range []string{
+			`"init": [` + repeatEntry(17, `{"name": "c#"}`) + `]`,
+			`"sidecars": {` + repeatEntry(17, `"c#": {"image": "a:1"}`) + `}`,
+		} {
+			body := `{"spec": {"image": "a:1", ` + containers + `}}`
 			wantResponse(t, s, ann, "PUT", "/v1/namespaces/default/apps/a", body, 422, "at most 16 containers, got 17")
 		}
 	})

@@ -35,7 +35,7 @@ func TestMultipliedLimitsAreRefused(t *testing.T) {
 		put(t, s, base+"secrets/s", `{"spec":{"data":{"k":"`+strings.Repeat("x", 100_000)+`"}}}`, 201)
 
 		for want, spec := range map[string]string{
-			"at most 1200, got 2103":            `"init":{` + repeatEntry(3, `"c#":{`+args+`}`) + `}`,
+			"at most 1200, got 2103":            `"init":[` + repeatEntry(3, `{"name":"c#",`+args+`}`) + `]`,
 			"keys must have at most 1024 bytes": `"files":{"` + strings.Repeat("/a", 513) + `":{}}`,
 			"at most 131072, got 132003":        `"args":["` + strings.Repeat("<", 22_000) + `"]`,
 			"each pod has a copy of the spec":   `"replicas":10000,` + args,

@@ -66,6 +66,8 @@ var fieldClasses = map[string]fieldClass{
 	"Health.timeout grace_period threshold":       harmless("it decides only about the pod's own health"),
 	"Check.timeout threshold":                     harmless("it decides only about the pod's own health"),
 
+	"Container.name": harmless("it names an init container within its pod"),
+
 	"File.content":       charged(api.QuotaObjectBytes, "container", `"files": {"/a": {"content": "`+bulk+`"}}`),
 	"File.config secret": bounded("a config or secret of the same namespace has at most 512Ki"),
 	"File.mode":          harmless("it has no setuid bit"),
@@ -76,7 +78,7 @@ var fieldClasses = map[string]fieldClass{
 	"Mount.host":                 needsAllow("host_paths", "container", `"mounts": {"/h": {"host": "/srv"}}`),
 	"Mount.config secret":        bounded("a config or secret of the same namespace has at most 512Ki and 1000 keys"),
 	"Mount.name":                 harmless("it shares scratch space only within the pod"),
-	"Mount.memory":               bounded("its files count towards the pod's memory limit"),
+	"Mount.in_memory":            bounded("its files count towards the pod's memory limit"),
 	"Mount.path":                 harmless("it follows no link, so it stays inside the volume"),
 	"Mount.from_image":           bounded("the size of the volume"),
 	"Mount.read_only owner mode": harmless("it changes only the team's own storage"),
@@ -124,9 +126,9 @@ var fieldClasses = map[string]fieldClass{
 	"AppSpec.per_node":            charged(api.QuotaCPU, "app", `"per_node": true, "cpu": "3"`),
 	"AppSpec.deletion_protection": harmless("it keeps only the team's own object"),
 	"Scale.max":                   charged(api.QuotaReplicas, "app", `"scale": {"max": 5, "cpu_percent": 50}`),
-	"Scale.min cpu memory requests idle down_window up_window": bounded("scale.max is charged"),
-	"ScaleMetric.app name labels per_pod":                      bounded("a node limits the scrapes of each namespace"),
-	"Stateful.on_isolation order":                              harmless("it decides only about the team's own pods"),
+	"Scale.min cpu_percent memory_percent requests idle down_window up_window": bounded("scale.max is charged"),
+	"ScaleMetric.app name labels per_pod":                                      bounded("a node limits the scrapes of each namespace"),
+	"Stateful.on_isolation order":                                              harmless("it decides only about the team's own pods"),
 
 	"Update.surge":  charged(api.QuotaReplicas, "app", `"update": {"surge": 5}`),
 	"Update.canary": charged(api.QuotaReplicas, "app", `"replicas": 3, "update": {"canary": 3}`),
@@ -215,7 +217,7 @@ var fieldClasses = map[string]fieldClass{
 	"RouteSpec.delegated_by": harmless("the route gets only the requests that another one delegates to it"),
 
 	"RouteAuth.service port path": bounded("a service of another namespace must permit it with auth_for"),
-	"RouteAuth.basic": bounded(
+	"RouteAuth.basic_secret": bounded(
 		"bcrypt gets a share of each edge's CPU, for which namespaces take turns",
 	),
 	"RouteAuth.sign_in headers none": harmless("it changes only messages of the route"),
@@ -307,7 +309,7 @@ var (
 		"container": {
 			probeApp,
 			probeJob,
-			{"init", probeImage, `{` + probeImage + `, "init": {"first": %s}}`, tryWrite(api.Apps)},
+			{"init", probeImage + `, "name": "first"`, `{` + probeImage + `, "init": [%s]}`, tryWrite(api.Apps)},
 			{"sidecar", probeImage, `{` + probeImage + `, "sidecars": {"log": %s}}`, tryWrite(api.Jobs)},
 		},
 		"pod":     {probeApp, probeJob},

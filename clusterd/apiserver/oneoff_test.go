@@ -22,7 +22,7 @@ func TestOneOffPodsAreAdmitted(t *testing.T) {
 			"mounts":{"/d":{"volume":"data","size":"64Mi","owner":"9"}}}}`, 201)
 		put(t, s, shop+"/apps/web", `{"spec":{"image":"a:1","ports":{"http":"80"},"health":{"http":"/"},
 			"secrets":{"URL":"db/url"},"access":{"to":[]},"mounts":{"/o":{"volume":"own"},"/s":{"volume":"shared"}},
-			"init":{"chown":{"mounts":{"/o":{"volume":"own"}}}},"sidecars":{"proxy":{"image":"p:1"}}}}`, 201)
+			"init":[{"name":"chown","mounts":{"/o":{"volume":"own"}}}],"sidecars":{"proxy":{"image":"p:1"}}}}`, 201)
 
 		team := newBearer(t, s, "shop/deployer")
 		run := func(b bearer, of, options string, code int, text string) string {

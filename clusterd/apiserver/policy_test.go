@@ -49,8 +49,8 @@ func TestPodSecurity(t *testing.T) {
 				`{"privileged":true}`,
 			},
 			{
-				`"init":{"log":{"mounts":{"/logs":{"host":"/var/logs"}}}}`,
-				`spec.init.log.mounts[\"/logs\"].host`,
+				`"init":[{"name":"log","mounts":{"/logs":{"host":"/var/logs"}}}]`,
+				`spec.init[0].mounts[\"/logs\"].host`,
 				`{"host_paths":["/var/logs"]}`,
 			},
 		} {

@@ -37,7 +37,7 @@ func TestAllowedRegistries(t *testing.T) {
 		} {
 			for field, spec := range map[string]string{
 				"spec.image":              `{"image":%q}`,
-				"spec.init.first.image":   `{"image":"web:1","init":{"first":{"image":%q}}}`,
+				"spec.init[0].image":      `{"image":"web:1","init":[{"name":"first","image":%q}]}`,
 				"spec.sidecars.log.image": `{"image":"web:1","sidecars":{"log":{"image":%q}}}`,
 			} {
 				for _, request := range []string{"POST apps/web/plan", "PUT apps/web?dry_run=true", "PUT jobs/once"} {

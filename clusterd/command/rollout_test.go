@@ -27,7 +27,7 @@ func testTop(t *testing.T, c *testcluster.Cluster) {
 
 	a.Spec.Image = "uses-300:1"
 	a.Spec.CPU = "600m"
-	a.Spec.Init = map[string]api.Init{"migrate": {Image: "migrate", CPU: "900m", Memory: "256Mi"}} // must not count
+	a.Spec.Init = []api.Init{{Name: "migrate", Image: "migrate", CPU: "900m", Memory: "256Mi"}} // must not count
 	a.Spec.Memory = "128Mi"
 	a.Spec.Update = quickUpdate
 

@@ -208,7 +208,7 @@ func runChaos(tc *testCluster, rng *rand.Rand) {
 			extra := []string{
 				``,
 				`,"placement":{"spread":"zone","max_skew":1}`,
-				`,"placement":{"priority":80},"init":{"migrate":{"image":"migrate","cpu":"120m","memory":"16Mi"}}`,
+				`,"placement":{"priority":80},"init":[{"name":"migrate","image":"migrate","cpu":"120m","memory":"16Mi"}]`,
 			}[rng.IntN(3)]
 
 			return fmt.Sprintf(

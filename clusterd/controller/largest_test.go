@@ -67,7 +67,7 @@ var fillers = map[string]filler{
 	"Security.Add":              {entry: `"NET_RAW"`},
 	"Security.Drop":             {entry: `"CHOWN"`},
 	"Security.Devices":          {entry: `"/dev/fuse"`},
-	"PodTemplate.Init":          {entry: `"i#":{"image":"good:1"}`},
+	"PodTemplate.Init":          {entry: `{"name":"i#","image":"good:1"}`},
 	"PodTemplate.Sidecars":      {entry: `"a#":{"image":"good:1","cpu":"1m","memory":"4Mi"}`},
 	"PodTemplate.Sysctls":       {entry: `"net.ipv4.a#":"1"`},
 	"PodTemplate.Devices":       {entry: `"a.test/a#":1`},
@@ -174,7 +174,7 @@ func listCollections(t reflect.Type, at collection) (all []collection) {
 		}
 	case reflect.Slice:
 		at.filler = cmp.Or(fillers[at.field], filler{entry: anyList})
-		below := collection{field: at.field + ".*", path: at.path} // fill does not support them, so their tests fail
+		below := collection{field: at.field + ".*", path: slices.Concat(at.path, []string{firstEntry}), parents: at.fill(1)}
 		all = append(listCollections(t.Elem(), below), at)
 	case reflect.Map:
 		at.filler = cmp.Or(fillers[at.field], filler{entry: anyMap})
@@ -230,9 +230,16 @@ func buildObject(t *testing.T, k api.Info, parts []string) string {
 	return string(body)
 }
 
+// firstEntry is the element of a path that stands for the first object of a list.
+const firstEntry = "[0]"
+
 func mergeAttributes(to, from map[string]any) {
 	for name, value := range from {
 		existing, hasObject := to[name].(map[string]any)
+		if list, isList := to[name].([]any); isList && len(list) > 0 {
+			existing, hasObject = map[string]any{firstEntry: list[0]}, true
+		}
+
 		if object, isObject := value.(map[string]any); isObject && hasObject {
 			mergeAttributes(existing, object)
 		} else {

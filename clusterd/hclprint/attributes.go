@@ -161,9 +161,13 @@ func (p *printer) linkPod(namespace string, template object) {
 	template.replace("pull_secret", func(name string) any { return p.linkName(api.Secrets.Ref(namespace, name)) })
 	p.linkContainer(namespace, template)
 
-	for _, kind := range []string{"init", "sidecars"} {
-		for _, container := range template.get(kind) {
-			p.linkContainer(namespace, container.value.(object))
+	for _, container := range template.get("sidecars") {
+		p.linkContainer(namespace, container.value.(object))
+	}
+
+	if i := template.index("init"); i >= 0 {
+		for _, container := range template[i].value.(list) {
+			p.linkContainer(namespace, container.(object))
 		}
 	}
 }

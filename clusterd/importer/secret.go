@@ -291,10 +291,10 @@ func eachContainer(o api.Any, visit func(*api.Container)) {
 
 	visit(&template.Container)
 
-	for _, name := range SortedKeys(template.Init) {
-		c := api.Container(template.Init[name])
+	for i, init := range template.Init {
+		c := init.Container()
 		visit(&c)
-		template.Init[name] = api.Init(c)
+		template.Init[i] = api.NewInit(init.Name, c)
 	}
 
 	for _, name := range SortedKeys(template.Sidecars) {

@@ -80,7 +80,7 @@ func (t PodTemplate) sumMemoryLimits() int64 {
 	}
 
 	for _, c := range t.Init {
-		limit = max(limit, limitOf(Container(c)))
+		limit = max(limit, limitOf(c.Container()))
 	}
 
 	return limit

@@ -178,7 +178,7 @@ func TestMountOwner(t *testing.T) {
 			pod := PodTemplate{
 				Container: tc.main,
 				Sidecars:  map[string]Container{"sidecar": tc.sidecar},
-				Init:      map[string]Init{"init": Init(tc.init)},
+				Init:      []Init{NewInit("init", tc.init)},
 			}
 			var got []string
 			for _, name := range []string{"main", "sidecar", "init"} {

@@ -10,10 +10,12 @@ import (
 
 func TestContainerValidation(t *testing.T) {
 	for _, tc := range []struct{ attrs, want string }{
-		{`"working_dir": "/", "init": {"first": {"working_dir": "/srv/app"}}`, ""},
+		{`"working_dir": "/", "init": [{"name": "first", "working_dir": "/srv/app"}]`, ""},
 		{`"working_dir": "app"`, `working_dir: "app" is not valid`},
 		{`"working_dir": "/proc/self/fd/7"`, "working_dir: /proc/self/fd/7 is reserved"},
-		{`"init": {"first": {"working_dir": "/a\u0000"}}`, "init.first.working_dir: must be one line"},
+		{`"init": [{"name": "first", "working_dir": "/a\u0000"}]`, "init[0].working_dir: must be one line"},
+		{`"init": [{"name": "a"}, {"name": "a"}]`, "init[1].name: another container"},
+		{`"init": [{}]`, "init[0].name: required"},
 
 		{`"health": {"http": "/", "https": true, "headers": {"Host": "shop.test"}}`, ""},
 		{`"health": {"tcp": true, "https": true}`, "health.https: requires http"},
@@ -101,7 +103,7 @@ func TestOnlyStatefulAppsCreateVolumes(t *testing.T) {
 
 	for container, attrs := range map[string]string{
 		"":            mounts,
-		"init.a.":     `"init": {"a": {` + mounts + `}}`,
+		"init[0].":    `"init": [{"name": "a", ` + mounts + `}]`,
 		"sidecars.a.": `"sidecars": {"a": {"image": "a", ` + mounts + `}}`,
 	} {
 		for _, spec := range []interface{ Validate() error }{&AppSpec{}, &JobSpec{}} {

@@ -234,8 +234,8 @@ func (t PodTemplate) validateVersions() error {
 func (t PodTemplate) ContentUses() []ContentUse {
 	uses := t.appendContentUses(nil, "")
 
-	for _, name := range sortedKeys(t.Init) {
-		uses = Container(t.Init[name]).appendContentUses(uses, "init."+keyPath(name))
+	for i, c := range t.Init {
+		uses = c.Container().appendContentUses(uses, InitPath(i))
 	}
 
 	for _, name := range sortedKeys(t.Sidecars) {

@@ -63,13 +63,12 @@ func (t PodTemplate) Images() map[string]string {
 func (t PodTemplate) OnlyImages() PodTemplate {
 	only := PodTemplate{
 		Container:  Container{Image: t.Image},
-		Init:       map[string]Init{},
 		Sidecars:   map[string]Container{},
 		Pull:       t.Pull,
 		PullSecret: t.PullSecret,
 	}
-	for name, c := range t.Init {
-		only.Init[name] = Init{Image: c.Image}
+	for _, c := range t.Init {
+		only.Init = append(only.Init, Init{Name: c.Name, Image: c.Image})
 	}
 
 	for name, c := range t.Sidecars {
@@ -85,10 +84,10 @@ type ImagePath struct{ Path, Reference string }
 // ImagePaths returns the image references of a declared template, the main container's first.
 func (t PodTemplate) ImagePaths() []ImagePath {
 	paths := []ImagePath{{"image", t.Image}}
-	for _, name := range sortedKeys(t.Init) {
+	for i, c := range t.Init {
 		// An init container without an image uses that of the main container, so it has no field to list.
-		if ref := t.Init[name].Image; ref != "" {
-			paths = append(paths, ImagePath{"init." + keyPath(name) + ".image", ref})
+		if c.Image != "" {
+			paths = append(paths, ImagePath{InitPath(i) + ".image", c.Image})
 		}
 	}
 
@@ -111,11 +110,10 @@ func (t PodTemplate) Pinned(images map[string]string) PodTemplate {
 	}
 
 	t.Image = pin(t.Image)
-	t.Init = maps.Clone(t.Init)
+	t.Init = slices.Clone(t.Init)
 	t.Sidecars = maps.Clone(t.Sidecars)
-	for name, c := range t.Init {
-		c.Image = pin(c.Image)
-		t.Init[name] = c
+	for i, c := range t.Init {
+		t.Init[i].Image = pin(c.Image)
 	}
 
 	for name, c := range t.Sidecars {

@@ -25,7 +25,7 @@ func drawTemplate(t *rapid.T) PodTemplate {
 	})
 	p := PodTemplate{
 		Container: Container{Image: ref.Draw(t, "main")},
-		Init:      map[string]Init{},
+		Init:      []Init{},
 		Sidecars:  map[string]Container{},
 	}
 	for i := range rapid.IntRange(0, 2).Draw(t, "init") {
@@ -34,7 +34,7 @@ func drawTemplate(t *rapid.T) PodTemplate {
 			image = ref.Draw(t, "init image")
 		}
 
-		p.Init[fmt.Sprintf("i%d", i)] = Init{Image: image}
+		p.Init = append(p.Init, Init{Name: fmt.Sprintf("i%d", i), Image: image})
 	}
 
 	for i := range rapid.IntRange(0, 2).Draw(t, "sidecars") {
@@ -102,7 +102,7 @@ func TestPinned(t *testing.T) {
 func TestFloatingWithPullAlways(t *testing.T) {
 	p := PodTemplate{
 		Container: Container{Image: "nginx:1"},
-		Init:      map[string]Init{"a": {}},
+		Init:      []Init{{Name: "a"}},
 		Sidecars:  map[string]Container{"log": {Image: "log"}},
 	}.withDefaults()
 	if got := p.Floating(); !slices.Equal(got, []string{"log", "nginx:1"}) {

@@ -228,7 +228,7 @@ func (s JobSpec) In(d *Defaults) JobSpec {
 }
 
 // withNamespaceDefaults returns the template with the namespace's defaults for containers without
-// cpu or memory. It changes the maps of t.
+// cpu or memory. It changes the containers of t.
 func (t PodTemplate) withNamespaceDefaults(d *Defaults) PodTemplate {
 	if d == nil {
 		return t
@@ -246,9 +246,8 @@ func (t PodTemplate) withNamespaceDefaults(d *Defaults) PodTemplate {
 		t.Sidecars[name] = c
 	}
 
-	for name, c := range t.Init {
-		fill(&c.CPU, &c.Memory)
-		t.Init[name] = c
+	for i := range t.Init {
+		fill(&t.Init[i].CPU, &t.Init[i].Memory)
 	}
 
 	return t

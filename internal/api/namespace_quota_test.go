@@ -86,7 +86,7 @@ func TestScratchIsChargedOnce(t *testing.T) {
 
 	pod := PodTemplate{
 		Container: Container{ContainerSettings: ContainerSettings{Mounts: mounts}},
-		Init:      map[string]Init{"first": {ContainerSettings: ContainerSettings{Mounts: mounts}}},
+		Init:      []Init{{Name: "first", ContainerSettings: ContainerSettings{Mounts: mounts}}},
 	}
 	if got := pod.ChargePod()[QuotaStorage]; got != 3<<20 {
 		t.Errorf("got %s of storage, want 3Mi", Size(got))
@@ -107,12 +107,12 @@ func TestPodMemoryLimit(t *testing.T) {
 
 	s.Memory = "64Mi"
 	s.Sidecars = map[string]Container{"log": {Memory: "1Mi", Limits: &Limits{Memory: "32Mi"}}}
-	s.Init = map[string]Init{"prepare": {Memory: "80Mi"}}
+	s.Init = []Init{{Name: "prepare", Memory: "80Mi"}}
 	if got := s.MemoryLimit(); got != 96<<20 {
 		t.Errorf("got %d, want 96 MiB", got)
 	}
 
-	s.Init["prepare"] = Init{Memory: "1Gi"}
+	s.Init[0].Memory = "1Gi"
 	if got := s.MemoryLimit(); got != 1<<30 {
 		t.Errorf("with a large init container: got %d, want 1 GiB", got)
 	}

@@ -245,7 +245,7 @@ func readyColumn(p *Pod) string {
 	ready := 0
 	all := 0
 	for name, c := range p.Status.Containers {
-		if _, init := p.Spec.Init[name]; init {
+		if p.Spec.IsInit(name) {
 			continue
 		}
 

@@ -154,8 +154,8 @@ func (t PodTemplate) MeasureFiles(footprints map[string]Footprint) FileUse {
 
 	measureContainer("", t.Container)
 
-	for name, c := range t.Init {
-		measureContainer("init."+name+".", Container(c))
+	for i, c := range t.Init {
+		measureContainer(InitPath(i)+".", c.Container())
 	}
 
 	for name, c := range t.Sidecars {

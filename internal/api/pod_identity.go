@@ -92,8 +92,8 @@ func (t PodTemplate) validateIdentities() error {
 
 	errs.Add("", t.Container.checkIdentityDir())
 
-	for _, name := range sortedKeys(t.Init) {
-		errs.Add(FieldPath("init", name), Container(t.Init[name]).checkIdentityDir())
+	for i, c := range t.Init {
+		errs.Add(InitPath(i), c.Container().checkIdentityDir())
 	}
 
 	for _, name := range sortedKeys(t.Sidecars) {

@@ -44,9 +44,9 @@ func TestValidateIdentities(t *testing.T) {
 		},
 		"file above the directory": {
 			func(p *PodTemplate) {
-				p.Init = map[string]Init{"a": {ContainerSettings: ContainerSettings{Files: map[string]File{"/run/clusterd": {}}}}}
+				p.Init = []Init{{Name: "a", ContainerSettings: ContainerSettings{Files: map[string]File{"/run/clusterd": {}}}}}
 			},
-			`init.a.files["/run/clusterd"]`,
+			`init[0].files["/run/clusterd"]`,
 		},
 		"mount at the directory": {
 			func(p *PodTemplate) { p.Mounts = map[string]Mount{IdentityDir: {Scratch: "1Mi"}} },

@@ -106,15 +106,15 @@ func TestUlimits(t *testing.T) {
 					},
 				},
 			},
-			Init: map[string]Init{
-				"first": {ContainerSettings: ContainerSettings{Ulimits: map[string]string{"nproc": "1:"}}},
+			Init: []Init{
+				{Name: "first", ContainerSettings: ContainerSettings{Ulimits: map[string]string{"nproc": "1:"}}},
 			},
 		},
 	}
 
 	got := listErrorPaths(spec.Validate())
 	want := []string{
-		"ulimits.files", "ulimits.nofile", "init.first.ulimits.nproc", "sidecars.log.ulimits.core",
+		"ulimits.files", "ulimits.nofile", "init[0].ulimits.nproc", "sidecars.log.ulimits.core",
 		"sidecars.log.ulimits.cpu", "sidecars.log.ulimits.nofile",
 	}
 	if !slices.Equal(got, want) {

@@ -18,7 +18,7 @@ const (
 // PodTemplate declares the containers of a pod and their settings.
 type PodTemplate struct {
 	Container
-	Init        map[string]Init      `json:"init,omitempty" doc:"Containers that run to completion before the others start, one after another in alphabetical order."`
+	Init        []Init               `json:"init,omitempty" doc:"Containers that run to completion before the others start, one after another in this order."`
 	Sidecars    map[string]Container `json:"sidecars,omitempty" doc:"Containers that run beside the main container and share its network and storage. They start and become ready before it, and stop after it."`
 	Devices     Devices              `json:"devices,omitempty" doc:"Number of GPUs or other devices that the main container of each pod gets for itself, by their kind in the CDI files of the nodes, such as \"nvidia.com/gpu\" = 1. For a device file that pods share, such as /dev/fuse, use security.devices."`
 	Placement   *Placement           `json:"placement,omitempty" doc:"On which nodes the pods run."`
@@ -35,23 +35,64 @@ type PodTemplate struct {
 }
 
 // Init is a container that runs to completion before the other containers of a pod start.
-// It differs from Container only in its tags, so Container(init) converts it. Unsupported fields have no JSON name.
 type Init struct {
+	Name  string `json:"name" doc:"Name of the container, which is unique in its pod."`
 	Image string `json:"image,omitempty" doc:"Image reference, such as busybox:1.37. Defaults to the image of the main container."`
 	Program
-	CPU    CPU             `json:"cpu,omitempty" doc:"CPU reserved for the container, such as 100m or 2. Init containers run one by one, so the pod reserves the larger of this and the total of the other containers." default:"100m"`
-	Memory Memory          `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. If you set it, it is also the limit, unless limits.memory is set. Otherwise the container has no limit, except in a namespace with a quota. Without a limit, scratch space in memory adds to the reservation, unless this value covers it." default:"128Mi"`
-	Limits *Limits         `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
-	Ports  map[string]Port `json:"-"`
-	Health *Health         `json:"-"`
+	CPU    CPU     `json:"cpu,omitempty" doc:"CPU reserved for the container, such as 100m or 2. Init containers run one by one, so the pod reserves the larger of this and the total of the other containers." default:"100m"`
+	Memory Memory  `json:"memory,omitempty" doc:"Memory reserved for the container, such as 64Mi. If you set it, it is also the limit, unless limits.memory is set. Otherwise the container has no limit, except in a namespace with a quota. Without a limit, scratch space in memory adds to the reservation, unless this value covers it." default:"128Mi"`
+	Limits *Limits `json:"limits,omitempty" doc:"Upper limits for the container's resources."`
 	ContainerSettings
+}
 
-	InitProcess *bool `json:"-"`
+// NewInit returns c as an init container, without the fields that only other containers have.
+func NewInit(name string, c Container) Init {
+	return Init{
+		Name:              name,
+		Image:             c.Image,
+		Program:           c.Program,
+		CPU:               c.CPU,
+		Memory:            c.Memory,
+		Limits:            c.Limits,
+		ContainerSettings: c.ContainerSettings,
+	}
+}
+
+// Container returns the settings of an init container in the type of all containers.
+func (i Init) Container() Container {
+	return Container{
+		Image:             i.Image,
+		Program:           i.Program,
+		CPU:               i.CPU,
+		Memory:            i.Memory,
+		Limits:            i.Limits,
+		ContainerSettings: i.ContainerSettings,
+	}
 }
 
 func (i Init) withDefaults(image string) Init {
 	i.Image = cmp.Or(i.Image, image)
-	return Init(Container(i).withDefaults())
+	return NewInit(i.Name, i.Container().withDefaults())
+}
+
+// InitPath returns the field path of the init container at a position.
+func InitPath(i int) string { return index("init", i) }
+
+// FindInit returns the position of the init container with a name, or -1.
+func (t PodTemplate) FindInit(name string) int {
+	return slices.IndexFunc(t.Init, func(c Init) bool { return c.Name == name })
+}
+
+// IsInit reports whether the container with a name is an init container.
+func (t PodTemplate) IsInit(name string) bool { return t.FindInit(name) >= 0 }
+
+// InitNames returns the names of the init containers in start order.
+func (t PodTemplate) InitNames() (names []string) {
+	for _, c := range t.Init {
+		names = append(names, c.Name)
+	}
+
+	return names
 }
 
 // maxExtraContainers limits the init containers and the sidecars of a pod. Each container has its own processes,
@@ -168,15 +209,16 @@ func (t PodTemplate) validateSources() error {
 
 func (t PodTemplate) validateInit() error {
 	var errs Errors
-	for _, name := range sortedKeys(t.Init) {
-		at := "init." + keyPath(name)
-		errs.Add(at, CheckName(name))
+	for i, init := range t.Init {
+		at := InitPath(i)
+		errs.Add(at+".name", CheckName(init.Name))
 
-		if _, dup := t.Sidecars[name]; dup || name == MainContainer {
-			errs.Addf(at, "another container of the pod has the name %s: choose another name", name)
+		_, isSidecar := t.Sidecars[init.Name]
+		if isSidecar || init.Name == MainContainer || t.FindInit(init.Name) < i {
+			errs.Addf(at+".name", "another container of the pod has the name %s: choose another name", init.Name)
 		}
 
-		c := Container(t.Init[name])
+		c := init.Container()
 		c.Image = cmp.Or(c.Image, t.Image)
 		errs.Add(at, c.validate())
 	}
@@ -218,8 +260,8 @@ func (t PodTemplate) validateSidecars() error {
 // withDefaults returns the template with its defaults.
 func (t PodTemplate) withDefaults() PodTemplate {
 	t.Container = t.Container.withDefaults()
-	for name, c := range t.Init {
-		t.Init[name] = c.withDefaults(t.Image)
+	for i, c := range t.Init {
+		t.Init[i] = c.withDefaults(t.Image)
 	}
 
 	for name, c := range t.Sidecars {
@@ -263,8 +305,8 @@ func (t PodTemplate) Containers() map[string]Container {
 // All returns all containers by name, including init containers.
 func (t PodTemplate) All() map[string]Container {
 	all := t.Containers()
-	for name, c := range t.Init {
-		all[name] = Container(c)
+	for _, c := range t.Init {
+		all[c.Name] = c.Container()
 	}
 
 	return all

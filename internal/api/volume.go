@@ -261,8 +261,8 @@ func (t PodTemplate) AllMounts() iter.Seq2[string, map[string]Mount] {
 			return
 		}
 
-		for _, name := range sortedKeys(t.Init) {
-			if !yield("init."+keyPath(name), t.Init[name].Mounts) {
+		for i, c := range t.Init {
+			if !yield(InitPath(i), c.Mounts) {
 				return
 			}
 		}
@@ -317,7 +317,8 @@ func (t PodTemplate) validateSharedMounts() error {
 			}
 
 			if Deref(seen.InMemory) != Deref(m.InMemory) {
-				errs.Addf(at+".memory", "must be %t as in another container of the pod, which shares the scratch space",
+				errs.Addf(at+".in_memory",
+					"must be %t as in another container of the pod, which shares the scratch space",
 					Deref(seen.InMemory))
 			}
 		}
@@ -382,7 +383,7 @@ func (t PodTemplate) MountMode(source string) (mode uint32) {
 func (t PodTemplate) OwnsMount(container, source string) bool {
 	all := t.All()
 	owner := ""
-	for _, name := range slices.Concat([]string{MainContainer}, sortedKeys(t.Sidecars), sortedKeys(t.Init)) {
+	for _, name := range slices.Concat([]string{MainContainer}, sortedKeys(t.Sidecars), t.InitNames()) {
 		for target, m := range all[name].Mounts {
 			switch {
 			case m.Source(target) != source || Deref(m.ReadOnly): // this mount cannot write to the storage

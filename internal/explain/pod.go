@@ -214,14 +214,13 @@ func explainNotReady(p *api.Pod, name string, blocking api.ContainerStatus) (api
 // the first that ended and is not ready again, else the first that has a reason.
 func blockingContainer(p *api.Pod) (name string, status api.ContainerStatus) {
 	startOrder := slices.Concat(
-		slices.Sorted(maps.Keys(p.Spec.Init)),
+		p.Spec.InitNames(),
 		slices.Sorted(maps.Keys(p.Spec.Sidecars)),
 		[]string{api.MainContainer},
 	)
 	for _, candidate := range startOrder {
 		c := p.Status.Containers[candidate]
-		_, isInit := p.Spec.Init[candidate]
-		isComplete := isInit && c.State == api.ContainerExited && c.Last != nil && c.Last.Code == 0
+		isComplete := p.Spec.IsInit(candidate) && c.State == api.ContainerExited && c.Last != nil && c.Last.Code == 0
 		switch {
 		case c.Ready || isComplete:
 		case c.Last != nil:

@@ -64,7 +64,7 @@ func TestPodMessageNamesBlockingContainer(t *testing.T) {
 				Spec: api.PodSpec{
 					Node: "w1",
 					PodTemplate: api.PodTemplate{
-						Init:     map[string]api.Init{"migrate": {}},
+						Init:     []api.Init{{Name: "migrate"}},
 						Sidecars: map[string]api.Container{"log": {Memory: "16Mi"}},
 					},
 				},

@@ -263,7 +263,7 @@ func TestLogsOfInit(t *testing.T) {
 		Meta: api.Meta{Name: "web-2", Namespace: "default"},
 		Spec: api.PodSpec{PodTemplate: api.PodTemplate{
 			Container: api.Container{Image: "script:1"},
-			Init:      map[string]api.Init{"migrate": {Image: "migrate:1"}},
+			Init:      []api.Init{{Name: "migrate", Image: "migrate:1"}},
 			Stop:      &api.Stop{GracePeriod: "1s"},
 		}},
 	}))

@@ -31,7 +31,7 @@ func (c *cluster) createFilled(target, writers string) {
 	c.create("web-1", func(s *api.PodSpec) {
 		s.Image = "large:1"
 		s.Mounts = map[string]api.Mount{target: {Volume: "files", FromImage: new(true)}}
-		s.Init = map[string]api.Init{"first": {Image: "migrate:1", CPU: "10m", Memory: "16Mi"}}
+		s.Init = []api.Init{{Name: "first", Image: "migrate:1", CPU: "10m", Memory: "16Mi"}}
 	})
 	c.after(5 * time.Second)
 }

@@ -96,7 +96,7 @@ func TestIdentityUnavailable(t *testing.T) {
 		c.create("web-1", func(s *api.PodSpec) {
 			addIdentity(s)
 			s.App = "" // the server signs nothing for such a pod
-			s.Init = map[string]api.Init{"migrate": {Image: "nginx:1"}}
+			s.Init = []api.Init{{Name: "migrate", Image: "nginx:1"}}
 		})
 		c.after(10 * time.Second)
 

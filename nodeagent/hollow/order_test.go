@@ -19,9 +19,8 @@ import (
 // withInits adds one init container for each image.
 func withInits(images ...string) func(*api.PodSpec) {
 	return func(s *api.PodSpec) {
-		s.Init = map[string]api.Init{}
 		for i, image := range images {
-			s.Init[fmt.Sprintf("i%d", i)] = api.Init{Image: image, CPU: "100m", Memory: "64Mi"}
+			s.Init = append(s.Init, api.Init{Name: fmt.Sprintf("i%d", i), Image: image, CPU: "100m", Memory: "64Mi"})
 		}
 	}
 }

@@ -190,7 +190,7 @@ func TestLostSandboxRestartsAllContainers(t *testing.T) {
 			run(t, func(c *cluster) {
 				c.create("web", func(s *api.PodSpec) {
 					s.Image = "ignores-term"
-					s.Init = map[string]api.Init{"prepare": {Image: "migrate:1"}}
+					s.Init = []api.Init{{Name: "prepare", Image: "migrate:1"}}
 					s.Sidecars = map[string]api.Container{"log": {Image: "vector:1"}, "proxy": {Image: "envoy:1"}}
 				})
 				c.after(5 * time.Second)

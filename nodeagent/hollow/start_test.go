@@ -76,8 +76,8 @@ func TestWorkingDirReachesAllContainers(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", func(s *api.PodSpec) {
 			s.WorkingDir = "/main"
-			s.Init = map[string]api.Init{
-				"first": {Image: "migrate:1", ContainerSettings: api.ContainerSettings{WorkingDir: "/first"}},
+			s.Init = []api.Init{
+				{Name: "first", Image: "migrate:1", ContainerSettings: api.ContainerSettings{WorkingDir: "/first"}},
 			}
 			s.Sidecars = map[string]api.Container{
 				"log": {Image: "nginx:1", ContainerSettings: api.ContainerSettings{WorkingDir: "/log"}},

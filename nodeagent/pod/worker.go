@@ -119,7 +119,7 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 		record.WasReady = true
 		record.Containers = map[string]plan.ContainerRecord{}
 		for name, c := range p.Status.Containers {
-			_, init := p.Spec.Init[name]
+			init := p.Spec.IsInit(name)
 			record.Containers[name] = plan.ContainerRecord{
 				Attempt:   c.Restarts,
 				Healthy:   c.Ready,

@@ -10,7 +10,7 @@ resource "clusterd_app" "checks" {
   health = { start = { tcp = true }, live = { grpc = true, port = "admin" }, ready = { exec = ["true"] } }
   scale  = { min = 4, max = 6, memory_percent = 80 }
   update = { min_available = 4, surge = 1, canary = 2, auto_promote = "1m" }
-  init   = { setup = { args = ["-x"], env = { A = "1" } } }
+  init   = [{ name = "setup", args = ["-x"], env = { A = "1" } }]
 }
 
 resource "clusterd_app" "readers" {

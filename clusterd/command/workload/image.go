@@ -150,11 +150,16 @@ func replaceImages(declared json.RawMessage, images map[string]string) (json.Raw
 	}
 
 	containers := map[string]map[string]any{api.MainContainer: spec}
-	for _, field := range []string{"init", "sidecars"} {
-		byName, _ := spec[field].(map[string]any)
-		for name, value := range byName {
-			containers[name], _ = value.(map[string]any)
-		}
+
+	sidecars, _ := spec["sidecars"].(map[string]any)
+	for name, value := range sidecars {
+		containers[name], _ = value.(map[string]any)
+	}
+
+	inits, _ := spec["init"].([]any)
+	for _, value := range inits {
+		container, _ := value.(map[string]any)
+		containers[fmt.Sprint(container["name"])] = container
 	}
 
 	isChanged := false

@@ -123,7 +123,7 @@ func (l healthLimits) untilHealthy(pod *api.Pod, now time.Time) time.Duration {
 			continue
 		}
 
-		if _, isInit := pod.Spec.Init[name]; isInit && c.Last.Code == 0 {
+		if pod.Spec.IsInit(name) && c.Last.Code == 0 {
 			continue // it is meant to exit
 		}
 

@@ -403,7 +403,7 @@ func drawSpec(t *rapid.T, stateful func(*rapid.T) *api.Stateful) api.AppSpec {
 		s.Scale = &api.Scale{
 			Min:        draw("min", 1, 3),
 			Max:        *draw("max", 3, 6),
-			CPU:        new(targetUsage),
+			CPUPercent: new(targetUsage),
 			UpWindow:   "0s",
 			DownWindow: "0s",
 		}
@@ -423,7 +423,7 @@ func drawSpec(t *rapid.T, stateful func(*rapid.T) *api.Stateful) api.AppSpec {
 	}
 
 	if rapid.IntRange(0, 3).Draw(t, "has init") == 1 {
-		s.Init = map[string]api.Init{"migrate": {CPU: "2"}}
+		s.Init = []api.Init{{Name: "migrate", CPU: "2"}}
 	}
 
 	if stateful != nil {

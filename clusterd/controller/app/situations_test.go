@@ -18,14 +18,14 @@ func drawScaledSpec(t *rapid.T) (s api.AppSpec) {
 	s.Scale = &api.Scale{
 		Min:        new(rapid.IntRange(1, 3).Draw(t, "min")),
 		Max:        rapid.IntRange(5, 6).Draw(t, "max"),
-		CPU:        new(targetUsage),
+		CPUPercent: new(targetUsage),
 		UpWindow:   "0s",
 		DownWindow: "0s",
 	}
 	s.Update = &api.Update{MaxParallel: drawCount(t, "max_parallel", "", "1", "2"), HealthyFor: "5s"}
 
 	if rapid.Bool().Draw(t, "has init") {
-		s.Init = map[string]api.Init{"migrate": {CPU: "2"}}
+		s.Init = []api.Init{{Name: "migrate", CPU: "2"}}
 	}
 
 	if rapid.IntRange(0, 2).Draw(t, "is stateful") == 2 {

@@ -34,7 +34,7 @@ func TestWhatKeepsAnImage(t *testing.T) {
 	shop := api.Meta{Namespace: "shop", Name: "x"}
 	template := api.PodTemplate{Container: api.Container{Image: reference}}
 
-	withInit := api.PodTemplate{Init: map[string]api.Init{"migrate": {Image: reference}}}
+	withInit := api.PodTemplate{Init: []api.Init{{Name: "migrate", Image: reference}}}
 	history := api.AppStatus{History: []api.Rollout{{
 		Image:  "nginx",
 		Images: map[string]string{"web:1": image.Spec.Digest},

@@ -344,7 +344,7 @@ func drawSpec(t *rapid.T) (s api.JobSpec) {
 	}
 
 	if rapid.Bool().Draw(t, "has init") {
-		s.Init = map[string]api.Init{"fetch": {}}
+		s.Init = []api.Init{{Name: "fetch"}}
 	}
 
 	if rapid.IntRange(0, 3).Draw(t, "has deadline") == 0 {

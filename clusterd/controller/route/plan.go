@@ -78,7 +78,7 @@ func hash(parts ...string) string {
 }
 
 func hashAccount(a *api.ACME) string {
-	return hash(a.Directory, a.Email, a.CACertificate, a.ExternalAccount)
+	return hash(a.Directory, a.Email, a.CACertificate, a.ExternalAccount.String())
 }
 
 // hashSettings returns a hash of everything with which the platform team can mend a failed order.

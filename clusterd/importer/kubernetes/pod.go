@@ -2,7 +2,6 @@ package kubernetes
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
@@ -68,14 +67,9 @@ func (c *converter) addSidecar(w *workload, container *node, names map[string]bo
 	importer.Put(&w.template.Sidecars, name, c.convertContainer(w, container, true))
 }
 
-// convertInit adds the init containers. They run in alphabetical order here, so their names get a prefix
-// unless they are in that order already.
+// convertInit adds the init containers.
 func (c *converter) convertInit(w *workload, names map[string]bool) {
-	var (
-		steps      []api.Init
-		stepNames  []string
-		hasSidecar bool
-	)
+	hasSidecar := false
 
 	for _, container := range w.pod.Get("spec", "initContainers").Items() {
 		if container.Get("restartPolicy").Text() == "Always" {
@@ -90,7 +84,7 @@ func (c *converter) convertInit(w *workload, names map[string]bool) {
 			c.result.Report(container.Position, "runs before the sidecars start: check that it does not need them")
 		}
 
-		step := api.Init(c.convertContainer(w, container, false)) // false: it ends, so it has no ports or checks
+		step := c.convertContainer(w, container, false) // false: it ends, so it has no ports or checks
 		// The image of the main container is the default.
 		if step.Image == w.template.Image {
 			step.Image = ""
@@ -98,18 +92,7 @@ func (c *converter) convertInit(w *workload, names map[string]bool) {
 
 		name := chooseKey(names, container.Get("name").Text())
 		names[name] = true
-		steps = append(steps, step)
-		stepNames = append(stepNames, name)
-	}
-
-	needsPrefix := !slices.IsSorted(stepNames)
-
-	for i, name := range stepNames {
-		if needsPrefix {
-			name = chooseKey(names, fmt.Sprintf("%c-%s", 'a'+i, name))
-		}
-
-		importer.Put(&w.template.Init, name, steps[i])
+		w.template.Init = append(w.template.Init, api.NewInit(name, step))
 	}
 }
 

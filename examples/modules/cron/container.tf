@@ -115,7 +115,7 @@ variable "placement" {
 }
 
 variable "init" {
-  description = "Init containers by name."
+  description = "Init containers in the order in which they run, each with a name."
   type        = any
   default     = null
 }

@@ -134,8 +134,9 @@ resource "clusterd_app" "this" {
     "/etc/patroni-shared.json" = { content = jsonencode(local.patroni_shared) }
   }, var.files)
 
-  init = merge({
-    create = {
+  init = flatten([
+    {
+      name     = "create"
       command  = concat(local.run, ["create.sh"])
       cpu      = var.cpu
       memory   = var.memory
@@ -146,8 +147,9 @@ resource "clusterd_app" "this" {
       files = {
         "/etc/parameters.conf" = { content = join("", [for name, value in local.parameters : "${name} = '${replace(value, "'", "''")}'\n"]) }
       }
-    }
-  }, var.init)
+    },
+    [for containers in [var.init] : containers if containers != null],
+  ])
 
   sidecars = merge(local.backup_sidecars, {
     metrics = {

@@ -101,7 +101,7 @@ variable "update" {
 }
 
 variable "init" {
-  description = "Init containers by name."
+  description = "Init containers in the order in which they run, each with a name."
   type        = any
   default     = null
 }

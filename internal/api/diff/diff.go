@@ -7,13 +7,14 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// Specs returns the differences of two declared specs by field, ordered by path. Lists are
-// compared as a whole. All paths begin with path, which may be empty.
+// Specs returns the differences of two declared specs by field, ordered by path. Lists of objects are
+// compared by position, and other lists as a whole. All paths begin with path, which may be empty.
 func Specs(before, after json.RawMessage, path string) []api.Change {
 	oldFields, wasObject := decodeFields(before)
 	newFields, isObject := decodeFields(after)
@@ -31,7 +32,7 @@ func Specs(before, after json.RawMessage, path string) []api.Change {
 
 	var changes []api.Change
 	for _, name := range slices.Compact(names) {
-		changes = append(changes, diffField(oldFields[name], newFields[name], api.FieldPath(path, name))...)
+		changes = append(changes, diffField(oldFields[name], newFields[name], getPath(path, name, before, after))...)
 	}
 
 	return changes
@@ -48,7 +49,7 @@ func Flatten(spec json.RawMessage, path string) map[string]json.RawMessage {
 
 	fields, _ := decodeFields(spec)
 	for name, value := range fields {
-		maps.Copy(all, Flatten(value, api.FieldPath(path, name)))
+		maps.Copy(all, Flatten(value, getPath(path, name, spec)))
 	}
 
 	return all
@@ -105,11 +106,33 @@ func diffField(before, after json.RawMessage, path string) []api.Change {
 	return []api.Change{{Path: path, To: after}}
 }
 
-// decodeFields returns the fields of a JSON object. Empty text counts as an object without fields.
+// getPath returns the path of a field that decodeFields has found in one of the values at path.
+func getPath(path, name string, values ...json.RawMessage) string {
+	if slices.ContainsFunc(values, isList) {
+		return path + "[" + name + "]"
+	}
+
+	return api.FieldPath(path, name)
+}
+
+func isList(raw json.RawMessage) bool { return bytes.HasPrefix(bytes.TrimSpace(raw), []byte("[")) }
+
+// decodeFields returns the fields of a JSON object, or the objects of a list by their position. Empty text counts as
+// an object without fields.
 func decodeFields(raw json.RawMessage) (fields map[string]json.RawMessage, isObject bool) {
 	trimmed := bytes.TrimSpace(raw)
 	if len(trimmed) == 0 {
 		return nil, true
+	}
+
+	var elements []json.RawMessage
+	if isList(raw) && json.Unmarshal(raw, &elements) == nil && len(elements) > 0 && elements[0][0] == '{' {
+		fields = map[string]json.RawMessage{}
+		for i, element := range elements {
+			fields[strconv.Itoa(i)] = element
+		}
+
+		return fields, true
 	}
 
 	if trimmed[0] != '{' {

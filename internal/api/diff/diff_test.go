@@ -33,6 +33,9 @@ func TestSpecs(t *testing.T) {
 		"no previous spec":  {``, `{"a":1}`, []string{"spec.a:  > 1"}},
 		"other escapes":     {`{"a":["x && y"]}`, `{"a":["x \u0026\u0026 y"]}`, nil},
 		"order in a list":   {`{"a":[{"b":1,"c":2}]}`, `{"a":[{"c":2,"b":1}]}`, nil},
+		"list of objects": {
+			`{"a":[{"b":1,"c":1}]}`, `{"a":[{"b":2,"c":1},{"b":3}]}`, []string{"spec.a[0].b: 1 > 2", "spec.a[1].b:  > 3"},
+		},
 		"large integers": {
 			`{"a":9007199254740992}`, `{"a":9007199254740993}`, []string{"spec.a: 9007199254740992 > 9007199254740993"},
 		},

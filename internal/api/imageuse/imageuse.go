@@ -77,7 +77,7 @@ func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 // ListRolloutImages returns the images of a rollout by container.
 func ListRolloutImages(r api.Rollout) map[string]string {
 	var spec struct {
-		Init     map[string]struct{ Image string }
+		Init     []struct{ Name, Image string }
 		Sidecars map[string]struct{ Image string }
 	}
 
@@ -89,8 +89,8 @@ func ListRolloutImages(r api.Rollout) map[string]string {
 	}
 
 	images := map[string]string{api.MainContainer: r.Image}
-	for name, c := range spec.Init {
-		images[name] = c.Image
+	for _, c := range spec.Init {
+		images[c.Name] = c.Image
 	}
 
 	for name, c := range spec.Sidecars {

@@ -56,12 +56,12 @@ resource "clusterd_job" "early" {
   retries = 0
   access  = { to = ["db"] }
   command = ["bash", "-c", ":"]
-  init = { connect = { command = ["bash", "-c", <<-EOT
+  init = [{ name = "connect", command = ["bash", "-c", <<-EOT
     for to in %s/8080 ${clusterd_service.db.virtual_ip}/80; do
       [[ $( (: </dev/tcp/$to) 2>&1 ) == *refused* ]] || exit 1
     done
   EOT
-  ] } }
+  ] }]
 }
 `, outside)
 }

@@ -40,10 +40,10 @@ resource "clusterd_app" "life" {
     while :; do wait; done
   EOT
   ]
-  init = {
-    a-first  = { cpu = "10m", memory = "32Mi", mounts = local.shared, command = ["bash", "-c", "sleep 1; echo a-first >> /shared/log"] }
-    b-second = { cpu = "10m", memory = "32Mi", mounts = local.shared, command = ["bash", "-c", "echo b-second >> /shared/log"] }
-  }
+  init = [
+    { name = "a-first", cpu = "10m", memory = "32Mi", mounts = local.shared, command = ["bash", "-c", "sleep 1; echo a-first >> /shared/log"] },
+    { name = "b-second", cpu = "10m", memory = "32Mi", mounts = local.shared, command = ["bash", "-c", "echo b-second >> /shared/log"] },
+  ]
   sidecars = {
     beside = {
       image   = "nginx:1.0"

@@ -48,7 +48,7 @@ resource "clusterd_app" "reader" {
   memory     = "32Mi"
   security   = { user = "1234:4321", read_only_root = true }
   identities = { vault = { audience = "vault" } }
-  init       = { early = { command = ["grep", "-q", "^eyJ", "/run/clusterd/identity/vault"], cpu = "10m" } }
+  init       = [{ name = "early", command = ["grep", "-q", "^eyJ", "/run/clusterd/identity/vault"], cpu = "10m" }]
   update     = { healthy_for = "0s" }
   stop       = { grace_period = "1s" }
 }

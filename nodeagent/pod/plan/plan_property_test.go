@@ -43,11 +43,7 @@ func newSimulation(t *rapid.T) *simulation {
 	}
 
 	for _, name := range []string{"a", "b"}[:rapid.IntRange(0, 2).Draw(t, "inits")] {
-		if p.Spec.Init == nil {
-			p.Spec.Init = map[string]api.Init{}
-		}
-
-		p.Spec.Init[name] = api.Init{Image: "nginx:1"}
+		p.Spec.Init = append(p.Spec.Init, api.Init{Name: name, Image: "nginx:1"})
 	}
 
 	p.Spec.Once = rapid.Bool().Draw(t, "once")
@@ -199,7 +195,7 @@ func (w *simulation) checkOrder(name string, p Plan) {
 		return
 	}
 
-	for init := range w.pod.Spec.Init {
+	for _, init := range w.pod.Spec.InitNames() {
 		if init < name && !w.completed[init] {
 			w.Fatalf("%s starts before init container %s has completed:\n%s", name, init, p)
 		}
@@ -307,7 +303,7 @@ func (w *simulation) exit(id string, code int, unseen bool) {
 	r.Exit = runtime.Exit{Code: code, At: w.now, Unknown: unseen}
 	w.observed.Runs[id] = r
 	name := r.Labels[LabelContainer]
-	if _, init := w.pod.Spec.Init[name]; init && code == 0 && !unseen {
+	if w.pod.Spec.IsInit(name) && code == 0 && !unseen {
 		w.completed[name] = true
 	} else if !unseen {
 		w.failedAt[r.Labels[LabelContainer]] = w.now
@@ -477,7 +473,7 @@ func TestRunConverges(t *testing.T) {
 			}
 
 			for id, r := range w.observed.Runs {
-				if _, init := w.pod.Spec.Init[r.Labels[LabelContainer]]; init {
+				if w.pod.Spec.IsInit(r.Labels[LabelContainer]) {
 					w.exit(id, 0, false)
 				}
 			}

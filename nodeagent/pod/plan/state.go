@@ -27,7 +27,7 @@ type state struct {
 func (s *state) hasReached(t time.Time) bool { return !s.now.Before(t) }
 
 // initContainers returns the names of the init containers in start order.
-func (s *state) initContainers() []string { return slices.Sorted(maps.Keys(s.pod.Spec.Init)) }
+func (s *state) initContainers() []string { return s.pod.Spec.InitNames() }
 
 // sidecars returns the names of the sidecars in start order.
 func (s *state) sidecars() []string { return slices.Sorted(maps.Keys(s.pod.Spec.Sidecars)) }
@@ -38,10 +38,7 @@ func (s *state) containers() []string {
 	return append(append(s.initContainers(), s.sidecars()...), api.MainContainer)
 }
 
-func (s *state) isInit(name string) bool {
-	_, ok := s.pod.Spec.Init[name]
-	return ok
-}
+func (s *state) isInit(name string) bool { return s.pod.Spec.IsInit(name) }
 
 func (s *state) isSidecar(name string) bool {
 	_, ok := s.pod.Spec.Sidecars[name]
@@ -51,7 +48,7 @@ func (s *state) isSidecar(name string) bool {
 func (s *state) spec(name string) api.Container {
 	switch {
 	case s.isInit(name):
-		return api.Container(s.pod.Spec.Init[name])
+		return s.pod.Spec.Init[s.pod.Spec.FindInit(name)].Container()
 	case s.isSidecar(name):
 		return s.pod.Spec.Sidecars[name]
 	}

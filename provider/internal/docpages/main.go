@@ -57,9 +57,13 @@ func run(dir string) error {
 var (
 	dynamicObject = regexp.MustCompile(`(?m) \(Dynamic\) (.* An object of:)$`)
 	dynamicMap    = regexp.MustCompile(`(?m) \(Dynamic\) (.* A map of objects of:)$`)
+	dynamicList   = regexp.MustCompile(`(?m) \(Dynamic\) (.* A list of objects of:)$`)
 )
 
 // renameDynamicTypes names dynamic attributes after the values that they accept.
 func renameDynamicTypes(text string) string {
-	return dynamicMap.ReplaceAllString(dynamicObject.ReplaceAllString(text, " (Object) $1"), " (Map of Object) $1")
+	text = dynamicObject.ReplaceAllString(text, " (Object) $1")
+	text = dynamicMap.ReplaceAllString(text, " (Map of Object) $1")
+
+	return dynamicList.ReplaceAllString(text, " (List of Object) $1")
 }

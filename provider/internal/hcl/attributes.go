@@ -24,6 +24,16 @@ func GetAttributes(v tftypes.Value) Attributes {
 	return a
 }
 
+// GetElements returns the elements of a list, set or tuple. It returns nil if v is null or unknown.
+func GetElements(v tftypes.Value) []tftypes.Value {
+	var elems []tftypes.Value
+	if !IsSet(v) || v.As(&elems) != nil {
+		return nil
+	}
+
+	return elems
+}
+
 // IsSet reports whether v is known and not null.
 func IsSet(v tftypes.Value) bool { return v.Type() != nil && v.IsKnown() && !v.IsNull() }
 

@@ -101,10 +101,14 @@ func widenSequence(t tftypes.Type, elems []any) tftypes.Type {
 			return t
 		}
 	case tftypes.Tuple:
-		if len(t.ElementTypes) == len(elems) {
+		// Objects must not become JSON text, in which Terraform would print their sensitive values. Their list is never
+		// in a map, whose elements share a type, so its tuple may change its length.
+		if len(t.ElementTypes) == len(elems) || slices.ContainsFunc(elems, isObject) {
 			types := make([]tftypes.Type, len(elems))
+			copy(types, t.ElementTypes)
+
 			for i, elem := range elems {
-				types[i] = widenType(t.ElementTypes[i], elem)
+				types[i] = widenType(types[i], elem)
 			}
 
 			return tftypes.Tuple{ElementTypes: types}
@@ -114,6 +118,11 @@ func widenSequence(t tftypes.Type, elems []any) tftypes.Type {
 	// The set or tuple cannot hold elems. A list of strings holds any old and new elements, even of mixed types:
 	// scalars as text, and the others as JSON text (see wrap).
 	return tftypes.List{ElementType: tftypes.String}
+}
+
+func isObject(v any) bool {
+	_, ok := v.(map[string]any)
+	return ok
 }
 
 // isAscending reports whether a set keeps the order and number of elems. Terraform sorts its strings.
@@ -305,8 +314,15 @@ func hasPaths(state, config tftypes.Value) bool {
 		return config.Type().Is(tftypes.Set{})
 	}
 
-	// Only maps and objects have attributes, so the elements of lists are not compared. The types are compared inside
-	// the loop, because an empty config has no paths and therefore fits both a map and an object.
+	listed := GetElements(state)
+	for i, elem := range GetElements(config) {
+		if i < len(listed) && !hasPaths(listed[i], elem) {
+			return false
+		}
+	}
+
+	// The types are compared inside the loop, because an empty config has no paths and therefore fits both a map and an
+	// object.
 	elems := GetAttributes(state)
 	for key, elem := range GetAttributes(config) {
 		if state.Type().Is(tftypes.Map{}) != config.Type().Is(tftypes.Map{}) || !hasPaths(elems[key], elem) {

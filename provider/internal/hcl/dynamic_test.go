@@ -71,6 +71,11 @@ func TestDriftWidensTypesOnlyIfNecessary(t *testing.T) {
 		"sorted set":          {`["set","string"]`, `["a","b"]`, `["set","string"]`},
 		"set in other order":  {`["set","string"]`, `["b","a"]`, `["list","string"]`},
 		"import as a literal": {`"dynamic"`, `{"a":{"b":[1]}}`, `["object",{"a":["object",{"b":["tuple",["number"]]}]}]`},
+		"object added to a tuple": {
+			`["tuple",[["object",{"a":["map","string"]}]]]`,
+			`[{"a":{"b":"1"}},{"c":true}]`,
+			`["tuple",[["object",{"a":["map","string"]}],["object",{"c":"bool"}]]]`,
+		},
 		"attribute added to one element": {
 			`["map",["object",{"a":"string"}]]`,
 			`{"x":{"a":"1"},"y":{"b":true}}`,
@@ -96,7 +101,8 @@ func TestDriftWidensTypesOnlyIfNecessary(t *testing.T) {
 func TestPlanTakesThePathsOfTheConfiguration(t *testing.T) {
 	env := map[string]tftypes.Value{"PASSWORD": NewString("x")}
 	newInit := func(env tftypes.Value) tftypes.Value {
-		return newObject(Attributes{"migrate": newObject(Attributes{"env": env})})
+		container := newObject(Attributes{"name": NewString("migrate"), "env": env})
+		return tftypes.NewValue(tftypes.List{ElementType: container.Type()}, []tftypes.Value{container})
 	}
 
 	want := newInit(tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, env))

@@ -64,7 +64,6 @@ func decodeNormalized(v tftypes.Value, t reflect.Type) (decoded reflect.Value, o
 }
 
 // normalizeQuantities rewrites all quantities in v in the same notation.
-// It skips slices, because no spec has a list of quantities.
 func normalizeQuantities(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Pointer:
@@ -76,6 +75,10 @@ func normalizeQuantities(v reflect.Value) {
 			if n, err := parse(v.String()); err == nil {
 				v.SetString(strconv.FormatInt(n, 10))
 			}
+		}
+	case reflect.Slice:
+		for i := range v.Len() {
+			normalizeQuantities(v.Index(i))
 		}
 	case reflect.Map:
 		for it := v.MapRange(); it.Next(); {

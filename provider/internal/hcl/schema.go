@@ -13,10 +13,10 @@ import (
 )
 
 // BuildAttributes returns the attributes for the fields of an API type. Names and
-// descriptions are the same, structs are objects, and maps are maps. There are no blocks
-// and no lists of objects, so a plan shows exactly what changes. Null means the server's
-// default. The server stores the default with the object, so a new default in a later
-// version changes no running app.
+// descriptions are the same, structs are objects, and maps are maps. There are no blocks,
+// and objects are in a list only if their order matters, so a plan shows exactly what changes.
+// Null means the server's default. The server stores the default with the object, so a new
+// default in a later version changes no running app.
 //
 // Objects are dynamic attributes, which the decoder checks. In a typed nested object
 // Terraform silently drops unknown keys: a misspelt max_parallel would start a rollout
@@ -89,25 +89,30 @@ func indirect(t reflect.Type) reflect.Type {
 	return t
 }
 
-// isNested reports whether t is an object or a map of objects.
+// isNested reports whether t is an object, or a map or list of objects.
 func isNested(t reflect.Type) bool {
-	if t.Kind() == reflect.Map {
+	if t.Kind() == reflect.Map || t.Kind() == reflect.Slice {
 		t = t.Elem()
 	}
 
 	return t.Kind() == reflect.Struct
 }
 
-// DescribeKeys returns the documentation of an object's keys, or of the keys of a map's
-// objects, as a nested list in Markdown.
+// DescribeKeys returns the documentation of an object's keys, or of the keys of the objects
+// in a map or list, as a nested list in Markdown.
 func DescribeKeys(t reflect.Type) string { return describeKeys(t, 1) }
 
 func describeKeys(t reflect.Type, depth int) string {
 	var b strings.Builder
-	if t.Kind() == reflect.Map {
+
+	switch t.Kind() {
+	case reflect.Map:
 		b.WriteString("A map of objects of:")
 		t = t.Elem()
-	} else {
+	case reflect.Slice:
+		b.WriteString("A list of objects of:")
+		t = t.Elem()
+	default:
 		b.WriteString("An object of:")
 	}
 

@@ -42,8 +42,8 @@ func (c *policyCheck) checkBounds(o *state.Object, declared *api.PodTemplate) er
 		"max_priority")
 	c.checkLimits("", declared.Limits)
 
-	for _, name := range slices.Sorted(maps.Keys(declared.Init)) {
-		c.checkLimits("init."+name+".", declared.Init[name].Limits)
+	for i, init := range declared.Init {
+		c.checkLimits(api.InitPath(i)+".", init.Limits)
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(declared.Sidecars)) {
@@ -94,9 +94,8 @@ func lowerDefaults(pod api.PodTemplate, allow api.Allow) api.PodTemplate {
 	pod.Placement.Priority = lower(pod.Placement.Priority, api.DefaultPriority, allow.HighestPriority())
 	pod.Limits = lowerPIDs(pod.Limits)
 
-	for name, c := range pod.Init {
-		c.Limits = lowerPIDs(c.Limits)
-		pod.Init[name] = c
+	for i, c := range pod.Init {
+		pod.Init[i].Limits = lowerPIDs(c.Limits)
 	}
 
 	for name, c := range pod.Sidecars {

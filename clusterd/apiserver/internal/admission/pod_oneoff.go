@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -186,7 +187,7 @@ func adaptMounts(t *Txn, namespace string, template *api.PodTemplate, mayWrite b
 				m = api.Mount{Volume: m.Volume, Path: m.Path, Host: m.Host, ReadOnly: new(true)}
 
 				// A container that prepares or replicates the data would fail, and the command would never start.
-				delete(template.Init, name)
+				template.Init = slices.DeleteFunc(template.Init, func(c api.Init) bool { return c.Name == name })
 				delete(template.Sidecars, name)
 			}
 

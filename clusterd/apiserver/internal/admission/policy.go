@@ -50,8 +50,8 @@ func checkPodPolicy(t *Txn, ref api.Ref, pod api.PodTemplate) error {
 
 	c.checkContainer("", pod.Container)
 
-	for _, name := range slices.Sorted(maps.Keys(pod.Init)) {
-		c.checkContainer("init."+name+".", api.Container(pod.Init[name]))
+	for i, init := range pod.Init {
+		c.checkContainer(api.InitPath(i)+".", init.Container())
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(pod.Sidecars)) {

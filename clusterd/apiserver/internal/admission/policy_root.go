@@ -99,8 +99,8 @@ func (p *Plan) warnRootImages(run *dryRun) (err error) {
 
 		// The provider drops a warning about an attribute that is not known yet.
 		path := "spec"
-		if _, isInit := run.effective.Init[c.Name]; isInit {
-			path = api.FieldPath("spec.init", c.Name)
+		if i := run.effective.FindInit(c.Name); i >= 0 {
+			path = "spec." + api.InitPath(i)
 		} else if c.Name != api.MainContainer {
 			path = api.FieldPath("spec.sidecars", c.Name)
 		}

@@ -116,7 +116,11 @@ const Addresses = ({ app }) => html`
   </p>
 `
 
-export const listContainers = spec => ['main', ...Object.keys(spec.sidecars ?? {}), ...Object.keys(spec.init ?? {})]
+export const listContainers = spec => [
+  'main',
+  ...Object.keys(spec.sidecars ?? {}),
+  ...(spec.init ?? []).map(container => container.name),
+]
 
 // describe returns the state of an app in one sentence, and details.
 function describe(app, why) {

@@ -44,7 +44,7 @@ run "restores_beside_the_original" {
     error_message = "The copy has no repository of its own."
   }
   assert {
-    condition     = clusterd_app.this.init["create"].env["FROM_REPOSITORY"] == "s3:https://s3.example.com/backups/${clusterd_secret.members.namespace}/original"
+    condition     = clusterd_app.this.init[0].env["FROM_REPOSITORY"] == "s3:https://s3.example.com/backups/${clusterd_secret.members.namespace}/original"
     error_message = "The restore does not read the original's repository."
   }
   assert {

@@ -11,7 +11,7 @@ module "web" {
   placement = { spread = "zone" }
   update    = { canary = 1, auto_promote = "5m" }
   stop      = { grace_period = "1m" }
-  init      = { assets = { command = ["/web", "check-assets"] } }
+  init      = [{ name = "assets", command = ["/web", "check-assets"] }]
   sidecars  = { proxy = { image = "registry.example.com/proxy:1.0" } }
   service   = { aliases = ["storefront"], ports = { metrics = { port = 9102 } } }
   route     = { paths = { "/sale" = { redirect = { path = "/offers" } } } }
