@@ -108,6 +108,9 @@ soak-% chaos-%: export CLUSTERD_TEST_BIN := $(CURDIR)/bin
 test test-all lint check: export GOGC ?= 400
 chaos-%: export GOGC ?= 400
 
+# Lists the attributes, API fields and flags on which users depend. It needs the commands of nodeagent, and thus Linux.
+SURFACE := $(if $(WITH_NODE),go run -ldflags '-s -w' ./internal/test/surface/generate,@echo 'Skipped on this system: internal/test/surface')
+
 PACKAGES_TO_TEST = $(addprefix ./,$(patsubst ./%,%,$(or $(PKG),...)))
 
 .DEFAULT_GOAL := help
@@ -152,10 +155,11 @@ lint: $(GOLANGCI) ## Check the format and run the linters; `make fmt` fixes the 
 	$(GOLANGCI) run ./...
 
 .PHONY: generate
-generate: ## Generate the methods of kinds, openapi.json and the provider documentation; commit the result
+generate: ## Generate the methods of kinds, openapi.json, the provider documentation and the lists of stable names; commit the result
 	internal/api/generate-methods.sh
 	go test -vet off ./clusterd/apiserver -run OpenAPI -update
 	provider/generate-docs.sh
+	$(SURFACE)
 
 .PHONY: help
 help: ## List these tasks
@@ -217,8 +221,9 @@ test-provider: build $(NFPM) ## Run the provider's tests with another program; n
 # The tests of the API server compare openapi.json. `make lint` finds the compile errors of the long tests.
 .PHONY: check
 check: TYPECHECK := .cache/tools/typecheck
-check: ## Check that the documentation is up to date and valid for the registry, and the types of the code for other platforms
+check: ## Check the generated files, the compatibility with the last release, and the types of the code for other platforms
 	provider/generate-docs.sh --check
+	$(SURFACE) -check
 	$(GOBUILD) -o .cache/tools/ ./internal/test/typecheck
 	GOOS=linux GOARCH=arm64 $(TYPECHECK) $(addprefix ./,$(PROGRAMS) $(NODE_PROGRAMS))
 	GOOS=linux GOARCH=arm64 GOFLAGS='$(GOFLAGS) -tags=$(SHIM_TAG)' $(TYPECHECK) ./$(SHIM_PROGRAM)

@@ -22,8 +22,15 @@ import (
 // the Go types.
 func OpenAPI() ([]byte, error) {
 	s := &Server{}
+	described := s.describe()
 
-	document, err := json.MarshalIndent(s.describe(), "", "  ")
+	// Later versions add fields, which a generated client must accept. describe forbids them, so that tests find the
+	// fields of a response that the document lacks.
+	for _, schema := range described.Components.Schemas.Map() {
+		schema.AdditionalProperties = nil
+	}
+
+	document, err := json.MarshalIndent(described, "", "  ")
 	if err != nil {
 		return nil, fmt.Errorf("encode the OpenAPI document: %w", err)
 	}
@@ -96,7 +103,8 @@ func (s *Server) describe() *huma.OpenAPI {
 			Description: "All objects have kind, meta, spec, effective and status, " +
 				"and all kinds have the same operations. " +
 				"Errors have the media type application/problem+json (RFC 9457). " +
-				"Their field errors lists the violations with the paths of the fields.",
+				"Their field errors lists the violations with the paths of the fields. " +
+				"Responses may gain fields. Operations with x-internal may change in any release.",
 		},
 		Paths: map[string]*huma.PathItem{},
 		Components: &huma.Components{
@@ -148,6 +156,10 @@ func (d *describer) describeOperation(rt httpapi.Route) *huma.Operation {
 	}
 	if rt.Kind != nil {
 		op.Tags = []string{rt.Kind.Info.Plural}
+	}
+
+	if rt.Internal {
+		op.Extensions = map[string]any{"x-internal": true}
 	}
 
 	if rt.Public {

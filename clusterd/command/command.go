@@ -94,6 +94,9 @@ func noteStart(cmd *cobra.Command, hasStarted *bool) {
 	}
 }
 
+// Tree returns all commands, to list them.
+func Tree() *cobra.Command { return newRoot(cli.New(nil, io.Discard, io.Discard)) }
+
 func newRoot(env *cli.Env) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "clusterd",

@@ -39,6 +39,9 @@ func Main() int {
 	return 0
 }
 
+// Tree returns all commands, to list them.
+func Tree() *cobra.Command { return newRootCommand() }
+
 func newRootCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:           "nodeagent",

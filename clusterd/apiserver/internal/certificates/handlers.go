@@ -15,6 +15,7 @@ func (v *Vault) Routes() []httpapi.Route {
 	return []httpapi.Route{
 		{
 			Pattern:    "GET /v1/namespaces/{namespace}/routes/{name}/certificate",
+			Internal:   true,
 			Kind:       state.Routes,
 			Permission: api.VerbRead,
 			Sensitive:  true,
@@ -25,6 +26,7 @@ func (v *Vault) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/namespaces/{namespace}/routes/{name}/trust",
+			Internal:   true,
 			Kind:       state.Routes,
 			Permission: api.VerbRead,
 			Sensitive:  true,

@@ -44,6 +44,7 @@ type Broker struct {
 func (b *Broker) Routes() []httpapi.Route {
 	return []httpapi.Route{{
 		Pattern:    "GET /v1/namespaces/{namespace}/volumes/{name}/attachment",
+		Internal:   true,
 		Kind:       state.Volumes,
 		Permission: api.VerbRead,
 		Sensitive:  true,

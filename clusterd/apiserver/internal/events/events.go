@@ -78,6 +78,7 @@ func New(cache *state.Cache, space *space.Monitor, admission *admission.Admissio
 func (rec *Recorder) Routes() []httpapi.Route {
 	return []httpapi.Route{{
 		Pattern:    "POST /v1/events",
+		Internal:   true,
 		Permission: api.VerbReport,
 		Routine:    true,
 		Serve:      rec.serveEvent,

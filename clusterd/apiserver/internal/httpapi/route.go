@@ -25,6 +25,7 @@ type Route struct {
 	Serve      Handler
 
 	Summary       string
+	Internal      bool // only for agents, controllers, servers or the provider, so any release may change it
 	Query, Header []Param
 	In, Out       reflect.Type // types of JSON bodies; nil if there is none, or it is not JSON
 	Media         string       // media type of a response that is not JSON

@@ -67,6 +67,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/namespaces/{namespace}/images/{name}/archive",
+			Internal:   true,
 			Kind:       state.Images,
 			Permission: api.VerbRead,
 			Serve:      m.serveLoadedArchive,
@@ -76,6 +77,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "PUT /v1/namespaces/{namespace}/images/{name}/copy",
+			Internal:   true,
 			Kind:       state.Images,
 			Permission: api.VerbStatus,
 			Routine:    true,
@@ -86,6 +88,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/namespaces/{namespace}/pulled-image",
+			Internal:   true,
 			Permission: api.VerbRead,
 			Serve:      m.servePulledArchive,
 			Summary:    "Download an image from a node that has pulled it. Only a node that needs it may do that",

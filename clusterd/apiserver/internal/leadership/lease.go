@@ -185,6 +185,7 @@ func (l *Leases) grant(node string, fence int64) error {
 func (l *Leadership) Routes() []httpapi.Route {
 	return []httpapi.Route{{
 		Pattern:    "POST /v1/nodes/{name}/lease",
+		Internal:   true,
 		Kind:       state.Nodes,
 		Permission: api.VerbStatus,
 		Routine:    true,

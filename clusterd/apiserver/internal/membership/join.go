@@ -43,6 +43,7 @@ func (m *Manager) Routes() []httpapi.Route {
 	return []httpapi.Route{
 		{
 			Pattern:    "POST /v1/renew",
+			Internal:   true,
 			Public:     true, // the certificate may have expired, so the handler checks its key
 			Permission: api.VerbJoin,
 			Serve:      m.serveRenew,
@@ -52,6 +53,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "POST /v1/join",
+			Internal:   true,
 			Public:     true,
 			Permission: api.VerbJoin,
 			Serve:      m.serveJoin,

@@ -33,6 +33,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET " + httpapi.PodPath + "/log-tail",
+			Internal:   true,
 			Kind:       state.Pods,
 			Permission: api.VerbLogs,
 			Serve:      m.serveLogTail,
@@ -117,6 +118,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET " + httpapi.PodPath + "/gauge",
+			Internal:   true,
 			Kind:       state.Pods,
 			Permission: api.VerbConnect,
 			Serve:      m.servePodGauge,
@@ -129,6 +131,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET " + httpapi.PodPath + "/drained",
+			Internal:   true,
 			Kind:       state.Pods,
 			Permission: api.VerbRead,
 			Serve:      m.serveDrained,
@@ -145,6 +148,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/namespaces/{namespace}/routes/{name}/edges",
+			Internal:   true,
 			Kind:       state.Routes,
 			Permission: api.VerbRead,
 			Serve:      m.serveEdges,
@@ -172,6 +176,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/transfer/{operation}",
+			Internal:   true,
 			Kind:       state.Volumes,
 			Permission: api.VerbStatus,
 			Routine:    true,
@@ -187,6 +192,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/tunnel",
+			Internal:   true,
 			Permission: api.VerbConnect,
 			Routine:    true,
 			Serve:      m.serveTunnel,
@@ -195,6 +201,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/demand",
+			Internal:   true,
 			Permission: api.VerbRead,
 			Serve:      m.serveDemand,
 			Summary: "Ask all edges for the open requests of apps that scale by them. " +
@@ -203,6 +210,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/responses",
+			Internal:   true,
 			Permission: api.VerbRead,
 			Serve:      m.serveResponses,
 			Summary: "Ask all edges how the requests of the last three minutes have ended. " +
@@ -216,6 +224,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/front-pages",
+			Internal:   true,
 			Permission: api.VerbRead,
 			Serve:      m.serveFrontPages,
 			Summary: "Let one edge ask two revisions of an app for the front pages of its routes. " +
@@ -229,6 +238,7 @@ func (m *Manager) Routes() []httpapi.Route {
 		},
 		{
 			Pattern:    "POST /v1/nodes/{name}/wake",
+			Internal:   true,
 			Kind:       state.Nodes,
 			Permission: api.VerbStatus,
 			Routine:    true,
@@ -258,6 +268,7 @@ func (m *Manager) Routes() []httpapi.Route {
 	for _, k := range []*state.Kind{state.Apps, state.Services} {
 		all = append(all, httpapi.Route{
 			Pattern:    "GET /v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/served",
+			Internal:   true,
 			Kind:       k,
 			Permission: api.VerbRead,
 			Serve:      m.serveServed,

@@ -24,6 +24,7 @@ func (h *Handler) batchRoutes() []httpapi.Route {
 	return []httpapi.Route{
 		{
 			Pattern:    "POST /v1/batch",
+			Internal:   true,
 			Operation:  "batch",
 			Permission: api.VerbWrite,
 			Routine:    true, // batches of nodes skip flow control and the audit log

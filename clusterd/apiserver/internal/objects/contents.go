@@ -15,6 +15,7 @@ func (h *Handler) contentRoutes() (all []httpapi.Route) {
 	for _, k := range []*state.Kind{state.Configs, state.Secrets} {
 		all = append(all, httpapi.Route{
 			Pattern:    "GET /v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/versions/{hash}",
+			Internal:   true,
 			Kind:       k,
 			Permission: api.VerbRead,
 			Sensitive:  k == state.Secrets,

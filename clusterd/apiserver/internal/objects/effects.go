@@ -19,6 +19,7 @@ func (h *Handler) effectRoutes() []httpapi.Route {
 	return []httpapi.Route{
 		{
 			Pattern:    "POST /v1/effects",
+			Internal:   true,
 			Permission: api.VerbPlan,
 			Serve:      h.serveEffects,
 			Summary: "Compute which other objects some changes of namespaces, nodes, services, configs, secrets " +

@@ -25,6 +25,7 @@ const (
 func (h *Handler) nodeStreamRoutes() []httpapi.Route {
 	return []httpapi.Route{{
 		Pattern:    "GET /v1/nodes/{name}/objects",
+		Internal:   true,
 		Kind:       state.Nodes,
 		Operation:  httpapi.OperationList,
 		Permission: api.VerbRead,

@@ -188,6 +188,7 @@ func (h *Handler) commonRoutes(k *state.Kind, one string) []httpapi.Route {
 		},
 		{
 			Pattern:    "PUT " + one,
+			Internal:   k.Info.Derived,
 			Operation:  "put",
 			Permission: api.VerbWrite,
 			Serve:      h.servePut,
@@ -201,6 +202,7 @@ func (h *Handler) commonRoutes(k *state.Kind, one string) []httpapi.Route {
 		h.deleteRoute(k, one),
 		{
 			Pattern:    "PUT " + one + "/status",
+			Internal:   true,
 			Operation:  "status",
 			Permission: api.VerbStatus,
 			Routine:    true,
@@ -218,6 +220,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 	if !k.Info.Derived {
 		rows = append(rows, httpapi.Route{
 			Pattern:    "POST " + one + "/replacements",
+			Internal:   true,
 			Operation:  "note-replacement",
 			Permission: api.VerbWrite,
 			Serve:      h.serveNoteReplacement,
@@ -226,6 +229,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Status:     http.StatusNoContent,
 		}, httpapi.Route{
 			Pattern:    "GET " + one + "/replacements",
+			Internal:   true,
 			Operation:  "replacements",
 			Permission: api.VerbRead,
 			Serve:      h.serveReplacements,
@@ -233,6 +237,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Out:        reflect.TypeFor[api.Replacements](),
 		}, httpapi.Route{
 			Pattern:    "POST " + one + "/plan",
+			Internal:   true,
 			Operation:  "plan",
 			Permission: api.VerbPlan,
 			Serve:      h.servePlan,
@@ -279,10 +284,12 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 
 	// A part is a key of the status that has a writer of its own.
 	for _, part := range k.Info.Parts {
+		verb := admission.RulesOf(k).VerbOfPart(part)
 		rows = append(rows, httpapi.Route{
 			Pattern:    "PUT " + one + "/" + part,
+			Internal:   verb == api.VerbStatus,
 			Operation:  "status",
-			Permission: admission.RulesOf(k).VerbOfPart(part),
+			Permission: verb,
 			Routine:    true,
 			Serve:      h.statusHandler(part),
 			Summary:    "Replace the " + part + " in the status of one object",

@@ -54,6 +54,7 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 		},
 		{
 			Pattern:    "GET /v1/namespaces/{namespace}/volumes/{name}/repository",
+			Internal:   true,
 			Kind:       state.Volumes,
 			Permission: api.VerbRead,
 			Sensitive:  true,

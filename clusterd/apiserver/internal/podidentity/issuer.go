@@ -67,6 +67,7 @@ func (i *Issuer) Routes() []httpapi.Route {
 	return []httpapi.Route{
 		{
 			Pattern:    "POST " + httpapi.PodPath + "/identity",
+			Internal:   true,
 			Kind:       state.Pods,
 			Permission: api.VerbRead,
 			Serve:      i.serveTokens,

@@ -1,0 +1,66 @@
+//go:build linux
+
+// Command generate writes the lists of package surface. With -check it changes nothing, and fails if they are out of
+// date or break the last release. Run it in the root of the repository.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+
+	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	clusterd "github.com/clusterd/terraform-provider-clusterd/clusterd/command"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/surface"
+	nodeagent "github.com/clusterd/terraform-provider-clusterd/nodeagent/command"
+	"github.com/clusterd/terraform-provider-clusterd/provider"
+)
+
+const dir = "internal/test/surface/"
+
+func main() {
+	onlyChecks := flag.Bool("check", false, "compare the lists with the code and with the last release")
+	flag.Parse()
+
+	if err := run(*onlyChecks); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+func run(onlyChecks bool) error {
+	schema, err := provider.NewServer("").GetProviderSchema(context.Background(), &tfprotov6.GetProviderSchemaRequest{})
+	if err != nil {
+		return err
+	}
+
+	document, err := apiserver.OpenAPI()
+	if err != nil {
+		return err
+	}
+
+	operations, err := surface.OfAPI(document)
+	if err != nil {
+		return err
+	}
+
+	var errs []error
+
+	for file, names := range map[string]surface.Names{
+		"provider.txt": surface.OfProvider(schema),
+		"api.txt":      operations,
+		"cli.txt":      surface.OfCommands(clusterd.Tree(), nodeagent.Tree()),
+	} {
+		if onlyChecks {
+			errs = append(errs, surface.Check(dir+file, names))
+		} else {
+			errs = append(errs, os.WriteFile(dir+file, []byte(names.String()), 0o644))
+		}
+	}
+
+	return errors.Join(errs...)
+}
