@@ -123,9 +123,9 @@ func TestSecretsOfOtherNamespacesAreObjects(t *testing.T) {
 		}, true},
 	} {
 		for secret, isValid := range map[SecretRef]bool{
-			{Namespace: "platform", Name: "keys"}:         true,
-			{Name: "keys"}:                                !place.isClusterWide,
-			{Namespace: "platform"}:                       false,
+			{Namespace: "platform", Name: "keys"}:   true,
+			{Name: "keys"}:                          !place.isClusterWide,
+			{Namespace: "platform"}:                 false,
 			{Name: "platform/a"}:                    false,
 			{Namespace: "platform", Name: "keys/a"}: false,
 			{Namespace: "platform/a", Name: "keys"}: false,

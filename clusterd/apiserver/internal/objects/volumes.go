@@ -253,7 +253,7 @@ func (h *Handler) readBackupSecret(
 
 	if !exists {
 		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s does not exist: create it",
-api.MaskName(name.String()))
+			api.MaskName(name.String()))
 	}
 
 	if texts[restic.PasswordKey] == "" {

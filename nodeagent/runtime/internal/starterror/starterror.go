@@ -123,8 +123,8 @@ func Explain(err error) error {
 		return &runtime.SettingError{
 			Field:   "memory",
 			Message: "the container cannot start within its limit",
-			Advice:  "increase memory or limits.memory; " +
-"files in mounts with in_memory = true count, too, until the pod is replaced",
+			Advice: "increase memory or limits.memory; " +
+				"files in mounts with in_memory = true count, too, until the pod is replaced",
 		}
 	}
 
