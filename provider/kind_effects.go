@@ -79,10 +79,7 @@ func (r *kindResource[O]) checkDeletionEffects(ctx context.Context, stored O, di
 		subject:     "Deleting " + r.formatObject(m),
 		claimedFrom: m.ClaimedFrom,
 	}
-	if n, isNode := any(stored).(*api.Node); isNode {
-		r.cluster.nodeChanges.combine(p, n, nil)
-	}
-
+	r.cluster.nodeChanges.combine(p, stored, nil)
 	r.cluster.checkEffects(ctx, p, diags)
 }
 
@@ -146,15 +143,12 @@ func (r *kindResource[O]) checkWriteEffects(
 		p.claimedFrom = stored.GetMeta().ClaimedFrom
 	}
 
-	if n, isNode := any(c.planned).(*api.Node); isNode {
-		if n.Spec.Drain != nil {
-			p.subject = "Draining " + r.formatObject(m)
-			p.isTargeted = true
-		}
-
-		r.cluster.nodeChanges.combine(p, any(stored).(*api.Node), n)
+	if n, isNode := any(c.planned).(*api.Node); isNode && n.Spec.Drain != nil {
+		p.subject = "Draining " + r.formatObject(m)
+		p.isTargeted = true
 	}
 
+	r.cluster.nodeChanges.combine(p, stored, c.planned)
 	r.cluster.checkEffects(ctx, p, diags)
 }
 

@@ -8,11 +8,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// nodeChanges has the changes of nodes that this run has planned so far. Two of them may be harmless only one by one,
-// so each is judged as if the earlier ones were made.
+// nodeChanges has the changes of nodes and pools that this run has planned so far. Two of them may be harmless only one
+// by one, so each is judged as if the earlier ones were made.
 type nodeChanges struct {
-	mu     sync.Mutex
-	byNode map[string]nodeChange
+	mu    sync.Mutex
+	byRef map[string]nodeChange
 }
 
 type nodeChange struct {
@@ -20,35 +20,48 @@ type nodeChange struct {
 	labels map[string]string // that the node gets
 }
 
-// combine records the proposal for a node, and gives it the earlier ones. next is nil for a deletion.
+// combine records the proposal for a node or pool, and gives it the earlier ones. It ignores other kinds. next is nil
+// for a deletion.
 //
 // Terraform plans resources in any order, so the result must not depend on it. A change that can repair what another
-// one breaks is therefore left out: one that opens a node, or gives it other labels than this one does.
-func (c *nodeChanges) combine(p *proposal, stored, next *api.Node) {
-	own := nodeChange{ProposedChange: p.change}
-	opens := false
+// one breaks is therefore left out: one that opens a node, lets a pool grow, or gives other labels than this one does.
+func (c *nodeChanges) combine(p *proposal, stored, next api.Any) {
+	var opens bool
 
-	if next != nil {
-		own.labels = omitEntries(next.Meta.Labels, stored.Meta.Labels)
-		opens = (stored.Spec.Closed() != "" && next.Spec.Closed() == "") ||
-			len(omitEntries(stored.Spec.Taints, next.Spec.Taints)) > 0
+	switch was := stored.(type) {
+	case *api.Node:
+		is, _ := next.(*api.Node)
+		opens = is != nil && ((was.Spec.Closed() != "" && is.Spec.Closed() == "") ||
+			len(omitEntries(was.Spec.Taints, is.Spec.Taints)) > 0)
+	case *api.NodePool:
+		is, _ := next.(*api.NodePool)
+		opens = is != nil && (is.Spec.MaxNodes > was.Spec.MaxNodes || len(omitEntries(was.Spec.Taints, is.Spec.Taints)) > 0)
+	default:
+		return
 	}
+
+	own := nodeChange{ProposedChange: p.change}
+	if next != nil {
+		own.labels = omitEntries(next.GetMeta().Labels, stored.GetMeta().Labels)
+	}
+
+	ref := stored.Ref().String()
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if c.byNode == nil {
-		c.byNode = map[string]nodeChange{}
+	if c.byRef == nil {
+		c.byRef = map[string]nodeChange{}
 	}
 
-	delete(c.byNode, stored.Meta.Name) // Terraform plans some resources twice
+	delete(c.byRef, ref) // Terraform plans some resources twice
 
 	if opens {
 		return
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(c.byNode)) {
-		if other := c.byNode[name]; maps.Equal(other.labels, own.labels) && len(p.given) < api.MaxProposedChanges-1 {
+	for _, name := range slices.Sorted(maps.Keys(c.byRef)) {
+		if other := c.byRef[name]; maps.Equal(other.labels, own.labels) && len(p.given) < api.MaxProposedChanges-1 {
 			p.given = append(p.given, other.ProposedChange)
 		}
 	}
@@ -57,7 +70,7 @@ func (c *nodeChanges) combine(p *proposal, stored, next *api.Node) {
 		p.subject += ", with the other changes of nodes,"
 	}
 
-	c.byNode[stored.Meta.Name] = own
+	c.byRef[ref] = own
 }
 
 // omitEntries returns the entries of a map that another one does not have.

@@ -133,7 +133,7 @@ func (*joinResource) Schema(_ context.Context, _ resource.SchemaRequest, resp *r
 			"user_data": schema.StringAttribute{
 				Computed:            true,
 				Sensitive:           true,
-				MarkdownDescription: "A shell script of less than 16 KiB for cloud-init. To add your own user data, make both parts of `cloudinit_config`.",
+				MarkdownDescription: "A shell script of less than 16 KiB for cloud-init. To add your own user data, make both parts of `cloudinit_config`, this one as `text/x-shellscript`.",
 			},
 		},
 	}

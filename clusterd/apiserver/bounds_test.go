@@ -114,7 +114,7 @@ func TestEffectsEndWithTheirClient(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 
-		if _, err := s.Effects().Compute(ctx, txn); !errors.Is(err, context.Canceled) {
+		if _, err := s.Effects().Compute(ctx, txn, txn); !errors.Is(err, context.Canceled) {
 			t.Errorf("got %v, want context.Canceled", err)
 		}
 	})

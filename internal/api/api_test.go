@@ -357,7 +357,7 @@ func TestPhaseNeverGoesBack(t *testing.T) {
 
 func TestDrainSummary(t *testing.T) {
 	d := DrainStatus{Phase: DrainRunning, Remaining: 2, StopsAt: time.Date(2026, 1, 1, 12, 30, 0, 0, time.UTC)}
-	if got, want := d.Summary(), "draining: 2 pods left; deadline at 12:30:00 UTC"; got != want {
+	if got, want := d.Summary(), "draining: 2 pods left; deadline at 2026-01-01 12:30:00 UTC"; got != want {
 		t.Errorf("summary is %q, want %q", got, want)
 	}
 }

@@ -230,7 +230,7 @@ func (d DrainStatus) Summary() string {
 		return "deadline passed: stopping the remaining " + left
 	}
 
-	deadline := d.StopsAt.UTC().Format(time.TimeOnly + " MST")
+	deadline := d.StopsAt.UTC().Format(time.DateTime + " MST")
 
 	return "draining: " + left + " left; deadline at " + deadline
 }

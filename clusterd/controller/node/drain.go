@@ -452,7 +452,7 @@ func writeProgress(ctx context.Context, r *reconcile.Request, n *api.Node, statu
 	}
 	if status == nil {
 		e.Reason = api.ReasonUndrained
-		e.Message = "the node takes pods again"
+		e.Message = "the drain has ended"
 	}
 
 	r.Log.Info("drain progress changed", "ref", n.Ref(), "message", e.Message)

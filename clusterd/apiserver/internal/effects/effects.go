@@ -50,12 +50,16 @@ type faultKey struct {
 	detail string // distinguishes faults with the same cause, such as by their field
 }
 
-// Compute returns what the changes that a transaction has staged would break, as far as its caller may know.
-func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, error) {
+// Compute returns what the changes that a transaction has staged would break, as far as its caller may know. t begins
+// at the result of given, whose changes count as made.
+func (f *Finder) Compute(ctx context.Context, given, t *admission.Txn) (api.Effects, error) {
 	before := f.newView(ctx, t.Base())
+	before.changedPools = listChangedPools(given)
+
 	after := before.at(t.Result())
+	after.changedPools = slices.Concat(before.changedPools, listChangedPools(t))
+
 	checked := findScope(t.Staged, before, after)
-	after.changedPool = checked.pool
 
 	faults := after.findFaults(checked)
 	if len(faults) == 0 {
@@ -108,6 +112,17 @@ func (f *Finder) Compute(ctx context.Context, t *admission.Txn) (api.Effects, er
 
 	// Both views share one error, so this also covers the state before the change.
 	return effects, after.getError()
+}
+
+// listChangedPools returns the names of the node pools that a transaction writes or deletes.
+func listChangedPools(t *admission.Txn) (names []string) {
+	for key := range t.Staged {
+		if name, isPool := strings.CutPrefix(key, state.NodePools.Prefix("")); isPool {
+			names = append(names, name)
+		}
+	}
+
+	return names
 }
 
 // Rehearse completes the placement of an app that a snapshot has with its planned spec, by a dry run of its rollout.

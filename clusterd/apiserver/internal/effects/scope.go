@@ -16,7 +16,6 @@ type scope struct {
 	routes       []string         // namespaces whose services, and the routes that use them, are checked
 	secrets      map[api.Ref]bool // changed secrets, whose other users are checked, too
 	apps         []api.Ref        // changed apps, which may serve gauges and routes
-	pool         string           // a changed node pool
 	contender    api.Ref          // a changed app whose new pods do not fit into the free room
 
 	// suspects limits findLastingFaults to these workloads; nil means all. The state after the changes is checked
@@ -35,11 +34,8 @@ func findScope(staged map[string]*state.Object, before, after view) scope {
 		}
 
 		switch namespace := o.Meta.Namespace; o.Kind {
-		case state.Nodes:
+		case state.Nodes, state.NodePools:
 			s.hasPlacement = true
-		case state.NodePools:
-			s.hasPlacement = true
-			s.pool = o.Meta.Name
 		case state.Namespaces:
 			name := o.Meta.Name
 

@@ -15,7 +15,7 @@ type view struct {
 	*outcome
 	snap *state.Snapshot
 
-	changedPool string // by the change that has led to snap
+	changedPools []string // by the proposed changes that have led to snap
 }
 
 // outcome tells whether the results of views are valid.

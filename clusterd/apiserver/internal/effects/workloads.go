@@ -59,34 +59,34 @@ func (v view) readScenario(namespace string) scenario.Cluster {
 func (v view) listNodes() []*api.Node {
 	nodes := list(v, api.Nodes, "")
 
-	var ofChanged []*api.Node
+	ofChanged := map[string][]*api.Node{} // by pool
 
 	for i, n := range nodes {
-		if api.PoolOf(n) == "" {
+		name := api.PoolOf(n)
+		if name == "" {
 			continue
 		}
 
-		if pool := get(v, api.NodePools, "", api.PoolOf(n)); pool != nil {
+		if pool := get(v, api.NodePools, "", name); pool != nil {
 			nodes[i] = api.WithoutSurplusDrain(api.AsNodeOf(pool, *n))
 		}
 
-		if api.PoolOf(n) == v.changedPool && n.Status.Health.Schedulable() {
-			ofChanged = append(ofChanged, nodes[i])
+		if slices.Contains(v.changedPools, name) && n.Status.Health.Schedulable() {
+			ofChanged[name] = append(ofChanged[name], nodes[i])
 		}
 	}
 
-	if len(ofChanged) == 0 {
-		return nodes
+	for name, own := range ofChanged {
+		slices.SortStableFunc(own, func(a, b *api.Node) int {
+			return cmp.Compare(v.snap.LoadOf(a.Meta.Name).CPU, v.snap.LoadOf(b.Meta.Name).CPU)
+		})
+
+		room := api.Deref(get(v, api.NodePools, "", name)).Spec.MaxNodes
+		ended := own[:max(len(own)-room, 0)]
+		nodes = slices.DeleteFunc(nodes, func(n *api.Node) bool { return slices.Contains(ended, n) })
 	}
 
-	slices.SortStableFunc(ofChanged, func(a, b *api.Node) int {
-		return cmp.Compare(v.snap.LoadOf(a.Meta.Name).CPU, v.snap.LoadOf(b.Meta.Name).CPU)
-	})
-
-	room := api.Deref(get(v, api.NodePools, "", v.changedPool)).Spec.MaxNodes
-	ended := ofChanged[:max(len(ofChanged)-room, 0)]
-
-	return slices.DeleteFunc(nodes, func(n *api.Node) bool { return slices.Contains(ended, n) })
+	return nodes
 }
 
 func groupByOwner(pods []*api.Pod) map[api.Ref][]*api.Pod {
@@ -185,6 +185,11 @@ func (v view) simulate(c scenario.Cluster, lasting []fault) (faults []fault) {
 			refusals[x.object] = x.message
 		}
 	}
+
+	// A pool that has never had a machine, or gets none now, would otherwise seem to replace any node.
+	c.Pools = slices.DeleteFunc(slices.Clone(c.Pools), func(p *api.NodePool) bool {
+		return p.Status.Template == nil || p.Status.IsPassedOver()
+	})
 
 	c.Refusals = refusals
 	outcomes := v.dryRun(c)

@@ -268,6 +268,40 @@ func TestSmallerPoolBreaksItsApps(t *testing.T) {
 	})
 }
 
+func TestOnlyAPoolWithMachinesReplacesAnother(t *testing.T) {
+	runCloud(t, 2, func(c *cloud) {
+		c.launch(2)
+		c.putApp(4, "")
+		c.pass(15 * time.Second)
+
+		spot := c.getPool()
+		pools := client.Of(c.user(), api.NodePools)
+		other := &api.NodePool{Meta: api.Meta{Name: "zone-b"}, Spec: api.NodePoolSpec{MaxNodes: 5}}
+		other = must(pools.Create(c.t.Context(), other))
+
+		wantBroken := func(when string, want int, change *api.NodePool, given ...api.ProposedChange) {
+			proposal := api.Proposal{Changes: []api.ProposedChange{{Delete: new(change.Ref())}}, Given: given}
+			if got := must(c.user().ComputeEffects(c.t.Context(), proposal)); got.Count() != want {
+				t.Errorf("deleting %s %s: got the effects %v, want %d", change.Ref(), when, got.Items, want)
+			}
+		}
+		setStatus := func(status api.NodePoolStatus) {
+			other.Status = status
+			must(pools.PutStatus(c.t.Context(), other))
+		}
+
+		wantBroken("beside a pool that has never had a machine", 1, spot)
+
+		setStatus(api.NodePoolStatus{Template: spot.Status.Template, PassedOverAt: api.Now()})
+		wantBroken("beside a pool that gets none", 1, spot)
+
+		setStatus(api.NodePoolStatus{Template: spot.Status.Template})
+		wantBroken("beside a pool that can grow", 0, spot)
+		wantBroken("after the other", 1, spot, api.ProposedChange{Delete: new(other.Ref())})
+		wantBroken("after the other", 1, other, api.ProposedChange{Delete: new(spot.Ref())})
+	})
+}
+
 func TestPoolHandoverHasADeadline(t *testing.T) {
 	runCloud(t, 1, func(c *cloud) {
 		c.launch(1)

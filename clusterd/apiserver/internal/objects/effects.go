@@ -94,7 +94,7 @@ func (h *Handler) computeEffects(r *httpapi.Request, p api.Proposal) (effects ap
 		return effects, 0, err
 	}
 
-	effects, err = h.Effects.Compute(r.Context(), changed)
+	effects, err = h.Effects.Compute(r.Context(), given, changed)
 	if err != nil {
 		return effects, 0, fmt.Errorf("compute effects: %w", err)
 	}
@@ -110,10 +110,10 @@ func checkProposal(p api.Proposal) error {
 	}
 
 	others := slices.DeleteFunc(slices.Clone(p.Given), func(c api.ProposedChange) bool {
-		return findKind(c) == api.Nodes.Name
+		return findKind(c) == api.Nodes.Name || findKind(c) == api.NodePools.Name
 	})
 	if len(others) > 1 || len(p.Given) > api.MaxProposedChanges {
-		return state.InvalidField(api.Ref{}, "given", "must have at most %d entries, and at most 1 that is no node, "+
+		return state.InvalidField(api.Ref{}, "given", "must have at most %d entries, and at most 1 that is no node or pool, "+
 			"got %d and %d", api.MaxProposedChanges, len(p.Given), len(others))
 	}
 
