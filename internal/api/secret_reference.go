@@ -26,10 +26,18 @@ func checkSecretName(name string) error {
 }
 
 // MaskName returns the name of a secret that does not exist, for a message. A token in hexadecimal, or the start of a
-// password such as k3x9q/Zt7PLm2vB8, is a valid name. Nearly all such values have a digit, and few names do.
+// password such as k3x9q/Zt7PLm2vB8, is a valid name. Nearly all such values have a digit in a long word, or in their
+// only one. Names such as s3 and oauth2-proxy do not.
 func MaskName(name string) string {
-	if strings.ContainsAny(name, "0123456789") {
-		return "(name hidden)"
+	longestWord := len("db2")
+	if strings.Contains(name, "-") {
+		longestWord = len("route53")
+	}
+
+	for word := range strings.FieldsFuncSeq(name, func(r rune) bool { return r == '-' || r == '/' }) {
+		if len(word) > longestWord && strings.ContainsAny(word, "0123456789") {
+			return "(name hidden)"
+		}
 	}
 
 	return name

@@ -137,3 +137,14 @@ func TestSecretsOfOtherNamespacesAreObjects(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyNamesThatLookLikeValuesAreMasked(t *testing.T) {
+	for name, wantShown := range map[string]bool{
+		"db": true, "s3": true, "s3-backups": true, "oauth2-proxy": true, "shop-pr-123": true, "platform/s3": true,
+		"hunter2": false, "k3x9q": false, "3f2a9c1e-77b0-4c1d": false, "sk-live-abc123xyz": false,
+	} {
+		if isShown := MaskName(name) == name; isShown != wantShown {
+			t.Errorf("%s: got %q, want it shown: %t", name, MaskName(name), wantShown)
+		}
+	}
+}
