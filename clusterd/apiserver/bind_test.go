@@ -9,7 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/pods"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
@@ -418,7 +418,7 @@ func TestConcurrentBindsConflict(t *testing.T) {
 		c := client.InProcess(s2.InProcess(system))
 		planBind := func(s *Server, pod, node string) store.Txn {
 			txn := s.admission.Begin(must(s.cache.Latest(t.Context()))(t), state.Caller{Identity: system})
-			if err := admission.BindPod(txn, api.Binding{Namespace: "default", Pod: pod, Node: node}); err != nil {
+			if err := pods.Bind(txn, api.Binding{Namespace: "default", Pod: pod, Node: node}); err != nil {
 				t.Fatal(err)
 			}
 

@@ -6,6 +6,7 @@ import (
 	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -57,7 +58,7 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 	// The original cluster may have made more backups since a volume was restored. Request the check for those before
 	// the activation, because this cluster's first backup would hide them.
 	isRestored := func(v *api.Volume) bool { return v.Status.RestoreFrom != nil }
-	if err := s.changeVolumes(r, isRestored, admission.RecheckBackups); err != nil {
+	if err := s.changeVolumes(r, isRestored, volumes.RecheckBackups); err != nil {
 		return err
 	}
 
@@ -69,7 +70,7 @@ func (s *Server) serveActivate(w http.ResponseWriter, r *request) error {
 	// Retry failed backups only after the activation, because a passive cluster would refuse them again. If the cluster
 	// was already active, they have failed for another reason.
 	mustRetry := func(v *api.Volume) bool { return wasPassive && v.Status.Backup.Run.Reason == api.ReasonBackupFailed }
-	if err := s.changeVolumes(r, mustRetry, admission.RequestBackup); err != nil {
+	if err := s.changeVolumes(r, mustRetry, volumes.RequestBackup); err != nil {
 		return err
 	}
 

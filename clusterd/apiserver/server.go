@@ -7,6 +7,7 @@
 //   - state: kinds, snapshots, the cache with its watches, and transactions on objects
 //   - objects: handlers for reads, writes, watches, batches, plans and explanations
 //   - admission: the rules of each kind for admission, quota, status, deletion and plans
+//   - admission/volumes, admission/pods, admission/workloads: the largest kinds; admission/kinds: the table of all
 //   - admission/hosts, admission/ipam: hosts of routes; addresses, node ports and subnets
 //   - auth: authorization, and the end of streams whose caller has lost access
 //   - flowcontrol: fair queuing of requests
@@ -59,6 +60,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/ipam"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/kinds"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/certificates"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
@@ -328,6 +331,7 @@ func (s *Server) initState(networks ipam.Networks) {
 	})
 
 	s.admission = &admission.Admission{
+		Rules:     kinds.Rules,
 		Queries:   slots.Pool{Size: admission.MaxQueries, PerNamespace: admission.MaxNamespaceQueries},
 		Committer: s.committer,
 		Networks:  networks,
@@ -500,7 +504,7 @@ func (s *Server) registerFields(ctx context.Context) error {
 }
 
 func (s *Server) expireVolumeReports(ctx context.Context) error {
-	return admission.ExpireVolumeReports(ctx, s.store, s.cfg.ReplacedVolumes)
+	return volumes.ExpireReports(ctx, s.store, s.cfg.ReplacedVolumes)
 }
 
 // leaderRetry is the delay before a step of the start is repeated while the store has no leader.
@@ -548,7 +552,7 @@ func (s *Server) bootstrap(ctx context.Context) error {
 	_, err := s.store.Commit(ctx, t.Transaction())
 	if _, exists := errors.AsType[*store.ConflictError](err); exists {
 		// The transaction was planned on an empty snapshot, so it conflicts if the cluster exists.
-		return admission.ExtendDefaultRoles(ctx, s.store, t.By)
+		return s.admission.ExtendDefaultRoles(ctx, s.store, t.By)
 	}
 
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -27,7 +27,7 @@ func reportVolumes(t *testing.T, s *Server, name string, report api.NodeVolumes)
 // expireVolumeReports changes the store as the restore of a snapshot does.
 func expireVolumeReports(t *testing.T, s *Server) {
 	t.Helper()
-	mustSucceed(t, admission.ExpireVolumeReports(t.Context(), s.store, nil))
+	mustSucceed(t, volumes.ExpireReports(t.Context(), s.store, nil))
 }
 
 // TestHostileVolumeReports checks that a node cannot store much, forge what users decide, or make the

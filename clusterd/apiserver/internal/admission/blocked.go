@@ -10,11 +10,11 @@ import (
 // api.Blocker: plans warn about it, and applies wait. Otherwise the request itself is wrong.
 // TestEveryRejectionHasAClass lists those.
 
-// postponeBlocked returns the result of a check. In a plan, it records a rejection that has a
+// PostponeBlocked returns the result of a check. In a plan, it records a rejection that has a
 // blocker in t.Blocked instead, so that the remaining checks run, too.
-func (t *Txn) postponeBlocked(err error) error {
+func (t *Txn) PostponeBlocked(err error) error {
 	e, ok := errors.AsType[*api.Error](err)
-	if !t.isPlan || !ok || e.Blocker == nil {
+	if !t.IsPlan || !ok || e.Blocker == nil {
 		return err
 	}
 

@@ -30,7 +30,7 @@ var finalRejections = map[string]int{
 	"checkPoolNode":           2,
 	"checkLogin":              2,
 	"authorizeCommands":       1,
-	"passOnBackup":            2,
+	"PassOnBackup":            2,
 	"bindToLogin":             2,
 	"admitPreview":            1,
 	"admitTemplate":           2,
@@ -70,7 +70,7 @@ var finalRejections = map[string]int{
 	"stageDeletion":        1,
 
 	// Data is protected until a person decides otherwise.
-	"checkObstacles":         1,
+	"CheckObstacles":         1,
 	"checkHandleIsFree":      1,
 	"checkNamespaceDeletion": 1,
 
@@ -83,7 +83,7 @@ var finalRejections = map[string]int{
 	"checkImageDeletion":  1,
 
 	// Only controllers get these.
-	"bindVolumes":        5,
+	"Bind":               5,
 	"checkDriverBinding": 3,
 	"checkContentsExist": 1,
 	"finalizeNamespace":  1,
@@ -91,8 +91,8 @@ var finalRejections = map[string]int{
 
 // statusFiles check what nodes and controllers write, and the commands for the data of volumes.
 var statusFiles = []string{
-	"node_report.go", "pod_bind.go", "pod_report.go", "rebalance.go", "status.go", "volume_data.go", "volume_move.go",
-	"volume_restore.go",
+	"node_report.go", "status.go", "pods/bind.go", "pods/report.go", "pods/rebalance.go", "volumes/data.go",
+	"volumes/move.go", "volumes/restore.go",
 }
 
 // TestEveryRejectionHasAClass fails for a new rejection until somebody has decided whether another object can

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -17,28 +18,28 @@ import (
 
 // applyPodBounds lowers the defaults of a pod to the bounds of its namespace, and checks its other values.
 func applyPodBounds(t *Txn, o *state.Object, pod *api.Pod) error {
-	c, err := newPolicyCheck(t, o.Meta.Namespace)
+	c, err := NewPolicyCheck(t, o.Meta.Namespace)
 	if err != nil {
 		return err
 	}
 
-	if c.allow.HighestPriority() < api.DefaultPriority || c.allow.HighestPIDs() < api.DefaultPIDs {
-		pod.Spec.PodTemplate = lowerDefaults(pod.Spec.PodTemplate, c.allow)
+	if c.Allow.HighestPriority() < api.DefaultPriority || c.Allow.HighestPIDs() < api.DefaultPIDs {
+		pod.Spec.PodTemplate = lowerDefaults(pod.Spec.PodTemplate, c.Allow)
 		o.Spec = state.Marshal(pod.Spec)
 	}
 
 	// MemoryLimit is 0 if any container of the pod has no limit.
-	if c.hasQuota && pod.Spec.MemoryLimit() == 0 {
+	if c.HasQuota && pod.Spec.MemoryLimit() == 0 {
 		pod.Spec.PodTemplate = limitMemory(pod.Spec.PodTemplate)
 		o.Spec = state.Marshal(pod.Spec)
 	}
 
-	return c.checkBounds(o, &pod.Spec.PodTemplate)
+	return c.CheckBounds(o, &pod.Spec.PodTemplate)
 }
 
-// checkBounds refuses a priority or a limit above the bounds of the namespace.
-func (c *policyCheck) checkBounds(o *state.Object, declared *api.PodTemplate) error {
-	c.requireAtMost("placement.priority", api.Deref(declared.Placement).Priority, c.allow.HighestPriority(),
+// CheckBounds refuses a priority or a limit above the bounds of the namespace.
+func (c *PolicyCheck) CheckBounds(o *state.Object, declared *api.PodTemplate) error {
+	c.requireAtMost("placement.priority", api.Deref(declared.Placement).Priority, c.Allow.HighestPriority(),
 		"max_priority")
 	c.checkLimits("", declared.Limits)
 
@@ -50,25 +51,25 @@ func (c *policyCheck) checkBounds(o *state.Object, declared *api.PodTemplate) er
 		c.checkLimits("sidecars."+name+".", declared.Sidecars[name].Limits)
 	}
 
-	return c.err(o.Ref())
+	return c.Err(o.Ref())
 }
 
 // checkLimits checks the limits of the container at a field path, which is empty or ends with a dot.
-func (c *policyCheck) checkLimits(path string, limits *api.Limits) {
-	c.requireAtMost(path+"limits.pids", api.Deref(limits).PIDs, c.allow.HighestPIDs(), "max_pids")
+func (c *PolicyCheck) checkLimits(path string, limits *api.Limits) {
+	c.requireAtMost(path+"limits.pids", api.Deref(limits).PIDs, c.Allow.HighestPIDs(), "max_pids")
 
-	if c.hasQuota && api.Deref(limits).Memory == api.UnlimitedMemory {
-		c.errs.Addf("spec."+path+"limits.memory",
-			"cannot be unlimited, because namespace %q has a quota: set an amount, such as 1Gi", c.namespace)
+	if c.HasQuota && api.Deref(limits).Memory == api.UnlimitedMemory {
+		c.Errs.Addf("spec."+path+"limits.memory",
+			"cannot be unlimited, because namespace %q has a quota: set an amount, such as 1Gi", c.Namespace)
 	}
 }
 
 // requireAtMost adds an error for the field if its value is above a bound. setting names the bound in allow.
-func (c *policyCheck) requireAtMost(field string, value *int, bound int, setting string) {
+func (c *PolicyCheck) requireAtMost(field string, value *int, bound int, setting string) {
 	if value != nil && *value > bound {
-		c.errs.AddNotAllowed("spec."+field, fmt.Sprintf("%s above %d", field, bound),
+		c.Errs.AddNotAllowed("spec."+field, fmt.Sprintf("%s above %d", field, bound),
 			"namespace %q allows at most %d, got %d: lower it, or set allow = { %s = %[3]d } on the namespace",
-			c.namespace, bound, *value, setting)
+			c.Namespace, bound, *value, setting)
 	}
 }
 
@@ -120,19 +121,29 @@ func limitMemory(pod api.PodTemplate) api.PodTemplate {
 }
 
 // warnMemoryLimits adds a warning if a namespace gets a quota while some of its apps and jobs have no memory limit.
-func (p *Plan) warnMemoryLimits(snap *state.Snapshot, previous, ns *api.Namespace) error {
+func warnMemoryLimits(_ context.Context, run *DryRun, p *Plan) error {
 	const maxNames = 5
+
+	ns, err := state.View[*api.Namespace](run.Next)
+	if err != nil {
+		return err
+	}
+
+	previous, err := state.View[*api.Namespace](run.Old)
+	if err != nil {
+		return err
+	}
 
 	if previous == nil || previous.Effective.Quota != nil || api.Deref(ns).Effective.Quota == nil {
 		return nil
 	}
 
-	apps, err := state.ViewIn(snap, api.Apps, ns.Meta.Name)
+	apps, err := state.ViewIn(run.Base, api.Apps, ns.Meta.Name)
 	if err != nil {
 		return err
 	}
 
-	jobs, err := state.ViewIn(snap, api.Jobs, ns.Meta.Name)
+	jobs, err := state.ViewIn(run.Base, api.Jobs, ns.Meta.Name)
 	if err != nil {
 		return err
 	}
@@ -159,7 +170,7 @@ func (p *Plan) warnMemoryLimits(snap *state.Snapshot, previous, ns *api.Namespac
 		names = append(names[:maxNames], fmt.Sprintf("and %d more", len(names)-maxNames))
 	}
 
-	p.warn(api.PlanWarning{
+	p.Warn(api.PlanWarning{
 		Reason:  api.WarnMemoryLimit,
 		Path:    "spec.quota",
 		Summary: "New pods in namespace " + ns.Meta.Name + " would get a memory limit",

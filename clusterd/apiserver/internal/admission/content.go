@@ -12,18 +12,20 @@ import (
 // Each write of a config or secret also stores an immutable version, an object of the kind Content. Pods and rollouts
 // name it by its hash, so a rollback restores the previous values (decision 6).
 
-var configRules = Rules{
-	prepare: func(t *Txn, _ *state.Object, in *Write) (*Write, error) {
+// ConfigRules are the rules of configs.
+var ConfigRules = Rules{
+	Prepare: func(t *Txn, _ *state.Object, in *Write) (*Write, error) {
 		return in, putContent(t, in, in.Typed.(*api.Config).Spec.Content("config/"+in.Meta.Name), nil)
 	},
-	release: func(t *Txn, old *state.Object, typed api.Any) error {
+	Release: func(t *Txn, old *state.Object, typed api.Any) error {
 		markContentDeleted(t, old.Ref(), typed.(*api.Config).Spec.Hash("config/"+old.Meta.Name), nil)
 		return nil
 	},
 }
 
-var contentRules = Rules{
-	release: func(t *Txn, old *state.Object, _ api.Any) error {
+// ContentRules are the rules of the versions of configs and secrets.
+var ContentRules = Rules{
+	Release: func(t *Txn, old *state.Object, _ api.Any) error {
 		// The encrypted values of a secret's version have a store key of their own. A config's version has none.
 		t.RemoveIfExists(keyring.SealedKey(old.Meta.Namespace, old.Meta.Name))
 		return nil
@@ -122,21 +124,9 @@ func ReadContent(t *Txn, namespace, of, hash string) (*api.ContentSpec, map[stri
 	return t.admission.Keys.Contents(o, t.Peek)
 }
 
-// checkContentsExist checks that the versions of configs and secrets that a new pod uses exist.
-// The transaction fails if one of them is removed before it commits.
-func checkContentsExist(t *Txn, pod *api.Pod) error {
-	for of, hash := range pod.Spec.Contents {
-		if t.Read(state.Contents.Key(pod.Meta.Namespace, api.ContentName(of, hash))) == nil {
-			return state.Conflict(api.Precondition, pod.Ref(), "version %s of %s no longer exists", hash, of)
-		}
-	}
-
-	return nil
-}
-
-// listLastVersions returns the versions of a config or secret that were current when it was deleted.
+// ListLastVersions returns the versions of a config or secret that were current when it was deleted.
 // There are several if it was created again and deleted again.
-func listLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate) {
+func ListLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate) {
 	t.Snapshot().EachWhereIn(state.Contents, namespace, "of", of, func(o *state.Object) bool {
 		version, err := state.View[*api.Content](o)
 		if err == nil && !version.Status.DeletedAt.IsZero() {
@@ -153,9 +143,9 @@ func listLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate)
 func chargeContent(t *Txn, owner api.Ref, o *state.Object, spec api.ContentSpec) error {
 	o.SetCharge(&api.Content{Meta: *o.Meta, Spec: spec})
 
-	return checkQuota(t, owner, quotaRequest{
+	return checkQuota(t, owner, QuotaRequest{
 		key:   o.Key,
-		after: o.Charge,
+		After: o.Charge,
 		field: func(string) string { return "spec" },
 	})
 }

@@ -50,7 +50,7 @@ func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object
 	}
 
 	// Some objects must stay, such as the namespace default. The hook of their kind handles the request instead.
-	if keep := t.rulesOf(k).keep; keep != nil {
+	if keep := t.RulesOf(k).Keep; keep != nil {
 		if isKept, err := keep(t, old, d); isKept || err != nil {
 			return old, err
 		}
@@ -79,7 +79,7 @@ func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error)
 	if d.Final {
 		// A final deletion skips checkDeletion, so it requires the mark as proof that the object has passed that check.
 		// Pods can skip the mark, so that those which no node runs any more are removed in one step.
-		needsMark := k.Info.TwoStep && !t.rulesOf(k).canSkipMark
+		needsMark := k.Info.TwoStep && !t.RulesOf(k).CanSkipMark
 		if needsMark && !old.Meta.IsDeleting() {
 			return nil, state.Conflict(api.Conflict, old.Ref(), "is not being deleted: delete it without final first")
 		}
@@ -90,7 +90,7 @@ func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error)
 		}
 
 		if k.Info.TwoStep && !removeNow {
-			return markDeleted(t, old), nil
+			return MarkDeleted(t, old), nil
 		}
 	}
 
@@ -106,8 +106,8 @@ func stageDeletion(t *Txn, old *state.Object, d Deletion) (*state.Object, error)
 // checkDeletion refuses to start the deletion of an object that is protected or in use. It
 // reports whether the object must be removed at once, because nothing is left to clean up.
 func checkDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
-	// The hook of a kind replaces the checks below. It calls checkObstacles itself if the kind can be protected.
-	if check := t.rulesOf(old.Kind).checkDeletion; check != nil {
+	// The hook of a kind replaces the checks below. It calls CheckObstacles itself if the kind can be protected.
+	if check := t.RulesOf(old.Kind).CheckDeletion; check != nil {
 		return check(t, old, d)
 	}
 
@@ -116,11 +116,11 @@ func checkDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err e
 		return false, nil
 	}
 
-	return false, checkObstacles(t, old)
+	return false, CheckObstacles(t, old)
 }
 
-// checkObstacles refuses to delete an object that is protected, or has an obstacle of its kind.
-func checkObstacles(t *Txn, o *state.Object) error {
+// CheckObstacles refuses to delete an object that is protected, or has an obstacle of its kind.
+func CheckObstacles(t *Txn, o *state.Object) error {
 	if obstacle := findDeletionObstacle(t, o); obstacle != "" {
 		return state.Conflict(api.Conflict, o.Ref(), "%s", obstacle)
 	}
@@ -130,7 +130,7 @@ func checkObstacles(t *Txn, o *state.Object) error {
 
 // findDeletionObstacle returns why an object cannot be deleted, or "".
 func findDeletionObstacle(t *Txn, o *state.Object) string {
-	if isProtected(o, t.Now) {
+	if IsProtected(o, t.Now) {
 		return fmt.Sprintf(
 			"is protected from deletion: set deletion_protection = false first, "+
 				"or lift the protection for an hour with clusterd unprotect %s/%s -n %s",
@@ -138,15 +138,15 @@ func findDeletionObstacle(t *Txn, o *state.Object) string {
 		)
 	}
 
-	if find := t.rulesOf(o.Kind).findObstacle; find != nil {
+	if find := t.RulesOf(o.Kind).FindObstacle; find != nil {
 		return find(t, o)
 	}
 
 	return ""
 }
 
-// isProtected reports whether an object has deletion_protection, and no user has lifted it.
-func isProtected(o *state.Object, now time.Time) bool {
+// IsProtected reports whether an object has deletion_protection, and no user has lifted it.
+func IsProtected(o *state.Object, now time.Time) bool {
 	if o.Meta.IsUnprotected(now) || len(o.Effective) == 0 {
 		return false
 	}
@@ -161,8 +161,8 @@ func isProtected(o *state.Object, now time.Time) bool {
 	return err == nil && spec.DeletionProtection
 }
 
-// markDeleted stages the first step of a deletion, unless that was done before.
-func markDeleted(t *Txn, old *state.Object) *state.Object {
+// MarkDeleted stages the first step of a deletion, unless that was done before.
+func MarkDeleted(t *Txn, old *state.Object) *state.Object {
 	if old.Meta.IsDeleting() {
 		return old
 	}
@@ -182,9 +182,9 @@ func releaseResources(t *Txn, old *state.Object) error {
 		return err
 	}
 
-	rules := t.rulesOf(old.Kind)
-	if rules.release != nil {
-		if err := rules.release(t, old, typed); err != nil {
+	rules := t.RulesOf(old.Kind)
+	if rules.Release != nil {
+		if err := rules.Release(t, old, typed); err != nil {
 			return err
 		}
 	}
@@ -195,7 +195,7 @@ func releaseResources(t *Txn, old *state.Object) error {
 		t.RemoveIfExists(replacementsKey(old.Ref()))
 	}
 
-	if rules.hasNoEvents {
+	if rules.HasNoEvents {
 		return nil
 	}
 

@@ -11,8 +11,8 @@ import (
 
 // warnAboutEdges warns if a write takes routes from a node, to which DNS or a load balancer may still send visitors.
 // It also warns if routes have no edge after the write.
-func warnAboutEdges(_ context.Context, run *dryRun, p *Plan) error {
-	after := run.txn.Result()
+func warnAboutEdges(_ context.Context, run *DryRun, p *Plan) error {
+	after := run.Txn.Result()
 
 	hasRoutes := false
 	after.Each(state.Routes.Prefix(""), "", func(*state.Object) bool {
@@ -24,7 +24,7 @@ func warnAboutEdges(_ context.Context, run *dryRun, p *Plan) error {
 		return nil
 	}
 
-	_, was, err := listEdges(run.base)
+	_, was, err := listEdges(run.Base)
 	if err != nil {
 		return err
 	}
@@ -43,14 +43,14 @@ func warnAboutEdges(_ context.Context, run *dryRun, p *Plan) error {
 
 	switch advice := network.Effective.ExplainNoEdge(nodes); {
 	case advice != "" && len(nodes) > 0: // without any node, the machines are still to come
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:   api.WarnUnserved,
 			Summary:  "No node serves routes",
 			Message:  "No node is an edge: " + advice + ".",
 			Requires: api.Networks.Ref("", api.NetworkName),
 		})
 	case len(lost) > 0:
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnFewerEdges,
 			Summary: "Routes are no longer served by " + strings.Join(lost[:min(len(lost), 10)], ", "),
 			Message: "Remove such a node from DNS and your load balancer first, or select it with edge.nodes of the " +

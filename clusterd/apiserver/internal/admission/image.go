@@ -19,7 +19,8 @@ import (
 // api.SharedImageNamespace. An image with Spec.Shared in any other namespace is usable nowhere, because the right to
 // write images in one namespace must not reach all others.
 
-var imageRules = Rules{authorize: authorizeImageWrite, checkDeletion: checkImageDeletion}
+// ImageRules are the rules of loaded images.
+var ImageRules = Rules{Authorize: authorizeImageWrite, CheckDeletion: checkImageDeletion}
 
 const (
 	// imageGuard orders loads, so that a tag never has two digests.
@@ -113,9 +114,9 @@ func listWorkloads(snap *state.Snapshot, namespace string) (w imageuse.Workloads
 	return w, err
 }
 
-// retainImages clears UnusedSince of the images that a workload names, which cancels their garbage collection. That
+// RetainImages clears UnusedSince of the images that a workload names, which cancels their garbage collection. That
 // changes their objects, so a controller that has not seen the workload yet cannot remove them.
-func retainImages(t *Txn, namespace string, effective api.PodTemplate) error {
+func RetainImages(t *Txn, namespace string, effective api.PodTemplate) error {
 	for _, reference := range effective.Images() {
 		image, _, err := findLoadedImage(t, namespace, reference)
 		if err != nil {
@@ -312,7 +313,7 @@ func putImageSpec(t *Txn, ref api.Ref, spec api.ImageSpec) error {
 		return err
 	}
 
-	t.images.isLoad = true // skips the checks for images that users write directly through the API
+	t.BuiltByServer = true // skips the checks for images that users write directly through the API
 	_, _, err = PutSpec(t, in, Precondition{})
 
 	return err
@@ -357,7 +358,7 @@ func checkImageDeletion(t *Txn, old *state.Object, _ Deletion) (removeNow bool, 
 
 	// An image that the namespace does not allow may always go. No new pod can use it, and it hides the image with the
 	// same name in the registry.
-	ns, err := readNamespace(t, image.Meta.Namespace)
+	ns, err := ReadNamespace(t, image.Meta.Namespace)
 	if err != nil || !allowsLoad(api.Deref(ns.Allow), image.Spec) {
 		return false, err
 	}

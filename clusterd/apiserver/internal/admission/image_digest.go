@@ -38,10 +38,11 @@ type ImageDigests struct {
 // errDigestsMissing ends the planning of a transaction until registries have been queried.
 var errDigestsMissing = errors.New("image digests must be queried first")
 
-var errTagNotLoaded = errors.New("only other tags of this name were loaded: load it with clusterd image load")
+// ErrTagNotLoaded is why a reference has no digest if its name belongs to loaded images.
+var ErrTagNotLoaded = errors.New("only other tags of this name were loaded: load it with clusterd image load")
 
-// resolveDigests returns the digests of a template's images by reference.
-func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTemplate) (map[string]string, error) {
+// ResolveDigests returns the digests of a template's images by reference.
+func ResolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTemplate) (map[string]string, error) {
 	switch {
 	case in.RestoreRollout != 0:
 		return readRolloutDigests(old, in)
@@ -69,14 +70,14 @@ func resolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTempla
 // nothing, so quota and the stored object do not change the result. It returns none while the namespace
 // does not exist, because that decides which registries are asked, and with which credentials.
 func LookUpDigests(t *Txn, in *Write) (map[string]string, error) {
-	workload := t.rulesOf(in.Kind).workload
+	workload := t.RulesOf(in.Kind).Workload
 	if workload == nil || t.Peek(state.Namespaces.Key("", in.Meta.Namespace)) == nil {
 		return nil, nil
 	}
 
-	declared, _ := workload.getTemplates(in.Typed)
+	declared, _ := workload.GetTemplates(in.Typed)
 
-	digests, err := resolveDigests(t, nil, in, declared)
+	digests, err := ResolveDigests(t, nil, in, declared)
 
 	// Pinning and reading back drops the digests that the write carries for images which the template lacks.
 	return api.DigestsOf(declared, declared.Pinned(digests)), err
@@ -88,7 +89,7 @@ func hasOtherDigests(t *Txn, old *state.Object, in *Write) bool {
 		return false
 	}
 
-	declared, effective, err := readPodTemplates(t, old)
+	declared, effective, err := ReadPodTemplates(t, old)
 	current := api.DigestsOf(declared, effective)
 
 	// If old cannot be decoded, the write counts as a change, so that it is not skipped.
@@ -107,7 +108,7 @@ func readCurrentDigests(
 		return map[string]string{}, false, nil
 	}
 
-	declared, effective, err := readPodTemplates(t, old)
+	declared, effective, err := ReadPodTemplates(t, old)
 	if err != nil {
 		return nil, false, err
 	}
@@ -147,7 +148,7 @@ func resolveAllAgain(t *Txn, ref api.Ref, template api.PodTemplate) (map[string]
 // addMissingDigests adds the digests of the images that digests lacks, as far as they are known, and
 // records in t.Digests why others are not.
 func addMissingDigests(t *Txn, namespace string, template api.PodTemplate, digests map[string]string) error {
-	settings, err := readNamespace(t, namespace)
+	settings, err := ReadNamespace(t, namespace)
 	if err != nil {
 		return err
 	}
@@ -216,7 +217,7 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 	case loaded != nil:
 		return DigestResult{digest: loaded.Spec.Digest}
 	case isLoaded: // the name was loaded, but not with this tag
-		return DigestResult{Err: errTagNotLoaded}
+		return DigestResult{Err: ErrTagNotLoaded}
 	}
 
 	if t.admission.Registry == nil || t.Digests.NoQueries || pull == api.PullNever {
@@ -231,16 +232,16 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 	return result
 }
 
-// readPodTemplates returns the pod templates of the spec and of the effective spec of an app or
+// ReadPodTemplates returns the pod templates of the spec and of the effective spec of an app or
 // job. They are empty for other kinds. Callers must not change them.
-func readPodTemplates(t *Txn, o *state.Object) (declared, effective api.PodTemplate, err error) {
+func ReadPodTemplates(t *Txn, o *state.Object) (declared, effective api.PodTemplate, err error) {
 	typed, err := o.Shared()
 	if err != nil {
 		return declared, effective, err
 	}
 
-	if workload := t.rulesOf(o.Kind).workload; workload != nil {
-		declared, effective = workload.getTemplates(typed)
+	if workload := t.RulesOf(o.Kind).Workload; workload != nil {
+		declared, effective = workload.GetTemplates(typed)
 	}
 
 	return declared, effective, nil

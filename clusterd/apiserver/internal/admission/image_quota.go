@@ -21,7 +21,6 @@ const maxRemovedImages = 400
 
 // imageChanges is what a transaction has done with loaded images.
 type imageChanges struct {
-	isLoad  bool         // the server has measured and charged the images that are written
 	named   []api.Ref    // by the workloads that are written, or by the load; they must stay
 	removed []*api.Image // to stay within quota.storage
 }
@@ -80,13 +79,13 @@ func chargeImage(t *Txn, image *api.Image) (none imageRoom, err error) {
 	namespace := image.Meta.Namespace
 
 	// A shared image is for all namespaces, and counts towards the quota of none.
-	ns, err := readNamespace(t, namespace)
+	ns, err := ReadNamespace(t, namespace)
 	if err != nil || image.Spec.Shared || api.Deref(ns.Quota).Storage == "" {
 		return none, err
 	}
 
 	// Concurrent transactions conflict on this key, so that they cannot both take the same free quota.
-	t.WriteGuard(quotaGuard(namespace))
+	t.WriteGuard(QuotaGuard(namespace))
 	t.images.named = append(t.images.named, image.Ref())
 
 	before, err := listOwnImages(t, namespace)
@@ -165,7 +164,7 @@ func (p *Plan) warnFewerImages(removed []*api.Image) {
 		return
 	}
 
-	p.warn(api.PlanWarning{
+	p.Warn(api.PlanWarning{
 		Reason:  api.WarnFewerImages,
 		Path:    "spec",
 		Summary: "Loaded images of earlier releases would be removed",

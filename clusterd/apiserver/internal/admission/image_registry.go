@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -31,38 +32,38 @@ var (
 	errTooManyQueries     = errors.New("the server is busy with other lookups of images of this namespace")
 )
 
-// checkRegistry refuses the image in a field unless it is from a registry that the namespace allows.
-func (c *policyCheck) checkRegistry(field, image string) {
+// CheckRegistry refuses the image in a field unless it is from a registry that the namespace allows.
+func (c *PolicyCheck) CheckRegistry(field, image string) {
 	ref, err := api.ParseImage(image)
-	if err != nil || allowsImage(c.allow, image) { // validation reports the error
+	if err != nil || allowsImage(c.Allow, image) { // validation reports the error
 		return
 	}
 
-	c.errs.AddNotAllowed("spec."+field, "this image",
+	c.Errs.AddNotAllowed("spec."+field, "this image",
 		"namespace %q allows only images from [%s]: use another image, or add %q to allow.registries of the namespace",
-		c.namespace, strings.Join(c.allow.Registries, ", "), ref.Registry+"/"+ref.Repository)
+		c.Namespace, strings.Join(c.Allow.Registries, ", "), ref.Registry+"/"+ref.Repository)
 }
 
 // checkLoadedImages refuses the images that a team had loaded before its namespace got allow.registries. A loaded image
 // was uploaded with clusterd image load, and so has bypassed all registries.
-func (c *policyCheck) checkLoadedImages(t *Txn, pod api.PodTemplate) error {
-	if c.allow.Registries == nil {
+func (c *PolicyCheck) checkLoadedImages(t *Txn, pod api.PodTemplate) error {
+	if c.Allow.Registries == nil {
 		return nil
 	}
 
-	images, err := ListUsableImages(t.Base(), c.namespace)
+	images, err := ListUsableImages(t.Base(), c.Namespace)
 
 	for _, field := range pod.ImagePaths() {
-		image, _ := api.FindLoadedImage(images, c.namespace, field.Reference)
+		image, _ := api.FindLoadedImage(images, c.Namespace, field.Reference)
 
-		// checkRegistry reports a name that is not allowed.
-		if image == nil || allowsLoad(c.allow, image.Spec) || !allowsImage(c.allow, field.Reference) {
+		// CheckRegistry reports a name that is not allowed.
+		if image == nil || allowsLoad(c.Allow, image.Spec) || !allowsImage(c.Allow, field.Reference) {
 			continue
 		}
 
-		c.errs.AddNotAllowed("spec."+field.Path, "this image",
+		c.Errs.AddNotAllowed("spec."+field.Path, "this image",
 			"namespace %q has allow.registries, and this image was loaded by the team: remove it with "+
-				"clusterd image rm and push it to the registry, or let an admin load it again", c.namespace)
+				"clusterd image rm and push it to the registry, or let an admin load it again", c.Namespace)
 	}
 
 	return err
@@ -98,7 +99,7 @@ func authorizeImageWrite(t *Txn, _ *state.Object, in *Write) error {
 	isExempt := spec.Approved || spec.Shared
 
 	// In a load, the server has built the Image itself. This check is for an Image that a user writes through the API.
-	if t.images.isLoad || !isExempt || CanApproveImages(t.By, in.Meta.Namespace) {
+	if t.BuiltByServer || !isExempt || CanApproveImages(t.By, in.Meta.Namespace) {
 		return nil
 	}
 
@@ -118,7 +119,7 @@ func allowsImage(allow api.Allow, image string) bool {
 	// first element with a capital letter, which registry clients take for a host.
 	isCanonical := err == nil && name == path.Clean(name) && name == strings.ToLower(name)
 
-	return isCanonical && isWithin(name, allow.Registries)
+	return isCanonical && IsWithin(name, allow.Registries)
 }
 
 // Registry resolves image references to digests.
@@ -265,4 +266,75 @@ func (a *Admission) readPullSecret(
 func canRunPods(by state.Caller, namespace string) bool {
 	return auth.IsAllowed(by, auth.Action{Verb: api.VerbWrite, Kind: state.Apps, Namespace: namespace}) ||
 		auth.IsAllowed(by, auth.Action{Verb: api.VerbWrite, Kind: state.Jobs, Namespace: namespace})
+}
+
+// SetDefaultPullSecret gives a new pod without pull_secret the default pull secret of its namespace.
+// This is not part of the spec of apps and jobs, so that a change of the default replaces no
+// pods. Without the secret, the pod is refused, and its controller tries again.
+func SetDefaultPullSecret(t *Txn, o *state.Object, pod *api.Pod) error {
+	if pod.Spec.PullSecret != "" || pod.Spec.Pull == api.PullNever {
+		return nil
+	}
+
+	ns, err := ReadNamespace(t, pod.Meta.Namespace)
+	if err != nil {
+		return err
+	}
+
+	name := api.Deref(ns.Defaults).PullSecret
+	if name == "" {
+		return nil
+	}
+
+	versions, err := listSecretVersions(t, pod.Meta.Namespace, name)
+	if err != nil {
+		return err
+	}
+
+	// This template resolves only the pull secret, so the pod keeps the versions of its other configs and secrets. It
+	// has Memory because ResolveContents also checks the secret's size against a budget that depends on it.
+	onlyPull := api.PodTemplate{Container: api.Container{Memory: pod.Spec.Memory}, PullSecret: name}
+	resolved := api.ResolveContents(onlyPull, func([]api.ContentUse) []api.ContentCandidate { return versions })
+	hasRegistry := slices.ContainsFunc(versions, func(v api.ContentCandidate) bool {
+		return v.Hash == resolved.Contents["secret/"+name] && slices.Contains(v.Keys, api.PullRegistryKey)
+	})
+
+	problem := ""
+	switch {
+	case resolved.Missing != nil:
+		problem = resolved.Missing.Message + " in the defaults of namespace " + pod.Meta.Namespace
+	case !hasRegistry:
+		problem = describeMissingRegistry(name, pod.Meta.Namespace)
+	}
+
+	if problem != "" {
+		e := state.Conflict(api.Conflict, pod.Ref(), "needs the default pull secret of namespace %s",
+			pod.Meta.Namespace).BlockedBy(api.BlockedMissing, api.Secrets.Ref(pod.Meta.Namespace, name))
+		e.Fields = api.Errors{{Path: api.DefaultPullSecretPath, Message: problem}}
+
+		return e
+	}
+
+	contents := maps.Clone(pod.Spec.Contents)
+	if contents == nil {
+		contents = map[string]string{}
+	}
+
+	maps.Copy(contents, resolved.Contents)
+
+	pod.Spec.PullSecret = name
+	pod.Spec.Contents = contents
+	o.Spec = state.Marshal(pod.Spec)
+
+	return nil
+}
+
+// describeMissingRegistry returns why a secret cannot be the default pull secret of a namespace. The
+// default applies to all images, and without the key every registry would get the credentials.
+func describeMissingRegistry(secret, namespace string) string {
+	return fmt.Sprintf(
+		"secret %s has no key registry, which names the only registry that gets the credentials, "+
+			"such as registry.example.com; add the key, or correct pull_secret in the defaults of namespace %s",
+		secret, namespace,
+	)
 }

@@ -17,15 +17,15 @@ type VolumeLister interface {
 	ListVolumes(ctx context.Context, reference, username, password string) ([]string, error)
 }
 
-// warnUnmountedVolumes warns of each VOLUME of an image that has no mount. Docker keeps such a directory when the
+// WarnUnmountedVolumes warns of each VOLUME of an image that has no mount. Docker keeps such a directory when the
 // container restarts, and pods do not. It leaves out the containers whose image and mounts stay the same.
-func (p *Plan) warnUnmountedVolumes(ctx context.Context, run *dryRun) {
+func (p *Plan) WarnUnmountedVolumes(ctx context.Context, run *DryRun, effective api.PodTemplate) {
 	ctx, cancel := context.WithTimeout(ctx, DigestTimeout)
 	defer cancel()
 
-	old, _ := state.View[*api.App](run.old) // planAppPods reports the error
+	old, _ := state.View[*api.App](run.Old) // planAppPods reports the error
 	previous := api.Deref(old).Effective.Containers()
-	containers := run.effective.Containers()
+	containers := effective.Containers()
 
 	for _, name := range slices.Sorted(maps.Keys(containers)) {
 		c := containers[name]
@@ -38,12 +38,12 @@ func (p *Plan) warnUnmountedVolumes(ctx context.Context, run *dryRun) {
 			field = api.FieldPath("spec.sidecars", name) + ".image"
 		}
 
-		for _, dir := range listImageVolumes(ctx, run, c.Image) {
-			if isWithin(dir, listTargets(c)) {
+		for _, dir := range listImageVolumes(ctx, run, effective, c.Image) {
+			if IsWithin(dir, listTargets(c)) {
 				continue
 			}
 
-			p.warn(api.PlanWarning{
+			p.Warn(api.PlanWarning{
 				Reason:  api.WarnUnmountedData,
 				Path:    field,
 				Summary: fmt.Sprintf("Data in %q is lost when the container restarts", dir),
@@ -58,9 +58,9 @@ func listTargets(c api.Container) []string { return slices.Sorted(maps.Keys(c.Mo
 
 // listImageVolumes returns the VOLUME paths of an effective image, or none if they are unknown. Other warnings report
 // the problems of registries.
-func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
-	t := run.txn
-	namespace := run.next.Meta.Namespace
+func listImageVolumes(ctx context.Context, run *DryRun, effective api.PodTemplate, image string) []string {
+	t := run.Txn
+	namespace := run.Next.Meta.Namespace
 
 	// An image that was loaded into the cluster has its paths in the store, and needs no registry.
 	if loaded, isLoaded, err := findLoadedImage(t, namespace, image); isLoaded || err != nil {
@@ -72,25 +72,25 @@ func listImageVolumes(ctx context.Context, run *dryRun, image string) []string {
 
 	// A missing digest means that the registry has not resolved the tag, so it is not asked again. The exception is
 	// pull = always, with which nothing has asked it yet.
-	isUnresolved := digest == "" && run.effective.Pull != api.PullAlways
+	isUnresolved := digest == "" && effective.Pull != api.PullAlways
 
 	// Dry runs that need no digests set NoQueries. UnknownImage stands for an image that is known only after the apply.
-	if !canList || isUnresolved || t.Digests.NoQueries || run.effective.Pull == api.PullNever ||
+	if !canList || isUnresolved || t.Digests.NoQueries || effective.Pull == api.PullNever ||
 		image == api.UnknownImage {
 		return nil
 	}
 
-	// Until the namespace exists, nobody has decided which registries may be asked. run.base is the stored state,
+	// Until the namespace exists, nobody has decided which registries may be asked. run.Base is the stored state,
 	// without the writes of the dry run.
-	settings, _ := state.View[*api.Namespace](run.base.Get(state.Namespaces.Key("", namespace)))
+	settings, _ := state.View[*api.Namespace](run.Base.Get(state.Namespaces.Key("", namespace)))
 	if settings == nil || !allowsImage(api.Deref(settings.Effective.Allow), image) {
 		return nil
 	}
 
-	query := newDigestQuery(namespace, settings.Effective, run.effective)
+	query := newDigestQuery(namespace, settings.Effective, effective)
 	query.reference = image
 
-	username, password, err := t.admission.readPullSecret(run.base, run.by, query)
+	username, password, err := t.admission.readPullSecret(run.Base, run.by, query)
 	if err != nil {
 		return nil
 	}

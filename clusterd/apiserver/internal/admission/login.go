@@ -13,18 +13,19 @@ import (
 // An api.Login configures single sign-on: its rules give roles to identities of an issuer. The "login of the caller"
 // (Caller.Login) is something else: the expiring token that the caller got by logging in.
 
-var loginRules = Rules{admit: admitTyped(checkLogin), plan: warnOpenRules}
+// LoginRules are the rules of logins.
+var LoginRules = Rules{Admit: admitTyped(checkLogin), Plan: warnOpenRules}
 
 // warnOpenRules warns of open rules: the issuer may have several tenants, such as organizations, and no claim of the
 // rule selects one. If the issuer is known to be shared, such rules are refused instead.
-func warnOpenRules(_ context.Context, run *dryRun, p *Plan) error {
-	login, err := state.View[*api.Login](run.next)
+func warnOpenRules(_ context.Context, run *DryRun, p *Plan) error {
+	login, err := state.View[*api.Login](run.Next)
 	if err != nil {
 		return err
 	}
 
 	for _, name := range login.Spec.ListOpenRules() {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnUnprotected,
 			Path:    api.FieldPath("spec.rules", name) + ".claims",
 			Summary: "Rule " + name + " may admit other customers of the issuer",

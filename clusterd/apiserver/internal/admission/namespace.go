@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -16,51 +15,35 @@ import (
 // A preview is a short-lived namespace that inherits its settings from another one, its template. See
 // namespace_preview.go.
 
-var namespaceRules = Rules{
-	authorize: authorizeNamespaceWrite,
-	admit: admitTyped(func(t *Txn, old *state.Object, ns *api.Namespace) error {
-		if err := admitNamespace(t, old, ns); err != nil {
-			return err
-		}
+// NewNamespaceRules returns the rules of namespaces. admitBackup checks spec.backup and gives it to the volumes of the
+// namespace, and planBackup warns about it.
+func NewNamespaceRules(admitBackup func(*Txn, *state.Object, *api.Namespace) error, planBackup PlanFunc) Rules {
+	return Rules{
+		Authorize: authorizeNamespaceWrite,
+		Admit: admitTyped(func(t *Txn, old *state.Object, ns *api.Namespace) error {
+			if err := admitNamespace(t, old, ns); err != nil {
+				return err
+			}
 
-		return passOnBackup(t, old, ns)
-	}),
-	keep:        keepDefaultNamespace,
-	checkStatus: keepPassiveSince,
-	checkDeletion: func(t *Txn, old *state.Object, d Deletion) (bool, error) {
-		// false: the namespace is not removed at once, because a controller first cleans up its objects.
-		return false, checkNamespaceDeletion(t, old, d.Force)
-	},
-	release:         finalizeNamespace,
-	ContainsObjects: true,
-	plan: func(_ context.Context, run *dryRun, p *Plan) error {
-		ns, err := state.View[*api.Namespace](run.next)
-		if err != nil {
-			return err
-		}
-
-		previous, err := state.View[*api.Namespace](run.old)
-		if err != nil {
-			return err
-		}
-
-		was := api.Deref(previous).Spec.Backup
-		p.warnFewerBackups(was, ns.Spec.Backup)
-		p.warnReadableKeys(was, ns)
-
-		if err := p.warnMemoryLimits(run.base, previous, ns); err != nil {
-			return err
-		}
-
-		return p.warnLongFreeze(run.base, ns.Spec.Backup, "")
-	},
+			return admitBackup(t, old, ns)
+		}),
+		Keep:        keepDefaultNamespace,
+		CheckStatus: keepPassiveSince,
+		CheckDeletion: func(t *Txn, old *state.Object, d Deletion) (bool, error) {
+			// false: the namespace is not removed at once, because a controller first cleans up its objects.
+			return false, checkNamespaceDeletion(t, old, d.Force)
+		},
+		Release:         finalizeNamespace,
+		ContainsObjects: true,
+		Plan:            planAll(planBackup, warnMemoryLimits),
+	}
 }
 
 func namespaceRef(name string) api.Ref { return api.Namespaces.Ref("", name) }
 
-// readNamespace returns the effective spec of a namespace. It is empty if the namespace does
+// ReadNamespace returns the effective spec of a namespace. It is empty if the namespace does
 // not exist: checkNamespaceAccepts reports that. The caller must not change it.
-func readNamespace(t *Txn, name string) (spec api.NamespaceSpec, err error) {
+func ReadNamespace(t *Txn, name string) (spec api.NamespaceSpec, err error) {
 	o := t.Read(state.Namespaces.Key("", name))
 	if o == nil || len(o.Effective) == 0 {
 		return spec, nil
@@ -92,8 +75,8 @@ func checkNamespaceAccepts(t *Txn, in *Write) error {
 		return state.MissingNamespace(ref)
 	}
 
-	// Derived kinds, such as pods, are written only by the system. isRecreated gives other kinds the same exception.
-	canBeReplaced := in.Kind.Info.Derived || t.rulesOf(in.Kind).isRecreated
+	// Derived kinds, such as pods, are written only by the system. IsRecreated gives other kinds the same exception.
+	canBeReplaced := in.Kind.Info.Derived || t.RulesOf(in.Kind).IsRecreated
 
 	isReplacement := t.By.Role == state.RoleSystem && canBeReplaced
 	if ns.Meta.IsDeleting() && !isReplacement {
@@ -116,11 +99,11 @@ func checkNamespaceDeletion(t *Txn, ns *state.Object, force bool) error {
 		return nil
 	}
 
-	if err := checkObstacles(t, ns); err != nil {
+	if err := CheckObstacles(t, ns); err != nil {
 		return err
 	}
 
-	spec, err := readNamespace(t, ns.Meta.Name)
+	spec, err := ReadNamespace(t, ns.Meta.Name)
 	if err != nil {
 		return err
 	}
@@ -194,7 +177,7 @@ const maxEventRingsPerWrite = 800
 func finalizeNamespace(t *Txn, ns *state.Object, _ api.Any) error {
 	// The guard is a key that transactions write to serialize their quota checks. It is no object, so the loop below
 	// would leave it behind.
-	t.RemoveIfExists(quotaGuard(ns.Meta.Name))
+	t.RemoveIfExists(QuotaGuard(ns.Meta.Name))
 
 	for _, k := range state.Kinds {
 		if !k.Namespaced() {

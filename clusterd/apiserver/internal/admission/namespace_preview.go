@@ -41,7 +41,7 @@ func admitPreview(t *Txn, isNew bool, ns *api.Namespace) error {
 	}
 
 	ns.Effective = ns.Spec.InheritFrom(template, ns.Meta.Name)
-	t.WriteGuard(quotaGuard(name))
+	t.WriteGuard(QuotaGuard(name))
 
 	// An existing preview must stay writable, even if the template has reached or lowered previews.max.
 	if !isNew {
@@ -109,7 +109,7 @@ func admitTemplate(t *Txn, template *api.Namespace) error {
 	}
 
 	// A preview that is created meanwhile is not in the list below. The guard key makes this write run again.
-	t.Read(quotaGuard(template.Meta.Name))
+	t.Read(QuotaGuard(template.Meta.Name))
 
 	previews, err := listPreviews(t, template.Meta.Name)
 	if err != nil {

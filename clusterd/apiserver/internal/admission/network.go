@@ -12,18 +12,19 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var networkRules = Rules{
-	admit: admitTyped(func(t *Txn, _ *state.Object, network *api.Network) error {
+// NetworkRules are the rules of the network.
+var NetworkRules = Rules{
+	Admit: admitTyped(func(t *Txn, _ *state.Object, network *api.Network) error {
 		return t.admission.Networks.AllocateNetwork(t.Txn, network)
 	}),
-	release: func(t *Txn, _ *state.Object, _ api.Any) error { return ipam.ReleaseNetwork(t.Txn) },
-	plan:    planAll(warnDNSSecrets, warnAboutEdges),
+	Release: func(t *Txn, _ *state.Object, _ api.Any) error { return ipam.ReleaseNetwork(t.Txn) },
+	Plan:    planAll(warnDNSSecrets, warnAboutEdges),
 }
 
 // warnDNSSecrets warns of the secrets in acme.dns of a network that are missing, or lack a key. It leaves out
 // those that the caller may not read.
-func warnDNSSecrets(_ context.Context, run *dryRun, p *Plan) error {
-	network, err := state.View[*api.Network](run.next)
+func warnDNSSecrets(_ context.Context, run *DryRun, p *Plan) error {
+	network, err := state.View[*api.Network](run.Next)
 	if err != nil {
 		return err
 	}
@@ -38,7 +39,7 @@ func warnDNSSecrets(_ context.Context, run *dryRun, p *Plan) error {
 			continue
 		}
 
-		secret, err := state.View[*api.Secret](run.base.Get(state.Secrets.Key(ref.Namespace, ref.Name)))
+		secret, err := state.View[*api.Secret](run.Base.Get(state.Secrets.Key(ref.Namespace, ref.Name)))
 		if err != nil {
 			return err
 		}
@@ -63,7 +64,7 @@ func warnDNSSecrets(_ context.Context, run *dryRun, p *Plan) error {
 			continue
 		}
 
-		p.warn(w)
+		p.Warn(w)
 	}
 
 	return nil

@@ -165,7 +165,7 @@ func (r addressRules) admitOtherAddresses(t *Txn, status *api.NodeStatus) error 
 		return nil
 	}
 
-	others, err := listOtherMachines(t, r.node, status.OtherAddresses...)
+	others, err := ListOtherMachines(t, r.node, status.OtherAddresses...)
 	if err != nil {
 		return err
 	}
@@ -180,10 +180,10 @@ func (r addressRules) admitOtherAddresses(t *Txn, status *api.NodeStatus) error 
 	return nil
 }
 
-// listOtherMachines returns the servers, and the running nodes with one of the addresses, by their address. It leaves
+// ListOtherMachines returns the servers, and the running nodes with one of the addresses, by their address. It leaves
 // out those that are evidently the machine of the calling node: they have its name, or the address from which it
 // connects.
-func listOtherMachines(t *Txn, self string, addresses ...string) (map[string]api.Ref, error) {
+func ListOtherMachines(t *Txn, self string, addresses ...string) (map[string]api.Ref, error) {
 	var terms []state.Term
 	for _, address := range addresses {
 		terms = append(terms, state.WithAddress(address))
@@ -249,4 +249,35 @@ func admitPublicKey(t *Txn, node *api.Node, status *api.NodeStatus) error {
 	}
 
 	return nil
+}
+
+// admitNodeDevices removes invalid and surplus kinds from the report of a node. They would appear in plans and metrics.
+func admitNodeDevices(reported api.Devices) {
+	kept := 0
+
+	for _, kind := range reported.Kinds() {
+		if api.IsDeviceKind(kind) && reported[kind] > 0 && kept < api.MaxDeviceKinds {
+			kept++
+		} else {
+			delete(reported, kind)
+		}
+	}
+}
+
+// admitNodeDrivers removes from a node's report the drivers of which it has no pod. Otherwise a node could claim any
+// driver, and get the secrets of its volumes.
+func admitNodeDrivers(t *Txn, node string, status *api.NodeStatus) {
+	if len(status.Drivers) == 0 {
+		return
+	}
+
+	hasPod := map[string]bool{}
+	t.Snapshot().EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
+		hasPod[pod.Indexed("driver")] = true
+		return true
+	})
+
+	status.Drivers = slices.DeleteFunc(status.Drivers, func(d api.NodeDriver) bool {
+		return d.Name == "" || !hasPod[d.Name] // pods that run no driver have set hasPod[""]
+	})
 }

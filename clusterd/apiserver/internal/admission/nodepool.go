@@ -7,9 +7,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var nodePoolRules = Rules{
-	prepare: checkPoolMeta, // admit would not see a change of only the labels
-	plan:    warnAboutEdges,
+// NodePoolRules are the rules of node pools.
+var NodePoolRules = Rules{
+	Prepare: checkPoolMeta, // Admit would not see a change of only the labels
+	Plan:    warnAboutEdges,
 }
 
 func checkPoolMeta(_ *Txn, _ *state.Object, pool *Write) (*Write, error) {

@@ -17,7 +17,7 @@ type Write struct {
 	Kind   *state.Kind
 	Meta   api.Meta
 	Spec   json.RawMessage
-	status json.RawMessage
+	Status json.RawMessage
 	Typed  api.Any // the object with the new spec; nil if only the status is written
 	// UID is the UID for the object if it is created. If empty, it gets a random one.
 	UID string
@@ -70,7 +70,7 @@ func parseEnvelope(k *state.Kind, namespace, name string, raw []byte, check stri
 		return nil, state.Invalid(k.Ref(env.Meta.Namespace, env.Meta.Name), errs)
 	}
 
-	return &Write{Kind: k, Meta: env.Meta, Spec: env.Spec, status: env.Status}, nil
+	return &Write{Kind: k, Meta: env.Meta, Spec: env.Spec, Status: env.Status}, nil
 }
 
 // ParseSpec decodes and validates a request to write the spec of an object.
@@ -123,8 +123,8 @@ func ParseStatus(k *state.Kind, namespace, name string, raw []byte, check strict
 		return nil, err
 	}
 
-	in.status = orEmptyObject(in.status)
-	if errs := check(in.status, k.Info.Status, "status"); errs != nil {
+	in.Status = orEmptyObject(in.Status)
+	if errs := check(in.Status, k.Info.Status, "status"); errs != nil {
 		return nil, state.Invalid(in.Ref(), errs)
 	}
 

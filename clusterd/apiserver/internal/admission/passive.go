@@ -9,7 +9,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // A restored cluster is passive until a user activates it: it changes nothing outside of itself, because the original
@@ -40,61 +39,14 @@ func SetPassiveSince(ctx context.Context, s store.Store, since time.Time) error 
 
 		status.External.Passive = !since.IsZero()
 
-		return setField(o.Status, status.External, api.ExternalPart)
+		return SetField(o.Status, status.External, api.ExternalPart)
 	}
 
 	return cmp.Or(
-		changeStatusOfAll(ctx, s, state.Namespaces, markCluster),
-		changeStatusOfAll(ctx, s, state.Services, markAddress),
-		changeStatusOfAll(ctx, s, state.Networks, markAddress),
+		ChangeStatusOfAll(ctx, s, state.Namespaces, markCluster),
+		ChangeStatusOfAll(ctx, s, state.Services, markAddress),
+		ChangeStatusOfAll(ctx, s, state.Networks, markAddress),
 	)
-}
-
-// RecheckBackups makes the node of a volume look for newer backups, if the volume was restored from the latest one
-// while the cluster was passive. The original cluster may have made more since, and the first backup after the
-// activation would hide them. The volume gets a hold, which makes pods wait for the result.
-func RecheckBackups(t *Txn, ref api.Ref) error {
-	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
-	if old == nil || !t.Snapshot().IsPassive() {
-		return nil
-	}
-
-	v, err := decodeVolume(old)
-	if err != nil {
-		return err
-	}
-
-	// A backup that the user has chosen stays right. A volume that has never had data has not been restored yet.
-	from := v.Status.RestoreFrom
-	if from == nil || cmp.Or(from.At, api.AtLatest) != api.AtLatest || !v.Status.Data.HasExisted() {
-		return nil
-	}
-
-	_, err = putHold(t, old, volumehold.Next(v.Status.Hold, volumehold.ClusterActivated, api.NewUID()))
-
-	return err
-}
-
-// RequestBackup makes the node of a volume back it up without the delay that follows a failure. Otherwise the volume
-// would keep the error of its last attempt, which advises to activate the cluster, after the activation.
-func RequestBackup(t *Txn, ref api.Ref) error {
-	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
-	if old == nil {
-		return nil
-	}
-
-	v, err := decodeVolume(old)
-	if err != nil {
-		return err
-	}
-
-	v.Status.Intent.Backup = api.NewUID()
-
-	o := old.Copy()
-	o.Status = state.Marshal(v.Status)
-	t.Put(o)
-
-	return nil
 }
 
 // Activate ends the passive state of a cluster. It does not change an active one.

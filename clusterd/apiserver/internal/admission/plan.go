@@ -13,8 +13,8 @@ import (
 // Plan collects the errors, warnings and effects of a planned write.
 type Plan struct{ api.WritePlan }
 
-// warn adds a warning.
-func (p *Plan) warn(w api.PlanWarning) { p.Warnings = append(p.Warnings, w) }
+// Warn adds a warning.
+func (p *Plan) Warn(w api.PlanWarning) { p.Warnings = append(p.Warnings, w) }
 
 // AddRejection adds the reason why the write would be rejected. An invalid object is an error of the plan. A rejection
 // that depends on other objects, such as one with a Blocker, is only a warning: the same Terraform apply may change
@@ -55,7 +55,7 @@ type PlanOptions struct {
 func (a *Admission) PlanWrite(
 	ctx context.Context, by state.Caller, in *Write, options PlanOptions,
 ) (p Plan, revision int64, err error) {
-	run := dryRun{PlanOptions: options, by: by}
+	run := DryRun{PlanOptions: options, by: by}
 	revision, err = a.DryRun(ctx, by, func(t *Txn) error { return run.stage(t, in) })
 
 	for _, rejection := range run.blocked {
@@ -63,16 +63,16 @@ func (a *Admission) PlanWrite(
 	}
 
 	if err == nil {
-		p.warnFewerImages(run.txn.images.removed)
+		p.warnFewerImages(run.Txn.images.removed)
 	}
 
 	if err != nil {
 		err = p.AddRejection(err)
-	} else if plan := RulesOf(in.Kind).plan; plan != nil {
+	} else if plan := a.Rules.Of(in.Kind).Plan; plan != nil {
 		err = plan(ctx, &run, &p)
 	}
 
-	p.markMissing(run.base, run.by)
+	p.markMissing(run.Base, run.by)
 
 	return p, revision, err
 }
@@ -93,34 +93,33 @@ func (p *Plan) markMissing(snap *state.Snapshot, by state.Caller) {
 	}
 }
 
-// dryRun is what the transaction of a planned write has found.
-type dryRun struct {
+// DryRun is what the transaction of a planned write has found.
+type DryRun struct {
 	PlanOptions
-	txn      *Txn // has ended; for reads of what it has staged
+	Txn      *Txn // has ended; for reads of what it has staged
 	by       state.Caller
-	base     *state.Snapshot // before the write
-	old      *state.Object   // nil if the write creates the object
-	next     *state.Object   // nil if the write is rejected
-	replaced *state.Object   // nil unless the plan has left out the object of Replaces
+	Base     *state.Snapshot // before the write
+	Old      *state.Object   // nil if the write creates the object
+	Next     *state.Object   // nil if the write is rejected
+	Replaced *state.Object   // nil unless the plan has left out the object of Replaces
 	blocked  []*api.Error    // rejections that other objects can resolve
-	workloadState
 }
 
 // stage stages a write, and records what it would do.
-func (d *dryRun) stage(t *Txn, in *Write) (err error) {
+func (d *DryRun) stage(t *Txn, in *Write) (err error) {
 	if err := d.removeReplaced(t, in); err != nil {
 		return err
 	}
 
-	t.isPlan = true
+	t.IsPlan = true
 
-	d.old = t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name))
-	d.txn = t
-	d.base = t.Base()
-	d.next, _, err = PutSpec(t, in, Precondition{})
+	d.Old = t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name))
+	d.Txn = t
+	d.Base = t.Base()
+	d.Next, _, err = PutSpec(t, in, Precondition{})
 	d.blocked = t.Blocked
 
-	if observe := RulesOf(in.Kind).observe; observe != nil && err == nil {
+	if observe := t.RulesOf(in.Kind).Observe; observe != nil && err == nil {
 		return observe(t, in, d)
 	}
 
@@ -129,24 +128,24 @@ func (d *dryRun) stage(t *Txn, in *Write) (err error) {
 
 // removeReplaced makes t continue on a state without the replaced object, so that its hosts, ports, addresses,
 // volumes and quota are free.
-func (d *dryRun) removeReplaced(t *Txn, in *Write) error {
+func (d *DryRun) removeReplaced(t *Txn, in *Write) error {
 	// Without this check of the permission, a caller could find out which object of another team has a host or port.
 	if d.Replaces.Name == "" || !auth.CanRead(d.by, d.Replaces) {
 		return nil
 	}
 
-	d.replaced = t.Peek(in.Kind.Key(d.Replaces.Namespace, d.Replaces.Name))
-	if d.replaced == nil {
+	d.Replaced = t.Peek(in.Kind.Key(d.Replaces.Namespace, d.Replaces.Name))
+	if d.Replaced == nil {
 		return nil
 	}
 
 	// A conflict is ignored: it means that a replaced namespace still has objects, which the plan of its deletion
 	// reports.
-	if err := releaseResources(t, d.replaced); err != nil && !api.Is(err, api.Conflict) {
+	if err := releaseResources(t, d.Replaced); err != nil && !api.Is(err, api.Conflict) {
 		return err
 	}
 
-	t.Remove(d.replaced.Key)
+	t.Remove(d.Replaced.Key)
 
 	// Checks that read the snapshot do not see staged changes, so the removal becomes part of a new snapshot.
 	t.Txn = state.NewTxn(t.Result(), d.by)
@@ -154,12 +153,12 @@ func (d *dryRun) removeReplaced(t *Txn, in *Write) error {
 	return nil
 }
 
-// planFunc adds the warnings and effects of a write that would be accepted.
-type planFunc func(ctx context.Context, run *dryRun, p *Plan) error
+// PlanFunc adds the warnings and effects of a write that would be accepted.
+type PlanFunc func(ctx context.Context, run *DryRun, p *Plan) error
 
-// planAll combines several planFuncs.
-func planAll(plans ...planFunc) planFunc {
-	return func(ctx context.Context, run *dryRun, p *Plan) error {
+// planAll combines several PlanFuncs.
+func planAll(plans ...PlanFunc) PlanFunc {
+	return func(ctx context.Context, run *DryRun, p *Plan) error {
 		for _, plan := range plans {
 			if err := plan(ctx, run, p); err != nil {
 				return err

@@ -14,33 +14,33 @@ import (
 // privileged containers or host networking. The write depends on the namespace, so a privilege
 // that is revoked at the same time cannot be used.
 func checkPodPolicy(t *Txn, ref api.Ref, pod api.PodTemplate) error {
-	c, err := newPolicyCheck(t, ref.Namespace)
+	c, err := NewPolicyCheck(t, ref.Namespace)
 	if err != nil {
 		return err
 	}
 
 	// A driver that mounts volumes is privileged, so the network of its node is no further right.
 	if api.Deref(pod.HostNetwork) && !pod.Driver.ServesNode() {
-		c.require("host_network", api.Deref(c.allow.HostNetwork), "host networking", "host_network = true")
+		c.Require("host_network", api.Deref(c.Allow.HostNetwork), "host networking", "host_network = true")
 	}
 
 	if api.Deref(pod.HostUsers) {
-		c.require("host_users", api.Deref(c.allow.HostUsers), "pods without a user namespace", "host_users = true")
+		c.Require("host_users", api.Deref(c.Allow.HostUsers), "pods without a user namespace", "host_users = true")
 	}
 
 	if d := pod.Driver; d != nil {
-		c.require("driver.name", slices.Contains(c.allow.Drivers, d.Name),
+		c.Require("driver.name", slices.Contains(c.Allow.Drivers, d.Name),
 			"the CSI driver "+d.Name, fmt.Sprintf("drivers = [%q]", d.Name))
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(pod.Sysctls)) {
-		c.require(fmt.Sprintf("sysctls[%q]", name), c.allow.AllowsSysctl(name),
+		c.Require(fmt.Sprintf("sysctls[%q]", name), c.Allow.AllowsSysctl(name),
 			"the sysctl "+name, fmt.Sprintf("sysctls = [%q]", name))
 	}
 
 	for i, taint := range api.Deref(pod.Placement).Tolerate {
 		field := fmt.Sprintf("placement.tolerate[%d]", i)
-		c.require(field, c.allow.AllowsToleration(taint),
+		c.Require(field, c.Allow.AllowsToleration(taint),
 			"the toleration "+taint, fmt.Sprintf("tolerate = [%q]", taint))
 	}
 
@@ -63,17 +63,17 @@ func checkPodPolicy(t *Txn, ref api.Ref, pod api.PodTemplate) error {
 			return
 		}
 
-		c.require(field+".host", isWithin(m.Host, c.allow.HostPaths),
+		c.Require(field+".host", IsWithin(m.Host, c.Allow.HostPaths),
 			"host mounts of "+m.Host, fmt.Sprintf("host_paths = [%q]", m.Host))
 	})
 
-	return c.err(ref)
+	return c.Err(ref)
 }
 
-// recordPodPolicy gives a new pod the policy of its namespace, which the scheduler and its node enforce. An existing
+// RecordPodPolicy gives a new pod the policy of its namespace, which the scheduler and its node enforce. An existing
 // pod keeps its policy. The policy in the request is ignored.
-func recordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
-	c, err := newPolicyCheck(t, pod.Meta.Namespace)
+func RecordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
+	c, err := NewPolicyCheck(t, pod.Meta.Namespace)
 	if err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func recordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
 		return err
 	}
 
-	policy := c.allow.ForPods()
+	policy := c.Allow.ForPods()
 	policy.PreviewOf = c.template
 
 	if previous != nil {
@@ -98,17 +98,18 @@ func recordPodPolicy(t *Txn, old, o *state.Object, pod *api.Pod) error {
 	return nil
 }
 
-// policyCheck compares the fields of a spec with what its namespace allows, and collects
+// PolicyCheck compares the fields of a spec with what its namespace allows, and collects
 // the fields that are not allowed.
-type policyCheck struct {
-	namespace string
+type PolicyCheck struct {
+	Namespace string
 	template  string // the namespace from which a preview inherits allow; empty unless this is a preview
-	allow     api.Allow
-	hasQuota  bool // pods then need a memory limit
-	errs      api.Errors
+	Allow     api.Allow
+	HasQuota  bool // pods then need a memory limit
+	Errs      api.Errors
 }
 
-func newPolicyCheck(t *Txn, namespace string) (*policyCheck, error) {
+// NewPolicyCheck returns a check against the settings of a namespace, on which t then depends.
+func NewPolicyCheck(t *Txn, namespace string) (*PolicyCheck, error) {
 	ns, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", namespace)))
 	if err != nil {
 		return nil, err
@@ -116,32 +117,32 @@ func newPolicyCheck(t *Txn, namespace string) (*policyCheck, error) {
 
 	settings := api.Deref(ns).Effective
 
-	return &policyCheck{
-		namespace: namespace,
+	return &PolicyCheck{
+		Namespace: namespace,
 		template:  settings.PreviewOf,
-		allow:     api.Deref(settings.Allow),
-		hasQuota:  settings.Quota != nil,
+		Allow:     api.Deref(settings.Allow),
+		HasQuota:  settings.Quota != nil,
 	}, nil
 }
 
-// require adds an error for the field unless it is allowed. privilege names what the field asks for, such as
+// Require adds an error for the field unless it is allowed. privilege names what the field asks for, such as
 // "host networking". setting is the attribute of allow that would permit it, in HCL.
-func (c *policyCheck) require(field string, allowed bool, privilege, setting string) {
+func (c *PolicyCheck) Require(field string, allowed bool, privilege, setting string) {
 	if !allowed {
-		c.errs.AddNotAllowed("spec."+field, privilege,
+		c.Errs.AddNotAllowed("spec."+field, privilege,
 			"namespace %q does not allow %s: remove this setting, or set allow = { %s } on %s",
-			c.namespace, privilege, setting, describeSettingsOwner(c.template))
+			c.Namespace, privilege, setting, describeSettingsOwner(c.template))
 	}
 }
 
 // checkContainer checks the container at a field path, which is empty or ends with a dot.
-func (c *policyCheck) checkContainer(path string, container api.Container) {
-	c.checkRegistry(path+"image", container.Image)
+func (c *PolicyCheck) checkContainer(path string, container api.Container) {
+	c.CheckRegistry(path+"image", container.Image)
 
 	// These ulimits let a process raise its priority and take the node's CPU, as SYS_NICE does.
 	for _, name := range api.PriorityUlimits {
 		if container.Ulimits[name] != "" {
-			c.require(path+"ulimits."+name, c.allowsCapability("SYS_NICE"),
+			c.Require(path+"ulimits."+name, c.allowsCapability("SYS_NICE"),
 				"the ulimit "+name, `capabilities = ["SYS_NICE"]`)
 		}
 	}
@@ -152,79 +153,91 @@ func (c *policyCheck) checkContainer(path string, container api.Container) {
 	}
 
 	path += "security."
-	privileged := api.Deref(c.allow.Privileged)
+	privileged := api.Deref(c.Allow.Privileged)
 
 	if api.Deref(security.Privileged) {
-		c.require(path+"privileged", privileged, "privileged containers", "privileged = true")
+		c.Require(path+"privileged", privileged, "privileged containers", "privileged = true")
 	}
 
 	// A non-root user is not enough: a setuid program or the capability SETUID would lead back to root.
-	if c.allow.ForPods().ForbidsRoot {
+	if c.Allow.ForPods().ForbidsRoot {
 		const escalation, setting = "privilege escalation to root", "root = true"
 
-		c.require(path+"user", !api.IsRootUser(security.User), "running as root", setting)
+		c.Require(path+"user", !api.IsRootUser(security.User), "running as root", setting)
 
 		// In a privileged container, no_new_privileges defaults to false. So privileged itself is refused.
 		if api.Deref(security.Privileged) {
-			c.require(path+"privileged", false, escalation, setting)
+			c.Require(path+"privileged", false, escalation, setting)
 		} else {
-			c.require(path+"no_new_privileges", security.NoNewPrivileges == nil || *security.NoNewPrivileges,
+			c.Require(path+"no_new_privileges", security.NoNewPrivileges == nil || *security.NoNewPrivileges,
 				escalation, setting)
 		}
 
 		for i, name := range security.Add {
-			c.require(fmt.Sprintf("%sadd[%d]", path, i), strings.TrimPrefix(name, "CAP_") != "SETUID",
+			c.Require(fmt.Sprintf("%sadd[%d]", path, i), strings.TrimPrefix(name, "CAP_") != "SETUID",
 				escalation, setting)
 		}
 	}
 
 	if security.Seccomp == api.ProfileUnconfined {
-		c.require(path+"seccomp", privileged, "disabling seccomp", "privileged = true")
+		c.Require(path+"seccomp", privileged, "disabling seccomp", "privileged = true")
 	}
 
 	if security.AppArmor == api.ProfileUnconfined {
-		c.require(path+"apparmor", privileged, "disabling AppArmor", "privileged = true")
+		c.Require(path+"apparmor", privileged, "disabling AppArmor", "privileged = true")
 	}
 
 	for i, name := range security.Add {
 		name = strings.TrimPrefix(name, "CAP_")
-		c.require(fmt.Sprintf("%sadd[%d]", path, i), c.allowsCapability(name),
+		c.Require(fmt.Sprintf("%sadd[%d]", path, i), c.allowsCapability(name),
 			"the capability "+name, fmt.Sprintf("capabilities = [%q]", name))
 	}
 
 	for i, device := range security.Devices {
 		field := fmt.Sprintf("%sdevices[%d]", path, i)
-		c.require(field, slices.Contains(c.allow.Devices, device),
+		c.Require(field, slices.Contains(c.Allow.Devices, device),
 			"the device "+device, fmt.Sprintf("devices = [%q]", device))
 	}
 }
 
 // allowsCapability reports whether containers may add a capability, given without CAP_.
-func (c *policyCheck) allowsCapability(name string) bool {
+func (c *PolicyCheck) allowsCapability(name string) bool {
 	isFree := slices.Contains(api.DefaultCapabilities, name)
 
 	// A user with DAC_OVERRIDE or CHOWN is almost root, so Kubernetes' level "restricted" allows only NET_BIND_SERVICE.
 	// SETUID has its own error, because allow.capabilities cannot permit it.
-	if c.allow.ForPods().ForbidsRoot {
+	if c.Allow.ForPods().ForbidsRoot {
 		isFree = name == "NET_BIND_SERVICE" || name == "SETUID"
 	}
 
 	return isFree ||
-		slices.ContainsFunc(c.allow.Capabilities, func(p string) bool { return strings.TrimPrefix(p, "CAP_") == name })
+		slices.ContainsFunc(c.Allow.Capabilities, func(p string) bool { return strings.TrimPrefix(p, "CAP_") == name })
 }
 
-func (c *policyCheck) err(ref api.Ref) error {
-	if c.errs == nil {
+// Err returns the rejection of ref, which the namespace blocks, or nil if all fields are allowed.
+func (c *PolicyCheck) Err(ref api.Ref) error {
+	if c.Errs == nil {
 		return nil
 	}
 
-	return state.Invalid(ref, c.errs).BlockedBy(api.BlockedNotAllowed, api.Namespaces.Ref("", c.namespace))
+	return state.Invalid(ref, c.Errs).BlockedBy(api.BlockedNotAllowed, api.Namespaces.Ref("", c.Namespace))
 }
 
-// isWithin reports whether path is one of dirs or below one of them. All paths must be clean.
+// IsWithin reports whether path is one of dirs or below one of them. All paths must be clean.
 // The node checks that no part of the path is a symbolic link.
-func isWithin(path string, dirs []string) bool {
+func IsWithin(path string, dirs []string) bool {
 	return slices.ContainsFunc(dirs, func(dir string) bool {
 		return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 	})
+}
+
+// ApplyNamespaceRules gives a pod the bounds of its namespace, and refuses what that does not allow.
+func ApplyNamespaceRules(t *Txn, o *state.Object, pod *api.Pod) error {
+	// applyPodBounds refuses a priority or limit above the namespace's bounds. A dry run records that and goes on,
+	// because the same apply may raise them.
+	if err := t.PostponeBlocked(applyPodBounds(t, o, pod)); err != nil {
+		return err
+	}
+
+	return checkPodPolicy(t, pod.Ref(), pod.Spec.PodTemplate)
 }

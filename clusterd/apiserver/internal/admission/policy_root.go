@@ -1,11 +1,9 @@
 package admission
 
 import (
-	"bytes"
 	"maps"
 	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -65,53 +63,4 @@ func (u ImageUsers) FindRootContainers(namespace string, t api.PodTemplate) (fou
 	}
 
 	return found
-}
-
-// warnRootImages warns of the containers that their node would refuse. A rename would otherwise delete the last pods
-// from before allow.root = false, and then fail.
-func (p *Plan) warnRootImages(run *dryRun) (err error) {
-	if !run.policy.ForbidsRoot {
-		return nil
-	}
-
-	var pods []*api.Pod
-
-	namespace := run.next.Meta.Namespace
-	run.base.Each(state.Pods.Prefix(namespace), "", func(o *state.Object) bool {
-		if bytes.Contains(o.Status, []byte(`"root_image"`)) { // much faster than decoding
-			var pod *api.Pod
-			pod, err = state.View[*api.Pod](o)
-			pods = append(pods, pod)
-		}
-
-		return err == nil
-	})
-
-	if err != nil {
-		return err
-	}
-
-	for _, c := range ReadImageUsers(pods).FindRootContainers(namespace, run.effective) {
-		// Only pods with root images were read, so every harmless image is unknown here, too.
-		if !c.IsKnown {
-			continue
-		}
-
-		// The provider drops a warning about an attribute that is not known yet.
-		path := "spec"
-		if i := run.effective.FindInit(c.Name); i >= 0 {
-			path = "spec." + api.InitPath(i)
-		} else if c.Name != api.MainContainer {
-			path = api.FieldPath("spec.sidecars", c.Name)
-		}
-
-		p.warn(api.PlanWarning{
-			Reason:  api.WarnRefusedNow,
-			Path:    path + ".security.user",
-			Summary: "New pods would not start",
-			Message: c.String(),
-		})
-	}
-
-	return nil
 }

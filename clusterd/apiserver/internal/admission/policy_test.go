@@ -20,8 +20,8 @@ func TestIsWithin(t *testing.T) {
 		"below the root":               {"/etc", "/", true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := isWithin(tc.path, []string{"/opt", tc.dir}); got != tc.want {
-				t.Errorf("isWithin(%q, %q) = %t, want %t", tc.path, tc.dir, got, tc.want)
+			if got := IsWithin(tc.path, []string{"/opt", tc.dir}); got != tc.want {
+				t.Errorf("IsWithin(%q, %q) = %t, want %t", tc.path, tc.dir, got, tc.want)
 			}
 		})
 	}

@@ -14,7 +14,7 @@ import (
 func (a *Admission) BeginProposal(snap *state.Snapshot, by state.Caller) *Txn {
 	t := a.Begin(snap, by)
 	t.isDryRun = true
-	t.isPlan = true
+	t.IsPlan = true
 	t.Digests.NoQueries = true
 
 	return t
@@ -44,7 +44,7 @@ func ProposeDeletion(t *Txn, k *state.Kind, ref api.Ref) error {
 		o := old.Copy()
 		o.Spec = state.Marshal(drained)
 		o.Effective = state.Marshal(drained.WithDefaults())
-		markDeleted(t, o)
+		MarkDeleted(t, o)
 
 		return nil
 	case state.Namespaces:
@@ -85,39 +85,39 @@ func (a *Admission) NewPodChecker(snap *state.Snapshot) PodChecker {
 func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) (rejections []*api.Error, err error) {
 	t := c.t
 
-	// With isPlan, postponeBlocked collects rejections in t.Blocked. The previous call has left its own there.
-	t.isPlan = true
+	// With IsPlan, PostponeBlocked collects rejections in t.Blocked. The previous call has left its own there.
+	t.IsPlan = true
 	t.Blocked = nil
 
 	o := &state.Object{Kind: state.Pods, Meta: &pod.Meta}
 
-	if err := t.postponeBlocked(applyNamespaceRules(t, o, &pod)); err != nil {
+	if err := t.PostponeBlocked(ApplyNamespaceRules(t, o, &pod)); err != nil {
 		return nil, err
 	}
 
-	if err := t.postponeBlocked(setDefaultPullSecret(t, o, &pod)); err != nil {
+	if err := t.PostponeBlocked(SetDefaultPullSecret(t, o, &pod)); err != nil {
 		return nil, err
 	}
 
-	// The quota never refuses the pods that their owner declares, see chargePod. Only the pods of an elastic owner,
+	// The quota never refuses the pods that their owner declares, see ChargePod. Only the pods of an elastic owner,
 	// which is a job or a per_node app, may use more than it has been charged.
-	ns, err := readNamespace(t, pod.Meta.Namespace)
+	ns, err := ReadNamespace(t, pod.Meta.Namespace)
 	if err != nil || ns.Quota == nil || !owner.Elastic {
 		return t.Blocked, err
 	}
 
 	o.SetCharge(&pod)
 
-	others := sumPodCharges(t, owner)
+	others := SumPodCharges(t, owner)
 	if isReplacement {
 		others = others.Minus(o.Charge)
 	}
 
-	r := quotaRequest{
-		before: owner.Charge.WithPods(others, owner.Elastic),
-		after:  owner.Charge.WithPods(others.Plus(o.Charge), owner.Elastic),
+	r := QuotaRequest{
+		Before: owner.Charge.WithPods(others, owner.Elastic),
+		After:  owner.Charge.WithPods(others.Plus(o.Charge), owner.Elastic),
 		field:  func(string) string { return api.QuotaPath },
-		perPod: o.Charge,
+		PerPod: o.Charge,
 	}
 
 	used, isSummed := c.used[pod.Meta.Namespace]
@@ -132,7 +132,7 @@ func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) 
 		return nil, err
 	}
 
-	err = t.postponeBlocked(r.check(o.Ref(), ns.Quota, ns.PreviewOf, used))
+	err = t.PostponeBlocked(r.check(o.Ref(), ns.Quota, ns.PreviewOf, used))
 
 	return t.Blocked, err
 }

@@ -16,13 +16,13 @@ import (
 // A charge is the part of the quota that one object uses. Loaded images, which users upload in place of a registry,
 // count as storage, and those that may go are removed when a write needs their space.
 
-// quotaRequest is a change of the quota that one object uses.
-type quotaRequest struct {
+// QuotaRequest is a change of the quota that one object uses.
+type QuotaRequest struct {
 	key           string // of the object
-	before, after api.Charge
+	Before, After api.Charge
 	field         func(resource string) string // path of the field that requests a resource
-	perPod        api.Charge                   // of each of its pods, for messages
-	surge         int                          // number of its pods that are charged for rollouts, for messages
+	PerPod        api.Charge                   // of each of its pods, for messages
+	Surge         int                          // number of its pods that are charged for rollouts, for messages
 	images        imageRoom                    // what stays of the loaded images, if the request is for more storage
 }
 
@@ -39,23 +39,23 @@ func chargeSpec(t *Txn, old, o *state.Object, typed api.Any) error {
 
 	o.SetCharge(typed)
 
-	ns, err := readNamespace(t, o.Meta.Namespace)
+	ns, err := ReadNamespace(t, o.Meta.Namespace)
 	if err != nil || ns.Quota == nil {
 		return err
 	}
 
-	r := quotaRequest{
+	r := QuotaRequest{
 		key:   o.Key,
-		after: o.Charge,
+		After: o.Charge,
 		field: func(resource string) string { return api.QuotaField(typed.GetSpec(), resource) },
 	}
 	if old != nil {
-		r.before = old.Charge
+		r.Before = old.Charge
 	}
 
 	// Apps and jobs have a hook that sets the fields for messages. For an app, it also charges in advance what the
 	// controller will create next: the volumes of its ordinals, or the first pod with per_node.
-	if charge := t.rulesOf(o.Kind).charge; charge != nil {
+	if charge := t.RulesOf(o.Kind).Charge; charge != nil {
 		if err := charge(t, ns.Quota, old, typed, &r); err != nil {
 			return err
 		}
@@ -78,11 +78,11 @@ func chargeLabels(t *Txn, old, o *state.Object) error {
 // Such objects are charged through the object for which a controller writes them.
 func checkDerivedWrite(t *Txn, o *state.Object) error {
 	// Loaded images and one-off pods are also written for a user, but they are charged themselves.
-	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.images.isLoad || t.createsOneOff {
+	if t.By.Role != state.RoleUser || !o.Kind.Namespaced() || t.BuiltByServer {
 		return nil
 	}
 
-	ns, err := readNamespace(t, o.Meta.Namespace)
+	ns, err := ReadNamespace(t, o.Meta.Namespace)
 	if err != nil || ns.Quota == nil {
 		return err
 	}
@@ -94,17 +94,17 @@ func checkDerivedWrite(t *Txn, o *state.Object) error {
 
 // checkQuota returns an error about ref if the quota of its namespace does not allow r. Otherwise it stages the removal
 // of the loaded images whose storage r needs. In a dry run for a plan, the rejection goes to t.Blocked instead.
-func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
-	if !r.after.Exceeds(r.before) {
+func checkQuota(t *Txn, ref api.Ref, r QuotaRequest) error {
+	if !r.After.Exceeds(r.Before) {
 		return nil
 	}
 
-	ns, err := readNamespace(t, ref.Namespace)
+	ns, err := ReadNamespace(t, ref.Namespace)
 	if err != nil || ns.Quota == nil {
 		return err
 	}
 
-	t.WriteGuard(quotaGuard(ref.Namespace))
+	t.WriteGuard(QuotaGuard(ref.Namespace))
 
 	others := sumOtherCharges(t, ref.Namespace, r.key)
 	if r.images, err = r.planImageRoom(t, ref.Namespace, ns.Quota, others); err != nil {
@@ -112,7 +112,7 @@ func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
 	}
 
 	if err := r.check(ref, ns.Quota, ns.PreviewOf, others); err != nil {
-		return t.postponeBlocked(err)
+		return t.PostponeBlocked(err)
 	}
 
 	r.images.apply(t)
@@ -121,8 +121,8 @@ func checkQuota(t *Txn, ref api.Ref, r quotaRequest) error {
 }
 
 // planImageRoom returns which loaded images must go for r. They are of no interest unless r needs more storage.
-func (r quotaRequest) planImageRoom(t *Txn, namespace string, quota *api.Quota, others api.Charge) (imageRoom, error) {
-	if quota.Storage == "" || r.after[api.QuotaStorage] <= r.before[api.QuotaStorage] {
+func (r QuotaRequest) planImageRoom(t *Txn, namespace string, quota *api.Quota, others api.Charge) (imageRoom, error) {
+	if quota.Storage == "" || r.After[api.QuotaStorage] <= r.Before[api.QuotaStorage] {
 		return imageRoom{}, nil
 	}
 
@@ -131,14 +131,15 @@ func (r quotaRequest) planImageRoom(t *Txn, namespace string, quota *api.Quota, 
 		return imageRoom{}, err
 	}
 
-	return fitImages(t, namespace, images, quota.Storage.Bytes()-others.Plus(r.after)[api.QuotaStorage])
+	return fitImages(t, namespace, images, quota.Storage.Bytes()-others.Plus(r.After)[api.QuotaStorage])
 }
 
-func quotaGuard(namespace string) string { return state.GuardPrefix + "quota/" + namespace }
+// QuotaGuard returns the key that each write which takes quota of a namespace writes, so that concurrent ones conflict.
+func QuotaGuard(namespace string) string { return state.GuardPrefix + "quota/" + namespace }
 
 // check returns a rejection of ref that lists each resource of which r requests more than is left, or nil. others is
 // the use by all other objects of the namespace, and template its preview_of.
-func (r quotaRequest) check(ref api.Ref, quota *api.Quota, template string, others api.Charge) error {
+func (r QuotaRequest) check(ref api.Ref, quota *api.Quota, template string, others api.Charge) error {
 	var errs api.Errors
 
 	others = others.Plus(api.ChargeImages(r.images.kept))
@@ -148,7 +149,7 @@ func (r quotaRequest) check(ref api.Ref, quota *api.Quota, template string, othe
 		left := limit.Amount - others[resource]
 
 		// An object may keep what it has, even if the quota was lowered since (decision 17).
-		if r.after[resource] <= max(r.before[resource], left) {
+		if r.After[resource] <= max(r.Before[resource], left) {
 			continue
 		}
 
@@ -175,22 +176,22 @@ func (r quotaRequest) check(ref api.Ref, quota *api.Quota, template string, othe
 }
 
 // describe returns how much of a resource r requests.
-func (r quotaRequest) describe(resource api.Resource) string {
-	amount := resource.Format(r.after[resource])
+func (r QuotaRequest) describe(resource api.Resource) string {
+	amount := resource.Format(r.After[resource])
 
 	text := fmt.Sprintf("requests %s %s", amount, resource.Unit())
 
-	pods := r.after[api.QuotaReplicas]
+	pods := r.After[api.QuotaReplicas]
 	isOfContainers := resource == api.QuotaCPU || resource == api.QuotaMemory
-	haveOneSize := r.after[resource] == pods*r.perPod[resource]
+	haveOneSize := r.After[resource] == pods*r.PerPod[resource]
 
 	if pods > 1 && isOfContainers && haveOneSize {
 		text = fmt.Sprintf("%d pods with %s %s request %s",
-			pods, resource.Format(r.perPod[resource]), resource.Unit(), amount)
+			pods, resource.Format(r.PerPod[resource]), resource.Unit(), amount)
 	}
 
-	if r.surge > 0 && r.perPod[resource] > 0 {
-		text += fmt.Sprintf(" (update.surge or update.canary adds %d to the number of pods)", r.surge)
+	if r.Surge > 0 && r.PerPod[resource] > 0 {
+		text += fmt.Sprintf(" (update.surge or update.canary adds %d to the number of pods)", r.Surge)
 	}
 
 	return text
@@ -219,11 +220,11 @@ func sumOtherCharges(t *Txn, namespace, key string) (sum api.Charge) {
 		}
 	}
 
-	return sum.Plus(sumOneOffCharges(t, namespace))
+	return sum.Plus(SumOneOffCharges(t, namespace))
 }
 
 // currentCharge returns the quota that an object uses: what it declares, or what it and its pods
 // use if that is more.
 func currentCharge(t *Txn, o *state.Object) api.Charge {
-	return o.Charge.WithPods(sumPodCharges(t, o), o.Elastic)
+	return o.Charge.WithPods(SumPodCharges(t, o), o.Elastic)
 }

@@ -13,10 +13,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
-var (
-	roleRules  = Rules{admit: admitTyped(checkRole)}
-	tokenRules = Rules{admit: admitTyped(checkToken)}
-)
+// RoleRules are the rules of roles.
+var RoleRules = Rules{Admit: admitTyped(checkRole)}
+
+// TokenRules are the rules of tokens.
+var TokenRules = Rules{Admit: admitTyped(checkToken)}
 
 // Users can only grant permissions that they have, as with RBAC in Kubernetes. Otherwise they
 // could write a role or token with more permissions and use it themselves.
@@ -87,7 +88,7 @@ func checkRolesExist(t *Txn, object api.Ref, path string, roles []string) error 
 
 		missing := state.InvalidField(object, fmt.Sprintf("%s[%d]", path, i),
 			"role %s does not exist: create it first", name).BlockedBy(api.BlockedMissing, api.Roles.Ref("", name))
-		if err := t.postponeBlocked(missing); err != nil {
+		if err := t.PostponeBlocked(missing); err != nil {
 			return err
 		}
 	}
@@ -114,7 +115,7 @@ func checkEscalation(t *Txn, ref api.Ref, rights api.Rights) error {
 // WriteDefaultRoles creates the roles of a new cluster. If an administrator deletes one, it must not be
 // created again: that would restore the permissions of tokens that still name it.
 func WriteDefaultRoles(t *Txn) error {
-	for name, spec := range listDefaultRoles() {
+	for name, spec := range t.admission.Rules.listDefaultRoles() {
 		in, err := ParseSpec(state.Roles, "", name, state.Marshal(map[string]any{"spec": spec}))
 		if err != nil {
 			return err
@@ -131,8 +132,8 @@ func WriteDefaultRoles(t *Txn) error {
 // ExtendDefaultRoles gives the default roles of an existing cluster the rights that this version has added. It leaves
 // out a role that somebody else than author has written last, and one that lacks nothing: an older server that starts
 // during an upgrade must not take rights away.
-func ExtendDefaultRoles(ctx context.Context, s store.Store, author state.Caller) error {
-	for name, spec := range listDefaultRoles() {
+func (a *Admission) ExtendDefaultRoles(ctx context.Context, s store.Store, author state.Caller) error {
+	for name, spec := range a.Rules.listDefaultRoles() {
 		entry, err := s.Get(ctx, state.Roles.Key("", name))
 		if errors.Is(err, store.ErrNotFound) {
 			continue
@@ -174,20 +175,20 @@ func ExtendDefaultRoles(ctx context.Context, s store.Store, author state.Caller)
 	return nil
 }
 
-func listDefaultRoles() map[string]api.RoleSpec {
-	return map[string]api.RoleSpec{api.Deployer: newDeployerRole(), api.Planner: newPlannerRole()}
+func (r *RuleSet) listDefaultRoles() map[string]api.RoleSpec {
+	return map[string]api.RoleSpec{api.Deployer: r.newDeployerRole(), api.Planner: r.newPlannerRole()}
 }
 
 // newDeployerRole returns the permissions of the role api.Deployer: everything that Terraform needs
 // for workloads and previews, and read access to what runs. A shell in pods adds nothing for somebody who can
 // deploy any code. It allows no changes of quotas. A token has the role in only one namespace as shop/deployer.
-func newDeployerRole() api.RoleSpec {
+func (r *RuleSet) newDeployerRole() api.RoleSpec {
 	return api.RoleSpec{
 		Description: "Deploys workloads with Terraform, and reads what runs. For one namespace only: <namespace>/" +
 			api.Deployer + ".",
 		Rules: map[string]api.Rule{
-			"deploy":   allowEverywhere(pluralsByAccess[teamsDeploy], api.VerbRead, api.VerbWrite, api.VerbDelete),
-			"read":     allowEverywhere(pluralsByAccess[teamsRead], api.VerbRead),
+			"deploy":   allowEverywhere(r.plurals[TeamsDeploy], api.VerbRead, api.VerbWrite, api.VerbDelete),
+			"read":     allowEverywhere(r.plurals[TeamsRead], api.VerbRead),
 			"logs":     allowEverywhere([]string{api.Pods.Plural}, api.VerbLogs),
 			"debug":    allowEverywhere([]string{api.Pods.Plural}, api.VerbExec, api.VerbConnect),
 			"images":   allowEverywhere([]string{api.Images.Plural}, api.VerbLoad),
@@ -198,13 +199,13 @@ func newDeployerRole() api.RoleSpec {
 
 // newPlannerRole returns the permissions of the role api.Planner, which can plan what a deployer can apply. It
 // does not allow to read logs, because programs print secrets.
-func newPlannerRole() api.RoleSpec {
+func (r *RuleSet) newPlannerRole() api.RoleSpec {
 	return api.RoleSpec{
 		Description: "Runs terraform plan, and changes nothing. For one namespace only: <namespace>/" +
 			api.Planner + ".",
 		Rules: map[string]api.Rule{
-			"plan":     allowEverywhere(pluralsByAccess[teamsDeploy], api.VerbRead, api.VerbPlan),
-			"read":     allowEverywhere(pluralsByAccess[teamsRead], api.VerbRead),
+			"plan":     allowEverywhere(r.plurals[TeamsDeploy], api.VerbRead, api.VerbPlan),
+			"read":     allowEverywhere(r.plurals[TeamsRead], api.VerbRead),
 			"previews": allowEverywhere([]string{api.Namespaces.Plural}, api.VerbPlan),
 		},
 	}

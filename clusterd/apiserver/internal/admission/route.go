@@ -13,10 +13,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-var routeRules = Rules{admit: admitTyped(admitRoute), plan: planAll(planProtections, warnAboutEdges)}
+// RouteRules are the rules of routes.
+var RouteRules = Rules{Admit: admitTyped(admitRoute), Plan: planAll(planProtections, warnAboutEdges)}
 
 // admitRoute checks that a route may use its hosts, external targets and certificate issuer, and reserves the hosts.
-// The grants are allow.hosts of the namespaces. In a plan, postponeBlocked records a rejection that the change of
+// The grants are allow.hosts of the namespaces. In a plan, PostponeBlocked records a rejection that the change of
 // another object can resolve, and lets the remaining checks run.
 func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 	if err := hosts.SetDelegator(t.Txn, old, route); err != nil {
@@ -28,15 +29,15 @@ func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 		return err
 	}
 
-	if err := t.postponeBlocked(grants.CheckRoute(route)); err != nil {
+	if err := t.PostponeBlocked(grants.CheckRoute(route)); err != nil {
 		return err
 	}
 
-	if err := t.postponeBlocked(checkRoutePolicy(t, route)); err != nil {
+	if err := t.PostponeBlocked(checkRoutePolicy(t, route)); err != nil {
 		return err
 	}
 
-	if err := t.postponeBlocked(hosts.CheckIssuer(t.Txn, route)); err != nil {
+	if err := t.PostponeBlocked(hosts.CheckIssuer(t.Txn, route)); err != nil {
 		return err
 	}
 
@@ -76,8 +77,8 @@ func ObserveProtections(
 }
 
 // planProtections warns of the rules of a route that would bypass a protection, and of what its protections lack.
-func planProtections(_ context.Context, run *dryRun, p *Plan) error {
-	route, err := state.View[*api.Route](run.next)
+func planProtections(_ context.Context, run *DryRun, p *Plan) error {
+	route, err := state.View[*api.Route](run.Next)
 	if err != nil {
 		return err
 	}
@@ -85,7 +86,7 @@ func planProtections(_ context.Context, run *dryRun, p *Plan) error {
 	p.Warnings = append(p.Warnings, route.Spec.WarnBypasses()...)
 
 	if hasUnusedVerify(route.Effective) {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnUnprotected,
 			Path:    "spec.defaults.verify",
 			Summary: "The route verifies no certificate",
@@ -94,7 +95,7 @@ func planProtections(_ context.Context, run *dryRun, p *Plan) error {
 		})
 	}
 
-	protections, err := ObserveProtections(run.base, route, run.ResolveTrust)
+	protections, err := ObserveProtections(run.Base, route, run.ResolveTrust)
 	if err != nil {
 		return err
 	}
@@ -121,7 +122,7 @@ func planProtections(_ context.Context, run *dryRun, p *Plan) error {
 			w.Requires = problem.Ref
 		}
 
-		p.warn(w)
+		p.Warn(w)
 	}
 
 	return nil
@@ -144,7 +145,7 @@ func hasUnusedVerify(spec api.RouteSpec) bool {
 
 // checkRoutePolicy refuses targets outside the cluster that the namespace does not allow.
 func checkRoutePolicy(t *Txn, route *api.Route) error {
-	c, err := newPolicyCheck(t, route.Meta.Namespace)
+	c, err := NewPolicyCheck(t, route.Meta.Namespace)
 	if err != nil {
 		return err
 	}
@@ -153,14 +154,14 @@ func checkRoutePolicy(t *Txn, route *api.Route) error {
 		// The spec has been validated, so this fails only for a rule without a url.
 		if target, err := api.ParseTargetURL(route.Spec.Paths[key].URL); err == nil {
 			host := target.Hostname()
-			c.require(
+			c.Require(
 				api.FieldPath("paths", key)+".url",
-				c.allow.AllowsURLHost(host),
+				c.Allow.AllowsURLHost(host),
 				"routing to the external host "+host,
 				fmt.Sprintf("urls = [%q]", host),
 			)
 		}
 	}
 
-	return c.err(route.Ref())
+	return c.Err(route.Ref())
 }

@@ -25,9 +25,10 @@ import (
 // A caller who may plan a secret but not write it can only make dry runs. Such a caller could send a guessed password
 // and compare the resulting hash with the stored one. So the answer to a possible guess has no hash.
 
-var secretRules = Rules{
-	prepare: encryptSecret,
-	release: func(t *Txn, old *state.Object, typed api.Any) error {
+// SecretRules are the rules of secrets.
+var SecretRules = Rules{
+	Prepare: encryptSecret,
+	Release: func(t *Txn, old *state.Object, typed api.Any) error {
 		secret := typed.(*api.Secret)
 		markContentDeleted(t, old.Ref(), secret.Spec.Hash, secret.Status.Released)
 
@@ -259,7 +260,7 @@ func listSecretVersions(t *Txn, namespace, name string) ([]api.ContentCandidate,
 	}
 
 	if secret == nil {
-		return listLastVersions(t, namespace, of), nil
+		return ListLastVersions(t, namespace, of), nil
 	}
 
 	versionKey := state.Contents.Key(namespace, api.ContentName(of, secret.Spec.Hash))

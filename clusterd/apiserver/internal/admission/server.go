@@ -5,6 +5,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var serverRules = Rules{
-	release: func(t *Txn, old *state.Object, _ api.Any) error { return t.admission.RemoveServer(t, old) },
+// ServerRules are the rules of servers.
+var ServerRules = Rules{
+	Release: func(t *Txn, old *state.Object, _ api.Any) error { return t.admission.RemoveServer(t, old) },
 }

@@ -129,8 +129,8 @@ func checkServersKnow(t *Txn, o *state.Object) (err error) {
 func setEffective(t *Txn, k *state.Kind, in *Write, old *state.Object) error {
 	k.Default(in.Typed)
 
-	// Workloads get the defaults of their namespace, too: see workloadRules.applyDefaults.
-	if old == nil || k.Info.Derived || in.Takeover.isReplacement() || t.rulesOf(k).workload != nil {
+	// Workloads get the defaults of their namespace, too: see WorkloadRules.ApplyDefaults.
+	if old == nil || k.Info.Derived || in.Takeover.IsReplacement() || t.RulesOf(k).Workload != nil {
 		return nil
 	}
 

@@ -30,7 +30,7 @@ func PutSpec(t *Txn, in *Write, pre Precondition) (o *state.Object, created bool
 	}
 
 	old := t.Read(in.Kind.Key(ref.Namespace, ref.Name))
-	if authorize := t.rulesOf(in.Kind).authorize; authorize != nil {
+	if authorize := t.RulesOf(in.Kind).Authorize; authorize != nil {
 		if err := authorize(t, old, in); err != nil {
 			return nil, false, err
 		}
@@ -92,8 +92,8 @@ func DescribeLastWrite(o *state.Object) string {
 }
 
 func createObject(t *Txn, in *Write) (*state.Object, error) {
-	// In a plan, postponeBlocked only records a rejection that another object can resolve, so that all checks run.
-	if err := t.postponeBlocked(checkNamespaceAccepts(t, in)); err != nil {
+	// In a plan, PostponeBlocked only records a rejection that another object can resolve, so that all checks run.
+	if err := t.PostponeBlocked(checkNamespaceAccepts(t, in)); err != nil {
 		return nil, err
 	}
 
@@ -138,7 +138,7 @@ func createObject(t *Txn, in *Write) (*state.Object, error) {
 // ReplaceObject replaces the spec and the labels of old. It returns old if nothing changes.
 func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) {
 	previous := old
-	if in.Takeover.isReplacement() {
+	if in.Takeover.IsReplacement() {
 		previous = nil // generates new values for secrets, as for a new object
 	}
 
@@ -155,7 +155,7 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 
 	// A spec with the same text must still be admitted again if its image tags may now stand for other digests.
 	mayChangeDigests := in.RestoreRollout != 0 || in.ResolveImages || hasOtherDigests(t, old, in)
-	needsAdmission := !state.SameJSON(old.Spec, in.Spec) || mayChangeDigests || in.Takeover.isReplacement()
+	needsAdmission := !state.SameJSON(old.Spec, in.Spec) || mayChangeDigests || in.Takeover.IsReplacement()
 	changesMeta := !maps.Equal(old.Meta.Labels, o.Meta.Labels) || !reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner)
 	changesManager := in.Takeover.Adopt || in.Takeover.Release
 
@@ -229,8 +229,8 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 		return err
 	}
 
-	if admit := t.rulesOf(o.Kind).admit; admit != nil {
-		if err := t.postponeBlocked(admit(t, old, o, in)); err != nil {
+	if admit := t.RulesOf(o.Kind).Admit; admit != nil {
+		if err := t.PostponeBlocked(admit(t, old, o, in)); err != nil {
 			return err
 		}
 	}
@@ -256,7 +256,7 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 }
 
 func prepareWrite(t *Txn, old *state.Object, in *Write) (*Write, error) {
-	if prepare := t.rulesOf(in.Kind).prepare; prepare != nil {
+	if prepare := t.RulesOf(in.Kind).Prepare; prepare != nil {
 		return prepare(t, old, in)
 	}
 

@@ -2,6 +2,7 @@ package admission
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"reflect"
@@ -11,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
@@ -31,7 +33,7 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 	}
 
 	action := auth.Action{
-		Verb:      t.rulesOf(in.Kind).VerbOfPart(part),
+		Verb:      t.RulesOf(in.Kind).VerbOfPart(part),
 		Kind:      in.Kind,
 		Namespace: in.Meta.Namespace,
 		Name:      in.Meta.Name,
@@ -55,7 +57,7 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 		return nil, err
 	}
 
-	admitted, err := admitReport(t, old, in.status, part)
+	admitted, err := admitReport(t, old, in.Status, part)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +74,7 @@ func PutStatus(t *Txn, key string, in *Write, part string) (*state.Object, error
 	o := old.Copy()
 	o.Status = status
 
-	if check := t.rulesOf(in.Kind).checkStatus; check != nil {
+	if check := t.RulesOf(in.Kind).CheckStatus; check != nil {
 		if err := check(t, old, o, part); err != nil {
 			return nil, err
 		}
@@ -96,7 +98,7 @@ func checkIntentSize(in *Write, part string) error {
 	}
 
 	var fields map[string]json.RawMessage
-	if err := json.Unmarshal(in.status, &fields); err != nil {
+	if err := json.Unmarshal(in.Status, &fields); err != nil {
 		return fmt.Errorf("decode status of %s: %w", in.Ref(), err)
 	}
 
@@ -157,29 +159,29 @@ func (r *Rules) VerbOfPart(part string) api.Verb {
 		return api.VerbWrite
 	}
 
-	return cmp.Or(r.partVerbs[part], api.VerbStatus)
+	return cmp.Or(r.PartVerbs[part], api.VerbStatus)
 }
 
 // admitReport returns what is stored of a status or a part that nodes write. It returns others unchanged.
 func admitReport(t *Txn, old *state.Object, status json.RawMessage, part string) (json.RawMessage, error) {
-	rules := t.rulesOf(old.Kind)
+	rules := t.RulesOf(old.Kind)
 
-	switch admitPart := rules.admitParts[part]; {
+	switch admitPart := rules.AdmitParts[part]; {
 	case admitPart != nil: // the rule of a part applies to every writer, not only to nodes
 		return admitPart(t, old, status)
 	case t.By.Role != state.RoleNode:
 		return status, nil
-	case rules.admitReport == nil:
+	case rules.AdmitReport == nil:
 		// Nodes are not trusted, so a new kind must not store their reports unchecked (decision 25).
 		return nil, fmt.Errorf("kind %s has no rule for the reports of nodes", old.Kind.Info.Name)
 	}
 
-	return rules.admitReport(t, old, status)
+	return rules.AdmitReport(t, old, status)
 }
 
-// admitBounded returns a rule that forces all fields of a status into their limits, and lets admit check their meaning.
+// AdmitBounded returns a rule that forces all fields of a status into their limits, and lets admit check their meaning.
 // The result is encoded again, so that every reader finds the values that were checked.
-func admitBounded[O api.Any, S any](admit func(*Txn, O, *S) error) statusFunc {
+func AdmitBounded[O api.Any, S any](admit func(*Txn, O, *S) error) StatusFunc {
 	return func(t *Txn, old *state.Object, raw json.RawMessage) (json.RawMessage, error) {
 		previous, err := state.View[O](old)
 		if err != nil {
@@ -205,14 +207,74 @@ func admitBounded[O api.Any, S any](admit func(*Txn, O, *S) error) statusFunc {
 			return state.Marshal(status), nil
 		}
 
-		return marshalWithUnknown(status, raw), nil
+		return MarshalWithUnknown(status, raw), nil
 	}
 }
 
 // maxUnknownBytes limits the fields of a status that only a newer agent knows.
 const maxUnknownBytes = 4 << 10
 
-// marshalWithUnknown returns a checked status with those fields of the reported one that only a newer agent knows.
-func marshalWithUnknown(checked any, raw json.RawMessage) json.RawMessage {
+// MarshalWithUnknown returns a checked status with those fields of the reported one that only a newer agent knows.
+func MarshalWithUnknown(checked any, raw json.RawMessage) json.RawMessage {
 	return strictjson.CopyUnknown(state.Marshal(checked), raw, reflect.TypeOf(checked), maxUnknownBytes)
+}
+
+// SetField returns a copy of a JSON object in which the field at path has the value.
+func SetField(object json.RawMessage, value any, path ...string) (json.RawMessage, error) {
+	if len(path) == 0 {
+		return state.Marshal(value), nil
+	}
+
+	fields := map[string]json.RawMessage{}
+	if len(object) > 0 {
+		if err := json.Unmarshal(object, &fields); err != nil {
+			return nil, err
+		}
+	}
+
+	field, err := SetField(fields[path[0]], value, path[1:]...)
+	if err != nil {
+		return nil, err
+	}
+
+	fields[path[0]] = field
+
+	return state.Marshal(fields), nil
+}
+
+// ChangeStatusOfAll gives all objects of a kind the status that change returns. Nobody else may write meanwhile.
+func ChangeStatusOfAll(
+	ctx context.Context, s store.Store, k *state.Kind, change func(*state.Object) (json.RawMessage, error),
+) error {
+	// The store limits the number of operations and the size of a transaction.
+	const writesPerTxn = 16
+
+	page, err := s.List(ctx, store.Range{Prefix: k.Prefix("")})
+	if err != nil {
+		return fmt.Errorf("list %s: %w", k.Info.Plural, err)
+	}
+
+	for entries := range slices.Chunk(page.Entries, writesPerTxn) {
+		var txn store.Txn
+
+		for _, entry := range entries {
+			o, err := state.Decode(entry)
+			if err != nil {
+				return err
+			}
+
+			o.Meta.Revision = 0 // so that Encode leaves it out of the stored value
+			if o.Status, err = change(o); err != nil {
+				return fmt.Errorf("decode status of %s: %w", o.Ref(), err)
+			}
+
+			txn.Then = append(txn.Then, store.Put(entry.Key, o.Encode()))
+		}
+
+		if _, err := s.Commit(ctx, txn); err != nil {
+			return fmt.Errorf("write the status of %s: %w", k.Info.Plural, err)
+		}
+	}
+
+	return nil
 }

@@ -21,7 +21,8 @@ type Takeover struct {
 	Release bool
 }
 
-func (o Takeover) isReplacement() bool { return o.Replaced != nil }
+// IsReplacement reports whether the object starts over like a new one.
+func (o Takeover) IsReplacement() bool { return o.Replaced != nil }
 
 // chooseClaim returns the claim of a new object. It is empty unless the client requests one: a
 // client that keeps no claims, such as the CLI, could not name the claim when it deletes the object.
@@ -47,14 +48,14 @@ func checkClaim(old *state.Object, claim *api.Claim) error {
 // applyTakeover sets the new claim of an object that is taken over.
 func applyTakeover(t *Txn, o *state.Object, by Takeover) error {
 	switch {
-	case by.isReplacement():
+	case by.IsReplacement():
 		// A claim is LINEAGE.NUMBER, and a replacement keeps the lineage. Without a previous claim, it starts one.
 		o.Meta.Claim = o.Meta.Claim.Next(t.Base().Revision)
 		if *by.Replaced == "" {
 			o.Meta.Claim = api.NewClaim(o.Meta, t.Base().Revision)
 		}
 
-		if replace := t.rulesOf(o.Kind).replace; replace != nil {
+		if replace := t.RulesOf(o.Kind).Replace; replace != nil {
 			if err := replace(t, o); err != nil {
 				return err
 			}

@@ -1,12 +1,14 @@
 // Package admission admits, charges, deletes and plans objects by the rules of their kinds.
 //
 // PutSpec, PutStatus, DeleteObject and PlanWrite are the same for all kinds. What differs is in one Rules value
-// for each kind, such as volumeRules in volume.go. rules.go registers them.
+// for each kind, such as ServiceRules in service.go. The subpackage kinds registers them.
 //
 // Each check reads its data through a transaction. If the data changes before the commit,
 // the write is planned again.
 //
-// All kinds share one package, because their rules use each other: a pod binds volumes, and a volume stops pods.
+// The subpackages volumes, pods and workloads have the rules of the largest kinds. This package has those of the
+// others, and all that a namespace imposes on pods: policy, defaults and quota. Images are here too, because commits
+// wait for their digests, and the quota removes loaded images.
 //
 // A preview is a namespace that inherits quota and allow from another one, its template. CI pipelines get the verb
 // preview, because the right to write namespaces would let them allow themselves anything.
@@ -28,6 +30,7 @@ import (
 
 // Admission commits writes that pass the rules of their kinds.
 type Admission struct {
+	Rules     *RuleSet
 	Committer *state.Committer
 	Networks  ipam.Networks
 	Keys      *keyring.Keyring
@@ -46,32 +49,44 @@ type Admission struct {
 }
 
 // Txn is a transaction with the resources that its writes have reserved so far. The writes of one batch share a Txn, so
-// together they cannot exceed a limit either. A pod "borrows" if it uses the CPU and memory that are reserved for
-// another pod, its lender.
+// together they cannot exceed a limit either.
 type Txn struct {
 	*state.Txn
 	admission   *Admission
-	boundLoad   map[string]state.Load // by node: requests of bound pods minus those of removed pods
-	borrowers   map[string]state.Load // requests of bound pods that borrow, by the UID of their lender
-	removedPods map[string]bool       // by key; a pod may be created again under the same key
-	hostPorts   map[hostPort]string   // value: the pod that was bound with the port
 	createdPods map[string]api.Charge // quota used by pods that this transaction creates, by key of their app or job
 	appPods     map[string]int64      // by key of the apps that get pods: how many of their pods have not ended
 	isDryRun    bool
 	Digests     ImageDigests
 	images      imageChanges
 
-	boundDevices map[string]api.Devices // by node: those of the pods that this transaction binds; may be nil
+	states []any // see StateOf
 
-	createsOneOff bool // it creates a one-off pod, which is charged itself and so skips checkDerivedWrite
+	// BuiltByServer is set if the server has built and charges the derived objects that it writes for a user: a
+	// one-off pod or a loaded image. They skip the checks for those that users write themselves.
+	BuiltByServer bool
 
-	// rulesOf is RulesOf. Rules must call this field, because a direct call is an initialization cycle.
-	rulesOf func(*state.Kind) *Rules
-
-	// isPlan is set when a write is only forecast, as in PlanWrite; it is unrelated to the callbacks named plan. It
+	// IsPlan is set when a write is only forecast, as in PlanWrite; it is unrelated to the callbacks named plan. It
 	// makes checks go on after a rejection that another object can resolve. Such a transaction must not be committed.
-	isPlan  bool
+	IsPlan  bool
 	Blocked []*api.Error // the rejections of a plan so far
+}
+
+// RulesOf returns the rules of a kind.
+func (t *Txn) RulesOf(k *state.Kind) *Rules { return t.admission.Rules.Of(k) }
+
+// StateOf returns the value of type T that belongs to t, which is zero at first. Subpackages keep in it what they need
+// to remember for one transaction.
+func StateOf[T any](t *Txn) *T {
+	for _, s := range t.states {
+		if found, ok := s.(*T); ok {
+			return found
+		}
+	}
+
+	created := new(T)
+	t.states = append(t.states, created)
+
+	return created
 }
 
 // Begin returns a transaction on snap that the caller commits.
@@ -84,12 +99,7 @@ func (a *Admission) newTxn(t *state.Txn, known digestResults) *Txn {
 	return &Txn{
 		Txn:         t,
 		admission:   a,
-		rulesOf:     RulesOf,
 		Digests:     ImageDigests{results: known},
-		boundLoad:   map[string]state.Load{},
-		borrowers:   map[string]state.Load{},
-		removedPods: map[string]bool{},
-		hostPorts:   map[hostPort]string{},
 		createdPods: map[string]api.Charge{},
 		appPods:     map[string]int64{},
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/workloads"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reported"
@@ -135,7 +136,7 @@ func (m *Manager) serveWake(w http.ResponseWriter, r *httpapi.Request) error {
 
 		var errs []error
 		for _, service := range request.Services {
-			errs = append(errs, admission.WakeApp(t, service))
+			errs = append(errs, workloads.WakeApp(t, service))
 		}
 
 		return errors.Join(errs...)

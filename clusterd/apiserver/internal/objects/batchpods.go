@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/pods"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -26,7 +27,7 @@ func prepareBind(by state.Caller, binding *api.Binding) (stagedWrite, error) {
 		return nil, err
 	}
 
-	return func(t *admission.Txn) error { return admission.BindPod(t, *binding) }, nil
+	return func(t *admission.Txn) error { return pods.Bind(t, *binding) }, nil
 }
 
 // preparePods prepares the creation of many pods. It validates their template only once.
@@ -63,7 +64,7 @@ func preparePods(by state.Caller, batch *api.BatchPods) (stagedWrite, error) {
 
 			// A write has the spec both decoded and as JSON, so the node must be set in both.
 			if each.Node != "" {
-				spec, err := admission.SetNodeInSpec(template.Spec, each.Node)
+				spec, err := pods.SetNodeInSpec(template.Spec, each.Node)
 				if err != nil {
 					return fmt.Errorf("decode spec of %s: %w", in.Ref(), err)
 				}

@@ -5,6 +5,7 @@ import (
 	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/pods"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -76,12 +77,12 @@ func (h *Handler) serveCreateOneOff(w http.ResponseWriter, r *httpapi.Request) e
 	}
 
 	return h.changeExisting(w, r, api.VerbWrite, func(t *admission.Txn, owner *state.Object) (*state.Object, error) {
-		return admission.CreateOneOff(t, owner, req)
+		return pods.CreateOneOff(t, owner, req)
 	})
 }
 
 func (h *Handler) serveRenewOneOff(w http.ResponseWriter, r *httpapi.Request) error {
-	err := h.changeOneOff(w, r, admission.RenewOneOff)
+	err := h.changeOneOff(w, r, pods.RenewOneOff)
 
 	// A successful renewal is marked as already audited, which keeps it out of the log. Otherwise the renewals of an
 	// open session would use up the audit budget of its user.
@@ -92,7 +93,7 @@ func (h *Handler) serveRenewOneOff(w http.ResponseWriter, r *httpapi.Request) er
 
 func (h *Handler) serveStopOneOff(w http.ResponseWriter, r *httpapi.Request) error {
 	r.AddAuditedAction(api.VerbDelete, r.Ref()) // it needs only exec, but the log must show the deletion
-	return h.changeOneOff(w, r, admission.StopOneOff)
+	return h.changeOneOff(w, r, pods.StopOneOff)
 }
 
 func (h *Handler) changeOneOff(

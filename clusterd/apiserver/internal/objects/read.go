@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -70,7 +70,7 @@ func parseSelector(r *httpapi.Request) (*state.Selector, error) {
 	}
 
 	options := []string{"limit", "continue", "watch", "from", "label", "stale"}
-	if admission.RulesOf(r.Kind).EncodeBrief != nil {
+	if kinds.Rules.Of(r.Kind).EncodeBrief != nil {
 		options = append(options, viewParam)
 	}
 
@@ -301,7 +301,7 @@ func encodeWhole(o *state.Object, _ []byte) []byte { return o.Body }
 
 // chooseEncoder returns the encoder for a list or watch.
 func chooseEncoder(r *httpapi.Request) (encoder, error) {
-	encodeBrief := admission.RulesOf(r.Kind).EncodeBrief
+	encodeBrief := kinds.Rules.Of(r.Kind).EncodeBrief
 
 	switch v := r.URL.Query().Get(viewParam); {
 	case v == "":

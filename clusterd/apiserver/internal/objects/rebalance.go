@@ -5,6 +5,7 @@ import (
 	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/pods"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -61,7 +62,7 @@ func (h *Handler) serveRebalance(w http.ResponseWriter, r *httpapi.Request) erro
 
 	revision, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
 		for _, m := range plan.Moves {
-			if err := admission.MarkForRebalance(t, m); err != nil {
+			if err := pods.MarkForRebalance(t, m); err != nil {
 				return err
 			}
 		}

@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -128,7 +128,7 @@ func (h *Handler) listRoute(k *state.Kind, path string) httpapi.Route {
 			httpapi.StaleParam,
 		},
 	}
-	if doc := admission.RulesOf(k).BriefDoc; doc != "" {
+	if doc := kinds.Rules.Of(k).BriefDoc; doc != "" {
 		list.Query = append(list.Query, httpapi.Param{Name: viewParam, Doc: doc})
 	}
 
@@ -284,7 +284,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 
 	// A part is a key of the status that has a writer of its own.
 	for _, part := range k.Info.Parts {
-		verb := admission.RulesOf(k).VerbOfPart(part)
+		verb := kinds.Rules.Of(k).VerbOfPart(part)
 		rows = append(rows, httpapi.Route{
 			Pattern:    "PUT " + one + "/" + part,
 			Internal:   verb == api.VerbStatus,

@@ -6,6 +6,7 @@ import (
 	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -93,12 +94,12 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 
 // serveAcceptEmpty handles POST …/volumes/{name}/accept-empty.
 func (h *Handler) serveAcceptEmpty(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbDelete, admission.AcceptEmptyVolume)
+	return h.changeExisting(w, r, api.VerbDelete, volumes.AcceptEmpty)
 }
 
 // serveKeep handles POST …/volumes/{name}/keep.
 func (h *Handler) serveKeep(w http.ResponseWriter, r *httpapi.Request) error {
-	return h.changeExisting(w, r, api.VerbWrite, admission.KeepVolumeData)
+	return h.changeExisting(w, r, api.VerbWrite, volumes.KeepData)
 }
 
 // serveAdopt handles POST …/volumes/{name}/adopt. Unknown data is data on a node that belongs to no volume. It may be
@@ -111,14 +112,14 @@ func (h *Handler) serveAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 			return nil, err
 		}
 
-		return admission.AdoptVolumeData(t, old, query.Get("node"), query.Get("id"))
+		return volumes.AdoptData(t, old, query.Get("node"), query.Get("id"))
 	})
 }
 
 // serveFree handles DELETE /v1/nodes/{name}/volumes.
 func (h *Handler) serveFree(w http.ResponseWriter, r *httpapi.Request) error {
 	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
-		return admission.FreeUnknownVolume(t, old.Meta.Name, r.URL.Query().Get("id"))
+		return volumes.FreeUnknown(t, old.Meta.Name, r.URL.Query().Get("id"))
 	})
 }
 
@@ -128,7 +129,7 @@ func (h *Handler) serveRestore(w http.ResponseWriter, r *httpapi.Request) error 
 	request := api.RestoreRequest{At: query.Get("at"), Node: query.Get("node")}
 
 	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
-		return admission.RestoreVolume(t, old, request)
+		return volumes.Restore(t, old, request)
 	})
 }
 
@@ -225,13 +226,13 @@ func findRepository(
 	}
 
 	// The namespace may have lost these privileges since the volume was admitted.
-	if !admission.AllowsRepository(api.Deref(namespace.Allow), found.location) {
+	if !volumes.AllowsRepository(api.Deref(namespace.Allow), found.location) {
 		return repository{}, state.Conflict(api.Conflict, v.Ref(),
 			"namespace %q does not allow backups in the host directory %s: add it to allow.host_paths",
 			v.Meta.Namespace, found.location)
 	}
 
-	if !admission.AllowsSecret(v.Meta.Namespace, namespace.Backup, found.secret, found.location) {
+	if !volumes.AllowsSecret(v.Meta.Namespace, namespace.Backup, found.secret, found.location) {
 		return repository{}, state.Conflict(api.Conflict, v.Ref(),
 			"namespace %s may not use secret %s for %s: use to and secret of the namespace's backup, or an own secret",
 			v.Meta.Namespace, found.secret, found.location)

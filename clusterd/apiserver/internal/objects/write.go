@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/kinds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
@@ -248,7 +249,7 @@ func (h *Handler) serveDelete(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	if admission.RulesOf(r.Kind).ContainsObjects {
+	if kinds.Rules.Of(r.Kind).ContainsObjects {
 		// The transaction checks with the cache whether the object is empty. Update the cache first.
 		if _, err := r.Latest(h.Cache); err != nil {
 			return err

@@ -1,4 +1,4 @@
-package admission
+package pods
 
 import (
 	"bytes"
@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// BindPod assigns a pending pod to a node.
-func BindPod(t *Txn, b api.Binding) error {
+// Bind assigns a pending pod to a node.
+func Bind(t *admission.Txn, b api.Binding) error {
 	ref := state.Pods.Ref(b.Namespace, b.Pod)
 	old := t.Read(state.Pods.Key(b.Namespace, b.Pod))
 
@@ -40,7 +42,7 @@ func BindPod(t *Txn, b api.Binding) error {
 	o := old.Copy()
 	o.Spec = spec
 	o.Meta.Generation++
-	RecordWriter(t, o)
+	admission.RecordWriter(t, o)
 
 	unbound, err := state.View[*api.Pod](old)
 	if err != nil {
@@ -52,11 +54,11 @@ func BindPod(t *Txn, b api.Binding) error {
 	pod.Meta = *o.Meta
 	pod.Spec.Node = b.Node
 
-	// The lender is the pod that this one replaces, and whose reservation it shares. See pod_loan.go.
+	// The lender is the pod that this one replaces, and whose reservation it shares. See loan.go.
 	if b.Lender != "" {
 		pod.Spec.Lender = b.Lender
 
-		o.Spec, err = setField(o.Spec, b.Lender, "lender")
+		o.Spec, err = admission.SetField(o.Spec, b.Lender, "lender")
 		if err != nil {
 			return fmt.Errorf("decode spec of %s: %w", ref, err)
 		}
@@ -95,7 +97,7 @@ func SetNodeInSpec(spec json.RawMessage, node string) (json.RawMessage, error) {
 //
 // The scheduler has checked the same, but possibly on older data. For example, it could bind
 // the replacement of a pod to the dead node that the pod was on.
-func checkPlacement(t *Txn, old, o *state.Object, pod *api.Pod) error {
+func checkPlacement(t *admission.Txn, old, o *state.Object, pod *api.Pod) error {
 	previous := state.BoundNode(old)
 	name := pod.Spec.Node
 	if previous == name {
@@ -141,8 +143,32 @@ func checkPlacement(t *Txn, old, o *state.Object, pod *api.Pod) error {
 // binds: one guard per node would double the number of keys that it writes.
 const bindGuard = state.GuardPrefix + "binds"
 
+// reservations are what the binds and removals of a transaction have changed on nodes. Its snapshot does not show that.
+type reservations struct {
+	boundLoad    map[string]state.Load  // by node: requests of bound pods minus those of removed pods
+	boundDevices map[string]api.Devices // by node: those of bound pods
+	borrowers    map[string]state.Load  // requests of bound pods that borrow, by the UID of their lender; see loan.go
+	removedPods  map[string]bool        // by key; a pod may be created again under the same key
+	hostPorts    map[hostPort]string    // value: the pod that was bound with the port
+}
+
+func getReservations(t *admission.Txn) *reservations {
+	r := admission.StateOf[reservations](t)
+	if r.boundLoad == nil {
+		*r = reservations{
+			boundLoad:    map[string]state.Load{},
+			boundDevices: map[string]api.Devices{},
+			borrowers:    map[string]state.Load{},
+			removedPods:  map[string]bool{},
+			hostPorts:    map[hostPort]string{},
+		}
+	}
+
+	return r
+}
+
 // reserveResources reserves the host ports, capacity and volumes of a pod on its node.
-func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) error {
+func reserveResources(t *admission.Txn, o *state.Object, pod *api.Pod, node *api.Node) error {
 	t.WriteGuard(bindGuard)
 
 	name := node.Meta.Name
@@ -151,10 +177,11 @@ func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) err
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s uses host port %s", name, user, port)
 	}
 
+	reserved := getReservations(t)
 	cpu, memory := pod.Spec.Requests()
 	request := state.Load{CPU: cpu, Memory: memory, Pods: 1}
 
-	used := t.Snapshot().LoadOf(name).Plus(t.boundLoad[name])
+	used := t.Snapshot().LoadOf(name).Plus(reserved.boundLoad[name])
 	shortage := describeShortage(node.Status.Allocatable, used, request)
 
 	// In a loan, a new pod shares the reservation of the pod that it replaces, so the sums above count the shared part
@@ -178,18 +205,18 @@ func reserveResources(t *Txn, o *state.Object, pod *api.Pod, node *api.Node) err
 		return state.Conflict(api.Conflict, o.Ref(), "does not fit node %s: %s", name, shortage)
 	}
 
-	if err := bindVolumes(t, o, pod); err != nil {
+	if err := volumes.Bind(t, o, pod); err != nil {
 		return err
 	}
 
 	if pod.Spec.Lender != "" {
-		t.borrowers[pod.Spec.Lender] = request
+		reserved.borrowers[pod.Spec.Lender] = request
 	}
 
 	// The snapshot does not show this bind, so record it for later binds of the same transaction.
-	t.boundLoad[name] = t.boundLoad[name].Plus(request)
+	reserved.boundLoad[name] = reserved.boundLoad[name].Plus(request)
 	for _, port := range ports {
-		t.hostPorts[hostPort{name, port}] = o.Ref().String()
+		reserved.hostPorts[hostPort{name, port}] = o.Ref().String()
 	}
 
 	return nil
@@ -203,13 +230,13 @@ type hostPort struct {
 
 // findHostPortConflict returns one of the ports that another pod of the node uses, and that
 // pod; "" if all are free.
-func findHostPortConflict(t *Txn, node string, ports []api.Port) (port api.Port, user string) {
+func findHostPortConflict(t *admission.Txn, node string, ports []api.Port) (port api.Port, user string) {
 	if len(ports) == 0 { // only a shortcut
 		return "", ""
 	}
 
 	for _, port := range ports {
-		if user := t.hostPorts[hostPort{node, port}]; user != "" {
+		if user := getReservations(t).hostPorts[hostPort{node, port}]; user != "" {
 			return port, user
 		}
 	}
@@ -247,4 +274,32 @@ func describeShortage(allocatable api.Resources, used, request state.Load) strin
 	}
 
 	return ""
+}
+
+// findRefusal returns why the settings of a node keep a pod away, or "". A drained node takes the pods of the
+// volumes that have yet to move.
+func findRefusal(t *admission.Txn, node *api.Node, pod *api.Pod) (string, error) {
+	spec := node.Effective
+	if spec.Drain == nil {
+		return spec.Refuses(node.Meta.Labels, pod.Spec.Placement), nil
+	}
+
+	var volumes []*api.Volume
+
+	for _, use := range pod.Spec.Uses() {
+		v, err := state.View[*api.Volume](t.Read(state.Volumes.Key(pod.Meta.Namespace, use.Name)))
+		if err != nil {
+			return "", err
+		}
+
+		volumes = append(volumes, v)
+	}
+
+	if api.StaysForMove(node, volumes) {
+		// A cordon is ignored too, because the pod can run nowhere else until its volumes have moved.
+		spec.Drain = nil
+		spec.Cordoned = false
+	}
+
+	return spec.Refuses(node.Meta.Labels, pod.Spec.Placement), nil
 }

@@ -1,4 +1,4 @@
-package admission
+package volumes
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
@@ -19,7 +20,7 @@ import (
 const handleGuard = state.GuardPrefix + "handles"
 
 // admitDriver checks what a volume declares about its driver.
-func admitDriver(t *Txn, old *state.Object, v *api.Volume) error {
+func admitDriver(t *admission.Txn, old *state.Object, v *api.Volume) error {
 	previous, err := state.View[*api.Volume](old)
 	if err != nil {
 		return err
@@ -37,8 +38,8 @@ func admitDriver(t *Txn, old *state.Object, v *api.Volume) error {
 
 	was := api.Deref(api.Deref(previous).Spec.Driver)
 
-	// In a Terraform plan, postponeBlocked only records a refusal by the policy, so that the other checks run, too.
-	if err := t.postponeBlocked(checkDriverPolicy(t, was, v)); err != nil {
+	// In a Terraform plan, PostponeBlocked only records a refusal by the policy, so that the other checks run, too.
+	if err := t.PostponeBlocked(checkDriverPolicy(t, was, v)); err != nil {
 		return err
 	}
 
@@ -55,7 +56,7 @@ func admitDriver(t *Txn, old *state.Object, v *api.Volume) error {
 // isUnused reports whether a volume certainly has no data, and no pod has got a node with it.
 // A volume is held while its data is missing or in doubt, for example after a restore of the cluster. Some node may
 // then have data that the status does not name.
-func isUnused(t *Txn, v *api.Volume) bool {
+func isUnused(t *admission.Txn, v *api.Volume) bool {
 	st := v.Status
 	mayBeLocal := st.Node != "" || st.DataID != "" || st.IsHeld()
 
@@ -110,19 +111,19 @@ func checkDriverUpdate(previous, v *api.Volume) (errs api.Errors) {
 }
 
 // checkDriverPolicy refuses new settings with which a volume could reach the data of others.
-func checkDriverPolicy(t *Txn, was api.VolumeDriver, v *api.Volume) error {
-	c, err := newPolicyCheck(t, v.Meta.Namespace)
+func checkDriverPolicy(t *admission.Txn, was api.VolumeDriver, v *api.Volume) error {
+	c, err := admission.NewPolicyCheck(t, v.Meta.Namespace)
 	if err != nil {
 		return err
 	}
 
 	is := v.Spec.Driver
-	isAllowed := slices.Contains(c.allow.DriverSettings, is.Name)
+	isAllowed := slices.Contains(c.Allow.DriverSettings, is.Name)
 
 	require := func(field string, isSet, isSame bool) {
 		// A setting that the volume already has stays valid, even if the namespace no longer allows it.
 		isKept := isSame && was.Name == is.Name
-		c.require("driver."+field, isAllowed || !isSet || isKept,
+		c.Require("driver."+field, isAllowed || !isSet || isKept,
 			"custom settings for the CSI driver "+is.Name, fmt.Sprintf("driver_settings = [%q]", is.Name))
 	}
 
@@ -130,12 +131,12 @@ func checkDriverPolicy(t *Txn, was api.VolumeDriver, v *api.Volume) error {
 	require("mount_flags", len(is.MountFlags) > 0, slices.Equal(was.MountFlags, is.MountFlags))
 	require("handle", is.Handle != "", was.Handle == is.Handle)
 
-	return c.err(v.Ref())
+	return c.Err(v.Ref())
 }
 
 // checkHandleIsFree refuses a second volume for the same data if either is a disk. The limit on writers is enforced per
 // volume, so two nodes could then write to the disk.
-func checkHandleIsFree(t *Txn, v *api.Volume) error {
+func checkHandleIsFree(t *admission.Txn, v *api.Volume) error {
 	t.WriteGuard(handleGuard)
 
 	all, err := state.SearchStaged(t.Txn, api.Volumes, state.WithHandle(v.Spec.Driver.Handle))
@@ -167,7 +168,7 @@ func findSmallestSize(v *api.Volume) api.Memory {
 
 // checkDriverBinding checks that the node of a pod can mount a volume with a driver. All pods of a disk must be on
 // one node.
-func checkDriverBinding(t *Txn, o *state.Object, pod *api.Pod, v *api.Volume) error {
+func checkDriverBinding(t *admission.Txn, o *state.Object, pod *api.Pod, v *api.Volume) error {
 	if v.Effective.Driver == nil {
 		return nil
 	}
@@ -228,33 +229,15 @@ func bindDrivers(o *state.Object, pod *api.Pod, volumes []*api.Volume) error {
 func setDrivers(o *state.Object, pod *api.Pod, drivers map[string]string, onIsolation string) (err error) {
 	if !maps.Equal(drivers, pod.Spec.VolumeDrivers) {
 		pod.Spec.VolumeDrivers = drivers
-		if o.Spec, err = setField(o.Spec, drivers, "volume_drivers"); err != nil {
+		if o.Spec, err = admission.SetField(o.Spec, drivers, "volume_drivers"); err != nil {
 			return err
 		}
 	}
 
 	if len(drivers) > 0 && onIsolation != pod.Spec.OnIsolation {
 		pod.Spec.OnIsolation = onIsolation
-		o.Spec, err = setField(o.Spec, onIsolation, "on_isolation")
+		o.Spec, err = admission.SetField(o.Spec, onIsolation, "on_isolation")
 	}
 
 	return err
-}
-
-// admitNodeDrivers removes from a node's report the drivers of which it has no pod. Otherwise a node could claim any
-// driver, and get the secrets of its volumes.
-func admitNodeDrivers(t *Txn, node string, status *api.NodeStatus) {
-	if len(status.Drivers) == 0 {
-		return
-	}
-
-	hasPod := map[string]bool{}
-	t.Snapshot().EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
-		hasPod[pod.Indexed("driver")] = true
-		return true
-	})
-
-	status.Drivers = slices.DeleteFunc(status.Drivers, func(d api.NodeDriver) bool {
-		return d.Name == "" || !hasPod[d.Name] // pods that run no driver have set hasPod[""]
-	})
 }

@@ -1,4 +1,4 @@
-package admission
+package pods
 
 import (
 	"strconv"

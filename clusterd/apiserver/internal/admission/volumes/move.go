@@ -1,8 +1,9 @@
-package admission
+package volumes
 
 import (
 	"fmt"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
@@ -15,7 +16,7 @@ import (
 // checkMoveStatus checks a write of the status o of a volume that moves. The last round and the commit need that
 // no pod has the volume. The commit also needs the source's report that the copy is complete.
 // If the write ends the move, it clears the fields of the move in o.Status.
-func checkMoveStatus(t *Txn, old, o *state.Object, part string) error {
+func checkMoveStatus(t *admission.Txn, old, o *state.Object, part string) error {
 	// The node and the step change only in a write of the main status, not in one of a part such as "copy".
 	if part != "" {
 		return nil
@@ -73,7 +74,7 @@ func canCommit(st api.VolumeStatus, node string) bool {
 func clearMove(status []byte) (cleared []byte, err error) {
 	// "copy" is the report of the source node, and "consent" is a user's acceptance of the downtime.
 	for _, field := range []string{"move", "copy", "consent"} {
-		if status, err = setField(status, struct{}{}, field); err != nil {
+		if status, err = admission.SetField(status, struct{}{}, field); err != nil {
 			return nil, err
 		}
 	}
@@ -82,7 +83,7 @@ func clearMove(status []byte) (cleared []byte, err error) {
 }
 
 // admitVolumeCopy refuses a report about another attempt than the one in progress.
-func admitVolumeCopy(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
+func admitVolumeCopy(_ *admission.Txn, v *api.Volume, status *api.VolumeStatus) error {
 	if id := v.Status.Move.ID; id == "" || status.Copy.MoveID != id {
 		return state.Conflict(api.Precondition, v.Ref(), "has no move with the ID %.64q", status.Copy.MoveID)
 	}
@@ -94,7 +95,7 @@ func admitVolumeCopy(_ *Txn, v *api.Volume, status *api.VolumeStatus) error {
 
 // listMovedIDs adds to ids the files that a source node keeps until their moves are verified, so that they do not count
 // as unknown volumes. It omits a volume that is lost on its new node, so that a user can go back to the file.
-func listMovedIDs(t *Txn, node string, ids map[string]bool) (err error) {
+func listMovedIDs(t *admission.Txn, node string, ids map[string]bool) (err error) {
 	t.Snapshot().EachWhere(state.Volumes, "source", node, func(o *state.Object) bool {
 		var v *api.Volume
 
@@ -112,7 +113,7 @@ func listMovedIDs(t *Txn, node string, ids map[string]bool) (err error) {
 // holdSealedVolumes handles the first report of a node after a restore of the cluster. It marks the volumes whose data
 // the node has sealed as ambiguous, so their pods wait until a user chooses the data. The cluster has forgotten how
 // their moves have ended, and may not even know the targets.
-func holdSealedVolumes(t *Txn, node string, stored []api.StoredVolume) error {
+func holdSealedVolumes(t *admission.Txn, node string, stored []api.StoredVolume) error {
 	for _, data := range stored {
 		// The names come from the node and become part of a key in the store, so they must be valid.
 		if !data.Sealed || api.CheckName(data.Namespace) != nil || api.CheckName(data.Name) != nil {
@@ -142,36 +143,8 @@ func holdSealedVolumes(t *Txn, node string, stored []api.StoredVolume) error {
 	return nil
 }
 
-// findRefusal returns why the settings of a node keep a pod away, or "". A drained node takes the pods of the
-// volumes that have yet to move.
-func findRefusal(t *Txn, node *api.Node, pod *api.Pod) (string, error) {
-	spec := node.Effective
-	if spec.Drain == nil {
-		return spec.Refuses(node.Meta.Labels, pod.Spec.Placement), nil
-	}
-
-	var volumes []*api.Volume
-
-	for _, use := range pod.Spec.Uses() {
-		v, err := state.View[*api.Volume](t.Read(state.Volumes.Key(pod.Meta.Namespace, use.Name)))
-		if err != nil {
-			return "", err
-		}
-
-		volumes = append(volumes, v)
-	}
-
-	if api.StaysForMove(node, volumes) {
-		// A cordon is ignored too, because the pod can run nowhere else until its volumes have moved.
-		spec.Drain = nil
-		spec.Cordoned = false
-	}
-
-	return spec.Refuses(node.Meta.Labels, pod.Spec.Placement), nil
-}
-
 // warnMove adds what a change of a volume's node copies, and what it means for the pods. old may be nil.
-func (p *Plan) warnMove(base *state.Snapshot, old *state.Object, v *api.Volume) error {
+func warnMove(p *admission.Plan, base *state.Snapshot, old *state.Object, v *api.Volume) error {
 	previous, err := state.View[*api.Volume](old)
 	if err != nil || previous == nil {
 		return err
@@ -192,7 +165,7 @@ func (p *Plan) warnMove(base *state.Snapshot, old *state.Object, v *api.Volume) 
 		return err
 	}
 
-	p.warn(api.PlanWarning{
+	p.Warn(api.PlanWarning{
 		Reason: api.WarnVolumeMove,
 		Path:   "spec.node",
 		Summary: fmt.Sprintf("Copies up to %s from node %s to %s",

@@ -1,10 +1,11 @@
-package admission
+package workloads
 
 import (
 	"cmp"
 	"maps"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -15,7 +16,7 @@ import (
 
 // checkFileBudget refuses an app or job whose pods no node would start with the configs and secrets as they are now.
 // These can grow later, so controllers and nodes check again.
-func checkFileBudget(t *Txn, old *state.Object, ref api.Ref, effective api.PodTemplate) error {
+func checkFileBudget(t *admission.Txn, old *state.Object, ref api.Ref, effective api.PodTemplate) error {
 	// A rollback restores the configs after the app, and must not fail for the versions that it replaces.
 	if t.By.Role == state.RoleSystem {
 		return nil
@@ -33,7 +34,7 @@ func checkFileBudget(t *Txn, old *state.Object, ref api.Ref, effective api.PodTe
 	// After a config has grown, users must still be able to stop or unprotect the app, so an unchanged excess passes.
 	// Even a smaller one is refused: it means new pods, which could not start either.
 	if old != nil {
-		_, previous, err := readPodTemplates(t, old)
+		_, previous, err := admission.ReadPodTemplates(t, old)
 		if err != nil {
 			return err
 		}
@@ -48,7 +49,7 @@ func checkFileBudget(t *Txn, old *state.Object, ref api.Ref, effective api.PodTe
 		BlockedBy(api.BlockedTooLarge, api.ContentRef(ref.Namespace, use.Of))
 }
 
-func measureFiles(t *Txn, namespace string, effective api.PodTemplate) (api.FileUse, error) {
+func measureFiles(t *admission.Txn, namespace string, effective api.PodTemplate) (api.FileUse, error) {
 	versions, err := peekVersions(t, namespace, effective)
 
 	footprints := map[string]api.Footprint{}
@@ -61,7 +62,7 @@ func measureFiles(t *Txn, namespace string, effective api.PodTemplate) (api.File
 
 // peekVersions returns the results of peekVersion by config or secret. It stops at the budget of the pod, because a
 // small spec could otherwise make the server decode a hundred large configs.
-func peekVersions(t *Txn, namespace string, effective api.PodTemplate) (map[string]api.ContentSpec, error) {
+func peekVersions(t *admission.Txn, namespace string, effective api.PodTemplate) (map[string]api.ContentSpec, error) {
 	versions := map[string]api.ContentSpec{}
 	left := effective.FileBudget()
 
@@ -87,7 +88,7 @@ func peekVersions(t *Txn, namespace string, effective api.PodTemplate) (map[stri
 
 // peekVersion returns at least the binary keys and the footprint of the version whose hash a reference names, or else
 // of the current one. The result is zero if there is none.
-func peekVersion(t *Txn, namespace string, use *api.ContentUse) (none api.ContentSpec, err error) {
+func peekVersion(t *admission.Txn, namespace string, use *api.ContentUse) (none api.ContentSpec, err error) {
 	peek := func(hash string) *state.Object {
 		return t.Peek(state.Contents.Key(namespace, api.ContentName(use.Of, hash)))
 	}

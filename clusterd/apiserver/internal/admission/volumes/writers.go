@@ -1,4 +1,4 @@
-package admission
+package volumes
 
 import (
 	"bytes"
@@ -7,15 +7,16 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // These checks refuse declarations whose pods would wait forever. That a volume never has more writers than it
-// allows does not depend on them: bindVolumes checks each pod.
+// allows does not depend on them: Bind checks each pod.
 
-// checkAppWriters refuses an app that needs more writers than one of its volumes allows.
-func checkAppWriters(t *Txn, app *api.App) error {
+// CheckAppWriters refuses an app that needs more writers than one of its volumes allows.
+func CheckAppWriters(t *admission.Txn, app *api.App) error {
 	needs := app.Effective.ListWritersNeeds() // settings that run several pods at once, such as replicas
 	if len(needs) == 0 {
 		return nil
@@ -58,7 +59,7 @@ func listWrittenVolumes(app *api.App) (names []string) {
 }
 
 // listWritingApps returns the apps whose pods can write to a volume, except those that are being deleted.
-func listWritingApps(t *Txn, namespace, volume string) ([]*api.App, error) {
+func listWritingApps(t *admission.Txn, namespace, volume string) ([]*api.App, error) {
 	apps, err := listAppsWithVolumes(t, namespace)
 	isOther := func(app *api.App) bool { return !slices.Contains(listWrittenVolumes(app), volume) }
 
@@ -66,7 +67,7 @@ func listWritingApps(t *Txn, namespace, volume string) ([]*api.App, error) {
 }
 
 // listAppsWithVolumes returns the apps that may mount volumes, except those that are being deleted.
-func listAppsWithVolumes(t *Txn, namespace string) (apps []*api.App, err error) {
+func listAppsWithVolumes(t *admission.Txn, namespace string) (apps []*api.App, err error) {
 	t.Snapshot().Each(state.Apps.Prefix(namespace), "", func(o *state.Object) bool {
 		hasVolumes := bytes.Contains(o.Spec, []byte(`"volume"`)) // much faster than decoding
 		if o.Meta.IsDeleting() || !hasVolumes {
@@ -87,7 +88,7 @@ func listAppsWithVolumes(t *Txn, namespace string) (apps []*api.App, err error) 
 }
 
 // checkFewerWriters refuses to limit a shared volume to one writer while it has several, or apps need that.
-func checkFewerWriters(t *Txn, old *state.Object, v *api.Volume) error {
+func checkFewerWriters(t *admission.Txn, old *state.Object, v *api.Volume) error {
 	previous, err := state.View[*api.Volume](old)
 	if err != nil || previous == nil || !previous.Effective.IsShared() || v.Effective.IsShared() {
 		return err
@@ -108,7 +109,7 @@ func checkFewerWriters(t *Txn, old *state.Object, v *api.Volume) error {
 
 // findExtraWriter returns an app or a pod because of which a volume must be shared, and why. why is "" without one.
 // An app that sleeps (scaled to zero until a request comes) still counts as a writer, hence DesiredAwake.
-func findExtraWriter(t *Txn, v *api.Volume) (user api.Ref, why string, err error) {
+func findExtraWriter(t *admission.Txn, v *api.Volume) (user api.Ref, why string, err error) {
 	apps, err := listWritingApps(t, v.Meta.Namespace, v.Meta.Name)
 	if err != nil {
 		return user, "", err
@@ -150,15 +151,15 @@ func setSharedVolumes(o *state.Object, pod *api.Pod, names []string) (err error)
 	}
 
 	pod.Spec.SharedVolumes = names
-	o.Spec, err = setField(o.Spec, names, "shared_volumes")
+	o.Spec, err = admission.SetField(o.Spec, names, "shared_volumes")
 
 	return err
 }
 
-// findOtherWriters returns a warning for each other app that writes to a volume to which the template writes. If the
+// FindOtherWriters returns a warning for each other app that writes to a volume to which the template writes. If the
 // volume is shared, it only warns of apps that disagree about one of its directories.
-func findOtherWriters(
-	t *Txn, o *state.Object, template api.PodTemplate,
+func FindOtherWriters(
+	t *admission.Txn, o *state.Object, template api.PodTemplate,
 ) (warnings []api.PlanWarning, err error) {
 	fields := map[string]string{} // by volume
 	template.EachWrittenVolume(func(field, volume string) { fields[volume] = field })

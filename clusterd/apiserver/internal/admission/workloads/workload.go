@@ -1,13 +1,16 @@
-package admission
+// Package workloads has the admission rules of apps and jobs, and the warnings and forecasts of their plans.
+package workloads
 
 import (
+	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
@@ -16,58 +19,47 @@ import (
 // A workload is an app or a job. A plan is the dry run of a write, and has two phases: observeWorkload reads what the
 // pods depend on within the transaction, and planWorkload then turns that into warnings and a placement forecast.
 
-// workloadRules are the rules of a kind whose objects create pods. Such a kind also needs Rules.charge.
-type workloadRules struct {
-	// podIndex is the index of pods by their owner of this kind.
-	podIndex string
-	// getTemplates returns the pod templates of the spec and of the effective spec.
-	getTemplates func(o api.Any) (declared, effective api.PodTemplate)
-	// applyDefaults sets the effective spec, with the namespace's defaults for containers without cpu or memory.
-	// o has the spec of the write, and old is the stored object or nil.
-	applyDefaults func(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error
-	// planPods adds the rollout or run that a write starts. It returns the field that declares the number of pods.
-	planPods func(run *dryRun, next api.Any, p *Plan) (countField string, err error)
-}
-
 // admitPodTemplate applies the defaults and checks the bounds of a workload's namespace. It returns the digests of the
 // images.
-func admitPodTemplate(t *Txn, old, o *state.Object, in *Write) (digests map[string]string, err error) {
-	ns, err := readNamespace(t, o.Meta.Namespace)
+func admitPodTemplate(
+	t *admission.Txn, old, o *state.Object, in *admission.Write,
+) (digests map[string]string, err error) {
+	ns, err := admission.ReadNamespace(t, o.Meta.Namespace)
 	if err != nil {
 		return nil, err
 	}
 
-	workload := t.rulesOf(o.Kind).workload
-	if err := workload.applyDefaults(in.Typed, old, in, ns.Defaults); err != nil {
+	workload := t.RulesOf(o.Kind).Workload
+	if err := workload.ApplyDefaults(in.Typed, old, in, ns.Defaults); err != nil {
 		return nil, err
 	}
 
-	declared, effective := workload.getTemplates(in.Typed)
+	declared, effective := workload.GetTemplates(in.Typed)
 
-	// In a plan, postponeBlocked only records a rejection that another object can resolve, so the other checks run,
+	// In a plan, PostponeBlocked only records a rejection that another object can resolve, so the other checks run,
 	// too.
-	if err := t.postponeBlocked(checkFileBudget(t, old, in.Ref(), effective)); err != nil {
+	if err := t.PostponeBlocked(checkFileBudget(t, old, in.Ref(), effective)); err != nil {
 		return nil, err
 	}
 
-	digests, err = resolveDigests(t, old, in, effective)
+	digests, err = admission.ResolveDigests(t, old, in, effective)
 	if err != nil {
 		return nil, err
 	}
 
-	if err := retainImages(t, o.Meta.Namespace, effective.Pinned(digests)); err != nil {
+	if err := admission.RetainImages(t, o.Meta.Namespace, effective.Pinned(digests)); err != nil {
 		return nil, err
 	}
 
-	c := policyCheck{namespace: o.Meta.Namespace, allow: api.Deref(ns.Allow), hasQuota: ns.Quota != nil}
+	c := admission.PolicyCheck{Namespace: o.Meta.Namespace, Allow: api.Deref(ns.Allow), HasQuota: ns.Quota != nil}
 
 	// Only declared values are refused. Defaults above a bound are lowered in each pod, see bounds.go.
-	return digests, t.postponeBlocked(c.checkBounds(o, &declared))
+	return digests, t.PostponeBlocked(c.CheckBounds(o, &declared))
 }
 
 // restartWorkload sets the status field that makes the controller treat a replaced workload like a new one.
 func restartWorkload(o *state.Object, value any, path ...string) (err error) {
-	o.Status, err = setField(o.Status, value, path...)
+	o.Status, err = admission.SetField(o.Status, value, path...)
 	if err != nil {
 		return fmt.Errorf("restart %s: %w", o.Ref(), err)
 	}
@@ -75,22 +67,12 @@ func restartWorkload(o *state.Object, value any, path ...string) (err error) {
 	return nil
 }
 
-// Planner predicts decisions of the scheduler, which implements it.
-type Planner interface {
-	// Place returns how many pods of an app, or of a run of a job, would find a node. policy is that of the
-	// namespace. volumes are those of the pods that exist already.
-	Place(ctx context.Context, o api.Any, policy api.PodPolicy, volumes []*api.Volume) (*api.PlanPlacement, error)
-	// Rebalance returns which of the movable pods to move, to spread apps and to relieve the fullest
-	// nodes.
-	Rebalance(ctx context.Context, movable func(*api.Pod) bool) (*api.Rebalance, error)
-}
-
-// workloadState is what the pods of a planned workload depend on.
+// workloadState is what the pods of a planned workload depend on. The transaction of the plan keeps it.
 type workloadState struct {
-	workload            *workloadRules
+	workload            *admission.WorkloadRules
 	declared, effective api.PodTemplate
 
-	images  ImageDigests
+	images  admission.ImageDigests
 	missing []missingContent  // references to configs and secrets that do not exist
 	binary  []api.ContentUse  // references that need text, and get binary data
 	volumes []api.PlanWarning // why pods would wait for their volumes
@@ -98,64 +80,67 @@ type workloadState struct {
 	policy  api.PodPolicy     // of the namespace
 }
 
-func observeWorkload(t *Txn, in *Write, d *dryRun) (err error) {
-	d.workload = t.rulesOf(in.Kind).workload
-	d.images = t.Digests
+func observeWorkload(t *admission.Txn, in *admission.Write, d *admission.DryRun) (err error) {
+	w := admission.StateOf[workloadState](t)
+	w.workload = t.RulesOf(in.Kind).Workload
+	w.images = t.Digests
 
-	d.declared, d.effective, err = readPodTemplates(t, d.next)
+	w.declared, w.effective, err = admission.ReadPodTemplates(t, d.Next)
 	if err != nil {
 		return err
 	}
 
-	d.missing, err = findMissingContents(t, d.next, d.declared)
+	w.missing, err = findMissingContents(t, d.Next, w.declared)
 	if err != nil {
 		return err
 	}
 
-	d.volumes, err = findVolumeWarnings(t, d.next, d.effective)
+	w.volumes, err = findVolumeWarnings(t, d.Next, w.effective)
 	if err != nil {
 		return err
 	}
 
-	d.mounted, err = listMountedVolumes(t, d.next, d.effective)
+	w.mounted, err = listMountedVolumes(t, d.Next, w.effective)
 	if err != nil {
 		return err
 	}
 
-	namespace, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", d.next.Meta.Namespace)))
+	namespace, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", d.Next.Meta.Namespace)))
 	if err != nil {
 		return err
 	}
 
 	if namespace == nil {
-		d.missing = nil // the warning about the namespace covers its objects
+		w.missing = nil // the warning about the namespace covers its objects
 	}
 
-	d.policy = api.Deref(api.Deref(namespace).Effective.Allow).ForPods()
-	d.binary, err = findBinaryVariables(t, d.next, d.effective)
+	w.policy = api.Deref(api.Deref(namespace).Effective.Allow).ForPods()
+	w.binary, err = findBinaryVariables(t, d.Next, w.effective)
 
 	return err
 }
 
 // planWorkload adds what follows once the write is accepted: its images, its rollout or run,
 // and the placement of its pods.
-func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
-	p.Images = api.DigestsOf(run.declared, run.effective)
-	p.warnImages(run.declared, run.images)
-	p.warnMissingContents(run.next.Meta.Namespace, run.missing)
-	p.warnBinaryVariables(run.next.Meta.Namespace, run.binary)
-	p.Warnings = append(p.Warnings, run.volumes...)
+func planWorkload(ctx context.Context, run *admission.DryRun, p *admission.Plan) error {
+	w := admission.StateOf[workloadState](run.Txn)
 
-	if err := p.warnRootImages(run); err != nil {
+	p.Images = api.DigestsOf(w.declared, w.effective)
+	warnImages(p, w.declared, w.images)
+	warnMissingContents(p, run.Next.Meta.Namespace, w.missing)
+	warnBinaryVariables(p, run.Next.Meta.Namespace, w.binary)
+	p.Warnings = append(p.Warnings, w.volumes...)
+
+	if err := warnRootImages(p, run, w); err != nil {
 		return err
 	}
 
-	next, err := run.next.Typed()
+	next, err := run.Next.Typed()
 	if err != nil {
 		return err
 	}
 
-	countField, err := run.workload.planPods(run, next, p)
+	countField, err := w.workload.PlanPods(run, next, p)
 	if err != nil {
 		return err
 	}
@@ -166,30 +151,30 @@ func planWorkload(ctx context.Context, run *dryRun, p *Plan) error {
 
 	// The write takes the place of another workload. Under that name, the forecast counts the room of its pods
 	// as free.
-	if run.replaced != nil {
-		next.GetMeta().Namespace = run.replaced.Meta.Namespace
-		next.GetMeta().Name = run.replaced.Meta.Name
+	if run.Replaced != nil {
+		next.GetMeta().Namespace = run.Replaced.Meta.Namespace
+		next.GetMeta().Name = run.Replaced.Meta.Name
 	}
 
-	p.Placement, err = run.Planner.Place(ctx, next, run.policy, run.mounted)
+	p.Placement, err = run.Planner.Place(ctx, next, w.policy, w.mounted)
 	if err != nil {
 		return fmt.Errorf("plan placement of %s: %w", next.Ref(), err)
 	}
 
 	at := api.Deref(p.Placement)
-	needsRoom := p.Rolls != nil || run.old == nil || run.old.Meta.Generation != run.next.Meta.Generation
+	needsRoom := p.Rolls != nil || run.Old == nil || run.Old.Meta.Generation != run.Next.Meta.Generation
 
-	if at.IsTight && needsRoom && run.next.Kind == state.Apps {
-		if err := run.Rehearse(ctx, run.txn.Result(), run.next.Ref(), p.Placement); err != nil {
-			return fmt.Errorf("plan the rollout of %s: %w", run.next.Ref(), err)
+	if at.IsTight && needsRoom && run.Next.Kind == state.Apps {
+		if err := run.Rehearse(ctx, run.Txn.Result(), run.Next.Ref(), p.Placement); err != nil {
+			return fmt.Errorf("plan the rollout of %s: %w", run.Next.Ref(), err)
 		}
 	}
 
 	// Without a declared number of pods, the warning points at the image, which every workload has.
-	p.warnInsufficientRoom(cmp.Or(countField, "spec.image"))
-	p.warnStalledRollout()
-	p.warnAboutDevices()
-	p.warnSkippedNodes()
+	warnInsufficientRoom(p, cmp.Or(countField, "spec.image"))
+	warnStalledRollout(p)
+	warnAboutDevices(p)
+	warnSkippedNodes(p)
 
 	return nil
 }
@@ -203,9 +188,11 @@ type missingContent struct {
 // findMissingContents returns the references of an app or job to configs and secrets that do not
 // exist, one for each of them. It leaves out references with a version: a plan computes those from the
 // resource that writes the version, which therefore need not exist yet.
-func findMissingContents(t *Txn, o *state.Object, declared api.PodTemplate) (missing []missingContent, err error) {
+func findMissingContents(
+	t *admission.Txn, o *state.Object, declared api.PodTemplate,
+) (missing []missingContent, err error) {
 	lastVersions := api.ResolveContents(declared, func(uses []api.ContentUse) []api.ContentCandidate {
-		return listLastVersions(t, o.Meta.Namespace, uses[0].Of)
+		return admission.ListLastVersions(t, o.Meta.Namespace, uses[0].Of)
 	}).Contents
 
 	for _, uses := range api.GroupUses(declared.ContentUses()) {
@@ -226,7 +213,9 @@ func findMissingContents(t *Txn, o *state.Object, declared api.PodTemplate) (mis
 
 // findBinaryVariables returns the references of an app or job that need text, but whose config or secret
 // has binary data.
-func findBinaryVariables(t *Txn, o *state.Object, effective api.PodTemplate) (binary []api.ContentUse, err error) {
+func findBinaryVariables(
+	t *admission.Txn, o *state.Object, effective api.PodTemplate,
+) (binary []api.ContentUse, err error) {
 	versions, err := peekVersions(t, o.Meta.Namespace, effective)
 	if err != nil {
 		return nil, err
@@ -242,7 +231,7 @@ func findBinaryVariables(t *Txn, o *state.Object, effective api.PodTemplate) (bi
 }
 
 // peekContentSource returns the config or secret of a reference, or nil if it does not exist.
-func peekContentSource(t *Txn, namespace string, use api.ContentUse) (*state.Object, error) {
+func peekContentSource(t *admission.Txn, namespace string, use api.ContentUse) (*state.Object, error) {
 	ref := api.ContentRef(namespace, use.Of)
 
 	k, err := state.FindKind(ref.Kind)
@@ -254,10 +243,10 @@ func peekContentSource(t *Txn, namespace string, use api.ContentUse) (*state.Obj
 }
 
 // warnBinaryVariables adds a warning for each reference that needs text and gets binary data.
-func (p *Plan) warnBinaryVariables(namespace string, binary []api.ContentUse) {
+func warnBinaryVariables(p *admission.Plan, namespace string, binary []api.ContentUse) {
 	for _, use := range binary {
 		ref := api.ContentRef(namespace, use.Of)
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:   api.WarnBinaryData,
 			Path:     "spec." + use.At,
 			Summary:  ref.Kind + " " + ref.Name + " has binary data in key " + use.Key,
@@ -268,7 +257,7 @@ func (p *Plan) warnBinaryVariables(namespace string, binary []api.ContentUse) {
 }
 
 // warnMissingContents adds a warning for each missing config and secret.
-func (p *Plan) warnMissingContents(namespace string, missing []missingContent) {
+func warnMissingContents(p *admission.Plan, namespace string, missing []missingContent) {
 	for _, m := range missing {
 		ref := api.ContentRef(namespace, m.Of)
 		name := ref.Name
@@ -283,7 +272,7 @@ func (p *Plan) warnMissingContents(namespace string, missing []missingContent) {
 			message += " This attribute takes a reference: a value belongs into a clusterd_secret."
 		}
 
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:   api.WarnMissingObject,
 			Path:     "spec." + m.At,
 			Summary:  ref.Kind + " " + name + " " + summary,
@@ -294,9 +283,9 @@ func (p *Plan) warnMissingContents(namespace string, missing []missingContent) {
 }
 
 // warnSkippedNodes adds a warning if nodes get no pod of a per_node app because they lack a capability.
-func (p *Plan) warnSkippedNodes() {
+func warnSkippedNodes(p *admission.Plan) {
 	if skipped := api.Deref(p.Placement).Skipped; skipped != "" {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnNodesSkipped,
 			Path:    "spec.per_node",
 			Summary: "some nodes get no pod",
@@ -306,14 +295,14 @@ func (p *Plan) warnSkippedNodes() {
 }
 
 // warnInsufficientRoom adds a warning at a field if some pods of an app or job would not find a node.
-func (p *Plan) warnInsufficientRoom(field string) {
+func warnInsufficientRoom(p *admission.Plan, field string) {
 	placement := p.Placement
 	if placement == nil || placement.Fits >= placement.Wanted || placement.UnknownDevices != "" ||
 		placement.Pool != "" {
 		return
 	}
 
-	p.warn(api.PlanWarning{
+	p.Warn(api.PlanWarning{
 		Reason:  api.WarnNoRoom,
 		Path:    field,
 		Summary: fmt.Sprintf("%d of %d pods fit now", placement.Fits, placement.Wanted),
@@ -323,9 +312,9 @@ func (p *Plan) warnInsufficientRoom(field string) {
 
 // warnStalledRollout adds a warning if the write replaces pods, and a new one has no room beside those that
 // must keep running.
-func (p *Plan) warnStalledRollout() {
+func warnStalledRollout(p *admission.Plan) {
 	if stalled := api.Deref(p.Placement).Stalled; stalled != "" && p.Rolls != nil {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnNoRoom,
 			Path:    "spec.update",
 			Summary: "The rollout would fail: no new pod fits beside the old ones",
@@ -336,19 +325,19 @@ func (p *Plan) warnStalledRollout() {
 
 // warnImages adds a warning for each image tag that does not exist or could not be resolved to a
 // digest.
-func (p *Plan) warnImages(declared api.PodTemplate, images ImageDigests) {
+func warnImages(p *admission.Plan, declared api.PodTemplate, images admission.ImageDigests) {
 	for _, image := range declared.ImagePaths() {
 		path := "spec." + image.Path
 		switch unresolved := images.Unresolved[image.Reference]; {
-		case errors.Is(unresolved.Err, errTagNotLoaded):
-			p.warn(api.PlanWarning{
+		case errors.Is(unresolved.Err, admission.ErrTagNotLoaded):
+			p.Warn(api.PlanWarning{
 				Reason:  api.WarnMissingImage,
 				Path:    path,
 				Summary: "Image " + image.Reference + " is not loaded",
 				Message: "Pods cannot start until you load it: clusterd image load --from-docker " + image.Reference,
 			})
 		case api.Is(unresolved.Err, api.NotFound):
-			p.warn(api.PlanWarning{
+			p.Warn(api.PlanWarning{
 				Reason:  api.WarnMissingImage,
 				Path:    path,
 				Summary: "Image " + image.Reference + " does not exist",
@@ -359,7 +348,7 @@ func (p *Plan) warnImages(declared api.PodTemplate, images ImageDigests) {
 				),
 			})
 		case unresolved.Err != nil:
-			p.warn(api.PlanWarning{
+			p.Warn(api.PlanWarning{
 				Reason:   api.WarnUnknownImage,
 				Path:     path,
 				Summary:  "No digest for image " + image.Reference,
@@ -375,7 +364,7 @@ func (p *Plan) warnImages(declared api.PodTemplate, images ImageDigests) {
 }
 
 // findVolumeWarnings returns why the pods of an app or job would wait for their volumes.
-func findVolumeWarnings(t *Txn, o *state.Object, template api.PodTemplate) ([]api.PlanWarning, error) {
+func findVolumeWarnings(t *admission.Txn, o *state.Object, template api.PodTemplate) ([]api.PlanWarning, error) {
 	if len(template.Uses()) == 0 {
 		return nil, nil
 	}
@@ -390,13 +379,13 @@ func findVolumeWarnings(t *Txn, o *state.Object, template api.PodTemplate) ([]ap
 		return nil, err
 	}
 
-	writers, err := findOtherWriters(t, o, template)
+	writers, err := volumes.FindOtherWriters(t, o, template)
 
 	return append(lost, writers...), err
 }
 
 // findLostVolumes returns a warning for each of the volumes that is lost, or would be once it is declared.
-func findLostVolumes(t *Txn, namespace string, names []string) (warnings []api.PlanWarning, err error) {
+func findLostVolumes(t *admission.Txn, namespace string, names []string) (warnings []api.PlanWarning, err error) {
 	const maxWarnings = 10
 
 	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
@@ -433,7 +422,9 @@ func findLostVolumes(t *Txn, namespace string, names []string) (warnings []api.P
 }
 
 // listMountedVolumes returns the volumes of an app or job that exist.
-func listMountedVolumes(t *Txn, o *state.Object, template api.PodTemplate) (volumes []*api.Volume, err error) {
+func listMountedVolumes(
+	t *admission.Txn, o *state.Object, template api.PodTemplate,
+) (volumes []*api.Volume, err error) {
 	replicas, err := countOrdinals(o)
 	if err != nil {
 		return nil, err
@@ -467,25 +458,83 @@ func countOrdinals(o *state.Object) (int, error) {
 	return api.DesiredAwake(app), nil
 }
 
-// setField returns a copy of a JSON object in which the field at path has the value.
-func setField(object json.RawMessage, value any, path ...string) (json.RawMessage, error) {
-	if len(path) == 0 {
-		return state.Marshal(value), nil
+// warnAboutDevices adds a warning if no node has a requested kind of device, or if old pods must stop to free theirs.
+func warnAboutDevices(p *admission.Plan) {
+	placement := api.Deref(p.Placement)
+	if placement.UnknownDevices != "" {
+		p.Warn(api.PlanWarning{
+			Reason:  api.WarnNoRoom,
+			Path:    "spec.devices",
+			Summary: "Unknown kind of device",
+			Message: placement.UnknownDevices + ". Correct the kind, or add a node whose CDI files have it",
+		})
 	}
 
-	fields := map[string]json.RawMessage{}
-	if len(object) > 0 {
-		if err := json.Unmarshal(object, &fields); err != nil {
-			return nil, err
+	if !placement.StopsFirst || p.Rolls == nil {
+		return
+	}
+
+	// For an autoscaled app, Wanted is its minimum. However many pods it has now, it may have only those by the apply.
+	p.Rolls.Outage = placement.Wanted == 1
+
+	effect := fmt.Sprintf("Fewer than %d pods are ready during the rollout.", max(placement.Wanted, p.Rolls.Pods))
+	if p.Rolls.Outage {
+		effect = "With only one pod, the app is unavailable until the new one is ready."
+	}
+
+	p.Warn(api.PlanWarning{
+		Reason:  api.WarnOutage,
+		Path:    "spec.devices",
+		Summary: "The old pod stops first: no device is free for its replacement",
+		Message: effect + " To avoid this, keep the devices for one more pod free.",
+	})
+}
+
+// warnRootImages warns of the containers that their node would refuse. A rename would otherwise delete the last pods
+// from before allow.root = false, and then fail.
+func warnRootImages(p *admission.Plan, run *admission.DryRun, w *workloadState) (err error) {
+	if !w.policy.ForbidsRoot {
+		return nil
+	}
+
+	var pods []*api.Pod
+
+	namespace := run.Next.Meta.Namespace
+	run.Base.Each(state.Pods.Prefix(namespace), "", func(o *state.Object) bool {
+		if bytes.Contains(o.Status, []byte(`"root_image"`)) { // much faster than decoding
+			var pod *api.Pod
+			pod, err = state.View[*api.Pod](o)
+			pods = append(pods, pod)
 		}
-	}
 
-	field, err := setField(fields[path[0]], value, path[1:]...)
+		return err == nil
+	})
+
 	if err != nil {
-		return nil, err
+		return err
 	}
 
-	fields[path[0]] = field
+	for _, c := range admission.ReadImageUsers(pods).FindRootContainers(namespace, w.effective) {
+		// Only pods with root images were read, so every harmless image is unknown here, too.
+		if !c.IsKnown {
+			continue
+		}
 
-	return state.Marshal(fields), nil
+		// The provider drops a warning about an attribute that is not known yet.
+		path := "spec"
+		if i := w.effective.FindInit(c.Name); i >= 0 {
+			path = "spec." + api.InitPath(i)
+		} else if c.Name != api.MainContainer {
+			path = api.FieldPath("spec.sidecars", c.Name)
+		}
+
+		p.Warn(api.PlanWarning{
+			Reason:  api.WarnRefusedNow,
+			Path:    path + ".security.user",
+			Summary: "New pods would not start",
+			Message: c.String(),
+		})
+	}
+
+	return nil
 }

@@ -1,14 +1,14 @@
-package admission
+package volumes
 
 import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -29,7 +29,7 @@ const maxVolumeMessage = 1 << 10
 var dataIDPattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,63}$`)
 
 // checkVolumeNotHeld refuses a write to the object ref if pods must wait for the data of v.
-func checkVolumeNotHeld(t *Txn, ref api.Ref, v *api.Volume) error {
+func checkVolumeNotHeld(t *admission.Txn, ref api.Ref, v *api.Volume) error {
 	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
 	if err != nil {
 		return err
@@ -46,7 +46,7 @@ func checkVolumeNotHeld(t *Txn, ref api.Ref, v *api.Volume) error {
 //
 // A node that has created the file system reports it as New, and gives it to pods only once that report is accepted.
 // From then on, the stored size marks that the data has existed (HasExisted), so no empty file system can replace it.
-func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
+func admitVolumeData(t *admission.Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
 	v, err := state.View[*api.Volume](old)
 	if err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func admitVolumeData(t *Txn, old *state.Object, status json.RawMessage) (json.Ra
 		data.Reason = api.ReasonNodeError
 	}
 
-	return marshalWithUnknown(api.VolumeStatus{Data: data}, status), nil
+	return admission.MarshalWithUnknown(api.VolumeStatus{Data: data}, status), nil
 }
 
 // clip returns at most the first bytes of a text that a node has reported.
@@ -109,9 +109,9 @@ func cleanSize(size api.Memory) api.Memory {
 	return size
 }
 
-// admitNodeVolumes returns those of the volumes on a node's disk that the cluster does not know. The node lists
+// AdmitNodeReport returns those of the volumes on a node's disk that the cluster does not know. The node lists
 // all its data in Volumes.Unknown, and only the server filters it.
-func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
+func AdmitNodeReport(t *admission.Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
 	node, err := state.View[*api.Node](old)
 	if err != nil {
 		return nil, err
@@ -174,7 +174,7 @@ func admitNodeVolumes(t *Txn, old *state.Object, status json.RawMessage) (json.R
 
 // listDataIDs returns the IDs of the data that the cluster expects on a node: that of its volumes, and that which it
 // keeps as the source of a move.
-func listDataIDs(t *Txn, node string) (ids map[string]bool, err error) {
+func listDataIDs(t *admission.Txn, node string) (ids map[string]bool, err error) {
 	ids = map[string]bool{}
 	t.Snapshot().EachWhere(state.Volumes, "node", node, func(o *state.Object) bool {
 		var v *api.Volume
@@ -190,9 +190,9 @@ func listDataIDs(t *Txn, node string) (ids map[string]bool, err error) {
 	return ids, cmp.Or(err, listMovedIDs(t, node, ids))
 }
 
-// AcceptEmptyVolume lets a volume whose pods wait for its data start empty. The data gets a new ID, so the
+// AcceptEmpty lets a volume whose pods wait for its data start empty. The data gets a new ID, so the
 // previous data is an unknown volume if it comes back.
-func AcceptEmptyVolume(t *Txn, old *state.Object) (*state.Object, error) {
+func AcceptEmpty(t *admission.Txn, old *state.Object) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
 		return nil, err
@@ -213,9 +213,9 @@ func AcceptEmptyVolume(t *Txn, old *state.Object) (*state.Object, error) {
 	})
 }
 
-// KeepVolumeData confirms the data that a volume has after a restore of the cluster, or the backup that its spec.from
+// KeepData confirms the data that a volume has after a restore of the cluster, or the backup that its spec.from
 // names, whatever other data nodes and backups have.
-func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
+func KeepData(t *admission.Txn, old *state.Object) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
 		return nil, err
@@ -238,9 +238,9 @@ func KeepVolumeData(t *Txn, old *state.Object) (*state.Object, error) {
 }
 
 // putHold writes a volume with another hold.
-func putHold(t *Txn, old *state.Object, hold api.VolumeHold) (o *state.Object, err error) {
+func putHold(t *admission.Txn, old *state.Object, hold api.VolumeHold) (o *state.Object, err error) {
 	o = old.Copy()
-	if o.Status, err = setField(o.Status, hold, "hold"); err != nil {
+	if o.Status, err = admission.SetField(o.Status, hold, "hold"); err != nil {
 		return nil, err
 	}
 
@@ -249,10 +249,10 @@ func putHold(t *Txn, old *state.Object, hold api.VolumeHold) (o *state.Object, e
 	return o, nil
 }
 
-// AdoptVolumeData gives a volume the unknown data that has its name. Parameters node and id choose among
+// AdoptData gives a volume the unknown data that has its name. Parameters node and id choose among
 // several. They may be empty, but node only if the volume is on that node. Data that the volume has had becomes
 // an unknown volume.
-func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object, error) {
+func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
 		return nil, err
@@ -270,7 +270,7 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 	}
 
 	isWorking := v.Status.Phase == api.VolumeBound && v.Status.Data.HasExisted()
-	if isWorking && isProtected(old, t.Now) {
+	if isWorking && admission.IsProtected(old, t.Now) {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"has its data and is protected: to switch to other data, first run clusterd unprotect volume/%s -n %s",
 			v.Meta.Name, v.Meta.Namespace)
@@ -310,7 +310,7 @@ func AdoptVolumeData(t *Txn, old *state.Object, node, id string) (*state.Object,
 }
 
 // chooseTwin returns the only unknown data with the name of a volume that matches node and id.
-func chooseTwin(t *Txn, v *api.Volume, node, id string) (volumehold.Twin, error) {
+func chooseTwin(t *admission.Txn, v *api.Volume, node, id string) (volumehold.Twin, error) {
 	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
 	if err != nil {
 		return volumehold.Twin{}, err
@@ -335,7 +335,9 @@ func chooseTwin(t *Txn, v *api.Volume, node, id string) (volumehold.Twin, error)
 
 // replaceVolumeData gives a volume a status with other data. Its pods are stopped, because each is bound to
 // the previous data.
-func replaceVolumeData(t *Txn, old *state.Object, v *api.Volume, status api.VolumeStatus) (*state.Object, error) {
+func replaceVolumeData(
+	t *admission.Txn, old *state.Object, v *api.Volume, status api.VolumeStatus,
+) (*state.Object, error) {
 	if v.Meta.IsDeleting() {
 		return nil, state.Conflict(api.Conflict, old.Ref(), "is being deleted")
 	}
@@ -357,16 +359,16 @@ func replaceVolumeData(t *Txn, old *state.Object, v *api.Volume, status api.Volu
 }
 
 // replaceVolumeUsers stops the pods that mount a volume, so that their owners create new ones.
-func replaceVolumeUsers(t *Txn, v *api.Volume) {
+func replaceVolumeUsers(t *admission.Txn, v *api.Volume) {
 	for _, pod := range listVolumeUsers(t, v) {
 		if current := t.Read(pod.Key); current != nil {
-			markDeleted(t, current)
+			admission.MarkDeleted(t, current)
 		}
 	}
 }
 
-// FreeUnknownVolume asks a node to delete the data of an unknown volume, and returns the node.
-func FreeUnknownVolume(t *Txn, node, id string) (*state.Object, error) {
+// FreeUnknown asks a node to delete the data of an unknown volume, and returns the node.
+func FreeUnknown(t *admission.Txn, node, id string) (*state.Object, error) {
 	return changeUnknownVolume(t, node, id, func(all []api.StoredVolume, i int) []api.StoredVolume {
 		all[i].Freed = true
 		return all
@@ -376,7 +378,7 @@ func FreeUnknownVolume(t *Txn, node, id string) (*state.Object, error) {
 // changeUnknownVolume writes a node with the unknown volumes that change returns. Its argument i is the
 // index of the one with the ID.
 func changeUnknownVolume(
-	t *Txn, name, id string, change func(all []api.StoredVolume, i int) []api.StoredVolume,
+	t *admission.Txn, name, id string, change func(all []api.StoredVolume, i int) []api.StoredVolume,
 ) (*state.Object, error) {
 	old := t.Read(state.Nodes.Key("", name))
 	if old == nil {
@@ -399,7 +401,7 @@ func changeUnknownVolume(
 	volumes.Unknown = change(slices.Clone(volumes.Unknown), i)
 
 	o := old.Copy()
-	if o.Status, err = setField(o.Status, volumes, "volumes"); err != nil {
+	if o.Status, err = admission.SetField(o.Status, volumes, "volumes"); err != nil {
 		return nil, err
 	}
 
@@ -408,19 +410,19 @@ func changeUnknownVolume(
 	return o, nil
 }
 
-// ExpireVolumeReports prepares a store that was restored or recovered. Nodes may have data that is newer than
+// ExpireReports prepares a store that was restored or recovered. Nodes may have data that is newer than
 // its state, so no pod starts on a volume until all have reported. Consents of users to lose data expire,
 // because they were about an earlier state of the disks. replaced has the volumes that are known to
 // have got other data since.
-func ExpireVolumeReports(ctx context.Context, s store.Store, replaced []api.Ref) error {
-	err := changeStatusOfAll(ctx, s, state.Nodes, func(o *state.Object) (json.RawMessage, error) {
-		return setField(o.Status, api.NodeVolumes{Outdated: true}, "volumes")
+func ExpireReports(ctx context.Context, s store.Store, replaced []api.Ref) error {
+	err := admission.ChangeStatusOfAll(ctx, s, state.Nodes, func(o *state.Object) (json.RawMessage, error) {
+		return admission.SetField(o.Status, api.NodeVolumes{Outdated: true}, "volumes")
 	})
 	if err != nil {
 		return err
 	}
 
-	return changeStatusOfAll(ctx, s, state.Volumes, func(o *state.Object) (json.RawMessage, error) {
+	return admission.ChangeStatusOfAll(ctx, s, state.Volumes, func(o *state.Object) (json.RawMessage, error) {
 		return expireVolumeStatus(o, slices.Contains(replaced, o.Ref()))
 	})
 }
@@ -456,7 +458,7 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 		checkID = api.NewUID()
 	}
 
-	status, err := setField(o.Status, volumehold.Next(v.Status.Hold, event, checkID), "hold")
+	status, err := admission.SetField(o.Status, volumehold.Next(v.Status.Hold, event, checkID), "hold")
 	if err != nil || v.Status.Move.Step == "" {
 		return status, err
 	}
@@ -465,48 +467,11 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 	return clearMove(status)
 }
 
-// changeStatusOfAll gives all objects of a kind the status that change returns. Nobody else may write meanwhile.
-func changeStatusOfAll(
-	ctx context.Context, s store.Store, k *state.Kind, change func(*state.Object) (json.RawMessage, error),
-) error {
-	// The store limits the number of operations and the size of a transaction.
-	const writesPerTxn = 16
-
-	page, err := s.List(ctx, store.Range{Prefix: k.Prefix("")})
-	if err != nil {
-		return fmt.Errorf("list %s: %w", k.Info.Plural, err)
-	}
-
-	for entries := range slices.Chunk(page.Entries, writesPerTxn) {
-		var txn store.Txn
-
-		for _, entry := range entries {
-			o, err := state.Decode(entry)
-			if err != nil {
-				return err
-			}
-
-			o.Meta.Revision = 0 // so that Encode leaves it out of the stored value
-			if o.Status, err = change(o); err != nil {
-				return fmt.Errorf("decode status of %s: %w", o.Ref(), err)
-			}
-
-			txn.Then = append(txn.Then, store.Put(entry.Key, o.Encode()))
-		}
-
-		if _, err := s.Commit(ctx, txn); err != nil {
-			return fmt.Errorf("write the status of %s: %w", k.Info.Plural, err)
-		}
-	}
-
-	return nil
-}
-
 // admitBackupStatus refuses the report of a node about data that the volume no longer has.
 //
 // If a volume without data turns out to have newer backups, it is held until a user chooses its data. Its waiting pods
 // are then replaced. The new ones are unschedulable, so an apply fails early instead of waiting for its deadline.
-func admitBackupStatus(t *Txn, v *api.Volume, status *api.VolumeStatus) error {
+func admitBackupStatus(t *admission.Txn, v *api.Volume, status *api.VolumeStatus) error {
 	if cmp.Or(status.Backup.ID, v.Meta.UID) != api.VolumeDataID(v) {
 		return state.Conflict(api.Precondition, v.Ref(), "has got other data since it was read")
 	}

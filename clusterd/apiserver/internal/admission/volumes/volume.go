@@ -1,4 +1,6 @@
-package admission
+// Package volumes has the admission rules of volumes: their data, backups, moves, CSI drivers and writers. It also
+// binds them to pods, and runs the commands with which users choose their data.
+package volumes
 
 import (
 	"cmp"
@@ -7,31 +9,33 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-var volumeRules = Rules{
-	admit:       admitVolume,
-	replace:     checkVolumeIsEmpty,
-	isRecreated: true, // a stateful app may still create volumes while its namespace is being deleted
-	partVerbs:   map[string]api.Verb{"consent": api.VerbWrite},
-	admitParts: map[string]statusFunc{
+// Rules are the rules of volumes.
+var Rules = admission.Rules{
+	Admit:       admitVolume,
+	Replace:     checkVolumeIsEmpty,
+	IsRecreated: true, // a stateful app may still create volumes while its namespace is being deleted
+	PartVerbs:   map[string]api.Verb{"consent": api.VerbWrite},
+	AdmitParts: map[string]admission.StatusFunc{
 		"data":   admitVolumeData,
-		"copy":   admitBounded(admitVolumeCopy),
-		"backup": admitBounded(admitBackupStatus),
+		"copy":   admission.AdmitBounded(admitVolumeCopy),
+		"backup": admission.AdmitBounded(admitBackupStatus),
 	},
-	checkStatus:   checkMoveStatus,
-	findObstacle:  describeDataOnDeadNode,
-	checkDeletion: checkVolumeDeletion,
-	release: func(t *Txn, old *state.Object, _ api.Any) error {
+	CheckStatus:   checkMoveStatus,
+	FindObstacle:  describeDataOnDeadNode,
+	CheckDeletion: checkVolumeDeletion,
+	Release: func(t *admission.Txn, old *state.Object, _ api.Any) error {
 		t.RemoveIfExists(volumeGuard(old.Meta.Namespace, old.Meta.Name))
 		return nil
 	},
-	plan: planVolume,
+	Plan: planVolume,
 }
 
-func admitVolume(t *Txn, old, o *state.Object, in *Write) error {
+func admitVolume(t *admission.Txn, old, o *state.Object, in *admission.Write) error {
 	if t.By.Role == state.RoleUser {
 		o.Meta.Owner = nil // the user takes the volume over, so its app no longer sets deletion_protection
 	}
@@ -45,7 +49,7 @@ func admitVolume(t *Txn, old, o *state.Object, in *Write) error {
 		return err
 	}
 
-	if err := t.postponeBlocked(checkFewerWriters(t, old, v)); err != nil {
+	if err := t.PostponeBlocked(checkFewerWriters(t, old, v)); err != nil {
 		return err
 	}
 
@@ -53,7 +57,7 @@ func admitVolume(t *Txn, old, o *state.Object, in *Write) error {
 }
 
 // checkVolumeIsEmpty refuses to replace a volume that has data.
-func checkVolumeIsEmpty(_ *Txn, o *state.Object) error {
+func checkVolumeIsEmpty(_ *admission.Txn, o *state.Object) error {
 	if node := state.DataNode(o); node != "" {
 		return state.Conflict(api.Conflict, o.Ref(),
 			"has data on node %s, but a replacement must start empty: delete the volume first", node)
@@ -62,28 +66,28 @@ func checkVolumeIsEmpty(_ *Txn, o *state.Object) error {
 	return nil
 }
 
-func planVolume(_ context.Context, run *dryRun, p *Plan) error {
-	v, err := state.View[*api.Volume](run.next)
+func planVolume(_ context.Context, run *admission.DryRun, p *admission.Plan) error {
+	v, err := state.View[*api.Volume](run.Next)
 	if err != nil {
 		return err
 	}
 
-	if err := p.warnMove(run.base, run.old, v); err != nil {
+	if err := warnMove(p, run.Base, run.Old, v); err != nil {
 		return err
 	}
 
-	previous, err := state.View[*api.Volume](run.old)
+	previous, err := state.View[*api.Volume](run.Old)
 	if err != nil {
 		return err
 	}
 
-	p.warnFewerBackups(api.Deref(previous).Effective.Backup, v.Effective.Backup)
+	warnFewerBackups(p, api.Deref(previous).Effective.Backup, v.Effective.Backup)
 
-	if err := p.warnPartialBackup(run.txn, previous, v); err != nil {
+	if err := warnPartialBackup(p, run.Txn, previous, v); err != nil {
 		return err
 	}
 
-	return p.warnLongFreeze(run.base, v.Effective.Backup, cmp.Or(v.Effective.Node, v.Status.Node))
+	return warnLongFreeze(p, run.Base, v.Effective.Backup, cmp.Or(v.Effective.Node, v.Status.Node))
 }
 
 // volumeGuard returns the guard key of a volume, which exists only to make concurrent transactions conflict. Binding a
@@ -125,12 +129,12 @@ func checkVolumeUpdate(old *state.Object, v *api.Volume) error {
 	return nil
 }
 
-// bindVolumes checks that a pod can use its volumes on the node to which it is being bound. A
+// Bind checks that a pod can use its volumes on the node to which it is being bound. A
 // local volume that has no node yet is bound to the same node. Only one pod may write to a volume that
 // is not shared. The pod gets the IDs of the volumes' data.
 //
 // The pod is passed twice: o is the object to store, and pod its decoded form. Both are changed.
-func bindVolumes(t *Txn, o *state.Object, pod *api.Pod) error {
+func Bind(t *admission.Txn, o *state.Object, pod *api.Pod) error {
 	var shared []string
 	var volumes []*api.Volume
 
@@ -213,13 +217,13 @@ func setVolumeIDs(o *state.Object, pod *api.Pod, ids map[string]string) (err err
 	}
 
 	pod.Spec.VolumeIDs = ids
-	o.Spec, err = setField(o.Spec, ids, "volume_ids")
+	o.Spec, err = admission.SetField(o.Spec, ids, "volume_ids")
 
 	return err
 }
 
-// keepVolumeIDs keeps the data of a pod that has a node when its spec is replaced.
-func keepVolumeIDs(old, o *state.Object, pod *api.Pod) error {
+// KeepIDs keeps the data of a pod that has a node when its spec is replaced.
+func KeepIDs(old, o *state.Object, pod *api.Pod) error {
 	previous, err := state.View[*api.Pod](old)
 	if err != nil || previous.Spec.Node == "" {
 		return err
@@ -254,7 +258,7 @@ func canMountOn(v *api.Volume, node string) bool {
 }
 
 // eachPossibleUser calls yield for the stored pods that have a node, and may mount a volume there.
-func eachPossibleUser(t *Txn, v *api.Volume, yield func(*state.Object) bool) {
+func eachPossibleUser(t *admission.Txn, v *api.Volume, yield func(*state.Object) bool) {
 	switch {
 	case v.Effective.Driver != nil:
 		t.Snapshot().Each(state.Pods.Prefix(v.Meta.Namespace), "", func(pod *state.Object) bool {
@@ -266,7 +270,7 @@ func eachPossibleUser(t *Txn, v *api.Volume, yield func(*state.Object) bool) {
 }
 
 // findVolumeUser returns the name of a selected pod that has a node and mounts the volume, or "".
-func findVolumeUser(t *Txn, v *api.Volume, isSelected userFilter) (user string) {
+func findVolumeUser(t *admission.Txn, v *api.Volume, isSelected userFilter) (user string) {
 	// The snapshot lacks the writes of this transaction, which could otherwise bind two writers at once.
 	for _, pod := range t.Staged {
 		// A nil entry is a staged deletion.
@@ -296,7 +300,7 @@ func findVolumeUser(t *Txn, v *api.Volume, isSelected userFilter) (user string) 
 // checkVolumeDeletion refuses to delete a volume that is protected or that pods use. With d.Force
 // it stops these pods instead, and reports whether the volume must be removed at once, because
 // its node is dead or its driver fails, and cannot delete the data.
-func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool, err error) {
+func checkVolumeDeletion(t *admission.Txn, old *state.Object, d admission.Deletion) (removeNow bool, err error) {
 	// A repeated deletion needs no second check. With Force it goes on, because it may have to end one that is stuck.
 	if old.Meta.IsDeleting() && !d.Force {
 		return false, nil
@@ -310,13 +314,13 @@ func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool,
 	// The read makes this transaction conflict with one that binds a pod to the volume, see volumeGuard.
 	t.Read(volumeGuard(v.Meta.Namespace, v.Meta.Name))
 
-	// Force does not override deletion protection: checkObstacles refuses a protected volume below.
-	if d.Force && !isProtected(old, t.Now) {
+	// Force does not override deletion protection: CheckObstacles refuses a protected volume below.
+	if d.Force && !admission.IsProtected(old, t.Now) {
 		isStuck := v.Meta.IsDeleting() && v.Status.HasDriverProblem()
 		return v.Status.Phase == api.VolumeLost || isStuck, stopVolumeUsers(t, v)
 	}
 
-	if err := checkObstacles(t, old); err != nil {
+	if err := admission.CheckObstacles(t, old); err != nil {
 		return false, err
 	}
 
@@ -332,9 +336,9 @@ func checkVolumeDeletion(t *Txn, old *state.Object, d Deletion) (removeNow bool,
 
 // stopVolumeUsers deletes the pods that mount a volume. Other pods cannot mount it, because it
 // is being deleted.
-func stopVolumeUsers(t *Txn, v *api.Volume) error {
+func stopVolumeUsers(t *admission.Txn, v *api.Volume) error {
 	for _, pod := range listVolumeUsers(t, v) {
-		if _, err := DeleteObject(t, state.Pods, pod.Ref(), Deletion{}); err != nil {
+		if _, err := admission.DeleteObject(t, state.Pods, pod.Ref(), admission.Deletion{}); err != nil {
 			return err
 		}
 	}
@@ -343,7 +347,7 @@ func stopVolumeUsers(t *Txn, v *api.Volume) error {
 }
 
 // listVolumeUsers returns the pods that mount a volume and are not being deleted.
-func listVolumeUsers(t *Txn, v *api.Volume) (users []*state.Object) {
+func listVolumeUsers(t *admission.Txn, v *api.Volume) (users []*state.Object) {
 	eachPossibleUser(t, v, func(p *state.Object) bool {
 		if mountsVolume(p, v, anyUser) && !p.Meta.IsDeleting() {
 			users = append(users, p)
@@ -357,7 +361,7 @@ func listVolumeUsers(t *Txn, v *api.Volume) (users []*state.Object) {
 
 // describeDataOnDeadNode returns why a volume on a dead node cannot be deleted: its data may come back. It returns ""
 // for other volumes, and if the node was deleted, because then the data is gone.
-func describeDataOnDeadNode(t *Txn, o *state.Object) string {
+func describeDataOnDeadNode(t *admission.Txn, o *state.Object) string {
 	// A held volume is lost because its data is missing, unclaimed or ambiguous, and not because its node is dead.
 	v, err := state.View[*api.Volume](o)
 	if err != nil || v.Status.Phase != api.VolumeLost || v.Status.IsHeld() {

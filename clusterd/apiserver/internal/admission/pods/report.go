@@ -1,4 +1,4 @@
-package admission
+package pods
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -14,7 +15,7 @@ import (
 const readyAtTolerance = time.Second
 
 // admitPodStatus removes what cannot be true of a pod, and checks its address.
-func admitPodStatus(t *Txn, pod *api.Pod, status *api.PodStatus) error {
+func admitPodStatus(t *admission.Txn, pod *api.Pod, status *api.PodStatus) error {
 	containers := pod.Spec.All()
 	maps.DeleteFunc(status.Containers, func(name string, _ api.ContainerStatus) bool {
 		_, exists := containers[name]
@@ -77,7 +78,7 @@ func correctReadyAt(reported time.Time, stored *api.PodStatus, now time.Time) ti
 
 // admitPodAddress refuses an address that does not belong to the pod's node. With it, edges and proxies would send
 // the requests for the pod to another team's pod, or to their own machine (CVE-2021-25737).
-func admitPodAddress(t *Txn, pod *api.Pod, status *api.PodStatus) error {
+func admitPodAddress(t *admission.Txn, pod *api.Pod, status *api.PodStatus) error {
 	// An outdated node only causes a retry of the agent, so the write need not depend on it.
 	node, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", pod.Spec.Node)))
 	if err != nil {
@@ -103,13 +104,13 @@ func admitPodAddress(t *Txn, pod *api.Pod, status *api.PodStatus) error {
 
 // admitHostAddress checks the address of a pod with host_network. If another machine has it too, the pod runs
 // without an address: that also happens to honest nodes in two private networks.
-func admitHostAddress(t *Txn, pod *api.Pod, node *api.Node, status *api.PodStatus) error {
+func admitHostAddress(t *admission.Txn, pod *api.Pod, node *api.Node, status *api.PodStatus) error {
 	if status.IP != node.Status.Address {
 		return state.InvalidField(pod.Ref(), "status.ip", "must be the address %q of node %s, got %.64q",
 			node.Status.Address, node.Meta.Name, status.IP)
 	}
 
-	others, err := listOtherMachines(t, node.Meta.Name, status.IP)
+	others, err := admission.ListOtherMachines(t, node.Meta.Name, status.IP)
 	if err != nil {
 		return err
 	}
@@ -131,7 +132,7 @@ func isLoopback(text string) bool {
 
 // checkPhaseChange refuses a phase that a pod cannot reach any more. For example, an agent was
 // unreachable, and its pods were marked as lost meanwhile.
-func checkPhaseChange(_ *Txn, old, next *state.Object, _ string) error {
+func checkPhaseChange(_ *admission.Txn, old, next *state.Object, _ string) error {
 	from := state.PhaseOf(old)
 	to := state.PhaseOf(next)
 

@@ -1,4 +1,4 @@
-package admission
+package workloads
 
 import (
 	"cmp"
@@ -6,26 +6,28 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// appRules are the admission rules of apps. When Terraform replaces the resource of an app, replace sets
+// AppRules are the admission rules of apps. When Terraform replaces the resource of an app, Replace sets
 // status.intent.restart, so that the app gets new pods.
-var appRules = Rules{
-	admit:   admitApp,
-	replace: func(t *Txn, o *state.Object) error { return restartWorkload(o, t.Now, "intent", "restart") },
-	charge:  chargeApp,
-	observe: observeWorkload,
-	plan:    planApp,
-	workload: &workloadRules{
-		podIndex: "app",
-		planPods: planAppPods,
-		getTemplates: func(o api.Any) (declared, effective api.PodTemplate) {
+var AppRules = admission.Rules{
+	Admit:   admitApp,
+	Replace: func(t *admission.Txn, o *state.Object) error { return restartWorkload(o, t.Now, "intent", "restart") },
+	Charge:  chargeApp,
+	Observe: observeWorkload,
+	Plan:    planApp,
+	Workload: &admission.WorkloadRules{
+		PodIndex: "app",
+		PlanPods: planAppPods,
+		GetTemplates: func(o api.Any) (declared, effective api.PodTemplate) {
 			app := o.(*api.App)
 			return app.Spec.PodTemplate, app.Effective.PodTemplate
 		},
-		applyDefaults: applyAppDefaults,
+		ApplyDefaults: applyAppDefaults,
 	},
 }
 
@@ -34,7 +36,7 @@ var appRules = Rules{
 //
 // It starts with the current defaults. Those of a restored rollout replace them, or else the previous ones if the pods
 // stay.
-func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error {
+func applyAppDefaults(o api.Any, old *state.Object, in *admission.Write, defaults *api.Defaults) error {
 	app := o.(*api.App)
 
 	// The nil is the image digests, which admitApp adds.
@@ -42,7 +44,7 @@ func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Def
 
 	// A new app keeps the current defaults. So does one whose Terraform resource is replaced, which restarts it.
 	previous, err := state.View[*api.App](old)
-	if err != nil || previous == nil || in.Takeover.isReplacement() {
+	if err != nil || previous == nil || in.Takeover.IsReplacement() {
 		return err
 	}
 
@@ -68,7 +70,7 @@ func applyAppDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Def
 	return nil
 }
 
-func admitApp(t *Txn, old, o *state.Object, in *Write) error {
+func admitApp(t *admission.Txn, old, o *state.Object, in *admission.Write) error {
 	digests, err := admitPodTemplate(t, old, o, in)
 	if err != nil {
 		return err
@@ -82,28 +84,28 @@ func admitApp(t *Txn, old, o *state.Object, in *Write) error {
 	}
 
 	// A plan only records these rejections and goes on, because a change of another object may resolve them.
-	if err := t.postponeBlocked(checkAppWriters(t, app)); err != nil {
+	if err := t.PostponeBlocked(volumes.CheckAppWriters(t, app)); err != nil {
 		return err
 	}
 
-	if err := t.postponeBlocked(checkVolumeOwners(t, app)); err != nil {
+	if err := t.PostponeBlocked(volumes.CheckOwners(t, app)); err != nil {
 		return err
 	}
 
-	return checkWorkloadPolicy(t, app.Ref(), app.Effective.PodTemplate, app.Spec.Access)
+	return admission.CheckWorkloadPolicy(t, app.Ref(), app.Effective.PodTemplate, app.Spec.Access)
 }
 
-func chargeApp(t *Txn, quota *api.Quota, old *state.Object, typed api.Any, r *quotaRequest) error {
+func chargeApp(t *admission.Txn, quota *api.Quota, old *state.Object, typed api.Any, r *admission.QuotaRequest) error {
 	previous, err := state.View[*api.App](old)
 	if err != nil {
 		return err
 	}
 
 	app := typed.(*api.App)
-	r.before = addExpected(t, quota, previous, r.before)
-	r.after = addExpected(t, quota, app, r.after)
-	r.perPod = app.Effective.ChargePod()
-	r.surge = app.Effective.CountChargedSurge()
+	r.Before = addExpected(t, quota, previous, r.Before)
+	r.After = addExpected(t, quota, app, r.After)
+	r.PerPod = app.Effective.ChargePod()
+	r.Surge = app.Effective.CountChargedSurge()
 
 	return nil
 }
@@ -111,7 +113,7 @@ func chargeApp(t *Txn, quota *api.Quota, old *state.Object, typed api.Any, r *qu
 // addExpected returns the charge c of an app with what its controller will request next: the volumes of its
 // ordinals, or the first pod with per_node. These are charged when they are created. Counting them before refuses
 // the app, and so its plan, and not only a write in the middle of a rollout. app may be nil.
-func addExpected(t *Txn, quota *api.Quota, app *api.App, c api.Charge) api.Charge {
+func addExpected(t *admission.Txn, quota *api.Quota, app *api.App, c api.Charge) api.Charge {
 	switch {
 	case app == nil:
 		return c
@@ -126,7 +128,7 @@ func addExpected(t *Txn, quota *api.Quota, app *api.App, c api.Charge) api.Charg
 
 // chargeOrdinalVolumes returns what the volumes of a stateful app will use in addition, once its controller has
 // created and resized them.
-func chargeOrdinalVolumes(t *Txn, quota *api.Quota, app *api.App) (sum api.Charge) {
+func chargeOrdinalVolumes(t *admission.Txn, quota *api.Quota, app *api.App) (sum api.Charge) {
 	sizes := map[string]api.Memory{}
 	app.Effective.EachMount(func(_, _ string, m api.Mount) {
 		if m.Size.Bytes() > sizes[m.Volume].Bytes() {
@@ -134,7 +136,7 @@ func chargeOrdinalVolumes(t *Txn, quota *api.Quota, app *api.App) (sum api.Charg
 		}
 	})
 
-	namespace, _ := readNamespace(t, app.Meta.Namespace) // the quota is from it
+	namespace, _ := admission.ReadNamespace(t, app.Meta.Namespace) // the quota is from it
 	mostObjects := quota.Limit(api.QuotaObjects)
 	for ordinal := range app.Effective.MostReplicas() {
 		for name, size := range sizes {
@@ -163,33 +165,33 @@ func chargeOrdinalVolumes(t *Txn, quota *api.Quota, app *api.App) (sum api.Charg
 	return sum
 }
 
-func planApp(ctx context.Context, run *dryRun, p *Plan) error {
-	p.warnUnmountedVolumes(ctx, run)
+func planApp(ctx context.Context, run *admission.DryRun, p *admission.Plan) error {
+	p.WarnUnmountedVolumes(ctx, run, admission.StateOf[workloadState](run.Txn).effective)
 	return planWorkload(ctx, run, p)
 }
 
 // planAppPods adds the rollout and its warnings to p. It returns the field that declares the number of pods, or "".
-func planAppPods(run *dryRun, next api.Any, p *Plan) (countField string, err error) {
-	old, err := state.View[*api.App](run.old)
+func planAppPods(run *admission.DryRun, next api.Any, p *admission.Plan) (countField string, err error) {
+	old, err := state.View[*api.App](run.Old)
 	if err != nil {
 		return "", err
 	}
 
 	app := next.(*api.App)
-	if err := p.warnUnrouted(run.base, old, app); err != nil {
+	if err := warnUnrouted(p, run.Base, old, app); err != nil {
 		return "", err
 	}
 
-	if err := p.warnAboutMetricSource(run.base, app); err != nil {
+	if err := warnAboutMetricSource(p, run.Base, app); err != nil {
 		return "", err
 	}
 
-	if err := p.warnAboutData(run, old, app); err != nil {
+	if err := warnAboutData(p, run, old, app); err != nil {
 		return "", err
 	}
 
-	p.addRollout(old, app)
-	p.warnDriverUpdate(old)
+	addRollout(p, old, app)
+	warnDriverUpdate(p, old)
 
 	switch {
 	case app.Spec.Scale != nil:
@@ -205,7 +207,7 @@ func planAppPods(run *dryRun, next api.Any, p *Plan) (countField string, err err
 
 // addRollout adds how the change of an app replaces its current pods, and warns if all of them may be
 // down at once. It adds nothing if the pods stay. Parameter old is nil for a new app.
-func (p *Plan) addRollout(old, next *api.App) {
+func addRollout(p *admission.Plan, old, next *api.App) {
 	if old == nil || old.Status.Replicas == 0 {
 		return
 	}
@@ -228,7 +230,7 @@ func (p *Plan) addRollout(old, next *api.App) {
 		return
 	}
 
-	p.warn(api.PlanWarning{
+	p.Warn(api.PlanWarning{
 		Reason:  api.WarnOutage,
 		Path:    "spec.update",
 		Summary: p.Rolls.String(),
@@ -258,13 +260,13 @@ func describeOutageAdvice(old, next *api.App) string {
 }
 
 // warnDriverUpdate adds a warning if the write replaces the pods of a driver that mounts volumes. old may be nil.
-func (p *Plan) warnDriverUpdate(old *api.App) {
+func warnDriverUpdate(p *admission.Plan, old *api.App) {
 	// A new app has no p.Rolls, so old is only read if it is not nil.
 	if p.Rolls == nil || !old.Effective.Driver.ServesNode() {
 		return
 	}
 
-	p.warn(api.PlanWarning{
+	p.Warn(api.PlanWarning{
 		Reason:  api.WarnDriverUpdate,
 		Path:    "spec.driver",
 		Summary: "The pods of driver " + old.Effective.Driver.Name + " are replaced",
@@ -275,14 +277,14 @@ func (p *Plan) warnDriverUpdate(old *api.App) {
 
 // warnUnrouted warns if a changed app scales by requests, and no route leads to it. A new app gets no warning: its
 // route refers to it, so the same plan creates that route afterwards. Parameter old may be nil.
-func (p *Plan) warnUnrouted(snap *state.Snapshot, old, app *api.App) error {
+func warnUnrouted(p *admission.Plan, snap *state.Snapshot, old, app *api.App) error {
 	if old == nil || !app.Effective.NeedsRoute() {
 		return nil
 	}
 
 	isRouted, err := hasRoute(snap, app)
 	if err == nil && !isRouted {
-		p.warn(api.NewNoRouteWarning(app))
+		p.Warn(api.NewNoRouteWarning(app))
 	}
 
 	return err
@@ -309,7 +311,7 @@ func hasRoute(snap *state.Snapshot, app *api.App) (bool, error) {
 
 // WakeApp asks the controller to end the sleep of the app behind a service. It writes at most once for each sleep,
 // and does nothing if there is no sleeping app. The caller authorizes the request.
-func WakeApp(t *Txn, service api.Ref) error {
+func WakeApp(t *admission.Txn, service api.Ref) error {
 	svc, err := state.View[*api.Service](t.Peek(state.Services.Key(service.Namespace, service.Name)))
 	if err != nil || svc == nil {
 		return err
@@ -330,7 +332,7 @@ func WakeApp(t *Txn, service api.Ref) error {
 
 	o := old.Copy()
 
-	o.Status, err = setField(old.Status, status.Sleep.Since, "wake")
+	o.Status, err = admission.SetField(old.Status, status.Sleep.Since, "wake")
 	if err != nil {
 		return fmt.Errorf("wake %s: %w", old.Ref(), err)
 	}

@@ -1,4 +1,4 @@
-package admission
+package pods
 
 import (
 	"crypto/rand"
@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -19,7 +20,7 @@ import (
 const maxOneOffPods = 50
 
 // CreateOneOff creates a pod that runs a command with the template of an app or job.
-func CreateOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (*state.Object, error) {
+func CreateOneOff(t *admission.Txn, owner *state.Object, req api.OneOffRequest) (*state.Object, error) {
 	if err := checkOneOff(t, owner, req); err != nil {
 		return nil, err
 	}
@@ -32,31 +33,31 @@ func CreateOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (*state.Ob
 	// The pod has no labels, so that nothing which selects the workload's pods finds it.
 	name := api.Label(owner.Meta.Name, "-run-"+strings.ToLower(rand.Text()[:6]))
 
-	in, err := ParseSpec(state.Pods, owner.Meta.Namespace, name, state.Marshal(map[string]any{"spec": spec}))
+	in, err := admission.ParseSpec(state.Pods, owner.Meta.Namespace, name, state.Marshal(map[string]any{"spec": spec}))
 	if err != nil {
 		return nil, err
 	}
 
 	// This exempts the pod from checkDerivedWrite, which keeps users from writing pods past their quota. A one-off pod
 	// is charged itself, see chargeOneOff.
-	t.createsOneOff = true
-	o, _, err := PutSpec(t, in, Precondition{CreateOnly: true})
+	t.BuiltByServer = true
+	o, _, err := admission.PutSpec(t, in, admission.Precondition{CreateOnly: true})
 
 	return o, err
 }
 
-func checkOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) error {
-	t.WriteGuard(quotaGuard(owner.Meta.Namespace)) // concurrent requests must see each other's pods
+func checkOneOff(t *admission.Txn, owner *state.Object, req api.OneOffRequest) error {
+	t.WriteGuard(admission.QuotaGuard(owner.Meta.Namespace)) // concurrent requests must see each other's pods
 
 	switch {
 	case len(req.Args) == 0:
 		return api.Errorf(api.BadRequest, "args must have the command to run")
 	case owner.Meta.IsDeleting():
 		return state.Conflict(api.Conflict, owner.Ref(), "is being deleted")
-	case req.WriteVolumes && sumPodCharges(t, owner)[api.QuotaReplicas] > 0:
+	case req.WriteVolumes && admission.SumPodCharges(t, owner)[api.QuotaReplicas] > 0:
 		return state.Conflict(api.Conflict, owner.Ref(),
 			"has pods, so the command would be a second writer: stop them first, or use clusterd exec")
-	case sumOneOffCharges(t, owner.Meta.Namespace)[api.QuotaReplicas] >= maxOneOffPods:
+	case admission.SumOneOffCharges(t, owner.Meta.Namespace)[api.QuotaReplicas] >= maxOneOffPods:
 		return state.Conflict(api.Conflict, owner.Ref(),
 			"its namespace already runs %d one-off commands: wait, or stop one with clusterd job cancel pod/NAME",
 			maxOneOffPods)
@@ -66,7 +67,7 @@ func checkOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) error {
 }
 
 // buildOneOff returns the spec of a one-off pod.
-func buildOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (spec api.PodSpec, err error) {
+func buildOneOff(t *admission.Txn, owner *state.Object, req api.OneOffRequest) (spec api.PodSpec, err error) {
 	typed, err := owner.View()
 	if err != nil {
 		return spec, err
@@ -74,7 +75,7 @@ func buildOneOff(t *Txn, owner *state.Object, req api.OneOffRequest) (spec api.P
 
 	app, _ := typed.(*api.App) // nil for a job
 
-	_, template := t.rulesOf(owner.Kind).workload.getTemplates(typed)
+	_, template := t.RulesOf(owner.Kind).Workload.GetTemplates(typed)
 	spec = api.PodSpec{
 		PodTemplate: adaptTemplate(api.Clone(template), owner.Ref(), req),
 		OneOff:      &api.OneOff{Of: owner.Ref(), UID: owner.Meta.UID, Detached: req.Detach},
@@ -161,7 +162,7 @@ func adaptTemplate(t api.PodTemplate, of api.Ref, req api.OneOffRequest) api.Pod
 
 // adaptMounts gives a one-off pod the volumes of the first ordinal. Unless mayWrite is set, data with a single writer
 // becomes read-only, also while nothing writes to it: the next pod of the workload must not wait for a console.
-func adaptMounts(t *Txn, namespace string, template *api.PodTemplate, mayWrite bool) error {
+func adaptMounts(t *admission.Txn, namespace string, template *api.PodTemplate, mayWrite bool) error {
 	for name, c := range template.All() {
 		for target, m := range c.Mounts {
 			isOfOrdinal := m.Size != ""
@@ -199,7 +200,9 @@ func adaptMounts(t *Txn, namespace string, template *api.PodTemplate, mayWrite b
 }
 
 // resolveContents returns the versions of configs and secrets that a controller would give to a new pod.
-func resolveContents(t *Txn, namespace string, template api.PodTemplate, app *api.App) (api.ResolvedContents, error) {
+func resolveContents(
+	t *admission.Txn, namespace string, template api.PodTemplate, app *api.App,
+) (api.ResolvedContents, error) {
 	var errs []error
 
 	source := t.Snapshot().NewContentSource(namespace, func(o *state.Object) api.Any {
@@ -215,32 +218,8 @@ func resolveContents(t *Txn, namespace string, template api.PodTemplate, app *ap
 	return resolved, errors.Join(errs...)
 }
 
-// chargeOneOff checks the quota for a new one-off pod.
-func chargeOneOff(t *Txn, o *state.Object, pod *api.Pod) error {
-	o.SetCharge(pod)
-
-	return checkQuota(t, o.Ref(), quotaRequest{
-		key:   o.Key,
-		after: o.Charge,
-		field: func(string) string { return api.QuotaPath },
-	})
-}
-
-// sumOneOffCharges returns the quota that the one-off pods of a namespace use. No app or job is charged for them.
-func sumOneOffCharges(t *Txn, namespace string) (sum api.Charge) {
-	t.Snapshot().Each(state.Pods.Prefix(namespace), "", func(p *state.Object) bool {
-		if p.Indexed(api.OneOffIndex) != "" {
-			sum = sum.Plus(getPodCharge(p))
-		}
-
-		return true
-	})
-
-	return sum
-}
-
 // RenewOneOff extends the lease of a one-off pod, which counts from Meta.WrittenAt.
-func RenewOneOff(t *Txn, pod *state.Object) *state.Object {
+func RenewOneOff(t *admission.Txn, pod *state.Object) *state.Object {
 	next := pod.Copy()
 	next.Meta.WrittenAt = t.Now
 	t.Put(next)
@@ -249,4 +228,6 @@ func RenewOneOff(t *Txn, pod *state.Object) *state.Object {
 }
 
 // StopOneOff requests the deletion of a one-off pod.
-func StopOneOff(t *Txn, pod *state.Object) *state.Object { return markDeleted(t, pod) }
+func StopOneOff(t *admission.Txn, pod *state.Object) *state.Object {
+	return admission.MarkDeleted(t, pod)
+}

@@ -1,6 +1,7 @@
-package admission
+package workloads
 
 import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -18,10 +19,10 @@ func checkOwnMetric(app *api.App) error {
 
 // warnAboutMetricSource warns if the gauge by which an app scales cannot be served. Even a missing port of its own is
 // no error, because its ports may be unknown during a plan.
-func (p *Plan) warnAboutMetricSource(snap *state.Snapshot, app *api.App) error {
+func warnAboutMetricSource(p *admission.Plan, snap *state.Snapshot, app *api.App) error {
 	name := api.MetricSource(app)
 	if name == app.Meta.Name && app.Effective.MetricsPort() == 0 {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnNoMetric,
 			Path:    "spec.scale.metric.app",
 			Summary: "App " + name + " has no TCP port named metrics",
@@ -39,7 +40,7 @@ func (p *Plan) warnAboutMetricSource(snap *state.Snapshot, app *api.App) error {
 	}
 
 	if problem := api.DescribeMetricSource(source); problem != "" {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnNoMetric,
 			Path:    "spec.scale.metric.app",
 			Summary: "App " + name + " " + problem,

@@ -1,4 +1,4 @@
-package admission
+package workloads
 
 import (
 	"errors"
@@ -7,14 +7,16 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // warnAboutData adds warnings if the pods of an app may miss their data after a write, or after a restore. old may
 // be nil.
-func (p *Plan) warnAboutData(run *dryRun, old, app *api.App) error {
-	snap := run.base
+func warnAboutData(p *admission.Plan, run *admission.DryRun, old, app *api.App) error {
+	snap := run.Base
 
 	before, err := listDataMounts(snap, old)
 	if err != nil {
@@ -27,11 +29,11 @@ func (p *Plan) warnAboutData(run *dryRun, old, app *api.App) error {
 	}
 
 	added := subtractMounts(after, before)
-	p.warnLeftData(app, subtractMounts(before, after), added)
-	p.warnInheritedData(run, app, added)
-	p.warnOtherHostWriters(snap, app, added)
+	warnLeftData(p, app, subtractMounts(before, after), added)
+	warnInheritedData(p, run, app, added)
+	warnOtherHostWriters(p, snap, app, added)
 
-	return errors.Join(p.warnSplitBackups(snap, app, after), p.warnHostNodes(snap, app))
+	return errors.Join(warnSplitBackups(p, snap, app, after), warnHostNodes(p, snap, app))
 }
 
 // dataMount is a mount of storage that outlasts pods. A mount with a Size gives each ordinal of a stateful app its own
@@ -94,7 +96,7 @@ func subtractMounts(mounts, others []dataMount) []dataMount {
 
 // warnLeftData warns of storage with data that an app replaces by other storage. A removed mount counts as replaced if
 // its mount point is still in use, or if the same write adds a mount. Otherwise it gets no warning.
-func (p *Plan) warnLeftData(app *api.App, removed, added []dataMount) {
+func warnLeftData(p *admission.Plan, app *api.App, removed, added []dataMount) {
 	// The fields of all mount points that are in use after the write, also by scratch space, configs and secrets.
 	isMounted := map[string]bool{}
 	app.Effective.EachMount(func(field, _ string, _ api.Mount) { isMounted[field] = true })
@@ -111,7 +113,7 @@ func (p *Plan) warnLeftData(app *api.App, removed, added []dataMount) {
 				field = added[0].field
 			}
 
-			p.warn(api.PlanWarning{
+			p.Warn(api.PlanWarning{
 				Reason:  api.WarnOtherData,
 				Path:    "spec." + field,
 				Summary: "The app leaves its data in " + left.String(),
@@ -123,7 +125,7 @@ func (p *Plan) warnLeftData(app *api.App, removed, added []dataMount) {
 }
 
 // warnInheritedData warns of new mounts whose ordinals get the volumes of a deleted app.
-func (p *Plan) warnInheritedData(run *dryRun, app *api.App, added []dataMount) {
+func warnInheritedData(p *admission.Plan, run *admission.DryRun, app *api.App, added []dataMount) {
 	for _, m := range added {
 		if m.Size == "" || !m.mayHaveData() {
 			continue
@@ -133,8 +135,8 @@ func (p *Plan) warnInheritedData(run *dryRun, app *api.App, added []dataMount) {
 		owner := api.AppOfVolume(&m.volume.Meta)
 		isOwn := owner == app.Meta.Name || run.Replaces == api.Apps.Ref(app.Meta.Namespace, owner)
 
-		if owner != "" && !isOwn && run.base.Get(state.Apps.Key(app.Meta.Namespace, owner)) == nil {
-			p.warn(api.PlanWarning{
+		if owner != "" && !isOwn && run.Base.Get(state.Apps.Key(app.Meta.Namespace, owner)) == nil {
+			p.Warn(api.PlanWarning{
 				Reason:  api.WarnOtherData,
 				Path:    "spec." + m.field,
 				Summary: "The app starts on the data of the deleted app " + owner,
@@ -146,7 +148,7 @@ func (p *Plan) warnInheritedData(run *dryRun, app *api.App, added []dataMount) {
 }
 
 // warnOtherHostWriters warns of new mounts of host directories to which another app of the namespace writes.
-func (p *Plan) warnOtherHostWriters(snap *state.Snapshot, app *api.App, added []dataMount) {
+func warnOtherHostWriters(p *admission.Plan, snap *state.Snapshot, app *api.App, added []dataMount) {
 	// Apps that are per_node or spread over nodes are exempt: their directories belong to the nodes, or are network
 	// mounts.
 	if !app.Effective.StaysWithHost() {
@@ -160,7 +162,7 @@ func (p *Plan) warnOtherHostWriters(snap *state.Snapshot, app *api.App, added []
 		api.Deref(other).Effective.EachMount(func(_, _ string, theirs api.Mount) {
 			i := slices.IndexFunc(added, func(m dataMount) bool { return m.Host != "" && m.Host == theirs.Host })
 			if i >= 0 && !api.Deref(theirs.ReadOnly) {
-				p.warn(api.PlanWarning{
+				p.Warn(api.PlanWarning{
 					Reason:  api.WarnSecondWriter,
 					Path:    "spec." + added[i].field,
 					Summary: "App " + o.Meta.Name + " also writes to " + added[i].String(),
@@ -173,12 +175,8 @@ func (p *Plan) warnOtherHostWriters(snap *state.Snapshot, app *api.App, added []
 	})
 }
 
-// splitBackupAdvice is the message of api.WarnSplitBackup.
-const splitBackupAdvice = "Each volume is backed up at a different moment, so a database whose files are on several " +
-	"may not start after a restore. If the files belong together, mount directories of one volume with path."
-
 // warnSplitBackups warns if a pod writes to several volumes with backups.
-func (p *Plan) warnSplitBackups(snap *state.Snapshot, app *api.App, mounts []dataMount) error {
+func warnSplitBackups(p *admission.Plan, snap *state.Snapshot, app *api.App, mounts []dataMount) error {
 	namespace, err := state.View[*api.Namespace](snap.Get(state.Namespaces.Key("", app.Meta.Namespace)))
 	if err != nil {
 		return err
@@ -198,51 +196,26 @@ func (p *Plan) warnSplitBackups(snap *state.Snapshot, app *api.App, mounts []dat
 	}
 
 	if len(saved) > 1 {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnSplitBackup,
 			Path:    "spec.mounts",
 			Summary: "Volumes " + strings.Join(slices.Sorted(maps.Keys(saved)), ", ") + " have separate backups",
-			Message: splitBackupAdvice,
+			Message: volumes.SplitBackupAdvice,
 		})
 	}
 
 	return nil
 }
 
-// warnPartialBackup warns if an existing volume gets backups, and one of its apps writes to further volumes. The app
-// itself does not change, so warnSplitBackups does not run for it.
-func (p *Plan) warnPartialBackup(t *Txn, previous, v *api.Volume) error {
-	if previous == nil || previous.Effective.Backup.IsEnabled() || !v.Effective.Backup.IsEnabled() {
-		return nil
-	}
-
-	apps, err := listAppsWithVolumes(t, v.Meta.Namespace)
-
-	for _, app := range apps {
-		// One ordinal is enough: the volumes of further ordinals belong to other pods, and must not count.
-		mounts := listWritableMounts(app, 1)
-		if _, isWritten := mounts[v.Meta.Name]; isWritten && len(mounts) > 1 {
-			p.warn(api.PlanWarning{
-				Reason:  api.WarnSplitBackup,
-				Path:    "spec.backup",
-				Summary: "The backups do not include the other volumes of app " + app.Meta.Name,
-				Message: splitBackupAdvice,
-			})
-		}
-	}
-
-	return err
-}
-
 // warnHostNodes warns if an app leaves the node of its host directories, or gets one by chance.
-func (p *Plan) warnHostNodes(snap *state.Snapshot, app *api.App) error {
+func warnHostNodes(p *admission.Plan, snap *state.Snapshot, app *api.App) error {
 	spec := app.Effective
 	if !spec.StaysWithHost() {
 		return nil
 	}
 
 	if spec.Stateful == nil && spec.MostReplicas() > 1 {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnSecondWriter,
 			Path:    "spec.mounts",
 			Summary: "Several pods write to host directory " + spec.WritesHost(),
@@ -253,7 +226,7 @@ func (p *Plan) warnHostNodes(snap *state.Snapshot, app *api.App) error {
 
 	// HostNodes has the node of each ordinal's host directories, or "" for an ordinal that has none yet.
 	if len(app.Status.Rollout.HostNodes) == 0 {
-		return p.warnAnyHost(snap, spec.PodTemplate, spec.MostReplicas())
+		return warnAnyHost(p, snap, spec.PodTemplate, spec.MostReplicas())
 	}
 
 	for _, name := range app.Status.Rollout.HostNodes {
@@ -263,7 +236,7 @@ func (p *Plan) warnHostNodes(snap *state.Snapshot, app *api.App) error {
 		}
 
 		if name != "" && !spec.KeepsHostNode(n) {
-			p.warn(api.PlanWarning{
+			p.Warn(api.PlanWarning{
 				Reason:  api.WarnOtherData,
 				Path:    "spec.placement",
 				Summary: "The app leaves its data in host directory " + spec.WritesHost() + " of node " + name,
@@ -277,7 +250,7 @@ func (p *Plan) warnHostNodes(snap *state.Snapshot, app *api.App) error {
 }
 
 // warnAnyHost warns if pods write to a host directory, and placement selects more nodes than there are pods.
-func (p *Plan) warnAnyHost(snap *state.Snapshot, template api.PodTemplate, pods int) error {
+func warnAnyHost(p *admission.Plan, snap *state.Snapshot, template api.PodTemplate, pods int) error {
 	if template.WritesHost() == "" {
 		return nil
 	}
@@ -293,7 +266,7 @@ func (p *Plan) warnAnyHost(snap *state.Snapshot, template api.PodTemplate, pods 
 
 	// A single node leaves no choice, so it gets no warning even with 0 pods.
 	if selected > max(pods, 1) {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnOtherData,
 			Path:    "spec.placement",
 			Summary: fmt.Sprintf("Host directory %s can be that of any of %d nodes", template.WritesHost(), selected),

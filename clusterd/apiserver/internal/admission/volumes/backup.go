@@ -1,14 +1,17 @@
-package admission
+package volumes
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"reflect"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 // The backup of a namespace is copied into the effective specs of its volumes when either is written. A write of a
@@ -22,8 +25,8 @@ const maxInheritingVolumes = 400
 func backupGuard(namespace string) string { return state.GuardPrefix + "backup/" + namespace }
 
 // admitBackup gives a volume the backup of its namespace, and checks what it declares about backups.
-func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
-	namespace, err := readNamespace(t, v.Meta.Namespace)
+func admitBackup(t *admission.Txn, old *state.Object, v *api.Volume) error {
+	namespace, err := admission.ReadNamespace(t, v.Meta.Namespace)
 	if err != nil {
 		return err
 	}
@@ -50,13 +53,13 @@ func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
 		return err
 	}
 
-	c := policyCheck{namespace: v.Meta.Namespace, allow: api.Deref(namespace.Allow)}
+	c := &admission.PolicyCheck{Namespace: v.Meta.Namespace, Allow: api.Deref(namespace.Allow)}
 	if backup := v.Spec.Backup; backup.IsEnabled() {
-		c.checkBackup(backup, backup.RepositoryOf(v.Meta.Namespace, v.Meta.Name))
+		checkBackup(c, backup, backup.RepositoryOf(v.Meta.Namespace, v.Meta.Name))
 	}
 
 	if hasNewSource {
-		c.checkRepository("from.repository", v.Spec.From.Repository)
+		checkRepository(c, "from.repository", v.Spec.From.Repository)
 	}
 
 	// Whether a restore is pending depends on the new spec and the stored status.
@@ -65,40 +68,40 @@ func admitBackup(t *Txn, old *state.Object, v *api.Volume) error {
 
 	// Only a write that chooses the source or the node is checked, so a later taint does not block other changes.
 	if from := api.FindPendingRestore(&next); from != nil && (hasNewSource || v.Spec.Node != was.Spec.Node) {
-		if err := c.checkRestoreNode(t, from, v.Spec.Node); err != nil {
+		if err := checkRestoreNode(c, t, from, v.Spec.Node); err != nil {
 			return err
 		}
 	}
 
 	// A plan records a violation of the policy and continues, so that its remaining checks run, too.
-	return t.postponeBlocked(c.err(v.Ref()))
+	return t.PostponeBlocked(c.Err(v.Ref()))
 }
 
 // checkRestoreNode keeps a restore off the nodes whose taints the namespace may not tolerate. A restore has no pod, so
 // the scheduler does not check that. The node of the volume that was backed up is always allowed: it may be the only
 // one that has the repository.
-func (c *policyCheck) checkRestoreNode(t *Txn, from *api.VolumeFrom, name string) error {
+func checkRestoreNode(c *admission.PolicyCheck, t *admission.Txn, from *api.VolumeFrom, name string) error {
 	node, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", name)))
 	if err != nil || node == nil {
 		return err
 	}
 
-	if state.DataNode(t.Peek(state.Volumes.Key(c.namespace, from.BackupOf))) != name {
-		taint := api.Untolerated(node.Effective.Taints, c.allow.Tolerate)
-		c.require("node", taint == "", "nodes with the taint "+taint, fmt.Sprintf("tolerate = [%q]", taint))
+	if state.DataNode(t.Peek(state.Volumes.Key(c.Namespace, from.BackupOf))) != name {
+		taint := api.Untolerated(node.Effective.Taints, c.Allow.Tolerate)
+		c.Require("node", taint == "", "nodes with the taint "+taint, fmt.Sprintf("tolerate = [%q]", taint))
 	}
 
 	return nil
 }
 
 // authorizeCommands refuses changes that run commands or copy data, unless the caller could do so with a job.
-func authorizeCommands(t *Txn, was api.VolumeSpec, v *api.Volume) error {
+func authorizeCommands(t *admission.Txn, was api.VolumeSpec, v *api.Volume) error {
 	selectFields := func(s api.VolumeSpec) api.VolumeSpec {
 		return api.VolumeSpec{Backup: s.Backup, BeforeCopy: s.BeforeCopy, From: s.From}
 	}
 
 	// Plans are exempt, because the role planner may not write jobs, but must plan all that a deployer can apply.
-	if t.isPlan || reflect.DeepEqual(selectFields(was), selectFields(v.Spec)) {
+	if t.IsPlan || reflect.DeepEqual(selectFields(was), selectFields(v.Spec)) {
 		return nil
 	}
 
@@ -111,25 +114,25 @@ func authorizeCommands(t *Txn, was api.VolumeSpec, v *api.Volume) error {
 }
 
 // checkBackup checks a backup whose repositories are at or below a location.
-func (c *policyCheck) checkBackup(backup *api.Backup, location string) {
-	c.checkRepository("backup.to", location)
+func checkBackup(c *admission.PolicyCheck, backup *api.Backup, location string) {
+	checkRepository(c, "backup.to", location)
 
 	if check := backup.Check; check != nil {
-		c.checkRegistry("backup.check.image", check.Image)
-		c.require("backup.check.user", !api.IsRootUser(check.User) || !c.allow.ForPods().ForbidsRoot,
+		c.CheckRegistry("backup.check.image", check.Image)
+		c.Require("backup.check.user", !api.IsRootUser(check.User) || !c.Allow.ForPods().ForbidsRoot,
 			"running as root", "root = true")
 	}
 }
 
-func (c *policyCheck) checkRepository(field, repository string) {
-	c.require(field, AllowsRepository(c.allow, repository),
+func checkRepository(c *admission.PolicyCheck, field, repository string) {
+	c.Require(field, AllowsRepository(c.Allow, repository),
 		"backups in the host directory "+repository, fmt.Sprintf("host_paths = [%q]", repository))
 }
 
 // AllowsRepository reports whether a repository is no directory of a node, or one that pods could mount. Nodes check
 // the addresses of other repositories.
 func AllowsRepository(allow api.Allow, repository string) bool {
-	return !api.IsDirectoryRepository(repository) || isWithin(repository, allow.HostPaths)
+	return !api.IsDirectoryRepository(repository) || admission.IsWithin(repository, allow.HostPaths)
 }
 
 // AllowsSecret reports whether the volumes of a namespace may open a repository with a secret. granted is the backup
@@ -149,18 +152,18 @@ func AllowsSecret(namespace string, granted *api.Backup, secret api.SecretRef, r
 	return isBelow && api.CheckName(strings.TrimSuffix(name, "/")) == nil
 }
 
-// passOnBackup checks the backup of a namespace, and gives it to the volumes that declare none. A volume with backups
+// PassOnBackup checks the backup of a namespace, and gives it to the volumes that declare none. A volume with backups
 // counts twice towards the quota, for the copy that they read. The namespace may exceed its quota by that, as it may
 // after the quota was lowered.
-func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
+func PassOnBackup(t *admission.Txn, old *state.Object, ns *api.Namespace) error {
 	name := ns.Meta.Name
 
 	if backup := ns.Spec.Backup; backup.IsEnabled() {
-		c := policyCheck{namespace: name, allow: api.Deref(ns.Effective.Allow)}
-		c.checkBackup(backup, strings.TrimSuffix(backup.RepositoryOf(name, ""), "/"))
+		c := &admission.PolicyCheck{Namespace: name, Allow: api.Deref(ns.Effective.Allow)}
+		checkBackup(c, backup, strings.TrimSuffix(backup.RepositoryOf(name, ""), "/"))
 
-		if c.errs != nil {
-			return state.Invalid(ns.Ref(), c.errs)
+		if c.Errs != nil {
+			return state.Invalid(ns.Ref(), c.Errs)
 		}
 	}
 
@@ -193,11 +196,11 @@ func passOnBackup(t *Txn, old *state.Object, ns *api.Namespace) error {
 	return err
 }
 
-func setEffectiveBackup(t *Txn, v *api.Volume, backup *api.Backup) (err error) {
+func setEffectiveBackup(t *admission.Txn, v *api.Volume, backup *api.Backup) (err error) {
 	o := t.Read(state.Volumes.Key(v.Meta.Namespace, v.Meta.Name)).Copy()
 	o.Meta.Generation++ // so that nodes retry a failed backup, or use a new repository, at once
 
-	if o.Effective, err = setField(o.Effective, backup, "backup"); err != nil {
+	if o.Effective, err = admission.SetField(o.Effective, backup, "backup"); err != nil {
 		return err
 	}
 
@@ -211,7 +214,7 @@ func setEffectiveBackup(t *Txn, v *api.Volume, backup *api.Backup) (err error) {
 
 // warnLongFreeze adds a warning if a backup is declared, and a node that has or may get a volume with it cannot track
 // changes. only is the node of the volume, or "" for any.
-func (p *Plan) warnLongFreeze(snap *state.Snapshot, backup *api.Backup, only string) error {
+func warnLongFreeze(p *admission.Plan, snap *state.Snapshot, backup *api.Backup, only string) error {
 	if !backup.IsEnabled() {
 		return nil
 	}
@@ -224,7 +227,7 @@ func (p *Plan) warnLongFreeze(snap *state.Snapshot, backup *api.Backup, only str
 			continue
 		}
 
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnLongFreeze,
 			Path:    "spec.backup",
 			Summary: "Node " + n.Meta.Name + " cannot track the changes of volumes",
@@ -240,13 +243,13 @@ func (p *Plan) warnLongFreeze(snap *state.Snapshot, backup *api.Backup, only str
 }
 
 // warnFewerBackups adds a warning if the retention of a repository is lowered. Both backups may be nil.
-func (p *Plan) warnFewerBackups(was, next *api.Backup) {
+func warnFewerBackups(p *admission.Plan, was, next *api.Backup) {
 	if !was.IsEnabled() || !next.IsEnabled() || was.RepositoryOf("", "") != next.RepositoryOf("", "") {
 		return
 	}
 
 	if lowered := was.Keep.ListLowered(next.Keep); len(lowered) > 0 {
-		p.warn(api.PlanWarning{
+		p.Warn(api.PlanWarning{
 			Reason:  api.WarnFewerBackups,
 			Path:    "spec.backup",
 			Summary: "Fewer backups are kept",
@@ -260,7 +263,7 @@ func (p *Plan) warnFewerBackups(was, next *api.Backup) {
 // even if no other namespace uses that store yet, because one apply may create both. A secret with a
 // namespace is a deliberate choice, and gets no warning. Neither does a preview namespace, whose secret may have
 // none. The default namespace does not count as that of a team. was may be nil.
-func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
+func warnReadableKeys(p *admission.Plan, was *api.Backup, ns *api.Namespace) {
 	next := ns.Spec.Backup
 	if !next.IsEnabled() || ns.Meta.Name == api.DefaultNamespace || ns.Spec.PreviewOf != "" {
 		return
@@ -271,7 +274,7 @@ func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
 		return
 	}
 
-	p.warn(api.PlanWarning{
+	p.Warn(api.PlanWarning{
 		Reason:  api.WarnBackupKeys,
 		Path:    "spec.backup",
 		Summary: "Deployers of namespace " + ns.Meta.Name + " can read the keys of the backup store",
@@ -279,4 +282,99 @@ func (p *Plan) warnReadableKeys(was *api.Backup, ns *api.Namespace) {
 			`Keep the secret in another namespace, as in secret = { namespace = "platform", name = %q }. `+
 			`If the keys belong to this team alone, set its namespace to %q.`, next.Secret.Name, ns.Meta.Name),
 	})
+}
+
+// SplitBackupAdvice is the message of api.WarnSplitBackup.
+const SplitBackupAdvice = "Each volume is backed up at a different moment, so a database whose files are on several " +
+	"may not start after a restore. If the files belong together, mount directories of one volume with path."
+
+// warnPartialBackup warns if an existing volume gets backups, and one of its apps writes to further volumes. The app
+// itself does not change, so warnSplitBackups does not run for it.
+func warnPartialBackup(p *admission.Plan, t *admission.Txn, previous, v *api.Volume) error {
+	if previous == nil || previous.Effective.Backup.IsEnabled() || !v.Effective.Backup.IsEnabled() {
+		return nil
+	}
+
+	apps, err := listAppsWithVolumes(t, v.Meta.Namespace)
+
+	for _, app := range apps {
+		// One ordinal is enough: the volumes of further ordinals belong to other pods, and must not count.
+		mounts := listWritableMounts(app, 1)
+		if _, isWritten := mounts[v.Meta.Name]; isWritten && len(mounts) > 1 {
+			p.Warn(api.PlanWarning{
+				Reason:  api.WarnSplitBackup,
+				Path:    "spec.backup",
+				Summary: "The backups do not include the other volumes of app " + app.Meta.Name,
+				Message: SplitBackupAdvice,
+			})
+		}
+	}
+
+	return err
+}
+
+// RecheckBackups makes the node of a volume look for newer backups, if the volume was restored from the latest one
+// while the cluster was passive. The original cluster may have made more since, and the first backup after the
+// activation would hide them. The volume gets a hold, which makes pods wait for the result.
+func RecheckBackups(t *admission.Txn, ref api.Ref) error {
+	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
+	if old == nil || !t.Snapshot().IsPassive() {
+		return nil
+	}
+
+	v, err := decodeVolume(old)
+	if err != nil {
+		return err
+	}
+
+	// A backup that the user has chosen stays right. A volume that has never had data has not been restored yet.
+	from := v.Status.RestoreFrom
+	if from == nil || cmp.Or(from.At, api.AtLatest) != api.AtLatest || !v.Status.Data.HasExisted() {
+		return nil
+	}
+
+	_, err = putHold(t, old, volumehold.Next(v.Status.Hold, volumehold.ClusterActivated, api.NewUID()))
+
+	return err
+}
+
+// RequestBackup makes the node of a volume back it up without the delay that follows a failure. Otherwise the volume
+// would keep the error of its last attempt, which advises to activate the cluster, after the activation.
+func RequestBackup(t *admission.Txn, ref api.Ref) error {
+	old := t.Read(state.Volumes.Key(ref.Namespace, ref.Name))
+	if old == nil {
+		return nil
+	}
+
+	v, err := decodeVolume(old)
+	if err != nil {
+		return err
+	}
+
+	v.Status.Intent.Backup = api.NewUID()
+
+	o := old.Copy()
+	o.Status = state.Marshal(v.Status)
+	t.Put(o)
+
+	return nil
+}
+
+// PlanNamespace adds the warnings about the backup of a namespace.
+func PlanNamespace(_ context.Context, run *admission.DryRun, p *admission.Plan) error {
+	ns, err := state.View[*api.Namespace](run.Next)
+	if err != nil {
+		return err
+	}
+
+	previous, err := state.View[*api.Namespace](run.Old)
+	if err != nil {
+		return err
+	}
+
+	was := api.Deref(previous).Spec.Backup
+	warnFewerBackups(p, was, ns.Spec.Backup)
+	warnReadableKeys(p, was, ns)
+
+	return warnLongFreeze(p, run.Base, ns.Spec.Backup, "")
 }

@@ -1,10 +1,11 @@
-package admission
+package volumes
 
 import (
 	"cmp"
 	"maps"
 	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -39,8 +40,8 @@ func listWritableMounts(app *api.App, ordinals int) map[string]writableMount {
 	return mounts
 }
 
-// checkVolumeOwners refuses an app that would share the volume of an ordinal with another app.
-func checkVolumeOwners(t *Txn, app *api.App) error {
+// CheckOwners refuses an app that would share the volume of an ordinal with another app.
+func CheckOwners(t *admission.Txn, app *api.App) error {
 	mounts := listWritableMounts(app, app.Effective.MostReplicas())
 	if len(mounts) == 0 {
 		return nil
@@ -75,7 +76,7 @@ func checkVolumeOwners(t *Txn, app *api.App) error {
 }
 
 // findRivals returns by volume another app that writes to it too, if one of the two mounts is that of an ordinal.
-func findRivals(t *Txn, app *api.App, mounts map[string]writableMount) (map[string]string, error) {
+func findRivals(t *admission.Txn, app *api.App, mounts map[string]writableMount) (map[string]string, error) {
 	others, err := listAppsWithVolumes(t, app.Meta.Namespace)
 	rivals := map[string]string{}
 
@@ -92,7 +93,7 @@ func findRivals(t *Txn, app *api.App, mounts map[string]writableMount) (map[stri
 }
 
 // findCreator returns the app that has created a volume, or "" if that is gone. The volume may be nil.
-func findCreator(t *Txn, v *api.Volume) string {
+func findCreator(t *admission.Txn, v *api.Volume) string {
 	if v == nil || api.AppOfVolume(&v.Meta) == "" {
 		return ""
 	}

@@ -1,9 +1,10 @@
-package admission
+package pods
 
 import (
 	"errors"
 	"fmt"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -18,11 +19,12 @@ type loans struct {
 }
 
 // findLoans returns the loans on a node, including those that the transaction has made.
-func findLoans(t *Txn, node string) loans {
+func findLoans(t *admission.Txn, node string) loans {
+	reserved := getReservations(t)
 	l := loans{pods: map[string]*state.Object{}, borrowers: map[string]state.Load{}}
 
 	t.Snapshot().EachWhere(state.Pods, "node", node, func(pod *state.Object) bool {
-		if pod.Load.Pods > 0 && !t.removedPods[pod.Key] { // an ended pod has no load
+		if pod.Load.Pods > 0 && !reserved.removedPods[pod.Key] { // an ended pod has no load
 			l.pods[pod.Meta.UID] = pod
 		}
 
@@ -34,7 +36,7 @@ func findLoans(t *Txn, node string) loans {
 			l.borrowers[pod.Lender] = pod.Load
 		}
 
-		if request, isLent := t.borrowers[uid]; isLent {
+		if request, isLent := reserved.borrowers[uid]; isLent {
 			l.borrowers[uid] = request
 		}
 	}

@@ -1,4 +1,4 @@
-package admission
+package volumes
 
 import (
 	"cmp"
@@ -6,14 +6,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
-// RestoreVolume lets a volume get new data from one of its backups. The previous data stays on its node, which reports
+// Restore lets a volume get new data from one of its backups. The previous data stays on its node, which reports
 // it as an unknown volume.
-func RestoreVolume(t *Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
+func Restore(t *admission.Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
 		return nil, err
@@ -87,22 +88,22 @@ func chooseRestoreSource(v *api.Volume) *api.VolumeFrom {
 
 // authorizeRestoreNode refuses a node that the namespace may not use. A restore has no pod, so the checks of a pod's
 // placement do not cover it.
-func authorizeRestoreNode(t *Txn, v *api.Volume, from *api.VolumeFrom, node string) error {
-	c, err := newPolicyCheck(t, v.Meta.Namespace)
+func authorizeRestoreNode(t *admission.Txn, v *api.Volume, from *api.VolumeFrom, node string) error {
+	c, err := admission.NewPolicyCheck(t, v.Meta.Namespace)
 	if err != nil {
 		return err
 	}
 
-	if err := c.checkRestoreNode(t, from, node); err != nil {
+	if err := checkRestoreNode(c, t, from, node); err != nil {
 		return err
 	}
 
-	return c.err(v.Ref())
+	return c.Err(v.Ref())
 }
 
 // checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore that
 // is known to fail. at is "" or "latest", a time, or the ID of a backup.
-func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) error {
+func checkWorthRestoring(t *admission.Txn, old *state.Object, v *api.Volume, at string) error {
 	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
 		return nil
 	}
@@ -122,7 +123,7 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 	list := api.VolumeCommand("backups", v)
 
 	switch {
-	case isProtected(old, t.Now):
+	case admission.IsProtected(old, t.Now):
 		return state.Conflict(api.Conflict, old.Ref(),
 			"has its data and is protected: to replace it, first run clusterd unprotect volume/%s -n %s; "+
 				"to restore into a new volume, add --to NAME", v.Meta.Name, v.Meta.Namespace)
@@ -139,7 +140,7 @@ func checkWorthRestoring(t *Txn, old *state.Object, v *api.Volume, at string) er
 }
 
 // checkRoomForRestore refuses to stop the pods of a working volume if a node has no space for its restored data.
-func checkRoomForRestore(t *Txn, v *api.Volume, node string) error {
+func checkRoomForRestore(t *admission.Txn, v *api.Volume, node string) error {
 	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
 		return nil
 	}
@@ -191,7 +192,7 @@ func estimateReclaimed(v *api.Volume) (bytes int64) {
 }
 
 // chooseRestoreNode returns the node that gets the restored data, or "" for that of the next pod.
-func chooseRestoreNode(t *Txn, v *api.Volume, requested string) (string, error) {
+func chooseRestoreNode(t *admission.Txn, v *api.Volume, requested string) (string, error) {
 	declared := v.Effective.Node
 	absences := []api.Reason{api.ReasonNodeDead, api.ReasonNodeLeft, api.ReasonNodeDeleted}
 	isGone := slices.Contains(absences, v.Status.Reason)

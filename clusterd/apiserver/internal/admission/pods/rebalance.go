@@ -1,24 +1,25 @@
-package admission
+package pods
 
 import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // MarkForRebalance requests the move of a pod to another node. It does nothing if the pod no
 // longer exists or is being deleted.
-func MarkForRebalance(t *Txn, m api.PodMove) error {
+func MarkForRebalance(t *admission.Txn, m api.PodMove) error {
 	key := state.Pods.Key(m.Namespace, m.Pod)
 	if o := t.Read(key); o == nil || o.Meta.UID != m.UID || o.Meta.IsDeleting() {
 		return nil
 	}
 
-	in := &Write{
+	in := &admission.Write{
 		Kind:   state.Pods,
 		Meta:   api.Meta{Namespace: m.Namespace, Name: m.Pod, UID: m.UID},
-		status: state.Marshal(api.PodStatus{Move: &api.Move{At: t.Now, Why: "rebalance"}}),
+		Status: state.Marshal(api.PodStatus{Move: &api.Move{At: t.Now, Why: "rebalance"}}),
 	}
-	_, err := PutStatus(t, key, in, "move")
+	_, err := admission.PutStatus(t, key, in, "move")
 
 	return err
 }

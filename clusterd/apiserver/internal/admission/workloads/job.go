@@ -1,37 +1,38 @@
-package admission
+package workloads
 
 import (
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// jobRules are the admission rules of jobs. status.revision is the revision of the last run. replace clears it, so that
+// JobRules are the admission rules of jobs. status.revision is the revision of the last run. Replace clears it, so that
 // the controller treats a replaced job like a new one.
-var jobRules = Rules{
-	admit:   admitJob,
-	replace: func(_ *Txn, o *state.Object) error { return restartWorkload(o, "", "revision") },
-	charge:  chargeJob,
-	observe: observeWorkload,
-	plan:    planWorkload,
-	workload: &workloadRules{
-		podIndex: "job",
-		planPods: planJobPods,
-		getTemplates: func(o api.Any) (declared, effective api.PodTemplate) {
+var JobRules = admission.Rules{
+	Admit:   admitJob,
+	Replace: func(_ *admission.Txn, o *state.Object) error { return restartWorkload(o, "", "revision") },
+	Charge:  chargeJob,
+	Observe: observeWorkload,
+	Plan:    planWorkload,
+	Workload: &admission.WorkloadRules{
+		PodIndex: "job",
+		PlanPods: planJobPods,
+		GetTemplates: func(o api.Any) (declared, effective api.PodTemplate) {
 			job := o.(*api.Job)
 			return job.Spec.PodTemplate, job.Effective.PodTemplate
 		},
-		applyDefaults: applyJobDefaults,
+		ApplyDefaults: applyJobDefaults,
 	},
 }
 
 // applyJobDefaults gives a job the current defaults of its namespace. It keeps its built-in ones, because a job without
 // a schedule runs again if they change.
-func applyJobDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Defaults) error {
+func applyJobDefaults(o api.Any, old *state.Object, in *admission.Write, defaults *api.Defaults) error {
 	job := o.(*api.Job)
 	job.Effective = api.Clone(job.Spec).In(defaults).WithDefaults()
 
 	previous, err := state.View[*api.Job](old)
-	if err != nil || previous == nil || in.Takeover.isReplacement() {
+	if err != nil || previous == nil || in.Takeover.IsReplacement() {
 		return err
 	}
 
@@ -42,7 +43,7 @@ func applyJobDefaults(o api.Any, old *state.Object, in *Write, defaults *api.Def
 	return nil
 }
 
-func admitJob(t *Txn, old, o *state.Object, in *Write) error {
+func admitJob(t *admission.Txn, old, o *state.Object, in *admission.Write) error {
 	digests, err := admitPodTemplate(t, old, o, in)
 	if err != nil {
 		return err
@@ -51,20 +52,20 @@ func admitJob(t *Txn, old, o *state.Object, in *Write) error {
 	job := in.Typed.(*api.Job)
 	job.Effective = job.Effective.Pinned(digests)
 
-	return checkWorkloadPolicy(t, job.Ref(), job.Effective.PodTemplate, job.Spec.Access)
+	return admission.CheckWorkloadPolicy(t, job.Ref(), job.Effective.PodTemplate, job.Spec.Access)
 }
 
-func chargeJob(_ *Txn, _ *api.Quota, _ *state.Object, typed api.Any, r *quotaRequest) error {
-	r.perPod = typed.(*api.Job).Effective.ChargePod()
+func chargeJob(_ *admission.Txn, _ *api.Quota, _ *state.Object, typed api.Any, r *admission.QuotaRequest) error {
+	r.PerPod = typed.(*api.Job).Effective.ChargePod()
 	return nil
 }
 
 // planJobPods adds the warnings about the pods of a job to p. It returns the field that declares the number of pods,
 // or "" if the job does not set it.
-func planJobPods(run *dryRun, next api.Any, p *Plan) (countField string, err error) {
+func planJobPods(run *admission.DryRun, next api.Any, p *admission.Plan) (countField string, err error) {
 	job := next.(*api.Job)
 
-	if err := p.warnAnyHost(run.base, job.Effective.PodTemplate, 1); err != nil {
+	if err := warnAnyHost(p, run.Base, job.Effective.PodTemplate, 1); err != nil {
 		return "", err
 	}
 

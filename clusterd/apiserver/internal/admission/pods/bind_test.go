@@ -1,11 +1,14 @@
-package admission
+package pods
 
 import (
 	"encoding/json"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+func TestMain(m *testing.M) { testkit.Main(m) }
 
 // TestSetNodeInSpec checks that the result does not depend on whether the spec is extended or decoded.
 func TestSetNodeInSpec(t *testing.T) {
