@@ -14,33 +14,31 @@ import (
 
 // mayBorrow reports whether a new pod of a revision has to run beside the pods of other revisions, even if no node
 // has room for it.
-func (p *planner) mayBorrow(rev revision) bool {
+func (s *situation) mayBorrow(rev revision) bool {
 	// Only pods of the rollout in progress borrow. A borrower is killed first if memory runs out, so a pod of the last
 	// healthy revision that borrowed from a canary would be killed before the canary.
-	if rev.name != p.target.name || p.rollout.Phase != api.RolloutInProgress {
+	if rev.name != s.target.name || s.rollout.Phase != api.RolloutInProgress {
 		return false
 	}
 
 	// No loan is needed if an old pod can stop first. A canary runs in addition, so no pod stops for it.
-	if p.countCanary() == 0 && (p.update.Surge.IsNone() || p.Status.Ready > p.minAvailable) {
+	if s.countCanary() == 0 && (s.update.Surge.IsNone() || s.ready > s.minAvailable) {
 		return false
 	}
 
-	return slices.ContainsFunc(p.pods.outdated, func(pod *api.Pod) bool { return pod.Spec.Revision != rev.name })
+	return slices.ContainsFunc(s.pods.outdated, func(pod *api.Pod) bool { return pod.Spec.Revision != rev.name })
 }
 
-// recreateToBorrow stops the unschedulable pods that may not borrow, if their successors may. A pod gets MayBorrow at
+// recreateToBorrow stops the unschedulable pods that may not borrow, for successors that may. A pod gets MayBorrow at
 // its creation, and these were created while a ready pod could still stop to make room.
-func (p *planner) recreateToBorrow(g podGroup) {
-	if !p.mayBorrow(g.revision) {
-		return
-	}
-
-	for _, pod := range g.current {
+func recreateToBorrow(pods []*api.Pod) (c changes) {
+	for _, pod := range pods {
 		if workload.IsUnschedulable(pod) && !pod.Spec.MayBorrow {
-			p.stopPod(pod, api.ReasonUnschedulable, "fits no node, and its successor may borrow a reservation")
+			c.stopPod(pod, api.ReasonUnschedulable, "fits no node, and its successor may borrow a reservation")
 		}
 	}
+
+	return c
 }
 
 // splitLenders splits pods into those that lend to one of the borrowers, and the others.

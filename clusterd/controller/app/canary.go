@@ -1,7 +1,6 @@
 package app
 
 import (
-	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -12,39 +11,39 @@ import (
 
 // countCanary returns how many canary pods run beside the pods of the last healthy revision. It is 0
 // if the app has no canary, or the canary was promoted.
-func (p *planner) countCanary() int {
-	if !p.awaitsPromotion() {
+func (s *situation) countCanary() int {
+	if !s.awaitsPromotion() {
 		return 0
 	}
 
-	return p.canary
+	return s.canary
 }
 
 // isCanaryHealthy reports whether all canary pods are healthy.
-func (p *planner) isCanaryHealthy() bool { return p.countHealthy(p.pods.current) >= p.countCanary() }
+func (s *situation) isCanaryHealthy() bool { return s.countHealthy(s.pods.current) >= s.countCanary() }
 
 // promoteCanary promotes the canary if a user has requested it, or if it has been healthy for
 // auto_promote. The rollout then continues with the other pods.
-func (p *planner) promoteCanary() {
-	if p.countCanary() == 0 {
-		return
+func promoteCanary(s situation) (ro api.Rollout, c changes) {
+	ro = s.rollout
+	if s.countCanary() == 0 {
+		return ro, c
 	}
 
-	ro := p.rollout
 	why := "by a user"
 
 	// A request names its rollout, so that it cannot promote the next one too.
-	if p.Status.Intent.Promote != ro.Number {
+	if s.app.Status.Intent.Promote != ro.Number {
 		// Without auto_promote, only a user promotes. awaitsRequests means that the HTTP requests to the new pods do
 		// not yet show whether the revision is worse than the stable one.
-		delay := p.update.AutoPromote.D()
-		if delay <= 0 || ro.HeldSince.IsZero() || !p.isCanaryHealthy() || p.awaitsRequests {
-			return
+		delay := s.update.AutoPromote.D()
+		if delay <= 0 || ro.HeldSince.IsZero() || !s.isCanaryHealthy() || s.awaitsRequests {
+			return ro, c
 		}
 
-		if left := delay - p.now.Sub(ro.HeldSince); left > 0 {
-			p.requeue(left)
-			return
+		if left := delay - s.now.Sub(ro.HeldSince); left > 0 {
+			c.requeue(left)
+			return ro, c
 		}
 
 		why = "healthy for " + delay.String()
@@ -52,49 +51,54 @@ func (p *planner) promoteCanary() {
 
 	ro.Promoted = true
 	ro.HeldSince = time.Time{}
-	ro.ProgressAt = p.now
+	ro.ProgressAt = s.now
 
-	p.addEvent(api.ReasonCanaryPromoted, "canary of generation %d is promoted: %s", ro.Generation, why)
+	c.addEvent(api.ReasonCanaryPromoted, "canary of generation %d is promoted: %s", ro.Generation, why)
+
+	return ro, c
 }
 
-// replaceFatalStablePod stops one pod of the last healthy revision that cannot run, while the canary is held. That
+// stopFatalStablePod stops one pod of the last healthy revision that cannot run, while the canary is held. That
 // may last for days. The failure must not count against the rollout, so the age of the pod serves as the backoff.
-func (p *planner) replaceFatalStablePod() {
-	if p.rollout.HeldSince.IsZero() {
-		return
+func stopFatalStablePod(s situation) (c changes) {
+	if s.rollout.Phase != api.RolloutInProgress || s.rollout.HeldSince.IsZero() {
+		return c
 	}
 
-	for i, pod := range p.pods.outdated {
+	for _, pod := range s.pods.outdated {
 		hasExited := api.Deref(pod.Status.Fatal).ExitCode != nil // its node restarts the container, or ends the pod
-		if !p.isStable(pod) || !cannotRun(pod) || hasExited {
+		if !s.isStable(pod) || !cannotRun(pod) || hasExited {
 			continue
 		}
 
-		if left := maxBackoff - p.now.Sub(pod.Meta.CreatedAt); left > 0 {
-			p.requeue(left)
+		if left := maxBackoff - s.now.Sub(pod.Meta.CreatedAt); left > 0 {
+			c.requeue(left)
 			continue
 		}
 
-		p.pods.outdated = slices.Delete(p.pods.outdated, i, i+1)
-		p.stopFatalPod(pod)
+		c.stopFatalPod(pod)
 
-		return
+		break
 	}
+
+	return c
 }
 
 // holdCanary holds the rollout while all canary pods are healthy. The deadline does not count
 // meanwhile.
-func (p *planner) holdCanary() {
-	ro := p.rollout
-	switch isHealthy := p.isCanaryHealthy(); {
-	case isHealthy && ro.HeldSince.IsZero() && !p.awaitsRequests && !awaitsMetric(ro, p.app.Effective.Metric()):
+func holdCanary(s situation) (ro api.Rollout, c changes) {
+	ro = s.rollout
+	switch isHealthy := s.isCanaryHealthy(); {
+	case isHealthy && ro.HeldSince.IsZero() && !s.awaitsRequests && !awaitsMetric(&ro, s.app.Effective.Metric()):
 		// The hold makes terraform apply succeed, so it must not begin while requests or a metric may fail it.
-		ro.HeldSince = p.now
-		p.recordChecks()
-		p.requeue(p.update.AutoPromote.D()) // does nothing without auto_promote
-		p.addEvent(api.ReasonCanaryHeld, "%s", p.describeCanary())
+		ro.HeldSince = s.now
+		ro.Checks = withRequestCounts(ro, s.state.Requests)
+		c.requeue(s.update.AutoPromote.D()) // does nothing without auto_promote
+		c.addEvent(api.ReasonCanaryHeld, "%s", describeCanary(s, ro.HeldSince))
 	case !isHealthy && !ro.HeldSince.IsZero():
 		ro.HeldSince = time.Time{}
-		ro.ProgressAt = p.now
+		ro.ProgressAt = s.now
 	}
+
+	return ro, c
 }

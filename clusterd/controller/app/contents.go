@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -27,12 +28,12 @@ type contentRestore struct {
 func (r contentRestore) String() string { return fmt.Sprintf("< %s %s -> %s", r.of, r.from, r.to) }
 
 // findMissingContent returns which config or secret the target revision lacks, or nil.
-func (p *planner) findMissingContent() *api.Cause {
-	if p.target.isComplete() {
+func findMissingContent(target revision, state workload.State) *api.Cause {
+	if target.isComplete() {
 		return nil
 	}
 
-	if missing := p.state.ResolveContents(p.target.template).Missing; missing != nil {
+	if missing := state.ResolveContents(target.template).Missing; missing != nil {
 		return missing
 	}
 
@@ -46,10 +47,10 @@ func (p *planner) findMissingContent() *api.Cause {
 // findRestores returns the configs and secrets whose versions the failed rollout had changed, and
 // that may have caused the failure. It leaves out those that have been changed again since.
 // keepsChange is true if the version of a config or secret stays declared because it is not the cause.
-func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []contentRestore, keepsChange bool) {
-	declared := p.state.ResolveContents(p.target.template)
+func findRestores(s situation, failed, healthy *api.Rollout) (restores []contentRestore, keepsChange bool) {
+	declared := s.state.ResolveContents(s.target.template)
 	for _, of := range slices.Sorted(maps.Keys(failed.Contents)) {
-		if p.state.Refused[api.ContentRef(p.app.Meta.Namespace, of)] != nil {
+		if s.state.Refused[api.ContentRef(s.app.Meta.Namespace, of)] != nil {
 			continue // the API would refuse the whole rollback again
 		}
 
@@ -63,8 +64,8 @@ func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []content
 		}
 
 		// A restore would also roll back the other users, for which the version works.
-		isHealthyElsewhere := p.state.IsHealthyElsewhere != nil && p.state.IsHealthyElsewhere(of, from)
-		if isHealthyElsewhere || !p.canCauseFailure(of, failed.Cause) {
+		isHealthyElsewhere := s.state.IsHealthyElsewhere != nil && s.state.IsHealthyElsewhere(of, from)
+		if isHealthyElsewhere || !canCauseFailure(s.target, of, failed.Cause) {
 			keepsChange = true
 			continue
 		}
@@ -77,10 +78,10 @@ func (p *planner) findRestores(failed, healthy *api.Rollout) (restores []content
 
 // canCauseFailure reports whether a rollout can have failed because of a config or secret. Only the
 // pull secret matters until the containers have started.
-func (p *planner) canCauseFailure(of string, c *api.Cause) bool {
+func canCauseFailure(rev revision, of string, c *api.Cause) bool {
 	switch c.Reason {
 	case api.ReasonImageUnavailable, api.ReasonPullRefused:
-		return of == "secret/"+p.target.template.PullSecret
+		return of == "secret/"+rev.template.PullSecret
 	case api.ReasonUnschedulable, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
 		return false
 	}

@@ -80,32 +80,25 @@ func (e evictions) mustStopFirst() bool {
 	return false
 }
 
-// stopOverdue stops those of the pods whose eviction is overdue, even if their replacements are not ready. It returns
-// the others.
-func (p *planner) stopOverdue(pods []*api.Pod) (others []*api.Pod) {
+// stopOverdue stops those of the pods whose eviction is overdue, even if their replacements are not ready.
+func (e evictions) stopOverdue(pods []*api.Pod, now time.Time) (c changes) {
 	for _, pod := range pods {
-		eviction := p.evictions[pod]
-		switch {
+		switch eviction := e[pod]; {
 		case eviction.Deadline.IsZero():
-			others = append(others, pod)
-		case p.now.Before(eviction.Deadline):
-			p.requeue(eviction.Deadline.Sub(p.now))
-			others = append(others, pod)
+		case now.Before(eviction.Deadline):
+			c.requeue(eviction.Deadline.Sub(now))
 		default:
-			p.stopPod(pod, eviction.Reason, eviction.Message+", and the deadline has passed")
-
-			// Later steps of this plan must know that the pod is about to make room, or they would stop another one.
-			p.pods.stopping = append(p.pods.stopping, pod)
+			c.stopPod(pod, eviction.Reason, eviction.Message+", and the deadline has passed")
 		}
 	}
 
-	return others
+	return c
 }
 
 // evictPods stops evicted pods while more than minReady pods are ready. A pod that is not ready stops
 // at once, unless it has the given revision and may be needed.
-func (p *planner) evictPods(rev revision, minReady int) {
-	stay, evicted := p.evictions.split(p.pods.running())
+func (e evictions) evictPods(running []*api.Pod, rev revision, minReady int) (c changes) {
+	stay, evicted := e.split(running)
 	ready := len(workload.Ready(stay)) + len(workload.Ready(evicted))
 	for _, pod := range evicted {
 		switch {
@@ -117,6 +110,8 @@ func (p *planner) evictPods(rev revision, minReady int) {
 			continue // it may become ready
 		}
 
-		p.stopPod(pod, p.evictions[pod].Reason, p.evictions[pod].Message)
+		c.stopPod(pod, e[pod].Reason, e[pod].Message)
 	}
+
+	return c
 }

@@ -27,14 +27,14 @@ const (
 
 // findFailure returns a cause if more pods of the rollout have failed than failure_budget allows, or
 // nil.
-func (p *planner) findFailure() *api.Cause {
-	budget := api.Deref(p.update.FailureBudget)
+func findFailure(s situation) *api.Cause {
+	budget := api.Deref(s.update.FailureBudget)
 
 	// rollout.Failed has the fatal pods that were replaced earlier. These are not counted there yet.
-	fatal := workload.Filter(slices.Concat(p.pods.current, p.pods.ended), func(pod *api.Pod) bool {
-		return pod.Status.Fatal != nil && p.isRolloutFailure(pod)
+	fatal := workload.Filter(slices.Concat(s.pods.current, s.pods.ended), func(pod *api.Pod) bool {
+		return pod.Status.Fatal != nil && s.isRolloutFailure(pod)
 	})
-	if n := p.rollout.Failed + len(fatal); len(fatal) > 0 && n > budget {
+	if n := s.rollout.Failed + len(fatal); len(fatal) > 0 && n > budget {
 		pod := fatal[0]
 
 		c := *pod.Status.Fatal
@@ -48,10 +48,10 @@ func (p *planner) findFailure() *api.Cause {
 	}
 
 	// Without a fatal cause, a failure may be chance, so it takes several. All pods that have just ended add only one
-	// to the count, as in removeEndedPods, because a single accident may have ended them all. A pod is tolerated if it
+	// to the count, as in removeFailedPods, because a single accident may have ended them all. A pod is tolerated if it
 	// has crashed within initial_grace_period, as a program may until its database answers.
-	failed := workload.Filter(p.pods.ended, func(pod *api.Pod) bool { return p.isFailure(pod) && !p.isTolerated(pod) })
-	if n := p.Status.Failures + 1; len(failed) > 0 && n >= max(minFailures, budget+1) {
+	failed := workload.Filter(s.pods.ended, func(pod *api.Pod) bool { return s.isFailure(pod) && !s.isTolerated(pod) })
+	if n := s.failures.count + 1; len(failed) > 0 && n >= max(minFailures, budget+1) {
 		pod := failed[0]
 		message := fmt.Sprintf("%d pods of the revision have failed, the last one was %s: %s",
 			n, pod.Meta.Name, explain.PodMessage(pod))
@@ -59,8 +59,8 @@ func (p *planner) findFailure() *api.Cause {
 		return explain.PodCause(pod, api.ReasonCrashLoop, message)
 	}
 
-	if api.Deref(p.app.Effective.PerNode) {
-		return p.findNodeCrash(budget)
+	if api.Deref(s.app.Effective.PerNode) {
+		return findNodeCrash(s, budget)
 	}
 
 	return nil
@@ -68,63 +68,65 @@ func (p *planner) findFailure() *api.Cause {
 
 // shouldFailFast reports whether the first crash of a new pod should roll the app back, because its old pods have
 // stopped first and nothing serves. Waiting for the third would take minutes with a program that starts slowly.
-func (p *planner) shouldFailFast() bool {
-	ro := p.rollout
-	isRelease := ro.Phase == api.RolloutInProgress && !p.isFirst && !p.isResize && !ro.IsRollback()
-	rollsBack := p.update.OnFailure != api.OnFailurePause && len(ro.Upgraded) == 0 &&
-		api.Deref(p.update.FailureBudget) == 0
+func shouldFailFast(s situation) bool {
+	ro := s.rollout
+	isRelease := ro.Phase == api.RolloutInProgress && !s.isFirst && !s.isResize && !ro.IsRollback()
+	rollsBack := s.update.OnFailure != api.OnFailurePause && len(ro.Upgraded) == 0 &&
+		api.Deref(s.update.FailureBudget) == 0
 
 	// Members may crash until their peers run.
-	hasPeers := p.app.Effective.Stateful != nil && p.desired > 1
+	hasPeers := s.app.Effective.Stateful != nil && s.desired > 1
 
-	return isRelease && rollsBack && mayStopFirst(p.app) && p.Status.Ready == 0 && !hasPeers
+	return isRelease && rollsBack && mayStopFirst(s.app) && s.ready == 0 && !hasPeers
 }
 
 // startInitialGrace starts initial_grace_period at the first crash loop, so that a slow pull does not use it up.
-func (p *planner) startInitialGrace() {
-	ro := p.rollout
-	if p.initialGrace == 0 || !ro.CrashedAt.IsZero() {
-		return
+func startInitialGrace(s situation) api.Rollout {
+	ro := s.rollout
+	if s.initialGrace == 0 || !ro.CrashedAt.IsZero() {
+		return ro
 	}
 
-	for _, pod := range slices.Concat(p.pods.current, p.pods.ended) {
-		if at := findCrash(pod); !at.IsZero() && p.isFailure(pod) {
+	for _, pod := range slices.Concat(s.pods.current, s.pods.ended) {
+		if at := findCrash(pod); !at.IsZero() && s.isFailure(pod) {
 			ro.CrashedAt = at
 
 			// The deadline of the rollout starts again, too, so that the time before the crash does not cut the period
 			// short.
-			ro.ProgressAt = p.now
+			ro.ProgressAt = s.now
 
-			return
+			return ro
 		}
 	}
+
+	return ro
 }
 
 // findStall returns a cause if the rollout cannot make progress, or has made none before its deadline.
-// recheck is the time after which the result may change.
-func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
-	unhealthy := workload.Filter(p.pods.current, func(pod *api.Pod) bool { return !p.isHealthy(pod) })
+// next has the step that updatePods has planned. recheck is the time after which the result may change.
+func findStall(s situation, next changes) (c *api.Cause, recheck time.Duration) {
+	unhealthy := workload.Filter(s.pods.current, func(pod *api.Pod) bool { return !s.isHealthy(pod) })
 	slices.SortFunc(unhealthy, workload.CompareAge)
 
-	isIdle := len(p.Create)+len(p.Stop)+len(p.pods.stopping) == 0 // nothing can make room on a node
+	isIdle := len(next.Create)+len(next.Stop)+len(s.pods.stopping) == 0 // nothing can make room on a node
 	if isIdle && len(unhealthy) > 0 && !slices.ContainsFunc(unhealthy, mayStart) {
 		pod := unhealthy[0]
 
-		since := workload.SelectLatest(pod.Meta.CreatedAt, p.rollout.ProgressAt) // progress may have made room
+		since := workload.SelectLatest(pod.Meta.CreatedAt, s.rollout.ProgressAt) // progress may have made room
 
-		recheck = schedulingTimeout - p.now.Sub(since)
+		recheck = schedulingTimeout - s.now.Sub(since)
 		if recheck <= 0 {
 			return explain.PodCause(pod, api.ReasonUnschedulable, pod.Status.Message), 0
 		}
 	}
 
 	// A pod is progress only after healthy_for, which may be longer than the deadline.
-	deadline := p.update.Deadline.D()
-	if left := deadline + p.healthyFor - p.now.Sub(p.rollout.ProgressAt); left > 0 {
+	deadline := s.update.Deadline.D()
+	if left := deadline + s.healthyFor - s.now.Sub(s.rollout.ProgressAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
 
-	progress := p.describeProgress(len(p.pods.current)-len(unhealthy), "the revision")
+	progress := describeProgress(s, len(s.pods.current)-len(unhealthy), "the revision")
 	stall := fmt.Sprintf("no progress for %s: %s", deadline, progress)
 
 	if len(unhealthy) > 0 {
@@ -133,12 +135,12 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 
 	// The API may have refused to create pods. Only the stored status shows that, because this plan has not tried to
 	// create them yet.
-	if refusal := p.app.Status.Refused; refusal != nil {
+	if refusal := s.app.Status.Refused; refusal != nil {
 		return &api.Cause{Reason: api.ReasonDeadline, Message: stall + "; " + batch.DescribeRefusal(refusal)}, recheck
 	}
 
 	// A pod that only this plan stops has not held up the rollout.
-	pods := workload.Filter(p.pods.stopping, func(pod *api.Pod) bool { return pod.Meta.IsDeleting() })
+	pods := workload.Filter(s.pods.stopping, func(pod *api.Pod) bool { return pod.Meta.IsDeleting() })
 	if len(pods) == 0 {
 		return &api.Cause{Reason: api.ReasonDeadline, Message: stall}, recheck
 	}
@@ -150,11 +152,11 @@ func (p *planner) findStall() (c *api.Cause, recheck time.Duration) {
 
 	// A regular stop can take two grace periods: one for pending requests, and one after the stop signal.
 	gracePeriod := api.Deref(first.Spec.Stop).GracePeriod.D()
-	if left := deadline + 2*gracePeriod - p.now.Sub(*first.Meta.DeletedAt); left > 0 {
+	if left := deadline + 2*gracePeriod - s.now.Sub(*first.Meta.DeletedAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
 
-	return explain.PodCause(first, api.ReasonNotStopping, stall+"; "+describeStopping(pods, p.state.Nodes)), recheck
+	return explain.PodCause(first, api.ReasonNotStopping, stall+"; "+describeStopping(pods, s.state.Nodes)), recheck
 }
 
 // mayStart reports whether an unhealthy pod may start without a change of the app or of the cluster's

@@ -269,22 +269,21 @@ func findExposure(app *api.App, ro *api.Rollout, s workload.State) time.Time {
 	return time.Time{}
 }
 
-// followFrontPages applies the verdict about the front pages to the rollout. It returns the cause if one is broken, and
-// otherwise whether the rollout must wait.
-func (p *planner) followFrontPages() (cause *api.Cause, mustWait bool) {
-	ro := p.rollout
-	if !isWithheld(p.goal.app, ro, p.state) {
-		return nil, false
+// followFrontPages applies the verdict about the front pages to the rollout. It finds a failure if one is broken.
+func followFrontPages(s situation) (api.Rollout, assessment) {
+	ro := s.rollout
+	if !isWithheld(s.goal.app, &ro, s.state) {
+		return ro, assessment{}
 	}
 
-	v := p.state.FrontPages
+	v := s.state.FrontPages
 	if v.Rollout != ro.Number { // this plan has started another one
 		v = workload.FrontPageVerdict{Level: verdict.Suspicious}
 	}
 
 	switch v.Level {
 	case verdict.Worse:
-		return v.Cause, false
+		return ro, assessment{failure: v.Cause}
 	case verdict.NoWorse:
 		// A server that speaks only gRPC breaks the connection in every version, and has no front page.
 		isNoPage := func(page api.FrontPage) bool {
@@ -294,39 +293,39 @@ func (p *planner) followFrontPages() (cause *api.Cause, mustWait bool) {
 
 		ro.Baseline = nil
 		ro.Checks = &api.RolloutChecks{
-			PassedAt:     p.now,
+			PassedAt:     s.now,
 			FrontPages:   slices.DeleteFunc(slices.Clone(v.Pages), isNoPage),
 			IsUnanswered: v.IsUnanswered,
 		}
-		ro.ProgressAt = p.now
+		ro.ProgressAt = s.now
 
-		return nil, false
+		return ro, assessment{}
 	}
 
 	// An old pod that stops first cannot be asked later, neither by the next leader nor for the repair after a pause.
-	if ro.Baseline == nil && mayStopFirst(p.app) {
+	if ro.Baseline == nil && mayStopFirst(s.app) {
 		for _, page := range v.Pages {
 			ro.Baseline = append(ro.Baseline, api.FrontPage{URL: page.URL, Old: page.Old})
 		}
 	}
 
-	left := maxBaselineWait - p.now.Sub(ro.StartedAt)
-	if !v.HasBaseline && left > 0 && mayStopFirst(p.app) && len(workload.Ready(p.pods.outdated)) > 0 {
-		p.requeue(left)
-		return nil, true
+	left := maxBaselineWait - s.now.Sub(ro.StartedAt)
+	if !v.HasBaseline && left > 0 && mayStopFirst(s.app) && len(workload.Ready(s.pods.outdated)) > 0 {
+		return ro, assessment{awaitsRequests: true, recheck: left}
 	}
 
-	return nil, len(workload.Ready(p.pods.current)) > 0
+	return ro, assessment{awaitsRequests: len(workload.Ready(s.pods.current)) > 0}
 }
 
-// recordChecks notes the requests so far in a rollout whose front pages have passed, for the apply that ends now.
-func (p *planner) recordChecks() {
-	v := p.state.Requests
-	if p.rollout.Checks == nil || v.Rollout != p.rollout.Number {
-		return
+// withRequestCounts returns the checks of a rollout whose front pages have passed with its requests so far, for the
+// apply that ends now.
+func withRequestCounts(ro api.Rollout, v workload.RequestVerdict) *api.RolloutChecks {
+	if ro.Checks == nil || v.Rollout != ro.Number {
+		return ro.Checks
 	}
 
-	checks := *p.rollout.Checks // snapshots share it
+	checks := *ro.Checks // snapshots share it
 	checks.Requests, checks.Failed, checks.Doubt = v.Requests, v.Failed, v.Doubt
-	p.rollout.Checks = &checks
+
+	return &checks
 }

@@ -59,13 +59,13 @@ func (r revision) findHostNode(ordinal int) string {
 	return r.rollout.HostNode(ordinal)
 }
 
-// awaitsHostNode reports whether further replicas must wait until the first one has chosen the node for all.
-func (p *planner) awaitsHostNode(rev revision) bool {
-	if !rev.staysWithHost || rev.findHostNode(0) != "" {
+// awaitsHostNode reports whether further replicas must wait until one of the pods has chosen the node for all.
+func (r revision) awaitsHostNode(pods []*api.Pod) bool {
+	if !r.staysWithHost || r.findHostNode(0) != "" {
 		return false
 	}
 
-	return slices.ContainsFunc(slices.Concat(p.pods.running(), p.Create), func(pod *api.Pod) bool {
-		return pod.Spec.Revision == rev.name && pod.Spec.Node == "" && pod.Spec.HostNode == ""
+	return slices.ContainsFunc(pods, func(pod *api.Pod) bool {
+		return pod.Spec.Revision == r.name && pod.Spec.Node == "" && pod.Spec.HostNode == ""
 	})
 }

@@ -47,7 +47,7 @@ func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s
 		minAvailable: api.MinAvailable(app),
 	}
 
-	l.exposedAt = findExposure(app, r.rollout, s)
+	l.exposedAt = findExposure(app, &r.rollout, s)
 
 	// An ordinal has one pod at a time, and each has to prove itself.
 	if stateful := app.Effective.Stateful; stateful != nil {

@@ -70,22 +70,22 @@ func awaitsMetric(ro *api.Rollout, metric *api.ScaleMetric) bool {
 
 // findMetricFailure returns a cause if a rollout whose pods are healthy has waited long enough for its gauge, or nil.
 // Each reading leads to a plan, so it needs no requeue.
-func (p *planner) findMetricFailure() *api.Cause {
-	m := p.state.Metric
+func findMetricFailure(s situation) *api.Cause {
+	m := s.state.Metric
 	if m == nil {
 		return nil
 	}
 
-	patience := p.update.Deadline.D()
+	patience := s.update.Deadline.D()
 	if !m.IsSourceChanging { // otherwise the same apply may still be starting the exporter
 		patience = min(patience, api.MetricGrace)
 	}
 
-	if m.At.Sub(workload.SelectLatest(p.rollout.ProgressAt, p.state.ResumedAt)) < patience {
+	if m.At.Sub(workload.SelectLatest(s.rollout.ProgressAt, s.state.ResumedAt)) < patience {
 		return nil
 	}
 
-	problem := cmp.Or(m.Problem, m.ByRevision[p.rollout.Revision])
+	problem := cmp.Or(m.Problem, m.ByRevision[s.rollout.Revision])
 
 	return &api.Cause{Reason: api.ReasonMetricUnavailable, Message: "scale.metric has no value: " + problem}
 }

@@ -68,7 +68,7 @@ func isAllowed(placement *api.Placement, n *api.Node, hasPod bool) bool {
 }
 
 // perNode plans the pods of a per_node app.
-type perNode struct{ *planner }
+type perNode struct{ situation }
 
 // classifyPerNode takes two groups of pods out of the plan, so that rollouts neither stop them nor wait for them.
 //   - A pod on a dead node stays, because the node may only be cut off, and the pod cannot be replaced elsewhere.
@@ -97,16 +97,16 @@ func isOnDeadNode(pod *api.Pod, s workload.State) bool {
 // findNodeCrash returns a cause if more than budget nodes have died with a new pod before any pod of the rollout was
 // healthy, or nil. Dead nodes do not hold up a rollout, so a revision that crashes its node would reach one after
 // another.
-func (p *planner) findNodeCrash(budget int) *api.Cause {
+func findNodeCrash(s situation, budget int) *api.Cause {
 	// A revision is proved once a pod has been healthy with it. healthyFor is 0 if that happened in an earlier rollout.
 	// Failing the rollout protects only the nodes that still have outdated pods, so it is pointless without any.
-	isUnproved := p.healthyFor > 0 && p.rollout.Healthy == 0
-	if !isUnproved || len(p.pods.outdated) == 0 {
+	isUnproved := s.healthyFor > 0 && s.rollout.Healthy == 0
+	if !isUnproved || len(s.pods.outdated) == 0 {
 		return nil
 	}
 
-	lost := workload.Filter(p.pods.all, func(pod *api.Pod) bool {
-		return isOnDeadNode(pod, p.state) && pod.Spec.Revision == p.target.name && p.isNew(pod)
+	lost := workload.Filter(s.pods.all, func(pod *api.Pod) bool {
+		return isOnDeadNode(pod, s.state) && pod.Spec.Revision == s.target.name && s.isNew(pod)
 	})
 	if len(lost) <= budget {
 		return nil
@@ -154,31 +154,33 @@ func mustLinger(pod *api.Pod, g goal, s workload.State) bool {
 // updatePods plans the next step towards one pod of the target revision on each node. The old pod on
 // a node stops before the new one is created. At most parallel nodes are without a healthy pod at
 // a time.
-func (p *perNode) updatePods(parallel int) {
+func (m *perNode) updatePods(parallel int) (api.Rollout, changes) {
 	isStopping := map[string]bool{}
-	for _, pod := range p.pods.stopping {
+	for _, pod := range m.pods.stopping {
 		isStopping[nodeOf(pod)] = true
 	}
 
-	podOf := p.selectPods()
-	backoff := p.backoff()
-	p.requeue(backoff)
+	podOf, c := m.selectPods()
+	backoff := m.failures.backoff(m.now)
+	c.requeue(backoff)
 
 	unhealthy := 0 // nodes without a healthy pod
 	available := 0 // ready pods
+
+	var vacant []string
 	var outdated []*api.Pod
-	for _, node := range p.goal.nodes {
+	for _, node := range m.goal.nodes {
 		pod := podOf[node]
 		switch {
 		case pod == nil:
 			unhealthy++
 
 			if !isStopping[node] && backoff <= 0 {
-				p.createPod(p.target, node)
+				vacant = append(vacant, node)
 			}
-		case pod.Spec.Revision != p.target.name:
+		case pod.Spec.Revision != m.target.name:
 			outdated = append(outdated, pod)
-		case !p.isHealthy(pod):
+		case !m.isHealthy(pod):
 			unhealthy++
 		}
 
@@ -187,78 +189,83 @@ func (p *perNode) updatePods(parallel int) {
 		}
 	}
 
+	c.add(createPods(m.situation, m.target, vacant))
+
 	slices.SortStableFunc(outdated, compareWorth) // unready pods first, because stopping them costs no availability
 
 	for _, pod := range outdated {
 		switch {
 		case unhealthy >= parallel || backoff > 0: // during a backoff, the node would stay without a pod
-			return
+			return m.rollout, c
 		case !pod.Status.Ready:
-			p.stopPod(pod, oldRevision, "old revision, not ready")
-		case available > p.minAvailable:
-			p.stopPod(pod, makesRoom, "makes room for its replacement")
+			c.stopPod(pod, oldRevision, "old revision, not ready")
+		case available > m.minAvailable:
+			c.stopPod(pod, makesRoom, "makes room for its replacement")
 			available--
 		default:
-			return
+			return m.rollout, c
 		}
 
 		unhealthy++
 	}
+
+	return m.rollout, c
 }
 
 // selectPods returns one pod for each node of the app, and stops all others. It prefers ready
 // pods, and then those of the target revision.
-func (p *perNode) selectPods() map[string]*api.Pod {
-	podOf := map[string]*api.Pod{}
-	running := p.pods.running() // those of the target revision come first
+func (m *perNode) selectPods() (podOf map[string]*api.Pod, c changes) {
+	podOf = map[string]*api.Pod{}
+	running := m.pods.running() // those of the target revision come first
 	for _, pod := range slices.Concat(workload.Ready(running), workload.Filter(running, isUnready)) {
 		node := nodeOf(pod)
 		switch {
-		case !p.goal.hasNode(node):
-			p.stopPod(pod, unwantedNode, "the app needs no pod on this node any more")
+		case !m.goal.hasNode(node):
+			c.stopPod(pod, unwantedNode, "the app needs no pod on this node any more")
 		case podOf[node] != nil:
-			p.stopPod(pod, surplus, "more than one pod on its node")
+			c.stopPod(pod, surplus, "more than one pod on its node")
 		default:
 			podOf[node] = pod
 		}
 	}
 
-	return podOf
+	return podOf, c
 }
 
-func (p *perNode) stopUnneeded() { p.stopEvicted(p.pods.current) }
+func (m *perNode) stopUnneeded() changes { return m.stopEvicted(m.pods.current) }
 
 // stopEvicted stops those of the pods whose nodes have to be emptied. A pod stays if the app still needs one on its
 // node, for example because a new revision tolerates the taint.
-func (p *perNode) stopEvicted(pods []*api.Pod) {
+func (m *perNode) stopEvicted(pods []*api.Pod) (c changes) {
 	for _, pod := range pods {
-		if eviction := p.evictions[pod]; eviction.IsForced && !p.goal.hasNode(nodeOf(pod)) {
-			p.stopPod(pod, eviction.Reason, eviction.Message)
+		if eviction := m.evictions[pod]; eviction.IsForced && !m.goal.hasNode(nodeOf(pod)) {
+			c.stopPod(pod, eviction.Reason, eviction.Message)
 		}
 	}
+
+	return c
 }
 
 // fillGaps creates pods of the revision on nodes that have none, and stops those on nodes that have to be emptied.
 // It leaves other nodes unchanged.
-func (p *perNode) fillGaps(rev revision) {
-	p.stopEvicted(p.pods.running())
+func (m *perNode) fillGaps(rev revision) changes {
+	c := m.stopEvicted(m.pods.running())
 
-	// A pod occupies its node even while it stops, until a plan removes it for good by adding it to p.Finalize.
+	// A pod occupies its node even while it stops, until a plan removes it for good.
 	hasPod := map[string]bool{}
-	for _, pod := range p.pods.all {
-		if !slices.Contains(p.Finalize, pod) {
+	for _, pod := range m.pods.all {
+		if !slices.Contains(m.pods.removed, pod) {
 			hasPod[nodeOf(pod)] = true
 		}
 	}
 
-	backoff := p.backoff()
-	for _, node := range p.goal.nodes {
-		switch {
-		case hasPod[node]:
-		case backoff > 0:
-			p.requeue(backoff)
-		default:
-			p.createPod(rev, node)
-		}
+	vacant := slices.DeleteFunc(slices.Clone(m.goal.nodes), func(node string) bool { return hasPod[node] })
+	if backoff := m.failures.backoff(m.now); len(vacant) > 0 && backoff > 0 {
+		c.requeue(backoff)
+		return c
 	}
+
+	c.add(createPods(m.situation, rev, vacant))
+
+	return c
 }

@@ -20,11 +20,9 @@ const eventSource = "app"
 // Plan is the next step for one app. It is applied in one transaction, which requires that the app
 // has not changed since.
 type Plan struct {
-	Finalize []*api.Pod      // ended pods, to be removed for good
-	Stop     []workload.Stop // running pods
-	Create   []*api.Pod
-	Volumes  []*api.Volume // of ordinals, to be created or changed
-	Status   api.AppStatus
+	changes
+
+	Status api.AppStatus
 
 	// StartsRollout is true if the plan starts a rollout. The declared spec is then stored in it.
 	StartsRollout bool
@@ -37,8 +35,18 @@ type Plan struct {
 	allowedSurge     int              // pods that may exist in addition to the desired ones
 	createsWithNodes bool             // the pods have nodes, and are created in few writes
 	finalizesApp     bool             // the app itself is removed
-	events           []api.Event
-	requeueAfter     time.Duration // 0 if only a change of the cluster can lead to another plan
+}
+
+// changes is what one step of the planning returns, and a plan has the sum of them.
+type changes struct {
+	Finalize []*api.Pod      // ended pods, to be removed for good
+	Stop     []workload.Stop // running pods
+	Create   []*api.Pod
+	Volumes  []*api.Volume // of ordinals, to be created or changed
+
+	refused      *api.Cause // why the API refuses the first pod or volume that is left out
+	events       []api.Event
+	requeueAfter time.Duration // 0 if only a change of the cluster can lead to another plan
 }
 
 // String returns the plan like a Terraform plan, for golden files and the debug log.
@@ -207,20 +215,40 @@ func (p Plan) Writes(ref api.Ref, app *api.App) []batch.Write {
 	return writes
 }
 
+func (c *changes) add(other changes) {
+	c.Finalize = append(c.Finalize, other.Finalize...)
+	c.Stop = append(c.Stop, other.Stop...)
+	c.Create = append(c.Create, other.Create...)
+	c.Volumes = append(c.Volumes, other.Volumes...)
+	c.refused = cmp.Or(c.refused, other.refused)
+	c.events = append(c.events, other.events...)
+	c.requeue(other.requeueAfter)
+}
+
+func (c *changes) stopPod(pod *api.Pod, reason api.Reason, message string) {
+	c.Stop = append(c.Stop, workload.Stop{Pod: pod, Reason: reason, Message: message})
+}
+
+// waitForRefused reports in the status why the API refuses a pod or volume, and retries later.
+func (c *changes) waitForRefused(refusal *api.Cause) {
+	c.refused = cmp.Or(c.refused, refusal)
+	c.requeue(batch.RefusalRetry)
+}
+
 // requeue makes sure that the next plan is computed after d at the latest. It ignores delays that
 // are not positive.
-func (p *Plan) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.requeueAfter, d) }
+func (c *changes) requeue(d time.Duration) { c.requeueAfter = workload.Earlier(c.requeueAfter, d) }
 
 func newEvent(reason api.Reason, format string, args ...any) api.Event {
 	return api.Event{Reason: reason, Message: fmt.Sprintf(format, args...), By: eventSource}
 }
 
-func (p *Plan) addEvent(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, newEvent(reason, format, args...))
+func (c *changes) addEvent(reason api.Reason, format string, args ...any) {
+	c.events = append(c.events, newEvent(reason, format, args...))
 }
 
-func (p *Plan) addWarning(reason api.Reason, format string, args ...any) {
+func (c *changes) addWarning(reason api.Reason, format string, args ...any) {
 	event := newEvent(reason, format, args...)
 	event.Warning = true
-	p.events = append(p.events, event)
+	c.events = append(c.events, event)
 }

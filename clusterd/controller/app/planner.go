@@ -30,8 +30,7 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 	revs := newRevisions(app, &plan.Status, s)
 	allowed := computeLimits(goal.app, revs, pods, evicted, s)
 
-	p := &planner{
-		Plan:      &plan,
+	return planPods(plan, situation{
 		revisions: revs,
 		limits:    allowed,
 		app:       app,
@@ -39,12 +38,12 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 		state:     s,
 		now:       s.Now,
 		goal:      goal,
-		pods:      pods,
 		evictions: evicted,
-		names:     newPodNames(app.Meta.Name, s.Pods),
-	}
-
-	return p.planPods()
+		ready:     plan.Status.Ready,
+		epoch:     plan.Status.Epoch,
+		pods:      pods,
+		failures:  failures{count: plan.Status.Failures, lastAt: plan.Status.FailedAt},
+	})
 }
 
 // goal is what an app should run now: which rollout, and how many pods.
@@ -111,8 +110,7 @@ func chooseGoal(app *api.App, s workload.State) goal {
 
 // planStatus returns a plan that only reports the goal and the pods.
 func planStatus(g goal, pods podSets, s workload.State) Plan {
-	p := Plan{Status: g.app.Status, StartsRollout: g.startsRollout, events: g.events}
-	p.Status.Refused = nil // each plan tries again what the API has refused
+	p := Plan{Status: g.app.Status, StartsRollout: g.startsRollout, changes: changes{events: g.events}}
 	p.Status.Unrouted = s.IsUnrouted
 	p.countPods(pods)
 	p.recordPrimary(pods)
@@ -145,10 +143,9 @@ func planStatus(g goal, pods podSets, s workload.State) Plan {
 	return p
 }
 
-// planner is the last stage of ComputePlan, and has the results of the others. Its steps change only Plan, names,
-// awaitsRequests, and pods, in which overdue and failed ones move to stopping.
-type planner struct {
-	*Plan
+// situation is what the steps of the last stage know. They get it by value and return their results, and its methods
+// only read. planPods passes a result on to later steps through rollout, pods, failures or awaitsRequests.
+type situation struct {
 	revisions // has rollout, and its target revision
 	limits    // has surge, the number of pods that may exist beyond the desired ones
 
@@ -157,59 +154,130 @@ type planner struct {
 	state     workload.State
 	now       time.Time
 	goal      goal
-	pods      podSets
 	evictions evictions
-	names     podNames
+	ready     int   // pods, before this plan stops any
+	epoch     int64 // the largest that a pod of a stateful app has had
 
+	pods           podSets
+	failures       failures
 	awaitsRequests bool // front pages or requests are inconclusive, so the rollout goes no further
 }
 
-// planPods returns the plan with the pods to create, stop and remove. Its steps add them to p.Plan. They may also end
-// the rollout or replace it with a rollback: p.rollout points into p.Status and shows that, while p.target stays the
-// revision with which the plan began.
-func (p *planner) planPods() Plan {
+// planPods is the last stage of ComputePlan. It returns the plan with the pods to create, stop and remove, and with
+// what has become of the rollout.
+func planPods(p Plan, s situation) Plan {
 	// If the nodes or the quota have no room for the pods of a plan, the controller plans again, with a state.MaxSurge
-	// below that plan's allowedSurge. computeLimits has already applied such a limit to p.surge.
-	p.allowedSurge = p.surge
+	// below that plan's allowedSurge. computeLimits has already applied such a limit to s.surge.
+	p.allowedSurge = s.surge
 
-	if p.state.MaxSurge > 0 {
+	if s.state.MaxSurge > 0 {
 		p.requeue(batch.RefusalRetry) // room may become free without a change of the app's pods
 	}
 
 	// Pods past their eviction deadline stop regardless of limits, so the next steps must not count them as available.
-	p.pods.current = p.stopOverdue(p.pods.current)
-	p.pods.outdated = p.stopOverdue(p.pods.outdated)
+	step := s.evictions.stopOverdue(s.pods.running(), s.now)
+	s.pods = s.pods.after(step)
+	p.add(step)
 
 	// No event tells that a pod has become healthy. Even without a rollout, a drain may wait for that: a node whose
 	// clock is slightly ahead reports a ready time in the future.
-	p.requeueUntilHealthy(p.pods.running())
+	p.requeue(s.untilNextHealthy(s.pods.running()))
 
-	if p.rollout.Phase == api.RolloutInProgress {
-		p.continueRollout()
-	} else {
-		p.maintainPods()
+	// This must come before failed pods are removed. That adds them to rollout.Failed, so they would count twice.
+	var assessed assessment
+	if s.rollout.Phase == api.RolloutInProgress {
+		s.rollout, assessed = assessRollout(s)
+		s.awaitsRequests = assessed.awaitsRequests
+		p.requeue(assessed.recheck)
 	}
 
-	if p.rollout.Revision != p.target.name { // after a rollback, other pods count as updated
-		p.countPods(newPodSets(p.pods.all, p.rollout.Revision))
+	if assessed.isComplete {
+		s.rollout, step = completeRollout(s)
+		p.add(step)
+	} else if assessed.failure != nil || assessed.awaitsContent {
+		return finishPlan(p, s, assessed.failure)
+	}
+
+	// Failed pods go before others are planned, because they free ordinals and nodes, and lengthen the backoff.
+	s.rollout, s.failures, step = removeFailedPods(s)
+	s.pods = s.pods.after(step)
+	p.add(step)
+
+	s.rollout, step = updatePods(s)
+	p.add(step)
+
+	for _, pod := range step.Create {
+		p.Status.Epoch = max(p.Status.Epoch, pod.Spec.Epoch)
+	}
+
+	if s.rollout.Phase != api.RolloutInProgress {
+		return finishPlan(p, s, nil)
+	}
+
+	// A refusal or a stall shows only after updatePods has planned a step. Both drop that step, because no pod may stop
+	// for a failed rollout.
+	if batch.IsPermanent(step.refused) {
+		p.Create = nil
+		p.Volumes = nil
+		p.Stop = nil
+
+		return finishPlan(p, s, step.refused)
+	}
+
+	// HeldSince is set while a healthy canary waits to be promoted or aborted. It has no deadline, and the waits for
+	// requests and for a metric have their own.
+	if !s.rollout.HeldSince.IsZero() || assessed.awaitsRequests || assessed.lacksOnlyMetric {
+		return finishPlan(p, s, nil)
+	}
+
+	// No rollout can make progress while the control plane is away, so a deadline that has passed then starts again.
+	// CatchUpLeft is positive shortly after such an outage, if it has ended after the last progress.
+	if at := s.rollout.ProgressAt; s.now.Sub(at) >= s.update.Deadline.D()+s.healthyFor && s.state.CatchUpLeft(at) > 0 {
+		s.rollout.ProgressAt = s.now
+	}
+
+	stall, recheck := findStall(s, step)
+	p.requeue(recheck)
+
+	if stall != nil {
+		p.Create = nil
+		p.Stop = nil
+	}
+
+	return finishPlan(p, s, stall)
+}
+
+// finishPlan returns the plan with its final status and events. A failure ends the rollout.
+func finishPlan(p Plan, s situation, failure *api.Cause) Plan {
+	p.Status.Rollout = s.rollout
+	p.Status.Failures = s.failures.count
+	p.Status.FailedAt = s.failures.lastAt
+	p.Status.Refused = p.refused // each plan tries again what the API has refused
+
+	if failure != nil {
+		p = failRollout(p, s, failure)
+		s.rollout = p.Status.Rollout // it may be a rollback now, while s.target stays the revision that has failed
+	}
+
+	if s.rollout.Revision != s.target.name { // after a rollback, other pods count as updated
+		p.countPods(newPodSets(s.pods.all, s.rollout.Revision))
 	}
 
 	// When an app wakes from zero pods, the proxies hold its requests until a pod is ready. The node on which it ran
 	// last starts one fastest, because it has the images.
-	if p.app.Effective.CanSleep() && p.Status.Ready == 0 && !p.Status.Sleep.WokeAt.IsZero() {
+	if s.app.Effective.CanSleep() && s.ready == 0 && !p.Status.Sleep.WokeAt.IsZero() {
 		for _, pod := range p.Create {
 			pod.Spec.Wake = &api.PodWake{Node: p.Status.Sleep.Node}
 		}
 	}
 
-	if p.shouldFailFast() {
-		for _, pod := range p.Create {
-			pod.Spec.FailsFast = true
-		}
+	failsFast := len(p.Create) > 0 && shouldFailFast(s)
+	for _, pod := range p.Create {
+		pod.Spec.FailsFast = failsFast
 	}
 
-	p.Volumes = withVolumeProtection(p.Volumes, p.app, p.state)
-	p.Status.Reason, p.Status.Message = p.describeStatus()
+	p.Volumes = withVolumeProtection(p.Volumes, s.app, s.state)
+	p.Status.Reason, p.Status.Message = describeStatus(p, s)
 
 	if len(p.Create) > 0 {
 		p.addEvent(api.ReasonPodsCreated, "created %s", workload.Names(p.Create))
@@ -219,29 +287,7 @@ func (p *planner) planPods() Plan {
 		p.addEvent(api.ReasonStopping, "%s is stopped: %s", stop.Pod.Meta.Name, stop.Message)
 	}
 
-	return *p.Plan
-}
-
-// mode has the steps in which replicated, per-node and stateful apps differ. A plan takes at most one of them.
-type mode interface {
-	// updatePods plans the next step towards the desired pods of the target revision. At most parallel of them
-	// are not healthy at a time.
-	updatePods(parallel int)
-	// stopUnneeded stops the pods of the target revision that need not wait for updatePods.
-	stopUnneeded()
-	// fillGaps keeps the app running with pods of a revision, while a rollout waits or after it has failed.
-	fillGaps(revision)
-}
-
-func (p *planner) chooseMode() mode {
-	switch spec := p.app.Effective; {
-	case api.Deref(spec.PerNode):
-		return &perNode{p}
-	case spec.Stateful != nil:
-		return &stateful{planner: p, isVolumePlanned: map[string]bool{}}
-	}
-
-	return &replicated{p}
+	return p
 }
 
 // podSets has the pods of an app by their state.
@@ -252,6 +298,7 @@ type podSets struct {
 	outdated []*api.Pod // of other revisions
 	stopping []*api.Pod
 	ended    []*api.Pod
+	removed  []*api.Pod // the ended ones that this plan removes for good
 	// lingering has the pods of a per_node app that wait until other pods have left their node.
 	lingering []*api.Pod
 	// byOrdinal has the newest pod of each ordinal of a stateful app, which may have ended.
@@ -296,12 +343,34 @@ func isStopping(pod *api.Pod) bool { return pod.Meta.IsDeleting() && !workload.H
 // running returns the pods that neither stop nor have ended.
 func (s podSets) running() []*api.Pod { return slices.Concat(s.current, s.outdated) }
 
+// after returns the sets in which the pods that c stops are stopping. Later steps of the plan must know that these are
+// about to make room, or they would stop others.
+func (s podSets) after(c changes) podSets {
+	s.removed = slices.Concat(s.removed, c.Finalize)
+	if len(c.Stop) == 0 {
+		return s
+	}
+
+	isStopped := map[*api.Pod]bool{}
+	s.stopping = slices.Clone(s.stopping)
+	for _, stop := range c.Stop {
+		isStopped[stop.Pod] = true
+		s.stopping = append(s.stopping, stop.Pod)
+	}
+
+	keepsRunning := func(pod *api.Pod) bool { return !isStopped[pod] }
+	s.current = workload.Filter(s.current, keepsRunning)
+	s.outdated = workload.Filter(s.outdated, keepsRunning)
+
+	return s
+}
+
 // planDeletion stops the pods of a deleted app, and removes the app when none is left.
 func planDeletion(app *api.App, s workload.State) (p Plan) {
 	sets := newPodSets(s.Pods, "")
 	p.Finalize = sets.ended
 	for _, pod := range sets.running() {
-		p.Stop = append(p.Stop, workload.Stop{Pod: pod, Reason: workload.OwnerDeleted, Message: "the app is deleted"})
+		p.stopPod(pod, workload.OwnerDeleted, "the app is deleted")
 	}
 
 	if app == nil {
@@ -336,17 +405,19 @@ func (p *Plan) countPods(s podSets) {
 }
 
 // isHealthy reports whether a pod has been ready for long enough.
-func (p *planner) isHealthy(pod *api.Pod) bool {
-	return p.isServing(pod) && p.untilHealthy(pod, p.now) <= 0
+func (s *situation) isHealthy(pod *api.Pod) bool {
+	return s.isServing(pod) && s.untilHealthy(pod, s.now) <= 0
 }
 
-// requeueUntilHealthy requeues the app for the time when the next of the pods becomes healthy.
-func (p *planner) requeueUntilHealthy(pods []*api.Pod) {
+// untilNextHealthy returns the time until the next of the pods becomes healthy, or 0 if none is about to.
+func (s *situation) untilNextHealthy(pods []*api.Pod) (left time.Duration) {
 	for _, pod := range pods {
-		if p.isServing(pod) {
-			p.requeue(p.untilHealthy(pod, p.now))
+		if s.isServing(pod) {
+			left = workload.Earlier(left, s.untilHealthy(pod, s.now))
 		}
 	}
+
+	return left
 }
 
-func (p *planner) countHealthy(pods []*api.Pod) int { return len(workload.Filter(pods, p.isHealthy)) }
+func (s *situation) countHealthy(pods []*api.Pod) int { return len(workload.Filter(pods, s.isHealthy)) }

@@ -568,23 +568,20 @@ func TestHealthyFor(t *testing.T) {
 			stable = min(stable, time.Duration(since)*time.Second)
 		}
 
-		p := &planner{
-			Plan:   &Plan{},
+		s := situation{
 			now:    plantest.Now,
 			limits: limits{healthLimits: healthLimits{healthyFor: want, stableFor: want}},
 		}
 		if len(pod.Status.Containers) == 0 {
-			p.healthyFor = time.Hour // only matters after an exit
+			s.healthyFor = time.Hour // only matters after an exit
 		}
 
-		if got := p.isHealthy(pod); got != (stable >= want) {
+		if got := s.isHealthy(pod); got != (stable >= want) {
 			t.Fatalf("isHealthy = %v after %v, healthy_for is %v", got, stable, want)
 		}
 
-		p.requeueUntilHealthy([]*api.Pod{pod})
-
-		if stable < want && p.requeueAfter != want-stable {
-			t.Fatalf("the app is requeued after %v, want %v", p.requeueAfter, want-stable)
+		if got := s.untilNextHealthy([]*api.Pod{pod}); stable < want && got != want-stable {
+			t.Fatalf("the app is requeued after %v, want %v", got, want-stable)
 		}
 	})
 }

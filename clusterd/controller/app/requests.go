@@ -328,42 +328,39 @@ func readLogTail(ctx context.Context, r *reconcile.Request, namespace, pod strin
 	return tail.Log
 }
 
-// followRequests applies the verdict to the rollout. It returns the cause if the revision is worse, and otherwise
+// followRequests applies the verdict to the rollout. It finds a failure if the revision is worse, and otherwise
 // whether the rollout must wait for more requests. SuspectSince keeps the state between plans:
 //   - Zero: the rollout proceeds. A suspicious verdict sets it to now, subject to maxSuspicions.
 //   - Set, and the wait is running: the rollout waits.
 //   - Set, and the wait has expired: the rollout proceeds.
 //
 // Only a reset to zero allows another wait: by a verdict that is no longer suspicious, or by the second healthy pod.
-func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
-	ro := p.rollout
-
-	v := p.state.Requests
+func followRequests(ro api.Rollout, s workload.State) (api.Rollout, assessment) {
+	v := s.Requests
 	if v.Rollout != ro.Number { // this plan has started another one
 		v = workload.RequestVerdict{}
 	}
 
 	// A new leader has no verdict yet, and waits up to catchUp for one. The new pods may have failed all requests while
 	// the cluster had no leader.
-	catchUp := p.state.CatchUpLeft(ro.StartedAt)
+	catchUp := s.CatchUpLeft(ro.StartedAt)
 
 	// While the verdict is pending, a suspicion that the previous leader has recorded still holds.
 	isSuspicious := v.Level == verdict.Suspicious || (v.IsPending && !ro.SuspectSince.IsZero())
 
 	switch {
 	case v.Level == verdict.Worse:
-		return v.Cause, false
+		return ro, assessment{failure: v.Cause}
 	case v.IsPending && catchUp > 0:
-		p.requeue(catchUp)
-		return nil, true
+		return ro, assessment{awaitsRequests: true, recheck: catchUp}
 	case ro.SuspectSince.IsZero():
 		// Each new pod may be slow to listen, so the waits for that do not count against maxSuspicions.
 		awaitsListener := v.Wait > 0
 		if !isSuspicious || (!awaitsListener && ro.Suspicions >= maxSuspicions) {
-			return nil, false
+			return ro, assessment{}
 		}
 
-		ro.SuspectSince = p.now
+		ro.SuspectSince = s.Now
 		if !awaitsListener {
 			ro.Suspicions++
 		}
@@ -376,15 +373,14 @@ func (p *planner) followRequests() (cause *api.Cause, mustWait bool) {
 	switch {
 	case !isSuspicious:
 		ro.SuspectSince = time.Time{}
-		ro.ProgressAt = p.now
-	case p.now.Before(end):
-		p.requeue(end.Sub(p.now))
-		return nil, true
+		ro.ProgressAt = s.Now
+	case s.Now.Before(end):
+		return ro, assessment{awaitsRequests: true, recheck: end.Sub(s.Now)}
 	default: // the wait has expired
 		ro.ProgressAt = workload.SelectLatest(ro.ProgressAt, end)
 	}
 
-	return nil, false
+	return ro, assessment{}
 }
 
 // mayStopFirst reports whether the last old pod can stop before a new one is ready.

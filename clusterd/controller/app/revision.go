@@ -53,7 +53,7 @@ func (r revision) isUseful(pod *api.Pod) bool { return pod.Status.Ready || pod.S
 
 // revisions has what a rollout leads to, and what it replaces.
 type revisions struct {
-	rollout  *api.Rollout // points into the status of the plan, so it follows a promotion or a failure
+	rollout  api.Rollout
 	target   revision
 	healthy  revision // of the last complete rollout; its name is "" if there is none
 	isFirst  bool     // no rollout has completed
@@ -67,7 +67,7 @@ func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisio
 	last := status.LastHealthy()
 
 	r := revisions{
-		rollout:  ro,
+		rollout:  *ro,
 		target:   newRevision(app.Effective, ro),
 		healthy:  readRevision(app, last),
 		isFirst:  last == nil,
@@ -91,7 +91,7 @@ func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisio
 }
 
 // awaitsPromotion reports whether the rollout would be limited to a canary now, if the app has one.
-func (r revisions) awaitsPromotion() bool {
+func (r *revisions) awaitsPromotion() bool {
 	// A canary tries a new revision beside a healthy one. A first rollout has no healthy one, and a resize or a
 	// rollback has nothing new to try.
 	replacesHealthy := r.healthy.name != "" && !r.isResize && !r.rollout.IsRollback()
@@ -99,28 +99,28 @@ func (r revisions) awaitsPromotion() bool {
 }
 
 // isServing reports whether a pod is ready, and does not count as a failure of the rollout.
-func (r revisions) isServing(pod *api.Pod) bool {
+func (r *revisions) isServing(pod *api.Pod) bool {
 	hasFailed := pod.Status.Fatal != nil && r.isRolloutFailure(pod)
 	return pod.Status.Ready && !hasFailed
 }
 
 // isFailure reports whether an ended pod is evidence against the target revision. It is not if the
 // pod was stopped, or if its node failed or was isolated.
-func (r revisions) isFailure(pod *api.Pod) bool {
+func (r *revisions) isFailure(pod *api.Pod) bool {
 	return pod.Spec.Revision == r.target.name && !pod.Meta.IsDeleting() && pod.Status.Phase != api.PhaseLost &&
 		pod.Status.Reason != api.ReasonIsolated
 }
 
 // isRolloutFailure reports whether a failure of the pod counts against the rollout in progress. If the
 // revision was healthy before, only the failures of new pods count.
-func (r revisions) isRolloutFailure(pod *api.Pod) bool {
+func (r *revisions) isRolloutFailure(pod *api.Pod) bool {
 	isRelevant := !r.isResize || r.isNew(pod)
 	return r.rollout.Phase == api.RolloutInProgress && r.isFailure(pod) && isRelevant && !r.isTolerated(pod)
 }
 
 // isTolerated reports whether the last exit of a pod in a crash loop was within initial_grace_period. Only a later
 // exit fails the rollout, so that the program has tried once more after the period.
-func (r revisions) isTolerated(pod *api.Pod) bool {
+func (r *revisions) isTolerated(pod *api.Pod) bool {
 	exitedAt := findCrash(pod)
 	if r.initialGrace == 0 || r.rollout.Phase != api.RolloutInProgress || exitedAt.IsZero() {
 		return false
@@ -142,14 +142,19 @@ func findCrash(pod *api.Pod) time.Time {
 }
 
 // isStable reports whether a pod has the last healthy revision.
-func (r revisions) isStable(pod *api.Pod) bool { return pod.Spec.Revision == r.healthy.name }
+func (r *revisions) isStable(pod *api.Pod) bool { return pod.Spec.Revision == r.healthy.name }
 
 // isNew reports whether a pod was created by the current rollout.
-func (r revisions) isNew(pod *api.Pod) bool {
+func (r *revisions) isNew(pod *api.Pod) bool {
 	return !pod.Meta.CreatedAt.Before(r.rollout.StartedAt)
 }
 
+// hasFailed reports whether the rollout has ended without completing.
+func (r *revisions) hasFailed() bool {
+	return r.rollout.Phase != api.RolloutInProgress && r.rollout.Phase != api.RolloutComplete
+}
+
 // hasFailedRollback reports whether a rollout of the last healthy revision has failed.
-func (r revisions) hasFailedRollback() bool {
+func (r *revisions) hasFailedRollback() bool {
 	return r.isResize && r.rollout.Phase == api.RolloutFailed
 }

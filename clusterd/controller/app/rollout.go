@@ -185,170 +185,132 @@ func isHistoryTooLarge(history []api.Rollout) bool {
 	return hasLargeSpecs || len(history) > maxHistory
 }
 
-// continueRollout plans the next step of the rollout in progress, or ends the rollout. The first outcome wins:
+// assessment is whether a rollout ends or waits.
+type assessment struct {
+	failure *api.Cause    // why the rollout fails now, or nil
+	recheck time.Duration // until a wait ends, or 0
+
+	awaitsContent   bool // a config or secret is missing, so no pod is planned
+	awaitsRequests  bool // front pages or requests are inconclusive so far, so the rollout must not complete
+	lacksOnlyMetric bool // the pods are healthy, but a new scale.metric has had no value
+	isComplete      bool
+}
+
+// assessRollout notes the progress of the rollout in progress, and decides whether it ends. The first outcome wins:
 //  1. It fails after an abort, if a config or secret stays missing, if the new pods fail requests of a route, or if
 //     a new scale.metric gets no value.
 //  2. It completes if all pods are updated, healthy, and have stayed ready for the settling time.
 //  3. It fails because of its pods (findFailure).
-//  4. It plans the next pod changes, but drops them and fails if the API refuses them for good, or it has stalled.
-func (p *planner) continueRollout() {
-	ro := p.rollout
-	p.startInitialGrace()
+//  4. It goes on. planPods still fails it if the API refuses the next pods for good, or it has stalled.
+func assessRollout(s situation) (api.Rollout, assessment) {
+	s.rollout = startInitialGrace(s) // first, because it decides which crashes count against a pod's health
 
-	healthy := p.countHealthy(p.pods.current)
-	if healthy > ro.Healthy {
+	healthy := s.countHealthy(s.pods.current)
+	if healthy > s.rollout.Healthy {
 		// The first pod of many gets too few requests to settle a suspicion, so the next ones get a wait of their own.
-		if ro.Healthy == 1 {
-			ro.SuspectSince = time.Time{}
+		if s.rollout.Healthy == 1 {
+			s.rollout.SuspectSince = time.Time{}
 		}
 
-		ro.Healthy = healthy
-		ro.ProgressAt = p.now
+		s.rollout.Healthy = healthy
+		s.rollout.ProgressAt = s.now
 	}
 
 	// A request names its rollout, so that it cannot abort the rollback too.
-	if p.Status.Intent.Abort == ro.Number {
-		p.failRollout(&api.Cause{Reason: api.ReasonAborted, Message: "aborted by a user"})
-		return
+	if s.app.Status.Intent.Abort == s.rollout.Number {
+		return s.rollout, assessment{failure: &api.Cause{Reason: api.ReasonAborted, Message: "aborted by a user"}}
 	}
 
-	if missing := p.findMissingContent(); missing != nil {
+	if missing := findMissingContent(s.target, s.state); missing != nil {
 		// The same terraform apply may be about to create it.
-		if left := workload.ContentGrace - p.now.Sub(ro.StartedAt); left > 0 {
-			p.requeue(left)
-		} else {
-			p.failRollout(missing)
+		if left := workload.ContentGrace - s.now.Sub(s.rollout.StartedAt); left > 0 {
+			return s.rollout, assessment{awaitsContent: true, recheck: left}
 		}
 
-		return
+		return s.rollout, assessment{failure: missing}
 	}
 
-	// awaitsRequests means that front pages or requests are inconclusive so far, so the rollout must not complete.
-	pageFailure, awaitsPages := p.followFrontPages()
-	requestFailure, awaitsRequests := p.followRequests()
-	p.awaitsRequests = awaitsRequests || awaitsPages
+	var pages, requests assessment
 
-	if c := cmp.Or(pageFailure, requestFailure); c != nil {
+	s.rollout, pages = followFrontPages(s)
+	s.rollout, requests = followRequests(s.rollout, s.state)
+
+	a := assessment{
+		failure:        cmp.Or(pages.failure, requests.failure),
+		recheck:        workload.Earlier(pages.recheck, requests.recheck),
+		awaitsRequests: pages.awaitsRequests || requests.awaitsRequests,
+	}
+	if a.failure != nil {
 		// A pod that has answered has started, and may have converted its data.
-		ro.Upgraded = listUpgraded(p.goal.app, p.pods.current, func(*api.Pod) bool { return true })
-		p.failRollout(c)
-
-		return
+		s.rollout.Upgraded = listUpgraded(s.goal.app, s.pods.current, func(*api.Pod) bool { return true })
+		return s.rollout, a
 	}
 
-	isUpdated := len(p.pods.outdated) == 0 && len(p.pods.current) == p.desired && healthy == p.desired
-	hasHealthyCanary := p.countCanary() > 0 && p.isCanaryHealthy()
+	isUpdated := len(s.pods.outdated) == 0 && len(s.pods.current) == s.desired && healthy == s.desired
+	hasHealthyCanary := s.countCanary() > 0 && s.isCanaryHealthy()
 
-	lacksOnlyMetric := awaitsMetric(ro, p.app.Effective.Metric()) && (isUpdated || hasHealthyCanary)
-	if c := p.findMetricFailure(); lacksOnlyMetric && c != nil {
-		p.failRollout(c)
-		return
+	a.lacksOnlyMetric = awaitsMetric(&s.rollout, s.app.Effective.Metric()) && (isUpdated || hasHealthyCanary)
+	if failure := findMetricFailure(s); a.lacksOnlyMetric && failure != nil {
+		a.failure = failure
+		return s.rollout, a
 	}
 
-	isWaiting := p.awaitsRequests || lacksOnlyMetric
-	if isUpdated && !isWaiting && p.countCanary() == 0 { // the loss of the other pods does not promote a canary
-		left := p.untilSettled(p.pods.current, p.now)
-		if left == 0 {
-			p.completeRollout()
-			return
-		}
-
-		p.requeue(left)
+	isWaiting := a.awaitsRequests || a.lacksOnlyMetric
+	if isUpdated && !isWaiting && s.countCanary() == 0 { // the loss of the other pods does not promote a canary
+		left := s.untilSettled(s.pods.current, s.now)
+		a.isComplete = left == 0
+		a.recheck = workload.Earlier(a.recheck, left)
 	}
 
-	// This must come before failed pods are replaced. That adds them to ro.Failed, so they would count twice.
-	if c := p.findFailure(); c != nil {
-		p.failRollout(c)
-		return
+	if !a.isComplete {
+		a.failure = findFailure(s)
 	}
 
-	p.replaceFatalPod()
-	p.replaceFatalStablePod()
-	p.removeEndedPods(p.pods.ended)
-
-	// The end of an old pod is progress, or a long grace period would use up the deadline of its replacement.
-	// p.Finalize has the ended pods that this plan removes.
-	isStoppedOutdated := func(pod *api.Pod) bool { return pod.Meta.IsDeleting() && pod.Spec.Revision != ro.Revision }
-	if slices.ContainsFunc(p.Finalize, isStoppedOutdated) {
-		ro.ProgressAt = p.now
-	}
-
-	p.updatePods()
-
-	// A refusal or a stall shows only after updatePods has planned a step. Both drop that step, because no pod may stop
-	// for a failed rollout.
-	if c := p.Status.Refused; batch.IsPermanent(c) {
-		p.Create = nil
-		p.Volumes = nil
-		p.Stop = nil
-		p.failRollout(c)
-
-		return
-	}
-
-	// HeldSince is set while a healthy canary waits to be promoted or aborted.
-	if !ro.HeldSince.IsZero() || isWaiting {
-		return // the canary has no deadline, and the waits for requests and for a metric have their own
-	}
-
-	// No rollout can make progress while the control plane is away, so a deadline that has passed then starts again.
-	// CatchUpLeft is positive shortly after such an outage, if it has ended after the last progress.
-	if p.now.Sub(ro.ProgressAt) >= p.update.Deadline.D()+p.healthyFor && p.state.CatchUpLeft(ro.ProgressAt) > 0 {
-		ro.ProgressAt = p.now
-	}
-
-	c, recheck := p.findStall()
-	p.requeue(recheck)
-
-	if c != nil {
-		p.Create = nil
-		p.Stop = nil
-		p.failRollout(c)
-	}
+	return s.rollout, a
 }
 
 // completeRollout ends a rollout whose pods are all healthy.
-func (p *planner) completeRollout() {
-	ro := p.rollout
+func completeRollout(s situation) (ro api.Rollout, c changes) {
+	ro = s.rollout
 	ro.Phase = api.RolloutComplete
 	ro.Upgraded = nil
 	ro.SuspectSince = time.Time{}
 	ro.Suspicions = 0
-	ro.EndedAt = p.now
+	ro.EndedAt = s.now
 	ro.HeldSince = time.Time{}
-	p.recordChecks()
-	p.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",
-		ro.Generation, p.desired, ro.Revision)
+	ro.Checks = withRequestCounts(ro, s.state.Requests)
+	c.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",
+		ro.Generation, s.desired, ro.Revision)
 
-	p.maintainPods()
+	return ro, c
 }
 
 // failRollout ends the rollout. It rolls back to the last healthy revision unless there is none, the
 // app pauses failed rollouts, or the API refuses the rollback.
-func (p *planner) failRollout(c *api.Cause) {
+func failRollout(p Plan, s situation, c *api.Cause) Plan {
 	// A pod that has borrowed the memory reservation of another may have been killed for that reason.
-	c = mentionLoan(c, p.pods.all)
+	c = mentionLoan(c, s.pods.all)
 
-	refusal := p.state.Refused[batch.RefOf(api.Apps, p.app)]
+	refusal := s.state.Refused[batch.RefOf(api.Apps, s.app)]
 	if refusal != nil {
 		withRefusal := *c
 		withRefusal.Message += "; the rollback is refused: " + refusal.Message
 		c = &withRefusal
 	}
 
-	ro := p.rollout
+	ro := &p.Status.Rollout
 	ro.Cause = c
-	ro.EndedAt = p.now
+	ro.EndedAt = s.now
 	ro.HeldSince = time.Time{}
 
 	healthy := p.Status.LastHealthy()
-	keepsSpec := healthy != nil && isDeclared(healthy, p.app, ro)
+	keepsSpec := healthy != nil && isDeclared(healthy, s.app, ro)
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
 	// Upgraded has the pods with data that have been ready with the change. They may have upgraded it, so that the
 	// previous version cannot read it (decision 103). Abort asks for the return all the same, unless the app is stateful.
-	declared := api.Deref(p.app.Spec.Update).OnFailure
-	isReturnRequested := c.Reason == api.ReasonAborted && p.app.Effective.Stateful == nil
+	declared := api.Deref(s.app.Spec.Update).OnFailure
+	isReturnRequested := c.Reason == api.ReasonAborted && s.app.Effective.Stateful == nil
 	pausesByDefault := declared == "" && len(ro.Upgraded) > 0 && !isReturnRequested
 
 	switch {
@@ -363,13 +325,15 @@ func (p *planner) failRollout(c *api.Cause) {
 		p.addWarning(api.ReasonRolledBack,
 			"generation %d failed and is rolled back to revision %s of generation %d: %s",
 			ro.Generation, healthy.Revision, healthy.Generation, c.Message)
-		p.startRollback(*healthy, keepsSpec)
+		p = startRollback(p, s, *healthy, keepsSpec)
 	}
+
+	return p
 }
 
 // startRollback starts a rollout of the last healthy revision. keepsSpec is true if the declared spec is
 // that of the healthy rollout, so that only configs, secrets or a restart have to be reverted.
-func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
+func startRollback(p Plan, s situation, healthy api.Rollout, keepsSpec bool) Plan {
 	st := &p.Status
 	failed := st.Rollout
 
@@ -381,8 +345,8 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 	rollback.Origin = nil
 
 	rollback.Phase = api.RolloutInProgress
-	rollback.StartedAt = p.now
-	rollback.ProgressAt = p.now
+	rollback.StartedAt = s.now
+	rollback.ProgressAt = s.now
 	rollback.EndedAt = time.Time{}
 	rollback.Healthy = 0
 	rollback.Wave = 0
@@ -392,17 +356,17 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 	rollback.Promoted = false
 	rollback.Checks = nil
 
-	template := p.target.template
+	template := s.target.template
 	if !keepsSpec {
 		rollback.Generation++ // the write of the restored spec creates it
 		p.Rollback = healthy.Spec
 		p.RollbackTo = healthy.Number
-		template = p.healthy.template
+		template = s.healthy.template
 	}
 
 	// restores has the configs and secrets that are reverted too. keepsChange is true if another one keeps its new
 	// version, because it has not caused the failure.
-	restores, keepsChange := p.findRestores(&failed, &healthy)
+	restores, keepsChange := findRestores(s, &failed, &healthy)
 	p.restores = restores
 
 	// The next plan supersedes the rollback if ContentsHash differs from that of the versions that are declared then.
@@ -411,7 +375,7 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 		rollback.ContentsHash = api.HashContents(healthy.Contents, st.Intent.Restart)
 	} else {
 		// Make it match, so that the restores do not count as a new change.
-		afterRestores := maps.Clone(p.state.ResolveContents(template).Contents)
+		afterRestores := maps.Clone(s.state.ResolveContents(template).Contents)
 		for _, r := range restores {
 			if afterRestores[r.of] == r.from {
 				afterRestores[r.of] = r.to
@@ -421,11 +385,13 @@ func (p *planner) startRollback(healthy api.Rollout, keepsSpec bool) {
 		rollback.ContentsHash = api.HashContents(afterRestores, st.Intent.Restart)
 	}
 
-	archiveRollout(st, p.now)
+	archiveRollout(st, s.now)
 	st.Rollout = rollback
 	st.ObservedGeneration = rollback.Generation
 	st.Failures = 0
 	st.FailedAt = time.Time{}
+
+	return p
 }
 
 // isDeclared reports whether an earlier rollout had the declared spec, and the same image digests and defaults.

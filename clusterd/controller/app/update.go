@@ -17,66 +17,105 @@ const (
 	unwantedNode api.Reason = "unwanted_node" // the app needs no pod on this node any more
 )
 
-// updatePods plans the next step towards the desired pods of the target revision, according to the
-// kind of the app and its update strategy.
-func (p *planner) updatePods() {
-	mode := p.chooseMode()
+// mode has the steps in which replicated, per-node and stateful apps differ. A plan takes at most one of them.
+type mode interface {
+	// updatePods plans the next step towards the desired pods of the target revision. At most parallel of them
+	// are not healthy at a time. It also returns the rollout, with the hold of a canary or an outage of members.
+	updatePods(parallel int) (api.Rollout, changes)
+	// stopUnneeded stops the pods of the target revision that need not wait for updatePods.
+	stopUnneeded() changes
+	// fillGaps keeps the app running with pods of a revision, while a rollout waits or after it has failed.
+	fillGaps(revision) changes
+}
 
-	isOther := func(pod *api.Pod) bool { return pod.Spec.Revision != p.target.name }
-	hasOthers := len(p.pods.outdated) > 0 || slices.ContainsFunc(p.pods.stopping, isOther)
-
-	if p.update.Strategy == api.StrategyRecreate && hasOthers {
-		if p.awaitsRequests && len(p.pods.current) == 0 {
-			return // the old pods have yet to be asked for their front pages
-		}
-
-		for _, pod := range p.pods.outdated {
-			p.stopPod(pod, oldRevision, "old revision")
-		}
-
-		mode.stopUnneeded()
-
-		return // new pods start when all others have ended
+func chooseMode(s situation) mode {
+	switch spec := s.app.Effective; {
+	case api.Deref(spec.PerNode):
+		return &perNode{s}
+	case spec.Stateful != nil:
+		return &stateful{s}
 	}
 
-	p.promoteCanary()
+	return &replicated{s}
+}
+
+// updatePods plans the next step towards the desired pods, according to the kind of the app and its update strategy.
+// It also returns the rollout, which may have moved on to the next wave, or have held or promoted its canary.
+func updatePods(s situation) (ro api.Rollout, c changes) {
+	if s.hasFailed() {
+		return s.rollout, chooseMode(s).fillGaps(chooseFallback(s))
+	}
+
+	isOther := func(pod *api.Pod) bool { return pod.Spec.Revision != s.target.name }
+	hasOthers := len(s.pods.outdated) > 0 || slices.ContainsFunc(s.pods.stopping, isOther)
+
+	if s.update.Strategy == api.StrategyRecreate && hasOthers {
+		if s.awaitsRequests && len(s.pods.current) == 0 {
+			return s.rollout, c // the old pods have yet to be asked for their front pages
+		}
+
+		for _, pod := range s.pods.outdated {
+			c.stopPod(pod, oldRevision, "old revision")
+		}
+
+		c.add(chooseMode(s).stopUnneeded())
+
+		return s.rollout, c // new pods start when all others have ended
+	}
+
+	s.rollout, c = promoteCanary(s) // first, so that this plan already goes on with the other pods
 
 	// While the new pods are suspected of failing requests, old pods keep running, so that a rollback is quick
 	// (decision 111). A canary may go on, because it replaces no pod.
-	if p.awaitsRequests && p.countCanary() == 0 {
-		mode.fillGaps(p.target)
-		return
-	}
-
-	if !p.hasWaves() {
-		mode.updatePods(p.maxParallel)
-		return
+	if s.awaitsRequests && s.countCanary() == 0 {
+		c.add(chooseMode(s).fillGaps(s.target))
+		return s.rollout, c
 	}
 
 	// A wave is a batch of new pods that must all be healthy before the next batch starts.
-	due := p.findWave(p.countHealthy(p.pods.current))
-	p.rollout.Waves = due.last
-	p.rollout.Wave = min(max(p.rollout.Wave, due.number), due.last) // a failed pod does not turn it back
-	mode.updatePods(due.missing)
+	parallel := s.maxParallel
+	if s.hasWaves() {
+		due := s.findWave(s.countHealthy(s.pods.current))
+		s.rollout.Waves = due.last
+		s.rollout.Wave = min(max(s.rollout.Wave, due.number), due.last) // a failed pod does not turn it back
+		parallel = due.missing
+	}
+
+	ro, next := chooseMode(s).updatePods(parallel)
+	c.add(next)
+
+	return ro, c
+}
+
+// chooseFallback returns the revision of new pods after a rollout has failed: the last healthy one if possible.
+func chooseFallback(s situation) revision {
+	if s.healthy.name == "" { // no earlier rollout has completed, so the first one tries again
+		return s.target
+	}
+
+	// The previous version may not be able to read upgraded data, unless it still runs with it. A stateful app
+	// decides that for each ordinal.
+	isUpgraded := len(s.rollout.Upgraded) > 0 && s.app.Effective.Stateful == nil
+	if isUpgraded && !slices.ContainsFunc(workload.Ready(s.pods.running()), s.isStable) {
+		return s.target
+	}
+
+	return s.healthy
 }
 
 // countFreeSlots returns how many pods may be created. All pods that use resources count against the
 // limit, and so do stopping ones.
-func (p *planner) countFreeSlots() int {
+func (s *situation) countFreeSlots() int {
 	// A canary runs in addition, even without a surge. It may wait for its promotion for days, so it must leave a slot
 	// for the replacements of evicted pods.
-	limit := p.desired + p.surge
-	if n := p.countCanary(); n > 0 && len(p.evictions) == 0 {
-		limit = p.desired + max(p.surge, n)
+	limit := s.desired + s.surge
+	if n := s.countCanary(); n > 0 && len(s.evictions) == 0 {
+		limit = s.desired + max(s.surge, n)
 	} else if n > 0 {
-		limit = p.desired + n + max(p.surge, 1)
+		limit = s.desired + n + max(s.surge, 1)
 	}
 
-	return max(0, limit-len(p.pods.current)-len(p.pods.outdated)-len(p.pods.stopping)-len(p.Create))
-}
-
-func (p *planner) stopPod(pod *api.Pod, reason api.Reason, message string) {
-	p.Stop = append(p.Stop, workload.Stop{Pod: pod, Reason: reason, Message: message})
+	return max(0, limit-len(s.pods.current)-len(s.pods.outdated)-len(s.pods.stopping))
 }
 
 // compareWorth orders the pods of a revision by what is lost when they stop: first pods without a

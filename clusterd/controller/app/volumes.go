@@ -15,43 +15,43 @@ import (
 // is kept when the app is deleted. It is protected, unless the app sets deletion_protection = false.
 
 // planVolumes plans to create the volumes that do not exist, and to enlarge those that are too small.
-func (p *stateful) planVolumes(sizes map[string]api.Memory) {
+func planVolumes(app *api.App, sizes map[string]api.Memory, s workload.State) (c changes) {
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
 		size := sizes[name]
-		existing := p.state.Volumes[name]
+		existing := s.Volumes[name]
 
 		isLargeEnough := existing != nil && existing.Spec.Size.Bytes() >= size.Bytes()
-		if p.isVolumePlanned[name] || isLargeEnough {
+		if isLargeEnough {
 			continue
 		}
 
-		if c := p.state.Refused[api.Volumes.Ref(p.app.Meta.Namespace, name)]; c != nil {
-			p.waitForRefused(c)
+		if refusal := s.Refused[api.Volumes.Ref(app.Meta.Namespace, name)]; refusal != nil {
+			c.waitForRefused(refusal)
 			continue
 		}
-
-		p.isVolumePlanned[name] = true
 
 		if existing == nil {
-			p.Volumes = append(p.Volumes, &api.Volume{
+			c.Volumes = append(c.Volumes, &api.Volume{
 				Meta: api.Meta{
 					Name:      name,
-					Namespace: p.app.Meta.Namespace,
-					Labels:    p.app.Meta.Labels,
-					Owner:     new(api.Apps.Ref(p.app.Meta.Namespace, p.app.Meta.Name)),
+					Namespace: app.Meta.Namespace,
+					Labels:    app.Meta.Labels,
+					Owner:     new(api.Apps.Ref(app.Meta.Namespace, app.Meta.Name)),
 				},
 				Spec: api.VolumeSpec{
 					Size:               size,
-					Driver:             chooseDriver(p.state.Volumes[name[:strings.LastIndex(name, "-")]+"-0"]),
-					DeletionProtection: chooseVolumeProtection(p.app),
+					Driver:             chooseDriver(s.Volumes[name[:strings.LastIndex(name, "-")]+"-0"]),
+					DeletionProtection: chooseVolumeProtection(app),
 				},
 			})
 		} else if !existing.Meta.IsDeleting() {
 			larger := *existing
 			larger.Spec.Size = size
-			p.Volumes = append(p.Volumes, &larger)
+			c.Volumes = append(c.Volumes, &larger)
 		}
 	}
+
+	return c
 }
 
 // chooseDriver returns the driver for the volume of a new ordinal: that of the first one, which may be nil.
@@ -127,28 +127,30 @@ func isVolumeOfOrdinal(app *api.App, name string) bool {
 
 // growVolumes enlarges the volumes of ordinals that have a pod. It leaves out missing volumes, which are only created
 // together with a pod.
-func (p *stateful) growVolumes() {
-	if len(p.state.Volumes) == 0 {
-		return // saves a copy of the template for each ordinal
+func (m *stateful) growVolumes() (c changes) {
+	if len(m.state.Volumes) == 0 {
+		return c // saves a copy of the template for each ordinal
 	}
 
-	for n := range p.desired {
-		if p.pods.byOrdinal[n] != nil {
-			_, sizes := p.target.template.WithOrdinalVolumes(n)
-			maps.DeleteFunc(sizes, func(name string, _ api.Memory) bool { return p.state.Volumes[name] == nil })
-			p.planVolumes(sizes)
+	for n := range m.desired {
+		if m.pods.byOrdinal[n] != nil {
+			_, sizes := m.target.template.WithOrdinalVolumes(n)
+			maps.DeleteFunc(sizes, func(name string, _ api.Memory) bool { return m.state.Volumes[name] == nil })
+			c.add(planVolumes(m.app, sizes, m.state))
 		}
 	}
+
+	return c
 }
 
 // findRefusal returns why the API refuses the pod of an ordinal, or a volume that the pod needs and
 // that does not exist. It returns nil if the pod can be created.
-func (p *stateful) findRefusal(pod string, sizes map[string]api.Memory) *api.Cause {
+func (m *stateful) findRefusal(pod string, sizes map[string]api.Memory) *api.Cause {
 	for _, name := range slices.Sorted(maps.Keys(sizes)) {
-		if c := p.state.Refused[api.Volumes.Ref(p.app.Meta.Namespace, name)]; c != nil && p.state.Volumes[name] == nil {
+		if c := m.state.Refused[api.Volumes.Ref(m.app.Meta.Namespace, name)]; c != nil && m.state.Volumes[name] == nil {
 			return c
 		}
 	}
 
-	return p.state.Refused[api.Pods.Ref(p.app.Meta.Namespace, pod)]
+	return m.state.Refused[api.Pods.Ref(m.app.Meta.Namespace, pod)]
 }

@@ -11,13 +11,11 @@ import (
 
 // hasWaves reports whether the rollout replaces pods in waves now. A rollback has none, so that one pod that is not
 // ready does not keep the failed revision running.
-func (p *planner) hasWaves() bool {
-	ro := p.rollout
+func (s *situation) hasWaves() bool {
+	replacesPods := !s.isResize && (len(s.pods.outdated) > 0 || s.rollout.Wave > 0)
+	isRolling := s.usesWaves && s.countCanary() == 0
 
-	replacesPods := !p.isResize && (len(p.pods.outdated) > 0 || ro.Wave > 0)
-	isRolling := p.usesWaves && p.countCanary() == 0
-
-	return ro.Phase == api.RolloutInProgress && replacesPods && isRolling
+	return s.rollout.Phase == api.RolloutInProgress && replacesPods && isRolling
 }
 
 // wave is the wave of a rollout that is due.
