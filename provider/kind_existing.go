@@ -382,7 +382,8 @@ func describeLastWrite(m *api.Meta) string {
 func describeImport[O api.Any](k *api.Kind[O], m *api.Meta) string {
 	alternative := "choose another name"
 	if k.OnlyName != "" {
-		alternative = "move these settings to the resource that manages it: a cluster has only one " + strings.ToLower(k.Name)
+		alternative = "move these settings to the resource that manages it: a cluster has only one " +
+			strings.ToLower(k.Name)
 	}
 
 	return fmt.Sprintf(`To manage the object of another configuration or user with this resource, import it:

@@ -271,6 +271,7 @@ resource "clusterd_app" "literal" {
   image    = "nginx:1"
   replicas = 0
   sidecars = local.literal
+  init     = [{ name = "i", env = { A = var.secret } }]
   files    = { "/a" = { content = var.secret } }
   stop     = { pre_stop = [var.secret] }
 }
@@ -329,6 +330,7 @@ func testValuesAfterDrift(t *testing.T, c *cluster) {
 			sidecar.Env["B"] = "text"
 			sidecar.Args = append(sidecar.Args, "-v")
 			a.Spec.Sidecars = map[string]api.Container{"s": sidecar, "t": {Image: "nginx:1", CPU: "10m"}}
+			a.Spec.Init = append(a.Spec.Init, api.Init{Name: "added"})
 			a.Spec.Files["/b"] = api.File{Content: "b", Mode: "0400"}
 			a.Spec.Stop.Signal = "SIGINT"
 		})

@@ -308,17 +308,35 @@ func TestSecretOfThePlatformOpensOnlyTheRepositoriesOfTheNamespace(t *testing.T)
 			granted.To + "/default/bank/db":           409,
 			"s3:https://evil.test/backups/default/db": 409,
 		} {
-			put(t, s, backedUpPath,
-				`{"spec":{"size":"1Gi","from":{"secret":{"namespace":"platform","name":"backup"},"repository":"`+repository+`"}}}`, 200)
+			put(
+				t,
+				s,
+				backedUpPath,
+				`{"spec":{"size":"1Gi","from":{"secret":{"namespace":"platform","name":"backup"},"repository":"`+repository+`"}}}`,
+				200,
+			)
 			wantResponse(t, s, agent, "GET", path+"?for=restore", "", code, "")
 		}
 
-		put(t, s, backedUpPath, `{"spec":{"size":"1Gi","backup":{"secret":{"namespace":"platform","name":"db"},"to":"`+granted.To+`"}}}`, 200)
+		put(
+			t,
+			s,
+			backedUpPath,
+			`{"spec":{"size":"1Gi","backup":{"secret":{"namespace":"platform","name":"db"},"to":"`+granted.To+`"}}}`,
+			200,
+		)
 		wantResponse(t, s, agent, "GET", path, "", 409, "may not use secret")
 
-		wantResponse(t, s, system, "PUT", "/v1/namespaces/default-pr",
+		wantResponse(
+			t,
+			s,
+			system,
+			"PUT",
+			"/v1/namespaces/default-pr",
 			`{"spec":{"preview_of":"default","backup":{"secret":{"namespace":"platform","name":"backup"},"to":"s3:https://evil.test/b"}}}`,
-			422, "in the preview itself")
+			422,
+			"in the preview itself",
+		)
 	})
 }
 

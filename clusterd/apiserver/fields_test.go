@@ -60,11 +60,13 @@ var fieldClasses = map[string]fieldClass{
 	"Check.http tcp exec grpc grpc_service port":  harmless("checks reach only the pod itself"),
 	"Health.https headers":                        bounded("at most 16 headers, to the pod itself"),
 	"Check.https headers":                         bounded("at most 16 headers, to the pod itself"),
-	"Health.from_image":                           bounded("the node limits the size and the interval of the image's check"),
-	"Health.interval":                             bounded("at least 100ms"),
-	"Check.interval":                              bounded("at least 100ms"),
-	"Health.timeout grace_period threshold":       harmless("it decides only about the pod's own health"),
-	"Check.timeout threshold":                     harmless("it decides only about the pod's own health"),
+	"Health.from_image": bounded(
+		"the node limits the size and the interval of the image's check",
+	),
+	"Health.interval":                       bounded("at least 100ms"),
+	"Check.interval":                        bounded("at least 100ms"),
+	"Health.timeout grace_period threshold": harmless("it decides only about the pod's own health"),
+	"Check.timeout threshold":               harmless("it decides only about the pod's own health"),
 
 	"Container.name": harmless("it names an init container within its pod"),
 
@@ -127,8 +129,12 @@ var fieldClasses = map[string]fieldClass{
 	"AppSpec.deletion_protection": harmless("it keeps only the team's own object"),
 	"Scale.max":                   charged(api.QuotaReplicas, "app", `"scale": {"max": 5, "cpu_percent": 50}`),
 	"Scale.min cpu_percent memory_percent requests idle down_window up_window": bounded("scale.max is charged"),
-	"ScaleMetric.app name labels per_pod":                                      bounded("a node limits the scrapes of each namespace"),
-	"Stateful.on_isolation order":                                              harmless("it decides only about the team's own pods"),
+	"ScaleMetric.app name labels per_pod": bounded(
+		"a node limits the scrapes of each namespace",
+	),
+	"Stateful.on_isolation order": harmless(
+		"it decides only about the team's own pods",
+	),
 
 	"Update.surge":  charged(api.QuotaReplicas, "app", `"update": {"surge": 5}`),
 	"Update.canary": charged(api.QuotaReplicas, "app", `"replicas": 3, "update": {"canary": 3}`),

@@ -134,7 +134,10 @@ func TestRestoreHoldsEmptyVolumeWithBackups(t *testing.T) {
 
 		_, err = client.Of(s.client, api.Volumes).Put(s.ctx, &api.Volume{
 			Meta: api.Meta{Namespace: s.ns, Name: "late"},
-			Spec: api.VolumeSpec{Size: "1Gi", Backup: &api.Backup{To: "s3:https://s3.example.com/b", Secret: api.SecretRef{Name: "backup"}}},
+			Spec: api.VolumeSpec{
+				Size:   "1Gi",
+				Backup: &api.Backup{To: "s3:https://s3.example.com/b", Secret: api.SecretRef{Name: "backup"}},
+			},
 		})
 		s.check(err)
 

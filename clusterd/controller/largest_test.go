@@ -117,11 +117,13 @@ var fillers = map[string]filler{
 	"NetworkSpec.DNS.*":          {entry: `"192.0.2.1:^"`},
 	"NodePortSettings.Allow":     {entry: `"^"`},
 	"NodePortSettings.Addresses": {entry: `"192.0.~.0/24"`},
-	"ACME.DNS":                   {entry: `"a#.test":{"provider":"cloudflare","secret":{"namespace":"default","name":"s0"}}`},
-	"ACME.Resolvers":             {entry: `"192.0.2.1:^"`},
-	"ACMEZone.NameServers":       {entry: `"a#.test"`},
-	"Edge.TrustedProxies":        {entry: addresses},
-	"NodeSpec.Taints":            {entry: `"a#":"b:no_schedule"`},
+	"ACME.DNS": {
+		entry: `"a#.test":{"provider":"cloudflare","secret":{"namespace":"default","name":"s0"}}`,
+	},
+	"ACME.Resolvers":       {entry: `"192.0.2.1:^"`},
+	"ACMEZone.NameServers": {entry: `"a#.test"`},
+	"Edge.TrustedProxies":  {entry: addresses},
+	"NodeSpec.Taints":      {entry: `"a#":"b:no_schedule"`},
 
 	"RoleSpec.Rules":       {entry: `"a#":{"namespaces":["a"],"kinds":["apps"],"verbs":["read"]}`},
 	"Rule.Kinds":           {entry: `"apps"`},
@@ -174,7 +176,11 @@ func listCollections(t reflect.Type, at collection) (all []collection) {
 		}
 	case reflect.Slice:
 		at.filler = cmp.Or(fillers[at.field], filler{entry: anyList})
-		below := collection{field: at.field + ".*", path: slices.Concat(at.path, []string{firstEntry}), parents: at.fill(1)}
+		below := collection{
+			field:   at.field + ".*",
+			path:    slices.Concat(at.path, []string{firstEntry}),
+			parents: at.fill(1),
+		}
 		all = append(listCollections(t.Elem(), below), at)
 	case reflect.Map:
 		at.filler = cmp.Or(fillers[at.field], filler{entry: anyMap})

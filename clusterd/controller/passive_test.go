@@ -46,8 +46,11 @@ func TestControllersOfAPassiveClusterWait(t *testing.T) {
 
 		// An active cluster gives up this record without a request to its provider.
 		s.check(s.server.Vault(0).WriteDNSRecord(s.ctx, routecert.DNSRecord{
-			Name:      "_acme-challenge.shop.example.com",
-			Zone:      api.ACMEZone{Provider: api.DNSProviderCloudflare, Secret: api.SecretRef{Namespace: "default", Name: "gone"}},
+			Name: "_acme-challenge.shop.example.com",
+			Zone: api.ACMEZone{
+				Provider: api.DNSProviderCloudflare,
+				Secret:   api.SecretRef{Namespace: "default", Name: "gone"},
+			},
 			CreatedAt: api.Now().Add(-7 * 24 * time.Hour),
 		}))
 

@@ -22,8 +22,11 @@ func TestLeaderCleansUpDNSRecords(t *testing.T) {
 		}
 
 		err := vault.WriteDNSRecord(tc.ctx, routecert.DNSRecord{
-			Name:      "_acme-challenge.shop.test",
-			Zone:      api.ACMEZone{Provider: api.DNSProviderCloudflare, Secret: api.SecretRef{Namespace: "default", Name: "gone"}},
+			Name: "_acme-challenge.shop.test",
+			Zone: api.ACMEZone{
+				Provider: api.DNSProviderCloudflare,
+				Secret:   api.SecretRef{Namespace: "default", Name: "gone"},
+			},
 			CreatedAt: api.Now().Add(-7 * 24 * time.Hour),
 		})
 		if err != nil {

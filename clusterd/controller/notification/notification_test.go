@@ -114,7 +114,10 @@ func TestNamespaces(t *testing.T) {
 
 func TestInvalidNamespaces(t *testing.T) {
 	for _, namespaces := range [][]string{{}, {""}, {"*"}, {"shop*"}} {
-		spec := api.NotificationSpec{URL: api.SecretURL{Secret: api.SecretRef{Namespace: "hooks", Name: "chat"}}, Namespaces: namespaces}
+		spec := api.NotificationSpec{
+			URL:        api.SecretURL{Secret: api.SecretRef{Namespace: "hooks", Name: "chat"}},
+			Namespaces: namespaces,
+		}
 		if spec.Validate() == nil {
 			t.Errorf("namespaces %q: got no error, want one", namespaces)
 		}

@@ -17,7 +17,11 @@ import (
 
 // newZone returns the settings of a zone at the primary name server.
 func (c *testCluster) newZone() api.ACMEZone {
-	return api.ACMEZone{Provider: api.DNSProviderRFC2136, Secret: api.SecretRef{Namespace: "default", Name: "dns"}, Server: c.primary.Address}
+	return api.ACMEZone{
+		Provider: api.DNSProviderRFC2136,
+		Secret:   api.SecretRef{Namespace: "default", Name: "dns"},
+		Server:   c.primary.Address,
+	}
 }
 
 // putKey stores the TSIG key of newZone.

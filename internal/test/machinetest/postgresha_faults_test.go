@@ -79,7 +79,11 @@ func mustSurviveFaults(t *testing.T, kinds []haFault) {
 	s3 := s3test.StartTLSAt(t, findOwnAddress(t, machines.serverAddress(t, "s1")))
 	machines.storeBackupSecret(t, s3, s3test.Secret("right"))
 
-	c := startHACluster(t, machines, fmt.Sprintf(`backup = { to = %q, secret = { name = "backup" } }`, s3.Location("prod")))
+	c := startHACluster(
+		t,
+		machines,
+		fmt.Sprintf(`backup = { to = %q, secret = { name = "backup" } }`, s3.Location("prod")),
+	)
 	c.random = random
 	c.s3 = s3
 	c.s3KeyID = s3test.AccessKeyID

@@ -501,7 +501,10 @@ func (r *haRecoveryTest) testGap(t *testing.T) {
 	past := haDatabase{r.db.c, "past"}
 	format := func(at string) string {
 		repository := r.s3.Location("postgres/default/db")
-		return past.format(fmt.Sprintf(`from = { repository = %q, secret = { name = "backup" }, at = %q }`, repository, at))
+
+		return past.format(
+			fmt.Sprintf(`from = { repository = %q, secret = { name = "backup" }, at = %q }`, repository, at),
+		)
 	}
 
 	m := past.c.terraform(t, format("latest"))

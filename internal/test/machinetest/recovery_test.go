@@ -147,8 +147,11 @@ func (c *cluster) deployShop(t *testing.T, s *guidetest.Session, s3 *s3test.Serv
 
 	override := "# backups_override.tf\n"
 	for _, volume := range []string{"db", "backups"} {
-		override += fmt.Sprintf("resource \"clusterd_volume\" %q {\n  backup = { to = %q, secret = \"backup\" }\n}\n",
-			volume, s3.Location("volumes"))
+		override += fmt.Sprintf(
+			"resource \"clusterd_volume\" %q {\n  backup = { to = %q, secret = { name = \"backup\" } }\n}\n",
+			volume,
+			s3.Location("volumes"),
+		)
 	}
 
 	s.Follow(t, append(blocks,
@@ -245,7 +248,10 @@ func TestPostgresModuleBackups(t *testing.T) {
 			name, testkit.Path("examples/modules/postgres"), attribute)
 	}
 
-	original := formatModule("db", fmt.Sprintf(`backup = { to = %q, secret = { name = "backup" } }`, s3.Location("volumes")))
+	original := formatModule(
+		"db",
+		fmt.Sprintf(`backup = { to = %q, secret = { name = "backup" } }`, s3.Location("volumes")),
+	)
 	m := c.terraform(t, original)
 	m.apply(t)
 

@@ -82,7 +82,10 @@ func listAPI(t *testing.T, part string, isInternal bool, fields []input) Names {
 	var properties, required []string
 
 	for _, f := range fields {
-		properties = append(properties, fmt.Sprintf(`%q: {"type": %q}`, f.name, choose(f.isNumber, "integer", "string")))
+		properties = append(
+			properties,
+			fmt.Sprintf(`%q: {"type": %q}`, f.name, choose(f.isNumber, "integer", "string")),
+		)
 
 		if f.isRequired {
 			required = append(required, `"`+f.name+`"`)

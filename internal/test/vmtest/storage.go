@@ -118,7 +118,10 @@ trap exit TERM; while :; do n=$((n + 1)); echo $n >>lines; sleep 1; done`)
 	err := errors.Join(
 		put(s, api.Namespaces, namespace),
 		put(s, api.Secrets, secret),
-		s.putCounterVolume("s1", &api.Backup{To: "/srv/backups", Secret: api.SecretRef{Name: "backup"}, Schedule: "@yearly"}),
+		s.putCounterVolume(
+			"s1",
+			&api.Backup{To: "/srv/backups", Secret: api.SecretRef{Name: "backup"}, Schedule: "@yearly"},
+		),
 		s.putApp("storage", "counter", api.AppSpec{PodTemplate: api.PodTemplate{Container: counter}}),
 	)
 	if err != nil {

@@ -27,7 +27,7 @@ func AssumeUnchanged(planned, prior tftypes.Value) tftypes.Value {
 
 	var parts, priorParts map[string]tftypes.Value
 
-	// As fails unless the value is a map or an object. Anything else, such as a list of strings, is replaced as a whole.
+	// As fails unless the value is a map or an object. Anything else is replaced as a whole.
 	if !planned.IsKnown() || planned.As(&parts) != nil {
 		// The result must have the planned type. That of a dynamic attribute follows its value, so it may have changed.
 		if !IsSet(prior) || !prior.Type().Equal(planned.Type()) {
