@@ -5,10 +5,11 @@ locals {
   repository   = local.has_backup ? "${local.repositories}/${var.name}" : null
 
   backup_env     = local.has_backup ? { REPOSITORY = local.repository } : {}
+  backup_secret  = try(var.backup.secret.name, var.backup.secret, null) # it has no other namespace, so the name is enough
   backup_secrets = local.has_backup ? { PGBACKREST_STANZA = clusterd_secret.members.refs["stanza"] } : {}
-  backup_mounts  = local.has_backup ? { "/run/secrets/backup" = { secret = var.backup.secret.name } } : {}
+  backup_mounts  = local.has_backup ? { "/run/secrets/backup" = { secret = local.backup_secret } } : {}
 
-  from_mounts = var.from == null ? {} : { "/run/secrets/from" = { secret = try(var.from.secret.name, var.backup.secret.name) } }
+  from_mounts = var.from == null ? {} : { "/run/secrets/from" = { secret = try(var.from.secret.name, var.from.secret, local.backup_secret) } }
   from_env = var.from == null ? {} : {
     FROM_REPOSITORY = try(trimsuffix(var.from.repository, "/"), "${local.repositories}/${var.from.backup_of}")
     FROM_TIME       = try(coalesce(var.from.at), "latest")

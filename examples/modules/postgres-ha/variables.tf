@@ -130,8 +130,8 @@ variable "backup" {
     error_message = "backup.accept_gaps_until must be a time such as 2027-01-31T12:00:00Z."
   }
   validation {
-    condition     = !can(var.backup.secret) || try(join(" ", keys(var.backup.secret)), "") == "name"
-    error_message = "backup.secret must be { name = NAME }, a secret of the database's own namespace, because its pods read the key. Use a key of this team that is limited to <backup.to>/<namespace>/."
+    condition     = !can(var.backup.secret) || try(join(" ", keys(var.backup.secret)) == "name", !strcontains(var.backup.secret, "/"), false)
+    error_message = "backup.secret must be { name = NAME } or only the name, a secret of the database's own namespace, because its pods read the key. Use a key of this team that is limited to <backup.to>/<namespace>/."
   }
 }
 
@@ -154,8 +154,8 @@ variable "from" {
     error_message = "from.repository must look like s3:https://HOST/BUCKET/PREFIX/NAMESPACE/NAME."
   }
   validation {
-    condition     = !can(var.from.secret) || try(join(" ", keys(var.from.secret)), "") == "name"
-    error_message = "from.secret must be { name = NAME }, a secret of the database's own namespace, because its pods read the key."
+    condition     = !can(var.from.secret) || try(join(" ", keys(var.from.secret)) == "name", !strcontains(var.from.secret, "/"), false)
+    error_message = "from.secret must be { name = NAME } or only the name, a secret of the database's own namespace, because its pods read the key."
   }
   validation {
     condition     = try(var.from.at, "latest") == "latest" || can(timeadd(var.from.at, "0s"))

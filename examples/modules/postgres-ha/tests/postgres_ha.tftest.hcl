@@ -30,7 +30,7 @@ run "opens_only_postgres_and_metrics_to_clients" {
 run "restores_beside_the_original" {
   command = plan
   variables {
-    backup = { to = "s3:https://s3.example.com/backups/", secret = { name = "backup" }, schedule = "@daily" }
+    backup = { to = "s3:https://s3.example.com/backups/", secret = "backup", schedule = "@daily" }
     from   = { backup_of = "original", at = "2027-01-31T12:00:00Z" }
 
     placement = { spread = "rack" }
