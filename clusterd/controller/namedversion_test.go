@@ -354,3 +354,60 @@ func TestJobKeepsOneVersionWithItsKey(t *testing.T) {
 		}
 	})
 }
+
+func TestAFailedReleaseIgnoresOtherKeys(t *testing.T) {
+	const uses = `"secrets":{"A":"api/a"}`
+
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		tc.writeKeys(map[string]string{"a": "1", "b": "1"})
+		tc.rollOut("paused", `{"image":"good:1",`+uses+`}`, time.Minute)
+
+		paused := tc.rollOut("paused", `{"image":"bad:1","update":{"on_failure":"pause"},`+uses+`}`, 10*time.Minute)
+		tc.requirePhase(paused, api.RolloutPaused)
+		tc.writeKeys(map[string]string{"a": "1", "b": "2"})
+
+		if got := tc.getApp("paused").Status.Rollout; got.Number != 2 || got.Phase != api.RolloutPaused {
+			tc.t.Errorf("got rollout %d in the phase %s, want that 2 stays paused", got.Number, got.Phase)
+		}
+	})
+}
+
+func TestAFailureRestoresOnlyForAChangedKey(t *testing.T) {
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		declared := func() string {
+			secret, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "api")
+			if err != nil {
+				tc.t.Fatal(err)
+			}
+
+			return secret.Spec.Hash
+		}
+
+		broken := tc.writeSecret(map[string]string{"a": "broken", "b": "2", "c": "1"})
+		tc.badVersions.Store(broken, true)
+
+		refs := tc.writeKeys(map[string]string{"a": "1", "b": "1", "c": "1"})
+		tc.runJob("setup", fmt.Sprintf(`{"image":"good:1","secrets":{"C":%q}}`, refs["c"]), time.Minute)
+		tc.rollOut("web", `{"image":"good:1","secrets":{"A":"api/a"}}`, time.Minute)
+		tc.rollOut("other", `{"image":"good:1","secrets":{"B":"api/b"}}`, time.Minute)
+
+		// Somebody changes another key while a bad image rolls out.
+		tc.applyApp("web", `{"image":"bad:1","secrets":{"A":"api/a"}}`)
+		time.Sleep(time.Millisecond)
+
+		good := tc.writeSecret(map[string]string{"a": "1", "b": "2", "c": "1"})
+		time.Sleep(15 * time.Minute)
+
+		if st := tc.getApp("web").Status; !st.HasRolledBack() || declared() != good {
+			tc.t.Fatalf("got version %s and the rollout %+v, want %s and a rollback", declared(), st.Rollout, good)
+		}
+
+		// The other app keeps running, and the job has installed its key. Neither says anything about the broken one.
+		tc.writeSecret(map[string]string{"a": "broken", "b": "2", "c": "1"})
+		time.Sleep(15 * time.Minute)
+
+		if got := declared(); got != good {
+			tc.t.Errorf("got version %s, want %s, which differs only in the broken key", got, good)
+		}
+	})
+}

@@ -130,7 +130,7 @@ func (c commands) followSecret(ctx context.Context, cl *client.Client, written *
 		case app.Effective.UsedContents()[of]:
 			fmt.Fprintf(
 				c.Out,
-				"%s: names a version of the secret, and gets the new one with the next terraform apply\n",
+				"%s: names versions of keys, and gets their new values with the next terraform apply\n",
 				app.Ref(),
 			)
 		case len(app.Effective.FollowedUses(of)) > 0 && !app.Meta.IsDeleting():

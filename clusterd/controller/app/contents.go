@@ -57,14 +57,14 @@ func findRestores(s situation, failed, healthy *api.Rollout) (restores []content
 		from := failed.Contents[of]
 		to := healthy.Contents[of]
 
-		// A restore needs a different version to return to. The failed version must also still be the declared one, and
-		// the pods must follow that instead of naming a version.
-		if to == "" || to == from || declared.Followed[of] != from {
+		// A restore needs other values to return to. The failed version must also still be the declared one, and the pods
+		// must follow that instead of naming a version.
+		if to == "" || !s.state.UsesChangedKey(s.target.template, of, from, to) || declared.Followed[of] != from {
 			continue
 		}
 
 		// A restore would also roll back the other users, for which the version works.
-		isHealthyElsewhere := s.state.IsHealthyElsewhere != nil && s.state.IsHealthyElsewhere(of, from)
+		isHealthyElsewhere := s.state.IsHealthyElsewhere != nil && s.state.IsHealthyElsewhere(of, from, to)
 		if isHealthyElsewhere || !canCauseFailure(s.target, of, failed.Cause) {
 			keepsChange = true
 			continue

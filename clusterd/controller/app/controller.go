@@ -160,8 +160,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 
 	state := workload.NewState(r, pods, api.Now())
 	state.Resolve = contents.Resolve
-	state.IsHealthyElsewhere = func(content, version string) bool {
-		return isHealthyElsewhere(snap, app, content, version)
+	state.IsHealthyElsewhere = func(content, version, earlier string) bool {
+		return isHealthyElsewhere(snap, app, content, version, earlier)
 	}
 	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
@@ -232,12 +232,17 @@ func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Ti
 	return freedAt
 }
 
-// isHealthyElsewhere reports whether another app has completed a rollout with a version of a config or
-// secret, and has made none since, or a job has run with it.
-func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, content, version string) bool {
+// isHealthyElsewhere reports whether another app has completed a rollout with a version of a config or secret, and has
+// made none since, or a job has run with it. Only keys count that have another value in the earlier version.
+func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, content, version, earlier string) bool {
+	contents := workload.NewContentSource(snap, app.Meta.Namespace)
+	isChanged := func(u api.ContentUse) bool { return contents.HasChanged(u, version, earlier) }
+
 	// A released version counts as healthy: the database has its password, so a restore would lock all clients out.
 	secret, isSecret := snap.Find(api.ContentRef(app.Meta.Namespace, content)).(*api.Secret)
-	isReleased := func(r api.ReleasedKey) bool { return r.Version == version }
+	isReleased := func(r api.ReleasedKey) bool {
+		return r.Version == version && isChanged(api.ContentUse{Of: content, Key: r.Key})
+	}
 
 	if isSecret && slices.ContainsFunc(secret.Status.Released, isReleased) {
 		return true
@@ -249,7 +254,7 @@ func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, content, version
 
 			// A rollout without pods completes with any version, so it proves nothing.
 			return other.Meta.Name != app.Meta.Name && healthy != nil && healthy.Healthy > 0 &&
-				healthy.Contents[content] == version
+				healthy.Contents[content] == version && slices.ContainsFunc(other.Effective.UsesOf(content), isChanged)
 		})
 }
 

@@ -31,7 +31,7 @@ const maxHistory = 10
 
 // chooseRollout returns the status of an app with the rollout that is due, and an event only if that is a new one.
 //
-// A rollout starts if the generation, the versions of its configs and secrets, or the requested restart have changed.
+// A rollout starts if the generation, a key that it uses, or the requested restart have changed.
 // It supersedes one that is still in progress. A change is rolled out only once, no matter how its rollout ends.
 func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStatus, started []api.Event) {
 	st = app.Status
@@ -62,19 +62,22 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 		return st, nil
 	}
 
-	archiveRollout(&st, s.Now)
+	// A change of other keys keeps the revision, and must not resume a failed rollout or fill the history. The rollout
+	// records the version, which a later rollback must restore: an older one would also take back that change.
+	revision := spec.Revision(s.ListUsedKeys(spec.PodTemplate, resolved.Contents), restart)
+	if previous.Generation == generation && previous.Revision == revision {
+		st.Rollout.Contents = resolved.Contents
+		st.Rollout.ContentsHash = contentsHash
 
-	// A change of other keys keeps the revision, and so the pods. Its rollout only records the version, which a later
-	// rollback must restore: an older one would also take back that change.
-	usedKeys := resolved.Contents
-	if s.ListUsedKeys != nil {
-		usedKeys = s.ListUsedKeys(spec.PodTemplate, resolved.Contents)
+		return st, nil
 	}
+
+	archiveRollout(&st, s.Now)
 
 	st.Rollout = api.Rollout{
 		Number:       previous.Number + 1,
 		Generation:   generation,
-		Revision:     spec.Revision(usedKeys, restart),
+		Revision:     revision,
 		Phase:        api.RolloutInProgress,
 		Image:        app.Spec.Image,
 		Images:       api.DigestsOf(app.Spec.PodTemplate, spec.PodTemplate),
@@ -364,6 +367,16 @@ func startRollback(p Plan, s situation, healthy api.Rollout, keepsSpec bool) Pla
 		template = s.healthy.template
 	}
 
+	// As in chooseRollout, the versions follow a change of keys that the pods do not use.
+	declared := s.state.ResolveContents(template)
+	rollback.Contents = maps.Clone(healthy.Contents)
+
+	for of, version := range declared.Followed {
+		if earlier := healthy.Contents[of]; earlier != "" && !s.state.UsesChangedKey(template, of, version, earlier) {
+			rollback.Contents[of] = version
+		}
+	}
+
 	// restores has the configs and secrets that are reverted too. keepsChange is true if another one keeps its new
 	// version, because it has not caused the failure.
 	restores, keepsChange := findRestores(s, &failed, &healthy)
@@ -372,10 +385,10 @@ func startRollback(p Plan, s situation, healthy api.Rollout, keepsSpec bool) Pla
 	// The next plan supersedes the rollback if ContentsHash differs from that of the versions that are declared then.
 	if keepsChange && !keepsSpec {
 		// Let it differ, so that the kept versions are rolled out with the healthy spec.
-		rollback.ContentsHash = api.HashContents(healthy.Contents, st.Intent.Restart)
+		rollback.ContentsHash = api.HashContents(rollback.Contents, st.Intent.Restart)
 	} else {
 		// Make it match, so that the restores do not count as a new change.
-		afterRestores := maps.Clone(s.state.ResolveContents(template).Contents)
+		afterRestores := maps.Clone(declared.Contents)
 		for _, r := range restores {
 			if afterRestores[r.of] == r.from {
 				afterRestores[r.of] = r.to

@@ -6,6 +6,7 @@
 package workload
 
 import (
+	"maps"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
@@ -23,11 +24,11 @@ type State struct {
 	// Resolve returns the versions of the configs and secrets that pods with a template use. If
 	// it is nil, there are none.
 	Resolve func(api.PodTemplate) api.ResolvedContents
-	// ListUsedKeys is that of api.ContentSource. If it is nil, keys have no versions of their own.
-	ListUsedKeys func(t api.PodTemplate, contents map[string]string) map[string]string
-	// IsHealthyElsewhere reports whether another app or a job runs with a version of a config or secret. If
-	// it is nil, there is none.
-	IsHealthyElsewhere func(of, version string) bool
+	// FindUsedKeys is ListUsedKeys of api.ContentSource. If it is nil, keys have no versions of their own.
+	FindUsedKeys func(t api.PodTemplate, contents map[string]string) map[string]string
+	// IsHealthyElsewhere reports whether another app or a job runs with a version of a config or secret, and so with a
+	// value that the earlier version lacks. If it is nil, there is none.
+	IsHealthyElsewhere func(of, version, earlier string) bool
 	// ListServed returns the pods on a node that belong to no per_node app. If it is nil, there are none.
 	ListServed func(node string) []*api.Pod
 	// HasAttachment reports whether a node may have a volume of a driver. If it is nil, none has.
@@ -156,7 +157,7 @@ func ReadState(snap *reconcile.Snapshot, namespace string, pods []*api.Pod, now 
 		Volumes:      volumes,
 		Policy:       ReadPolicy(snap, namespace),
 		Resolve:      contents.Resolve,
-		ListUsedKeys: contents.ListUsedKeys,
+		FindUsedKeys: contents.ListUsedKeys,
 		Refused:      batch.Refusals{},
 		Now:          now,
 
@@ -192,4 +193,21 @@ func Earlier(a, b time.Duration) time.Duration {
 // IsCapable reports whether a node has the capabilities and the devices for a pod, even if other pods use those now.
 func IsCapable(n *api.Node, needs []api.NodeCapability, devices api.Devices) bool {
 	return !n.Status.Lacks.HasAny(needs) && n.Status.Devices.FindShortage(devices) == ""
+}
+
+// ListUsedKeys returns the versions of the keys that a template uses, from the versions of its configs and secrets.
+func (s State) ListUsedKeys(t api.PodTemplate, contents map[string]string) map[string]string {
+	if s.FindUsedKeys == nil {
+		return contents
+	}
+
+	return s.FindUsedKeys(t, contents)
+}
+
+// UsesChangedKey reports whether pods of a template get other values from two versions of a config or secret.
+func (s State) UsesChangedKey(t api.PodTemplate, of, version, other string) bool {
+	return !maps.Equal(
+		s.ListUsedKeys(t, map[string]string{of: version}),
+		s.ListUsedKeys(t, map[string]string{of: other}),
+	)
 }
