@@ -118,7 +118,7 @@ func TestNewerMachines(t *testing.T) {
 				"PUT",
 				"/v1/nodes/{name}/volumes",
 				"/v1/nodes/w1/volumes",
-				addUnknownFields(t, `{"status":{"volumes":{"unknown":[{"id":"a"}]}}}`),
+				addUnknownFields(t, `{"status":{"volumes":{"orphaned":[{"id":"a"}]}}}`),
 				200,
 				422,
 			},
@@ -288,13 +288,20 @@ func TestAFieldNeedsAllServers(t *testing.T) {
 func TestAWriteKeepsTheDefaultsOfAnEarlierVersion(t *testing.T) {
 	const check = `"image":"a:1","ports":{"http":"80"},"health":{"tcp":true}`
 
-	for kind, tc := range map[*state.Kind]struct{ spec, change, current, earlier string }{
-		state.Apps:    {check, `"replicas":2`, `"timeout":"1s"`, `"timeout":"7s"`},
-		state.Jobs:    {`"image":"a:1"`, `"retries":1`, `"pull":"if_absent"`, `"pull":"always"`},
-		state.Routes:  {`"hosts":["a.test"]`, `"service":"b"`, `"http":"redirect"`, `"http":"allow"`},
-		state.Volumes: {`"size":"1Gi"`, `"deletion_protection":false`, `"writers":"pod"`, `"writers":"node"`},
+	for _, tc := range []struct {
+		kind                           *state.Kind
+		spec, change, current, earlier string
+	}{
+		{state.Apps, check, `"replicas":2`, `"timeout":"1s"`, `"timeout":"7s"`},
+		{state.Apps, check, `"replicas":2`, `"cpu":"100m"`, `"cpu":"70m"`},
+		{state.Jobs, `"image":"a:1"`, `"retries":1`, `"pull":"if_absent"`, `"pull":"always"`},
+		{state.Jobs, `"image":"a:1"`, `"retries":1`, `"cpu":"100m"`, `"cpu":"70m"`},
+		{state.Routes, `"hosts":["a.test"]`, `"service":"b"`, `"http":"redirect"`, `"http":"allow"`},
+		{state.Volumes, `"size":"1Gi"`, `"deletion_protection":false`, `"writers":"pod"`, `"writers":"node"`},
 	} {
-		t.Run(kind.Info.Name, func(t *testing.T) {
+		kind := tc.kind
+
+		t.Run(kind.Info.Name+" "+tc.earlier, func(t *testing.T) {
 			bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 				path := client.Path(kind.Info, "default", "a")
 
@@ -315,7 +322,10 @@ func TestDefaultRolesGetNewRightsUnlessChanged(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		roles := client.Of(c, api.Roles)
 		hasJobs := func(name string) bool {
-			return strings.Contains(string(state.Marshal(must(roles.Get(t.Context(), "", name))(t).Effective)), `"jobs"`)
+			return strings.Contains(
+				string(state.Marshal(must(roles.Get(t.Context(), "", name))(t).Effective)),
+				`"jobs"`,
+			)
 		}
 
 		planner := must(roles.Get(t.Context(), "", api.Planner))(t)

@@ -20,8 +20,12 @@ func (c *Client) explainUnknownFields(errs []api.FieldError) {
 
 	for i, f := range errs {
 		if f.Reason == api.ReasonUnknownField && versions.Program != "" {
-			errs[i].Message = fmt.Sprintf("unknown field: the server has version %s, and does not know this field of %s: "+
-				"upgrade the servers first", versions.Server, strings.Replace(versions.Program, "/", " ", 1))
+			errs[i].Message = fmt.Sprintf(
+				"unknown field: the server has version %s, and does not know this field of %s: "+
+					"upgrade the servers first",
+				versions.Server,
+				strings.Replace(versions.Program, "/", " ", 1),
+			)
 		}
 	}
 }

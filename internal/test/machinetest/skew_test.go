@@ -78,7 +78,14 @@ func TestVersionsMeet(t *testing.T) {
 	later := t.TempDir()
 	runProgram(t, "cp", "-r", current+"/.", later)
 
-	err := testbuild.Edited(later, laterVersion, laterSource, "clusterd", "nodeagent", "provider/terraform-provider-clusterd")
+	err := testbuild.Edited(
+		later,
+		laterVersion,
+		laterSource,
+		"clusterd",
+		"nodeagent",
+		"provider/terraform-provider-clusterd",
+	)
 	if err != nil {
 		t.Fatal(err)
 	}

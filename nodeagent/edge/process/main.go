@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/netip"
@@ -22,6 +23,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge"
@@ -297,8 +299,8 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	var body objects
-	if err := json.NewDecoder(r.Body).Decode(&body); err != nil {
+	body, err := readObjects(r.Body)
+	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
@@ -318,6 +320,17 @@ func (c *controlServer) serveUpdate(w http.ResponseWriter, r *http.Request) {
 	}
 
 	c.writeState(w)
+}
+
+// readObjects decodes an update. After an upgrade of the node, an edge of the previous version still gets updates while
+// it drains, or while its successor does not start. So it must find the fields that it does not know by itself.
+func readObjects(from io.Reader) (body objects, err error) {
+	raw, err := io.ReadAll(from)
+	if err == nil {
+		err = wire.Receive(raw, &body, api.Versions{})
+	}
+
+	return body, err
 }
 
 // writeState answers an update or a health check.

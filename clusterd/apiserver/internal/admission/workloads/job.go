@@ -25,8 +25,8 @@ var JobRules = admission.Rules{
 	},
 }
 
-// applyJobDefaults gives a job the current defaults of its namespace. It keeps its built-in ones, because a job without
-// a schedule runs again if they change.
+// applyJobDefaults gives a job the current defaults of cpu and memory only if its revision changes anyway. Otherwise a
+// change of retries would run a migration again.
 func applyJobDefaults(o api.Any, old *state.Object, in *admission.Write, defaults *api.Defaults) error {
 	job := o.(*api.Job)
 	job.Effective = api.Clone(job.Spec).In(defaults).WithDefaults()
@@ -37,8 +37,17 @@ func applyJobDefaults(o api.Any, old *state.Object, in *admission.Write, default
 	}
 
 	declared, stored := previous.Spec.PodTemplate, previous.Effective.PodTemplate
-	recomputed := api.Clone(previous.Spec).In(new(api.DefaultsOf(declared, stored))).WithDefaults()
-	api.KeepDefaults(&job.Effective, job.Spec, previous.Effective, recomputed.Pinned(api.DigestsOf(declared, stored)))
+	previousDefaults, digests := api.DefaultsOf(declared, stored), api.DigestsOf(declared, stored)
+	recomputed := api.Clone(previous.Spec).In(&previousDefaults).WithDefaults().Pinned(digests)
+
+	kept := api.Clone(job.Spec).In(&previousDefaults).WithDefaults()
+	api.KeepDefaults(&kept, job.Spec, previous.Effective, recomputed)
+
+	if kept.Pinned(digests).Revision() == previous.Effective.Revision() && !job.Spec.NeedsNewDefaults(declared) {
+		job.Effective = kept
+	} else {
+		api.KeepDefaults(&job.Effective, job.Spec, previous.Effective, recomputed)
+	}
 
 	return nil
 }
