@@ -35,7 +35,8 @@ func (c *nodeChanges) combine(p *proposal, stored, next api.Any) {
 			len(omitEntries(was.Spec.Taints, is.Spec.Taints)) > 0)
 	case *api.NodePool:
 		is, _ := next.(*api.NodePool)
-		opens = is != nil && (is.Spec.MaxNodes > was.Spec.MaxNodes || len(omitEntries(was.Spec.Taints, is.Spec.Taints)) > 0)
+		opens = is != nil &&
+			(is.Spec.MaxNodes > was.Spec.MaxNodes || len(omitEntries(was.Spec.Taints, is.Spec.Taints)) > 0)
 	default:
 		return
 	}
