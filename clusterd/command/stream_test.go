@@ -269,7 +269,7 @@ func testOneOff(t *testing.T) {
 		t.Errorf("got %+v, want code 137 and the way out", r)
 	}
 
-	detached := strings.Fields(ok(t, "job", "run", "app/web", "--detach", "--", "sleep", "100"))[0]
+	detached := strings.Fields(ok(t, "job", "run", "app/web", "--no-wait", "--", "sleep", "100"))[0]
 	ok(t, "job", "cancel", detached)
 	eventuallyReturns(t, "no one-off pod", []string{"get", "pods"}, func(r result) bool {
 		return r.code == 0 && !strings.Contains(r.out, "-run-")

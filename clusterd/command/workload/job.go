@@ -45,7 +45,7 @@ Volumes that allow only one writer are read-only.`,
   clusterd job run import --no-wait
   clusterd job run report -- --month 2026-01
   clusterd job run app/web -it -- python3 manage.py shell
-  clusterd job run app/web --detach --memory 1Gi -- ./import.sh`,
+  clusterd job run app/web --no-wait --memory 1Gi -- ./import.sh`,
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Jobs, api.Apps),
 	}
@@ -55,7 +55,7 @@ Volumes that allow only one writer are read-only.`,
 	cmd.RunE = c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 		if len(args) > 1 && cmd.ArgsLenAtDash() == 1 {
 			oneOff.Args = args[1:]
-			oneOff.Detach = oneOff.Detach || c.NoWait
+			oneOff.Detach = c.NoWait
 
 			return c.runOneOff(ctx, cl, args[0], oneOff)
 		}
@@ -80,7 +80,6 @@ Volumes that allow only one writer are read-only.`,
 	cmd.Flags().AddFlagSet(oneOffFlags)
 
 	for _, attached := range []string{"stdin", "tty"} {
-		cmd.MarkFlagsMutuallyExclusive("detach", attached)
 		cmd.MarkFlagsMutuallyExclusive("no-wait", attached)
 	}
 

@@ -45,7 +45,6 @@ func (o *oneOffOptions) newFlags() *pflag.FlagSet {
 	f := pflag.NewFlagSet("", pflag.ContinueOnError)
 	f.BoolVarP(&o.stdin, "stdin", "i", false, "pass standard input to the command")
 	f.BoolVarP(&o.tty, "tty", "t", false, "allocate a terminal for the command")
-	f.BoolVarP(&o.Detach, "detach", "d", false, "let the command run on without this terminal, and log its output")
 	f.StringVar((*string)(&o.Memory), "memory", "", "memory of the command, such as 1Gi (default: as declared)")
 	f.BoolVar(&o.NoEntrypoint, "no-entrypoint", false, "skip the image's entrypoint, or the command of a job")
 	f.BoolVar(&o.NoDeps, "no-deps", false, "start no init containers and sidecars")
@@ -258,7 +257,7 @@ func (c commands) attach(ctx context.Context, cl *client.Client, pod *api.Pod, o
 	}
 
 	if _, hasExited := errors.AsType[cli.ExitCode](err); !hasExited {
-		return fmt.Errorf("%w; the command does not continue: use --detach for one that must", err)
+		return fmt.Errorf("%w; the command does not continue: use --no-wait for one that must", err)
 	}
 
 	// The exit code does not show that the pod was deleted under the command. This lookup only adds that explanation.
