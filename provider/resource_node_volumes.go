@@ -43,7 +43,7 @@ func describeNodeData(n *api.Node, volumes []*api.Volume) string {
 	}
 
 	// Freed data does not count, because a user has given it up.
-	for _, stored := range n.Status.Volumes.Unknown {
+	for _, stored := range n.Status.Volumes.Orphaned {
 		if !stored.Freed {
 			names = append(names, "orphaned volume "+stored.ID)
 		}

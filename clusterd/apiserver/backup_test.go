@@ -251,7 +251,7 @@ func TestChoiceOfDataEndsAHold(t *testing.T) {
 					wantResponse(t, s, agent, "PUT", backedUpPath+"/backup", string(state.Marshal(v)), 200, "")
 
 					twin := api.StoredVolume{ID: api.NewUID(), Namespace: "default", Name: "data"}
-					reportVolumes(t, s, "w1", api.NodeVolumes{Unknown: []api.StoredVolume{twin}})
+					reportVolumes(t, s, "w1", api.NodeVolumes{Orphaned: []api.StoredVolume{twin}})
 					node := must(client.Of(c, api.Nodes).Get(t.Context(), "", "w1"))(t)
 
 					return volumehold.Find(get(), []*api.Node{node})

@@ -118,7 +118,7 @@ func TestOlderDataIsCheckedAgainstBackups(t *testing.T) {
 			t,
 			s,
 			"w1",
-			api.NodeVolumes{Unknown: []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}},
+			api.NodeVolumes{Orphaned: []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}},
 		)
 		post(backedUpPath+"/adopt", true)
 	})

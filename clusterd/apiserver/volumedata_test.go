@@ -42,24 +42,24 @@ func TestHostileVolumeReports(t *testing.T) {
 		volumes := client.Of(c, api.Volumes)
 		uid := must(volumes.Get(t.Context(), "default", "data"))(t).Meta.UID
 
-		report := api.NodeVolumes{Outdated: true, More: 1000, Unknown: []api.StoredVolume{
+		report := api.NodeVolumes{Outdated: true, More: 1000, Orphaned: []api.StoredVolume{
 			{ID: uid},
 			{ID: "../etc"},
 			{ID: "odd", Namespace: "default", Name: "\x1b[2J", Size: "much", Freed: true},
 			{ID: "odd"},
 		}}
-		for i := range api.MaxUnknownVolumes + 2 {
-			report.Unknown = append(report.Unknown, api.StoredVolume{ID: fmt.Sprint(i)})
+		for i := range api.MaxOrphanedVolumes + 2 {
+			report.Orphaned = append(report.Orphaned, api.StoredVolume{ID: fmt.Sprint(i)})
 		}
 
 		got := reportVolumes(t, s, "w1", report)
-		if len(got.Unknown) != api.MaxUnknownVolumes || got.More != 3 || got.Outdated {
+		if len(got.Orphaned) != api.MaxOrphanedVolumes || got.More != 3 || got.Outdated {
 			t.Errorf("got %d volumes, %d more, outdated %t; want the limit, 3 and false",
-				len(got.Unknown), got.More, got.Outdated)
+				len(got.Orphaned), got.More, got.Outdated)
 		}
 
-		if want := (api.StoredVolume{ID: "odd"}); got.Unknown[0] != want {
-			t.Errorf("the first volume is %+v, want %+v", got.Unknown[0], want)
+		if want := (api.StoredVolume{ID: "odd"}); got.Orphaned[0] != want {
+			t.Errorf("the first volume is %+v, want %+v", got.Orphaned[0], want)
 		}
 
 		const path = "/v1/namespaces/default/volumes/data/data"
@@ -132,7 +132,7 @@ func TestAdoptAndFree(t *testing.T) {
 		makeVolume(t, c, "logs", api.VolumeSpec{Size: "1Gi"})
 		makePodWithMounts(t, c, "a", map[string]api.Mount{"/d": {Volume: "logs"}})
 
-		disk := api.NodeVolumes{Unknown: []api.StoredVolume{
+		disk := api.NodeVolumes{Orphaned: []api.StoredVolume{
 			{ID: "first", Namespace: "default", Name: "logs", Size: "1Gi"},
 			{ID: "second", Namespace: "default", Name: "logs", Size: "1Gi"},
 			{ID: "foreign", Namespace: "shop", Name: "logs", Size: "1Gi"},
@@ -150,7 +150,7 @@ func TestAdoptAndFree(t *testing.T) {
 		wantResponse(t, s, system, "DELETE", "/v1/nodes/w2/volumes?id=first", "", 200, "freed")
 		wantResponse(t, s, system, "POST", path+"/adopt?id=first", "", 409, "no node has")
 
-		if got := reportVolumes(t, s, "w2", disk).Unknown; len(got) != 2 || !got[0].Freed || got[1].Freed {
+		if got := reportVolumes(t, s, "w2", disk).Orphaned; len(got) != 2 || !got[0].Freed || got[1].Freed {
 			t.Errorf("the next report leaves %+v, want first as freed, and foreign", got)
 		}
 
@@ -173,7 +173,7 @@ func TestAdoptionNeedsConsent(t *testing.T) {
 
 		makeNode(t, c, "w1", "1", "1Gi")
 		makeVolume(t, c, "db", api.VolumeSpec{Size: "1Gi", DeletionProtection: new(true)})
-		reportVolumes(t, s, "w1", api.NodeVolumes{Unknown: []api.StoredVolume{
+		reportVolumes(t, s, "w1", api.NodeVolumes{Orphaned: []api.StoredVolume{
 			{ID: "first", Namespace: "default", Name: "db"},
 			{ID: "second", Namespace: "default", Name: "db"},
 		}})
@@ -211,7 +211,7 @@ func TestVolumeAdoptsOnlyDataOnItsDeclaredNode(t *testing.T) {
 		makeVolume(t, c, "data", api.VolumeSpec{Size: "1Gi", Node: "w1"})
 
 		twin := api.StoredVolume{ID: "twin", Namespace: "default", Name: "data"}
-		reportVolumes(t, s, "w2", api.NodeVolumes{Unknown: []api.StoredVolume{twin}})
+		reportVolumes(t, s, "w2", api.NodeVolumes{Orphaned: []api.StoredVolume{twin}})
 		wantResponse(t, s, system, "POST", backedUpPath+"/adopt?node=w2", "", 409, "is declared on node w1")
 	})
 }
@@ -223,15 +223,15 @@ func TestOnlyACompleteReportCountsAfterARestore(t *testing.T) {
 		expireVolumeReports(t, s)
 
 		var report api.NodeVolumes
-		for i := range api.MaxUnknownVolumes + 1 {
-			report.Unknown = append(report.Unknown, api.StoredVolume{ID: fmt.Sprint(i)})
+		for i := range api.MaxOrphanedVolumes + 1 {
+			report.Orphaned = append(report.Orphaned, api.StoredVolume{ID: fmt.Sprint(i)})
 		}
 
 		if !reportVolumes(t, s, "w1", report).Outdated {
 			t.Error("after a truncated report: got a current node, want an outdated one")
 		}
 
-		report.Unknown = report.Unknown[1:]
+		report.Orphaned = report.Orphaned[1:]
 		if reportVolumes(t, s, "w1", report).Outdated {
 			t.Error("after a complete report: got an outdated node, want a current one")
 		}
@@ -248,7 +248,7 @@ func TestPlanWarnsOfVolumes(t *testing.T) {
 			t,
 			s,
 			"w1",
-			api.NodeVolumes{Unknown: []api.StoredVolume{{ID: "x", Namespace: "default", Name: "db-1"}}},
+			api.NodeVolumes{Orphaned: []api.StoredVolume{{ID: "x", Namespace: "default", Name: "db-1"}}},
 		)
 		wantResponse(
 			t,

@@ -509,7 +509,7 @@ func (s *moveSim) chooseNewest(volumes []*api.Volume) {
 
 func (s *moveSim) freeUnknown() {
 	for _, n := range s.listNodes() {
-		for _, stored := range n.Status.Volumes.Unknown {
+		for _, stored := range n.Status.Volumes.Orphaned {
 			path := client.Path(api.Nodes.Info(), "", n.Meta.Name) + "/volumes"
 			s.check(s.client.Call(s.ctx, http.MethodDelete, path, url.Values{"id": {stored.ID}}, nil, nil))
 		}

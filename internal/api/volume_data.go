@@ -50,15 +50,15 @@ func (s VolumeStatus) HasWarning() bool {
 // has adopted other data or accepted an empty volume.
 func VolumeDataID(v *Volume) string { return cmp.Or(v.Status.DataID, v.Meta.UID) }
 
-// MaxUnknownVolumes is how many unknown volumes the status of a node lists.
-const MaxUnknownVolumes = 256
+// MaxOrphanedVolumes is how many orphaned volumes the status of a node lists.
+const MaxOrphanedVolumes = 256
 
 // NodeVolumes has the data on a node's disk that belongs to no volume of the cluster. The agent sends all
 // that it has, and the server keeps what it does not know. So a report is valid whatever state of the
 // cluster the agent has seen.
 type NodeVolumes struct {
-	Unknown  []StoredVolume `json:"unknown,omitempty" doc:"Data that belongs to no volume of the cluster, at most 256. The agent sends all that it has, and the server leaves out what it knows."`
-	More     int            `json:"more,omitempty" doc:"Number of further unknown volumes."`
+	Orphaned []StoredVolume `json:"orphaned,omitempty" doc:"Data that belongs to no volume of the cluster, at most 256. The agent sends all that it has, and the server leaves out what it knows."`
+	More     int            `json:"more,omitempty" doc:"Number of further orphaned volumes."`
 	Outdated bool           `json:"outdated,omitempty" doc:"The cluster was restored, and the node has not reported all its volumes since. No pod starts on a volume meanwhile."`
 
 	Free Memory `json:"free,omitempty" doc:"Space on the disk that further volumes can take. It follows in steps of 5 %. Empty if it is unknown."`

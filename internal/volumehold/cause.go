@@ -18,7 +18,7 @@ type Twin struct {
 // belongs to no volume. Data that a user has freed for deletion is left out.
 func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 	for _, n := range nodes {
-		for _, stored := range n.Status.Volumes.Unknown {
+		for _, stored := range n.Status.Volumes.Orphaned {
 			hasName := stored.Namespace == v.Meta.Namespace && stored.Name == v.Meta.Name
 
 			// Data with the volume's ID on another node is a separate copy, such as from a move, and so a twin.

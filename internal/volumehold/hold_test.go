@@ -88,7 +88,7 @@ func TestOnlyACheckAfterTheRestoreEndsItsHold(t *testing.T) {
 func TestNewVolumeWaitsAfterItsTwinIsGone(t *testing.T) {
 	v := &api.Volume{Meta: api.Meta{Namespace: "default", Name: "data"}}
 	node := &api.Node{}
-	node.Status.Volumes.Unknown = []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}
+	node.Status.Volumes.Orphaned = []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}
 
 	v.Status.Hold = Observe(v, nil, []*api.Node{node})
 	v.Status.Hold = Observe(v, nil, nil)
@@ -106,7 +106,7 @@ func TestAdviceChoosesNoneOfSeveralTwins(t *testing.T) {
 
 	for _, step := range []struct{ twin, want string }{{"older", "--id older"}, {"newer", "--id ID"}} {
 		twin := api.StoredVolume{ID: step.twin, Namespace: "default", Name: "data"}
-		node.Status.Volumes.Unknown = append(node.Status.Volumes.Unknown, twin)
+		node.Status.Volumes.Orphaned = append(node.Status.Volumes.Orphaned, twin)
 
 		if got := api.Deref(Find(v, []*api.Node{node})).Message; !strings.Contains(got, step.want) {
 			t.Errorf("got %q, want it to contain %q", got, step.want)

@@ -45,7 +45,7 @@ func newVolumeNode() *volumeNode {
 			answer = api.Errorf(code, "request failed")
 			w.WriteHeader(int(code))
 		case strings.HasPrefix(r.URL.Path, "/v1/nodes/"):
-			answer = &api.Node{Status: api.NodeStatus{Volumes: api.NodeVolumes{Unknown: n.unknown}}}
+			answer = &api.Node{Status: api.NodeStatus{Volumes: api.NodeVolumes{Orphaned: n.unknown}}}
 		}
 
 		_ = json.NewEncoder(w).Encode(answer) // the client reports a missing answer

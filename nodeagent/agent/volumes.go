@@ -113,7 +113,7 @@ func (k *volumeKeeper) requestReport() {
 // (Outdated), or a user has freed data, which is deleted only on the response to a report.
 func (k *volumeKeeper) setReported(stored api.NodeVolumes) {
 	isFreed := func(v api.StoredVolume) bool { return v.Freed }
-	if stored.Outdated || slices.ContainsFunc(stored.Unknown, isFreed) {
+	if stored.Outdated || slices.ContainsFunc(stored.Orphaned, isFreed) {
 		k.requestReport()
 	}
 }
@@ -354,7 +354,7 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 
 	// The request lists all data as unknown. The server leaves out what belongs to its volumes, and returns the rest.
 	node := &api.Node{Meta: api.Meta{Name: k.node}}
-	node.Status.Volumes.Unknown = stored
+	node.Status.Volumes.Orphaned = stored
 
 	if free > 0 {
 		node.Status.Volumes.Free = formatSize(free, "")
@@ -368,7 +368,7 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	k.reported = stored
 	k.freeBytes = free
 
-	for _, unknown := range node.Status.Volumes.Unknown {
+	for _, unknown := range node.Status.Volumes.Orphaned {
 		k.isReportDue.Store(true) // poll for Freed; setReported is faster, but needs the stream of nodes
 
 		switch {
@@ -461,7 +461,7 @@ func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
 	}
 }
 
-// free deletes an unknown volume that a user has given up, once its pods have stopped.
+// free deletes an orphaned volume that a user has given up, once its pods have stopped.
 func (k *volumeKeeper) free(ctx context.Context, id string) {
 	defer k.locks.Lock(id)()
 

@@ -160,7 +160,7 @@ func (d *describer) printNode(ctx context.Context, n *api.Node) error {
 	d.printSection("Usage", d.describeNodeUsage(ctx, n.Meta.Name))
 	d.printSection("Missing capabilities", formatMissingCapabilities(s.Lacks))
 	d.printSection("Paths to other nodes", formatPaths(s.Network.Paths))
-	d.printSection("Orphaned volumes", formatUnknownVolumes([]*api.Node{n}, ""))
+	d.printSection("Orphaned volumes", formatOrphanedVolumes([]*api.Node{n}, ""))
 
 	if drain := s.Drain; drain != nil {
 		d.printSection("Drain",

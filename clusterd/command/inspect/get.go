@@ -164,7 +164,7 @@ func (c commands) printObjects(ctx context.Context, query cli.Query, opts getOpt
 	}
 
 	// A list of volumes, even an empty one, is followed by the data on nodes that belongs to no volume.
-	defer c.printUnknownVolumes(ctx, cl, query)
+	defer c.printOrphanedVolumes(ctx, cl, query)
 
 	if len(objects) == 0 {
 		fmt.Fprintf(c.Err, "No %s.\n", query)

@@ -12,9 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// printUnknownVolumes adds to a list of volumes the data that belongs to none. It prints nothing for a user who
+// printOrphanedVolumes adds to a list of volumes the data that belongs to none. It prints nothing for a user who
 // may not read nodes.
-func (c commands) printUnknownVolumes(ctx context.Context, cl *client.Client, query cli.Query) {
+func (c commands) printOrphanedVolumes(ctx context.Context, cl *client.Client, query cli.Query) {
 	if query.Kind.Info().Name != api.Volumes.Name || query.Name != "" {
 		return
 	}
@@ -24,18 +24,18 @@ func (c commands) printUnknownVolumes(ctx context.Context, cl *client.Client, qu
 		return
 	}
 
-	if lines := formatUnknownVolumes(nodes, query.Namespace); len(lines) > 0 {
+	if lines := formatOrphanedVolumes(nodes, query.Namespace); len(lines) > 0 {
 		fmt.Fprintf(output.EscapeControls(c.Err), "\nOrphaned volumes:\n%s\n", strings.Join(lines, "\n"))
 	}
 }
 
-// formatUnknownVolumes returns a table of the data on nodes that belongs to no volume, or nil. If namespace
+// formatOrphanedVolumes returns a table of the data on nodes that belongs to no volume, or nil. If namespace
 // is not empty, it leaves out the data of others.
-func formatUnknownVolumes(nodes []*api.Node, namespace string) []string {
+func formatOrphanedVolumes(nodes []*api.Node, namespace string) []string {
 	t := output.Table{Header: []string{"NODE", "ID", "CREATED FOR", "SIZE", "STATE"}}
 
 	for _, n := range nodes {
-		for _, stored := range n.Status.Volumes.Unknown {
+		for _, stored := range n.Status.Volumes.Orphaned {
 			// Data whose namespace is unknown is listed for every namespace.
 			if namespace != "" && cmp.Or(stored.Namespace, namespace) != namespace {
 				continue

@@ -8,7 +8,7 @@ import (
 
 func TestLostVolumeThatMayHaveDataIsNotRestored(t *testing.T) {
 	twin := api.StoredVolume{ID: "other", Namespace: "shop", Name: "db"}
-	withTwin := []*api.Node{{Status: api.NodeStatus{Volumes: api.NodeVolumes{Unknown: []api.StoredVolume{twin}}}}}
+	withTwin := []*api.Node{{Status: api.NodeStatus{Volumes: api.NodeVolumes{Orphaned: []api.StoredVolume{twin}}}}}
 
 	cases := map[string]struct {
 		reason     api.Reason

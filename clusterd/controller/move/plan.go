@@ -585,7 +585,7 @@ func (p *planner) commit(g group) {
 }
 
 // finish ends a committed move when the source has removed its file. It does not wait for a deleted source, nor for one
-// that is not running if the volume has to be deleted or moved again. The file then stays there as an unknown volume.
+// that is not running if the volume has to be deleted or moved again. The file then stays there as an orphaned volume.
 // While the move waits, its message completes the sentence "node X removes its file".
 func (p *planner) finish(v *api.Volume) {
 	move := v.Status.Move

@@ -167,7 +167,7 @@ func describeData(snap *reconcile.Snapshot, n *api.Node) string {
 		return "it has the last copy of image " + api.ShortImage(images[0].Spec.Reference())
 	}
 
-	if len(n.Status.Volumes.Unknown) > 0 {
+	if len(n.Status.Volumes.Orphaned) > 0 {
 		return "it has data that belongs to no volume"
 	}
 

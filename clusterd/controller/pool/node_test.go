@@ -57,7 +57,7 @@ func TestWhatKeepsADeadNode(t *testing.T) {
 		{api.Apps.Make(), `"status":{"rollout":{"host_nodes":["x"]}}`, "host directory"},
 		{api.Pods.Make(), `"spec":{"node":"x","job":"a","mounts":{"/a":{"host":"/a"}}}`, "host directory"},
 		{api.Images.Make(), `"status":{"last_nodes":["x"]}`, "last copy"},
-		{api.Nodes.Make(), `"status":{"volumes":{"unknown":[{"id":"a"}]}}`, "no volume"},
+		{api.Nodes.Make(), `"status":{"volumes":{"orphaned":[{"id":"a"}]}}`, "no volume"},
 		{api.Pods.Make(), `"spec":{"node":"x","on_isolation":"keep"}`, "still run"},
 		{api.Pods.Make(), `"spec":{"node":"x","target":"x"}`, ""},
 		{api.Pods.Make(), `"spec":{"node":"x"},"status":{"phase":"lost"}`, ""},

@@ -280,7 +280,7 @@ func listAffected(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {
 		refs = append(refs, api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name))
 	}
 
-	for _, stored := range n.Status.Volumes.Unknown {
+	for _, stored := range n.Status.Volumes.Orphaned {
 		refs = append(refs, api.Volumes.Ref(stored.Namespace, stored.Name))
 	}
 

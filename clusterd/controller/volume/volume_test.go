@@ -117,7 +117,7 @@ func TestFailedRestoreNamesTheWayBack(t *testing.T) {
 	v.Status.Backup.Restore.Reason = api.ReasonRestoreFailed
 
 	node := &api.Node{Meta: api.Meta{Name: "w1"}}
-	node.Status.Volumes.Unknown = []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}
+	node.Status.Volumes.Orphaned = []api.StoredVolume{{ID: "old", Namespace: "default", Name: "data"}}
 
 	if got := computePlan(v, nil, node, []*api.Node{node}).status.Message; !strings.Contains(got, "volume adopt data") {
 		t.Errorf("got %q, want the command that adopts the previous data", got)
@@ -127,7 +127,7 @@ func TestFailedRestoreNamesTheWayBack(t *testing.T) {
 func TestDataIsConfirmedAfterRestore(t *testing.T) {
 	const unreported, ambiguous = api.HoldAwaitingNodes, api.HoldAmbiguous
 
-	twin := api.NodeVolumes{Unknown: []api.StoredVolume{{ID: "x", Namespace: "default", Name: "data"}}}
+	twin := api.NodeVolumes{Orphaned: []api.StoredVolume{{ID: "x", Namespace: "default", Name: "data"}}}
 	ready := &api.Node{}
 	dead := &api.Node{Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictDead}}}
 

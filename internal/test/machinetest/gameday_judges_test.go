@@ -554,7 +554,7 @@ func (g *gameday) findLeftovers(t *testing.T) error {
 
 	// A restore keeps the data that it has replaced, until a person frees it.
 	for _, n := range g.nodes(t) {
-		for _, unknown := range n.Status.Volumes.Unknown {
+		for _, unknown := range n.Status.Volumes.Orphaned {
 			if unknown.Name == "notes" {
 				g.try("volume", "delete-orphan", n.Meta.Name, unknown.ID)
 			}

@@ -80,10 +80,10 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 		},
 		{
 			Pattern:    "DELETE /v1/nodes/{name}/volumes",
-			Operation:  "free",
+			Operation:  "delete-orphan",
 			Kind:       state.Nodes,
 			Permission: api.VerbDelete,
-			Serve:      h.serveFree,
+			Serve:      h.serveDeleteOrphan,
 			Summary:    "Ask a node to delete the data of an orphaned volume",
 			Out:        reflect.TypeFor[api.Node](),
 			Query:      []httpapi.Param{{Name: "id", Doc: "ID of the data."}},
@@ -116,10 +116,10 @@ func (h *Handler) serveAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 	})
 }
 
-// serveFree handles DELETE /v1/nodes/{name}/volumes.
-func (h *Handler) serveFree(w http.ResponseWriter, r *httpapi.Request) error {
+// serveDeleteOrphan handles DELETE /v1/nodes/{name}/volumes.
+func (h *Handler) serveDeleteOrphan(w http.ResponseWriter, r *httpapi.Request) error {
 	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
-		return volumes.FreeUnknown(t, old.Meta.Name, r.URL.Query().Get("id"))
+		return volumes.DeleteOrphan(t, old.Meta.Name, r.URL.Query().Get("id"))
 	})
 }
 

@@ -18,7 +18,7 @@ import (
 // The data of a volume has an ID of its own, at first the UID of the volume, which only a user changes (decision 58).
 // An empty ID in a report stands for that UID.
 //
-// Data on a node that belongs to no volume is an unknown volume. If it has the name of a volume, it is a twin of that
+// Data on a node that belongs to no volume is an orphaned volume. If it has the name of a volume, it is a twin of that
 // volume. A volume is held while its pods must wait, because they could get empty or outdated data.
 //
 // Two things can be restored: the cluster from a snapshot of its store, and a volume from a backup (a pending restore).
@@ -110,7 +110,7 @@ func cleanSize(size api.Memory) api.Memory {
 }
 
 // AdmitNodeReport returns those of the volumes on a node's disk that the cluster does not know. The node lists
-// all its data in Volumes.Unknown, and only the server filters it.
+// all its data in Volumes.Orphaned, and only the server filters it.
 func AdmitNodeReport(t *admission.Txn, old *state.Object, status json.RawMessage) (json.RawMessage, error) {
 	node, err := state.View[*api.Node](old)
 	if err != nil {
@@ -128,7 +128,7 @@ func AdmitNodeReport(t *admission.Txn, old *state.Object, status json.RawMessage
 	}
 
 	isFreed := map[string]bool{}
-	for _, stored := range node.Status.Volumes.Unknown {
+	for _, stored := range node.Status.Volumes.Orphaned {
 		isFreed[stored.ID] = stored.Freed
 	}
 
@@ -136,21 +136,21 @@ func AdmitNodeReport(t *admission.Txn, old *state.Object, status json.RawMessage
 	// forgotten a move, but the source node has marked its copy as sealed. Such a volume is held, because another node
 	// may have newer data.
 	if node.Status.Volumes.Outdated {
-		if err := holdSealedVolumes(t, node.Meta.Name, report.Volumes.Unknown); err != nil {
+		if err := holdSealedVolumes(t, node.Meta.Name, report.Volumes.Orphaned); err != nil {
 			return nil, err
 		}
 	}
 
 	next := api.NodeVolumes{Free: cleanSize(report.Volumes.Free)}
 
-	for _, stored := range report.Volumes.Unknown {
+	for _, stored := range report.Volumes.Orphaned {
 		if skipIDs[stored.ID] || !dataIDPattern.MatchString(stored.ID) {
 			continue
 		}
 
 		skipIDs[stored.ID] = true // drops duplicates
 
-		if len(next.Unknown) == api.MaxUnknownVolumes {
+		if len(next.Orphaned) == api.MaxOrphanedVolumes {
 			next.More++
 			continue
 		}
@@ -162,7 +162,7 @@ func AdmitNodeReport(t *admission.Txn, old *state.Object, status json.RawMessage
 
 		stored.Size = cleanSize(stored.Size)
 		stored.Freed = isFreed[stored.ID] // only a user gives up data, never a report
-		next.Unknown = append(next.Unknown, stored)
+		next.Orphaned = append(next.Orphaned, stored)
 	}
 
 	// A truncated list may hide a twin, so the node stays outdated. But a report never makes it outdated, so that no
@@ -191,7 +191,7 @@ func listDataIDs(t *admission.Txn, node string) (ids map[string]bool, err error)
 }
 
 // AcceptEmpty lets a volume whose pods wait for its data start empty. The data gets a new ID, so the
-// previous data is an unknown volume if it comes back.
+// previous data is an orphaned volume if it comes back.
 func AcceptEmpty(t *admission.Txn, old *state.Object) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
@@ -251,7 +251,7 @@ func putHold(t *admission.Txn, old *state.Object, hold api.VolumeHold) (o *state
 
 // AdoptData gives a volume the unknown data that has its name. Parameters node and id choose among
 // several. They may be empty, but node only if the volume is on that node. Data that the volume has had becomes
-// an unknown volume.
+// an orphaned volume.
 func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
@@ -284,8 +284,8 @@ func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Obj
 			twin.Node, twin.Node)
 	}
 
-	// The twin is no longer an unknown volume. This write conflicts with a concurrent request to delete its data.
-	_, err = changeUnknownVolume(t, twin.Node, twin.ID, func(all []api.StoredVolume, i int) []api.StoredVolume {
+	// The twin is no longer an orphaned volume. This write conflicts with a concurrent request to delete its data.
+	_, err = changeOrphanedVolume(t, twin.Node, twin.ID, func(all []api.StoredVolume, i int) []api.StoredVolume {
 		return slices.Delete(all, i, i+1)
 	})
 	if err != nil {
@@ -367,17 +367,17 @@ func replaceVolumeUsers(t *admission.Txn, v *api.Volume) {
 	}
 }
 
-// FreeUnknown asks a node to delete the data of an unknown volume, and returns the node.
-func FreeUnknown(t *admission.Txn, node, id string) (*state.Object, error) {
-	return changeUnknownVolume(t, node, id, func(all []api.StoredVolume, i int) []api.StoredVolume {
+// DeleteOrphan asks a node to delete the data of an orphaned volume, and returns the node.
+func DeleteOrphan(t *admission.Txn, node, id string) (*state.Object, error) {
+	return changeOrphanedVolume(t, node, id, func(all []api.StoredVolume, i int) []api.StoredVolume {
 		all[i].Freed = true
 		return all
 	})
 }
 
-// changeUnknownVolume writes a node with the unknown volumes that change returns. Its argument i is the
+// changeOrphanedVolume writes a node with the orphaned volumes that change returns. Its argument i is the
 // index of the one with the ID.
-func changeUnknownVolume(
+func changeOrphanedVolume(
 	t *admission.Txn, name, id string, change func(all []api.StoredVolume, i int) []api.StoredVolume,
 ) (*state.Object, error) {
 	old := t.Read(state.Nodes.Key("", name))
@@ -392,13 +392,13 @@ func changeUnknownVolume(
 
 	volumes := node.Status.Volumes
 
-	i := slices.IndexFunc(volumes.Unknown, func(stored api.StoredVolume) bool { return stored.ID == id })
+	i := slices.IndexFunc(volumes.Orphaned, func(stored api.StoredVolume) bool { return stored.ID == id })
 	if i < 0 {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"has no orphaned volume with the ID %q: clusterd describe node %s lists them", id, name)
 	}
 
-	volumes.Unknown = change(slices.Clone(volumes.Unknown), i)
+	volumes.Orphaned = change(slices.Clone(volumes.Orphaned), i)
 
 	o := old.Copy()
 	if o.Status, err = admission.SetField(o.Status, volumes, "volumes"); err != nil {

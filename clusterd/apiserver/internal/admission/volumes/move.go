@@ -94,7 +94,7 @@ func admitVolumeCopy(_ *admission.Txn, v *api.Volume, status *api.VolumeStatus) 
 }
 
 // listMovedIDs adds to ids the files that a source node keeps until their moves are verified, so that they do not count
-// as unknown volumes. It omits a volume that is lost on its new node, so that a user can go back to the file.
+// as orphaned volumes. It omits a volume that is lost on its new node, so that a user can go back to the file.
 func listMovedIDs(t *admission.Txn, node string, ids map[string]bool) (err error) {
 	t.Snapshot().EachWhere(state.Volumes, "source", node, func(o *state.Object) bool {
 		var v *api.Volume

@@ -13,7 +13,7 @@ import (
 )
 
 // Restore lets a volume get new data from one of its backups. The previous data stays on its node, which reports
-// it as an unknown volume.
+// it as an orphaned volume.
 func Restore(t *admission.Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
