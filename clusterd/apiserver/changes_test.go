@@ -35,7 +35,7 @@ func listChanges(t *testing.T, s *Server, token, query string) (lines []string, 
 	}
 
 	for _, c := range got.Items {
-		line := fmt.Sprintf("%s %s by %s", c.Verb, c.Ref, c.By)
+		line := fmt.Sprintf("%s %s by %s", c.Verb, c.Object, c.By)
 		for i, f := range c.Fields {
 			separator := ","
 			if i == 0 {
@@ -271,7 +271,7 @@ func TestChangesOfLargeBatch(t *testing.T) {
 		for _, c := range got.Items {
 			if c.Verb != api.ChangeUpdate || len(c.Fields)+c.More != fields {
 				t.Errorf("%s %s has %d fields and %d more, want %d together",
-					c.Verb, c.Ref, len(c.Fields), c.More, fields)
+					c.Verb, c.Object, len(c.Fields), c.More, fields)
 			}
 		}
 	})

@@ -62,7 +62,7 @@ func (v *Verifier) Verify(ctx context.Context, login *api.Login, idToken, access
 
 	return nil, &api.Error{
 		Code:    api.Unready,
-		Ref:     new(login.Ref()),
+		Object:  new(login.Ref()),
 		Message: "the identity provider is unavailable: try again later, or see the cause in the log of the server",
 	}
 }

@@ -38,7 +38,7 @@ type RecordedChange struct {
 	At       time.Time     `json:"at" doc:"When the change was made."`
 	Revision int64         `json:"revision" doc:"Store revision of the change."`
 	Verb     ChangeVerb    `json:"verb" doc:"What was done." enum:"create,update,delete,undelete,unprotect,rollback,promote,abort,restart,run,cancel,confirm_off"`
-	Ref      Ref           `json:"ref" doc:"The changed object, which may no longer exist."`
+	Object   Ref           `json:"object" doc:"The changed object, which may no longer exist."`
 	By       string        `json:"by" doc:"Who made the change, such as user:alice."`
 	Program  string        `json:"program,omitempty" doc:"Program and version that made the change."`
 	Origin   *Origin       `json:"origin,omitempty" doc:"Run that made the change."`

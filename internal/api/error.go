@@ -30,7 +30,7 @@ type Error struct {
 	Code    Code         `json:"status"`
 	Title   string       `json:"title,omitempty"`
 	Message string       `json:"detail"`
-	Ref     *Ref         `json:"ref,omitempty"`
+	Object  *Ref         `json:"object,omitempty"`
 	Fields  []FieldError `json:"errors,omitempty"`
 	Blocker *Blocker     `json:"blocker,omitempty" doc:"Set if the same request succeeds after a change of another object."`
 
@@ -60,8 +60,8 @@ func (e FieldError) Error() string { return e.Path + ": " + e.Message }
 
 func (e *Error) Error() string {
 	var b strings.Builder
-	if e.Ref != nil {
-		b.WriteString(e.Ref.String() + ": ")
+	if e.Object != nil {
+		b.WriteString(e.Object.String() + ": ")
 	}
 
 	b.WriteString(e.Message)

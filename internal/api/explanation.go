@@ -14,7 +14,7 @@ const (
 
 // Explanation is why an object is in its state: the response to GET …/{name}/why.
 type Explanation struct {
-	Ref     Ref           `json:"ref" doc:"The explained object."`
+	Object  Ref           `json:"object" doc:"The explained object."`
 	State   string        `json:"state" doc:"healthy: it works as declared. progressing: it is being changed, without problems. waiting: something that it needs is missing. failing: it does not work as declared." enum:"healthy,progressing,waiting,failing,ended,deleting"`
 	Summary string        `json:"summary" doc:"The state in one line."`
 	Causes  []ObjectCause `json:"causes,omitempty" doc:"What is wrong, the most severe first, at most 10."`
@@ -23,7 +23,7 @@ type Explanation struct {
 
 // ObjectCause is a cause, the object that it concerns, and how to fix it.
 type ObjectCause struct {
-	Ref Ref `json:"ref" doc:"The object that the cause concerns."`
+	Object Ref `json:"object" doc:"The object that the cause concerns."`
 	Cause
 	Since time.Time `json:"since,omitzero" doc:"When the problem began."`
 	Fix   string    `json:"fix,omitempty" doc:"How to fix it."`

@@ -407,7 +407,7 @@ func isLeaderless(err error) bool {
 	e, ok := errors.AsType[*api.Error](err)
 
 	// Only the errors of a server have a title. The client makes its own Unready errors for failed connections.
-	return ok && e.Code == api.Unready && e.Title != "" && e.Ref == nil
+	return ok && e.Code == api.Unready && e.Title != "" && e.Object == nil
 }
 
 // newRequest returns the HTTP request of r for one server. Only writes have an idempotency key.

@@ -174,7 +174,7 @@ func TestDependencies(t *testing.T) {
 
 			var causes []string
 			for _, c := range test.got.Causes {
-				causes = append(causes, fmt.Sprintf("%s %s: %s", c.Ref, c.Reason, c.Message))
+				causes = append(causes, fmt.Sprintf("%s %s: %s", c.Object, c.Reason, c.Message))
 				if c.Fix == "" {
 					t.Errorf("cause %s has no fix", c.Reason)
 				}
@@ -218,7 +218,7 @@ func TestSleepingAppThatCannotWakeIsNotHealthy(t *testing.T) {
 			if (got.State == api.StateHealthy) != (want == "") || !strings.Contains(got.Summary, want) {
 				t.Errorf(
 					"%s with the volume %s: got %s: %s, want %q",
-					got.Ref.Kind,
+					got.Object.Kind,
 					volume,
 					got.State,
 					got.Summary,

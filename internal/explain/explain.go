@@ -33,7 +33,7 @@ type explanation struct {
 }
 
 func explain(ref api.Ref, pods []*api.Pod, deps Dependencies) *explanation {
-	return &explanation{Explanation: api.Explanation{Ref: ref, State: api.StateHealthy}, pods: pods, deps: deps}
+	return &explanation{Explanation: api.Explanation{Object: ref, State: api.StateHealthy}, pods: pods, deps: deps}
 }
 
 // Pod explains the state of a pod.
@@ -47,7 +47,7 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 	switch {
 	case problem != nil:
 		x.Summary = problem.Message
-		x.add(x.Ref, *problem, cmp.Or(st.EndedAt, p.Meta.CreatedAt))
+		x.add(x.Object, *problem, cmp.Or(st.EndedAt, p.Meta.CreatedAt))
 
 		// The job's retries decide whether a lost pod is replaced, so the fix of the cause just added points there.
 		if p.Spec.Job != "" && isNodeLoss(problem.Reason) {
@@ -97,7 +97,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	ready := fmt.Sprintf("%d of %d pods are ready", st.Ready, wanted)
 	addRollout := func(r *api.Rollout) {
 		if r.Cause != nil {
-			x.add(x.Ref, *r.Cause, r.EndedAt)
+			x.add(x.Object, *r.Cause, r.EndedAt)
 		}
 	}
 
@@ -159,7 +159,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addSecretWaits("the app", st.SecretWaits)
 
 	if st.Unrouted {
-		x.addWarning(newCause(x.Ref, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
+		x.addWarning(newCause(x.Object, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
 	}
 
 	x.addMetricProblem(st.MetricProblem)
@@ -191,7 +191,7 @@ func (x *explanation) addPrimary(a *api.App) {
 		x.State = api.StateWaiting
 	}
 
-	x.addWarning(newCause(x.Ref, api.ReasonNoPrimary, "no member passes health.primary",
+	x.addWarning(newCause(x.Object, api.ReasonNoPrimary, "no member passes health.primary",
 		"The members elect the primary themselves, usually within a minute. To see why they do not: "+
 			inNamespace("clusterd logs app/"+a.Meta.Name, a.Meta.Namespace)))
 }
@@ -252,7 +252,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 	}
 
 	if run.Cause != nil {
-		x.add(x.Ref, *run.Cause, run.EndedAt)
+		x.add(x.Object, *run.Cause, run.EndedAt)
 
 		if run.Phase == api.RunFailed && isNodeLoss(run.Cause.Reason) {
 			x.Causes[0].Fix = "Nothing repeats the run. If the program may run again, start it with " +
@@ -305,7 +305,7 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 	if external := s.Status.External; external.Reason != "" {
 		x.State = api.StateWaiting
 		x.Summary += "; its external address does not answer"
-		x.add(x.Ref, api.Cause{Reason: external.Reason, Node: external.Node, Message: external.Message}, time.Time{})
+		x.add(x.Object, api.Cause{Reason: external.Reason, Node: external.Node, Message: external.Message}, time.Time{})
 	} else if external.Node != "" {
 		x.Summary += "; node " + external.Node + " holds " + external.FormatAddresses()
 	}
@@ -367,7 +367,7 @@ func (x *explanation) addReplacedPod() {
 	for _, e := range slices.Backward(x.deps.Events) {
 		if e.Reason == api.ReasonPodReplaced {
 			x.State = api.StateFailing
-			x.add(x.Ref, api.Cause{Reason: e.Reason, Message: e.Message}, e.Last)
+			x.add(x.Object, api.Cause{Reason: e.Reason, Message: e.Message}, e.Last)
 
 			return
 		}
@@ -387,12 +387,12 @@ func (x *explanation) addMissing(missing *api.Cause) {
 		x.State = api.StateWaiting
 	}
 
-	x.add(x.Ref, *missing, time.Time{})
+	x.add(x.Object, *missing, time.Time{})
 }
 
 func (x *explanation) addSecretWaits(subject string, waits api.SecretWaits) {
 	for _, wait := range waits.List() {
-		x.add(x.Ref, api.Cause{Reason: api.ReasonSecretHeld, Message: subject + " " + wait.Describe()}, wait.Since)
+		x.add(x.Object, api.Cause{Reason: api.ReasonSecretHeld, Message: subject + " " + wait.Describe()}, wait.Since)
 	}
 }
 
@@ -413,7 +413,7 @@ func (x *explanation) addCanary(a *api.App) {
 	message := cmp.Or(a.Status.Message, "the canary is healthy and waits to be promoted")
 
 	x.State = api.StateWaiting
-	x.add(x.Ref, api.Cause{Reason: api.ReasonCanaryHeld, Message: message}, ro.HeldSince)
+	x.add(x.Object, api.Cause{Reason: api.ReasonCanaryHeld, Message: message}, ro.HeldSince)
 }
 
 // addRefused adds why the API refuses to create what the object needs.
@@ -422,9 +422,9 @@ func (x *explanation) addRefused(refused *api.Cause) {
 		return
 	}
 
-	about := x.Ref
+	about := x.Object
 	if refused.Reason == api.ReasonQuota {
-		about = api.Namespaces.Ref("", x.Ref.Namespace)
+		about = api.Namespaces.Ref("", x.Object.Namespace)
 	}
 
 	if x.State != api.StateFailing {
@@ -458,5 +458,5 @@ func (x *explanation) add(ref api.Ref, c api.Cause, since time.Time) {
 			"If the machine stays off: clusterd node confirm-off " + c.Node
 	}
 
-	x.Causes = append(x.Causes, api.ObjectCause{Ref: ref, Cause: c, Since: since, Fix: fix})
+	x.Causes = append(x.Causes, api.ObjectCause{Object: ref, Cause: c, Since: since, Fix: fix})
 }

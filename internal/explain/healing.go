@@ -38,7 +38,7 @@ func (x *explanation) addCannotHeal(p *api.HealingProblem) {
 		return
 	}
 
-	c := newCause(x.Ref, api.ReasonCannotHeal, "its next pod would not start: "+p.Message,
+	c := newCause(x.Object, api.ReasonCannotHeal, "its next pod would not start: "+p.Message,
 		"Correct that before a pod is needed. To see who has changed what: clusterd changes")
 	c.Since = p.Since
 	x.addWarning(c)

@@ -31,7 +31,7 @@ func findMetricProblem(a *api.App, other *api.Problem, now time.Time) *api.Probl
 // addMetricProblem adds why scale.metric has no value. p may be nil.
 func (x *explanation) addMetricProblem(p *api.MetricProblem) {
 	if p != nil {
-		c := newCause(x.Ref, api.ReasonMetricUnavailable, "scale.metric has no value: "+p.Message, MetricFix)
+		c := newCause(x.Object, api.ReasonMetricUnavailable, "scale.metric has no value: "+p.Message, MetricFix)
 		c.Since = p.Since
 		x.addWarning(c)
 	}

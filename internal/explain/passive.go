@@ -13,6 +13,6 @@ func AddPassive(x *api.Explanation) {
 		return
 	}
 
-	cause := newCause(x.Ref, api.ReasonClusterPassive, "the cluster was restored, and is passive", api.PassiveFix)
+	cause := newCause(x.Object, api.ReasonClusterPassive, "the cluster was restored, and is passive", api.PassiveFix)
 	x.Causes = append(x.Causes[:min(len(x.Causes), maxCauses-1)], cause)
 }

@@ -60,7 +60,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 
 	for _, problem := range FindServiceProblems(r, s.Services) {
 		state := api.StateWaiting
-		isPodOfService := func(p *api.Pod) bool { return p.Spec.App == s.Services[problem.Ref.Name].Spec.App }
+		isPodOfService := func(p *api.Pod) bool { return p.Spec.App == s.Services[problem.Object.Name].Spec.App }
 		switch {
 		case problem.Reason == api.ReasonPodsNotReady && slices.ContainsFunc(s.Pods, isPodOfService):
 			state = api.StateProgressing // unless addPods finds a problem
@@ -98,7 +98,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		const fix = "The route keeps serving. " +
 			"Changes are refused until you remove the host, or the namespace may use it again."
 
-		x.addProblem(api.StateHealthy, newCause(x.Ref, api.ReasonHostRevoked, s.Revoked.Error(), fix))
+		x.addProblem(api.StateHealthy, newCause(x.Object, api.ReasonHostRevoked, s.Revoked.Error(), fix))
 	}
 
 	x.addFailingRoute(r)
@@ -150,7 +150,7 @@ func undoCommand(r *api.Route) string {
 }
 
 func newCause(ref api.Ref, reason api.Reason, message, fix string) api.ObjectCause {
-	return api.ObjectCause{Ref: ref, Cause: api.Cause{Reason: reason, Message: message}, Fix: fix}
+	return api.ObjectCause{Object: ref, Cause: api.Cause{Reason: reason, Message: message}, Fix: fix}
 }
 
 // addProblem adds a cause. If its state is the worst so far, it comes first and becomes the summary.
@@ -233,7 +233,7 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string, now 
 		fix += " The next attempt is at " + at.UTC().Format(time.RFC3339) + "."
 		if status.Issuance.Reason != api.ReasonRateLimited {
 			fix += " To try now, apply again or run: " +
-				inNamespace("clusterd route retry "+x.Ref.Name, x.Ref.Namespace)
+				inNamespace("clusterd route retry "+x.Object.Name, x.Object.Namespace)
 		}
 	}
 
@@ -242,7 +242,7 @@ func (x *explanation) addIssuance(status api.RouteStatus, addresses string, now 
 		message += "; " + describeServed(c, now)
 	}
 
-	x.addProblem(state, newCause(x.Ref, status.Issuance.Reason, message, fix))
+	x.addProblem(state, newCause(x.Object, status.Issuance.Reason, message, fix))
 }
 
 // addEdges adds the nodes that do not serve a route.
@@ -271,7 +271,7 @@ func (x *explanation) addEdges(s RouteState) {
 			fix = "No node is an edge: " + advice + "."
 		}
 
-		x.addProblem(api.StateWaiting, newCause(x.Ref, api.ReasonNoEdge, "no node serves routes", fix))
+		x.addProblem(api.StateWaiting, newCause(x.Object, api.ReasonNoEdge, "no node serves routes", fix))
 	}
 }
 
@@ -382,7 +382,7 @@ func FindServiceProblems(r *api.Route, services map[string]*api.Service) (proble
 		weights := rules[key].Weights()
 		for _, name := range slices.Sorted(maps.Keys(weights)) {
 			ref := api.Services.Ref(r.Meta.Namespace, name)
-			isReported := slices.ContainsFunc(problems, func(p api.ObjectCause) bool { return p.Ref == ref })
+			isReported := slices.ContainsFunc(problems, func(p api.ObjectCause) bool { return p.Object == ref })
 			if weights[name] == 0 || isReported {
 				continue
 			}

@@ -67,13 +67,13 @@ func (x *explanation) addOverdueRun(runs []api.Run, success api.Run) bool {
 
 	message := fmt.Sprintf("run %s has been in progress since %s; later runs: %d skipped, %d in progress",
 		oldest.Name, oldest.StartedAt.UTC().Format(time.RFC3339), skipped, piledUp)
-	cancel := inNamespace("clusterd job cancel "+x.Ref.Name, x.Ref.Namespace)
+	cancel := inNamespace("clusterd job cancel "+x.Object.Name, x.Object.Namespace)
 
 	x.Causes = append(x.Causes, api.ObjectCause{
-		Ref:   x.Ref,
-		Cause: api.Cause{Reason: api.ReasonRunOverdue, Message: message},
-		Since: oldest.StartedAt,
-		Fix:   "Set deadline, so that runs that hang are stopped. To end the runs in progress: " + cancel,
+		Object: x.Object,
+		Cause:  api.Cause{Reason: api.ReasonRunOverdue, Message: message},
+		Since:  oldest.StartedAt,
+		Fix:    "Set deadline, so that runs that hang are stopped. To end the runs in progress: " + cancel,
 	})
 
 	return true
@@ -91,16 +91,16 @@ func (x *explanation) addUnsuccessfulRun(runs []api.Run) bool {
 
 	run := runs[i]
 	if run.Cause != nil {
-		x.add(x.Ref, *run.Cause, run.EndedAt)
+		x.add(x.Object, *run.Cause, run.EndedAt)
 		return true
 	}
 
 	// A run without a cause has not failed itself: concurrency = replace has cancelled it.
 	x.Causes = append(x.Causes, api.ObjectCause{
-		Ref:   x.Ref,
-		Cause: api.Cause{Reason: run.Reason, Message: "run " + run.Name + " had not ended when the next one was due"},
-		Since: run.EndedAt,
-		Fix:   "Make the runs faster or less frequent, or set concurrency to forbid, so that each one may finish.",
+		Object: x.Object,
+		Cause:  api.Cause{Reason: run.Reason, Message: "run " + run.Name + " had not ended when the next one was due"},
+		Since:  run.EndedAt,
+		Fix:    "Make the runs faster or less frequent, or set concurrency to forbid, so that each one may finish.",
 	})
 
 	return true

@@ -64,8 +64,8 @@ func Message(err error) string {
 	}
 
 	text := e.Message
-	if e.Ref != nil {
-		text = e.Ref.String() + ": " + text
+	if e.Object != nil {
+		text = e.Object.String() + ": " + text
 	}
 
 	for _, f := range e.Fields {

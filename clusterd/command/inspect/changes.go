@@ -131,7 +131,7 @@ func newChangeTable(changes []api.RecordedChange) output.Table {
 			strings.TrimPrefix(ch.By, "user:"),
 			cmp.Or(run, "-"),
 			string(ch.Verb),
-			ch.Ref.String(),
+			ch.Object.String(),
 			formatFieldChanges(ch),
 		})
 	}

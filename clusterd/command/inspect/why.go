@@ -95,7 +95,7 @@ func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.E
 }
 
 func printExplanation(w io.Writer, x api.Explanation) {
-	fmt.Fprintf(w, "%s is %s: %s\n", x.Ref, x.State, x.Summary)
+	fmt.Fprintf(w, "%s is %s: %s\n", x.Object, x.State, x.Summary)
 
 	events := slices.Clone(x.Events)
 

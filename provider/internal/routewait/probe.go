@@ -30,7 +30,7 @@ func probeRoute(ctx context.Context, c *client.Client, explanation api.Explanati
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	route, err := client.Of(c, api.Routes).Get(ctx, explanation.Ref.Namespace, explanation.Ref.Name)
+	route, err := client.Of(c, api.Routes).Get(ctx, explanation.Object.Namespace, explanation.Object.Name)
 	if err != nil {
 		return fmt.Sprintf("DNS for the hosts was not checked: %s.", err)
 	}

@@ -118,8 +118,8 @@ func planProtections(_ context.Context, run *DryRun, p *Plan) error {
 		}
 
 		// Requires names another object that must be created or changed first, so it cannot be the route itself.
-		if problem.Ref != route.Ref() {
-			w.Requires = problem.Ref
+		if problem.Object != route.Ref() {
+			w.Requires = problem.Object
 		}
 
 		p.Warn(w)

@@ -275,7 +275,7 @@ func (l *Log) find(
 					At:       rec.At,
 					Revision: e.Revision,
 					Verb:     c.Verb,
-					Ref:      c.Ref,
+					Object:   c.Ref,
 					By:       rec.By,
 					Program:  rec.Program,
 					Origin:   rec.Origin,

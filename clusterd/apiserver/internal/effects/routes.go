@@ -17,7 +17,7 @@ func newUnservedFault(object api.Ref, at string, problem api.ObjectCause) fault 
 			object: object,
 			effect: api.EffectUnserved,
 			cause:  problem.Reason,
-			detail: at + " " + problem.Ref.String(),
+			detail: at + " " + problem.Object.String(),
 		},
 		summary: "would fail requests",
 		message: problem.Message,

@@ -360,8 +360,8 @@ func addErrorPath(path string, err error) error {
 	}
 
 	message := e.Message
-	if e.Ref != nil {
-		message = e.Ref.String() + ": " + message
+	if e.Object != nil {
+		message = e.Object.String() + ": " + message
 	}
 
 	fields := api.Errors{{Path: path, Message: message}}

@@ -15,7 +15,7 @@ func Invalid(ref api.Ref, fields api.Errors) *api.Error {
 
 	e := &api.Error{Code: api.Invalid, Message: msg, Fields: fields}
 	if ref.Name != "" {
-		e.Ref = &ref
+		e.Object = &ref
 	}
 
 	return e
@@ -28,13 +28,13 @@ func InvalidField(ref api.Ref, path, format string, args ...any) *api.Error {
 
 // NotFound returns the error for an object that does not exist.
 func NotFound(ref api.Ref) *api.Error {
-	return &api.Error{Code: api.NotFound, Message: "not found", Ref: &ref}
+	return &api.Error{Code: api.NotFound, Message: "not found", Object: &ref}
 }
 
 // Conflict returns an error with the given code about the object ref.
 func Conflict(code api.Code, ref api.Ref, format string, args ...any) *api.Error {
 	e := api.Errorf(code, format, args...)
-	e.Ref = &ref
+	e.Object = &ref
 
 	return e
 }

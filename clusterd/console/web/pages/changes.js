@@ -11,9 +11,9 @@ const ranges = [
 ]
 
 // listSearchWords returns the text of a change in which the filter searches.
-function listSearchWords({ verb, ref, by, origin }) {
+function listSearchWords({ verb, object, by, origin }) {
   const run = Object.values(origin ?? {}).join(' ')
-  return `${verb} ${ref.kind} ${ref.namespace ?? ''}/${ref.name} ${formatAuthor(by)} ${run}`.toLowerCase()
+  return `${verb} ${object.kind} ${object.namespace ?? ''}/${object.name} ${formatAuthor(by)} ${run}`.toLowerCase()
 }
 
 // ChangeList shows the changes that a query selects, also of objects that were deleted since.
@@ -33,11 +33,11 @@ export function ChangeList({ query, title = 'Changes', filter = '', more, keys =
               <tbody>
                 ${items.slice(0, 300).map(
                   c => html`
-                    <tr key=${`${c.revision} ${c.ref.kind} ${c.ref.namespace} ${c.ref.name}`}>
+                    <tr key=${`${c.revision} ${c.object.kind} ${c.object.namespace} ${c.object.name}`}>
                       <td><${Age} at=${c.at} /></td>
                       <td>
-                        ${c.verb} ${c.ref.namespace && c.ref.kind.toLowerCase()}${' '}
-                        <${ObjectLink} kind=${c.ref.kind} namespace=${c.ref.namespace} name=${c.ref.name} />
+                        ${c.verb} ${c.object.namespace && c.object.kind.toLowerCase()}${' '}
+                        <${ObjectLink} kind=${c.object.kind} namespace=${c.object.namespace} name=${c.object.name} />
                       </td>
                       <td><${Origin} origin=${c.origin} by=${c.by} /></td>
                       <td class="fields">
