@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -57,10 +58,16 @@ func TestTeamDescribesItsNamespace(t *testing.T) {
 }
 
 // TestExportReportsDeniedKinds checks that the export of a namespace reports the kinds that the token
-// may not read, and prints the others.
+// may not read, and prints the others. The namespace itself is only printed for a token that may write it.
 func TestExportReportsDeniedKinds(t *testing.T) {
+	var isTeam atomic.Bool
+
 	serve(t, func(w http.ResponseWriter, r *http.Request) {
 		switch {
+		case r.URL.Path == "/v1/me" && isTeam.Load():
+			_ = json.NewEncoder(w).Encode(api.Me{Rules: api.AllRights().In("shop")})
+		case r.URL.Path == "/v1/me":
+			_ = json.NewEncoder(w).Encode(api.Me{Rules: api.AllRights()})
 		case strings.HasSuffix(r.URL.Path, "/secrets"):
 			w.WriteHeader(http.StatusForbidden)
 			_ = json.NewEncoder(w).Encode(api.Errorf(api.Denied, "token ci may not read secrets"))
@@ -78,6 +85,12 @@ func TestExportReportsDeniedKinds(t *testing.T) {
 	}
 
 	refused(t, "may not read secrets", "export", "hcl", "-n", "shop", "secrets")
+
+	isTeam.Store(true)
+
+	if out := ok(t, "export", "hcl", "-n", "shop"); strings.Contains(out, "clusterd_namespace") {
+		t.Errorf("export for a team: got %q, want no namespace", out)
+	}
 }
 
 // serve starts a server that replaces the cluster.

@@ -45,7 +45,7 @@ func testRun(t *testing.T, c *testcluster.Cluster) {
 	unanswered(t, `unexpected argument "sh": put the arguments of the program after --`, "run", "nginx", "sh")
 	unanswered(t, "no image to run", "run", "--port", "80")
 	unanswered(t, "--port: ", "run", "nginx", "--port", "http")
-	unanswered(t, `invalid --env "A"`, "run", "nginx", "--env", "A")
+	unanswered(t, "invalid --env number 1", "run", "nginx", "--env", "A")
 	unanswered(t, "Hello", "run", "ghcr.io/shop/Hello:1")
 	unanswered(t, "set --name", "run", "ghcr.io/shop/7zip")
 }

@@ -105,6 +105,7 @@ func testSecretSet(t *testing.T, c *testcluster.Cluster) {
 	}
 
 	expect(2, "must not be an argument", "", "url=hunter2")
+	expect(2, "must not be an argument", "", "hunter2==")
 	expect(2, "open its file", "", "url=@hunter2")
 	expect(2, "only one key", "hunter2", "url", "user")
 	expect(2, "it is empty", "\n", "url")

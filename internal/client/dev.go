@@ -26,11 +26,14 @@ func DevClusterGone(name, base string) error {
 		up += " --simulated"
 	}
 
-	return api.Errorf(api.Denied,
+	err := api.Errorf(api.Denied,
 		"the local cluster %[1]q does not run: it was removed or stopped, or was created again with other addresses. "+
 			"Start it with: %[2]s --name %[1]s; "+
 			"then read its current addresses with: eval \"$(clusterd dev env --name %[1]s)\"",
 		name, up)
+	err.Unreached = true
+
+	return err
 }
 
 // parseHostAddr returns the IP address in a URL, or the zero value.

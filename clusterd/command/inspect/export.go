@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -31,7 +32,7 @@ func (c commands) newExportHCLCommand() *cobra.Command {
 		Use:   "hcl [<kind>/<name> | <kind>]…",
 		Short: "Print objects as Terraform configuration",
 		Long: `Print objects as the Terraform configuration that declares them. Without arguments, this
-is the namespace with everything in it.
+is everything in the namespace, and the namespace itself if you may change it.
 
 Objects that the cluster creates itself, such as pods, are left out. So are the values
 of secrets: the configuration has variables for them, which are optional.`,
@@ -46,6 +47,10 @@ of secrets: the configuration has variables for them, which are optional.`,
 			objects, err := c.listExported(ctx, cl, args, declared)
 			if err != nil {
 				return err
+			}
+
+			if len(args) == 0 && !canWriteNamespaces(ctx, cl) {
+				objects = slices.DeleteFunc(objects, func(o api.Any) bool { return o.Ref().Kind == api.Namespaces.Name })
 			}
 
 			if len(objects) == 0 {
@@ -65,6 +70,16 @@ of secrets: the configuration has variables for them, which are optional.`,
 		"add import blocks, with which terraform apply takes over the existing objects")
 
 	return cmd
+}
+
+// canWriteNamespaces is false if the caller is known to lack that right, as a team does. Its plan would fail.
+func canWriteNamespaces(ctx context.Context, cl *client.Client) bool {
+	var me api.Me
+	if err := cl.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
+		return true
+	}
+
+	return me.Rules.Allows(api.Right{Kind: api.Namespaces.Plural, Verb: api.VerbWrite})
 }
 
 // parseExport returns what the arguments select: the namespace and all objects in it if there

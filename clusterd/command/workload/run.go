@@ -126,10 +126,10 @@ func (o runOptions) build(namespace, image string, args []string) (*api.App, *ap
 		app.Spec.Replicas = &o.replicas
 	}
 
-	for _, variable := range o.env {
+	for i, variable := range o.env {
 		key, value, hasValue := strings.Cut(variable, "=")
 		if !hasValue || key == "" {
-			return nil, nil, fmt.Errorf("invalid --env %q: use NAME=VALUE", variable)
+			return nil, nil, fmt.Errorf("invalid --env number %d: use NAME=VALUE", i+1) // it may be a password
 		}
 
 		if app.Spec.Env == nil {

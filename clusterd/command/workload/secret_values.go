@@ -66,8 +66,9 @@ func (c commands) checkSources(args []string) error {
 
 		switch {
 		case hasSource && !strings.HasPrefix(source, "@"):
-			return fmt.Errorf("the value of %[1]s must not be an argument, where others can see it: "+
-				"use %[1]s alone to read standard input, or %[1]s=@<file>", key)
+			// The key is not named: it is the whole value if that ends with =, as base64 does.
+			return errors.New("a value must not be an argument, where others can see it: " +
+				"use <key> alone to read standard input, or <key>=@<file>")
 		case isSeen[key]:
 			return fmt.Errorf("key %s is given twice", key)
 		case fromInput > 1 && !isTerminal:
