@@ -73,10 +73,6 @@ func (f *failure) formatDetail() string {
 	return f.detail + "\n\nMore:\n  clusterd describe " + object
 }
 
-// outageLimit is how long apply waits for a cluster that does not respond. A restart of its
-// servers is shorter.
-const outageLimit = 5 * time.Minute
-
 // watch calls handle with each state of o until handle returns true. The first state is o
 // itself, and nil means that the object no longer exists. watch reconnects after a restart of
 // the cluster. It returns an error if ctx ends, or if the cluster rejects the request, for
@@ -91,7 +87,7 @@ func (r *kindResource[O]) watch(ctx context.Context, o O, handle func(O) (done b
 // newBackoff returns how a wait for o continues while the cluster does not respond.
 func (r *kindResource[O]) newBackoff(ctx context.Context, o O) *client.Backoff {
 	return &client.Backoff{
-		GiveUpAfter: outageLimit,
+		GiveUpAfter: client.OutageLimit,
 		Report: func(why error) {
 			tflog.Warn(ctx, "cluster is not responding", map[string]any{
 				"waits_for": r.formatObject(o.GetMeta()),

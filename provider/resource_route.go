@@ -54,7 +54,7 @@ type routeResource = kindResource[*api.Route]
 // followRoute waits until a route answers.
 func followRoute(ctx context.Context, r *routeResource, route *api.Route) *failure {
 	object := "Route " + formatID(&route.Meta)
-	outages := &client.Backoff{GiveUpAfter: outageLimit}
+	outages := &client.Backoff{GiveUpAfter: client.OutageLimit}
 	result, err := routewait.Await(ctx, r.cluster.client, route, outages, &r.cluster.waiter)
 	isExplainedTimeout := errors.Is(err, context.DeadlineExceeded) && result.Problems != ""
 

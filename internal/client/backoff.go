@@ -23,6 +23,10 @@ type Backoff struct {
 	isReported  bool      // Report was called during this outage
 }
 
+// OutageLimit is how long an apply or a command waits for a cluster that does not respond. A restart of its servers is
+// shorter.
+const OutageLimit = 5 * time.Minute
+
 const (
 	minPollDelay = 100 * time.Millisecond
 	maxPollDelay = 3 * time.Second

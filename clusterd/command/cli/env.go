@@ -99,9 +99,12 @@ func (e *Env) WarnIfLoginIsOverridden() {
 
 // NewBackoff returns the retry policy of a command that waits while the cluster is
 // unreachable: it reports the error and retries. An error that no retry can fix,
-// such as an expired token, ends the command.
+// such as an expired token, ends the command. So does a long outage, or a pipeline would never end.
 func (e *Env) NewBackoff() *client.Backoff {
-	return &client.Backoff{Report: func(err error) { e.reportServerWait("the cluster", err) }}
+	return &client.Backoff{
+		Report:      func(err error) { e.reportServerWait("the cluster", err) },
+		GiveUpAfter: client.OutageLimit,
+	}
 }
 
 func (e *Env) reportServerWait(server string, err error) {

@@ -165,7 +165,7 @@ func (c commands) receive(
 				return accessErr
 			}
 
-			return fmt.Errorf("%s in pod %s: connection lost: %w", subresource, pod, err)
+			return api.Errorf(api.Unready, "%s in pod %s: connection lost: %s", subresource, pod, err)
 		}
 
 		switch kind {
