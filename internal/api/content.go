@@ -503,6 +503,10 @@ func (c ContentCandidate) explainUnsatisfied(use ContentUse) (problem, fix strin
 		return "has binary data in key " + use.Key + ", which can only be used in files", "declare the key in data"
 	}
 
+	if strings.HasPrefix(use.Of, secretPrefix) {
+		use.Key = MaskName(use.Key) // it may be the value, as in "db/${var.token}"
+	}
+
 	return "has no key " + use.Key, "add the key"
 }
 

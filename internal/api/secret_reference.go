@@ -25,16 +25,16 @@ func checkSecretName(name string) error {
 	return nil
 }
 
-// MaskName returns the name of a secret that does not exist, for a message. A token in hexadecimal, or the start of a
-// password such as k3x9q/Zt7PLm2vB8, is a valid name. Nearly all such values have a digit in a long word, or in their
-// only one. Names such as s3 and oauth2-proxy do not.
+// MaskName returns the name of a secret or key that does not exist, for a message. A token in hexadecimal, or the start
+// of a password such as k3x9q/Zt7PLm2vB8, is a valid name. Nearly all such values have a digit in a long word, or in
+// their only one. Names such as s3 and oauth2-proxy do not.
 func MaskName(name string) string {
 	longestWord := len("db2")
-	if strings.Contains(name, "-") {
+	if strings.ContainsAny(name, "-_.") {
 		longestWord = len("route53")
 	}
 
-	for word := range strings.FieldsFuncSeq(name, func(r rune) bool { return r == '-' || r == '/' }) {
+	for word := range strings.FieldsFuncSeq(name, func(r rune) bool { return strings.ContainsRune("-_./", r) }) {
 		if len(word) > longestWord && strings.ContainsAny(word, "0123456789") {
 			return "(name hidden)"
 		}

@@ -100,6 +100,14 @@ func TestPasswordThatLooksLikeAReferenceIsNotQuoted(t *testing.T) {
 	if missing.Message != want || missing.Reason != ReasonMissingSecret {
 		t.Errorf("got %+v, want %s", missing, want)
 	}
+
+	missing = ResolveContents(template, func([]ContentUse) []ContentCandidate {
+		return []ContentCandidate{{Hash: "1", Declared: true}}
+	}).Missing
+
+	if !strings.Contains(missing.Message, "has no key (name hidden)") {
+		t.Errorf("with a secret of that name: got %+v, want no key", missing)
+	}
 }
 
 func TestSecretsOfOtherNamespacesAreObjects(t *testing.T) {
@@ -141,6 +149,7 @@ func TestSecretsOfOtherNamespacesAreObjects(t *testing.T) {
 func TestOnlyNamesThatLookLikeValuesAreMasked(t *testing.T) {
 	for name, wantShown := range map[string]bool{
 		"db": true, "s3": true, "s3-backups": true, "oauth2-proxy": true, "shop-pr-123": true, "platform/s3": true,
+		"S3_ACCESS_KEY": true, "oauth2.json": true, "ghp_16C7e42F292c": false,
 		"hunter2": false, "k3x9q": false, "3f2a9c1e-77b0-4c1d": false, "sk-live-abc123xyz": false,
 	} {
 		if isShown := MaskName(name) == name; isShown != wantShown {
