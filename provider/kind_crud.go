@@ -299,7 +299,7 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 
 	if meta := current.GetMeta(); meta.CheckSpecIsKnown() != nil {
 		diags.AddWarning(capitalize(r.formatObject(meta))+" has a setting that this plan cannot show",
-			meta.Unknown.Error()+". Until then, the setting stays, and the resource cannot be changed.")
+			meta.Unknown.Error()+". Until then, the resource cannot be changed, and a replacement loses the setting.")
 	}
 
 	r.noteEdits(prior, current.GetMeta())

@@ -90,6 +90,10 @@ func (r *kindResource[O]) ModifyPlan(
 		deleted := planDeletion(ctx, r, prior, addProtectedFromReplacement, &resp.Diagnostics)
 		if !deleted.IsNil() {
 			replaced = r.getRef(deleted.GetMeta())
+
+			if err := deleted.GetMeta().CheckSpecIsKnown(); err != nil {
+				r.addError(&resp.Diagnostics, "Cannot replace "+r.formatObject(deleted.GetMeta()), err)
+			}
 		}
 
 		if resp.Diagnostics.HasError() {

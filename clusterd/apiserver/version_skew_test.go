@@ -282,6 +282,20 @@ func TestAFieldNeedsAllServers(t *testing.T) {
 		if err := s.prepareCluster(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("the start of a server: got %v, want %q", err, want)
 		}
+
+		// Only the pods of an unfinished release still have the field.
+		editStored(t, s, state.Namespaces.Key("", "shop"), `"later":1,`, "")
+
+		app := &api.App{Meta: api.Meta{Namespace: "shop", Name: "web"}}
+		app.Spec.Image = "a:2"
+		app = must(client.Of(c, api.Apps).Put(t.Context(), app))(t)
+		app.Status.History = []api.Rollout{{Phase: api.RolloutComplete, Spec: []byte(`{"image":"a:1","later":1}`)}}
+		must(client.Of(c, api.Apps).PutStatus(t.Context(), app))(t)
+
+		want = "app/shop/web has the field spec.later in its last healthy release"
+		if err := s.prepareCluster(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("the start of a server during a release: got %v, want %q", err, want)
+		}
 	})
 }
 

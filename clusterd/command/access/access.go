@@ -288,7 +288,13 @@ func (c commands) setRole(ctx context.Context, cl *client.Client, name string, o
 		role.Spec.Rules[fmt.Sprintf("rule-%d", i+1)] = rule
 	}
 
-	if _, err := client.Of(cl, api.Roles).Put(ctx, role); err != nil {
+	// Put refuses to drop a field that this version does not know. It also reports any other problem.
+	roles := client.Of(cl, api.Roles)
+	if stored, err := roles.Get(ctx, "", name); err == nil {
+		role.Meta.Unknown = stored.Meta.Unknown
+	}
+
+	if _, err := roles.Put(ctx, role); err != nil {
 		return err
 	}
 

@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/hclprint"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/declarable"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
@@ -50,7 +50,10 @@ of secrets: the configuration has variables for them, which are optional.`,
 			}
 
 			if len(args) == 0 && !canWriteNamespaces(ctx, cl) {
-				objects = slices.DeleteFunc(objects, func(o api.Any) bool { return o.Ref().Kind == api.Namespaces.Name })
+				objects = slices.DeleteFunc(
+					objects,
+					func(o api.Any) bool { return o.Ref().Kind == api.Namespaces.Name },
+				)
 			}
 
 			if len(objects) == 0 {
@@ -160,8 +163,12 @@ func listDeclarable(ctx context.Context, cl *client.Client, q cli.Query) (object
 
 	for _, item := range items {
 		object := q.Kind.New()
-		if err := json.Unmarshal(item, object); err != nil {
+		if err := wire.Receive(item, object, cl.Versions()); err != nil {
 			return nil, fmt.Errorf("decode %s: %w", q, err)
+		}
+
+		if meta := object.GetMeta(); meta.CheckSpecIsKnown() != nil {
+			return nil, fmt.Errorf("the export of %s would lack a setting: %w", object.Ref(), meta.Unknown)
 		}
 
 		err := declarable.Check(object)

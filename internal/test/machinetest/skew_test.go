@@ -157,6 +157,16 @@ func TestVersionsMeet(t *testing.T) {
 
 	reverted.description = "second"
 	apply(current, reverted, "Cannot update namespace shop", "does not know spec.later", laterVersion)
+	m.write(t, strings.Replace(reverted.String(), `= "shop"`, `= "store"`, 1))
+
+	if out, _ := m.run(t, "plan", "-no-color"); !strings.Contains(joinLines(out), "Cannot replace namespace shop") {
+		t.Errorf("a new name drops the field:\n%s", out)
+	}
+
+	if out := c.try("export", "hcl", "namespace/shop"); !strings.Contains(out, "does not know spec.later") {
+		t.Errorf("an export drops the field:\n%s", out)
+	}
+
 	apply(later, config, "No changes")
 
 	c.useProvider(t, later)

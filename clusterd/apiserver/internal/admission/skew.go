@@ -81,17 +81,36 @@ func checkStoredFields(ctx context.Context, s store.Store, version string) error
 
 		for _, entry := range page.Entries {
 			o := k.New()
-			if err := wire.Receive(entry.Value, o, api.Versions{}); err != nil || o.GetMeta().Unknown == nil {
+			if err := wire.Receive(entry.Value, o, api.Versions{}); err != nil {
 				continue // the cache reports an object that cannot be decoded
 			}
 
-			return fmt.Errorf("%s has the field %s, which this server (version %s) does not know: "+
-				"start the later version that has written it; to downgrade, remove the field with that version first",
-				o.Ref(), o.GetMeta().Unknown.Path, version)
+			if path := findUnknownField(o); path != "" {
+				return fmt.Errorf("%s has the field %s, which this server (version %s) does not know: "+
+					"start the later version that has written it; to downgrade, remove the field with that version first",
+					o.Ref(), path, version)
+			}
 		}
 	}
 
 	return nil
+}
+
+// findUnknownField returns the path of a field that a received object has lost, or "".
+func findUnknownField(o api.Any) string {
+	if unknown := o.GetMeta().Unknown; unknown != nil {
+		return unknown.Path
+	}
+
+	// Until a release is complete, lost pods of the previous one are created again from its spec.
+	if app, isApp := o.(*api.App); isApp {
+		healthy := state.Marshal(map[string]any{"spec": api.Deref(app.Status.LastHealthy()).Spec})
+		if path := wire.FieldsOf(api.Apps.Info().Spec).FindUnknown(healthy); path != "" {
+			return path + " in its last healthy release"
+		}
+	}
+
+	return ""
 }
 
 // checkServersKnow refuses an object of a declared kind if another server does not know one of its fields. A dead
