@@ -480,7 +480,11 @@ func TestEveryCollectionIsBounded(t *testing.T) {
 
 			want := "spec"
 			for _, name := range c.path {
-				want = api.FieldPath(want, name)
+				if name == firstEntry {
+					want += name
+				} else {
+					want = api.FieldPath(want, name)
+				}
 			}
 
 			want += ": must have at most 1000 entries, got 100"
