@@ -163,6 +163,7 @@ func TestVersionsMeet(t *testing.T) {
 		t.Errorf("a new name drops the field:\n%s", out)
 	}
 
+	c.bin = current
 	if out := c.try("export", "hcl", "namespace/shop"); !strings.Contains(out, "does not know spec.later") {
 		t.Errorf("an export drops the field:\n%s", out)
 	}
