@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -155,7 +156,10 @@ func TestDryRunNamesWhoLosesPods(t *testing.T) {
 				s.removeIncompleteApps()
 
 				if s.rng.IntN(3) > 0 {
-					s.checkLosers(s.chooseApp(kinds, s.rng.IntN(9)))
+					if !s.checkLosers(s.chooseApp(kinds, s.rng.IntN(9))) {
+						races++
+					}
+
 					continue
 				}
 
@@ -175,7 +179,7 @@ func TestDryRunNamesWhoLosesPods(t *testing.T) {
 	})
 
 	if races > 2+drains/10 {
-		t.Errorf("got other losers after %d of %d drains, want at most a tenth", races, drains)
+		t.Errorf("got other losers after %d changes, want at most a tenth of the %d drains", races, drains)
 	}
 }
 
@@ -233,18 +237,22 @@ func (s *effectSim) checkLosers(c randomChange) (isEqual bool) {
 		}
 	}
 
-	evicted := map[string]bool{}
-
+	var before []*api.Pod
 	for _, app := range s.listApps() {
-		for _, pod := range s.listPodsOf(app.Meta.Name) {
-			if pod.Spec.Node == c.ref.Name {
-				evicted[app.Meta.Name] = true
-			}
-		}
+		before = append(before, s.listPodsOf(app.Meta.Name)...)
 	}
 
 	s.apply(c)
 	time.Sleep(4 * time.Minute)
+
+	evicted := map[string]bool{}
+
+	for _, pod := range before {
+		isPreempted := isApp && pod.Spec.App != c.ref.Name && !slices.Contains(s.listPodUIDs(pod.Spec.App), pod.Meta.UID)
+		if isPreempted || pod.Spec.Node == c.ref.Name {
+			evicted[pod.Spec.App] = true
+		}
+	}
 
 	losers := map[string]bool{}
 
@@ -261,7 +269,7 @@ func (s *effectSim) checkLosers(c randomChange) (isEqual bool) {
 
 	s.t.Logf("change %v: named %v, losers %v", c, named, losers)
 
-	// Apps that leave a node together race for the room, and the move of a volume preempts nothing.
+	// Apps that are drained or preempted together race for the room, and the move of a volume preempts nothing.
 	if !maps.Equal(named, losers) && len(evicted) <= 1 {
 		s.dump()
 		s.t.Fatalf("the dry run named %v, but the losers are %v", named, losers)
