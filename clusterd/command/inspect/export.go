@@ -50,10 +50,8 @@ of secrets: the configuration has variables for them, which are optional.`,
 			}
 
 			if len(args) == 0 && !canWriteNamespaces(ctx, cl) {
-				objects = slices.DeleteFunc(
-					objects,
-					func(o api.Any) bool { return o.Ref().Kind == api.Namespaces.Name },
-				)
+				isNamespace := func(o api.Any) bool { return o.Ref().Kind == api.Namespaces.Name }
+				objects = slices.DeleteFunc(objects, isNamespace)
 			}
 
 			if len(objects) == 0 {

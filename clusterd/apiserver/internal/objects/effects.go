@@ -113,15 +113,9 @@ func checkProposal(p api.Proposal) error {
 		return findKind(c) == api.Nodes.Name || findKind(c) == api.NodePools.Name
 	})
 	if len(others) > 1 || len(p.Given) > api.MaxProposedChanges {
-		return state.InvalidField(
-			api.Ref{},
-			"given",
-			"must have at most %d entries, and at most 1 that is no node or pool, "+
-				"got %d and %d",
-			api.MaxProposedChanges,
-			len(p.Given),
-			len(others),
-		)
+		const limits = "must have at most %d entries, and at most 1 that is no node or pool, got %d and %d"
+
+		return state.InvalidField(api.Ref{}, "given", limits, api.MaxProposedChanges, len(p.Given), len(others))
 	}
 
 	for i, change := range p.Changes {

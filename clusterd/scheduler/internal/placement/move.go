@@ -117,7 +117,7 @@ func (s *State) FindMoveTarget(
 	return "", joinTargetRefusals(refusals)
 }
 
-// isLocalVolume reports whether a mount has no CSI driver. An orphaned volume counts as local, so that it is ignored and
+// isLocalVolume reports whether a mount has no CSI driver. An unknown volume counts as local, so that it is ignored and
 // rules out no target.
 func (s *State) isLocalVolume(m api.VolumeUse) bool {
 	v := s.volumes[m.Name]
