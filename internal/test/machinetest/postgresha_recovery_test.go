@@ -382,7 +382,7 @@ func (r *haRecoveryTest) testReportedGap(t *testing.T) {
 		t.Errorf("got %q, want a gap that begins at %s or later, and contains %s", times[0], before, within)
 	}
 
-	accept := fmt.Sprintf(`"backup", accept_gaps_until = %q }`, times[2])
+	accept := fmt.Sprintf(`"backup" }, accept_gaps_until = %q`, times[2])
 	r.module.write(t, strings.Replace(r.format(t), `"backup" }`, accept, 1))
 	r.module.apply(t)
 	c.must(t, "job", "run", "db-archive")
