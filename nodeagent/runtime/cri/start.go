@@ -198,6 +198,13 @@ func (r *Runtime) startProcesses(ctx context.Context, c *record, builtID string)
 
 	if err := <-started; err != nil {
 		_ = keeperConn.Close() // accepts nil
+
+		// The pod's memory was just enough for runc create, so each retry would be killed at the same step. The runtime
+		// has removed the cgroup that has counted the kill.
+		if strings.Contains(err.Error(), "cannot start a stopped process") {
+			err = fmt.Errorf("%s: %w", starterror.InitOOMKilled, err)
+		}
+
 		return nil, starterror.Explain(err)
 	}
 
