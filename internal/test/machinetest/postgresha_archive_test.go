@@ -53,6 +53,7 @@ func (c *haCluster) loseDiskWithoutS3(t *testing.T) {
 	defer c.s3.SetFault(nil)
 
 	c.writeSegments(t)
+	c.commits.waitForAllClients(t) // a standby then has all of the last segment, see decision 122
 	c.loseDisk(t, c.database.findPrimary(t))
 	within := c.writeSegments(t)
 
