@@ -25,6 +25,7 @@ var readsForeignText = map[string]string{
 	"nodeagent/runtime/internal/starterror/starterror.go": "Explain ExplainUlimit",
 	"nodeagent/runtime/containerd/container.go":           "isUnknownUser",
 	"nodeagent/runtime/containerd/exec.go":                "execError",
+	"nodeagent/runtime/cri/start.go":                      "startProcesses",
 	"nodeagent/pod/plan/observed.go":                      "SetStepError", // containerd reports ENOSPC as text
 	"nodeagent/pod/steps.go":                              "trimKind",     // shortens text for people
 }
