@@ -248,7 +248,9 @@ func (s *effectSim) checkLosers(c randomChange) (isEqual bool) {
 	evicted := map[string]bool{}
 
 	for _, pod := range before {
-		isPreempted := isApp && pod.Spec.App != c.ref.Name && !slices.Contains(s.listPodUIDs(pod.Spec.App), pod.Meta.UID)
+		isGone := !slices.Contains(s.listPodUIDs(pod.Spec.App), pod.Meta.UID)
+
+		isPreempted := isGone && isApp && pod.Spec.App != c.ref.Name
 		if isPreempted || pod.Spec.Node == c.ref.Name {
 			evicted[pod.Spec.App] = true
 		}

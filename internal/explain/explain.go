@@ -159,7 +159,8 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addSecretWaits("the app", st.SecretWaits)
 
 	if st.Unrouted {
-		x.addWarning(newCause(x.Object, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
+		fix := api.NewNoRouteWarning(a).Message
+		x.addWarning(newCause(x.Object, api.ReasonNoRoute, "no route leads to the app", fix))
 	}
 
 	x.addMetricProblem(st.MetricProblem)
