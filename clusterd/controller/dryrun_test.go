@@ -250,7 +250,7 @@ func (s *effectSim) checkLosers(c randomChange) (isEqual bool) {
 	for _, pod := range before {
 		isGone := !slices.Contains(s.listPodUIDs(pod.Spec.App), pod.Meta.UID)
 
-		isPreempted := isGone && isApp && pod.Spec.App != c.ref.Name
+		isPreempted := isGone && pod.Spec.App != c.ref.Name
 		if isPreempted || pod.Spec.Node == c.ref.Name {
 			evicted[pod.Spec.App] = true
 		}
