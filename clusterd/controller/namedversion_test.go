@@ -411,3 +411,23 @@ func TestAFailureRestoresOnlyForAChangedKey(t *testing.T) {
 		}
 	})
 }
+
+// TestAFailureKeepsTheRegistryOfAnotherApp changes the only key that a pod uses without naming it.
+func TestAFailureKeepsTheRegistryOfAnotherApp(t *testing.T) {
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		tc.writeSecret(map[string]string{"username": "u", "password": "p", "registry": "one.example.com"})
+		tc.rollOut("web", `{"image":"good:1","pull_secret":"api"}`, time.Minute)
+		tc.rollOut("other", `{"image":"good:1","pull_secret":"api","update":{"healthy_for":"0s"}}`, time.Minute)
+
+		tc.applyApp("web", `{"image":"bad:1","pull_secret":"api"}`)
+		time.Sleep(time.Millisecond)
+
+		want := tc.writeSecret(map[string]string{"username": "u", "password": "p", "registry": "two.example.com"})
+		time.Sleep(15 * time.Minute)
+
+		secret, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "api")
+		if err != nil || secret.Spec.Hash != want {
+			tc.t.Errorf("got version %s and the error %v, want %s, with which other runs", secret.Spec.Hash, err, want)
+		}
+	})
+}

@@ -79,7 +79,7 @@ func (s ContentSource) ListUsedKeys(t PodTemplate, contents map[string]string) (
 	for _, uses := range GroupUses(t.ContentUses()) {
 		of := uses[0].Of
 
-		version := s.readVersion(of, contents[of])
+		version := s.ReadVersion(of, contents[of])
 		if of == secretPrefix+t.PullSecret && slices.Contains(version.Keys, PullRegistryKey) {
 			uses = append(uses, ContentUse{Key: PullRegistryKey})
 		}
@@ -92,13 +92,8 @@ func (s ContentSource) ListUsedKeys(t PodTemplate, contents map[string]string) (
 	return keys
 }
 
-// HasChanged reports whether a use gets other values from two versions of its config or secret.
-func (s ContentSource) HasChanged(use ContentUse, version, other string) bool {
-	return s.readVersion(use.Of, version).VersionOfKey(use.Key) != s.readVersion(use.Of, other).VersionOfKey(use.Key)
-}
-
-// readVersion returns a version. One that does not exist has only its hash.
-func (s ContentSource) readVersion(of, hash string) ContentCandidate {
+// ReadVersion returns a version. One that does not exist has only its hash.
+func (s ContentSource) ReadVersion(of, hash string) ContentCandidate {
 	if stored := s.findVersion(of, hash); stored != nil {
 		return stored[0]
 	}
@@ -125,7 +120,7 @@ func (s ContentSource) findDeclared(of string, uses []ContentUse, versions []*Co
 		declared = o.Spec.FindContent(of, versions).Candidate()
 	case *Secret:
 		// The spec of a stored secret has no values, so its keys and sizes come from its version (decision 6).
-		declared = s.readVersion(of, o.Spec.Hash)
+		declared = s.ReadVersion(of, o.Spec.Hash)
 
 		// A hold must not hide that the current version lacks a key, or no plan would warn of it.
 		if declared.findUnsatisfied(uses) == nil {

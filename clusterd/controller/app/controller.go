@@ -161,7 +161,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	state := workload.NewState(r, pods, api.Now())
 	state.Resolve = contents.Resolve
 	state.IsHealthyElsewhere = func(content, version, earlier string) bool {
-		return isHealthyElsewhere(snap, app, content, version, earlier)
+		return isHealthyElsewhere(snap, state, app, content, version, earlier)
 	}
 	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
@@ -234,14 +234,16 @@ func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Ti
 
 // isHealthyElsewhere reports whether another app has completed a rollout with a version of a config or secret, and has
 // made none since, or a job has run with it. Only keys count that have another value in the earlier version.
-func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, content, version, earlier string) bool {
+func isHealthyElsewhere(
+	snap *reconcile.Snapshot, state workload.State, app *api.App, content, version, earlier string,
+) bool {
 	contents := workload.NewContentSource(snap, app.Meta.Namespace)
-	isChanged := func(u api.ContentUse) bool { return contents.HasChanged(u, version, earlier) }
+	after, before := contents.ReadVersion(content, version), contents.ReadVersion(content, earlier)
 
 	// A released version counts as healthy: the database has its password, so a restore would lock all clients out.
 	secret, isSecret := snap.Find(api.ContentRef(app.Meta.Namespace, content)).(*api.Secret)
 	isReleased := func(r api.ReleasedKey) bool {
-		return r.Version == version && isChanged(api.ContentUse{Of: content, Key: r.Key})
+		return r.Version == version && after.VersionOfKey(r.Key) != before.VersionOfKey(r.Key)
 	}
 
 	if isSecret && slices.ContainsFunc(secret.Status.Released, isReleased) {
@@ -254,7 +256,8 @@ func isHealthyElsewhere(snap *reconcile.Snapshot, app *api.App, content, version
 
 			// A rollout without pods completes with any version, so it proves nothing.
 			return other.Meta.Name != app.Meta.Name && healthy != nil && healthy.Healthy > 0 &&
-				healthy.Contents[content] == version && slices.ContainsFunc(other.Effective.UsesOf(content), isChanged)
+				healthy.Contents[content] == version &&
+				state.UsesChangedKey(other.Effective.PodTemplate, content, version, earlier)
 		})
 }
 
