@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -54,6 +55,10 @@ func TestConsole(t *testing.T) {
 		r.awaitText(t, "the machine was serviced")
 		r.awaitText(t, "simulated (fake 1.0)")
 		r.awaitText(t, "exit_codes: the kernel is too old")
+	})
+	t.Run("usage of pods", func(t *testing.T) {
+		r.visit(t, "/apps/shop/web")
+		r.await(t, `/\t\d+m\t[\d.]+(B|Ki|Mi)\t/.test(document.body.innerText)`)
 	})
 	t.Run("session", func(t *testing.T) { testSession(t, r) })
 	t.Run("shell", func(t *testing.T) { testShell(t, r) })
@@ -298,6 +303,7 @@ func testPages(t *testing.T, r *runningConsole) {
 				r.awaitText(t, view.shows)
 
 				if theme == "dark" {
+					checkValues(t, r)
 					checkAccess(t, r)
 				}
 
@@ -333,6 +339,15 @@ func takeScreenshot(t *testing.T, r *runningConsole, file string) {
 
 	if err := os.WriteFile(filepath.Join(imageDir, file), shot, 0o644); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// checkValues checks that the page has none of the texts that scripts make of a field which the API does not have.
+func checkValues(t *testing.T, r *runningConsole) {
+	t.Helper()
+
+	if text := r.text(t); regexp.MustCompile(`NaN|undefined|\[object Object]`).MatchString(text) {
+		t.Errorf("the page shows a missing value:\n%s", text)
 	}
 }
 

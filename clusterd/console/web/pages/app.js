@@ -343,7 +343,7 @@ export function Pods({ pods, namespace, node, revision, title = 'Pods' }) {
                     }
                   </td>
                   <td class="amount">${usage[p.uid] && cores(usage[p.uid].cpu)}</td>
-                  <td class="amount">${usage[p.uid] && bytes(usage[p.uid].in_memory)}</td>
+                  <td class="amount">${usage[p.uid] && bytes(usage[p.uid].memory)}</td>
                   <td><${Age} at=${p.created} /></td>
                 </tr>
               `,
