@@ -4,7 +4,7 @@ import "time"
 
 // MachineUsage is what all programs of a machine use together, pods and others.
 type MachineUsage struct {
-	CPU    int64 `json:"cpu" doc:"Average CPU use, in thousandths of a core."`
+	CPU    int64 `json:"cpu_millicores" doc:"Average CPU use, in thousandths of a core."`
 	Memory int64 `json:"memory" doc:"Used memory in bytes, without caches that can be freed at once."`
 	Disk   int64 `json:"disk" doc:"Used bytes of the file system that has the node's data directory."`
 }

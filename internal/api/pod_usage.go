@@ -9,7 +9,7 @@ type PodUsage struct {
 	Pod       string    `json:"pod,omitempty"`
 	UID       string    `json:"uid"`
 	Node      string    `json:"node,omitempty" doc:"Node of the pod."`
-	CPU       int64     `json:"cpu" doc:"Average CPU use of the last seconds, in thousandths of a core."`
+	CPU       int64     `json:"cpu_millicores" doc:"Average CPU use of the last seconds, in thousandths of a core."`
 	Memory    int64     `json:"memory" doc:"Used memory in bytes, without caches that can be freed at once."`
 	At        time.Time `json:"at" doc:"When it was measured."`
 }

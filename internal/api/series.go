@@ -33,6 +33,6 @@ type SeriesTraffic struct {
 // SeriesUsage is the sum of the resource usage of pods in one step.
 type SeriesUsage struct {
 	Pods   int64   `json:"pods" doc:"Highest number of measured pods."`
-	CPU    float64 `json:"cpu" doc:"Average CPU use, in thousandths of a core."`
+	CPU    float64 `json:"cpu_millicores" doc:"Average CPU use, in thousandths of a core."`
 	Memory int64   `json:"memory" doc:"Used memory in bytes, without caches that can be freed at once. Each node adds its highest value of the step."`
 }

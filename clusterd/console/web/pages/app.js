@@ -342,7 +342,7 @@ export function Pods({ pods, namespace, node, revision, title = 'Pods' }) {
                         : p.node && html`<a href=${`/nodes/${p.node}`}>${p.node}</a>`
                     }
                   </td>
-                  <td class="amount">${usage[p.uid] && cores(usage[p.uid].cpu)}</td>
+                  <td class="amount">${usage[p.uid] && cores(usage[p.uid].cpu_millicores)}</td>
                   <td class="amount">${usage[p.uid] && bytes(usage[p.uid].memory)}</td>
                   <td><${Age} at=${p.created} /></td>
                 </tr>

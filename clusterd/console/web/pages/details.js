@@ -98,7 +98,7 @@ export function Node({ name }) {
       <${Panel} title="Machine">
         <dl class="facts">
           <dt>CPU</dt>
-          <dd><${Used} usage=${usage} resource="cpu" /></dd>
+          <dd><${Used} usage=${usage} resource="cpu_millicores" /></dd>
           <dt>Memory</dt>
           <dd><${Used} usage=${usage} resource="memory" /></dd>
           <dt>Disk</dt>

@@ -142,7 +142,7 @@ function Nodes() {
         n => n.verdict,
       ],
       ['Pods', n => cluster.pods.count(`node/${n.name}`), n => cluster.pods.count(`node/${n.name}`)],
-      usageColumn('CPU', 'cpu'),
+      usageColumn('CPU', 'cpu_millicores'),
       usageColumn('Memory', 'memory'),
       usageColumn('Disk', 'disk'),
       ['CPU requested', n => `${requested(n, 'cpu')}%`, n => requested(n, 'cpu')],

@@ -18,11 +18,11 @@ export function useMachines(isReadable, node = '') {
   return new Map((value?.items ?? []).map(usage => [usage.node, usage]))
 }
 
-// Used shows how much of its cpu, memory or disk a machine uses.
+// Used shows how much of its cpu_millicores, memory or disk a machine uses.
 export function Used({ usage, resource }) {
   if (!usage) return html`<span class="faint">–</span>`
 
-  const format = resource === 'cpu' ? cores : bytes
+  const format = resource === 'cpu_millicores' ? cores : bytes
   const [used, total] = [usage.used[resource], usage.total[resource]]
 
   return html`<${Meter} value=${used} limit=${total} /> ${format(used)} of ${format(total)}`

@@ -52,7 +52,7 @@ const usageMetrics = [
     format: formatCPU,
     least: 2,
     empty: 'No pods measured',
-    lines: [{ name: 'all pods', colour: 'teal', hasArea: true, value: p => p.usage?.cpu }],
+    lines: [{ name: 'all pods', colour: 'teal', hasArea: true, value: p => p.usage?.cpu_millicores }],
   },
   {
     title: 'Memory',
@@ -67,7 +67,7 @@ const usageMetrics = [
 // listMachineMetrics returns the metrics of a node. Their axes reach to what the machine has.
 const listMachineMetrics = total =>
   [
-    { title: 'CPU', key: 'cpu', format: formatCPU },
+    { title: 'CPU', key: 'cpu_millicores', format: formatCPU },
     { title: 'Memory', key: 'memory', format: bytes, base: 1024 },
     { title: 'Disk', key: 'disk', format: bytes, base: 1024 },
   ].map(({ key, ...metric }) => ({
