@@ -198,11 +198,16 @@ func (r *kindResource[O]) Schema(_ context.Context, _ resource.SchemaRequest, re
 	maps.Copy(attrs, r.options)
 
 	if r.canResume() {
+		var exception string
+		if r.options["wait"] != nil {
+			exception = ", unless `wait = false`"
+		}
+
 		attrs[unfinished] = schema.StringAttribute{
 			Computed: true,
 			MarkdownDescription: "A rollout, run, move, growth or setup of a route that failed or has not ended, " +
 				"although the cluster has the declared configuration. " +
-				"The next apply retries it or waits for it, unless `wait = false`. Null if there is none.",
+				"The next apply retries it or waits for it" + exception + ". Null if there is none.",
 		}
 	}
 

@@ -42,9 +42,9 @@ func describeNodeData(n *api.Node, volumes []*api.Volume) string {
 		names = append(names, "volume "+formatID(&v.Meta))
 	}
 
-	// Freed data does not count, because a user has given it up.
+	// Data that a user has given up does not count.
 	for _, stored := range n.Status.Volumes.Orphaned {
-		if !stored.Freed {
+		if !stored.Deleting {
 			names = append(names, "orphaned volume "+stored.ID)
 		}
 	}

@@ -45,7 +45,7 @@ func TestHostileVolumeReports(t *testing.T) {
 		report := api.NodeVolumes{Outdated: true, More: 1000, Orphaned: []api.StoredVolume{
 			{ID: uid},
 			{ID: "../etc"},
-			{ID: "odd", Namespace: "default", Name: "\x1b[2J", Size: "much", Freed: true},
+			{ID: "odd", Namespace: "default", Name: "\x1b[2J", Size: "much", Deleting: true},
 			{ID: "odd"},
 		}}
 		for i := range api.MaxOrphanedVolumes + 2 {
@@ -121,9 +121,9 @@ func TestVolumeReportInOtherSpellings(t *testing.T) {
 	})
 }
 
-// TestAdoptAndFree checks that only unknown data with the volume's own name can be adopted, and that data in
-// use cannot be freed.
-func TestAdoptAndFree(t *testing.T) {
+// TestAdoptAndDelete checks that only orphaned data with the volume's own name can be adopted, and that data in
+// use cannot be deleted.
+func TestAdoptAndDelete(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const path = "/v1/namespaces/default/volumes/logs"
 
@@ -147,11 +147,11 @@ func TestAdoptAndFree(t *testing.T) {
 		wantResponse(t, s, system, "POST", path+"/adopt?id=second&node=w2", "", 200, `"node":"w2"`)
 		wantResponse(t, s, system, "POST", path+"/accept-empty", "", 409, "not lost")
 		wantResponse(t, s, system, "DELETE", "/v1/nodes/w2/volumes?id=second", "", 409, "no orphaned volume")
-		wantResponse(t, s, system, "DELETE", "/v1/nodes/w2/volumes?id=first", "", 200, "freed")
+		wantResponse(t, s, system, "DELETE", "/v1/nodes/w2/volumes?id=first", "", 200, "deleting")
 		wantResponse(t, s, system, "POST", path+"/adopt?id=first", "", 409, "no node has")
 
-		if got := reportVolumes(t, s, "w2", disk).Orphaned; len(got) != 2 || !got[0].Freed || got[1].Freed {
-			t.Errorf("the next report leaves %+v, want first as freed, and foreign", got)
+		if got := reportVolumes(t, s, "w2", disk).Orphaned; len(got) != 2 || !got[0].Deleting || got[1].Deleting {
+			t.Errorf("the next report leaves %+v, want first as deleting, and foreign", got)
 		}
 
 		bindPod(t, c, "a", "w2")

@@ -70,7 +70,7 @@ type StoredVolume struct {
 	Namespace string `json:"namespace,omitempty" doc:"Namespace of the volume for which it was created. Empty if that is unknown."`
 	Name      string `json:"name,omitempty" doc:"Name of the volume for which it was created. Empty if that is unknown."`
 	Size      Memory `json:"size,omitempty" doc:"Size of the filesystem."`
-	Freed     bool   `json:"freed,omitempty" doc:"A user has given up the data, and the node has yet to delete it."`
+	Deleting  bool   `json:"deleting,omitempty" doc:"A user has given up the data, and the node has yet to delete it."`
 	Sealed    bool   `json:"sealed,omitempty" doc:"The data was the source of a move, and has not been used since."`
 }
 

@@ -15,7 +15,7 @@ type Twin struct {
 }
 
 // FindTwins returns the twins of a volume, in the order of nodes. Nodes list them as unknown: data on their disks that
-// belongs to no volume. Data that a user has freed for deletion is left out.
+// belongs to no volume. Data that a user has given up is left out.
 func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 	for _, n := range nodes {
 		for _, stored := range n.Status.Volumes.Orphaned {
@@ -24,7 +24,7 @@ func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 			// Data with the volume's ID on another node is a separate copy, such as from a move, and so a twin.
 			isOwn := stored.ID == api.VolumeDataID(v) && n.Meta.Name == v.Status.Node
 
-			if hasName && !isOwn && !stored.Freed {
+			if hasName && !isOwn && !stored.Deleting {
 				twins = append(twins, Twin{StoredVolume: stored, Node: n.Meta.Name})
 			}
 		}

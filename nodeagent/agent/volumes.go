@@ -70,7 +70,7 @@ const (
 // The disk has the data of each volume under an ID (api.VolumeDataID), with a label that names the volume. Data is
 //   - new from its creation until a server knows of it. No pod has used it yet;
 //   - sealed while it is set aside as the source of a move to another node;
-//   - unknown if it belongs to no volume of the cluster. It is kept until a user frees it, which allows its deletion.
+//   - orphaned if it belongs to no volume of the cluster. It is kept until a user gives it up.
 type volumeKeeper struct {
 	Storage
 	node   string
@@ -110,10 +110,10 @@ func (k *volumeKeeper) requestReport() {
 }
 
 // setReported requests a new report if the cluster's copy of the last one calls for it: the cluster was restored
-// (Outdated), or a user has freed data, which is deleted only on the response to a report.
+// (Outdated), or a user has given up data, which is deleted only on the response to a report.
 func (k *volumeKeeper) setReported(stored api.NodeVolumes) {
-	isFreed := func(v api.StoredVolume) bool { return v.Freed }
-	if stored.Outdated || slices.ContainsFunc(stored.Orphaned, isFreed) {
+	isDeleting := func(v api.StoredVolume) bool { return v.Deleting }
+	if stored.Outdated || slices.ContainsFunc(stored.Orphaned, isDeleting) {
 		k.requestReport()
 	}
 }
@@ -295,7 +295,7 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 }
 
 // removeOwnData deletes the data of a volume. If the label under its ID names another volume, as when files were put
-// back in the wrong place, the data stays and becomes unknown.
+// back in the wrong place, the data stays and becomes orphaned.
 func (k *volumeKeeper) removeOwnData(ctx context.Context, v *api.Volume) error {
 	id := api.VolumeDataID(v)
 
@@ -334,8 +334,8 @@ func (k *volumeKeeper) reportData(ctx context.Context, v *api.Volume, data api.V
 	return err
 }
 
-// reportStored sends the list of all data on the disk if the server may need it. The response names the unknown data.
-// reportStored deletes that if a user has freed it, and otherwise trims it.
+// reportStored sends the list of all data on the disk if the server may need it. The response names the orphaned data.
+// reportStored deletes that if a user has given it up, and otherwise trims it.
 func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume) error {
 	stored, err := k.listStored(ctx, declared)
 	if err != nil {
@@ -352,7 +352,7 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	requestCtx, cancel := context.WithTimeout(ctx, volumeRequestTimeout)
 	defer cancel()
 
-	// The request lists all data as unknown. The server leaves out what belongs to its volumes, and returns the rest.
+	// The request lists all data as orphaned. The server leaves out what belongs to its volumes, and returns the rest.
 	node := &api.Node{Meta: api.Meta{Name: k.node}}
 	node.Status.Volumes.Orphaned = stored
 
@@ -368,17 +368,17 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 	k.reported = stored
 	k.freeBytes = free
 
-	for _, unknown := range node.Status.Volumes.Orphaned {
-		k.isReportDue.Store(true) // poll for Freed; setReported is faster, but needs the stream of nodes
+	for _, orphan := range node.Status.Volumes.Orphaned {
+		k.isReportDue.Store(true) // poll for Deleting; setReported is faster, but needs the stream of nodes
 
 		switch {
-		case unknown.Freed:
-			k.free(ctx, unknown.ID)
-		case k.moves.MayCompare(unknown.ID):
+		case orphan.Deleting:
+			k.removeOrphan(ctx, orphan.ID)
+		case k.moves.MayCompare(orphan.ID):
 		// A move may still compare this data with its copy, and would take the effect of Trim for a mismatch.
 		default:
-			if err := k.Trim(ctx, unknown.ID); err != nil {
-				k.log.Warn("orphaned volume keeps its whole size", "uid", unknown.ID, "error", err)
+			if err := k.Trim(ctx, orphan.ID); err != nil {
+				k.log.Warn("orphaned volume keeps its whole size", "uid", orphan.ID, "error", err)
 			}
 		}
 	}
@@ -461,8 +461,8 @@ func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
 	}
 }
 
-// free deletes an orphaned volume that a user has given up, once its pods have stopped.
-func (k *volumeKeeper) free(ctx context.Context, id string) {
+// removeOrphan deletes an orphaned volume that a user has given up, once its pods have stopped.
+func (k *volumeKeeper) removeOrphan(ctx context.Context, id string) {
 	defer k.locks.Lock(id)()
 
 	// Data that cannot be inspected is removed, too. Remove itself fails if the volume cannot be unmounted.
@@ -471,11 +471,11 @@ func (k *volumeKeeper) free(ctx context.Context, id string) {
 	}
 
 	if err := k.Remove(ctx, id); err != nil {
-		k.log.Warn("freed volume not removed; retrying", "uid", id, "error", err)
+		k.log.Warn("orphaned volume not removed; retrying", "uid", id, "error", err)
 		return
 	}
 
-	k.log.Info("freed volume removed", "uid", id)
+	k.log.Info("orphaned volume removed", "uid", id)
 	k.wake.Notify()
 }
 

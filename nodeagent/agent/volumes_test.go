@@ -112,14 +112,14 @@ func TestFailedInspectionRemovesOnlyOwnData(t *testing.T) {
 	}
 }
 
-func TestUnknownDataStaysUntilItIsFreedAndUnused(t *testing.T) {
-	for name, test := range map[string]struct{ isFreed, isMounted, wantsRemoval bool }{
-		"not freed":         {},
-		"freed but mounted": {isFreed: true, isMounted: true},
-		"freed":             {isFreed: true, wantsRemoval: true},
+func TestOrphanedDataStaysUntilItIsGivenUpAndUnused(t *testing.T) {
+	for name, test := range map[string]struct{ isDeleting, isMounted, wantsRemoval bool }{
+		"kept":                 {},
+		"given up but mounted": {isDeleting: true, isMounted: true},
+		"given up":             {isDeleting: true, wantsRemoval: true},
 	} {
 		n := newVolumeNode()
-		n.unknown = []api.StoredVolume{{ID: "id", Freed: test.isFreed}}
+		n.unknown = []api.StoredVolume{{ID: "id", Deleting: test.isDeleting}}
 		n.disk.IsMounted = test.isMounted
 
 		if err := n.reportStored(t.Context(), nil); err != nil || n.disk.isRemoved != test.wantsRemoval {

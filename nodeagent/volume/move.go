@@ -277,7 +277,7 @@ func (s *Store) OpenIncoming(uid string, label Label, size int64) (Incoming, err
 	defer s.locks.Lock(uid)()
 
 	if isPresent(s.image(uid)) || isPresent(s.sealedImage(uid)) {
-		return nil, errors.New("it has other data with the volume's ID: clusterd get volumes shows how to free that")
+		return nil, errors.New("it has other data with the volume's ID: delete that with clusterd volume delete-orphan")
 	}
 
 	if err := s.SetLabel(uid, label); err != nil {

@@ -42,7 +42,7 @@ func formatOrphanedVolumes(nodes []*api.Node, namespace string) []string {
 			}
 
 			state := "kept"
-			if stored.Freed {
+			if stored.Deleting {
 				state = "deleting"
 			}
 

@@ -86,7 +86,7 @@ func (c commands) newAdoptCommand() *cobra.Command {
 
 	cmd := &cobra.Command{
 		Use:   "adopt <volume>",
-		Short: "Give a volume the unknown data that has its name",
+		Short: "Give a volume the orphaned data that has its name",
 		Long: `Give a volume the data that a node has under its name, and that the cluster does not
 know, such as after a restore. clusterd get volumes lists such data.
 

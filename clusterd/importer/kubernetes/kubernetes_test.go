@@ -135,18 +135,18 @@ const (
 
 func TestInvalidInputFailsWithItsLine(t *testing.T) {
 	for name, test := range map[string]struct{ input, want string }{
-		"no object":       {"replicas: 1\n", "in.yaml:1: is not an object of Kubernetes"},
-		"nothing":         {"# empty\n", "nothing to import"},
-		"no name":         {"apiVersion: v1\nkind: Secret\nmetadata: {}\n", "in.yaml:3: metadata: must have a name"},
-		"no template":     {"apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: a}\nspec: {}\n", "in.yaml:4: spec: must"},
-		"no image":        {pod + "  - name: web\n", "in.yaml:6: spec.containers[0]: must have image"},
-		"wrong type":      {webPod + "  volumes: data\n", "in.yaml:7: spec.volumes: must be a list"},
-		"duplicate key":   {webPod + "kind: Job\n", "in.yaml:7: kind: is also set in line 2"},
-		"duplicate":       {webPod + "---\n" + webPod, "in.yaml:10: metadata.name: Pod web is also declared at in.yaml:1"},
-		"template":        {pod + "  - image: {{ .Values.image }}\n", "in.yaml:6"},
-		"orphaned volume": {pod + "  - {name: a, image: b, volumeMounts: [{name: c, mountPath: /d}]}\n", "in.yaml:6"},
-		"quantity":        {pod + "  - {name: a, image: b, resources: {limits: {memory: 1GB}}}\n", "in.yaml:6"},
-		"base64":          {"apiVersion: v1\nkind: Secret\nmetadata: {name: a}\ndata: {b: '!'}\n", "in.yaml:4: data.b"},
+		"no object":      {"replicas: 1\n", "in.yaml:1: is not an object of Kubernetes"},
+		"nothing":        {"# empty\n", "nothing to import"},
+		"no name":        {"apiVersion: v1\nkind: Secret\nmetadata: {}\n", "in.yaml:3: metadata: must have a name"},
+		"no template":    {"apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: a}\nspec: {}\n", "in.yaml:4: spec: must"},
+		"no image":       {pod + "  - name: web\n", "in.yaml:6: spec.containers[0]: must have image"},
+		"wrong type":     {webPod + "  volumes: data\n", "in.yaml:7: spec.volumes: must be a list"},
+		"duplicate key":  {webPod + "kind: Job\n", "in.yaml:7: kind: is also set in line 2"},
+		"duplicate":      {webPod + "---\n" + webPod, "in.yaml:10: metadata.name: Pod web is also declared at in.yaml:1"},
+		"template":       {pod + "  - image: {{ .Values.image }}\n", "in.yaml:6"},
+		"unknown volume": {pod + "  - {name: a, image: b, volumeMounts: [{name: c, mountPath: /d}]}\n", "in.yaml:6"},
+		"quantity":       {pod + "  - {name: a, image: b, resources: {limits: {memory: 1GB}}}\n", "in.yaml:6"},
+		"base64":         {"apiVersion: v1\nkind: Secret\nmetadata: {name: a}\ndata: {b: '!'}\n", "in.yaml:4: data.b"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, _, err := translate(t, test.input); !strings.Contains(fmt.Sprint(err), test.want) {

@@ -552,7 +552,7 @@ func (g *gameday) findLeftovers(t *testing.T) error {
 		isKnown[api.VolumeDataID(v)] = true
 	}
 
-	// A restore keeps the data that it has replaced, until a person frees it.
+	// A restore keeps the data that it has replaced, until a person deletes it.
 	for _, n := range g.nodes(t) {
 		for _, unknown := range n.Status.Volumes.Orphaned {
 			if unknown.Name == "notes" {

@@ -158,7 +158,7 @@ func TestSourceKeepsItsFileWhileItMayBeTheOnlyGoodOne(t *testing.T) {
 			m := newManager("w1", file, test.latest)
 
 			m.SetOutgoing(t.Context(), []*api.Volume{test.seen})
-			time.Sleep(3 * freeInterval)
+			time.Sleep(3 * keptFileInterval)
 			m.Close()
 
 			if file.state != test.want {

@@ -38,8 +38,8 @@ const (
 	progressInterval = 2 * time.Second
 	// retryDelay follows a request or a removal that has failed.
 	retryDelay = 250 * time.Millisecond
-	// freeInterval is how often the source looks whether a user has freed the file that it has kept.
-	freeInterval = 2 * time.Second
+	// keptFileInterval is how often the source looks whether a user has deleted the file that it has kept.
+	keptFileInterval = 2 * time.Second
 )
 
 var errNotReady = errors.New("the pods were stopped for a copy that a restart of the agent has undone")
@@ -434,7 +434,7 @@ func (t *task) finish(ctx context.Context) {
 		}
 	}
 
-	// A file that differs may be the only good copy, so it stays until a user frees it.
+	// A file that differs may be the only good copy, so it stays until a user deletes it.
 	for !t.isRemoved() {
 		if !hasDiffered && t.removeSealed(ctx) {
 			continue
@@ -444,7 +444,7 @@ func (t *task) finish(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-t.volumeChanged:
-		case <-time.After(freeInterval):
+		case <-time.After(keptFileInterval):
 		}
 	}
 

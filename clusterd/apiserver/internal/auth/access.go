@@ -76,10 +76,10 @@ func checkReservedWrite(by state.Caller, a Action) error {
 	return nil
 }
 
-// AuthorizeAdoption refuses the write a if the caller may not also adopt unknown data: data on a node that belongs to
+// AuthorizeAdoption refuses the write a if the caller may not also adopt orphaned data: data on a node that belongs to
 // no volume. Such data has only the name of its namespace, which may have belonged to another team.
 func AuthorizeAdoption(by state.Caller, a Action) error {
-	return requireAllNamespaces(by, a, "unknown data may be from an earlier namespace with this name; "+
+	return requireAllNamespaces(by, a, "orphaned data may be from an earlier namespace with this name; "+
 		"ask an administrator to adopt it")
 }
 

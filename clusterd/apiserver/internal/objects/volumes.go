@@ -70,7 +70,7 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 			Kind:       state.Volumes,
 			Permission: api.VerbWrite,
 			Serve:      h.serveAdopt,
-			Summary:    "Give a volume the unknown data that has its name. Its pods are replaced",
+			Summary:    "Give a volume the orphaned data that has its name. Its pods are replaced",
 			Out:        reflect.TypeFor[api.Volume](),
 			Query: []httpapi.Param{
 				{Name: "node", Doc: "Only data on this node."},
@@ -102,7 +102,7 @@ func (h *Handler) serveKeep(w http.ResponseWriter, r *httpapi.Request) error {
 	return h.changeExisting(w, r, api.VerbWrite, volumes.KeepData)
 }
 
-// serveAdopt handles POST …/volumes/{name}/adopt. Unknown data is data on a node that belongs to no volume. It may be
+// serveAdopt handles POST …/volumes/{name}/adopt. Orphaned data is data on a node that belongs to no volume. It may be
 // from another team's earlier namespace of the same name, so adopting it takes the permission in all namespaces.
 func (h *Handler) serveAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()

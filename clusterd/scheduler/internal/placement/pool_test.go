@@ -74,13 +74,13 @@ func TestForecastKeepsNewLocalDataOffPools(t *testing.T) {
 		w     Workload
 		want  int
 	}{
-		"new volume":      {named, Workload{Volumes: []*api.Volume{newDiskVolume("d", "")}}, 0},
-		"existing data":   {named, Workload{Volumes: []*api.Volume{newDiskVolume("d", "x")}}, 1},
-		"orphaned volume": {named, Workload{}, 1},
-		"new ordinal":     {sized, Workload{}, 0},
-		"driver":          {sized, Workload{Volumes: []*api.Volume{csi}}, 1},
-		"new directory":   {api.Mount{Host: "/srv"}, Workload{}, 0},
-		"old directory":   {api.Mount{Host: "/srv"}, Workload{hasHostData: true}, 1},
+		"new volume":     {named, Workload{Volumes: []*api.Volume{newDiskVolume("d", "")}}, 0},
+		"existing data":  {named, Workload{Volumes: []*api.Volume{newDiskVolume("d", "x")}}, 1},
+		"unknown volume": {named, Workload{}, 1},
+		"new ordinal":    {sized, Workload{}, 0},
+		"driver":         {sized, Workload{Volumes: []*api.Volume{csi}}, 1},
+		"new directory":  {api.Mount{Host: "/srv"}, Workload{}, 0},
+		"old directory":  {api.Mount{Host: "/srv"}, Workload{hasHostData: true}, 1},
 	} {
 		test.w.pods = 1
 		test.w.template.Mounts = map[string]api.Mount{"/d": test.mount}

@@ -127,9 +127,9 @@ func AdmitNodeReport(t *admission.Txn, old *state.Object, status json.RawMessage
 		return nil, err
 	}
 
-	isFreed := map[string]bool{}
+	isDeleting := map[string]bool{}
 	for _, stored := range node.Status.Volumes.Orphaned {
-		isFreed[stored.ID] = stored.Freed
+		isDeleting[stored.ID] = stored.Deleting
 	}
 
 	// A node is outdated from a restore of the cluster until it has reported all its data. The cluster may have
@@ -161,7 +161,7 @@ func AdmitNodeReport(t *admission.Txn, old *state.Object, status json.RawMessage
 		}
 
 		stored.Size = cleanSize(stored.Size)
-		stored.Freed = isFreed[stored.ID] // only a user gives up data, never a report
+		stored.Deleting = isDeleting[stored.ID] // only a user gives up data, never a report
 		next.Orphaned = append(next.Orphaned, stored)
 	}
 
@@ -249,7 +249,7 @@ func putHold(t *admission.Txn, old *state.Object, hold api.VolumeHold) (o *state
 	return o, nil
 }
 
-// AdoptData gives a volume the unknown data that has its name. Parameters node and id choose among
+// AdoptData gives a volume the orphaned data that has its name. Parameters node and id choose among
 // several. They may be empty, but node only if the volume is on that node. Data that the volume has had becomes
 // an orphaned volume.
 func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Object, error) {
@@ -309,7 +309,7 @@ func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Obj
 	return replaceVolumeData(t, old, v, status)
 }
 
-// chooseTwin returns the only unknown data with the name of a volume that matches node and id.
+// chooseTwin returns the only orphaned data with the name of a volume that matches node and id.
 func chooseTwin(t *admission.Txn, v *api.Volume, node, id string) (volumehold.Twin, error) {
 	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
 	if err != nil {
@@ -370,7 +370,7 @@ func replaceVolumeUsers(t *admission.Txn, v *api.Volume) {
 // DeleteOrphan asks a node to delete the data of an orphaned volume, and returns the node.
 func DeleteOrphan(t *admission.Txn, node, id string) (*state.Object, error) {
 	return changeOrphanedVolume(t, node, id, func(all []api.StoredVolume, i int) []api.StoredVolume {
-		all[i].Freed = true
+		all[i].Deleting = true
 		return all
 	})
 }
