@@ -48,6 +48,10 @@ type Snapshot struct {
 	Keys      int       `json:"keys"` // number of keys in the store
 	Size      int64     `json:"size"` // size of the store in bytes
 	SHA256    string    `json:"sha256"`
+	// Version is the version of Server. Version and Level are missing in the snapshots of earlier versions.
+	Version string `json:"version,omitempty"`
+	// Level is the level of the cluster, see api.Level. During an upgrade it is lower than that of Version.
+	Level int `json:"level,omitempty"`
 	// Sealed are the shared keys of the servers, encrypted with the root key.
 	Sealed []byte `json:"sealed"`
 	// Root is the root key, encrypted with the passphrase. It is missing without a passphrase.
@@ -122,8 +126,8 @@ func (s *Server) Snapshot(ctx context.Context, passphrase string, begin func() i
 		return err
 	}
 
-	// The keys are read after the store, so that they include one that a rotation has added in the meantime.
-	if err := s.addKeys(ctx, &head, passphrase); err != nil {
+	// Keys and level are read after the store, so that they cover a rotation or an upgrade in the meantime.
+	if err := s.addKeysAndLevel(ctx, &head, passphrase); err != nil {
 		return err
 	}
 
@@ -139,6 +143,7 @@ func (s *Server) saveStore(ctx context.Context, etcd store.Snapshotter, db *os.F
 
 	head = Snapshot{
 		Server:    s.cfg.Name,
+		Version:   s.cfg.Version,
 		CreatedAt: api.Now(),
 		SHA256:    hex.EncodeToString(sum.Sum(nil)),
 	}
@@ -153,9 +158,9 @@ func (s *Server) saveStore(ctx context.Context, etcd store.Snapshotter, db *os.F
 	return head, err
 }
 
-// addKeys adds the shared keys to the description of a snapshot. With a passphrase it also adds the
-// root key.
-func (s *Server) addKeys(ctx context.Context, head *Snapshot, passphrase string) error {
+// addKeysAndLevel adds the shared keys and the cluster's level to the description of a snapshot. With a passphrase it
+// also adds the root key.
+func (s *Server) addKeysAndLevel(ctx context.Context, head *Snapshot, passphrase string) error {
 	snap, err := s.cache.Latest(ctx)
 	if err != nil {
 		return err
@@ -166,7 +171,14 @@ func (s *Server) addKeys(ctx context.Context, head *Snapshot, passphrase string)
 		return err
 	}
 
+	cluster, err := snap.ClusterLevel()
+	if err != nil {
+		return err
+	}
+
+	head.Level = cluster.Level
 	head.Sealed = set.Seal()
+
 	if passphrase != "" {
 		head.Root = new(keys.Wrap(passphrase, set.Root))
 	}

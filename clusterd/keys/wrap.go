@@ -27,19 +27,20 @@ func Wrap(passphrase string, root []byte) Wrapped {
 	return w
 }
 
-// Unwrap decrypts the root key.
-func (w Wrapped) Unwrap(passphrase string) ([]byte, error) {
+// Unwrap decrypts the root key with the content of a passphrase file.
+func (w Wrapped) Unwrap(file string) ([]byte, error) {
 	// The number comes from the snapshot. A damaged or hostile one must not keep a restore busy for hours.
 	if w.Iterations < 1 || w.Iterations > 100*iterations {
 		return nil, errors.New("invalid format of the encrypted root key")
 	}
 
-	root, err := decrypt(w.deriveKey(passphrase), w.Sealed, wrappedFor)
-	if err != nil {
-		return nil, errors.New("wrong passphrase for this snapshot")
+	for _, passphrase := range listPassphrases(file) {
+		if root, err := decrypt(w.deriveKey(passphrase), w.Sealed, wrappedFor); err == nil {
+			return root, nil
+		}
 	}
 
-	return root, nil
+	return nil, errors.New("wrong passphrase for this snapshot")
 }
 
 func (w Wrapped) deriveKey(passphrase string) []byte {

@@ -21,7 +21,7 @@ import (
 // Snapshot is the metadata of a snapshot.
 type Snapshot = apiserver.Snapshot
 
-// OpenSnapshot verifies a snapshot and returns its metadata. It extracts the store to the file
+// OpenSnapshot checks the hash of a snapshot and returns its metadata. It extracts the store to the file
 // db unless that is empty.
 func OpenSnapshot(path, db string) (Snapshot, error) { return apiserver.OpenSnapshot(path, db) }
 
@@ -117,7 +117,7 @@ func saveRestoreNotes(dir string, c RestoreConfig) error {
 type RestoreConfig struct {
 	Config            // uses Name, DataDir, Advertise and Peer of the restored server
 	Snapshot   string // path of the snapshot
-	Passphrase string // of the snapshot; alternative: KeysFile
+	Passphrase string // content of the passphrase file; alternative: KeysFile
 	KeysFile   string // keys.json of a server of the cluster
 	// Plan may be zero. Then nodes stop all pods that are newer than the snapshot.
 	Plan RestorePlan
@@ -145,19 +145,13 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 	}
 
 	// Validate everything before creating the directory.
-	head, err = OpenSnapshot(c.Snapshot, "")
+	head, set, err := VerifySnapshot(c.Snapshot, SnapshotKey{Passphrase: c.Passphrase, KeysFile: c.KeysFile})
 	if err != nil {
 		return head, err
 	}
 
-	root, err := c.readRootKey(head)
-	if err != nil {
+	if err := CheckSnapshotLevel(head, cfg.Level); err != nil {
 		return head, err
-	}
-
-	set, err := keys.Open(root, head.Sealed)
-	if err != nil {
-		return head, fmt.Errorf("open the keys of the snapshot: %w", err)
 	}
 
 	s := &Server{cfg: cfg, log: cfg.Log}
@@ -210,28 +204,6 @@ func (s *Server) restoreDataDir(c RestoreConfig, set *keys.Set) error {
 	}
 
 	return chownToDirOwner(dir)
-}
-
-// readRootKey returns the key that decrypts the keys in the snapshot.
-func (c RestoreConfig) readRootKey(head Snapshot) ([]byte, error) {
-	switch {
-	case c.KeysFile != "":
-		set, err := keys.Load(c.KeysFile)
-		if err != nil {
-			return nil, err
-		}
-
-		return set.Root, nil
-	case head.Root == nil:
-		return nil, errors.New(
-			"the snapshot was saved without a passphrase: use --keys-file with the keys.json of one of its servers",
-		)
-	case c.Passphrase == "":
-		return nil, errors.New("the keys in the snapshot are encrypted: " +
-			"use --passphrase-file with its passphrase, or --keys-file with the keys.json of a server")
-	}
-
-	return head.Root.Unwrap(c.Passphrase)
 }
 
 // Recover makes a stopped server a single-member cluster that keeps its state. This is for

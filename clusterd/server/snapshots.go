@@ -19,6 +19,9 @@ import (
 // SnapshotsDir in the data directory has the scheduled snapshots.
 const SnapshotsDir = "snapshots"
 
+// KeysPath returns the keys.json in a data directory, which opens the scheduled snapshots.
+func KeysPath(dataDir string) string { return filepath.Join(dataDir, keysFile) }
+
 // SnapshotsOff is the schedule that saves no snapshots.
 const SnapshotsOff = "off"
 
@@ -78,7 +81,7 @@ func (s *Server) newSnapshotSaver() (*snapshots.Saver, error) {
 		Keep:       cfg.Keep,
 		Dir:        filepath.Join(s.cfg.DataDir, SnapshotsDir),
 		StagingDir: filepath.Join(s.cfg.DataDir, spoolDir, "upload"),
-		KeysFile:   filepath.Join(s.cfg.DataDir, keysFile),
+		KeysFile:   KeysPath(s.cfg.DataDir),
 		// This file must disappear with the store, so that a new or restored cluster starts a new series of snapshots.
 		SeriesFile: filepath.Join(s.cfg.DataDir, storeDir, "snapshot-series"),
 		To:         cfg.To,
@@ -110,9 +113,10 @@ func (s snapshotSource) WriteSnapshot(ctx context.Context, w io.Writer) error {
 	return s.server.api.Snapshot(ctx, "", func() io.Writer { return w })
 }
 
-// VerifySnapshot checks the hash of a snapshot. The empty destination means that its store is not extracted.
-func (snapshotSource) VerifySnapshot(path string) error {
-	_, err := OpenSnapshot(path, "")
+// VerifySnapshot opens a snapshot as a restore does. It reads the keys from the file, which a restore would get, and
+// not from the memory of the server.
+func (snapshotSource) VerifySnapshot(path, keysFile string) error {
+	_, _, err := VerifySnapshot(path, SnapshotKey{KeysFile: keysFile})
 	return err
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -55,9 +56,17 @@ func TestScheduledSnapshotRestores(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	_, err := Restore(RestoreConfig{Config: cfg, Snapshot: before[0], KeysFile: filepath.Join(dir, keysFile)})
+	if err := (snapshotSource{}).VerifySnapshot(before[0], KeysPath(t.TempDir())); err == nil {
+		t.Error("the snapshot was verified without the keys that restore it, want an error")
+	}
+
+	head, err := Restore(RestoreConfig{Config: cfg, Snapshot: before[0], KeysFile: filepath.Join(dir, keysFile)})
 	if err != nil {
 		t.Fatal(err)
+	}
+
+	if head.Version != daemon.Version() || head.Level != api.Level {
+		t.Errorf("got version %q and level %d, want %q and %d", head.Version, head.Level, daemon.Version(), api.Level)
 	}
 
 	restored, stop := start(t, dir, etcd, schedule)

@@ -10,13 +10,13 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server/snapshots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -48,7 +48,7 @@ func (c commands) newSnapshotCommand() *cobra.Command {
 	return cmd
 }
 
-// readPassphrase returns the first line of a file; empty if no file is given.
+// readPassphrase returns the content of a passphrase file; empty if no file is given.
 func readPassphrase(file string) (string, error) {
 	if file == "" {
 		return "", nil
@@ -59,13 +59,11 @@ func readPassphrase(file string) (string, error) {
 		return "", cli.Usagef("--passphrase-file: %w", err)
 	}
 
-	line, _, _ := strings.Cut(string(b), "\n")
-	line = strings.TrimSpace(line)
-	if line == "" {
-		return "", cli.Usagef("--passphrase-file: the first line of %s is empty", file)
+	if len(b) == 0 {
+		return "", cli.Usagef("--passphrase-file: %s is empty", file)
 	}
 
-	return line, nil
+	return string(b), nil
 }
 
 func (c commands) newSnapshotSaveCommand() *cobra.Command {
@@ -76,8 +74,12 @@ func (c commands) newSnapshotSaveCommand() *cobra.Command {
 		Short: "Save a consistent snapshot of the cluster's state to a file",
 		Long: `Save a consistent snapshot of the cluster's state to a file.
 
-With a passphrase, the file contains everything that a restore needs. Without one, a
-restore also needs the keys.json of a server: back it up separately.`,
+With a passphrase, the file contains everything that a restore needs, and the command opens
+it as a restore would before it keeps it. Without one, a restore also needs the keys.json
+of a server: back it up separately.
+
+The passphrase is the first line of its file. If the file is not UTF-8 text, such as random
+bytes, all of it counts.`,
 		Example: `  clusterd snapshot save nightly.snap --passphrase-file /etc/clusterd/backup`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -86,12 +88,20 @@ restore also needs the keys.json of a server: back it up separately.`,
 				return err
 			}
 
+			if passphraseFile != "" && keys.ParsePassphrase(passphrase) == "" {
+				return cli.Usagef("--passphrase-file: the first line of %s is empty", passphraseFile)
+			}
+
 			snapshot, err := c.saveSnapshot(cmd.Context(), args[0], passphrase)
 			if err != nil {
 				return err
 			}
 
 			fmt.Fprintf(c.Out, "saved %s: %s\n", args[0], formatSnapshot(snapshot))
+
+			if passphrase == "" {
+				fmt.Fprintln(c.Out, formatOpenHint(args[0], snapshot))
+			}
 
 			return nil
 		},
@@ -103,9 +113,9 @@ restore also needs the keys.json of a server: back it up separately.`,
 	return cmd
 }
 
-// saveSnapshot downloads a snapshot to a file.
+// saveSnapshot downloads a snapshot to a file. passphrase is the content of the passphrase file.
 func (c commands) saveSnapshot(ctx context.Context, path, passphrase string) (server.Snapshot, error) {
-	body, err := json.Marshal(api.SnapshotRequest{Passphrase: passphrase})
+	body, err := json.Marshal(api.SnapshotRequest{Passphrase: keys.ParsePassphrase(passphrase)})
 	if err != nil {
 		return server.Snapshot{}, err
 	}
@@ -122,13 +132,14 @@ func (c commands) saveSnapshot(ctx context.Context, path, passphrase string) (se
 	}
 	defer resp.Body.Close()
 
-	return writeSnapshot(path, resp.Body)
+	return writeSnapshot(path, resp.Body, server.SnapshotKey{Passphrase: passphrase})
 }
 
 var errNotRegular = errors.New("must be a regular file, not a link, a device or a directory")
 
-// writeSnapshot replaces the file at path durably, but only by a valid snapshot.
-func writeSnapshot(path string, download io.Reader) (server.Snapshot, error) {
+// writeSnapshot replaces the file at path durably, but only by a snapshot that key opens. Its level does not matter:
+// an older CLI must be able to back up a newer cluster.
+func writeSnapshot(path string, download io.Reader, key server.SnapshotKey) (server.Snapshot, error) {
 	// A missing directory may be a backup disk that is not mounted, so atomicfile must not create it.
 	if _, err := os.Stat(filepath.Dir(path)); err != nil {
 		return server.Snapshot{}, fmt.Errorf("save the snapshot: %w", err)
@@ -149,49 +160,121 @@ func writeSnapshot(path string, download io.Reader) (server.Snapshot, error) {
 		return server.Snapshot{}, fmt.Errorf("download the snapshot: %w", err)
 	}
 
-	snapshot, err := server.OpenSnapshot(file.Name(), "") // "": only verify it, and extract nothing
+	snapshot, _, err := openSnapshot(file.Name(), key)
 	if err != nil {
-		return server.Snapshot{}, err
+		return server.Snapshot{}, fmt.Errorf("the downloaded snapshot cannot be restored, so it was not saved: %w", err)
 	}
 
 	return snapshot, file.Commit()
 }
 
 func formatSnapshot(s server.Snapshot) string {
-	keys := "without keys"
-	if s.Root != nil {
-		keys = "with keys, encrypted by a passphrase"
+	if s.Root == nil {
+		return formatContent(s) + ", without keys"
 	}
 
-	return formatContent(s) + ", " + keys
+	return formatContent(s) + ", with keys, encrypted by a passphrase"
 }
 
 func formatContent(s server.Snapshot) string {
-	return fmt.Sprintf("revision %d with %d entries, %.1f MB, saved by %s at %s",
-		s.Revision, s.Keys, float64(s.Size)/1e6, s.Server, s.CreatedAt.Format(time.RFC3339))
+	version := "version and level not recorded"
+	if s.Level > 0 {
+		version = fmt.Sprintf("version %s, level %d", s.Version, s.Level)
+	}
+
+	return fmt.Sprintf("revision %d with %d entries, %.1f MB, saved by %s (%s) at %s",
+		s.Revision, s.Keys, float64(s.Size)/1e6, s.Server, version, s.CreatedAt.Format(time.RFC3339))
+}
+
+// openSnapshot opens a snapshot as a restore does. Without a key, it can only check the hash.
+func openSnapshot(path string, key server.SnapshotKey) (snapshot server.Snapshot, isOpened bool, err error) {
+	if key == (server.SnapshotKey{}) {
+		snapshot, err = server.OpenSnapshot(path, "") // "": extract nothing
+		return snapshot, false, err
+	}
+
+	snapshot, _, err = server.VerifySnapshot(path, key)
+
+	return snapshot, err == nil, err
+}
+
+// inspectSnapshot is openSnapshot, but also fails if this version is too old to restore the snapshot.
+func inspectSnapshot(path string, key server.SnapshotKey) (snapshot server.Snapshot, isValid bool, err error) {
+	snapshot, isOpened, err := openSnapshot(path, key)
+	if err != nil {
+		return snapshot, false, err
+	}
+
+	if err := server.CheckSnapshotLevel(snapshot, api.Level); err != nil {
+		return snapshot, false, err
+	}
+
+	return snapshot, isOpened, nil
+}
+
+// formatOpenHint says how to open a snapshot of which only the hash was checked.
+func formatOpenHint(path string, s server.Snapshot) string {
+	flag := "--keys-file " + server.KeysPath(provision.ServerDataDir)
+	if s.Root != nil {
+		flag = "--passphrase-file FILE"
+	}
+
+	return fmt.Sprintf("Only its checksum was verified. To open it as a restore would: clusterd snapshot inspect %s %s",
+		path, flag)
 }
 
 func (c commands) newSnapshotInspectCommand() *cobra.Command {
-	return c.WithOutput(&cobra.Command{
-		Use:     "inspect <file>",
-		Short:   "Verify a snapshot and show its metadata",
-		Example: "  clusterd snapshot inspect nightly.snap",
+	var passphraseFile, keysFile string
+
+	cmd := &cobra.Command{
+		Use:   "inspect <file>",
+		Short: "Verify a snapshot and show its metadata",
+		Long: `Verify a snapshot and show its metadata.
+
+With --passphrase-file or --keys-file, the command opens the snapshot as a restore would.
+Without them it verifies only the checksum, which does not show that you can restore it.`,
+		Example: "  clusterd snapshot inspect nightly.snap --passphrase-file /etc/clusterd/backup",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			snapshot, err := server.OpenSnapshot(args[0], "")
+			path := args[0]
+
+			passphrase, err := readPassphrase(passphraseFile)
 			if err != nil {
 				return err
 			}
 
-			if c.IsJSON() {
-				return c.PrintJSON(describeFile(args[0], snapshot))
+			key := server.SnapshotKey{Passphrase: passphrase, KeysFile: keysFile}
+
+			snapshot, isValid, err := inspectSnapshot(path, key)
+			if err != nil {
+				return err
 			}
 
-			fmt.Fprintf(c.Out, "%s is valid: %s\n", args[0], formatSnapshot(snapshot))
+			switch {
+			case c.IsJSON():
+				return c.PrintJSON(describeFile(path, snapshot, isValid))
+			case isValid:
+				fmt.Fprintf(c.Out, "%s is valid: %s\n", path, formatSnapshot(snapshot))
+			default:
+				fmt.Fprintf(c.Out, "%s was not opened: %s\n", path, formatSnapshot(snapshot))
+				fmt.Fprintln(c.Out, formatOpenHint(path, snapshot))
+			}
 
 			return nil
 		},
-	})
+	}
+
+	addKeyFlags(cmd, &passphraseFile, &keysFile)
+	cmd.MarkFlagsMutuallyExclusive("passphrase-file", "keys-file")
+
+	return c.WithOutput(cmd)
+}
+
+// addKeyFlags adds the flags of commands that open a snapshot.
+func addKeyFlags(cmd *cobra.Command, passphraseFile, keysFile *string) {
+	cmd.Flags().StringVar(passphraseFile, "passphrase-file", "", "file with the passphrase of the snapshot")
+	cmd.Flags().StringVar(keysFile, "keys-file", "",
+		"keys.json of a server of the cluster, if the snapshot has no passphrase")
 }
 
 func (c commands) newSnapshotRestoreCommand() *cobra.Command {
@@ -257,6 +340,12 @@ created by users are valid as at the time of the snapshot.`,
 				cfg.KeysFile = filepath.Join(files, snapshots.KeysName)
 			}
 
+			// A dry run must not show the plan of a restore that would be refused.
+			key := server.SnapshotKey{Passphrase: cfg.Passphrase, KeysFile: cfg.KeysFile}
+			if _, _, err := inspectSnapshot(cfg.Snapshot, key); err != nil {
+				return err
+			}
+
 			plan, err := c.printRestorePlan(cmd.Context(), cfg, previousDir)
 			if errors.Is(err, errNoPlan) && !isDryRun {
 				// The snapshot could not be read for the preview, perhaps because the temporary directory is full. That
@@ -285,9 +374,7 @@ created by users are valid as at the time of the snapshot.`,
 	}
 
 	addOfflineFlags(cmd, &cfg.Config, &log)
-	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file with the passphrase of the snapshot")
-	cmd.Flags().StringVar(&cfg.KeysFile, "keys-file", "",
-		"keys.json of a server of the cluster, if the snapshot has no passphrase")
+	addKeyFlags(cmd, &passphraseFile, &cfg.KeysFile)
 	cmd.Flags().StringVar(&previousDir, "previous-data-dir", "",
 		"data directory of a stopped server to compare with (default: the newest of <data-dir>.*)")
 	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show what the restore would stop and forget")

@@ -1,13 +1,120 @@
 package snapshot
 
 import (
+	"archive/tar"
+	"bytes"
+	"crypto/sha256"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
+
+var noKey server.SnapshotKey
+
+// newArchive returns a snapshot of an empty store, and the keys.json that opens it.
+func newArchive(t *testing.T, level int) (archive *bytes.Buffer, key server.SnapshotKey) {
+	t.Helper()
+
+	set, err := keys.New("test")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	key.KeysFile = server.KeysPath(t.TempDir())
+	if err := set.Save(key.KeysFile); err != nil {
+		t.Fatal(err)
+	}
+
+	head, err := json.Marshal(server.Snapshot{
+		Version: "9.0.0",
+		Level:   level,
+		SHA256:  fmt.Sprintf("%x", sha256.Sum256(nil)),
+		Sealed:  set.Seal(),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	archive = new(bytes.Buffer)
+	w := tar.NewWriter(archive)
+	headErr := w.WriteHeader(&tar.Header{Name: "snapshot.json", Size: int64(len(head))})
+	_, err = w.Write(head)
+
+	if err := errors.Join(headErr, err, w.WriteHeader(&tar.Header{Name: "store.db"}), w.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	return archive, key
+}
+
+func TestSnapshotIsValidOnlyAfterItWasOpened(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "nightly.snap")
+	archive, key := newArchive(t, api.Level)
+	_, otherKey := newArchive(t, api.Level)
+
+	if _, err := writeSnapshot(path, bytes.NewReader(archive.Bytes()), otherKey); err == nil {
+		t.Error("a snapshot that its key does not open was saved, want an error")
+	}
+
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("stat = %v, want that the file does not exist", err)
+	}
+
+	if _, err := writeSnapshot(path, archive, key); err != nil {
+		t.Fatal(err)
+	}
+
+	for name, c := range map[string]struct {
+		key            server.SnapshotKey
+		isValid, fails bool
+	}{
+		"its key":     {key: key, isValid: true},
+		"no key":      {key: noKey},
+		"another key": {key: otherKey, fails: true},
+	} {
+		if _, isValid, err := inspectSnapshot(path, c.key); isValid != c.isValid || (err != nil) != c.fails {
+			t.Errorf("%s: got valid %t and %v, want valid %t and an error: %t", name, isValid, err, c.isValid, c.fails)
+		}
+	}
+}
+
+func TestSnapshotOfHigherLevelIsSavedButNotRestored(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "nightly.snap")
+	archive, key := newArchive(t, api.Level+1)
+
+	if _, err := writeSnapshot(path, archive, key); err != nil {
+		t.Fatal(err)
+	}
+
+	dir := filepath.Join(t.TempDir(), "server")
+	_, _, inspectErr := inspectSnapshot(path, key)
+	_, restoreErr := server.Restore(server.RestoreConfig{
+		Config:   server.Config{Name: "s1", Advertise: "127.0.0.1", DataDir: dir},
+		Snapshot: path,
+		KeysFile: key.KeysFile,
+	})
+
+	const want = "restore it with version 9.0.0 or later"
+
+	for _, err := range []error{inspectErr, restoreErr} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("stat = %v, want that the restore has not created the data directory", err)
+	}
+}
 
 func TestInvalidDownloadKeepsPreviousSnapshot(t *testing.T) {
 	dir := t.TempDir()
@@ -17,7 +124,7 @@ func TestInvalidDownloadKeepsPreviousSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if _, err := writeSnapshot(path, strings.NewReader("not a snapshot")); err == nil {
+	if _, err := writeSnapshot(path, strings.NewReader("not a snapshot"), noKey); err == nil {
 		t.Error("an invalid snapshot was saved, want an error")
 	}
 
@@ -32,7 +139,7 @@ func TestInvalidDownloadKeepsPreviousSnapshot(t *testing.T) {
 
 func TestSnapshotNeedsItsDirectory(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "unmounted", "nightly.snap")
-	if _, err := writeSnapshot(path, strings.NewReader("")); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := writeSnapshot(path, strings.NewReader(""), noKey); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("error = %v, want that the directory does not exist", err)
 	}
 }
@@ -45,7 +152,7 @@ func TestSnapshotReplacesOnlyRegularFiles(t *testing.T) {
 
 	for name, path := range map[string]string{"device": os.DevNull, "link": link, "directory": t.TempDir()} {
 		t.Run(name, func(t *testing.T) {
-			if _, err := writeSnapshot(path, strings.NewReader("")); !errors.Is(err, errNotRegular) {
+			if _, err := writeSnapshot(path, strings.NewReader(""), noKey); !errors.Is(err, errNotRegular) {
 				t.Errorf("error = %v, want %v", err, errNotRegular)
 			}
 		})

@@ -88,20 +88,26 @@ type snapshotInfo struct {
 	ClusterID string    `json:"cluster_id,omitempty"`
 	Server    string    `json:"server,omitempty"`
 	CreatedAt time.Time `json:"created_at,omitzero"`
+	Version   string    `json:"version,omitempty"`
+	Level     int       `json:"level,omitempty"`
 	Revision  int64     `json:"revision,omitempty"`
 	SizeBytes int64     `json:"size_bytes,omitempty"`
 	HasKeys   bool      `json:"has_keys"`
+	IsValid   bool      `json:"valid,omitempty"` // the file was opened as a restore would
 	Error     string    `json:"error,omitempty"` // why the file is not valid
 }
 
-func describeFile(path string, s server.Snapshot) snapshotInfo {
+func describeFile(path string, s server.Snapshot, isValid bool) snapshotInfo {
 	return snapshotInfo{
 		File:      path,
 		Server:    s.Server,
 		CreatedAt: s.CreatedAt,
+		Version:   s.Version,
+		Level:     s.Level,
 		Revision:  s.Revision,
 		SizeBytes: s.Size,
 		HasKeys:   s.Root != nil,
+		IsValid:   isValid,
 	}
 }
 
@@ -122,7 +128,7 @@ The command needs no running cluster.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if repository.from == "" {
-				return c.printSavedSnapshots(filepath.Join(dataDir, server.SnapshotsDir))
+				return c.printSavedSnapshots(dataDir)
 			}
 
 			return c.printUploadedSnapshots(cmd.Context(), repository)
@@ -164,8 +170,10 @@ func (c commands) printUploadedSnapshots(ctx context.Context, repository reposit
 	return table.Print(output.EscapeControls(c.Out))
 }
 
-// printSavedSnapshots verifies and lists the snapshots in a directory.
-func (c commands) printSavedSnapshots(dir string) error {
+// printSavedSnapshots lists the scheduled snapshots in a data directory, and opens them with its keys.json.
+func (c commands) printSavedSnapshots(dataDir string) error {
+	dir := filepath.Join(dataDir, server.SnapshotsDir)
+
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return fmt.Errorf("list the snapshots of this server: %w", err)
@@ -183,9 +191,8 @@ func (c commands) printSavedSnapshots(dir string) error {
 			continue
 		}
 
-		// With an empty destination, the snapshot is only verified, and not extracted.
-		snapshot, err := server.OpenSnapshot(path, "")
-		item := describeFile(path, snapshot)
+		snapshot, isValid, err := inspectSnapshot(path, server.SnapshotKey{KeysFile: server.KeysPath(dataDir)})
+		item := describeFile(path, snapshot, isValid)
 
 		if err != nil {
 			item.Error = err.Error()

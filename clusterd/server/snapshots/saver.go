@@ -7,7 +7,7 @@
 // snapshots of its empty cluster cannot push out those of the lost cluster.
 //
 // Invariants:
-//   - A snapshot gets its name, and is uploaded, only after it was read back and verified.
+//   - A snapshot gets its name, and is uploaded, only after it was read back and opened with the server's keys.json.
 //   - Older snapshots are removed only after a newer one is complete, and only those of the same series.
 //   - A snapshot is skipped if the store might need its space.
 package snapshots
@@ -36,8 +36,8 @@ import (
 type Source interface {
 	// WriteSnapshot writes a snapshot without a passphrase.
 	WriteSnapshot(ctx context.Context, w io.Writer) error
-	// VerifySnapshot returns an error unless the file is a complete snapshot.
-	VerifySnapshot(path string) error
+	// VerifySnapshot returns an error unless the file is a complete snapshot that keysFile opens.
+	VerifySnapshot(path, keysFile string) error
 	// StoreSize returns the size of the store in bytes.
 	StoreSize() (int64, error)
 	// ClusterID returns an ID that a restore keeps, and that a new cluster does not have.
@@ -244,7 +244,7 @@ func (s *Saver) save(ctx context.Context, path string) error {
 		return err
 	}
 
-	if err := s.cfg.Source.VerifySnapshot(out.Name()); err != nil {
+	if err := s.cfg.Source.VerifySnapshot(out.Name(), s.cfg.KeysFile); err != nil {
 		return err
 	}
 

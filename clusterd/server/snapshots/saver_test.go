@@ -42,7 +42,7 @@ func (s *source) WriteSnapshot(_ context.Context, w io.Writer) error {
 	return err
 }
 
-func (s *source) VerifySnapshot(path string) error {
+func (s *source) VerifySnapshot(path, _ string) error {
 	if content, err := os.ReadFile(path); err != nil || !strings.HasSuffix(string(content), ".") {
 		return errors.New("the snapshot is damaged")
 	}

@@ -147,5 +147,5 @@ func (s *Saver) stage(snapshot file, dir string) error {
 		return err
 	}
 
-	return s.cfg.Source.VerifySnapshot(filepath.Join(dir, SnapshotName))
+	return s.cfg.Source.VerifySnapshot(filepath.Join(dir, SnapshotName), filepath.Join(dir, KeysName))
 }

@@ -78,7 +78,7 @@ func TestServersReplaced(t *testing.T) {
 		c.must(t, "role", "set", "kept", "--rule", "read nodes")
 		was := c.listObjects(t)
 		c.must(t, "snapshot", "save", snap, "--passphrase-file", phrase)
-		c.must(t, "snapshot", "inspect", snap)
+		c.must(t, "snapshot", "inspect", snap, "--passphrase-file", phrase)
 		c.must(t, "role", "set", "late", "--rule", "read nodes")
 
 		c.wipe(t, "s1", "s2", "s3", "s4")
