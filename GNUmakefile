@@ -221,7 +221,7 @@ test-provider: build $(NFPM) ## Run the provider's tests with another program; n
 # The tests of the API server compare openapi.json. `make lint` finds the compile errors of the long tests.
 .PHONY: check
 check: TYPECHECK := .cache/tools/typecheck
-check: ## Check the generated files, the compatibility with the last release, and the types of the code for other platforms
+check: ## Check the generated files, the compatibility with the baseline, and the types of the code for other platforms
 	provider/generate-docs.sh --check
 	$(SURFACE) -check
 	$(GOBUILD) -o .cache/tools/ ./internal/test/typecheck
@@ -364,12 +364,13 @@ gameday: deps build images .cache/conda/seaweedfs ## Judge one real cluster duri
 	CLUSTERD_TEST_BIN='$(CURDIR)/bin' CLUSTERD_MINUTES=$(MINUTES) CLUSTERD_SEED=$(SEED) CLUSTERD_BURSTS='$(BURSTS)' \
 		$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/machinetest
 
-# The previous build: the last tag, or the previous commit. Until the first tag, formats change without a migration.
-PREVIOUS ?= $(shell git describe --tags --abbrev=0 HEAD~1 2>/dev/null || git rev-parse --short HEAD~1)
+# The baseline: the build whose users must be able to upgrade.
+PREVIOUS ?= $(shell cat internal/test/baseline/commit)
 
 .PHONY: test-upgrade
 test-upgrade: TESTS := UpgradeBuilds UpgradeCommand VersionsMeet
-test-upgrade: deps build images ## Test upgrades and downgrades under load, from an earlier build and against a later one (10 min; PREVIOUS=REVISION)
+test-upgrade: deps build images ## Test upgrades and downgrades under load, from the baseline and against a later one (10 min; PREVIOUS=REVISION)
+	@git cat-file -e '$(PREVIOUS)' || { echo 'This clone lacks the commit $(PREVIOUS): run git fetch --unshallow' >&2; exit 1; }
 	rm -rf .cache/previous && mkdir -p .cache/previous
 	git archive $(PREVIOUS) | tar x -C .cache/previous
 	$(MAKE) -C .cache/previous build VERSION=$(PREVIOUS)

@@ -95,7 +95,10 @@ const foreignAddress, closedAddress = "127.0.19.3", "127.0.19.4"
 func startACMECluster(t *testing.T, provider func() string) *acmeCluster {
 	c := &acmeCluster{
 		t:       t,
-		cluster: &cluster{testcluster.Start(t, testcluster.Config{Servers: 3, Nodes: 2, Separate: true}), provider},
+		cluster: &cluster{
+			Cluster:  testcluster.Start(t, testcluster.Config{Servers: 3, Nodes: 2, Separate: true}),
+			provider: provider,
+		},
 	}
 	listen := func(address string, port int) net.Listener {
 		l, err := net.Listen("tcp", net.JoinHostPort(address, strconv.Itoa(port)))

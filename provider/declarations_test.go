@@ -22,8 +22,8 @@ import (
 	ctyjson "github.com/zclconf/go-cty/cty/json"
 	"github.com/zclconf/go-cty/cty/msgpack"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/baseline"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // declaration is a block of an example that declares a resource, data source or ephemeral resource of the provider.
@@ -36,7 +36,19 @@ type declaration struct {
 }
 
 // listDeclarations returns the different declarations in examples, testdata and the guides.
-func listDeclarations(t *testing.T) (all []declaration) {
+func listDeclarations(t *testing.T) []declaration {
+	t.Helper()
+
+	all := readDeclarations(t, listFiles(t, baseline.Manual{}, "examples", "provider/testdata", "docs/guides"))
+	if len(all) == 0 {
+		t.Fatal("no examples found")
+	}
+
+	return all
+}
+
+// readDeclarations returns the different declarations in configurations, their tests, and guides.
+func readDeclarations(t *testing.T, files []string) (all []declaration) {
 	t.Helper()
 
 	roots := map[string][]*hclsyntax.Block{} // by directory or guide
@@ -45,7 +57,7 @@ func listDeclarations(t *testing.T) (all []declaration) {
 		roots[root] = append(roots[root], parseBlocks(t, file, line, text)...)
 	}
 
-	for _, file := range listFiles(t, "examples", "provider/testdata", "docs/guides") {
+	for _, file := range files {
 		switch {
 		case strings.HasSuffix(file, ".tf"):
 			add(filepath.Dir(file), file, 1, readFile(t, file))
@@ -71,18 +83,14 @@ func listDeclarations(t *testing.T) (all []declaration) {
 		}
 	}
 
-	if len(all) == 0 {
-		t.Fatal("no examples found")
-	}
-
 	return all
 }
 
-func listFiles(t *testing.T, dirs ...string) (files []string) {
+func listFiles(t *testing.T, manual baseline.Manual, dirs ...string) (files []string) {
 	t.Helper()
 
 	for _, dir := range dirs {
-		err := filepath.WalkDir(testkit.Path(dir), func(file string, entry fs.DirEntry, err error) error {
+		err := filepath.WalkDir(manual.Path(dir), func(file string, entry fs.DirEntry, err error) error {
 			if err == nil && entry.Name() == ".terraform" {
 				return fs.SkipDir
 			}
@@ -243,14 +251,19 @@ type wireFormat struct {
 	object cty.Type
 }
 
-func (p *plugin) getWireFormat(d declaration) wireFormat {
-	p.t.Helper()
-
-	schema := map[string]map[string]*tfprotov6.Schema{
+// getSchemaOf returns the schema of a declaration's type, or nil if the provider has no such type.
+func (p *plugin) getSchemaOf(d declaration) *tfprotov6.Schema {
+	return map[string]map[string]*tfprotov6.Schema{
 		"resource":  p.schema.ResourceSchemas,
 		"data":      p.schema.DataSourceSchemas,
 		"ephemeral": p.schema.EphemeralResourceSchemas,
-	}[d.mode][d.kind].ValueType()
+	}[d.mode][d.kind]
+}
+
+func (p *plugin) getWireFormat(d declaration) wireFormat {
+	p.t.Helper()
+
+	schema := p.getSchemaOf(d).ValueType()
 
 	text, err := schema.MarshalJSON() //nolint:staticcheck // no other function converts a type
 	if err != nil {

@@ -20,7 +20,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // testExamples applies the examples of the registry documentation with the shipped binary. The
@@ -41,7 +40,7 @@ func testExamples(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 
-	dirs, err := filepath.Glob(testkit.Path("examples/resources/*"))
+	dirs, err := filepath.Glob(c.manual.Path("examples/resources/*"))
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
@@ -85,7 +84,7 @@ func testExamples(t *testing.T, c *cluster) {
 		w.applyWithoutWarnings()
 
 		for _, e := range examples {
-			words := strings.Fields(readFile(t, filepath.Join(testkit.Path("examples/resources"), e.kind, "import.sh")))
+			words := strings.Fields(readFile(t, c.manual.Path("examples/resources/"+e.kind+"/import.sh")))
 			id := strings.Replace(words[len(words)-1], "default/", e.namespace+"/", 1)
 			checkImportable(t, c, e.kind, id)
 		}
@@ -97,7 +96,7 @@ func testExamples(t *testing.T, c *cluster) {
 // dataSourceExamples applies the examples of data sources and functions, with the app and the
 // service of dataLists.
 func dataSourceExamples(t *testing.T, c *cluster, ns string) scenario {
-	dirs, err := filepath.Glob(testkit.Path("examples/data-sources/*"))
+	dirs, err := filepath.Glob(c.manual.Path("examples/data-sources/*"))
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
@@ -107,7 +106,7 @@ func dataSourceExamples(t *testing.T, c *cluster, ns string) scenario {
 		data += readFile(t, filepath.Join(dir, "data-source.tf"))
 	}
 
-	dirs, err = filepath.Glob(testkit.Path("examples/functions/*"))
+	dirs, err = filepath.Glob(c.manual.Path("examples/functions/*"))
 	if err != nil || len(dirs) == 0 {
 		t.Fatal("no examples found", err)
 	}
@@ -191,10 +190,10 @@ const requiredProviders = `terraform {
 // testProviderExample configures the provider like the first page of the registry documentation,
 // with the address of this cluster, and applies the first app of the installation guide.
 func testProviderExample(t *testing.T, c *cluster) {
-	config := mustReplace(t, readFile(t, testkit.Path("examples/provider/provider.tf")), requiredProviders, "",
+	config := mustReplace(t, readFile(t, c.manual.Path("examples/provider/provider.tf")), requiredProviders, "",
 		`"https://10.0.0.1:7443,https://10.0.0.2:7443"`, fmt.Sprintf("%q", c.URL()+","+c.URL()),
 		`"ca.crt"`, fmt.Sprintf("%q", c.CAFile()))
-	guide := guidetest.Blocks(t, testkit.Path("docs/guides/install.md"))
+	guide := guidetest.Blocks(t, c.manual.Path("docs/guides/install.md"))
 	first := slices.IndexFunc(guide, func(b guidetest.Block) bool { return strings.HasPrefix(b.Text, "# main.tf\n") })
 	if first < 0 {
 		t.Fatal("the installation guide has no first app")
@@ -212,6 +211,11 @@ func testProviderExample(t *testing.T, c *cluster) {
 // have objects of the same name, and a cluster has only one network.
 var clusterWideResource = regexp.MustCompile(`resource "clusterd_(login|namespace|network|role|token)"`)
 
+// appliedGuides are the guides whose HCL is one configuration, besides those for users of other orchestrators.
+var appliedGuides = strings.Fields(`
+	access dns-challenges external-addresses login names notifications registries releases routes route-rules
+	security workload-identity workloads`)
+
 // testGuideExamples applies the examples of the guides for users of other orchestrators, and about names and registries.
 func testGuideExamples(t *testing.T, c *cluster) {
 	nodes := client.Of(c.Client(), api.Nodes)
@@ -226,27 +230,20 @@ func testGuideExamples(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 
-	guides, err := filepath.Glob(testkit.Path("docs/guides/from-*.md"))
+	guides, err := filepath.Glob(c.manual.Path("docs/guides/from-*.md"))
 	if err != nil || len(guides) == 0 {
 		t.Fatal("no guides found", err)
 	}
 
-	guides = append(guides,
-		testkit.Path("docs/guides/access.md"),
-		testkit.Path("docs/guides/dns-challenges.md"),
-		testkit.Path("docs/guides/external-addresses.md"),
-		testkit.Path("docs/guides/login.md"),
-		testkit.Path("docs/guides/names.md"),
-		testkit.Path("docs/guides/notifications.md"),
-		testkit.Path("docs/guides/registries.md"),
-		testkit.Path("docs/guides/releases.md"),
-		testkit.Path("docs/guides/routes.md"),
-		testkit.Path("docs/guides/route-rules.md"),
-		testkit.Path("docs/guides/security.md"),
-		testkit.Path("docs/guides/workload-identity.md"),
-		testkit.Path("docs/guides/workloads.md"),
-	)
+	for _, name := range appliedGuides {
+		guides = append(guides, c.manual.Path("docs/guides/"+name+".md"))
+	}
+
 	for _, guide := range guides {
+		if !c.manual.ShouldApply("docs/guides/" + filepath.Base(guide)) {
+			continue
+		}
+
 		t.Run(strings.TrimSuffix(filepath.Base(guide), ".md"), func(t *testing.T) {
 			t.Parallel()
 
@@ -283,7 +280,7 @@ func testNginxExample(t *testing.T, c *cluster) {
 	ns := c.createNamespace(t)
 	c.grantHosts(t, ns, "web.test")
 
-	read := func(file string) string { return readFile(t, testkit.Path("examples/nginx/"+file)) }
+	read := func(file string) string { return readFile(t, c.manual.Path("examples/nginx/"+file)) }
 	config := mustReplace(
 		t,
 		read("main.tf"),

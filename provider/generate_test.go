@@ -24,7 +24,8 @@ import (
 // that Terraform generates for them nor that of clusterd export plans changes, and both contain no
 // secret values.
 func testExistingObjects(t *testing.T, c *cluster) {
-	c = &cluster{testcluster.Start(t, testcluster.Config{Nodes: 3}), c.provider} // for a network of its own
+	// The test needs a network of its own.
+	c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 3}), provider: c.provider}
 	checkNetworkExport(t, c)
 	ns := c.createNamespace(t)
 	prepareNamespace(t, c, ns)

@@ -14,7 +14,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // guidesWithMachines have commands that need real machines. The values are sections that are not applied.
@@ -40,6 +39,10 @@ var (
 // testGuideResources applies and destroys the resources of guidesWithMachines. No step may warn.
 func testGuideResources(t *testing.T, shared *cluster) {
 	for guide, skipped := range guidesWithMachines {
+		if !shared.manual.ShouldApply(guide) {
+			continue
+		}
+
 		t.Run(strings.TrimSuffix(filepath.Base(guide), ".md"), func(t *testing.T) {
 			t.Parallel()
 
@@ -47,7 +50,7 @@ func testGuideResources(t *testing.T, shared *cluster) {
 			c.loadImage(t, api.DefaultNamespace, "web", "code")
 
 			w := newWorkspace(t, c.provider(), c.Env())
-			for _, config := range listConfigs(t, guide, skipped) {
+			for _, config := range listConfigs(t, c.manual.Path(guide), skipped) {
 				w.write("main.tf", readersInput.ReplaceAllString(config, `"of the reader"`))
 				w.applyWithoutWarnings()
 			}
@@ -71,7 +74,7 @@ func testDjangoExample(t *testing.T, shared *cluster) {
 	c := startImitatingCluster(t, shared)
 
 	w := newWorkspace(t, c.provider(), c.Env())
-	if err := os.CopyFS(filepath.Join(w.dir, "examples"), os.DirFS(testkit.Path("examples"))); err != nil {
+	if err := os.CopyFS(filepath.Join(w.dir, "examples"), os.DirFS(c.manual.Path("examples"))); err != nil {
 		t.Fatal(err)
 	}
 
@@ -97,7 +100,7 @@ func listConfigs(t *testing.T, guide string, skipped []string) (configs []string
 	resources := map[string]string{}
 	join := func() string { return strings.Join(slices.Sorted(maps.Values(resources)), "") }
 
-	for _, b := range guidetest.Blocks(t, testkit.Path(guide)) {
+	for _, b := range guidetest.Blocks(t, guide) {
 		if slices.Contains(skipped, b.Section) {
 			continue
 		}

@@ -74,7 +74,8 @@ resource "clusterd_service" "web" {
 func testEqualDiagnostics(t *testing.T, c *cluster) {
 	const routes = 12
 
-	c = &cluster{testcluster.Start(t, testcluster.Config{}), c.provider} // no other test changes its network
+	// No other test changes the network of this cluster.
+	c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{}), provider: c.provider}
 	ns := c.createNamespace(t)
 	plannedRoutes := make(chan struct{}, routes)
 

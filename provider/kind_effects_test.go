@@ -69,7 +69,7 @@ resource "clusterd_route" "blog" {
 func testEffects(t *testing.T, c *cluster) {
 	const stricter = `-var=registries=["a.test"]`
 
-	c = &cluster{testcluster.Start(t, testcluster.Config{Nodes: 1}), c.provider} // it drains the node
+	c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 1}), provider: c.provider} // for the drain
 	w := newWorkspace(t, c.provider(), c.Env())
 	w.write("main.tf", wholeStack)
 	w.run(0, "apply", "-auto-approve")
@@ -146,7 +146,7 @@ resource "clusterd_app" "urgent" {
 
 // testCombinedEffects checks the effects that no single object shows.
 func testCombinedEffects(t *testing.T, c *cluster) {
-	c = &cluster{testcluster.Start(t, testcluster.Config{Nodes: 2}), c.provider}
+	c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 2}), provider: c.provider}
 
 	apply := func(config string) *workspace {
 		w := newWorkspace(t, c.provider(), c.Env())

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/baseline"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -42,6 +43,8 @@ type cluster struct {
 	*testcluster.Cluster
 	// provider returns the directory of the provider binary, which the first call builds.
 	provider func() string
+	// manual has the guides and examples that the tests apply.
+	manual baseline.Manual
 }
 
 // createNamespace creates a namespace for a test.

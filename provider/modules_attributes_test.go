@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/hcl/v2/hclsyntax"
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/baseline"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -68,7 +69,7 @@ func isLeftOut(resource, attribute string) bool {
 func TestModulesSetEveryAttribute(t *testing.T) {
 	schemas := mustRespond(newServer(t).GetProviderSchema(t.Context(), &tfprotov6.GetProviderSchemaRequest{}))
 
-	for _, module := range listModules(t) {
+	for _, module := range listModules(t, baseline.Manual{}) {
 		for _, b := range listModuleBlocks(t, module, "resource") {
 			resource := module + "/" + strings.TrimPrefix(strings.Join(b.Labels, "."), "clusterd_")
 
@@ -82,7 +83,7 @@ func TestModulesSetEveryAttribute(t *testing.T) {
 }
 
 func TestModulesDocumentTheirSourceAndVariables(t *testing.T) {
-	for _, module := range listModules(t) {
+	for _, module := range listModules(t, baseline.Manual{}) {
 		wanted := []string{"//examples/modules/" + module + "?ref=v"}
 		for _, b := range listModuleBlocks(t, module, "variable") {
 			wanted = append(wanted, "`"+b.Labels[0]+"`")
@@ -98,10 +99,10 @@ func TestModulesDocumentTheirSourceAndVariables(t *testing.T) {
 }
 
 // listModules returns the names of the modules in examples/modules.
-func listModules(t *testing.T) (names []string) {
+func listModules(t *testing.T, manual baseline.Manual) (names []string) {
 	t.Helper()
 
-	files, err := filepath.Glob(testkit.Path("examples/modules/*/main.tf"))
+	files, err := filepath.Glob(manual.Path("examples/modules/*/main.tf"))
 	if err != nil || len(files) == 0 {
 		t.Fatal("no modules found", err)
 	}

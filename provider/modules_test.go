@@ -15,7 +15,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // newModulesWorkspace returns a workspace with a copy of the modules, which calls their examples.
@@ -23,13 +22,13 @@ func (c *cluster) newModulesWorkspace(t *testing.T) *workspace {
 	t.Helper()
 
 	w := newWorkspace(t, c.provider(), c.Env())
-	if err := os.CopyFS(w.dir, os.DirFS(testkit.Path("examples/modules"))); err != nil {
+	if err := os.CopyFS(w.dir, os.DirFS(c.manual.Path("examples/modules"))); err != nil {
 		t.Fatal(err)
 	}
 
 	w.write("platform.tf", fmt.Sprintf("provider \"clusterd\" {\nalias = \"platform\"\ntoken = %q\n}\n", c.Token()))
 
-	for _, name := range listModules(t) {
+	for _, name := range listModules(t, c.manual) {
 		call := fmt.Sprintf("module %[1]q {\nsource = \"./%[1]s/examples/complete\"\n", name)
 		if createsNamespace(name) {
 			call += "providers = { clusterd = clusterd.platform }\n"
@@ -111,14 +110,18 @@ func (c *cluster) createDeployerToken(t *testing.T, namespace string) string {
 // testModules runs the tests of each module. The role deployer is sufficient, except for the modules that create a
 // namespace.
 func testModules(t *testing.T, c *cluster) {
-	for _, name := range listModules(t) {
+	for _, name := range listModules(t, c.manual) {
+		if !c.manual.ShouldApply("examples/modules/" + name) {
+			continue
+		}
+
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 
 			own := newWorkspace(t, c.provider(), c.Env())
 			own.dir = filepath.Join(own.dir, name)
 
-			if err := os.CopyFS(own.dir, os.DirFS(testkit.Path("examples/modules/"+name))); err != nil {
+			if err := os.CopyFS(own.dir, os.DirFS(c.manual.Path("examples/modules/"+name))); err != nil {
 				t.Fatal(err)
 			}
 
@@ -140,6 +143,10 @@ func testModules(t *testing.T, c *cluster) {
 		})
 	}
 
+	if c.manual.IsBaseline() { // misspellings is for today's modules
+		return
+	}
+
 	t.Run("misspelt", func(t *testing.T) {
 		t.Parallel()
 		c.checkMisspeltKeys(t)
@@ -153,6 +160,7 @@ func startImitatingCluster(t *testing.T, shared *cluster) *cluster {
 	return &cluster{
 		Cluster:  testcluster.Start(t, testcluster.Config{Nodes: 3, ImitatesWorkloads: true}),
 		provider: shared.provider,
+		manual:   shared.manual,
 	}
 }
 
@@ -169,7 +177,7 @@ func testModuleExamples(t *testing.T, shared *cluster) {
 	w.write("main.tf", `provider "clusterd" { strict_plans = true }`)
 	w.applyWithoutWarnings()
 
-	for _, name := range slices.DeleteFunc(listModules(t), createsNamespace) {
+	for _, name := range slices.DeleteFunc(listModules(t, c.manual), createsNamespace) {
 		w.editExample(name, `\n  name += "`, "${0}new-")
 	}
 

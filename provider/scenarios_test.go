@@ -45,7 +45,11 @@ func testFailedUpdates(t *testing.T, c *cluster) {
 // outputs list nodes and their pods, which parallel tests would change between apply and refresh.
 func testDataSources(t *testing.T, shared *cluster) {
 	lacks := map[string]api.MissingCapabilities{"w3": {api.CapabilityExitCodes: "old kernel"}}
-	c := &cluster{testcluster.Start(t, testcluster.Config{Nodes: 3, Lacks: lacks}), shared.provider}
+	c := &cluster{
+		Cluster:  testcluster.Start(t, testcluster.Config{Nodes: 3, Lacks: lacks}),
+		provider: shared.provider,
+		manual:   shared.manual,
+	}
 	runScenarios(t, c, dataLists, dataApp, dataImage, functions, dataSourceExamples)
 }
 

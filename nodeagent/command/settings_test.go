@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings/settingstest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/baseline"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node"
@@ -23,15 +24,17 @@ func TestSettingsExample(t *testing.T) {
 	}
 }
 
-// The settings and commands in the guides for operators must exist.
+// The settings and commands in the guides for operators must exist, also those of the baseline.
 func TestGuide(t *testing.T) {
-	for _, name := range []string{"install.md", "container-runtimes.md"} {
-		guide := testkit.Path("docs/guides/" + name)
-		guidetest.CheckSettings(t, newRunCommand, guide, "/etc/clusterd/nodeagent.hcl")
-		checkGuideCommands(t, guide)
-	}
+	for _, manual := range baseline.Manuals(t, "docs/guides") {
+		for _, name := range []string{"install.md", "container-runtimes.md"} {
+			guide := manual.Path("docs/guides/" + name)
+			guidetest.CheckSettings(t, newRunCommand, guide, "/etc/clusterd/nodeagent.hcl")
+			checkGuideCommands(t, guide)
+		}
 
-	checkGuideCommands(t, testkit.Path("docs/guides/node-maintenance.md"))
+		checkGuideCommands(t, manual.Path("docs/guides/node-maintenance.md"))
+	}
 }
 
 func checkGuideCommands(t *testing.T, guide string) {

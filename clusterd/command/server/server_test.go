@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/settings/settingstest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/baseline"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -27,10 +28,14 @@ func TestServerSettingsFile(t *testing.T) {
 	}
 }
 
-// TestServerSettingsInGuide checks that the settings in the guides for operators are valid.
+// TestServerSettingsInGuide checks that the settings in the guides for operators are valid, also in
+// those of the baseline.
 func TestServerSettingsInGuide(t *testing.T) {
-	for _, name := range []string{"install.md", "high-availability.md"} {
-		guide := testkit.Path("docs/guides/" + name)
-		guidetest.CheckSettings(t, newTestServerCommand, guide, "/etc/clusterd/server.hcl")
+	guides := []string{"docs/guides/install.md", "docs/guides/high-availability.md"}
+
+	for _, manual := range baseline.Manuals(t, guides...) {
+		for _, guide := range guides {
+			guidetest.CheckSettings(t, newTestServerCommand, manual.Path(guide), "/etc/clusterd/server.hcl")
+		}
 	}
 }

@@ -2,18 +2,18 @@
 //
 // The lists are the text files in this directory, which `make generate` writes. Each line is NAME: TYPE, and ends with
 // "required" for an input that users must set. A name is below the one that ends before its last dot or space.
+// The modules need no file, because the baseline has their source.
 package surface
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/baseline"
 )
 
 // Names has the entries of one list by name.
@@ -80,57 +80,44 @@ func findBreaks(released, now Names) (breaks []string) {
 	return breaks
 }
 
-// acceptedFile has the breaks that the next release makes on purpose, as Check reports them.
-const acceptedFile = "accepted-breaks.txt"
+// Dir has the lists, in the repository and in the baseline.
+const Dir = "internal/test/surface/"
 
-// Check returns an error if a file in a Git work tree does not have exactly the names, or if these break the names
-// that it had in the last release. Without a release it only compares the file.
-func Check(file string, now Names) error {
-	dir, base := filepath.Split(file)
+// Check returns an error if a file of the repository does not have exactly the names of its list, or if the lists or
+// the modules break those of the baseline. The keys of lists are the names of their files.
+func Check(repository fs.FS, base *baseline.Baseline, lists map[string]Names) error {
+	released, err := OfModules(base.Files)
+	if err != nil {
+		return err
+	}
+
+	modules, err := OfModules(repository)
+	if err != nil {
+		return err
+	}
 
 	var errs []error
-	if text, err := os.ReadFile(file); err != nil || string(text) != now.String() {
-		errs = append(errs, fmt.Errorf("%s is out of date: run make generate", file))
+
+	breaks := findBreaks(released, modules)
+
+	for _, file := range slices.Sorted(maps.Keys(lists)) {
+		if text, err := fs.ReadFile(repository, Dir+file); err != nil || string(text) != lists[file].String() {
+			errs = append(errs, fmt.Errorf("%s is out of date: run make generate", Dir+file))
+		}
+
+		text, err := fs.ReadFile(base.Files, Dir+file)
+		if err != nil {
+			return fmt.Errorf("read the names of %s: %w", base.Commit, err)
+		}
+
+		breaks = append(breaks, findBreaks(parse(string(text)), lists[file])...)
 	}
 
-	// With the suffix, v0.1.0-rc1 is older than v0.1.0.
-	tags, err := runGit(dir, "-c", "versionsort.suffix=-",
-		"tag", "--list", "v*", "--merged", "HEAD", "--sort=-v:refname")
-	if err != nil || tags == "" {
-		return errors.Join(append(errs, err)...)
-	}
-
-	tag := strings.Fields(tags)[0]
-
-	released, err := runGit(dir, "show", tag+":./"+base)
-	if err != nil {
-		return errors.Join(append(errs, err)...)
-	}
-
-	accepted, _ := os.ReadFile(filepath.Join(dir, acceptedFile)) // without the file, no break is accepted
-
-	breaks := slices.DeleteFunc(findBreaks(parse(released), now), func(text string) bool {
-		return slices.Contains(strings.Split(string(accepted), "\n"), text)
-	})
+	breaks = slices.DeleteFunc(breaks, base.IsAccepted)
 	if len(breaks) > 0 {
-		errs = append(errs, fmt.Errorf("these changes break users of %s; undo them, or copy the lines to %s:\n%s",
-			tag, filepath.Join(dir, acceptedFile), strings.Join(breaks, "\n")))
+		errs = append(errs, fmt.Errorf("each of these changes breaks users of %s; %s:\n%s",
+			base.Commit, baseline.Advice, strings.Join(breaks, "\n")))
 	}
 
 	return errors.Join(errs...)
-}
-
-func runGit(dir string, args ...string) (string, error) {
-	var stderr bytes.Buffer
-
-	cmd := exec.Command("git", args...)
-	cmd.Dir = dir
-	cmd.Stderr = &stderr
-
-	out, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("git %s: %w: %s", strings.Join(args, " "), err, &stderr)
-	}
-
-	return string(out), nil
 }

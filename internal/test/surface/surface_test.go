@@ -2,24 +2,25 @@ package surface
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 	"github.com/spf13/cobra"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/baseline"
 )
 
-// input is an attribute, a key of a dynamic attribute, a flag or a JSON field.
+// input is an attribute, a key of a dynamic attribute, a flag, a variable or a JSON field.
 type input struct {
 	name       string
 	isNumber   bool
 	isRequired bool
 }
 
-// listers return the names of a provider, a program or an API that has the inputs.
+// listers return the names of a provider, a program, a module or an API that has the inputs.
 var listers = map[string]func(*testing.T, []input) Names{
 	"attribute": func(_ *testing.T, inputs []input) Names {
 		var attributes []*tfprotov6.SchemaAttribute
@@ -66,6 +67,18 @@ var listers = map[string]func(*testing.T, []input) Names{
 		root.AddCommand(get)
 
 		return OfCommands(root)
+	},
+	"variable": func(t *testing.T, inputs []input) Names {
+		var text []byte
+		for _, in := range inputs {
+			text = fmt.Appendf(text, "variable %q {\ntype = %s\n%s\n}\n",
+				in.name, choose(in.isNumber, "number", "string"), choose(in.isRequired, "", "default = null"))
+		}
+
+		names, err := OfModules(fstest.MapFS{"examples/modules/web/variables.tf": {Data: text}})
+		mustSucceed(t, err)
+
+		return names
 	},
 	"JSON field": func(t *testing.T, inputs []input) Names { return listAPI(t, "spec", false, inputs) },
 }
@@ -164,43 +177,28 @@ func TestChangesThatNoUserNotices(t *testing.T) {
 	}
 }
 
-func TestCheckComparesWithTheFileAndTheLastRelease(t *testing.T) {
-	dir := t.TempDir()
-	file := filepath.Join(dir, "cli.txt")
+func TestCheckComparesWithTheFilesAndTheBaseline(t *testing.T) {
+	const output = `output "url" { value = 1 }`
 
-	git := func(args ...string) {
-		t.Helper()
-
-		settings := strings.Fields("-c user.name=a -c user.email=a@a.test -c commit.gpgsign=false -c tag.gpgsign=false")
-		_, err := runGit(dir, append(settings, args...)...)
-		mustSucceed(t, err)
-	}
-	commit := func(text string) {
-		t.Helper()
-
-		mustSucceed(t, os.WriteFile(file, []byte(text), 0o644))
-		git("add", ".")
-		git("commit", "-m", "Change")
-	}
-	check := func(text, want string) {
-		t.Helper()
-
-		if err := Check(file, parse(text)); (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%q: got %v, want %q", text, err, want)
+	build := func(commands, module string) fstest.MapFS {
+		return fstest.MapFS{
+			Dir + "cli.txt":                {Data: []byte(commands)},
+			"examples/modules/web/main.tf": {Data: []byte(module)},
 		}
 	}
+	base := &baseline.Baseline{Files: build("a: command\n", output)}
 
-	git("init")
-	commit("a: command\n")
-	check("a: command\n", "")
-	check("a: command\nb: command\n", "out of date")
-
-	git("tag", "v0.1.0-rc1")
-	commit("b: command\n")
-	git("tag", "v0.1.0")
-	commit("c: command\n")
-	check("c: command\n", "b is gone")
-
-	mustSucceed(t, os.WriteFile(filepath.Join(dir, acceptedFile), []byte("b is gone\n"), 0o644))
-	check("c: command\n", "")
+	for _, c := range []struct{ name, file, commands, module, want string }{
+		{"unchanged", "a: command\n", "a: command\n", output, ""},
+		{"not generated", "a: command\n", "a: command\nb: command\n", output, "out of date"},
+		{"command removed", "b: command\n", "b: command\n", output, "a is gone"},
+		{"output removed", "a: command\n", "a: command\n", "", "output web.url is gone"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			err := Check(build(c.file, c.module), base, map[string]Names{"cli.txt": parse(c.commands)})
+			if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
+				t.Errorf("got %v, want %q", err, c.want)
+			}
+		})
+	}
 }

@@ -1,12 +1,11 @@
 //go:build linux
 
 // Command generate writes the lists of package surface. With -check it changes nothing, and fails if they are out of
-// date or break the last release. Run it in the root of the repository.
+// date or break the baseline. Run it in the root of the repository.
 package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -15,15 +14,14 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	clusterd "github.com/clusterd/terraform-provider-clusterd/clusterd/command"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/baseline"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/surface"
 	nodeagent "github.com/clusterd/terraform-provider-clusterd/nodeagent/command"
 	"github.com/clusterd/terraform-provider-clusterd/provider"
 )
 
-const dir = "internal/test/surface/"
-
 func main() {
-	onlyChecks := flag.Bool("check", false, "compare the lists with the code and with the last release")
+	onlyChecks := flag.Bool("check", false, "compare the lists with the code and with the baseline")
 	flag.Parse()
 
 	if err := run(*onlyChecks); err != nil {
@@ -48,19 +46,26 @@ func run(onlyChecks bool) error {
 		return err
 	}
 
-	var errs []error
-
-	for file, names := range map[string]surface.Names{
+	lists := map[string]surface.Names{
 		"provider.txt": surface.OfProvider(schema),
 		"api.txt":      operations,
 		"cli.txt":      surface.OfCommands(clusterd.Tree(), nodeagent.Tree()),
-	} {
-		if onlyChecks {
-			errs = append(errs, surface.Check(dir+file, names))
-		} else {
-			errs = append(errs, os.WriteFile(dir+file, []byte(names.String()), 0o644))
+	}
+
+	if onlyChecks {
+		base, err := baseline.Open()
+		if err != nil {
+			return err
+		}
+
+		return surface.Check(os.DirFS("."), base, lists)
+	}
+
+	for file, names := range lists {
+		if err := os.WriteFile(surface.Dir+file, []byte(names.String()), 0o644); err != nil {
+			return err
 		}
 	}
 
-	return errors.Join(errs...)
+	return nil
 }
