@@ -48,6 +48,10 @@ CYCLONEDX := .cache/tools/github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gom
 VULNCHECK := .cache/tools/golang.org/x/vuln/cmd/govulncheck@v1.11.0/govulncheck
 TOFU      := .cache/tools/github.com/opentofu/opentofu@v1.12.6/tofu
 PRETTIER  := npx --yes prettier@3.6.2 --log-level warn 'clusterd/console/web/**/*.js'
+TSC       := npx --yes --loglevel error --package typescript@5.9.3 tsc
+
+# An installed ShellCheck, such as Debian's, spares `make lint` the need for micromamba.
+SHELLCHECK := $(or $(shell command -v shellcheck),.cache/conda/shellcheck/bin/shellcheck)
 
 # gotestsum only prints, so optimizing it would cost more time than it saves.
 $(GOTESTSUM): TOOL_FLAGS := -gcflags 'all=-dwarf=false -N -l' -gcflags std=-dwarf=false
@@ -94,6 +98,8 @@ bin/tofu: $(TOFU)
 .cache/conda/%: internal/test/installed/unpack-conda
 	@$< $@
 	@touch $@
+
+.cache/conda/shellcheck/bin/shellcheck: .cache/conda/shellcheck ;
 
 .cache/otelcol: $(wildcard internal/test/installed/otelcol/*)
 	GOGC=400 go build -C $(<D) -ldflags '-s -w' -gcflags 'all=-dwarf=false -l' -gcflags std=-dwarf=false -o '$(CURDIR)/$@/otelcol'
@@ -149,9 +155,10 @@ fmt: $(GOLANGCI) ## Format Go, Terraform and the console's scripts
 	$(PRETTIER) --write
 
 .PHONY: lint
-lint: $(GOLANGCI) ## Check the format and run the linters; `make fmt` fixes the format
+lint: $(GOLANGCI) $(SHELLCHECK) ## Check the format and run the linters; `make fmt` fixes the format
 	@'$(TERRAFORM_PROGRAM)' fmt -check -recursive examples || { echo 'not formatted: run make fmt'; exit 1; }
 	@$(PRETTIER) --check || { echo 'not formatted: run make fmt'; exit 1; }
+	SHELLCHECK='$(SHELLCHECK)' TSC='$(TSC)' .ci/lint-scripts
 	$(GOLANGCI) run ./...
 
 .PHONY: generate
