@@ -1,0 +1,221 @@
+package migrate
+
+import (
+	"bytes"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// conversion changes the JSON of a struct from an earlier shape to the next one. It must leave later shapes alone.
+type conversion func(object)
+
+// listConversions returns the conversions of each type, the oldest first. To change a stored type, append one, and
+// raise api.Level.
+func listConversions() map[reflect.Type][]conversion {
+	pullSecret := rename("pull_auth", "pull_secret")
+
+	return map[reflect.Type][]conversion{
+		reflect.TypeFor[api.Meta](): {drop("successor")},
+
+		// Apps, jobs and pods.
+		reflect.TypeFor[api.PodTemplate](): {pullSecret, listInitContainers},
+		reflect.TypeFor[api.Defaults]():    {pullSecret},
+		reflect.TypeFor[api.Health]():      {splitGRPC},
+		reflect.TypeFor[api.Check]():       {splitGRPC},
+		reflect.TypeFor[api.Mount]():       {rename("memory", "in_memory")},
+		reflect.TypeFor[api.Security]():    {replace("seccomp", "32bit", api.ProfileDefault)},
+		reflect.TypeFor[api.Scale]():       {rename("cpu", "cpu_percent"), rename("memory", "memory_percent")},
+		reflect.TypeFor[api.AppStatus]():   {drop("held_secrets")},
+		reflect.TypeFor[api.Rollout]():     {rename("asked", "contents_hash")},
+		reflect.TypeFor[api.Job]():         {rehashJob},
+		reflect.TypeFor[api.JobStatus]():   {rename("asked", "last_intent"), rename("ticked", "scheduled_until")},
+		reflect.TypeFor[api.PodSpec]():     {rename("powers", "policy")},
+		reflect.TypeFor[api.PodStatus]():   {drop("crowded")},
+		reflect.TypeFor[api.ContentSpec](): {addKeyVersions},
+		reflect.TypeFor[api.Image]():       {shareImage},
+
+		// Volumes.
+		reflect.TypeFor[api.Backup]():       {splitSecretRef("secret")},
+		reflect.TypeFor[api.VolumeFrom]():   {splitSecretRef("secret")},
+		reflect.TypeFor[api.RestoreCheck](): {pullSecret},
+		reflect.TypeFor[api.VolumeStatus](): {mergeHold},
+		reflect.TypeFor[api.VolumeData]():   {drop("origin")},
+		reflect.TypeFor[api.BackupCheck]():  {drop("has_held")},
+
+		// Routes and the network. A basic auth of name/key stays valid until its next change: with only the name, the
+		// users in the secret's other keys could log in, too.
+		reflect.TypeFor[api.RouteSpec](): {drop("requires")},
+		reflect.TypeFor[api.RouteAuth](): {rename("basic", "basic_secret")},
+		reflect.TypeFor[api.ACME]():      {rename("ca", "ca_certificate"), splitSecretRef("external_account")},
+		reflect.TypeFor[api.ACMEZone]():  {splitSecretRef("secret")},
+
+		// Nodes.
+		reflect.TypeFor[api.DrainStatus]():    {rename("left", "remaining"), rename("waits", "waiting_for")},
+		reflect.TypeFor[api.NodeVolumes]():    {rename("unknown", "orphaned")},
+		reflect.TypeFor[api.StoredVolume]():   {rename("freed", "deleting")},
+		reflect.TypeFor[api.NodePoolStatus](): {drop("surplus_since")},
+
+		// Teams.
+		reflect.TypeFor[api.NamespaceSpec](): {rename("powers", "allow")},
+		reflect.TypeFor[api.TokenSpec]():     {listAdminRole},
+		reflect.TypeFor[api.SecretURL]():     {splitSecretRef("secret")},
+	}
+}
+
+// rename renames a field.
+func rename(from, to string) conversion {
+	return func(o object) {
+		if value, exists := o[from]; exists {
+			o[to] = value
+			delete(o, from)
+		}
+	}
+}
+
+// drop removes a field. It is only for what the cluster has derived, and never for what a user has declared.
+func drop(field string) conversion {
+	return func(o object) { delete(o, field) }
+}
+
+// replace changes one value of a text field.
+func replace(field, from, to string) conversion {
+	return func(o object) {
+		if decode[string](o[field]) == from {
+			o[field] = encode(to)
+		}
+	}
+}
+
+// readText returns the value of a field, if that is a string.
+func (o object) readText(field string) (text string, isText bool) {
+	return decode[string](o[field]), bytes.HasPrefix(o[field], []byte(`"`))
+}
+
+// splitSecretRef converts "shop/backup" or "backup" to an api.SecretRef.
+func splitSecretRef(field string) conversion {
+	return func(o object) {
+		text, isText := o.readText(field)
+		namespace, name, isQualified := strings.Cut(text, "/")
+
+		switch {
+		case !isText:
+		case text == "":
+			delete(o, field)
+		case isQualified:
+			o[field] = encode(api.SecretRef{Namespace: namespace, Name: name})
+		default:
+			o[field] = encode(api.SecretRef{Name: text})
+		}
+	}
+}
+
+// splitGRPC converts a check whose field grpc has the name of the service, or "" for the whole server.
+func splitGRPC(check object) {
+	service, isText := check.readText("grpc")
+	if !isText {
+		return
+	}
+
+	check["grpc"] = encode(true)
+	if service != "" {
+		check["grpc_service"] = encode(service)
+	}
+}
+
+// listInitContainers converts a map of init containers, which ran in alphabetical order, to a list.
+func listInitContainers(template object) {
+	byName := decode[map[string]object](template["init"])
+	if byName == nil {
+		return
+	}
+
+	list := []object{}
+
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		container := object{"name": encode(name)}
+		maps.Copy(container, byName[name])
+		list = append(list, container)
+	}
+
+	template["init"] = encode(list)
+}
+
+// listAdminRole converts role = "admin". Only join tokens have a role now.
+func listAdminRole(token object) {
+	if decode[string](token["role"]) == api.RoleAdmin {
+		delete(token, "role")
+		token["roles"] = encode([]string{api.RoleAdmin})
+	}
+}
+
+// addKeyVersions gives the version of a config the versions of its keys, because the provider computes refs with them.
+// Those of a secret would need the cluster's keys, so its refs go on naming the hash of the whole version.
+func addKeyVersions(content object) {
+	of := decode[string](content["of"])
+	if content["key_versions"] != nil || content["keys"] == nil || !strings.HasPrefix(of, "config/") {
+		return
+	}
+
+	stored := decode[api.ContentSpec](encode(content))
+
+	var config api.ConfigSpec
+	config.Data, config.BinaryData = stored.SplitData(stored.Data)
+
+	content["key_versions"] = encode(config.Content(of).KeyVersions)
+}
+
+// shareImage converts a loaded image that belonged to the cluster, and had one reference, to a shared one. It keeps its
+// name, because two tags of one digest were two objects.
+func shareImage(image object) {
+	meta, spec := decode[object](image["meta"]), decode[object](image["spec"])
+
+	reference, err := api.ParseImage(decode[string](spec["reference"]))
+	if err != nil || meta == nil {
+		return
+	}
+
+	shared := api.ImageSpec{
+		Repository: reference.Name(),
+		Digest:     decode[string](spec["digest"]),
+		Shared:     true,
+		Approved:   true, // only administrators could load images
+		Size:       decode[int64](spec["size"]),
+		LoadedAt:   decode[api.Meta](image["meta"]).WrittenAt,
+	}
+	if reference.Tag != "" {
+		shared.Tags = []string{reference.Tag}
+	}
+
+	meta["namespace"] = encode(api.SharedImageNamespace)
+	image["meta"] = encode(meta)
+	image["spec"] = encode(shared)
+}
+
+// mergeHold converts the three fields that decided whether pods may mount a volume to an api.VolumeHold. Without it,
+// pods that waited for a user's choice after a restore would start on data that may be outdated.
+func mergeHold(status object) {
+	hold := api.VolumeHold{CheckID: decode[string](status["check_request"])}
+
+	switch unconfirmed := decode[api.Reason](status["unconfirmed"]); {
+	case unconfirmed == api.ReasonNodesUnreported:
+		hold.State = api.HoldAwaitingNodes
+	case unconfirmed != "":
+		hold.State = api.HoldAmbiguous
+	case decode[bool](status["accepts_empty"]):
+		hold.State = api.HoldReleased
+	case hold.CheckID != "":
+		hold.State = api.HoldAwaitingBackups
+	default:
+		return
+	}
+
+	status["hold"] = encode(hold)
+
+	delete(status, "unconfirmed")
+	delete(status, "accepts_empty")
+	delete(status, "check_request")
+}

@@ -1,0 +1,68 @@
+package migrate
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/base32"
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"strings"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+)
+
+// rehashJob gives a job that has run with its current template the revision that today's build computes for it. A
+// revision is a hash of JSON, so a renamed field changes it, and a database migration would run a second time.
+//
+// Apps need no such conversion: their controller recognizes a revision by the spec that its rollout has kept.
+func rehashJob(job object) {
+	status := decode[object](job["status"])
+
+	revision := decode[string](status["revision"])
+	if revision == "" || revision != hashStoredTemplate(job["effective"]) {
+		return
+	}
+
+	var effective api.JobSpec
+	if wire.Unmarshal(walkerOf(reflect.TypeOf(effective)).upgrade(job["effective"]), &effective) != nil {
+		return
+	}
+
+	if today := effective.Revision(); today != revision {
+		status["revision"] = encode(today)
+		job["status"] = encode(status)
+	}
+}
+
+// hashStoredTemplate returns the revision that the build that has stored an effective spec computed for it. That build
+// has hashed the same fields in the same order: those of the template, and then the triggers.
+func hashStoredTemplate(effective json.RawMessage) string {
+	ofJob := wire.MembersOf(reflect.TypeFor[api.JobSpec]())
+	ofTemplate := wire.MembersOf(reflect.TypeFor[api.PodTemplate]())
+
+	var hashed []string
+
+	// A map would lose the order of the fields.
+	members := jsontext.NewDecoder(bytes.NewReader(effective))
+	for _, err := members.ReadToken(); err == nil && members.PeekKind() == '"'; {
+		token, _ := members.ReadToken() // it fails only for a duplicate name, and then ReadValue fails, too
+		name := token.String()
+
+		var value jsontext.Value
+
+		value, err = members.ReadValue()
+		if ofJob[name] == nil || ofTemplate[name] != nil || name == "triggers" {
+			hashed = append(hashed, fmt.Sprintf("%q:%s", name, value))
+		}
+	}
+
+	var escaped bytes.Buffer
+	json.HTMLEscape(&escaped, []byte("{"+strings.Join(hashed, ",")+"}"))
+	sum := sha256.Sum256(escaped.Bytes())
+
+	return strings.ToLower(base32.StdEncoding.EncodeToString(sum[:]))[:6]
+}
