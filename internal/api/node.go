@@ -176,6 +176,7 @@ type NodeStatus struct {
 	DeviceFailure string  `json:"device_failure,omitempty" doc:"Why a CDI file of the node, or a device in it, cannot be used."`
 
 	UnknownField string `json:"unknown_field,omitempty" doc:"A field of an object that the version of nodeagent does not know."`
+	Unreadable   string `json:"unreadable,omitempty" doc:"A file of the node, or an object from the servers, that its agent cannot decode, with the way out."`
 
 	Drain *DrainStatus `json:"drain,omitempty" doc:"Progress of a drain. Written only by the node controller."`
 	Kept  string       `json:"kept,omitempty" doc:"Why a dead node of a pool is not removed. Written only by the pool controller."`

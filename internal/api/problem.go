@@ -47,6 +47,8 @@ const (
 	ReasonSnapshotFailed  Reason = "snapshot_failed"   // a scheduled snapshot was not saved or uploaded
 	ReasonStoreNearlyFull Reason = "store_nearly_full" // the store of a server will soon accept no new objects
 
+	ReasonUnreadableRecord Reason = "unreadable_record" // a node cannot decode one of its files, or an object
+
 	ReasonServerPartitioned Reason = "server_partitioned" // other servers reach nodes that it does not
 	ReasonCallerThrottled   Reason = "caller_throttled"   // a user or node exhausts a limit of a server
 

@@ -101,6 +101,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		case *api.Node:
 			report.add(api.Nodes, meta, findDiskProblem(o, images[meta.Name]))
 			report.add(api.Nodes, meta, findEdgeProblem(o), findLinkProblem(o), findVersionProblem(o))
+			report.add(api.Nodes, meta, findRecordProblem(o))
 		case *api.NodePool:
 			report.add(api.NodePools, meta, findPoolProblem(o))
 		case *api.Server:
@@ -266,6 +267,19 @@ func findVersionProblem(n *api.Node) *api.Problem {
 		Reason:  api.ReasonUnknownField,
 		Message: "is too old for a setting that is in use",
 		Detail:  n.Status.UnknownField,
+	}
+}
+
+// findRecordProblem returns a problem if a node cannot decode one of its files or objects, or nil.
+func findRecordProblem(n *api.Node) *api.Problem {
+	if n.Status.Unreadable == "" || n.Status.Health.Gone() {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonUnreadableRecord,
+		Message: "has a record that it cannot read",
+		Detail:  n.Status.Unreadable,
 	}
 }
 

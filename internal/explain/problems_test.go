@@ -74,6 +74,7 @@ func TestListProblems(t *testing.T) {
 	}{
 		"edge down":      {[]string{`node w1 "status":{"edge_failure":"PRIVATE"}`}, "edge_down"},
 		"edge refuses":   {[]string{`node w1 "status":{"edge_overloaded":true}`}, "edge_overloaded"},
+		"bad record":     {[]string{`node w1 "status":{"unreadable":"PRIVATE"}`}, "unreadable_record"},
 		"node too old":   {[]string{`node w1 "status":{"unknown_field":"PRIVATE"}`}, "unknown_field"},
 		"healthy":        {[]string{app(`"ready":2`), ready, ready, node("ready")}, ""},
 		"degraded":       {[]string{app(`"ready":1,"message":"PRIVATE"`), ready, pod("w1", "")}, "app_degraded"},

@@ -122,6 +122,10 @@ type Config struct {
 	// Layers returns the state of the file system for the writable layers of containers. Nil: it is never full.
 	Layers func() (diskspace.Usage, error)
 
+	// ListUnreadable returns the copies of the node's files that could not be read, see statefile.KeepUnreadable.
+	// May be nil.
+	ListUnreadable func() []string
+
 	// Idle makes the agent ignore the node's pods, to measure the rest of a cluster
 	// without them.
 	Idle bool
@@ -180,6 +184,7 @@ type Agent struct {
 	moves        *move.Manager
 	runtime      runtimeReport
 	written      atomic.Pointer[writtenStatus]
+	unreadable   atomic.Value            // string: describes the result of Config.ListUnreadable
 	followers    []func(context.Context) // one for each subscription of the stream
 }
 
@@ -288,9 +293,11 @@ func New(cfg Config) *Agent {
 
 // subscribe subscribes to the topics that the agent needs. Their batches wait until Run.
 func (a *Agent) subscribe() {
-	follow := func(topic nodestream.Topic, run func(context.Context, *stream.Subscription)) {
+	follow := func(topic nodestream.Topic, run func(context.Context, *stream.Subscription)) *stream.Subscription {
 		changes := a.cfg.Stream.Subscribe(topic)
 		a.followers = append(a.followers, func(ctx context.Context) { run(ctx, changes) })
+
+		return changes
 	}
 
 	a.cfg.Stream.UnknownChanged = a.cfg.StatusChanged
@@ -299,7 +306,9 @@ func (a *Agent) subscribe() {
 	follow(nodestream.OutgoingVolumes, a.followMoves)
 
 	if !a.cfg.Idle {
-		follow(nodestream.Pods, a.followPods)
+		pods := follow(nodestream.Pods, a.followPods)
+		pods.HandlesUnreadable = true
+
 		follow(nodestream.Images, a.followImages)
 	}
 
@@ -363,6 +372,10 @@ func (a *Agent) Run(ctx context.Context) error {
 	wg.Go(func() { a.series.run(ctx) })
 	wg.Go(func() { a.machine.run(ctx) })
 
+	if a.cfg.ListUnreadable != nil {
+		wg.Go(func() { a.watchUnreadableFiles(ctx) })
+	}
+
 	if a.cfg.Logs != "" {
 		wg.Go(func() { a.removeOldLogs(ctx) })
 	}
@@ -373,7 +386,18 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 func (a *Agent) followPods(ctx context.Context, changes *stream.Subscription) {
-	stream.FollowEach(ctx, changes, a.pods.SetPods, a.applyPodEvent)
+	changes.Follow(ctx, func(b *stream.Batch) {
+		if b.IsComplete {
+			pods := stream.Objects[*api.Pod](b, nodestream.Pods)
+			a.pods.SetPods(pods, b.ListUnreadable(nodestream.Pods), b.Revision)
+
+			return
+		}
+
+		for event := range stream.Events[*api.Pod](b, nodestream.Pods) {
+			a.applyPodEvent(event)
+		}
+	}, nil)
 }
 
 func (a *Agent) applyPodEvent(event api.WatchEvent[*api.Pod]) {
@@ -459,6 +483,7 @@ func (a *Agent) status() api.NodeStatus {
 	st.Problems = a.checks.problems()
 	st.Unreachable = a.peers.unreachable()
 	st.UnknownField = a.cfg.Stream.DescribeUnknown()
+	st.Unreadable = a.describeUnreadable()
 
 	return st
 }

@@ -28,7 +28,7 @@ const abandonInterval = 250 * time.Millisecond
 // Volumes stay. It returns when no pod is left, or with the error of ctx. The agent must be running.
 func (a *Agent) AbandonPods(ctx context.Context) error {
 	for {
-		a.pods.SetPods(nil, 0)
+		a.pods.SetPods(nil, nil, 0)
 
 		if err := wait.Sleep(ctx, abandonInterval); err != nil {
 			return err

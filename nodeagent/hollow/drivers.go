@@ -231,6 +231,9 @@ func (d *Drivers) LoadRecords() (map[string][]byte, error) {
 	return maps.Clone(d.records), nil
 }
 
+// KeepUnreadableRecord does nothing, because no other version writes the records of a simulated node.
+func (d *Drivers) KeepUnreadableRecord(string) error { return nil }
+
 // SaveRecord replaces a record. Nil deletes it.
 func (d *Drivers) SaveRecord(id string, record []byte) error {
 	defer d.lock()()

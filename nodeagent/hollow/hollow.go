@@ -184,6 +184,7 @@ func (n *Node) Agent() *Agent {
 		Layers:         n.cfg.Layers,
 		Lease:          agent.Lease{Path: n.cfg.Lease, Clock: n.clock},
 		Store:          n.Store,
+		ListUnreadable: n.Store.ListUnreadable,
 		Logs:           n.cfg.Logs,
 		Contents:       n.cfg.Contents,
 		Files:          n.Files,

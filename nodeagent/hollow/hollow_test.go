@@ -36,6 +36,8 @@ type cluster struct {
 	queued atomic.Bool  // the edge of w2 has pending requests for all pods
 	later  atomic.Bool  // the server has a later version, whose pods have one more field
 	stop   func()
+
+	garbled atomic.Bool // the pods of the app "garbled" reach the node with a field of another type
 }
 
 // run calls f in a bubble of virtual time.
@@ -101,6 +103,10 @@ func run(t *testing.T, f func(c *cluster)) {
 
 			if c.later.Load() && strings.HasSuffix(r.URL.Path, "/objects") {
 				w = laterWriter{w}
+			}
+
+			if strings.HasSuffix(r.URL.Path, "/objects") {
+				w = garblingWriter{w, &c.garbled}
 			}
 
 			own.ServeHTTP(w, r)

@@ -670,24 +670,6 @@ func TestAgentRestartsWithoutCheckpoint(t *testing.T) {
 	})
 }
 
-// A damaged checkpoint is removed, so that it is not reported at each start.
-func TestDamagedCheckpointIsRemoved(t *testing.T) {
-	run(t, func(c *cluster) {
-		c.stop()
-
-		if err := c.node.Store.Save("gone", []byte("\x00\x00")); err != nil {
-			c.Fatal(err)
-		}
-
-		c.start()
-		c.after(time.Second)
-
-		if saved := must(c.node.Store.Load()); len(saved) > 0 {
-			c.Errorf("got the checkpoints %q, want none", saved)
-		}
-	})
-}
-
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)

@@ -17,6 +17,7 @@ import (
 	"github.com/vishvananda/netns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // lease is a pod's reservation of an address. It has no address if the pod uses the node's
@@ -52,6 +53,7 @@ func openLeases(path, sandboxes string, subnet netip.Prefix) (*leases, error) {
 	}
 
 	if json.Unmarshal(content, l) != nil || l.Pods == nil {
+		_ = statefile.KeepUnreadable(path) // the pods need their network, with or without a copy
 		l = &leases{Pods: map[string]lease{}, path: path, subnet: subnet.Masked()}
 	}
 

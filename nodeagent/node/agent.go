@@ -5,6 +5,7 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // openAgent creates the agent, which runs the pods and reports the node's status.
@@ -94,6 +96,8 @@ func (n *Node) openAgent() error {
 			Resolv: renderResolvConf,
 		},
 
+		ListUnreadable: func() []string { return n.listUnreadable(checkpoints) },
+
 		Gauges:  machine,
 		History: n.cfg.dataPath("history"),
 
@@ -103,6 +107,22 @@ func (n *Node) openAgent() error {
 	})
 
 	return nil
+}
+
+// listUnreadable returns the copies of the files that could not be read. It names their directories instead of
+// searching, because images and volumes are below the same ones.
+func (n *Node) listUnreadable(checkpoints pod.CheckpointDirs) []string {
+	copies := statefile.ListUnreadable(
+		n.cfg.DataDir,
+		n.cfg.RunDir,
+		n.cfg.NetworkDir(),
+		n.cfg.dataPath("edge"),
+		n.cfg.dataPath("contents"),
+		checkpoints.Disk,
+		checkpoints.Memory,
+	)
+
+	return slices.Concat(copies, n.storage.ListUnreadable(), n.drivers.ListUnreadable())
 }
 
 // newChecks returns the health checks of the machine.

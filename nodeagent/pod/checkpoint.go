@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"os"
@@ -16,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // checkpoint is the state of a pod on disk.
@@ -24,15 +26,31 @@ type checkpoint struct {
 	Record plan.Record `json:"record"`
 }
 
+// decodeCheckpoint decodes the checkpoint that was saved for the pod with a UID.
+func decodeCheckpoint(uid string, data []byte) (c checkpoint, err error) {
+	if err := json.Unmarshal(data, &c); err != nil {
+		return checkpoint{}, err
+	}
+
+	if c.Pod.Meta.UID != uid {
+		return checkpoint{}, fmt.Errorf("it has the pod with the UID %q", c.Pod.Meta.UID)
+	}
+
+	return c, nil
+}
+
 // CheckpointStore keeps the checkpoints of a node's pods, by pod UID.
 // Each sync delays the start of a pod, so only what a reboot needs goes to the disk (decision 43).
 type CheckpointStore interface {
-	// Load returns the newest checkpoints.
+	// Load returns the newest checkpoints. One that it cannot read is empty, and does not hide the others.
 	Load() (map[string][]byte, error)
 	// Save replaces a checkpoint so that it survives a power failure.
 	Save(uid string, checkpoint []byte) error
 	// SaveVolatile replaces a checkpoint of Save until the node reboots.
 	SaveVolatile(uid string, checkpoint []byte) error
+	// KeepUnreadable keeps a copy of the checkpoint that Load has returned, which Save does not replace.
+	KeepUnreadable(uid string) error
+	// Delete removes a checkpoint and its copies.
 	Delete(uid string) error
 }
 
@@ -41,9 +59,8 @@ type CheckpointStore interface {
 func ListSavedPods(store CheckpointStore) (pods []*api.Pod) {
 	saved, _ := store.Load()
 
-	for _, data := range saved {
-		var c checkpoint
-		if err := json.Unmarshal(data, &c); err == nil {
+	for uid, data := range saved {
+		if c, err := decodeCheckpoint(uid, data); err == nil {
 			c.Pod.Status = c.Record.Status
 			pods = append(pods, &c.Pod)
 		}
@@ -159,19 +176,24 @@ func (d CheckpointDirs) Load() (map[string][]byte, error) {
 			continue // a temporary file of an agent that was killed
 		}
 
-		b, err := os.ReadFile(checkpointPath(d.Memory, uid))
-		if err != nil { // there may be no volatile checkpoint, as after Save or a reboot
-			b, err = os.ReadFile(checkpointPath(d.Disk, uid))
+		b, readErr := os.ReadFile(checkpointPath(d.Memory, uid))
+		if readErr != nil { // there may be no volatile checkpoint, as after Save or a reboot
+			b, readErr = os.ReadFile(checkpointPath(d.Disk, uid))
 		}
 
-		if err != nil {
-			return out, err
-		}
-
+		err = errors.Join(err, readErr)
 		out[uid] = b
 	}
 
-	return out, nil
+	return out, err
+}
+
+// KeepUnreadable keeps a copy of both files of a checkpoint: the next Save replaces the one on disk, too.
+func (d CheckpointDirs) KeepUnreadable(uid string) error {
+	return errors.Join(
+		statefile.KeepUnreadable(checkpointPath(d.Disk, uid)),
+		statefile.KeepUnreadable(checkpointPath(d.Memory, uid)),
+	)
 }
 
 // Save replaces a checkpoint atomically and syncs it to disk.
@@ -190,9 +212,13 @@ func (d CheckpointDirs) SaveVolatile(uid string, checkpoint []byte) error {
 	return atomicfile.WriteVolatile(checkpointPath(d.Memory, uid), checkpoint)
 }
 
-// Delete removes a checkpoint.
-func (d CheckpointDirs) Delete(uid string) error {
-	return errors.Join(atomicfile.Remove(checkpointPath(d.Disk, uid)), atomicfile.Remove(checkpointPath(d.Memory, uid)))
+// Delete removes a checkpoint and its copies.
+func (d CheckpointDirs) Delete(uid string) (err error) {
+	for _, path := range []string{checkpointPath(d.Disk, uid), checkpointPath(d.Memory, uid)} {
+		err = errors.Join(err, statefile.RemoveUnreadable(path), atomicfile.Remove(path))
+	}
+
+	return err
 }
 
 // CheckpointMemory is a CheckpointStore in memory, for simulated nodes.
@@ -200,6 +226,7 @@ type CheckpointMemory struct {
 	mu      sync.Mutex
 	newest  map[string][]byte
 	durable map[string][]byte
+	kept    map[string]bool
 	syncs   int
 }
 
@@ -219,6 +246,7 @@ func (m *CheckpointMemory) Save(uid string, checkpoint []byte) error {
 	if m.newest == nil {
 		m.newest = map[string][]byte{}
 		m.durable = map[string][]byte{}
+		m.kept = map[string]bool{}
 	}
 
 	m.newest[uid] = checkpoint
@@ -241,6 +269,24 @@ func (m *CheckpointMemory) SaveVolatile(uid string, checkpoint []byte) error {
 	return nil
 }
 
+// KeepUnreadable only notes the UID, for ListUnreadable.
+func (m *CheckpointMemory) KeepUnreadable(uid string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	m.kept[uid] = true
+
+	return nil
+}
+
+// ListUnreadable returns the UIDs of the checkpoints that were kept, in place of paths.
+func (m *CheckpointMemory) ListUnreadable() []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	return slices.Collect(maps.Keys(m.kept))
+}
+
 // Delete removes a checkpoint.
 func (m *CheckpointMemory) Delete(uid string) error {
 	m.mu.Lock()
@@ -248,6 +294,7 @@ func (m *CheckpointMemory) Delete(uid string) error {
 
 	delete(m.newest, uid)
 	delete(m.durable, uid)
+	delete(m.kept, uid)
 
 	return nil
 }

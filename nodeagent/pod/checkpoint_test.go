@@ -1,9 +1,12 @@
 package pod
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 func TestCheckpointDirs(t *testing.T) {
@@ -85,5 +88,30 @@ func TestVolatileCheckpointLastsUntilAReboot(t *testing.T) {
 
 	if left, _ := os.ReadDir(d.Memory); len(left) > 0 {
 		t.Errorf("files in memory after Delete: %v", left)
+	}
+}
+
+func TestUnreadableCheckpointHidesNoOtherAndLastsUntilDelete(t *testing.T) {
+	d := CheckpointDirs{Disk: t.TempDir(), Memory: t.TempDir()}
+
+	// Reading a directory fails like a file on a bad disk.
+	if err := errors.Join(os.Mkdir(checkpointPath(d.Disk, "a"), 0o700), d.Save("b", []byte("old"))); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := errors.Join(d.KeepUnreadable("b"), d.Save("b", []byte("new"))); err != nil {
+		t.Fatal(err)
+	}
+
+	if got, err := d.Load(); err == nil || len(got) != 2 || string(got["b"]) != "new" {
+		t.Errorf("got %q and %v, want an empty a, the new b and an error", got, err)
+	}
+
+	if got := statefile.ListUnreadable(d.Disk); len(got) != 1 {
+		t.Errorf("got the copies %q, want that of b", got)
+	}
+
+	if err := d.Delete("b"); err != nil || len(statefile.ListUnreadable(d.Disk)) > 0 {
+		t.Errorf("got the copies %q (%v) after Delete, want none", statefile.ListUnreadable(d.Disk), err)
 	}
 }

@@ -2,12 +2,13 @@ package pod
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
@@ -50,6 +51,11 @@ type Manager struct {
 	// Nil: the runtime has not answered yet.
 	unownedRuns map[string]map[string]runtime.Status
 	synced      bool // the API server has reported all pods once
+	// unreadableCheckpoints has the UIDs of the pods whose checkpoints could not be read. Their containers run without
+	// a worker, until the API server reports the pod or confirms that it is gone.
+	unreadableCheckpoints map[string]bool
+	// unreadablePods are the UIDs of the pods in the last list of the API server that could not be decoded.
+	unreadablePods []string
 	// mayHaveUnowned is whether a list of pods or runs has arrived since removeUnowned last ran.
 	mayHaveUnowned bool
 
@@ -75,6 +81,8 @@ func New(cfg Config) *Manager {
 		views:      views{pods: map[string]View{}, changed: make(chan struct{})},
 		pods:       map[string]*worker{},
 		finished:   map[string]finishedPod{},
+
+		unreadableCheckpoints: map[string]bool{},
 	}
 }
 
@@ -126,11 +134,22 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 }
 
-// SetPods takes in all pods that the API server has for this node at a revision. Other pods are stopped.
-func (m *Manager) SetPods(pods []*api.Pod, revision int64) {
+// SetPods takes in all pods that the API server has for this node at a revision. unreadable has the UIDs of those
+// that could not be decoded, which stay as they are. Other pods are stopped.
+func (m *Manager) SetPods(pods []*api.Pod, unreadable []string, revision int64) {
 	m.enqueue(func() {
 		m.synced = true
+		m.unreadablePods = unreadable
 		listed := map[string]bool{}
+
+		for _, uid := range unreadable {
+			listed[uid] = true
+
+			// The pod runs from its checkpoint, as it would without a server. Otherwise it would not survive a reboot.
+			if w := m.pods[uid]; w != nil {
+				w.enqueue(func() { w.observed.HoldStarts = false })
+			}
+		}
 
 		for _, p := range pods {
 			listed[p.Meta.UID] = true
@@ -243,10 +262,14 @@ func (m *Manager) loadCheckpoints() {
 	}
 
 	for uid, b := range saved {
-		var c checkpoint
-		if err := json.Unmarshal(b, &c); err != nil || c.Pod.Meta.UID != uid {
-			err = errors.Join(err, m.cfg.Store.Delete(uid))
-			m.cfg.Log.Error("damaged checkpoint removed; waiting for the API server", "uid", uid, "error", err)
+		c, err := decodeCheckpoint(uid, b)
+		if err != nil {
+			err = errors.Join(err, m.cfg.Store.KeepUnreadable(uid))
+			m.cfg.Log.Error("checkpoint not decoded; its containers stay", "uid", uid, "error", err)
+
+			// The pod may be one whose containers are killed when the run lease expires.
+			m.unreadableCheckpoints[uid] = true
+			m.addLeaseUsers(1)
 
 			continue
 		}
@@ -286,6 +309,7 @@ func (m *Manager) addWorker(w *worker) {
 	// Only the pods of per_node apps have a target node.
 	w.isPerNode = w.pod.Spec.Target != ""
 	m.countLeaseUser(w, 1)
+	m.forgetUnreadableCheckpoint(uid)
 
 	// The worker adopts its runs from the last list. Without a list it must wait: an empty one would tell it that none
 	// of its containers runs.
@@ -334,17 +358,7 @@ func (m *Manager) removeWorker(w *worker) {
 	close(w.removed)
 
 	m.views.remove(uid)
-
-	if m.cfg.Contents != nil {
-		if err := m.cfg.Contents.Remove(uid); err != nil {
-			w.log.Error("encrypted configs and secrets of the pod not removed", "error", err)
-		}
-	}
-
-	if err := m.cfg.Store.Delete(uid); err != nil {
-		w.log.Error("checkpoint not removed", "error", err)
-	}
-
+	m.removeSaved(uid, w.log)
 	w.log.Info("pod removed from the node")
 
 	if w.returned != nil {
@@ -353,9 +367,36 @@ func (m *Manager) removeWorker(w *worker) {
 	}
 }
 
+// removeSaved deletes what the disk has of a pod for the next agent.
+func (m *Manager) removeSaved(uid string, log hclog.Logger) {
+	if m.cfg.Contents != nil {
+		if err := m.cfg.Contents.Remove(uid); err != nil {
+			log.Error("encrypted configs and secrets of the pod not removed", "error", err)
+		}
+	}
+
+	if err := m.cfg.Store.Delete(uid); err != nil {
+		log.Error("checkpoint not removed", "error", err)
+	}
+}
+
+// forgetUnreadableCheckpoint ends the wait for a pod that has got a worker, or was removed.
+func (m *Manager) forgetUnreadableCheckpoint(uid string) {
+	if m.unreadableCheckpoints[uid] {
+		delete(m.unreadableCheckpoints, uid)
+		m.addLeaseUsers(-1)
+	}
+}
+
 // countLeaseUser adds n to the number of pods that need the run lease, if the pod does.
 func (m *Manager) countLeaseUser(w *worker, n int) {
-	if !w.needsLease || m.cfg.NeedLease == nil {
+	if w.needsLease {
+		m.addLeaseUsers(n)
+	}
+}
+
+func (m *Manager) addLeaseUsers(n int) {
+	if m.cfg.NeedLease == nil {
 		return
 	}
 

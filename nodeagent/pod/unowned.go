@@ -2,6 +2,7 @@ package pod
 
 import (
 	"context"
+	"slices"
 )
 
 // removeUnowned removes containers, sandboxes and mounts that belong to no pod. It waits
@@ -14,6 +15,11 @@ func (m *Manager) removeUnowned(ctx context.Context) {
 
 	uids := map[string]bool{}
 	for uid := range m.unownedRuns {
+		uids[uid] = true
+	}
+
+	// After a reboot, such a checkpoint may be all that is left of its pod.
+	for uid := range m.unreadableCheckpoints {
 		uids[uid] = true
 	}
 
@@ -32,7 +38,7 @@ func (m *Manager) removeUnowned(ctx context.Context) {
 	}
 
 	for uid := range uids {
-		if m.pods[uid] == nil {
+		if m.pods[uid] == nil && !slices.Contains(m.unreadablePods, uid) {
 			m.removeRemains(ctx, uid)
 		}
 	}
@@ -59,6 +65,11 @@ func (m *Manager) removeRemains(ctx context.Context, uid string) {
 	if err := m.cfg.Files.remove(uid); err != nil {
 		log.Warn("files of an unknown pod not removed; retrying later", "error", err)
 		return
+	}
+
+	if m.unreadableCheckpoints[uid] {
+		m.removeSaved(uid, log)
+		m.forgetUnreadableCheckpoint(uid)
 	}
 
 	log.Info("removed the remains of an unknown pod")

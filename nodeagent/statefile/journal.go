@@ -28,12 +28,12 @@ type Journal[V comparable] struct {
 // minJournalRoom keeps a small journal from being replaced all the time.
 const minJournalRoom = 64 << 10
 
-// Read returns the entries of the last complete write, or nil if the file is missing or damaged. A missing file is
-// not an error.
+// Read returns the entries of the last complete write, or nil if the file is missing or unreadable. A missing file is
+// not an error. Of an unreadable one it keeps a copy.
 func (j *Journal[V]) Read() (map[string]V, error) {
 	content, err := os.ReadFile(j.Path)
 	if err != nil {
-		return nil, ignoreMissing(err)
+		return nil, keepAfter(err, j.Path)
 	}
 
 	entries := map[string]V{}
@@ -43,12 +43,14 @@ func (j *Journal[V]) Read() (map[string]V, error) {
 		var changes map[string]V
 
 		err := wire.Receive(line, &changes, api.Versions{}) // before a downgrade, a later version has written it
-		if err != nil && i > 0 && i == len(lines)-1 {
-			break // a power cut or a full disk has interrupted this write
+
+		// A power cut or a full disk has interrupted the last write. Valid JSON is complete, and only has other types.
+		if err != nil && i > 0 && i == len(lines)-1 && !json.Valid(line) {
+			break
 		}
 
 		if err != nil {
-			return nil, fmt.Errorf("decode line %d of %s: %w", i+1, j.Path, err)
+			return nil, keepAfter(fmt.Errorf("decode line %d of %s: %w", i+1, j.Path, err), j.Path)
 		}
 
 		maps.Copy(entries, changes)

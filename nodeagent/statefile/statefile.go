@@ -1,4 +1,7 @@
 // Package statefile reads and writes the JSON files in which a node keeps state across restarts.
+//
+// A file that cannot be read counts as missing, so that it never blocks the node. But it is not lost: KeepUnreadable
+// keeps a copy, which the node reports.
 package statefile
 
 import (
@@ -11,17 +14,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 )
 
-// Read decodes a file. ok is false, and the value is zero, if the file is missing or damaged.
-// A missing file is not an error.
+// Read decodes a file. ok is false, and the value is zero, if the file is missing or unreadable.
+// A missing file is not an error. Of an unreadable one it keeps a copy.
 func Read[T any](path string) (value T, ok bool, err error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
-		return value, false, ignoreMissing(err)
+		return value, false, keepAfter(err, path)
 	}
 
 	var decoded T
 	if err := json.Unmarshal(b, &decoded); err != nil {
-		return value, false, fmt.Errorf("decode %s: %w", path, err)
+		return value, false, keepAfter(fmt.Errorf("decode %s: %w", path, err), path)
 	}
 
 	return decoded, true, nil
@@ -47,10 +50,11 @@ func replaceFile(path string, content []byte) error {
 // Remove deletes a file if it exists.
 func Remove(path string) error { return atomicfile.Remove(path) }
 
-func ignoreMissing(err error) error {
+// keepAfter keeps a copy of a file whose read has failed with err, and returns err unless the file is missing.
+func keepAfter(err error, path string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 
-	return err
+	return errors.Join(err, KeepUnreadable(path))
 }

@@ -5,6 +5,7 @@
 //   - A subscriber gets whole batches in order. Each ends in a state that the store has had.
 //   - Each subscriber runs in its own goroutine, so a slow one delays the others only after maxQueued batches.
 //   - A broken stream resumes at its last batch. The node lists again only if the server lacks the changes since.
+//   - An object that this version cannot decode never counts as deleted, and delays no other topic.
 package stream
 
 import (
@@ -41,7 +42,8 @@ type Event = api.WatchEvent[api.Any]
 type Stream struct {
 	// Decode decodes a put or delete. Simulated nodes replace it before Run, to share their objects.
 	Decode func(topic nodestream.Topic, line []byte) (Event, error)
-	// UnknownChanged gets a signal when the result of DescribeUnknown has changed. It may be nil. Set it before Run.
+	// UnknownChanged gets a signal when the result of DescribeUnknown or DescribeUnreadable has changed. It may be nil.
+	// Set it before Run.
 	UnknownChanged wait.Signal
 
 	client *client.Client
@@ -54,6 +56,9 @@ type Stream struct {
 
 	unknown     map[string]string // for each object with an unknown field, by its reference: a sentence about it
 	description atomic.Value      // string: the first sentence in unknown
+
+	unreadable     map[api.Ref]unreadableObject
+	unreadableText atomic.Value // string: the result of DescribeUnreadable
 }
 
 // New returns the stream of a node. It sends no request until Run.
@@ -65,7 +70,8 @@ func New(c *client.Client, node string, log hclog.Logger) *Stream {
 		log:    log,
 		topics: map[string]nodestream.Topic{},
 
-		unknown: map[string]string{},
+		unknown:    map[string]string{},
+		unreadable: map[api.Ref]unreadableObject{},
 	}
 }
 
@@ -142,8 +148,14 @@ func (s *Stream) read(ctx context.Context) error {
 			return err
 		}
 
+		if !isList && s.endsUnreadable(batch) {
+			s.revision = 0
+			return api.Errorf(api.Gone, "an unreadable object has changed")
+		}
+
 		batch.IsComplete = isList // it has all objects, not only changes
 		s.noteUnknown(batch)
+		s.noteUnreadable(batch)
 		s.publish(ctx, batch)
 		s.revision = batch.Revision
 
@@ -170,7 +182,14 @@ func (s *Stream) readBatch(lines *bufio.Scanner) (*Batch, error) {
 
 			event, err := s.Decode(topic, lines.Bytes())
 			if err != nil {
-				return nil, fmt.Errorf("read %s: %w", topic.Name, cmp.Or(lines.Err(), err))
+				object, isIdentified := identifyUnreadable(topic, lines.Bytes(), err)
+				if !isIdentified {
+					return nil, fmt.Errorf("read %s: %w", topic.Name, cmp.Or(lines.Err(), err))
+				}
+
+				batch.unreadable = append(batch.unreadable, object)
+
+				continue
 			}
 
 			if event.Type == api.EventPut || event.Type == api.EventDelete {
@@ -250,6 +269,14 @@ func (s *Stream) noteUnknown(batch *Batch) {
 // publish passes a batch to the subscribers that it concerns.
 func (s *Stream) publish(ctx context.Context, batch *Batch) {
 	for _, sub := range s.subscriptions {
+		if batch.IsComplete {
+			sub.isWaiting = sub.isMissingObjects(batch)
+		}
+
+		if sub.isWaiting {
+			continue
+		}
+
 		// A list goes to every subscriber: if it has nothing of a topic, the earlier objects of that topic are gone.
 		if !batch.IsComplete && !slices.ContainsFunc(sub.topics, batch.HasChanged) {
 			continue

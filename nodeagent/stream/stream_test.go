@@ -125,3 +125,54 @@ func FuzzDecodeEvent(f *testing.F) {
 		}
 	})
 }
+
+func TestUnreadableObjectNeverCountsAsDeleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server, objects := streamtest.New()
+		volume := func(name string) string { return streamtest.Put(nodestream.Volumes, name) }
+		unreadable := func(event api.EventType) string {
+			return streamtest.Encode(nodestream.Volumes, event, map[string]any{"meta": api.Meta{Name: "a"}, "spec": 1})
+		}
+
+		var volumes, routes int
+
+		go stream.FollowAll(t.Context(), objects.Subscribe(nodestream.Volumes), func(all []*api.Volume) {
+			volumes = len(all)
+		})
+		go stream.FollowAll(t.Context(), objects.Subscribe(nodestream.Routes), func(all []*api.Route) {
+			routes = len(all)
+		})
+		go func() { _ = objects.Run(t.Context()) }()
+
+		expect := func(when string, wantVolumes, wantRoutes int, isReported bool) {
+			t.Helper()
+			synctest.Wait()
+
+			report := objects.DescribeUnreadable()
+			if volumes != wantVolumes || routes != wantRoutes || (report != "") != isReported {
+				t.Errorf("%s: got %d volumes, %d routes and the report %q, want %d, %d and a report: %t",
+					when, volumes, routes, report, wantVolumes, wantRoutes, isReported)
+			}
+		}
+
+		server.Send(volume("a"), streamtest.Bookmark(1))
+		server.Send(unreadable(api.EventPut), volume("b"), streamtest.Bookmark(2))
+		expect("in a watch", 2, 0, true)
+
+		server.Break()
+		server.Send(streamtest.Gone)
+		server.Send(unreadable(api.EventPut), volume("b"), streamtest.Bookmark(3))
+		server.Send(volume("c"), streamtest.Put(nodestream.Routes, "r"), streamtest.Bookmark(4))
+		expect("in a list", 2, 1, true)
+
+		server.Send(volume("a"), streamtest.Bookmark(5))
+		time.Sleep(time.Minute)
+		server.Send(volume("a"), volume("b"), volume("c"), streamtest.Bookmark(5))
+		expect("readable again", 3, 0, false)
+
+		server.Send(unreadable(api.EventDelete), streamtest.Bookmark(6))
+		time.Sleep(time.Minute)
+		server.Send(volume("b"), streamtest.Bookmark(6))
+		expect("deleted", 1, 0, false)
+	})
+}

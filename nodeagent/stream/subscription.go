@@ -17,7 +17,8 @@ type Batch struct {
 	// IsComplete is true if the batch has a put for each object that exists. It then replaces all earlier batches.
 	IsComplete bool
 
-	events map[string][]Event // by topic
+	events     map[string][]Event // by topic
+	unreadable []unreadableObject
 }
 
 // HasChanged reports whether the batch has an event of a topic.
@@ -51,9 +52,14 @@ const maxQueued = 1024
 
 // Subscription receives the batches that change some topics.
 type Subscription struct {
-	topics  []nodestream.Topic
-	batches chan *Batch
-	lost    wait.Signal
+	// HandlesUnreadable says that the subscriber keeps what belongs to the objects in Batch.ListUnreadable. Otherwise
+	// it gets no list that lacks one. Set it before Run.
+	HandlesUnreadable bool
+
+	topics    []nodestream.Topic
+	batches   chan *Batch
+	lost      wait.Signal
+	isWaiting bool // it has not got the last list, so it gets no changes; belongs to the goroutine of Run
 }
 
 // Subscribe returns a subscription, which the caller must follow. Call it before Run.

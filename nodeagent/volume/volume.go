@@ -46,6 +46,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // Terms:
@@ -124,14 +125,19 @@ func (s *Store) point(uid string) string     { return filepath.Join(s.points(), 
 
 // readLabel returns the label of a volume, or the zero value.
 func (s *Store) readLabel(uid string) Label {
-	var label Label
+	// Without its label, the data is not new, so nothing discards it. A pod mounts it once a server has confirmed it.
+	label, _, _ := statefile.Read[Label](s.labelFile(uid))
+	return label
+}
 
-	data, err := os.ReadFile(s.labelFile(uid))
-	if err != nil || json.Unmarshal(data, &label) != nil {
-		return Label{}
+// ListUnreadable returns the copies of the labels that could not be read.
+func (s *Store) ListUnreadable() (copies []string) {
+	entries, _ := os.ReadDir(s.volumes()) // a node without volumes has no directory
+	for _, entry := range entries {
+		copies = append(copies, statefile.ListUnreadable(filepath.Join(s.volumes(), entry.Name()))...)
 	}
 
-	return label
+	return copies
 }
 
 // SetLabel replaces the label of a volume durably.
@@ -323,6 +329,10 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 		if err := atomicfile.Remove(path); err != nil {
 			return fmt.Errorf("volume %s: %w", uid, err)
 		}
+	}
+
+	if err := statefile.RemoveUnreadable(s.labelFile(uid)); err != nil {
+		return fmt.Errorf("volume %s: %w", uid, err)
 	}
 
 	return removeFile(filepath.Join(s.volumes(), uid))

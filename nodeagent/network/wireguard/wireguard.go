@@ -25,6 +25,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // LinkName is the name of the link.
@@ -63,6 +64,8 @@ func Open(keyFile, socket string) (*Device, error) {
 
 	key, err := wgtypes.ParseKey(string(text))
 	if err != nil { // missing or damaged; peers learn the new key from the node's status
+		_ = statefile.KeepUnreadable(keyFile) // the pods need their network, with or without a copy
+
 		if key, err = createKey(keyFile); err != nil {
 			return nil, fmt.Errorf("create the WireGuard key: %w", err)
 		}

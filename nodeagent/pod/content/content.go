@@ -26,6 +26,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
 // Values are the contents by object (config/web or secret/db) and by key.
@@ -144,6 +145,8 @@ func openKey(path string) ([]byte, error) {
 		return nil, fmt.Errorf("read the node's encryption key: %w", err)
 	}
 
+	_ = statefile.KeepUnreadable(path) // the pods need their secrets, with or without a copy
+
 	key = make([]byte, 32)
 	rand.Read(key)
 
@@ -236,7 +239,7 @@ func (s *Store) Cached(p *api.Pod) Values {
 }
 
 // Remove deletes the values of a pod.
-func (s *Store) Remove(uid string) error {
+func (s *Store) Remove(uid string) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -246,7 +249,11 @@ func (s *Store) Remove(uid string) error {
 		return nil
 	}
 
-	return errors.Join(atomicfile.Remove(s.path(uid)), atomicfile.Remove(s.path(uid+identitySuffix)))
+	for _, path := range []string{s.path(uid), s.path(uid + identitySuffix)} {
+		err = errors.Join(err, statefile.RemoveUnreadable(path), atomicfile.Remove(path))
+	}
+
+	return err
 }
 
 // SaveIdentity stores the latest tokens of a pod on disk.
@@ -307,11 +314,15 @@ func (s *Store) load(name string, v any) error {
 	}
 
 	plain, err := aead.Open(nil, nil, sealed, []byte(name))
-	if err != nil {
-		return err
+	if err == nil {
+		err = json.Unmarshal(plain, v)
 	}
 
-	return json.Unmarshal(plain, v)
+	if err != nil {
+		return errors.Join(err, statefile.KeepUnreadable(s.path(name)))
+	}
+
+	return nil
 }
 
 // aead returns AES-256-GCM with the node's key. It prepends a random nonce.

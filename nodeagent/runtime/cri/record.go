@@ -167,6 +167,12 @@ func (c Config) loadRecord(id string) (*record, error) {
 	loaded := &record{ID: id}
 
 	err := message.Read(filepath.Join(c.recordsDir(), id), loaded)
+
+	// A keeper outlives no power failure. Its container runs, and would be removed if it counted as missing.
+	if errors.Is(err, message.ErrDamaged) && c.isKept(id) {
+		return nil, fmt.Errorf("container %s still runs: %w: install the build that started it, or reboot", id, err)
+	}
+
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, message.ErrDamaged) {
 		err = runtime.ErrNotFound
 	}

@@ -30,6 +30,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
@@ -97,7 +98,7 @@ func (h *Host) LoadRecords() (map[string][]byte, error) {
 
 	for _, entry := range entries {
 		if strings.HasPrefix(entry.Name(), ".") {
-			continue // a temporary file of an agent that was killed
+			continue // a copy, or a temporary file of an agent that was killed
 		}
 
 		record, readErr := os.ReadFile(h.record(entry.Name()))
@@ -107,6 +108,12 @@ func (h *Host) LoadRecords() (map[string][]byte, error) {
 
 	return records, err
 }
+
+// KeepUnreadableRecord keeps a copy of a record.
+func (h *Host) KeepUnreadableRecord(id string) error { return statefile.KeepUnreadable(h.record(id)) }
+
+// ListUnreadable returns the paths of these copies.
+func (h *Host) ListUnreadable() []string { return statefile.ListUnreadable(h.record("")) }
 
 // SaveRecord replaces a record. Nil deletes it.
 func (h *Host) SaveRecord(id string, record []byte) error {

@@ -46,6 +46,8 @@ type Host interface {
 	LoadRecords() (map[string][]byte, error)
 	// SaveRecord replaces a record. Nil deletes it.
 	SaveRecord(id string, record []byte) error
+	// KeepUnreadableRecord keeps a copy of a record, which SaveRecord does not replace.
+	KeepUnreadableRecord(id string) error
 }
 
 // Plugin is the pod of a driver.
@@ -109,7 +111,10 @@ func New(cfg Config) *Manager {
 	for id, record := range records {
 		saved := new(mount)
 		if err := json.Unmarshal(record, saved); err != nil {
-			cfg.Log.Error("damaged record of a mount ignored", "uid", id, "error", err)
+			// The mount stays. It is recorded again when its pod asks for it, because drivers mount idempotently.
+			err = errors.Join(err, cfg.Host.KeepUnreadableRecord(id))
+			cfg.Log.Error("record of a mount not decoded", "uid", id, "error", err)
+
 			continue
 		}
 

@@ -28,7 +28,7 @@ const (
 )
 
 // textFields are the fields with text for people. All other strings lose their control characters.
-var textFields = []string{"Message", "EdgeFailure", "UnknownField", "Log"}
+var textFields = []string{"Message", "EdgeFailure", "UnknownField", "Unreadable", "Log"}
 
 // itemLimits has the fields whose lists have another limit than maxItems.
 var itemLimits = map[string]int{
