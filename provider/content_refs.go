@@ -35,20 +35,20 @@ func newRef[O api.Any](derivedFrom ...string) map[string]computedAttribute[O] {
 
 // newConfigRefs returns the attribute refs of a config. The plan computes it from the data.
 func newConfigRefs() *computedMap[*api.Config] {
-	build := func(c *api.Config) hcl.Attributes {
-		return buildRefs(c.Meta.Name, c.Spec.Content("config/"+c.Meta.Name).Candidate())
+	build := func(c *api.Config, prior tftypes.Value) hcl.Attributes {
+		return buildRefs(c.Meta.Name, c.Spec.Content("config/"+c.Meta.Name).Candidate(), prior)
 	}
 
 	return &computedMap[*api.Config]{
 		name:  refsAttribute,
 		doc:   refsDoc,
-		value: func(c *api.Config) tftypes.Value { return newStringMap(build(c)) },
+		value: func(c *api.Config, prior tftypes.Value) tftypes.Value { return newStringMap(build(c, prior)) },
 		plan: func(_ context.Context, _ *kindResource[*api.Config], c change[*api.Config]) tftypes.Value {
 			if !c.plan["data"].IsKnown() || !c.plan["binary_data"].IsKnown() {
 				return newUnknownStringMap()
 			}
 
-			refs := build(c.planned)
+			refs := build(c.planned, c.prior[refsAttribute])
 			for key := range refs {
 				if !c.plan["name"].IsKnown() || hasUnknownValue(key, c.plan["data"], c.plan["binary_data"]) {
 					refs[key] = hcl.UnknownString()
@@ -63,10 +63,12 @@ func newConfigRefs() *computedMap[*api.Config] {
 // newSecretRefs returns the attribute refs of a secret.
 func newSecretRefs() *computedMap[*api.Secret] {
 	return &computedMap[*api.Secret]{
-		name:  refsAttribute,
-		doc:   refsDoc + " A reference reveals nothing about the value.",
-		value: func(s *api.Secret) tftypes.Value { return newStringMap(buildSecretRefs(s)) },
-		plan:  planSecretRefs,
+		name: refsAttribute,
+		doc:  refsDoc + " A reference reveals nothing about the value.",
+		value: func(s *api.Secret, prior tftypes.Value) tftypes.Value {
+			return newStringMap(buildSecretRefs(s, prior))
+		},
+		plan: planSecretRefs,
 	}
 }
 
@@ -94,7 +96,7 @@ func planSecretRefs(ctx context.Context, r *kindResource[*api.Secret], c change[
 		return newUnknownStringMap() // checkWrite reports it
 	}
 
-	refs := buildSecretRefs(stored)
+	refs := buildSecretRefs(stored, c.prior[refsAttribute])
 	previous := hcl.GetAttributes(c.prior[refsAttribute])
 
 	for key, ref := range refs {
@@ -114,16 +116,24 @@ func hasUnknownValue(key string, maps ...tftypes.Value) bool {
 	})
 }
 
-func buildSecretRefs(s *api.Secret) hcl.Attributes {
+func buildSecretRefs(s *api.Secret, prior tftypes.Value) hcl.Attributes {
 	version := api.ContentCandidate{Hash: s.Spec.Hash, Keys: s.Effective.Keys, KeyVersions: s.Effective.KeyVersions}
-	return buildRefs(s.Meta.Name, version)
+	return buildRefs(s.Meta.Name, version, prior)
 }
 
-// buildRefs returns the references to the keys of a config or secret.
-func buildRefs(name string, version api.ContentCandidate) hcl.Attributes {
+// buildRefs returns the references to the keys of a config or secret. prior has those of the plan or the state.
+func buildRefs(name string, version api.ContentCandidate, prior tftypes.Value) hcl.Attributes {
+	previous := hcl.GetAttributes(prior)
+
 	refs := hcl.Attributes{}
 	for _, key := range version.Keys {
 		refs[key] = hcl.NewString(api.FormatContentKey(name, key, version.VersionOfKey(key)))
+
+		// The states of earlier builds name the hash of the whole version. Another reference to the same value would
+		// restart the apps that use it, and run their jobs again.
+		if whole := hcl.NewString(api.FormatContentKey(name, key, version.Hash)); whole.Equal(previous[key]) {
+			refs[key] = whole
+		}
 	}
 
 	return refs

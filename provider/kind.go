@@ -110,6 +110,8 @@ type computedAttribute[O api.Any] struct {
 
 	// plan, which may be nil, returns the planned value instead of these rules.
 	plan func(change[O]) tftypes.Value
+	// isStillValid, which may be nil, reports whether the value in prior stays, although o has another one.
+	isStillValid func(r *kindResource[O], o O, prior hcl.Attributes) bool
 }
 
 // writeOnlyHandler plans and reads the write-only attributes of a kind.
@@ -332,10 +334,15 @@ func (r *kindResource[O]) buildState(o O, prior hcl.Attributes, t tftypes.Type) 
 	out["labels"] = hcl.EncodeMap(o.GetMeta().Labels, attrs["labels"], prior["labels"])
 	for name, f := range r.computed {
 		out[name] = hcl.NewString(f.value(o))
+
+		differs := hcl.IsSet(prior[name]) && !out[name].Equal(prior[name])
+		if differs && f.isStillValid != nil && f.isStillValid(r, o, prior) {
+			out[name] = prior[name]
+		}
 	}
 
 	if m := r.computedMap; m != nil {
-		out[m.name] = m.value(o)
+		out[m.name] = m.value(o, prior[m.name])
 	}
 
 	// The claim marks this resource as the manager of the object. An import cannot write one, so its claim is pending

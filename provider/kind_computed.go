@@ -13,8 +13,8 @@ import (
 type computedMap[O api.Any] struct {
 	name string
 	doc  string
-	// value returns the map of a stored object.
-	value func(O) tftypes.Value
+	// value returns the map of a stored object. prior is the map in the plan or the state.
+	value func(o O, prior tftypes.Value) tftypes.Value
 	// plan returns the map of a planned object. If nothing changes, that is the one in prior.
 	plan func(ctx context.Context, r *kindResource[O], c change[O]) tftypes.Value
 }

@@ -21,9 +21,23 @@ func newRevision() map[string]computedAttribute[*api.App] {
 		doc: "Short hash of the pod template. A plan shows it as known after apply if the update replaces the pods. " +
 			"Unlike the revision of a pod, it leaves out restarts, " +
 			"and configs and secrets that the app refers to by name instead of `refs`.",
-		value: func(a *api.App) string { return a.Effective.TemplateRevision() },
-		plan:  planRevision,
+		value:        func(a *api.App) string { return a.Effective.TemplateRevision() },
+		plan:         planRevision,
+		isStillValid: hasTemplateOfState,
 	}}
+}
+
+// hasTemplateOfState reports whether an app still has the template and the image digests of a state.
+//
+// A revision is a hash of JSON, so a build that renames a field computes another one for the same template. The state
+// keeps its own, or an upgrade would run a job again that has the revision in its triggers.
+func hasTemplateOfState(r *kindResource[*api.App], app *api.App, state hcl.Attributes) bool {
+	previous, _ := r.readObject(state)
+
+	inState := previous.Spec.Resolve(&anyDefaults, readDigests(&previous.Spec.PodTemplate, state))
+	inCluster := app.Spec.Resolve(&anyDefaults, api.DigestsOf(app.Spec.PodTemplate, app.Effective.PodTemplate))
+
+	return inState.TemplateRevision() == inCluster.TemplateRevision()
 }
 
 // listRevisionInputs returns the attributes from which the revision follows.

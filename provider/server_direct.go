@@ -29,6 +29,7 @@ type directResource interface {
 	getResourceType() string
 	getStateRef(state hcl.Attributes) api.Ref
 	recordManaged(ctx context.Context, state []byte)
+	upgradeState(raw []byte, t tftypes.Type) (tftypes.Value, error)
 	readState(ctx context.Context, state tftypes.Value, diags *diag.Diagnostics) tftypes.Value
 	validate(config hcl.Attributes) []hcl.AttributeError
 }
@@ -102,7 +103,7 @@ func encode(t tftypes.Type, v tftypes.Value, diags *diag.Diagnostics) *tfprotov6
 	return &encoded
 }
 
-// upgrade converts a state of the current version from JSON. Terraform asks for this first for every resource in
+// upgrade converts a state from JSON, also one of an earlier build. Terraform asks for this first for every resource in
 // the state, so this is also where the provider learns which objects the state manages (recordManaged).
 func (t *directType) upgrade(
 	ctx context.Context, req *tfprotov6.UpgradeResourceStateRequest,
@@ -111,16 +112,14 @@ func (t *directType) upgrade(
 		return nil
 	}
 
-	t.configure(ctx).recordManaged(ctx, req.RawState.JSON)
+	r := t.configure(ctx)
+	r.recordManaged(ctx, req.RawState.JSON)
 
 	if req.Version != 0 {
 		return nil
 	}
 
-	// Like the framework, drop the attributes of the state that the schema no longer has.
-	state, err := req.RawState.UnmarshalWithOpts(t.valueType, tfprotov6.UnmarshalOpts{
-		ValueFromJSONOpts: tftypes.ValueFromJSONOpts{IgnoreUndefinedAttributes: true},
-	})
+	state, err := r.upgradeState(req.RawState.JSON, t.valueType)
 	if err != nil {
 		return nil
 	}

@@ -42,7 +42,7 @@ func getPodTemplate(spec any) *api.PodTemplate {
 }
 
 // buildDigests returns the digests of a stored app or job.
-func buildDigests[O api.Any](o O) tftypes.Value {
+func buildDigests[O api.Any](o O, _ tftypes.Value) tftypes.Value {
 	digests := hcl.Attributes{}
 	for container, image := range getPodTemplate(o.GetEffective()).Images() {
 		digests[container] = getDeclaredDigest(image)

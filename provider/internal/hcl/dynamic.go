@@ -22,15 +22,20 @@ import (
 // encodeDynamic converts an API value to the type of prior, which it widens as far as necessary. Without a
 // prior value, the result has the type of a literal in HCL.
 func encodeDynamic(src reflect.Value, prior tftypes.Value) tftypes.Value {
-	decoder := json.NewDecoder(bytes.NewReader(mustMarshal(src.Interface())))
-	decoder.UseNumber()
-
 	var v any
-	if err := decoder.Decode(&v); err != nil {
+	if err := unmarshalExactly(mustMarshal(src.Interface()), &v); err != nil {
 		panic(err) // it was just marshaled
 	}
 
 	return buildValue(v, widenType(prior.Type(), v))
+}
+
+// unmarshalExactly is json.Unmarshal with numbers as json.Number, which does not round them.
+func unmarshalExactly(text []byte, dst any) error {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+
+	return decoder.Decode(dst)
 }
 
 func mustMarshal(v any) []byte {
