@@ -18,7 +18,7 @@ import (
 // otherPrograms are the commands in the guides that are not clusterd.
 var otherPrograms = strings.Fields(`
 	apt-get cat cd chown cp curl docker echo etcdctl eval export git gpg gpgv helm install journalctl kill make mkdir mv
-	nodeagent openssl printf rm scp sed sha256sum shasum sudoedit systemctl tar tee terraform umask while jq xargs`)
+	nodeagent openssl printf rm scp sed sha256sum shasum sudoedit systemctl tar tee terraform umask while jq xargs find`)
 
 func newTestRoot() *cobra.Command {
 	return newRoot(cli.New(strings.NewReader(""), io.Discard, io.Discard))

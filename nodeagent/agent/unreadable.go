@@ -46,7 +46,7 @@ func describeUnreadableFiles(copies []string) string {
 	}
 
 	return fmt.Sprintf("file %s%s: it is damaged, or from another version. The agent rebuilds it from the servers "+
-		"and the running pods. To end this report, delete its copy on the node: %s",
+		"and the running pods. To end this report, delete each copy on the node, such as %s",
 		statefile.FindOriginal(first), others, first)
 }
 
