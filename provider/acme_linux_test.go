@@ -94,7 +94,7 @@ const foreignAddress, closedAddress = "127.0.19.3", "127.0.19.4"
 
 func startACMECluster(t *testing.T, provider func() string) *acmeCluster {
 	c := &acmeCluster{
-		t:       t,
+		t: t,
 		cluster: &cluster{
 			Cluster:  testcluster.Start(t, testcluster.Config{Servers: 3, Nodes: 2, Separate: true}),
 			provider: provider,
