@@ -1,6 +1,9 @@
 package provider
 
-import "github.com/clusterd/terraform-provider-clusterd/internal/api"
+import (
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
 
 // SetLocation makes a configured provider work for the state in another directory.
 func (s *Server) SetLocation(dir string) { s.provider.cluster.location = dir }
@@ -28,3 +31,6 @@ func (s *Server) Disconnect() {
 		s.provider.cluster.client.Close()
 	}
 }
+
+// UseClient makes a configured provider call a cluster in this process.
+func (s *Server) UseClient(c *client.Client) { s.provider.cluster.client = c }
