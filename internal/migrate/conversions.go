@@ -10,59 +10,85 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// conversion changes the JSON of a struct from an earlier shape to the next one. It must leave later shapes alone.
+// conversion changes the JSON of a struct or map from an earlier shape to the next one. It must leave later shapes alone.
 type conversion func(object)
 
-// listConversions returns the conversions of each type, the oldest first. To change a stored type, append one, and
-// raise api.Level.
-func listConversions() map[reflect.Type][]conversion {
+// nameOf returns the name of a type with that of its package.
+func nameOf[T any]() string { return reflect.TypeFor[T]().String() }
+
+// listConversions returns the conversions of each type by nameOf, the oldest first. To change a stored type, append
+// one, and raise api.Level.
+func listConversions() map[string][]conversion {
 	pullSecret := rename("pull_auth", "pull_secret")
 
-	return map[reflect.Type][]conversion{
-		reflect.TypeFor[api.Meta](): {drop("successor")},
+	return map[string][]conversion{
+		nameOf[api.Meta](): {drop("successor")},
 
 		// Apps, jobs and pods.
-		reflect.TypeFor[api.PodTemplate](): {pullSecret, listInitContainers},
-		reflect.TypeFor[api.Defaults]():    {pullSecret},
-		reflect.TypeFor[api.Health]():      {splitGRPC},
-		reflect.TypeFor[api.Check]():       {splitGRPC},
-		reflect.TypeFor[api.Mount]():       {rename("memory", "in_memory")},
-		reflect.TypeFor[api.Security]():    {replace("seccomp", "32bit", api.ProfileDefault)},
-		reflect.TypeFor[api.Scale]():       {rename("cpu", "cpu_percent"), rename("memory", "memory_percent")},
-		reflect.TypeFor[api.AppStatus]():   {drop("held_secrets")},
-		reflect.TypeFor[api.Rollout]():     {rename("asked", "contents_hash")},
-		reflect.TypeFor[api.Job]():         {rehashJob},
-		reflect.TypeFor[api.JobStatus]():   {rename("asked", "last_intent"), rename("ticked", "scheduled_until")},
-		reflect.TypeFor[api.PodSpec]():     {rename("powers", "policy")},
-		reflect.TypeFor[api.PodStatus]():   {drop("crowded")},
-		reflect.TypeFor[api.ContentSpec](): {addKeyVersions},
-		reflect.TypeFor[api.Image]():       {shareImage},
+		nameOf[api.PodTemplate](): {pullSecret, listInitContainers},
+		nameOf[api.Defaults]():    {pullSecret},
+		nameOf[api.Health]():      {splitGRPC},
+		nameOf[api.Check]():       {splitGRPC},
+		nameOf[api.Mount]():       {rename("memory", "in_memory")},
+		nameOf[api.Security]():    {replace("seccomp", "32bit", api.ProfileDefault)},
+		nameOf[api.Scale]():       {rename("cpu", "cpu_percent"), rename("memory", "memory_percent")},
+		nameOf[api.AppStatus]():   {drop("held_secrets")},
+		nameOf[api.Rollout]():     {rename("asked", "contents_hash")},
+		nameOf[api.Job]():         {rehashJob},
+		nameOf[api.JobStatus]():   {rename("asked", "last_intent"), rename("ticked", "scheduled_until")},
+		nameOf[api.PodSpec]():     {rename("powers", "policy")},
+		nameOf[api.PodStatus]():   {drop("crowded")},
+		nameOf[api.ContentSpec](): {addKeyVersions},
+		nameOf[api.Image]():       {shareImage},
 
 		// Volumes.
-		reflect.TypeFor[api.Backup]():       {splitSecretRef("secret")},
-		reflect.TypeFor[api.VolumeFrom]():   {splitSecretRef("secret")},
-		reflect.TypeFor[api.RestoreCheck](): {pullSecret},
-		reflect.TypeFor[api.VolumeStatus](): {mergeHold},
-		reflect.TypeFor[api.VolumeData]():   {drop("origin")},
-		reflect.TypeFor[api.BackupCheck]():  {drop("has_held")},
+		nameOf[api.Backup]():       {splitSecretRef("secret")},
+		nameOf[api.VolumeFrom]():   {splitSecretRef("secret")},
+		nameOf[api.RestoreCheck](): {pullSecret},
+		nameOf[api.VolumeStatus](): {mergeHold},
+		nameOf[api.VolumeData]():   {drop("origin")},
+		nameOf[api.BackupCheck]():  {drop("has_held")},
 
 		// Routes and the network. A basic auth of name/key stays valid until its next change: with only the name, the
 		// users in the secret's other keys could log in, too.
-		reflect.TypeFor[api.RouteSpec](): {drop("requires")},
-		reflect.TypeFor[api.RouteAuth](): {rename("basic", "basic_secret")},
-		reflect.TypeFor[api.ACME]():      {rename("ca", "ca_certificate"), splitSecretRef("external_account")},
-		reflect.TypeFor[api.ACMEZone]():  {splitSecretRef("secret")},
+		nameOf[api.RouteSpec](): {drop("requires")},
+		nameOf[api.RouteAuth](): {rename("basic", "basic_secret")},
+		nameOf[api.ACME]():      {rename("ca", "ca_certificate"), splitSecretRef("external_account")},
+		nameOf[api.ACMEZone]():  {splitSecretRef("secret")},
 
 		// Nodes.
-		reflect.TypeFor[api.DrainStatus]():    {rename("left", "remaining"), rename("waits", "waiting_for")},
-		reflect.TypeFor[api.NodeVolumes]():    {rename("unknown", "orphaned")},
-		reflect.TypeFor[api.StoredVolume]():   {rename("freed", "deleting")},
-		reflect.TypeFor[api.NodePoolStatus](): {drop("surplus_since")},
+		nameOf[api.DrainStatus]():    {rename("left", "remaining"), rename("waits", "waiting_for")},
+		nameOf[api.NodeVolumes]():    {rename("unknown", "orphaned")},
+		nameOf[api.StoredVolume]():   {rename("freed", "deleting")},
+		nameOf[api.NodePoolStatus](): {drop("surplus_since")},
 
 		// Teams.
-		reflect.TypeFor[api.NamespaceSpec](): {rename("powers", "allow")},
-		reflect.TypeFor[api.TokenSpec]():     {listAdminRole},
-		reflect.TypeFor[api.SecretURL]():     {splitSecretRef("secret")},
+		nameOf[api.NamespaceSpec](): {rename("powers", "allow")},
+		nameOf[api.TokenSpec]():     {listAdminRole},
+		nameOf[api.SecretURL]():     {splitSecretRef("secret")},
+
+		// A node's records of a pod. Shared packages cannot import their types.
+		"map[string]content.Value": {markValues},
+		"plan.Record": {
+			rename("lives", "containers"),
+			rename("begun", "main_started"),
+			rename("served", "was_ready"),
+			rename("era", "lease_term"),
+			rename("word", "acked_term"),
+		},
+		"plan.ContainerRecord": {
+			rename("streak", "failures"),
+			rename("until", "not_before"),
+			rename("last", "last_exit"),
+			rename("done", "completed"),
+			rename("ending", "termination"),
+		},
+		"plan.Termination": {rename("since", "requested_at"), rename("why", "message")},
+		"plan.Stop": {
+			rename("since", "requested_at"),
+			rename("signal", "signal_at"),
+			rename("hooked", "pre_stop_done"),
+		},
 	}
 }
 

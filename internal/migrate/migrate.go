@@ -17,8 +17,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
-// Upgrade returns the JSON of a value of type t in today's shape. It converts the types of package api at any depth of
-// t, which must not contain itself. If nothing is old, it returns raw itself.
+// Upgrade returns the JSON of a value of type t in today's shape. It converts values at any depth of t, which must
+// not contain itself. If nothing is old, it returns raw itself.
 //
 // It fails only if raw is no JSON. A value that fits no known shape stays as it is, so that the decoder reports it.
 func Upgrade(t reflect.Type, raw []byte) ([]byte, error) {
@@ -29,10 +29,21 @@ func Upgrade(t reflect.Type, raw []byte) ([]byte, error) {
 	return walkerOf(t).upgrade(raw), nil
 }
 
+// Unmarshal is Upgrade followed by json.Unmarshal.
+func Unmarshal(raw []byte, into any) error {
+	return json.Unmarshal(walkerOf(reflect.TypeOf(into)).upgrade(raw), into)
+}
+
+// UpgradeEnvelope is Upgrade for an encrypted value in the store. It needs no key.
+func UpgradeEnvelope(raw []byte) []byte {
+	w := walker{conversions: []conversion{rename("own", "data_key")}}
+	return w.upgrade(raw)
+}
+
 // walker finds the values with conversions in the JSON of one type. It follows the Go type, because a search by name
 // would also find the keys of users, such as an environment variable named pull_auth. It is nil if there are none.
 type walker struct {
-	conversions []conversion       // of a struct, and of the structs that it embeds
+	conversions []conversion       // of the type, and of the structs that it embeds
 	members     map[string]*walker // of a struct
 	entries     *walker            // of a map or list
 }
@@ -54,8 +65,9 @@ func newWalker(t reflect.Type) *walker {
 	case reflect.Pointer:
 		return walkerOf(t.Elem())
 	case reflect.Map, reflect.Slice:
-		if entries := walkerOf(t.Elem()); entries != nil {
-			return &walker{entries: entries}
+		w := &walker{conversions: listConversions()[t.String()], entries: walkerOf(t.Elem())}
+		if w.conversions != nil || w.entries != nil {
+			return w
 		}
 	case reflect.Struct:
 		return newStructWalker(t)
@@ -66,11 +78,11 @@ func newWalker(t reflect.Type) *walker {
 
 func newStructWalker(t reflect.Type) *walker {
 	all := listConversions()
-	w := &walker{conversions: all[t], members: map[string]*walker{}}
+	w := &walker{conversions: all[t.String()], members: map[string]*walker{}}
 
 	for _, f := range reflect.VisibleFields(t) {
 		if f.Anonymous {
-			w.conversions = append(w.conversions, all[f.Type]...)
+			w.conversions = append(w.conversions, all[f.Type.String()]...)
 		}
 	}
 

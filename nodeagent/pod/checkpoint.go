@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/migrate"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
@@ -28,7 +29,7 @@ type checkpoint struct {
 
 // decodeCheckpoint decodes the checkpoint that was saved for the pod with a UID.
 func decodeCheckpoint(uid string, data []byte) (c checkpoint, err error) {
-	if err := json.Unmarshal(data, &c); err != nil {
+	if err := migrate.Unmarshal(data, &c); err != nil {
 		return checkpoint{}, err
 	}
 

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"reflect"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/migrate"
 )
 
 // Journal is a file with a map, of which a write saves only the changed entries. Values are compared with ==, so
@@ -42,7 +44,8 @@ func (j *Journal[V]) Read() (map[string]V, error) {
 	for i, line := range lines {
 		var changes map[string]V
 
-		err := wire.Receive(line, &changes, api.Versions{}) // before a downgrade, a later version has written it
+		// Before a downgrade, a later version has written the line.
+		err := wire.Receive(migrate.UpgradeJournal(reflect.TypeOf(changes), line), &changes, api.Versions{})
 
 		// A power cut or a full disk has interrupted the last write. Valid JSON is complete, and only has other types.
 		if err != nil && i > 0 && i == len(lines)-1 && !json.Valid(line) {

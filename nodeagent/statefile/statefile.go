@@ -12,6 +12,7 @@ import (
 	"os"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/migrate"
 )
 
 // Read decodes a file. ok is false, and the value is zero, if the file is missing or unreadable.
@@ -23,7 +24,7 @@ func Read[T any](path string) (value T, ok bool, err error) {
 	}
 
 	var decoded T
-	if err := json.Unmarshal(b, &decoded); err != nil {
+	if err := migrate.Unmarshal(b, &decoded); err != nil {
 		return value, false, keepAfter(fmt.Errorf("decode %s: %w", path, err), path)
 	}
 

@@ -26,6 +26,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/migrate"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
@@ -315,7 +316,7 @@ func (s *Store) load(name string, v any) error {
 
 	plain, err := aead.Open(nil, nil, sealed, []byte(name))
 	if err == nil {
-		err = json.Unmarshal(plain, v)
+		err = migrate.Unmarshal(plain, v)
 	}
 
 	if err != nil {

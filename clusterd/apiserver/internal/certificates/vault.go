@@ -10,7 +10,6 @@ package certificates
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"strings"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/migrate"
 )
 
 // Keys in the store. No namespace starts with a dot, so no secret has one of them.
@@ -61,7 +61,7 @@ func (v *Vault) open(get func(key string) *state.Object, key string, out any) er
 		return err
 	}
 
-	if err := json.Unmarshal(plain, out); err != nil {
+	if err := migrate.Unmarshal(plain, out); err != nil {
 		return fmt.Errorf("decode %s: invalid JSON", key) // without the cause, which may contain keys
 	}
 
