@@ -1,6 +1,7 @@
 package app
 
 import (
+	"encoding/json"
 	"maps"
 	"slices"
 	"time"
@@ -42,6 +43,41 @@ func readRevision(app *api.App, ro *api.Rollout) revision {
 	}
 
 	return newRevision(spec, ro)
+}
+
+// nameRevision returns the name of the revision that an app declares, with these versions of its configs and secrets.
+//
+// That is a hash, unless running pods have the same template and values under another name. A migration that renames a
+// field changes the hash, and the next change of replicas would then replace all pods.
+func nameRevision(app *api.App, contents map[string]string, s workload.State) string {
+	hash := func(spec api.AppSpec, contents map[string]string, restarted time.Time) string {
+		return spec.Revision(s.ListUsedKeys(spec.PodTemplate, contents), restarted)
+	}
+
+	declared := hash(app.Effective, contents, app.Status.Intent.Restart)
+
+	for _, ro := range []*api.Rollout{&app.Status.Rollout, app.Status.LastHealthy()} {
+		if !declaresTemplateOf(app, ro) {
+			continue
+		}
+
+		if spec, _ := app.ReadSpec(ro); hash(spec, ro.Contents, ro.Restarted) == declared {
+			return ro.Revision
+		}
+	}
+
+	return declared
+}
+
+// declaresTemplateOf reports whether an app declares the template that a rollout had. Equal templates with defaults are
+// not enough: the pods may have the default of an earlier version, which a user replaces by declaring today's.
+func declaresTemplateOf(app *api.App, ro *api.Rollout) bool {
+	var spec api.AppSpec
+	if ro == nil || json.Unmarshal(ro.Spec, &spec) != nil {
+		return false
+	}
+
+	return spec.TemplateRevision() == app.Spec.TemplateRevision()
 }
 
 // isComplete reports whether all configs and secrets that the pods of the revision use exist, and fit.

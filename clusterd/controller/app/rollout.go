@@ -64,7 +64,7 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 
 	// A change of other keys keeps the revision, and must not resume a failed rollout or fill the history. The rollout
 	// records the version, which a later rollback must restore: an older one would also take back that change.
-	revision := spec.Revision(s.ListUsedKeys(spec.PodTemplate, resolved.Contents), restart)
+	revision := nameRevision(app, resolved.Contents, s)
 	if previous.Generation == generation && previous.Revision == revision {
 		st.Rollout.Contents = resolved.Contents
 		st.Rollout.ContentsHash = contentsHash
