@@ -14,6 +14,7 @@
 //   - idempotency: results of requests, for retries with the same idempotency key
 //   - leadership: leader election, fencing and the run leases of nodes
 //   - membership: joins, the keys of nodes, removed servers, and the level of the cluster
+//   - migration: the check of all stored objects at the start, and the conversion of those of earlier builds
 //   - logins: tokens for the ID tokens of OIDC providers
 //   - keyring, rotation: the keys that servers share, and their rotation
 //   - podidentity: the identity tokens of pods, and the documents that verify them
@@ -76,6 +77,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/leadership"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/logins"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/membership"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/migration"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/monitoring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/nodes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/objects"
@@ -163,6 +165,9 @@ type Config struct {
 	// ResetServers removes all registered servers, and what nodes have reported about their volumes. It is
 	// set after the store was restored or recovered, when this server is its only member.
 	ResetServers bool
+	// ServeDuringStart serves a handler until ctx ends. Open calls it while it waits for other servers, so that clients
+	// get an answer and fail over.
+	ServeDuringStart func(ctx context.Context, h http.Handler)
 	// KeptPods replace the pods that a restored store has for their apps. They need ResetServers.
 	KeptPods []*api.Pod
 	// ReplacedVolumes have got other data since the snapshot, so their pods wait for a user. They need ResetServers.
@@ -484,9 +489,9 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 	// rotation.Init checks that this server's root key fits the store, so it comes before the reset changes anything. A
 	// reset skips CheckNotRemoved, because even a removed server may restore the cluster.
 	if s.cfg.ResetServers {
-		steps = append(steps, s.rotation.Init, s.members.ResetServers, s.expireVolumeReports, s.keepPods)
+		steps = append(steps, s.migrateStore, s.rotation.Init, s.members.ResetServers, s.expireVolumeReports, s.keepPods)
 	} else {
-		steps = append(steps, s.members.CheckNotRemoved, s.rotation.Init)
+		steps = append(steps, s.members.CheckNotRemoved, s.migrateStore, s.rotation.Init)
 	}
 
 	// setPassiveSince needs the default namespace, which bootstrap creates.
@@ -500,7 +505,26 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 }
 
 func (s *Server) registerFields(ctx context.Context) error {
-	return admission.RegisterFields(ctx, s.store, s.cfg.Name, s.cfg.Version)
+	return admission.RegisterFields(ctx, s.store, s.cfg.Name)
+}
+
+func (s *Server) migrateStore(ctx context.Context) error {
+	refuse := func(w http.ResponseWriter, r *http.Request) {
+		s.writeError(w, r, api.Errorf(api.Unready, "the server has started, and waits until all servers are upgraded"))
+	}
+
+	return migration.Run(ctx, migration.Config{
+		Store:   s.store,
+		Server:  s.cfg.Name,
+		Version: s.cfg.Version,
+		IsAlone: s.cfg.ResetServers,
+		Log:     s.log,
+		WhileWaiting: func(ctx context.Context) {
+			if s.cfg.ServeDuringStart != nil {
+				s.cfg.ServeDuringStart(ctx, http.HandlerFunc(refuse))
+			}
+		},
+	})
 }
 
 func (s *Server) expireVolumeReports(ctx context.Context) error {
@@ -638,6 +662,16 @@ func (s *Server) Role() api.ServerRole { return s.members.Role() }
 // calls it before it stops, so that the cluster always has a leader.
 func (s *Server) TransferLeadership(ctx context.Context, successor string) error {
 	return s.members.TransferLeadership(ctx, successor)
+}
+
+// Unreadable describes a stored object that this server cannot decode, or returns "".
+func (s *Server) Unreadable() string {
+	snap := s.cache.Current()
+	if snap == nil {
+		return ""
+	}
+
+	return snap.DescribeUnreadable()
 }
 
 // StoreUsed returns the used share of the store's quota, in tenths.

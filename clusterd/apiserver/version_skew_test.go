@@ -264,13 +264,13 @@ func TestAFieldNeedsAllServers(t *testing.T) {
 
 		older := &api.Server{Meta: api.Meta{Name: "s2"}, Spec: api.ServerSpec{Address: "10.0.0.2:7443"}}
 		must(client.Of(c, api.Servers).Create(t.Context(), older))(t)
-		mustSucceed(t, admission.RegisterFields(t.Context(), s.store, "s2", "0.1.0"))
+		mustSucceed(t, admission.RegisterFields(t.Context(), s.store, "s2"))
 		editStored(t, s, state.Root+".fields/s2", `"devices":`, `"other":`)
 
 		wantResponse(t, s, system, "PUT", path, `{"spec":{"quota":{"devices":0}}}`, 422, "spec.quota.devices")
 		wantResponse(t, s, system, "PUT", path, `{"spec":{"quota":{"objects":9}}}`, 201, "")
 
-		mustSucceed(t, admission.RegisterFields(t.Context(), s.store, "s2", "0.2.0"))
+		mustSucceed(t, admission.RegisterFields(t.Context(), s.store, "s2"))
 		synctest.Wait()
 		wantResponse(t, s, system, "PUT", path, `{"spec":{"quota":{"devices":0}}}`, 200, "")
 

@@ -70,6 +70,7 @@ func (s *Server) updateStatus(ctx context.Context, self *api.Server) error {
 	status.Role = s.api.Role()
 	status.StoreUsed = s.api.StoreUsed()
 	status.Throttled = s.api.Throttled()
+	status.Unreadable = s.api.Unreadable()
 	status.Keys = s.creds.getKeyIDs()
 
 	if s.snapshots != nil {

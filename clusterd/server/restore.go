@@ -150,7 +150,7 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 		return head, err
 	}
 
-	if err := CheckSnapshotLevel(head, cfg.Level); err != nil {
+	if err := CheckRestorable(c.Snapshot, head, cfg.Level); err != nil {
 		return head, err
 	}
 

@@ -233,7 +233,8 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 		Maintenance:  maintenance.NewQueue(maintenance.Server, s.cfg.DataDir),
 		ResetServers: fileExists(filepath.Join(s.cfg.DataDir, singleMemberFile)),
 
-		IdentityIssuer: s.cfg.Issuer,
+		IdentityIssuer:   s.cfg.Issuer,
+		ServeDuringStart: s.serveDuringStart,
 	}
 	if s.audit != nil {
 		// A nil pointer would make the interface non-nil.

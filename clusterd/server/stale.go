@@ -13,31 +13,37 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 )
 
-// runWithoutMajority is what a server does while it waits for a majority at its start, until ctx ends. It keeps
-// renewing its certificate, because the wait has no time limit. The other servers would refuse a certificate that has
-// expired meanwhile, or that was issued before the clock was set.
+// runWithoutMajority serves the stale reads of users from the data on this server's disk, until ctx ends. It runs while
+// a server that starts waits for a majority.
 func (s *Server) runWithoutMajority(ctx context.Context, conf apiserver.Config, local apiserver.LocalData) {
+	s.log.Warn("waiting for a majority of the servers; serving only the last known state")
+
+	handler, err := apiserver.NewLastKnownHandler(conf, local)
+	if err != nil {
+		s.log.Warn("last known state not served", "error", err) // Open then fails for the same reason
+		return
+	}
+
+	s.serveDuringStart(ctx, handler)
+}
+
+// serveDuringStart is what a server does while it waits for others at its start, until ctx ends. It keeps renewing its
+// certificate, because the wait has no time limit. The other servers would refuse a certificate that has expired
+// meanwhile, or that was issued before the clock was set.
+func (s *Server) serveDuringStart(ctx context.Context, handler http.Handler) {
 	var renewal sync.WaitGroup
 	defer renewal.Wait()
 
 	// It fails only if a newer key has superseded ours, which happens only to nodes (decision 59).
 	renewal.Go(func() { _ = s.renewCertificate(ctx) })
 
-	if err := s.serveLastKnown(ctx, conf, local); err != nil {
-		s.log.Warn("last known state not served", "error", err)
+	if err := s.serveOnBorrowedListener(ctx, handler); err != nil {
+		s.log.Warn("requests not answered during the start", "error", err)
 	}
 }
 
-// serveLastKnown serves the stale reads of users from the data on this server's disk, until ctx ends.
-// It runs while a server that starts waits for a majority.
-func (s *Server) serveLastKnown(ctx context.Context, conf apiserver.Config, local apiserver.LocalData) error {
-	s.log.Warn("waiting for a majority of the servers; serving only the last known state")
-
-	handler, err := apiserver.NewLastKnownHandler(conf, local)
-	if err != nil {
-		return err
-	}
-
+// serveOnBorrowedListener serves a handler at the address of the API until ctx ends.
+func (s *Server) serveOnBorrowedListener(ctx context.Context, handler http.Handler) error {
 	listener, ok := s.listener.(*net.TCPListener)
 	if !ok {
 		return errors.ErrUnsupported

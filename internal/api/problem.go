@@ -51,6 +51,7 @@ const (
 
 	ReasonServerPartitioned Reason = "server_partitioned" // other servers reach nodes that it does not
 	ReasonCallerThrottled   Reason = "caller_throttled"   // a user or node exhausts a limit of a server
+	ReasonObjectUnreadable  Reason = "object_unreadable"  // a server cannot decode a stored object
 
 	ReasonBackupOverdue     Reason = "backup_overdue"     // a scheduled backup is missing
 	ReasonVolumeUnavailable Reason = "volume_unavailable" // the data is lost or damaged, or waits for a user

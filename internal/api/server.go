@@ -108,6 +108,7 @@ type ServerStatus struct {
 
 	Partitioned      bool   `json:"partitioned,omitempty" doc:"Other servers reach nodes that this one does not."`
 	Throttled        string `json:"throttled,omitempty" doc:"A caller who has exhausted a limit of its API within the last minute, such as user:ci."`
+	Unreadable       string `json:"unreadable,omitempty" doc:"A stored object that it cannot decode, with the cause."`
 	StoreAuthorities string `json:"store_authorities,omitempty" doc:"IDs of the certificate authorities that its embedded etcd trusts, separated by commas. They are those that it had at its start."`
 
 	Snapshots SnapshotStatus `json:"snapshots,omitzero" doc:"Scheduled snapshots of the cluster that this server saves."`

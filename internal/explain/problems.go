@@ -425,6 +425,15 @@ func listServerProblems(s *api.Server, all []*api.Server) (problems []*api.Probl
 		})
 	}
 
+	if st.Unreadable != "" {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonObjectUnreadable,
+			Message: "cannot read a stored object, which nobody can change; its pods keep running",
+			Detail: st.Unreadable + ". If another server has a later version than " + st.Version + ", upgrade this one. " +
+				"Otherwise delete the object and apply it again. Until then, this server does not start again",
+		})
+	}
+
 	if st.Throttled != "" {
 		problems = append(problems, &api.Problem{
 			Reason:  api.ReasonCallerThrottled,

@@ -11,10 +11,12 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/membership"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/migration"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store/etcd"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 )
 
 // Config configures the embedded etcd member of a server.
@@ -85,14 +87,22 @@ func Recover(ctx context.Context, cfg Config) error { return etcd.Recover(ctx, c
 func DatabasePath(dir string) string { return etcd.DatabasePath(dir) }
 
 // ReadObjects returns the objects of the selected kinds in the store file of a snapshot or of a stopped
-// member, and the revision of the file.
+// member, in today's shape, and the revision of the file. Like the start of a server, it fails if an object of any kind
+// is unreadable.
 func ReadObjects(path string, isSelected func(api.Info) bool) (objects []api.Any, revision int64, err error) {
 	page, err := etcd.ReadDatabase(path)
 	if err != nil {
 		return nil, 0, err
 	}
 
-	for _, entry := range page.Entries {
+	entries, err := migration.UpgradeAll(page.Entries)
+	if err != nil {
+		return nil, 0, fmt.Errorf("this clusterd (version %s) cannot read what %s has stored: %w. "+
+			"Use the version that has written it, or a snapshot from before the upgrade",
+			daemon.Version(), migration.DescribeWriter(page.Entries), err)
+	}
+
+	for _, entry := range entries {
 		o, err := state.Decode(entry)
 		if err != nil {
 			return nil, 0, err

@@ -198,14 +198,14 @@ func openSnapshot(path string, key server.SnapshotKey) (snapshot server.Snapshot
 	return snapshot, err == nil, err
 }
 
-// inspectSnapshot is openSnapshot, but also fails if this version is too old to restore the snapshot.
+// inspectSnapshot is openSnapshot, but also fails if this version cannot restore the snapshot.
 func inspectSnapshot(path string, key server.SnapshotKey) (snapshot server.Snapshot, isValid bool, err error) {
 	snapshot, isOpened, err := openSnapshot(path, key)
 	if err != nil {
 		return snapshot, false, err
 	}
 
-	if err := server.CheckSnapshotLevel(snapshot, api.Level); err != nil {
+	if err := server.CheckRestorable(path, snapshot, api.Level); err != nil {
 		return snapshot, false, err
 	}
 

@@ -16,12 +16,20 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/server"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/frozen"
 )
 
 var noKey server.SnapshotKey
 
-// newArchive returns a snapshot of an empty store, and the keys.json that opens it.
-func newArchive(t *testing.T, level int) (archive *bytes.Buffer, key server.SnapshotKey) {
+// newStore returns the file of the baseline's store.
+func newStore(t *testing.T) []byte {
+	t.Helper()
+
+	return frozen.Of(t, "99eab551").ReadSnapshot(t, "store.db")
+}
+
+// newArchive returns a snapshot of a store, and the keys.json that opens it.
+func newArchive(t *testing.T, level int, db []byte) (archive *bytes.Buffer, key server.SnapshotKey) {
 	t.Helper()
 
 	set, err := keys.New("test")
@@ -37,7 +45,8 @@ func newArchive(t *testing.T, level int) (archive *bytes.Buffer, key server.Snap
 	head, err := json.Marshal(server.Snapshot{
 		Version: "9.0.0",
 		Level:   level,
-		SHA256:  fmt.Sprintf("%x", sha256.Sum256(nil)),
+		SHA256:  fmt.Sprintf("%x", sha256.Sum256(db)),
+		Size:    int64(len(db)),
 		Sealed:  set.Seal(),
 	})
 	if err != nil {
@@ -48,8 +57,10 @@ func newArchive(t *testing.T, level int) (archive *bytes.Buffer, key server.Snap
 	w := tar.NewWriter(archive)
 	headErr := w.WriteHeader(&tar.Header{Name: "snapshot.json", Size: int64(len(head))})
 	_, err = w.Write(head)
+	dbHeadErr := w.WriteHeader(&tar.Header{Name: "store.db", Size: int64(len(db))})
+	_, dbErr := w.Write(db)
 
-	if err := errors.Join(headErr, err, w.WriteHeader(&tar.Header{Name: "store.db"}), w.Close()); err != nil {
+	if err := errors.Join(headErr, err, dbHeadErr, dbErr, w.Close()); err != nil {
 		t.Fatal(err)
 	}
 
@@ -58,8 +69,8 @@ func newArchive(t *testing.T, level int) (archive *bytes.Buffer, key server.Snap
 
 func TestSnapshotIsValidOnlyAfterItWasOpened(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "nightly.snap")
-	archive, key := newArchive(t, api.Level)
-	_, otherKey := newArchive(t, api.Level)
+	archive, key := newArchive(t, api.Level, newStore(t))
+	_, otherKey := newArchive(t, api.Level, nil)
 
 	if _, err := writeSnapshot(path, bytes.NewReader(archive.Bytes()), otherKey); err == nil {
 		t.Error("a snapshot that its key does not open was saved, want an error")
@@ -87,32 +98,44 @@ func TestSnapshotIsValidOnlyAfterItWasOpened(t *testing.T) {
 	}
 }
 
-func TestSnapshotOfHigherLevelIsSavedButNotRestored(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "nightly.snap")
-	archive, key := newArchive(t, api.Level+1)
+func TestSnapshotOfLaterVersionIsSavedButNotRestored(t *testing.T) {
+	// Both texts have the same length, so the file stays a database.
+	otherType := bytes.ReplaceAll(newStore(t), []byte(`"spec":{"size":"16Mi"`), []byte(`"spec":{"size":[1600]`))
 
-	if _, err := writeSnapshot(path, archive, key); err != nil {
-		t.Fatal(err)
-	}
+	for name, c := range map[string]struct {
+		level int
+		db    []byte
+		want  string
+	}{
+		"higher level":      {api.Level + 1, nil, "restore it with version 9.0.0 or later"},
+		"unreadable object": {api.Level, otherType, "-g99eab551 has stored: decode volume/"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "nightly.snap")
+			archive, key := newArchive(t, c.level, c.db)
 
-	dir := filepath.Join(t.TempDir(), "server")
-	_, _, inspectErr := inspectSnapshot(path, key)
-	_, restoreErr := server.Restore(server.RestoreConfig{
-		Config:   server.Config{Name: "s1", Advertise: "127.0.0.1", DataDir: dir},
-		Snapshot: path,
-		KeysFile: key.KeysFile,
-	})
+			if _, err := writeSnapshot(path, archive, key); err != nil {
+				t.Fatal(err)
+			}
 
-	const want = "restore it with version 9.0.0 or later"
+			dir := filepath.Join(t.TempDir(), "server")
+			_, _, inspectErr := inspectSnapshot(path, key)
+			_, restoreErr := server.Restore(server.RestoreConfig{
+				Config:   server.Config{Name: "s1", Advertise: "127.0.0.1", DataDir: dir},
+				Snapshot: path,
+				KeysFile: key.KeysFile,
+			})
 
-	for _, err := range []error{inspectErr, restoreErr} {
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
-	}
+			for _, err := range []error{inspectErr, restoreErr} {
+				if err == nil || !strings.Contains(err.Error(), c.want) {
+					t.Errorf("got %v, want %q", err, c.want)
+				}
+			}
 
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("stat = %v, want that the restore has not created the data directory", err)
+			if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("stat = %v, want that the restore has not created the data directory", err)
+			}
+		})
 	}
 }
 

@@ -39,6 +39,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -74,6 +75,18 @@ type Archive struct {
 	unpackOnce sync.Once
 	files      fstest.MapFS
 	unpackErr  error
+}
+
+// Of returns the archive of a commit.
+func Of(t testing.TB, commit string) *Archive {
+	t.Helper()
+
+	i := slices.IndexFunc(archives, func(a *Archive) bool { return a.Commit == commit })
+	if i < 0 {
+		t.Fatalf("there is no archive of %s", commit)
+	}
+
+	return archives[i]
 }
 
 // Each runs a subtest for each archive that has a part, such as node/pods. A complete archive must have it.

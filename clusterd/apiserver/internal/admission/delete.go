@@ -25,7 +25,8 @@ type Deletion struct {
 // them with Final. DeleteObject returns the marked object, or the last version of the removed
 // one.
 func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object, error) {
-	old := t.Read(k.Key(ref.Namespace, ref.Name))
+	key := k.Key(ref.Namespace, ref.Name)
+	old := t.Read(key)
 
 	verb := api.VerbDelete
 	if d.Final && k.Info.TwoStep {
@@ -38,6 +39,10 @@ func DeleteObject(t *Txn, k *state.Kind, ref api.Ref, d Deletion) (*state.Object
 	}
 
 	switch {
+	case old == nil && t.Base().CheckReadable(key) != nil: // nothing is known about it, so only its key can go
+		t.Remove(key)
+
+		return state.NewPlaceholder(key), nil
 	case old == nil:
 		return nil, t.Missing(ref)
 	case d.Claim != nil && *d.Claim != old.Meta.Claim:

@@ -87,6 +87,18 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		version.KeyVersions = append(version.KeyVersions, hash)
 	}
 
+	// Versions are immutable, and those of earlier builds have no versions of keys. Refs must name what is stored.
+	contentKey := state.Contents.Key(in.Meta.Namespace, api.ContentName(of, version.Hash))
+
+	existing, err := state.View[*api.Content](t.Peek(contentKey))
+	if err != nil {
+		return nil, err
+	}
+
+	if existing != nil {
+		version.KeyVersions = existing.Spec.KeyVersions
+	}
+
 	concealed := *secret
 	concealed.Spec.Data = nil
 	concealed.Spec.BinaryData = nil

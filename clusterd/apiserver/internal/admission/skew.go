@@ -3,9 +3,9 @@ package admission
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
-	"slices"
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -16,10 +16,8 @@ import (
 
 // No server runs beside a declared field that it does not know (decision 22). As the leader it would create pods
 // without the field, and it would not enforce a new limit. So each server stores the fields that it knows. A write may
-// use only those that all servers know, and a server does not start on a store that has others.
-
-// knownFieldsPrefix begins the key of each server's knownFields.
-const knownFieldsPrefix = state.Root + ".fields/"
+// use only those that all servers know, and a server does not start on a store that has others: see package
+// migration.
 
 // knownFields has the fields that a server knows, by the name of each declared kind.
 type knownFields map[string]wire.Fields
@@ -37,87 +35,31 @@ var encodeOwnFields = sync.OnceValue(func() []byte {
 	return state.Marshal(known)
 })
 
-// RegisterFields stores the fields that a starting server knows. It fails if a stored object has another one.
-func RegisterFields(ctx context.Context, s store.Store, server, version string) error {
-	registered, err := s.List(ctx, store.Range{Prefix: knownFieldsPrefix})
-	if err != nil {
-		return fmt.Errorf("list the fields that the servers know: %w", err)
+// RegisterFields stores the fields that a starting server knows.
+func RegisterFields(ctx context.Context, s store.Store, server string) error {
+	key := state.FieldsPrefix + server
+
+	registered, err := s.Get(ctx, key)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return fmt.Errorf("read the fields that this server knew: %w", err)
 	}
 
-	own := encodeOwnFields()
-	key := knownFieldsPrefix + server
-
-	// Without another version, the search is useless, and a large cluster would start seconds later.
-	if slices.ContainsFunc(registered.Entries, func(e store.Entry) bool { return !bytes.Equal(e.Value, own) }) {
-		if err := checkStoredFields(ctx, s, version); err != nil {
-			return err
-		}
-	}
-
-	isCurrent := func(e store.Entry) bool { return e.Key == key && bytes.Equal(e.Value, own) }
-	if slices.ContainsFunc(registered.Entries, isCurrent) {
+	if bytes.Equal(registered.Value, encodeOwnFields()) {
 		return nil
 	}
 
-	if _, err := s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, own)}}); err != nil {
+	if _, err := s.Commit(ctx, store.Txn{Then: []store.Op{store.Put(key, encodeOwnFields())}}); err != nil {
 		return fmt.Errorf("store the fields that this server knows: %w", err)
 	}
 
 	return nil
 }
 
-// checkStoredFields returns an error if an object of a declared kind has a field that this version does not know.
-func checkStoredFields(ctx context.Context, s store.Store, version string) error {
-	for _, k := range api.Kinds {
-		kind := state.KindOf(k)
-		if kind.Info.Derived {
-			continue
-		}
-
-		page, err := s.List(ctx, store.Range{Prefix: kind.Prefix("")})
-		if err != nil {
-			return fmt.Errorf("list %s: %w", kind.Info.Plural, err)
-		}
-
-		for _, entry := range page.Entries {
-			o := k.New()
-			if err := wire.Receive(entry.Value, o, api.Versions{}); err != nil {
-				continue // the cache reports an object that cannot be decoded
-			}
-
-			if path := findUnknownField(o); path != "" {
-				return fmt.Errorf("%s has the field %s, which this server (version %s) does not know: "+
-					"start the later version that has written it; to downgrade, remove the field with that version first",
-					o.Ref(), path, version)
-			}
-		}
-	}
-
-	return nil
-}
-
-// findUnknownField returns the path of a field that a received object has lost, or "".
-func findUnknownField(o api.Any) string {
-	if unknown := o.GetMeta().Unknown; unknown != nil {
-		return unknown.Path
-	}
-
-	// Until a release is complete, lost pods of the previous one are created again from its spec.
-	if app, isApp := o.(*api.App); isApp {
-		healthy := state.Marshal(map[string]any{"spec": api.Deref(app.Status.LastHealthy()).Spec})
-		if path := wire.FieldsOf(api.Apps.Info().Spec).FindUnknown(healthy); path != "" {
-			return path + " in its last healthy release"
-		}
-	}
-
-	return ""
-}
-
 // checkServersKnow refuses an object of a declared kind if another server does not know one of its fields. A dead
 // server counts, because it may return.
 func checkServersKnow(t *Txn, o *state.Object) (err error) {
 	t.Base().Each(state.Servers.Prefix(""), "", func(server *state.Object) bool {
-		registered := t.Peek(knownFieldsPrefix + server.Meta.Name)
+		registered := t.Peek(state.FieldsPrefix + server.Meta.Name)
 		if registered == nil || bytes.Equal(registered.Value, encodeOwnFields()) {
 			return true
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/migration"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -36,8 +37,13 @@ func (m *Manager) checkCompatibility(cluster state.Level) error {
 // CheckLevel returns an error if this server does not support the level of an existing cluster.
 // It must be called before anything is written.
 func (m *Manager) CheckLevel(ctx context.Context) error {
+	// That includes an empty store, in which the cluster is created later.
+	if isEarly, err := migration.IsBeforeBaseline(ctx, m.Store); isEarly || err != nil {
+		return err
+	}
+
 	entry, err := m.Store.Get(ctx, state.LevelKey)
-	if errors.Is(err, store.ErrNotFound) { // the cluster is created later
+	if errors.Is(err, store.ErrNotFound) { // the first start was interrupted
 		return nil
 	}
 

@@ -295,6 +295,11 @@ func checkPrecondition(t *admission.Txn, p api.BatchPrecondition) error {
 		return err
 	}
 
+	// A controller that lacks an unreadable app would remove its pods as orphans.
+	if err := t.Base().CheckReadable(k.Key(p.Ref.Namespace, p.Ref.Name)); err != nil {
+		return err
+	}
+
 	switch {
 	case p.Absent && o == nil:
 		return nil

@@ -79,7 +79,7 @@ func (c *Cache) Run(ctx context.Context) {
 func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 	steps, ctx := errgroup.WithContext(ctx)
 	pages := make(chan store.Page, 1)
-	decoded := make(chan []*Object, 1)
+	decodedPages := make(chan []decoded, 1)
 
 	var revision int64
 	steps.Go(func() (err error) {
@@ -91,10 +91,10 @@ func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 	})
 
 	steps.Go(func() error {
-		defer close(decoded)
+		defer close(decodedPages)
 
 		for p := range pages {
-			if err := send(ctx, decoded, c.decodeAll(p.Entries)); err != nil {
+			if err := send(ctx, decodedPages, c.decodeAll(p.Entries)); err != nil {
 				return err
 			}
 		}
@@ -103,11 +103,9 @@ func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 	})
 
 	building := NewSnapshot(0)
-	for objects := range decoded {
-		for _, o := range objects {
-			if o != nil {
-				building.put(o)
-			}
+	for page := range decodedPages {
+		for _, d := range page {
+			d.storeIn(building)
 		}
 	}
 
@@ -164,9 +162,9 @@ func send[T any](ctx context.Context, to chan<- T, v T) error {
 }
 
 // decodeAll decodes a page on all processors, because that takes most of the time of a
-// load. Unreadable objects are nil.
-func (c *Cache) decodeAll(entries []store.Entry) []*Object {
-	out := make([]*Object, len(entries))
+// load.
+func (c *Cache) decodeAll(entries []store.Entry) []decoded {
+	out := make([]decoded, len(entries))
 	share := (len(entries) + runtime.GOMAXPROCS(0) - 1) / runtime.GOMAXPROCS(0)
 
 	var wg sync.WaitGroup
@@ -183,8 +181,26 @@ func (c *Cache) decodeAll(entries []store.Entry) []*Object {
 	return out
 }
 
-// decode returns the object of an entry, or nil if it is unreadable.
-func (c *Cache) decode(e store.Entry) *Object {
+// decoded is an entry of the store.
+type decoded struct {
+	key        string
+	object     *Object     // for an unreadable entry its last readable version, or nil
+	unreadable *unreadable // nil if it is readable
+}
+
+// storeIn puts the entry into a snapshot, and returns the previous object.
+func (d decoded) storeIn(s *Snapshot) (old *Object) {
+	s.setUnreadable(d.key, d.unreadable)
+
+	if d.object == nil {
+		return nil
+	}
+
+	return s.put(d.object)
+}
+
+// decode decodes an entry.
+func (c *Cache) decode(e store.Entry) decoded {
 	// The new version shares its unchanged sections with the previous one, which saves memory.
 	var previous *Object
 	if snap := c.Current(); snap != nil {
@@ -193,11 +209,14 @@ func (c *Cache) decode(e store.Entry) *Object {
 
 	o, err := decodeAfter(previous, e)
 	if err != nil {
-		c.log.Error("unreadable object in the store ignored", "error", err)
-		return nil
+		c.log.Error("stored object is unreadable", "key", e.Key, "error", err)
+
+		_, ref := RefOfKey(e.Key)
+
+		return decoded{key: e.Key, object: previous, unreadable: &unreadable{ref, e.Revision, err}}
 	}
 
-	return o
+	return decoded{key: e.Key, object: o}
 }
 
 // follow applies the store's changes to building. A watch that breaks continues where it
@@ -241,23 +260,25 @@ func (c *Cache) follow(ctx context.Context, building *Snapshot) error {
 func (c *Cache) apply(building *Snapshot, batch store.Batch) {
 	var changes []change
 	for _, event := range batch.Events {
-		var old, next *Object
-		if !event.Deleted {
-			// A pod that this server has just written need not be decoded again.
-			next = c.ownWrites.take(event.Entry)
-			if next == nil {
-				next = c.decode(event.Entry)
-			}
+		if event.Deleted {
+			building.setUnreadable(event.Key, nil)
+			changes = appendChange(changes, event.Revision, building.remove(event.Key), nil)
+
+			continue
 		}
 
-		// An object that has become unreadable counts as deleted, because a load would leave it out, too.
-		if next != nil {
-			old = building.put(next)
-		} else {
-			old = building.remove(event.Key)
+		// A pod that this server has just written need not be decoded again.
+		next := decoded{key: event.Key, object: c.ownWrites.take(event.Entry)}
+		if next.object == nil {
+			next = c.decode(event.Entry)
 		}
 
-		changes = appendChange(changes, event.Revision, old, next)
+		if next.unreadable != nil { // building has its last readable version, so watchers get no change
+			building.setUnreadable(event.Key, next.unreadable)
+			continue
+		}
+
+		changes = appendChange(changes, event.Revision, next.storeIn(building), next.object)
 	}
 
 	// A batch without events may have no revision, and must not move the cache backwards.

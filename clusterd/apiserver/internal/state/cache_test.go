@@ -3,6 +3,7 @@ package state
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -82,7 +83,10 @@ func TestCacheEqualsStore(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		// A reload takes the last readable version of an object from the previous snapshot.
 		fresh := NewCache(st, hclog.NewNullLogger())
+		fresh.current.Store(have)
+
 		if _, err := fresh.load(ctx); err != nil {
 			t.Fatal(err)
 		}
@@ -107,6 +111,10 @@ func dump(s *Snapshot) (out []string) {
 		out = append(out, fmt.Sprintf("%s takes %+v", n.Node, n.Load))
 		return true
 	})
+
+	for _, key := range slices.Sorted(maps.Keys(s.unreadable)) {
+		out = append(out, fmt.Sprintf("%s is unreadable at %d", key, s.RevisionOf(key)))
+	}
 
 	return append(out, strconv.FormatInt(s.Revision, 10))
 }

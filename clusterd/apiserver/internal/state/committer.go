@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -446,7 +447,7 @@ func (c *Committer) Commit(ctx context.Context, by Caller, plan func(*Txn) error
 	ctx, cancel := context.WithTimeoutCause(ctx, WriteTimeout, ErrStoreTimeout)
 	defer cancel()
 
-	p := &proposal{by: by, plan: plan}
+	p := &proposal{by: by, plan: func(t *Txn) error { return cmp.Or(plan(t), t.checkStagedAreReadable()) }}
 	for {
 		if revision, err := c.propose(ctx, p); revision != 0 || err != nil {
 			return revision, err
@@ -462,7 +463,7 @@ func (c *Committer) Commit(ctx context.Context, by Caller, plan func(*Txn) error
 		}
 
 		t := NewTxn(snap, by)
-		if err := plan(t); err != nil || len(t.Staged) == 0 {
+		if err := p.plan(t); err != nil || len(t.Staged) == 0 {
 			return snap.Revision, err
 		}
 

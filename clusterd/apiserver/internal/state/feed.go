@@ -59,7 +59,7 @@ func (f *Feed) Next(ctx context.Context, after int64) (api.ChangeSet, error) {
 	return f.decode(api.ChangeSet{Revision: snap.Revision, IsComplete: true}, all), nil
 }
 
-// decode adds the changes of the feed's kinds to a set. One unreadable object must not stop all controllers.
+// decode adds the changes of the feed's kinds to a set.
 func (f *Feed) decode(set api.ChangeSet, changes []change) api.ChangeSet {
 	for _, c := range changes {
 		o := cmp.Or(c.next, c.old)
@@ -69,13 +69,7 @@ func (f *Feed) decode(set api.ChangeSet, changes []change) api.ChangeSet {
 
 		write := api.ObjectWrite{Ref: o.Ref(), Revision: c.revision}
 		if c.next != nil {
-			typed, err := o.Shared()
-			if err != nil {
-				f.cache.log.Error("unreadable object in the store ignored", "error", err)
-				continue
-			}
-
-			write.Object = typed
+			write.Object, _ = o.Shared() // the cache has only objects that it has decoded
 		}
 
 		set.Writes = append(set.Writes, write)

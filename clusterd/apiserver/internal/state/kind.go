@@ -25,6 +25,8 @@ const (
 	GuardPrefix = Root + ".guard/"
 	// FenceKey is written by each new leader. Its revision is the fencing token of that leader's writes.
 	FenceKey = Root + ".fence"
+	// FieldsPrefix starts the key with the fields that a server knows, which it stores at its start.
+	FieldsPrefix = Root + ".fields/"
 	// internalPrefix is the prefix of all keys that hold no objects.
 	internalPrefix = Root + "."
 )

@@ -133,7 +133,7 @@ func (c *Cache) WatchForNode(ctx context.Context, node string, from int64) (*Wat
 }
 
 // readChanges returns the changes of objects after the revision from, up to until. It fails if the store no longer
-// has them, or has more than limit.
+// has them, has more than limit, or has an unreadable one, such as from before a migration.
 func (c *Cache) readChanges(ctx context.Context, from, until int64, limit int) (changes []change, err error) {
 	events, err := c.readEvents(ctx, from, until, limit)
 	if err != nil {
@@ -148,7 +148,9 @@ func (c *Cache) readChanges(ctx context.Context, from, until int64, limit int) (
 	for _, event := range events {
 		var next *Object
 		if !event.Deleted {
-			next = c.decode(event.Entry)
+			if next, err = Decode(event.Entry); err != nil {
+				return nil, err
+			}
 		}
 
 		changes = appendChange(changes, event.Revision, previous[event.Key], next)
@@ -184,9 +186,9 @@ func (c *Cache) readObjects(ctx context.Context, events []store.Event, revision 
 			mu.Lock()
 			defer mu.Unlock()
 
-			objects[key] = c.decode(page.Entries[0])
+			objects[key], err = Decode(page.Entries[0])
 
-			return nil
+			return err
 		})
 	}
 

@@ -84,8 +84,7 @@ func Decode(e store.Entry) (*Object, error) { return decodeAfter(nil, e) }
 func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 	o := &Object{Key: e.Key, Meta: &api.Meta{Revision: e.Revision}}
 
-	plural, _, _ := strings.Cut(strings.TrimPrefix(e.Key, Root), "/")
-	k := Kinds[plural]
+	k, ref := RefOfKey(e.Key)
 	if k == nil {
 		o.Value = e.Value
 		return o, nil
@@ -93,7 +92,7 @@ func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 
 	var env Envelope
 	if err := wire.Unmarshal(e.Value, &env); err != nil {
-		return nil, fmt.Errorf("decode %s: %w", e.Key, err)
+		return nil, fmt.Errorf("decode %s: %w", ref, err)
 	}
 
 	o.Kind = k
@@ -112,11 +111,13 @@ func decodeAfter(previous *Object, e store.Entry) (*Object, error) {
 
 	// Decode all kinds but events at once: the leader's controllers need them, and any server may become the leader.
 	if k != EventRings {
-		o.shared, _ = o.viewAfter(previous) // Derive and Shared report the error
-	}
+		typed, err := o.viewAfter(previous)
+		if err != nil {
+			return nil, err
+		}
 
-	if o.shared != nil {
-		o.Meta = o.shared.GetMeta() // only saves memory: the two are equal
+		o.shared = typed
+		o.Meta = typed.GetMeta() // only saves memory: the two are equal
 	}
 
 	return o, o.Derive()

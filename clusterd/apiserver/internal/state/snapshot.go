@@ -19,6 +19,8 @@ type Snapshot struct {
 	loads    ordered.Set[NodeLoad]
 	scanned  *atomic.Int64 // see CountScanned
 
+	unreadable map[string]*unreadable // by key; objects may have their last readable version
+
 	// cloning serializes freeze, because cloning a tree writes to it. Dry runs for plans may clone the same snapshot as
 	// the goroutine that commits writes.
 	cloning sync.Mutex
@@ -80,6 +82,10 @@ func (s *Snapshot) Get(key string) *Object {
 
 // RevisionOf returns the revision that wrote key, 0 if it is absent.
 func (s *Snapshot) RevisionOf(key string) int64 {
+	if u := s.unreadable[key]; u != nil {
+		return u.revision
+	}
+
 	if o := s.Get(key); o != nil {
 		return o.Meta.Revision
 	}
@@ -90,6 +96,13 @@ func (s *Snapshot) RevisionOf(key string) int64 {
 // Missing returns the error for an object that does not exist. If its namespace does not
 // exist either, the error is about the namespace.
 func (s *Snapshot) Missing(ref api.Ref) error {
+	// Terraform would take "not found" for a deletion, and remove the resource from its state.
+	if k := kindsByName[ref.Kind]; k != nil {
+		if err := s.CheckReadable(k.Key(ref.Namespace, ref.Name)); err != nil {
+			return err
+		}
+	}
+
 	if ref.Namespace != "" && s.Get(Namespaces.Key("", ref.Namespace)) == nil {
 		return MissingNamespace(ref)
 	}
@@ -236,6 +249,8 @@ func (s *Snapshot) freeze() *Snapshot {
 		indexes:  s.indexes.Clone(),
 		loads:    s.loads.Clone(),
 		scanned:  s.scanned,
+
+		unreadable: s.unreadable,
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
@@ -155,15 +154,11 @@ func (c *Cache) LoadLastKnown(local store.Page) {
 
 	var lastWrite time.Time
 
-	for _, o := range c.decodeAll(local.Entries) {
-		if o == nil { // the entry is unreadable
-			continue
-		}
+	for _, d := range c.decodeAll(local.Entries) {
+		d.storeIn(building)
 
-		building.put(o)
-
-		if o.Meta.WrittenAt.After(lastWrite) {
-			lastWrite = o.Meta.WrittenAt
+		if d.object != nil && d.object.Meta.WrittenAt.After(lastWrite) {
+			lastWrite = d.object.Meta.WrittenAt
 		}
 	}
 
@@ -175,8 +170,7 @@ func (c *Cache) LoadLastKnown(local store.Page) {
 // CheckValue returns an error if the entry of an object has bytes that no server has written. The store
 // has no checksums, and the cache would take such an object for deleted.
 func CheckValue(e store.Entry) error {
-	plural, _, _ := strings.Cut(strings.TrimPrefix(e.Key, Root), "/")
-	if Kinds[plural] != nil && !json.Valid(e.Value) {
+	if k, _ := RefOfKey(e.Key); k != nil && !json.Valid(e.Value) {
 		return fmt.Errorf("the value of %q is unreadable", e.Key)
 	}
 

@@ -1,0 +1,190 @@
+package migration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+)
+
+// Builds from before the baseline are called early here. Their level does not keep them from a store with today's
+// shapes, in which they would take every changed app for deleted, and stop its pods. So a server that starts beside an
+// early one only votes in etcd, and leaves the API and the leadership to the others. Once all servers wait, they
+// migrate.
+
+// IsBeforeBaseline reports whether only early builds have used a store. Those have not registered their fields.
+func IsBeforeBaseline(ctx context.Context, s store.Store) (bool, error) {
+	registered, err := s.List(ctx, store.Range{Prefix: state.FieldsPrefix, Limit: 1})
+	if err != nil {
+		return false, fmt.Errorf("list the fields that the servers know: %w", err)
+	}
+
+	return len(registered.Entries) == 0, nil
+}
+
+// resetLevel gives the store of an early build the level of the baseline. Early builds have counted up to 5, and then
+// begun again at 1. It must come before a server registers its fields, because a higher level is then a later one.
+func resetLevel(ctx context.Context, cfg Config) error {
+	if isEarly, err := IsBeforeBaseline(ctx, cfg.Store); !isEarly || err != nil {
+		return err
+	}
+
+	stored, err := cfg.Store.Get(ctx, state.LevelKey)
+	if errors.Is(err, store.ErrNotFound) { // the cluster is new
+		return nil
+	}
+
+	if err != nil {
+		return fmt.Errorf("read the level of the cluster: %w", err)
+	}
+
+	level := state.Marshal(state.Level{Level: 1, Server: cfg.Server, Version: cfg.Version})
+
+	return commit(ctx, cfg.Store, []rewrite{{from: stored, to: store.Entry{Key: state.LevelKey, Value: level}}})
+}
+
+// waitingPrefix starts the key in which a server notes that it waits. The value is the start time in its status, which
+// is that of its last run with an early build. So the note expires if that build starts again, as after a rollback.
+const waitingPrefix = state.Root + ".waiting/"
+
+const (
+	pollInterval    = 250 * time.Millisecond
+	transferTimeout = 2 * time.Second
+)
+
+// waitForEarlyServers returns when no server runs an early build. A server that is down counts, because it may return.
+func waitForEarlyServers(ctx context.Context, cfg Config) (hasWaited bool, err error) {
+	if cfg.IsAlone {
+		return false, nil
+	}
+
+	var answering sync.WaitGroup
+	defer answering.Wait()
+
+	ctx, stopAnswering := context.WithCancel(ctx)
+	defer stopAnswering()
+
+	var reported []string
+
+	for round := 0; ; round++ {
+		early, err := listEarlyServers(ctx, cfg)
+		if err != nil || len(early) == 0 {
+			return round > 0, err
+		}
+
+		if round == 0 {
+			answering.Go(func() { cfg.WhileWaiting(ctx) })
+		}
+
+		if !slices.Equal(early, reported) {
+			cfg.Log.Warn("waiting until all servers are upgraded, because their builds cannot share a store with this one; "+
+				"upgrade the next server now", "servers", strings.Join(early, ", "))
+
+			reported = early
+		}
+
+		// The leader of etcd leads the cluster. If that were this server, nobody would renew the leases of stateful
+		// pods. The early servers take turns, because one of them may be down.
+		if transferrer, canTransfer := cfg.Store.(store.LeadershipTransferrer); canTransfer {
+			transferCtx, cancel := context.WithTimeout(ctx, transferTimeout)
+			_ = transferrer.TransferLeadership(transferCtx, early[round%len(early)]) // the next round tries again
+
+			cancel()
+		}
+
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
+			return true, err
+		}
+	}
+}
+
+// listEarlyServers notes that this server waits, and returns the others that may still run an early build.
+func listEarlyServers(ctx context.Context, cfg Config) (early []string, err error) {
+	servers, err := listServers(ctx, cfg.Store)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, server := range servers {
+		name := server.Meta.Name
+		note := store.Put(waitingPrefix+name, state.Marshal(server.Status.StartedAt))
+
+		isEarly, err := mayRunEarlyBuild(ctx, cfg.Store, server, note)
+
+		switch {
+		case err != nil:
+			return nil, err
+		case !isEarly:
+		case name != cfg.Server:
+			early = append(early, name)
+		default:
+			if _, err := cfg.Store.Commit(ctx, store.Txn{Then: []store.Op{note}}); err != nil {
+				return nil, fmt.Errorf("note that this server is upgraded: %w", err)
+			}
+		}
+	}
+
+	return early, nil
+}
+
+// mayRunEarlyBuild reports whether the last start of a server was with an early build. note is what it stores if it
+// has been upgraded since.
+func mayRunEarlyBuild(ctx context.Context, s store.Store, server *api.Server, note store.Op) (bool, error) {
+	if server.Status.Version == "" { // it has not started yet
+		return false, nil
+	}
+
+	stored, err := s.Get(ctx, note.Key)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return false, fmt.Errorf("check whether %s is upgraded: %w", server.Ref(), err)
+	}
+
+	if slices.Equal(stored.Value, note.Value) {
+		return false, nil
+	}
+
+	// Registered fields outlast a downgrade, so a member of the embedded etcd is judged by its status.
+	if server.Spec.Peer != "" {
+		return server.Status.StoreAuthorities == "", nil
+	}
+
+	_, err = s.Get(ctx, state.FieldsPrefix+server.Meta.Name)
+	if errors.Is(err, store.ErrNotFound) {
+		return true, nil
+	}
+
+	return false, err
+}
+
+// listServers returns the servers in a store.
+func listServers(ctx context.Context, s store.Store) ([]*api.Server, error) {
+	page, err := s.List(ctx, store.Range{Prefix: state.Servers.Prefix("")})
+	if err != nil {
+		return nil, fmt.Errorf("list the servers: %w", err)
+	}
+
+	return decodeServers(page.Entries), nil
+}
+
+// decodeServers returns the servers among entries of a store, as far as they can be decoded.
+func decodeServers(entries []store.Entry) (servers []*api.Server) {
+	for _, e := range entries {
+		if strings.HasPrefix(e.Key, state.Servers.Prefix("")) {
+			server := new(api.Server)
+			_ = wire.Unmarshal(e.Value, server) // UpgradeAll reports an unreadable one
+
+			servers = append(servers, server)
+		}
+	}
+
+	return servers
+}

@@ -1,0 +1,75 @@
+package apiserver
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+func TestUnreadableObjectCanOnlyBeDeleted(t *testing.T) {
+	const (
+		path    = "/v1/namespaces/default/configs/web"
+		refusal = "this server cannot read"
+	)
+
+	for name, wasReadable := range map[string]bool{"changed": true, "created": false} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+				ada := state.Identity{Role: state.RoleUser, Name: "ada"}
+
+				if wasReadable {
+					wantResponse(t, s, ada, "PUT", path, `{"spec":{"data":{"a":"first"}}}`, 201, "")
+				}
+
+				later := store.Put(state.Configs.Key("default", "web"), []byte(`{"spec":{"data":["second"]}}`))
+				must(s.store.Commit(t.Context(), store.Txn{Then: []store.Op{later}}))(t)
+				synctest.Wait()
+
+				if got := s.Unreadable(); !strings.HasPrefix(got, "config/default/web: ") {
+					t.Errorf("the server reports %q, want the config", got)
+				}
+
+				if wasReadable {
+					wantResponse(t, s, ada, "GET", path, "", 200, "first")
+				} else {
+					wantResponse(t, s, ada, "GET", path, "", 409, refusal)
+				}
+
+				wantResponse(t, s, ada, "PUT", path, `{"spec":{"data":{"a":"third"}}}`, 409, refusal)
+				wantResponse(t, s, system, "DELETE", path, "", 409, refusal)
+				wantResponse(t, s, ada, "PUT", path+"2", `{"spec":{"data":{"a":"other"}}}`, 201, "")
+
+				wantResponse(t, s, ada, "DELETE", path, "", 200, "web")
+				wantResponse(t, s, ada, "PUT", path, `{"spec":{"data":{"a":"third"}}}`, 201, "")
+
+				if got := s.Unreadable(); got != "" {
+					t.Errorf("after the deletion, the server reports %q, want nothing", got)
+				}
+			})
+		})
+	}
+}
+
+func TestSecretOfAnEarlierBuildKeepsItsRefs(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const path, spec = "/v1/namespaces/default/secrets/db", `{"spec":{"data":{"a":"b"}}}`
+
+		wantResponse(t, s, system, "PUT", path, spec, 201, "key_versions")
+
+		for _, e := range must(s.store.List(t.Context(), store.Range{Prefix: state.Root}))(t).Entries {
+			if strings.Contains(string(e.Value), `"key_versions":[`) {
+				editStored(t, s, e.Key, `"key_versions":`, `"none":`)
+			}
+		}
+
+		// The stored version has no versions of keys, so a ref with one would name nothing.
+		withLabel := `{"meta":{"labels":{"a":"b"}},` + spec[1:]
+		if code, got := call(s, system, "PUT", path, withLabel); code != 200 || strings.Contains(got, "key_versions") {
+			t.Errorf("got %d %s, want 200 without key_versions", code, got)
+		}
+	})
+}
