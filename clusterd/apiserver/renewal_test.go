@@ -104,8 +104,9 @@ func TestFrequentRenewals(t *testing.T) {
 
 		watches := 0
 		seen := []string{}
+		from := must(client.Of(c, api.Nodes).Get(ctx, "", "w1"))(t).Meta.Revision // before the first write
+
 		go func() {
-			from := must(client.Of(c, api.Nodes).Get(ctx, "", "w1"))(t).Meta.Revision
 			for ctx.Err() == nil {
 				resp, err := get(fmt.Sprintf("?watch=true&from=%d", from))
 				if err != nil {
