@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -23,6 +24,9 @@ func TestAuditLogRotation(t *testing.T) {
 	a.file.MaxSize = 1
 	reason := strings.Repeat("x", 1<<18)
 	for range 9 {
+		// A full file is named after the current millisecond, and would replace another one of that name.
+		time.Sleep(time.Millisecond)
+
 		a.Record(apiserver.AuditEntry{
 			At:      api.Now(),
 			Who:     "user:ci",
