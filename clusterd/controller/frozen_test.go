@@ -45,7 +45,9 @@ func TestFrozenClusterKeepsRunning(t *testing.T) {
 				}
 			}
 
-			if a.IsComplete && !t.Failed() {
+			if !a.IsComplete {
+				tc.checkScalingKeepsRevisions()
+			} else if !t.Failed() {
 				tc.releaseFrozenApps()
 			}
 		})
@@ -76,6 +78,32 @@ func (tc *testCluster) describeWorkloads() map[api.Ref]string {
 	}
 
 	return all
+}
+
+// checkScalingKeepsRevisions changes the number of pods of each app, which makes its controller name the revision again.
+func (tc *testCluster) checkScalingKeepsRevisions() {
+	for _, app := range listFrozen(tc, api.Apps) {
+		if app.Spec.Scale != nil || api.Deref(app.Spec.PerNode) || app.Status.Rollout.Phase != api.RolloutComplete {
+			continue
+		}
+
+		want := app.Status.Rollout.Revision
+		app.Spec.Replicas = new(1 - min(1, api.Desired(app)))
+
+		app, err := client.Of(tc.client, api.Apps).Put(tc.ctx, app)
+		if err != nil {
+			tc.t.Fatal(err)
+		}
+
+		tc.ns = app.Meta.Namespace
+		tc.waitFor("the change of replicas", time.Minute, func() bool {
+			return tc.getApp(app.Meta.Name).Status.Rollout.Generation == app.Meta.Generation
+		})
+
+		if got := tc.getApp(app.Meta.Name).Status.Rollout.Revision; got != want {
+			tc.t.Errorf("%s: got the revision %s after a change of replicas, want %s", app.Ref(), got, want)
+		}
+	}
 }
 
 // releaseFrozenApps releases an app with configs and secrets, and the one whose canary waits.

@@ -21,13 +21,13 @@ import (
 func TestFrozenFiles(t *testing.T) {
 	frozen.Each(t, "server", func(t *testing.T, a *frozen.Archive) {
 		frozen.DecodeFiles[keys.Set](t, a, "server/"+keysFile)
-		frozen.DecodeFiles[lastRun](t, a, "server/"+lastRunFile)
 		frozen.Decode[Snapshot](t, "the header of the snapshot", a.ReadSnapshot(t, "snapshot.json"))
 
 		if !a.IsComplete {
 			return
 		}
 
+		frozen.DecodeFiles[lastRun](t, a, "server/"+lastRunFile)
 		frozen.DecodeFiles[restoreNotes](t, a, "restored/"+restoreNotesFile)
 
 		if !a.Has(t, "restored/"+singleMemberFile) {

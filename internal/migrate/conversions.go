@@ -32,6 +32,7 @@ func listConversions() map[string][]conversion {
 		nameOf[api.Mount]():       {rename("memory", "in_memory")},
 		nameOf[api.Security]():    {replace("seccomp", "32bit", api.ProfileDefault)},
 		nameOf[api.Scale]():       {rename("cpu", "cpu_percent"), rename("memory", "memory_percent")},
+		nameOf[api.App]():         {addRolloutDefaults},
 		nameOf[api.AppStatus]():   {drop("held_secrets")},
 		nameOf[api.Rollout]():     {rename("asked", "contents_hash")},
 		nameOf[api.Job]():         {rehashJob},

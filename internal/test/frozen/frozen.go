@@ -53,6 +53,11 @@ const Passphrase = "a-long-test-passphrase"
 
 // archives lists the files in testdata, oldest first.
 var archives = []*Archive{
+	{Commit: "a84f31b5", sha256: "ab9af5e0f9c8cea31187dada71dfee33c27c12b3880be3ffbbd17d59f6c7a8ad"},
+	{Commit: "ad222bb4", sha256: "ab3314ef4c8a2fa9e2bcb89941a202ed4145628be4af44684d9d4d43f8358d54"},
+	{Commit: "7c33ea82", sha256: "e51ea55fc8269364f83cb3321b680292798daa2e857dbd2d08c31bd07e1fcb35"},
+	{Commit: "429e4242", sha256: "4a90372dc9bed4414724787e3d5cbbdd8e50c2312503d46bc1e01d851361843a"},
+	{Commit: "82362865", sha256: "c96290bccedbd2894c4f6212fd3f7c70ec92aa81fb66adcb1d575bcb9b0aed43"},
 	{
 		Commit:     "99eab551",
 		Level:      1,
@@ -65,7 +70,7 @@ var archives = []*Archive{
 type Archive struct {
 	// Commit is the abbreviated hash of the build.
 	Commit string
-	// Level is api.Level of the build.
+	// Level is api.Level of the build, or 0 if it is from before the baseline.
 	Level int
 	// IsComplete says that the archive has all parts, and all objects of the first complete one.
 	IsComplete bool

@@ -1,6 +1,7 @@
 package migration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,25 +32,36 @@ func IsBeforeBaseline(ctx context.Context, s store.Store) (bool, error) {
 	return len(registered.Entries) == 0, nil
 }
 
-// resetLevel gives the store of an early build the level of the baseline. Early builds have counted up to 5, and then
-// begun again at 1. It must come before a server registers its fields, because a higher level is then a later one.
-func resetLevel(ctx context.Context, cfg Config) error {
+// planLevelReset gives the store of an early build the level of the baseline. Early builds have counted up to 5, and
+// then begun again at 1. It must be committed before a server registers its fields: a higher level is then a later one.
+func planLevelReset(ctx context.Context, cfg Config) (rewrites []rewrite, err error) {
 	if isEarly, err := IsBeforeBaseline(ctx, cfg.Store); !isEarly || err != nil {
-		return err
+		return nil, err
 	}
 
-	stored, err := cfg.Store.Get(ctx, state.LevelKey)
-	if errors.Is(err, store.ErrNotFound) { // the cluster is new
-		return nil
+	levels, levelErr := cfg.Store.List(ctx, store.Range{Prefix: state.LevelKey})
+	servers, serversErr := cfg.Store.List(ctx, store.Range{Prefix: state.Servers.Prefix("")})
+
+	if err := cmp.Or(levelErr, serversErr); err != nil {
+		return nil, fmt.Errorf("read the levels: %w", err)
 	}
 
-	if err != nil {
-		return fmt.Errorf("read the level of the cluster: %w", err)
+	for _, e := range levels.Entries {
+		if level, _ := state.DecodeLevel(e.Value); level.Level > 1 {
+			level.Level = 1
+			rewrites = append(rewrites, rewrite{e, store.Entry{Key: e.Key, Value: state.Marshal(level)}})
+		}
 	}
 
-	level := state.Marshal(state.Level{Level: 1, Server: cfg.Server, Version: cfg.Version})
+	// The leader would raise the level again, to the one that all servers have reported.
+	for i, server := range decodeServers(servers.Entries) {
+		if e := servers.Entries[i]; server.Status.Level > 1 {
+			server.Status.Level = 1
+			rewrites = append(rewrites, rewrite{e, store.Entry{Key: e.Key, Value: state.Marshal(server)}})
+		}
+	}
 
-	return commit(ctx, cfg.Store, []rewrite{{from: stored, to: store.Entry{Key: state.LevelKey, Value: level}}})
+	return rewrites, nil
 }
 
 // waitingPrefix starts the key in which a server notes that it waits. The value is the start time in its status, which

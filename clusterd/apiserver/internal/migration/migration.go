@@ -45,7 +45,9 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 
 		if len(rewrites) == 0 {
-			return resetLevel(ctx, cfg)
+			if rewrites, err = planLevelReset(ctx, cfg); err != nil || len(rewrites) == 0 {
+				return err
+			}
 		}
 
 		// The next plan finds what another server has changed meanwhile.
@@ -53,7 +55,7 @@ func Run(ctx context.Context, cfg Config) error {
 			return fmt.Errorf("migrate the store: %w", err)
 		}
 
-		cfg.Log.Info("objects of an earlier build migrated", "count", len(rewrites))
+		cfg.Log.Info("entries of an earlier build migrated", "count", len(rewrites))
 	}
 }
 

@@ -15,6 +15,29 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
+// addRolloutDefaults gives the current rollout of an app the defaults of cpu and memory that its pods have. Without
+// them, its controller would not recognize the revision, and a change of replicas would replace all pods.
+func addRolloutDefaults(app object) {
+	status := decode[object](app["status"])
+	rollout := decode[object](status["rollout"])
+
+	isCurrent := rollout != nil && decode[int64](rollout["generation"]) == decode[api.Meta](app["meta"]).Generation
+	if !isCurrent || rollout["defaults"] != nil {
+		return
+	}
+
+	var declared, effective api.PodTemplate
+	if Unmarshal(app["spec"], &declared) != nil || Unmarshal(app["effective"], &effective) != nil {
+		return
+	}
+
+	if defaults := api.DefaultsOf(declared, effective); defaults != (api.Defaults{}) {
+		rollout["defaults"] = encode(defaults)
+		status["rollout"] = encode(rollout)
+		app["status"] = encode(status)
+	}
+}
+
 // rehashJob gives a job that has run with its current template the revision that today's build computes for it. A
 // revision is a hash of JSON, so a renamed field changes it, and a database migration would run a second time.
 //
@@ -28,7 +51,7 @@ func rehashJob(job object) {
 	}
 
 	var effective api.JobSpec
-	if wire.Unmarshal(walkerOf(reflect.TypeOf(effective)).upgrade(job["effective"]), &effective) != nil {
+	if Unmarshal(job["effective"], &effective) != nil {
 		return
 	}
 
