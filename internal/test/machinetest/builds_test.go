@@ -17,6 +17,9 @@ import (
 // 200 writes per second and requests to pods. The history must be linearizable, no
 // acknowledged write lost, no request failed, and no container restarted. Afterwards both providers must
 // have no changes for the state of the earlier one, and scale its app without replacing a pod.
+//
+// A team has also stored objects of most kinds, data, a backup and a snapshot with the earlier build. All of that must
+// work afterwards, also after a reboot of the nodes and in the next release.
 func TestUpgradeBuilds(t *testing.T) {
 	old := os.Getenv("CLUSTERD_PREVIOUS")
 	if old == "" {
@@ -28,6 +31,7 @@ func TestUpgradeBuilds(t *testing.T) {
 	m := c.startFleet(t, 30097)
 	c.waitForServers(t, 3)
 
+	team := c.startTeam(t)
 	before := c.pids(t, "steady")
 	load := startLoadOf(1, c.nodeURLs(t, 30097)...)
 	w := c.write(t)
@@ -57,6 +61,10 @@ func TestUpgradeBuilds(t *testing.T) {
 		m.apply(t)
 		c.mustHaveKept(t, before)
 	}
+
+	team.mustBeUnaffected(t)
+	team.rebootAndRelease(t)
+	team.restoreSnapshot(t)
 }
 
 // restartServer starts one of three servers again with the programs in bin.
