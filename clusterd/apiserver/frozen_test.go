@@ -20,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/frozen"
 )
 
@@ -127,6 +128,7 @@ func TestFrozenStoreIsServed(t *testing.T) {
 
 			if a.IsComplete {
 				checkFrozenSecrets(t, s)
+				checkFrozenJoinToken(t, a, s)
 			}
 
 			checkFrozenConfigVersions(t, s)
@@ -179,6 +181,19 @@ func checkFrozenTokens(t *testing.T, a *frozen.Archive, s *Server) {
 		if got := sendRequest(s, nil, r.token, http.MethodGet, r.path); got.Code != r.want {
 			t.Errorf("GET %s with the token %.13s: got %d %s, want %d", r.path, r.token, got.Code, got.Body, r.want)
 		}
+	}
+}
+
+// checkFrozenJoinToken makes the comparisons of a join: the machine's of the CA, and the server's of the secret.
+func checkFrozenJoinToken(t *testing.T, a *frozen.Archive, s *Server) {
+	token := must(pki.ParseJoinToken(strings.TrimSpace(string(a.Read(t, "join-token")))))(t)
+	if got := must(pki.ReadPin(a.Read(t, "server/ca.crt")))(t); got != token.Pin {
+		t.Errorf("the CA has the pin %s, want %s as in the join token", got, token.Pin)
+	}
+
+	stored := must(client.Of(client.InProcess(s.InProcess(system)), api.Tokens).Get(t.Context(), "", token.ID))(t)
+	if !stored.Spec.Joins() || !pki.HashMatches(stored.Spec.Hash, token.Secret) {
+		t.Errorf("the join token does not match %+v", stored.Spec)
 	}
 }
 

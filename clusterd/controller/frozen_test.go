@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -27,6 +28,10 @@ func TestFrozenClusterKeepsRunning(t *testing.T) {
 
 			tc, startControllers := openFrozenCluster(t, a)
 			want := tc.describeWorkloads()
+
+			if a.IsComplete {
+				tc.checkFrozenRevisions()
+			}
 
 			startControllers()
 			time.Sleep(2 * time.Minute) // longer than a new leader waits for nodes and their leases
@@ -52,6 +57,39 @@ func TestFrozenClusterKeepsRunning(t *testing.T) {
 			}
 		})
 	})
+}
+
+// checkFrozenRevisions computes the hashes that apps and jobs have stored. A running app hides a changed hash, because
+// it keeps the name of its revision until its next release.
+func (tc *testCluster) checkFrozenRevisions() {
+	contents := listFrozen(tc, api.Contents)
+
+	for _, app := range listFrozen(tc, api.Apps) {
+		source := api.ContentSource{Namespace: app.Meta.Namespace, Find: func(ref api.Ref) api.Any {
+			if i := slices.IndexFunc(contents, func(c *api.Content) bool { return c.Ref() == ref }); i >= 0 {
+				return contents[i]
+			}
+
+			return nil
+		}}
+
+		ro := app.Status.Rollout
+		used := source.ListUsedKeys(app.Effective.PodTemplate, ro.Contents)
+
+		if got := app.Effective.Revision(used, ro.Restarted); got != ro.Revision {
+			tc.t.Errorf("%s has the revision %s, want the stored %s", app.Ref(), got, ro.Revision)
+		}
+
+		if got := api.HashContents(ro.Contents, ro.Restarted); got != ro.ContentsHash {
+			tc.t.Errorf("%s has the hash of contents %s, want the stored %s", app.Ref(), got, ro.ContentsHash)
+		}
+	}
+
+	for _, job := range listFrozen(tc, api.Jobs) {
+		if got, want := job.Effective.Revision(), job.Status.Revision; want != "" && got != want {
+			tc.t.Errorf("%s has the revision %s, want the stored %s", job.Ref(), got, want)
+		}
+	}
 }
 
 // describeWorkloads returns what must not change of each app, job and pod.

@@ -1,0 +1,28 @@
+//go:build linux
+
+package process
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/frozen"
+)
+
+func TestFrozenSecretFiles(t *testing.T) {
+	frozen.Each(t, "node/edge/keys.json", func(t *testing.T, a *frozen.Archive) {
+		frozen.DecodeLines[map[string]*keyPair](t, a, "node/edge/keys.json")
+		frozen.DecodeLines[map[string]*trust](t, a, "node/edge/trust.json")
+
+		cfg := Config{DataDir: a.Extract(t, "node/edge")}
+		keys, trusted := cfg.keyFile(), cfg.trustFile()
+
+		if err := errors.Join(keys.load(), trusted.load()); err != nil {
+			t.Fatal(err)
+		}
+
+		if a.IsComplete && (len(keys.saved) == 0 || len(trusted.saved) == 0) {
+			t.Errorf("got %d certificates, and the trust of %d routes, want both", len(keys.saved), len(trusted.saved))
+		}
+	})
+}
