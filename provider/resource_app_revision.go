@@ -34,6 +34,9 @@ func newRevision() map[string]computedAttribute[*api.App] {
 func hasTemplateOfState(r *kindResource[*api.App], app *api.App, state hcl.Attributes) bool {
 	previous, _ := r.readObject(state)
 
+	// The state of an earlier build has lost this attribute under its earlier name, see state_upgrade.go.
+	previous.Spec.PullSecret = cmp.Or(previous.Spec.PullSecret, app.Spec.PullSecret)
+
 	inState := previous.Spec.Resolve(&anyDefaults, readDigests(&previous.Spec.PodTemplate, state))
 	inCluster := app.Spec.Resolve(&anyDefaults, api.DigestsOf(app.Spec.PodTemplate, app.Effective.PodTemplate))
 

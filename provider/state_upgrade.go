@@ -2,7 +2,6 @@ package provider
 
 import (
 	"context"
-	"encoding/json"
 
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
@@ -12,7 +11,10 @@ import (
 )
 
 // This file converts the states of earlier builds. They have the schema version 0, like today's, so their shape tells
-// whether they are old. Package migrate knows the earlier shapes of specs, and this file those that only Terraform has.
+// whether they are old. A higher version would lock the previous provider out of every state that this one has written.
+//
+// With an equal version, Terraform removes the attributes that the schema lacks before the provider sees the state. So
+// only nested values are converted here. The refresh reads a renamed attribute, such as pull_secret, from the cluster.
 
 // earlierResourceTypes has the earlier names of resource types, by their current name.
 var earlierResourceTypes = map[string]string{"clusterd_node_pool": "clusterd_nodepool"}
@@ -20,31 +22,8 @@ var earlierResourceTypes = map[string]string{"clusterd_node_pool": "clusterd_nod
 // upgradeState returns the JSON of a resource in a state as a value of type t, in today's shape.
 func (r *kindResource[O]) upgradeState(raw []byte, t tftypes.Type) (tftypes.Value, error) {
 	return hcl.UpgradeState(raw, t.(tftypes.Object), func(attributes []byte) ([]byte, error) {
-		upgraded, err := migrate.Upgrade(r.getSpecType(), attributes)
-		if err != nil || !r.isNode() {
-			return upgraded, err
-		}
-
-		return upgradeNodeWait(upgraded)
+		return migrate.Upgrade(r.getSpecType(), attributes)
 	})
-}
-
-// upgradeNodeWait converts the attribute wait of a node to timeouts.create.
-func upgradeNodeWait(attributes []byte) ([]byte, error) {
-	var node map[string]any
-	if err := json.Unmarshal(attributes, &node); err != nil || node["wait"] == nil {
-		return attributes, err
-	}
-
-	timeouts, _ := node["timeouts"].(map[string]any)
-	if timeouts == nil {
-		timeouts = map[string]any{}
-	}
-
-	timeouts[operationCreate] = node["wait"]
-	node["timeouts"] = timeouts
-
-	return json.Marshal(node)
 }
 
 // MoveResourceState satisfies tfprotov6.ProviderServer. It answers a moved block from the earlier name of a resource

@@ -61,8 +61,8 @@ func TestUpgradedStateFitsRenamedConfiguration(t *testing.T) {
 				"type": ["map", ["object", {"health": ["object", {"grpc": "bool"}]}]]}}`,
 		},
 		"the keys of users stay": {
-			`{"pull_auth": "a", "env": {"pull_auth": "b", "value": "c", "type": "string"}}`,
-			`{"pull_secret": "a", "env": {"pull_auth": "b", "value": "c", "type": "string"}}`,
+			`{"mounts": {"value": {"memory": {"memory": true}}, "type": ["map", ["map", "bool"]]}}`,
+			`{"mounts": {"value": {"memory": {"in_memory": true}}, "type": ["map", ["map", "bool"]]}}`,
 		},
 	} {
 		state := hcl.GetAttributes(upgradeResource(t, s, "clusterd_app", test.state))
@@ -84,17 +84,6 @@ func TestUpgradedStateFitsRenamedConfiguration(t *testing.T) {
 		if again := upgradeResource(t, s, "clusterd_app", test.config); !again.Equal(config) {
 			t.Errorf("%s: the upgrade changes a state of today:\ngot  %s\nwant %s", name, again, config)
 		}
-	}
-}
-
-func TestWaitOfNodeJoinsItsTimeouts(t *testing.T) {
-	const state = `{"wait": "3m", "timeouts": {"value": {"delete": "1m"}, "type": ["object", {"delete": "string"}]}}`
-
-	node := hcl.GetAttributes(upgradeResource(t, NewServer("test"), "clusterd_node", state))
-
-	want := hcl.Attributes{"create": hcl.NewString("3m"), "delete": hcl.NewString("1m")}
-	if got := hcl.GetAttributes(node["timeouts"]); !maps.EqualFunc(got, want, tftypes.Value.Equal) {
-		t.Errorf("got the timeouts %v, want %v", got, want)
 	}
 }
 

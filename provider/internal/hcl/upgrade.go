@@ -2,6 +2,7 @@ package hcl
 
 import (
 	"bytes"
+	"encoding/json"
 	"maps"
 	"reflect"
 
@@ -9,10 +10,10 @@ import (
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 )
 
-// UpgradeState decodes the JSON of a resource in a Terraform state as type t, and lets upgrade change its attributes.
-// upgrade gets and returns JSON as the API has it: without the types of dynamic attributes, and without nulls.
-// Attributes that t lacks are dropped afterwards.
+// UpgradeState decodes the JSON of a resource in a Terraform state as type t, and lets upgrade change its dynamic
+// attributes. upgrade gets and returns a JSON object as the API has it: without types, and without nulls.
 func UpgradeState(raw []byte, t tftypes.Object, upgrade func([]byte) ([]byte, error)) (tftypes.Value, error) {
+	// Like the framework, drop the attributes of the state that the schema no longer has.
 	state, err := tfprotov6.RawState{JSON: raw}.UnmarshalWithOpts(t, tfprotov6.UnmarshalOpts{
 		ValueFromJSONOpts: tftypes.ValueFromJSONOpts{IgnoreUndefinedAttributes: true},
 	})
@@ -20,7 +21,7 @@ func UpgradeState(raw []byte, t tftypes.Object, upgrade func([]byte) ([]byte, er
 		return state, err
 	}
 
-	stored, err := readPlainAttributes(raw, t)
+	stored, err := readDynamicAttributes(raw, t)
 	if err != nil {
 		return state, err
 	}
@@ -39,41 +40,41 @@ func UpgradeState(raw []byte, t tftypes.Object, upgrade func([]byte) ([]byte, er
 
 	attrs := maps.Clone(GetAttributes(state))
 
-	for name, attrType := range t.AttributeTypes {
-		v := upgraded[name]
-		if reflect.DeepEqual(v, stored[name]) {
-			continue
+	for name, old := range stored {
+		if v := upgraded[name]; !reflect.DeepEqual(v, old) {
+			attrs[name] = buildValue(v, widenType(fitType(attrs[name].Type(), v), v))
 		}
-
-		if attrType.Is(tftypes.DynamicPseudoType) {
-			attrType = widenType(fitType(attrs[name].Type(), v), v)
-		}
-
-		attrs[name] = buildValue(v, attrType)
 	}
 
 	return tftypes.NewValue(t, map[string]tftypes.Value(attrs)), nil
 }
 
-// readPlainAttributes decodes the JSON of a resource. A state has a dynamic attribute as {"value": …, "type": …}.
-func readPlainAttributes(raw []byte, t tftypes.Object) (attrs map[string]any, err error) {
-	if err := unmarshalExactly(raw, &attrs); err != nil {
+// readDynamicAttributes returns the values of the dynamic attributes in the JSON of a resource, which has each of
+// them as {"value": …, "type": …}.
+func readDynamicAttributes(raw []byte, t tftypes.Object) (map[string]any, error) {
+	var all map[string]json.RawMessage
+	if err := json.Unmarshal(raw, &all); err != nil {
 		return nil, err
 	}
 
-	for name, v := range attrs {
-		// The schema decides, because a map such as env may have the keys value and type.
-		attrType, exists := t.AttributeTypes[name]
-		mayBeDynamic := !exists || attrType.Is(tftypes.DynamicPseudoType)
+	values := map[string]any{}
 
-		if typed, ok := v.(map[string]any); ok && mayBeDynamic {
-			attrs[name] = typed["value"]
+	for name, attrType := range t.AttributeTypes {
+		if !attrType.Is(tftypes.DynamicPseudoType) || all[name] == nil {
+			continue
 		}
+
+		var typed struct{ Value any }
+		if err := unmarshalExactly(all[name], &typed); err != nil {
+			return nil, err
+		}
+
+		values[name] = typed.Value
 	}
 
-	removeNulls(attrs)
+	removeNulls(values)
 
-	return attrs, nil
+	return values, nil
 }
 
 // removeNulls removes the null members of all objects in v. A variable with optional attributes has many.
