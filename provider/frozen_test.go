@@ -1,8 +1,10 @@
 package provider_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"maps"
 	"strings"
 	"sync"
 	"testing"
@@ -13,6 +15,8 @@ import (
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 	"github.com/zclconf/go-cty/cty"
 	"github.com/zclconf/go-cty/cty/convert"
+	"github.com/zclconf/go-cty/cty/function"
+	"github.com/zclconf/go-cty/cty/function/stdlib"
 	ctyjson "github.com/zclconf/go-cty/cty/json"
 	"github.com/zclconf/go-cty/cty/msgpack"
 
@@ -25,10 +29,10 @@ import (
 
 // frozenResource is a resource in a state file.
 type frozenResource struct {
-	Type, Name string
-	Instances  []struct {
+	Mode, Type, Name string
+	Instances        []struct {
 		SchemaVersion int64 `json:"schema_version"`
-		Attributes    json.RawMessage
+		Attributes    map[string]json.RawMessage
 		Private       []byte
 	}
 }
@@ -48,35 +52,43 @@ func TestFrozenStatePlansNothing(t *testing.T) {
 			a.SleepUntilSaved(t)
 
 			p, admin := connectToFrozenCluster(t, a)
-			resources := p.refreshFrozenState(a)
+			resources := p.refreshFrozenState(a, nil)
 
-			// If no resource changes, references have the values of the refreshed state.
-			byType := map[string]map[string]cty.Value{}
-
-			for address, r := range resources {
-				if byType[r.kind] == nil {
-					byType[r.kind] = map[string]cty.Value{}
-				}
-
-				byType[r.kind][strings.TrimPrefix(address, r.kind+".")] = r.value
-			}
-
-			references := &hcl.EvalContext{Variables: map[string]cty.Value{}}
-			for kind, values := range byType {
-				references.Variables[kind] = cty.ObjectVal(values)
-			}
-
-			declared := parseFrozenResources(t, a)
-			if len(declared) != len(resources) {
-				t.Fatalf("the configuration has %d resources, and the state %d", len(declared), len(resources))
-			}
-
-			for address, r := range resources {
-				p.checkEmptyPlan(address, r, evaluateResource(t, declared[address], r.valueType, references))
+			for address, config := range evaluateFrozenConfiguration(t, a, "terraform", resources) {
+				r := resources[address]
+				p.checkEmptyPlan(address, r, config, "")
 
 				if r.kind == "clusterd_app" {
 					checkFrozenRevision(t, admin, r.value)
 				}
+			}
+		})
+	})
+}
+
+// TestEarlierStatePlansNothing does the same for builds whose configurations need the upgrade steps of the changelog.
+func TestEarlierStatePlansNothing(t *testing.T) {
+	moved := map[string]string{"clusterd_nodepool": "clusterd_node_pool"}
+
+	// The steps change these attributes on purpose.
+	changed := map[string]string{
+		"clusterd_node.w1":   "timeouts", // replaces wait
+		"clusterd_route.api": "paths",    // had basic = "users/ann"
+	}
+
+	frozen.Each(t, "terraform", func(t *testing.T, a *frozen.Archive) {
+		if a.IsComplete {
+			return
+		}
+
+		synctest.Test(t, func(t *testing.T) {
+			a.SleepUntilSaved(t)
+
+			p, _ := connectToFrozenCluster(t, a)
+			resources := p.refreshFrozenState(a, moved)
+
+			for address, config := range evaluateFrozenConfiguration(t, a, "terraform-today", resources) {
+				p.checkEmptyPlan(address, resources[address], config, changed[address])
 			}
 		})
 	})
@@ -108,7 +120,8 @@ func connectToFrozenCluster(t *testing.T, a *frozen.Archive) (p *plugin, admin *
 	offline, cancel := context.WithCancel(t.Context())
 	cancel() // so that it does not connect to the address
 
-	p, diags := configurePlugin(offline, t, attrs{"address": newString("https://c:1"), "token": newString("t")})
+	// A host name would be looked up anyway, and the resolver panics if two bubbles use it.
+	p, diags := configurePlugin(offline, t, attrs{"address": newString("https://127.0.0.1:0"), "token": newString("t")})
 	if len(diags) > 0 {
 		t.Fatalf("configure the provider: got %q, want no diagnostics", formatDiagnostics(diags))
 	}
@@ -135,8 +148,8 @@ func checkFrozenRevision(t *testing.T, c *client.Client, resource cty.Value) {
 }
 
 // refreshFrozenState returns the resources of an archive's state by address. The test fails if a refresh changes one,
-// for example its revision or its refs.
-func (p *plugin) refreshFrozenState(a *frozen.Archive) map[string]refreshedResource {
+// for example its revision or its refs. moved has the new names of resource types.
+func (p *plugin) refreshFrozenState(a *frozen.Archive, moved map[string]string) map[string]refreshedResource {
 	t := p.t
 
 	var state struct{ Resources []frozenResource }
@@ -147,14 +160,26 @@ func (p *plugin) refreshFrozenState(a *frozen.Archive) map[string]refreshedResou
 	resources := map[string]refreshedResource{}
 
 	for _, stored := range state.Resources {
+		if stored.Mode == "data" {
+			continue
+		}
+
+		stored.Type = cmp.Or(moved[stored.Type], stored.Type)
 		address := stored.Type + "." + stored.Name
 		instance := stored.Instances[0]
 		valueType := p.convertType(stored.Type)
 
+		// Terraform removes the attributes that the schema lacks.
+		maps.DeleteFunc(instance.Attributes, func(name string, _ json.RawMessage) bool {
+			return !valueType.HasAttribute(name)
+		})
+
+		attributes, _ := json.Marshal(instance.Attributes) // they were just decoded
+
 		upgraded, err := p.server.UpgradeResourceState(t.Context(), &tfprotov6.UpgradeResourceStateRequest{
 			TypeName: stored.Type,
 			Version:  instance.SchemaVersion,
-			RawState: &tfprotov6.RawState{JSON: instance.Attributes},
+			RawState: &tfprotov6.RawState{JSON: attributes},
 		})
 		if err != nil || len(upgraded.Diagnostics) > 0 {
 			t.Fatalf("upgrade %s: got %v, %q, want neither", address, err, formatDiagnostics(upgraded.Diagnostics))
@@ -170,7 +195,14 @@ func (p *plugin) refreshFrozenState(a *frozen.Archive) map[string]refreshedResou
 		}
 
 		value := decodeValue(t, read.NewState, valueType)
-		checkSameAttributes(t, "the refresh of "+address, value, decodeValue(t, upgraded.UpgradedState, valueType))
+		before := decodeValue(t, upgraded.UpgradedState, valueType).AsValueMap()
+
+		// The refresh sets the attributes that an earlier build did not have, or had under another name.
+		if !a.IsComplete {
+			maps.DeleteFunc(before, func(_ string, v cty.Value) bool { return v.IsNull() })
+		}
+
+		checkSameAttributes(t, "the refresh of "+address, value, before)
 
 		resources[address] = refreshedResource{read, stored.Type, valueType, value}
 	}
@@ -178,8 +210,9 @@ func (p *plugin) refreshFrozenState(a *frozen.Archive) map[string]refreshedResou
 	return resources
 }
 
-// checkEmptyPlan validates and plans the configuration of a resource. The test fails if the plan has a change.
-func (p *plugin) checkEmptyPlan(address string, r refreshedResource, config cty.Value) {
+// checkEmptyPlan validates and plans the configuration of a resource. The test fails if the plan has a change,
+// other than of the attribute except.
+func (p *plugin) checkEmptyPlan(address string, r refreshedResource, config cty.Value, except string) {
 	t := p.t
 
 	validated, err := p.server.ValidateResourceConfig(t.Context(), &tfprotov6.ValidateResourceConfigRequest{
@@ -212,41 +245,83 @@ func (p *plugin) checkEmptyPlan(address string, r refreshedResource, config cty.
 		t.Fatalf("plan %s: got %v, %q, want no error", address, err, formatDiagnostics(plan.Diagnostics))
 	}
 
-	checkSameAttributes(t, "the plan of "+address, decodeValue(t, plan.PlannedState, r.valueType), r.value)
+	kept := r.value.AsValueMap()
+	delete(kept, except)
+	checkSameAttributes(t, "the plan of "+address, decodeValue(t, plan.PlannedState, r.valueType), kept)
 }
 
-func checkSameAttributes(t *testing.T, what string, got, want cty.Value) {
+func checkSameAttributes(t *testing.T, what string, got cty.Value, want map[string]cty.Value) {
 	t.Helper()
 
 	if got.IsNull() {
 		t.Fatalf("%s removes it", what)
 	}
 
-	for name, before := range want.AsValueMap() {
+	for name, before := range want {
 		if after := got.GetAttr(name); !after.RawEquals(before) {
 			t.Errorf("%s changes %s to %#v, want %#v", what, name, after, before)
 		}
 	}
 }
 
-// parseFrozenResources returns the resource blocks of an archive's configuration by address.
-func parseFrozenResources(t *testing.T, a *frozen.Archive) map[string]*hclsyntax.Body {
-	resources := map[string]*hclsyntax.Body{}
+// evaluateFrozenConfiguration returns the configurations of the resources in a directory of an archive, by address.
+func evaluateFrozenConfiguration(
+	t *testing.T, a *frozen.Archive, dir string, resources map[string]refreshedResource,
+) map[string]cty.Value {
+	declared := map[string]*hclsyntax.Body{}
+	groups := map[string]map[string]cty.Value{"path": {"module": cty.StringVal(dir)}, "var": {}}
 
-	for _, name := range a.Glob(t, "terraform/*.tf") {
+	for _, name := range a.Glob(t, dir+"/*.tf") {
 		file, diags := hclsyntax.ParseConfig(a.Read(t, name), name, hcl.InitialPos)
 		if diags.HasErrors() {
 			t.Fatal(diags)
 		}
 
 		for _, block := range file.Body.(*hclsyntax.Body).Blocks {
-			if block.Type == "resource" {
-				resources[strings.Join(block.Labels, ".")] = block.Body
+			switch block.Type {
+			case "resource":
+				declared[strings.Join(block.Labels, ".")] = block.Body
+			case "variable":
+				groups["var"][block.Labels[0]], _ = block.Body.Attributes["default"].Expr.Value(nil) // a literal
 			}
 		}
 	}
 
-	return resources
+	if len(declared) != len(resources) {
+		t.Fatalf("the configuration has %d resources, and the state %d", len(declared), len(resources))
+	}
+
+	// If no resource changes, references have the values of the refreshed state.
+	for address, r := range resources {
+		if groups[r.kind] == nil {
+			groups[r.kind] = map[string]cty.Value{}
+		}
+
+		groups[r.kind][strings.TrimPrefix(address, r.kind+".")] = r.value
+	}
+
+	readFile := function.New(&function.Spec{
+		Params: []function.Parameter{{Type: cty.String}},
+		Type:   function.StaticReturnType(cty.String),
+		Impl: func(args []cty.Value, _ cty.Type) (cty.Value, error) {
+			return cty.StringVal(string(a.Read(t, args[0].AsString()))), nil
+		},
+	})
+
+	scope := &hcl.EvalContext{
+		Variables: map[string]cty.Value{},
+		Functions: map[string]function.Function{"file": readFile, "join": stdlib.JoinFunc, "range": stdlib.RangeFunc},
+	}
+	for name, values := range groups {
+		scope.Variables[name] = cty.ObjectVal(values)
+	}
+
+	configs := map[string]cty.Value{}
+	for address, r := range resources {
+		configs[address] = evaluateResource(t, declared[address], r.valueType, scope)
+	}
+
+	return configs
 }
 
 // evaluateResource returns the configuration of a resource as Terraform sends it.
@@ -257,7 +332,7 @@ func evaluateResource(t *testing.T, block *hclsyntax.Body, of cty.Type, referenc
 	}
 
 	for name, attribute := range block.Attributes {
-		if name == "depends_on" {
+		if name == "depends_on" || name == "count" {
 			continue
 		}
 
