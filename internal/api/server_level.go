@@ -5,5 +5,5 @@ package api
 // Versions of the same level can be exchanged freely. A cluster uses the lowest level of its
 // servers, and new features that need a level start when all servers have it.
 //
-//	1  the format of 0.1.0
+//	1  the format of the baseline, see internal/test/baseline
 const Level = 1
