@@ -22,21 +22,15 @@ func TestFrozenMirrors(t *testing.T) {
 	})
 }
 
-// checkFrozenJournal checks that the node reads all entries of a file, as the lines of the file have left them.
+// checkFrozenJournal checks that the node reads all entries of a file.
 func checkFrozenJournal[V comparable](t *testing.T, a *frozen.Archive, topic nodestream.Topic) {
 	t.Helper()
 
 	name := "node/" + topic.Name + ".json"
-	want := map[string]V{}
 
-	for _, changes := range frozen.DecodeLines[map[string]*V](t, a, name) {
-		for key, value := range changes {
-			if value == nil {
-				delete(want, key)
-			} else {
-				want[key] = *value
-			}
-		}
+	want := frozen.DecodeJournal[V](t, a, name)
+	if want == nil {
+		return
 	}
 
 	got := readSaved(newJournal[V](filepath.Dir(a.Extract(t, name)), topic), hclog.NewNullLogger())

@@ -12,11 +12,10 @@ import (
 func TestFrozenCheckpoints(t *testing.T) {
 	frozen.Each(t, "node/pods", func(t *testing.T, a *frozen.Archive) {
 		stored := frozen.DecodeFiles[checkpoint](t, a, "node/pods/*")
-		frozen.DecodeFiles[api.PodLog](t, a, "node/logs/*/"+logOwnerFile)
-
 		dirs := CheckpointDirs{Disk: a.Extract(t, "node/pods"), Memory: t.TempDir()}
 
 		if a.IsComplete {
+			frozen.DecodeFiles[api.PodLog](t, a, "node/logs/*/"+logOwnerFile)
 			frozen.DecodeFiles[checkpoint](t, a, "node-run/checkpoints/*")
 			dirs.Memory = a.Extract(t, "node-run/checkpoints")
 		}

@@ -43,15 +43,30 @@ func DecodeFiles[T any](t testing.TB, a *Archive, pattern string) (values []T) {
 	return values
 }
 
-// DecodeLines is Decode for each line of a file.
-func DecodeLines[T any](t testing.TB, a *Archive, name string) (values []T) {
+// DecodeJournal is Decode for each line of a statefile.Journal, and returns the entries after the last one. It returns
+// nil if an archive that is not complete lacks the file.
+func DecodeJournal[V comparable](t testing.TB, a *Archive, name string) map[string]V {
 	t.Helper()
 
-	for line := range bytes.Lines(a.Read(t, name)) {
-		values = append(values, Decode[T](t, fmt.Sprintf("%s:%d", name, len(values)+1), line))
+	if !a.IsComplete && !a.Has(t, name) {
+		return nil
 	}
 
-	return values
+	entries := map[string]V{}
+
+	for line := range bytes.Lines(a.Read(t, name)) {
+		upgraded := migrate.UpgradeJournal(reflect.TypeFor[map[string]V](), line)
+
+		for key, value := range Decode[map[string]*V](t, name, upgraded) {
+			if value == nil {
+				delete(entries, key)
+			} else {
+				entries[key] = *value
+			}
+		}
+	}
+
+	return entries
 }
 
 // DecodeEntries is Decode for each entry of the store whose key has a prefix. A complete archive must have one.

@@ -11,8 +11,8 @@ import (
 
 func TestFrozenSecretFiles(t *testing.T) {
 	frozen.Each(t, "node/edge/keys.json", func(t *testing.T, a *frozen.Archive) {
-		frozen.DecodeLines[map[string]*keyPair](t, a, "node/edge/keys.json")
-		frozen.DecodeLines[map[string]*trust](t, a, "node/edge/trust.json")
+		frozen.DecodeJournal[*keyPair](t, a, "node/edge/keys.json")
+		frozen.DecodeJournal[*trust](t, a, "node/edge/trust.json")
 
 		cfg := Config{DataDir: a.Extract(t, "node/edge")}
 		keys, trusted := cfg.keyFile(), cfg.trustFile()
