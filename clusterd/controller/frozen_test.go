@@ -112,7 +112,7 @@ func (tc *testCluster) describeWorkloads() map[api.Ref]string {
 	}
 
 	for _, pod := range listFrozen(tc, api.Pods) {
-		all[pod.Ref()] = fmt.Sprintf("UID %s on %s, deleting: %t", pod.Meta.UID, pod.Spec.Node, pod.Meta.IsDeleting())
+		all[pod.Ref()] = fmt.Sprintf("%s on %s, deleting: %t", pod.Meta.UID, pod.Spec.Node, pod.Meta.IsDeleting())
 	}
 
 	return all
