@@ -519,6 +519,8 @@ func (s *Server) migrateStore(ctx context.Context) error {
 		Version: s.cfg.Version,
 		IsAlone: s.cfg.ResetServers,
 		Log:     s.log,
+
+		IsReachable: s.cfg.IsReachable,
 		WhileWaiting: func(ctx context.Context) {
 			if s.cfg.ServeDuringStart != nil {
 				s.cfg.ServeDuringStart(ctx, http.HandlerFunc(refuse))

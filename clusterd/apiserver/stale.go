@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/migration"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -123,6 +124,7 @@ func NewLastKnownHandler(cfg Config, local LocalData) (http.Handler, error) {
 		return nil, err
 	}
 
+	local.Entries, _ = migration.UpgradeAll(local.Entries) // the cache reports those that are unreadable
 	s.cache.LoadLastKnown(local)
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -68,10 +68,7 @@ func planLevelReset(ctx context.Context, cfg Config) (rewrites []rewrite, err er
 // is that of its last run with an early build. So the note expires if that build starts again, as after a rollback.
 const waitingPrefix = state.Root + ".waiting/"
 
-const (
-	pollInterval    = 250 * time.Millisecond
-	transferTimeout = 2 * time.Second
-)
+const pollInterval = 250 * time.Millisecond
 
 // waitForEarlyServers returns when no server runs an early build. A server that is down counts, because it may return.
 func waitForEarlyServers(ctx context.Context, cfg Config) (hasWaited bool, err error) {
@@ -79,48 +76,58 @@ func waitForEarlyServers(ctx context.Context, cfg Config) (hasWaited bool, err e
 		return false, nil
 	}
 
-	var answering sync.WaitGroup
-	defer answering.Wait()
+	early, err := listEarlyServers(ctx, cfg)
+	if err != nil || len(early) == 0 {
+		return false, err
+	}
 
-	ctx, stopAnswering := context.WithCancel(ctx)
-	defer stopAnswering()
+	var names []string
+	for _, server := range early {
+		names = append(names, server.Meta.Name)
+	}
 
-	var reported []string
+	cfg.Log.Warn("waiting until all servers are upgraded, because their builds cannot share a store with this one; "+
+		"upgrade the next server now", "servers", strings.Join(names, ", "))
 
-	for round := 0; ; round++ {
-		early, err := listEarlyServers(ctx, cfg)
-		if err != nil || len(early) == 0 {
-			return round > 0, err
+	var meanwhile sync.WaitGroup
+	defer meanwhile.Wait()
+
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+
+	meanwhile.Go(func() { cfg.WhileWaiting(ctx) })
+	meanwhile.Go(func() { avoidLeadership(ctx, cfg) })
+
+	for len(early) > 0 && err == nil {
+		if err = wait.Sleep(ctx, pollInterval); err == nil {
+			early, err = listEarlyServers(ctx, cfg)
 		}
+	}
 
-		if round == 0 {
-			answering.Go(func() { cfg.WhileWaiting(ctx) })
-		}
+	return true, err
+}
 
-		if !slices.Equal(early, reported) {
-			cfg.Log.Warn("waiting until all servers are upgraded, because their builds cannot share a store with this one; "+
-				"upgrade the next server now", "servers", strings.Join(early, ", "))
+// avoidLeadership hands the leadership to an early server until ctx ends. The leader of etcd leads the cluster, so if
+// that were this server, nobody would renew the leases of stateful pods.
+func avoidLeadership(ctx context.Context, cfg Config) {
+	transferrer, canTransfer := cfg.Store.(store.LeadershipTransferrer)
 
-			reported = early
-		}
+	for canTransfer && wait.Sleep(ctx, pollInterval) == nil {
+		early, _ := listEarlyServers(ctx, cfg) // the caller gets the error, too
 
-		// The leader of etcd leads the cluster. If that were this server, nobody would renew the leases of stateful
-		// pods. The early servers take turns, because one of them may be down.
-		if transferrer, canTransfer := cfg.Store.(store.LeadershipTransferrer); canTransfer {
-			transferCtx, cancel := context.WithTimeout(ctx, transferTimeout)
-			_ = transferrer.TransferLeadership(transferCtx, early[round%len(early)]) // the next round tries again
+		// etcd drops all writes during a transfer. One to a server that is restarting would keep that from starting.
+		isRunning := func(s *api.Server) bool { return cfg.IsReachable(ctx, s.Spec.Address) }
+		if i := slices.IndexFunc(early, isRunning); i >= 0 {
+			transferCtx, cancel := context.WithTimeout(ctx, time.Second)
+			_ = transferrer.TransferLeadership(transferCtx, early[i].Meta.Name) // the next round tries again
 
 			cancel()
-		}
-
-		if err := wait.Sleep(ctx, pollInterval); err != nil {
-			return true, err
 		}
 	}
 }
 
 // listEarlyServers notes that this server waits, and returns the others that may still run an early build.
-func listEarlyServers(ctx context.Context, cfg Config) (early []string, err error) {
+func listEarlyServers(ctx context.Context, cfg Config) (early []*api.Server, err error) {
 	servers, err := listServers(ctx, cfg.Store)
 	if err != nil {
 		return nil, err
@@ -137,7 +144,7 @@ func listEarlyServers(ctx context.Context, cfg Config) (early []string, err erro
 			return nil, err
 		case !isEarly:
 		case name != cfg.Server:
-			early = append(early, name)
+			early = append(early, server)
 		default:
 			if _, err := cfg.Store.Commit(ctx, store.Txn{Then: []store.Op{note}}); err != nil {
 				return nil, fmt.Errorf("note that this server is upgraded: %w", err)

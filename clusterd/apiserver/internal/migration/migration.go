@@ -22,6 +22,8 @@ type Config struct {
 	Server  string // its name
 	Version string
 	IsAlone bool // after a restore or recovery: the servers in the store no longer use it
+	// IsReachable reports whether a server answers at the host:port of its API.
+	IsReachable func(ctx context.Context, address string) bool
 	// WhileWaiting runs while the server waits for others, until its context ends.
 	WhileWaiting func(context.Context)
 	Log          hclog.Logger
