@@ -114,6 +114,12 @@ func (s *Server) Snapshot(ctx context.Context, passphrase string, begin func() i
 		return api.Errorf(api.Conflict, "this server keeps its state in memory, so it cannot create a snapshot")
 	}
 
+	// Scheduled snapshots that no restore accepts would push out the good ones.
+	if unreadable := s.Unreadable(); unreadable != "" {
+		return api.Errorf(api.Conflict, "a snapshot could not be restored, because this server cannot read %s: "+
+			"clusterd status has the way out", unreadable)
+	}
+
 	db, err := spool.Dir(s.cfg.SpoolDir).Create()
 	if err != nil {
 		return err

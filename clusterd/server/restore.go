@@ -150,7 +150,7 @@ func Restore(c RestoreConfig) (head Snapshot, err error) {
 		return head, err
 	}
 
-	if err := CheckRestorable(c.Snapshot, head, cfg.Level); err != nil {
+	if err := CheckSnapshotLevel(head, cfg.Level); err != nil {
 		return head, err
 	}
 
@@ -178,6 +178,12 @@ func (s *Server) restoreDataDir(c RestoreConfig, set *keys.Set) error {
 
 	head, err := OpenSnapshot(c.Snapshot, db)
 	if err != nil {
+		return err
+	}
+
+	// The server would refuse a store with an unreadable object. This reads the file in the data directory, because the
+	// temporary directory may be too small for it.
+	if _, _, err := etcdstore.ReadObjects(db, func(api.Info) bool { return false }); err != nil {
 		return err
 	}
 

@@ -57,17 +57,15 @@ func (k SnapshotKey) readRootKey(head Snapshot) ([]byte, error) {
 	return head.Root.Unwrap(k.Passphrase)
 }
 
-// CheckRestorable returns an error if a version that supports level cannot restore the snapshot at path, whose metadata
-// is head. Its server would refuse to start on the restored store.
-func CheckRestorable(path string, head Snapshot, level int) error {
-	if head.Level > level {
-		return fmt.Errorf(
-			"the snapshot has level %d (saved by version %s), but this clusterd (version %s) supports level %d: "+
-				"restore it with version %[2]s or later, or restore a snapshot from before the upgrade",
-			head.Level, head.Version, daemon.Version(), level)
+// CheckSnapshotLevel returns an error if a version that supports level cannot restore the snapshot. Its server would
+// refuse to start on the restored store.
+func CheckSnapshotLevel(head Snapshot, level int) error {
+	if head.Level <= level {
+		return nil
 	}
 
-	_, err := ReadSnapshot(path)
-
-	return err
+	return fmt.Errorf(
+		"the snapshot has level %d (saved by version %s), but this clusterd (version %s) supports level %d: "+
+			"restore it with version %[2]s or later, or restore a snapshot from before the upgrade",
+		head.Level, head.Version, daemon.Version(), level)
 }

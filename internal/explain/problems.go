@@ -430,7 +430,8 @@ func listServerProblems(s *api.Server, all []*api.Server) (problems []*api.Probl
 			Reason:  api.ReasonObjectUnreadable,
 			Message: "cannot read a stored object, which nobody can change; its pods keep running",
 			Detail: st.Unreadable + ". If another server has a later version than " + st.Version + ", upgrade this one. " +
-				"Otherwise delete the object and apply it again. Until then, this server does not start again",
+				"Otherwise restore a snapshot, or delete the object and apply it again, which discards the data of a volume. " +
+				"Until then, this server saves no snapshots, and does not start again",
 		})
 	}
 

@@ -195,8 +195,8 @@ func addKeyVersions(content object) {
 	content["key_versions"] = encode(config.Content(of).KeyVersions)
 }
 
-// shareImage converts a loaded image that belonged to the cluster, and had one reference, to a shared one. It keeps its
-// name, because two tags of one digest were two objects.
+// shareImage converts a loaded image that belonged to the cluster, and had one reference, to a shared one. Nodes have it
+// under another name, so it is lost until somebody loads it again. That also restores a second tag of its digest.
 func shareImage(image object) {
 	meta, spec := decode[object](image["meta"]), decode[object](image["spec"])
 
@@ -217,6 +217,7 @@ func shareImage(image object) {
 		shared.Tags = []string{reference.Tag}
 	}
 
+	meta["name"] = encode(api.NewImageName(shared))
 	meta["namespace"] = encode(api.SharedImageNamespace)
 	image["meta"] = encode(meta)
 	image["spec"] = encode(shared)

@@ -91,7 +91,6 @@ func TestSavedValuesKeepTheirBytes(t *testing.T) {
 	const want = `{"a":"tdGFiY2Q=","b":"bAAE=","c":"t"}`
 
 	for _, stored := range []string{
-		`{"a":"tabcd","b":{"binary":"AAE="},"c":""}`, // the first looks like today's shape
 		`{"a":{"text":"tabcd"},"b":{"binary":"AAE="},"c":{}}`,
 		want,
 	} {

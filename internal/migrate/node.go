@@ -2,14 +2,10 @@ package migrate
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"reflect"
-	"regexp"
-	"slices"
 )
 
 // UpgradeJournal is Upgrade for a line of a node's journal, which is a map of type t. It returns an invalid line as it
@@ -48,24 +44,16 @@ func UpgradeJournal(t reflect.Type, line []byte) []byte {
 	return walkerOf(t).upgrade(encode(entries))
 }
 
-// markValues converts the values of a config or secret that a node has saved. They were texts, or objects with a text
-// or binary data. Now each is t for a text or b for binary data, followed by base64.
+// markValues converts the values of a config or secret that a node has saved. They were objects with a text or binary
+// data. Now each is t for a text or b for binary data, followed by base64.
 func markValues(values object) {
-	isOld := func(value json.RawMessage) bool { return !markedValueRE.Match(value) }
-	if !slices.ContainsFunc(slices.Collect(maps.Values(values)), isOld) {
-		return
-	}
-
 	for key, value := range values {
 		fields := decode[object](value)
-		text := cmp.Or(decode[string](value), decode[string](fields["text"]))
 
 		if binary, isBinary := fields.readText("binary"); isBinary { // it is base64 already
 			values[key] = encode("b" + binary)
-		} else {
-			values[key] = encode("t" + base64.StdEncoding.EncodeToString([]byte(text)))
+		} else if fields != nil {
+			values[key] = encode("t" + base64.StdEncoding.EncodeToString([]byte(decode[string](fields["text"]))))
 		}
 	}
 }
-
-var markedValueRE = regexp.MustCompile(`^"[tb]([\w+/]{4})*([\w+/]{2}==|[\w+/]{3}=)?"$`)

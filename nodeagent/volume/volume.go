@@ -46,6 +46,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/locks"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
+	"github.com/clusterd/terraform-provider-clusterd/internal/migrate"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
@@ -179,6 +180,10 @@ func (s *Store) mountVolume(dir, uid string) (string, error) {
 
 	if err := s.mountChecked(uid); err != nil {
 		return "", err
+	}
+
+	if err := migrate.UpgradeVolume(s.point(uid), contentDir, fillsDir); err != nil {
+		return "", fmt.Errorf("move the files of an earlier build into the directory %s: %w", contentDir, err)
 	}
 
 	return findContent(s.point(uid))

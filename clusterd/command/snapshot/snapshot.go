@@ -205,7 +205,11 @@ func inspectSnapshot(path string, key server.SnapshotKey) (snapshot server.Snaps
 		return snapshot, false, err
 	}
 
-	if err := server.CheckRestorable(path, snapshot, api.Level); err != nil {
+	if err := server.CheckSnapshotLevel(snapshot, api.Level); err != nil {
+		return snapshot, false, err
+	}
+
+	if _, err := server.ReadSnapshot(path); err != nil {
 		return snapshot, false, err
 	}
 
@@ -341,9 +345,11 @@ created by users are valid as at the time of the snapshot.`,
 			}
 
 			// A dry run must not show the plan of a restore that would be refused.
-			key := server.SnapshotKey{Passphrase: cfg.Passphrase, KeysFile: cfg.KeysFile}
-			if _, _, err := inspectSnapshot(cfg.Snapshot, key); err != nil {
-				return err
+			if isDryRun {
+				key := server.SnapshotKey{Passphrase: cfg.Passphrase, KeysFile: cfg.KeysFile}
+				if _, _, err := inspectSnapshot(cfg.Snapshot, key); err != nil {
+					return err
+				}
 			}
 
 			plan, err := c.printRestorePlan(cmd.Context(), cfg, previousDir)

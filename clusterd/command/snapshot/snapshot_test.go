@@ -132,8 +132,8 @@ func TestSnapshotOfLaterVersionIsSavedButNotRestored(t *testing.T) {
 				}
 			}
 
-			if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
-				t.Errorf("stat = %v, want that the restore has not created the data directory", err)
+			if files, _ := os.ReadDir(dir); len(files) > 0 {
+				t.Errorf("the restore has left %v, want nothing", files)
 			}
 		})
 	}

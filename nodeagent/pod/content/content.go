@@ -73,7 +73,7 @@ func (v Value) MarshalText() ([]byte, error) {
 
 // UnmarshalText reverses MarshalText.
 func (v *Value) UnmarshalText(text []byte) error {
-	if len(text) == 0 {
+	if len(text) == 0 || !slices.Contains([]byte{markText, markBinary}, text[0]) {
 		return errors.New("value has no type")
 	}
 

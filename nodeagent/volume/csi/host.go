@@ -118,7 +118,7 @@ func (h *Host) ListUnreadable() []string { return statefile.ListUnreadable(h.rec
 // SaveRecord replaces a record. Nil deletes it.
 func (h *Host) SaveRecord(id string, record []byte) error {
 	if record == nil {
-		return atomicfile.Remove(h.record(id))
+		return errors.Join(statefile.RemoveUnreadable(h.record(id)), atomicfile.Remove(h.record(id)))
 	}
 
 	return atomicfile.WriteVolatile(h.record(id), record)

@@ -1,6 +1,7 @@
 package migration
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -112,7 +113,7 @@ func waitForEarlyServers(ctx context.Context, cfg Config) (hasWaited bool, err e
 func avoidLeadership(ctx context.Context, cfg Config) {
 	transferrer, canTransfer := cfg.Store.(store.LeadershipTransferrer)
 
-	for canTransfer && wait.Sleep(ctx, pollInterval) == nil {
+	for canTransfer && cfg.IsReachable != nil && wait.Sleep(ctx, pollInterval) == nil {
 		early, _ := listEarlyServers(ctx, cfg) // the caller gets the error, too
 
 		// etcd drops all writes during a transfer. One to a server that is restarting would keep that from starting.
@@ -171,17 +172,17 @@ func mayRunEarlyBuild(ctx context.Context, s store.Store, server *api.Server, no
 		return false, nil
 	}
 
-	// Registered fields outlast a downgrade, so a member of the embedded etcd is judged by its status.
-	if server.Spec.Peer != "" {
-		return server.Status.StoreAuthorities == "", nil
+	// Registered fields outlast a downgrade. But the build that then runs leaves this out of the status of a member.
+	if server.Spec.Peer != "" && server.Status.StoreAuthorities == "" {
+		return true, nil
 	}
 
-	_, err = s.Get(ctx, state.FieldsPrefix+server.Meta.Name)
+	fields, err := s.Get(ctx, state.FieldsPrefix+server.Meta.Name)
 	if errors.Is(err, store.ErrNotFound) {
 		return true, nil
 	}
 
-	return false, err
+	return bytes.Contains(fields.Value, []byte(`"pull_auth"`)), err // the last early builds have registered theirs
 }
 
 // listServers returns the servers in a store.

@@ -22,7 +22,7 @@ type Config struct {
 	Server  string // its name
 	Version string
 	IsAlone bool // after a restore or recovery: the servers in the store no longer use it
-	// IsReachable reports whether a server answers at the host:port of its API.
+	// IsReachable reports whether a server answers at the host:port of its API. Nil: none does.
 	IsReachable func(ctx context.Context, address string) bool
 	// WhileWaiting runs while the server waits for others, until its context ends.
 	WhileWaiting func(context.Context)
@@ -122,7 +122,7 @@ func DescribeWriter(entries []store.Entry) string {
 	return "version " + strings.Join(slices.Compact(versions), " or ")
 }
 
-// Limits of a transaction. A rewrite takes up to two operations, and a large object has a transaction of its own.
+// Limits of a transaction. A large object has a transaction of its own.
 const (
 	maxTxnOps   = 200
 	maxTxnBytes = 512 << 10
@@ -139,11 +139,13 @@ func commit(ctx context.Context, s store.Store, rewrites []rewrite) error {
 		txn.Then = append(txn.Then, store.Put(r.to.Key, r.to.Value))
 		size += len(r.to.Value)
 
-		if r.to.Key != r.from.Key {
+		// A move ends its transaction, because the next one may have the same target.
+		isMoved := r.to.Key != r.from.Key
+		if isMoved {
 			txn.Then = append(txn.Then, store.Delete(r.from.Key))
 		}
 
-		hasRoomForNext := i+1 < len(rewrites) && len(txn.Then) < maxTxnOps &&
+		hasRoomForNext := !isMoved && i+1 < len(rewrites) && len(txn.Then) < maxTxnOps &&
 			size+len(rewrites[i+1].to.Value) < maxTxnBytes
 		if hasRoomForNext {
 			continue

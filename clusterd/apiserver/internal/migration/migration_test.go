@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/frozen"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -154,6 +155,68 @@ func TestNodeCannotKeepServersFromStarting(t *testing.T) {
 
 	if err := Run(t.Context(), newConfig(s, "s1")); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestEarlyBuildsAreRecognized(t *testing.T) {
+	const member = `"spec":{"peer":"a:1"},"status":{"version":"1","store_authorities":"a"}`
+
+	for name, c := range map[string]struct {
+		server, fields string
+		want           bool
+	}{
+		"baseline":           {member, `{"App":{"pull_secret":null}}`, false},
+		"external etcd":      {`"status":{"version":"1"}`, `{}`, false},
+		"joining":            {`"spec":{"peer":"a:1"}`, "", false},
+		"without fields":     {member, "", true},
+		"with earlier names": {member, `{"App":{"pull_auth":null}}`, true},
+		"downgraded":         {`"spec":{"peer":"a:1"},"status":{"version":"1"}`, `{}`, true},
+	} {
+		s := newStore(t, map[string]string{"/c/servers/s2": `{"meta":{"name":"s2"},` + c.server + `}`})
+		if c.fields != "" {
+			put(t, s, "/c/.fields/s2", c.fields)
+		}
+
+		if early, err := listEarlyServers(t.Context(), newConfig(s, "s1")); (len(early) > 0) != c.want || err != nil {
+			t.Errorf("%s: got %d early servers (error %v), want one: %t", name, len(early), err, c.want)
+		}
+	}
+}
+
+// leadingStore notes to which servers its leadership is offered.
+type leadingStore struct {
+	store.Store
+	successors map[string]bool
+}
+
+func (s leadingStore) TransferLeadership(_ context.Context, successor string) error {
+	s.successors[successor] = true
+	return nil
+}
+
+func TestWaitingServerLeavesTheLeadershipToOneThatAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := leadingStore{successors: map[string]bool{}, Store: newStore(t, map[string]string{
+			"/c/servers/s2": `{"meta":{"name":"s2"},"spec":{"address":"down"},"status":{"version":"1"}}`,
+			"/c/servers/s3": `{"meta":{"name":"s3"},"spec":{"address":"up"},"status":{"version":"1"}}`,
+		})}
+
+		cfg := newConfig(s, "s1")
+		cfg.IsReachable = func(_ context.Context, address string) bool { return address == "up" }
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+
+		if err := Run(ctx, cfg); err == nil || !maps.Equal(s.successors, map[string]bool{"s3": true}) {
+			t.Errorf("got the successors %v and the error %v, want only s3, and the end of the wait", s.successors, err)
+		}
+	})
+}
+
+func TestNextLevelNeedsAGate(t *testing.T) {
+	if api.Level > 1 {
+		t.Error("Run rewrites objects at the start of the first upgraded server, beside servers of the previous level: " +
+			"let the conversions of the new level wait until the cluster has it, and then delete this test")
 	}
 }
 

@@ -51,6 +51,12 @@ func upgrade(e store.Entry) (store.Entry, error) {
 		return e, nil
 	}
 
+	// The cache decodes events only on demand, so status would not warn that the next start fails.
+	if k == state.EventRings {
+		_, err := state.Decode(e)
+		return e, err
+	}
+
 	value, err := migrate.Upgrade(reflect.TypeOf(k.New()), e.Value)
 	if err != nil {
 		return e, fmt.Errorf("decode %s: %w", ref, err)
@@ -75,7 +81,7 @@ func upgrade(e store.Entry) (store.Entry, error) {
 		return e, err
 	}
 
-	// The key changes if a conversion has given the object a namespace.
+	// The key changes if a conversion has given the object a namespace or another name.
 	return store.Entry{Key: k.Key(o.Meta.Namespace, o.Meta.Name), Value: o.Encode(), Revision: e.Revision}, nil
 }
 
