@@ -110,7 +110,10 @@ func TestOnlyTheRenamedResourceTypeMoves(t *testing.T) {
 }
 
 func TestRefsOfWholeVersionStayUntilValuesChange(t *testing.T) {
-	config := &api.Config{Meta: api.Meta{Name: "web"}, Spec: api.ConfigSpec{Data: map[string]string{"a": "1", "b": "2"}}}
+	config := &api.Config{
+		Meta: api.Meta{Name: "web"},
+		Spec: api.ConfigSpec{Data: map[string]string{"a": "1", "b": "2"}},
+	}
 	refs := newConfigRefs()
 
 	prior := newStringMap(hcl.Attributes{

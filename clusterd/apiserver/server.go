@@ -489,7 +489,8 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 	// rotation.Init checks that this server's root key fits the store, so it comes before the reset changes anything. A
 	// reset skips CheckNotRemoved, because even a removed server may restore the cluster.
 	if s.cfg.ResetServers {
-		steps = append(steps, s.migrateStore, s.rotation.Init, s.members.ResetServers, s.expireVolumeReports, s.keepPods)
+		steps = append(steps, s.migrateStore, s.rotation.Init)
+		steps = append(steps, s.members.ResetServers, s.expireVolumeReports, s.keepPods)
 	} else {
 		steps = append(steps, s.members.CheckNotRemoved, s.migrateStore, s.rotation.Init)
 	}

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -270,4 +271,40 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A server answers the read of an object that it has never been able to decode with a conflict.
+func TestDeleteRemovesAnUnreadableObject(t *testing.T) {
+	t.Setenv("CLUSTERD_ADDR", "https://127.0.0.1:7443")
+	t.Setenv("CLUSTERD_CACERT", localServer(t, nil))
+	t.Setenv("CLUSTERD_TOKEN", pki.NewUserToken().Reveal())
+	t.Setenv("CLUSTERD_DEV", "")
+
+	synctest.Test(t, func(t *testing.T) {
+		var isDeleted atomic.Bool
+
+		serve := func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodDelete {
+				isDeleted.Store(true)
+			} else {
+				w.WriteHeader(http.StatusConflict)
+			}
+
+			_ = json.NewEncoder(w).Encode(api.App{Meta: api.Meta{Namespace: "default", Name: "web"}})
+		}
+
+		network := newPipes()
+		s := &httptest.Server{
+			Listener:    network,
+			EnableHTTP2: true,
+			Config:      &http.Server{Handler: http.HandlerFunc(serve)},
+		}
+
+		s.StartTLS()
+		defer s.Close()
+
+		if printed := runFor(t, network.dial, time.Second, []string{"delete", "app", "web"}); !isDeleted.Load() {
+			t.Errorf("clusterd delete printed %q and sent no deletion, want one", printed)
+		}
+	})
 }

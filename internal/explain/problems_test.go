@@ -72,10 +72,22 @@ func TestListProblems(t *testing.T) {
 		objects []string
 		want    string // reasons with causes, and "undecided"
 	}{
-		"edge down":      {[]string{`node w1 "status":{"edge_failure":"PRIVATE"}`}, "edge_down"},
-		"edge refuses":   {[]string{`node w1 "status":{"edge_overloaded":true}`}, "edge_overloaded"},
-		"bad record":     {[]string{`node w1 "status":{"unreadable":"PRIVATE"}`}, "unreadable_record"},
-		"node too old":   {[]string{`node w1 "status":{"unknown_field":"PRIVATE"}`}, "unknown_field"},
+		"edge down":    {[]string{`node w1 "status":{"edge_failure":"PRIVATE"}`}, "edge_down"},
+		"edge refuses": {[]string{`node w1 "status":{"edge_overloaded":true}`}, "edge_overloaded"},
+		"bad record":   {[]string{`node w1 "status":{"unreadable":"PRIVATE"}`}, "unreadable_record"},
+		"node too old": {[]string{`node w1 "status":{"unknown_field":"PRIVATE"}`}, "unknown_field"},
+		"early node": {
+			[]string{`node w1 "status":{"version":"0.0.0-2065-g82362865"}`, `server s1 "status":{"version":"0.1.0"}`},
+			"unknown_field",
+		},
+		"node of the baseline": {
+			[]string{`node w1 "status":{"version":"0.0.0-2231-g99eab551"}`, `server s1 "status":{"version":"0.1.0"}`},
+			"",
+		},
+		"shallow clone": {
+			[]string{`node w1 "status":{"version":"0.0.0-1-g1234567"}`, `server s1 "status":{"version":"0.0.0-1-gabcdef0"}`},
+			"",
+		},
 		"healthy":        {[]string{app(`"ready":2`), ready, ready, node("ready")}, ""},
 		"degraded":       {[]string{app(`"ready":1,"message":"PRIVATE"`), ready, pod("w1", "")}, "app_degraded"},
 		"unavailable":    {[]string{app(""), pod("", `"reason":"unschedulable"`)}, "app_unavailable:unschedulable"},

@@ -77,7 +77,10 @@ func TestJobRunsAgainOnlyIfItWasDue(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for stored, want := range map[string]string{"pocs2a": today.Revision(), "before": "before"} {
+	withoutRenamed := today
+	withoutRenamed.PullSecret = ""
+
+	for stored, want := range map[string]string{withoutRenamed.Revision(): today.Revision(), "pocs2a": today.Revision(), "before": "before"} {
 		var job api.Job
 
 		err := Unmarshal(fmt.Appendf(nil, `{"effective":%s,"status":{"revision":%q}}`, effective, stored), &job)

@@ -24,6 +24,7 @@ func UpgradeJournal(t reflect.Type, line []byte) []byte {
 		for _, o := range decode[[]json.RawMessage](line) {
 			add(o)
 		}
+
 	case bytes.HasPrefix(line, []byte(`{"services":`)): // the keys of a journal of services have a slash
 		lists := decode[map[string][]json.RawMessage](line)
 		if lists == nil {

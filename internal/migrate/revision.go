@@ -46,7 +46,13 @@ func rehashJob(job object) {
 	status := decode[object](job["status"])
 
 	revision := decode[string](status["revision"])
-	if revision == "" || revision != hashStoredTemplate(job["effective"]) {
+	if revision == "" {
+		return
+	}
+
+	// The baseline has no migration. If it has read the job, it has hashed the template without the renamed fields.
+	withoutRenamed := decode[api.JobSpec](job["effective"]).Revision()
+	if revision != hashStoredTemplate(job["effective"]) && revision != withoutRenamed {
 		return
 	}
 

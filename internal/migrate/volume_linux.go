@@ -52,7 +52,9 @@ func UpgradeVolume(point, content string, own ...string) error {
 	// Once a file has moved, the directory has the owner and the mode that the root had, and may since have lost.
 	if moved, _ := os.ReadDir(moving); len(moved) == 0 {
 		owner := root.Sys().(*syscall.Stat_t)
-		if err := errors.Join(os.Chown(moving, int(owner.Uid), int(owner.Gid)), os.Chmod(moving, root.Mode())); err != nil {
+		chownErr := os.Chown(moving, int(owner.Uid), int(owner.Gid))
+
+		if err := errors.Join(chownErr, os.Chmod(moving, root.Mode())); err != nil {
 			return err
 		}
 	}

@@ -117,8 +117,11 @@ func (s *Stream) noteUnreadable(batch *Batch) {
 
 	description := ""
 	if len(names) > 0 {
-		description = fmt.Sprintf("%s from the servers: running pods stay, but the node may miss changes of this kind. "+
-			"Give the node the version of the servers, or apply the object again, or delete it.", slices.Min(names))
+		description = fmt.Sprintf(
+			"%s from the servers: running pods stay, but the node may miss changes of this kind. "+
+				"Give the node the version of the servers, or apply the object again, or delete it.",
+			slices.Min(names),
+		)
 	}
 
 	if description != s.DescribeUnreadable() {

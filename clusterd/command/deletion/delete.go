@@ -62,7 +62,13 @@ An object that is in use is deleted only with --force:
 
 func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Query, opts deleteOptions) error {
 	object := q.Kind.New()
-	if err := cl.Call(ctx, http.MethodGet, q.Path(), nil, nil, object); err != nil {
+
+	err := cl.Call(ctx, http.MethodGet, q.Path(), nil, nil, object)
+	if api.Is(err, api.Conflict) { // the server has never been able to decode it, so there is nothing to check
+		return c.deleteUnreadable(ctx, cl, q)
+	}
+
+	if err != nil {
 		return err
 	}
 
@@ -110,6 +116,18 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 			"A run in progress may replace it; to end the run: clusterd job cancel %s -n %s\n",
 			pod.Spec.Run, pod.Spec.Job, pod.Meta.Namespace)
 	}
+
+	return nil
+}
+
+// deleteUnreadable deletes an object of which the server knows only the name. That takes one step for every kind.
+func (c commands) deleteUnreadable(ctx context.Context, cl *client.Client, q cli.Query) error {
+	deleted := q.Kind.New()
+	if err := cl.Call(ctx, http.MethodDelete, q.Path(), nil, nil, deleted); err != nil {
+		return err
+	}
+
+	fmt.Fprintf(c.Out, "%s deleted\n", deleted.Ref())
 
 	return nil
 }

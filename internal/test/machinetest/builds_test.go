@@ -32,6 +32,7 @@ func TestUpgradeBuilds(t *testing.T) {
 	c.waitForServers(t, 3)
 
 	team := c.startTeam(t)
+
 	before := c.pids(t, "steady")
 	load := startLoadOf(1, c.nodeURLs(t, 30097)...)
 	w := c.write(t)

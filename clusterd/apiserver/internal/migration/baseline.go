@@ -88,7 +88,7 @@ func waitForEarlyServers(ctx context.Context, cfg Config) (hasWaited bool, err e
 	}
 
 	cfg.Log.Warn("waiting until all servers are upgraded, because their builds cannot share a store with this one; "+
-		"upgrade the next server now", "servers", strings.Join(names, ", "))
+		"upgrade the next server now; if one will not return, run clusterd recover on an upgraded one", "servers", strings.Join(names, ", "))
 
 	var meanwhile sync.WaitGroup
 	defer meanwhile.Wait()

@@ -100,7 +100,8 @@ func explainRefusal(ctx context.Context, cfg Config, cause error) error {
 
 	return fmt.Errorf("this server (version %s) cannot read what %s has stored: %w. Nothing was changed. "+
 		"Start the version that has written it. To downgrade, first remove the field or the object with that version, "+
-		"or restore a snapshot from before the upgrade", cfg.Version, DescribeWriter(servers.Entries), cause)
+		"or restore a snapshot from before the upgrade. If no version has written it, restore a snapshot from before the "+
+		"damage, or delete its key in an external etcd", cfg.Version, DescribeWriter(servers.Entries), cause)
 }
 
 // DescribeWriter returns the versions of the servers among entries of a store, such as "version 0.1.0 or 0.2.0".

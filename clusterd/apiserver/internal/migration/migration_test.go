@@ -215,8 +215,10 @@ func TestWaitingServerLeavesTheLeadershipToOneThatAnswers(t *testing.T) {
 
 func TestNextLevelNeedsAGate(t *testing.T) {
 	if api.Level > 1 {
-		t.Error("Run rewrites objects at the start of the first upgraded server, beside servers of the previous level: " +
-			"let the conversions of the new level wait until the cluster has it, and then delete this test")
+		t.Error(
+			"Run rewrites objects at the start of the first upgraded server, beside servers of the previous level: " +
+				"let the conversions of the new level wait until the cluster has it, and then delete this test",
+		)
 	}
 }
 
@@ -268,6 +270,34 @@ func TestServersWaitUntilNoEarlyBuildCanReturn(t *testing.T) {
 
 		if got := dump(t, s)["/c/tokens/ci"]; started.Load() != 3 || got == token {
 			t.Errorf("%d servers have started, and the token is %s: want 3, and a migrated token", started.Load(), got)
+		}
+	})
+}
+
+// BenchmarkStart compares the check of 10,000 pods with its floor: decoding them once, as the cache does.
+func BenchmarkStart(b *testing.B) {
+	pods := frozen.Of(b, "99eab551").ListEntries(b, state.Pods.Prefix(""))
+
+	entries := make([]store.Entry, 10_000)
+	for i := range entries {
+		entries[i] = store.Entry(pods[i%len(pods)])
+	}
+
+	b.Run("check", func(b *testing.B) {
+		for b.Loop() {
+			if _, err := UpgradeAll(entries); err != nil {
+				b.Fatal(err)
+			}
+		}
+	})
+
+	b.Run("decode on one core", func(b *testing.B) {
+		for b.Loop() {
+			for _, e := range entries {
+				if _, err := state.Decode(e); err != nil {
+					b.Fatal(err)
+				}
+			}
 		}
 	})
 }
