@@ -24,7 +24,7 @@ func listConversions() map[string][]conversion {
 	return map[string][]conversion{
 		nameOf[api.Meta](): {drop("successor")},
 
-		// Apps, jobs and pods.
+		// Apps, jobs and pods. The default seccomp profile now allows 32-bit programs.
 		nameOf[api.PodTemplate](): {pullSecret, listInitContainers},
 		nameOf[api.Defaults]():    {pullSecret},
 		nameOf[api.Health]():      {splitGRPC},
@@ -68,7 +68,8 @@ func listConversions() map[string][]conversion {
 		nameOf[api.TokenSpec]():     {listAdminRole},
 		nameOf[api.SecretURL]():     {splitSecretRef("secret")},
 
-		// A node's records of a pod. Shared packages cannot import their types.
+		// A node's records of a pod. Shared packages cannot import their types, so renaming one of these turns its
+		// conversions off without a compile error.
 		"map[string]content.Value": {markValues},
 		"plan.Record": {
 			rename("lives", "containers"),

@@ -37,7 +37,8 @@ func (m *Manager) checkCompatibility(cluster state.Level) error {
 // CheckLevel returns an error if this server does not support the level of an existing cluster.
 // It must be called before anything is written.
 func (m *Manager) CheckLevel(ctx context.Context) error {
-	// That includes an empty store, in which the cluster is created later.
+	// Two builds before the baseline have stored a higher level than today's, which would refuse their store as too
+	// new. The migration resets it. An empty store counts as early, too.
 	if isEarly, err := migration.IsBeforeBaseline(ctx, m.Store); isEarly || err != nil {
 		return err
 	}
