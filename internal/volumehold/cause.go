@@ -14,8 +14,8 @@ type Twin struct {
 	Node string
 }
 
-// FindTwins returns the twins of a volume, in the order of nodes. Nodes list them as unknown: data on their disks that
-// belongs to no volume. Data that a user has given up is left out.
+// FindTwins returns the twins of a volume, in the order of nodes. Nodes list them as orphaned: data on their disks
+// that belongs to no volume. Data that a user has given up is left out.
 func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 	for _, n := range nodes {
 		for _, stored := range n.Status.Volumes.Orphaned {
