@@ -68,10 +68,10 @@ type Edge struct {
 
 	Nodes map[string]string `json:"nodes,omitempty" doc:"Labels of the nodes that serve routes. Only these nodes get the private keys of certificates. Defaults to all nodes that have no taint and belong to no pool."`
 
-	TrustedProxies []string `json:"trusted_proxies,omitempty" doc:"Addresses and networks of load balancers in front of the edge. Only they can pass on a client's address, in X-Forwarded-For or with the PROXY protocol, and X-Forwarded-Host."`
+	TrustedProxies []string `json:"trusted_proxies,omitempty" doc:"Addresses and networks of load balancers in front of the edge. Only they can pass on a client's address, in X-Forwarded-For or with the PROXY protocol."`
 	DefaultHost    string   `json:"default_host,omitempty" doc:"Host whose certificate is shown to clients that send no TLS server name, such as the load balancers of AWS. Their requests are then routed by the Host header. By default, such clients are refused."`
 	ProxyProtocol  *bool    `json:"proxy_protocol,omitempty" doc:"Connections from trusted_proxies start with a header of the PROXY protocol, version 1 or 2. Default: false."`
-	HTTP3          *bool    `json:"http3,omitempty" doc:"Offers HTTP/3 on UDP port 443. Default: true."`
+	HTTP3          *bool    `json:"http3,omitempty" doc:"Offers HTTP/3 on UDP port 443. A flood of its requests can fill the memory of an edge, and restart it. Default: false."`
 	AccessLog      *bool    `json:"access_log,omitempty" doc:"Logs each request on the node that served it. Default: true."`
 }
 

@@ -83,6 +83,27 @@ func TestIdentityIsRemovedForAllServicesOfAnApp(t *testing.T) {
 	)
 }
 
+func TestIdentityOfADelegatingRouteIsRemovedInOtherRoutes(t *testing.T) {
+	f := start(t)
+	f.startService("sso", serveLogin)
+
+	for _, name := range []string{"invoices", "logs"} {
+		f.startService(name, echo)
+		putRoute(&f.state, name, `"service": "`+name+`"`)
+		f.moveTo("billing", name)
+	}
+
+	putRoute(&f.state, "billing", `"hosts": ["shop.test"], "delegated_by": "team", "service": "invoices"`)
+	f.moveTo("billing", "billing")
+	f.setRoute("shop", `"paths": {"/": {"delegate": "billing", `+forwardAuth+`}}`)
+
+	f.expect(
+		"GET / | Cookie: s=ann | X-User: root -> 200 | Pod: invoices | Got-X-User: ann",
+		"GET http://invoices.test/ | X-User: root | X_groups: root -> 200 | Got-X-User: | Got-X_groups:",
+		"GET http://logs.test/ | X-User: ann -> 200 | Got-X-User: ann",
+	)
+}
+
 // Backends report demand, so one for the service of another team would keep its app awake.
 func TestForbiddenAuthServiceHasNoBackend(t *testing.T) {
 	f := start(t)
@@ -170,7 +191,7 @@ func FuzzRequestHeaders(f *testing.F) {
 		}
 
 		newRequest(in, routes).sanitizeHeaders()
-		routes.removeIdentityHeaders(routes.findRoute("shop.test"), in.Header)
+		routes.removeIdentityHeaders(match{route: routes.findRoute("shop.test")}, in.Header)
 
 		for name := range in.Header {
 			variable := strings.ToUpper(strings.NewReplacer("-", "_", ".", "_", "~", "_").Replace(name))

@@ -20,7 +20,7 @@
 //	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
 //	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go and outside.go
 //	send     send.go for pods and retries, revisions.go during rollouts, sleep.go while an app has no pod
-//	respond  stream.go, compress.go and upgrade.go for a pod; respond.go, failure.go and page.go for the edge
+//	respond  stream.go, compress.go and upgrade.go for a pod; respond.go, cache.go, failure.go and page.go for the edge
 //	record   observe.go for metrics and logs, responses.go for the verdicts about rollouts and routes
 //
 // frontpage.go sends requests of its own, before a new revision gets those of visitors.

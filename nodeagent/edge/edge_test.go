@@ -176,12 +176,14 @@ func TestCertificateChanges(t *testing.T) {
 	}
 }
 
-func TestHTTP3Setting(t *testing.T) {
+func TestHTTP3IsOffByDefault(t *testing.T) {
 	f := start(t)
 	f.setRoute("shop", `"service": "web"`)
 	f.startService("web", echo)
 	f.expect(fmt.Sprintf(`GET / -> 200 | Alt-Svc: h3=":%d"; ma=3600`, f.listeners.QUIC.LocalAddr().(*net.UDPAddr).Port))
-	f.setEdge(api.Edge{HTTP3: new(false)})
+
+	f.state.Network.Edge = nil
+	f.proxy.Update(f.state)
 	f.expect("GET / -> 200 | Alt-Svc:")
 	f.useProtocol(3)
 	f.expect("GET / -> none")

@@ -82,6 +82,7 @@ func startProxy(t *testing.T, p *Proxy) *fixture {
 
 	p.config.ShutdownTimeout = 50 * time.Millisecond
 	f := &fixture{t: t, proxy: p}
+	f.state.Network.Edge = &api.Edge{HTTP3: new(true)}
 	f.listeners = Listeners{HTTP: listen(), HTTPS: listen(), QUIC: must(net.ListenPacket("udp", "127.0.0.1:0"))}
 	f.stop = serve(t, p, f.listeners)
 	f.useProtocol(1)
@@ -240,7 +241,9 @@ func (f *fixture) setAccess(service string, from ...string) {
 	f.proxy.Update(f.state)
 }
 
+// setEdge replaces the settings of the edge. HTTP/3 stays on, unless they mention it.
 func (f *fixture) setEdge(settings api.Edge) {
+	settings.HTTP3 = cmp.Or(settings.HTTP3, new(true))
 	f.state.Network.Edge = &settings
 	f.proxy.Update(f.state)
 }

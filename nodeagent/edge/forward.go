@@ -90,6 +90,7 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 		return s.sent, errPodFailed
 	}
 
+	w.isAppRestricted = !s.picker.admitsEveryVisitor(s.sent.pod.Address.Port())
 	err = w.relay(resp, s.sent, hasCompressedCopy)
 	s.recordEnd(ctx, resp, err)
 
@@ -127,9 +128,9 @@ func (r *rule) selectBackend(req *request) (_ *backend, stickyID string) {
 }
 
 // setStickyCookie names the pod that answered, unless the client's cookie does already.
-func (r *rule) setStickyCookie(w http.ResponseWriter, req *request, podID string) {
+func (r *rule) setStickyCookie(w http.ResponseWriter, req *request, podID string) (isSet bool) {
 	if cookie, err := req.in.Cookie(r.cookie); err == nil && cookie.Value == podID {
-		return
+		return false
 	}
 
 	cookie := &http.Cookie{
@@ -147,6 +148,8 @@ func (r *rule) setStickyCookie(w http.ResponseWriter, req *request, podID string
 	}
 
 	http.SetCookie(w, cookie)
+
+	return true
 }
 
 // buildRequest returns the request for the pod, without its body. It has no trailers, because they

@@ -100,7 +100,7 @@ func (p *Proxy) serve(w *response, req *request) (sent delivery, failed *failure
 		// Identity headers tell pods who the user is, so those from the client are removed. Authorization may be one of
 		// them, and is saved first for the authentication below.
 		credentials := req.in.Header["Authorization"]
-		req.table.removeIdentityHeaders(m.route, req.in.Header)
+		req.table.removeIdentityHeaders(*m, req.in.Header)
 
 		m.rule, failed = m.route.selectRule(req, m.delegator != nil)
 		if failed != nil {

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -66,18 +65,18 @@ func TestEdgeIsInUseUntilLoadBalancersHaveNoticed(t *testing.T) {
 	}
 }
 
-func TestOnlyTrustedProxiesPassOnAHost(t *testing.T) {
+func TestVisitorCannotChooseTheForwardedHost(t *testing.T) {
 	f := start(t)
 	f.startService("web", echo)
-	f.setRoute("shop", `"service": "web"`)
-	f.expect("GET / | X-Forwarded-Host: cdn.test -> 200 | Got-X-Forwarded-Host: shop.test")
+	f.setPaths(`"/cdn": {"request_headers": {"set": {"X-Forwarded-Host": "cdn.test"}}}`)
 
-	f.setEdge(api.Edge{TrustedProxies: []string{"127.0.0.1"}})
+	const forged = " | X-Forwarded-Host: forged.test:8443 -> 200 | Got-X-Forwarded-Port: 443"
+	f.expect("GET /" + forged + " | Got-X-Forwarded-Host: shop.test")
+
+	f.setEdge(trustLoopback)
 	f.expect(
-		"GET / -> 200 | Got-X-Forwarded-Host: shop.test",
-		"GET / | X-Forwarded-Host: forged.test, cdn.test:8443 -> 200 | Got-X-Forwarded-Host: cdn.test:8443"+
-			" | Got-X-Forwarded-Port: 8443 | Got-Host: shop.test",
-		"GET / | X-Forwarded-Host: a.test/b -> 200 | Got-X-Forwarded-Host: shop.test",
+		"GET /"+forged+" | Got-X-Forwarded-Host: shop.test",
+		"GET /cdn"+forged+" | Got-X-Forwarded-Host: cdn.test",
 	)
 }
 

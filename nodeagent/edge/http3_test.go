@@ -28,7 +28,7 @@ func startQUICEdge(t *testing.T, node string) int {
 	var state State
 
 	state.ResetKeys = api.ResetKeys{Node: node, External: "shared"}
-	state.Network.Edge = &api.Edge{ExternalSpec: api.ExternalSpec{ExternalIP: "127.0.0.2"}}
+	state.Network.Edge = &api.Edge{ExternalSpec: api.ExternalSpec{ExternalIP: "127.0.0.2"}, HTTP3: new(true)}
 	putRoute(&state, "shop", `"paths": {"/": {"respond": {}}}`)
 
 	p := newProxy(Config{})

@@ -18,7 +18,7 @@ import (
 // square of a team's rules, and delay the updates of all routes.
 type identityIndex map[objectName]map[string]bool
 
-// indexIdentityHeaders sets identity and hasIdentity of the table, and identity and apps of its routes.
+// indexIdentityHeaders sets the fields of the table and of its routes that concern identity headers.
 func (t *routeTable) indexIdentityHeaders(services serviceIndex) {
 	t.identity = identityIndex{}
 	t.hasIdentity = map[string]bool{}
@@ -52,6 +52,44 @@ func (t *routeTable) indexIdentityHeaders(services serviceIndex) {
 		slices.Sort(r.apps)
 		r.apps = slices.Compact(r.apps)
 	}
+
+	t.indexDelegatedIdentity()
+}
+
+// indexDelegatedIdentity sets delegatedIdentity of the table, and delegators of its routes. The apps of a delegated
+// route also trust the identity headers of the rules that delegate to it.
+func (t *routeTable) indexDelegatedIdentity() {
+	t.delegatedIdentity = map[delegation]map[string]bool{}
+	delegatorsOf := map[objectName]map[string]bool{} // by app
+
+	for _, r := range t.routes {
+		for _, rule := range r.rules {
+			for _, name := range api.Deref(rule.Auth).Headers {
+				if name = foldHeaderName(name); rule.Delegate != "" && name != "Authorization" {
+					key := delegation{from: r.namespace, to: rule.Delegate}
+					t.delegatedIdentity[key] = addToSet(t.delegatedIdentity[key], name)
+					t.hasIdentity[rule.Delegate] = true
+				}
+			}
+		}
+
+		for _, app := range r.apps {
+			if from := r.source.Effective.DelegatedBy; from != "" && app != "" {
+				key := objectName{r.namespace, app}
+				delegatorsOf[key] = addToSet(delegatorsOf[key], from)
+			}
+		}
+	}
+
+	for _, r := range t.routes {
+		r.delegators = nil
+
+		for _, app := range r.apps {
+			for from := range delegatorsOf[objectName{r.namespace, app}] {
+				r.delegators = addToSet(r.delegators, from)
+			}
+		}
+	}
 }
 
 // addToSet adds names to a set, which may be nil, and returns the set.
@@ -68,11 +106,30 @@ func addToSet(set map[string]bool, names ...string) map[string]bool {
 }
 
 // removeIdentityHeaders removes the headers with which a client could pose as a user, in all their spellings.
-func (t *table) removeIdentityHeaders(r *route, header http.Header) {
+func (t *table) removeIdentityHeaders(m match, header http.Header) {
 	// The condition is only a shortcut for edges that know no identity header.
-	if len(r.identity) > 0 || len(t.identity) > 0 {
-		removeHeadersFunc(header, func(name string) bool { return t.isIdentityHeader(r, name) })
+	if len(m.route.identity) > 0 || len(t.hasIdentity) > 0 {
+		removeHeadersFunc(header, func(name string) bool {
+			return t.isIdentityHeader(m.route, name) || t.isForgedDelegatedIdentity(m, name)
+		})
 	}
+}
+
+// isForgedDelegatedIdentity reports whether the pods of a route trust a header from a delegating rule, and this request
+// has not got it there. name is a result of foldHeaderName.
+func (t *table) isForgedDelegatedIdentity(m match, name string) bool {
+	// That route has removed the client's header, so this one is from its auth service.
+	if m.delegator != nil && m.delegator.route.identity[name] {
+		return false
+	}
+
+	for from := range m.route.delegators {
+		if t.delegatedIdentity[delegation{from: from, to: m.route.namespace}][name] {
+			return true
+		}
+	}
+
+	return false
 }
 
 // isIdentityHeader reports whether the pods of a route trust a header to say who has logged in. name is a result of

@@ -181,7 +181,6 @@ func isReservedHeader(name string) bool {
 // sanitizeHeaders turns the client's headers into those for the pod.
 func (req *request) sanitizeHeaders() {
 	header := req.in.Header
-	host, port := req.selectForwardedHost()
 	upgrade := findUpgrade(req.in)
 	req.isUpgrade = upgrade != nil
 	acceptsTrailers := httpguts.HeaderValuesContainsToken(header["Te"], "trailers")
@@ -204,28 +203,13 @@ func (req *request) sanitizeHeaders() {
 	client := []string{req.client.String()}
 	header["X-Forwarded-For"] = client
 	header["X-Real-Ip"] = client
-	header["X-Forwarded-Host"] = []string{host}
-	header["X-Forwarded-Port"] = []string{cmp.Or(port, defaultPorts[req.scheme])}
+	header["X-Forwarded-Port"] = []string{cmp.Or(req.port, defaultPorts[req.scheme])}
 	header["X-Forwarded-Proto"] = []string{req.scheme}
 	header[requestIDHeader] = req.id[:]
-}
 
-// selectForwardedHost returns the Host header that the client has sent, and its port. A trusted proxy
-// may have replaced it.
-func (req *request) selectForwardedHost() (host, port string) {
-	sent := req.in.Header["X-Forwarded-Host"]
-	if sent == nil || !req.table.trustedProxies.contains(parseAddress(req.in.RemoteAddr)) {
-		return req.in.Host, req.port
-	}
-
-	hosts := splitList(sent)
-	last := hosts[len(hosts)-1]
-
-	if name, port := parseHost(last); name != "" {
-		return last, port
-	}
-
-	return req.in.Host, req.port
+	// Not even a trusted proxy may name another host. Those of AWS pass on the visitor's header, and apps build links
+	// from it, such as those that reset passwords.
+	header["X-Forwarded-Host"] = []string{req.in.Host}
 }
 
 // isGRPC reports whether a request needs HTTP/2 up to the pod. gRPC-Web does not.

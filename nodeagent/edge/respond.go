@@ -27,6 +27,9 @@ type response struct {
 	match        match    // decides about headers and error pages; only Proxy.serve sets it
 	loginCookies []string // with which auth services renew sessions
 
+	hasStickyCookie bool // the edge has added one
+	isAppRestricted bool // the access rules of the pod's app admit only some visitors
+
 	status  int   // 0 until the response has begun
 	bytes   int64 // of the body
 	pageErr error // why the error page was not shown, for the access log
@@ -152,6 +155,10 @@ func (w *response) writeHeader(status int) {
 		removeHostHeaders(header)
 		w.setHostHeaders(host)
 		w.applyResponseSettings(w.match.delegator.rule)
+	}
+
+	if w.isPrivate() {
+		markPrivate(header)
 	}
 
 	switch {

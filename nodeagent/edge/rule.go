@@ -46,6 +46,9 @@ type rule struct {
 	rateName    string // separates the buckets of rules
 	maxBody     int64  // bytes, or 0 for no limit
 
+	// These two decide whether caches in front may keep responses.
+	isRestricted, isDeclaredPublic bool
+
 	retries                      int
 	timeout, tryTimeout, backoff time.Duration
 }
@@ -101,6 +104,9 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 		tryTimeout: retry.Timeout.D(),
 		backoff:    retry.Backoff.D(),
 	}
+	r.isRestricted = isRestricted(path.Auth, r.allow)
+	r.isDeclaredPublic = isDeclaredPublic(path.ResponseHeaders)
+
 	if count, period, err := api.ParseRate(path.RateLimit); err == nil {
 		r.rate = ratelimit.Rate{Burst: count, Interval: period / time.Duration(count)}
 		r.rateName = route.String() + "/" + key

@@ -341,3 +341,9 @@ func (p *podPicker) mayReach(b *backend) bool {
 func (p *podPicker) hasAccess(app *backendApp, port uint16) bool {
 	return p.proxy.table.Load().access.Allows(p.client, app.clients, port)
 }
+
+// admitsEveryVisitor reports whether the access rules of the picked pod's app admit all clients outside the cluster.
+func (p *podPicker) admitsEveryVisitor(port uint16) bool {
+	// No list of particular networks has the address 0.0.0.0.
+	return p.app == nil || p.proxy.table.Load().access.Allows(netip.IPv4Unspecified(), p.app.clients, port)
+}

@@ -84,7 +84,7 @@ func (w *response) relay(resp *http.Response, sent delivery, hasCompressedCopy b
 
 	// A client that sticks to a failing pod would stay there, and its failures would not count against a rollout.
 	if w.match.rule.cookie != "" && !isServerError(resp.StatusCode) && !sent.keepsCookie {
-		w.match.rule.setStickyCookie(w.out, w.req, sent.pod.ID)
+		w.hasStickyCookie = w.match.rule.setStickyCookie(w.out, w.req, sent.pod.ID)
 	}
 
 	switch {

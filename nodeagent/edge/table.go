@@ -49,8 +49,9 @@ type routeTable struct {
 	sharedAuth map[objectName]*api.Service // services that other namespaces may use for forward auth
 
 	// Identity headers tell an app who has logged in (auth.headers), so clients must not be able to set them.
-	identity    identityIndex
-	hasIdentity map[string]bool // the namespaces in identity
+	identity          identityIndex
+	delegatedIdentity map[delegation]map[string]bool // those of the rules that delegate
+	hasIdentity       map[string]bool                // the namespaces whose apps trust any of them
 }
 
 // hostIndex has routes by host. *.example.com has the key .example.com.
@@ -64,6 +65,7 @@ type route struct {
 	hasPatterns bool
 	identity    map[string]bool // auth.headers of its rules, as foldHeaderName returns them
 	apps        []string        // behind its services, mirrors and urls; stale unless its namespace is in hasIdentity
+	delegators  map[string]bool // namespaces that delegate requests to one of apps, by any route
 	keyPair     api.KeyPair
 	certificate *tls.Certificate
 	trust       trust
@@ -80,7 +82,7 @@ func newTable(state Settings, previous *table) *table {
 		access:           api.Deref(state.Access),
 		trustedProxies:   proxies{listed: parseNetworks(settings.TrustedProxies), cluster: api.Deref(state.Access)},
 		hasProxyProtocol: api.Deref(settings.ProxyProtocol),
-		hasHTTP3:         settings.HTTP3 == nil || *settings.HTTP3,
+		hasHTTP3:         api.Deref(settings.HTTP3),
 		hasAccessLog:     settings.AccessLog == nil || *settings.AccessLog,
 		defaultHost:      settings.DefaultHost,
 		isDraining:       state.IsDraining,

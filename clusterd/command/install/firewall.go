@@ -162,11 +162,8 @@ func listPeerOpenings(to peer, peers []peer) (openings []firewall.Opening) {
 	return openings
 }
 
-// routeOpenings are for HTTP and HTTPS, and then for HTTP/3, without which browsers work, too.
-var routeOpenings = []firewall.Opening{
-	{Direction: firewall.Input, Protocol: "tcp", Ports: []uint16{80, 443}},
-	{Direction: firewall.Input, Protocol: "udp", Ports: []uint16{443}},
-}
+// routeOpenings are for HTTP and HTTPS.
+var routeOpenings = []firewall.Opening{{Direction: firewall.Input, Protocol: "tcp", Ports: []uint16{80, 443}}}
 
 // checkFirewalls adds all commands that the firewalls need to the plan, so that one round of changes is enough.
 // It has two sources: the rules that were read from each member, and p.blocked, the endpoints whose probes have failed.
@@ -181,9 +178,8 @@ func (p *plan) checkFirewalls() {
 			pods = firewall.ListPodOpenings(netip.AddrPortFrom(netpolicy.Gateway, 53), p.pods)
 		}
 
-		// Only closed TCP ports cause this advice, because HTTP/3 is optional. The advice then opens its port too.
-		if m.mustStart(maintenance.Node) && len(m.findClosed(routeOpenings[:1])) > 0 {
-			routes = routeOpenings
+		if m.mustStart(maintenance.Node) {
+			routes = m.findClosed(routeOpenings)
 		}
 
 		closed := m.findClosed(slices.Concat(pods, listPeerOpenings(peers[i], peers)))

@@ -21,7 +21,7 @@ import (
 const http3Config = `
 resource "clusterd_network" "cluster" {
   addresses = ["%s"]
-  edge      = { external = true, default_host = "quic.test" }
+  edge      = { external = true, default_host = "quic.test", http3 = true }
 }
 resource "clusterd_route" "quic" {
   name       = "quic"

@@ -141,8 +141,10 @@ func (n *node) feed(pod string, revision int64) {
 		Target:    api.EndpointsTarget{App: "web", From: n.clients},
 		Addresses: []api.Endpoint{address},
 	}
+	network := &api.Network{Effective: api.NetworkSpec{Edge: &api.Edge{HTTP3: new(true)}}}
+
 	n.SetRoutes(mirror.Snapshot[*api.Route]{Objects: []*api.Route{n.route}, Revision: revision})
-	n.SetNetwork(mirror.Snapshot[*api.Network]{Revision: revision})
+	n.SetNetwork(mirror.Snapshot[*api.Network]{Objects: []*api.Network{network}, Revision: revision})
 	n.Reset([]*api.Service{{Meta: meta, Spec: service, Effective: service}},
 		[]*api.Endpoints{{Meta: meta, Spec: slice}},
 		revision)
