@@ -19,10 +19,18 @@ var Networks = &Kind[*Network]{
 	Doc:      "Network settings of the whole cluster: external addresses, the ACME account, encryption, DNS upstreams and IPv6. A cluster has at most one, and works without it.",
 	Columns: []Column[*Network]{
 		{Name: "ADDRESSES", Of: func(n *Network) string { return dash(strings.Join(n.Spec.Addresses, ",")) }},
-		{Name: "ENCRYPT", Of: func(n *Network) string { return fmt.Sprint(Deref(n.Spec.Encrypt)) }},
+		{Name: "ENCRYPT", Of: formatEncrypt},
 		{Name: "IPV6", Of: func(n *Network) string { return dash(n.Spec.IPv6) }},
 		{Name: "AGE", Of: func(n *Network) string { return Age(n.Meta.CreatedAt) }},
 	},
+}
+
+func formatEncrypt(n *Network) string {
+	if n.Spec.Encrypt == nil {
+		return "default"
+	}
+
+	return fmt.Sprint(*n.Spec.Encrypt)
 }
 
 // NetworkName is the name of the only network.
@@ -44,7 +52,7 @@ type NetworkSpec struct {
 
 	Edge *Edge `json:"edge,omitempty" doc:"Settings of the edge: the proxy on the nodes that serves routes."`
 
-	Encrypt *bool `json:"encrypt,omitempty" doc:"Encrypts the traffic of pods between nodes with WireGuard. Default: false."`
+	Encrypt *bool `json:"encrypt,omitempty" doc:"Whether WireGuard encrypts the traffic of pods between nodes. true: always. false: never. By default it does, except on the direct path between private addresses on one link."`
 
 	DNS map[string][]string `json:"dns,omitempty" doc:"DNS servers by domain, such as \"corp.example\" = [\"10.0.0.2\"]. The domain \".\" replaces the servers in /etc/resolv.conf of the nodes."`
 

@@ -24,6 +24,9 @@ type NodeNetwork struct {
 	PublicKey string     `json:"public_key,omitempty" doc:"WireGuard public key of the node."`
 	Encrypted bool       `json:"encrypted,omitempty" doc:"The node exchanges packets with the pods of other nodes only through WireGuard."`
 	Paths     []NodePath `json:"paths,omitempty" doc:"How the node reaches the pods of other nodes."`
+
+	EncryptsByDefault bool     `json:"encrypts_by_default,omitempty" doc:"The network does not set encrypt, and the node uses WireGuard except on the direct path between private addresses."`
+	Unencrypted       []string `json:"unencrypted,omitempty" doc:"Nodes that still get plain text against that default, because they are too old for it or WireGuard has not reached them yet. At most 8."`
 }
 
 // MaxPathNodes limits the names in a NodePath. Every node watches all nodes, so a status must

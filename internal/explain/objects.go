@@ -43,6 +43,11 @@ func FormatObjectNames(refs []api.Ref) string {
 		}
 	}
 
+	return joinFirst(names)
+}
+
+// joinFirst lists the first names, and counts the others.
+func joinFirst(names []string) string {
 	if len(names) <= maxNamedObjects {
 		return strings.Join(names, ", ")
 	}

@@ -168,6 +168,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 	}
 
 	report.add(api.Networks, &api.Meta{Name: api.NetworkName}, findNoEdgeProblem(cluster, nodes))
+	report.add(api.Networks, &api.Meta{Name: api.NetworkName}, findEncryptionProblem(nodes))
 
 	if cluster.IsPassive {
 		report.Problems = append(report.Problems, api.Problem{

@@ -41,6 +41,27 @@ func parseProblemObject(t *testing.T, text string) api.Any {
 	return o
 }
 
+func TestPlainTextBetweenNodesIsOneProblem(t *testing.T) {
+	const w1 = `node w1 "status":{"network":{"encrypts_by_default":true,"unencrypted":["w2"]}}`
+
+	for w2, want := range map[string]string{
+		`"network":{}`: "upgrade nodeagent on w2",
+		`"network":{"encrypts_by_default":true,"unencrypted":["w1"]}`: "connect w1 with w2: open UDP port 7948",
+		`"health":{"verdict":"left"}`:                                 "",
+	} {
+		objects := []api.Any{parseProblemObject(t, w1), parseProblemObject(t, `node w2 "status":{`+w2+`}`)}
+		got := ListProblems(Cluster{Objects: objects}, problemTime).Problems
+
+		if want == "" && len(got) == 0 {
+			continue
+		}
+
+		if len(got) != 1 || want == "" || !strings.Contains(got[0].Detail, want) {
+			t.Errorf("%s: got %+v, want %q", w2, got, want)
+		}
+	}
+}
+
 func TestListProblems(t *testing.T) {
 	app := func(status string) string { return `app web "effective":{"replicas":2},"status":{` + status + `}` }
 	pod := func(node, status string) string {

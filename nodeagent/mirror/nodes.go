@@ -74,8 +74,10 @@ func trimNode(node *api.Node) *api.Node {
 		OtherAddresses:    node.Status.OtherAddresses,
 		ExternalAddresses: node.Status.ExternalAddresses,
 		Network: api.NodeNetwork{
-			PublicKey: node.Status.Network.PublicKey,
-			Encrypted: node.Status.Network.Encrypted,
+			PublicKey:         node.Status.Network.PublicKey,
+			Encrypted:         node.Status.Network.Encrypted,
+			EncryptsByDefault: node.Status.Network.EncryptsByDefault,
+			Unencrypted:       node.Status.Network.Unencrypted,
 		},
 	}
 

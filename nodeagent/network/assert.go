@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -183,6 +184,10 @@ func (n *Network) watchLinks(ctx context.Context) error {
 			if err != nil {
 				n.log.Warn("restoring the pod network failed; retrying", "error", err)
 				next.Reset(retryDelay)
+			} else if n.expectsHandshakes() { // the kernel has no event for them
+				canSkipMesh = false
+
+				next.Reset(retryDelay)
 			}
 
 			continue
@@ -195,6 +200,14 @@ func (n *Network) watchLinks(ctx context.Context) error {
 		canSkipMesh = canSkipMesh && isLocalEvent
 		next.Reset(delay)
 	}
+}
+
+// expectsHandshakes reports whether the first handshake with a peer is likely to happen soon.
+func (n *Network) expectsHandshakes() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	return time.Now().Before(n.mesh.handshakesDue) && slices.ContainsFunc(n.mesh.peers, peer.isAwaited)
 }
 
 // Assert restores missing links, addresses, routes and firewall rules. It changes nothing if
@@ -213,8 +226,9 @@ func (n *Network) assertMesh() {
 
 	n.hasPeers = n.peers.Load() != nil // whether the peers are known yet, even if there are none
 	peers := api.Deref(n.peers.Load())
+	wanted := planSettings(n.spec.Load(), peers)
 
-	err := runInNamespace(n.ns, func() error { return n.mesh.assert(peers, planSettings(n.spec.Load(), peers)) })
+	err := runInNamespace(n.ns, func() error { return n.mesh.assert(peers, n.hasPeers, wanted) })
 	n.failure.Store(&err)
 }
 
@@ -246,7 +260,7 @@ func (n *Network) assertLocal() error {
 	errs = append(errs, n.assertGateway(lo))
 	errs = append(errs, n.assertRoutes(want))
 
-	if !n.mesh.isEncrypted { // only now that no route needs it
+	if n.hasPeers && !n.mesh.hasWireGuard() { // only now that no route needs it
 		errs = append(errs, removeLink(n.nl, wireguard.LinkName))
 	}
 
@@ -412,10 +426,13 @@ func (n *Network) assertRoutes(want []route) error {
 	}
 
 	for _, r := range remove {
-		// Keeping routes lets traffic flow while the agent restarts. With encryption they are removed anyway, because
-		// an old route could send packets unencrypted.
-		if r.via.IsValid() && !n.hasPeers && !n.mesh.isEncrypted {
-			continue // a route to another node; a restarted agent does not know the nodes yet
+		// Keeping routes lets traffic flow while the agent restarts. With encrypt = true they are removed anyway,
+		// because an old route could send packets unencrypted.
+		isTunnel := r.link != 0 && r.link == n.mesh.links.wireguard
+		isToPeers := r.via.IsValid() || isTunnel || r == blackholeRoute(n.cfg.Pods)
+
+		if isToPeers && !n.hasPeers && !n.mesh.isEncrypted {
+			continue // a restarted agent does not know the nodes yet
 		}
 
 		errs = append(errs, n.removeRoute(r))

@@ -65,6 +65,7 @@ type firewall struct {
 // shape is what the rules of the table depend on, beside Config.
 type shape struct {
 	settings
+	dropsPlainText     bool   // packets of other nodes' pods must arrive through WireGuard
 	ownsIPv4Forwarding bool   // the machine forwards IPv4 only because it is a node
 	ownsIPv6Forwarding bool   // the same for IPv6
 	maxConnections     uint32 // of one pod; 0: no limit
@@ -95,6 +96,7 @@ func (f *firewall) assert(s settings, peers []peer, pods map[string]lease) (err 
 	elements := planElements(peers, pods)
 	want := shape{
 		settings:           s,
+		dropsPlainText:     shouldDropPlainText(s, peers),
 		ownsIPv4Forwarding: f.cfg.ownsForwarding("ipv4"),
 		ownsIPv6Forwarding: f.cfg.ownsForwarding("ipv6"),
 		maxConnections:     f.readMaxConnections(),
@@ -236,12 +238,12 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 	// fib saddr . iif oif 0: the route to the source does not use the link of the packet.
 	l.AddRule(chain, fromPod, nft.FibIs(expr.Fib{FlagSADDR: true, FlagIIF: true, ResultOIF: true}, 0), drop)
 
-	tunnel := vxlanLink
-	if f.isEncrypted {
-		tunnel = wireguard.LinkName
+	fromTrustedTunnel := fromTunnel
+	if f.dropsPlainText {
+		fromTrustedTunnel = matchInputLink(wireguard.LinkName)
 	}
 
-	for _, isTrusted := range [][]expr.Any{fromPod, matchInputLink("lo"), matchInputLink(tunnel)} {
+	for _, isTrusted := range [][]expr.Any{fromPod, matchInputLink("lo"), fromTrustedTunnel} {
 		l.AddRule(chain, isTrusted, accept)
 	}
 
@@ -251,7 +253,7 @@ func (f *firewall) declareSourceChecks(l *nft.Layout) {
 		l.AddRule(chain, isIPv6, nft.IPv6.Source.In(f.toIPv6(f.cfg.Pods)), drop)
 	}
 
-	if f.isEncrypted {
+	if f.dropsPlainText {
 		// Only path probes may bypass WireGuard: they use VXLAN to find out which address of a peer works.
 		toProbeAddress := nft.IPv4.Destination.In(hostPrefix(f.cfg.Subnet.Masked().Addr()))
 		l.AddRule(chain, isIPv4, toProbeAddress, nft.PortIs(unix.IPPROTO_UDP, pathProbePort), accept)

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/vishvananda/netlink"
@@ -46,19 +47,33 @@ type mesh struct {
 	prober    *pathprobe.Prober
 	mtuProber *pathprobe.MTUProber
 
+	unproven      []string  // see planUnproven
+	savedUnproven []string  // what the file has
+	handshakesDue time.Time // until then, a first handshake is likely
+	hasWarned     bool      // of a failure of WireGuard that no route depends on
+
 	// Results of the last assert:
 	settings
 	peers  []peer
+	links  tunnelLinks
 	routes []route
 	mtus   map[netip.Addr]int // of the peers with a smaller MTU than the tunnel's link
 }
 
-// RemoveKey deletes the WireGuard key below Config.DataDir, if there is one. The next Open creates another.
-func RemoveKey(dataDir string) error { return atomicfile.Remove(filepath.Join(dataDir, keyFile)) }
+// RemoveKey deletes the WireGuard key below Config.DataDir, if there is one. The next Open creates another. For its
+// peers the node is then a new one, which encrypts from the start, so it forgets which of them are unproven.
+func RemoveKey(dataDir string) error {
+	return errors.Join(
+		atomicfile.Remove(filepath.Join(dataDir, unprovenFile)),
+		atomicfile.Remove(filepath.Join(dataDir, keyFile)),
+	)
+}
 
 // openMesh changes nothing in the kernel. The namespace for probes must exist.
 func (n *Network) openMesh() (_ *mesh, err error) {
 	m := &mesh{cfg: n.cfg, log: n.log, nl: n.nl, leases: n.leases}
+	m.unproven = m.readUnproven()
+	m.savedUnproven = m.unproven
 
 	m.wireguard, err = wireguard.Open(filepath.Join(n.cfg.DataDir, keyFile), filepath.Join(n.cfg.RunDir, "wg.sock"))
 	if err != nil {
@@ -104,8 +119,8 @@ func (m *mesh) close() {
 // assert configures the firewall and the tunnels, and computes the routes that the node needs. Call it in the node's
 // network namespace.
 //
-// The routes are stored in m.routes, and are valid even after an error.
-func (m *mesh) assert(peers []peer, s settings) error {
+// The routes are stored in m.routes, and are valid even after an error. hasPeers is whether the peers are known yet.
+func (m *mesh) assert(peers []peer, hasPeers bool, s settings) error {
 	// Record whether the machine had forwarding on by itself. That must happen before the node turns it on.
 	ownerErr := m.cfg.recordForwardingOwner("ipv4")
 
@@ -121,17 +136,21 @@ func (m *mesh) assert(peers []peer, s settings) error {
 	}
 
 	m.settings = s
+	if hasPeers {
+		m.updateUnproven(peers)
+	}
+
 	m.peers = m.choosePaths(slices.Clone(peers))
 	tunnelErr := m.assertTunnels() // also sets m.mtus
 
-	links := tunnelLinks{vxlan: m.findLink(vxlanLink), wireguard: m.findLink(wireguard.LinkName)}
+	m.links = tunnelLinks{vxlan: m.findLink(vxlanLink), wireguard: m.findLink(wireguard.LinkName)}
 	m.routes = nil
 	for _, p := range m.peers {
 		p.mtu = m.mtus[p.Subnet.Addr()]
-		m.routes = append(m.routes, planPeerRoutes(p, s, links)...)
+		m.routes = append(m.routes, planPeerRoutes(p, s, m.links)...)
 	}
 
-	if s.isEncrypted { // packets without a tunnel must not follow the default route
+	if m.hasWireGuard() { // packets without a tunnel must not follow the default route
 		m.routes = append(m.routes, blackholeRoute(m.cfg.Pods))
 	}
 
@@ -140,7 +159,7 @@ func (m *mesh) assert(peers []peer, s settings) error {
 
 		// The node's own connections to a service need a route, although their destination is then changed to a pod.
 		// Any link will do except lo, on which the kernel refuses IPv6 packets.
-		m.routes = append(m.routes, route{dst: s.toIPv6(m.cfg.Services), link: links.vxlan})
+		m.routes = append(m.routes, route{dst: s.toIPv6(m.cfg.Services), link: m.links.vxlan})
 	}
 
 	return errors.Join(ownerErr, ipv6Err, tunnelErr)
@@ -173,9 +192,15 @@ func (m *mesh) choosePaths(peers []peer) []peer {
 
 	for i := range peers {
 		p := &peers[i]
-		p.path, p.endpoint = planPath(*p, choices[p.Subnet], m.settings)
+		p.needsEncryption = needsEncryption(m.cfg.Address, *p, choices[p.Subnet], m.settings)
+		_, p.isUnproven = slices.BinarySearch(m.unproven, p.key.String())
+		p.path, p.endpoint = planPath(*p, choices[p.Subnet])
 
 		was, isKnown := previous[p.name]
+		if p.isAwaited() && !was.isAwaited() {
+			m.handshakesDue = time.Now().Add(handshakeTime)
+		}
+
 		hasChanged := was.path != p.path || was.endpoint != p.endpoint
 		if isKnown && hasChanged {
 			m.log.Info("path to a node changed", "node", p.name, "path", p.path, "address", p.endpoint)
@@ -204,17 +229,10 @@ func (m *mesh) isOnLink(address netip.Addr) bool {
 }
 
 // chooseMTUs asks the prober for the MTUs of the peers behind a tunnel.
-func (m *mesh) chooseMTUs(uplinkMTU int) {
-	path := api.PathVXLAN
-	overhead := vxlanOverhead
-	if m.isEncrypted {
-		path = api.PathWireGuard
-		overhead = wireguardOverhead
-	}
-
+func (m *mesh) chooseMTUs(uplinkMTU, overhead int) {
 	var targets []netip.Addr
 	for _, p := range m.peers {
-		if p.path == path {
+		if p.path != api.PathDirect {
 			targets = append(targets, p.Subnet.Addr())
 		}
 	}
@@ -224,7 +242,7 @@ func (m *mesh) chooseMTUs(uplinkMTU int) {
 
 func (m *mesh) assertFirewall() error { return m.firewall.assert(m.settings, m.peers, m.leases.Pods) }
 
-// assertTunnels restores the firewall and the VXLAN link, and with encryption the WireGuard link.
+// assertTunnels restores the firewall and the VXLAN link, and the WireGuard link if the node needs it.
 func (m *mesh) assertTunnels() error {
 	// The firewall comes first, because a VXLAN link accepts packets from everybody.
 	if err := m.assertFirewall(); err != nil {
@@ -236,22 +254,37 @@ func (m *mesh) assertTunnels() error {
 		return err
 	}
 
+	// Both tunnels get the same MTU, because the prober knows only one.
+	overhead := vxlanOverhead
+	if m.hasWireGuard() {
+		overhead = wireguardOverhead
+	}
+
 	m.socket.source.Store(&source)
-	m.chooseMTUs(mtu)
+	m.chooseMTUs(mtu, overhead)
 
 	var errs []error
 
 	// The VXLAN link is always created, because it receives probes. A failure counts only if routes need the link:
 	// those to a peer, or the one to IPv6 services.
 	needsVXLAN := m.ipv6.IsValid() || slices.ContainsFunc(m.peers, func(p peer) bool { return p.path == api.PathVXLAN })
-	if err := m.assertVXLAN(source, mtu-vxlanOverhead); err != nil && needsVXLAN {
+	if err := m.assertVXLAN(source, mtu-overhead); err != nil && needsVXLAN {
 		errs = append(errs, fmt.Errorf("VXLAN on UDP port %d: %w", api.VXLANPort, err))
 	}
 
-	if m.isEncrypted {
-		if err := m.assertWireGuard(mtu - wireguardOverhead); err != nil {
-			errs = append(errs, fmt.Errorf("WireGuard on UDP port %d: %w", api.WireGuardPort, err))
-		}
+	if !m.hasWireGuard() {
+		return errors.Join(errs...)
+	}
+
+	// A node whose peers are all unproven works without WireGuard, so an upgrade must not make it unready.
+	switch err := m.assertWireGuard(mtu - overhead); {
+	case err == nil:
+		m.hasWarned = false
+	case m.isEncrypted || slices.ContainsFunc(m.peers, peer.usesWireGuard):
+		errs = append(errs, fmt.Errorf("WireGuard on UDP port %d: %w", api.WireGuardPort, err))
+	case !m.hasWarned:
+		m.log.Warn("WireGuard not configured; traffic stays unencrypted", "port", api.WireGuardPort, "error", err)
+		m.hasWarned = true
 	}
 
 	return errors.Join(errs...)
@@ -298,8 +331,8 @@ func (m *mesh) assertWireGuard(mtu int) error {
 
 	peers := map[wgtypes.Key]wireguard.Peer{}
 	for _, p := range m.peers {
-		if p.path == api.PathWireGuard {
-			peers[p.key] = wireguard.Peer{Address: p.endpoint, Subnets: m.dualStack(p.Subnet)}
+		if p.usesWireGuard() || p.isAwaited() {
+			peers[p.key] = wireguard.Peer{Address: p.endpoint, Subnets: listTunnelSources(p, m.settings)}
 		}
 	}
 
@@ -383,8 +416,10 @@ func removeLink(h *netlink.Handle, name string) error {
 
 func (m *mesh) status() api.NodeNetwork {
 	return api.NodeNetwork{
-		PublicKey: m.wireguard.PublicKey().String(),
-		Encrypted: m.isEncrypted,
-		Paths:     summarizePaths(m.peers),
+		PublicKey:         m.wireguard.PublicKey().String(),
+		Encrypted:         m.isEncrypted,
+		Paths:             summarizePaths(m.peers),
+		EncryptsByDefault: m.isDefault,
+		Unencrypted:       listUnencrypted(m.peers),
 	}
 }

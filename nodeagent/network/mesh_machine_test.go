@@ -30,13 +30,21 @@ type member struct {
 
 type members []*member
 
-// startMembers makes machines nodes. public has the public addresses of the first ones.
-func startMembers(t testing.TB, machines []*networktest.Machine, public ...string) (all members) {
+// startMembers makes machines nodes with encrypt = false. public has the public addresses of the first ones.
+func startMembers(t testing.TB, machines []*networktest.Machine, public ...string) members {
+	return startMembersWith(t, api.NetworkSpec{Encrypt: new(false)}, machines, public...)
+}
+
+func startMembersWith(
+	t testing.TB, spec api.NetworkSpec, machines []*networktest.Machine, public ...string,
+) (all members) {
 	var objects []*api.Node
 	for i, machine := range machines {
 		machine.Shell(t, "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter")
 
 		m := &member{node: newNode(t, machine, i)}
+		m.cfg.Spec = &spec
+
 		o := newObject(machine.Name, m.cfg.Subnet.String(), machine.IP.String())
 		if i < len(public) {
 			m.cfg.PublicAddress = netip.MustParseAddr(public[i])
@@ -183,7 +191,7 @@ func (all members) checkTraffic(t *testing.T) {
 }
 
 // newRoutedMachines returns machines in networks of their own. The hub is their router.
-func newRoutedMachines(t *testing.T, n int) []*networktest.Machine {
+func newRoutedMachines(t testing.TB, n int) []*networktest.Machine {
 	machines := networktest.New(t, n)
 	for i, m := range machines {
 		m.IP = netip.AddrFrom4([4]byte{198, 18, byte(i + 1), 2})
@@ -304,7 +312,7 @@ func TestEncryption(t *testing.T) {
 	}
 
 	hasArrived := countPackets(t, b.app, "udp dport 9")
-	all[:1].setSpec(t, api.NetworkSpec{})
+	all[:1].setSpec(t, api.NetworkSpec{Encrypt: new(false)})
 	sendUDP(t, a.app, b.ip, 9, nil)
 	testkit.Eventually(t, "the router sees plain text", hasPlainText)
 
@@ -312,7 +320,7 @@ func TestEncryption(t *testing.T) {
 		t.Error("the node that still encrypts has accepted plain text")
 	}
 
-	all.setSpec(t, api.NetworkSpec{})
+	all.setSpec(t, api.NetworkSpec{Encrypt: new(false)})
 	exchange(t, c)
 	all.checkTraffic(t)
 	await(t, "connect:", func() string { // the process has ended
@@ -413,7 +421,7 @@ func TestSourceAddressesCannotBeForged(t *testing.T) {
 	machines := networktest.New(t, 3)
 	all := startMembers(t, machines[:2])
 	outside := machines[2]
-	all.setSpec(t, api.NetworkSpec{IPv6: "fd00:c1::/96"})
+	all.setSpec(t, api.NetworkSpec{IPv6: "fd00:c1::/96", Encrypt: new(false)})
 	a := all[0]
 	b := all[1]
 	b.Shell(t, "nft flush ruleset")
@@ -455,7 +463,10 @@ func TestDualStack(t *testing.T) {
 
 	all := startMembers(t, networktest.New(t, 2))
 	a := all[0]
-	for _, spec := range []api.NetworkSpec{{IPv6: "fd00:c1::/96"}, {IPv6: "fd00:c2::/64", Encrypt: new(true)}} {
+	for _, spec := range []api.NetworkSpec{
+		{IPv6: "fd00:c1::/96", Encrypt: new(false)},
+		{IPv6: "fd00:c2::/64", Encrypt: new(true)},
+	} {
 		all.setSpec(t, spec)
 		all.checkTraffic(t)
 	}
@@ -484,7 +495,7 @@ func TestDualStack(t *testing.T) {
 		t.Errorf("the second plan adds %v", add)
 	}
 
-	a.cfg.Spec = &api.NetworkSpec{}
+	a.cfg.Spec = &api.NetworkSpec{Encrypt: new(false)}
 	a.restart(t)
 	const show = "ip -6 address; ip -6 route"
 

@@ -19,7 +19,8 @@
 //   - A pod can only send packets with its own source address.
 //   - Other machines reach pods only through node ports and external addresses.
 //   - A pod reaches metadata services only with allow.metadata, and opens only its share of connections.
-//   - With encryption, no packet between pods leaves or enters the node as plain text.
+//   - With encrypt = true, no packet between pods leaves or enters the node as plain text.
+//   - No failure of WireGuard makes a pair of nodes change to plain text.
 //   - Setup and Teardown are idempotent, even if the agent dies in between.
 //   - A pod keeps its address from its first Setup to its Teardown, even if the node
 //     reboots.

@@ -25,9 +25,14 @@ type peer struct {
 
 	otherAddresses []netip.Addr // IPv4; on the direct path, its kernel may choose one of them as the source
 
-	// Set by planPath:
-	path     api.Path
-	endpoint netip.Addr
+	isPlainOnly    bool // it or this node reports no encryption: it has an older build, or knows encrypt = false
+	sendsPlainText bool // to some node, as it reports
+
+	// Set by choosePaths:
+	needsEncryption bool
+	isUnproven      bool // see encryption.go
+	path            api.Path
+	endpoint        netip.Addr
 }
 
 // problem is the reason why there is no route to a node's pods.
@@ -40,6 +45,9 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 		return cmp.Or(a.Meta.CreatedAt.Compare(b.Meta.CreatedAt), cmp.Compare(a.Meta.Name, b.Meta.Name))
 	})
 
+	// The stored report of this node counts, because the peer decides by it. It may be that of the previous build.
+	isSelfPlain := slices.ContainsFunc(nodes, func(n *api.Node) bool { return n.Meta.Name == self && reportsPlain(n) })
+
 	subnets := map[netip.Prefix]bool{}
 	keys := map[wgtypes.Key]bool{}
 	for _, node := range nodes {
@@ -50,6 +58,7 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 		}
 
 		p, err := parsePeer(node, subnet)
+		p.isPlainOnly = isSelfPlain || reportsPlain(node)
 
 		var text string
 		switch {
@@ -75,12 +84,19 @@ func planPeers(self string, own netip.Prefix, nodes []*api.Node) (peers []peer, 
 	return peers, problems
 }
 
+// reportsPlain reports whether a node has said that it does not encrypt.
+func reportsPlain(node *api.Node) bool {
+	report := node.Status.Network
+	return report.PublicKey != "" && !report.Encrypted && !report.EncryptsByDefault
+}
+
 // parsePeer validates what a node has reported. It ignores an invalid public address.
 func parsePeer(node *api.Node, subnet string) (p peer, err error) {
 	status := &node.Status
 
 	p.name = node.Meta.Name
 	p.isEncrypted = status.Network.Encrypted
+	p.sendsPlainText = len(status.Network.Unencrypted) > 0
 
 	if p.Subnet, err = netip.ParsePrefix(subnet); err != nil || !p.Subnet.Addr().Is4() {
 		return p, fmt.Errorf("subnet must be an IPv4 network, got %q", subnet)
@@ -128,7 +144,8 @@ func parseHost(s string) (netip.Addr, error) {
 
 // settings are the parts of the cluster's network settings that this package implements.
 type settings struct {
-	isEncrypted bool
+	isEncrypted bool         // encrypt = true
+	isDefault   bool         // encrypt is not set
 	ipv6        netip.Prefix // zero: pods have only IPv4
 }
 
@@ -136,10 +153,11 @@ type settings struct {
 // not send them plain text in the meantime.
 func planSettings(spec *api.NetworkSpec, peers []peer) settings {
 	if spec == nil {
-		return settings{isEncrypted: slices.ContainsFunc(peers, func(p peer) bool { return p.isEncrypted })}
+		isEncrypted := slices.ContainsFunc(peers, func(p peer) bool { return p.isEncrypted })
+		return settings{isEncrypted: isEncrypted, isDefault: !isEncrypted}
 	}
 
-	return settings{isEncrypted: api.Deref(spec.Encrypt), ipv6: spec.IPv6Prefix()}
+	return settings{isEncrypted: api.Deref(spec.Encrypt), isDefault: spec.Encrypt == nil, ipv6: spec.IPv6Prefix()}
 }
 
 // dualStack returns an IPv4 network, followed by its IPv6 counterpart if pods have IPv6.
@@ -157,9 +175,9 @@ func (s settings) toIPv6(p netip.Prefix) netip.Prefix {
 
 // planPath returns the path to a peer, and the address at which it ends. probed is the way to reach the peer that the
 // path probes have chosen.
-func planPath(p peer, probed pathprobe.Candidate, s settings) (api.Path, netip.Addr) {
+func planPath(p peer, probed pathprobe.Candidate) (api.Path, netip.Addr) {
 	switch {
-	case s.isEncrypted:
+	case p.needsEncryption && !p.isUnproven:
 		return api.PathWireGuard, p.Endpoint(probed)
 	case probed == pathprobe.Direct:
 		return api.PathDirect, p.Address

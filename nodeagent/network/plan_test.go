@@ -150,12 +150,66 @@ func TestEncryptionHasNoFallback(t *testing.T) {
 	var routes []route
 	for _, p := range peers {
 		p.IsOnLink = true
-		p.path, p.endpoint = planPath(p, pathprobe.Direct, s)
+		p.needsEncryption = needsEncryption(p.Address, p, pathprobe.Direct, s)
+		p.path, p.endpoint = planPath(p, pathprobe.Direct)
 		routes = append(routes, planPeerRoutes(p, s, tunnelLinks{vxlan: 1})...)
 	}
 
 	if got, want := fmt.Sprint(routes), "[10.0.0.0/24 blackhole]"; got != want {
 		t.Errorf("routes without a WireGuard link: %s, want %s", got, want)
+	}
+}
+
+func TestOnlyTheLocalPathIsPlainByDefault(t *testing.T) {
+	for name, c := range map[string]struct {
+		own, other string
+		probed     pathprobe.Candidate
+		encrypt    *bool
+		want       bool
+	}{
+		"private link":      {"10.0.0.1", "10.0.0.2", pathprobe.Direct, nil, false},
+		"router":            {"10.0.0.1", "10.0.1.2", pathprobe.Private, nil, true},
+		"NAT":               {"10.0.0.1", "10.0.0.2", pathprobe.Public, nil, true},
+		"public link":       {"203.0.113.1", "203.0.113.2", pathprobe.Direct, nil, true},
+		"public own end":    {"203.0.113.1", "10.0.0.2", pathprobe.Direct, nil, true},
+		"public other end":  {"10.0.0.1", "203.0.113.2", pathprobe.Direct, nil, true},
+		"always encrypted":  {"10.0.0.1", "10.0.0.2", pathprobe.Direct, new(true), true},
+		"a trusted network": {"203.0.113.1", "198.51.100.2", pathprobe.Private, new(false), false},
+	} {
+		p := peer{Peer: pathprobe.Peer{Address: netip.MustParseAddr(c.other)}}
+		s := planSettings(&api.NetworkSpec{Encrypt: c.encrypt}, nil)
+
+		if got := needsEncryption(netip.MustParseAddr(c.own), p, c.probed, s); got != c.want {
+			t.Errorf("%s: needs encryption: got %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestPlanUnproven(t *testing.T) {
+	for name, c := range map[string]struct {
+		isSelfOld, isPeerOld, wasUnproven, hasHandshake, want bool
+	}{
+		"new pair, even with a blocked port": {},
+		"old peer":                           {isPeerOld: true, want: true},
+		"this node was just upgraded":        {isSelfOld: true, want: true},
+		"upgraded pair with a blocked port":  {wasUnproven: true, want: true},
+		"upgraded pair":                      {wasUnproven: true, hasHandshake: true},
+		"downgraded peer":                    {isPeerOld: true, hasHandshake: true, want: true},
+	} {
+		all := newObjects(2)
+		all[0].Status.Network.EncryptsByDefault = !c.isSelfOld
+		all[1].Status.Network.EncryptsByDefault = !c.isPeerOld
+		peers, _ := planPeers("w0", netip.Prefix{}, all)
+
+		var previous []string
+		if c.wasUnproven {
+			previous = []string{peers[0].key.String()}
+		}
+
+		got := planUnproven(previous, peers, map[wgtypes.Key]bool{peers[0].key: c.hasHandshake})
+		if isUnproven := len(got) > 0; isUnproven != c.want {
+			t.Errorf("%s: unproven: got %v, want %v", name, isUnproven, c.want)
+		}
 	}
 }
 

@@ -42,7 +42,7 @@ func (f *firewall) declareInboundChecks(l *nft.Layout, dropStranger []expr.Any) 
 	toPod := matchDestination(f.cfg.Pods)
 	l.AddRule(chain, toPod, nft.IPv4.Source.In(f.cfg.Pods), accept)
 
-	if !f.isEncrypted {
+	if !f.dropsPlainText {
 		for _, set := range []string{setNodes, setOtherAddresses} {
 			l.AddRule(chain, toPod, nft.IPv4.Source.Load(nft.Reg(0)), l.InSet(set), accept)
 		}

@@ -264,13 +264,6 @@ func (p *plan) listNotes() (f findings) {
 		f.addf("%d servers make writes slower, and %d are enough: use --role node for the others", servers, maxServers)
 	}
 
-	addsPublicNode := has(func(m *member) bool { return m.mustStart(maintenance.Node) && !m.address.IsPrivate() })
-	isEncrypted := api.Deref(api.Deref(p.cluster.network).Spec.Encrypt)
-
-	if addsPublicNode && len(p.members)+len(p.cluster.nodes) > 1 && !isEncrypted {
-		f.addf("pods will talk through public addresses without encryption: set encrypt = true in clusterd_network")
-	}
-
 	if !p.knowsNetworks() && has(func(m *member) bool { return len(m.starts) > 0 }) {
 		f.addf("the cluster has other networks than %s: to check them for overlaps, set --pods and --services", p.pods)
 	}

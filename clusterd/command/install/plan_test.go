@@ -117,7 +117,7 @@ func TestPlans(t *testing.T) {
 		},
 		"a private network of some": {
 			facts: []string{private, private, ""},
-			want:  []string{"m1 203.0.113.1 debian", "without encryption"},
+			want:  []string{"m1 203.0.113.1 debian"},
 		},
 		"chosen address": {
 			facts:  []string{private},

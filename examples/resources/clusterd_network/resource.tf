@@ -5,7 +5,6 @@ resource "clusterd_network" "cluster" {
   # Routes get one of them.
   edge = { external = true }
 
-  encrypt    = true
   dns        = { "corp.example" = ["10.0.0.2"] }
   node_ports = { allow = ["1883", "8000-8099"] }
 }

@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
@@ -38,21 +37,11 @@ func TestNetworks(t *testing.T) {
 			checkAllPaths(t, c)
 		})
 	}
-	check("router", "direct w4", "direct w1")
+	check("direct on one link", "direct w4", "direct w1")
+	check("encrypted across the router", "wireguard w2, w3", "wireguard w2, w3")
 
 	c.machine(t, "hub").DropForeign(t, "10.89.0.0/16")
-	check("switch drops foreign addresses", "vxlan w2, w3, w4", "vxlan w1, w2, w3")
-
-	encrypted := hcl
-	for _, b := range guidetest.Blocks(t, testkit.Path("docs/guides/networks.md")) {
-		if b.Section == "Encryption" && b.Language == "hcl" {
-			encrypted += b.Text
-		}
-	}
-
-	m.write(t, encrypted)
-	m.apply(t)
-	check("encryption", "wireguard w2, w3, w4", "wireguard w1, w2, w3")
+	check("switch drops foreign addresses", "wireguard w2, w3, w4", "wireguard w1, w2, w3")
 
 	l := startLoad(c.nodeURLs(t, webPort)...)
 	endProcesses(t, syscall.SIGKILL, c.supervisors(t, "w1")...)
@@ -64,9 +53,13 @@ func TestNetworks(t *testing.T) {
 	})
 	l.mustBeClean(t, "restart of nodeagent with encryption")
 
-	m.write(t, hcl)
+	m.write(t, hcl+`resource "clusterd_network" "cluster" { encrypt = false }`)
 	m.apply(t)
 	check("encryption off", "vxlan w2, w3, w4", "vxlan w1, w2, w3")
+
+	m.write(t, hcl)
+	m.apply(t)
+	check("network destroyed", "wireguard w2, w3, w4", "wireguard w1, w2, w3")
 }
 
 // checkAllPaths requests every pod and the service from every pod and node. It then sends 60

@@ -10,12 +10,26 @@ import (
 // testTunnels runs the tests of the network between nodes with Debian's kernel. It has WireGuard,
 // which the machines of other tests may lack.
 func (s *suite) testTunnels() error {
-	return s.runTests("network",
+	err := s.runTests("network",
 		"TestSwitchDropsForeignAddresses",
 		"TestEncryption",
+		"TestUpgradeEncryptsAfterHandshake",
 		"TestDualStack",
 		"TestSourceAddressesCannotBeForged",
 	)
+	if err != nil {
+		return err
+	}
+
+	s.checkNow("the kernel's WireGuard carries the traffic between two networks without a setting", s.prints(
+		"./network.test -test.v -test.run '^TestRouterSeesNoPlainTextByDefault$'", "--- PASS", "link type: wireguard",
+	)())
+
+	// The guide on networks has these figures.
+	out, err := s.run("./network.test -test.run '^$' -test.bench Tunnel")
+	fmt.Print(out)
+
+	return err
 }
 
 // testClosedNetwork runs the tests of the node's firewall, whose rules depend on the kernel's version.

@@ -92,6 +92,8 @@ func newCluster(t *testing.T) *cluster { return newClusterWith(t, api.NetworkSpe
 func newClusterWith(t *testing.T, spec api.NetworkSpec) *cluster {
 	t.Parallel()
 
+	spec.Encrypt = new(false) // the addresses of the machines are not private
+
 	machines := networktest.New(t, 3)
 	c := &cluster{T: t, rules: map[api.Ref]*api.Access{}, isIPv6: spec.IPv6 != ""}
 	for _, m := range machines {

@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 // None of these is a default, so that commands with fixed values fail.
 var (
 	pods = netip.MustParsePrefix("172.28.0.0/14")
-	spec = api.NetworkSpec{IPv6: "fd00:77::/96"}
+	spec = api.NetworkSpec{IPv6: "fd00:77::/96", Encrypt: new(false)}
 )
 
 const gossipPort = 17947

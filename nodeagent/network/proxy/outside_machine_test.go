@@ -81,7 +81,7 @@ func TestServicesHaveIPv6(t *testing.T) {
 	n := c.nodes[0]
 	n.Shell(t, "ip addr add fd00:1::1/64 dev eth0 nodad; ip addr add fd00:1::100/128 dev eth0 nodad preferred_lft 0")
 	c.outside.Shell(t, "ip addr add fd00:1::2/64 dev eth0 nodad")
-	settings := api.NetworkSpec{IPv6: "fd00:c1::/96", Addresses: []string{"fd00:1::100/120"}}
+	settings := api.NetworkSpec{IPv6: "fd00:c1::/96", Addresses: []string{"fd00:1::100/120"}, Encrypt: new(false)}
 	n.proxy.SetNetwork(settings)
 	n.network.SetSpec(&settings)
 

@@ -83,6 +83,7 @@ func newCluster(t testing.TB, nodes int) *cluster {
 				Pods:     n.cfg.Pods,
 				Subnet:   n.cfg.Subnet,
 				Services: n.cfg.Services,
+				Spec:     &api.NetworkSpec{Encrypt: new(false)}, // the addresses of the machines are not private
 			})
 			n.proxy, proxyErr = Open(n.cfg)
 			n.dns, dnsErr = dns.Listen(dns.Config{Address: netip.AddrPortFrom(network.DefaultGateway, 53)})

@@ -118,7 +118,10 @@ func (u userspace) start() error {
 	return err
 }
 
-// Device returns the port and the keys of the peers.
+// Close does nothing, because each request has its own connection.
+func (userspace) Close() error { return nil }
+
+// Device returns the port, and the keys and last handshakes of the peers.
 func (u userspace) Device(string) (*wgtypes.Device, error) { return u.call("get=1\n") }
 
 // ConfigureDevice applies the settings that Configure uses.
@@ -180,6 +183,10 @@ func parseResponse(r io.Reader) (*wgtypes.Device, error) {
 		case "public_key":
 			if b, _ := hex.DecodeString(value); len(b) == wgtypes.KeyLen {
 				dev.Peers = append(dev.Peers, wgtypes.Peer{PublicKey: wgtypes.Key(b)})
+			}
+		case "last_handshake_time_sec":
+			if len(dev.Peers) > 0 {
+				dev.Peers[len(dev.Peers)-1].LastHandshakeTime = time.Unix(int64(number), 0)
 			}
 		case "errno":
 			if number != 0 {

@@ -52,6 +52,7 @@ type Device struct {
 type driver interface {
 	Device(name string) (*wgtypes.Device, error)
 	ConfigureDevice(name string, cfg wgtypes.Config) error
+	Close() error
 }
 
 // Open reads the node's private key, or creates it. socket is the path at which the process
@@ -106,18 +107,54 @@ func (d *Device) EnsureLink() (netlink.Link, error) {
 	return netlink.LinkByName(LinkName)
 }
 
+// openDriver returns the driver of the link. Callers must close it.
+func (d *Device) openDriver(link netlink.Link) (driver, error) {
+	if link.Type() != "wireguard" {
+		return d.process, nil
+	}
+
+	kernel, err := wgctrl.New()
+	if err != nil {
+		return nil, fmt.Errorf("connect to the kernel: %w", err)
+	}
+
+	return kernel, nil
+}
+
+// ListHandshakes returns the peers with which a handshake has succeeded since they were added to the link. That takes
+// packets in both directions.
+func (d *Device) ListHandshakes() (map[wgtypes.Key]bool, error) {
+	link, err := netlink.LinkByName(LinkName)
+	if err != nil {
+		return nil, fmt.Errorf("find link %s: %w", LinkName, err)
+	}
+
+	implementation, err := d.openDriver(link)
+	if err != nil {
+		return nil, err
+	}
+	defer implementation.Close()
+
+	have, err := implementation.Device(LinkName)
+	if err != nil {
+		return nil, fmt.Errorf("read link %s: %w", LinkName, err)
+	}
+
+	hasHandshake := map[wgtypes.Key]bool{}
+	for _, p := range have.Peers {
+		hasHandshake[p.PublicKey] = p.LastHandshakeTime.Unix() > 0
+	}
+
+	return hasHandshake, nil
+}
+
 // Configure sets the key, the port and the peers of the link.
 func (d *Device) Configure(link netlink.Link, peers map[wgtypes.Key]Peer) error {
-	var implementation driver = d.process
-	if link.Type() == "wireguard" {
-		kernel, err := wgctrl.New()
-		if err != nil {
-			return fmt.Errorf("connect to the kernel: %w", err)
-		}
-		defer kernel.Close()
-
-		implementation = kernel
+	implementation, err := d.openDriver(link)
+	if err != nil {
+		return err
 	}
+	defer implementation.Close()
 
 	have, err := implementation.Device(LinkName)
 	if err != nil {

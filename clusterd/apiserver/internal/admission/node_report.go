@@ -41,11 +41,16 @@ func admitNodeStatus(t *Txn, node *api.Node, status *api.NodeStatus) error {
 	})
 
 	isInvalidName := func(name string) bool { return api.CheckName(name) != nil }
+	admitNames := func(names []string) []string {
+		return slices.DeleteFunc(names[:min(len(names), api.MaxPathNodes)], isInvalidName)
+	}
 
 	status.Unreachable = slices.DeleteFunc(status.Unreachable, isInvalidName)
+	status.Network.Unencrypted = admitNames(status.Network.Unencrypted)
+
 	for i := range status.Network.Paths {
 		path := &status.Network.Paths[i]
-		path.Nodes = slices.DeleteFunc(path.Nodes[:min(len(path.Nodes), api.MaxPathNodes)], isInvalidName)
+		path.Nodes = admitNames(path.Nodes)
 	}
 
 	return admitPublicKey(t, node, status)
