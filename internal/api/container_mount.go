@@ -17,7 +17,7 @@ import (
 type File struct {
 	Content string `json:"content,omitempty" doc:"Text of the file."`
 	Config  string `json:"config,omitempty" doc:"Config and key with the text of the file, such as web/nginx.conf, or an element of the config's refs."`
-	Secret  string `json:"secret,omitempty" doc:"Secret and key with the contents of the file, such as tls/key, or an element of the secret's refs. The file is kept in memory only."`
+	Secret  string `json:"secret,omitempty" doc:"Secret and key with the contents of the file, such as tls/key, or an element of the secret's refs. The file is in memory (tmpfs). To start the pod after a reboot, the node also keeps the value on its disk, encrypted with a key beside it."`
 	Mode    string `json:"mode,omitempty" doc:"Permissions in octal. Defaults to 0444, and to 0400 for files from secrets."`
 }
 
@@ -31,7 +31,7 @@ type Mount struct {
 	Name      string `json:"name,omitempty" doc:"Only with scratch: mounts of a pod with the same name share one directory, whatever their paths. Default: mounts with the same path share it."`
 	Host      string `json:"host,omitempty" doc:"Absolute path of a directory or a regular file on the node. The namespace must allow it. Unless it is read-only, it counts as data: the app stays on its node, and an old pod stops before a new one starts. It must not lead through a symbolic link, except for a read-only mount of a link in /etc to a file in /usr, such as /etc/localtime."`
 	Config    string `json:"config,omitempty" doc:"Name of a config, or its ref. The mount is a read-only directory with a file for each key, and hides what the image has there. An entry of files replaces the key with the same path."`
-	Secret    string `json:"secret,omitempty" doc:"Name of a secret, or its ref. It is mounted like config, and kept in memory only. With both, the directory has the keys of both, which must differ."`
+	Secret    string `json:"secret,omitempty" doc:"Name of a secret, or its ref. It is mounted like config, but in memory (tmpfs), as for secret of files. With both, the directory has the keys of both, which must differ."`
 	InMemory  *bool  `json:"in_memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
 	ReadOnly  *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
 	Owner     string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. On a volume with several writers there is no default. The default applies until somebody changes the owner or mode of the directory."`

@@ -31,6 +31,26 @@ func readSpec(bundle string) (*spec, error) {
 	return &s, nil
 }
 
+// linkSpec replaces the spec of a bundle with a link to a file, unless that is "". The bundle may be on a disk, so it
+// gets no copy of a spec with values of secrets.
+func linkSpec(bundle, file string) error {
+	if file == "" {
+		return nil
+	}
+
+	// The cleanup after a failed start needs a spec.
+	if _, err := os.Stat(file); err != nil {
+		return err
+	}
+
+	path := filepath.Join(bundle, specFile)
+	if err := os.Remove(path); err != nil {
+		return err
+	}
+
+	return os.Symlink(file, path)
+}
+
 // writeMounts replaces the mounts in the spec of a bundle, and keeps all other parts.
 func writeMounts(bundle string, mounts []specs.Mount) (err error) {
 	var parts map[string]json.RawMessage

@@ -30,6 +30,12 @@ func findOrStartServer(ctx context.Context, params *bootapi.BootstrapParams) (st
 		return "", err
 	}
 
+	// Not in Create: after an upgrade, the pod's shim may be of a version that would start the container without its
+	// secrets. This command always has the version of the agent.
+	if err := linkSpec(".", spec.Annotations[journal.SpecAnnotation]); err != nil {
+		return "", fmt.Errorf("use the spec with secrets: %w", err)
+	}
+
 	ctx = namespaces.WithNamespace(ctx, params.GetNamespace())
 	dir := cmp.Or(params.GetSocketDir(), filepath.Join(defaults.DefaultStateDir, "s"))
 	group := cmp.Or(spec.Annotations[journal.GroupAnnotation], params.GetInstanceID())
@@ -42,7 +48,7 @@ func findOrStartServer(ctx context.Context, params *bootapi.BootstrapParams) (st
 	}
 
 	if isDead(address) {
-		if err := startServer(address, params); err != nil {
+		if err := startServer(address, params, spec.Annotations[journal.MemoryAnnotation]); err != nil {
 			return "", fmt.Errorf("start a shim at %s: %w", address, err)
 		}
 	}
@@ -62,7 +68,7 @@ func isDead(address string) bool {
 }
 
 // startServer runs the command "serve" with a new socket at the address. Clients can connect at once.
-func startServer(address string, params *bootapi.BootstrapParams) (err error) {
+func startServer(address string, params *bootapi.BootstrapParams, memoryDir string) (err error) {
 	// containerd copies this FIFO to its log. Without O_NONBLOCK, the call would hang if containerd has died.
 	output, err := os.OpenFile("log", os.O_WRONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
@@ -85,6 +91,11 @@ func startServer(address string, params *bootapi.BootstrapParams) (err error) {
 	cmd, err := newServeCommand(params)
 	if err != nil {
 		return err
+	}
+
+	// The library for runc writes the variables of each exec command into a file there, and otherwise into /tmp.
+	if memoryDir != "" {
+		cmd.Env = append(cmd.Env, "XDG_RUNTIME_DIR="+memoryDir)
 	}
 
 	cmd.Stderr = output

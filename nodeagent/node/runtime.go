@@ -27,6 +27,10 @@ func (n *Node) openRuntime() (err error) {
 	cfg.MountLayers = n.layers.Mount
 	cfg.Cluster = n.listAddresses
 
+	if err := mountMemory(cfg.MemoryDir()); err != nil {
+		return err
+	}
+
 	if n.containerd, err = containerd.Open(cfg); err != nil {
 		return err
 	}

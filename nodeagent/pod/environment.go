@@ -145,3 +145,14 @@ func (e *environment) list() []string {
 
 	return list
 }
+
+// listSecretValues returns the values of a container's variables from secrets. contents has them by variable.
+func listSecretValues(spec api.Container, contents map[string]string) (values []string) {
+	for _, name := range slices.Sorted(maps.Keys(spec.Secrets)) {
+		if contents[name] != "" {
+			values = append(values, contents[name])
+		}
+	}
+
+	return values
+}

@@ -340,6 +340,7 @@ func (w *worker) newContainer(
 		Command:        env.expandAll(spec.Command),
 		Args:           env.expandAll(spec.Args),
 		Env:            env.list(),
+		Secrets:        listSecretValues(spec, contents),
 		Dir:            spec.WorkingDir,
 		Mounts:         mounts,
 		Sandbox:        w.describeSandbox(),

@@ -81,6 +81,7 @@ type Container struct {
 	Command []string          // replaces the image's entrypoint
 	Args    []string          // replaces the image's arguments
 	Env     []string          // KEY=value, added to the image's variables
+	Secrets []string          // values in Command, Args and Env that must stay off the disk; CRI cannot do that
 	Dir     string            // absolute working directory, also of Exec, created if missing; empty: that of the image
 	Mounts  []Mount
 	Sandbox Sandbox

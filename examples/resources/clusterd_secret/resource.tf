@@ -13,7 +13,7 @@ resource "clusterd_secret" "db" {
   binary_data_wo = { "key.jks" = "/u3+7QAAAAI=" }
 }
 
-# Containers read the values as environment variables or, more securely, as files in memory.
+# Containers read the values as environment variables or as files.
 resource "clusterd_app" "web" {
   name    = "web"
   image   = "nginx:1.27"

@@ -3,6 +3,7 @@
 package containerd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -137,11 +138,11 @@ func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image c
 		client.WithSnapshotter(snapshotter),
 		client.WithNewSnapshot(c.ID, image),
 		r.withRuntime(c.Sandbox.FirstID),
-		client.WithNewSpec(r.withCheckedFiles(c, r.newSpec(c, image))),
+		client.WithNewSpec(r.withCheckedFiles(c, r.newSpec(c, image)), r.config.withoutSecrets(c)),
 		client.WithContainerLabels(labels),
 	)
 	if err != nil {
-		err = errors.Join(err, r.removeSnapshot(ctx, c.ID))
+		err = errors.Join(err, r.removeSnapshot(ctx, c.ID), r.config.removeSpec(c.ID))
 	}
 
 	return err
@@ -183,13 +184,23 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 	if err != nil {
 		return runtime.Status{}, fmt.Errorf("start container %s: %w", id, err)
 	}
+
+	status, err := r.startInPod(ctx, c, pod)
+	if errors.Is(err, errSpecLost) {
+		err = cmp.Or(r.Remove(ctx, id), err)
+	}
+
+	return status, err
+}
+
+func (r *Runtime) startInPod(ctx context.Context, c client.Container, pod string) (runtime.Status, error) {
 	defer r.pods.Lock(pod)()
 
 	if err := r.start(ctx, c); err != nil {
-		return runtime.Status{}, fmt.Errorf("start container %s: %w", id, err)
+		return runtime.Status{}, fmt.Errorf("start container %s: %w", c.ID(), err)
 	}
 
-	return r.Status(ctx, id)
+	return r.Status(ctx, c.ID())
 }
 
 func (r *Runtime) start(ctx context.Context, c client.Container) error {
@@ -209,6 +220,10 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	t, err := createTask(ctx, c)
 	if err != nil {
 		if spec, specErr := c.Spec(ctx); specErr == nil && spec.Process != nil {
+			if isSpecLost(spec) {
+				return errSpecLost
+			}
+
 			err = starterror.ExplainUlimit(err, spec.Process.Rlimits)
 		}
 
@@ -369,12 +384,12 @@ func (r *Runtime) removeCgroups(pod, id string, podMemoryLimit int64) {
 	}
 }
 
-// removeState deletes the snapshot and the journal of a container.
+// removeState deletes the snapshot, the journal and the secrets of a container.
 func (r *Runtime) removeState(ctx context.Context, id string) error {
 	r.lostExits.Delete(id)
 	r.running.forget(id)
 
-	return errors.Join(r.removeSnapshot(ctx, id), journal.Remove(r.config.journal(), id))
+	return errors.Join(r.removeSnapshot(ctx, id), journal.Remove(r.config.journal(), id), r.config.removeSpec(id))
 }
 
 func (r *Runtime) removeSnapshot(ctx context.Context, id string) error {

@@ -152,7 +152,7 @@ func (c Config) prepareDirs() error {
 	}
 
 	tempMounts := filepath.Join(c.RunDir, "mounts")
-	for _, dir := range []string{tempMounts, c.journal()} {
+	for _, dir := range []string{tempMounts, c.journal(), c.MemoryDir()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}

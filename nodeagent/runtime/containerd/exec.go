@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strconv"
 	"sync/atomic"
 	"syscall"
@@ -21,6 +22,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd/journal"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/command"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/internal/starterror"
 )
@@ -128,12 +130,24 @@ func readExecSpec(ctx context.Context, c client.Container) (*specs.Spec, error) 
 	}
 
 	var spec struct {
-		Process *specs.Process `json:"process"`
-		Mounts  []specs.Mount  `json:"mounts"`
+		Process     *specs.Process    `json:"process"`
+		Mounts      []specs.Mount     `json:"mounts"`
+		Annotations map[string]string `json:"annotations"`
 	}
 
 	if err := json.Unmarshal(info.Spec.GetValue(), &spec); err != nil {
 		return nil, fmt.Errorf("read its spec: %w", err)
+	}
+
+	if file := spec.Annotations[journal.SpecAnnotation]; file != "" {
+		encoded, err := os.ReadFile(file)
+		if err == nil {
+			err = json.Unmarshal(encoded, &spec)
+		}
+
+		if err != nil {
+			return nil, fmt.Errorf("read its spec with secrets: %w", err)
+		}
 	}
 
 	return &specs.Spec{Process: spec.Process, Mounts: spec.Mounts}, nil

@@ -80,6 +80,7 @@ func (r *Runtime) newSpec(c runtime.Container, image client.Image) []oci.SpecOpt
 			journal.LogAnnotation:    c.LogPath,
 			journal.CgroupAnnotation: r.shimGroup,
 			journal.LeaseAnnotation:  c.Lease,
+			journal.MemoryAnnotation: r.config.MemoryDir(),
 			journal.LayerAnnotation:  r.config.layer(c.ID),
 			journal.RootAnnotation:   strings.Join(c.Security.RootOptions(), ","),
 		}),

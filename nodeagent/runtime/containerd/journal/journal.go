@@ -35,6 +35,10 @@ const (
 	RootAnnotation = "clusterd.io/root-options"
 	// UsersAnnotation is the file of the user namespace for which the container's image is mounted.
 	UsersAnnotation = "clusterd.io/users"
+	// SpecAnnotation is a file in memory with the container's real spec. containerd has one without values of secrets.
+	SpecAnnotation = "clusterd.io/spec"
+	// MemoryAnnotation is a directory in memory for the temporary files of the shim.
+	MemoryAnnotation = "clusterd.io/memory"
 )
 
 // IDMapOption is a mount option that the shim replaces with idmap. If containerd saw idmap itself, it would ask a new
