@@ -312,6 +312,47 @@ func TestRegistryGetsPullSecret(t *testing.T) {
 	})
 }
 
+// TestPullSecretMustNameAnUncertainRegistry checks that no plan or write sends a password to a registry by a guess.
+func TestPullSecretMustNameAnUncertainRegistry(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const (
+			web      = "/v1/namespaces/default/apps/web"
+			secret   = "/v1/namespaces/default/secrets/hub"
+			login    = `"username":"ada","password":"sesame"`
+			moved    = `{"spec":{"image":"nginx:1","pull_secret":"hub"}}`
+			sidecars = `{"spec":{"image":"r.example/web:2","pull_secret":"hub","sidecars":{"a":{"image":"redis:7"}}`
+			advice   = `add registry = \"docker.io\" or registry = \"r.example\"`
+		)
+
+		r := useFakeRegistry(s, map[string]string{})
+		put(t, s, secret, `{"spec":{"data":{`+login+`}}}`, 201)
+		put(t, s, web, `{"spec":{"image":"r.example/web:1","pull_secret":"hub"}}`, 201)
+		r.takeQueries()
+
+		for _, body := range []string{moved, sidecars + `}}`} {
+			wantResponse(t, s, system, "PUT", web, body, 422, advice)
+			wantResponse(t, s, system, "POST", web+"/plan", body, 200, advice)
+			call(s, system, "POST", web+"/plan?only_images=true", body)
+		}
+
+		if asked := r.takeQueries(); asked != "" {
+			t.Errorf("got the queries %q, want none", asked)
+		}
+
+		put(t, s, secret, `{"spec":{"data":{"registry":"r.example",`+login+`}}}`, 200)
+		put(t, s, web, sidecars+`}}`, 200)
+
+		asked := r.takeQueries()
+		if strings.Count(asked, "sesame") != 1 || !strings.Contains(asked, "r.example/web:2 ada sesame") {
+			t.Errorf("got the queries %q, want the password only for r.example", asked)
+		}
+
+		// A stored app can still be changed.
+		put(t, s, secret, `{"spec":{"data":{`+login+`}}}`, 200)
+		put(t, s, web, sidecars+`,"replicas":2}}`, 200)
+	})
+}
+
 // TestRegistryGetsDefaultPullSecret checks that the namespace's default pull_secret is used for apps
 // without their own, and does not become part of them. Only the registry that the secret names gets
 // the credentials.

@@ -59,6 +59,29 @@ func (t PodTemplate) Images() map[string]string {
 	return images
 }
 
+// ListRegistries returns the sorted registries of the template's images.
+func (t PodTemplate) ListRegistries() (registries []string) {
+	for _, image := range t.Images() {
+		if ref, err := ParseImage(image); err == nil && image != UnknownImage {
+			registries = append(registries, strings.ToLower(ref.Registry))
+		}
+	}
+
+	slices.Sort(registries)
+
+	return slices.Compact(registries)
+}
+
+// FindSoleRegistry returns the registry of all images, or "" if they have several. Only then is it certain for which
+// registry a pull secret without the key registry is: the private image may as well be that of a sidecar.
+func (t PodTemplate) FindSoleRegistry() string {
+	if registries := t.ListRegistries(); len(registries) == 1 {
+		return registries[0]
+	}
+
+	return ""
+}
+
 // OnlyImages returns the template with only the fields that decide about the digests of its images.
 func (t PodTemplate) OnlyImages() PodTemplate {
 	only := PodTemplate{

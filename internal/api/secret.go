@@ -12,7 +12,7 @@ var Secrets = &Kind[*Secret]{
 	Plural:  "secrets",
 	Aliases: []string{"secret"},
 	Scope:   Namespaced,
-	Doc:     "Confidential values for containers, by key. Containers get them as environment variables (secrets) or files in memory (files, mounts). They are stored encrypted, only nodes with a pod that uses them can read them, and the API never returns them. A change rolls out the apps that use a changed key, unless they name a version. If that rollout fails because of it, they get the previous values back, unless another app runs with the new ones.",
+	Doc:     "Confidential values for containers, by key. Containers get them as environment variables (secrets) or files (files, mounts). They are encrypted in the store and in snapshots, only nodes with a pod that uses them get them, and the API never returns them. A change rolls out the apps that use a changed key, unless they name a version. If that rollout fails because of it, they get the previous values back, unless another app runs with the new ones.",
 	Columns: []Column[*Secret]{
 		{Name: "KEYS", Of: func(s *Secret) string { return dash(strings.Join(s.Status.Keys, ",")) }},
 		{Name: "HASH", Of: func(s *Secret) string { return dash(s.Spec.Hash) }},
@@ -124,14 +124,19 @@ type ContentVersion struct {
 	BinaryData map[string]string `json:"binary_data,omitempty" doc:"Binary data by key, as base64 text."`
 }
 
-// PullCredentials returns the username and password of a pull secret for an image. If the secret has
-// the key registry, they are empty for images of other registries, which must not get them. If the
-// value of the key is empty, no registry gets them. value returns the secret's value of a key.
-func PullCredentials(image string, value func(key string) (v string, exists bool)) (username, password string) {
-	if registry, exists := value(PullRegistryKey); exists {
-		if ref, err := ParseImage(image); err != nil || !strings.EqualFold(ref.Registry, registryHost(registry)) {
-			return "", ""
-		}
+// PullCredentials returns the username and password of a pull secret for an image. They are empty unless the image is
+// from the registry that the secret names in its key registry. Without that key, they are for soleRegistry, see
+// PodTemplate.FindSoleRegistry. value returns the secret's value of a key.
+func PullCredentials(
+	image, soleRegistry string, value func(key string) (v string, exists bool),
+) (username, password string) {
+	registry, exists := value(PullRegistryKey)
+	if !exists {
+		registry = soleRegistry
+	}
+
+	if ref, err := ParseImage(image); err != nil || !strings.EqualFold(ref.Registry, registryHost(registry)) {
+		return "", ""
 	}
 
 	username, _ = value("username")

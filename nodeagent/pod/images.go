@@ -159,7 +159,8 @@ func explainRefusal(err error, fetch runtime.Fetch, secret string) error {
 	// Docker Hub and others also refuse a name that does not exist, so that they reveal no private ones.
 	switch {
 	case secret == "":
-		refusal.Advice = "if the name is right, set pull_secret to a secret with username and password"
+		refusal.Advice = "if the name is right, set pull_secret to a secret with the keys registry, " +
+			"username and password"
 	case fetch.Credentials == runtime.Credentials{}:
 		name, _ := api.ParseImage(fetch.Reference) // the API server has validated it
 
@@ -167,7 +168,7 @@ func explainRefusal(err error, fetch runtime.Fetch, secret string) error {
 		refusal.Advice = "set the key registry of the pull secret to " + name.Registry +
 			" if username and password in it are for this registry, or set pull_secret to another secret"
 	default:
-		refusal.Advice = "check username and password in secret " + secret +
+		refusal.Advice = "check the keys registry, username and password in secret " + secret +
 			" (pull_secret), and that this user may pull an image of this name"
 	}
 
@@ -179,10 +180,12 @@ func explainRefusal(err error, fetch runtime.Fetch, secret string) error {
 func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace, Team: findTeam(p), Grant: api.PullGrant(p)}
 	if secret := values[content.KindSecret+"/"+p.Spec.PullSecret]; p.Spec.PullSecret != "" {
-		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {
+		read := func(key string) (string, bool) {
 			v, exists := secret[key]
 			return v.Text, exists
-		})
+		}
+
+		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, p.Spec.FindSoleRegistry(), read)
 	}
 
 	return f

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -29,6 +30,37 @@ func TestPullAdviceFitsTheLastFailure(t *testing.T) {
 
 			if got := w.observed.Images["web"].Advice; got != test.want {
 				t.Errorf("advice = %q, want %q", got, test.want)
+			}
+		})
+	}
+}
+
+func TestPasswordGoesOnlyToItsRegistry(t *testing.T) {
+	for name, test := range map[string]struct {
+		registry, sidecar     string
+		toMain, toSidecarHost bool
+	}{
+		"one registry":             {"", "r.example/log:1", true, true},
+		"two registries":           {"", "redis:7", false, false},
+		"named for the main image": {"r.example", "redis:7", true, false},
+		"named for the sidecar":    {"docker.io", "redis:7", false, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := &api.Pod{}
+			p.Spec.Image = "r.example/web:1"
+			p.Spec.Sidecars = map[string]api.Container{"other": {Image: test.sidecar}}
+			p.Spec.PullSecret = "login"
+
+			secret := map[string]content.Value{"username": {Text: "ada"}, "password": {Text: "sesame"}}
+			if test.registry != "" {
+				secret["registry"] = content.Value{Text: test.registry}
+			}
+
+			for image, want := range map[string]bool{p.Spec.Image: test.toMain, test.sidecar: test.toSidecarHost} {
+				fetch := NewFetch(p, image, content.Values{"secret/login": secret})
+				if got := fetch.Credentials.Password != ""; got != want {
+					t.Errorf("the registry of %s gets the password: got %t, want %t", image, got, want)
+				}
 			}
 		})
 	}

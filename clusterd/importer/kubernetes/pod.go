@@ -146,7 +146,7 @@ func (c *converter) convertPull(w *workload, spec *node) {
 			w.template.PullSecret = c.findContent(w, kindSecret, secret).name
 
 			secret.Get("name").Report("the cluster finds no digests until this secret exists: " +
-				"if the input does not have it, add it with the keys username and password")
+				"if the input does not have it, add it with the keys registry, username and password")
 		}
 	}
 }

@@ -85,7 +85,7 @@ variable "mounts" {
 }
 
 variable "pull_secret" {
-  description = "Secret with username and password of the registry. Default: none."
+  description = "Secret with the keys registry, username and password. Default: none."
   type        = string
   default     = null
 }

@@ -56,7 +56,7 @@ resource "clusterd_app" "web" {
 	advice := map[string]string{
 		"certificate": "set ca in",
 		"anonymous":   "set pull_secret",
-		"password":    "check username and password in secret mistyped",
+		"password":    "username and password in secret mistyped",
 		"name":        "check its name",
 		"platform":    "--platform linux/" + runtime.GOARCH,
 	}

@@ -43,9 +43,16 @@ var ErrTagNotLoaded = errors.New("only other tags of this name were loaded: load
 
 // ResolveDigests returns the digests of a template's images by reference.
 func ResolveDigests(t *Txn, old *state.Object, in *Write, template api.PodTemplate) (map[string]string, error) {
-	switch {
-	case in.RestoreRollout != 0:
+	if in.RestoreRollout != 0 {
 		return readRolloutDigests(old, in)
+	}
+
+	// This precedes all queries, which have the password.
+	if err := checkPullSecret(t, in, template); err != nil {
+		return nil, err
+	}
+
+	switch {
 	case len(template.Floating()) == 0: // no image has a tag to resolve
 		return nil, nil
 	case in.ResolveImages:

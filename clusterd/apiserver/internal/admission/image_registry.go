@@ -136,6 +136,8 @@ type digestQuery struct {
 	pullSecret string // name of the pull secret; "" for none
 	isDefault  bool   // pullSecret is the default of the namespace
 	reference  string
+
+	soleRegistry string // see api.PullCredentials
 }
 
 // newDigestQuery returns the query for the images of a template, without a reference.
@@ -144,6 +146,8 @@ func newDigestQuery(namespace string, settings api.NamespaceSpec, template api.P
 		namespace:  namespace,
 		pullSecret: cmp.Or(template.PullSecret, api.Deref(settings.Defaults).PullSecret),
 		isDefault:  template.PullSecret == "",
+
+		soleRegistry: template.FindSoleRegistry(),
 	}
 }
 
@@ -254,12 +258,54 @@ func (a *Admission) readPullSecret(
 			"could send it to any registry: add the key, such as registry.example.com", q.pullSecret)
 	}
 
-	username, password = api.PullCredentials(q.reference, func(key string) (string, bool) {
+	username, password = api.PullCredentials(q.reference, q.soleRegistry, func(key string) (string, bool) {
 		v, exists := values[key]
 		return v, exists
 	})
 
 	return username, password, nil
+}
+
+// checkPullSecret refuses a template whose pull secret lacks the key registry, if it is not certain for which registry
+// the secret is: the images come from several, or have moved to another one, which would get the password.
+func checkPullSecret(t *Txn, in *Write, template api.PodTemplate) error {
+	if template.PullSecret == "" || template.Pull == api.PullNever {
+		return nil
+	}
+
+	var previous []string
+
+	if old := t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name)); old != nil {
+		stored, _, err := ReadPodTemplates(t, old)
+		if err != nil {
+			return err
+		}
+
+		if stored.PullSecret == template.PullSecret {
+			previous = stored.ListRegistries()
+		}
+	}
+
+	registries := template.ListRegistries()
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(previous, registries))))
+
+	// Leaving one of several registries is no excuse: the one that stays has not had the password so far.
+	if len(all) < 2 || slices.Equal(previous, registries) {
+		return nil
+	}
+
+	versions, err := listSecretVersions(t, in.Meta.Namespace, template.PullSecret)
+	if err != nil || len(versions) == 0 || slices.Contains(versions[0].Keys, api.PullRegistryKey) {
+		return err
+	}
+
+	t.Digests.NoQueries = true // a plan goes on after the refusal
+
+	return t.PostponeBlocked(state.InvalidField(in.Ref(), "spec.pull_secret",
+		"secret %s has no key registry, so the wrong registry could get its password: "+
+			`add registry = "%s" to its values`,
+		template.PullSecret, strings.Join(all, `" or registry = "`),
+	).BlockedBy(api.BlockedNotAllowed, api.Secrets.Ref(in.Meta.Namespace, template.PullSecret)))
 }
 
 // canRunPods reports whether the caller may write workloads in a namespace, and so can get at its secrets.
