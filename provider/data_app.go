@@ -49,7 +49,7 @@ type causeView struct {
 	Container string   `json:"container" doc:"Container that failed."`
 	ExitCode  *int     `json:"exit_code" doc:"Exit code of the container; null if it did not exit."`
 	OOM       bool     `json:"oom" doc:"Whether the container was killed because it exceeded its memory limit, or its node ran out of memory."`
-	Log       []string `json:"log" doc:"Last lines of the container's log."`
+	Log       []string `json:"log" doc:"Last lines of the container's log, if the token may read logs."`
 }
 
 type podView struct {

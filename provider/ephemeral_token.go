@@ -68,7 +68,8 @@ func (*ephemeralToken) Schema(_ context.Context, _ ephemeral.SchemaRequest, resp
 				Required:    true,
 				ElementType: types.StringType,
 				MarkdownDescription: "Names of roles whose permissions the token gets. " +
-					"With a prefix, such as `shop/deployer`, a role applies only in that namespace.",
+					"With a prefix, such as `shop/deployer`, a role applies only in that namespace. " +
+					"A role that can write in all namespaces needs a prefix, which is `*/` for all of them.",
 			},
 			"ttl": schema.StringAttribute{
 				Optional: true,

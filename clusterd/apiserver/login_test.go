@@ -368,7 +368,50 @@ func TestLoginRuleWithoutTenant(t *testing.T) {
 		}
 
 		wantResponse(c.T, c.server, system, "PUT", "/v1/logins/a", login(issuerURL), 422, "pods of all namespaces")
-		wantResponse(c.T, c.server, system, "POST", "/v1/logins/a/plan", login("https://ci.test"), 200, "may admit")
-		put(c.T, c.server, "/v1/logins/a", login("https://ci.test"), 201)
+		wantResponse(c.T, c.server, system, "PUT", "/v1/logins/a", login("https://ci.test"), 422, "add the claim iss")
+
+		own := strings.Replace(login("https://ci.test"), `"runner"`, `"runner","iss":"https://ci.test"`, 1)
+		put(c.T, c.server, "/v1/logins/a", own, 201)
+
+		// A login that an earlier version has stored can still be changed.
+		editStored(c.T, c.server, state.KindOf(api.Logins).Key("", "a"), `,"iss":"https://ci.test"`, "")
+		put(c.T, c.server, "/v1/logins/a", strings.Replace(login("https://ci.test"), `"clusterd"`, `"prod"`, 1), 200)
+	})
+}
+
+func TestLoginRuleForABranchNamesItsEvent(t *testing.T) {
+	const (
+		github = "https://token.actions.githubusercontent.com"
+		gitlab = "https://gitlab.acme.test"
+	)
+
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		for _, test := range []struct{ issuer, claims, missing string }{
+			{github, `"repository":"acme/shop","ref":"refs/heads/main"`, "event_name"},
+			{github + "/acme", `"sub":"repo:acme/shop:ref:refs/heads/main"`, "event_name"},
+			{github, `"repository":"acme/shop","ref":"refs/heads/main","event_name":"push"`, ""},
+			{github, `"repository":"acme/shop","ref":"refs/tags/v*"`, ""},
+			{gitlab, `"project_path":"acme/shop","ref":"main"`, "ref_protected"},
+			{gitlab, `"project_path":"acme/shop","ref":"main","ref_type":"branch"`, ""},
+		} {
+			code := http.StatusCreated
+			if test.missing != "" {
+				code = http.StatusUnprocessableEntity
+			}
+
+			body := `{"spec":{"issuer":"` + test.issuer + `","audience":"clusterd",
+				"rules":{"a":{"claims":{` + test.claims + `},"roles":["shop/deployer"]}}}}`
+			wantResponse(t, s, system, "PUT", "/v1/logins/a?dry_run=true", body, code, test.missing)
+		}
+	})
+}
+
+func TestPrefixForAllNamespacesEndsNoToken(t *testing.T) {
+	runLoginTest(t, func(t *testing.T, lt *loginTest) {
+		lt.putLogin(func(s *api.LoginSpec) { s.Rules["shop"].Roles[0] = "deployer" })
+		token := lt.logIn("acme/shop")
+
+		lt.putLogin(func(s *api.LoginSpec) { s.Rules["shop"].Roles[0] = "*/deployer" })
+		must(lt.whoami(token))(t)
 	})
 }

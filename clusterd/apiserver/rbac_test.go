@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
@@ -239,6 +240,93 @@ func TestRoleInANamespace(t *testing.T) {
 			if w.Code != want {
 				t.Errorf("grant role %s: %d %s, want %d", role, w.Code, w.Body, want)
 			}
+		}
+	})
+}
+
+func TestRoleThatWritesNamesItsNamespaces(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		must(createToken(s, "shell", []api.Rule{rule("*", "pods", "exec"), rule("", "nodes", "read")}))(t)
+		must(createToken(s, "shop-only", []api.Rule{rule("shop", "apps", "write"), rule("", "nodes", "write")}))(t)
+
+		admin := newBearer(t, s, api.RoleAdmin)
+		token := func(role, description string) string {
+			return `{"spec":{"roles":["` + role + `"],"description":"` + description +
+				`","hash":"` + strings.Repeat("0", 64) + `"}}`
+		}
+		login := func(role, group string) string {
+			return `{"spec":{"issuer":"https://id.test","client_id":"cli",
+				"rules":{"a":{"claims":{"groups":"` + group + `"},"roles":["` + role + `"]}}}}`
+		}
+
+		for role, refusal := range map[string]string{
+			"deployer":      "*/deployer",
+			"shell":         "*/shell",
+			"shop/admin":    "shop/deployer",
+			"*/deployer":    "",
+			"shop/deployer": "",
+			"shop-only":     "",
+			"planner":       "",
+			"admin":         "",
+		} {
+			code := http.StatusCreated
+			if refusal != "" {
+				code = http.StatusUnprocessableEntity
+			}
+
+			admin.want("PUT /v1/tokens/new?dry_run=true", token(role, ""), code, refusal)
+			admin.want("PUT /v1/logins/new?dry_run=true", login(role, "a"), code, refusal)
+		}
+
+		// What is stored keeps its role, but does not pass it on to other people.
+		put(t, s, "/v1/tokens/old", token("deployer", ""), 201)
+		put(t, s, "/v1/logins/old", login("deployer", "a"), 201)
+		admin.want("PUT /v1/tokens/old", token("deployer", "changed"), 200, "")
+		admin.want("PUT /v1/logins/old", strings.Replace(login("deployer", "a"), "cli\"", "cli2\"", 1), 200, "")
+		admin.want("PUT /v1/logins/old", login("deployer", "b"), 422, "*/deployer")
+
+		// The prefix takes no right away, not even those outside of namespaces.
+		newBearer(t, s, "*/shell").want("GET /v1/nodes", "", 200, "")
+		newBearer(t, s, "*/deployer").want("GET /v1/apps", "", 200, "")
+	})
+}
+
+func TestLogLinesInAStatusNeedTheRightToLogs(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const (
+			line = "the password is sesame"
+			apps = "/v1/namespaces/default/apps"
+			spec = `{"spec":{"image":"nginx:1"}}`
+		)
+
+		cause := &api.Cause{Reason: api.ReasonCrashLoop, Message: "it crashes", Log: []string{line}}
+
+		app := writeApp(t, c, `{"image":"nginx:1"}`)
+		app.Status.ObservedGeneration = 1
+		app.Status.Rollout = api.Rollout{Number: 1, Generation: 1, Phase: api.RolloutFailed, Cause: cause}
+		must(client.Of(c, api.Apps).PutStatus(t.Context(), app))(t)
+
+		writer := must(createToken(s, "writer", []api.Rule{rule("default", "apps pods", "read write")}))(t)
+		planner := newBearer(t, s, "default/planner", "other/deployer")
+		deployer := newBearer(t, s, "default/deployer")
+
+		failed := api.Problem{Object: api.Jobs.Ref("default", "dump"), Reason: api.ReasonJobFailed, Since: api.Now()}
+		failed.Message = cause.Message
+		failed.Detail = line
+		mustSucceed(t, s.Problems(0).Record(t.Context(), explain.Report{Problems: []api.Problem{failed}}))
+
+		for _, path := range []string{"/v1/problems", apps, apps + "/web", apps + "/web/why"} {
+			request := "GET " + path
+			deployer.want(request, "", 200, line)
+
+			if got := planner.want(request, "", 200, cause.Message); strings.Contains(got, line) {
+				t.Errorf("%s: got %s, want no log line", request, got)
+			}
+		}
+
+		got := bearer{t, s, writer}.want("PUT "+apps+"/web", spec, 200, cause.Message)
+		if strings.Contains(got, line) {
+			t.Errorf("write: got %s, want no log line", got)
 		}
 	})
 }

@@ -779,6 +779,15 @@ func testRole(t *testing.T) {
 	unanswered(t, "cannot be combined with other roles", "token", "create", "--role", "admin", "--role", "looker")
 	refused(t, "role none does not exist", "token", "create", "--role", "none")
 	unanswered(t, "--role is required", "token", "create")
+	refused(t, `"*/deployer" for all`, "token", "create", "--role", "deployer")
+	unanswered(t, "is for the whole cluster", "token", "create", "--role", "admin", "-n", "blog")
+	unanswered(t, "names another namespace", "token", "create", "--role", "shop/deployer", "-n", "blog")
+	unanswered(t, "a role has no namespace", "role", "set", "looker", "--rule", "read nodes", "-n", "blog")
+	ok(t, "token", "create", "blog-ci", "--role", "deployer", "-n", "blog")
+
+	if out := ok(t, "get", "token", "blog-ci"); !strings.Contains(out, "blog/deployer") {
+		t.Errorf("get token: got\n%swant the role blog/deployer", out)
+	}
 
 	secret := strings.TrimSpace(ok(t, "token", "create", "ci", "--role", "looker", "--ttl", "1h"))
 	if !strings.HasPrefix(secret, "ct_ci_") {

@@ -83,7 +83,7 @@ func TestDiagnosis(t *testing.T) {
 	team := pki.NewUserToken()
 	declare(c, api.Tokens, &api.Token{
 		Meta: api.Meta{Name: team.ID},
-		Spec: api.TokenSpec{Roles: []string{api.Deployer}, Hash: team.Hash()},
+		Spec: api.TokenSpec{Roles: []string{"*/" + api.Deployer}, Hash: team.Hash()},
 	})
 	t.Setenv("CLUSTERD_TOKEN", team.Reveal())
 

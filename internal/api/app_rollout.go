@@ -274,7 +274,7 @@ type Cause struct {
 	Container string   `json:"container,omitempty"`
 	ExitCode  *int     `json:"exit_code,omitempty" doc:"Exit code of the container."`
 	OOM       bool     `json:"oom,omitempty" doc:"The kernel killed the container, or one of its processes, for exceeding its memory."`
-	Log       []string `json:"log,omitempty" doc:"Last log lines of the container."`
+	Log       []string `json:"log,omitempty" doc:"Last log lines of the container. Only for users who may read the logs of pods."`
 
 	Borrowed    bool `json:"borrowed,omitempty" doc:"Only with oom: the pod had borrowed the reservation of the pod that it replaces."`
 	NodeOOM     bool `json:"node_oom,omitempty" doc:"Only with oom: the container has no memory limit, so its node ran out of memory."`

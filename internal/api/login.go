@@ -54,7 +54,7 @@ type LoginSpec struct {
 // LoginRule grants roles to the users with certain claims.
 type LoginRule struct {
 	Claims map[string]string `json:"claims" doc:"Values that all of these claims must have. \"*\" matches any text. A list matches if one of its values does. Nested claims have dots, such as realm_access.roles."`
-	Roles  []string          `json:"roles" doc:"Names of roles, such as admin or shop/deployer. You can only grant permissions that you have."`
+	Roles  []string          `json:"roles" doc:"Names of roles, such as admin, shop/deployer, or */deployer for all namespaces. You can only grant permissions that you have."`
 }
 
 // LoginStatus is empty: logins have only a spec.
@@ -117,7 +117,7 @@ func (s LoginSpec) Validate() error {
 		errs.Add(at, s.Rules[name].validate())
 	}
 
-	// Open rules are an error here only if the issuer is known to be shared. For others, the plan warns.
+	// For other issuers, the server refuses open rules. It knows which of them a stored login has already.
 	if slices.Contains(sharedIssuers, s.normalizeIssuer()) {
 		for _, name := range s.ListOpenRules() {
 			errs.Addf(FieldPath("rules", name)+".claims", "admits other customers of the issuer: %s", TenantAdvice)
@@ -174,6 +174,49 @@ func (s LoginSpec) ListOpenRules() (names []string) {
 	}
 
 	return names
+}
+
+// FindMissingBranchClaim returns the claim, as HCL, without which a rule for a branch also admits code that nobody has
+// reviewed, and the reason. Both are empty if the rule needs none.
+func (s LoginSpec) FindMissingBranchClaim(rule LoginRule) (claim, reason string) {
+	has := func(name string) bool { return rule.Claims[name] != "" }
+
+	_, refInSubject, _ := strings.Cut(rule.Claims["sub"], ":ref:")
+	ref := cmp.Or(rule.Claims["ref"], refInSubject)
+
+	// The suffix is that of GitHub Enterprise Server. GitLab can have any address, so its claims give it away.
+	issuer := s.normalizeIssuer()
+	isGitHub := strings.HasPrefix(issuer, "https://token.actions.") || strings.HasSuffix(issuer, "/_services/token")
+	isGitLab := issuer == "https://gitlab.com" || has("project_path") || has("namespace_path")
+	isBranch := ref != "" && !strings.HasPrefix(ref, "refs/tags/") && !strings.HasPrefix(ref, "refs/pull/")
+
+	switch {
+	case isGitHub && isBranch && !has("event_name"):
+		return `event_name = "push"`, "strangers can start runs that have the default branch as their ref, " +
+			"such as those for pull_request_target"
+	case isGitLab && has("ref") && !has("ref_type") && !has("ref_protected") && !has("ref_path"):
+		return `ref_protected = "true"`, "every developer can create a tag with the name of a branch"
+	}
+
+	return "", ""
+}
+
+// ListKeptRoles returns the roles of a rule of the login next that s grants already to everybody whom the rule admits.
+func (s LoginSpec) ListKeptRoles(next LoginSpec, rule LoginRule) []string {
+	if s.Issuer != next.Issuer || s.IsForPeople() != next.IsForPeople() {
+		return nil
+	}
+
+	var granted []string
+
+	for _, own := range s.Rules {
+		differs := func(claim string) bool { return own.Claims[claim] != rule.Claims[claim] }
+		if !slices.ContainsFunc(sortedKeys(own.Claims), differs) {
+			granted = append(granted, own.Roles...)
+		}
+	}
+
+	return slices.DeleteFunc(slices.Clone(rule.Roles), func(role string) bool { return !includesRole(granted, role) })
 }
 
 func (s LoginSpec) validateClient() error {
@@ -348,7 +391,7 @@ func (s TokenSpec) IsGrantedBy(login *Login) bool {
 	}
 
 	granted := spec.GrantRoles(s.Login.Claims)
-	isMissing := func(role string) bool { return !slices.Contains(granted, role) }
+	isMissing := func(role string) bool { return !includesRole(granted, role) }
 
 	// The role admin includes the permissions of all roles that the token may name.
 	return slices.Contains(granted, RoleAdmin) || !slices.ContainsFunc(s.Named(), isMissing)

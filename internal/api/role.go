@@ -76,13 +76,38 @@ func checkNamespaceOrPattern(entry string) error {
 }
 
 // SplitRole splits a role of a token. shop/deployer is the role deployer, limited to the
-// namespace shop, and pr-*/deployer to those that match. Without a namespace, a role applies to all.
+// namespace shop, and pr-*/deployer to those that match. */deployer is not limited, and neither is deployer.
 func SplitRole(role string) (namespace, name string) {
 	if namespace, name, ok := strings.Cut(role, "/"); ok {
 		return namespace, name
 	}
 
 	return "", role
+}
+
+// includesRole reports whether roles has a role, or has it for all namespaces. So deployer and */deployer include each
+// other, and shop/deployer.
+func includesRole(roles []string, role string) bool {
+	_, name := SplitRole(role)
+	return slices.Contains(roles, role) || slices.Contains(roles, name) || slices.Contains(roles, Every+"/"+name)
+}
+
+// WritesEverywhere reports whether the rules allow more than reading in all namespaces.
+func (r Rights) WritesEverywhere() bool {
+	for _, kind := range Kinds {
+		k := kind.Info()
+
+		for _, verb := range VerbsOf(k) {
+			onlyReads := verb == VerbRead || verb == VerbPlan || verb == VerbLogs
+			isInNamespaces := k.Scope == Namespaced || verb == VerbPreview
+
+			if isInNamespaces && !onlyReads && r.Allows(Right{Namespace: Every, Kind: k.Plural, Verb: verb}) {
+				return true
+			}
+		}
+	}
+
+	return false
 }
 
 // In returns the permissions of the rules in one namespace or pattern, without those for

@@ -44,6 +44,7 @@ func (c commands) newTokenCommand() *cobra.Command {
 type tokenOptions struct {
 	name        string // empty for a generated one
 	roles       []string
+	namespace   string // value of --namespace
 	machine     string
 	nodeLabels  map[string]string
 	ttl         time.Duration
@@ -66,8 +67,10 @@ Roles:
   node               a machine joins as a node with this token
   server             a machine joins as a server with this token
   admin              a user with all permissions
-  <role>             a user with the permissions of a role; see clusterd get roles
-  <namespace>/<role> the same, only in this namespace`,
+  <namespace>/<role> a user with the permissions of a role in this namespace; see
+                     clusterd get roles. -n <namespace> --role <role> is the same
+  */<role>           the same in all namespaces
+  <role>             a role that only reads, or that names its namespaces itself`,
 		Example: `  clusterd token create --role node                 # for: nodeagent run --token …
   clusterd token create --role node --uses 10       # for ten machines
   clusterd token create --role node --machine w1    # for a machine that replaces node w1
@@ -81,6 +84,7 @@ Roles:
 				opts.name = args[0]
 			}
 
+			opts.namespace = c.Cluster.NamespaceFlag()
 			opts.hasTTL = cmd.Flags().Changed("ttl")
 			opts.hasUses = cmd.Flags().Changed("uses")
 
@@ -162,6 +166,12 @@ func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
 		spec.Roles = o.roles
 	}
 
+	if o.namespace != "" {
+		if spec.Roles, err = limitRoles(o.roles, o.namespace); err != nil {
+			return spec, err
+		}
+	}
+
 	if spec.Joins() {
 		spec.MaxUses = o.uses
 	}
@@ -185,6 +195,25 @@ func (o tokenOptions) newSpec() (spec api.TokenSpec, err error) {
 	}
 
 	return spec, nil
+}
+
+// limitRoles returns the roles for only one namespace. Somebody who passes -n expects that the token works only there.
+func limitRoles(roles []string, namespace string) (limited []string, err error) {
+	for _, role := range roles {
+		own, name := api.SplitRole(role)
+
+		switch {
+		case api.BuiltIn(name):
+			return nil, fmt.Errorf("--role %s is for the whole cluster: remove -n, or use --role %s/%s",
+				name, namespace, api.Deployer)
+		case own != "" && own != namespace:
+			return nil, fmt.Errorf("--role %s names another namespace than -n %s: remove one of them", role, namespace)
+		}
+
+		limited = append(limited, namespace+"/"+name)
+	}
+
+	return limited, nil
 }
 
 // createUserToken returns the secret of a new token. An empty name is generated.
@@ -257,7 +286,7 @@ For deployments and plans, use the existing roles deployer and planner:
 clusterd token create ci --role shop/deployer`,
 		Example: `  clusterd role set on-call --rule "read,write apps in *" --rule "read,logs,exec pods in *" --rule "read nodes"
   clusterd role set auditor --rule "read * in *"
-  clusterd token create alice --role on-call --ttl 30d`,
+  clusterd token create alice --role '*/on-call' --ttl 30d`,
 		Args: cobra.ExactArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
 			return c.setRole(ctx, cl, args[0], opts)
@@ -274,6 +303,11 @@ clusterd token create ci --role shop/deployer`,
 
 // setRole creates a role, or replaces its rules.
 func (c commands) setRole(ctx context.Context, cl *client.Client, name string, opts roleOptions) error {
+	if namespace := c.Cluster.NamespaceFlag(); namespace != "" {
+		return cli.Usagef("a role has no namespace: remove -n, and end its rules with \"in %s\", "+
+			"or give it to tokens as %[1]s/%s", namespace, name)
+	}
+
 	role := &api.Role{
 		Meta: api.Meta{Name: name},
 		Spec: api.RoleSpec{Description: opts.description, Rules: map[string]api.Rule{}},

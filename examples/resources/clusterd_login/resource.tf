@@ -17,7 +17,7 @@ resource "clusterd_login" "github" {
   audience = "clusterd"
   rules = {
     shop = {
-      claims = { repository = "acme/shop", ref = "refs/heads/main" }
+      claims = { repository = "acme/shop", event_name = "push", ref = "refs/heads/main" }
       roles  = ["shop/deployer"]
     }
   }

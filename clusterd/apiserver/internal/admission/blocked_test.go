@@ -28,7 +28,7 @@ var finalRejections = map[string]int{
 	"checkRole":               1,
 	"checkPoolMeta":           2,
 	"checkPoolNode":           2,
-	"checkLogin":              2,
+	"checkLogin":              1,
 	"authorizeCommands":       1,
 	"PassOnBackup":            2,
 	"bindToLogin":             2,
@@ -45,6 +45,11 @@ var finalRejections = map[string]int{
 	"refuse":                  1, // of the network's own settings
 	"allocateIP":              1,
 	"AllocateSubnet":          1,
+
+	// The request grants more than its author means to.
+	"checkLoginRule":           1,
+	"checkRolesExist":          1,
+	"checkRolesNameNamespaces": 1,
 
 	// Terraform does not run one-off commands.
 	"checkOneOff": 4,

@@ -1,7 +1,7 @@
 package admission
 
 import (
-	"context"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -14,58 +14,78 @@ import (
 // (Caller.Login) is something else: the expiring token that the caller got by logging in.
 
 // LoginRules are the rules of logins.
-var LoginRules = Rules{Admit: admitTyped(checkLogin), Plan: warnOpenRules}
+var LoginRules = Rules{Admit: admitTyped(checkLogin)}
 
-// warnOpenRules warns of open rules: the issuer may have several tenants, such as organizations, and no claim of the
-// rule selects one. If the issuer is known to be shared, such rules are refused instead.
-func warnOpenRules(_ context.Context, run *DryRun, p *Plan) error {
-	login, err := state.View[*api.Login](run.Next)
-	if err != nil {
-		return err
-	}
-
-	for _, name := range login.Spec.ListOpenRules() {
-		p.Warn(api.PlanWarning{
-			Reason:  api.WarnUnprotected,
-			Path:    api.FieldPath("spec.rules", name) + ".claims",
-			Summary: "Rule " + name + " may admit other customers of the issuer",
-			Message: "Unless " + login.Spec.Issuer + " serves only your organization, " + api.TenantAdvice,
-		})
-	}
-
-	return nil
-}
-
-// checkLogin refuses a login that grants permissions that the caller does not have, or that admits pods of any team.
-func checkLogin(t *Txn, _ *state.Object, login *api.Login) error {
+// checkLogin refuses a login that grants permissions that the caller does not have, or more than its author means to.
+func checkLogin(t *Txn, old *state.Object, login *api.Login) error {
 	if isTemporary(t.By) {
 		return state.Conflict(api.Denied, login.Ref(),
 			"%s has logged in for a limited time, and a login would give access beyond it: ask an admin", t.By.Name)
 	}
 
-	// IdentityIssuer is the cluster itself, which issues the identity tokens of pods. Its tenants are the namespaces.
-	if open := login.Spec.ListOpenRules(); len(open) > 0 && login.Spec.Issuer == t.admission.IdentityIssuer {
-		return state.InvalidField(login.Ref(), api.FieldPath("spec.rules", open[0])+".claims",
-			"admits pods of all namespaces: add the claim namespace, or a sub that starts with one, such as shop/*")
-	}
-
-	var granted api.TokenSpec
-
-	for _, name := range slices.Sorted(maps.Keys(login.Spec.Rules)) {
-		roles := login.Spec.Rules[name].Roles
-		if err := checkRolesExist(t, login.Ref(), api.FieldPath("spec.rules", name)+".roles", roles); err != nil {
-			return err
-		}
-
-		granted.Roles = append(granted.Roles, roles...)
-	}
-
-	rights, err := auth.TokenRights(granted, t.Read)
+	stored, err := state.View[*api.Login](old)
 	if err != nil {
 		return err
 	}
 
-	return checkEscalation(t, login.Ref(), rights)
+	for _, name := range slices.Sorted(maps.Keys(login.Spec.Rules)) {
+		if err := checkLoginRule(t, api.Deref(stored).Spec, login, name); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// checkLoginRule checks one rule of a login. What the stored login grants already is not refused.
+func checkLoginRule(t *Txn, stored api.LoginSpec, login *api.Login, name string) error {
+	rule := login.Spec.Rules[name]
+	path := api.FieldPath("spec.rules", name)
+
+	if err := checkRolesExist(t, login.Ref(), path+".roles", rule.Roles); err != nil {
+		return err
+	}
+
+	rights, err := auth.TokenRights(api.TokenSpec{Roles: rule.Roles}, t.Read)
+	if err != nil {
+		return err
+	}
+
+	if err := checkEscalation(t, login.Ref(), rights); err != nil {
+		return err
+	}
+
+	kept := stored.ListKeptRoles(login.Spec, rule)
+	if len(kept) == len(rule.Roles) {
+		return nil
+	}
+
+	if problem := describeStrangers(t, login.Spec, name); problem != "" {
+		return state.InvalidField(login.Ref(), path+".claims", "%s", problem)
+	}
+
+	return checkRolesNameNamespaces(t, login.Ref(), path+".roles", rule.Roles, kept)
+}
+
+// describeStrangers returns whom a rule admits by accident, with the way out, or "".
+func describeStrangers(t *Txn, login api.LoginSpec, name string) string {
+	rule := login.Rules[name]
+	isOpen := slices.Contains(login.ListOpenRules(), name)
+
+	switch claim, reason := login.FindMissingBranchClaim(rule); {
+	// IdentityIssuer is the cluster itself, which issues the identity tokens of pods. Its tenants are the namespaces.
+	case isOpen && login.Issuer == t.admission.IdentityIssuer:
+		return "admits pods of all namespaces: add the claim namespace, or a sub that starts with one, such as shop/*"
+
+	// Only the author knows whether an issuer has one tenant. The claim iss says so: it names the issuer as the tenant.
+	case isOpen && rule.Claims["iss"] != login.Issuer:
+		return fmt.Sprintf("may admit other customers of the issuer: %s. "+
+			"If the issuer serves only your organization, add the claim iss = %q", api.TenantAdvice, login.Issuer)
+	case claim != "":
+		return fmt.Sprintf("admits code that nobody has reviewed, because %s: add the claim %s", reason, claim)
+	}
+
+	return ""
 }
 
 // isTemporary reports whether the caller's access must end with its login. Admins are exempt: they have to create

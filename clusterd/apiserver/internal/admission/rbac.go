@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -52,17 +54,14 @@ func checkToken(t *Txn, old *state.Object, token *api.Token) error {
 			BlockedBy(api.BlockedMissing, api.NodePools.Ref("", pool))
 	}
 
-	specs := []api.TokenSpec{token.Spec}
+	var stored api.TokenSpec
 	if old != nil {
-		var spec api.TokenSpec
-		if err := json.Unmarshal(old.Spec, &spec); err != nil {
+		if err := json.Unmarshal(old.Spec, &stored); err != nil {
 			return fmt.Errorf("decode %s: %w", old.Ref(), err)
 		}
-
-		specs = append(specs, spec)
 	}
 
-	for _, spec := range specs {
+	for _, spec := range []api.TokenSpec{token.Spec, stored} {
 		rights, err := auth.TokenRights(spec, t.Read)
 		if err != nil {
 			return err
@@ -70,6 +69,33 @@ func checkToken(t *Txn, old *state.Object, token *api.Token) error {
 
 		if err := checkEscalation(t, token.Ref(), rights); err != nil {
 			return err
+		}
+	}
+
+	return checkRolesNameNamespaces(t, token.Ref(), "spec.roles", token.Spec.Roles, stored.Roles)
+}
+
+// checkRolesNameNamespaces refuses a role that would write in all namespaces only because its prefix was forgotten, as
+// in deployer for shop/deployer. The object keeps the roles that it has already, which are in stored.
+func checkRolesNameNamespaces(t *Txn, object api.Ref, path string, roles, stored []string) error {
+	if t.By.Role == state.RoleSystem {
+		return nil
+	}
+
+	for i, role := range roles {
+		// admin needs no prefix: it has no namespaces to choose from, and its name says what it is.
+		if strings.Contains(role, "/") || role == api.RoleAdmin || slices.Contains(stored, role) {
+			continue
+		}
+
+		rights, err := auth.TokenRights(api.TokenSpec{Roles: []string{role}}, t.Read)
+		if err != nil {
+			return err
+		}
+
+		if rights.WritesEverywhere() {
+			return state.InvalidField(object, fmt.Sprintf("%s[%d]", path, i), "role %s can write in every namespace: "+
+				`name one, as in "default/%[1]s", or write "*/%[1]s" for all`, role)
 		}
 	}
 
@@ -84,6 +110,12 @@ func checkRolesExist(t *Txn, object api.Ref, path string, roles []string) error 
 
 		if role == api.RoleAdmin || t.Read(state.Roles.Key("", name)) != nil {
 			continue
+		}
+
+		if name == api.RoleAdmin {
+			return state.InvalidField(object, fmt.Sprintf("%s[%d]", path, i),
+				"role admin is for the whole cluster, and takes no namespace: use %s for a team, or admin",
+				strings.TrimSuffix(role, name)+api.Deployer)
 		}
 
 		missing := state.InvalidField(object, fmt.Sprintf("%s[%d]", path, i),

@@ -119,6 +119,11 @@ func CanRead(by state.Caller, ref api.Ref) bool {
 	return err == nil && IsAllowed(by, Action{Verb: api.VerbRead, Kind: k, Namespace: ref.Namespace, Name: ref.Name})
 }
 
+// CanReadLogs reports whether the caller may read the logs of the pods of a namespace.
+func CanReadLogs(by state.Caller, namespace string) bool {
+	return IsAllowed(by, Action{Verb: api.VerbLogs, Kind: state.Pods, Namespace: namespace})
+}
+
 // Describe returns an object for a message. It has the name only if the caller may read the object.
 func Describe(by state.Caller, ref api.Ref) string {
 	if !CanRead(by, ref) {

@@ -32,7 +32,7 @@ func TokenRights(t api.TokenSpec, get func(key string) *state.Object) (all api.R
 			return nil, err
 		}
 
-		if namespace == "" {
+		if namespace == "" || namespace == api.Every {
 			all = append(all, role.Spec.Rights()...)
 		} else {
 			all = append(all, role.Spec.Rights().In(namespace)...)

@@ -27,7 +27,7 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 		return err
 	}
 
-	// The explanation contains log lines of pods, so the caller must also be allowed to read pods.
+	// The explanation contains the state of pods, so the caller must also be allowed to read pods.
 	for _, k := range []*state.Kind{r.Kind, state.Pods} {
 		action := r.Action(api.VerbRead, nil)
 		action.Kind = k
@@ -56,6 +56,12 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 	explanation, err := h.explainObject(r, snap, typed, events)
 	if err != nil {
 		return fmt.Errorf("explain %s: %w", o.Ref(), err)
+	}
+
+	if !auth.CanReadLogs(r.By, o.Meta.Namespace) {
+		for i := range explanation.Causes {
+			explanation.Causes[i].Log = nil
+		}
 	}
 
 	explanation.Events = events

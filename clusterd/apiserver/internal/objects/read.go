@@ -42,7 +42,7 @@ func (h *Handler) serveGet(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	setETag(w, o)
-	httpapi.Respond(w, http.StatusOK, snap.Revision, o.Body)
+	httpapi.Respond(w, http.StatusOK, snap.Revision, hideLogLines(r.By, o).Body)
 
 	return nil
 }
@@ -305,7 +305,7 @@ func chooseEncoder(r *httpapi.Request) (encoder, error) {
 
 	switch v := r.URL.Query().Get(viewParam); {
 	case v == "":
-		return encodeWhole, nil
+		return func(o *state.Object, _ []byte) []byte { return hideLogLines(r.By, o).Body }, nil
 	case v == "brief" && encodeBrief != nil:
 		return encodeBrief, nil
 	default:

@@ -175,6 +175,7 @@ func (h *Handler) commit(
 		}
 	}
 
+	response.Object = hideLogLines(r.By, response.Object)
 	body := response.Object.Body
 
 	// An object that this transaction has staged has no revision yet. The cache shares it by now, so only a copy may be

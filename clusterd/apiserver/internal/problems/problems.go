@@ -179,7 +179,7 @@ func (h *History) serveProblems(w http.ResponseWriter, r *httpapi.Request) error
 			continue
 		}
 
-		if !canReadDetail(r.By, object.Namespace) {
+		if !canReadDetail(r.By, rec.Problem) {
 			rec.Problem.Detail = ""
 		}
 
@@ -195,7 +195,14 @@ func (h *History) serveProblems(w http.ResponseWriter, r *httpapi.Request) error
 }
 
 // canReadDetail reports whether the caller may read the other objects that the detail of a problem can quote.
-func canReadDetail(by state.Caller, namespace string) bool {
+func canReadDetail(by state.Caller, problem api.Problem) bool {
+	namespace := problem.Object.Namespace
+
+	// The detail of a failed job ends with its last log line.
+	if problem.Reason == api.ReasonJobFailed && !auth.CanReadLogs(by, namespace) {
+		return false
+	}
+
 	return auth.IsAllowed(by, auth.Action{Verb: api.VerbRead, Kind: state.Pods, Namespace: namespace}) &&
 		auth.IsAllowed(by, auth.Action{Verb: api.VerbRead, Kind: state.Images, Namespace: namespace})
 }
