@@ -264,7 +264,7 @@ func (c *accidentCluster) readWithoutMajority(t *testing.T) {
 	c.Servers[1].Start()
 	defer c.Servers[1].Stop()
 
-	eventuallyPrints(t, []string{"late"}, "get", "apps", "--consistent", "--addr", c.URL())
+	eventuallyPrints(t, []string{"late"}, "get", "apps", "-o", "json", "--addr", c.URL())
 }
 
 func (c *accidentCluster) restore(t *testing.T) {

@@ -79,6 +79,11 @@ func (e *Env) SetWaiting(reason string) { e.progress.setReason(reason) }
 // AllowStaleReads lets the command show the last known state while the servers have no majority. It
 // then prints a warning to Err. Only commands that change nothing may call it.
 func (e *Env) AllowStaleReads() {
+	// JSON is for scripts, which act on it and read no warning.
+	if e.IsJSON() {
+		return
+	}
+
 	var warn sync.Once
 
 	e.Cluster.onStale = func(stale *api.Stale) {

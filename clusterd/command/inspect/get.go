@@ -20,7 +20,6 @@ type getOptions struct {
 	labels        []string
 	allNamespaces bool
 	watch         bool
-	consistent    bool
 }
 
 // allKinds is the argument of `clusterd get` that selects workloadKinds.
@@ -89,7 +88,7 @@ func (c commands) makeGetCommand(cmd *cobra.Command, defaultKind string) *cobra.
 		}
 
 		// Without a majority, the servers can still show their last known state, but it has no changes to watch.
-		if !opts.watch && !opts.consistent {
+		if !opts.watch {
 			c.AllowStaleReads()
 		}
 
@@ -109,8 +108,6 @@ func (c commands) makeGetCommand(cmd *cobra.Command, defaultKind string) *cobra.
 	f.BoolVarP(&opts.allNamespaces, "all-namespaces", "A", false, "list the objects of all namespaces")
 	f.StringSliceVarP(&opts.labels, "label", "l", nil, "list only objects with this label, as key=value")
 	f.BoolVarP(&opts.watch, "watch", "w", false, "after the list, print each change")
-	f.BoolVar(&opts.consistent, "consistent", false,
-		"fail if the servers have no majority, instead of showing the last known state")
 
 	return c.WithOutput(cmd, output.Wide)
 }
