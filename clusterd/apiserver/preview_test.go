@@ -124,7 +124,7 @@ func TestPreviewsFollowTheirTemplate(t *testing.T) {
 		put(t, s, "/v1/namespaces/rev", previewTemplate, 201)
 		put(t, s, "/v1/namespaces/rev-1", `{"spec":{"preview_of":"rev","expires_after":"30h"}}`, 201)
 
-		bound := &api.Access{To: []string{"rev-1/*", "outside"}}
+		bound := &api.Access{To: []string{"rev-1/*", "internet"}}
 		want := api.NamespaceSpec{
 			PreviewOf:    "rev",
 			ExpiresAfter: "30h",
@@ -156,6 +156,7 @@ func TestPreviewsFollowTheirTemplate(t *testing.T) {
 
 		want = api.NamespaceSpec{PreviewOf: "rev", ExpiresAfter: "2h", Quota: &api.Quota{CPU: "3", Devices: new(0)}}
 		want.Allow = &api.Allow{NodePorts: new(false), Access: bound}
+		want.Access = &api.Access{From: api.DefaultSources("rev-1")}
 
 		check()
 
@@ -198,6 +199,7 @@ func TestPreviewsAreIsolated(t *testing.T) {
 
 		for _, tc := range []struct{ settings, allowed, refused string }{
 			{`"allow":{}`, "db rev-1/* outside a.example.com:443", "shop/db rev-2/* */* nodes nodes:443"},
+			{`"allow":{}`, "internet 203.0.113.0/24", "10.0.0.5 192.168.0.0/24 0.0.0.0/0 fd00::1"},
 			{`"allow":{"access":{"from":["outside"]}}`, "db outside", "shop/db"},
 			{`"access":{"to":["shop/db:5432"]}`, "db outside shop/db:5432", "shop/db shop/web"},
 			{`"allow":{"access":{"to":["rev/*","shop/db"]}}`, "db shop/db", "outside"},

@@ -57,12 +57,78 @@ func TestAccessGroups(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		want("db-app0 pods=1 rules=false", "web-app0 pods=1 rules=false", "team-namespace0 pods=0 rules=true")
+		want("db-app0 pods=1 rules=false", "default-namespace0 pods=0 rules=true", "web-app0 pods=1 rules=false",
+			"team-namespace0 pods=0 rules=true")
 
 		if err := namespaces.Delete(tc.ctx, "", "team", ""); err != nil {
 			t.Fatal(err)
 		}
 
+		want()
+	})
+}
+
+// The default of a namespace opens the ports that are published, unless a route protects them.
+func TestDefaultAccessFollowsWhatIsPublished(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		must := func(_ any, err error) {
+			t.Helper()
+
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		want := func(lists ...string) {
+			t.Helper()
+			time.Sleep(time.Minute)
+
+			groups, _, err := client.Of(tc.client, api.AccessGroups).List(tc.ctx, tc.ns, nil)
+
+			var got []string
+			for _, g := range groups {
+				if g.Spec.Access != nil {
+					got = append(got, fmt.Sprint(g.Spec.Of.Name, g.Spec.Access.From))
+				}
+			}
+
+			if err != nil || !slices.Equal(got, lists) {
+				t.Fatalf("got the lists %q (%v), want %q", got, err, lists)
+			}
+		}
+
+		meta := api.Meta{Name: "web", Namespace: tc.ns}
+		ports := map[string]api.ServicePort{"http": {Port: 80, NodePort: new(30080)}}
+
+		tc.applyApp("web", `{"image": "good:1", "ports": {"http": "8080", "metrics": "9102"}}`)
+		must(client.Of(tc.client, api.Services).Put(tc.ctx,
+			&api.Service{Meta: meta, Spec: api.ServiceSpec{App: "web", Ports: ports}}))
+		want()
+
+		if tc.listPods()[0].Spec.Restricted {
+			t.Error("a pod waits for access rules in a cluster with one namespace")
+		}
+
+		const closed = "default[default/* published outside]"
+
+		must(client.Of(tc.client, api.Namespaces).Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: "blog"}}))
+		want(closed, "web[default/* published outside */*:8080 nodes:8080 */*:9102 nodes:9102]")
+
+		must(client.Of(tc.client, api.Routes).Put(tc.ctx, &api.Route{Meta: meta, Spec: api.RouteSpec{
+			Hosts:    []string{"web.test"},
+			Service:  "web",
+			Defaults: &api.RouteSettings{Allow: []string{"192.0.2.0/24"}},
+		}}))
+		want(closed, "web[default/* published outside */*:9102 nodes:9102]")
+
+		endpoints, _, err := client.Of(tc.client, api.EndpointSlices).List(tc.ctx, tc.ns, client.By("service", "web"))
+		if err != nil || endpoints[0].Spec.Target.From != nil {
+			t.Errorf("got the slices %v (%v), want no list for the edges", endpoints, err)
+		}
+
+		tc.applyApp("web", `{"image": "good:1", "ports": {"http": "8080", "metrics": "8080"}}`)
+		want(closed)
+
+		must(nil, client.Of(tc.client, api.Namespaces).Delete(tc.ctx, "", "blog", ""))
 		want()
 	})
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -10,12 +11,20 @@ import (
 
 // Access restricts the connections of pods. A nil list allows every peer, and an empty list none.
 type Access struct {
-	From []string `json:"from,omitzero" doc:"Who may connect to the pods: an app or job (api, billing/report), a namespace (billing/*), all pods (*/*), outside, nodes, or an address or network. An entry may end with a port, such as api:5432 or api:53/udp. An empty list allows nobody."`
-	To   []string `json:"to,omitzero" doc:"Where the pods may connect to: the same entries as in from, and DNS names such as api.stripe.com:443 or *.amazonaws.com. An empty list allows only the cluster's DNS."`
+	From []string `json:"from,omitzero" doc:"Who may connect to the pods: an app or job (api, billing/report), a namespace (billing/*), all pods (*/*), published (the clients of routes, node ports, external addresses and the port metrics), outside, internet (outside without private networks), nodes, or an address or network. An entry may end with a port, such as api:5432 or api:53/udp. An empty list allows nobody."`
+	To   []string `json:"to,omitzero" doc:"Where the pods may connect to: the same entries as in from except published, and DNS names such as api.stripe.com:443 or *.amazonaws.com. An empty list allows only the cluster's DNS."`
 }
 
 // MaxPeers is the maximum number of entries in one list of Access.
 const MaxPeers = 200
+
+// Keywords in the lists of Access.
+const (
+	// Published is the entry of From for the clients of what a workload has published: see netpolicy.ExpandPublished.
+	Published = "published"
+	// Internet is the entry for outside addresses that are not private.
+	Internet = "internet"
+)
 
 // HasRules reports whether at least one list is set. a may be nil.
 func (a *Access) HasRules() bool { return a != nil && (a.From != nil || a.To != nil) }
@@ -76,7 +85,17 @@ func checkSource(entry string) error {
 // checkDestination checks an entry of Access.To.
 func checkDestination(entry string) error {
 	_, err := ParsePeer(entry, DefaultNamespace)
-	return err
+	return cmp.Or(err, refusePublished(entry))
+}
+
+// refusePublished checks an entry of a list in which Published has no meaning.
+func refusePublished(entry string) error {
+	if entry == Published {
+		return fmt.Errorf("%q is valid only in access.from: use outside, or NAMESPACE/%[1]s for an app with this name",
+			entry)
+	}
+
+	return nil
 }
 
 // PeerType is the type of an entry of Access.
@@ -103,6 +122,8 @@ type Peer struct {
 	// ExcludesNodes keeps a single address or a DNS name from matching a node. ParsePeer never sets it: it results from
 	// narrowing an entry to what the namespace allows, see AccessGroupSpec.Bound.
 	ExcludesNodes bool
+	// ExcludesPrivate keeps PeerOutside or a DNS name from matching private addresses. The entry Internet sets it.
+	ExcludesPrivate bool `json:",omitempty"`
 }
 
 // PeerPort is the destination port of a connection.
@@ -130,7 +151,13 @@ func (p PeerPort) String() string {
 	return fmt.Sprint(p.Number)
 }
 
-var peerKeywords = map[string]PeerType{"outside": PeerOutside, "nodes": PeerNodes, "*/*": PeerPods}
+var peerKeywords = map[string]PeerType{
+	"outside": PeerOutside,
+	Internet:  PeerOutside,
+	Published: PeerOutside, // its other clients depend on the workload
+	"nodes":   PeerNodes,
+	"*/*":     PeerPods,
+}
 
 // cutPeerPort splits an entry such as api:443 or [fd00::/8]:443.
 func cutPeerPort(entry string) (peer, port string, hasPort bool) {
@@ -168,8 +195,11 @@ func ParsePeer(entry, namespace string) (p Peer, err error) {
 		p.Type = PeerNetwork
 	// The order decides between entries that fit several forms: "nodes" is the keyword and not an app, and a name
 	// without a dot is an app and not a host.
+	case s == Published && hasPort:
+		return Peer{}, fmt.Errorf("%q cannot have a port: use %s, or outside:%s", entry, Published, port)
 	case peerKeywords[s] != 0:
 		p.Type = peerKeywords[s]
+		p.ExcludesPrivate = s == Internet
 	case CheckName(namespace) == nil && s == namespace+"/*":
 		p.Type = PeerNamespace
 		p.Namespace = namespace
@@ -215,7 +245,7 @@ type AccessGroup Derived[AccessGroupSpec, AccessGroupStatus]
 // AccessGroupSpec is written by the access controller.
 type AccessGroupSpec struct {
 	Of        Ref      `json:"of" doc:"The namespace, app or job, or a pod that belongs to neither."`
-	Access    *Access  `json:"access,omitempty" doc:"Its declared rules."`
+	Access    *Access  `json:"access,omitempty" doc:"Its declared rules, with the entries that published stands for."`
 	Bound     *Access  `json:"bound,omitempty" doc:"Upper bound from allow.access of its namespace, if that has rules. Nodes admit only connections that both permit."`
 	Addresses []string `json:"addresses,omitempty" doc:"IPv4 addresses of its pods."`
 	Starting  []string `json:"starting,omitempty" doc:"UIDs of its restricted pods without an address. A node that finds a pod here has its rules, and may start it."`

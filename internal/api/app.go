@@ -52,7 +52,7 @@ type AppSpec struct {
 	Stateful *Stateful `json:"stateful,omitempty" doc:"Gives each pod a stable ordinal, with its own name, DNS name and volumes: db-0, db-1, …. At most one pod of each ordinal runs at a time."`
 	Update   *Update   `json:"update,omitempty" doc:"How changes are rolled out."`
 
-	Access             *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, and else allows every peer. A change restarts no pod."`
+	Access             *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, which by default admits its own pods and the clients of what is published, and restricts no destination. A change restarts no pod."`
 	DeletionProtection *bool   `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the app. Default: false. The volumes that a stateful app creates are kept when it is deleted. They are protected unless this is set to false: then they are deleted with their namespace."`
 }
 

@@ -59,7 +59,7 @@ type JobSpec struct {
 	Keep        *int     `json:"keep,omitempty" doc:"Number of finished runs to keep, with their pods and logs." default:"5"`
 	Suspend     *bool    `json:"suspend,omitempty" doc:"Starts no new runs: scheduled runs are skipped, and runs after a change wait. Runs in progress continue. Default: false."`
 
-	Access *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, and else allows every peer. A change restarts no pod."`
+	Access *Access `json:"access,omitempty" doc:"Who may connect to the pods, and where they may connect to. A list that is not set defaults to that of the namespace, which by default admits its own pods and the clients of what is published, and restricts no destination. A change restarts no pod."`
 
 	DeletionProtection *bool `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the job. Default: false."`
 }

@@ -60,10 +60,10 @@ type NamespaceSpec struct {
 	Quota       *Quota    `json:"quota,omitempty" doc:"Maximum total of resources that the objects of the namespace can request. Without a quota, nothing is limited. With one, even an empty one, the limits that have a default apply, and containers of new pods that have no memory limit are limited to their reservation."`
 	Defaults    *Defaults `json:"defaults,omitempty" doc:"Values for apps and jobs that do not declare them."`
 	Allow       *Allow    `json:"allow,omitempty" doc:"Privileges that the pods, services and routes of the namespace may use. By default, pods have none over their node or other teams. If you remove one, running pods stay, and new pods that need it are refused."`
-	Access      *Access   `json:"access,omitempty" doc:"Default access rules. Each list applies to the apps and jobs that do not set it themselves, also to their running pods."`
+	Access      *Access   `json:"access,omitempty" doc:"Default access rules. Each list applies to the apps and jobs that do not set it themselves, also to their running pods. from defaults to [\"<name>/*\", \"published\"]: the pods of the namespace, and the clients of what it has published. Without to, pods may connect to every peer."`
 	Backup      *Backup   `json:"backup,omitempty" doc:"Backups of all volumes that declare none, also of existing ones and of those that stateful apps create. Previews do not inherit it."`
 
-	Previews     *Previews `json:"previews,omitempty" doc:"Makes this namespace the template of previews, which are named <name>-*. Tokens with the role <name>-*/deployer can create and delete them. It requires a quota. Unless allow.access.to is set, a preview can connect only to itself, to the outside, and to the entries of access.to."`
+	Previews     *Previews `json:"previews,omitempty" doc:"Makes this namespace the template of previews, which are named <name>-*. Tokens with the role <name>-*/deployer can create and delete them. It requires a quota. Unless allow.access.to is set, a preview can connect only to itself, to the internet, and to the entries of access.to."`
 	PreviewOf    string    `json:"preview_of,omitempty" doc:"Name of the template of which this namespace is a preview. Each preview inherits the template's quota, defaults, allow and access attributes, and follows their changes. Of allow.hosts it gets its own subdomain of each wildcard, such as pr-7.example.com and *.pr-7.example.com. It cannot be changed."`
 	ExpiresAfter Duration  `json:"expires_after,omitempty" doc:"Deletes the namespace with all its objects this long after its last change, such as 72h. Any change of the namespace itself extends it, such as of its description. Nothing is deleted while it has a protected object. Unless the namespace is a preview, it cannot be added later."`
 
@@ -177,6 +177,7 @@ func (s NamespaceSpec) Validate() error {
 		errs.Add("allow", Security{Add: p.Capabilities, Devices: p.Devices}.validate())
 		errs.Add("allow.registries", checkEach(p.Registries, checkRegistryPath))
 		errs.Add("allow.access", p.Access.validate(false))
+		errs.Add("allow.access.from", checkEach(Deref(p.Access).From, refusePublished))
 		errs.Add("allow.max_priority", checkRange(p.MaxPriority, 0, 100))
 		errs.Add("allow.tolerate", checkEach(p.Tolerate, checkToleration))
 		errs.Add("allow.drivers", checkEach(p.Drivers, CheckName))
@@ -214,6 +215,38 @@ func (s NamespaceSpec) WithDefaults() NamespaceSpec {
 	}
 
 	return s
+}
+
+// WithDefaultAccess returns the effective spec s of the namespace with this name, with the default of access.from.
+// stored is nil for a new namespace. One that is stored without that list stays open, because the default would cut
+// connections that work today (decision 54).
+func (s NamespaceSpec) WithDefaultAccess(name string, stored *Namespace) NamespaceSpec {
+	access := Deref(s.Access)
+
+	staysOpen := stored != nil && Deref(stored.Effective.Access).From == nil
+	if access.From != nil || staysOpen {
+		return s
+	}
+
+	access.From = DefaultSources(name)
+	s.Access = &access
+
+	return s
+}
+
+// DefaultSources returns the default of access.from of a namespace.
+func DefaultSources(namespace string) []string { return []string{namespace + "/*", Published} }
+
+// EnforcedSpec returns the effective spec with the access rules that nodes enforce. isOnly says that the cluster has no
+// other namespace. The default of access.from then has no pod to refuse, and is left out: with a rule, every pod starts
+// later, and its start is a message to all nodes.
+func (n *Namespace) EnforcedSpec(isOnly bool) NamespaceSpec {
+	spec := n.Effective
+	if isOnly && Deref(n.Spec.Access).From == nil {
+		spec.Access = n.Spec.Access
+	}
+
+	return spec
 }
 
 // NamespaceStatus is written by the namespace controller.

@@ -59,8 +59,8 @@ func (s NamespaceSpec) validatePreview() error {
 }
 
 // InheritFrom returns the effective spec of the preview with this name and the spec s. template must have previews,
-// and so a quota.
-func (s NamespaceSpec) InheritFrom(template *Namespace, name string) NamespaceSpec {
+// and so a quota. stored is nil for a new preview.
+func (s NamespaceSpec) InheritFrom(template *Namespace, name string, stored *Namespace) NamespaceSpec {
 	from := Clone(template.Effective).WithDefaults()
 
 	s.Quota = from.Quota
@@ -68,7 +68,7 @@ func (s NamespaceSpec) InheritFrom(template *Namespace, name string) NamespaceSp
 	s.Access = from.Access
 	s.Allow = from.Allow
 	s.Allow.Hosts = narrowHosts(from.Allow.Hosts, name)
-	s.Allow.Access = from.boundPreviews(template.Meta.Name)
+	s.Allow.Access = from.boundPreviews(template.Meta.Name, stored)
 	s.Access.renameNamespace(template.Meta.Name, name)
 	s.Allow.Access.renameNamespace(template.Meta.Name, name)
 
@@ -83,20 +83,26 @@ func (s NamespaceSpec) InheritFrom(template *Namespace, name string) NamespaceSp
 		s.ExpiresAfter = from.Previews.ExpiresAfter
 	}
 
-	return s
+	return s.WithDefaultAccess(name, stored)
 }
 
 // boundPreviews returns allow.access for the previews of the template with this name and the spec s. Previews run
-// code that nobody has reviewed, so the list to is never left open.
-func (s NamespaceSpec) boundPreviews(template string) *Access {
+// code that nobody has reviewed, so the list to is never left open. stored is the preview, or nil.
+func (s NamespaceSpec) boundPreviews(template string, stored *Namespace) *Access {
 	bound := Deref(Deref(s.Allow).Access)
 	if bound.To != nil {
 		return &bound
 	}
 
-	// A preview may reach its own pods, addresses outside the cluster, and what the template's access.to names. The
-	// first entry names the template only until InheritFrom renames it to the preview.
-	bound.To = []string{template + "/*", "outside"}
+	// Private networks have managed databases and the like. A preview that reaches them today keeps its connections.
+	outside := Internet
+	if slices.Contains(Deref(Deref(Deref(stored).Effective.Allow).Access).To, "outside") {
+		outside = "outside"
+	}
+
+	// A preview may reach its own pods, the internet, and what the template's access.to names. The first entry names
+	// the template only until InheritFrom renames it to the preview.
+	bound.To = []string{template + "/*", outside}
 
 	for _, entry := range Deref(s.Access).To {
 		if !slices.Contains(bound.To, entry) {

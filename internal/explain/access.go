@@ -50,17 +50,6 @@ func FindAccessProblems(s *api.Service, b Backend) (problems []api.ObjectCause) 
 	return problems
 }
 
-// findTarget returns the port of the pods to which a service forwards one of its ports. ok is false if they do
-// not have it, which the status of the service reports.
-func (b Backend) findTarget(s *api.Service, portName string) (target api.PeerPort, ok bool) {
-	number, err := s.Effective.TargetPort(portName, b.App.Effective.AllPorts())
-	if err != nil {
-		return api.PeerPort{}, false
-	}
-
-	return api.PeerPort{Number: uint16(number), IsUDP: s.Effective.Ports[portName].Protocol == "udp"}, true
-}
-
 // checkInternalAccess returns a cause if access.from names the port of a service instead of that of its pods,
 // or the zero value.
 func checkInternalAccess(s *api.Service, portName string, b Backend) api.ObjectCause {
@@ -69,7 +58,7 @@ func checkInternalAccess(s *api.Service, portName string, b Backend) api.ObjectC
 		return api.ObjectCause{}
 	}
 
-	target, ok := b.findTarget(s, portName)
+	target, ok := netpolicy.FindTarget(s.Effective, portName, b.App.Effective.PodTemplate)
 	if !ok {
 		return api.ObjectCause{}
 	}
@@ -104,7 +93,7 @@ func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCau
 		return problem
 	}
 
-	target, ok := b.findTarget(s, portName)
+	target, ok := netpolicy.FindTarget(s.Effective, portName, b.App.Effective.PodTemplate)
 	if !ok || from.IsExposed(target) {
 		return api.ObjectCause{}
 	}
@@ -113,9 +102,38 @@ func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCau
 	message := fmt.Sprintf("access.from of %s refuses all clients outside the cluster at port %s of app %s",
 		from.Owner, target, app)
 	command := inNamespace(fmt.Sprintf("clusterd why app/%s --from outside --port %s", app, target), s.Meta.Namespace)
-	fix := `Add "outside" or their networks to access.from of the app. This prints the list: ` + command
+	fix := `Add "published" or their networks to access.from of the app. This prints the list: ` + command
 
 	return newCause(from.Owner, api.ReasonAccessDenied, message, fix)
+}
+
+// Bypass is a protected route whose app the pods of all namespaces can reach directly.
+type Bypass struct {
+	Route api.Ref `json:"route"`
+	App   api.Ref `json:"app"`
+	Fix   string  `json:"fix"` // HCL for the namespace
+}
+
+// IsOpen reports whether a namespace has no list access.from, as one that is older than its default.
+func IsOpen(namespace *api.Namespace) bool {
+	return netpolicy.From.Entries(netpolicy.DefaultsOf(namespace.Effective)) == nil
+}
+
+// FindBypass returns how other namespaces get around the protections of a route at one of its services, if no list
+// access.from applies to the app. A list is somebody's decision, whatever it allows.
+func FindBypass(route *api.Route, service *api.Service, b Backend) (_ Bypass, exists bool) {
+	if b.App == nil || b.App.Spec.UsesHostNetwork() || b.parseFrom() != nil {
+		return Bypass{}, false
+	}
+
+	namespace := route.Meta.Namespace
+	bypass := Bypass{
+		Route: api.Routes.Ref(namespace, route.Meta.Name),
+		App:   api.Apps.Ref(namespace, b.App.Meta.Name),
+		Fix:   netpolicy.FormatAccess(b.Namespace.Spec.Access, netpolicy.From, api.DefaultSources(namespace)),
+	}
+
+	return bypass, len(netpolicy.ListProtectedPorts(route, service, b.App.Effective.PodTemplate)) > 0
 }
 
 // addWarning adds a probable mistake in a declaration. The state stays, so that apply only warns:

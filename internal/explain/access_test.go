@@ -61,3 +61,41 @@ func TestAccessWarnings(t *testing.T) {
 		})
 	}
 }
+
+func TestBypassNeedsAProtectionAndNoList(t *testing.T) {
+	login := &api.RouteSettings{Auth: &api.RouteAuth{BasicSecret: "users"}}
+
+	for name, c := range map[string]struct {
+		route         api.RouteSpec
+		own, defaults []string
+		want          bool
+	}{
+		"public":             {},
+		"login":              {route: api.RouteSpec{Defaults: login}, want: true},
+		"client certificate": {route: api.RouteSpec{TLS: &api.RouteTLS{Clients: &api.RouteClients{}}}, want: true},
+		"allow of one path": {
+			route: api.RouteSpec{Paths: map[string]api.RoutePath{
+				"/admin": {Path: "/admin", RouteSettings: api.RouteSettings{Allow: []string{"10.0.0.0/8"}}},
+			}},
+			want: true,
+		},
+		"new namespace": {route: api.RouteSpec{Defaults: login}, defaults: api.DefaultSources("shop")},
+		"own list":      {route: api.RouteSpec{Defaults: login}, own: []string{"outside"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			meta := api.Meta{Namespace: "shop", Name: "web"}
+			b := Backend{App: &api.App{Meta: meta}, Namespace: &api.Namespace{}}
+			b.App.Spec.Access = &api.Access{From: c.own}
+			b.Namespace.Effective.Access = &api.Access{From: c.defaults}
+
+			service := &api.Service{Meta: meta}
+			service.Effective.Ports = map[string]api.ServicePort{"http": {Port: 80}}
+			c.route.Service = "web"
+
+			bypass, got := FindBypass(&api.Route{Meta: meta, Effective: c.route}, service, b)
+			if got != c.want || (got && !strings.Contains(bypass.Fix, `access = { from = ["shop/*", "published"] }`)) {
+				t.Errorf("got %t with %+v, want %t", got, bypass, c.want)
+			}
+		})
+	}
+}

@@ -28,6 +28,8 @@ type status struct {
 	History []api.RecordedProblem `json:"history,omitzero"`
 	// NotChecked has what the token may not read, such as "nodes" or "apps outside of shop".
 	NotChecked []string `json:"not_checked,omitempty"`
+	// Bypasses are no problems: they have existed since before the upgrade, and may be wanted.
+	Bypasses []explain.Bypass `json:"bypasses,omitempty"`
 }
 
 func (c commands) newStatusCommand() *cobra.Command {
@@ -151,7 +153,10 @@ func readStatus(ctx context.Context, cl *client.Client, namespace string) (statu
 		st.NotChecked = append(st.NotChecked, strings.Join(denied[scope], ", ")+scope)
 	}
 
-	return st, nil
+	bypasses, err := readBypasses(ctx, cl, cluster.Objects)
+	st.Bypasses = bypasses
+
+	return st, err
 }
 
 // listInNamespaces returns the objects of a kind in those of the namespaces in which the caller may read them.
@@ -225,6 +230,8 @@ func formatStatus(st status) string {
 	if len(st.NotChecked) > 0 {
 		fmt.Fprintf(&b, "Not checked, because your token may not read them: %s.\n", strings.Join(st.NotChecked, "; "))
 	}
+
+	b.WriteString(formatBypasses(st.Bypasses))
 
 	if st.History != nil {
 		fmt.Fprintf(&b, "\n%s\n", formatPastProblems(st.History))

@@ -66,6 +66,10 @@ func (c commands) printConnection(ctx context.Context, cl *client.Client, ref ap
 		return cli.Usagef("--from must not be a DNS name, got %q: use the address of the client", f.from)
 	}
 
+	if to.OpenPorts, err = readOpenPorts(ctx, cl, to.Workload); err != nil && !api.Is(err, api.Denied) {
+		return err
+	}
+
 	x := netpolicy.Explain(from, to, port)
 	x.Message += describeForwarding(ctx, cl, to.Workload, port)
 
@@ -76,6 +80,35 @@ func (c commands) printConnection(ctx context.Context, cl *client.Client, ref ap
 	_, err = fmt.Fprint(output.EscapeControls(c.Out), x.Message)
 
 	return err
+}
+
+// readOpenPorts returns the ports that the entry published of an app or job opens to all pods.
+func readOpenPorts(ctx context.Context, c *client.Client, server api.Ref) ([]api.PeerPort, error) {
+	if server.Kind == api.Jobs.Name {
+		job, err := client.Of(c, api.Jobs).Get(ctx, server.Namespace, server.Name)
+		return netpolicy.ListOpenPorts(api.Deref(job).Effective.PodTemplate, nil, nil), err
+	}
+
+	if server.Kind != api.Apps.Name {
+		return nil, nil
+	}
+
+	app, err := client.Of(c, api.Apps).Get(ctx, server.Namespace, server.Name)
+	if err != nil {
+		return nil, err
+	}
+
+	services, _, err := client.Of(c, api.Services).List(ctx, server.Namespace, client.By("app", server.Name))
+	if err != nil {
+		return nil, err
+	}
+
+	routes, _, err := client.Of(c, api.Routes).List(ctx, server.Namespace, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	return netpolicy.ListOpenPorts(app.Effective.PodTemplate, services, routes), nil
 }
 
 // describeForwarding returns a note for each service that forwards a port to another port of an
@@ -133,9 +166,13 @@ func findPeer(
 	}
 
 	p, err := api.ParsePeer(entry, namespace)
+	labels := strings.Split(p.Name, ".")
+
 	switch {
 	case err != nil:
 		return party, p.Port, cli.Usage(err)
+	case len(labels) == 3 && labels[2] == "svc": // as an outside name, web.shop.svc would seem to be allowed
+		party, err = readParty(ctx, c, api.Services.Ref(labels[1], labels[0]))
 	case p.Type == api.PeerWorkload:
 		// A name without a kind may be that of an app or a job. If neither can be read, the app's error is reported.
 		party, err = readParty(ctx, c, api.Ref{Kind: cmp.Or(kind, api.Apps.Name), Namespace: p.Namespace, Name: p.Name})

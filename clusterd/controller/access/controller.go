@@ -4,7 +4,8 @@
 // A group belongs to one owner: an app, a job, a pod without either, or a namespace. A pod is restricted if rules
 // applied to it when it was created. Its node starts it only once a group lists it as starting.
 //
-// A namespace may have default rules, and an upper bound (allow.access) on what its workloads' rules can allow.
+// A namespace may have default rules, and an upper bound (allow.access) on what its workloads' rules can allow. The
+// entry published is expanded here, so a workload with open ports gets its own copy of its namespace's list.
 //
 // Invariants:
 //   - A cluster without rules has no groups. With a rule, the groups have every pod from the
@@ -32,7 +33,12 @@ var (
 	groupsWithRules = reconcile.NewSubset(api.AccessGroups, func(g *api.AccessGroup) bool {
 		return g.Spec.Access != nil
 	})
+	otherNamespaces = reconcile.NewSubset(api.Namespaces, func(ns *api.Namespace) bool {
+		return ns.Meta.Name != api.DefaultNamespace
+	})
 )
+
+var defaultNamespace = api.Namespaces.Ref("", api.DefaultNamespace)
 
 // errUnpublished delays the pods of a workload until the plan of its namespace has been applied.
 var errUnpublished = api.Errorf(api.Precondition, "the rules of the namespace are not published yet")
@@ -42,6 +48,7 @@ func NewLoop() reconcile.Loop {
 	// Groups list pods only while the cluster has a rule (decision 54). So its first rule, and the removal of its last
 	// one, change the groups of all workloads.
 	hadRules := false // only the source below uses it, not the workers
+	hadOneNamespace := true
 
 	return reconcile.Loop{
 		Name:    "access",
@@ -57,13 +64,20 @@ func NewLoop() reconcile.Loop {
 				return append(listAllOwners(snap), g.Spec.Of)
 			}),
 			reconcile.OnChange(api.Namespaces, workload.SelectPolicy, listOwnersOfPolicy),
-			// A source also sees the previous version of an object, so the removal of rules is not missed.
-			reconcile.On(api.Apps, func(_ *reconcile.Snapshot, o *api.App) []api.Ref {
-				return reconcile.If(o.Spec.Access != nil, o.Ref())
+			// The default of the only namespace is not enforced: see api.Namespace.EnforcedSpec.
+			reconcile.On(api.Namespaces, func(snap *reconcile.Snapshot, _ *api.Namespace) []api.Ref {
+				if hasOneNamespace(snap) == hadOneNamespace {
+					return nil
+				}
+
+				hadOneNamespace = !hadOneNamespace
+
+				return append(listWorkloads(snap, api.DefaultNamespace), defaultNamespace)
 			}),
-			reconcile.On(api.Jobs, func(_ *reconcile.Snapshot, o *api.Job) []api.Ref {
-				return reconcile.If(o.Spec.Access != nil, o.Ref())
-			}),
+			reconcile.OnChange(api.Services, selectGeneration[*api.Service], listAppOfService),
+			reconcile.OnChange(api.Routes, selectGeneration[*api.Route], listAppsOfRoute),
+			reconcile.OnChange(api.Apps, selectGeneration[*api.App], listSelf[*api.App]),
+			reconcile.OnChange(api.Jobs, selectGeneration[*api.Job], listSelf[*api.Job]),
 			reconcile.On(api.Pods, func(snap *reconcile.Snapshot, p *api.Pod) []api.Ref {
 				// Without rules there are no groups to update. But a restricted pod still waits to be listed.
 				if !p.Spec.Restricted && !hasRules(snap) {
@@ -81,7 +95,18 @@ func NewLoop() reconcile.Loop {
 	}
 }
 
+func selectGeneration[O api.Any](o O) any { return o.GetMeta().Generation }
+
+func listSelf[O api.Any](_ *reconcile.Snapshot, o O) []api.Ref { return []api.Ref{o.Ref()} }
+
 func hasRules(snap *reconcile.Snapshot) bool { return !groupsWithRules.IsEmpty(snap) }
+
+func hasOneNamespace(snap *reconcile.Snapshot) bool { return otherNamespaces.IsEmpty(snap) }
+
+func listWorkloads(snap *reconcile.Snapshot, namespace string) []api.Ref {
+	apps := reconcile.ListRefs(api.Apps, reconcile.List(snap, api.Apps, namespace)...)
+	return append(apps, reconcile.ListRefs(api.Jobs, reconcile.List(snap, api.Jobs, namespace)...)...)
+}
 
 // listAllOwners returns what to reconcile when the cluster has got its first rule or lost its last.
 func listAllOwners(snap *reconcile.Snapshot) (owners []api.Ref) {
@@ -99,7 +124,14 @@ func listAllOwners(snap *reconcile.Snapshot) (owners []api.Ref) {
 // listOwnersOfPolicy returns the owners of the groups that have the defaults or the upper bound of a namespace.
 // It is also called with the previous version of the namespace, so the removal of either is not missed.
 func listOwnersOfPolicy(snap *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
-	return append(reconcile.If(netpolicy.DefaultsOf(ns.Effective) != nil, ns.Ref()), listBounded(snap, ns)...)
+	defaults := netpolicy.DefaultsOf(ns.Effective)
+
+	owners := append(reconcile.If(defaults != nil, ns.Ref()), listBounded(snap, ns)...)
+	if netpolicy.HasPublished(netpolicy.From.Entries(defaults)) {
+		owners = append(owners, listWorkloads(snap, ns.Meta.Name)...)
+	}
+
+	return owners
 }
 
 // listBounded returns the owners of the published rules in a namespace, if it has an upper bound. Each group with rules
@@ -133,6 +165,11 @@ func reconcileGroups(ctx context.Context, r *reconcile.Request) (time.Duration, 
 
 		published := readPublished(r.Snapshot, namespace)
 		if !reflect.DeepEqual(defaults, published.Access) || !reflect.DeepEqual(o.bound, published.Bound) {
+			return 0, errUnpublished
+		}
+
+		// The second namespace brings the default of the first into force, which must keep its first pod out.
+		if readRules(r.Snapshot, defaultNamespace) != nil && readPublished(r.Snapshot, defaultNamespace).Access == nil {
 			return 0, errUnpublished
 		}
 
@@ -189,22 +226,37 @@ func listPods(snap *reconcile.Snapshot, ref api.Ref) []*api.Pod {
 	return nil
 }
 
-// readRules returns the declared rules, or nil.
-func readRules(snap *reconcile.Snapshot, ref api.Ref) (access *api.Access) {
-	switch o := snap.Find(ref).(type) {
-	case *api.App:
-		access = o.Spec.Access
-	case *api.Job:
-		access = o.Spec.Access
-	case *api.Namespace:
-		access = netpolicy.DefaultsOf(o.Effective)
+// readRules returns the rules that nodes must get for a workload or namespace, or nil.
+func readRules(snap *reconcile.Snapshot, ref api.Ref) *api.Access {
+	access := readDeclared(snap, ref)
+	open := listOpenPorts(snap, ref)
+
+	if access.From == nil && len(open) > 0 {
+		if inherited := readDeclared(snap, netpolicy.NamespaceOf(ref)).From; netpolicy.HasPublished(inherited) {
+			access.From = inherited
+		}
 	}
 
+	access.From = netpolicy.ExpandPublished(access.From, open)
 	if !access.HasRules() {
 		return nil
 	}
 
-	return access
+	return &access
+}
+
+// readDeclared returns the lists of a workload, or those that a namespace has for its workloads.
+func readDeclared(snap *reconcile.Snapshot, ref api.Ref) api.Access {
+	switch o := snap.Find(ref).(type) {
+	case *api.App:
+		return api.Deref(o.Spec.Access)
+	case *api.Job:
+		return api.Deref(o.Spec.Access)
+	case *api.Namespace:
+		return api.Deref(netpolicy.DefaultsOf(o.EnforcedSpec(hasOneNamespace(snap))))
+	}
+
+	return api.Access{}
 }
 
 // readPublished returns the group with the rules of a workload or namespace.
@@ -222,11 +274,18 @@ func ReadTarget(snap *reconcile.Snapshot, app api.Ref) api.EndpointsTarget {
 		rules = readPublished(snap, netpolicy.NamespaceOf(app))
 	}
 
-	return api.EndpointsTarget{
+	target := api.EndpointsTarget{
 		App:   app.Name,
 		From:  netpolicy.From.Entries(rules.Access),
 		Bound: netpolicy.From.Entries(rules.Bound),
 	}
+
+	// A route is published, so its own rules decide about its clients, within the bound.
+	if netpolicy.HasPublished(target.From) {
+		target.From = target.Bound
+	}
+
+	return target
 }
 
 // isEmptied reports whether a namespace is being deleted and has no pods. It cannot be removed

@@ -11,7 +11,7 @@ var advice = []struct {
 	text string
 }{
 	{matchEnd(`^name`), "a project is a namespace here; to name one, add --namespace"},
-	{matchEnd(`^networks`), "all apps reach each other; to separate them, set access"},
+	{matchEnd(`^networks`), "all apps of a namespace reach each other; to separate them, set access"},
 	{matchEnd(`^(volumes|configs|secrets)\.[^.]+`), "no imported service uses it"},
 	{matchEnd(`x-[^.]*`), "extensions are for other tools"},
 	{matchEnd(`labels|label_file|annotations`),

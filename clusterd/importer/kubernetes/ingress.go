@@ -382,10 +382,10 @@ func (c *converter) reportRefusedClients(in *ingress, service *node) {
 		return err == nil && (peer.Type == api.PeerOutside || peer.Type == api.PeerNetwork)
 	}
 
-	// A nil list allows all clients, and an empty one none.
+	// The default, a nil list, allows the clients of routes, and an empty one none.
 	if from != nil && !slices.ContainsFunc(from, isClient) {
 		service.Report(
-			`access.from of the app refuses the clients of the route, so the apply warns: add "outside" to it`,
+			`access.from of the app refuses the clients of the route, so the apply warns: add "published" to it`,
 		)
 	}
 }

@@ -35,10 +35,61 @@ func (c *converter) convertNetworkPolicies() {
 
 	for _, w := range c.workloads {
 		access := api.Deref(*w.access)
-		access.From = simplifyPeers(access.From)
-		access.To = simplifyPeers(access.To)
+		if access.From == nil {
+			access.From = c.listCallers(w)
+		}
+
+		// Without a list to, all connections are allowed. Without from, only those of the namespace are.
+		if allowsEveryPeer(access.To) {
+			access.To = nil
+		}
+
+		access.From = sortPeers(access.From)
+		access.To = sortPeers(access.To)
 		*w.access = omitZero(access)
 	}
+
+	c.reportClosedNamespaces()
+}
+
+// listCallers returns access.from for a workload without a policy, or nil if the default of its namespace is enough.
+// That default refuses the workloads of other namespaces whose settings name one of its services.
+func (c *converter) listCallers(server *workload) (entries []string) {
+	isOfServer := func(service *object) bool { return c.findApp(service) == server }
+
+	for _, w := range c.workloads {
+		if w.namespace != server.namespace && slices.ContainsFunc(c.findUsedServices(w), isOfServer) {
+			entries = append(entries, cmp.Or(w.ref.Namespace, defaultNamespace)+"/"+w.ref.Name)
+		}
+	}
+
+	if entries == nil || server.template.HostNetwork != nil {
+		return nil
+	}
+
+	if server.namespace != defaultNamespace {
+		return append(entries, api.DefaultSources(server.ref.Namespace)...)
+	}
+
+	// The name of the provider's namespace is not known here, as in convertPeer.
+	for _, w := range c.workloads {
+		if w.namespace == server.namespace && w != server {
+			entries = append(entries, w.ref.Name)
+		}
+	}
+
+	return append(entries, api.Published)
+}
+
+// reportClosedNamespaces reports, once, that workloads of several namespaces do not reach each other as in Kubernetes.
+func (c *converter) reportClosedNamespaces() {
+	other := slices.IndexFunc(c.workloads, func(w *workload) bool { return w.namespace != c.workloads[0].namespace })
+	if other < 0 {
+		return
+	}
+
+	c.result.Report(c.workloads[other].position(), "a namespace refuses the pods of other namespaces: "+
+		"access.from has the clients whose settings name the service; add the others to that list of the app they call")
 }
 
 func (c *converter) convertNetworkPolicy(o *object) {
@@ -99,8 +150,8 @@ func (c *converter) selectPods(namespace string, selector *node) []*workload {
 	return slices.DeleteFunc(slices.Clone(c.workloads), func(w *workload) bool { return w.namespace != namespace })
 }
 
-// appendRules appends the entries for the rules of one direction. It never returns nil, because a nil list allows all
-// connections, and an empty one none.
+// appendRules appends the entries for the rules of one direction. It never returns nil, because a nil list means the
+// default, and an empty one allows no connection.
 func (c *converter) appendRules(entries []string, w *workload, spec *node, d direction) []string {
 	entries = append([]string{}, entries...)
 
@@ -243,11 +294,15 @@ func convertBlock(block *node) []string {
 	return nil
 }
 
-// simplifyPeers sorts entries and removes duplicates. It returns nil if they allow all connections.
-func simplifyPeers(entries []string) []string {
+func allowsEveryPeer(entries []string) bool {
 	isMissing := func(peer string) bool { return !slices.Contains(entries, peer) }
-	if !slices.ContainsFunc(everyPeer, isMissing) {
-		return nil
+	return !slices.ContainsFunc(everyPeer, isMissing)
+}
+
+// sortPeers sorts entries and removes duplicates.
+func sortPeers(entries []string) []string {
+	if allowsEveryPeer(entries) {
+		return slices.Clone(everyPeer)
 	}
 
 	slices.Sort(entries)

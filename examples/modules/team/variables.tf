@@ -60,7 +60,7 @@ variable "allow_keys" {
 }
 
 variable "access" {
-  description = "Default access rules of the team's apps and jobs. A list that is not set allows every peer."
+  description = "Default access rules of the team's apps and jobs. By default, other teams reach only what it has published."
   type        = any
   default     = null
 }

@@ -101,11 +101,15 @@ func intersect(a, b api.Peer) (common api.Peer, ok bool) {
 		return api.Peer{}, false
 	}
 
+	// Whoever owns a DNS name can point it at a private address. contains has ruled out private networks.
+	common.ExcludesPrivate = common.Type != api.PeerNetwork && (a.ExcludesPrivate || b.ExcludesPrivate)
+
 	return common, true
 }
 
 // contains reports whether outer names all that inner names, on whichever port. A network contains no DNS name,
-// because the owner of the name chooses its addresses.
+// because the owner of the name chooses its addresses. The internet counts as containing "outside" and DNS names,
+// which intersect narrows, so that one configuration works in production and in its previews.
 func contains(outer, inner api.Peer) bool {
 	switch outer.Type {
 	case api.PeerWorkload:
@@ -118,7 +122,8 @@ func contains(outer, inner api.Peer) bool {
 	case api.PeerNodes:
 		return inner.Type == api.PeerNodes
 	case api.PeerOutside:
-		return IsExternal(inner) && inner.Type != api.PeerNodes
+		isExcluded := outer.ExcludesPrivate && slices.ContainsFunc(PrivateNetworks, inner.Network.Overlaps)
+		return IsExternal(inner) && inner.Type != api.PeerNodes && !isExcluded
 	case api.PeerNetwork:
 		return outer.Network.Contains(inner.Network.Addr()) && outer.Network.Bits() <= inner.Network.Bits()
 	case api.PeerHost:

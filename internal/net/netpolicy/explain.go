@@ -23,6 +23,8 @@ type Party struct {
 	Allow         api.Allow   // of its namespace
 	Template      string      // of its namespace, if that is a preview
 	IsHidden      bool        // the user may not read them
+
+	OpenPorts []api.PeerPort // see ListOpenPorts
 }
 
 func (e Endpoint) String() string {
@@ -101,6 +103,11 @@ func explainDirection(d Direction, subject Party, peer Endpoint, port api.PeerPo
 
 	bound := Parse(subject.Workload, d.Entries(subject.Allow.Access))
 	if !subject.IsPod() || bound.Allows(subject.Workload, peer, port) {
+		if peer.Host != "" && slices.Contains(d.Entries(subject.Allow.Access), api.Internet) {
+			text += fmt.Sprintf("%q leaves out private networks. Ask about the address of the name to check that.\n",
+				api.Internet)
+		}
+
 		return listVerdict, text
 	}
 
@@ -171,6 +178,10 @@ func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (
 	switch {
 	case list.Allows(subject.Workload, peer, port):
 		return allowed, fmt.Sprintf("%s has %s.\n", name, quote(matching))
+	case HasPublished(entries) && peer.IsNode:
+		return allowed, fmt.Sprintf("%s has %q, which includes the direct connections of nodes.\n", name, api.Published)
+	case HasPublished(entries) && slices.Contains(subject.OpenPorts, port):
+		return allowed, fmt.Sprintf("%s has %q, which includes port %s.\n", name, api.Published, port)
 	case len(matching) > 0 && port.Number == 0:
 		return dependsOnPort, fmt.Sprintf("%s has only %s.\n", name, quote(matching))
 	}
@@ -180,13 +191,17 @@ func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (
 		text = fmt.Sprintf("%s has only %s.\n", name, quote(matching))
 	}
 
+	if HasPublished(entries) && len(subject.OpenPorts) > 0 {
+		text += fmt.Sprintf("%q opens only the ports %v to all pods.\n", api.Published, subject.OpenPorts)
+	}
+
 	if peer.Host != "" && list.has(port, func(p api.Peer) bool { return p.Type == api.PeerNetwork }) {
 		text += "One of its networks may still have the address of the name. Ask about the address to check that.\n"
 	}
 
 	entries = append(slices.Clone(entries), formatEntry(peer, subject.Workload.Namespace, port))
 
-	return refused, text + fmt.Sprintf("Fix: set this in %s:\n\n%s\n", subject, formatAccess(subject.Own, d, entries))
+	return refused, text + fmt.Sprintf("Fix: set this in %s:\n\n%s\n", subject, FormatAccess(subject.Own, d, entries))
 }
 
 // formatEntry returns the entry that names a peer in a list of the given namespace.
@@ -213,8 +228,8 @@ func formatEntry(peer Endpoint, namespace string, port api.PeerPort) string {
 	return entry
 }
 
-// formatAccess returns the HCL of own with other entries in one list.
-func formatAccess(own *api.Access, changed Direction, entries []string) string {
+// FormatAccess returns the HCL of own with other entries in one list.
+func FormatAccess(own *api.Access, changed Direction, entries []string) string {
 	lists := map[Direction][]string{From: From.Entries(own), To: To.Entries(own)}
 	lists[changed] = entries
 	if lists[From] == nil || lists[To] == nil {

@@ -4,7 +4,8 @@
 //
 // Invariants:
 //   - A connection needs the permission of the client's list access.to, and of the server's list access.from.
-//   - A list of a workload replaces that of its namespace. Without either, every peer is allowed.
+//   - A list of a workload replaces that of its namespace. Without either, every peer is allowed. A new namespace
+//     has a default for access.from: see api.NamespaceSpec.WithDefaultAccess.
 //   - A list allows nothing beyond allow.access of its namespace, which also applies without a list.
 //   - Pods of the same workload may always connect to each other.
 package netpolicy
@@ -92,6 +93,10 @@ func (e Endpoint) Matches(p api.Peer) bool {
 		return false
 	}
 
+	if p.ExcludesPrivate && IsPrivate(e.Address) {
+		return false
+	}
+
 	switch p.Type {
 	case api.PeerWorkload:
 		// A pod without a workload must not get the permissions of the app or job whose name it has.
@@ -114,6 +119,21 @@ func (e Endpoint) Matches(p api.Peer) bool {
 	}
 
 	return false
+}
+
+// PrivateNetworks are the networks that the entry api.Internet leaves out: those of RFC 1918 and RFC 4193, and that of
+// RFC 6598, which clouds and VPNs use.
+var PrivateNetworks = []netip.Prefix{
+	netip.MustParsePrefix("10.0.0.0/8"),
+	netip.MustParsePrefix("172.16.0.0/12"),
+	netip.MustParsePrefix("192.168.0.0/16"),
+	netip.MustParsePrefix("100.64.0.0/10"),
+	netip.MustParsePrefix("fc00::/7"),
+}
+
+// IsPrivate reports whether an address is in PrivateNetworks.
+func IsPrivate(a netip.Addr) bool {
+	return slices.ContainsFunc(PrivateNetworks, func(p netip.Prefix) bool { return p.Contains(a.Unmap()) })
 }
 
 // Allows reports whether the list, which applies to a workload, allows a connection with a peer.

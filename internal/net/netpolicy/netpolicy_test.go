@@ -29,6 +29,7 @@ func TestAllows(t *testing.T) {
 		"shop/*":               {web},
 		"*/*":                  {web, report},
 		"outside":              {printer, stripe},
+		"internet":             {stripe},
 		"nodes":                {node},
 		"10.0.0.0/8":           {printer},
 		"10.0.0.1":             {node},
@@ -54,6 +55,12 @@ func TestExplain(t *testing.T) {
 		Own:      &api.Access{To: []string{}},
 		Defaults: &api.Access{From: []string{"shop/*:5432"}, To: []string{"outside"}},
 	}
+	byDefault := Party{
+		Endpoint:  db,
+		Defaults:  &api.Access{From: api.DefaultSources("shop")},
+		OpenPorts: []api.PeerPort{{Number: 9102}},
+	}
+
 	for name, c := range map[string]struct {
 		client, server Party
 		port           uint16
@@ -80,6 +87,14 @@ func TestExplain(t *testing.T) {
 			port:   443,
 			want:   []string{"are refused", `access = { to = ["api.stripe.com:443"] }`},
 		},
+		"not published": {
+			client: Party{Endpoint: report},
+			server: byDefault,
+			port:   80,
+			want:   []string{"are refused", `access = { from = ["shop/*", "published", "billing/report:80"] }`},
+		},
+		"published":              {Party{Endpoint: report}, byDefault, 9102, []string{"are allowed"}},
+		"node under the default": {Party{Endpoint: node}, byDefault, 80, []string{"are allowed"}},
 		"hidden rules": {
 			client: Party{Endpoint: web},
 			server: Party{Endpoint: report, IsHidden: true},

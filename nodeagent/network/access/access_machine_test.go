@@ -44,7 +44,7 @@ func (c *cluster) changeRandomRule(r *rand.Rand) {
 	}
 	peers := []string{
 		"web", "shop/db", "billing/report", "shop/*", "billing/*", "*/*", "outside", "nodes", "10.0.0.0/8",
-		around(8), around(3), around(0), c.nodes[0].Address.String(),
+		api.Internet, around(8), around(3), around(0), c.nodes[0].Address.String(),
 	}
 	list := func() []string {
 		if r.IntN(3) == 0 {
@@ -168,6 +168,56 @@ func TestBoundNarrowsLists(t *testing.T) {
 	c.bound = &api.Access{To: []string{"outside", "nodes", "*/*"}}
 	c.publish()
 	check(allowed, allowed)
+}
+
+// A pod of another namespace finds no way to a port that is not open, while edges and outside clients do.
+func TestPublishedOpensOnlyItsPorts(t *testing.T) {
+	c := newCluster(t)
+	server := c.startPod(1, db)
+	strangers := []*host{c.startPod(0, report), c.startPod(1, report)}
+	c.expose(server)
+
+	for want, open := range map[string][]api.PeerPort{refused: nil, allowed: {{Number: 80}}} {
+		c.rules[db] = &api.Access{From: netpolicy.ExpandPublished(api.DefaultSources("shop"), open)}
+		c.publish()
+
+		for _, stranger := range strangers {
+			c.expect(refused, stranger, server.ip, 81)
+			c.expect(want, stranger, server.ip, 80)
+			c.expect(want, stranger, virtualIP, 8000)
+			c.expect(want, stranger, externalIP, 8000)
+
+			for _, n := range c.nodes {
+				c.expect(want, stranger, n.ip, nodePort)
+			}
+		}
+
+		for _, n := range c.nodes {
+			c.expect(allowed, c.outside, n.ip, nodePort)
+			c.expect(allowed, n.host, server.ip, 80)
+		}
+	}
+}
+
+func TestInternetLeavesOutPrivateAddresses(t *testing.T) {
+	c := newCluster(t)
+	client := c.startPod(0, web)
+	public := c.outside.ip
+	private := netip.MustParseAddr("172.16.0.9")
+
+	c.outside.Shell(t, "ip address add %s/32 dev eth0", private)
+	c.nodes[0].Shell(t, "ip route add %s via %s", private, public)
+	c.bound = &api.Access{To: []string{api.Internet, private.String() + ":81"}}
+
+	for _, to := range [][]string{{"outside"}, {"own.example.com", private.String() + ":81"}} {
+		c.rules[web] = &api.Access{To: to}
+		c.publish()
+		must(t, c.nodes[0].AllowResolved(client.ip, "own.example.com", []netip.Addr{private, public}, time.Hour))
+
+		c.expect(allowed, client, public, 80)
+		c.expect(refused, client, private, 80)
+		c.expect(allowed, client, private, 81)
+	}
 }
 
 // readGate returns the gate of a node as its edge receives it.

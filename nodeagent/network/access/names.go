@@ -35,7 +35,8 @@ type resolvedName struct {
 }
 
 func (n resolvedName) isNamedBy(p api.Peer) bool {
-	return p.Type == api.PeerHost && api.MatchesHost(p.Name, n.Host)
+	isExcluded := p.ExcludesPrivate && netpolicy.IsPrivate(n.Address)
+	return p.Type == api.PeerHost && api.MatchesHost(p.Name, n.Host) && !isExcluded
 }
 
 // planElements returns the elements of the kernel's sets that allow the address, or none if the name was removed.

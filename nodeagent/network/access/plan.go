@@ -257,6 +257,11 @@ func (key listKey) planElements(p *planner) (all []element) {
 		case api.PeerNodes:
 			permit(permitNodes)
 		case api.PeerOutside:
+			if peer.ExcludesPrivate {
+				permit(permitPublic)
+				break
+			}
+
 			all = append(all, p.planNetwork(key, netip.PrefixFrom(netip.IPv4Unspecified(), 0), peer))
 			all = append(all, p.planNetwork(key, netip.PrefixFrom(netip.IPv6Unspecified(), 0), peer))
 		case api.PeerNetwork:

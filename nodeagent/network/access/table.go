@@ -52,6 +52,7 @@ const (
 	permitLocal   = "local_peers"  // owner . peer on this node
 	permitRemote  = "remote_peers" // workload or namespace of the peer . subject on this node
 	permitOutside = "outside"      // owner . address; see api.Peer.ExcludesNodes
+	permitPublic  = "internet"     // owner; see api.Peer.ExcludesPrivate
 )
 
 // permitNetworks returns the set for networks of one prefix length: owner . network. In one set
@@ -213,6 +214,16 @@ func (c check) declare() (first, node *nftables.Chain) {
 
 	c.addPermits(permitOutside, c.family.Address)
 	c.allow(list, permitOutside, nil, c.peer.Load(nft.Reg(1)))
+
+	// This comes after the other permissions, which may name a private address.
+	for _, private := range netpolicy.PrivateNetworks {
+		if private.Addr().BitLen() == c.lengths[0] {
+			c.AddRule(list, c.peer.In(private), nft.Goto(denied))
+		}
+	}
+
+	c.addPermits(permitPublic)
+	c.allow(list, permitPublic, nil, nil)
 	c.AddRule(list, nft.Goto(denied))
 
 	first = c.addChain("check")

@@ -289,15 +289,23 @@ func authorizeNamespaceWrite(t *Txn, old *state.Object, in *Write) error {
 // admitNamespace checks a namespace. A preview gets the settings of its template, and a template passes its settings on
 // to its previews.
 func admitNamespace(t *Txn, old *state.Object, ns *api.Namespace) error {
-	if err := checkNamespaceUpdate(old, ns); err != nil {
+	previous, err := state.View[*api.Namespace](old)
+	if err != nil {
 		return err
 	}
 
-	switch {
-	case ns.Spec.PreviewOf != "":
+	if err := checkNamespaceUpdate(previous, ns); err != nil {
+		return err
+	}
+
+	if ns.Spec.PreviewOf != "" {
 		// A preview inherits its access rules from the template, which has passed checkDefaultAccess.
-		return admitPreview(t, old == nil, ns)
-	case ns.Spec.Previews != nil:
+		return admitPreview(t, previous, ns)
+	}
+
+	ns.Effective = ns.Effective.WithDefaultAccess(ns.Meta.Name, previous)
+
+	if ns.Spec.Previews != nil {
 		if err := admitTemplate(t, ns); err != nil {
 			return err
 		}
@@ -307,10 +315,9 @@ func admitNamespace(t *Txn, old *state.Object, ns *api.Namespace) error {
 }
 
 // checkNamespaceUpdate refuses to turn a namespace that was meant to stay into one that is not.
-func checkNamespaceUpdate(old *state.Object, ns *api.Namespace) error {
-	previous, err := state.View[*api.Namespace](old)
-	if err != nil || previous == nil {
-		return err
+func checkNamespaceUpdate(previous, ns *api.Namespace) error {
+	if previous == nil {
+		return nil
 	}
 
 	if ns.Spec.PreviewOf != previous.Spec.PreviewOf {

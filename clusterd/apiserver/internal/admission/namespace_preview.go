@@ -15,8 +15,8 @@ import (
 // A write of a preview reads its template, and writes the template's guard key: a key that only exists to make
 // concurrent transactions conflict. So it neither misses a change of the template nor exceeds previews.max.
 
-// admitPreview gives a preview the settings of its template.
-func admitPreview(t *Txn, isNew bool, ns *api.Namespace) error {
+// admitPreview gives a preview the settings of its template. previous is nil for a new one.
+func admitPreview(t *Txn, previous, ns *api.Namespace) error {
 	name := ns.Spec.PreviewOf
 	if pattern := api.PreviewPattern(name); !api.MatchesNamespace(pattern, ns.Meta.Name) {
 		return state.InvalidField(ns.Ref(), "meta.name", "must match %s in a preview of %s, got %s",
@@ -40,11 +40,11 @@ func admitPreview(t *Txn, isNew bool, ns *api.Namespace) error {
 		).BlockedBy(api.BlockedTemplate, template.Ref())
 	}
 
-	ns.Effective = ns.Spec.InheritFrom(template, ns.Meta.Name)
+	ns.Effective = ns.Spec.InheritFrom(template, ns.Meta.Name, previous)
 	t.WriteGuard(QuotaGuard(name))
 
 	// An existing preview must stay writable, even if the template has reached or lowered previews.max.
-	if !isNew {
+	if previous != nil {
 		return nil
 	}
 
@@ -101,10 +101,10 @@ func admitTemplate(t *Txn, template *api.Namespace) error {
 	}
 
 	// A longer list could not be published to the nodes, which would keep enforcing the previous one.
-	inherited := api.NamespaceSpec{}.InheritFrom(template, template.Meta.Name)
+	inherited := api.NamespaceSpec{}.InheritFrom(template, template.Meta.Name, nil)
 	if n := len(inherited.Allow.Access.To); n > api.MaxPeers {
 		return state.InvalidField(template.Ref(), "spec.access.to",
-			"must have at most %d entries including %s/* and outside, got %d: remove some, or set allow.access.to",
+			"must have at most %d entries including %s/* and internet, got %d: remove some, or set allow.access.to",
 			api.MaxPeers, template.Meta.Name, n)
 	}
 
@@ -119,7 +119,7 @@ func admitTemplate(t *Txn, template *api.Namespace) error {
 	for _, preview := range previews {
 		current := t.Read(state.Namespaces.Key("", preview.Meta.Name))
 
-		effective := state.Marshal(preview.Spec.InheritFrom(template, preview.Meta.Name))
+		effective := state.Marshal(preview.Spec.InheritFrom(template, preview.Meta.Name, preview))
 		if state.SameJSON(current.Effective, effective) {
 			continue
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
 // Rules are the rules of pods.
@@ -123,7 +124,7 @@ func markRestricted(t *admission.Txn, o *state.Object, pod *api.Pod) error {
 			return err
 		}
 
-		if hasAccessRules(typed) {
+		if hasAccessRules(t, typed) {
 			pod.Spec.Restricted = true
 			o.Spec = state.Marshal(pod.Spec)
 			break
@@ -133,17 +134,28 @@ func markRestricted(t *admission.Txn, o *state.Object, pod *api.Pod) error {
 	return nil
 }
 
-func hasAccessRules(o api.Any) bool {
+func hasAccessRules(t *admission.Txn, o api.Any) bool {
 	switch o := o.(type) {
 	case *api.App:
 		return o.Effective.Access.HasRules()
 	case *api.Job:
 		return o.Effective.Access.HasRules()
 	case *api.Namespace:
-		return o.Effective.Access.HasRules() || api.Deref(o.Effective.Allow).Access.HasRules()
+		return netpolicy.DefaultsOf(o.EnforcedSpec(hasOneNamespace(t))).HasRules()
 	}
 
 	return false
+}
+
+func hasOneNamespace(t *admission.Txn) bool {
+	count := 0
+
+	t.Base().Each(state.Namespaces.Prefix(""), "", func(*state.Object) bool {
+		count++
+		return count < 2
+	})
+
+	return count < 2
 }
 
 // checkContentsExist checks that the versions of configs and secrets that a new pod uses exist.
