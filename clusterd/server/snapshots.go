@@ -83,10 +83,11 @@ func (s *Server) newSnapshotSaver() (*snapshots.Saver, error) {
 		StagingDir: filepath.Join(s.cfg.DataDir, spoolDir, "upload"),
 		KeysFile:   KeysPath(s.cfg.DataDir),
 		// This file must disappear with the store, so that a new or restored cluster starts a new series of snapshots.
-		SeriesFile: filepath.Join(s.cfg.DataDir, storeDir, "snapshot-series"),
-		To:         cfg.To,
-		SecretFile: cfg.SecretFile,
-		Log:        s.log.Named("snapshots"),
+		SeriesFile:   filepath.Join(s.cfg.DataDir, storeDir, "snapshot-series"),
+		UploadedFile: filepath.Join(s.cfg.DataDir, storeDir, "snapshot-repository"),
+		To:           cfg.To,
+		SecretFile:   cfg.SecretFile,
+		Log:          s.log.Named("snapshots"),
 	}), nil
 }
 

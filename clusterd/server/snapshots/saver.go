@@ -61,6 +61,8 @@ type Config struct {
 
 	To         string // location of the repository; empty if there is none
 	SecretFile string // with its password and credentials
+	// UploadedFile has the location to which this server has last uploaded. It must disappear with the store, too.
+	UploadedFile string
 
 	Log hclog.Logger
 }

@@ -64,16 +64,17 @@ func newConfig(t *testing.T, cluster string) (Config, *source) {
 	dir := t.TempDir()
 	server := &source{cluster: cluster, role: api.ServerLeader}
 	cfg := Config{
-		Source:     server,
-		Server:     "s1",
-		Schedule:   schedule,
-		Keep:       Retention{Last: 2, Daily: 2},
-		Dir:        filepath.Join(dir, "snapshots"),
-		StagingDir: filepath.Join(dir, "upload"),
-		KeysFile:   filepath.Join(dir, "keys.json"),
-		SeriesFile: filepath.Join(dir, "series"),
-		SecretFile: filepath.Join(dir, "snapshot.env"),
-		Log:        hclog.NewNullLogger(),
+		Source:       server,
+		Server:       "s1",
+		Schedule:     schedule,
+		Keep:         Retention{Last: 2, Daily: 2},
+		Dir:          filepath.Join(dir, "snapshots"),
+		StagingDir:   filepath.Join(dir, "upload"),
+		KeysFile:     filepath.Join(dir, "keys.json"),
+		SeriesFile:   filepath.Join(dir, "series"),
+		UploadedFile: filepath.Join(dir, "uploaded"),
+		SecretFile:   filepath.Join(dir, "snapshot.env"),
+		Log:          hclog.NewNullLogger(),
 	}
 	check(t, os.WriteFile(cfg.KeysFile, []byte("keys of "+cluster), 0o600))
 
@@ -275,6 +276,34 @@ func TestNewClusterKeepsSnapshotsInTheRepository(t *testing.T) {
 			t.Errorf("%s has %q, %v, want %q", name, got, err, want)
 		}
 	}
+}
+
+func TestShareThatIsNotMountedGetsNoSnapshot(t *testing.T) {
+	testkit.Require(t, testkit.Program("restic"))
+	testkit.SkipIfRacing(t, "restic does the work")
+
+	cfg, _ := newConfig(t, "shop")
+	cfg.To = filepath.Join(t.TempDir(), "cluster")
+	check(t, os.WriteFile(cfg.SecretFile, []byte("RESTIC_PASSWORD=right"), 0o600))
+
+	startAndUpload := func() error {
+		saver := NewSaver(cfg)
+		saver.readDisk = testkit.ReadEmptyDisk
+		check(t, saver.saveIfDue(t.Context()))
+
+		return saver.uploadIfDue(t.Context())
+	}
+
+	check(t, startAndUpload())
+	check(t, os.RemoveAll(cfg.To))
+
+	if err := startAndUpload(); !errors.Is(err, restic.ErrEmptied) {
+		t.Errorf("got %v, want %v", err, restic.ErrEmptied)
+	}
+
+	cfg.To += "-2"
+
+	check(t, startAndUpload())
 }
 
 func TestChoose(t *testing.T) {

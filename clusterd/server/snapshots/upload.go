@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 )
 
@@ -54,6 +55,10 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 		return fmt.Errorf("upload a snapshot to %s: %w", s.cfg.To, err)
 	}
 
+	if err := atomicfile.Write(s.cfg.UploadedFile, []byte(s.cfg.To)); err != nil {
+		return err
+	}
+
 	s.update(func() { s.uploadedAt = newest.time })
 
 	// Forget refuses a retention of only zeros. ErrDenied is expected from a remote store that is append-only, but for
@@ -96,7 +101,13 @@ func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host 
 	isIntact := true
 	isSame := func(other restic.Snapshot) bool { return other.Host == host && other.Time.Equal(snapshot.time) }
 
+	uploadedTo, err := os.ReadFile(s.cfg.UploadedFile)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+
 	summary, err := repository.Upload(ctx, restic.Source{
+		HasUploaded: string(uploadedTo) == s.cfg.To,
 		OnLoss: func(packs int) {
 			isIntact = false
 
@@ -113,6 +124,11 @@ func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host 
 	})
 	if errors.Is(err, errUploaded) {
 		return nil
+	}
+
+	if errors.Is(err, restic.ErrEmptied) {
+		return fmt.Errorf("%w: mount its share, or bring its files back; "+
+			"to go on without those snapshots, set snapshot_to to another place", err)
 	}
 
 	if err != nil {

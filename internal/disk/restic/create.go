@@ -26,6 +26,14 @@ type files interface {
 	remove(ctx context.Context, name string) error
 }
 
+func (r *Repository) openFiles() files {
+	if filepath.IsAbs(r.Location) {
+		return directory(cmp.Or(r.Dir, r.Location))
+	}
+
+	return newBucket(r)
+}
+
 // create creates a repository that has no config.
 func (r *Repository) create(ctx context.Context) error {
 	if err := r.removeStrayKeys(ctx); err != nil {
@@ -45,10 +53,7 @@ func (r *Repository) removeStrayKeys(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 
-	var store files = newBucket(r)
-	if filepath.IsAbs(r.Location) {
-		store = directory(cmp.Or(r.Dir, r.Location))
-	}
+	store := r.openFiles()
 
 	keys, err := store.list(ctx, "keys/")
 	if errors.Is(err, ErrUnreachable) { // going on could add a second key
@@ -68,8 +73,7 @@ func (r *Repository) removeStrayKeys(ctx context.Context) error {
 		}
 
 		if len(found) > 0 {
-			return fmt.Errorf("%w: restic finds no config, but there are files in %s: "+
-				"bring the config back, or back up to another repository", ErrDamaged, name)
+			return newNoConfigError(name)
 		}
 	}
 
@@ -80,6 +84,11 @@ func (r *Repository) removeStrayKeys(ctx context.Context) error {
 	}
 
 	return nil
+}
+
+func newNoConfigError(dir string) error {
+	return fmt.Errorf("%w: restic finds no config, but there are files in %s: "+
+		"bring the config back, or back up to another repository", ErrDamaged, dir)
 }
 
 // maxListedFiles bounds the result of files.list. restic itself tries no more keys than these.

@@ -17,6 +17,8 @@ var (
 	ErrNoSpace       = errors.New("no space is left")
 	ErrDamaged       = errors.New("the repository is damaged")
 	ErrIncomplete    = errors.New("some files could not be read")
+	ErrUnreadable    = errors.New("some of its backups cannot be read")
+	ErrEmptied       = errors.New("it had backups, and is empty")
 )
 
 // causesByExitCode holds restic's exit codes. Before 0.17 it has only the first.

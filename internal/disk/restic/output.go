@@ -30,9 +30,10 @@ type messages struct {
 	repository *Repository
 	stop       func(cause error)
 
-	last    []string
-	cause   error // the last one that a message named
-	retries map[string]retry
+	last     []string
+	cause    error  // the last one that a message named
+	strayKey string // ID of a key that has not opened the config
+	retries  map[string]retry
 }
 
 // retry holds the first and the latest failure of a request.
@@ -52,6 +53,10 @@ func (m *messages) add(line []byte) {
 	if match := retryPattern.FindStringSubmatch(text); match != nil {
 		text = match[2]
 		m.addRetry(match[1], text, time.Now())
+	}
+
+	if match := strayKeyPattern.FindStringSubmatch(text); match != nil {
+		m.strayKey = match[1]
 	}
 
 	m.cause = cmp.Or(findCause(text), m.cause)

@@ -3,6 +3,7 @@
 // Invariants:
 //   - restic inherits no environment. It gets secrets as variables, and only those of SecretKeys.
 //   - No error contains a secret, and the output that is kept of restic is bounded.
+//   - A list of snapshots is complete, or it is an error.
 //   - On Linux, every command ends when it makes no progress.
 //   - A lock that may be in use is never removed. Reading takes no lock, so it needs no write access, and the
 //     locks of a lost machine do not delay a restore.
@@ -17,7 +18,6 @@ import (
 	"net"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -61,6 +61,9 @@ type Repository struct {
 	OnRetry func(cause string)
 
 	idleTimeout time.Duration // replaces defaultIdleTimeout in tests
+
+	keyHint   string   // ID of the key that restic tries first; see avoidStrayKey
+	strayKeys []string // IDs of the keys that the password opens, but that do not open the config
 }
 
 // Snapshot is one backup in a repository.
@@ -200,23 +203,6 @@ func (r *Repository) backUp(ctx context.Context, opts BackupOptions) (Summary, e
 	return report.summary, nil
 }
 
-// Snapshots returns all snapshots, the oldest first.
-func (r *Repository) Snapshots(ctx context.Context) ([]Snapshot, error) {
-	out, err := r.read(ctx, "snapshots", "--json", "--no-lock")
-	if err != nil {
-		return nil, err
-	}
-
-	var snapshots []Snapshot
-	if err := json.Unmarshal(out, &snapshots); err != nil {
-		return nil, fmt.Errorf("read the output of restic snapshots: %w", err)
-	}
-
-	slices.SortStableFunc(snapshots, func(a, b Snapshot) int { return a.Time.Compare(b.Time) })
-
-	return snapshots, nil
-}
-
 // Forget removes the snapshots of one host that keep does not cover, and the data that only they use. It always
 // keeps the newest. It fails with ErrLocked while another process writes to the repository, and with
 // ErrDenied if the store is append-only.
@@ -309,8 +295,13 @@ func (r *Repository) MeasureFiles(ctx context.Context, id string) (int64, error)
 
 // read runs a short command, and returns its output.
 func (r *Repository) read(ctx context.Context, args ...string) ([]byte, error) {
+	return r.readWithMessages(ctx, nil, args...)
+}
+
+// readWithMessages is read, and passes each line of the standard error to onMessage, which may be nil.
+func (r *Repository) readWithMessages(ctx context.Context, onMessage func([]byte), args ...string) ([]byte, error) {
 	out := &limitedBuffer{limit: maxListBytes}
-	if err := r.run(ctx, command{args: args, stdout: out, timeout: shortTimeout}); err != nil {
+	if err := r.run(ctx, command{args: args, stdout: out, onMessage: onMessage, timeout: shortTimeout}); err != nil {
 		return nil, err
 	}
 

@@ -45,8 +45,14 @@ type command struct {
 }
 
 // run runs restic, and returns when it has ended. It repeats a command that finds a lock, after removing the stale ones.
+// It also repeats one that has met a stray key.
 func (r *Repository) run(ctx context.Context, c command) error {
-	if err := r.runOnce(ctx, c); !errors.Is(err, ErrLocked) {
+	err := r.runOnce(ctx, c)
+	if stray, ok := errors.AsType[strayKeyError](err); ok && r.avoidStrayKey(ctx, stray.id) {
+		err = r.runOnce(ctx, c)
+	}
+
+	if !errors.Is(err, ErrLocked) {
 		return err
 	}
 
@@ -115,6 +121,10 @@ func (r *Repository) runOnce(parent context.Context, c command) error {
 	}
 
 	detail := cmp.Or(messages.String(), err.Error())
+	if messages.strayKey != "" {
+		return strayKeyError{error: fmt.Errorf("%w: %s", ErrDamaged, detail), id: messages.strayKey}
+	}
+
 	if cause := cmp.Or(causesByExitCode[cmd.ProcessState.ExitCode()], messages.cause); cause != nil {
 		return fmt.Errorf("%w: %s", cause, detail)
 	}
@@ -137,6 +147,10 @@ func (r *Repository) newCommand(ctx context.Context, c command) *exec.Cmd {
 	// With a home directory, restic would use the credentials in ~/.aws.
 	cmd.Env = []string{"HOME=/nonexistent", "TZ=UTC", "RESTIC_PROGRESS_FPS=1", "RESTIC_REPOSITORY=" + r.Location}
 	cmd.Env = append(cmd.Env, r.Env...)
+
+	if r.keyHint != "" {
+		cmd.Env = append(cmd.Env, "RESTIC_KEY_HINT="+r.keyHint)
+	}
 
 	for _, key := range SecretKeys {
 		if value := r.Secret[key]; value != "" {

@@ -8,6 +8,9 @@ import (
 
 // Source provides the files of an upload. Both functions are required.
 type Source struct {
+	// HasUploaded says that an earlier upload to this location has succeeded. If it has no snapshot, the upload then
+	// fails with ErrEmptied: the directory of a share that is not mounted is empty, and on the machine's own disk.
+	HasUploaded bool
 	// OnLoss is called if the store has lost packs, which any earlier snapshot may need.
 	OnLoss func(packs int)
 	// Stage makes the files ready, once the repository is. earlier has its snapshots, the oldest first. An error ends
@@ -20,9 +23,17 @@ func (r *Repository) Upload(ctx context.Context, source Source) (Summary, error)
 	lost := 0
 
 	earlier, err := r.Snapshots(ctx)
-	if errors.Is(err, ErrNoRepository) {
+	isMissing := errors.Is(err, ErrNoRepository)
+	isEmpty := isMissing || (err == nil && len(earlier) == 0)
+
+	switch {
+	case isEmpty && source.HasUploaded:
+		err = ErrEmptied
+	case isMissing:
 		err = r.create(ctx)
-	} else if err == nil {
+	case err == nil:
+		r.removeAvoidedKeys(ctx)
+
 		lost, err = r.countLostPacks(ctx)
 	}
 

@@ -54,8 +54,11 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
 	// uploadCtx ends if the repository is on the node's disk, and is about to fill it.
 	uploadCtx, stopWatching := a.cfg.Store.WatchRoom(ctx, repo.dir)
 
+	_, before := a.read()
+
 	summary, err := repo.Upload(uploadCtx, restic.Source{
-		OnLoss: func(packs int) { a.recordLoss(ctx, repo, packs) },
+		HasUploaded: before.Repository == repo.name,
+		OnLoss:      func(packs int) { a.recordLoss(ctx, repo, packs) },
 		Stage: func(earlier []restic.Snapshot) (restic.BackupOptions, error) {
 			staged, stageErr = a.stage(ctx, v, repo, earlier)
 			return staged.options, stageErr
@@ -77,6 +80,9 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
 
 		return repo.explain(
 			fmt.Errorf("the node's disk is full (%w): free space there, or back up to another disk", roomErr))
+	case errors.Is(err, restic.ErrEmptied):
+		return repo.explain(fmt.Errorf("%w: mount its share on node %s, or bring its files back; "+
+			"to go on without those backups, set backup.to to another place", err, a.cfg.Node))
 	default:
 		return repo.explain(err)
 	}
@@ -189,11 +195,6 @@ type stagedBackup struct {
 func (a attempt) stage(
 	ctx context.Context, v *api.Volume, repo *repository, earlier []restic.Snapshot,
 ) (stagedBackup, error) {
-	// An empty repository is normal for the first backup into it. st.Repository is set only after one has succeeded.
-	if _, st := a.read(); len(earlier) == 0 && st.Repository == repo.name {
-		a.recordAlarm(ctx, "repository "+repo.name+" is empty, so this node has none of the earlier backups")
-	}
-
 	a.setStep(api.StepCopying)
 
 	shadow, err := a.refreshShadow(ctx, v)
