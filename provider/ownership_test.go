@@ -218,7 +218,7 @@ func testRestoredCluster(t *testing.T, shared *cluster) {
 	w.expect(0, "apply -auto-approve")
 
 	snapshot := filepath.Join(t.TempDir(), "cluster.snap")
-	c.runCommand(t, "snapshot save "+snapshot)
+	c.runCommand(t, "snapshot save "+snapshot+" --passphrase-file "+c.CAFile()) // any text will do
 
 	w.write("later.tf", declareConfig("adopted", "adopt = true")+declareConfig("new", "")+
 		declareConfig("imported", "")+declareImport("clusterd_config.imported", "imported"))

@@ -262,7 +262,7 @@ func TestHostileSnapshots(t *testing.T) {
 
 	before := must(s.store.Revision(t.Context()))(t)
 	bodies := append(hostileBodies(), `{"passphrase":7}`, `{"passphrase":"a","passphrase":"b"}`,
-		`{"passphrase":"`+strings.Repeat("a", 5<<10)+`"}`, `{"passphrase":"\u0000\ud800"}`)
+		`{"passphrase":"`+strings.Repeat("a", 5<<10)+`"}`, `{"passphrase":"\u0000\ud800"}`, `{"passphrase":"a"}`)
 	saved := 0
 	for _, body := range bodies {
 		for who, want := range map[state.Identity]int{
@@ -291,7 +291,7 @@ func TestHostileSnapshots(t *testing.T) {
 					t.Fatal(err)
 				}
 
-				if head, err := OpenSnapshot(path, ""); err != nil || head.Revision != before {
+				if head, err := OpenSnapshot(path, ""); err != nil || head.Revision != before || head.Root == nil {
 					t.Errorf("%.80q: invalid snapshot: %+v, %v", body, head, err)
 				}
 			case code != want && !isInvalidBody:

@@ -80,6 +80,13 @@ func (s *Server) serveSnapshot(w http.ResponseWriter, r *request) error {
 		return err
 	}
 
+	// Such a file would pass for a backup until the servers are lost, and their keys with them. With an external etcd,
+	// Snapshot has the better advice.
+	if req.Passphrase == "" && s.cfg.External == nil {
+		return api.Errorf(api.Invalid, "passphrase is required, because a snapshot without keys cannot be restored: "+
+			"add --passphrase-file to clusterd snapshot save")
+	}
+
 	r.ReleaseSlots() // the download may take long
 
 	begun := false

@@ -212,15 +212,16 @@ func (c *accidentCluster) awaitVersion(name, version string) (names []string) {
 
 func (c *accidentCluster) changeAfterSnapshot(t *testing.T) {
 	snapshot := filepath.Join(t.TempDir(), "cluster.snap")
+	passphrase := writePassphrase(t)
 	c.replace = []string{
 		"/var/lib/clusterd/server", c.dir,
 		"cluster.snap", snapshot + " --data-dir " + c.dir,
-		"--passphrase-file passphrase", "--keys-file " + filepath.Join(c.dir, "keys.json"),
+		"--passphrase-file passphrase", "--passphrase-file " + passphrase,
 		"--advertise 10.0.0.1", "--peer " + c.specs["s1"].Peer,
 	}
 
 	c.deploy(t, "web", "1")
-	c.runStep(t, []string{"clusterd", "snapshot", "save", snapshot})
+	c.runStep(t, []string{"clusterd", "snapshot", "save", snapshot, "--passphrase-file", passphrase})
 	c.deploy(t, "web", "2")
 	c.deploy(t, "late", "1")
 

@@ -73,7 +73,8 @@ func testJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	ok(t, "snapshot", "save", snapshot)
+	unanswered(t, "--passphrase-file passphrase", "snapshot", "save", snapshot)
+	ok(t, "snapshot", "save", snapshot, "--passphrase-file", writePassphrase(t))
 
 	// These replace the arguments in calls. nil leaves out a command that needs more than this cluster has.
 	variants := map[string][]string{
@@ -115,6 +116,18 @@ func testJSON(t *testing.T) {
 	})
 
 	prints(t, `"verdict": "allowed"`, "why", "app/web", "--from", "app/web", "-o", "json")
+}
+
+// writePassphrase returns the path of a new file with a passphrase.
+func writePassphrase(t *testing.T) string {
+	t.Helper()
+
+	path := filepath.Join(t.TempDir(), "passphrase")
+	if err := os.WriteFile(path, []byte("correct horse\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	return path
 }
 
 func TestWrongUsageExitsWithTwo(t *testing.T) {

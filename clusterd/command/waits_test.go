@@ -106,7 +106,7 @@ var calls = map[string]struct {
 	"token create":         {args: []string{"--role", "reader"}},
 	"version":              {},
 	"activate":             {},
-	"snapshot save":        {args: []string{"-"}},
+	"snapshot save":        {args: []string{"-", "--passphrase-file", "waits_test.go"}}, // any text will do
 	"import compose":       {local: "files"},
 	"import kubernetes":    {local: "files"},
 	"snapshot list":        {local: "files"},

@@ -4,8 +4,8 @@ import "time"
 
 // SnapshotRequest is the body of POST /v1/snapshot.
 type SnapshotRequest struct {
-	// Passphrase encrypts the keys in the snapshot. Without one, the snapshot has no keys, and
-	// a restore needs the keys.json of a server.
+	// Passphrase encrypts the keys in the snapshot. It is required, because nobody could
+	// restore a snapshot without keys after the loss of the servers.
 	Passphrase string `json:"passphrase,omitempty"`
 }
 

@@ -66,6 +66,13 @@ func readPassphrase(file string) (string, error) {
 	return string(b), nil
 }
 
+// passphraseAdvice has the file of the snapshot as its argument. Its first command keeps an existing passphrase, which
+// earlier snapshots may need.
+const passphraseAdvice = `--passphrase-file is required, because a snapshot without keys cannot be restored.
+Create a passphrase, and keep a copy of it outside the cluster:
+  test -e passphrase || (umask 077 && head -c 24 /dev/urandom | base64 >passphrase)
+  clusterd snapshot save %q --passphrase-file passphrase`
+
 func (c commands) newSnapshotSaveCommand() *cobra.Command {
 	var passphraseFile string
 
@@ -74,21 +81,25 @@ func (c commands) newSnapshotSaveCommand() *cobra.Command {
 		Short: "Save a consistent snapshot of the cluster's state to a file",
 		Long: `Save a consistent snapshot of the cluster's state to a file.
 
-With a passphrase, the file contains everything that a restore needs, and the command opens
-it as a restore would before it keeps it. Without one, a restore also needs the keys.json
-of a server: back it up separately.
+The file contains the keys of the cluster, encrypted with your passphrase. A restore needs
+only the file and the passphrase. The command opens the file as a restore would before it
+keeps it.
 
 The passphrase is the first line of its file. If the file is not UTF-8 text, such as random
 bytes, all of it counts.`,
 		Example: `  clusterd snapshot save nightly.snap --passphrase-file /etc/clusterd/backup`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if passphraseFile == "" {
+				return cli.Usagef(passphraseAdvice, args[0])
+			}
+
 			passphrase, err := readPassphrase(passphraseFile)
 			if err != nil {
 				return err
 			}
 
-			if passphraseFile != "" && keys.ParsePassphrase(passphrase) == "" {
+			if keys.ParsePassphrase(passphrase) == "" {
 				return cli.Usagef("--passphrase-file: the first line of %s is empty", passphraseFile)
 			}
 
@@ -99,16 +110,12 @@ bytes, all of it counts.`,
 
 			fmt.Fprintf(c.Out, "saved %s: %s\n", args[0], formatSnapshot(snapshot))
 
-			if passphrase == "" {
-				fmt.Fprintln(c.Out, formatOpenHint(args[0], snapshot))
-			}
-
 			return nil
 		},
 	}
 
 	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "",
-		"file with a passphrase that encrypts the cluster's keys in the snapshot")
+		"file with a passphrase that encrypts the cluster's keys in the snapshot (required)")
 
 	return cmd
 }
@@ -309,8 +316,8 @@ the running cluster, or else with the previous data directory. Newer pods of sta
 then keep running until a rolling update replaces them. Other pods that the snapshot does
 not contain stop when the restored server starts.
 
-The data directory gets a new admin.token. The previous admin.token is revoked. Tokens
-created by users are valid as at the time of the snapshot.`,
+The data directory gets a new admin.token. The previous admin.token is revoked. Tokens,
+logins and roles do not get back the access that the comparison shows they have lost.`,
 		Example: `  clusterd snapshot restore nightly.snap --dry-run
   clusterd snapshot restore nightly.snap --passphrase-file /etc/clusterd/backup --advertise 10.0.0.1
   clusterd snapshot restore latest --from s3:https://s3.example.com/backups/cluster --advertise 10.0.0.1
