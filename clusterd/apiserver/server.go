@@ -172,6 +172,8 @@ type Config struct {
 	KeptPods []*api.Pod
 	// ReplacedVolumes have got other data since the snapshot, so their pods wait for a user. They need ResetServers.
 	ReplacedVolumes []api.Ref
+	// Revocations take from a restored store the access that was revoked since its snapshot. They need ResetServers.
+	Revocations []Revocation
 	// PassiveSince is set at the first start after a restore. A passive cluster leaves outside systems alone, such as
 	// backups and CSI volumes. The zero time makes the cluster active.
 	PassiveSince *time.Time
@@ -490,7 +492,7 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 	// reset skips CheckNotRemoved, because even a removed server may restore the cluster.
 	if s.cfg.ResetServers {
 		steps = append(steps, s.migrateStore, s.rotation.Init)
-		steps = append(steps, s.members.ResetServers, s.expireVolumeReports, s.keepPods)
+		steps = append(steps, s.members.ResetServers, s.expireVolumeReports, s.keepPods, s.repeatRevocations)
 	} else {
 		steps = append(steps, s.members.CheckNotRemoved, s.migrateStore, s.rotation.Init)
 	}

@@ -76,6 +76,8 @@ const restoreNotesFile = "restore-notes.json"
 type restoreNotes struct {
 	KeptPods        []*api.Pod `json:"kept_pods"`        // still run, and replace those in the snapshot
 	ReplacedVolumes []api.Ref  `json:"replaced_volumes"` // have got other data since the snapshot
+	// Revocations are repeated, so that no revoked credential is valid again.
+	Revocations []apiserver.Revocation `json:"revocations,omitempty"`
 	// PassiveSince is the time of the restore, or zero if that activates the cluster. It is nil without a restore.
 	PassiveSince *time.Time `json:"passive_since"`
 }
@@ -100,7 +102,12 @@ func loadRestoreNotes(dir string) (notes restoreNotes, err error) {
 
 // saveRestoreNotes writes restoreNotesFile.
 func saveRestoreNotes(dir string, c RestoreConfig) error {
-	notes := restoreNotes{KeptPods: c.Plan.Kept, ReplacedVolumes: c.Plan.OtherData, PassiveSince: new(api.Now())}
+	notes := restoreNotes{
+		KeptPods:        c.Plan.Kept,
+		ReplacedVolumes: c.Plan.OtherData,
+		Revocations:     c.Plan.Revoked,
+		PassiveSince:    new(api.Now()),
+	}
 	if c.Activate {
 		notes.PassiveSince = &time.Time{}
 	}

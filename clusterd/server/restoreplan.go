@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -15,6 +16,9 @@ type RestorePlan struct {
 	Reverted  []api.Ref // objects whose spec has changed since
 	Revived   []api.Ref // objects that were deleted since
 	OtherData []api.Ref // volumes that have moved since, or for which a user has chosen other data
+
+	// Revoked is the access that was taken away since the snapshot. The restored server removes it again.
+	Revoked []apiserver.Revocation
 
 	// Stopped are the pods that their nodes stop at once, because the snapshot does not have them.
 	Stopped []*api.Pod
@@ -57,7 +61,13 @@ func PlanRestore(savedObjects, currentObjects []api.Any) (p RestorePlan) {
 	}
 
 	for _, o := range saved.sorted() {
-		if _, isPod := o.(*api.Pod); !isPod && current.find(o) == nil {
+		_, isPod := o.(*api.Pod)
+
+		switch revocation, isRevoked := findRevocation(o, current[o.Ref()]); {
+		case isRevoked:
+			p.Revoked = append(p.Revoked, revocation)
+			p.Reverted = slices.DeleteFunc(p.Reverted, func(ref api.Ref) bool { return ref == o.Ref() })
+		case !isPod && current.find(o) == nil:
 			p.Revived = append(p.Revived, o.Ref())
 		}
 	}
@@ -136,6 +146,7 @@ func (p RestorePlan) String() string {
 	section("Volumes that have got other data since; their pods wait for clusterd volume adopt or keep",
 		"~", describeRefs(p.OtherData, nil))
 	section("Back again, although they were deleted", "+", describeRefs(p.Revived, revivedNotes))
+	section("Left out, because that access was revoked or changed since", "-", describeRevocations(p.Revoked))
 	section("Pods that stop at once", "-", describePods(p.Stopped))
 	section("Pods that keep running, until a rolling update replaces the outdated ones", "=", describePods(p.Kept))
 
@@ -153,8 +164,6 @@ var (
 		api.Volumes.Name: "its data stays on its node",
 	}
 	revivedNotes = map[string]string{
-		api.Tokens.Name:  "it is valid again",
-		api.Logins.Name:  "its users can log in again",
 		api.Volumes.Name: "its data is gone",
 	}
 )

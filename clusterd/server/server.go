@@ -159,6 +159,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 
 	conf.KeptPods = notes.KeptPods
 	conf.ReplacedVolumes = notes.ReplacedVolumes
+	conf.Revocations = notes.Revocations
 	conf.PassiveSince = notes.PassiveSince
 
 	conf.ClusterExists = clusterExists

@@ -18,7 +18,8 @@ import (
 // unknownState is printed instead of a plan.
 const unknownState = `The current state is unknown: there is neither a running cluster nor a readable previous data directory.
 Pods that are newer than the snapshot will stop, and newer apps, nodes and volumes will be forgotten.
-To see which, use --previous-data-dir with the data directory of any stopped server.
+Tokens, logins and roles that were revoked since the snapshot will be valid again.
+To compare, use --previous-data-dir with the data directory of any stopped server.
 `
 
 var (

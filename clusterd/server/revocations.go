@@ -1,0 +1,101 @@
+package server
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// findRevocation returns the access that a token, login or role has lost since it was saved. current is the object that
+// has its name today, or nil.
+//
+// A restore leaves only what both versions grant. The saved one would let a leaked token work again, and the current
+// one may be the very change that the restore is to undo.
+func findRevocation(saved, current api.Any) (_ apiserver.Revocation, isRevoked bool) {
+	whole := apiserver.Revocation{Object: saved.Ref()}
+
+	if current != nil && current.GetMeta().IsDeleting() {
+		current = nil
+	}
+
+	var lost []string
+	var rules int
+
+	switch was := saved.(type) {
+	case *api.Token:
+		is, exists := current.(*api.Token)
+		return whole, !exists || hasTokenLostAccess(was.Spec, is.Spec)
+	case *api.Login:
+		is, exists := current.(*api.Login)
+		if !exists || !trustSameUsers(was.Spec, is.Spec) {
+			return whole, true
+		}
+
+		rules = len(was.Spec.Rules)
+		lost = listLostRules(was.Spec.Rules, func(rule api.LoginRule) bool { return isGranted(rule, is.Spec) })
+	case *api.Role:
+		is, exists := current.(*api.Role)
+		if !exists {
+			return whole, true
+		}
+
+		rules = len(was.Spec.Rules)
+		lost = listLostRules(was.Spec.Rules, func(rule api.Rule) bool {
+			_, isMissing := is.Spec.Rights().FirstMissing(api.RoleSpec{Rules: map[string]api.Rule{"": rule}}.Rights())
+			return !isMissing
+		})
+	}
+
+	if len(lost) < rules {
+		whole.Rules = lost
+	}
+
+	return whole, len(lost) > 0
+}
+
+func hasTokenLostAccess(was, is api.TokenSpec) bool {
+	endsEarlier := !is.ExpiresAt.IsZero() && (was.ExpiresAt.IsZero() || is.ExpiresAt.Before(was.ExpiresAt))
+	return endsEarlier || was.Hash != is.Hash || !containsAll(is.Named(), was.Named())
+}
+
+// trustSameUsers reports whether a login still accepts the ID tokens that it has accepted.
+func trustSameUsers(was, is api.LoginSpec) bool {
+	demandsVerification := was.AssumeEmailVerified && !is.AssumeEmailVerified
+	return was.Issuer == is.Issuer && was.RequiredAudience() == is.RequiredAudience() && !demandsVerification
+}
+
+// isGranted reports whether a login gives the users of a rule its roles, by a rule with any name.
+func isGranted(rule api.LoginRule, login api.LoginSpec) bool {
+	for _, other := range login.Rules {
+		if maps.Equal(other.Claims, rule.Claims) && containsAll(other.Roles, rule.Roles) {
+			return true
+		}
+	}
+
+	return false
+}
+
+func containsAll(all, some []string) bool {
+	return !slices.ContainsFunc(some, func(s string) bool { return !slices.Contains(all, s) })
+}
+
+// listLostRules returns the sorted names of the rules that are not kept.
+func listLostRules[R any](rules map[string]R, isKept func(R) bool) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(rules)), func(name string) bool { return isKept(rules[name]) })
+}
+
+func describeRevocations(all []apiserver.Revocation) (lines []string) {
+	for _, revocation := range all {
+		line := revocation.Object.String()
+		if len(revocation.Rules) > 0 {
+			line += ": only the rules " + strings.Join(revocation.Rules, ", ")
+		}
+
+		lines = append(lines, line)
+	}
+
+	return lines
+}
