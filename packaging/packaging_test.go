@@ -407,6 +407,7 @@ func (m *machine) checkRemoval() {
 
 	files := map[string]bool{ // whether a purge keeps the file
 		"etc/clusterd/snapshot.env":               false,
+		"etc/clusterd/server.state/cluster-id":    false,
 		"var/lib/clusterd/server/keys.json":       false,
 		"var/lib/clusterd/server/admin.token":     false,
 		"var/lib/clusterd/agent/identity/key.pem": false,

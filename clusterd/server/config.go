@@ -40,6 +40,9 @@ type Config struct {
 	Peer      string   // port or host:port for replication between servers; default: port 7444
 	Hosts     []string // additional names and addresses for the certificate
 
+	// SettingsFile is the file with the settings of the server, if it has one. See ClusterIDPath.
+	SettingsFile string
+
 	// Join has host:port of servers of the cluster to join, and JoinToken a token of role server. A server that has
 	// already joined ignores the token, and uses Join to find servers whose addresses have changed.
 	Join      []string

@@ -109,6 +109,10 @@ func createKeys(cfg Config, joined *keys.Set) (*keys.Set, error) {
 		return joined, joined.Save(path)
 	}
 
+	if err := cfg.checkMayCreateCluster(); err != nil {
+		return nil, err
+	}
+
 	// This marker makes the server create an admin token. It is written before the keys: once they exist, no start
 	// comes here again, so a crash in between would leave the cluster without a token.
 	if err := atomicfile.Write(filepath.Join(dir, adminTokenDueFile), nil); err != nil {

@@ -43,6 +43,11 @@ func (s *Server) register(ctx context.Context) error {
 		return err
 	}
 
+	// Settings on a read-only file system must not keep a server from running.
+	if err := s.retryUntilReady(ctx, func() error { return s.recordClusterID(ctx) }); err != nil {
+		s.log.Warn("ID of the cluster not recorded beside the settings", "error", err)
+	}
+
 	close(s.ready)
 
 	for {

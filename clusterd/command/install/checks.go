@@ -214,6 +214,9 @@ func (p *plan) checkDaemon(m *member, daemon maintenance.Daemon) (f findings) {
 		f.addf("its %s has data, and does not run: start it with systemctl start %s", role, daemon)
 	case d.hasData && daemon == maintenance.Node && !isListed:
 		f.addf("its node %s was deleted from the cluster: to add it again, first %s", m.name, seeUninstall)
+	case !d.hasData && d.hadData && p.isFirst(m):
+		f.addf("its server belongs to a cluster, and has no data: mount its disk, name a running server too, or "+
+			"restore a snapshot; to create a new, empty cluster, first run there: sudo rm %s", clusterIDFile)
 	case !d.hasData && hasOwnSettings:
 		f.addf("%s has your own settings, which may belong to data elsewhere: "+
 			"start the %s yourself, or remove the file", provision.SettingsFile(daemon), role)

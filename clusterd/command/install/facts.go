@@ -73,6 +73,7 @@ type daemonFacts struct {
 	version       string // of its package; empty unless that is completely installed
 	isRunning     bool
 	hasData       bool   // it has created or joined a cluster
+	hadData       bool   // only for a server: it has done so at some time
 	ca            []byte // certificates of the CA of that cluster
 	pin           string // of that CA
 	hasAdminToken bool
@@ -94,6 +95,7 @@ func (m *machine) isMember() bool { return m.server.hasData || m.node.hasData }
 var (
 	serverCAFile   = path.Join(provision.ServerDataDir, server.CACertFile)
 	adminTokenFile = path.Join(provision.ServerDataDir, server.AdminTokenFile)
+	clusterIDFile  = server.ClusterIDPath(provision.SettingsFile(maintenance.Server))
 )
 
 //go:embed inspect.sh
@@ -126,6 +128,7 @@ func renderInspection() string {
 	return inspectFunctions +
 		call("inspect_machine", provision.SourceList, provision.LocalURI, provision.LocalRepository) +
 		call("inspect_firewall") +
+		call("inspect_cluster_id", clusterIDFile) +
 		inspectDaemon(maintenance.Server, serverFiles...) +
 		inspectDaemon(maintenance.Node, nodeCA, "", nodeKey)
 }
@@ -264,5 +267,7 @@ func (d *daemonFacts) add(words []string) {
 		d.hasAdminToken = true
 	case "data":
 		d.hasData = true
+	case "recorded":
+		d.hadData = true
 	}
 }

@@ -46,6 +46,11 @@ inspect_firewall() {
 	fi
 }
 
+# inspect_cluster_id FILE
+inspect_cluster_id() {
+	[ ! -e "$1" ] || echo "clusterd recorded"
+}
+
 # inspect_daemon DAEMON SETTINGS HEADER CA ADMIN_TOKEN STATE_FILE...
 inspect_daemon() {
 	daemon=$1 settings=$2 header=$3 ca=$4 token=$5

@@ -256,6 +256,23 @@ func TestProblems(t *testing.T) {
 	}
 }
 
+func TestServerThatLostItsDataOnlyJoins(t *testing.T) {
+	const lost, want = "clusterd recorded", "sudo rm /etc/clusterd/server.state/cluster-id"
+
+	got := computePlan(newRequest(), cluster{}, newMachines(t, lost)).problems
+	if len(got) != 1 || !strings.Contains(got[0], want) {
+		t.Errorf("as the first server: got the problems %q, want one with %q", got, want)
+	}
+
+	existing := newCluster()
+	machines := newMachines(t, copied+isServer, lost)
+	approve(&existing, machines[1], "m2", "both")
+
+	if got := computePlan(newRequest(), existing, machines).problems; len(got) > 0 {
+		t.Errorf("beside a running server: got the problems %q, want none", got)
+	}
+}
+
 func forgetCluster(_ *request, c *cluster, _ *machine) { *c = cluster{} }
 
 func TestArgumentsAreChecked(t *testing.T) {

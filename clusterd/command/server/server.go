@@ -47,7 +47,8 @@ func Command(env *cli.Env) *cobra.Command {
 
 The first start with an empty data directory creates a new cluster. The directory then
 contains admin.token, the secret of the first user, and ca.crt, which clients need to
-verify the server.
+verify the server. With --config, the server records the ID of its cluster beside that
+file, and refuses to create another cluster if its data is missing.
 
 With --join, the server joins an existing cluster instead. This needs a join token:
 clusterd token create --role server
@@ -59,6 +60,8 @@ store it in an etcd cluster that you operate.`,
   clusterd server --config /etc/clusterd/server.hcl`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			opts.config.SettingsFile = settings.FindFile(cmd)
+
 			err := opts.run(cmd.Context(), env.Err)
 			if errors.Is(err, server.ErrDamaged) {
 				fmt.Fprintln(output.EscapeControls(env.Err), "Error:", err)

@@ -38,13 +38,18 @@ func Attach(cmd *cobra.Command, except ...string) {
 		}
 	})
 
-	path := cmd.Flags().String(file, "",
+	cmd.Flags().String(file, "",
 		"HCL file with settings. Names are those of the flags with _ instead of - ("+EnvName(file)+
 			"). Each setting can also be an environment variable, such as "+EnvName("log-level"))
 
 	cmd.PreRunE = func(*cobra.Command, []string) error {
-		return load(cmp.Or(*path, os.Getenv(EnvName(file))), own, os.LookupEnv)
+		return load(FindFile(cmd), own, os.LookupEnv)
 	}
+}
+
+// FindFile returns the path of the HCL file of a command that Attach has prepared, or "".
+func FindFile(cmd *cobra.Command) string {
+	return cmp.Or(cmd.Flags().Lookup(file).Value.String(), os.Getenv(EnvName(file)))
 }
 
 // EnvName returns the name of the environment variable for a flag.
