@@ -35,7 +35,9 @@ func findRevocation(saved, current api.Any) (_ apiserver.Revocation, isRevoked b
 		}
 
 		rules = len(was.Spec.Rules)
-		lost = listLostRules(was.Spec.Rules, func(rule api.LoginRule) bool { return isGranted(rule, is.Spec) })
+		lost = listLostRules(was.Spec.Rules, func(rule api.LoginRule) bool {
+			return len(is.Spec.ListKeptRoles(was.Spec, rule)) == len(rule.Roles)
+		})
 	case *api.Role:
 		is, exists := current.(*api.Role)
 		if !exists {
@@ -58,28 +60,15 @@ func findRevocation(saved, current api.Any) (_ apiserver.Revocation, isRevoked b
 
 func hasTokenLostAccess(was, is api.TokenSpec) bool {
 	endsEarlier := !is.ExpiresAt.IsZero() && (was.ExpiresAt.IsZero() || is.ExpiresAt.Before(was.ExpiresAt))
-	return endsEarlier || was.Hash != is.Hash || !containsAll(is.Named(), was.Named())
+	isLost := func(role string) bool { return !api.IncludesRole(is.Named(), role) }
+
+	return endsEarlier || was.Hash != is.Hash || slices.ContainsFunc(was.Named(), isLost)
 }
 
 // trustSameUsers reports whether a login still accepts the ID tokens that it has accepted.
 func trustSameUsers(was, is api.LoginSpec) bool {
 	demandsVerification := was.AssumeEmailVerified && !is.AssumeEmailVerified
 	return was.Issuer == is.Issuer && was.RequiredAudience() == is.RequiredAudience() && !demandsVerification
-}
-
-// isGranted reports whether a login gives the users of a rule its roles, by a rule with any name.
-func isGranted(rule api.LoginRule, login api.LoginSpec) bool {
-	for _, other := range login.Rules {
-		if maps.Equal(other.Claims, rule.Claims) && containsAll(other.Roles, rule.Roles) {
-			return true
-		}
-	}
-
-	return false
-}
-
-func containsAll(all, some []string) bool {
-	return !slices.ContainsFunc(some, func(s string) bool { return !slices.Contains(all, s) })
 }
 
 // listLostRules returns the sorted names of the rules that are not kept.

@@ -40,6 +40,7 @@ func TestRestoreKeepsOnlyAccessThatBothStatesGrant(t *testing.T) {
 		"fewer roles":      {token("a", never, "admin", "ci"), token("a", never, "ci"), "token/x"},
 		"earlier end":      {token("a", never, "admin"), token("a", time.Unix(1, 0), "admin"), "token/x"},
 		"more roles":       {token("a", never, "ci"), token("a", never, "ci", "admin"), ""},
+		"same role":        {token("a", never, "ci"), token("a", never, "*/ci"), ""},
 		"deleted login":    {login("a", "ann"), nil, "login/x"},
 		"another issuer":   {login("a", "ann"), login("b", "ann"), "login/x"},
 		"removed rule":     {login("a", "ann", "bob"), login("a", "ann", "eve"), "login/x: only the rules bob"},

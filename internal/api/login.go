@@ -216,7 +216,7 @@ func (s LoginSpec) ListKeptRoles(next LoginSpec, rule LoginRule) []string {
 		}
 	}
 
-	return slices.DeleteFunc(slices.Clone(rule.Roles), func(role string) bool { return !includesRole(granted, role) })
+	return slices.DeleteFunc(slices.Clone(rule.Roles), func(role string) bool { return !IncludesRole(granted, role) })
 }
 
 func (s LoginSpec) validateClient() error {
@@ -391,7 +391,7 @@ func (s TokenSpec) IsGrantedBy(login *Login) bool {
 	}
 
 	granted := spec.GrantRoles(s.Login.Claims)
-	isMissing := func(role string) bool { return !includesRole(granted, role) }
+	isMissing := func(role string) bool { return !IncludesRole(granted, role) }
 
 	// The role admin includes the permissions of all roles that the token may name.
 	return slices.Contains(granted, RoleAdmin) || !slices.ContainsFunc(s.Named(), isMissing)

@@ -85,9 +85,9 @@ func SplitRole(role string) (namespace, name string) {
 	return "", role
 }
 
-// includesRole reports whether roles has a role, or has it for all namespaces. So deployer and */deployer include each
+// IncludesRole reports whether roles has a role, or has it for all namespaces. So deployer and */deployer include each
 // other, and shop/deployer.
-func includesRole(roles []string, role string) bool {
+func IncludesRole(roles []string, role string) bool {
 	_, name := SplitRole(role)
 	return slices.Contains(roles, role) || slices.Contains(roles, name) || slices.Contains(roles, Every+"/"+name)
 }
