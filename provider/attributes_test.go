@@ -321,7 +321,7 @@ var attributeCases = map[string]*attributeCase{
 					"body": {"max": "50Mi", "buffer": true}, "compress": true,
 					"rate_limit": "50/s", "allow": ["10.0.0.0/8"], "deny": ["10.0.0.1"]},
 				"beta": {"path": "/", "exact": true, "when": {"methods": ["GET"], "headers": {"X-Beta": "1"}, "query": {"v": "2"}},
-					"services": {"web": 95, "next": 5}, "rewrite": {"path": "/beta"},
+					"services": {"web": 95, "next": 5}, "rewrite": {"path": "/beta"}, "allow": ["10.0.0.0/8"], "deny": [],
 					"request_headers": {"set": {"A": "1"}, "add": {"B": "2"}, "remove": ["C"]}, "response_headers": {"set": {"A": "1"}, "add": {"B": "2"}, "remove": ["C"]},
 					"cors": {"origins": ["https://app.test"], "methods": ["PUT"], "headers": ["A"], "expose": ["B"], "credentials": true, "max_age": "1h"}}}}`,
 			`{"labels": {"team": "shop"}}`,

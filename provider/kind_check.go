@@ -62,11 +62,11 @@ func (r *kindResource[O]) checkWrite(
 
 	// With unknown values, an error counts only if they cannot have caused it. Validation compares the parts of an
 	// attribute with each other, so the whole attribute must be known. In clusterd_network, it also compares the
-	// attribute edge with addresses.
+	// attribute edge with addresses, and in clusterd_route, paths with defaults.
 	for _, f := range p.Errors {
 		at := r.toAttributePath(f.Path)
 
-		hasKnownInputs := !unknown.includeAny([]string{getAttributeName(at), "addresses"})
+		hasKnownInputs := !unknown.includeAny([]string{getAttributeName(at), "addresses", "defaults"})
 		if isUsable && hasKnownInputs {
 			addAttributeError(hcl.AttributeError{Path: at, Message: f.Message, Reason: f.Reason}, diags)
 		}

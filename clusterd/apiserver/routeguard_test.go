@@ -126,25 +126,29 @@ func TestPlanOfForwardAuth(t *testing.T) {
 			wantProblem(t, s, path, spec, "")
 		})
 
-		step(t, "the sign-in page needs a login, and a subpath lacks the rule of its parent", func() {
-			spec = fmt.Sprintf(route, `"/a":{"allow":["10.0.0.1"]},"/a/b":{}`)
+		step(t, "the sign-in page needs a login", func() {
+			spec = fmt.Sprintf(route, `"/a":{"allow":["10.0.0.1"]}`)
 			put(t, s, path, spec, 200)
 			wantProblem(t, s, path, spec, "requires the same login")
-			wantResponse(t, s, system, "POST", path+"/plan", spec, 200, string(api.WarnUnprotected))
 		})
 	})
 }
 
-func TestPlanWarnsOfVerifyWithoutTLS(t *testing.T) {
+func TestIneffectiveProtectionsAreRefused(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
-		const route = `{"spec":{"hosts":["shop.test"],"service":"web","defaults":{"verify":{},"protocol":%q}}}`
+		const route = `{"spec":{"hosts":["shop.test"],"service":"web",%s}}`
+		const path = "/v1/namespaces/default/routes/shop"
 
-		for protocol, want := range map[string]bool{"": true, "h2c": true, "https": false} {
-			_, plan := call(s, system, "POST", "/v1/namespaces/default/routes/shop/plan", fmt.Sprintf(route, protocol))
-			if got := strings.Contains(plan, "verifies no certificate"); got != want {
-				t.Errorf("protocol %q: got the plan %s, want a warning: %v", protocol, plan, want)
-			}
+		for fields, want := range map[string]string{
+			`"defaults":{"verify":{}}`:                        "no rule uses TLS",
+			`"defaults":{"verify":{},"protocol":"h2c"}`:       "no rule uses TLS",
+			`"paths":{"/a":{"allow":["10.0.0.1"]},"/a/b":{}}`: "without its allow",
+			`"paths":{"/a":{"deny":["10.0.0.1"]},"/a/b":{}}`:  "without its deny",
+		} {
+			wantResponse(t, s, system, "PUT", path, fmt.Sprintf(route, fields), 422, want)
 		}
+
+		put(t, s, path, fmt.Sprintf(route, `"defaults":{"verify":{},"protocol":"https"}`), 201)
 	})
 }
 

@@ -43,39 +43,59 @@ func (s RouteSpec) validateBypasses() error {
 	return errs.Err()
 }
 
-// WarnBypasses returns a warning for each rule that drops the address lists of another rule without saying so.
-func (s RouteSpec) WarnBypasses() (warnings []PlanWarning) {
-	for _, list := range []struct {
-		name, none string
-		of         func(RouteSettings) []string
-	}{
-		{"allow", `["0.0.0.0/0", "::/0"]`, func(r RouteSettings) []string { return r.Allow }},
-		{"deny", "[]", func(r RouteSettings) []string { return r.Deny }},
-	} {
-		isDeclared := func(r RouteSettings) bool { return list.of(r) != nil }
-		isProtected := func(r RouteSettings) bool {
-			own := list.of(r)
-			isOpen := list.name == "allow" && slices.Contains(own, "0.0.0.0/0") && slices.Contains(own, "::/0")
+// CheckAddressLists refuses rules that would drop the allow or deny of another rule without saying so. stored is the
+// spec that s replaces, or the zero value. An unchanged rule that already does so in stored passes: refusing it would
+// block every other change of a route that an earlier build has accepted.
+func (s RouteSpec) CheckAddressLists(stored RouteSpec) error {
+	var errs Errors
 
-			return len(own) > 0 && !isOpen && !slices.Equal(own, list.of(Deref(s.Defaults)))
-		}
+	for _, list := range addressLists {
+		tolerated := list.findBypasses(stored)
 
-		for _, b := range s.findBypasses(isDeclared, isProtected) {
-			warnings = append(warnings, PlanWarning{
-				Reason:  WarnUnprotected,
-				Path:    FieldPath("spec.paths", b.rule),
-				Summary: fmt.Sprintf("The rule %q bypasses %s of the rule %q", b.rule, list.name, b.protected),
-				Message: fmt.Sprintf(
-					"It %s. Give it the same %s, move that to defaults, or confirm this with %[2]s = %s.",
-					b.describe(list.name),
-					list.name,
-					list.none,
-				),
-			})
+		for _, b := range list.findBypasses(s) {
+			if slices.Contains(tolerated, b) && reflect.DeepEqual(s.Paths[b.rule], stored.Paths[b.rule]) {
+				continue
+			}
+
+			errs.Addf(FieldPath("paths", b.rule), `%s: give it %s = ["%s"], move that to defaults, `+
+				"or open the rule with %[2]s = %[4]s",
+				b.describe(list.name), list.name, strings.Join(list.of(s.Paths[b.protected].RouteSettings), `", "`),
+				list.none)
 		}
 	}
 
-	return warnings
+	return errs.Err()
+}
+
+// addressList is the attribute allow or deny of rules.
+type addressList struct {
+	name   string
+	none   string // the value that refuses nobody, in HCL
+	of     func(RouteSettings) []string
+	limits func(RouteSettings) bool // whether it refuses any client
+}
+
+var addressLists = []addressList{
+	{
+		name:   "allow",
+		none:   `["0.0.0.0/0", "::/0"]`,
+		of:     func(r RouteSettings) []string { return r.Allow },
+		limits: RouteSettings.hasAllowlist,
+	},
+	{
+		name:   "deny",
+		none:   "[]",
+		of:     func(r RouteSettings) []string { return r.Deny },
+		limits: func(r RouteSettings) bool { return len(r.Deny) > 0 },
+	},
+}
+
+// findBypasses returns the rules of a route that do not declare the list, and bypass that of another rule.
+func (l addressList) findBypasses(s RouteSpec) []bypass {
+	isDeclared := func(r RouteSettings) bool { return l.of(r) != nil }
+	isProtected := func(r RouteSettings) bool { return l.limits(r) && !slices.Equal(l.of(r), l.of(Deref(s.Defaults))) }
+
+	return s.findBypasses(isDeclared, isProtected)
 }
 
 // findBypasses returns the rules that do not declare a protection and bypass it, at most once each.

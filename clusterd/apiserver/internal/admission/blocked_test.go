@@ -23,6 +23,7 @@ var finalRejections = map[string]int{
 	"checkServersKnow":        1,
 	"checkFileBudget":         1,
 	"checkOwnMetric":          1,
+	"checkProtections":        1,
 	"ParseStatus":             1,
 	"checkDefaultAccess":      1,
 	"checkRole":               1,

@@ -20,6 +20,10 @@ var RouteRules = Rules{Admit: admitTyped(admitRoute), Plan: planAll(planProtecti
 // The grants are allow.hosts of the namespaces. In a plan, PostponeBlocked records a rejection that the change of
 // another object can resolve, and lets the remaining checks run.
 func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
+	if err := checkProtections(old, route); err != nil {
+		return err
+	}
+
 	if err := hosts.SetDelegator(t.Txn, old, route); err != nil {
 		return err
 	}
@@ -42,6 +46,31 @@ func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 	}
 
 	return hosts.Reserve(t.Txn, grants, old, route)
+}
+
+// checkProtections refuses a write that would make a declared protection ineffective. These checks are not part of the
+// validation, because a stored route with such a fault must still take other changes, and terraform destroy validates.
+func checkProtections(old *state.Object, route *api.Route) error {
+	previous, err := state.View[*api.Route](old)
+	if err != nil {
+		return err
+	}
+
+	stored := api.Deref(previous)
+
+	var errs api.Errors
+	errs.Add("spec", route.Spec.CheckAddressLists(stored.Spec))
+
+	if hasUnusedVerify(route.Effective) && !hasUnusedVerify(stored.Effective) {
+		errs.Addf("spec.defaults.verify", "has no effect, because no rule uses TLS, so requests would reach the pods "+
+			`unencrypted: set protocol = "https", or remove verify`)
+	}
+
+	if errs != nil {
+		return state.Invalid(route.Ref(), errs)
+	}
+
+	return nil
 }
 
 // TrustResolver returns the users and certificate authorities of a route, and their problems.
@@ -76,23 +105,11 @@ func ObserveProtections(
 	return protections, err
 }
 
-// planProtections warns of the rules of a route that would bypass a protection, and of what its protections lack.
+// planProtections warns of what the protections of a route lack.
 func planProtections(_ context.Context, run *DryRun, p *Plan) error {
 	route, err := state.View[*api.Route](run.Next)
 	if err != nil {
 		return err
-	}
-
-	p.Warnings = append(p.Warnings, route.Spec.WarnBypasses()...)
-
-	if hasUnusedVerify(route.Effective) {
-		p.Warn(api.PlanWarning{
-			Reason:  api.WarnUnprotected,
-			Path:    "spec.defaults.verify",
-			Summary: "The route verifies no certificate",
-			Message: `No rule uses TLS, so requests would reach the pods unencrypted. Set protocol = "https", ` +
-				"or remove verify.",
-		})
 	}
 
 	protections, err := ObserveProtections(run.Base, route, run.ResolveTrust)
