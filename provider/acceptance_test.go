@@ -89,6 +89,7 @@ func TestAcceptance(t *testing.T) {
 		"ReplaceUnprotected":       testReplaceUnprotected,
 		"EqualDiagnostics":         testEqualDiagnostics,
 		"Routes":                   testRoutes,
+		"ProtectionOnAllEdges":     testProtectionReachesAllEdges,
 		"ACME":                     testACME,
 		"Actions":                  testActions,
 	} {

@@ -51,7 +51,7 @@ type kindResource[O api.Any] struct {
 	// hasNeverWorked reports whether the first rollout, run or setup of an object has failed or not ended, and none
 	// has succeeded. It may be nil.
 	hasNeverWorked func(O) bool
-	// checkUpdate adds the warnings of this kind about a planned update. It may be nil.
+	// checkUpdate adds the diagnostics of this kind about a planned update. It may be nil.
 	checkUpdate func(context.Context, *kindResource[O], change[O], *diag.Diagnostics)
 	// findWarning returns a warning about an object that apply has just written, or nil.
 	findWarning func(context.Context, *kindResource[O], O) *failure

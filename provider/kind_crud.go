@@ -276,7 +276,9 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 
 	// The attribute unfinished shows what has failed or not ended since the last apply. Without it, the next apply
 	// would have no changes and report success.
-	if r.canResume() {
+	// The object does not show that a node lacks its protection, so that value stays until an apply has checked again.
+	isAwaited := awaitsProtection(prior)
+	if r.canResume() && !isAwaited {
 		prior[unfinished] = hcl.NullString()
 	}
 
@@ -284,7 +286,7 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 		if f := r.findProblem(current); f != nil {
 			r.cluster.problems.Store(current.Ref(), f)
 
-			if !f.isWarning() {
+			if !f.isWarning() && !isAwaited {
 				prior[unfinished] = hcl.NewString(f.summary)
 			}
 		}
@@ -387,6 +389,12 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 		if r.canResume() && !fail.isWarning() {
 			plan[unfinished] = hcl.NewString(fail.summary)
 		}
+	}
+
+	if fail := awaitProtection(ctx, r.cluster, previous, written, prior); fail != nil {
+		fail.addTo(&resp.Diagnostics)
+
+		plan[unfinished] = hcl.NewString(protectionAwaited)
 	}
 
 	resp.State.Raw = r.buildUpdatedState(written, plan, resp.State.Raw.Type())
@@ -495,7 +503,13 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 	var kept *api.Meta // set if the object stays because this resource does not own it
 
 	// A volume that was empty when its deletion was planned must not be deleted if it has got data since.
-	wasEmpty := takeEmptyMark(ctx, resp.Private, &resp.Diagnostics)
+	wasEmpty := takeMark(ctx, resp.Private, emptyKey, &resp.Diagnostics)
+
+	r.recheckDeletion(ctx, m, resp.Private, &resp.Diagnostics)
+
+	if resp.Diagnostics.HasError() {
+		return
+	}
 
 	err := r.cluster.waiter.Retry(ctx, getTimeout(state, operationDelete, deleteTimeout), func() (err error) {
 		if wasEmpty {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -21,6 +22,8 @@ import (
 // Terraform plans the two resources in any order, and neither waits. checkEffects records the breaking change, noteKept
 // records the object that stays, and whichever comes second reports the effect.
 //
+// A certain effect on an object that this state does not manage is an error, see kind_effects_accept.go.
+//
 // A remedy of an effect is an object whose change or deletion would avoid it. The remedy is "own" if this process plans
 // it: it has the same state and the same provider alias, as meta.claimed_from shows.
 
@@ -32,16 +35,20 @@ const (
 // proposal is a planned write or deletion that can break other objects.
 type proposal struct {
 	change  api.ProposedChange
-	subject string // such as "Draining node w1"
+	object  api.Ref // that it changes
+	subject string  // such as "Draining node w1"
 	// given has the changes of other nodes that count as made, see nodeChanges.
-	given []api.ProposedChange
+	given        []api.ProposedChange
+	givenObjects []api.Ref // that they change
 	// claimedFrom is meta.claimed_from of the changed object, which identifies the Terraform state that last wrote it.
 	// It differs from that of this run if a colleague has applied the same state from another directory.
 	claimedFrom string
 	// isTargeted is set if the change is often planned with -target, which hides the other resources.
 	isTargeted bool
+	// isRename is set for the deletion of an object whose resource gets another name or namespace.
+	isRename bool
 
-	own        []api.Effect // the effects with an own remedy, see threat
+	own        []api.Effect // the effects on this state that wait for their remedy, see threat
 	isReported atomic.Bool  // the one diagnostic that folds all of own was added
 }
 
@@ -57,30 +64,35 @@ type keptObject struct {
 }
 
 // canBreakOthers reports whether a change of an existing object can have effects. Most changes are releases of apps
-// that serve no gauge, and these need no request.
-func (r *kindResource[O]) canBreakOthers(existing O) bool {
+// that serve no gauge and keep their access rules, and these need no request.
+func (r *kindResource[O]) canBreakOthers(existing, planned O) bool {
 	if app, isApp := any(existing).(*api.App); isApp {
-		return app.Spec.MetricsPort() != 0
+		return app.Spec.MetricsPort() != 0 || !reflect.DeepEqual(app.Spec.Access, any(planned).(*api.App).Spec.Access)
 	}
 
 	return api.CanBreakOthers(r.kind.Name)
 }
 
 // checkDeletionEffects reports what the deletion of an object would break.
-func (r *kindResource[O]) checkDeletionEffects(ctx context.Context, stored O, diags *diag.Diagnostics) {
+func (r *kindResource[O]) checkDeletionEffects(ctx context.Context, stored O, isRename bool, diags *diag.Diagnostics) {
 	if !api.CanBreakOthers(r.kind.Name) || diags.HasError() {
 		return
 	}
 
-	m := stored.GetMeta()
+	p := r.proposeDeletion(stored.GetMeta())
+	p.isRename = isRename
 
-	p := &proposal{
+	r.cluster.nodeChanges.combine(p, stored, nil)
+	r.cluster.checkEffects(ctx, p, diags)
+}
+
+func (r *kindResource[O]) proposeDeletion(m *api.Meta) *proposal {
+	return &proposal{
 		change:      api.ProposedChange{Delete: new(r.getRef(m))},
+		object:      r.getRef(m),
 		subject:     "Deleting " + r.formatObject(m),
 		claimedFrom: m.ClaimedFrom,
 	}
-	r.cluster.nodeChanges.combine(p, stored, nil)
-	r.cluster.checkEffects(ctx, p, diags)
 }
 
 // checkWriteEffects reports what a create or an update would break, and whether other changes still break its object.
@@ -104,19 +116,24 @@ func (r *kindResource[O]) checkWriteEffects(
 	}
 
 	if isValid && preempts {
-		r.cluster.checkEffects(ctx, &proposal{change: update, subject: "Making room for " + r.formatObject(m)}, diags)
+		p := &proposal{change: update, object: ref, subject: "Making room for " + r.formatObject(m)}
+		r.cluster.checkEffects(ctx, p, diags)
+
 		return
 	}
 
 	// Otherwise, only the change of an existing object breaks others. The object of a new resource may exist, too: the
-	// cluster creates nodes and the default namespace itself, and adopt takes over an object.
-	mayExist := c.prior != nil || r.isNode() || isDefaultNamespace(ref) || c.plan.GetBool("adopt", false)
+	// cluster creates nodes and the default namespace itself, and adopt takes over an object. A cluster without a
+	// network runs with the defaults of one.
+	isNetwork := ref.Kind == api.Networks.Name
+
+	mayExist := c.prior != nil || r.isNode() || isNetwork || isDefaultNamespace(ref) || c.plan.GetBool("adopt", false)
 	if !api.CanBreakOthers(ref.Kind) || !mayExist {
 		return
 	}
 
 	if c.prior != nil {
-		if prior, _ := r.readObject(c.prior); !r.canBreakOthers(prior) {
+		if prior, _ := r.readObject(c.prior); !r.canBreakOthers(prior, c.planned) {
 			return
 		}
 	}
@@ -134,11 +151,13 @@ func (r *kindResource[O]) checkWriteEffects(
 		stored, err = getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
 		return err
 	})
-	if err != nil {
+	if isNetwork && api.Is(err, api.NotFound) {
+		stored = r.kind.Make()
+	} else if err != nil {
 		return // a new object breaks nothing, and checkWrite has reported a cluster that does not answer
 	}
 
-	p := &proposal{change: put, subject: "Changing " + r.formatObject(m)}
+	p := &proposal{change: put, object: ref, subject: "Changing " + r.formatObject(m)}
 	if stored.GetMeta().Claim == getClaim(c.prior) { // an adopted object still names its previous state
 		p.claimedFrom = stored.GetMeta().ClaimedFrom
 	}
@@ -183,23 +202,23 @@ func (c *cluster) checkEffects(ctx context.Context, p *proposal, diags *diag.Dia
 	effects := c.computeEffects(ctx, p, nil, diags)
 
 	// Defer the effects that this plan may still avoid. With -target, their resources may never be planned, so a
-	// targeted change warns at once. With strict_plans it defers them, too: a needless error blocks a correct plan.
-	if !p.isTargeted || c.hasStrictPlans {
-		var others []api.Effect
-		for _, e := range effects.Items {
-			if _, isOwn := c.findOwnRemedy(p, e); isOwn {
-				p.own = append(p.own, e)
-			} else {
-				others = append(others, e)
-			}
-		}
+	// targeted change reports at once.
+	var immediate, deferred []api.Effect
 
-		effects.Items = others
+	for _, e := range effects.Items {
+		if _, isOwn := c.findOwnRemedy(p, e); isOwn && !p.isTargeted {
+			deferred = append(deferred, e)
+		} else {
+			immediate = append(immediate, e)
+		}
 	}
 
-	c.reportEffects(p, effects, false, diags)
+	p.own = slices.DeleteFunc(slices.Clone(deferred), func(e api.Effect) bool { return !c.isOnState(p, e) })
 
-	for _, effect := range p.own {
+	c.reportEffects(p, api.Effects{Items: immediate, Hidden: effects.Hidden}, false, diags)
+	warnOfGap(p, deferred, diags)
+
+	for _, effect := range deferred {
 		t := threat{proposal: p, effect: effect}
 		remedy, _ := c.findOwnRemedy(p, effect)
 
@@ -222,8 +241,9 @@ func (c *cluster) noteKept(ctx context.Context, ref api.Ref, update *api.Propose
 // judgeThreat reports an effect whose remedy the plan keeps, unless the update of that object avoids it.
 func (c *cluster) judgeThreat(ctx context.Context, t threat, kept *keptObject, diags *diag.Diagnostics) {
 	// The first of many threats that proves real reports them all in one folded diagnostic. An uncertain effect is
-	// reported alone, because it does not prove that the change breaks anything.
-	isFolded := len(t.own) > maxSeparateEffects && isCertain(t.effect)
+	// reported alone, because it does not prove that the change breaks anything. So is one on another state, which is
+	// an error only if it proves real itself.
+	isFolded := len(t.own) > maxSeparateEffects && isCertain(t.effect) && c.isOnState(t.proposal, t.effect)
 	if isFolded && t.isReported.Load() {
 		return
 	}
@@ -268,7 +288,7 @@ func (c *cluster) computeEffects(
 	return effects
 }
 
-// reportEffects adds one diagnostic, unless there are no effects. With strict_plans, a certain one makes it an error.
+// reportEffects adds one diagnostic, unless there are no effects. A certain one on another state makes it an error.
 // With isFolded, only one of the effects is known to remain after the plan, so their number is an upper bound.
 func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool, diags *diag.Diagnostics) {
 	var broken string
@@ -294,25 +314,44 @@ func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool,
 
 	detail.WriteString("Adapt these first, unless this plan also repairs or destroys them.")
 
-	isBroken := effects.Hidden > 0 || slices.ContainsFunc(effects.Items, func(e api.Effect) bool {
-		// A remedy in this state that is not own belongs to another provider alias. Another process plans it, and may
-		// destroy or repair it, so such an effect does not prove that anything breaks.
-		_, isOwn := c.findOwnRemedy(p, e)
-		isOfState := func(r api.Remedy) bool { return c.isOfState(r.ClaimedFrom, p.claimedFrom) }
-		isOfOtherAlias := !isOwn && slices.ContainsFunc(e.Remedies, isOfState)
-
-		return isCertain(e) && !isOfOtherAlias
+	proven := slices.DeleteFunc(slices.Clone(effects.Items), func(e api.Effect) bool { return !c.isProven(p, e) })
+	harmsOthers := effects.Hidden > 0 || slices.ContainsFunc(proven, func(e api.Effect) bool {
+		return !c.isOnState(p, e)
 	})
 
 	switch {
-	case !isBroken:
-		diags.AddWarning(p.subject+" may break "+broken, detail.String())
-	case c.hasStrictPlans:
-		diags.AddError(p.subject+" breaks "+broken,
-			detail.String()+" To accept the effect instead, remove strict_plans = true from the provider.")
-	default:
+	case harmsOthers && !c.isAccepted(p.object):
+		if p.change.Delete != nil && !p.isRename {
+			detail.WriteString(" If the resource was only renamed, add a moved block.")
+		}
+
+		// Terraform plans nodes in any order, so any of those that are judged together can get this error next time.
+		changed := append(slices.Clone(p.givenObjects), p.object)
+
+		diags.AddError(p.subject+" breaks "+broken, detail.String()+
+			"\n\nThis is an error because the harm is outside of this state. "+c.describeAcceptance(changed...))
+	case harmsOthers || len(proven) > 0:
 		diags.AddWarning(p.subject+" breaks "+broken, detail.String())
+	default:
+		diags.AddWarning(p.subject+" may break "+broken, detail.String())
 	}
+}
+
+// isProven reports whether an effect is known to happen. A remedy in this state that is not own belongs to another
+// provider alias. Another process plans it, and may destroy or repair it, so such an effect proves nothing.
+func (c *cluster) isProven(p *proposal, e api.Effect) bool {
+	_, isOwn := c.findOwnRemedy(p, e)
+	isOfState := func(r api.Remedy) bool { return c.isOfState(r.ClaimedFrom, p.claimedFrom) }
+	isOfOtherAlias := !isOwn && slices.ContainsFunc(e.Remedies, isOfState)
+
+	return isCertain(e) && !isOfOtherAlias
+}
+
+// isOnState reports whether this state manages the object that an effect breaks.
+func (c *cluster) isOnState(p *proposal, e api.Effect) bool {
+	return slices.ContainsFunc(e.Remedies, func(r api.Remedy) bool {
+		return r.Object == e.Object && c.isOfState(r.ClaimedFrom, p.claimedFrom)
+	})
 }
 
 // findOwnRemedy returns the first remedy of an effect whose resource this process plans, too.

@@ -17,6 +17,7 @@ type nodeChanges struct {
 
 type nodeChange struct {
 	api.ProposedChange
+	object api.Ref
 	labels map[string]string // that the node gets
 }
 
@@ -41,7 +42,7 @@ func (c *nodeChanges) combine(p *proposal, stored, next api.Any) {
 		return
 	}
 
-	own := nodeChange{ProposedChange: p.change}
+	own := nodeChange{ProposedChange: p.change, object: p.object}
 	if next != nil {
 		own.labels = omitEntries(next.GetMeta().Labels, stored.GetMeta().Labels)
 	}
@@ -64,6 +65,7 @@ func (c *nodeChanges) combine(p *proposal, stored, next api.Any) {
 	for _, name := range slices.Sorted(maps.Keys(c.byRef)) {
 		if other := c.byRef[name]; maps.Equal(other.labels, own.labels) && len(p.given) < api.MaxProposedChanges-1 {
 			p.given = append(p.given, other.ProposedChange)
+			p.givenObjects = append(p.givenObjects, other.object)
 		}
 	}
 

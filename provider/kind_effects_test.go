@@ -13,7 +13,6 @@ import (
 
 // wholeStack has a node, a namespace and their users. Nothing refers to the first two, so Terraform plans in any order.
 const wholeStack = `
-variable "strict" { default = true }
 variable "registries" {
   type    = list(string)
   default = ["docker.io", "a.test"]
@@ -21,8 +20,7 @@ variable "registries" {
 variable "image" { default = "nginx:1" }
 variable "drain" { default = false }
 variable "service" { default = "web" }
-
-provider "clusterd" { strict_plans = var.strict }
+variable "app" { default = "web" }
 
 resource "clusterd_node" "w1" {
   name  = "w1"
@@ -38,7 +36,7 @@ resource "terraform_data" "hosts" { # unknown whenever the registries change
 }
 resource "clusterd_app" "web" {
   count = 5
-  name  = "web${count.index}"
+  name  = "${var.app}${count.index}"
   image = var.image
   ports = { http = 80 }
 }
@@ -65,7 +63,7 @@ resource "clusterd_route" "blog" {
 `
 
 // testEffects checks that a plan names what it breaks in its own state and in another, and nothing that it repairs
-// or destroys.
+// or destroys. Only an effect on another state fails it.
 func testEffects(t *testing.T, c *cluster) {
 	const stricter = `-var=registries=["a.test"]`
 
@@ -83,16 +81,31 @@ func testEffects(t *testing.T, c *cluster) {
 		}
 	}
 
-	check(1, "Error: Changing namespace default breaks up to 5 other objects", "plan", stricter)
+	check(0, "Warning: Changing namespace default breaks up to 5 other objects", "plan", stricter)
 	check(0, "", "plan", stricter, "-var=image=a.test/nginx:1")
-	check(0, "", "plan", "-var=service=renamed")
-	check(0, "Warning: Draining node w1 breaks 5 other objects",
-		"plan", "-var=drain=true", "-var=strict=false", "-target=clusterd_node.w1")
+	check(0, "Warning: Renaming service/default/web interrupts route/web", "plan", "-var=service=renamed")
+	check(0, "Warning: Renaming app/default/web0 interrupts route/web", "plan", "-var=app=renamed")
+	check(0, "Warning: Draining node w1 breaks 5 other objects", "plan", "-var=drain=true", "-target=clusterd_node.w1")
+
+	w.run(0, "plan", "-destroy", "-target=clusterd_service.web", "-out=saved")
 
 	other := newWorkspace(t, c.provider(), c.Env())
 	other.write("main.tf", otherTeam)
 	other.run(0, "apply", "-auto-approve")
-	check(1, "Error: Deleting service default/web breaks route default/blog", "plan", "-var=service=renamed")
+
+	const deletion = "Deleting service default/web breaks route default/blog"
+
+	w.expect(1, "apply saved", "Error: "+deletion)
+	w.expect(1, "plan -var=service=renamed", "Error: "+deletion, "CLUSTERD_ACCEPT_EFFECTS=service/default/web terraform")
+
+	w.env["CLUSTERD_ACCEPT_EFFECTS"] = "node/w1"
+	w.expect(1, "plan -var=service=renamed", "CLUSTERD_ACCEPT_EFFECTS=node/w1,service/default/web terraform")
+
+	w.env["CLUSTERD_ACCEPT_EFFECTS"] = "node/w1,service/default/web"
+	w.expect(0, "plan -var=service=renamed", "Warning: "+deletion)
+
+	delete(w.env, "CLUSTERD_ACCEPT_EFFECTS")
+	w.run(0, "apply", "-auto-approve")
 	other.run(0, "destroy", "-auto-approve")
 
 	c.putNamespace(t, "default", api.NamespaceSpec{Allow: &api.Allow{Registries: []string{"a.test"}}})
@@ -108,7 +121,15 @@ func testEffects(t *testing.T, c *cluster) {
 const twoNodes = `
 variable "drain" { default = false }
 variable "disk" { default = "ssd" }
+variable "edges" {
+  type    = map(string)
+  default = null
+}
 
+resource "clusterd_network" "cluster" {
+  count = var.edges == null ? 0 : 1
+  edge  = { nodes = var.edges }
+}
 resource "clusterd_node" "all" {
   for_each = toset(["w1", "w2"])
   name     = each.key
@@ -160,16 +181,18 @@ func testCombinedEffects(t *testing.T, c *cluster) {
 
 	for _, test := range []struct {
 		w              *workspace
+		code           int
 		variable, want string
 	}{
-		{platform, "drain=true", "with the other changes of nodes, breaks"},
-		{platform, "disk=hdd", "with the other changes of nodes, breaks app default/web"},
-		{team, "apps=0", "Deleting app default/web breaks route default/blog"},
-		{team, "urgent=1", "Making room for app default/urgent breaks app default/web"},
+		{platform, 1, "drain=true", "CLUSTERD_ACCEPT_EFFECTS=node/w1,node/w2 terraform"},
+		{platform, 1, "disk=hdd", "with the other changes of nodes, breaks app default/web"},
+		{platform, 1, `edges={role="none"}`, "Changing network cluster breaks route default/blog"},
+		{team, 1, "apps=0", "Deleting app default/web breaks route default/blog"},
+		{team, 0, "urgent=1", "Making room for app default/urgent breaks app default/web"},
 	} {
-		got := flattenOutput(test.w.run(0, "plan", "-var="+test.variable))
+		got := flattenOutput(test.w.run(test.code, "plan", "-var="+test.variable))
 		if strings.Count(got, " breaks ") != 1 || !strings.Contains(got, test.want) {
-			t.Errorf("%s: got %s\nwant only the warning %q", test.variable, got, test.want)
+			t.Errorf("%s: got %s\nwant only the effect %q", test.variable, got, test.want)
 		}
 	}
 }

@@ -87,9 +87,10 @@ func (r *kindResource[O]) ModifyPlan(
 	case isRenamed:
 		// This fails if the old object has deletion protection. deleted is also nil if the object is gone, cannot be
 		// read, or belongs to another resource by now.
-		deleted := planDeletion(ctx, r, prior, addProtectedFromReplacement, &resp.Diagnostics)
+		deleted := planDeletion(ctx, r, prior, isRenamed, &resp.Diagnostics)
 		if !deleted.IsNil() {
 			replaced = r.getRef(deleted.GetMeta())
+			warnOfRouteGap(previous, o, &resp.Diagnostics)
 
 			if err := deleted.GetMeta().CheckSpecIsKnown(); err != nil {
 				r.addError(&resp.Diagnostics, "Cannot replace "+r.formatObject(deleted.GetMeta()), err)

@@ -38,11 +38,9 @@ func isUnprotected[O api.Any](ctx context.Context, r *kindResource[O], m *api.Me
 
 // planDeletion checks the plan to delete the object of a resource, which is destroyed or gets another name or
 // namespace. Errors of the deletion are reported during plan, before apply destroys resources that depend on the
-// object. refuse adds the error for a protected object. The result is the stored object if apply is known to delete it,
-// and nil otherwise.
+// object. The result is the stored object if apply is known to delete it, and nil otherwise.
 func planDeletion[O api.Any](
-	ctx context.Context, r *kindResource[O], prior hcl.Attributes,
-	refuse func(*kindResource[O], *api.Meta, *diag.Diagnostics), diags *diag.Diagnostics,
+	ctx context.Context, r *kindResource[O], prior hcl.Attributes, isRename bool, diags *diag.Diagnostics,
 ) O {
 	inState, _ := r.readObject(prior)
 	meta := inState.GetMeta()
@@ -71,7 +69,12 @@ func planDeletion[O api.Any](
 	}
 
 	if isProtected(r.kind, inState) && !isUnprotected(ctx, r, meta) {
-		refuse(r, meta, diags)
+		if isRename {
+			addProtectedFromReplacement(r, meta, diags)
+		} else {
+			addProtectedFromDeletion(r, meta, diags)
+		}
+
 		return none
 	}
 
@@ -89,7 +92,7 @@ func planDeletion[O api.Any](
 
 	if !stored.IsNil() {
 		checkContained(ctx, r, stored, diags)
-		r.checkDeletionEffects(ctx, stored, diags)
+		r.checkDeletionEffects(ctx, stored, isRename, diags)
 	}
 
 	return stored
@@ -99,7 +102,11 @@ func planDeletion[O api.Any](
 func planDestroy[O api.Any](
 	ctx context.Context, r *kindResource[O], prior hcl.Attributes, private privateData, diags *diag.Diagnostics,
 ) {
-	deleted := planDeletion(ctx, r, prior, addProtectedFromDeletion, diags)
+	deleted := planDeletion(ctx, r, prior, false, diags)
+
+	if api.CanBreakOthers(r.kind.Name) {
+		diags.Append(private.SetKey(ctx, destroyKey, []byte("true"))...)
+	}
 
 	// The checks have passed for a volume without data. It may get some before apply, see checkStillEmpty.
 	if v, _ := any(deleted).(*api.Volume); v != nil && !hasData(v) {

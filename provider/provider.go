@@ -129,8 +129,7 @@ func (*clusterdProvider) Schema(_ context.Context, _ provider.SchemaRequest, res
 			"strict_plans": schema.BoolAttribute{
 				Optional: true,
 				MarkdownDescription: "Fail a plan with a change that the cluster rejects until another object " +
-					"changes, such as `allow` or `quota` of the namespace, or with one that breaks other objects. " +
-					"Default: `false`.",
+					"changes, such as `allow` or `quota` of the namespace. Default: `false`.",
 			},
 			"dependency_timeout": schema.StringAttribute{
 				Optional: true,

@@ -28,10 +28,10 @@ type cluster struct {
 	address  string                        // of the first server in the provider's configuration
 	lostID   string                        // ID of a cluster whose resources are gone, from envLostCluster
 
-	lostStates string // comma-separated IDs of a lost Terraform state, from envLostState
+	lostStates string   // comma-separated IDs of a lost Terraform state, from envLostState
+	accepted   []string // objects whose changes may break others, from envAcceptEffects
 
-	// hasStrictPlans fails a plan with a change that breaks other objects, or that the cluster rejects until another
-	// object changes, such as a quota.
+	// hasStrictPlans fails a plan with a change that the cluster rejects until another object changes, such as a quota.
 	hasStrictPlans bool
 	waiter         blocked.Waiter // retries such rejected changes during apply
 

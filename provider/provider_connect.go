@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -52,6 +53,8 @@ func (c *cluster) connect(ctx context.Context, s settings, userAgent string, res
 	// With these variables, the user declares a cluster or a Terraform state lost, in order to rebuild it.
 	c.lostID = os.Getenv(envLostCluster)
 	c.lostStates = os.Getenv(envLostState)
+
+	c.accepted = strings.Fields(strings.ReplaceAll(os.Getenv(envAcceptEffects), ",", " "))
 
 	// Report a refused login once, and not for each resource. After other errors, the next request tries again.
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)

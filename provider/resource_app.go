@@ -40,7 +40,7 @@ func newApp() resource.Resource {
 		renameDoc: "To rename an app behind a service without downtime, " +
 			"set `lifecycle { create_before_destroy = true }`: the new app is then ready before the old one stops.",
 		checkOptions: checkCreateFailure,
-		checkUpdate:  warnOfDroppedPorts,
+		checkUpdate:  checkDroppedPorts,
 		usesContents: func(a *api.App) bool { return len(a.Effective.ContentUses()) > 0 },
 		follow:       followRollout,
 		findDelay:    getPromotionDelay,

@@ -13,12 +13,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// warnOfDroppedPorts warns if the new pods of an app lack a port that a service targets.
+// checkDroppedPorts refuses an update whose new pods lack a port that a service targets.
 //
 // It is no effect in the sense of decision 112, which a change of the service in the same plan would avoid: Terraform
 // updates the service only after the rollout. Nor can the cluster choose another port by itself, because a service
 // may target a number that the app does not declare.
-func warnOfDroppedPorts(ctx context.Context, r *kindResource[*api.App], c change[*api.App], diags *diag.Diagnostics) {
+func checkDroppedPorts(ctx context.Context, r *kindResource[*api.App], c change[*api.App], diags *diag.Diagnostics) {
 	before, after := c.previous.Spec.AllPorts(), c.planned.Spec.AllPorts()
 
 	// Unknown ports would seem to be dropped. Apply checks them again.
@@ -36,13 +36,22 @@ func warnOfDroppedPorts(ctx context.Context, r *kindResource[*api.App], c change
 	m := &c.previous.Meta
 	ofApp := client.Filter{"app": {m.Name}}
 
-	// The warning is only advice, so a caller who may not read services can still plan.
+	// A caller who may not read services can still plan.
 	_ = r.cluster.callForPlan(ctx, func(ctx context.Context) (err error) {
 		services, _, err = client.Of(r.cluster.client, api.Services).List(ctx, m.Namespace, ofApp)
 		return err
 	})
 
+	// A port that goes without a successor may be removed from its service by the same plan, or may still answer.
+	hasSuccessor := false
+	for name, port := range after {
+		hasSuccessor = hasSuccessor || before[name] != port
+	}
+
 	for _, s := range services {
+		isOwn := r.cluster.isOfState(s.Meta.ClaimedFrom, "")
+		isRefused := (hasSuccessor || !isOwn) && !r.cluster.isAccepted(c.previous.Ref())
+
 		for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 			target := findTargetName(s.Effective, name, before)
 			if target == "" || findTargetName(s.Effective, name, after) != "" {
@@ -50,19 +59,23 @@ func warnOfDroppedPorts(ctx context.Context, r *kindResource[*api.App], c change
 			}
 
 			advice := fmt.Sprintf("To rename it, declare both names until the service targets the new one. "+
-				"To remove it, remove port %s of the service, too.", name)
+				"To remove it, remove port %s of the service first.", name)
 			if _, isKept := after[target]; isKept {
-				advice = fmt.Sprintf("Set target = %q in port %s of the service, and apply that first. "+
-					"A name finds the right number in each pod.", target, name)
+				advice = fmt.Sprintf("Set target = %q in port %s of the service, and apply that first, with the "+
+					"previous number in the app. A name finds the right number in each pod.", target, name)
 			}
 
-			diags.AddWarning(
-				fmt.Sprintf("App %s drops port %d (%s), which service %s targets",
-					formatID(m), before[target].Number(), target, s.Meta.Name),
-				fmt.Sprintf("Connections to port %s of the service will not reach the new pods, even if this plan "+
-					"changes its target: Terraform updates a service only after the rollout of its app.\n\n%s",
-					name, advice),
-			)
+			summary := fmt.Sprintf("App %s drops port %d (%s), which service %s targets",
+				formatID(m), before[target].Number(), target, s.Meta.Name)
+			detail := fmt.Sprintf("Connections to port %s of the service will not reach the new pods, even if this "+
+				"plan changes its target: Terraform updates a service only after the rollout of its app.", name)
+
+			if isRefused {
+				diags.AddError(summary, detail+" "+advice+"\n\nA single apply interrupts the service. "+
+					r.cluster.describeAcceptance(c.previous.Ref()))
+			} else {
+				diags.AddWarning(summary, detail+"\n\n"+advice)
+			}
 		}
 	}
 }

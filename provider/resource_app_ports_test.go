@@ -73,13 +73,19 @@ func testDroppedPorts(t *testing.T, c *cluster) {
 
 			diagnostics := formatDiagnostics(resp.Diagnostics)
 
+			for _, d := range resp.Diagnostics {
+				if !isError(d) || !strings.Contains(d.Detail, "CLUSTERD_ACCEPT_EFFECTS=app/default/ports ") {
+					t.Errorf("got the %s %q, want an error that can be accepted", d.Severity, d.Detail)
+				}
+			}
+
 			var named []string
 			for _, match := range regexp.MustCompile(`service (\S+) targets:`).FindAllStringSubmatch(diagnostics, -1) {
 				named = append(named, match[1])
 			}
 
 			if strings.Join(named, " ") != tc.want || !strings.Contains(diagnostics, tc.advice) {
-				t.Errorf("got %q, want warnings of the services %q with %q", diagnostics, tc.want, tc.advice)
+				t.Errorf("got %q, want errors about the services %q with %q", diagnostics, tc.want, tc.advice)
 			}
 		})
 	}

@@ -30,7 +30,8 @@ func newRoute() resource.Resource {
 		options: map[string]schema.Attribute{"wait": schema.BoolAttribute{
 			Optional: true,
 			MarkdownDescription: "Wait until the route has its certificate, the edges serve it and its services have " +
-				"ready pods. Otherwise fail with the cause. Default: `true`.",
+				"ready pods. Otherwise fail with the cause. A new protection must reach every live edge. " +
+				"Default: `true`.",
 		}},
 		computed: map[string]computedAttribute[*api.Route]{"url": {
 			doc:         "Address of the first host that is not a wildcard, such as `https://shop.example.com`.",

@@ -3,6 +3,7 @@
 package provider_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 )
 
 // grantHosts allows the routes of a namespace to use hosts.
@@ -165,4 +167,38 @@ output "url" {
 	)
 	w.run(2, "plan", "-detailed-exitcode")
 	w.run(0, "destroy", "-auto-approve")
+}
+
+// testProtectionReachesAllEdges checks that closing a route fails, also in later applies, for as long as a live node
+// serves it with its previous rules.
+func testProtectionReachesAllEdges(t *testing.T, c *cluster) {
+	c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 2}), provider: c.provider}
+	w := newWorkspace(t, c.provider(), c.Env())
+	w.write("main.tf", `
+variable "client" { default = null }
+variable "body" { default = "a" }
+
+resource "clusterd_route" "web" {
+  name     = "web"
+  hosts    = ["web.test"]
+  paths    = { "/" = { respond = { body = var.body } } }
+  defaults = { allow = var.client == null ? null : [var.client] }
+}`)
+	w.run(0, "apply", "-auto-approve")
+
+	c.Nodes["w2"].Agent.Stop()
+	c.Await("w2 has lost its agent", func(ctx context.Context) (bool, error) {
+		n, err := client.Of(c.Client(), api.Nodes).Get(ctx, "", "w2")
+		return err == nil && n.Status.Health.Verdict == api.VerdictAgentDown, err
+	})
+
+	const closing = "-var=body=b -var=client=192.0.2.1"
+
+	w.expect(0, "apply -auto-approve -var=body=b")
+	w.expect(1, "apply -auto-approve "+closing, "Route default/web may still be open at node w2")
+	w.expect(2, "plan -detailed-exitcode "+closing)
+
+	c.Nodes["w2"].Agent.Start()
+	w.expect(0, "apply -auto-approve "+closing)
+	w.expect(0, "plan -detailed-exitcode "+closing)
 }

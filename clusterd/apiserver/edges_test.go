@@ -75,6 +75,10 @@ func testRouteEdges(t *testing.T, s *Server, c *client.Client) {
 			got = append(got, p.Node+" pending: "+string(p.Reason))
 		}
 
+		for _, node := range edges.Disconnected {
+			got = append(got, node+" disconnected")
+		}
+
 		for _, p := range edges.Failing {
 			got = append(got, p.Node+" failing: "+string(p.Reason))
 		}
@@ -87,4 +91,6 @@ func testRouteEdges(t *testing.T, s *Server, c *client.Client) {
 	check(0, "fast", "silent pending: edge_unreachable", "slow pending: edge_outdated")
 	setHealth("silent", api.VerdictDead)
 	check(20*time.Second, "fast", "slow")
+	setHealth("silent", api.VerdictAgentDown)
+	check(20*time.Second, "fast", "slow", "silent disconnected")
 }

@@ -88,7 +88,10 @@ func TestEffects(t *testing.T) {
 				admin, "Namespace /shop", `{"allow":{"root":false}}`, "",
 				"job/shop/report may_not_heal, app/shop/web may_not_heal",
 			},
-			"closed namespace":      {admin, "Namespace /shop", `{"access":{"from":[]}}`, "", route},
+			"closed namespace": {admin, "Namespace /shop", `{"access":{"from":[]}}`, "", route},
+			"closed app": {
+				planner, "App shop/web", `{"image":"web:1","ports":{"http":"80"},"access":{"from":[]}}`, "", route,
+			},
 			"deleted namespace":     {admin, "Namespace /sso", "", "", route},
 			"only what it contains": {admin, "Namespace /shop", "", "", "notification/ops secret_lost"},
 			"deleted service":       {planner, "Service shop/web", "", "", route},

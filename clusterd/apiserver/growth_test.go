@@ -87,7 +87,8 @@ func (c imageCluster) runLifecycle(k *state.Kind, team string) {
 
 	path := pathOf(k, team, name)
 	judge := func(spec string) {
-		if api.CanBreakOthers(k.Info.Name) && k != state.Nodes && k != state.NodePools { // all teams share nodes
+		isShared := k == state.Nodes || k == state.NodePools || k == state.Networks // by all teams
+		if api.CanBreakOthers(k.Info.Name) && !isShared {
 			change := proposeChange(k.Info.Name+" "+team+"/"+name, spec)
 			mustCall(c.T, c.server, "POST", "/v1/effects", `{"changes":[`+change+`]}`)
 		}

@@ -11,7 +11,7 @@ const MaxProposedChanges = 1000
 
 // Proposal is the body of POST /v1/effects: changes that are judged together, and not made.
 type Proposal struct {
-	Changes []ProposedChange `json:"changes" doc:"One change of a namespace, node pool, app, service, config, secret or volume, or up to 1000 of nodes."`
+	Changes []ProposedChange `json:"changes" doc:"One change of a namespace, network, node pool, app, service, config, secret or volume, or up to 1000 of nodes."`
 	Given   []ProposedChange `json:"given,omitempty" doc:"Changes of nodes, and at most one of another kind, that count as made before. Their own effects are left out."`
 }
 
@@ -72,7 +72,7 @@ const (
 func CanBreakOthers(kind string) bool {
 	switch kind {
 	case Namespaces.Name, Nodes.Name, NodePools.Name, Apps.Name, Services.Name, Configs.Name, Secrets.Name,
-		Volumes.Name:
+		Volumes.Name, Networks.Name:
 		return true
 	}
 

@@ -1,12 +1,14 @@
 package api
 
 // RouteEdges is the response to GET …/routes/{name}/edges. It says which edges serve the current
-// revision of a route. Nodes that are dead, have left or have lost their agent are left out.
+// revision of a route. Nodes that are dead, have left or are confirmed to be off are left out.
 type RouteEdges struct {
 	Revision int64         `json:"revision" doc:"Revision of the route for which the edges were asked."`
 	Serving  []string      `json:"serving,omitempty" doc:"Nodes that serve this revision or a later one, with its certificate and its ACME challenges."`
 	Pending  []EdgeProblem `json:"pending,omitempty" doc:"Nodes that do not serve it yet."`
 	Failing  []EdgeProblem `json:"failing,omitempty" doc:"Nodes that cannot serve it until an operator acts."`
+
+	Disconnected []string `json:"disconnected,omitempty" doc:"Nodes that are alive without their agent. They may serve an earlier revision, and the request does not wait for them."`
 }
 
 // EdgeProblem says why a node does not serve a route.

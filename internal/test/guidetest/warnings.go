@@ -15,6 +15,9 @@ var expectedWarnings = []string{
 	// Without it, the plan would claim to create objects that exist.
 	"An object of the lost state will be recovered",
 
+	// It needs action: the test of the modules renames them in one apply.
+	" interrupts ",
+
 	// It needs action: no test node is in the network of the examples.
 	"its external address does not answer",
 

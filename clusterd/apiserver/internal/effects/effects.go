@@ -220,11 +220,14 @@ func (v view) findFaults(s scope) (faults []fault) {
 		cluster := v.readScenario("")
 		faults = v.findLastingFaults(cluster, s)
 		faults = append(faults, v.simulate(cluster, faults)...)
-		faults = append(faults, v.findRoutesWithoutEdge()...)
 	} else {
 		for _, namespace := range s.workloads {
 			faults = append(faults, v.findLastingFaults(v.readScenario(namespace), s)...)
 		}
+	}
+
+	if s.hasPlacement || s.hasNetwork {
+		faults = append(faults, v.findRoutesWithoutEdge()...)
 	}
 
 	if s.contender.Name != "" {

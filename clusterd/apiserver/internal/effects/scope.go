@@ -2,6 +2,7 @@ package effects
 
 import (
 	"cmp"
+	"reflect"
 	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -11,6 +12,7 @@ import (
 // scope is what some changes can break. It keeps the cost of a team's change from growing with the cluster.
 type scope struct {
 	hasPlacement bool             // the nodes that pods can get have changed, so all workloads compete anew
+	hasNetwork   bool             // the network has changed, which selects the edges
 	hasVolumes   bool             // a volume has changed
 	workloads    []string         // namespaces whose apps and jobs are checked
 	routes       []string         // namespaces whose services, and the routes that use them, are checked
@@ -36,6 +38,8 @@ func findScope(staged map[string]*state.Object, before, after view) scope {
 		switch namespace := o.Meta.Namespace; o.Kind {
 		case state.Nodes, state.NodePools:
 			s.hasPlacement = true
+		case state.Networks:
+			s.hasNetwork = true
 		case state.Namespaces:
 			name := o.Meta.Name
 
@@ -48,8 +52,13 @@ func findScope(staged map[string]*state.Object, before, after view) scope {
 		case state.Apps:
 			s.apps = append(s.apps, o.Ref())
 
-			if app := get(after, api.Apps, namespace, o.Meta.Name); app != nil && after.isTight(app) {
+			old, app := get(before, api.Apps, namespace, o.Meta.Name), get(after, api.Apps, namespace, o.Meta.Name)
+			if app != nil && after.isTight(app) {
 				s.contender = o.Ref()
+			}
+
+			if old != nil && app != nil && !reflect.DeepEqual(old.Spec.Access, app.Spec.Access) {
+				s.routes = append(s.routes, namespace)
 			}
 		case state.Services:
 			s.routes = append(s.routes, namespace)

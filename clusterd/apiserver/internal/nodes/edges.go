@@ -128,10 +128,12 @@ func (m *Manager) AskEdges(
 		return edges, nil
 	}
 
-	nodes, err := m.listEdges(snap)
+	nodes, disconnected, err := m.listEdges(snap)
 	if err != nil {
 		return edges, err
 	}
+
+	edges.Disconnected = disconnected
 
 	problems := make([]api.EdgeProblem, len(nodes))
 	deadline := time.Now().Add(timeout)
@@ -158,22 +160,28 @@ func (m *Manager) AskEdges(
 	return edges, ctx.Err()
 }
 
-// listEdges returns the sorted names of the nodes that must serve routes. Nodes that are known to have no agent are
-// left out, so that one broken machine does not block the changes of all routes.
-func (m *Manager) listEdges(snap *state.Snapshot) (nodes []string, err error) {
+// listEdges returns the sorted names of the nodes that must serve routes. Live nodes that are known to have no agent
+// are listed apart, so that one broken machine does not block the changes of all routes.
+func (m *Manager) listEdges(snap *state.Snapshot) (nodes, disconnected []string, err error) {
 	all, err := listDeclaredEdges(snap)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 
 	for _, node := range all {
+		health := node.Status.Health
+		hasServed := health.Verdict != "" && health.Verdict != api.VerdictJoining
+
 		// A healthy node counts even without a tunnel to this server, so that it is reported as unreachable.
-		if _, err := m.Tunnels.Client(node.Meta.Name); err == nil || node.Status.Health.Schedulable() {
+		switch _, err := m.Tunnels.Client(node.Meta.Name); {
+		case err == nil || health.Schedulable():
 			nodes = append(nodes, node.Meta.Name)
+		case hasServed && health.IsLive() && !node.Status.ConfirmedOff():
+			disconnected = append(disconnected, node.Meta.Name)
 		}
 	}
 
-	return nodes, nil
+	return nodes, disconnected, nil
 }
 
 // listDeclaredEdges returns the nodes that should serve routes, sorted by name.

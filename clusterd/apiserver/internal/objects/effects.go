@@ -125,7 +125,8 @@ func checkProposal(p api.Proposal) error {
 				"must be a node, because only those can be judged together")
 		case !api.CanBreakOthers(kind):
 			return state.InvalidField(api.Ref{}, fmt.Sprintf("changes[%d]", i),
-				"must be a namespace, node, node pool, app, service, config, secret or volume with a valid name")
+				"must be a namespace, network, node, node pool, app, service, config, secret or volume "+
+					"with a valid name")
 		}
 	}
 
