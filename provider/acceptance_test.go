@@ -72,6 +72,7 @@ func TestAcceptance(t *testing.T) {
 		"RebuiltCluster":           testRebuiltCluster,
 		"RestoredCluster":          testRestoredCluster,
 		"ValueForReference":        testValueForReference,
+		"SecretRename":             testSecretRename,
 		"PlannerSecret":            testPlannerSecret,
 		"KeepRun":                  testKeepRun,
 		"EphemeralToken":           testEphemeralToken,

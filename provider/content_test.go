@@ -179,7 +179,7 @@ resource "clusterd_app" "trusted" {
 		{
 			PreConfig:        func() { c.awaitRollback(t, ns, "trusted") },
 			Config:           config("hunter2-two", "length = 40"),
-			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionNoop),
+			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate), // the secret stays as it was written
 			Check:            hash(true),
 		},
 		{
@@ -206,7 +206,7 @@ resource "clusterd_app" "trusted" {
 			},
 			Config:           config("hunter2-two", "length = 40"),
 			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionCreate),
-			Check:            hash(false),
+			Check:            hash(true), // with the same generated password
 		},
 	}, func() {
 		if _, err := secrets.Get(t.Context(), ns, "db"); !api.Is(err, api.NotFound) {

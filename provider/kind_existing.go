@@ -200,12 +200,8 @@ func checkExisting[O api.Any](
 	}
 
 	effect := "recreates the object"
-
-	switch r.kind.Name {
-	case api.Namespaces.Name:
+	if r.kind.Name == api.Namespaces.Name {
 		effect += ", or fails if it has objects"
-	case api.Secrets.Name:
-		effect += ": it generates new values, and loses those of clusterd secret set"
 	}
 
 	diags.AddAttributeWarning(path.Root("name"), summary, describeLastWrite(m)+"\n"+

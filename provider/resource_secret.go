@@ -89,6 +89,11 @@ func (secretData) plan(
 	secret, dec := r.readObject(config)
 	secret.Meta.Namespace = previous.Meta.Namespace // the configuration may omit it; isNew detects a change
 
+	isRenamed := prior != nil && previous.Meta.Name != secret.Meta.Name && plan["namespace"].Equal(prior["namespace"])
+	if isRenamed && plan["name"].IsKnown() && len(secret.Spec.Generate) > 0 && r.cluster.hasClient() {
+		checkSecretRename(ctx, r.cluster, previous, secret, diags)
+	}
+
 	isNew := prior == nil || previous.Meta.Name != secret.Meta.Name || !plan["namespace"].Equal(prior["namespace"])
 	if isNew || !hcl.IsSet(prior["hash"]) || !config["generate"].IsFullyKnown() {
 		return

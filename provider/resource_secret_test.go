@@ -197,6 +197,7 @@ resource "clusterd_app" "web" {
 
 	for value, want := range map[string]string{
 		"postgres://shop:Zt7PLm2vB8@k3x9q/shop": "clusterd_secret",
+		"purple-giraffe/url":                    "secrets.PASSWORD",
 		"k3x9q/Zt7PLm2vB8":                      "secrets.PASSWORD",
 	} {
 		w.env["TF_VAR_password"] = value
@@ -206,8 +207,37 @@ resource "clusterd_app" "web" {
 			t.Errorf("got the exit code %d, want an error with %s:\n%s", code, want, out)
 		}
 
-		if strings.Contains(out, "k3x9q") || strings.Contains(out, "Zt7PLm2vB8") {
+		if strings.Contains(out, "k3x9q") || strings.Contains(out, "Zt7PLm2vB8") || strings.Contains(out, "giraffe") {
 			t.Errorf("got a part of %s in the output:\n%s", value, out)
 		}
 	}
+}
+
+// testSecretRename renames a secret whose generated password an app uses beside its data.
+func testSecretRename(t *testing.T, c *cluster) {
+	w := newWorkspace(t, c.provider(), c.Env())
+	w.write("main.tf", `
+variable "name" { default = "db" }
+variable "rotation" { default = 0 }
+resource "clusterd_secret" "db" {
+  name      = var.name
+  namespace = "`+c.createNamespace(t)+`"
+  generate  = { password = { version = var.rotation } }
+}
+resource "clusterd_app" "db" {
+  name      = "db"
+  namespace = clusterd_secret.db.namespace
+  image     = "nginx:1"
+  stateful  = {}
+  secrets   = { PASSWORD = clusterd_secret.db.refs["password"] }
+  mounts    = { "/data" = { volume = "data", size = "16Mi" } }
+  update    = { healthy_for = "0s" }
+}`)
+	w.run(0, "apply", "-auto-approve")
+
+	if out := w.run(1, "plan", "-var=name=other"); !strings.Contains(out, `name = "db"`) {
+		t.Errorf("got no advice to keep the name:\n%s", out)
+	}
+
+	w.run(0, "plan", "-var=name=other", "-var=rotation=1")
 }

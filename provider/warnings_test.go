@@ -41,11 +41,10 @@ func testMissingObjects(t *testing.T, c *cluster) {
 	}
 
 	for want, change := range map[string]attrs{
-		"Config flags does not exist yet":     {"configs": refer("flags/level")},
-		"Secret db does not exist yet":        {"secrets": refer("db/url")},
-		"Secret (name hidden) does not exist": {"secrets": refer("k3x9q/Zt7PLm2vB8")},
-		"No digest for image private:1":       {"image": newString("private:1"), "pull_secret": newString("hub")},
-		`Namespace "never" does not exist`:    {"namespace": newString("never")},
+		"Config flags does not exist yet":        {"configs": refer("flags/level")},
+		"The secret in secrets.A does not exist": {"secrets": refer("db/url")},
+		"No digest for image private:1":          {"image": newString("private:1"), "pull_secret": newString("hub")},
+		`Namespace "never" does not exist`:       {"namespace": newString("never")},
 		`Namespace "never" does not allow host networking`: {
 			"namespace":    newString("never"),
 			"host_network": tftypes.NewValue(tftypes.Bool, true),
@@ -75,7 +74,7 @@ func testMissingObjects(t *testing.T, c *cluster) {
 		maps.Copy(config, idle)
 
 		got := formatDiagnostics(p.create(kind, config).Diagnostics)
-		for _, want := range []string{"Secret misspelt does not exist yet", "Secret hub does not exist yet"} {
+		for _, want := range []string{"The secret in secrets.A does not", "The secret in pull_secret does not"} {
 			if !strings.HasPrefix(got, "warning") || !strings.Contains(got, want) {
 				t.Errorf("apply of %s: got %q, want the warning %q", kind, got, want)
 			}

@@ -87,7 +87,7 @@ func TestOnlyTheNodeOfAVolumeGetsOnlyTheKnownKeysOfItsSecret(t *testing.T) {
 		const path = backedUpPath + "/repository"
 
 		agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", Backup: &testBackup})
-		wantResponse(t, s, agent, "GET", path, "", 409, "secret backup does not exist")
+		wantResponse(t, s, agent, "GET", path, "", 409, "the secret in backup.secret does not exist")
 
 		put(t, s, "/v1/namespaces/default/secrets/backup",
 			`{"spec":{"data":{"RESTIC_PASSWORD":"hunter2","RESTIC_PASSWORD_COMMAND":"reboot"}}}`, 201)
@@ -325,7 +325,7 @@ func TestSecretOfThePlatformOpensOnlyTheRepositoriesOfTheNamespace(t *testing.T)
 			`{"spec":{"size":"1Gi","backup":{"secret":{"namespace":"platform","name":"db"},"to":"`+granted.To+`"}}}`,
 			200,
 		)
-		wantResponse(t, s, agent, "GET", path, "", 409, "may not use secret")
+		wantResponse(t, s, agent, "GET", path, "", 409, "may not use that secret")
 
 		wantResponse(
 			t,

@@ -286,8 +286,8 @@ func TestRegistryGetsPullSecret(t *testing.T) {
 
 		p := planApp(t, c, `{"image":"r.example/web:1","pull_secret":"hub"}`)
 		if len(p.Warnings) != 2 ||
-			!strings.Contains(p.Warnings[0].Message, "pull secret hub (pull_secret) does not exist") ||
-			p.Warnings[1].Summary != "Secret hub does not exist yet" || r.takeQueries() != "" {
+			!strings.Contains(p.Warnings[0].Message, "the secret in pull_secret does not exist") ||
+			p.Warnings[1].Summary != "The secret in pull_secret does not exist yet" || r.takeQueries() != "" {
 			t.Errorf("without its secret: got %+v, want two warnings and no query", p)
 		}
 

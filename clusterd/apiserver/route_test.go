@@ -101,7 +101,7 @@ func TestPlansOfDNSChallenges(t *testing.T) {
 		}
 
 		expect(routePath, explicit, "acme.dns of the network does not have shop.test")
-		expect(networkPath, network, "Secret default/dns does not exist yet")
+		expect(networkPath, network, "The secret for zone")
 
 		put(t, s, "/v1/namespaces/default/secrets/dns", `{"spec":{"data":{"key_name":"acme"}}}`, 201)
 		expect(networkPath, network, "Secret default/dns needs key_secret")

@@ -43,12 +43,16 @@ func TestRouteTrust(t *testing.T) {
 
 		step(t, "the secret is missing", func() {
 			put(t, s, path, spec, 201)
-			wantProblem(t, s, path, spec, "secret users does not exist")
+			wantProblem(t, s, path, spec, "the secret in defaults.auth.basic_secret does not exist")
+
+			if _, why := call(s, system, "GET", path+"/why", ""); strings.Contains(why, "users") {
+				t.Errorf("got %s, want no name of the secret, which may be a password", why)
+			}
 		})
 
 		step(t, "the key of the CA is missing", func() {
 			put(t, s, base+"configs/partners", `{"spec":{"data":{"other":"text"}}}`, 201)
-			wantProblem(t, s, path, spec, "config partners has no key ca.crt")
+			wantProblem(t, s, path, spec, "config partners lacks the key in tls.clients.ca")
 		})
 
 		step(t, "the secrets also have a plain password and a private key", func() {

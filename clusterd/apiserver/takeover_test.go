@@ -135,7 +135,7 @@ func requestMeta(t *testing.T, s *Server, method, path, body string, want int) a
 }
 
 // TestReplacementActsLikeNewObject checks that a replacement with the same spec restarts an app, runs a
-// job again and generates new values for a secret.
+// job again and keeps the generated values of a secret.
 func TestReplacementActsLikeNewObject(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		replace := func(path, spec string) (before, after string) {
@@ -160,8 +160,8 @@ func TestReplacementActsLikeNewObject(t *testing.T) {
 		}
 
 		before, after := replace("/v1/namespaces/default/secrets/db", `{"generate":{"password":{"length":20}}}`)
-		if hash := hashPattern.FindString(before); hash == "" || strings.Contains(after, hash) {
-			t.Errorf("the replacement has the generated password of the previous secret: %s", after)
+		if hash := hashPattern.FindString(before); hash == "" || !strings.Contains(after, hash) {
+			t.Errorf("the replacement lacks the generated password of the previous secret: %s", after)
 		}
 	})
 }

@@ -506,7 +506,7 @@ func testDescribeEveryKind(t *testing.T, c *testcluster.Cluster) {
 	defer ok(t, "delete", "nodepool", "spot")
 
 	want := map[string][]string{
-		"Notification": {"secret hooks/chat does not exist"},
+		"Notification": {"the secret with the URL does not exist"},
 		"NodePool":     {"max_nodes"},
 
 		"Login":       {"https://id.test", "claims"},
@@ -939,7 +939,6 @@ func testDeleteUsed(t *testing.T, c *testcluster.Cluster) {
 		refused(t, "is used by app/renamed", "delete", o.of)
 	}
 
-	refused(t, "its generated values (password) would be lost", "delete", "secret/used")
 	ok(t, "delete", "config/conf-a", "--force")
 	c.Await("the app misses its config", func(ctx context.Context) (bool, error) {
 		a, err := client.Of(c.Client(), api.Apps).Get(ctx, "default", "renamed")

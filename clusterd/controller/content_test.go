@@ -57,3 +57,42 @@ func TestUnusedVersionsAreRemoved(t *testing.T) {
 		tc.waitFor("no version is kept", 5*time.Second, func() bool { return kept() == 0 })
 	})
 }
+
+func TestRetainedValuesEndWithTheirNamespace(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		namespaces := client.Of(tc.client, api.Namespaces)
+		secrets := client.Of(tc.client, api.Secrets)
+
+		if _, err := namespaces.Put(tc.ctx, &api.Namespace{Meta: api.Meta{Name: "team"}}); err != nil {
+			t.Fatal(err)
+		}
+
+		_, err := secrets.Put(tc.ctx, &api.Secret{
+			Meta: api.Meta{Namespace: "team", Name: "db"},
+			Spec: api.SecretSpec{Generate: map[string]api.Generate{"password": {}}},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if err := secrets.Delete(tc.ctx, "team", "db", ""); err != nil {
+			t.Fatal(err)
+		}
+
+		time.Sleep(10 * time.Minute)
+
+		kept, _, err := client.Of(tc.client, api.Contents).List(tc.ctx, "team", nil)
+		if err != nil || len(kept) != 1 || !api.IsRetained(kept[0]) {
+			t.Fatalf("got %+v (%v), want only the retained values", kept, err)
+		}
+
+		if err := namespaces.Delete(tc.ctx, "", "team", ""); err != nil {
+			t.Fatal(err)
+		}
+
+		tc.waitFor("the namespace is removed", time.Minute, func() bool {
+			_, err := namespaces.Get(tc.ctx, "", "team")
+			return api.Is(err, api.NotFound)
+		})
+	})
+}

@@ -227,7 +227,8 @@ func TestDefaultPullSecret(t *testing.T) {
 		generation := tc.applyApp("web", spec)
 		job := tc.applyJob("once", `{"image":"good:1"}`)
 
-		missing := "secret db does not exist; create it, or correct pull_secret in the defaults of namespace " + tc.ns
+		missing := "the secret in pull_secret does not exist; create it, or correct the reference " +
+			"in the defaults of namespace " + tc.ns
 		tc.waitFor("app and job name the missing secret", 5*time.Second, func() bool {
 			app := api.Deref(tc.getApp("web").Status.Refused)
 			job := api.Deref(tc.getJob("once").Status.Refused)

@@ -3,6 +3,7 @@ package controller
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"testing"
 	"time"
@@ -196,20 +197,29 @@ func TestSecretIsHeldByKey(t *testing.T) {
 		install("cdn", second)
 		tc.waitForVersion("static", "secret/api", second)
 
-		for _, app := range []string{"web", "whole"} {
-			if got := tc.getApp(app).Status.Rollout.Contents["secret/api"]; got != first {
-				tc.t.Errorf("got version %s for %s before job/db has run, want %s", got, app, first)
-			}
+		// A version is a hash of its values, so a dry run names the one that has only the new cdn.
+		var mixed api.Secret
+
+		values := api.Secret{Spec: api.SecretSpec{Data: map[string]string{"cdn": "second", "db": "first"}}}
+		values.Meta = api.Meta{Namespace: tc.ns, Name: "api"}
+		secretPath := client.Path(api.Secrets.Info(), tc.ns, "api")
+
+		err := tc.client.Call(tc.ctx, http.MethodPut, secretPath, url.Values{"dry_run": {"true"}}, values, &mixed)
+		if err != nil {
+			tc.t.Fatal(err)
 		}
+
+		tc.waitForVersion("web", "secret/api", mixed.Spec.Hash)
+		tc.waitForVersion("whole", "secret/api", mixed.Spec.Hash)
 
 		var command api.Pod
 
 		request := api.OneOffRequest{Args: []string{"sh"}}
 		path := "/v1/namespaces/default/apps/web/one-off"
-		err := tc.client.Call(tc.ctx, http.MethodPost, path, nil, request, &command)
+		err = tc.client.Call(tc.ctx, http.MethodPost, path, nil, request, &command)
 
-		if got := command.Spec.Contents["secret/api"]; got != first {
-			tc.t.Errorf("got version %s (%v) for a one-off command, want %s", got, err, first)
+		if got := command.Spec.Contents["secret/api"]; got != mixed.Spec.Hash {
+			tc.t.Errorf("got version %s (%v) for a one-off command, want %s", got, err, mixed.Spec.Hash)
 		}
 
 		install("db", second)
@@ -372,7 +382,7 @@ func TestAFailedReleaseIgnoresOtherKeys(t *testing.T) {
 	})
 }
 
-func TestAFailureRestoresOnlyForAChangedKey(t *testing.T) {
+func TestAFailureRestoresNoKeyOfASecret(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		declared := func() string {
 			secret, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "api")
@@ -402,12 +412,11 @@ func TestAFailureRestoresOnlyForAChangedKey(t *testing.T) {
 			tc.t.Fatalf("got version %s and the rollout %+v, want %s and a rollback", declared(), st.Rollout, good)
 		}
 
-		// The other app keeps running, and the job has installed its key. Neither says anything about the broken one.
 		tc.writeSecret(map[string]string{"a": "broken", "b": "2", "c": "1"})
 		time.Sleep(15 * time.Minute)
 
-		if got := declared(); got != good {
-			tc.t.Errorf("got version %s, want %s, which differs only in the broken key", got, good)
+		if got := declared(); got != broken {
+			tc.t.Errorf("got version %s, want %s as it was written", got, broken)
 		}
 	})
 }

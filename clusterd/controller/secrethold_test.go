@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
@@ -195,26 +196,54 @@ func TestHoldEndsWithItsInstaller(t *testing.T) {
 	}
 }
 
-// TestRestoreOfASecretKeepsItsHolds lets an app fail with a key that has no installer, which restores the secret.
-func TestRestoreOfASecretKeepsItsHolds(t *testing.T) {
+// TestEachKeyIsHeldSeparately rotates two passwords and another key in one write, which also adds a key.
+func TestEachKeyIsHeldSeparately(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
-		write := func(value string) string { return tc.writeSecret(map[string]string{"cdn": value, "token": value}) }
+		const job = `{"image":"good:1","secrets":{"T":%q}}`
 
-		first := write("first")
-		tc.runJob("setup", fmt.Sprintf(namesToken, "good:1", first), time.Minute)
-		tc.rollOut("web", followsToken, time.Minute)
-		tc.rollOut("static", `{"image":"good:1","secrets":{"C":"api/cdn"}}`, time.Minute)
+		requireValues := func(owner string, want ...string) {
+			tc.t.Helper()
+			time.Sleep(3 * time.Minute)
 
-		second := write("second")
-		tc.waitForVersion("static", "secret/api", second)
+			kind, name, _ := strings.Cut(owner, "/")
 
-		tc.badVersions.Store(write("third"), true)
-		time.Sleep(3 * time.Minute)
+			pods := slices.DeleteFunc(tc.listPods(), func(pod *api.Pod) bool {
+				return (kind == "app" && pod.Spec.App != name) || (kind == "job" && pod.Spec.Job != name)
+			})
+			newest := slices.MaxFunc(pods, workload.CompareAge)
+			content := api.ContentName("secret/api", newest.Spec.Contents["secret/api"])
 
-		if got := tc.getApp("web").Status.SecretWaits["secret/api"].Version; got != second {
-			tc.t.Errorf("got a wait for version %q, want one for the restored version %s", got, second)
+			stored, err := client.Of(tc.client, api.Contents).Get(tc.ctx, tc.ns, content)
+			if err != nil {
+				tc.t.Fatal(err)
+			}
+
+			version := stored.Spec.Candidate()
+
+			for _, ref := range want {
+				if _, key, wanted := api.ContentKey(ref); version.VersionOfKey(key) != wanted {
+					tc.t.Errorf("%s: got version %s of key %s, want %s", owner, version.VersionOfKey(key), key, wanted)
+				}
+			}
 		}
 
-		tc.requirePodVersion("app/web", first)
+		old := tc.writeKeys(map[string]string{"db": "1", "queue": "1", "leaked": "1"})
+		tc.runJob("db", fmt.Sprintf(job, old["db"]), time.Minute)
+		tc.runJob("queue", fmt.Sprintf(job, old["queue"]), time.Minute)
+		tc.rollOut("web", `{"image":"good:1","secrets":{"D":"api/db","Q":"api/queue","L":"api/leaked"}}`, time.Minute)
+
+		next := tc.writeKeys(map[string]string{"db": "2", "queue": "2", "leaked": "2", "new": "2"})
+		requireValues("app/web", old["db"], old["queue"], next["leaked"])
+
+		tc.applyApp("late", `{"image":"good:1","secrets":{"D":"api/db","N":"api/new"}}`)
+		requireValues("app/late", old["db"], next["new"])
+
+		both := fmt.Sprintf(`{"image":"good:1","secrets":{"T":%q,"D":"api/db"}}`, next["queue"])
+		tc.runJob("queue", both, time.Minute)
+		requireValues("job/queue", old["db"], next["queue"])
+		requireValues("app/web", old["db"], next["queue"], next["leaked"])
+
+		tc.runJob("db", fmt.Sprintf(job, next["db"]), time.Minute)
+		requireValues("app/web", next["db"], next["queue"], next["leaked"])
 	})
 }

@@ -144,9 +144,9 @@ func TestConfigRollsBackWithItsApp(t *testing.T) {
 	})
 }
 
-// TestSecretRollsBackWithItsApp checks the same for a secret, whose values the controllers cannot
-// read.
-func TestSecretRollsBackWithItsApp(t *testing.T) {
+// TestFailedRolloutLeavesTheSecret checks that previous values, which may have leaked, stay only in the pods of the app
+// that has failed.
+func TestFailedRolloutLeavesTheSecret(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
 		one := tc.putSecret(map[string]string{"url": "postgres://one"})
 		tc.applyApp("api", `{"image":"good:1","secrets":{"URL":"db/url"},"update":{"healthy_for":"2s"}}`)
@@ -154,12 +154,25 @@ func TestSecretRollsBackWithItsApp(t *testing.T) {
 		tc.applyApp("idle", `{"image":"good:1","replicas":0,"secrets":{"URL":"db/url"}}`)
 		two := tc.putSecret(map[string]string{"url": "postgres://two"})
 		tc.waitForVersion("api", "secret/db", two.Spec.Hash)
+		time.Sleep(time.Minute)
+
+		running := tc.listPodUIDs("api")
+
 		tc.putBadSecret("w1", map[string]string{"url": "postgres://broken"})
-		tc.waitFor("the previous version of the secret is restored", time.Minute, func() bool {
-			s, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "db")
-			return err == nil && s.Spec.Hash == two.Spec.Hash && s.Meta.Generation == 4
-		})
-		tc.waitForVersion("api", "secret/db", two.Spec.Hash)
+		time.Sleep(15 * time.Minute)
+
+		s, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "db")
+		if err != nil || s.Meta.Generation != 3 {
+			t.Fatalf("got the secret %+v (%v), want generation 3", s, err)
+		}
+
+		st := tc.getApp("api").Status
+		if !st.HasRolledBack() || st.Rollout.Number != 4 || !slices.Contains(tc.listPodUIDs("api"), running[0]) {
+			t.Errorf("got the rollout %+v, want one rollback that keeps the running pod", st.Rollout)
+		}
+
+		tc.waitForVersion("idle", "secret/db", s.Spec.Hash)
+		tc.waitForVersion("api", "secret/db", tc.putSecret(map[string]string{"url": "postgres://three"}).Spec.Hash)
 	})
 }
 
@@ -278,7 +291,8 @@ func TestMissingSecret(t *testing.T) {
 		ro := tc.waitForRollout("api", generation, workload.ContentGrace+5*time.Second)
 		tc.requireFailure(ro, api.RolloutFailed, api.ReasonMissingSecret)
 
-		if want := "secret db does not exist; create it, or correct secrets.DATABASE_URL"; ro.Cause.Message != want {
+		want := "the secret in secrets.DATABASE_URL does not exist; create it, or correct the reference"
+		if ro.Cause.Message != want {
 			t.Fatalf("cause = %q, want %q", ro.Cause.Message, want)
 		}
 
@@ -335,7 +349,7 @@ func TestMissingSecretOfJob(t *testing.T) {
 
 			return err == nil && len(j.Status.Runs) == 1 && j.Status.Runs[0].Phase == api.RunFailed &&
 				j.Status.Runs[0].Cause.Reason == "missing_secret" &&
-				j.Status.Runs[0].Cause.Message == "secret db does not exist; create it, or correct secrets.URL"
+				strings.HasPrefix(j.Status.Runs[0].Cause.Message, "the secret in secrets.URL does not exist")
 		})
 
 		if pods := tc.listPods(); len(pods) > 0 {

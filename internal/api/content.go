@@ -16,7 +16,7 @@ var Contents = &Kind[*Content]{
 	Aliases: []string{"content"},
 	Scope:   Namespaced,
 	Derived: true,
-	Doc:     "One version of a config or secret. The cluster keeps it while it is the current version, in use, or needed for a rollback.",
+	Doc:     "One version of a config or secret. The cluster keeps it while it is the current version, in use, or needed for a rollback. One named retained-NAME has the values that have left a secret, and one named passwords-NAME the passwords of a volume's backups. These stay until you delete them or their namespace.",
 	Indexes: map[string]func(*Content) string{"of": func(c *Content) string { return c.Spec.Of }},
 	Columns: []Column[*Content]{
 		{Name: "OF", Of: func(c *Content) string { return c.Spec.Of }},
@@ -31,7 +31,7 @@ type Content Derived[ContentSpec, ContentStatus]
 
 // ContentSpec is written by the API server when a config or secret changes. It is immutable.
 type ContentSpec struct {
-	Of          string              `json:"of" doc:"Config or secret of this version: config/web or secret/db."`
+	Of          string              `json:"of" doc:"Config or secret of this version: config/web or secret/db. For retained values: retained/db or passwords/data."`
 	Hash        string              `json:"hash" doc:"Identifier of the version. The hash of a secret reveals nothing about its values."`
 	Keys        []string            `json:"keys,omitempty" doc:"Keys of the version."`
 	KeyVersions []string            `json:"key_versions,omitempty" doc:"Version of each key, in the order of keys. It changes only with the value. That of a secret reveals nothing about it."`
@@ -336,13 +336,17 @@ func ResolveContents(t PodTemplate, listCandidates func([]ContentUse) []ContentC
 		first := uses[0]
 		candidates := listCandidates(uses)
 
-		if FindNamedUse(uses) != nil {
+		switch {
+		case len(candidates) == 0 && strings.HasPrefix(first.Of, secretPrefix):
+			message := DescribeMissingSecret(first.At) + "; create it, or correct the reference"
+			r.Missing = cmp.Or(r.Missing, &Cause{Reason: ReasonMissingSecret, Message: message})
+		case FindNamedUse(uses) != nil:
 			r.resolveNamed(uses, candidates)
-		} else {
+		default:
 			r.resolveUnnamed(uses, candidates)
 		}
 
-		// Both calls store the selected hash in r.Contents, or set r.Missing.
+		// Each case stores the selected hash in r.Contents, or sets r.Missing.
 		for _, c := range candidates {
 			if c.Hash == r.Contents[first.Of] {
 				footprints[first.Of] = c.Footprint
@@ -440,13 +444,7 @@ func (r *ResolvedContents) resolveUnnamed(uses []ContentUse, candidates []Conten
 	// The first candidate is the declared version, if the config or secret exists.
 	chosen := slices.IndexFunc(candidates, isUsable)
 	if chosen < 0 {
-		use, problem, fix := explainUnusable(uses, candidates)
-		if name, isSecret := strings.CutPrefix(use.Of, secretPrefix); isSecret && len(candidates) == 0 {
-			use.Of = secretPrefix + MaskName(name)
-		}
-
-		r.addMissing(use, problem, fix)
-
+		r.addMissing(explainUnusable(uses, candidates))
 		return
 	}
 
@@ -503,8 +501,9 @@ func (c ContentCandidate) explainUnsatisfied(use ContentUse) (problem, fix strin
 		return "has binary data in key " + use.Key + ", which can only be used in files", "declare the key in data"
 	}
 
-	if strings.HasPrefix(use.Of, secretPrefix) {
-		use.Key = MaskName(use.Key) // it may be the value, as in "db/${var.token}"
+	// The key may be the value, as in "db/${var.token}". Those of a pull secret are fixed.
+	if strings.HasPrefix(use.Of, secretPrefix) && use.At != "pull_secret" {
+		return "has no such key", "add the key"
 	}
 
 	return "has no key " + use.Key, "add the key"

@@ -124,7 +124,7 @@ func (s ContentSource) findDeclared(of string, uses []ContentUse, versions []*Co
 
 		// A hold must not hide that the current version lacks a key, or no plan would warn of it.
 		if declared.findUnsatisfied(uses) == nil {
-			declared = s.applyHold(o, declared, uses, o.Status.ListReleasedKeys(versions))
+			declared = s.applyHold(o, declared, uses, versions)
 		}
 	default:
 		return nil
@@ -135,11 +135,19 @@ func (s ContentSource) findDeclared(of string, uses []ContentUse, versions []*Co
 	return []ContentCandidate{declared}
 }
 
-// applyHold returns the version of a secret that pods get: the oldest released one among their keys, or else current.
+// applyHold returns the version of a secret that pods get: one with the released values of their held keys, and the
+// current values of the others.
 func (s ContentSource) applyHold(
-	secret *Secret, current ContentCandidate, uses []ContentUse, released []ReleasedKey,
+	secret *Secret, current ContentCandidate, uses []ContentUse, versions []*Content,
 ) ContentCandidate {
-	for _, r := range released {
+	read := func(hash string) ContentCandidate { return s.ReadVersion(uses[0].Of, hash) }
+
+	hold := Hold{}
+
+	var released []ContentCandidate // the oldest first
+	var awaited string
+
+	for _, r := range secret.Status.ListReleasedKeys(versions) {
 		if !slices.ContainsFunc(uses, func(u ContentUse) bool { return u.Key == r.Key || u.Key == "" }) {
 			continue
 		}
@@ -150,28 +158,45 @@ func (s ContentSource) applyHold(
 			r.Version = r.FailedVersion
 		}
 
-		// Pods that need a new key, or name a new value, cannot use the released version.
-		held := s.findVersion(uses[0].Of, r.Version)
-		if held == nil || held[0].findUnsatisfied(uses) != nil || !held[0].HasVersions(uses...) {
-			continue
-		}
+		held := read(r.Version)
+		isNamed := slices.ContainsFunc(uses, func(u ContentUse) bool {
+			return (u.Key == r.Key || u.Key == "") && !held.HasVersions(u)
+		})
+		hasChanged := slices.Contains(held.Keys, r.Key) && held.VersionOfKey(r.Key) != current.VersionOfKey(r.Key)
 
-		if held[0].VersionOfKey(r.Key) == current.VersionOfKey(r.Key) { // only other keys have changed
-			continue
+		if hasChanged && !isNamed {
+			hold[r.Key] = r.Version
+			released = append(released, held)
+			awaited = cmp.Or(awaited, r.Installer)
 		}
-
-		held[0].Declared, held[0].hasInstaller = true, true
-		held[0].wait = &SecretWait{
-			Name:    secret.Meta.Name,
-			Version: current.Hash,
-			Since:   secret.Meta.WrittenAt,
-			Awaits:  r.Installer,
-		}
-
-		return held[0]
 	}
 
-	return current
+	if len(hold) == 0 {
+		return current
+	}
+
+	selected, exists := hold.Select(current, uses, append(released, ListNewestFirst(versions)...), read)
+	if !exists {
+		// An earlier build or a full store has left none. A late value of another key harms less than an early password.
+		i := slices.IndexFunc(released, func(c ContentCandidate) bool {
+			return c.findUnsatisfied(uses) == nil && c.HasVersions(uses...)
+		})
+		if i < 0 {
+			return current
+		}
+
+		selected = released[i]
+	}
+
+	selected.hasInstaller = true
+	selected.wait = &SecretWait{
+		Name:    secret.Meta.Name,
+		Version: current.Hash,
+		Since:   secret.Meta.WrittenAt,
+		Awaits:  awaited,
+	}
+
+	return selected
 }
 
 // DeletedVersion returns the version at which a config or secret was last deleted, or nil.

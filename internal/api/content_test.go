@@ -248,7 +248,7 @@ func TestMountsSelectVersions(t *testing.T) {
 		t.Errorf("got the versions %v, want the current config and the named secret", got.Contents)
 	}
 
-	if want := `correct mounts["/b"]`; !strings.HasSuffix(Deref(got.Missing).Message, want) {
+	if want := `in mounts["/b"]`; !strings.Contains(Deref(got.Missing).Message, want) {
 		t.Errorf("got %+v, want a missing secret with %s", got.Missing, want)
 	}
 }

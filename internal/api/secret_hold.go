@@ -1,7 +1,10 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 )
 
@@ -48,4 +51,88 @@ func (w SecretWaits) List() (waits []SecretWait) {
 	}
 
 	return waits
+}
+
+// Hold has the versions of a secret from which pods get held keys, by key. They get all other keys from the current
+// version. A pod has only one version, so the API server stores one for each Hold with exactly these values.
+type Hold map[string]string
+
+// maxInstallerHolds bounds the versions that the holds of one secret add to the store.
+const maxInstallerHolds = 4
+
+// ListHolds returns the holds that pods may need while a secret has the current version: that of most pods, that of
+// stateful apps, and those of installers, which get their own keys first. They may be equal, or empty.
+func ListHolds(released []ReleasedKey, current string) []Hold {
+	common, stateful := Hold{}, Hold{}
+
+	var installers []string
+
+	for _, r := range released {
+		if r.Version == current {
+			continue
+		}
+
+		common[r.Key] = r.Version
+		stateful[r.Key] = cmp.Or(r.FailedVersion, r.Version)
+
+		if !slices.Contains(installers, r.Installer) && len(installers) < maxInstallerHolds {
+			installers = append(installers, r.Installer)
+		}
+	}
+
+	holds := []Hold{common, stateful}
+
+	for _, installer := range installers {
+		hold := maps.Clone(common)
+
+		for _, r := range released {
+			if r.Installer == installer {
+				delete(hold, r.Key)
+			}
+		}
+
+		holds = append(holds, hold)
+	}
+
+	return holds
+}
+
+// Select returns the first candidate from which pods with these uses get the held keys as released, and all others as
+// they are in the current version. read returns a version by its hash.
+func (h Hold) Select(
+	current ContentCandidate, uses []ContentUse, candidates []ContentCandidate, read func(string) ContentCandidate,
+) (selected ContentCandidate, exists bool) {
+	isMounted := slices.ContainsFunc(uses, func(u ContentUse) bool { return u.Key == "" })
+	wanted := map[string]string{}
+
+	for _, key := range current.Keys {
+		if !isMounted && !slices.ContainsFunc(uses, func(u ContentUse) bool { return u.Key == key }) {
+			continue
+		}
+
+		wanted[key] = current.VersionOfKey(key)
+
+		if hash := h[key]; hash != "" {
+			if released := read(hash); slices.Contains(released.Keys, key) {
+				wanted[key] = released.VersionOfKey(key)
+			}
+		}
+	}
+
+	i := slices.IndexFunc(candidates, func(c ContentCandidate) bool {
+		for key, version := range wanted {
+			if c.VersionOfKey(key) != version {
+				return false
+			}
+		}
+
+		hasRemovedKey := isMounted && len(c.Keys) != len(wanted)
+
+		return !hasRemovedKey && c.findUnsatisfied(uses) == nil && c.HasVersions(uses...)
+	})
+	if i < 0 {
+		return selected, false
+	}
+
+	return candidates[i], true
 }

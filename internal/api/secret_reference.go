@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"fmt"
-	"strings"
 )
 
 // The usual mistake with a field that refers to a secret is to put the value there. Terraform hides a sensitive value
@@ -25,23 +24,9 @@ func checkSecretName(name string) error {
 	return nil
 }
 
-// MaskName returns the name of a secret or key that does not exist, for a message. A token in hexadecimal, or the start
-// of a password such as k3x9q/Zt7PLm2vB8, is a valid name. Nearly all such values have a digit in a long word, or in
-// their only one. Names such as s3 and oauth2-proxy do not.
-func MaskName(name string) string {
-	longestWord := len("db2")
-	if strings.ContainsAny(name, "-_.") {
-		longestWord = len("route53")
-	}
-
-	for word := range strings.FieldsFuncSeq(name, func(r rune) bool { return strings.ContainsRune("-_./", r) }) {
-		if len(word) > longestWord && strings.ContainsAny(word, "0123456789") {
-			return "(name hidden)"
-		}
-	}
-
-	return name
-}
+// DescribeMissingSecret returns that the secret in a field does not exist. It has no parameter for the name, because no
+// rule can tell a name from a password such as purple-test-giraffe.
+func DescribeMissingSecret(field string) string { return "the secret in " + field + " does not exist" }
 
 // SecretRef names a secret that may be in another namespace. It is an object, because the text a/b means a secret and
 // its key everywhere else.

@@ -92,11 +92,11 @@ func TestNoErrorQuotesASecret(t *testing.T) {
 
 func TestPasswordThatLooksLikeAReferenceIsNotQuoted(t *testing.T) {
 	var template PodTemplate
-	template.Secrets = map[string]string{"PASSWORD": "k3x9q/Zt7PLm2vB8"}
+	template.Secrets = map[string]string{"PASSWORD": "purple/giraffe"}
 
 	missing := ResolveContents(template, func([]ContentUse) []ContentCandidate { return nil }).Missing
 
-	want := "secret (name hidden) does not exist; create it, or correct secrets.PASSWORD"
+	want := "the secret in secrets.PASSWORD does not exist; create it, or correct the reference"
 	if missing.Message != want || missing.Reason != ReasonMissingSecret {
 		t.Errorf("got %+v, want %s", missing, want)
 	}
@@ -105,7 +105,7 @@ func TestPasswordThatLooksLikeAReferenceIsNotQuoted(t *testing.T) {
 		return []ContentCandidate{{Hash: "1", Declared: true}}
 	}).Missing
 
-	if !strings.Contains(missing.Message, "has no key (name hidden)") {
+	if !strings.Contains(missing.Message, "has no such key") || strings.Contains(missing.Message, "giraffe") {
 		t.Errorf("with a secret of that name: got %+v, want no key", missing)
 	}
 }
@@ -142,18 +142,6 @@ func TestSecretsOfOtherNamespacesAreObjects(t *testing.T) {
 			if (err == nil) != isValid {
 				t.Errorf("%s = %#v: got %v, want valid = %t", field, secret, err, isValid)
 			}
-		}
-	}
-}
-
-func TestOnlyNamesThatLookLikeValuesAreMasked(t *testing.T) {
-	for name, wantShown := range map[string]bool{
-		"db": true, "s3": true, "s3-backups": true, "oauth2-proxy": true, "shop-pr-123": true, "platform/s3": true,
-		"S3_ACCESS_KEY": true, "oauth2.json": true, "ghp_16C7e42F292c": false,
-		"hunter2": false, "k3x9q": false, "3f2a9c1e-77b0-4c1d": false, "sk-live-abc123xyz": false,
-	} {
-		if isShown := MaskName(name) == name; isShown != wantShown {
-			t.Errorf("%s: got %q, want it shown: %t", name, MaskName(name), wantShown)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 // Reasons of volumes with backups, and of their events.
 const (
 	ReasonRestoring         Reason = "restoring"           // its node restores a backup into it
+	ReasonPasswordChanged   Reason = "password_changed"    // its repository has got a new password
 	ReasonRestored          Reason = "restored"            // its node has restored a backup into it
 	ReasonRestoreFailed     Reason = "restore_failed"      // it has no data, because the restore has failed
 	ReasonBackupFailed      Reason = "backup_failed"       // its last backup has failed
@@ -121,6 +122,8 @@ type BackupAccess struct {
 	Secret     map[string]string `json:"secret" doc:"The keys of the secret that restic may get."`
 	To         []string          `json:"to,omitzero" doc:"Where pods of the namespace may connect to by default, as in access.to."`
 	Bound      []string          `json:"bound,omitzero" doc:"The upper bound of that, as in allow.access.to."`
+
+	EarlierPasswords []string `json:"earlier_passwords,omitempty" doc:"Passwords that the repository may still have, the newest first."`
 }
 
 // RestoreRequest asks to replace the data of a volume by one of its backups.

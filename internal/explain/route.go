@@ -48,6 +48,10 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	}
 
 	for _, problem := range s.Protections.FindProblems(r) {
+		if problem.Reason == api.ReasonMissingSecret { // its name may be a value, see api.DescribeMissingSecret
+			problem.Object = x.Object
+		}
+
 		x.addProblem(problem.state, problem.ObjectCause)
 	}
 

@@ -111,6 +111,14 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 
 	fmt.Fprintf(c.Out, "%s deleted\n", object.Ref())
 
+	if ref := object.Ref(); ref.Kind == api.Secrets.Name {
+		name, _ := api.NewRetainedContent(ref)
+		if _, err := client.Of(cl, api.Contents).Get(ctx, ref.Namespace, name); err == nil {
+			fmt.Fprintf(c.Err, "A new secret with this name gets the retained values again. "+
+				"To discard them: clusterd delete content %s -n %s\n", name, ref.Namespace)
+		}
+	}
+
 	if pod, isPod := object.(*api.Pod); isPod && pod.Spec.Job != "" {
 		fmt.Fprintf(c.Err, "The pod is kept with its logs as long as run %s. "+
 			"A run in progress may replace it; to end the run: clusterd job cancel %s -n %s\n",

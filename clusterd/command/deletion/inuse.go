@@ -3,7 +3,6 @@ package deletion
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -36,11 +35,6 @@ func checkUnused(ctx context.Context, cl *client.Client, o api.Any) error {
 		return checkEmpty(ctx, cl, ref)
 	case api.Configs.Name, api.Secrets.Name:
 		consequence = "They would keep its last version"
-		if s, ok := o.(*api.Secret); ok && len(s.Spec.Generate) > 0 {
-			keys := strings.Join(slices.Sorted(maps.Keys(s.Spec.Generate)), ", ")
-			consequence += ", but its generated values (" + keys + ") would be lost: the next apply generates " +
-				"new ones, and a database that was set up with the previous password would reject them"
-		}
 	case api.Volumes.Name:
 		consequence = "Its data would be lost and their pods would stop"
 	default:

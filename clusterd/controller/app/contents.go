@@ -17,8 +17,10 @@ import (
 // rolled out like any other change. If that rollout fails, the transaction of the rollback also
 // declares the previous version of the config again. A version that the template names is part of the
 // spec, and is rolled back with it: the config stays as it is.
+//
+// A secret always stays as it was written, because its previous values may have leaked. Only the app goes back.
 
-// contentRestore is the decision to declare an earlier version of a config or secret again.
+// contentRestore is the decision to declare an earlier version of a config again.
 type contentRestore struct {
 	of       string // such as config/web
 	from, to string // versions
@@ -44,13 +46,14 @@ func findMissingContent(target revision, state workload.State) *api.Cause {
 	}
 }
 
-// findRestores returns the configs and secrets whose versions the failed rollout had changed, and
+// findRestores returns the configs whose versions the failed rollout had changed, and
 // that may have caused the failure. It leaves out those that have been changed again since.
-// keepsChange is true if the version of a config or secret stays declared because it is not the cause.
+// keepsChange is true if the version of a secret stays declared, or that of a config which is not the cause.
 func findRestores(s situation, failed, healthy *api.Rollout) (restores []contentRestore, keepsChange bool) {
 	declared := s.state.ResolveContents(s.target.template)
 	for _, of := range slices.Sorted(maps.Keys(failed.Contents)) {
-		if s.state.Refused[api.ContentRef(s.app.Meta.Namespace, of)] != nil {
+		ref := api.ContentRef(s.app.Meta.Namespace, of)
+		if s.state.Refused[ref] != nil {
 			continue // the API would refuse the whole rollback again
 		}
 
@@ -65,7 +68,7 @@ func findRestores(s situation, failed, healthy *api.Rollout) (restores []content
 
 		// A restore would also roll back the other users, for which the version works.
 		isHealthyElsewhere := s.state.IsHealthyElsewhere != nil && s.state.IsHealthyElsewhere(of, from, to)
-		if isHealthyElsewhere || !canCauseFailure(s.target, of, failed.Cause) {
+		if ref.Kind == api.Secrets.Name || isHealthyElsewhere || !hasStartedContainers(failed.Cause) {
 			keepsChange = true
 			continue
 		}
@@ -76,20 +79,18 @@ func findRestores(s situation, failed, healthy *api.Rollout) (restores []content
 	return restores, keepsChange
 }
 
-// canCauseFailure reports whether a rollout can have failed because of a config or secret. Only the
-// pull secret matters until the containers have started.
-func canCauseFailure(rev revision, of string, c *api.Cause) bool {
+// hasStartedContainers reports whether a rollout has got so far that it can have failed because of a config.
+func hasStartedContainers(c *api.Cause) bool {
 	switch c.Reason {
-	case api.ReasonImageUnavailable, api.ReasonPullRefused:
-		return of == "secret/"+rev.template.PullSecret
-	case api.ReasonUnschedulable, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
+	case api.ReasonImageUnavailable, api.ReasonPullRefused,
+		api.ReasonUnschedulable, api.ReasonQuota, api.ReasonStoreFull, api.ReasonRefused:
 		return false
 	}
 
 	return true
 }
 
-// restoreContents returns the writes that declare earlier versions of configs and secrets again. The
+// restoreContents returns the writes that declare earlier versions of configs again. The
 // preconditions require that nobody has changed them in the meantime.
 func restoreContents(
 	snap *reconcile.Snapshot, app *api.App, restores []contentRestore,
@@ -111,16 +112,7 @@ func restoreContents(
 		ref := api.ContentRef(app.Meta.Namespace, r.of)
 		preconditions = append(preconditions, snap.RequireUnchanged(ref))
 
-		switch current := snap.Find(ref).(type) {
-		case *api.Secret:
-			status.UsedBy = current.Status.UsedBy
-			status.Released = current.Status.Released
-
-			// The values of a secret cannot be read. The API server restores them from the version that Hash names.
-			spec := api.SecretSpec{Hash: r.to, Generate: version.Spec.Generate}
-			secret := &api.Secret{Meta: current.Meta, Spec: spec, Status: status}
-			writes = append(writes, batch.Put(api.Secrets, secret), batch.PutStatus(api.Secrets, secret))
-		case *api.Config:
+		if current, exists := snap.Find(ref).(*api.Config); exists {
 			status.UsedBy = current.Status.UsedBy
 			config := &api.Config{Meta: current.Meta, Status: status}
 			config.Spec.Data, config.Spec.BinaryData = version.Spec.SplitData(version.Spec.Data)
@@ -136,7 +128,7 @@ func describeRestore(app *api.App, r contentRestore) string {
 		app.Meta.Name, r.from, r.to, r.cause)
 }
 
-// recordRestores stores an event with each restored config and secret.
+// recordRestores stores an event with each restored config.
 func recordRestores(ctx context.Context, c *client.Client, app *api.App, restores []contentRestore) {
 	for _, r := range restores {
 		// The change is made, so a lost event is not an error.

@@ -232,24 +232,11 @@ func (c *controller) trackStoppingPods(ref api.Ref, pods []*api.Pod, now time.Ti
 	return freedAt
 }
 
-// isHealthyElsewhere reports whether another app has completed a rollout with a version of a config or secret, and has
-// made none since, or a job has run with it. Only keys count that have another value in the earlier version.
+// isHealthyElsewhere reports whether another app has completed a rollout with a version of a config, and has
+// made none since. Only keys count that have another value in the earlier version.
 func isHealthyElsewhere(
 	snap *reconcile.Snapshot, state workload.State, app *api.App, content, version, earlier string,
 ) bool {
-	contents := workload.NewContentSource(snap, app.Meta.Namespace)
-	after, before := contents.ReadVersion(content, version), contents.ReadVersion(content, earlier)
-
-	// A released version counts as healthy: the database has its password, so a restore would lock all clients out.
-	secret, isSecret := snap.Find(api.ContentRef(app.Meta.Namespace, content)).(*api.Secret)
-	isReleased := func(r api.ReleasedKey) bool {
-		return r.Version == version && after.VersionOfKey(r.Key) != before.VersionOfKey(r.Key)
-	}
-
-	if isSecret && slices.ContainsFunc(secret.Status.Released, isReleased) {
-		return true
-	}
-
 	return slices.ContainsFunc(workload.AppsByContent.List(snap, app.Meta.Namespace, content),
 		func(other *api.App) bool {
 			healthy := other.Status.LastHealthy()

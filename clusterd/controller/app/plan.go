@@ -31,7 +31,7 @@ type Plan struct {
 	Rollback   json.RawMessage
 	RollbackTo int64
 
-	restores         []contentRestore // of configs and secrets, with a rollback
+	restores         []contentRestore // of configs, with a rollback
 	allowedSurge     int              // pods that may exist in addition to the desired ones
 	createsWithNodes bool             // the pods have nodes, and are created in few writes
 	finalizesApp     bool             // the app itself is removed

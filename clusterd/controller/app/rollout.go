@@ -377,8 +377,8 @@ func startRollback(p Plan, s situation, healthy api.Rollout, keepsSpec bool) Pla
 		}
 	}
 
-	// restores has the configs and secrets that are reverted too. keepsChange is true if another one keeps its new
-	// version, because it has not caused the failure.
+	// restores has the configs that are reverted too. keepsChange is true if a secret keeps its new version, or a
+	// config that has not caused the failure.
 	restores, keepsChange := findRestores(s, &failed, &healthy)
 	p.restores = restores
 

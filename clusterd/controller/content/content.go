@@ -216,6 +216,8 @@ func observe(snap *reconcile.Snapshot, ref api.Ref) state {
 		s.Needed[r.Version], s.Needed[r.FailedVersion] = true, true
 	}
 
+	findHeldVersions(&s)
+
 	if s.Hash != "" || len(s.Versions) > 0 {
 		findUsers(snap, ref.Namespace, &s)
 	}

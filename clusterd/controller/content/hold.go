@@ -86,6 +86,23 @@ func computeReleased(s state) (released []api.ReleasedKey) {
 	return released
 }
 
+// findHeldVersions adds the versions that the API server has stored for the holds, which no pod may use yet.
+func findHeldVersions(s *state) {
+	if len(s.Status.Released) == 0 {
+		return
+	}
+
+	current := s.findVersion(s.Hash)
+	versions := api.ListNewestFirst(s.Versions)
+	allKeys := []api.ContentUse{{Of: s.Of}}
+
+	for _, hold := range api.ListHolds(s.Status.Released, s.Hash) {
+		if version, exists := hold.Select(current, allKeys, versions, s.findVersion); exists {
+			s.Needed[version.Hash] = true
+		}
+	}
+}
+
 // findInstallers returns the installers of a secret by key, sorted by name.
 func findInstallers(snap *reconcile.Snapshot, namespace string, s state) map[string][]installer {
 	of := s.Of

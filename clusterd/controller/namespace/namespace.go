@@ -279,10 +279,12 @@ func listObjects(snap *reconcile.Snapshot, namespace string) (objects []object) 
 		kind := k.Info()
 		for _, o := range snap.ListKind(kind.Name, namespace) {
 			meta := o.GetMeta()
+			hasOwner := kind.Name != api.Images.Name && !api.IsRetained(o)
+
 			objects = append(objects, object{
 				ref:         api.Ref{Kind: kind.Name, Namespace: namespace, Name: meta.Name},
 				uid:         meta.UID,
-				isDerived:   kind.Derived && kind.Name != api.Images.Name, // no other object owns an image
+				isDerived:   kind.Derived && hasOwner,
 				isDeleting:  meta.IsDeleting(),
 				isProtected: api.HasDeletionProtection(o) && !meta.IsUnprotected(time.Now()),
 				isLost:      isOnDeadNode(snap, o),

@@ -46,8 +46,8 @@ func newTransport() http.RoundTripper {
 // parseURL returns the URL in the values of a secret, which are nil if it does not exist.
 func parseURL(secret string, values map[string]string) (*url.URL, *failure) {
 	if values == nil {
-		message := "secret " + api.MaskName(secret) + " does not exist"
-		return nil, &failure{reason: api.ReasonMissingSecret, message: message}
+		// The name may be a value, see api.DescribeMissingSecret.
+		return nil, &failure{reason: api.ReasonMissingSecret, message: "the secret with the URL does not exist"}
 	}
 
 	u, err := url.Parse(strings.TrimSpace(values[api.SecretURLKey]))

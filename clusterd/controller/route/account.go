@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -173,7 +174,7 @@ func (c *accounts) bindExternalAccount(
 		MACKey: strings.TrimRight(values["hmac_key"], "=\r\n"),
 	}
 	if binding.KeyID == "" || binding.MACKey == "" {
-		return fmt.Errorf("secret %s must exist and have the keys key_id and hmac_key", secret)
+		return errors.New("the secret in acme.external_account must exist and have the keys key_id and hmac_key")
 	}
 
 	return account.SetExternalAccountBinding(ctx, a.Client, binding)

@@ -194,7 +194,7 @@ func TestDNSFailuresHaveReasons(t *testing.T) {
 		},
 		"no-secret": {
 			func(z *api.ACMEZone) { z.Secret = api.SecretRef{Namespace: "default", Name: "none"} },
-			api.ReasonDNSCredentialsInvalid, "secret default/none for zone no-secret.test does not exist",
+			api.ReasonDNSCredentialsInvalid, "the secret for zone no-secret.test does not exist",
 		},
 		"no-token": {
 			func(z *api.ACMEZone) { *z = api.ACMEZone{Provider: api.DNSProviderCloudflare, Secret: z.Secret} },

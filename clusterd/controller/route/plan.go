@@ -162,7 +162,7 @@ func planSecret(p plan, s state, now time.Time) plan {
 	case s.Secret == nil:
 		p.issuance = &api.Issuance{
 			Reason:  api.ReasonMissingSecret,
-			Message: "secret " + api.MaskName(name) + " does not exist",
+			Message: api.DescribeMissingSecret("tls.secret"),
 		}
 
 	case pair.Chain == "" || pair.Key == "":

@@ -34,6 +34,8 @@ const (
 type command struct {
 	args []string
 	dir  string
+	// stdin is the input, which unlike an argument no other process sees.
+	stdin string
 	// stdout gets the output, unless report reads it.
 	stdout io.Writer
 	report *report
@@ -143,6 +145,10 @@ func (r *Repository) newCommand(ctx context.Context, c command) *exec.Cmd {
 	cmd.WaitDelay = stopTimeout
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	killWithParent(cmd)
+
+	if c.stdin != "" {
+		cmd.Stdin = strings.NewReader(c.stdin)
+	}
 
 	// With a home directory, restic would use the credentials in ~/.aws.
 	cmd.Env = []string{"HOME=/nonexistent", "TZ=UTC", "RESTIC_PROGRESS_FPS=1", "RESTIC_REPOSITORY=" + r.Location}

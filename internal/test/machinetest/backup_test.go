@@ -186,10 +186,17 @@ resource "clusterd_volume" "wrong" {
 func (b *backupTest) testStoreFails(t *testing.T) {
 	good := b.getVolume(t).Status.Backup.LastGood
 
-	b.setPassword(t, "wrong")
-	requireContains(t, b.try("volume", "backup", "db"), "the password of the repository is wrong")
+	// The repository follows a change of the password, and back.
+	for _, password := range []string{"rotated", "right"} {
+		b.setPassword(t, password)
+		b.s3.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
+			return strings.Contains(r.URL.Path, "/snapshots/") && s3test.Full(w, r)
+		})
+		requireContains(t, b.try("volume", "backup", "db"), "no space is left")
+	}
+
+	b.waitForOutput(t, "has the new password", "events", "volume/db")
 	b.waitForOutput(t, "volume db was not backed up", "why", "app/db")
-	b.setPassword(t, "right")
 
 	b.s3.SetFault(s3test.Full)
 	requireContains(t, b.try("volume", "backup", "db"), "no space is left")

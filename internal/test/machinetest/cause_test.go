@@ -91,7 +91,7 @@ func testCauses(t *testing.T, c *cluster) {
 		"no-secret": {
 			hcl:    `secrets = { URL = "nowhere/url" }`,
 			reason: api.ReasonMissingSecret,
-			words:  []string{"secret nowhere does not exist", "create it, or correct secrets.URL"},
+			words:  []string{"the secret in secrets.URL does not exist", "create it"},
 		},
 		"no-config": {
 			hcl:    `files = { "/etc/site.conf" = { config = "nowhere/site.conf" } }`,

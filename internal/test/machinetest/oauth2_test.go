@@ -167,7 +167,7 @@ func TestOAuth2Proxy(t *testing.T) {
 	waitForPage(t, alice, "", "/cart", "503 auth_unavailable")
 
 	why := c.try("why", "route/shop")
-	if !strings.Contains(why, "secret users does not exist") || !strings.Contains(why, "sso/oauth2-proxy") {
+	if !strings.Contains(why, "basic_secret does not exist") || !strings.Contains(why, "sso/oauth2-proxy") {
 		t.Errorf("got the explanation\n%s\nwant the secret and the auth service in it", why)
 	}
 }

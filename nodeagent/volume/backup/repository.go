@@ -92,6 +92,11 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 		return nil, fmt.Errorf("create the cache of restic: %w", err)
 	}
 
+	if err := w.followPassword(ctx, r, t, access); err != nil {
+		r.close()
+		return nil, r.explain(err)
+	}
+
 	return r, nil
 }
 

@@ -41,29 +41,42 @@ func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]st
 		return nil
 	}
 
-	owner := in.Ref()
+	o := newContent(t, in.Ref(), name, c)
+
+	// The hash is empty only in the dry run of a caller who may plan a secret but not write it, see mayBeGuess. A quota
+	// check would reveal the size of the stored values to that caller.
+	if c.Hash != "" {
+		request := QuotaRequest{key: o.Key, After: o.Charge, field: func(string) string { return "spec" }}
+		if err := checkQuota(t, in.Ref(), request); err != nil {
+			return err
+		}
+	}
+
+	return stageContent(t, o, secretValues)
+}
+
+// newContent returns a Content with its charge.
+func newContent(t *Txn, owner api.Ref, name string, c api.ContentSpec) *state.Object {
 	o := &state.Object{
-		Key:  state.Contents.Key(ns, name),
+		Key:  state.Contents.Key(owner.Namespace, name),
 		Kind: state.Contents,
 		Spec: state.Marshal(c),
 		Meta: &api.Meta{
 			Name:       name,
-			Namespace:  ns,
+			Namespace:  owner.Namespace,
 			UID:        api.NewUID(),
 			Owner:      &owner,
 			Generation: 1,
 			CreatedAt:  t.Now,
 		},
 	}
+	o.SetCharge(&api.Content{Meta: *o.Meta, Spec: c})
 
-	// The hash is empty only in the dry run of a caller who may plan a secret but not write it, see mayBeGuess. A quota
-	// check would reveal the size of the stored values to that caller.
-	if c.Hash != "" {
-		if err := chargeContent(t, owner, o, c); err != nil {
-			return err
-		}
-	}
+	return o
+}
 
+// stageContent stages a Content whose key has been read, and its encrypted values unless they are nil.
+func stageContent(t *Txn, o *state.Object, secretValues map[string]string) error {
 	RecordWriter(t, o)
 	t.Put(o)
 
@@ -75,6 +88,8 @@ func putContent(t *Txn, in *Write, c api.ContentSpec, secretValues map[string]st
 	if err != nil {
 		return err
 	}
+
+	ns, name := o.Meta.Namespace, o.Meta.Name
 
 	key := keyring.SealedKey(ns, name)
 	t.Read(key) // makes the transaction fail if the key changes before the commit
@@ -137,15 +152,4 @@ func ListLastVersions(t *Txn, namespace, of string) (out []api.ContentCandidate)
 	})
 
 	return out
-}
-
-// chargeContent checks the quota for a new version of the config or secret owner.
-func chargeContent(t *Txn, owner api.Ref, o *state.Object, spec api.ContentSpec) error {
-	o.SetCharge(&api.Content{Meta: *o.Meta, Spec: spec})
-
-	return checkQuota(t, owner, QuotaRequest{
-		key:   o.Key,
-		After: o.Charge,
-		field: func(string) string { return "spec" },
-	})
 }

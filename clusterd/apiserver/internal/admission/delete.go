@@ -74,6 +74,10 @@ func authorizeDeletion(t *Txn, a auth.Action) error {
 		return nil
 	}
 
+	if mayDiscardRetained(t, a) {
+		return nil
+	}
+
 	return auth.Authorize(t.By, a)
 }
 

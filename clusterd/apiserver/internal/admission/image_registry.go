@@ -230,7 +230,7 @@ func (a *Admission) readPullSecret(
 
 	o := snap.Get(state.Secrets.Key(q.namespace, q.pullSecret))
 	if o == nil {
-		return "", "", fmt.Errorf("pull secret %s (pull_secret) does not exist", api.MaskName(q.pullSecret))
+		return "", "", errors.New(api.DescribeMissingSecret("pull_secret"))
 	}
 
 	var secret api.SecretSpec

@@ -56,7 +56,7 @@ func warnDNSSecrets(_ context.Context, run *DryRun, p *Plan) error {
 		switch {
 		case secret == nil:
 			w.Reason = api.WarnMissingObject
-			w.Summary = "Secret " + api.MaskName(zone.Secret.String()) + " does not exist yet"
+			w.Summary = "The secret for zone " + domain + " does not exist yet"
 		case len(missing) > 0:
 			w.Reason = api.WarnMissingKey
 			w.Summary = "Secret " + zone.Secret.String() + " needs " + strings.Join(missing, " and ")

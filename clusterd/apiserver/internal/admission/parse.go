@@ -30,6 +30,8 @@ type Write struct {
 	Digests map[string]string
 	// Takeover makes another Terraform resource the manager of the object.
 	Takeover Takeover
+
+	hasRetainedValues bool // the values of a new secret can only be generated or retained ones
 }
 
 // Ref returns the reference of the written object.

@@ -27,12 +27,14 @@ import (
 
 // SecretRules are the rules of secrets.
 var SecretRules = Rules{
-	Prepare: encryptSecret,
+	Prepare:     encryptSecret,
+	Admit:       markSetValues,
+	CheckStatus: followReleasedKeys,
 	Release: func(t *Txn, old *state.Object, typed api.Any) error {
 		secret := typed.(*api.Secret)
 		markContentDeleted(t, old.Ref(), secret.Spec.Hash, secret.Status.Released)
 
-		return nil
+		return retainDeletedSecret(t, old.Ref(), secret)
 	},
 }
 
@@ -47,44 +49,45 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		return nil, err
 	}
 
-	values, binaryKeys := completeValues(secret.Spec, base, baseValues)
+	// Unlike old, this is also set if the write replaces the secret.
+	previous, err := state.View[*api.Secret](t.Read(state.Secrets.Key(in.Meta.Namespace, in.Meta.Name)))
+	if err != nil {
+		return nil, err
+	}
+
+	retained, err := ReadRetained(t, in.Ref())
+	if err != nil {
+		return nil, err
+	}
+
+	if err := retainValues(t, retained, previous, old == nil); err != nil {
+		return nil, err
+	}
+
+	if err := checkBackupPassword(in.Ref(), secret.Spec, retained); err != nil {
+		return nil, err
+	}
+
+	if base == nil { // a new secret continues with what its predecessor has left
+		base, baseValues = &retained.spec, retained.Values
+	}
+
+	values, binaryKeys := completeValues(secret.Spec, base, baseValues, retained)
 
 	isGuess := mayBeGuess(t, in, secret.Spec)
 	if !isGuess { // an error about the size limit would reveal the length of the stored values
 		if err := checkCombinedValues(in, secret.Spec, values, binaryKeys); err != nil {
 			return nil, err
 		}
+
+		if err := retained.putRemaining(t, values); err != nil {
+			return nil, err
+		}
 	}
 
-	keys, err := t.admission.Keys.Read(t.Txn)
+	version, err := describeVersion(t, in.Ref(), secret.Spec.Generate, values, binaryKeys)
 	if err != nil {
 		return nil, err
-	}
-
-	// Versions are immutable, so the hash covers all that a version stores, and not only its values. It also covers the
-	// name, so that it does not reveal that two secrets have equal values.
-	generators := api.Clone(secret.Spec).WithDefaults().Generate
-
-	metadata := in.Meta.Namespace + "/" + of + "\x00" + string(state.Marshal(generators))
-	if len(binaryKeys) > 0 {
-		metadata += "\x00" + string(state.Marshal(binaryKeys))
-	}
-
-	version := api.ContentSpec{
-		Of:         of,
-		Keys:       slices.Sorted(maps.Keys(values)),
-		BinaryKeys: binaryKeys,
-		Generate:   secret.Spec.Generate,
-		Hash:       keys.Secrets.HashValues(metadata, values),
-		Size:       measureValues(values),
-	}
-	version.Footprint = api.MeasureData(version.SplitData(values))
-
-	// The version of a key is an HMAC, too: a plain hash of a short password is as good as the password.
-	for _, key := range version.Keys {
-		scope := fmt.Sprintf("%s/%s/%s\x00%t", in.Meta.Namespace, of, key, slices.Contains(binaryKeys, key))
-		hash := keys.Secrets.HashValues(scope, map[string]string{key: values[key]})
-		version.KeyVersions = append(version.KeyVersions, hash)
 	}
 
 	// Versions are immutable, and those of earlier builds have no versions of keys. Refs must name what is stored.
@@ -115,13 +118,57 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		return nil, err
 	}
 
+	if err := putHeldVersions(t, in.Ref(), version.Hash, api.Deref(previous).Status); err != nil {
+		return nil, err
+	}
+
 	stored := *in
 	stored.Typed = &concealed
+	stored.hasRetainedValues = old == nil && secret.Spec.Data == nil && secret.Spec.BinaryData == nil
 	stored.Spec = state.Marshal(concealed.Spec)
 	concealed.Spec.Keys = version.Keys // after Marshal, so that only the effective spec has them
 	concealed.Spec.KeyVersions = version.KeyVersions
 
 	return &stored, nil
+}
+
+// describeVersion returns the version of a secret that has these values.
+func describeVersion(
+	t *Txn, ref api.Ref, generate map[string]api.Generate, values map[string]string, binaryKeys []string,
+) (api.ContentSpec, error) {
+	keys, err := t.admission.Keys.Read(t.Txn)
+	if err != nil {
+		return api.ContentSpec{}, err
+	}
+
+	// Versions are immutable, so the hash covers all that a version stores, and not only its values. It also covers the
+	// name, so that it does not reveal that two secrets have equal values.
+	of := "secret/" + ref.Name
+	generators := api.Clone(api.SecretSpec{Generate: generate}).WithDefaults().Generate
+
+	metadata := ref.Namespace + "/" + of + "\x00" + string(state.Marshal(generators))
+	if len(binaryKeys) > 0 {
+		metadata += "\x00" + string(state.Marshal(binaryKeys))
+	}
+
+	version := api.ContentSpec{
+		Of:         of,
+		Keys:       slices.Sorted(maps.Keys(values)),
+		BinaryKeys: binaryKeys,
+		Generate:   generate,
+		Hash:       keys.Secrets.HashValues(metadata, values),
+		Size:       measureValues(values),
+	}
+	version.Footprint = api.MeasureData(version.SplitData(values))
+
+	// The version of a key is an HMAC, too: a plain hash of a short password is as good as the password.
+	for _, key := range version.Keys {
+		scope := fmt.Sprintf("%s/%s/%s\x00%t", ref.Namespace, of, key, slices.Contains(binaryKeys, key))
+		hash := keys.Secrets.HashValues(scope, map[string]string{key: values[key]})
+		version.KeyVersions = append(version.KeyVersions, hash)
+	}
+
+	return version, nil
 }
 
 // mayBeGuess reports whether a write has values from a caller who may only plan the secret. The hash of the
@@ -195,9 +242,9 @@ func readBaseVersion(
 
 // completeValues returns all values of a secret: written, kept and generated ones. It keeps the data of base if the
 // spec has a hash, or if both Data and BinaryData are nil; an empty map does not count as nil. A generated value stays
-// as long as its settings do.
+// as long as its settings do, and returns from retained if base lacks it.
 func completeValues(
-	spec api.SecretSpec, base *api.ContentSpec, baseValues map[string]string,
+	spec api.SecretSpec, base *api.ContentSpec, baseValues map[string]string, retained *Retained,
 ) (values map[string]string, binaryKeys []string) {
 	generated := api.Deref(base).Generate
 
@@ -229,6 +276,11 @@ func completeValues(
 	for key, settings := range spec.Generate {
 		if previous, ok := generated[key]; ok && previous.Same(settings) {
 			values[key] = baseValues[key]
+			continue
+		}
+
+		if previous, ok := retained.spec.Generate[key]; ok && previous.Same(settings) {
+			values[key] = retained.Values[key]
 			continue
 		}
 

@@ -139,7 +139,7 @@ func createObject(t *Txn, in *Write) (*state.Object, error) {
 func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) {
 	previous := old
 	if in.Takeover.IsReplacement() {
-		previous = nil // generates new values for secrets, as for a new object
+		previous = nil // a secret keeps only what it would get back after a deletion
 	}
 
 	in, err := prepareWrite(t, previous, in)

@@ -114,9 +114,10 @@ type source struct {
 func (v *Vault) readSource(get func(string) *state.Object, namespace string, use api.TrustUse) (source, error) {
 	name, key, _ := api.ContentKey(use.Ref)
 
-	found := source{ref: api.Secrets.Ref(namespace, name), noun: "secret " + api.MaskName(name)}
+	// A name that nothing has may be a value, see api.DescribeMissingSecret.
+	found := source{ref: api.Secrets.Ref(namespace, name), noun: "the secret in " + use.At}
 	if use.IsCA {
-		found.noun = "config or secret " + api.MaskName(name)
+		found.noun = "the config or secret in " + use.At
 	}
 
 	for _, of := range use.Sources() {
@@ -204,7 +205,7 @@ func (b *trustBuilder) add(use api.TrustUse, from source) api.TrustProblem {
 	case from.values == nil:
 		return newTrustProblem(api.ReasonMissingSecret, from.noun+" does not exist", "Create it.")
 	case key != "" && !hasKey:
-		return newTrustProblem(api.ReasonMissingSecret, from.noun+" has no key "+key, "Add the key.")
+		return newTrustProblem(api.ReasonMissingSecret, from.noun+" lacks the key in "+use.At, "Add the key.")
 	case b.size > maxTrustBytes:
 		message := fmt.Sprintf("with %s, users and certificates exceed %d bytes", from.noun, maxTrustBytes)
 		return newTrustProblem(api.ReasonTrustInvalid, message, "Remove some, or split the route.")

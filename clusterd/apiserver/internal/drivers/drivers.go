@@ -171,8 +171,8 @@ func (b *Broker) readSecret(snap *state.Snapshot, v *api.Volume, driver *api.Pod
 
 	texts, exists, err := b.Keyring.ReadSecret(snap, namespace, name)
 	if err == nil && !exists {
-		err = api.Errorf(api.Conflict, "secret %s does not exist: create it in namespace %s",
-			api.MaskName(name), namespace)
+		err = api.Errorf(api.Conflict, "%s: create it in namespace %s",
+			api.DescribeMissingSecret("driver.secret"), namespace)
 	}
 
 	return texts, err

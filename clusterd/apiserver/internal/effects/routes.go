@@ -136,7 +136,7 @@ func (v view) checkCertificate(route *api.Route) string {
 	v.fail(err)
 
 	if values == nil {
-		return "secret " + api.MaskName(name) + " does not exist"
+		return api.DescribeMissingSecret("tls.secret")
 	}
 
 	if _, err := routecert.Check(routecert.FromSecret(values), route.Effective.Hosts, api.Now()); err != nil {

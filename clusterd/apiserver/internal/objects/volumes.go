@@ -165,7 +165,12 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 		return err
 	}
 
-	values, err := h.readBackupSecret(snap, v, source.secret)
+	values, err := h.readBackupSecret(snap, v, source)
+	if err != nil {
+		return err
+	}
+
+	earlier, err := h.exchangePasswords(r, snap, v, source.location, values[restic.PasswordKey])
 	if err != nil {
 		return err
 	}
@@ -178,15 +183,37 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 		Secret:     values,
 		To:         netpolicy.To.Entries(netpolicy.DefaultsOf(namespace)),
 		Bound:      netpolicy.To.Entries(netpolicy.BoundOf(namespace)),
+
+		EarlierPasswords: earlier,
 	}))
 
 	return nil
+}
+
+// exchangePasswords returns the earlier passwords of a repository. Before a backup, which may give the repository the
+// current one, it retains that.
+func (h *Handler) exchangePasswords(
+	r *httpapi.Request, snap *state.Snapshot, v *api.Volume, location, current string,
+) (earlier []string, err error) {
+	if r.URL.Query().Get("for") == "backup" {
+		_, err := h.Admission.Commit(r.Context(), r.By, func(t *admission.Txn) error {
+			return volumes.RetainPassword(t, v, location, current)
+		})
+
+		// A full store must not stop backups. It accepts no change of the password either.
+		if err != nil && !api.Is(err, http.StatusInsufficientStorage) {
+			return nil, err
+		}
+	}
+
+	return volumes.ListEarlierPasswords(h.Admission.Begin(snap, r.By), v.Meta.Namespace, location, current)
 }
 
 // repository says where the backups of a volume are.
 type repository struct {
 	location string
 	secret   api.SecretRef
+	field    string // that names the secret
 	volume   string // UID; empty if the volume no longer exists
 }
 
@@ -204,7 +231,7 @@ func findRepository(
 		return repository{}, state.Conflict(api.Conflict, v.Ref(), "waits for no restore")
 	}
 
-	found := repository{location: from.Repository, secret: from.Secret, volume: v.Meta.UID}
+	found := repository{location: from.Repository, secret: from.Secret, field: "from.secret", volume: v.Meta.UID}
 
 	if name := from.BackupOf; name != "" {
 		source, err := state.View[*api.Volume](snap.Get(state.Volumes.Key(v.Meta.Namespace, name)))
@@ -222,6 +249,7 @@ func findRepository(
 
 		found.location = backup.RepositoryOf(v.Meta.Namespace, name)
 		found.secret = backup.Secret
+		found.field = "backup.secret"
 		found.volume = api.Deref(source).Meta.UID
 	}
 
@@ -234,8 +262,8 @@ func findRepository(
 
 	if !volumes.AllowsSecret(v.Meta.Namespace, namespace.Backup, found.secret, found.location) {
 		return repository{}, state.Conflict(api.Conflict, v.Ref(),
-			"namespace %s may not use secret %s for %s: use to and secret of the namespace's backup, or an own secret",
-			v.Meta.Namespace, found.secret, found.location)
+			"namespace %s may not use that secret for %s: use to and secret of the namespace's backup, or an own secret",
+			v.Meta.Namespace, found.location)
 	}
 
 	return found, nil
@@ -243,8 +271,9 @@ func findRepository(
 
 // readBackupSecret returns the current values of those keys of a secret that restic may get.
 func (h *Handler) readBackupSecret(
-	snap *state.Snapshot, v *api.Volume, name api.SecretRef,
+	snap *state.Snapshot, v *api.Volume, source repository,
 ) (map[string]string, error) {
+	name := source.secret
 	ref := name.Resolve(v.Meta.Namespace)
 
 	texts, exists, err := h.Keyring.ReadSecret(snap, ref.Namespace, ref.Name)
@@ -253,8 +282,7 @@ func (h *Handler) readBackupSecret(
 	}
 
 	if !exists {
-		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s does not exist: create it",
-			api.MaskName(name.String()))
+		return nil, state.Conflict(api.Conflict, v.Ref(), "%s: create it", api.DescribeMissingSecret(source.field))
 	}
 
 	if texts[restic.PasswordKey] == "" {

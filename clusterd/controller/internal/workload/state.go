@@ -26,7 +26,7 @@ type State struct {
 	Resolve func(api.PodTemplate) api.ResolvedContents
 	// FindUsedKeys is ListUsedKeys of api.ContentSource. If it is nil, keys have no versions of their own.
 	FindUsedKeys func(t api.PodTemplate, contents map[string]string) map[string]string
-	// IsHealthyElsewhere reports whether another app or a job runs with a version of a config or secret, and so with a
+	// IsHealthyElsewhere reports whether another app runs with a version of a config, and so with a
 	// value that the earlier version lacks. If it is nil, there is none.
 	IsHealthyElsewhere func(of, version, earlier string) bool
 	// ListServed returns the pods on a node that belong to no per_node app. If it is nil, there are none.

@@ -51,12 +51,11 @@ func (s *Solver) readCredentials(ctx context.Context, zone api.ACMEZone) (creden
 
 	values, err := s.store.ReadSecret(ctx, secret.Namespace, secret.Name)
 	if err != nil {
-		return nil, fmt.Errorf("read secret %s: %w", zone.Secret, err)
+		return nil, fmt.Errorf("read the secret for zone %s: %w", zone.Zone, err)
 	}
 
 	if values == nil {
-		return nil, newError(api.ReasonDNSCredentialsInvalid, "secret %s for zone %s does not exist",
-			api.MaskName(zone.Secret.String()), zone.Zone)
+		return nil, newError(api.ReasonDNSCredentialsInvalid, "the secret for zone %s does not exist", zone.Zone)
 	}
 
 	c := credentials{}

@@ -279,8 +279,8 @@ func warnReadableKeys(p *admission.Plan, was *api.Backup, ns *api.Namespace) {
 		Path:    "spec.backup",
 		Summary: "Deployers of namespace " + ns.Meta.Name + " can read the keys of the backup store",
 		Message: fmt.Sprintf("They can read and delete all backups that these keys open, also those of other teams. "+
-			`Keep the secret in another namespace, as in secret = { namespace = "platform", name = %q }. `+
-			`If the keys belong to this team alone, set its namespace to %q.`, next.Secret.Name, ns.Meta.Name),
+			`Keep the secret in another namespace, and add that to secret, as in namespace = "platform". `+
+			`If the keys belong to this team alone, set its namespace to %q.`, ns.Meta.Name),
 	})
 }
 

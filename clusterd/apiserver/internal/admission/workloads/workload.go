@@ -260,7 +260,7 @@ func warnBinaryVariables(p *admission.Plan, namespace string, binary []api.Conte
 func warnMissingContents(p *admission.Plan, namespace string, missing []missingContent) {
 	for _, m := range missing {
 		ref := api.ContentRef(namespace, m.Of)
-		name := ref.Name
+		subject := ref.Kind + " " + ref.Name
 		summary := "does not exist yet"
 		message := "Pods wait until it exists."
 
@@ -268,14 +268,14 @@ func warnMissingContents(p *admission.Plan, namespace string, missing []missingC
 			summary = "was deleted"
 			message = "Pods use its last version until it is created again."
 		} else if ref.Kind == api.Secrets.Name {
-			name = api.MaskName(name)
+			subject = "The secret in " + m.At // its name may be a value, see api.DescribeMissingSecret
 			message += " This attribute takes a reference: a value belongs into a clusterd_secret."
 		}
 
 		p.Warn(api.PlanWarning{
 			Reason:   api.WarnMissingObject,
 			Path:     "spec." + m.At,
-			Summary:  ref.Kind + " " + name + " " + summary,
+			Summary:  subject + " " + summary,
 			Message:  message,
 			Requires: ref,
 		})

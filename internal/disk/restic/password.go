@@ -1,0 +1,90 @@
+package restic
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// ErrPasswordKept reports that a repository has got a new password, but that the previous one still opens it.
+var ErrPasswordKept = errors.New("the previous password still opens the repository")
+
+// FindPassword makes r use the first password that opens the repository: its own, or else one of earlier. It reports
+// whether that is an earlier one. If none does, or there is no repository, the next call says so.
+func (r *Repository) FindPassword(ctx context.Context, earlier []string) (isEarlier bool, err error) {
+	own := r.Secret[PasswordKey]
+
+	// ChangePassword cannot set the line break at the end of a password, so a repository may have it without.
+	var candidates []string
+	for _, password := range append([]string{own}, earlier...) {
+		candidates = append(candidates, password, trimPassword(password))
+	}
+
+	candidates = slices.Compact(candidates)
+	if len(candidates) == 1 {
+		return false, nil
+	}
+
+	for _, password := range candidates {
+		r.setPassword(password)
+
+		err = r.checkPassword(ctx)
+		if err == nil {
+			return trimPassword(password) != trimPassword(own), nil
+		}
+
+		if !errors.Is(err, ErrWrongPassword) {
+			break
+		}
+	}
+
+	r.setPassword(own)
+
+	if errors.Is(err, ErrWrongPassword) || errors.Is(err, ErrNoRepository) {
+		return false, nil
+	}
+
+	return false, err
+}
+
+// ChangePassword replaces the password with which r opens the repository. The backups stay as they are. After
+// ErrPasswordKept, such as from an append-only store, r uses the new password, too.
+func (r *Repository) ChangePassword(ctx context.Context, password string) error {
+	password = trimPassword(password)
+	if password == "" || strings.Contains(password, "\n") { // restic would take only the first line
+		return fmt.Errorf("a new %s must be one line of text", PasswordKey)
+	}
+
+	// restic adds the new key before it removes the previous one, so an interruption locks nobody out.
+	err := r.run(ctx, command{args: []string{"key", "passwd"}, stdin: password + "\n", timeout: shortTimeout})
+
+	r.setPassword(password)
+
+	switch {
+	case err == nil:
+		return nil
+	case r.checkPassword(ctx) == nil:
+		return fmt.Errorf("%w: %s", ErrPasswordKept, err.Error())
+	}
+
+	return fmt.Errorf("change the password: %w", err)
+}
+
+func (r *Repository) checkPassword(ctx context.Context) error {
+	_, err := r.read(ctx, "cat", "config", "--no-lock")
+	return err
+}
+
+// setPassword leaves the map of the caller as it is.
+func (r *Repository) setPassword(password string) {
+	secret := map[string]string{}
+	maps.Copy(secret, r.Secret)
+	secret[PasswordKey] = password
+
+	r.Secret = secret
+}
+
+func trimPassword(password string) string { return strings.TrimRight(password, "\r\n") }

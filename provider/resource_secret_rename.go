@@ -1,0 +1,71 @@
+package provider
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/terraform-plugin-framework/diag"
+	"github.com/hashicorp/terraform-plugin-framework/path"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+// checkSecretRename refuses another name for a secret whose generated value an app uses beside protected data. Such
+// values stay with the name, so a database would keep its password while its clients get a new one.
+func checkSecretRename(ctx context.Context, c *cluster, previous, next *api.Secret, diags *diag.Diagnostics) {
+	namespace := previous.Meta.Namespace
+
+	isUnchanged := func(use api.ContentUse) bool {
+		for key, was := range previous.Spec.Generate {
+			if is, exists := next.Spec.Generate[key]; exists && is.Same(was) && (use.Key == key || use.Key == "") {
+				return true
+			}
+		}
+
+		return false
+	}
+
+	var apps []*api.App
+	var volumes []*api.Volume
+
+	// Without an answer the plan goes on, because the previous name brings the values back.
+	err := c.callForPlan(ctx, func(ctx context.Context) (err error) {
+		if apps, _, err = client.Of(c.client, api.Apps).List(ctx, namespace, nil); err != nil {
+			return err
+		}
+
+		volumes, _, err = client.Of(c.client, api.Volumes).List(ctx, namespace, nil)
+
+		return err
+	})
+	if err != nil {
+		return
+	}
+
+	for _, app := range apps {
+		if !slices.ContainsFunc(app.Effective.UsesOf("secret/"+previous.Meta.Name), isUnchanged) {
+			continue
+		}
+
+		mounted := app.Effective.VolumeNames(api.DesiredAwake(app))
+
+		for _, v := range volumes {
+			isKept := hasData(v) && api.HasDeletionProtection(v) && !v.Meta.IsUnprotected(time.Now())
+			if !isKept || !slices.Contains(mounted, v.Meta.Name) {
+				continue
+			}
+
+			diags.AddAttributeError(path.Root("name"),
+				"Secret "+formatID(&previous.Meta)+" has generated values that data may depend on",
+				fmt.Sprintf("Another name gets new values, but app %s has its data in volume %s. Keep the name:\n\n"+
+					"  name = %q\n\nIf the app accepts new values, raise version in each entry of generate. "+
+					"If the data is no longer needed, run clusterd unprotect volume/%[2]s -n %[4]s.",
+					app.Meta.Name, v.Meta.Name, previous.Meta.Name, namespace))
+
+			return
+		}
+	}
+}
