@@ -319,6 +319,32 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 	}
 }
 
+func TestDeleteOfJobWaitsForItsRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		job := &api.Job{Kind: "Job", Meta: api.Meta{Namespace: "shop", Name: "web", UID: "u1", Revision: 3}}
+		job.Status.Runs = []api.Run{{Name: "web-1", Phase: api.RunRunning, IsUnderway: true}}
+
+		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.Method != http.MethodGet:
+				t.Errorf("got the request %s %s during the run, want no write", r.Method, r.URL)
+			case r.URL.Query().Has("watch"):
+				<-r.Context().Done()
+			default:
+				_ = json.NewEncoder(w).Encode(job)
+			}
+		})
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		err := newDelete[*api.Job](newJob)(ctx, &cluster{client: client.InProcess(handler)})
+		if want := "clusterd job cancel web -n shop"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("destroy ended with %v, want %q", err, want)
+		}
+	})
+}
+
 // TestDefaultTimeoutCoversAutoPromote checks that no apply gives up on a canary that is yet to promote itself.
 func TestDefaultTimeoutCoversAutoPromote(t *testing.T) {
 	meta := api.Meta{Namespace: "shop", Name: "web"}

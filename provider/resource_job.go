@@ -3,6 +3,7 @@ package provider
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -46,6 +47,7 @@ func newJob() resource.Resource {
 		findProblem:     findRunProblem,
 		hasNeverWorked:  hasNeverSucceeded,
 		retry:           retryRun,
+		prepareDeletion: awaitRunBeforeDeletion,
 		describeBlocker: func(j *api.Job) string { return j.Status.Message },
 	}
 }
@@ -75,7 +77,7 @@ func awaitRun(ctx context.Context, r *jobResource, job *api.Job, selected follow
 			last, _ := selected(now)
 			return formatRun(now, last)
 		},
-		advice: advice + " To end this run: clusterd job cancel " + job.Meta.Name + " -n " + job.Meta.Namespace,
+		advice: advice + " To end this run: " + api.CancelCommand(job),
 	}
 	log := r.newProgressLog(ctx, job)
 
@@ -85,6 +87,26 @@ func awaitRun(ctx context.Context, r *jobResource, job *api.Job, selected follow
 	}
 
 	return run.explain(r, end.Job, end.Outcome, end.Err)
+}
+
+// awaitRunBeforeDeletion lets a run that is underway end. Terraform also deletes a job to rename it, and to replace it
+// after its first apply was interrupted. The provider cannot tell these from a destroy.
+func awaitRunBeforeDeletion(ctx context.Context, r *jobResource, job *api.Job) error {
+	isIdle := func(now *api.Job) bool { return now.Meta.IsDeleting() || api.FindAwaitedRun(now) == nil }
+	if isIdle(job) {
+		return nil
+	}
+
+	_, f := awaitEnd(ctx, r, job, process[*api.Job]{
+		name:     "the run",
+		progress: func(now *api.Job) string { return now.Status.Message },
+		advice:   "To wait longer, apply again. To end this run: " + api.CancelCommand(job),
+	}, isIdle)
+	if f == nil || f.outcome == follow.Deleted {
+		return nil
+	}
+
+	return errors.New(f.summary + ". " + f.detail)
 }
 
 // formatRun returns the progress of a run in one line. run is nil if it has not started.

@@ -69,10 +69,16 @@ func TestPassiveClusterGivesNodesNoAuthority(t *testing.T) {
 			wantResponses(200, "")
 		}
 
+		const job = "/v1/namespaces/shop/jobs/bill"
+
+		put(t, s, job, `{"spec":{"image":"bill:1","schedule":"@daily"}}`, 201)
+		put(t, s, job+"/status", `{"status":{"schedule":"@daily UTC","scheduled_until":"1999-01-01T00:00:00Z"}}`, 200)
+
 		// The snapshot of a passive cluster is restored with --activate.
 		restart(new(api.Now()))
 		restart(&time.Time{})
 		wantResponses(200, "")
+		wantResponse(t, s, system, "GET", job, "", 200, `"scheduled_until":"`+api.Now().Format(time.DateOnly))
 	})
 }
 

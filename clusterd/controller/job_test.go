@@ -416,3 +416,39 @@ func checkEachTick(tc *testCluster, rng *rand.Rand, concurrency string) {
 		t.Errorf("ticks are decided up to %s only: %d ran, %d were skipped", st.ScheduledUntil, ran, skipped)
 	}
 }
+
+func TestChangeWaitsForRun(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		tc.applyJob("mend", `{"image":"never:1"}`)
+		time.Sleep(10 * time.Second)
+
+		next := tc.getJob("mend")
+		next.Spec.Image = "good:1"
+
+		jobs := client.Edit(tc.client, api.Jobs)
+
+		awaitsRun := func(w api.PlanWarning) bool { return w.Reason == api.WarnAwaitsRun }
+
+		plan, err := jobs.Plan(tc.ctx, next, nil)
+		if err != nil || !slices.ContainsFunc(plan.Warnings, awaitsRun) {
+			t.Errorf("got the warnings %+v (error: %v), want one about the run", plan.Warnings, err)
+		}
+
+		tc.applyJob("mend", `{"image":"good:1"}`)
+		time.Sleep(time.Hour)
+
+		job := tc.getJob("mend")
+		if st := job.Status; len(st.Runs) != 1 || !strings.Contains(st.Message, "clusterd job cancel mend") {
+			t.Fatalf("got the status %+v, want only the first run, and how to cancel it", st)
+		}
+
+		job.Status.Intent.Cancel = []string{"mend-1"}
+		if _, err := jobs.PutPart(tc.ctx, job, "intent"); err != nil {
+			t.Fatal(err)
+		}
+
+		tc.waitFor("the run of the change", time.Minute, func() bool {
+			return api.Deref(tc.getJob("mend").Status.RunOf("mend-2")).Phase == api.RunSucceeded
+		})
+	})
+}

@@ -54,8 +54,8 @@ type JobSpec struct {
 
 	Schedule    string   `json:"schedule,omitempty" doc:"When to run, in cron syntax: minute, hour, day of month, month and day of week, such as \"15 2 * * *\". Sunday is 0 or 7. Also accepted: @hourly, @daily, @midnight, @weekly, @monthly, @yearly and @annually. A change of the job applies from the next run on."`
 	TimeZone    string   `json:"time_zone,omitempty" doc:"Time zone of the schedule: an IANA name such as Europe/Berlin." default:"UTC"`
-	Concurrency string   `json:"concurrency,omitempty" doc:"Behavior if the previous run is still in progress at a scheduled time. allow: both run. forbid: the new run is skipped. replace: the previous run is stopped first." enum:"allow,forbid,replace" default:"forbid"`
-	CatchUp     Duration `json:"catch_up,omitempty" doc:"How late a scheduled run may start, for example after an outage. Later runs are skipped." default:"1m"`
+	Concurrency string   `json:"concurrency,omitempty" doc:"Behavior if the previous run is still in progress when the next one is due. allow: both run. forbid: the run of a change waits, and any other is skipped. replace: the previous run is stopped first." enum:"allow,forbid,replace" default:"forbid"`
+	CatchUp     Duration `json:"catch_up,omitempty" doc:"How late a scheduled run may start, for example after an outage. Of several missed runs, only the last one starts." default:"8760h"`
 	Keep        *int     `json:"keep,omitempty" doc:"Number of finished runs to keep, with their pods and logs." default:"5"`
 	Suspend     *bool    `json:"suspend,omitempty" doc:"Starts no new runs: scheduled runs are skipped, and runs after a change wait. Runs in progress continue. Default: false."`
 
@@ -67,6 +67,39 @@ type JobSpec struct {
 // StartsRun reports whether a change of a job starts a run.
 func StartsRun(job *Job) bool { return job.Spec.Schedule == "" && !Deref(job.Spec.Suspend) }
 
+// FindAwaitedRun returns the run for whose end a change or a replacement of the job waits, or nil. Many programs,
+// such as migrations, cannot be stopped in the middle.
+func FindAwaitedRun(job *Job) *Run {
+	if job.Spec.Schedule != "" || job.Spec.Concurrency == ConcurrencyReplace {
+		return nil
+	}
+
+	for i := range job.Status.Runs {
+		if run := &job.Status.Runs[i]; run.IsUnderway {
+			return run
+		}
+	}
+
+	return nil
+}
+
+// DescribeWaitingChange returns for which run the run of the job's last change waits, and how to end that one. It is
+// "" if none waits.
+func DescribeWaitingChange(job *Job) string {
+	run := FindAwaitedRun(job)
+	if run == nil || !StartsRun(job) || job.Status.Revision == job.Effective.Revision() {
+		return ""
+	}
+
+	return "the job has changed, and its new run waits for run " + run.Name + ". To end that one now: " +
+		CancelCommand(job)
+}
+
+// CancelCommand returns the command that ends the runs of a job.
+func CancelCommand(job *Job) string {
+	return "clusterd job cancel " + job.Meta.Name + " -n " + job.Meta.Namespace
+}
+
 // IndexEnv is the environment variable with the index of a job's pod.
 const IndexEnv = "CLUSTERD_INDEX"
 
@@ -76,6 +109,9 @@ const (
 	MaxRetries     = 100
 	MaxKeep        = 100
 )
+
+// DefaultCatchUp is a year, so that the last missed run of any schedule starts.
+const DefaultCatchUp Duration = "8760h"
 
 // Values of concurrency.
 const (
@@ -116,13 +152,12 @@ func (s JobSpec) Validate() error {
 func (s JobSpec) validateSchedule() error {
 	var errs Errors
 	errs.Add("concurrency", checkOneOf(s.Concurrency, ConcurrencyAllow, ConcurrencyForbid, ConcurrencyReplace))
-	errs.Add("catch_up", s.CatchUp.Check(time.Second, 7*24*time.Hour))
+	errs.Add("catch_up", s.CatchUp.Check(time.Second, DefaultCatchUp.D()))
 
 	if s.Schedule == "" {
 		for field, set := range map[string]bool{
-			"time_zone":   s.TimeZone != "",
-			"concurrency": s.Concurrency != "",
-			"catch_up":    s.CatchUp != "",
+			"time_zone": s.TimeZone != "",
+			"catch_up":  s.CatchUp != "",
 		} {
 			if set {
 				errs.Addf(field, "requires schedule")
@@ -161,7 +196,7 @@ func (s JobSpec) WithDefaults() JobSpec {
 	if s.Schedule != "" {
 		s.TimeZone = cmp.Or(s.TimeZone, "UTC")
 		s.Concurrency = cmp.Or(s.Concurrency, ConcurrencyForbid)
-		s.CatchUp = cmp.Or(s.CatchUp, "1m")
+		s.CatchUp = cmp.Or(s.CatchUp, DefaultCatchUp)
 	}
 
 	return s
@@ -264,6 +299,8 @@ type Run struct {
 	FailedPods   []string  `json:"failed_pods,omitempty" doc:"Pods that failed."`
 	RetryAt      time.Time `json:"retry_at,omitzero" doc:"No replacement for a failed pod is created before this time."`
 	Cause        *Cause    `json:"cause,omitempty" doc:"Why the run failed, or why its last failed pod did."`
+
+	IsUnderway bool `json:"is_underway,omitempty" doc:"It is in progress, and one of its pods may have begun to work."`
 
 	Contents map[string]string `json:"contents,omitempty" doc:"While it is in progress: versions of the configs and secrets that its pods use. Only the release of a held secret changes them."`
 }

@@ -32,7 +32,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,fewer_backups,backup_keys,unserved,nodes_skipped,no_route,no_metric,driver_update,other_data,unmounted_data,split_backup,memory_limit,fewer_images,fewer_edges"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,awaits_run,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,fewer_backups,backup_keys,unserved,nodes_skipped,no_route,no_metric,driver_update,other_data,unmounted_data,split_backup,memory_limit,fewer_images,fewer_edges"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`
@@ -49,6 +49,7 @@ type WarningReason string
 const (
 	WarnRefusedNow    WarningReason = "refused_now"    // the cluster would reject the write now
 	WarnOutage        WarningReason = "outage"         // no pod is ready while all are replaced
+	WarnAwaitsRun     WarningReason = "awaits_run"     // the apply would wait for a run of the job that is in progress
 	WarnMissingObject WarningReason = "missing_object" // pods would wait for a missing config or secret
 	WarnMissingKey    WarningReason = "missing_key"    // a secret lacks a key that the object needs
 	WarnBinaryData    WarningReason = "binary_data"    // an environment variable would have binary data

@@ -241,6 +241,10 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.State = api.StateProgressing
 		x.Summary = fmt.Sprintf("run %s is in progress: %d of %d pods succeeded",
 			run.Name, run.Succeeded, run.Completions)
+
+		if waiting := api.DescribeWaitingChange(j); waiting != "" {
+			x.Summary += "; " + waiting
+		}
 	case run.Phase == api.RunFailed:
 		x.State = api.StateFailing
 		x.Summary = fmt.Sprintf("run %s failed: %s", run.Name, cmp.Or(run.Message, string(run.Reason)))

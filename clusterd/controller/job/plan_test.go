@@ -38,6 +38,7 @@ type givenJob struct {
 	Resumed        *float64           // when the control plane came back, or nil if it was never away
 	Pods           []plantest.Pod     // Of is the run
 	Drains         map[string]float64 // by node: when its drain started
+	IsGentle       bool               `json:"is_gentle"` // the drains are not forced
 }
 
 func (g givenJob) build() *api.Job {
@@ -145,7 +146,7 @@ func TestPlanGolden(t *testing.T) {
 
 		for name, since := range g.Drains {
 			n := &api.Node{Meta: api.Meta{Name: name, WrittenAt: plantest.Ago(since)}}
-			n.Effective.Drain = &api.Drain{Deadline: "10m"}
+			n.Effective.Drain = &api.Drain{Deadline: "10m", Force: new(!g.IsGentle)}
 			s.Nodes[name] = n
 		}
 
@@ -200,5 +201,18 @@ func TestAllPodsOfACancelledRunStop(t *testing.T) {
 
 	if stopped != len(s.Pods) {
 		t.Errorf("%d pods were stopped, want %d", stopped, len(s.Pods))
+	}
+}
+
+func TestStoredDefaultOfCatchUpLosesNoRun(t *testing.T) {
+	job := givenJob{
+		Spec:           json.RawMessage(`{"image": "mend:1", "schedule": "0 2 * * *"}`),
+		Written:        400000,
+		ScheduledUntil: new(86400.0),
+	}.build()
+	job.Effective.CatchUp = "1m"
+
+	if p := computePlan(job, workload.State{Now: plantest.Now}); len(p.create) != 1 {
+		t.Errorf("got the plan\n%swant the missed run", p)
 	}
 }

@@ -62,9 +62,21 @@ func computePlan(job *api.Job, s workload.State) plan {
 	p.removeUnusedPods()
 
 	p.status.Reason, p.status.Message = p.describeStatus()
+	if waiting := api.DescribeWaitingChange(p.plannedJob()); waiting != "" {
+		p.status.Message += "; " + waiting
+	}
+
 	p.limitSize()
 
 	return p.plan
+}
+
+// plannedJob returns the job with the status that the plan has so far.
+func (p *planner) plannedJob() *api.Job {
+	job := *p.job
+	job.Status = p.status
+
+	return &job
 }
 
 func newPlanner(job *api.Job, s workload.State) *planner {

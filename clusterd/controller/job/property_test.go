@@ -47,7 +47,7 @@ func (m *model) state() workload.State {
 
 	if !m.drained.IsZero() {
 		nodes["w1"].Meta.WrittenAt = m.drained
-		nodes["w1"].Effective.Drain = &api.Drain{Deadline: "30s"}
+		nodes["w1"].Effective.Drain = &api.Drain{Deadline: "30s", Force: new(true)}
 	}
 
 	resolve := func(api.PodTemplate) api.ResolvedContents {
@@ -165,10 +165,18 @@ func (m *model) checkSpecs(p plan) {
 	}
 }
 
-// cancelRuns cancels all runs in progress, and checks that nothing takes their place.
+// cancelRuns cancels all runs in progress, and checks that nothing takes their place but a change that has waited.
 func (m *model) cancelRuns() {
-	m.job.Status.Intent = api.JobIntent{Cancel: slices.Sorted(maps.Keys(m.began))}
-	m.settle()
+	cancel := func() {
+		m.job.Status.Intent = api.JobIntent{Cancel: slices.Sorted(maps.Keys(m.began))}
+		m.settle()
+	}
+
+	if api.DescribeWaitingChange(m.job) != "" {
+		cancel()
+	}
+
+	cancel()
 
 	isLeft := func(pod *api.Pod) bool { return !workload.HasEnded(pod) && !pod.Meta.IsDeleting() }
 	if len(m.began) > 0 || slices.ContainsFunc(m.pods, isLeft) {

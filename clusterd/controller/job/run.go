@@ -20,7 +20,7 @@ import (
 //	running ─────────────────────────────────────────► succeeded
 //	   │ more than retries pods failed, the deadline
 //	   │ passed, or no node can run its pods ──────────► failed
-//	   └─ a user, a change of the job or the next tick ► cancelled
+//	   └─ a user, or a run that replaces it ──────────► cancelled
 //	 (concurrency, catch_up or suspend) ──────────────► skipped
 //
 // Pods are named <run>-<index>-<attempt>. Ended pods stay until their run is removed from the history,
@@ -81,6 +81,11 @@ func (p *planner) updateRun(run *api.Run) {
 		p.stopRemainingPods(run) // a plan stops at most maxDeleted pods, so some may be left
 		return
 	}
+
+	// A pod may start as soon as it has a node. A restored run without pods does nothing until the activation.
+	hasNode := func(pod *api.Pod) bool { return pod.Spec.Node != "" }
+	isParked := run.Active == 0 && p.awaitsActivation(run)
+	run.IsUnderway = slices.ContainsFunc(pods, hasNode) && !isParked
 
 	retries := api.Deref(p.specOf(run).Retries)
 	for _, pod := range pods {
@@ -154,7 +159,7 @@ func (p *planner) recordFailure(run *api.Run, pod *api.Pod, retries int) {
 func (p *planner) stopOverduePods(pods []*api.Pod, retries int) {
 	for _, pod := range pods {
 		e, isEvicted := p.state.EvictionOf(pod)
-		if !isEvicted || workload.HasEnded(pod) || pod.Meta.IsDeleting() || p.isStopped(pod) {
+		if !isEvicted || e.Deadline.IsZero() || workload.HasEnded(pod) || pod.Meta.IsDeleting() || p.isStopped(pod) {
 			continue
 		}
 
@@ -253,6 +258,7 @@ func (p *planner) endRun(run *api.Run, phase api.RunPhase, reason api.Reason, me
 	run.Cause = c
 	run.EndedAt = p.now
 	run.RetryAt = time.Time{}
+	run.IsUnderway = false
 
 	// The versions of configs and secrets that a run names are protected from removal, so release them.
 	run.Contents = nil

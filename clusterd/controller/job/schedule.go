@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -13,7 +14,7 @@ import (
 //
 // status.scheduled_until is the time up to which all ticks are decided. It only increases, in the transaction
 // that starts the run or reports why it was skipped. So no tick is decided twice when the clock is set
-// back. When the clock is set forward, the ticks in between are late, and catch_up decides about them.
+// back. When the clock is set forward, the ticks in between are late, and only the last one starts a run.
 
 const (
 	// clockCheck is the longest time between two looks at the clock, which may be set forward.
@@ -80,6 +81,9 @@ func (p *planner) startRequestedRun(suffix string) {
 
 // startRunOfChange starts a run of a job without a schedule if its template or triggers have changed
 // since the last run. If that run failed or was cancelled, any change of the job starts another one.
+//
+// The run waits for one that is underway, and starts in the plan that ends that one. So whoever follows the newest run
+// never takes the result of the previous one for that of the change.
 func (p *planner) startRunOfChange() {
 	st := &p.status
 	revision := p.spec.Revision()
@@ -88,11 +92,20 @@ func (p *planner) startRunOfChange() {
 		return
 	}
 
+	mayOverlap := p.spec.Concurrency == api.ConcurrencyAllow
+	if !mayOverlap && api.FindAwaitedRun(p.plannedJob()) != nil {
+		return
+	}
+
 	st.Revision = revision
 
+	// A run that has not begun loses nothing, and the change may be the remedy for what it waits for.
 	name := p.nameRun(fmt.Sprint(p.job.Meta.Generation))
 	for _, run := range p.listRunning() {
-		p.cancelRun(run, api.ReasonCancelledSuperseded, fmt.Sprintf("the job changed, and run %s replaces it", name))
+		if !mayOverlap || !run.IsUnderway {
+			p.cancelRun(run, api.ReasonCancelledSuperseded,
+				fmt.Sprintf("the job changed, and run %s replaces it", name))
+		}
 	}
 
 	p.startRun(name, time.Time{})
@@ -163,7 +176,7 @@ func (p *planner) decideTicks() {
 func (p *planner) delayTick(tick time.Time) (delay time.Duration) {
 	// Waiting cannot change the outcome of a tick that is skipped anyway (suspended or too late), or that starts anyway
 	// (concurrency = allow).
-	untilTooLate := p.spec.CatchUp.D() - p.now.Sub(tick)
+	untilTooLate := p.catchUp().D() - p.now.Sub(tick)
 	if api.Deref(p.spec.Suspend) || untilTooLate < 0 || p.spec.Concurrency == api.ConcurrencyAllow {
 		return 0
 	}
@@ -202,9 +215,12 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 	case !tick.IsZero() && p.isPassive():
 		p.skipRun(name, tick, api.ReasonClusterPassive, passiveMessage)
 		return false
-	case late > p.spec.CatchUp.D():
+	case !tick.IsZero() && !p.spec.Ticks().Next(tick).After(p.now):
+		p.skipRun(name, tick, api.ReasonSkippedCatchUp, "missed, and a later run is due")
+		return false
+	case late > p.catchUp().D():
 		p.skipRun(name, tick, api.ReasonSkippedCatchUp,
-			fmt.Sprintf("%s late, and catch_up is %s", late.Round(time.Second), p.spec.CatchUp))
+			fmt.Sprintf("%s late, and catch_up is %s", late.Round(time.Second), p.catchUp()))
 
 		return false
 	case len(running) > 0 && p.spec.Concurrency == api.ConcurrencyReplace:
@@ -220,6 +236,10 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 
 	return true
 }
+
+// catchUp returns how late a scheduled run may start. It reads the declared spec, because the effective spec of a job
+// may have been stored with a default of one minute, which loses a nightly run in any reboot of the only server.
+func (p *planner) catchUp() api.Duration { return cmp.Or(p.job.Spec.CatchUp, api.DefaultCatchUp) }
 
 var passiveMessage = api.DescribePassive("starts no scheduled jobs")
 

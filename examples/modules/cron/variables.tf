@@ -54,7 +54,7 @@ variable "keep" {
 }
 
 variable "catch_up" {
-  description = "How late a scheduled run may start."
+  description = "How late a scheduled run may start. By default, the last missed run always starts."
   type        = string
   default     = null
 }

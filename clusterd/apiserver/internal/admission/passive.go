@@ -42,7 +42,23 @@ func SetPassiveSince(ctx context.Context, s store.Store, since time.Time) error 
 		return SetField(o.Status, status.External, api.ExternalPart)
 	}
 
+	// The original cluster may have started the scheduled runs since the snapshot, so they do not count as missed. A
+	// passive cluster skips them by itself.
+	skipRuns := func(o *state.Object) (json.RawMessage, error) {
+		if len(o.Status) == 0 || !since.IsZero() {
+			return o.Status, nil
+		}
+
+		var status api.JobStatus
+		if err := json.Unmarshal(o.Status, &status); err != nil || status.Schedule == "" {
+			return o.Status, err
+		}
+
+		return SetField(o.Status, api.Now(), "scheduled_until")
+	}
+
 	return cmp.Or(
+		ChangeStatusOfAll(ctx, s, state.Jobs, skipRuns),
 		ChangeStatusOfAll(ctx, s, state.Namespaces, markCluster),
 		ChangeStatusOfAll(ctx, s, state.Services, markAddress),
 		ChangeStatusOfAll(ctx, s, state.Networks, markAddress),

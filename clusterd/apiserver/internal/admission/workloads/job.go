@@ -1,6 +1,8 @@
 package workloads
 
 import (
+	"cmp"
+
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -49,6 +51,9 @@ func applyJobDefaults(o api.Any, old *state.Object, in *admission.Write, default
 		api.KeepDefaults(&job.Effective, job.Spec, previous.Effective, recomputed)
 	}
 
+	// The controller does not keep an earlier default of catch_up, so the effective spec must not show it.
+	job.Effective.CatchUp = api.Clone(job.Spec).WithDefaults().CatchUp
+
 	return nil
 }
 
@@ -78,9 +83,42 @@ func planJobPods(run *admission.DryRun, next api.Any, p *admission.Plan) (countF
 		return "", err
 	}
 
+	if err := warnAwaitedRun(p, run, job); err != nil {
+		return "", err
+	}
+
 	if job.Spec.Parallelism != nil {
 		countField = "spec.parallelism"
 	}
 
 	return countField, nil
+}
+
+// warnAwaitedRun adds a warning if the apply would wait for a run in progress, because it starts another run or renames
+// the job.
+func warnAwaitedRun(p *admission.Plan, run *admission.DryRun, next *api.Job) error {
+	stored, err := state.View[*api.Job](cmp.Or(run.Replaced, run.Old))
+	if err != nil || stored == nil {
+		return err
+	}
+
+	job := *stored
+	if run.Replaced == nil {
+		job.Spec = next.Spec
+		job.Effective = next.Effective
+
+		if api.DescribeWaitingChange(&job) == "" || job.Spec.Concurrency == api.ConcurrencyAllow {
+			return nil
+		}
+	}
+
+	if awaited := api.FindAwaitedRun(&job); awaited != nil {
+		p.Warn(api.PlanWarning{
+			Reason:  api.WarnAwaitsRun,
+			Summary: "Run " + awaited.Name + " is still in progress",
+			Message: "The new run waits until it has ended. To end it now, run `" + api.CancelCommand(stored) + "`",
+		})
+	}
+
+	return nil
 }
