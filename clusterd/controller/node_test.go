@@ -250,6 +250,41 @@ func TestMassFailureKeepsPods(t *testing.T) {
 	})
 }
 
+// TestIsolatedServerReplacesNoPod cuts the server off for an hour. Gossip loses the nodes one after the other, and they
+// return so, too.
+func TestIsolatedServerReplacesNoPod(t *testing.T) {
+	for nodes := 1; nodes <= 3; nodes++ {
+		runCluster(t, nodes, nil, func(tc *testCluster) {
+			tc.rollOut("web", `{"image":"good:1","replicas":4}`, 30*time.Second)
+			time.Sleep(health.StartupGrace)
+
+			before := tc.listUIDs()
+
+			for i := range nodes {
+				tc.signals.set(fmt.Sprint("w", i+1), health.GossipAlive, agentDisconnected)
+			}
+
+			for i := range nodes {
+				time.Sleep(4 * time.Second)
+				tc.signals.set(fmt.Sprint("w", i+1), health.GossipDead, agentDisconnected)
+			}
+
+			time.Sleep(time.Hour)
+
+			for i := range nodes {
+				tc.signals.set(fmt.Sprint("w", i+1), health.GossipAlive, agentConnected)
+				time.Sleep(4 * time.Second)
+			}
+
+			time.Sleep(2 * time.Minute)
+
+			if after := tc.listUIDs(); !maps.Equal(before, after) {
+				t.Errorf("%d nodes: got the pods %v, want %v", nodes, after, before)
+			}
+		})
+	}
+}
+
 func TestDeletedNodeLosesItsPods(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		tc.rollOut("web", `{"image":"good:1","replicas":2}`, 20*time.Second)

@@ -107,14 +107,14 @@ func (s *signals) isDead(server string, joined time.Time) bool {
 
 // Connections returns the nodes whose agents are connected to this server, with the time of
 // each connection.
-func (s *signals) Connections() map[string]time.Time { return s.hub.Connected() }
+func (s *signals) Connections() map[string]time.Time { return s.hub.ListAnswering() }
 
 // countNodes returns how many nodes this server would take for running if it led: their agents are connected, and gossip
 // has them. It counts one that gossip has just lost, because that happens to slow members again and again.
 func (s *signals) countNodes() (count int) {
 	members := s.Gossip()
 
-	for node := range s.Connections() {
+	for node := range s.hub.Connected() {
 		if m := members[node]; m.State == health.GossipAlive || time.Since(m.Since) < health.PartitionDelay {
 			count++
 		}

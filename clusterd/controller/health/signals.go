@@ -70,3 +70,7 @@ type Signals struct {
 	// of this server.
 	Since time.Time
 }
+
+// IsReached reports whether the agent or the machine of a node answers this server. Gossip does not count, because its
+// state may be older.
+func (s Signals) IsReached() bool { return s.Connected || s.Machine.isRunning() }

@@ -25,11 +25,12 @@ const (
 
 // nodeCounts distinguishes a mass failure from failures of single machines.
 type nodeCounts struct {
-	all          int
-	running      int
-	disconnected int // running nodes whose agents have just disconnected, and that may be dead
-	died         int // within massWindow
-	justDied     int // within deathWindow
+	all       int
+	running   int
+	unreached int // running nodes of which neither the agent nor the machine answers, and that may be dead
+	dead      int
+	died      int // within massWindow
+	justDied  int // within deathWindow
 }
 
 // add counts a node with its previous and its current health.
@@ -38,6 +39,8 @@ func (c *nodeCounts) add(previous, current api.NodeHealth, s health.Signals, now
 
 	// Only earlier deaths that still hold count here. declareDead gets the new ones as its silent nodes.
 	if previous.Verdict == api.VerdictDead && current.Verdict == api.VerdictDead {
+		c.dead++
+
 		ago := now.Sub(previous.Since)
 		if ago < massWindow {
 			c.died++
@@ -50,26 +53,33 @@ func (c *nodeCounts) add(previous, current api.NodeHealth, s health.Signals, now
 
 	if health.IsRunning(current.Verdict) {
 		c.running++
-		if !s.Connected && now.Sub(s.Since) < health.AgentDownDelay {
-			c.disconnected++
+		if !s.IsReached() {
+			c.unreached++
 		}
 	}
 }
 
-// declareDead decides which of the silent nodes are declared dead now. In a large cluster it also counts
-// nodes whose agents have just disconnected. Gossip needs longer to notice them, and the first nodes
+// declareDead decides which of the silent nodes are declared dead now. It also counts the nodes that this server
+// does not reach, although gossip has not lost them yet. Gossip notices one after the other, and the first nodes
 // would otherwise be declared dead before the failure of the others is known.
 func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 	// A mass failure is more than half of the nodes, but never a single one. Recent deaths count, because the nodes
 	// behind one switch are not all noticed in the same plan.
-	missing := len(silent) + c.died
-	total := missing + c.running
+	missing := len(silent) + c.died + c.unreached
+	total := len(silent) + c.died + c.running
+
+	// A server that reaches no node cannot tell their deaths from its own isolation, so earlier deaths count however old
+	// they are. Otherwise the first node to return would take over the pods of the last one.
+	if c.unreached == c.running {
+		missing = len(silent) + c.dead + c.running
+		total = missing
+	}
+
 	isMassFailure := missing >= 2 && 2*missing > total
 
 	// In a large cluster, a third of the nodes is enough.
-	if all := missing + c.disconnected; all >= minMassFailure && 3*all >= total {
+	if missing >= minMassFailure && 3*missing >= total {
 		isMassFailure = true
-		missing = all
 	}
 
 	limit := max(minDeathLimit, c.all/10) - c.justDied
@@ -109,16 +119,20 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 }
 
 // areMostAgentsSilent reports whether most agents are disconnected while their machines answer. They
-// then cannot reach this server, or are all being upgraded, and no pod has to move.
-func areMostAgentsSilent(healths []api.NodeHealth) bool {
+// then cannot reach this server, or are all being upgraded, and no pod has to move. healths has the order of nodes.
+func areMostAgentsSilent(nodes []*api.Node, healths []api.NodeHealth) bool {
 	silent := 0
 	running := 0
-	for _, h := range healths {
-		if health.IsRunning(h.Verdict) {
+	for i, h := range healths {
+		// Without these, the last node that the gossip of an isolated server loses would seem to fail alone.
+		isInMassFailure := h.Verdict == api.VerdictDead && h.Reason != api.ReasonMachineEnded &&
+			nodes[i].Status.Health.Reason == api.ReasonMassFailure
+
+		if health.IsRunning(h.Verdict) || isInMassFailure {
 			running++
 		}
 
-		if h.Verdict == api.VerdictAgentDown {
+		if h.Verdict == api.VerdictAgentDown || isInMassFailure {
 			silent++
 		}
 	}

@@ -172,7 +172,7 @@ func (p *Plan) assessNodes(s State) []api.NodeHealth {
 
 	// If most agents are silent while their machines answer, they cannot reach this server or are being upgraded. No
 	// pod has to move then.
-	if areMostAgentsSilent(healths) {
+	if areMostAgentsSilent(s.Nodes, healths) {
 		for i, h := range healths {
 			if h.Verdict == api.VerdictAgentDown {
 				healths[i] = describeSilentAgents(h)

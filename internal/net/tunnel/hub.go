@@ -35,6 +35,7 @@ type Hub struct {
 }
 
 type link struct {
+	conn   net.Conn
 	mux    *yamux.Session
 	client *http.Client
 	since  time.Time
@@ -87,6 +88,7 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 	}()
 
 	l := &link{
+		conn:  conn,
 		mux:   mux,
 		since: time.Now(),
 		client: &http.Client{Transport: &http.Transport{
@@ -233,6 +235,23 @@ func (h *Hub) Connected() map[string]time.Time {
 	out := make(map[string]time.Time, len(h.nodes))
 	for n, l := range h.nodes {
 		out[n] = l.since
+	}
+
+	return out
+}
+
+// ListAnswering is Connected without the nodes whose machines have stopped answering. Their connections end up to two
+// seconds apart. A server that has lost its own network must not take the first for the failure of one node.
+func (h *Hub) ListAnswering() map[string]time.Time {
+	h.mu.Lock()
+	links := maps.Clone(h.nodes)
+	h.mu.Unlock()
+
+	out := make(map[string]time.Time, len(links))
+	for node, l := range links {
+		if !isPeerSilent(l.conn) {
+			out[node] = l.since
+		}
 	}
 
 	return out

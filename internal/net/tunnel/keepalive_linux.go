@@ -34,6 +34,24 @@ func hasUnansweredProbe(conn net.Conn) (isUnanswered bool) {
 	return isUnanswered
 }
 
+// isPeerSilent reports whether the other machine has owed an answer for about as long as detectPeerFailure allows an
+// idle connection. Keepalive makes a healthy one answer every second.
+func isPeerSilent(conn net.Conn) (isSilent bool) {
+	const maxSilence = 1900 // milliseconds
+
+	controlTCP(conn, func(_ *net.TCPConn, fd int) {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		if err != nil {
+			return
+		}
+
+		owesAnswer := info.Probes > 0 || info.Retransmits > 0
+		isSilent = owesAnswer && min(info.Last_ack_recv, info.Last_data_recv) >= maxSilence
+	})
+
+	return isSilent
+}
+
 // controlTCP calls use with the socket under conn, unless conn is closed or a pipe within this process.
 func controlTCP(conn net.Conn, use func(c *net.TCPConn, fd int)) {
 	if b, ok := conn.(*bufferedConn); ok {

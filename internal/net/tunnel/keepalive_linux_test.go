@@ -40,6 +40,7 @@ func TestUnansweredProbe(t *testing.T) {
 	}
 
 	testkit.Eventually(t, "a probe is unanswered", func() bool { return hasUnansweredProbe(conn) })
+	testkit.Eventually(t, "the peer is silent", func() bool { return isPeerSilent(conn) })
 
 	controlTCP(conn, func(_ *net.TCPConn, fd int) {
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0)
@@ -50,4 +51,5 @@ func TestUnansweredProbe(t *testing.T) {
 	}
 
 	testkit.Eventually(t, "a probe is answered", func() bool { return !hasUnansweredProbe(conn) })
+	testkit.Eventually(t, "the peer is not silent", func() bool { return !isPeerSilent(conn) })
 }

@@ -8,3 +8,5 @@ import "net"
 func detectPeerFailure(net.Conn) {}
 
 func hasUnansweredProbe(net.Conn) bool { return false }
+
+func isPeerSilent(net.Conn) bool { return false }
