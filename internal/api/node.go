@@ -86,12 +86,12 @@ func (s NodeSpec) Closed() string {
 }
 
 // Drain moves the pods of a node to other nodes. Each pod stops when its replacement is ready,
-// and no app falls below its min_available. At the deadline, the remaining pods are stopped
-// without replacement, except the members that a stateful app needs.
+// and no app falls below its min_available. Jobs run to their end. If such pods are left at the deadline,
+// the drain is blocked until they have gone, or until somebody forces it.
 type Drain struct {
-	Deadline Duration `json:"deadline,omitempty" doc:"Time after which pods without a ready replacement are stopped. If that would take a stateful app below its min_available, the drain is blocked instead." default:"10m"`
+	Deadline Duration `json:"deadline,omitempty" doc:"Time after which the drain is blocked if pods are left that have no ready replacement, that a stateful app needs, or that belong to a job. With force, they are stopped instead." default:"10m"`
 	Volumes  string   `json:"volumes,omitempty" doc:"move: volumes that declare no node move to other nodes, and their pods run until the copy is ready, also after the deadline. wait: volumes stay, and their pods stop until the node takes pods again." enum:"move,wait" default:"move"`
-	Force    *bool    `json:"force,omitempty" doc:"Stops members of stateful apps even if that takes them below min_available, which can cost their quorum. Default: false."`
+	Force    *bool    `json:"force,omitempty" doc:"Stops the remaining pods at the deadline, also without a replacement. Members of stateful apps stop at once, which can cost their quorum. Default: false."`
 	Reboot   string   `json:"reboot,omitempty" doc:"Set only by clusterd node reboot: the boot_id of the node before the reboot. The command resumes and ends such a drain."`
 	Surplus  bool     `json:"surplus,omitempty" doc:"Set only by the node's pool, which does not need the node. It ends such a drain when it does again."`
 }
@@ -175,6 +175,8 @@ type NodeStatus struct {
 	Devices       Devices `json:"devices,omitempty" doc:"Number of devices that pods can request, by kind, such as nvidia.com/gpu."`
 	DeviceFailure string  `json:"device_failure,omitempty" doc:"Why a CDI file of the node, or a device in it, cannot be used."`
 
+	AddedFields []string `json:"added_fields,omitempty" doc:"Fields of services and volumes that its agent knows beyond those of the first release, such as Volume.backup.example."`
+
 	UnknownField string `json:"unknown_field,omitempty" doc:"A field of an object that the version of nodeagent does not know."`
 	Unreadable   string `json:"unreadable,omitempty" doc:"A file of the node, or an object from the servers, that its agent cannot decode, with the way out."`
 
@@ -186,23 +188,23 @@ type NodeStatus struct {
 const (
 	DrainRunning  = "draining" // pods are moving to other nodes
 	DrainDeadline = "deadline" // the deadline has passed, and the remaining pods are being stopped
-	DrainBlocked  = "blocked"  // the deadline has passed, and a stateful app cannot spare its member
+	DrainBlocked  = "blocked"  // the deadline has passed, and a pod may only be stopped by force
 	DrainDone     = "drained"  // no pods are left
 )
 
 // DrainStatus is the progress of a drain.
 type DrainStatus struct {
-	Phase      string    `json:"phase" doc:"draining: pods are moving. deadline: the remaining pods are being stopped. blocked: the deadline has passed, and a stateful app cannot spare its member. drained: no pods are left." enum:"draining,deadline,blocked,drained"`
+	Phase      string    `json:"phase" doc:"draining: pods are moving. deadline: the remaining pods are being stopped. blocked: the deadline has passed, and a pod may only be stopped by force. drained: no pods are left." enum:"draining,deadline,blocked,drained"`
 	StartedAt  time.Time `json:"started_at,omitzero" doc:"Start of the drain, from which the deadline counts."`
-	StopsAt    time.Time `json:"stops_at,omitzero" doc:"Deadline, when the remaining pods are stopped."`
+	StopsAt    time.Time `json:"stops_at,omitzero" doc:"Deadline, when the drain is blocked, or stops the remaining pods by force."`
 	EndedAt    time.Time `json:"ended_at,omitzero" doc:"When the last pod had left."`
 	Remaining  int       `json:"remaining" doc:"Number of pods that have not ended."`
 	Volumes    int       `json:"volumes,omitempty" doc:"Number of volumes whose moves have not ended."`
 	WaitingFor []string  `json:"waiting_for,omitempty" doc:"What the drain waits for, by volume and pod, at most 10 lines."`
-	BlockedBy  string    `json:"blocked_by,omitempty" doc:"Only in the phase blocked: which app is missing which members."`
+	BlockedBy  string    `json:"blocked_by,omitempty" doc:"Only in the phase blocked: which pod cannot stop, or which app is missing which members."`
 }
 
-// IsDrainForced reports whether a node is drained without regard to quorums. The node may be nil.
+// IsDrainForced reports whether a node is drained without regard to quorums and replacements. The node may be nil.
 func IsDrainForced(n *Node) bool { return n != nil && Deref(Deref(n.Effective.Drain).Force) }
 
 // IsDrainBlocked reports whether the drain of a node is blocked, and was neither forced nor prolonged since.

@@ -59,6 +59,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
@@ -99,6 +100,8 @@ type Config struct {
 	Store   pod.CheckpointStore
 	Logs    string     // directory of container logs; empty: logs are not kept
 	Files   *pod.Files // nil: containers only see the files of their image
+	// Services has the ports that a pod without a readiness check must open. Nil: there are none.
+	Services *pod.Services
 	// Contents is the directory for the configs and secrets of pods. Empty: they are kept
 	// in memory.
 	Contents string
@@ -266,6 +269,7 @@ func New(cfg Config) *Agent {
 		Images:      a.images,
 		API:         podAPI{server, a.statusWriter},
 		Prober:      cfg.Prober,
+		Services:    cfg.Services,
 		Store:       cfg.Store,
 		Logs:        cfg.Logs,
 		Files:       cfg.Files,
@@ -482,6 +486,7 @@ func (a *Agent) status() api.NodeStatus {
 	st.Drivers = a.drivers.Drivers()
 	st.Problems = a.checks.problems()
 	st.Unreachable = a.peers.unreachable()
+	st.AddedFields = wire.ListAddedFields()
 	st.UnknownField = a.cfg.Stream.DescribeUnknown()
 	st.Unreadable = a.describeUnreadable()
 

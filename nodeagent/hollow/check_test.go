@@ -458,3 +458,46 @@ func TestCheckInAListenQueueFailsOnlyIfThatStalls(t *testing.T) {
 		}
 	})
 }
+
+func (c *cluster) addService() {
+	spec := api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 8080}}}
+	c.node.Services.Reset([]*api.Service{{Meta: api.Meta{Namespace: "default", Name: "web"}, Effective: spec}}, nil, 0)
+}
+
+func TestPodWithoutCheckWaitsForItsPort(t *testing.T) {
+	run(t, func(c *cluster) {
+		neverListens := func(s *api.PodSpec) { s.Image = "never-ready" }
+
+		c.create("earlier", neverListens)
+		c.after(time.Second)
+		c.addService()
+		c.create("slow", neverListens)
+		c.create("fast", nil)
+		c.after(time.Second)
+
+		if st := c.get("fast").Status; !st.Ready {
+			t.Errorf("a pod that listens has the status %+v, want it ready", st)
+		}
+
+		c.stop()
+		c.start()
+		c.after(10 * time.Minute)
+
+		if st := c.get("earlier").Status; !st.Ready {
+			t.Errorf("a pod that was ready has the status %+v, want it still ready", st)
+		}
+
+		if st := c.get("slow").Status; st.Ready || st.Restarts() != 0 || !strings.Contains(st.Message, ":80: ") {
+			t.Errorf("got the status %+v, want it unready because of port 80, without a restart", st)
+		}
+
+		c.rt.SetListening(c.mainID("slow"), true)
+		c.after(time.Second)
+		c.rt.SetListening(c.mainID("slow"), false)
+		c.after(time.Minute)
+
+		if st := c.get("slow").Status; !st.Ready || st.Restarts() != 0 {
+			t.Errorf("got the status %+v, want it ready for good", st)
+		}
+	})
+}

@@ -94,6 +94,8 @@ type Node struct {
 	AgentPause, RuntimePause Pause
 	// ProxyPause delays the acknowledgements of endpoints.
 	ProxyPause Pause
+	// Services has the services whose ports the pods must open. The node does not follow those of the cluster.
+	Services pod.Services
 	// Backlog makes all pods look as if connections wait to be accepted.
 	Backlog atomic.Bool
 	// Client, unless it is 0, simulates a client whose connection keeps all pods busy, so that their health checks time
@@ -175,6 +177,7 @@ func (n *Node) Agent() *Agent {
 		Drivers:        n.Drivers,
 		Devices:        n.Devices,
 		Prober:         prober{n},
+		Services:       &n.Services,
 		Edge:           cmp.Or[agent.Edge](n.Edge, edge{}),
 		Dial:           n.dial,
 		ReadGauge:      readGauge,

@@ -84,6 +84,7 @@ func (n *Node) openAgent() error {
 		Drivers:  n.drivers,
 		Devices:  n.cfg.newDeviceSource(),
 		Prober:   probe.Dialer{},
+		Services: &n.podServices,
 		Lease:    agent.Lease{Path: n.cfg.runPath("lease")},
 		Store:    checkpoints,
 		Logs:     n.cfg.dataPath("logs"),

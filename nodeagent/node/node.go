@@ -37,6 +37,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/metrics"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/containerd"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/stream"
@@ -67,7 +68,8 @@ type Node struct {
 	accessGroups *mirror.Mirror[*api.AccessGroup]
 	nodes        *mirror.Nodes
 
-	addresses clusterAddresses
+	addresses   clusterAddresses
+	podServices pod.Services
 
 	metrics    *prometheus.Registry
 	layers     *volume.Layers
@@ -138,7 +140,8 @@ func Open(cfg Config, log hclog.Logger) (*Node, error) {
 func (n *Node) Run(ctx context.Context) error {
 	// The subsystems get each change in this order. The resolver precedes the proxy, so that the proxy's
 	// acknowledgement to the servers holds for both.
-	services := mirror.NewServices(n.stream, n.cfg.DataDir, n.log, n.resolver, n.proxy, n.roles, n.announcer, n.edge)
+	services := mirror.NewServices(n.stream, n.cfg.DataDir, n.log,
+		&n.podServices, n.resolver, n.proxy, n.roles, n.announcer, n.edge)
 
 	responder := shutdown.NewResponder(n.cfg.RunDir, n.agent, n.edge, n.log)
 	responder.HandsOver = n.membership.Pool != ""

@@ -2,9 +2,11 @@ package pod
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -63,8 +65,15 @@ func (w *worker) runCheck(ctx context.Context, s plan.Step) {
 	// which must not make a starting container ready, or a standby the primary.
 	mayBeBusy := w.record.Containers[s.Container].Healthy && target.PID != 0 && s.Arg != plan.CheckPrimary
 
+	ports := w.observed.ServicePorts
+
 	w.async.Go(func() {
-		err := w.check(ctx, &pod, target, spec, check)
+		var err error
+		if s.Arg == plan.CheckPorts {
+			err = w.checkPorts(ctx, &pod, target, ports, check)
+		} else {
+			err = w.check(ctx, &pod, target, spec, check)
+		}
 
 		var queue probe.Queue // the zero value excuses nothing
 		if mayBeBusy && errors.Is(err, errNoAnswer) {
@@ -170,6 +179,26 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 	}
 
 	return err
+}
+
+// checkPorts runs a TCP check on each of the ports, and returns the first error. That is a rejection if another port
+// is open, because the program has started then.
+func (w *worker) checkPorts(ctx context.Context, p *api.Pod, t probe.Target, ports []int, c api.Check) (first error) {
+	isAnyOpen := false
+
+	for _, port := range ports {
+		c.Port = strconv.Itoa(port)
+		err := w.check(ctx, p, t, api.Container{}, c)
+
+		isAnyOpen = isAnyOpen || err == nil
+		first = cmp.Or(first, err)
+	}
+
+	if first != nil && isAnyOpen && !errors.Is(first, errNotExecuted) {
+		return &probe.RejectedError{Message: first.Error()}
+	}
+
+	return first
 }
 
 // Exec runs a command in the container of a pod with an ID, as for pre_stop. Its error has no value of a secret.

@@ -115,6 +115,8 @@ type Config struct {
 	API     API
 	Prober  probe.Prober
 	Store   CheckpointStore
+	// Services has the ports that a pod without a readiness check must open. Nil: there are none.
+	Services *Services
 	// Logs is the directory of container logs. Empty: logs are not kept.
 	Logs string
 	// Files writes the files that containers have mounted. Nil: containers only see

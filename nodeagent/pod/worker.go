@@ -218,6 +218,10 @@ func (w *worker) observe(ctx context.Context) {
 	w.observeRuns(ctx)
 	w.observeImages(ctx)
 
+	if w.cfg.Services != nil {
+		w.observed.ServicePorts = w.cfg.Services.ListTargets(&w.pod)
+	}
+
 	if w.cfg.Lease != nil {
 		w.observed.Lease.Term, w.observed.Lease.Remaining = w.cfg.Lease()
 	}

@@ -40,7 +40,7 @@ func HealthOf(pod *api.Pod, declared *api.Health, run runtime.Status) *api.Healt
 	}
 }
 
-// CheckOf returns the declared check of a kind, or nil.
+// CheckOf returns the check of a kind, or nil.
 func CheckOf(h *api.Health, kind string) *api.Check {
 	switch kind {
 	case checkStart:
@@ -49,6 +49,8 @@ func CheckOf(h *api.Health, kind string) *api.Check {
 		return h.Liveness()
 	case CheckPrimary:
 		return api.Deref(h).Primary
+	case CheckPorts:
+		return &portCheck
 	}
 
 	return h.Readiness()
@@ -125,7 +127,7 @@ func (c *ContainerRecord) AddCheckResult(h *api.Health, kind string, err error, 
 		c.Start.Failures = min(c.Start.Failures, intervalsSince(h.Start, at, startedAt))
 	}
 
-	if kind == checkReady || kind == checkHealth {
+	if kind == checkReady || kind == checkHealth || kind == CheckPorts {
 		c.Ready.add(err)
 	}
 
@@ -301,14 +303,7 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	switch {
 	case !c.hasStarted(h):
 	case ready == nil:
-		// Without a check, running means healthy. After a crash, the container must first run for settlePeriod.
-		// Otherwise a container in a crash loop would get traffic at each start.
-		settledAt := r.StartedAt.Add(settlePeriod)
-		c.Healthy = c.Healthy || c.Failures == 0 || p.hasReached(settledAt)
-
-		if !c.Healthy {
-			p.requeueAt(settledAt)
-		}
+		p.evaluateUnchecked(name, &c, r)
 	case c.Ready.Passed:
 		if !c.Healthy {
 			p.addEvent(api.ReasonHealthy, "%s passes its %s check", name, kindOf(h, checkReady))
@@ -348,6 +343,8 @@ func (s *state) describeFailingCheck(name string) (message string, status int) {
 		}
 	case ready != nil && !c.Healthy && c.Ready.Failures >= thresholdOf(ready):
 		return fmt.Sprintf(format, name, kindOf(h, checkReady), c.Ready.Error), c.Ready.Status
+	case s.awaitsPorts(name) && c.Ready.Failures >= thresholdOf(&portCheck):
+		return name + " does not listen on a port that a service targets: " + c.Ready.Error, 0
 	}
 
 	return "", 0
@@ -357,7 +354,10 @@ func (s *state) describeFailingCheck(name string) (message string, status int) {
 func (p *planner) scheduleChecks(name string, r runtime.Status) {
 	c := p.container(name)
 	h := p.health(name)
-	if h == nil || !c.Termination.RequestedAt.IsZero() {
+	awaitsPorts := p.awaitsPorts(name)
+	hasChecks := h != nil || awaitsPorts
+
+	if !hasChecks || !c.Termination.RequestedAt.IsZero() {
 		return
 	}
 
@@ -367,6 +367,10 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 		kinds = []string{checkStart}
 	case kindOf(h, checkReady) == checkHealth:
 		kinds = []string{checkHealth, CheckPrimary}
+	}
+
+	if awaitsPorts {
+		kinds = append(kinds, CheckPorts)
 	}
 
 	for _, kind := range kinds {

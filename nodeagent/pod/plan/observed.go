@@ -31,6 +31,9 @@ type Observed struct {
 	SandboxRemoved   bool // the sandbox was removed for good
 	IP               string
 
+	// ServicePorts are the TCP ports of the pod that its services target.
+	ServicePorts []int
+
 	// BrokenMount is why the mount of a volume no longer works. Empty if all do.
 	BrokenMount string
 	// LostDevice is why the pod cannot have its devices on this node. Empty if it can.

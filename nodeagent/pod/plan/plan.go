@@ -34,7 +34,7 @@ const (
 	recoveredAfter    = time.Minute      // a container that is healthy for this long is no longer reported as crashing
 	// after a crash, a container without health check must run this long to be healthy
 	settlePeriod = time.Second
-	// startingPeriod is how long a ready pod may still be starting. Without a health check, it is ready at once.
+	// startingPeriod is how long a ready pod may still be starting. Without a health check, it is ready early.
 	startingPeriod = 5 * time.Second
 )
 

@@ -1,0 +1,103 @@
+package pod
+
+import (
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Services knows which ports of pods the services of the cluster target. The node computes that itself, because a new
+// field in the spec of pods would keep older nodes from starting them. The zero value has no services.
+type Services struct {
+	mu    sync.Mutex
+	appOf map[api.Ref]api.Ref                    // by service
+	specs map[api.Ref]map[string]api.ServiceSpec // by app, and by the name of the service
+}
+
+// Reset replaces all services.
+func (s *Services) Reset(services []*api.Service, _ []*api.Endpoints, _ int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	clear(s.appOf)
+	clear(s.specs)
+
+	for _, service := range services {
+		s.add(service)
+	}
+}
+
+// Service takes in the change of a service.
+func (s *Services) Service(event api.WatchEvent[*api.Service]) {
+	if event.Object == nil { // a bookmark
+		return
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	meta := event.Object.Meta
+	ref := api.Services.Ref(meta.Namespace, meta.Name)
+	app := s.appOf[ref]
+
+	delete(s.appOf, ref)
+	delete(s.specs[app], meta.Name)
+
+	if len(s.specs[app]) == 0 {
+		delete(s.specs, app)
+	}
+
+	if event.Type == api.EventPut {
+		s.add(event.Object)
+	}
+}
+
+// Endpoints does nothing. It completes mirror.ServiceSink.
+func (*Services) Endpoints(api.WatchEvent[*api.Endpoints]) {}
+
+func (s *Services) add(service *api.Service) {
+	if s.specs == nil {
+		s.appOf = map[api.Ref]api.Ref{}
+		s.specs = map[api.Ref]map[string]api.ServiceSpec{}
+	}
+
+	app := api.Apps.Ref(service.Meta.Namespace, service.Effective.App)
+	if s.specs[app] == nil {
+		s.specs[app] = map[string]api.ServiceSpec{}
+	}
+
+	s.appOf[api.Services.Ref(service.Meta.Namespace, service.Meta.Name)] = app
+	s.specs[app][service.Meta.Name] = service.Effective
+}
+
+// ListTargets returns the TCP ports of a pod that services target, in ascending order.
+func (s *Services) ListTargets(p *api.Pod) (targets []int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, spec := range s.specs[api.Apps.Ref(p.Meta.Namespace, p.Spec.App)] {
+		if spec.SelectsRole() { // a pod with the other role need not listen
+			continue
+		}
+
+		declared := p.Spec.AllPorts()
+
+		for name, port := range spec.Ports {
+			number, err := spec.TargetPort(name, declared)
+
+			// Terraform removes a port from a service only after the rollout that removes it from the app.
+			isTarget := func(d api.Port) bool { return d.Number() == number && d.Protocol() == "tcp" }
+			isOffered := len(declared) == 0 || slices.ContainsFunc(slices.Collect(maps.Values(declared)), isTarget)
+
+			if err == nil && port.Protocol != "udp" && isOffered {
+				targets = append(targets, number)
+			}
+		}
+	}
+
+	slices.Sort(targets)
+
+	return slices.Compact(targets)
+}
