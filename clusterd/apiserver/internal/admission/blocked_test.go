@@ -21,6 +21,7 @@ var finalRejections = map[string]int{
 	"ParseSpec":               3,
 	"AdmitSpec":               1,
 	"checkServersKnow":        1,
+	"checkNodesKnow":          1,
 	"checkFileBudget":         1,
 	"checkOwnMetric":          1,
 	"checkProtections":        1,

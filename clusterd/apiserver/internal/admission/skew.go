@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
+	"strings"
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -84,6 +86,55 @@ func checkServersKnow(t *Txn, o *state.Object) (err error) {
 	})
 
 	return err
+}
+
+// checkNodesKnow refuses a service or volume that gains a field which a node does not know. The node would serve the
+// object without it. old may be nil. added is the result of wire.ListAddedFields.
+func checkNodesKnow(t *Txn, old, o *state.Object, added []string) error {
+	// Controllers only pass on what users have declared, and must be able to heal.
+	if t.By.Role == state.RoleSystem {
+		return nil
+	}
+
+	info := o.Kind.Info
+
+	for _, field := range added {
+		path, isOfKind := strings.CutPrefix(field, info.Name+".")
+		if !isOfKind || !wire.HasField(info.Spec, o.Spec, path) {
+			continue
+		}
+
+		if old != nil && wire.HasField(info.Spec, old.Spec, path) {
+			continue
+		}
+
+		nodes, err := state.ViewAll(t.Base(), api.Nodes)
+		if err != nil {
+			return err
+		}
+
+		if n := findOlderNode(nodes, field, t.admission.Version); n != nil {
+			return state.InvalidField(o.Ref(), "spec."+path,
+				"node %s (version %s) does not know this field of version %s: upgrade all nodes first with "+
+					"clusterd upgrade, and delete those that will not return",
+				n.Meta.Name, n.Status.Version, t.admission.Version)
+		}
+	}
+
+	return nil
+}
+
+// findOlderNode returns a node that does not know a field of this server's version, or nil. A dead node counts, because
+// it may return.
+func findOlderNode(nodes []*api.Node, field, version string) *api.Node {
+	for _, n := range nodes {
+		isMember := n.Status.Version != "" && n.Status.Health.Verdict != api.VerdictLeft
+		if isMember && n.Status.Version != version && !slices.Contains(n.Status.AddedFields, field) {
+			return n
+		}
+	}
+
+	return nil
 }
 
 // setEffective sets the effective spec of a write, with the defaults that old has. old may be nil.
