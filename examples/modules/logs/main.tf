@@ -25,7 +25,7 @@ locals {
     elasticsearch = merge(local.headers, local.queue, {
       endpoints = [local.to.elasticsearch]
       timeout   = "0s"
-      retry     = { max_retries = 1000000, retry_on_status = [429, 502, 503, 504] }
+      retry     = { max_retries = 1000000, retry_on_status = [401, 403, 429, 502, 503, 504] }
     })
     syslog = local.syslog == null ? null : merge(local.queue, local.retry, {
       endpoint = local.syslog.host
