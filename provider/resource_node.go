@@ -77,8 +77,8 @@ func findDrainProblem(n *api.Node) *failure {
 
 	detail := "It continues in the cluster: " + formatDrainProgress(n) + "."
 	if api.IsDrainBlocked(n) {
-		detail += "\n\nBring the missing members back, and apply again. To go on without them, which can cost the quorum, " +
-			"set drain.force = true."
+		detail += "\n\nResolve that, and apply again. To stop the pods anyway, and risk an outage or a quorum, " +
+			"set drain.force = true, or run: clusterd node drain " + n.Meta.Name + " --force"
 	}
 
 	return newFailure(follow.Ongoing, n.Ref(), "Node "+n.Meta.Name+": the drain has not ended", detail)

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -49,7 +50,7 @@ func TestDrainEndsAtItsDeadline(t *testing.T) {
 			return n.Status.Drain
 		}
 
-		set(&api.Drain{Deadline: "1m"})
+		set(&api.Drain{Deadline: "1m", Force: new(true)})
 		tc.waitFor("the drain waits", 10*time.Second, func() bool {
 			d := drain()
 			return d != nil && d.Phase == api.DrainRunning && d.Remaining == 1 && len(d.WaitingFor) == 1
@@ -105,4 +106,41 @@ func TestDrainFollowsTheApps(t *testing.T) {
 			t.Errorf("the status reported a wait: %v; %d pods exist, want one on another node", waited, len(pods))
 		}
 	})
+}
+
+// TestDrainStopsWhatCannotMoveOnlyByForce drains the only node.
+func TestDrainStopsWhatCannotMoveOnlyByForce(t *testing.T) {
+	startApp := func(tc *testCluster) { tc.rollOut("web", `{"image":"good:1"}`, time.Minute) }
+	startJob := func(tc *testCluster) { tc.applyJob("mend", `{"image":"never:1"}`) }
+
+	for name, c := range map[string]struct {
+		start     func(*testCluster)
+		blockedBy string
+		final     api.Drain
+	}{
+		"app":    {startApp, "has no ready replacement", api.Drain{Force: new(true)}},
+		"job":    {startJob, "has not ended", api.Drain{Force: new(true)}},
+		"reboot": {startApp, "has no ready replacement", api.Drain{Reboot: "boot"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 1, nil, func(tc *testCluster) {
+				getDrain := func() api.DrainStatus {
+					n, _ := client.Of(tc.client, api.Nodes).Get(tc.ctx, "", "w1")
+					return api.Deref(api.Deref(n).Status.Drain)
+				}
+
+				c.start(tc)
+				time.Sleep(10 * time.Second)
+				tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &api.Drain{} })
+				time.Sleep(15 * time.Minute)
+
+				if st := getDrain(); st.Phase != api.DrainBlocked || !strings.HasSuffix(st.BlockedBy, c.blockedBy) {
+					tc.t.Fatalf("got the drain %+v, want it blocked by a pod that %s", st, c.blockedBy)
+				}
+
+				tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &c.final })
+				tc.waitFor("the drain ends", time.Minute, func() bool { return getDrain().Phase == api.DrainDone })
+			})
+		})
+	}
 }

@@ -164,7 +164,7 @@ func TestDryRunNamesWhoLosesPods(t *testing.T) {
 				}
 
 				node := api.Nodes.Ref("", s.nodes[s.rng.IntN(len(s.nodes))].name)
-				drain := randomChange{ref: node, spec: s.pick(shortDrain, shortDrain, `{"drain":{"deadline":"30s"}}`)}
+				drain := randomChange{ref: node, spec: shortDrain}
 
 				drains++
 

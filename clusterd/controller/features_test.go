@@ -82,7 +82,7 @@ func TestPerNodePodsLeaveLast(t *testing.T) {
 		tc.completeApp("metrics", `{"image":"good:1","per_node":true}`)
 		tc.applyJob("export", `{"image":"never:1","schedule":"@yearly"}`)
 		tc.requestRun("export")
-		tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "20s"} })
+		tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "20s", Force: new(true)} })
 
 		isOnNode := func(pod *api.Pod) bool { return pod.Spec.Node == "w1" && !pod.Status.Phase.HasEnded() }
 

@@ -132,7 +132,8 @@ func (s *sim) checkFeatures(p app.Plan) {
 
 	for _, pod := range s.pods {
 		isStopped := slices.ContainsFunc(p.Stop, func(stop workload.Stop) bool { return stop.Pod == pod })
-		mayStay := workload.HasEnded(pod) || pod.Meta.IsDeleting() || workload.UntilPeersKnown(pod, n, s.now) > 0
+		mayStay := workload.HasEnded(pod) || pod.Meta.IsDeleting() || workload.UntilPeersKnown(pod, n, s.now) > 0 ||
+			(pod.Status.Ready && pod.Spec.Ordinal == nil) // it blocks the drain
 
 		if pod.Spec.Node == n.Meta.Name && !mayStay && !isStopped {
 			s.fail("%s stays on %s after the deadline of its drain", pod.Meta.Name, n.Meta.Name)

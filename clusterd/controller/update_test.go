@@ -314,26 +314,6 @@ func TestDrainReplacesBeforeItStops(t *testing.T) {
 	}
 }
 
-// TestDrainWaitsUntilItsDeadline checks that a pod which fits no other node runs until the deadline of
-// the drain.
-func TestDrainWaitsUntilItsDeadline(t *testing.T) {
-	runCluster(t, 1, nil, func(tc *testCluster) {
-		tc.rollOut("web", `{"image":"good:1"}`, 20*time.Second)
-		tc.changeNode("w1", func(n *api.Node) { n.Spec.Drain = &api.Drain{Deadline: "5m"} })
-
-		start := time.Now()
-		for time.Since(start) < 5*time.Minute-time.Second {
-			if tc.countReady("") != 1 {
-				t.Fatalf("the pod stopped after %s, want 5m", time.Since(start))
-			}
-
-			time.Sleep(time.Second)
-		}
-
-		tc.waitFor("the pod stops at the deadline", 10*time.Second, func() bool { return tc.countReady("") == 0 })
-	})
-}
-
 func TestFailureBudget(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		tc.rollOut("web", `{"image":"good:1","replicas":3}`, 20*time.Second)

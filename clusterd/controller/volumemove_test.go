@@ -157,7 +157,15 @@ func TestFailedSwitchRestartsPodsOnDrainedNode(t *testing.T) {
 			s.t.Errorf("the drain waits for %q, want that no node fits", waits)
 		}
 
-		s.waitFor("the drain ends at its deadline", 2*time.Minute, func() bool {
+		time.Sleep(2 * time.Minute)
+		s.requireReady("", 1)
+
+		if st := s.getDrain(source); st.Phase != api.DrainBlocked {
+			s.t.Errorf("got the drain %+v, want it blocked", st)
+		}
+
+		s.drain(source, &api.Drain{Deadline: "2m", Force: new(true)})
+		s.waitFor("the forced drain ends", 2*time.Minute, func() bool {
 			return s.getDrain(source).Phase == api.DrainDone
 		})
 	})

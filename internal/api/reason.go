@@ -93,7 +93,7 @@ const (
 	ReasonPodDrained    Reason = "drained"        // a drain stops a pod at its deadline
 	ReasonDrainRunning  Reason = "drain_draining" // a drain waits for pods
 	ReasonDrainDeadline Reason = "drain_deadline" // the deadline of a drain has passed
-	ReasonDrainBlocked  Reason = "drain_blocked"  // a stateful app cannot spare a member at the deadline
+	ReasonDrainBlocked  Reason = "drain_blocked"  // at the deadline, a pod may only be stopped by force
 	ReasonDrainDone     Reason = "drain_drained"  // a drained node has no pods left
 	ReasonUndrained     Reason = "undrained"      // a node takes pods again
 

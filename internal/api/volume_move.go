@@ -135,20 +135,20 @@ func MustLeave(v *Volume, n *Node) bool {
 	return IsMisplaced(v) || (isDrained && isFree)
 }
 
-// StaysForMove reports whether a pod with the volumes runs on a drained node until they move. The deadline of the
-// drain ends that only for a move that makes no progress. Volumes may be nil.
+// StaysForMove reports whether a pod with the volumes runs on a drained node until they move. The deadline of a
+// forced drain ends that, but only for a move that makes no progress. Volumes may be nil.
 func StaysForMove(n *Node, volumes []*Volume) (stays bool) {
 	if n.Effective.Drain == nil {
 		return false
 	}
 
-	isInTime := n.Status.Drain == nil || n.Status.Drain.Phase == DrainRunning
+	mayWait := !IsDrainForced(n) || n.Status.Drain == nil || n.Status.Drain.Phase == DrainRunning
 
 	for _, v := range volumes {
 		switch {
 		// A volume that is not on this node's disk does not tie the pod to the node.
 		case v == nil || v.Status.Node != n.Meta.Name:
-		case v.Status.Move.IsUnderway(), isInTime && MustLeave(v, n):
+		case v.Status.Move.IsUnderway(), mayWait && MustLeave(v, n):
 			stays = true
 		// This volume stays here, so the pod could not follow the others, and waiting for them is of no use.
 		default:

@@ -31,10 +31,9 @@ func (c commands) newDrainCommand() *cobra.Command {
 		Long: `Move all pods of a node to other nodes, and place no new ones there.
 
 A pod stops when its replacement is ready, and no app falls below its min_available.
-Pods that cannot be replaced are stopped at the deadline. A pod of a stateful app
-stops before its replacement starts, and never joins another member on its node. If
-the app cannot spare the pod, the command fails at the deadline, and names the missing
-members. --force stops the pod anyway.
+Jobs run to their end. A pod of a stateful app stops before its replacement starts,
+and never joins another member on its node. If a pod cannot stop by the deadline, it
+keeps running, and the command fails and names it. --force stops the pod anyway.
 
 Volumes that declare no node move while their pods run. The pods then restart on the
 new node. With --volumes wait the volumes stay, as for a reboot, and their pods stay
@@ -85,9 +84,9 @@ With --volumes wait, it shows what the loss of the nodes would do.`,
 		}),
 	}
 
-	cmd.Flags().DurationVar(&deadline, "deadline", 0, "when to stop pods that cannot be replaced (default 10m)")
+	cmd.Flags().DurationVar(&deadline, "deadline", 0, "how long to wait for pods that cannot stop yet (default 10m)")
 	cmd.Flags().StringVar(&volumes, "volumes", "", "move, or wait to leave the volumes on the node (default move)")
-	cmd.Flags().BoolVar(&force, "force", false, "stop members of stateful apps even if that costs their quorum")
+	cmd.Flags().BoolVar(&force, "force", false, "stop the remaining pods at the deadline, and risk quorums")
 	cmd.Flags().BoolVar(&isDryRun, "dry-run", false, "only show what the drain would break")
 	cmd.Flags().StringSliceVarP(&labels, "label", "l", nil, "with --dry-run: the nodes with this label, as key=value")
 
@@ -163,8 +162,9 @@ func (c commands) followDrain(ctx context.Context, cl *client.Client, n *api.Nod
 			c.SetWaiting(cli.LeadingServer + " to start the drain of " + current.Ref().String())
 			return false
 		case api.IsDrainBlocked(current):
-			result = fmt.Errorf("%s is not drained: %s\nThe drain continues when enough members are ready. "+
-				"To cancel it: clusterd node undrain %s. To go on and risk the quorum: clusterd node drain %[3]s --force",
+			result = fmt.Errorf("%s is not drained: %s\nThe drain continues as soon as it can. "+
+				"To cancel it: clusterd node undrain %s. "+
+				"To stop the pods anyway, and risk an outage or a quorum: clusterd node drain %[3]s --force",
 				n.Ref(), current.Status.Drain.BlockedBy, n.Meta.Name)
 
 			return true

@@ -46,8 +46,8 @@ func NewRebootCommand(env *cli.Env) *cobra.Command {
 
 Volumes stay on the node, and their pods are down during the reboot. A node that was
 cordoned or drained before stays so. A machine that is also a server reboots only
-while all other servers are healthy. The command fails if a stateful app cannot spare
-its member on the node, unless you use --force.
+while all other servers are healthy. The command fails if the drain is blocked, as when
+a pod fits no other node, unless you use --force or the cluster has no other node.
 
 Several nodes reboot one at a time, those with the primary of an app last. The first
 failure stops the command, which then names the remaining nodes.
@@ -77,9 +77,9 @@ node again to resume: it does not reboot twice, unless the node was drained befo
 		}),
 	}
 
-	cmd.Flags().DurationVar(&r.deadline, "deadline", 10*time.Minute, "when to stop pods that cannot be replaced")
+	cmd.Flags().DurationVar(&r.deadline, "deadline", 10*time.Minute, "how long to wait for pods that cannot stop yet")
 	cmd.Flags().DurationVar(&r.timeout, "timeout", 20*time.Minute, "how long the rest may take, beside --deadline")
-	cmd.Flags().BoolVar(&r.force, "force", false, "stop members of stateful apps even if that costs their quorum")
+	cmd.Flags().BoolVar(&r.force, "force", false, "stop the remaining pods at the deadline, and risk quorums")
 
 	return cmd
 }
@@ -300,7 +300,8 @@ func (r *reboot) checkDrained(ctx context.Context) (string, error) {
 	case node.Status.Drain == nil:
 		return cli.LeadingServer + " to start the drain", nil
 	case api.IsDrainBlocked(node):
-		return "", fmt.Errorf("%s: %s", node.Status.Drain.BlockedBy, forceAdvice)
+		return "", fmt.Errorf("%s. To stop the pods anyway, and risk an outage or a quorum: "+
+			"clusterd node reboot %s --force", node.Status.Drain.BlockedBy, r.node.name)
 	}
 
 	pods, _, err := client.Of(r.client, api.Pods).List(ctx, "", client.By("node", r.node.name))

@@ -312,7 +312,10 @@ func (m *model) checkDrains() {
 		})
 		isNeeded := pod.Spec.Ordinal != nil && len(staying) < api.MinAvailable(m.app)
 
-		mustStop := m.isOverdue(pod) && !isNeeded && workload.UntilPeersKnown(pod, m.nodes[pod.Spec.Node], m.now) <= 0
+		blocksDrain := pod.Status.Ready && pod.Spec.Ordinal == nil
+
+		mustStop := m.isOverdue(pod) && !isNeeded && !blocksDrain &&
+			workload.UntilPeersKnown(pod, m.nodes[pod.Spec.Node], m.now) <= 0
 		if m.isDrainedPerNode(pod) {
 			mustStop = !m.served[pod.Spec.Node]
 		}

@@ -50,6 +50,7 @@ type givenNode struct {
 	Name    string
 	Verdict api.Verdict // ready by default
 	Drained *float64    // since when
+	Forced  bool
 	Spec    api.NodeSpec
 	Labels  map[string]string
 	Serves  bool // a pod of another workload runs on it
@@ -58,7 +59,7 @@ type givenNode struct {
 func (g givenNode) build() *api.Node {
 	n := &api.Node{Meta: api.Meta{Name: g.Name, Labels: g.Labels, WrittenAt: plantest.Ago(1)}, Spec: g.Spec}
 	if g.Drained != nil {
-		n.Spec.Drain = &api.Drain{}
+		n.Spec.Drain = &api.Drain{Force: &g.Forced}
 		n.Meta.WrittenAt = plantest.Ago(*g.Drained)
 	}
 

@@ -89,7 +89,7 @@ func (m *model) countServing() (n int) {
 			continue
 		}
 
-		if m.isOverdue(pod) || m.isDrainedPerNode(pod) {
+		if (m.isOverdue(pod) && pod.Spec.Ordinal != nil) || m.isDrainedPerNode(pod) {
 			continue
 		}
 

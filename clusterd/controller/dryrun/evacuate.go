@@ -11,7 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// evacuationTime is shorter than the deadline of the drain, at which pods would stop without their replacements.
+// evacuationTime is shorter than the deadline of the drain, at which unready pods would stop without a replacement.
 const evacuationTime = time.Hour
 
 var pendingPods = reconcile.NewSubset(api.Pods, func(pod *api.Pod) bool {

@@ -22,6 +22,7 @@ func (Simulator) FindUnplaceable(c scenario.Cluster) map[api.Ref]string {
 
 // DryRun implements scenario.Simulator.
 func (Simulator) DryRun(ctx context.Context, c scenario.Cluster) map[api.Ref]scenario.Outcome {
+	c.Nodes = forceDrains(c.Nodes)
 	r := Start(ctx, c, api.Now())
 
 	outcomes := map[api.Ref]scenario.Outcome{}
@@ -36,6 +37,24 @@ func (Simulator) DryRun(ctx context.Context, c scenario.Cluster) map[api.Ref]sce
 	}
 
 	return outcomes
+}
+
+// forceDrains returns the nodes with drains that cannot be blocked. A blocked drain would hide the pods that the
+// cluster lacks without its node.
+func forceDrains(nodes []*api.Node) []*api.Node {
+	nodes = slices.Clone(nodes)
+
+	for i, n := range nodes {
+		if n.Effective.Drain == nil || n.Effective.Drain.Surplus {
+			continue
+		}
+
+		nodes[i] = new(*n)
+		nodes[i].Effective.Drain = new(*n.Effective.Drain)
+		nodes[i].Effective.Drain.Force = new(true)
+	}
+
+	return nodes
 }
 
 // findOutcome returns what has become of a workload of the cluster at the start.

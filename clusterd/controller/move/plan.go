@@ -442,8 +442,8 @@ func (p *planner) stopWhenReady(g group) {
 	p.stopPods(g)
 }
 
-// findObjection returns why the pods of a group may not stop now. The reason is "" if they may. After the
-// deadline of a drain, or with the consent of a user, only quorums count.
+// findObjection returns why the pods of a group may not stop now. The reason is "" if they may. With the consent of a
+// user, only quorums count. After the deadline of a drain, only quorums and jobs do.
 func (p *planner) findObjection(g group) (api.Reason, string) {
 	running := workload.Filter(g.listBound(), func(pod *api.Pod) bool { return !pod.Meta.IsDeleting() })
 	consentCommand := api.VolumeCommand("move", g.volumes[0]) + " --now"
@@ -473,7 +473,11 @@ func (p *planner) findObjection(g group) (api.Reason, string) {
 
 	// A drain is blocked only after its deadline, so both phases mean that the deadline has passed.
 	phase := api.Deref(source.Status.Drain).Phase
-	if hasConsent || phase == api.DrainDeadline || phase == api.DrainBlocked {
+	isOverdue := phase == api.DrainDeadline || phase == api.DrainBlocked
+	hasJob := slices.ContainsFunc(running, func(pod *api.Pod) bool { return pod.Spec.App == "" })
+	awaitsJob := hasJob && !api.IsDrainForced(source)
+
+	if hasConsent || (isOverdue && !awaitsJob) {
 		return "", ""
 	}
 

@@ -18,7 +18,7 @@ import (
 )
 
 // The app controller evicts the pods of apps from a node that is drained, each when its replacement is
-// ready. The drain controller reports the progress, and stops pods without an app at the deadline.
+// ready. The drain controller reports the progress, and stops pods without an app at the deadline of a forced drain.
 // The move controller moves the volumes, and stops their pods.
 
 const (
@@ -121,7 +121,8 @@ func computeDrainPlan(
 	st.WaitingFor = append(describeMoves(n, volumes), copies...)
 
 	for _, pod := range remaining {
-		if !isInTime && pod.Spec.App == "" && !pod.Meta.IsDeleting() {
+		isOverdue := !isInTime && workload.StopsAtDeadline(pod, n, nodes)
+		if isOverdue && pod.Spec.App == "" && !pod.Meta.IsDeleting() {
 			p.stop = append(p.stop, workload.Stop{
 				Pod:     pod,
 				Reason:  workload.NodeDrained,
@@ -133,6 +134,10 @@ func computeDrainPlan(
 		// The deadline does not override a quorum. Only a forced drain does (decision 103).
 		if !isInTime && risk != "" {
 			st.BlockedBy = risk
+		}
+
+		if !isInTime && st.BlockedBy == "" {
+			st.BlockedBy = describeBlock(n, pod, listMounted(pod, volumes), nodes)
 		}
 
 		if len(st.WaitingFor) < maxDrainWaits {
@@ -159,6 +164,40 @@ func computeDrainPlan(
 	return p
 }
 
+// describeBlock returns why a pod that is left at the deadline may only be stopped by force, or "". mounted are its
+// volumes.
+func describeBlock(n *api.Node, pod *api.Pod, mounted []*api.Volume, nodes map[string]*api.Node) string {
+	name := "pod " + pod.Meta.Namespace + "/" + pod.Meta.Name
+	staysForMove := api.StaysForMove(n, mounted)
+	isMoving := slices.ContainsFunc(mounted, func(v *api.Volume) bool { return v.Status.Move.IsUnderway() })
+	mayStop := workload.StopsAtDeadline(pod, n, nodes)
+
+	switch {
+	case api.IsDrainForced(n) || pod.Meta.IsDeleting():
+		return ""
+	case pod.Spec.Target != "": // the pod of a per_node app only waits for the others
+		return ""
+	case pod.Spec.App == "" && !mayStop:
+		return name + " has not ended"
+	case staysForMove && !isMoving:
+		return name + " has a volume that cannot move"
+	case !staysForMove && !mayStop:
+		return name + " has no ready replacement"
+	}
+
+	return ""
+}
+
+// listMounted returns those of the volumes that a pod mounts.
+func listMounted(pod *api.Pod, volumes []*api.Volume) []*api.Volume {
+	// The number of replicas can be 0, because the mounts of a pod already name the volumes of its ordinal.
+	names := pod.Spec.VolumeNames(0)
+
+	return slices.DeleteFunc(slices.Clone(volumes), func(v *api.Volume) bool {
+		return v.Meta.Namespace != pod.Meta.Namespace || !slices.Contains(names, v.Meta.Name)
+	})
+}
+
 // describeQuorumRisk returns why the drain of a node must not stop a pod, or "".
 func describeQuorumRisk(n *api.Node, pod *api.Pod, appOf appFinder, nodes map[string]*api.Node) string {
 	if pod.Spec.Ordinal == nil || api.IsDrainForced(n) {
@@ -175,7 +214,7 @@ func describeQuorumRisk(n *api.Node, pod *api.Pod, appOf appFinder, nodes map[st
 
 // holdsDrain reports whether the drain of a node waits for the move of a volume. A move in progress is awaited even
 // after the deadline; one that has not started only before it (isInTime). A move that has never had a target is not
-// awaited, so the drain of the only node ends with its pods.
+// awaited, so it holds up a drain only through its pods.
 func holdsDrain(n *api.Node, v *api.Volume, isInTime bool) bool {
 	move := v.Status.Move
 
@@ -242,27 +281,21 @@ func describeLastCopies(n *api.Node, images []*api.Image, nodes map[string]*api.
 
 // describeWait returns why a pod is still on a node that is drained.
 func describeWait(n *api.Node, pod *api.Pod, volumes []*api.Volume, appOf appFinder) string {
-	// The number of replicas can be 0, because the mounts of a pod already name the volumes of its ordinal.
-	names := pod.Spec.VolumeNames(0)
-	mounted := slices.DeleteFunc(slices.Clone(volumes), func(v *api.Volume) bool {
-		return v.Meta.Namespace != pod.Meta.Namespace || !slices.Contains(names, v.Meta.Name)
-	})
-
 	switch {
 	case pod.Meta.IsDeleting():
 		return "is stopping"
 	case pod.Spec.Job != "":
-		return "runs until it ends or the deadline passes: it belongs to job " + pod.Spec.Job
+		return "runs until it ends: it belongs to job " + pod.Spec.Job
 	case pod.Spec.OneOff != nil:
-		return "runs until it ends or the deadline passes: it has a one-off command"
+		return "runs until it ends: it has a one-off command"
 	case pod.Spec.App == "":
-		return "runs until it ends or the deadline passes: it belongs to no app"
+		return "runs until it ends: it belongs to no app"
 	case pod.Spec.Driver.ServesNode():
 		return "stops when the node has no other pods, and no volumes of driver " + pod.Spec.Driver.Name
 	case pod.Spec.Target != "": // only pods of per_node apps have a target node
 		return "stops after the other pods of the node: it belongs to per_node app " + pod.Spec.App
-	case api.StaysForMove(n, mounted):
-		return "runs until its volume moves, or until the deadline if that cannot start"
+	case api.StaysForMove(n, listMounted(pod, volumes)):
+		return "runs until its volume moves"
 	case pod.Spec.HasPeers:
 		return "stops when the other members of its app have stayed ready"
 	}

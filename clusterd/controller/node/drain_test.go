@@ -39,12 +39,13 @@ func (g givenPod) build() *api.Pod {
 func TestDrainPlanGolden(t *testing.T) {
 	type given struct {
 		Deadline, Started api.Duration
+		Force             bool
 		Pods              []givenPod
 	}
 	plantest.Golden(t, "drain", func(t *testing.T, g given) fmt.Stringer {
 		n := &api.Node{Meta: api.Meta{Name: "w1"}}
 		if g.Deadline != "" {
-			n.Effective.Drain = &api.Drain{Deadline: g.Deadline}
+			n.Effective.Drain = &api.Drain{Deadline: g.Deadline, Force: &g.Force}
 		}
 
 		n.Status.Drain = &api.DrainStatus{Phase: api.DrainRunning, StartedAt: plantest.Now.Add(-g.Started.D())}

@@ -128,7 +128,7 @@ func findStopReason(pod *api.Pod, ownerUID string, s workload.State) api.Reason 
 	switch {
 	case pod.Spec.OneOff.UID != ownerUID:
 		return workload.OwnerDeleted
-	case isEvicted && !s.Now.Before(eviction.Deadline):
+	case isEvicted && !eviction.Deadline.IsZero() && !s.Now.Before(eviction.Deadline):
 		return eviction.Reason
 	case computeLeaseLeft(pod, s) > 0:
 		return ""

@@ -38,12 +38,12 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 	}
 
 	if d := n.Effective.Drain; d != nil {
-		return Eviction{
-			Reason:   NodeDrained,
-			Message:  "node " + n.Meta.Name + " is drained",
-			Deadline: findDrainStart(n).Add(d.Deadline.D()),
-			IsForced: true,
-		}, true
+		e = Eviction{Reason: NodeDrained, Message: "node " + n.Meta.Name + " is drained", IsForced: true}
+		if StopsAtDeadline(pod, n, s.Nodes) {
+			e.Deadline = findDrainStart(n).Add(d.Deadline.D())
+		}
+
+		return e, true
 	}
 
 	if taint := n.Spec.FindEvictingTaint(pod.Spec.Placement); taint != "" {
@@ -80,6 +80,18 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 	}
 
 	return Eviction{}, false
+}
+
+// StopsAtDeadline reports whether the drain of n stops a pod at its deadline, also without a replacement. Otherwise the
+// pod blocks the drain: a full cluster must not cost an app its pods, nor a slow migration its run.
+func StopsAtDeadline(pod *api.Pod, n *api.Node, nodes map[string]*api.Node) bool {
+	// Whoever reboots the only node has asked for the end of its pods.
+	isOnlyNodeRebooted := n.Effective.Drain.Reboot != "" && len(nodes) == 1
+
+	// A pod that is not ready serves nobody. A stateful one has no replacement to wait for: its quorum decides.
+	isDispensable := pod.Spec.App != "" && (!pod.Status.Ready || pod.Spec.Ordinal != nil)
+
+	return api.IsDrainForced(n) || isOnlyNodeRebooted || isDispensable
 }
 
 func findDrainStart(n *api.Node) time.Time {
