@@ -68,8 +68,8 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 	missing := len(silent) + c.died + c.unreached
 	total := len(silent) + c.died + c.running
 
-	// A server that reaches no node cannot tell their deaths from its own isolation, so earlier deaths count however old
-	// they are. Otherwise the first node to return would take over the pods of the last one.
+	// A server that reaches no node cannot tell their deaths from its own isolation, so all earlier deaths count.
+	// Otherwise the first node to return would take over the pods of the last one.
 	if c.unreached == c.running {
 		missing = len(silent) + c.dead + c.running
 		total = missing

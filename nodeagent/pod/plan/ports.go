@@ -41,7 +41,7 @@ func (p *planner) evaluateUnchecked(name string, c *ContainerRecord, r runtime.S
 			return
 		}
 
-		// The program answers at another port. One that it never opens must not keep the app down for good after a reboot.
+		// Another port is open. One that the program never opens must not keep the app down after a reboot.
 		readyAt = r.StartedAt.Add(startupTime)
 	}
 
