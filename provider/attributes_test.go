@@ -68,7 +68,7 @@ const containerAttributes = `
 	"cpu": "50m", "memory": "32Mi", "limits": {"cpu": 1, "memory": "64Mi", "pids": 100}, "ulimits": {"nofile": 65536, "core": "0:unlimited"},
 	"secrets": {"URL": "db/url"}, "configs": {"MODE": "web/mode"},
 	"files": {"/etc/it/a": {"content": "hello\n", "mode": "0444"}, "/etc/it/b": {"config": "web/mode"}, "/run/it/c": {"secret": "db/url", "mode": "0400"}},
-	"mounts": {"/data": {"volume": "data", "read_only": true, "path": "html", "from_image": false}, "/tmp": {"scratch": "8Mi", "name": "tmp", "in_memory": true, "owner": "999:999", "mode": "0700"}, "/logs": {"host": "/var/log"},
+	"mounts": {"/data": {"volume": "data", "read_only": true, "path": "html", "from_image": false}, "/tmp": {"scratch": "8Mi", "name": "tmp", "in_memory": true, "owner": "999:999", "mode": "0700"}, "/logs": {"host": "/var/log", "writers": "node"},
 		"/etc/web": {"config": "web", "secret": "db"}},
 	"security": {"user": "10001:10001", "read_only_root": true, "add": ["NET_ADMIN"], "drop": ["ALL"], "no_new_privileges": true,
 		"seccomp": "unconfined", "apparmor": "unconfined", "devices": ["/dev/fuse"], "privileged": true}`

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
+	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/blocked"
@@ -24,7 +25,7 @@ import (
 // A new resource gets no warning about a missing object, because the same apply usually creates both.
 
 // checkWrite asks the cluster what a planned write would do, and adds its errors and warnings at the
-// attributes they are about. renamed is the object that the resource had under its previous name, or the zero value.
+// attributes they are about. renamed is the object that apply deletes first, as in a rename, or the zero value.
 // It returns whether the write would preempt other pods.
 func (r *kindResource[O]) checkWrite(
 	ctx context.Context, plan, prior, config hcl.Attributes, renamed api.Ref, diags *diag.Diagnostics,
@@ -40,7 +41,7 @@ func (r *kindResource[O]) checkWrite(
 	query := url.Values{}
 
 	isRenamed := renamed.Name != "" && renamed != r.getRef(o.GetMeta())
-	if isRenamed {
+	if renamed.Name != "" {
 		query.Set("replaces", renamed.Name)
 		query.Set("replaces_namespace", renamed.Namespace)
 	}
@@ -67,6 +68,19 @@ func (r *kindResource[O]) checkWrite(
 		at := r.toAttributePath(f.Path)
 
 		hasKnownInputs := !unknown.includeAny([]string{getAttributeName(at), "addresses", "defaults"})
+
+		switch {
+		case f.Reason == api.ReasonLeavesData:
+			// Other mounts do not matter. An unknown volume in a replacement cannot be checked later: apply deletes the
+			// old app before it creates the new one.
+			hasKnownInputs = !unknown.overlap(at) || (renamed.Name != "" && hasUnknownStorage(plan, f.Path))
+		case f.Reason == api.ReasonInheritsData:
+			// Apply plans the new app of a rename again after it has deleted the old one, and no longer names that.
+			hasKnownInputs = !unknown.overlap(at) && plan["name"].IsKnown() && !r.cluster.hasDeletedApp.Load()
+		case getAttributeName(at) == "mounts": // these decide whether pods share a host directory
+			hasKnownInputs = hasKnownInputs && !unknown.includeAny([]string{"placement", "per_node", "stateful"})
+		}
+
 		if isUsable && hasKnownInputs {
 			addAttributeError(hcl.AttributeError{Path: at, Message: f.Message, Reason: f.Reason}, diags)
 		}
@@ -99,6 +113,22 @@ func (r *kindResource[O]) checkWrite(
 	}
 
 	return api.Deref(p.Placement).Preempts > 0
+}
+
+// hasUnknownStorage reports whether the field is a mount of the main container whose storage is known only after apply.
+func hasUnknownStorage(plan hcl.Attributes, field string) bool {
+	for target, mount := range hcl.GetAttributes(plan["mounts"]) {
+		isUnknown := func(name string) bool {
+			value, isSet := hcl.GetAttributes(mount)[name]
+			return isSet && !value.IsKnown()
+		}
+
+		if field == api.FieldPath("spec.mounts", target) {
+			return !mount.IsKnown() || isUnknown("volume") || isUnknown("path") || isUnknown("host")
+		}
+	}
+
+	return false
 }
 
 func hasSameTemplate(a, b api.Any) bool {
@@ -144,6 +174,22 @@ func (r *kindResource[O]) readKnown(plan, prior, config hcl.Attributes) (o O, un
 		if value, ok := plan[name]; ok && !value.IsKnown() {
 			known[name] = hcl.NewString(standIn)
 		}
+	}
+
+	// Otherwise one unknown mount, such as that of a secret, would hide all others from the checks of the app's data.
+	if mounts := hcl.GetAttributes(plan["mounts"]); len(mounts) > 0 && !plan["mounts"].IsFullyKnown() {
+		types := map[string]tftypes.Type{}
+		values := map[string]tftypes.Value{}
+
+		for target, mount := range mounts {
+			if mount.IsFullyKnown() {
+				types[target], values[target] = mount.Type(), mount
+			} else {
+				unknown = append(unknown, r.toAttributePath(api.FieldPath("spec.mounts", target)))
+			}
+		}
+
+		known["mounts"] = tftypes.NewValue(tftypes.Object{AttributeTypes: types}, values)
 	}
 
 	for {
@@ -195,7 +241,7 @@ func listInputs(w api.PlanWarning) []string {
 		return append([]string{"placement", "ports", "host_network"}, sizeAttributes...)
 	case api.WarnOutage, api.WarnLostVolume, api.WarnSecondWriter:
 		return sizeAttributes
-	case api.WarnOtherData, api.WarnUnmountedData:
+	case api.WarnOtherData:
 		return []string{"name", "mounts", "sidecars", "stateful"}
 	case api.WarnNoMetric:
 		return []string{"name", "ports", "sidecars"}

@@ -500,6 +500,10 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 	m := object.GetMeta()
 	m.Claim = getClaim(state)
 
+	if r.kind.Name == api.Apps.Name {
+		r.cluster.hasDeletedApp.Store(true)
+	}
+
 	var kept *api.Meta // set if the object stays because this resource does not own it
 
 	// A volume that was empty when its deletion was planned must not be deleted if it has got data since.

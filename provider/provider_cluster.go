@@ -39,6 +39,8 @@ type cluster struct {
 	problems sync.Map // api.Ref → *failure: problems of objects without changes
 	edited   sync.Map // api.Ref → hcl.Attributes: states before the refresh, see noteEdits
 
+	hasDeletedApp atomic.Bool // this apply has begun to delete an app, which may be the first half of a rename
+
 	inventory   inventory // objects in the state and the plan
 	nodeChanges nodeChanges
 

@@ -52,6 +52,36 @@ func wantWarning(t *testing.T, c *client.Client, path, body string, reason api.W
 	}
 }
 
+// wantPlanError checks the errors in the plan of a write, which may have a query. want is "" for none.
+func wantPlanError(t *testing.T, s *Server, path, query, body, want string) {
+	t.Helper()
+
+	var plan api.WritePlan
+
+	code, raw := call(s, ann, "POST", inDefault+path+"/plan"+query, body)
+	mustSucceed(t, json.Unmarshal([]byte(raw), &plan))
+
+	got := api.Errors(plan.Errors).Error()
+	if code != http.StatusOK || !strings.Contains(got, want) || (got == "") != (want == "") {
+		t.Errorf("%s: got %d with the errors %q, want %q", body, code, got, want)
+	}
+}
+
+// wantRefusal checks that both the plan and the write of an object fail.
+func wantRefusal(t *testing.T, s *Server, path, body, want string) {
+	t.Helper()
+	wantPlanError(t, s, path, "", body, want)
+	wantResponse(t, s, ann, "PUT", inDefault+path, body, 422, "")
+}
+
+func unprotect(t *testing.T, s *Server, path string) {
+	t.Helper()
+	wantResponse(t, s, ann, "DELETE", inDefault+path+"/protection", "", 200, "")
+}
+
+// formatReplaces returns the query of a plan in which an app is deleted first.
+func formatReplaces(app string) string { return "?replaces_namespace=default&replaces=" + app }
+
 // makeOrdinalVolume creates the volume data-0 of the app orders, with data.
 func makeOrdinalVolume(t *testing.T, s *Server) {
 	t.Helper()
@@ -107,6 +137,7 @@ func TestOrdinalsOwnTheirVolumes(t *testing.T) {
 
 		step(t, "an app keeps the data that it no longer mounts", func() {
 			makeOrdinalVolume(t, s)
+			unprotect(t, s, "volumes/data-0")
 			put(t, s, orders, formatMounting(t, newStatefulSpec(2), api.Mount{Volume: "files", Size: "1Gi"}), 200)
 			wantRefused(twoMembers)
 		})
@@ -118,37 +149,131 @@ func TestOrdinalsOwnTheirVolumes(t *testing.T) {
 	})
 }
 
-func TestPlanWarnsOfOtherData(t *testing.T) {
+func TestAppStaysWithItsData(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const previousMount = `"/d0" = { volume = "data", size = "1Gi" }`
+
 		twoMembers := formatMounting(t, newStatefulSpec(2), ordinalData)
+		otherVolumes := formatMounting(t, newStatefulSpec(2), api.Mount{Volume: "files", Size: "1Gi"})
+
+		makeNamespace(t, c, "default", api.NamespaceSpec{Allow: &api.Allow{HostPaths: []string{"/srv"}}})
 		makeOrdinalVolume(t, s)
 
-		step(t, "a new app would start on the data of a deleted one", func() {
-			wantWarning(t, c, "apps/cache", twoMembers, api.WarnOtherData, "deleted app orders")
+		step(t, "a new app does not start on the data of a deleted one", func() {
+			wantRefusal(t, s, "apps/cache", twoMembers, "deleted app orders")
 		})
 
 		put(t, s, inDefault+"apps/orders", twoMembers, 201)
 
-		const keepsData, losesData = "", "volume data-0"
-
-		for name, change := range map[string]struct {
-			mount api.Mount
-			want  string
-		}{
-			"a larger size":               {api.Mount{Volume: "data", Size: "2Gi"}, keepsData},
-			"the same volume by its name": {api.Mount{Volume: "data-0"}, keepsData},
-			"other volumes for ordinals":  {api.Mount{Volume: "files", Size: "1Gi"}, losesData},
-			"no size, and so no ordinal":  {api.Mount{Volume: "data"}, losesData},
-			"a subdirectory":              {api.Mount{Volume: "data", Size: "1Gi", Path: "db"}, losesData},
-			"scratch space":               {api.Mount{Scratch: "1Gi"}, losesData},
-			"a host directory":            {api.Mount{Host: "/srv"}, losesData},
-			"a config":                    {api.Mount{Config: "settings"}, losesData},
+		for name, mount := range map[string]api.Mount{
+			"a larger size":               {Volume: "data", Size: "2Gi"},
+			"the same volume by its name": {Volume: "data-0"},
 		} {
-			step(t, "the mount changes to "+name, func() {
-				changed := formatMounting(t, newStatefulSpec(1), change.mount)
-				wantWarning(t, c, "apps/orders", changed, api.WarnOtherData, change.want)
+			step(t, "the mount may change to "+name, func() {
+				wantPlanError(t, s, "apps/orders", "", formatMounting(t, newStatefulSpec(1), mount), "")
 			})
 		}
+
+		for name, mounts := range map[string][]api.Mount{
+			"other volumes for ordinals": {{Volume: "files", Size: "1Gi"}},
+			"no size, and so no ordinal": {{Volume: "data"}},
+			"a subdirectory":             {{Volume: "data", Size: "1Gi", Path: "db"}},
+			"scratch space":              {{Scratch: "1Gi"}},
+			"a host directory":           {{Host: "/srv"}},
+			"a config":                   {{Config: "settings"}},
+			"nothing":                    nil,
+		} {
+			step(t, "the mount must not change to "+name, func() {
+				wantRefusal(t, s, "apps/orders", formatMounting(t, newStatefulSpec(1), mounts...), previousMount)
+			})
+		}
+
+		step(t, "a renamed app must keep the volume", func() {
+			wantPlanError(t, s, "apps/shop", formatReplaces("orders"), otherVolumes, previousMount)
+			wantPlanError(t, s, "apps/shop", formatReplaces("orders"), twoMembers, "")
+		})
+
+		step(t, "a moved app must keep the namespace", func() {
+			makeNamespace(t, c, "shop", api.NamespaceSpec{})
+
+			path := "/v1/namespaces/shop/apps/orders/plan" + formatReplaces("orders")
+			wantResponse(t, s, ann, "POST", path, twoMembers, 200, `namespace = \"default\"`)
+		})
+
+		step(t, "the app can leave an unprotected volume", func() {
+			unprotect(t, s, "volumes/data-0")
+			put(t, s, inDefault+"apps/orders", otherVolumes, 200)
+		})
+	})
+}
+
+func TestAppStaysWithItsHostDirectory(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		host := api.Mount{Host: "/srv/wiki"}
+
+		var elsewhere api.AppSpec
+		elsewhere.Placement = &api.Placement{Require: map[string]string{"disk": "ssd"}}
+
+		makeNode(t, c, "w1", "1", "1Gi")
+		makeNamespace(t, c, "default", api.NamespaceSpec{Allow: &api.Allow{HostPaths: []string{"/srv"}}})
+		put(t, s, inDefault+"apps/wiki", formatMounting(t, api.AppSpec{}, host), 201)
+
+		apps := client.Of(client.InProcess(s.InProcess(system)), api.Apps)
+		wiki := must(apps.Get(t.Context(), "default", "wiki"))(t)
+		wiki.Status.Rollout.HostNodes = []string{"w1"}
+		must(apps.PutStatus(t.Context(), wiki))(t)
+
+		wantRefusal(t, s, "apps/wiki", formatMounting(t, api.AppSpec{}, api.Mount{Host: "/srv/new"}), "/srv/wiki")
+		wantRefusal(t, s, "apps/wiki", formatMounting(t, elsewhere, host), "of node w1")
+
+		step(t, "a renamed app must select the node, if there is a choice", func() {
+			onePod := formatMounting(t, api.AppSpec{}, host)
+
+			wantPlanError(t, s, "apps/docs", formatReplaces("wiki"), onePod, "")
+			makeNode(t, c, "w2", "1", "1Gi")
+			wantPlanError(t, s, "apps/docs", formatReplaces("wiki"), onePod, "clusterd node label w1 docs=data")
+		})
+
+		step(t, "an app on other nodes has other directories", func() {
+			put(t, s, inDefault+"apps/blog", formatMounting(t, elsewhere, host), 201)
+		})
+
+		step(t, "an unprotected app can leave", func() {
+			unprotect(t, s, "apps/wiki")
+			put(t, s, inDefault+"apps/wiki", formatMounting(t, elsewhere, api.Mount{Host: "/srv/new"}), 200)
+		})
+	})
+}
+
+func TestHostDirectoryHasOneWriter(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		host := api.Mount{Host: "/srv"}
+		onePod := formatMounting(t, api.AppSpec{}, host)
+		twoPods := api.AppSpec{Replicas: new(2)}
+
+		for _, name := range []string{"default", "shop"} {
+			makeNamespace(t, c, name, api.NamespaceSpec{Allow: &api.Allow{HostPaths: []string{"/srv", "/run"}}})
+		}
+
+		put(t, s, inDefault+"apps/wiki", onePod, 201)
+
+		wantRefusal(t, s, "apps/wiki", formatMounting(t, twoPods, host), `{ host = "/srv", writers = "node" }`)
+		wantResponse(t, s, system, "PUT", inDefault+"apps/blog", onePod, 422, "app/default/wiki")
+		wantResponse(t, s, system, "PUT", "/v1/namespaces/shop/apps/blog", onePod, 422, "already has a writer")
+		wantPlanError(t, s, "apps/blog", formatReplaces("wiki"), onePod, "")
+
+		for name, body := range map[string]string{
+			"reader":    formatMounting(t, twoPods, api.Mount{Host: "/srv", ReadOnly: new(true)}),
+			"collector": formatMounting(t, api.AppSpec{PerNode: new(true)}, host),
+			"sockets":   formatMounting(t, twoPods, api.Mount{Host: "/run/agent"}),
+			"sharer":    formatMounting(t, twoPods, api.Mount{Host: "/srv", Writers: api.WritersNode}),
+		} {
+			put(t, s, inDefault+"apps/"+name, body, 201)
+		}
+
+		step(t, "these do not keep the first app from being created again", func() {
+			wantPlanError(t, s, "apps/wiki", formatReplaces("wiki"), onePod, "")
+		})
 	})
 }
 
@@ -167,15 +292,6 @@ func TestPlanWarnsOfHostDirectories(t *testing.T) {
 		step(t, "a per_node app wants the directory of each node", func() {
 			collector := formatMounting(t, api.AppSpec{PerNode: new(true)}, host)
 			wantWarning(t, c, "apps/logs", collector, api.WarnOtherData, "")
-		})
-
-		makeNamespace(t, c, "default", api.NamespaceSpec{Allow: &api.Allow{HostPaths: []string{"/srv"}}})
-		put(t, s, inDefault+"apps/wiki", onePod, 201)
-
-		step(t, "a second replica or app would write to the same directory", func() {
-			twoPods := formatMounting(t, api.AppSpec{Replicas: new(2)}, host)
-			wantWarning(t, c, "apps/wiki", twoPods, api.WarnSecondWriter, "Several pods")
-			wantWarning(t, c, "apps/blog", onePod, api.WarnSecondWriter, "App wiki")
 		})
 	})
 }
@@ -213,40 +329,54 @@ func TestPlanWarnsOfSplitBackups(t *testing.T) {
 	})
 }
 
-// ListVolumes gives the images named store a VOLUME.
+// ListVolumes gives the images named store two VOLUME paths with data, and two without.
 func (*fakeRegistry) ListVolumes(_ context.Context, reference, _, _ string) ([]string, error) {
 	if strings.HasPrefix(reference, "store:") {
-		return []string{"/var/data"}, nil
+		return []string{"/sys/fs/cgroup", "/tmp", "/var/data", "/var/log"}, nil
 	}
 
 	return nil, nil
 }
 
-func TestPlanWarnsOfUnmountedVolumes(t *testing.T) {
-	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+func TestImageVolumesNeedMounts(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		const db = inDefault + "apps/db"
+
+		toBody := func(spec string) string { return `{"spec":` + spec + `}` }
+
+		// Without a registry the paths are unknown, as they were for earlier versions.
+		put(t, s, db, toBody(`{"image":"store:1@`+fakeDigest(1)+`"}`), 201)
 		useFakeRegistry(s, map[string]string{"store:1": fakeDigest(1), "store:2": fakeDigest(2)})
 
-		wantUnmounted := func(spec, path string) {
-			t.Helper()
-			wantWarning(t, c, "apps/db", `{"spec":`+spec+`}`, api.WarnUnmountedData, path)
+		step(t, "one refusal has the lines for all paths", func() {
+			wantRefusal(t, s, "apps/new", toBody(`{"image":"store:1"}`), `
+  stateful = {}
+  mounts = {
+    "/var/data" = { volume = "new-data", size = "1Gi", from_image = true }
+    "/var/log" = { volume = "new-data2", size = "1Gi", from_image = true }
+  }
+`)
+		})
+
+		for _, spec := range []string{
+			`{"image":"store:1","pull":"always"}`,
+			`{"image":"a:1","sidecars":{"s":{"image":"store:1"}}}`,
+			`{"image":"store:1","mounts":{"/var/data/a":{"volume":"v"}}}`,
+		} {
+			wantRefusal(t, s, "apps/new", toBody(spec), `"/var/data" = { scratch = "1Gi" }`)
 		}
 
-		step(t, "no mount covers the VOLUME of a container", func() {
-			wantUnmounted(`{"image":"store:1"}`, "/var/data")
-			wantUnmounted(`{"image":"a:1","sidecars":{"s":{"image":"store:1"}}}`, "/var/data")
-			wantUnmounted(`{"image":"store:1","mounts":{"/var/data/a":{"volume":"v"}}}`, "/var/data")
+		step(t, "a mount of any kind covers the paths, and must stay", func() {
+			put(t, s, inDefault+"apps/new", toBody(`{"image":"store:1","mounts":{"/var":{"scratch":"1Gi"}}}`), 201)
+			wantRefusal(t, s, "apps/new", toBody(`{"image":"store:1"}`), "/var/data")
 		})
 
-		step(t, "a mount of any kind covers it", func() {
-			wantUnmounted(`{"image":"store:1","mounts":{"/var":{"volume":"v"}}}`, "")
-			wantUnmounted(`{"image":"store:1","mounts":{"/var/data":{"scratch":"1Gi"}}}`, "")
-		})
+		step(t, "an app with the fault can change until it gets another image, or is created again", func() {
+			scaled := toBody(`{"image":"store:1@` + fakeDigest(1) + `","replicas":2}`)
 
-		step(t, "an existing app is warned again only if its mounts or image change", func() {
-			put(t, s, inDefault+"apps/db", `{"spec":{"image":"store:1"}}`, 201)
-			wantUnmounted(`{"image":"store:1","replicas":2}`, "")
-			wantUnmounted(`{"image":"store:1","mounts":{"/tmp":{"scratch":"1Gi"}}}`, "/var/data")
-			wantUnmounted(`{"image":"store:2"}`, "/var/data")
+			put(t, s, db, scaled, 200)
+			wantPlanError(t, s, "apps/db", formatReplaces("db"), scaled, "/var/data")
+			wantRefusal(t, s, "apps/db", toBody(`{"image":"store:2"}`), "/var/data")
 		})
 	})
 }

@@ -340,7 +340,7 @@ func TestSecretOfThePlatformOpensOnlyTheRepositoriesOfTheNamespace(t *testing.T)
 	})
 }
 
-func TestPlanWarnsOfFewerBackupsAndReadableKeys(t *testing.T) {
+func TestPlanWarnsOfFewerBackups(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
 		makeNamespace(t, c, "shop", api.NamespaceSpec{Backup: &testBackup})
 
@@ -351,7 +351,7 @@ func TestPlanWarnsOfFewerBackupsAndReadableKeys(t *testing.T) {
 		}{
 			"period added":      {testBackup.Secret, &api.BackupKeep{Monthly: new(12)}, ""},
 			"period off":        {testBackup.Secret, &api.BackupKeep{Daily: new(0)}, api.WarnFewerBackups},
-			"team's secret":     {api.SecretRef{Name: "other"}, nil, api.WarnBackupKeys},
+			"team's secret":     {api.SecretRef{Name: "other"}, nil, ""},
 			"platform's secret": {api.SecretRef{Namespace: "platform", Name: "backup"}, nil, ""},
 		} {
 			ns := &api.Namespace{Meta: api.Meta{Name: "shop"}}

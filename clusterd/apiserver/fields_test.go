@@ -79,6 +79,7 @@ var fieldClasses = map[string]fieldClass{
 	"Mount.scratch":              charged(api.QuotaStorage, "container", `"mounts": {"/s": {"scratch": "2Gi"}}`),
 	"Mount.host":                 needsAllow("host_paths", "container", `"mounts": {"/h": {"host": "/srv"}}`),
 	"Mount.config secret":        bounded("a config or secret of the same namespace has at most 512Ki and 1000 keys"),
+	"Mount.writers":              harmless("it applies only to a host directory that the namespace allows"),
 	"Mount.name":                 harmless("it shares scratch space only within the pod"),
 	"Mount.in_memory":            bounded("its files count towards the pod's memory limit"),
 	"Mount.path":                 harmless("it follows no link, so it stays inside the volume"),

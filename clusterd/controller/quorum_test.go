@@ -218,8 +218,10 @@ func TestSuccessorWaitsForHostDirectory(t *testing.T) {
 
 var hostNamespace = api.NamespaceSpec{Allow: &api.Allow{HostPaths: []string{"/srv"}, MaxPriority: new(80)}}
 
+// hostSpec declares an app that admission lets share its host directory, and leave it.
 func hostSpec(image, settings string) string {
-	return fmt.Sprintf(`{"image":%q,"mounts":{"/data":{"host":"/srv"}}%s}`, image, settings)
+	const host = `"mounts":{"/data":{"host":"/srv","writers":"node"}},"deletion_protection":false`
+	return fmt.Sprintf(`{"image":%q,%s%s}`, image, host, settings)
 }
 
 // quorumSpec declares three members with default settings.

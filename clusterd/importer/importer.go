@@ -136,6 +136,7 @@ func (r *Result) Finish() error {
 		return err
 	}
 
+	r.shareHostDirectories()
 	r.protectSecrets()
 	r.declareVariables()
 

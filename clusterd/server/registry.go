@@ -77,7 +77,7 @@ const maxCachedImages = 4096
 
 // ListVolumes returns the paths that an image declares with VOLUME. It remembers them, because registries count each
 // request for a manifest as a pull.
-// Entries never expire: most references have a digest, and the paths only serve a warning in plans.
+// Entries never expire: most references have a digest, and the paths of a tag rarely change.
 func (r *registries) ListVolumes(ctx context.Context, reference, username, password string) ([]string, error) {
 	// With the credentials in the key, no team learns about a private image through the request of another.
 	key := sha256.Sum256(fmt.Appendf(nil, "%q%q%q", reference, username, password))

@@ -1,6 +1,10 @@
 package api
 
-import "cmp"
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
 
 // A writable host directory is data on one node, like a local volume. It has no object that could record that node,
 // so the rollout of the app does.
@@ -26,6 +30,28 @@ func (s AppSpec) StaysWithHost() bool {
 	isSpread := s.Stateful == nil && s.MostReplicas() > 1 && cmp.Or(at.OnePer, at.Spread) != ""
 
 	return s.WritesHost() != "" && !Deref(s.PerNode) && !isSpread
+}
+
+// volatileDirs have sockets, devices and other files that do not outlast a reboot.
+var volatileDirs = []string{"/dev", "/proc", "/run", "/sys", "/var/run"}
+
+// IsVolatilePath reports whether a clean path of a node or an image is no place for data.
+func IsVolatilePath(path string) bool {
+	return slices.ContainsFunc(volatileDirs, func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") })
+}
+
+// EachHostData calls visit for each mount of a host directory in which the app keeps data. The directories of CSI
+// drivers and of apps that do not stay with them, such as log collectors, belong to the nodes.
+func (s AppSpec) EachHostData(visit func(field, target string, m Mount)) {
+	if !s.StaysWithHost() || s.Driver != nil {
+		return
+	}
+
+	s.EachMount(func(field, target string, m Mount) {
+		if m.Host != "" && !Deref(m.ReadOnly) && !IsVolatilePath(m.Host) {
+			visit(field, target, m)
+		}
+	})
 }
 
 // KeepsHostNode reports whether a changed app stays on the node of its host directories. It leaves a node that was

@@ -11,7 +11,7 @@ import (
 // be right: the same Terraform apply may change the other object first. A rejection without a
 // Blocker needs a change of the request.
 type Blocker struct {
-	Reason BlockerReason `json:"reason" doc:"Type of the change, for programs." enum:"missing,deleting,not_allowed,quota,network,taken,exhausted,in_use,exists,not_empty,template,writers,too_large"`
+	Reason BlockerReason `json:"reason" doc:"Type of the change, for programs." enum:"missing,deleting,not_allowed,quota,network,taken,exhausted,in_use,exists,not_empty,template,writers,too_large,setting"`
 	Object Ref           `json:"object,omitzero" doc:"Object that must change. Empty if there is no single one, or the caller may not read it."`
 }
 
@@ -32,6 +32,7 @@ const (
 	BlockedNotEmpty   BlockerReason = "not_empty"   // the namespace to be deleted has objects
 	BlockedWriters    BlockerReason = "writers"     // the volume allows too few writers
 	BlockedTooLarge   BlockerReason = "too_large"   // the config or secret does not fit the budget of a pod
+	BlockedSetting    BlockerReason = "setting"     // the object needs the setting that the message names
 	BlockedTemplate   BlockerReason = "template"    // the template of a preview does not allow it
 )
 

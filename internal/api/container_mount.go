@@ -30,6 +30,7 @@ type Mount struct {
 	Scratch   Memory `json:"scratch,omitempty" doc:"Size of an empty directory that is deleted with the pod, such as 1Gi. Containers of a pod that mount scratch space at the same path share it."`
 	Name      string `json:"name,omitempty" doc:"Only with scratch: mounts of a pod with the same name share one directory, whatever their paths. Default: mounts with the same path share it."`
 	Host      string `json:"host,omitempty" doc:"Absolute path of a directory or a regular file on the node. The namespace must allow it. Unless it is read-only, it counts as data: the app stays on its node, and an old pod stops before a new one starts. It must not lead through a symbolic link, except for a read-only mount of a link in /etc to a file in /usr, such as /etc/localtime."`
+	Writers   string `json:"writers,omitempty" doc:"Only with host: who may write to the directory at the same time. pod: one pod, which protects databases. node: any number of pods and apps. Apps with per_node need no setting. Default: pod." enum:"pod,node"`
 	Config    string `json:"config,omitempty" doc:"Name of a config, or its ref. The mount is a read-only directory with a file for each key, and hides what the image has there. An entry of files replaces the key with the same path."`
 	Secret    string `json:"secret,omitempty" doc:"Name of a secret, or its ref. It is mounted like config, but in memory (tmpfs), as for secret of files. With both, the directory has the keys of both, which must differ."`
 	InMemory  *bool  `json:"in_memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
@@ -179,6 +180,12 @@ func (m Mount) validate() error {
 		errs.Add("host", checkHostPath(m.Host))
 	}
 
+	errs.Add("writers", checkOneOf(m.Writers, WritersPod, WritersNode))
+
+	if m.Writers != "" && m.Host == "" {
+		errs.Addf("writers", "requires host: to share a volume, set writers in the volume")
+	}
+
 	if Deref(m.InMemory) && m.Scratch == "" {
 		errs.Addf("in_memory", "requires scratch, which sets the size")
 	}
@@ -320,6 +327,12 @@ func (c Container) listFilesAbove(target string) (files []string) {
 	}
 
 	return files
+}
+
+// CanMount reports whether the container may have a mount at a path.
+func (c Container) CanMount(target string) bool {
+	_, isFile := c.Files[target]
+	return !isFile && checkContainerPath(target) == nil && len(c.listFilesAbove(target)) == 0
 }
 
 // cutLastName returns the directory of a clean path, or "" at the top. path.Dir would clean the whole path again

@@ -45,7 +45,9 @@ type Error struct {
 type FieldError struct {
 	Path    string `json:"path"` // such as spec.health.port
 	Message string `json:"message"`
-	Reason  Reason `json:"reason,omitempty" doc:"Kind of the violation, where programs need it: required or unknown_field."`
+	Reason  Reason `json:"reason,omitempty" doc:"Kind of the violation, where programs need it: required, unknown_field, leaves_data or inherits_data."`
+
+	Unmounted string `json:"unmounted,omitempty" doc:"For programs: the first VOLUME of the image that the field has no mount for."`
 
 	// Privilege names what the field asks of its namespace, such as "host networking". It ends the heading of a
 	// warning. Terraform folds warnings with the same heading, so it leaves out values that differ between many

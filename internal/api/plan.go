@@ -32,7 +32,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,awaits_run,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,fewer_backups,backup_keys,unserved,nodes_skipped,no_route,no_metric,driver_update,other_data,unmounted_data,split_backup,memory_limit,fewer_images,fewer_edges"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,awaits_run,missing_object,missing_key,binary_data,missing_image,unknown_image,no_room,lost_volume,volume_move,second_writer,long_freeze,fewer_backups,unserved,nodes_skipped,no_route,no_metric,driver_update,other_data,split_backup,memory_limit,fewer_images,fewer_edges"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`
@@ -60,18 +60,16 @@ const (
 	WarnLostVolume    WarningReason = "lost_volume"    // pods would wait for the data of a volume
 	WarnVolumeMove    WarningReason = "volume_move"    // the data of a volume would be copied to another node
 	WarnUnserved      WarningReason = "unserved"       // a route lacks an edge, or what its login or delegation needs
-	WarnSecondWriter  WarningReason = "second_writer"  // other pods write to the same volume or host directory
+	WarnSecondWriter  WarningReason = "second_writer"  // other pods write to the same volume
 	WarnLongFreeze    WarningReason = "long_freeze"    // a node would freeze a volume while it compares all of it
 	WarnFewerBackups  WarningReason = "fewer_backups"  // the next backup would remove some that are kept now
 	WarnFewerImages   WarningReason = "fewer_images"   // loaded images would be removed to stay within the quota
 	WarnFewerEdges    WarningReason = "fewer_edges"    // a node would stop serving routes
-	WarnBackupKeys    WarningReason = "backup_keys"    // a team could read the keys of its namespace's backups
 	WarnNodesSkipped  WarningReason = "nodes_skipped"  // nodes without a capability get no pod of a per_node app
 	WarnNoRoute       WarningReason = "no_route"       // no route leads to an app that scales by requests
 	WarnNoMetric      WarningReason = "no_metric"      // the app in scale.metric cannot serve a gauge
 	WarnDriverUpdate  WarningReason = "driver_update"  // the mounts of a driver may end with its pods
-	WarnOtherData     WarningReason = "other_data"     // pods may start on empty or other data in place of their own
-	WarnUnmountedData WarningReason = "unmounted_data" // a VOLUME of an image has no mount
+	WarnOtherData     WarningReason = "other_data"     // pods may start on a node without their host directory
 	WarnSplitBackup   WarningReason = "split_backup"   // the volumes of a pod are backed up at different moments
 )
 

@@ -157,6 +157,12 @@ const (
 // ReasonRequired is the reason of a field error for a required field that is not set.
 const ReasonRequired Reason = "required"
 
+// Reasons of field errors for an app that would start on other data than its own.
+const (
+	ReasonLeavesData   Reason = "leaves_data"   // it would no longer have its volume or host directory
+	ReasonInheritsData Reason = "inherits_data" // it would get the volume of a deleted app
+)
+
 // ReasonUnknownField is the reason of a field error for a field that the server does not know, and of a pod or a
 // problem for one that a node does not know.
 const ReasonUnknownField Reason = "unknown_field"

@@ -33,7 +33,8 @@ func (c commands) newRunCommand() *cobra.Command {
 		Use:   "run <image> [flags] [-- <argument>…]",
 		Short: "Run an image as a new app, and print the Terraform configuration for it",
 		Long: `Run an image as a new app, wait until it is healthy, and print the Terraform
-configuration that keeps it. With --port, the app also gets a service.
+configuration that keeps it. With --port, the app also gets a service. Each VOLUME of the
+image gets a volume of 1Gi.
 
 The configuration imports the running app, so the first terraform apply restarts nothing.
 It is the only output on stdout. Arguments after -- replace those of the image.`,
@@ -172,18 +173,17 @@ func (c commands) runNewApp(ctx context.Context, cl *client.Client, app *api.App
 		objects = append(objects, svc)
 	}
 
-	var writes []api.BatchWrite
-	for _, o := range objects {
-		b, err := json.Marshal(o)
-		if err != nil {
-			return err
-		}
-
-		writes = append(writes, api.BatchWrite{Create: b})
+	err := createAll(ctx, cl, objects)
+	for err != nil && mountImageVolume(app, err) {
+		err = createAll(ctx, cl, objects)
 	}
 
-	if _, err := cl.Batch(ctx, writes); err != nil {
+	if err != nil {
 		return err
+	}
+
+	for _, name := range app.Spec.VolumeNames(1) {
+		fmt.Fprintf(c.Err, "The image keeps data, so the app gets the volume %s. It outlives the app.\n", name)
 	}
 
 	created, err := client.Of(cl, api.Apps).Get(ctx, app.Meta.Namespace, app.Meta.Name)
@@ -213,6 +213,50 @@ func (c commands) runNewApp(ctx context.Context, cl *client.Client, app *api.App
 		formatRemoval(svc, app, namespaceFlag))
 
 	return hclprint.Print(c.Out, objects, hclprint.Options{Imports: true})
+}
+
+// createAll creates objects in one transaction.
+func createAll(ctx context.Context, cl *client.Client, objects []api.Any) error {
+	var writes []api.BatchWrite
+	for _, o := range objects {
+		b, err := json.Marshal(o)
+		if err != nil {
+			return err
+		}
+
+		writes = append(writes, api.BatchWrite{Create: b})
+	}
+
+	_, err := cl.Batch(ctx, writes)
+
+	return err
+}
+
+// mountImageVolume gives the app a volume if the cluster has refused it for a VOLUME without a mount, and reports
+// whether it has. So the data is kept, as by docker run.
+func mountImageVolume(app *api.App, refusal error) (isMounted bool) {
+	e, _ := errors.AsType[*api.Error](refusal)
+
+	for _, f := range api.Deref(e).Fields {
+		if _, exists := app.Spec.Mounts[f.Unmounted]; f.Unmounted == "" || exists {
+			continue
+		}
+
+		suffix := fmt.Sprint("-data", len(app.Spec.Mounts)+1)
+		if app.Spec.Mounts == nil {
+			suffix = "-data"
+			app.Spec.Mounts = map[string]api.Mount{}
+		}
+
+		volume := api.Label(app.Meta.Name, suffix)
+
+		app.Spec.Stateful = &api.Stateful{}
+		app.Spec.Mounts[f.Unmounted] = api.Mount{Volume: volume, Size: "1Gi", FromImage: new(true)}
+
+		return true
+	}
+
+	return false
 }
 
 // formatRemoval returns the command that removes what clusterd run has created.

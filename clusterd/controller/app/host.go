@@ -11,8 +11,8 @@ import (
 // of each ordinal, or one for all replicas, and later pods run only there.
 
 // inheritHostNodes returns the host nodes for the rollout after previous, with "" where a new one may be chosen. A node
-// that was deleted, or that placement excludes, is given up only with a change of the spec, because the Terraform plan
-// of that change has warned that the data stays behind.
+// that was deleted, or that placement excludes, is given up only with a change of the spec, which admission refuses
+// until a user has given up the data there.
 func inheritHostNodes(previous *api.Rollout, app *api.App, nodes map[string]*api.Node) []string {
 	names := slices.Clone(previous.HostNodes)
 	for i, name := range names {

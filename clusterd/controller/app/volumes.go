@@ -86,13 +86,18 @@ func withVolumeProtection(planned []*api.Volume, app *api.App, s workload.State)
 		isRefused := s.Refused[api.Volumes.Ref(app.Meta.Namespace, name)] != nil
 
 		// A volume has no owner if no app has created it, or if a user or a Terraform resource has taken it over.
-		if owner == "" || isUpToDate || isRefused || v.Meta.IsDeleting() {
+		if owner == "" || (isUpToDate && owner == app.Meta.Name) || isRefused || v.Meta.IsDeleting() {
 			continue
 		}
 
 		// A renamed app inherits the volumes of its predecessor. They are protected again, because deletion_protection
-		// = false in the predecessor was no decision about the data of this app.
+		// = false in the predecessor was no decision about the data of this app. It also becomes their owner, or it
+		// would be refused the data of a deleted app when it is created again.
 		isInherited := wanted == nil && isVolumeOfOrdinal(app, name)
+		if isUpToDate && app.Meta.IsDeleting() {
+			continue // it must not take them back from its successor
+		}
+
 		if owner == app.Meta.Name || isInherited {
 			outdated = append(outdated, name)
 		}

@@ -78,6 +78,13 @@ func (s *service) addMounts() {
 			s.mountDeclared(section, n)
 		}
 	}
+
+	// Docker gives each VOLUME of the image an anonymous volume. A job ends with its container, and needs none.
+	if !s.isJob {
+		for _, dir := range s.result.ListUnmountedVolumes(s.spec.Container) {
+			s.addMount(mount{node: s.node.Get("image"), kind: "volume", target: dir})
+		}
+	}
 }
 
 const (
@@ -196,8 +203,9 @@ func (s *service) addMount(m mount) {
 	case m.source != "":
 		s.mountVolume(m, s.findVolume(m))
 	case s.hasReplicas(): // without a source, this and the next case are anonymous volumes
-		m.node.ReportRisk(importer.RiskData, "left out, so the data ends with its container: "+
-			"for a volume of each replica, set stateful, and size in the mount")
+		m.node.ReportRisk(importer.RiskData, "%s is scratch space, which starts empty and ends with its pod: "+
+			"for a volume of each replica, set stateful, and volume and size in the mount", importer.Subject(m.target))
+		s.setMount(m, api.Mount{Scratch: defaultSize})
 	default:
 		s.mountVolume(m, s.addVolume(m.node.Position, s.name+":"+m.target, s.name+m.target))
 	}

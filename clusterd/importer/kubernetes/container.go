@@ -50,6 +50,10 @@ func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) ap
 	c.convertResources(n, &container)
 	c.convertMounts(w, n, &container)
 
+	if _, isApp := w.counterpart.(*api.App); isApp && keepsRunning {
+		c.mountImageVolumes(w, n, &container)
+	}
+
 	if keepsRunning {
 		container.Ports = convertPorts(w, n)
 		container.Health = c.convertProbes(w, n, &container)

@@ -125,15 +125,20 @@ func (c *converter) convertMounts(w *workload, n *node, container *api.Container
 	}
 }
 
-// isKernelPath reports whether the API refuses mounts at a clean, absolute path. It validates a sample app in which
-// only that path can be wrong.
-func isKernelPath(target string) bool {
-	var sample api.AppSpec
-	sample.Image = "sample"
-	sample.Mounts = map[string]api.Mount{target: {Scratch: emptyScratch}}
+// mountImageVolumes gives scratch space to each VOLUME of the image without a mount. Kubernetes keeps no data there.
+func (c *converter) mountImageVolumes(w *workload, n *node, container *api.Container) {
+	for _, dir := range c.result.ListUnmountedVolumes(*container) {
+		// The name keeps two containers with the same path from sharing the directory.
+		name := w.nameScratch("image-"+n.Get("name").Text(), dir, n)
+		importer.Put(&container.Mounts, dir, api.Mount{Scratch: diskScratch, Name: name})
 
-	return sample.Validate() != nil
+		n.Get("image").ReportRisk(importer.RiskData, "the VOLUME %s of the image gets %s of scratch space, "+
+			"which ends with the pod: to keep the data, mount a volume", importer.Subject(dir), diskScratch)
+	}
 }
+
+// isKernelPath reports whether the API refuses mounts at a clean, absolute path.
+func isKernelPath(target string) bool { return !(api.Container{}).CanMount(target) }
 
 func readMountPath(mount *node) string { return path.Join("/", require(mount, "mountPath").Text()) }
 

@@ -79,6 +79,10 @@ var finalRejections = map[string]int{
 	// Data is protected until a person decides otherwise.
 	"CheckObstacles":         1,
 	"checkHandleIsFree":      1,
+	"checkData":              1,
+	"newHostWriterError":     1, // only in the plan of a replacement
+	"checkDriverBackup":      1,
+	"checkStoreKeys":         1,
 	"checkNamespaceDeletion": 1,
 
 	// Terraform neither loads nor removes images.

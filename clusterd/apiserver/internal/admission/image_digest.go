@@ -227,6 +227,11 @@ func lookUpDigest(t *Txn, q digestQuery, pull string) DigestResult {
 		return DigestResult{Err: ErrTagNotLoaded}
 	}
 
+	return askRegistry(t, q, pull)
+}
+
+// askRegistry is the part of lookUpDigest for images that were not loaded.
+func askRegistry(t *Txn, q digestQuery, pull string) DigestResult {
 	if t.admission.Registry == nil || t.Digests.NoQueries || pull == api.PullNever {
 		return DigestResult{}
 	}

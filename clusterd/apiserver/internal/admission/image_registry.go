@@ -130,7 +130,7 @@ type Registry interface {
 	Digest(ctx context.Context, reference, username, password string) (string, error)
 }
 
-// digestQuery asks for the digest of an image.
+// digestQuery asks for the digest of an image, or for its VOLUME paths.
 type digestQuery struct {
 	namespace  string
 	pullSecret string // name of the pull secret; "" for none
@@ -138,6 +138,7 @@ type digestQuery struct {
 	reference  string
 
 	soleRegistry string // see api.PullCredentials
+	listsVolumes bool
 }
 
 // newDigestQuery returns the query for the images of a template, without a reference.
@@ -154,6 +155,7 @@ func newDigestQuery(namespace string, settings api.NamespaceSpec, template api.P
 // DigestResult is the result of a digestQuery.
 type DigestResult struct {
 	digest     string
+	volumes    []string
 	Err        error   // why there is no digest; see Registry for its codes
 	PullSecret api.Ref // the pull secret, if it cannot be used or the registry rejects it
 }
@@ -205,6 +207,11 @@ func (a *Admission) queryRegistry(ctx context.Context, t *Txn, q digestQuery) Di
 		return DigestResult{Err: errTooManyQueries}
 	}
 	defer release()
+
+	if lister, canList := a.Registry.(VolumeLister); canList && q.listsVolumes {
+		volumes, err := lister.ListVolumes(ctx, q.reference, username, password)
+		return DigestResult{volumes: volumes, Err: err}
+	}
 
 	digest, err := a.Registry.Digest(ctx, q.reference, username, password)
 	if err == nil {

@@ -134,7 +134,14 @@ func (d *DryRun) removeReplaced(t *Txn, in *Write) error {
 		return nil
 	}
 
-	d.Replaced = t.Peek(in.Kind.Key(d.Replaces.Namespace, d.Replaces.Name))
+	t.Replaced = t.Peek(in.Kind.Key(d.Replaces.Namespace, d.Replaces.Name))
+
+	// An object that keeps its name is planned like an update, which has its resources already.
+	if d.Replaces == in.Ref() {
+		return nil
+	}
+
+	d.Replaced = t.Replaced
 	if d.Replaced == nil {
 		return nil
 	}

@@ -157,6 +157,12 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 	// A spec with the same text must still be admitted again if its image tags may now stand for other digests.
 	mayChangeDigests := in.RestoreRollout != 0 || in.ResolveImages || hasOtherDigests(t, old, in)
 	needsAdmission := !state.SameJSON(old.Spec, in.Spec) || mayChangeDigests || in.Takeover.IsReplacement()
+
+	// Terraform will create the app or job again, so its plan must show why that would be refused.
+	if t.Replaced != nil && t.RulesOf(in.Kind).Workload != nil {
+		needsAdmission = true
+	}
+
 	changesMeta := !maps.Equal(old.Meta.Labels, o.Meta.Labels) || !reflect.DeepEqual(old.Meta.Owner, o.Meta.Owner)
 	changesManager := in.Takeover.Adopt || in.Takeover.Release
 

@@ -69,6 +69,8 @@ type Txn struct {
 	// makes checks go on after a rejection that another object can resolve. Such a transaction must not be committed.
 	IsPlan  bool
 	Blocked []*api.Error // the rejections of a plan so far
+	// Replaced is the object that Terraform deletes before it creates the planned one, or nil. Both may have one name.
+	Replaced *state.Object
 }
 
 // RulesOf returns the rules of a kind.

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"sync"
@@ -48,7 +49,7 @@ func (m *Manager) checkHandover(
 
 	silent := m.silences.observe(name, time.Now())
 
-	if err := checkKeptPods(snap, node, holder, next); err != nil {
+	if err := checkCopiedData(snap, node, holder, next); err != nil {
 		if silent == 0 { // the first attempt
 			event := api.Event{Reason: api.ReasonMachineRefused, Message: err.Error(), Warning: true}
 			m.RecordEvent(node.Ref(), event)
@@ -71,25 +72,59 @@ func (m *Manager) checkHandover(
 	return m.checkLeaseHasEnded(snap, name)
 }
 
-// checkKeptPods returns an error if next may be a copy of a holder that still runs stateful pods. No lease
-// stops those with on_isolation = keep, so only an operator can rule that out. Two machines in one network
-// share neither their IP address nor their MAC address.
+// checkCopiedData returns an error if next may be a copy of a holder that has data, or still runs stateful pods. Pods
+// would start on the data as it was at the time of the copy, and no lease stops those with on_isolation = keep. So only
+// an operator can rule that out. Two machines in one network share neither their IP address nor their MAC address.
 // So if next has one of the holder's addresses, it is the same machine.
-func checkKeptPods(snap *state.Snapshot, node *api.Node, holder, next pki.Machine) error {
+func checkCopiedData(snap *state.Snapshot, node *api.Node, holder, next pki.Machine) error {
 	hasSameMAC := next.MAC != "" && next.MAC == holder.MAC
 	if hasSameMAC || next.Address == holder.Address || node.Status.ConfirmedOff() {
 		return nil
 	}
 
 	pod, err := findLivePod(snap, node.Meta.Name, api.KeepIsolated)
-	if pod == nil {
+	if err != nil {
 		return err
 	}
 
+	var risk string
+
+	if pod != nil {
+		risk = "may still run " + pod.Ref().String()
+	} else if owner := findDataOnNode(snap, node.Meta.Name); owner.Name != "" {
+		risk = "may have newer data of " + owner.String()
+	} else {
+		return nil
+	}
+
 	return api.Errorf(pki.StatusContested,
-		"the machine at %s may be a copy of the one at %s, which may still run %s: "+
-			"if that one is off, run clusterd node confirm-off %s",
-		next, holder, pod.Ref(), node.Meta.Name)
+		"the machine at %s may be a copy of the one at %s, which %s: "+
+			"if that one is off or is this one, run clusterd node confirm-off %s",
+		next, holder, risk, node.Meta.Name)
+}
+
+// findDataOnNode returns a local volume of a node, or an app that has its host directories there, or the zero value.
+func findDataOnNode(snap *state.Snapshot, node string) (owner api.Ref) {
+	snap.EachWhere(state.Volumes, "node", node, func(o *state.Object) bool {
+		if !o.Meta.IsDeleting() {
+			owner = o.Ref()
+		}
+
+		return owner.Name == ""
+	})
+
+	snap.Each(state.Apps.Prefix(""), "", func(o *state.Object) bool {
+		if owner.Name == "" && bytes.Contains(o.Status, []byte(`"host_nodes"`)) { // much faster than decoding
+			app, _ := state.View[*api.App](o) // one that cannot be decoded has no pods
+			if slices.Contains(api.Deref(app).Status.Rollout.HostNodes, node) {
+				owner = o.Ref()
+			}
+		}
+
+		return owner.Name == ""
+	})
+
+	return owner
 }
 
 // checkLeaseHasEnded returns an error while the previous machine of a node may run pods on its run lease, the leader's

@@ -161,6 +161,38 @@ func TestCopyWaitsForKeptOrdinals(t *testing.T) {
 	})
 }
 
+// The volumes of a copy are older than those of the original, whichever app uses them.
+func TestCopyWaitsForNodeWithVolume(t *testing.T) {
+	runNode(t, "", func(c *cluster, original *machine) {
+		volumes := client.Of(c.leader.Load().admin, api.Volumes)
+
+		v := must(volumes.Create(c.t.Context(), &api.Volume{
+			Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "data"},
+			Spec: api.VolumeSpec{Size: "1Gi"},
+		}))
+		c.pass(step)
+
+		v = must(volumes.Get(c.t.Context(), api.DefaultNamespace, v.Meta.Name))
+		v.Status.Node = original.node
+		must(volumes.PutStatus(c.t.Context(), v))
+
+		clone := c.clone(original.copyDisk())
+
+		original.cut()
+		clone.turnOn()
+		c.pass(3 * time.Minute)
+
+		refusals := clone.listRefusals()
+		if clone.isHolder() || len(refusals) != 1 || !strings.Contains(refusals[0], "volume/default/data") {
+			c.t.Errorf("got the events %q, want a copy that waits because of the volume", refusals)
+		}
+
+		original.turnOff()
+		c.confirmOff(original.node)
+		c.waitFor("the copy is connected", time.Minute, clone.isHolder)
+	})
+}
+
 func TestKeptOrdinalReturnsAtANewAddress(t *testing.T) {
 	runNode(t, api.KeepIsolated, func(_ *cluster, m *machine) {
 		m.turnOff()

@@ -167,15 +167,28 @@ func PassOnBackup(t *admission.Txn, old *state.Object, ns *api.Namespace) error 
 		}
 	}
 
-	// A new namespace has no volumes yet.
 	previous, err := state.View[*api.Namespace](old)
-	if err != nil || previous == nil || reflect.DeepEqual(previous.Spec.Backup, ns.Spec.Backup) {
+	if err != nil {
 		return err
+	}
+
+	was := api.Deref(previous).Spec.Backup
+	if err := t.PostponeBlocked(checkStoreKeys(t, was, ns)); err != nil {
+		return err
+	}
+
+	// A new namespace has no volumes yet.
+	if previous == nil || reflect.DeepEqual(was, ns.Spec.Backup) {
+		return nil
 	}
 
 	t.Read(backupGuard(name))
 
 	volumes, err := state.ViewStaged(t.Txn, api.Volumes, name)
+	if err == nil && ns.Spec.Backup.IsEnabled() && !was.IsEnabled() {
+		err = t.PostponeBlocked(checkLeftOutVolumes(ns, volumes))
+	}
+
 	changed := 0
 
 	for _, v := range volumes {
@@ -257,31 +270,6 @@ func warnFewerBackups(p *admission.Plan, was, next *api.Backup) {
 				". The next backup permanently removes those that are no longer covered.",
 		})
 	}
-}
-
-// warnReadableKeys adds a warning if the namespace of a team gets an S3 store whose keys the team can read. It warns
-// even if no other namespace uses that store yet, because one apply may create both. A secret with a
-// namespace is a deliberate choice, and gets no warning. Neither does a preview namespace, whose secret may have
-// none. The default namespace does not count as that of a team. was may be nil.
-func warnReadableKeys(p *admission.Plan, was *api.Backup, ns *api.Namespace) {
-	next := ns.Spec.Backup
-	if !next.IsEnabled() || ns.Meta.Name == api.DefaultNamespace || ns.Spec.PreviewOf != "" {
-		return
-	}
-
-	isUnchanged := was.IsEnabled() && was.To == next.To && was.Secret == next.Secret
-	if isUnchanged || api.IsDirectoryRepository(next.To) || next.Secret.Namespace != "" {
-		return
-	}
-
-	p.Warn(api.PlanWarning{
-		Reason:  api.WarnBackupKeys,
-		Path:    "spec.backup",
-		Summary: "Deployers of namespace " + ns.Meta.Name + " can read the keys of the backup store",
-		Message: fmt.Sprintf("They can read and delete all backups that these keys open, also those of other teams. "+
-			`Keep the secret in another namespace, and add that to secret, as in namespace = "platform". `+
-			`If the keys belong to this team alone, set its namespace to %q.`, ns.Meta.Name),
-	})
 }
 
 // SplitBackupAdvice is the message of api.WarnSplitBackup.
@@ -374,7 +362,6 @@ func PlanNamespace(_ context.Context, run *admission.DryRun, p *admission.Plan) 
 
 	was := api.Deref(previous).Spec.Backup
 	warnFewerBackups(p, was, ns.Spec.Backup)
-	warnReadableKeys(p, was, ns)
 
 	return warnLongFreeze(p, run.Base, ns.Spec.Backup, "")
 }

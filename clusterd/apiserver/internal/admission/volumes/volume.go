@@ -49,6 +49,10 @@ func admitVolume(t *admission.Txn, old, o *state.Object, in *admission.Write) er
 		return err
 	}
 
+	if err := checkDriverBackup(t, old, o, v); err != nil {
+		return err
+	}
+
 	if err := t.PostponeBlocked(checkFewerWriters(t, old, v)); err != nil {
 		return err
 	}

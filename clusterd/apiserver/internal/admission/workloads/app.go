@@ -2,7 +2,6 @@ package workloads
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 
@@ -19,7 +18,7 @@ var AppRules = admission.Rules{
 	Replace: func(t *admission.Txn, o *state.Object) error { return restartWorkload(o, t.Now, "intent", "restart") },
 	Charge:  chargeApp,
 	Observe: observeWorkload,
-	Plan:    planApp,
+	Plan:    planWorkload,
 	Workload: &admission.WorkloadRules{
 		PodIndex: "app",
 		PlanPods: planAppPods,
@@ -92,7 +91,17 @@ func admitApp(t *admission.Txn, old, o *state.Object, in *admission.Write) error
 		return err
 	}
 
-	return admission.CheckWorkloadPolicy(t, app.Ref(), app.Effective.PodTemplate, app.Spec.Access)
+	err = admission.CheckWorkloadPolicy(t, app.Ref(), app.Effective.PodTemplate, app.Spec.Access)
+	if err := t.PostponeBlocked(err); err != nil {
+		return err
+	}
+
+	// A rollback returns to a spec that has run before, and must stay possible whatever its faults.
+	if in.RestoreRollout != 0 {
+		return nil
+	}
+
+	return checkData(t, old, app)
 }
 
 func chargeApp(t *admission.Txn, quota *api.Quota, old *state.Object, typed api.Any, r *admission.QuotaRequest) error {
@@ -165,11 +174,6 @@ func chargeOrdinalVolumes(t *admission.Txn, quota *api.Quota, app *api.App) (sum
 	return sum
 }
 
-func planApp(ctx context.Context, run *admission.DryRun, p *admission.Plan) error {
-	p.WarnUnmountedVolumes(ctx, run, admission.StateOf[workloadState](run.Txn).effective)
-	return planWorkload(ctx, run, p)
-}
-
 // planAppPods adds the rollout and its warnings to p. It returns the field that declares the number of pods, or "".
 func planAppPods(run *admission.DryRun, next api.Any, p *admission.Plan) (countField string, err error) {
 	old, err := state.View[*api.App](run.Old)
@@ -186,7 +190,7 @@ func planAppPods(run *admission.DryRun, next api.Any, p *admission.Plan) (countF
 		return "", err
 	}
 
-	if err := warnAboutData(p, run, old, app); err != nil {
+	if err := warnAboutData(p, run.Base, app); err != nil {
 		return "", err
 	}
 

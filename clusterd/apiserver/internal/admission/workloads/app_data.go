@@ -13,35 +13,68 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// warnAboutData adds warnings if the pods of an app may miss their data after a write, or after a restore. old may
-// be nil.
-func warnAboutData(p *admission.Plan, run *admission.DryRun, old, app *api.App) error {
-	snap := run.Base
-
-	before, err := listDataMounts(snap, old)
+// checkData refuses a write with which an app would lose data, or start on data that is not its own (promise 16). One
+// refusal lists all that is missing. Only new faults count, so that an app with an old one can still be scaled.
+func checkData(t *admission.Txn, old *state.Object, app *api.App) error {
+	// stored is the app as the write finds it, and predecessor the app whose data it must keep. They differ in the plan
+	// of a replacement. That must fail for all that the create would fail for, because by then the old app is gone.
+	stored, err := state.View[*api.App](old)
 	if err != nil {
 		return err
 	}
 
-	after, err := listDataMounts(snap, app)
-	if err != nil {
+	predecessor := stored
+	if t.Replaced != nil {
+		stored = nil
+
+		if predecessor, err = state.View[*api.App](t.Replaced); err != nil {
+			return err
+		}
+	}
+
+	before, errBefore := listDataMounts(t.Snapshot(), predecessor)
+	after, errAfter := listDataMounts(t.Snapshot(), app)
+	unmounted, errImages := findUnmountedVolumes(t, stored, app)
+	leftNodes, errNodes := findLeftHostNodes(t, predecessor, app)
+
+	if err := errors.Join(errBefore, errAfter, errImages, errNodes); err != nil {
 		return err
 	}
 
 	added := subtractMounts(after, before)
-	warnLeftData(p, app, subtractMounts(before, after), added)
-	warnInheritedData(p, run, app, added)
-	warnOtherHostWriters(p, snap, app, added)
 
-	return errors.Join(warnSplitBackups(p, snap, app, after), warnHostNodes(p, snap, app))
+	errs := slices.Concat(
+		findLeftData(t, predecessor, app, subtractMounts(before, after), len(added) > 0),
+		findInheritedData(t, app, added),
+		unmounted,
+		leftNodes,
+		findSharingReplicas(stored, app),
+	)
+	if len(errs) > 0 {
+		return state.Invalid(app.Ref(), errs[:min(len(errs), api.MaxErrors)])
+	}
+
+	return checkOtherHostWriters(t, stored, app)
+}
+
+// warnAboutData adds warnings if the pods of an app may miss their data after a write, or after a restore.
+func warnAboutData(p *admission.Plan, snap *state.Snapshot, app *api.App) error {
+	mounts, err := listDataMounts(snap, app)
+	if err != nil {
+		return err
+	}
+
+	return errors.Join(warnSplitBackups(p, snap, app, mounts), warnHostNodes(p, snap, app))
 }
 
 // dataMount is a mount of storage that outlasts pods. A mount with a Size gives each ordinal of a stateful app its own
 // volume. The volume of ordinal 0 then stands for all of them.
 type dataMount struct {
 	api.Mount
-	field  string
-	volume *api.Volume // nil for a host directory, and if it does not exist yet
+	field    string
+	source   string      // identifies the storage in the cluster
+	declared string      // the element of mounts, as HCL
+	volume   *api.Volume // nil for a host directory, and if it does not exist yet
 }
 
 // String names the storage, such as "volume data-0".
@@ -56,47 +89,85 @@ func (m dataMount) String() string {
 	return "volume " + m.Volume
 }
 
-// mayHaveData is always true for a host directory, whose content the cluster does not know. The volume of a storage
-// driver has a size in its status once the driver has created it.
-func (m dataMount) mayHaveData() bool {
-	status := api.Deref(m.volume).Status
-	return m.Host != "" || status.Data.HasExisted() || status.Driver.Size != ""
+// hasVolumeWithData reports whether the volume has had data. That of a storage driver has a size in its status once
+// the driver has created it.
+func (m dataMount) hasVolumeWithData() bool {
+	v := m.volume
+	return v != nil && !v.Meta.IsDeleting() && (v.Status.Data.HasExisted() || v.Status.Driver.Size != "")
 }
 
 // listDataMounts returns the mounts of volumes and host directories. The app may be nil.
 func listDataMounts(snap *state.Snapshot, app *api.App) (mounts []dataMount, err error) {
-	api.Deref(app).Effective.EachMount(func(field, _ string, m api.Mount) {
-		if m.Size != "" {
-			m.Volume = api.VolumeOfOrdinal(m.Volume, 0)
+	api.Deref(app).Effective.EachMount(func(field, target string, m api.Mount) {
+		if m.Scratch != "" {
+			return
 		}
 
-		if m.Scratch == "" {
-			// A host directory has no volume name, so v is nil for it.
-			v, failure := state.View[*api.Volume](snap.Get(state.Volumes.Key(app.Meta.Namespace, m.Volume)))
-			mounts = append(mounts, dataMount{Mount: m, field: field, volume: v})
-			err = errors.Join(err, failure)
+		mount := dataMount{Mount: m, field: field, declared: formatMount(target, m)}
+		if m.Size != "" {
+			mount.Volume = api.VolumeOfOrdinal(m.Volume, 0)
 		}
+
+		mount.source = mount.Source(target)
+
+		if m.Volume != "" {
+			v, failure := state.View[*api.Volume](snap.Get(state.Volumes.Key(app.Meta.Namespace, mount.Volume)))
+			err = errors.Join(err, failure)
+
+			mount.volume = v
+			mount.source = app.Meta.Namespace + "/" + mount.source
+		}
+
+		mounts = append(mounts, mount)
 	})
 
 	return mounts, err
 }
 
+// formatMount returns an element of mounts as HCL.
+func formatMount(target string, m api.Mount) string {
+	var attributes []string
+
+	for _, a := range [][2]string{
+		{"volume", m.Volume}, {"size", string(m.Size)}, {"path", m.Path}, {"scratch", string(m.Scratch)},
+		{"host", m.Host}, {"writers", m.Writers}, {"owner", m.Owner}, {"mode", m.Mode},
+	} {
+		if a[1] != "" {
+			attributes = append(attributes, fmt.Sprintf("%s = %q", a[0], a[1]))
+		}
+	}
+
+	if api.Deref(m.FromImage) {
+		attributes = append(attributes, "from_image = true")
+	}
+
+	return fmt.Sprintf("%q = { %s }", target, strings.Join(attributes, ", "))
+}
+
+// formatLines sets lines to paste apart from the text around them. Terraform does not wrap indented lines.
+func formatLines(lines ...string) string { return "\n\n  " + strings.Join(lines, "\n  ") + "\n\n" }
+
+// formatUnprotect returns the command with which a user gives up the protection of data.
+func formatUnprotect(ref api.Ref) string {
+	command := fmt.Sprintf("clusterd unprotect %s/%s -n %s", strings.ToLower(ref.Kind), ref.Name, ref.Namespace)
+	return formatLines(command) + "That lasts for an hour, and deletes nothing."
+}
+
 // subtractMounts returns the writable mounts whose storage none of the others has.
 func subtractMounts(mounts, others []dataMount) []dataMount {
-	// The argument of Source is the mount point, which it ignores for volumes and host directories.
 	isKept := map[string]bool{}
 	for _, m := range others {
-		isKept[m.Source("")] = true
+		isKept[m.source] = true
 	}
 
 	return slices.DeleteFunc(slices.Clone(mounts), func(m dataMount) bool {
-		return api.Deref(m.ReadOnly) || isKept[m.Source("")]
+		return api.Deref(m.ReadOnly) || isKept[m.source]
 	})
 }
 
-// warnLeftData warns of storage with data that an app replaces by other storage. A removed mount counts as replaced if
-// its mount point is still in use, or if the same write adds a mount. Otherwise it gets no warning.
-func warnLeftData(p *admission.Plan, app *api.App, removed, added []dataMount) {
+// findLeftData returns an error for each removed mount of protected data that the app would miss. A user who only
+// removes the mount of a separate volume or a host directory has detached it on purpose.
+func findLeftData(t *admission.Txn, old, app *api.App, removed []dataMount, addsMounts bool) (errs api.Errors) {
 	// The fields of all mount points that are in use after the write, also by scratch space, configs and secrets.
 	isMounted := map[string]bool{}
 	app.Effective.EachMount(func(field, _ string, _ api.Mount) { isMounted[field] = true })
@@ -106,73 +177,79 @@ func warnLeftData(p *admission.Plan, app *api.App, removed, added []dataMount) {
 	}
 
 	for _, left := range removed {
-		isReplaced := isMounted[left.field] || len(added) > 0
-		if isReplaced && left.mayHaveData() {
-			field := left.field // the warning points at the new storage
-			if !isMounted[field] {
-				field = added[0].field
-			}
+		// In a replacement, the plan lacks the mounts that are known only after apply, when it is too late to refuse.
+		isMissed := isMounted[left.field] || addsMounts || left.Size != "" || t.Replaced != nil
 
-			p.Warn(api.PlanWarning{
-				Reason:  api.WarnOtherData,
-				Path:    "spec." + field,
-				Summary: "The app leaves its data in " + left.String(),
-				Message: "The data is not copied, so the app starts empty unless the new storage has data already. " +
-					"To stay with the data, keep the previous mount.",
-			})
-		}
-	}
-}
-
-// warnInheritedData warns of new mounts whose ordinals get the volumes of a deleted app.
-func warnInheritedData(p *admission.Plan, run *admission.DryRun, app *api.App, added []dataMount) {
-	for _, m := range added {
-		if m.Size == "" || !m.mayHaveData() {
+		protector := findProtector(t, old, left)
+		if !isMissed || protector.Name == "" {
 			continue
 		}
 
-		// owner is "" for a volume that a user manages. run.Replaces is the app's previous name in a planned rename.
-		owner := api.AppOfVolume(&m.volume.Meta)
-		isOwn := owner == app.Meta.Name || run.Replaces == api.Apps.Ref(app.Meta.Namespace, owner)
+		keep := "this element of mounts:" + formatLines(left.declared)
 
-		if owner != "" && !isOwn && run.Base.Get(state.Apps.Key(app.Meta.Namespace, owner)) == nil {
-			p.Warn(api.PlanWarning{
-				Reason:  api.WarnOtherData,
-				Path:    "spec." + m.field,
-				Summary: "The app starts on the data of the deleted app " + owner,
-				Message: "It inherits volume " + m.Volume + ", as a renamed app should. " +
-					"To start empty, choose another name for volume.",
-			})
+		switch {
+		case left.Host == "" && old.Meta.Namespace != app.Meta.Namespace:
+			keep = "the namespace of the volume:" + formatLines(fmt.Sprintf("namespace = %q", old.Meta.Namespace))
+		case left.Size != "" && app.Spec.Stateful == nil:
+			keep = "stateful = {}, and " + keep
 		}
+
+		errs = append(errs, api.FieldError{
+			Path:   "spec." + left.field,
+			Reason: api.ReasonLeavesData,
+			Message: "the app would start without its data, which is in " + left.String() + ". " +
+				"To stay with the data, keep " + keep +
+				"If you have copied the data, or no longer need it, first run:" + formatUnprotect(protector),
+		})
 	}
+
+	return errs
 }
 
-// warnOtherHostWriters warns of new mounts of host directories to which another app of the namespace writes.
-func warnOtherHostWriters(p *admission.Plan, snap *state.Snapshot, app *api.App, added []dataMount) {
-	// Apps that are per_node or spread over nodes are exempt: their directories belong to the nodes, or are network
-	// mounts.
-	if !app.Effective.StaysWithHost() {
-		return
+// findProtector returns the object whose protection covers the data in a mount of an app. It returns the zero value if
+// the mount has no data, or a user has given it up.
+func findProtector(t *admission.Txn, app *api.App, m dataMount) (protector api.Ref) {
+	if m.hasVolumeWithData() && api.HasDeletionProtection(m.volume) && !m.volume.Meta.IsUnprotected(t.Now) {
+		return m.volume.Ref()
 	}
 
-	// snap is the state before the write, so the app itself has none of the added mounts there.
-	snap.Each(state.Apps.Prefix(app.Meta.Namespace), "", func(o *state.Object) bool {
-		other, _ := state.View[*api.App](o) // one that cannot be decoded has no pods
-
-		api.Deref(other).Effective.EachMount(func(_, _ string, theirs api.Mount) {
-			i := slices.IndexFunc(added, func(m dataMount) bool { return m.Host != "" && m.Host == theirs.Host })
-			if i >= 0 && !api.Deref(theirs.ReadOnly) {
-				p.Warn(api.PlanWarning{
-					Reason:  api.WarnSecondWriter,
-					Path:    "spec." + added[i].field,
-					Summary: "App " + o.Meta.Name + " also writes to " + added[i].String(),
-					Message: "Two databases on one directory damage it. If this app replaces that one, destroy that first.",
-				})
-			}
-		})
-
-		return true
+	app.Effective.EachHostData(func(field, _ string, _ api.Mount) {
+		if field == m.field && protectsHostData(t, app) {
+			protector = app.Ref()
+		}
 	})
+
+	return protector
+}
+
+// findInheritedData returns an error for each new mount whose ordinals would get the volumes of a deleted app.
+func findInheritedData(t *admission.Txn, app *api.App, added []dataMount) (errs api.Errors) {
+	// Terraform renames an app by deleting it and creating another. Only its plan knows that the two belong together.
+	if api.IsProvider(t.By.Program) && !t.IsPlan {
+		return nil
+	}
+
+	for _, m := range added {
+		// deletion_protection = false does not count: it gives the data up, but not to another app.
+		if m.Size == "" || !m.hasVolumeWithData() || m.volume.Meta.IsUnprotected(t.Now) {
+			continue
+		}
+
+		// owner is "" for a volume that a user manages. CheckOwners refuses the volume of an app that exists.
+		owner := api.AppOfVolume(&m.volume.Meta)
+		if owner == "" || owner == app.Meta.Name || t.Peek(state.Apps.Key(app.Meta.Namespace, owner)) != nil {
+			continue
+		}
+
+		errs = append(errs, api.FieldError{
+			Path:   "spec." + m.field,
+			Reason: api.ReasonInheritsData,
+			Message: fmt.Sprintf("volume %s has the data of the deleted app %s. To start empty, choose another name "+
+				"for volume. To take that data over, first run:%s", m.Volume, owner, formatUnprotect(m.volume.Ref())),
+		})
+	}
+
+	return errs
 }
 
 // warnSplitBackups warns if a pod writes to several volumes with backups.
@@ -205,75 +282,4 @@ func warnSplitBackups(p *admission.Plan, snap *state.Snapshot, app *api.App, mou
 	}
 
 	return nil
-}
-
-// warnHostNodes warns if an app leaves the node of its host directories, or gets one by chance.
-func warnHostNodes(p *admission.Plan, snap *state.Snapshot, app *api.App) error {
-	spec := app.Effective
-	if !spec.StaysWithHost() {
-		return nil
-	}
-
-	if spec.Stateful == nil && spec.MostReplicas() > 1 {
-		p.Warn(api.PlanWarning{
-			Reason:  api.WarnSecondWriter,
-			Path:    "spec.mounts",
-			Summary: "Several pods write to host directory " + spec.WritesHost(),
-			Message: "They all run on its node. A database needs replicas = 1, or stateful = {} for a node per member. " +
-				`If the directory of any node will do, set placement.spread = "node".`,
-		})
-	}
-
-	// HostNodes has the node of each ordinal's host directories, or "" for an ordinal that has none yet.
-	if len(app.Status.Rollout.HostNodes) == 0 {
-		return warnAnyHost(p, snap, spec.PodTemplate, spec.MostReplicas())
-	}
-
-	for _, name := range app.Status.Rollout.HostNodes {
-		n, err := state.View[*api.Node](snap.Get(state.Nodes.Key("", name)))
-		if err != nil {
-			return err
-		}
-
-		if name != "" && !spec.KeepsHostNode(n) {
-			p.Warn(api.PlanWarning{
-				Reason:  api.WarnOtherData,
-				Path:    "spec.placement",
-				Summary: "The app leaves its data in host directory " + spec.WritesHost() + " of node " + name,
-				Message: "That node was deleted, or placement.require excludes it. " +
-					"The data is not copied, so the app starts empty unless its new node has the data already.",
-			})
-		}
-	}
-
-	return nil
-}
-
-// warnAnyHost warns if pods write to a host directory, and placement selects more nodes than there are pods.
-func warnAnyHost(p *admission.Plan, snap *state.Snapshot, template api.PodTemplate, pods int) error {
-	if template.WritesHost() == "" {
-		return nil
-	}
-
-	nodes, err := state.ViewAll(snap, api.Nodes)
-	selected := 0
-
-	for _, n := range nodes {
-		if api.SelectsAll(api.Deref(template.Placement).Require, n.Meta.Labels) {
-			selected++
-		}
-	}
-
-	// A single node leaves no choice, so it gets no warning even with 0 pods.
-	if selected > max(pods, 1) {
-		p.Warn(api.PlanWarning{
-			Reason:  api.WarnOtherData,
-			Path:    "spec.placement",
-			Summary: fmt.Sprintf("Host directory %s can be that of any of %d nodes", template.WritesHost(), selected),
-			Message: "Each node has its own directory. Select the node with the data in placement.require, " +
-				"or use a volume. If the pod only reads, set read_only = true.",
-		})
-	}
-
-	return err
 }

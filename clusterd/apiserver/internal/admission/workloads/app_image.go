@@ -1,0 +1,138 @@
+package workloads
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// suggestedSize is the size of the mounts that a refusal prints.
+const suggestedSize = "1Gi"
+
+// temporaryDirs need no mount. Many images declare them as a VOLUME only to keep their files out of Docker's layers.
+var temporaryDirs = []string{"/tmp", "/var/tmp"}
+
+// findUnmountedVolumes returns an error for each container whose image has a VOLUME without a mount. Docker keeps such
+// a directory when the container restarts, and pods do not. A container may go on without a mount until its image
+// changes. stored may be nil.
+func findUnmountedVolumes(t *admission.Txn, stored, app *api.App) (errs api.Errors, err error) {
+	previous := api.Deref(stored).Effective.Containers()
+	containers := app.Effective.Containers()
+	suggested := mountSuggester{app: app}
+
+	for _, name := range slices.Sorted(maps.Keys(containers)) {
+		c := containers[name]
+		targets := slices.Collect(maps.Keys(c.Mounts))
+		previousTargets := slices.Collect(maps.Keys(previous[name].Mounts))
+
+		hasSameImage := c.Image == previous[name].Image
+		isRemoved := func(target string) bool { return !admission.IsWithin(target, targets) }
+
+		if hasSameImage && !slices.ContainsFunc(previousTargets, isRemoved) {
+			continue // saves the request to the registry
+		}
+
+		dirs, err := admission.ListImageVolumes(t, app.Meta.Namespace, app.Effective.PodTemplate, c.Image)
+		if err != nil {
+			return nil, err
+		}
+
+		var missing []string
+
+		for _, dir := range dirs { // they are sorted, so a parent comes first
+			mayHaveData := c.CanMount(dir) && !api.IsVolatilePath(dir) && !admission.IsWithin(dir, temporaryDirs)
+			isOldFault := hasSameImage && !admission.IsWithin(dir, previousTargets)
+
+			if mayHaveData && !isOldFault && !admission.IsWithin(dir, slices.Concat(targets, missing)) {
+				missing = append(missing, dir)
+			}
+		}
+
+		field := "spec.mounts"
+		if name != api.MainContainer {
+			field = api.FieldPath("spec.sidecars", name) + ".mounts"
+		}
+
+		if len(missing) > 0 {
+			message := suggested.describe(name, missing)
+			errs = append(errs, api.FieldError{Path: field, Message: message, Unmounted: missing[0]})
+		}
+	}
+
+	return errs, nil
+}
+
+// mountSuggester writes the mounts that the containers of an app lack, each with a volume name of its own.
+type mountSuggester struct {
+	app     *api.App
+	volumes int // names that it has tried
+}
+
+// describe returns the refusal for the VOLUME paths of a container, with the lines to paste.
+func (s *mountSuggester) describe(container string, dirs []string) string {
+	spec := s.app.Spec
+
+	var kept, lost []string
+
+	for _, dir := range dirs {
+		// As in Docker, the volume starts with the files and the owner that the image has there.
+		volume := api.Mount{Volume: s.nameVolume(), Size: suggestedSize, FromImage: new(true)}
+
+		kept = append(kept, formatMount(dir, volume))
+		lost = append(lost, formatMount(dir, api.Mount{Scratch: suggestedSize}))
+	}
+
+	add := "add"
+
+	if len(spec.Containers()[container].Mounts) > 0 {
+		add = "add to mounts"
+	} else {
+		kept, lost = wrapMounts(kept), wrapMounts(lost)
+	}
+
+	keep := "To keep the data, " + add + ":" + formatLines(kept...)
+
+	switch {
+	case api.Deref(spec.PerNode): // it cannot be stateful
+		keep = "To keep the data, mount a host directory there. "
+	case spec.Stateful != nil:
+	case container == api.MainContainer && len(spec.Mounts) == 0:
+		keep = "To keep the data, add:" + formatLines(append([]string{"stateful = {}"}, kept...)...)
+	default:
+		keep += "Also add to the app:" + formatLines("stateful = {}")
+	}
+
+	return fmt.Sprintf("the image keeps data in %s (VOLUME), which each restart would erase without a mount. "+
+		"%sIf the data may be lost, %s:%sScratch space starts empty, and ends with the pod.",
+		strings.Join(dirs, " and "), keep, add, formatLines(lost...))
+}
+
+// nameVolume returns a name that the app does not use yet: db-data, db-data2 and so on.
+func (s *mountSuggester) nameVolume() string {
+	for {
+		s.volumes++
+
+		name := api.Label(s.app.Meta.Name, "-data")
+		if s.volumes > 1 {
+			name = api.Label(s.app.Meta.Name, fmt.Sprint("-data", s.volumes))
+		}
+
+		if !slices.ContainsFunc(s.app.Spec.Uses(), func(use api.VolumeUse) bool { return use.Name == name }) {
+			return name
+		}
+	}
+}
+
+// wrapMounts returns the lines of the attribute mounts with these elements.
+func wrapMounts(elements []string) []string {
+	lines := []string{"mounts = {"}
+	for _, element := range elements {
+		lines = append(lines, "  "+element)
+	}
+
+	return append(lines, "}")
+}

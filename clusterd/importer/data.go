@@ -1,0 +1,97 @@
+package importer
+
+import (
+	"path"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// imageVolumes has the VOLUME paths of common images, by the last element of their name. The cluster refuses an app
+// without mounts there, and an import asks no registry. For other images, that refusal prints the mounts.
+var imageVolumes = map[string][]string{
+	"cassandra":         {"/var/lib/cassandra"},
+	"clickhouse-server": {"/var/lib/clickhouse"},
+	"couchdb":           {"/opt/couchdb/data"},
+	"eclipse-mosquitto": {"/mosquitto/data", "/mosquitto/log"},
+	"mariadb":           {"/var/lib/mysql"},
+	"minio":             {"/data"},
+	"mongo":             {"/data/configdb", "/data/db"},
+	"mysql":             {"/var/lib/mysql"},
+	"nextcloud":         {"/var/www/html"},
+	"postgres":          {"/var/lib/postgresql/data"},
+	"prometheus":        {"/prometheus"},
+	"rabbitmq":          {"/var/lib/rabbitmq"},
+	"redis":             {"/data"},
+	"registry":          {"/var/lib/registry"},
+	"valkey":            {"/data"},
+	"wordpress":         {"/var/www/html"},
+}
+
+// ListUnmountedVolumes returns the known VOLUME paths of a container's image that none of its mounts covers.
+func (r *Result) ListUnmountedVolumes(c api.Container) (dirs []string) {
+	image, _ := r.Resolve(c.Image)
+
+	ref, err := api.ParseImage(image)
+	if err != nil || path.Dir(ref.Repository) == "bitnami" { // its images have the same names, and other paths
+		return nil
+	}
+
+	name := path.Base(ref.Repository)
+	declared := imageVolumes[name]
+
+	// PostgreSQL 18 has moved its VOLUME. A tag without a version is the latest.
+	version := ref.Tag[:len(ref.Tag)-len(strings.TrimLeft(ref.Tag, "0123456789"))]
+	if major, err := strconv.Atoi(version); name == "postgres" && (err != nil || major >= 18) {
+		declared = []string{"/var/lib/postgresql"}
+	}
+
+	for _, dir := range declared {
+		isCovered := false
+		for target := range c.Mounts {
+			isCovered = isCovered || strings.HasPrefix(dir+"/", target+"/")
+		}
+
+		if !isCovered && c.CanMount(dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+
+	return dirs
+}
+
+// shareHostDirectories allows several writers in the host directories that have several in the input.
+func (r *Result) shareHostDirectories() {
+	writers := map[string]int{} // by directory
+	apps := map[*api.App]map[string]bool{}
+
+	for _, o := range r.module.Objects {
+		app, isApp := o.(*api.App)
+		if !isApp {
+			continue
+		}
+
+		apps[app] = map[string]bool{}
+		app.Spec.EachHostData(func(_, _ string, m api.Mount) { apps[app][m.Host] = true })
+
+		for dir := range apps[app] {
+			writers[dir]++
+
+			if app.Spec.Stateful == nil && app.Spec.MostReplicas() > 1 {
+				writers[dir]++
+			}
+		}
+	}
+
+	for app, dirs := range apps {
+		for _, mounts := range app.Spec.AllMounts() {
+			for target, m := range mounts {
+				if dirs[m.Host] && writers[m.Host] > 1 && !api.Deref(m.ReadOnly) {
+					m.Writers = api.WritersNode
+					mounts[target] = m
+				}
+			}
+		}
+	}
+}
