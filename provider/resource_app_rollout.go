@@ -28,6 +28,14 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 	const advice = "To wait longer, increase timeouts. To give up earlier, reduce update.deadline."
 
 	generation := written.Meta.Generation
+
+	// The plan was to retry a rollout that a secret has broken, but the same apply has written back the values with
+	// which the pods run. That starts no rollout, so the wait would report the earlier failure.
+	if st := &written.Status; st.HasRolledBack() && st.History[0].Generation == generation &&
+		st.Rollout.Generation == generation && !st.Rollout.HasOutdatedContents() {
+		return nil
+	}
+
 	end, f := awaitRollout(ctx, r, written, follow.OfGeneration(generation), "the rollout", advice)
 
 	// The cluster first marks a rollout as rolled back, and then restores the previous spec as a new generation. If the
