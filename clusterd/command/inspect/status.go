@@ -261,9 +261,10 @@ func formatPastProblems(history []api.RecordedProblem) string {
 	return strings.Join(table.Lines(), "\n")
 }
 
-// suggestCommand returns the command that shows more about an object, or "" for the cluster itself.
+// suggestCommand returns the command that shows more about an object, or "" for the cluster itself, and for its
+// network, which need not exist as an object.
 func suggestCommand(ref api.Ref) string {
-	if _, err := api.Lookup(ref.Kind); err != nil {
+	if _, err := api.Lookup(ref.Kind); err != nil || ref == api.NetworkRef {
 		return ""
 	}
 
