@@ -197,4 +197,10 @@ func benchmarkThroughput(b *testing.B, from, to *member) {
 		_, err := c.Write(data)
 		must(b, err)
 	}
+
+	// The data in the buffers must not slow down the next benchmark.
+	must(b, c.(*net.TCPConn).CloseWrite())
+
+	_, err = io.Copy(io.Discard, c)
+	must(b, err)
 }

@@ -26,7 +26,7 @@ func (s *suite) testTunnels() error {
 	)())
 
 	// The guide on networks has these figures.
-	out, err := s.run("./network.test -test.run '^$' -test.bench Tunnel")
+	out, err := s.run("./network.test -test.run '^$' -test.bench Tunnel -test.benchtime 10s")
 	fmt.Print(out)
 
 	return err
