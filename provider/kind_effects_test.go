@@ -96,7 +96,12 @@ func testEffects(t *testing.T, c *cluster) {
 	const deletion = "Deleting service default/web breaks route default/blog"
 
 	w.expect(1, "apply saved", "Error: "+deletion)
-	w.expect(1, "plan -var=service=renamed", "Error: "+deletion, "CLUSTERD_ACCEPT_EFFECTS=service/default/web terraform")
+	w.expect(
+		1,
+		"plan -var=service=renamed",
+		"Error: "+deletion,
+		"CLUSTERD_ACCEPT_EFFECTS=service/default/web terraform",
+	)
 
 	w.env["CLUSTERD_ACCEPT_EFFECTS"] = "node/w1"
 	w.expect(1, "plan -var=service=renamed", "CLUSTERD_ACCEPT_EFFECTS=node/w1,service/default/web terraform")

@@ -91,7 +91,8 @@ func (p peer) usesWireGuard() bool { return p.path == api.PathWireGuard }
 
 // hasWireGuard reports whether the node needs the WireGuard link.
 func (m *mesh) hasWireGuard() bool {
-	return m.isEncrypted || slices.ContainsFunc(m.peers, func(p peer) bool { return p.usesWireGuard() || p.isAwaited() })
+	return m.isEncrypted ||
+		slices.ContainsFunc(m.peers, func(p peer) bool { return p.usesWireGuard() || p.isAwaited() })
 }
 
 // shouldDropPlainText reports whether no node may send the packets of pods to this one outside of WireGuard. The

@@ -261,9 +261,13 @@ func findRepository(
 	}
 
 	if !volumes.AllowsSecret(v.Meta.Namespace, namespace.Backup, found.secret, found.location) {
-		return repository{}, state.Conflict(api.Conflict, v.Ref(),
+		return repository{}, state.Conflict(
+			api.Conflict,
+			v.Ref(),
 			"namespace %s may not use that secret for %s: use to and secret of the namespace's backup, or an own secret",
-			v.Meta.Namespace, found.location)
+			v.Meta.Namespace,
+			found.location,
+		)
 	}
 
 	return found, nil
