@@ -350,6 +350,15 @@ func TestPullSecretMustNameAnUncertainRegistry(t *testing.T) {
 		// A stored app can still be changed.
 		put(t, s, secret, `{"spec":{"data":{`+login+`}}}`, 200)
 		put(t, s, web, sidecars+`,"replicas":2}}`, 200)
+		wantResponse(t, s, system, "PUT", web, strings.Replace(sidecars, "redis", "rediss", 1)+`}}`, 422, advice)
+
+		// An image that a plan does not know yet may be the private one.
+		unknown := strings.Replace(sidecars, "r.example/web:2", api.UnknownImage, 1) + `}}`
+		call(s, system, "POST", web+"2/plan", unknown)
+
+		if asked := r.takeQueries(); !strings.Contains(asked, "redis:7") || strings.Contains(asked, "sesame") {
+			t.Errorf("got the queries %q, want one for redis:7 without the password", asked)
+		}
 	})
 }
 

@@ -72,14 +72,16 @@ func (t PodTemplate) ListRegistries() (registries []string) {
 	return slices.Compact(registries)
 }
 
-// FindSoleRegistry returns the registry of all images, or "" if they have several. Only then is it certain for which
-// registry a pull secret without the key registry is: the private image may as well be that of a sidecar.
-func (t PodTemplate) FindSoleRegistry() string {
-	if registries := t.ListRegistries(); len(registries) == 1 {
-		return registries[0]
+// HasOneRegistry reports whether all images come from the same registry. Only then is it certain for which registry a
+// pull secret without the key registry is: the private image may as well be that of a sidecar.
+func (t PodTemplate) HasOneRegistry() bool {
+	for _, image := range t.Images() {
+		if image == UnknownImage { // it may be the private one
+			return false
+		}
 	}
 
-	return ""
+	return len(t.ListRegistries()) == 1
 }
 
 // OnlyImages returns the template with only the fields that decide about the digests of its images.

@@ -124,19 +124,14 @@ type ContentVersion struct {
 	BinaryData map[string]string `json:"binary_data,omitempty" doc:"Binary data by key, as base64 text."`
 }
 
-// PullCredentials returns the username and password of a pull secret for an image. They are empty unless the image is
-// from the registry that the secret names in its key registry. Without that key, they are for soleRegistry, see
-// PodTemplate.FindSoleRegistry. value returns the secret's value of a key.
-func PullCredentials(
-	image, soleRegistry string, value func(key string) (v string, exists bool),
-) (username, password string) {
-	registry, exists := value(PullRegistryKey)
-	if !exists {
-		registry = soleRegistry
-	}
-
-	if ref, err := ParseImage(image); err != nil || !strings.EqualFold(ref.Registry, registryHost(registry)) {
-		return "", ""
+// PullCredentials returns the username and password of a pull secret for an image. If the secret has the key registry,
+// they are empty for images of other registries, which must not get them. Without that key, callers must check
+// PodTemplate.HasOneRegistry. value returns the secret's value of a key.
+func PullCredentials(image string, value func(key string) (v string, exists bool)) (username, password string) {
+	if registry, exists := value(PullRegistryKey); exists {
+		if ref, err := ParseImage(image); err != nil || !strings.EqualFold(ref.Registry, registryHost(registry)) {
+			return "", ""
+		}
 	}
 
 	username, _ = value("username")

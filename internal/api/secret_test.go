@@ -12,7 +12,6 @@ func TestPullCredentials(t *testing.T) {
 		allowed         bool
 	}{
 		{"(missing)", "nginx:1", true},
-		{"(missing)", "r.example/web:1", false},
 		{"", "nginx:1", false},
 		{" ", "r.example/web:1", false},
 		{"http://r.example/", "r.example/web:1", true},
@@ -34,7 +33,7 @@ func TestPullCredentials(t *testing.T) {
 				delete(secret, "registry")
 			}
 
-			user, password := PullCredentials(c.image, DefaultRegistry, func(key string) (string, bool) {
+			user, password := PullCredentials(c.image, func(key string) (string, bool) {
 				v, exists := secret[key]
 				return v, exists
 			})

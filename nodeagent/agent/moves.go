@@ -65,6 +65,8 @@ func (a *Agent) listImagesOfVolume(ctx context.Context, v *api.Volume) (images [
 				Grant:     fetch.Grant,
 				Username:  fetch.Credentials.Username,
 				Password:  fetch.Credentials.Password,
+
+				AnonymousFirst: fetch.AnonymousFirst,
 			})
 		}
 	}
@@ -91,6 +93,8 @@ func (a *Agent) pullForMove(ctx context.Context, namespace string, image move.Im
 		Namespace:   namespace,
 		Team:        image.Team,
 		Grant:       image.Grant,
+
+		AnonymousFirst: image.AnonymousFirst,
 	}, image.Policy)
 
 	return err

@@ -180,12 +180,14 @@ func explainRefusal(err error, fetch runtime.Fetch, secret string) error {
 func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 	f := runtime.Fetch{Reference: ref, Namespace: p.Meta.Namespace, Team: findTeam(p), Grant: api.PullGrant(p)}
 	if secret := values[content.KindSecret+"/"+p.Spec.PullSecret]; p.Spec.PullSecret != "" {
-		read := func(key string) (string, bool) {
+		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {
 			v, exists := secret[key]
 			return v.Text, exists
-		}
+		})
 
-		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, p.Spec.FindSoleRegistry(), read)
+		// Admission refuses such a secret for new images, but a stored app must still heal.
+		_, namesRegistry := secret[api.PullRegistryKey]
+		f.AnonymousFirst = !namesRegistry && !p.Spec.HasOneRegistry()
 	}
 
 	return f

@@ -36,14 +36,16 @@ func TestPullAdviceFitsTheLastFailure(t *testing.T) {
 }
 
 func TestPasswordGoesOnlyToItsRegistry(t *testing.T) {
+	const always, never, onDemand = "always", "never", "on demand"
+
 	for name, test := range map[string]struct {
 		registry, sidecar     string
-		toMain, toSidecarHost bool
+		toMain, toSidecarHost string
 	}{
-		"one registry":             {"", "r.example/log:1", true, true},
-		"two registries":           {"", "redis:7", false, false},
-		"named for the main image": {"r.example", "redis:7", true, false},
-		"named for the sidecar":    {"docker.io", "redis:7", false, true},
+		"one registry":             {"", "r.example/log:1", always, always},
+		"two registries":           {"", "redis:7", onDemand, onDemand},
+		"named for the main image": {"r.example", "redis:7", always, never},
+		"named for the sidecar":    {"docker.io", "redis:7", never, always},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &api.Pod{}
@@ -56,10 +58,18 @@ func TestPasswordGoesOnlyToItsRegistry(t *testing.T) {
 				secret["registry"] = content.Value{Text: test.registry}
 			}
 
-			for image, want := range map[string]bool{p.Spec.Image: test.toMain, test.sidecar: test.toSidecarHost} {
-				fetch := NewFetch(p, image, content.Values{"secret/login": secret})
-				if got := fetch.Credentials.Password != ""; got != want {
-					t.Errorf("the registry of %s gets the password: got %t, want %t", image, got, want)
+			for image, want := range map[string]string{p.Spec.Image: test.toMain, test.sidecar: test.toSidecarHost} {
+				got := always
+
+				switch fetch := NewFetch(p, image, content.Values{"secret/login": secret}); {
+				case fetch.Credentials.Password == "":
+					got = never
+				case fetch.AnonymousFirst:
+					got = onDemand
+				}
+
+				if got != want {
+					t.Errorf("the registry of %s gets the password %s, want %s", image, got, want)
 				}
 			}
 		})

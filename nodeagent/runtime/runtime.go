@@ -290,6 +290,9 @@ type Fetch struct {
 	Grant     string               // identifies the credentials to other nodes; see api.PullGrant
 	Waiting   func(isWaiting bool) // called when the wait for a pull slot starts and ends; may be nil
 
+	// AnonymousFirst means that Credentials may be for another registry. This one gets them only if it refuses without.
+	AnonymousFirst bool
+
 	// Team is whose share of the disk the image uses: the namespace, or the template of a preview.
 	Team string
 	// Held is what the team's other images take. Beyond its diskspace.Share, the pull fails with ENOSPC.

@@ -266,18 +266,36 @@ func (s *Store) revalidate(ctx context.Context, img runtime.Image, f runtime.Fet
 		return true, nil
 	}
 
-	digest, err := s.rt.Resolve(ctx, runtime.Fetch{Reference: f.Reference, Credentials: f.Credentials})
+	digest, sent, err := askRegistry(ctx, f, s.rt.Resolve)
 	if err != nil {
 		return false, err
 	}
 
 	if digest == img.Digest {
-		s.recordAccess(img, f)
+		s.recordAccess(img, sent)
 	}
 
 	// With another digest the tag has moved. Pulling the new image shows whether these
 	// credentials are valid for it.
 	return digest == img.Digest, nil
+}
+
+// askRegistry calls ask with f, and obeys its AnonymousFirst. sent is the request that the result belongs to.
+func askRegistry[T any](
+	ctx context.Context, f runtime.Fetch, ask func(context.Context, runtime.Fetch) (T, error),
+) (result T, sent runtime.Fetch, err error) {
+	if f.AnonymousFirst {
+		sent = f
+		sent.Credentials = runtime.Credentials{}
+
+		if result, err = ask(ctx, sent); !errors.Is(err, runtime.ErrRefused) {
+			return result, sent, err
+		}
+	}
+
+	result, err = ask(ctx, f)
+
+	return result, f, err
 }
 
 // keyOf identifies credentials without revealing them.
@@ -371,9 +389,9 @@ func (s *Store) runPull(ctx context.Context, f runtime.Fetch, p *pull, get getFu
 
 // pull gets an image from its registry. If that is unavailable, it asks the other nodes, unless the policy is Always.
 func (s *Store) pull(ctx context.Context, f runtime.Fetch, policy string) (runtime.Image, error) {
-	img, err := s.rt.Pull(ctx, f)
+	img, sent, err := askRegistry(ctx, f, s.rt.Pull)
 	if err == nil {
-		s.recordAccess(img, f)
+		s.recordAccess(img, sent)
 		return img, nil
 	}
 

@@ -172,6 +172,50 @@ func TestPrivateStaysPrivate(t *testing.T) {
 	ensure(nobody, runtime.ErrUnavailable)
 }
 
+// recording remembers for which images a registry has got a password.
+type recording struct {
+	*fake.Runtime
+
+	logins []string
+}
+
+func (r *recording) record(f runtime.Fetch) runtime.Fetch {
+	if f.Credentials.Password != "" {
+		r.logins = append(r.logins, f.Reference)
+	}
+
+	return f
+}
+
+func (r *recording) Pull(ctx context.Context, f runtime.Fetch) (runtime.Image, error) {
+	return r.Runtime.Pull(ctx, r.record(f))
+}
+
+func (r *recording) Resolve(ctx context.Context, f runtime.Fetch) (string, error) {
+	return r.Runtime.Resolve(ctx, r.record(f))
+}
+
+func TestAnonymousFirstSendsThePasswordOnlyOnDemand(t *testing.T) {
+	rt := &recording{Runtime: fake.New()}
+	s := image.New(image.Config{Runtime: rt})
+	login := runtime.Credentials{Username: "shop", Password: "sesame"}
+
+	for _, ref := range []string{"nginx:1", "private:1", "nginx:1", "private:1"} { // pulled, and then confirmed
+		f := runtime.Fetch{Reference: ref, Credentials: login, AnonymousFirst: true}
+		if _, err := s.Ensure(t.Context(), f, image.Always); err != nil {
+			t.Fatalf("%s: %v", ref, err)
+		}
+	}
+
+	if want := []string{"private:1", "private:1"}; !slices.Equal(rt.logins, want) {
+		t.Errorf("got the password sent for %q, want %q", rt.logins, want)
+	}
+
+	if _, err := s.Lookup(t.Context(), runtime.Fetch{Reference: "private:1"}, ""); !errors.Is(err, runtime.ErrNotFound) {
+		t.Errorf("without credentials: got %v, want %v", err, runtime.ErrNotFound)
+	}
+}
+
 func TestPolicies(t *testing.T) {
 	rt := newCounting()
 	rt.SetDelays(0, 0)

@@ -49,6 +49,8 @@ type Image struct {
 	Grant     string `json:"grant,omitempty"`
 	Username  string `json:"username,omitempty"`
 	Password  string `json:"password,omitempty"`
+
+	AnonymousFirst bool `json:"anonymous_first,omitempty"`
 }
 
 // Config of a Manager.

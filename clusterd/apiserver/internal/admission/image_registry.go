@@ -137,8 +137,8 @@ type digestQuery struct {
 	isDefault  bool   // pullSecret is the default of the namespace
 	reference  string
 
-	soleRegistry string // see api.PullCredentials
-	listsVolumes bool
+	hasOneRegistry bool // of the template; see api.PodTemplate.HasOneRegistry
+	listsVolumes   bool
 }
 
 // newDigestQuery returns the query for the images of a template, without a reference.
@@ -148,7 +148,7 @@ func newDigestQuery(namespace string, settings api.NamespaceSpec, template api.P
 		pullSecret: cmp.Or(template.PullSecret, api.Deref(settings.Defaults).PullSecret),
 		isDefault:  template.PullSecret == "",
 
-		soleRegistry: template.FindSoleRegistry(),
+		hasOneRegistry: template.HasOneRegistry(),
 	}
 }
 
@@ -265,7 +265,11 @@ func (a *Admission) readPullSecret(
 			"could send it to any registry: add the key, such as registry.example.com", q.pullSecret)
 	}
 
-	username, password = api.PullCredentials(q.reference, q.soleRegistry, func(key string) (string, bool) {
+	if values[api.PullRegistryKey] == "" && !q.hasOneRegistry {
+		return "", "", nil
+	}
+
+	username, password = api.PullCredentials(q.reference, func(key string) (string, bool) {
 		v, exists := values[key]
 		return v, exists
 	})
@@ -280,7 +284,7 @@ func checkPullSecret(t *Txn, in *Write, template api.PodTemplate) error {
 		return nil
 	}
 
-	var previous []string
+	var previous api.PodTemplate
 
 	if old := t.Peek(in.Kind.Key(in.Meta.Namespace, in.Meta.Name)); old != nil {
 		stored, _, err := ReadPodTemplates(t, old)
@@ -289,15 +293,17 @@ func checkPullSecret(t *Txn, in *Write, template api.PodTemplate) error {
 		}
 
 		if stored.PullSecret == template.PullSecret {
-			previous = stored.ListRegistries()
+			previous = stored
 		}
 	}
 
-	registries := template.ListRegistries()
-	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(previous, registries))))
+	// The previous registries count, too: leaving the private one must not give the password to the one that stays.
+	all := slices.Concat(previous.ListRegistries(), template.ListRegistries())
+	all = slices.Compact(slices.Sorted(slices.Values(all)))
 
-	// Leaving one of several registries is no excuse: the one that stays has not had the password so far.
-	if len(all) < 2 || slices.Equal(previous, registries) {
+	// A stored workload can be changed while it keeps its images. A new name could be a typo, for which a public
+	// registry demands a login, and nodes would send it.
+	if len(all) < 2 || maps.Equal(previous.Images(), template.Images()) {
 		return nil
 	}
 
