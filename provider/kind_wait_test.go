@@ -320,8 +320,16 @@ func TestDeleteEndsWhenCancelled(t *testing.T) {
 }
 
 func TestDeleteOfJobWaitsForItsRun(t *testing.T) {
+	t.Run("once", func(t *testing.T) { checkDeleteWaitsForRun(t, "") })
+	t.Run("scheduled", func(t *testing.T) { checkDeleteWaitsForRun(t, "@daily") })
+}
+
+func checkDeleteWaitsForRun(t *testing.T, schedule string) {
+	t.Helper()
+
 	synctest.Test(t, func(t *testing.T) {
 		job := &api.Job{Kind: "Job", Meta: api.Meta{Namespace: "shop", Name: "web", UID: "u1", Revision: 3}}
+		job.Spec.Schedule = schedule
 		job.Status.Runs = []api.Run{{Name: "web-1", Phase: api.RunRunning, IsUnderway: true}}
 
 		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

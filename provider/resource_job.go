@@ -97,10 +97,15 @@ func awaitRunBeforeDeletion(ctx context.Context, r *jobResource, job *api.Job) e
 		return nil
 	}
 
+	advice := "To wait longer, apply again. To end this run: " + api.CancelCommand(job)
+	if job.Spec.Schedule != "" && job.Spec.Concurrency == api.ConcurrencyAllow {
+		advice = "If its runs always overlap, first apply suspend = true. " + advice
+	}
+
 	_, f := awaitEnd(ctx, r, job, process[*api.Job]{
 		name:     "the run",
 		progress: func(now *api.Job) string { return now.Status.Message },
-		advice:   "To wait longer, apply again. To end this run: " + api.CancelCommand(job),
+		advice:   advice,
 	}, isIdle)
 	if f == nil || f.outcome == follow.Deleted {
 		return nil

@@ -55,7 +55,7 @@ type JobSpec struct {
 	Schedule    string   `json:"schedule,omitempty" doc:"When to run, in cron syntax: minute, hour, day of month, month and day of week, such as \"15 2 * * *\". Sunday is 0 or 7. Also accepted: @hourly, @daily, @midnight, @weekly, @monthly, @yearly and @annually. A change of the job applies from the next run on."`
 	TimeZone    string   `json:"time_zone,omitempty" doc:"Time zone of the schedule: an IANA name such as Europe/Berlin." default:"UTC"`
 	Concurrency string   `json:"concurrency,omitempty" doc:"Behavior if the previous run is still in progress when the next one is due. allow: both run. forbid: the run of a change waits, and any other is skipped. replace: the previous run is stopped first." enum:"allow,forbid,replace" default:"forbid"`
-	CatchUp     Duration `json:"catch_up,omitempty" doc:"How late a scheduled run may start, for example after an outage. Of several missed runs, only the last one starts." default:"8760h"`
+	CatchUp     Duration `json:"catch_up,omitempty" doc:"How late a scheduled run may start, for example after an outage. Of several missed runs, only the last one starts. By default it always does."`
 	Keep        *int     `json:"keep,omitempty" doc:"Number of finished runs to keep, with their pods and logs." default:"5"`
 	Suspend     *bool    `json:"suspend,omitempty" doc:"Starts no new runs: scheduled runs are skipped, and runs after a change wait. Runs in progress continue. Default: false."`
 
@@ -67,10 +67,10 @@ type JobSpec struct {
 // StartsRun reports whether a change of a job starts a run.
 func StartsRun(job *Job) bool { return job.Spec.Schedule == "" && !Deref(job.Spec.Suspend) }
 
-// FindAwaitedRun returns the run for whose end a change or a replacement of the job waits, or nil. Many programs,
-// such as migrations, cannot be stopped in the middle.
+// FindAwaitedRun returns the run for whose end the run of a change, or Terraform's deletion of the job, waits, or nil.
+// Many programs, such as migrations, cannot be stopped in the middle.
 func FindAwaitedRun(job *Job) *Run {
-	if job.Spec.Schedule != "" || job.Spec.Concurrency == ConcurrencyReplace {
+	if job.Spec.Concurrency == ConcurrencyReplace {
 		return nil
 	}
 
@@ -110,7 +110,8 @@ const (
 	MaxKeep        = 100
 )
 
-// DefaultCatchUp is a year, so that the last missed run of any schedule starts.
+// DefaultCatchUp is a year, so that the last missed run of any schedule starts. It cannot be empty for "no limit",
+// because an older leader would read that as 0, and skip every run.
 const DefaultCatchUp Duration = "8760h"
 
 // Values of concurrency.

@@ -116,7 +116,7 @@ func warnAwaitedRun(p *admission.Plan, run *admission.DryRun, next *api.Job) err
 		p.Warn(api.PlanWarning{
 			Reason:  api.WarnAwaitsRun,
 			Summary: "Run " + awaited.Name + " is still in progress",
-			Message: "The new run waits until it has ended. To end it now, run `" + api.CancelCommand(stored) + "`",
+			Message: "The apply waits until it has ended. To end it now, run `" + api.CancelCommand(stored) + "`",
 		})
 	}
 
