@@ -181,21 +181,17 @@ func (w *worker) check(ctx context.Context, p *api.Pod, t probe.Target, spec api
 	return err
 }
 
-// checkPorts runs a TCP check on each of the ports, and returns the first error. That is a rejection if another port
-// is open, because the program has started then.
+// checkPorts runs a TCP check on each of the ports until one passes. Otherwise it returns the first error.
 func (w *worker) checkPorts(ctx context.Context, p *api.Pod, t probe.Target, ports []int, c api.Check) (first error) {
-	isAnyOpen := false
-
 	for _, port := range ports {
 		c.Port = strconv.Itoa(port)
+
 		err := w.check(ctx, p, t, api.Container{}, c)
+		if err == nil {
+			return nil
+		}
 
-		isAnyOpen = isAnyOpen || err == nil
 		first = cmp.Or(first, err)
-	}
-
-	if first != nil && isAnyOpen && !errors.Is(first, errNotExecuted) {
-		return &probe.RejectedError{Message: first.Error()}
 	}
 
 	return first

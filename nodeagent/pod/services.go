@@ -72,7 +72,8 @@ func (s *Services) add(service *api.Service) {
 	s.specs[app][service.Meta.Name] = service.Effective
 }
 
-// ListTargets returns the TCP ports of a pod that services target, in ascending order.
+// ListTargets returns the TCP ports of a pod that services target, in ascending order. It leaves out the port for
+// metrics, which an exporter opens long before the program answers, or never.
 func (s *Services) ListTargets(p *api.Pod) (targets []int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,7 +92,9 @@ func (s *Services) ListTargets(p *api.Pod) (targets []int) {
 			isTarget := func(d api.Port) bool { return d.Number() == number && d.Protocol() == "tcp" }
 			isOffered := len(declared) == 0 || slices.ContainsFunc(slices.Collect(maps.Values(declared)), isTarget)
 
-			if err == nil && port.Protocol != "udp" && isOffered {
+			isForMetrics := name == "metrics" || number == p.Spec.MetricsPort()
+
+			if err == nil && port.Protocol != "udp" && isOffered && !isForMetrics {
 				targets = append(targets, number)
 			}
 		}

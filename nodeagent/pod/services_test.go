@@ -10,7 +10,7 @@ import (
 func TestServiceTargets(t *testing.T) {
 	type ports = map[string]api.ServicePort
 
-	declared := map[string]api.Port{"http": "8080", "admin": "9000", "dns": "53/udp"}
+	declared := map[string]api.Port{"http": "8080", "admin": "9000", "dns": "53/udp", "metrics": "9100"}
 	http := ports{"http": {Port: 80}}
 
 	for name, c := range map[string]struct {
@@ -22,6 +22,8 @@ func TestServiceTargets(t *testing.T) {
 		"no declaration": {nil, api.ServiceSpec{App: "web", Ports: http}, []int{80}},
 		"removed port":   {declared, api.ServiceSpec{App: "web", Ports: ports{"old": {Port: 81}}}, nil},
 		"UDP":            {nil, api.ServiceSpec{App: "web", Ports: ports{"dns": {Port: 53, Protocol: "udp"}}}, nil},
+		"metrics":        {nil, api.ServiceSpec{App: "web", Ports: ports{"metrics": {Port: 9100}}}, nil},
+		"to metrics":     {declared, api.ServiceSpec{App: "web", Ports: ports{"stats": {Port: 9100}}}, nil},
 		"headless":       {declared, api.ServiceSpec{App: "web"}, nil},
 		"role":           {declared, api.ServiceSpec{App: "web", Ports: http, Pods: api.PodsPrimary}, nil},
 		"other app":      {declared, api.ServiceSpec{App: "api", Ports: http}, nil},

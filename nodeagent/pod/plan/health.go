@@ -301,9 +301,16 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	h := p.health(name)
 	ready := h.Readiness()
 	switch {
-	case !c.hasStarted(h):
+	case !c.hasStarted(h), p.awaitsPorts(name):
 	case ready == nil:
-		p.evaluateUnchecked(name, &c, r)
+		// Without a check, running means healthy. After a crash, the container must first run for settlePeriod.
+		// Otherwise a container in a crash loop would get traffic at each start.
+		settledAt := r.StartedAt.Add(settlePeriod)
+		c.Healthy = c.Healthy || c.Failures == 0 || p.hasReached(settledAt)
+
+		if !c.Healthy {
+			p.requeueAt(settledAt)
+		}
 	case c.Ready.Passed:
 		if !c.Healthy {
 			p.addEvent(api.ReasonHealthy, "%s passes its %s check", name, kindOf(h, checkReady))
@@ -344,7 +351,7 @@ func (s *state) describeFailingCheck(name string) (message string, status int) {
 	case ready != nil && !c.Healthy && c.Ready.Failures >= thresholdOf(ready):
 		return fmt.Sprintf(format, name, kindOf(h, checkReady), c.Ready.Error), c.Ready.Status
 	case s.awaitsPorts(name) && c.Ready.Failures >= thresholdOf(&portCheck):
-		return name + " does not listen on a port that a service targets: " + c.Ready.Error, 0
+		return name + " listens on no port of its services: " + c.Ready.Error, 0
 	}
 
 	return "", 0
