@@ -328,6 +328,21 @@ func TestLogLinesInAStatusNeedTheRightToLogs(t *testing.T) {
 		if strings.Contains(got, line) {
 			t.Errorf("write: got %s, want no log line", got)
 		}
+
+		watched := make(chan string, 1)
+		go func() { watched <- planner.want("GET "+apps+"?watch=true", "", 200, "it crashes again") }()
+
+		synctest.Wait()
+
+		app = must(client.Of(c, api.Apps).Get(t.Context(), "default", "web"))(t)
+		app.Status.Rollout.Cause.Message = "it crashes again"
+		must(client.Of(c, api.Apps).PutStatus(t.Context(), app))(t)
+		synctest.Wait()
+		call(s, system, "DELETE", "/v1/roles/planner", "") // this ends the watch
+
+		if got := <-watched; strings.Contains(got, line) {
+			t.Errorf("watch: got %s, want no log line", got)
+		}
 	})
 }
 
