@@ -363,3 +363,32 @@ func TestDefaultRolesGetNewRightsUnlessChanged(t *testing.T) {
 		wantResponse(t, s, system, "GET", "/v1/roles/"+api.Deployer, "", 200, "widgets")
 	})
 }
+
+func TestFieldIsRefusedUntilAllNodesKnowIt(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const (
+			plain   = `{"spec":{"image":"web:1","mounts":{"/d":{"host":"/srv/a"}}}}`
+			mounts  = `"mounts":{"/d":{"host":"/srv/a","writers":"node"}}`
+			shared  = `{"spec":{"image":"web:1",` + mounts + `}}`
+			sidecar = `{"spec":{"image":"web:1","sidecars":{"a":{"image":"log:1",` + mounts + `}}}}`
+			older   = `{"status":{"version":"0.1.0"}}`
+			refusal = "node w1 (version 0.1.0) does not know the field Mount.writers"
+		)
+
+		makeNamespace(t, c, "default", api.NamespaceSpec{Allow: &api.Allow{HostPaths: []string{"/srv"}}})
+		makeNode(t, c, "w1", "2", "1Gi")
+		put(t, s, "/v1/nodes/w1/status", older, 200)
+		put(t, s, inDefault+"apps/web", plain, 201)
+
+		wantResponse(t, s, system, "PUT", inDefault+"apps/web", shared, 422, refusal)
+		wantResponse(t, s, system, "PUT", inDefault+"jobs/mend", sidecar, 422, refusal)
+
+		put(t, s, "/v1/nodes/w1/status", `{"status":{"version":"0.1.1","added_fields":["Mount.writers"]}}`, 200)
+		put(t, s, inDefault+"apps/web", shared, 200)
+
+		step(t, "an app with the field can still be scaled beside an older node", func() {
+			put(t, s, "/v1/nodes/w1/status", older, 200)
+			put(t, s, inDefault+"apps/web", `{"spec":{"replicas":2,"image":"web:1",`+mounts+`}}`, 200)
+		})
+	})
+}

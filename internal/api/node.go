@@ -175,7 +175,7 @@ type NodeStatus struct {
 	Devices       Devices `json:"devices,omitempty" doc:"Number of devices that pods can request, by kind, such as nvidia.com/gpu."`
 	DeviceFailure string  `json:"device_failure,omitempty" doc:"Why a CDI file of the node, or a device in it, cannot be used."`
 
-	AddedFields []string `json:"added_fields,omitempty" doc:"Fields of services and volumes that its agent knows beyond those of the first release, such as Volume.backup.example."`
+	AddedFields []string `json:"added_fields,omitempty" doc:"Fields of specs that its agent knows, and some earlier versions do not, such as Mount.writers."`
 
 	UnknownField string `json:"unknown_field,omitempty" doc:"A field of an object that the version of nodeagent does not know."`
 	Unreadable   string `json:"unreadable,omitempty" doc:"A file of the node, or an object from the servers, that its agent cannot decode, with the way out."`

@@ -486,7 +486,7 @@ func (a *Agent) status() api.NodeStatus {
 	st.Drivers = a.drivers.Drivers()
 	st.Problems = a.checks.problems()
 	st.Unreachable = a.peers.unreachable()
-	st.AddedFields = wire.ListAddedFields()
+	st.AddedFields = wire.AddedFields
 	st.UnknownField = a.cfg.Stream.DescribeUnknown()
 	st.Unreadable = a.describeUnreadable()
 

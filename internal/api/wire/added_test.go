@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 	"strings"
@@ -9,24 +10,36 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-func TestFirstFieldsExist(t *testing.T) {
-	for kind, first := range firstFields {
-		paths := FieldsOf(kind.Info().Spec).listPaths()
+// TestAddedFieldsAreListed fails for a new field that AddedFields lacks.
+func TestAddedFieldsAreListed(t *testing.T) {
+	const want = 178 // the fields that all nodes know; it never grows
 
-		for path := range strings.FieldsSeq(first) {
-			if !slices.Contains(paths, path) || slices.Contains(ListAddedFields(), kind.Info().Name+"."+path) {
-				t.Errorf("%s.%s does not exist, or counts as added", kind.Info().Name, path)
+	fields := map[string]bool{}
+
+	var collect func(typ reflect.Type)
+	collect = func(typ reflect.Type) {
+		switch typ.Kind() {
+		case reflect.Pointer, reflect.Map, reflect.Slice:
+			collect(typ.Elem())
+		case reflect.Struct:
+			for f := range typ.Fields() {
+				name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+				fields[typ.Name()+"."+cmp.Or(name, f.Name)] = true
+
+				collect(f.Type)
 			}
 		}
 	}
-}
 
-func TestHasField(t *testing.T) {
-	spec := []byte(`{"app":"web","ports":{"node_port":{"port":80},"b":{"port":81,"target":"http"}}}`)
+	for _, spec := range []any{api.ServiceSpec{}, api.VolumeSpec{}, api.PodTemplate{}} {
+		collect(reflect.TypeOf(spec))
+	}
 
-	for path, want := range map[string]bool{"app": true, "ip": false, "ports.target": true, "ports.node_port": false} {
-		if got := HasField(reflect.TypeFor[api.ServiceSpec](), spec, path); got != want {
-			t.Errorf("%s: got %t, want %t", path, got, want)
-		}
+	if i := slices.IndexFunc(AddedFields, func(field string) bool { return !fields[field] }); i >= 0 {
+		t.Errorf("the field %s does not exist", AddedFields[i])
+	}
+
+	if got := len(fields) - len(AddedFields); got != want {
+		t.Errorf("got %d fields besides AddedFields, want %d: add the new one there", got, want)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -88,24 +87,24 @@ func checkServersKnow(t *Txn, o *state.Object) (err error) {
 	return err
 }
 
-// checkNodesKnow refuses a service or volume that gains a field which a node does not know. The node would serve the
-// object without it. old may be nil. added is the result of wire.ListAddedFields.
-func checkNodesKnow(t *Txn, old, o *state.Object, added []string) error {
-	// Controllers only pass on what users have declared, and must be able to heal.
-	if t.By.Role == state.RoleSystem {
-		return nil
-	}
-
-	info := o.Kind.Info
-
-	for _, field := range added {
-		path, isOfKind := strings.CutPrefix(field, info.Name+".")
-		if !isOfKind || !wire.HasField(info.Spec, o.Spec, path) {
+// checkNodesKnow refuses an object that gains a field which a node does not know. The node would serve a service or
+// volume without the field, and start no pod with it, perhaps after the previous one has stopped. old may be nil.
+func checkNodesKnow(t *Txn, old *state.Object, in *Write) error {
+	for _, field := range wire.AddedFields {
+		if !wire.HasField(reflect.ValueOf(in.Typed.GetSpec()), field) {
 			continue
 		}
 
-		if old != nil && wire.HasField(info.Spec, old.Spec, path) {
-			continue
+		// An object that has the field must still be able to change, also after an older node has joined.
+		if old != nil {
+			stored, err := old.Shared()
+			if err != nil {
+				return err
+			}
+
+			if wire.HasField(reflect.ValueOf(stored.GetSpec()), field) {
+				continue
+			}
 		}
 
 		nodes, err := state.ViewAll(t.Base(), api.Nodes)
@@ -113,24 +112,15 @@ func checkNodesKnow(t *Txn, old, o *state.Object, added []string) error {
 			return err
 		}
 
-		if n := findOlderNode(nodes, field, t.admission.Version); n != nil {
-			return state.InvalidField(o.Ref(), "spec."+path,
-				"node %s (version %s) does not know this field of version %s: upgrade all nodes first with "+
-					"clusterd upgrade, and delete those that will not return",
-				n.Meta.Name, n.Status.Version, t.admission.Version)
-		}
-	}
-
-	return nil
-}
-
-// findOlderNode returns a node that does not know a field of this server's version, or nil. A dead node counts, because
-// it may return.
-func findOlderNode(nodes []*api.Node, field, version string) *api.Node {
-	for _, n := range nodes {
-		isMember := n.Status.Version != "" && n.Status.Health.Verdict != api.VerdictLeft
-		if isMember && n.Status.Version != version && !slices.Contains(n.Status.AddedFields, field) {
-			return n
+		// A dead node counts, because it may return.
+		for _, n := range nodes {
+			isMember := n.Status.Version != "" && n.Status.Health.Verdict != api.VerdictLeft
+			if isMember && !slices.Contains(n.Status.AddedFields, field) {
+				return state.InvalidField(in.Ref(), "spec",
+					"node %s (version %s) does not know the field %s of version %s: upgrade all nodes first with "+
+						"clusterd upgrade, and delete those that will not return",
+					n.Meta.Name, n.Status.Version, field, t.admission.Version)
+			}
 		}
 	}
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // An object's claim identifies its manager, such as a resource in a Terraform state. A takeover is a write that changes
@@ -259,7 +258,7 @@ func AdmitSpec(t *Txn, old, o *state.Object, in *Write) error {
 
 	o.Effective = state.Section(in.Typed, "Effective")
 
-	if err := checkNodesKnow(t, old, o, wire.ListAddedFields()); err != nil {
+	if err := checkNodesKnow(t, old, in); err != nil {
 		return err
 	}
 
