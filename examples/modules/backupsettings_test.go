@@ -27,6 +27,54 @@ done
 ls spool
 `
 
+// checkOwner checks a repository that has the stanza of the module and the owners $1, for data with the ID $2.
+const checkOwner = `
+set -euo pipefail
+. postgres-ha/scripts/functions.sh
+
+cd "$0"
+PGDATA=$PWD/data PGHOST=socket PGBACKREST_CONFIG=config PGBACKREST_STANZA=same REPOSITORY=s3:https://s3.test/backups
+mkdir -p data secret backup/same owners
+touch data/PG_VERSION
+echo key | tee secret/{RESTIC_PASSWORD,AWS_ACCESS_KEY_ID} >secret/AWS_SECRET_ACCESS_KEY
+echo '[backrest]' >backup/same/backup.info
+
+for owner in $1; do touch "owners/$owner"; done
+[[ ! $2 ]] || echo "$2" >data/database-id
+
+repo() {
+	case $1 in
+	ls) ls "$2" ;;
+	get) cat "$2" ;;
+	esac
+}
+
+check_backup_settings secret
+`
+
+func TestPostgresHARefusesTheRepositoryOfItsPredecessor(t *testing.T) {
+	for name, test := range map[string]struct {
+		owners, id string
+		isRefused  bool
+	}{
+		"own":                       {"a1", "a1", false},
+		"own after a failed first":  {"a1 b2", "b2", false},
+		"own without an ID":         {"", "", false},
+		"predecessor":               {"a1", "b2", true},
+		"predecessor without an ID": {"", "b2", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			out, err := exec.CommandContext(t.Context(), "bash", "-c", checkOwner, t.TempDir(), test.owners, test.id).
+				CombinedOutput()
+
+			isRefused := strings.Contains(string(out), "has the backups of another database")
+			if isRefused != test.isRefused || (err != nil) != test.isRefused {
+				t.Errorf("got %q and the error %v, want a refusal: %t", out, err, test.isRefused)
+			}
+		})
+	}
+}
+
 func TestPostgresHAChecksOnlyNewBackupSettings(t *testing.T) {
 	for name, test := range map[string]struct{ keys, want string }{
 		"restart":               {"a a", "checked a"},

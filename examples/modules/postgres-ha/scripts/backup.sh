@@ -41,7 +41,10 @@ END
 
 # pgBackRest archives only into an existing stanza. This keeps a restored copy out of the original's repository.
 if [[ $1 == prepare ]]; then
-	check_repository
+	id=$(psql -Atc "SELECT pg_read_file('database-id', 0, 36, true)")
+	check_repository "$id"
+
+	[[ ! $id ]] || repo put --raw "owners/$id" <<<"$id"
 	is_backing_up || pgbackrest stanza-create
 fi
 

@@ -121,5 +121,9 @@ else
 fi
 
 pg_ctl stop --timeout 3600
+
+# For check_repository. Standbys copy it with the data, and a restored database must not keep that of its original.
+cat /proc/sys/kernel/random/uuid >"$PGDATA/database-id"
+
 mv --no-target-directory "$PGDATA" "$final"
 sync --file-system "$final"

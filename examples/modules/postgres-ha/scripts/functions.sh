@@ -58,13 +58,18 @@ list_stanzas() { repo ls backup; }
 # repo COMMAND ARGUMENT... runs a command of pgBackRest for the files of the repository.
 repo() { env -u PGBACKREST_STANZA pgbackrest --log-level-stderr=warn --io-timeout=15 "repo-$1" "${@:2}"; }
 
-# check_repository fails unless this database can archive to REPOSITORY.
+# check_repository ID fails unless the database with this ID can archive to REPOSITORY.
+#
+# The stanza alone does not prove that the repository is its own. It is a generated value, so a module gets that of a
+# destroyed one with the same name, and would overwrite and expire its backups. ID is empty if the data has none.
 check_repository() {
-	local stanzas
+	local stanzas owners
 	stanzas=$(list_stanzas) || fail "Cannot read $REPOSITORY. Check backup.to and backup.secret."
 
 	if [[ $stanzas ]]; then
-		[[ $stanzas == "$PGBACKREST_STANZA" ]] ||
+		owners=$(repo ls owners) || fail "Cannot read $REPOSITORY. Check backup.to and backup.secret."
+
+		[[ $stanzas == "$PGBACKREST_STANZA" && $owners == *"$1"* ]] ||
 			fail "$REPOSITORY has the backups of another database. Choose another backup.to."
 
 		repo get "backup/$stanzas/backup.info" | grep -aF '[backrest]' >/dev/null ||
@@ -92,7 +97,8 @@ check_backup_settings() {
 	IFS=, read -r current previous <<<"$(readlink "$PGDATA.backup")"
 	[[ $settings != "$current" ]] || return 0
 
-	[[ ! ${REPOSITORY-} || $settings == "$previous" || ! -e $PGDATA/PG_VERSION ]] || check_repository
+	[[ ! ${REPOSITORY-} || $settings == "$previous" || ! -e $PGDATA/PG_VERSION ]] ||
+		check_repository "$(cat "$PGDATA/database-id" 2>/dev/null)"
 	ln -sfn "$settings,$current" "$PGDATA.backup"
 	sync "${PGDATA%/*}"
 }
