@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/ipam"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -13,7 +14,7 @@ import (
 
 // Revocation is access that a snapshot grants, and that was taken away afterwards.
 type Revocation struct {
-	Object api.Ref  `json:"object"`          // a token, login or role
+	Object api.Ref  `json:"object"`          // a token, login, role or node
 	Rules  []string `json:"rules,omitempty"` // names of the revoked rules; without any, the whole object is revoked
 }
 
@@ -34,27 +35,40 @@ func (s *Server) repeatRevocation(ctx context.Context, revocation Revocation) er
 		api.Tokens.Name: state.Tokens,
 		api.Logins.Name: state.Logins,
 		api.Roles.Name:  state.Roles,
+		api.Nodes.Name:  state.Nodes,
 	}
 
 	kind := kinds[revocation.Object.Kind]
 	if kind == nil {
-		return errors.New("it is no token, login or role")
+		return errors.New("it is no token, login, role or node")
 	}
 
 	key := kind.Key("", revocation.Object.Name)
 
-	if len(revocation.Rules) == 0 {
-		_, err := s.store.Commit(ctx, store.Txn{Then: []store.Op{store.Delete(key)}})
-		return err
+	entry, err := s.store.Get(ctx, key)
+	if errors.Is(err, store.ErrNotFound) { // an interrupted start has removed it
+		return nil
 	}
 
-	entry, err := s.store.Get(ctx, key)
 	if err != nil {
 		return err
 	}
 
 	stored, err := state.Decode(entry)
 	if err != nil {
+		return err
+	}
+
+	if len(revocation.Rules) == 0 {
+		ops := []store.Op{store.Delete(key), store.Delete(state.EventsKey(revocation.Object))}
+		if node := stored.Node; node != nil {
+			ops = append(ops,
+				store.Delete(state.NodeIdentityKey(node.Meta.Name)),
+				store.Delete(ipam.SubnetKey(node.Effective.Subnet)))
+		}
+
+		_, err := s.store.Commit(ctx, store.Txn{Then: ops})
+
 		return err
 	}
 

@@ -9,8 +9,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// findRevocation returns the access that a token, login or role has lost since it was saved. current is the object that
-// has its name today, or nil.
+// findRevocation returns the access that a token, login, role or node has lost since it was saved. current is the
+// object that has its name today, or nil.
 //
 // A restore leaves only what both versions grant. The saved one would let a leaked token work again, and the current
 // one may be the very change that the restore is to undo.
@@ -25,9 +25,12 @@ func findRevocation(saved, current api.Any) (_ apiserver.Revocation, isRevoked b
 	var rules int
 
 	switch was := saved.(type) {
+	case *api.Node:
+		// Its deletion is what revokes the key of a stolen machine, also if another one has got its name since.
+		return whole, current == nil || current.GetMeta().UID != was.Meta.UID
 	case *api.Token:
 		is, exists := current.(*api.Token)
-		return whole, !exists || hasTokenLostAccess(was.Spec, is.Spec)
+		return whole, !exists || hasTokenLostAccess(was.Spec, is.Spec) || hasFewerJoinsLeft(was, is)
 	case *api.Login:
 		is, exists := current.(*api.Login)
 		if !exists || !trustSameUsers(was.Spec, is.Spec) {
@@ -63,6 +66,13 @@ func hasTokenLostAccess(was, is api.TokenSpec) bool {
 	isLost := func(role string) bool { return !api.IncludesRole(is.Named(), role) }
 
 	return endsEarlier || was.Hash != is.Hash || slices.ContainsFunc(was.Named(), isLost)
+}
+
+// hasFewerJoinsLeft reports whether a join token with a limit was used, or has got a lower one. A used token counts as
+// worthless, so it stays in Terraform states and in the user data of machines.
+func hasFewerJoinsLeft(was, is *api.Token) bool {
+	left := func(t *api.Token) int { return t.Spec.MaxUses - t.Status.Uses }
+	return is.Spec.MaxUses > 0 && (was.Spec.MaxUses == 0 || left(is) < left(was))
 }
 
 // trustSameUsers reports whether a login still accepts the ID tokens that it has accepted.

@@ -28,6 +28,11 @@ func TestRestoreKeepsOnlyAccessThatBothStatesGrant(t *testing.T) {
 
 		return &api.Login{Kind: api.Logins.Name, Meta: meta, Spec: spec}
 	}
+	joinToken := func(uses, limit int) api.Any {
+		spec := api.TokenSpec{Role: api.RoleNode, MaxUses: limit}
+		return &api.Token{Kind: api.Tokens.Name, Meta: meta, Spec: spec, Status: api.TokenStatus{Uses: uses}}
+	}
+	node := func(uid string) api.Any { return &api.Node{Kind: api.Nodes.Name, Meta: api.Meta{Name: "x", UID: uid}} }
 
 	var never time.Time
 
@@ -47,7 +52,14 @@ func TestRestoreKeepsOnlyAccessThatBothStatesGrant(t *testing.T) {
 		"replaced rules":   {login("a", "ann"), login("a", "eve"), "login/x"},
 		"added rule":       {login("a", "ann"), login("a", "ann", "eve"), ""},
 		"deleted role":     {&api.Role{Kind: api.Roles.Name, Meta: meta}, nil, "role/x"},
-		"grants no access": {&api.Node{Kind: api.Nodes.Name, Meta: meta}, nil, ""},
+		"used up":          {joinToken(0, 1), joinToken(1, 1), "token/x"},
+		"new limit":        {joinToken(0, 0), joinToken(0, 1), "token/x"},
+		"not used since":   {joinToken(1, 2), joinToken(1, 2), ""},
+		"without a limit":  {joinToken(0, 0), joinToken(5, 0), ""},
+		"deleted node":     {node("a"), nil, "node/x"},
+		"another machine":  {node("a"), node("b"), "node/x"},
+		"same node":        {node("a"), node("a"), ""},
+		"grants no access": {&api.App{Kind: api.Apps.Name, Meta: meta}, nil, ""},
 	} {
 		var current []api.Any
 		if test.current != nil {
@@ -99,6 +111,9 @@ func TestRestoredServerRepeatsRevocations(t *testing.T) {
 		check(client.Of(s.system, api.Tokens).Create(ctx, &api.Token{Meta: api.Meta{Name: name}, Spec: spec}))
 	}
 
+	stolen, err := client.Of(s.system, api.Nodes).Create(ctx, &api.Node{Meta: api.Meta{Name: "stolen"}})
+	check(nil, err)
+
 	snapshot, err := os.Create(filepath.Join(t.TempDir(), "cluster.snap"))
 	check(nil, err)
 	check(nil, snapshotSource{s}.WriteSnapshot(ctx, snapshot))
@@ -107,6 +122,7 @@ func TestRestoredServerRepeatsRevocations(t *testing.T) {
 	delete(role.Spec.Rules, "tokens")
 	check(client.Of(s.system, api.Roles).Put(ctx, role))
 	check(nil, client.Of(s.system, api.Tokens).Delete(ctx, "", "leaked", ""))
+	check(nil, client.Of(s.system, api.Nodes).Delete(ctx, "", "stolen", ""))
 	stop()
 
 	saved, err := ReadSnapshot(snapshot.Name())
@@ -131,6 +147,14 @@ func TestRestoredServerRepeatsRevocations(t *testing.T) {
 	if _, err := client.Of(s.system, api.Tokens).Get(ctx, "", "leaked"); !api.Is(err, api.NotFound) {
 		t.Errorf("the revoked token: got %v, want that it does not exist", err)
 	}
+
+	if _, err := client.Of(s.system, api.Nodes).Get(ctx, "", "stolen"); !api.Is(err, api.NotFound) {
+		t.Errorf("the deleted node: got %v, want that it does not exist", err)
+	}
+
+	// Its subnet is free again.
+	next := &api.Node{Meta: api.Meta{Name: "next"}, Spec: api.NodeSpec{Subnet: stolen.Effective.Subnet}}
+	check(client.Of(s.system, api.Nodes).Create(ctx, next))
 
 	role, err = client.Of(s.system, api.Roles).Get(ctx, "", "ops")
 	check(nil, err)

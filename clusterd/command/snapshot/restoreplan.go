@@ -18,7 +18,7 @@ import (
 // unknownState is printed instead of a plan.
 const unknownState = `The current state is unknown: there is neither a running cluster nor a readable previous data directory.
 Pods that are newer than the snapshot will stop, and newer apps, nodes and volumes will be forgotten.
-Tokens, logins and roles that were revoked since the snapshot will be valid again.
+Tokens, logins, roles and nodes that were revoked or deleted since the snapshot will be valid again.
 To compare, use --previous-data-dir with the data directory of any stopped server.
 `
 

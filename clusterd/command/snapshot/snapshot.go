@@ -317,7 +317,7 @@ then keep running until a rolling update replaces them. Other pods that the snap
 not contain stop when the restored server starts.
 
 The data directory gets a new admin.token. The previous admin.token is revoked. Tokens,
-logins and roles do not get back the access that the comparison shows they have lost.`,
+logins, roles and nodes do not get back the access that the comparison shows they have lost.`,
 		Example: `  clusterd snapshot restore nightly.snap --dry-run
   clusterd snapshot restore nightly.snap --passphrase-file /etc/clusterd/backup --advertise 10.0.0.1
   clusterd snapshot restore latest --from s3:https://s3.example.com/backups/cluster --advertise 10.0.0.1

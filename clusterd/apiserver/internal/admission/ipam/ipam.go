@@ -61,7 +61,8 @@ func nodePortKey(protocol string, port int) string {
 	return state.AllocPrefix + "nodeport/" + protocol + "/" + strconv.Itoa(port)
 }
 
-func subnetKey(subnet string) string {
+// SubnetKey returns the key that reserves the subnet of a node.
+func SubnetKey(subnet string) string {
 	return state.AllocPrefix + "subnet/" + strings.ReplaceAll(subnet, "/", "_")
 }
 
@@ -271,7 +272,7 @@ func (n Networks) AllocateSubnet(t *state.Txn, old *state.Object, node *api.Node
 				"must be a /%d in the cluster's pod range %s, got %s", subnetBits, n.Pods, declared)
 		}
 
-		return reserve(t, subnetKey(declared), ref, "spec.subnet", "subnet "+declared)
+		return reserve(t, SubnetKey(declared), ref, "spec.subnet", "subnet "+declared)
 	}
 
 	free, ok := n.findFreeSubnet(t)
@@ -283,7 +284,7 @@ func (n Networks) AllocateSubnet(t *state.Txn, old *state.Object, node *api.Node
 
 	node.Effective.Subnet = free
 
-	return reserve(t, subnetKey(free), ref, "spec.subnet", "subnet "+free)
+	return reserve(t, SubnetKey(free), ref, "spec.subnet", "subnet "+free)
 }
 
 // keepSubnet gives a node the subnet of its previous version, and refuses to change it.
@@ -321,7 +322,7 @@ func (n Networks) findFreeSubnet(t *state.Txn) (string, bool) {
 	at := func(i int) string {
 		return netip.PrefixFrom(addToIP(n.Pods.Addr(), uint32(i)<<(32-subnetBits)), subnetBits).String()
 	}
-	isFree := func(i int) bool { return t.Peek(subnetKey(at(i))) == nil }
+	isFree := func(i int) bool { return t.Peek(SubnetKey(at(i))) == nil }
 
 	// Double the index until it hits a free subnet. The previous try, end/2, is the lower bound of the search.
 	end := 0
@@ -346,6 +347,6 @@ func (n Networks) findFreeSubnet(t *state.Txn) (string, bool) {
 // ReleaseSubnet releases the subnet of a node.
 func ReleaseSubnet(t *state.Txn, n *api.Node) {
 	if n.Effective.Subnet != "" {
-		t.RemoveIfExists(subnetKey(n.Effective.Subnet))
+		t.RemoveIfExists(SubnetKey(n.Effective.Subnet))
 	}
 }
