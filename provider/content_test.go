@@ -165,12 +165,17 @@ resource "clusterd_app" "trusted" {
 			Check:            hash(false),
 		},
 		{
-			Config:           config("hunter2-two", "length = 40"),
+			Config:      config("hunter2-two", "length = 40"),
+			PlanOnly:    true,
+			ExpectError: regexp.MustCompile(`(?s)"password" = \{ length = 32, charset = "alnum" \}.*version = 1`),
+		},
+		{
+			Config:           config("hunter2-two", "length = 40, version = 1"),
 			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate),
 			Check:            hash(false),
 		},
 		{
-			Config: config("hunter2-broken", "length = 40"),
+			Config: config("hunter2-broken", "length = 40, version = 1"),
 			ExpectError: regexp.MustCompile(
 				`(?s)Secret ` + ns + `/db: the change broke app\s+` + ns +
 					`/trusted\s+and\s+(was|is\s+being)\s+rolled\s+back.*will not run with URL=\(secret\)`,
@@ -178,7 +183,7 @@ resource "clusterd_app" "trusted" {
 		},
 		{
 			PreConfig:        func() { c.awaitRollback(t, ns, "trusted") },
-			Config:           config("hunter2-two", "length = 40"),
+			Config:           config("hunter2-two", "length = 40, version = 1"),
 			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate), // the secret stays as it was written
 			Check:            hash(true),
 		},
@@ -194,7 +199,7 @@ resource "clusterd_app" "trusted" {
 					t.Fatal(err)
 				}
 			},
-			Config:           config("hunter2-two", "length = 40"),
+			Config:           config("hunter2-two", "length = 40, version = 1"),
 			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionUpdate),
 			Check:            hash(true),
 		},
@@ -204,7 +209,7 @@ resource "clusterd_app" "trusted" {
 					t.Fatal(err)
 				}
 			},
-			Config:           config("hunter2-two", "length = 40"),
+			Config:           config("hunter2-two", "length = 40, version = 1"),
 			ConfigPlanChecks: expectPlan(db, plancheck.ResourceActionCreate),
 			Check:            hash(true), // with the same generated password
 		},

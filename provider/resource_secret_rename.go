@@ -20,7 +20,10 @@ func checkSecretRename(ctx context.Context, c *cluster, previous, next *api.Secr
 
 	isUnchanged := func(use api.ContentUse) bool {
 		for key, was := range previous.Spec.Generate {
-			if is, exists := next.Spec.Generate[key]; exists && is.Same(was) && (use.Key == key || use.Key == "") {
+			is, exists := next.Spec.Generate[key]
+			isUsed := use.Key == key || use.Key == ""
+
+			if exists && isUsed && api.Deref(is.Version) == api.Deref(was.Version) {
 				return true
 			}
 		}

@@ -74,6 +74,29 @@ func TestGeneratedValuesOutliveTheirSecret(t *testing.T) {
 	}
 }
 
+func TestOnlyItsVersionRotatesAGeneratedValue(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		generate := func(settings string) string { return `{"spec":{"generate":{"password":{` + settings + `}}}}` }
+
+		first := put(t, s, secretPath, generatesPassword, 201)
+		wantResponse(t, s, system, "PUT", secretPath, generate(`"length":40`), 422, "version = 1")
+		wantResponse(t, s, system, "PUT", secretPath, generate(`"charset":"hex"`), 422, "{ length = 32, charset")
+
+		kept := put(t, s, secretPath, generate(`"length":32,"charset":"alnum"`), 200)
+		if kept.Spec.Hash != first.Spec.Hash {
+			t.Error("the settings that the refusal prints have changed the value")
+		}
+
+		wantResponse(t, s, system, "DELETE", secretPath, "", 200, "")
+		wantResponse(t, s, system, "PUT", secretPath, generate(`"length":40`), 422, "version = 1")
+		put(t, s, secretPath, generate(`"length":40,"version":1`), 201)
+
+		if got := readSecretValues(t, s, "db")["password"]; len(got) != 40 {
+			t.Errorf("got %q, want a new value with 40 characters", got)
+		}
+	})
+}
+
 func TestSetValuesOutliveAManagedSecret(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
 		recreate := func() map[string]string {
@@ -116,11 +139,14 @@ func TestRetainedValuesAreBounded(t *testing.T) {
 		put(t, s, secretPath, `{"spec":{}}`, 200)
 		wantResponse(t, s, system, "PUT", secretPath, generate("b"), 422, "clusterd delete content retained-db")
 
-		// The secret, its two versions and the retained values leave room for one object, but a secret needs two.
+		// The secret and its two versions leave room for another one with its version. Retained values take only bytes.
 		makeNamespace(t, c, "default", api.NamespaceSpec{Quota: &api.Quota{Objects: new(5)}})
-		wantResponse(t, s, system, "PUT", secretPath+"2", generatesPassword, 409, "quota")
-		wantResponse(t, s, system, "DELETE", retainedPath, "", 200, "")
 		put(t, s, secretPath+"2", generatesPassword, 201)
+
+		retained := must(client.Of(c, api.Contents).Get(t.Context(), "default", "retained-db"))(t)
+		if got := api.ChargeOf(retained, 0)[api.QuotaObjectBytes]; got < retained.Spec.Size.Bytes() {
+			t.Errorf("the retained values are charged %d bytes, want at least their size of %s", got, retained.Spec.Size)
+		}
 
 		version := api.ContentName("secret/db", put(t, s, secretPath, `{"spec":{}}`, 200).Spec.Hash)
 		newBearer(t, s, "default/deployer").want("DELETE /v1/namespaces/default/contents/"+version, "", 403, "")

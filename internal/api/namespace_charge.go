@@ -104,6 +104,11 @@ func ChargeOf(o Any, specSize int) Charge {
 	case *Route:
 		return stored.Plus(v.Effective.Charge())
 	case *Content:
+		// Nobody declares retained values, so they must not take the place of a declared object. Their bytes bound them.
+		if IsRetained(v) {
+			stored[QuotaObjects] = 0
+		}
+
 		return stored.Plus(Charge{QuotaObjectBytes: v.Spec.Size.Bytes()})
 	}
 

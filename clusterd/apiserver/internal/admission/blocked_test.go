@@ -79,6 +79,7 @@ var finalRejections = map[string]int{
 	// Data is protected until a person decides otherwise.
 	"CheckObstacles":         1,
 	"checkHandleIsFree":      1,
+	"checkRotations":         1,
 	"checkData":              1,
 	"newHostWriterError":     1, // only in the plan of a replacement
 	"checkDriverBackup":      1,

@@ -44,7 +44,7 @@ func ReadRetained(t *Txn, owner api.Ref) (*Retained, error) {
 }
 
 // Put stages the values if they have changed. It checks no quota, because that must not keep a value from being saved.
-// They count towards the quota afterwards, so the next new secret, volume or version is refused.
+// Their bytes count towards the quota afterwards, so the next new secret, volume or version is refused.
 func (r *Retained) Put(t *Txn) error {
 	if maps.Equal(r.Values, r.was) {
 		return nil

@@ -72,6 +72,10 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 		base, baseValues = &retained.spec, retained.Values
 	}
 
+	if err := checkRotations(in.Ref(), secret.Spec, base, retained); err != nil {
+		return nil, err
+	}
+
 	values, binaryKeys := completeValues(secret.Spec, base, baseValues, retained)
 
 	isGuess := mayBeGuess(t, in, secret.Spec)

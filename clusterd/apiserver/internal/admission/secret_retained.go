@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -111,6 +112,45 @@ func markSetValues(t *Txn, old, o *state.Object, in *Write) error {
 
 	if old == nil && hasGiven && (isSetByUser || in.hasRetainedValues) {
 		o.Meta.EditedAt = t.Now
+	}
+
+	return nil
+}
+
+// checkRotations refuses another length or charset for a generated value, unless its version changes, too. Whoever only
+// wants longer passwords does not expect to be locked out of a database. retained includes the generated values of the
+// stored secret, and base is the version whose values the write keeps.
+func checkRotations(ref api.Ref, spec api.SecretSpec, base *api.ContentSpec, retained *Retained) error {
+	var errs api.Errors
+
+	previous := api.Clone(api.SecretSpec{Generate: retained.spec.Generate}).WithDefaults().Generate
+
+	for _, key := range slices.Sorted(maps.Keys(spec.Generate)) {
+		is := spec.Generate[key]
+
+		// A write that names an earlier version restores its value, and generates none.
+		if kept, ok := base.Generate[key]; ok && kept.Same(is) {
+			continue
+		}
+
+		was, exists := previous[key]
+		if !exists || was.Same(is) || *was.Version != api.Deref(is.Version) {
+			continue
+		}
+
+		keep := fmt.Sprintf("length = %d, charset = %q", *was.Length, was.Charset)
+		if *was.Version != 0 {
+			keep += fmt.Sprintf(", version = %d", *was.Version)
+		}
+
+		errs.Addf("spec."+api.FieldPath("generate", key),
+			"another length or charset replaces the value, which a database may depend on. To keep it, set:"+
+				"\n\n  %q = { %s }\n\nTo replace it, set in this entry:\n\n  version = %d",
+			key, keep, *was.Version+1)
+	}
+
+	if len(errs) > 0 {
+		return state.Invalid(ref, errs[:min(len(errs), api.MaxErrors)])
 	}
 
 	return nil
