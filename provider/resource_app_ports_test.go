@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -74,7 +75,8 @@ func testDroppedPorts(t *testing.T, c *cluster) {
 			diagnostics := formatDiagnostics(resp.Diagnostics)
 
 			for _, d := range resp.Diagnostics {
-				if !isError(d) || !strings.Contains(d.Detail, "CLUSTERD_ACCEPT_EFFECTS=app/default/ports ") {
+				isError := d.Severity == tfprotov6.DiagnosticSeverityError
+				if !isError || !strings.Contains(d.Detail, "CLUSTERD_ACCEPT_EFFECTS=app/default/ports ") {
 					t.Errorf("got the %s %q, want an error that can be accepted", d.Severity, d.Detail)
 				}
 			}

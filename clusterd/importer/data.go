@@ -14,7 +14,7 @@ var imageVolumes = map[string][]string{
 	"cassandra":         {"/var/lib/cassandra"},
 	"clickhouse-server": {"/var/lib/clickhouse"},
 	"couchdb":           {"/opt/couchdb/data"},
-	"eclipse-mosquitto": {"/mosquitto/data", "/mosquitto/log"},
+	"eclipse-mosquitto": {"/mosquitto/data", "/mosquitto/log"}, //nolint:misspell // the name of the image
 	"mariadb":           {"/var/lib/mysql"},
 	"minio":             {"/data"},
 	"mongo":             {"/data/configdb", "/data/db"},

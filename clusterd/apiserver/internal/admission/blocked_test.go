@@ -83,6 +83,9 @@ var finalRejections = map[string]int{
 	"checkData":              1,
 	"newHostWriterError":     1, // only in the plan of a replacement
 	"checkDriverBackup":      1,
+	"checkBackupPassword":    1,
+	"RetainPassword":         1,
+	"putRemaining":           1,
 	"checkStoreKeys":         1,
 	"checkNamespaceDeletion": 1,
 
