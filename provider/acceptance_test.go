@@ -53,6 +53,7 @@ func TestAcceptance(t *testing.T) {
 		"MissingObjects":           testMissingObjects,
 		"Effects":                  testEffects,
 		"CombinedEffects":          testCombinedEffects,
+		"UnknownEffects":           testUnknownEffects,
 		"Metric":                   testMetric,
 		"DryRun":                   testDryRun,
 		"InterruptedCreate":        testInterruptedCreate,

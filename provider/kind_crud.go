@@ -78,6 +78,10 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 		return
 	}
 
+	if !r.cluster.recheckWrite(ctx, r.getRef(declared.GetMeta()), &resp.Diagnostics) {
+		return
+	}
+
 	var (
 		written O
 		source  origin
@@ -329,6 +333,10 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	previous, _ := r.readObject(prior) // the second result is the decoder, not an error
 	r.setIdentity(ctx, resp.Identity, declared.GetMeta(), &resp.Diagnostics)
 
+	if !r.cluster.recheckWrite(ctx, r.getRef(declared.GetMeta()), &resp.Diagnostics) {
+		return
+	}
+
 	var written O
 
 	writer := r.withDigests(declared, previous, plan, prior)
@@ -507,11 +515,9 @@ func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest
 	var kept *api.Meta // set if the object stays because this resource does not own it
 
 	// A volume that was empty when its deletion was planned must not be deleted if it has got data since.
-	wasEmpty := takeMark(ctx, resp.Private, emptyKey, &resp.Diagnostics)
+	wasEmpty := takeEmptyMark(ctx, resp.Private, &resp.Diagnostics)
 
-	r.recheckDeletion(ctx, m, resp.Private, &resp.Diagnostics)
-
-	if resp.Diagnostics.HasError() {
+	if !r.recheckDeletion(ctx, m, &resp.Diagnostics) {
 		return
 	}
 

@@ -45,8 +45,8 @@ type proposal struct {
 	claimedFrom string
 	// isTargeted is set if the change is often planned with -target, which hides the other resources.
 	isTargeted bool
-	// isRename is set for the deletion of an object whose resource gets another name or namespace.
-	isRename bool
+	// isReplacement is set for the deletion of an object whose resource creates another one.
+	isReplacement bool
 
 	own        []api.Effect // the effects on this state that wait for their remedy, see threat
 	isReported atomic.Bool  // the one diagnostic that folds all of own was added
@@ -80,10 +80,26 @@ func (r *kindResource[O]) checkDeletionEffects(ctx context.Context, stored O, is
 	}
 
 	p := r.proposeDeletion(stored.GetMeta())
-	p.isRename = isRename
+	p.isReplacement = isRename
 
 	r.cluster.nodeChanges.combine(p, stored, nil)
 	r.cluster.checkEffects(ctx, p, diags)
+}
+
+// checkReplacementEffects reports what the replacement of an object under the same name would break in other states,
+// as with -replace. The object returns, but its routes fail meanwhile, and the pods of a node are gone.
+func (r *kindResource[O]) checkReplacementEffects(ctx context.Context, ref api.Ref, diags *diag.Diagnostics) {
+	if !api.CanBreakOthers(ref.Kind) || diags.HasError() {
+		return
+	}
+
+	if stored, exists := findForPlan(ctx, r, ref); exists {
+		p := r.proposeDeletion(stored.GetMeta())
+		p.subject = "Replacing " + r.formatObject(stored.GetMeta())
+		p.isReplacement = true
+
+		r.cluster.reportHarmToOthers(p, r.cluster.computeEffects(ctx, p, nil, diags), diags)
+	}
 }
 
 func (r *kindResource[O]) proposeDeletion(m *api.Meta) *proposal {
@@ -122,6 +138,12 @@ func (r *kindResource[O]) checkWriteEffects(
 		return
 	}
 
+	// The cluster has not said whether the app preempts others, so apply must ask.
+	if isValid && ref.Kind == api.Apps.Name && r.cluster.getOutage() != nil {
+		r.cluster.unchecked.Store(ref, &proposal{change: update, object: ref, subject: "Applying " + r.formatObject(m)})
+		return
+	}
+
 	// Otherwise, only the change of an existing object breaks others. The object of a new resource may exist, too: the
 	// cluster creates nodes and the default namespace itself, and adopt takes over an object. A cluster without a
 	// network runs with the defaults of one.
@@ -151,10 +173,12 @@ func (r *kindResource[O]) checkWriteEffects(
 		stored, err = getCache(r.cluster, r.kind, ref.Namespace).get(ctx, ref.Name)
 		return err
 	})
-	if isNetwork && api.Is(err, api.NotFound) {
+	if api.Is(err, api.NotFound) && !isNetwork {
+		return // a new object breaks nothing
+	}
+
+	if err != nil {
 		stored = r.kind.Make()
-	} else if err != nil {
-		return // a new object breaks nothing, and checkWrite has reported a cluster that does not answer
 	}
 
 	p := &proposal{change: put, object: ref, subject: "Changing " + r.formatObject(m)}
@@ -268,24 +292,52 @@ func (c *cluster) judgeThreat(ctx context.Context, t threat, kept *keptObject, d
 
 func isCertain(e api.Effect) bool { return e.Reason != api.EffectMayNotHeal }
 
-// computeEffects returns the effects of a proposal after the given changes, or none if they are unknown.
+// computeEffects returns the effects of a proposal after the given changes. If they are unknown, it returns none, and
+// leaves the check to apply.
 func (c *cluster) computeEffects(
 	ctx context.Context, p *proposal, given []api.ProposedChange, diags *diag.Diagnostics,
 ) (effects api.Effects) {
-	given = slices.Concat(p.given, given)
-
 	err := c.callForPlan(ctx, func(ctx context.Context) (err error) {
-		effects, err = c.client.ComputeEffects(ctx, api.Proposal{Changes: []api.ProposedChange{p.change}, Given: given})
+		effects, err = c.requestEffects(ctx, p, given)
 		return err
+	})
+	if err == nil || ctx.Err() != nil {
+		return effects
+	}
+
+	if p.change.Delete == nil { // apply checks all deletions
+		c.unchecked.Store(p.object, p)
+	}
+
+	diags.AddWarning("The cluster did not check what this plan breaks",
+		p.subject+": "+err.Error()+". Apply checks that before it makes the change.")
+
+	return effects
+}
+
+func (c *cluster) requestEffects(ctx context.Context, p *proposal, given []api.ProposedChange) (api.Effects, error) {
+	effects, err := c.client.ComputeEffects(ctx, api.Proposal{
+		Changes: []api.ProposedChange{p.change},
+		Given:   slices.Concat(p.given, given),
 	})
 
 	// A change that is rejected breaks nothing, and the check of its resource says why.
-	isRejected := api.Is(err, api.Invalid) || api.Is(err, api.Conflict) || api.Is(err, api.Denied)
-	if err != nil && !isRejected && ctx.Err() == nil {
-		diags.AddWarning("The cluster did not check what this plan breaks", p.subject+": "+err.Error()+".")
+	if api.Is(err, api.Invalid) || api.Is(err, api.Conflict) || api.Is(err, api.Denied) || api.Is(err, api.NotFound) {
+		return effects, nil
 	}
 
-	return effects
+	return effects, err
+}
+
+// reportHarmToOthers reports the certain effects that have no remedy in this state, which the same run could destroy or
+// repair.
+func (c *cluster) reportHarmToOthers(p *proposal, effects api.Effects, diags *diag.Diagnostics) {
+	isOfState := func(r api.Remedy) bool { return c.isOfState(r.ClaimedFrom, p.claimedFrom) }
+	effects.Items = slices.DeleteFunc(effects.Items, func(e api.Effect) bool {
+		return !isCertain(e) || slices.ContainsFunc(e.Remedies, isOfState)
+	})
+
+	c.reportEffects(p, effects, false, diags)
 }
 
 // reportEffects adds one diagnostic, unless there are no effects. A certain one on another state makes it an error.
@@ -321,7 +373,7 @@ func (c *cluster) reportEffects(p *proposal, effects api.Effects, isFolded bool,
 
 	switch {
 	case harmsOthers && !c.isAccepted(p.object):
-		if p.change.Delete != nil && !p.isRename {
+		if p.change.Delete != nil && !p.isReplacement {
 			detail.WriteString(" If the resource was only renamed, add a moved block.")
 		}
 

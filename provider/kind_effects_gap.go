@@ -19,7 +19,7 @@ const moduleRenameAdvice = "To rename a module, call it a second time with the n
 
 // warnOfGap warns of the routes that fail during a rename. deferred has the effects that the plan may repair.
 func warnOfGap(p *proposal, deferred []api.Effect, diags *diag.Diagnostics) {
-	if !p.isRename || p.object.Namespace == "" { // a namespace takes its routes with it
+	if !p.isReplacement || p.object.Namespace == "" { // a namespace takes its routes with it
 		return
 	}
 

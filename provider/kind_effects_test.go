@@ -4,7 +4,9 @@ package provider_test
 
 import (
 	"context"
+	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -85,6 +87,7 @@ func testEffects(t *testing.T, c *cluster) {
 	check(0, "", "plan", stricter, "-var=image=a.test/nginx:1")
 	check(0, "Warning: Renaming service/default/web interrupts route/web", "plan", "-var=service=renamed")
 	check(0, "Warning: Renaming app/default/web0 interrupts route/web", "plan", "-var=app=renamed")
+	check(0, "", "plan", "-replace=clusterd_service.web")
 	check(0, "Warning: Draining node w1 breaks 5 other objects", "plan", "-var=drain=true", "-target=clusterd_node.w1")
 
 	w.run(0, "plan", "-destroy", "-target=clusterd_service.web", "-out=saved")
@@ -102,6 +105,11 @@ func testEffects(t *testing.T, c *cluster) {
 		"Error: "+deletion,
 		"CLUSTERD_ACCEPT_EFFECTS=service/default/web terraform",
 	)
+
+	w.expect(1, "plan -replace=clusterd_service.web", "Error: Replacing service default/web breaks route default/blog")
+	w.run(0, "taint", "clusterd_service.web")
+	w.expect(1, "apply -auto-approve", "Error: "+deletion)
+	w.run(0, "untaint", "clusterd_service.web")
 
 	w.env["CLUSTERD_ACCEPT_EFFECTS"] = "node/w1"
 	w.expect(1, "plan -var=service=renamed", "CLUSTERD_ACCEPT_EFFECTS=node/w1,service/default/web terraform")
@@ -200,4 +208,45 @@ func testCombinedEffects(t *testing.T, c *cluster) {
 			t.Errorf("%s: got %s\nwant only the effect %q", test.variable, got, test.want)
 		}
 	}
+}
+
+// testUnknownEffects checks that an apply makes no change whose effects the cluster has not reported.
+func testUnknownEffects(t *testing.T, c *cluster) {
+	const (
+		unknown = "The cluster did not check what this "
+		drain   = "apply -auto-approve -var=drain=true"
+	)
+
+	var failures atomic.Int32 // how many of the next requests for effects fail
+
+	c = &cluster{Cluster: testcluster.Start(t, testcluster.Config{Nodes: 2}), provider: c.provider}
+	env := startProxy(t, c.Cluster, func(resp *http.Response) {
+		if resp.Request.URL.Path == "/v1/effects" && failures.Add(-1) >= 0 {
+			resp.StatusCode = http.StatusInternalServerError
+		}
+	})
+
+	platform, team := newWorkspace(t, c.provider(), env), newWorkspace(t, c.provider(), c.Env())
+	platform.write("main.tf", `
+variable "drain" { default = false }
+
+resource "clusterd_node" "w1" {
+  name   = "w1"
+  labels = { disk = "ssd" }
+  drain  = var.drain ? {} : null
+}`)
+	platform.run(0, "apply", "-auto-approve")
+	team.write("main.tf", teamOnTwoNodes)
+	team.run(0, "apply", "-auto-approve")
+
+	failures.Store(2) // those of the plan, and of its repetition during apply
+	platform.expect(1, drain, "Warning: "+unknown, "Error: Draining node w1 breaks app default/web")
+
+	failures.Store(1000)
+	platform.expect(1, drain, "Error: "+unknown, "CLUSTERD_ACCEPT_EFFECTS=node/w1 terraform")
+	platform.expect(1, "destroy -auto-approve", "Error: "+unknown)
+
+	platform.env["CLUSTERD_ACCEPT_EFFECTS"] = "node/w1"
+	team.run(0, "destroy", "-auto-approve")
+	platform.expect(0, drain)
 }

@@ -325,11 +325,11 @@ func isEmpty(ctx context.Context, c *cluster, o api.Any) bool {
 // before apply, so the delete of a marked volume calls checkStillEmpty.
 const emptyKey = "empty"
 
-// takeMark reports whether the private data has a key. It removes the key, because Terraform stores
+// takeEmptyMark reports whether the private data has emptyKey. It removes the key, because Terraform stores
 // the private data of a failed delete in the state.
-func takeMark(ctx context.Context, private privateData, key string, diags *diag.Diagnostics) bool {
-	value, _ := private.GetKey(ctx, key) // the key is valid
-	diags.Append(private.SetKey(ctx, key, nil)...)
+func takeEmptyMark(ctx context.Context, private privateData, diags *diag.Diagnostics) (wasEmpty bool) {
+	value, _ := private.GetKey(ctx, emptyKey) // the key is valid
+	diags.Append(private.SetKey(ctx, emptyKey, nil)...)
 
 	return value != nil
 }

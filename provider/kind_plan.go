@@ -129,6 +129,10 @@ func (r *kindResource[O]) ModifyPlan(
 	case prior == nil:
 		// If the name is unknown until apply, planCreate assumes that it stays the same, and checks replaced.
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
+
+		if replaced == r.getRef(o.GetMeta()) {
+			r.checkReplacementEffects(ctx, replaced, &resp.Diagnostics)
+		}
 	case isRenamed:
 		// Check the new name in this first call, because Terraform drops the warnings of the second. planDeletion has
 		// just checked the old object, so the Ref is empty: an unknown name is left to the second call.

@@ -104,10 +104,6 @@ func planDestroy[O api.Any](
 ) {
 	deleted := planDeletion(ctx, r, prior, false, diags)
 
-	if api.CanBreakOthers(r.kind.Name) {
-		diags.Append(private.SetKey(ctx, destroyKey, []byte("true"))...)
-	}
-
 	// The checks have passed for a volume without data. It may get some before apply, see checkStillEmpty.
 	if v, _ := any(deleted).(*api.Volume); v != nil && !hasData(v) {
 		diags.Append(private.SetKey(ctx, emptyKey, []byte("true"))...)

@@ -43,6 +43,7 @@ type cluster struct {
 
 	inventory   inventory // objects in the state and the plan
 	nodeChanges nodeChanges
+	unchecked   sync.Map // api.Ref → *proposal: writes whose effects are unknown, see recheckWrite
 
 	mu          sync.Mutex
 	unreachable error // set if the cluster did not respond; further checks of the plan are skipped
@@ -59,18 +60,14 @@ const planTimeout = 30 * time.Second
 // returns the same error for all later requests.
 // Otherwise each resource would wait for its own timeout.
 func (c *cluster) callForPlan(ctx context.Context, request func(context.Context) error) error {
-	c.mu.Lock()
-	err := c.unreachable
-	c.mu.Unlock()
-
-	if err != nil {
+	if err := c.getOutage(); err != nil {
 		return err
 	}
 
 	limited, cancel := context.WithTimeout(ctx, planTimeout)
 	defer cancel()
 
-	err = request(limited)
+	err := request(limited)
 	if err != nil && ctx.Err() == nil && limited.Err() != nil {
 		err = api.Errorf(api.Unready, "no response within %s", planTimeout)
 	}
@@ -82,6 +79,14 @@ func (c *cluster) callForPlan(ctx context.Context, request func(context.Context)
 	}
 
 	return err
+}
+
+// getOutage returns the error of an earlier check that got no response, or nil.
+func (c *cluster) getOutage() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	return c.unreachable
 }
 
 // objectCache serves the reads of one kind in one namespace. Terraform refreshes objects one

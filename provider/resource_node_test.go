@@ -89,6 +89,7 @@ func TestNode(t *testing.T) {
 // TestBlockedDrainFailsTheApply drains the only member that has found a node.
 func TestBlockedDrainFailsTheApply(t *testing.T) {
 	requireTerraform(t)
+	t.Setenv("CLUSTERD_ACCEPT_EFFECTS", "node/w9") // the app has no other node
 
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
 	c.AddNode("w9")
