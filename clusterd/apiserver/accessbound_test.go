@@ -62,11 +62,11 @@ func TestOnlyNewNamespacesGetTheDefaultAccess(t *testing.T) {
 
 		// Each then becomes as an earlier version has stored it.
 		for _, name := range []string{"default", "rev", "rev-1"} {
-			want(name, name+"/*", "published")
-			editStored(t, s, state.Namespaces.Key("", name), `{"from":["`+name+`/*","published"]}`, `null`)
+			want(name, name+"/*", "@published")
+			editStored(t, s, state.Namespaces.Key("", name), `{"from":["`+name+`/*","@published"]}`, `null`)
 		}
 
-		editStored(t, s, state.Namespaces.Key("", "rev-1"), `"internet"`, `"outside"`)
+		editStored(t, s, state.Namespaces.Key("", "rev-1"), `"@internet"`, `"outside"`)
 
 		put(t, s, "/v1/namespaces/rev", `{"spec":{`+template+`,"defaults":{"cpu":"1"},"access":{"to":["a/b"]}}}`, 200)
 		put(t, s, "/v1/namespaces/rev-1", `{"spec":{"preview_of":"rev","description":"changed"}}`, 200)
@@ -77,7 +77,7 @@ func TestOnlyNewNamespacesGetTheDefaultAccess(t *testing.T) {
 			t.Errorf("the stored preview may connect to %q, want outside among them", got)
 		}
 
-		if got := want("rev-2", "rev-2/*", "published").Allow.Access.To; slices.Contains(got, "outside") {
+		if got := want("rev-2", "rev-2/*", "@published").Allow.Access.To; slices.Contains(got, "outside") {
 			t.Errorf("the new preview may connect to %q, want internet in place of outside", got)
 		}
 
@@ -85,6 +85,6 @@ func TestOnlyNewNamespacesGetTheDefaultAccess(t *testing.T) {
 		put(t, s, "/v1/namespaces/default", `{"spec":{"access":{"from":["a/b"]}}}`, 200)
 		want("default", "a/b")
 		put(t, s, "/v1/namespaces/default", `{"spec":{}}`, 200)
-		want("default", "default/*", "published")
+		want("default", "default/*", "@published")
 	})
 }

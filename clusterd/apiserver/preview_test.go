@@ -124,7 +124,7 @@ func TestPreviewsFollowTheirTemplate(t *testing.T) {
 		put(t, s, "/v1/namespaces/rev", previewTemplate, 201)
 		put(t, s, "/v1/namespaces/rev-1", `{"spec":{"preview_of":"rev","expires_after":"30h"}}`, 201)
 
-		bound := &api.Access{To: []string{"rev-1/*", "internet"}}
+		bound := &api.Access{To: []string{"rev-1/*", "@internet"}}
 		want := api.NamespaceSpec{
 			PreviewOf:    "rev",
 			ExpiresAfter: "30h",

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 // wantProblem requires that the plan of a route and its explanation both have a text, or for "" that the plan has no
@@ -206,5 +207,34 @@ func TestDelegatedRoutesReserveNoHost(t *testing.T) {
 			put(t, s, delegate, explicit, 200)
 			put(t, s, delegate, formatRoute("free.test"), 422)
 		})
+	})
+}
+
+func TestStoredOpenRuleIsNamedAndMustBeMended(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const (
+			path  = "/v1/namespaces/default/routes/shop"
+			route = `{"spec":{"hosts":["shop.test"],"service":"web","paths":{"/a":{"allow":["10.0.0.1"]},%s}}}`
+			fix   = `give it allow = ["10.0.0.1"]`
+		)
+
+		listOpen := func() []explain.Bypass {
+			return explain.ListOpenRules(must(client.Of(c, api.Routes).Get(t.Context(), "default", "shop"))(t))
+		}
+
+		put(t, s, path, fmt.Sprintf(route, `"/b":{}`), 201)
+		editStored(t, s, state.Routes.Key("default", "shop"), `"/b"`, `"/a/b"`) // as an earlier build has stored it
+
+		if got := listOpen(); len(got) != 1 || !strings.Contains(got[0].Fix, fix) {
+			t.Errorf("got the open rules %+v, want one with %s", got, fix)
+		}
+
+		put(t, s, path, fmt.Sprintf(route, `"/a/b":{}`), 200)
+		wantResponse(t, s, system, "PUT", path, fmt.Sprintf(route, `"/a/b":{},"/c":{}`), 422, "without its allow")
+		put(t, s, path, fmt.Sprintf(route, `"/a/b":{"allow":["10.0.0.1"]},"/c":{}`), 200)
+
+		if got := listOpen(); got != nil {
+			t.Errorf("after the change: got the open rules %+v, want none", got)
+		}
 	})
 }

@@ -108,17 +108,17 @@ func TestDefaultAccessFollowsWhatIsPublished(t *testing.T) {
 			t.Error("a pod waits for access rules in a cluster with one namespace")
 		}
 
-		const closed = "default[default/* published outside]"
+		const closed = "default[default/* @published outside]"
 
 		must(client.Of(tc.client, api.Namespaces).Create(tc.ctx, &api.Namespace{Meta: api.Meta{Name: "blog"}}))
-		want(closed, "web[default/* published outside */*:8080 nodes:8080 */*:9102 nodes:9102]")
+		want(closed, "web[default/* @published outside */*:8080 nodes:8080 */*:9102 nodes:9102]")
 
 		must(client.Of(tc.client, api.Routes).Put(tc.ctx, &api.Route{Meta: meta, Spec: api.RouteSpec{
 			Hosts:    []string{"web.test"},
 			Service:  "web",
 			Defaults: &api.RouteSettings{Allow: []string{"192.0.2.0/24"}},
 		}}))
-		want(closed, "web[default/* published outside */*:9102 nodes:9102]")
+		want(closed, "web[default/* @published outside */*:9102 nodes:9102]")
 
 		endpoints, _, err := client.Of(tc.client, api.EndpointSlices).List(tc.ctx, tc.ns, client.By("service", "web"))
 		if err != nil || endpoints[0].Spec.Target.From != nil {

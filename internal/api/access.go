@@ -11,19 +11,19 @@ import (
 
 // Access restricts the connections of pods. A nil list allows every peer, and an empty list none.
 type Access struct {
-	From []string `json:"from,omitzero" doc:"Who may connect to the pods: an app or job (api, billing/report), a namespace (billing/*), all pods (*/*), published (the clients of routes, node ports, external addresses and the port metrics), outside, internet (outside without private networks), nodes, or an address or network. An entry may end with a port, such as api:5432 or api:53/udp. An empty list allows nobody."`
-	To   []string `json:"to,omitzero" doc:"Where the pods may connect to: the same entries as in from except published, and DNS names such as api.stripe.com:443 or *.amazonaws.com. An empty list allows only the cluster's DNS."`
+	From []string `json:"from,omitzero" doc:"Who may connect to the pods: an app or job (api, billing/report), a namespace (billing/*), all pods (*/*), @published (the clients of routes, node ports, external addresses and the port metrics), outside, @internet (outside without private networks), nodes, or an address or network. An entry may end with a port, such as api:5432 or api:53/udp. An empty list allows nobody."`
+	To   []string `json:"to,omitzero" doc:"Where the pods may connect to: the same entries as in from except @published, and DNS names such as api.stripe.com:443 or *.amazonaws.com. An empty list allows only the cluster's DNS."`
 }
 
 // MaxPeers is the maximum number of entries in one list of Access.
 const MaxPeers = 200
 
-// Keywords in the lists of Access.
+// Keywords in the lists of Access. Without the @, they would take over the stored entries for apps with these names.
 const (
 	// Published is the entry of From for the clients of what a workload has published: see netpolicy.ExpandPublished.
-	Published = "published"
+	Published = "@published"
 	// Internet is the entry for outside addresses that are not private.
-	Internet = "internet"
+	Internet = "@internet"
 )
 
 // HasRules reports whether at least one list is set. a may be nil.
@@ -91,8 +91,7 @@ func checkDestination(entry string) error {
 // refusePublished checks an entry of a list in which Published has no meaning.
 func refusePublished(entry string) error {
 	if entry == Published {
-		return fmt.Errorf("%q is valid only in access.from: use outside, or NAMESPACE/%[1]s for an app with this name",
-			entry)
+		return fmt.Errorf("%q is valid only in access.from: use outside", entry)
 	}
 
 	return nil
@@ -245,7 +244,7 @@ type AccessGroup Derived[AccessGroupSpec, AccessGroupStatus]
 // AccessGroupSpec is written by the access controller.
 type AccessGroupSpec struct {
 	Of        Ref      `json:"of" doc:"The namespace, app or job, or a pod that belongs to neither."`
-	Access    *Access  `json:"access,omitempty" doc:"Its declared rules, with the entries that published stands for."`
+	Access    *Access  `json:"access,omitempty" doc:"Its declared rules, with the entries that @published stands for."`
 	Bound     *Access  `json:"bound,omitempty" doc:"Upper bound from allow.access of its namespace, if that has rules. Nodes admit only connections that both permit."`
 	Addresses []string `json:"addresses,omitempty" doc:"IPv4 addresses of its pods."`
 	Starting  []string `json:"starting,omitempty" doc:"UIDs of its restricted pods without an address. A node that finds a pod here has its rules, and may start it."`

@@ -23,7 +23,7 @@ func (b bypass) describe(attribute string) string {
 		return fmt.Sprintf("can rewrite requests to paths that the rule %q protects with %s", b.protected, attribute)
 	}
 
-	return fmt.Sprintf("takes requests from the rule %q, and would serve them without its %s", b.protected, attribute)
+	return fmt.Sprintf("takes requests from the rule %q, and serves them without its %s", b.protected, attribute)
 }
 
 // validateBypasses refuses rules that would drop the login of another rule without saying so.
@@ -43,20 +43,12 @@ func (s RouteSpec) validateBypasses() error {
 	return errs.Err()
 }
 
-// CheckAddressLists refuses rules that would drop the allow or deny of another rule without saying so. stored is the
-// spec that s replaces, or the zero value. An unchanged rule that already does so in stored passes: refusing it would
-// block every other change of a route that an earlier build has accepted.
-func (s RouteSpec) CheckAddressLists(stored RouteSpec) error {
+// CheckAddressLists refuses rules that drop the allow or deny of another rule without saying so.
+func (s RouteSpec) CheckAddressLists() error {
 	var errs Errors
 
 	for _, list := range addressLists {
-		tolerated := list.findBypasses(stored)
-
 		for _, b := range list.findBypasses(s) {
-			if slices.Contains(tolerated, b) && reflect.DeepEqual(s.Paths[b.rule], stored.Paths[b.rule]) {
-				continue
-			}
-
 			errs.Addf(FieldPath("paths", b.rule), `%s: give it %s = ["%s"], move that to defaults, `+
 				"or open the rule with %[2]s = %[4]s",
 				b.describe(list.name), list.name, strings.Join(list.of(s.Paths[b.protected].RouteSettings), `", "`),

@@ -70,7 +70,7 @@ func TestRulesDropNoProtectionInSilence(t *testing.T) {
 		for name, values := range protections {
 			spec := parseRoute(t, values.Replace(`"defaults": {`+c.defaults+`}, "paths": {`+c.paths+`}`))
 			invalid, _ := errors.AsType[Errors](spec.Validate())
-			dropped, _ := errors.AsType[Errors](spec.CheckAddressLists(RouteSpec{}))
+			dropped, _ := errors.AsType[Errors](spec.CheckAddressLists())
 			errs := slices.Concat(invalid, dropped)
 
 			var got []string
@@ -82,29 +82,6 @@ func TestRulesDropNoProtectionInSilence(t *testing.T) {
 			if !slices.Equal(got, want) {
 				t.Errorf("%s with %s: got %v (%v), want %v", c.name, name, got, errs, want)
 			}
-		}
-	}
-}
-
-func TestOnlyNewBypassesOfAddressListsAreRefused(t *testing.T) {
-	const (
-		admin = `"/admin": {"allow": ["10.0.0.1", "10.0.0.2"]}`
-		open  = `"paths": {` + admin + `, "/admin/export": {}`
-		fix   = `give it allow = ["10.0.0.1", "10.0.0.2"]`
-	)
-
-	for _, c := range []struct {
-		name, stored, next string
-		isRefused          bool
-	}{
-		{"other change", open + "}", open + `, "/shop": {"timeout": "1s"}}`, false},
-		{"second bypass", open + "}", open + `, "/admin/users": {}}`, true},
-		{"changed rule", open + "}", `"paths": {` + admin + `, "/admin/export": {"service": "db"}}`, true},
-		{"new protection above", `"paths": {"/admin/export": {}}`, open + "}", true},
-	} {
-		err := parseRoute(t, c.next).CheckAddressLists(parseRoute(t, c.stored))
-		if (err != nil) != c.isRefused || (err != nil && !strings.Contains(err.Error(), fix)) {
-			t.Errorf("%s: got %v, want a refusal with %s: %t", c.name, err, fix, c.isRefused)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package explain
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -102,16 +103,28 @@ func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCau
 	message := fmt.Sprintf("access.from of %s refuses all clients outside the cluster at port %s of app %s",
 		from.Owner, target, app)
 	command := inNamespace(fmt.Sprintf("clusterd why app/%s --from outside --port %s", app, target), s.Meta.Namespace)
-	fix := `Add "published" or their networks to access.from of the app. This prints the list: ` + command
+	fix := `Add "@published" or their networks to access.from of the app. This prints the list: ` + command
 
 	return newCause(from.Owner, api.ReasonAccessDenied, message, fix)
 }
 
-// Bypass is a protected route whose app the pods of all namespaces can reach directly.
+// Bypass is a way around a protection of a route. It has either App or Rule.
 type Bypass struct {
 	Route api.Ref `json:"route"`
-	App   api.Ref `json:"app"`
-	Fix   string  `json:"fix"` // HCL for the namespace
+	App   api.Ref `json:"app,omitzero"`   // that the pods of all namespaces can reach directly
+	Rule  string  `json:"rule,omitempty"` // the field of a rule that drops the allow or deny of another one
+	Fix   string  `json:"fix"`            // HCL for the namespace of the app, or what the rule lacks
+}
+
+// ListOpenRules returns the rules of a route that admission would refuse, because they drop the allow or deny of
+// another rule. Earlier builds have stored them.
+func ListOpenRules(route *api.Route) (bypasses []Bypass) {
+	errs, _ := errors.AsType[api.Errors](route.Spec.CheckAddressLists())
+	for _, e := range errs {
+		bypasses = append(bypasses, Bypass{Route: route.Ref(), Rule: e.Path, Fix: e.Message})
+	}
+
+	return bypasses
 }
 
 // IsOpen reports whether a namespace has no list access.from, as one that is older than its default.

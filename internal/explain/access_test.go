@@ -93,7 +93,7 @@ func TestBypassNeedsAProtectionAndNoList(t *testing.T) {
 			c.route.Service = "web"
 
 			bypass, got := FindBypass(&api.Route{Meta: meta, Effective: c.route}, service, b)
-			if got != c.want || (got && !strings.Contains(bypass.Fix, `access = { from = ["shop/*", "published"] }`)) {
+			if got != c.want || (got && !strings.Contains(bypass.Fix, `access = { from = ["shop/*", "@published"] }`)) {
 				t.Errorf("got %t with %+v, want %t", got, bypass, c.want)
 			}
 		})

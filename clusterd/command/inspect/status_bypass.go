@@ -11,8 +11,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-// readBypasses returns the protected routes among the objects whose apps are open to other namespaces, sorted by
-// namespace. It leaves out what the caller may not read.
+// readBypasses returns the ways around the protections of the routes among the objects: first the open rules, and then
+// the apps that are open to other namespaces, sorted by namespace. It leaves out what the caller may not read.
 func readBypasses(ctx context.Context, cl *client.Client, objects []api.Any) (bypasses []explain.Bypass, _ error) {
 	apps := map[api.Ref]*api.App{}
 	routes := map[string][]*api.Route{} // by namespace
@@ -23,6 +23,7 @@ func readBypasses(ctx context.Context, cl *client.Client, objects []api.Any) (by
 			apps[api.Apps.Ref(o.Meta.Namespace, o.Meta.Name)] = o
 		case *api.Route:
 			routes[o.Meta.Namespace] = append(routes[o.Meta.Namespace], o)
+			bypasses = append(bypasses, explain.ListOpenRules(o)...)
 		}
 	}
 
@@ -59,20 +60,25 @@ func readBypasses(ctx context.Context, cl *client.Client, objects []api.Any) (by
 	return bypasses, nil
 }
 
-// formatBypasses returns a paragraph for each namespace.
+// formatBypasses returns a paragraph for each open rule, and one for the open apps of each namespace.
 func formatBypasses(bypasses []explain.Bypass) string {
 	var b strings.Builder
 
 	for i, bypass := range bypasses {
-		namespace := bypass.Route.Namespace
-		if i == 0 || bypasses[i-1].Route.Namespace != namespace {
+		if bypass.Rule != "" {
+			fmt.Fprintf(&b, "\nIn %s, %s %s\n", bypass.Route, bypass.Rule, bypass.Fix)
+			continue
+		}
+
+		namespace := bypass.App.Namespace
+		if i == 0 || bypasses[i-1].App.Namespace != namespace {
 			b.WriteString("\n")
 		}
 
 		fmt.Fprintf(&b, "Pods of other namespaces can connect to %s, and so get around the login or allow of %s.\n",
 			bypass.App, bypass.Route)
 
-		if i == len(bypasses)-1 || bypasses[i+1].Route.Namespace != namespace {
+		if i == len(bypasses)-1 || bypasses[i+1].App.Namespace != namespace {
 			fmt.Fprintf(&b, "To end that, set this in namespace %s, and add the apps of others that must connect:\n%s",
 				namespace, bypass.Fix)
 		}

@@ -82,7 +82,7 @@ func (c commands) printConnection(ctx context.Context, cl *client.Client, ref ap
 	return err
 }
 
-// readOpenPorts returns the ports that the entry published of an app or job opens to all pods.
+// readOpenPorts returns the ports that the entry @published of an app or job opens to all pods.
 func readOpenPorts(ctx context.Context, c *client.Client, server api.Ref) ([]api.PeerPort, error) {
 	if server.Kind == api.Jobs.Name {
 		job, err := client.Of(c, api.Jobs).Get(ctx, server.Namespace, server.Name)

@@ -5,7 +5,7 @@
 // applied to it when it was created. Its node starts it only once a group lists it as starting.
 //
 // A namespace may have default rules, and an upper bound (allow.access) on what its workloads' rules can allow. The
-// entry published is expanded here, so a workload with open ports gets its own copy of its namespace's list.
+// entry @published is expanded here, so a workload with open ports gets its own copy of its namespace's list.
 //
 // Invariants:
 //   - A cluster without rules has no groups. With a rule, the groups have every pod from the

@@ -6,7 +6,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
-// The entry published opens some ports of a workload to all pods. They follow from its services and their routes.
+// The entry @published opens some ports of a workload to all pods. They follow from its services and their routes.
 
 var routesByService = reconcile.NewIndex(api.Routes, func(r *api.Route) []string { return r.Effective.ServiceNames() })
 

@@ -385,7 +385,7 @@ func (c *converter) reportRefusedClients(in *ingress, service *node) {
 	// The default, a nil list, allows the clients of routes, and an empty one none.
 	if from != nil && !slices.ContainsFunc(from, isClient) {
 		service.Report(
-			`access.from of the app refuses the clients of the route, so the apply warns: add "published" to it`,
+			`access.from of the app refuses the clients of the route, so the apply warns: add "@published" to it`,
 		)
 	}
 }

@@ -23,7 +23,7 @@ func ExpandPublished(entries []string, open []api.PeerPort) []string {
 		return entries
 	}
 
-	// Older nodes take api.Published for the name of an app.
+	// Older nodes skip api.Published.
 	expanded := append(slices.Clone(entries), "outside")
 
 	for _, port := range open {

@@ -104,7 +104,7 @@ func admitTemplate(t *Txn, template *api.Namespace) error {
 	inherited := api.NamespaceSpec{}.InheritFrom(template, template.Meta.Name, nil)
 	if n := len(inherited.Allow.Access.To); n > api.MaxPeers {
 		return state.InvalidField(template.Ref(), "spec.access.to",
-			"must have at most %d entries including %s/* and internet, got %d: remove some, or set allow.access.to",
+			"must have at most %d entries including %s/* and @internet, got %d: remove some, or set allow.access.to",
 			api.MaxPeers, template.Meta.Name, n)
 	}
 

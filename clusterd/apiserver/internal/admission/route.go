@@ -49,19 +49,17 @@ func admitRoute(t *Txn, old *state.Object, route *api.Route) error {
 }
 
 // checkProtections refuses a write that would make a declared protection ineffective. These checks are not part of the
-// validation, because a stored route with such a fault must still take other changes, and terraform destroy validates.
+// validation, because terraform destroy validates, and must be able to delete a stored route with such a fault.
 func checkProtections(old *state.Object, route *api.Route) error {
 	previous, err := state.View[*api.Route](old)
 	if err != nil {
 		return err
 	}
 
-	stored := api.Deref(previous)
-
 	var errs api.Errors
-	errs.Add("spec", route.Spec.CheckAddressLists(stored.Spec))
+	errs.Add("spec", route.Spec.CheckAddressLists())
 
-	if hasUnusedVerify(route.Effective) && !hasUnusedVerify(stored.Effective) {
+	if hasUnusedVerify(route.Effective) && !hasUnusedVerify(api.Deref(previous).Effective) {
 		errs.Addf("spec.defaults.verify", "has no effect, because no rule uses TLS, so requests would reach the pods "+
 			`unencrypted: set protocol = "https", or remove verify`)
 	}
