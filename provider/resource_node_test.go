@@ -3,6 +3,7 @@
 package provider_test
 
 import (
+	"fmt"
 	"path/filepath"
 	"regexp"
 	"testing"
@@ -89,7 +90,6 @@ func TestNode(t *testing.T) {
 // TestBlockedDrainFailsTheApply drains the only member that has found a node.
 func TestBlockedDrainFailsTheApply(t *testing.T) {
 	requireTerraform(t)
-	t.Setenv("CLUSTERD_ACCEPT_EFFECTS", "node/w9") // the app has no other node
 
 	c := &cluster{Cluster: testcluster.Start(t, testcluster.Config{})}
 	c.AddNode("w9")
@@ -109,20 +109,16 @@ func TestBlockedDrainFailsTheApply(t *testing.T) {
 		return err == nil && now.Status.Ready == 1
 	})
 
-	config := func(drain string) string {
-		return c.buildConfig(
-			"default",
-			"resource \"clusterd_node\" \"w9\" {\n  name = \"w9\"\n  drain = { %s }\n}\n",
-			drain,
-		)
-	}
-	apply(t,
-		resource.TestStep{Config: config(`deadline = "1s"`), ExpectError: regexp.MustCompile(`missing\s+db-`)},
-		resource.TestStep{
-			Config:           config(`force = true`),
-			ConfigPlanChecks: expectPlan("clusterd_node.w9", plancheck.ResourceActionCreate),
-		},
-	)
+	w := newWorkspace(t, buildProvider(t), c.Env())
+	w.env["CLUSTERD_ACCEPT_EFFECTS"] = "node/w9" // the app has no other node
+
+	const config = "resource \"clusterd_node\" \"w9\" {\n  name = \"w9\"\n  drain = { %s }\n}\n"
+
+	w.write("main.tf", fmt.Sprintf(config, `deadline = "1s"`))
+	w.expect(1, "apply -auto-approve", "missing db-")
+
+	w.write("main.tf", fmt.Sprintf(config, "force = true"))
+	w.expect(0, "apply -auto-approve", "1 added, 0 changed, 0 destroyed")
 }
 
 // TestNodeAttributes runs the attribute tests for nodes. The machine must join before the node is
