@@ -350,7 +350,7 @@ func adviseAfterRollout(a *api.App, failed *api.Rollout) string {
 	case failed.Phase == api.RolloutRolledBack:
 		return retry + " Until then each plan shows this change."
 	case failed.Phase == api.RolloutPaused && pausesByDefault:
-		return retry + " The current pods stay until then, because pods have been ready with the change, " +
+		return retry + " The current pods stay until then, because pods have run with the change, " +
 			"and the previous version may not be able to use their data. If it can, return to it now: " +
 			"clusterd rollout undo app/" + a.Meta.Name + " -n " + a.Meta.Namespace
 	case failed.Phase == api.RolloutPaused:

@@ -108,6 +108,20 @@ func chooseGoal(app *api.App, s workload.State) goal {
 	}
 }
 
+// findRunStart returns since when the main container of a pod is known to run, or the zero time.
+func findRunStart(pod *api.Pod) time.Time {
+	main := pod.Status.Containers[api.MainContainer]
+
+	switch {
+	case main.State == api.ContainerRunning && !main.StartedAt.IsZero():
+		return main.StartedAt
+	case pod.Status.Ready:
+		return pod.Status.ReadyAt
+	}
+
+	return time.Time{}
+}
+
 // planStatus returns a plan that only reports the goal and the pods.
 func planStatus(g goal, pods podSets, s workload.State) Plan {
 	p := Plan{Status: g.app.Status, StartsRollout: g.startsRollout, changes: changes{events: g.events}}
@@ -115,10 +129,25 @@ func planStatus(g goal, pods podSets, s workload.State) Plan {
 	p.countPods(pods)
 	p.recordPrimary(pods)
 
-	// Without a health check, a program is ready even if it exits at once, so it must have run for a while.
 	healthyFor := api.Deref(g.app.Effective.Update).HealthyFor.D()
 	p.Status.Rollout.Upgraded = listUpgraded(g.app, pods.current, func(pod *api.Pod) bool {
-		return pod.Spec.Health != nil || s.Now.Sub(pod.Status.ReadyAt) >= healthyFor
+		if pod.Spec.Health != nil {
+			return pod.Status.Ready
+		}
+
+		// Without a health check, a program may be ready and exit at once, so it must have run for a while. That also
+		// counts before it is ready, because a database converts its data before it opens its port.
+		since := findRunStart(pod)
+		if since.IsZero() {
+			return false
+		}
+
+		left := healthyFor - s.Now.Sub(since)
+		if left > 0 {
+			p.requeue(left)
+		}
+
+		return left <= 0
 	})
 
 	awaitsPool := func(pod *api.Pod) bool { return pod.Status.AwaitsPool }

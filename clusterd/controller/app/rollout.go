@@ -245,7 +245,9 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 	}
 	if a.failure != nil {
 		// A pod that has answered has started, and may have converted its data.
-		s.rollout.Upgraded = listUpgraded(s.goal.app, s.pods.current, func(*api.Pod) bool { return true })
+		ready := workload.Ready(s.pods.current)
+		s.rollout.Upgraded = listUpgraded(s.goal.app, ready, func(*api.Pod) bool { return true })
+
 		return s.rollout, a
 	}
 
@@ -310,7 +312,7 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 	keepsSpec := healthy != nil && isDeclared(healthy, s.app, ro)
 	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
-	// Upgraded has the pods with data that have been ready with the change. They may have upgraded it, so that the
+	// Upgraded has the pods with data that have run with the change. They may have upgraded it, so that the
 	// previous version cannot read it (decision 103). Abort asks for the return all the same, unless the app is stateful.
 	declared := api.Deref(s.app.Spec.Update).OnFailure
 	isReturnRequested := c.Reason == api.ReasonAborted && s.app.Effective.Stateful == nil

@@ -43,9 +43,9 @@ func classifyMembers(pods podSets, app *api.App, s workload.State) podSets {
 	return pods
 }
 
-// listUpgraded returns the ordinals that have been ready with a change since the last complete rollout. They may have
+// listUpgraded returns the ordinals that have run with a change since the last complete rollout. They may have
 // converted their data, so by default they never get the previous version again (decision 103). The pods of any other
-// app that writes data share the ordinal 0. hasStarted reports whether a ready pod has come far enough for that.
+// app that writes data share the ordinal 0. hasStarted reports whether a pod has come far enough for that.
 func listUpgraded(app *api.App, current []*api.Pod, hasStarted func(*api.Pod) bool) []int {
 	ro := app.Status.Rollout
 	upgraded := slices.Clone(ro.Upgraded)
@@ -58,7 +58,7 @@ func listUpgraded(app *api.App, current []*api.Pod, hasStarted func(*api.Pod) bo
 		return upgraded
 	}
 
-	for _, pod := range workload.Ready(current) {
+	for _, pod := range current {
 		// If the rollout keeps the revision, as when only replicas changes, the pods from before it have seen no
 		// change.
 		isChanged := healthy.Revision != ro.Revision || !pod.Meta.CreatedAt.Before(ro.StartedAt)
