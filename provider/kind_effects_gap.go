@@ -38,7 +38,8 @@ func warnOfGap(p *proposal, deferred []api.Effect, diags *diag.Diagnostics) {
 	diags.AddWarning("Renaming "+p.object.String()+" interrupts "+explain.FormatObjectNames(routes),
 		"Terraform deletes the object before it creates the new one, and requests fail until the apply has ended. "+
 			"To lose none, add this to the resource, unless it has it already:\n\n"+
-			"  lifecycle { create_before_destroy = true }\n\n"+moduleRenameAdvice)
+			"  lifecycle { create_before_destroy = true }\n\n"+moduleRenameAdvice+"\n\n"+
+			"Neither way works with a volume, host directory, node port or address, which the old object still has.")
 }
 
 // warnOfRouteGap warns if a route gets another name or namespace, and keeps a host. It ignores other kinds.
