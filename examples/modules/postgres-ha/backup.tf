@@ -66,7 +66,6 @@ resource "clusterd_job" "backup" {
   access      = { from = [], to = local.destinations }
   security    = local.security
   schedule    = each.key == "archive" ? "*/5 * * * *" : try(coalesce(var.backup.schedule), "0 3 * * *")
-  catch_up    = "12h"
   command     = concat(local.run, ["backup.sh", each.key])
   env         = merge(local.job_env, local.backup_env, { KEEP_DAYS = try(var.backup.keep_days, "14"), ACCEPT_GAPS_UNTIL = try(var.backup.accept_gaps_until, "1970-01-01T00:00:00Z") })
   secrets     = merge(local.member_secrets, local.backup_secrets)
