@@ -176,7 +176,7 @@ func (f *Firewalls) listOpenings() []firewall.Opening {
 		nodes, edge []uint16
 	}{
 		{"tcp", []uint16{f.cfg.GossipPort}, []uint16{80, 443}},
-		{"udp", []uint16{f.cfg.GossipPort, api.WireGuardPort, api.VXLANPort}, nil},
+		{"udp", []uint16{f.cfg.GossipPort, api.WireGuardPort, api.VXLANPort}, []uint16{443}},
 	} {
 		incoming := ports.nodes
 		if f.cfg.IsEdge() {
