@@ -65,7 +65,7 @@ func testSetAppImage(t *testing.T, c *testcluster.Cluster) {
 
 func testSetJobImage(t *testing.T, c *testcluster.Cluster) {
 	job := &api.Job{Meta: api.Meta{Namespace: api.DefaultNamespace, Name: "once"}}
-	job.Spec.Image = "nginx:1"
+	job.Spec.Image = "exit-0:0"
 	job.Spec.Retries = new(0)
 
 	if _, err := client.Of(c.Client(), api.Jobs).Create(t.Context(), job); err != nil {
