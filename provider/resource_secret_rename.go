@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-framework/path"
@@ -15,6 +14,8 @@ import (
 
 // checkSecretRename refuses another name for a secret whose generated value an app uses beside protected data. Such
 // values stay with the name, so a database would keep its password while its clients get a new one.
+//
+// clusterd unprotect is no consent: users also run it to restore the data, and it lasts for an hour.
 func checkSecretRename(ctx context.Context, c *cluster, previous, next *api.Secret, diags *diag.Diagnostics) {
 	namespace := previous.Meta.Namespace
 
@@ -53,10 +54,10 @@ func checkSecretRename(ctx context.Context, c *cluster, previous, next *api.Secr
 			continue
 		}
 
-		mounted := app.Effective.VolumeNames(api.DesiredAwake(app))
+		mounted := app.Effective.VolumeNames(max(api.DesiredAwake(app), 1)) // a stopped app keeps its data
 
 		for _, v := range volumes {
-			isKept := hasData(v) && api.HasDeletionProtection(v) && !v.Meta.IsUnprotected(time.Now())
+			isKept := hasData(v) && api.HasDeletionProtection(v)
 			if !isKept || !slices.Contains(mounted, v.Meta.Name) {
 				continue
 			}
@@ -64,9 +65,9 @@ func checkSecretRename(ctx context.Context, c *cluster, previous, next *api.Secr
 			diags.AddAttributeError(path.Root("name"),
 				"Secret "+formatID(&previous.Meta)+" has generated values that data may depend on",
 				fmt.Sprintf("Another name gets new values, but app %s has its data in volume %s. Keep the name:\n\n"+
-					"  name = %q\n\nIf the app accepts new values, raise version in each entry of generate. "+
-					"If the data is no longer needed, run clusterd unprotect volume/%[2]s -n %[4]s.",
-					app.Meta.Name, v.Meta.Name, previous.Meta.Name, namespace))
+					"  name = %q\n\nIf the app accepts new values, or the data is no longer needed, "+
+					"raise version in each entry of generate, such as from none to version = 1.",
+					app.Meta.Name, v.Meta.Name, previous.Meta.Name))
 
 			return
 		}

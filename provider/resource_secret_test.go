@@ -213,31 +213,53 @@ resource "clusterd_app" "web" {
 	}
 }
 
-// testSecretRename renames a secret whose generated password an app uses beside its data.
+// testSecretRename renames secrets whose generated passwords an app uses beside its data, in each possible way.
 func testSecretRename(t *testing.T, c *cluster) {
+	namespace := c.createNamespace(t)
+
 	w := newWorkspace(t, c.provider(), c.Env())
 	w.write("main.tf", `
-variable "name" { default = "db" }
-variable "rotation" { default = 0 }
+variable "suffix" { default = "" }
+variable "rotation" { default = null }
+variable "replicas" { default = 1 }
 resource "clusterd_secret" "db" {
-  name      = var.name
-  namespace = "`+c.createNamespace(t)+`"
+  for_each  = toset(["env", "file", "mount", "sidecar", "init"])
+  name      = "${each.key}${var.suffix}"
+  namespace = "`+namespace+`"
   generate  = { password = { version = var.rotation } }
 }
 resource "clusterd_app" "db" {
   name      = "db"
-  namespace = clusterd_secret.db.namespace
+  namespace = "`+namespace+`"
   image     = "nginx:1"
+  replicas  = var.replicas
   stateful  = {}
-  secrets   = { PASSWORD = clusterd_secret.db.refs["password"] }
-  mounts    = { "/data" = { volume = "data", size = "16Mi" } }
-  update    = { healthy_for = "0s" }
+  secrets   = { PASSWORD = clusterd_secret.db["env"].refs["password"] }
+  files     = { "/password" = { secret = "${clusterd_secret.db["file"].name}/password" } }
+  mounts = {
+    "/data"    = { volume = "data", size = "16Mi" }
+    "/secrets" = { secret = clusterd_secret.db["mount"].ref }
+  }
+  sidecars = { s = { image = "nginx:1", secrets = { PASSWORD = clusterd_secret.db["sidecar"].refs["password"] } } }
+  init = [{
+    name    = "prepare"
+    image   = "exit-0:1"
+    secrets = { PASSWORD = clusterd_secret.db["init"].refs["password"] }
+  }]
+  update = { healthy_for = "0s" }
 }`)
 	w.run(0, "apply", "-auto-approve")
 
-	if out := w.run(1, "plan", "-var=name=other"); !strings.Contains(out, `name = "db"`) {
-		t.Errorf("got no advice to keep the name:\n%s", out)
+	// A restore needs this command, and a stopped app still has its data, so neither allows the rename.
+	c.runCommand(t, "unprotect volume/data-0 -n "+namespace)
+	w.run(0, "apply", "-auto-approve", "-var=replicas=0")
+
+	out := w.run(1, "plan", "-var=suffix=-2")
+	for _, name := range []string{"env", "file", "mount", "sidecar", "init"} {
+		if !strings.Contains(out, `name = "`+name+`"`) {
+			t.Errorf("got no advice to keep the name %s:\n%s", name, out)
+		}
 	}
 
-	w.run(0, "plan", "-var=name=other", "-var=rotation=1")
+	w.run(0, "plan", "-var=suffix=-2", "-var=rotation=1")
 }
