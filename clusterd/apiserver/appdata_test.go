@@ -366,6 +366,32 @@ func TestImageVolumesNeedMounts(t *testing.T) {
 			wantRefusal(t, s, "apps/new", toBody(spec), `"/var/data" = { scratch = "1Gi" }`)
 		}
 
+		step(t, "several replicas get advice that keeps one set of files", func() {
+			several := toBody(`{"image":"store:1","replicas":2}`)
+
+			for _, want := range []string{
+				"remove replicas and add:\n\n  stateful = {}",
+				"would give each its own data",
+				`"/var/log" = { volume = clusterd_volume.cms-data2.name, from_image = true }`,
+				`
+  resource "clusterd_volume" "cms-data2" {
+    namespace = "default"
+    name      = "cms-data2"
+    size      = "1Gi"
+    writers   = "node"
+  }
+`,
+			} {
+				wantRefusal(t, s, "apps/cms", several, want)
+			}
+
+			put(t, s, inDefault+"volumes/cms-data", toBody(`{"size":"1Gi","writers":"node"}`), 201)
+			put(t, s, inDefault+"volumes/cms-data2", toBody(`{"size":"1Gi","writers":"node"}`), 201)
+			put(t, s, inDefault+"apps/cms", toBody(`{"image":"store:1","replicas":2,"mounts":{
+				"/var/data":{"volume":"cms-data","from_image":true},
+				"/var/log":{"volume":"cms-data2","from_image":true}}}`), 201)
+		})
+
 		step(t, "a mount of any kind covers the paths, and must stay", func() {
 			put(t, s, inDefault+"apps/new", toBody(`{"image":"store:1","mounts":{"/var":{"scratch":"1Gi"}}}`), 201)
 			wantRefusal(t, s, "apps/new", toBody(`{"image":"store:1"}`), "/var/data")

@@ -76,7 +76,7 @@ type mountSuggester struct {
 func (s *mountSuggester) describe(container string, dirs []string) string {
 	spec := s.app.Spec
 
-	var kept, lost []string
+	var kept, lost, shared, resources []string
 
 	for _, dir := range dirs {
 		// As in Docker, the volume starts with the files and the owner that the image has there.
@@ -84,6 +84,9 @@ func (s *mountSuggester) describe(container string, dirs []string) string {
 
 		kept = append(kept, formatMount(dir, volume))
 		lost = append(lost, formatMount(dir, api.Mount{Scratch: suggestedSize}))
+		shared = append(shared,
+			fmt.Sprintf("%q = { volume = clusterd_volume.%s.name, from_image = true }", dir, volume.Volume))
+		resources = append(resources, formatSharedVolume(s.app.Meta.Namespace, volume.Volume)...)
 	}
 
 	add := "add"
@@ -91,19 +94,40 @@ func (s *mountSuggester) describe(container string, dirs []string) string {
 	if len(spec.Containers()[container].Mounts) > 0 {
 		add = "add to mounts"
 	} else {
-		kept, lost = wrapMounts(kept), wrapMounts(lost)
+		kept, lost, shared = wrapMounts(kept), wrapMounts(lost), wrapMounts(shared)
 	}
 
-	keep := "To keep the data, " + add + ":" + formatLines(kept...)
+	// The pods of a stateful app do not share their volumes, which nobody expects who only asks for more replicas.
+	goal, single := "To keep the data, ", ""
+
+	switch {
+	case spec.Stateful != nil:
+	case api.Deref(spec.Scale).Max > 1:
+		single = "remove scale"
+	case api.Deref(spec.Replicas) > 1:
+		single = "remove replicas"
+	}
+
+	if single != "" {
+		goal = "To keep the data with one pod, as a database needs, " + single + " and "
+	}
+
+	keep := goal + add + ":" + formatLines(kept...)
 
 	switch {
 	case api.Deref(spec.PerNode): // it cannot be stateful
 		keep = "To keep the data, mount a host directory there. "
 	case spec.Stateful != nil:
 	case container == api.MainContainer && len(spec.Mounts) == 0:
-		keep = "To keep the data, add:" + formatLines(append([]string{"stateful = {}"}, kept...)...)
+		keep = goal + "add:" + formatLines(append([]string{"stateful = {}"}, kept...)...)
 	default:
 		keep += "Also add to the app:" + formatLines("stateful = {}")
+	}
+
+	if single != "" {
+		keep += "With several replicas, those lines would give each its own data. " +
+			"To let all replicas share one set of files on one node, instead " + add + ":" + formatLines(shared...) +
+			"And add beside the app:" + formatLines(resources...)
 	}
 
 	return fmt.Sprintf("the image keeps data in %s (VOLUME), which each restart would erase without a mount. "+
@@ -124,6 +148,18 @@ func (s *mountSuggester) nameVolume() string {
 		if !slices.ContainsFunc(s.app.Spec.Uses(), func(use api.VolumeUse) bool { return use.Name == name }) {
 			return name
 		}
+	}
+}
+
+// formatSharedVolume returns the lines of a resource for a volume to which several pods may write.
+func formatSharedVolume(namespace, name string) []string {
+	return []string{
+		fmt.Sprintf(`resource "clusterd_volume" %q {`, name),
+		fmt.Sprintf("  namespace = %q", namespace),
+		fmt.Sprintf("  name      = %q", name),
+		fmt.Sprintf("  size      = %q", suggestedSize),
+		fmt.Sprintf("  writers   = %q", api.WritersNode),
+		"}",
 	}
 }
 
