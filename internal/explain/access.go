@@ -108,12 +108,14 @@ func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCau
 	return newCause(from.Owner, api.ReasonAccessDenied, message, fix)
 }
 
-// Bypass is a way around a protection of a route. It has either App or Rule.
+// Bypass is a way around a protection of a route. It has one of App, Rule and Service.
 type Bypass struct {
 	Route api.Ref `json:"route"`
 	App   api.Ref `json:"app,omitzero"`   // that the pods of all namespaces can reach directly
 	Rule  string  `json:"rule,omitempty"` // the field of a rule that drops the allow or deny of another one
-	Fix   string  `json:"fix"`            // HCL for the namespace of the app, or what the rule lacks
+	Fix   string  `json:"fix"`            // HCL for the namespace of the app, what the rule lacks, or what to remove
+
+	Service api.Ref `json:"service,omitzero"` // whose node port or external address leads to a protected port
 }
 
 // ListOpenRules returns the rules of a route that admission would refuse, because they drop the allow or deny of
@@ -147,6 +149,44 @@ func FindBypass(route *api.Route, service *api.Service, b Backend) (_ Bypass, ex
 	}
 
 	return bypass, len(netpolicy.ListProtectedPorts(route, service, b.App.Effective.PodTemplate)) > 0
+}
+
+// ListPublicBypasses returns how clients outside the cluster get around the protections of a route: by a node port or
+// an external address that leads to a protected port. services are all services of the app.
+func ListPublicBypasses(route *api.Route, services []*api.Service, b Backend) (bypasses []Bypass) {
+	if b.App == nil {
+		return nil
+	}
+
+	pod := b.App.Effective.PodTemplate
+
+	var protected []api.PeerPort
+	for _, s := range services {
+		protected = append(protected, netpolicy.ListProtectedPorts(route, s, pod)...)
+	}
+
+	for _, s := range services {
+		for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
+			target, ok := netpolicy.FindTarget(s.Effective, name, pod)
+			if !ok || !slices.Contains(protected, target) || !b.parseFrom().IsExposed(target) {
+				continue
+			}
+
+			add := func(fix string) {
+				bypasses = append(bypasses, Bypass{Route: route.Ref(), Service: s.Ref(), Fix: fix})
+			}
+
+			if s.Effective.Ports[name].NodePort != nil {
+				add("remove node_port from its port " + name)
+			}
+
+			if len(s.Effective.ExternalAddresses()) > 0 {
+				add("remove its external address, or move its port " + name + " to a service without one")
+			}
+		}
+	}
+
+	return bypasses
 }
 
 // addWarning adds a probable mistake in a declaration. The state stays, so that apply only warns:

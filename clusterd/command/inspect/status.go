@@ -28,7 +28,7 @@ type status struct {
 	History []api.RecordedProblem `json:"history,omitzero"`
 	// NotChecked has what the token may not read, such as "nodes" or "apps outside of shop".
 	NotChecked []string `json:"not_checked,omitempty"`
-	// Bypasses are no problems: they have existed since before the upgrade, and may be wanted.
+	// Bypasses are no problems: they may be wanted.
 	Bypasses []explain.Bypass `json:"bypasses,omitempty"`
 }
 

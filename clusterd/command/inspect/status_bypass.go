@@ -11,8 +11,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
-// readBypasses returns the ways around the protections of the routes among the objects: first the open rules, and then
-// the apps that are open to other namespaces, sorted by namespace. It leaves out what the caller may not read.
+// readBypasses returns the ways around the protections of the routes among the objects: first the open rules, then
+// the services that are open to the outside, and then the apps that are open to other namespaces, sorted by namespace.
+// It leaves out what the caller may not read.
 func readBypasses(ctx context.Context, cl *client.Client, objects []api.Any) (bypasses []explain.Bypass, _ error) {
 	apps := map[api.Ref]*api.App{}
 	routes := map[string][]*api.Route{} // by namespace
@@ -32,11 +33,11 @@ func readBypasses(ctx context.Context, cl *client.Client, objects []api.Any) (by
 		return nil, err
 	}
 
+	var openApps []explain.Bypass
+
 	for _, namespace := range namespaces {
 		name := namespace.Meta.Name
-
-		isOnly := len(namespaces) == 1 && name == api.DefaultNamespace
-		if isOnly || len(routes[name]) == 0 || !explain.IsOpen(namespace) {
+		if len(routes[name]) == 0 {
 			continue
 		}
 
@@ -45,28 +46,64 @@ func readBypasses(ctx context.Context, cl *client.Client, objects []api.Any) (by
 			return nil, err
 		}
 
-		for _, route := range routes[name] {
-			for _, service := range services {
-				backend := explain.Backend{App: apps[api.Apps.Ref(name, service.Spec.App)], Namespace: namespace}
+		byApp := map[string][]*api.Service{}
+		for _, service := range services {
+			byApp[service.Spec.App] = append(byApp[service.Spec.App], service)
+		}
+
+		isOnly := len(namespaces) == 1 && name == api.DefaultNamespace
+		isOpen := !isOnly && explain.IsOpen(namespace)
+
+		for _, service := range services {
+			backend := explain.Backend{App: apps[api.Apps.Ref(name, service.Spec.App)], Namespace: namespace}
+			siblings := byApp[service.Spec.App]
+
+			for _, route := range routes[name] {
+				if service == siblings[0] && slices.ContainsFunc(siblings, isPublic) {
+					bypasses = append(bypasses, explain.ListPublicBypasses(route, siblings, backend)...)
+				}
+
+				if !isOpen {
+					continue
+				}
 
 				bypass, exists := explain.FindBypass(route, service, backend)
-				if exists && !slices.Contains(bypasses, bypass) {
-					bypasses = append(bypasses, bypass)
+				if exists && !slices.Contains(openApps, bypass) {
+					openApps = append(openApps, bypass)
 				}
 			}
 		}
 	}
 
-	return bypasses, nil
+	return append(bypasses, openApps...), nil
 }
 
-// formatBypasses returns a paragraph for each open rule, and one for the open apps of each namespace.
+// isPublic reports whether a service has a node port or an external address.
+func isPublic(s *api.Service) bool {
+	for _, port := range s.Effective.Ports {
+		if port.NodePort != nil {
+			return true
+		}
+	}
+
+	return len(s.Effective.ExternalAddresses()) > 0
+}
+
+// formatBypasses returns a paragraph for each open rule or service, and one for the open apps of each namespace.
 func formatBypasses(bypasses []explain.Bypass) string {
 	var b strings.Builder
 
 	for i, bypass := range bypasses {
 		if bypass.Rule != "" {
 			fmt.Fprintf(&b, "\nIn %s, %s %s\n", bypass.Route, bypass.Rule, bypass.Fix)
+			continue
+		}
+
+		if bypass.Service.Name != "" {
+			fmt.Fprintf(&b, "\nOutside clients can connect to %s, and so get around the login or allow of %s.\n",
+				bypass.Service, bypass.Route)
+			fmt.Fprintf(&b, "To end that, %s.\n", bypass.Fix)
+
 			continue
 		}
 

@@ -165,20 +165,32 @@ func findPeer(
 		}
 	}
 
-	p, err := api.ParsePeer(entry, namespace)
-	labels := strings.Split(p.Name, ".")
+	p, err := api.ParsePeer(strings.Replace(entry, ".svc."+api.ClusterDomain, ".svc", 1), namespace)
+	if err != nil {
+		return party, p.Port, cli.Usage(err)
+	}
+
+	var service *api.Service
+	if p.Type == api.PeerHost {
+		if service, err = resolveService(ctx, c, p.Name, namespace); err != nil {
+			return party, p.Port, err
+		}
+	}
 
 	switch {
-	case err != nil:
-		return party, p.Port, cli.Usage(err)
-	case len(labels) == 3 && labels[2] == "svc": // as an outside name, web.shop.svc would seem to be allowed
-		party, err = readParty(ctx, c, api.Services.Ref(labels[1], labels[0]))
+	case service != nil:
+		party, err = readParty(ctx, c, service.Ref())
 	case p.Type == api.PeerWorkload:
-		// A name without a kind may be that of an app or a job. If neither can be read, the app's error is reported.
+		// A name without a kind may be that of an app, a job or a service. If none exists, the app's error is reported.
 		party, err = readParty(ctx, c, api.Ref{Kind: cmp.Or(kind, api.Apps.Name), Namespace: p.Namespace, Name: p.Name})
 		if kind == "" && api.Is(err, api.NotFound) {
 			if job, jobErr := readParty(ctx, c, api.Jobs.Ref(p.Namespace, p.Name)); jobErr == nil {
 				return job, p.Port, nil
+			}
+
+			// Pods call a service by its name, which may differ from that of its app.
+			if service, _ = findService(ctx, c, p.Namespace, []string{p.Name}); service != nil {
+				party, err = readParty(ctx, c, service.Ref())
 			}
 		}
 	case p.Network.IsSingleIP():
