@@ -74,6 +74,7 @@ func TestAcceptance(t *testing.T) {
 		"RestoredCluster":          testRestoredCluster,
 		"ValueForReference":        testValueForReference,
 		"SecretRename":             testSecretRename,
+		"UnseenRename":             testUnseenRename,
 		"PlannerSecret":            testPlannerSecret,
 		"KeepRun":                  testKeepRun,
 		"EphemeralToken":           testEphemeralToken,

@@ -130,6 +130,10 @@ func (r *kindResource[O]) ModifyPlan(
 		// If the name is unknown until apply, planCreate assumes that it stays the same, and checks replaced.
 		planCreate(ctx, r, o, plan, replaced, dec.Unknown, &resp.Diagnostics)
 
+		if app, isApp := any(o).(*api.App); isApp {
+			r.cluster.checkCreatedApp(ctx, createdApp{App: app, plan: plan}, replaced, &resp.Diagnostics)
+		}
+
 		if replaced == r.getRef(o.GetMeta()) {
 			r.checkReplacementEffects(ctx, replaced, &resp.Diagnostics)
 		}

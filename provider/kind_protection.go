@@ -104,6 +104,10 @@ func planDestroy[O api.Any](
 ) {
 	deleted := planDeletion(ctx, r, prior, false, diags)
 
+	if app, _ := any(deleted).(*api.App); app != nil {
+		r.cluster.checkDestroyedApp(ctx, app, diags)
+	}
+
 	// The checks have passed for a volume without data. It may get some before apply, see checkStillEmpty.
 	if v, _ := any(deleted).(*api.Volume); v != nil && !hasData(v) {
 		diags.Append(private.SetKey(ctx, emptyKey, []byte("true"))...)

@@ -43,6 +43,7 @@ type cluster struct {
 
 	inventory   inventory // objects in the state and the plan
 	nodeChanges nodeChanges
+	appChanges  appChanges
 	unchecked   sync.Map // api.Ref → *proposal: writes whose effects are unknown, see recheckWrite
 
 	mu          sync.Mutex

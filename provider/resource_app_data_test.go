@@ -3,6 +3,7 @@
 package provider_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/hashicorp/terraform-plugin-testing/helper/resource"
@@ -57,4 +58,57 @@ resource "clusterd_app" "db" {
 		resource.TestStep{Config: config("cache", `"db-data"`, "null"), ExpectError: matchWords("deleted app shop")},
 		resource.TestStep{Config: config("shop", `"db-data"`, "null")},
 	)
+}
+
+// testUnseenRename changes keys of for_each, and a namespace that is known only after apply.
+func testUnseenRename(t *testing.T, c *cluster) {
+	namespace := c.createNamespace(t)
+
+	w := newWorkspace(t, c.provider(), c.Env())
+	w.write("main.tf", `
+variable "apps" { default = "db" }
+variable "volume" { default = "" }
+variable "secret" { default = "pw" }
+variable "namespace" { default = "`+namespace+`" }
+resource "terraform_data" "later" { input = var.namespace }
+resource "clusterd_secret" "pw" {
+  for_each  = toset([var.secret])
+  namespace = "`+namespace+`"
+  name      = each.key
+  generate  = { password = {} }
+}
+resource "clusterd_app" "db" {
+  for_each  = toset(compact(split(",", var.apps)))
+  namespace = terraform_data.later.output
+  name      = each.key
+  image     = "db:1"
+  stateful  = {}
+  update    = { healthy_for = "0s" }
+  secrets   = { PW = clusterd_secret.pw[var.secret].refs["password"] }
+  mounts    = { "/data" = { volume = coalesce(var.volume, "${each.key}-data"), size = "16Mi" } }
+}`)
+	w.run(0, "apply", "-auto-approve")
+
+	out := w.run(1, "plan", "-var=apps=shop", "-var=volume=db-data", "-var=secret=shop")
+	if !strings.Contains(out, `name = "pw"`) {
+		t.Errorf("renaming the app with its secret: got no advice to keep that:\n%s", out)
+	}
+
+	for _, test := range [][2]string{
+		{"apps=shop", `volume = "db-data"`},
+		{"namespace=default", `namespace = "` + namespace + `"`},
+		{"secret=other", `name = "pw"`},
+	} {
+		if out := w.run(1, "apply", "-auto-approve", "-var="+test[0]); !strings.Contains(out, test[1]) {
+			t.Errorf("%s: got no advice to keep %s:\n%s", test[0], test[1], out)
+		}
+	}
+
+	// The printed lines work. So do a second database, a plain destroy, and a rename that gives the data up.
+	w.run(0, "apply", "-auto-approve")
+	w.run(0, "plan", "-var=apps=shop", "-var=volume=db-data")
+	w.run(0, "plan", "-var=apps=db,shop")
+	w.run(0, "plan", "-var=apps=")
+	c.runCommand(t, "unprotect volume/db-data-0 -n "+namespace)
+	w.run(0, "plan", "-var=apps=shop")
 }

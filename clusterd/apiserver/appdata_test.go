@@ -406,3 +406,61 @@ func TestImageVolumesNeedMounts(t *testing.T) {
 		})
 	})
 }
+
+func TestAppKeepsItsGeneratedPassword(t *testing.T) {
+	const (
+		orders = inDefault + "apps/orders"
+		start  = `{"spec":{"image":"a:1","stateful":{},"mounts":{"/d":{"volume":"data","size":"1Gi"}`
+	)
+
+	for name, uses := range map[string]string{
+		"variable": `},"secrets":{"PW":"%s/password"}`,
+		"file":     `},"files":{"/pw":{"secret":"%s/password"}}`,
+		"mount":    `,"/pw":{"secret":"%s"}}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+				use := func(secret string) string { return start + fmt.Sprintf(uses, secret) + "}}" }
+
+				for _, secret := range []string{"first", "db", "renamed", "other"} {
+					put(t, s, inDefault+"secrets/"+secret, generatesPassword, 201)
+				}
+
+				step(t, "an app without data may change it", func() {
+					put(t, s, orders, use("first"), 201)
+					put(t, s, orders, use("db"), 200)
+				})
+
+				makeOrdinalVolume(t, s)
+
+				step(t, "an app with data may not, even if the previous secret is gone", func() {
+					wantResponse(t, s, ann, "PUT", orders, use("renamed"), 422, `name = \"db\"`)
+					wantResponse(t, s, system, "DELETE", inDefault+"secrets/db", "", 200, "")
+					unprotect(t, s, "volumes/data-0")
+					wantResponse(t, s, ann, "PUT", orders, use("renamed"), 422, "version = 1")
+				})
+
+				step(t, "a raised version rotates it, which the plan cannot know yet", func() {
+					wantPlanError(t, s, "apps/orders", "", use("renamed"), "")
+					put(t, s, inDefault+"secrets/renamed", `{"spec":{"generate":{"password":{"version":1}}}}`, 200)
+					put(t, s, orders, use("renamed"), 200)
+					put(t, s, orders, use("first"), 200)
+				})
+
+				step(t, "a client may move to the password of another database", func() {
+					volumes := client.Of(client.InProcess(s.InProcess(system)), api.Volumes)
+
+					put(t, s, inDefault+"volumes/other", `{"spec":{"size":"1Gi"}}`, 201)
+					put(t, s, inDefault+"apps/other", `{"spec":{"image":"a:1","mounts":{"/d":{"volume":"other"}},`+
+						`"secrets":{"PW":"other/password"}}}`, 201)
+
+					v := must(volumes.Get(t.Context(), "default", "other"))(t)
+					v.Status.Data.Size = "1Gi"
+					must(volumes.PutPart(t.Context(), v, "data"))(t)
+
+					put(t, s, orders, use("other"), 200)
+				})
+			})
+		})
+	}
+}

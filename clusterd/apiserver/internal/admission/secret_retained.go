@@ -145,7 +145,8 @@ func checkRotations(ref api.Ref, spec api.SecretSpec, base *api.ContentSpec, ret
 
 		errs.Addf("spec."+api.FieldPath("generate", key),
 			"another length or charset replaces the value, which a database may depend on. To keep it, set:"+
-				"\n\n  %q = { %s }\n\nTo replace it, set in this entry:\n\n  version = %d",
+				"\n\n  %q = { %s }\n\nTo replace it, set in this entry:\n\n  version = %d\n\n"+
+				"Until then, the value stays.",
 			key, keep, *was.Version+1)
 	}
 

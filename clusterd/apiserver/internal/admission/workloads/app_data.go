@@ -46,6 +46,7 @@ func checkData(t *admission.Txn, old *state.Object, app *api.App) error {
 	errs := slices.Concat(
 		findLeftData(t, predecessor, app, subtractMounts(before, after), len(added) > 0),
 		findInheritedData(t, app, added),
+		findNewPasswords(t, stored, app, after),
 		unmounted,
 		leftNodes,
 		findSharingReplicas(stored, app),
