@@ -145,7 +145,7 @@ func TestRetainedValuesAreBounded(t *testing.T) {
 
 		retained := must(client.Of(c, api.Contents).Get(t.Context(), "default", "retained-db"))(t)
 		if got := api.ChargeOf(retained, 0)[api.QuotaObjectBytes]; got < retained.Spec.Size.Bytes() {
-			t.Errorf("the retained values are charged %d bytes, want at least their size of %s", got, retained.Spec.Size)
+			t.Errorf("the retained values are charged %d bytes, want at least %s", got, retained.Spec.Size)
 		}
 
 		version := api.ContentName("secret/db", put(t, s, secretPath, `{"spec":{}}`, 200).Spec.Hash)
