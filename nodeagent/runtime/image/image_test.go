@@ -211,7 +211,14 @@ func TestAnonymousFirstSendsThePasswordOnlyOnDemand(t *testing.T) {
 		t.Errorf("got the password sent for %q, want %q", rt.logins, want)
 	}
 
-	if _, err := s.Lookup(t.Context(), runtime.Fetch{Reference: "private:1"}, ""); !errors.Is(err, runtime.ErrNotFound) {
+	if _, err := s.Lookup(
+		t.Context(),
+		runtime.Fetch{Reference: "private:1"},
+		"",
+	); !errors.Is(
+		err,
+		runtime.ErrNotFound,
+	) {
 		t.Errorf("without credentials: got %v, want %v", err, runtime.ErrNotFound)
 	}
 }
