@@ -549,6 +549,11 @@ func TestReboot(t *testing.T) {
 		}
 	})
 
+	// A real reboot also starts the agent, which creates this. The next tests of this machine need it for exec.
+	if err := os.MkdirAll(p.m.config.MemoryDir(), 0o700); err != nil {
+		t.Fatal(err)
+	}
+
 	if e := p.exit(c.ID); !e.Unknown {
 		t.Errorf("exit = %+v, want unknown", e)
 	}
