@@ -34,6 +34,7 @@ type PageResult struct {
 	Reason   Reason `json:"reason,omitempty" doc:"Why there is no such response, such as connection_refused, timeout or redirect_loop."`
 	Location string `json:"location,omitempty" doc:"Host and path to which the redirects lead. Missing without a redirect."`
 	Millis   int    `json:"millis,omitempty" doc:"Milliseconds that the page took."`
+	Bytes    int    `json:"bytes,omitempty" doc:"Size of the body of the last response. At most 1 MiB is read."`
 }
 
 // WasAsked reports whether a pod was asked for the page.

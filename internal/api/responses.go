@@ -80,6 +80,9 @@ type Responses struct {
 	LastFailure FailedRequest   `json:"last_failure,omitzero" doc:"The newest request that has failed."`
 	LastMiss    FailedRequest   `json:"last_miss,omitzero" doc:"The newest one that has neither failed nor succeeded."`
 	Silence     Silence         `json:"silence,omitzero" doc:"Only for an app: pods of the revision that get requests, and do not answer."`
+
+	LastRetried        FailedRequest `json:"last_retried,omitzero" doc:"Only for an app: the newest request that another revision has answered in place of this one."`
+	UnavailableSeconds int           `json:"unavailable_seconds,omitempty" doc:"Only for an app: longest time for which a pod has had requests, and has never given another answer than 503. Rounded up."`
 }
 
 // Silence describes the pods that do not answer now. Times are rounded up.
@@ -108,6 +111,9 @@ type ResponseCount struct {
 	Refused  int `json:"refused,omitempty" doc:"Only for an app: the failed ones whose connection a pod has refused."`
 	Missed   int `json:"missed,omitempty" doc:"Those that have neither failed nor succeeded, such as with 302, 401 or 404."`
 
+	Spread  int `json:"spread,omitempty" doc:"Only for an app: requests from an address that sends so many that it is taken for a proxy."`
+	Retried int `json:"retried,omitempty" doc:"Only for an app: requests that this revision has failed, or whose asset it lacks, and that another one has answered."`
+
 	// These are bit sets, so that they can be merged over seconds and edges. The number of set bits is a lower bound
 	// for the number of different clients or paths.
 	Clients       int `json:"clients,omitempty" doc:"A bit for the hash of each client."`
@@ -129,6 +135,8 @@ func (c ResponseCount) Plus(other ResponseCount) ResponseCount {
 	c.Failed += other.Failed
 	c.Refused += other.Refused
 	c.Missed += other.Missed
+	c.Spread += other.Spread
+	c.Retried += other.Retried
 	c.Clients |= other.Clients
 	c.FailedClients |= other.FailedClients
 	c.ServedClients |= other.ServedClients
