@@ -91,11 +91,13 @@ type Rollout struct {
 	Checks       *RolloutChecks    `json:"checks,omitempty" doc:"Set once its front pages have passed. Missing if it is not judged by requests."`
 	Promoted     bool              `json:"promoted,omitempty" doc:"Its canary was promoted."`
 	Metric       string            `json:"metric,omitempty" doc:"Hash of the gauge in scale.metric, once that has had a value. The rollout does not succeed before."`
-	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals that have been ready with a change since the last complete rollout, or 0 for the pods of another app that writes to a volume. They may have upgraded their data, so a failure does not take them back by default."`
+	Upgraded     []int             `json:"upgraded,omitempty" doc:"Ordinals in which a container has started with a change since the last complete rollout, or 0 for the pods of another app that writes to a volume or host directory. They may have converted their data, so the previous version starts there only with on_failure = rollback, or after an undo."`
 	DownSince    time.Time         `json:"down_since,omitzero" doc:"Since when no member of a stateful app is ready, while some have yet to be replaced."`
 	HostNodes    []string          `json:"host_nodes,omitempty" doc:"Nodes that have the writable host directories of the app: one for each ordinal, or one for all pods."`
 	Cause        *Cause            `json:"cause,omitempty" doc:"Why the rollout failed."`
 	Spec         json.RawMessage   `json:"spec,omitempty" doc:"The declared spec, to which the app can be rolled back."`
+
+	OutdatedSecrets []string `json:"outdated_secrets,omitempty" doc:"For a failed rollout and its rollback: names of the secrets whose earlier values the previous pods still use. Pods that replace them, or are added, get these values too."`
 }
 
 // IsRollback reports whether the rollout is an automatic rollback.

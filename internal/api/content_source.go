@@ -33,6 +33,11 @@ func (s ContentSource) Resolve(t PodTemplate) ResolvedContents {
 			if s.App != nil {
 				running = s.findVersion(of, Deref(s.App.Status.LastHealthy()).Contents[of])
 				running = append(running, s.findVersion(of, s.App.Status.Rollout.Contents[of])...)
+
+				// The spec may still name the values that have failed. A change of other keys must not try them again.
+				if s.App.Status.HasRolledBack() {
+					running = append(running, s.findVersion(of, s.App.Status.History[0].Contents[of])...)
+				}
 			}
 
 			return append(running, ListNewestFirst(versions)...)
