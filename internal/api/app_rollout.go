@@ -251,6 +251,12 @@ func DescribeRolloutToEdges(app *App) EndpointsRollout {
 		out.IsJudged = IsJudged(app, current)
 	}
 
+	if current.Reason == ReasonUndo && current != healthy {
+		out.Stable = current.Revision
+	} else if current != healthy && (current.Revision != healthy.Revision || isReturn) {
+		out.Stable = healthy.Revision
+	}
+
 	// The pods of a failed or superseded rollout may still be ready, and must not get their first requests now.
 	for ro := range app.Status.rollouts {
 		if ro == healthy {

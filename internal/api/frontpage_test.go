@@ -16,22 +16,22 @@ func TestDescribeRolloutToEdges(t *testing.T) {
 		rollouts []Rollout // newest first
 		want     string
 	}{
-		"first":      {[]Rollout{running}, "{ false [] false}"},
-		"complete":   {[]Rollout{complete, ended("b", RolloutRolledBack)}, "{ false [] false}"},
-		"resize":     {[]Rollout{ended("a", RolloutInProgress), complete}, "{ false [] false}"},
-		"unchecked":  {[]Rollout{running, complete}, "{b true [b] false}"},
-		"checked":    {[]Rollout{checked, complete}, "{b true [] false}"},
-		"paused":     {[]Rollout{ended("b", RolloutPaused), complete}, "{ false [b] false}"},
-		"retried":    {[]Rollout{checked, ended("b", RolloutPaused), complete}, "{b true [] false}"},
-		"superseded": {[]Rollout{checked, ended("c", RolloutSuperseded), complete}, "{b true [c] false}"},
-		"undo":       {[]Rollout{{Revision: "b", Phase: RolloutInProgress, Reason: ReasonUndo}, complete}, "{b false [] false}"},
+		"first":      {[]Rollout{running}, "{  false [] false}"},
+		"complete":   {[]Rollout{complete, ended("b", RolloutRolledBack)}, "{  false [] false}"},
+		"resize":     {[]Rollout{ended("a", RolloutInProgress), complete}, "{  false [] false}"},
+		"unchecked":  {[]Rollout{running, complete}, "{b a true [b] false}"},
+		"checked":    {[]Rollout{checked, complete}, "{b a true [] false}"},
+		"paused":     {[]Rollout{ended("b", RolloutPaused), complete}, "{ a false [b] false}"},
+		"retried":    {[]Rollout{checked, ended("b", RolloutPaused), complete}, "{b a true [] false}"},
+		"superseded": {[]Rollout{checked, ended("c", RolloutSuperseded), complete}, "{b a true [c] false}"},
+		"undo":       {[]Rollout{{Revision: "b", Phase: RolloutInProgress, Reason: ReasonUndo}, complete}, "{b b false [] false}"},
 		"undo of a pause": {
 			[]Rollout{ended("a", RolloutInProgress), ended("b", RolloutPaused), complete},
-			"{a false [b] false}",
+			"{a a false [b] false}",
 		},
 		"rollback": {
 			[]Rollout{{Revision: "a", Phase: RolloutInProgress, RollbackOf: 2}, ended("b", RolloutRolledBack), complete},
-			"{a false [b] false}",
+			"{a a false [b] false}",
 		},
 	} {
 		app := &App{Status: AppStatus{Rollout: c.rollouts[0], History: c.rollouts[1:]}}
