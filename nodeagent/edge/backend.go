@@ -34,7 +34,7 @@ type backend struct {
 	pods upstream.Pool
 
 	rollout atomic.Pointer[api.EndpointsRollout]
-	mix     atomic.Pointer[mix] // nil while the pods have one revision
+	split   atomic.Pointer[split] // nil while the pods have one revision
 	scaling scaling
 }
 
@@ -135,7 +135,7 @@ func (b *backend) set(app *backendApp, targets []upstream.Target, rollout api.En
 	b.rollout.Store(&rollout)
 
 	removed := b.pods.Set(targets, rollout.Withheld...)
-	b.mix.Store(newMix(b.pods.List(), rollout, b.mix.Load()))
+	b.split.Store(newSplit(b.pods.List(), rollout, b.split.Load()))
 
 	return b.listRemoved(removed)
 }

@@ -117,7 +117,7 @@ func (r *rule) selectBackend(req *request) (_ *backend, stickyID string) {
 		for _, cookie := range slices.Concat(req.in.CookiesNamed(r.cookie), req.in.Cookies()) {
 			for _, s := range r.services {
 				b := req.table.backends[s.backend]
-				if strings.HasPrefix(cookie.Name, cookiePrefix) && b.pods.Has(cookie.Value) {
+				if strings.HasPrefix(cookie.Name, cookiePrefix) && b.pods.Get(cookie.Value) != nil {
 					return b, cookie.Value
 				}
 			}

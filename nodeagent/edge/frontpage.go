@@ -31,7 +31,7 @@ const (
 )
 
 // CompareFrontPages asks a pod of the revision, and one of another, for the front pages of an app's routes. It takes
-// at most api.FrontPageTimeout. The requests skip the logins and limits of the routes, and count nowhere.
+// at most api.FrontPageTimeout. The requests skip the limits of the routes, and count nowhere.
 func (p *Proxy) CompareFrontPages(ctx context.Context, app api.Ref, revision string) []api.FrontPage {
 	ctx, cancel := context.WithTimeoutCause(ctx, api.FrontPageTimeout, errTimeout)
 	defer cancel()
@@ -82,7 +82,7 @@ type visit struct {
 	start   *url.URL
 }
 
-// listVisits returns a visit for each route that leads to an app, with the shortest path that does.
+// listVisits returns a visit for each route that leads to an app, with the shortest public path that does.
 func (t *table) listVisits(app api.Ref) (visits []visit) {
 	for _, name := range slices.SortedFunc(maps.Keys(t.routes), func(a, b objectName) int {
 		return cmp.Compare(a.name, b.name)
@@ -102,10 +102,18 @@ func (t *table) listVisits(app api.Ref) (visits []visit) {
 		}
 
 		for _, r := range route.rules {
-			isShortest := r.Pattern == "" && r.When == nil && (v.backend == nil || len(r.Path) < len(v.start.Path))
+			if r.Pattern != "" || r.When != nil || (v.backend != nil && len(r.Path) >= len(v.start.Path)) {
+				continue
+			}
+
 			for _, s := range r.services {
-				if b := t.backends[s.backend]; isShortest && b.outside == "" && b.appRef() == app {
-					v.backend, v.start.Path = b, r.Path
+				if b := t.backends[s.backend]; b.outside == "" && b.appRef() == app {
+					next := visit{table: t, route: route, backend: b, start: new(*v.start)}
+					next.start.Path = r.Path
+
+					if _, rule := next.newRequest(next.start, nil); rule != nil {
+						v = next
+					}
 				}
 			}
 		}
@@ -118,7 +126,7 @@ func (t *table) listVisits(app api.Ref) (visits []visit) {
 	return visits
 }
 
-// load returns what a browser gets from a pod. It follows redirects as long as they lead to the same service.
+// load returns what a browser gets from a pod. It follows redirects as long as newRequest accepts them.
 func (v visit) load(ctx context.Context, pod *upstream.Pod) (result api.PageResult) {
 	began := time.Now()
 	defer func() { result.Millis = int(time.Since(began).Milliseconds()) }()
@@ -132,12 +140,12 @@ func (v visit) load(ctx context.Context, pod *upstream.Pod) (result api.PageResu
 			return result
 		}
 
-		resp, err := fetchPage(ctx, pod, rule.buildRequest(req), rule.isHTTP2(req))
+		resp, size, err := fetchPage(ctx, pod, rule.buildRequest(req), rule.isHTTP2(req))
 		if err != nil {
 			return api.PageResult{Reason: findReason(classify(ctx, err, nil, v.backend))}
 		}
 
-		result.Status = resp.StatusCode
+		result.Status, result.Bytes = resp.StatusCode, size
 		cookies.SetCookies(target, resp.Cookies())
 
 		if target = findRedirect(target, resp); target == nil {
@@ -155,7 +163,8 @@ func (v visit) load(ctx context.Context, pod *upstream.Pod) (result api.PageResu
 	return api.PageResult{Reason: api.ReasonRedirectLoop}
 }
 
-// newRequest returns the request of a browser as the pod gets it, and its rule. That is nil if it leads elsewhere.
+// newRequest returns the request of a browser as the pod gets it, and its rule. That is nil if it leads elsewhere,
+// or if not every visitor may send it.
 func (v visit) newRequest(target *url.URL, cookies []*http.Cookie) (*request, *rule) {
 	in := &http.Request{
 		Method:     http.MethodGet,
@@ -186,33 +195,55 @@ func (v visit) newRequest(target *url.URL, cookies []*http.Cookie) (*request, *r
 	isOwnService := func(s share) bool { return s.backend == v.backend.backendKey }
 
 	r, failed := v.route.selectRule(req, false)
-	if failed != nil || !slices.ContainsFunc(r.services, isOwnService) {
+	if failed != nil || !slices.ContainsFunc(r.services, isOwnService) || !v.route.isPublic(r) {
 		return nil, nil
+	}
+
+	// The requests of a delegated route must first pass the route that owns the host.
+	if v.route.source.Effective.DelegatedBy != "" {
+		owner := v.table.findRoute(req.host)
+		if owner == nil {
+			return nil, nil
+		}
+
+		first, failed := owner.selectRule(req, false)
+		if failed != nil || first.Delegate != v.route.namespace || !owner.isPublic(first) {
+			return nil, nil
+		}
 	}
 
 	return req, r
 }
 
-// fetchPage returns a response without its body. It reads that, because programs log an error if a client does not.
-func fetchPage(ctx context.Context, pod *upstream.Pod, out *http.Request, isHTTP2 bool) (*http.Response, error) {
+// isPublic reports whether anybody may send the requests of a rule. Otherwise a GET may have effects that only its
+// clients may cause, such as sending invoices, and the app may rely on the header that names the user.
+func (r *route) isPublic(rule *rule) bool {
+	needsCertificate := r.tls.clients != nil && !r.tls.clients.isOptional
+
+	// The field of a later version may be a restriction.
+	return !rule.isRestricted && !needsCertificate && r.source.Meta.Unknown == nil
+}
+
+// fetchPage returns a response, and the size of its body instead of the body.
+func fetchPage(ctx context.Context, pod *upstream.Pod, out *http.Request, isHTTP2 bool) (*http.Response, int, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	resp, err := pod.Exchange(ctx, out, isHTTP2, nil)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	defer resp.Body.Close()
 
 	if resp.StatusCode < http.StatusOK {
-		return nil, errors.New("the pod has switched protocols")
+		return nil, 0, errors.New("the pod has switched protocols")
 	}
 
 	defer time.AfterFunc(pageBodyTimeout, cancel).Stop()
 
-	_, _ = io.CopyN(io.Discard, resp.Body, maxPageBytes) // the status counts
+	size, _ := io.CopyN(io.Discard, resp.Body, maxPageBytes) // the status counts, also if the body has no end
 
-	return resp, nil
+	return resp, int(size), nil
 }
 
 // findRedirect returns where a browser goes after the response for a URL, or nil if it stays.

@@ -30,6 +30,7 @@ type request struct {
 	id    [1]string // as the value of a header
 
 	client             netip.Addr
+	forwardedFor       []string // X-Forwarded-For as it has arrived
 	scheme, host, port string
 	url                url.URL    // path and query
 	query              url.Values // cache of parseQuery
@@ -45,10 +46,23 @@ type request struct {
 func newRequest(in *http.Request, t *table) *request {
 	req := &request{in: in, table: t, start: time.Now(), url: copyTarget(in.URL), origin: in.Header.Get("Origin")}
 	req.client, req.scheme = identifyClient(in, t.trustedProxies)
+	req.forwardedFor = in.Header["X-Forwarded-For"]
 	req.host, req.port = parseHost(in.Host)
 	req.id[0] = selectRequestID(in.Header)
 
 	return req
+}
+
+// findVisitor returns the address from which a request claims to come, also through a proxy that is not trusted.
+// Anybody can forge it, so it decides nothing but the revision during a rollout.
+func (req *request) findVisitor() netip.Addr {
+	if len(req.forwardedFor) == 0 {
+		return req.client
+	}
+
+	first, _, _ := strings.Cut(req.forwardedFor[0], ",")
+
+	return cmp.Or(parseAddress(strings.TrimSpace(first)), req.client)
 }
 
 // parseQuery returns the parameters of the URL. It parses them only once.

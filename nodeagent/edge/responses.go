@@ -41,10 +41,10 @@ func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
 		}
 
 		for _, pod := range b.pods.List() {
-			if silence := pod.CheckSilence(); silence != (api.Silence{}) {
-				answer.Items = addSilence(
+			if seconds := pod.UnavailableSeconds(); seconds > 0 {
+				answer.Items = addUnavailable(
 					answer.Items,
-					api.Responses{Object: b.appRef(), Revision: pod.Revision, Silence: silence},
+					api.Responses{Object: b.appRef(), Revision: pod.Revision, UnavailableSeconds: seconds},
 				)
 			}
 		}
@@ -53,12 +53,11 @@ func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
 	return answer
 }
 
-// addSilence adds the silence of one pod, which is how long it has refused or not answered requests, to the item of its
-// revision.
-func addSilence(items []api.Responses, pod api.Responses) []api.Responses {
+// addUnavailable adds the time for which one pod has been unavailable to the item of its revision.
+func addUnavailable(items []api.Responses, pod api.Responses) []api.Responses {
 	for i, item := range items {
 		if item.Object == pod.Object && item.Revision == pod.Revision {
-			items[i].Silence = item.Silence.Plus(pod.Silence)
+			items[i].UnavailableSeconds = max(item.UnavailableSeconds, pod.UnavailableSeconds)
 			return items
 		}
 	}
@@ -70,9 +69,9 @@ func addSilence(items []api.Responses, pod api.Responses) []api.Responses {
 type outcome int
 
 const (
-	served outcome = iota // 2xx, 304 or an upgrade
-	missed                // another answer that may be right, such as 302, 401 or 404
-	broken
+	served      outcome = iota
+	clientError         // 4xx, which may be right
+	serverError
 )
 
 // grpcErrors has the codes of gRPC that are the fault of the server. A client can cause the others.
@@ -101,15 +100,15 @@ func findGRPCStatus(resp *http.Response) string {
 func judgeAnswer(req *request, resp *http.Response) (outcome, api.Reason) {
 	switch code := findGRPCStatus(resp); {
 	case isServerError(resp.StatusCode):
-		return broken, ""
+		return serverError, ""
 	case code != "" && grpcErrors[code] != "":
-		return broken, grpcErrors[code]
+		return serverError, grpcErrors[code]
 	case isRedirectLoop(req, resp):
-		return broken, api.ReasonRedirectLoop
+		return serverError, api.ReasonRedirectLoop
 	case code != "" && code != "0":
-		return missed, "grpc_error"
-	case resp.StatusCode >= http.StatusMultipleChoices && resp.StatusCode != http.StatusNotModified:
-		return missed, ""
+		return clientError, "grpc_error"
+	case resp.StatusCode >= http.StatusBadRequest:
+		return clientError, ""
 	}
 
 	return served, ""
@@ -141,55 +140,80 @@ func findReason(failed *failure) api.Reason {
 	return api.Reason(failed.reason)
 }
 
-// recordAttempt counts the result of an attempt for the revision of its pod, unless the result says nothing about that
-// revision. resp is nil if the attempt has failed with err.
-func (s *sender) recordAttempt(ctx context.Context, began time.Time, resp *http.Response, err error) {
-	// Revisions are compared on randomly assigned requests. A retry is not one, because it has already failed at
-	// another pod. A target outside the cluster has no revision.
-	if s.sent.retries > 0 || s.sent.backend.outside != "" {
-		return
+// attemptCount is how the first attempt of a request counts for the revision of its pod. Retries do not count, because
+// they have already failed at another pod. The zero value counts nothing.
+type attemptCount struct {
+	pod     *upstream.Pod
+	request responses.Request
+	example api.FailedRequest // the request with its result; zero if a pod has served it
+}
+
+// markRetried notes that the visitor has got the answer of another revision.
+func (c *attemptCount) markRetried() { c.request.Retried = c.example }
+
+// excuse drops a failure that another revision has, too. Otherwise a client that keeps asking for a broken page would
+// fail the release to which it happens to be assigned.
+func (c *attemptCount) excuse() {
+	if c.request.Failure != nil {
+		c.pod = nil
+	}
+}
+
+// judgeAttempt returns how an attempt counts.
+func (s *sender) judgeAttempt(ctx context.Context, began time.Time, a attempt) attemptCount {
+	// A target outside the cluster has no revision.
+	if s.sent.backend.outside != "" {
+		return attemptCount{}
 	}
 
-	pod := s.sent.pod
-	result := responses.Request{At: began, Client: limit.ClientKey(s.req.client)}
-	result.IsSticky = s.mix != nil && pod.ID == s.stickyID
-	result.IsPinned = result.IsSticky || s.revision != ""
+	c := attemptCount{pod: a.pod}
+	c.request = responses.Request{At: began, Client: limit.ClientKey(s.req.client), IsSpread: s.isSpread}
 
-	o, status, reason := broken, 0, api.Reason("")
+	o, status, reason := serverError, 0, api.Reason("")
 
-	switch failed := classify(ctx, err, s.req.body, s.sent.backend); {
+	switch failed := classify(ctx, a.err, s.req.body, s.sent.backend); {
 	case failed == nil:
-		status = resp.StatusCode
-		o, reason = judgeAnswer(s.req, resp)
-	case errors.Is(err, syscall.ECONNREFUSED):
-		// No client can cause this, and only the counts of unpinned requests tell it from an error.
-		reason = api.ReasonConnectionRefused
-		result.IsSticky, result.IsPinned = false, false
-	case !isServerError(failed.status), upstream.IsOutOfReach(err), failed == errOverloaded, failed == errDraining:
-		return // the fault of the client, of a node, or of this edge
+		status = a.resp.StatusCode
+		o, reason = judgeAnswer(s.req, a.resp)
+	case !isServerError(failed.status), upstream.IsOutOfReach(a.err), failed == errOverloaded, failed == errDraining:
+		return attemptCount{} // the fault of the client, of a node, or of this edge
 	default:
-		reason = api.Reason(failed.reason)
+		reason = findReason(failed)
 	}
 
-	// Pages of the previous revision ask every good release for assets that it does not have.
-	if status == http.StatusNotFound && isAsset(s.req.in) {
-		return
+	if o == served && (s.revision == "" || !lacksAsset(s.req.in, a.resp)) {
+		return c
 	}
 
-	if t := api.Deref(s.mix).trial; t != nil && t.revision == pod.Revision {
-		t.record(s.req.in, o)
-	}
+	c.example = describeRequest(s.req, s.sent, status, reason)
 
 	switch {
-	case status == http.StatusServiceUnavailable && pod.IsWarmingUp():
-		return // it counts as silence
-	case o == broken:
-		result.Failure = describeFailure(s.req, s.sent, status, reason)
-	case o == missed:
-		result.Miss = describeRequest(s.req, s.sent, status, reason)
+	case !a.pod.HasAnswered():
+		c.request.IsUnavailable = true
+	case o == serverError:
+		c.request.Failure = describeFailure(s.req, s.sent, status, reason)
+	case !isAsset(s.req.in): // pages of the previous revision ask every good release for assets that it does not have
+		c.request.ClientError = c.example
 	}
 
-	s.picker.proxy.responses.Add(s.sent.backend.appRef(), pod.Revision, result)
+	return c
+}
+
+// hasFailedToo reports whether a pod has received a retry, and has failed it.
+func (s *sender) hasFailedToo(ctx context.Context, retry attempt) bool {
+	if retry.err == nil {
+		return isServerError(retry.resp.StatusCode)
+	}
+
+	failed := classify(ctx, retry.err, s.req.body, s.sent.backend)
+
+	return retry.pod != nil && !hasFoundNoPod(retry.err) && isServerError(failed.status)
+}
+
+func (s *sender) record(c attemptCount) {
+	if c.pod != nil {
+		s.picker.proxy.responses.Add(s.sent.backend.appRef(), c.pod.Revision, c.request)
+	}
 }
 
 // recordResponse counts a request that has ended for its route. status is what a pod has answered, unless failed is
@@ -215,7 +239,7 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 
 	p.responses.Add(api.Routes.Ref(route.namespace, route.name), "", result)
 
-	// No pod was tried, so recordAttempt has not counted this for the app. Without a pod, the revision is empty.
+	// No pod was tried, so the sender has not counted this for the app. Without a pod, the revision is empty.
 	if failed == errNoReadyPods { // an outage of the previous version, which its repair need not match
 		p.responses.Add(sent.backend.appRef(), "", result)
 	}

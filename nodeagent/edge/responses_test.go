@@ -3,10 +3,9 @@
 package edge
 
 import (
+	"fmt"
 	"math/bits"
-	"net"
 	"net/http"
-	"strings"
 	"sync"
 	"testing"
 
@@ -35,146 +34,99 @@ func (f *fixture) sumResponses(object api.Ref, revision string) (sum api.Respons
 	return sum, last
 }
 
-// startRevisions starts the pods old and new, of revisions with those names. Both fail the path /broken.
-func (f *fixture) startRevisions() {
-	var pods []api.Endpoint
-
-	for _, name := range []string{"old", "new"} {
-		pod := f.startPod(name, func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == "/broken" {
-				w.WriteHeader(http.StatusInternalServerError)
-			}
-		})
-		pod.Revision = name
-		pods = append(pods, pod)
-	}
-
-	f.setRollout(judgingNew, pods...)
-}
-
-func TestBothRevisionsGetTheBrokenPathOfAnAlternatingClient(t *testing.T) {
-	f := start(t)
-	f.setPaths("")
-	f.startRevisions()
-
-	for range 50 {
-		f.send("GET /")
-		f.send("GET /broken?token=secret")
-	}
-
-	for _, revision := range []string{"old", "new"} {
-		sum, last := f.sumResponses(webApp, revision)
-		if sum.Failed == 0 || sum.Failed != sum.Requests {
-			t.Errorf("revision %s has the requests %+v, want a sample of the broken path", revision, sum)
-		}
-
-		if got, want := last.String()+" "+last.Pod, "GET /broken: 500 "+revision; got != want {
-			t.Errorf("got the example %q, want %q", got, want)
-		}
-	}
-}
-
-func TestStickyRequestsAreCountedApart(t *testing.T) {
-	f := start(t)
-	f.setPaths(`"/": {"sticky": true}`)
-	f.startRevisions()
-
-	first := f.send("GET /")
-	cookie, _, _ := strings.Cut(first.Get("Set-Cookie"), ";")
-	f.count(20, "GET /broken | Cookie: "+cookie, "Pod")
-
-	if sum, _ := f.sumResponses(webApp, first.Get("Pod")); sum.Requests != 0 || sum.StickyFailed == 0 {
-		t.Errorf("got %+v, want only pinned requests, and sticky failures", sum)
-	}
-
-	f.expect("GET /broken -> 500 | Set-Cookie:")
-}
-
-func TestRefusedConnectionCountsForRevisionDespiteRetry(t *testing.T) {
-	f := start(t)
-	f.setPaths("")
-
-	refusing := refusingPod
-	refusing.Revision = "new"
-	working := f.startPod("old", echo)
-	working.Revision = "old"
-	f.setRollout(judgingNew, refusing, working)
-
-	if got := f.count(50, "GET /", "Status"); got["200"] != 50 {
-		t.Errorf("got the statuses %v, want only 200", got)
-	}
-
-	sum, last := f.sumResponses(webApp, "new")
-	if sum.Refused != 1 || last.String() != "GET /: connection refused" {
-		t.Errorf("got %+v and %q, want one refused connection", sum, last)
-	}
-
-	if sum, _ := f.sumResponses(webApp, "old"); sum.Requests+sum.Pinned != 49 {
-		t.Errorf("the other revision has %+v, want 49 requests without the retry", sum)
-	}
-}
-
-func (f *fixture) readSilence(revision string) api.Silence {
+// readItem returns what the edge reports about a revision of the app web.
+func (f *fixture) readItem(revision string) api.Responses {
 	for _, item := range f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{webApp}}).Items {
 		if item.Revision == revision {
-			return item.Silence
+			return item
 		}
 	}
 
-	return api.Silence{}
+	return api.Responses{}
 }
 
-func TestRefusingPodIsReportedUntilItListens(t *testing.T) {
-	f := start(t)
-	f.setPaths("")
+func TestOnlyFirstAttemptCounts(t *testing.T) {
+	f := startTwoRevisions(t, "", rolloutOfNew)
+	f.expectAt("new",
+		"GET /everywhere?new=500&old=500 -> 500",
+		"GET /only-new?new=500&old=404 -> 500",
+		"POST /order?new=500&old=500 -> 500",
+		"GET /cart?new=500&token=secret -> 200",
+	)
 
-	address := testkit.FreeAddress(t)
-	late := newEndpoint("late", must(net.ResolveTCPAddr("tcp", address)))
-	late.Revision = "new"
-	f.setRollout(judgingNew, late, f.startPod("old", echo))
-	f.count(50, "GET /", "Pod")
-
-	if got := f.readSilence("new"); got.RefusingSeconds == 0 {
-		t.Errorf("got %+v, want a pod that refuses", got)
+	// The failure that the old revision has, too, is missing.
+	sum, last := f.sumResponses(webApp, "new")
+	if sum.Requests != 4 || sum.Failed != 3 || sum.Retried != 1 || last.String() != "GET /cart: 500" {
+		t.Errorf("got %+v and %q, want 4 requests with 3 failures and 1 retry", sum, last)
 	}
 
-	f.startPodOn(must(net.Listen("tcp", address)), "late", echo)
-	testkit.Eventually(t, "the pod listens", func() bool { return f.readSilence("new") == api.Silence{} })
+	if got := f.readItem("new").LastRetried; got.String() != "GET /cart: 500" || got.Pod != "new" {
+		t.Errorf("got the last retry %+v, want GET /cart at the pod new", got)
+	}
 
-	if got := f.count(50, "GET /", "Pod"); got["late"] == 0 {
-		t.Errorf("requests went to %v, want the pod back before its ejection ends", got)
+	if sum, _ := f.sumResponses(webApp, "old"); sum.Requests != 1 || sum.Failed != 0 {
+		t.Errorf("the old revision has %+v, want only the request of its own visitor", sum)
 	}
 }
 
-func TestOpenRequestsDoNotChooseTheRevision(t *testing.T) {
-	f := start(t)
-	f.setPaths("")
+func TestOnlySpreadFailuresCountForAllClients(t *testing.T) {
+	f := startTwoRevisions(t, "", rolloutOfNew)
+	request := fmt.Sprint("POST /?new=500 | X-Forwarded-For: 192.0.2.", f.findVisitor("new"))
+
+	countClients := func() int {
+		sum, _ := f.sumResponses(webApp, "new")
+		return bits.OnesCount(uint(sum.FailedClients))
+	}
+
+	f.count(proxyRequests/2, request, "Pod")
+
+	if got := countClients(); got != 1 {
+		t.Errorf("one visitor has failures of %d clients, want 1", got)
+	}
+
+	f.count(100, request, "Pod")
+
+	if got := countClients(); got < 10 {
+		t.Errorf("a proxy has failures of %d clients, want all", got)
+	}
+}
+
+func TestPodIsUnavailableUntilItAnswersAnythingBut503(t *testing.T) {
+	for _, answer := range []string{"503", "cut"} {
+		t.Run(answer, func(t *testing.T) {
+			f := startVisited(t)
+			f.setService("web", f.startRevision("new", answerAs("new")))
+			f.count(3, "POST /?new="+answer, "Status")
+
+			if sum, _ := f.sumResponses(webApp, "new"); sum.Requests != 0 || f.readItem("new").UnavailableSeconds == 0 {
+				t.Errorf("got %+v, want no requests, and an unavailable pod", f.readItem("new"))
+			}
+
+			f.expect("GET /?new=404 -> 404")
+			f.send("POST /?new=" + answer)
+
+			if sum, _ := f.sumResponses(webApp, "new"); sum.Failed != 1 || f.readItem("new").UnavailableSeconds != 0 {
+				t.Errorf("got %+v, want one failure of an available pod", f.readItem("new"))
+			}
+		})
+	}
+}
+
+func TestPodIsUnavailableWhileItsFirstRequestHangs(t *testing.T) {
+	f := startVisited(t)
 
 	release := make(chan struct{})
-	slow := f.startPod("slow", func(_ http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/open" {
-			<-release
-		}
-	})
-	slow.Revision = "old"
-	f.setService("web", slow)
+	f.setService("web", f.startRevision("new", func(http.ResponseWriter, *http.Request) { <-release }))
 
 	var open sync.WaitGroup
-	defer open.Wait()
-	defer close(release)
+	open.Go(func() { f.send("GET /") })
+	testkit.Eventually(t, "the request hangs", func() bool { return f.readItem("new").UnavailableSeconds > 0 })
 
-	open.Go(func() { f.send("GET /open") })
-	testkit.Eventually(t, "the request hangs", func() bool { return f.readSilence("old").Hanging == 1 })
+	close(release)
+	open.Wait()
 
-	// By pending requests, the slow pod would get a quarter.
-	f.setRollout(judgingNew, slow, f.startRevision("new", answerAs("new")))
-
-	if got := f.count(800, "POST /?new=500", "Pod"); got["slow"] < 300 {
-		t.Errorf("requests went to %v, want about half to each", got)
-	}
-
-	if got := f.readSilence("old"); got.Hanging != 0 {
-		t.Errorf("got %+v, want no silence of a pod that has answered", got)
+	if got := f.readItem("new"); got.UnavailableSeconds != 0 {
+		t.Errorf("got %+v, want an available pod", got)
 	}
 }
 
@@ -182,7 +134,11 @@ func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 	f := start(t)
 	f.setService("cart")
 	f.setPaths(`"/cart": {"service": "cart"}, "/closed": {"respond": {"status": 503}}`)
-	f.startRevisions()
+	f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/broken" {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+	})
 
 	for _, path := range []string{"/closed", "/broken", "/", "/broken"} {
 		f.send("GET " + path)

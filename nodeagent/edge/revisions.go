@@ -3,10 +3,8 @@
 package edge
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"hash/crc32"
 	"math/rand/v2"
 	"net/http"
 	"net/netip"
@@ -14,224 +12,189 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
-// Two revisions must look like one site, and yet be compared by a fair sample of requests (decision 111):
-//   - A client is pinned to one revision by its address, so that a page finds its assets, and a handshake its session.
-//   - Where the new revision shows trouble, the edge picks the revision at random instead. Only those requests can fail
-//     a rollout, so no client can aim its errors.
-//   - A GET that one revision cannot answer is tried at another.
+// While the pods of a service have several revisions, each visitor stays with one of them, so that a page finds its
+// assets and a handshake its session. Only the requests of a proxy are spread over all pods: a canary would get all of
+// its visitors, or none (decision 111).
 
 const (
-	// randomAfterFailure is how many requests for a path the new revision must answer after a failure, until clients
-	// are pinned again. So a path stays random while more than 5 % of its requests fail, the least that fails a rollout.
-	randomAfterFailure = 20
-	maxRandom          = 5 * randomAfterFailure
-	// maxMisses is how many requests in a row may have no success at the new revision, until the paths that have never
-	// had one are random. The session of a client that has changed its revision causes up to three.
-	maxMisses = 5
-	// firstAnswerTimeout is how long the new revision may take for its first answer, until all requests are random.
-	firstAnswerTimeout = 2 * time.Second
+	// An address is taken for a proxy if it has sent proxyRequests of the last recentRequests.
+	proxyRequests  = 20
+	recentRequests = 200
+	// assetsPerRequest is how many assets count as one request, so that one page does not make its visitor a proxy.
+	assetsPerRequest = 10
 )
 
-// mix describes a backend whose pods have several revisions.
-type mix struct {
-	revisions     []string // of each pod, sorted
-	trial         *trial   // nil unless one of them is judged
-	ignoresErrors bool
+// split divides the visitors of a backend between the revisions of its pods.
+type split struct {
+	revisions []string // of each pod, sorted
+	rollout   api.EndpointsRollout
+	recent    *recentVisitors
 }
 
-// newMix returns the mix of pods that are sorted by revision, or nil if they have only one. previous may be nil.
-func newMix(pods []*upstream.Pod, rollout api.EndpointsRollout, previous *mix) *mix {
+// newSplit returns the split of pods that are sorted by revision, or nil if they have only one. previous may be nil.
+func newSplit(pods []*upstream.Pod, rollout api.EndpointsRollout, previous *split) *split {
 	if len(pods) == 0 || pods[0].Revision == pods[len(pods)-1].Revision {
 		return nil
 	}
 
-	m := &mix{ignoresErrors: rollout.IgnoresErrors}
+	s := &split{rollout: rollout, recent: api.Deref(previous).recent}
+	if s.recent == nil {
+		s.recent = &recentVisitors{}
+	}
+
 	for _, pod := range pods {
-		m.revisions = append(m.revisions, pod.Revision)
+		s.revisions = append(s.revisions, pod.Revision)
 	}
 
-	if rollout.IsJudged && slices.Contains(m.revisions, rollout.Revision) {
-		if m.trial = api.Deref(previous).trial; m.trial == nil || m.trial.revision != rollout.Revision {
-			m.trial = &trial{revision: rollout.Revision}
-		}
-	}
-
-	return m
+	return s
 }
 
-// pin returns the revision for a request, or "" if chance must decide.
+// assign returns the revision for a request without a sticky cookie. isSpread means that chance has decided.
 //
-// Each client has a fixed place in the sorted pods, which is the same on all edges. While the share of one revision
-// grows, a client therefore changes its revision only once. The place differs in the next rollout, so that the same
+// Each visitor has a fixed place in the sorted pods, which is the same on all edges. While the share of one revision
+// grows, a visitor therefore changes its revision only once. The place differs in the next rollout, so that the same
 // visitors are not always the canaries.
-func (m *mix) pin(client netip.Addr, in *http.Request) string {
-	if m.trial != nil {
-		if revision, isDecided := m.trial.decide(client, in); isDecided {
-			return revision
+func (s *split) assign(visitor netip.Addr, in *http.Request) (revision string, isSpread bool) {
+	sum := sha256.Sum256(append(visitor.AsSlice(), s.revisions[0]+s.revisions[len(s.revisions)-1]...))
+	place := binary.BigEndian.Uint32(sum[:])
+
+	// The handshake of Socket.IO takes several requests, which must all reach the pod with its session.
+	isSocketIO := strings.Contains(in.URL.RawQuery, "EIO=")
+
+	if !isSocketIO {
+		if !isAsset(in) || rand.N(assetsPerRequest) == 0 {
+			s.recent.add(place)
+		}
+
+		if s.recent.count(place) >= proxyRequests {
+			return s.revisions[rand.N(len(s.revisions))], true
 		}
 	}
 
-	sum := sha256.Sum256(append(client.AsSlice(), m.revisions[0]+m.revisions[len(m.revisions)-1]...))
-	place := uint64(binary.BigEndian.Uint32(sum[:]))
+	return s.revisions[uint64(place)*uint64(len(s.revisions))>>32], false
+}
 
-	return m.revisions[place*uint64(len(m.revisions))>>32]
+// findFallback returns the revision that takes over what the given one fails, or "". The stable revision has none: a
+// canary would answer visitors who are not its own, and its mistakes would reach everybody.
+func (s *split) findFallback(revision string) string {
+	if _, hasPods := slices.BinarySearch(s.revisions, s.rollout.Stable); !hasPods || revision == s.rollout.Stable {
+		return ""
+	}
+
+	return s.rollout.Stable
 }
 
 // pickOther returns the revision of a random pod that does not have the given one.
-func (m *mix) pickOther(revision string) string {
-	start := rand.N(len(m.revisions))
-	for i := range m.revisions {
-		if other := m.revisions[(start+i)%len(m.revisions)]; other != revision {
+func (s *split) pickOther(revision string) string {
+	start := rand.N(len(s.revisions))
+	for i := range s.revisions {
+		if other := s.revisions[(start+i)%len(s.revisions)]; other != revision {
 			return other
 		}
 	}
 
-	return "" // never: a mix has two revisions
+	return "" // never: a split has two revisions
 }
 
-// trial has the trouble that one edge has seen with a revision that is judged.
-type trial struct {
-	revision string
+// findRetry returns the other revision that may repeat an attempt of the given one, or "". s may be nil.
+func (s *split) findRetry(revision string, in *http.Request, resp *http.Response, err error) string {
+	switch {
+	case s == nil:
+		return ""
+	case err != nil:
+		return s.findFallback(revision)
+	case !isVisit(in):
+		return ""
+	case isServerError(resp.StatusCode) && !s.rollout.IgnoresErrors:
+		return s.findFallback(revision)
+	case lacksAsset(in, resp):
+		return s.pickOther(revision)
+	}
 
-	mu          sync.Mutex
-	firstClient netip.Addr
-	firstAt     time.Time // of its first request
-	hasAnswered bool
-	misses      int // answers since the last success
-	groups      [256]pathGroup
+	return ""
 }
 
-// pathGroup has the results of the requests with one method and first segment of the path. So /item/2 is random after
-// /item/1 has failed, and a scanner does not break the handshakes of others.
-type pathGroup struct {
-	random               int // answers without a failure that are due until clients are pinned again
-	hasMissed, hasServed bool
+// recentVisitors has a hash of the visitor for each of the last requests.
+type recentVisitors struct {
+	mu     sync.Mutex
+	hashes [recentRequests]uint32
+	next   int
 }
 
-// decide returns the revision for a request, or "" for a random one, unless the address of the client decides.
-func (t *trial) decide(client netip.Addr, in *http.Request) (revision string, isDecided bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (r *recentVisitors) add(visitor uint32) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	if t.firstAt.IsZero() {
-		t.firstClient, t.firstAt = client, time.Now()
-	}
-
-	hangs := !t.hasAnswered && time.Since(t.firstAt) > firstAnswerTimeout
-	group := t.findGroup(in)
-	neverServes := t.misses >= maxMisses && group.hasMissed && !group.hasServed
-
-	if hangs || neverServes || group.random > 0 {
-		return "", true
-	}
-
-	// If the few clients of a small site all stayed with the old pods, the new ones would never be tried.
-	return t.revision, client == t.firstClient
+	r.hashes[r.next] = visitor
+	r.next = (r.next + 1) % len(r.hashes)
 }
 
-// record notes how a request to the revision has ended.
-func (t *trial) record(in *http.Request, o outcome) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (r *recentVisitors) count(visitor uint32) (requests int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	t.hasAnswered = true
-	group := t.findGroup(in)
-
-	switch o {
-	case served:
-		t.misses = 0
-		group.hasServed = true
-		group.random = max(group.random-1, 0)
-	case missed:
-		t.misses++
-		group.hasMissed = true
-		group.random = max(group.random-1, 0)
-	default:
-		group.random = min(group.random+randomAfterFailure, maxRandom)
-	}
-}
-
-func (t *trial) findGroup(in *http.Request) *pathGroup {
-	segment, _, _ := strings.Cut(strings.TrimPrefix(in.URL.Path, "/"), "/")
-	return &t.groups[crc32.ChecksumIEEE([]byte(in.Method+segment))%uint32(len(t.groups))]
-}
-
-// tryOtherRevision returns the answer of another revision if that is better than resp and err, the result so far.
-// It never repeats a 401 or 403, because the release may close a hole.
-func (s *sender) tryOtherRevision(
-	ctx context.Context, out *http.Request, w upstream.Informer, resp *http.Response, err error,
-) (*http.Response, error) {
-	m, first := s.mix, s.sent
-	if m == nil || first.pod == nil || out.Body != nil || !isVisit(out) || ctx.Err() != nil {
-		return resp, err
-	}
-
-	hasFailed := err != nil || isServerError(resp.StatusCode) || isRedirectLoop(s.req, resp)
-	isAbsent := err == nil && lacksResource(out, resp)
-
-	if !isAbsent && (!hasFailed || m.ignoresErrors) {
-		return resp, err
-	}
-
-	// The first pod does not count as failed here, or the pool would also avoid all others on its node.
-	if s.pick(upstream.Preference{Revision: m.pickOther(first.pod.Revision)}, nil) != nil {
-		s.sent = first
-		return resp, err
-	}
-
-	if s.sent.pod.Revision == first.pod.Revision { // no pod of the other one can take it
-		s.sent.pod.Skip()
-		s.sent = first
-
-		return resp, err
-	}
-
-	s.sent.retries++
-
-	other, otherErr := s.tryPod(ctx, out, w)
-	if otherErr == nil && !isServerError(other.StatusCode) && !lacksResource(out, other) {
-		if err == nil {
-			resp.Body.Close()
+	for _, hash := range &r.hashes {
+		if hash == visitor {
+			requests++
 		}
-
-		// The asset of another revision is no reason to take a sticky client away from its session.
-		s.sent.keepsCookie = isAbsent && s.stickyID != ""
-
-		return other, nil
 	}
 
-	if otherErr == nil {
-		other.Body.Close()
-	}
-
-	s.sent.pod = first.pod
-	s.retain(nil)
-
-	return resp, err
+	return requests
 }
 
 func isVisit(r *http.Request) bool { return r.Method == http.MethodGet || r.Method == http.MethodHead }
 
-// lacksResource reports whether a pod may not have what a request asks for. The server of a single-page app answers
-// every unknown path with its HTML, also that of a script, and Socket.IO answers an unknown session with 400.
-func lacksResource(r *http.Request, resp *http.Response) bool {
-	isHTML := resp.StatusCode == http.StatusOK && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/html")
-	return resp.StatusCode == http.StatusNotFound || resp.StatusCode == http.StatusBadRequest || (isHTML && isAsset(r))
-}
-
-// isAsset reports whether a request asks for a kind of file that bundlers name by its hash.
+// isAsset reports whether a request asks for a script, style, font or image of a page.
 func isAsset(r *http.Request) bool {
-	switch path.Ext(r.URL.Path) {
-	case ".js", ".mjs", ".css", ".map", ".wasm", ".woff", ".woff2", ".ttf", ".otf",
+	// The name of a page may look like a file, as in /wiki/Node.js. Browsers send Sec-Fetch-* only with HTTPS.
+	isPage := r.Header.Get("Sec-Fetch-Mode") == "navigate" || strings.HasPrefix(r.Header.Get("Accept"), "text/html")
+	if isPage || !isVisit(r) {
+		return false
+	}
+
+	switch r.Header.Get("Sec-Fetch-Dest") {
+	case "script", "style", "font", "image":
+		return true
+	}
+
+	switch strings.ToLower(path.Ext(r.URL.Path)) {
+	case ".js", ".mjs", ".wasm", ".css", ".woff", ".woff2", ".ttf", ".otf",
 		".svg", ".png", ".jpg", ".jpeg", ".gif", ".ico", ".webp", ".avif":
 		return true
 	}
 
 	return false
+}
+
+// lacksAsset reports whether a request asks for an asset that its pod does not have. The server of a single-page app
+// answers every unknown path with its HTML, also that of a script.
+func lacksAsset(r *http.Request, resp *http.Response) bool {
+	return isAsset(r) && (resp.StatusCode == http.StatusNotFound || (isSuccess(resp) && hasType(resp, "html")))
+}
+
+// isBetterAnswer reports whether the answer of another revision may replace the first one, which is nil if the first
+// attempt got none.
+func isBetterAnswer(r *http.Request, first, other *http.Response) bool {
+	if first != nil && lacksAsset(r, first) {
+		// This may be a canary's answer to a visitor of the old version, so it must not be a page or a document.
+		return isSuccess(other) && !hasType(other, "html", "json", "pdf")
+	}
+
+	// Caches would keep the 404 for a page or an asset that only the new revision has.
+	return !isServerError(other.StatusCode) && other.StatusCode != http.StatusNotFound && !lacksAsset(r, other)
+}
+
+func isSuccess(resp *http.Response) bool {
+	return resp.StatusCode/100 == 2 || resp.StatusCode == http.StatusNotModified
+}
+
+// hasType reports whether the media type of a response contains one of the names, as application/ld+json does json.
+func hasType(resp *http.Response, names ...string) bool {
+	mediaType, _, _ := strings.Cut(strings.ToLower(resp.Header.Get("Content-Type")), ";")
+	return slices.ContainsFunc(names, func(name string) bool { return strings.Contains(mediaType, name) })
 }

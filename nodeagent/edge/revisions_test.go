@@ -5,11 +5,16 @@ package edge
 import (
 	"fmt"
 	"io"
+	"math/bits"
 	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,8 +22,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-// judgingNew is a rollout of the revision new, whose front pages have passed.
-var judgingNew = api.EndpointsRollout{Revision: "new", IsJudged: true}
+// rolloutOfNew is a rollout of the revision new, whose front pages have passed.
+var rolloutOfNew = api.EndpointsRollout{Revision: "new", Stable: "old"}
 
 // startRevision starts a pod whose revision is its name without digits.
 func (f *fixture) startRevision(name string, handler http.HandlerFunc) api.Endpoint {
@@ -52,10 +57,16 @@ func (f *fixture) sendFrom(client int, request string) http.Header {
 // answerAs answers with the status in the query parameter of a revision, such as new=500.
 func answerAs(revision string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
+		if r.FormValue("cookie") != "" {
+			w.Header().Set("Set-Cookie", "session="+revision)
+		}
+
 		switch answer := r.FormValue(revision); answer {
 		case "":
 		case "html":
 			w.Header().Set("Content-Type", "text/html")
+		case "json", "pdf":
+			w.Header().Set("Content-Type", "application/"+answer)
 		case "loop":
 			http.Redirect(w, r, r.RequestURI, http.StatusFound)
 		case "cut":
@@ -86,12 +97,12 @@ func TestEachClientChangesItsRevisionOnce(t *testing.T) {
 	for step, pods := range [][]api.Endpoint{
 		slices.Concat(old, next[:1]), slices.Concat(old[1:], next[:2]), slices.Concat(old[2:], next), next,
 	} {
-		f.setRollout(judgingNew, pods...)
+		f.setRollout(rolloutOfNew, pods...)
 
 		atNew := 0
 
 		for client := range clients {
-			for _, request := range []string{"GET /", "POST /socket.io/ | Body: 40", "GET /app.js"} {
+			for _, request := range []string{"GET /", "POST /socket.io/?EIO=4 | Body: 40", "GET /app.js"} {
 				seen[client] = append(seen[client], f.sendFrom(client, request).Get("Pod")[:3])
 			}
 
@@ -112,149 +123,327 @@ func TestEachClientChangesItsRevisionOnce(t *testing.T) {
 	}
 }
 
-func TestOtherRevisionAnswersWhatOneCannot(t *testing.T) {
-	f := startVisited(t)
-	pods := []api.Endpoint{f.startRevision("old", answerAs("old"))}
-
-	for range 5 {
-		pod := f.startRevision("new", answerAs("new"))
-		pod.UID += fmt.Sprint(len(pods))
-		pods = append(pods, pod)
-	}
-
-	check := func(rollout api.EndpointsRollout, exchanges ...string) {
-		for _, exchange := range exchanges {
-			// The first client of a new trial gets the new revision.
-			f.setRollout(rollout, pods[0])
-			f.setRollout(rollout, pods...)
-			f.expect(exchange)
+// findVisitor returns a client of sendFrom that belongs to a revision.
+func (f *fixture) findVisitor(revision string) int {
+	for client := range 250 {
+		if f.isVisitorOf(client, revision) {
+			return client
 		}
 	}
 
-	check(judgingNew,
-		"GET /?new=500 -> 200 | Pod: old",
-		"HEAD /?new=503 -> 200 | Pod: old",
-		"GET /?new=404 -> 200 | Pod: old",
-		"GET /?new=400 -> 200 | Pod: old",
-		"GET /?new=loop -> 200 | Pod: old",
-		"GET /?new=cut -> 200 | Pod: old",
-		"GET /?new=500&old=302 -> 302 | Pod: old",
-		"GET /main-aaaa.js?new=html -> 200 | Pod: old",
+	f.t.Fatalf("no visitor gets the revision %s", revision)
 
-		"GET /?new=html -> 200 | Pod: new",
-		"GET /?new=401 -> 401 | Pod: new",
-		"GET /?new=403 -> 403 | Pod: new",
-		"GET /?new=begun -> truncated | Pod: new",
-		"GET /?new=500 | Body: query -> 500 | Pod: new",
-		"POST /?new=500 -> 500 | Pod: new",
-		"DELETE /?new=404 -> 404 | Pod: new",
-		"GET /?new=500&old=404 -> 500 | Pod: new",
-		"GET /?new=404&old=500 -> 404 | Pod: new",
-	)
-
-	maintenance := judgingNew
-	maintenance.IgnoresErrors = true
-	check(maintenance, "GET /?new=503 -> 503", "GET /main-aaaa.js?new=404 -> 200")
+	return 0
 }
 
-func TestAssetOfOtherRevisionKeepsStickyCookie(t *testing.T) {
+func (f *fixture) isVisitorOf(client int, revision string) bool {
+	split := f.proxy.table.Load().backendsOf[objectName{"team", "web"}][0].split.Load()
+	in := &http.Request{URL: &url.URL{RawQuery: "EIO=4"}} // is not counted
+	got, _ := split.assign(netip.AddrFrom4([4]byte{192, 0, 2, byte(client)}), in)
+
+	return got == revision
+}
+
+// expectAt checks exchanges like expect. Each comes from another visitor of a revision.
+func (f *fixture) expectAt(revision string, exchanges ...string) {
+	f.t.Helper()
+
+	client := 0
+
+	for _, exchange := range exchanges {
+		for client++; !f.isVisitorOf(client, revision); {
+			client++
+		}
+
+		request, want, _ := strings.Cut(exchange, " -> ")
+		f.check(request, f.sendFrom(client, request), want)
+	}
+}
+
+// startTwoRevisions returns a fixture whose pods old and new answer as the query says. Both have answered before.
+func startTwoRevisions(t *testing.T, paths string, rollout api.EndpointsRollout) *fixture {
 	f := startVisited(t)
-	f.setPaths(`"/": {"sticky": true}`)
-	f.setRollout(judgingNew, f.startRevision("old", answerAs("old")), f.startRevision("new", answerAs("new")))
+	f.setPaths(paths)
 
-	cookie, _, _ := strings.Cut(f.send("GET /").Get("Set-Cookie"), ";")
-	f.expect("GET /a.js?new=404 | Cookie: " + cookie + " -> 200 | Pod: old | Set-Cookie:")
+	old, next := f.startRevision("old", answerAs("old")), f.startRevision("new", answerAs("new"))
+	f.setRollout(rollout, old, next)
+	f.expectAt("old", "GET / -> 200 | Pod: old")
+	f.expectAt("new", "GET / -> 200 | Pod: new")
+
+	return f
 }
 
-func TestOnlyTroubleMakesRequestsRandom(t *testing.T) {
+// startCanary sets four old pods and a new one.
+func (f *fixture) startCanary(handler http.HandlerFunc) {
+	pods := []api.Endpoint{f.startRevision("new", handler)}
+	for i := range 4 {
+		pods = append(pods, f.startRevision(fmt.Sprint("old", i), handler))
+	}
+
+	f.setRollout(rolloutOfNew, pods...)
+}
+
+func TestCanaryGetsItsShare(t *testing.T) {
+	// The addresses are those that a proxy in front would have, so none is trusted.
 	for name, c := range map[string]struct {
-		trouble  string
-		isRandom map[string]bool
+		path      string
+		addresses int
+		requests  int
 	}{
-		"none":             {"GET /item/1", map[string]bool{"POST /item/2": false}},
-		"a failing path":   {"POST /item/1?new=500", map[string]bool{"POST /item/2": true, "POST /socket.io/": false}},
-		"nothing succeeds": {"GET /?new=401", map[string]bool{"GET /?new=401": true}},
-		"a scanner":        {"GET /.env?new=404&old=404", map[string]bool{"GET /socket.io/": false}},
+		"one caller":                 {"/", 1, 600},
+		"a TCP proxy with eight":     {"/", 8, 1200},
+		"a proxy in front of images": {"/a.jpg", 1, 2000},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := startVisited(t)
-			f.setRollout(judgingNew, f.startRevision("old", answerAs("old")), f.startRevision("new", answerAs("new")))
-			f.count(maxMisses, c.trouble, "Pod")
+			t.Parallel()
 
-			for request, want := range c.isRandom {
-				tries := 40
-				if !want {
-					tries = maxMisses
+			revisions := []string{"new", "old", "old", "old", "old"}
+			in := httptest.NewRequest(http.MethodGet, c.path, nil)
+
+			// Each address may happen to belong to the canary.
+			for first := range 20 {
+				s := &split{revisions: revisions, recent: &recentVisitors{}}
+				atCanary := 0
+
+				for i := range 2 * c.requests {
+					address := netip.AddrFrom4([4]byte{10, 0, byte(first), byte(i % c.addresses)})
+					if revision, _ := s.assign(address, in); revision == "new" && i >= c.requests {
+						atCanary++
+					}
 				}
 
-				if got := f.count(tries, request, "Pod"); (got["old"] > 0) != want {
-					t.Errorf("%s went to %v, want random: %t", request, got, want)
+				if share := 100 * atCanary / c.requests; share < 10 || share > 30 {
+					t.Errorf("the canary got %d %% of the requests, want about 20", share)
 				}
 			}
 		})
 	}
 }
 
-func TestClientCannotAimItsErrors(t *testing.T) {
-	f := startVisited(t)
-	f.setRollout(judgingNew, f.startRevision("old", answerAs("old")), f.startRevision("new", answerAs("new")))
+func TestLargeCallerIsSpreadOverAllPods(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.startCanary(echo)
 
-	// Each failure follows enough successes to pin the client again.
-	for range 5 {
-		f.count(4*randomAfterFailure, "POST /", "Pod")
-		f.send("POST /?new=500&old=500")
+	if got := f.count(400, "GET /", "Pod"); len(got) != 5 || got["new"] > 150 {
+		t.Errorf("requests went to %v, want about 80 to each pod", got)
 	}
 
-	if sum, _ := f.sumResponses(webApp, "new"); sum.Failed > 1 || sum.PinnedFailed < 4 {
-		t.Errorf("got %+v, want the failures among the pinned requests", sum)
+	old, _ := f.sumResponses(webApp, "old")
+	next, _ := f.sumResponses(webApp, "new")
+
+	if sum := old.Plus(next); sum.Requests != 400 || sum.Spread != 400-proxyRequests+1 {
+		t.Errorf("got %+v, want 400 requests, of which all but the first are spread", sum)
+	}
+
+	revisions := map[string]bool{}
+	for pod := range f.count(50, "POST /socket.io/?EIO=4&transport=polling", "Pod") {
+		revisions[pod[:3]] = true
+	}
+
+	if len(revisions) != 1 {
+		t.Errorf("Socket.IO got the revisions %v, want one", revisions)
 	}
 }
 
-func TestOneAddressDoesNotOverloadItsRevision(t *testing.T) {
-	f := startVisited(t)
+func TestVisitorsBehindUndeclaredProxyKeepTheirRevision(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.startCanary(echo)
 
-	arrived, release := make(chan string, 200), make(chan struct{})
-	wait := func(name string) http.HandlerFunc {
-		return func(_ http.ResponseWriter, r *http.Request) {
-			if r.URL.Path == "/wait" {
-				arrived <- name
+	atCanary := 0
 
-				<-release
-			}
+	for client := range 100 {
+		from := fmt.Sprintf(" | X-Forwarded-For: 192.0.2.%d, 10.0.0.%d", client, client%8)
+		revision := f.send("GET /" + from).Get("Pod")[:3]
+
+		if got := f.send("GET /a.css" + from); got.Get("Pod")[:3] != revision {
+			t.Errorf("visitor %d got the page from %s, and its style from %s", client, revision, got.Get("Pod"))
+		}
+
+		if revision == "new" {
+			atCanary++
 		}
 	}
 
-	f.setRollout(judgingNew, f.startRevision("old", wait("old")), f.startRevision("new", wait("new")))
-	f.expect("GET / -> 200 | Pod: new")
-
-	var open sync.WaitGroup
-	defer open.Wait()
-	defer close(release)
-
-	for range cap(arrived) {
-		open.Go(func() { f.send("GET /wait") })
-
-		if <-arrived == "old" {
-			return
-		}
+	if atCanary < 10 || atCanary > 30 {
+		t.Errorf("the canary got %d of 100 visitors, want about 20", atCanary)
 	}
 
-	t.Error("the new pod got all requests")
+	if sum, _ := f.sumResponses(webApp, "new"); bits.OnesCount(uint(sum.Clients)) != 1 || sum.Spread != 0 {
+		t.Errorf("got %+v, want one client, since anybody can forge the header", sum)
+	}
 }
 
-func TestWithheldRevisionGetsRequestsOnlyAlone(t *testing.T) {
+func TestPageWithManyAssetsIsNoProxy(t *testing.T) {
+	s := &split{revisions: []string{"new", "old"}, recent: &recentVisitors{}}
+
+	for i := range 40 {
+		in := httptest.NewRequest(http.MethodGet, fmt.Sprintf("/%d.png", i), nil)
+		if _, isSpread := s.assign(netip.MustParseAddr("192.0.2.1"), in); isSpread {
+			t.Fatalf("image %d is spread, want it at the revision of its page", i)
+		}
+	}
+}
+
+func TestFailureGoesOnlyFromNewToOld(t *testing.T) {
+	f := startTwoRevisions(t, `"/listed": {"retry": {"statuses": [404, 503]}}`, rolloutOfNew)
+
+	f.expectAt("new",
+		"GET /?new=500 -> 200 | Pod: old",
+		"HEAD /?new=503 -> 200 | Pod: old",
+		"GET /?new=cut -> 200 | Pod: old",
+		"GET /?new=500&old=302&cookie=1 -> 302 | Pod: old | Set-Cookie: session=old",
+		"GET /listed?new=503 -> 200 | Pod: old",
+
+		"GET /?new=400 -> 400 | Pod: new",
+		"GET /?new=403 -> 403 | Pod: new",
+		"GET /?new=404 -> 404 | Pod: new",
+		"GET /listed?new=404 -> 404 | Pod: new",
+		"GET /?new=begun -> truncated | Pod: new",
+		"GET /?new=500 | Body: query -> 500 | Pod: new",
+		"POST /?new=500 -> 500 | Pod: new",
+		"POST /?new=cut -> 502",
+
+		"GET /?new=500&old=404 -> 500 | Pod: new",
+		"GET /?new=500&old=502 -> 500 | Pod: new",
+		"GET /?new=500&old=cut -> 500 | Pod: new",
+		"GET /a.js?new=500&old=html -> 500 | Pod: new",
+	)
+
+	f.expectAt("old",
+		"GET /invoice/7?old=404 -> 404 | Pod: old",
+		"GET /?old=500 -> 500 | Pod: old",
+		"GET /a.js?old=500 -> 500 | Pod: old",
+		"GET /?old=cut -> 502",
+		"GET /listed?old=503 -> 503 | Pod: old",
+		"GET /listed?old=404 -> 404 | Pod: old",
+	)
+}
+
+func TestRefusedConnectionGoesOnlyFromNewToOld(t *testing.T) {
+	p := newProxy(Config{})
+	p.holdTimeout = 200 * time.Millisecond // in which a held request is tried several times
+
+	f := startProxy(t, p)
+	f.setEdge(api.Edge{TrustedProxies: []string{"127.0.0.1"}})
+	f.setPaths("")
+
+	refusing := refusingPod
+	refusing.Revision = "new"
+	f.setRollout(rolloutOfNew, refusing, f.startRevision("old", echo))
+
+	// The second request finds the pod ejected.
+	f.expectAt("new", "POST / | Body: a -> 200 | Pod: old | Body: a", "POST / | Body: b -> 200 | Pod: old | Body: b")
+
+	if sum, _ := f.sumResponses(webApp, "new"); sum.Retried != 1 || f.readItem("new").UnavailableSeconds == 0 {
+		t.Errorf("got %+v, want one retry, and an unavailable pod", f.readItem("new"))
+	}
+
+	refusing.Revision = "old"
+	f.setRollout(rolloutOfNew, refusing, f.startRevision("new", echo))
+
+	for range 2 {
+		if got := f.sendFrom(f.findVisitor("old"), "GET /"); got.Get("Clusterd-Error") == "" {
+			t.Errorf("a visitor of the old version got %v, want no answer of the canary", got)
+		}
+	}
+}
+
+func TestOnlyAssetsGoBothWays(t *testing.T) {
+	f := startTwoRevisions(t, "", rolloutOfNew)
+
+	for own, other := range map[string]string{"old": "new", "new": "old"} {
+		exchanges := []string{
+			"GET /main-aaaa.js?OWN=404&cookie=1 -> 200 | Pod: OTHER | Set-Cookie:",
+			"GET /main-aaaa.js?OWN=html -> 200 | Pod: OTHER",
+			"GET /LOGO.PNG?OWN=404&OTHER=304 -> 304 | Pod: OTHER",
+			"GET /font?OWN=404 | Sec-Fetch-Dest: font -> 200 | Pod: OTHER",
+
+			"GET /favicon.ico?OWN=404&OTHER=302&cookie=1 -> 404 | Pod: OWN | Set-Cookie: session=OWN",
+			"GET /a.js?OWN=404&OTHER=500 -> 404 | Pod: OWN",
+			"GET /a.js?OWN=404&OTHER=cut -> 404 | Pod: OWN",
+			"GET /a.js?OWN=404&OTHER=html -> 404 | Pod: OWN",
+			"GET /users/a.js?OWN=404&OTHER=json -> 404 | Pod: OWN",
+			"GET /7?OWN=404&OTHER=pdf | Sec-Fetch-Dest: image -> 404 | Pod: OWN",
+			"GET /a.js?OWN=403 -> 403 | Pod: OWN",
+			"GET /invoice.pdf?OWN=404 -> 404 | Pod: OWN",
+			"GET /users.json?OWN=404 -> 404 | Pod: OWN",
+			"GET /wiki/Node.js?OWN=html | Sec-Fetch-Mode: navigate -> 200 | Pod: OWN",
+			"GET /wiki/Node.js?OWN=404 | Accept: text/html,*/* -> 404 | Pod: OWN",
+			"DELETE /a.png?OWN=404 -> 404 | Pod: OWN",
+		}
+		for i, exchange := range exchanges {
+			exchanges[i] = strings.NewReplacer("OWN", own, "OTHER", other).Replace(exchange)
+		}
+
+		f.expectAt(own, exchanges...)
+
+		if sum, _ := f.sumResponses(webApp, own); sum.Retried != 4 || f.readItem(own).LastRetried.Path != "/font" {
+			t.Errorf("got %+v, want 4 retries, the last one for /font", f.readItem(own))
+		}
+	}
+}
+
+func TestRollbackRetriesAtRestoredRevision(t *testing.T) {
+	f := startTwoRevisions(t, "", api.EndpointsRollout{Revision: "old", Stable: "old"})
+	f.expectAt("new", "GET /?new=500 -> 200 | Pod: old")
+	f.expectAt("old", "GET /?old=500 -> 500 | Pod: old")
+}
+
+func TestVersionThatShouldFailIsNotReplaced(t *testing.T) {
+	f := startTwoRevisions(t, "", api.EndpointsRollout{Revision: "new", Stable: "old", IgnoresErrors: true})
+	f.expectAt("new", "GET /?new=503 -> 503", "GET /main-aaaa.js?new=404 -> 200")
+}
+
+func TestNoRetriesMeansOneRequest(t *testing.T) {
+	f := startVisited(t)
+	f.setPaths(`"/": {"retry": {"attempts": 0}}`)
+
+	var runs atomic.Int64
+
+	answer := func(w http.ResponseWriter, r *http.Request) {
+		runs.Add(1)
+		answerAs("status")(w, r)
+	}
+
+	f.setRollout(rolloutOfNew, f.startRevision("old", answer), f.startRevision("new", answer))
+	f.expectAt("new", "GET /login?status=400 -> 400", "GET /mail?status=500 -> 500", "GET /a.js?status=404 -> 404")
+
+	if got := runs.Load(); got != 3 {
+		t.Errorf("the pods got 3 requests %d times, want each once", got)
+	}
+}
+
+func TestRetryKeepsSessionOfStickyVisitor(t *testing.T) {
+	f := startTwoRevisions(t, `"/": {"sticky": true}`, rolloutOfNew)
+
+	cookie, _, _ := strings.Cut(f.sendFrom(f.findVisitor("new"), "GET /").Get("Set-Cookie"), ";")
+	f.expectAt("old",
+		"GET / | Cookie: "+cookie+" -> 200 | Pod: new",
+		"GET /a.js?new=404&cookie=1 | Cookie: "+cookie+" -> 200 | Pod: old | Set-Cookie:",
+		"GET /?new=500&cookie=1 | Cookie: "+cookie+" -> 200 | Pod: old | Set-Cookie:",
+		"GET /?new=500&old=302 | Cookie: "+cookie+" -> 500 | Pod: new",
+	)
+}
+
+func TestUncheckedRevisionGetsRequestsOnlyAlone(t *testing.T) {
 	f := startVisited(t)
 	old, next := f.startRevision("old", answerAs("old")), f.startRevision("new", echo)
-	rollout := api.EndpointsRollout{Revision: "new", IsJudged: true, Withheld: []string{"new"}}
+	rollout := api.EndpointsRollout{Revision: "new", Stable: "old", Withheld: []string{"new"}}
 
+	f.setPaths(`"/": {"sticky": true}`)
+	f.setRollout(rollout, next)
+	f.expect("GET / -> 200 | Pod: new")
+
+	cookie, _, _ := strings.Cut(f.send("GET /").Get("Set-Cookie"), ";")
 	f.setRollout(rollout, old, next)
 
 	for client := range 20 {
-		f.check("a visitor", f.sendFrom(client, "GET /?old=404"), "404 | Pod: old")
+		f.check("a visitor", f.sendFrom(client, "GET /a.js?old=404"), "404 | Pod: old")
 	}
 
-	f.setRollout(rollout, next)
-	f.expect("GET / -> 200 | Pod: new")
+	f.expect("GET /?old=cut -> 502", "GET / | Cookie: "+cookie+" -> 200 | Pod: old")
 }
 
 func TestVerdictSeesMoreThanStatus(t *testing.T) {
@@ -284,12 +473,13 @@ func TestVerdictSeesMoreThanStatus(t *testing.T) {
 	for _, c := range []struct{ request, want string }{
 		{"POST /in.Header" + call, "POST /in.Header: grpc unavailable"},
 		{"POST /in.Trailer?code=13" + call, "POST /in.Trailer: grpc internal"},
-		{"POST /in.Trailer?code=5" + call, "missed"},
+		{"POST /in.Trailer?code=5" + call, "client error"},
 		{"POST /in.Trailer?code=0" + call, "served"},
 		{"GET /?new=loop", "GET /: redirect loop"},
-		{"POST /?new=loop", "missed"},
-		{"GET /cookie?new=loop", "missed"},
-		{"GET /?new=401", "missed"},
+		{"POST /?new=loop", "served"},
+		{"GET /cookie?new=loop", "served"},
+		{"GET /?new=401", "client error"},
+		{"GET /a.js?new=404", "served"},
 		{"GET /?new=304", "served"},
 	} {
 		f.send(c.request)
@@ -308,7 +498,7 @@ func TestVerdictSeesMoreThanStatus(t *testing.T) {
 		if sum.Failed > before.Failed {
 			got = last.String()
 		} else if sum.Missed > before.Missed {
-			got = "missed"
+			got = "client error"
 		}
 
 		if before = sum; got != c.want || ofRoute.Failed != sum.Failed {
@@ -353,35 +543,19 @@ func TestCallWhosePodBreaksOffIsUnavailable(t *testing.T) {
 	}
 }
 
-func TestUnavailablePodWarmsUpUntilItAnswersAnythingElse(t *testing.T) {
-	f := startVisited(t)
-	f.setService("web", f.startRevision("new", answerAs("new")))
-	f.count(3, "GET /?new=503", "Status")
-
-	if sum, _ := f.sumResponses(webApp, "new"); sum.Failed != 0 || f.readSilence("new").WarmingSeconds == 0 {
-		t.Errorf("got %+v and %+v, want no failure, and a pod that warms up", sum, f.readSilence("new"))
-	}
-
-	f.expect("GET / -> 200", "GET /?new=503 -> 503")
-
-	if sum, _ := f.sumResponses(webApp, "new"); sum.Failed != 1 || f.readSilence("new").WarmingSeconds != 0 {
-		t.Errorf("got %+v and %+v, want one failure of a warm pod", sum, f.readSilence("new"))
-	}
-}
-
 func TestRequestsAreHeldWhileOldPodStopsFirst(t *testing.T) {
 	f := startVisited(t)
-	f.setRollout(judgingNew)
+	f.setRollout(rolloutOfNew)
 
 	var held sync.WaitGroup
 	held.Go(func() { f.expect("POST / | Body: order -> 200 | Body: order") })
 	f.awaitHeld()
 
-	f.setRollout(judgingNew, f.startRevision("new", echo))
+	f.setRollout(rolloutOfNew, f.startRevision("new", echo))
 	held.Wait()
 
 	// After a rollout that has failed for good, nothing will come.
-	f.setRollout(judgingNew)
+	f.setRollout(rolloutOfNew)
 	held.Go(func() { f.expect("GET / -> 503 | Clusterd-Error: no_ready_pods") })
 	f.awaitHeld()
 
@@ -432,7 +606,7 @@ func TestStopSignalWaitsForStreamButNotForWebSocket(t *testing.T) {
 	end := f.openStream()
 	ping := f.openWebSocket()
 
-	f.setRollout(judgingNew, f.startRevision("new", echo))
+	f.setRollout(rolloutOfNew, f.startRevision("new", echo))
 
 	if got := f.proxy.ListPending(); !slices.Equal(got, []string{"uid-old"}) {
 		t.Errorf("got the pending pods %v, want the one that streams", got)
@@ -452,78 +626,8 @@ func TestStreamDoesNotKeepVisitorsWaiting(t *testing.T) {
 
 	defer f.openStream()()
 
-	f.setRollout(judgingNew)
+	f.setRollout(rolloutOfNew)
 	f.expect("GET / -> 503 | Clusterd-Error: not_awake")
 
 	testkit.Eventually(t, "the old pod makes way", func() bool { return len(f.proxy.ListPending()) == 0 })
-}
-
-func TestCompareFrontPages(t *testing.T) {
-	redirect := func(paths map[string]string) http.HandlerFunc {
-		return func(w http.ResponseWriter, r *http.Request) {
-			if to := paths[r.URL.Path]; to != "" {
-				http.Redirect(w, r, to, http.StatusFound)
-			}
-		}
-	}
-	asVisitor := func(w http.ResponseWriter, r *http.Request) {
-		if r.Host != "shop.test" || r.Header.Get("X-Forwarded-Proto") != "https" {
-			w.WriteHeader(http.StatusBadRequest)
-		} else if _, err := r.Cookie("seen"); err != nil {
-			w.Header().Set("Set-Cookie", "seen=1")
-			http.Redirect(w, r, "/", http.StatusFound)
-		}
-	}
-	endless := func(w http.ResponseWriter, r *http.Request) {
-		_ = http.NewResponseController(w).Flush()
-
-		hang(w, r)
-	}
-
-	for name, c := range map[string]struct {
-		route   string
-		handler http.HandlerFunc
-		want    string
-	}{
-		"missing":        {"", http.NotFound, "shop.test/ 404 "},
-		"like a browser": {"", asVisitor, "shop.test/ 200 shop.test/"},
-		"endless":        {"", endless, "shop.test/ 200 "},
-		"installer":      {"", redirect(map[string]string{"/": "/install;session=1?a=b"}), "shop.test/ 200 shop.test/install"},
-		"loop":           {"", redirect(map[string]string{"/": "/a", "/a": "/"}), "shop.test/ redirect loop "},
-		"another host":   {"", redirect(map[string]string{"/": "https://sso.test/in"}), "shop.test/ 302 sso.test/in"},
-		"another service": {
-			`"service": "web", "paths": {"/in": {"service": "sso"}}`,
-			redirect(map[string]string{"/": "/in"}),
-			"shop.test/ 302 shop.test/in",
-		},
-		"below a prefix": {
-			`"service": "other", "paths": {"/api": {"service": "web"}, "/api/v2": {"service": "web"}}`,
-			echo,
-			"shop.test/api 200 ",
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := startVisited(t)
-			if c.route != "" {
-				f.setRoute("shop", c.route)
-			}
-
-			f.setRoute("other", `"service": "other"`)
-			f.setRollout(api.EndpointsRollout{Withheld: []string{"new"}},
-				f.startRevision("old", echo), f.startRevision("new", c.handler))
-
-			pages := f.proxy.CompareFrontPages(t.Context(), webApp, "new")
-			if len(pages) != 1 || !pages[0].Old.IsServed() || pages[0].Pod != "new" {
-				t.Fatalf("got %+v, want one page that the old pod serves", pages)
-			}
-
-			if got := fmt.Sprint(pages[0].URL, " ", pages[0].New, " ", pages[0].New.Location); got != c.want {
-				t.Errorf("got %q, want %q", got, c.want)
-			}
-
-			if got := f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{webApp, shopRoute}}); got.HasTraffic {
-				t.Errorf("got %+v, want no requests that count", got)
-			}
-		})
-	}
 }

@@ -3,6 +3,7 @@
 package edge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -42,14 +43,15 @@ type sender struct {
 	picker   podPicker
 	sent     delivery
 
-	mix        *mix          // of sent.backend; nil if that has one revision
-	revision   string        // to which the client is pinned; empty if chance decides
+	revision string // to which the visitor belongs; empty until the request meets pods of several
+	isSpread bool   // chance has chosen that revision
+
 	retained   *upstream.Pod // whose stop signal waits for this request
 	isCallOpen bool          // the result of the attempt is in the trailers of a gRPC call
 }
 
 // send returns the response of a pod. Three nested loops repeat the attempt, from the inside out:
-//   - sendWithRetries picks a pod again after a failure, and sets s.sent.pod. tryOtherRevision has the last word.
+//   - sendWithRetries picks a pod again after a failure, and sets s.sent.pod.
 //   - tryWhenAwake waits while an app that sleeps or rolls out has no pod.
 //   - send starts over if no pod was found, and followRoute has set s.sent.backend to another service.
 func (s *sender) send(ctx context.Context, out *http.Request, w upstream.Informer) (resp *http.Response, err error) {
@@ -57,14 +59,7 @@ func (s *sender) send(ctx context.Context, out *http.Request, w upstream.Informe
 		tried := s.sent.backend
 
 		err = s.picker.tryWhenAwake(ctx, tried, s.match.rule.timeout, func() (err error) {
-			s.revision = ""
-			if s.mix = tried.mix.Load(); s.mix != nil && s.stickyID == "" {
-				s.revision = s.mix.pin(limit.ClientKey(s.req.client), s.req.in)
-			}
-
 			resp, err = s.sendWithRetries(ctx, out, w)
-			resp, err = s.tryOtherRevision(ctx, out, w, resp, err)
-
 			return err
 		})
 		if !hasFoundNoPod(err) && !errors.Is(err, errServiceMissing) {
@@ -82,49 +77,165 @@ func (s *sender) send(ctx context.Context, out *http.Request, w upstream.Informe
 	}
 }
 
+// attempt is the result of sending a request to one pod.
+type attempt struct {
+	pod  *upstream.Pod
+	resp *http.Response // nil if err is set
+	err  error
+}
+
+func (a attempt) close() {
+	if a.resp != nil {
+		a.resp.Body.Close()
+	}
+}
+
 // sendWithRetries returns the first response that the rule accepts, or the last result.
 func (s *sender) sendWithRetries(ctx context.Context, out *http.Request, w upstream.Informer) (*http.Response, error) {
-	var failed []*upstream.Pod
-	for {
-		err := openBody(out)
-		if err != nil {
-			return nil, err
+	var (
+		failed []*upstream.Pod
+		last   attempt
+		// first is the attempt after which the request has gone to another revision. It is zero before.
+		first attempt
+		count attemptCount
+	)
+
+	for prefer := s.choosePods(); ; s.sent.retries++ {
+		began := time.Now()
+
+		last = s.tryNextPod(ctx, out, w, prefer, failed)
+		if last.pod == nil {
+			break
 		}
 
-		if err := s.pick(upstream.Preference{PodID: s.stickyID, Revision: s.revision}, failed); err != nil {
-			return nil, err
+		resp := last.resp
+		s.isCallOpen = resp != nil && resp.ProtoMajor == 2 && resp.StatusCode == http.StatusOK && isGRPC(out)
+
+		if !s.isCallOpen && s.sent.retries == 0 {
+			count = s.judgeAttempt(ctx, began, last)
+		}
+
+		other := ""
+		if first.pod == nil {
+			other = s.sent.backend.split.Load().findRetry(last.pod.Revision, s.req.in, resp, last.err)
+		}
+
+		if !s.match.rule.shouldRetry(out, last, other != "", s.sent.retries) || ctx.Err() != nil {
+			break
+		}
+
+		// A retry stays with its revision unless findRetry names another, so that no canary gets it by chance.
+		prefer = upstream.Preference{Revision: cmp.Or(other, last.pod.Revision)}
+
+		if other == "" {
+			last.close()
+			failed = append(failed, last.pod)
+		} else {
+			// The first answer stays open, because the other revision may have no better one.
+			first = last
+			first.pod.BeginAnswer()
+
+			// After an answer the node works, so the pool need not avoid its other pods.
+			if last.err != nil {
+				failed = append(failed, last.pod)
+			}
+		}
+
+		if err := wait.Sleep(ctx, s.match.rule.backoff); err != nil {
+			last = attempt{err: err}
+			break
+		}
+	}
+
+	if first.pod != nil {
+		last = s.chooseAnswer(ctx, first, last, &count)
+		first.pod.EndAnswer()
+	}
+
+	// The first attempt is counted last, because its retry shows whether the revision is to blame.
+	s.record(count)
+
+	return last.resp, last.err
+}
+
+// choosePods returns which pods may get the first attempt.
+func (s *sender) choosePods() upstream.Preference {
+	shares := s.sent.backend.split.Load()
+	if shares == nil {
+		return upstream.Preference{PodID: s.stickyID}
+	}
+
+	// A request that is held comes here again and again, and must not make its visitor look like a proxy.
+	if s.revision == "" {
+		if pod := s.sent.backend.pods.Get(s.stickyID); pod != nil {
+			s.revision = pod.Revision
+		} else {
+			s.revision, s.isSpread = shares.assign(limit.ClientKey(s.req.findVisitor()), s.req.in)
+		}
+	}
+
+	return upstream.Preference{PodID: s.stickyID, Revision: s.revision, Fallback: shares.findFallback(s.revision)}
+}
+
+// tryNextPod picks a pod, and makes one attempt with it. The result has no pod if the request was not sent.
+func (s *sender) tryNextPod(
+	ctx context.Context, out *http.Request, w upstream.Informer, prefer upstream.Preference, failed []*upstream.Pod,
+) attempt {
+	for {
+		if err := openBody(out); err != nil {
+			return attempt{err: err}
+		}
+
+		if err := s.pick(prefer, failed); err != nil {
+			return attempt{err: err}
 		}
 
 		s.picker.beginDemand(s.sent.backend) // counts the request for autoscaling, once for all attempts
 
-		began := time.Now()
-
 		resp, err := s.tryPod(ctx, out, w)
-		if errors.Is(err, upstream.ErrBusy) && !errors.Is(err, errTimeout) && ctx.Err() == nil {
-			continue // it has only waited for a busy pod while another one is free, which is no retry
+
+		// A request that has only waited for a busy pod while another one is free picks again, which is no retry.
+		if !errors.Is(err, upstream.ErrBusy) || errors.Is(err, errTimeout) || ctx.Err() != nil {
+			return attempt{pod: s.sent.pod, resp: resp, err: err}
 		}
-
-		s.isCallOpen = err == nil && resp.ProtoMajor == 2 && resp.StatusCode == http.StatusOK && isGRPC(out)
-		if !s.isCallOpen {
-			s.recordAttempt(ctx, began, resp, err)
-		}
-
-		if !s.match.rule.shouldRetry(out, resp, err, s.sent.retries) || ctx.Err() != nil {
-			return resp, err
-		}
-
-		if err == nil {
-			resp.Body.Close()
-		}
-
-		failed = append(failed, s.sent.pod)
-
-		if err := wait.Sleep(ctx, s.match.rule.backoff); err != nil {
-			return nil, err
-		}
-
-		s.sent.retries++
 	}
+}
+
+// chooseAnswer returns the attempt whose result the visitor gets after a retry at another revision, and closes the
+// other. It corrects the count of the first attempt by what the retry has shown.
+func (s *sender) chooseAnswer(ctx context.Context, first, retry attempt, count *attemptCount) attempt {
+	// The other revision may not know the visitor's session. Its redirect to the login, or its new session cookie,
+	// would log the visitor out because of a missing favicon.
+	keepsSession := isAsset(s.req.in) || (s.stickyID != "" && first.err == nil)
+
+	isBetter := retry.err == nil && isBetterAnswer(s.req.in, first.resp, retry.resp)
+	if isBetter && (!keepsSession || isSuccess(retry.resp)) {
+		first.close()
+		count.markRetried()
+
+		if keepsSession {
+			retry.resp.Header.Del("Set-Cookie")
+			s.sent.keepsCookie = true
+		}
+
+		return retry
+	}
+
+	if s.hasFailedToo(ctx, retry) {
+		count.excuse()
+	}
+
+	// The end of the request has also closed the connection of the first answer.
+	if first.err != nil || ctx.Err() != nil {
+		first.close()
+		return retry
+	}
+
+	retry.close()
+	s.sent.pod = first.pod
+	s.retain(first.pod)
+
+	return first
 }
 
 // pick sets s.sent.pod to the pod of the next attempt, or to nil with an error.
@@ -158,8 +269,8 @@ func (s *sender) retain(pod *upstream.Pod) {
 
 // recordEnd notes what only the end of a response shows. err is why it has broken off, or nil.
 func (s *sender) recordEnd(ctx context.Context, resp *http.Response, err error) {
-	if s.isCallOpen {
-		s.recordAttempt(ctx, time.Now(), resp, err)
+	if s.isCallOpen && s.sent.retries == 0 {
+		s.record(s.judgeAttempt(ctx, time.Now(), attempt{pod: s.sent.pod, resp: resp, err: err}))
 	}
 
 	if err != nil {
@@ -167,7 +278,7 @@ func (s *sender) recordEnd(ctx context.Context, resp *http.Response, err error) 
 	}
 
 	s.sent.grpcStatus = findGRPCStatus(resp)
-	if o, reason := judgeAnswer(s.req, resp); o == broken {
+	if o, reason := judgeAnswer(s.req, resp); o == serverError {
 		s.sent.fault = reason
 	}
 }
@@ -229,14 +340,15 @@ func (s *sender) tryPod(ctx context.Context, out *http.Request, w upstream.Infor
 	return nil, errors.Join(errTimeout, err)
 }
 
-// shouldRetry reports whether a failed attempt is repeated. A request with side effects is repeated only if no pod has
-// received it, because it could otherwise take effect twice (RFC 9110, 9.2.2).
-func (r *rule) shouldRetry(out *http.Request, resp *http.Response, err error, retries int) bool {
-	hasRetryStatus := err == nil && r.Retry != nil && slices.Contains(r.Retry.Statuses, resp.StatusCode)
-	hasFailed := err != nil || hasRetryStatus
+// shouldRetry reports whether an attempt is repeated. hasOtherRevision means that another revision may answer instead.
+// A request with side effects is repeated only if no pod has received it, because it could otherwise take effect twice
+// (RFC 9110, 9.2.2).
+func (r *rule) shouldRetry(out *http.Request, a attempt, hasOtherRevision bool, retries int) bool {
+	hasRetryStatus := a.err == nil && r.Retry != nil && slices.Contains(r.Retry.Statuses, a.resp.StatusCode)
+	hasFailed := a.err != nil || hasRetryStatus || hasOtherRevision
 
 	isRepeatable := out.Body == nil && isSafeMethod(out.Method)
-	isSafe := isRepeatable || errors.Is(err, upstream.ErrConnect)
+	isSafe := isRepeatable || errors.Is(a.err, upstream.ErrConnect)
 
 	return hasFailed && isSafe && retries < r.retries
 }
@@ -265,6 +377,7 @@ func (s *sender) followRoute() error {
 
 	s.picker.endDemand()
 	s.sent.backend = current.backends[next.rules[i].pickService()]
+	s.revision, s.isSpread = "", false
 
 	return nil
 }

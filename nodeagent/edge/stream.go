@@ -82,7 +82,7 @@ func (w *response) relay(resp *http.Response, sent delivery, hasCompressedCopy b
 	h["Content-Type"] = nil // or net/http would guess one
 	maps.Copy(h, resp.Header)
 
-	// A client that sticks to a failing pod would stay there, and its failures would not count against a rollout.
+	// A client that sticks to a failing pod would stay there.
 	if w.match.rule.cookie != "" && !isServerError(resp.StatusCode) && !sent.keepsCookie {
 		w.hasStickyCookie = w.match.rule.setStickyCookie(w.out, w.req, sent.pod.ID)
 	}

@@ -107,7 +107,7 @@ func TestFrontEndReleases(t *testing.T) {
 		t.Logf("release %d, canary %t\npages: %s\nhandshakes: %s", n, hasCanary, pages, handshakes)
 
 		// The visits that are under way when the old pod stops may break. So may a handshake whose client moves to the
-		// new pod just before its POST, which cannot be repeated.
+		// new pod between two of its requests.
 		if len(pages.broken) > 1 || len(handshakes.broken) > 2 {
 			t.Errorf("release %d broke too many visits, want at most 1 page and 2 handshakes", n)
 		}

@@ -1,7 +1,7 @@
 // Package responses remembers how the requests of the last minutes have ended, for each route and for each revision
 // of an app. The leader judges rollouts and routes by that: see decisions/0111-releases-are-judged-by-requests.md.
 //
-// Clients cannot choose the keys, so memory is bounded by the declared objects: 14 kB for one that is always busy.
+// Clients cannot choose the keys, so memory is bounded by the declared objects: 10 kB for one that is always busy.
 package responses
 
 import (
@@ -22,11 +22,9 @@ import (
 const (
 	// hashBits is the size of the sets of paths and clients. Servers accept no larger number than 31 bits.
 	hashBits = 30
+	allBits  = 1<<hashBits - 1
 	// maxText limits the method and the path of the last failed request, which is kept as an example.
 	maxText = 100
-	// stickySeconds is the period in which a sticky client, whose cookie chooses the pod, counts with at most one
-	// success and one failure.
-	stickySeconds = 10
 )
 
 // Request is a request that has a result.
@@ -35,12 +33,16 @@ type Request struct {
 	Client netip.Addr
 	// URL is its path and query. Only a hash is kept.
 	URL string
-	// IsPinned is true if its client has decided between revisions, and IsSticky if it has done so with a cookie.
-	IsPinned, IsSticky bool
+	// IsSpread is true if chance has chosen its revision, because its client is taken for a proxy.
+	IsSpread bool
+	// IsUnavailable is true if its pod has never answered anything but 503. Only Retried counts then.
+	IsUnavailable bool
 	// Failure is nil unless it has failed.
 	Failure *Failure
-	// Miss is set if it has neither failed nor succeeded, as with the status 404.
-	Miss api.FailedRequest
+	// ClientError is set if it was refused, as with the status 404.
+	ClientError api.FailedRequest
+	// Retried is set if another revision has answered it instead.
+	Retried api.FailedRequest
 }
 
 // Failure is how a request has failed.
@@ -62,27 +64,41 @@ type History struct {
 
 // record has the recent requests of one route, or of one revision of an app. Its times are seconds since epoch.
 type record struct {
-	seconds  []second // oldest first
-	failure  api.FailedRequest
-	failedAt int64
-	miss     api.FailedRequest
-	missedAt int64
+	seconds                       []second // oldest first
+	failure, clientError, retried example
 
 	// worked has the hashes of URLs that have succeeded, each in the place that its hash selects.
 	worked [32]uint32
-	// counted has a bit for each sticky client and result that has counted in the period countedIn.
-	counted   [16]uint64
-	countedIn int64
+}
+
+// example is the last request of a kind. It is zero if there was none.
+type example struct {
+	request api.FailedRequest
+	at      int64
+}
+
+// newExample copies the texts that the client has chosen, because a part would keep the whole request line in memory.
+func newExample(r api.FailedRequest, at int64) example {
+	r.Method = strings.Clone(r.Method[:min(len(r.Method), maxText)])
+	r.Path = strings.Clone(r.Path[:min(len(r.Path), maxText)])
+
+	return example{request: r, at: at}
+}
+
+func (e example) export(now int64) api.FailedRequest {
+	if e != (example{}) {
+		e.request.Age = int(now - e.at)
+	}
+
+	return e.request
 }
 
 // second is an api.ResponseCount in less memory. The fields for clients and paths are bit sets, see toBit.
 type second struct {
-	at                                        int64
-	requests, failed, refused, missed         int32
-	clients, failedClients, servedClients     int32
-	failedPaths                               int32
-	pinned, pinnedFailed                      int32
-	sticky, stickyFailed, stickyFailedClients int32
+	at                                  int64
+	requests, failed, clientErrors      int32
+	spread, retried                     int32
+	clients, failedClients, failedPaths int32
 }
 
 // epoch is a full second of the wall clock, so that the seconds of all edges begin together. Times are measured from
@@ -122,45 +138,41 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	}
 
 	s := r.findSecond(at)
-	worked := &r.worked[url%uint32(len(r.worked))]
 
-	isMiss := req.Miss.Method != ""
-
-	// Pinned requests count separately, because a client could aim its errors at one revision to fail a rollout.
-	switch {
-	case req.IsPinned:
-		s.pinned++
-
-		if req.Failure != nil {
-			s.pinnedFailed++
-		}
-	case req.Failure != nil:
-		s.addFailure(*req.Failure, *worked == url)
-	case isMiss:
-		s.requests++
-		s.missed++
-	default:
-		s.requests++
+	if req.Retried.Method != "" {
+		s.retried++
+		r.retried = newExample(req.Retried, at)
 	}
 
-	if req.IsSticky {
-		r.addSticky(s, client, req.Failure != nil)
+	if req.IsUnavailable {
+		return
 	}
 
+	s.requests++
 	s.clients |= toBit(client)
 
-	switch {
+	if req.IsSpread {
+		s.spread++
+	}
+
+	switch worked := &r.worked[url%uint32(len(r.worked))]; {
 	case req.Failure != nil:
+		s.addFailure(*req.Failure, *worked == url)
 		s.failedClients |= toBit(client)
-		r.failedAt, r.failure = at, clipRequest(req.Failure.FailedRequest)
+		r.failure = newExample(req.Failure.FailedRequest, at)
+
+		// A proxy stands for many clients, and none of them could aim the request at this revision.
+		if req.IsSpread {
+			s.failedClients = allBits
+		}
 
 		if object.Kind == api.Routes.Name {
 			h.failed[object] = r
 		}
-	case isMiss:
-		r.missedAt, r.miss = at, clipRequest(req.Miss)
+	case req.ClientError.Method != "":
+		s.clientErrors++
+		r.clientError = newExample(req.ClientError, at)
 	default:
-		s.servedClients |= toBit(client)
 		*worked = url
 	}
 }
@@ -168,7 +180,6 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 // addFailure counts a failed request. hasWorked means that its URL has succeeded before, so the site has broken, and
 // this is not a scanner that tries URLs which always fail.
 func (s *second) addFailure(failure Failure, hasWorked bool) {
-	s.requests++
 	s.failed++
 
 	// Only the first segment counts, because a scanner varies the end of a broken path, as in /item/1 and /item/2.
@@ -177,39 +188,7 @@ func (s *second) addFailure(failure Failure, hasWorked bool) {
 
 	if failure.IsGeneral || hasWorked {
 		// This counts as a failure of every path, which is enough to call the route failing.
-		s.failedPaths = 1<<hashBits - 1
-	}
-
-	if failure.Reason == api.ReasonConnectionRefused {
-		s.refused++
-	}
-}
-
-// addSticky counts a request whose client has chosen the pod, unless that client has counted recently. Its weight
-// then does not grow with the number of its requests.
-func (r *record) addSticky(s *second, client uint32, hasFailed bool) {
-	if period := s.at / stickySeconds; period > r.countedIn {
-		r.countedIn = period
-		clear(r.counted[:])
-	}
-
-	// A client has two adjacent bits in r.counted: one for a success, and one for a failure.
-	i := 2 * client
-	if hasFailed {
-		i++
-	}
-
-	word, bit := &r.counted[i/64%uint32(len(r.counted))], uint64(1)<<(i%64)
-	if *word&bit != 0 {
-		return
-	}
-
-	*word |= bit
-	s.sticky++
-
-	if hasFailed {
-		s.stickyFailed++
-		s.stickyFailedClients |= toBit(client)
+		s.failedPaths = allBits
 	}
 }
 
@@ -224,14 +203,6 @@ func hashClient(client netip.Addr) uint32 {
 // toBit returns the bit of a hash in a set. Such sets estimate how many different clients or paths there are, in
 // constant memory, and can be merged across edges.
 func toBit(hash uint32) int32 { return 1 << (hash % hashBits) }
-
-// clipRequest copies the texts that the client has chosen, because a part would keep the whole request line in memory.
-func clipRequest(r api.FailedRequest) api.FailedRequest {
-	r.Method = strings.Clone(r.Method[:min(len(r.Method), maxText)])
-	r.Path = strings.Clone(r.Path[:min(len(r.Path), maxText)])
-
-	return r
-}
 
 // findSecond returns the entry of a second, which it may add. A slow request ends after later ones.
 func (r *record) findSecond(at int64) *second {
@@ -264,7 +235,7 @@ func (h *History) sweep(now int64) {
 		}
 	}
 
-	maps.DeleteFunc(h.failed, func(_ api.Ref, r *record) bool { return now-r.failedAt >= api.ResponseSeconds })
+	maps.DeleteFunc(h.failed, func(_ api.Ref, r *record) bool { return now-r.failure.at >= api.ResponseSeconds })
 	h.sweptAt = now
 }
 
@@ -312,7 +283,13 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 }
 
 func (r *record) export(object api.Ref, revision string, now int64) api.Responses {
-	out := api.Responses{Object: object, Revision: revision}
+	out := api.Responses{
+		Object:      object,
+		Revision:    revision,
+		LastFailure: r.failure.export(now),
+		LastMiss:    r.clientError.export(now),
+		LastRetried: r.retried.export(now),
+	}
 
 	for _, s := range slices.Backward(r.seconds) {
 		if now-s.at >= api.ResponseSeconds {
@@ -323,31 +300,14 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 			Age:      int(now - s.at),
 			Requests: int(s.requests),
 			Failed:   int(s.failed),
-			Refused:  int(s.refused),
-			Missed:   int(s.missed),
+			Missed:   int(s.clientErrors),
+			Spread:   int(s.spread),
+			Retried:  int(s.retried),
 
 			Clients:       int(s.clients),
 			FailedClients: int(s.failedClients),
-			ServedClients: int(s.servedClients),
 			FailedPaths:   int(s.failedPaths),
-
-			Pinned:       int(s.pinned),
-			PinnedFailed: int(s.pinnedFailed),
-
-			Sticky:              int(s.sticky),
-			StickyFailed:        int(s.stickyFailed),
-			StickyFailedClients: int(s.stickyFailedClients),
 		})
-	}
-
-	if r.failure != (api.FailedRequest{}) {
-		out.LastFailure = r.failure
-		out.LastFailure.Age = int(now - r.failedAt)
-	}
-
-	if r.miss != (api.FailedRequest{}) {
-		out.LastMiss = r.miss
-		out.LastMiss.Age = int(now - r.missedAt)
 	}
 
 	return out
@@ -356,7 +316,7 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 // mostlyFails reports whether most requests have failed in some window that ends now, and is at least api.RouteSeconds
 // long. If that is true for the sum of all edges, it is true for one of them, so the leader misses no failing route.
 func (r *record) mostlyFails(now int64) bool {
-	if r.failure == (api.FailedRequest{}) || now-r.failedAt >= api.ResponseSeconds {
+	if r.failure == (example{}) || now-r.failure.at >= api.ResponseSeconds {
 		return false
 	}
 

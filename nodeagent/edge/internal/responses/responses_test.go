@@ -2,7 +2,6 @@ package responses
 
 import (
 	"math/bits"
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -42,23 +41,6 @@ func sumSeconds(h *History, ref api.Ref) (sum api.ResponseCount) {
 	}
 
 	return sum
-}
-
-func TestStickyClientWeighsTheSameWithAnyNumberOfRequests(t *testing.T) {
-	var h History
-
-	web := api.Apps.Ref("shop", "web")
-	now := time.Now()
-
-	for i := range 1000 {
-		client := netip.AddrFrom4([4]byte{192, 0, 2, byte(i % 2)})
-		h.Add(web, "a", Request{At: now, Client: client, IsPinned: true, IsSticky: true})
-		h.Add(web, "a", Request{At: now, Client: client, IsPinned: true, IsSticky: true, Failure: &Failure{}})
-	}
-
-	if got := sumSeconds(&h, web); got.Requests != 0 || got.Sticky != 4 || got.StickyFailed != 2 {
-		t.Errorf("got %+v, want one sticky success and failure for each of two clients", got)
-	}
 }
 
 func TestFailureConcernsSiteIfItsURLHasWorked(t *testing.T) {

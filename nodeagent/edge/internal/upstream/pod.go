@@ -41,7 +41,9 @@ type Pod struct {
 	ejectedAt atomic.Pointer[time.Time]
 	busy      atomic.Pointer[busyPeriod] // the time in which the pod has accepted no connection
 	isRemoved atomic.Bool
-	silence   silence // tracks whether the pod answers at all
+
+	availability availability
+	isExcluded   bool // from the pods that get requests; guarded by the mutex of the pool
 
 	mu   sync.Mutex
 	idle []*http1Conn // oldest first
@@ -81,9 +83,9 @@ func (p *Pod) RoundTrip(
 
 // send makes one attempt to send a request.
 func (p *Pod) send(ctx context.Context, req *http.Request, isHTTP2 bool, informer Informer) (*http.Response, error) {
-	p.silence.recordRequest()
+	p.availability.recordRequest()
 	resp, err := p.Exchange(ctx, req, isHTTP2, informer)
-	p.silence.recordResult(resp, err)
+	p.availability.recordResult(resp, err)
 
 	// A client that has left, or an edge without file descriptors, is no evidence against the pod (decision 61).
 	if err != nil && ctx.Err() == nil && isUnreachable(err) && !stall.IsExhausted(err) {

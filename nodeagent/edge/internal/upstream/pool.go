@@ -70,13 +70,13 @@ type Pool struct {
 
 	mu   sync.Mutex
 	pods []*Pod          // that get requests, sorted by revision
-	byID map[string]*Pod // also has those that are withheld
-	next int
+	byID map[string]*Pod // also has those that are excluded
+	next uint
 }
 
-// Set replaces the pods, and returns those that it removed. No request picks them afterwards. Pods of the withheld
+// Set replaces the pods, and returns those that it removed. No request picks them afterwards. Pods of the excluded
 // revisions are picked only if there are no others.
-func (p *Pool) Set(targets []Target, withheld ...string) (removed []*Pod) {
+func (p *Pool) Set(targets []Target, excluded ...string) (removed []*Pod) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -106,15 +106,17 @@ func (p *Pool) Set(targets []Target, withheld ...string) (removed []*Pod) {
 	p.byID = byID
 	p.pods = slices.SortedFunc(maps.Values(byID), func(a, b *Pod) int { return cmp.Compare(a.Revision, b.Revision) })
 
-	isWithheld := func(pod *Pod) bool { return slices.Contains(withheld, pod.Revision) }
-	if slices.ContainsFunc(p.pods, func(pod *Pod) bool { return !isWithheld(pod) }) {
-		p.pods = slices.DeleteFunc(p.pods, isWithheld)
+	hasOthers := slices.ContainsFunc(p.pods, func(pod *Pod) bool { return !slices.Contains(excluded, pod.Revision) })
+	for _, pod := range p.pods {
+		pod.isExcluded = hasOthers && slices.Contains(excluded, pod.Revision)
 	}
+
+	p.pods = slices.DeleteFunc(p.pods, func(pod *Pod) bool { return pod.isExcluded })
 
 	return removed
 }
 
-// Find returns a pod that matches and is most likely to answer, or nil. It also finds pods that are withheld.
+// Find returns a pod that matches and is most likely to answer, or nil. It also finds pods that are excluded.
 func (p *Pool) Find(matches func(*Pod) bool) (best *Pod) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -144,16 +146,27 @@ func (p *Pool) hasFreePod() bool {
 	return slices.ContainsFunc(p.pods, func(pod *Pod) bool { return computePenalty(pod, nil) == penaltyNone })
 }
 
-// Has reports whether the pool has the pod with the ID.
-func (p *Pool) Has(id string) bool {
+// Get returns the pod with the ID if it gets requests, or else nil.
+func (p *Pool) Get(id string) *Pod {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	return p.byID[id] != nil
+	if pod := p.byID[id]; pod != nil && !pod.isExcluded {
+		return pod
+	}
+
+	return nil
 }
 
-// Preference says which pods a request should get, as long as they can take it. Both fields are optional.
-type Preference struct{ PodID, Revision string }
+// Preference says which pods a request should get. All fields are optional.
+type Preference struct {
+	// PodID names the pod that gets the request, as long as it can take it.
+	PodID string
+	// Revision limits the choice to its pods, unless it has none.
+	Revision string
+	// Fallback is a revision that gets the request if its pods are more likely to answer than those of Revision.
+	Fallback string
+}
 
 // Pick returns the pod for a request, or nil if the pool is empty. It avoids the pods on which the request has failed.
 // Callers must call RoundTrip or Skip of the pod exactly once.
@@ -167,12 +180,15 @@ func (p *Pool) Pick(prefer Preference, failed []*Pod) *Pod {
 
 	// A sticky client waits for its pod while that is only busy, because another one lacks its session.
 	pod := p.byID[prefer.PodID]
-	if pod == nil || computePenalty(pod, failed) > penaltyBusy {
-		pod = p.pickByRevision(prefer.Revision, failed)
-	}
+	if pod == nil || pod.isExcluded || computePenalty(pod, failed) > penaltyBusy {
+		pod = p.pickNext(p.selectPods(prefer.Revision), failed)
 
-	if pod == nil {
-		pod = p.pickNext(failed)
+		if prefer.Fallback != "" && computePenalty(pod, failed) > penaltyNone {
+			other := p.pickNext(p.selectPods(prefer.Fallback), failed)
+			if computePenalty(other, failed) < computePenalty(pod, failed) {
+				pod = other
+			}
+		}
 	}
 
 	pod.pending.Add(1)
@@ -180,71 +196,31 @@ func (p *Pool) Pick(prefer Preference, failed []*Pod) *Pod {
 	return pod
 }
 
-// maxExcess is how many more pending requests than twice those of another pod a preferred one may have.
-const maxExcess = 32
-
-// pickByRevision picks a pod of the revision. Without one, chance alone decides the revision. It returns nil if there
-// is only one revision, or the pod has a penalty.
-//
-// Rollouts compare revisions by their errors, so each needs a fair sample. With round robin, a client that alternates
-// between two paths could send all requests for the broken path to one revision. If pending requests decided, a client
-// could steer its errors to a revision by keeping a request open.
-func (p *Pool) pickByRevision(revision string, failed []*Pod) *Pod {
-	if p.pods[0].Revision == p.pods[len(p.pods)-1].Revision {
-		return nil
+// selectPods returns the part of p.pods with a revision. It returns all pods if the revision is empty or has none.
+func (p *Pool) selectPods(revision string) []*Pod {
+	if revision == "" {
+		return p.pods
 	}
 
-	random := p.pods[rand.N(len(p.pods))]
-
-	if revision != "" {
-		// One address may be a proxy with all visitors of the site, which the first new pod cannot serve alone.
-		pod := pickLeastBusy(p.listRevision(revision), failed, penaltyBusy)
-		if pod != nil && pod.pending.Load() <= 2*random.pending.Load()+maxExcess {
-			return pod
-		}
-	}
-
-	return pickLeastBusy(p.listRevision(random.Revision), failed, penaltyNone)
-}
-
-// listRevision returns the part of p.pods with a revision.
-func (p *Pool) listRevision(revision string) []*Pod {
 	from := sort.Search(len(p.pods), func(i int) bool { return p.pods[i].Revision >= revision })
 	to := sort.Search(len(p.pods), func(i int) bool { return p.pods[i].Revision > revision })
 
-	return p.pods[from:to]
-}
-
-// pickLeastBusy returns the better of two pods that have at most maxPenalty, from a random place on, or nil.
-func pickLeastBusy(pods, failed []*Pod, maxPenalty int) (best *Pod) {
-	start := rand.N(max(len(pods), 1))
-
-	for i := range pods {
-		pod := pods[(start+i)%len(pods)]
-
-		switch {
-		case computePenalty(pod, failed) > maxPenalty:
-		case best == nil:
-			best = pod
-		case pod.pending.Load() < best.pending.Load():
-			return pod
-		default:
-			return best
-		}
+	if from == to {
+		return p.pods
 	}
 
-	return best
+	return p.pods[from:to]
 }
 
 // pickNext compares the next pod in turn with a random one, and returns the one with fewer pending requests ("the power
 // of two choices"). The pod in turn wins a tie, so idle pods are used round robin. The loop only goes on to pass over
 // pods with a penalty. If all have one, the lowest wins.
-func (p *Pool) pickNext(failed []*Pod) *Pod {
-	best := p.pods[rand.N(len(p.pods))]
+func (p *Pool) pickNext(pods, failed []*Pod) *Pod {
+	best := pods[rand.N(len(pods))]
 	least := computePenalty(best, failed)
-	for range p.pods {
-		p.next = (p.next + 1) % len(p.pods)
-		pod := p.pods[p.next]
+	for range pods {
+		p.next++
+		pod := pods[p.next%uint(len(pods))]
 
 		penalty := computePenalty(pod, failed)
 		winsTie := penalty == least && pod.pending.Load() <= best.pending.Load()
