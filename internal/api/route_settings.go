@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// DefaultHold is how long an edge holds a request for an app that has scaled to zero, or whose old pod has stopped
-// first in a rollout.
+// DefaultHold is how long an edge holds a request for an app that has scaled to zero, or whose next pod is on its
+// way.
 const DefaultHold = 30 * time.Second
 
 // RouteSettings are the attributes of a rule that are neither its match nor its target. The defaults of a route

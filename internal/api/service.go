@@ -311,7 +311,7 @@ type EndpointsSpec struct {
 	ServiceRevision int64 `json:"service_revision,omitempty" doc:"Only in the first write after a change of the service: its revision. Nodes acknowledge the change of the service through this write."`
 
 	ReportsDemand bool           `json:"reports_demand,omitempty" doc:"The app scales by requests, so edges report those of the service."`
-	WakePorts     map[string]int `json:"wake_ports,omitempty" doc:"Only if the app can sleep: port numbers of its pods, by name of the service port. Edges hold requests for these ports while no pod is ready."`
+	HoldPorts     map[string]int `json:"wake_ports,omitempty" doc:"Only if the app can sleep, or a pod is on its way: port numbers of its pods, by name of the service port. Edges hold requests for these ports while no pod is ready."`
 
 	Rollout EndpointsRollout `json:"rollout,omitzero" doc:"Only for a service: how edges treat the revisions of the pods."`
 }

@@ -100,12 +100,12 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []rem
 	isOfPreviousApp := func(e *api.Endpoints) bool { return e.Spec.Target.App != settings.Target.App }
 	targets := listReadyTargets(slices.DeleteFunc(slices.Clone(s.endpoints), isOfPreviousApp), port, isOnLoopback)
 
-	// An app that sleeps has no pods until a request wakes it. wakePort is the port that they will have, or 0.
-	wakePort := uint16(settings.WakePorts[port])
+	// holdPort is the port that the next pod will have, or 0 if requests must not wait for one.
+	holdPort := uint16(settings.HoldPorts[port])
 
 	// Change a copy, because requests in progress still read the previous value.
 	app := new(api.Deref(b.app.Load()))
-	app.ports = listPorts(targets, wakePort)
+	app.ports = listPorts(targets, holdPort)
 
 	if app.target.App != settings.Target.App {
 		app.since = version
@@ -116,13 +116,13 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []rem
 		app.clients = netpolicy.ParseTarget(b.service.namespace, settings.Target)
 	}
 
-	// One write can start a rollout and remove the last pod. A request in between must be held already.
-	if settings.Rollout.Revision != "" {
+	// One write can start a hold and remove the last pod. A request in between must be held already.
+	if isHoldRequested(settings, holdPort, len(targets) > 0) {
 		b.scaling.awaitsPods.Store(true)
 	}
 
 	removed := b.set(app, targets, settings.Rollout)
-	b.scaling.update(settings, wakePort, len(targets) > 0)
+	b.scaling.update(settings, holdPort, len(targets) > 0)
 
 	return removed
 }
@@ -155,10 +155,10 @@ func (b *backend) listRemoved(pods []*upstream.Pod) (removed []removedPod) {
 	return removed
 }
 
-// listPorts returns the ports of the pods, each once. Without pods, it is the port for a wake if there is one.
-func listPorts(targets []upstream.Target, wakePort uint16) (ports []uint16) {
-	if len(targets) == 0 && wakePort != 0 {
-		return []uint16{wakePort}
+// listPorts returns the ports of the pods, each once. Without pods, it is holdPort if there is one.
+func listPorts(targets []upstream.Target, holdPort uint16) (ports []uint16) {
+	if len(targets) == 0 && holdPort != 0 {
+		return []uint16{holdPort}
 	}
 
 	for _, target := range targets {

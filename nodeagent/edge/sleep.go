@@ -27,16 +27,22 @@ type scaling struct {
 	meter    demand.Meter
 	waitlist demand.Waitlist
 	canSleep atomic.Bool
-	// awaitsPods is true if a pod will come when there is none: the app can sleep, or rolls out.
+	// awaitsPods is true if a pod will come when there is none: see isHoldRequested.
 	awaitsPods atomic.Bool
 }
 
-// update is called after the pods of the backend were set. wakePort is 0 unless the app can sleep.
-func (s *scaling) update(settings api.EndpointsSpec, wakePort uint16, hasPods bool) {
-	awaitsPods := wakePort != 0 || settings.Rollout.Revision != ""
+// isHoldRequested reports whether the servers want requests to wait for a pod. holdPort is the backend's entry in
+// HoldPorts, or 0. Earlier servers set that only for apps that can sleep, and name only the revision in a release.
+func isHoldRequested(settings api.EndpointsSpec, holdPort uint16, hasPods bool) bool {
+	return holdPort != 0 || (settings.Rollout.Revision != "" && !hasPods)
+}
+
+// update is called after the pods of the backend were set.
+func (s *scaling) update(settings api.EndpointsSpec, holdPort uint16, hasPods bool) {
+	awaitsPods := isHoldRequested(settings, holdPort, hasPods)
 
 	s.meter.Enable(settings.ReportsDemand)
-	s.canSleep.Store(wakePort != 0)
+	s.canSleep.Store(holdPort != 0 && settings.ReportsDemand) // servers ignore the wake of an app that does not sleep
 	s.awaitsPods.Store(awaitsPods)
 	s.waitlist.SetHolding(awaitsPods && !hasPods)
 }
@@ -60,8 +66,8 @@ func (p *podPicker) endDemand() {
 // tryWhenAwake calls try, which sends a request to a backend. While that finds no pod of an app that awaits one,
 // it waits and calls it again. Callers must call endDemand.
 func (p *podPicker) tryWhenAwake(ctx context.Context, b *backend, ruleTimeout time.Duration, try func() error) error {
-	err := try()
-	if !b.shouldHold(err) {
+	shouldHold, err := b.tryOnce(try)
+	if !shouldHold {
 		return err
 	}
 
@@ -70,7 +76,7 @@ func (p *podPicker) tryWhenAwake(ctx context.Context, b *backend, ruleTimeout ti
 	ctx, cancel := context.WithTimeoutCause(ctx, min(max(p.proxy.holdTimeout, ruleTimeout), maxHold), errNotAwake)
 	defer cancel()
 
-	for ; b.shouldHold(err); err = try() {
+	for ; shouldHold; shouldHold, err = b.tryOnce(try) {
 		// A client that the access rules refuse must not wake the app, or keep it awake.
 		if !p.mayReach(b) {
 			return errAccessDenied
@@ -94,10 +100,15 @@ func (p *podPicker) tryWhenAwake(ctx context.Context, b *backend, ruleTimeout ti
 	return err
 }
 
-// shouldHold reports whether a request that has failed with err waits for the app. A pod that shows a wrong
-// certificate has started already.
-func (b *backend) shouldHold(err error) bool {
-	return hasFoundNoPod(err) && b.scaling.awaitsPods.Load() && !isCertificateError(err)
+// tryOnce calls try, and reports whether the request must wait for the app. A pod that shows a wrong certificate has
+// started already.
+func (b *backend) tryOnce(try func() error) (shouldHold bool, err error) {
+	// One write can add the first pod and end the hold. A request that has just missed that pod must try again.
+	wasAwaited := b.scaling.awaitsPods.Load()
+	err = try()
+	isAwaited := wasAwaited || b.scaling.awaitsPods.Load()
+
+	return isAwaited && hasFoundNoPod(err) && !isCertificateError(err), err
 }
 
 // hasFoundNoPod reports whether a request has failed before any pod received it. A pod without a health check is

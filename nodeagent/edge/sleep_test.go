@@ -31,7 +31,7 @@ func (f *fixture) setSleepingService(name string, pods ...api.Endpoint) {
 
 	spec := &f.state.Endpoints[len(f.state.Endpoints)-1].Spec
 	spec.ReportsDemand = true
-	spec.WakePorts = map[string]int{"http": 8080}
+	spec.HoldPorts = map[string]int{"http": 8080}
 
 	f.proxy.Update(f.state)
 }
@@ -77,6 +77,47 @@ func TestRequestsWaitForSleepingApp(t *testing.T) {
 }
 
 // A pod without a health check is ready before it listens.
+// setAwaitedService is setService for an app that does not sleep, and whose next pod is on its way.
+func (f *fixture) setAwaitedService(name string) {
+	putService(&f.state, name)
+	f.state.Endpoints[len(f.state.Endpoints)-1].Spec.HoldPorts = map[string]int{"http": 8080}
+	f.proxy.Update(f.state)
+}
+
+func TestDrainedEdgeHoldsRequestsWhilePodIsOnItsWay(t *testing.T) {
+	f := start(t)
+	f.state.IsDraining = true
+	f.setRoute("shop", `"service": "web"`)
+	f.setAwaitedService("web")
+
+	var held sync.WaitGroup
+	held.Go(func() { f.expect("POST / | Body: order -> 200 | Body: order") })
+	f.awaitHeld()
+
+	f.startService("web", echo) // one update adds the pod and ends the hold
+	held.Wait()
+
+	f.setAwaitedService("web")
+	held.Go(func() { f.expect("GET / -> 503 | Clusterd-Error: no_ready_pods") })
+	f.awaitHeld()
+
+	f.setService("web")
+	held.Wait()
+}
+
+func TestRequestThatJustMissesAwaitedPodTriesAgain(t *testing.T) {
+	b := new(backend)
+	b.scaling.update(api.EndpointsSpec{}, 8080, false)
+
+	shouldHold, _ := b.tryOnce(func() error {
+		b.scaling.update(api.EndpointsSpec{}, 0, true)
+		return errNoReadyPods
+	})
+	if !shouldHold {
+		t.Error("the request fails, want another try")
+	}
+}
+
 func TestRequestsWaitForPodThatDoesNotListen(t *testing.T) {
 	f := startSleeping(t, newProxy(Config{}))
 	f.setSleepingService("web", refusingPod)

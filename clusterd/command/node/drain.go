@@ -36,8 +36,8 @@ and never joins another member on its node. If a pod cannot stop by the deadline
 keeps running, and the command fails and names it. --force stops the pod anyway.
 
 Volumes that declare no node move while their pods run. The pods then restart on the
-new node. With --volumes wait the volumes stay, as for a reboot, and their pods stay
-stopped until the node takes pods again.
+new node, and routes hold their requests meanwhile. With --volumes wait the volumes
+stay, as for a reboot, and their pods stay stopped until the node takes pods again.
 
 The command waits until no pod is left. If you interrupt it, the drain continues;
 clusterd node undrain cancels it.

@@ -44,10 +44,13 @@ func NewRebootCommand(env *cli.Env) *cobra.Command {
 		Short: "Drain a node, reboot it, and wait until it takes pods again",
 		Long: `Drain a node, reboot it, and wait until it takes pods again.
 
-Volumes stay on the node, and their pods are down during the reboot. A node that was
-cordoned or drained before stays so. A machine that is also a server reboots only
-while all other servers are healthy. The command fails if the drain is blocked, as when
-a pod fits no other node, unless you use --force or the cluster has no other node.
+Volumes stay on the node, and their pods are down during the reboot. Routes on other
+nodes hold each request for them for 30 seconds, or their timeout, and then answer 503.
+
+A node that was cordoned or drained before stays so. A machine that is also a server
+reboots only while all other servers are healthy. The command fails if the drain is
+blocked, as when a pod fits no other node, unless you use --force or the cluster has no
+other node.
 
 Several nodes reboot one at a time, those with the primary of an app last. The first
 failure stops the command, which then names the remaining nodes.

@@ -24,9 +24,10 @@ import (
 )
 
 // planService returns the changes of the endpoint slices of a service, and its status. A nil service
-// does not exist any more. pods are those of its app.
+// does not exist any more. pods are those of its app, and awaitsPod means that one of them is on its way.
 func planService(
 	svc *api.Service, app *api.App, target api.EndpointsTarget, pods []*api.Pod, existing []*api.Endpoints,
+	awaitsPod bool,
 ) (p plan) {
 	if svc == nil {
 		p.remove = existing
@@ -84,6 +85,7 @@ func planService(
 	}
 
 	spec := newSliceSpec(svc, app, target)
+	spec = withHold(spec, svc, app, p.status.Endpoints > 0, awaitsPod)
 	spec.Excluded = excluded
 
 	p.updateSlices(sliceTemplate{
@@ -113,21 +115,6 @@ func newSliceSpec(svc *api.Service, app *api.App, target api.EndpointsTarget) ap
 	spec.Rollout = api.DescribeRolloutToEdges(app)
 
 	spec.ReportsDemand = app.Effective.FollowsDemand()
-	if !app.Effective.CanSleep() {
-		return spec
-	}
-
-	// A sleeping app has no endpoints from which edges could learn its ports.
-	wakePorts := map[string]int{}
-	for name := range svc.Effective.Ports {
-		if port, err := svc.Effective.TargetPort(name, app.Effective.AllPorts()); err == nil {
-			wakePorts[name] = port
-		}
-	}
-
-	if len(wakePorts) > 0 { // the store returns an empty map as nil
-		spec.WakePorts = wakePorts
-	}
 
 	return spec
 }
@@ -202,6 +189,8 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 
 // NewLoop returns the controller of services. It has many workers, because stopping pods wait for it.
 func NewLoop() reconcile.Loop {
+	held := new(holds)
+
 	return reconcile.Loop{
 		Name:    "service",
 		Workers: 8,
@@ -224,8 +213,11 @@ func NewLoop() reconcile.Loop {
 
 				return refs
 			}),
+			reconcile.OnChange(api.Nodes, func(n *api.Node) any { return isRebooting(n) }, listWaitingServices),
 		},
-		Reconcile: reconcileService,
+		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+			return reconcileService(ctx, r, held)
+		},
 	}
 }
 
@@ -245,7 +237,7 @@ func listRestrictedServices(snap *reconcile.Snapshot, g *api.AccessGroup) []api.
 	return listServices(snap, g.Meta.Namespace, g.Spec.Of.Name)
 }
 
-func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
+func reconcileService(ctx context.Context, r *reconcile.Request, held *holds) (time.Duration, error) {
 	namespace := r.Ref.Namespace
 	svc := reconcile.Get(r.Snapshot, api.Services, namespace, r.Ref.Name)
 	existing := reconcile.By(r.Snapshot, api.EndpointSlices, "service", namespace, r.Ref.Name)
@@ -259,7 +251,9 @@ func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration,
 		pods = reconcile.By(r.Snapshot, api.Pods, "app", namespace, next.Effective.App)
 	}
 
-	p := planService(svc, app, target, pods, existing)
+	holdLeft := held.update(r.Snapshot, r.Ref, app, api.Now())
+
+	p := planService(svc, app, target, pods, existing, holdLeft > 0)
 	p.status.External = next.Status.External // the address controller writes it
 
 	writes := p.writes()
@@ -272,7 +266,11 @@ func reconcileService(ctx context.Context, r *reconcile.Request) (time.Duration,
 		r.LogPlan(p)
 	}
 
-	return 0, batch.Apply(ctx, r, writes)
+	if p.status.Endpoints > 0 {
+		holdLeft = 0 // no hold has to end
+	}
+
+	return holdLeft, batch.Apply(ctx, r, writes)
 }
 
 // listUnreachableApps returns the apps with pods on a node, if other nodes cannot reach them.

@@ -49,6 +49,6 @@ func TestPlanGolden(t *testing.T) {
 			}
 		}
 
-		return planService(svc, app, api.EndpointsTarget{}, pods, existing)
+		return planService(svc, app, api.EndpointsTarget{}, pods, existing, false)
 	})
 }

@@ -47,8 +47,8 @@ func (p plan) String() string {
 			fmt.Fprintf(&b, " excludes:%s", ip)
 		}
 
-		for _, name := range slices.Sorted(maps.Keys(s.Spec.WakePorts)) {
-			fmt.Fprintf(&b, " wakes:%d", s.Spec.WakePorts[name])
+		for _, name := range slices.Sorted(maps.Keys(s.Spec.HoldPorts)) {
+			fmt.Fprintf(&b, " holds:%d", s.Spec.HoldPorts[name])
 		}
 
 		b.WriteByte('\n')
@@ -112,11 +112,11 @@ func (p *plan) updateSlices(t sliceTemplate, existing []*api.Endpoints, wanted m
 
 	// Empty slices are deleted, except for the first one, which is needed in three cases:
 	//   - The service has changed. Proxies acknowledge only slices, so one is written even if it stays the same.
-	//   - The app can scale to zero. Ingress proxies need WakePorts to hold requests until a pod is ready.
+	//   - Edges need its HoldPorts to hold requests until a pod is ready.
 	//   - It already exists. A stopping pod waits until all proxies have seen the revision of its service's slices,
 	//     and without any slice it would not wait.
 	isServiceChanged := t.spec.ServiceRevision != 0
-	needsFirst := isServiceChanged || len(t.spec.WakePorts) > 0 || byName[t.name(0)] != nil
+	needsFirst := isServiceChanged || len(t.spec.HoldPorts) > 0 || byName[t.name(0)] != nil
 
 	if needsFirst && len(addresses) == 0 {
 		addresses = append(addresses, nil)

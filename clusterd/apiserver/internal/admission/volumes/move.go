@@ -171,8 +171,9 @@ func warnMove(p *admission.Plan, base *state.Snapshot, old *state.Object, v *api
 		Summary: fmt.Sprintf("Copies up to %s from node %s to %s",
 			previous.Effective.Size, v.Status.Node, v.Effective.Node),
 		Message: fmt.Sprintf("About %d%% of the volume is in use. "+
-			"Its pods run during the copy, and then restart on the new node.%s",
-			v.Status.Data.SpacePercent, describeMoveRisk(v, source, target)),
+			"Its pods run during the copy, and then restart on the new node. "+
+			"Routes hold their requests for %.0f seconds meanwhile.%s",
+			v.Status.Data.SpacePercent, api.DefaultHold.Seconds(), describeMoveRisk(v, source, target)),
 	})
 
 	return nil

@@ -238,10 +238,13 @@ func addRollout(p *admission.Plan, old, next *api.App) {
 		Reason:  api.WarnOutage,
 		Path:    "spec.update",
 		Summary: p.Rolls.String(),
-		Message: "The app is unavailable until new pods are ready. " +
-			fmt.Sprintf("Routes hold their requests for %.0f seconds. ", api.DefaultHold.Seconds()) +
-			describeOutageAdvice(old, next),
+		Message: "The app is unavailable until new pods are ready. " + describeHold() + describeOutageAdvice(old, next),
 	})
+}
+
+// describeHold returns a sentence on what visitors notice of an outage, with a space after it.
+func describeHold() string {
+	return fmt.Sprintf("Routes hold their requests for %.0f seconds. ", api.DefaultHold.Seconds())
 }
 
 // describeOutageAdvice returns how to avoid the outage during a rollout, or why that is not possible.

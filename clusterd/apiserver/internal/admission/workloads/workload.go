@@ -477,16 +477,16 @@ func warnAboutDevices(p *admission.Plan) {
 	// For an autoscaled app, Wanted is its minimum. However many pods it has now, it may have only those by the apply.
 	p.Rolls.Outage = placement.Wanted == 1
 
-	effect := fmt.Sprintf("Fewer than %d pods are ready during the rollout.", max(placement.Wanted, p.Rolls.Pods))
+	effect := fmt.Sprintf("Fewer than %d pods are ready during the rollout. ", max(placement.Wanted, p.Rolls.Pods))
 	if p.Rolls.Outage {
-		effect = "With only one pod, the app is unavailable until the new one is ready."
+		effect = "With only one pod, the app is unavailable until the new one is ready. " + describeHold()
 	}
 
 	p.Warn(api.PlanWarning{
 		Reason:  api.WarnOutage,
 		Path:    "spec.devices",
 		Summary: "The old pod stops first: no device is free for its replacement",
-		Message: effect + " To avoid this, keep the devices for one more pod free.",
+		Message: effect + "To avoid this, keep the devices for one more pod free.",
 	})
 }
 
