@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"time"
 )
 
 // cluster is clusterd or Kubernetes on the machines of a lab. Its methods only send requests. What ends
@@ -58,7 +59,15 @@ type app struct {
 	name       string
 	image      string
 	replicas   int
-	healthyFor string // only for clusterd; empty for the default
+	startDelay time.Duration // before nginx listens
+
+	healthyFor      string // only for clusterd; empty for the default
+	minReadySeconds int    // only for Kubernetes
+}
+
+// listCommand returns the command of an app with a startDelay.
+func (a app) listCommand() []string {
+	return []string{"sh", "-c", fmt.Sprintf("sleep %g; exec nginx -g 'daemon off;'", a.startDelay.Seconds())}
 }
 
 // pod is what the API reports about a pod.

@@ -180,6 +180,10 @@ func newAppSpec(a app) object {
 		spec["update"] = object{"healthy_for": a.healthyFor}
 	}
 
+	if a.startDelay > 0 {
+		spec["command"] = a.listCommand()
+	}
+
 	return spec
 }
 

@@ -85,6 +85,10 @@ func (c *kubernetesCluster) putApp(ctx context.Context, a app) error {
 	container := object{"name": a.name, "image": a.image, "readinessProbe": probe, "resources": containerResources}
 	spec := object{"containers": []object{container}}
 
+	if a.startDelay > 0 {
+		container["command"] = a.listCommand()
+	}
+
 	// The system "tuned Kubernetes" notices ready pods and replaces lost ones sooner than the defaults do. The sleep
 	// keeps a stopping pod serving until it has left its service.
 	if c.isTuned {
@@ -100,9 +104,10 @@ func (c *kubernetesCluster) putApp(ctx context.Context, a app) error {
 		"kind":       "Deployment",
 		"metadata":   object{"name": a.name},
 		"spec": object{
-			"replicas": a.replicas,
-			"selector": object{"matchLabels": labels},
-			"template": object{"metadata": object{"labels": labels}, "spec": spec},
+			"replicas":        a.replicas,
+			"minReadySeconds": a.minReadySeconds,
+			"selector":        object{"matchLabels": labels},
+			"template":        object{"metadata": object{"labels": labels}, "spec": spec},
 		},
 	})
 }

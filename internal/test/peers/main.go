@@ -36,9 +36,9 @@ type config struct {
 	terraform     string
 	rounds        int
 	rows          string
-	only          string // the one system to measure; empty for all
-	apps          int    // in the row release
-	watchingNodes int    // in the row release
+	only          []system // empty for all
+	apps          int      // in the row release
+	watchingNodes int      // in the row release
 	settle        time.Duration
 }
 
@@ -57,13 +57,23 @@ func main() {
 	flag.StringVar(&cfg.terraform, "terraform", "terraform", "Terraform or OpenTofu")
 	flag.IntVar(&cfg.rounds, "rounds", 5, "how often each row is measured")
 	flag.StringVar(&cfg.rows, "rows", "", "rows to measure, separated by commas; the default is all")
-	flag.StringVar(&cfg.only, "only", "", "the one column to measure, such as clusterd; the default is all")
+	flag.Func("only", "a column to measure, such as clusterd; repeatable, and the default is all", cfg.addSystem)
 	flag.IntVar(&cfg.apps, "apps", 500, "apps in the row release")
 	flag.IntVar(&cfg.watchingNodes, "nodes", 200, "simulated nodes in the row release")
 	flag.DurationVar(&cfg.settle, "settle", 30*time.Second, "longest wait for a quiet machine before a measurement")
 	flag.Parse()
 
 	exit(cfg.run())
+}
+
+func (cfg *config) addSystem(name string) error {
+	if !slices.Contains(systems, system(name)) {
+		return fmt.Errorf("must be one of %q", systems)
+	}
+
+	cfg.only = append(cfg.only, system(name))
+
+	return nil
 }
 
 func exit(err error) {
@@ -122,7 +132,7 @@ func (cfg config) runRounds(ctx context.Context, selected []measurement, all *re
 
 	for round := range cfg.rounds {
 		for _, system := range orderSystems(round) {
-			if cfg.only != "" && cfg.only != string(system) {
+			if len(cfg.only) > 0 && !slices.Contains(cfg.only, system) {
 				continue
 			}
 

@@ -44,6 +44,7 @@ var measurements = []measurement{
 	newRollingUpdate(48),
 	newRollingUpdate(12),
 	newRollingUpdate(3),
+	{name: "slow", systems: orchestrators, run: (*trial).measureSlowUpdate},
 	{name: "write", systems: untuned, run: (*trial).measureWrites},
 	{name: "retained", systems: untuned, run: (*trial).measureRetained},
 	{name: "cut", systems: orchestrators, run: (*trial).measurePowerCut},
@@ -341,23 +342,44 @@ type rollingUpdate struct {
 	failedRequests int
 }
 
+// measureRollingUpdates measures an update with each system's defaults, and then with the other one's wait for new
+// pods. clusterd waits 5 seconds by default and Kubernetes does not, so their first update stands in one more row.
 func (t *trial) measureRollingUpdates(ctx context.Context, replicas int) error {
-	update, err := t.roll(ctx, replicas, "")
+	name := fmt.Sprintf("rolling update of %d", replicas)
+
+	byDefault, err := t.roll(ctx, app{replicas: replicas})
 	if err != nil {
 		return err
 	}
 
-	t.recordRollingUpdate(fmt.Sprintf("rolling update of %d", replicas), update)
+	t.recordRollingUpdate(name, byDefault)
 
-	// Measure again without the wait of healthy_for. Kubernetes has no such wait by default, so its one update stands
-	// in both rows.
+	withoutWait, withWait := byDefault, byDefault
 	if t.system == clusterd {
-		if update, err = t.roll(ctx, replicas, "0s"); err != nil {
-			return err
-		}
+		withoutWait, err = t.roll(ctx, app{replicas: replicas, healthyFor: "0s"})
+	} else {
+		withWait, err = t.roll(ctx, app{replicas: replicas, minReadySeconds: 5})
 	}
 
-	t.recordRollingUpdate(fmt.Sprintf("rolling update of %d with `healthy_for = \"0s\"`", replicas), update)
+	if err != nil {
+		return err
+	}
+
+	t.recordRollingUpdate(name+" with `healthy_for = \"0s\"`", withoutWait)
+	t.recordRollingUpdate(name+" with `minReadySeconds: 5`", withWait)
+
+	return nil
+}
+
+// measureSlowUpdate measures the update to a program that is slow to start. The old pods have started at once, which
+// shortens only the preparation.
+func (t *trial) measureSlowUpdate(ctx context.Context) error {
+	update, err := t.roll(ctx, app{replicas: 12, startDelay: 15 * time.Second})
+	if err != nil {
+		return err
+	}
+
+	t.recordRollingUpdate("rolling update of 12 that start in 15 s", update)
 
 	return nil
 }
@@ -368,20 +390,20 @@ func (t *trial) recordRollingUpdate(name string, update rollingUpdate) {
 	t.record(name+", failed requests", float64(update.failedRequests))
 }
 
-// roll replaces the image under load. An empty healthyFor selects the default.
-func (t *trial) roll(ctx context.Context, replicas int, healthyFor string) (update rollingUpdate, err error) {
+// roll replaces the image of the app web under load. next has its other settings.
+func (t *trial) roll(ctx context.Context, next app) (update rollingUpdate, err error) {
 	const margin = time.Second // of the load, before and after the update
 
-	if err := t.prepare(ctx, replicas); err != nil {
+	if err := t.prepare(ctx, next.replicas); err != nil {
 		return update, err
 	}
 
-	if err := awaitAnswers(ctx, t.lab.nodes(), replicas); err != nil {
+	if err := awaitAnswers(ctx, t.lab.nodes(), next.replicas); err != nil {
 		return update, err
 	}
 
-	next := newWeb(secondImage, replicas)
-	next.healthyFor = healthyFor
+	next.name = appName
+	next.image = secondImage
 
 	if t.web.image == secondImage {
 		next.image = firstImage

@@ -51,8 +51,6 @@ func (cfg config) check(selected []measurement) error {
 	switch {
 	case cfg.rounds < 1:
 		return fmt.Errorf("ROUNDS must be at least 1, got %d", cfg.rounds)
-	case cfg.only != "" && !slices.Contains(systems, system(cfg.only)):
-		return fmt.Errorf("-only must be one of %q, got %q", systems, cfg.only)
 	case cfg.needsKubernetes() && cfg.kubernetes == "":
 		return errors.New("KUBERNETES is not set. " + programSources)
 	}
@@ -68,7 +66,7 @@ func (cfg config) check(selected []measurement) error {
 	return checkKernelLimits()
 }
 
-func (cfg config) needsKubernetes() bool { return cfg.only != string(clusterd) }
+func (cfg config) needsKubernetes() bool { return !slices.Equal(cfg.only, []system{clusterd}) }
 
 func (cfg config) findMissingPrograms(selected []measurement) (missing []string) {
 	isInDir := func(dir, name string) bool {
