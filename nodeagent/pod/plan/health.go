@@ -415,11 +415,19 @@ func (p *planner) computeCheckDelay(name, kind string, check *api.Check, r runti
 		interval += untilSlot(p.pod.Meta.UID+CheckKey(name, kind), s.LastAt.Add(interval), steadyInterval)
 	}
 
+	// Once the program has answered, each failure of the single check counts towards a restart. More checks would
+	// then restart it sooner than declared.
+	age := s.LastAt.Sub(r.StartedAt)
+	mayRestart := kind == checkHealth && c.Answered
+	isStarting := age < startupTime && !mayRestart
+
 	switch {
 	case !c.isAwaited(kind): // running it more often would not make the pod ready sooner
 		return interval
 	case p.pod.Spec.Wake != nil: // the pod wakes a sleeping app, so requests are waiting for it
 		return min(s.startupDelay(interval), s.wakeDelay())
+	case isStarting && len(check.Exec) == 0: // a command costs far more than a connection
+		return min(s.startupDelay(interval), slowStartDelay(age))
 	}
 
 	return s.startupDelay(interval)
@@ -475,6 +483,11 @@ func (s CheckState) startupDelay(interval time.Duration) time.Duration {
 
 	return min(firstDelay+min(s.LastAt.Sub(s.FirstAt), interval), interval)
 }
+
+// slowStartDelay limits startupDelay in a container that has run for age. A rollout waits for one start in each wave,
+// and notices it at most 250 ms, or 2.5%, late. With the default interval, a program that never starts gets about 80
+// more checks for that.
+func slowStartDelay(age time.Duration) time.Duration { return max(250*time.Millisecond, age/40) }
 
 // wakeDelay limits startupDelay in a pod for which requests wait. They wait at most 25 ms, or 5%, longer than the
 // program needs to start. That takes about 100 checks for a start of 30 s.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 var errRefused = errors.New("refused") // as of a program that is starting
@@ -177,6 +178,41 @@ func TestChecksAfterAWake(t *testing.T) {
 		if late := state.LastAt.Sub(noon) - takes; late > max(25*time.Millisecond, takes/20) || checks > 110 {
 			t.Errorf("a start of %s is noticed %s late, after %d checks", takes, late, checks)
 		}
+	}
+}
+
+// A cheap check notices the end of a slow start soon. One that costs much, or leads to a restart, keeps its interval.
+func TestChecksOfASlowStart(t *testing.T) {
+	const interval = 10 * time.Second
+
+	http := &api.Check{HTTP: "/", Interval: "10s"}
+	exec := &api.Check{Exec: []string{"true"}, Interval: "10s"}
+
+	for name, c := range map[string]struct {
+		kind        string
+		check       *api.Check
+		hasAnswered bool
+		age, want   time.Duration
+	}{
+		"after 2 s":                {checkHealth, http, false, 2 * time.Second, 250 * time.Millisecond},
+		"after 20 s":               {checkHealth, http, false, 20 * time.Second, 500 * time.Millisecond},
+		"start check":              {checkStart, http, false, 20 * time.Second, 500 * time.Millisecond},
+		"alive, but not ready":     {checkReady, http, true, 20 * time.Second, 500 * time.Millisecond},
+		"command":                  {checkHealth, exec, false, 20 * time.Second, interval},
+		"live check":               {checkLive, http, false, 20 * time.Second, interval},
+		"single check that counts": {checkHealth, http, true, 20 * time.Second, interval},
+		"never starts":             {checkHealth, http, false, startupTime, interval},
+	} {
+		t.Run(name, func(t *testing.T) {
+			record := &Record{Containers: map[string]ContainerRecord{api.MainContainer: {Answered: c.hasAnswered}}}
+			p := &planner{state: state{pod: testPod(), record: record}}
+			checked := CheckState{FirstAt: noon, LastAt: noon.Add(c.age)}
+
+			got := p.computeCheckDelay(api.MainContainer, c.kind, c.check, runtime.Status{StartedAt: noon}, checked)
+			if got != c.want {
+				t.Errorf("the next check follows after %s, want %s", got, c.want)
+			}
+		})
 	}
 }
 
