@@ -547,7 +547,7 @@ func TestReleaseIsNotHeldBack(t *testing.T) {
 }
 
 func TestSuspiciousReleaseWaitsForBoundedTime(t *testing.T) {
-	const more = `,"replicas":4,"update":{"deadline":"10s"}`
+	const more = `,"replicas":4,"update":{"deadline":"10s","max_parallel":1}`
 
 	runVisitedCluster(t, more, func(tc *testCluster, v *visitors) {
 		generation := tc.applyApp("web", fmt.Sprintf(visitedSpec, "500", more))

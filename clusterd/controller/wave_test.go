@@ -18,13 +18,13 @@ func TestWavesDoNotWaitForOldPods(t *testing.T) {
 
 		generation := tc.applyApp("web", `{"image":"good:2","replicas":10}`)
 		tc.waitFor("the status names the wave", 10*time.Second, func() bool {
-			return strings.HasPrefix(tc.getApp("web").Status.Message, "wave 3 of 4: 4 of 10 pods")
+			return strings.HasPrefix(tc.getApp("web").Status.Message, "wave 3 of 3: 6 of 10 pods")
 		})
 
 		ro := tc.waitForRollout("web", generation, time.Minute)
 		tc.requirePhase(ro, api.RolloutComplete)
 
-		const want = (4 + 5 + 1) * time.Second // four waves, the proof, and the last second
+		const want = (3 + 5 + 1) * time.Second // three waves, the proof, and the last second
 		if took := ro.EndedAt.Sub(ro.StartedAt).Truncate(time.Second); took != want {
 			t.Errorf("the rollout took %s, want %s", took, want)
 		}
@@ -98,6 +98,29 @@ func TestProofOnFullNodesStopsOnePod(t *testing.T) {
 
 			return isProved
 		})
+	})
+}
+
+// TestFailureAfterTheFirstPodNamesSurge lets all pods crash that start after the first one has proved the version.
+func TestFailureAfterTheFirstPodNamesSurge(t *testing.T) {
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		const spec = `{"image":"good:%d","replicas":4}`
+
+		tc.rollOut("web", fmt.Sprintf(spec, 1), 20*time.Second)
+
+		generation := tc.applyApp("web", fmt.Sprintf(spec, 2))
+		tc.waitFor("the first pod is ready", time.Minute, func() bool { return tc.getApp("web").Status.Ready == 5 })
+
+		for _, m := range tc.machine {
+			m.breakImage("good") // pods that are ready stay so
+		}
+
+		ro := tc.waitForRollout("web", generation, time.Minute)
+		tc.requireFailure(ro, api.RolloutRolledBack, api.ReasonCrashLoop)
+
+		if !strings.HasSuffix(ro.Cause.Message, "set update = { surge = 1 }") {
+			t.Errorf("the cause is %q, want it to name the surge", ro.Cause.Message)
+		}
 	})
 }
 

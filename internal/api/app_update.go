@@ -12,7 +12,7 @@ type Update struct {
 	Strategy      string   `json:"strategy,omitempty" doc:"rolling: new pods become ready before old ones stop. recreate: all old pods stop before new ones start." enum:"rolling,recreate" default:"rolling"`
 	Canary        *int     `json:"canary,omitempty" doc:"Number of pods that test a change first, in addition to all old pods. The rollout continues when the canary is promoted. All but one count towards the quota."`
 	AutoPromote   Duration `json:"auto_promote,omitempty" doc:"Time after which a healthy canary is promoted automatically. By default it waits for clusterd rollout promote."`
-	MaxParallel   Count    `json:"max_parallel,omitempty" doc:"Size of a wave: the pods that are replaced at the same time, as a number or as a percentage of replicas, which is rounded up. The first wave has one pod, unless healthy_for is 0s or the app is stateful. Defaults to 25%, and to 1 if surge is 0."`
+	MaxParallel   Count    `json:"max_parallel,omitempty" doc:"Size of a wave: the pods that are replaced at the same time, as a number or as a percentage of replicas, which is rounded up. The first wave has one pod, unless healthy_for is 0s or the app is stateful. Defaults to 50%, and to 1 if surge is 0."`
 	Surge         Count    `json:"surge,omitempty" doc:"Pods that may exist in addition to replicas during a rollout, including stopping ones, as a number or as a percentage of replicas, which is rounded up. Defaults to 100%, so that no wave waits for old pods to end, and to 0 for stateful and per_node apps and for apps that write to a host directory or to a volume, which must be shared to allow more. One of these pods needs no quota. A number reserves quota for the others; a percentage uses what is free."`
 	MinAvailable  *int     `json:"min_available,omitempty" doc:"Number of ready pods that rollouts and drains preserve, for stateful apps also after the deadline of a drain. Defaults to replicas - 1, or to replicas - max_parallel if that is set. The default is at least 1, unless surge is 0, strategy is recreate, or a new pod needs the devices of the old one."`
 	HealthyFor    Duration `json:"healthy_for,omitempty" doc:"Time that a new pod must be ready, without a restart of its containers, until it counts as healthy. Set it to more than the time in which a broken version crashes. If it is set, every wave waits for it. If not, only the first pod, canaries, pods that have restarted and pods of stateful apps do. In the first rollout of an app with a health check, the default is 1s." default:"5s"`
@@ -134,7 +134,9 @@ func (u Update) ChecksRequests() bool { return *or(u.CheckRequests, true) }
 func (u Update) withDefaults(surge Count) Update {
 	u.Surge = cmp.Or(u.Surge, surge)
 
-	wave := Count("25%")
+	// Each wave waits for a start of the program. With the pod that proves the revision, this makes at most three, and
+	// half of the old pods still serve while the second one starts.
+	wave := Count("50%")
 	if u.Surge.IsNone() {
 		wave = "1" // the default of min_available lets only one pod stop before its replacement is ready
 	}

@@ -77,7 +77,13 @@ func addDefaults(raw json.RawMessage) api.AppSpec {
 
 	s.Memory = cmp.Or(s.Memory, "128Mi") // golden files have revisions, which would follow the default of the limit
 
-	return s.WithDefaults()
+	// Golden files step through the waves of small apps, of which the default leaves only two.
+	effective := s.WithDefaults()
+	if api.Deref(s.Update).MaxParallel == "" && !effective.Update.Surge.IsNone() {
+		effective.Update.MaxParallel = "25%"
+	}
+
+	return effective
 }
 
 func (g givenApp) build() *api.App {

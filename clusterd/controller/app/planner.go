@@ -284,7 +284,7 @@ func finishPlan(p Plan, s situation, failure *api.Cause) Plan {
 	p.Status.Refused = p.refused // each plan tries again what the API has refused
 
 	if failure != nil {
-		p = failRollout(p, s, failure)
+		p = failRollout(p, s, mentionSurge(failure, s))
 		s.rollout = p.Status.Rollout // it may be a rollback now, while s.target stays the revision that has failed
 	}
 

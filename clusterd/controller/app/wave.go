@@ -2,7 +2,9 @@ package app
 
 import (
 	"fmt"
+	"slices"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -37,6 +39,50 @@ func (l limits) findWave(healthy int) wave {
 	due := waveOf(healthy + 1)
 
 	return wave{number: due, last: waveOf(l.desired), missing: first + (due-1)*size - healthy}
+}
+
+// mentionSurge returns the cause with advice on update.surge, if the first pod has worked and a later wave has failed.
+// The additional pods may have used up what all of them share. The advice is a surge of 1, because that is the only
+// number of pods that is known to work: the first one has run beside all old ones.
+func mentionSurge(c *api.Cause, s situation) *api.Cause {
+	if s.rollout.Wave < 2 || s.surge < 2 || c.OOM || c.StorageFull {
+		return c
+	}
+
+	var mayExceedLimit bool
+
+	switch c.Reason {
+	case api.ReasonRequestsFailed: // any pod may be the one that gets no further connection
+		mayExceedLimit = true
+	case api.ReasonCrashLoop, api.ReasonExited, api.ReasonUnhealthy:
+		mayExceedLimit = isFirstPodReady(s, c.Pod) // a version that only crashes late takes that pod along
+	case api.ReasonDeadline: // unless the pod still waits for its node or its image
+		isRunning := func(pod *api.Pod) bool { return pod.Meta.Name == c.Pod && pod.Status.Phase == api.PhaseRunning }
+		mayExceedLimit = slices.ContainsFunc(s.pods.current, isRunning) && isFirstPodReady(s, c.Pod)
+	default:
+	}
+
+	if !mayExceedLimit {
+		return c
+	}
+
+	withAdvice := *c
+	withAdvice.Message += "; the first new pod had passed before more were started. If old and new pods together " +
+		"exceed a limit, such as the connections of a database, set update = { surge = 1 }"
+
+	return &withAdvice
+}
+
+// isFirstPodReady reports whether the oldest pod of the target revision is ready, and is not the one that has failed.
+func isFirstPodReady(s situation, failed string) bool {
+	pods := workload.Filter(s.pods.all, func(pod *api.Pod) bool { return pod.Spec.Revision == s.target.name })
+	if len(pods) == 0 {
+		return false
+	}
+
+	first := slices.MinFunc(pods, workload.CompareAge)
+
+	return first.Status.Ready && first.Meta.Name != failed
 }
 
 // noRoomError means that a plan was not applied, because nodes have room for only a smaller surge.

@@ -63,12 +63,12 @@ func (m *model) checkProof(p Plan) {
 func TestWavesWaitOnlyForHealth(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		update := api.Update{
-			MaxParallel: drawCount(t, "max_parallel", "", "2", "50%"),
+			MaxParallel: drawCount(t, "max_parallel", "", "2", "25%"),
 			HealthyFor:  rapid.SampledFrom([]api.Duration{"", "0s", "5s"}).Draw(t, "healthy_for"),
 		}
 		m, spec := newHealthyModel(t, update)
 		replicas := *spec.Replicas
-		size := map[api.Count]int{"": (replicas + 3) / 4, "2": 2, "50%": (replicas + 1) / 2}[update.MaxParallel]
+		size := map[api.Count]int{"": (replicas + 1) / 2, "2": 2, "25%": (replicas + 3) / 4}[update.MaxParallel]
 
 		start := m.now
 		spec.Image = "b"
@@ -269,4 +269,60 @@ func TestWaveNamesItsLimit(t *testing.T) {
 			t.Fatalf("the message is %q, want it to end with %q", got, want)
 		}
 	})
+}
+
+// TestFailureOfALaterWaveNamesSurge checks which failures get the advice. The pods are web-0, which is the first, and
+// web-1.
+func TestFailureOfALaterWaveNamesSurge(t *testing.T) {
+	for name, c := range map[string]struct {
+		reason api.Reason
+		change func(*situation, *api.Cause)
+		want   bool
+	}{
+		"crash":           {reason: api.ReasonCrashLoop, want: true},
+		"unhealthy":       {reason: api.ReasonUnhealthy, want: true},
+		"never ready":     {reason: api.ReasonDeadline, want: true},
+		"failed requests": {reason: api.ReasonRequestsFailed, want: true},
+		"abort":           {reason: api.ReasonAborted},
+		"no node":         {reason: api.ReasonUnschedulable},
+
+		"requests of the first pod": {api.ReasonRequestsFailed, func(_ *situation, c *api.Cause) {
+			c.Pod = "web-0"
+		}, true},
+		"crash of the first pod": {api.ReasonCrashLoop, func(_ *situation, c *api.Cause) { c.Pod = "web-0" }, false},
+		"crash of all pods": {api.ReasonCrashLoop, func(s *situation, _ *api.Cause) {
+			s.pods.all[0].Status.Ready = false
+		}, false},
+		"never started": {api.ReasonDeadline, func(s *situation, _ *api.Cause) {
+			s.pods.all[1].Status.Phase = api.PhasePending
+		}, false},
+		"out of memory": {api.ReasonCrashLoop, func(_ *situation, c *api.Cause) { c.OOM = true }, false},
+		"first wave":    {api.ReasonRequestsFailed, func(s *situation, _ *api.Cause) { s.rollout.Wave = 1 }, false},
+		"surge of 1":    {api.ReasonRequestsFailed, func(s *situation, _ *api.Cause) { s.surge = 1 }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var s situation
+
+			s.rollout.Wave = 2
+			s.surge = 8
+
+			for i, name := range []string{"web-0", "web-1"} {
+				s.pods.all = append(s.pods.all, &api.Pod{
+					Meta:   api.Meta{Name: name, CreatedAt: time.Unix(int64(i), 0)},
+					Status: api.PodStatus{Phase: api.PhaseRunning, Ready: i == 0},
+				})
+			}
+
+			s.pods.current = s.pods.all
+
+			cause := &api.Cause{Reason: c.reason, Pod: "web-1"}
+			if c.change != nil {
+				c.change(&s, cause)
+			}
+
+			if got := mentionSurge(cause, s).Message; strings.Contains(got, "surge = 1") != c.want {
+				t.Errorf("got %q, want advice on the surge: %t", got, c.want)
+			}
+		})
+	}
 }

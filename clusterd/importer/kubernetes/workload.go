@@ -185,7 +185,9 @@ func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 
 	switch {
 	case canSurge && !forbidsSurge: // new pods start first
-		if surge != "25%" { // the default of Kubernetes gives way to ours
+		// The default of Kubernetes gives way to ours. With its default of maxUnavailable, it also replaces half of
+		// the pods at a time. A declared max_parallel would lower min_available, too.
+		if surge != "25%" {
 			update.MaxParallel = surge
 		}
 
