@@ -56,11 +56,15 @@ func (s *Server) startSeaweedFS(t testing.TB) {
 	}, program, args...)
 	t.Cleanup(func() { daemon.Stop(syscall.SIGKILL) }) // a graceful stop takes 10 s
 
-	// The API may answer before the volume server has registered.
-	testkit.EventuallyNoError(t, "SeaweedFS stores objects", func() error {
-		_, err := s.call(t.Context(), http.MethodPut, "/probe", []byte("probe"))
-		return err
-	})
+	// The API may answer before the volume server has registered. After the first write, SeaweedFS before 4.21 stalls
+	// all others until it has run for 15 s: https://github.com/seaweedfs/seaweedfs/issues/8777.
+	for range 2 {
+		testkit.EventuallyNoError(t, "SeaweedFS stores objects", func() error {
+			_, err := s.call(t.Context(), http.MethodPut, "/probe", []byte("probe"))
+			return err
+		})
+	}
+
 	s.Delete(t, "probe")
 }
 
