@@ -4,9 +4,10 @@
 // Invariants:
 //   - There is one multiplexed connection per node and server. The server opens streams,
 //     each of which is an HTTP/1.1 connection to the node's handler.
-//   - The kernel detects a failed machine within four seconds, so a connection is a health
+//   - A failed machine counts as silent after two seconds, so a connection is a health
 //     signal of its node. A hanging agent is detected after ten seconds, a hanging server
 //     after fifteen.
+//   - One lost packet ends no connection.
 //   - A new connection of a node replaces its previous one.
 //   - A connection ends when the client certificate expires.
 package tunnel

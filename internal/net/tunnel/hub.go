@@ -105,6 +105,8 @@ func (h *Hub) ServeUpgrade(w http.ResponseWriter, r *http.Request, node string) 
 
 	h.log.Info("node connected", "node", node, "address", r.RemoteAddr)
 
+	go watchSilence(conn, h.changed.Notify, mux.CloseChan())
+
 	// Nodes open no streams, but Accept returns when the connection ends.
 	for {
 		s, err := mux.Accept()
@@ -157,6 +159,31 @@ func sendHeartbeats(ping func() (time.Duration, error), isProbing func() bool, e
 			return true
 		default:
 			delay = 0
+		}
+	}
+}
+
+// watchSilence calls onChange when the other machine falls silent or answers again, until the connection has ended. So
+// a failover need not wait for the kernel to give up the connection.
+func watchSilence(conn net.Conn, onChange func(), ended <-chan struct{}) {
+	wasSilent := false
+
+	for {
+		isSilent, recheck := checkSilence(conn)
+		if recheck == 0 {
+			return
+		}
+
+		if isSilent != wasSilent {
+			wasSilent = isSilent
+
+			onChange()
+		}
+
+		select {
+		case <-ended:
+			return
+		case <-time.After(recheck):
 		}
 	}
 }
@@ -240,7 +267,7 @@ func (h *Hub) Connected() map[string]time.Time {
 	return out
 }
 
-// ListAnswering is Connected without the nodes whose machines have stopped answering. Their connections end up to two
+// ListAnswering is Connected without the nodes whose machines have stopped answering. Their connections end up to three
 // seconds apart. A server that has lost its own network must not take the first for the failure of one node.
 func (h *Hub) ListAnswering() map[string]time.Time {
 	h.mu.Lock()
@@ -249,7 +276,7 @@ func (h *Hub) ListAnswering() map[string]time.Time {
 
 	out := make(map[string]time.Time, len(links))
 	for node, l := range links {
-		if !isPeerSilent(l.conn) {
+		if isSilent, _ := checkSilence(l.conn); !isSilent {
 			out[node] = l.since
 		}
 	}
@@ -265,8 +292,8 @@ func (h *Hub) ListNodes() []string {
 	return slices.AppendSeq(make([]string, 0, len(h.nodes)), maps.Keys(h.nodes))
 }
 
-// Changes returns a channel that receives a signal after a node has connected or
-// disconnected. Signals are merged. It supports one reader.
+// Changes returns a channel that receives a signal after a node has connected, disconnected,
+// fallen silent or answered again. Signals are merged. It supports one reader.
 func (h *Hub) Changes() <-chan struct{} { return h.changed }
 
 // Close closes all connections and rejects new ones.

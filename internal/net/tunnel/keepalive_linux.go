@@ -10,13 +10,14 @@ import (
 )
 
 // detectPeerFailure configures TCP keepalive, so that the kernel closes the connection if
-// the other machine does not respond: after two seconds, or up to four if data
+// the other machine does not respond: after three seconds, or up to six if data
 // is sent in the meantime, which restarts the timeout. Keepalive works however busy the
 // machines are. It does not detect a process that hangs, unless that leaves much data
 // unread for this long.
 func detectPeerFailure(conn net.Conn) {
-	// This timeout expires between the first probe and the second, so the connection ends when the second is due.
-	const lost = 1500 * time.Millisecond
+	// This timeout expires between the second probe and the third, so the connection ends when the third is due. With
+	// only one probe, a single lost packet would end all streams of the node, such as those of exec.
+	const lost = 2500 * time.Millisecond
 
 	controlTCP(conn, func(c *net.TCPConn, fd int) {
 		_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2})
@@ -34,10 +35,13 @@ func hasUnansweredProbe(conn net.Conn) (isUnanswered bool) {
 	return isUnanswered
 }
 
-// isPeerSilent reports whether the other machine has owed an answer for about as long as detectPeerFailure allows an
-// idle connection. Keepalive makes a healthy one answer every second.
-func isPeerSilent(conn net.Conn) (isSilent bool) {
-	const maxSilence = 1900 // milliseconds
+// checkSilence reports whether the other machine has let a keepalive probe or data go unanswered for about two seconds.
+// Keepalive makes a healthy one answer every second. recheck is when the result may change, or 0 if it cannot.
+func checkSilence(conn net.Conn) (isSilent bool, recheck time.Duration) {
+	const (
+		maxSilence = 1900 * time.Millisecond
+		minRecheck = 100 * time.Millisecond
+	)
 
 	controlTCP(conn, func(_ *net.TCPConn, fd int) {
 		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
@@ -46,10 +50,13 @@ func isPeerSilent(conn net.Conn) (isSilent bool) {
 		}
 
 		owesAnswer := info.Probes > 0 || info.Retransmits > 0
-		isSilent = owesAnswer && min(info.Last_ack_recv, info.Last_data_recv) >= maxSilence
+		silence := time.Duration(min(info.Last_ack_recv, info.Last_data_recv)) * time.Millisecond
+
+		isSilent = owesAnswer && silence >= maxSilence
+		recheck = max(maxSilence-silence, minRecheck)
 	})
 
-	return isSilent
+	return isSilent, recheck
 }
 
 // controlTCP calls use with the socket under conn, unless conn is closed or a pipe within this process.
