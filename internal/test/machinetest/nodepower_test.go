@@ -64,7 +64,8 @@ func TestNodePowerLoss(t *testing.T) {
 	(&backupTest{cluster: c.cluster, dir: t.TempDir()}).setPassword(t, "right")
 
 	formatOn := func(node string) string {
-		const attributes = "node = %q\nbackup = { to = %q, secret = { name = \"backup\" }, schedule = \"@yearly\" }"
+		const attributes = `node = %q
+  backup = { to = %q, secret = { name = "backup" }, schedule = "@yearly", max_freeze = "1m" }`
 
 		hcl := formatBenchDatabase("db", "192Mi", fmt.Sprintf(attributes, node, s3.Location("prod")))
 
@@ -73,6 +74,11 @@ func TestNodePowerLoss(t *testing.T) {
 
 	m := c.terraform(t, formatOn("w1")+databaseClient)
 	m.apply(t)
+
+	// The first backup starts by itself. Otherwise chance would decide which of the faults below interrupts it.
+	testkit.Eventually(t, "the first backup has ended", func() bool {
+		return !get(t, c.cluster, api.Volumes)[0].Status.Backup.Run.EndedAt.IsZero()
+	})
 
 	t.Log("power cut after a transaction, with waiting clients")
 	c.must(t, c.db.formatExec("psql", "-c", "CREATE TABLE kept AS SELECT 1 AS n")...)
