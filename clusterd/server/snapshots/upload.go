@@ -18,7 +18,7 @@ var errUploaded = errors.New("the repository has the snapshot")
 
 // uploadIfDue makes the leader copy its newest snapshot to the repository. If all servers did, they would wait for
 // each other's locks.
-func (s *Saver) uploadIfDue(ctx context.Context) error {
+func (s *Saver) uploadIfDue(ctx context.Context) (err error) {
 	s.mu.Lock()
 	newest := s.saved
 	isComplete := s.uploadedAt.Equal(newest.time) && s.uploadErr == nil // the removal of old ones may have failed
@@ -47,6 +47,13 @@ func (s *Saver) uploadIfDue(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	// The next leader could not remove the lock of an interrupted upload.
+	defer func() {
+		if unlockErr := repository.UnlockAfter(ctx, err); unlockErr != nil {
+			s.cfg.Log.Debug("stale locks not removed", "repository", s.cfg.To, "error", unlockErr)
+		}
+	}()
 
 	// restic applies retention to each host name separately. A new or restored cluster has another series ID in this
 	// name, so it removes no snapshot of an earlier cluster.

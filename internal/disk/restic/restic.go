@@ -133,6 +133,8 @@ const (
 	maxListBytes = 32 << 20
 	// shortTimeout limits the commands that move little data.
 	shortTimeout = 2 * time.Minute
+	// unlockTimeout limits UnlockAfter, for which a shutdown or the next task may wait.
+	unlockTimeout = 15 * time.Second
 	// backupTimeout is how long a backup may make no progress. Commands without a timeout, such as a prune or a
 	// restore, run for as long as they move data.
 	backupTimeout = 30 * time.Minute
@@ -156,6 +158,22 @@ func CheckLocation(location string) error {
 
 // unlockCommand removes stale locks: those older than 30 minutes, and those of ended processes with this host name.
 var unlockCommand = command{args: []string{"unlock"}, timeout: shortTimeout}
+
+// UnlockAfter removes stale locks after calls that write have ended with failure, which may be nil. It also runs when
+// ctx has ended.
+//
+// restic leaves its lock when it is killed, and even when it is interrupted while it takes the lock. Only this host can
+// tell that the lock is stale. Another one that takes over, such as after the move of a volume, would wait 30 minutes.
+func (r *Repository) UnlockAfter(ctx context.Context, failure error) error {
+	if failure == nil || errors.Is(failure, ErrUnreachable) {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
+	defer cancel()
+
+	return r.run(ctx, unlockCommand)
+}
 
 // backUp saves a directory. If a file cannot be read, it removes the snapshot again and returns ErrIncomplete.
 func (r *Repository) backUp(ctx context.Context, opts BackupOptions) (Summary, error) {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -86,7 +87,70 @@ func TestRepositoryOnS3(t *testing.T) {
 		t.Errorf("restored %q, %v, want version 2", got, err)
 	}
 
+	t.Run("locks", func(t *testing.T) { testLocks(t, s3, repository) })
 	t.Run("accidents", func(t *testing.T) { testAccidents(t, s3, repository, last.ID) })
+}
+
+// holdLock runs Forget, and holds it once it has written its lock. stop ends it with a signal.
+func holdLock(t *testing.T, s3 *s3test.Server, r Repository, signal os.Signal) (stop func() (context.Context, error)) {
+	var hasLocked, isHeld atomic.Bool
+
+	// After it has written its lock, restic looks for others once more.
+	s3.SetFault(func(_ http.ResponseWriter, request *http.Request) bool {
+		if request.Method == http.MethodPut || !hasLocked.Load() {
+			hasLocked.Store(request.Method == http.MethodPut)
+			return false
+		}
+
+		isHeld.Store(true)
+		<-request.Context().Done()
+
+		return true
+	})
+	defer s3.SetFault(nil)
+
+	r.Start = func(cmd *exec.Cmd) error {
+		cmd.Cancel = func() error { return cmd.Process.Signal(signal) }
+		return cmd.Start()
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+
+	go func() { ended <- r.Forget(ctx, "own", Retention{Last: 1}) }()
+
+	testkit.Eventually(t, "restic has a lock", isHeld.Load)
+
+	return func() (context.Context, error) {
+		cancel()
+		return ctx, <-ended
+	}
+}
+
+func testLocks(t *testing.T, s3 *s3test.Server, r Repository) {
+	wantLocks := func(when string, want int) {
+		t.Helper()
+
+		if got := s3.Keys(t, "db/locks/"); len(got) != want {
+			t.Fatalf("%s: got the locks %q, want %d", when, got, want)
+		}
+	}
+
+	stop := holdLock(t, s3, r, os.Interrupt)
+
+	mustSucceed(t, r.UnlockAfter(t.Context(), ErrNoSpace))
+	wantLocks("while restic runs", 1)
+
+	mustSucceed(t, r.UnlockAfter(stop()))
+	wantLocks("after an interruption", 0)
+
+	// In a power cut, nobody cleans up.
+	stop = holdLock(t, s3, r, os.Kill)
+	_, _ = stop()
+
+	wantLocks("after a kill", 1)
+	mustSucceed(t, r.Forget(t.Context(), "own", Retention{Last: 1}))
+	wantLocks("after the next command", 0)
 }
 
 func testAccidents(t *testing.T, s3 *s3test.Server, intact Repository, id string) {

@@ -232,8 +232,8 @@ func (b *backupTest) testResticKilled(t *testing.T) {
 	requireContains(t, b.killResticAt(t, http.MethodPut, "/db/data/"), "restic backup failed: signal: killed")
 	requireContains(t, b.killResticAt(t, http.MethodDelete, "/db/snapshots/"), "Old backups were not removed")
 
-	if locks := b.s3.Keys(t, "prod/default/db/locks/"); len(locks) != 1 {
-		t.Errorf("got the locks %q, want only that of the prune", locks)
+	if locks := b.s3.Keys(t, "prod/default/db/locks/"); len(locks) != 0 {
+		t.Errorf("got the locks %q, which would stop the backups of another node", locks)
 	}
 
 	b.backUp(t)

@@ -51,6 +51,9 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
 	}
 	defer repo.close()
 
+	// This runs after the shadow is released, for which a move may wait.
+	defer func() { a.unlockAfter(ctx, repo, err) }()
+
 	// uploadCtx ends if the repository is on the node's disk, and is about to fill it.
 	uploadCtx, stopWatching := a.cfg.Store.WatchRoom(ctx, repo.dir)
 

@@ -93,7 +93,12 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 	}
 
 	if err := w.followPassword(ctx, r, t, access); err != nil {
+		if t == taskBackup { // other tasks must not write
+			w.unlockAfter(ctx, r, err)
+		}
+
 		r.close()
+
 		return nil, r.explain(err)
 	}
 
@@ -104,6 +109,13 @@ func (w *worker) openRepository(ctx context.Context, t task) (*repository, error
 // stale. That does not follow the ID of the data: a restore or an adoption changes it, and kills the running task.
 func (w *worker) getHostname() string {
 	return fmt.Sprintf("restic-%.8x", sha256.Sum256([]byte(w.cfg.Node+"/"+w.ref.String())))
+}
+
+// unlockAfter removes the locks that a failed or interrupted backup has left. The volume's next node cannot do that.
+func (w *worker) unlockAfter(ctx context.Context, r *repository, failure error) {
+	if err := r.UnlockAfter(ctx, failure); err != nil {
+		w.log.Debug("stale locks not removed", "repository", r.name, "error", err) // usually the cause of failure
+	}
 }
 
 func (k *Keeper) cacheDir() string { return filepath.Join(k.cfg.RunDir, "cache") }
