@@ -55,6 +55,10 @@ func (s RouteSettings) isStricter(other RouteSettings) bool {
 	return changesLogin || allowsFewer || deniesMore
 }
 
+// IsRestricted reports whether a rule serves only some clients, by a login or by allow. deny does not count: it keeps a
+// few clients out, and hides nothing.
+func (s RouteSettings) IsRestricted() bool { return s.Auth.IsRequired() || s.hasAllowlist() }
+
 // hasAllowlist reports whether allow leaves out any client.
 func (s RouteSettings) hasAllowlist() bool {
 	isOpen := slices.Contains(s.Allow, "0.0.0.0/0") && slices.Contains(s.Allow, "::/0")

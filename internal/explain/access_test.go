@@ -79,6 +79,8 @@ func TestBypassNeedsAProtectionAndNoList(t *testing.T) {
 			}},
 			want: true,
 		},
+		"allow of all":  {route: api.RouteSpec{Defaults: &api.RouteSettings{Allow: []string{"0.0.0.0/0", "::/0"}}}},
+		"allow of IPv6": {route: api.RouteSpec{Defaults: &api.RouteSettings{Allow: []string{"::/0"}}}, want: true},
 		"new namespace": {route: api.RouteSpec{Defaults: login}, defaults: api.DefaultSources("shop")},
 		"own list":      {route: api.RouteSpec{Defaults: login}, own: []string{"outside"}},
 	} {

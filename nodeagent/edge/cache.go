@@ -5,7 +5,6 @@ package edge
 import (
 	"maps"
 	"net/http"
-	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -32,12 +31,6 @@ func (w *response) isPrivate() bool {
 	r := w.match.rule
 
 	return r != nil && (r.isRestricted || w.isAppRestricted) && !r.isDeclaredPublic
-}
-
-// isRestricted reports whether a rule serves only some clients. A deny list keeps a few out, and hides nothing.
-func isRestricted(auth *api.RouteAuth, allow networks) bool {
-	admitsAll := len(allow) == 0 || slices.ContainsFunc(allow, func(p netip.Prefix) bool { return p.Bits() == 0 })
-	return auth.IsRequired() || !admitsAll
 }
 
 // isDeclaredPublic reports whether the response_headers of a rule allow shared caches in so many words.

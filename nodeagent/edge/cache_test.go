@@ -30,6 +30,8 @@ func TestProtectedResponsesAreNotCachedForOthers(t *testing.T) {
 	f.setPaths(`
 		"/login": {"auth": {"service": "quiet-sso"}},
 		"/office": {"allow": ["127.0.0.0/8"]},
+		"/ipv4": {"allow": ["0.0.0.0/0"]},
+		"/ipv6": {"allow": ["::/0", "127.0.0.1"]},
 		"/all": {"allow": ["0.0.0.0/0", "::/0"], "deny": ["10.99.0.1"]},
 		"/longer": {"allow": ["127.0.0.0/8"], "response_headers": {"set": {"Cache-Control": "max-age=600"}}},
 		"/assets": {"auth": {"service": "quiet-sso"}, ` + public + `},
@@ -41,6 +43,8 @@ func TestProtectedResponsesAreNotCachedForOthers(t *testing.T) {
 		"GET /all"+staysShared,
 		"GET /login"+getsPrivate,
 		"GET /office"+getsPrivate,
+		"GET /ipv4"+getsPrivate,
+		"GET /ipv6"+getsPrivate,
 		"GET /longer -> 200 | Cache-Control: private, max-age=600",
 		"GET /assets -> 200 | Cache-Control: public, max-age=5",
 		"GET /renewed | Cookie: s=ann -> 200 | Set-Cookie: s=renewed | Cache-Control: private, max-age=5",

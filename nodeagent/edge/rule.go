@@ -104,7 +104,7 @@ func compileRule(route *route, key string, path api.RoutePath) *rule {
 		tryTimeout: retry.Timeout.D(),
 		backoff:    retry.Backoff.D(),
 	}
-	r.isRestricted = isRestricted(path.Auth, r.allow)
+	r.isRestricted = path.IsRestricted()
 	r.isDeclaredPublic = isDeclaredPublic(path.ResponseHeaders)
 
 	if count, period, err := api.ParseRate(path.RateLimit); err == nil {

@@ -72,7 +72,7 @@ func ListProtectedPorts(route *api.Route, service *api.Service, pod api.PodTempl
 
 	for _, rule := range route.Effective.Rules() {
 		_, isTarget := rule.Weights()[service.Meta.Name]
-		isProtected := protectsAll || rule.Auth.IsRequired() || len(rule.Allow)+len(rule.Deny) > 0
+		isProtected := protectsAll || rule.IsRestricted() || len(rule.Deny) > 0
 
 		name, err := rule.SelectPort(service.Effective)
 		if !isTarget || !isProtected || err != nil {
