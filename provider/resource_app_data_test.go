@@ -111,4 +111,7 @@ resource "clusterd_app" "db" {
 	w.run(0, "plan", "-var=apps=")
 	c.runCommand(t, "unprotect volume/db-data-0 -n "+namespace)
 	w.run(0, "plan", "-var=apps=shop")
+
+	// That command is no consent to a new password beside the same data.
+	w.run(1, "plan", "-var=apps=shop", "-var=volume=db-data", "-var=secret=shop")
 }

@@ -114,7 +114,7 @@ func (c *cluster) refuseEmptyVolume(ctx context.Context, old *api.App, next crea
 }
 
 // refuseOtherSecret adds an error if next takes over protected data of old, but not a secret with generated values.
-// The new secret is unknown here. With moved blocks, checkSecretRename can compare the two.
+// The new secret is unknown here, and taken for a copy. With moved blocks, checkSecretRename can compare the two.
 func (c *cluster) refuseOtherSecret(ctx context.Context, old, next *api.App, diags *diag.Diagnostics) bool {
 	// If the name stays, so do those of the secrets, although their references are unknown while they are recreated.
 	if old.Meta.Name == next.Meta.Name || old.Meta.Namespace != next.Meta.Namespace {
@@ -123,8 +123,12 @@ func (c *cluster) refuseOtherSecret(ctx context.Context, old, next *api.App, dia
 
 	before, after := indexMounts(old), indexMounts(next)
 
-	_, volume := c.findProtectedData(ctx, old, func(field string) bool {
-		return before[field].Volume == after[field].Volume
+	volume := old.Spec.FindProtectedVolume(func(field, name string) *api.Volume {
+		if before[field].Volume != after[field].Volume {
+			return nil
+		}
+
+		return c.findVolume(ctx, old.Meta.Namespace, name)
 	})
 	if volume == nil {
 		return false
@@ -137,7 +141,7 @@ func (c *cluster) refuseOtherSecret(ctx context.Context, old, next *api.App, dia
 		}
 
 		secret, err := readForPlan(ctx, c, api.Secrets, ref.Namespace, ref.Name)
-		if err != nil || len(secret.Spec.Generate) == 0 {
+		if err != nil || len(api.ListNewPasswords(use, use, secret.Spec.Generate, secret.Spec.Generate)) == 0 {
 			continue
 		}
 
@@ -184,18 +188,20 @@ func describeGivingUp(v *api.Volume) string {
 func (c *cluster) findProtectedData(
 	ctx context.Context, app *api.App, isCandidate func(field string) bool,
 ) (field string, volume *api.Volume) {
-	app.Spec.EachMount(func(at, _ string, m api.Mount) {
-		if volume != nil || m.Volume == "" || api.Deref(m.ReadOnly) || !isCandidate(at) {
-			return
+	volume = app.Spec.FindProtectedVolume(func(at, name string) *api.Volume {
+		if !isCandidate(at) {
+			return nil
 		}
 
-		// Without an answer the plan goes on, because the volume stays.
-		v, err := c.readVolume(ctx, app.Meta.Namespace, m)
-		if err == nil && hasData(v) && api.HasDeletionProtection(v) && !v.Meta.IsUnprotected(time.Now()) {
-			field, volume = at, v
+		v := c.findVolume(ctx, app.Meta.Namespace, name)
+		if v == nil || v.Meta.IsUnprotected(time.Now()) {
+			return nil
 		}
+
+		field = at // the search ends with the first protected volume
+
+		return v
 	})
-
 	if volume == nil {
 		return "", nil
 	}
@@ -207,6 +213,16 @@ func (c *cluster) findProtectedData(
 	}
 
 	return field, volume
+}
+
+// findVolume returns nil if there is no such volume, or no answer. The plan then goes on, because the volume stays.
+func (c *cluster) findVolume(ctx context.Context, namespace, name string) *api.Volume {
+	v, err := readForPlan(ctx, c, api.Volumes, namespace, name)
+	if err != nil {
+		return nil
+	}
+
+	return v
 }
 
 // readVolume returns the volume of a mount. That of ordinal 0 stands for all ordinals.

@@ -46,7 +46,7 @@ func checkData(t *admission.Txn, old *state.Object, app *api.App) error {
 	errs := slices.Concat(
 		findLeftData(t, predecessor, app, subtractMounts(before, after), len(added) > 0),
 		findInheritedData(t, app, added),
-		findNewPasswords(t, stored, app, after),
+		findNewPasswords(t, stored, app),
 		unmounted,
 		leftNodes,
 		findSharingReplicas(stored, app),
@@ -88,13 +88,6 @@ func (m dataMount) String() string {
 	}
 
 	return "volume " + m.Volume
-}
-
-// hasVolumeWithData reports whether the volume has had data. That of a storage driver has a size in its status once
-// the driver has created it.
-func (m dataMount) hasVolumeWithData() bool {
-	v := m.volume
-	return v != nil && !v.Meta.IsDeleting() && (v.Status.Data.HasExisted() || v.Status.Driver.Size != "")
 }
 
 // listDataMounts returns the mounts of volumes and host directories. The app may be nil.
@@ -210,7 +203,7 @@ func findLeftData(t *admission.Txn, old, app *api.App, removed []dataMount, adds
 // findProtector returns the object whose protection covers the data in a mount of an app. It returns the zero value if
 // the mount has no data, or a user has given it up.
 func findProtector(t *admission.Txn, app *api.App, m dataMount) (protector api.Ref) {
-	if m.hasVolumeWithData() && api.HasDeletionProtection(m.volume) && !m.volume.Meta.IsUnprotected(t.Now) {
+	if m.volume.HasProtectedData() && !m.volume.Meta.IsUnprotected(t.Now) {
 		return m.volume.Ref()
 	}
 
@@ -232,7 +225,7 @@ func findInheritedData(t *admission.Txn, app *api.App, added []dataMount) (errs 
 
 	for _, m := range added {
 		// deletion_protection = false does not count: it gives the data up, but not to another app.
-		if m.Size == "" || !m.hasVolumeWithData() || m.volume.Meta.IsUnprotected(t.Now) {
+		if m.Size == "" || !m.volume.HasData() || m.volume.Meta.IsUnprotected(t.Now) {
 			continue
 		}
 

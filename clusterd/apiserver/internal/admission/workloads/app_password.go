@@ -13,18 +13,21 @@ import (
 )
 
 // findNewPasswords returns an error for each variable, file or mount that gets another generated value of the same
-// version, while the app keeps protected data. Such values stay with the name of their secret and key. After a rename,
-// a database would keep its password while its clients get a new one. stored may be nil.
-func findNewPasswords(t *admission.Txn, stored, app *api.App, mounts []dataMount) (errs api.Errors) {
+// version, while the app keeps protected data. stored may be nil.
+func findNewPasswords(t *admission.Txn, stored, app *api.App) (errs api.Errors) {
 	// A plan cannot tell, because the same apply may raise the version first.
 	if stored == nil || t.IsPlan {
 		return nil
 	}
 
-	kept := slices.IndexFunc(mounts, func(m dataMount) bool {
-		return m.isProtected() && slices.Contains(stored.Effective.VolumeNames(1), m.Volume)
+	kept := app.Effective.FindProtectedVolume(func(_, name string) *api.Volume {
+		if !slices.Contains(stored.Effective.VolumeNames(1), name) {
+			return nil
+		}
+
+		return peekVolume(t, app.Meta.Namespace, name)
 	})
-	if kept < 0 {
+	if kept == nil {
 		return nil
 	}
 
@@ -42,22 +45,18 @@ func findNewPasswords(t *admission.Txn, stored, app *api.App, mounts []dataMount
 		before := readGenerated(t, app.Meta.Namespace, was.Of)
 		after := readGenerated(t, app.Meta.Namespace, is.Of)
 
-		for _, key := range slices.Sorted(maps.Keys(before)) {
-			nextKey := cmp.Or(is.Key, key) // a mount has all keys, each under its own name
-			next, isGenerated := after[nextKey]
-			isUnrotated := isGenerated && api.Deref(next.Version) == api.Deref(before[key].Version)
-			isDropped := (was.Key == "" || was.Key == key) && !usesValue(app, was.Of, key)
-
-			if !isUnrotated || !isDropped || belongsToData(t, app.Meta.Namespace, is.Of, nextKey) {
+		for _, key := range api.ListNewPasswords(was, is, before, after) {
+			nextKey := cmp.Or(is.Key, key)
+			if usesValue(app, was.Of, key) || belongsToData(t, app.Meta.Namespace, is.Of, nextKey) {
 				continue
 			}
 
-			errs.Addf("spec."+is.At, "the app would get another generated value, but its data in %s may depend on "+
-				"the previous one. To get that back, keep the key %s and the name of its secret:%s"+
+			errs.Addf("spec."+is.At, "the app would get another generated value, but its data in volume %s may "+
+				"depend on the previous one. To get that back, keep the key %s and the name of its secret:%s"+
 				"If the app accepts the new value, or the data is no longer needed, set in generate[%q] of %s:"+
 				"\n\n  version = %d\n\nUntil then, the app stays as it is.",
-				mounts[kept], key, formatLines(fmt.Sprintf("name = %q", api.ContentRef("", was.Of).Name)),
-				nextKey, is.Noun(), api.Deref(next.Version)+1)
+				kept.Meta.Name, key, formatLines(fmt.Sprintf("name = %q", api.ContentRef("", was.Of).Name)),
+				nextKey, is.Noun(), api.Deref(after[nextKey].Version)+1)
 
 			break
 		}
@@ -66,10 +65,10 @@ func findNewPasswords(t *admission.Txn, stored, app *api.App, mounts []dataMount
 	return errs
 }
 
-// isProtected reports whether the mount writes to protected data. clusterd unprotect does not count: users also run it
-// to restore the data.
-func (m dataMount) isProtected() bool {
-	return !api.Deref(m.ReadOnly) && m.hasVolumeWithData() && api.HasDeletionProtection(m.volume)
+// peekVolume returns nil for a volume that does not exist, or cannot be decoded.
+func peekVolume(t *admission.Txn, namespace, name string) *api.Volume {
+	v, _ := state.View[*api.Volume](t.Peek(state.Volumes.Key(namespace, name)))
+	return v
 }
 
 // readGenerated returns the generated keys of a secret such as secret/db, with the retained ones: Terraform deletes a
@@ -101,10 +100,11 @@ func usesValue(app *api.App, of, key string) bool {
 // belongsToData reports whether a stored app uses a value beside protected data. The value is then not new: a client
 // with files of its own moves to another database, whose password must not be rotated for that.
 func belongsToData(t *admission.Txn, namespace, of, key string) (isUsed bool) {
+	read := func(_, name string) *api.Volume { return peekVolume(t, namespace, name) }
+
 	t.Snapshot().Each(state.Apps.Prefix(namespace), "", func(o *state.Object) bool {
 		if app, _ := state.View[*api.App](o); app != nil && usesValue(app, of, key) {
-			mounts, _ := listDataMounts(t.Snapshot(), app) // without its volume, a mount is not protected
-			isUsed = slices.ContainsFunc(mounts, dataMount.isProtected)
+			isUsed = app.Effective.FindProtectedVolume(read) != nil
 		}
 
 		return !isUsed
