@@ -108,14 +108,24 @@ func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCau
 	return newCause(from.Owner, api.ReasonAccessDenied, message, fix)
 }
 
-// Bypass is a way around a protection of a route. It has one of App, Rule and Service.
-type Bypass struct {
-	Route api.Ref `json:"route"`
-	App   api.Ref `json:"app,omitzero"`   // that the pods of all namespaces can reach directly
-	Rule  string  `json:"rule,omitempty"` // the field of a rule that drops the allow or deny of another one
-	Fix   string  `json:"fix"`            // HCL for the namespace of the app, what the rule lacks, or what to remove
+// BypassKind says who gets around a protection of a route, and how.
+type BypassKind string
 
-	Service api.Ref `json:"service,omitzero"` // whose node port or external address leads to a protected port
+// The kinds of a Bypass.
+const (
+	BypassByRule    BypassKind = "rule"    // visitors, by a rule that drops the allow or deny of another one
+	BypassByService BypassKind = "service" // outside clients, by a node port or an external address
+	BypassByPods    BypassKind = "pods"    // the pods of all namespaces, by connecting to the app
+)
+
+// Bypass is a way around a protection of a route.
+type Bypass struct {
+	Kind    BypassKind `json:"kind"`
+	Route   api.Ref    `json:"route"`
+	Rule    string     `json:"rule,omitempty"`   // the field of the rule, for BypassByRule
+	Service api.Ref    `json:"service,omitzero"` // for BypassByService
+	App     api.Ref    `json:"app,omitzero"`     // for BypassByPods
+	Fix     string     `json:"fix"`              // what the rule lacks, what to remove, or HCL for the namespace
 }
 
 // ListOpenRules returns the rules of a route that admission would refuse, because they drop the allow or deny of
@@ -123,7 +133,7 @@ type Bypass struct {
 func ListOpenRules(route *api.Route) (bypasses []Bypass) {
 	errs, _ := errors.AsType[api.Errors](route.Spec.CheckAddressLists())
 	for _, e := range errs {
-		bypasses = append(bypasses, Bypass{Route: route.Ref(), Rule: e.Path, Fix: e.Message})
+		bypasses = append(bypasses, Bypass{Kind: BypassByRule, Route: route.Ref(), Rule: e.Path, Fix: e.Message})
 	}
 
 	return bypasses
@@ -143,6 +153,7 @@ func FindBypass(route *api.Route, service *api.Service, b Backend) (_ Bypass, ex
 
 	namespace := route.Meta.Namespace
 	bypass := Bypass{
+		Kind:  BypassByPods,
 		Route: api.Routes.Ref(namespace, route.Meta.Name),
 		App:   api.Apps.Ref(namespace, b.App.Meta.Name),
 		Fix:   netpolicy.FormatAccess(b.Namespace.Spec.Access, netpolicy.From, api.DefaultSources(namespace)),
@@ -173,7 +184,8 @@ func ListPublicBypasses(route *api.Route, services []*api.Service, b Backend) (b
 			}
 
 			add := func(fix string) {
-				bypasses = append(bypasses, Bypass{Route: route.Ref(), Service: s.Ref(), Fix: fix})
+				bypass := Bypass{Kind: BypassByService, Route: route.Ref(), Service: s.Ref(), Fix: fix}
+				bypasses = append(bypasses, bypass)
 			}
 
 			if s.Effective.Ports[name].NodePort != nil {

@@ -27,7 +27,7 @@ func serveObjects(t *testing.T, objects ...api.Any) *client.Client {
 			switch r.URL.Path {
 			case client.Path(kind.Info(), ref.Namespace, ref.Name):
 				answer = o
-			case client.Path(kind.Info(), ref.Namespace, ""):
+			case client.Path(kind.Info(), ref.Namespace, ""), client.Path(kind.Info(), "", ""):
 				list.Items = append(list.Items, o)
 			}
 		}
@@ -147,5 +147,28 @@ func TestStatusNamesPublicPortsAroundALogin(t *testing.T) {
 				t.Errorf("got %q, %v, want %q", got, err, tc.want)
 			}
 		})
+	}
+}
+
+func TestStatusListsTheServicesOfAllNamespacesAtOnce(t *testing.T) {
+	var served, objects []api.Any
+
+	// The server refuses a request for the services of hidden alone.
+	for _, name := range []string{"hidden", "shop"} {
+		namespace, app, service := newBackend(name, "admin")
+		namespace.Effective.Access = nil
+
+		route := &api.Route{Kind: api.Routes.Name, Meta: app.Meta}
+		route.Effective = api.RouteSpec{Service: "admin", Defaults: &api.RouteSettings{Allow: []string{"10.0.0.1"}}}
+
+		served = append(served, namespace, service)
+		objects = append(objects, app, route)
+	}
+
+	bypasses, err := readBypasses(t.Context(), serveObjects(t, served...), objects)
+
+	got := formatBypasses(bypasses)
+	if err != nil || len(bypasses) != 2 || strings.Count(got, "To end that, set this in namespace") != 2 {
+		t.Errorf("got %q, %v, want the open app of each namespace", got, err)
 	}
 }
