@@ -135,6 +135,14 @@ func (s JobSpec) Validate() error {
 	errs.Add("", s.validatePrimary(false)) // false: a job is never stateful
 	errs.Add("access", s.Access.validate(s.UsesHostNetwork()))
 
+	// node stays valid, so that an app and its job can have the same mounts.
+	s.EachMount(func(field, _ string, m Mount) {
+		if m.Writers == WritersPod {
+			errs.Addf(field+".writers", "pod is only for apps, because nothing keeps other writers from the host "+
+				"directory of a job: remove writers, or mount a volume, which has one writer at a time")
+		}
+	})
+
 	if s.Driver != nil {
 		errs.Addf("driver", "is only for apps, because volumes need their driver at any time")
 	}
