@@ -122,6 +122,7 @@ func TestVolumeThatWaitsForARestoreIsNeverEmpty(t *testing.T) {
 		wantResponse(t, s, system, "DELETE", backedUpPath+"/protection", "", 200, "")
 		wantResponse(t, s, system, "POST", backedUpPath+"/restore?at=yesterday", "", 400, "must be latest")
 		wantResponse(t, s, system, "POST", backedUpPath+"/restore", "", 200, "restore_from")
+		wantResponse(t, s, system, "DELETE", backedUpPath, "", 409, "clusterd unprotect") // the restore has ended that
 
 		id := must(client.Of(c, api.Volumes).Get(t.Context(), "default", "data"))(t).Status.DataID
 		report(`{"id":"`+id+`","size":"1Gi","new":true}`, 409, "not created empty")

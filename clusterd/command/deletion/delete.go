@@ -192,7 +192,10 @@ func (c commands) newUnprotectCommand() *cobra.Command {
 		Use:   "unprotect <kind> <name>",
 		Short: "Allow the deletion of a protected object for an hour",
 		Long: `Allow the deletion of an object for an hour, although it has deletion_protection. Its
-declared spec does not change, so a Terraform plan shows no difference.`,
+declared spec does not change, so a Terraform plan shows no difference.
+
+For a volume, that also lets an app leave its data, or take it over. A restore of the volume
+protects it again.`,
 		Example: `  clusterd unprotect volume/db-data-0 && clusterd delete volume/db-data-0
   clusterd unprotect app/db && terraform destroy`,
 		Args:              cobra.RangeArgs(1, 2),

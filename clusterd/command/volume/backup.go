@@ -371,8 +371,13 @@ func (c commands) startRestore(
 
 		// After several restores, nothing else tells which of the orphaned volumes was replaced last.
 		if source.Status.Phase == api.VolumeBound && source.Status.Data.HasExisted() {
+			adopt := api.VolumeCommand("adopt", v)
+			if api.HasDeletionProtection(v) {
+				adopt = fmt.Sprintf("clusterd unprotect volume/%s -n %s && %s", v.Meta.Name, v.Meta.Namespace, adopt)
+			}
+
 			fmt.Fprintf(c.Err, "The previous data is kept. To go back to it: %s --node %s --id %s\n",
-				api.VolumeCommand("adopt", v), source.Status.Node, api.VolumeDataID(source))
+				adopt, source.Status.Node, api.VolumeDataID(source))
 		}
 
 		c.warnOtherMembers(ctx, cl, v)

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -353,6 +354,9 @@ func replaceVolumeData(
 
 	o := old.Copy()
 	o.Status = state.Marshal(status)
+
+	// The user has given up the previous data. Otherwise the next apply could delete or leave the new data, too.
+	o.Meta.UnprotectedUntil = time.Time{}
 	t.Put(o)
 
 	return o, nil
