@@ -51,3 +51,7 @@ var ProbePorts = []int{7947, 80, 443}
 // TunnelAddress returns the source address of a node's own connections through a tunnel. It is
 // the last address of the node's IPv4 subnet, which pods never get.
 func TunnelAddress(subnet netip.Prefix) netip.Addr { return lastAddress(subnet) }
+
+// EdgeUID is the user and group of the edge, by which a node knows its connections. Debian assigns no IDs from 65000
+// to 65533.
+const EdgeUID = 65080

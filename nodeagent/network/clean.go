@@ -20,6 +20,7 @@ func Clean() error {
 	// A failed step does not stop the next ones.
 	var errs []error
 	errs = append(errs, removeAllRoutes())
+	errs = append(errs, removeTunnelRule())
 	errs = append(errs, removeAllLinks())
 	errs = append(errs, removeGateway())
 	errs = append(errs, nft.Remove(nftables.TableFamilyINet, tableName))

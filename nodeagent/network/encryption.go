@@ -106,14 +106,17 @@ func shouldDropPlainText(s settings, peers []peer) bool {
 // listTunnelSources returns the source addresses that a peer may use in WireGuard.
 func listTunnelSources(p peer, s settings) []netip.Prefix {
 	sources := s.dualStack(p.Subnet)
-	if s.isEncrypted || !p.IsOnLink {
-		return sources
-	}
 
 	// Connections that the peer's edge has opened on the direct path keep the address of that machine.
-	sources = append(sources, hostPrefix(p.Address))
-	for _, address := range p.otherAddresses {
-		sources = append(sources, hostPrefix(address))
+	mayHaveBeenDirect := !s.isEncrypted && p.IsOnLink
+	if mayHaveBeenDirect {
+		for _, address := range p.otherAddresses {
+			sources = append(sources, hostPrefix(address))
+		}
+	}
+
+	if mayHaveBeenDirect || p.isAddressTunneled {
+		sources = append(sources, hostPrefix(p.Address))
 	}
 
 	return sources

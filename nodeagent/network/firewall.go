@@ -153,6 +153,10 @@ func planElements(peers []peer, pods map[string]lease) map[element]bool {
 	for _, p := range peers {
 		addAddresses(setNodes, p.Address, p.Public)
 		addAddresses(setOtherAddresses, p.otherAddresses...)
+
+		if p.isAddressTunneled {
+			addAddresses(setTunneled, p.Address)
+		}
 	}
 
 	for uid, l := range pods {
@@ -199,6 +203,7 @@ func (f *firewall) declare(l *nft.Layout) {
 	f.declareSourceChecks(l)
 	f.declareStrangerChecks(l)
 	f.declareOutboundChecks(l)
+	f.declareTunnelMarks(l)
 	f.declareSNAT(l)
 	declareNoTrack(l)
 
@@ -287,6 +292,8 @@ func (f *firewall) declareSNAT(l *nft.Layout) {
 		for _, origin := range [][]expr.Any{isLocal, isDNAT} {
 			l.AddRule(chain, toTunnel, isOfFamily, family.Source.NotIn(pods), origin, snat)
 		}
+
+		l.AddRule(chain, toTunnel, isOfFamily, isTunneled, snat) // also of pods, see hostnetwork.go
 	}
 
 	// The service proxy would masquerade UDP from pods to nodes with any source port. If that were the port of VXLAN,

@@ -207,6 +207,8 @@ func (m *mesh) choosePaths(peers []peer) []peer {
 		}
 	}
 
+	chooseTunneledAddresses(m.cfg.Address, peers)
+
 	return peers
 }
 
@@ -336,7 +338,11 @@ func (m *mesh) assertWireGuard(mtu int) error {
 		}
 	}
 
-	return m.wireguard.Configure(link, peers)
+	if err := m.wireguard.Configure(link, peers); err != nil {
+		return err
+	}
+
+	return m.assertTunnelRoutes(link)
 }
 
 // configureTunnel sets the MTU and the addresses of a tunnel link, and brings it up. The

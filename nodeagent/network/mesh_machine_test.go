@@ -54,8 +54,9 @@ func startMembersWith(
 		t.Cleanup(func() {
 			machine.Do(func() { must(t, Clean()) })
 
-			left := machine.Shell(t, "ip link; nft list tables; ip route show table all")
-			if strings.Contains(left, "clusterd") || strings.Contains(left, "proto 205") {
+			left := machine.Shell(t, "ip link; nft list tables; ip route show table all; ip rule")
+			if strings.Contains(left, "clusterd") || strings.Contains(left, "proto 205") ||
+				strings.Contains(left, "fwmark") {
 				t.Errorf("Clean has left something:\n%s", left)
 			}
 		})

@@ -148,8 +148,11 @@ func newLinkSet(name string, isDynamic bool) nftables.Set {
 	}
 }
 
-// directionReply is IP_CT_DIR_REPLY of linux/netfilter/nf_conntrack_tuple_common.h.
-const directionReply = 1
+// IP_CT_DIR_ORIGINAL and IP_CT_DIR_REPLY of linux/netfilter/nf_conntrack_tuple_common.h.
+const (
+	directionOriginal = 0
+	directionReply    = 1
+)
 
 var (
 	loadInputLink = []expr.Any{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: nft.Reg(0)}}
@@ -157,6 +160,11 @@ var (
 	isReply = []expr.Any{
 		&expr.Ct{Key: expr.CtKeyDIRECTION, Register: nft.Reg(0)},
 		&expr.Cmp{Register: nft.Reg(0), Data: []byte{directionReply}},
+	}
+
+	isOriginal = []expr.Any{
+		&expr.Ct{Key: expr.CtKeyDIRECTION, Register: nft.Reg(0)},
+		&expr.Cmp{Register: nft.Reg(0), Data: []byte{directionOriginal}},
 	}
 
 	// isFirstPacket matches a packet whose conntrack entry is not confirmed yet. The state new would not do: all

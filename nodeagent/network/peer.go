@@ -33,6 +33,8 @@ type peer struct {
 	isUnproven      bool // see encryption.go
 	path            api.Path
 	endpoint        netip.Addr
+
+	isAddressTunneled bool // see hostnetwork.go
 }
 
 // problem is the reason why there is no route to a node's pods.

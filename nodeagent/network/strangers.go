@@ -12,6 +12,7 @@ import (
 	"github.com/google/nftables/expr"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/wireguard"
 )
 
 // A stranger is a machine that is neither a node nor in Config.RoutedNetworks. If it is on a link
@@ -30,7 +31,13 @@ func (f *firewall) declareStrangerChecks(l *nft.Layout) {
 // translation, so connections to node ports and external addresses do not match.
 func (f *firewall) declareInboundChecks(l *nft.Layout, dropStranger []expr.Any) {
 	chain := l.AddFilterChain("inbound", nftables.ChainHookPrerouting, nftables.ChainPriorityMangle)
-	for _, isTrusted := range [][]expr.Any{isEstablished, fromPod, fromTunnel, matchInputLink("lo")} {
+	l.AddRule(chain, isEstablished, accept)
+
+	// WireGuard lets a peer answer from the address that it reports, which may be that of any machine. It must not
+	// open connections as that machine.
+	l.AddRule(chain, matchInputLink(wireguard.LinkName), isIPv4, nft.IPv4.Source.NotIn(f.cfg.Pods), dropStranger)
+
+	for _, isTrusted := range [][]expr.Any{fromPod, fromTunnel, matchInputLink("lo")} {
 		l.AddRule(chain, isTrusted, accept)
 	}
 

@@ -56,8 +56,8 @@ const (
 )
 
 const (
-	// edgeUID is the user and group of the edge. Debian assigns no IDs from 65000 to 65533.
-	edgeUID = 65080
+	// edgeUID is the user and group of the edge.
+	edgeUID = api.EdgeUID
 	// drainTimeout is the time for open requests after SIGTERM: 15 minutes for transfers, and one to end the rest.
 	drainTimeout = 16 * time.Minute
 	exitTimeout  = drainTimeout + 10*time.Second

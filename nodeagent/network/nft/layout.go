@@ -51,6 +51,12 @@ func (l *Layout) AddNATChain(name string, hook *nftables.ChainHook, priority *nf
 	return l.addBaseChain(nftables.Chain{Name: name, Type: nftables.ChainTypeNAT, Hooknum: hook, Priority: priority})
 }
 
+// AddRouteChain adds a chain for the machine's own packets. The kernel routes them again if it changes their mark.
+func (l *Layout) AddRouteChain(name string, priority *nftables.ChainPriority) *nftables.Chain {
+	hook := nftables.ChainHookOutput
+	return l.addBaseChain(nftables.Chain{Name: name, Type: nftables.ChainTypeRoute, Hooknum: hook, Priority: priority})
+}
+
 func (l *Layout) addBaseChain(chain nftables.Chain) *nftables.Chain {
 	chain.Table = l.table
 	return l.conn.AddChain(&chain)
