@@ -152,9 +152,12 @@ func followVersion[O api.Any](
 		now, err := r.objects.Get(ctx, meta.Namespace, meta.Name)
 		if err != nil || api.VersionOf(now) == api.VersionOf(written) {
 			f.outcome = follow.Failed
-			f.detail += fmt.Sprintf("\n\n%s stays as it was written, but the app runs with the previous values. "+
-				"Correct it, or try again: clusterd restart app/%s -n %s",
-				capitalize(content), app.Meta.Name, meta.Namespace)
+
+			if len(end.Rollout.OutdatedSecrets) == 0 { // otherwise the detail says so already
+				f.detail += fmt.Sprintf("\n\n%s stays as it was written, but the app runs with the previous values. "+
+					"Correct it, or try again: clusterd restart app/%s -n %s",
+					capitalize(content), app.Meta.Name, meta.Namespace)
+			}
 		}
 	}
 

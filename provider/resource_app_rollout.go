@@ -188,7 +188,8 @@ func findRolloutProblem(a *api.App) *failure {
 			a.Ref(),
 			app+": rollout after a "+trigger+" failed and "+describeRollback(a, rollout),
 			strings.Join(explain.FailureLines(rollout.Cause), "\n")+
-				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout.",
+				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout."+
+				describeOutdatedSecrets(a, rollout),
 		)
 	case outcome == follow.Ongoing:
 		// The outcome Ongoing makes the next apply wait. That is right for the rollouts that this resource can start: a
@@ -329,7 +330,17 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 	}
 
 	return newFailure(outcome, a.Ref(), summary,
-		fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, adviseAfterRollout(a, failed)))
+		fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, adviseAfterRollout(a, failed))+
+			describeOutdatedSecrets(a, failed))
+}
+
+// describeOutdatedSecrets returns a further paragraph if pods still use earlier values of secrets, or "".
+func describeOutdatedSecrets(a *api.App, failed *api.Rollout) string {
+	if text := explain.OutdatedSecrets(a, failed); text != "" {
+		return "\n\n" + text
+	}
+
+	return ""
 }
 
 // adviseAfterRollout returns what the user should do about a failed rollout, and what happens until then.
@@ -341,18 +352,14 @@ func adviseAfterRollout(a *api.App, failed *api.Rollout) string {
 
 	retry := remedy + " and apply again."
 
-	// Upgraded lists the pods that may have converted their data.
-	pausesByDefault := len(failed.Upgraded) > 0 && api.Deref(a.Spec.Update).OnFailure == ""
 	// A failed creation taints the resource, so the next plan replaces the app. A failed update does not.
-	isTainted := failed.Generation == 1
+	isTainted := failed.Generation == 1 && a.Status.LastHealthy() == nil
 
 	switch {
 	case failed.Phase == api.RolloutRolledBack:
 		return retry + " Until then each plan shows this change."
-	case failed.Phase == api.RolloutPaused && pausesByDefault:
-		return retry + " The current pods stay until then, because pods have run with the change, " +
-			"and the previous version may not be able to use their data. If it can, return to it now: " +
-			"clusterd rollout undo app/" + a.Meta.Name + " -n " + a.Meta.Namespace
+	case failed.Phase == api.RolloutPaused && len(failed.Upgraded) > 0:
+		return retry + " The current pods stay until then. " + explain.UpgradedData(a, failed)
 	case failed.Phase == api.RolloutPaused:
 		return retry + " Because of update.on_failure = \"pause\", the current pods stay until then."
 	case isTainted && api.Deref(a.Spec.DeletionProtection):

@@ -592,14 +592,19 @@ func (m *machine) start(ctx context.Context, pod *api.Pod) {
 	ip[3] = byte(m.ip)
 	m.mu.Unlock()
 
+	image, tag, _ := strings.Cut(pod.Spec.Image, ":")
+
 	m.report(ctx, pod, func(st *api.PodStatus) {
 		st.Phase = api.PhaseRunning
+		if image == "absent" {
+			st.Phase = api.PhaseStarting
+		}
+
 		st.IP = netip.AddrFrom4(ip).String()
 		st.Reason = ""
 		st.Message = ""
 	})
 
-	image, tag, _ := strings.Cut(pod.Spec.Image, ":")
 	if strings.HasSuffix(tag, "@"+badDigest) {
 		image = "bad"
 	}

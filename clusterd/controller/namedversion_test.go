@@ -31,7 +31,7 @@ func (tc *testCluster) writeSecret(data map[string]string) string {
 }
 
 // TestNamedVersionRollsOutWithTheSpec checks that an app gets a version that it names only with its own change,
-// in one rollout, and that a rollback restores image and version but not the secret.
+// in one rollout, and that a rollback restores the image, but neither the version nor the secret.
 func TestNamedVersionRollsOutWithTheSpec(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		spec := func(image, ref string) string { return fmt.Sprintf(`{"image":%q,"secrets":{"T":%q}}`, image, ref) }
@@ -58,7 +58,7 @@ func TestNamedVersionRollsOutWithTheSpec(t *testing.T) {
 
 		third := tc.writeToken("third")
 		tc.requirePhase(tc.rollOut("web", spec("bad:3", third), 10*time.Minute), api.RolloutRolledBack)
-		requireRollout(4, second)
+		requireRollout(5, third) // after the rollback
 
 		secret, err := client.Of(tc.client, api.Secrets).Get(tc.ctx, tc.ns, "api")
 		if err != nil || secret.Meta.Generation != 3 {

@@ -178,7 +178,7 @@ func TestAppsStayWithHostDirectories(t *testing.T) {
 		const elsewhere = `,"placement":{"prefer":{"zone":"z2"}}`
 
 		check("scaled up", rollOut("wiki", "good:2", elsewhere, api.RolloutComplete), "w1")
-		check("failed move", rollOut("wiki", "bad:1", inZone3, api.RolloutRolledBack), "w1")
+		check("failed move", rollOut("wiki", "absent:1", inZone3, api.RolloutRolledBack), "w1")
 		check("move", rollOut("wiki", "good:3", inZone3, api.RolloutComplete), "w3")
 
 		members := rollOut("db", "good:1", `,"replicas":2,"stateful":{}`+elsewhere, api.RolloutComplete)

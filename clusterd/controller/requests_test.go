@@ -648,7 +648,12 @@ func TestFailingRouteIsExplainedUntilRepaired(t *testing.T) {
 
 // The app is down while the new pod starts, so it does not get the three tries of one that runs beside its predecessor.
 func TestFirstCrashRollsBackAppThatStopsFirst(t *testing.T) {
-	for more, want := range map[string]bool{"": false, withVolume: true, `,"update":{"surge":0,"on_failure":"pause"}`: false} {
+	for more, want := range map[string]bool{
+		"":                      false,
+		`,"update":{"surge":0}`: true,
+		withVolume:              false, // it would pause
+		`,"update":{"surge":0,"on_failure":"pause"}`: false,
+	} {
 		runVisitedCluster(t, more, func(tc *testCluster, _ *visitors) {
 			ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", more), time.Minute)
 			pods, _, _ := client.Of(tc.client, api.Pods).List(tc.ctx, tc.ns, nil)

@@ -69,7 +69,7 @@ func runStatefulScenario(tc *testCluster) {
 	tc.completeApp("db", spec("good:1", 2, "1Gi"))
 	tc.completeApp("db", spec("good:2", 3, "2Gi"))
 
-	g := tc.applyApp("db", spec("bad:1", 3, "2Gi"))
+	g := tc.applyApp("db", spec("absent:1", 3, "2Gi"))
 	tc.requirePhase(tc.waitForRollout("db", g, 10*time.Minute), api.RolloutRolledBack)
 
 	tc.requirePhase(tc.waitForRollout("db", g+1, 10*time.Minute), api.RolloutComplete)

@@ -166,6 +166,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addMetricProblem(st.MetricProblem)
 	x.addCannotHeal(st.CannotHeal)
 	x.addMajority(a)
+	x.addWayBack(a)
 
 	for _, route := range deps.Routes {
 		if route.Status.Failure.App == a.Meta.Name {

@@ -179,7 +179,12 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 		return appHealth{isUndecided: true, waitsFor: slices.Collect(maps.Keys(tally.nodes))}
 	}
 
-	return appHealth{problem: findRolloutProblem(a, now)}
+	problem := findRolloutProblem(a, now)
+	if outdated := describeOutdatedSecrets(&ro); problem != nil && outdated != "" {
+		problem.Message += ", and " + outdated
+	}
+
+	return appHealth{problem: problem}
 }
 
 // findBlocker returns why an app cannot create the pods that it needs, or "".
@@ -255,8 +260,8 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 
 		cause := api.Deref(failed.Cause)
 
-		// A user has asked for this rollback.
-		if cause.Reason == api.ReasonAborted {
+		// A user has asked for this rollback, but may not know that it keeps the earlier value of a secret.
+		if cause.Reason == api.ReasonAborted && len(ro.OutdatedSecrets) == 0 {
 			return nil
 		}
 
@@ -284,5 +289,5 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 func isRollbackRelevant(failed, rollback *api.Rollout, now time.Time) bool {
 	// ContentsHash covers the declared versions, and Contents has those that the pods use.
 	isBehind := rollback.ContentsHash == failed.ContentsHash && !maps.Equal(rollback.Contents, failed.Contents)
-	return isBehind || now.Sub(failed.EndedAt) < rollbackNotice
+	return isBehind || len(rollback.OutdatedSecrets) > 0 || now.Sub(failed.EndedAt) < rollbackNotice
 }

@@ -144,6 +144,11 @@ func TestListProblems(t *testing.T) {
 			[]string{app(`"ready":2,"history":[{"phase":"rolled_back","contents":{"secret/db":"new"}}]`)},
 			"rolled_back",
 		},
+		"abort that keeps an earlier secret": {
+			[]string{app(`"ready":2,"rollout":{"outdated_secrets":["db"]},` +
+				`"history":[{"phase":"rolled_back","cause":{"reason":"aborted"}}]`)},
+			"rolled_back:aborted",
+		},
 		"recent rollback": {[]string{rolledBack("11:30")}, "rolled_back"},
 		"old rollback":    {[]string{rolledBack("10:30")}, ""},
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -249,7 +250,13 @@ func formatFailure(app *api.App, ro *api.Rollout) string {
 		lines = append(lines, explain.FailureLines(ro.Cause)...)
 	}
 
-	return strings.Join(lines, "\n")
+	return strings.Join(append(lines, listLeftovers(app, ro)...), "\n")
+}
+
+// listLeftovers returns what the end of a failed or aborted rollout has not taken back.
+func listLeftovers(app *api.App, ro *api.Rollout) []string {
+	lines := []string{explain.OutdatedSecrets(app, ro), explain.UpgradedData(app, ro)}
+	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })
 }
 
 func formatPhase(p api.RolloutPhase) string { return strings.ReplaceAll(string(p), "_", " ") }

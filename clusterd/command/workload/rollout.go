@@ -212,6 +212,10 @@ func (a *appCommand) awaitRollback(ctx context.Context, written *api.App, aborte
 		return a.explainLateAbort(aborted)
 	case app.Status.Rollout.IsRollback() && app.Status.Rollout.Phase == api.RolloutFailed:
 		return errors.New(formatFailure(app, &app.Status.Rollout))
+	default:
+		for _, line := range listLeftovers(app, &ended) {
+			fmt.Fprintln(a.Out, line)
+		}
 	}
 
 	return nil

@@ -18,7 +18,7 @@ import (
 // declares the previous version of the config again. A version that the template names is part of the
 // spec, and is rolled back with it: the config stays as it is.
 //
-// A secret always stays as it was written, because its previous values may have leaked. Only the app goes back.
+// A secret always stays as it was written, because its previous values may have leaked: see restoration.
 
 // contentRestore is the decision to declare an earlier version of a config again.
 type contentRestore struct {
@@ -48,11 +48,15 @@ func findMissingContent(target revision, state workload.State) *api.Cause {
 
 // findRestores returns the configs whose versions the failed rollout had changed, and
 // that may have caused the failure. It leaves out those that have been changed again since.
-// keepsChange is true if the version of a secret stays declared, or that of a config which is not the cause.
+// keepsChange is true if a changed config stays declared, because it is not the cause.
 func findRestores(s situation, failed, healthy *api.Rollout) (restores []contentRestore, keepsChange bool) {
 	declared := s.state.ResolveContents(s.target.template)
 	for _, of := range slices.Sorted(maps.Keys(failed.Contents)) {
 		ref := api.ContentRef(s.app.Meta.Namespace, of)
+		if ref.Kind == api.Secrets.Name {
+			continue
+		}
+
 		if s.state.Refused[ref] != nil {
 			continue // the API would refuse the whole rollback again
 		}
@@ -68,7 +72,7 @@ func findRestores(s situation, failed, healthy *api.Rollout) (restores []content
 
 		// A restore would also roll back the other users, for which the version works.
 		isHealthyElsewhere := s.state.IsHealthyElsewhere != nil && s.state.IsHealthyElsewhere(of, from, to)
-		if ref.Kind == api.Secrets.Name || isHealthyElsewhere || !hasStartedContainers(failed.Cause) {
+		if isHealthyElsewhere || !hasStartedContainers(failed.Cause) {
 			keepsChange = true
 			continue
 		}

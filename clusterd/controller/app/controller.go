@@ -304,7 +304,13 @@ func (c *controller) apply(
 			return fmt.Errorf("read the declared spec of %s: %w", r.Ref, err)
 		}
 
-		p.Status.Rollout.Spec = declared.Spec
+		// If the API refuses its pods, the same plan has already rolled the new rollout back.
+		started := &p.Status.Rollout
+		if started.IsRollback() {
+			started = &p.Status.History[0]
+		}
+
+		started.Spec = declared.Spec
 	}
 
 	// A rollback may also restore earlier versions of configs and secrets, provided that these are unchanged.

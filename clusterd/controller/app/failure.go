@@ -71,8 +71,9 @@ func findFailure(s situation) *api.Cause {
 func shouldFailFast(s situation) bool {
 	ro := s.rollout
 	isRelease := ro.Phase == api.RolloutInProgress && !s.isFirst && !s.isResize && !ro.IsRollback()
-	rollsBack := s.update.OnFailure != api.OnFailurePause && len(ro.Upgraded) == 0 &&
-		api.Deref(s.update.FailureBudget) == 0
+	declared := api.Deref(s.app.Spec.Update).OnFailure
+	pauses := declared == api.OnFailurePause || (declared == "" && hasData(s.app.Effective))
+	rollsBack := !pauses && api.Deref(s.update.FailureBudget) == 0
 
 	// Members may crash until their peers run.
 	hasPeers := s.app.Effective.Stateful != nil && s.desired > 1

@@ -214,36 +214,6 @@ func TestPlanGolden(t *testing.T) {
 	})
 }
 
-// TestConversionBeforeFirstPortCounts checks that a database without a health check counts as upgraded while it runs
-// without an open port. Otherwise its crash would start the previous version on converted data.
-func TestConversionBeforeFirstPortCounts(t *testing.T) {
-	for seconds, isUpgraded := range map[float64]bool{2: false, 60: true} {
-		g := givenApp{
-			Spec:   json.RawMessage(`{"image": "db:2", "stateful": {}}`),
-			Before: json.RawMessage(`{"image": "db:1", "stateful": {}}`),
-			Since:  new(70.0),
-			Phase:  api.RolloutInProgress,
-			Pods:   []plantest.Pod{{Name: "web-0", Node: "w1", Age: 65, Ordinal: new(0), Phase: api.PhaseRunning}},
-			Nodes:  []givenNode{{Name: "w1"}},
-		}
-		app := g.build()
-
-		s := g.state(app)
-		s.Pods[0].Status.Containers = map[string]api.ContainerStatus{
-			api.MainContainer: {State: api.ContainerRunning, StartedAt: plantest.Ago(seconds)},
-		}
-
-		p := ComputePlan(app, s)
-		if got := p.Status.Rollout.Upgraded; (len(got) > 0) != isUpgraded {
-			t.Errorf("after %v seconds, the upgraded ordinals are %v", seconds, got)
-		}
-
-		if !isUpgraded && p.requeueAfter != 3*time.Second {
-			t.Errorf("after %v seconds, the next plan is due in %s, want 3s", seconds, p.requeueAfter)
-		}
-	}
-}
-
 // TestBackoffIsExplained checks that the status says why a missing pod is not created yet.
 func TestBackoffIsExplained(t *testing.T) {
 	g := givenApp{

@@ -108,47 +108,13 @@ func chooseGoal(app *api.App, s workload.State) goal {
 	}
 }
 
-// findRunStart returns since when the main container of a pod is known to run, or the zero time.
-func findRunStart(pod *api.Pod) time.Time {
-	main := pod.Status.Containers[api.MainContainer]
-
-	switch {
-	case main.State == api.ContainerRunning && !main.StartedAt.IsZero():
-		return main.StartedAt
-	case pod.Status.Ready:
-		return pod.Status.ReadyAt
-	}
-
-	return time.Time{}
-}
-
 // planStatus returns a plan that only reports the goal and the pods.
 func planStatus(g goal, pods podSets, s workload.State) Plan {
 	p := Plan{Status: g.app.Status, StartsRollout: g.startsRollout, changes: changes{events: g.events}}
 	p.Status.Unrouted = s.IsUnrouted
 	p.countPods(pods)
 	p.recordPrimary(pods)
-
-	healthyFor := api.Deref(g.app.Effective.Update).HealthyFor.D()
-	p.Status.Rollout.Upgraded = listUpgraded(g.app, pods.current, func(pod *api.Pod) bool {
-		if pod.Spec.Health != nil {
-			return pod.Status.Ready
-		}
-
-		// Without a health check, a program may be ready and exit at once, so it must have run for a while. That also
-		// counts before it is ready, because a database converts its data before it opens its port.
-		since := findRunStart(pod)
-		if since.IsZero() {
-			return false
-		}
-
-		left := healthyFor - s.Now.Sub(since)
-		if left > 0 {
-			p.requeue(left)
-		}
-
-		return left <= 0
-	})
+	p.Status.Rollout.Upgraded = listUpgraded(g.app, pods.all)
 
 	awaitsPool := func(pod *api.Pod) bool { return pod.Status.AwaitsPool }
 	if g.app.Effective.Scale != nil && slices.ContainsFunc(pods.all, awaitsPool) {

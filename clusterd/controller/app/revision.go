@@ -110,6 +110,11 @@ func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisio
 		isResize: last != nil && last.Revision == ro.Revision,
 	}
 
+	// The app may name the versions of secrets that have failed, which the pods of its rollback do not have.
+	if ro.IsRollback() && len(ro.OutdatedSecrets) > 0 {
+		r.target = readRevision(app, ro)
+	}
+
 	// Nodes would refuse pods whose files are too large, so no running pod must stop for them. status.Missing is about
 	// the declared versions of configs and secrets, so it does not apply to a rollback that uses earlier ones.
 	r.target.isOversized = api.Deref(status.Missing).Reason == api.ReasonFilesTooLarge &&

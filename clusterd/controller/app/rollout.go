@@ -2,9 +2,7 @@ package app
 
 import (
 	"cmp"
-	"encoding/json"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 // The phases of a rollout. A rollout leaves in_progress once, and never returns to it:
@@ -19,6 +18,7 @@ import (
 //	             all pods healthy
 //	in_progress ─────────────────────────────► complete
 //	     │ failed or aborted ───┬─ no healthy revision before, or a rollback ──► failed
+//	     │                      ├─ only a secret has changed, no old pod is left ► failed
 //	     │                      ├─ on_failure = pause, or upgraded data ───────► paused
 //	     │                      └─ otherwise: last healthy revision restored ──► rolled_back
 //	     └─ a newer change has to be rolled out ───────────────────────────────► superseded
@@ -68,6 +68,10 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	if previous.Generation == generation && previous.Revision == revision {
 		st.Rollout.Contents = resolved.Contents
 		st.Rollout.ContentsHash = contentsHash
+
+		if previous.IsRollback() {
+			st.Rollout.OutdatedSecrets = nil // the values of its pods have been written again
+		}
 
 		return st, nil
 	}
@@ -244,10 +248,6 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 		awaitsRequests: pages.awaitsRequests || requests.awaitsRequests,
 	}
 	if a.failure != nil {
-		// A pod that has answered has started, and may have converted its data.
-		ready := workload.Ready(s.pods.current)
-		s.rollout.Upgraded = listUpgraded(s.goal.app, ready, func(*api.Pod) bool { return true })
-
 		return s.rollout, a
 	}
 
@@ -290,17 +290,15 @@ func completeRollout(s situation) (ro api.Rollout, c changes) {
 	return ro, c
 }
 
-// failRollout ends the rollout. It rolls back to the last healthy revision unless there is none, the
-// app pauses failed rollouts, or the API refuses the rollback.
+// failRollout ends the rollout. It rolls back to the last healthy revision unless there is none, the app pauses failed
+// rollouts, the API refuses the rollback, or that would bring back the earlier value of a secret.
 func failRollout(p Plan, s situation, c *api.Cause) Plan {
 	// A pod that has borrowed the memory reservation of another may have been killed for that reason.
 	c = mentionLoan(c, s.pods.all)
 
 	refusal := s.state.Refused[batch.RefOf(api.Apps, s.app)]
 	if refusal != nil {
-		withRefusal := *c
-		withRefusal.Message += "; the rollback is refused: " + refusal.Message
-		c = &withRefusal
+		c = extendCause(c, "the rollback is refused: "+refusal.Message)
 	}
 
 	ro := &p.Status.Rollout
@@ -309,10 +307,29 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 	ro.HeldSince = time.Time{}
 
 	healthy := p.Status.LastHealthy()
-	keepsSpec := healthy != nil && isDeclared(healthy, s.app, ro)
-	changesNothing := keepsSpec && healthy.Revision == ro.Revision
 
-	// Upgraded has the pods with data that have run with the change. They may have upgraded it, so that the
+	var back restoration
+	if healthy != nil && !ro.IsRollback() {
+		back = planRestoration(s, ro, healthy)
+		back.configs, back.keepsConfig = findRestores(s, ro, healthy)
+		ro.OutdatedSecrets = back.changedSecrets
+	}
+
+	changesNothing := back.keepsSpec && healthy.Revision == ro.Revision
+
+	// The earlier value may have leaked. Once its last pod has stopped, no pod gets it again.
+	if !ro.IsRollback() && !s.hasStablePod() {
+		ro.OutdatedSecrets = nil
+
+		if back.keepsSpec && len(back.configs) == 0 && len(back.changedSecrets) > 0 {
+			changesNothing = true
+			c = extendCause(c, "no previous pod is left, and none starts with the earlier value of "+
+				explain.NameSecrets(back.changedSecrets)+" unless you write that value again")
+			ro.Cause = c
+		}
+	}
+
+	// Upgraded has the pods with data that have started with the change. They may have converted it, so that the
 	// previous version cannot read it (decision 103). Abort asks for the return all the same, unless the app is stateful.
 	declared := api.Deref(s.app.Spec.Update).OnFailure
 	isReturnRequested := c.Reason == api.ReasonAborted && s.app.Effective.Stateful == nil
@@ -330,15 +347,23 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 		p.addWarning(api.ReasonRolledBack,
 			"generation %d failed and is rolled back to revision %s of generation %d: %s",
 			ro.Generation, healthy.Revision, healthy.Generation, c.Message)
-		p = startRollback(p, s, *healthy, keepsSpec)
+		p = startRollback(p, s, *healthy, back)
 	}
 
 	return p
 }
 
-// startRollback starts a rollout of the last healthy revision. keepsSpec is true if the declared spec is
-// that of the healthy rollout, so that only configs, secrets or a restart have to be reverted.
-func startRollback(p Plan, s situation, healthy api.Rollout, keepsSpec bool) Plan {
+// extendCause returns a copy of a cause with one more clause in its message.
+func extendCause(c *api.Cause, clause string) *api.Cause {
+	extended := *c
+	extended.Message += "; " + clause
+
+	return &extended
+}
+
+// startRollback starts a rollout of the last healthy revision. If that has earlier values of secrets, the next plan
+// supersedes it with a rollout of the restored spec and the new values, unless exactly that has just failed.
+func startRollback(p Plan, s situation, healthy api.Rollout, back restoration) Plan {
 	st := &p.Status
 	failed := st.Rollout
 
@@ -361,15 +386,20 @@ func startRollback(p Plan, s situation, healthy api.Rollout, keepsSpec bool) Pla
 	rollback.Promoted = false
 	rollback.Checks = nil
 
-	template := s.target.template
-	if !keepsSpec {
+	// With outdated secrets, the rollback keeps the spec that names the values of its pods, see newRevisions.
+	rollback.OutdatedSecrets = failed.OutdatedSecrets
+	if len(rollback.OutdatedSecrets) == 0 {
+		rollback.Spec = back.spec
+	}
+
+	if !back.keepsSpec {
 		rollback.Generation++ // the write of the restored spec creates it
-		p.Rollback = healthy.Spec
+		p.Rollback = back.spec
 		p.RollbackTo = healthy.Number
-		template = s.healthy.template
 	}
 
 	// As in chooseRollout, the versions follow a change of keys that the pods do not use.
+	template := back.template
 	declared := s.state.ResolveContents(template)
 	rollback.Contents = maps.Clone(healthy.Contents)
 
@@ -379,19 +409,18 @@ func startRollback(p Plan, s situation, healthy api.Rollout, keepsSpec bool) Pla
 		}
 	}
 
-	// restores has the configs that are reverted too. keepsChange is true if a secret keeps its new version, or a
-	// config that has not caused the failure.
-	restores, keepsChange := findRestores(s, &failed, &healthy)
-	p.restores = restores
+	p.restores = back.configs
+	keepsChange := back.keepsConfig || len(back.changedSecrets) > 0
+	restoresAny := !back.keepsSpec || len(back.configs) > 0
 
 	// The next plan supersedes the rollback if ContentsHash differs from that of the versions that are declared then.
-	if keepsChange && !keepsSpec {
+	if keepsChange && restoresAny {
 		// Let it differ, so that the kept versions are rolled out with the healthy spec.
 		rollback.ContentsHash = api.HashContents(rollback.Contents, st.Intent.Restart)
 	} else {
 		// Make it match, so that the restores do not count as a new change.
 		afterRestores := maps.Clone(declared.Contents)
-		for _, r := range restores {
+		for _, r := range back.configs {
 			if afterRestores[r.of] == r.from {
 				afterRestores[r.of] = r.to
 			}
@@ -407,16 +436,4 @@ func startRollback(p Plan, s situation, healthy api.Rollout, keepsSpec bool) Pla
 	st.FailedAt = time.Time{}
 
 	return p
-}
-
-// isDeclared reports whether an earlier rollout had the declared spec, and the same image digests and defaults.
-// Restoring its spec would then change nothing.
-func isDeclared(earlier *api.Rollout, app *api.App, current *api.Rollout) bool {
-	var spec api.AppSpec
-	if err := json.Unmarshal(earlier.Spec, &spec); err != nil {
-		return true // there is nothing to restore
-	}
-
-	return reflect.DeepEqual(spec, app.Spec) && maps.Equal(earlier.Images, current.Images) &&
-		earlier.Defaults == current.Defaults
 }

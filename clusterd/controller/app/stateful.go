@@ -43,40 +43,6 @@ func classifyMembers(pods podSets, app *api.App, s workload.State) podSets {
 	return pods
 }
 
-// listUpgraded returns the ordinals that have run with a change since the last complete rollout. They may have
-// converted their data, so by default they never get the previous version again (decision 103). The pods of any other
-// app that writes data share the ordinal 0. hasStarted reports whether a pod has come far enough for that.
-func listUpgraded(app *api.App, current []*api.Pod, hasStarted func(*api.Pod) bool) []int {
-	ro := app.Status.Rollout
-	upgraded := slices.Clone(ro.Upgraded)
-
-	healthy := app.Status.LastHealthy()
-	isStateful := app.Effective.Stateful != nil
-	hasData := isStateful || app.Effective.Writes() != "" || app.Effective.StaysWithHost()
-
-	if ro.Phase == api.RolloutComplete || ro.IsRollback() || healthy == nil || !hasData {
-		return upgraded
-	}
-
-	for _, pod := range current {
-		// If the rollout keeps the revision, as when only replicas changes, the pods from before it have seen no
-		// change.
-		isChanged := healthy.Revision != ro.Revision || !pod.Meta.CreatedAt.Before(ro.StartedAt)
-
-		ordinal := ordinalOf(pod)
-		if !isStateful {
-			// More pods of the same revision convert nothing.
-			ordinal, isChanged = 0, healthy.Revision != ro.Revision
-		}
-
-		if isChanged && hasStarted(pod) && !slices.Contains(upgraded, ordinal) {
-			upgraded = append(upgraded, ordinal)
-		}
-	}
-
-	return upgraded
-}
-
 // stopUnneeded has nothing to do, because classifyMembers counts surplus pods as outdated.
 func (*stateful) stopUnneeded() changes { return changes{} }
 

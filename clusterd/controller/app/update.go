@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -43,7 +42,12 @@ func chooseMode(s situation) mode {
 // It also returns the rollout, which may have moved on to the next wave, or have held or promoted its canary.
 func updatePods(s situation) (ro api.Rollout, c changes) {
 	if s.hasFailed() {
-		return s.rollout, chooseMode(s).fillGaps(chooseFallback(s))
+		fallback := chooseFallback(s)
+		if fallback.name != s.healthy.name && !s.hasStablePod() {
+			s.rollout.OutdatedSecrets = nil // no pod has the earlier values, or will get them
+		}
+
+		return s.rollout, chooseMode(s).fillGaps(fallback)
 	}
 
 	isOther := func(pod *api.Pod) bool { return pod.Spec.Revision != s.target.name }
@@ -93,11 +97,17 @@ func chooseFallback(s situation) revision {
 		return s.target
 	}
 
-	// The previous version may not be able to read upgraded data, unless it still runs with it. A stateful app
-	// decides that for each ordinal.
-	isUpgraded := len(s.rollout.Upgraded) > 0 && s.app.Effective.Stateful == nil
-	if isUpgraded && !slices.ContainsFunc(workload.Ready(s.pods.running()), s.isStable) {
+	// The previous version may not be able to read upgraded data. A stateful app decides that for each ordinal.
+	if len(s.rollout.Upgraded) > 0 && s.app.Effective.Stateful == nil {
 		return s.target
+	}
+
+	// The earlier value of a secret may have leaked, so a pod gets it only if it has stayed in use.
+	if len(s.rollout.OutdatedSecrets) == 0 && !s.hasStablePod() {
+		back := planRestoration(s, &s.rollout, s.goal.app.Status.LastHealthy())
+		if len(back.changedSecrets) > 0 {
+			return s.target
+		}
 	}
 
 	return s.healthy

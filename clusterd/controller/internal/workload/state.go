@@ -26,6 +26,8 @@ type State struct {
 	Resolve func(api.PodTemplate) api.ResolvedContents
 	// FindUsedKeys is ListUsedKeys of api.ContentSource. If it is nil, keys have no versions of their own.
 	FindUsedKeys func(t api.PodTemplate, contents map[string]string) map[string]string
+	// FindSecretVersion is FindCurrentVersion of api.ContentSource. It may be nil.
+	FindSecretVersion func(api.ContentUse) string
 	// IsHealthyElsewhere reports whether another app runs with a version of a config, and so with a
 	// value that the earlier version lacks. If it is nil, there is none.
 	IsHealthyElsewhere func(of, version, earlier string) bool
@@ -161,7 +163,8 @@ func ReadState(snap *reconcile.Snapshot, namespace string, pods []*api.Pod, now 
 		Refused:      batch.Refusals{},
 		Now:          now,
 
-		PassiveSince: snap.PassiveSince(),
+		PassiveSince:      snap.PassiveSince(),
+		FindSecretVersion: contents.FindCurrentVersion,
 	}
 }
 

@@ -1,0 +1,191 @@
+package controller
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+)
+
+func TestRollbackKeepsProtections(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		tc.rollOut("web", `{"image":"good:1","access":{"from":["api","intern"]}}`, time.Minute)
+		pods := tc.listPodUIDs("web")
+
+		const closed = `{"image":"absent:1","access":{"from":["api"]},"deletion_protection":true}`
+
+		tc.requirePhase(tc.rollOut("web", closed, time.Minute), api.RolloutRolledBack)
+		time.Sleep(time.Minute)
+
+		spec := tc.getApp("web").Spec
+		if spec.Image != "good:1" || len(spec.Access.From) != 1 || !api.Deref(spec.DeletionProtection) {
+			t.Errorf("got %+v with %+v, want the previous image and the new protections", spec, spec.Access)
+		}
+
+		if got := tc.listPodUIDs("web"); !slices.Equal(got, pods) {
+			t.Errorf("got the pods %v, want %v", got, pods)
+		}
+	})
+}
+
+// secretRelease releases the app web with values of the secret api.
+type secretRelease struct {
+	*testCluster
+
+	isNamed bool   // the app uses refs
+	more    string // fields of its spec
+}
+
+// write writes a value and an image, waits until all rollouts have ended, and returns the version of the value.
+func (r secretRelease) write(value, image string) (version string) {
+	ref := r.writeToken(value)
+	_, _, version = api.ContentKey(ref)
+
+	if !r.isNamed {
+		ref = "api/token"
+	}
+
+	r.applyApp("web", fmt.Sprintf(`{"image":%q,"secrets":{"T":%q}%s}`, image, ref, r.more))
+	time.Sleep(20 * time.Minute)
+
+	return version
+}
+
+// start runs the app with a first value, and lets pods fail with the value "broken".
+func (r secretRelease) start() (first, broken string) {
+	broken = r.writeSecret(map[string]string{"token": "broken"})
+	r.badVersions.Store(broken, true)
+
+	return r.write("first", "good:1"), broken
+}
+
+func (r secretRelease) requirePods(image, version string) {
+	r.t.Helper()
+
+	pods := r.listPods()
+	if len(pods) != 1 || !strings.HasPrefix(pods[0].Spec.Image, image) ||
+		pods[0].Spec.Contents["secret/api"] != version {
+		r.t.Fatalf("got the pods %+v, want one with %s and version %s", pods, image, version)
+	}
+}
+
+func (r secretRelease) deletePod() {
+	if err := client.Of(r.client, api.Pods).Delete(r.ctx, r.ns, r.listPods()[0].Meta.Name, ""); err != nil {
+		r.t.Fatal(err)
+	}
+
+	time.Sleep(10 * time.Minute)
+}
+
+func (r secretRelease) requireNotice(want bool) {
+	r.t.Helper()
+
+	var x api.Explanation
+
+	path := client.Path(api.Apps.Info(), r.ns, "web") + "/why"
+	if err := r.client.Call(r.ctx, http.MethodGet, path, nil, nil, &x); err != nil {
+		r.t.Fatal(err)
+	}
+
+	if got := strings.Contains(x.Summary, "the earlier value of secret api is still in use"); got != want {
+		r.t.Fatalf("got the summary %q, want the earlier value in it: %t", x.Summary, want)
+	}
+}
+
+func TestReleaseFailsOnNewSecret(t *testing.T) {
+	for _, isNamed := range []bool{false, true} {
+		for _, image := range []string{"good:1", "good:2"} {
+			t.Run(fmt.Sprintf("refs %t, image %s", isNamed, image), func(t *testing.T) {
+				runCluster(t, 1, nil, func(tc *testCluster) {
+					r := secretRelease{testCluster: tc, isNamed: isNamed}
+					first, broken := r.start()
+					pods := tc.listPodUIDs("web")
+
+					r.write("broken", image)
+					r.requireNotice(true)
+
+					app := tc.getApp("web")
+					if got := tc.listPodUIDs("web"); !slices.Equal(got, pods) || app.Status.Rollout.Number > 6 {
+						tc.t.Fatalf("got the pods %v in rollout %d, want %v", got, app.Status.Rollout.Number, pods)
+					}
+
+					if ref := app.Spec.Secrets["T"]; isNamed && !strings.HasSuffix(ref, broken) {
+						tc.t.Errorf("got the reference %s, want version %s", ref, broken)
+					}
+
+					// A plan shows this as a change.
+					if !app.Status.Rollout.HasOutdatedContents() {
+						tc.t.Errorf("got the rollout %+v, want outdated contents", app.Status.Rollout)
+					}
+
+					r.deletePod()
+					r.requirePods("good:1", first)
+					r.requireNotice(true)
+
+					r.requirePods("good:1", r.write("first", "good:1"))
+					r.requireNotice(false)
+
+					r.write("broken", "good:1")
+					r.requirePods(image, r.write("repaired", image))
+					r.requireNotice(false)
+				})
+			})
+		}
+	}
+}
+
+func TestRollbackOfImageKeepsNewSecret(t *testing.T) {
+	for _, more := range []string{"", `,"update":{"surge":0}`} {
+		runCluster(t, 1, nil, func(tc *testCluster) {
+			r := secretRelease{testCluster: tc, isNamed: true, more: more}
+			r.start()
+
+			r.requirePods("good:1", r.write("second", "bad:1"))
+			r.requireNotice(false)
+		})
+	}
+}
+
+func TestEarlierSecretDoesNotReturnAfterItsLastPod(t *testing.T) {
+	for _, isNamed := range []bool{false, true} {
+		runCluster(t, 1, nil, func(tc *testCluster) {
+			r := secretRelease{testCluster: tc, isNamed: isNamed, more: `,"update":{"surge":0}`}
+			r.start()
+
+			broken := r.write("broken", "good:1")
+			r.deletePod()
+			r.requirePods("good:1", broken)
+			r.requireNotice(false)
+			tc.requirePhase(&tc.getApp("web").Status.Rollout, api.RolloutFailed)
+		})
+	}
+}
+
+// TestCrashOnDataKeepsNewVersion replaces a pod that has never been ready.
+func TestCrashOnDataKeepsNewVersion(t *testing.T) {
+	for name, more := range map[string]string{
+		"volume":   withVolume,
+		"pause":    withVolume + `,"update":{"on_failure":"pause"}`,
+		"stateful": `,"stateful":{},"mounts":{"/data":{"volume":"own","size":"64Mi"}}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 1, nil, func(tc *testCluster) {
+				tc.putSpec(api.Volumes.Info(), "data", `{"size":"64Mi"}`)
+
+				r := secretRelease{testCluster: tc, isNamed: true, more: more}
+				version := r.write("first", "good:1")
+
+				r.write("first", "bad:2")
+				tc.requirePhase(&tc.getApp("web").Status.Rollout, api.RolloutPaused)
+
+				r.deletePod()
+				r.requirePods("bad:2", version)
+			})
+		})
+	}
+}
