@@ -55,6 +55,7 @@ func TestAcceptance(t *testing.T) {
 		"CombinedEffects":          testCombinedEffects,
 		"UnknownEffects":           testUnknownEffects,
 		"Metric":                   testMetric,
+		"UndoneImage":              testUndoneImage,
 		"DryRun":                   testDryRun,
 		"InterruptedCreate":        testInterruptedCreate,
 		"ExistingObjects":          testExistingObjects,

@@ -86,10 +86,17 @@ func (r *kindResource[O]) checkWrite(
 		}
 	}
 
+	previous, _ := r.readObject(prior)
+
 	for _, w := range p.Warnings {
 		isAboutUnknown := w.Path != "" && unknown.overlap(r.toAttributePath(w.Path))
 		if isAboutUnknown || unknown.includeAny(listInputs(w)) {
 			continue // the real values may not cause this warning
+		}
+
+		if w.Reason == api.WarnUndoneImage {
+			r.addUndoneImage(ctx, diags, w, o, previous)
+			continue
 		}
 
 		// A renamed object is treated like a new one, because a module renames its secrets together with its app. The
@@ -104,8 +111,6 @@ func (r *kindResource[O]) checkWrite(
 	}
 
 	// The provider plans the revision with its own defaults, whereas an app keeps those with which it was created.
-	previous, _ := r.readObject(prior)
-
 	hidesRollout := p.Rolls != nil && plan[revisionAttribute].IsKnown() && len(unknown) == 0
 	if hidesRollout && !hasSameTemplate(o, previous) {
 		diags.AddWarning(capitalize(r.formatObject(o.GetMeta()))+" gets new pods, although its revision seems to stay",

@@ -12,7 +12,7 @@ import (
 // block its platform team for good. It is a variable, and not an attribute, so that it ends with the run.
 
 // envAcceptEffects is the environment variable with the objects whose changes may break others, separated by commas,
-// such as namespace/shop,service/shop/web.
+// such as namespace/shop,service/shop/web. It also has the undone images on which the user insists: image/shop:1.5.
 const envAcceptEffects = "CLUSTERD_ACCEPT_EFFECTS"
 
 // isAccepted reports whether the user has accepted what the change of an object breaks.

@@ -16,7 +16,7 @@ func testHabits(t *testing.T) {
 		"ls nodes":        `\nw1 `,
 		"node ls -o wide": `\nw1 `,
 		"role list":       `\ndeployer `,
-		"rollback --help": `clusterd rollback <app>`,
+		"rollback --help": `clusterd rollback <app or job>`,
 	} {
 		if got := ok(t, strings.Fields(command)...); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("clusterd %s: got\n%swant a match of %q", command, got, want)
@@ -25,6 +25,6 @@ func testHabits(t *testing.T) {
 
 	ok(t, "image", "ls")
 	unanswered(t, "needs a single kind", "get", "all", "--watch")
-	refused(t, "app/default/nope: not found", "rollback", "nope")
+	refused(t, "app/default/nope: not found", "rollback", "app/nope")
 	unanswered(t, "use clusterd exec or clusterd job run", "run", "--rm", "nginx:1.27")
 }

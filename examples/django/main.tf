@@ -11,6 +11,7 @@ data "clusterd_image" "files" {
 
 locals {
   image   = data.clusterd_image.files.reference
+  labels  = { product = "files" }
   env     = { HOST = var.host, PGHOST = module.db.host, PGUSER = module.db.user, PGDATABASE = module.db.database }
   secrets = { PGPASSWORD = module.db.password, SECRET_KEY = clusterd_secret.django.refs["key"] }
   mounts  = { "/uploads" = { volume = clusterd_volume.uploads.name } }
@@ -44,6 +45,7 @@ resource "clusterd_volume" "uploads" {
 # It runs again with each new image. If it fails, the apps keep the previous one.
 resource "clusterd_job" "migrate" {
   name    = "migrate"
+  labels  = local.labels
   image   = local.image
   command = ["python3", "manage.py", "migrate"]
   env     = local.env
@@ -52,6 +54,7 @@ resource "clusterd_job" "migrate" {
 
 resource "clusterd_app" "web" {
   name    = "web"
+  labels  = local.labels
   image   = local.image
   env     = local.env
   secrets = local.secrets
@@ -79,6 +82,7 @@ resource "clusterd_route" "web" {
 
 resource "clusterd_app" "worker" {
   name    = "worker"
+  labels  = local.labels
   image   = local.image
   command = ["python3", "manage.py", "work"]
   env     = local.env
@@ -93,6 +97,7 @@ resource "clusterd_app" "worker" {
 
 resource "clusterd_job" "clear_sessions" {
   name     = "clear-sessions"
+  labels   = local.labels
   image    = local.image
   schedule = "15 3 * * *"
   command  = ["python3", "manage.py", "clearsessions"]

@@ -173,7 +173,7 @@ type ImageUse string
 // The uses of an image. An unused image has none.
 const (
 	ImageInUse     ImageUse = "in_use"     // an app, a job or a pod
-	ImageInHistory ImageUse = "in_history" // only a rollout to which an app can be rolled back
+	ImageInHistory ImageUse = "in_history" // only a generation to which an app or job can go back
 )
 
 // ImageStatus is written by the image controller. The API server records in it which nodes have the image.

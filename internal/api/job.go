@@ -260,6 +260,8 @@ type JobStatus struct {
 	Runs               []Run       `json:"runs,omitempty" doc:"Runs, newest first: all that are in progress, and as many finished ones as keep allows."`
 	Specs              []RunSpec   `json:"specs,omitempty" doc:"Effective specs with which the runs in progress began, one for each generation."`
 
+	History []Rollout `json:"history,omitempty" doc:"Only with a schedule: the current generation and up to 9 earlier ones, newest first, for clusterd rollout undo."`
+
 	Revision       string    `json:"revision,omitempty" doc:"Revision of template and triggers for which a run was last started."`
 	Schedule       string    `json:"schedule,omitempty" doc:"Schedule and time zone to which scheduled_until applies."`
 	ScheduledUntil time.Time `json:"scheduled_until,omitzero" doc:"All scheduled times up to this one have been handled: each has a run or was skipped."`

@@ -68,7 +68,9 @@ type Meta struct {
 
 	ClaimedFrom string `json:"claimed_from,omitempty" readOnly:"true" doc:"Hashes of the backend or directory, the workspace and the provider block with which Terraform last wrote the object. Objects with the same value are probably in the same state."`
 
-	RestoredRollout int64 `json:"restored_rollout,omitempty" readOnly:"true" doc:"Only for an app: number of the rollout whose spec the last change has restored."`
+	RestoredRollout int64 `json:"restored_rollout,omitempty" readOnly:"true" doc:"Only for an app or job: number of the entry in its history whose spec the last change has restored."`
+
+	Undone []UndoneImage `json:"undone,omitempty" readOnly:"true" doc:"Only for an app or job: images that a user has undone, newest first. A Terraform plan that brings one back fails."`
 
 	UnprotectedUntil time.Time `json:"unprotected_until,omitzero" readOnly:"true" doc:"Until when the object can be deleted despite its deletion_protection."`
 

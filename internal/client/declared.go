@@ -33,10 +33,15 @@ func (k *Editor[O]) ReplaceDeclared(ctx context.Context, o *Declared, generation
 	return k.replace(ctx, o, generation, nil)
 }
 
-// RestoreRollout is ReplaceDeclared with the spec of an earlier rollout of an app, given by
-// its number. The app gets the image digests of that rollout, wherever the tags point now.
+// RestoreRollout is ReplaceDeclared with the spec of an earlier rollout of an app or job, given by
+// its number. The object gets the image digests of that rollout, wherever the tags point now.
 func (k *Editor[O]) RestoreRollout(ctx context.Context, o *Declared, generation, rollout int64) (O, error) {
 	return k.replace(ctx, o, generation, url.Values{"rollout": {strconv.FormatInt(rollout, 10)}})
+}
+
+// DryRunRestore is RestoreRollout, but stores nothing.
+func (k *Editor[O]) DryRunRestore(ctx context.Context, o *Declared, generation, rollout int64) (O, error) {
+	return k.replace(ctx, o, generation, url.Values{"rollout": {strconv.FormatInt(rollout, 10)}, "dry_run": {"true"}})
 }
 
 // RefreshImages is ReplaceDeclared, and also resolves the digests of all image tags again.

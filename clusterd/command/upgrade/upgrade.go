@@ -1,7 +1,6 @@
 package upgrade
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -90,8 +89,10 @@ func (u *upgrade) run(ctx context.Context) error {
 		return nil
 	}
 
-	if err := u.confirm(ctx); err != nil {
-		return err
+	if !u.isConfirmed {
+		if err := u.Confirm(ctx, "upgrade"); err != nil {
+			return err
+		}
 	}
 
 	// This run resumes an earlier one, which may have stopped because the version broke the node it upgraded last.
@@ -209,26 +210,6 @@ func (u *upgrade) fetchStatuses(ctx context.Context, machines []machine) (map[st
 	}
 
 	return statuses, group.Wait()
-}
-
-func (u *upgrade) confirm(ctx context.Context) error {
-	if u.isConfirmed {
-		return nil
-	}
-
-	fmt.Fprint(u.Err, "Enter yes to upgrade: ")
-
-	// A read error, such as the end of the input, needs no handling: anything but "yes" cancels the upgrade.
-	answer, _ := cli.ReadUntilInterrupt(ctx, func() ([]byte, error) { return bufio.NewReader(u.In).ReadBytes('\n') })
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-
-	if strings.TrimSpace(string(answer)) != "yes" {
-		return errors.New("the upgrade is cancelled, and nothing has changed: enter yes, or use --yes")
-	}
-
-	return nil
 }
 
 // awaitLastNode waits until the node of plan.lastNode and its pods are ready. Otherwise a version that breaks nodes

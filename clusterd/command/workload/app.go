@@ -94,13 +94,7 @@ func (a *appCommand) replaceSpec(ctx context.Context, change func(json.RawMessag
 		return err
 	}
 
-	return a.followSpecChange(ctx, generation, written)
-}
-
-// followSpecChange warns about the difference from the Terraform configuration, and
-// follows the rollout of a written spec.
-func (a *appCommand) followSpecChange(ctx context.Context, previousGeneration int64, written *api.App) error {
-	if written.Meta.Generation == previousGeneration {
+	if written.Meta.Generation == generation {
 		fmt.Fprintf(a.Out, "%s: no change, this is already declared\n", a.app.Ref())
 		return nil
 	}

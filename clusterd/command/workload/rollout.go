@@ -3,7 +3,6 @@ package workload
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,7 +14,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
@@ -219,130 +217,4 @@ func (a *appCommand) awaitRollback(ctx context.Context, written *api.App, aborte
 	}
 
 	return nil
-}
-
-func (c commands) newRolloutUndoCommand() *cobra.Command {
-	var generation int64
-
-	undo := func(a *appCommand, ctx context.Context) error { return a.undo(ctx, generation) }
-
-	cmd := c.newAppCommand("undo", "Restore an earlier healthy generation of an app", undo)
-	cmd.Long = `Restore an earlier healthy generation of an app, as a new generation.
-
-By default this is the last healthy generation that differs from the current one in
-more than the number of pods. The current number of pods is kept. With --to, the
-generation is restored exactly, including its number of pods.`
-	cmd.Example = `  clusterd rollout undo web
-  clusterd rollout undo web --to 4`
-	cmd.Flags().Int64Var(&generation, "to", 0, "generation to restore; see clusterd rollout history")
-
-	return c.WithNoWait(cmd)
-}
-
-// findGeneration returns the healthy rollout of a generation in the app's history.
-func (a *appCommand) findGeneration(generation int64) (api.Rollout, error) {
-	for _, earlier := range a.app.Status.History {
-		if earlier.Generation == generation && earlier.Phase == api.RolloutComplete {
-			return earlier, nil
-		}
-	}
-
-	return api.Rollout{}, fmt.Errorf(
-		"%s: generation %d is not a healthy generation in its history; to list them: clusterd rollout history app/%s",
-		a.app.Ref(), generation, a.app.Meta.Name)
-}
-
-// findLastDifferent returns the last healthy rollout that differs from the current one, with the
-// current number of pods.
-func (a *appCommand) findLastDifferent() (api.Rollout, error) {
-	current := a.app.Status.Rollout
-
-	for _, earlier := range a.app.Status.History {
-		earlier.Spec = keepReplicas(earlier.Spec, current.Spec)
-		if earlier.Phase == api.RolloutComplete && len(diffRollouts(current, earlier)) > 0 {
-			return earlier, nil
-		}
-	}
-
-	return api.Rollout{}, fmt.Errorf("%s: its history has no other healthy generation to restore", a.app.Ref())
-}
-
-// undo restores a generation, or for 0 the last healthy one that differs.
-func (a *appCommand) undo(ctx context.Context, generation int64) (err error) {
-	var earlier api.Rollout
-	if generation > 0 {
-		earlier, err = a.findGeneration(generation)
-	} else {
-		earlier, err = a.findLastDifferent()
-	}
-
-	if err != nil {
-		return err
-	}
-
-	fmt.Fprintf(a.Err, "%s: restoring generation %d\n", a.app.Ref(), earlier.Generation)
-	printChanges(a.Err, diffRollouts(a.app.Status.Rollout, earlier))
-
-	if err := a.restore(ctx, earlier); err != nil {
-		return err
-	}
-
-	// The change is made, so a lost event is not an error.
-	_ = a.client.RecordEvent(ctx, a.app.Ref(), api.Event{
-		Reason:  "undone",
-		By:      "clusterd rollout undo",
-		Message: fmt.Sprintf("a user restored generation %d", earlier.Generation),
-	})
-
-	return nil
-}
-
-// restore writes the spec of an earlier rollout, with the image digests that it ran, and
-// follows the new rollout.
-func (a *appCommand) restore(ctx context.Context, earlier api.Rollout) error {
-	apps := client.Edit(a.client, api.Apps)
-
-	declared, err := apps.GetDeclared(ctx, a.app.Meta.Namespace, a.app.Meta.Name)
-	if err != nil {
-		return err
-	}
-
-	generation := declared.Meta.Generation
-	declared.Spec = earlier.Spec
-
-	written, err := apps.RestoreRollout(ctx, declared, generation, earlier.Number)
-	if err != nil {
-		return err
-	}
-
-	return a.followSpecChange(ctx, generation, written)
-}
-
-// keepReplicas returns an earlier spec with the number of pods or the autoscaling of the
-// current one: these are rarely the reason for an undo. It returns the spec unchanged if
-// either spec has per_node, because the nodes then decide the number of pods.
-func keepReplicas(earlier, current json.RawMessage) json.RawMessage {
-	var spec, currentSpec map[string]json.RawMessage
-	if json.Unmarshal(earlier, &spec) != nil || json.Unmarshal(current, &currentSpec) != nil {
-		return earlier
-	}
-
-	if spec["per_node"] != nil || currentSpec["per_node"] != nil {
-		return earlier
-	}
-
-	for _, field := range []string{"replicas", "scale"} {
-		delete(spec, field)
-
-		if currentSpec[field] != nil {
-			spec[field] = currentSpec[field]
-		}
-	}
-
-	out, err := json.Marshal(spec)
-	if err != nil {
-		return earlier
-	}
-
-	return out
 }

@@ -102,6 +102,9 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 
 	if previous.Generation != generation && app.Meta.RestoredRollout != 0 {
 		st.Rollout.Reason = api.ReasonUndo
+
+		// A version that has served before needs no canary, beside which the bad release would keep most visitors.
+		st.Rollout.Promoted = api.Deref(st.RolloutOfNumber(app.Meta.RestoredRollout)).Phase == api.RolloutComplete
 	}
 
 	if previous.Phase == api.RolloutInProgress {

@@ -133,6 +133,7 @@ func NewLoop() reconcile.Loop {
 			reconcile.On(api.Routes, toRefs(workload.ListRouteContents)),
 			reconcile.On(api.Volumes, toRefs(workload.ListVolumeContents)),
 			reconcile.On(api.Jobs, toRefs(workload.ListJobContents)),
+			reconcile.OnChange(api.Jobs, selectOfJob, toRefs(listConfigsOfHistory)),
 		},
 		Reconcile: reconcileVersions,
 	}
@@ -150,6 +151,9 @@ func selectOfApp(a *api.App) any {
 
 	return selected
 }
+
+// selectOfJob returns what changes when a generation enters or leaves the history of a job.
+func selectOfJob(j *api.Job) any { return j.Status.ObservedGeneration }
 
 // toRefs returns a function that lists the configs and secrets of an object as references.
 func toRefs[O api.Any](listContents func(O) []string) func(*reconcile.Snapshot, O) []api.Ref {
@@ -230,6 +234,20 @@ var (
 	appsByUse = reconcile.NewIndex(api.Apps, func(app *api.App) []string { return listUses(app.Effective.PodTemplate) })
 	jobsByUse = reconcile.NewIndex(api.Jobs, func(job *api.Job) []string { return listUses(listTemplates(job)...) })
 )
+
+// jobsByHistory finds the scheduled jobs that need a config to go back to an earlier generation.
+var jobsByHistory = reconcile.NewIndex(api.Jobs, listConfigsOfHistory)
+
+// listConfigsOfHistory returns the configs that the generations in the history of a job have used, each once.
+func listConfigsOfHistory(job *api.Job) (configs []string) {
+	for _, earlier := range job.Status.History {
+		configs = slices.AppendSeq(configs, maps.Keys(earlier.Contents))
+	}
+
+	slices.Sort(configs)
+
+	return slices.Compact(configs)
+}
 
 // listUses returns the configs and secrets that templates use, such as config/web. Those of which they name a version
 // are also listed with an @ at the end.
@@ -332,6 +350,12 @@ func findUsers(snap *reconcile.Snapshot, namespace string, s *state) {
 			if hash := run.Contents[s.Of]; hash != "" {
 				s.Needed[hash] = true
 			}
+		}
+	}
+
+	for _, job := range jobsByHistory.List(snap, namespace, s.Of) {
+		for _, earlier := range job.Status.History {
+			s.Needed[earlier.Contents[s.Of]] = true
 		}
 	}
 

@@ -56,7 +56,15 @@ func listNamesOfApp(app *api.App) []string {
 	return appendNames(names, imageuse.ListRolloutImages(app.Status.Rollout))
 }
 
-func listNamesOfJob(job *api.Job) []string { return appendNames(nil, job.Effective.Images()) }
+func listNamesOfJob(job *api.Job) []string {
+	names := appendNames(nil, job.Effective.Images())
+	for _, earlier := range job.Status.History {
+		names = appendNames(names, imageuse.ListRolloutImages(earlier))
+	}
+
+	return names
+}
+
 func listNamesOfPod(pod *api.Pod) []string { return appendNames(nil, pod.Spec.Images()) }
 
 // onUser returns a source for a kind that uses images, such as apps. When the result of part changes for an object, it
@@ -87,7 +95,7 @@ func selectOfApp(a *api.App) any {
 	return []any{a.Effective.Images(), ro.Number, ro.Generation, ro.Image, ro.Images, len(a.Status.History)}
 }
 
-func selectOfJob(j *api.Job) any { return j.Effective.Images() }
+func selectOfJob(j *api.Job) any { return []any{j.Effective.Images(), j.Status.ObservedGeneration} }
 
 func selectOfNode(n *api.Node) any { return []any{n.Effective, n.Status.Health.Verdict, n.Status.Arch} }
 

@@ -44,6 +44,7 @@ func computePlan(job *api.Job, s workload.State) plan {
 	contents := s.ResolveContents(job.Effective.PodTemplate)
 	p.status.Missing = cmp.Or(contents.Missing, contents.Outdated)
 	p.status.SecretWaits = contents.Waits
+	p.status.History = recordGeneration(job, contents.Contents)
 
 	// Runs end before others start. Otherwise a tick would be skipped for a run that has just finished.
 	for i := range p.status.Runs {

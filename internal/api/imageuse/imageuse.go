@@ -26,7 +26,7 @@ type User struct {
 }
 
 // Find returns the users of each image, without duplicates. An app or job needs its images also while it has no
-// pods, and an app those of the rollouts to which it can go back.
+// pods, and those of the generations to which it can go back.
 func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 	users := map[*api.Image][]User{}
 	if len(images) == 0 {
@@ -62,7 +62,12 @@ func Find(images []*api.Image, w Workloads) map[*api.Image][]User {
 	}
 
 	for _, job := range w.Jobs {
-		add(api.Jobs.Ref(job.Meta.Namespace, job.Meta.Name), api.ImageInUse, job.Effective.Images(), job.Spec.Images())
+		ref := api.Jobs.Ref(job.Meta.Namespace, job.Meta.Name)
+		add(ref, api.ImageInUse, job.Effective.Images(), job.Spec.Images())
+
+		for _, earlier := range job.Status.History {
+			add(ref, api.ImageInHistory, ListRolloutImages(earlier), nil)
+		}
 	}
 
 	for _, pod := range w.Pods {

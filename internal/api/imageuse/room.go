@@ -24,6 +24,12 @@ func ListRemovable(images []*api.Image, w Workloads, now time.Time) []*api.Image
 		w.Apps[i] = trimHistory(app)
 	}
 
+	w.Jobs = slices.Clone(w.Jobs)
+	for i, job := range w.Jobs {
+		w.Jobs[i] = new(*job)
+		w.Jobs[i].Status.History = nil // a job never goes back by itself
+	}
+
 	needed := Find(images, w)
 
 	// The newest image of a name is about to be deployed: a pipeline loads all its images before the apply.

@@ -205,10 +205,8 @@ func readRolloutDigests(old *state.Object, in *Write) (map[string]string, error)
 			return nil, err
 		}
 
-		if app, ok := typed.(*api.App); ok {
-			if r := app.Status.RolloutOfNumber(in.RestoreRollout); r != nil {
-				return r.Images, nil
-			}
+		if r := api.FindRestorable(typed, in.RestoreRollout); r != nil {
+			return r.Images, nil
 		}
 	}
 

@@ -21,7 +21,7 @@ type Write struct {
 	Typed  api.Any // the object with the new spec; nil if only the status is written
 	// UID is the UID for the object if it is created. If empty, it gets a random one.
 	UID string
-	// RestoreRollout is the number of a rollout of the app whose image digests are used
+	// RestoreRollout is the number of an entry in the history of the app or job whose image digests are used
 	// again; 0 resolves the images.
 	RestoreRollout int64
 	// ResolveImages resolves all images again, including those with unchanged tags.

@@ -22,7 +22,7 @@ var (
 	versionParams = []httpapi.Param{
 		digestParam,
 		{Name: "images", Doc: "resolve: resolve the image tags of an app or job again."},
-		{Name: "rollout", Doc: "Number of the earlier rollout of an app that the write restores."},
+		{Name: "rollout", Doc: "Number of the earlier rollout of an app or job that the write restores."},
 	}
 	ifMatch = httpapi.Param{
 		Name: "If-Match",

@@ -51,6 +51,10 @@ func admitPodTemplate(
 		return nil, err
 	}
 
+	if err := recordUndone(t, old, o, in, effective.Pinned(digests)); err != nil {
+		return nil, err
+	}
+
 	c := admission.PolicyCheck{Namespace: o.Meta.Namespace, Allow: api.Deref(ns.Allow), HasQuota: ns.Quota != nil}
 
 	// Only declared values are refused. Defaults above a bound are lowered in each pod, see bounds.go.
@@ -130,6 +134,10 @@ func planWorkload(ctx context.Context, run *admission.DryRun, p *admission.Plan)
 	warnMissingContents(p, run.Next.Meta.Namespace, w.missing)
 	warnBinaryVariables(p, run.Next.Meta.Namespace, w.binary)
 	p.Warnings = append(p.Warnings, w.volumes...)
+
+	if err := warnUndoneImages(p, cmp.Or(run.Replaced, run.Old), w); err != nil {
+		return err
+	}
 
 	if err := warnRootImages(p, run, w); err != nil {
 		return err

@@ -1,0 +1,99 @@
+package workloads
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// An app or job remembers the images that a user has undone, so that the next apply of the unchanged configuration does
+// not release them again (decision 114). Only plans are checked: a write that has such an image ends its record.
+
+// maxUndone is how many undone images an app or job remembers.
+const maxUndone = 16
+
+// recordUndone updates o.Meta.Undone for a write whose effective template is next. old may be nil.
+func recordUndone(t *admission.Txn, old, o *state.Object, in *admission.Write, next api.PodTemplate) error {
+	if old == nil {
+		return nil
+	}
+
+	stored, err := old.Shared()
+	if err != nil {
+		return err
+	}
+
+	_, previous := t.RulesOf(o.Kind).Workload.GetTemplates(stored)
+	before, after := listImages(previous), listImages(next)
+
+	o.Meta.Undone = slices.DeleteFunc(slices.Clone(old.Meta.Undone), func(u api.UndoneImage) bool {
+		return slices.ContainsFunc(after, func(image string) bool { return u.IsBroughtBackBy(image, before) })
+	})
+
+	// After an automatic rollback, the next apply must be able to try again.
+	if in.RestoreRollout == 0 || t.By.Role != state.RoleUser {
+		return nil
+	}
+
+	// A user who restores a failed or an undone release goes forward, and says nothing against the current images.
+	isFailed := api.Deref(api.FindRestorable(stored, in.RestoreRollout)).Phase != api.RolloutComplete
+	if isFailed || len(o.Meta.Undone) < len(old.Meta.Undone) {
+		return nil
+	}
+
+	for _, image := range before {
+		if !slices.Contains(after, image) {
+			o.Meta.Undone = slices.Insert(o.Meta.Undone, 0, api.UndoneImage{Image: image, By: t.By.String(), At: t.Now})
+		}
+	}
+
+	o.Meta.Undone = o.Meta.Undone[:min(len(o.Meta.Undone), maxUndone)]
+
+	return nil
+}
+
+// listImages returns the images of a template, sorted and each once.
+func listImages(t api.PodTemplate) []string {
+	return slices.Compact(slices.Sorted(maps.Values(t.Images())))
+}
+
+// warnUndoneImages adds a warning for each image of a planned write that a user has undone in the stored app or job,
+// which may be nil. The provider makes it an error.
+func warnUndoneImages(p *admission.Plan, stored *state.Object, w *workloadState) error {
+	if stored == nil || len(stored.Meta.Undone) == 0 {
+		return nil
+	}
+
+	typed, err := stored.Shared()
+	if err != nil {
+		return err
+	}
+
+	_, current := w.workload.GetTemplates(typed)
+	running := listImages(current)
+	pinned := w.declared.Pinned(p.Images).ImagePaths()
+
+	for i, image := range w.declared.ImagePaths() {
+		at := slices.IndexFunc(stored.Meta.Undone, func(u api.UndoneImage) bool {
+			return u.IsBroughtBackBy(pinned[i].Reference, running)
+		})
+		if at < 0 {
+			continue
+		}
+
+		undone := stored.Meta.Undone[at]
+		p.Warn(api.PlanWarning{
+			Reason:  api.WarnUndoneImage,
+			Path:    "spec." + image.Path,
+			Summary: "This plan brings back the undone image " + api.ShortImage(image.Reference),
+			Message: fmt.Sprintf("%s undid %s in %s at %s, with clusterd rollout undo.",
+				undone.By, api.ShortImage(undone.Image), stored.Ref(), admission.FormatTime(undone.At)),
+		})
+	}
+
+	return nil
+}
