@@ -95,7 +95,7 @@ func checkServedGauges(ctx context.Context, c *cluster, source *api.App) *failur
 	return nil
 }
 
-// reportChecks prints what the cluster has checked in a complete rollout, or returns a warning with its doubts. Without
+// reportChecks prints what the cluster has checked in a complete rollout, or returns its warnings. Without
 // that, a release that nobody has visited would look like one that has served thousands.
 func reportChecks(ctx context.Context, end follow.RolloutState) *failure {
 	checks := api.Deref(end.Rollout).Checks
@@ -104,7 +104,7 @@ func reportChecks(ctx context.Context, end follow.RolloutState) *failure {
 	}
 
 	app := "App " + formatID(&end.App.Meta)
-	if len(checks.ListDoubts()) == 0 {
+	if len(checks.ListWarnings()) == 0 {
 		notice.Print(ctx, app+": checked "+checks.Summary())
 		return nil
 	}
@@ -113,10 +113,10 @@ func reportChecks(ctx context.Context, end follow.RolloutState) *failure {
 		describeChecks(checks)+" If that is not intended, revert the change and apply again.")
 }
 
-// describeChecks returns the doubts about a rollout and what was checked, in sentences.
+// describeChecks returns the warnings about a rollout and what was checked, in sentences.
 func describeChecks(checks *api.RolloutChecks) (text string) {
-	for _, doubt := range checks.ListDoubts() {
-		text += toSentence(doubt) + " "
+	for _, warning := range checks.ListWarnings() {
+		text += toSentence(warning) + " "
 	}
 
 	return text + "Checked " + checks.Summary() + "."

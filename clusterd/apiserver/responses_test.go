@@ -28,9 +28,12 @@ func testResponses(t *testing.T, s *Server, c *client.Client) {
 				Object:   web,
 				Revision: "a",
 				Seconds: []api.ResponseCount{
-					{Age: 1, Requests: 2, Failed: 100, Refused: 200}, {Age: -1, Requests: -5}, {Age: 1 << 40, Requests: 1},
+					{Age: 1, Requests: 2, Failed: 100, Spread: 200}, {Age: -1, Requests: -5}, {Age: 1 << 40, Requests: 1},
 				},
 				LastFailure: api.FailedRequest{Age: 9, Method: "GET"},
+				LastRetried: cart,
+
+				UnavailableSeconds: 7,
 			},
 			{Object: api.Apps.Ref("default", "other"), Seconds: []api.ResponseCount{{Requests: 1}}},
 		},
@@ -54,8 +57,10 @@ func testResponses(t *testing.T, s *Server, c *client.Client) {
 		t.Fatalf("got the error %v after %s, want an answer within a second", err, time.Since(began))
 	}
 
-	sum := []api.ResponseCount{{Age: 1, Requests: 5, Failed: 3, Refused: 2}}
-	want := map[api.Ref][]api.Responses{web: {{Object: web, Revision: "a", Seconds: sum, LastFailure: cart}}}
+	sum := []api.ResponseCount{{Age: 1, Requests: 5, Failed: 3, Spread: 2, SpreadFailed: 2}}
+	want := map[api.Ref][]api.Responses{web: {
+		{Object: web, Revision: "a", Seconds: sum, LastFailure: cart, LastRetried: cart, UnavailableSeconds: 7},
+	}}
 
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("responses (-want +got):\n%s", diff)

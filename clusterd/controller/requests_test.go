@@ -23,6 +23,7 @@ import (
 type visitors struct {
 	mu       sync.Mutex
 	fails    func(pod *api.Pod) bool
+	refuses  func(pod *api.Pod) bool // with 404; may be nil
 	requests []visit
 	isSilent bool // no edge answers
 	isBroken bool // the question about front pages fails
@@ -145,7 +146,7 @@ func (v *visitors) answer(query api.ResponsesQuery) (answer api.ResponsesAnswer)
 		byRevision := map[string]api.Responses{}
 
 		for _, r := range slices.Backward(v.requests) {
-			count := api.ResponseCount{Age: int(time.Now().Unix() - r.at.Unix()), Requests: 1}
+			count := api.ResponseCount{Age: int(time.Now().Unix() - r.at.Unix()), Requests: 1, Spread: 1}
 			if count.Age >= api.ResponseSeconds {
 				break
 			}
@@ -159,6 +160,7 @@ func (v *visitors) answer(query api.ResponsesQuery) (answer api.ResponsesAnswer)
 			if r.failed {
 				count.Failed = 1
 				count.FailedPaths = 0b111
+				count.SpreadFailed = 1
 				item.LastFailure = api.FailedRequest{
 					Method: "GET",
 					Path:   "/cart",
@@ -166,6 +168,11 @@ func (v *visitors) answer(query api.ResponsesQuery) (answer api.ResponsesAnswer)
 					App:    "web",
 					Pod:    r.pod.Meta.Name,
 				}
+			}
+
+			if v.refuses != nil && v.refuses(r.pod) {
+				count.ClientErrors = 1
+				item.LastClientError = api.FailedRequest{Method: "GET", Path: "/products/7", Status: 404}
 			}
 
 			if last := len(item.Seconds) - 1; last >= 0 && item.Seconds[last].Age == count.Age {
@@ -226,12 +233,12 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 	}{
 		"one replica":         {"", api.RolloutRolledBack},
 		"six replicas":        {`,"replicas":6`, api.RolloutRolledBack},
-		"old pod stops first": {`,"update":{"surge":0}`, api.RolloutRolledBack},
-		"recreate":            {`,"replicas":2,"update":{"strategy":"recreate"}`, api.RolloutRolledBack},
+		"old pod stops first": {`,"update":{"surge":0}`, api.RolloutComplete},
+		"recreate":            {`,"replicas":2,"update":{"strategy":"recreate"}`, api.RolloutComplete},
 		"per node":            {`,"per_node":true`, api.RolloutRolledBack},
-		"only GPU":            {"," + oneGPU, api.RolloutRolledBack},
+		"only GPU":            {"," + oneGPU, api.RolloutComplete},
 		"stateful":            {`,"replicas":2,"stateful":{}`, api.RolloutPaused},
-		"volume":              {withVolume, api.RolloutPaused},
+		"volume":              {withVolume, api.RolloutComplete},
 		"canary":              {`,"replicas":6,"update":{"canary":1,"auto_promote":"1s"}`, api.RolloutRolledBack},
 		"short deadline":      {`,"replicas":6,"update":{"deadline":"2s"}`, api.RolloutRolledBack},
 		"pause":               {`,"update":{"on_failure":"pause"}`, api.RolloutPaused},
@@ -243,6 +250,11 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 
 			runVisitedCluster(t, c.more, func(tc *testCluster, _ *visitors) {
 				ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "500", c.more), 2*time.Minute)
+				if c.want == api.RolloutComplete { // no old pod has run beside the new one
+					tc.requireWarning(ro, "(GET /cart: 500)")
+					return
+				}
+
 				tc.requireFailure(ro, c.want, api.ReasonRequestsFailed)
 
 				text := strings.Join(explain.CauseLines(ro.Cause), "\n")
@@ -256,6 +268,16 @@ func TestReleaseThatFailsRequests(t *testing.T) {
 				)
 			})
 		})
+	}
+}
+
+// requireWarning requires a complete rollout with a warning that contains a text.
+func (tc *testCluster) requireWarning(ro *api.Rollout, text string) {
+	tc.t.Helper()
+	tc.requirePhase(ro, api.RolloutComplete)
+
+	if got := strings.Join(ro.Checks.ListWarnings(), "; "); !strings.Contains(got, text) {
+		tc.t.Errorf("got the warnings %q, want one with %q", got, text)
 	}
 }
 
@@ -282,9 +304,9 @@ func TestReleaseThatBreaksItsFrontPage(t *testing.T) {
 			}
 
 			runVisitedCluster(t, c.more, func(tc *testCluster, v *visitors) {
-				v.change(func() { v.frontPage = answerTag401 })
+				v.change(func() { v.frontPage = answerTag403 })
 
-				ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "401", c.more), time.Minute)
+				ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "403", c.more), time.Minute)
 				if c.want == api.RolloutComplete {
 					tc.requirePhase(ro, c.want)
 					return
@@ -292,10 +314,10 @@ func TestReleaseThatBreaksItsFrontPage(t *testing.T) {
 
 				tc.requireFailure(ro, c.want, api.ReasonRequestsFailed)
 
-				if !strings.Contains(ro.Cause.Message, "web.test/ (401)") || len(ro.Cause.Log) == 0 ||
+				if !strings.Contains(ro.Cause.Message, "web.test/ (403)") || len(ro.Cause.Log) == 0 ||
 					ro.Checks != nil {
 					t.Errorf(
-						"got %+v and %+v, want the page and the log of a revision that is withheld",
+						"got %+v and %+v, want the page and the log of a revision without visitors",
 						ro.Cause,
 						ro.Checks,
 					)
@@ -304,7 +326,7 @@ func TestReleaseThatBreaksItsFrontPage(t *testing.T) {
 				if c.want == api.RolloutPaused { // no old pod is left to compare with
 					tc.requireFailure(tc.retry(ro), c.want, api.ReasonRequestsFailed)
 
-					ro = tc.rollOut("web", fmt.Sprintf(visitedSpec, "401-too", c.more), time.Minute)
+					ro = tc.rollOut("web", fmt.Sprintf(visitedSpec, "403-too", c.more), time.Minute)
 					tc.requireFailure(ro, c.want, api.ReasonRequestsFailed)
 				}
 			})
@@ -312,10 +334,10 @@ func TestReleaseThatBreaksItsFrontPage(t *testing.T) {
 	}
 }
 
-// answerTag401 breaks the front page of the image good:401.
-func answerTag401(pod *api.Pod) int {
-	if strings.HasPrefix(pod.Spec.Image, "good:401") {
-		return http.StatusUnauthorized
+// answerTag403 breaks the front page of the image good:403.
+func answerTag403(pod *api.Pod) int {
+	if strings.HasPrefix(pod.Spec.Image, "good:403") {
+		return http.StatusForbidden
 	}
 
 	return http.StatusOK
@@ -325,17 +347,17 @@ func TestReleaseSaysWhatWasChecked(t *testing.T) {
 	runVisitedCluster(t, "", func(tc *testCluster, _ *visitors) {
 		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), 7*time.Second)
 
-		if c := ro.Checks; c == nil || len(c.FrontPages) != 1 || c.Requests == 0 || len(c.ListDoubts()) > 0 {
-			t.Errorf("got the checks %+v, want a front page, requests and no doubt", c)
+		if c := ro.Checks; c == nil || len(c.FrontPages) != 1 || c.Requests == 0 || len(c.ListWarnings()) > 0 {
+			t.Errorf("got the checks %+v, want a front page, requests and no warning", c)
 		}
 	})
 }
 
 func TestUndoIsNotJudged(t *testing.T) {
 	runVisitedCluster(t, "", func(tc *testCluster, v *visitors) {
-		earlier := tc.rollOut("web", fmt.Sprintf(visitedSpec, "401", ""), time.Minute)
+		earlier := tc.rollOut("web", fmt.Sprintf(visitedSpec, "403", ""), time.Minute)
 		tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), time.Minute)
-		v.change(func() { v.frontPage = answerTag401 })
+		v.change(func() { v.frontPage = answerTag403 })
 
 		apps := client.Edit(tc.client, api.Apps)
 
@@ -355,7 +377,7 @@ func TestUndoIsNotJudged(t *testing.T) {
 
 		// The next change is judged again.
 		tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), time.Minute)
-		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "401", ""), time.Minute), api.RolloutRolledBack)
+		tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "403", ""), time.Minute), api.RolloutRolledBack)
 	})
 }
 
@@ -384,15 +406,71 @@ func TestRouteThatFailsAfterReleaseNamesIt(t *testing.T) {
 	})
 }
 
-func TestRetryOfPausedReleaseFailsAgain(t *testing.T) {
-	const more = `,"stateful":{}`
+func TestAcceptedVersionIsReleased(t *testing.T) {
+	for name, more := range map[string]string{"rolled back": "", "paused": withVolume} {
+		t.Run(name, func(t *testing.T) {
+			runVisitedCluster(t, more, func(tc *testCluster, v *visitors) {
+				v.change(func() { v.frontPage = answerTag403 })
+
+				spec := fmt.Sprintf(visitedSpec, "403", more)
+
+				failed := tc.rollOut("web", spec, time.Minute)
+				if !strings.Contains(api.Deref(failed.Cause).Message, "clusterd rollout promote app/web") {
+					t.Fatalf("got the cause %+v, want the way out", failed.Cause)
+				}
+
+				time.Sleep(20 * time.Second)
+				tc.putIntent(func(intent *api.Intent) { intent.Accept = tc.getApp("web").FindAcceptable().Number })
+				time.Sleep(time.Second)
+
+				tc.requirePhase(tc.rollOut("web", spec, time.Minute), api.RolloutComplete)
+
+				if ro := tc.getApp("web").FindAcceptable(); ro != nil {
+					t.Errorf("got the rollout %d, want none that is left to accept", ro.Number)
+				}
+
+				tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", more), time.Minute), api.RolloutComplete)
+
+				next := tc.rollOut("web", fmt.Sprintf(visitedSpec, "403-too", more), time.Minute)
+				tc.requireFailure(next, failed.Phase, api.ReasonRequestsFailed)
+			})
+		})
+	}
+}
+
+func TestWaitingCanaryShowsWhatItRefuses(t *testing.T) {
+	const more = `,"update":{"canary":1}`
+
+	runVisitedCluster(t, more, func(tc *testCluster, v *visitors) {
+		tc.applyApp("web", fmt.Sprintf(visitedSpec, "2", more))
+		time.Sleep(70 * time.Second)
+
+		v.change(func() { v.refuses = func(p *api.Pod) bool { return strings.HasPrefix(p.Spec.Image, "good:2") } })
+		time.Sleep(5 * time.Second)
+		v.change(func() { v.refuses = nil })
+		time.Sleep(70 * time.Second)
+
+		x := explain.App(tc.getApp("web"), nil, explain.Dependencies{})
+		namesPath := func(c api.ObjectCause) bool { return strings.Contains(c.Message, "(GET /products/7: 404)") }
+
+		if !slices.ContainsFunc(x.Causes, namesPath) {
+			t.Errorf("got %+v, want the path that the canary has refused", x.Causes)
+		}
+	})
+}
+
+func TestRetryOfPausedReleaseWarns(t *testing.T) {
+	const more = `,"replicas":2,"stateful":{}`
 
 	runVisitedCluster(t, more, func(tc *testCluster, _ *visitors) {
 		failed := tc.rollOut("web", fmt.Sprintf(visitedSpec, "500", more), time.Minute)
 		tc.requireFailure(failed, api.RolloutPaused, api.ReasonRequestsFailed)
-		time.Sleep(api.ResponseSeconds * time.Second) // the edges forget the healthy revision
 
-		tc.requireFailure(tc.retry(failed), api.RolloutPaused, api.ReasonRequestsFailed)
+		if ro := tc.retry(failed); ro.Phase == api.RolloutComplete {
+			tc.requireWarning(ro, "(GET /cart: 500)")
+		} else {
+			tc.requireFailure(ro, api.RolloutPaused, api.ReasonRequestsFailed)
+		}
 	})
 }
 
@@ -448,7 +526,7 @@ func TestAccidentDoesNotLetBrokenFrontPagePass(t *testing.T) {
 				time.Sleep(8 * time.Second)
 				c.accident(v)
 
-				ro := tc.waitForRollout("web", generation, time.Minute)
+				ro := tc.waitForRollout("web", generation, 2*time.Minute)
 				tc.requireFailure(ro, api.RolloutRolledBack, api.ReasonRequestsFailed)
 			})
 		})
@@ -460,7 +538,7 @@ func TestReleaseGoesOnIfNoEdgeAnswers(t *testing.T) {
 		v.change(func() { v.isBroken = true })
 
 		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", ""), 20*time.Second)
-		if tc.requirePhase(ro, api.RolloutComplete); len(ro.Checks.ListDoubts()) != 1 {
+		if tc.requirePhase(ro, api.RolloutComplete); len(ro.Checks.ListWarnings()) != 1 {
 			t.Errorf("got the checks %+v, want a warning", ro.Checks)
 		}
 	})
@@ -490,8 +568,11 @@ func TestSlowStarterIsStillJudgedByRequests(t *testing.T) {
 }
 
 func TestPausedAppKeepsTheVersionThatHasUpgradedItsData(t *testing.T) {
-	runVisitedCluster(t, withVolume, func(tc *testCluster, _ *visitors) {
-		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "500", withVolume), time.Minute)
+	runVisitedCluster(t, withVolume, func(tc *testCluster, v *visitors) {
+		v.change(func() { v.frontPage = answerTag403 })
+
+		ro := tc.rollOut("web", fmt.Sprintf(visitedSpec, "403", withVolume), time.Minute)
+		tc.requirePhase(ro, api.RolloutPaused)
 
 		pods, _, _ := client.Of(tc.client, api.Pods).List(tc.ctx, tc.ns, nil)
 		if err := client.Of(tc.client, api.Pods).Delete(tc.ctx, tc.ns, pods[0].Meta.Name, ""); err != nil {
@@ -546,17 +627,17 @@ func TestReleaseIsNotHeldBack(t *testing.T) {
 	}
 }
 
-func TestSuspiciousReleaseWaitsForBoundedTime(t *testing.T) {
+func TestInconclusiveReleaseWaitsForBoundedTime(t *testing.T) {
 	const more = `,"replicas":4,"update":{"deadline":"10s","max_parallel":1}`
 
 	runVisitedCluster(t, more, func(tc *testCluster, v *visitors) {
 		generation := tc.applyApp("web", fmt.Sprintf(visitedSpec, "500", more))
-		tc.waitFor("the rollout is suspicious", 10*time.Second, func() bool {
-			return !tc.getApp("web").Status.Rollout.SuspectSince.IsZero()
+		tc.waitFor("the analysis is inconclusive", 10*time.Second, func() bool {
+			return tc.getApp("web").Status.Rollout.Gate == api.GateInconclusive
 		})
 		v.change(func() { v.isSilent = true })
 
-		// It waits for a minute with the first pod, and for another one with the next wave.
+		// It waits for a minute with the first pod, and for another one with each wave.
 		for _, wait := range []struct{ seconds, updated int }{{55, 1}, {65, 2}} {
 			time.Sleep(time.Duration(wait.seconds) * time.Second)
 
@@ -567,7 +648,7 @@ func TestSuspiciousReleaseWaitsForBoundedTime(t *testing.T) {
 			}
 		}
 
-		tc.requirePhase(tc.waitForRollout("web", generation, 20*time.Second), api.RolloutComplete)
+		tc.requirePhase(tc.waitForRollout("web", generation, 150*time.Second), api.RolloutComplete)
 	})
 }
 

@@ -111,12 +111,20 @@ func checkFields(t *testing.T, path string, typ reflect.Type, seen map[reflect.T
 		}
 
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		if strings.ReplaceAll(name, "_", "") != strings.ToLower(f.Name) {
+		if strings.ReplaceAll(name, "_", "") != strings.ToLower(f.Name) && storedNames[f.Name] != name {
 			t.Errorf("%s.%s has the JSON name %q, want its name in snake_case", path, f.Name, name)
 		}
 
 		checkFields(t, path+"."+name, f.Type, seen)
 	}
+}
+
+// storedNames has the fields that were renamed in Go. Their JSON names are stored, and must stay.
+var storedNames = map[string]string{
+	"HoldPorts":         "wake_ports",
+	"InconclusiveSince": "suspect_since",
+	"Waits":             "suspicions",
+	"Warning":           "doubt",
 }
 
 // TestDeclaredFieldsAreDocumented requires a doc for each field that users set.

@@ -57,6 +57,7 @@ type AppStatus struct {
 type Intent struct {
 	Promote int64     `json:"promote,omitempty" doc:"Number of the rollout whose canary is promoted."`
 	Abort   int64     `json:"abort,omitempty" doc:"Number of the rollout that is aborted."`
+	Accept  int64     `json:"accept,omitempty" doc:"Number of a rollout that has failed its front pages or requests. Its version is released without these checks: at once if the rollout is paused, or else when it is declared again."`
 	Restart time.Time `json:"restart,omitzero" doc:"When a restart of all pods was last requested. It is part of the revision, so a restart is rolled out, and rolled back, like a change."`
 }
 
@@ -85,8 +86,6 @@ type Rollout struct {
 	Failed       int               `json:"failed,omitempty" doc:"Number of its pods that failed permanently and were replaced. If it exceeds failure_budget, the rollout has failed."`
 	CrashedAt    time.Time         `json:"crashed_at,omitzero" doc:"Only with initial_grace_period, which counts from here: when the first of its pods was in a crash loop."`
 	HeldSince    time.Time         `json:"held_since,omitzero" doc:"Since when its canary is healthy and waits to be promoted or aborted."`
-	SuspectSince time.Time         `json:"suspect_since,omitzero" doc:"Since when its pods fail more requests than the others, which may still be chance. The rollout waits meanwhile, for a bounded time."`
-	Suspicions   int               `json:"suspicions,omitempty" doc:"Number of times that it has waited because of its error rate. It does so at most five times."`
 	Baseline     []FrontPage       `json:"baseline,omitempty" doc:"Until checks is set, if old pods stop first: how the last healthy revision has answered the front pages."`
 	Checks       *RolloutChecks    `json:"checks,omitempty" doc:"Set once its front pages have passed. Missing if it is not judged by requests."`
 	Promoted     bool              `json:"promoted,omitempty" doc:"Its canary was promoted."`
@@ -96,6 +95,10 @@ type Rollout struct {
 	HostNodes    []string          `json:"host_nodes,omitempty" doc:"Nodes that have the writable host directories of the app: one for each ordinal, or one for all pods."`
 	Cause        *Cause            `json:"cause,omitempty" doc:"Why the rollout failed."`
 	Spec         json.RawMessage   `json:"spec,omitempty" doc:"The declared spec, to which the app can be rolled back."`
+
+	Gate              GateState `json:"gate,omitempty" doc:"How far its revision is checked through routes: smoke_test, smoke_test_failed, analysis, inconclusive, failed, passed, accepted or skipped."`
+	InconclusiveSince time.Time `json:"suspect_since,omitzero" doc:"Since when its pods fail more requests than the others, which may still be chance. The rollout waits meanwhile, for a bounded time."`
+	Waits             int       `json:"suspicions,omitempty" doc:"Number of times that it has waited for that reason."`
 
 	OutdatedSecrets []string `json:"outdated_secrets,omitempty" doc:"For a failed rollout and its rollback: names of the secrets whose earlier values the previous pods still use. Pods that replace them, or are added, get these values too."`
 }
@@ -221,56 +224,10 @@ func (s *AppStatus) rollouts(yield func(*Rollout) bool) {
 
 // Reasons of rollouts on which decisions depend.
 const (
-	ReasonRestart = "restart" // it only replaces the pods
-	ReasonUndo    = "undo"    // a user has restored an earlier generation
+	ReasonRestart  = "restart"  // it only replaces the pods
+	ReasonAccepted = "accepted" // it continues a paused release that a user has accepted
+	ReasonUndo     = "undo"     // a user has restored an earlier generation
 )
-
-// IsJudged reports whether requests could fail a rollout of the app: it replaces the pods of a complete one. A rollback
-// is not judged, because nothing better could follow it, and neither is an undo, which a person has decided.
-func IsJudged(app *App, ro *Rollout) bool {
-	healthy := app.Status.LastHealthy()
-
-	return healthy != nil && healthy.Revision != ro.Revision && !ro.IsRollback() && ro.Reason != ReasonUndo &&
-		Deref(app.Effective.Update).ChecksRequests()
-}
-
-// DescribeRolloutToEdges returns what the endpoints of the app's services say about its rollouts.
-func DescribeRolloutToEdges(app *App) EndpointsRollout {
-	out := EndpointsRollout{IgnoresErrors: !Deref(app.Effective.Update).ChecksRequests()}
-
-	current, healthy := &app.Status.Rollout, app.Status.LastHealthy()
-	if healthy == nil {
-		return out
-	}
-
-	// A rollout of the healthy revision only changes the number of pods, unless it ends a failed one: as its rollback,
-	// or as an undo after a pause.
-	isReturn := len(app.Status.History) > 0 && app.Status.History[0].Revision != current.Revision
-	if current.Phase == RolloutInProgress && (current.Revision != healthy.Revision || isReturn) {
-		out.Revision = current.Revision
-		out.IsJudged = IsJudged(app, current)
-	}
-
-	if current.Reason == ReasonUndo && current != healthy {
-		out.Stable = current.Revision
-	} else if current != healthy && (current.Revision != healthy.Revision || isReturn) {
-		out.Stable = healthy.Revision
-	}
-
-	// The pods of a failed or superseded rollout may still be ready, and must not get their first requests now.
-	for ro := range app.Status.rollouts {
-		if ro == healthy {
-			break
-		}
-
-		isRetried := ro != current && ro.Revision == current.Revision
-		if IsJudged(app, ro) && ro.Checks == nil && !isRetried {
-			out.Withheld = append(out.Withheld, ro.Revision)
-		}
-	}
-
-	return out
-}
 
 // Cause is why something failed. It is shown by terraform apply, clusterd why and clusterd
 // describe.

@@ -26,6 +26,8 @@ type FrontPage struct {
 	Old PageResult `json:"old,omitzero" doc:"Result of a pod of another revision. Missing if none is ready."`
 	New PageResult `json:"new,omitzero" doc:"Result of a pod of the new revision. Missing if none is ready."`
 	Pod string     `json:"pod,omitempty" doc:"That pod."`
+
+	IsRepaired bool `json:"is_repaired,omitempty" doc:"The previous release had shrunk the page, so the old result is no model."`
 }
 
 // PageResult is what a visitor gets for a page. It is zero if no pod was asked.
@@ -47,10 +49,17 @@ func (r PageResult) IsServed() bool { return r.Status != 0 && r.Status < http.St
 func (r PageResult) String() string { return cmp.Or(r.Reason.Words(), strconv.Itoa(r.Status)) }
 
 // IsMuchSlower reports whether both revisions serve the page, and visitors would notice the difference.
-func (p FrontPage) IsMuchSlower() bool {
-	const factor, marginMillis = 5, 1000
+func (p FrontPage) IsMuchSlower() bool { return p.isFarApart(p.New.Millis, p.Old.Millis) }
 
-	return p.Old.IsServed() && p.New.IsServed() && p.New.Millis > factor*p.Old.Millis+marginMillis
+// HasShrunk reports whether both revisions serve the page, and the new one only a fraction of its size. PHP, for one,
+// answers with a line about its syntax error and the status 200.
+func (p FrontPage) HasShrunk() bool { return p.isFarApart(p.Old.Bytes, p.New.Bytes) }
+
+// isFarApart compares milliseconds or bytes of a page that both revisions serve. Small numbers are never far apart.
+func (p FrontPage) isFarApart(larger, smaller int) bool {
+	const factor, margin = 5, 1000
+
+	return p.Old.IsServed() && p.New.IsServed() && larger > factor*smaller+margin
 }
 
 // RolloutChecks is what the cluster knows about the requests to a revision whose front pages have passed.
@@ -61,7 +70,7 @@ type RolloutChecks struct {
 	FrontPages []FrontPage `json:"front_pages,omitempty" doc:"Front pages of its routes. Missing if no edge could ask for them."`
 	Requests   int         `json:"requests,omitempty" doc:"Number of requests of visitors that its pods got in the three minutes before it was complete, or its canary healthy."`
 	Failed     int         `json:"failed,omitempty" doc:"Those that have failed."`
-	Doubt      string      `json:"doubt,omitempty" doc:"What spoke against the revision at that time, and was not enough to fail the rollout."`
+	Warning    string      `json:"doubt,omitempty" doc:"What speaks against the revision, and is not enough to fail the rollout. It is kept up to date while a canary waits."`
 }
 
 // Summary returns what was checked in one line, such as "the front page shop.test/ (200) and 57 requests (0 failed)".
@@ -78,8 +87,12 @@ func (c *RolloutChecks) Summary() string {
 	return fmt.Sprintf("%s and %d requests (%d failed)", pages, c.Requests, c.Failed)
 }
 
-// ListDoubts returns what visitors may notice although the rollout has not failed, for people.
-func (c *RolloutChecks) ListDoubts() (doubts []string) {
+// ListWarnings returns what visitors may notice although the rollout has not failed, for people. c may be nil.
+func (c *RolloutChecks) ListWarnings() (warnings []string) {
+	if c == nil {
+		return nil
+	}
+
 	for _, page := range c.FrontPages {
 		name := "the front page " + page.URL
 
@@ -88,21 +101,26 @@ func (c *RolloutChecks) ListDoubts() (doubts []string) {
 
 		switch {
 		case page.New.Status >= http.StatusInternalServerError, page.New.Reason == ReasonRedirectLoop, isWorse:
-			doubts = append(doubts, fmt.Sprintf("%s fails (%s)", name, page.New))
+			warnings = append(warnings, fmt.Sprintf("%s fails (%s)", name, page.New))
+		case page.IsRepaired:
 		case page.Old.IsServed() && page.New.Location != "" && page.New.Location != page.Old.Location:
-			doubts = append(doubts, name+" now redirects to "+page.New.Location)
+			warnings = append(warnings, name+" now redirects to "+page.New.Location)
+		case page.HasShrunk():
+			warnings = append(warnings,
+				fmt.Sprintf("%s has %d bytes instead of %d", name, page.New.Bytes, page.Old.Bytes))
 		case page.IsMuchSlower():
-			doubts = append(doubts, fmt.Sprintf("%s takes %d ms instead of %d", name, page.New.Millis, page.Old.Millis))
+			warnings = append(warnings,
+				fmt.Sprintf("%s takes %d ms instead of %d", name, page.New.Millis, page.Old.Millis))
 		}
 	}
 
 	if c.IsUnanswered {
-		doubts = append(doubts, "no edge has answered the question about its front pages")
+		warnings = append(warnings, "no edge has answered the question about its front pages")
 	}
 
-	if c.Doubt != "" {
-		doubts = append(doubts, c.Doubt)
+	if c.Warning != "" {
+		warnings = append(warnings, c.Warning)
 	}
 
-	return doubts
+	return warnings
 }

@@ -16,13 +16,24 @@ func TestDescribeRolloutToEdges(t *testing.T) {
 		rollouts []Rollout // newest first
 		want     string
 	}{
-		"first":      {[]Rollout{running}, "{  false [] false}"},
-		"complete":   {[]Rollout{complete, ended("b", RolloutRolledBack)}, "{  false [] false}"},
-		"resize":     {[]Rollout{ended("a", RolloutInProgress), complete}, "{  false [] false}"},
-		"unchecked":  {[]Rollout{running, complete}, "{b a true [b] false}"},
-		"checked":    {[]Rollout{checked, complete}, "{b a true [] false}"},
-		"paused":     {[]Rollout{ended("b", RolloutPaused), complete}, "{ a false [b] false}"},
-		"retried":    {[]Rollout{checked, ended("b", RolloutPaused), complete}, "{b a true [] false}"},
+		"first":        {[]Rollout{running}, "{  false [] false}"},
+		"complete":     {[]Rollout{complete, ended("b", RolloutRolledBack)}, "{  false [] false}"},
+		"resize":       {[]Rollout{ended("a", RolloutInProgress), complete}, "{  false [] false}"},
+		"unchecked":    {[]Rollout{running, complete}, "{b a true [b] false}"},
+		"checked":      {[]Rollout{checked, complete}, "{b a true [] false}"},
+		"paused":       {[]Rollout{ended("b", RolloutPaused), complete}, "{ a false [b] false}"},
+		"retried":      {[]Rollout{checked, ended("b", RolloutPaused), complete}, "{b a true [] false}"},
+		"stored state": {[]Rollout{{Revision: "b", Phase: RolloutPaused, Gate: GateSmokeTestFailed}, complete}, "{ a false [b] false}"},
+		"accepted":     {[]Rollout{{Revision: "b", Phase: RolloutInProgress, Gate: GateAccepted}, ended("b", RolloutPaused), complete}, "{b a false [] true}"},
+		"passed after a change of replicas, and then superseded": {
+			[]Rollout{
+				ended("c", RolloutInProgress),
+				{Revision: "b", Phase: RolloutSuperseded, Checks: &RolloutChecks{}},
+				ended("b", RolloutSuperseded),
+				complete,
+			},
+			"{c a true [c] false}",
+		},
 		"superseded": {[]Rollout{checked, ended("c", RolloutSuperseded), complete}, "{b a true [c] false}"},
 		"undo":       {[]Rollout{{Revision: "b", Phase: RolloutInProgress, Reason: ReasonUndo}, complete}, "{b b false [] false}"},
 		"undo of a pause": {
@@ -41,7 +52,7 @@ func TestDescribeRolloutToEdges(t *testing.T) {
 	}
 }
 
-func TestDoubtsAboutFrontPages(t *testing.T) {
+func TestWarningsAboutFrontPages(t *testing.T) {
 	served := PageResult{Status: 200, Millis: 20}
 	login := PageResult{Status: 200, Location: "a/login"}
 
@@ -54,6 +65,9 @@ func TestDoubtsAboutFrontPages(t *testing.T) {
 		{URL: "down/", Old: PageResult{Status: 500}, New: PageResult{Status: 502}},
 		{URL: "moved/", Old: served, New: login},
 		{URL: "slow/", Old: served, New: PageResult{Status: 200, Millis: 2300}},
+		{URL: "php/", Old: PageResult{Status: 200, Bytes: 20000}, New: PageResult{Status: 200, Bytes: 154}},
+		{URL: "tiny/", Old: PageResult{Status: 200, Bytes: 600}, New: PageResult{Status: 200, Bytes: 2}},
+		{URL: "repaired/", Old: served, New: login, IsRepaired: true},
 	}}
 
 	want := []string{
@@ -61,8 +75,9 @@ func TestDoubtsAboutFrontPages(t *testing.T) {
 		"the front page down/ fails (502)",
 		"the front page moved/ now redirects to a/login",
 		"the front page slow/ takes 2300 ms instead of 20",
+		"the front page php/ has 154 bytes instead of 20000",
 	}
-	if got := checks.ListDoubts(); !slices.Equal(got, want) {
+	if got := checks.ListWarnings(); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

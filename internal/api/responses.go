@@ -78,29 +78,10 @@ type Responses struct {
 	Revision    string          `json:"revision,omitempty" doc:"Revision of an app's pods. Empty for the requests that found no ready pod."`
 	Seconds     []ResponseCount `json:"seconds" doc:"The seconds with requests among the last 180, newest first."`
 	LastFailure FailedRequest   `json:"last_failure,omitzero" doc:"The newest request that has failed."`
-	LastMiss    FailedRequest   `json:"last_miss,omitzero" doc:"The newest one that has neither failed nor succeeded."`
-	Silence     Silence         `json:"silence,omitzero" doc:"Only for an app: pods of the revision that get requests, and do not answer."`
 
+	LastClientError    FailedRequest `json:"last_miss,omitzero" doc:"The newest one with a client error."`
 	LastRetried        FailedRequest `json:"last_retried,omitzero" doc:"Only for an app: the newest request that another revision has answered in place of this one."`
 	UnavailableSeconds int           `json:"unavailable_seconds,omitempty" doc:"Only for an app: longest time for which a pod has had requests, and has never given another answer than 503. Rounded up."`
-}
-
-// Silence describes the pods that do not answer now. Times are rounded up.
-type Silence struct {
-	RefusingSeconds int `json:"refusing_seconds,omitempty" doc:"Longest time for which a pod has refused all connections to a port."`
-	HangingSeconds  int `json:"hanging_seconds,omitempty" doc:"Longest time since the first request to a pod that has open ones, and has never answered."`
-	Hanging         int `json:"hanging,omitempty" doc:"Number of those open requests."`
-	WarmingSeconds  int `json:"warming_seconds,omitempty" doc:"Longest time for which a pod has answered 503, and never anything else."`
-}
-
-// Plus returns the silence of the pods of both.
-func (s Silence) Plus(other Silence) Silence {
-	s.RefusingSeconds = max(s.RefusingSeconds, other.RefusingSeconds)
-	s.HangingSeconds = max(s.HangingSeconds, other.HangingSeconds)
-	s.Hanging += other.Hanging
-	s.WarmingSeconds = max(s.WarmingSeconds, other.WarmingSeconds)
-
-	return s
 }
 
 // ResponseCount has the requests of one second.
@@ -108,44 +89,30 @@ type ResponseCount struct {
 	Age      int `json:"age" doc:"Number of seconds before the current one."`
 	Requests int `json:"requests" doc:"Number of requests with a result."`
 	Failed   int `json:"failed,omitempty" doc:"Those with a status of 500 or more, an error of a gRPC server, a redirect to themselves, or no response."`
-	Refused  int `json:"refused,omitempty" doc:"Only for an app: the failed ones whose connection a pod has refused."`
-	Missed   int `json:"missed,omitempty" doc:"Those that have neither failed nor succeeded, such as with 302, 401 or 404."`
 
-	Spread  int `json:"spread,omitempty" doc:"Only for an app: requests from an address that sends so many that it is taken for a proxy."`
-	Retried int `json:"retried,omitempty" doc:"Only for an app: requests that this revision has failed, or whose asset it lacks, and that another one has answered."`
+	ClientErrors int `json:"missed,omitempty" doc:"Those with a 4xx status, or a gRPC error that a client can cause."`
+	Spread       int `json:"spread,omitempty" doc:"Only for an app: requests from an address that sends so many that it is taken for a proxy."`
+	SpreadFailed int `json:"spread_failed,omitempty" doc:"Those that have failed. They have no bit in failed_clients, because nobody could aim them at a revision."`
+	Retried      int `json:"retried,omitempty" doc:"Only for an app: requests that this revision has failed, or whose asset it lacks, and that another one has answered."`
 
 	// These are bit sets, so that they can be merged over seconds and edges. The number of set bits is a lower bound
 	// for the number of different clients or paths.
 	Clients       int `json:"clients,omitempty" doc:"A bit for the hash of each client."`
 	FailedClients int `json:"failed_clients,omitempty" doc:"A bit for the hash of each client whose request has failed."`
-	ServedClients int `json:"served_clients,omitempty" doc:"A bit for the hash of each client whose request has succeeded."`
 	FailedPaths   int `json:"failed_paths,omitempty" doc:"A bit for the hash of the first segment of each path that has failed. All are set if the failure concerns the whole site."`
-
-	Pinned       int `json:"pinned,omitempty" doc:"Only for an app: requests whose client has decided between revisions, by its address or a sticky cookie. The numbers above omit them."`
-	PinnedFailed int `json:"pinned_failed,omitempty" doc:"Those that have failed."`
-
-	Sticky              int `json:"sticky,omitempty" doc:"Pinned requests that followed a sticky cookie. A client counts with one success and one failure in 10 seconds."`
-	StickyFailed        int `json:"sticky_failed,omitempty" doc:"Those that have failed."`
-	StickyFailedClients int `json:"sticky_failed_clients,omitempty" doc:"A bit for the hash of each of their clients."`
 }
 
 // Plus returns the requests of both. It has the age of c.
 func (c ResponseCount) Plus(other ResponseCount) ResponseCount {
 	c.Requests += other.Requests
 	c.Failed += other.Failed
-	c.Refused += other.Refused
-	c.Missed += other.Missed
+	c.ClientErrors += other.ClientErrors
 	c.Spread += other.Spread
+	c.SpreadFailed += other.SpreadFailed
 	c.Retried += other.Retried
 	c.Clients |= other.Clients
 	c.FailedClients |= other.FailedClients
-	c.ServedClients |= other.ServedClients
 	c.FailedPaths |= other.FailedPaths
-	c.Pinned += other.Pinned
-	c.PinnedFailed += other.PinnedFailed
-	c.Sticky += other.Sticky
-	c.StickyFailed += other.StickyFailed
-	c.StickyFailedClients |= other.StickyFailedClients
 
 	return c
 }

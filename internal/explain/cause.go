@@ -31,7 +31,8 @@ func CauseLines(c *api.Cause) []string {
 func FailureLines(c *api.Cause) []string {
 	lines := CauseLines(c)
 
-	// These have such a setting: memory, the headers or path of health, update.check_requests and scale.metric.
+	// These have such a setting: memory, the headers or path of health, the env or port of a program that fails
+	// requests, and scale.metric.
 	isOwnCheck := c.Reason == api.ReasonRequestsFailed || c.Reason == api.ReasonMetricUnavailable
 	if !c.OOM && fixOfCheckStatus(c.CheckStatus) == "" && !isOwnCheck {
 		return lines

@@ -407,12 +407,21 @@ func (x *explanation) hasMessage(message string) bool {
 	return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return c.Message == message })
 }
 
-// addCanary adds that a rollout waits until a user promotes or aborts its canary.
+// addCanary adds that a rollout waits until a user promotes or aborts its canary, and what speaks against that.
 func (x *explanation) addCanary(a *api.App) {
 	ro := a.Status.Rollout
 	promotesItself := api.Deref(a.Effective.Update).AutoPromote != ""
 
-	if ro.HeldSince.IsZero() || ro.Phase != api.RolloutInProgress || promotesItself {
+	if ro.HeldSince.IsZero() || ro.Phase != api.RolloutInProgress {
+		return
+	}
+
+	for _, warning := range ro.Checks.ListWarnings() {
+		x.addWarning(newCause(x.Object, api.ReasonCanaryHeld, warning,
+			"If that is not intended: "+inNamespace("clusterd rollout abort app/"+a.Meta.Name, a.Meta.Namespace)))
+	}
+
+	if promotesItself {
 		return
 	}
 

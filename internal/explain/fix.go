@@ -56,7 +56,7 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 
 		return "Check that the program answers the health check, and that health has the right port and path." + logs
 	case api.ReasonRequestsFailed:
-		return "Correct the program, its env or its port. " + requestCheckFix + logs
+		return "Correct the program, its env or its port." + logs
 	case api.ReasonIdentityUnavailable:
 		return "The node tries again. Check that it reaches the servers: clusterd describe node " + c.Node
 	case api.ReasonMissingSecret, api.ReasonMissingConfig, api.ReasonPreviousVersion:
@@ -176,8 +176,6 @@ func fixOf(c api.Cause, pod *api.Pod) string {
 	return ""
 }
 
-const requestCheckFix = "If it is meant to answer with errors, like a maintenance page, set update.check_requests = false."
-
 // fixOfOOM returns how to fix a kill for memory.
 func fixOfOOM(c api.Cause) (fix string) {
 	switch {
@@ -188,11 +186,6 @@ func fixOfOOM(c api.Cause) (fix string) {
 		fix = "Set memory to what the program needs, so that a node reserves it, or reduce what it uses."
 	default:
 		fix = "Raise memory, and limits.memory if it is set, or reduce what the program uses."
-	}
-
-	// The rollout has failed its check of requests, so the advice for that applies, too.
-	if c.Reason == api.ReasonRequestsFailed {
-		fix += " " + requestCheckFix
 	}
 
 	return fix

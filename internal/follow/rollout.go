@@ -170,6 +170,18 @@ func OfPromotion(intent api.Intent) RolloutSelector {
 	}
 }
 
+// OfNumber selects a rollout that may not have started yet.
+func OfNumber(number int64) RolloutSelector {
+	return func(app *api.App) (*api.Rollout, Outcome) {
+		rollout := app.Status.RolloutOfNumber(number)
+		if rollout == nil && app.Status.Rollout.Number > number {
+			return nil, Superseded
+		}
+
+		return judgeRollout(app, rollout)
+	}
+}
+
 // judgeRollout returns a rollout of an app with its outcome. rollout is nil if it has not started.
 func judgeRollout(app *api.App, rollout *api.Rollout) (*api.Rollout, Outcome) {
 	switch api.Deref(rollout).Phase {

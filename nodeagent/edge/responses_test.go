@@ -69,25 +69,20 @@ func TestOnlyFirstAttemptCounts(t *testing.T) {
 	}
 }
 
-func TestOnlySpreadFailuresCountForAllClients(t *testing.T) {
+func TestSpreadFailuresAreCountedApart(t *testing.T) {
 	f := startTwoRevisions(t, "", rolloutOfNew)
 	request := fmt.Sprint("POST /?new=500 | X-Forwarded-For: 192.0.2.", f.findVisitor("new"))
 
-	countClients := func() int {
-		sum, _ := f.sumResponses(webApp, "new")
-		return bits.OnesCount(uint(sum.FailedClients))
-	}
-
 	f.count(proxyRequests/2, request, "Pod")
 
-	if got := countClients(); got != 1 {
-		t.Errorf("one visitor has failures of %d clients, want 1", got)
+	if sum, _ := f.sumResponses(webApp, "new"); bits.OnesCount(uint(sum.FailedClients)) != 1 || sum.SpreadFailed > 0 {
+		t.Errorf("one visitor has %+v, want failures of one client", sum)
 	}
 
 	f.count(100, request, "Pod")
 
-	if got := countClients(); got < 10 {
-		t.Errorf("a proxy has failures of %d clients, want all", got)
+	if sum, _ := f.sumResponses(webApp, "new"); sum.SpreadFailed == 0 || sum.SpreadFailed != sum.Spread {
+		t.Errorf("a proxy has %+v, want all its spread requests as failures", sum)
 	}
 }
 

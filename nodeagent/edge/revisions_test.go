@@ -497,7 +497,7 @@ func TestVerdictSeesMoreThanStatus(t *testing.T) {
 		got := "served"
 		if sum.Failed > before.Failed {
 			got = last.String()
-		} else if sum.Missed > before.Missed {
+		} else if sum.ClientErrors > before.ClientErrors {
 			got = "client error"
 		}
 

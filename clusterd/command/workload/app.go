@@ -155,8 +155,15 @@ func (a *appCommand) newProgressPrinter() func(follow.RolloutState) {
 	return func(s follow.RolloutState) {
 		a.SetWaiting(formatRolloutWait(s))
 
+		message := s.App.Status.Message
+
+		// A canary that promotes itself is never the result, so its warnings are progress.
+		if ro := api.Deref(s.Rollout); !ro.HeldSince.IsZero() {
+			message = strings.Join(append([]string{message}, ro.Checks.ListWarnings()...), "\n")
+		}
+
 		// The last message would repeat the result.
-		if message := s.App.Status.Message; s.Outcome == follow.Ongoing && message != "" && message != printed {
+		if s.Outcome == follow.Ongoing && message != "" && message != printed {
 			fmt.Fprintln(output.EscapeControls(a.Err), message)
 			printed = message
 		}
@@ -193,13 +200,7 @@ func (a *appCommand) reportResult(end follow.RolloutState) error {
 		fmt.Fprintf(out, "%s: generation %d is complete, %d of %d pods are ready\n",
 			app.Ref(), end.Rollout.Generation, app.Status.Ready, api.Desired(app))
 
-		if checks := end.Rollout.Checks; checks != nil {
-			fmt.Fprintf(out, "%s: checked %s\n", app.Ref(), checks.Summary())
-
-			for _, doubt := range checks.ListDoubts() {
-				fmt.Fprintf(warnings, "%s: %s\n", app.Ref(), doubt)
-			}
-		}
+		a.printChecks(end)
 
 		if missing := app.Status.Missing; missing != nil {
 			fmt.Fprintf(warnings, "%s: %s\n", app.Ref(), missing.Message)
@@ -211,6 +212,7 @@ func (a *appCommand) reportResult(end follow.RolloutState) error {
 		}
 	case follow.AwaitsPromotion:
 		fmt.Fprintln(out, app.Status.Message)
+		a.printChecks(end)
 	case follow.Failed, follow.RolledBack:
 		return errors.New(formatFailure(app, end.Rollout))
 	default:
@@ -218,6 +220,17 @@ func (a *appCommand) reportResult(end follow.RolloutState) error {
 	}
 
 	return nil
+}
+
+// printChecks prints what the gate has checked in a rollout, and its warnings.
+func (a *appCommand) printChecks(end follow.RolloutState) {
+	if checks := end.Rollout.Checks; checks != nil {
+		fmt.Fprintf(output.EscapeControls(a.result), "%s: checked %s\n", end.App.Ref(), checks.Summary())
+	}
+
+	for _, warning := range end.Rollout.Checks.ListWarnings() {
+		fmt.Fprintf(output.EscapeControls(a.Err), "%s: %s\n", end.App.Ref(), warning)
+	}
 }
 
 // explainEarlyEnd returns the error of a wait that has ended without the result of a process, such as "the run".

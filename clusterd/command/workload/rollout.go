@@ -115,6 +115,11 @@ func printChanges(w io.Writer, changes []api.Change) {
 
 func (c commands) newRolloutPromoteCommand() *cobra.Command {
 	cmd := c.newAppCommand("promote", "Promote a healthy canary: replace all other pods, too", (*appCommand).promote)
+	cmd.Long = `Promote a healthy canary: replace all other pods, too.
+
+If the last release has failed its front pages or requests, and that change is intended,
+this accepts it. A paused release goes on. After a rollback, apply the change again.
+Later versions are checked as usual.`
 	cmd.Example = "  clusterd rollout promote web"
 
 	return c.WithNoWait(cmd)
@@ -125,6 +130,10 @@ func (c commands) newRolloutPromoteCommand() *cobra.Command {
 func (a *appCommand) promote(ctx context.Context) error {
 	canary := a.app.Status.Rollout
 	if canary.HeldSince.IsZero() {
+		if failed := a.app.FindAcceptable(); failed != nil {
+			return a.accept(ctx, failed)
+		}
+
 		return fmt.Errorf("%s: no canary waits for a promotion: the rollout of generation %d is %s",
 			a.app.Ref(), canary.Generation, formatPhase(canary.Phase))
 	}
@@ -135,6 +144,24 @@ func (a *appCommand) promote(ctx context.Context) error {
 	}
 
 	return a.followRollout(ctx, written, follow.OfPromotion(written.Status.Intent))
+}
+
+// accept exempts the version of a failed rollout from the gate. It writes no spec, so that the cluster does not differ
+// from what Terraform has declared.
+func (a *appCommand) accept(ctx context.Context, failed *api.Rollout) error {
+	written, err := a.setIntent(ctx, func(intent *api.Intent) { intent.Accept = failed.Number })
+	if err != nil {
+		return err
+	}
+
+	if failed.Phase == api.RolloutPaused && failed.Number == written.Status.Rollout.Number {
+		return a.followRollout(ctx, written, follow.OfNumber(failed.Number+1))
+	}
+
+	fmt.Fprintf(a.Out, "%s: accepted the version of generation %d. To release it, apply it again\n",
+		a.app.Ref(), failed.Generation)
+
+	return nil
 }
 
 func (c commands) newRolloutAbortCommand() *cobra.Command {

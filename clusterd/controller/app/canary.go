@@ -3,6 +3,7 @@ package app
 import (
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -34,10 +35,9 @@ func promoteCanary(s situation) (ro api.Rollout, c changes) {
 
 	// A request names its rollout, so that it cannot promote the next one too.
 	if s.app.Status.Intent.Promote != ro.Number {
-		// Without auto_promote, only a user promotes. awaitsRequests means that the HTTP requests to the new pods do
-		// not yet show whether the revision is worse than the stable one.
+		// Without auto_promote, only a user promotes.
 		delay := s.update.AutoPromote.D()
-		if delay <= 0 || ro.HeldSince.IsZero() || !s.isCanaryHealthy() || s.awaitsRequests {
+		if delay <= 0 || ro.HeldSince.IsZero() || !s.isCanaryHealthy() || s.gateWait != "" {
 			return ro, c
 		}
 
@@ -89,15 +89,18 @@ func stopFatalStablePod(s situation) (c changes) {
 func holdCanary(s situation) (ro api.Rollout, c changes) {
 	ro = s.rollout
 	switch isHealthy := s.isCanaryHealthy(); {
-	case isHealthy && ro.HeldSince.IsZero() && !s.awaitsRequests && !awaitsMetric(&ro, s.app.Effective.Metric()):
+	case isHealthy && ro.HeldSince.IsZero() && s.gateWait == "" && !awaitsMetric(&ro, s.app.Effective.Metric()):
 		// The hold makes terraform apply succeed, so it must not begin while requests or a metric may fail it.
 		ro.HeldSince = s.now
-		ro.Checks = withRequestCounts(ro, s.state.Requests)
 		c.requeue(s.update.AutoPromote.D()) // does nothing without auto_promote
 		c.addEvent(api.ReasonCanaryHeld, "%s", describeCanary(s, ro.HeldSince))
 	case !isHealthy && !ro.HeldSince.IsZero():
 		ro.HeldSince = time.Time{}
 		ro.ProgressAt = s.now
+	}
+
+	if !ro.HeldSince.IsZero() {
+		ro.Checks = gate.ReportCanary(s.rollout, s.state.Gate)
 	}
 
 	return ro, c

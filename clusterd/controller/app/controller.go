@@ -6,7 +6,7 @@
 //
 // A rollout proves the version with one pod for healthy_for, and then moves in waves. Waiting for each pod took 71 s
 // for 12 replicas. Not waiting at all would replace every pod with a version that crashes after three seconds.
-// It also fails if its pods break the front page of a route, or answer with clearly more errors than the others.
+// Package gate can also hold or fail it, by what its pods answer through routes.
 //
 // The autoscaler asks agents and edges on demand, because stored metrics would outweigh all other writes. An app scales
 // to zero in two steps, since a request may arrive at any time: its endpoints drain, and its pods stop only when all
@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -59,8 +60,7 @@ type controller struct {
 	scheduler  Scheduler // may be nil
 	autoscaler *autoscaler
 	demand     *demandMonitor
-	requests   *requestMonitor
-	frontPages *frontPageMonitor
+	gate       *gate.Monitors
 
 	// roomFreedAt has the time at which the last stopping pod of an app has ended. It is zero while pods stop.
 	// After that time, the plan gives the scheduler schedulingGrace to place waiting pods in the freed room.
@@ -74,20 +74,17 @@ func NewLoops(scheduler Scheduler) []reconcile.Loop {
 		scheduler:  scheduler,
 		autoscaler: &autoscaler{plans: plans},
 		demand:     &demandMonitor{plans: plans},
-		requests:   &requestMonitor{plans: plans},
-		frontPages: &frontPageMonitor{plans: plans},
+		gate:       &gate.Monitors{Plans: plans, IsRouted: isRouted, MayStopFirst: mayStopFirst},
 	}
 
 	watch := slices.Concat(listSources(), workload.OnContents(listUsers), c.demand.sources())
 	watch = append(watch, plans.Source())
 
-	return []reconcile.Loop{
+	return append([]reconcile.Loop{
 		{Name: "app", Workers: 4, Watch: watch, Reconcile: c.reconcile},
 		c.autoscaler.newLoop(),
 		c.demand.newLoop(),
-		c.requests.newLoop(),
-		c.frontPages.newLoop(),
-	}
+	}, c.gate.NewLoops()...)
 }
 
 // listSources returns the changes that decide where the pods of an app run.
@@ -166,9 +163,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	state.ListServed = func(node string) []*api.Pod { return listServed(snap, node) }
 	state.HasAttachment = func(node, driver string) bool { return hasAttachment(snap, node, driver) }
 	state.RoomFreedAt = c.trackStoppingPods(r.Ref, pods, state.Now)
-	state.Requests = c.requests.findVerdict(snap, app)
 	state.IsRouted = isRouted(snap, app)
-	state.FrontPages = c.frontPages.find(app).FrontPageVerdict
+	state.Gate = c.gate.Read(app)
 	c.demand.observe(snap, app, &state)
 
 	if isAutoscaled(app) {

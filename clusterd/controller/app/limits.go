@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -47,7 +48,9 @@ func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s
 		minAvailable: api.MinAvailable(app),
 	}
 
-	l.exposedAt = findExposure(app, &r.rollout, s)
+	if s.IsRouted {
+		l.exposedAt = gate.FindExposure(app, &r.rollout, s.Now)
+	}
 
 	// An ordinal has one pod at a time, and each has to prove itself.
 	if stateful := app.Effective.Stateful; stateful != nil {
@@ -141,4 +144,13 @@ func (l healthLimits) untilSettled(pods []*api.Pod, now time.Time) (left time.Du
 	}
 
 	return left
+}
+
+// mayStopFirst reports whether the last old pod can stop before a new one is ready.
+func mayStopFirst(app *api.App) bool {
+	update := api.Deref(app.Effective.Update)
+	handsOverDevices := app.Spec.MayStopForDevices() && api.Desired(app) == 1
+
+	return update.Surge.IsNone() || update.Strategy == api.StrategyRecreate || api.MinAvailable(app) == 0 ||
+		handsOverDevices
 }

@@ -92,13 +92,8 @@ func describeRollout(p Plan, s situation) (reason api.Reason, message string) {
 		message = ro.Reason + ": " + message
 	}
 
-	switch {
-	case s.awaitsRequests && ro.Checks == nil:
-		return api.ReasonRollingOut, message + "; waits for the front pages of its routes"
-	case s.awaitsRequests && s.state.Requests.IsPending:
-		return api.ReasonRollingOut, message + "; waits for the edges to report its requests"
-	case s.awaitsRequests:
-		return api.ReasonRollingOut, message + "; waits for more requests, because the new pods have failed or not answered some"
+	if s.gateWait != "" {
+		return api.ReasonRollingOut, message + "; waits for " + s.gateWait
 	}
 
 	if end := ro.CrashedAt.Add(s.initialGrace); s.initialGrace > 0 && s.now.Before(end) {

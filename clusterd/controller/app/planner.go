@@ -139,7 +139,7 @@ func planStatus(g goal, pods podSets, s workload.State) Plan {
 }
 
 // situation is what the steps of the last stage know. They get it by value and return their results, and its methods
-// only read. planPods passes a result on to later steps through rollout, pods, failures or awaitsRequests.
+// only read. planPods passes a result on to later steps through rollout, pods, failures or gateWait.
 type situation struct {
 	revisions // has rollout, and its target revision
 	limits    // has surge, the number of pods that may exist beyond the desired ones
@@ -153,9 +153,9 @@ type situation struct {
 	ready     int   // pods, before this plan stops any
 	epoch     int64 // the largest that a pod of a stateful app has had
 
-	pods           podSets
-	failures       failures
-	awaitsRequests bool // front pages or requests are inconclusive, so the rollout goes no further
+	pods     podSets
+	failures failures
+	gateWait string // what the gate waits for, so that the rollout goes no further, or ""
 }
 
 // planPods is the last stage of ComputePlan. It returns the plan with the pods to create, stop and remove, and with
@@ -182,7 +182,7 @@ func planPods(p Plan, s situation) Plan {
 	var assessed assessment
 	if s.rollout.Phase == api.RolloutInProgress {
 		s.rollout, assessed = assessRollout(s)
-		s.awaitsRequests = assessed.awaitsRequests
+		s.gateWait = assessed.gateWait
 		p.requeue(assessed.recheck)
 	}
 
@@ -221,7 +221,7 @@ func planPods(p Plan, s situation) Plan {
 
 	// HeldSince is set while a healthy canary waits to be promoted or aborted. It has no deadline, and the waits for
 	// requests and for a metric have their own.
-	if !s.rollout.HeldSince.IsZero() || assessed.awaitsRequests || assessed.lacksOnlyMetric {
+	if !s.rollout.HeldSince.IsZero() || s.gateWait != "" || assessed.lacksOnlyMetric {
 		return finishPlan(p, s, nil)
 	}
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
@@ -31,7 +32,8 @@ const maxHistory = 10
 
 // chooseRollout returns the status of an app with the rollout that is due, and an event only if that is a new one.
 //
-// A rollout starts if the generation, a key that it uses, or the requested restart have changed.
+// A rollout starts if the generation, a key that it uses, or the requested restart have changed, or if a user
+// accepts a paused release.
 // It supersedes one that is still in progress. A change is rolled out only once, no matter how its rollout ends.
 func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStatus, started []api.Event) {
 	st = app.Status
@@ -58,14 +60,16 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	}
 
 	previous := st.Rollout
-	if previous.Generation == generation && previous.ContentsHash == contentsHash {
+
+	isResumed := previous.Phase == api.RolloutPaused && st.Intent.Accept == previous.Number && previous.Number > 0
+	if previous.Generation == generation && previous.ContentsHash == contentsHash && !isResumed {
 		return st, nil
 	}
 
 	// A change of other keys keeps the revision, and must not resume a failed rollout or fill the history. The rollout
 	// records the version, which a later rollback must restore: an older one would also take back that change.
 	revision := nameRevision(app, resolved.Contents, s)
-	if previous.Generation == generation && previous.Revision == revision {
+	if previous.Generation == generation && previous.Revision == revision && !isResumed {
 		st.Rollout.Contents = resolved.Contents
 		st.Rollout.ContentsHash = contentsHash
 
@@ -111,14 +115,14 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 		st.Rollout.Placed = previous.Placed // a pod may just have stopped to make room
 	}
 
-	if previous.Phase == api.RolloutPaused || previous.Phase == api.RolloutInProgress {
-		st.Rollout.Baseline = previous.Baseline // no pod of the last healthy revision may be left to measure it again
+	if isResumed && revision == previous.Revision {
+		st.Rollout.Reason = api.ReasonAccepted
+		st.Rollout.Promoted = true
 	}
 
-	// A change of replicas must not take the visitors from the new pods, which may be most of them by now.
-	if previous.Phase == api.RolloutInProgress && previous.Revision == st.Rollout.Revision {
-		st.Rollout.Checks = previous.Checks
-	}
+	next := *app
+	next.Status = st
+	st.Rollout = gate.Open(&next, st.Rollout, isAccepted(&next, s))
 
 	st.Failures = 0 // the change may be the repair, and must not wait for a backoff
 	st.FailedAt = time.Time{}
@@ -131,6 +135,19 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	}
 
 	return st, []api.Event{event}
+}
+
+// isAccepted reports whether the current rollout has the version that a user has accepted after the gate had failed it.
+// An apply tries a failed version again by a restart, so the time of that does not count.
+func isAccepted(app *api.App, s workload.State) bool {
+	accepted := app.Status.RolloutOfNumber(app.Status.Intent.Accept)
+	if accepted == nil || app.Status.Intent.Accept == 0 {
+		return false
+	}
+
+	keys := s.ListUsedKeys(app.Effective.PodTemplate, app.Status.Rollout.Contents)
+
+	return app.Effective.Revision(keys, accepted.Restarted) == accepted.Revision
 }
 
 // describeTrigger returns why an unchanged generation is rolled out again.
@@ -200,8 +217,9 @@ type assessment struct {
 	failure *api.Cause    // why the rollout fails now, or nil
 	recheck time.Duration // until a wait ends, or 0
 
+	gateWait string // what the gate waits for, so that the rollout must not complete, or ""
+
 	awaitsContent   bool // a config or secret is missing, so no pod is planned
-	awaitsRequests  bool // front pages or requests are inconclusive so far, so the rollout must not complete
 	lacksOnlyMetric bool // the pods are healthy, but a new scale.metric has had no value
 	isComplete      bool
 }
@@ -216,12 +234,9 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 	s.rollout = startInitialGrace(s) // first, because it decides which crashes count against a pod's health
 
 	healthy := s.countHealthy(s.pods.current)
-	if healthy > s.rollout.Healthy {
-		// The first pod of many gets too few requests to settle a suspicion, so the next ones get a wait of their own.
-		if s.rollout.Healthy == 1 {
-			s.rollout.SuspectSince = time.Time{}
-		}
 
+	hasProgressed := healthy > s.rollout.Healthy
+	if hasProgressed {
 		s.rollout.Healthy = healthy
 		s.rollout.ProgressAt = s.now
 	}
@@ -240,16 +255,20 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 		return s.rollout, assessment{failure: missing}
 	}
 
-	var pages, requests assessment
-
-	s.rollout, pages = followFrontPages(s)
-	s.rollout, requests = followRequests(s.rollout, s.state)
-
-	a := assessment{
-		failure:        cmp.Or(pages.failure, requests.failure),
-		recheck:        workload.Earlier(pages.recheck, requests.recheck),
-		awaitsRequests: pages.awaitsRequests || requests.awaitsRequests,
+	var decision gate.Decision
+	if s.state.IsRouted {
+		s.rollout, decision = gate.Advance(s.rollout, gate.Step{
+			Results:       s.state.Gate,
+			App:           s.goal.app,
+			Now:           s.now,
+			HasNewPod:     len(workload.Ready(s.pods.current)) > 0,
+			NeedsBaseline: mayStopFirst(s.app) && len(workload.Ready(s.pods.outdated)) > 0,
+			HasProgressed: hasProgressed,
+			CatchUp:       s.state.CatchUpLeft(s.rollout.StartedAt),
+		})
 	}
+
+	a := assessment{failure: decision.Failure, recheck: decision.Recheck, gateWait: decision.Wait}
 	if a.failure != nil {
 		return s.rollout, a
 	}
@@ -263,7 +282,7 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 		return s.rollout, a
 	}
 
-	isWaiting := a.awaitsRequests || a.lacksOnlyMetric
+	isWaiting := a.gateWait != "" || a.lacksOnlyMetric
 	if isUpdated && !isWaiting && s.countCanary() == 0 { // the loss of the other pods does not promote a canary
 		left := s.untilSettled(s.pods.current, s.now)
 		a.isComplete = left == 0
@@ -279,14 +298,11 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 
 // completeRollout ends a rollout whose pods are all healthy.
 func completeRollout(s situation) (ro api.Rollout, c changes) {
-	ro = s.rollout
+	ro = gate.Close(s.rollout, s.state.Gate)
 	ro.Phase = api.RolloutComplete
 	ro.Upgraded = nil
-	ro.SuspectSince = time.Time{}
-	ro.Suspicions = 0
 	ro.EndedAt = s.now
 	ro.HeldSince = time.Time{}
-	ro.Checks = withRequestCounts(ro, s.state.Requests)
 	c.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",
 		ro.Generation, s.desired, ro.Revision)
 
@@ -388,6 +404,7 @@ func startRollback(p Plan, s situation, healthy api.Rollout, back restoration) P
 	rollback.Failed = 0
 	rollback.Promoted = false
 	rollback.Checks = nil
+	rollback.Gate = api.GateSkipped
 
 	// With outdated secrets, the rollback keeps the spec that names the values of its pods, see newRevisions.
 	rollback.OutdatedSecrets = failed.OutdatedSecrets

@@ -54,7 +54,7 @@ func updatePods(s situation) (ro api.Rollout, c changes) {
 	hasOthers := len(s.pods.outdated) > 0 || slices.ContainsFunc(s.pods.stopping, isOther)
 
 	if s.update.Strategy == api.StrategyRecreate && hasOthers {
-		if s.awaitsRequests && len(s.pods.current) == 0 {
+		if s.gateWait != "" && len(s.pods.current) == 0 {
 			return s.rollout, c // the old pods have yet to be asked for their front pages
 		}
 
@@ -69,9 +69,9 @@ func updatePods(s situation) (ro api.Rollout, c changes) {
 
 	s.rollout, c = promoteCanary(s) // first, so that this plan already goes on with the other pods
 
-	// While the new pods are suspected of failing requests, old pods keep running, so that a rollback is quick
+	// While the gate holds the rollout, old pods keep running, so that a rollback is quick
 	// (decision 111). A canary may go on, because it replaces no pod.
-	if s.awaitsRequests && s.countCanary() == 0 {
+	if s.gateWait != "" && s.countCanary() == 0 {
 		c.add(chooseMode(s).fillGaps(s.target))
 		return s.rollout, c
 	}

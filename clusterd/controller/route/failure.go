@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/verdict"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -156,7 +156,7 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 	age := int(now.Sub(since).Seconds())
 	isEarlier := func(s api.ResponseCount) bool { return s.Age >= age }
 	seconds := slices.DeleteFunc(slices.Clone(responses.Seconds), isEarlier)
-	fails, sum := verdict.JudgeRoute(seconds, isFailing(route))
+	fails, sum := gate.JudgeRoute(seconds, isFailing(route))
 
 	switch {
 	case fails == isFailing(route):

@@ -173,7 +173,7 @@ func TestBadReleases(t *testing.T) {
 				t.Logf("%d of %d requests failed:%s", failed, sent, diagnostic)
 
 				diagnostic = strings.Join(strings.Fields(diagnostic), " ")
-				for _, want := range append(release.want, "rolled back", "update.check_requests = false") {
+				for _, want := range append(release.want, "rolled back", "clusterd rollout promote app/shop") {
 					if code == 0 || !strings.Contains(diagnostic, want) {
 						t.Errorf("got the exit code %d, want an error with %q", code, want)
 					}

@@ -183,6 +183,7 @@ var requests = []struct {
 	verb api.ChangeVerb
 }{
 	{[]string{"intent", "promote"}, api.ChangePromote},
+	{[]string{"intent", "accept"}, api.ChangePromote},
 	{[]string{"intent", "abort"}, api.ChangeAbort},
 	{[]string{"intent", "restart"}, api.ChangeRestart},
 	{[]string{"intent", "run"}, api.ChangeRun},

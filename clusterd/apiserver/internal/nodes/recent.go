@@ -195,10 +195,8 @@ type responseSums struct {
 }
 
 type responseSum struct {
-	byAge       [api.ResponseSeconds]api.ResponseCount
-	lastFailure api.FailedRequest
-	lastMiss    api.FailedRequest
-	silence     api.Silence
+	byAge [api.ResponseSeconds]api.ResponseCount
+	rest  api.Responses // its fields beside the seconds
 }
 
 // add adds the report of one node. It ignores what was not asked for.
@@ -232,17 +230,18 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 			if count.Age < api.ResponseSeconds {
 				// Edges are not trusted. A part must not exceed its whole, or a rate could be above 100 %.
 				count.Failed = min(count.Failed, count.Requests)
-				count.Refused = min(count.Refused, count.Failed)
-				count.Missed = min(count.Missed, count.Requests-count.Failed)
-				count.PinnedFailed = min(count.PinnedFailed, count.Pinned)
-				count.StickyFailed = min(count.StickyFailed, count.Sticky)
+				count.ClientErrors = min(count.ClientErrors, count.Requests-count.Failed)
+				count.Spread = min(count.Spread, count.Requests)
+				count.SpreadFailed = min(count.SpreadFailed, count.Failed, count.Spread)
+				count.SpreadFailed = max(count.SpreadFailed, count.Failed+count.Spread-count.Requests)
 				sum.byAge[count.Age] = count.Plus(sum.byAge[count.Age])
 			}
 		}
 
-		sum.silence = sum.silence.Plus(item.Silence)
-		sum.lastFailure = selectNewer(sum.lastFailure, item.LastFailure)
-		sum.lastMiss = selectNewer(sum.lastMiss, item.LastMiss)
+		sum.rest.UnavailableSeconds = max(sum.rest.UnavailableSeconds, item.UnavailableSeconds)
+		sum.rest.LastFailure = selectNewer(sum.rest.LastFailure, item.LastFailure)
+		sum.rest.LastClientError = selectNewer(sum.rest.LastClientError, item.LastClientError)
+		sum.rest.LastRetried = selectNewer(sum.rest.LastRetried, item.LastRetried)
 	}
 }
 
@@ -265,14 +264,12 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 	for _, ref := range objects {
 		for _, revision := range slices.Sorted(maps.Keys(s.byObject[ref])) {
 			sum := s.byObject[ref][revision]
-			answer.Items = append(answer.Items, api.Responses{
-				Object:      ref,
-				Revision:    revision,
-				Seconds:     slices.DeleteFunc(slices.Clone(sum.byAge[:]), isIdleSecond),
-				LastFailure: sum.lastFailure,
-				LastMiss:    sum.lastMiss,
-				Silence:     sum.silence,
-			})
+
+			item := sum.rest
+			item.Object = ref
+			item.Revision = revision
+			item.Seconds = slices.DeleteFunc(slices.Clone(sum.byAge[:]), isIdleSecond)
+			answer.Items = append(answer.Items, item)
 		}
 	}
 
@@ -280,4 +277,4 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 }
 
 // isIdleSecond reports whether a second had no requests.
-func isIdleSecond(c api.ResponseCount) bool { return c.Requests+c.Pinned == 0 }
+func isIdleSecond(c api.ResponseCount) bool { return c.Requests+c.Retried == 0 }

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/verdict"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -43,11 +43,9 @@ type State struct {
 	Metric *Metric
 	// IsUnrouted is true for an app that scales by requests, although no route leads to it.
 	IsUnrouted bool
-	// Requests is the verdict about the rollout of an app. It is zero if nothing speaks against it.
-	Requests RequestVerdict
-	// IsRouted is true if a route leads to an app. FrontPages is only set then.
-	IsRouted   bool
-	FrontPages FrontPageVerdict
+	// IsRouted is true if a route leads to an app. Gate has what the edges have reported about its rollout then.
+	IsRouted bool
+	Gate     gate.Results
 	// Refused has the objects that the API refused when the previous plan was applied.
 	Refused batch.Refusals
 	// MaxSurge is the surge for which nodes and quota had room when the previous plan was applied, or 0 for any.
@@ -92,35 +90,6 @@ func (m *Metric) HasWork() bool { return m.IsKnown() && m.Value > 0 }
 // IsIdleFor reports whether the value is known to have been 0 for a time.
 func (m *Metric) IsIdleFor(d time.Duration) bool {
 	return m.IsKnown() && m.Value == 0 && m.At.Sub(m.ZeroSince) >= d
-}
-
-// RequestVerdict is how the revision of one rollout answers requests, compared with the others.
-type RequestVerdict struct {
-	AppUID  string
-	Rollout int64 // its number
-	Level   verdict.Level
-	Cause   *api.Cause // only for verdict.Worse
-	// Wait is only set while a new pod refuses connections or warms up: how long the rollout must be able to wait.
-	Wait time.Duration
-	// IsPending is true until all edges have answered this leader once.
-	IsPending bool
-	// Silent is the number of edges that had not answered.
-	Silent int
-
-	// These are for api.RolloutChecks. They decide nothing.
-	Requests, Failed int
-	Doubt            string
-}
-
-// FrontPageVerdict is how the revision of one rollout answers the front pages of its routes, compared with the others.
-type FrontPageVerdict struct {
-	Rollout int64         // its number
-	Level   verdict.Level // verdict.Suspicious until it is decided
-	Cause   *api.Cause    // only for verdict.Worse
-	Pages   []api.FrontPage
-
-	HasBaseline  bool // an edge has answered once, so the old pods need not stay for that
-	IsUnanswered bool // it is verdict.NoWorse only because no edge answers
 }
 
 // catchUpTime is how long agents may need to report the statuses that have changed while no leader ran.

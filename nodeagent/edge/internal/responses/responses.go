@@ -22,7 +22,6 @@ import (
 const (
 	// hashBits is the size of the sets of paths and clients. Servers accept no larger number than 31 bits.
 	hashBits = 30
-	allBits  = 1<<hashBits - 1
 	// maxText limits the method and the path of the last failed request, which is kept as an example.
 	maxText = 100
 )
@@ -97,7 +96,7 @@ func (e example) export(now int64) api.FailedRequest {
 type second struct {
 	at                                  int64
 	requests, failed, clientErrors      int32
-	spread, retried                     int32
+	spread, spreadFailed, retried       int32
 	clients, failedClients, failedPaths int32
 }
 
@@ -158,12 +157,12 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	switch worked := &r.worked[url%uint32(len(r.worked))]; {
 	case req.Failure != nil:
 		s.addFailure(*req.Failure, *worked == url)
-		s.failedClients |= toBit(client)
 		r.failure = newExample(req.Failure.FailedRequest, at)
 
-		// A proxy stands for many clients, and none of them could aim the request at this revision.
 		if req.IsSpread {
-			s.failedClients = allBits
+			s.spreadFailed++
+		} else {
+			s.failedClients |= toBit(client)
 		}
 
 		if object.Kind == api.Routes.Name {
@@ -188,7 +187,7 @@ func (s *second) addFailure(failure Failure, hasWorked bool) {
 
 	if failure.IsGeneral || hasWorked {
 		// This counts as a failure of every path, which is enough to call the route failing.
-		s.failedPaths = allBits
+		s.failedPaths = 1<<hashBits - 1
 	}
 }
 
@@ -284,11 +283,11 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 
 func (r *record) export(object api.Ref, revision string, now int64) api.Responses {
 	out := api.Responses{
-		Object:      object,
-		Revision:    revision,
-		LastFailure: r.failure.export(now),
-		LastMiss:    r.clientError.export(now),
-		LastRetried: r.retried.export(now),
+		Object:          object,
+		Revision:        revision,
+		LastFailure:     r.failure.export(now),
+		LastClientError: r.clientError.export(now),
+		LastRetried:     r.retried.export(now),
 	}
 
 	for _, s := range slices.Backward(r.seconds) {
@@ -297,12 +296,13 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 		}
 
 		out.Seconds = append(out.Seconds, api.ResponseCount{
-			Age:      int(now - s.at),
-			Requests: int(s.requests),
-			Failed:   int(s.failed),
-			Missed:   int(s.clientErrors),
-			Spread:   int(s.spread),
-			Retried:  int(s.retried),
+			Age:          int(now - s.at),
+			Requests:     int(s.requests),
+			Failed:       int(s.failed),
+			ClientErrors: int(s.clientErrors),
+			Spread:       int(s.spread),
+			SpreadFailed: int(s.spreadFailed),
+			Retried:      int(s.retried),
 
 			Clients:       int(s.clients),
 			FailedClients: int(s.failedClients),

@@ -1,4 +1,4 @@
-package verdict
+package gate
 
 import (
 	"math"
@@ -56,21 +56,25 @@ func (t *ratioTest) add(own, others api.ResponseCount, maxRatio float64) {
 	}
 }
 
-// decide returns the level of a revision with a higher error rate, and this number of failures.
-func (t *ratioTest) decide(failed int) Level {
-	ratio := 0.0
+// computeRatio returns how much likelier the failures so far are for a worse revision than for an equal one.
+func (t *ratioTest) computeRatio() (ratio float64) {
 	for _, logRatio := range t.logRatios {
 		ratio += math.Exp(logRatio) / float64(len(oddsRatios))
 	}
 
-	switch {
-	case ratio >= conclusiveRatio && failed >= minFailed:
-		return Worse
+	return ratio
+}
+
+// decide returns the verdict about a revision with a higher error rate, and this number of failures.
+func (t *ratioTest) decide(failed int) Verdict {
+	switch ratio := t.computeRatio(); {
+	case ratio >= conclusiveRatio && failed >= minRequests:
+		return Failed
 	case ratio > 1.01: // without evidence the ratio is 1, apart from rounding errors
-		return Suspicious
+		return Inconclusive
 	}
 
-	return NoWorse
+	return Passed
 }
 
 // logChoose returns the logarithm of the binomial coefficient.
