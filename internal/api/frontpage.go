@@ -27,7 +27,7 @@ type FrontPage struct {
 	New PageResult `json:"new,omitzero" doc:"Result of a pod of the new revision. Missing if none is ready."`
 	Pod string     `json:"pod,omitempty" doc:"That pod."`
 
-	IsRepaired bool `json:"is_repaired,omitempty" doc:"The previous release had shrunk the page, so the old result is no model."`
+	IsRepaired bool `json:"is_repaired,omitempty" doc:"The previous release had shrunk the page or changed its redirect, and this one takes that back, so the old result is no model."`
 }
 
 // PageResult is what a visitor gets for a page. It is zero if no pod was asked.
@@ -108,6 +108,8 @@ func (c *RolloutChecks) ListWarnings() (warnings []string) {
 		case page.HasShrunk():
 			warnings = append(warnings,
 				fmt.Sprintf("%s has %d bytes instead of %d", name, page.New.Bytes, page.Old.Bytes))
+		case page.Old.IsServed() && page.New.Location != page.Old.Location:
+			warnings = append(warnings, name+" no longer redirects to "+page.Old.Location)
 		case page.IsMuchSlower():
 			warnings = append(warnings,
 				fmt.Sprintf("%s takes %d ms instead of %d", name, page.New.Millis, page.Old.Millis))

@@ -67,6 +67,7 @@ func TestWarningsAboutFrontPages(t *testing.T) {
 		{URL: "slow/", Old: served, New: PageResult{Status: 200, Millis: 2300}},
 		{URL: "php/", Old: PageResult{Status: 200, Bytes: 20000}, New: PageResult{Status: 200, Bytes: 154}},
 		{URL: "tiny/", Old: PageResult{Status: 200, Bytes: 600}, New: PageResult{Status: 200, Bytes: 2}},
+		{URL: "open/", Old: login, New: served},
 		{URL: "repaired/", Old: served, New: login, IsRepaired: true},
 	}}
 
@@ -76,6 +77,7 @@ func TestWarningsAboutFrontPages(t *testing.T) {
 		"the front page moved/ now redirects to a/login",
 		"the front page slow/ takes 2300 ms instead of 20",
 		"the front page php/ has 154 bytes instead of 20000",
+		"the front page open/ no longer redirects to a/login",
 	}
 	if got := checks.ListWarnings(); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

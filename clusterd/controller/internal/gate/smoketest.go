@@ -235,7 +235,8 @@ func listResults(app *api.App, pages []api.FrontPage) (results []api.FrontPage) 
 
 	for _, page := range pages {
 		before := findPage(previous, page.URL)
-		page.IsRepaired = before.HasShrunk() && page.New.Location == before.Old.Location
+		hadChanged := before.HasShrunk() || (before.Old.IsServed() && before.New.Location != before.Old.Location)
+		page.IsRepaired = hadChanged && page.New.Location == before.Old.Location
 
 		// A server that speaks only gRPC breaks the connection in every version, and has no front page.
 		isBrokenInBoth := page.New.Reason == page.Old.Reason && page.New.Reason != api.ReasonRedirectLoop
