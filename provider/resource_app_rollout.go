@@ -323,6 +323,11 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 		cause = strings.Join(explain.FailureLines(failed.Cause), "\n")
 	}
 
+	// Terraform wraps the cause, but no indented line, so this one can be pasted.
+	if api.Deref(failed.Cause).Reason == api.ReasonRequestsFailed {
+		cause += "\n\nTo accept this version:\n  clusterd rollout promote app/" + a.Meta.Name + " -n " + a.Meta.Namespace
+	}
+
 	now := formatReadyPods(a)
 	if outcome == follow.RolledBack && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
 		now += fmt.Sprintf("; the failed version still runs in %d, until the rollback ends",
