@@ -95,7 +95,7 @@ func (r *kindResource[O]) checkWrite(
 		}
 
 		if w.Reason == api.WarnUndoneImage {
-			r.addUndoneImage(ctx, diags, w, o, previous)
+			r.addUndoneImage(diags, w, o, previous)
 			continue
 		}
 

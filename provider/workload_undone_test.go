@@ -53,11 +53,11 @@ func testUndoneImage(t *testing.T, c *cluster) {
 	w.expect(1, "plan -replace=clusterd_app.web", "Error: "+summary)
 	w.expect(0, "plan -var=image=undone:3")
 	w.expect(0, "plan -var=ignore=true")
-	w.expect(0, "plan -destroy")
+	w.expect(1, "plan -destroy", "Error: "+summary, "-refresh=false")
 
 	w.env["CLUSTERD_ACCEPT_EFFECTS"] = "image/undone:2"
 	w.expect(0, "plan", "Warning: "+summary)
 
 	delete(w.env, "CLUSTERD_ACCEPT_EFFECTS")
-	w.run(0, "destroy", "-auto-approve")
+	w.run(0, "destroy", "-auto-approve", "-refresh=false")
 }
