@@ -189,7 +189,7 @@ func findRolloutProblem(a *api.App) *failure {
 			app+": rollout after a "+trigger+" failed and "+describeRollback(a, rollout),
 			strings.Join(explain.FailureLines(rollout.Cause), "\n")+
 				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout."+
-				describeOutdatedSecrets(a, rollout),
+				describeEarlierValues(a, rollout),
 		)
 	case outcome == follow.Ongoing:
 		// The outcome Ongoing makes the next apply wait. That is right for the rollouts that this resource can start: a
@@ -336,16 +336,18 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	return newFailure(outcome, a.Ref(), summary,
 		fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, adviseAfterRollout(a, failed))+
-			describeOutdatedSecrets(a, failed))
+			describeEarlierValues(a, failed))
 }
 
-// describeOutdatedSecrets returns a further paragraph if pods still use earlier values of secrets, or "".
-func describeOutdatedSecrets(a *api.App, failed *api.Rollout) string {
-	if text := explain.OutdatedSecrets(a, failed); text != "" {
-		return "\n\n" + text
+// describeEarlierValues returns a further paragraph for each kind of earlier values that pods still use.
+func describeEarlierValues(a *api.App, failed *api.Rollout) (paragraphs string) {
+	for _, text := range []string{explain.OutdatedSecrets(a, failed), explain.RestoredSettings(a, failed)} {
+		if text != "" {
+			paragraphs += "\n\n" + text
+		}
 	}
 
-	return ""
+	return paragraphs
 }
 
 // adviseAfterRollout returns what the user should do about a failed rollout, and what happens until then.

@@ -225,3 +225,56 @@ func TestProductGoesBackWithOneCommand(t *testing.T) {
 	requireUndone("1", "", "")
 	requireUndone("2", "", "")
 }
+
+func TestUndoRestoresAConfigThatIsUsedByName(t *testing.T) {
+	testkit.SkipIfShort(t, "it waits for rollouts in real time")
+
+	c := crm{t, testcluster.Start(t, testcluster.Config{Nodes: 1})}
+	for k, v := range c.Env() {
+		t.Setenv(k, v)
+	}
+
+	t.Setenv("CLUSTERD_NAMESPACE", "")
+
+	meta := api.Meta{Namespace: api.DefaultNamespace, Name: "web"}
+	apps := client.Of(c.Client(), api.Apps)
+
+	writeConfig := func(value string) {
+		config := &api.Config{Meta: meta}
+		config.Spec.Data = map[string]string{"format": value}
+
+		_, err := client.Of(c.Client(), api.Configs).Put(t.Context(), config)
+		c.check(err)
+	}
+
+	readVersion := func() string {
+		app, err := apps.Get(t.Context(), meta.Namespace, meta.Name)
+		c.check(err)
+
+		return app.Status.Rollout.Contents["config/web"]
+	}
+
+	writeConfig("old")
+
+	app := &api.App{Meta: meta, Spec: api.AppSpec{Update: quickUpdate}}
+	app.Spec.Image, app.Spec.Configs = "crm:1", map[string]string{"FORMAT": "web/format"}
+
+	_, err := apps.Put(t.Context(), app)
+	c.check(err)
+	ok(t, "rollout", "status", "app/web")
+
+	first := readVersion()
+
+	ok(t, "set", "image", "app/web", "crm:2")
+	writeConfig("new")
+	c.Await("the new config rolls out", func(context.Context) (bool, error) { return readVersion() != first, nil })
+
+	for _, when := range []string{"first", "second"} {
+		ok(t, "rollout", "undo", "app/web")
+		c.require("after the "+when+" undo", map[string]string{"web": "3 crm:1  "})
+
+		if got := readVersion(); got != first {
+			t.Errorf("after the %s undo: got version %s of the config, want %s", when, got, first)
+		}
+	}
+}

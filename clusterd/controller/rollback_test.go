@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -188,4 +189,35 @@ func TestCrashOnDataKeepsNewVersion(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestRolloutIsRefusedInItsFirstPlan checks a rollout that starts and is rolled back in one write.
+func TestRolloutIsRefusedInItsFirstPlan(t *testing.T) {
+	var isRefusing atomic.Bool
+
+	refuse := func(tc *testCluster, next http.Handler) http.Handler {
+		refusing := refusePods(api.Invalid)(tc, next)
+
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if isRefusing.Load() {
+				refusing.ServeHTTP(w, r)
+			} else {
+				next.ServeHTTP(w, r)
+			}
+		})
+	}
+
+	runCluster(t, 1, refuse, func(tc *testCluster) {
+		tc.completeApp("web", `{"image":"good:1"}`)
+		isRefusing.Store(true)
+
+		failed := tc.rollOut("web", `{"image":"good:2"}`, time.Minute)
+		tc.requirePhase(failed, api.RolloutRolledBack)
+
+		rollback := tc.getApp("web").Status.Rollout
+		if !strings.Contains(string(failed.Spec), "good:2") || !strings.Contains(string(rollback.Spec), "good:1") {
+			tc.t.Errorf("got the specs %s and %s, want good:2 in the failed rollout and good:1 in its rollback",
+				failed.Spec, rollback.Spec)
+		}
+	})
 }

@@ -53,7 +53,7 @@ func RestoreSpec(earlier, current json.RawMessage, findVersion func(ContentUse) 
 		}
 	}
 
-	replaceSecretRefs(restored, func(ref string) string {
+	replaceRefs(restored, "secret", func(ref string) string {
 		name, key, version := ContentKey(ref)
 		if version == "" {
 			return ref // it follows the secret anyway
@@ -71,12 +71,35 @@ func RestoreSpec(earlier, current json.RawMessage, findVersion func(ContentUse) 
 		return strings.TrimSuffix(ref+"@"+version, "@")
 	})
 
-	// An unchanged spec keeps the order of its fields.
-	if unchanged, _ := decodeFields(earlier); reflect.DeepEqual(unchanged, restored) {
-		return earlier, nil
+	return encodeFields(restored, earlier)
+}
+
+// PinConfigs returns a declared spec whose references to configs name versions, as refs do. versions has them by
+// config/NAME. References that name a version already, and those to other configs, stay as they are.
+func PinConfigs(spec json.RawMessage, versions map[string]string) (json.RawMessage, error) {
+	fields, err := decodeFields(spec)
+	if err != nil {
+		return nil, fmt.Errorf("read the spec: %w", err)
 	}
 
-	return json.Marshal(restored)
+	replaceRefs(fields, "config", func(ref string) string {
+		if name, _, named := ContentKey(ref); named == "" && versions[configPrefix+name] != "" {
+			return ref + "@" + versions[configPrefix+name]
+		}
+
+		return ref
+	})
+
+	return encodeFields(fields, spec)
+}
+
+// encodeFields returns the JSON object with the fields. If they are those of original, it keeps their order.
+func encodeFields(fields map[string]any, original json.RawMessage) (json.RawMessage, error) {
+	if unchanged, _ := decodeFields(original); reflect.DeepEqual(unchanged, fields) {
+		return original, nil
+	}
+
+	return json.Marshal(fields)
 }
 
 // decodeFields returns the fields of a JSON object. Numbers keep their text.
@@ -96,9 +119,9 @@ func decodeFields(object json.RawMessage) (map[string]any, error) {
 	return fields, nil
 }
 
-// replaceSecretRefs replaces the references to secrets in the JSON of a pod template or container, except pull_secret,
-// which has no version. It must visit the same fields as ContentUses.
-func replaceSecretRefs(container map[string]any, replace func(ref string) string) {
+// replaceRefs replaces the references of a kind, "secret" or "config", in the JSON of a pod template or container. It
+// must visit the same fields as ContentUses, except pull_secret, which has no version.
+func replaceRefs(container map[string]any, kind string, replace func(ref string) string) {
 	asObject := func(v any) map[string]any {
 		object, _ := v.(map[string]any)
 		return object
@@ -110,24 +133,24 @@ func replaceSecretRefs(container map[string]any, replace func(ref string) string
 		}
 	}
 
-	variables := asObject(container["secrets"])
+	variables := asObject(container[kind+"s"])
 	for name := range variables {
 		replaceField(variables, name)
 	}
 
 	for _, field := range []string{"files", "mounts"} {
 		for _, entry := range asObject(container[field]) {
-			replaceField(asObject(entry), "secret")
+			replaceField(asObject(entry), kind)
 		}
 	}
 
 	for _, sidecar := range asObject(container["sidecars"]) {
-		replaceSecretRefs(asObject(sidecar), replace)
+		replaceRefs(asObject(sidecar), kind, replace)
 	}
 
 	inits, _ := container["init"].([]any)
 	for _, c := range inits {
-		replaceSecretRefs(asObject(c), replace)
+		replaceRefs(asObject(c), kind, replace)
 	}
 }
 

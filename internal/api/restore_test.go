@@ -77,3 +77,19 @@ func TestRestoreSpec(t *testing.T) {
 		})
 	}
 }
+
+func TestPinConfigs(t *testing.T) {
+	const spec = `{"configs":{"A":"web/aPIN","B":"web/b@2","C":"other/c"},"secrets":{"A":"web/a"},` +
+		`"files":{"/a":{"config":"web/aPIN"}},"mounts":{"/m":{"config":"webPIN","secret":"web"}},` +
+		`"init":[{"configs":{"A":"web/aPIN"}}],"sidecars":{"s":{"files":{"/a":{"config":"web/aPIN"}}}}}`
+
+	versions := map[string]string{"config/web": "1", "secret/web": "3"}
+
+	pinned, err := PinConfigs([]byte(strings.ReplaceAll(spec, "PIN", "")), versions)
+	got, _ := decodeFields(pinned)
+	want, _ := decodeFields([]byte(strings.ReplaceAll(spec, "PIN", "@1")))
+
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v (%v), want %v", got, err, want)
+	}
+}

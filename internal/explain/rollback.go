@@ -1,9 +1,15 @@
 package explain
 
 import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 )
 
 // NameSecrets returns "secret db", or "secrets api, db".
@@ -56,6 +62,66 @@ func fixOutdatedSecrets(a *api.App) string {
 		inNamespace("clusterd restart app/"+a.Meta.Name, a.Meta.Namespace)
 }
 
+// RestoredSettings returns sentences that name the credentials and privileges that a rollback may have brought back, or
+// "". They are part of the pods, so they go back with the code, although the release may have meant to revoke them.
+func RestoredSettings(a *api.App, failed *api.Rollout) string {
+	rollback := a.Status.RolloutOfNumber(failed.Number + 1)
+	if failed.Phase != api.RolloutRolledBack || rollback == nil {
+		return ""
+	}
+
+	var restored, released api.PodTemplate
+	if json.Unmarshal(rollback.Spec, &restored) != nil || json.Unmarshal(failed.Spec, &released) != nil {
+		return ""
+	}
+
+	names := listRestoredSettings(restored, released)
+	if len(names) == 0 {
+		return ""
+	}
+
+	return "The previous version has its earlier settings, too: " + strings.Join(names, ", ") + ". If the release " +
+		"was meant to replace a leaked key or to remove a privilege, that has not happened: apply that change alone."
+}
+
+// listRestoredSettings returns the variables, secrets, identities and privileges of a restored template that a released
+// one had changed or removed, sorted. It never returns their values.
+func listRestoredSettings(restored, released api.PodTemplate) (names []string) {
+	containers := released.All()
+
+	for container, before := range restored.All() {
+		for variable, value := range before.Env {
+			if containers[container].Env[variable] != value {
+				names = append(names, "variable "+variable)
+			}
+		}
+
+		if !reflect.DeepEqual(before.Security, containers[container].Security) {
+			names = append(names, "security of container "+container)
+		}
+	}
+
+	for name, identity := range restored.Identities {
+		if after, exists := released.Identities[name]; !exists || !reflect.DeepEqual(identity, after) {
+			names = append(names, "identity "+name)
+		}
+	}
+
+	// A new value under the same name and key stays, see OutdatedSecrets.
+	kept := released.ContentUses()
+
+	for _, use := range restored.ContentUses() {
+		isKept := slices.ContainsFunc(kept, func(u api.ContentUse) bool { return u.Of == use.Of && u.Key == use.Key })
+		if secret, isSecret := strings.CutPrefix(use.Of, "secret/"); isSecret && !isKept {
+			names = append(names, "secret "+strings.TrimSuffix(secret+"/"+use.Key, "/"))
+		}
+	}
+
+	slices.Sort(names)
+
+	return slices.Compact(names)
+}
+
 // UpgradedData returns sentences that say why a paused rollout does not go back, and how a user can. It returns "" if
 // no pod has started on the data of the app.
 func UpgradedData(a *api.App, failed *api.Rollout) string {
@@ -63,9 +129,39 @@ func UpgradedData(a *api.App, failed *api.Rollout) string {
 		return ""
 	}
 
+	undo := inNamespace("clusterd rollout undo app/"+a.Meta.Name, a.Meta.Namespace)
+
+	if healthy := a.Status.LastHealthy(); healthy != nil {
+		switch code, replicas := compareWithHealthy(failed, healthy); {
+		case !code && !replicas:
+			return "The code and its settings have not changed, and an undo keeps secrets, so there is nothing to " +
+				"go back to. Correct the cause, or try again: " +
+				inNamespace("clusterd restart app/"+a.Meta.Name, a.Meta.Namespace)
+		case !code || failed.Reason == api.ReasonUndo: // a plain undo keeps replicas, and does not take back an undo
+			undo += fmt.Sprint(" --to ", healthy.Generation)
+		}
+	}
+
 	return "The new version has started, and may have converted the data, so the previous version does not start " +
-		"by itself. If it can use the data, return to it now: " +
-		inNamespace("clusterd rollout undo app/"+a.Meta.Name, a.Meta.Namespace)
+		"by itself. If it can use the data, return to it now: " + undo
+}
+
+// compareWithHealthy reports what a return to the last healthy rollout would change: code, which includes settings and
+// configs, and the number of replicas.
+func compareWithHealthy(failed, healthy *api.Rollout) (code, replicas bool) {
+	restored, err := api.RestoreSpec(healthy.Spec, failed.Spec, nil)
+	code = err != nil || !maps.Equal(failed.Images, healthy.Images)
+
+	for _, change := range diff.Specs(failed.Spec, restored, "") {
+		replicas = replicas || change.Path == "replicas"
+		code = code || change.Path != "replicas"
+	}
+
+	for of, version := range healthy.Contents {
+		code = code || (strings.HasPrefix(of, "config/") && failed.Contents[of] != version)
+	}
+
+	return code, replicas
 }
 
 // addWayBack adds what a failed rollout has not taken back.

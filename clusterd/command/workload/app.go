@@ -262,7 +262,12 @@ func formatFailure(app *api.App, ro *api.Rollout) string {
 
 // listLeftovers returns what the end of a failed or aborted rollout has not taken back.
 func listLeftovers(app *api.App, ro *api.Rollout) []string {
-	lines := []string{explain.OutdatedSecrets(app, ro), explain.UpgradedData(app, ro)}
+	lines := []string{
+		explain.OutdatedSecrets(app, ro),
+		explain.RestoredSettings(app, ro),
+		explain.UpgradedData(app, ro),
+	}
+
 	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })
 }
 

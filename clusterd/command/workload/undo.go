@@ -36,14 +36,15 @@ func (c commands) newRolloutUndoCommand() *cobra.Command {
 		Short: "Take an app, a scheduled job or a whole product back to its previous release",
 		Long: `Restore an earlier generation of an app or a scheduled job, as a new generation.
 
-Images, settings and the configs in refs go back. Secrets, access rules, deletion
+Images, settings and configs go back. Secrets, access rules, deletion
 protection and the number of pods stay as they are. By default, the command restores the
 last healthy generation that differs in something else, and a second undo changes nothing.
 With --to, it restores that generation with its number of pods, even if it has failed.
 
 With --label, it undoes the newest change of an image among the apps and scheduled jobs
-that have the labels. All that run this release go back, and the others stay. A job
-without a schedule, such as a migration, never runs. The command shows its plan and asks.
+that have the labels. All that run this release go back, and the others stay, as do
+databases. A job without a schedule, such as a migration, never runs. The command shows
+its plan and asks.
 
 Afterwards, terraform plan fails while the configuration has an undone image.`,
 		Example: `  clusterd rollout undo web
@@ -159,10 +160,13 @@ func (u *undoCommand) readProductPlan(ctx context.Context) (heading string, step
 		return "", nil, fmt.Errorf("no app or job in namespace %s has the labels %s", u.Cluster.Namespace(), labels)
 	}
 
+	markData(product)
+
 	newest := findNewestRelease(product)
 	if newest == nil {
-		return "", nil, fmt.Errorf("no stateless app or scheduled job with the labels %s has had another image. "+
-			"To undo another change, or that of a stateful app, name the app or job", labels)
+		return "", nil, fmt.Errorf("no app or scheduled job with the labels %s has had another image, "+
+			"apart from databases and other apps with data of their own. To undo these, or another change, "+
+			"name the app or job", labels)
 	}
 
 	for _, object := range product {

@@ -7,20 +7,23 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 )
 
-// This file decides what clusterd rollout undo restores. Its functions are pure.
+// This file decides what clusterd rollout undo restores of one app or job. Its functions are pure.
 
 // undoable is an app or job with its history.
 type undoable struct {
 	object  api.Any
 	current api.Rollout   // the declared generation
 	history []api.Rollout // newest first; it begins with the declared generation
+
+	// markData sets these two for the objects of a product.
+	hasOwnData bool // it is stateful, or the only one that writes to a volume or host directory
+	isDatabase bool // it runs the program of such an app, and no app without data of its own runs that program
 }
 
 // newUndoable returns an app or job with its history. spec is its spec as the user wrote it.
@@ -61,11 +64,6 @@ func (u undoable) isOneTimeJob() bool {
 	return isJob && job.Spec.Schedule == ""
 }
 
-func (u undoable) isStateful() bool {
-	app, isApp := u.object.(*api.App)
-	return isApp && app.Spec.Stateful != nil
-}
-
 // planUndo returns the step that takes one app or job back to a generation. For 0, that is the last healthy one that
 // differs in something that an undo restores.
 func planUndo(u undoable, generation int64) (undoStep, error) {
@@ -83,14 +81,21 @@ func planUndo(u undoable, generation int64) (undoStep, error) {
 		return undoStep{undoable: u, note: note, isUndone: true}, nil
 	}
 
+	// The spec of a paused rollout is the healthy one if only a config has changed.
+	isPaused := u.history[0].Phase == api.RolloutPaused
+	lastHealthy := u.findHealthy(func(api.Rollout) bool { return true })
+
+	if isPaused && lastHealthy != nil && len(diffRollouts(u.current, *lastHealthy)) > 0 {
+		return undoStep{undoable: u, restored: lastHealthy}, nil
+	}
+
 	restored := u.findHealthy(func(earlier api.Rollout) bool { return !u.isCurrent(earlier) })
 	if restored == nil {
 		return undoStep{}, fmt.Errorf("%s: its history has no other healthy generation to restore", ref)
 	}
 
 	// Whoever wants to end the pause of a database after a new password must not get the version before its upgrade.
-	lastHealthy := u.findHealthy(func(api.Rollout) bool { return true })
-	if u.history[0].Phase == api.RolloutPaused && lastHealthy.Number != restored.Number {
+	if isPaused {
 		return undoStep{}, fmt.Errorf("%s: its paused rollout has changed nothing that an undo restores, such as a "+
 			"secret. Correct that, or go back to image %s: clusterd rollout undo app/%s -n %s --to %d",
 			ref, api.ShortImage(restored.Image), ref.Name, ref.Namespace, restored.Generation)
@@ -119,7 +124,7 @@ func planGeneration(u undoable, generation int64) (step undoStep, err error) {
 	}
 
 	restored := u.history[i]
-	if restored.Spec, err = api.RestoreSpec(restored.Spec, u.current.Spec, nil); err != nil {
+	if restored.Spec, err = u.restoreSpec(restored); err != nil {
 		return step, fmt.Errorf("%s: %w", u.object.Ref(), err)
 	}
 
@@ -160,17 +165,45 @@ func (u undoable) findHealthy(isWanted func(api.Rollout) bool) *api.Rollout {
 // restore returns an entry of the history with the spec that an undo without --to writes. ok is false if the entry has
 // no readable spec.
 func (u undoable) restore(earlier api.Rollout) (restored api.Rollout, ok bool) {
-	// Without a function for versions, a key that the current spec does not name follows its secret.
-	spec, err := api.RestoreSpec(earlier.Spec, u.current.Spec, nil)
+	spec, err := u.restoreSpec(earlier)
 	earlier.Spec = keepScale(spec, u.current.Spec)
 
 	return earlier, err == nil
 }
 
-// isCurrent reports whether an undo to an entry of the history would change nothing.
+// restoreSpec returns the spec that goes back to an entry of the history, with its number of pods.
+//
+// If a config that it uses by name has changed since, the spec names the version with which the entry has last run.
+// The config itself stays, because other apps may need its new version.
+func (u undoable) restoreSpec(earlier api.Rollout) (json.RawMessage, error) {
+	// Without a function for versions, a key that the current spec does not name follows its secret.
+	spec, err := api.RestoreSpec(earlier.Spec, u.current.Spec, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	// If the current spec names a version, the history does not tell which one the config has now.
+	isNamed := readTemplate(u.current).UsedContents()
+
+	changed := maps.Clone(earlier.Contents)
+	maps.DeleteFunc(changed, func(of, version string) bool {
+		return !isNamed[of] && u.history[0].Contents[of] == version
+	})
+
+	return api.PinConfigs(spec, changed)
+}
+
+// isCurrent reports whether an entry of the history has nothing that an undo would restore. Configs that both use by
+// name do not count, because their versions also change with keys that the pods do not use.
 func (u undoable) isCurrent(earlier api.Rollout) bool {
 	restored, ok := u.restore(earlier)
-	return ok && len(diffRollouts(u.current, restored)) == 0
+	current := u.current
+
+	// A spec that cannot be read is not ok.
+	restored.Spec, _ = api.PinConfigs(restored.Spec, earlier.Contents)
+	current.Spec, _ = api.PinConfigs(current.Spec, earlier.Contents)
+
+	return ok && len(diffRollouts(current, restored)) == 0
 }
 
 // wasUndone reports whether an undo has led to what the object has now. Later changes of secrets, access rules or
@@ -215,104 +248,16 @@ func keepScale(earlier, current json.RawMessage) json.RawMessage {
 	return out
 }
 
-// release is the replacement of one container's image. The images have their digests.
-type release struct {
-	container string
-	from, to  string
-	at        time.Time
-	run       string // ID of the CI job or Terraform run, or ""
-}
-
-// findRelease returns the last change of an image, also one that has failed, or nil. Going back is no release. If
-// several images changed at once, that of the main container stands for all.
-func (u undoable) findRelease() *release {
-	for i, r := range u.history[:len(u.history)-1] {
-		if r.Reason == api.ReasonUndo || r.IsRollback() {
-			continue
-		}
-
-		before, after := listImages(u.history[i+1]), listImages(r)
-
-		for _, name := range append([]string{api.MainContainer}, slices.Sorted(maps.Keys(after))...) {
-			if before[name] != "" && before[name] != after[name] {
-				return &release{name, before[name], after[name], r.StartedAt, api.Deref(r.Origin).Run}
-			}
-		}
-	}
-
-	return nil
-}
-
-// isPartOf reports whether two changes of images belong to one release: they have the same new image, come from the
-// same run of a pipeline, or lead from the same tag to the same tag, as with frontend:1.5 and backend:1.5.
-func (r release) isPartOf(other release) bool {
-	readTag := func(image string) string {
-		ref, _ := api.ParseImage(image) // the API server has validated it
-		return ref.Tag
-	}
-
-	from, to := readTag(r.from), readTag(r.to)
-
-	isSameRun := r.run != "" && r.run == other.run
-	hasSameTags := from != to && from == readTag(other.from) && to == readTag(other.to)
-
-	return r.to == other.to || isSameRun || hasSameTags
-}
-
-// findNewestRelease returns the newest change of an image in a product, or nil. Stateful apps do not count: the update
-// of a database is no release of the product, and its previous version may be unable to read the data.
-func findNewestRelease(product []undoable) (newest *release) {
-	for _, u := range product {
-		if u.isStateful() || u.isOneTimeJob() {
-			continue
-		}
-
-		if r := u.findRelease(); r != nil && (newest == nil || r.at.After(newest.at)) {
-			newest = r
-		}
-	}
-
-	return newest
-}
-
-// planReleaseUndo returns what the undo of a release does with one app or job of the product. It depends on what the
-// object runs now, so a second undo only does what the first has left.
-func planReleaseUndo(u undoable, undone release) undoStep {
-	step := undoStep{undoable: u}
-	running := listImages(u.current)
-
-	// The object may have got the release under another name, or in another container.
-	own := undone
-	if r := u.findRelease(); r != nil && !u.isStateful() && r.isPartOf(undone) {
-		own = *r
-	}
-
-	switch {
-	case u.isOneTimeJob():
-		step.note = "it has no schedule, so going back would run it"
-	case running[own.container] != own.to:
-		step.note = "it runs " + api.ShortImage(u.current.Image)
-		step.isUndone = u.history[0].Reason == api.ReasonUndo && u.history[0].Phase != api.RolloutComplete
-	default:
-		step.restored = u.findHealthy(func(r api.Rollout) bool { return listImages(r)[own.container] != own.to })
-		if step.restored == nil {
-			step.isStuck = true
-			step.note = "its history has no healthy generation without " + api.ShortImage(own.to)
-		}
-	}
-
-	return step
-}
-
-// listImages returns the images of an entry of a history by container, with their digests.
-func listImages(r api.Rollout) map[string]string {
-	var template api.PodTemplate
-
+// readTemplate returns the declared template of an entry of a history.
+func readTemplate(r api.Rollout) (template api.PodTemplate) {
 	_ = json.Unmarshal(r.Spec, &template) // the API server has validated it
 	template.Image = cmp.Or(template.Image, r.Image)
 
-	return template.Pinned(r.Images).Images()
+	return template
 }
+
+// listImages returns the images of an entry of a history by container, with their digests.
+func listImages(r api.Rollout) map[string]string { return readTemplate(r).Pinned(r.Images).Images() }
 
 // String returns the lines that show the step to the user.
 func (s undoStep) String() string {
@@ -327,15 +272,8 @@ func (s undoStep) String() string {
 	})
 	lines := output.FormatChanges(append(diff.Specs(s.current.Spec, s.restored.Spec, ""), digests...))
 
-	var template api.PodTemplate
-
-	_ = json.Unmarshal(s.restored.Spec, &template) // the API server has validated it
-
-	for _, of := range slices.Sorted(maps.Keys(s.restored.Contents)) {
-		isChanged := s.history[0].Contents[of] != s.restored.Contents[of]
-		if strings.HasPrefix(of, "config/") && isChanged && len(template.FollowedUses(of)) > 0 {
-			lines = append(lines, of+" may have changed since, and does not go back: it is used by name, not by refs")
-		}
+	if s.hasOwnData {
+		lines = append(lines, "it has data of its own, which the previous version must be able to read")
 	}
 
 	if job, isJob := s.object.(*api.Job); isJob && job.Status.LastRun().Phase == api.RunRunning {

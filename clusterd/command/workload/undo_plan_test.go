@@ -13,8 +13,8 @@ import (
 )
 
 // buildUndoable returns an app or job from its name and its generations, oldest first and separated by semicolons. Each
-// has an image, and may have the words @MINUTE, secret=VERSION, env=VALUE, run=ID, undo, rollback, and a phase. The
-// names cron and migrate are jobs, and db is stateful.
+// has an image, and may have the words @MINUTE, secret=VERSION, config=VERSION, pin=VERSION, env=VALUE, volume=NAME,
+// run=ID, undo, rollback, and a phase. The names cron and migrate are jobs, and db is stateful.
 func buildUndoable(t *testing.T, name, generations string) undoable {
 	t.Helper()
 
@@ -45,8 +45,12 @@ func buildUndoable(t *testing.T, name, generations string) undoable {
 
 		r.StartedAt = time.Unix(int64(minute)*60, 0)
 		r.Origin = &api.Origin{Run: values["run"]}
-		r.Spec = fmt.Appendf(nil, `{"image":%q,"env":{"A":%q},"secrets":{"P":"db/password@%s"}%s}`,
-			r.Image, values["env"], values["secret"], extra)
+		r.Contents = map[string]string{"config/web": values["config"]}
+		r.Spec = fmt.Appendf(nil,
+			`{"image":%q,"env":{"A":%q},"secrets":{"P":"db/password@%s"},"configs":{"C":%q},`+
+				`"mounts":{"/data":{"volume":%q}}%s}`,
+			r.Image, values["env"], values["secret"], strings.TrimSuffix("web/c@"+values["pin"], "@"),
+			values["volume"], extra)
 		history = append([]api.Rollout{r}, history...)
 	}
 
@@ -64,7 +68,7 @@ func buildUndoable(t *testing.T, name, generations string) undoable {
 	return newUndoable(object, history[0].Spec)
 }
 
-// summarize returns the image, the variable and the version of the secret that a step writes.
+// summarize returns the image, the variable and the versions of secret and config that a step writes.
 func summarize(t *testing.T, step undoStep) string {
 	t.Helper()
 
@@ -81,6 +85,9 @@ func summarize(t *testing.T, step undoStep) string {
 	}
 
 	_, _, version := api.ContentKey(spec.Secrets["P"])
+	if _, _, pin := api.ContentKey(spec.Configs["C"]); pin != "" {
+		version += " pin=" + pin
+	}
 
 	return strings.Join(strings.Fields(spec.Image+" "+spec.Env["A"]+" secret="+version), " ")
 }
@@ -101,6 +108,13 @@ func TestUndoOfOneApp(t *testing.T) {
 		"the undo has failed":   {"crm:1; crm:2; crm:1 undo rolled_back; crm:2 rollback", 0, "crm:1 secret=0"},
 		"--to a failed one":     {"crm:1; crm:2 rolled_back; crm:1 rollback", 2, "crm:2 secret=0"},
 		"and back from it":      {"crm:1; crm:2 rolled_back; crm:1 rollback; crm:2 undo", 0, "crm:1 secret=0"},
+
+		"config by name":       {"crm:1 config=a; crm:2 config=b", 0, "crm:1 secret=0 pin=a"},
+		"config with --to":     {"crm:1 config=a; crm:2 config=b", 1, "crm:1 secret=0 pin=a"},
+		"unchanged config":     {"crm:1 config=a; crm:2 config=a", 0, "crm:1 secret=0"},
+		"paused by its config": {"crm:0 config=a; crm:1 config=a; crm:1 config=b paused", 0, "crm:1 secret=0 pin=a"},
+		"twice, with a config": {"crm:0; crm:1 config=a; crm:2 config=b; crm:1 config=a pin=a undo", 0, "stays"},
+		"further back":         {"crm:0 config=a; crm:1 config=a pin=a undo", 1, "crm:0 secret=0 pin=a"},
 	} {
 		step, err := planUndo(buildUndoable(t, "web", c.generations), c.to)
 		if got := summarize(t, step); err != nil || got != c.want {
@@ -159,6 +173,20 @@ func TestUndoOfAProduct(t *testing.T) {
 			"worker": {"work:a; work:b run=7 @9", "work:a secret=0"},
 			"db":     {"postgres:1; postgres:2 run=7 @9", "stays"},
 		},
+		"database on a volume": {
+			"web":   {"crm:1; crm:2 run=7 @10", back},
+			"mysql": {"mysql:8 volume=a; mysql:9 volume=a run=7 @20", "stays"},
+		},
+		"job with the image of the database": {
+			"web":  {released, back},
+			"db":   {"postgres:16; postgres:17 @20", "stays"},
+			"cron": {"postgres:16; postgres:17 @21", "stays"},
+		},
+		"shared uploads": {
+			"web":    {released + " volume=a", back},
+			"worker": {released + " volume=a", back},
+		},
+		"uploads of one app":   {"web": {released + " volume=a", back}, "worker": {released, back}},
 		"added by the release": {"web": {released, back}, "worker": {"crm:2 @10", "stuck"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -170,6 +198,8 @@ func TestUndoOfAProduct(t *testing.T) {
 				objects = append(objects, buildUndoable(t, object, c[0]))
 				want[object] = c[1]
 			}
+
+			markData(objects)
 
 			newest := findNewestRelease(objects)
 			for _, object := range objects {
