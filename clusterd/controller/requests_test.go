@@ -429,7 +429,10 @@ func TestAcceptedVersionIsReleased(t *testing.T) {
 					t.Errorf("got the rollout %d, want none that is left to accept", ro.Number)
 				}
 
-				tc.requirePhase(tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", more), time.Minute), api.RolloutComplete)
+				tc.requirePhase(
+					tc.rollOut("web", fmt.Sprintf(visitedSpec, "2", more), time.Minute),
+					api.RolloutComplete,
+				)
 
 				next := tc.rollOut("web", fmt.Sprintf(visitedSpec, "403-too", more), time.Minute)
 				tc.requireFailure(next, failed.Phase, api.ReasonRequestsFailed)

@@ -101,7 +101,8 @@ func TestWaitOfStoredRolloutContinuesAndStopsDeadline(t *testing.T) {
 		ro, d = Advance(ro, step)
 		step.Analysis = Analysis{rollout: ro.Number, verdict: Inconclusive}
 
-		if ro.Gate != c.want || (d.Wait != "") != (c.want == api.GateInconclusive) || ro.ProgressAt != at(c.progressAt) {
+		if ro.Gate != c.want || (d.Wait != "") != (c.want == api.GateInconclusive) ||
+			ro.ProgressAt != at(c.progressAt) {
 			t.Errorf("after %d s, got %s, %+v and progress at %s, want %+v", c.now, ro.Gate, d, ro.ProgressAt, c)
 		}
 	}
