@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
@@ -436,6 +437,81 @@ func TestAcceptedVersionIsReleased(t *testing.T) {
 
 				next := tc.rollOut("web", fmt.Sprintf(visitedSpec, "403-too", more), time.Minute)
 				tc.requireFailure(next, failed.Phase, api.ReasonRequestsFailed)
+			})
+		})
+	}
+}
+
+// forgetGate stores the rollouts of the app web as a leader without Rollout.Gate does, and starts the next leader.
+func (tc *testCluster) forgetGate(v *visitors) {
+	app := tc.getApp("web")
+
+	app.Status.Rollout.Gate = ""
+	for i := range app.Status.History {
+		app.Status.History[i].Gate = ""
+	}
+
+	leader := client.InProcess(tc.server.InProcess(apiserver.Identity{Role: apiserver.RoleSystem, Name: "loops"}))
+	if _, err := client.Of(leader, api.Apps).PutStatus(tc.ctx, app); err != nil {
+		tc.t.Fatal(err)
+	}
+
+	v.faults.deaths.Notify()
+}
+
+func TestRolloutWithoutStoredGateContinues(t *testing.T) {
+	const canary, pause = `,"update":{"canary":1}`, `,"update":{"on_failure":"pause"}`
+
+	promote := func(tc *testCluster, _ *visitors) { tc.putIntent(func(i *api.Intent) { i.Promote = 2 }) }
+	accept := func(tc *testCluster, _ *visitors) { tc.putIntent(func(i *api.Intent) { i.Accept = 2 }) }
+	fail := func(_ *testCluster, v *visitors) {
+		v.change(func() { v.fails = func(p *api.Pod) bool { return strings.HasPrefix(p.Spec.Image, "good:2") } })
+	}
+
+	for name, c := range map[string]struct {
+		tag, more string
+		after     time.Duration
+		state     api.GateState                 // at that time
+		then      func(*testCluster, *visitors) // if the rollout waits for a user
+		want      api.RolloutPhase
+	}{
+		"a broken front page": {"403", "", 4 * time.Second, api.GateSmokeTest, nil, api.RolloutRolledBack},
+		"a good release":      {"2", `,"replicas":4`, 4 * time.Second, api.GateAnalysis, nil, api.RolloutComplete},
+		"a good canary":       {"2", canary, time.Minute, api.GateAnalysis, promote, api.RolloutComplete},
+		"a canary that fails": {"2", canary, time.Minute, api.GateAnalysis, fail, api.RolloutRolledBack},
+		"a paused front page": {"403", pause, time.Minute, api.GateSmokeTestFailed, accept, api.RolloutComplete},
+		"paused for requests": {"500", pause, time.Minute, api.GateFailed, accept, api.RolloutComplete},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runVisitedCluster(t, c.more, func(tc *testCluster, v *visitors) {
+				v.change(func() { v.frontPage = answerTag403 })
+
+				generation := tc.applyApp("web", fmt.Sprintf(visitedSpec, c.tag, c.more))
+				time.Sleep(c.after)
+
+				before := tc.getApp("web")
+				if got := before.Status.Rollout.Gate; got != c.state {
+					tc.t.Fatalf("got the state %s, want %s", got, c.state)
+				}
+
+				tc.forgetGate(v)
+
+				if c.then != nil {
+					time.Sleep(time.Minute)
+
+					describe := func(app *api.App) string {
+						ro := app.Status.Rollout
+						return fmt.Sprint(ro.Number, ro.Phase, ro.HeldSince, api.DescribeRolloutToEdges(app))
+					}
+					if got, want := describe(tc.getApp("web")), describe(before); got != want {
+						t.Errorf("got %s, want %s as before", got, want)
+					}
+
+					c.then(tc, v)
+					time.Sleep(time.Second)
+				}
+
+				tc.requirePhase(tc.waitForRollout("web", generation, 2*time.Minute), c.want)
 			})
 		})
 	}

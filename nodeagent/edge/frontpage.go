@@ -101,19 +101,25 @@ func (t *table) listVisits(app api.Ref) (visits []visit) {
 			v.start.Scheme = "http"
 		}
 
-		for _, r := range route.rules {
+		backends := t.listBackends(route, app)
+
+		// The owner of a host may delegate only /blog to a route that takes all paths.
+		rules := route.rules
+		if owner := t.findRoute(v.start.Host); owner != nil && spec.DelegatedBy != "" {
+			rules = slices.Concat(rules, owner.rules)
+		}
+
+		for _, r := range rules {
 			if r.Pattern != "" || r.When != nil || (v.backend != nil && len(r.Path) >= len(v.start.Path)) {
 				continue
 			}
 
-			for _, s := range r.services {
-				if b := t.backends[s.backend]; b.outside == "" && b.appRef() == app {
-					next := visit{table: t, route: route, backend: b, start: new(*v.start)}
-					next.start.Path = r.Path
+			next := visit{table: t, route: route, start: new(*v.start)}
+			next.start.Path = r.Path
 
-					if _, rule := next.newRequest(next.start, nil); rule != nil {
-						v = next
-					}
+			for _, next.backend = range backends {
+				if _, rule := next.newRequest(next.start, nil); rule != nil {
+					v = next
 				}
 			}
 		}
@@ -124,6 +130,19 @@ func (t *table) listVisits(app api.Ref) (visits []visit) {
 	}
 
 	return visits
+}
+
+// listBackends returns the backends of a route that lead to an app.
+func (t *table) listBackends(route *route, app api.Ref) (backends []*backend) {
+	for _, r := range route.rules {
+		for _, s := range r.services {
+			if b := t.backends[s.backend]; b.outside == "" && b.appRef() == app && !slices.Contains(backends, b) {
+				backends = append(backends, b)
+			}
+		}
+	}
+
+	return backends
 }
 
 // load returns what a browser gets from a pod. It follows redirects as long as newRequest accepts them.

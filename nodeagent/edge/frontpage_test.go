@@ -120,6 +120,7 @@ func TestFrontPageIsNeverRequestedBehindLogin(t *testing.T) {
 			route: delegated,
 			owner: `"paths": {"/": {"delegate": "team", ` + forwardAuth + `}}`,
 		},
+		"a delegated path": {route: delegated, owner: `"paths": {"/blog": {"delegate": "team"}}`, want: []string{"/blog"}},
 		"public owner": {
 			route: delegated,
 			owner: `"paths": {"/": {"delegate": "team"}}`,

@@ -65,6 +65,21 @@ func (req *request) findVisitor() netip.Addr {
 	return cmp.Or(parseAddress(strings.TrimSpace(first)), req.client)
 }
 
+// findSource returns the address that counts as one client in the verdict about a release. A peer in a private network
+// is believed to be a proxy, as if it were trusted. A client on the internet cannot pass for several, which could fail
+// a good release.
+func (req *request) findSource() netip.Addr {
+	source := req.client
+
+	for _, hop := range slices.Backward(splitList(req.forwardedFor)) {
+		if source.IsPrivate() || source.IsLoopback() {
+			source = cmp.Or(parseAddress(hop), source)
+		}
+	}
+
+	return source
+}
+
 // parseQuery returns the parameters of the URL. It parses them only once.
 func (req *request) parseQuery() url.Values {
 	if req.query == nil {

@@ -152,9 +152,9 @@ type attemptCount struct {
 func (c *attemptCount) markRetried() { c.request.Retried = c.example }
 
 // excuse drops a failure that another revision has, too. Otherwise a client that keeps asking for a broken page would
-// fail the release to which it happens to be assigned.
+// hold up the release to which it happens to be assigned. Spread requests fail at both alike, and must count for both.
 func (c *attemptCount) excuse() {
-	if c.request.Failure != nil {
+	if c.request.Failure != nil && !c.request.IsSpread {
 		c.pod = nil
 	}
 }
@@ -168,6 +168,10 @@ func (s *sender) judgeAttempt(ctx context.Context, began time.Time, a attempt) a
 
 	c := attemptCount{pod: a.pod}
 	c.request = responses.Request{At: began, Client: limit.ClientKey(s.req.client), IsSpread: s.isSpread}
+
+	if s.revision != "" {
+		c.request.Client = limit.ClientKey(s.req.findSource())
+	}
 
 	o, status, reason := serverError, 0, api.Reason("")
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/bits"
 	"net/http"
+	"strings"
 	"sync"
 	"testing"
 
@@ -83,6 +84,14 @@ func TestSpreadFailuresAreCountedApart(t *testing.T) {
 
 	if sum, _ := f.sumResponses(webApp, "new"); sum.SpreadFailed == 0 || sum.SpreadFailed != sum.Spread {
 		t.Errorf("a proxy has %+v, want all its spread requests as failures", sum)
+	}
+
+	// A page that fails in both counts for both, or the old revision would look worse than it is.
+	before, _ := f.sumResponses(webApp, "new")
+	f.count(100, strings.Replace(request, "POST /?", "GET /?old=500&", 1), "Pod")
+
+	if sum, _ := f.sumResponses(webApp, "new"); sum.SpreadFailed == before.SpreadFailed {
+		t.Errorf("got %+v, want more failures than %+v", sum, before)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
@@ -22,9 +23,11 @@ import (
 // its visitors, or none (decision 111).
 
 const (
-	// An address is taken for a proxy if it has sent proxyRequests of the last recentRequests.
+	// An address is taken for a proxy if it has sent proxyRequests of the last recentRequests, within recentTime.
+	// Without that time, every visitor of a quiet site would become a proxy while a canary waits.
 	proxyRequests  = 20
 	recentRequests = 200
+	recentTime     = 30 * time.Second
 	// assetsPerRequest is how many assets count as one request, so that one page does not make its visitor a proxy.
 	assetsPerRequest = 10
 )
@@ -66,14 +69,8 @@ func (s *split) assign(visitor netip.Addr, in *http.Request) (revision string, i
 	// The handshake of Socket.IO takes several requests, which must all reach the pod with its session.
 	isSocketIO := strings.Contains(in.URL.RawQuery, "EIO=")
 
-	if !isSocketIO {
-		if !isAsset(in) || rand.N(assetsPerRequest) == 0 {
-			s.recent.add(place)
-		}
-
-		if s.recent.count(place) >= proxyRequests {
-			return s.revisions[rand.N(len(s.revisions))], true
-		}
+	if !isSocketIO && s.recent.record(place, in) >= proxyRequests {
+		return s.revisions[rand.N(len(s.revisions))], true
 	}
 
 	return s.revisions[uint64(place)*uint64(len(s.revisions))>>32], false
@@ -119,27 +116,28 @@ func (s *split) findRetry(revision string, in *http.Request, resp *http.Response
 	return ""
 }
 
-// recentVisitors has a hash of the visitor for each of the last requests.
+// recentVisitors has a hash of the visitor, and the time, for each of the last requests.
 type recentVisitors struct {
 	mu     sync.Mutex
 	hashes [recentRequests]uint32
+	times  [recentRequests]time.Time
 	next   int
 }
 
-func (r *recentVisitors) add(visitor uint32) {
+// record adds a request, and returns how many of the recent ones are of its visitor.
+func (r *recentVisitors) record(visitor uint32, in *http.Request) (requests int) {
+	isCounted, now := !isAsset(in) || rand.N(assetsPerRequest) == 0, time.Now()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.hashes[r.next] = visitor
-	r.next = (r.next + 1) % len(r.hashes)
-}
+	if isCounted {
+		r.hashes[r.next], r.times[r.next] = visitor, now
+		r.next = (r.next + 1) % len(r.hashes)
+	}
 
-func (r *recentVisitors) count(visitor uint32) (requests int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	for _, hash := range &r.hashes {
-		if hash == visitor {
+	for i, hash := range &r.hashes {
+		if hash == visitor && now.Sub(r.times[i]) < recentTime {
 			requests++
 		}
 	}

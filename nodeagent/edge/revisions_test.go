@@ -16,6 +16,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -270,9 +271,38 @@ func TestVisitorsBehindUndeclaredProxyKeepTheirRevision(t *testing.T) {
 		t.Errorf("the canary got %d of 100 visitors, want about 20", atCanary)
 	}
 
-	if sum, _ := f.sumResponses(webApp, "new"); bits.OnesCount(uint(sum.Clients)) != 1 || sum.Spread != 0 {
-		t.Errorf("got %+v, want one client, since anybody can forge the header", sum)
+	if sum, _ := f.sumResponses(webApp, "new"); bits.OnesCount(uint(sum.Clients)) < 8 || sum.Spread != 0 {
+		t.Errorf("got %+v, want many clients, since the proxy has a private address", sum)
 	}
+}
+
+func TestClientOnInternetCannotPassForSeveral(t *testing.T) {
+	for _, c := range []struct{ peer, forwardedFor, want string }{
+		{"198.51.100.7", "192.0.2.1", "198.51.100.7"},
+		{"10.0.0.1", "192.0.2.1, 198.51.100.7", "198.51.100.7"},
+		{"10.0.0.1", "192.0.2.1, 198.51.100.7, 10.0.0.2", "198.51.100.7"},
+		{"10.0.0.1", "unknown", "10.0.0.1"},
+	} {
+		req := request{client: netip.MustParseAddr(c.peer), forwardedFor: []string{c.forwardedFor}}
+		if got := req.findSource().String(); got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
+
+func TestOnlyVisitorOfQuietSiteIsNoProxy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &split{revisions: []string{"new", "old"}, recent: &recentVisitors{}}
+		in := httptest.NewRequest(http.MethodGet, "/", nil)
+
+		for i := range recentRequests {
+			if _, isSpread := s.assign(netip.MustParseAddr("192.0.2.1"), in); isSpread {
+				t.Fatalf("page %d is spread, want all at one revision", i)
+			}
+
+			time.Sleep(2 * time.Second)
+		}
+	})
 }
 
 func TestPageWithManyAssetsIsNoProxy(t *testing.T) {
@@ -383,6 +413,13 @@ func TestOnlyAssetsGoBothWays(t *testing.T) {
 			t.Errorf("got %+v, want 4 retries, the last one for /font", f.readItem(own))
 		}
 	}
+}
+
+// A leader without EndpointsRollout.Stable may run while the servers are upgraded.
+func TestRolloutWithoutStableRevisionRetriesOnlyAssets(t *testing.T) {
+	f := startTwoRevisions(t, "", api.EndpointsRollout{Revision: "new", IsJudged: true})
+	f.expectAt("new", "GET /?new=500 -> 500 | Pod: new", "GET /a.js?new=404 -> 200 | Pod: old")
+	f.expectAt("old", "GET /?old=500 -> 500 | Pod: old", "GET /a.js?old=404 -> 200 | Pod: new")
 }
 
 func TestRollbackRetriesAtRestoredRevision(t *testing.T) {

@@ -21,10 +21,6 @@ const (
 	repairInterval  = 2 * time.Second
 )
 
-// repairSeconds is how long a route without requests remains failing after a release, which is the end of a rollout of
-// its app.
-const repairSeconds = 5
-
 var (
 	allRoutes     = reconcile.NewSubset(api.Routes, func(*api.Route) bool { return true })
 	failingRoutes = reconcile.NewSubset(api.Routes, isFailing)
@@ -161,7 +157,7 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 	switch {
 	case fails == isFailing(route):
 		return current
-	case sum.Requests == 0 && (!isReleased || age < repairSeconds): // a lack of visitors shows no repair
+	case sum.Requests == 0 && (!isReleased || now.Sub(since) < repairInterval): // a lack of visitors shows no repair
 		return current
 	case !fails:
 		return api.RouteFailure{}

@@ -191,8 +191,11 @@ func analyze(rel release, items []api.Responses, now time.Time) Analysis {
 func (t *traffic) listWarnings(verdict Verdict) (w warnings) {
 	own, healthy := t.own.sum(len(t.own)), t.healthy.sum(len(t.healthy))
 
+	// Edges excuse the new revision for a page that fails in both, so a second fault may not raise it above the others.
+	hasOwnFault := min(own.Failed, own.Retried) >= minRequests && errorRate(own) >= minExcess
+
 	// If most requests fail, the route is down, whichever revision is to blame.
-	if verdict != Passed || isMostlyFailing(own) || failsClearlyMore(own, healthy) {
+	if verdict != Passed || hasOwnFault || isMostlyFailing(own) || failsClearlyMore(own, healthy) {
 		w.failures = fmt.Sprintf("%d of %d requests to the new pods failed (%s)",
 			own.Failed, own.Requests, t.examples.LastFailure)
 	}
@@ -212,9 +215,9 @@ func (t *traffic) listWarnings(verdict Verdict) (w warnings) {
 	}
 
 	all := own.Plus(t.others.sum(t.age))
-	if isMostlySpread(all) || (countBits(all.Clients) == 1 && all.Requests > minRequests) {
+	if isMostlySpread(all) || (countBits(all.Clients) < minSpread && all.Requests > minRequests) {
 		w.proxy = "most requests come from one or a few addresses; if that is a load balancer, set trusted_proxies, " +
-			"so that the edges can tell its visitors apart"
+			"and let it name its visitors in X-Forwarded-For or, with proxy_protocol, by the PROXY protocol"
 	}
 
 	return w

@@ -93,8 +93,10 @@ func (t *traffic) compareErrors(hasOldPod bool) comparison {
 	ownSpread, ownPinned := t.own.split()
 	othersSpread, othersPinned := t.others.split()
 
+	// A visitor stays with one revision, so a bot whose requests would fail anywhere sends them all to one side.
 	c := comparePeriods(ownPinned, othersPinned)
-	if c.verdict == Failed && !t.isFailureWidespread(c, ownPinned, othersPinned) {
+	if c.verdict == Failed && (countBits(c.own.FailedClients) < minSpread ||
+		comparePeriods(ownPinned.withoutWorstClient(), othersPinned).verdict != Failed) {
 		c.verdict = Inconclusive
 	}
 
@@ -113,21 +115,6 @@ func (t *traffic) compareErrors(hasOldPod bool) comparison {
 	}
 
 	return c
-}
-
-// isFailureWidespread reports whether a failed comparison of pinned requests is more than the work of a bot. A visitor
-// stays with one revision, so a bot whose requests would fail anywhere sends them all to one side.
-func (t *traffic) isFailureWidespread(c comparison, own, others *timeline) bool {
-	// Behind an undeclared proxy, X-Forwarded-For divides the visitors, but both revisions see the same few addresses.
-	all := t.own.sum(t.age).Plus(t.others.sum(t.age))
-	hasFewAddresses := countBits(all.Clients) < minSpread && c.own.Clients == c.others.Clients
-
-	if hasFewAddresses && all.SpreadFailed == 0 && !isMostlySpread(all) {
-		return true
-	}
-
-	return countBits(c.own.FailedClients) >= minSpread &&
-		comparePeriods(own.withoutWorstClient(), others).verdict == Failed
 }
 
 // comparePeriods compares error rates in periods: runs of seconds in which the others had enough requests to be a

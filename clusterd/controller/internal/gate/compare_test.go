@@ -73,12 +73,21 @@ func TestAnalysis(t *testing.T) {
 		"a paused release again":    {own: answered(0, 5, 20, 4), isAlone: true, warning: failed},
 
 		"two bots":                        {own: failingFor(0b11), old: clean, want: Inconclusive, warning: failed},
-		"an undeclared proxy":             {own: failingFor(0b1), old: each(api.ResponseCount{Requests: 80, Clients: 0b1}), want: Failed},
 		"the old pod has yet to be asked": {own: answered(0, 2, 2, 2), old: stopped, want: Inconclusive, warning: failed},
 		"a large caller fails everywhere, beside fewer visitors": {
 			own: each(api.ResponseCount{Requests: 40, Failed: 20, Spread: 20, SpreadFailed: 20, Clients: 0b1111}),
 			old: each(api.ResponseCount{Requests: 200, Failed: 20, Spread: 20, SpreadFailed: 20, Clients: allClients}),
 
+			warning: failed,
+		},
+		"one client that forges many visitors": {
+			own:  failingFor(0b1),
+			old:  each(api.ResponseCount{Requests: 80, Clients: 0b1}),
+			want: Inconclusive, warning: failed, atCanary: "trusted_proxies",
+		},
+		"a second fault beside an excused one": {
+			own:     each(api.ResponseCount{Requests: 10, Failed: 2, Retried: 2, Clients: allClients}),
+			old:     answered(0, 180, 40, 12),
 			warning: failed,
 		},
 		"many clients": {own: failingFor(0b11111), old: clean, want: Failed},
@@ -90,7 +99,7 @@ func TestAnalysis(t *testing.T) {
 
 		"a removed file or a replaced key": {own: each(api.ResponseCount{Requests: 5, ClientErrors: 5}), old: clean, warning: refused},
 		"a scanner gets 404 everywhere": {
-			own: each(api.ResponseCount{Requests: 5, ClientErrors: 4}),
+			own: each(api.ResponseCount{Requests: 5, ClientErrors: 4, Clients: allClients}),
 			old: each(api.ResponseCount{Requests: 20, ClientErrors: 15}),
 		},
 		"retries hide errors": {own: each(api.ResponseCount{Requests: 5, Retried: 1}), old: clean, atCanary: "(GET /app.js: 404)"},
@@ -184,13 +193,14 @@ func (m model) run(random *rand.Rand) (o outcome) {
 	nextStep, waitLimit := startTime, longWait.Seconds()
 
 	// Like an edge, the model keeps each client at one place among the pods, unless it has sent 20 of the last 200
-	// requests. Client 0 is the bot.
+	// requests within 30 seconds. Client 0 is the bot.
 	places, hashes, sent := make([]float64, m.clients+1), make([]int, m.clients+1), make([]int, m.clients+1)
 	for i := range places {
 		places[i], hashes[i] = random.Float64(), 1<<random.IntN(30)
 	}
 
 	var senders []int
+	var sentAt []float64
 
 	for now := 0.0; ; now += step {
 		for ; nextRequest < now; nextRequest += random.ExpFloat64() / m.rate {
@@ -202,9 +212,10 @@ func (m model) run(random *rand.Rand) (o outcome) {
 			place, spread := places[client], 0
 
 			if oldPods > 0 && newPods > 0 {
-				if senders = append(senders, client); len(senders) > 200 {
+				senders, sentAt = append(senders, client), append(sentAt, nextRequest)
+				for len(senders) > 200 || sentAt[0] < nextRequest-30 {
 					sent[senders[0]]--
-					senders = senders[1:]
+					senders, sentAt = senders[1:], sentAt[1:]
 				}
 
 				if sent[client]++; sent[client] >= 20 {
@@ -264,7 +275,7 @@ func (m model) run(random *rand.Rand) (o outcome) {
 
 // TestGoodReleasesPass simulates releases that are as good as their predecessors. A third of them meets an outage
 // of all or half of the requests, which begins at any time from shortly before the rollout until its end. In
-// an eighth, a bot sends POSTs that always fail. Edges would not count its GETs, which the old pods fail, too.
+// an eighth, a bot sends POSTs that always fail. Edges would not count its pinned GETs, which old pods fail too.
 func TestGoodReleasesPass(t *testing.T) {
 	releases := 10_000
 	if testkit.IsShort(t) {
