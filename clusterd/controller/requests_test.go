@@ -53,9 +53,9 @@ func (v *visitors) run(ctx context.Context, tc *testCluster, interval time.Durat
 	random := rand.New(rand.NewPCG(1, 1))
 
 	for wait.Sleep(ctx, interval) == nil {
-		pods, withheld := listServing(ctx, tc)
+		pods, unexposed := listServing(ctx, tc)
 		if len(pods) == 0 {
-			pods = withheld
+			pods = unexposed
 		}
 
 		if len(pods) > 0 {
@@ -65,8 +65,8 @@ func (v *visitors) run(ctx context.Context, tc *testCluster, interval time.Durat
 	}
 }
 
-// listServing returns the ready pods of the app web, apart from those that edges withhold.
-func listServing(ctx context.Context, tc *testCluster) (serving, withheld []*api.Pod) {
+// listServing returns the ready pods of the app web, apart from those that get no visitors yet.
+func listServing(ctx context.Context, tc *testCluster) (serving, unexposed []*api.Pod) {
 	app, err := client.Of(tc.client, api.Apps).Get(ctx, tc.ns, "web")
 	if err != nil {
 		return nil, nil
@@ -76,14 +76,14 @@ func listServing(ctx context.Context, tc *testCluster) (serving, withheld []*api
 	for _, pod := range pods {
 		switch {
 		case !api.AcceptsConnections(pod):
-		case slices.Contains(api.DescribeRolloutToEdges(app).Withheld, pod.Spec.Revision):
-			withheld = append(withheld, pod)
+		case slices.Contains(api.DescribeRolloutToEdges(app).Unexposed, pod.Spec.Revision):
+			unexposed = append(unexposed, pod)
 		default:
 			serving = append(serving, pod)
 		}
 	}
 
-	return serving, withheld
+	return serving, unexposed
 }
 
 func (v *visitors) wrap(tc *testCluster, next http.Handler) http.Handler {
@@ -94,10 +94,10 @@ func (v *visitors) wrap(tc *testCluster, next http.Handler) http.Handler {
 			v.change(func() { _ = json.NewEncoder(w).Encode(v.answer(query)) })
 		case r.URL.Path == "/v1/front-pages":
 			revision := r.FormValue("revision")
-			pods, withheld := listServing(r.Context(), tc)
+			pods, unexposed := listServing(r.Context(), tc)
 			pods = append(
 				pods,
-				slices.DeleteFunc(withheld, func(p *api.Pod) bool { return p.Spec.Revision != revision })...)
+				slices.DeleteFunc(unexposed, func(p *api.Pod) bool { return p.Spec.Revision != revision })...)
 			v.change(func() {
 				if v.isBroken {
 					w.WriteHeader(http.StatusBadRequest)

@@ -123,6 +123,7 @@ func checkFields(t *testing.T, path string, typ reflect.Type, seen map[reflect.T
 var storedNames = map[string]string{
 	"HoldPorts":         "wake_ports",
 	"InconclusiveSince": "suspect_since",
+	"Unexposed":         "withheld",
 	"Waits":             "suspicions",
 	"Warning":           "doubt",
 }

@@ -96,7 +96,7 @@ func DescribeRolloutToEdges(app *App) EndpointsRollout {
 
 		state := app.GateOf(ro)
 		if !slices.Contains(seen, ro.Revision) && (state == GateSmokeTest || state == GateSmokeTestFailed) {
-			out.Withheld = append(out.Withheld, ro.Revision)
+			out.Unexposed = append(out.Unexposed, ro.Revision)
 		}
 
 		seen = append(seen, ro.Revision) // its newest rollout has the state of a revision

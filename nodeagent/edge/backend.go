@@ -134,7 +134,7 @@ func (b *backend) set(app *backendApp, targets []upstream.Target, rollout api.En
 	b.app.Store(app)
 	b.rollout.Store(&rollout)
 
-	removed := b.pods.Set(targets, rollout.Withheld...)
+	removed := b.pods.Set(targets, rollout.Unexposed...)
 	b.split.Store(newSplit(b.pods.List(), rollout, b.split.Load()))
 
 	return b.listRemoved(removed)

@@ -48,9 +48,9 @@ func (p *Proxy) CompareFrontPages(ctx context.Context, app api.Ref, revision str
 		oldCtx, cancelOld := context.WithCancelCause(ctx)
 		defer cancelOld(nil)
 
-		withheld := api.Deref(v.backend.rollout.Load()).Withheld
+		unexposed := api.Deref(v.backend.rollout.Load()).Unexposed
 		isOld := func(pod *upstream.Pod) bool {
-			return pod.Revision != revision && !slices.Contains(withheld, pod.Revision)
+			return pod.Revision != revision && !slices.Contains(unexposed, pod.Revision)
 		}
 
 		if pod := v.backend.pods.Find(isOld); pod != nil {

@@ -64,7 +64,7 @@ func TestCompareFrontPages(t *testing.T) {
 			}
 
 			f.setRoute("other", `"service": "other"`)
-			f.setRollout(api.EndpointsRollout{Withheld: []string{"new"}},
+			f.setRollout(api.EndpointsRollout{Unexposed: []string{"new"}},
 				f.startRevision("old", echo), f.startRevision("new", c.handler))
 
 			pages := f.proxy.CompareFrontPages(t.Context(), webApp, "new")
@@ -120,7 +120,11 @@ func TestFrontPageIsNeverRequestedBehindLogin(t *testing.T) {
 			route: delegated,
 			owner: `"paths": {"/": {"delegate": "team", ` + forwardAuth + `}}`,
 		},
-		"a delegated path": {route: delegated, owner: `"paths": {"/blog": {"delegate": "team"}}`, want: []string{"/blog"}},
+		"a delegated path": {
+			route: delegated,
+			owner: `"paths": {"/blog": {"delegate": "team"}}`,
+			want:  []string{"/blog"},
+		},
 		"public owner": {
 			route: delegated,
 			owner: `"paths": {"/": {"delegate": "team"}}`,

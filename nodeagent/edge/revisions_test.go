@@ -467,7 +467,7 @@ func TestRetryKeepsSessionOfStickyVisitor(t *testing.T) {
 func TestUncheckedRevisionGetsRequestsOnlyAlone(t *testing.T) {
 	f := startVisited(t)
 	old, next := f.startRevision("old", answerAs("old")), f.startRevision("new", echo)
-	rollout := api.EndpointsRollout{Revision: "new", Stable: "old", Withheld: []string{"new"}}
+	rollout := api.EndpointsRollout{Revision: "new", Stable: "old", Unexposed: []string{"new"}}
 
 	f.setPaths(`"/": {"sticky": true}`)
 	f.setRollout(rollout, next)
