@@ -175,7 +175,9 @@ func (s *sender) judgeAttempt(ctx context.Context, began time.Time, a attempt) a
 
 	o, status, reason := serverError, 0, api.Reason("")
 
-	switch failed := classify(ctx, a.err, s.req.body, s.sent.backend); {
+	failed := classify(ctx, a.err, s.req.body, s.sent.backend)
+
+	switch {
 	case failed == nil:
 		status = a.resp.StatusCode
 		o, reason = judgeAnswer(s.req, a.resp)
@@ -192,7 +194,7 @@ func (s *sender) judgeAttempt(ctx context.Context, began time.Time, a attempt) a
 	c.example = describeRequest(s.req, s.sent, status, reason)
 
 	switch {
-	case !a.pod.HasAnswered():
+	case !a.pod.HasAnswered() && failed != errTimeout: // the rule says how long even a starting pod may take
 		c.request.IsUnavailable = true
 	case o == serverError:
 		c.request.Failure = describeFailure(s.req, s.sent, status, reason)

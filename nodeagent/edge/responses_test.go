@@ -134,6 +134,17 @@ func TestPodIsUnavailableWhileItsFirstRequestHangs(t *testing.T) {
 	}
 }
 
+func TestTimeoutCountsBeforeFirstAnswer(t *testing.T) {
+	f := startVisited(t)
+	f.setPaths(`"/": {"timeout": "200ms"}`)
+	f.setService("web", f.startRevision("new", func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
+	f.expect("GET / -> 504")
+
+	if sum, last := f.sumResponses(webApp, "new"); sum.Failed != 1 || last.String() != "GET /: timeout" {
+		t.Errorf("got %+v and %q, want one timeout", sum, last)
+	}
+}
+
 func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 	f := start(t)
 	f.setService("cart")

@@ -58,7 +58,7 @@ func sortTraffic(items []api.Responses, revision, healthy string, age int) *traf
 }
 
 // judgeAvailability returns the verdict about new pods that refuse connections, hang, or answer only 503. Those
-// requests are in no count.
+// requests are in no count, unless they time out.
 func (t *traffic) judgeAvailability(hasOldPod bool, limit time.Duration) Verdict {
 	unavailableFor := time.Duration(t.examples.UnavailableSeconds) * time.Second
 
@@ -69,10 +69,10 @@ func (t *traffic) judgeAvailability(hasOldPod bool, limit time.Duration) Verdict
 		return Passed
 	}
 
-	// If any new pod has answered, one client may have an edge for itself, and ask for a page that is always
+	// If any new pod has served a request, one client may have an edge for itself, and ask for a page that is always
 	// unavailable. If old pods answer nothing either, a dependency hangs, or all requests are long polls.
 	isAlone := !hasOldPod || t.others.sum(int(longWait.Seconds())/2).Requests >= minRequests
-	if unavailableFor > limit && t.own.sum(len(t.own)).Requests == 0 && isAlone {
+	if own := t.own.sum(len(t.own)); unavailableFor > limit && own.Requests == own.Failed && isAlone {
 		return Failed
 	}
 

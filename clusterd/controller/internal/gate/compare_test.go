@@ -112,6 +112,7 @@ func TestAnalysis(t *testing.T) {
 		"a first request":    {old: clean, unavailable: 1, want: Inconclusive},
 		"warms up":           {old: clean, unavailable: 60, want: Inconclusive, warning: "only with 503"},
 		"never gets warm":    {old: clean, unavailable: 61, want: Failed},
+		"times out alone":    {own: answered(0, 20, 5, 5), old: stopped, isAlone: true, unavailable: 301, want: Failed},
 		"migrates alone":     {old: stopped, isAlone: true, unavailable: 200, want: Inconclusive, warning: "only with 503"},
 		"never ends that":    {old: stopped, isAlone: true, unavailable: 301, want: Failed},
 		"503 for one client": {own: answered(0, 20, 5, 0), old: clean, unavailable: 61, want: Inconclusive, warning: "only with 503"},
