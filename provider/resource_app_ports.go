@@ -13,7 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// checkDroppedPorts refuses an update whose new pods lack a port that a service targets.
+// checkDroppedPorts names the services whose target port the new pods of an update lack. That is an error for a service
+// of another state. One of the same state gets a warning, since the same apply may mend it after a gap, as in a rename.
 //
 // It is no effect in the sense of decision 112, which a change of the service in the same plan would avoid: Terraform
 // updates the service only after the rollout. Nor can the cluster choose another port by itself, because a service
@@ -42,15 +43,8 @@ func checkDroppedPorts(ctx context.Context, r *kindResource[*api.App], c change[
 		return err
 	})
 
-	// A port that goes without a successor may be removed from its service by the same plan, or may still answer.
-	hasSuccessor := false
-	for name, port := range after {
-		hasSuccessor = hasSuccessor || before[name] != port
-	}
-
 	for _, s := range services {
-		isOwn := r.cluster.isOfState(s.Meta.ClaimedFrom, "")
-		isRefused := (hasSuccessor || !isOwn) && !r.cluster.isAccepted(c.previous.Ref())
+		isRefused := !r.cluster.isOfState(s.Meta.ClaimedFrom, m.ClaimedFrom) && !r.cluster.isAccepted(c.previous.Ref())
 
 		for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 			target := findTargetName(s.Effective, name, before)

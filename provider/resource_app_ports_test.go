@@ -3,6 +3,7 @@ package provider_test
 import (
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -91,4 +92,26 @@ func testDroppedPorts(t *testing.T, c *cluster) {
 			}
 		})
 	}
+
+	t.Run("service of the same state", func(t *testing.T) {
+		own := newReleasedResource(t, c, "clusterd_service", "own")
+		delete(own.base, "wait")
+
+		port := attrs{"port": newNumber(80), "target": newString("80")}
+		spec := attrs{"app": newString("ports"), "ports": newPorts(port)}
+		own.applyPlan(own.planChange(spec), spec)
+
+		request := newPlanRequest(app, config, ports("http", newString("8080")))
+
+		resp, err := app.plugin.server.PlanResourceChange(t.Context(), request)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if !slices.ContainsFunc(resp.Diagnostics, func(d *tfprotov6.Diagnostic) bool {
+			return d.Severity == tfprotov6.DiagnosticSeverityWarning && strings.Contains(d.Summary, "service own ")
+		}) {
+			t.Errorf("got %q, want a warning about the service own", formatDiagnostics(resp.Diagnostics))
+		}
+	})
 }
