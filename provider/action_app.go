@@ -77,7 +77,7 @@ func promoteApp(ctx context.Context, r *appResource, app *api.App) *failure {
 		return f
 	}
 
-	_, f = awaitRollout(ctx, r, promoted, follow.OfPromotion(promoted.Status.Intent), "the rollout", actionAdvice)
+	_, f = awaitRollout(ctx, r, promoted, follow.OfNumber(promoted.Status.Intent.Promote), "the rollout", actionAdvice)
 
 	return f
 }

@@ -26,8 +26,6 @@ type FrontPage struct {
 	Old PageResult `json:"old,omitzero" doc:"Result of a pod of another revision. Missing if none is ready."`
 	New PageResult `json:"new,omitzero" doc:"Result of a pod of the new revision. Missing if none is ready."`
 	Pod string     `json:"pod,omitempty" doc:"That pod."`
-
-	IsRepaired bool `json:"is_repaired,omitempty" doc:"The previous release had shrunk the page or changed its redirect, and this one takes that back, so the old result is no model."`
 }
 
 // PageResult is what a visitor gets for a page. It is zero if no pod was asked.
@@ -36,7 +34,7 @@ type PageResult struct {
 	Reason   Reason `json:"reason,omitempty" doc:"Why there is no such response, such as connection_refused, timeout or redirect_loop."`
 	Location string `json:"location,omitempty" doc:"Host and path to which the redirects lead. Missing without a redirect."`
 	Millis   int    `json:"millis,omitempty" doc:"Milliseconds that the page took."`
-	Bytes    int    `json:"bytes,omitempty" doc:"Size of the body of the last response. At most 1 MiB is read."`
+	Bytes    int    `json:"bytes,omitempty" doc:"Size of the body of the last response. It is read for at most a second."`
 }
 
 // WasAsked reports whether a pod was asked for the page.
@@ -102,7 +100,6 @@ func (c *RolloutChecks) ListWarnings() (warnings []string) {
 		switch {
 		case page.New.Status >= http.StatusInternalServerError, page.New.Reason == ReasonRedirectLoop, isWorse:
 			warnings = append(warnings, fmt.Sprintf("%s fails (%s)", name, page.New))
-		case page.IsRepaired:
 		case page.Old.IsServed() && page.New.Location != "" && page.New.Location != page.Old.Location:
 			warnings = append(warnings, name+" now redirects to "+page.New.Location)
 		case page.HasShrunk():

@@ -68,7 +68,6 @@ func TestWarningsAboutFrontPages(t *testing.T) {
 		{URL: "php/", Old: PageResult{Status: 200, Bytes: 20000}, New: PageResult{Status: 200, Bytes: 154}},
 		{URL: "tiny/", Old: PageResult{Status: 200, Bytes: 600}, New: PageResult{Status: 200, Bytes: 2}},
 		{URL: "open/", Old: login, New: served},
-		{URL: "repaired/", Old: served, New: login, IsRepaired: true},
 	}}
 
 	want := []string{

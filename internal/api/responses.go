@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 )
@@ -41,13 +42,14 @@ func (q ResponsesQuery) Encode() url.Values {
 	return params
 }
 
-// ParseResponsesQuery is the inverse of Encode. Its errors are BadRequest.
+// ParseResponsesQuery is the inverse of Encode, but has each object once, so that none counts twice. Its errors
+// are BadRequest.
 func ParseResponsesQuery(params url.Values) (q ResponsesQuery, err error) {
 	q.ListFailing = params.Get("failing") == "true"
 
 	for _, kind := range []string{Apps.Name, Routes.Name} {
 		param := strings.ToLower(kind)
-		for _, id := range params[param] {
+		for _, id := range slices.Compact(slices.Sorted(slices.Values(params[param]))) {
 			namespace, name, ok := strings.Cut(id, "/")
 			if !ok {
 				return q, Errorf(BadRequest, "%s must be NAMESPACE/NAME, got %.80q", param, id)
@@ -69,13 +71,13 @@ type ResponsesAnswer struct {
 	Items       []Responses `json:"items" doc:"One item for each route with requests, and for each revision of an app."`
 	Failing     []Ref       `json:"failing,omitempty" doc:"Routes for which most recent requests have failed at one edge or more."`
 	Unreachable []string    `json:"unreachable,omitempty" doc:"Nodes whose edge may serve requests, and did not respond."`
-	HasTraffic  bool        `json:"has_traffic,omitempty" doc:"An edge has had a request for any route in the last three minutes."`
+	HasTraffic  bool        `json:"has_traffic,omitempty" doc:"Only from one edge: it has had a request for any route in the last three minutes."`
 }
 
 // Responses has the results of the recent requests of a route, or of one revision of an app.
 type Responses struct {
 	Object      Ref             `json:"object" doc:"The app or route."`
-	Revision    string          `json:"revision,omitempty" doc:"Revision of an app's pods. Empty for the requests that found no ready pod."`
+	Revision    string          `json:"revision,omitempty" doc:"Revision of an app's pods. Missing for a route."`
 	Seconds     []ResponseCount `json:"seconds" doc:"The seconds with requests among the last 180, newest first."`
 	LastFailure FailedRequest   `json:"last_failure,omitzero" doc:"The newest request that has failed."`
 

@@ -91,7 +91,7 @@ func TestOutcomeOfRollout(t *testing.T) {
 
 		"restart, not started": {OfRestart(restart), requested(restart), Ongoing},
 		"restart, replaced":    {OfRestart(restart), requested(api.Intent{Restart: time.Unix(6, 0)}), Superseded},
-		"promotion, forgotten": {OfPromotion(api.Intent{Promote: 2}), newApp(3, next), Superseded},
+		"promotion, forgotten": {OfNumber(2), newApp(3, next), Superseded},
 		"secret, not used":     {ofVersion("secret/db", "a1", time.Time{}), newApp(2, running), Unused},
 	} {
 		t.Run(name, func(t *testing.T) {

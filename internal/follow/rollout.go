@@ -158,18 +158,6 @@ func OfRestart(intent api.Intent) RolloutSelector {
 	}
 }
 
-// OfPromotion selects the rollout whose canary a written intent promotes.
-func OfPromotion(intent api.Intent) RolloutSelector {
-	return func(app *api.App) (*api.Rollout, Outcome) {
-		rollout := app.Status.RolloutOfNumber(intent.Promote)
-		if rollout == nil {
-			return nil, Superseded
-		}
-
-		return judgeRollout(app, rollout)
-	}
-}
-
 // OfNumber selects a rollout that may not have started yet.
 func OfNumber(number int64) RolloutSelector {
 	return func(app *api.App) (*api.Rollout, Outcome) {

@@ -23,8 +23,7 @@ import (
 
 const (
 	maxRedirects = 10
-	// maxPageBytes and pageBodyTimeout limit what is read of a front page, which may be an endless stream.
-	maxPageBytes    = 1 << 20
+	// pageBodyTimeout limits what is read of a front page, which may be an endless stream.
 	pageBodyTimeout = time.Second
 	// visitorAddress is reserved for documentation (RFC 5737). Programs may trust a loopback or private address.
 	visitorAddress = "192.0.2.1"
@@ -260,7 +259,7 @@ func fetchPage(ctx context.Context, pod *upstream.Pod, out *http.Request, isHTTP
 
 	defer time.AfterFunc(pageBodyTimeout, cancel).Stop()
 
-	size, _ := io.CopyN(io.Discard, resp.Body, maxPageBytes) // the status counts, also if the body has no end
+	size, _ := io.Copy(io.Discard, resp.Body) // the status counts, also if the body has no end
 
 	return resp, int(size), nil
 }
@@ -278,7 +277,6 @@ func findRedirect(from *url.URL, resp *http.Response) *url.URL {
 	}
 
 	to.Path = cmp.Or(to.Path, "/")
-	to.Fragment = ""
 
 	return to
 }

@@ -56,13 +56,7 @@ func newRequest(in *http.Request, t *table) *request {
 // findVisitor returns the address from which a request claims to come, also through a proxy that is not trusted.
 // Anybody can forge it, so it decides nothing but the revision during a rollout.
 func (req *request) findVisitor() netip.Addr {
-	if len(req.forwardedFor) == 0 {
-		return req.client
-	}
-
-	first, _, _ := strings.Cut(req.forwardedFor[0], ",")
-
-	return cmp.Or(parseAddress(strings.TrimSpace(first)), req.client)
+	return cmp.Or(parseAddress(splitList(req.forwardedFor)[0]), req.client)
 }
 
 // findSource returns the address that counts as one client in the verdict about a release. A peer in a private network

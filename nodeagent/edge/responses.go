@@ -23,29 +23,16 @@ import (
 func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
 	answer := p.responses.Read(query)
 
-	apps := map[api.Ref]bool{}
+	asked := map[api.Ref]bool{}
 	for _, ref := range query.Objects {
-		if ref.Kind == api.Apps.Name {
-			apps[ref] = true
-		}
-	}
-
-	if len(apps) == 0 {
-		return answer
+		asked[ref] = true
 	}
 
 	// The table has no index by app, because a service can get another app without a new table.
 	for _, b := range p.table.Load().backends {
-		if b.outside != "" || !apps[b.appRef()] {
-			continue
-		}
-
-		for _, pod := range b.pods.List() {
-			if seconds := pod.UnavailableSeconds(); seconds > 0 {
-				answer.Items = addUnavailable(
-					answer.Items,
-					api.Responses{Object: b.appRef(), Revision: pod.Revision, UnavailableSeconds: seconds},
-				)
+		if b.outside == "" && asked[b.appRef()] {
+			for _, pod := range b.pods.List() {
+				answer.Items = addUnavailable(answer.Items, b.appRef(), pod)
 			}
 		}
 	}
@@ -53,26 +40,23 @@ func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
 	return answer
 }
 
-// addUnavailable adds the time for which one pod has been unavailable to the item of its revision.
-func addUnavailable(items []api.Responses, pod api.Responses) []api.Responses {
+// addUnavailable adds the time for which a pod has been unavailable to the item of its revision.
+func addUnavailable(items []api.Responses, app api.Ref, pod *upstream.Pod) []api.Responses {
+	seconds := pod.UnavailableSeconds()
+	if seconds == 0 {
+		return items
+	}
+
 	for i, item := range items {
-		if item.Object == pod.Object && item.Revision == pod.Revision {
-			items[i].UnavailableSeconds = max(item.UnavailableSeconds, pod.UnavailableSeconds)
+		if item.Object == app && item.Revision == pod.Revision {
+			items[i].UnavailableSeconds = max(item.UnavailableSeconds, seconds)
 			return items
 		}
 	}
 
-	return slices.Insert(items, 0, pod) // at the front, because servers accept only the first revisions of an app
+	// It goes to the front, because servers accept only the first revisions of an app.
+	return slices.Insert(items, 0, api.Responses{Object: app, Revision: pod.Revision, UnavailableSeconds: seconds})
 }
-
-// outcome is what the answer to a request says about a revision.
-type outcome int
-
-const (
-	served      outcome = iota
-	clientError         // 4xx, which may be right
-	serverError
-)
 
 // grpcErrors has the codes of gRPC that are the fault of the server. A client can cause the others.
 var grpcErrors = map[string]api.Reason{
@@ -97,21 +81,21 @@ func findGRPCStatus(resp *http.Response) string {
 }
 
 // judgeAnswer returns the outcome of a response, and the reason of a failure that its status does not show.
-func judgeAnswer(req *request, resp *http.Response) (outcome, api.Reason) {
+func judgeAnswer(req *request, resp *http.Response) (responses.Outcome, api.Reason) {
 	switch code := findGRPCStatus(resp); {
 	case isServerError(resp.StatusCode):
-		return serverError, ""
+		return responses.Failed, ""
 	case code != "" && grpcErrors[code] != "":
-		return serverError, grpcErrors[code]
+		return responses.Failed, grpcErrors[code]
 	case isRedirectLoop(req, resp):
-		return serverError, api.ReasonRedirectLoop
+		return responses.Failed, api.ReasonRedirectLoop
 	case code != "" && code != "0":
-		return clientError, "grpc_error"
+		return responses.Refused, "grpc_error"
 	case resp.StatusCode >= http.StatusBadRequest:
-		return clientError, ""
+		return responses.Refused, ""
 	}
 
-	return served, ""
+	return responses.Served, ""
 }
 
 // isRedirectLoop reports whether a browser would send the same request again and again. A redirect that sets a cookie
@@ -143,20 +127,9 @@ func findReason(failed *failure) api.Reason {
 // attemptCount is how the first attempt of a request counts for the revision of its pod. Retries do not count, because
 // they have already failed at another pod. The zero value counts nothing.
 type attemptCount struct {
-	pod     *upstream.Pod
-	request responses.Request
-	example api.FailedRequest // the request with its result; zero if a pod has served it
-}
+	responses.Request
 
-// markRetried notes that the visitor has got the answer of another revision.
-func (c *attemptCount) markRetried() { c.request.Retried = c.example }
-
-// excuse drops a failure that another revision has, too. Otherwise a client that keeps asking for a broken page would
-// hold up the release to which it happens to be assigned. Spread requests fail at both alike, and must count for both.
-func (c *attemptCount) excuse() {
-	if c.request.Failure != nil && !c.request.IsSpread {
-		c.pod = nil
-	}
+	pod *upstream.Pod
 }
 
 // judgeAttempt returns how an attempt counts.
@@ -167,58 +140,44 @@ func (s *sender) judgeAttempt(ctx context.Context, began time.Time, a attempt) a
 	}
 
 	c := attemptCount{pod: a.pod}
-	c.request = responses.Request{At: began, Client: limit.ClientKey(s.req.client), IsSpread: s.isSpread}
+	c.Request = responses.Request{At: began, Client: limit.ClientKey(s.req.client), IsSpread: s.isSpread}
 
 	if s.revision != "" {
-		c.request.Client = limit.ClientKey(s.req.findSource())
+		c.Client = limit.ClientKey(s.req.findSource())
 	}
 
-	o, status, reason := serverError, 0, api.Reason("")
-
+	status, reason := 0, api.Reason("")
 	failed := classify(ctx, a.err, s.req.body, s.sent.backend)
 
 	switch {
 	case failed == nil:
 		status = a.resp.StatusCode
-		o, reason = judgeAnswer(s.req, a.resp)
+		c.Outcome, reason = judgeAnswer(s.req, a.resp)
 	case !isServerError(failed.status), upstream.IsOutOfReach(a.err), failed == errOverloaded, failed == errDraining:
 		return attemptCount{} // the fault of the client, of a node, or of this edge
 	default:
-		reason = findReason(failed)
+		c.Outcome, reason = responses.Failed, findReason(failed)
 	}
 
-	if o == served && (s.revision == "" || !lacksAsset(s.req.in, a.resp)) {
+	if c.Outcome == responses.Served && (s.revision == "" || !lacksAsset(s.req.in, a.resp)) {
 		return c
 	}
 
-	c.example = describeRequest(s.req, s.sent, status, reason)
+	c.Example = describeRequest(s.req, s.sent, status, reason)
 
 	switch {
 	case !a.pod.HasAnswered() && failed != errTimeout: // the rule says how long even a starting pod may take
-		c.request.IsUnavailable = true
-	case o == serverError:
-		c.request.Failure = describeFailure(s.req, s.sent, status, reason)
-	case !isAsset(s.req.in): // pages of the previous revision ask every good release for assets that it does not have
-		c.request.ClientError = c.example
+		c.Outcome = responses.Unavailable
+	case c.Outcome == responses.Refused && isAsset(s.req.in):
+		c.Outcome = responses.Served // old pages ask every good release for assets that it does not have
 	}
 
 	return c
 }
 
-// hasFailedToo reports whether a pod has received a retry, and has failed it.
-func (s *sender) hasFailedToo(ctx context.Context, retry attempt) bool {
-	if retry.err == nil {
-		return isServerError(retry.resp.StatusCode)
-	}
-
-	failed := classify(ctx, retry.err, s.req.body, s.sent.backend)
-
-	return retry.pod != nil && !hasFoundNoPod(retry.err) && isServerError(failed.status)
-}
-
 func (s *sender) record(c attemptCount) {
 	if c.pod != nil {
-		s.picker.proxy.responses.Add(s.sent.backend.appRef(), c.pod.Revision, c.request)
+		s.picker.proxy.responses.Add(s.sent.backend.appRef(), c.pod.Revision, c.Request)
 	}
 }
 
@@ -230,25 +189,19 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 	switch {
 	// errDraining is a deliberate 503 from a node that is being drained or stopped, and no fault of the route.
 	case failed != nil && failed != errDraining && isServerError(failed.status):
-		result.Failure = describeFailure(req, sent, 0, api.Reason(failed.reason))
+		result.Outcome, result.Example = responses.Failed, describeRequest(req, sent, 0, api.Reason(failed.reason))
 
 		// A general failure counts for all paths of the route. Timeouts and broken connections are not general, because
 		// a client can cause them by its choice of request.
-		if failed != errTimeout && failed.reason != errPodFailed.reason {
-			result.Failure.IsGeneral = true
-		}
+		result.IsGeneral = isHomePage(req.in) || (failed != errTimeout && failed.reason != errPodFailed.reason)
 	case failed != nil || sent.backend == nil:
 		return // redirects and refusals of the edge say nothing about the site
 	case isServerError(status) || sent.fault != "":
-		result.Failure = describeFailure(req, sent, status, sent.fault)
+		result.Outcome, result.Example = responses.Failed, describeRequest(req, sent, status, sent.fault)
+		result.IsGeneral = isHomePage(req.in)
 	}
 
 	p.responses.Add(api.Routes.Ref(route.namespace, route.name), "", result)
-
-	// No pod was tried, so the sender has not counted this for the app. Without a pod, the revision is empty.
-	if failed == errNoReadyPods { // an outage of the previous version, which its repair need not match
-		p.responses.Add(sent.backend.appRef(), "", result)
-	}
 }
 
 // isServerError reports whether a status is the fault of the server. Two of the 5xx answer an unknown method or
@@ -258,13 +211,10 @@ func isServerError(status int) bool {
 		status != http.StatusNotImplemented && status != http.StatusHTTPVersionNotSupported
 }
 
-// describeFailure returns a request that has failed with a status or for a reason.
-func describeFailure(req *request, sent delivery, status int, reason api.Reason) *responses.Failure {
-	// A failing home page is enough to call the route failing (decision 111). With another method or a query, the
-	// client could have provoked the failure.
-	isGeneral := isVisit(req.in) && req.in.URL.EscapedPath() == "/" && req.in.URL.RawQuery == ""
-
-	return &responses.Failure{FailedRequest: describeRequest(req, sent, status, reason), IsGeneral: isGeneral}
+// isHomePage reports whether a request is one whose failure is enough to call its route failing (decision 111). With
+// another method or a query, the client could have provoked the failure.
+func isHomePage(r *http.Request) bool {
+	return isVisit(r) && r.URL.EscapedPath() == "/" && r.URL.RawQuery == ""
 }
 
 // describeRequest returns a request with its result. It omits the query, which often contains tokens.

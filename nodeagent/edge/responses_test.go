@@ -179,10 +179,8 @@ func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 	}
 
 	f.send("GET /cart")
-	testkit.Eventually(t, "a request without a pod counts for its route and its app", func() bool {
+	testkit.Eventually(t, "a request without a pod counts for its route", func() bool {
 		route, _ := f.sumResponses(shopRoute, "")
-		app, _ := f.sumResponses(api.Apps.Ref("team", "cart"), "")
-
-		return route.Failed == 3 && app.Failed == 1
+		return route.Failed == 3
 	})
 }

@@ -88,14 +88,8 @@ func (s *split) findFallback(revision string) string {
 
 // pickOther returns the revision of a random pod that does not have the given one.
 func (s *split) pickOther(revision string) string {
-	start := rand.N(len(s.revisions))
-	for i := range s.revisions {
-		if other := s.revisions[(start+i)%len(s.revisions)]; other != revision {
-			return other
-		}
-	}
-
-	return "" // never: a split has two revisions
+	others := slices.DeleteFunc(slices.Clone(s.revisions), func(r string) bool { return r == revision })
+	return others[rand.N(len(others))] // a split has two revisions
 }
 
 // findRetry returns the other revision that may repeat an attempt of the given one, or "". s may be nil.

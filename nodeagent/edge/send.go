@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/demand"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/responses"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
@@ -186,7 +187,13 @@ func (s *sender) tryNextPod(
 			return attempt{err: err}
 		}
 
-		if err := s.pick(prefer, failed); err != nil {
+		pod, err := s.picker.pickPod(s.sent.backend, prefer, failed)
+		if err == nil && s.canForgeIdentity() {
+			pod.Skip() // pickPod has counted the request as pending on the pod
+			pod, err = nil, errRouteChanged
+		}
+
+		if s.sent.pod = pod; err != nil {
 			return attempt{err: err}
 		}
 
@@ -211,7 +218,7 @@ func (s *sender) chooseAnswer(ctx context.Context, first, retry attempt, count *
 	isBetter := retry.err == nil && isBetterAnswer(s.req.in, first.resp, retry.resp)
 	if isBetter && (!keepsSession || isSuccess(retry.resp)) {
 		first.close()
-		count.markRetried()
+		count.IsRetried = count.Example.Method != ""
 
 		if keepsSession {
 			retry.resp.Header.Del("Set-Cookie")
@@ -221,8 +228,11 @@ func (s *sender) chooseAnswer(ctx context.Context, first, retry attempt, count *
 		return retry
 	}
 
-	if s.hasFailedToo(ctx, retry) {
-		count.excuse()
+	// A failure that the other revision has, too, is dropped, or a client that keeps asking for a broken page would hold
+	// up the release to which it happens to be assigned. Spread requests fail at both alike, and must count for both.
+	isExcusable := count.Outcome == responses.Failed && !count.IsSpread && retry.pod != nil && !hasFoundNoPod(retry.err)
+	if isExcusable && s.judgeAttempt(ctx, count.At, retry).Outcome >= responses.Failed {
+		count.pod = nil
 	}
 
 	// The end of the request has also closed the connection of the first answer.
@@ -236,22 +246,6 @@ func (s *sender) chooseAnswer(ctx context.Context, first, retry attempt, count *
 	s.retain(first.pod)
 
 	return first
-}
-
-// pick sets s.sent.pod to the pod of the next attempt, or to nil with an error.
-func (s *sender) pick(prefer upstream.Preference, failed []*upstream.Pod) (err error) {
-	if s.sent.pod, err = s.picker.pickPod(s.sent.backend, prefer, failed); err != nil {
-		return err
-	}
-
-	if s.canForgeIdentity() {
-		s.sent.pod.Skip() // pickPod has counted the request as pending on the pod
-		s.sent.pod = nil
-
-		return errRouteChanged
-	}
-
-	return nil
 }
 
 // retain keeps a pod from getting its stop signal, instead of the previous one. Callers must end with nil.
@@ -278,7 +272,7 @@ func (s *sender) recordEnd(ctx context.Context, resp *http.Response, err error) 
 	}
 
 	s.sent.grpcStatus = findGRPCStatus(resp)
-	if o, reason := judgeAnswer(s.req, resp); o == serverError {
+	if o, reason := judgeAnswer(s.req, resp); o == responses.Failed {
 		s.sent.fault = reason
 	}
 }

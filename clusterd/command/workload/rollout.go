@@ -143,7 +143,7 @@ func (a *appCommand) promote(ctx context.Context) error {
 		return err
 	}
 
-	return a.followRollout(ctx, written, follow.OfPromotion(written.Status.Intent))
+	return a.followRollout(ctx, written, follow.OfNumber(canary.Number))
 }
 
 // accept exempts the version of a failed rollout from the gate. It writes no spec, so that the cluster does not differ

@@ -21,6 +21,10 @@ const (
 	repairInterval  = 2 * time.Second
 )
 
+// repairSeconds is how long a route without requests remains failing after a release, which is the end of a rollout of
+// its app. A shorter time would call a quiet site repaired between two of its failures.
+const repairSeconds = 5
+
 var (
 	allRoutes     = reconcile.NewSubset(api.Routes, func(*api.Route) bool { return true })
 	failingRoutes = reconcile.NewSubset(api.Routes, isFailing)
@@ -157,7 +161,7 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 	switch {
 	case fails == isFailing(route):
 		return current
-	case sum.Requests == 0 && (!isReleased || now.Sub(since) < repairInterval): // a lack of visitors shows no repair
+	case sum.Requests == 0 && (!isReleased || age < repairSeconds): // a lack of visitors shows no repair
 		return current
 	case !fails:
 		return api.RouteFailure{}

@@ -37,6 +37,7 @@ func TestComputeFailure(t *testing.T) {
 		"has pods again":           {status: api.RouteStatus{Failure: failing}, responses: failures(1, api.ReasonNoReadyPods)},
 		"repaired by a release":    {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: failures(7, "")},
 		"stays repaired":           {releasedAt: ago(8), responses: failures(9, "")},
+		"no visitor yet":           {status: api.RouteStatus{Failure: failing}, releasedAt: ago(3), responses: failures(4, ""), want: true},
 		"the release did not help": {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: failures(0, ""), want: true},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -120,20 +120,15 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 		sums.byObject[ref] = map[string]*responseSum{}
 	}
 
-	// A large cluster asks edges without traffic less often, see manyEdges.
-	hasTraffic := false
 	unreachable := askAll(m.quiet.selectDue(edges), ask, func(node *api.Node, report api.ResponsesAnswer) {
 		sums.add(report)
 
-		if report.HasTraffic || len(report.Items) > 0 {
-			hasTraffic = true
-		} else {
+		if !report.HasTraffic && len(report.Items) == 0 {
 			m.quiet.postpone(node.Meta.Name, len(edges))
 		}
 	})
 
 	answer := sums.export(query.Objects)
-	answer.HasTraffic = hasTraffic
 
 	// A node that is dead or has long been unhealthy is assumed to serve no requests, so the sums lack nothing of it.
 	for _, node := range unreachable {
@@ -145,13 +140,10 @@ func (m *Manager) sumResponses(ctx context.Context, edges []*api.Node, query api
 	return answer
 }
 
-// By default most nodes are edges, but the load balancer of a large cluster uses few of them. With more than
-// manyEdges, an edge without traffic is not asked again for quietPerEdge times the number of edges. So a server asks
-// at most about 50 quiet edges a second, whatever the size of the cluster.
-const (
-	manyEdges    = 100
-	quietPerEdge = 20 * time.Millisecond
-)
+// By default most nodes are edges, but the load balancer of a large cluster uses few of them. An edge without traffic
+// is not asked again for quietPerEdge times the number of edges. So a server asks at most about 50 quiet edges a
+// second, whatever the size of the cluster.
+const quietPerEdge = 20 * time.Millisecond
 
 // quietEdges are the edges that had no traffic when they were last asked.
 type quietEdges struct {
@@ -161,10 +153,6 @@ type quietEdges struct {
 
 // postpone records that one of so many edges has no traffic.
 func (q *quietEdges) postpone(node string, edges int) {
-	if edges <= manyEdges {
-		return
-	}
-
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
@@ -222,7 +210,7 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 
 		sum := byRevision[item.Revision]
 		if sum == nil {
-			sum = &responseSum{}
+			sum = &responseSum{rest: api.Responses{Object: item.Object, Revision: item.Revision}}
 			byRevision[item.Revision] = sum
 		}
 
@@ -266,8 +254,6 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 			sum := s.byObject[ref][revision]
 
 			item := sum.rest
-			item.Object = ref
-			item.Revision = revision
 			item.Seconds = slices.DeleteFunc(slices.Clone(sum.byAge[:]), isIdleSecond)
 			answer.Items = append(answer.Items, item)
 		}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
@@ -93,7 +92,6 @@ func (m *Monitors) runAnalyses(ctx context.Context, r *reconcile.Request) (time.
 	analyses := map[api.Ref]Analysis{}
 
 	var changed []api.Ref
-	var logReads sync.WaitGroup
 
 	for _, app := range apps {
 		last := m.Read(app).Analysis
@@ -108,8 +106,7 @@ func (m *Monitors) runAnalyses(ctx context.Context, r *reconcile.Request) (time.
 		case last.verdict == Failed || mayMissErrors:
 			next = last
 		case next.verdict == Failed:
-			// The cause is a pointer, so the copy in analyses gets the log too. It is published only after Wait.
-			logReads.Go(func() { next.cause.Log = readLogTail(ctx, r, app.Meta.Namespace, next.cause.Pod) })
+			next.cause.Log = readLogTail(ctx, r, app.Meta.Namespace, next.cause.Pod)
 		case !app.Status.Rollout.HeldSince.IsZero():
 			next.warnings, next.warnedAt = updateWarnings(last, next.warnings, time.Now())
 		}
@@ -121,7 +118,6 @@ func (m *Monitors) runAnalyses(ctx context.Context, r *reconcile.Request) (time.
 		}
 	}
 
-	logReads.Wait()
 	m.analyses.Store(&analyses)
 	m.Plans.Enqueue(changed...)
 
@@ -215,7 +211,7 @@ func (t *traffic) listWarnings(verdict Verdict) (w warnings) {
 	}
 
 	all := own.Plus(t.others.sum(t.age))
-	if isMostlySpread(all) || (countBits(all.Clients) < minSpread && all.Requests > minRequests) {
+	if 2*all.Spread > all.Requests || (countBits(all.Clients) < minSpread && all.Requests > minRequests) {
 		w.proxy = "most requests come from one or a few addresses; if that is a load balancer, set trusted_proxies, " +
 			"and let it name its visitors in X-Forwarded-For or, with proxy_protocol, by the PROXY protocol"
 	}

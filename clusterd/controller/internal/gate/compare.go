@@ -41,7 +41,7 @@ func sortTraffic(items []api.Responses, revision, healthy string, age int) *traf
 
 	for _, item := range items {
 		switch item.Revision {
-		case "": // these have found no ready pod
+		case "": // edges of earlier builds report the requests that have found no ready pod
 		case revision:
 			t.own.add(item.Seconds, age)
 			t.examples = item
@@ -64,7 +64,7 @@ func (t *traffic) judgeAvailability(hasOldPod bool, limit time.Duration) Verdict
 
 	// If a dependency is down, the others fail too, and a release must be able to go out. Their pods may have stopped
 	// since, so the window reaches back from their newest request.
-	last := t.others.sum(max(0, t.others.findNewest()) + int(shortWait.Seconds()))
+	last := t.others.sum(t.others.findNewest() + int(shortWait.Seconds()))
 	if unavailableFor == 0 || t.areOthersUnavailable || isMostlyFailing(last) {
 		return Passed
 	}
@@ -105,12 +105,7 @@ func (t *traffic) compareErrors(hasOldPod bool) comparison {
 	}
 
 	// On a quiet site, the old pods may have had no request since the new ones began to fail.
-	newest := t.others.findNewest()
-	if newest < 0 {
-		newest = len(t.others)
-	}
-
-	if c.verdict == Passed && hasOldPod && isMostlyFailing(t.own.sum(newest)) {
+	if c.verdict == Passed && hasOldPod && isMostlyFailing(t.own.sum(t.others.findNewest())) {
 		c.verdict = Inconclusive
 	}
 
@@ -122,9 +117,6 @@ func (t *traffic) compareErrors(hasOldPod bool) comparison {
 // pods (Simpson's paradox).
 func comparePeriods(own, others *timeline) (c comparison) {
 	newest := others.findNewest()
-	if newest < 0 {
-		return c
-	}
 
 	var periods []comparison
 	var p comparison   // still being filled
@@ -198,9 +190,13 @@ func (t *timeline) sum(seconds int) (sum api.ResponseCount) {
 	return sum
 }
 
-// findNewest returns the age of the newest request, or -1.
-func (t *timeline) findNewest() int {
-	return slices.IndexFunc(t[:], func(c api.ResponseCount) bool { return c.Requests > 0 })
+// findNewest returns the age of the newest request, or the length of the timeline if it has none.
+func (t *timeline) findNewest() (age int) {
+	for age < len(t) && t[age].Requests == 0 {
+		age++
+	}
+
+	return age
 }
 
 // split returns the requests whose revision chance has chosen, and those of visitors who stay with one.
@@ -252,5 +248,3 @@ func countBits(set int) int { return bits.OnesCount(uint(set)) }
 func errorRate(c api.ResponseCount) float64 { return float64(c.Failed) / float64(max(c.Requests, 1)) }
 
 func isMostlyFailing(c api.ResponseCount) bool { return 2*c.Failed > c.Requests }
-
-func isMostlySpread(c api.ResponseCount) bool { return 2*c.Spread > c.Requests }

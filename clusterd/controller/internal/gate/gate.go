@@ -128,7 +128,7 @@ func followSmokeTest(ro api.Rollout, s Step) (api.Rollout, Decision) {
 		ro.Baseline = nil
 		ro.Checks = &api.RolloutChecks{
 			PassedAt:     s.Now,
-			FrontPages:   listResults(s.App, test.pages),
+			FrontPages:   listResults(test.pages),
 			IsUnanswered: test.isUnanswered,
 		}
 		ro.ProgressAt = s.Now

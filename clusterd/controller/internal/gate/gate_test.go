@@ -56,19 +56,6 @@ func TestSmokeTest(t *testing.T) {
 	}
 }
 
-func TestRepairOfShrunkPageGetsNoWarning(t *testing.T) {
-	page := api.PageResult{Status: 200, Bytes: 20_000, Location: "wiki.test/Main_Page"}
-	broken := api.PageResult{Status: 200, Bytes: 154}
-
-	app := newApp()
-	app.Status.History[0].Checks = &api.RolloutChecks{FrontPages: []api.FrontPage{{URL: "/", Old: page, New: broken}}}
-
-	repair := api.RolloutChecks{FrontPages: listResults(app, []api.FrontPage{{URL: "/", Old: broken, New: page}})}
-	if got := repair.ListWarnings(); len(got) > 0 || len(repair.FrontPages) != 1 {
-		t.Errorf("got %q for %+v, want a page without a warning", got, repair.FrontPages)
-	}
-}
-
 // A revision that has passed its smoke test may have most of the pods, so it must not lose its visitors again.
 func TestRevisionKeepsItsState(t *testing.T) {
 	app := newApp()

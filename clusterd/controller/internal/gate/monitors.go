@@ -72,9 +72,7 @@ func (m *Monitors) NewLoops() []reconcile.Loop {
 	}, {
 		Name: "requests",
 		Watch: []reconcile.Source{
-			reconcile.On(api.Apps, func(_ *reconcile.Snapshot, app *api.App) []api.Ref {
-				return reconcile.If(isInAnalysis(app), all)
-			}),
+			reconcile.OnKind(api.Apps, ifAnyIsAnalyzed),
 			reconcile.OnKind(api.Services, ifAnyIsAnalyzed),
 			reconcile.OnKind(api.Routes, ifAnyIsAnalyzed),
 		},

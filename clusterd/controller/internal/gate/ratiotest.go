@@ -28,31 +28,22 @@ func (t *ratioTest) add(own, others api.ResponseCount, maxRatio float64) {
 		own.Requests = maxSample
 	}
 
-	// Returning early is only a shortcut: a period without failures has the ratio 1.
-	failed := own.Failed + others.Failed
-	if failed == 0 {
-		return
-	}
-
 	// If the revisions are equal, the failures that fall to the new one have a hypergeometric distribution. A worse
 	// revision makes k of them oddsRatio^k times as likely, divided by the mean of that factor.
-	var meanFactors [len(oddsRatios)]float64 // as logarithms
+	var inverseRatios [len(oddsRatios)]float64 // that mean, divided by the factor of the actual failures
 
-	for i := range meanFactors {
-		meanFactors[i] = math.Inf(-1)
-	}
-
+	failed := own.Failed + others.Failed
 	total := logChoose(own.Requests+others.Requests, failed)
 
 	for k := max(0, failed-others.Requests); k <= min(failed, own.Requests); k++ {
 		logChance := logChoose(own.Requests, k) + logChoose(others.Requests, failed-k) - total
 		for i, odds := range oddsRatios {
-			meanFactors[i] = logSum(meanFactors[i], logChance+float64(k)*math.Log(odds))
+			inverseRatios[i] += math.Exp(logChance + float64(k-own.Failed)*math.Log(odds))
 		}
 	}
 
-	for i, odds := range oddsRatios {
-		t.logRatios[i] += min(float64(own.Failed)*math.Log(odds)-meanFactors[i], math.Log(maxRatio))
+	for i, inverse := range inverseRatios {
+		t.logRatios[i] -= math.Log(max(inverse, 1/maxRatio))
 	}
 }
 
@@ -86,6 +77,3 @@ func logChoose(n, k int) float64 {
 
 	return logFactorial(n) - logFactorial(k) - logFactorial(n-k)
 }
-
-// logSum returns log(exp(a) + exp(b)) without an overflow.
-func logSum(a, b float64) float64 { return max(a, b) + math.Log1p(math.Exp(-math.Abs(a-b))) }

@@ -223,21 +223,8 @@ func hasHealthCheckLeft(app *api.App, page api.FrontPage) bool {
 }
 
 // listResults returns the pages of a test that has passed, as they are stored.
-func listResults(app *api.App, pages []api.FrontPage) (results []api.FrontPage) {
-	var previous []api.FrontPage // of the last release that has passed
-
-	for _, ro := range app.Status.History {
-		if ro.Phase == api.RolloutComplete && ro.Checks != nil {
-			previous = ro.Checks.FrontPages
-			break
-		}
-	}
-
+func listResults(pages []api.FrontPage) (results []api.FrontPage) {
 	for _, page := range pages {
-		before := findPage(previous, page.URL)
-		hadChanged := before.HasShrunk() || (before.Old.IsServed() && before.New.Location != before.Old.Location)
-		page.IsRepaired = hadChanged && page.New.Location == before.Old.Location
-
 		// A server that speaks only gRPC breaks the connection in every version, and has no front page.
 		isBrokenInBoth := page.New.Reason == page.Old.Reason && page.New.Reason != api.ReasonRedirectLoop
 		if page.New.Status != 0 || (page.New.WasAsked() && !isBrokenInBoth) {

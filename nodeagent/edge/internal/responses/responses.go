@@ -1,7 +1,7 @@
 // Package responses remembers how the requests of the last minutes have ended, for each route and for each revision
 // of an app. The leader judges rollouts and routes by that: see decisions/0111-releases-are-judged-by-requests.md.
 //
-// Clients cannot choose the keys, so memory is bounded by the declared objects: 10 kB for one that is always busy.
+// Clients cannot choose the keys, so memory is bounded by the declared objects: 20 kB for one that is always busy.
 package responses
 
 import (
@@ -26,6 +26,17 @@ const (
 	maxText = 100
 )
 
+// Outcome is what the result of a request says about its route or revision. A larger one is worse.
+type Outcome int
+
+// The outcomes.
+const (
+	Served  Outcome = iota
+	Refused         // as with 4xx, which may be right
+	Failed
+	Unavailable // its pod has never answered anything but 503, so it counts only if it is retried
+)
+
 // Request is a request that has a result.
 type Request struct {
 	At     time.Time
@@ -34,29 +45,20 @@ type Request struct {
 	URL string
 	// IsSpread is true if chance has chosen its revision, because its client is taken for a proxy.
 	IsSpread bool
-	// IsUnavailable is true if its pod has never answered anything but 503. Only Retried counts then.
-	IsUnavailable bool
-	// Failure is nil unless it has failed.
-	Failure *Failure
-	// ClientError is set if it was refused, as with the status 404.
-	ClientError api.FailedRequest
-	// Retried is set if another revision has answered it instead.
-	Retried api.FailedRequest
-}
 
-// Failure is how a request has failed.
-type Failure struct {
-	api.FailedRequest
-
-	// IsGeneral is true if the failure does not depend on the path, or is one of the home page.
+	Outcome Outcome
+	// Example describes it. It is zero if a pod has answered it as it should.
+	Example api.FailedRequest
+	// IsGeneral is true if its failure does not depend on the path, or is one of the home page.
 	IsGeneral bool
+	// IsRetried is true if another revision has answered it instead.
+	IsRetried bool
 }
 
 // History is safe for concurrent use. Its zero value is empty.
 type History struct {
 	mu      sync.Mutex
 	records map[api.Ref]map[string]*record // by object and revision
-	failed  map[api.Ref]*record            // those of routes with a recent failure
 	sweptAt int64
 	addedAt int64 // second of the last request
 }
@@ -92,12 +94,11 @@ func (e example) export(now int64) api.FailedRequest {
 	return e.request
 }
 
-// second is an api.ResponseCount in less memory. The fields for clients and paths are bit sets, see toBit.
+// second has the requests of one second. Its Age is set only for an answer.
 type second struct {
-	at                                  int64
-	requests, failed, clientErrors      int32
-	spread, spreadFailed, retried       int32
-	clients, failedClients, failedPaths int32
+	api.ResponseCount
+
+	at int64
 }
 
 // epoch is a full second of the wall clock, so that the seconds of all edges begin together. Times are measured from
@@ -111,7 +112,7 @@ func toSecond(t time.Time) int64 { return int64(t.Sub(epoch) / time.Second) }
 
 var urlSeed = maphash.MakeSeed()
 
-// Add counts a request of a route, or of the revision of an app.
+// Add counts a request of the revision of an app, or of a route, whose revision is "".
 func (h *History) Add(object api.Ref, revision string, req Request) {
 	at := toSecond(req.At)
 	client := hashClient(req.Client)
@@ -120,8 +121,12 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	if h.records == nil || at-h.sweptAt > api.ResponseSeconds {
-		h.sweep(at) // also creates the maps of a zero History
+	if h.records == nil {
+		h.records, h.sweptAt = map[api.Ref]map[string]*record{}, at
+	}
+
+	if at-h.sweptAt > api.ResponseSeconds {
+		h.sweep(at)
 	}
 
 	h.addedAt = at
@@ -138,39 +143,35 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 
 	s := r.findSecond(at)
 
-	if req.Retried.Method != "" {
-		s.retried++
-		r.retried = newExample(req.Retried, at)
+	if req.IsRetried {
+		s.Retried++
+		r.retried = newExample(req.Example, at)
 	}
 
-	if req.IsUnavailable {
+	if req.Outcome == Unavailable {
 		return
 	}
 
-	s.requests++
-	s.clients |= toBit(client)
+	s.Requests++
+	s.Clients |= toBit(client)
 
 	if req.IsSpread {
-		s.spread++
+		s.Spread++
 	}
 
-	switch worked := &r.worked[url%uint32(len(r.worked))]; {
-	case req.Failure != nil:
-		s.addFailure(*req.Failure, *worked == url)
-		r.failure = newExample(req.Failure.FailedRequest, at)
+	switch worked := &r.worked[url%uint32(len(r.worked))]; req.Outcome {
+	case Failed:
+		s.addFailure(req, *worked == url)
+		r.failure = newExample(req.Example, at)
 
 		if req.IsSpread {
-			s.spreadFailed++
+			s.SpreadFailed++
 		} else {
-			s.failedClients |= toBit(client)
+			s.FailedClients |= toBit(client)
 		}
-
-		if object.Kind == api.Routes.Name {
-			h.failed[object] = r
-		}
-	case req.ClientError.Method != "":
-		s.clientErrors++
-		r.clientError = newExample(req.ClientError, at)
+	case Refused:
+		s.ClientErrors++
+		r.clientError = newExample(req.Example, at)
 	default:
 		*worked = url
 	}
@@ -178,16 +179,16 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 
 // addFailure counts a failed request. hasWorked means that its URL has succeeded before, so the site has broken, and
 // this is not a scanner that tries URLs which always fail.
-func (s *second) addFailure(failure Failure, hasWorked bool) {
-	s.failed++
+func (s *second) addFailure(req Request, hasWorked bool) {
+	s.Failed++
 
 	// Only the first segment counts, because a scanner varies the end of a broken path, as in /item/1 and /item/2.
-	segment, _, _ := strings.Cut(strings.TrimPrefix(failure.Path, "/"), "/")
-	s.failedPaths |= toBit(crc32.ChecksumIEEE([]byte(segment)))
+	segment, _, _ := strings.Cut(strings.TrimPrefix(req.Example.Path, "/"), "/")
+	s.FailedPaths |= toBit(crc32.ChecksumIEEE([]byte(segment)))
 
-	if failure.IsGeneral || hasWorked {
+	if req.IsGeneral || hasWorked {
 		// This counts as a failure of every path, which is enough to call the route failing.
-		s.failedPaths = 1<<hashBits - 1
+		s.FailedPaths = 1<<hashBits - 1
 	}
 }
 
@@ -201,7 +202,7 @@ func hashClient(client netip.Addr) uint32 {
 
 // toBit returns the bit of a hash in a set. Such sets estimate how many different clients or paths there are, in
 // constant memory, and can be merged across edges.
-func toBit(hash uint32) int32 { return 1 << (hash % hashBits) }
+func toBit(hash uint32) int { return 1 << (hash % hashBits) }
 
 // findSecond returns the entry of a second, which it may add. A slow request ends after later ones.
 func (r *record) findSecond(at int64) *second {
@@ -221,11 +222,6 @@ func (r *record) findSecond(at int64) *second {
 
 // sweep forgets the routes and revisions without recent requests.
 func (h *History) sweep(now int64) {
-	if h.records == nil {
-		h.records = map[api.Ref]map[string]*record{}
-		h.failed = map[api.Ref]*record{}
-	}
-
 	for object, revisions := range h.records {
 		maps.DeleteFunc(revisions, func(_ string, r *record) bool { return !r.isRecent(now) })
 
@@ -234,7 +230,6 @@ func (h *History) sweep(now int64) {
 		}
 	}
 
-	maps.DeleteFunc(h.failed, func(_ api.Ref, r *record) bool { return now-r.failure.at >= api.ResponseSeconds })
 	h.sweptAt = now
 }
 
@@ -242,20 +237,15 @@ func (r *record) isRecent(now int64) bool {
 	return now-r.seconds[len(r.seconds)-1].at < api.ResponseSeconds
 }
 
-// Read answers a query. Requests wait meanwhile, so it visits only the records that it may need.
+// Read answers a query. Requests wait meanwhile, so only ListFailing, which is rare, visits all records.
 func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
-	asked := map[api.Ref]bool{} // an object that is named twice must not count twice
-	for _, ref := range query.Objects {
-		asked[ref] = true
-	}
-
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	now := toSecond(time.Now())
 	answer.HasTraffic = h.records != nil && now-h.addedAt < api.ResponseSeconds
 
-	for object := range asked {
+	for _, object := range query.Objects {
 		for revision, r := range h.records[object] {
 			if r.isRecent(now) {
 				answer.Items = append(answer.Items, r.export(object, revision, now))
@@ -265,9 +255,10 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 
 	if query.ListFailing {
 		// If more routes fail, the order of the map lets each be named sooner or later.
-		for route, r := range h.failed {
-			if len(answer.Failing) < api.MaxResponsesObjects && r.mostlyFails(now) {
-				answer.Failing = append(answer.Failing, route)
+		for object, revisions := range h.records {
+			isRoute := object.Kind == api.Routes.Name
+			if isRoute && len(answer.Failing) < api.MaxResponsesObjects && revisions[""].mostlyFails(now) {
+				answer.Failing = append(answer.Failing, object)
 			}
 		}
 	}
@@ -295,19 +286,8 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 			break
 		}
 
-		out.Seconds = append(out.Seconds, api.ResponseCount{
-			Age:          int(now - s.at),
-			Requests:     int(s.requests),
-			Failed:       int(s.failed),
-			ClientErrors: int(s.clientErrors),
-			Spread:       int(s.spread),
-			SpreadFailed: int(s.spreadFailed),
-			Retried:      int(s.retried),
-
-			Clients:       int(s.clients),
-			FailedClients: int(s.failedClients),
-			FailedPaths:   int(s.failedPaths),
-		})
+		s.Age = int(now - s.at)
+		out.Seconds = append(out.Seconds, s.ResponseCount)
 	}
 
 	return out
@@ -320,15 +300,15 @@ func (r *record) mostlyFails(now int64) bool {
 		return false
 	}
 
-	var requests, failed int64
+	var requests, failed int
 	for _, s := range slices.Backward(r.seconds) {
 		// The sums cover the window after s, which grows into the past. Judge it once it is long enough.
 		if now-s.at >= api.RouteSeconds && 2*failed > requests {
 			return true
 		}
 
-		requests += int64(s.requests)
-		failed += int64(s.failed)
+		requests += s.Requests
+		failed += s.Failed
 	}
 
 	return 2*failed > requests

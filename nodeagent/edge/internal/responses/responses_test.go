@@ -49,11 +49,7 @@ func TestFailureConcernsSiteIfItsURLHasWorked(t *testing.T) {
 	route := api.Routes.Ref("shop", "web")
 	fail := func(url string) int {
 		path, _, _ := strings.Cut(url, "?")
-		h.Add(
-			route,
-			"",
-			Request{At: time.Now(), URL: url, Failure: &Failure{FailedRequest: api.FailedRequest{Path: path}}},
-		)
+		h.Add(route, "", Request{At: time.Now(), URL: url, Outcome: Failed, Example: api.FailedRequest{Path: path}})
 
 		return bits.OnesCount(uint(sumSeconds(&h, route).FailedPaths))
 	}
