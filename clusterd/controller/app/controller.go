@@ -309,7 +309,7 @@ func (c *controller) apply(
 		started.Spec = declared.Spec
 	}
 
-	// A rollback may also restore earlier versions of configs and secrets, provided that these are unchanged.
+	// A rollback may also restore earlier versions of configs, provided that these are unchanged.
 	unchanged, restores, err := restoreContents(r.Snapshot, app, p.restores)
 	if err != nil {
 		return err
