@@ -175,8 +175,9 @@ resource "clusterd_app" "this" {
   # After a checkpoint, the primary stops and hands over sooner.
   stop = merge({ pre_stop = ["timeout", "60", "psql", "-qc", "CHECKPOINT"], grace_period = "120s" }, var.stop)
 
-  # healthy_for gives Patroni the time to make a new standby synchronous.
-  update              = merge({ healthy_for = "10s", deadline = local.deadline }, var.update)
+  # healthy_for gives Patroni the time to make a new standby synchronous. A rollback is safe, because the init
+  # container refuses another major version before it touches the data. A pause would leave a member down for a typo.
+  update              = merge({ healthy_for = "10s", deadline = local.deadline, on_failure = "rollback" }, var.update)
   timeouts            = merge({ create = local.deadline }, var.timeouts)
   deletion_protection = var.deletion_protection
 
