@@ -34,6 +34,14 @@ func TestDescribeRolloutToEdges(t *testing.T) {
 			},
 			"{c a true [c] false}",
 		},
+		"failed in the first wave": {
+			[]Rollout{{Revision: "b", Phase: RolloutPaused, Gate: GateFailed, Wave: 1}, complete},
+			"{ a false [b] false}",
+		},
+		"failed in a later wave": {
+			[]Rollout{{Revision: "b", Phase: RolloutPaused, Gate: GateFailed, Wave: 2}, complete},
+			"{ a false [] false}",
+		},
 		"superseded": {[]Rollout{checked, ended("c", RolloutSuperseded), complete}, "{b a true [c] false}"},
 		"undo":       {[]Rollout{{Revision: "b", Phase: RolloutInProgress, Reason: ReasonUndo}, complete}, "{b b false [] false}"},
 		"undo of a pause": {

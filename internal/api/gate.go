@@ -86,7 +86,7 @@ func DescribeRolloutToEdges(app *App) EndpointsRollout {
 		out.Stable = current.Revision
 	}
 
-	// The pods of a failed or superseded rollout may still be ready, and must not get their first requests now.
+	// The pods of a failed or superseded rollout may still be ready, and must not get visitors now.
 	var seen []string
 
 	for ro := range app.Status.rollouts {
@@ -94,8 +94,11 @@ func DescribeRolloutToEdges(app *App) EndpointsRollout {
 			break
 		}
 
+		// After the first wave, the old pods may be too few to take the visitors of a failed revision.
 		state := app.GateOf(ro)
-		if !slices.Contains(seen, ro.Revision) && (state == GateSmokeTest || state == GateSmokeTestFailed) {
+		isUnexposed := state == GateSmokeTest || state == GateSmokeTestFailed || (state == GateFailed && ro.Wave <= 1)
+
+		if isUnexposed && !slices.Contains(seen, ro.Revision) {
 			out.Unexposed = append(out.Unexposed, ro.Revision)
 		}
 

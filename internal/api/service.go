@@ -321,7 +321,7 @@ type EndpointsRollout struct {
 	Revision      string   `json:"revision,omitempty" doc:"Revision that replaces another one now. Edges hold requests meanwhile if no pod is ready."`
 	Stable        string   `json:"stable,omitempty" doc:"Revision that gets the retries of requests that another one has failed: the last healthy one, or the one that an undo restores. Missing while it is the only one."`
 	IsJudged      bool     `json:"is_judged,omitempty" doc:"Its requests can fail the rollout. Only edges of earlier builds read it."`
-	Unexposed     []string `json:"withheld,omitempty" doc:"Revisions whose front pages have not passed. Their pods get requests only if there are no others."`
+	Unexposed     []string `json:"withheld,omitempty" doc:"Revisions whose front pages have not passed, or whose first wave has failed. Their pods get requests only if there are no others."`
 	IgnoresErrors bool     `json:"ignores_errors,omitempty" doc:"The app has check_requests = false, or a user has accepted the revision, so no other one replaces its 5xx answers."`
 }
 
