@@ -243,11 +243,11 @@ func describeLoss(ctx context.Context, c *cluster, o api.Any) string {
 			return unknownLoss
 		}
 
-		if d := v.Effective.Driver; d != nil && hasData(v) {
+		if d := v.Effective.Driver; d != nil && mayHaveData(v) {
 			return "data in driver " + d.Name
 		}
 
-		if hasData(v) {
+		if mayHaveData(v) {
 			return "data on node " + v.Status.Node
 		}
 	case *api.Node:
@@ -292,7 +292,7 @@ func listDataOfApps(ctx context.Context, c *cluster, namespace string) (refs []a
 	})
 
 	for _, v := range volumes {
-		if api.AppOfVolume(&v.Meta) != "" && hasData(v) {
+		if api.AppOfVolume(&v.Meta) != "" && mayHaveData(v) {
 			refs = append(refs, api.Volumes.Ref(namespace, v.Meta.Name))
 		}
 	}
@@ -300,14 +300,14 @@ func listDataOfApps(ctx context.Context, c *cluster, namespace string) (refs []a
 	return refs, err
 }
 
-// hasData reports whether a volume may have data: it is bound to a node, or its CSI driver was asked for a disk.
-func hasData(v *api.Volume) bool { return v.Status.Node != "" || v.Status.Driver.Requested }
+// mayHaveData reports whether a volume may have data: it is bound to a node, or its CSI driver was asked for a disk.
+func mayHaveData(v *api.Volume) bool { return v.Status.Node != "" || v.Status.Driver.Requested }
 
 // isEmpty reports whether an object holds neither data nor other objects that would be deleted with it.
 func isEmpty(ctx context.Context, c *cluster, o api.Any) bool {
 	switch v := o.(type) {
 	case *api.Volume:
-		return !hasData(v)
+		return !mayHaveData(v)
 	case *api.Namespace:
 		if v.Meta.Name == api.DefaultNamespace {
 			return true // destroying its resource only resets it
@@ -342,7 +342,7 @@ func checkStillEmpty[O api.Any](ctx context.Context, r *kindResource[O], m *api.
 	switch {
 	case api.Is(err, api.NotFound):
 		return nil
-	case err == nil && r.findOwnership(m.Claim, &v.Meta).canDelete() && hasData(v):
+	case err == nil && r.findOwnership(m.Claim, &v.Meta).canDelete() && mayHaveData(v):
 		return errors.New("it got data after the plan was made: plan again; " +
 			"if the resource was only renamed, add a moved block")
 	}

@@ -109,7 +109,7 @@ func planDestroy[O api.Any](
 	}
 
 	// The checks have passed for a volume without data. It may get some before apply, see checkStillEmpty.
-	if v, _ := any(deleted).(*api.Volume); v != nil && !hasData(v) {
+	if v, _ := any(deleted).(*api.Volume); v != nil && !mayHaveData(v) {
 		diags.Append(private.SetKey(ctx, emptyKey, []byte("true"))...)
 	}
 }

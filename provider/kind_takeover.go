@@ -181,7 +181,7 @@ func addCreateError[O api.Any](ctx context.Context, r *kindResource[O], o O, err
 		diags.AddAttributeError(path.Root("name"), capitalize(object)+" already exists",
 			describeOwner(now.GetMeta())+" It was not touched, and was not deleted while apply waited. "+
 				describeImport(r.kind, now.GetMeta())+"\n\n"+r.formatMovedAdvice()+"\n\n"+replacementAdvice)
-	case volume != nil && hasData(volume) && api.Is(err, api.Conflict) && api.BlockerOf(err) == nil:
+	case volume != nil && mayHaveData(volume) && api.Is(err, api.Conflict) && api.BlockerOf(err) == nil:
 		// The cluster has refused to replace a volume with data. A conflict with a blocker has another cause.
 		diags.AddAttributeError(path.Root("name"), "Cannot replace "+object+" while it exists",
 			toSentence(err.Error())+

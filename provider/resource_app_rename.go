@@ -98,7 +98,7 @@ func (c *cluster) refuseEmptyVolume(ctx context.Context, old *api.App, next crea
 
 		v, err := c.readVolume(ctx, next.Meta.Namespace, mounts[field])
 
-		return api.Is(err, api.NotFound) || (err == nil && !hasData(v))
+		return api.Is(err, api.NotFound) || (err == nil && !mayHaveData(v))
 	})
 	if volume == nil {
 		return false

@@ -325,7 +325,8 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	// Terraform wraps the cause, but no indented line, so this one can be pasted.
 	if api.Deref(failed.Cause).Reason == api.ReasonRequestsFailed {
-		cause += "\n\nTo accept this version:\n  clusterd rollout promote app/" + a.Meta.Name + " -n " + a.Meta.Namespace
+		cause += "\n\nTo accept this version, run this, and apply again:\n" +
+			"  clusterd rollout promote app/" + a.Meta.Name + " -n " + a.Meta.Namespace
 	}
 
 	now := formatReadyPods(a)
