@@ -60,7 +60,7 @@ func TestFailedUpdateRollsBack(t *testing.T) {
 	runCluster(t, 3, nil, func(tc *testCluster) {
 		spec := `{"image":"good:1","replicas":3,"env":{"A":"1"}}`
 		tc.rollOut("web", spec, 20*time.Second)
-		g2 := tc.applyApp("web", `{"image":"bad:1","replicas":4}`)
+		g2 := tc.applyApp("web", `{"image":"bad:1","replicas":3}`)
 		var ro *api.Rollout
 
 		took := tc.waitFor("rolled back", time.Minute, func() bool {

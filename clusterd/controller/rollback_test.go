@@ -34,6 +34,73 @@ func TestRollbackKeepsProtections(t *testing.T) {
 	})
 }
 
+func TestAbortKeepsPodsThatWereAddedBesideCanary(t *testing.T) {
+	for _, count := range []string{`"replicas":5`, `"scale":{"min":5,"max":8,"cpu_percent":70}`} {
+		runCluster(t, 2, nil, func(tc *testCluster) {
+			const spec = `{"image":"good:%d","cpu":"100m","update":{"canary":1},%s}`
+
+			old := tc.completeApp("web", fmt.Sprintf(spec, 1, `"replicas":2`)).Revision
+			tc.applyApp("web", fmt.Sprintf(spec, 2, `"replicas":2`))
+			time.Sleep(20 * time.Second)
+
+			g := tc.applyApp("web", fmt.Sprintf(spec, 2, count))
+			time.Sleep(20 * time.Second)
+			tc.changeIntent("web", func(a *api.App, in *api.Intent) { in.Abort = a.Status.Rollout.Number })
+
+			for range 300 {
+				tc.requireReady(old, 5)
+				time.Sleep(100 * time.Millisecond)
+			}
+
+			tc.requirePhase(tc.waitForRollout("web", g+1, time.Minute), api.RolloutComplete)
+			tc.requireReady("", 5)
+		})
+	}
+}
+
+func TestNumberOfPodsAfterRollback(t *testing.T) {
+	const (
+		two    = `"replicas":2,"cpu":"500m"`
+		member = `"stateful":{},"cpu":"100m","replicas":`
+	)
+
+	for name, c := range map[string]struct {
+		before, image, after string
+		want                 int
+		because              string // why the number goes back
+	}{
+		"more":             {two, "bad:2", `"replicas":3,"cpu":"500m"`, 3, ""},
+		"fewer":            {two, "bad:2", `"replicas":1,"cpu":"500m"`, 1, ""},
+		"only the number":  {two, "good:1", `"replicas":20,"cpu":"500m"`, 2, ""},
+		"no room":          {two, "good:2", `"replicas":20,"cpu":"500m"`, 2, "no room"},
+		"smaller pods":     {two, "bad:2", `"replicas":10,"cpu":"100m"`, 2, "larger"},
+		"refused":          {`"replicas":3,"update":{"min_available":3}`, "bad:2", `"replicas":1`, 3, "not allowed"},
+		"fewer members":    {member + "3", "absent:2", member + "2", 2, ""},
+		"unborn members":   {member + "1", "absent:2", member + "3", 1, "no added member"},
+		"members that ran": {member + "1", "bad:2", member + `3,"update":{"on_failure":"rollback"}`, 3, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 1, nil, func(tc *testCluster) {
+				old := tc.completeApp("web", `{"image":"good:1",`+c.before+`}`).Revision
+
+				failed := tc.rollOut("web", `{"image":"`+c.image+`",`+c.after+`}`, 10*time.Minute)
+				tc.requirePhase(failed, api.RolloutRolledBack)
+
+				_, because, _ := strings.Cut(failed.Cause.Message, "the number of pods goes back")
+				if !strings.Contains(because, c.because) || (because == "") != (c.because == "") {
+					tc.t.Errorf("got the cause %q, want %q", failed.Cause.Message, c.because)
+				}
+
+				time.Sleep(10 * time.Minute)
+				tc.requireGeneration("web", failed.Generation+1)
+				tc.requirePhase(&tc.getApp("web").Status.Rollout, api.RolloutComplete)
+				tc.requireReady(old, c.want)
+				tc.requireReady("", c.want)
+			})
+		})
+	}
+}
+
 // secretRelease releases the app web with values of the secret api.
 type secretRelease struct {
 	*testCluster

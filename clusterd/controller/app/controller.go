@@ -184,7 +184,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 			return p.requeueAfter, nil
 		}
 
-		canReplan := recordObstacle(&state, p, err)
+		canReplan := recordObstacle(&state, app, p, err)
 		if !canReplan || replans == batch.MaxReplans {
 			return 0, err
 		}
@@ -192,7 +192,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 }
 
 // recordObstacle adds to the state why a plan could not be applied. It returns whether that leads to another plan.
-func recordObstacle(state *workload.State, p Plan, err error) (canReplan bool) {
+func recordObstacle(state *workload.State, app *api.App, p Plan, err error) (canReplan bool) {
 	if noRoom, ok := errors.AsType[noRoomError](err); ok {
 		state.MaxSurge = noRoom.surge
 		return true
@@ -200,6 +200,12 @@ func recordObstacle(state *workload.State, p Plan, err error) (canReplan bool) {
 
 	// AddFrom adds the objects that the API has refused to state.Refused, which the search below reads.
 	hasNewRefusal := state.Refused.AddFrom(err)
+
+	// A refused rollback would pause the release, so it is first tried with its earlier number of pods.
+	if ref := batch.RefOf(api.Apps, app); p.keepsScale && state.Refused[ref] != nil {
+		delete(state.Refused, ref)
+		state.IsScaleRefused = true
+	}
 
 	// The quota has room for the pods before the first one that it refuses. If it has refused none, room is -1, and the
 	// surge stays as it is.

@@ -188,7 +188,7 @@ func (m *model) planWithinQuota() (Plan, workload.State) {
 	for {
 		p := ComputePlan(m.app, state)
 		if surge, isSmaller := p.shrinkSurge(max(0, m.room-live)); m.room > 0 && isSmaller {
-			recordObstacle(&state, p, noRoomError{surge})
+			recordObstacle(&state, m.app, p, noRoomError{surge})
 			continue
 		}
 
@@ -200,7 +200,7 @@ func (m *model) planWithinQuota() (Plan, workload.State) {
 			state.Refused[batch.RefOf(api.Pods, pod)] = &api.Cause{Reason: api.ReasonQuota}
 		}
 
-		recordObstacle(&state, p, nil)
+		recordObstacle(&state, m.app, p, nil)
 	}
 }
 

@@ -32,6 +32,7 @@ type Plan struct {
 	RollbackTo int64
 
 	restores         []contentRestore // of configs, with a rollback
+	keepsScale       bool             // Rollback has a number of pods with which its code has not run
 	allowedSurge     int              // pods that may exist in addition to the desired ones
 	createsWithNodes bool             // the pods have nodes, and are created in few writes
 	finalizesApp     bool             // the app itself is removed

@@ -22,6 +22,9 @@ type restoration struct {
 	template  api.PodTemplate // of spec, with defaults and digests
 	keepsSpec bool            // spec is declared already, so only configs or a restart can be reverted
 
+	keepsScale    bool   // spec has the declared replicas and scale, and the healthy rollout had others
+	scaleObstacle string // why they go back with the code instead
+
 	configs        []contentRestore
 	keepsConfig    bool     // a changed config stays declared, because it is not the cause
 	changedSecrets []string // of which the healthy rollout has other values than the restored spec gets
@@ -38,6 +41,17 @@ func planRestoration(s situation, failed, healthy *api.Rollout) restoration {
 	effective, isReadable := s.app.ReadSpec(&restored)
 	if !isReadable {
 		return back // there is no spec to restore
+	}
+
+	// If only the number of pods has changed, that is what has failed, or what a user has aborted.
+	var earlier api.AppSpec
+	if !s.isResize && json.Unmarshal(healthy.Spec, &earlier) == nil && !hasSameScale(earlier, s.app.Spec) {
+		back.scaleObstacle = findScaleObstacle(s, failed, effective)
+		back.keepsScale = back.scaleObstacle == ""
+	}
+
+	if back.keepsScale {
+		restored.Spec = copyScale(restored.Spec, declared)
 	}
 
 	back.spec = restored.Spec

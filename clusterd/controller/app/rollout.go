@@ -362,6 +362,11 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 		ro.Phase = api.RolloutPaused
 		p.addWarning(api.ReasonRolloutPaused, "generation %d failed and is paused: %s", ro.Generation, c.Message)
 	default:
+		if back.scaleObstacle != "" {
+			c = extendCause(c, "the number of pods goes back, too, because "+back.scaleObstacle)
+			ro.Cause = c
+		}
+
 		ro.Phase = api.RolloutRolledBack
 		p.addWarning(api.ReasonRolledBack,
 			"generation %d failed and is rolled back to revision %s of generation %d: %s",
@@ -410,12 +415,15 @@ func startRollback(p Plan, s situation, healthy api.Rollout, back restoration) P
 	rollback.OutdatedSecrets = failed.OutdatedSecrets
 	if len(rollback.OutdatedSecrets) == 0 {
 		rollback.Spec = back.spec
+	} else if back.keepsScale {
+		rollback.Spec = copyScale(healthy.Spec, back.spec)
 	}
 
 	if !back.keepsSpec {
 		rollback.Generation++ // the write of the restored spec creates it
 		p.Rollback = back.spec
 		p.RollbackTo = healthy.Number
+		p.keepsScale = back.keepsScale
 	}
 
 	// As in chooseRollout, the versions follow a change of keys that the pods do not use.

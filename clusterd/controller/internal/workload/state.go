@@ -48,6 +48,8 @@ type State struct {
 	Gate     gate.Results
 	// Refused has the objects that the API refused when the previous plan was applied.
 	Refused batch.Refusals
+	// IsScaleRefused is true if the API has refused a rollback with the declared number of pods.
+	IsScaleRefused bool
 	// MaxSurge is the surge for which nodes and quota had room when the previous plan was applied, or 0 for any.
 	MaxSurge int
 	// RoomFreedAt is when the last stopping pod of the app has ended, or zero if that is not known.
