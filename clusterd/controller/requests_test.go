@@ -435,6 +435,10 @@ func TestAcceptedVersionIsReleased(t *testing.T) {
 					api.RolloutComplete,
 				)
 
+				// That release has ended the acceptance.
+				tc.requireFailure(tc.rollOut("web", spec, time.Minute), failed.Phase, api.ReasonRequestsFailed)
+				time.Sleep(20 * time.Second)
+
 				next := tc.rollOut("web", fmt.Sprintf(visitedSpec, "403-too", more), time.Minute)
 				tc.requireFailure(next, failed.Phase, api.ReasonRequestsFailed)
 			})

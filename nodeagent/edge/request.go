@@ -71,6 +71,11 @@ func (req *request) findSource() netip.Addr {
 		}
 	}
 
+	// A proxy on the internet may pass on one visitor from many addresses, so all such requests count as one client.
+	if source != req.findVisitor() {
+		return netip.IPv4Unspecified()
+	}
+
 	return source
 }
 

@@ -278,9 +278,13 @@ func TestVisitorsBehindUndeclaredProxyKeepTheirRevision(t *testing.T) {
 
 func TestClientOnInternetCannotPassForSeveral(t *testing.T) {
 	for _, c := range []struct{ peer, forwardedFor, want string }{
-		{"198.51.100.7", "192.0.2.1", "198.51.100.7"},
-		{"10.0.0.1", "192.0.2.1, 198.51.100.7", "198.51.100.7"},
-		{"10.0.0.1", "192.0.2.1, 198.51.100.7, 10.0.0.2", "198.51.100.7"},
+		{"198.51.100.7", "", "198.51.100.7"},
+		{"198.51.100.7", "192.0.2.1", "0.0.0.0"},
+		{"198.51.100.7", "192.0.2.2", "0.0.0.0"}, // one client forges another visitor
+		{"198.51.100.8", "192.0.2.1", "0.0.0.0"}, // one visitor comes through another address of a CDN
+		{"10.0.0.1", "192.0.2.1", "192.0.2.1"},
+		{"10.0.0.1", "192.0.2.1, 10.0.0.2", "192.0.2.1"},
+		{"10.0.0.1", "192.0.2.1, 198.51.100.7", "0.0.0.0"},
 		{"10.0.0.1", "unknown", "10.0.0.1"},
 	} {
 		req := request{client: netip.MustParseAddr(c.peer), forwardedFor: []string{c.forwardedFor}}

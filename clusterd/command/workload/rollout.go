@@ -119,7 +119,7 @@ func (c commands) newRolloutPromoteCommand() *cobra.Command {
 
 If the last release has failed its front pages or requests, and that change is intended,
 this accepts it. A paused release goes on. After a rollback, apply the change again.
-Later versions are checked as usual.`
+Later versions are checked as usual, and so is this one once another has been released.`
 	cmd.Example = "  clusterd rollout promote web"
 
 	return c.WithNoWait(cmd)

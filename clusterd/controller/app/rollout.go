@@ -141,13 +141,38 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 // An apply tries a failed version again by a restart, so the time of that does not count.
 func isAccepted(app *api.App, s workload.State) bool {
 	accepted := app.Status.RolloutOfNumber(app.Status.Intent.Accept)
-	if accepted == nil || app.Status.Intent.Accept == 0 {
+	if accepted == nil || app.Status.Intent.Accept == 0 || hasReleasedOther(&app.Status, accepted.Number) {
 		return false
 	}
 
 	keys := s.ListUsedKeys(app.Effective.PodTemplate, app.Status.Rollout.Contents)
 
 	return app.Effective.Revision(keys, accepted.Restarted) == accepted.Revision
+}
+
+// hasReleasedOther reports whether another version than the accepted one has been released after the rollout with a
+// number. That ends the acceptance, or a revert months later would bring a broken version back unchecked.
+func hasReleasedOther(st *api.AppStatus, number int64) bool {
+	var healthy, previous api.Rollout
+
+	for _, ro := range slices.Backward(st.History) {
+		// A rollback that leaves a new secret declared goes on as a rollout of its own, see startRollback.
+		endsRollback := previous.IsRollback() && previous.Phase == api.RolloutSuperseded &&
+			previous.Generation == ro.Generation
+		previous = ro
+
+		if ro.Phase != api.RolloutComplete {
+			continue
+		}
+
+		if ro.Number > number && ro.Revision != healthy.Revision && ro.Gate != api.GateAccepted && !endsRollback {
+			return true
+		}
+
+		healthy = ro
+	}
+
+	return false
 }
 
 // describeTrigger returns why an unchanged generation is rolled out again.

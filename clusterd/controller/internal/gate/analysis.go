@@ -194,6 +194,10 @@ func (t *traffic) listWarnings(verdict Verdict) (w warnings) {
 	if verdict != Passed || hasOwnFault || isMostlyFailing(own) || failsClearlyMore(own, healthy) {
 		w.failures = fmt.Sprintf("%d of %d requests to the new pods failed (%s)",
 			own.Failed, own.Requests, t.examples.LastFailure)
+
+		if healthy.Requests > 0 {
+			w.failures += fmt.Sprintf(", and %d of %d to the previous ones", healthy.Failed, healthy.Requests)
+		}
 	}
 
 	refused := api.ResponseCount{Requests: own.Requests, Failed: own.ClientErrors}

@@ -78,7 +78,17 @@ func TestAnalysis(t *testing.T) {
 			own: each(api.ResponseCount{Requests: 40, Failed: 20, Spread: 20, SpreadFailed: 20, Clients: 0b1111}),
 			old: each(api.ResponseCount{Requests: 200, Failed: 20, Spread: 20, SpreadFailed: 20, Clients: allClients}),
 
-			warning: failed,
+			warning: failed + ", and 200 of 2000 to the previous ones",
+		},
+		"one client among the visitors of a private proxy": {
+			own:  each(api.ResponseCount{Requests: 16, Failed: 2, Clients: allClients, FailedClients: 0b1}),
+			old:  answered(0, 180, 32, 0),
+			want: Inconclusive, warning: failed + ", and 0 of 5760 to the previous ones",
+		},
+		"one client behind a public proxy, whose visitors count as one": {
+			own:  each(api.ResponseCount{Requests: 16, Failed: 2, Clients: 0b1, FailedClients: 0b1}),
+			old:  repeat(0, 180, api.ResponseCount{Requests: 32, Clients: 0b1}),
+			want: Inconclusive, warning: failed, atCanary: "trusted_proxies",
 		},
 		"one client that forges many visitors": {
 			own:  failingFor(0b1),
