@@ -37,13 +37,7 @@ func RestoreSpec(earlier, current json.RawMessage, findVersion func(ContentUse) 
 		return nil, fmt.Errorf("read the earlier spec: %w", err)
 	}
 
-	for _, field := range keptFields {
-		delete(restored, field)
-
-		if value := written[field]; value != nil {
-			restored[field] = value
-		}
-	}
+	copyFields(restored, written, keptFields...)
 
 	named := map[[2]string]string{} // versions by secret and key
 
@@ -72,6 +66,34 @@ func RestoreSpec(earlier, current json.RawMessage, findVersion func(ContentUse) 
 	})
 
 	return encodeFields(restored, earlier)
+}
+
+// KeepScale returns an earlier spec with the current number of pods, autoscaling and suspend, which follow the load and
+// not the code. It returns the spec unchanged if either spec has per_node, because the nodes then decide the number.
+func KeepScale(earlier, current json.RawMessage) json.RawMessage {
+	restored, earlierErr := decodeFields(earlier)
+	written, currentErr := decodeFields(current)
+
+	if earlierErr != nil || currentErr != nil || restored["per_node"] == true || written["per_node"] == true {
+		return earlier
+	}
+
+	copyFields(restored, written, "replicas", "scale", "suspend")
+
+	spec, _ := encodeFields(restored, earlier) // they were decoded from JSON
+
+	return spec
+}
+
+// copyFields gives the named fields the values that they have in from, or removes those that it lacks.
+func copyFields(to, from map[string]any, names ...string) {
+	for _, name := range names {
+		delete(to, name)
+
+		if value := from[name]; value != nil {
+			to[name] = value
+		}
+	}
 }
 
 // PinConfigs returns a declared spec whose references to configs name versions, as refs do. versions has them by

@@ -166,7 +166,7 @@ func (u undoable) findHealthy(isWanted func(api.Rollout) bool) *api.Rollout {
 // no readable spec.
 func (u undoable) restore(earlier api.Rollout) (restored api.Rollout, ok bool) {
 	spec, err := u.restoreSpec(earlier)
-	earlier.Spec = keepScale(spec, u.current.Spec)
+	earlier.Spec = api.KeepScale(spec, u.current.Spec)
 
 	return earlier, err == nil
 }
@@ -217,35 +217,6 @@ func (u undoable) wasUndone() bool {
 	return slices.ContainsFunc(u.history[other:], func(r api.Rollout) bool {
 		return r.Phase == api.RolloutComplete && u.isCurrent(r)
 	})
-}
-
-// keepScale returns an earlier spec with the current number of pods, autoscaling and suspend: these are rarely the
-// reason for an undo. It returns the spec unchanged if either spec has per_node, because the nodes then decide the
-// number of pods.
-func keepScale(earlier, current json.RawMessage) json.RawMessage {
-	var spec, currentSpec map[string]json.RawMessage
-	if json.Unmarshal(earlier, &spec) != nil || json.Unmarshal(current, &currentSpec) != nil {
-		return earlier
-	}
-
-	if spec["per_node"] != nil || currentSpec["per_node"] != nil {
-		return earlier
-	}
-
-	for _, field := range []string{"replicas", "scale", "suspend"} {
-		delete(spec, field)
-
-		if currentSpec[field] != nil {
-			spec[field] = currentSpec[field]
-		}
-	}
-
-	out, err := json.Marshal(spec)
-	if err != nil {
-		return earlier
-	}
-
-	return out
 }
 
 // readTemplate returns the declared template of an entry of a history.

@@ -51,7 +51,7 @@ func planRestoration(s situation, failed, healthy *api.Rollout) restoration {
 	}
 
 	if back.keepsScale {
-		restored.Spec = copyScale(restored.Spec, declared)
+		restored.Spec = api.KeepScale(restored.Spec, declared)
 	}
 
 	back.spec = restored.Spec

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"encoding/json"
 	"reflect"
 	"slices"
 
@@ -67,24 +66,4 @@ func findScaleObstacle(s situation, failed *api.Rollout, previous api.AppSpec) s
 	}
 
 	return ""
-}
-
-// copyScale returns a declared spec with the replicas and scale of another.
-func copyScale(spec, from json.RawMessage) json.RawMessage {
-	var fields, source map[string]json.RawMessage
-	if json.Unmarshal(spec, &fields) != nil || json.Unmarshal(from, &source) != nil || fields == nil {
-		return spec
-	}
-
-	for _, name := range []string{"replicas", "scale"} {
-		delete(fields, name)
-
-		if value := source[name]; value != nil {
-			fields[name] = value
-		}
-	}
-
-	copied, _ := json.Marshal(fields) // it was decoded from JSON
-
-	return copied
 }

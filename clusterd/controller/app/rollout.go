@@ -441,7 +441,7 @@ func startRollback(p Plan, s situation, healthy api.Rollout, back restoration) P
 	if len(rollback.OutdatedSecrets) == 0 {
 		rollback.Spec = back.spec
 	} else if back.keepsScale {
-		rollback.Spec = copyScale(healthy.Spec, back.spec)
+		rollback.Spec = api.KeepScale(healthy.Spec, back.spec)
 	}
 
 	if !back.keepsSpec {
