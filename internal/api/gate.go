@@ -34,6 +34,8 @@ func (a *App) GateOf(ro *Rollout) GateState {
 		return GateSkipped
 	case ro.Checks == nil:
 		return GateSmokeTest
+	case Deref(ro.Cause).Reason == ReasonRequestsFailed:
+		return GateFailed
 	case !ro.InconclusiveSince.IsZero():
 		return GateInconclusive
 	}
