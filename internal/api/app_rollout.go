@@ -249,6 +249,8 @@ type Cause struct {
 	DataNode    string `json:"data_node,omitempty" doc:"The only node on which the pod can run, because it has the data of a volume."`
 
 	VolumeProblem Reason `json:"volume_problem,omitempty" doc:"Why the pod cannot use a volume on any node, as in the status of pods."`
+
+	Facts PodFacts `json:"facts,omitzero" doc:"What the node had measured about the pod."`
 }
 
 // ReadSpec returns the effective spec that one of the app's rollouts has rolled out. ok is false if the rollout is nil

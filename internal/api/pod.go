@@ -192,6 +192,8 @@ type PodStatus struct {
 	Containers     map[string]ContainerStatus `json:"containers,omitempty" doc:"Containers of the pod by name. The main container is named main."`
 	Move           *Move                      `json:"move,omitempty" doc:"Request to replace the pod on another node."`
 
+	Facts PodFacts `json:"facts,omitzero" doc:"What the node has measured about the pod, if anything is amiss."`
+
 	Devices         []string `json:"devices,omitempty" doc:"Devices of the main container, by their names in the CDI files of its node."`
 	AwaitsDevicesOf string   `json:"awaits_devices_of,omitempty" doc:"The pod is unschedulable, but it fits once this pod of another revision has ended and freed its devices."`
 }
@@ -229,6 +231,8 @@ type Exit struct {
 	Signal int       `json:"signal,omitempty" doc:"Number of the signal that ended the container."`
 	OOM    bool      `json:"oom,omitempty" doc:"The kernel killed the container for exceeding its memory."`
 	At     time.Time `json:"at,omitzero" doc:"When the container ended."`
+
+	KilledBy Killer `json:"killed_by,omitempty" doc:"Why the node ended the container. Empty if it did not." enum:"health_check,disk_limit,grace_period"`
 }
 
 // Restarts returns the number of restarts of all containers.
