@@ -1,0 +1,121 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// DescribeFacts returns one clause for each fact that a node has measured about a pod.
+func DescribeFacts(f api.PodFacts) (clauses []string) {
+	if closed := DescribeClosedPorts(f); closed != "" {
+		clauses = append(clauses, closed)
+	}
+
+	for _, hit := range f.Limits {
+		clauses = append(clauses, describeLimit(hit))
+	}
+
+	for _, c := range f.Connections {
+		clauses = append(clauses, "the pod "+DescribeConnection(c))
+	}
+
+	return clauses
+}
+
+// DescribeClosedPorts returns that a pod does not listen where a service sends, or "" if it does.
+func DescribeClosedPorts(f api.PodFacts) string {
+	if len(f.ClosedPorts) == 0 {
+		return ""
+	}
+
+	return fmt.Sprintf("nothing accepts connections on %s, to which a service sends; the pod listens on %s",
+		formatPorts(f.ClosedPorts), cmp.Or(cleanText(strings.Join(f.Listeners, ", ")), "no TCP port"))
+}
+
+// DescribeConnection returns a clause without a subject, such as "cannot reach db: DNS has no such name".
+func DescribeConnection(c api.FailedConnection) string {
+	text := "cannot reach " + formatDestination(c)
+	if c.Name != "" && c.Address != "" {
+		text += " (" + cleanText(c.Address) + ")"
+	}
+
+	switch c.Failure {
+	case api.ConnectionUnknown:
+		return text + ": DNS has no such name"
+	case api.ConnectionRefused:
+		return text + ": the connection is refused"
+	case api.ConnectionUnanswered:
+		return text + ": no answer arrives"
+	case api.ConnectionDenied:
+		return text + ": an access rule denies the connection"
+	}
+
+	return text
+}
+
+func describeLimit(hit api.LimitHit) string {
+	who := cmp.Or(cleanText(hit.Container), "the pod")
+
+	switch {
+	case hit.Resource == api.LimitDisk && hit.Path == "/":
+		return who + " has no space left in its root file system"
+	case hit.Resource == api.LimitDisk:
+		return who + " has no space left at " + cleanText(hit.Path)
+	case hit.OfNode:
+		return "the node of the pod has run out of " + nameResource(hit.Resource)
+	case hit.Resource == api.LimitCPU:
+		return who + " is throttled by its CPU limit (limits.cpu)"
+	case hit.Resource == api.LimitMemory:
+		return who + " is slowed down by its memory limit"
+	case hit.Resource == api.LimitProcesses:
+		return who + " has hit its limit of processes and threads (limits.pids)"
+	}
+
+	return who + " has hit its limit of " + nameResource(hit.Resource)
+}
+
+// nameResource returns a resource in fixed words, which a notification may have. Nodes are not trusted.
+func nameResource(r api.LimitedResource) string {
+	switch r {
+	case api.LimitMemory, api.LimitProcesses, api.LimitConnections:
+		return string(r)
+	case api.LimitCPU:
+		return "CPU"
+	case api.LimitDisk:
+		return "disk space"
+	}
+
+	return "a resource"
+}
+
+// formatDestination returns a destination as the program has named it, such as "db:5432".
+func formatDestination(c api.FailedConnection) string {
+	host := cleanText(cmp.Or(c.Name, c.Address))
+	if c.Port == 0 {
+		return host
+	}
+
+	return net.JoinHostPort(host, strconv.Itoa(c.Port))
+}
+
+// formatPorts returns "port 80" or "ports 80, 443".
+func formatPorts(ports []int) string {
+	numbers := make([]string, len(ports))
+	for i, port := range ports {
+		numbers[i] = strconv.Itoa(port)
+	}
+
+	if len(ports) == 1 {
+		return "port " + numbers[0]
+	}
+
+	return "ports " + strings.Join(numbers, ", ")
+}
+
+// cleanText keeps text that a workload has chosen from starting a line of its own.
+func cleanText(text string) string { return strings.Map(dropControl, text) }
