@@ -8,37 +8,8 @@
 //   - Containers keep running when the agent stops.
 //   - The agent writes only the statuses of its node, and of the node's pods and volumes.
 //
-// Servers send these HTTP requests through the tunnel:
-//
-//	GET    /v1/pods/{uid}/logs?container=main&follow=true&tail=10&since=5m&previous=true&timestamps=true
-//	GET    /v1/logs?namespace=shop&app=web                        lists pods whose logs the node has
-//	GET    /v1/pods/{uid}/log-tail                                its last lines, without secrets
-//	POST   /v1/pods/{uid}/exec?container=main&command=ls&command=-l&tty=true&stdin=true   Upgrade: clusterd-exec
-//	POST   /v1/pods/{uid}/connect?port=80   Upgrade: clusterd-exec
-//	GET    /v1/routes/{namespace}/{name}?revision=7&timeout=2s    waits until the edge serves it
-//	GET    /v1/routes/{namespace}/{name}/logs?created_at=…&follow=true&tail=10
-//	POST   /v1/renewal                                            makes the node replace its key
-//	GET    /v1/daemon/logs?follow=true&tail=10&since=5m           the log of the node's own processes
-//	GET    /v1/daemon/profile?type=cpu&duration=5s
-//	GET    /v1/daemon/maintenance
-//	POST   /v1/daemon/maintenance                                 installs a version, or reboots
-//	POST   /v1/driver                                             calls a volume driver
-//	POST   /v1/volumes/{namespace}/{name}/transfer/{operation}    receives a volume that moves here
-//	GET    /v1/applied   Upgrade: clusterd-applied
-//	GET    /v1/usage
-//	GET    /v1/usage/machine
-//	GET    /v1/demand                                             open requests at the edge
-//	GET    /v1/responses?app=shop/web&route=shop/web&failing=true results of its recent requests
-//	GET    /v1/front-pages?namespace=shop&app=web&revision=…      asks two revisions for a page
-//	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s&step=30s&points=120
-//	GET    /v1/images
-//	GET    /v1/images/archive?reference=nginx@sha256:…&grant=…   returns an OCI layout tar
-//	PUT    /v1/images?reference=…&omitted=sha256:…                takes an OCI layout tar
-//
-// An exec session consists of frames (internal/net/tunnel): the caller sends stdin, close
-// stdin and resize. The agent sends stdout, stderr and finally exit. A connection to a
-// port uses the same frames: stdin carries what the caller sends, stdout what the pod
-// sends.
+// Its other jobs have packages of their own: volumes reconciles the node's volumes, meter measures usage, nodeapi
+// answers the servers, and oldlogs limits the logs of pods that have left.
 package agent
 
 import (
@@ -49,7 +20,6 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -59,12 +29,15 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent/meter"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent/nodeapi"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent/oldlogs"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/devices"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/gauge"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/history"
@@ -93,7 +66,7 @@ type Config struct {
 	Leader  *client.Client // for requests that only the leader answers; nil: Client
 	Runtime runtime.Runtime
 	Network pod.Network
-	Storage Storage
+	Storage volumes.Storage
 	Drivers plugins.Host
 	Devices devices.Source // nil: the node has none
 	Prober  probe.Prober
@@ -117,7 +90,7 @@ type Config struct {
 	// Maintenance takes the requests to install a version and to reboot. Nil: they are refused.
 	Maintenance *maintenance.Queue
 
-	Gauges  Gauges
+	Gauges  meter.Gauges
 	History string // directory for the history of plots; empty: some hours are kept in memory
 
 	ImageRecords string                               // file with data about images; empty: kept in memory
@@ -167,6 +140,12 @@ type Config struct {
 	Log      hclog.Logger
 }
 
+// Edge is the node's proxy for routes.
+type Edge interface {
+	nodeapi.Edge
+	meter.Edge
+}
+
 // Agent runs a node. Use New.
 type Agent struct {
 	cfg          Config
@@ -176,12 +155,11 @@ type Agent struct {
 	lease        *leaseKeeper
 	statusWriter *statusWriter
 	mux          http.Handler
-	usage        *usageMeter
-	machine      *machineMeter
-	series       *seriesRecorder
+	machine      *meter.Machine
+	recorder     *meter.Recorder
 	checks       *checks
 	peers        *peerProbe
-	volumes      *volumeKeeper
+	volumes      *volumes.Reconciler
 	drivers      *plugins.Manager
 	devices      *devices.Allocator
 	moves        *move.Manager
@@ -198,15 +176,6 @@ func New(cfg Config) *Agent {
 	}
 
 	cfg.Leader = cmp.Or(cfg.Leader, cfg.Client)
-	if cfg.Dial == nil {
-		cfg.Dial = func(ctx context.Context, address string) (io.ReadWriteCloser, error) {
-			return (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
-		}
-	}
-
-	if cfg.ReadGauge == nil {
-		cfg.ReadGauge = gauge.NewScraper().Read
-	}
 
 	if cfg.StatusChanged == nil {
 		cfg.StatusChanged = wait.NewSignal()
@@ -216,9 +185,7 @@ func New(cfg Config) *Agent {
 		cfg:          cfg,
 		log:          cfg.Log,
 		statusWriter: newStatusWriter(cfg.Client),
-		usage:        &usageMeter{runtime: cfg.Runtime},
-		machine:      newMachineMeter(cfg.Gauges),
-		volumes:      newVolumeKeeper(cfg),
+		machine:      meter.NewMachine(cfg.Gauges),
 	}
 	server := control{cfg.Client}
 	leader := control{cfg.Leader}
@@ -226,7 +193,7 @@ func New(cfg Config) *Agent {
 	a.checks = newChecks(cfg.Checks, cfg.StatusChanged.Notify, cfg.Log.Named("checks"))
 	a.peers = newPeerProbe(cfg.Name, cfg.ProbePods, cfg.StatusChanged.Notify, cfg.Log.Named("peers"))
 
-	// Images, lease and pods call each other, but only once they run.
+	// Images, lease, volumes and pods call each other, but only once they run.
 	a.images = image.New(image.Config{
 		Runtime:      cfg.Runtime,
 		Path:         cfg.ImageRecords,
@@ -253,6 +220,17 @@ func New(cfg Config) *Agent {
 		FailPod: func(uid, message string) { a.pods.FailDevice(uid, message) },
 		Log:     cfg.Log.Named("devices"),
 	})
+	a.moves = a.newMoveManager()
+	a.volumes = volumes.New(volumes.Config{
+		Node:          cfg.Name,
+		Client:        cfg.Client,
+		Storage:       cfg.Storage,
+		Moves:         a.moves,
+		Changed:       cfg.Volumes,
+		FailPods:      func(id, message string) { a.pods.FailVolume(id, message) },
+		ChecksBackups: cfg.ChecksBackups,
+		Log:           cfg.Log,
+	})
 	a.pods = pod.New(pod.Config{
 		Lease:       a.lease.Current,
 		NeedLease:   a.lease.Need,
@@ -278,21 +256,58 @@ func New(cfg Config) *Agent {
 		Contents:    content.New(cfg.Contents, api.Deref(cfg.Files).Disk, server.fetchVersion),
 		Log:         cfg.Log.Named("pod"),
 	})
-	a.series = &seriesRecorder{
-		runtime: cfg.Runtime,
-		pods:    a.pods.Views,
-		edge:    cfg.Edge,
-		machine: a.machine,
-		log:     cfg.Log,
-		store:   history.New(cfg.History),
+	a.recorder = &meter.Recorder{
+		Runtime: cfg.Runtime,
+		Pods:    a.pods.Views,
+		Edge:    cfg.Edge,
+		Machine: a.machine,
+		Store:   history.New(cfg.History),
+		Log:     cfg.Log,
 	}
-	a.moves = a.newMoveManager()
-	a.volumes.moves = a.moves
-	a.volumes.failPods = a.pods.FailVolume
-	a.mux = a.routes()
+	a.mux = a.newHandler()
 	a.subscribe()
 
 	return a
+}
+
+func (a *Agent) newHandler() http.Handler {
+	return nodeapi.NewHandler(nodeapi.Config{
+		Node:   a.cfg.Name,
+		BootID: a.cfg.Status.BootID,
+		Log:    a.log,
+
+		Pods:         a.pods,
+		Logs:         a.cfg.Logs,
+		Runtime:      a.cfg.Runtime,
+		CheckRuntime: a.checkRuntimeAnswers,
+		Dial:         a.cfg.Dial,
+		DialLoopback: a.cfg.DialLoopback,
+		ReadGauge:    a.cfg.ReadGauge,
+
+		Images:  a.images,
+		Drivers: a.drivers,
+		Moves:   a.moves,
+		Applied: a.cfg.Applied,
+		Edge:    a.cfg.Edge,
+
+		PodMeter:     meter.NewPods(a.cfg.Runtime),
+		MachineMeter: a.machine,
+		History:      a.recorder.Store,
+		Metrics:      a.cfg.Metrics,
+
+		DaemonLog:   a.cfg.DaemonLog,
+		Maintenance: a.cfg.Maintenance,
+		Identity:    a.cfg.Identity,
+	})
+}
+
+func (a *Agent) newLogCleaner() oldlogs.Cleaner {
+	cleaner := oldlogs.Cleaner{Dir: a.cfg.Logs, Pods: a.pods.Views, Disk: a.cfg.ImageDisk, Log: a.log}
+	if a.cfg.Edge != nil {
+		cleaner.AccessLog = a.cfg.Edge.AccessLogPath()
+	}
+
+	return cleaner
 }
 
 // subscribe subscribes to the topics that the agent needs. Their batches wait until Run.
@@ -306,7 +321,7 @@ func (a *Agent) subscribe() {
 
 	a.cfg.Stream.UnknownChanged = a.cfg.StatusChanged
 
-	follow(nodestream.Volumes, a.volumes.run)
+	follow(nodestream.Volumes, a.volumes.Run)
 	follow(nodestream.OutgoingVolumes, a.followMoves)
 
 	if !a.cfg.Idle {
@@ -335,6 +350,11 @@ func (a *Agent) Pods() map[string]pod.View { return a.pods.Views() }
 func (a *Agent) PodsChanged() <-chan struct{} {
 	_, _, changed := a.pods.View("") // all pods share the channel
 	return changed
+}
+
+// DescribeDiskUse returns what takes the disk, and the namespaces whose pulled images take the most.
+func (a *Agent) DescribeDiskUse(ctx context.Context) string {
+	return a.machine.DescribeDiskUse(ctx, a.images)
 }
 
 // Lease returns how long the node may still run stateful pods. ok is false if the node
@@ -373,15 +393,15 @@ func (a *Agent) Run(ctx context.Context) error {
 
 	wg.Go(func() { a.drivers.Run(ctx) })
 	wg.Go(func() { a.devices.Run(ctx) })
-	wg.Go(func() { a.series.run(ctx) })
-	wg.Go(func() { a.machine.run(ctx) })
+	wg.Go(func() { a.recorder.Run(ctx) })
+	wg.Go(func() { a.machine.Run(ctx) })
 
 	if a.cfg.ListUnreadable != nil {
 		wg.Go(func() { a.watchUnreadableFiles(ctx) })
 	}
 
 	if a.cfg.Logs != "" {
-		wg.Go(func() { a.removeOldLogs(ctx) })
+		wg.Go(func() { a.newLogCleaner().Run(ctx) })
 	}
 
 	wg.Go(func() { _ = a.images.Run(ctx) }) // it returns only when ctx ends
@@ -413,6 +433,12 @@ func (a *Agent) applyPodEvent(event api.WatchEvent[*api.Pod]) {
 	}
 }
 
+// followImages keeps the image store informed of the images that users have loaded into the cluster.
+func (a *Agent) followImages(ctx context.Context, changes *stream.Subscription) {
+	setAll := func(all []*api.Image, _ int64) { a.images.SetLoaded(all) }
+	stream.FollowEach(ctx, changes, setAll, a.images.UpdateLoaded)
+}
+
 // followNodes passes on changes of nodes. If the cluster has another status of this node
 // than the agent, the agent writes it again.
 func (a *Agent) followNodes(ctx context.Context, changes *stream.Subscription) {
@@ -422,103 +448,11 @@ func (a *Agent) followNodes(ctx context.Context, changes *stream.Subscription) {
 
 		own := slices.IndexFunc(all, func(n *api.Node) bool { return n.Meta.Name == a.cfg.Name })
 		if own >= 0 {
-			a.volumes.setReported(all[own].Status.Volumes) // may trigger a new report of the volumes
+			a.volumes.SetReported(all[own].Status.Volumes) // may trigger a new report of the volumes
 		}
 
 		if own >= 0 && !a.isCurrentStatus(all[own].Status) {
 			a.cfg.StatusChanged.Notify()
 		}
 	})
-}
-
-// writtenStatus is the last status of the node that the agent has sent, and what the server has stored of it.
-type writtenStatus struct {
-	sent, stored api.NodeStatus
-	at           time.Time
-}
-
-// correctionTTL is how long the agent accepts that the server has stored another status than it sent, for example
-// because another node has one of its addresses. The cause may end, so the agent tries again afterwards. Without this
-// delay it would write after each change of any node.
-const correctionTTL = time.Minute
-
-// isCurrentStatus reports whether a stored status is the node's current one, or the server's correction of it.
-func (a *Agent) isCurrentStatus(st api.NodeStatus) bool {
-	current := a.status()
-
-	last := a.written.Load()
-	if last != nil && time.Since(last.at) < correctionTTL && isSameReport(last.sent, current) {
-		current = last.stored
-	}
-
-	return isSameReport(st, current)
-}
-
-// isSameReport reports whether two statuses are equal, except for the fields that others write.
-func isSameReport(a, b api.NodeStatus) bool {
-	a.Health = b.Health
-	a.Off = b.Off
-	a.Drain = b.Drain
-	a.Kept = b.Kept
-	a.Volumes = b.Volumes
-
-	return reflect.DeepEqual(a, b)
-}
-
-// status returns the node's current status.
-func (a *Agent) status() api.NodeStatus {
-	st := a.cfg.Status
-	a.runtime.fillStatus(&st)
-	a.devices.FillStatus(&st)
-
-	if a.cfg.Keys != nil {
-		st.Keys = a.cfg.Keys()
-	}
-
-	if a.cfg.FillStatus != nil {
-		a.cfg.FillStatus(&st)
-	}
-
-	if a.cfg.NetworkStatus != nil {
-		st.Network = a.cfg.NetworkStatus()
-	}
-
-	st.Drivers = a.drivers.Drivers()
-	st.Problems = a.checks.problems()
-	st.Unreachable = a.peers.unreachable()
-	st.AddedFields = wire.AddedFields
-	st.UnknownField = a.cfg.Stream.DescribeUnknown()
-	st.Unreadable = a.describeUnreadable()
-
-	return st
-}
-
-// writeStatus writes the node's status until that succeeds.
-func (a *Agent) writeStatus(ctx context.Context) {
-	// Without these results, the status would show no problems, and a broken node would get new pods.
-	a.checks.waitForFirstResults()
-
-	retryUntilDone(ctx, a.log, "node status not written", func(ctx context.Context) error {
-		n := &api.Node{Meta: api.Meta{Name: a.cfg.Name}, Status: a.status()}
-
-		stored, err := client.Of(a.cfg.Client, api.Nodes).PutStatus(ctx, n)
-		if err == nil {
-			a.written.Store(&writtenStatus{sent: n.Status, stored: stored.Status, at: time.Now()})
-		}
-
-		return err
-	})
-}
-
-// writeStatusChanges writes the node's status whenever it has changed. It is the only writer, so that an older
-// status cannot overtake a newer one.
-func (a *Agent) writeStatusChanges(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-a.cfg.StatusChanged:
-			a.writeStatus(ctx)
-		}
-	}
 }

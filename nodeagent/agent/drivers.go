@@ -2,14 +2,11 @@ package agent
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"net/http"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/driver"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
@@ -43,28 +40,6 @@ func (s storageWithDrivers) List(ctx context.Context) ([]string, error) {
 
 // DriverUsages returns how full the mounted volumes of drivers are.
 func (a *Agent) DriverUsages() []plugins.Usage { return a.drivers.Usages() }
-
-// serveDriver answers POST /v1/driver. The code Invalid means that the call has certainly failed.
-// Unready means that the driver has not answered, so the call may still take effect.
-func (a *Agent) serveDriver(w http.ResponseWriter, r *http.Request) error {
-	var call api.DriverCall
-	if err := json.NewDecoder(r.Body).Decode(&call); err != nil {
-		return api.Errorf(api.BadRequest, "decode the call: %s", err)
-	}
-
-	result, err := a.drivers.Call(r.Context(), call)
-
-	switch {
-	case errors.Is(err, driver.ErrUnavailable):
-		return api.Errorf(api.Unready, "%s", err)
-	case err != nil:
-		return api.Errorf(api.Invalid, "%s", err)
-	}
-
-	w.Header().Set("Content-Type", "application/json")
-
-	return json.NewEncoder(w).Encode(result)
-}
 
 // fetchAttachment returns what the driver of a volume needs to mount it on this node.
 func (c control) fetchAttachment(ctx context.Context, namespace, name string) (v api.DriverVolume, err error) {

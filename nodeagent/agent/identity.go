@@ -2,21 +2,10 @@ package agent
 
 import (
 	"context"
-	"net/http"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
-
-// serveRenewal makes the node replace its key, because another machine has the same one.
-// That locks out the clone: only the newest key is accepted (decision 59).
-func (a *Agent) serveRenewal(w http.ResponseWriter, _ *http.Request) error {
-	a.log.Warn("another machine has the key of this node; replacing the key")
-	a.cfg.Identity.RenewNow()
-	w.WriteHeader(http.StatusAccepted)
-
-	return nil
-}
 
 // isContested reports whether the servers have warned that another machine may run the pods of this node.
 func (a *Agent) isContested() bool { return a.cfg.Identity != nil && a.cfg.Identity.IsContested() }

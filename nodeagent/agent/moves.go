@@ -21,7 +21,7 @@ func (a *Agent) newMoveManager() *move.Manager {
 		ListImages: a.listImagesOfVolume,
 		PullImage:  a.pullForMove,
 		BeforeCopy: a.RunBeforeCopy,
-		Changed:    a.volumes.requestReport,
+		Changed:    func() { a.volumes.RequestReport() },
 		Log:        a.log.Named("move"),
 	})
 }
@@ -35,7 +35,7 @@ func (a *Agent) followMoves(ctx context.Context, changes *stream.Subscription) {
 
 		// A move seals the volume's file on this node, which sets it aside. The step of the move decides whether that
 		// file is reported as data that belongs to no volume.
-		a.volumes.requestReport()
+		a.volumes.RequestReport()
 	})
 }
 

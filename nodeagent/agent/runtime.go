@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -103,4 +104,22 @@ func (a *Agent) followRuntime(ctx context.Context) {
 			a.log.Debug("container runtime does not describe itself; retrying", "error", err)
 		}
 	}
+}
+
+// checkRuntimeAnswers fails while the container runtime is down, because a command would hang without a message. The
+// node's checks notice a recovery late, so it asks the runtime itself before it fails.
+func (a *Agent) checkRuntimeAnswers(ctx context.Context) error {
+	problem, isDown := a.checks.message(api.ReasonRuntimeUnavailable)
+	if !isDown {
+		return nil
+	}
+
+	ctx, cancel := stall.WithTimeout(ctx, runtimeTimeout)
+	defer cancel()
+
+	if err := a.askRuntime(ctx); err != nil {
+		return api.Errorf(api.Conflict, "node %s cannot run commands: %s", a.cfg.Name, problem)
+	}
+
+	return nil
 }

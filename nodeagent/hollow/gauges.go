@@ -4,16 +4,16 @@ import (
 	"context"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent/meter"
 )
 
 // gauges simulate a machine that uses a quarter of a core, a quarter of its memory, and 8Gi of a disk of 40Gi.
 type gauges struct{ node *Node }
 
-func (g gauges) ReadMachine(context.Context) (agent.MachineReading, error) {
+func (g gauges) ReadMachine(context.Context) (meter.MachineReading, error) {
 	has := g.node.cfg.Has
 
-	return agent.MachineReading{
+	return meter.MachineReading{
 		CPU:    g.node.clock() / 4,
 		Memory: has.Memory.Bytes() / 4,
 		Disk:   8 << 30,

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent/meter"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 )
 
@@ -34,7 +35,7 @@ func (g *gauges) setVolumes(volumes []*api.Volume) {
 	g.testVolumes.Store(&isTest)
 }
 
-func (g *gauges) ReadMachine(context.Context) (none agent.MachineReading, err error) {
+func (g *gauges) ReadMachine(context.Context) (none meter.MachineReading, err error) {
 	proc, err := procfs.NewDefaultFS()
 	if err != nil {
 		return none, fmt.Errorf("read the CPU time: %w", err)
@@ -62,7 +63,7 @@ func (g *gauges) ReadMachine(context.Context) (none agent.MachineReading, err er
 	// disk.Free excludes the free blocks that are reserved for root. They would otherwise count as used.
 	usable := disk.Size - disk.RootOnly
 
-	return agent.MachineReading{
+	return meter.MachineReading{
 		CPU:    time.Duration(busy * float64(time.Second)),
 		Memory: memory - available,
 		Disk:   usable - disk.Free,

@@ -1,4 +1,4 @@
-package agent
+package volumes
 
 import (
 	"encoding/json"
@@ -20,7 +20,7 @@ var ownLabel = volume.Label{Namespace: "shop", Name: "db"}
 
 // volumeNode is the node w1 with the volume shop/db, and the server that it asks.
 type volumeNode struct {
-	*volumeKeeper
+	*Reconciler
 	disk     oneVolume
 	declared api.Volume          // the server's answer about the volume
 	unknown  []api.StoredVolume  // its answer to the list of stored data
@@ -51,7 +51,7 @@ func newVolumeNode() *volumeNode {
 		_ = json.NewEncoder(w).Encode(answer) // the client reports a missing answer
 	}))
 
-	n.volumeKeeper = newVolumeKeeper(Config{Name: "w1", Client: server, Storage: &n.disk, Log: hclog.NewNullLogger()})
+	n.Reconciler = New(Config{Node: "w1", Client: server, Storage: &n.disk, Log: hclog.NewNullLogger()})
 	n.moves = move.New(move.Config{Node: "w1", Client: server, Storage: &n.disk})
 	n.checksBackups = true
 

@@ -1,12 +1,10 @@
-package agent
+package meter
 
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -14,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime/image"
 )
 
 const (
@@ -55,12 +54,12 @@ func (r MachineReading) usageSince(before MachineReading) api.MachineUsage {
 	return api.MachineUsage{CPU: min(milli, r.Total.CPU), Memory: r.Memory, Disk: r.Disk}
 }
 
-// machineMeter measures the usage of the whole machine.
+// Machine measures the usage of the whole machine.
 //
 // The kernel's numbers are cheap to read. A disk count, which adds up the sizes of the node's files, is slow, because
-// images can have a million files. So run counts in the background, and only on demand: a request that finds the cached
+// images can have a million files. So Run counts in the background, and only on demand: a request that finds the cached
 // result expired signals wantsCount, and waits for counted. After maxCountWait, it uses the previous result instead.
-type machineMeter struct {
+type Machine struct {
 	gauges     Gauges
 	wantsCount wait.Signal
 
@@ -71,11 +70,12 @@ type machineMeter struct {
 	counted        chan struct{} // closed when disk is replaced
 }
 
-func newMachineMeter(gauges Gauges) *machineMeter {
-	return &machineMeter{gauges: gauges, wantsCount: wait.NewSignal(), counted: make(chan struct{})}
+// NewMachine returns a meter for a machine. It counts files only while it runs.
+func NewMachine(gauges Gauges) *Machine {
+	return &Machine{gauges: gauges, wantsCount: wait.NewSignal(), counted: make(chan struct{})}
 }
 
-func (m *machineMeter) read(ctx context.Context) (MachineReading, error) {
+func (m *Machine) read(ctx context.Context) (MachineReading, error) {
 	reading, err := m.gauges.ReadMachine(ctx)
 	reading.at = time.Now()
 
@@ -85,7 +85,7 @@ func (m *machineMeter) read(ctx context.Context) (MachineReading, error) {
 // measureStep returns the usage since the previous call, or the zero value if it is unknown. It is called once per
 // step, the interval at which the node records its history. The first call only sets the baseline, and its result is
 // ignored.
-func (m *machineMeter) measureStep(ctx context.Context) api.MachineUsage {
+func (m *Machine) measureStep(ctx context.Context) api.MachineUsage {
 	now, err := m.read(ctx)
 	if err != nil {
 		return api.MachineUsage{}
@@ -100,8 +100,8 @@ func (m *machineMeter) measureStep(ctx context.Context) api.MachineUsage {
 	return now.usageSince(m.previous)
 }
 
-// run counts the files whenever a request needs that, until ctx ends.
-func (m *machineMeter) run(ctx context.Context) {
+// Run counts the files whenever a request needs that, until ctx ends.
+func (m *Machine) Run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -128,7 +128,7 @@ func (m *machineMeter) run(ctx context.Context) {
 }
 
 // refreshDisk has the files counted again if that is due, and waits a moment for the result.
-func (m *machineMeter) refreshDisk(ctx context.Context) {
+func (m *Machine) refreshDisk(ctx context.Context) {
 	m.mu.Lock()
 	isFresh := time.Now().Before(m.diskExpiresAt)
 	counted := m.counted
@@ -147,21 +147,19 @@ func (m *machineMeter) refreshDisk(ctx context.Context) {
 	}
 }
 
-// serve answers GET /v1/usage/machine.
-func (m *machineMeter) serve(w http.ResponseWriter, r *http.Request) error {
-	m.refreshDisk(r.Context())
+// Read returns the current usage. It waits a moment if the files must be counted again.
+func (m *Machine) Read(ctx context.Context) (api.NodeUsage, error) {
+	m.refreshDisk(ctx)
 
-	now, err := m.read(r.Context())
+	now, err := m.read(ctx)
 	if err != nil {
-		return err
+		return api.NodeUsage{}, err
 	}
 
-	w.Header().Set("Content-Type", "application/json")
-
-	return json.NewEncoder(w).Encode(m.describe(now))
+	return m.describe(now), nil
 }
 
-func (m *machineMeter) describe(now MachineReading) api.NodeUsage {
+func (m *Machine) describe(now MachineReading) api.NodeUsage {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
@@ -184,15 +182,15 @@ func (m *machineMeter) describe(now MachineReading) api.NodeUsage {
 }
 
 // DescribeDiskUse returns what takes the disk, and the namespaces whose pulled images take the most.
-func (a *Agent) DescribeDiskUse(ctx context.Context) string {
-	a.machine.refreshDisk(ctx)
-	now, _ := a.machine.read(ctx) // only the other files are missing without it
+func (m *Machine) DescribeDiskUse(ctx context.Context, images *image.Store) string {
+	m.refreshDisk(ctx)
+	now, _ := m.read(ctx) // only the other files are missing without it
 
 	// A runtime on a full disk may hang.
 	ctx, cancel := context.WithTimeout(ctx, maxCountWait)
 	defer cancel()
 
-	return formatDiskUse(a.machine.describe(now).Disk, a.images.MeasureTeams(ctx))
+	return formatDiskUse(m.describe(now).Disk, images.MeasureTeams(ctx))
 }
 
 // formatDiskUse returns a list such as "images 900 MiB, …". disk is nil until the files have been counted.

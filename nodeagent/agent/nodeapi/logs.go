@@ -1,8 +1,7 @@
-package agent
+package nodeapi
 
 import (
 	"context"
-	"encoding/json"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -21,14 +20,14 @@ import (
 // the number of existing lines to send: 0 means all, and -1 none.
 
 // serveDaemonLog streams the log of the supervisor, the agent, containerd and the edge.
-func (a *Agent) serveDaemonLog(w http.ResponseWriter, r *http.Request) error {
-	return diagnostics.ServeLog(w, r, a.cfg.DaemonLog)
+func (h *handler) serveDaemonLog(w http.ResponseWriter, r *http.Request) error {
+	return diagnostics.ServeLog(w, r, h.DaemonLog)
 }
 
 // serveLogs streams the log of a container as text. With follow, it continues with the
 // next runs of the container until the pod has ended. With since or until, it begins
 // with the earlier runs that the node has kept.
-func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	options, err := logstream.ParseOptions(r.URL.Query())
 	if err != nil {
 		return err
@@ -42,25 +41,25 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	uid := r.PathValue("uid")
 	container := containerOf(r)
 
-	if a.cfg.Logs == "" {
-		return api.Errorf(api.NotFound, "node %s does not keep logs", a.cfg.Name)
+	if h.Logs == "" {
+		return api.Errorf(api.NotFound, "node %s does not keep logs", h.Node)
 	}
 
 	if api.CheckName(container) != nil || !isFileName(uid) {
-		return a.noContainer(uid, container) // both become part of a path
+		return h.noContainer(uid, container) // both become part of a path
 	}
 
-	view, exists, _ := a.pods.View(uid)
+	view, exists, _ := h.Pods.View(uid)
 	_, named := view.Containers[container]
-	dir := a.logDir(uid)
+	dir := h.logDir(uid)
 	attempts := listAttempts(dir, container)
 
 	switch {
 	case exists && !named:
-		return a.noContainer(uid, container)
+		return h.noContainer(uid, container)
 	case len(attempts) == 0 && !exists:
 		// Only the lack of both is an error: logs outlast their pod, and a pod without logs can be followed.
-		return a.noLog(uid, container)
+		return h.noLog(uid, container)
 	case previous && len(attempts) < 2:
 		return api.Errorf(api.NotFound, "container %s has no previous run: omit previous", container)
 	}
@@ -88,7 +87,7 @@ func (a *Agent) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	for {
-		waitForNext := func(ctx context.Context) bool { return a.waitForNextRun(ctx, uid, container, attempt) }
+		waitForNext := func(ctx context.Context) bool { return h.waitForNextRun(ctx, uid, container, attempt) }
 
 		if hasNext := copyRun(r.Context(), out, pod.LogPath(dir, container, attempt), query, waitForNext); !hasNext {
 			return nil
@@ -136,17 +135,15 @@ func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string,
 }
 
 // serveLogTail responds with the last lines of a pod's main container, as in the cause of a failure.
-func (a *Agent) serveLogTail(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveLogTail(w http.ResponseWriter, r *http.Request) error {
 	uid := r.PathValue("uid")
 
-	lines, ok := a.pods.ReadLogTail(uid)
+	lines, ok := h.Pods.ReadLogTail(uid)
 	if !ok {
-		return a.noLog(uid, api.MainContainer)
+		return h.noLog(uid, api.MainContainer)
 	}
 
-	w.Header().Set("Content-Type", "application/json")
-
-	return json.NewEncoder(w).Encode(api.LogTail{Log: lines})
+	return writeJSON(w, api.LogTail{Log: lines})
 }
 
 // copyRun sends the log of one run. With query.Follow, it continues until waitForNext returns, and
@@ -186,9 +183,9 @@ func copyRun(
 
 // waitForNextRun returns true once the run after attempt has started. It returns false if
 // the pod or ctx has ended before.
-func (a *Agent) waitForNextRun(ctx context.Context, uid, container string, attempt int) bool {
+func (h *handler) waitForNextRun(ctx context.Context, uid, container string, attempt int) bool {
 	for {
-		v, ok, changed := a.pods.View(uid)
+		v, ok, changed := h.Pods.View(uid)
 		run := v.Containers[container]
 		switch {
 		case run.Attempt > attempt && run.Running:
@@ -206,12 +203,12 @@ func (a *Agent) waitForNextRun(ctx context.Context, uid, container string, attem
 }
 
 // logDir returns the directory with the logs of a pod, which may have left the node. It returns "" if there is none.
-func (a *Agent) logDir(uid string) string {
-	if view, ok, _ := a.pods.View(uid); ok {
-		return pod.LogDir(a.cfg.Logs, view.Ref, uid)
+func (h *handler) logDir(uid string) string {
+	if view, ok, _ := h.Pods.View(uid); ok {
+		return pod.LogDir(h.Logs, view.Ref, uid)
 	}
 
-	return pod.FindLogDir(a.cfg.Logs, uid)
+	return pod.FindLogDir(h.Logs, uid)
 }
 
 // listAttempts returns the runs of a container whose logs are in the directory of its pod, oldest first.

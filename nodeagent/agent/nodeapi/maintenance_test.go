@@ -1,4 +1,4 @@
-package agent
+package nodeapi
 
 import (
 	"net/http"
@@ -13,13 +13,13 @@ import (
 )
 
 func TestOnlyTheNamedBootIsEnded(t *testing.T) {
-	a := &Agent{log: hclog.NewNullLogger()}
-	a.cfg.Status.BootID = "second"
-	a.cfg.Maintenance = maintenance.NewQueue(maintenance.Node, t.TempDir())
+	h := &handler{Config{Log: hclog.NewNullLogger()}}
+	h.BootID = "second"
+	h.Maintenance = maintenance.NewQueue(maintenance.Node, t.TempDir())
 
 	reboot := func(boot string) error {
 		body := strings.NewReader(`{"id":"a","action":"reboot","boot_id":"` + boot + `"}`)
-		return a.serveMaintenanceRequest(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", body))
+		return h.serveMaintenanceRequest(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", body))
 	}
 
 	if err := reboot("first"); !api.Is(err, api.Precondition) {

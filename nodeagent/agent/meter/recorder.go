@@ -1,16 +1,12 @@
-package agent
+package meter
 
 import (
 	"context"
-	"encoding/json"
-	"net/http"
-	"strconv"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/history"
@@ -21,17 +17,23 @@ import (
 // recordTimeout is how long the edge and the runtime may each take for a step.
 const recordTimeout = series.Step / 3
 
-// seriesRecorder keeps the history of the node's requests, and of the usage of its apps and its machine.
-// It measures once in each series.Step (decision 119).
-type seriesRecorder struct {
-	runtime runtime.Runtime
-	pods    func() map[string]pod.View
-	edge    Edge // may be nil
-	machine *machineMeter
-	log     hclog.Logger
+// Edge is the node's proxy for routes.
+type Edge interface {
+	// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
+	TakeTraffic(ctx context.Context) (*series.Counts, error)
+}
 
-	store *history.Store
-	cpu   map[string]cpuReading // the last one, by container ID
+// Recorder keeps the history of the node's requests, and of the usage of its apps and its machine.
+// It measures once in each series.Step (decision 119).
+type Recorder struct {
+	Runtime runtime.Runtime
+	Pods    func() map[string]pod.View
+	Edge    Edge // may be nil
+	Machine *Machine
+	Store   *history.Store
+	Log     hclog.Logger
+
+	cpu map[string]cpuReading // the last one, by container ID
 }
 
 // cpuReading is the CPU time that a container has used until a time.
@@ -40,13 +42,13 @@ type cpuReading struct {
 	at   time.Time
 }
 
-// run records each step until ctx ends.
-func (r *seriesRecorder) run(ctx context.Context) {
+// Run records each step until ctx ends.
+func (r *Recorder) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
-	r.store.Recover()
-	r.machine.measureStep(ctx) // the baseline for the first step
+	r.Store.Recover()
+	r.Machine.measureStep(ctx) // the baseline for the first step
 
 	recorded := wait.NewSignal()
 	wg.Go(func() { r.saveSteps(ctx, recorded) })
@@ -59,7 +61,7 @@ func (r *seriesRecorder) run(ctx context.Context) {
 			continue // the timer was ahead of the clock
 		}
 
-		machine := r.machine.measureStep(ctx)
+		machine := r.Machine.measureStep(ctx)
 		counts := r.readTraffic(ctx)
 		usage, err := r.measureApps(ctx)
 
@@ -69,7 +71,7 @@ func (r *seriesRecorder) run(ctx context.Context) {
 			usage = nil
 		}
 
-		r.store.Record(end, history.Measurement{
+		r.Store.Record(end, history.Measurement{
 			Machine:   machine,
 			Apps:      usage,
 			LacksApps: err != nil || previous.IsZero(),
@@ -82,7 +84,7 @@ func (r *seriesRecorder) run(ctx context.Context) {
 }
 
 // saveSteps writes each recorded step until ctx ends. It runs apart, so that a slow disk delays no measurement.
-func (r *seriesRecorder) saveSteps(ctx context.Context, recorded wait.Signal) {
+func (r *Recorder) saveSteps(ctx context.Context, recorded wait.Signal) {
 	isFailing := false
 
 	for ctx.Err() == nil {
@@ -91,9 +93,9 @@ func (r *seriesRecorder) saveSteps(ctx context.Context, recorded wait.Signal) {
 		case <-recorded:
 		}
 
-		err := r.store.Save()
+		err := r.Store.Save()
 		if err != nil && !isFailing {
-			r.log.Warn("history of plots not saved, retrying", "error", err)
+			r.Log.Warn("history of plots not saved, retrying", "error", err)
 		}
 
 		isFailing = err != nil
@@ -101,17 +103,17 @@ func (r *seriesRecorder) saveSteps(ctx context.Context, recorded wait.Signal) {
 }
 
 // readTraffic returns the counts of the edge, or nil if the node has none.
-func (r *seriesRecorder) readTraffic(ctx context.Context) *series.Counts {
-	if r.edge == nil {
+func (r *Recorder) readTraffic(ctx context.Context) *series.Counts {
+	if r.Edge == nil {
 		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 
-	counts, err := r.edge.TakeTraffic(ctx)
+	counts, err := r.Edge.TakeTraffic(ctx)
 	if err != nil {
-		r.log.Debug("requests of the edge not read", "error", err)
+		r.Log.Debug("requests of the edge not read", "error", err)
 		return &series.Counts{IsLost: true}
 	}
 
@@ -119,14 +121,14 @@ func (r *seriesRecorder) readTraffic(ctx context.Context) *series.Counts {
 }
 
 // measureApps returns the usage of each app since the previous call. It fails if the runtime is too slow.
-func (r *seriesRecorder) measureApps(ctx context.Context) (map[series.Subject]series.Usage, error) {
+func (r *Recorder) measureApps(ctx context.Context) (map[series.Subject]series.Usage, error) {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 
 	apps := map[series.Subject]series.Usage{}
 	readings := map[string]cpuReading{}
 
-	for _, view := range r.pods() {
+	for _, view := range r.Pods() {
 		if view.App == "" {
 			continue
 		}
@@ -143,7 +145,7 @@ func (r *seriesRecorder) measureApps(ctx context.Context) (map[series.Subject]se
 }
 
 // measurePod returns the usage of the running containers of a pod, and adds their readings.
-func (r *seriesRecorder) measurePod(
+func (r *Recorder) measurePod(
 	ctx context.Context, view pod.View, readings map[string]cpuReading,
 ) (sum series.Usage) {
 	for _, container := range view.Containers {
@@ -151,7 +153,7 @@ func (r *seriesRecorder) measurePod(
 			continue
 		}
 
-		usage, err := r.runtime.Usage(ctx, container.ID)
+		usage, err := r.Runtime.Usage(ctx, container.ID)
 		if err != nil {
 			continue // it has just ended, or the runtime does not answer
 		}
@@ -173,46 +175,4 @@ func (r *seriesRecorder) measurePod(
 	}
 
 	return sum
-}
-
-// serve answers GET /v1/series. The server sends ages instead of times, because the clocks may differ.
-func (r *seriesRecorder) serve(w http.ResponseWriter, request *http.Request) error {
-	parameters := request.URL.Query()
-
-	age, err := time.ParseDuration(parameters.Get("age"))
-	if err != nil {
-		return badQuery("age", parameters.Get("age"), "a duration such as 12s")
-	}
-
-	// A value that cannot be parsed makes the window invalid.
-	step, _ := time.ParseDuration(parameters.Get("step"))
-	points, _ := strconv.Atoi(parameters.Get("points"))
-
-	query := history.Query{
-		Window:  series.Window{End: time.Now().Add(-age), Step: step, Points: points},
-		Traffic: series.Subject(parameters.Get("traffic")),
-		Machine: parameters.Has("machine"),
-	}
-	if !query.Window.IsValid() {
-		return api.Errorf(api.BadRequest, "cannot report %d points of %s", points, step)
-	}
-
-	// The parameter since is optional. Without it, no steps are left out for being too old.
-	if since, err := time.ParseDuration(parameters.Get("since")); err == nil {
-		query.Since = time.Now().Add(-since)
-	}
-
-	for _, app := range parameters["usage"] {
-		query.Usage = append(query.Usage, series.Subject(app))
-	}
-
-	report, err := r.store.Read(request.Context(), query)
-	if err != nil {
-		return err
-	}
-
-	w.Header().Set("Content-Type", "application/json")
-
-	// A report is an array of the maximum length, of which only the requested points are filled.
-	return json.NewEncoder(w).Encode(report[:points])
 }

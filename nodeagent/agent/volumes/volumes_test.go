@@ -1,4 +1,4 @@
-package agent
+package volumes
 
 import (
 	"context"
@@ -56,17 +56,17 @@ func TestDataOfOtherVolumesIsLeftAlone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			storage := &oneVolume{State: volume.State{Label: test.label, Exists: true, IsMounted: true}}
-			keeper := newVolumeKeeper(Config{Storage: storage})
-			keeper.moves = &move.Manager{Config: move.Config{Storage: storage}}
+			reconciler := New(Config{Storage: storage})
+			reconciler.moves = &move.Manager{Config: move.Config{Storage: storage}}
 
-			err := keeper.prepare(t.Context(), "id", ownLabel)
+			err := reconciler.prepare(t.Context(), "id", ownLabel)
 			if isRefused := err != nil && strings.Contains(err.Error(), "belongs to"); isRefused == test.isOwn {
 				t.Errorf("mount: got %v, want a refusal: %t", err, !test.isOwn)
 			}
 
 			deleted := &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "db", DeletedAt: new(time.Now())}}
 
-			data, err := keeper.resizeOrRemove(t.Context(), deleted)
+			data, err := reconciler.resizeOrRemove(t.Context(), deleted)
 			if err != nil || !data.Removed {
 				t.Errorf("deletion: got %+v (%v), want it finished", data, err)
 			}
@@ -80,13 +80,13 @@ func TestDataOfOtherVolumesIsLeftAlone(t *testing.T) {
 
 func TestReadOnlyVolumeFailsItsPodsAndTakesNoOthers(t *testing.T) {
 	storage := &oneVolume{State: volume.State{Exists: true, IsMounted: true, IsBroken: true, Damage: "errors"}}
-	keeper := newVolumeKeeper(Config{Storage: storage})
-	keeper.moves = &move.Manager{Config: move.Config{Storage: storage}}
+	reconciler := New(Config{Storage: storage})
+	reconciler.moves = &move.Manager{Config: move.Config{Storage: storage}}
 
 	failed := ""
-	keeper.failPods = func(id, _ string) { failed = id }
+	reconciler.failPods = func(id, _ string) { failed = id }
 
-	if _, err := keeper.resizeOrRemove(
+	if _, err := reconciler.resizeOrRemove(
 		t.Context(),
 		&api.Volume{Meta: api.Meta{UID: "id"}},
 	); err != nil ||
@@ -94,7 +94,7 @@ func TestReadOnlyVolumeFailsItsPodsAndTakesNoOthers(t *testing.T) {
 		t.Errorf("got %v, and the pods of %q have failed, want those of the volume", err, failed)
 	}
 
-	if err := keeper.prepare(t.Context(), "id", ownLabel); err == nil {
+	if err := reconciler.prepare(t.Context(), "id", ownLabel); err == nil {
 		t.Error("a further pod has got the mount, which keeps the volume from being checked")
 	}
 }
@@ -103,9 +103,9 @@ func TestFailedInspectionRemovesOnlyOwnData(t *testing.T) {
 	for namespace, want := range map[string]bool{"shop": true, "other": false} {
 		s := &oneVolume{inspectErr: errors.New("I/O error")}
 		s.Label = volume.Label{Namespace: namespace, Name: "db"}
-		k := &volumeKeeper{Storage: s}
+		r := &Reconciler{Storage: s}
 
-		err := k.removeOwnData(t.Context(), &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "db"}})
+		err := r.removeOwnData(t.Context(), &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "db"}})
 		if err != nil || s.isRemoved != want {
 			t.Errorf("data of %s: removed = %v (error %v), want %v", namespace, s.isRemoved, err, want)
 		}

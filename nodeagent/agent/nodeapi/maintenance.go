@@ -1,4 +1,4 @@
-package agent
+package nodeapi
 
 import (
 	"encoding/json"
@@ -9,8 +9,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 )
 
-func (a *Agent) serveMaintenanceStatus(w http.ResponseWriter, _ *http.Request) error {
-	status, err := a.cfg.Maintenance.ReadStatus()
+func (h *handler) serveMaintenanceStatus(w http.ResponseWriter, _ *http.Request) error {
+	status, err := h.Maintenance.ReadStatus()
 	if err != nil {
 		return err
 	}
@@ -21,7 +21,7 @@ func (a *Agent) serveMaintenanceStatus(w http.ResponseWriter, _ *http.Request) e
 	return nil
 }
 
-func (a *Agent) serveMaintenanceRequest(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveMaintenanceRequest(w http.ResponseWriter, r *http.Request) error {
 	var request api.MaintenanceRequest
 	if err := json.NewDecoder(io.LimitReader(r.Body, maintenance.MaxRequest)).Decode(&request); err != nil {
 		return api.Errorf(api.BadRequest, "decode the request: %s", err)
@@ -29,17 +29,17 @@ func (a *Agent) serveMaintenanceRequest(w http.ResponseWriter, r *http.Request) 
 
 	// A request that is repeated after its response was lost must not reboot the machine a second time.
 	checkBoot := func() error {
-		if request.Action == api.MaintenanceReboot && request.BootID != a.cfg.Status.BootID {
-			return api.Errorf(api.Precondition, "node %s has rebooted since boot %s", a.cfg.Name, request.BootID)
+		if request.Action == api.MaintenanceReboot && request.BootID != h.BootID {
+			return api.Errorf(api.Precondition, "node %s has rebooted since boot %s", h.Node, request.BootID)
 		}
 
 		return nil
 	}
-	if err := a.cfg.Maintenance.Submit(maintenance.Request{MaintenanceRequest: request}, checkBoot); err != nil {
+	if err := h.Maintenance.Submit(maintenance.Request{MaintenanceRequest: request}, checkBoot); err != nil {
 		return err
 	}
 
-	a.log.Info("maintenance requested", "request", request.String())
+	h.Log.Info("maintenance requested", "request", request.String())
 
-	return a.serveMaintenanceStatus(w, r)
+	return h.serveMaintenanceStatus(w, r)
 }

@@ -1,15 +1,13 @@
-package agent
+package nodeapi
 
 import (
 	"context"
-	"encoding/json"
 	"net/http"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile/logstream"
 )
@@ -27,18 +25,10 @@ type Edge interface {
 	ReadResponses(ctx context.Context, query api.ResponsesQuery) (api.ResponsesAnswer, error)
 	// CompareFrontPages asks a pod of the revision, and one of another, for the front pages of an app's routes.
 	CompareFrontPages(ctx context.Context, app api.Ref, revision string) (api.FrontPagesAnswer, error)
-	// TakeTraffic returns the requests that the edge has counted since the previous call, or nil if no edge runs.
-	TakeTraffic(ctx context.Context) (*series.Counts, error)
-}
-
-// edgeHandler answers the requests of servers about routes.
-type edgeHandler struct {
-	node string
-	edge Edge
 }
 
 // serveRoute responds with the reason why the edge does not serve a route. It is empty if it does.
-func (h edgeHandler) serveRoute(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveRoute(w http.ResponseWriter, r *http.Request) error {
 	revision, err := strconv.ParseInt(r.FormValue("revision"), 10, 64)
 	if err != nil {
 		return badQuery("revision", r.FormValue("revision"), "a number")
@@ -52,13 +42,11 @@ func (h edgeHandler) serveRoute(w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 
-	w.Header().Set("Content-Type", "application/json")
-
-	return json.NewEncoder(w).Encode(h.edge.WaitForRoute(ctx, r.PathValue("namespace"), r.PathValue("name"), revision))
+	return writeJSON(w, h.Edge.WaitForRoute(ctx, r.PathValue("namespace"), r.PathValue("name"), revision))
 }
 
 // serveAccessLog streams the lines of the access log that belong to one route.
-func (h edgeHandler) serveAccessLog(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveAccessLog(w http.ResponseWriter, r *http.Request) error {
 	options, err := logstream.ParseOptions(r.URL.Query())
 	if err != nil {
 		return err
@@ -69,9 +57,9 @@ func (h edgeHandler) serveAccessLog(w http.ResponseWriter, r *http.Request) erro
 		return badQuery("created_at", r.FormValue("created_at"), "a time such as 2026-01-02T15:04:05Z")
 	}
 
-	path := h.edge.AccessLogPath()
+	path := h.Edge.AccessLogPath()
 	if path == "" {
-		return api.Errorf(api.NotFound, "node %s does not keep logs", h.node)
+		return api.Errorf(api.NotFound, "node %s does not keep logs", h.Node)
 	}
 
 	// Clients cannot forge these fields, because JSON escapes the quotes in their values.
@@ -113,38 +101,36 @@ func findTail(ctx context.Context, path string, q logfile.Query, isSelected func
 }
 
 // serveDemand answers GET /v1/demand. It fails if the edge does not answer, and servers then count it as busy.
-func (h edgeHandler) serveDemand(w http.ResponseWriter, r *http.Request) error {
-	demand, err := h.edge.ReadDemand(r.Context())
+func (h *handler) serveDemand(w http.ResponseWriter, r *http.Request) error {
+	demand, err := h.Edge.ReadDemand(r.Context())
 	return h.relay(w, api.DemandAnswer{Items: demand}, err)
 }
 
 // serveResponses answers GET /v1/responses.
-func (h edgeHandler) serveResponses(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveResponses(w http.ResponseWriter, r *http.Request) error {
 	query, err := api.ParseResponsesQuery(r.URL.Query())
 	if err != nil {
 		return err
 	}
 
-	answer, err := h.edge.ReadResponses(r.Context(), query)
+	answer, err := h.Edge.ReadResponses(r.Context(), query)
 
 	return h.relay(w, answer, err)
 }
 
 // serveFrontPages answers GET /v1/front-pages.
-func (h edgeHandler) serveFrontPages(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveFrontPages(w http.ResponseWriter, r *http.Request) error {
 	app := api.Apps.Ref(r.FormValue("namespace"), r.FormValue("app"))
-	answer, err := h.edge.CompareFrontPages(r.Context(), app, r.FormValue("revision"))
+	answer, err := h.Edge.CompareFrontPages(r.Context(), app, r.FormValue("revision"))
 
 	return h.relay(w, answer, err)
 }
 
 // relay responds with the answer of the edge, unless asking for it has failed with err.
-func (h edgeHandler) relay(w http.ResponseWriter, answer any, err error) error {
+func (h *handler) relay(w http.ResponseWriter, answer any, err error) error {
 	if err != nil {
-		return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", h.node, err)
+		return api.Errorf(api.Unready, "the edge of node %s does not answer: %s", h.Node, err)
 	}
 
-	w.Header().Set("Content-Type", "application/json")
-
-	return json.NewEncoder(w).Encode(answer)
+	return writeJSON(w, answer)
 }

@@ -1,4 +1,6 @@
-package agent
+// Package volumes keeps the volumes on a node's disk as the cluster declares them, reports them, and decides whether a
+// pod may mount one (decision 58). Package volume does the work on the disk.
+package volumes
 
 import (
 	"cmp"
@@ -47,14 +49,14 @@ type Storage interface {
 }
 
 const (
-	// volumeCheckInterval is how often the volumes on the disk are compared with those of the cluster.
-	volumeCheckInterval = 10 * time.Second
-	// volumeRetryInterval replaces it while a volume differs from its declaration. A volume may grow only
+	// checkInterval is how often the volumes on the disk are compared with those of the cluster.
+	checkInterval = 10 * time.Second
+	// retryInterval replaces it while a volume differs from its declaration. A volume may grow only
 	// after its last pod has stopped.
-	volumeRetryInterval = 2 * time.Second
-	// volumeRequestTimeout limits each request. After it, a starting pod stops waiting for a server's answer, and uses
+	retryInterval = 2 * time.Second
+	// requestTimeout limits each request. After it, a starting pod stops waiting for a server's answer, and uses
 	// the data on the node if a server has confirmed that before.
-	volumeRequestTimeout = 5 * time.Second
+	requestTimeout = 5 * time.Second
 )
 
 // retryCost is the delay after a failed resize or removal, as a multiple of the time that the attempt took, up to
@@ -64,64 +66,80 @@ const (
 	maxRetryDelay = 10 * time.Minute
 )
 
-// volumeKeeper keeps the node's volumes as declared, and reports them. It is the Storage of pods, and
+// Reconciler keeps the node's volumes as declared, and reports them. It is the Storage of pods, and
 // decides in Mount whether a volume may be created.
 //
 // The disk has the data of each volume under an ID (api.VolumeDataID), with a label that names the volume. Data is
 //   - new from its creation until a server knows of it. No pod has used it yet;
 //   - sealed while it is set aside as the source of a move to another node;
 //   - orphaned if it belongs to no volume of the cluster. It is kept until a user gives it up.
-type volumeKeeper struct {
+type Reconciler struct {
 	Storage
 	node   string
 	client *client.Client
 	moves  *move.Manager
 	log    hclog.Logger
-	notify func([]*api.Volume) // may be nil
 
-	failPods func(id, message string) // ends the pods that use the data with an ID
-
-	checksBackups bool // the node reports api.BackupCheck, so Mount may wait for that check
+	notify        func([]*api.Volume)
+	failPods      func(id, message string)
+	checksBackups bool
 
 	locks       locks.Set // by ID
 	wake        wait.Signal
 	isReportDue atomic.Bool        // the server needs the list of volumes, even if that has not changed
-	reported    []api.StoredVolume // belongs to run
-	freeBytes   int64              // bytes that were reported last; belongs to run
+	reported    []api.StoredVolume // belongs to Run
+	freeBytes   int64              // bytes that were reported last; belongs to Run
 }
 
-func newVolumeKeeper(cfg Config) *volumeKeeper {
-	return &volumeKeeper{
-		Storage: cfg.Storage,
-		node:    cfg.Name,
-		client:  cfg.Client,
-		log:     cfg.Log,
-		notify:  cfg.Volumes,
-		wake:    wait.NewSignal(),
+// Config of a Reconciler.
+type Config struct {
+	Node    string
+	Client  *client.Client
+	Storage Storage
+	Moves   *move.Manager
+	// Changed is called with all volumes of the node whenever one changes. May be nil.
+	Changed func([]*api.Volume)
+	// FailPods ends the pods that use the data with an ID.
+	FailPods func(id, message string)
+	// ChecksBackups is true if the node reports api.BackupCheck. Mount then waits for that check.
+	ChecksBackups bool
+	Log           hclog.Logger
+}
 
+// New returns a Reconciler. It can mount at once, and reports once it runs.
+func New(cfg Config) *Reconciler {
+	return &Reconciler{
+		Storage:       cfg.Storage,
+		node:          cfg.Node,
+		client:        cfg.Client,
+		moves:         cfg.Moves,
+		log:           cfg.Log,
+		notify:        cfg.Changed,
+		failPods:      cfg.FailPods,
 		checksBackups: cfg.ChecksBackups,
+		wake:          wait.NewSignal(),
 	}
 }
 
-// requestReport makes the keeper check and report all volumes now.
-func (k *volumeKeeper) requestReport() {
-	k.isReportDue.Store(true)
-	k.wake.Notify()
+// RequestReport makes the reconciler check and report all volumes now.
+func (r *Reconciler) RequestReport() {
+	r.isReportDue.Store(true)
+	r.wake.Notify()
 }
 
-// setReported requests a new report if the cluster's copy of the last one calls for it: the cluster was restored
+// SetReported requests a new report if the cluster's copy of the last one calls for it: the cluster was restored
 // (Outdated), or a user has given up data, which is deleted only on the response to a report.
-func (k *volumeKeeper) setReported(stored api.NodeVolumes) {
+func (r *Reconciler) SetReported(stored api.NodeVolumes) {
 	isDeleting := func(v api.StoredVolume) bool { return v.Deleting }
 	if stored.Outdated || slices.ContainsFunc(stored.Orphaned, isDeleting) {
-		k.requestReport()
+		r.RequestReport()
 	}
 }
 
-// run resizes and removes the node's volumes as declared until ctx ends. Each pass sends two kinds of report:
+// Run resizes and removes the node's volumes as declared until ctx ends. Each pass sends two kinds of report:
 // reconcileDue writes the status of each declared volume, and then reportStored lists the data on the disk in the
 // status of the node.
-func (k *volumeKeeper) run(ctx context.Context, changes *stream.Subscription) {
+func (r *Reconciler) Run(ctx context.Context, changes *stream.Subscription) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 
@@ -130,15 +148,15 @@ func (k *volumeKeeper) run(ctx context.Context, changes *stream.Subscription) {
 	watcher.Go(func() {
 		stream.FollowAll(ctx, changes, func(all []*api.Volume) {
 			declared.Store(&all)
-			k.requestReport()
+			r.RequestReport()
 
-			if k.notify != nil {
-				k.notify(all)
+			if r.notify != nil {
+				r.notify(all)
 			}
 		})
 	})
 
-	timer := time.NewTimer(volumeCheckInterval)
+	timer := time.NewTimer(checkInterval)
 	defer timer.Stop()
 
 	retryAt := map[string]time.Time{} // by ID and generation
@@ -147,7 +165,7 @@ func (k *volumeKeeper) run(ctx context.Context, changes *stream.Subscription) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-k.wake:
+		case <-r.wake:
 		case <-timer.C:
 		}
 
@@ -156,25 +174,25 @@ func (k *volumeKeeper) run(ctx context.Context, changes *stream.Subscription) {
 			continue // the first list wakes the loop
 		}
 
-		k.reconcileDue(ctx, *volumes, retryAt)
+		r.reconcileDue(ctx, *volumes, retryAt)
 
-		delay := volumeCheckInterval
-		if slices.ContainsFunc(*volumes, isVolumeOutdated) {
-			delay = volumeRetryInterval
+		delay := checkInterval
+		if slices.ContainsFunc(*volumes, isOutdated) {
+			delay = retryInterval
 		}
 
-		if err := k.reportStored(ctx, *volumes); err != nil {
-			k.log.Debug("volumes of the node not reported; retrying", "error", err)
-			k.isReportDue.Store(true)
-			delay = volumeRetryInterval
+		if err := r.reportStored(ctx, *volumes); err != nil {
+			r.log.Debug("volumes of the node not reported; retrying", "error", err)
+			r.isReportDue.Store(true)
+			delay = retryInterval
 		}
 
 		timer.Reset(delay)
 	}
 }
 
-// isVolumeOutdated reports whether the node has yet to change a volume, or has a problem with it.
-func isVolumeOutdated(v *api.Volume) bool {
+// isOutdated reports whether the node has yet to change a volume, or has a problem with it.
+func isOutdated(v *api.Volume) bool {
 	data := v.Status.Data
 	isTooSmall := data.Size.Bytes() < v.Effective.Size.Bytes()
 
@@ -182,7 +200,7 @@ func isVolumeOutdated(v *api.Volume) bool {
 }
 
 // reconcileDue reconciles all volumes except those that retryAt still delays after a failure.
-func (k *volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, retryAt map[string]time.Time) {
+func (r *Reconciler) reconcileDue(ctx context.Context, volumes []*api.Volume, retryAt map[string]time.Time) {
 	maps.DeleteFunc(retryAt, func(_ string, at time.Time) bool { return !time.Now().Before(at) })
 
 	for _, v := range volumes {
@@ -193,19 +211,19 @@ func (k *volumeKeeper) reconcileDue(ctx context.Context, volumes []*api.Volume, 
 		}
 
 		startedAt := time.Now()
-		wasted := k.reconcile(ctx, v) // 0 on success, so that the next pass is not delayed
+		wasted := r.reconcile(ctx, v) // 0 on success, so that the next pass is not delayed
 		retryAt[key] = startedAt.Add(min(retryCost*wasted, maxRetryDelay))
 	}
 }
 
 // reconcile resizes or removes one volume, and reports its state. It returns the duration of a failed resize or
 // removal, and otherwise 0.
-func (k *volumeKeeper) reconcile(ctx context.Context, v *api.Volume) (wasted time.Duration) {
-	defer k.locks.Lock(api.VolumeDataID(v))()
+func (r *Reconciler) reconcile(ctx context.Context, v *api.Volume) (wasted time.Duration) {
+	defer r.locks.Lock(api.VolumeDataID(v))()
 
 	startedAt := time.Now()
 
-	data, err := k.resizeOrRemove(ctx, v)
+	data, err := r.resizeOrRemove(ctx, v)
 	if err != nil {
 		wasted = time.Since(startedAt)
 		data.Reason = api.ReasonNodeError
@@ -213,46 +231,46 @@ func (k *volumeKeeper) reconcile(ctx context.Context, v *api.Volume) (wasted tim
 	}
 
 	if err != nil && data.Message != v.Status.Data.Message { // the status has a failure that lasts
-		k.log.Warn("volume not resized or removed; retrying", "ref", v.Ref(), "error", err)
+		r.log.Warn("volume not resized or removed; retrying", "ref", v.Ref(), "error", err)
 	}
 
 	if data == v.Status.Data {
 		return wasted
 	}
 
-	if err := k.reportData(ctx, v, data); err != nil && ctx.Err() == nil {
-		k.log.Debug("volume status not written; retrying", "ref", v.Ref(), "error", err)
+	if err := r.reportData(ctx, v, data); err != nil && ctx.Err() == nil {
+		r.log.Debug("volume status not written; retrying", "ref", v.Ref(), "error", err)
 	}
 
 	return wasted
 }
 
 // resizeOrRemove changes the data of a volume as declared. It returns the status to report, even if it fails.
-func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.VolumeData, error) {
+func (r *Reconciler) resizeOrRemove(ctx context.Context, v *api.Volume) (api.VolumeData, error) {
 	id := api.VolumeDataID(v)
 	previous := v.Status.Data
 	data := api.VolumeData{ID: id, Size: previous.Size, Restored: previous.Restored}
 
 	if v.Meta.IsDeleting() {
-		err := k.removeOwnData(ctx, v)
+		err := r.removeOwnData(ctx, v)
 		data.Removed = err == nil
 
 		return data, err
 	}
 
 	// A move may have left a file under this ID. Settle puts it to use or discards it, by the result of the move.
-	if err := k.moves.Settle(ctx, id); err != nil {
+	if err := r.moves.Settle(ctx, id); err != nil {
 		return data, err
 	}
 
-	st, err := k.Inspect(id)
+	st, err := r.Inspect(id)
 	if err != nil {
 		return data, err
 	}
 
 	// A program that ignores failed writes would pass for healthy, and keep the volume from being checked.
 	if st.IsBroken {
-		k.failPods(id, "volume "+v.Meta.Name+" is read-only after errors of its disk")
+		r.failPods(id, "volume "+v.Meta.Name+" is read-only after errors of its disk")
 	}
 
 	// Report that this node has taken over the copy that the move has made.
@@ -278,7 +296,7 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 		return data, nil
 	}
 
-	size, err := k.Resize(ctx, v)
+	size, err := r.Resize(ctx, v)
 	data.Size = formatSize(cmp.Or(size, st.Size), v.Effective.Size)
 
 	switch {
@@ -296,16 +314,16 @@ func (k *volumeKeeper) resizeOrRemove(ctx context.Context, v *api.Volume) (api.V
 
 // removeOwnData deletes the data of a volume. If the label under its ID names another volume, as when files were put
 // back in the wrong place, the data stays and becomes orphaned.
-func (k *volumeKeeper) removeOwnData(ctx context.Context, v *api.Volume) error {
+func (r *Reconciler) removeOwnData(ctx context.Context, v *api.Volume) error {
 	id := api.VolumeDataID(v)
 
 	// Inspect returns the label even if it cannot reach the data. That error must not block the deletion.
-	st, _ := k.Inspect(id)
+	st, _ := r.Inspect(id)
 	if st.Label.NamesOther(v.Meta.Namespace, v.Meta.Name) {
 		return nil
 	}
 
-	return k.Remove(ctx, id)
+	return r.Remove(ctx, id)
 }
 
 // chooseUsageToReport returns the current percentage, or the reported one after a small change. That is not worth a
@@ -322,63 +340,63 @@ func chooseUsageToReport(reported, current int) int {
 }
 
 // reportData writes the state of a volume's data.
-func (k *volumeKeeper) reportData(ctx context.Context, v *api.Volume, data api.VolumeData) error {
-	ctx, cancel := context.WithTimeout(ctx, volumeRequestTimeout)
+func (r *Reconciler) reportData(ctx context.Context, v *api.Volume, data api.VolumeData) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	updated := *v
 	updated.Status.Data = data
 
-	_, err := client.Of(k.client, api.Volumes).PutPart(ctx, &updated, "data")
+	_, err := client.Of(r.client, api.Volumes).PutPart(ctx, &updated, "data")
 
 	return err
 }
 
 // reportStored sends the list of all data on the disk if the server may need it. The response names the orphaned data.
 // reportStored deletes that if a user has given it up, and otherwise trims it.
-func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume) error {
-	stored, err := k.listStored(ctx, declared)
+func (r *Reconciler) reportStored(ctx context.Context, declared []*api.Volume) error {
+	stored, err := r.listStored(ctx, declared)
 	if err != nil {
 		return err
 	}
 
-	free := k.chooseFreeSpaceToReport()
+	free := r.chooseFreeSpaceToReport()
 
-	isDue := k.isReportDue.Swap(false)
-	if !isDue && slices.Equal(stored, k.reported) && free == k.freeBytes {
+	isDue := r.isReportDue.Swap(false)
+	if !isDue && slices.Equal(stored, r.reported) && free == r.freeBytes {
 		return nil
 	}
 
-	requestCtx, cancel := context.WithTimeout(ctx, volumeRequestTimeout)
+	requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	// The request lists all data as orphaned. The server leaves out what belongs to its volumes, and returns the rest.
-	node := &api.Node{Meta: api.Meta{Name: k.node}}
+	node := &api.Node{Meta: api.Meta{Name: r.node}}
 	node.Status.Volumes.Orphaned = stored
 
 	if free > 0 {
 		node.Status.Volumes.Free = formatSize(free, "")
 	}
 
-	node, err = client.Of(k.client, api.Nodes).PutPart(requestCtx, node, "volumes")
+	node, err = client.Of(r.client, api.Nodes).PutPart(requestCtx, node, "volumes")
 	if err != nil {
 		return err
 	}
 
-	k.reported = stored
-	k.freeBytes = free
+	r.reported = stored
+	r.freeBytes = free
 
 	for _, orphan := range node.Status.Volumes.Orphaned {
-		k.isReportDue.Store(true) // poll for Deleting; setReported is faster, but needs the stream of nodes
+		r.isReportDue.Store(true) // poll for Deleting; SetReported is faster, but needs the stream of nodes
 
 		switch {
 		case orphan.Deleting:
-			k.removeOrphan(ctx, orphan.ID)
-		case k.moves.MayCompare(orphan.ID):
+			r.removeOrphan(ctx, orphan.ID)
+		case r.moves.MayCompare(orphan.ID):
 		// A move may still compare this data with its copy, and would take the effect of Trim for a mismatch.
 		default:
-			if err := k.Trim(ctx, orphan.ID); err != nil {
-				k.log.Warn("orphaned volume keeps its whole size", "uid", orphan.ID, "error", err)
+			if err := r.Trim(ctx, orphan.ID); err != nil {
+				r.log.Warn("orphaned volume keeps its whole size", "uid", orphan.ID, "error", err)
 			}
 		}
 	}
@@ -388,17 +406,17 @@ func (k *volumeKeeper) reportStored(ctx context.Context, declared []*api.Volume)
 
 // chooseFreeSpaceToReport returns the free bytes. 0 means unknown, so a full disk reports 1 MiB. After a change below
 // 5 % or 16 MiB it repeats the last report, because every node would receive the write.
-func (k *volumeKeeper) chooseFreeSpaceToReport() int64 {
+func (r *Reconciler) chooseFreeSpaceToReport() int64 {
 	const minReported, minStep, stepDivisor = 1 << 20, 16 << 20, 20
 
-	free, err := k.FreeSpace()
+	free, err := r.FreeSpace()
 	if err != nil {
 		return 0
 	}
 
-	isSmallChange := max(free-k.freeBytes, k.freeBytes-free) < max(k.freeBytes/stepDivisor, minStep)
-	if isSmallChange && k.freeBytes > 0 {
-		return k.freeBytes
+	isSmallChange := max(free-r.freeBytes, r.freeBytes-free) < max(r.freeBytes/stepDivisor, minStep)
+	if isSmallChange && r.freeBytes > 0 {
+		return r.freeBytes
 	}
 
 	return max(free, minReported)
@@ -406,23 +424,23 @@ func (k *volumeKeeper) chooseFreeSpaceToReport() int64 {
 
 // listStored returns the data on the disk that pods may have used, which is all but the new data. It removes new
 // data that the cluster has no use for.
-func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (all []api.StoredVolume, err error) {
-	ids, err := k.ListVolumes()
+func (r *Reconciler) listStored(ctx context.Context, declared []*api.Volume) (all []api.StoredVolume, err error) {
+	ids, err := r.ListVolumes()
 	if err != nil {
 		return nil, err
 	}
 
 	for _, id := range ids {
-		if err := k.moves.Settle(ctx, id); err != nil {
-			k.log.Debug("file of a move not settled; retrying", "uid", id, "error", err)
+		if err := r.moves.Settle(ctx, id); err != nil {
+			r.log.Debug("file of a move not settled; retrying", "uid", id, "error", err)
 		}
 
-		st, err := k.Inspect(id)
+		st, err := r.Inspect(id)
 		isDeclared := slices.ContainsFunc(declared, func(v *api.Volume) bool { return api.VolumeDataID(v) == id })
 
 		switch {
 		case st.Label.IsNew && !isDeclared:
-			k.removeRejected(ctx, id)
+			r.removeRejected(ctx, id)
 		case st.Label.IsNew: // its volume exists, so it stays for the first pod
 		case st.Exists || err != nil: // what cannot be read may be data, too
 			all = append(all, api.StoredVolume{
@@ -439,16 +457,16 @@ func (k *volumeKeeper) listStored(ctx context.Context, declared []*api.Volume) (
 }
 
 // removeRejected removes a volume that no pod has used, if a server confirms that it belongs to no volume.
-func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
-	defer k.locks.Lock(id)()
+func (r *Reconciler) removeRejected(ctx context.Context, id string) {
+	defer r.locks.Lock(id)()
 
 	// Inspect again under the lock: Mount may have given the data to a pod since the caller looked.
-	st, err := k.Inspect(id)
+	st, err := r.Inspect(id)
 	if err != nil || !st.Label.IsNew {
 		return
 	}
 
-	v, err := k.lookup(ctx, st.Label.Namespace, st.Label.Name)
+	v, err := r.lookup(ctx, st.Label.Namespace, st.Label.Name)
 
 	// The ID changes when a user recreates the volume, adopts other data for it, or accepts an empty volume.
 	hasOtherData := err == nil && api.VolumeDataID(v) != id
@@ -456,27 +474,27 @@ func (k *volumeKeeper) removeRejected(ctx context.Context, id string) {
 		return
 	}
 
-	if err := k.Remove(ctx, id); err != nil {
-		k.log.Warn("unused volume not removed; retrying", "uid", id, "error", err)
+	if err := r.Remove(ctx, id); err != nil {
+		r.log.Warn("unused volume not removed; retrying", "uid", id, "error", err)
 	}
 }
 
 // removeOrphan deletes an orphaned volume that a user has given up, once its pods have stopped.
-func (k *volumeKeeper) removeOrphan(ctx context.Context, id string) {
-	defer k.locks.Lock(id)()
+func (r *Reconciler) removeOrphan(ctx context.Context, id string) {
+	defer r.locks.Lock(id)()
 
 	// Data that cannot be inspected is removed, too. Remove itself fails if the volume cannot be unmounted.
-	if st, err := k.Inspect(id); err == nil && st.IsMounted {
+	if st, err := r.Inspect(id); err == nil && st.IsMounted {
 		return
 	}
 
-	if err := k.Remove(ctx, id); err != nil {
-		k.log.Warn("orphaned volume not removed; retrying", "uid", id, "error", err)
+	if err := r.Remove(ctx, id); err != nil {
+		r.log.Warn("orphaned volume not removed; retrying", "uid", id, "error", err)
 		return
 	}
 
-	k.log.Info("orphaned volume removed", "uid", id)
-	k.wake.Notify()
+	r.log.Info("orphaned volume removed", "uid", id)
+	r.wake.Notify()
 }
 
 // formatSize returns a size in the notation of the declaration if both are equal.

@@ -1,4 +1,4 @@
-package agent
+package nodeapi
 
 import (
 	"context"
@@ -20,8 +20,8 @@ import (
 const dialTimeout = 3 * time.Second
 
 // serveConnect connects the caller to a port of a pod.
-func (a *Agent) serveConnect(w http.ResponseWriter, r *http.Request) error {
-	to, err := a.dialPodOrLoopback(r)
+func (h *handler) serveConnect(w http.ResponseWriter, r *http.Request) error {
+	to, err := h.dialPodOrLoopback(r)
 	if err != nil {
 		return err
 	}
@@ -91,13 +91,13 @@ func forwardInput(frames *tunnel.Frames, to io.Writer) error {
 
 // serveProxy sends a GET request to a port of a pod, and returns the response. The parameters port
 // and path say what to get. The server has removed all headers that a pod must not see.
-func (a *Agent) serveProxy(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveProxy(w http.ResponseWriter, r *http.Request) error {
 	target, err := url.ParseRequestURI(r.URL.Query().Get("path"))
 	if err != nil || !strings.HasPrefix(target.Path, "/") || target.Host != "" {
 		return badQuery("path", r.URL.Query().Get("path"), "a path such as /metrics")
 	}
 
-	to, address, err := a.dialPod(r)
+	to, address, err := h.dialPod(r)
 	if err != nil {
 		return err
 	}
@@ -108,9 +108,9 @@ func (a *Agent) serveProxy(w http.ResponseWriter, r *http.Request) error {
 
 // dialPodOrLoopback is dialPod, but also reaches a program that listens only on the loopback of the pod.
 // It tries that after a Conflict, which means that the request is valid, but the pod's address was not reached.
-func (a *Agent) dialPodOrLoopback(r *http.Request) (io.ReadWriteCloser, error) {
-	to, _, err := a.dialPod(r)
-	if !api.Is(err, api.Conflict) || a.cfg.DialLoopback == nil {
+func (h *handler) dialPodOrLoopback(r *http.Request) (io.ReadWriteCloser, error) {
+	to, _, err := h.dialPod(r)
+	if !api.Is(err, api.Conflict) || h.DialLoopback == nil {
 		return to, err
 	}
 
@@ -119,7 +119,7 @@ func (a *Agent) dialPodOrLoopback(r *http.Request) (io.ReadWriteCloser, error) {
 
 	port, _ := strconv.ParseUint(r.URL.Query().Get("port"), 10, 16) // dialPod has checked it
 
-	local, localErr := a.cfg.DialLoopback(ctx, r.PathValue("uid"), uint16(port))
+	local, localErr := h.DialLoopback(ctx, r.PathValue("uid"), uint16(port))
 	if localErr != nil {
 		return nil, api.Errorf(api.Conflict, "%s; on its loopback: %s", err, trimAddress(localErr))
 	}
@@ -128,23 +128,23 @@ func (a *Agent) dialPodOrLoopback(r *http.Request) (io.ReadWriteCloser, error) {
 }
 
 // dialPod connects to the port of the pod in a request. The error is for users.
-func (a *Agent) dialPod(r *http.Request) (to io.ReadWriteCloser, address string, err error) {
+func (h *handler) dialPod(r *http.Request) (to io.ReadWriteCloser, address string, err error) {
 	text := r.URL.Query().Get("port")
 	if port, err := strconv.Atoi(text); err != nil || port < 1 || port > 65535 {
 		return nil, "", badQuery("port", text, "a number from 1 to 65535")
 	}
 
-	view, ok, _ := a.pods.View(r.PathValue("uid"))
+	view, ok, _ := h.Pods.View(r.PathValue("uid"))
 	switch {
 	case !ok:
-		return nil, "", api.Errorf(api.NotFound, "the pod is no longer on node %s", a.cfg.Name)
+		return nil, "", api.Errorf(api.NotFound, "the pod is no longer on node %s", h.Node)
 	case view.IP == "":
 		return nil, "", api.Errorf(api.Conflict, "the pod has no address yet: try again when it is running")
 	}
 
 	address = net.JoinHostPort(view.IP, text)
 
-	to, err = a.cfg.Dial(r.Context(), address)
+	to, err = h.Dial(r.Context(), address)
 	if err != nil {
 		return nil, "", api.Errorf(api.Conflict, "port %s of the pod does not answer: %s", text, trimAddress(err))
 	}

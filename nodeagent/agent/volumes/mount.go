@@ -1,4 +1,4 @@
-package agent
+package volumes
 
 import (
 	"context"
@@ -21,10 +21,10 @@ import (
 // other data may be the right one. Status.IsHeld reports whether the status gives such a wait as its reason.
 
 // Mount prepares the mounts of a pod. It fails unless each volume has the data that the pod is bound to.
-func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
+func (r *Reconciler) Mount(ctx context.Context, p *api.Pod) (map[string]string, error) {
 	uses := p.Spec.Uses()
 	if len(uses) > 0 {
-		defer k.wake.Notify() // reports what the attempt has created or found
+		defer r.wake.Notify() // reports what the attempt has created or found
 	}
 
 	for _, use := range uses {
@@ -34,25 +34,25 @@ func (k *volumeKeeper) Mount(ctx context.Context, p *api.Pod) (map[string]string
 		}
 
 		label := volume.Label{Namespace: p.Meta.Namespace, Name: use.Name}
-		if err := k.prepareAfterCheck(ctx, p.Spec.VolumeIDs[use.Name], label); err != nil {
+		if err := r.prepareAfterCheck(ctx, p.Spec.VolumeIDs[use.Name], label); err != nil {
 			return nil, fmt.Errorf("volume %s: %w", use.Name, err)
 		}
 	}
 
-	return k.Storage.Mount(ctx, p)
+	return r.Storage.Mount(ctx, p)
 }
 
 var errBackupsUnchecked = errors.New("waits until its node has looked for newer backups in its repository")
 
 // prepareAfterCheck calls prepare, and retries briefly while the node looks for newer backups of the volume. That wait
 // is normal, and should not be reported as a failed mount.
-func (k *volumeKeeper) prepareAfterCheck(ctx context.Context, id string, label volume.Label) error {
+func (r *Reconciler) prepareAfterCheck(ctx context.Context, id string, label volume.Label) error {
 	const patience, interval = 10 * time.Second, 250 * time.Millisecond
 
 	deadline := time.Now().Add(patience)
 
 	for {
-		err := k.prepare(ctx, id, label)
+		err := r.prepare(ctx, id, label)
 		if !errors.Is(err, errBackupsUnchecked) || time.Now().After(deadline) {
 			return err
 		}
@@ -65,16 +65,16 @@ func (k *volumeKeeper) prepareAfterCheck(ctx context.Context, id string, label v
 
 // prepare returns nil if a pod may mount the data with an ID. It creates a volume that has never existed.
 // confirmed is the label that the data has once a server has confirmed it: the volume's name, without marks.
-func (k *volumeKeeper) prepare(ctx context.Context, id string, confirmed volume.Label) error {
-	defer k.locks.Lock(id)()
+func (r *Reconciler) prepare(ctx context.Context, id string, confirmed volume.Label) error {
+	defer r.locks.Lock(id)()
 
 	// A move may have left a received file here, or a sealed one, which its source has set aside. Settle makes the file
 	// usable if the volume belongs to this node.
-	if err := k.moves.Settle(ctx, id); err != nil {
+	if err := r.moves.Settle(ctx, id); err != nil {
 		return fmt.Errorf("was moving, and only a server knows which node has it now: %w", err)
 	}
 
-	st, err := k.Inspect(id)
+	st, err := r.Inspect(id)
 
 	switch {
 	case err != nil:
@@ -89,7 +89,7 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, confirmed volume.
 		return nil // a restarted agent must not disturb running pods
 	}
 
-	v, err := k.lookup(ctx, confirmed.Namespace, confirmed.Name)
+	v, err := r.lookup(ctx, confirmed.Namespace, confirmed.Name)
 
 	switch {
 	case isNotOnNode(err):
@@ -113,9 +113,9 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, confirmed volume.
 
 	// The data may be outdated: after a restore of the cluster another node may have newer data, or the repository may
 	// have newer backups.
-	isUnchecked := k.checksBackups && volumehold.NeedsBackupCheck(v, v.Status.Backup.Check)
+	isUnchecked := r.checksBackups && volumehold.NeedsBackupCheck(v, v.Status.Backup.Check)
 	if volumehold.MayBeStale(v.Status.Hold) || isUnchecked {
-		return k.refuseUnconfirmed(v, st)
+		return r.refuseUnconfirmed(v, st)
 	}
 
 	// The volume is to get its data from a backup, and must not be used or created empty before that.
@@ -124,21 +124,21 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, confirmed volume.
 	}
 
 	if !st.Exists || st.Label.IsNew {
-		if err := k.create(ctx, v, st); err != nil {
+		if err := r.create(ctx, v, st); err != nil {
 			return err
 		}
 	}
 
 	// A server has confirmed the data now, so this clears the marks new and unconfirmed.
 	if st.Label != confirmed {
-		if err := k.SetLabel(id, confirmed); err != nil {
+		if err := r.SetLabel(id, confirmed); err != nil {
 			return err
 		}
 	}
 
 	// The pod can run with less space than declared. The status of the volume reports the problem.
-	if _, err := k.Resize(ctx, v); err != nil {
-		k.log.Warn("volume not resized", "ref", v.Ref(), "error", err)
+	if _, err := r.Resize(ctx, v); err != nil {
+		r.log.Warn("volume not resized", "ref", v.Ref(), "error", err)
 	}
 
 	return nil
@@ -146,12 +146,12 @@ func (k *volumeKeeper) prepare(ctx context.Context, id string, confirmed volume.
 
 // refuseUnconfirmed returns why a pod must wait for newer data. It notes that in the label, so that the pod
 // also waits while no server answers.
-func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
+func (r *Reconciler) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 	label := volume.Label{Namespace: v.Meta.Namespace, Name: v.Meta.Name, IsUnconfirmed: true}
 
 	// New data keeps its own mark, which already makes pods wait for a server.
 	if st.Exists && !st.Label.IsNew && st.Label != label {
-		if err := k.SetLabel(api.VolumeDataID(v), label); err != nil {
+		if err := r.SetLabel(api.VolumeDataID(v), label); err != nil {
 			return err
 		}
 	}
@@ -170,7 +170,7 @@ func (k *volumeKeeper) refuseUnconfirmed(v *api.Volume, st volume.State) error {
 
 // create creates the empty data of a volume, and has a server record that. Only then may a pod write to
 // it: otherwise a crash and the loss of the disk would leave no trace of the data.
-func (k *volumeKeeper) create(ctx context.Context, v *api.Volume, st volume.State) error {
+func (r *Reconciler) create(ctx context.Context, v *api.Volume, st volume.State) error {
 	// A held volume may have its data elsewhere, and an empty one must not take its place.
 	if v.Status.IsHeld() {
 		return errors.New(v.Status.Message)
@@ -181,14 +181,14 @@ func (k *volumeKeeper) create(ctx context.Context, v *api.Volume, st volume.Stat
 
 	if !st.Exists { // otherwise an earlier attempt has created it, and only the report is repeated
 		label := volume.Label{Namespace: v.Meta.Namespace, Name: v.Meta.Name, IsNew: true}
-		if err := k.Create(id, label, v.Effective.Size.Bytes()); err != nil {
+		if err := r.Create(id, label, v.Effective.Size.Bytes()); err != nil {
 			return err
 		}
 
 		data.Size = v.Effective.Size
 	}
 
-	return k.reportData(ctx, v, data)
+	return r.reportData(ctx, v, data)
 }
 
 // describeLoss returns why the node does not have the data that a volume has had, or "".
@@ -212,12 +212,12 @@ func describeLoss(v *api.Volume, st volume.State) string {
 }
 
 // lookup asks a server for a volume of this node.
-func (k *volumeKeeper) lookup(ctx context.Context, namespace, name string) (*api.Volume, error) {
-	ctx, cancel := context.WithTimeout(ctx, volumeRequestTimeout)
+func (r *Reconciler) lookup(ctx context.Context, namespace, name string) (*api.Volume, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	v, err := client.Of(k.client, api.Volumes).Get(ctx, namespace, name)
-	if err == nil && v.Status.Node != k.node { // both nodes of a move may read it
+	v, err := client.Of(r.client, api.Volumes).Get(ctx, namespace, name)
+	if err == nil && v.Status.Node != r.node { // both nodes of a move may read it
 		return nil, api.Errorf(api.Denied, "volume %s is on node %s", name, v.Status.Node)
 	}
 

@@ -1,8 +1,9 @@
-package agent
+package nodeapi
 
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
@@ -39,7 +40,7 @@ func TestAccessLogHasOnlyLinesOfTheRoute(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	handler := (&Agent{cfg: Config{Edge: loggingEdge{path: path}}}).routes()
+	handler := NewHandler(Config{Edge: loggingEdge{path: path}, Applied: http.NotFoundHandler()})
 	for tail, want := range map[string]string{
 		"":  lines[1] + lines[2],
 		"9": lines[1] + lines[2],
@@ -63,7 +64,8 @@ func TestAccessLogHasOnlyLinesOfTheRoute(t *testing.T) {
 func TestTimeRangeSpansTheRunsOfAContainer(t *testing.T) {
 	const at = "2026-01-01T00:00:0"
 
-	a := &Agent{pods: pod.New(pod.Config{}), cfg: Config{Logs: t.TempDir()}}
+	logs := t.TempDir()
+	handler := NewHandler(Config{Pods: pod.New(pod.Config{}), Logs: logs, Applied: http.NotFoundHandler()})
 
 	for run := range 3 {
 		var records []byte
@@ -71,7 +73,7 @@ func TestTimeRangeSpansTheRunsOfAContainer(t *testing.T) {
 			records = fmt.Appendf(records, "%s%d.000000000Z stdout F %d\n", at, i, i)
 		}
 
-		path := pod.LogPath(pod.LogDir(a.cfg.Logs, api.Pods.Ref("shop", "web"), "uid"), api.MainContainer, run)
+		path := pod.LogPath(pod.LogDir(logs, api.Pods.Ref("shop", "web"), "uid"), api.MainContainer, run)
 		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, records, 0o600)); err != nil {
 			t.Fatal(err)
 		}
@@ -90,8 +92,7 @@ func TestTimeRangeSpansTheRunsOfAContainer(t *testing.T) {
 		"until=900000h&tail=2":       "",
 	} {
 		w := httptest.NewRecorder()
-		a.routes().
-			ServeHTTP(w, httptest.NewRequest("GET", "/v1/pods/uid/logs?"+strings.ReplaceAll(query, "@", at), nil))
+		handler.ServeHTTP(w, httptest.NewRequest("GET", "/v1/pods/uid/logs?"+strings.ReplaceAll(query, "@", at), nil))
 
 		if got := strings.ReplaceAll(w.Body.String(), "\n", ""); got != want {
 			t.Errorf("%s: got the lines %q, want %q", query, got, want)

@@ -1,10 +1,9 @@
-package agent
+// Package meter measures what a node uses: each pod now, the whole machine now, and the history of both for plots.
+package meter
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"net/http"
 	"sync"
 	"time"
 
@@ -29,47 +28,49 @@ type sample struct {
 	runtime.Usage
 }
 
-// usageMeter measures the resource usage of the node's pods.
-type usageMeter struct {
+// Pods measures the resource usage of the node's pods.
+type Pods struct {
 	runtime runtime.Runtime
 
 	mu   sync.Mutex        // held during a measurement
 	last map[string]sample // the last measurement, by container ID
 }
 
-// serve answers GET /v1/usage with the usage of each pod.
-func (m *usageMeter) serve(w http.ResponseWriter, r *http.Request) error {
+// NewPods returns a meter for the pods of a runtime.
+func NewPods(r runtime.Runtime) *Pods { return &Pods{runtime: r} }
+
+// Read returns the usage of each pod. It takes a second if there is no recent measurement.
+func (m *Pods) Read(ctx context.Context) ([]api.PodUsage, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
 	before := m.last
 
-	now, err := m.measure(r.Context())
+	now, err := m.measure(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	if needsSecondSample(before, now) {
 		before = now
 
-		if err := wait.Sleep(r.Context(), sampleDelay); err != nil {
-			return err
+		if err := wait.Sleep(ctx, sampleDelay); err != nil {
+			return nil, err
 		}
 
-		now, err = m.measure(r.Context())
+		now, err = m.measure(ctx)
 		if err != nil {
-			return err
+			return nil, err
 		}
 	}
 
 	m.last = now
-	w.Header().Set("Content-Type", "application/json")
 
-	return json.NewEncoder(w).Encode(api.UsageAnswer{Items: computeUsage(before, now)})
+	return computeUsage(before, now), nil
 }
 
 // measure returns the usage of all running containers, by container ID.
-func (m *usageMeter) measure(ctx context.Context) (map[string]sample, error) {
+func (m *Pods) measure(ctx context.Context) (map[string]sample, error) {
 	all, err := m.runtime.List(ctx)
 	if err != nil {
 		return nil, err

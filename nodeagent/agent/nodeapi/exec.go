@@ -1,4 +1,4 @@
-package agent
+package nodeapi
 
 import (
 	"context"
@@ -16,11 +16,11 @@ import (
 )
 
 // serveExec runs a command in a container and connects it to the caller.
-func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveExec(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 
 	name := containerOf(r)
-	view, hasPod, _ := a.pods.View(r.PathValue("uid"))
+	view, hasPod, _ := h.Pods.View(r.PathValue("uid"))
 	run, hasContainer := view.Containers[name]
 
 	command := q["command"]
@@ -48,15 +48,15 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	// This comes before the checks of the container, whose state may be outdated while the runtime is down.
-	if err := a.checkRuntimeAnswers(r.Context()); err != nil {
+	if err := h.CheckRuntime(r.Context()); err != nil {
 		return err
 	}
 
 	switch {
 	case !hasPod:
-		return api.Errorf(api.NotFound, "the pod is no longer on node %s", a.cfg.Name)
+		return api.Errorf(api.NotFound, "the pod is no longer on node %s", h.Node)
 	case !hasContainer:
-		return a.noContainer(r.PathValue("uid"), name)
+		return h.noContainer(r.PathValue("uid"), name)
 	case !run.Running:
 		return api.Errorf(api.Conflict, "container %s is not running: try again later", name)
 	}
@@ -68,7 +68,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 	defer conn.Close()
 
 	if isOneOff {
-		defer a.stopHeld(r.Context(), run.ID)
+		defer h.stopHeld(r.Context(), run.ID)
 	}
 
 	frames := tunnel.NewFrames(conn)
@@ -98,7 +98,7 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 
 	go in.read(stdinWriter) // ends with the connection, which this function closes
 
-	code, err := a.cfg.Runtime.Exec(ctx, run.ID, command, tty, streams)
+	code, err := h.Runtime.Exec(ctx, run.ID, command, tty, streams)
 	if ctx.Err() != nil {
 		return nil // the caller or its server hung up, which has ended the command
 	}
@@ -109,28 +109,31 @@ func (a *Agent) serveExec(w http.ResponseWriter, r *http.Request) error {
 		_, exit.MissingProgram = errors.AsType[*runtime.MissingProgramError](err)
 	}
 
-	if err == nil && code != 0 && a.awaitOOMKill(ctx, view.UID, name, run.OOMKills, code) {
+	if err == nil && code != 0 && h.awaitOOMKill(ctx, view.UID, name, run.OOMKills, code) {
 		exit.Error = run.Resources().DescribeOOMKill(name) + "; " + memoryAdvice
 	}
 
-	a.log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
+	h.Log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
 	sendExit(ctx, frames, exit)
 
 	return nil
 }
 
+// signalTimeout limits how long a runtime that hangs delays the end of a session.
+const signalTimeout = 2 * time.Second
+
 // stopHeld ends the pod of a one-off command that has ended or lost its caller. That needs no server.
-func (a *Agent) stopHeld(ctx context.Context, id string) {
-	ctx, cancel := stall.WithTimeout(context.WithoutCancel(ctx), runtimeTimeout)
+func (h *handler) stopHeld(ctx context.Context, id string) {
+	ctx, cancel := stall.WithTimeout(context.WithoutCancel(ctx), signalTimeout)
 	defer cancel()
 
 	// If the signal fails, the pod still ends once its client no longer renews the pod's lease (decision 118).
-	_ = a.cfg.Runtime.Signal(ctx, id, "SIGTERM")
+	_ = h.Runtime.Signal(ctx, id, "SIGTERM")
 }
 
 // awaitOOMKill reports whether the kernel has killed more than the known number of a container's processes for memory.
 // Runtimes count a kill up to a second after the process has ended, so it waits if the exit code is that of SIGKILL.
-func (a *Agent) awaitOOMKill(ctx context.Context, uid, container string, known, exitCode int) bool {
+func (h *handler) awaitOOMKill(ctx context.Context, uid, container string, known, exitCode int) bool {
 	const (
 		exitKilled = 128 + 9
 		countDelay = 3 * time.Second
@@ -140,7 +143,7 @@ func (a *Agent) awaitOOMKill(ctx context.Context, uid, container string, known, 
 	defer cancel()
 
 	for {
-		view, _, changed := a.pods.View(uid)
+		view, _, changed := h.Pods.View(uid)
 		if view.Containers[container].OOMKills > known {
 			return true
 		}
@@ -155,24 +158,6 @@ func (a *Agent) awaitOOMKill(ctx context.Context, uid, container string, known, 
 			return false
 		}
 	}
-}
-
-// checkRuntimeAnswers fails while the container runtime is down, because a command would hang without a message. The
-// node's checks notice a recovery late, so it asks the runtime itself before it fails.
-func (a *Agent) checkRuntimeAnswers(ctx context.Context) error {
-	problem, isDown := a.checks.message(api.ReasonRuntimeUnavailable)
-	if !isDown {
-		return nil
-	}
-
-	ctx, cancel := stall.WithTimeout(ctx, runtimeTimeout)
-	defer cancel()
-
-	if err := a.askRuntime(ctx); err != nil {
-		return api.Errorf(api.Conflict, "node %s cannot run commands: %s", a.cfg.Name, problem)
-	}
-
-	return nil
 }
 
 // sendExit sends the last frame of a session, and waits until ctx ends because the caller has hung up.

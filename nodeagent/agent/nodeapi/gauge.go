@@ -1,8 +1,7 @@
-package agent
+package nodeapi
 
 import (
 	"context"
-	"encoding/json"
 	"io"
 	"net/http"
 
@@ -11,29 +10,27 @@ import (
 )
 
 // serveGauge answers with the value of a gauge in the metrics of a pod, which are at the parameters port and path.
-func (a *Agent) serveGauge(w http.ResponseWriter, r *http.Request) error {
+func (h *handler) serveGauge(w http.ResponseWriter, r *http.Request) error {
 	selected, err := api.ParseGauge(r.URL.Query())
 	if err != nil {
 		return err
 	}
 
-	view, _, _ := a.pods.View(r.PathValue("uid")) // dialPod reports a missing pod
+	view, _, _ := h.Pods.View(r.PathValue("uid")) // dialPod reports a missing pod
 	target := gauge.Target{
 		Namespace: view.Ref.Namespace,
 		Path:      r.URL.Query().Get("path"),
 		Dial: func(ctx context.Context) (io.ReadWriteCloser, string, error) {
-			return a.dialPod(r.WithContext(ctx))
+			return h.dialPod(r.WithContext(ctx))
 		},
 	}
 
-	value, err := a.cfg.ReadGauge(r.Context(), target, selected)
+	value, err := h.ReadGauge(r.Context(), target, selected)
 
 	reading := api.GaugeReading{Value: &value}
 	if err != nil {
 		reading = api.GaugeReading{Message: err.Error()}
 	}
 
-	w.Header().Set("Content-Type", "application/json")
-
-	return json.NewEncoder(w).Encode(reading)
+	return writeJSON(w, reading)
 }
