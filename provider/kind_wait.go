@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
@@ -21,6 +23,7 @@ type failure struct {
 	object  api.Ref // for commands that show more; may be empty
 	summary string
 	detail  string
+	logs    string // command for the log of the pod that has failed; may be empty
 	// hasNoData means that the object is a volume with nothing to protect, so a failed creation deletes it.
 	hasNoData bool
 }
@@ -32,6 +35,13 @@ func newFailure(outcome follow.Outcome, object api.Ref, summary, detail string) 
 // newWarning returns a failure that fails no apply, and that suggests no commands.
 func newWarning(summary, detail string) *failure {
 	return newFailure(follow.NeedsAttention, api.Ref{}, summary, detail)
+}
+
+// withLogOf makes the failure suggest the log of the pod in a cause, which may be nil. After a rollback, the log of
+// the app is that of the previous version.
+func (f *failure) withLogOf(cause *api.Cause) *failure {
+	f.logs = explain.LogsCommand(cause, f.object.Namespace)
+	return f
 }
 
 // isWarning reports whether the failure is shown as a warning, because the object itself is not broken. An error during
@@ -67,7 +77,7 @@ func (f *failure) formatDetail() string {
 
 	// Only these kinds of resources are supported by both why and logs.
 	if f.object.Kind == api.Apps.Name || f.object.Kind == api.Jobs.Name || f.object.Kind == api.Routes.Name {
-		return f.detail + "\n\nMore:\n  clusterd why " + object + "\n  clusterd logs " + object
+		return f.detail + "\n\nMore:\n  clusterd why " + object + "\n  " + cmp.Or(f.logs, "clusterd logs "+object)
 	}
 
 	return f.detail + "\n\nMore:\n  clusterd describe " + object

@@ -187,10 +187,10 @@ func findRolloutProblem(a *api.App) *failure {
 			outcome,
 			a.Ref(),
 			app+": rollout after a "+trigger+" failed and "+describeRollback(a, rollout),
-			strings.Join(explain.FailureLines(rollout.Cause), "\n")+
+			strings.Join(explain.FailureLines(rollout.Cause, a.Ref()), "\n")+
 				"\n\nThe previous version keeps running until the contents change or an apply retries the rollout."+
 				describeEarlierValues(a, rollout),
-		)
+		).withLogOf(rollout.Cause)
 	case outcome == follow.Ongoing:
 		// The outcome Ongoing makes the next apply wait. That is right for the rollouts that this resource can start: a
 		// change of the spec, which has no Reason, and a restart by retryRollout. Any other rollout is only a warning.
@@ -320,13 +320,7 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	cause := "The cluster recorded no cause."
 	if failed.Cause != nil {
-		cause = strings.Join(explain.FailureLines(failed.Cause), "\n")
-	}
-
-	// Terraform wraps the cause, but no indented line, so this one can be pasted.
-	if api.Deref(failed.Cause).Reason == api.ReasonRequestsFailed {
-		cause += "\n\nTo accept this version, run this, and apply again:\n" +
-			"  clusterd rollout promote app/" + a.Meta.Name + " -n " + a.Meta.Namespace
+		cause = strings.Join(explain.FailureLines(failed.Cause, a.Ref()), "\n")
 	}
 
 	now := formatReadyPods(a)
@@ -337,7 +331,7 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	return newFailure(outcome, a.Ref(), summary,
 		fmt.Sprintf("%s\n\nNow: %s, %s.\n%s", cause, a.Spec.Image, now, adviseAfterRollout(a, failed))+
-			describeEarlierValues(a, failed))
+			describeEarlierValues(a, failed)).withLogOf(failed.Cause)
 }
 
 // describeEarlierValues returns a further paragraph for each kind of earlier values that pods still use.

@@ -184,7 +184,7 @@ func explainRun(job *api.Job, run *api.Run) *failure {
 
 	problem := newFailure(follow.Failed, job.Ref(), name+" failed", "")
 	if run.Cause != nil {
-		problem.detail = strings.Join(explain.FailureLines(run.Cause), "\n") + "\n\n"
+		problem.detail = strings.Join(explain.FailureLines(run.Cause, job.Ref()), "\n") + "\n\n"
 	}
 
 	problem.detail += fmt.Sprintf("%d of %d pods succeeded, %d failed, in %s.",

@@ -401,6 +401,7 @@ func (s *Server) initHandlers() {
 		ResolveTrust:   s.Vault(0).ResolveTrust, // 0: without a fence token
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,
+		Version:        s.cfg.Version,
 		EffectsQueue:   flowcontrol.New(effectsLimits),
 		Effects: &effects.Finder{
 			Cache:     s.cache,

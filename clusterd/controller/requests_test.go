@@ -416,7 +416,9 @@ func TestAcceptedVersionIsReleased(t *testing.T) {
 				spec := fmt.Sprintf(visitedSpec, "403", more)
 
 				failed := tc.rollOut("web", spec, time.Minute)
-				if !strings.Contains(api.Deref(failed.Cause).Message, "clusterd rollout promote app/web") {
+				lines := explain.FailureLines(new(api.Deref(failed.Cause)), tc.getApp("web").Ref())
+
+				if !strings.Contains(strings.Join(lines, "\n"), "clusterd rollout promote app/web") {
 					t.Fatalf("got the cause %+v, want the way out", failed.Cause)
 				}
 

@@ -8,6 +8,13 @@ const (
 	MaxFailedConnections = 4
 )
 
+// Reasons for the facts of a pod.
+const (
+	ReasonPortClosed       Reason = "port_closed"       // it does not listen where a service sends
+	ReasonLimitReached     Reason = "limit_reached"     // it has hit a limit
+	ReasonConnectionFailed Reason = "connection_failed" // it fails to reach a destination
+)
+
 // PodFacts is what a node has measured about a pod, and what can explain a fault. A healthy pod has none. The facts
 // have no counters, so a fault that goes on causes no further writes.
 type PodFacts struct {

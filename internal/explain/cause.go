@@ -8,12 +8,30 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// CauseLines formats a cause for people: what happened, where, with which exit code, and
-// the last log lines of the container.
+// CauseLines formats a cause for people: what happened, where, with which exit code, what the node has measured, and
+// the last log lines of the container. The first line has the message.
 func CauseLines(c *api.Cause) []string {
-	lines := []string{"Cause: " + strings.TrimRight(c.Message, ".") + "."}
+	label := "Cause: "
+	if IsObservation(c.Reason) && c.Reason != api.ReasonPortClosed {
+		label = "Observed: "
+	}
+
+	lines := []string{label + strings.TrimRight(c.Message, ".") + "."}
 	if details := strings.Join(listDetails(c), ", "); details != "" {
 		lines = append(lines, strings.ToUpper(details[:1])+details[1:]+".")
+	}
+
+	facts := c.Facts
+
+	switch c.Reason { // the message of these has the fact already
+	case api.ReasonPortClosed:
+		facts.ClosedPorts = nil
+	case api.ReasonLimitReached, api.ReasonConnectionFailed:
+		facts = api.PodFacts{}
+	}
+
+	for _, fact := range DescribeFacts(facts) {
+		lines = append(lines, "Observed: "+fact+".")
 	}
 
 	if len(c.Log) > 0 {
@@ -26,19 +44,16 @@ func CauseLines(c *api.Cause) []string {
 	return lines
 }
 
-// FailureLines is CauseLines for the error of an apply or a command. It adds the fix if that is a setting which the
-// cause does not name. Other fixes depend on the pod, and clusterd why has them.
-func FailureLines(c *api.Cause) []string {
+// FailureLines is CauseLines with the fix, for the error of an apply or a command about owner.
+func FailureLines(c *api.Cause, owner api.Ref) []string {
 	lines := CauseLines(c)
 
-	// These have such a setting: memory, the headers or path of health, the env or port of a program that fails
-	// requests, and scale.metric.
-	isOwnCheck := c.Reason == api.ReasonRequestsFailed || c.Reason == api.ReasonMetricUnavailable
-	if !c.OOM && fixOfCheckStatus(c.CheckStatus) == "" && !isOwnCheck {
+	// The fix for such a pod depends on its status, which clusterd why has.
+	if c.Reason == api.ReasonUnschedulable {
 		return lines
 	}
 
-	if fix := fixOf(*c, nil); fix != "" {
+	if fix := joinLines(adviseOn(*c, subject{owner: owner}), adviseToAccept(*c, owner)); fix != "" {
 		lines = append(lines, "", "Fix: "+fix)
 	}
 

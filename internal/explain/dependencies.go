@@ -18,6 +18,28 @@ type Dependencies struct {
 	Events []api.Event
 	// Routes are those in the namespace of an app.
 	Routes []*api.Route
+	// Services returns the services of all namespaces that the caller may read. It may be nil.
+	Services func() []*api.Service
+	// Pods returns the pods of an app that the caller may read, or for "" those of the namespace. It may be nil.
+	Pods func(namespace, app string) []*api.Pod
+	// Version is that of the server. Nodes with this version are known to report the facts of pods.
+	Version string
+}
+
+func (d Dependencies) listServices() []*api.Service {
+	if d.Services == nil {
+		return nil
+	}
+
+	return d.Services()
+}
+
+func (d Dependencies) listPods(namespace, app string) []*api.Pod {
+	if d.Pods == nil {
+		return nil
+	}
+
+	return d.Pods(namespace, app)
 }
 
 // addDependencies adds what is wrong with the nodes and volumes of pods, and processes

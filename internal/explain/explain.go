@@ -30,6 +30,8 @@ type explanation struct {
 	api.Explanation
 	pods []*api.Pod // of the object, to find out whose logs can be read
 	deps Dependencies
+
+	exits []string // the kinds of exits that addLastExits has added
 }
 
 func explain(ref api.Ref, pods []*api.Pod, deps Dependencies) *explanation {
@@ -47,7 +49,7 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 	switch {
 	case problem != nil:
 		x.Summary = problem.Message
-		x.add(x.Object, *problem, cmp.Or(st.EndedAt, p.Meta.CreatedAt))
+		x.addPodProblem(p, *problem, cmp.Or(st.EndedAt, p.Meta.CreatedAt))
 
 		// The job's retries decide whether a lost pod is replaced, so the fix of the cause just added points there.
 		if p.Spec.Job != "" && isNodeLoss(problem.Reason) {
@@ -68,6 +70,7 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 	}
 
 	x.addDependencies(x.pods)
+	x.addFacts(x.pods, refusesWork)
 
 	return x.Explanation
 }
@@ -80,7 +83,8 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 //     unless it is failing.
 //   - If the app is still healthy or progressing, it gets the state of its worst pod.
 //   - A failed pod that has no replacement yet makes it failing, whatever its state was.
-//   - Volumes that keep it from waking, and failing routes, change the state only if it is still healthy.
+//   - Volumes that keep it from waking, closed ports, limits and failing routes change the state only if it is still
+//     healthy.
 func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Apps.Ref(a.Meta.Namespace, a.Meta.Name), pods, deps)
 
@@ -156,6 +160,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.addReplacedPod()
 	}
 
+	x.addFacts(pods, refusesWork)
 	x.addSecretWaits("the app", st.SecretWaits)
 
 	if st.Unrouted {
@@ -173,6 +178,8 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 			x.addFailingRoute(route)
 		}
 	}
+
+	x.addChecked(pods)
 
 	return x.Explanation
 }
@@ -281,6 +288,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 	// The run's cause covers pods that ended, or other pods have replaced them.
 	isCovered := func(p *api.Pod) bool { return p.Status.Phase.HasEnded() || p.Spec.Run != run.Name }
 	x.addPods(slices.DeleteFunc(slices.Clone(pods), isCovered))
+	x.addFacts(pods, refusesWork)
 	x.addCannotHeal(st.CannotHeal)
 
 	return x.Explanation
@@ -318,6 +326,7 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 
 	x.addPods(pods)
 	x.addWakeProblems(backend.App)
+	x.addFacts(pods, closesPortOf(s))
 
 	for _, problem := range FindAccessProblems(s, backend) {
 		x.addWarning(problem)
@@ -358,7 +367,7 @@ func (x *explanation) addPods(pods []*api.Pod) {
 
 	all := append(failing, waiting...)
 	for _, p := range all {
-		x.add(api.Pods.Ref(p.pod.Meta.Namespace, p.pod.Meta.Name), *p.cause, p.pod.Meta.CreatedAt)
+		x.addPodProblem(p.pod, *p.cause, p.pod.Meta.CreatedAt)
 	}
 
 	if len(all) > 0 && (x.State == api.StateProgressing || x.State == api.StateHealthy) {
@@ -366,6 +375,16 @@ func (x *explanation) addPods(pods []*api.Pod) {
 	}
 
 	x.addDependencies(pods)
+}
+
+// addPodProblem adds what is wrong with a pod. A check may fail only because its container has just restarted, so the
+// exit comes before it.
+func (x *explanation) addPodProblem(p *api.Pod, c api.Cause, since time.Time) {
+	if c.Reason == api.ReasonUnhealthy && c.ExitCode == nil {
+		x.addLastExits([]*api.Pod{p})
+	}
+
+	x.add(api.Pods.Ref(p.Meta.Namespace, p.Meta.Name), c, since)
 }
 
 // addReplacedPod adds why the last pod of an app has failed. During the backoff, only an event has that.
@@ -396,9 +415,9 @@ func (x *explanation) addMissing(missing *api.Cause) {
 	x.add(x.Object, *missing, time.Time{})
 }
 
-func (x *explanation) addSecretWaits(subject string, waits api.SecretWaits) {
+func (x *explanation) addSecretWaits(who string, waits api.SecretWaits) {
 	for _, wait := range waits.List() {
-		x.add(x.Object, api.Cause{Reason: api.ReasonSecretHeld, Message: subject + " " + wait.Describe()}, wait.Since)
+		x.add(x.Object, api.Cause{Reason: api.ReasonSecretHeld, Message: who + " " + wait.Describe()}, wait.Since)
 	}
 }
 
@@ -465,7 +484,7 @@ func (x *explanation) add(ref api.Ref, c api.Cause, since time.Time) {
 		pod = x.pods[i]
 	}
 
-	fix := fixOf(c, pod)
+	fix := fixOf(c, subject{owner: x.Object, pod: pod, deps: x.deps})
 
 	// The usual fix for a lost node does not apply if one of its pods is not replaced until an operator acts.
 	if slices.ContainsFunc(x.pods, func(p *api.Pod) bool { return isPinnedBy(c, p) }) {

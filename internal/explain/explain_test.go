@@ -92,7 +92,7 @@ func TestPod(t *testing.T) {
 			"w1",
 			api.PodStatus{Phase: api.PhaseRunning, Reason: "unhealthy", Message: "GET / answers 500"},
 			api.StateFailing,
-			"unhealthy: GET / answers 500: health",
+			"unhealthy: GET / answers 500: clusterd logs pod/web-1",
 		},
 		"unschedulable": {
 			"",
@@ -344,11 +344,10 @@ func TestApp(t *testing.T) {
 					x.State, x.Summary, got, c.state, c.summary, c.causes)
 			}
 
-			// A fix refers to logs only if the pod still exists.
+			// Nodes keep the log of a pod that a rollback has deleted.
 			for _, b := range x.Causes {
-				there := slices.ContainsFunc(c.pods, func(p *api.Pod) bool { return p.Meta.Name == b.Pod })
-				if strings.Contains(b.Fix, "clusterd logs pod/"+b.Pod) != (there && b.Reason == "crash_loop") {
-					t.Errorf("fix of %s is %q, pod exists: %t", b.Reason, b.Fix, there)
+				if strings.Contains(b.Fix, "clusterd logs pod/"+b.Pod) != (b.Reason == "crash_loop") {
+					t.Errorf("fix of %s is %q, want a log only for a program that has run", b.Reason, b.Fix)
 				}
 			}
 		})

@@ -50,6 +50,10 @@ func DescribeConnection(c api.FailedConnection) string {
 	case api.ConnectionRefused:
 		return text + ": the connection is refused"
 	case api.ConnectionUnanswered:
+		if c.Address == "" {
+			return text + ": no DNS server answers for that name"
+		}
+
 		return text + ": no answer arrives"
 	case api.ConnectionDenied:
 		return text + ": an access rule denies the connection"

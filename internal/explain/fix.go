@@ -7,56 +7,108 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// fixOf returns how to fix a cause, or "" if its message already says so. pod is the pod of
-// the cause, or nil if it no longer exists and has no logs to read.
-func fixOf(c api.Cause, pod *api.Pod) string {
-	logs := ""     // of the current run
-	lastLogs := "" // of the run that ended
-	if pod != nil {
-		container := cmp.Or(c.Container, api.MainContainer)
-		logs = " Logs: " + logsCommand(pod, container)
+// subject is what advice knows about a cause, apart from the cause itself.
+type subject struct {
+	owner api.Ref  // the object whose state is explained
+	pod   *api.Pod // of the cause; nil if it no longer exists, or was not read
+	deps  Dependencies
+}
 
-		// After a restart, the run that failed is the previous one. In a pod that has ended, it is the latest one.
-		lastLogs = logs
-		if pod.Status.Containers[container].Restarts > 0 && !pod.Status.Phase.HasEnded() {
-			lastLogs += " --previous"
-		}
-	}
+// fixOf returns how to fix a cause, with the command for its log. It is "" if the message already says so.
+func fixOf(c api.Cause, s subject) string {
+	return joinLines(adviseOn(c, s), pointToLog(c, s), adviseToAccept(c, s.owner))
+}
 
+// adviseOn returns the advice that follows from what is known about a cause, or "".
+func adviseOn(c api.Cause, s subject) string {
 	// Memory, space and the status code come before the reason, which names only their symptom, such as a crash loop.
-	if c.OOM || c.Reason == api.ReasonOutOfMemory {
-		if c.OOM && c.ExitCode == nil { // the kernel killed one process, and the container kept running
-			lastLogs = logs
+	switch {
+	case c.OOM || c.Reason == api.ReasonOutOfMemory:
+		return fixOfOOM(c)
+	case c.StorageFull:
+		return "Enlarge the volume or scratch space that is full, or write less to it."
+	case fixOfCheckStatus(c.CheckStatus) != "":
+		return fixOfCheckStatus(c.CheckStatus)
+	case s.pod != nil && isOfProgram(c) && wasKilledForDisk(s.pod, c):
+		return writeElsewhere
+	}
+
+	return joinLines(fixOfFacts(c.Facts, s), fixOfReason(c, s.pod))
+}
+
+func wasKilledForDisk(pod *api.Pod, c api.Cause) bool {
+	last := api.Deref(pod.Status.Containers[cmp.Or(c.Container, api.MainContainer)].Last)
+	return last.KilledBy == api.KilledByDisk && (c.ExitCode != nil || c.Reason == api.ReasonRestarted)
+}
+
+// isOfProgram reports whether a cause is about a program that has run, and so has a log.
+func isOfProgram(c api.Cause) bool {
+	switch c.Reason {
+	case api.ReasonCrashLoop, api.ReasonExited, api.ReasonUnhealthy, api.ReasonRequestsFailed, api.ReasonOutOfMemory,
+		api.ReasonRestarted, api.ReasonPortClosed:
+		return true
+	}
+
+	return c.OOM || c.StorageFull || c.CheckStatus != 0 || c.ExitCode != nil || len(c.Log) > 0
+}
+
+// LogsCommand returns the command that prints the log of the pod in a cause, or "" if that has no log. It also works
+// after a rollback has deleted the pod, because nodes keep the logs of deleted pods.
+func LogsCommand(c *api.Cause, namespace string) string {
+	if c == nil || c.Pod == "" || !isOfProgram(*c) {
+		return ""
+	}
+
+	command := "clusterd logs pod/" + c.Pod + " -n " + namespace
+	if c.Container != "" && c.Container != api.MainContainer {
+		command += " -c " + c.Container
+	}
+
+	return command
+}
+
+// pointToLog returns what nodes have ruled out about the failure of a program, and the command for its log.
+func pointToLog(c api.Cause, s subject) string {
+	command := LogsCommand(&c, s.owner.Namespace)
+	if command == "" {
+		return ""
+	}
+
+	checked := ""
+
+	if pod := s.pod; pod != nil {
+		// After a restart, the run that ended is the previous one. In a pod that has ended, it is the latest one.
+		hasRestarted := pod.Status.Containers[cmp.Or(c.Container, api.MainContainer)].Restarts > 0
+		isOfExit := c.ExitCode != nil || c.Reason == api.ReasonRestarted || c.Reason == api.ReasonCrashLoop
+
+		if hasRestarted && isOfExit && !pod.Status.Phase.HasEnded() {
+			command += " --previous"
 		}
 
-		return fixOfOOM(c) + lastLogs
-	}
-
-	if c.StorageFull {
-		if c.ExitCode == nil { // it keeps running, and fails a check
-			lastLogs = logs
+		if !IsObservation(c.Reason) && adviseOn(c, s) == "" {
+			checked = s.deps.describeChecked([]*api.Pod{pod}, c.Facts)
 		}
-
-		return "Enlarge the volume or scratch space that is full, or write less to it." + lastLogs
 	}
 
-	if fix := fixOfCheckStatus(c.CheckStatus); fix != "" {
-		return fix + logs
+	return joinLines("Read the log of the program: "+command, checked)
+}
+
+// adviseToAccept returns the way out for a version that has failed the checks of its requests on purpose, or "".
+func adviseToAccept(c api.Cause, owner api.Ref) string {
+	if c.Reason != api.ReasonRequestsFailed || owner.Kind != api.Apps.Name {
+		return ""
 	}
 
+	// Terraform wraps text, but no indented line, so the command can be pasted.
+	return "If these answers are intended, accept this version, and apply again:\n" +
+		"  clusterd rollout promote app/" + owner.Name + " -n " + owner.Namespace
+}
+
+// fixOfReason returns the advice that the reason of a cause is enough for, or "". pod may be nil.
+func fixOfReason(c api.Cause, pod *api.Pod) string {
 	switch c.Reason {
 	case api.ReasonCannotStart, api.ReasonImageUnavailable, api.ReasonPullRefused:
-		return "" // the node ends the message with advice for the setting at fault, and there are no logs
-	case api.ReasonCrashLoop, api.ReasonExited:
-		return "Correct command, env or image." + lastLogs
-	case api.ReasonUnhealthy:
-		if c.CheckStatus >= http.StatusInternalServerError {
-			return "The program answers that it does not work. Look for the reason in its logs." + logs
-		}
-
-		return "Check that the program answers the health check, and that health has the right port and path." + logs
-	case api.ReasonRequestsFailed:
-		return "Correct the program, its env or its port." + logs
+		return "" // the node ends the message with advice for the setting at fault
 	case api.ReasonIdentityUnavailable:
 		return "The node tries again. Check that it reaches the servers: clusterd describe node " + c.Node
 	case api.ReasonMissingSecret, api.ReasonMissingConfig, api.ReasonPreviousVersion:
@@ -205,6 +257,8 @@ func fixOfCheckStatus(code int) string {
 			`Send one of them in health.headers, such as headers = { Host = "shop.example.com" }.`
 	case code == http.StatusUnauthorized:
 		return "Check a path that needs no login, or send what the program requires in health.headers."
+	case code == http.StatusNotFound:
+		return "Set health.http to a path that the program has."
 	case code >= 300 && code <= 399:
 		return "Check a path that does not redirect, or make the program trust the header X-Forwarded-Proto. " +
 			"If it redirects to its own host name, send that as Host in health.headers."
@@ -246,16 +300,6 @@ func volumesCommand(pod *api.Pod) string {
 func inNamespace(command, namespace string) string {
 	if namespace != api.DefaultNamespace {
 		command += " -n " + namespace
-	}
-
-	return command
-}
-
-// logsCommand returns the command that prints the logs of a container.
-func logsCommand(pod *api.Pod, container string) string {
-	command := inNamespace("clusterd logs pod/"+pod.Meta.Name, pod.Meta.Namespace)
-	if container != api.MainContainer {
-		command += " -c " + container
 	}
 
 	return command

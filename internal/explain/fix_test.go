@@ -15,12 +15,12 @@ func TestFixFollowsTheFieldsOfTheCause(t *testing.T) {
 		"health.headers":     {Reason: api.ReasonDeadline, CheckStatus: 403},
 		"X-Forwarded-Proto":  {Reason: api.ReasonUnhealthy, CheckStatus: 301},
 		"Enlarge the volume": {Reason: api.ReasonCrashLoop, StorageFull: true},
-		"Correct command":    {Reason: api.ReasonCrashLoop},
+		"logs pod/web-1":     {Reason: api.ReasonCrashLoop, Pod: "web-1"},
 		"Only node w2 has":   {Reason: api.ReasonUnschedulable, DataNode: "w2"},
 		"Add a node":         {Reason: api.ReasonUnschedulable},
 	} {
 		t.Run(want, func(t *testing.T) {
-			if got := fixOf(cause, nil); !strings.Contains(got, want) {
+			if got := fixOf(cause, subject{}); !strings.Contains(got, want) {
 				t.Errorf("fix of %+v is %q, want %q in it", cause, got, want)
 			}
 		})
@@ -46,7 +46,7 @@ func TestPodThatAwaitsANodeLeadsToTheProblemOfTheNode(t *testing.T) {
 	pod := &api.Pod{Status: api.PodStatus{AwaitsNode: true}}
 
 	const want = "clusterd describe node"
-	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, pod); !strings.Contains(got, want) {
+	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, subject{pod: pod}); !strings.Contains(got, want) {
 		t.Errorf("fix is %q, want %q in it", got, want)
 	}
 }
@@ -55,7 +55,9 @@ func TestMissingCapabilityComesBeforeTheNodeOfAVolume(t *testing.T) {
 	pod := &api.Pod{Status: api.PodStatus{Lacks: api.CapabilityLease}}
 
 	const want = "the capability lease, or remove stateful"
-	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable, DataNode: "w2"}, pod); !strings.Contains(got, want) {
+
+	got := fixOf(api.Cause{Reason: api.ReasonUnschedulable, DataNode: "w2"}, subject{pod: pod})
+	if !strings.Contains(got, want) {
 		t.Errorf("fix is %q, want %q in it", got, want)
 	}
 }
@@ -90,8 +92,9 @@ func TestOnlyPodThatAwaitsAPoolIsStarting(t *testing.T) {
 		t.Errorf("got %+v, want a starting pod", got)
 	}
 
-	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, pod); !strings.Contains(got, "nodepools") {
-		t.Errorf("fix is %q, want that it names the pools", got)
+	fix := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, subject{pod: pod})
+	if !strings.Contains(fix, "nodepools") {
+		t.Errorf("fix is %q, want that it names the pools", fix)
 	}
 
 	pod.Status = api.PodStatus{Reason: api.ReasonUnschedulable, AwaitsNode: true}

@@ -54,6 +54,7 @@ func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 		Node:          p.Spec.Node,
 		DataNode:      p.Status.DataNode,
 		VolumeProblem: p.Status.VolumeProblem,
+		Facts:         p.Status.Facts,
 	}
 	if fatal := p.Status.Fatal; fatal != nil {
 		c.Container = fatal.Container
@@ -63,6 +64,10 @@ func PodCause(p *api.Pod, reason api.Reason, message string) *api.Cause {
 		c.CheckStatus = fatal.CheckStatus
 		c.Log = fatal.Log
 		c.StorageFull = fatal.StorageFull
+
+		if len(DescribeFacts(fatal.Facts)) > 0 { // those at the time of the failure
+			c.Facts = fatal.Facts
+		}
 
 		return c
 	}
@@ -180,6 +185,11 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	c := PodCause(p, reason, cmp.Or(message, "waiting: "+reason.Words()))
 	c.Container = name
 
+	// The exit is that of an earlier run, which addLastExits reports by itself.
+	if reason == api.ReasonUnhealthy && container.State == api.ContainerRunning {
+		c.ExitCode = nil
+	}
+
 	// A pod fails only if its program has run. Otherwise it waits for something, such as an image or a secret.
 	if c.ExitCode != nil || reason == api.ReasonUnhealthy || reason == api.ReasonOutOfMemory {
 		return c, api.StateFailing
@@ -248,6 +258,12 @@ func ExitMessage(e api.Exit) string {
 	switch {
 	case e.OOM:
 		return "was killed for lack of memory"
+	case e.KilledBy == api.KilledByCheck:
+		return "was stopped by its node, because it failed a health check"
+	case e.KilledBy == api.KilledByDisk:
+		return "was killed by its node, because it had written too much to its root file system"
+	case e.KilledBy == api.KilledByGrace:
+		return "was killed by its node, because it still ran at the end of its grace period"
 	case e.Signal != 0:
 		return fmt.Sprintf("was killed by signal %d (exit code %d)", e.Signal, e.Code)
 	case e.At.IsZero() && e.Code == 0: // the container runtime has no record of it

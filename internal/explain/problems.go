@@ -25,7 +25,7 @@ const (
 // ProblemKinds are the kinds that ListProblems reads.
 var ProblemKinds = []api.AnyKind{
 	api.Nodes, api.Servers, api.Notifications, api.Apps, api.Jobs, api.Routes, api.Volumes, api.Images, api.Pods,
-	api.NodePools,
+	api.NodePools, api.Services,
 }
 
 // Cluster is a snapshot of the objects that a caller can read.
@@ -158,6 +158,8 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			report.add(api.Routes, &route.Meta, findRouteProblem(route))
 		}
 	}
+
+	report.addFacts(cluster.Objects, pods)
 
 	for name, p := range nodeProblems {
 		if !cluster.HidesAffected {

@@ -179,6 +179,10 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 		return appHealth{isUndecided: true, waitsFor: slices.Collect(maps.Keys(tally.nodes))}
 	}
 
+	if problem := findFactProblem(pods, now); problem != nil {
+		return appHealth{problem: problem}
+	}
+
 	problem := findRolloutProblem(a, now)
 	if outdated := describeOutdatedSecrets(&ro); problem != nil && outdated != "" {
 		problem.Message += ", and " + outdated

@@ -105,7 +105,9 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addProblem(api.StateHealthy, newCause(x.Object, api.ReasonHostRevoked, s.Revoked.Error(), fix))
 	}
 
+	pods := x.addFactsOfBackends(s)
 	x.addFailingRoute(r)
+	x.addChecked(pods)
 
 	return x.Explanation
 }

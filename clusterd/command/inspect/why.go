@@ -99,8 +99,8 @@ func printExplanation(w io.Writer, x api.Explanation) {
 
 	events := slices.Clone(x.Events)
 
-	for _, same := range groupCauses(x.Causes) {
-		printCause(w, same[0], same[1:])
+	for i, same := range groupCauses(x.Causes) {
+		printCause(w, same[0], same[1:], i == 0 && isHeadline(x, same[0]))
 
 		// The message of a failure event ends with its cause. That was just printed, so it is not repeated.
 		for i, event := range events {
@@ -116,6 +116,11 @@ func printExplanation(w io.Writer, x api.Explanation) {
 			fmt.Fprintln(w, "  "+line)
 		}
 	}
+}
+
+// isHeadline reports whether the summary ends with the message of a cause.
+func isHeadline(x api.Explanation, c api.ObjectCause) bool {
+	return strings.HasSuffix(x.Summary, c.Message)
 }
 
 // groupCauses groups the causes that several pods have in common: a mistake in a spec breaks every replica.
@@ -141,14 +146,22 @@ func isSameCause(a, b api.Cause) bool {
 	// The messages of exits differ in how long the container ran.
 	hasSameExit := a.ExitCode != nil && b.ExitCode != nil && *a.ExitCode == *b.ExitCode
 
-	return hasSameExit || a.Message == b.Message
+	hasSameFacts := slices.Equal(explain.DescribeFacts(a.Facts), explain.DescribeFacts(b.Facts))
+
+	return hasSameFacts && (hasSameExit || a.Message == b.Message)
 }
 
-// printCause prints a cause and its fix, and names the pods of its repeats.
-func printCause(w io.Writer, cause api.ObjectCause, repeats []api.ObjectCause) {
-	fmt.Fprintln(w)
+// printCause prints a cause and its fix, and names the pods of its repeats. followsMessage means that the line
+// before has its message.
+func printCause(w io.Writer, cause api.ObjectCause, repeats []api.ObjectCause, followsMessage bool) {
+	lines := explain.CauseLines(&cause.Cause)
+	if followsMessage {
+		lines = lines[1:]
+	} else {
+		fmt.Fprintln(w)
+	}
 
-	for _, line := range explain.CauseLines(&cause.Cause) {
+	for _, line := range lines {
 		fmt.Fprintln(w, line)
 	}
 

@@ -254,7 +254,7 @@ func formatFailure(app *api.App, ro *api.Rollout) string {
 
 	lines := []string{first}
 	if ro.Cause != nil {
-		lines = append(lines, explain.FailureLines(ro.Cause)...)
+		lines = append(lines, explain.FailureLines(ro.Cause, app.Ref())...)
 	}
 
 	return strings.Join(append(lines, listLeftovers(app, ro)...), "\n")

@@ -140,18 +140,18 @@ func (c commands) followRun(ctx context.Context, cl *client.Client, job *api.Job
 		return explainEarlyEnd(job.Ref(), "the run", end.Outcome, end.Err)
 	}
 
-	return c.reportRun(job.Meta.Name, end.Run)
+	return c.reportRun(job.Ref(), end.Run)
 }
 
 // reportRun prints the phase of a run and how to see its logs, or returns its failure.
-func (c commands) reportRun(job string, run *api.Run) error {
+func (c commands) reportRun(job api.Ref, run *api.Run) error {
 	switch run.Phase {
 	case api.RunSkipped:
 		return fmt.Errorf("run %s was skipped: %s", run.Name, run.Message)
 	case api.RunFailed, api.RunCancelled:
 		lines := []string{fmt.Sprintf("run %s %s: %s", run.Name, run.Phase, run.Message)}
 		if run.Cause != nil {
-			lines = append(lines, explain.FailureLines(run.Cause)...)
+			lines = append(lines, explain.FailureLines(run.Cause, job)...)
 		}
 
 		return errors.New(strings.Join(lines, "\n"))
@@ -162,7 +162,7 @@ func (c commands) reportRun(job string, run *api.Run) error {
 		logs += "-f "
 	}
 
-	logs += "job/" + job + c.formatNamespaceFlag()
+	logs += "job/" + job.Name + c.formatNamespaceFlag()
 	fmt.Fprintf(c.Out, "run %s %s; to see its logs: %s\n", run.Name, run.Phase, logs)
 
 	return nil

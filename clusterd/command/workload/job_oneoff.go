@@ -229,7 +229,7 @@ func (c commands) awaitStart(ctx context.Context, cl *client.Client, pod *api.Po
 
 func describeFailedStart(pod *api.Pod) error {
 	cause := explain.PodFailure(pod)
-	lines := append([]string{"the command has not started"}, explain.FailureLines(cause)...)
+	lines := append([]string{"the command has not started"}, explain.FailureLines(cause, pod.Ref())...)
 
 	switch {
 	case pod.Spec.Node == "" && len(pod.Spec.Devices) > 0:

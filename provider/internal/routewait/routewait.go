@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/blocked"
 )
 
@@ -95,11 +96,13 @@ func Await(
 	return result, err
 }
 
-// omitFailedRequests removes the cause ReasonRequestsFailed from an explanation. Those requests failed before this
-// apply, which may be the repair. The cause is the first one only if the route has no other problem, so the route then
-// counts as healthy.
+// omitFailedRequests removes the cause ReasonRequestsFailed from an explanation, and the facts about pods. Those
+// requests failed before this apply, which may be the repair, and the pods belong to the apply of their app. Such a
+// cause is the first one only if the route has no other problem, so the route then counts as healthy.
 func omitFailedRequests(x *api.Explanation) {
-	isOfRequests := func(c api.ObjectCause) bool { return c.Reason == api.ReasonRequestsFailed }
+	isOfRequests := func(c api.ObjectCause) bool {
+		return c.Reason == api.ReasonRequestsFailed || explain.IsObservation(c.Reason)
+	}
 	if slices.IndexFunc(x.Causes, isOfRequests) == 0 && x.State == api.StateFailing {
 		x.State = api.StateHealthy
 	}

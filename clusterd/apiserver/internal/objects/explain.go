@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"slices"
+	"sync"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
@@ -92,7 +94,20 @@ func (h *Handler) explainObject(
 
 			return v
 		},
-		Events: events,
+		Services: sync.OnceValue(func() []*api.Service {
+			services, err := state.ViewAll(snap, api.Services)
+			depsErr = cmp.Or(depsErr, err)
+
+			return selectReadable(r.By, services)
+		}),
+		Pods: func(namespace, app string) []*api.Pod {
+			pods, err := viewPods(snap, namespace, app)
+			depsErr = cmp.Or(depsErr, err)
+
+			return selectReadable(r.By, pods)
+		},
+		Events:  events,
+		Version: h.Version,
 	}
 
 	var explanation api.Explanation
@@ -124,6 +139,20 @@ func (h *Handler) explainObject(
 	}
 
 	return explanation, cmp.Or(err, depsErr)
+}
+
+// viewPods returns the pods of an app, or for "" those of the namespace.
+func viewPods(snap *state.Snapshot, namespace, app string) ([]*api.Pod, error) {
+	if app == "" {
+		return state.ViewIn(snap, api.Pods, namespace)
+	}
+
+	return state.ViewWhere(snap, api.Pods, namespace, "app", app)
+}
+
+// selectReadable keeps an explanation from telling what is behind an address of another team.
+func selectReadable[O api.Any](by state.Caller, objects []O) []O {
+	return slices.DeleteFunc(objects, func(o O) bool { return !auth.CanRead(by, o.Ref()) })
 }
 
 // observeRoute collects what a route depends on, and asks the edges whether they serve it.

@@ -32,6 +32,7 @@ type Handler struct {
 	ResolveTrust admission.TrustResolver
 	Effects      *effects.Finder
 	EffectsQueue *flowcontrol.Queue
+	Version      string // of this server
 
 	// Audit records a watch when it begins.
 	Audit func(*httpapi.Request)

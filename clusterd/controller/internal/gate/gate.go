@@ -14,7 +14,6 @@
 package gate
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -122,7 +121,7 @@ func followSmokeTest(ro api.Rollout, s Step) (api.Rollout, Decision) {
 	switch test.verdict {
 	case Failed:
 		ro.Gate = api.GateSmokeTestFailed
-		return ro, newFailure(s.App, *test.cause)
+		return ro, Decision{Failure: new(*test.cause)}
 	case Passed:
 		ro.Gate = api.GateAnalysis
 		ro.Baseline = nil
@@ -164,7 +163,7 @@ func followAnalysis(ro api.Rollout, s Step) (api.Rollout, Decision) {
 	switch {
 	case !isPending && a.verdict == Failed:
 		ro.Gate = api.GateFailed
-		return ro, newFailure(s.App, *a.cause)
+		return ro, Decision{Failure: new(*a.cause)}
 	case isPending && s.CatchUp > 0: // the new pods may have failed all requests while the cluster had no leader
 		return ro, Decision{Wait: "the edges to report its requests", Recheck: s.CatchUp}
 	}
@@ -197,15 +196,6 @@ func followAnalysis(ro api.Rollout, s Step) (api.Rollout, Decision) {
 	}
 
 	return ro, Decision{}
-}
-
-// newFailure returns a failure with the way out for a change that is intended.
-func newFailure(app *api.App, cause api.Cause) Decision {
-	cause.Message += fmt.Sprintf(
-		"; if that is intended, accept this version with clusterd rollout promote app/%s -n %s and apply again",
-		app.Meta.Name, app.Meta.Namespace)
-
-	return Decision{Failure: &cause}
 }
 
 // Close returns a rollout that completes now with its last state, and with the report for its apply.

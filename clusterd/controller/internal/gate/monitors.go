@@ -140,6 +140,7 @@ func (r release) newCause(podName, message string) *api.Cause {
 		if r.isNew(pod) && (podName == "" || pod.Meta.Name == podName) {
 			cause.Pod = pod.Meta.Name
 			cause.Node = pod.Spec.Node
+			cause.Facts = pod.Status.Facts
 			explain.BlameOOMKills(cause, pod)
 
 			break

@@ -1,0 +1,262 @@
+package explain
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// exitMemory is how long an explanation mentions the last exit of a container that runs again.
+const exitMemory = 24 * time.Hour
+
+// IsObservation reports whether a cause is only something that a node has measured. It may be unrelated to a fault:
+// a program may try to reach an optional host forever.
+func IsObservation(r api.Reason) bool {
+	switch r {
+	case api.ReasonPortClosed, api.ReasonLimitReached, api.ReasonConnectionFailed, api.ReasonRestarted:
+		return true
+	}
+
+	return false
+}
+
+// observation is one fact, with the pods that have it.
+type observation struct {
+	cause api.ObjectCause // for the first pod
+	pods  []*api.Pod
+}
+
+// addFacts adds what nodes have measured about pods, once for all pods with the same fact. isFault selects the facts
+// of ready pods with which the object does not work.
+func (x *explanation) addFacts(pods []*api.Pod, isFault func(*api.Pod, api.PodFacts) bool) {
+	for _, o := range foldFacts(pods) {
+		if x.hasFact(o) {
+			continue
+		}
+
+		c := o.cause
+		c.Fix = fixOf(c.Cause, subject{owner: x.Object, pod: o.pods[0], deps: x.deps})
+
+		if len(o.pods) > 1 {
+			c.Message += fmt.Sprintf(", in %d pods", len(o.pods))
+		}
+
+		breaks := func(p *api.Pod) bool { return p.Status.Ready && isFault(p, c.Facts) }
+
+		switch {
+		case x.State == api.StateHealthy && slices.ContainsFunc(o.pods, breaks):
+			x.addProblem(api.StateFailing, c)
+		case c.Reason == api.ReasonLimitReached:
+			x.addWarning(c)
+		default:
+			x.addProblem(api.StateHealthy, c)
+		}
+	}
+
+	x.addLastExits(pods)
+}
+
+// refusesWork reports whether a pod with these facts turns work away. A CPU limit only delays it.
+func refusesWork(_ *api.Pod, f api.PodFacts) bool {
+	return len(f.ClosedPorts) > 0 || slices.ContainsFunc(f.Limits, isRefusing)
+}
+
+func isRefusing(hit api.LimitHit) bool { return hit.Resource != api.LimitCPU }
+
+// closesPortOf returns the faults for addFacts that break services: a closed port to which one of them sends.
+func closesPortOf(services ...*api.Service) func(*api.Pod, api.PodFacts) bool {
+	return func(p *api.Pod, f api.PodFacts) bool {
+		for _, s := range services {
+			for name := range s.Effective.Ports {
+				target, err := s.Effective.TargetPort(name, p.Spec.AllPorts())
+				if err == nil && s.Spec.App == p.Spec.App && slices.Contains(f.ClosedPorts, target) {
+					return true
+				}
+			}
+		}
+
+		return false
+	}
+}
+
+// addFactsOfBackends adds the facts of the pods behind a route.
+func (x *explanation) addFactsOfBackends(s RouteState) (pods []*api.Pod) {
+	var services []*api.Service
+
+	for _, name := range slices.Sorted(maps.Keys(s.Services)) {
+		service := s.Services[name]
+		if service == nil {
+			continue
+		}
+
+		if !slices.ContainsFunc(services, func(other *api.Service) bool { return other.Spec.App == service.Spec.App }) {
+			pods = append(pods, x.deps.listPods(service.Meta.Namespace, service.Spec.App)...)
+		}
+
+		services = append(services, service)
+	}
+
+	x.addFacts(pods, closesPortOf(services...))
+
+	return pods
+}
+
+// foldFacts returns each fact of the live pods once: closed ports first, then limits, then connections.
+func foldFacts(pods []*api.Pod) (all []observation) {
+	index := map[string]int{} // by message
+
+	add := func(p *api.Pod, reason api.Reason, container string, since time.Time, fact api.PodFacts) {
+		message := DescribeFacts(fact)[0]
+		if i, ok := index[message]; ok {
+			all[i].pods = append(all[i].pods, p)
+			return
+		}
+
+		c := newObservation(p, reason, container, message, since)
+		c.Facts = fact
+		index[message] = len(all)
+		all = append(all, observation{cause: c, pods: []*api.Pod{p}})
+	}
+
+	live := slices.DeleteFunc(slices.Clone(pods), func(p *api.Pod) bool { return !isLive(p) })
+
+	for _, p := range live {
+		if f := p.Status.Facts; len(f.ClosedPorts) > 0 {
+			ports := api.PodFacts{ClosedPorts: f.ClosedPorts, Listeners: f.Listeners}
+			add(p, api.ReasonPortClosed, "", time.Time{}, ports)
+		}
+	}
+
+	for _, p := range live {
+		for _, hit := range p.Status.Facts.Limits {
+			add(p, api.ReasonLimitReached, hit.Container, hit.Since, api.PodFacts{Limits: []api.LimitHit{hit}})
+		}
+	}
+
+	for _, p := range live {
+		for _, c := range p.Status.Facts.Connections {
+			add(p, api.ReasonConnectionFailed, "", c.Since, api.PodFacts{Connections: []api.FailedConnection{c}})
+		}
+	}
+
+	return all
+}
+
+func newObservation(p *api.Pod, reason api.Reason, container, message string, since time.Time) api.ObjectCause {
+	return api.ObjectCause{
+		Object: api.Pods.Ref(p.Meta.Namespace, p.Meta.Name),
+		Cause:  api.Cause{Reason: reason, Message: message, Pod: p.Meta.Name, Node: p.Spec.Node, Container: container},
+		Since:  since,
+	}
+}
+
+// hasFact reports whether the cause of one of the pods has the fact already.
+func (x *explanation) hasFact(o observation) bool {
+	return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool {
+		isOfPod := slices.ContainsFunc(o.pods, func(p *api.Pod) bool { return p.Meta.Name == c.Pod })
+		return isOfPod && slices.Contains(DescribeFacts(c.Facts), DescribeFacts(o.cause.Facts)[0])
+	})
+}
+
+// addLastExits adds how containers that run again have ended in the past day. Of those that ended in the same way, it
+// names the latest.
+func (x *explanation) addLastExits(pods []*api.Pod) {
+	type exit struct {
+		pod       *api.Pod
+		container string
+		api.Exit
+	}
+
+	var exits []exit
+
+	for _, p := range pods {
+		for _, name := range slices.Sorted(maps.Keys(p.Status.Containers)) {
+			c := p.Status.Containers[name]
+			isRecent := c.Last != nil && api.Now().Sub(c.Last.At) < exitMemory
+
+			if isLive(p) && isRecent && c.State == api.ContainerRunning && !p.Spec.IsInit(name) {
+				exits = append(exits, exit{p, name, *c.Last})
+			}
+		}
+	}
+
+	slices.SortStableFunc(exits, func(a, b exit) int { return b.At.Compare(a.At) })
+
+	for _, e := range exits {
+		how := describeExit(e.pod, e.container, e.Exit)
+		hasExit := func(c api.ObjectCause) bool {
+			return c.Pod == e.pod.Meta.Name && c.Container == e.container && (c.ExitCode != nil || c.OOM && e.OOM)
+		}
+
+		if slices.Contains(x.exits, how) || slices.ContainsFunc(x.Causes, hasExit) {
+			continue
+		}
+
+		x.exits = append(x.exits, how)
+
+		message := how + "; that was at " + e.At.UTC().Format(time.RFC3339) + ", and it runs again"
+		c := newObservation(e.pod, api.ReasonRestarted, e.container, message, e.At)
+		c.OOM = e.OOM
+		c.NodeOOM = e.OOM && hasNoMemoryLimit(e.pod, e.container)
+		c.Fix = fixOf(c.Cause, subject{owner: x.Object, pod: e.pod, deps: x.deps})
+		x.addProblem(api.StateHealthy, c)
+	}
+}
+
+// addChecked tells the reader of failing requests what the nodes have ruled out.
+func (x *explanation) addChecked(pods []*api.Pod) {
+	for i, c := range x.Causes {
+		if c.Reason == api.ReasonRequestsFailed && c.Object.Kind == api.Routes.Name {
+			x.Causes[i].Fix = joinLines(c.Fix, x.deps.describeChecked(pods, api.PodFacts{}))
+		}
+	}
+}
+
+// describeChecked returns what nodes have looked for in pods and have not found, as a sentence, or "". known has
+// further facts about them.
+func (d Dependencies) describeChecked(pods []*api.Pod, known api.PodFacts) string {
+	// A kind of fact is ruled out only if it is measured for each pod, and none has it.
+	mayHavePorts := len(known.ClosedPorts) > 0
+	mayHaveLimits := len(known.Limits) > 0
+	mayHaveConnections := len(known.Connections) > 0
+
+	for _, p := range pods {
+		// An agent of another version may measure nothing, so its silence proves nothing.
+		if d.Version == "" || api.Deref(d.Node(p.Spec.Node)).Status.Version != d.Version {
+			return ""
+		}
+
+		f := p.Status.Facts
+		mayHavePorts = mayHavePorts || len(f.ClosedPorts) > 0 || !p.Status.Ready || p.Spec.UsesHostNetwork()
+		mayHaveLimits = mayHaveLimits || len(f.Limits) > 0 || len(listOOMKilled(p)) > 0
+		mayHaveConnections = mayHaveConnections || len(f.Connections) > 0 || p.Spec.UsesHostNetwork()
+	}
+
+	var absent []string
+	if !mayHavePorts {
+		absent = append(absent, "no closed port of a service")
+	}
+
+	if !mayHaveLimits {
+		absent = append(absent, "no limit that was hit")
+	}
+
+	if !mayHaveConnections {
+		absent = append(absent, "no failed connection")
+	}
+
+	if len(pods) == 0 || len(absent) == 0 {
+		return ""
+	}
+
+	return "Nodes have seen " + strings.Join(absent, ", ") + "."
+}
+
+// joinLines returns the texts that are not empty, each on its own line.
+func joinLines(texts ...string) string {
+	return strings.Join(slices.DeleteFunc(texts, func(text string) bool { return text == "" }), "\n")
+}

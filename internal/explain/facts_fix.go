@@ -1,0 +1,278 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/agext/levenshtein"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
+)
+
+// fixOfFacts returns one line of advice for each fact, or "" without facts.
+func fixOfFacts(f api.PodFacts, s subject) string {
+	lines := []string{fixOfClosedPorts(f)}
+
+	for _, hit := range f.Limits {
+		lines = append(lines, fixOfLimit(hit))
+	}
+
+	for _, c := range f.Connections {
+		lines = append(lines, fixOfConnection(c, s))
+	}
+
+	return joinLines(slices.Compact(lines)...)
+}
+
+func fixOfClosedPorts(f api.PodFacts) string {
+	if len(f.ClosedPorts) == 0 {
+		return ""
+	}
+
+	var others []int
+
+	for _, listener := range f.Listeners {
+		at, err := netip.ParseAddrPort(listener)
+
+		switch port := int(at.Port()); {
+		case err != nil:
+		case at.Addr().IsLoopback() && slices.Contains(f.ClosedPorts, port):
+			return fmt.Sprintf("Make the program listen on 0.0.0.0:%d. Only the pod itself reaches %s.", port, at)
+		case !at.Addr().IsLoopback() && !slices.Contains(others, port):
+			others = append(others, port)
+		}
+	}
+
+	fix := "Make the program listen on " + formatPorts(f.ClosedPorts) + " of 0.0.0.0"
+	if len(others) > 0 {
+		fix += ", or name " + formatPorts(others) + " in ports of the app and in target of the service"
+	}
+
+	return fix + "."
+}
+
+// writeElsewhere is the way out for a container that fills its root file system.
+const writeElsewhere = "Write to a volume or scratch space instead of the root file system, and send logs to stdout."
+
+func fixOfLimit(hit api.LimitHit) string {
+	switch {
+	case hit.Resource == api.LimitDisk && hit.Path == "/":
+		return writeElsewhere
+	case hit.Resource == api.LimitConnections:
+		return "Reuse or close connections, or raise the sysctl net.netfilter.nf_conntrack_max of the node."
+	case hit.OfNode:
+		return "Ask an administrator to find what uses the " + nameResource(hit.Resource) + " of the node."
+	}
+
+	switch hit.Resource {
+	case api.LimitCPU:
+		return "Raise or remove limits.cpu. It delays short bursts of work even if the average use is below it."
+	case api.LimitMemory:
+		return fixOfOOM(api.Cause{})
+	case api.LimitProcesses:
+		return "Make the program start fewer processes and threads, and wait for those that have ended. " +
+			"If it needs that many, raise limits.pids."
+	case api.LimitDisk:
+		return "Enlarge the volume or scratch space at " + cleanText(hit.Path) + ", or delete files in it."
+	}
+
+	return ""
+}
+
+// fixOfConnection says what is behind a destination, as far as the reader may know, and what would make it reachable.
+// The advice has a condition, because the program may work without that destination.
+func fixOfConnection(c api.FailedConnection, s subject) string {
+	ifNeeded := "If the program needs " + formatDestination(c) + ", "
+	address, _ := netip.ParseAddr(c.Address) // invalid for an unknown name
+	service := s.findService(c)
+
+	switch {
+	case c.Failure == api.ConnectionDenied && cloudmetadata.Contains(address):
+		return "That is an address of cloud metadata services. " + ifNeeded +
+			"set allow = { metadata = true } on the namespace, and allow the address in access.to if that is set."
+	case c.Failure == api.ConnectionDenied:
+		return ifNeeded + "allow the connection. This prints the rule to add:\n  " + s.formatAccessCommand(c, service)
+	case address.IsLoopback() || c.Name == "localhost":
+		return "In a pod, localhost is the pod itself. " + ifNeeded + "use the name of a service instead, " +
+			"or run that server as a sidecar."
+	case service != nil:
+		return s.fixOfService(c, service, ifNeeded)
+	case c.Failure == api.ConnectionUnknown:
+		return s.fixOfUnknownName(c.Name, ifNeeded)
+	case c.Address == "":
+		// A misspelt name of a service is also passed on to the DNS servers outside the cluster.
+		return s.fixOfUnknownName(c.Name, ifNeeded) + " If the name is right, check the DNS servers of the node."
+	}
+
+	for _, p := range s.deps.listPods(s.owner.Namespace, "") {
+		if p.Status.IP == c.Address && isLive(p) && !p.Spec.UsesHostNetwork() {
+			return fmt.Sprintf("%s is pod %s of %s (%s). %scheck the port, and see:\n  %s",
+				address, p.Meta.Name, api.WorkloadOf(p), PodMessage(p), ifNeeded, whyCommand(p.Ref()))
+		}
+	}
+
+	if c.Failure == api.ConnectionRefused {
+		return ifNeeded + "check the address and the port, and that the server there is running."
+	}
+
+	return ifNeeded + "check the address and the port, that the host is up, and the firewalls on the way."
+}
+
+// fixOfService is fixOfConnection for a destination that is a service.
+func (s subject) fixOfService(c api.FailedConnection, service *api.Service, ifNeeded string) string {
+	name := "Service " + s.formatServiceName(service)
+	details := ifNeeded + "see:\n  " + whyCommand(service.Ref())
+
+	var ports []int
+
+	for _, p := range service.Effective.Ports {
+		if p.Protocol != "udp" {
+			ports = append(ports, p.Port)
+		}
+	}
+
+	slices.Sort(ports)
+
+	hasAllPorts := service.Effective.IsHeadless() || api.Deref(service.Effective.AllPorts)
+	isToService := c.Address == service.Effective.IP // and not to a pod, which has its own ports
+
+	switch {
+	case c.Port != 0 && isToService && !hasAllPorts && len(ports) > 0 && !slices.Contains(ports, c.Port):
+		return fmt.Sprintf("%s has no port %d, only %s. %scorrect the port in the program or in the service.",
+			name, c.Port, formatPorts(ports), ifNeeded)
+	case service.Status.Endpoints == 0:
+		return fmt.Sprintf("%s leads to app %s, which has no ready pod. %s", name, service.Spec.App, details)
+	}
+
+	state := fmt.Sprintf("%s leads to app %s, with ready pods: %d", name, service.Spec.App, service.Status.Endpoints)
+
+	for _, p := range s.deps.listPods(service.Meta.Namespace, service.Spec.App) {
+		if isLive(p) && closesPortOf(service)(p, p.Status.Facts) {
+			return state + ". There, " + DescribeClosedPorts(p.Status.Facts) + ". " + details
+		}
+	}
+
+	if hasAllPorts {
+		return state + ". " + ifNeeded + "check that they listen on that port."
+	}
+
+	return state + ". " + details
+}
+
+// fixOfUnknownName is fixOfConnection for a name that no service has.
+func (s subject) fixOfUnknownName(name, ifNeeded string) string {
+	label, _, _ := strings.Cut(name, ".")
+	isInternal := label == name || strings.HasSuffix(name, ".svc."+api.ClusterDomain)
+
+	var closest *api.Service
+
+	least := min(len(label), max(2, len(label)/3)+1) // edits; "db" is not a misspelling of "mq"
+
+	for _, service := range s.deps.listServices() {
+		distance := levenshtein.Distance(label, service.Meta.Name, nil)
+		isOwn := service.Meta.Namespace == s.owner.Namespace
+
+		// Other namespaces and outside domains have many names, of which one is easily similar by chance.
+		if distance < least && (isOwn && isInternal || distance == 0 && (isOwn || isInternal)) {
+			closest = service
+			least = distance
+		}
+	}
+
+	switch {
+	case label == name && label != "" && closest == nil && len(s.deps.listPods(s.owner.Namespace, label)) > 0:
+		return "App " + label + " exists, but only a service has a DNS name. " + ifNeeded + "create one with that name."
+	case closest != nil:
+		return ifNeeded + "correct the name. There is a service " + s.formatServiceName(closest) + "."
+	case isInternal:
+		return ifNeeded + "correct the name, or create a service with it. " +
+			"A service of another namespace is named SERVICE.NAMESPACE."
+	}
+
+	return ifNeeded + "correct the name, or create its DNS record."
+}
+
+// findService returns the service behind a destination, or nil if there is none that the reader may read.
+func (s subject) findService(c api.FailedConnection) (byName *api.Service) {
+	name := strings.TrimSuffix(c.Name, ".svc."+api.ClusterDomain)
+
+	for _, service := range s.deps.listServices() {
+		if c.Address != "" && c.Address == service.Effective.IP {
+			return service
+		}
+
+		// Only the name of a service without a virtual IP resolves to other addresses, or to none.
+		for _, own := range append([]string{service.Meta.Name}, service.Spec.Aliases...) {
+			namespace := service.Meta.Namespace
+
+			isNamed := name == own+"."+namespace || name == own && namespace == s.owner.Namespace
+			if isNamed && service.Effective.IsHeadless() {
+				byName = service
+			}
+		}
+	}
+
+	return byName
+}
+
+// formatServiceName returns the name by which the pods of the subject reach a service.
+func (s subject) formatServiceName(service *api.Service) string {
+	if service.Meta.Namespace == s.owner.Namespace {
+		return service.Meta.Name
+	}
+
+	return service.Meta.Name + "." + service.Meta.Namespace
+}
+
+// hostRE matches the names and addresses that are safe to paste into a shell. A workload chooses them.
+var hostRE = regexp.MustCompile(`^[A-Za-z0-9_:][A-Za-z0-9_.:-]*$`)
+
+// formatAccessCommand returns the command that prints the access rule for a denied connection. service may be nil.
+func (s subject) formatAccessCommand(c api.FailedConnection, service *api.Service) string {
+	client := s.owner
+	if s.pod != nil {
+		client = api.WorkloadOf(s.pod)
+	}
+
+	to := cmp.Or(c.Name, c.Address)
+	if !hostRE.MatchString(to) {
+		to = "ADDRESS"
+	}
+
+	port := c.Port
+
+	// Access rules name the app and the port of its pods, and not those of its service.
+	if service != nil {
+		to = "app/" + service.Meta.Namespace + "/" + service.Spec.App
+		port = s.findTargetPort(service, c.Port)
+	}
+
+	command := whyCommand(client) + " --to " + to
+	if port != 0 {
+		command += fmt.Sprintf(" --port %d", port)
+	}
+
+	return command
+}
+
+// findTargetPort returns the port of the pods to which a service forwards a port, or that port if it is not known.
+func (s subject) findTargetPort(service *api.Service, port int) int {
+	for _, pod := range s.deps.listPods(service.Meta.Namespace, service.Spec.App) {
+		for name, p := range service.Effective.Ports {
+			if target, err := service.Effective.TargetPort(name, pod.Spec.AllPorts()); err == nil && p.Port == port {
+				return target
+			}
+		}
+	}
+
+	return port
+}
+
+func whyCommand(ref api.Ref) string {
+	return inNamespace("clusterd why "+strings.ToLower(ref.Kind)+"/"+ref.Name, ref.Namespace)
+}

@@ -1,0 +1,238 @@
+package explain
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func newPodWithFacts(name string, facts api.PodFacts) *api.Pod {
+	return &api.Pod{
+		Meta:   api.Meta{Name: name, Namespace: "shop"},
+		Spec:   api.PodSpec{App: "web", Node: "w1"},
+		Status: api.PodStatus{Phase: api.PhaseRunning, Ready: true, Facts: facts},
+	}
+}
+
+func newAppWithReadyPods(n int) *api.App {
+	a := &api.App{Meta: api.Meta{Name: "web", Namespace: "shop"}}
+	a.Effective.Replicas = &n
+	a.Status = api.AppStatus{Ready: n, Replicas: n, Desired: n, Rollout: api.Rollout{Phase: api.RolloutComplete}}
+
+	return a
+}
+
+func newServiceAt(namespace, name, ip string, port, endpoints int) *api.Service {
+	s := &api.Service{Meta: api.Meta{Name: name, Namespace: namespace}}
+	s.Spec = api.ServiceSpec{App: name, IP: ip, Ports: map[string]api.ServicePort{"main": {Port: port}}}
+	s.Effective = s.Spec
+	s.Status.Endpoints = endpoints
+
+	return s
+}
+
+func TestFactsOfReadyPods(t *testing.T) {
+	limit := func(r api.LimitedResource) api.PodFacts {
+		return api.PodFacts{Limits: []api.LimitHit{{Resource: r, Container: api.MainContainer, Path: "/data"}}}
+	}
+	closed := func(listener string) api.PodFacts {
+		return api.PodFacts{ClosedPorts: []int{80}, Listeners: []string{listener}}
+	}
+
+	for name, test := range map[string]struct {
+		facts        api.PodFacts
+		isProblem    bool
+		message, fix string
+	}{
+		"other port": {closed("0.0.0.0:3000"), true, "listens on 0.0.0.0:3000", "name port 3000"},
+		"loopback":   {closed("127.0.0.1:80"), true, "port 80", "listen on 0.0.0.0:80"},
+		"processes":  {limit(api.LimitProcesses), true, "processes", "raise limits.pids"},
+		"disk":       {limit(api.LimitDisk), true, "no space left at /data", "Enlarge"},
+		"cpu":        {limit(api.LimitCPU), false, "throttled", "limits.cpu"},
+		"optional host": {
+			api.PodFacts{Connections: []api.FailedConnection{{Failure: api.ConnectionUnknown, Name: "a.example"}}},
+			false, "cannot reach a.example", "If the program needs a.example",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			app := newAppWithReadyPods(2)
+			pods := []*api.Pod{newPodWithFacts("web-0", test.facts), newPodWithFacts("web-1", test.facts)}
+
+			x := App(app, pods, noDependencies)
+			if len(x.Causes) != 1 || (x.State == api.StateFailing) != test.isProblem {
+				t.Fatalf("got %+v, want one cause for both pods, and failing: %t", x, test.isProblem)
+			}
+
+			if c := x.Causes[0]; !strings.Contains(c.Message, test.message) || !strings.Contains(c.Fix, test.fix) {
+				t.Errorf("got %q with the fix %q, want %q and %q", c.Message, c.Fix, test.message, test.fix)
+			}
+
+			problems := ListProblems(Cluster{Objects: []api.Any{app, pods[0], pods[1]}}, time.Now()).Problems
+			if (len(problems) > 0) != test.isProblem {
+				t.Fatalf("got the problems %+v, want one: %t", problems, test.isProblem)
+			}
+
+			if test.isProblem && !strings.Contains(problems[0].Detail, test.message) {
+				t.Errorf("got the detail %q, want %q in it", problems[0].Detail, test.message)
+			}
+		})
+	}
+}
+
+func TestClosedPortFailsOnlyTheServicesThatSendToIt(t *testing.T) {
+	pods := []*api.Pod{newPodWithFacts("web-0", api.PodFacts{ClosedPorts: []int{80}})}
+	deps := noDependencies
+	deps.Pods = func(string, string) []*api.Pod { return pods }
+
+	for port, want := range map[int]string{80: api.StateFailing, 81: api.StateHealthy} {
+		service := newServiceAt("shop", "web", "10.96.0.1", port, 1)
+		if x := Service(service, Backend{}, pods, deps); x.State != want {
+			t.Errorf("service with port %d is %s, want %s", port, x.State, want)
+		}
+
+		x := explain(api.Routes.Ref("shop", "web"), nil, deps)
+		x.addFactsOfBackends(RouteState{Services: map[string]*api.Service{"web": service}})
+
+		if x.State != want {
+			t.Errorf("route to port %d is %s, want %s", port, x.State, want)
+		}
+	}
+}
+
+func TestFixNamesWhatIsBehindADestination(t *testing.T) {
+	services := []*api.Service{
+		newServiceAt("shop", "postgres", "10.96.0.1", 5432, 1),
+		newServiceAt("shop", "db", "10.96.0.2", 3306, 0),
+		newServiceAt("billing", "ledger", "10.96.0.3", 80, 1),
+	}
+	s := subject{owner: api.Apps.Ref("shop", "web")}
+	s.deps.Services = func() []*api.Service { return services }
+
+	refused := func(address string, port int) api.FailedConnection {
+		return api.FailedConnection{Failure: api.ConnectionRefused, Address: address, Port: port}
+	}
+	unknown := func(name string) api.FailedConnection {
+		return api.FailedConnection{Failure: api.ConnectionUnknown, Name: name}
+	}
+
+	for want, c := range map[string]api.FailedConnection{
+		"has no port 5433, only port 5432":       refused("10.96.0.1", 5433),
+		"app db, which has no ready pod":         refused("10.96.0.2", 3306),
+		"localhost is the pod itself":            refused("127.0.0.1", 5432),
+		"check the address and the port":         refused("10.96.0.99", 80), // a service that the reader may not read
+		"There is a service postgres.":           unknown("postgress"),
+		"There is a service ledger.billing.":     unknown("ledger"),
+		"or create a service with it":            unknown("mq"),
+		"or create its DNS record":               unknown("postgress.example.com"),
+		"--to app/billing/ledger --port 80":      {Failure: api.ConnectionDenied, Address: "10.96.0.3", Port: 80},
+		"why app/web -n shop --to ADDRESS --por": {Failure: api.ConnectionDenied, Name: "$(id)", Port: 80},
+	} {
+		if got := fixOfConnection(c, s); !strings.Contains(got, want) {
+			t.Errorf("fix of %+v is %q, want %q in it", c, got, want)
+		}
+	}
+}
+
+func TestApplyAndWhyHaveTheFactsOfACrash(t *testing.T) {
+	pod := newPodWithFacts("web-0", api.PodFacts{
+		Connections: []api.FailedConnection{{Failure: api.ConnectionUnknown, Name: "db"}},
+	})
+	pod.Status.Ready = false
+	pod.Status.Fatal = &api.Cause{Reason: api.ReasonCrashLoop, Message: "main exited", ExitCode: new(1)}
+
+	x := Pod(pod, noDependencies)
+	if len(x.Causes) != 1 {
+		t.Fatalf("got %+v, want the fact as a part of the crash", x.Causes)
+	}
+
+	advice, _, _ := strings.Cut(x.Causes[0].Fix, "\n")
+
+	lines := FailureLines(PodFailure(pod), api.Apps.Ref("shop", "web"))
+	for _, want := range []string{"Observed: the pod cannot reach db: DNS has no such name.", "Fix: " + advice} {
+		if !slices.Contains(lines, want) {
+			t.Errorf("got %q, want the line %q", lines, want)
+		}
+	}
+}
+
+func TestFixSaysOnlyWhatTheNodeHasChecked(t *testing.T) {
+	for _, test := range []struct {
+		version       string
+		isHostNetwork bool
+		want          string
+	}{
+		{"2", false, "\nNodes have seen no limit that was hit, no failed connection."},
+		{"2", true, "\nNodes have seen no limit that was hit."},
+		{"1", false, ""},
+	} {
+		pod := newPodWithFacts("web-0", api.PodFacts{})
+		pod.Spec.HostNetwork = &test.isHostNetwork
+		pod.Status.Ready = false
+		pod.Status.Fatal = &api.Cause{Reason: api.ReasonCrashLoop, Message: "main exited"}
+
+		deps := noDependencies
+		deps.Version = "2"
+		deps.Node = func(string) *api.Node { return &api.Node{Status: api.NodeStatus{Version: test.version}} }
+
+		want := "Read the log of the program: clusterd logs pod/web-0 -n shop" + test.want
+		if got := Pod(pod, deps).Causes[0].Fix; got != want {
+			t.Errorf("%+v: got %q", test, got)
+		}
+	}
+}
+
+func TestLastExitIsToldForADayAndBeforeAFailingCheck(t *testing.T) {
+	explainAfter := func(age time.Duration, reason api.Reason) (reasons []api.Reason) {
+		pod := newPodWithFacts("web-0", api.PodFacts{})
+		pod.Status.Ready = reason == ""
+		pod.Status.Containers = map[string]api.ContainerStatus{api.MainContainer: {
+			State:   api.ContainerRunning,
+			Ready:   reason == "",
+			Reason:  reason,
+			Message: string(reason),
+			Last:    &api.Exit{Code: 137, KilledBy: api.KilledByDisk, At: api.Now().Add(-age)},
+		}}
+
+		for _, c := range App(newAppWithReadyPods(1), []*api.Pod{pod}, noDependencies).Causes {
+			reasons = append(reasons, c.Reason)
+
+			if strings.Contains(c.Message+c.Fix, "root file system") != (c.Reason == api.ReasonRestarted) {
+				t.Errorf("got %+v, want the root file system in the exit, and only there", c)
+			}
+		}
+
+		return reasons
+	}
+
+	got := explainAfter(time.Hour, api.ReasonUnhealthy)
+	if !slices.Equal(got, []api.Reason{api.ReasonRestarted, api.ReasonUnhealthy}) {
+		t.Errorf("with a failing check: got %v, want the exit first", got)
+	}
+
+	if got := explainAfter(time.Hour, ""); len(got) != 1 {
+		t.Errorf("ready after an hour: got %v, want the exit", got)
+	}
+
+	if got := explainAfter(25*time.Hour, ""); len(got) != 0 {
+		t.Errorf("ready after a day: got %v, want nothing", got)
+	}
+}
+
+func TestProblemNamesOnlyADependencyOfItsNamespace(t *testing.T) {
+	pod := newPodWithFacts("web-0", api.PodFacts{Connections: []api.FailedConnection{
+		{Failure: api.ConnectionRefused, Name: "chosen-by-the-pod", Address: "10.96.0.2", Port: 3306},
+	}})
+	pod.Status.Fatal = &api.Cause{Reason: api.ReasonCrashLoop}
+
+	for namespace, want := range map[string]bool{"shop": true, "billing": false} {
+		objects := []api.Any{newAppWithReadyPods(1), pod, newServiceAt(namespace, "mysql", "10.96.0.2", 3306, 0)}
+
+		p := ListProblems(Cluster{Objects: objects}, time.Now()).Problems[0]
+		if strings.Contains(p.Message+p.Detail, "service mysql") != want || strings.Contains(p.Message, "chosen") {
+			t.Errorf("service in %s: got %+v, want its name: %t, and no text of the pod", namespace, p, want)
+		}
+	}
+}

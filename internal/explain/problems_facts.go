@@ -1,0 +1,139 @@
+package explain
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	listenGrace      = time.Minute // how long a ready pod without a health check may take to open its first port
+	maxFactsInDetail = 3
+)
+
+// findFactProblem returns that ready pods of an app turn work away, or nil. A failed connection and a CPU limit are no
+// problems, because an app can work well with them.
+func findFactProblem(pods []*api.Pod, now time.Time) *api.Problem {
+	closed := 0
+	limited := 0
+
+	var first api.LimitHit
+
+	for _, p := range pods {
+		f := p.Status.Facts
+		if !p.Status.Ready {
+			continue
+		}
+
+		if len(f.ClosedPorts) > 0 && (len(f.Listeners) > 0 || now.Sub(p.Status.ReadyAt) > listenGrace) {
+			closed++
+		}
+
+		if i := slices.IndexFunc(f.Limits, isRefusing); i >= 0 {
+			limited++
+
+			if limited == 1 || f.Limits[i].Since.Before(first.Since) {
+				first = f.Limits[i]
+			}
+		}
+	}
+
+	switch {
+	case closed > 0:
+		return &api.Problem{
+			Reason:  api.ReasonAppDegraded,
+			Cause:   api.ReasonPortClosed,
+			Message: fmt.Sprintf("is degraded: %d of %d pods do not listen where a service sends", closed, len(pods)),
+		}
+	case limited > 0:
+		return &api.Problem{
+			Reason: api.ReasonAppDegraded,
+			Cause:  api.ReasonLimitReached,
+			Since:  first.Since,
+			Message: fmt.Sprintf("is degraded: %d of %d pods have run out of %s",
+				limited, len(pods), nameResource(first.Resource)),
+		}
+	}
+
+	return nil
+}
+
+// addFacts adds the facts of pods to the problems of apps, jobs and routes. pods has the live ones by app.
+func (r *Report) addFacts(objects []api.Any, pods map[api.Ref][]*api.Pod) {
+	appOf := map[api.Ref]api.Ref{}          // by route
+	ofFailure := map[api.Ref]api.PodFacts{} // by job or app, for its last failed run or rollout
+	stopped := map[string]*api.Service{}    // services without ready pods, by address
+
+	for _, o := range objects {
+		switch o := o.(type) {
+		case *api.Route:
+			appOf[o.Ref()] = api.Apps.Ref(o.Meta.Namespace, o.Status.Failure.App)
+		case *api.Job:
+			if i := slices.IndexFunc(o.Status.Runs, func(r api.Run) bool { return r.Phase == api.RunFailed }); i >= 0 {
+				ofFailure[o.Ref()] = api.Deref(o.Status.Runs[i].Cause).Facts
+			}
+		case *api.App:
+			if o.Status.HasRolledBack() {
+				ofFailure[o.Ref()] = api.Deref(o.Status.History[0].Cause).Facts
+			}
+		case *api.Service:
+			if o.Status.Endpoints == 0 && o.Effective.IP != "" {
+				stopped[o.Effective.IP] = o
+			}
+		}
+	}
+
+	for i := range r.Problems {
+		p := &r.Problems[i]
+
+		switch {
+		case p.Reason == api.ReasonRolledBack || p.Reason == api.ReasonJobFailed: // no live pod has failed
+			addToProblem(p, []api.PodFacts{ofFailure[p.Object]}, stopped)
+		case p.Object.Kind == api.Routes.Name && p.Cause == api.ReasonRequestsFailed:
+			addToProblem(p, listFacts(pods[appOf[p.Object]]), stopped)
+		default:
+			addToProblem(p, listFacts(pods[p.Object]), stopped)
+		}
+	}
+}
+
+// listFacts returns each fact of pods once.
+func listFacts(pods []*api.Pod) (facts []api.PodFacts) {
+	for _, o := range foldFacts(pods) {
+		facts = append(facts, o.cause.Facts)
+	}
+
+	return facts
+}
+
+// addToProblem adds facts to the detail of a problem, and a dependency that is down to its message. The message goes
+// into notifications, so it has no text that a workload has chosen.
+func addToProblem(p *api.Problem, facts []api.PodFacts, stopped map[string]*api.Service) {
+	var clauses, dependencies []string
+
+	for _, f := range facts {
+		clauses = append(clauses, DescribeFacts(f)...)
+
+		// Whoever reads this problem may not be allowed to know the services of other namespaces.
+		for _, c := range f.Connections {
+			if s := stopped[c.Address]; s != nil && s.Meta.Namespace == p.Object.Namespace {
+				dependencies = append(dependencies, s.Meta.Name)
+			}
+		}
+	}
+
+	if len(dependencies) > 0 {
+		p.Message += "; it cannot reach service " + slices.Min(dependencies) + ", which has no ready pod"
+	}
+
+	clauses = clauses[:min(len(clauses), maxFactsInDetail)]
+
+	if p.Detail != "" {
+		clauses = slices.Insert(clauses, 0, p.Detail)
+	}
+
+	p.Detail = strings.Join(clauses, "; ")
+}
