@@ -75,7 +75,8 @@ func listDetails(c *api.Cause) (details []string) {
 		details = append(details, "container "+c.Container)
 	}
 
-	if c.ExitCode != nil {
+	// After the node has stopped a container, its exit code tells only how it reacts to that.
+	if c.ExitCode != nil && (c.OOM || c.Reason != api.ReasonUnhealthy && c.Reason != api.ReasonDiskUsage) {
 		details = append(details, fmt.Sprintf("exit code %d", *c.ExitCode))
 		if c.OOM {
 			details = append(details, "out of memory")

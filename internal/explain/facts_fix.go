@@ -166,8 +166,12 @@ func (s subject) fixOfService(c api.FailedConnection, service *api.Service, ifNe
 
 // fixOfUnknownName is fixOfConnection for a name that no service has.
 func (s subject) fixOfUnknownName(name, ifNeeded string) string {
+	if strings.HasSuffix(name, ".app."+api.ClusterDomain) {
+		return ifNeeded + "check the name, and that this app has a ready pod."
+	}
+
 	label, _, _ := strings.Cut(name, ".")
-	isInternal := label == name || strings.HasSuffix(name, ".svc."+api.ClusterDomain)
+	isInternal := label == name || trimServiceDomain(name) != name
 
 	var closest *api.Service
 
@@ -186,12 +190,12 @@ func (s subject) fixOfUnknownName(name, ifNeeded string) string {
 
 	switch {
 	case label == name && label != "" && closest == nil && len(s.deps.listPods(s.owner.Namespace, label)) > 0:
-		return "App " + label + " exists, but only a service has a DNS name. " + ifNeeded + "create one with that name."
+		return "App " + label + " exists, but has no service of that name. " + ifNeeded + "create that service."
 	case closest != nil:
 		return ifNeeded + "correct the name. There is a service " + s.formatServiceName(closest) + "."
 	case isInternal:
 		return ifNeeded + "correct the name, or create a service with it. " +
-			"A service of another namespace is named SERVICE.NAMESPACE."
+			"A service of another namespace is named SERVICE.NAMESPACE.svc."
 	}
 
 	return ifNeeded + "correct the name, or create its DNS record."
@@ -199,19 +203,19 @@ func (s subject) fixOfUnknownName(name, ifNeeded string) string {
 
 // findService returns the service behind a destination, or nil if there is none that the reader may read.
 func (s subject) findService(c api.FailedConnection) (byName *api.Service) {
-	name := strings.TrimSuffix(c.Name, ".svc."+api.ClusterDomain)
+	name, isOfPods := strings.CutPrefix(trimServiceDomain(c.Name), "tasks.")
 
 	for _, service := range s.deps.listServices() {
 		if c.Address != "" && c.Address == service.Effective.IP {
 			return service
 		}
 
-		// Only the name of a service without a virtual IP resolves to other addresses, or to none.
+		// A name that stands for the pods of a service resolves to their addresses, or to none.
 		for _, own := range append([]string{service.Meta.Name}, service.Spec.Aliases...) {
 			namespace := service.Meta.Namespace
 
 			isNamed := name == own+"."+namespace || name == own && namespace == s.owner.Namespace
-			if isNamed && service.Effective.IsHeadless() {
+			if isNamed && (isOfPods || service.Effective.IsHeadless()) {
 				byName = service
 			}
 		}
@@ -220,13 +224,18 @@ func (s subject) findService(c api.FailedConnection) (byName *api.Service) {
 	return byName
 }
 
+// trimServiceDomain turns a full name of a service into one such as "db.shop".
+func trimServiceDomain(name string) string {
+	return strings.TrimSuffix(strings.TrimSuffix(name, ".svc."+api.ClusterDomain), ".svc")
+}
+
 // formatServiceName returns the name by which the pods of the subject reach a service.
 func (s subject) formatServiceName(service *api.Service) string {
 	if service.Meta.Namespace == s.owner.Namespace {
 		return service.Meta.Name
 	}
 
-	return service.Meta.Name + "." + service.Meta.Namespace
+	return service.Meta.Name + "." + service.Meta.Namespace + ".svc"
 }
 
 // hostRE matches the names and addresses that are safe to paste into a shell. A workload chooses them.

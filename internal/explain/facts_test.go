@@ -124,7 +124,8 @@ func TestFixNamesWhatIsBehindADestination(t *testing.T) {
 		"localhost is the pod itself":            refused("127.0.0.1", 5432),
 		"check the address and the port":         refused("10.96.0.99", 80), // a service that the reader may not read
 		"There is a service postgres.":           unknown("postgress"),
-		"There is a service ledger.billing.":     unknown("ledger"),
+		"There is a service ledger.billing.svc.": unknown("ledger"),
+		"Service db leads to app db":             unknown("tasks.db.shop.svc"),
 		"or create a service with it":            unknown("mq"),
 		"or create its DNS record":               unknown("postgress.example.com"),
 		"--to app/billing/ledger --port 80":      {Failure: api.ConnectionDenied, Address: "10.96.0.3", Port: 80},
