@@ -206,6 +206,7 @@ func (f *firewall) declare(l *nft.Layout) {
 	f.declareTunnelMarks(l)
 	f.declareSNAT(l)
 	declareNoTrack(l)
+	l.AddResetReasons()
 
 	// A VXLAN packet can contain any source address, so only nodes may send one.
 	input := l.AddFilterChain("input", nftables.ChainHookInput, nftables.ChainPriorityMangle)

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/reach"
 )
 
 func (n *node) countRefused(t *testing.T, reason Refusal) uint64 {
@@ -243,7 +244,7 @@ func TestPodOpensOnlyItsShareOfConnections(t *testing.T) {
 	n.mesh.firewall.readMaxConnections = func() uint32 { return limit }
 	must(t, n.Assert())
 
-	greedy, _ := n.pod(t, "greedy")
+	greedy, greedySandbox := n.pod(t, "greedy")
 	modest, _ := n.pod(t, "modest")
 	server, sandbox := n.pod(t, "server")
 	server.Serve(t, "server", 80)
@@ -258,8 +259,17 @@ func TestPodOpensOnlyItsShareOfConnections(t *testing.T) {
 		open = append(open, c)
 	}
 
+	var watcher reach.Watcher
+	defer watcher.Close()
+
+	must(t, watcher.AddPod(reach.Pod{UID: "greedy", Address: greedySandbox.IP, Net: greedySandbox.Net}))
 	must(t, n.Assert()) // must not reset the count
 	requireRefused(t, greedy, address)
+
+	if failures, limits := watcher.Read("greedy", true); len(failures) != 0 || len(limits) != 1 {
+		t.Errorf("got the failures %v and the limits %v, want only the limit of connections", failures, limits)
+	}
+
 	requireAnswer(t, modest, address)
 	exchange(t, open[0])
 

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 
 	"github.com/vishvananda/netns"
+
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/reach"
 )
 
 // DialLoopback connects to a TCP port on 127.0.0.1 or ::1 of a pod. It refuses a pod in the host network: there
@@ -28,7 +30,9 @@ func (n *Network) DialLoopback(ctx context.Context, uid string, port uint16) (co
 
 	// With an IP address, the dialer creates its socket on the calling thread.
 	dial := func(ip netip.Addr) (err error) {
-		conn, err = new(net.Dialer).DialContext(ctx, "tcp", netip.AddrPortFrom(ip, port).String())
+		dialer := net.Dialer{Control: reach.MarkAsOwn}
+		conn, err = dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(ip, port).String())
+
 		return err
 	}
 

@@ -119,8 +119,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// reach requires that a server in pod to answers pod from, and sees its own address.
-func reach(t *testing.T, from *networktest.Machine, fromIP, to netip.Addr, port string) {
+// requireReached requires that a server in pod to answers pod from, and sees its own address.
+func requireReached(t *testing.T, from *networktest.Machine, fromIP, to netip.Addr, port string) {
 	t.Helper()
 	_, client, err := from.Ask("tcp", net.JoinHostPort(to.String(), port), testkit.Timeout)
 	must(t, err)
@@ -139,9 +139,9 @@ func TestPodsReachEachOther(t *testing.T) {
 	c, cs := n[1].pod(t, "c")
 	b.Serve(t, "b", 80)
 	c.Serve(t, "c", 80)
-	reach(t, a, as.IP, bs.IP, "80") // same node
-	reach(t, a, as.IP, cs.IP, "80") // across
-	reach(t, b, bs.IP, cs.IP, "80")
+	requireReached(t, a, as.IP, bs.IP, "80") // same node
+	requireReached(t, a, as.IP, cs.IP, "80") // across
+	requireReached(t, b, bs.IP, cs.IP, "80")
 	n[0].Serve(t, "node", 7000)
 
 	for _, p := range []*networktest.Machine{a, b} { // the gateway is the node for every pod
@@ -322,7 +322,7 @@ func TestRestartAdoptsPods(t *testing.T) {
 		t.Fatalf("pods after the restart: got %v, want a at %s and b at %s", got, as.IP, bs.IP)
 	}
 
-	reach(t, a, as.IP, bs.IP, "80")
+	requireReached(t, a, as.IP, bs.IP, "80")
 	routes, err := n.listOwnRoutes()
 	must(t, err)
 
@@ -442,7 +442,7 @@ func TestFlushIsRepaired(t *testing.T) {
 
 			return nil
 		})
-		reach(t, a, as.IP, cs.IP, "80")
+		requireReached(t, a, as.IP, cs.IP, "80")
 	}
 }
 

@@ -4,10 +4,7 @@ package network
 
 import (
 	"net/netip"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/google/nftables"
@@ -17,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/conntable"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/nft"
 )
 
@@ -39,7 +37,7 @@ func (f *firewall) declareOutboundChecks(l *nft.Layout) {
 
 	// This chain exists even without a limit, because the count of refusals is read from it.
 	overLimit := l.AddChain(RefusedOverLimit.chain())
-	l.AddRule(overLimit, count, nft.Goto(refuse))
+	l.AddRule(overLimit, count, nft.ResetOverLimit.Note(), nft.Goto(refuse))
 
 	if f.maxConnections > 0 {
 		l.AddRule(outbound, fromPod, isFirstPacket, nft.Jump(f.declareConnectionLimit(l, overLimit)))
@@ -107,7 +105,7 @@ func (f *firewall) declareMetadataCheck(l *nft.Layout, refuse *nftables.Chain) *
 	l.AddRule(toMetadata, loadInputLink, l.InSet(setMetadata), pass)
 
 	refused := l.AddChain(RefusedMetadata.chain())
-	l.AddRule(refused, count, nft.Goto(refuse))
+	l.AddRule(refused, count, nft.ResetDenied.Note(), nft.Goto(refuse))
 	l.AddRule(toMetadata, nft.Goto(refused))
 
 	chain := l.AddChain("check_metadata")
@@ -177,9 +175,4 @@ const connectionShares = 8
 
 // readMaxConnections returns how many connections one pod may open. It is 0 until the first rule has
 // made the kernel load its module for connection tracking.
-func readMaxConnections() uint32 {
-	content, _ := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_max")
-	size, _ := strconv.ParseUint(strings.TrimSpace(string(content)), 10, 32)
-
-	return uint32(size / connectionShares)
-}
+func readMaxConnections() uint32 { return conntable.ReadSize() / connectionShares }

@@ -79,7 +79,7 @@ func (n *Node) openAgent() error {
 		Maintenance:   requests,
 
 		Runtime:  n.runtime,
-		Network:  podNetwork{Network: n.network, firewall: n.firewall, resolver: n.resolver, address: n.cfg.Address},
+		Network:  n.newPodNetwork(),
 		Storage:  podStorage{n.storage},
 		Drivers:  n.drivers,
 		Devices:  n.cfg.newDeviceSource(),

@@ -3,6 +3,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"net/netip"
@@ -16,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/announce"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/connections"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/conntable"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
@@ -56,10 +58,27 @@ func (n *Node) openNetwork() (err error) {
 	}
 
 	n.onClose(func() { n.network.Close() })
+	n.onClose(n.reach.Close)
 	n.networks.Subscribe(func(settings networkSettings) { n.network.SetSpec(specOf(settings)) })
 	n.status.ProbeAddress = n.network.ProbeAddress().String()
 
 	return nil
+}
+
+// newPodNetwork returns the network as package pod uses it.
+func (n *Node) newPodNetwork() podNetwork {
+	return podNetwork{
+		Network:  n.network,
+		firewall: n.firewall,
+		resolver: n.resolver,
+		reach:    &n.reach,
+		address:  n.cfg.Address,
+		log:      n.log,
+	}
+}
+
+func (n *Node) keepConnectionTableFree(ctx context.Context) error {
+	return conntable.KeepFree(ctx, n.log.Named("network"))
 }
 
 // specOf returns the effective settings, or nil if the node has never received them.
@@ -220,6 +239,7 @@ func (n *Node) openResolver() error {
 		Upstreams:     upstreams,
 		Ranges:        []netip.Prefix{n.membership.Pods, n.membership.Services},
 		Resolved:      n.firewall.AllowResolved,
+		LookedUp:      n.reach.RecordLookup,
 		FindNamespace: n.firewall.FindNamespace,
 		ReportCached:  n.applied.ReportCached,
 		Log:           n.log,

@@ -34,6 +34,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/hostfirewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/proxy"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/reach"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/membership"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/metrics"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
@@ -85,6 +86,7 @@ type Node struct {
 	reaper     *connections.Reaper
 	roles      *connections.RoleEnforcer
 	resolver   *dns.Server
+	reach      reach.Watcher
 	announcer  *announce.Announcer
 	agent      *agent.Agent
 
@@ -150,6 +152,7 @@ func (n *Node) Run(ctx context.Context) error {
 		daemon.WithName("stream", n.stream),
 		daemon.WithName("network settings", n.networks),
 		daemon.WithName("network", n.network),
+		daemon.WithName("connection table", daemon.Func(n.keepConnectionTableFree)),
 		daemon.WithName("proxy", n.proxy),
 		daemon.WithName("dead connections", n.reaper),
 		daemon.WithName("connections to former primaries", n.roles),

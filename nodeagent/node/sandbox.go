@@ -10,11 +10,15 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/hashicorp/go-hclog"
+
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/access"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/reach"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -23,7 +27,9 @@ type podNetwork struct {
 	*network.Network
 	firewall *access.Firewall
 	resolver *dns.Server
+	reach    *reach.Watcher
 	address  string // of the node
+	log      hclog.Logger
 }
 
 // Setup creates the sandbox of a pod and adds it to the firewall. A restricted pod first waits for its
@@ -73,6 +79,7 @@ func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec)
 		}
 
 		n.resolver.AddPod(dns.Pod{UID: uid, Workload: spec.Workload, Member: spec.Member}, sandbox.IP)
+		n.watchConnections(uid, spec, sandbox)
 	}
 
 	return pod.Sandbox{
@@ -89,6 +96,29 @@ func (n podNetwork) Setup(ctx context.Context, uid string, spec pod.SandboxSpec)
 	}, nil
 }
 
+// watchConnections starts to record what a pod fails to reach. The pod also runs without that.
+func (n podNetwork) watchConnections(uid string, spec pod.SandboxSpec, sandbox network.Sandbox) {
+	if sandbox.Fresh {
+		n.reach.RemovePod(uid) // an earlier watch is in the namespace that was lost
+	}
+
+	err := n.reach.AddPod(reach.Pod{
+		UID:             uid,
+		Address:         sandbox.IP,
+		Net:             sandbox.Net,
+		HasLocalClients: spec.HasLocalClients,
+		ListListeners:   func() []netip.AddrPort { return probe.ListListenersAt(sandbox.Net) },
+	})
+	if err != nil {
+		n.log.Warn("failed connections of a pod are not reported", "uid", uid, "error", err)
+	}
+}
+
+// ReadConnectionFacts returns what a pod fails to reach, and the limit of connections that it has hit.
+func (n podNetwork) ReadConnectionFacts(uid, _ string, hasExited bool) ([]api.FailedConnection, []api.LimitHit) {
+	return n.reach.Read(uid, hasExited)
+}
+
 // Teardown removes a pod from the firewall, and then its sandbox. The firewall must forget the pod's connections before
 // the address is free, or the next pod with that address could continue them.
 func (n podNetwork) Teardown(ctx context.Context, uid string) error {
@@ -97,6 +127,7 @@ func (n podNetwork) Teardown(ctx context.Context, uid string) error {
 	}
 
 	n.resolver.RemovePod(uid)
+	n.reach.RemovePod(uid)
 
 	return n.Network.Teardown(ctx, uid)
 }

@@ -79,6 +79,8 @@ type SandboxSpec struct {
 	SharesIDs bool
 
 	AllowsMetadata bool // see api.PodPolicy
+	// HasLocalClients is set if a sidecar or a check's command may connect to a port of the pod before that opens.
+	HasLocalClients bool
 
 	Workload     api.Ref // whose access rules apply
 	Member       string  // name of the pod's ordinal, such as db-0, or ""

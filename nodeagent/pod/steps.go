@@ -169,6 +169,8 @@ func (w *worker) setUpSandbox(ctx context.Context) (Sandbox, error) {
 		AllowsMetadata: w.pod.Spec.Policy.Metadata,
 		UserNamespace:  !lacks.Has(api.CapabilityUserNamespaces) && w.pod.Spec.HasUserNamespace(),
 		SharesIDs:      w.needsSharedIDs(),
+
+		HasLocalClients: hasLocalClients(w.pod.Spec.PodTemplate),
 	})
 }
 

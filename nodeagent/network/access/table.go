@@ -199,7 +199,7 @@ func (c check) declare() (first, node *nftables.Chain) {
 	denied := c.addChain(chainDenied)
 	// Invalid packets are dropped, because a reset could end an allowed connection.
 	c.AddRule(denied, nft.CtHas(expr.CtKeySTATE, expr.CtStateBitINVALID), drop)
-	c.AddRule(denied, []expr.Any{&expr.Counter{}}, nft.Goto(c.refuse))
+	c.AddRule(denied, []expr.Any{&expr.Counter{}}, nft.ResetDenied.Note(), nft.Goto(c.refuse))
 
 	node = c.addNodeChain(denied)
 	pod := c.addPodChain(denied)

@@ -17,8 +17,23 @@ import (
 // reportResolved passes the addresses of a reply to Config.Resolved. They belong to the name in the query, also if they
 // are at the end of a chain of CNAME records. Access rules with DNS names allow these addresses.
 func (s *Server) reportResolved(from net.Addr, q, reply *dns.Msg) error {
-	var addresses []netip.Addr
-	var ttl uint32
+	addresses, ttl := listAddresses(reply)
+	if len(addresses) == 0 || s.cfg.Resolved == nil {
+		return nil
+	}
+
+	host := strings.TrimSuffix(strings.ToLower(q.Question[0].Name), ".")
+
+	// Rules name pods by their workloads, not by DNS.
+	if strings.HasSuffix(host, "."+api.ClusterDomain) {
+		return nil
+	}
+
+	return s.cfg.Resolved(limit.AddressOf(from), host, addresses, time.Duration(ttl)*time.Second)
+}
+
+// listAddresses returns the addresses in a reply, and their longest time to live in seconds.
+func listAddresses(reply *dns.Msg) (addresses []netip.Addr, ttl uint32) {
 	for _, record := range reply.Answer {
 		var ip net.IP
 		switch r := record.(type) {
@@ -34,16 +49,5 @@ func (s *Server) reportResolved(from net.Addr, q, reply *dns.Msg) error {
 		}
 	}
 
-	if len(addresses) == 0 || s.cfg.Resolved == nil {
-		return nil
-	}
-
-	host := strings.TrimSuffix(strings.ToLower(q.Question[0].Name), ".")
-
-	// Rules name pods by their workloads, not by DNS.
-	if strings.HasSuffix(host, "."+api.ClusterDomain) {
-		return nil
-	}
-
-	return s.cfg.Resolved(limit.AddressOf(from), host, addresses, time.Duration(ttl)*time.Second)
+	return addresses, ttl
 }

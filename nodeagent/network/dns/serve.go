@@ -146,6 +146,8 @@ func (s *Server) answerPacked(packed []byte, from net.Addr) []byte {
 		reply = new(dns.Msg).SetRcode(query, dns.RcodeServerFailure)
 	}
 
+	s.reportLookup(limit.AddressOf(from), query, reply)
+
 	result, err := reply.Pack()
 	if err != nil {
 		s.log.Debug("DNS answer not sent", "client", from, "error", err)

@@ -43,6 +43,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/reach"
 )
 
 // Config configures a Server.
@@ -56,6 +57,9 @@ type Config struct {
 	// Resolved is called with the addresses of a name outside the cluster, before the client gets
 	// them. After an error, the answer is SERVFAIL. May be nil.
 	Resolved func(client netip.Addr, host string, addresses []netip.Addr, ttl time.Duration) error
+
+	// LookedUp is called with the result of a pod's query for an address, before the pod gets it. May be nil.
+	LookedUp func(client netip.Addr, result reach.Lookup)
 
 	// FindNamespace returns the namespace of the pod with an address, or "". May be nil.
 	FindNamespace func(client netip.Addr) string
