@@ -274,6 +274,9 @@ func (p prober) Probe(ctx context.Context, t probe.Target) error {
 
 func (p prober) HasBacklog(int) bool { return p.node.Backlog.Load() }
 
+// ListListeners fails, because simulated containers have no sockets.
+func (prober) ListListeners(int) ([]netip.AddrPort, error) { return nil, errors.ErrUnsupported }
+
 func (p prober) ReadQueue(pid, _ int) probe.Queue {
 	return probe.Queue{HasBacklog: p.HasBacklog(pid), Accepted: []uint32{p.node.Client.Load()}}
 }

@@ -114,8 +114,10 @@ func (n podNetwork) watchConnections(uid string, spec pod.SandboxSpec, sandbox n
 	}
 }
 
+var _ pod.ConnectionWatcher = podNetwork{}
+
 // ReadConnectionFacts returns what a pod fails to reach, and the limit of connections that it has hit.
-func (n podNetwork) ReadConnectionFacts(uid, _ string, hasExited bool) ([]api.FailedConnection, []api.LimitHit) {
+func (n podNetwork) ReadConnectionFacts(uid string, hasExited bool) ([]api.FailedConnection, []api.LimitHit) {
 	return n.reach.Read(uid, hasExited)
 }
 

@@ -1,7 +1,6 @@
 package pod
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -14,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/sensitive"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/logtail"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -139,7 +139,12 @@ func (w *worker) finishCheck(s plan.Step, health *api.Health, startedAt time.Tim
 	// A database on a full volume may keep running, and only fail its checks. A failed primary check is no such sign,
 	// because a standby always fails it.
 	if result != nil && s.Arg != plan.CheckPrimary {
-		w.observed.FullMounts[s.Container] = w.fullMounts(s.Container)
+		w.observed.FullMounts[s.Container] = w.fullMounts(s.Container, withHostDirs)
+	}
+
+	// A pod must not be reported as ready together with the closed ports of its start.
+	if result == nil && !container.Healthy {
+		w.sampler.isDue = true
 	}
 
 	container.AddCheckResult(health, s.Arg, result, state.LastAt, startedAt)
@@ -283,12 +288,9 @@ func (o *outputTail) lastLine() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	text := bytes.TrimSpace(controlCodes.ReplaceAllLiteral(o.b, nil))
-	if i := bytes.LastIndexByte(text, '\n'); i >= 0 {
-		text = text[i+1:]
-	}
+	text := strings.TrimSpace(logtail.RemoveControlCodes(string(o.b)))
 
-	return string(text)
+	return text[strings.LastIndexByte(text, '\n')+1:]
 }
 
 // describeOutput returns ": " and the end of the last line of a command's output, without

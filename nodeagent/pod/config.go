@@ -49,6 +49,14 @@ type Network interface {
 	List(ctx context.Context) ([]string, error)
 }
 
+// ConnectionWatcher is a Network that knows what pods fail to reach.
+type ConnectionWatcher interface {
+	// ReadConnectionFacts returns the failed connections of a pod, the most important first, and the limit of
+	// connections if the pod is hitting one. It is cheap. hasExited means that a container has just failed, so the
+	// answer includes the failures that are too recent to be reported otherwise.
+	ReadConnectionFacts(uid string, hasExited bool) (failed []api.FailedConnection, limits []api.LimitHit)
+}
+
 // Storage provides the volumes, scratch space and host directories that pods mount.
 type Storage interface {
 	// Mount prepares all mounts of a pod and returns their directories on the node, by
@@ -117,7 +125,7 @@ type Config struct {
 	API     API
 	Prober  probe.Prober
 	Store   CheckpointStore
-	// Services has the ports that a pod without a readiness check must open. Nil: there are none.
+	// Services has the ports that pods must open. Nil: there are none.
 	Services *Services
 	// Logs is the directory of container logs. Empty: logs are not kept.
 	Logs string

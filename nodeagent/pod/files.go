@@ -312,13 +312,17 @@ func isUnwrittenScratch(t api.PodTemplate, source string) bool {
 	return isScratch && !isWritten
 }
 
+// Choices of fullMounts. A host directory may be a network file system that hangs, so it is not polled.
+const withHostDirs, withoutHostDirs = true, false
+
 // fullMounts returns the mount points of a container that have no space left. It leaves out volumes with a storage
 // driver, because a query of their file system may hang.
-func (w *worker) fullMounts(container string) (targets []string) {
+func (w *worker) fullMounts(container string, includesHostDirs bool) (targets []string) {
 	declared := w.pod.Spec.All()[container].Mounts
 
 	for _, m := range w.mountsOf(container) {
-		if !m.ReadOnly && m.Source != "" && !w.hasDriver(declared[m.Target].Volume) && w.cfg.Storage.IsFull(m.Source) {
+		isLeftOut := w.hasDriver(declared[m.Target].Volume) || (declared[m.Target].Host != "" && !includesHostDirs)
+		if !m.ReadOnly && m.Source != "" && !isLeftOut && w.cfg.Storage.IsFull(m.Source) {
 			targets = append(targets, m.Target)
 		}
 	}

@@ -2,7 +2,6 @@ package pod
 
 import (
 	"cmp"
-	"context"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -17,15 +16,9 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
-)
-
-// controlCodes are the control characters and escape sequences of terminals. They are
-// removed because log lines end up in the diagnostics of Terraform, among other places.
-var controlCodes = regexp.MustCompile(
-	`\x1b\[[0-9;:?]*[@-~]|\x1b\][^\x07\x1b]*(\x07|\x1b\\)|[\x00-\x08\x0b-\x1f\x7f\x{80}-\x{9f}]`,
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/logtail"
 )
 
 // ReadLogTail returns the last lines of the main container of a pod, without values of secrets. ok is false if the
@@ -41,37 +34,9 @@ func (m *Manager) ReadLogTail(uid string) (lines []string, ok bool) {
 	return m.cfg.readLogTail(v.pod, path), true
 }
 
-// readLogTail returns the last lines of a log of a pod, without values of secrets. Long lines are cut.
-func (c *Config) readLogTail(p *api.Pod, path string) (out []string) {
-	const (
-		lines = 10
-		width = 400
-	)
-
-	isInLine := map[string]bool{} // by stream: its last entry was only a part of a line
-
-	for l, err := range logfile.Read(context.Background(), path, logfile.Query{Tail: lines}) {
-		if err != nil {
-			// The lines only illustrate a report, which is still useful with fewer or none.
-			break
-		}
-
-		// A long line is stored in parts. Only the first is kept, because it is longer than width already.
-		if !isInLine[l.Stream] {
-			out = append(out, controlCodes.ReplaceAllString(l.Text, ""))
-		}
-
-		isInLine[l.Stream] = l.Partial
-	}
-
-	out = c.redactSecrets(p, out) // before lines are cut, which could leave a part of a value
-	for i, text := range out {
-		if len(text) > width {
-			out[i] = strings.ToValidUTF8(text[:width], "") + "…"
-		}
-	}
-
-	return out
+// readLogTail returns the lines from the end of a pod's log that explain a failure best, without values of secrets.
+func (c *Config) readLogTail(p *api.Pod, path string) []string {
+	return logtail.Read(path, func(lines []string) []string { return c.redactSecrets(p, lines) })
 }
 
 // logOwnerFile is the file beside the logs of a pod that has the api.PodLog.
@@ -265,6 +230,10 @@ var base64Pattern = regexp.MustCompile(`[\w+/-]{8,}=*`)
 // redactBase64 removes the words from lines that are base64 of a part of a value. It decodes the words, because a value
 // is often encoded together with other text, as in a header for basic auth, or wrapped over several lines.
 func redactBase64(lines, values []string) []string {
+	if len(values) == 0 {
+		return lines
+	}
+
 	parts := map[string]bool{}
 
 	for _, v := range values {

@@ -95,6 +95,11 @@ func (m *Manager) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	if m.cfg.Services != nil {
+		m.cfg.Services.subscribe(m.replanApp)
+		defer m.cfg.Services.subscribe(nil)
+	}
+
 	m.loadCheckpoints()
 	goroutines.Go(func() { m.watchRuntime(ctx) })
 	goroutines.Go(func() { m.watchDisk(ctx) })
@@ -211,6 +216,17 @@ func (m *Manager) Replan() {
 	m.enqueue(func() {
 		for _, w := range m.pods {
 			w.enqueue(func() {}) // any task wakes the worker, which then plans
+		}
+	})
+}
+
+// replanApp makes the pods of an app compute a new plan, because its services have changed.
+func (m *Manager) replanApp(app api.Ref) {
+	m.enqueue(func() {
+		for _, w := range m.pods {
+			if w.app == app {
+				w.enqueue(func() {})
+			}
 		}
 	})
 }

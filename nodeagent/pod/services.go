@@ -14,12 +14,32 @@ type Services struct {
 	mu    sync.Mutex
 	appOf map[api.Ref]api.Ref                    // by service
 	specs map[api.Ref]map[string]api.ServiceSpec // by app, and by the name of the service
+
+	onChange func(app api.Ref) // may be nil; must not block
+}
+
+// subscribe sets the function that is called with each app whose services may have changed.
+func (s *Services) subscribe(onChange func(app api.Ref)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.onChange = onChange
+}
+
+func (s *Services) notify(app api.Ref) {
+	if s.onChange != nil && app.Name != "" {
+		s.onChange(app)
+	}
 }
 
 // Reset replaces all services.
 func (s *Services) Reset(services []*api.Service, _ []*api.Endpoints, _ int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	for app := range s.specs {
+		s.notify(app)
+	}
 
 	clear(s.appOf)
 	clear(s.specs)
@@ -42,6 +62,7 @@ func (s *Services) Service(event api.WatchEvent[*api.Service]) {
 	ref := api.Services.Ref(meta.Namespace, meta.Name)
 	app := s.appOf[ref]
 
+	s.notify(app)
 	delete(s.appOf, ref)
 	delete(s.specs[app], meta.Name)
 
@@ -70,6 +91,7 @@ func (s *Services) add(service *api.Service) {
 
 	s.appOf[api.Services.Ref(service.Meta.Namespace, service.Meta.Name)] = app
 	s.specs[app][service.Meta.Name] = service.Effective
+	s.notify(app)
 }
 
 // ListTargets returns the TCP ports of a pod that services target, in ascending order. It leaves out the port for

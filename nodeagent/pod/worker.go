@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/facts"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/plan"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -64,6 +65,7 @@ type worker struct {
 	// filler copies files of images into the pod's volumes.
 	filler      filler
 	identity    identityRenewal
+	sampler     factSampler
 	status      statusReport
 	events      eventQueue
 	earlyEvents []api.Event // not sent yet: from filler, or from before the API server reported the pod
@@ -71,6 +73,7 @@ type worker struct {
 
 	// These fields do not change after the start, so Manager reads them, too.
 	name         string
+	app          api.Ref
 	dataKeys     []string      // identify the pod's ordinal, host directories and volumes
 	predecessors []predecessor // pods that, if they are leaving, must be gone before this one starts
 	removed      chan struct{} // closed by Manager
@@ -137,6 +140,7 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 		startSlots: startSlots,
 		pod:        p,
 		name:       p.Meta.Name,
+		app:        api.Apps.Ref(p.Meta.Namespace, p.Spec.App),
 		dataKeys:   listDataKeys(&p),
 		removed:    make(chan struct{}),
 		record:     record,
@@ -146,7 +150,12 @@ func newWorker(cfg *Config, startSlots chan struct{}, p api.Pod, record plan.Rec
 		stepRetry:  newRetry(maxStepBackoff),
 		identity:   identityRenewal{retry: newRetry(maxIdentityBackoff)},
 		status:     statusReport{retry: newRetry(maxStatusBackoff)},
+		sampler: factSampler{
+			tracker: facts.NewTracker(record.Status.Facts, time.Now()),
+			runs:    map[string]*measuredRun{},
+		},
 		observed: plan.Observed{
+			Facts:       record.Status.Facts,
 			Unknown:     true,
 			Rebooted:    record.BootID != cfg.BootID,
 			IP:          record.Status.IP,
@@ -199,17 +208,35 @@ func (w *worker) run(agentCtx context.Context) (finished bool) {
 		w.renewIdentity(ctx, &next)
 		w.requeueRetries(&next)
 		timer.Reset(time.Until(next.RequeueAt))
+		w.waitForNextPlan(ctx, timer.C)
+	}
+
+	return false
+}
+
+// waitForNextPlan returns when something has changed, or a plan is due. Meanwhile it samples the pod's facts, which
+// costs much less than a plan.
+func (w *worker) waitForNextPlan(ctx context.Context, planDue <-chan time.Time) {
+	for {
+		var sampleDue <-chan time.Time
+		if w.isSampled() {
+			sampleDue = time.After(time.Until(w.sampler.tracker.NextSampleAt()))
+		}
 
 		select {
 		case <-ctx.Done():
 		case <-w.wake:
-		case <-timer.C:
+		case <-planDue:
 		case <-w.lenderRemoved:
 			w.lenderRemoved = nil // the pod no longer borrows, and updateView publishes that
+		case <-sampleDue:
+			if hasChanged := w.sampleFacts(time.Now()); !hasChanged {
+				continue
+			}
 		}
-	}
 
-	return false
+		return
+	}
 }
 
 // observe brings the observed state up to date.
@@ -219,7 +246,14 @@ func (w *worker) observe(ctx context.Context) {
 	w.observeImages(ctx)
 
 	if w.cfg.Services != nil {
-		w.observed.ServicePorts = w.cfg.Services.ListTargets(&w.pod)
+		ports := w.cfg.Services.ListTargets(&w.pod)
+		w.sampler.isDue = w.sampler.isDue || !slices.Equal(ports, w.observed.ServicePorts)
+		w.observed.ServicePorts = ports
+	}
+
+	// The plan that records an exit must have the facts of that moment, for its cause.
+	if w.sampler.isDue && w.isSampled() {
+		w.sampleFacts(time.Now())
 	}
 
 	if w.cfg.Lease != nil {
@@ -384,13 +418,14 @@ func (w *worker) observeRuns(ctx context.Context) {
 func (w *worker) setRun(st runtime.Status) {
 	name := st.Labels[plan.LabelContainer]
 	if old := w.observed.Runs[st.ID]; st.State == runtime.Exited && old.State != runtime.Exited {
-		w.observed.FullMounts[name] = w.fullMounts(name)
+		w.observed.FullMounts[name] = w.fullMounts(name, withHostDirs)
 		if w.cfg.Logs != "" {
 			path := LogPath(w.cfg.logDir(&w.pod), name, plan.AttemptOf(st.Labels))
 			w.observed.LogTails[name] = w.cfg.readLogTail(&w.pod, path)
 		}
 	}
 
+	w.trackRun(st)
 	w.observed.Runs[st.ID] = st
 }
 

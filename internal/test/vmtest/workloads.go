@@ -10,7 +10,8 @@ import (
 
 // testLimits checks that the kernel enforces the limits of containers.
 func (s *suite) testLimits() error {
-	held := shell("exec sleep 100000")
+	// It starts more processes than it may, which ends only the subshell. Then it uses all the CPU that it gets.
+	held := shell("(for i in $(seq 30); do sleep 5 & done); while :; do :; done")
 	held.Limits = &api.Limits{CPU: "200m", PIDs: new(20)}
 
 	greedy := shell("tail /dev/zero")
@@ -28,6 +29,10 @@ func (s *suite) testLimits() error {
 	s.check("the process limit is set", s.succeeds(fmt.Sprintf(file, "20", "pids.max")))
 	s.check("the memory limit is set", s.succeeds(fmt.Sprintf(file, "33554432", "memory.max")))
 	s.check("an out-of-memory kill is reported with the limit", s.prints("clusterd why app/greedy", "32Mi"))
+
+	const facts = `clusterd get pods -o json | grep -q '"resource": *"%s"'`
+	s.check("a refused process is in the pod's facts", s.succeeds(fmt.Sprintf(facts, api.LimitProcesses)))
+	s.check("CPU throttling is in the pod's facts", s.succeeds(fmt.Sprintf(facts, api.LimitCPU)))
 
 	_, err := s.run("clusterd delete app/greedy && clusterd delete app/held")
 

@@ -3,6 +3,7 @@
 //	GET    /v1/pods/{uid}/logs?container=main&follow=true&tail=10&since=5m&previous=true&timestamps=true
 //	GET    /v1/logs?namespace=shop&app=web                        lists pods whose logs the node has
 //	GET    /v1/pods/{uid}/log-tail                                its last lines, without secrets
+//	GET    /v1/pods/{uid}/ports                                   which ports of its services are closed now
 //	POST   /v1/pods/{uid}/exec?container=main&command=ls&command=-l&tty=true&stdin=true   Upgrade: clusterd-exec
 //	POST   /v1/pods/{uid}/connect?port=80   Upgrade: clusterd-exec
 //	GET    /v1/pods/{uid}/proxy?port=9090&path=/metrics           sends a GET request to the pod
@@ -125,6 +126,7 @@ func NewHandler(cfg Config) http.Handler {
 	handle("GET /v1/logs", h.serveLogList)
 	handle("GET /v1/pods/{uid}/logs", h.serveLogs)
 	handle("GET /v1/pods/{uid}/log-tail", h.serveLogTail)
+	handle("GET /v1/pods/{uid}/ports", h.servePorts)
 	handle("POST /v1/pods/{uid}/exec", h.serveExec)
 	handle("POST /v1/pods/{uid}/connect", h.serveConnect)
 	handle("GET /v1/pods/{uid}/proxy", h.serveProxy)

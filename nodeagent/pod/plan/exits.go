@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -98,7 +99,7 @@ func (p *planner) recordExit(name string, run runtime.Status) {
 		}
 
 		reason, message := p.describeExit(name, run)
-		p.recordFailure(name, orTime(run.Exit.At, p.now), newExit(run), reason, message)
+		p.recordFailure(name, orTime(run.Exit.At, p.now), p.explainExit(name, run), reason, message)
 	}
 }
 
@@ -241,7 +242,7 @@ func (p *planner) recordMainExit(r runtime.Status) {
 	}
 
 	c := p.container(name)
-	c.LastExit = newExit(r)
+	c.LastExit = p.explainExit(name, r)
 	p.setContainer(name, c)
 
 	// A program may exit with 0 when it is told to stop, although its work is not done.
@@ -263,6 +264,7 @@ func (s *state) addExitDetails(cause *api.Cause, exit *api.Exit) {
 	cause.OOM = cause.Reason == api.ReasonOutOfMemory
 	cause.NodeOOM = cause.OOM && s.spec(cause.Container).MemoryLimit() == 0
 	cause.ExitCode = &exit.Code
+	cause.Facts = s.observed.Facts
 	cause.Log = s.observed.LogTails[cause.Container]
 	cause.StorageFull = len(s.observed.FullMounts[cause.Container]) > 0
 }
@@ -336,6 +338,29 @@ func formatDuration(r runtime.Status) string {
 	}
 
 	return " after " + d.Round(100*time.Millisecond).String()
+}
+
+// explainExit returns how the current run of a container has ended, and whether the node has ended it.
+func (s *state) explainExit(name string, r runtime.Status) *api.Exit {
+	exit := newExit(r)
+
+	// Each plan of a stopping pod records the exit again, also one that has caused the stop.
+	if last := s.container(name).LastExit; s.isStopping() && last != nil && last.At.Equal(exit.At) {
+		exit.KilledBy = last.KilledBy
+		return exit
+	}
+
+	switch t := s.container(name).Termination; {
+	case t.RequestedAt.IsZero(), exit.OOM, s.record.Isolated:
+	case t.Reason == api.ReasonDiskUsage:
+		exit.KilledBy = api.KilledByDisk
+	case !s.isStopping(): // whatever its exit code: many programs exit with 0 when they are told to stop
+		exit.KilledBy = api.KilledByCheck
+	case t.Killed && exit.Signal == int(syscall.SIGKILL) && s.gracePeriod() > 0:
+		exit.KilledBy = api.KilledByGrace
+	}
+
+	return exit
 }
 
 func newExit(r runtime.Status) *api.Exit {

@@ -34,6 +34,9 @@ type Observed struct {
 	// ServicePorts are the TCP ports of the pod that its services target.
 	ServicePorts []int
 
+	// Facts is what the node has measured about the pod. After an exit, it is as of that moment.
+	Facts api.PodFacts
+
 	// BrokenMount is why the mount of a volume no longer works. Empty if all do.
 	BrokenMount string
 	// LostDevice is why the pod cannot have its devices on this node. Empty if it can.

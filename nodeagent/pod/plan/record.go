@@ -46,6 +46,7 @@ func (r Record) Durable() Record {
 	r.Status.Reason = ""
 	r.Status.Message = ""
 	r.Status.Containers = nil
+	r.Status.Facts = api.PodFacts{}
 
 	containers := make(map[string]ContainerRecord, len(r.Containers))
 

@@ -33,6 +33,8 @@ func (p *planner) updateStatus() {
 		return
 	}
 
+	st.Facts = p.observed.Facts
+
 	// These are left from the time before the pod had a node.
 	st.AwaitsCapacity = false
 	st.AwaitsNode = false

@@ -100,7 +100,7 @@ func (p *planner) recordExitsWhileStopping() {
 		}
 
 		c := p.container(name)
-		c.LastExit = newExit(r)
+		c.LastExit = p.explainExit(name, r)
 		p.setContainer(name, c)
 
 		if name == api.MainContainer && p.pod.Spec.Once && c.Termination.RequestedAt.IsZero() {

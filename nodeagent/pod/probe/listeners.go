@@ -24,6 +24,16 @@ func (Dialer) HasBacklog(pid int) bool {
 	return slices.ContainsFunc(listListeners(pid), func(l listener) bool { return l.backlog > 0 })
 }
 
+// ListListeners returns the addresses that accept TCP connections in the network namespace of a process.
+func (Dialer) ListListeners(pid int) (addresses []netip.AddrPort, err error) {
+	sockets, err := querySocketsOf(pid, stateListen)
+	for _, s := range sockets {
+		addresses = append(addresses, s.listener().AddrPort)
+	}
+
+	return addresses, err
+}
+
 // listListeners returns the listeners in the network namespace of a process.
 func listListeners(pid int) []listener { return toListeners(listSockets(pid, stateListen)) }
 
@@ -38,15 +48,18 @@ func toListeners(sockets []diagSocket) (listeners []listener) {
 // listSockets returns the TCP sockets with one of the states in the network namespace of a process. A process
 // that has ended has none.
 func listSockets(pid int, states ...uint8) []diagSocket {
+	sockets, _ := querySocketsOf(pid, states...) // callers can do without them
+	return sockets
+}
+
+func querySocketsOf(pid int, states ...uint8) ([]diagSocket, error) {
 	namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
 	if err != nil {
-		return nil
+		return nil, err
 	}
 	defer namespace.Close()
 
-	sockets, _ := querySockets(int(namespace.Fd()), states...) // callers can do without them
-
-	return sockets
+	return querySockets(int(namespace.Fd()), states...)
 }
 
 // Numbers of Linux, see sock_diag(7).

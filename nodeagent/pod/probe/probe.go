@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
@@ -73,6 +74,8 @@ type Prober interface {
 	Probe(ctx context.Context, t Target) error
 	// HasBacklog reports whether TCP connections wait to be accepted in the network namespace of a process.
 	HasBacklog(pid int) bool
+	// ListListeners returns the addresses that accept TCP connections in the network namespace of a process.
+	ListListeners(pid int) ([]netip.AddrPort, error)
 	// ReadQueue returns the listen queue of a TCP port in the network namespace of a process.
 	ReadQueue(pid, port int) Queue
 }

@@ -21,3 +21,6 @@ func (r *Runtime) Usage(ctx context.Context, id string) (runtime.Usage, error) {
 
 	return usage.Read(status)
 }
+
+// OpenLimits implements runtime.LimitMeter with the container's cgroups.
+func (*Runtime) OpenLimits(pid int) (runtime.LimitReader, error) { return usage.OpenLimits(pid) }

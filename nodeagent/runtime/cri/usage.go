@@ -39,6 +39,9 @@ func (r *Runtime) Usage(_ context.Context, id string) (runtime.Usage, error) {
 	return usage.Read(status)
 }
 
+// OpenLimits implements runtime.LimitMeter with the container's cgroups.
+func (*Runtime) OpenLimits(pid int) (runtime.LimitReader, error) { return usage.OpenLimits(pid) }
+
 // The runtime's disk also holds other data, so its reported size and free space are capped at these values. Otherwise
 // a large disk would count as nearly full by percentage, although it has enough room for the node's daemons.
 const (

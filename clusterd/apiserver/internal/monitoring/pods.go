@@ -228,7 +228,7 @@ var podMetrics = []metric[podRow]{
 			case last == nil:
 			case last.OOM:
 				send(1, "reason", "OOMKilled")
-			case last.Code == 0:
+			case last.Code == 0 && last.KilledBy == "":
 				send(1, "reason", "Completed")
 			default:
 				send(1, "reason", "Error")

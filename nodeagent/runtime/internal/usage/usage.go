@@ -39,6 +39,16 @@ func Read(status runtime.Status) (runtime.Usage, error) {
 	return usage, nil
 }
 
+// OpenLimits implements runtime.LimitMeter.
+func OpenLimits(pid int) (runtime.LimitReader, error) {
+	group, err := stats.OfProcess(pid)
+	if err != nil {
+		return nil, err
+	}
+
+	return group.OpenLimits()
+}
+
 // MeasureLayer returns the size of a container's writable layer, with the deleted files that its processes hold.
 // A missing directory is empty.
 func MeasureLayer(ctx context.Context, dir string, pids []uint32) (runtime.DiskUsage, error) {
