@@ -49,11 +49,11 @@ func testProblemHistory(t *testing.T, s *Server, _ *client.Client) {
 	writer := must(createToken(s, "writer", []api.Rule{rule("*", "*", "write")}))(t)
 
 	for _, test := range []struct{ token, query, want string }{
-		{all, "", "api former w1 web"},
-		{all, "?namespace=default", "api w1"},
+		{all, "", "api former w1+detail web"},
+		{all, "?namespace=default", "api w1+detail"},
 		{all, "?name=web", "web"},
-		{all, "?since=90m", "api w1 web"},
-		{all, "?since=1m", "w1"},
+		{all, "?since=90m", "api w1+detail web"},
+		{all, "?since=1m", "w1+detail"},
 		{team, "", "web+detail"},
 		{writer, "", ""},
 	} {

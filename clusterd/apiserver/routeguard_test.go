@@ -218,7 +218,7 @@ func TestStoredOpenRuleIsNamedAndMustBeMended(t *testing.T) {
 			fix   = `give it allow = ["10.0.0.1"]`
 		)
 
-		listOpen := func() []explain.Bypass {
+		listOpen := func() []api.Bypass {
 			return explain.ListOpenRules(must(client.Of(c, api.Routes).Get(t.Context(), "default", "shop"))(t))
 		}
 

@@ -20,6 +20,7 @@ func (s *Server) routes() []httpapi.Route {
 		s.events.Routes(),
 		s.changes.Routes(),
 		s.Problems(0).Routes(),
+		s.problems.Routes(),
 		s.monitoring.Routes(),
 		s.rotation.Routes(),
 		s.members.Routes(),

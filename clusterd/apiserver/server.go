@@ -253,6 +253,7 @@ type Server struct {
 	admission              *admission.Admission
 	idempotency            *idempotency.Recorder
 	changes                *changes.Log
+	problems               *problems.Finder
 	auditBudgets           auditBudgets
 	connections            *auth.Connections
 	openapi                func() ([]byte, error)
@@ -363,6 +364,7 @@ func (s *Server) initState(networks ipam.Networks) {
 
 // initHandlers creates the parts that serve objects, events, metrics and the requests to nodes.
 func (s *Server) initHandlers() {
+	s.problems = problems.NewFinder(s.cache)
 	s.monitoring = &monitoring.Handler{Cache: s.cache}
 	s.drivers = &drivers.Broker{Cache: s.cache, Keyring: s.keyring, Tunnels: s.cfg.Tunnels}
 	s.events = events.New(s.cache, s.space, s.admission, s.log)
@@ -701,6 +703,9 @@ func (s *Server) Leases() *leadership.Leases { return s.leadership.Leases() }
 func (s *Server) Vault(fence int64) *certificates.Vault {
 	return &certificates.Vault{Cache: s.cache, Committer: s.committer, Keyring: s.keyring, Fence: fence}
 }
+
+// CurrentProblems returns what finds the problems that the cluster has now.
+func (s *Server) CurrentProblems() *problems.Finder { return s.problems }
 
 // Problems returns the history of problems. Its writes carry fence, unless that is 0.
 func (s *Server) Problems(fence int64) *problems.History {

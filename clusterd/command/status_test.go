@@ -55,8 +55,8 @@ func TestStatusExitsWithOneWhileThereIsAProblem(t *testing.T) {
 	eventuallyBegins(t, "No problems.\n", "status", "-n", "default")
 
 	t.Setenv("CLUSTERD_TOKEN", strings.TrimSpace(ok(t, "token", "create", "--role", "shop/deployer")))
-	wantProblem("nodes, servers, notifications, nodepools; apps, jobs, routes, volumes, images, pods outside of shop.",
-		"status")
+	wantProblem("nodes, servers, notifications, nodepools; "+
+		"apps, jobs, routes, volumes, images, pods, services outside of shop.", "status")
 	refused(t, "has rights only in namespace shop", "status", "-n", "blog")
 
 	var st struct{ Problems []api.Problem }

@@ -701,6 +701,9 @@ func testQuestions(t *testing.T, r *runningConsole, c *testcluster.Cluster) {
 	r.awaitText(t, "Affected apps")
 	r.awaitText(t, "data/ledger\t1 pod")
 
+	r.visit(t, "/apps?filter=ledger") // the problem of the node covers the app, which is still not healthy
+	r.awaitText(t, "app unavailable")
+
 	r.visit(t, "/")
 	r.await(t, `/pods are ready\s*on [123] nodes?\./.test(document.querySelector('.lead').textContent)`)
 }

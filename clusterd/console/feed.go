@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -24,10 +23,9 @@ import (
 type feed struct {
 	client  *client.Client
 	log     hclog.Logger
-	changed wait.Signal // makes followProblems compute the list of the cluster's problems again
+	changed wait.Signal // makes followStatus ask for the cluster's problems again
 
-	mu      sync.Mutex         // protects the fields below, and tab.changed
-	objects map[string]api.Any // by UID, for the list of problems
+	mu      sync.Mutex // protects the fields below, and tab.changed
 	rows    map[rowKey]json.RawMessage
 	tabs    map[*tab]bool
 	pending map[string]bool   // watches that have not listed their objects yet
@@ -43,7 +41,6 @@ func newFeed(c *client.Client, log hclog.Logger) *feed {
 	f := &feed{
 		log:     log,
 		changed: wait.NewSignal(),
-		objects: map[string]api.Any{},
 		rows:    map[rowKey]json.RawMessage{},
 		tabs:    map[*tab]bool{},
 		pending: map[string]bool{startup: true},
@@ -66,8 +63,6 @@ func (f *feed) run(ctx context.Context) error {
 		return err
 	}
 
-	f.setPassive(me.Cluster.Passive)
-
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
@@ -84,7 +79,6 @@ func (f *feed) run(ctx context.Context) error {
 
 	start(newKindFollower(f, api.Nodes, nil, nil, summarizeNode))
 	start(newKindFollower(f, api.Servers, nil, nil, summarizeServer))
-	start(newKindFollower(f, api.Notifications, nil, nil, nil)) // only for the problems
 	start(newKindFollower(f, api.NodePools, nil, nil, summarizePool))
 	start(newKindFollower(f, api.Namespaces, nil, nil, summarizeNamespace))
 	start(newKindFollower(f, api.Apps, me.Namespaces, nil, summarizeApp))
@@ -94,11 +88,10 @@ func (f *feed) run(ctx context.Context) error {
 	start(newKindFollower(f, api.Volumes, me.Namespaces, nil, summarizeVolume))
 	start(newKindFollower(f, api.Images, me.Namespaces, nil, summarizeImage))
 	start(newKindFollower(f, api.Pods, me.Namespaces, client.By("view", "brief"), summarizePod))
-	f.setPending(problemRows) // tabs are not synced until followProblems has computed the problems once
+	f.setPending(problemRows) // tabs are not synced until followStatus has the first answer
 	f.setConnected(startup)   // removes the placeholder
 
-	wg.Go(func() { f.followProblems(ctx) })
-	f.pollCluster(ctx) // also if the user may read none of these objects: other pages work
+	f.followStatus(ctx) // also if the user may read none of these objects: other pages work
 	wg.Wait()
 
 	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
@@ -106,24 +99,6 @@ func (f *feed) run(ctx context.Context) error {
 	}
 
 	return nil
-}
-
-// majorityInterval is the time between two reads of pollCluster.
-const majorityInterval = 5 * time.Second
-
-// pollCluster reads from the cluster until ctx ends. Each read makes the client call setStale. Watches cannot show
-// stale data: those of a server that has lost its majority stay open, and only fall silent. The reads also show when a
-// passive cluster was activated.
-func (f *feed) pollCluster(ctx context.Context) {
-	for wait.Sleep(ctx, majorityInterval) == nil {
-		var me api.Me
-		if err := f.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
-			f.setStale(nil) // if no server answers, the watches report it
-			continue
-		}
-
-		f.setPassive(me.Cluster.Passive)
-	}
 }
 
 // kindFollower follows the objects of one kind for a feed.
@@ -135,7 +110,7 @@ type kindFollower struct {
 }
 
 // newKindFollower returns the follower of a kind. namespaces is nil for a kind without namespaces, and filter is nil
-// for no filter. If summarize is nil, the objects get no rows.
+// for no filter.
 func newKindFollower[O api.Any](
 	f *feed, kind *api.Kind[O], namespaces []string, filter client.Filter, summarize func(O) any,
 ) kindFollower {
@@ -270,23 +245,21 @@ func (w *watchedRows[O]) setConnected() {
 	if !w.isConnected {
 		w.isConnected = true
 		w.feed.setConnected(w.name)
+		w.feed.changed.Notify()
 	}
 }
 
 func (w *watchedRows[O]) put(object O) {
 	uid := object.GetMeta().UID
 	w.known[uid] = true
-	w.feed.setObject(uid, object)
-
-	if w.summarize != nil {
-		w.feed.put(rowKey{kind: w.plural, id: uid}, w.summarize(object))
-	}
+	w.feed.put(rowKey{kind: w.plural, id: uid}, w.summarize(object))
+	w.feed.changed.Notify()
 }
 
 func (w *watchedRows[O]) remove(uid string) {
 	delete(w.known, uid)
-	w.feed.setObject(uid, nil)
 	w.feed.put(rowKey{kind: w.plural, id: uid}, nil)
+	w.feed.changed.Notify()
 }
 
 // put replaces a row, or removes it if the row is nil.
@@ -330,9 +303,12 @@ func (f *feed) setConnected(watch string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
+	if _, isLost := f.lost[watch]; !isLost && !f.pending[watch] {
+		return
+	}
+
 	delete(f.pending, watch)
 	delete(f.lost, watch)
-	f.changed.Notify()
 	f.notifyAll()
 }
 

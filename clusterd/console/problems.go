@@ -2,22 +2,24 @@ package console
 
 import (
 	"context"
-	"maps"
-	"slices"
+	"net/url"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
-	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 const (
-	// problemRows is the kind of the rows with problems. Like the name of a watch, it is also a key of feed.pending,
-	// until the problems have been computed once.
+	// problemRows is the kind of the rows with problems. Like the name of a watch, it is also a key of feed.pending
+	// and feed.lost.
 	problemRows = "problems"
+	// stateRows is the kind of the rows with the states of the objects that are not healthy.
+	stateRows = "states"
 
-	minProblemInterval = time.Second      // merges the changes of many pods
-	maxProblemInterval = 10 * time.Second // some problems begin or end only because time passes
+	minStatusInterval = time.Second // merges the changes of many pods
+	// maxStatusInterval applies while no watch reports a change. Some problems begin only because time passes. And the
+	// watches of a server that has lost its majority stay open and fall silent, so only a read shows that.
+	maxStatusInterval = 5 * time.Second
 )
 
 // problemSummary is a problem with the fields by which pages find and sort rows.
@@ -28,77 +30,64 @@ type problemSummary struct {
 	Name      string `json:"name"`
 }
 
-// setObject stores an object for the list of problems, or removes it if it is nil.
-func (f *feed) setObject(uid string, object api.Any) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-
-	if object == nil {
-		delete(f.objects, uid)
-	} else {
-		f.objects[uid] = object
-	}
-
-	f.changed.Notify()
+// stateSummary is the state of an object. Its UID is the reference of the object, such as app/shop/web.
+type stateSummary struct {
+	api.ObjectState
+	UID string `json:"uid"`
 }
 
-// readCluster returns the objects, and false until all watches have listed theirs.
-func (f *feed) readCluster() (cluster explain.Cluster, isComplete bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+// followStatus keeps the rows of problems and states, and the warnings about the cluster, up to date until ctx ends.
+func (f *feed) followStatus(ctx context.Context) {
+	var shown map[rowKey]any
 
-	// Objects that are not listed yet would look missing, and cause false problems.
-	for name := range f.pending {
-		if name != problemRows {
-			return cluster, false
+	for ctx.Err() == nil {
+		status, err := f.client.ReadStatus(ctx, url.Values{"stale": {"true"}})
+		if err != nil {
+			f.setStale(nil)
+			f.setLost(problemRows, err) // otherwise the last answer would look current
+		} else {
+			shown = f.putStatus(status, shown)
+			f.setConnected(problemRows)
 		}
-	}
 
-	return explain.Cluster{Objects: slices.Collect(maps.Values(f.objects)), IsPassive: f.passive != ""}, true
-}
-
-// followProblems keeps the rows of the problems up to date until ctx ends.
-func (f *feed) followProblems(ctx context.Context) {
-	var shown map[string]bool // IDs of the rows
-
-	for {
-		if cluster, isComplete := f.readCluster(); isComplete {
-			isFirst := shown == nil
-			shown = f.putProblems(explain.ListProblems(cluster, api.Now()).Problems, shown)
-
-			if isFirst {
-				f.setConnected(problemRows)
-			}
-
-			_ = wait.Sleep(ctx, minProblemInterval) // the select checks ctx
-		}
+		_ = wait.Sleep(ctx, minStatusInterval) // the select checks ctx
 
 		select {
 		case <-ctx.Done():
-			return
 		case <-f.changed:
-		case <-time.After(maxProblemInterval):
+		case <-time.After(maxStatusInterval - minStatusInterval):
 		}
 	}
 }
 
-// putProblems replaces the previous rows by those of the problems, and returns their IDs.
-func (f *feed) putProblems(problems []api.Problem, previous map[string]bool) map[string]bool {
-	shown := map[string]bool{}
+// putStatus replaces the previous rows by those of a status, and returns them.
+func (f *feed) putStatus(status api.ClusterStatus, previous map[rowKey]any) map[rowKey]any {
+	rows := map[rowKey]any{}
+	isPassive := false
 
-	for _, p := range problems {
+	for _, p := range status.Problems {
 		id := p.Object.String() + "/" + string(p.Reason)
-		shown[id] = true
-
 		row := problemSummary{Problem: p, UID: id, Namespace: p.Object.Namespace, Name: p.Object.Name}
-		f.put(rowKey{kind: problemRows, id: id}, row)
+		rows[rowKey{kind: problemRows, id: id}] = row
+		isPassive = isPassive || p.Reason == api.ReasonClusterPassive
 	}
 
-	for id := range previous {
-		if !shown[id] {
-			f.put(rowKey{kind: problemRows, id: id}, nil)
+	for _, s := range status.States {
+		id := s.Object.String()
+		rows[rowKey{kind: stateRows, id: id}] = stateSummary{ObjectState: s, UID: id}
+	}
+
+	for key, row := range rows {
+		f.put(key, row)
+	}
+
+	for key := range previous {
+		if rows[key] == nil {
+			f.put(key, nil)
 		}
 	}
 
-	return shown
+	f.setPassive(isPassive)
+
+	return rows
 }

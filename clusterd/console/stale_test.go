@@ -41,7 +41,7 @@ func TestLostMajorityIsShown(t *testing.T) {
 
 		for _, want := range []bool{false, true, false} {
 			isStale.Store(want)
-			time.Sleep(2 * majorityInterval)
+			time.Sleep(2 * maxStatusInterval)
 			synctest.Wait()
 
 			shown, _ := f.take(&tab{})
@@ -57,19 +57,39 @@ func TestPassiveClusterIsShownUntilItsActivation(t *testing.T) {
 		var isPassive atomic.Bool
 
 		f := newFeed(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprintf(w, `{"cluster":{"passive":%t}}`, isPassive.Load())
+			if isPassive.Load() {
+				fmt.Fprint(w, `{"problems":[{"reason":"cluster_passive"}]}`)
+			} else {
+				fmt.Fprint(w, `{"problems":[]}`)
+			}
 		})), hclog.NewNullLogger())
 
-		go f.pollCluster(t.Context())
+		go f.followStatus(t.Context())
 
 		for _, want := range []string{api.PassiveWarning, ""} {
 			isPassive.Store(want != "")
-			time.Sleep(2 * majorityInterval)
+			time.Sleep(2 * maxStatusInterval)
 			synctest.Wait()
 
 			if shown, _ := f.take(&tab{}); shown.Passive != want {
 				t.Errorf("the warning is %q, want %q", shown.Passive, want)
 			}
+		}
+	})
+}
+
+func TestOlderServerIsNotShownAsHealthy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFeed(client.InProcess(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			respondError(w, api.Errorf(api.NotFound, "there is no kind %q", "status"))
+		})), hclog.NewNullLogger())
+
+		go f.followStatus(t.Context())
+
+		synctest.Wait()
+
+		if shown, _ := f.take(&tab{}); !strings.Contains(shown.Lost, "upgrade the servers") {
+			t.Errorf("the error is %q, want the advice to upgrade the servers", shown.Lost)
 		}
 	})
 }

@@ -122,12 +122,14 @@ func summarizeJob(j *api.Job) any {
 		summary:  newSummary(&j.Meta, j.Status.Reason, j.Status.Message),
 		Image:    j.Spec.Image,
 		Schedule: j.Spec.Schedule,
-		Next:     j.Status.Next,
 	}
 
-	if len(j.Status.Runs) > 0 {
+	if !api.Deref(j.Spec.Suspend) {
+		s.Next = j.Status.Next
+	}
+
+	if last := j.Status.LastRun(); last.Phase != "" {
 		// Each tab gets the summaries of all jobs, so the large fields are left out.
-		last := j.Status.Runs[0]
 		last.Pods = nil
 		last.FailedPods = nil
 		last.Cause = nil
@@ -306,21 +308,19 @@ func summarizeNode(n *api.Node) any {
 
 type poolSummary struct {
 	summary
-	Ready        int  `json:"ready"`
-	Needed       int  `json:"needed"`
-	Removable    int  `json:"removable"`
-	MaxNodes     int  `json:"max_nodes"`
-	IsPassedOver bool `json:"passed_over,omitempty"`
+	Ready     int `json:"ready"`
+	Needed    int `json:"needed"`
+	Removable int `json:"removable"`
+	MaxNodes  int `json:"max_nodes"`
 }
 
 func summarizePool(p *api.NodePool) any {
 	return poolSummary{
-		summary:      newSummary(&p.Meta, "", ""),
-		Ready:        p.Status.Ready,
-		Needed:       p.Status.Needed,
-		Removable:    len(p.Status.Removable),
-		MaxNodes:     p.Spec.MaxNodes,
-		IsPassedOver: p.Status.IsPassedOver(),
+		summary:   newSummary(&p.Meta, "", ""),
+		Ready:     p.Status.Ready,
+		Needed:    p.Status.Needed,
+		Removable: len(p.Status.Removable),
+		MaxNodes:  p.Spec.MaxNodes,
 	}
 }
 
@@ -353,6 +353,7 @@ func summarizePod(p *api.Pod) any {
 		p.Status.Restarts(),
 		cpu,    // requested, in thousandths of a core
 		memory, // requested, in bytes
+		p.Status.Phase.HasEnded(),
 	}
 	if len(p.Spec.Devices) > 0 {
 		row = append(row, p.Spec.Devices)

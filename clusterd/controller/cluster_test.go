@@ -214,6 +214,7 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed rec
 			Vault:     tc.server.Vault(0),
 			Drivers:   awaitedDrivers{tc},
 			Healing:   tc.server.Effects(),
+			Problems:  tc.server.CurrentProblems(),
 			Now:       tc.now,
 			Log:       log,
 			Webhooks:  &tc.webhooks,

@@ -58,6 +58,7 @@ type Config struct {
 	Signals   health.Source
 	Leases    node.Leases
 	Drivers   csi.Drivers
+	Problems  notification.Problems
 	Healing   healing.Finder   // if nil, no status says that a workload cannot heal
 	Vault     route.Vault      // its writes must carry the fence of the leader
 	Now       func() time.Time // clock of the schedules; if nil, that of the machine
@@ -82,7 +83,7 @@ func Run(ctx context.Context, cfg Config) error {
 		content.NewLoop(),
 		token.NewLoop(),
 		image.NewLoop(),
-		notification.NewLoop(cfg.ClusterName, cfg.Vault, cfg.Webhooks),
+		notification.NewLoop(cfg.ClusterName, cfg.Problems, cfg.Vault, cfg.Webhooks),
 		access.NewLoop(),
 		node.NewLoop(cfg.Signals, cfg.Leases),
 		node.NewDrainLoop(),

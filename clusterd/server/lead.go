@@ -72,7 +72,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 	return []daemon.Runner{
 		cache,
 		daemon.Func(func(ctx context.Context) error { return s.metrics.observeCluster(ctx, cache) }),
-		daemon.Func(func(ctx context.Context) error { return s.recordProblems(ctx, cache, fence) }),
+		daemon.Func(func(ctx context.Context) error { return s.recordProblems(ctx, fence) }),
 		daemon.Func(func(ctx context.Context) error { return s.superviseServers(ctx, system) }),
 		daemon.WithName("scheduler", daemon.Func(pods.Run)),
 		daemon.WithName("controllers", daemon.Func(func(ctx context.Context) error {
@@ -85,6 +85,7 @@ func (s *Server) newLeaderLoops(fence int64) []daemon.Runner {
 				Vault:     s.api.Vault(fence),
 				Drivers:   s.api.Drivers(),
 				Healing:   s.api.Effects(), // finds the workloads that cannot heal
+				Problems:  s.api.CurrentProblems(),
 				Log:       s.log,
 
 				ClusterName: s.cfg.Cluster,

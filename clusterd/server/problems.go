@@ -8,11 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
-	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 const (
@@ -28,23 +26,13 @@ const (
 
 // recordProblems keeps the history of problems until ctx ends. Only the leader runs it.
 // fence is the leader's fencing token, which the writes carry.
-func (s *Server) recordProblems(ctx context.Context, cache *reconcile.Cache, fence int64) error {
+func (s *Server) recordProblems(ctx context.Context, fence int64) error {
 	for wait.Sleep(ctx, problemInterval) == nil {
-		snap := cache.Current()
-		if snap.Revision == 0 {
-			continue // a cache that is not filled yet would end all problems
+		report, err := s.api.CurrentProblems().ListProblems(ctx)
+		if err == nil {
+			err = s.api.Problems(fence).Record(ctx, report)
 		}
 
-		// HidesAffected keeps the names of apps out of a node's problems, whose readers may have no access to those
-		// apps.
-		cluster := explain.Cluster{IsPassive: snap.IsPassive(), HidesAffected: true}
-		cluster.Network = new(api.Deref(reconcile.Get(snap, api.Networks, "", api.NetworkName)).Effective)
-
-		for _, kind := range explain.ProblemKinds {
-			cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)
-		}
-
-		err := s.api.Problems(fence).Record(ctx, explain.ListProblems(cluster, api.Now()))
 		if err != nil && ctx.Err() == nil {
 			s.log.Warn("problems not recorded, retrying", "error", err)
 		}

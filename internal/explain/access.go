@@ -108,32 +108,12 @@ func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCau
 	return newCause(from.Owner, api.ReasonAccessDenied, message, fix)
 }
 
-// BypassKind says who gets around a protection of a route, and how.
-type BypassKind string
-
-// The kinds of a Bypass.
-const (
-	BypassByRule    BypassKind = "rule"    // visitors, by a rule that drops the allow or deny of another one
-	BypassByService BypassKind = "service" // outside clients, by a node port or an external address
-	BypassByPods    BypassKind = "pods"    // the pods of all namespaces, by connecting to the app
-)
-
-// Bypass is a way around a protection of a route.
-type Bypass struct {
-	Kind    BypassKind `json:"kind"`
-	Route   api.Ref    `json:"route"`
-	Rule    string     `json:"rule,omitempty"`   // the field of the rule, for BypassByRule
-	Service api.Ref    `json:"service,omitzero"` // for BypassByService
-	App     api.Ref    `json:"app,omitzero"`     // for BypassByPods
-	Fix     string     `json:"fix"`              // what the rule lacks, what to remove, or HCL for the namespace
-}
-
 // ListOpenRules returns the rules of a route that admission would refuse, because they drop the allow or deny of
 // another rule. Earlier builds have stored them.
-func ListOpenRules(route *api.Route) (bypasses []Bypass) {
+func ListOpenRules(route *api.Route) (bypasses []api.Bypass) {
 	errs, _ := errors.AsType[api.Errors](route.Spec.CheckAddressLists())
 	for _, e := range errs {
-		bypasses = append(bypasses, Bypass{Kind: BypassByRule, Route: route.Ref(), Rule: e.Path, Fix: e.Message})
+		bypasses = append(bypasses, api.Bypass{Kind: api.BypassByRule, Route: route.Ref(), Rule: e.Path, Fix: e.Message})
 	}
 
 	return bypasses
@@ -146,14 +126,14 @@ func IsOpen(namespace *api.Namespace) bool {
 
 // FindBypass returns how other namespaces get around the protections of a route at one of its services, if no list
 // access.from applies to the app. A list is somebody's decision, whatever it allows.
-func FindBypass(route *api.Route, service *api.Service, b Backend) (_ Bypass, exists bool) {
+func FindBypass(route *api.Route, service *api.Service, b Backend) (_ api.Bypass, exists bool) {
 	if b.App == nil || b.App.Spec.UsesHostNetwork() || b.parseFrom() != nil {
-		return Bypass{}, false
+		return api.Bypass{}, false
 	}
 
 	namespace := route.Meta.Namespace
-	bypass := Bypass{
-		Kind:  BypassByPods,
+	bypass := api.Bypass{
+		Kind:  api.BypassByPods,
 		Route: api.Routes.Ref(namespace, route.Meta.Name),
 		App:   api.Apps.Ref(namespace, b.App.Meta.Name),
 		Fix:   netpolicy.FormatAccess(b.Namespace.Spec.Access, netpolicy.From, api.DefaultSources(namespace)),
@@ -164,7 +144,7 @@ func FindBypass(route *api.Route, service *api.Service, b Backend) (_ Bypass, ex
 
 // ListPublicBypasses returns how clients outside the cluster get around the protections of a route: by a node port or
 // an external address that leads to a protected port. services are all services of the app.
-func ListPublicBypasses(route *api.Route, services []*api.Service, b Backend) (bypasses []Bypass) {
+func ListPublicBypasses(route *api.Route, services []*api.Service, b Backend) (bypasses []api.Bypass) {
 	if b.App == nil {
 		return nil
 	}
@@ -184,7 +164,7 @@ func ListPublicBypasses(route *api.Route, services []*api.Service, b Backend) (b
 			}
 
 			add := func(fix string) {
-				bypass := Bypass{Kind: BypassByService, Route: route.Ref(), Service: s.Ref(), Fix: fix}
+				bypass := api.Bypass{Kind: api.BypassByService, Route: route.Ref(), Service: s.Ref(), Fix: fix}
 				bypasses = append(bypasses, bypass)
 			}
 

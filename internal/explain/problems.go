@@ -6,7 +6,6 @@ import (
 	"maps"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -14,12 +13,11 @@ import (
 )
 
 const (
-	rebootGrace      = 15 * time.Minute    // how long a node may be off for clusterd node reboot
-	backupGrace      = time.Hour           // how long a scheduled backup may be late
-	expiryWarning    = 14 * 24 * time.Hour // before the end of a certificate that the cluster cannot renew
-	storeFullTenths  = 8                   // used part of a store; from 9 tenths on, it accepts no new objects
-	minFreeBytes     = 1 << 30             // of the disk of a node, beyond its reserve
-	maxNamedAffected = 3                   // apps that the problem of a node names
+	rebootGrace     = 15 * time.Minute    // how long a node may be off for clusterd node reboot
+	backupGrace     = time.Hour           // how long a scheduled backup may be late
+	expiryWarning   = 14 * 24 * time.Hour // before the end of a certificate that the cluster cannot renew
+	storeFullTenths = 8                   // used part of a store; from 9 tenths on, it accepts no new objects
+	minFreeBytes    = 1 << 30             // of the disk of a node, beyond its reserve
 )
 
 // ProblemKinds are the kinds that ListProblems reads.
@@ -28,14 +26,11 @@ var ProblemKinds = []api.AnyKind{
 	api.NodePools, api.Services,
 }
 
-// Cluster is a snapshot of the objects that a caller can read.
+// Cluster is a snapshot of all objects.
 type Cluster struct {
-	Objects   []api.Any // of ProblemKinds, in any order. Pods need only the fields of view=brief
-	IsPassive bool      // the cluster was restored, and has not been activated yet
-	// Network is the effective spec of the network. It is nil if the caller may not read it.
-	Network *api.NetworkSpec
-	// HidesAffected keeps the names of apps out of the problems of nodes, for readers who may not read all Objects.
-	HidesAffected bool
+	Objects   []api.Any        // of ProblemKinds, in any order
+	IsPassive bool             // the cluster was restored, and has not been activated yet
+	Network   *api.NetworkSpec // the effective spec of the network; if nil, edges are not checked
 }
 
 // Report is the result of ListProblems.
@@ -45,8 +40,11 @@ type Report struct {
 	// Undecided has the objects that are not healthy, and have no problem of their own: their pods are starting, or
 	// the problem of a node covers them. An earlier problem of such an object has not ended.
 	Undecided map[api.Ref]bool
-	// Covered has the problems of apps that wait for a node, for readers who do not get the problems of nodes.
+	// Covered has the problems of apps that wait for a node, and of routes without an edge. They are for readers who
+	// do not get the problems of nodes.
 	Covered []api.Problem
+
+	waiting map[Topic]waitingApps // by the object and reason of a node's problem
 }
 
 // ListProblems returns what needs the attention of a person. Its time is linear in the number of objects.
@@ -56,7 +54,7 @@ type Report struct {
 //  1. Find the problems of nodes, and index pods and images.
 //  2. Report the problems of each object, and note which apps have one or wait for a node.
 //  3. Report the routes without ready pods, unless their app was noted.
-//  4. Report the problems of nodes from step 1, which can now name the waiting apps.
+//  4. Report the problems of nodes from step 1, and note which apps wait for them.
 func ListProblems(cluster Cluster, now time.Time) Report {
 	nodes := map[string]*api.Node{}
 	nodeProblems := map[string]api.Problem{} // by node
@@ -86,8 +84,8 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		}
 	}
 
-	report := Report{Undecided: map[api.Ref]bool{}}
-	affected := map[string][]string{}   // apps by node
+	report := Report{Undecided: map[api.Ref]bool{}, waiting: map[Topic]waitingApps{}}
+	affected := map[string][]api.Ref{}  // apps by node
 	isAppReported := map[api.Ref]bool{} // apps that have a problem, or wait for a node with one
 
 	var routesWithoutPods []*api.Route
@@ -147,7 +145,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			}
 
 			for _, node := range health.waitsFor {
-				affected[node] = append(affected[node], meta.Namespace+"/"+meta.Name)
+				affected[node] = append(affected[node], ref)
 			}
 		}
 	}
@@ -162,14 +160,15 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 	report.addFacts(cluster.Objects, pods)
 
 	for name, p := range nodeProblems {
-		if !cluster.HidesAffected {
-			p.Message += describeAffected(affected[name])
-		}
-
+		report.waiting[Topic{api.Nodes.Ref("", name), p.Reason}] = waitingApps{apps: affected[name], at: len(p.Message)}
 		report.add(api.Nodes, &nodes[name].Meta, &p)
 	}
 
-	report.add(api.Networks, &api.Meta{Name: api.NetworkName}, findNoEdgeProblem(cluster, nodes))
+	if p := findNoEdgeProblem(cluster, nodes); p != nil {
+		report.add(api.Networks, &api.Meta{Name: api.NetworkName}, p)
+		report.Covered = append(report.Covered, listUnservedRoutes(cluster.Objects)...)
+	}
+
 	report.add(api.Networks, &api.Meta{Name: api.NetworkName}, findEncryptionProblem(nodes))
 
 	if cluster.IsPassive {
@@ -346,22 +345,6 @@ func describeCovered(a *api.App, ofNode api.Problem) api.Problem {
 	}
 
 	return p
-}
-
-// describeAffected returns the end of the message of a node for which apps wait.
-func describeAffected(apps []string) string {
-	if len(apps) == 0 {
-		return ""
-	}
-
-	slices.Sort(apps)
-
-	text := ", which affects " + strings.Join(apps[:min(len(apps), maxNamedAffected)], ", ")
-	if more := len(apps) - maxNamedAffected; more > 0 {
-		text += fmt.Sprintf(" and %d more", more)
-	}
-
-	return text
 }
 
 // findDiskProblem reports a nearly full disk. It skips a node that has not reported its free space, and one that is
@@ -587,7 +570,6 @@ func findCertificateProblem(r *api.Route, now time.Time) *api.Problem {
 		// The cluster renews all other certificates itself.
 		return &api.Problem{
 			Reason:  api.ReasonCertificateExpiring,
-			Since:   served.NotAfter.Add(-expiryWarning),
 			Message: "has a certificate from a secret that " + describeValidity(served, now, time.DateOnly),
 		}
 	}

@@ -235,7 +235,6 @@ func describeAppProblem(a *api.App, tally podTally, cause api.Reason) *api.Probl
 	}
 
 	if st.Rollout.Phase == api.RolloutFailed || st.Rollout.Phase == api.RolloutPaused {
-		p.Since = st.Rollout.EndedAt
 		p.Cause = cmp.Or(cause, api.Deref(st.Rollout.Cause).Reason)
 	}
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
 // serveObjects returns a client of a server that has these objects, and hides the namespace hidden.
@@ -139,36 +140,33 @@ func TestStatusNamesPublicPortsAroundALogin(t *testing.T) {
 			route := &api.Route{Kind: api.Routes.Name, Meta: app.Meta}
 			route.Effective = api.RouteSpec{Service: "admin", Defaults: tc.defaults}
 
-			c := serveObjects(t, namespace, service, second)
-			bypasses, err := readBypasses(t.Context(), c, []api.Any{app, route})
+			bypasses := explain.ListBypasses([]api.Any{namespace, service, second, app, route})
 
 			got := formatBypasses(bypasses)
-			if err != nil || len(bypasses) != min(len(tc.want), 1) || !strings.Contains(got, tc.want) {
-				t.Errorf("got %q, %v, want %q", got, err, tc.want)
+			if len(bypasses) != min(len(tc.want), 1) || !strings.Contains(got, tc.want) {
+				t.Errorf("got %q, want %q", got, tc.want)
 			}
 		})
 	}
 }
 
-func TestStatusListsTheServicesOfAllNamespacesAtOnce(t *testing.T) {
-	var served, objects []api.Any
+func TestStatusNamesTheOpenAppsOfEachNamespace(t *testing.T) {
+	var objects []api.Any
 
-	// The server refuses a request for the services of hidden alone.
-	for _, name := range []string{"hidden", "shop"} {
+	for _, name := range []string{"blog", "shop"} {
 		namespace, app, service := newBackend(name, "admin")
 		namespace.Effective.Access = nil
 
 		route := &api.Route{Kind: api.Routes.Name, Meta: app.Meta}
 		route.Effective = api.RouteSpec{Service: "admin", Defaults: &api.RouteSettings{Allow: []string{"10.0.0.1"}}}
 
-		served = append(served, namespace, service)
-		objects = append(objects, app, route)
+		objects = append(objects, namespace, service, app, route)
 	}
 
-	bypasses, err := readBypasses(t.Context(), serveObjects(t, served...), objects)
+	bypasses := explain.ListBypasses(objects)
 
 	got := formatBypasses(bypasses)
-	if err != nil || len(bypasses) != 2 || strings.Count(got, "To end that, set this in namespace") != 2 {
-		t.Errorf("got %q, %v, want the open app of each namespace", got, err)
+	if len(bypasses) != 2 || strings.Count(got, "To end that, set this in namespace") != 2 {
+		t.Errorf("got %q, want the open app of each namespace", got)
 	}
 }

@@ -2,10 +2,8 @@ package inspect
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -29,7 +27,7 @@ type status struct {
 	// NotChecked has what the token may not read, such as "nodes" or "apps outside of shop".
 	NotChecked []string `json:"not_checked,omitempty"`
 	// Bypasses are no problems: they may be wanted.
-	Bypasses []explain.Bypass `json:"bypasses,omitempty"`
+	Bypasses []api.Bypass `json:"bypasses,omitempty"`
 }
 
 func (c commands) newStatusCommand() *cobra.Command {
@@ -107,99 +105,9 @@ func readStatus(ctx context.Context, cl *client.Client, namespace string) (statu
 		}
 	}
 
-	cluster := explain.Cluster{IsPassive: me.Cluster.Passive}
-	denied := map[string][]string{} // plurals of the unreadable kinds, by scope: "" or " outside of shop"
+	found, err := cl.ReadStatus(ctx, url.Values{"namespace": {namespace}, "bypasses": {"true"}})
 
-	for _, kind := range explain.ProblemKinds {
-		info := kind.Info()
-
-		q := cli.Query{Kind: kind}
-		if info.Scope == api.Namespaced {
-			q.Namespace = namespace
-		}
-
-		objects, err := listObjects(ctx, cl, q)
-		if api.Is(err, api.Denied) {
-			var readable []string
-			if info.Scope == api.Namespaced && namespace == "" {
-				objects, readable, err = listInNamespaces(ctx, cl, kind, me.Namespaces)
-			}
-
-			scope := ""
-			if len(readable) > 0 {
-				scope = " outside of " + strings.Join(readable, ", ")
-			}
-
-			denied[scope] = append(denied[scope], info.Plural)
-		}
-
-		if err != nil && !api.Is(err, api.Denied) {
-			return status{}, err
-		}
-
-		cluster.Objects = append(cluster.Objects, objects...)
-	}
-
-	if len(denied) == 0 { // others are unlikely to have the right
-		network, err := client.Of(cl, api.Networks).Get(ctx, "", api.NetworkName)
-		if err == nil || api.Is(err, api.NotFound) {
-			cluster.Network = new(api.Deref(network).Effective)
-		}
-	}
-
-	// Not nil, so that the JSON has [] instead of null.
-	st := status{Problems: append([]api.Problem{}, explain.ListProblems(cluster, api.Now()).Problems...)}
-	for _, scope := range slices.Sorted(maps.Keys(denied)) {
-		st.NotChecked = append(st.NotChecked, strings.Join(denied[scope], ", ")+scope)
-	}
-
-	bypasses, err := readBypasses(ctx, cl, cluster.Objects)
-	st.Bypasses = bypasses
-
-	return st, err
-}
-
-// listInNamespaces returns the objects of a kind in those of the namespaces in which the caller may read them.
-func listInNamespaces(
-	ctx context.Context, cl *client.Client, kind api.AnyKind, namespaces []string,
-) (all []api.Any, readable []string, err error) {
-	for _, namespace := range namespaces {
-		objects, err := listObjects(ctx, cl, cli.Query{Kind: kind, Namespace: namespace})
-		if api.Is(err, api.Denied) {
-			continue
-		}
-
-		if err != nil {
-			return nil, nil, err
-		}
-
-		all = append(all, objects...)
-		readable = append(readable, namespace)
-	}
-
-	return all, readable, nil
-}
-
-func listObjects(ctx context.Context, cl *client.Client, q cli.Query) ([]api.Any, error) {
-	// This only makes the response smaller: the brief view of pods is enough to find problems.
-	if q.Kind.Info().Name == api.Pods.Name {
-		q.Filter = map[string][]string{"view": {"brief"}}
-	}
-
-	items, _, err := q.List(ctx, cl)
-	if err != nil {
-		return nil, err
-	}
-
-	objects := make([]api.Any, len(items))
-	for i, item := range items {
-		objects[i] = q.Kind.New()
-		if err := json.Unmarshal(item, objects[i]); err != nil {
-			return nil, fmt.Errorf("decode %s: %w", q, err)
-		}
-	}
-
-	return objects, nil
+	return status{Problems: found.Problems, NotChecked: found.NotChecked, Bypasses: found.Bypasses}, err
 }
 
 func formatStatus(st status) string {

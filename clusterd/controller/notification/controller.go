@@ -1,7 +1,7 @@
 // Package notification posts the problems of the cluster to webhooks, and calls their heartbeats.
 //
 // It serves teams without Prometheus and Alertmanager, so it has no rules, templates or silences. The problems are
-// those of explain.ListProblems, as in the console and the CLI. The receiver may be inside the cluster, unlike a team's
+// those of the API server, as in the console and the CLI. The receiver may be inside the cluster, unlike a team's
 // registry, because only admins declare notifications.
 //
 // Invariants:
@@ -32,8 +32,6 @@ const (
 	checkInterval     = 10 * time.Second
 	heartbeatInterval = time.Minute
 	maxBackoff        = 5 * time.Minute
-	// reusePerObject, times the number of objects in the cluster, is how long listProblems caches its result.
-	reusePerObject = time.Millisecond
 	// workers is the number of receivers that must hang at once to delay another one.
 	workers = 32
 )
@@ -44,17 +42,20 @@ type Secrets interface {
 	ReadSecret(ctx context.Context, namespace, name string) (map[string]string, error)
 }
 
+// Problems finds the current problems of the cluster.
+type Problems interface {
+	// ListProblems returns a shared result, which callers must not change.
+	ListProblems(ctx context.Context) (explain.Report, error)
+}
+
 type controller struct {
 	cluster   string
+	problems  Problems
 	secrets   Secrets
 	transport http.RoundTripper
 
 	mu      sync.Mutex
 	senders map[string]*sender // by name
-
-	reportMu    sync.Mutex // held during a search for problems
-	report      explain.Report
-	reportUntil time.Time
 }
 
 // sender is what the leader remembers of one notification. Only the worker of that notification uses it.
@@ -74,12 +75,18 @@ type sender struct {
 
 // NewLoop returns the controller of notifications. cluster is the name in its messages. If transport is nil, it uses
 // the network.
-func NewLoop(cluster string, secrets Secrets, transport http.RoundTripper) reconcile.Loop {
+func NewLoop(cluster string, problems Problems, secrets Secrets, transport http.RoundTripper) reconcile.Loop {
 	if transport == nil {
 		transport = newTransport()
 	}
 
-	c := &controller{cluster: cluster, secrets: secrets, transport: transport, senders: map[string]*sender{}}
+	c := &controller{
+		cluster:   cluster,
+		problems:  problems,
+		secrets:   secrets,
+		transport: transport,
+		senders:   map[string]*sender{},
+	}
 
 	return reconcile.Loop{
 		Name:          "notification",
@@ -186,8 +193,13 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 		alerts = repeatOpen(alerts)
 	}
 
+	report, err := c.problems.ListProblems(ctx)
+	if err != nil {
+		return fmt.Errorf("find the problems: %w", err)
+	}
+
 	// The plan has two versions of the alerts: p.pending applies until the notices are delivered, then p.delivered.
-	p := computePlan(c.readState(r, alerts).limitTo(n.Spec), api.Now())
+	p := computePlan(readState(r, alerts, report).limitTo(n.Spec), api.Now())
 	r.LogPlan(p)
 	s.status.Alerts = p.pending
 
@@ -277,31 +289,7 @@ func readVersion(snap *reconcile.Snapshot, of api.SecretURL) string {
 	return fmt.Sprint(secret.GetMeta().UID, "/", secret.GetMeta().Generation)
 }
 
-// listProblems returns the problems of the cluster. The search reads all objects, so the notifications of a large
-// cluster share its result. Callers must not change that.
-func (c *controller) listProblems(snap *reconcile.Snapshot) explain.Report {
-	c.reportMu.Lock()
-	defer c.reportMu.Unlock()
-
-	if time.Now().Before(c.reportUntil) {
-		return c.report
-	}
-
-	network := api.Deref(reconcile.Get(snap, api.Networks, "", api.NetworkName))
-
-	cluster := explain.Cluster{Network: &network.Effective}
-	for _, kind := range explain.ProblemKinds {
-		cluster.Objects = append(cluster.Objects, snap.ListKind(kind.Info().Name, "")...)
-	}
-
-	// The limit of half an interval keeps a notification from getting the same list at its next check.
-	c.reportUntil = time.Now().Add(min(time.Duration(len(cluster.Objects))*reusePerObject, checkInterval/2))
-	c.report = explain.ListProblems(cluster, api.Now())
-
-	return c.report
-}
-
-func (c *controller) readState(r *reconcile.Request, alerts []api.Alert) state {
+func readState(r *reconcile.Request, alerts []api.Alert, report explain.Report) state {
 	gone := map[api.Ref]bool{}
 
 	for _, alert := range alerts {
@@ -309,7 +297,10 @@ func (c *controller) readState(r *reconcile.Request, alerts []api.Alert) state {
 		gone[alert.Problem.Object] = o == nil || o.GetMeta().IsDeleting()
 	}
 
-	return state{self: r.Ref, alerts: alerts, report: c.listProblems(r.Snapshot), gone: gone}
+	// Only a notification for all namespaces gets the problems of nodes.
+	report.Problems = report.NameAffected(func(api.Ref) bool { return true })
+
+	return state{self: r.Ref, alerts: alerts, report: report, gone: gone}
 }
 
 // toStatus returns the failure of the URL in a field of the spec. Both failed and previous may be nil.

@@ -123,7 +123,7 @@ func (b *busyRound) measure(ctx context.Context) ([]value, error) {
 		{time.Duration(float64(time.Second) / b.rate), b.timeRelease},
 		{podLossInterval, b.deletePod},
 		{b.window, b.openConsole},
-		{consoleInterval, newReader(readObject, "/v1/me")},
+		{consoleInterval, newReader(readCluster, "/v1/status?stale=true")},
 		{consoleInterval, newReader(readCluster, "/v1/changes?since=1h&limit=500")},
 		{scrapeInterval, newReader(scrape, "/metrics")},
 		{scrapeInterval, newReader(readCluster, "/v1/metrics/objects")},

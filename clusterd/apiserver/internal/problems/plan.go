@@ -33,16 +33,7 @@ func (r record) isOpen() bool { return r.EndedAt.IsZero() }
 func observe(records []record, report explain.Report, createdAt func(api.Ref) time.Time, now time.Time) []record {
 	records = sortByRelevance(records)
 
-	// A topic identifies a problem across reports. Going backward leaves the most recent record of each.
-	latest := map[explain.Topic]int{}
-
-	for i, r := range slices.Backward(records) {
-		// A record that began before its object was created belongs to an earlier object with this name.
-		if !r.Problem.Since.Before(createdAt(r.Problem.Object)) {
-			latest[explain.TopicOf(r.Problem)] = i
-		}
-	}
-
+	latest := indexLatest(records, createdAt)
 	isPresent := map[int]bool{}
 
 	// Covered has the problems of apps that wait for a node which has a problem itself.
@@ -77,6 +68,44 @@ func observe(records []record, report explain.Report, createdAt func(api.Ref) ti
 	}
 
 	return records
+}
+
+// indexLatest returns the position of the most recent record of each topic, which identifies a problem across reports.
+// The records must be sorted by relevance.
+func indexLatest(records []record, createdAt func(api.Ref) time.Time) map[explain.Topic]int {
+	latest := map[explain.Topic]int{}
+
+	for i, r := range slices.Backward(records) {
+		// A record that began before its object was created belongs to an earlier object with this name.
+		if !r.Problem.Since.Before(createdAt(r.Problem.Object)) {
+			latest[explain.TopicOf(r.Problem)] = i
+		}
+	}
+
+	return latest
+}
+
+// setBeginnings sets Since of current problems to the start of their open records, which outlive pods and leaders.
+// A problem without such a record keeps its own start, within the bounds that its record will have. The records must
+// be sorted by relevance.
+func setBeginnings(records []record, createdAt func(api.Ref) time.Time, now time.Time, lists ...[]api.Problem) {
+	latest := indexLatest(records, createdAt)
+
+	for _, problems := range lists {
+		for i, p := range problems {
+			at, isKnown := latest[explain.TopicOf(p)]
+
+			switch {
+			case isKnown && records[at].isOpen():
+				problems[i].Since = records[at].Problem.Since
+			case p.Since.IsZero(): // unknown until the leader has recorded it
+			case isKnown:
+				problems[i].Since = later(earlier(p.Since, now), records[at].EndedAt)
+			default:
+				problems[i].Since = later(earlier(p.Since, now), createdAt(p.Object))
+			}
+		}
+	}
 }
 
 // continueRecord returns a record whose problem exists now. Its text changes only when the problem gets worse, or

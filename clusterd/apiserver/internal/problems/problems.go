@@ -1,6 +1,7 @@
-// Package problems records when the problems of objects began and ended, for GET /v1/problems.
+// Package problems finds the current problems of the cluster for GET /v1/status (decision 34), and records when they
+// began and ended, for GET /v1/problems.
 //
-// Events cannot serve this purpose: they are deleted with their object, and a few rollouts use them up. The records
+// Events cannot serve as records: they are deleted with their object, and a few rollouts use them up. The records
 // are in the cache of each server, so they can also be read while the store has no majority. See decision 0119.
 package problems
 
@@ -14,7 +15,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/space"
@@ -179,10 +179,7 @@ func (h *History) serveProblems(w http.ResponseWriter, r *httpapi.Request) error
 			continue
 		}
 
-		if !canReadDetail(r.By, rec.Problem) {
-			rec.Problem.Detail = ""
-		}
-
+		rec.Problem = hideDetail(r.By, rec.Problem)
 		found.Items = append(found.Items, rec.RecordedProblem)
 	}
 
@@ -192,17 +189,4 @@ func (h *History) serveProblems(w http.ResponseWriter, r *httpapi.Request) error
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(found))
 
 	return nil
-}
-
-// canReadDetail reports whether the caller may read the other objects that the detail of a problem can quote.
-func canReadDetail(by state.Caller, problem api.Problem) bool {
-	namespace := problem.Object.Namespace
-
-	// The detail of a failed job ends with its last log line.
-	if problem.Reason == api.ReasonJobFailed && !auth.CanReadLogs(by, namespace) {
-		return false
-	}
-
-	return auth.IsAllowed(by, auth.Action{Verb: api.VerbRead, Kind: state.Pods, Namespace: namespace}) &&
-		auth.IsAllowed(by, auth.Action{Verb: api.VerbRead, Kind: state.Images, Namespace: namespace})
 }

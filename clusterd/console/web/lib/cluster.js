@@ -18,6 +18,7 @@ class Pod {
     restarts,
     cpu,
     memory,
+    hasEnded,
     devices,
   ]) {
     Object.assign(this, {
@@ -34,6 +35,7 @@ class Pod {
       restarts,
       cpu,
       memory,
+      hasEnded,
       devices,
     })
   }
@@ -111,14 +113,14 @@ class Pods extends Table {
     return [...(this.#groups.get(key)?.values() ?? [])].sort((a, b) => compare(a.name, b.name))
   }
 
-  count(key) {
-    this.subscribe()
-    return this.#groups.get(key)?.size ?? 0
-  }
-
   onNode(name) {
     this.subscribe()
     return this.#groups.get(`node/${name}`)?.values() ?? []
+  }
+
+  // liveOn returns the pods of a node that have not ended.
+  liveOn(name) {
+    return [...this.onNode(name)].filter(p => !p.hasEnded)
   }
 
   change(rows, gone) {
@@ -171,12 +173,19 @@ export const cluster = {
   namespaces: new Table(),
   pods: new Pods(),
   problems: new Table(), // as in clusterd status; those of machines come first
+  states: new Table(), // of the objects that are not healthy, by a UID such as app/shop/web
   synced: signal(false), // all objects have arrived
   problem: signal(''), // why the cluster is not connected
   passive: signal(''), // the warning of a restored cluster that has not been activated
   stale: signal(''), // why the objects are the last known state, and its age
   now: signal(Date.now()),
   me: signal(null),
+}
+
+// findState returns the state that the server gives an object of a kind such as 'app', or nothing if it is healthy.
+export function findState(kind, { namespace, name }) {
+  cluster.states.subscribe()
+  return cluster.states.peek([kind, namespace, name].filter(Boolean).join('/'))
 }
 
 // isNodeDown reports whether a node has failed. A node that has left the cluster has not.

@@ -1,6 +1,6 @@
 import { html, signal, useEffect, useState } from '../vendor/preact.js'
-import { cluster } from './cluster.js'
-import { compare, duration, formatAuthor } from './format.js'
+import { cluster, findState } from './cluster.js'
+import { compare, duration, formatAuthor, words } from './format.js'
 import { call, get } from './session.js'
 
 // The address contains the whole state of a page, so every view can be shared.
@@ -71,6 +71,31 @@ export const Age = ({ at }) => {
     <time dateTime=${new Date(time).toISOString()} title=${new Date(time).toLocaleString()}>
       ${duration(cluster.now.value - time)}
     </time>
+  `
+}
+
+// describeState returns the colour and the words for the state of an object. A healthy one may still have a reason,
+// such as sleeping.
+export function describeState(kind, object, healthy = 'ready') {
+  const state = findState(kind, object)
+  if (state) return [state.state === 'failing' ? 'bad' : 'wait', words(state.reason || state.state)]
+
+  return [object.reason && object.reason !== 'sleeping' ? 'wait' : 'soft', words(object.reason || healthy)]
+}
+
+export function State({ kind, object, healthy }) {
+  const [colour, text] = describeState(kind, object, healthy)
+  return html`<span class=${colour === 'bad' ? 'chip bad' : colour}>${text}</span>`
+}
+
+// Trouble says beside the headline of an object that it is failing, and for how long.
+export function Trouble({ kind, namespace, name }) {
+  const state = findState(kind, { namespace, name })
+  if (state?.state !== 'failing') return null
+
+  return html`
+    ${' '}
+    <span class="chip bad">${words(state.reason)}${state.since && html` for <${Age} at=${state.since} />`}</span>
   `
 }
 

@@ -11,6 +11,7 @@ import {
   Origin,
   Panel,
   PodSquare,
+  Trouble,
   param,
   runAction,
   useLoaded,
@@ -45,6 +46,7 @@ export function App({ namespace, name }) {
       <div>
         <nav class="crumb" aria-label="Namespace">
           <a href=${`/apps?filter=namespace:${namespace}`}>${namespace}</a> / <b>${name}</b>
+          <${Trouble} kind="app" namespace=${namespace} name=${name} />
         </nav>
         <h1>${title}</h1>
         ${details && html`<p class="lead">${details}</p>`}

@@ -3,7 +3,19 @@ import { cluster } from '../lib/cluster.js'
 import { bytes, cores, plural, splitSummary, toSentence, words } from '../lib/format.js'
 import { HCL, useHCL } from '../lib/hcl.js'
 import { get, objectPath } from '../lib/session.js'
-import { ActionButton, Age, Copy, Failure, ObjectLink, Origin, Panel, runAction, useLoaded } from '../lib/ui.js'
+import {
+  ActionButton,
+  Age,
+  Copy,
+  Failure,
+  ObjectLink,
+  Origin,
+  Panel,
+  State,
+  Trouble,
+  runAction,
+  useLoaded,
+} from '../lib/ui.js'
 import { Events, Pods, listContainers, shellLink } from './app.js'
 import { Logs } from './logs.js'
 import { DiskParts, Used, useMachines } from './machine.js'
@@ -17,6 +29,7 @@ const Title = ({ namespace, name, plural: kinds, children, details, actions }) =
       <nav class="crumb" aria-label="Path">
         <a href=${`/${kinds}`}>${kinds}</a> / ${namespace && html`${namespace} / `}
         <b>${name}</b>
+        <${Trouble} kind=${kinds.slice(0, -1)} namespace=${namespace} name=${name} />
       </nav>
       <h1>${children}</h1>
       ${details && html`<p class="lead">${details}</p>`}
@@ -61,7 +74,7 @@ export function Node({ name }) {
 
   if (!node) return html`<h1>${cluster.synced.value ? `No node ${name}.` : name}</h1>`
 
-  const live = pods.filter(p => p.state !== 'ended')
+  const live = cluster.pods.liveOn(name)
   const used = key => live.reduce((n, p) => n + p[key], 0)
   const isDown = node.verdict !== 'ready'
   const lacks = Object.entries(object?.status.lacks ?? {})
@@ -70,7 +83,7 @@ export function Node({ name }) {
     <${Title} name=${name} plural="nodes">${describeNode(node)}</${Title}>
     <p class="lead">
       ${isDown && html`For <${Age} at=${node.since} />. `}
-      ${plural(live.length, 'pod')} of ${plural(apps.length, 'app')}.
+      It has ${plural(live.length, 'pod')}.
     </p>
     <${Plots} path=${objectPath('nodes', '', name)} machine=${usage?.total ?? {}} />
     <${PastProblems} kinds=${['Node', 'Server']} name=${name} />
@@ -83,11 +96,13 @@ export function Node({ name }) {
                 <tr key=${a.namespace + a.name}>
                   <td><${ObjectLink} kind="App" ...${a} /></td>
                   <td class="soft">
-                    ${[a.pods && plural(a.pods, 'pod'), a.volumes && plural(a.volumes, 'volume')]
+                    ${[a.pods && plural(a.pods, 'pod'), a.volumes.size && plural(a.volumes.size, 'volume')]
                       .filter(Boolean)
                       .join(', ')}
                   </td>
-                  <td>${words(cluster.apps.find(a.namespace, a.name)?.reason) || 'healthy'}</td>
+                  <td>
+                    <${State} kind="app" object=${cluster.apps.find(a.namespace, a.name) ?? a} healthy="healthy" />
+                  </td>
                 </tr>
               `,
             )}

@@ -1,17 +1,22 @@
 import { html } from '../vendor/preact.js'
-import { cluster } from '../lib/cluster.js'
+import { cluster, findState } from '../lib/cluster.js'
 import { bytes, plural, shortImage, words } from '../lib/format.js'
-import { Age, List, PodSquare, matchesText } from '../lib/ui.js'
+import { Age, List, PodSquare, State, describeState, matchesText } from '../lib/ui.js'
 import { Used, useMachines } from './machine.js'
 
 const full = o => (o.namespace ? `${o.namespace}/${o.name}` : o.name)
 const name = o => full(o)
 const age = ['Age', o => html`<${Age} at=${o.created_at} />`, o => -Date.parse(o.created_at)]
 
-const state = o => {
-  const isWaiting = o.reason && o.reason !== 'sleeping'
-  return html`<span class=${isWaiting ? 'wait' : 'soft'}>${words(o.reason || 'ready')}</span>`
-}
+// stateColumn sorts by severity. healthy returns the word for an object without a problem.
+const stateColumn = (kind, healthy = () => 'ready') => [
+  'State',
+  o => html`<${State} kind=${kind} object=${o} healthy=${healthy(o)} />`,
+  o => {
+    const [colour, text] = describeState(kind, o, healthy(o))
+    return `${['soft', 'wait', 'bad'].indexOf(colour)} ${text}`
+  },
+]
 
 const readyPods = service =>
   service.reason === 'sleeping'
@@ -33,7 +38,7 @@ export const AppList = () =>
     [
       ['Name', name, full],
       ['Ready', a => `${a.ready}/${a.desired}`, a => (a.desired ? a.ready / a.desired : 1)],
-      ['State', state, a => a.reason ?? ''],
+      stateColumn('app'),
       [
         'Pods',
         a => html`
@@ -58,6 +63,7 @@ export const JobList = () =>
     'No jobs yet.',
     [
       ['Name', name, full],
+      stateColumn('job', () => 'idle'),
       [
         'Last run',
         j =>
@@ -76,15 +82,14 @@ export const JobList = () =>
     j => `/jobs/${j.namespace}/${j.name}`,
   )
 
-const used = (node, key) =>
-  [...cluster.pods.onNode(node.name)].reduce((sum, p) => sum + (p.state === 'ended' ? 0 : p[key]), 0)
+const used = (node, key) => cluster.pods.liveOn(node.name).reduce((sum, p) => sum + p[key], 0)
 
 const requested = (node, key) => Math.round((100 * used(node, key)) / node[key]) || 0
 
 const devices = node =>
   Object.entries(node.devices ?? {})
     .map(([kind, total]) => {
-      const live = [...cluster.pods.onNode(node.name)].filter(p => p.state !== 'ended')
+      const live = cluster.pods.liveOn(node.name)
       return `${live.reduce((n, p) => n + (p.devices?.[kind] ?? 0), 0)} of ${total} ${kind}`
     })
     .join(', ')
@@ -98,10 +103,7 @@ const PoolList = () =>
     '',
     [
       ['Name', name, full],
-      [
-        'State',
-        p => (p.passed_over ? html`<span class="bad">gets no machine</span>` : html`<span class="soft">ready</span>`),
-      ],
+      stateColumn('nodepool'),
       count('Ready', 'ready'),
       count('Needed', 'needed'),
       count('Removable', 'removable'),
@@ -132,7 +134,11 @@ function Nodes() {
       [
         'State',
         n => html`
-          <span class=${n.verdict === 'ready' ? 'soft' : 'bad'}>${words(n.verdict)}</span>
+          ${
+            findState('node', n)
+              ? html`<${State} kind="node" object=${n} />`
+              : html`<span class=${n.verdict === 'ready' ? 'soft' : 'wait'}>${words(n.verdict)}</span>`
+          }
           ${
             n.drain
               ? html` <span class="wait">${words(n.drain.phase)}</span>`
@@ -141,7 +147,7 @@ function Nodes() {
         `,
         n => n.verdict,
       ],
-      ['Pods', n => cluster.pods.count(`node/${n.name}`), n => cluster.pods.count(`node/${n.name}`)],
+      ['Pods', n => cluster.pods.liveOn(n.name).length, n => cluster.pods.liveOn(n.name).length],
       usageColumn('CPU', 'cpu_millicores'),
       usageColumn('Memory', 'memory'),
       usageColumn('Disk', 'disk'),
@@ -185,7 +191,7 @@ export const RouteList = () =>
     [
       ['Name', name, full],
       ['Hosts', r => r.hosts.join(', '), r => r.hosts[0]],
-      ['State', state, r => r.reason ?? ''],
+      stateColumn('route'),
       ['Services', r => r.services.join(', ')],
       [
         'Certificate expires',
@@ -204,8 +210,7 @@ export const VolumeList = () =>
     'No volumes yet.',
     [
       ['Name', name, full],
-      ['State', v => html`<span class=${v.phase === 'lost' ? 'bad' : 'soft'}>${v.phase}</span>`, v => v.phase],
-      ['Reason', v => v.reason?.replaceAll('_', ' ')],
+      stateColumn('volume', v => v.phase),
       ['Size', v => bytes(v.size), v => v.size],
       ['Node', v => v.node && html`<a href=${`/nodes/${v.node}`}>${v.node}</a>`, v => v.node ?? ''],
       [

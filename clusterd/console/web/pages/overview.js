@@ -1,5 +1,5 @@
 import { html, useEffect, useRef, useState } from '../vendor/preact.js'
-import { cluster, describeLastWrite } from '../lib/cluster.js'
+import { cluster, describeLastWrite, findState } from '../lib/cluster.js'
 import { bytes, cores, plural, shortImage, toSentence, words } from '../lib/format.js'
 import { NodeMap } from '../lib/map.js'
 import { get, objectPath } from '../lib/session.js'
@@ -25,10 +25,11 @@ const countObjects = (problems, kind) =>
 
 function describeProblems(problems) {
   if (!cluster.synced.value) return 'Reading the cluster…'
+  if (!problems.length && cluster.states.size) return 'Nothing needs attention.' // some pods are starting
   if (!problems.length) return cluster.apps.size || cluster.jobs.size ? 'Everything is healthy.' : 'No apps yet.'
 
-  const kinds = ['App', 'Job', 'Route', 'Volume', 'Image', 'Node', 'NodePool', 'Server', 'Notification', 'Cluster']
-  const counts = kinds.map(kind => [countObjects(problems, kind), kind.toLowerCase()]).filter(([n]) => n)
+  const kinds = [...new Set(problems.map(p => p.object.kind))].sort()
+  const counts = kinds.map(kind => [countObjects(problems, kind), kind.toLowerCase()])
   const parts = counts.map(([n, kind]) => plural(n, kind))
   const isOne = counts.length === 1 && counts[0][0] === 1
   const list = parts.length > 1 ? `${parts.slice(0, -1).join(', ')} and ${parts.at(-1)}` : parts[0]
@@ -40,7 +41,7 @@ export function Overview() {
   const problems = cluster.problems.all()
   const apps = cluster.apps.all()
   const rolling = apps.filter(a => a.rollout.phase === 'in_progress')
-  const broken = countObjects(problems, 'App')
+  const healthy = apps.filter(a => !findState('app', a)).length
   const nodesInUse = new Set()
   let running = 0
 
@@ -54,7 +55,7 @@ export function Overview() {
   return html`
     <h1>${describeProblems(problems)}</h1>
     <p class="lead">
-      <b>${(apps.length - broken).toLocaleString('en')}</b> of ${plural(apps.length, 'app')}${' '}
+      <b>${healthy.toLocaleString('en')}</b> of ${plural(apps.length, 'app')}${' '}
       ${apps.length === 1 ? 'is' : 'are'} healthy.<b> ${running.toLocaleString('en')}</b>${' '}
       ${running === 1 ? 'pod is' : 'pods are'} ready
       ${running ? ` on ${plural(nodesInUse.size, 'node')}` : ''}.
@@ -193,7 +194,7 @@ function NodeTip({ cell, width }) {
   const node = cluster.nodes.peek(cell.uid)
   if (!node) return null
 
-  const pods = [...cluster.pods.onNode(node.name)].filter(p => p.state !== 'ended')
+  const pods = cluster.pods.liveOn(node.name)
   const sum = key => pods.reduce((n, p) => n + p[key], 0)
 
   return html`
@@ -259,7 +260,6 @@ function Problem({ problem }) {
   )
 
   const causes = why?.causes?.slice(0, 1)
-  const since = problem.since ?? causes?.[0]?.since
   const link = html`<${ObjectLink} ...${problem.object} />`
 
   return html`
@@ -267,10 +267,11 @@ function Problem({ problem }) {
       <h3>
         <i class="dot"></i>
         ${kind === 'Node' ? html`<a href=${linkTo(kind, '', name)}>node ${name}</a>` : link}
-        ${since && html`<${Age} at=${since} />`}
+        <${Age} at=${problem.since} />
       </h3>
       <p>${toSentence(`it ${problem.message}`)}</p>
       ${(causes || problem.detail) && html`<${Causes} causes=${causes} summary=${problem.detail} />`}
+      ${!causes?.length && problem.fix && html`<p class="fix">${problem.fix}</p>`}
     </article>
   `
 }
@@ -289,27 +290,38 @@ export const Causes = ({ causes, summary }) =>
       )
     : html`<p>${summary}</p>`
 
-// listAppsOn returns the apps that have pods or volumes on a node.
+// listAppsOn returns the apps that have pods or mounted volumes on a node, or wait for it.
 export function listAppsOn(node) {
   const apps = new Map()
 
-  const add = (namespace, name, what) => {
+  const add = (namespace, name) => {
     const key = `${namespace}/${name}`
-    if (!apps.has(key)) apps.set(key, { namespace, name, pods: 0, volumes: 0 })
+    if (!apps.has(key)) apps.set(key, { namespace, name, pods: 0, volumes: new Set() })
 
-    apps.get(key)[what]++
+    return apps.get(key)
   }
 
-  for (const p of cluster.pods.onNode(node)) {
-    if (p.app && p.state !== 'ended') add(p.namespace, p.app, 'pods')
+  for (const p of cluster.pods.liveOn(node)) {
+    if (p.app) add(p.namespace, p.app).pods++
   }
 
-  for (const v of cluster.volumes.all()) {
+  for (const { object, waits_for } of cluster.states.values()) {
+    if (waits_for?.includes(node)) add(object.namespace, object.name)
+  }
+
+  const mounted = new Map() // namespace/pod → its volumes on the node
+
+  for (const v of cluster.volumes.values()) {
     if (v.node !== node) continue
 
-    const isNamedAfter = app => v.name === app.name || v.name.startsWith(app.name + '-')
-    const app = cluster.apps.all().find(a => a.namespace === v.namespace && isNamedAfter(a))
-    if (app) add(app.namespace, app.name, 'volumes')
+    for (const pod of v.used_by ?? []) {
+      const key = `${v.namespace}/${pod}`
+      mounted.set(key, [...(mounted.get(key) ?? []), v.name])
+    }
+  }
+
+  for (const p of mounted.size ? cluster.pods.values() : []) {
+    if (p.app) mounted.get(`${p.namespace}/${p.name}`)?.forEach(name => add(p.namespace, p.app).volumes.add(name))
   }
 
   return [...apps.values()]

@@ -1,0 +1,181 @@
+package problems
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+// A search reads all objects, so callers share its result. See decision 34.
+const (
+	// reuseUnchanged is how long a result serves all callers while nothing is written. Some problems begin or end only
+	// because time passes.
+	reuseUnchanged = time.Second
+
+	// Callers that poll also accept a result for maxIdleAge while nothing is written. After a write, they accept it
+	// for agePerObject times the number of objects, up to maxBusyAge.
+	maxIdleAge   = 10 * time.Second
+	agePerObject = time.Millisecond
+	maxBusyAge   = 5 * time.Second
+
+	// After a search, the next one waits restFactor times as long, up to maxRest. Otherwise a loop around clusterd
+	// status, with any token, would occupy a core of a large and busy cluster.
+	restFactor = 4
+	maxRest    = time.Second
+)
+
+// Finder finds the current problems in the cache of a server. Nothing else calls explain.ListProblems.
+type Finder struct {
+	cache *state.Cache
+
+	turn      chan struct{} // a lock for the fields below, for which callers stop waiting when their context ends
+	last      *result
+	restUntil time.Time
+}
+
+// result is what a search has found, for a reader who may read everything. It is shared, so nobody may change it.
+type result struct {
+	revision int64
+	foundAt  time.Time
+	objects  int
+
+	report explain.Report
+	states []api.ObjectState
+
+	bypassOnce sync.Once // only clusterd status asks for the bypasses
+	bypasses   []api.Bypass
+	bypassErr  error
+}
+
+// NewFinder returns a Finder. It does nothing until it is asked.
+func NewFinder(cache *state.Cache) *Finder {
+	return &Finder{cache: cache, turn: make(chan struct{}, 1)}
+}
+
+// ListProblems returns the problems of the whole cluster, which may be some seconds old. Callers must not change them.
+func (f *Finder) ListProblems(ctx context.Context) (explain.Report, error) {
+	snap, err := f.cache.Stale(ctx)
+	if err != nil {
+		return explain.Report{}, err
+	}
+
+	found, err := f.find(ctx, snap, true)
+	if err != nil {
+		return explain.Report{}, err
+	}
+
+	return found.report, nil
+}
+
+// find returns a result that includes all writes in snap, or a recent one if the caller polls.
+func (f *Finder) find(ctx context.Context, snap *state.Snapshot, isPoll bool) (*result, error) {
+	select {
+	case f.turn <- struct{}{}:
+		defer func() { <-f.turn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+
+	if f.last != nil && f.last.isRecent(snap.Revision, isPoll) {
+		return f.last, nil
+	}
+
+	if rest := time.Until(f.restUntil); rest > 0 {
+		if err := wait.Sleep(ctx, rest); err != nil {
+			return nil, err
+		}
+	}
+
+	began := time.Now()
+
+	// The newest state also serves those who have begun to wait meanwhile.
+	found, err := search(f.cache.Current(), api.Now())
+	if err != nil {
+		return nil, err
+	}
+
+	f.last = found
+	f.restUntil = time.Now().Add(min(restFactor*time.Since(began), maxRest))
+
+	return found, nil
+}
+
+// isRecent reports whether a result serves a caller who has seen a revision.
+func (r *result) isRecent(revision int64, isPoll bool) bool {
+	age := time.Since(r.foundAt)
+
+	switch isUnchanged := r.revision >= revision; {
+	case isUnchanged && isPoll:
+		return age < maxIdleAge
+	case isPoll:
+		return age < min(time.Duration(r.objects)*agePerObject, maxBusyAge)
+	default:
+		return isUnchanged && age < reuseUnchanged
+	}
+}
+
+// listBypasses returns the bypasses. The first caller finds them in the current state of the cache.
+func (r *result) listBypasses(cache *state.Cache) ([]api.Bypass, error) {
+	r.bypassOnce.Do(func() {
+		var objects []api.Any
+		objects, r.bypassErr = readObjects(cache.Current(), explain.BypassKinds)
+		r.bypasses = explain.ListBypasses(objects)
+	})
+
+	return r.bypasses, r.bypassErr
+}
+
+// search returns the problems and states in a snapshot.
+func search(snap *state.Snapshot, now time.Time) (*result, error) {
+	found := &result{revision: snap.Revision, foundAt: time.Now()}
+
+	objects, err := readObjects(snap, explain.ProblemKinds)
+	if err != nil {
+		return nil, err
+	}
+
+	network, err := snap.Network()
+	if err != nil {
+		return nil, err
+	}
+
+	cluster := explain.Cluster{Objects: objects, IsPassive: snap.IsPassive(), Network: &network.Effective}
+	report := explain.ListProblems(cluster, now)
+
+	if len(report.Problems)+len(report.Covered) > 0 { // a healthy cluster need not decode the records
+		records := sortByRelevance(readRecords(snap))
+		createdAt := func(ref api.Ref) time.Time { return findCreation(snap, ref) }
+
+		setBeginnings(records, createdAt, now, report.Problems, report.Covered)
+	}
+
+	found.objects = len(objects)
+	found.report = report
+	found.states = report.ListStates(objects)
+
+	return found, nil
+}
+
+// readObjects returns all objects of some kinds. Callers must not change them.
+func readObjects(snap *state.Snapshot, kinds []api.AnyKind) (objects []api.Any, err error) {
+	for _, kind := range kinds {
+		snap.Each(state.KindOf(kind).Prefix(""), "", func(o *state.Object) bool {
+			var typed api.Any
+			typed, err = o.Shared()
+			objects = append(objects, typed)
+
+			return err == nil
+		})
+
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	return objects, nil
+}

@@ -1,0 +1,47 @@
+package explain
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
+	const failure = `"failure":{"since":"2026-03-01T00:00:00Z","app":"web","reason":"no_ready_pods"}`
+
+	for name, test := range map[string]struct {
+		objects []string
+		want    string
+	}{
+		"healthy app": {objects: []string{`app web "effective":{"replicas":1},"status":{"ready":1,"desired":1}`}},
+		"first rollout": {
+			[]string{`app web "effective":{"replicas":1},"status":{"desired":1,"rollout":{"phase":"in_progress"}}`},
+			"App progressing",
+		},
+		"route of a failing app": {
+			[]string{
+				`app web "effective":{"replicas":1},"status":{"desired":1}`,
+				`route r "status":{"reason":"pods_not_ready",` + failure + `}`,
+			},
+			"App failing, Route failing",
+		},
+		"volume of a dead node": {
+			[]string{`node w1 "status":{"health":{"verdict":"dead"}}`, `volume v "status":{"node":"w1"}`},
+			"Node failing, Volume failing",
+		},
+	} {
+		var cluster Cluster
+		for _, text := range test.objects {
+			cluster.Objects = append(cluster.Objects, parseProblemObject(t, text))
+		}
+
+		var states []string
+		for _, s := range ListProblems(cluster, problemTime).ListStates(cluster.Objects) {
+			states = append(states, fmt.Sprint(s.Object.Kind, " ", s.State))
+		}
+
+		if got := strings.Join(states, ", "); got != test.want {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
+	}
+}
