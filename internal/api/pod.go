@@ -194,6 +194,8 @@ type PodStatus struct {
 
 	Facts PodFacts `json:"facts,omitzero" doc:"What the node has measured about the pod, if anything is amiss."`
 
+	Failing *FailingCheck `json:"failing,omitempty" doc:"Set while a pod of a stateless app that was ready fails its health check, unless it declares health.ready or health.live."`
+
 	Devices         []string `json:"devices,omitempty" doc:"Devices of the main container, by their names in the CDI files of its node."`
 	AwaitsDevicesOf string   `json:"awaits_devices_of,omitempty" doc:"The pod is unschedulable, but it fits once this pod of another revision has ended and freed its devices."`
 }

@@ -344,12 +344,17 @@ type Endpoint struct {
 	Draining bool           `json:"draining,omitempty" doc:"The pod gets no new connections. Open connections continue."`
 	Fallback bool           `json:"fallback,omitempty" doc:"Only with draining, in a service with all_ports: the pod runs, but is not ready. It gets new connections while no pod is ready, except those of routes."`
 	Host     string         `json:"host,omitempty" doc:"Own DNS label of the pod below the app's name, for the ordinals of stateful apps. It resolves even if the pod is not ready."`
+
+	Unhealthy bool `json:"unhealthy,omitempty" doc:"The pod was ready, and fails its health check, as all pods of its app have. It gets new connections unless it is draining."`
+	Spared    bool `json:"spared,omitempty" doc:"Only with unhealthy: its node does not restart it yet, because the restart of another pod must help first."`
 }
 
 // State describes for people whether the pod gets connections.
 func (e Endpoint) State() string {
 	switch {
-	case e.Fallback:
+	case e.Unhealthy && !e.Draining:
+		return "unhealthy, in use"
+	case e.Fallback || e.Unhealthy:
 		return "not ready"
 	case e.Draining:
 		return "draining"
@@ -394,7 +399,7 @@ func (s EndpointsSpec) addressesColumn() string {
 	var out []string
 	for _, a := range s.Addresses {
 		text := a.IP
-		if a.Draining {
+		if a.Draining || a.Unhealthy {
 			text += " (" + a.State() + ")"
 		}
 

@@ -152,6 +152,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addMissing(st.Missing)
 	x.addCanary(a)
 	x.addRefused(st.Refused)
+	x.addSharedFailure(a)
 	x.addPods(pods)
 	x.addWakeProblems(a)
 
@@ -324,6 +325,7 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 		x.Summary += "; node " + external.Node + " holds " + external.FormatAddresses()
 	}
 
+	x.addSharedFailure(backend.App)
 	x.addPods(pods)
 	x.addWakeProblems(backend.App)
 	x.addFacts(pods, closesPortOf(s))

@@ -157,6 +157,8 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 	isExplained := isChanging || tally.working+tally.starting+tally.waiting >= desired
 	lacksPods := isShort && !isExplained
 
+	sharedFailure := findSharedFailure(a, pods)
+
 	switch {
 	case st.HasLostPrimary():
 		// This comes first, because it is an outage even if all pods are ready.
@@ -165,6 +167,8 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 			Message: "has no primary: no member passes health.primary",
 			Detail:  st.Message,
 		}}
+	case sharedFailure != nil:
+		return appHealth{problem: sharedFailure}
 	case isFailing || lacksPods:
 		cause := cmp.Or(blocker, tally.cause)
 

@@ -80,6 +80,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	for _, ref := range api.ListWokenServices(r) {
 		if ref.Namespace == r.Meta.Namespace {
 			x.addWakeProblems(s.Backends[ref.Name].App)
+			x.addSharedFailure(s.Backends[ref.Name].App)
 		}
 	}
 

@@ -20,6 +20,7 @@ import (
 	"net"
 	"net/netip"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -266,7 +267,7 @@ func (p prober) Probe(ctx context.Context, t probe.Target) error {
 	}
 
 	if err := p.node.Runtime.Probe(ctx, t.Container); err != nil {
-		return fmt.Errorf("%s: connection refused", t)
+		return fmt.Errorf("%s: %w", t, syscall.ECONNREFUSED)
 	}
 
 	return nil

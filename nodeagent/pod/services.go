@@ -9,11 +9,14 @@ import (
 )
 
 // Services knows which ports of pods the services of the cluster target. The node computes that itself, because a new
-// field in the spec of pods would keep older nodes from starting them. The zero value has no services.
+// field in the spec of pods would keep older nodes from starting them. It also knows which pods the
+// endpoints spare a restart. The zero value has no services.
 type Services struct {
 	mu    sync.Mutex
 	appOf map[api.Ref]api.Ref                    // by service
 	specs map[api.Ref]map[string]api.ServiceSpec // by app, and by the name of the service
+
+	spared map[api.Ref][]string // UIDs of pods, by endpoint slice; only slices that have some
 
 	onChange func(app api.Ref) // may be nil; must not block
 }
@@ -32,8 +35,8 @@ func (s *Services) notify(app api.Ref) {
 	}
 }
 
-// Reset replaces all services.
-func (s *Services) Reset(services []*api.Service, _ []*api.Endpoints, _ int64) {
+// Reset replaces all services and endpoints.
+func (s *Services) Reset(services []*api.Service, endpoints []*api.Endpoints, _ int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -43,6 +46,11 @@ func (s *Services) Reset(services []*api.Service, _ []*api.Endpoints, _ int64) {
 
 	clear(s.appOf)
 	clear(s.specs)
+	clear(s.spared)
+
+	for _, slice := range endpoints {
+		s.addSpared(slice)
+	}
 
 	for _, service := range services {
 		s.add(service)
@@ -75,8 +83,50 @@ func (s *Services) Service(event api.WatchEvent[*api.Service]) {
 	}
 }
 
-// Endpoints does nothing. It completes mirror.ServiceSink.
-func (*Services) Endpoints(api.WatchEvent[*api.Endpoints]) {}
+// Endpoints takes in the change of an endpoint slice.
+func (s *Services) Endpoints(event api.WatchEvent[*api.Endpoints]) {
+	if event.Object == nil { // a bookmark
+		return
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	meta := event.Object.Meta
+	delete(s.spared, api.EndpointSlices.Ref(meta.Namespace, meta.Name))
+
+	if event.Type == api.EventPut {
+		s.addSpared(event.Object)
+	}
+}
+
+func (s *Services) addSpared(slice *api.Endpoints) {
+	if s.spared == nil {
+		s.spared = map[api.Ref][]string{}
+	}
+
+	ref := api.EndpointSlices.Ref(slice.Meta.Namespace, slice.Meta.Name)
+
+	for _, e := range slice.Spec.Addresses {
+		if e.Spared {
+			s.spared[ref] = append(s.spared[ref], e.UID)
+		}
+	}
+}
+
+// IsSpared reports whether an endpoint slice of its namespace asks not to restart a pod yet for its failing check.
+func (s *Services) IsSpared(p *api.Pod) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for ref, uids := range s.spared {
+		if ref.Namespace == p.Meta.Namespace && slices.Contains(uids, p.Meta.UID) {
+			return true
+		}
+	}
+
+	return false
+}
 
 func (s *Services) add(service *api.Service) {
 	if s.specs == nil {

@@ -249,6 +249,7 @@ func (w *worker) observe(ctx context.Context) {
 		ports := w.cfg.Services.ListTargets(&w.pod)
 		w.sampler.isDue = w.sampler.isDue || !slices.Equal(ports, w.observed.ServicePorts)
 		w.observed.ServicePorts = ports
+		w.observed.Spared = w.cfg.Services.IsSpared(&w.pod)
 	}
 
 	// The plan that records an exit must have the facts of that moment, for its cause.

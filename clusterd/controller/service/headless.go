@@ -23,6 +23,8 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 		return p
 	}
 
+	unhealthy := findUnhealthyPods(app, pods)
+
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range pods {
 		e := api.Endpoint{
@@ -37,7 +39,9 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 			e.Ports = listNamedPorts(pod)
 		}
 
-		isListed := !e.Draining || e.Host != ""
+		unhealthy.mark(&e)
+
+		isListed := !e.Draining || e.Unhealthy || e.Host != ""
 		if e.IP == "" || pod.Status.Phase.HasEnded() || !isListed {
 			continue
 		}
@@ -72,8 +76,8 @@ func listNamedPorts(pod *api.Pod) map[string]int {
 	return ports
 }
 
-// NewHeadlessLoop returns the controller of the names of apps and ordinals. Its plans do not read the status of the
-// app, so IgnoresStatus keeps a concurrent write of that status from failing them.
+// NewHeadlessLoop returns the controller of the names of apps and ordinals. IgnoresStatus keeps a concurrent write of
+// the app's status from failing its plans. They read it only for unhealthy pods, and the next plan corrects that.
 func NewHeadlessLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name:    "headless",

@@ -5,7 +5,9 @@
 //
 // A service with all_ports forwards every port, and lets peers find each other before they are ready. So while no pod
 // is ready, it lists the running ones as fallback endpoints. The service proxies of nodes send connections to those.
-// Edges (ingress proxies) must use only ready pods, so a fallback endpoint is also marked as draining.
+// Edges (ingress proxies) must not use them, so a fallback endpoint is also marked as draining.
+//
+// Pods that have been ready, and all fail their health check, stay endpoints for both: see unhealthy.go.
 package service
 
 import (
@@ -52,10 +54,13 @@ func planService(
 	// role. Nodes end the service's open connections to them.
 	selected, excluded := svc.Effective.SelectPods(pods)
 
+	unhealthy := findUnhealthyPods(app, pods)
+	failOpen := 0
+
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range selected {
 		isFallback := needsFallback && isRunning(pod)
-		if !isFallback && !isEndpoint(pod, isListed[pod.Meta.UID]) {
+		if !isFallback && !unhealthy.has(pod) && !isEndpoint(pod, isListed[pod.Meta.UID]) {
 			continue
 		}
 
@@ -72,20 +77,31 @@ func planService(
 
 		// The pods of an app that goes to sleep drain before they stop, so that edges hold new requests.
 		e.Draining = e.Draining || isSleeping || isFallback
-		e.Fallback = isFallback
+		unhealthy.mark(&e)
+		e.Fallback = isFallback && e.Draining
 
 		wanted[pod.Meta.UID] = e
-		if !e.Draining {
+
+		switch {
+		case e.Draining:
+		case e.Unhealthy:
+			failOpen++
+		default:
 			p.status.Endpoints++
 		}
 	}
 
 	if p.status.Endpoints == 0 && p.status.Reason == "" {
 		p.status.Reason, p.status.Message = describeNoEndpoints(svc, app, pods)
+
+		if failOpen > 0 {
+			p.status.Message = fmt.Sprintf("no pod of app %s passes its health check, so connections go to %d "+
+				"that had passed it before", svc.Effective.App, failOpen)
+		}
 	}
 
 	spec := newSliceSpec(svc, app, target)
-	spec = withHold(spec, svc, app, p.status.Endpoints > 0, awaitsPod)
+	spec = withHold(spec, svc, app, p.status.Endpoints+failOpen > 0, awaitsPod)
 	spec.Excluded = excluded
 
 	p.updateSlices(sliceTemplate{

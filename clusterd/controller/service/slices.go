@@ -38,8 +38,12 @@ func (p plan) String() string {
 				fmt.Fprintf(&b, "(%s)", a.Host)
 			}
 
-			if a.Draining {
+			if a.Draining || a.Unhealthy {
 				fmt.Fprintf(&b, "(%s)", a.State())
+			}
+
+			if a.Spared {
+				b.WriteString("(spared)")
 			}
 		}
 

@@ -139,6 +139,11 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		reason = api.ReasonCrashLoop
 	}
 
+	var failingSince time.Time
+	if reason == api.ReasonUnhealthy {
+		failingSince = failed.FailingSince
+	}
+
 	failures := failed.Failures + 1
 	delay := backoff(policy.Backoff.D(), policy.MaxBackoff.D(), failures, jitter(p.pod.Meta.UID, name, failed.Attempt))
 	p.setContainer(name, ContainerRecord{
@@ -149,7 +154,8 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 		Message:   message,
 		NotBefore: at.Add(delay),
 
-		CheckStatus: failed.Termination.CheckStatus,
+		CheckStatus:  failed.Termination.CheckStatus,
+		FailingSince: failingSince,
 	})
 
 	// One crash may be an accident, so it is not yet reported as fatal, unless visitors wait for the pod to start. A

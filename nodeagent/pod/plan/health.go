@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"syscall"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -75,6 +76,7 @@ type CheckResults struct {
 	Failures int    `json:"failures,omitempty"` // in a row
 	Error    string `json:"error,omitempty"`    // of the last failure
 	Status   int    `json:"status,omitempty"`   // HTTP status code of the last failure, if it had one
+	Refused  bool   `json:"refused,omitempty"`  // the last failure was a refused connection
 }
 
 func (r *CheckResults) add(err error) {
@@ -83,7 +85,7 @@ func (r *CheckResults) add(err error) {
 		return
 	}
 
-	*r = CheckResults{Failures: r.Failures + 1, Error: err.Error()}
+	*r = CheckResults{Failures: r.Failures + 1, Error: err.Error(), Refused: errors.Is(err, syscall.ECONNREFUSED)}
 	if answer, ok := errors.AsType[statusError](err); ok {
 		r.Status = answer.StatusCode()
 	}
@@ -317,6 +319,7 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 		}
 
 		c.Healthy = true
+		c.FailingSince = time.Time{}
 
 		// Only a single check proves the recovery. A separate live check may still fail while the ready check passes.
 		if kindOf(h, checkLive) == checkHealth {
@@ -325,6 +328,16 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	case c.Healthy && c.Ready.Failures >= thresholdOf(ready):
 		c.Healthy = false
 		p.addWarning(api.ReasonUnhealthy, "%s fails its %s check: %s", name, kindOf(h, checkReady), c.Ready.Error)
+
+		if p.mayShareFault(name) {
+			c.FailingSince = p.now.UTC()
+		}
+	}
+
+	// The count stops short of the threshold. When a database returns, the first pod that passes ends the wait of the
+	// next one, which must get time to pass too.
+	if p.isSpared(c) {
+		c.Live.Failures = min(c.Live.Failures, thresholdOf(h.Liveness())*2/3)
 	}
 
 	if t := c.decideRestart(h, p.now); !t.RequestedAt.IsZero() && c.Termination.RequestedAt.IsZero() {
@@ -342,7 +355,14 @@ func (s *state) describeFailingCheck(name string) (message string, status int) {
 	c := s.container(name)
 	h := s.health(name)
 	ready := h.Readiness()
+
+	// The port is closed because the node has restarted the container. The cause is what the previous run has failed.
+	isClosedByRestart := c.Reason == api.ReasonUnhealthy && s.record.WasReady && !c.Answered && !c.Healthy &&
+		(c.Start.Refused || c.Ready.Refused)
+
 	switch {
+	case isClosedByRestart:
+		return c.Message + "; it does not listen again yet", c.CheckStatus
 	case !c.hasStarted(h):
 		// The threshold of a start check may allow minutes. Users learn of the failures before that.
 		if c.Start.Failures >= min(thresholdOf(h.Start), crashLoopFailures) {

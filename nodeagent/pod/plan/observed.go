@@ -33,6 +33,8 @@ type Observed struct {
 
 	// ServicePorts are the TCP ports of the pod that its services target.
 	ServicePorts []int
+	// Spared is whether the endpoints ask not to restart the pod yet for its failing check.
+	Spared bool
 
 	// Facts is what the node has measured about the pod. After an exit, it is as of that moment.
 	Facts api.PodFacts

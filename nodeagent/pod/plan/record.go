@@ -43,6 +43,7 @@ func (r Record) Durable() Record {
 	r.Status.Ready = false
 	r.Status.ReadyAt = time.Time{}
 	r.Status.Primary = nil
+	r.Status.Failing = nil
 	r.Status.Reason = ""
 	r.Status.Message = ""
 	r.Status.Containers = nil
@@ -53,6 +54,7 @@ func (r Record) Durable() Record {
 	for name, c := range r.Containers {
 		c.Healthy = false
 		c.Answered = false
+		c.FailingSince = time.Time{}
 		c.Start = CheckResults{}
 		c.Ready = CheckResults{}
 		c.Live = CheckResults{}
@@ -84,6 +86,9 @@ type ContainerRecord struct {
 	// Answered is whether the program has answered a health check of the current run, with
 	// success or failure. Before that, it may still be starting.
 	Answered bool `json:"answered,omitempty"`
+	// FailingSince is when the container stopped being healthy, if the other pods of its app may share the fault. It
+	// outlasts the restarts for the check, and ends when the container is healthy or exits by itself.
+	FailingSince time.Time `json:"failing_since,omitzero"`
 
 	// Start, Ready and Live are the results of the current run's health checks.
 	Start CheckResults `json:"start,omitzero"`

@@ -72,6 +72,7 @@ func (p *planner) updateStatus() {
 	}
 
 	p.setReady(ready)
+	st.Failing = p.findFailingCheck()
 	p.updatePrimaryReport()
 
 	if main := st.Containers[api.MainContainer]; main.State == api.ContainerRunning && st.StartedAt.IsZero() {
@@ -122,9 +123,14 @@ func (p *planner) updateContainerStatuses() {
 	}
 }
 
-// isReady reports whether the pod runs and its containers are ready. A sidecar counts only if it
-// has a health check.
+// isReady reports whether the pod runs and its containers are ready.
 func (s *state) isReady() bool {
+	st := &s.record.Status
+	return st.Phase == api.PhaseRunning && st.Containers[api.MainContainer].Ready && s.areSidecarsReady()
+}
+
+// areSidecarsReady reports whether all sidecars with a health check are ready.
+func (s *state) areSidecarsReady() bool {
 	st := &s.record.Status
 	for name, sidecar := range s.pod.Spec.Sidecars {
 		if sidecar.Health != nil && !st.Containers[name].Ready {
@@ -132,7 +138,7 @@ func (s *state) isReady() bool {
 		}
 	}
 
-	return st.Phase == api.PhaseRunning && st.Containers[api.MainContainer].Ready
+	return true
 }
 
 // updateEndedStatus sets the final status.
@@ -140,6 +146,7 @@ func (p *planner) updateEndedStatus() {
 	st := &p.record.Status
 	st.Ready = false
 	st.Primary = nil
+	st.Failing = nil
 
 	switch {
 	case p.record.Isolated:
@@ -193,6 +200,7 @@ func (p *planner) reportReboot() {
 	st := &p.record.Status
 	st.Ready = false
 	st.Primary = nil
+	st.Failing = nil
 
 	if st.Phase != api.PhaseStopping {
 		st.Reason = api.ReasonNodeRebooted

@@ -228,7 +228,7 @@ func (e *endpointsState) addSlices(
 		e.revision = max(e.revision, slice.Meta.Revision)
 
 		for _, address := range slice.Spec.Addresses {
-			if !address.Draining {
+			if !address.Draining && !address.Unhealthy { // an unhealthy pod is routed on purpose
 				routed[address.UID] = true
 			}
 		}

@@ -1,0 +1,62 @@
+package explain
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+func TestAllPodsFailTheirCheck(t *testing.T) {
+	failedAt := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
+
+	for name, c := range map[string]struct {
+		replicas     int
+		sinceRollout time.Duration
+		want         string
+	}{
+		"no change": {3, time.Hour, "all 3 pods began to fail the health check within 2s, " +
+			"without a change of the app; 3 pods still get requests"},
+		"after a release": {1, 20 * time.Second, "its only pod began to fail the health check, " +
+			"20s after the rollout of generation 4; 1 pod still gets requests"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			app := &api.App{Meta: api.Meta{Name: "web", Namespace: "default"}}
+			app.Effective.Replicas = &c.replicas
+			app.Status.Rollout = api.Rollout{
+				Phase:      api.RolloutComplete,
+				Generation: 4,
+				EndedAt:    failedAt.Add(-c.sinceRollout),
+			}
+
+			var pods []*api.Pod
+
+			for n := range c.replicas {
+				pod := &api.Pod{Meta: api.Meta{Name: fmt.Sprint("web-", n)}}
+				pod.Spec.App = "web"
+				pod.Status = api.PodStatus{Phase: api.PhaseRunning, IP: "10.244.1.2"}
+				pod.Status.Failing = &api.FailingCheck{
+					Since:              failedAt.Add(time.Duration(n) * 700 * time.Millisecond),
+					AcceptsConnections: true,
+				}
+				pods = append(pods, pod)
+			}
+
+			if got := App(app, pods, Dependencies{}); got.State != api.StateFailing || got.Summary != c.want {
+				t.Errorf("got %s: %s\nwant failing: %s", got.State, got.Summary, c.want)
+			}
+
+			problem := api.Deref(assessApp(app, pods, nil, failedAt.Add(time.Minute)).problem)
+			if want := "has no ready pod: " + c.want; problem.Message != want {
+				t.Errorf("got the problem %q, want %q", problem.Message, want)
+			}
+
+			pods[0].Status.Ready = true
+
+			if got := findSharedFailure(app, pods); got != nil {
+				t.Errorf("got %+v with a ready pod, want no shared failure", got)
+			}
+		})
+	}
+}
