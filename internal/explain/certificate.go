@@ -26,6 +26,23 @@ var dnsFixes = map[api.Reason]string{
 	api.ReasonHostRevoked: "Remove the host from the route, or add it to allow.hosts of the namespace.",
 }
 
+// needsRenewal reports whether a user must replace a certificate soon. The cluster renews all itself that are not
+// from a secret. c may be nil.
+func needsRenewal(c *api.Certificate, now time.Time) bool {
+	return c != nil && c.Issuer == api.IssuerSecret && c.NotAfter.Sub(now) < expiryWarning
+}
+
+// addExpiry warns that the certificate of a route expires soon, or has expired.
+func (x *explanation) addExpiry(c *api.Certificate, now time.Time) {
+	if !needsRenewal(c, now) {
+		return
+	}
+
+	x.addWarning(newCause(x.Object, api.ReasonCertificateExpiring,
+		"its certificate needs renewal: it "+describeValidity(c, now, time.RFC3339),
+		"Put a new certificate and its key into the secret that tls.secret names."))
+}
+
 // describeValidity says until when a certificate is valid, or when it expired. layout is that of the time.
 func describeValidity(c *api.Certificate, now time.Time, layout string) string {
 	if now.Before(c.NotAfter) {

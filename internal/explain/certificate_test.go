@@ -13,6 +13,7 @@ func TestRouteSaysWhetherItsCertificateIsValid(t *testing.T) {
 	valid := api.Certificate{NotAfter: now.Add(time.Hour)}
 	expired := api.Certificate{NotAfter: now.Add(-time.Hour)}
 	partial := api.Certificate{NotAfter: valid.NotAfter, Missing: []string{"old.test"}}
+	own := api.Certificate{NotAfter: valid.NotAfter, Issuer: api.IssuerSecret}
 	failed := &api.Issuance{Reason: api.ReasonDNSUpdateFailed}
 
 	for name, c := range map[string]struct {
@@ -24,6 +25,7 @@ func TestRouteSaysWhetherItsCertificateIsValid(t *testing.T) {
 		"valid after a failure":  {valid, failed, "which is valid until 2030-01-02T01:00:00Z"},
 		"expired":                {expired, failed, "which expired at 2030-01-01T23:00:00Z"},
 		"expired, and no leader": {expired, nil, "expired at 2030-01-01T23:00:00Z"},
+		"from a secret":          {own, nil, "needs renewal: it is valid until 2030-01-02T01:00:00Z"},
 		"partial":                {partial, failed, "a certificate without old.test, which is valid until"},
 	} {
 		route := &api.Route{

@@ -21,13 +21,16 @@ func fixOf(c api.Cause, s subject) string {
 
 // adviseOn returns the advice that follows from what is known about a cause, or "".
 func adviseOn(c api.Cause, s subject) string {
+	// The path and the headers of a check are right if the pod has passed it before.
+	hasPassed := s.pod != nil && !s.pod.Status.ReadyAt.IsZero()
+
 	// Memory, space and the status code come before the reason, which names only their symptom, such as a crash loop.
 	switch {
 	case c.OOM || c.Reason == api.ReasonOutOfMemory:
 		return fixOfOOM(c)
 	case c.StorageFull:
 		return "Enlarge the volume or scratch space that is full, or write less to it."
-	case fixOfCheckStatus(c.CheckStatus) != "":
+	case !hasPassed && fixOfCheckStatus(c.CheckStatus) != "":
 		return fixOfCheckStatus(c.CheckStatus)
 	case s.pod != nil && isOfProgram(c) && wasKilledForDisk(s.pod, c):
 		return writeElsewhere

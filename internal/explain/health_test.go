@@ -60,3 +60,31 @@ func TestAllPodsFailTheirCheck(t *testing.T) {
 		})
 	}
 }
+
+// After a power cut, programs often crash until their database is back.
+func TestPodsThatAreReadyAfterCrashes(t *testing.T) {
+	app := &api.App{Status: api.AppStatus{Ready: 2}}
+	app.Effective.Replicas = new(2)
+
+	pod := &api.Pod{Status: api.PodStatus{Ready: true, Fatal: &api.Cause{Reason: api.ReasonCrashLoop}}}
+
+	const want = "has crashed repeatedly: 2 of 2 pods are ready, but 2 for less than a minute"
+	if got := api.Deref(assessApp(app, []*api.Pod{pod, pod}, nil, time.Time{}).problem).Message; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestPathOfCheckIsBlamedOnlyIfItHasNeverPassed(t *testing.T) {
+	cause := api.Cause{Reason: api.ReasonUnhealthy, CheckStatus: 404}
+	pod := &api.Pod{}
+
+	if got := adviseOn(cause, subject{pod: pod}); got == "" {
+		t.Error("got no advice for a check that has never passed, want that about its path")
+	}
+
+	pod.Status.ReadyAt = problemTime
+
+	if got := adviseOn(cause, subject{pod: pod}); got != "" {
+		t.Errorf("got %q for a check that has passed, want no advice", got)
+	}
+}

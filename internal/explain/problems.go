@@ -566,8 +566,7 @@ func findCertificateProblem(r *api.Route, now time.Time) *api.Problem {
 		}
 
 		return p
-	case served != nil && served.Issuer == api.IssuerSecret && served.NotAfter.Sub(now) < expiryWarning:
-		// The cluster renews all other certificates itself.
+	case needsRenewal(served, now):
 		return &api.Problem{
 			Reason:  api.ReasonCertificateExpiring,
 			Message: "has a certificate from a secret that " + describeValidity(served, now, time.DateOnly),

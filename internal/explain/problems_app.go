@@ -238,6 +238,12 @@ func describeAppProblem(a *api.App, tally podTally, cause api.Reason) *api.Probl
 		p.Message = "cannot start its new pods"
 	}
 
+	// The reason stays, so that a crash loop is one problem. But nobody may read that ready pods do not work.
+	if working < desired && st.Ready >= desired && IsCrash(cause) {
+		p.Message = fmt.Sprintf("has crashed repeatedly: %d of %d pods are ready, but %d for less than a minute",
+			desired, desired, desired-working)
+	}
+
 	if st.Rollout.Phase == api.RolloutFailed || st.Rollout.Phase == api.RolloutPaused {
 		p.Cause = cmp.Or(cause, api.Deref(st.Rollout.Cause).Reason)
 	}

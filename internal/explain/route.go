@@ -47,6 +47,8 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addIssuance(r.Status, addresses, s.Now)
 	}
 
+	x.addExpiry(r.Status.Certificate, s.Now)
+
 	for _, problem := range s.Protections.FindProblems(r) {
 		if problem.Reason == api.ReasonMissingSecret { // its name may be a value, see api.DescribeMissingSecret
 			problem.Object = x.Object
