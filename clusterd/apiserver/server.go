@@ -400,6 +400,7 @@ func (s *Server) initHandlers() {
 		Planner:        s.cfg.Planner,
 		Audit:          s.auditStream,
 		AskEdges:       s.nodes.AskEdges,
+		ReadTraffic:    s.nodes.ReadTraffic,
 		ResolveTrust:   s.Vault(0).ResolveTrust, // 0: without a fence token
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,

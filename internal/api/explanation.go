@@ -19,6 +19,8 @@ type Explanation struct {
 	Summary string        `json:"summary" doc:"The state in one line."`
 	Causes  []ObjectCause `json:"causes,omitempty" doc:"What is wrong, the most severe first, at most 10."`
 	Events  []Event       `json:"events,omitempty" doc:"Recent events of the object, newest last."`
+
+	Requests *RecentRequests `json:"requests,omitempty" doc:"Only with the parameter requests, for a route or an app behind one: its requests of the last three minutes."`
 }
 
 // ObjectCause is a cause, the object that it concerns, and how to fix it.

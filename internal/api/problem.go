@@ -63,7 +63,7 @@ const (
 	ReasonCertificateExpiring  Reason = "certificate_expiring"   // one from a secret expires soon, or has expired
 	ReasonEdgeDown             Reason = "edge_down"              // a node cannot serve routes
 	ReasonEdgeOverloaded       Reason = "edge_overloaded"        // it refuses visitors for lack of slots or memory
-	ReasonRouteFailing         Reason = "route_failing"          // a route cannot serve as declared, or fails most requests
+	ReasonRouteFailing         Reason = "route_failing"          // a route cannot serve as declared, or keeps failing requests
 
 	ReasonNotificationFailing Reason = "notification_failing" // its webhook or heartbeat cannot be called
 	ReasonTooManyProblems     Reason = "too_many_problems"    // a notification cannot track all problems

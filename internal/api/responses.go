@@ -10,7 +10,7 @@ import (
 )
 
 // ReasonRequestsFailed is the cause of a rollout whose revision fails more requests than the previous one, and of a
-// route that fails most of them.
+// route that keeps failing them.
 const ReasonRequestsFailed Reason = "requests_failed"
 
 // ResponseSeconds is the number of seconds for which edges remember the results of requests.
@@ -19,6 +19,13 @@ const ResponseSeconds = 180
 // RouteSeconds is the shortest time over which a route is judged. Edges preselect the failing routes by it.
 const RouteSeconds = 30
 
+// RouteErrorPercent is the share of its requests above which a route is failing. The alert RouteErrors in
+// examples/monitoring/rules.yml has the same.
+const RouteErrorPercent = 5
+
+// ExceedsRouteErrors reports whether more than RouteErrorPercent of some requests have failed.
+func ExceedsRouteErrors(failed, requests int) bool { return 100*failed > RouteErrorPercent*requests }
+
 // MaxResponsesObjects limits the objects of a ResponsesQuery, and the failing routes that one edge names.
 const MaxResponsesObjects = 100
 
@@ -26,6 +33,7 @@ const MaxResponsesObjects = 100
 type ResponsesQuery struct {
 	Objects     []Ref // apps and routes
 	ListFailing bool  // asks for ResponsesAnswer.Failing
+	WithTraffic bool  // asks an edge for ResponsesAnswer.Traffic of the first object
 }
 
 // Encode returns the parameters of the request.
@@ -39,6 +47,10 @@ func (q ResponsesQuery) Encode() url.Values {
 		params.Set("failing", "true")
 	}
 
+	if q.WithTraffic {
+		params.Set("traffic", "true")
+	}
+
 	return params
 }
 
@@ -46,6 +58,7 @@ func (q ResponsesQuery) Encode() url.Values {
 // are BadRequest.
 func ParseResponsesQuery(params url.Values) (q ResponsesQuery, err error) {
 	q.ListFailing = params.Get("failing") == "true"
+	q.WithTraffic = params.Get("traffic") == "true"
 
 	for _, kind := range []string{Apps.Name, Routes.Name} {
 		param := strings.ToLower(kind)
@@ -69,9 +82,10 @@ func ParseResponsesQuery(params url.Values) (q ResponsesQuery, err error) {
 // ResponsesAnswer is the response to GET /v1/responses, of one edge or of all. It is not stored.
 type ResponsesAnswer struct {
 	Items       []Responses `json:"items" doc:"One item for each route with requests, and for each revision of an app."`
-	Failing     []Ref       `json:"failing,omitempty" doc:"Routes for which most recent requests have failed at one edge or more."`
+	Failing     []Ref       `json:"failing,omitempty" doc:"Routes for which more than 5% of the recent requests have failed at one edge or more."`
 	Unreachable []string    `json:"unreachable,omitempty" doc:"Nodes whose edge may serve requests, and did not respond."`
 	HasTraffic  bool        `json:"has_traffic,omitempty" doc:"Only from one edge: it has had a request for any route in the last three minutes."`
+	Traffic     *Traffic    `json:"traffic,omitempty" doc:"Only from one edge: details about the requests of the first object."`
 }
 
 // Responses has the results of the recent requests of a route, or of one revision of an app.
@@ -93,6 +107,7 @@ type ResponseCount struct {
 	Failed   int `json:"failed,omitempty" doc:"Those with a status of 500 or more, an error of a gRPC server, a redirect to themselves, or no response."`
 
 	ClientErrors int `json:"missed,omitempty" doc:"Those with a 4xx status, or a gRPC error that a client can cause."`
+	Unprovoked   int `json:"unprovoked,omitempty" doc:"Only for a route: failed requests that no client can have provoked, because the same request has succeeded before, it was for the home page, or no pod took it."`
 	Spread       int `json:"spread,omitempty" doc:"Only for an app: requests from an address that sends so many that it is taken for a proxy."`
 	SpreadFailed int `json:"spread_failed,omitempty" doc:"Those that have failed. They have no bit in failed_clients, because nobody could aim them at a revision."`
 	Retried      int `json:"retried,omitempty" doc:"Only for an app: requests that this revision has failed, or whose asset it lacks, and that another one has answered."`
@@ -109,6 +124,7 @@ func (c ResponseCount) Plus(other ResponseCount) ResponseCount {
 	c.Requests += other.Requests
 	c.Failed += other.Failed
 	c.ClientErrors += other.ClientErrors
+	c.Unprovoked += other.Unprovoked
 	c.Spread += other.Spread
 	c.SpreadFailed += other.SpreadFailed
 	c.Retried += other.Retried
@@ -144,12 +160,13 @@ func (r FailedRequest) String() string {
 // FailurePart is the status part of routes that has a RouteFailure.
 const FailurePart = "failure"
 
-// RouteFailure reports that most requests of a route fail. It is zero while they do not.
+// RouteFailure reports that a route keeps failing more than RouteErrorPercent of its requests. It is zero otherwise.
 type RouteFailure struct {
 	Since   time.Time `json:"since,omitzero" doc:"When the cluster has noticed it."`
 	App     string    `json:"app,omitempty" doc:"App whose request has failed last, at that time."`
 	Reason  Reason    `json:"reason,omitempty" doc:"Why that request got no response, such as no_ready_pods. Missing if a pod has answered it."`
-	Message string    `json:"message,omitempty" doc:"Numbers and an example of that time, for people."`
+	Message string    `json:"message,omitempty" doc:"Numbers of that time, and the result of that request, for people."`
+	Partial bool      `json:"partial,omitempty" doc:"More than 5% of the requests fail, but not most of them."`
 
 	Generation int64 `json:"generation,omitempty" doc:"Generation of that app whose rollout had just ended, and is the likely cause."`
 }

@@ -201,7 +201,7 @@ type RouteStatus struct {
 	Issuance           *Issuance         `json:"issuance,omitempty" doc:"Progress of the next certificate, while the route needs one."`
 	Challenges         map[string]string `json:"challenges,omitempty" doc:"Responses to the HTTP-01 challenges of the current ACME order, by token."`
 	Trust              TrustStatus       `json:"trust,omitzero" doc:"State of the secrets and configs with users and certificate authorities."`
-	Failure            RouteFailure      `json:"failure,omitzero" doc:"Set while most requests of the route fail."`
+	Failure            RouteFailure      `json:"failure,omitzero" doc:"Set while the route keeps failing more than 5% of its requests."`
 	Intent             RouteIntent       `json:"intent,omitzero" doc:"Requests of users."`
 }
 

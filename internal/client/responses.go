@@ -32,7 +32,7 @@ func (c *Client) ReadResponses(
 	return byObject, silent, nil
 }
 
-// ListFailingRoutes returns the routes for which most recent requests have failed at one edge or more.
+// ListFailingRoutes returns the routes that have lately failed too many requests at one edge or more.
 func (c *Client) ListFailingRoutes(ctx context.Context) ([]api.Ref, error) {
 	answer, err := c.askEdges(ctx, api.ResponsesQuery{ListFailing: true})
 	return answer.Failing, err

@@ -630,7 +630,7 @@ func findRequestsProblem(r *api.Route) *api.Problem {
 		Reason:  api.ReasonRouteFailing,
 		Cause:   api.ReasonRequestsFailed,
 		Since:   failure.Since,
-		Message: "answers most visitors with errors",
+		Message: describeFailedShare(failure),
 		Detail:  detail,
 	}
 }

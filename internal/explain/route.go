@@ -115,7 +115,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	return x.Explanation
 }
 
-// addFailingRoute adds that most requests of a route fail. That is the state only if no other fault explains it.
+// addFailingRoute adds that a route keeps failing requests. That is the state only if no other fault explains it.
 func (x *explanation) addFailingRoute(r *api.Route) {
 	failure := r.Status.Failure
 	if failure.Since.IsZero() {
@@ -127,14 +127,13 @@ func (x *explanation) addFailingRoute(r *api.Route) {
 		logs = "clusterd logs app/" + failure.App
 	}
 
-	fix := "Look for the error in the logs, and check what the app depends on, such as its database: " +
-		inNamespace(logs, r.Meta.Namespace)
+	fix := "Look for the error in the logs: " + inNamespace(logs, r.Meta.Namespace)
 	if failure.Generation > 0 {
 		fix = "Restore the previous version: " + undoCommand(r) + "\n" + fix
 	}
 
 	c := newCause(r.Ref(), api.ReasonRequestsFailed,
-		"route "+r.Meta.Name+" answers most visitors with errors: "+describeRouteFailure(failure), fix)
+		"route "+r.Meta.Name+" "+describeFailedShare(failure)+": "+describeRouteFailure(failure), fix)
 	c.Since = failure.Since
 
 	if x.State == api.StateHealthy {
@@ -142,6 +141,14 @@ func (x *explanation) addFailingRoute(r *api.Route) {
 	} else {
 		x.addWarning(c)
 	}
+}
+
+func describeFailedShare(failure api.RouteFailure) string {
+	if failure.Partial {
+		return fmt.Sprintf("answers more than %d%% of its requests with errors", api.RouteErrorPercent)
+	}
+
+	return "answers most visitors with errors"
 }
 
 func describeRouteFailure(failure api.RouteFailure) string {

@@ -184,12 +184,19 @@ func (s *sender) record(c attemptCount) {
 // recordResponse counts a request that has ended for its route. status is what a pod has answered, unless failed is
 // set.
 func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status int, failed *failure) {
-	result := responses.Request{At: time.Now(), Client: limit.ClientKey(req.client), URL: req.in.RequestURI}
+	result := responses.Request{
+		At:     time.Now(),
+		Client: limit.ClientKey(req.client),
+		Method: req.in.Method,
+		URL:    req.in.RequestURI,
+	}
+	way := &result.Delivery
 
 	switch {
 	// errDraining is a deliberate 503 from a node that is being drained or stopped, and no fault of the route.
 	case failed != nil && failed != errDraining && isServerError(failed.status):
 		result.Outcome, result.Example = responses.Failed, describeRequest(req, sent, 0, api.Reason(failed.reason))
+		way.Failure = api.RequestFailure{Status: failed.status, Reason: result.Example.Reason, ByEdge: true}
 
 		// A general failure counts for all paths of the route. Timeouts and broken connections are not general, because
 		// a client can cause them by its choice of request.
@@ -199,6 +206,23 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 	case isServerError(status) || sent.fault != "":
 		result.Outcome, result.Example = responses.Failed, describeRequest(req, sent, status, sent.fault)
 		result.IsGeneral = isHomePage(req.in)
+		way.Failure = api.RequestFailure{Status: status, Reason: sent.fault}
+	}
+
+	if sent.backend != nil {
+		way.App = sent.backend.appName()
+	}
+
+	if sent.pod != nil {
+		way.Pod = sent.pod.Name
+	}
+
+	if status != http.StatusSwitchingProtocols {
+		way.Duration = result.At.Sub(req.start)
+	}
+
+	if result.Outcome == responses.Failed || way.IsSlow() {
+		way.Path = req.in.URL.EscapedPath()
 	}
 
 	p.responses.Add(api.Routes.Ref(route.namespace, route.name), "", result)

@@ -184,3 +184,32 @@ func TestRouteCountsOnlyAnswersOfTheSite(t *testing.T) {
 		return route.Failed == 3
 	})
 }
+
+func TestTrafficSaysWhoHasMadeAnError(t *testing.T) {
+	f := start(t)
+	f.setService("cart")
+	f.setPaths(`"/cart": {"service": "cart"}`)
+	f.startService("web", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+
+	for _, path := range []string{"/pay?token=secret", "/pay", "/cart"} {
+		f.send("GET " + path)
+	}
+
+	var got *api.Traffic
+
+	testkit.Eventually(t, "all requests are counted", func() bool {
+		got = f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{shopRoute}, WithTraffic: true}).Traffic
+		return got.Total.Failed == 3
+	})
+
+	ofApp := api.RequestFailure{Status: http.StatusInternalServerError}
+	ofEdge := api.RequestFailure{Status: http.StatusServiceUnavailable, Reason: api.ReasonNoReadyPods, ByEdge: true}
+
+	if len(got.Errors) != 2 || got.Errors[0].RequestFailure != ofApp || got.Errors[1].RequestFailure != ofEdge {
+		t.Errorf("got %+v, want %+v and %+v", got.Errors, ofApp, ofEdge)
+	}
+
+	if len(got.ByPath) != 2 || len(got.ByPod) != 1 || got.ByPod[0].Failed != 2 {
+		t.Errorf("got %+v and %+v, want two paths without a query, and two errors of one pod", got.ByPath, got.ByPod)
+	}
+}

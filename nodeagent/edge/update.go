@@ -154,6 +154,7 @@ func (p *Proxy) releaseUnused(previous, next *table) (removed []removedPod) {
 	for name := range previous.routes {
 		if next.routes[name] == nil {
 			p.metrics.removeRoute(name)
+			p.responses.Forget(api.Routes.Ref(name.namespace, name.name))
 		}
 	}
 

@@ -171,7 +171,7 @@ func (d *describer) printMeta(o api.Any) {
 
 // printFixes prints how to fix the problems of an object.
 func (d *describer) printFixes(ctx context.Context, ref api.Ref) error {
-	x, err := getExplanation(ctx, d.client, ref)
+	x, err := getExplanation(ctx, d.client, ref, nil)
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -26,7 +27,7 @@ func (c commands) newWhyCommand() *cobra.Command {
 			return c.printConnection(ctx, cl, ref, connection)
 		}
 
-		x, err := getExplanation(ctx, cl, ref)
+		x, err := getExplanation(ctx, cl, ref, url.Values{"requests": {"true"}})
 		if err != nil {
 			return err
 		}
@@ -48,6 +49,9 @@ func (c commands) newWhyCommand() *cobra.Command {
 		Use:   "why [[kind] <name>]",
 		Short: "Explain the state of an app, job, pod, service or route, and how to fix it",
 		Long: `Explain the state of an app, job, pod, service or route, and how to fix it.
+
+For a route, and an app behind one, it also prints the requests, errors and latency
+of the last three minutes.
 
 Without a name, list the problems of the cluster, like clusterd status. With a name,
 the exit code is 0 in any state of the object.`,
@@ -74,7 +78,9 @@ the exit code is 0 in any state of the object.`,
 	}))
 }
 
-func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.Explanation, err error) {
+func getExplanation(
+	ctx context.Context, c *client.Client, ref api.Ref, query url.Values,
+) (x api.Explanation, err error) {
 	k, err := api.Lookup(ref.Kind)
 	if err != nil {
 		return x, err
@@ -89,7 +95,7 @@ func getExplanation(ctx context.Context, c *client.Client, ref api.Ref) (x api.E
 		)
 	}
 
-	err = c.Call(ctx, http.MethodGet, client.Path(k.Info(), ref.Namespace, ref.Name)+"/why", nil, nil, &x)
+	err = c.Call(ctx, http.MethodGet, client.Path(k.Info(), ref.Namespace, ref.Name)+"/why", query, nil, &x)
 
 	return x, err
 }
@@ -106,6 +112,10 @@ func printExplanation(w io.Writer, x api.Explanation) {
 		for i, event := range events {
 			events[i].Message = strings.TrimSuffix(event.Message, ": "+same[0].Message)
 		}
+	}
+
+	if x.Requests != nil {
+		fmt.Fprintln(w, "\n"+strings.Join(x.Requests.Lines, "\n  "))
 	}
 
 	// Events are only context for the causes, so they are left out if there is none.

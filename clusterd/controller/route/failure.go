@@ -32,8 +32,8 @@ var (
 
 func isFailing(r *api.Route) bool { return !r.Status.Failure.Since.IsZero() }
 
-// newFailureLoop returns the loop that writes into the status of a route whether most of its requests fail. It writes
-// only when that changes, because each write of a route goes to all edges.
+// newFailureLoop returns the loop that writes into the status of a route whether too many of its requests fail. It
+// writes only when that changes, because each write of a route goes to all edges.
 func newFailureLoop() reconcile.Loop {
 	var askedAt time.Time
 
@@ -113,7 +113,7 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 			continue
 		}
 
-		event := api.Event{Reason: api.ReasonHealthy, Message: "most requests no longer fail"}
+		event := api.Event{Reason: api.ReasonHealthy, Message: "the route no longer keeps failing requests"}
 		if isFailing(&next) {
 			event = api.Event{Reason: api.ReasonRequestsFailed, Message: next.Status.Failure.Message, Warning: true}
 		}
@@ -148,7 +148,8 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 	since := route.Meta.CreatedAt
 	releasedAt := api.Deref(app).Status.Rollout.EndedAt
 
-	isReleased := releasedAt.After(current.Since) && releasedAt.After(since)
+	// A few good requests after a release do not show that a partial failure has ended, so that would flap.
+	isReleased := releasedAt.After(current.Since) && releasedAt.After(since) && !current.Partial
 	if isReleased {
 		since = releasedAt
 	}
@@ -156,25 +157,72 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 	age := int(now.Sub(since).Seconds())
 	isEarlier := func(s api.ResponseCount) bool { return s.Age >= age }
 	seconds := slices.DeleteFunc(slices.Clone(responses.Seconds), isEarlier)
-	fails, sum := gate.JudgeRoute(seconds, isFailing(route))
+	was := readVerdict(current)
+	verdict, sum := gate.JudgeRoute(seconds, was)
 
 	switch {
-	case fails == isFailing(route):
+	case verdict == was:
 		return current
 	case sum.Requests == 0 && (!isReleased || age < repairSeconds): // a lack of visitors shows no repair
 		return current
-	case !fails:
+	case verdict == gate.FewFail:
 		return api.RouteFailure{}
 	}
 
-	return api.RouteFailure{
+	next := api.RouteFailure{
 		Since:   now,
 		App:     responses.LastFailure.App,
 		Reason:  responses.LastFailure.Reason,
-		Message: fmt.Sprintf("%d of %d requests failed (%s)", sum.Failed, sum.Requests, responses.LastFailure),
-
-		Generation: findSuspect(app, now),
+		Message: describeFailures(sum, responses.LastFailure),
+		Partial: verdict == gate.SomeFail,
 	}
+
+	switch {
+	case was != gate.FewFail: // the same failure has grown or shrunk
+		next.Since = current.Since
+		next.App = current.App
+		next.Generation = current.Generation
+	case !next.Partial || workedBeforeRollout(app, responses.Seconds, now):
+		next.Generation = findSuspect(app, now)
+	}
+
+	return next
+}
+
+func readVerdict(failure api.RouteFailure) gate.RouteVerdict {
+	switch {
+	case failure.Since.IsZero():
+		return gate.FewFail
+	case failure.Partial:
+		return gate.SomeFail
+	}
+
+	return gate.MostFail
+}
+
+// describeFailures leaves out the path, because those who may read a route need not be allowed to read its access log.
+func describeFailures(sum api.ResponseCount, last api.FailedRequest) string {
+	result := cmp.Or(last.Reason.Words(), fmt.Sprintf("status %d from the app", last.Status))
+	return fmt.Sprintf("%d of %d requests failed (the last one: %s)", sum.Failed, sum.Requests, result)
+}
+
+// workedBeforeRollout reports whether a route is known to have had few errors before the last rollout of an app, which
+// may be nil. The front pages of a rollout do not show a partial failure, so that may be older than the rollout.
+func workedBeforeRollout(app *api.App, seconds []api.ResponseCount, now time.Time) bool {
+	age := int(now.Sub(api.Deref(app).Status.Rollout.StartedAt).Seconds())
+
+	var before api.ResponseCount
+
+	for _, s := range seconds {
+		if s.Age > age {
+			before = before.Plus(s)
+		}
+	}
+
+	// In fewer requests, one error would be too many, and so none proves nothing.
+	isEnough := !api.ExceedsRouteErrors(1, before.Requests)
+
+	return isEnough && !api.ExceedsRouteErrors(2*before.Failed, before.Requests)
 }
 
 // suspectTime is how long after its end a rollout is the likely cause of a failing route. With little traffic, the

@@ -1,6 +1,7 @@
 package route
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -48,5 +49,34 @@ func TestComputeFailure(t *testing.T) {
 				t.Errorf("got %+v, want a failure: %t", got, c.want)
 			}
 		})
+	}
+}
+
+func TestPartialFailureBlamesOnlyRolloutThatBeganIt(t *testing.T) {
+	now := time.Unix(10_000, 0)
+	app := &api.App{Status: api.AppStatus{Rollout: api.Rollout{
+		Generation: 2,
+		Phase:      api.RolloutComplete,
+		Checks:     &api.RolloutChecks{},
+		StartedAt:  now.Add(-100 * time.Second),
+		EndedAt:    now.Add(-90 * time.Second),
+	}}}
+
+	for failsFor, want := range map[int]int64{90: 2, 180: 0} {
+		responses := api.Responses{LastFailure: api.FailedRequest{Method: "GET", Path: "/reset/secret", Status: 500}}
+
+		for age := range api.ResponseSeconds {
+			count := api.ResponseCount{Age: age, Requests: 3}
+			if age < failsFor {
+				count.Failed, count.Unprovoked = 1, 1
+			}
+
+			responses.Seconds = append(responses.Seconds, count)
+		}
+
+		got := computeFailure(&api.Route{}, app, responses, now)
+		if !got.Partial || got.Generation != want || strings.Contains(got.Message, "secret") {
+			t.Errorf("errors for %d s: got %+v, want a partial failure of generation %d without a path", failsFor, got, want)
+		}
 	}
 }

@@ -218,6 +218,7 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 			if count.Age < api.ResponseSeconds {
 				// Edges are not trusted. A part must not exceed its whole, or a rate could be above 100 %.
 				count.Failed = min(count.Failed, count.Requests)
+				count.Unprovoked = min(count.Unprovoked, count.Failed)
 				count.ClientErrors = min(count.ClientErrors, count.Requests-count.Failed)
 				count.Spread = min(count.Spread, count.Requests)
 				count.SpreadFailed = min(count.SpreadFailed, count.Failed, count.Spread)

@@ -219,7 +219,7 @@ func (m *Manager) Routes() []httpapi.Route {
 			Query: []httpapi.Param{
 				{Name: "app", Doc: "An app, as NAMESPACE/NAME. It can be repeated, for at most 100 apps and routes."},
 				{Name: "route", Doc: "A route, in the same way."},
-				{Name: "failing", Doc: "true: also list the routes that fail most requests at any edge."},
+				{Name: "failing", Doc: "true: also list the routes that fail more than 5% of requests at any edge."},
 			},
 		},
 		{

@@ -71,6 +71,11 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 		explain.AddPassive(&explanation)
 	}
 
+	explanation.Requests, err = h.readRequests(r, snap, o.Ref())
+	if err != nil {
+		return fmt.Errorf("read the requests of %s: %w", o.Ref(), err)
+	}
+
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(explanation))
 
 	return nil

@@ -36,6 +36,7 @@ var itemLimits = map[string]int{
 	"Networks":          256,
 	"ExternalAddresses": 1024,
 	"Seconds":           api.ResponseSeconds,
+	"ByPod":             api.MaxTrafficPods,
 }
 
 var reasonPattern = regexp.MustCompile(`^[a-z0-9_]{0,64}$`)

@@ -1,7 +1,8 @@
 // Package responses remembers how the requests of the last minutes have ended, for each route and for each revision
 // of an app. The leader judges rollouts and routes by that: see decisions/0111-releases-are-judged-by-requests.md.
 //
-// Clients cannot choose the keys, so memory is bounded by the declared objects: 20 kB for one that is always busy.
+// Clients cannot choose the keys, so memory is bounded by the declared objects: 20 kB for one that is always busy, and
+// up to 80 kB more for each app of a route whose requests fail.
 package responses
 
 import (
@@ -41,8 +42,8 @@ const (
 type Request struct {
 	At     time.Time
 	Client netip.Addr
-	// URL is its path and query. Only a hash is kept.
-	URL string
+	// URL is its path and query. Only a hash of it and of the method is kept.
+	Method, URL string
 	// IsSpread is true if chance has chosen its revision, because its client is taken for a proxy.
 	IsSpread bool
 
@@ -53,6 +54,9 @@ type Request struct {
 	IsGeneral bool
 	// IsRetried is true if another revision has answered it instead.
 	IsRetried bool
+
+	// Delivery is set only for a route.
+	Delivery Delivery
 }
 
 // History is safe for concurrent use. Its zero value is empty.
@@ -67,6 +71,7 @@ type History struct {
 type record struct {
 	seconds                       []second // oldest first
 	failure, clientError, retried example
+	steps                         []*step // only of a route, oldest first
 
 	// worked has the hashes of URLs that have succeeded, each in the place that its hash selects.
 	worked [32]uint32
@@ -116,7 +121,9 @@ var urlSeed = maphash.MakeSeed()
 func (h *History) Add(object api.Ref, revision string, req Request) {
 	at := toSecond(req.At)
 	client := hashClient(req.Client)
-	url := uint32(maphash.String(urlSeed, req.URL))
+
+	// With the method, a scanner that posts to a page is not taken for a visitor for whom that page has broken.
+	url := uint32(maphash.String(urlSeed, req.URL) + maphash.String(urlSeed, req.Method))
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -155,6 +162,10 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	s.Requests++
 	s.Clients |= toBit(client)
 
+	if object.Kind == api.Routes.Name {
+		r.addDelivery(at, &req.Delivery, req.Outcome == Failed)
+	}
+
 	if req.IsSpread {
 		s.Spread++
 	}
@@ -189,6 +200,7 @@ func (s *second) addFailure(req Request, hasWorked bool) {
 	if req.IsGeneral || hasWorked {
 		// This counts as a failure of every path, which is enough to call the route failing.
 		s.FailedPaths = 1<<hashBits - 1
+		s.Unprovoked++
 	}
 }
 
@@ -220,6 +232,14 @@ func (r *record) findSecond(at int64) *second {
 	return &r.seconds[i]
 }
 
+// Forget removes the requests of a deleted route. The next one with its name may belong to another team.
+func (h *History) Forget(route api.Ref) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	delete(h.records, route)
+}
+
 // sweep forgets the routes and revisions without recent requests.
 func (h *History) sweep(now int64) {
 	for object, revisions := range h.records {
@@ -237,7 +257,7 @@ func (r *record) isRecent(now int64) bool {
 	return now-r.seconds[len(r.seconds)-1].at < api.ResponseSeconds
 }
 
-// Read answers a query. Requests wait meanwhile, so only ListFailing, which is rare, visits all records.
+// Read answers a query. Requests wait meanwhile, so only the rare ones visit all records.
 func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -253,11 +273,15 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 		}
 	}
 
+	if query.WithTraffic && len(query.Objects) > 0 {
+		answer.Traffic = sumSteps(h.listSteps(query.Objects[0], now))
+	}
+
 	if query.ListFailing {
 		// If more routes fail, the order of the map lets each be named sooner or later.
 		for object, revisions := range h.records {
 			isRoute := object.Kind == api.Routes.Name
-			if isRoute && len(answer.Failing) < api.MaxResponsesObjects && revisions[""].mostlyFails(now) {
+			if isRoute && len(answer.Failing) < api.MaxResponsesObjects && revisions[""].mayBeFailing(now) {
 				answer.Failing = append(answer.Failing, object)
 			}
 		}
@@ -293,9 +317,10 @@ func (r *record) export(object api.Ref, revision string, now int64) api.Response
 	return out
 }
 
-// mostlyFails reports whether most requests have failed in some window that ends now, and is at least api.RouteSeconds
-// long. If that is true for the sum of all edges, it is true for one of them, so the leader misses no failing route.
-func (r *record) mostlyFails(now int64) bool {
+// mayBeFailing reports whether too many requests have failed in some window that ends now, and is at least
+// api.RouteSeconds long. If that is true for the sum of all edges, it is true for one of them, so the leader misses no
+// failing route.
+func (r *record) mayBeFailing(now int64) bool {
 	if r.failure == (example{}) || now-r.failure.at >= api.ResponseSeconds {
 		return false
 	}
@@ -303,7 +328,7 @@ func (r *record) mostlyFails(now int64) bool {
 	var requests, failed int
 	for _, s := range slices.Backward(r.seconds) {
 		// The sums cover the window after s, which grows into the past. Judge it once it is long enough.
-		if now-s.at >= api.RouteSeconds && 2*failed > requests {
+		if now-s.at >= api.RouteSeconds && api.ExceedsRouteErrors(failed, requests) {
 			return true
 		}
 
@@ -311,5 +336,5 @@ func (r *record) mostlyFails(now int64) bool {
 		failed += s.Failed
 	}
 
-	return 2*failed > requests
+	return api.ExceedsRouteErrors(failed, requests)
 }
