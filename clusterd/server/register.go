@@ -50,7 +50,12 @@ func (s *Server) register(ctx context.Context) error {
 
 	close(s.ready)
 
+	disk := diskWatch{readAt: time.Now()}
+
 	for {
+		disk.observe(time.Now(), readSyncTotals)
+		self.Status.SlowDisk = disk.isSlow()
+
 		if err := s.updateStatus(ctx, self); err != nil {
 			s.log.Debug("update of server status failed", "error", err)
 		}

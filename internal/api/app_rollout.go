@@ -42,6 +42,8 @@ type AppStatus struct {
 	History            []Rollout   `json:"history,omitempty" doc:"Earlier rollouts, newest first, at most 10."`
 	Intent             Intent      `json:"intent,omitzero" doc:"Requests of users."`
 
+	KilledAtStop string `json:"killed_at_stop,omitempty" doc:"A container that has not exited within stop.grace_period, and was killed, since the last rollout began."`
+
 	Sleep    Sleep     `json:"sleep,omitzero" doc:"Only with scale.min = 0: whether the app sleeps."`
 	Wake     time.Time `json:"wake,omitzero" doc:"Value of sleep.since when an edge last held a request for the app. That sleep then ends."`
 	Unrouted bool      `json:"unrouted,omitempty" doc:"The app has scale.requests, or scale.min = 0 without a metric, but no route leads to it."`

@@ -6,8 +6,15 @@ import "time"
 type ClusterStatus struct {
 	Problems   []Problem     `json:"problems" doc:"Current problems. Those of the cluster and its machines come first."`
 	States     []ObjectState `json:"states,omitempty" doc:"Objects that are not healthy. A readable object that is missing here is healthy."`
+	Notes      []Note        `json:"notes,omitempty" doc:"What a team should know, although nothing is broken."`
 	NotChecked []string      `json:"not_checked,omitempty" doc:"What the caller may not read, such as nodes, or apps outside of shop."`
 	Bypasses   []Bypass      `json:"bypasses,omitempty" doc:"Only with bypasses=true: ways around the protections of routes. They are no problems, because they may be wanted."`
+}
+
+// Note is a remark about an object that is no problem, and so notifies nobody.
+type Note struct {
+	Object  Ref    `json:"object" doc:"The object."`
+	Message string `json:"message" doc:"The remark for people, as sentences without the first subject."`
 }
 
 // ObjectState is the state of an object that is not healthy.

@@ -77,6 +77,7 @@ type NodePoolStatus struct {
 	Surplus      []SurplusNode `json:"surplus,omitempty" doc:"Nodes that the pool can do without."`
 	ShortSince   time.Time     `json:"short_since,omitzero" doc:"Since when pods wait for a new node, and none has joined."`
 	PassedOverAt time.Time     `json:"passed_over_at,omitzero" doc:"Set while other pools are asked first, because this one got no machine in time. That ends after 10 minutes, or when one joins."`
+	FailedAt     time.Time     `json:"failed_at,omitzero" doc:"When the pool was last passed over, unless a machine has joined since."`
 	Starting     bool          `json:"starting,omitempty" doc:"Its newest node has just joined, and may yet get devices or CSI drivers."`
 	Template     *NodeStatus   `json:"template,omitempty" doc:"What a new node is expected to offer: the same as the newest one, less its pods of per_node apps. Missing until a node has been ready."`
 }

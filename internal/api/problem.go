@@ -51,6 +51,8 @@ const (
 	ReasonUnreadableRecord Reason = "unreadable_record" // a node cannot decode one of its files, or an object
 
 	ReasonServerPartitioned Reason = "server_partitioned" // other servers reach nodes that it does not
+	ReasonServerDiskSlow    Reason = "server_disk_slow"   // writes to its store wait long for the disk
+	ReasonServerNotVoting   Reason = "server_not_voting"  // a new server does not finish joining
 	ReasonCallerThrottled   Reason = "caller_throttled"   // a user or node exhausts a limit of a server
 	ReasonObjectUnreadable  Reason = "object_unreadable"  // a server cannot decode a stored object
 
@@ -63,7 +65,7 @@ const (
 	ReasonCertificateExpiring  Reason = "certificate_expiring"   // one from a secret expires soon, or has expired
 	ReasonEdgeDown             Reason = "edge_down"              // a node cannot serve routes
 	ReasonEdgeOverloaded       Reason = "edge_overloaded"        // it refuses visitors for lack of slots or memory
-	ReasonRouteFailing         Reason = "route_failing"          // a route cannot serve as declared, or keeps failing requests
+	ReasonRouteFailing         Reason = "route_failing"          // a route cannot serve, or keeps failing requests
 
 	ReasonNotificationFailing Reason = "notification_failing" // its webhook or heartbeat cannot be called
 	ReasonTooManyProblems     Reason = "too_many_problems"    // a notification cannot track all problems

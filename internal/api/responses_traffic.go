@@ -28,7 +28,11 @@ type RequestCount struct {
 
 // Plus returns the requests of both.
 func (c RequestCount) Plus(other RequestCount) RequestCount {
-	return RequestCount{Requests: c.Requests + other.Requests, Failed: c.Failed + other.Failed, Slow: c.Slow + other.Slow}
+	c.Requests += other.Requests
+	c.Failed += other.Failed
+	c.Slow += other.Slow
+
+	return c
 }
 
 // NamedRequestCount has the requests of one pod or path.

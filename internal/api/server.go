@@ -95,6 +95,9 @@ const (
 	ServerDead    ServerRole = "dead"    // does not answer the leader, or is cut off from the store
 )
 
+// SlowSync is the average time of an fsync above which the disk of a server is slow. etcd asks for 10 ms.
+const SlowSync = 200 * time.Millisecond
+
 // ServerStatus is written by the server itself, with two exceptions: the leader writes whether a
 // server is dead or partitioned, and the server that adds a member writes that it is joining.
 type ServerStatus struct {
@@ -107,6 +110,7 @@ type ServerStatus struct {
 	Keys      KeyIDs     `json:"keys,omitzero" doc:"Shared keys that the server has."`
 
 	Partitioned      bool   `json:"partitioned,omitempty" doc:"Other servers reach nodes that this one does not."`
+	SlowDisk         bool   `json:"slow_disk,omitempty" doc:"Writes to its embedded etcd have waited more than 200 ms for the disk on average, for 90 seconds. It ends below 100 ms."`
 	Throttled        string `json:"throttled,omitempty" doc:"A caller who has exhausted a limit of its API within the last minute, such as user:ci."`
 	Unreadable       string `json:"unreadable,omitempty" doc:"A stored object that it cannot decode, with the cause."`
 	StoreAuthorities string `json:"store_authorities,omitempty" doc:"IDs of the certificate authorities that its embedded etcd trusts, separated by commas. They are those that it had at its start."`

@@ -102,13 +102,15 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			report.add(api.Nodes, meta, findEdgeProblem(o), findLinkProblem(o), findVersionProblem(o, servers))
 			report.add(api.Nodes, meta, findRecordProblem(o))
 		case *api.NodePool:
-			report.add(api.NodePools, meta, findPoolProblem(o))
+			report.add(api.NodePools, meta, findPoolProblem(o, now))
 		case *api.Server:
 			report.add(api.Servers, meta, listServerProblems(o, servers)...)
+			report.add(api.Servers, meta, findSlowDiskProblem(o), findLearnerProblem(o, now))
 		case *api.Notification:
 			report.add(api.Notifications, meta, findNotificationProblem(o, cluster.IsPassive))
 		case *api.Job:
 			report.add(api.Jobs, meta, cmp.Or(findJobProblem(o), describeCannotHeal(o.Status.CannotHeal, "run")))
+			report.add(api.Jobs, meta, findHeldSecretProblem(o.Status.SecretWaits, now))
 		case *api.Route:
 			report.add(api.Routes, meta, findCertificateProblem(o, now))
 
@@ -149,6 +151,8 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			}
 		}
 	}
+
+	report.Covered = append(report.Covered, listCoveredJobs(cluster.Objects, nodeProblems)...)
 
 	for _, route := range routesWithoutPods {
 		app := api.Apps.Ref(route.Meta.Namespace, route.Status.Failure.App)
@@ -244,20 +248,6 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 	}
 
 	return p
-}
-
-func findPoolProblem(p *api.NodePool) *api.Problem {
-	if !p.Status.IsPassedOver() {
-		return nil
-	}
-
-	return &api.Problem{
-		Reason:  api.ReasonPoolTooSmall,
-		Since:   cmp.Or(p.Status.ShortSince, p.Status.PassedOverAt),
-		Message: "has not got the machine that pods need, so other pools are asked first",
-		Detail: "check that its autoscaling group has capacity and follows the pool, " +
-			"and see journalctl -u nodeagent on a new machine",
-	}
 }
 
 // findVersionProblem returns a problem if a node is too old for one of its objects, or nil.

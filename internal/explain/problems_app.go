@@ -16,7 +16,7 @@ import (
 const (
 	startGrace     = 5 * time.Minute  // how long a new pod may start outside of a rollout
 	secretGrace    = 10 * time.Minute // how long a database may take to get a new password
-	rollbackNotice = time.Hour        // how long a rollback that has ended well is a problem
+	rollbackNotice = 5 * time.Minute  // how long a rollback that has ended well is a problem
 )
 
 // IsCrash reports whether a cause means that pods fail repeatedly. They may be ready in between.
@@ -287,18 +287,14 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 		}
 	}
 
-	// A new version of a secret is held back from an app until a job or a stateful app, such as its database, has it.
-	for _, held := range st.SecretWaits.List() {
-		if now.Sub(held.Since) > secretGrace {
-			return &api.Problem{Reason: api.ReasonSecretHeld, Since: held.Since, Message: held.Describe()}
-		}
-	}
-
-	return nil
+	return findHeldSecretProblem(st.SecretWaits, now)
 }
 
 // isRollbackRelevant reports whether a rollback is recent, or has left the app behind a config or secret that stays
 // declared. Its pods may then be ready with a password that no longer works.
+//
+// Otherwise the cluster runs what is stored again. It cannot learn when a user reverts the file too, because that plan
+// is empty. So the problem lasts just long enough to send a notification, and then becomes a note (see ListNotes).
 func isRollbackRelevant(failed, rollback *api.Rollout, now time.Time) bool {
 	// ContentsHash covers the declared versions, and Contents has those that the pods use.
 	isBehind := rollback.ContentsHash == failed.ContentsHash && !maps.Equal(rollback.Contents, failed.Contents)

@@ -149,7 +149,7 @@ func TestListProblems(t *testing.T) {
 				`"history":[{"phase":"rolled_back","cause":{"reason":"aborted"}}]`)},
 			"rolled_back:aborted",
 		},
-		"recent rollback": {[]string{rolledBack("11:30")}, "rolled_back"},
+		"recent rollback": {[]string{rolledBack("11:57")}, "rolled_back"},
 		"old rollback":    {[]string{rolledBack("10:30")}, ""},
 
 		"dead node": {

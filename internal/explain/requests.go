@@ -19,7 +19,7 @@ const (
 	outlierFactor = 3
 )
 
-// edgeErrors says why an edge has answered with an error. The other reasons are explained in the guide to routing rules.
+// edgeErrors says why an edge has answered with an error. The guide to routing rules has the other reasons.
 var edgeErrors = map[api.Reason]string{
 	"pod_unreachable":     "no pod accepted the connection",
 	"pod_failed":          "the connection to the pod broke, or its response was invalid",
@@ -69,7 +69,8 @@ func Requests(byEdge map[string]*api.Traffic, nodeOf func(pod string) string, sh
 func sumTraffic(byEdge map[string]*api.Traffic, nodeOf func(string) string) (sum requestSum, silent []string) {
 	type counts = map[string]api.RequestCount
 
-	sum = requestSum{errors: map[api.RequestFailure]int{}, paths: counts{}, pods: counts{}, nodes: counts{}, edges: counts{}}
+	sum = requestSum{paths: counts{}, pods: counts{}, nodes: counts{}, edges: counts{}}
+	sum.errors = map[api.RequestFailure]int{}
 
 	for _, edge := range slices.Sorted(maps.Keys(byEdge)) {
 		traffic := byEdge[edge]
@@ -157,7 +158,7 @@ func (s *requestSum) describePercentile(percent int) string {
 // describeErrors returns a line for each of the commonest errors, which says who has made it.
 func (s *requestSum) describeErrors() (lines []string) {
 	failures := slices.SortedFunc(maps.Keys(s.errors), func(a, b api.RequestFailure) int {
-		return cmp.Or(cmp.Compare(s.errors[b], s.errors[a]), cmp.Compare(a.Status, b.Status), cmp.Compare(a.Reason, b.Reason))
+		return cmp.Or(s.errors[b]-s.errors[a], a.Status-b.Status, cmp.Compare(a.Reason, b.Reason))
 	})
 
 	for _, f := range failures[:min(len(failures), maxListedErrors)] {

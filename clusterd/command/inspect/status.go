@@ -26,6 +26,8 @@ type status struct {
 	History []api.RecordedProblem `json:"history,omitzero"`
 	// NotChecked has what the token may not read, such as "nodes" or "apps outside of shop".
 	NotChecked []string `json:"not_checked,omitempty"`
+	// Notes are no problems: nothing is broken.
+	Notes []api.Note `json:"notes,omitempty"`
 	// Bypasses are no problems: they may be wanted.
 	Bypasses []api.Bypass `json:"bypasses,omitempty"`
 }
@@ -107,7 +109,12 @@ func readStatus(ctx context.Context, cl *client.Client, namespace string) (statu
 
 	found, err := cl.ReadStatus(ctx, url.Values{"namespace": {namespace}, "bypasses": {"true"}})
 
-	return status{Problems: found.Problems, NotChecked: found.NotChecked, Bypasses: found.Bypasses}, err
+	return status{
+		Problems:   found.Problems,
+		NotChecked: found.NotChecked,
+		Notes:      found.Notes,
+		Bypasses:   found.Bypasses,
+	}, err
 }
 
 func formatStatus(st status) string {
@@ -137,6 +144,10 @@ func formatStatus(st status) string {
 
 	if len(st.NotChecked) > 0 {
 		fmt.Fprintf(&b, "Not checked, because your token may not read them: %s.\n", strings.Join(st.NotChecked, "; "))
+	}
+
+	for _, note := range st.Notes {
+		fmt.Fprintf(&b, "\nNote: %s %s\n", note.Object, note.Message)
 	}
 
 	b.WriteString(formatBypasses(st.Bypasses))

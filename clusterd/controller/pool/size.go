@@ -205,9 +205,11 @@ func observeNodes(snap *reconcile.Snapshot, pool api.NodePool, now time.Time) *a
 	case ready > st.Ready:
 		st.ShortSince = time.Time{}
 		st.PassedOverAt = time.Time{}
+		st.FailedAt = time.Time{}
 	case now.Before(endPassOver(snap, &pool)):
 	case !st.ShortSince.IsZero() && now.Sub(st.ShortSince) >= machineTimeout:
 		st.PassedOverAt = now
+		st.FailedAt = now
 	default:
 		st.PassedOverAt = time.Time{}
 	}

@@ -22,7 +22,7 @@ func (h *Handler) readRequests(r *httpapi.Request, snap *state.Snapshot, ref api
 		return nil, nil
 	}
 
-	if isRouted, err := isRouted(snap, ref); err != nil || !isRouted {
+	if hasRoute, err := isRouted(snap, ref); err != nil || !hasRoute {
 		return nil, err
 	}
 

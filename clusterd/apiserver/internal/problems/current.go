@@ -46,6 +46,7 @@ type result struct {
 
 	report explain.Report
 	states []api.ObjectState
+	notes  []api.Note
 
 	bypassOnce sync.Once // only clusterd status asks for the bypasses
 	bypasses   []api.Bypass
@@ -157,6 +158,7 @@ func search(snap *state.Snapshot, now time.Time) (*result, error) {
 	found.objects = len(objects)
 	found.report = report
 	found.states = report.ListStates(objects)
+	found.notes = explain.ListNotes(objects, now)
 
 	return found, nil
 }

@@ -60,6 +60,12 @@ func (f *Finder) serveStatus(w http.ResponseWriter, r *httpapi.Request) error {
 		NotChecked: reader.listUnreadable(snap),
 	}
 
+	for _, note := range found.notes {
+		if reader.isShown(note.Object) {
+			status.Notes = append(status.Notes, note)
+		}
+	}
+
 	if r.Flag("bypasses") {
 		bypasses, err := found.listBypasses(f.cache)
 		if err != nil {
