@@ -124,7 +124,6 @@ var storedNames = map[string]string{
 	"HoldPorts":         "wake_ports",
 	"InconclusiveSince": "suspect_since",
 	"Unexposed":         "withheld",
-	"Waits":             "suspicions",
 	"Warning":           "doubt",
 }
 

@@ -51,6 +51,8 @@ type AppStatus struct {
 	MetricValue   *MetricValue   `json:"metric_value,omitempty" doc:"Last known value of scale.metric. A change is written once a minute, and whenever the app scales."`
 	MetricProblem *MetricProblem `json:"metric_problem,omitempty" doc:"Why scale.metric has no usable value. The number of pods does not follow it meanwhile."`
 
+	Unreached []FailedConnection `json:"unreached,omitempty" doc:"What pods of healthy versions have failed to reach at some time, at most 16. A release that fails to reach the same is not watched longer."`
+
 	CannotHeal *HealingProblem `json:"cannot_heal,omitempty" doc:"Why its next pod would not start. Running pods are not affected."`
 }
 
@@ -100,7 +102,8 @@ type Rollout struct {
 
 	Gate              GateState `json:"gate,omitempty" doc:"How far its revision is checked through routes: smoke_test, smoke_test_failed, analysis, inconclusive, failed, passed, accepted or skipped."`
 	InconclusiveSince time.Time `json:"suspect_since,omitzero" doc:"Since when its pods fail more requests than the others, which may still be chance. The rollout waits meanwhile, for a bounded time."`
-	Waits             int       `json:"suspicions,omitempty" doc:"Number of times that it has waited for that reason."`
+
+	Unreached []FailedConnection `json:"unreached,omitempty" doc:"What its pods fail to reach, unlike those of earlier versions. It is kept as it was when the rollout ended."`
 
 	OutdatedSecrets []string `json:"outdated_secrets,omitempty" doc:"For a failed rollout and its rollback: names of the secrets whose earlier values the previous pods still use. Pods that replace them, or are added, get these values too."`
 }

@@ -187,6 +187,7 @@ type PodStatus struct {
 	VolumeProblem  Reason                     `json:"volume_problem,omitempty" doc:"The pod is unschedulable because it cannot use a volume on any node: volume, volume_in_use, volume_moving, data_missing, data_unclaimed, data_ambiguous, nodes_unreported or backups_unchecked."`
 	Lacks          NodeCapability             `json:"lacks,omitempty" doc:"The pod is unschedulable because the nodes that it could use lack this capability."`
 	Fatal          *Cause                     `json:"fatal,omitempty" doc:"Why the pod can never run as declared."`
+	Crash          *Cause                     `json:"crash,omitempty" doc:"The last exit of a container, if the pod failed to connect at that time. It can fail a release before it is fatal."`
 	StartedAt      time.Time                  `json:"started_at,omitzero"`
 	EndedAt        time.Time                  `json:"ended_at,omitzero" doc:"When the pod ended."`
 	Containers     map[string]ContainerStatus `json:"containers,omitempty" doc:"Containers of the pod by name. The main container is named main."`

@@ -34,7 +34,7 @@ func listConversions() map[string][]conversion {
 		nameOf[api.Scale]():       {rename("cpu", "cpu_percent"), rename("memory", "memory_percent")},
 		nameOf[api.App]():         {addRolloutDefaults},
 		nameOf[api.AppStatus]():   {drop("held_secrets")},
-		nameOf[api.Rollout]():     {rename("asked", "contents_hash")},
+		nameOf[api.Rollout]():     {rename("asked", "contents_hash"), drop("suspicions")},
 		nameOf[api.Job]():         {rehashJob},
 		nameOf[api.JobStatus]():   {rename("asked", "last_intent"), rename("ticked", "scheduled_until")},
 		nameOf[api.PodSpec]():     {rename("powers", "policy")},

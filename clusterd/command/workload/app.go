@@ -159,7 +159,7 @@ func (a *appCommand) newProgressPrinter() func(follow.RolloutState) {
 
 		// A canary that promotes itself is never the result, so its warnings are progress.
 		if ro := api.Deref(s.Rollout); !ro.HeldSince.IsZero() {
-			message = strings.Join(append([]string{message}, ro.Checks.ListWarnings()...), "\n")
+			message = strings.Join(append([]string{message}, explain.ListRolloutWarnings(&ro)...), "\n")
 		}
 
 		// The last message would repeat the result.
@@ -228,7 +228,7 @@ func (a *appCommand) printChecks(end follow.RolloutState) {
 		fmt.Fprintf(output.EscapeControls(a.result), "%s: checked %s\n", end.App.Ref(), checks.Summary())
 	}
 
-	for _, warning := range end.Rollout.Checks.ListWarnings() {
+	for _, warning := range explain.ListRolloutWarnings(end.Rollout) {
 		fmt.Fprintf(output.EscapeControls(a.Err), "%s: %s\n", end.App.Ref(), warning)
 	}
 }

@@ -32,12 +32,12 @@ func findFailure(s situation) *api.Cause {
 
 	// rollout.Failed has the fatal pods that were replaced earlier. These are not counted there yet.
 	fatal := workload.Filter(slices.Concat(s.pods.current, s.pods.ended), func(pod *api.Pod) bool {
-		return pod.Status.Fatal != nil && s.isRolloutFailure(pod)
+		return findFatalCause(s, pod) != nil && s.isRolloutFailure(pod)
 	})
 	if n := s.rollout.Failed + len(fatal); len(fatal) > 0 && n > budget {
 		pod := fatal[0]
 
-		c := *pod.Status.Fatal
+		c := *findFatalCause(s, pod)
 		c.Pod = cmp.Or(c.Pod, pod.Meta.Name)
 		c.Node = cmp.Or(c.Node, pod.Spec.Node)
 		if budget > 0 {
@@ -69,17 +69,15 @@ func findFailure(s situation) *api.Cause {
 // shouldFailFast reports whether the first crash of a new pod should roll the app back, because its old pods have
 // stopped first and nothing serves. Waiting for the third would take minutes with a program that starts slowly.
 func shouldFailFast(s situation) bool {
-	ro := s.rollout
-	isRelease := ro.Phase == api.RolloutInProgress && !s.isFirst && !s.isResize && !ro.IsRollback()
 	declared := api.Deref(s.app.Spec.Update).OnFailure
 	pauses := declared == api.OnFailurePause || (declared == "" && hasData(s.app.Effective))
 	rollsBack := !pauses && api.Deref(s.update.FailureBudget) == 0
 
-	// Members may crash until their peers run.
-	hasPeers := s.app.Effective.Stateful != nil && s.desired > 1
-
-	return isRelease && rollsBack && mayStopFirst(s.app) && s.ready == 0 && !hasPeers
+	return s.isRelease() && rollsBack && mayStopFirst(s.app) && s.ready == 0 && !hasPeers(s)
 }
+
+// hasPeers reports whether the pods are members of a stateful app, which may crash until their peers run.
+func hasPeers(s situation) bool { return s.app.Effective.Stateful != nil && s.desired > 1 }
 
 // startInitialGrace starts initial_grace_period at the first crash loop, so that a slow pull does not use it up.
 func startInitialGrace(s situation) api.Rollout {
@@ -121,9 +119,14 @@ func findStall(s situation, next changes) (c *api.Cause, recheck time.Duration) 
 		}
 	}
 
-	// A pod is progress only after healthy_for, which may be longer than the deadline.
+	// A pod is progress only after healthy_for, or after it was watched. Both may be longer than the deadline.
+	proof := s.healthyFor
+	if slices.ContainsFunc(unhealthy, s.isWatched) {
+		proof = max(proof, s.watchFor)
+	}
+
 	deadline := s.update.Deadline.D()
-	if left := deadline + s.healthyFor - s.now.Sub(s.rollout.ProgressAt); left > 0 {
+	if left := deadline + proof - s.now.Sub(s.rollout.ProgressAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
 

@@ -33,6 +33,9 @@ type healthLimits struct {
 	stableFor  time.Duration // replaces healthyFor for pods in which no container has exited
 	settleFor  time.Duration // all pods, before the rollout ends
 	exposedAt  time.Time     // earlier readiness does not count
+
+	watchFor time.Duration          // at least, while a pod fails to reach a destination that is not excused
+	excused  []api.FailedConnection // because healthy revisions have failed to reach them, too
 }
 
 // computeLimits returns the limits of an app whose status has the number of pods that it needs now.
@@ -50,6 +53,12 @@ func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s
 
 	if s.IsRouted {
 		l.exposedAt = gate.FindExposure(app, &r.rollout, s.Now)
+	}
+
+	// Only the pod that proves a release is watched longer. An undo returns to a version that has served before.
+	if r.isRelease() && r.rollout.Healthy == 0 && l.healthyFor > 0 && r.rollout.Reason != api.ReasonUndo {
+		l.watchFor = watchTime
+		l.excused = r.unreached
 	}
 
 	// An ordinal has one pod at a time, and each has to prove itself.
@@ -134,7 +143,16 @@ func (l healthLimits) untilHealthy(pod *api.Pod, now time.Time) time.Duration {
 		since = workload.SelectLatest(since, c.Last.At)
 	}
 
+	if l.isWatched(pod) {
+		required = max(required, l.watchFor)
+	}
+
 	return required - now.Sub(since)
+}
+
+// isWatched reports whether a ready pod needs watchFor, because it fails to reach a new destination.
+func (l healthLimits) isWatched(pod *api.Pod) bool {
+	return l.watchFor > 0 && pod.Status.Ready && len(omitKnown(pod.Status.Facts.Connections, l.excused)) > 0
 }
 
 // untilSettled returns how long the ready pods of a rollout must stay ready before it ends.

@@ -111,6 +111,14 @@ func describeRollout(p Plan, s situation) (reason api.Reason, message string) {
 		message += "; waits for a value of scale.metric: " + m.Problem
 	}
 
+	if i := slices.IndexFunc(s.pods.current, s.isWatched); i >= 0 && ro.Healthy == 0 {
+		pod := s.pods.current[i]
+		failed := omitKnown(pod.Status.Facts.Connections, s.excused)[0]
+
+		return api.ReasonRollingOut, fmt.Sprintf("%s; %s %s. That is new in this version, so it must stay ready for %s",
+			message, pod.Meta.Name, explain.DescribeConnection(failed), max(s.watchFor, s.healthyFor))
+	}
+
 	return api.ReasonRollingOut, message + describeWaveWait(p, s)
 }
 

@@ -116,6 +116,7 @@ func planStatus(g goal, pods podSets, s workload.State) Plan {
 	p.countPods(pods)
 	p.recordPrimary(pods)
 	p.Status.Rollout.Upgraded = listUpgraded(g.app, pods.all)
+	p.Status.Unreached = recordUnreached(&p.Status, pods.all, g.startsRollout)
 
 	awaitsPool := func(pod *api.Pod) bool { return pod.Status.AwaitsPool }
 	if g.app.Effective.Scale != nil && slices.ContainsFunc(pods.all, awaitsPool) {

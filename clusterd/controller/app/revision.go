@@ -96,6 +96,8 @@ type revisions struct {
 	isResize bool     // target equals healthy, so the rollout only changes the number of pods
 
 	initialGrace time.Duration // update.initial_grace_period, or 0 if a rollout has completed
+
+	unreached []api.FailedConnection // by pods of healthy revisions
 }
 
 func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisions {
@@ -108,6 +110,8 @@ func newRevisions(app *api.App, status *api.AppStatus, s workload.State) revisio
 		healthy:  readRevision(app, last),
 		isFirst:  last == nil,
 		isResize: last != nil && last.Revision == ro.Revision,
+
+		unreached: status.Unreached,
 	}
 
 	// The app may name the versions of secrets that have failed, which the pods of its rollback do not have.

@@ -266,6 +266,10 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 		s.rollout.ProgressAt = s.now
 	}
 
+	if s.isRelease() || s.isFirst {
+		s.rollout.Unreached = listNewUnreached(s.pods.current, s.unreached)
+	}
+
 	// A request names its rollout, so that it cannot abort the rollback too.
 	if s.app.Status.Intent.Abort == s.rollout.Number {
 		return s.rollout, assessment{failure: &api.Cause{Reason: api.ReasonAborted, Message: "aborted by a user"}}
@@ -434,6 +438,7 @@ func startRollback(p Plan, s situation, healthy api.Rollout, back restoration) P
 	rollback.Failed = 0
 	rollback.Promoted = false
 	rollback.Checks = nil
+	rollback.Unreached = nil
 	rollback.Gate = api.GateSkipped
 
 	// With outdated secrets, the rollback keeps the spec that names the values of its pods, see newRevisions.

@@ -166,6 +166,7 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 	persistent := failures >= crashLoopFailures || reason == api.ReasonCannotStart || failsFast
 	exhausted := !p.isSidecar(name) && failures >= *policy.Attempts
 	if !persistent && !exhausted {
+		p.reportCrash(p.newCause(name, reason, message), exit)
 		return
 	}
 
@@ -195,6 +196,17 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 	failsJob := p.pod.Spec.Once && (name == api.MainContainer || !p.record.MainStarted)
 	if exhausted || failsJob {
 		p.endPod(cause)
+	}
+}
+
+// reportCrash reports an exit that is not fatal yet, if the pod fails to connect. The app controller may fail a release
+// for it, whose error needs the log.
+func (p *planner) reportCrash(cause *api.Cause, exit *api.Exit) {
+	p.addExitDetails(cause, exit)
+
+	p.record.Status.Crash = nil
+	if len(cause.Facts.Connections) > 0 {
+		p.record.Status.Crash = cause
 	}
 }
 

@@ -176,7 +176,6 @@ func followAnalysis(ro api.Rollout, s Step) (api.Rollout, Decision) {
 	// The first pod of many gets too few requests for a verdict, so each wave has a wait of its own.
 	if isInconclusive && (ro.InconclusiveSince.IsZero() || s.HasProgressed) {
 		ro.Gate = api.GateInconclusive
-		ro.Waits++
 		ro.InconclusiveSince = s.Now
 	}
 
@@ -201,7 +200,6 @@ func followAnalysis(ro api.Rollout, s Step) (api.Rollout, Decision) {
 // Close returns a rollout that completes now with its last state, and with the report for its apply.
 func Close(ro api.Rollout, r Results) api.Rollout {
 	ro.InconclusiveSince = time.Time{}
-	ro.Waits = 0
 
 	switch {
 	case ro.Checks != nil:

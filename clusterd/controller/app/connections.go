@@ -1,0 +1,85 @@
+package app
+
+import (
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// Many clients of databases and brokers let their program listen, try to connect for half a minute, and then exit. So
+// a release whose pod fails to reach a new destination is watched longer, and the first exit of such a pod fails it.
+// The failed connection alone only warns, because the program may work without that destination (decision 111).
+
+const (
+	// watchTime is how long such a pod must stay ready. Most of these clients give up after at most 30 seconds.
+	watchTime = 35 * time.Second
+	// maxUnreached limits AppStatus.Unreached, and so the writes that a crawler or a sender of webhooks causes.
+	maxUnreached = 16
+)
+
+// recordUnreached returns AppStatus.Unreached with what the pods of the last healthy revision fail to reach now.
+// It is stored, because these pods may stop before a new one starts, or try an optional host only at their start.
+func recordUnreached(st *api.AppStatus, pods []*api.Pod, startsRollout bool) []api.FailedConnection {
+	known := slices.Clip(st.Unreached) // snapshots share it
+	if startsRollout && len(known) >= maxUnreached {
+		known = known[maxUnreached/2:]
+	}
+
+	healthy := st.LastHealthy()
+	for _, pod := range pods {
+		if healthy != nil && pod.Spec.Revision == healthy.Revision && len(known) < maxUnreached {
+			known = append(known, omitKnown(pod.Status.Facts.Connections, known)...)
+		}
+	}
+
+	return known[:min(len(known), maxUnreached)]
+}
+
+// listNewUnreached returns what pods fail to reach, except the known destinations.
+func listNewUnreached(pods []*api.Pod, known []api.FailedConnection) (failed []api.FailedConnection) {
+	for _, pod := range pods {
+		if len(pod.Status.Facts.Connections) > 0 && len(failed) < api.MaxFailedConnections {
+			failed = append(failed, omitKnown(pod.Status.Facts.Connections, slices.Concat(known, failed))...)
+		}
+	}
+
+	return failed[:min(len(failed), api.MaxFailedConnections)]
+}
+
+// omitKnown returns the failed connections to other destinations than the known ones.
+//
+// An unknown name has no port, and stands for none: a first apply often looks up its database before that has a
+// service, which must not excuse a wrong port in a later release.
+func omitKnown(failed, known []api.FailedConnection) []api.FailedConnection {
+	return slices.DeleteFunc(slices.Clone(failed), func(c api.FailedConnection) bool {
+		return slices.ContainsFunc(known, func(k api.FailedConnection) bool {
+			if c.Name != "" && k.Name != "" { // the addresses of a name change
+				return c.Name == k.Name && c.Port == k.Port
+			}
+
+			return c.Address == k.Address && c.Port == k.Port
+		})
+	})
+}
+
+// isRelease reports whether the rollout in progress replaces a healthy revision with one that has yet to prove itself.
+// A first rollout does not: the same apply may still be creating its database.
+func (r *revisions) isRelease() bool {
+	return r.rollout.Phase == api.RolloutInProgress && !r.isFirst && !r.isResize && !r.rollout.IsRollback()
+}
+
+// findFatalCause returns why a pod cannot run as declared, or nil. That is the crash loop that its node reports, or in
+// a release already the first exit while it fails to reach a new destination.
+func findFatalCause(s situation, pod *api.Pod) *api.Cause {
+	crash := pod.Status.Crash
+	if pod.Status.Fatal != nil || crash == nil {
+		return pod.Status.Fatal
+	}
+
+	if s.isRelease() && !hasPeers(s) && len(omitKnown(crash.Facts.Connections, s.unreached)) > 0 {
+		return crash
+	}
+
+	return nil
+}
