@@ -53,8 +53,9 @@ type kindResource[O api.Any] struct {
 	hasNeverWorked func(O) bool
 	// checkUpdate adds the diagnostics of this kind about a planned update. It may be nil.
 	checkUpdate func(context.Context, *kindResource[O], change[O], *diag.Diagnostics)
-	// findWarning returns a warning about an object that apply has just written, or nil.
-	findWarning func(context.Context, *kindResource[O], O) *failure
+	// checkWritten returns the problem of an object that apply has just written, or nil. Only the outcome Failed is an
+	// error.
+	checkWritten func(context.Context, *kindResource[O], O) *failure
 	// usesContents reports whether a stored object refers to configs or secrets, which may be missing. It may be nil.
 	usesContents func(O) bool
 	// findProblem returns why an object does not run as declared although the cluster

@@ -343,10 +343,14 @@ func (r *kindResource[O]) addBlockedError(diags *diag.Diagnostics, summary strin
 	advice := fmt.Sprintf("Apply needs that %s first, and has waited %s for it. ",
 		err.Blocker, err.Waited.Round(time.Second))
 
-	if err.Blocker.Reason == api.BlockedTaken {
+	switch {
+	case err.IsFinal:
+		advice = fmt.Sprintf("Apply needs that %s first. This configuration declares %s, so correct it there, "+
+			"or change this resource.", err.Blocker, err.Blocker.Object)
+	case err.Blocker.Reason == api.BlockedTaken:
 		advice += "A swap between two objects takes two applies: " +
 			"first remove it from one of them, or give that one a spare value. Then set the final values."
-	} else {
+	default:
 		advice += "If this configuration makes that change, apply again. " + orderAdvice +
 			" If it takes longer, increase dependency_timeout of the provider."
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/notice"
 )
 
 // This file has Create, Read, Update and Delete for all kinds. Hooks such as r.follow are nil for kinds without them.
@@ -71,6 +72,9 @@ func (r *kindResource[O]) findDefaultTimeout(ctx context.Context, o O) time.Dura
 // Create creates the object and waits for its rollout. If the rollout fails, the object
 // and its logs stay, and so does the state: the next plan replaces it.
 func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest, resp *resource.CreateResponse) {
+	ctx, stopReports := notice.ReportWaits(ctx, notice.Print)
+	defer stopReports()
+
 	plan := hcl.GetAttributes(req.Plan.Raw)
 
 	declared, ok := r.readDeclared(plan, nil, hcl.GetAttributes(req.Config.Raw), &resp.Diagnostics)
@@ -100,7 +104,10 @@ func (r *kindResource[O]) Create(ctx context.Context, req resource.CreateRequest
 	}
 
 	r.recordWrite(ctx, written, "object created")
-	r.addWarning(ctx, written, &resp.Diagnostics)
+	r.cluster.waiter.MarkWritten(written.Ref())
+
+	// After an error, the next apply replaces the object. That must not happen to one that existed before.
+	r.reportWritten(ctx, written, source == created, &resp.Diagnostics)
 
 	resp.State.Raw = r.buildState(written, plan, resp.State.Raw.Type())
 	r.setIdentity(ctx, resp.Identity, written.GetMeta(), &resp.Diagnostics)
@@ -194,13 +201,18 @@ func (r *kindResource[O]) deleteFailed(
 	resp.State.RemoveResource(ctx)
 }
 
-// addWarning adds the warning about an object that apply has just written, if there is one.
-func (r *kindResource[O]) addWarning(ctx context.Context, o O, diags *diag.Diagnostics) {
-	if r.findWarning == nil {
+// reportWritten adds the problem of an object that apply has just written, if there is one. Without mayFail, an error
+// becomes a warning.
+func (r *kindResource[O]) reportWritten(ctx context.Context, o O, mayFail bool, diags *diag.Diagnostics) {
+	if r.checkWritten == nil {
 		return
 	}
 
-	if f := r.findWarning(ctx, r, o); f != nil {
+	switch f := r.checkWritten(ctx, r, o); {
+	case f == nil:
+	case f.outcome == follow.Failed && mayFail:
+		f.addTo(diags)
+	default:
 		f.addWarning(diags)
 	}
 }
@@ -322,6 +334,9 @@ func (r *kindResource[O]) readState(ctx context.Context, state tftypes.Value, di
 // Update replaces the spec and waits for the rollout. If the cluster rolled the change
 // back, the state keeps its prior values, so that the next plan shows the change again.
 func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest, resp *resource.UpdateResponse) {
+	ctx, stopReports := notice.ReportWaits(ctx, notice.Print)
+	defer stopReports()
+
 	plan := hcl.GetAttributes(req.Plan.Raw)
 	prior := hcl.GetAttributes(req.State.Raw)
 
@@ -362,9 +377,10 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 
 	r.recordWrite(ctx, written, "object updated")
 	r.warnDeployedImages(written, declared, &resp.Diagnostics)
-	r.addWarning(ctx, written, &resp.Diagnostics)
+	r.cluster.waiter.MarkWritten(written.Ref())
 
 	changesSpec := !hasSameSpec(declared, previous)
+	r.reportWritten(ctx, written, changesSpec, &resp.Diagnostics)
 
 	// A plan clears the attribute unfinished to make this apply resume what an earlier one has not completed.
 	resumes := hcl.IsSet(prior[unfinished]) && !hcl.IsSet(plan[unfinished])
@@ -491,6 +507,9 @@ func marshalSpec(o api.Any) ([]byte, error) {
 
 // Delete deletes the object and waits until it no longer exists.
 func (r *kindResource[O]) Delete(ctx context.Context, req resource.DeleteRequest, resp *resource.DeleteResponse) {
+	ctx, stopReports := notice.ReportWaits(ctx, notice.Print)
+	defer stopReports()
+
 	state := hcl.GetAttributes(req.State.Raw)
 
 	object, _ := r.readObject(state)
@@ -611,6 +630,10 @@ func awaitGone[O api.Any](ctx context.Context, r *kindResource[O], marked O) err
 		if !gone {
 			last = now
 			cancelled = now.GetMeta().IsDeletionCancelled(marked.GetMeta())
+
+			if r.describeBlocker != nil && r.describeBlocker(now) != "" {
+				notice.SetWait(ctx, r.formatObject(now.GetMeta())+": "+r.describeBlocker(now))
+			}
 		}
 
 		return gone || cancelled

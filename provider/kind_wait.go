@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"strings"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/notice"
 )
 
 // failure describes why an object does not run as declared.
@@ -130,11 +132,30 @@ func (r *kindResource[O]) newProgressLog(ctx context.Context, o O) func(progress
 
 	return func(progress string) {
 		if progress != logged {
+			notice.SetWaitFunc(ctx, func(ctx context.Context) string { return r.describeWait(ctx, o, progress) })
 			tflog.Info(ctx, "waiting for object", map[string]any{"ref": ref, "progress": progress})
 			r.reportProgress(progress)
 			logged = progress
 		}
 	}
+}
+
+// describeWait returns what clusterd why says about an object for which apply waits, or else its progress.
+func (r *kindResource[O]) describeWait(ctx context.Context, o O, progress string) string {
+	m := o.GetMeta()
+
+	if explain.IsSupported(r.kind.Name) {
+		path := client.Path(r.kind.Info(), m.Namespace, m.Name) + "/why"
+
+		var x api.Explanation
+
+		err := r.cluster.client.Call(ctx, http.MethodGet, path, nil, nil, &x)
+		if err == nil && x.State != api.StateHealthy {
+			return explain.DescribeWait(x)
+		}
+	}
+
+	return r.formatObject(m) + ": " + progress
 }
 
 // process describes what apply waits for, such as a rollout.

@@ -56,7 +56,18 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 		return f
 	}
 
+	if isFirstSuccess(end.App) {
+		if f := awaitListeningForServices(ctx, r.cluster, end.App); f != nil {
+			return f
+		}
+	}
+
 	return cmp.Or(reportChecks(ctx, end), checkServedGauges(ctx, r.cluster, end.App))
+}
+
+// isFirstSuccess reports whether no rollout before the current one has completed.
+func isFirstSuccess(a *api.App) bool {
+	return !slices.ContainsFunc(a.Status.History, func(ro api.Rollout) bool { return ro.Phase == api.RolloutComplete })
 }
 
 // checkServedGauges returns a warning if a release has dropped a gauge by which another app scales. Only the rollout
@@ -98,28 +109,37 @@ func checkServedGauges(ctx context.Context, c *cluster, source *api.App) *failur
 // reportChecks prints what the cluster has checked in a complete rollout, or returns its warnings. Without
 // that, a release that nobody has visited would look like one that has served thousands.
 func reportChecks(ctx context.Context, end follow.RolloutState) *failure {
-	checks := api.Deref(end.Rollout).Checks
-	if checks == nil {
-		return nil
-	}
-
+	rollout := api.Deref(end.Rollout)
 	app := "App " + formatID(&end.App.Meta)
-	if len(checks.ListWarnings()) == 0 {
-		notice.Print(ctx, app+": checked "+checks.Summary())
-		return nil
+
+	switch {
+	case rollout.Checks == nil && isFirstSuccess(end.App):
+		// The same apply may still create what it fails to reach, so that is no warning.
+		for _, c := range rollout.Unreached {
+			notice.Print(ctx, app+": so far it "+explain.DescribeConnection(c))
+		}
+	case len(explain.ListRolloutWarnings(&rollout)) > 0:
+		return newFailure(follow.NeedsAttention, end.App.Ref(), app+" is released, but may be broken for its visitors",
+			describeChecks(&rollout)+" If that is not intended, revert the change and apply again.")
+	case rollout.Checks != nil:
+		notice.Print(ctx, app+": checked "+rollout.Checks.Summary())
 	}
 
-	return newFailure(follow.NeedsAttention, end.App.Ref(), app+" is released, but may be broken for its visitors",
-		describeChecks(checks)+" If that is not intended, revert the change and apply again.")
+	return nil
 }
 
 // describeChecks returns the warnings about a rollout and what was checked, in sentences.
-func describeChecks(checks *api.RolloutChecks) (text string) {
-	for _, warning := range checks.ListWarnings() {
-		text += toSentence(warning) + " "
+func describeChecks(rollout *api.Rollout) string {
+	var sentences []string
+	for _, warning := range explain.ListRolloutWarnings(rollout) {
+		sentences = append(sentences, toSentence(warning))
 	}
 
-	return text + "Checked " + checks.Summary() + "."
+	if rollout.Checks != nil {
+		sentences = append(sentences, "Checked "+rollout.Checks.Summary()+".")
+	}
+
+	return strings.Join(sentences, " ")
 }
 
 // awaitRollout waits for the selected rollout. It returns a failure unless the rollout is complete and served.
@@ -160,13 +180,10 @@ func getPromotionDelay(_ context.Context, _ *appResource, a *api.App) time.Durat
 
 // newPromotionNotice returns the notice that the canary of an app has to be promoted.
 func newPromotionNotice(a *api.App) *failure {
-	checked := ""
-	if checks := a.Status.Rollout.Checks; checks != nil {
-		checked = " " + describeChecks(checks)
-	}
+	state := strings.TrimSpace(capitalize(a.Status.Message) + ". " + describeChecks(&a.Status.Rollout))
 
 	return newFailure(follow.AwaitsPromotion, a.Ref(), "App "+formatID(&a.Meta)+": the canary is waiting for promotion",
-		capitalize(a.Status.Message)+"."+checked+"\n\nThe Terraform state has the new configuration. "+
+		state+"\n\nThe Terraform state has the new configuration. "+
 			"Until the canary is promoted, the previous pods keep running.")
 }
 

@@ -38,7 +38,7 @@ func newNetwork() resource.Resource {
 				changesWith: []string{"addresses", "edge"},
 			},
 		},
-		findWarning: func(ctx context.Context, r *kindResource[*api.Network], n *api.Network) *failure {
+		checkWritten: func(ctx context.Context, r *kindResource[*api.Network], n *api.Network) *failure {
 			return awaitExternal(ctx, r, n, api.Deref(n.Effective.Edge).ExternalSpec,
 				func(n *api.Network) api.ExternalStatus { return n.Status.External })
 		},

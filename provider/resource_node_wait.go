@@ -14,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/notice"
 )
 
 // machineLogsAdvice names where a machine logs why it has not joined.
@@ -69,6 +70,8 @@ func watchUntilReady(ctx context.Context, r *kindResource[*api.Node], name strin
 				"ref":      api.Nodes.Ref("", name).String(),
 				"progress": progress,
 			})
+
+			notice.SetWait(ctx, "node "+name+": "+progress)
 
 			logged = progress
 		}

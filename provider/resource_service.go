@@ -24,7 +24,7 @@ import (
 //	  ports = { http = { port = 80, node_port = 30080 } }
 //	}
 //
-// Apply waits until the nodes serve it.
+// Apply waits until the nodes serve it, and its app listens on its ports.
 func newService() resource.Resource {
 	return &kindResource[*api.Service]{
 		kind: api.Services,
@@ -63,13 +63,14 @@ func newService() resource.Resource {
 				},
 			},
 		},
-		findWarning: func(ctx context.Context, r *serviceResource, s *api.Service) *failure {
+		checkWritten: func(ctx context.Context, r *serviceResource, s *api.Service) *failure {
 			status := func(s *api.Service) api.ExternalStatus { return s.Status.External }
 			unannounced := awaitExternal(ctx, r, s, s.Effective.ExternalSpec, status)
 			targetProblem := findTargetProblem(ctx, r, s)
 			unserved := awaitServed(ctx, r, s)
 
-			return cmp.Or(unannounced, targetProblem, unserved)
+			// This comes last, because a node knows the ports to which a service sends only once it serves it.
+			return cmp.Or(awaitListening(ctx, r.cluster, s), unannounced, targetProblem, unserved)
 		},
 	}
 }

@@ -272,6 +272,7 @@ var allowedForOwnObjects = []string{
 	"GET /v1/namespaces/{namespace}/pods",
 	"GET " + httpapi.PodPath,
 	"GET " + httpapi.PodPath + "/usage",
+	"GET " + httpapi.PodPath + "/ports",
 	"GET " + httpapi.PodPath + "/drained",
 	"PUT " + httpapi.PodPath + "/status",
 	"POST " + httpapi.PodPath + "/identity",

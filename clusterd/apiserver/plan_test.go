@@ -243,6 +243,26 @@ func TestExplanationIsDeniedToNodes(t *testing.T) {
 	})
 }
 
+// TestDefaultNetworkIsNotMissing checks the warning of a new cluster. The provider hides those of missing objects.
+func TestDefaultNetworkIsNotMissing(t *testing.T) {
+	bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
+		p, err := client.Edit(c, api.Services).Plan(t.Context(), &api.Service{
+			Meta: api.Meta{Namespace: "default", Name: "broker"},
+			Spec: api.ServiceSpec{
+				App:   "broker",
+				Ports: map[string]api.ServicePort{"mqtt": {Port: 1883, NodePort: new(1883)}},
+			},
+		}, nil)
+
+		isShown := func(w api.PlanWarning) bool {
+			return api.Deref(w.Blocker).Reason == api.BlockedNetwork && !w.Missing
+		}
+		if err != nil || !slices.ContainsFunc(p.Warnings, isShown) {
+			t.Errorf("got the warnings %+v and the error %v, want one about the network's settings", p.Warnings, err)
+		}
+	})
+}
+
 // TestPlanWarnsAboutMissingConfigs checks that a plan distinguishes configs that pods wait for from
 // deleted configs whose last version they can use, and from those with binary data.
 func TestPlanWarnsAboutMissingConfigs(t *testing.T) {

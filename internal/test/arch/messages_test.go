@@ -28,6 +28,7 @@ var readsForeignText = map[string]string{
 	"nodeagent/runtime/cri/start.go":                      "startProcesses",
 	"nodeagent/pod/plan/observed.go":                      "SetStepError", // containerd reports ENOSPC as text
 	"clusterd/command/inspect/why.go":                     "isHeadline",   // shortens text for people
+	"internal/explain/waiting.go":                         "DescribeWait", // shortens text for people
 	"nodeagent/pod/steps.go":                              "trimKind",     // shortens text for people
 }
 

@@ -18,6 +18,9 @@ var expectedWarnings = []string{
 	// It needs action: the test of the modules renames them in one apply.
 	" interrupts ",
 
+	// A plan cannot know that the same apply creates the network with the pool, as in external-addresses.md.
+	"The network settings do not allow this",
+
 	// It needs action: no test node is in the network of the examples.
 	"its external address does not answer",
 

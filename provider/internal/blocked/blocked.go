@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/notice"
 )
 
 // Waiter limits the waits of one apply. It counts only idle time, in which the provider writes
@@ -25,6 +26,33 @@ type Waiter struct {
 	working  int       // calls of BeginWork that have not ended
 	lastWork time.Time // when the last of them ended
 	isStuck  bool      // a wait has reached Timeout, and there was no progress since
+
+	written map[api.Ref]bool // by this apply
+}
+
+// MarkWritten records that the apply has created or updated an object. Terraform does that only once.
+func (w *Waiter) MarkWritten(ref api.Ref) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.written == nil {
+		w.written = map[api.Ref]bool{}
+	}
+
+	w.written[ref] = true
+}
+
+// isFinal reports whether a blocker needs another setting in an object that the apply has already written.
+func (w *Waiter) isFinal(b api.Blocker) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	switch b.Reason {
+	case api.BlockedWriters, api.BlockedNetwork, api.BlockedNotAllowed:
+		return w.written[b.Object]
+	default:
+		return false
+	}
 }
 
 // BeginWork records that the apply makes progress until end is called.
@@ -75,6 +103,7 @@ func (w *Waiter) hasTimedOut(began time.Time) bool {
 type Error struct {
 	Blocker   api.Blocker
 	Waited    time.Duration
+	IsFinal   bool // the apply has already written the object that would have to change
 	rejection error
 }
 
@@ -89,10 +118,13 @@ func (w *Waiter) Retry(ctx context.Context, limit time.Duration, request func() 
 
 	var logged api.Blocker
 
+	defer notice.SetWait(ctx, "")
+
 	for {
 		// This is decided before the request, so that one attempt always starts after the time is up, even if the
 		// process was paused.
 		isLast := w.hasTimedOut(began) || time.Since(began) >= limit
+		wasFinal := w.isFinal(logged)
 
 		err := request()
 		if err == nil {
@@ -104,8 +136,13 @@ func (w *Waiter) Retry(ctx context.Context, limit time.Duration, request func() 
 			return err
 		}
 
+		if *blocker == logged && wasFinal {
+			return &Error{Blocker: *blocker, Waited: time.Since(began), IsFinal: true, rejection: err}
+		}
+
 		if *blocker != logged {
 			logged = *blocker
+			notice.SetWait(ctx, "until "+blocker.String()+", the cluster rejects this: "+err.Error())
 			tflog.Warn(ctx, "waiting for another object", map[string]any{
 				"until":     blocker.String(),
 				"rejection": err.Error(),

@@ -102,6 +102,29 @@ func TestMistakeCostsOneTimeout(t *testing.T) {
 	})
 }
 
+func TestSettingOfAWrittenObjectIsNotAwaited(t *testing.T) {
+	volume := api.Volumes.Ref("shop", "data")
+
+	// The quota of a namespace also becomes free when other objects change.
+	waits := map[api.BlockerReason]time.Duration{api.BlockedWriters: 0, api.BlockedQuota: time.Minute}
+
+	for reason, want := range waits {
+		synctest.Test(t, func(t *testing.T) {
+			w := &Waiter{Timeout: time.Minute}
+			w.MarkWritten(volume)
+
+			began := time.Now()
+			err := w.Retry(t.Context(), time.Hour, func() error {
+				return api.Errorf(api.Conflict, "refused").BlockedBy(reason, volume)
+			})
+
+			if got := time.Since(began).Truncate(10 * time.Second); err == nil || got != want {
+				t.Errorf("%s: got %v after %s, want the rejection after %s", reason, err, got, want)
+			}
+		})
+	}
+}
+
 func reject() error {
 	return api.Errorf(api.Conflict, "exceeds the quota").BlockedBy(api.BlockedQuota, api.Namespaces.Ref("", "shop"))
 }

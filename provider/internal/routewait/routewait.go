@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/blocked"
+	"github.com/clusterd/terraform-provider-clusterd/provider/internal/notice"
 )
 
 const (
@@ -46,6 +47,8 @@ func Await(
 	whyPath := client.Path(api.Routes.Info(), namespace, name) + "/why"
 	began := time.Now()
 
+	defer notice.SetWait(ctx, "")
+
 	var (
 		state         string
 		waitsForEdges bool
@@ -63,6 +66,7 @@ func Await(
 
 		outages.Reset()
 		omitFailedRequests(&x)
+		notice.SetWait(ctx, explain.DescribeWait(x))
 
 		if problems := formatCauses(x); problems != result.Problems {
 			tflog.Info(ctx, "waiting for route", map[string]any{"route": namespace + "/" + name, "progress": x.Summary})

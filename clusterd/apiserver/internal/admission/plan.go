@@ -83,7 +83,10 @@ func (a *Admission) PlanWrite(
 func (p *Plan) markMissing(snap *state.Snapshot, by state.Caller) {
 	for i, w := range p.Warnings {
 		ref := cmp.Or(api.Deref(w.Blocker).Object, w.Requires)
-		if snap == nil || ref.Name == "" || !auth.CanRead(by, ref) {
+
+		// A cluster without the network object has default settings, and they refuse the write like any others.
+		isRefusedByNetwork := api.Deref(w.Blocker).Reason == api.BlockedNetwork
+		if snap == nil || ref.Name == "" || isRefusedByNetwork || !auth.CanRead(by, ref) {
 			continue
 		}
 

@@ -63,6 +63,15 @@ func (m *Manager) Routes() []httpapi.Route {
 			Out:        reflect.TypeFor[api.UsageAnswer](),
 		},
 		{
+			Pattern:    "GET " + httpapi.PodPath + "/ports",
+			Internal:   true,
+			Kind:       state.Pods,
+			Permission: api.VerbRead,
+			Serve:      m.servePorts,
+			Summary:    "Measure whether a pod listens on the ports to which services send",
+			Out:        reflect.TypeFor[api.PodFacts](),
+		},
+		{
 			Pattern:    "GET /v1/usage",
 			Permission: api.VerbRead,
 			Serve:      m.serveUsage,
