@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -228,10 +229,20 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 		}
 
 		sum.rest.UnavailableSeconds = max(sum.rest.UnavailableSeconds, item.UnavailableSeconds)
-		sum.rest.LastFailure = selectNewer(sum.rest.LastFailure, item.LastFailure)
-		sum.rest.LastClientError = selectNewer(sum.rest.LastClientError, item.LastClientError)
-		sum.rest.LastRetried = selectNewer(sum.rest.LastRetried, item.LastRetried)
+		sum.rest.LastFailure = selectNewer(sum.rest.LastFailure, shortenPath(item.LastFailure))
+		sum.rest.LastClientError = selectNewer(sum.rest.LastClientError, shortenPath(item.LastClientError))
+		sum.rest.LastRetried = selectNewer(sum.rest.LastRetried, shortenPath(item.LastRetried))
 	}
+}
+
+// shortenPath returns a request with only the first segment of its path. The rest may have a secret, as in
+// /reset/TOKEN, and the messages of rollouts quote it to readers who may not read the access log.
+func shortenPath(r api.FailedRequest) api.FailedRequest {
+	if first, rest, _ := strings.Cut(strings.TrimPrefix(r.Path, "/"), "/"); rest != "" {
+		r.Path = "/" + first + "/..."
+	}
+
+	return r
 }
 
 // selectNewer returns the newer of two requests. One without a method does not exist.

@@ -62,3 +62,20 @@ func TestEdgesWithoutTrafficAreAskedRarely(t *testing.T) {
 		})
 	}
 }
+
+func TestExamplesOfRequestsHaveOnlyTheStartOfTheirPath(t *testing.T) {
+	web := api.Apps.Ref("shop", "web")
+
+	for path, want := range map[string]string{"/": "/", "/cart/": "/cart/", "/reset/s3cret": "/reset/..."} {
+		r := api.FailedRequest{Method: "GET", Path: path}
+		sums := responseSums{byObject: map[api.Ref]map[string]*responseSum{web: {}}}
+		sums.add(api.ResponsesAnswer{
+			Items: []api.Responses{{Object: web, LastFailure: r, LastClientError: r, LastRetried: r}},
+		})
+
+		got := sums.export([]api.Ref{web}).Items[0]
+		if got.LastFailure.Path != want || got.LastClientError.Path != want || got.LastRetried.Path != want {
+			t.Errorf("%s: got %+v, want the path %s in each example", path, got, want)
+		}
+	}
+}
