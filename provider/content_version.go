@@ -136,7 +136,7 @@ func followVersion[O api.Any](
 		return explainSuperseded(ctx, r, app, meta)
 	}
 
-	f := explainRolloutEnd(apps, end, "the rollout of "+content, "To wait longer, increase timeouts.")
+	f := explainRolloutEnd(ctx, apps, end, "the rollout of "+content, "To wait longer, increase timeouts.")
 	if f == nil {
 		return reportChecks(ctx, end)
 	}

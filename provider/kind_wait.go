@@ -142,20 +142,31 @@ func (r *kindResource[O]) newProgressLog(ctx context.Context, o O) func(progress
 
 // describeWait returns what clusterd why says about an object for which apply waits, or else its progress.
 func (r *kindResource[O]) describeWait(ctx context.Context, o O, progress string) string {
-	m := o.GetMeta()
-
 	if explain.IsSupported(r.kind.Name) {
-		path := client.Path(r.kind.Info(), m.Namespace, m.Name) + "/why"
-
-		var x api.Explanation
-
-		err := r.cluster.client.Call(ctx, http.MethodGet, path, nil, nil, &x)
-		if err == nil && x.State != api.StateHealthy {
+		if x, err := r.readExplanation(ctx, o); err == nil && x.State != api.StateHealthy {
 			return explain.DescribeWait(x)
 		}
 	}
 
-	return r.formatObject(m) + ": " + progress
+	return r.formatObject(o.GetMeta()) + ": " + progress
+}
+
+func (r *kindResource[O]) readExplanation(ctx context.Context, o O) (x api.Explanation, err error) {
+	path := client.Path(r.kind.Info(), o.GetMeta().Namespace, o.GetMeta().Name) + "/why"
+	err = r.cluster.client.Call(ctx, http.MethodGet, path, nil, nil, &x)
+
+	return x, err
+}
+
+// readCauses returns what explain.FailureLines needs from the server for the cause of a failure, which may be nil.
+func (r *kindResource[O]) readCauses(ctx context.Context, o O, cause *api.Cause) []api.ObjectCause {
+	if len(api.Deref(cause).Facts.Connections) == 0 {
+		return nil
+	}
+
+	x, _ := r.readExplanation(ctx, o) // without it, the fix is only less specific
+
+	return x.Causes
 }
 
 // process describes what apply waits for, such as a rollout.

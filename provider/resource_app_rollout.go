@@ -45,7 +45,8 @@ func followRollout(ctx context.Context, r *appResource, written *api.App) *failu
 	keepsSpec := current.IsRollback() && current.Generation == generation
 
 	if end.Outcome == follow.RolledBack && end.App.Meta.Generation == generation && !keepsSpec {
-		return explainRollout(awaitReverted(ctx, r, end.App), end.Rollout)
+		reverted := awaitReverted(ctx, r, end.App)
+		return explainRollout(reverted, end.Rollout, r.readCauses(ctx, reverted, end.Rollout.Cause)...)
 	}
 
 	if f != nil {
@@ -151,7 +152,7 @@ func awaitRollout(
 
 	end := r.newFollower(ctx, app).Rollout(ctx, app, selected, newRolloutLog(ctx, r, app))
 
-	return end, explainRolloutEnd(r, end, name, advice)
+	return end, explainRolloutEnd(ctx, r, end, name, advice)
 }
 
 func newRolloutLog(ctx context.Context, r *appResource, app *api.App) func(follow.RolloutState) {
@@ -160,12 +161,12 @@ func newRolloutLog(ctx context.Context, r *appResource, app *api.App) func(follo
 }
 
 // explainRolloutEnd returns the failure of a wait for a rollout, or nil.
-func explainRolloutEnd(r *appResource, end follow.RolloutState, name, advice string) *failure {
+func explainRolloutEnd(ctx context.Context, r *appResource, end follow.RolloutState, name, advice string) *failure {
 	switch end.Outcome {
 	case follow.AwaitsPromotion:
 		return newPromotionNotice(end.App)
 	case follow.Failed, follow.RolledBack:
-		return explainRollout(end.App, end.Rollout)
+		return explainRollout(end.App, end.Rollout, r.readCauses(ctx, end.App, end.Rollout.Cause)...)
 	}
 
 	rollout := process[*api.App]{name: name, progress: formatProgress, advice: advice}
@@ -319,7 +320,7 @@ func formatReadyPods(a *api.App) string {
 
 // explainRollout describes a rollout that did not complete: what failed, the cause with its
 // evidence, what runs now, and what to do.
-func explainRollout(a *api.App, failed *api.Rollout) *failure {
+func explainRollout(a *api.App, failed *api.Rollout, explained ...api.ObjectCause) *failure {
 	summary := fmt.Sprintf("App %s: rollout of %s failed", formatID(&a.Meta), cmp.Or(failed.Image, a.Spec.Image))
 	outcome := follow.Failed
 
@@ -337,7 +338,7 @@ func explainRollout(a *api.App, failed *api.Rollout) *failure {
 
 	cause := "The cluster recorded no cause."
 	if failed.Cause != nil {
-		cause = strings.Join(explain.FailureLines(failed.Cause, a.Ref()), "\n")
+		cause = strings.Join(explain.FailureLines(failed.Cause, a.Ref(), explained...), "\n")
 	}
 
 	now := formatReadyPods(a)

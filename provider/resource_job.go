@@ -83,7 +83,7 @@ func awaitRun(ctx context.Context, r *jobResource, job *api.Job, selected follow
 
 	end := r.newFollower(ctx, job).Run(ctx, job, selected, func(s follow.RunState) { log(formatRun(s.Job, s.Run)) })
 	if end.Outcome == follow.Failed {
-		return explainRun(end.Job, end.Run)
+		return explainRun(end.Job, end.Run, r.readCauses(ctx, end.Job, end.Run.Cause)...)
 	}
 
 	return run.explain(r, end.Job, end.Outcome, end.Err)
@@ -176,7 +176,7 @@ func retryRun(ctx context.Context, r *jobResource, j *api.Job) (*api.Job, error)
 }
 
 // explainRun describes a run that failed, was cancelled or was skipped.
-func explainRun(job *api.Job, run *api.Run) *failure {
+func explainRun(job *api.Job, run *api.Run, explained ...api.ObjectCause) *failure {
 	name := "Job " + formatID(&job.Meta) + ": run " + run.Name
 	if run.Phase != api.RunFailed {
 		return newFailure(follow.Failed, job.Ref(), name+" was "+string(run.Phase), toSentence(run.Message))
@@ -184,7 +184,7 @@ func explainRun(job *api.Job, run *api.Run) *failure {
 
 	problem := newFailure(follow.Failed, job.Ref(), name+" failed", "")
 	if run.Cause != nil {
-		problem.detail = strings.Join(explain.FailureLines(run.Cause, job.Ref()), "\n") + "\n\n"
+		problem.detail = strings.Join(explain.FailureLines(run.Cause, job.Ref(), explained...), "\n") + "\n\n"
 	}
 
 	problem.detail += fmt.Sprintf("%d of %d pods succeeded, %d failed, in %s.",

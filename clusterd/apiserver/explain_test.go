@@ -1,8 +1,11 @@
 package apiserver
 
 import (
+	"fmt"
+	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -28,6 +31,43 @@ func TestExplanationNamesOnlyServicesThatTheCallerMayRead(t *testing.T) {
 		got := newBearer(t, s, "default/deployer").want(request, "", 200, "cannot reach "+service.Effective.IP)
 		if strings.Contains(got, "ledger") || strings.Contains(got, "billing") {
 			t.Errorf("got %s, want nothing about the other namespace", got)
+		}
+	})
+}
+
+func TestRequestsOutliveAHungEdgeAndHavePathsOnlyForReadersOfLogs(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		tunnels := &fakeTunnels{nodes: map[string]*http.Client{}}
+		s.nodes.Tunnels = tunnels
+
+		for _, node := range []string{"good", "hung"} {
+			makeNode(t, c, node, "4", "8Gi")
+			put(t, s, "/v1/nodes/"+node+"/health", `{"status":{"health":{"verdict":"ready"}}}`, 200)
+		}
+
+		tunnels.connectInProcess("good", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprint(w, `{"traffic":{"total":{"requests":30,"failed":20},"by_path":[{"name":"/reset","failed":20}]}}`)
+		}))
+		tunnels.connectInProcess("hung", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			<-r.Context().Done()
+		}))
+
+		must(client.Of(c, api.Apps).Create(t.Context(), newApp("web")))(t)
+		put(t, s, "/v1/namespaces/default/services/web", `{"spec":{"app":"web","ports":{"http":{"port":80}}}}`, 201)
+		put(t, s, "/v1/namespaces/default/routes/shop", `{"spec":{"hosts":["shop.test"],"service":"web"}}`, 201)
+
+		const request = "GET /v1/namespaces/default/apps/web/why?requests=true"
+
+		began := time.Now() // the clock of the bubble
+
+		got := newBearer(t, s, "default/deployer").want(request, "", 200, "/reset")
+		if took := time.Since(began); took > 3*time.Second || !strings.Contains(got, `"incomplete":["hung"]`) {
+			t.Errorf("got %s after %s, want an answer within 3s that names the hung edge", got, took)
+		}
+
+		reader := bearer{t, s, must(createToken(s, "reader", []api.Rule{rule("default", "apps pods", "read")}))(t)}
+		if got := reader.want(request, "", 200, "20 failed"); strings.Contains(got, "/reset") {
+			t.Errorf("got %s, want no path without the right to read logs", got)
 		}
 	})
 }

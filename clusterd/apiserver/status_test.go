@@ -131,6 +131,45 @@ func TestStatusTellsEveryReaderThatThereIsNoEdge(t *testing.T) {
 	})
 }
 
+func TestStatusShowsARouteWithoutPodsOnce(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const route = "/v1/namespaces/default/routes/shop"
+
+		must(client.Of(c, api.Apps).Create(t.Context(), newApp("web")))(t)
+		put(t, s, "/v1/namespaces/default/apps/web/status", `{"status":{"observed_generation":1,"desired":1}}`, 200)
+		put(t, s, route, `{"spec":{"hosts":["shop.test"],"service":"web"}}`, 201)
+		put(t, s, route+"/status", `{"status":{"reason":"pods_not_ready"}}`, 200)
+		put(t, s, route+"/failure",
+			`{"status":{"failure":{"since":"2000-01-01T00:00:00Z","app":"web","reason":"no_ready_pods"}}}`, 200)
+
+		for kinds, want := range map[string]api.Ref{
+			"apps routes": api.Apps.Ref("default", "web"),
+			"routes":      api.Routes.Ref("default", "shop"),
+		} {
+			token := must(createToken(s, strings.Fields(kinds)[0], []api.Rule{rule("*", kinds, "read")}))(t)
+
+			if status, body := readStatus(t, s, token, ""); len(status.Problems) != 1 || status.Problems[0].Object != want {
+				t.Errorf("reader of %s: got %s, want only a problem of %s", kinds, body, want)
+			}
+		}
+	})
+}
+
+func TestStatusHasOnlyTheNotesOfReadableApps(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		for _, namespace := range []string{"blog", "shop"} {
+			createAppOn(t, s, c, namespace, "")
+			put(t, s, "/v1/namespaces/"+namespace+"/apps/db/status", `{"status":{"killed_at_stop":"main"}}`, 200)
+		}
+
+		team := must(createToken(s, "team", []api.Rule{rule("shop", "apps pods", "read")}))(t)
+
+		if status, body := readStatus(t, s, team, ""); len(status.Notes) != 1 || strings.Contains(body, "blog") {
+			t.Errorf("got %s, want only the note of namespace shop", body)
+		}
+	})
+}
+
 func TestStatusHasTheRecordedBeginning(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const app = "/v1/namespaces/default/apps/web/status"

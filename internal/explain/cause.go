@@ -2,6 +2,7 @@ package explain
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -21,18 +22,7 @@ func CauseLines(c *api.Cause) []string {
 		lines = append(lines, strings.ToUpper(details[:1])+details[1:]+".")
 	}
 
-	facts := c.Facts
-
-	switch c.Reason { // the message of these has the fact already
-	case api.ReasonPortClosed:
-		facts.ClosedPorts = nil
-	case api.ReasonLimitReached, api.ReasonConnectionFailed:
-		facts = api.PodFacts{}
-	}
-
-	for _, fact := range DescribeFacts(facts) {
-		lines = append(lines, "Observed: "+fact+".")
-	}
+	lines = append(lines, ObservedLines(c)...)
 
 	if len(c.Log) > 0 {
 		lines = append(lines, "", "Last log lines:")
@@ -44,8 +34,27 @@ func CauseLines(c *api.Cause) []string {
 	return lines
 }
 
-// FailureLines is CauseLines with the fix, for the error of an apply or a command about owner.
-func FailureLines(c *api.Cause, owner api.Ref) []string {
+// ObservedLines returns a line for each fact of a cause that its message does not have.
+func ObservedLines(c *api.Cause) (lines []string) {
+	facts := c.Facts
+
+	switch c.Reason {
+	case api.ReasonPortClosed:
+		facts.ClosedPorts = nil
+	case api.ReasonLimitReached, api.ReasonConnectionFailed:
+		return nil
+	}
+
+	for _, fact := range DescribeFacts(facts) {
+		lines = append(lines, "Observed: "+fact+".")
+	}
+
+	return lines
+}
+
+// FailureLines is CauseLines with the fix, for the error of an apply or a command about owner. explained may have
+// the causes in the server's explanation of owner, because only the server knows what is behind an address.
+func FailureLines(c *api.Cause, owner api.Ref, explained ...api.ObjectCause) []string {
 	lines := CauseLines(c)
 
 	// The fix for such a pod depends on its status, which clusterd why has.
@@ -53,7 +62,14 @@ func FailureLines(c *api.Cause, owner api.Ref) []string {
 		return lines
 	}
 
-	if fix := joinLines(adviseOn(*c, subject{owner: owner}), adviseToAccept(*c, owner)); fix != "" {
+	fix := joinLines(adviseOn(*c, subject{owner: owner}), adviseToAccept(*c, owner))
+
+	isSame := func(other api.ObjectCause) bool { return other.Pod == c.Pod && other.Message == c.Message }
+	if i := slices.IndexFunc(explained, isSame); i >= 0 && len(c.Facts.Connections) > 0 {
+		fix = explained[i].Fix
+	}
+
+	if fix != "" {
 		lines = append(lines, "", "Fix: "+fix)
 	}
 

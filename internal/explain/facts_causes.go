@@ -34,6 +34,11 @@ type observation struct {
 // of ready pods with which the object does not work.
 func (x *explanation) addFacts(pods []*api.Pod, isFault func(*api.Pod, api.PodFacts) bool) {
 	for _, o := range foldFacts(pods) {
+		// Each pod may name other destinations, and the fix of each searches all services. They come last.
+		if o.cause.Reason == api.ReasonConnectionFailed && len(x.Causes) == maxCauses {
+			break
+		}
+
 		if x.hasFact(o) {
 			continue
 		}
@@ -229,6 +234,9 @@ func (d Dependencies) describeChecked(pods []*api.Pod, known api.PodFacts) strin
 		if d.Version == "" || api.Deref(d.Node(p.Spec.Node)).Status.Version != d.Version {
 			return ""
 		}
+
+		// A CRI runtime may not tell the cgroup of a container, and manages its root file system by itself.
+		mayHaveLimits = mayHaveLimits || d.Node(p.Spec.Node).Status.Runtime.Kind() != "builtin"
 
 		f := p.Status.Facts
 		mayHavePorts = mayHavePorts || len(f.ClosedPorts) > 0 || !p.Status.Ready || p.Spec.UsesHostNetwork()

@@ -178,11 +178,16 @@ func (s subject) fixOfUnknownName(name, ifNeeded string) string {
 	least := min(len(label), max(2, len(label)/3)+1) // edits; "db" is not a misspelling of "mq"
 
 	for _, service := range s.deps.listServices() {
-		distance := levenshtein.Distance(label, service.Meta.Name, nil)
 		isOwn := service.Meta.Namespace == s.owner.Namespace
+		isSame := label == service.Meta.Name
 
 		// Other namespaces and outside domains have many names, of which one is easily similar by chance.
-		if distance < least && (isOwn && isInternal || distance == 0 && (isOwn || isInternal)) {
+		isCandidate := isOwn && isInternal || isSame && (isOwn || isInternal)
+		if !isCandidate {
+			continue
+		}
+
+		if distance := levenshtein.Distance(label, service.Meta.Name, nil); distance < least {
 			closest = service
 			least = distance
 		}
@@ -204,6 +209,8 @@ func (s subject) fixOfUnknownName(name, ifNeeded string) string {
 // findService returns the service behind a destination, or nil if there is none that the reader may read.
 func (s subject) findService(c api.FailedConnection) (byName *api.Service) {
 	name, isOfPods := strings.CutPrefix(trimServiceDomain(c.Name), "tasks.")
+	label, namespace, _ := strings.Cut(name, ".")
+	namespace = cmp.Or(namespace, s.owner.Namespace)
 
 	for _, service := range s.deps.listServices() {
 		if c.Address != "" && c.Address == service.Effective.IP {
@@ -211,13 +218,9 @@ func (s subject) findService(c api.FailedConnection) (byName *api.Service) {
 		}
 
 		// A name that stands for the pods of a service resolves to their addresses, or to none.
-		for _, own := range append([]string{service.Meta.Name}, service.Spec.Aliases...) {
-			namespace := service.Meta.Namespace
-
-			isNamed := name == own+"."+namespace || name == own && namespace == s.owner.Namespace
-			if isNamed && (isOfPods || service.Effective.IsHeadless()) {
-				byName = service
-			}
+		isNamed := label == service.Meta.Name || slices.Contains(service.Spec.Aliases, label)
+		if isNamed && service.Meta.Namespace == namespace && (isOfPods || service.Effective.IsHeadless()) {
+			byName = service
 		}
 	}
 

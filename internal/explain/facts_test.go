@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -75,8 +76,10 @@ func TestFactsOfReadyPods(t *testing.T) {
 				t.Fatalf("got the problems %+v, want one: %t", problems, test.isProblem)
 			}
 
-			if test.isProblem && !strings.Contains(problems[0].Detail, test.message) {
-				t.Errorf("got the detail %q, want %q in it", problems[0].Detail, test.message)
+			for _, p := range problems {
+				if !strings.Contains(p.Detail, test.message) || !strings.Contains(p.Detail, test.fix) {
+					t.Errorf("got the detail %q, want %q and %q in it", p.Detail, test.message, test.fix)
+				}
 			}
 		})
 	}
@@ -161,13 +164,14 @@ func TestApplyAndWhyHaveTheFactsOfACrash(t *testing.T) {
 
 func TestFixSaysOnlyWhatTheNodeHasChecked(t *testing.T) {
 	for _, test := range []struct {
-		version       string
-		isHostNetwork bool
-		want          string
+		version, runtime string
+		isHostNetwork    bool
+		want             string
 	}{
-		{"2", false, "\nNodes have seen no limit that was hit, no failed connection."},
-		{"2", true, "\nNodes have seen no limit that was hit."},
-		{"1", false, ""},
+		{"2", "", false, "\nNodes have seen no limit that was hit, no failed connection."},
+		{"2", "", true, "\nNodes have seen no limit that was hit."},
+		{"2", "cri", false, "\nNodes have seen no failed connection."},
+		{"1", "", false, ""},
 	} {
 		pod := newPodWithFacts("web-0", api.PodFacts{})
 		pod.Spec.HostNetwork = &test.isHostNetwork
@@ -176,7 +180,9 @@ func TestFixSaysOnlyWhatTheNodeHasChecked(t *testing.T) {
 
 		deps := noDependencies
 		deps.Version = "2"
-		deps.Node = func(string) *api.Node { return &api.Node{Status: api.NodeStatus{Version: test.version}} }
+		deps.Node = func(string) *api.Node {
+			return &api.Node{Status: api.NodeStatus{Version: test.version, Runtime: api.NodeRuntime{Name: test.runtime}}}
+		}
 
 		want := "Read the log of the program: clusterd logs pod/web-0 -n shop" + test.want
 		if got := Pod(pod, deps).Causes[0].Fix; got != want {
@@ -234,6 +240,63 @@ func TestProblemNamesOnlyADependencyOfItsNamespace(t *testing.T) {
 		p := ListProblems(Cluster{Objects: objects}, time.Now()).Problems[0]
 		if strings.Contains(p.Message+p.Detail, "service mysql") != want || strings.Contains(p.Message, "chosen") {
 			t.Errorf("service in %s: got %+v, want its name: %t, and no text of the pod", namespace, p, want)
+		}
+	}
+}
+
+func TestApplyNamesTheServiceBehindAnAddress(t *testing.T) {
+	pod := newPodWithFacts("web-0", api.PodFacts{
+		Connections: []api.FailedConnection{{Failure: api.ConnectionRefused, Address: "10.96.0.2", Port: 3306}},
+	})
+	cause := PodCause(pod, api.ReasonCrashLoop, "main exited")
+
+	app := newAppWithReadyPods(1)
+	app.Status.Rollout = api.Rollout{Phase: api.RolloutFailed, Cause: cause}
+
+	deps := noDependencies
+	deps.Services = func() []*api.Service { return []*api.Service{newServiceAt("shop", "db", "10.96.0.2", 3306, 0)} }
+
+	got := strings.Join(FailureLines(cause, app.Ref(), App(app, nil, deps).Causes...), "\n")
+	if want := "Fix: Service db leads to app db, which has no ready pod."; !strings.Contains(got, want) {
+		t.Errorf("got %q, want %q in it", got, want)
+	}
+}
+
+func TestDestinationsBeyondTheLastCauseCostNoSearch(t *testing.T) {
+	var pods []*api.Pod
+
+	for i := range 200 {
+		failed := api.FailedConnection{Failure: api.ConnectionRefused, Address: fmt.Sprint("192.0.2.", i), Port: 80}
+		facts := api.PodFacts{Connections: []api.FailedConnection{failed}}
+		pods = append(pods, newPodWithFacts(fmt.Sprint("web-", i), facts))
+	}
+
+	searches := 0
+	deps := noDependencies
+	deps.Services = func() []*api.Service {
+		searches++
+		return nil
+	}
+
+	if x := App(newAppWithReadyPods(len(pods)), pods, deps); len(x.Causes) != maxCauses || searches > maxCauses {
+		t.Errorf("got %d causes from %d searches, want %d of each", len(x.Causes), searches, maxCauses)
+	}
+}
+
+func TestFailingCheckPointsToTheRunThatItHasEnded(t *testing.T) {
+	killedAt := api.Now().Add(-time.Minute)
+
+	for readyAt, want := range map[time.Time]bool{killedAt.Add(-time.Hour): true, killedAt.Add(time.Second): false} {
+		pod := newPodWithFacts("web-0", api.PodFacts{})
+		pod.Status.ReadyAt = readyAt
+		pod.Status.Containers = map[string]api.ContainerStatus{api.MainContainer: {
+			Restarts: 1,
+			Last:     &api.Exit{KilledBy: api.KilledByCheck, At: killedAt},
+		}}
+
+		fix := pointToLog(api.Cause{Reason: api.ReasonUnhealthy, Pod: "web-0"}, subject{pod: pod, deps: noDependencies})
+		if strings.Contains(fix, "--previous") != want {
+			t.Errorf("ready %s after the kill: got %q, want --previous: %t", readyAt.Sub(killedAt), fix, want)
 		}
 	}
 }

@@ -81,10 +81,15 @@ func pointToLog(c api.Cause, s subject) string {
 
 	if pod := s.pod; pod != nil {
 		// After a restart, the run that ended is the previous one. In a pod that has ended, it is the latest one.
-		hasRestarted := pod.Status.Containers[cmp.Or(c.Container, api.MainContainer)].Restarts > 0
+		container := pod.Status.Containers[cmp.Or(c.Container, api.MainContainer)]
 		isOfExit := c.ExitCode != nil || c.Reason == api.ReasonRestarted || c.Reason == api.ReasonCrashLoop
 
-		if hasRestarted && isOfExit && !pod.Status.Phase.HasEnded() {
+		// A run that has never been ready since the check has restarted it may not have logged anything yet.
+		last := api.Deref(container.Last)
+		isOfKilledRun := c.Reason == api.ReasonUnhealthy && last.KilledBy == api.KilledByCheck &&
+			last.At.After(pod.Status.ReadyAt)
+
+		if container.Restarts > 0 && (isOfExit || isOfKilledRun) && !pod.Status.Phase.HasEnded() {
 			command += " --previous"
 		}
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -43,6 +44,9 @@ type Report struct {
 	// Covered has the problems of apps that wait for a node, and of routes without an edge. They are for readers who
 	// do not get the problems of nodes.
 	Covered []api.Problem
+	// CoveredByApps has the problems of routes whose app has no ready pod. They are for readers who do not get the
+	// problems of apps.
+	CoveredByApps []api.Problem
 
 	waiting map[Topic]waitingApps // by the object and reason of a node's problem
 }
@@ -154,12 +158,17 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 
 	report.Covered = append(report.Covered, listCoveredJobs(cluster.Objects, nodeProblems)...)
 
+	var coveredByApps Report
+
 	for _, route := range routesWithoutPods {
-		app := api.Apps.Ref(route.Meta.Namespace, route.Status.Failure.App)
-		if !isAppReported[app] {
+		if isAppReported[api.Apps.Ref(route.Meta.Namespace, route.Status.Failure.App)] {
+			coveredByApps.add(api.Routes, &route.Meta, findRouteProblem(route))
+		} else {
 			report.add(api.Routes, &route.Meta, findRouteProblem(route))
 		}
 	}
+
+	report.CoveredByApps = coveredByApps.Problems
 
 	report.addFacts(cluster.Objects, pods)
 
@@ -495,18 +504,12 @@ func findJobProblem(j *api.Job) *api.Problem {
 	}
 
 	if last.Phase == api.RunFailed {
-		// A job that checks something says in its last line what is wrong. An exit code does not.
-		detail := "run " + last.Name + ": " + last.Message
-		if log := api.Deref(last.Cause).Log; len(log) > 0 {
-			detail += "; last log line: " + log[len(log)-1]
-		}
-
 		return &api.Problem{
 			Reason:  api.ReasonJobFailed,
 			Cause:   cmp.Or(api.Deref(last.Cause).Reason, last.Reason),
 			Since:   last.EndedAt,
 			Message: "has failed",
-			Detail:  detail,
+			Detail:  "run " + last.Name + ": " + last.Message + quoteLog(api.Deref(last.Cause).Log),
 		}
 	}
 
@@ -533,6 +536,21 @@ func findJobProblem(j *api.Job) *api.Problem {
 	}
 
 	return stuck
+}
+
+// quoteLog returns the end of the detail of a failed job. A job that checks something says in its last line what is
+// wrong. With a stack trace, which has indented or numbered lines, the error may be in any line.
+func quoteLog(log []string) string {
+	isOfTrace := func(line string) bool { return strings.IndexAny(line, " \t#") == 0 }
+
+	switch {
+	case len(log) == 0:
+		return ""
+	case slices.ContainsFunc(log, isOfTrace):
+		return "; last log lines: " + strings.Join(strings.Fields(strings.Join(log, " | ")), " ")
+	}
+
+	return "; last log line: " + log[len(log)-1]
 }
 
 func findCertificateProblem(r *api.Route, now time.Time) *api.Problem {

@@ -63,6 +63,10 @@ func findFactProblem(pods []*api.Pod, now time.Time) *api.Problem {
 
 // addFacts adds the facts of pods to the problems of apps, jobs and routes. pods has the live ones by app.
 func (r *Report) addFacts(objects []api.Any, pods map[api.Ref][]*api.Pod) {
+	if len(r.Problems) == 0 {
+		return
+	}
+
 	appOf := map[api.Ref]api.Ref{}          // by route
 	ofFailure := map[api.Ref]api.PodFacts{} // by job or app, for its last failed run or rollout
 	stopped := map[string]*api.Service{}    // services without ready pods, by address
@@ -94,7 +98,7 @@ func (r *Report) addFacts(objects []api.Any, pods map[api.Ref][]*api.Pod) {
 			addToProblem(p, []api.PodFacts{ofFailure[p.Object]}, stopped)
 		case p.Object.Kind == api.Routes.Name && p.Cause == api.ReasonRequestsFailed:
 			addToProblem(p, listFacts(pods[appOf[p.Object]]), stopped)
-		default:
+		case TopicOf(*p).reason == api.ReasonAppUnavailable: // facts do not explain the others, such as a held secret
 			addToProblem(p, listFacts(pods[p.Object]), stopped)
 		}
 	}
@@ -109,8 +113,8 @@ func listFacts(pods []*api.Pod) (facts []api.PodFacts) {
 	return facts
 }
 
-// addToProblem adds facts to the detail of a problem, and a dependency that is down to its message. The message goes
-// into notifications, so it has no text that a workload has chosen.
+// addToProblem adds facts to the detail of a problem, with the fix of one that is its cause, and a dependency that is
+// down to its message. The message goes into notifications, so it has no text that a workload has chosen.
 func addToProblem(p *api.Problem, facts []api.PodFacts, stopped map[string]*api.Service) {
 	var clauses, dependencies []string
 
@@ -136,4 +140,23 @@ func addToProblem(p *api.Problem, facts []api.PodFacts, stopped map[string]*api.
 	}
 
 	p.Detail = strings.Join(clauses, "; ")
+
+	if fix := fixOfProblem(p.Cause, facts); fix != "" {
+		p.Detail += ". " + fix
+	}
+}
+
+// fixOfProblem returns the fix of the first fact that is the cause of a problem, or "".
+func fixOfProblem(cause api.Reason, facts []api.PodFacts) string {
+	for _, f := range facts {
+		if cause == api.ReasonPortClosed && len(f.ClosedPorts) > 0 {
+			return fixOfClosedPorts(f)
+		}
+
+		if i := slices.IndexFunc(f.Limits, isRefusing); cause == api.ReasonLimitReached && i >= 0 {
+			return fixOfLimit(f.Limits[i])
+		}
+	}
+
+	return ""
 }

@@ -286,6 +286,13 @@ func TestFailedJobQuotesItsLastLogLine(t *testing.T) {
 	}
 }
 
+func TestFailedJobQuotesTheErrorAboveATrace(t *testing.T) {
+	got := quoteLog([]string{"Error: no table", "    at main (app.js:1:2)", "Node.js v20"})
+	if want := "; last log lines: Error: no table | at main (app.js:1:2) | Node.js v20"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // BenchmarkListProblems has 10,000 pods of 1,000 apps.
 func BenchmarkListProblems(b *testing.B) {
 	var cluster Cluster

@@ -14,6 +14,10 @@ func (r Report) ListStates(objects []api.Any) []api.ObjectState {
 	states := map[api.Ref]api.ObjectState{}
 
 	for _, p := range slices.Concat(r.Problems, r.Covered) {
+		if p.Reason == api.ReasonRolledBack { // the previous version works, so why calls the app healthy, too
+			continue
+		}
+
 		if _, exists := states[p.Object]; !exists || IsOutage(p) {
 			states[p.Object] = api.ObjectState{
 				Object: p.Object,

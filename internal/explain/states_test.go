@@ -18,6 +18,8 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 			[]string{`app web "effective":{"replicas":1},"status":{"desired":1,"rollout":{"phase":"in_progress"}}`},
 			"App progressing",
 		},
+		"app that was rolled back": {objects: []string{`app web "effective":{"replicas":1},"status":{"ready":1,` +
+			`"history":[{"phase":"rolled_back","ended_at":"2026-03-02T11:59:00Z"}]}`}},
 		"route of a failing app": {
 			[]string{
 				`app web "effective":{"replicas":1},"status":{"desired":1}`,

@@ -17,11 +17,11 @@ const (
 	// because time passes.
 	reuseUnchanged = time.Second
 
-	// Callers that poll also accept a result for maxIdleAge while nothing is written. After a write, they accept it
-	// for agePerObject times the number of objects, up to maxBusyAge.
-	maxIdleAge   = 10 * time.Second
+	// Callers that poll also accept a result for maxAge while nothing is written. After a write, they accept it for
+	// agePerObject times the number of objects, up to maxAge. So in a large cluster, consoles cause no more searches
+	// than the history of problems does.
+	maxAge       = 10 * time.Second
 	agePerObject = time.Millisecond
-	maxBusyAge   = 5 * time.Second
 
 	// After a search, the next one waits restFactor times as long, up to maxRest. Otherwise a loop around clusterd
 	// status, with any token, would occupy a core of a large and busy cluster.
@@ -112,9 +112,9 @@ func (r *result) isRecent(revision int64, isPoll bool) bool {
 
 	switch isUnchanged := r.revision >= revision; {
 	case isUnchanged && isPoll:
-		return age < maxIdleAge
+		return age < maxAge
 	case isPoll:
-		return age < min(time.Duration(r.objects)*agePerObject, maxBusyAge)
+		return age < min(time.Duration(r.objects)*agePerObject, maxAge)
 	default:
 		return isUnchanged && age < reuseUnchanged
 	}

@@ -107,6 +107,12 @@ func (r reader) selectProblems(report explain.Report) []api.Problem {
 		all = append(all, report.Covered...)
 	}
 
+	for _, p := range report.CoveredByApps {
+		if !r.canReadKind(state.Apps, p.Object.Namespace) {
+			all = append(all, p)
+		}
+	}
+
 	problems := []api.Problem{} // the JSON has [] instead of null
 
 	for _, p := range all {
@@ -198,7 +204,7 @@ func hideDetail(by state.Caller, p api.Problem) api.Problem {
 
 	switch {
 	case namespace != "" && !r.canReadKind(state.Pods, namespace):
-	case p.Reason == api.ReasonJobFailed && !auth.CanReadLogs(by, namespace): // it ends with the last log line
+	case p.Reason == api.ReasonJobFailed && !auth.CanReadLogs(by, namespace): // it quotes the log
 	case p.Reason == api.ReasonDiskNearlyFull && !r.canReadKind(state.Images, ""): // it names another namespace
 	default:
 		return p
