@@ -90,6 +90,7 @@ func (c *Console) Handler() http.Handler {
 	mux.Handle("GET /console/feed", c.requireSession(c.serveTab))
 	mux.Handle("GET /console/exec", c.requireSession(c.serveExec))
 	mux.Handle("POST /console/hcl", c.requireSession(serveHCL))
+	mux.Handle("GET /v1/namespaces/{namespace}/{kind}/{name}/why", c.requireSession(c.serveWhy))
 
 	for _, allowed := range []string{
 		"GET /v1/",

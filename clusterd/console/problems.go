@@ -15,6 +15,8 @@ const (
 	problemRows = "problems"
 	// stateRows is the kind of the rows with the states of the objects that are not healthy.
 	stateRows = "states"
+	// noteRows is the kind of the rows with notes.
+	noteRows = "notes"
 
 	minStatusInterval = time.Second // merges the changes of many pods
 	// maxStatusInterval applies while no watch reports a change. Some problems begin only because time passes. And the
@@ -36,7 +38,15 @@ type stateSummary struct {
 	UID string `json:"uid"`
 }
 
-// followStatus keeps the rows of problems and states, and the warnings about the cluster, up to date until ctx ends.
+// noteSummary is a note with the fields by which pages find and sort rows.
+type noteSummary struct {
+	api.Note
+	UID       string `json:"uid"`
+	Namespace string `json:"namespace,omitempty"`
+	Name      string `json:"name"`
+}
+
+// followStatus keeps the rows of the status, and the warnings about the cluster, up to date until ctx ends.
 func (f *feed) followStatus(ctx context.Context) {
 	var shown map[rowKey]any
 
@@ -75,6 +85,12 @@ func (f *feed) putStatus(status api.ClusterStatus, previous map[rowKey]any) map[
 	for _, s := range status.States {
 		id := s.Object.String()
 		rows[rowKey{kind: stateRows, id: id}] = stateSummary{ObjectState: s, UID: id}
+	}
+
+	for _, n := range status.Notes {
+		id := n.Object.String() + "/" + n.Message
+		row := noteSummary{Note: n, UID: id, Namespace: n.Object.Namespace, Name: n.Object.Name}
+		rows[rowKey{kind: noteRows, id: id}] = row
 	}
 
 	for key, row := range rows {

@@ -173,6 +173,7 @@ export const cluster = {
   namespaces: new Table(),
   pods: new Pods(),
   problems: new Table(), // as in clusterd status; those of machines come first
+  notes: new Table(), // as in clusterd status
   states: new Table(), // of the objects that are not healthy, by a UID such as app/shop/web
   synced: signal(false), // all objects have arrived
   problem: signal(''), // why the cluster is not connected

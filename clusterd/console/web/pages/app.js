@@ -19,7 +19,7 @@ import {
 } from '../lib/ui.js'
 import { ChangeList } from './changes.js'
 import { Logs } from './logs.js'
-import { Causes } from './overview.js'
+import { Causes, Requests } from './overview.js'
 import { Plots } from './plots.js'
 import { PastProblems } from './problems.js'
 
@@ -83,6 +83,7 @@ function renderTab(tab, app, pods, why) {
 
   return html`
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
+    <${Requests} kind="app" namespace=${namespace} name=${name} />
     ${rollout.phase === 'in_progress' && html`<${Progress} app=${app} pods=${pods} />`}
     <${Plots} path=${objectPath('apps', namespace, name)} apps=${[app]} isRouted=${listRoutesTo(app).length > 0} />
     <div class="grid two">

@@ -19,7 +19,7 @@ import {
 import { Events, Pods, listContainers, shellLink } from './app.js'
 import { Logs } from './logs.js'
 import { DiskParts, Used, useMachines } from './machine.js'
-import { Causes, listAppsOn } from './overview.js'
+import { Causes, Requests, listAppsOn } from './overview.js'
 import { Plots } from './plots.js'
 import { PastProblems } from './problems.js'
 
@@ -313,6 +313,7 @@ export function Route({ namespace, name }) {
       ${why ? splitSummary(why.summary)[0] : name}
     </${Title}>
     ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
+    <${Requests} kind="route" namespace=${namespace} name=${name} />
     <${Plots} path=${path} apps=${apps} isRouted />
     <${PastProblems} kinds=${['Route']} namespace=${namespace} name=${name} />
     <div class="grid two">

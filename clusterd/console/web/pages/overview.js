@@ -16,6 +16,7 @@ import {
   param,
   setParam,
   useLoaded,
+  usePolled,
 } from '../lib/ui.js'
 import { PastProblems } from './problems.js'
 
@@ -244,6 +245,10 @@ const Problems = ({ problems }) => html`
   <${Panel} title="Why" more=${problems.length || ''} class="why">
     ${problems.slice(0, shownProblems).map(p => html`<${Problem} key=${p.uid} problem=${p} />`)}
     <p class="rest">${describeOtherProblems(problems.length)}</p>
+    ${cluster.notes
+      .all()
+      .slice(0, shownProblems)
+      .map(n => html`<p class="rest" key=${n.uid}>Note: <${ObjectLink} ...${n.object} /> ${n.message}</p>`)}
   </${Panel}>
 `
 
@@ -271,24 +276,40 @@ function Problem({ problem }) {
       </h3>
       <p>${toSentence(`it ${problem.message}`)}</p>
       ${(causes || problem.detail) && html`<${Causes} causes=${causes} summary=${problem.detail} />`}
-      ${!causes?.length && problem.fix && html`<p class="fix">${problem.fix}</p>`}
     </article>
   `
 }
 
-// Causes shows causes with the last log lines and the way out.
+// Causes shows causes with what the node has measured, the last log lines and the way out.
 export const Causes = ({ causes, summary }) =>
   causes?.length
     ? causes.map(
         (c, i) => html`
           <div class="cause" key=${i}>
             <p>${c.message}</p>
+            ${c.observed?.map(line => html`<p key=${line}>${line}</p>`)}
             ${c.log?.length > 0 && html`<pre>${c.log.slice(-5).join('\n')}</pre>`}
             ${c.fix && html`<p class="fix">${c.fix}</p>`}
           </div>
         `,
       )
     : html`<p>${summary}</p>`
+
+// Requests shows who has made the errors of an app or route, and where they occur. Each read asks all edges, so only
+// a failing object has this panel.
+export function Requests({ kind, namespace, name }) {
+  const isFailing = findState(kind, { namespace, name })?.state === 'failing'
+  const { value } = usePolled(isFailing && objectPath(`${kind}s`, namespace, name) + '/why?requests=true', 15000)
+
+  const isOfObject = value?.object.namespace === namespace && value.object.name === name
+  if (!isFailing || !isOfObject || !value.requests) return null
+
+  return html`
+    <${Panel} title="Recent requests" class="why">
+      <div class="cause">${value.requests.lines.map(line => html`<p key=${line}>${line}</p>`)}</div>
+    </${Panel}>
+  `
+}
 
 // listAppsOn returns the apps that have pods or mounted volumes on a node, or wait for it.
 export function listAppsOn(node) {

@@ -1,0 +1,37 @@
+package console
+
+import (
+	"net/http"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+)
+
+// describedExplanation is an explanation whose causes are described.
+type describedExplanation struct {
+	api.Explanation
+	Causes []describedCause `json:"causes,omitempty"`
+}
+
+// describedCause is a cause with its facts in the words of clusterd why.
+type describedCause struct {
+	api.ObjectCause
+	Observed []string `json:"observed,omitempty"`
+}
+
+// serveWhy passes on the explanation of an object, and describes its causes.
+func (c *Console) serveWhy(w http.ResponseWriter, r *http.Request) {
+	var x api.Explanation
+	if err := c.cfg.Client.Call(r.Context(), http.MethodGet, r.URL.EscapedPath(), r.URL.Query(), nil, &x); err != nil {
+		respondError(w, err)
+		return
+	}
+
+	described := describedExplanation{Explanation: x}
+	for _, cause := range x.Causes {
+		observed := explain.ObservedLines(&cause.Cause)
+		described.Causes = append(described.Causes, describedCause{ObjectCause: cause, Observed: observed})
+	}
+
+	respond(w, described)
+}
