@@ -69,6 +69,12 @@ func (r *revisions) isRelease() bool {
 	return r.rollout.Phase == api.RolloutInProgress && !r.isFirst && !r.isResize && !r.rollout.IsRollback()
 }
 
+// judgesConnections reports whether the rollout is a release of a version that has not served before. If an undo failed
+// at its first exit, the app would return to the version from which the user wants to get away.
+func (r *revisions) judgesConnections() bool {
+	return r.isRelease() && r.rollout.Reason != api.ReasonUndo
+}
+
 // findFatalCause returns why a pod cannot run as declared, or nil. That is the crash loop that its node reports, or in
 // a release already the first exit while it fails to reach a new destination.
 func findFatalCause(s situation, pod *api.Pod) *api.Cause {
@@ -77,7 +83,9 @@ func findFatalCause(s situation, pod *api.Pod) *api.Cause {
 		return pod.Status.Fatal
 	}
 
-	if s.isRelease() && !hasPeers(s) && len(omitKnown(crash.Facts.Connections, s.unreached)) > 0 {
+	// A pod keeps its Crash after it has recovered. The exit that has paused a release must not fail its next attempt.
+	isJudged := s.judgesConnections() && s.isNew(pod) && !hasPeers(s)
+	if isJudged && len(omitKnown(crash.Facts.Connections, s.unreached)) > 0 {
 		return crash
 	}
 

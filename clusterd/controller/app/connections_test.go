@@ -90,6 +90,28 @@ func TestReleaseThatFailsToConnectIsWatchedLonger(t *testing.T) {
 	}
 }
 
+func TestExitFailsNeitherAnUndoNorALaterAttempt(t *testing.T) {
+	for name, change := range map[string]func(*api.Rollout){
+		"undo":          func(ro *api.Rollout) { ro.Reason = api.ReasonUndo },
+		"later attempt": func(ro *api.Rollout) { ro.StartedAt = plantest.Ago(1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newRelease("", 2)
+			app := g.build()
+			s := g.state(app)
+			change(&app.Status.Rollout)
+
+			facts := api.PodFacts{Connections: listRefused("db", 5432)}
+			s.Pods[0].Status.Crash = &api.Cause{Reason: api.ReasonCrashLoop, Facts: facts}
+
+			st := ComputePlan(app, s).Status
+			if got := st.RolloutOfNumber(2).Phase; got != api.RolloutInProgress {
+				t.Errorf("got the phase %s, want %s", got, api.RolloutInProgress)
+			}
+		})
+	}
+}
+
 func TestOnlyHealthyRevisionsExcuseADestination(t *testing.T) {
 	g := newRelease("", 1)
 	g.Pods = append(g.Pods, plantest.Pod{Name: "web-a-0", Node: "w1", Of: "before", Age: 900, Ready: new(900.0)})

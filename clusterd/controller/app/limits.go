@@ -55,8 +55,8 @@ func computeLimits(app *api.App, r revisions, pods podSets, evicted evictions, s
 		l.exposedAt = gate.FindExposure(app, &r.rollout, s.Now)
 	}
 
-	// Only the pod that proves a release is watched longer. An undo returns to a version that has served before.
-	if r.isRelease() && r.rollout.Healthy == 0 && l.healthyFor > 0 && r.rollout.Reason != api.ReasonUndo {
+	// Only the pod that proves a release is watched longer.
+	if r.judgesConnections() && r.rollout.Healthy == 0 && l.healthyFor > 0 {
 		l.watchFor = watchTime
 		l.excused = r.unreached
 	}
