@@ -169,7 +169,7 @@ type endpointView struct {
 	IP       string `json:"ip" doc:"IP address of the pod."`
 	Node     string `json:"node" doc:"Node of the pod."`
 	Draining bool   `json:"draining" doc:"Whether the pod is stopping and gets no new connections."`
-	Fallback bool   `json:"fallback" doc:"Whether the pod gets connections although it is not ready, because the service has all_ports and no ready pod."`
+	Fallback bool   `json:"fallback" doc:"Whether the pod gets connections although it is not ready, because no pod is: the service has all_ports, or the pod has passed its one-line health check before."`
 }
 
 // newServiceData returns the data source clusterd_service.
@@ -210,15 +210,26 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 
 	for _, slice := range listAll(ctx, c, api.EndpointSlices, namespace, client.By("service", name), diags) {
 		for _, e := range slice.Spec.Addresses {
-			// The API also marks a fallback pod as draining. The view does not, because that pod is not stopping.
-			view.Endpoints[e.Pod] = endpointView{
-				IP:       e.IP,
-				Node:     e.Node,
-				Draining: e.Draining && !e.Fallback,
-				Fallback: e.Fallback,
+			if endpoint, ok := newEndpointView(e); ok {
+				view.Endpoints[e.Pod] = endpoint
 			}
 		}
 	}
 
 	return view
+}
+
+// newEndpointView returns the view of an endpoint. ok is false if it is listed only to delay the restart of its pod.
+func newEndpointView(e api.Endpoint) (view endpointView, ok bool) {
+	// The API also marks a fallback pod as draining. The view does not, because that pod is not stopping.
+	getsConnections := !e.Draining || e.Fallback
+
+	view = endpointView{
+		IP:       e.IP,
+		Node:     e.Node,
+		Draining: !getsConnections,
+		Fallback: e.Fallback || e.Unhealthy,
+	}
+
+	return view, getsConnections || !e.Unhealthy
 }
