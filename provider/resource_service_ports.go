@@ -38,7 +38,7 @@ type closedPorts struct {
 }
 
 // awaitListening waits until a pod behind a service listens on its ports. It returns an error if they all stay closed,
-// and a warning if some do.
+// and a warning if some do, or if the same apply may be about to open them.
 func awaitListening(ctx context.Context, c *cluster, s *api.Service) *failure {
 	name := "Service " + formatID(&s.Meta)
 	delay := wait.Backoff{Min: 100 * time.Millisecond, Max: time.Second}
@@ -63,7 +63,7 @@ func awaitListening(ctx context.Context, c *cluster, s *api.Service) *failure {
 		// Even a pod that has run for long gets appWait, because the same apply may be about to replace it.
 		waited := time.Since(began)
 		if waited >= appWait && max(waited, time.Since(closed.pod.Status.ReadyAt)) >= closed.limit {
-			return newClosedPortsFailure(s, cause, closed.isUsable)
+			return newClosedPortsFailure(c, s, cause, closed)
 		}
 
 		notice.SetWait(ctx, "service "+formatID(&s.Meta)+": "+cause.Message)
@@ -94,18 +94,27 @@ func awaitListeningForServices(ctx context.Context, c *cluster, app *api.App) *f
 	return nil
 }
 
-func newClosedPortsFailure(s *api.Service, cause *api.Cause, isUsable bool) *failure {
+func newClosedPortsFailure(c *cluster, s *api.Service, cause *api.Cause, closed *closedPorts) *failure {
 	name := "Service " + formatID(&s.Meta)
 	app := api.Apps.Ref(s.Meta.Namespace, s.Effective.App)
 
 	detail := strings.Join(explain.FailureLines(cause, app), "\n") +
 		"\n\nIf the program only starts slowly, give the app a health check of that port, and apply again."
 
-	if isUsable {
+	if closed.isUsable {
 		return newFailure(follow.NeedsAttention, app, name+": app "+app.Name+" listens on only some ports", detail)
 	}
 
-	return newFailure(follow.Failed, app, name+": app "+app.Name+" does not listen on its ports", detail)
+	summary := name + ": app " + app.Name + " does not listen on its ports"
+
+	// An app that refers to its service changes after it, and an error would keep Terraform from ever opening the port.
+	// If the pod declares its ports, its node does not report a port that only the next version declares.
+	if len(closed.pod.Spec.AllPorts()) == 0 && !c.waiter.HasWritten(app) {
+		return newFailure(follow.NeedsAttention, app, summary,
+			detail+" If this apply changes the app to listen there, no action is needed.")
+	}
+
+	return newFailure(follow.Failed, app, summary, detail)
 }
 
 // findClosedPorts returns the closed ports of a service, or nil if a pod listens on all of them, or nothing is known.
@@ -145,8 +154,9 @@ func findClosedPorts(ctx context.Context, c *client.Client, s *api.Service) (clo
 			limit:    listenTime,
 		}
 
-		// A program that listens nowhere yet may only be slow, so it gets as long as in a rollout.
-		if len(facts.Listeners) == 0 {
+		// A program that listens nowhere yet may only be slow, so it gets as long as in a rollout. The listeners
+		// of a pod may be those of its sidecars.
+		if len(facts.Listeners) == 0 || len(pod.Spec.Sidecars) > 0 {
 			closed.limit = api.Deref(app.Effective.Update).Deadline.D()
 		}
 	}
@@ -154,12 +164,16 @@ func findClosedPorts(ctx context.Context, c *client.Client, s *api.Service) (clo
 	return closed
 }
 
-// listTargets returns the TCP ports of a pod to which a service sends.
+// listTargets returns the TCP ports of a pod to which a service sends. It leaves out a port for metrics, which nodes
+// do not measure, and which would so count as open.
 func listTargets(spec api.ServiceSpec, pod *api.Pod) map[int]bool {
 	targets := map[int]bool{}
 
 	for name, port := range spec.Ports {
-		if number, err := spec.TargetPort(name, pod.Spec.AllPorts()); err == nil && port.Protocol != "udp" {
+		number, err := spec.TargetPort(name, pod.Spec.AllPorts())
+		isForMetrics := name == "metrics" || number == pod.Spec.MetricsPort()
+
+		if err == nil && port.Protocol != "udp" && !isForMetrics {
 			targets[number] = true
 		}
 	}

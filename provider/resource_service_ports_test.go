@@ -31,6 +31,8 @@ func TestServiceWaitsUntilItsAppListens(t *testing.T) {
 		"slow":                    {[]int{80, 443}, nil, 3 * time.Minute, "success", 3 * time.Minute},
 		"nowhere":                 {[]int{80, 443}, nil, never, "error", 5 * time.Minute},
 		"one of two":              {[]int{443}, []string{"0.0.0.0:80"}, never, "warning", time.Minute},
+		"slow beside a sidecar":   {[]int{80, 443}, elsewhere, 3 * time.Minute, "success", 3 * time.Minute},
+		"app changes next":        {[]int{80, 443}, elsewhere, never, "warning", time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -55,7 +57,15 @@ func TestServiceWaitsUntilItsAppListens(t *testing.T) {
 				}
 
 				fake := &cluster{client: client.InProcess(http.HandlerFunc(serve))}
-				ports := map[string]api.ServicePort{"http": {Port: 80}, "https": {Port: 443}}
+				ports := map[string]api.ServicePort{"http": {Port: 80}, "https": {Port: 443}, "metrics": {Port: 90}}
+
+				switch name {
+				case "slow beside a sidecar":
+					pod.Spec.Sidecars = map[string]api.Container{"proxy": {}}
+				case "app changes next":
+				default:
+					fake.waiter.MarkWritten(app.Ref())
+				}
 
 				got := "success"
 

@@ -42,14 +42,19 @@ func (w *Waiter) MarkWritten(ref api.Ref) {
 	w.written[ref] = true
 }
 
-// isFinal reports whether a blocker needs another setting in an object that the apply has already written.
-func (w *Waiter) isFinal(b api.Blocker) bool {
+// HasWritten reports whether the apply has created or updated an object, and so will not change it any more.
+func (w *Waiter) HasWritten(ref api.Ref) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
+	return w.written[ref]
+}
+
+// isFinal reports whether a blocker needs another setting in an object that the apply has already written.
+func (w *Waiter) isFinal(b api.Blocker) bool {
 	switch b.Reason {
 	case api.BlockedWriters, api.BlockedNetwork, api.BlockedNotAllowed:
-		return w.written[b.Object]
+		return w.HasWritten(b.Object)
 	default:
 		return false
 	}
