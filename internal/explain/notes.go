@@ -30,8 +30,9 @@ func listAppNotes(a *api.App, now time.Time) (notes []string) {
 		failed := &st.History[0]
 
 		if api.Deref(failed.Cause).Reason != api.ReasonAborted && !isRollbackRelevant(failed, &st.Rollout, now) {
-			notes = append(notes, fmt.Sprintf("runs its previous version, because generation %d has failed. "+
-				"If your configuration still has that change, the next apply tries it again.", failed.Generation))
+			notes = append(notes, fmt.Sprintf("was rolled back, because generation %d has failed. "+
+				"If your configuration still has that change, the next apply tries it again. Otherwise nothing is "+
+				"left to do. This note ends with the next rollout, or after a day.", failed.Generation))
 		}
 	}
 

@@ -23,8 +23,10 @@ func TestWhatWaitsTooLongIsProblem(t *testing.T) {
 		`nodepool p "status":{"failed_at":` + earlier + `}`:                        api.ReasonPoolTooSmall,
 		`nodepool p "status":{"failed_at":"2026-03-01T11:00:00Z"}`:                 "",
 	} {
+		objects := []api.Any{parseProblemObject(t, object)}
+
 		var got api.Reason
-		for _, p := range ListProblems(Cluster{Objects: []api.Any{parseProblemObject(t, object)}}, problemTime).Problems {
+		for _, p := range ListProblems(Cluster{Objects: objects}, problemTime).Problems {
 			got += p.Reason
 		}
 
@@ -51,7 +53,7 @@ func TestTeamLearnsThatItsJobWaitsForNode(t *testing.T) {
 func TestNotes(t *testing.T) {
 	for fields, want := range map[string]string{
 		`"status":{"history":[{"phase":"rolled_back","ended_at":"2026-03-02T11:58:00Z"}]}`: "",
-		`"status":{"history":[{"phase":"rolled_back","ended_at":"2026-03-02T11:30:00Z"}]}`: "runs its previous version",
+		`"status":{"history":[{"phase":"rolled_back","ended_at":"2026-03-02T11:30:00Z"}]}`: "was rolled back",
 		`"status":{"killed_at_stop":"main"}`:                                               "set init_process = true",
 		`"effective":{"init_process":true},"status":{"killed_at_stop":"main"}`:             "Let the program exit",
 	} {
