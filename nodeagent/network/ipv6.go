@@ -58,9 +58,9 @@ func (n *Network) configureIPv6(uid string, ip netip.Addr, host *netlink.LinkAtt
 
 // setPodIPv6 sets the IPv6 addresses and the default route inside a pod.
 func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
-	eth, err := pod.LinkByName(podLink)
+	eth, err := pod.LinkByName(PodLink)
 	if err != nil {
-		return fmt.Errorf("link %s: %w", podLink, err)
+		return fmt.Errorf("link %s: %w", PodLink, err)
 	}
 
 	// An address from the agent ends in the pod's IPv4 address, also if it has an earlier prefix of the cluster.

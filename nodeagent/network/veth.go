@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// podLink is the name of the veth interface in the pod.
-const podLink = "eth0"
+// PodLink is the name of the veth interface in the pod.
+const PodLink = "eth0"
 
 // All veth pairs use the same two MAC addresses, because each pair connects only two
 // interfaces. Both have a permanent neighbour entry for the other, so there is no ARP.
@@ -85,7 +85,7 @@ func (n *Network) connectPod(uid string, ip netip.Addr) error {
 		return err
 	}
 
-	return waitForLink(pod, podLink)
+	return waitForLink(pod, PodLink)
 }
 
 // openPod opens the network namespace of a pod. Callers must close both results.
@@ -135,9 +135,9 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 		return nil, fmt.Errorf("find link %s: %w", name, err)
 	}
 
-	_, podErr := pod.LinkByName(podLink)
+	_, podErr := pod.LinkByName(PodLink)
 	if podErr != nil && !isNotFound(podErr) {
-		return nil, fmt.Errorf("find link %s: %w", podLink, podErr)
+		return nil, fmt.Errorf("find link %s: %w", PodLink, podErr)
 	}
 
 	hasHostEnd, hasPodEnd := err == nil, podErr == nil
@@ -158,7 +158,7 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 	mtu := n.findPodMTU()
 	pair := &netlink.Veth{
 		LinkAttrs:        netlink.LinkAttrs{Name: name, HardwareAddr: hostMAC, Flags: net.FlagUp, MTU: mtu},
-		PeerName:         podLink,
+		PeerName:         PodLink,
 		PeerHardwareAddr: podMAC,
 		PeerMTU:          uint32(mtu),
 		PeerNamespace:    netlink.NsFd(int(ns)),
@@ -185,9 +185,9 @@ func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
 		return fmt.Errorf("bring up link lo: %w", err)
 	}
 
-	eth, err := pod.LinkByName(podLink)
+	eth, err := pod.LinkByName(PodLink)
 	if err != nil {
-		return fmt.Errorf("find link %s: %w", podLink, err)
+		return fmt.Errorf("find link %s: %w", PodLink, err)
 	}
 
 	index := eth.Attrs().Index
@@ -196,7 +196,7 @@ func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
 	}
 
 	if err := pod.LinkSetUp(eth); err != nil {
-		return fmt.Errorf("bring up link %s: %w", podLink, err)
+		return fmt.Errorf("bring up link %s: %w", PodLink, err)
 	}
 
 	gateway := net.IP(n.cfg.Gateway.AsSlice())

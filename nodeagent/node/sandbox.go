@@ -106,6 +106,7 @@ func (n podNetwork) watchConnections(uid string, spec pod.SandboxSpec, sandbox n
 		UID:             uid,
 		Address:         sandbox.IP,
 		Net:             sandbox.Net,
+		Link:            network.PodLink,
 		HasLocalClients: spec.HasLocalClients,
 		ListListeners:   func() []netip.AddrPort { return probe.ListListenersAt(sandbox.Net) },
 	})

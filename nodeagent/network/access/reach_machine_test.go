@@ -8,11 +8,13 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/dns"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/reach"
 )
@@ -41,6 +43,14 @@ func testFailedConnections(t *testing.T, c *cluster) {
 		add rule inet test in tcp dport 83 drop; add rule inet test in tcp dport 84 reject;
 		add rule inet test in tcp dport 85 reject with icmpx type host-unreachable'`)
 
+	pod := reach.Pod{
+		UID:           uid,
+		Address:       client.ip,
+		Net:           client.Name,
+		Link:          network.PodLink,
+		ListListeners: func() []netip.AddrPort { return nil },
+	}
+
 	var watcher reach.Watcher
 	defer watcher.Close()
 
@@ -49,12 +59,7 @@ func testFailedConnections(t *testing.T, c *cluster) {
 		t.Helper()
 
 		watcher.RemovePod(uid)
-		must(t, watcher.AddPod(reach.Pod{
-			UID:           uid,
-			Address:       client.ip,
-			Net:           client.Name,
-			ListListeners: func() []netip.AddrPort { return nil },
-		}))
+		must(t, watcher.AddPod(pod))
 
 		// These are no failures of the pod: a connection that works, and those that its node opens.
 		c.expect(allowed, client, virtualIP, 8000)
@@ -142,5 +147,15 @@ func testFailedConnections(t *testing.T, c *cluster) {
 	check(named, func() {
 		search("db")
 		client.connect(virtualIP, 82, testkit.Timeout)
+	})
+
+	// A socket that stayed open would keep the namespace of a removed pod alive.
+	watcher.RemovePod(uid)
+	testkit.EventuallyNoError(t, "the pod has no packet sockets", func() error {
+		if table := client.Shell(t, "cat /proc/net/packet"); strings.Contains(strings.TrimSpace(table), "\n") {
+			return fmt.Errorf("it has %s", table)
+		}
+
+		return nil
 	})
 }

@@ -2,14 +2,19 @@
 
 // Package reach finds out what the pods of a node fail to reach, from their TCP handshakes and DNS lookups.
 //
-// Each pod has a packet socket in its own network namespace, whose filter passes only the packets that open or refuse
-// the pod's connections. There, a packet has the address that the program has used, before any translation, and
-// connections to localhost are visible. Sets of nftables could do the same, but the kernel scans each one every second.
+// Packet sockets on the links of each pod have filters that pass only the packets that open or refuse the pod's
+// connections. There, a packet has the address that the program has used, before any translation, and connections to
+// localhost are visible. Sets of nftables could do the same, but the kernel scans each one every second.
+//
+// The sockets have two costs. The kernel shows them every packet of their pod, which adds about 5% to the CPU time of a
+// ping-pong between programs that do nothing else; a shorter filter or PACKET_IGNORE_OUTGOING hardly changes that. And
+// after a crash of the agent, the kernel closes them one by one, which delays the restart by 30 ms for each pod.
 //
 // Invariants:
-//   - Watching never changes or delays a packet, and an idle pod costs no CPU time.
+//   - Watching never changes or holds back a packet, and an idle pod costs no CPU time.
+//   - The start and the stop of a pod never wait for the kernel to close a socket.
 //   - Memory and CPU time are bounded for each pod, so no pod can push out the failures of another.
-//   - Packets that the socket has dropped never make a connection look unanswered.
+//   - Packets that a socket has dropped never make a connection look unanswered.
 package reach
 
 import (
@@ -21,7 +26,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/conntable"
 )
 
-// readPause is the time between two reads of a pod's packets. With the size of the socket's buffer, it limits the
+// readPause is the time between two reads of a pod's packets. With the size of a socket's buffer, it limits the
 // work for one pod to about 1,000 connections a second.
 const readPause = 100 * time.Millisecond
 
@@ -30,6 +35,7 @@ type Pod struct {
 	UID     string
 	Address netip.Addr
 	Net     string // path of its network namespace
+	Link    string // name of its link to the node, in that namespace
 
 	// HasLocalClients is set if connections to localhost are expected to fail while the pod starts: those to a
 	// sidecar, or those of a health check's command.
@@ -43,76 +49,82 @@ type Watcher struct {
 	mu        sync.RWMutex
 	byUID     map[string]*watch
 	byAddress map[netip.Addr]*watch
+	running   sync.WaitGroup // goroutines that read or close sockets
 }
 
 // watch is the state of one pod.
 type watch struct {
-	socket *socket
-	stop   chan struct{}
-	reader sync.WaitGroup
+	sockets *sockets
+	stop    chan struct{}
 
 	mu      sync.Mutex
 	history *history
 }
 
-// AddPod starts to watch a pod. It does nothing if the pod is watched already.
+// AddPod starts to watch a pod. It does nothing if the pod is watched already. Calls for one pod must not overlap.
 func (w *Watcher) AddPod(p Pod) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-
-	if w.byUID[p.UID] != nil {
+	if w.find(p.UID) != nil {
 		return nil
 	}
 
-	socket, err := openSocket(p.Net)
+	sockets, err := openSockets(p)
 	if err != nil {
 		return err
 	}
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
 
 	if w.byUID == nil {
 		w.byUID = map[string]*watch{}
 		w.byAddress = map[netip.Addr]*watch{}
 	}
 
-	added := &watch{socket: socket, stop: make(chan struct{}), history: newHistory(p)}
-	added.reader.Go(added.run)
+	added := &watch{sockets: sockets, stop: make(chan struct{}), history: newHistory(p)}
+	w.running.Go(added.run)
 	w.byUID[p.UID] = added
 	w.byAddress[p.Address] = added
 
 	return nil
 }
 
-// RemovePod forgets a pod, and releases its network namespace. An unknown pod is not an error.
-func (w *Watcher) RemovePod(uid string) {
-	w.mu.Lock()
+func (w *Watcher) find(uid string) *watch {
+	w.mu.RLock()
+	defer w.mu.RUnlock()
 
-	removed := w.byUID[uid]
-	if removed != nil {
-		delete(w.byUID, uid)
-		delete(w.byAddress, removed.history.pod.Address)
-	}
-
-	w.mu.Unlock()
-
-	if removed != nil {
-		removed.close()
-	}
+	return w.byUID[uid]
 }
 
-// Close forgets all pods.
+// RemovePod forgets a pod, and releases its network namespace a moment later. An unknown pod is not an error.
+func (w *Watcher) RemovePod(uid string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	w.remove(uid)
+}
+
+func (w *Watcher) remove(uid string) {
+	removed := w.byUID[uid]
+	if removed == nil {
+		return
+	}
+
+	delete(w.byUID, uid)
+	delete(w.byAddress, removed.history.pod.Address)
+	close(removed.stop)
+	w.running.Go(removed.sockets.close)
+}
+
+// Close forgets all pods, and waits until their sockets are closed.
 func (w *Watcher) Close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	// The kernel takes several milliseconds to close a packet socket, which would add up and delay a restart.
-	var closing sync.WaitGroup
-	for _, removed := range w.byUID {
-		closing.Go(removed.close)
+	for uid := range w.byUID {
+		w.remove(uid)
 	}
 
-	closing.Wait()
-	clear(w.byUID)
-	clear(w.byAddress)
+	w.running.Wait()
 }
 
 // RecordLookup takes in the result of a DNS query. It ignores clients that are no pods.
@@ -135,10 +147,7 @@ func (w *Watcher) RecordLookup(client netip.Addr, l Lookup) {
 // Set hasExited right after a container has failed: the program then has no more time to succeed, so the result
 // includes the failures of its last moments.
 func (w *Watcher) Read(uid string, hasExited bool) ([]api.FailedConnection, []api.LimitHit) {
-	w.mu.RLock()
-	found := w.byUID[uid]
-	w.mu.RUnlock()
-
+	found := w.find(uid)
 	if found == nil {
 		return nil, nil
 	}
@@ -156,7 +165,7 @@ func (w *Watcher) Read(uid string, hasExited bool) ([]api.FailedConnection, []ap
 
 // run reads the pod's packets until the watch is closed.
 func (w *watch) run() {
-	for w.socket.wait() == nil {
+	for w.sockets.wait() == nil {
 		w.mu.Lock()
 		w.readPackets()
 		w.mu.Unlock()
@@ -171,20 +180,14 @@ func (w *watch) run() {
 
 // readPackets adds the waiting packets to the history. Callers must hold mu.
 func (w *watch) readPackets() {
+	packets, isComplete := w.sockets.drain()
 	now := time.Now()
 
-	isComplete := w.socket.drain(func(data []byte) {
-		if p, ok := parsePacket(data); ok {
-			w.history.recordPacket(p, now)
-		}
-	})
+	for _, p := range packets {
+		w.history.recordPacket(p, now)
+	}
+
 	if !isComplete {
 		w.history.forgetAttempts()
 	}
-}
-
-func (w *watch) close() {
-	close(w.stop)
-	w.socket.close()
-	w.reader.Wait()
 }

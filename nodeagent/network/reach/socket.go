@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync"
 	"syscall"
 
 	"github.com/vishvananda/netns"
-	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/thread"
@@ -20,9 +20,7 @@ const (
 	// bufferBytes holds about 250 packets, because the kernel doubles it and charges 1 KiB for each.
 	bufferBytes = 128 << 10
 	// maxDrained ends a read while a flood keeps refilling the buffer.
-	maxDrained = 512
-	// keptBytes is enough for two IP headers with options, the ICMP header between them, and two ports.
-	keptBytes = 136
+	maxDrained = 384
 	// ownMark is the packet mark of the connections that the node itself opens inside a pod.
 	ownMark = 0x636c7573
 )
@@ -35,167 +33,138 @@ func MarkAsOwn(_, _ string, c syscall.RawConn) error {
 	})
 }
 
-// socket receives the handshakes on all links of one network namespace.
-type socket struct {
-	file *os.File
-	raw  syscall.RawConn
+// sockets receives the handshakes of one pod, with one packet socket for each of its two links. A single socket for all
+// links would not do: before Linux 6.15, the kernel calls it for each packet in every network namespace.
+type sockets struct {
+	links []socket
+	epoll *os.File // readable while one of the sockets is
+	raw   syscall.RawConn
 }
 
-// openSocket opens a socket in the network namespace at a path.
-func openSocket(path string) (*socket, error) {
-	ns, err := netns.GetFromPath(path)
+// openSockets opens the sockets of a pod.
+func openSockets(p Pod) (*sockets, error) {
+	ns, err := netns.GetFromPath(p.Net)
 	if err != nil {
 		return nil, fmt.Errorf("open the network namespace: %w", err)
 	}
 	defer ns.Close()
 
-	var fd int
+	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
+		return nil, fmt.Errorf("create an epoll instance: %w", err)
+	}
 
-	err = thread.Run(func() (err error) {
+	_ = unix.SetNonblock(epoll, true) // it fails only for an invalid descriptor
+
+	s := &sockets{epoll: os.NewFile(uintptr(epoll), "epoll")}
+	s.raw, _ = s.epoll.SyscallConn() // it fails only for a nil file
+
+	err = thread.Run(func() error {
 		if err := netns.Set(ns); err != nil {
 			return err
 		}
 
-		// Without a protocol, the socket receives nothing until it has its filter and is bound.
-		fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
-
-		return err
+		return errors.Join(s.add(epoll, p.Link), s.add(epoll, "lo"))
 	})
 	if err != nil {
+		s.close()
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
 
-	if err := configureSocket(fd); err != nil {
-		unix.Close(fd)
-		return nil, fmt.Errorf("configure a packet socket: %w", err)
-	}
-
-	file := os.NewFile(uintptr(fd), "handshakes")
-	raw, _ := file.SyscallConn() // it fails only for a nil file
-
-	return &socket{file: file, raw: raw}, nil
+	return s, nil
 }
 
-func configureSocket(fd int) error {
-	program, err := bpf.Assemble(buildFilter())
+// wait returns when a packet is waiting, or with an error when the sockets are closed.
+func (s *sockets) wait() error { return s.raw.Read(isReadable) }
+
+func isReadable(epoll uintptr) bool {
+	var events [1]unix.EpollEvent
+
+	n, _ := unix.EpollWait(int(epoll), events[:], 0) // after an error, the caller reads to find out
+
+	return n != 0
+}
+
+// drain returns the waiting packets. isComplete is false if packets were lost since the last call, or are still
+// waiting.
+func (s *sockets) drain() (packets []packet, isComplete bool) {
+	isComplete = true
+
+	_ = s.raw.Control(func(epoll uintptr) { // it fails only after close
+		if !isReadable(epoll) {
+			return
+		}
+
+		for _, link := range s.links {
+			waiting, hasAll := link.drain()
+			packets = append(packets, waiting...)
+			isComplete = isComplete && hasAll
+		}
+	})
+
+	return packets, isComplete
+}
+
+// close takes several milliseconds, because the kernel waits for an RCU grace period for each packet socket.
+func (s *sockets) close() {
+	s.epoll.Close() // it waits for a drain that is under way, and prevents further ones
+
+	var closing sync.WaitGroup
+	for _, link := range s.links {
+		closing.Go(func() { unix.Close(int(link)) })
+	}
+
+	closing.Wait()
+}
+
+// add opens a socket on a link in the network namespace of the calling thread.
+func (s *sockets) add(epoll int, link string) error {
+	// Without a protocol, the socket receives nothing until it is bound. Binding it then waits for no grace period.
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 
-	var filter []unix.SockFilter
-	for _, i := range program {
-		filter = append(filter, unix.SockFilter{Code: i.Op, Jt: i.Jt, Jf: i.Jf, K: i.K})
-	}
+	s.links = append(s.links, socket(fd))
 
-	attached := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
-	if err := unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &attached); err != nil {
+	request, err := unix.NewIfreq(link)
+	if err != nil {
 		return err
 	}
 
-	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, bufferBytes); err != nil {
-		return err
+	err = errors.Join(
+		unix.IoctlIfreq(fd, unix.SIOCGIFINDEX, request),
+		attachFilter(fd),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, bufferBytes),
+		unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN}),
+	)
+	if err != nil {
+		return fmt.Errorf("link %s: %w", link, err)
 	}
 
 	allProtocols := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
 
-	return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols})
+	return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols, Ifindex: int(request.Uint32())})
 }
 
-// buildFilter returns a program that passes the SYNs that a pod sends, and the SYN-ACKs, resets and ICMP errors that it
-// receives. Connections that others open to the pod, such as health checks, wake nobody.
-func buildFilter() []bpf.Instruction {
-	// Positions in the program.
-	const ipv6, transport, icmp4, icmp6, tcp, syn, reset, incoming, keep, drop = 5, 8, 11, 13, 15, 20, 24, 28, 30, 31
+// socket is the file descriptor of a packet socket.
+type socket int
 
-	const firstClientPort = 32768 // by default
+// drain is sockets.drain for one socket.
+func (s socket) drain() (packets []packet, isComplete bool) {
+	var buffer [keptBytes]byte
 
-	var program []bpf.Instruction
-
-	add := func(instructions ...bpf.Instruction) { program = append(program, instructions...) }
-	skipTo := func(position int) uint8 { return uint8(position - len(program) - 1) }
-	jumpIf := func(value uint32, to int) { add(bpf.JumpIf{Val: value, SkipTrue: skipTo(to)}) }
-	branch := func(test bpf.JumpTest, value uint32, then, otherwise int) {
-		add(bpf.JumpIf{Cond: test, Val: value, SkipTrue: skipTo(then), SkipFalse: skipTo(otherwise)})
-	}
-
-	// Both versions of IP leave the protocol in register A, and the length of their header in X.
-	add(bpf.LoadExtension{Num: bpf.ExtProto})
-	branch(bpf.JumpEqual, unix.ETH_P_IP, len(program)+1, ipv6)
-	add(bpf.LoadAbsolute{Off: 9, Size: 1}, bpf.LoadMemShift{Off: 0})
-	add(bpf.Jump{Skip: uint32(skipTo(transport))})
-
-	// ipv6
-	branch(bpf.JumpEqual, unix.ETH_P_IPV6, len(program)+1, drop)
-	add(bpf.LoadAbsolute{Off: 6, Size: 1}, bpf.LoadConstant{Dst: bpf.RegX, Val: ipv6HeaderBytes})
-
-	// transport
-	jumpIf(unix.IPPROTO_TCP, tcp)
-	jumpIf(unix.IPPROTO_ICMP, icmp4)
-	branch(bpf.JumpEqual, unix.IPPROTO_ICMPV6, icmp6, drop)
-
-	// icmp4 and icmp6
-	for _, unreachable := range []uint32{icmp4Unreachable, icmp6Unreachable} {
-		add(bpf.LoadIndirect{Off: 0, Size: 1})
-		branch(bpf.JumpEqual, unreachable, incoming, drop)
-	}
-
-	// tcp
-	add(bpf.LoadIndirect{Off: flagsOffset, Size: 1}, bpf.ALUOpConstant{Op: bpf.ALUOpAnd, Val: handshakeFlags})
-	jumpIf(flagSYN, syn)
-	jumpIf(flagSYN|flagACK, incoming)
-	branch(bpf.JumpEqual, flagRST|flagACK, reset, drop)
-
-	// syn
-	add(bpf.LoadExtension{Num: bpf.ExtType})
-	branch(bpf.JumpEqual, unix.PACKET_OUTGOING, len(program)+1, drop)
-	add(bpf.LoadExtension{Num: bpf.ExtMark})
-	branch(bpf.JumpEqual, ownMark, drop, keep)
-
-	// reset: one that answers a SYN has the sequence number 0 (RFC 9293, section 3.10.7.1). Some firewalls send
-	// another number, so any reset to the port of a client passes, too.
-	add(bpf.LoadIndirect{Off: 4, Size: 4})
-	jumpIf(0, incoming)
-	add(bpf.LoadIndirect{Off: 2, Size: 2})
-	branch(bpf.JumpGreaterOrEqual, firstClientPort, incoming, drop)
-
-	// incoming
-	add(bpf.LoadExtension{Num: bpf.ExtType})
-	branch(bpf.JumpEqual, unix.PACKET_OUTGOING, drop, keep)
-
-	// keep and drop
-	add(bpf.RetConstant{Val: keptBytes}, bpf.RetConstant{Val: 0})
-
-	return program
-}
-
-// wait returns when a packet is waiting, or with an error when the socket is closed.
-func (s *socket) wait() error {
-	return s.raw.Read(func(fd uintptr) bool {
-		_, _, err := unix.Recvfrom(int(fd), nil, unix.MSG_PEEK)
-		return !errors.Is(err, unix.EAGAIN)
-	})
-}
-
-// drain passes the waiting packets to use, which must not keep them. isComplete is false if packets were lost since the
-// last call, or are still waiting.
-func (s *socket) drain(use func(packet []byte)) (isComplete bool) {
-	_ = s.raw.Control(func(fd uintptr) { // it fails only after close
-		buffer := make([]byte, keptBytes)
-
-		for range maxDrained {
-			n, err := unix.Read(int(fd), buffer)
-			if err != nil {
-				stats, err := unix.GetsockoptTpacketStats(int(fd), unix.SOL_PACKET, unix.PACKET_STATISTICS)
-				isComplete = err == nil && stats.Drops == 0
-
-				return
-			}
-
-			use(buffer[:n])
+	for range maxDrained {
+		n, err := unix.Read(int(s), buffer[:])
+		if err != nil {
+			stats, err := unix.GetsockoptTpacketStats(int(s), unix.SOL_PACKET, unix.PACKET_STATISTICS)
+			return packets, err == nil && stats.Drops == 0
 		}
-	})
 
-	return isComplete
+		if p, ok := parsePacket(buffer[:n]); ok {
+			packets = append(packets, p)
+		}
+	}
+
+	return packets, false
 }
-
-func (s *socket) close() { s.file.Close() }
