@@ -20,6 +20,7 @@ type driverNode struct {
 	manager    *plugins.Manager
 	attached   api.DriverVolume // the server's answer
 	inspectErr error
+	isFull     bool
 }
 
 func newDriverNode(t *testing.T) *driverNode {
@@ -48,6 +49,8 @@ func newDriverNode(t *testing.T) *driverNode {
 
 func (n *driverNode) Inspect(ctx context.Context, dir string) (plugins.MountState, error) {
 	state, err := n.Host.Inspect(ctx, dir)
+	state.IsFull = n.isFull
+
 	return state, errors.Join(err, n.inspectErr)
 }
 
@@ -85,6 +88,17 @@ func TestPodGetsNoDirectoryWithoutAMount(t *testing.T) {
 	n := newDriverNode(t)
 	n.inspectErr = errors.New("nothing is mounted")
 	n.wantMount(t, "a", "nothing is mounted")
+}
+
+func TestCheckOfAMountFindsItFull(t *testing.T) {
+	n := newDriverNode(t)
+	n.wantMount(t, "a", "")
+
+	for _, n.isFull = range []bool{true, false} {
+		if err := n.manager.Check(t.Context(), "a"); err != nil || n.manager.IsFull("id") != n.isFull {
+			t.Errorf("got full %t and the error %v, want full %t", n.manager.IsFull("id"), err, n.isFull)
+		}
+	}
 }
 
 func TestMountIsNotReleasedUnderAPod(t *testing.T) {

@@ -17,6 +17,8 @@ type Drivers interface {
 	DirsOf(uid string) (socket, mounts string)
 	// KeepsIDs reports whether a volume stores the node's user and group IDs, so that its mount must not be idmapped.
 	KeepsIDs(volumeID string) bool
+	// IsFull reports whether a volume had no space left at its last check, a few seconds ago.
+	IsFull(volumeID string) bool
 	// Check returns an error unless the mounts of a pod work.
 	Check(ctx context.Context, uid string) error
 	// Abort ends the connections of a pod's mounts, on which its processes may hang.

@@ -315,14 +315,23 @@ func isUnwrittenScratch(t api.PodTemplate, source string) bool {
 // Choices of fullMounts. A host directory may be a network file system that hangs, so it is not polled.
 const withHostDirs, withoutHostDirs = true, false
 
-// fullMounts returns the mount points of a container that have no space left. It leaves out volumes with a storage
-// driver, because a query of their file system may hang.
+// fullMounts returns the mount points of a container that have no space left. It does not query the file system of
+// a volume with a storage driver, which may hang.
 func (w *worker) fullMounts(container string, includesHostDirs bool) (targets []string) {
 	declared := w.pod.Spec.All()[container].Mounts
 
 	for _, m := range w.mountsOf(container) {
-		isLeftOut := w.hasDriver(declared[m.Target].Volume) || (declared[m.Target].Host != "" && !includesHostDirs)
-		if !m.ReadOnly && m.Source != "" && !isLeftOut && w.cfg.Storage.IsFull(m.Source) {
+		isFull := false
+
+		switch d := declared[m.Target]; {
+		case m.ReadOnly || m.Source == "":
+		case w.hasDriver(d.Volume):
+			isFull = w.cfg.Drivers.IsFull(w.pod.Spec.VolumeIDs[d.Volume])
+		case d.Host == "" || includesHostDirs:
+			isFull = w.cfg.Storage.IsFull(m.Source)
+		}
+
+		if isFull {
 			targets = append(targets, m.Target)
 		}
 	}

@@ -50,7 +50,7 @@ func TestIsAlmostFull(t *testing.T) {
 		"huge, above 64 MiB":     {size: 100_000 * mi, free: 65 * mi, want: false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := isAlmostFull(c.size, c.free); got != c.want {
+			if got := IsAlmostFull(c.size, c.free); got != c.want {
 				t.Errorf("got %t, want %t", got, c.want)
 			}
 		})

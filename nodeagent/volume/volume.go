@@ -443,14 +443,14 @@ func (s *Store) IsFull(dir string) bool {
 	}
 
 	blockSize := uint64(st.Bsize)
-	lacksSpace := isAlmostFull(st.Blocks*blockSize, st.Bavail*blockSize)
+	lacksSpace := IsAlmostFull(st.Blocks*blockSize, st.Bavail*blockSize)
 	lacksInodes := st.Files > 0 && st.Ffree*100 < st.Files
 
 	return lacksSpace || lacksInodes
 }
 
-// isAlmostFull reports whether a file system lacks space. size and free are in bytes.
-func isAlmostFull(size, free uint64) bool {
+// IsAlmostFull reports whether a file system lacks space. size and free are in bytes.
+func IsAlmostFull(size, free uint64) bool {
 	const minFree, maxFree = 1 << 20, 64 << 20
 
 	return free < max(min(size/10, minFree), min(size/100, maxFree))

@@ -31,6 +31,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/plugins"
 )
 
@@ -159,6 +160,10 @@ func (h *Host) Inspect(ctx context.Context, dir string) (plugins.MountState, err
 			return nil, errors.New("nothing is mounted")
 		}
 
+		// Many network file systems have no size, and invent their numbers of inodes.
+		blockSize := uint64(system.Bsize)
+		isFull := system.Blocks > 0 && volume.IsAlmostFull(system.Blocks*blockSize, system.Bavail*blockSize)
+
 		return plugins.MountState{
 			Device:    unix.Mkdev(file.Dev_major, file.Dev_minor),
 			KeepsIDs:  !slices.Contains(idmappedTypes, uint32(system.Type)),
@@ -167,6 +172,7 @@ func (h *Host) Inspect(ctx context.Context, dir string) (plugins.MountState, err
 			Available: int64(system.Bavail) * system.Bsize,
 			Files:     int64(system.Files),
 			UsedFiles: int64(system.Files - system.Ffree),
+			IsFull:    isFull,
 		}, nil
 	})
 	state, _ := result.(plugins.MountState)

@@ -65,6 +65,8 @@ type MountState struct {
 
 	Size, Used, Available int64 // bytes
 	Files, UsedFiles      int64
+
+	IsFull bool `json:"-"` // it has almost no bytes left
 }
 
 // Config of a Manager.

@@ -136,6 +136,12 @@ func (m *Manager) Abort(uid string) {
 	}
 }
 
+// IsFull reports whether the volume with an ID had no space left at its last check.
+func (m *Manager) IsFull(id string) bool {
+	_, seen := m.read(m.getVolume(id))
+	return seen.State.IsFull
+}
+
 // Usage is how full a volume was at its last check.
 type Usage struct {
 	Namespace, Name string
