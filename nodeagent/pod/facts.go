@@ -4,6 +4,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -173,13 +174,26 @@ func (w *worker) sampleConnections(s *facts.Sample, hasExited bool) {
 	s.Connections = slices.Clone(failed[:min(len(failed), api.MaxFailedConnections)])
 	s.PodLimits = limits
 
-	// A program that misreads its database URL looks up a part of the password.
-	var names []string
-	for _, c := range s.Connections {
-		names = append(names, c.Name)
+	if len(s.Connections) == 0 || w.cfg.Contents == nil {
+		return
 	}
 
-	for i, name := range w.cfg.redactSecrets(&w.pod, names) {
-		s.Connections[i].Name = name
+	secrets := w.cfg.listSecretValues(&w.pod)
+	for i, c := range s.Connections {
+		s.Connections[i].Name = redactName(c.Name, secrets)
 	}
+}
+
+// redactName removes secrets from a name that a pod has looked up, which is in lower case.
+func redactName(name string, secrets []string) string {
+	// A program that misreads postgres://app:pass@word@db looks up word@db, and a part of a secret matches no value.
+	if i := strings.LastIndexByte(name, '@'); i >= 0 {
+		name = "(secret)" + name[i:]
+	}
+
+	for _, secret := range secrets {
+		name = strings.ReplaceAll(name, strings.ToLower(secret), "(secret)")
+	}
+
+	return name
 }

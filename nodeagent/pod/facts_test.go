@@ -47,6 +47,19 @@ func (wrongPort) ListListeners(int) ([]netip.AddrPort, error) {
 	return []netip.AddrPort{netip.MustParseAddrPort("0.0.0.0:3000")}, nil
 }
 
+func TestNamesRevealNoSecrets(t *testing.T) {
+	for name, want := range map[string]string{
+		"db.example.com":      "db.example.com",
+		"hunter22.example":    "(secret).example",
+		`ter22\@db.example`:   "(secret)@db.example",
+		`app:n\@ter22\@db:80`: "(secret)@db:80",
+	} {
+		if got := redactName(name, []string{"postgres://app:x@db.example.com", "Hunter22"}); got != want {
+			t.Errorf("got %q for %q, want %q", got, name, want)
+		}
+	}
+}
+
 func TestCauseHasTheFactsAtTheExit(t *testing.T) {
 	counters := &runtime.LimitCounters{}
 	cfg := &Config{

@@ -177,7 +177,21 @@ func (c *Config) redactSecrets(p *api.Pod, lines []string) []string {
 		}
 	}
 
-	var values []string
+	values := c.listSecretValues(p)
+
+	for i, line := range lines {
+		for _, v := range values {
+			line = strings.ReplaceAll(line, v, "(secret)")
+		}
+
+		lines[i] = line
+	}
+
+	return redactBase64(lines, values)
+}
+
+// listSecretValues returns the texts that reveal a secret of a pod.
+func (c *Config) listSecretValues(p *api.Pod) (values []string) {
 	for name, keys := range c.Contents.Cached(p) {
 		if !strings.HasPrefix(name, content.KindSecret+"/") {
 			continue
@@ -198,15 +212,7 @@ func (c *Config) redactSecrets(p *api.Pod, lines []string) []string {
 	// Longer values first, because they may contain shorter ones.
 	slices.SortFunc(values, func(a, b string) int { return cmp.Or(len(b)-len(a), strings.Compare(a, b)) })
 
-	for i, line := range lines {
-		for _, v := range values {
-			line = strings.ReplaceAll(line, v, "(secret)")
-		}
-
-		lines[i] = line
-	}
-
-	return redactBase64(lines, values)
+	return values
 }
 
 // listSpellings returns a value as it is, and as programs print it in a URL, in JSON and in a quoted string.
