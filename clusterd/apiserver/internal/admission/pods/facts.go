@@ -13,6 +13,17 @@ import (
 // "db:5432" or "${HOST}" is what the user must see. Without spaces, it cannot pose as a sentence of ours.
 var namePattern = regexp.MustCompile(`^[!-~]{0,253}$`)
 
+// admitAllFacts applies admitFacts to the facts of a pod, and to their copies in the causes of its exits.
+func admitAllFacts(status *api.PodStatus, containers map[string]api.Container) {
+	status.Facts = admitFacts(status.Facts, containers)
+
+	for _, cause := range []*api.Cause{status.Fatal, status.Crash} {
+		if cause != nil {
+			cause.Facts = admitFacts(cause.Facts, containers)
+		}
+	}
+}
+
 // admitFacts returns the facts without those that cannot be true of a pod with these containers. The values of enums
 // that only a newer agent knows are empty by now, and their entries are left out too.
 func admitFacts(facts api.PodFacts, containers map[string]api.Container) api.PodFacts {

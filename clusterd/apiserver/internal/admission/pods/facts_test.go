@@ -43,8 +43,14 @@ func TestOnlyPossibleFactsAreStored(t *testing.T) {
 			api.PodFacts{Connections: []api.FailedConnection{lookup, refusal}},
 		},
 	} {
-		if got := admitFacts(c.reported, containers); !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+		status := api.PodStatus{Facts: c.reported, Fatal: &api.Cause{Facts: c.reported}}
+		status.Crash = &api.Cause{Facts: c.reported}
+		admitAllFacts(&status, containers)
+
+		for _, got := range []api.PodFacts{status.Facts, status.Fatal.Facts, status.Crash.Facts} {
+			if !reflect.DeepEqual(got, c.want) {
+				t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+			}
 		}
 	}
 }

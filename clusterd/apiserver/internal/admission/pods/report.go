@@ -22,10 +22,7 @@ func admitPodStatus(t *admission.Txn, pod *api.Pod, status *api.PodStatus) error
 		return !exists
 	})
 
-	status.Facts = admitFacts(status.Facts, containers)
-	if status.Fatal != nil {
-		status.Fatal.Facts = admitFacts(status.Fatal.Facts, containers)
-	}
+	admitAllFacts(status, containers)
 
 	if status.Ready && !status.ReadyAt.IsZero() {
 		status.ReadyAt = correctReadyAt(status.ReadyAt, &pod.Status, t.Now)
