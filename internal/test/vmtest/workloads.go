@@ -8,16 +8,20 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// testLimits checks that the kernel enforces the limits of containers.
+// testLimits checks that the kernel enforces the limits of containers, and that the node reports the facts of pods.
 func (s *suite) testLimits() error {
 	// It starts more processes than it may, which ends only the subshell. Then it uses all the CPU that it gets.
-	held := shell("(for i in $(seq 30); do sleep 5 & done); while :; do :; done")
+	held := shell("(for i in $(seq 30); do sleep 100000 & done); while :; do :; done")
 	held.Limits = &api.Limits{CPU: "200m", PIDs: new(20)}
 
 	greedy := shell("tail /dev/zero")
 	greedy.Memory = "32Mi"
 
-	for name, container := range map[string]api.Container{"held": held, "greedy": greedy} {
+	// Nothing listens on these ports. Its name server is its node.
+	caller := shell(`node=$(sed -n 's/^nameserver //p' /etc/resolv.conf)
+		while :; do nc 127.0.0.1 8; nc $node 9; sleep 5; done`)
+
+	for name, container := range map[string]api.Container{"held": held, "greedy": greedy, "caller": caller} {
 		spec := api.AppSpec{PodTemplate: api.PodTemplate{Container: container}}
 		if err := s.putApp("default", name, spec); err != nil {
 			return err
@@ -28,13 +32,16 @@ func (s *suite) testLimits() error {
 	s.check("the CPU limit is set", s.succeeds(fmt.Sprintf(file, "20000 100000", "cpu.max")))
 	s.check("the process limit is set", s.succeeds(fmt.Sprintf(file, "20", "pids.max")))
 	s.check("the memory limit is set", s.succeeds(fmt.Sprintf(file, "33554432", "memory.max")))
+
+	// This comes first, because the fact goes five minutes after the refusal.
+	s.check("a refused process is reported", s.prints("clusterd why app/held", "limit of processes"))
 	s.check("an out-of-memory kill is reported with the limit", s.prints("clusterd why app/greedy", "32Mi"))
 
-	const facts = `clusterd get pods -o json | grep -q '"resource": *"%s"'`
-	s.check("a refused process is in the pod's facts", s.succeeds(fmt.Sprintf(facts, api.LimitProcesses)))
-	s.check("CPU throttling is in the pod's facts", s.succeeds(fmt.Sprintf(facts, api.LimitCPU)))
+	s.check("CPU throttling is reported", s.prints("clusterd why app/held", "throttled by its CPU limit"))
+	s.check("failed connections are reported",
+		s.prints("clusterd why app/caller", "cannot reach localhost:8 ", ":9: the connection is refused"))
 
-	_, err := s.run("clusterd delete app/greedy && clusterd delete app/held")
+	_, err := s.run("clusterd delete app/greedy && clusterd delete app/held && clusterd delete app/caller")
 
 	return err
 }
