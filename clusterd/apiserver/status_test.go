@@ -148,7 +148,13 @@ func TestStatusShowsARouteWithoutPodsOnce(t *testing.T) {
 		} {
 			token := must(createToken(s, strings.Fields(kinds)[0], []api.Rule{rule("*", kinds, "read")}))(t)
 
-			if status, body := readStatus(t, s, token, ""); len(status.Problems) != 1 || status.Problems[0].Object != want {
+			if status, body := readStatus(
+				t,
+				s,
+				token,
+				"",
+			); len(status.Problems) != 1 ||
+				status.Problems[0].Object != want {
 				t.Errorf("reader of %s: got %s, want only a problem of %s", kinds, body, want)
 			}
 		}

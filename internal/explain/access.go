@@ -113,7 +113,10 @@ func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCau
 func ListOpenRules(route *api.Route) (bypasses []api.Bypass) {
 	errs, _ := errors.AsType[api.Errors](route.Spec.CheckAddressLists())
 	for _, e := range errs {
-		bypasses = append(bypasses, api.Bypass{Kind: api.BypassByRule, Route: route.Ref(), Rule: e.Path, Fix: e.Message})
+		bypasses = append(
+			bypasses,
+			api.Bypass{Kind: api.BypassByRule, Route: route.Ref(), Rule: e.Path, Fix: e.Message},
+		)
 	}
 
 	return bypasses

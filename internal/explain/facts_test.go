@@ -181,7 +181,9 @@ func TestFixSaysOnlyWhatTheNodeHasChecked(t *testing.T) {
 		deps := noDependencies
 		deps.Version = "2"
 		deps.Node = func(string) *api.Node {
-			return &api.Node{Status: api.NodeStatus{Version: test.version, Runtime: api.NodeRuntime{Name: test.runtime}}}
+			return &api.Node{
+				Status: api.NodeStatus{Version: test.version, Runtime: api.NodeRuntime{Name: test.runtime}},
+			}
 		}
 
 		want := "Read the log of the program: clusterd logs pod/web-0 -n shop" + test.want

@@ -120,7 +120,11 @@ func (s *requestSum) describeTotal() string {
 	}
 
 	if median := s.describePercentile(50); median != "" {
-		text += ". Latency: median " + median + ", p95 " + s.describePercentile(95) + ", p99 " + s.describePercentile(99)
+		text += ". Latency: median " + median + ", p95 " + s.describePercentile(
+			95,
+		) + ", p99 " + s.describePercentile(
+			99,
+		)
 	}
 
 	return text
@@ -166,7 +170,13 @@ func (s *requestSum) describeErrors() (lines []string) {
 
 		switch {
 		case f.ByEdge && edgeErrors[f.Reason] != "":
-			line = fmt.Sprintf("%d got %d from the edge: %s (%s)", s.errors[f], f.Status, edgeErrors[f.Reason], f.Reason)
+			line = fmt.Sprintf(
+				"%d got %d from the edge: %s (%s)",
+				s.errors[f],
+				f.Status,
+				edgeErrors[f.Reason],
+				f.Reason,
+			)
 		case f.ByEdge:
 			line = fmt.Sprintf("%d got %d from the edge (%s)", s.errors[f], f.Status, f.Reason)
 		case f.Reason != "":

@@ -189,7 +189,10 @@ func TestTrafficSaysWhoHasMadeAnError(t *testing.T) {
 	f := start(t)
 	f.setService("cart")
 	f.setPaths(`"/cart": {"service": "cart"}`)
-	f.startService("web", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+	f.startService(
+		"web",
+		func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) },
+	)
 
 	for _, path := range []string{"/pay?token=secret", "/pay", "/cart"} {
 		f.send("GET " + path)

@@ -76,7 +76,12 @@ func TestPartialFailureBlamesOnlyRolloutThatBeganIt(t *testing.T) {
 
 		got := computeFailure(&api.Route{}, app, responses, now)
 		if !got.Partial || got.Generation != want || strings.Contains(got.Message, "secret") {
-			t.Errorf("errors for %d s: got %+v, want a partial failure of generation %d without a path", failsFor, got, want)
+			t.Errorf(
+				"errors for %d s: got %+v, want a partial failure of generation %d without a path",
+				failsFor,
+				got,
+				want,
+			)
 		}
 	}
 }

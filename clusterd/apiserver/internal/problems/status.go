@@ -146,7 +146,8 @@ func (r reader) selectBypasses(all []api.Bypass) (bypasses []api.Bypass) {
 		namespace := b.Route.Namespace
 
 		// Only an open rule follows from the route alone.
-		canReadBackend := r.canReadKind(state.Apps, namespace) && r.canReadKind(state.KindOf(api.Services), namespace) &&
+		canReadBackend := r.canReadKind(state.Apps, namespace) &&
+			r.canReadKind(state.KindOf(api.Services), namespace) &&
 			auth.CanRead(r.by, api.Namespaces.Ref("", namespace))
 		if r.isShown(b.Route) && (b.Kind == api.BypassByRule || canReadBackend) {
 			bypasses = append(bypasses, b)

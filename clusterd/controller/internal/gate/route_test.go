@@ -80,7 +80,9 @@ func TestSteadyErrorRateDoesNotFlap(t *testing.T) {
 					}
 				}
 
-				seconds = append(answered(0, 1, perSecond, failed), seconds[:min(len(seconds), api.ResponseSeconds-1)]...)
+				seconds = append(
+					answered(0, 1, perSecond, failed),
+					seconds[:min(len(seconds), api.ResponseSeconds-1)]...)
 				for age := range seconds {
 					seconds[age].Age = age
 				}
@@ -94,7 +96,13 @@ func TestSteadyErrorRateDoesNotFlap(t *testing.T) {
 			}
 
 			if changes != want {
-				t.Errorf("%d %% of %d requests a second: got %d changes in an hour, want %d", percent, perSecond, changes, want)
+				t.Errorf(
+					"%d %% of %d requests a second: got %d changes in an hour, want %d",
+					percent,
+					perSecond,
+					changes,
+					want,
+				)
 			}
 		}
 	}

@@ -44,7 +44,12 @@ func TestTrafficKeepsCommonestPathInBoundedMemory(t *testing.T) {
 		}
 	}
 
-	if own, other := read(route).Total, read(api.Apps.Ref("other", "api")).Total; own.Failed != 3001 || other.Failed != 0 {
+	if own, other := read(
+		route,
+	).Total, read(
+		api.Apps.Ref("other", "api"),
+	).Total; own.Failed != 3001 ||
+		other.Failed != 0 {
 		t.Errorf("got %+v for the route and %+v in another namespace, want 3001 errors and none", own, other)
 	}
 
