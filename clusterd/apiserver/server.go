@@ -401,6 +401,7 @@ func (s *Server) initHandlers() {
 		Audit:          s.auditStream,
 		AskEdges:       s.nodes.AskEdges,
 		ReadTraffic:    s.nodes.ReadTraffic,
+		ReadError:      s.nodes.ReadLoggedError,
 		ResolveTrust:   s.Vault(0).ResolveTrust, // 0: without a fence token
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,

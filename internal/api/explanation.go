@@ -5,6 +5,7 @@ import "time"
 // States of an explained object.
 const (
 	StateHealthy     = "healthy"
+	StateDegraded    = "degraded"
 	StateProgressing = "progressing"
 	StateWaiting     = "waiting"
 	StateFailing     = "failing"
@@ -15,12 +16,14 @@ const (
 // Explanation is why an object is in its state: the response to GET …/{name}/why.
 type Explanation struct {
 	Object  Ref           `json:"object" doc:"The explained object."`
-	State   string        `json:"state" doc:"healthy: it works as declared. progressing: it is being changed, without problems. waiting: something that it needs is missing. failing: it does not work as declared." enum:"healthy,progressing,waiting,failing,ended,deleting"`
+	State   string        `json:"state" doc:"healthy: it works as declared. degraded: it works, but has lately hit a limit, crashed or failed requests. progressing: it is being changed, without problems. waiting: something that it needs is missing. failing: it does not work as declared." enum:"healthy,degraded,progressing,waiting,failing,ended,deleting"`
 	Summary string        `json:"summary" doc:"The state in one line."`
 	Causes  []ObjectCause `json:"causes,omitempty" doc:"What is wrong, the most severe first, at most 10."`
 	Events  []Event       `json:"events,omitempty" doc:"Recent events of the object, newest last."`
 
 	Requests *RecentRequests `json:"requests,omitempty" doc:"Only with the parameter requests, for a route or an app behind one: its requests of the last three minutes."`
+
+	LoggedError *LoggedError `json:"logged_error,omitempty" doc:"Only with the parameter errors, and the permission to read logs: a recent error in the log of one pod."`
 }
 
 // ObjectCause is a cause, the object that it concerns, and how to fix it.
@@ -29,4 +32,12 @@ type ObjectCause struct {
 	Cause
 	Since time.Time `json:"since,omitzero" doc:"When the problem began."`
 	Fix   string    `json:"fix,omitempty" doc:"How to fix it."`
+}
+
+// LoggedError is an error that a program has logged. It may be unrelated to a fault.
+type LoggedError struct {
+	Pod     string    `json:"pod,omitempty" doc:"Pod whose main container has logged it."`
+	At      time.Time `json:"at,omitzero" doc:"When it was logged."`
+	Log     []string  `json:"log" doc:"Up to three lines, without the values of secrets."`
+	Command string    `json:"command,omitempty" doc:"Command that prints the log around it."`
 }

@@ -59,4 +59,6 @@ type RecentRequests struct {
 	RequestCount
 	Lines      []string `json:"lines" doc:"For people: these numbers, the latency, who has made the errors, and the path, pod or node that has most of them. Paths need the permission to read logs."`
 	Incomplete []string `json:"incomplete,omitempty" doc:"Nodes whose requests are missing, because their edge did not answer, or is too old."`
+
+	FailingPod string `json:"failing_pod,omitempty" doc:"Of the pods that still exist, the one with the most failed requests."`
 }

@@ -24,6 +24,10 @@ type Dependencies struct {
 	Pods func(namespace, app string) []*api.Pod
 	// Version is that of the server. Nodes with this version are known to report the facts of pods.
 	Version string
+	// FailingPod is the pod with the most failed requests, if that is known.
+	FailingPod string
+	// ReadError returns an error that a pod has lately logged, or nil. It is nil unless the caller may read logs.
+	ReadError func(*api.Pod) *api.LoggedError
 }
 
 func (d Dependencies) listServices() []*api.Service {
@@ -312,6 +316,11 @@ func (x *explanation) addOOMKills(p *api.Pod) {
 			continue
 		}
 
+		message := describeOOMKills(p, name)
+		if last := api.Deref(c.Last); last.OOM && !last.At.IsZero() {
+			message += "; that ended the container at " + last.At.UTC().Format(time.RFC3339) + ", and it runs again"
+		}
+
 		x.add(api.Pods.Ref(p.Meta.Namespace, p.Meta.Name), api.Cause{
 			Reason:    api.ReasonOutOfMemory,
 			OOM:       true,
@@ -319,7 +328,7 @@ func (x *explanation) addOOMKills(p *api.Pod) {
 			Pod:       p.Meta.Name,
 			Node:      p.Spec.Node,
 			Container: name,
-			Message:   describeOOMKills(p, name),
+			Message:   message,
 		}, c.OOMKilledAt)
 	}
 }

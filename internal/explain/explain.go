@@ -71,6 +71,7 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 
 	x.addDependencies(x.pods)
 	x.addFacts(x.pods, refusesWork)
+	x.addLoggedError(x.pods)
 
 	return x.Explanation
 }
@@ -181,6 +182,7 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	}
 
 	x.addChecked(pods)
+	x.addLoggedError(pods)
 
 	return x.Explanation
 }
@@ -291,6 +293,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addPods(slices.DeleteFunc(slices.Clone(pods), isCovered))
 	x.addFacts(pods, refusesWork)
 	x.addCannotHeal(st.CannotHeal)
+	x.addLoggedError(pods)
 
 	return x.Explanation
 }
@@ -308,6 +311,11 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 		return x.Explanation
 	case s.Status.Reason == api.ReasonSleeping:
 		x.Summary = s.Status.Message + "; other connections are refused until then"
+	case s.Status.Reason == api.ReasonNoReplicas:
+		x.addProblem(api.StateFailing, newCause(x.Object, s.Status.Reason,
+			s.Status.Message+", so connections are refused",
+			"Raise replicas of the app. To see who has changed it: "+
+				inNamespace("clusterd changes app/"+s.Spec.App, s.Meta.Namespace)))
 	case s.Status.Endpoints == 0:
 		x.State = api.StateWaiting
 		x.Summary = cmp.Or(s.Status.Message, "the app has no ready pod: connections are refused")
@@ -333,6 +341,8 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 	for _, problem := range FindAccessProblems(s, backend) {
 		x.addWarning(problem)
 	}
+
+	x.addLoggedError(pods)
 
 	return x.Explanation
 }

@@ -73,14 +73,37 @@ func describeLimit(hit api.LimitHit) string {
 	case hit.OfNode:
 		return "the node of the pod has run out of " + nameResource(hit.Resource)
 	case hit.Resource == api.LimitCPU:
-		return who + " is throttled by its CPU limit (limits.cpu)"
+		return who + " is throttled by its CPU limit"
 	case hit.Resource == api.LimitMemory:
 		return who + " is slowed down by its memory limit"
 	case hit.Resource == api.LimitProcesses:
-		return who + " has hit its limit of processes and threads (limits.pids)"
+		return who + " has hit its limit of processes and threads"
 	}
 
 	return who + " has hit its limit of " + nameResource(hit.Resource)
+}
+
+// formatLimitValue returns the setting behind a limit, such as " (limits.cpu = 50m)", or "".
+func formatLimitValue(p *api.Pod, hit api.LimitHit) string {
+	container := p.Spec.All()[hit.Container]
+	limits := api.Deref(container.Limits)
+	mount := container.Mounts[hit.Path]
+
+	switch {
+	case hit.OfNode:
+	case hit.Resource == api.LimitDisk && mount.Scratch != "":
+		return fmt.Sprintf(" (scratch = %s)", mount.Scratch)
+	case hit.Resource == api.LimitDisk && mount.Volume != "":
+		return " (volume " + mount.Volume + ")"
+	case hit.Resource == api.LimitCPU && limits.CPU != "":
+		return fmt.Sprintf(" (limits.cpu = %s)", limits.CPU)
+	case hit.Resource == api.LimitProcesses && limits.PIDs != nil:
+		return fmt.Sprintf(" (limits.pids = %d)", *limits.PIDs)
+	case hit.Resource == api.LimitMemory && container.MemoryLimit() > 0:
+		return fmt.Sprintf(" of %s", cmp.Or(limits.Memory, container.Memory))
+	}
+
+	return ""
 }
 
 // nameResource returns a resource in fixed words, which a notification may have. Nodes are not trusted.

@@ -47,7 +47,7 @@ func (x *explanation) addFacts(pods []*api.Pod, isFault func(*api.Pod, api.PodFa
 		c.Fix = fixOf(c.Cause, subject{owner: x.Object, pod: o.pods[0], deps: x.deps})
 
 		if len(o.pods) > 1 {
-			c.Message += fmt.Sprintf(", in %d pods", len(o.pods))
+			c.Message += fmt.Sprintf("; %d pods are affected", len(o.pods))
 		}
 
 		breaks := func(p *api.Pod) bool { return p.Status.Ready && isFault(p, c.Facts) }
@@ -116,6 +116,10 @@ func foldFacts(pods []*api.Pod) (all []observation) {
 
 	add := func(p *api.Pod, reason api.Reason, container string, since time.Time, fact api.PodFacts) {
 		message := DescribeFacts(fact)[0]
+		if reason == api.ReasonLimitReached {
+			message += formatLimitValue(p, fact.Limits[0])
+		}
+
 		if i, ok := index[message]; ok {
 			all[i].pods = append(all[i].pods, p)
 			return
@@ -254,7 +258,7 @@ func (d Dependencies) describeChecked(pods []*api.Pod, known api.PodFacts) strin
 	}
 
 	if !mayHaveConnections {
-		absent = append(absent, "no failed connection")
+		absent = append(absent, "no failed DNS lookup or TCP connection")
 	}
 
 	if len(pods) == 0 || len(absent) == 0 {

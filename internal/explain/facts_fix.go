@@ -145,6 +145,8 @@ func (s subject) fixOfService(c api.FailedConnection, service *api.Service, ifNe
 	case c.Port != 0 && isToService && !hasAllPorts && len(ports) > 0 && !slices.Contains(ports, c.Port):
 		return fmt.Sprintf("%s has no port %d, only %s. %scorrect the port in the program or in the service.",
 			name, c.Port, formatPorts(ports), ifNeeded)
+	case service.Status.Reason == api.ReasonNoReplicas:
+		return fmt.Sprintf("%s leads to app %s, which has replicas = 0. %s", name, service.Spec.App, details)
 	case service.Status.Endpoints == 0:
 		return fmt.Sprintf("%s leads to app %s, which has no ready pod. %s", name, service.Spec.App, details)
 	}

@@ -168,9 +168,9 @@ func TestFixSaysOnlyWhatTheNodeHasChecked(t *testing.T) {
 		isHostNetwork    bool
 		want             string
 	}{
-		{"2", "", false, "\nNodes have seen no limit that was hit, no failed connection."},
+		{"2", "", false, "\nNodes have seen no limit that was hit, no failed DNS lookup or TCP connection."},
 		{"2", "", true, "\nNodes have seen no limit that was hit."},
-		{"2", "cri", false, "\nNodes have seen no failed connection."},
+		{"2", "cri", false, "\nNodes have seen no failed DNS lookup or TCP connection."},
 		{"1", "", false, ""},
 	} {
 		pod := newPodWithFacts("web-0", api.PodFacts{})

@@ -63,7 +63,15 @@ func Requests(byEdge map[string]*api.Traffic, nodeOf func(pod string) string, sh
 		sum.locate("errors", nodeOf, func(c api.RequestCount) int { return c.Failed }),
 		sum.locate("slow requests", nodeOf, func(c api.RequestCount) int { return c.Slow }))
 
-	return &api.RecentRequests{RequestCount: sum.total, Lines: lines, Incomplete: silent}
+	failing := ""
+
+	for _, pod := range slices.Sorted(maps.Keys(sum.pods)) {
+		if sum.pods[pod].Failed > sum.pods[failing].Failed && nodeOf(pod) != "" {
+			failing = pod
+		}
+	}
+
+	return &api.RecentRequests{RequestCount: sum.total, Lines: lines, Incomplete: silent, FailingPod: failing}
 }
 
 func sumTraffic(byEdge map[string]*api.Traffic, nodeOf func(string) string) (sum requestSum, silent []string) {

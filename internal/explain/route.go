@@ -111,6 +111,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	pods := x.addFactsOfBackends(s)
 	x.addFailingRoute(r)
 	x.addChecked(pods)
+	x.addLoggedError(pods)
 
 	return x.Explanation
 }
@@ -123,11 +124,15 @@ func (x *explanation) addFailingRoute(r *api.Route) {
 	}
 
 	logs := "clusterd logs route/" + r.Meta.Name
-	if failure.App != "" {
+
+	switch {
+	case x.deps.FailingPod != "":
+		logs = "clusterd logs pod/" + x.deps.FailingPod
+	case failure.App != "":
 		logs = "clusterd logs app/" + failure.App
 	}
 
-	fix := "Look for the error in the logs: " + inNamespace(logs, r.Meta.Namespace)
+	fix := "Look for the error in the logs: " + inNamespace(logs, r.Meta.Namespace) + " --tail 100"
 	if failure.Generation > 0 {
 		fix = "Restore the previous version: " + undoCommand(r) + "\n" + fix
 	}

@@ -34,6 +34,27 @@ func (m *Manager) ReadLogTail(uid string) (lines []string, ok bool) {
 	return m.cfg.readLogTail(v.pod, path), true
 }
 
+// ReadLoggedError returns an error that the main container of a pod has logged in the last five minutes, or nil. One
+// of the previous run comes first, because it may tell why that has ended.
+func (m *Manager) ReadLoggedError(uid string) *api.LoggedError {
+	v, ok, _ := m.View(uid)
+	if !ok {
+		return nil
+	}
+
+	redact := func(lines []string) []string { return m.cfg.redactSecrets(v.pod, lines) }
+	current := v.Containers[api.MainContainer].Attempt
+
+	for attempt := max(0, current-1); attempt <= current; attempt++ {
+		path := LogPath(m.cfg.logDir(v.pod), api.MainContainer, attempt)
+		if lines, at := logtail.ReadError(path, time.Now().Add(-5*time.Minute), redact); len(lines) > 0 {
+			return &api.LoggedError{At: at, Log: lines}
+		}
+	}
+
+	return nil
+}
+
 // readLogTail returns the lines from the end of a pod's log that explain a failure best, without values of secrets.
 func (c *Config) readLogTail(p *api.Pod, path string) []string {
 	return logtail.Read(path, func(lines []string) []string { return c.redactSecrets(p, lines) })

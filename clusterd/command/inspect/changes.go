@@ -8,12 +8,14 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
 func (c commands) newChangesCommand() *cobra.Command {
@@ -95,6 +97,44 @@ func (c commands) listChanges(ctx context.Context, query url.Values) error {
 	}
 
 	return nil
+}
+
+// readLastChange returns a line about the last change of an object's fields in the past day, or "". It gives up soon,
+// because clusterd why also answers while the servers have no majority.
+func readLastChange(ctx context.Context, cl *client.Client, ref api.Ref) string {
+	const maxFields = 10
+
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+
+	var found api.RecordedChanges
+
+	query := url.Values{"namespace": {ref.Namespace}, "kind": {ref.Kind}, "name": {ref.Name}, "since": {"24h"}}
+	if cl.Call(ctx, http.MethodGet, "/v1/changes", query, nil, &found) != nil {
+		return ""
+	}
+
+	for _, ch := range found.Items {
+		if ch.Verb == api.ChangeCreate { // earlier changes are of another object with this name
+			break
+		}
+
+		if len(ch.Fields) == 0 { // such as a restart
+			continue
+		}
+
+		ch.More += max(0, len(ch.Fields)-maxFields)
+		ch.Fields = ch.Fields[:min(len(ch.Fields), maxFields)]
+
+		by := strings.TrimPrefix(ch.By, "user:")
+		if ch.Verb == api.ChangeRollback {
+			by = "the rollback"
+		}
+
+		return fmt.Sprintf("Last change, %s by %s: %s", output.FormatAge(ch.At), by, formatFieldChanges(ch))
+	}
+
+	return ""
 }
 
 // selectChanges adds the object that the arguments name to the query. It may no longer exist, so a

@@ -178,7 +178,7 @@ func (d *describer) printFixes(ctx context.Context, ref api.Ref) error {
 
 	var lines []string
 	for _, cause := range x.Causes {
-		line := fmt.Sprintf("%s (%s): %s", cause.Object, cause.Reason, cause.Fix)
+		line := fmt.Sprintf("%s (%s): %s", cause.Object, cause.Reason, strings.ReplaceAll(cause.Fix, "\n", "\n    "))
 		if cause.Fix != "" && !slices.Contains(lines, line) {
 			lines = append(lines, line)
 		}

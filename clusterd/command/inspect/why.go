@@ -27,7 +27,7 @@ func (c commands) newWhyCommand() *cobra.Command {
 			return c.printConnection(ctx, cl, ref, connection)
 		}
 
-		x, err := getExplanation(ctx, cl, ref, url.Values{"requests": {"true"}})
+		x, err := getExplanation(ctx, cl, ref, url.Values{"requests": {"true"}, "errors": {"true"}})
 		if err != nil {
 			return err
 		}
@@ -36,7 +36,7 @@ func (c commands) newWhyCommand() *cobra.Command {
 			return c.PrintJSON(x)
 		}
 
-		printExplanation(output.EscapeControls(c.Out), x)
+		printExplanation(output.EscapeControls(c.Out), x, readLastChange(ctx, cl, ref))
 
 		return nil
 	})
@@ -51,7 +51,8 @@ func (c commands) newWhyCommand() *cobra.Command {
 		Long: `Explain the state of an app, job, pod, service or route, and how to fix it.
 
 For a route, and an app behind one, it also prints the requests, errors and latency
-of the last three minutes.
+of the last three minutes. It quotes a recent error from the log of one pod, and the
+last change of the object in the past day.
 
 Without a name, list the problems of the cluster, like clusterd status. With a name,
 the exit code is 0 in any state of the object.`,
@@ -100,7 +101,8 @@ func getExplanation(
 	return x, err
 }
 
-func printExplanation(w io.Writer, x api.Explanation) {
+// printExplanation prints an explanation. lastChange may be empty.
+func printExplanation(w io.Writer, x api.Explanation, lastChange string) {
 	fmt.Fprintf(w, "%s is %s: %s\n", x.Object, x.State, x.Summary)
 
 	events := slices.Clone(x.Events)
@@ -114,8 +116,17 @@ func printExplanation(w io.Writer, x api.Explanation) {
 		}
 	}
 
+	if e := x.LoggedError; e != nil {
+		fmt.Fprintf(w, "\nError in the log of pod %s, %s:\n  %s\nThe lines around it: %s\n",
+			e.Pod, output.FormatAge(e.At), strings.Join(e.Log, "\n  "), e.Command)
+	}
+
 	if x.Requests != nil {
 		fmt.Fprintln(w, "\n"+strings.Join(x.Requests.Lines, "\n  "))
+	}
+
+	if lastChange != "" {
+		fmt.Fprintln(w, "\n"+lastChange)
 	}
 
 	// Events are only context for the causes, so they are left out if there is none.

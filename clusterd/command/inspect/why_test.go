@@ -31,11 +31,12 @@ func TestWhyPrintsEachCauseOnce(t *testing.T) {
 			crash("web-3", "7ms", "no database"),
 			crash("web-4", "7ms", "no license"),
 		},
-		Events: []api.Event{{Message: "generation 1 failed: no such image"}},
-	})
+		Events:      []api.Event{{Message: "generation 1 failed: no such image"}},
+		LoggedError: &api.LoggedError{Log: []string{"no stock"}},
+	}, "Last change")
 
 	for _, want := range []string{
-		"no such image", "no database", "no license",
+		"no such image", "no database", "no license", "no stock", "Last change",
 		"Also affected: web-2.", "Also affected: web-3.", "generation 1 failed",
 	} {
 		if n := strings.Count(out.String(), want); n != 1 {
@@ -50,7 +51,7 @@ func TestWhyDoesNotRepeatItsHeadline(t *testing.T) {
 	printExplanation(&out, api.Explanation{
 		Summary: "main exited",
 		Causes:  []api.ObjectCause{{Cause: api.Cause{Message: "main exited", Pod: "web-0"}, Fix: "Read the log."}},
-	})
+	}, "")
 
 	if want := "main exited\nPod web-0.\nFix: Read the log.\n"; strings.Count(out.String(), "main exited") != 1 ||
 		!strings.HasSuffix(out.String(), want) {

@@ -142,10 +142,16 @@ func (c commands) printLogs(ctx context.Context, args, labels []string, opts log
 	}
 
 	if len(labels) > 0 {
-		return printer.printSelected(ctx, labels)
+		err = printer.printSelected(ctx, labels)
+	} else {
+		err = printer.print(ctx, kind.Info(), name)
 	}
 
-	return printer.print(ctx, kind.Info(), name)
+	if err == nil && !opts.follow && opts.tail != 0 && !printer.hasPrinted.Load() && ctx.Err() == nil {
+		fmt.Fprintln(c.Err, "No log lines.")
+	}
+
+	return err
 }
 
 // logPrinter prints the logs of several pods. It prints whole lines.
@@ -164,6 +170,8 @@ type logPrinter struct {
 	// ended is set when the app or run that is followed has ended. A log stream that
 	// breaks is then not resumed.
 	ended atomic.Bool
+
+	hasPrinted atomic.Bool // any line of a log
 }
 
 // print prints the logs of an object.
@@ -556,6 +564,8 @@ type jsonLine struct {
 func (l *logPrinter) printLine(source logSource, prefix string, line client.LogLine) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	l.hasPrinted.Store(true)
 
 	if l.env.IsJSON() {
 		return output.PrintJSONLine(l.env.Out, jsonLine{line.At, source.pod, source.node, line.Text})

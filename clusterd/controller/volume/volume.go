@@ -214,7 +214,7 @@ func findWarning(v *api.Volume, nodes []*api.Node) *api.Cause {
 	case sizeProblem != "":
 		return &api.Cause{Reason: api.ReasonVolumeSize, Message: sizeProblem}
 	case max(data.SpacePercent, data.InodesPercent) >= api.VolumeFullPercent:
-		message := fmt.Sprintf("is nearly full, with %d%% of its space and %d%% of its inodes used: "+
+		message := fmt.Sprintf("has used %d%% of its space and %d%% of its inodes: "+
 			"raise its size, or delete files", data.SpacePercent, data.InodesPercent)
 
 		return &api.Cause{Reason: api.ReasonVolumeFull, Message: message}

@@ -134,9 +134,13 @@ func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string,
 	}
 }
 
-// serveLogTail responds with the last lines of a pod's main container, as in the cause of a failure.
+// serveLogTail responds with the last lines of a pod's main container, as in the cause of a failure. With
+// error=true, it responds only with a recent error.
 func (h *handler) serveLogTail(w http.ResponseWriter, r *http.Request) error {
 	uid := r.PathValue("uid")
+	if r.URL.Query().Get("error") == "true" {
+		return writeJSON(w, api.LogTail{Error: h.Pods.ReadLoggedError(uid)})
+	}
 
 	lines, ok := h.Pods.ReadLogTail(uid)
 	if !ok {

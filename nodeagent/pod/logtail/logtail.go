@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 )
@@ -41,7 +42,15 @@ func Read(path string, redact func([]string) []string) []string {
 
 	// Go prints the stacks of all goroutines after a fatal error. Other logs need not be read that far.
 	for _, count := range []int{300, 30_000} {
-		lines := readLines(path, count)
+		lines, _ := readLines(path, logfile.Query{Tail: count})
+		if len(lines) <= maxLines { // a log that can be shown whole stays as it is
+			for _, line := range lines {
+				entries = append(entries, entry{text: line})
+			}
+
+			break
+		}
+
 		entries = foldTraces(lines)
 
 		if len(lines) < count || len(entries) >= errorDistance {
@@ -49,9 +58,11 @@ func Read(path string, redact func([]string) []string) []string {
 		}
 	}
 
-	entries = selectEntries(entries)
+	return formatEntries(selectEntries(entries), redact)
+}
 
-	var lines []string
+// formatEntries returns the lines that are shown for entries.
+func formatEntries(entries []entry, redact func([]string) []string) (lines []string) {
 	for _, e := range entries {
 		lines = append(lines, RemoveControlCodes(e.text))
 	}
@@ -69,15 +80,15 @@ func Read(path string, redact func([]string) []string) []string {
 	return lines
 }
 
-// readLines returns the last lines of a log, as a terminal would show them.
-func readLines(path string, count int) (lines []string) {
+// readLines returns lines of a log as a terminal would show them, and when each was logged.
+func readLines(path string, query logfile.Query) (lines []string, times []time.Time) {
 	// The end of a huge line is not read without its beginning, because a secret may lie across the two. Its middle is
 	// left out far from what is shown.
 	const maxHalf = 512 << 10
 
 	unfinished := map[string]int{} // by stream: the index of the line that its next record continues
 
-	for record, err := range logfile.ReadLines(context.Background(), path, logfile.Query{Tail: count}) {
+	for record, err := range logfile.ReadLines(context.Background(), path, query) {
 		if err != nil {
 			break
 		}
@@ -86,6 +97,7 @@ func readLines(path string, count int) (lines []string) {
 		if !isContinued {
 			i = len(lines)
 			lines = append(lines, "")
+			times = append(times, record.At)
 		}
 
 		lines[i] += record.Text
@@ -104,7 +116,7 @@ func readLines(path string, count int) (lines []string) {
 		lines[i] = dropOverwritten(line)
 	}
 
-	return lines
+	return lines, times
 }
 
 // dropOverwritten returns what follows the last carriage return that is followed by any text. A progress bar redraws

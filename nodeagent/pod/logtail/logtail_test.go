@@ -13,8 +13,8 @@ import (
 
 const secret = "correct-horse-battery-staple"
 
-// readTail returns the tail of a log in which a program has printed output, without the secret.
-func readTail(t *testing.T, output string) []string {
+// writeLog returns the path of a log in which a program has printed output.
+func writeLog(t *testing.T, output string) string {
 	t.Helper()
 
 	var records strings.Builder
@@ -34,13 +34,22 @@ func readTail(t *testing.T, output string) []string {
 		t.Fatal(err)
 	}
 
-	return Read(path, func(lines []string) []string {
-		for i, line := range lines {
-			lines[i] = strings.ReplaceAll(line, secret, "(secret)")
-		}
+	return path
+}
 
-		return lines
-	})
+func redact(lines []string) []string {
+	for i, line := range lines {
+		lines[i] = strings.ReplaceAll(line, secret, "(secret)")
+	}
+
+	return lines
+}
+
+// readTail returns the tail of a log in which a program has printed output, without the secret.
+func readTail(t *testing.T, output string) []string {
+	t.Helper()
+
+	return Read(writeLog(t, output), redact)
 }
 
 // readOutput returns what a real program has printed.

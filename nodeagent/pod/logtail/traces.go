@@ -8,6 +8,7 @@ import (
 // entry is a line of a log, or a stack trace that is folded into one of its lines.
 type entry struct {
 	text         string
+	line         int // index in the log, except for a trace
 	isTrace      bool
 	folded       int  // lines of the trace that are left out
 	isAboveError bool // the error follows this trace, as in Python
@@ -22,20 +23,11 @@ var (
 	// Go's, below the name of the function.
 	locationFrame = regexp.MustCompile(`^\t\S+:\d+( \+0x.*| fp=.*)?$`)
 	// PHP's, those that Ruby's frameworks print, and Go's headings and registers.
-	otherFrame = regexp.MustCompile("^(#\\d+ |\\S+:\\d+:in [`'][^']*'$|goroutine \\d+ .*:$|\\w+ +0x[0-9a-f]+$)")
+	otherFrame = regexp.MustCompile("^(#\\d+ |\\t?\\S+:\\d+:in [`'][^']*'$|goroutine \\d+ .*:$|\\w+ +0x[0-9a-f]+$)")
 )
 
-// foldTraces returns the lines that are not empty, with one entry for each stack trace. A log that can be shown whole
-// stays as it is.
+// foldTraces returns the lines that are not empty, with one entry for each stack trace.
 func foldTraces(lines []string) (entries []entry) {
-	if len(lines) <= maxLines {
-		for _, line := range lines {
-			entries = append(entries, entry{text: line})
-		}
-
-		return entries
-	}
-
 	starts := make([]string, len(lines)+1) // the last line also has a next one
 	for i, line := range lines {
 		starts[i] = strings.TrimRight(readStart(line), " \t")
@@ -52,7 +44,7 @@ func foldTraces(lines []string) (entries []entry) {
 		case followsFrame:
 			trace = append(trace, line)
 		case starts[i] != "":
-			entries = append(append(entries, foldTrace(trace)...), entry{text: line})
+			entries = append(append(entries, foldTrace(trace)...), entry{text: line, line: i})
 			trace = nil
 		}
 	}

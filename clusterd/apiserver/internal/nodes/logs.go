@@ -2,6 +2,7 @@ package nodes
 
 import (
 	"cmp"
+	"context"
 	"net/http"
 	"net/url"
 	"slices"
@@ -92,6 +93,26 @@ func (m *Manager) serveLogTail(w http.ResponseWriter, r *httpapi.Request) error 
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(tail))
 
 	return nil
+}
+
+// ReadLoggedError returns an error that a pod has lately logged, or nil, also if its node does not answer soon.
+func (m *Manager) ReadLoggedError(ctx context.Context, pod *api.Pod) *api.LoggedError {
+	const (
+		timeout  = 2 * time.Second
+		maxLines = 3
+	)
+
+	var tail api.LogTail
+
+	path := "/v1/pods/" + url.PathEscape(pod.Meta.UID) + "/log-tail?error=true"
+	if err := m.readFromAgentWithin(ctx, timeout, pod.Spec.Node, path, &tail); err != nil || tail.Error == nil {
+		return nil
+	}
+
+	tail.Error.Log = tail.Error.Log[:min(len(tail.Error.Log), maxLines)]
+	reported.Bound(&tail, time.Now(), time.Now())
+
+	return tail.Error
 }
 
 // findLog returns the log of the newest pod with a name, or of the one with the UID.

@@ -16,6 +16,12 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
+// errorsParam is not the default, like requestsParam.
+var errorsParam = httpapi.Param{
+	Name: "errors",
+	Doc:  "true: also ask a node for a recent error in the log of one pod. That needs the permission to read logs.",
+}
+
 // serveExplanation handles GET …/{name}/why. It explains the state of an object from one snapshot of
 // the object, its events, and its pods with their nodes and volumes.
 func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) error {
@@ -55,7 +61,12 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 
 	events := api.Deref(stored).Spec.Entries
 
-	explanation, err := h.explainObject(r, snap, typed, events)
+	requests, err := h.readRequests(r, snap, o.Ref())
+	if err != nil {
+		return fmt.Errorf("read the requests of %s: %w", o.Ref(), err)
+	}
+
+	explanation, err := h.explainObject(r, snap, typed, events, api.Deref(requests).FailingPod)
 	if err != nil {
 		return fmt.Errorf("explain %s: %w", o.Ref(), err)
 	}
@@ -71,10 +82,8 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 		explain.AddPassive(&explanation)
 	}
 
-	explanation.Requests, err = h.readRequests(r, snap, o.Ref())
-	if err != nil {
-		return fmt.Errorf("read the requests of %s: %w", o.Ref(), err)
-	}
+	explanation.Requests = requests
+	explain.MarkDegraded(&explanation)
 
 	httpapi.Respond(w, http.StatusOK, snap.Revision, state.Marshal(explanation))
 
@@ -83,7 +92,7 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 
 // explainObject returns the explanation of an app, job, service, route or pod.
 func (h *Handler) explainObject(
-	r *httpapi.Request, snap *state.Snapshot, o api.Any, events []api.Event,
+	r *httpapi.Request, snap *state.Snapshot, o api.Any, events []api.Event, failingPod string,
 ) (api.Explanation, error) {
 	var depsErr error // first error of the dependencies
 	deps := explain.Dependencies{
@@ -111,8 +120,16 @@ func (h *Handler) explainObject(
 
 			return selectReadable(r.By, pods)
 		},
-		Events:  events,
-		Version: h.Version,
+		Events:     events,
+		Version:    h.Version,
+		FailingPod: failingPod,
+	}
+
+	if r.URL.Query().Get(errorsParam.Name) == "true" && auth.CanReadLogs(r.By, o.GetMeta().Namespace) {
+		deps.ReadError = func(pod *api.Pod) *api.LoggedError {
+			r.ReleaseSlots() // the node may take seconds to answer
+			return h.ReadError(r.Context(), pod)
+		}
 	}
 
 	var explanation api.Explanation

@@ -278,7 +278,7 @@ func (h *Handler) optionalRoutes(k *state.Kind, one string) (rows []httpapi.Rout
 			Summary:    "Explain the state of the object, and how to fix problems",
 			Out:        reflect.TypeFor[api.Explanation](),
 			Header:     []httpapi.Param{httpapi.AllowStaleHeader},
-			Query:      []httpapi.Param{httpapi.StaleParam, requestsParam},
+			Query:      []httpapi.Param{httpapi.StaleParam, requestsParam, errorsParam},
 		})
 	}
 
