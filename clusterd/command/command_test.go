@@ -208,6 +208,7 @@ func TestCluster(t *testing.T) {
 	t.Run("names", testNames)
 	t.Run("logs", testLogs)
 	t.Run("logs by label", func(t *testing.T) { testLabelledLogs(t, c) })
+	t.Run("why with error and change", func(t *testing.T) { testWhyHasErrorAndChange(t, c) })
 	t.Run("run", func(t *testing.T) { testRun(t, c) })
 	t.Run("follow ends", func(t *testing.T) { testFollowEnds(t, c) })
 	t.Run("exec", testExec)

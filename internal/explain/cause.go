@@ -36,7 +36,7 @@ func CauseLines(c *api.Cause) []string {
 
 // ObservedLines returns a line for each fact of a cause that its message does not have.
 func ObservedLines(c *api.Cause) (lines []string) {
-	facts := c.Facts
+	facts := selectFacts(c)
 
 	switch c.Reason {
 	case api.ReasonPortClosed:
@@ -50,6 +50,16 @@ func ObservedLines(c *api.Cause) (lines []string) {
 	}
 
 	return lines
+}
+
+// selectFacts returns the facts that may explain a cause. A program that exits before it listens has no wrong port.
+func selectFacts(c *api.Cause) api.PodFacts {
+	facts := c.Facts
+	if (c.Reason == api.ReasonCrashLoop || c.Reason == api.ReasonExited) && len(facts.Listeners) == 0 {
+		facts.ClosedPorts = nil
+	}
+
+	return facts
 }
 
 // FailureLines is CauseLines with the fix, for the error of an apply or a command about owner. explained may have

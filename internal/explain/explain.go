@@ -301,7 +301,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 // Service explains whether a service accepts connections, from the pods of its app.
 func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Services.Ref(s.Meta.Namespace, s.Meta.Name), pods, deps)
-	x.Summary = fmt.Sprintf("forwards connections to %d pods", s.Status.Endpoints)
+	x.Summary = fmt.Sprintf("forwards connections to %d pods of app %s", s.Status.Endpoints, s.Spec.App)
 
 	switch {
 	case s.Meta.IsDeleting():

@@ -216,8 +216,13 @@ func (x *explanation) addLastExits(pods []*api.Pod) {
 	}
 }
 
-// addChecked tells the reader of failing requests what the nodes have ruled out.
+// addChecked tells the reader of failing requests what the nodes have ruled out. That would distract from a fact that
+// they have found.
 func (x *explanation) addChecked(pods []*api.Pod) {
+	if slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return len(DescribeFacts(c.Facts)) > 0 }) {
+		return
+	}
+
 	for i, c := range x.Causes {
 		if c.Reason == api.ReasonRequestsFailed && c.Object.Kind == api.Routes.Name {
 			x.Causes[i].Fix = joinLines(c.Fix, x.deps.describeChecked(pods, api.PodFacts{}))
@@ -254,7 +259,7 @@ func (d Dependencies) describeChecked(pods []*api.Pod, known api.PodFacts) strin
 	}
 
 	if !mayHaveLimits {
-		absent = append(absent, "no limit that was hit")
+		absent = append(absent, "no pod at its limit of CPU, memory, processes or disk")
 	}
 
 	if !mayHaveConnections {
@@ -265,7 +270,7 @@ func (d Dependencies) describeChecked(pods []*api.Pod, known api.PodFacts) strin
 		return ""
 	}
 
-	return "Nodes have seen " + strings.Join(absent, ", ") + "."
+	return "Nodes have seen " + strings.Join(absent, "; ") + "."
 }
 
 // joinLines returns the texts that are not empty, each on its own line.

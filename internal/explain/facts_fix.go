@@ -90,11 +90,17 @@ func fixOfConnection(c api.FailedConnection, s subject) string {
 	ifNeeded := "If the program needs " + formatDestination(c) + ", "
 	address, _ := netip.ParseAddr(c.Address) // invalid for an unknown name
 	service := s.findService(c)
+	_, namespace, _ := strings.Cut(trimServiceDomain(c.Name), ".")
+	isHidden := service == nil && s.deps.Services != nil && trimServiceDomain(c.Name) != c.Name &&
+		namespace != s.owner.Namespace && api.CheckName(namespace) == nil
 
 	switch {
 	case c.Failure == api.ConnectionDenied && cloudmetadata.Contains(address):
 		return "That is an address of cloud metadata services. " + ifNeeded +
 			"set allow = { metadata = true } on the namespace, and allow the address in access.to if that is set."
+	case c.Failure == api.ConnectionDenied && isHidden: // the command below would be refused
+		return ifNeeded + "ask the team of namespace " + namespace + " to allow it in access.from of their app. " +
+			"If your app or namespace has access.to, that must allow it, too."
 	case c.Failure == api.ConnectionDenied:
 		return ifNeeded + "allow the connection. This prints the rule to add:\n  " + s.formatAccessCommand(c, service)
 	case address.IsLoopback() || c.Name == "localhost":

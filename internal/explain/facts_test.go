@@ -132,6 +132,7 @@ func TestFixNamesWhatIsBehindADestination(t *testing.T) {
 		"or create a service with it":            unknown("mq"),
 		"or create its DNS record":               unknown("postgress.example.com"),
 		"--to app/billing/ledger --port 80":      {Failure: api.ConnectionDenied, Address: "10.96.0.3", Port: 80},
+		"ask the team of namespace hidden":       {Failure: api.ConnectionDenied, Name: "rates.hidden.svc", Port: 80},
 		"why app/web -n shop --to ADDRESS --por": {Failure: api.ConnectionDenied, Name: "$(id)", Port: 80},
 	} {
 		if got := fixOfConnection(c, s); !strings.Contains(got, want) {
@@ -163,13 +164,15 @@ func TestApplyAndWhyHaveTheFactsOfACrash(t *testing.T) {
 }
 
 func TestFixSaysOnlyWhatTheNodeHasChecked(t *testing.T) {
+	const noLimit = "\nNodes have seen no pod at its limit of CPU, memory, processes or disk"
+
 	for _, test := range []struct {
 		version, runtime string
 		isHostNetwork    bool
 		want             string
 	}{
-		{"2", "", false, "\nNodes have seen no limit that was hit, no failed DNS lookup or TCP connection."},
-		{"2", "", true, "\nNodes have seen no limit that was hit."},
+		{"2", "", false, noLimit + "; no failed DNS lookup or TCP connection."},
+		{"2", "", true, noLimit + "."},
 		{"2", "cri", false, "\nNodes have seen no failed DNS lookup or TCP connection."},
 		{"1", "", false, ""},
 	} {
@@ -300,5 +303,12 @@ func TestFailingCheckPointsToTheRunThatItHasEnded(t *testing.T) {
 		if strings.Contains(fix, "--previous") != want {
 			t.Errorf("ready %s after the kill: got %q, want --previous: %t", readyAt.Sub(killedAt), fix, want)
 		}
+	}
+}
+
+func TestCrashBeforeListeningIsNoWrongPort(t *testing.T) {
+	crash := &api.Cause{Reason: api.ReasonCrashLoop, Facts: api.PodFacts{ClosedPorts: []int{3000}}}
+	if got := strings.Join(FailureLines(crash, api.Apps.Ref("shop", "web")), "\n"); strings.Contains(got, "3000") {
+		t.Errorf("got %q, want nothing about the port", got)
 	}
 }

@@ -36,7 +36,7 @@ func adviseOn(c api.Cause, s subject) string {
 		return writeElsewhere
 	}
 
-	return joinLines(fixOfFacts(c.Facts, s), fixOfReason(c, s.pod))
+	return joinLines(fixOfFacts(selectFacts(&c), s), fixOfReason(c, s.pod))
 }
 
 func wasKilledForDisk(pod *api.Pod, c api.Cause) bool {

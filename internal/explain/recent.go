@@ -3,7 +3,6 @@ package explain
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -22,27 +21,22 @@ func MarkDegraded(x *api.Explanation) {
 		return
 	}
 
-	var faults []string
+	conjunction := "; but "
 
 	isFault := func(c api.ObjectCause) bool { return c.Reason == api.ReasonLimitReached || isRecentExit(c) }
 	if i := slices.IndexFunc(x.Causes, isFault); i >= 0 {
-		faults = append(faults, x.Causes[i].Message)
+		// addWarning has put a limit into the summary if that is the first cause.
+		if i > 0 || x.Causes[0].Reason != api.ReasonLimitReached {
+			x.Summary += conjunction + x.Causes[i].Message
+		}
+
+		x.State = api.StateDegraded
+		conjunction = "; "
 	}
 
 	if r := x.Requests; r != nil && r.Failed >= minFailed && 20*r.Failed > r.Requests {
-		faults = append(faults, fmt.Sprintf("%d of %d requests in the last 3 minutes failed", r.Failed, r.Requests))
-	}
-
-	for _, fault := range faults {
 		x.State = api.StateDegraded
-
-		switch {
-		case strings.Contains(x.Summary, fault):
-		case strings.Contains(x.Summary, "; but "):
-			x.Summary += "; " + fault
-		default:
-			x.Summary += "; but " + fault
-		}
+		x.Summary += fmt.Sprintf("%s%d of %d requests in the last 3 minutes failed", conjunction, r.Failed, r.Requests)
 	}
 }
 
