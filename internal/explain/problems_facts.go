@@ -9,10 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-const (
-	listenGrace      = time.Minute // how long a ready pod without a health check may take to open its first port
-	maxFactsInDetail = 3
-)
+const maxFactsInDetail = 3
 
 // findFactProblem returns that ready pods of an app turn work away, or nil. A failed connection and a CPU limit are no
 // problems, because an app can work well with them.
@@ -28,7 +25,8 @@ func findFactProblem(pods []*api.Pod, now time.Time) *api.Problem {
 			continue
 		}
 
-		if len(f.ClosedPorts) > 0 && (len(f.Listeners) > 0 || now.Sub(p.Status.ReadyAt) > listenGrace) {
+		// Without a health check, a pod can be ready while its program still starts.
+		if len(f.ClosedPorts) > 0 && (len(f.Listeners) > 0 || now.Sub(p.Status.ReadyAt) > startGrace) {
 			closed++
 		}
 

@@ -79,3 +79,14 @@ func TestErrorIsReadFromThePodThatFailsRequests(t *testing.T) {
 		}
 	}
 }
+
+func TestPodThatListensNowhereMayStillStart(t *testing.T) {
+	for readyFor, want := range map[time.Duration]bool{2 * time.Minute: false, 6 * time.Minute: true} {
+		pod := newPodWithFacts("web-0", api.PodFacts{ClosedPorts: []int{80}})
+		pod.Status.ReadyAt = api.Now().Add(-readyFor)
+
+		if got := findFactProblem([]*api.Pod{pod}, api.Now()); (got != nil) != want {
+			t.Errorf("after %s: got %+v, want a problem: %t", readyFor, got, want)
+		}
+	}
+}

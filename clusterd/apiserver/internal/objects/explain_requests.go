@@ -22,8 +22,13 @@ func (h *Handler) readRequests(r *httpapi.Request, snap *state.Snapshot, ref api
 		return nil, nil
 	}
 
-	if hasRoute, err := isRouted(snap, ref); err != nil || !hasRoute {
+	switch hasRoute, err := isRouted(snap, ref); {
+	case err != nil:
 		return nil, err
+	case !hasRoute && ref.Kind == api.Apps.Name:
+		return &api.RecentRequests{Lines: []string{"No route leads to this app, so no requests are counted."}}, nil
+	case !hasRoute:
+		return nil, nil
 	}
 
 	r.ReleaseSlots() // an edge may take seconds to answer
