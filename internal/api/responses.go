@@ -150,6 +150,7 @@ type FailedRequest struct {
 const (
 	ReasonConnectionRefused Reason = "connection_refused" // its pod does not listen on the port
 	ReasonNoReadyPods       Reason = "no_ready_pods"      // its service has no pod for it
+	ReasonNoAnswer          Reason = "no_answer"          // its client has given up after LongWaitSeconds or more
 )
 
 // String returns the request and its result, such as "GET /cart: 500".

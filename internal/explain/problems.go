@@ -638,7 +638,7 @@ func findRequestsProblem(r *api.Route) *api.Problem {
 		Reason:  api.ReasonRouteFailing,
 		Cause:   api.ReasonRequestsFailed,
 		Since:   failure.Since,
-		Message: describeFailedShare(failure),
+		Message: "keeps failing requests",
 		Detail:  detail,
 	}
 }

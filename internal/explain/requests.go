@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -13,10 +14,8 @@ import (
 
 const (
 	maxListedErrors = 3 // kinds of errors, and nodes that do not answer
-	// A pod or node stands out with at least minOutlier bad requests, at outlierFactor times the rate of all others.
-	// Less is often chance.
-	minOutlier    = 10
-	outlierFactor = 3
+	// minRepeated is how many 4xx or slow requests are worth a mention, and how many a path needs to be named for them.
+	minRepeated = 5
 )
 
 // edgeErrors says why an edge has answered with an error. The guide to routing rules has the other reasons.
@@ -26,6 +25,7 @@ var edgeErrors = map[api.Reason]string{
 	"timeout":             "the answer took longer than the timeout of the route",
 	"overloaded":          "too many requests were open",
 	"not_awake":           "no pod got ready in time",
+	"body_too_large":      "the body was larger than the route allows",
 	api.ReasonNoReadyPods: "no pod was ready",
 }
 
@@ -33,19 +33,25 @@ var edgeErrors = map[api.Reason]string{
 type requestSum struct {
 	total   api.RequestCount
 	latency [len(api.LatencyBounds) + 1]int
-	errors  map[api.RequestFailure]int
 
-	paths, pods, nodes, edges map[string]api.RequestCount
+	results map[api.RequestResult]int
+	paths   map[api.RequestResult]map[string]int // by prefix
+	served  []api.ServedCount
+
+	abandonedSeconds, waitingSeconds int
+
+	pods, edges map[string]api.RequestCount
+
+	nodeOf     func(pod string) string
+	showsPaths bool
 }
 
 // Requests describes the recent requests of a route or app. byEdge has them by node, and nil for an edge that has not
 // told them. nodeOf returns the node of a pod, or "". Visitors choose the paths, and these may contain secrets, so
 // showsPaths is only for readers of the access log.
 func Requests(byEdge map[string]*api.Traffic, nodeOf func(pod string) string, showsPaths bool) *api.RecentRequests {
-	sum, silent := sumTraffic(byEdge, nodeOf)
-	if !showsPaths {
-		sum.paths = nil
-	}
+	sum, silent := sumTraffic(byEdge)
+	sum.nodeOf, sum.showsPaths = nodeOf, showsPaths
 
 	lines := []string{"Requests in the last 3 minutes: " + sum.describeTotal() + "."}
 
@@ -59,9 +65,10 @@ func Requests(byEdge map[string]*api.Traffic, nodeOf func(pod string) string, sh
 	}
 
 	lines = slices.Concat(lines,
-		sum.describeErrors(),
-		sum.locate("errors", nodeOf, func(c api.RequestCount) int { return c.Failed }),
-		sum.locate("slow requests", nodeOf, func(c api.RequestCount) int { return c.Slow }))
+		sum.describeErrors(), sum.blame(failedRequests),
+		sum.describeUnanswered(), sum.blame(abandonedRequests),
+		sum.describeRefusals(),
+		sum.describeSlow(), sum.blame(slowRequests))
 
 	failing := ""
 
@@ -74,11 +81,13 @@ func Requests(byEdge map[string]*api.Traffic, nodeOf func(pod string) string, sh
 	return &api.RecentRequests{RequestCount: sum.total, Lines: lines, Incomplete: silent, FailingPod: failing}
 }
 
-func sumTraffic(byEdge map[string]*api.Traffic, nodeOf func(string) string) (sum requestSum, silent []string) {
-	type counts = map[string]api.RequestCount
-
-	sum = requestSum{paths: counts{}, pods: counts{}, nodes: counts{}, edges: counts{}}
-	sum.errors = map[api.RequestFailure]int{}
+func sumTraffic(byEdge map[string]*api.Traffic) (sum requestSum, silent []string) {
+	sum = requestSum{
+		results: map[api.RequestResult]int{},
+		paths:   map[api.RequestResult]map[string]int{},
+		pods:    map[string]api.RequestCount{},
+		edges:   map[string]api.RequestCount{},
+	}
 
 	for _, edge := range slices.Sorted(maps.Keys(byEdge)) {
 		traffic := byEdge[edge]
@@ -89,17 +98,24 @@ func sumTraffic(byEdge map[string]*api.Traffic, nodeOf func(string) string) (sum
 
 		sum.total = sum.total.Plus(traffic.Total)
 		sum.edges[edge] = traffic.Total
+		sum.served = append(sum.served, traffic.Served...)
+		sum.abandonedSeconds += traffic.AbandonedSeconds
+		sum.waitingSeconds = max(sum.waitingSeconds, traffic.WaitingSeconds)
 
 		for i := range min(len(traffic.Latency), len(sum.latency)) {
 			sum.latency[i] += traffic.Latency[i]
 		}
 
-		for _, failure := range traffic.Errors {
-			sum.errors[failure.RequestFailure] += failure.Count
+		for _, c := range traffic.Results {
+			sum.results[c.RequestResult] += c.Count
 		}
 
-		for _, path := range traffic.ByPath {
-			sum.paths[path.Name] = sum.paths[path.Name].Plus(path.RequestCount)
+		for _, c := range traffic.ByPath {
+			if sum.paths[c.RequestResult] == nil {
+				sum.paths[c.RequestResult] = map[string]int{}
+			}
+
+			sum.paths[c.RequestResult][c.Path] += c.Count
 		}
 
 		for _, pod := range traffic.ByPod {
@@ -107,32 +123,37 @@ func sumTraffic(byEdge map[string]*api.Traffic, nodeOf func(string) string) (sum
 		}
 	}
 
-	for pod, count := range sum.pods {
-		node := nodeOf(pod)
-		sum.nodes[node] = sum.nodes[node].Plus(count)
-	}
-
 	return sum, silent
 }
 
 func (s *requestSum) describeTotal() string {
 	total := s.total
+	if total.Requests == 0 && s.waitingSeconds > 0 {
+		return "none has ended"
+	}
+
 	if total.Requests == 0 {
 		return "none"
 	}
 
-	text := fmt.Sprintf("%d, of which none failed", total.Requests)
-	if total.Failed > 0 {
-		percent := 100 * float64(total.Failed) / float64(total.Requests)
-		text = fmt.Sprintf("%d, of which %d failed (%.1f%%)", total.Requests, total.Failed, percent)
+	var parts []string
+
+	add := func(count int, result string) {
+		if count > 0 {
+			percent := 100 * float64(count) / float64(total.Requests)
+			parts = append(parts, fmt.Sprintf("%d %s (%.1f%%)", count, result, percent))
+		}
 	}
 
+	add(total.Failed, "failed")
+	add(total.Abandoned, "got no answer")
+	add(total.Refused, "got a 4xx status")
+
+	text := fmt.Sprintf("%d, of which %s", total.Requests, cmp.Or(strings.Join(parts, " and "), "none failed"))
+
 	if median := s.describePercentile(50); median != "" {
-		text += ". Latency: median " + median + ", p95 " + s.describePercentile(
-			95,
-		) + ", p99 " + s.describePercentile(
-			99,
-		)
+		p95, p99 := s.describePercentile(95), s.describePercentile(99)
+		text += ". Latency: median " + median + ", p95 " + p95 + ", p99 " + p99
 	}
 
 	return text
@@ -167,103 +188,132 @@ func (s *requestSum) describePercentile(percent int) string {
 	return ""
 }
 
-// describeErrors returns a line for each of the commonest errors, which says who has made it.
-func (s *requestSum) describeErrors() (lines []string) {
-	failures := slices.SortedFunc(maps.Keys(s.errors), func(a, b api.RequestFailure) int {
-		return cmp.Or(s.errors[b]-s.errors[a], a.Status-b.Status, cmp.Compare(a.Reason, b.Reason))
+// listResults returns the results of a kind, the commonest first.
+func (s *requestSum) listResults(kind api.ResultKind) []api.RequestResult {
+	results := slices.SortedFunc(maps.Keys(s.results), func(a, b api.RequestResult) int {
+		return cmp.Or(s.results[b]-s.results[a], a.Status-b.Status, cmp.Compare(a.Reason, b.Reason))
 	})
 
-	for _, f := range failures[:min(len(failures), maxListedErrors)] {
-		line := fmt.Sprintf("%d got %d from the app", s.errors[f], f.Status)
+	return slices.DeleteFunc(results, func(r api.RequestResult) bool { return r.Kind != kind })
+}
 
-		switch {
-		case f.ByEdge && edgeErrors[f.Reason] != "":
-			line = fmt.Sprintf(
-				"%d got %d from the edge: %s (%s)",
-				s.errors[f],
-				f.Status,
-				edgeErrors[f.Reason],
-				f.Reason,
-			)
-		case f.ByEdge:
-			line = fmt.Sprintf("%d got %d from the edge (%s)", s.errors[f], f.Status, f.Reason)
-		case f.Reason != "":
-			line += fmt.Sprintf(" (%s)", f.Reason)
-		}
-
-		lines = append(lines, line+".")
+// describeErrors returns a line for each of the commonest errors.
+func (s *requestSum) describeErrors() (lines []string) {
+	results := s.listResults(api.ResultFailed)
+	for _, r := range results[:min(len(results), maxListedErrors)] {
+		lines = append(lines, s.describeStatus(r)+".")
 	}
 
 	return lines
 }
 
-// locate returns a line for the path, and one for the pod, node or edge, that has most of the errors or slow requests.
-func (s *requestSum) locate(what string, nodeOf func(string) string, bad func(api.RequestCount) int) (lines []string) {
-	all := bad(s.total)
+// describeRefusals returns one line with the commonest 4xx. It leaves out the 404s of scanners, which are spread over
+// many paths, unless most requests get them.
+func (s *requestSum) describeRefusals() []string {
+	var parts []string
 
-	// Each prefix of a path has at least its count, so the longest one says the most.
-	path := ""
+	for _, r := range s.listResults(api.ResultRefused) {
+		_, onPath := findPath(s.paths[r])
+		isScan := r.Status == http.StatusNotFound && onPath < minRepeated && 2*s.results[r] < s.total.Requests
 
-	for _, prefix := range slices.Sorted(maps.Keys(s.paths)) {
-		if 2*bad(s.paths[prefix]) > all && len(prefix) > len(path) {
+		if !isScan && s.results[r] >= minRepeated && len(parts) < maxListedErrors {
+			parts = append(parts, s.describeStatus(r))
+		}
+	}
+
+	if len(parts) == 0 {
+		return nil
+	}
+
+	return []string{strings.Join(parts, "; ") + "."}
+}
+
+// describeStatus says how many requests have got a status, from whom, and for which path.
+func (s *requestSum) describeStatus(r api.RequestResult) string {
+	text := fmt.Sprintf("%d got %d from the app", s.results[r], r.Status)
+
+	switch {
+	case r.ByEdge:
+		text = fmt.Sprintf("%d got %d from the edge", s.results[r], r.Status)
+	case r.Status == http.StatusOK: // the status of every gRPC call
+		text = fmt.Sprintf("%d got an error from the app", s.results[r])
+	}
+
+	if r.ByEdge && edgeErrors[r.Reason] != "" {
+		text += ": " + edgeErrors[r.Reason]
+	}
+
+	if r.Reason != "" {
+		text += " (" + string(r.Reason) + ")"
+	}
+
+	return text + s.describePath(r)
+}
+
+// describeUnanswered returns a line for the requests that were abandoned, and one for those that are still waiting.
+func (s *requestSum) describeUnanswered() (lines []string) {
+	if n := s.total.Abandoned; n > 0 {
+		lines = append(lines, fmt.Sprintf("%d got no answer until the client gave up, after %ds on average%s.",
+			n, (s.abandonedSeconds+n/2)/n, s.describePath(api.RequestResult{Kind: api.ResultAbandoned})))
+	}
+
+	if waiting := (api.RequestResult{Kind: api.ResultWaiting}); s.results[waiting] > 0 {
+		lines = append(lines, fmt.Sprintf("Still waiting for an answer after %ds or more: %d%s. The longest wait is %ds.",
+			api.LongWaitSeconds, s.results[waiting], s.describePath(waiting), s.waitingSeconds))
+	}
+
+	return lines
+}
+
+func (s *requestSum) describeSlow() []string {
+	if s.total.Slow < minRepeated {
+		return nil
+	}
+
+	path := s.describePath(api.RequestResult{Kind: api.ResultSlow})
+
+	return []string{fmt.Sprintf("%d took more than a second%s.", s.total.Slow, path)}
+}
+
+// describePath returns a clause with the commonest path of a result, or "" if none stands out.
+func (s *requestSum) describePath(r api.RequestResult) string {
+	path, count := findPath(s.paths[r])
+
+	// Among the 4xx of scanners, the one path that visitors ask for may be a small part.
+	standsOut := 2*count > s.results[r] || r.Kind == api.ResultRefused && count >= minRepeated
+	if !s.showsPaths || !standsOut {
+		return ""
+	}
+
+	where := fmt.Sprintf("under %q", path)
+	if path == "/" {
+		where = `for "/"`
+	}
+
+	switch {
+	case count < s.results[r]:
+		return fmt.Sprintf(", %d of them %s", count, where)
+	case count > 1:
+		return ", all " + where
+	}
+
+	return ", " + where
+}
+
+// findPath returns the commonest prefix, or a longer one with most of its requests, which says more.
+func findPath(counts map[string]int) (path string, count int) {
+	prefixes := slices.Sorted(maps.Keys(counts))
+	for _, prefix := range prefixes {
+		if counts[prefix] > count {
+			path, count = prefix, counts[prefix]
+		}
+	}
+
+	for _, prefix := range prefixes {
+		if strings.HasPrefix(prefix, path+"/") && 2*counts[prefix] > count {
 			path = prefix
 		}
 	}
 
-	switch path {
-	case "":
-	case "/":
-		lines = append(lines, fmt.Sprintf(`Most of the %d %s are for the path "/".`, all, what))
-	default:
-		lines = append(lines, fmt.Sprintf("Most of the %d %s are for paths that begin with %q.", all, what, path))
-	}
-
-	describe := func(where string, count api.RequestCount) []string {
-		return append(lines, fmt.Sprintf("%s has %d of the %d %s, in %d of the %d requests.",
-			where, bad(count), all, what, count.Requests, s.total.Requests))
-	}
-
-	if pod := findOutlier(s.pods, all, bad); pod != "" {
-		return describe(strings.TrimSuffix("Pod "+pod+" on node "+nodeOf(pod), " on node "), s.pods[pod])
-	}
-
-	if node := findOutlier(s.nodes, all, bad); node != "" {
-		return describe("Node "+node+", with its pods,", s.nodes[node])
-	}
-
-	if edge := findOutlier(s.edges, all, bad); edge != "" {
-		return describe("The edge on node "+edge, s.edges[edge])
-	}
-
-	return lines
-}
-
-// findOutlier returns the pod or node that has most of all bad requests, or "". One that merely gets most requests is
-// not to blame.
-func findOutlier(counts map[string]api.RequestCount, all int, bad func(api.RequestCount) int) string {
-	var total api.RequestCount
-
-	worst := ""
-
-	for _, name := range slices.Sorted(maps.Keys(counts)) {
-		total = total.Plus(counts[name])
-		if bad(counts[name]) > bad(counts[worst]) {
-			worst = name
-		}
-	}
-
-	own := counts[worst]
-	otherRequests := total.Requests - own.Requests
-
-	if bad(own) < minOutlier || 2*bad(own) <= all || otherRequests < minOutlier {
-		return ""
-	}
-
-	// The others get the benefit of one more bad request, because a few requests without one prove little.
-	otherRate := float64(bad(total)-bad(own)+1) / float64(otherRequests)
-	if float64(bad(own)) < outlierFactor*otherRate*float64(own.Requests) {
-		return ""
-	}
-
-	return worst
+	return path, counts[path]
 }

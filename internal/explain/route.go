@@ -138,7 +138,7 @@ func (x *explanation) addFailingRoute(r *api.Route) {
 	}
 
 	c := newCause(r.Ref(), api.ReasonRequestsFailed,
-		"route "+r.Meta.Name+" "+describeFailedShare(failure)+": "+describeRouteFailure(failure), fix)
+		"route "+r.Meta.Name+" keeps failing requests: "+describeRouteFailure(failure), fix)
 	c.Since = failure.Since
 
 	if x.State == api.StateHealthy {
@@ -146,14 +146,6 @@ func (x *explanation) addFailingRoute(r *api.Route) {
 	} else {
 		x.addWarning(c)
 	}
-}
-
-func describeFailedShare(failure api.RouteFailure) string {
-	if failure.Partial {
-		return fmt.Sprintf("answers more than %d%% of its requests with errors", api.RouteErrorPercent)
-	}
-
-	return "answers most visitors with errors"
 }
 
 func describeRouteFailure(failure api.RouteFailure) string {

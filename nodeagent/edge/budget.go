@@ -204,6 +204,22 @@ func (s *requestSlots) release(req *request) {
 	}
 }
 
+// listUnanswered returns the requests that began before a time, and still wait for an answer.
+func (s *requestSlots) listUnanswered(before time.Time) (list []*request) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, ring := range []*slot{&s.shortRing, &s.longRing} {
+		for open := ring.next; open.req != nil; open = open.next {
+			if open.req.start.Before(before) && open.req.awaitsAnswer() {
+				list = append(list, open.req)
+			}
+		}
+	}
+
+	return list
+}
+
 // markEndless counts a request as long at once, or returns why there is no room for it.
 func (s *requestSlots) markEndless(req *request) *failure {
 	s.mu.Lock()

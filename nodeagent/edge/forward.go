@@ -35,6 +35,8 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 	ctx, cancel := outlastUploader(req.in, p.closeGrace)
 	defer cancel()
 
+	req.route = m.route
+
 	ctx, refusal := p.slots.acquire(ctx, req, b)
 	if refusal != nil {
 		return s.sent, refusal
@@ -76,6 +78,8 @@ func (p *Proxy) forward(w *response, req *request, m match) (delivery, *failure)
 		return s.sent, classify(ctx, err, req.body, s.sent.backend)
 	}
 	defer resp.Body.Close()
+
+	req.isAnswered.Store(true)
 
 	// If the size limit has cut the upload, the pod has answered a partial body, and that answer is discarded.
 	if failed := req.settleBody(); failed != nil {

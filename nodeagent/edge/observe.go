@@ -194,7 +194,7 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 
 		// The last argument keeps websockets out of the latencies, because they last as long as their connection.
 		p.traffic.Add(target, status, entry.Seconds, w.status != http.StatusSwitchingProtocols)
-		p.recordResponse(w.match.route, req, sent, w.status, failed)
+		p.recordResponse(w, sent, failed)
 	}
 
 	if req.table.hasAccessLog && p.config.AccessLog != nil {

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/net/http/httpguts"
@@ -37,6 +38,9 @@ type request struct {
 	origin             string     // the Origin header before a rule changes it
 	isUpgrade          bool       // to websocket or another protocol; set by sanitizeHeaders
 	slot               slot       // while the request is forwarded
+
+	route      *route      // that forwards it; set before it gets its slot
+	isAnswered atomic.Bool // a pod has sent the headers of its response
 
 	body      *requestBody  // nil if the request has none
 	buffer    *spool.Buffer // of body; nil until bufferBody

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -21,7 +22,12 @@ import (
 // ReadResponses returns how the recent requests of routes and apps have ended, and which pods do not answer.
 // The leader judges rollouts and routes by that (decision 111).
 func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
-	answer := p.responses.Read(query)
+	var waiting []responses.Delivery
+	if query.WithTraffic && len(query.Objects) > 0 {
+		waiting = p.listWaiting(query.Objects[0], time.Now())
+	}
+
+	answer := p.responses.Read(query, waiting...)
 
 	asked := map[api.Ref]bool{}
 	for _, ref := range query.Objects {
@@ -38,6 +44,29 @@ func (p *Proxy) ReadResponses(query api.ResponsesQuery) api.ResponsesAnswer {
 	}
 
 	return answer
+}
+
+// listWaiting returns the open requests of a route or app that have long had no answer.
+func (p *Proxy) listWaiting(object api.Ref, now time.Time) (waiting []responses.Delivery) {
+	for _, req := range p.slots.listUnanswered(now.Add(-api.LongWaitSeconds * time.Second)) {
+		if api.Routes.Ref(req.route.namespace, req.route.name) == object || req.slot.backend.appRef() == object {
+			waiting = append(waiting, responses.Delivery{Path: req.in.URL.Path, Duration: now.Sub(req.start)})
+		}
+	}
+
+	return waiting
+}
+
+// awaitsAnswer reports whether the client has sent its whole request, and no pod has begun to answer it. Other
+// goroutines may call it.
+func (req *request) awaitsAnswer() bool {
+	return !req.isAnswered.Load() && (req.body == nil || req.body.isComplete.Load())
+}
+
+// mayBeStream reports whether a request asks for something that can be silent for long, even before its headers.
+func (req *request) mayBeStream() bool {
+	hasNoDeadline := isGRPC(req.in) && req.in.Header.Get("Grpc-Timeout") == ""
+	return req.isUpgrade || hasNoDeadline || strings.Contains(req.in.Header.Get("Accept"), "text/event-stream")
 }
 
 // addUnavailable adds the time for which a pod has been unavailable to the item of its revision.
@@ -69,6 +98,8 @@ var grpcErrors = map[string]api.Reason{
 const (
 	grpcStatusHeader = "Grpc-Status"
 	grpcUnavailable  = "14"
+
+	grpcDeadlineExceeded = "4"
 )
 
 // findGRPCStatus returns the code of a call, or "". It is a header only if the call has no response message.
@@ -181,9 +212,9 @@ func (s *sender) record(c attemptCount) {
 	}
 }
 
-// recordResponse counts a request that has ended for its route. status is what a pod has answered, unless failed is
-// set.
-func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status int, failed *failure) {
+// recordResponse counts a request that has ended for its route.
+func (p *Proxy) recordResponse(w *response, sent delivery, failed *failure) {
+	m, req, status := w.match, w.req, w.status
 	result := responses.Request{
 		At:     time.Now(),
 		Client: limit.ClientKey(req.client),
@@ -191,42 +222,70 @@ func (p *Proxy) recordResponse(route *route, req *request, sent delivery, status
 		URL:    req.in.RequestURI,
 	}
 	way := &result.Delivery
+	way.Path = req.in.URL.Path
+
+	if status != http.StatusSwitchingProtocols {
+		way.Duration = result.At.Sub(req.start)
+	}
 
 	switch {
 	// errDraining is a deliberate 503 from a node that is being drained or stopped, and no fault of the route.
 	case failed != nil && failed != errDraining && isServerError(failed.status):
 		result.Outcome, result.Example = responses.Failed, describeRequest(req, sent, 0, api.Reason(failed.reason))
-		way.Failure = api.RequestFailure{Status: failed.status, Reason: result.Example.Reason, ByEdge: true}
+		way.Result = describeFailure(api.ResultFailed, failed)
 
 		// A general failure counts for all paths of the route. Timeouts and broken connections are not general, because
 		// a client can cause them by its choice of request.
-		result.IsGeneral = isHomePage(req.in) || (failed != errTimeout && failed.reason != errPodFailed.reason)
+		result.IsGeneral = isHomePage(req.in) || !way.Result.DependsOnPath()
+	case isAbandoned(w, sent, failed) && way.Duration > api.SlowMilliseconds*time.Millisecond:
+		result.Outcome, way.Result.Kind = responses.Unjudged, api.ResultAbandoned
+
+		if way.Duration >= api.LongWaitSeconds*time.Second && sent.pod != nil && !req.mayBeStream() {
+			result.Outcome, result.Example = responses.Failed, describeRequest(req, sent, 0, api.ReasonNoAnswer)
+			result.IsGeneral = isHomePage(req.in)
+		}
+	case failed == errClientClosed:
+		return // its visitor has merely gone elsewhere
+	case failed != nil && isClientError(failed.status):
+		result.Outcome, way.Result, way.Duration = responses.Unjudged, describeFailure(api.ResultRefused, failed), 0
 	case failed != nil || sent.backend == nil:
-		return // redirects and refusals of the edge say nothing about the site
+		return // redirects and declared responses say nothing about the site
 	case isServerError(status) || sent.fault != "":
 		result.Outcome, result.Example = responses.Failed, describeRequest(req, sent, status, sent.fault)
 		result.IsGeneral = isHomePage(req.in)
-		way.Failure = api.RequestFailure{Status: status, Reason: sent.fault}
+		way.Result = api.RequestResult{Kind: api.ResultFailed, Status: status, Reason: sent.fault}
+	case isClientError(status):
+		way.Result = api.RequestResult{Kind: api.ResultRefused, Status: status}
 	}
 
-	if sent.backend != nil {
-		way.App = sent.backend.appName()
+	// A request that the edge has refused counts for the app for which it was meant.
+	b := sent.backend
+	if b == nil && m.rule != nil && len(m.rule.services) > 0 {
+		b = req.table.backends[m.rule.pickService()]
+	}
+
+	if b != nil {
+		way.App = b.appName()
 	}
 
 	if sent.pod != nil {
 		way.Pod = sent.pod.Name
 	}
 
-	if status != http.StatusSwitchingProtocols {
-		way.Duration = result.At.Sub(req.start)
-	}
-
-	if result.Outcome == responses.Failed || way.IsSlow() {
-		way.Path = req.in.URL.EscapedPath()
-	}
-
-	p.responses.Add(api.Routes.Ref(route.namespace, route.name), "", result)
+	p.responses.Add(api.Routes.Ref(m.route.namespace, m.route.name), "", result)
 }
+
+// isAbandoned reports whether a client has given up before any answer. At the deadline of a gRPC call, its server may
+// give up first.
+func isAbandoned(w *response, sent delivery, failed *failure) bool {
+	return failed == errClientClosed && w.req.awaitsAnswer() || sent.grpcStatus == grpcDeadlineExceeded && w.bytes == 0
+}
+
+func describeFailure(kind api.ResultKind, failed *failure) api.RequestResult {
+	return api.RequestResult{Kind: kind, Status: failed.status, Reason: api.Reason(failed.reason), ByEdge: true}
+}
+
+func isClientError(status int) bool { return status/100 == 4 }
 
 // isServerError reports whether a status is the fault of the server. Two of the 5xx answer an unknown method or
 // version, which any client can send.

@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"math/bits"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/edge/internal/upstream"
 )
 
 var (
@@ -205,14 +208,93 @@ func TestTrafficSaysWhoHasMadeAnError(t *testing.T) {
 		return got.Total.Failed == 3
 	})
 
-	ofApp := api.RequestFailure{Status: http.StatusInternalServerError}
-	ofEdge := api.RequestFailure{Status: http.StatusServiceUnavailable, Reason: api.ReasonNoReadyPods, ByEdge: true}
+	ofApp := api.RequestResult{Kind: api.ResultFailed, Status: http.StatusInternalServerError}
+	ofEdge := describeFailure(api.ResultFailed, errNoReadyPods)
 
-	if len(got.Errors) != 2 || got.Errors[0].RequestFailure != ofApp || got.Errors[1].RequestFailure != ofEdge {
-		t.Errorf("got %+v, want %+v and %+v", got.Errors, ofApp, ofEdge)
+	if len(got.Results) != 2 || got.Results[0].RequestResult != ofApp || got.Results[1].RequestResult != ofEdge {
+		t.Errorf("got %+v, want %+v and %+v", got.Results, ofApp, ofEdge)
 	}
 
-	if len(got.ByPath) != 2 || len(got.ByPod) != 1 || got.ByPod[0].Failed != 2 {
-		t.Errorf("got %+v and %+v, want two paths without a query, and two errors of one pod", got.ByPath, got.ByPod)
+	if len(got.ByPath) != 1 || got.ByPath[0].Path != "/pay" || len(got.ByPod) != 1 || got.ByPod[0].Failed != 2 {
+		t.Errorf("got %+v and %+v, want only the path /pay, and two errors of one pod", got.ByPath, got.ByPod)
+	}
+}
+
+func TestRefusalOfEdgeCountsForItsApp(t *testing.T) {
+	f := start(t)
+	f.setPaths(`"/": {"service": "web", "deny": ["0.0.0.0/0", "::/0"]}`)
+	f.startService("web", func(http.ResponseWriter, *http.Request) {})
+	f.expect("GET /admin -> 403")
+
+	want := api.ResultCount{RequestResult: describeFailure(api.ResultRefused, errAddressDenied), Path: "/admin", Count: 1}
+
+	testkit.Eventually(t, "the refusal is counted", func() bool {
+		got := f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{webApp}, WithTraffic: true}).Traffic
+		return len(got.ByPath) == 1 && got.ByPath[0] == want
+	})
+
+	if sum, _ := f.sumResponses(shopRoute, ""); sum.Requests != 0 {
+		t.Errorf("got %+v, want no request by which the route is judged", sum)
+	}
+}
+
+func TestOnlyRequestWithoutHeadersIsWaiting(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.startService("web", func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/stream" {
+			w.(http.Flusher).Flush()
+		}
+
+		<-r.Context().Done()
+	})
+
+	hanging := f.open("GET /hang HTTP/1.1\r\nHost: shop.test\r\n\r\n")
+	defer hanging.Close()
+
+	stream := f.open("GET /stream HTTP/1.1\r\nHost: shop.test\r\n\r\n")
+	defer stream.Close()
+
+	must(stream.Read(make([]byte, 1)))
+
+	testkit.Eventually(t, "one request waits", func() bool {
+		got := f.proxy.listWaiting(shopRoute, time.Now().Add(time.Minute))
+		return len(got) == 1 && got[0].Path == "/hang"
+	})
+}
+
+func TestAbandonedRequestFailsOnlyAfterLongWait(t *testing.T) {
+	for name, c := range map[string]struct {
+		wait              time.Duration
+		header            http.Header
+		isAnswered        bool
+		abandoned, failed int
+	}{
+		"a visitor goes elsewhere": {wait: -time.Minute},
+		"it hangs":                 {wait: time.Minute, abandoned: 1, failed: 1},
+		"a silent event stream":    {wait: time.Minute, header: http.Header{"Accept": {"text/event-stream"}}, abandoned: 1},
+		"a gRPC stream":            {wait: time.Minute, header: http.Header{"Content-Type": {"application/grpc"}}, abandoned: 1},
+		"a gRPC call with a deadline": {
+			wait: time.Minute, header: http.Header{"Content-Type": {"application/grpc"}, "Grpc-Timeout": {"60S"}},
+			abandoned: 1, failed: 1,
+		},
+		"a download": {wait: time.Minute, isAnswered: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := start(t)
+			f.startService("web", func(http.ResponseWriter, *http.Request) {})
+
+			req := &request{in: httptest.NewRequest(http.MethodGet, "/a", nil), start: time.Now().Add(-c.wait)}
+			req.in.Header = c.header
+			req.isAnswered.Store(c.isAnswered)
+
+			m := match{route: &route{objectName: objectName{namespace: shopRoute.Namespace, name: shopRoute.Name}}}
+			f.proxy.recordResponse(&response{match: m, req: req}, delivery{pod: &upstream.Pod{}}, errClientClosed)
+
+			got := f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{shopRoute}, WithTraffic: true}).Traffic
+			if sum, _ := f.sumResponses(shopRoute, ""); got.Total.Abandoned != c.abandoned || sum.Failed != c.failed {
+				t.Errorf("got %+v and %+v, want %d abandoned and %d failed", got.Total, sum, c.abandoned, c.failed)
+			}
+		})
 	}
 }

@@ -173,7 +173,7 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 		Since:   now,
 		App:     responses.LastFailure.App,
 		Reason:  responses.LastFailure.Reason,
-		Message: describeFailures(sum, responses.LastFailure),
+		Message: describeFailures(seconds, sum, responses.LastFailure, now),
 		Partial: verdict == gate.SomeFail,
 	}
 
@@ -200,10 +200,24 @@ func readVerdict(failure api.RouteFailure) gate.RouteVerdict {
 	return gate.MostFail
 }
 
-// describeFailures leaves out the path, because those who may read a route need not be allowed to read its access log.
-func describeFailures(sum api.ResponseCount, last api.FailedRequest) string {
+// describeFailures describes sum, which has the first of seconds. It names their time, because the message stays while
+// the numbers change. It leaves out the path, because those who may read a route need not be allowed to read its
+// access log.
+func describeFailures(
+	seconds []api.ResponseCount, sum api.ResponseCount, last api.FailedRequest, now time.Time,
+) string {
+	period := 0
+	for i, left := 0, sum.Requests; left > 0; i++ {
+		period, left = seconds[i].Age+1, left-seconds[i].Requests
+	}
+
 	result := cmp.Or(last.Reason.Words(), fmt.Sprintf("status %d from the app", last.Status))
-	return fmt.Sprintf("%d of %d requests failed (the last one: %s)", sum.Failed, sum.Requests, result)
+	if last.Reason == api.ReasonNoAnswer {
+		result = "no answer until its client gave up"
+	}
+
+	return fmt.Sprintf("%d of %d requests failed in the %d seconds before %s (the last one: %s)",
+		sum.Failed, sum.Requests, period, now.UTC().Format(time.RFC3339), result)
 }
 
 // workedBeforeRollout reports whether a route is known to have had few errors before the last rollout of an app, which

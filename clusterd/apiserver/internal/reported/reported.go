@@ -37,6 +37,8 @@ var itemLimits = map[string]int{
 	"ExternalAddresses": 1024,
 	"Seconds":           api.ResponseSeconds,
 	"ByPod":             api.MaxTrafficPods,
+	"Served":            api.MaxTrafficPods,
+	"ByPath":            api.MaxTrafficPaths,
 }
 
 var reasonPattern = regexp.MustCompile(`^[a-z0-9_]{0,64}$`)

@@ -2,7 +2,7 @@
 // of an app. The leader judges rollouts and routes by that: see decisions/0111-releases-are-judged-by-requests.md.
 //
 // Clients cannot choose the keys, so memory is bounded by the declared objects: 20 kB for one that is always busy, and
-// up to 80 kB more for each app of a route whose requests fail.
+// some 100 kB more for each app of a route whose requests go wrong.
 package responses
 
 import (
@@ -25,6 +25,8 @@ const (
 	hashBits = 30
 	// maxText limits the method and the path of the last failed request, which is kept as an example.
 	maxText = 100
+	// longPollSeconds is how long one late answer shows that a path has long polls.
+	longPollSeconds = 600
 )
 
 // Outcome is what the result of a request says about its route or revision. A larger one is worse.
@@ -36,6 +38,7 @@ const (
 	Refused         // as with 4xx, which may be right
 	Failed
 	Unavailable // its pod has never answered anything but 503, so it counts only if it is retried
+	Unjudged    // it says nothing about its route, so only its Delivery counts
 )
 
 // Request is a request that has a result.
@@ -75,6 +78,8 @@ type record struct {
 
 	// worked has the hashes of URLs that have succeeded, each in the place that its hash selects.
 	worked [32]uint32
+	// longPollsEnd has, by the hash of the first segment, until when a path is taken for one with long polls.
+	longPollsEnd [hashBits]int64
 }
 
 // example is the last request of a kind. It is zero if there was none.
@@ -155,16 +160,20 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 		r.retried = newExample(req.Example, at)
 	}
 
-	if req.Outcome == Unavailable {
+	if object.Kind == api.Routes.Name {
+		r.addDelivery(at, &req.Delivery)
+
+		if req.Delivery.Duration >= api.LongWaitSeconds*time.Second {
+			req.Outcome = r.judgeLongWait(at, req.Outcome, &req.Delivery)
+		}
+	}
+
+	if req.Outcome == Unavailable || req.Outcome == Unjudged {
 		return
 	}
 
 	s.Requests++
 	s.Clients |= toBit(client)
-
-	if object.Kind == api.Routes.Name {
-		r.addDelivery(at, &req.Delivery, req.Outcome == Failed)
-	}
 
 	if req.IsSpread {
 		s.Spread++
@@ -188,14 +197,34 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 	}
 }
 
+// judgeLongWait returns the outcome of a request that has lasted long. A visitor who leaves a page abandons its long
+// poll, which looks like a request that hangs. Only the late answers to other polls tell them apart.
+func (r *record) judgeLongWait(at int64, outcome Outcome, d *Delivery) Outcome {
+	end := &r.longPollsEnd[hashSegment(d.Path)%hashBits]
+
+	switch {
+	case outcome == Served:
+		*end = at + longPollSeconds
+	case d.Result.Kind == api.ResultAbandoned && at < *end:
+		return Unjudged
+	}
+
+	return outcome
+}
+
+// hashSegment returns the hash of the first segment of a path, which is the same on all edges.
+func hashSegment(path string) uint32 {
+	segment, _, _ := strings.Cut(strings.TrimPrefix(path, "/"), "/")
+	return crc32.ChecksumIEEE([]byte(segment))
+}
+
 // addFailure counts a failed request. hasWorked means that its URL has succeeded before, so the site has broken, and
 // this is not a scanner that tries URLs which always fail.
 func (s *second) addFailure(req Request, hasWorked bool) {
 	s.Failed++
 
 	// Only the first segment counts, because a scanner varies the end of a broken path, as in /item/1 and /item/2.
-	segment, _, _ := strings.Cut(strings.TrimPrefix(req.Example.Path, "/"), "/")
-	s.FailedPaths |= toBit(crc32.ChecksumIEEE([]byte(segment)))
+	s.FailedPaths |= toBit(hashSegment(req.Example.Path))
 
 	if req.IsGeneral || hasWorked {
 		// This counts as a failure of every path, which is enough to call the route failing.
@@ -257,8 +286,9 @@ func (r *record) isRecent(now int64) bool {
 	return now-r.seconds[len(r.seconds)-1].at < api.ResponseSeconds
 }
 
-// Read answers a query. Requests wait meanwhile, so only the rare ones visit all records.
-func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
+// Read answers a query. Requests wait meanwhile, so only the rare ones visit all records. waiting has the open
+// requests for its Traffic.
+func (h *History) Read(query api.ResponsesQuery, waiting ...Delivery) (answer api.ResponsesAnswer) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -274,7 +304,7 @@ func (h *History) Read(query api.ResponsesQuery) (answer api.ResponsesAnswer) {
 	}
 
 	if query.WithTraffic && len(query.Objects) > 0 {
-		answer.Traffic = sumSteps(h.listSteps(query.Objects[0], now))
+		answer.Traffic = sumSteps(h.listSteps(query.Objects[0], now), waiting)
 	}
 
 	if query.ListFailing {

@@ -2,6 +2,7 @@ package responses
 
 import (
 	"cmp"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -15,7 +16,7 @@ import (
 const (
 	// stepSeconds is the resolution of that. So the oldest requests leave up to that much too early.
 	stepSeconds = 30
-	// maxTallied limits the paths, and the kinds of errors, of one step. Clients choose the former.
+	// maxTallied limits the paths of each kind of result, and the results, of one step. Clients choose the former.
 	maxTallied = 32
 	// maxSegments is the length of the longest prefix of a path that is counted.
 	maxSegments = 3
@@ -24,51 +25,64 @@ const (
 // Delivery is the way of a request through a route.
 type Delivery struct {
 	App, Pod string // empty if the request has reached none
-	// Duration is 0 for a websocket, which lasts as long as its connection.
+	// Duration is 0 for a websocket, which lasts as long as its connection, and for a refusal of the edge.
 	Duration time.Duration
-	// Path is needed only if the request has failed or is slow.
-	Path    string
-	Failure api.RequestFailure // only if it has failed
+	Path     string
+	Result   api.RequestResult // zero for a good answer, also a slow one
 }
-
-// IsSlow reports whether the request counts as slow.
-func (d *Delivery) IsSlow() bool { return d.Duration > api.SlowMilliseconds*time.Millisecond }
 
 // step has the requests of a route for one app that have ended within stepSeconds.
 type step struct {
 	at  int64 // its first second
 	app string
 
-	latency [len(api.LatencyBounds) + 1]int
-	pods    map[string]*api.RequestCount // "" has the requests without a pod
+	latency       [len(api.LatencyBounds) + 1]int
+	abandonedWait time.Duration
+	pods          map[string]*api.RequestCount // "" has the requests without a pod
 
-	failedPaths, slowPaths tally[string]
-	failures               tally[api.RequestFailure]
+	results tally[api.RequestResult]
+	paths   map[api.ResultKind]tally[resultPath] // by kind, so that the 404s of a scanner displace no errors
+
+	// served has the good answers by prefix and pod, which show whether only one pod is broken. It has only prefixes
+	// that have gone wrong in this step, so a healthy route pays nothing for it.
+	served map[string]map[string]*api.ServedCount
+}
+
+type resultPath struct {
+	result api.RequestResult
+	prefix string
+}
+
+func newStep(at int64, app string) *step {
+	return &step{
+		at:      at,
+		app:     app,
+		pods:    map[string]*api.RequestCount{},
+		results: tally[api.RequestResult]{},
+		paths:   map[api.ResultKind]tally[resultPath]{},
+		served:  map[string]map[string]*api.ServedCount{},
+	}
 }
 
 // tally counts the commonest keys in bounded memory (Misra and Gries, 1982). A count is never too high, and too low by
 // at most the sum of all counts divided by maxTallied.
 type tally[K comparable] map[K]int
 
-func (t *tally[K]) add(key K) {
-	if *t == nil {
-		*t = tally[K]{}
-	}
-
-	if (*t)[key] > 0 || len(*t) < maxTallied {
-		(*t)[key]++
+func (t tally[K]) add(key K) {
+	if t[key] > 0 || len(t) < maxTallied {
+		t[key]++
 		return
 	}
 
-	for other := range *t {
-		if (*t)[other]--; (*t)[other] == 0 {
-			delete(*t, other)
+	for other := range t {
+		if t[other]--; t[other] == 0 {
+			delete(t, other)
 		}
 	}
 }
 
 // addDelivery counts a request of a route.
-func (r *record) addDelivery(at int64, d *Delivery, hasFailed bool) {
+func (r *record) addDelivery(at int64, d *Delivery) {
 	s := r.findStep(at-at%stepSeconds, d.App)
 
 	count := s.pods[d.Pod]
@@ -79,34 +93,92 @@ func (r *record) addDelivery(at int64, d *Delivery, hasFailed bool) {
 
 	count.Requests++
 
-	if d.Duration > 0 {
+	isAnswered := d.Result.Kind != api.ResultAbandoned
+	if isAnswered && d.Duration > 0 {
 		bucket, _ := slices.BinarySearch(api.LatencyBounds[:], int((d.Duration-1)/time.Millisecond)+1)
 		s.latency[bucket]++
 	}
 
-	if d.IsSlow() {
+	isSlow := isAnswered && d.Duration > api.SlowMilliseconds*time.Millisecond
+	if isSlow {
 		count.Slow++
 
-		addPrefixes(&s.slowPaths, d.Path)
+		s.addResult(api.RequestResult{Kind: api.ResultSlow}, d.Path)
 	}
 
-	if hasFailed {
+	switch d.Result.Kind {
+	case api.ResultFailed:
 		count.Failed++
+	case api.ResultRefused:
+		count.Refused++
+	case api.ResultAbandoned:
+		count.Abandoned++
+		s.abandonedWait += d.Duration
+	default:
+		s.addServed(d, isSlow)
+		return
+	}
 
-		addPrefixes(&s.failedPaths, d.Path)
-		s.failures.add(d.Failure)
+	s.addResult(d.Result, d.Path)
+}
+
+func (s *step) addResult(result api.RequestResult, path string) {
+	s.results.add(result)
+
+	if !result.DependsOnPath() {
+		return
+	}
+
+	if s.paths[result.Kind] == nil {
+		s.paths[result.Kind] = tally[resultPath]{}
+	}
+
+	// A part would keep the whole request line in memory.
+	for prefix := range listPrefixes(strings.Clone(path[:min(len(path), maxText)])) {
+		s.paths[result.Kind].add(resultPath{result, prefix})
+
+		if result.Kind != api.ResultRefused && s.served[prefix] == nil && len(s.served) < maxTallied {
+			s.served[prefix] = map[string]*api.ServedCount{}
+		}
 	}
 }
 
-// addPrefixes counts /api/orders/7/items as /api, /api/orders and /api/orders/7.
-func addPrefixes(paths *tally[string], path string) {
-	path = strings.Clone(path[:min(len(path), maxText)]) // a part would keep the whole request line in memory
+func (s *step) addServed(d *Delivery, isSlow bool) {
+	if len(s.served) == 0 {
+		return
+	}
 
-	for end, segments := 1, 0; end <= len(path) && segments < maxSegments; end++ {
-		if end == len(path) || path[end] == '/' {
-			paths.add(path[:end])
+	for prefix := range listPrefixes(d.Path[:min(len(d.Path), maxText)]) {
+		byPod := s.served[prefix]
+		if byPod == nil {
+			return // nor has a longer one gone wrong
+		}
 
-			segments++
+		count := byPod[d.Pod]
+		if count == nil {
+			count = &api.ServedCount{}
+			byPod[d.Pod] = count
+		}
+
+		count.Count++
+
+		if isSlow {
+			count.Slow++
+		}
+	}
+}
+
+// listPrefixes yields /api, /api/orders and /api/orders/7 for /api/orders/7/items.
+func listPrefixes(path string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for end, segments := 1, 0; end <= len(path) && segments < maxSegments; end++ {
+			if end < len(path) && path[end] != '/' {
+				continue
+			}
+
+			if segments++; !yield(path[:end]) {
+				return
+			}
 		}
 	}
 }
@@ -119,7 +191,7 @@ func (r *record) findStep(at int64, app string) *step {
 		}
 	}
 
-	s := &step{at: at, app: app, pods: map[string]*api.RequestCount{}}
+	s := newStep(at, app)
 	r.steps = slices.DeleteFunc(r.steps, func(old *step) bool { return at-old.at >= api.ResponseSeconds })
 	r.steps = append(r.steps, s)
 
@@ -144,12 +216,21 @@ func (h *History) listSteps(object api.Ref, now int64) (steps []*step) {
 	return steps
 }
 
-func sumSteps(steps []*step) *api.Traffic {
+// sumSteps returns the traffic of some steps, and of the requests that are still waiting.
+func sumSteps(steps []*step, waiting []Delivery) *api.Traffic {
 	traffic := &api.Traffic{Latency: make([]int, len(api.LatencyBounds)+1)}
-	pods, paths := map[string]api.RequestCount{}, map[string]api.RequestCount{}
-	failures := map[api.RequestFailure]int{}
+	pods := map[string]api.RequestCount{}
+	results, paths := map[resultPath]int{}, map[resultPath]int{}
+	open := newStep(0, "")
 
-	for _, s := range steps {
+	for _, d := range waiting {
+		open.addResult(api.RequestResult{Kind: api.ResultWaiting}, d.Path)
+		traffic.WaitingSeconds = max(traffic.WaitingSeconds, int(d.Duration.Seconds()))
+	}
+
+	for _, s := range append(steps, open) {
+		traffic.AbandonedSeconds += int(s.abandonedWait.Round(time.Second).Seconds())
+
 		for i, n := range s.latency {
 			traffic.Latency[i] += n
 		}
@@ -159,42 +240,71 @@ func sumSteps(steps []*step) *api.Traffic {
 			pods[pod] = pods[pod].Plus(*count)
 		}
 
-		for path, n := range s.failedPaths {
-			paths[path] = paths[path].Plus(api.RequestCount{Failed: n})
+		for result, n := range s.results {
+			results[resultPath{result: result}] += n
 		}
 
-		for path, n := range s.slowPaths {
-			paths[path] = paths[path].Plus(api.RequestCount{Slow: n})
-		}
-
-		for failure, n := range s.failures {
-			failures[failure] += n
+		for _, ofKind := range s.paths {
+			for path, n := range ofKind {
+				paths[path] += n
+			}
 		}
 	}
 
 	delete(pods, "")
 
-	traffic.ByPod = listWorst(pods, api.MaxTrafficPods)
-	traffic.ByPath = listWorst(paths, 2*maxTallied)
-
-	for failure, n := range failures {
-		traffic.Errors = append(traffic.Errors, api.CountedRequestFailure{RequestFailure: failure, Count: n})
-	}
-
-	slices.SortFunc(traffic.Errors, func(a, b api.CountedRequestFailure) int { return cmp.Compare(b.Count, a.Count) })
+	traffic.ByPod = listWorst(pods)
+	traffic.Results = listCommonest(results)
+	traffic.ByPath = listCommonest(paths)
+	traffic.Served = listServed(steps, traffic.ByPath)
 
 	return traffic
 }
 
-// listWorst returns at most limit counts, those with the most failed and slow requests first.
-func listWorst(counts map[string]api.RequestCount, limit int) (worst []api.NamedRequestCount) {
+// listWorst returns the pods with the most bad requests first.
+func listWorst(counts map[string]api.RequestCount) (worst []api.NamedRequestCount) {
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		worst = append(worst, api.NamedRequestCount{Name: name, RequestCount: counts[name]})
 	}
 
 	slices.SortStableFunc(worst, func(a, b api.NamedRequestCount) int {
-		return cmp.Compare(b.Failed+b.Slow, a.Failed+a.Slow)
+		return cmp.Compare(b.Failed+b.Slow+b.Abandoned, a.Failed+a.Slow+a.Abandoned)
 	})
 
-	return worst[:min(len(worst), limit)]
+	return worst[:min(len(worst), api.MaxTrafficPods)]
+}
+
+func listCommonest(counts map[resultPath]int) (list []api.ResultCount) {
+	for key, n := range counts {
+		list = append(list, api.ResultCount{RequestResult: key.result, Path: key.prefix, Count: n})
+	}
+
+	slices.SortFunc(list, func(a, b api.ResultCount) int { return cmp.Or(b.Count-a.Count, cmp.Compare(a.Path, b.Path)) })
+
+	return list[:min(len(list), api.MaxTrafficPaths)]
+}
+
+// listServed returns the good answers for some paths, in their order.
+func listServed(steps []*step, paths []api.ResultCount) (list []api.ServedCount) {
+	isListed := map[string]bool{}
+
+	for _, p := range paths {
+		if isListed[p.Path] || len(list) >= api.MaxTrafficPods {
+			continue
+		}
+
+		isListed[p.Path] = true
+		byPod := map[string]api.ServedCount{}
+
+		for _, s := range steps {
+			for pod, count := range s.served[p.Path] {
+				good, slow := byPod[pod].Count+count.Count, byPod[pod].Slow+count.Slow
+				byPod[pod] = api.ServedCount{Pod: pod, Path: p.Path, Count: good, Slow: slow}
+			}
+		}
+
+		list = slices.AppendSeq(list, maps.Values(byPod))
+	}
+
+	return list
 }
