@@ -1,7 +1,7 @@
 package apiserver
 
 import (
-	"fmt"
+	"encoding/json"
 	"net/http"
 	"strings"
 	"testing"
@@ -46,7 +46,14 @@ func TestRequestsOutliveAHungEdgeAndHavePathsOnlyForReadersOfLogs(t *testing.T) 
 		}
 
 		tunnels.connectInProcess("good", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprint(w, `{"traffic":{"total":{"requests":30,"failed":20},"by_path":[{"name":"/reset","failed":20}]}}`)
+			failed := api.RequestResult{Kind: api.ResultFailed, Status: http.StatusInternalServerError}
+			traffic := api.Traffic{
+				Total:   api.RequestCount{Requests: 30, Failed: 20},
+				Results: []api.ResultCount{{RequestResult: failed, Count: 20}},
+				ByPath:  []api.ResultCount{{RequestResult: failed, Path: "/reset", Count: 20}},
+			}
+
+			_ = json.NewEncoder(w).Encode(map[string]any{"traffic": traffic}) // the server reports a missing answer
 		}))
 		tunnels.connectInProcess("hung", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			<-r.Context().Done()
