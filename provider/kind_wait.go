@@ -160,7 +160,7 @@ func (r *kindResource[O]) readExplanation(ctx context.Context, o O) (x api.Expla
 
 // readCauses returns what explain.FailureLines needs from the server for the cause of a failure, which may be nil.
 func (r *kindResource[O]) readCauses(ctx context.Context, o O, cause *api.Cause) []api.ObjectCause {
-	if len(api.Deref(cause).Facts.Connections) == 0 {
+	if !explain.NeedsServer(cause) {
 		return nil
 	}
 

@@ -59,15 +59,19 @@ func TestRequestsOutliveAHungEdgeAndHavePathsOnlyForReadersOfLogs(t *testing.T) 
 			<-r.Context().Done()
 		}))
 
-		must(client.Of(c, api.Apps).Create(t.Context(), newApp("web")))(t)
-		put(t, s, "/v1/namespaces/default/services/web", `{"spec":{"app":"web","ports":{"http":{"port":80}}}}`, 201)
-		put(t, s, "/v1/namespaces/default/routes/shop", `{"spec":{"hosts":["shop.test"],"service":"web"}}`, 201)
-
 		const request = "GET /v1/namespaces/default/apps/web/why?requests=true"
+
+		deployer := newBearer(t, s, "default/deployer")
+
+		must(client.Of(c, api.Apps).Create(t.Context(), newApp("web")))(t)
+		deployer.want(request, "", 200, "No service leads to this app")
+		put(t, s, "/v1/namespaces/default/services/web", `{"spec":{"app":"web","ports":{"http":{"port":80}}}}`, 201)
+		deployer.want(request, "", 200, "No route leads to this app")
+		put(t, s, "/v1/namespaces/default/routes/shop", `{"spec":{"hosts":["shop.test"],"service":"web"}}`, 201)
 
 		began := time.Now() // the clock of the bubble
 
-		got := newBearer(t, s, "default/deployer").want(request, "", 200, "/reset")
+		got := deployer.want(request, "", 200, "/reset")
 		if took := time.Since(began); took > 3*time.Second || !strings.Contains(got, `"incomplete":["hung"]`) {
 			t.Errorf("got %s after %s, want an answer within 3s that names the hung edge", got, took)
 		}

@@ -33,7 +33,7 @@ func (n fakePlanner) Place(
 
 	p := &api.PlanPlacement{Wanted: wanted, Fits: min(wanted, int(n))}
 	if p.Fits < wanted {
-		p.Message = "no node fits: 1 needs 2 cpu and has 1 free"
+		p.Message = "no node fits: 1 has 1 cpu free (2 needed)"
 	}
 
 	return p, nil

@@ -59,7 +59,7 @@ func TestReleaseOnFullNodes(t *testing.T) {
 			image:   "good",
 			first:   `"replicas":2,"memory":"900Mi"`,
 			second:  `"replicas":2,"memory":"3Gi"`,
-			failure: "needs 3Gi memory and has 2Gi",
+			failure: "has 2Gi memory (3Gi needed)",
 		},
 		"one stop is not enough": {
 			nodes:   1,

@@ -153,7 +153,7 @@ func TestPendingPodIsScheduled(t *testing.T) {
 
 		time.Sleep(reportInterval)
 
-		requireUnschedulable(t, listPods(t, ctx, c)[1], "no node fits: 1 needs 600m cpu and has 400m free")
+		requireUnschedulable(t, listPods(t, ctx, c)[1], "no node fits: 1 has 400m cpu free (600m needed)")
 
 		revision := listPods(t, ctx, c)[1].Meta.Revision
 		time.Sleep(time.Hour)

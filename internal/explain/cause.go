@@ -63,19 +63,17 @@ func selectFacts(c *api.Cause) api.PodFacts {
 }
 
 // FailureLines is CauseLines with the fix, for the error of an apply or a command about owner. explained may have
-// the causes in the server's explanation of owner, because only the server knows what is behind an address.
+// the causes in the server's explanation of owner, see NeedsServer.
 func FailureLines(c *api.Cause, owner api.Ref, explained ...api.ObjectCause) []string {
 	lines := CauseLines(c)
-
-	// The fix for such a pod depends on its status, which clusterd why has.
-	if c.Reason == api.ReasonUnschedulable {
+	if (api.VolumeStatus{Reason: c.VolumeProblem}).IsHeld() { // the message names the ways out
 		return lines
 	}
 
 	fix := joinLines(adviseOn(*c, subject{owner: owner}), adviseToAccept(*c, owner))
 
 	isSame := func(other api.ObjectCause) bool { return other.Pod == c.Pod && other.Message == c.Message }
-	if i := slices.IndexFunc(explained, isSame); i >= 0 && len(c.Facts.Connections) > 0 {
+	if i := slices.IndexFunc(explained, isSame); i >= 0 {
 		fix = explained[i].Fix
 	}
 
@@ -84,6 +82,12 @@ func FailureLines(c *api.Cause, owner api.Ref, explained ...api.ObjectCause) []s
 	}
 
 	return lines
+}
+
+// NeedsServer reports whether the server has a more exact fix for a cause, which may be nil. Only the server knows what
+// is behind an address, and what a pod without a node waits for.
+func NeedsServer(c *api.Cause) bool {
+	return c != nil && (len(c.Facts.Connections) > 0 || c.Reason == api.ReasonUnschedulable)
 }
 
 // listDetails returns where a cause happened, and with which exit code.

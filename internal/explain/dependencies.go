@@ -55,7 +55,7 @@ func (x *explanation) addDependencies(pods []*api.Pod) {
 
 	for _, p := range pods {
 		switch {
-		case p.Meta.IsDeleting() || p.Status.Phase.HasEnded():
+		case !isLive(p):
 		case p.Spec.Node != "":
 			x.addNode(p)
 		default:

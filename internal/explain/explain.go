@@ -53,8 +53,7 @@ func Pod(p *api.Pod, deps Dependencies) api.Explanation {
 
 		// The job's retries decide whether a lost pod is replaced, so the fix of the cause just added points there.
 		if p.Spec.Job != "" && isNodeLoss(problem.Reason) {
-			x.Causes[0].Fix = "To see whether another pod replaces it: " +
-				inNamespace("clusterd why job/"+p.Spec.Job, p.Meta.Namespace)
+			x.Causes[0].Fix = "To see whether another pod replaces it: " + whyCommand(api.WorkloadOf(p))
 		}
 	case state == api.StateDeleting:
 		x.Summary = "stopping since " + p.Meta.DeletedAt.UTC().Format(time.RFC3339)
@@ -127,7 +126,8 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		addRollout(&st.Rollout)
 	case ro.Phase == api.RolloutInProgress:
 		x.State = api.StateProgressing
-		x.Summary = fmt.Sprintf("rolling out generation %d: %s", ro.Generation, cmp.Or(st.Message, ready))
+		x.Summary = fmt.Sprintf("rolling out generation %d%s: %s",
+			ro.Generation, describePreviousPods(pods, ro.Revision), cmp.Or(st.Message, ready))
 	case st.IsSleeping():
 		x.Summary = st.Message
 	case st.Ready < wanted:
@@ -185,6 +185,26 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addLoggedError(pods)
 
 	return x.Explanation
+}
+
+// describePreviousPods returns a clause that counts the ready pods of other revisions, or "" if there are none.
+func describePreviousPods(pods []*api.Pod, revision string) string {
+	n := 0
+
+	for _, p := range pods {
+		if api.AcceptsConnections(p) && p.Spec.Revision != revision {
+			n++
+		}
+	}
+
+	switch n {
+	case 0:
+		return ""
+	case 1:
+		return ", while 1 previous pod serves"
+	}
+
+	return fmt.Sprintf(", while %d previous pods serve", n)
 }
 
 // addPrimary names the primary of an app, or reports that it has none.
@@ -301,7 +321,11 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 // Service explains whether a service accepts connections, from the pods of its app.
 func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Services.Ref(s.Meta.Namespace, s.Meta.Name), pods, deps)
+
 	x.Summary = fmt.Sprintf("forwards connections to %d pods of app %s", s.Status.Endpoints, s.Spec.App)
+	if ports := listTCPPorts(s); len(ports) > 0 {
+		x.Summary += "; it has TCP " + formatPorts(ports)
+	}
 
 	switch {
 	case s.Meta.IsDeleting():

@@ -33,8 +33,12 @@ func DescribeClosedPorts(f api.PodFacts) string {
 		return ""
 	}
 
-	return fmt.Sprintf("nothing accepts connections on %s, to which a service sends; the pod listens on %s",
-		formatPorts(f.ClosedPorts), cmp.Or(cleanText(strings.Join(f.Listeners, ", ")), "no TCP port"))
+	listeners := "no TCP port"
+	if len(f.Listeners) > 0 {
+		listeners = cleanText(strings.Join(f.Listeners, ", ")) + " only"
+	}
+
+	return fmt.Sprintf("a service sends to %s, but the pod listens on %s", formatPorts(f.ClosedPorts), listeners)
 }
 
 // DescribeConnection returns a clause without a subject, such as "cannot reach db: DNS has no such name".

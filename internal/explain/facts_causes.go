@@ -4,14 +4,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
-
-// exitMemory is how long an explanation mentions the last exit of a container that runs again.
-const exitMemory = 24 * time.Hour
 
 // IsObservation reports whether a cause is only something that a node has measured. It may be unrelated to a fault:
 // a program may try to reach an optional host forever.
@@ -169,111 +165,4 @@ func (x *explanation) hasFact(o observation) bool {
 		isOfPod := slices.ContainsFunc(o.pods, func(p *api.Pod) bool { return p.Meta.Name == c.Pod })
 		return isOfPod && slices.Contains(DescribeFacts(c.Facts), DescribeFacts(o.cause.Facts)[0])
 	})
-}
-
-// addLastExits adds how containers that run again have ended in the past day. Of those that ended in the same way, it
-// names the latest.
-func (x *explanation) addLastExits(pods []*api.Pod) {
-	type exit struct {
-		pod       *api.Pod
-		container string
-		api.Exit
-	}
-
-	var exits []exit
-
-	for _, p := range pods {
-		for _, name := range slices.Sorted(maps.Keys(p.Status.Containers)) {
-			c := p.Status.Containers[name]
-			isRecent := c.Last != nil && api.Now().Sub(c.Last.At) < exitMemory
-
-			if isLive(p) && isRecent && c.State == api.ContainerRunning && !p.Spec.IsInit(name) {
-				exits = append(exits, exit{p, name, *c.Last})
-			}
-		}
-	}
-
-	slices.SortStableFunc(exits, func(a, b exit) int { return b.At.Compare(a.At) })
-
-	for _, e := range exits {
-		how := describeExit(e.pod, e.container, e.Exit)
-		hasExit := func(c api.ObjectCause) bool {
-			return c.Pod == e.pod.Meta.Name && c.Container == e.container && (c.ExitCode != nil || c.OOM && e.OOM)
-		}
-
-		if slices.Contains(x.exits, how) || slices.ContainsFunc(x.Causes, hasExit) {
-			continue
-		}
-
-		x.exits = append(x.exits, how)
-
-		message := how + "; that was at " + e.At.UTC().Format(time.RFC3339) + ", and it runs again"
-		c := newObservation(e.pod, api.ReasonRestarted, e.container, message, e.At)
-		c.OOM = e.OOM
-		c.NodeOOM = e.OOM && hasNoMemoryLimit(e.pod, e.container)
-		c.Fix = fixOf(c.Cause, subject{owner: x.Object, pod: e.pod, deps: x.deps})
-		x.addProblem(api.StateHealthy, c)
-	}
-}
-
-// addChecked tells the reader of failing requests what the nodes have ruled out. That would distract from a fact that
-// they have found.
-func (x *explanation) addChecked(pods []*api.Pod) {
-	if slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return len(DescribeFacts(c.Facts)) > 0 }) {
-		return
-	}
-
-	for i, c := range x.Causes {
-		if c.Reason == api.ReasonRequestsFailed && c.Object.Kind == api.Routes.Name {
-			x.Causes[i].Fix = joinLines(c.Fix, x.deps.describeChecked(pods, api.PodFacts{}))
-		}
-	}
-}
-
-// describeChecked returns what nodes have looked for in pods and have not found, as a sentence, or "". known has
-// further facts about them.
-func (d Dependencies) describeChecked(pods []*api.Pod, known api.PodFacts) string {
-	// A kind of fact is ruled out only if it is measured for each pod, and none has it.
-	mayHavePorts := len(known.ClosedPorts) > 0
-	mayHaveLimits := len(known.Limits) > 0
-	mayHaveConnections := len(known.Connections) > 0
-
-	for _, p := range pods {
-		// An agent of another version may measure nothing, so its silence proves nothing.
-		if d.Version == "" || api.Deref(d.Node(p.Spec.Node)).Status.Version != d.Version {
-			return ""
-		}
-
-		// A CRI runtime may not tell the cgroup of a container, and manages its root file system by itself.
-		mayHaveLimits = mayHaveLimits || d.Node(p.Spec.Node).Status.Runtime.Kind() != "builtin"
-
-		f := p.Status.Facts
-		mayHavePorts = mayHavePorts || len(f.ClosedPorts) > 0 || !p.Status.Ready || p.Spec.UsesHostNetwork()
-		mayHaveLimits = mayHaveLimits || len(f.Limits) > 0 || len(listOOMKilled(p)) > 0
-		mayHaveConnections = mayHaveConnections || len(f.Connections) > 0 || p.Spec.UsesHostNetwork()
-	}
-
-	var absent []string
-	if !mayHavePorts {
-		absent = append(absent, "no closed port of a service")
-	}
-
-	if !mayHaveLimits {
-		absent = append(absent, "no pod at its limit of CPU, memory, processes or disk")
-	}
-
-	if !mayHaveConnections {
-		absent = append(absent, "no failed DNS lookup or TCP connection")
-	}
-
-	if len(pods) == 0 || len(absent) == 0 {
-		return ""
-	}
-
-	return "Nodes have seen " + strings.Join(absent, "; ") + "."
-}
-
-// joinLines returns the texts that are not empty, each on its own line.
-func joinLines(texts ...string) string {
-	return strings.Join(slices.DeleteFunc(texts, func(text string) bool { return text == "" }), "\n")
 }

@@ -132,7 +132,10 @@ func TestFixNamesWhatIsBehindADestination(t *testing.T) {
 		"or create a service with it":            unknown("mq"),
 		"or create its DNS record":               unknown("postgress.example.com"),
 		"--to app/billing/ledger --port 80":      {Failure: api.ConnectionDenied, Address: "10.96.0.3", Port: 80},
-		"ask the team of namespace hidden":       {Failure: api.ConnectionDenied, Name: "rates.hidden.svc", Port: 80},
+		`namespace a to add "shop/web"`:          {Failure: api.ConnectionDenied, Name: "rates.a.svc", Port: 80},
+		"ask the team of namespace hidden":       {Failure: api.ConnectionDenied, Name: "rates.hidden", Port: 80},
+		"ask the team of namespace b":            {Failure: api.ConnectionDenied, Name: "db-0.db.b.svc", Port: 80},
+		"--to example.com --port 80":             {Failure: api.ConnectionDenied, Name: "example.com", Port: 80},
 		"why app/web -n shop --to ADDRESS --por": {Failure: api.ConnectionDenied, Name: "$(id)", Port: 80},
 	} {
 		if got := fixOfConnection(c, s); !strings.Contains(got, want) {
@@ -264,6 +267,44 @@ func TestApplyNamesTheServiceBehindAnAddress(t *testing.T) {
 	got := strings.Join(FailureLines(cause, app.Ref(), App(app, nil, deps).Causes...), "\n")
 	if want := "Fix: Service db leads to app db, which has no ready pod."; !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q in it", got, want)
+	}
+}
+
+func TestRolledBackReleaseNamesThePortsOfAService(t *testing.T) {
+	pod := newPodWithFacts("web-0", api.PodFacts{Connections: []api.FailedConnection{
+		{Failure: api.ConnectionRefused, Name: "api", Address: "10.96.0.2", Port: 8080},
+	}})
+	cause := PodCause(pod, api.ReasonRequestsFailed, "9 of 21 requests failed")
+
+	// The rollback has just begun, and has deleted the pod.
+	app := newAppWithReadyPods(1)
+	app.Meta.Generation = 3
+	app.Status.Rollout = api.Rollout{Phase: api.RolloutInProgress}
+	app.Status.History = []api.Rollout{{Phase: api.RolloutRolledBack, Cause: cause}}
+
+	deps := noDependencies
+	deps.Services = func() []*api.Service { return []*api.Service{newServiceAt("shop", "api", "10.96.0.2", 80, 1)} }
+
+	for want, explained := range map[string][]api.ObjectCause{
+		"Service api has no port 8080, only port 80.": App(app, nil, deps).Causes,
+		"  clusterd why app/web -n shop":              nil,
+	} {
+		got := strings.Join(FailureLines(cause, api.Apps.Ref("shop", "web"), explained...), "\n")
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q in it", got, want)
+		}
+	}
+}
+
+func TestRolloutSaysThatPreviousPodsServe(t *testing.T) {
+	app := newAppWithReadyPods(1)
+	app.Status.Rollout = api.Rollout{Phase: api.RolloutInProgress, Revision: "new"}
+
+	pod := newPodWithFacts("web-0", api.PodFacts{})
+	pod.Status.IP = "10.244.0.2"
+
+	if got := App(app, []*api.Pod{pod}, noDependencies).Summary; !strings.Contains(got, "1 previous pod serves") {
+		t.Errorf("got %q, want the previous pod in it", got)
 	}
 }
 

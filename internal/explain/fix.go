@@ -16,7 +16,15 @@ type subject struct {
 
 // fixOf returns how to fix a cause, with the command for its log. It is "" if the message already says so.
 func fixOf(c api.Cause, s subject) string {
-	return joinLines(adviseOn(c, s), pointToLog(c, s), adviseToAccept(c, s.owner))
+	advice := adviseOn(c, s)
+	log := pointToLog(c, s)
+
+	// Without advice, it helps to know what the nodes have ruled out.
+	if advice == "" && log != "" && s.pod != nil && !IsObservation(c.Reason) {
+		log = joinLines(log, s.deps.describeChecked([]*api.Pod{s.pod}, c.Facts))
+	}
+
+	return joinLines(advice, log, adviseToAccept(c, s.owner))
 }
 
 // adviseOn returns the advice that follows from what is known about a cause, or "".
@@ -36,7 +44,7 @@ func adviseOn(c api.Cause, s subject) string {
 		return writeElsewhere
 	}
 
-	return joinLines(fixOfFacts(selectFacts(&c), s), fixOfReason(c, s.pod))
+	return joinLines(fixOfFacts(selectFacts(&c), s), fixOfReason(c, s))
 }
 
 func wasKilledForDisk(pod *api.Pod, c api.Cause) bool {
@@ -70,14 +78,12 @@ func LogsCommand(c *api.Cause, namespace string) string {
 	return command
 }
 
-// pointToLog returns what nodes have ruled out about the failure of a program, and the command for its log.
+// pointToLog returns a sentence with the command for the log of the program in a cause, or "".
 func pointToLog(c api.Cause, s subject) string {
 	command := LogsCommand(&c, s.owner.Namespace)
 	if command == "" {
 		return ""
 	}
-
-	checked := ""
 
 	if pod := s.pod; pod != nil {
 		// After a restart, the run that ended is the previous one. In a pod that has ended, it is the latest one.
@@ -92,13 +98,9 @@ func pointToLog(c api.Cause, s subject) string {
 		if container.Restarts > 0 && (isOfExit || isOfKilledRun) && !pod.Status.Phase.HasEnded() {
 			command += " --previous"
 		}
-
-		if !IsObservation(c.Reason) && adviseOn(c, s) == "" {
-			checked = s.deps.describeChecked([]*api.Pod{pod}, c.Facts)
-		}
 	}
 
-	return joinLines("Read the log of the program: "+command, checked)
+	return "Read the log of the program: " + command
 }
 
 // adviseToAccept returns the way out for a version that has failed the checks of its requests on purpose, or "".
@@ -112,8 +114,11 @@ func adviseToAccept(c api.Cause, owner api.Ref) string {
 		"  clusterd rollout promote app/" + owner.Name + " -n " + owner.Namespace
 }
 
-// fixOfReason returns the advice that the reason of a cause is enough for, or "". pod may be nil.
-func fixOfReason(c api.Cause, pod *api.Pod) string {
+// fixOfReason returns the advice that the reason of a cause is enough for, or "".
+func fixOfReason(c api.Cause, s subject) string {
+	pod := s.pod
+	listVolumes := inNamespace("clusterd get volumes -o wide", s.owner.Namespace)
+
 	switch c.Reason {
 	case api.ReasonCannotStart, api.ReasonImageUnavailable, api.ReasonPullRefused:
 		return "" // the node ends the message with advice for the setting at fault
@@ -135,7 +140,7 @@ func fixOfReason(c api.Cause, pod *api.Pod) string {
 		}
 
 		if c.VolumeProblem != "" {
-			return "The pod starts when its volume is available. Details: " + volumesCommand(pod)
+			return "The pod starts when its volume is available. Details: " + listVolumes
 		}
 
 		if pod != nil && pod.Status.Lacks != "" {
@@ -151,7 +156,7 @@ func fixOfReason(c api.Cause, pod *api.Pod) string {
 		if c.DataNode != "" {
 			return "Only node " + c.DataNode +
 				" has the data of the pod's volume: bring the node back, or free capacity on it. Details: " +
-				volumesCommand(pod)
+				listVolumes
 		}
 
 		if pod != nil && pod.Status.AwaitsNode {
@@ -194,7 +199,7 @@ func fixOfReason(c api.Cause, pod *api.Pod) string {
 
 		return "Create the volume."
 	case api.ReasonVolumeMoving:
-		return "No action needed, unless the message names one. Progress: " + volumesCommand(pod)
+		return "No action needed, unless the message names one. Progress: " + listVolumes
 	case api.ReasonRestoring:
 		return "No action needed: the pod starts when the restore has ended."
 	case api.ReasonRestoreFailed:
@@ -204,17 +209,17 @@ func fixOfReason(c api.Cause, pod *api.Pod) string {
 		return "Correct backup of the volume, its secret or the repository, or free disk space. " +
 			"Then: clusterd volume backup NAME"
 	case api.ReasonDriverPending:
-		return "No action needed. Progress: " + volumesCommand(pod)
+		return "No action needed. Progress: " + listVolumes
 	case api.ReasonMountBroken:
 		return "The next pod mounts the volume again. If this recurs, check the disk of node " + c.Node +
 			", or the logs of the volume's CSI driver."
 	case api.ReasonDriverUnavailable, api.ReasonDriverError:
 		return "Check the CSI driver's app, its logs, and the driver settings of the volume. Details: " +
-			volumesCommand(pod)
+			listVolumes
 	case api.ReasonClusterPassive:
 		return api.PassiveFix
 	case api.ReasonStillAttached:
-		return "Bring the node back, or confirm that it is off. Details: " + volumesCommand(pod)
+		return "Bring the node back, or confirm that it is off. Details: " + listVolumes
 	case api.ReasonVolumeSize:
 		return "If a running pod prevents the change, no action is needed: the volume grows when the pod stops. " +
 			"Otherwise free space on the disk of node " + c.Node + "; the node tries again."
@@ -293,22 +298,4 @@ func isNodeLoss(r api.Reason) bool {
 	}
 
 	return false
-}
-
-// volumesCommand returns the command that lists the volumes of a pod, which may be nil.
-func volumesCommand(pod *api.Pod) string {
-	if pod == nil {
-		return "clusterd get volumes -A -o wide"
-	}
-
-	return inNamespace("clusterd get volumes -o wide", pod.Meta.Namespace)
-}
-
-// inNamespace adds the namespace to a command if it is not the default one.
-func inNamespace(command, namespace string) string {
-	if namespace != api.DefaultNamespace {
-		command += " -n " + namespace
-	}
-
-	return command
 }

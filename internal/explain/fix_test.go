@@ -85,10 +85,11 @@ func TestPinnedPodIsNotPromisedAReplacement(t *testing.T) {
 
 func TestOnlyPodThatAwaitsAPoolIsStarting(t *testing.T) {
 	now := time.Now()
+	settled := &api.AppStatus{Rollout: api.Rollout{EndedAt: now}}
 	pod := &api.Pod{Meta: api.Meta{CreatedAt: now}}
 	pod.Status = api.PodStatus{Reason: api.ReasonUnschedulable, AwaitsPool: true}
 
-	if got := tallyPods([]*api.Pod{pod}, map[string]api.Problem{"unrelated": {}}, now, now); got.starting != 1 {
+	if got := tallyPods(settled, []*api.Pod{pod}, map[string]api.Problem{"unrelated": {}}, now); got.starting != 1 {
 		t.Errorf("got %+v, want a starting pod", got)
 	}
 
@@ -98,7 +99,7 @@ func TestOnlyPodThatAwaitsAPoolIsStarting(t *testing.T) {
 	}
 
 	pod.Status = api.PodStatus{Reason: api.ReasonUnschedulable, AwaitsNode: true}
-	if got := tallyPods([]*api.Pod{pod}, nil, now, now); got.starting != 0 {
+	if got := tallyPods(settled, []*api.Pod{pod}, nil, now); got.starting != 0 {
 		t.Errorf("got %+v without a pool, want no starting pod", got)
 	}
 }

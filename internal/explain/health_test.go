@@ -74,6 +74,34 @@ func TestPodsThatAreReadyAfterCrashes(t *testing.T) {
 	}
 }
 
+func TestCrashLoopOutlastsTheReplacementOfItsPod(t *testing.T) {
+	for _, c := range []struct {
+		failures, restarts int
+		readyFor           time.Duration
+		want               api.Reason
+	}{
+		{1, 1, 10 * time.Second, api.ReasonCrashLoop},
+		{2, 0, 10 * time.Second, api.ReasonPodFailed},
+		{1, 0, 10 * time.Second, ""},
+		{0, 1, 10 * time.Second, ""},
+		{2, 1, time.Minute, ""},
+	} {
+		app := newAppWithReadyPods(1)
+		app.Status.Failures = c.failures
+		app.Status.FailedAt = problemTime
+
+		pod := newPodWithFacts("web-1", api.PodFacts{})
+		pod.Meta.CreatedAt = problemTime
+		pod.Status.ReadyAt = problemTime
+		pod.Status.Containers = map[string]api.ContainerStatus{api.MainContainer: {Restarts: c.restarts}}
+
+		got := api.Deref(assessApp(app, []*api.Pod{pod}, nil, problemTime.Add(c.readyFor)).problem)
+		if got.Cause != c.want {
+			t.Errorf("%+v: got %+v", c, got)
+		}
+	}
+}
+
 func TestPathOfCheckIsBlamedOnlyIfItHasNeverPassed(t *testing.T) {
 	cause := api.Cause{Reason: api.ReasonUnhealthy, CheckStatus: 404}
 	pod := &api.Pod{}

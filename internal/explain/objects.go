@@ -7,7 +7,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// maxNamedObjects limits the objects that FormatObjectNames names.
+// maxNamedObjects limits the objects that one message names.
 const maxNamedObjects = 20
 
 // FormatKindCounts returns how many objects of each kind there are, such as "1 app, 2 jobs".
@@ -43,16 +43,7 @@ func FormatObjectNames(refs []api.Ref) string {
 		}
 	}
 
-	return joinFirst(names)
-}
-
-// joinFirst lists the first names, and counts the others.
-func joinFirst(names []string) string {
-	if len(names) <= maxNamedObjects {
-		return strings.Join(names, ", ")
-	}
-
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamedObjects], ", "), len(names)-maxNamedObjects)
+	return joinFirst(names, maxNamedObjects)
 }
 
 func groupByKind(refs []api.Ref) map[string][]api.Ref {

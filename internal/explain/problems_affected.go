@@ -1,9 +1,7 @@
 package explain
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -48,12 +46,7 @@ func describeAffected(apps []string) string {
 
 	slices.Sort(apps)
 
-	text := ", which affects " + strings.Join(apps[:min(len(apps), maxNamedAffected)], ", ")
-	if more := len(apps) - maxNamedAffected; more > 0 {
-		text += fmt.Sprintf(" and %d more", more)
-	}
-
-	return text
+	return ", which affects " + joinFirst(apps, maxNamedAffected)
 }
 
 // listUnservedRoutes returns the problem of each route while no node is an edge.

@@ -16,6 +16,7 @@ import (
 const (
 	startGrace     = 5 * time.Minute  // how long a new pod may start outside of a rollout
 	secretGrace    = 10 * time.Minute // how long a database may take to get a new password
+	provenAfter    = time.Minute      // how long a pod must be ready after a crash loop, as for its agent
 	rollbackNotice = 5 * time.Minute  // how long a rollback that has ended well is a problem
 )
 
@@ -62,6 +63,22 @@ func findFailure(p *api.Pod) api.Reason {
 	return ""
 }
 
+// findRelapse returns why the replacement of a failed pod counts as failing although it is ready, or "". Its agent
+// counts its crashes from zero, so a crash loop would seem to end with each replacement. One failure may be chance.
+func findRelapse(p *api.Pod, st *api.AppStatus, now time.Time) api.Reason {
+	isReplacement := st.Failures > 0 && st.FailedAt.After(st.Rollout.StartedAt) && !p.Meta.CreatedAt.Before(st.FailedAt)
+
+	switch {
+	case !isReplacement || !p.Status.Ready || now.Sub(p.Status.ReadyAt) >= provenAfter:
+	case p.Status.Restarts() > 0:
+		return api.ReasonCrashLoop
+	case st.Failures > 1:
+		return api.ReasonPodFailed
+	}
+
+	return ""
+}
+
 // findAwaitedNode returns the node with a problem that keeps a pod from serving, or "".
 func findAwaitedNode(p *api.Pod, down map[string]api.Problem, firstDown string) string {
 	node := cmp.Or(p.Spec.Node, p.Status.DataNode)
@@ -81,9 +98,8 @@ func findAwaitedNode(p *api.Pod, down map[string]api.Problem, firstDown string) 
 	return node
 }
 
-// tallyPods sorts the pods of an app. Those from before settledAt, when its last rollout has ended, have had their time
-// to start.
-func tallyPods(pods []*api.Pod, down map[string]api.Problem, settledAt, now time.Time) (tally podTally) {
+// tallyPods sorts the pods of an app. Those from before the end of its last rollout have had their time to start.
+func tallyPods(st *api.AppStatus, pods []*api.Pod, down map[string]api.Problem, now time.Time) (tally podTally) {
 	firstDown := ""
 	if len(down) > 0 && slices.ContainsFunc(pods, func(p *api.Pod) bool { return p.Status.AwaitsNode }) {
 		firstDown = slices.Min(slices.Collect(maps.Keys(down)))
@@ -95,11 +111,11 @@ func tallyPods(pods []*api.Pod, down map[string]api.Problem, settledAt, now time
 
 	for _, p := range pods {
 		node := findAwaitedNode(p, down, firstDown)
-		failure := findFailure(p)
+		failure := cmp.Or(findFailure(p), findRelapse(p, st, now))
 
 		// A pod that has restarted is not merely slow to start.
 		isNew := now.Sub(p.Meta.CreatedAt) < startGrace && p.Status.Restarts() == 0 &&
-			!p.Meta.CreatedAt.Before(settledAt)
+			!p.Meta.CreatedAt.Before(st.Rollout.EndedAt)
 
 		switch {
 		case node != "":
@@ -139,7 +155,7 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 		return appHealth{}
 	}
 
-	tally := tallyPods(pods, down, ro.EndedAt, now)
+	tally := tallyPods(&st, pods, down, now)
 
 	// A rollout may lack pods until its own deadline. That does not apply while its canary waits for a user.
 	isRolling := ro.Phase == api.RolloutInProgress && ro.HeldSince.IsZero()

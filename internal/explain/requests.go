@@ -14,7 +14,7 @@ import (
 
 const (
 	maxListedErrors = 3 // kinds of errors, and nodes that do not answer
-	// minRepeated is how many 4xx or slow requests are worth a mention, and how many a path needs to be named for them.
+	// minRepeated is how many failed, refused or slow requests are worth a mention. Fewer are often chance.
 	minRepeated = 5
 )
 
@@ -56,11 +56,7 @@ func Requests(byEdge map[string]*api.Traffic, nodeOf func(pod string) string, sh
 	lines := []string{"Requests in the last 3 minutes: " + sum.describeTotal() + "."}
 
 	if len(silent) > 0 {
-		names := strings.Join(silent[:min(len(silent), maxListedErrors)], ", ")
-		if more := len(silent) - maxListedErrors; more > 0 {
-			names += fmt.Sprintf(" and %d more", more)
-		}
-
+		names := joinFirst(silent, maxListedErrors)
 		lines = append(lines, "These numbers are incomplete: the edge on "+names+" does not answer, or is too old.")
 	}
 

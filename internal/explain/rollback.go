@@ -75,24 +75,31 @@ func RestoredSettings(a *api.App, failed *api.Rollout) string {
 		return ""
 	}
 
-	names := listRestoredSettings(restored, released)
+	names, isSensitive := listRestoredSettings(restored, released)
 	if len(names) == 0 {
 		return ""
 	}
 
-	return "The previous version has its earlier settings, too: " + strings.Join(names, ", ") + ". If the release " +
-		"was meant to replace a leaked key or to remove a privilege, that has not happened: apply that change alone."
+	text := "The rollback has also restored: " + strings.Join(names, ", ") + "."
+	if isSensitive {
+		text += " If the release was meant to replace a leaked key or to remove a privilege, that has not happened: " +
+			"apply that change alone."
+	}
+
+	return text
 }
 
 // listRestoredSettings returns the variables, secrets, identities and privileges of a restored template that a released
-// one had changed or removed, sorted. It never returns their values.
-func listRestoredSettings(restored, released api.PodTemplate) (names []string) {
+// one had changed or removed, sorted. It never returns their values. isSensitive means that not all are variables.
+func listRestoredSettings(restored, released api.PodTemplate) (names []string, isSensitive bool) {
+	var variables []string
+
 	containers := released.All()
 
 	for container, before := range restored.All() {
 		for variable, value := range before.Env {
 			if containers[container].Env[variable] != value {
-				names = append(names, "variable "+variable)
+				variables = append(variables, "variable "+variable)
 			}
 		}
 
@@ -117,9 +124,10 @@ func listRestoredSettings(restored, released api.PodTemplate) (names []string) {
 		}
 	}
 
-	slices.Sort(names)
+	all := slices.Concat(names, variables)
+	slices.Sort(all)
 
-	return slices.Compact(names)
+	return slices.Compact(all), len(names) > 0
 }
 
 // UpgradedData returns sentences that say why a paused rollout does not go back, and how a user can. It returns "" if

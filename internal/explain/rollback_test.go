@@ -58,8 +58,10 @@ func TestRollbackNamesRestoredSettings(t *testing.T) {
 		failed := &api.Rollout{Number: 2, Phase: api.RolloutRolledBack, Spec: []byte(c.released)}
 
 		_, got, _ := strings.Cut(RestoredSettings(a, failed), ": ")
-		if got, _, _ = strings.Cut(got, ". "); got != c.want {
-			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		names, advice, _ := strings.Cut(got, ".")
+
+		if wantsAdvice := c.want != "" && name != "variable"; names != c.want || (advice != "") != wantsAdvice {
+			t.Errorf("%s: got %q, want %q, and advice: %t", name, got, c.want, wantsAdvice)
 		}
 	}
 }

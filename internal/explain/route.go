@@ -31,7 +31,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x := explain(api.Routes.Ref(r.Meta.Namespace, r.Meta.Name), s.Pods, deps)
 	addresses := describeAddresses(s, deps)
 
-	x.Summary = "serves " + r.Effective.URL() + " at " + addresses
+	x.Summary = "serves " + r.Effective.URL() + " at " + addresses + describeApps(s.Services)
 	if c := r.Status.Certificate; c != nil {
 		x.Summary += fmt.Sprintf("; its certificate (%s) %s", c.Issuer, describeValidity(c, s.Now, time.DateOnly))
 	}
@@ -114,6 +114,25 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x.addLoggedError(pods)
 
 	return x.Explanation
+}
+
+// describeApps returns a clause that names the apps behind the services of a route, or "" if there are none.
+func describeApps(services map[string]*api.Service) string {
+	var apps []string
+
+	for _, service := range services {
+		if service != nil {
+			apps = append(apps, "app "+service.Spec.App)
+		}
+	}
+
+	if len(apps) == 0 {
+		return ""
+	}
+
+	slices.Sort(apps)
+
+	return " from " + joinFirst(slices.Compact(apps), maxNamedObjects)
 }
 
 // addFailingRoute adds that a route keeps failing requests. That is the state only if no other fault explains it.
@@ -436,7 +455,7 @@ func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.Obj
 	}
 
 	status := service.Status
-	details := "Details: " + inNamespace("clusterd why service/"+ref.Name, ref.Namespace)
+	details := "Details: " + whyCommand(ref)
 	reason := cmp.Or(status.Reason, api.ReasonPodsNotReady)
 
 	switch {

@@ -18,7 +18,7 @@ func TestRoute(t *testing.T) {
 		issuance    *api.Issuance
 		state, text string
 	}{
-		"healthy": {serving, ready, nil, api.StateHealthy, "serves https://shop.test at 203.0.113.1"},
+		"healthy": {serving, ready, nil, api.StateHealthy, "serves https://shop.test at 203.0.113.1 from app "},
 		"no edge": {api.RouteEdges{}, ready, nil, api.StateWaiting, "no node serves routes"},
 		"all edges fail": {
 			edges:    api.RouteEdges{Failing: taken},

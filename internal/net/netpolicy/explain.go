@@ -162,7 +162,8 @@ func explainList(d Direction, subject Party, peer Endpoint, port api.PeerPort) (
 	case !subject.IsPod():
 		return allowed, ""
 	case subject.IsHidden && entries == nil: // with its own list, hidden defaults do not matter
-		return unknown, fmt.Sprintf("%s is unknown: ask the team of namespace %s.\n", name, subject.Workload.Namespace)
+		return unknown, fmt.Sprintf("%s is unknown: ask the team of namespace %s to allow %q in it.\n",
+			name, subject.Workload.Namespace, formatEntry(peer, subject.Workload.Namespace, port))
 	case list == nil && d.Entries(subject.Allow.Access) != nil:
 		return allowed, name + " is not set, so allow.access of its namespace applies.\n"
 	case list == nil:

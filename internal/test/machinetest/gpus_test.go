@@ -124,7 +124,7 @@ func TestGPUs(t *testing.T) {
 		}
 
 		testkit.Eventually(t, "the third app is told why it waits", func() bool {
-			return strings.Contains(joinLines(c.try("why", "app/c")), "needs 1 nvidia.com/gpu and has 0 free")
+			return strings.Contains(joinLines(c.try("why", "app/c")), "has 0 nvidia.com/gpu free (1 needed)")
 		})
 	}
 	requireText := func(got, want string) {

@@ -125,7 +125,7 @@ func (h *Handler) explainObject(
 		FailingPod: failingPod,
 	}
 
-	if r.URL.Query().Get(errorsParam.Name) == "true" && auth.CanReadLogs(r.By, o.GetMeta().Namespace) {
+	if r.Flag(errorsParam.Name) && auth.CanReadLogs(r.By, o.GetMeta().Namespace) {
 		deps.ReadError = func(pod *api.Pod) *api.LoggedError {
 			r.ReleaseSlots() // the node may take seconds to answer
 			return h.ReadError(r.Context(), pod)

@@ -18,16 +18,15 @@ var requestsParam = httpapi.Param{
 
 // readRequests returns the recent requests of a route, or of an app behind one, if the caller has asked for them.
 func (h *Handler) readRequests(r *httpapi.Request, snap *state.Snapshot, ref api.Ref) (*api.RecentRequests, error) {
-	if r.URL.Query().Get(requestsParam.Name) != "true" {
+	if !r.Flag(requestsParam.Name) {
 		return nil, nil
 	}
 
-	switch hasRoute, err := isRouted(snap, ref); {
-	case err != nil:
-		return nil, err
-	case !hasRoute && ref.Kind == api.Apps.Name:
-		return &api.RecentRequests{Lines: []string{"No route leads to this app, so no requests are counted."}}, nil
-	case !hasRoute:
+	if ref.Kind == api.Apps.Name {
+		if gap, err := describeMissingRoute(snap, ref); gap != "" || err != nil {
+			return &api.RecentRequests{Lines: []string{gap}}, err
+		}
+	} else if ref.Kind != api.Routes.Name {
 		return nil, nil
 	}
 
@@ -47,22 +46,21 @@ func (h *Handler) readRequests(r *httpapi.Request, snap *state.Snapshot, ref api
 	return explain.Requests(byEdge, nodeOf, auth.CanReadLogs(r.By, ref.Namespace)), nil
 }
 
-// isRouted reports whether an object is a route, or an app to which one leads.
-func isRouted(snap *state.Snapshot, ref api.Ref) (bool, error) {
-	if ref.Kind != api.Apps.Name {
-		return ref.Kind == api.Routes.Name, nil
+// describeMissingRoute returns a sentence that says why no route leads to an app, or "" if one does.
+func describeMissingRoute(snap *state.Snapshot, app api.Ref) (string, error) {
+	services, err := state.ViewWhere(snap, api.Services, app.Namespace, "app", app.Name)
+	if err != nil || len(services) == 0 {
+		return "No service leads to this app, so no route does either.", err
 	}
 
-	routes, err := state.ViewIn(snap, api.Routes, ref.Namespace)
-	if err != nil {
-		return false, err
-	}
+	routes, err := state.ViewIn(snap, api.Routes, app.Namespace)
 
-	services, err := state.ViewIn(snap, api.Services, ref.Namespace)
-	services = slices.DeleteFunc(slices.Clone(services), func(s *api.Service) bool { return s.Spec.App != ref.Name })
-
-	return slices.ContainsFunc(routes, func(route *api.Route) bool {
+	for _, route := range routes {
 		names := route.Effective.ServiceNames()
-		return slices.ContainsFunc(services, func(s *api.Service) bool { return slices.Contains(names, s.Meta.Name) })
-	}), err
+		if slices.ContainsFunc(services, func(s *api.Service) bool { return slices.Contains(names, s.Meta.Name) }) {
+			return "", nil
+		}
+	}
+
+	return "No route leads to this app, so no requests are counted.", err
 }

@@ -41,8 +41,8 @@ func describeDeviceShortage(q *query, refused []int) (causes []cause) {
 		}
 
 		if full > 0 {
-			format := plural(full, "needs %d %s and has %d free", "need %d %s and have %d free at most")
-			causes = append(causes, newCause(full, format, request[kind], kind, mostFree))
+			format := plural(full, "has %d %s free (%d needed)", "have %d %s free at most (%d needed)")
+			causes = append(causes, newCause(full, format, mostFree, kind, request[kind]))
 		}
 
 		if without > 0 {

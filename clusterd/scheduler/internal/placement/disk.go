@@ -17,9 +17,8 @@ var diskFilter = filter{
 
 		n := len(refused)
 
-		return []cause{newCause(n, "%s %s of disk for new volumes and %s %s free at most",
-			plural(n, "needs", "need"), formatMemory(q.sumNewVolumes()),
-			plural(n, "has", "have"), formatMemory(most))}
+		return []cause{newCause(n, "%s %s of disk free at most (%s needed for new volumes)",
+			plural(n, "has", "have"), formatMemory(most), formatMemory(q.sumNewVolumes()))}
 	},
 }
 

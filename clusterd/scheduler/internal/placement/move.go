@@ -185,7 +185,7 @@ func (s *State) checkDiskForMove(volumes []*api.Volume, i int, promised map[stri
 		return ""
 	}
 
-	return fmt.Sprintf("needs %s of disk and has %s free", formatMemory(needed), formatMemory(n.countDisk(promised)))
+	return fmt.Sprintf("has %s of disk free (%s needed)", formatMemory(n.countDisk(promised)), formatMemory(needed))
 }
 
 // scoreTarget returns the score of node i for all the pods together, with the same weights as for a single pod.

@@ -56,7 +56,7 @@ func TestNewVolumesNeedDiskSpace(t *testing.T) {
 	s.SetVolume(newDiskVolume("a", ""))
 	s.SetVolume(newDiskVolume("b", ""))
 
-	if d := planOne(s, newDiskPod("big", "100m", "big", "")); !strings.Contains(d.Message, "11Gi of disk") {
+	if d := planOne(s, newDiskPod("big", "100m", "big", "")); !strings.Contains(d.Message, "11Gi needed") {
 		t.Errorf("a volume with backups: got %s, want that it needs its size and its data", d)
 	}
 
@@ -64,7 +64,7 @@ func TestNewVolumesNeedDiskSpace(t *testing.T) {
 		t.Errorf("the first volume: got %s, want w2", d)
 	}
 
-	if d := planOne(s, newDiskPod("b", "100m", "b", "")); !strings.Contains(d.Message, "4Gi free") {
+	if d := planOne(s, newDiskPod("b", "100m", "b", "")); !strings.Contains(d.Message, "4Gi of disk free") {
 		t.Errorf("the second volume: got %s, want that the first one has left 4Gi", d)
 	}
 }
@@ -91,7 +91,7 @@ func TestMoveTargetFitsAllPods(t *testing.T) {
 	}
 
 	_, problem := find("w2", "w3")
-	if !strings.Contains(problem, "w2 needs 700m cpu") || !strings.Contains(problem, "w3 needs 6Gi of disk") {
+	if !strings.Contains(problem, "(700m needed), w3 has") || !strings.Contains(problem, "(6Gi needed)") {
 		t.Errorf("got %q, want that w2 lacks cpu and w3 disk space", problem)
 	}
 

@@ -103,17 +103,16 @@ func describeShortage(s *State, k int, refused []int, request int64) cause {
 	}
 
 	kind := resourceKinds[k]
-	has := kind.format(free) + " free"
+	has := kind.format(free) + " " + kind.name + " free"
 	if total < request {
-		has = kind.format(total)
+		has = kind.format(total) + " " + kind.name
 	}
 
 	if n > 1 {
 		has += " at most"
 	}
 
-	return newCause(n, "%s %s %s and %s %s",
-		plural(n, "needs", "need"), kind.format(request), kind.name, plural(n, "has", "have"), has)
+	return newCause(n, "%s %s (%s needed)", plural(n, "has", "have"), has, kind.format(request))
 }
 
 func plural(n int, one, many string) string {

@@ -1,0 +1,35 @@
+package explain
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// MarkDegraded changes the state of a healthy object that has lately hit a limit, crashed or failed more than 5% of its
+// requests. The explanation must be complete. A failed connection is no reason, because the host may be optional.
+func MarkDegraded(x *api.Explanation) {
+	// The apply of a route waits until that is healthy, whatever its pods do. It does not ask for the requests.
+	if x.State != api.StateHealthy || x.Object.Kind == api.Routes.Name && x.Requests == nil {
+		return
+	}
+
+	conjunction := "; but "
+
+	isFault := func(c api.ObjectCause) bool { return c.Reason == api.ReasonLimitReached || isRecentExit(c) }
+	if i := slices.IndexFunc(x.Causes, isFault); i >= 0 {
+		// addWarning has put a limit into the summary if that is the first cause.
+		if i > 0 || x.Causes[0].Reason != api.ReasonLimitReached {
+			x.Summary += conjunction + x.Causes[i].Message
+		}
+
+		x.State = api.StateDegraded
+		conjunction = "; "
+	}
+
+	if r := x.Requests; r != nil && r.Failed >= minRepeated && api.ExceedsRouteErrors(r.Failed, r.Requests) {
+		x.State = api.StateDegraded
+		x.Summary += fmt.Sprintf("%s%d of %d requests in the last 3 minutes failed", conjunction, r.Failed, r.Requests)
+	}
+}

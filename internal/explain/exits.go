@@ -1,0 +1,64 @@
+package explain
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const (
+	exitMemory = 24 * time.Hour  // how long an explanation mentions the last exit of a container that runs again
+	recentExit = 5 * time.Minute // how long an object is degraded after an exit
+)
+
+// addLastExits adds how containers that run again have ended in the past day. Of those that ended in the same way, it
+// names the latest.
+func (x *explanation) addLastExits(pods []*api.Pod) {
+	type exit struct {
+		pod       *api.Pod
+		container string
+		api.Exit
+	}
+
+	var exits []exit
+
+	for _, p := range pods {
+		for _, name := range slices.Sorted(maps.Keys(p.Status.Containers)) {
+			c := p.Status.Containers[name]
+			isRecent := c.Last != nil && api.Now().Sub(c.Last.At) < exitMemory
+
+			if isLive(p) && isRecent && c.State == api.ContainerRunning && !p.Spec.IsInit(name) {
+				exits = append(exits, exit{p, name, *c.Last})
+			}
+		}
+	}
+
+	slices.SortStableFunc(exits, func(a, b exit) int { return b.At.Compare(a.At) })
+
+	for _, e := range exits {
+		how := describeExit(e.pod, e.container, e.Exit)
+		hasExit := func(c api.ObjectCause) bool {
+			return c.Pod == e.pod.Meta.Name && c.Container == e.container && (c.ExitCode != nil || c.OOM && e.OOM)
+		}
+
+		if slices.Contains(x.exits, how) || slices.ContainsFunc(x.Causes, hasExit) {
+			continue
+		}
+
+		x.exits = append(x.exits, how)
+
+		message := how + "; that was at " + e.At.UTC().Format(time.RFC3339) + ", and it runs again"
+		c := newObservation(e.pod, api.ReasonRestarted, e.container, message, e.At)
+		c.OOM = e.OOM
+		c.NodeOOM = e.OOM && hasNoMemoryLimit(e.pod, e.container)
+		c.Fix = fixOf(c.Cause, subject{owner: x.Object, pod: e.pod, deps: x.deps})
+		x.addProblem(api.StateHealthy, c)
+	}
+}
+
+func isRecentExit(c api.ObjectCause) bool {
+	isExit := c.Reason == api.ReasonRestarted || c.Reason == api.ReasonOutOfMemory
+	return isExit && api.Now().Sub(c.Since) < recentExit
+}
