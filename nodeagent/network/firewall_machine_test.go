@@ -262,7 +262,8 @@ func TestPodOpensOnlyItsShareOfConnections(t *testing.T) {
 	var watcher reach.Watcher
 	defer watcher.Close()
 
-	must(t, watcher.AddPod(reach.Pod{UID: "greedy", Address: greedySandbox.IP, Net: greedySandbox.Net}))
+	must(t, watcher.AddPod(reach.Pod{UID: "greedy", Address: greedySandbox.IP, Net: greedySandbox.Net, Link: PodLink}))
+	must(t, watcher.RecordStart("greedy"))
 	must(t, n.Assert()) // must not reset the count
 	requireRefused(t, greedy, address)
 

@@ -117,6 +117,13 @@ func (n podNetwork) watchConnections(uid string, spec pod.SandboxSpec, sandbox n
 
 var _ pod.ConnectionWatcher = podNetwork{}
 
+// RecordStart makes sure that the first connections of a container are seen. The container also runs without that.
+func (n podNetwork) RecordStart(uid string) {
+	if err := n.reach.RecordStart(uid); err != nil {
+		n.log.Warn("failed connections of a pod are not reported", "uid", uid, "error", err)
+	}
+}
+
 // ReadConnectionFacts returns what a pod fails to reach, and the limit of connections that it has hit.
 func (n podNetwork) ReadConnectionFacts(uid string, hasExited bool) ([]api.FailedConnection, []api.LimitHit) {
 	return n.reach.Read(uid, hasExited)

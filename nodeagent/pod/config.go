@@ -51,6 +51,8 @@ type Network interface {
 
 // ConnectionWatcher is a Network that knows what pods fail to reach.
 type ConnectionWatcher interface {
+	// RecordStart is called before each start of a container, whose first connections must not be missed.
+	RecordStart(uid string)
 	// ReadConnectionFacts returns the failed connections of a pod, the most important first, and the limit of
 	// connections if the pod is hitting one. It is cheap. hasExited means that a container has just failed, so the
 	// answer includes the failures that are too recent to be reported otherwise.

@@ -32,6 +32,8 @@ type lateNetwork struct {
 	name string
 }
 
+func (lateNetwork) RecordStart(string) {}
+
 func (n lateNetwork) ReadConnectionFacts(_ string, hasExited bool) ([]api.FailedConnection, []api.LimitHit) {
 	if !hasExited {
 		return nil, nil

@@ -406,6 +406,10 @@ func (w *worker) startContainer(ctx context.Context, s plan.Step) error {
 	}
 	defer release()
 
+	if watcher, ok := w.cfg.Network.(ConnectionWatcher); ok {
+		watcher.RecordStart(w.pod.Meta.UID)
+	}
+
 	st, err := w.startWithDevices(ctx, s)
 	switch {
 	case errors.Is(err, runtime.ErrCannotStart):

@@ -54,16 +54,35 @@ func testFailedConnections(t *testing.T, c *cluster) {
 	var watcher reach.Watcher
 	defer watcher.Close()
 
-	// check runs a program in a pod without a history, and waits for its only failure.
+	hasSockets := func() bool { return strings.TrimSpace(client.Shell(t, "tail -n +2 /proc/net/packet")) != "" }
+
+	// A socket that stayed open would keep the namespace of a removed pod alive.
+	remove := func() {
+		watcher.RemovePod(uid)
+		testkit.Eventually(t, "the pod has no packet sockets", func() bool { return !hasSockets() })
+	}
+
+	// check runs a program in an old pod without a history, and waits for its only failure.
 	check := func(want api.FailedConnection, program func()) {
 		t.Helper()
 
-		watcher.RemovePod(uid)
+		remove()
 		must(t, watcher.AddPod(pod))
 
 		// These are no failures of the pod: a connection that works, and those that its node opens.
 		c.expect(allowed, client, virtualIP, 8000)
+		c.expect(allowed, c.nodes[0].host, client.ip, 80)
 		c.expect(refused, c.nodes[0].host, client.ip, 99)
+
+		if watcher.Read(uid, false); hasSockets() {
+			t.Fatal("a pod without failures has packet sockets")
+		}
+
+		program()
+
+		if watcher.Read(uid, false); want.Port != 0 && !hasSockets() {
+			t.Fatal("the counters do not show the failure ", want)
+		}
 
 		if _, err := c.nodes[0].network.DialLoopback(t.Context(), uid, 99); err == nil {
 			t.Fatal("port 99 of the pod is open")
@@ -108,11 +127,7 @@ func testFailedConnections(t *testing.T, c *cluster) {
 		failure := api.FailedConnection{Failure: want.failure, Name: want.name, Address: want.to.String()}
 		failure.Port = int(want.port)
 
-		check(failure, func() {
-			for range 2 {
-				client.connect(want.to, want.port, time.Second)
-			}
-		})
+		check(failure, func() { client.connect(want.to, want.port, 2*time.Second) }) // the SYN is repeated after 1 s
 	}
 
 	var names *dns.Server
@@ -149,13 +164,5 @@ func testFailedConnections(t *testing.T, c *cluster) {
 		client.connect(virtualIP, 82, testkit.Timeout)
 	})
 
-	// A socket that stayed open would keep the namespace of a removed pod alive.
-	watcher.RemovePod(uid)
-	testkit.EventuallyNoError(t, "the pod has no packet sockets", func() error {
-		if table := client.Shell(t, "cat /proc/net/packet"); strings.Contains(strings.TrimSpace(table), "\n") {
-			return fmt.Errorf("it has %s", table)
-		}
-
-		return nil
-	})
+	remove()
 }

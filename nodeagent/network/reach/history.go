@@ -141,6 +141,17 @@ func (h *history) forgetAttempts() {
 	}
 }
 
+// hasFailedAddress reports whether a connection has failed, whether or not that is reported yet.
+func (h *history) hasFailedAddress() bool {
+	for _, r := range h.records {
+		if r.failure != "" && r.target.address.IsValid() {
+			return true
+		}
+	}
+
+	return false
+}
+
 func (h *history) findName(address netip.Addr) string {
 	if address.IsLoopback() {
 		return localhost

@@ -6,29 +6,24 @@
 // connections. There, a packet has the address that the program has used, before any translation, and connections to
 // localhost are visible. Sets of nftables could do the same, but the kernel scans each one every second.
 //
-// The sockets have two costs. The kernel shows them every packet of their pod, which adds about 5% to the CPU time of a
-// ping-pong between programs that do nothing else; a shorter filter or PACKET_IGNORE_OUTGOING hardly changes that. And
-// after a crash of the agent, the kernel closes them one by one, which delays the restart by 30 ms for each pod.
+// The kernel shows the sockets every packet of their pod, which adds about 5% to the CPU time of its traffic. So they
+// are open only on demand: see watch.needsSockets.
 //
 // Invariants:
-//   - Watching never changes or holds back a packet, and an idle pod costs no CPU time.
+//   - Watching never changes or holds back a packet, and the traffic of an old pod without failures costs nothing.
 //   - The start and the stop of a pod never wait for the kernel to close a socket.
 //   - Memory and CPU time are bounded for each pod, so no pod can push out the failures of another.
 //   - Packets that a socket has dropped never make a connection look unanswered.
 package reach
 
 import (
+	"fmt"
 	"net/netip"
 	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/conntable"
 )
-
-// readPause is the time between two reads of a pod's packets. With the size of a socket's buffer, it limits the
-// work for one pod to about 1,000 connections a second.
-const readPause = 100 * time.Millisecond
 
 // Pod is a pod with a network namespace of its own.
 type Pod struct {
@@ -49,16 +44,7 @@ type Watcher struct {
 	mu        sync.RWMutex
 	byUID     map[string]*watch
 	byAddress map[netip.Addr]*watch
-	running   sync.WaitGroup // goroutines that read or close sockets
-}
-
-// watch is the state of one pod.
-type watch struct {
-	sockets *sockets
-	stop    chan struct{}
-
-	mu      sync.Mutex
-	history *history
+	running   sync.WaitGroup // goroutines that read sockets, and then close them
 }
 
 // AddPod starts to watch a pod. It does nothing if the pod is watched already. Calls for one pod must not overlap.
@@ -67,9 +53,9 @@ func (w *Watcher) AddPod(p Pod) error {
 		return nil
 	}
 
-	sockets, err := openSockets(p)
+	counters, err := openCounters(p.Net)
 	if err != nil {
-		return err
+		return fmt.Errorf("open the TCP counters: %w", err)
 	}
 
 	w.mu.Lock()
@@ -80,8 +66,7 @@ func (w *Watcher) AddPod(p Pod) error {
 		w.byAddress = map[netip.Addr]*watch{}
 	}
 
-	added := &watch{sockets: sockets, stop: make(chan struct{}), history: newHistory(p)}
-	w.running.Go(added.run)
+	added := &watch{running: &w.running, counters: counters, history: newHistory(p)}
 	w.byUID[p.UID] = added
 	w.byAddress[p.Address] = added
 
@@ -93,6 +78,17 @@ func (w *Watcher) find(uid string) *watch {
 	defer w.mu.RUnlock()
 
 	return w.byUID[uid]
+}
+
+// RecordStart must be called before a container of a pod starts, so that its first connection is seen. It ignores
+// an unknown pod.
+func (w *Watcher) RecordStart(uid string) error {
+	found := w.find(uid)
+	if found == nil {
+		return nil
+	}
+
+	return found.recordStart(time.Now())
 }
 
 // RemovePod forgets a pod, and releases its network namespace a moment later. An unknown pod is not an error.
@@ -111,8 +107,7 @@ func (w *Watcher) remove(uid string) {
 
 	delete(w.byUID, uid)
 	delete(w.byAddress, removed.history.pod.Address)
-	close(removed.stop)
-	w.running.Go(removed.sockets.close)
+	removed.close()
 }
 
 // Close forgets all pods, and waits until their sockets are closed.
@@ -146,48 +141,13 @@ func (w *Watcher) RecordLookup(client netip.Addr, l Lookup) {
 // Read returns what a pod fails to reach, the latest failure first, and whether it has hit a limit of connections.
 // Set hasExited right after a container has failed: the program then has no more time to succeed, so the result
 // includes the failures of its last moments.
+//
+// Callers must read each pod every few seconds, because that also opens and closes its sockets.
 func (w *Watcher) Read(uid string, hasExited bool) ([]api.FailedConnection, []api.LimitHit) {
 	found := w.find(uid)
 	if found == nil {
 		return nil, nil
 	}
 
-	found.mu.Lock()
-	defer found.mu.Unlock()
-
-	found.readPackets()
-
-	now := time.Now()
-	failures := found.history.report(now, hasExited)
-
-	return failures, found.history.listLimits(now, conntable.IsFull)
-}
-
-// run reads the pod's packets until the watch is closed.
-func (w *watch) run() {
-	for w.sockets.wait() == nil {
-		w.mu.Lock()
-		w.readPackets()
-		w.mu.Unlock()
-
-		select {
-		case <-w.stop:
-			return
-		case <-time.After(readPause):
-		}
-	}
-}
-
-// readPackets adds the waiting packets to the history. Callers must hold mu.
-func (w *watch) readPackets() {
-	packets, isComplete := w.sockets.drain()
-	now := time.Now()
-
-	for _, p := range packets {
-		w.history.recordPacket(p, now)
-	}
-
-	if !isComplete {
-		w.history.forgetAttempts()
-	}
+	return found.read(time.Now(), hasExited)
 }

@@ -7,7 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"sync"
+	"slices"
 	"syscall"
 
 	"github.com/vishvananda/netns"
@@ -43,12 +43,6 @@ type sockets struct {
 
 // openSockets opens the sockets of a pod.
 func openSockets(p Pod) (*sockets, error) {
-	ns, err := netns.GetFromPath(p.Net)
-	if err != nil {
-		return nil, fmt.Errorf("open the network namespace: %w", err)
-	}
-	defer ns.Close()
-
 	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("create an epoll instance: %w", err)
@@ -59,22 +53,35 @@ func openSockets(p Pod) (*sockets, error) {
 	s := &sockets{epoll: os.NewFile(uintptr(epoll), "epoll")}
 	s.raw, _ = s.epoll.SyscallConn() // it fails only for a nil file
 
-	err = thread.Run(func() error {
-		if err := netns.Set(ns); err != nil {
-			return err
-		}
-
-		return errors.Join(s.add(epoll, p.Link), s.add(epoll, "lo"))
-	})
+	err = runInNamespace(p.Net, func() error { return errors.Join(s.add(epoll, p.Link), s.add(epoll, "lo")) })
 	if err != nil {
+		s.stop()
 		s.close()
+
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
 
 	return s, nil
 }
 
-// wait returns when a packet is waiting, or with an error when the sockets are closed.
+// runInNamespace calls f in the network namespace at a path.
+func runInNamespace(path string, f func() error) error {
+	ns, err := netns.GetFromPath(path)
+	if err != nil {
+		return fmt.Errorf("open the network namespace: %w", err)
+	}
+	defer ns.Close()
+
+	return thread.Run(func() error {
+		if err := netns.Set(ns); err != nil {
+			return err
+		}
+
+		return f()
+	})
+}
+
+// wait returns when a packet is waiting, or with an error when the sockets are stopped.
 func (s *sockets) wait() error { return s.raw.Read(isReadable) }
 
 func isReadable(epoll uintptr) bool {
@@ -90,7 +97,7 @@ func isReadable(epoll uintptr) bool {
 func (s *sockets) drain() (packets []packet, isComplete bool) {
 	isComplete = true
 
-	_ = s.raw.Control(func(epoll uintptr) { // it fails only after close
+	_ = s.raw.Control(func(epoll uintptr) { // it fails only after stop
 		if !isReadable(epoll) {
 			return
 		}
@@ -105,16 +112,24 @@ func (s *sockets) drain() (packets []packet, isComplete bool) {
 	return packets, isComplete
 }
 
-// close takes several milliseconds, because the kernel waits for an RCU grace period for each packet socket.
+// hasLostLink reports whether a link was deleted. Its socket does not see a new link of the same name.
+func (s *sockets) hasLostLink() bool {
+	return slices.ContainsFunc(s.links, func(link socket) bool {
+		address, _ := unix.Getsockname(int(link))
+		bound, ok := address.(*unix.SockaddrLinklayer)
+
+		return ok && bound.Ifindex < 0
+	})
+}
+
+// stop ends wait, and prevents further drains.
+func (s *sockets) stop() { s.epoll.Close() }
+
+// close must follow stop. It takes about 30 ms, because the kernel waits for an RCU grace period for each socket.
 func (s *sockets) close() {
-	s.epoll.Close() // it waits for a drain that is under way, and prevents further ones
-
-	var closing sync.WaitGroup
 	for _, link := range s.links {
-		closing.Go(func() { unix.Close(int(link)) })
+		unix.Close(int(link))
 	}
-
-	closing.Wait()
 }
 
 // add opens a socket on a link in the network namespace of the calling thread.
