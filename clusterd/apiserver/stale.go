@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/migration"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
@@ -41,16 +40,14 @@ func (s *Server) identifyAllowingStale(w http.ResponseWriter, r *request) (state
 		Server:     s.cfg.Name,
 		Cause:      "no majority of the servers answers",
 		AgeSeconds: int64(s.cache.Age().Seconds()),
+		Missing:    s.findMissingServers(r.Context(), snap), // also for teams, who can then tell an admin
 	}
 	if s.cfg.External != nil {
 		stale.Cause = "the external etcd does not answer"
 	}
 
-	if auth.IsAllowed(by, auth.Action{Verb: api.VerbRead, Kind: state.Servers}) {
-		stale.Missing = s.findMissingServers(r.Context(), snap)
-	}
-
 	r.LastKnown = snap
+	r.Stale = stale
 	w.Header().Set(api.HeaderStale, string(state.Marshal(stale)))
 	w.Header().Set("Cache-Control", "no-store")
 

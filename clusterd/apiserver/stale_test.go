@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -93,8 +94,24 @@ func TestLastKnownState(t *testing.T) {
 			}
 
 			code, stale = requestStale(t, h, team, "GET", apps+"/web/why")
-			if code != http.StatusForbidden || stale == nil || stale.Missing != nil {
-				t.Errorf("%s: a team got %d and %v, want a denial that names no servers", name, code, stale)
+			if code != http.StatusForbidden || stale == nil {
+				t.Errorf("%s: a team got %d and %v, want a denial", name, code, stale)
+			}
+
+			for _, token := range []string{admin, team} {
+				r := httptest.NewRequest("GET", "/v1/status?namespace=default", nil)
+				r.Header.Set(api.HeaderAllowStale, "true")
+				r.Header.Set("Authorization", "Bearer "+token)
+
+				w := httptest.NewRecorder()
+				h.ServeHTTP(w, r)
+
+				var status api.ClusterStatus
+				mustSucceed(t, json.Unmarshal(w.Body.Bytes(), &status))
+
+				if len(status.Problems) == 0 || !strings.HasSuffix(status.Problems[0].Message, "servers: s3, s4, s5") {
+					t.Errorf("%s: got %s, want the missing servers as the first problem", name, w.Body)
+				}
 			}
 
 			for _, refused := range []struct{ token, method, path string }{

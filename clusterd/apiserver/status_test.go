@@ -176,6 +176,31 @@ func TestStatusHasOnlyTheNotesOfReadableApps(t *testing.T) {
 	})
 }
 
+func TestStatusHasOnlyANoteForARollbackThatEndedWell(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		token := must(createToken(s, "all", []api.Rule{rule("*", "*", "read")}))(t)
+		must(client.Of(c, api.Apps).Create(t.Context(), newApp("web")))(t)
+
+		// With contents, the pods use an earlier secret than is declared.
+		for contents, problems := range map[string]int{`{}`: 0, `{"secret/db":"new"}`: 1} {
+			put(t, s, "/v1/namespaces/default/apps/web/status", fmt.Sprintf(
+				`{"status":{"observed_generation":1,"desired":1,"ready":1,`+
+					`"history":[{"phase":"rolled_back","ended_at":%q,"contents":%s}]}}`,
+				api.Now().Format(time.RFC3339), contents), 200)
+
+			status, body := readStatus(t, s, token, "")
+			if len(status.Problems) != problems || len(status.Notes) != 1-problems ||
+				!strings.Contains(body, "was rolled back") {
+				t.Errorf("got %s, want the rollback once, and %d problems", body, problems)
+			}
+
+			if got := must(s.CurrentProblems().ListProblems(t.Context()))(t).Problems; len(got) != 1 {
+				t.Errorf("notifications and the history get %+v, want the rollback", got)
+			}
+		}
+	})
+}
+
 func TestStatusHasTheRecordedBeginning(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const app = "/v1/namespaces/default/apps/web/status"
@@ -196,6 +221,23 @@ func TestStatusHasTheRecordedBeginning(t *testing.T) {
 		status, body := readStatus(t, s, token, "")
 		if len(status.Problems) != 1 || !status.Problems[0].Since.Equal(began) || !status.States[0].Since.Equal(began) {
 			t.Errorf("got %s, want a problem and a state since %s", body, began)
+		}
+
+		// A problem that returns continues its period in the history, but it has not lasted all that time.
+		for _, ready := range []int{1, 0} {
+			time.Sleep(5 * time.Minute)
+			put(t, s, app, fmt.Sprintf(`{"status":{"observed_generation":1,"desired":1,"ready":%d}}`, ready), 200)
+			synctest.Wait()
+			mustSucceed(t, s.Problems(0).Record(t.Context(), must(s.CurrentProblems().ListProblems(t.Context()))(t)))
+		}
+
+		returned := api.Now()
+
+		time.Sleep(time.Minute)
+
+		status, body = readStatus(t, s, token, "")
+		if len(status.Problems) != 1 || !status.Problems[0].Since.Equal(returned) {
+			t.Errorf("got %s, want a problem since %s", body, returned)
 		}
 	})
 }

@@ -241,11 +241,16 @@ func (c *accidentCluster) readWithoutMajority(t *testing.T) {
 				"last known state of server s1",
 			) && strings.Contains(r.err, "missing servers: s2, s3")
 	}
+	namesServers := func(r result) bool {
+		return r.code == 1 && strings.HasPrefix(r.out,
+			"cluster/store is unavailable: no majority of the servers answers; missing servers: s2, s3\n")
+	}
 
 	c.Servers[2].Stop()
 	c.Servers[1].Stop()
 	eventuallyReturns(t, "the last known state", []string{"describe", "late"}, isLastKnown)
 	eventuallyReturns(t, "the last known events", []string{"events"}, isLastKnown)
+	eventuallyReturns(t, "the missing servers as a problem", []string{"status", "-n", "default"}, namesServers)
 	c.Servers[0].Stop()
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -261,6 +266,7 @@ func (c *accidentCluster) readWithoutMajority(t *testing.T) {
 	})
 
 	eventuallyReturns(t, "the last known state after a restart", []string{"get", "pods"}, isLastKnown)
+	eventuallyReturns(t, "the problem after a restart", []string{"status", "--since", "1h"}, namesServers)
 
 	c.Servers[1].Start()
 	defer c.Servers[1].Stop()

@@ -11,7 +11,7 @@ type Stale struct {
 	Server     string   `json:"server"`            // server that has responded
 	Cause      string   `json:"cause"`             // why it has no newer state, for people
 	AgeSeconds int64    `json:"age_seconds"`       // since the server last knew that its state was current
-	Missing    []string `json:"missing,omitempty"` // servers that it cannot reach, if the caller may read servers
+	Missing    []string `json:"missing,omitempty"` // servers that it cannot reach
 }
 
 // String returns the warning for people who see the response.

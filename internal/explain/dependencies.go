@@ -107,6 +107,12 @@ func (x *explanation) addNode(p *api.Pod) {
 			message = "its disk is full; an administrator sees what uses it with clusterd status"
 		}
 
+		// The message of the node is for those who can log in to its machine.
+		if n.Status.Health.Verdict == api.VerdictAgentDown {
+			message = "its agent does not answer, so the state of its pods is unknown; " +
+				"an administrator sees what to do with clusterd status"
+		}
+
 		x.add(api.Nodes.Ref("", n.Meta.Name), api.Cause{
 			Reason:  reason,
 			Node:    n.Meta.Name,

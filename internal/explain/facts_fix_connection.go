@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/cloudmetadata"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/shortname"
 )
 
@@ -138,13 +139,28 @@ func (s subject) fixOfUnknownName(name, ifNeeded string) string {
 	case label == name && label != "" && closest == nil && len(s.deps.listPods(s.owner.Namespace, label)) > 0:
 		return "App " + label + " exists, but has no service of that name. " + ifNeeded + "create that service."
 	case closest != nil:
-		return ifNeeded + "correct the name. There is a service " + s.formatServiceName(closest) + "."
+		return ifNeeded + "correct the name. There is a service " + s.formatServiceName(closest) + "." +
+			suggestFullName(name)
 	case isInternal:
 		return ifNeeded + "correct the name, or create a service with it. " +
 			"A service of another namespace is named SERVICE.NAMESPACE.svc."
 	}
 
-	return ifNeeded + "correct the name, or create its DNS record."
+	return ifNeeded + "correct the name, or create its DNS record." + suggestFullName(name)
+}
+
+// suggestFullName returns a sentence for a name that may be meant as SERVICE.NAMESPACE, but is looked up outside the
+// cluster, or "". It rests on the name alone, so it does not tell whether that service exists.
+func suggestFullName(name string) string {
+	service, namespace, _ := strings.Cut(name, ".")
+
+	isLikelyDomain := slices.Contains([]string{"com", "net", "org"}, namespace)
+	if api.CheckName(service) != nil || api.CheckName(namespace) != nil || isLikelyDomain ||
+		strings.Contains(namespace, ".") || !shortname.IsForeign(namespace, "") {
+		return ""
+	}
+
+	return fmt.Sprintf(" If you mean a service of namespace %s, its name is %s.svc.", namespace, name)
 }
 
 // findService returns the service behind a destination, or nil if there is none that the reader may read.
@@ -215,6 +231,13 @@ func (s subject) fixOfDenial(c api.FailedConnection, service *api.Service) strin
 	command := whyCommand(client) + " --to " + to
 	if port != 0 {
 		command += fmt.Sprintf(" --port %d", port)
+	}
+
+	// The command cannot tell the address of another team from one outside the cluster.
+	if address, _ := netip.ParseAddr(to); netpolicy.IsPrivate(address) {
+		return fmt.Sprintf(`allow the connection. If the address belongs to another team, ask them to add "%s/%s" to `+
+			"access.from of their app, and add their app to your access.to if that is set. "+
+			"Otherwise this prints the rule to add:\n  %s", client.Namespace, client.Name, command)
 	}
 
 	return "allow the connection. This prints the rule to add, and where:\n  " + command

@@ -129,6 +129,8 @@ func TestFixNamesWhatIsBehindADestination(t *testing.T) {
 		"There is a service postgres.":           unknown("postgress"),
 		"There is a service ledger.billing.svc.": unknown("ledger"),
 		"Service db leads to app db":             unknown("tasks.db.shop.svc"),
+		"its name is vault.blue.svc.":            unknown("vault.blue"),
+		`another team, ask them to add "shop/`:   {Failure: api.ConnectionDenied, Address: "10.96.0.99", Port: 80},
 		"or create a service with it":            unknown("mq"),
 		"or create its DNS record":               unknown("postgress.example.com"),
 		"--to app/billing/ledger --port 80":      {Failure: api.ConnectionDenied, Address: "10.96.0.3", Port: 80},

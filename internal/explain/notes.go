@@ -7,7 +7,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// rollbackNote is how long a rollback that is no longer a problem is mentioned.
+// rollbackNote is how long a rollback that has ended well is mentioned.
 const rollbackNote = 24 * time.Hour
 
 // ListNotes returns what teams should know, although nothing is broken. clusterd status prints it below the problems.
@@ -29,10 +29,11 @@ func listAppNotes(a *api.App, now time.Time) (notes []string) {
 	if st.HasRolledBack() && now.Sub(st.History[0].EndedAt) < rollbackNote {
 		failed := &st.History[0]
 
-		if api.Deref(failed.Cause).Reason != api.ReasonAborted && !isRollbackRelevant(failed, &st.Rollout, now) {
+		if api.Deref(failed.Cause).Reason != api.ReasonAborted && !isBehindAfterRollback(st) {
 			notes = append(notes, fmt.Sprintf("was rolled back, because generation %d has failed. "+
 				"If your configuration still has that change, the next apply tries it again. Otherwise nothing is "+
-				"left to do. This note ends with the next rollout, or after a day.", failed.Generation))
+				"left to do. This note ends with the next rollout, or after a day. For the cause: %s",
+				failed.Generation, whyCommand(a.Ref())))
 		}
 	}
 

@@ -49,7 +49,12 @@ type Report struct {
 	CoveredByApps []api.Problem
 
 	waiting map[Topic]waitingApps // by the object and reason of a node's problem
+	noted   map[Topic]bool        // see IsNoted
 }
+
+// IsNoted reports whether a problem is only for notifications and the history: a rollback that has ended well. The
+// status of the cluster has a note instead.
+func (r Report) IsNoted(p api.Problem) bool { return r.noted[TopicOf(p)] }
 
 // ListProblems returns what needs the attention of a person. Its time is linear in the number of objects.
 //
@@ -88,7 +93,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		}
 	}
 
-	report := Report{Undecided: map[api.Ref]bool{}, waiting: map[Topic]waitingApps{}}
+	report := Report{Undecided: map[api.Ref]bool{}, waiting: map[Topic]waitingApps{}, noted: map[Topic]bool{}}
 	affected := map[string][]api.Ref{}  // apps by node
 	isAppReported := map[api.Ref]bool{} // apps that have a problem, or wait for a node with one
 
@@ -140,7 +145,12 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			health := assessApp(o, pods[ref], nodeProblems, now)
 			report.add(api.Apps, meta, health.problem, findHealingProblem(o, health.problem))
 			report.add(api.Apps, meta, findMetricProblem(o, health.problem, now))
-			isAppReported[ref] = health.problem != nil || len(health.waitsFor) > 0
+
+			if api.Deref(health.problem).Reason == api.ReasonRolledBack && !isBehindAfterRollback(&o.Status) {
+				report.noted[TopicOf(*health.problem)] = true
+			} else {
+				isAppReported[ref] = health.problem != nil || len(health.waitsFor) > 0
+			}
 
 			if health.isUndecided {
 				report.Undecided[ref] = true

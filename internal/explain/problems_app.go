@@ -17,7 +17,7 @@ const (
 	startGrace     = 5 * time.Minute  // how long a new pod may start outside of a rollout
 	secretGrace    = 10 * time.Minute // how long a database may take to get a new password
 	provenAfter    = time.Minute      // how long a pod must be ready after a crash loop, as for its agent
-	rollbackNotice = 5 * time.Minute  // how long a rollback that has ended well is a problem
+	rollbackNotice = 5 * time.Minute  // how long notifications and the history get a rollback that ended well
 )
 
 // IsCrash reports whether a cause means that pods fail repeatedly. They may be ready in between.
@@ -284,7 +284,7 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 			Message: fmt.Sprintf("has failed to roll out generation %d", ro.Generation),
 			Detail:  st.Message,
 		}
-	case st.HasRolledBack() && isRollbackRelevant(&st.History[0], &ro, now):
+	case st.HasRolledBack() && (isBehindAfterRollback(&st) || now.Sub(st.History[0].EndedAt) < rollbackNotice):
 		failed := st.History[0]
 
 		cause := api.Deref(failed.Cause)
@@ -306,13 +306,16 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 	return findHeldSecretProblem(st.SecretWaits, now)
 }
 
-// isRollbackRelevant reports whether a rollback is recent, or has left the app behind a config or secret that stays
-// declared. Its pods may then be ready with a password that no longer works.
+// isBehindAfterRollback reports whether a rollback has left an app behind a config or secret that stays declared. Its
+// pods may then be ready with a password that no longer works.
 //
 // Otherwise the cluster runs what is stored again. It cannot learn when a user reverts the file too, because that plan
-// is empty. So the problem lasts just long enough to send a notification, and then becomes a note (see ListNotes).
-func isRollbackRelevant(failed, rollback *api.Rollout, now time.Time) bool {
+// is empty. So clusterd status has only a note (see ListNotes), and the problem lasts just long enough to be sent.
+func isBehindAfterRollback(st *api.AppStatus) bool {
+	failed, rollback := &st.History[0], &st.Rollout
+
 	// ContentsHash covers the declared versions, and Contents has those that the pods use.
 	isBehind := rollback.ContentsHash == failed.ContentsHash && !maps.Equal(rollback.Contents, failed.Contents)
-	return isBehind || len(rollback.OutdatedSecrets) > 0 || now.Sub(failed.EndedAt) < rollbackNotice
+
+	return isBehind || len(rollback.OutdatedSecrets) > 0
 }

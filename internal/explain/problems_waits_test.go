@@ -52,7 +52,8 @@ func TestTeamLearnsThatItsJobWaitsForNode(t *testing.T) {
 
 func TestNotes(t *testing.T) {
 	for fields, want := range map[string]string{
-		`"status":{"history":[{"phase":"rolled_back","ended_at":"2026-03-02T11:58:00Z"}]}`: "",
+		`"status":{"history":[{"phase":"rolled_back","ended_at":"2026-03-02T11:58:00Z"}]}`: "was rolled back",
+		`"status":{"history":[{"phase":"rolled_back","ended_at":"2026-03-01T11:58:00Z"}]}`: "",
 		`"status":{"history":[{"phase":"rolled_back","ended_at":"2026-03-02T11:30:00Z"}]}`: "was rolled back",
 		`"status":{"killed_at_stop":"main"}`:                                               "set init_process = true",
 		`"effective":{"init_process":true},"status":{"killed_at_stop":"main"}`:             "Let the program exit",

@@ -58,6 +58,23 @@ func TestReadyAppIsDegradedByWhatWasMeasured(t *testing.T) {
 	}
 }
 
+func TestAppOnANodeWithoutAgentIsDegraded(t *testing.T) {
+	for _, reason := range []api.Reason{api.ReasonAgentSilent, api.ReasonNodeagentStopped} {
+		deps := noDependencies
+		deps.Node = func(name string) *api.Node {
+			health := api.NodeHealth{Verdict: api.VerdictAgentDown, Reason: reason, Message: "see the log"}
+			return &api.Node{Meta: api.Meta{Name: name}, Status: api.NodeStatus{Health: health}}
+		}
+
+		x := App(newAppWithReadyPods(1), []*api.Pod{newPodOn("w1")}, deps)
+		MarkDegraded(&x)
+
+		if x.State != api.StateDegraded || !strings.Contains(x.Summary, "; but node w1: its agent does not answer") {
+			t.Errorf("%s: got %s: %s, want it degraded by its node", reason, x.State, x.Summary)
+		}
+	}
+}
+
 func TestErrorIsReadFromThePodThatFailsRequests(t *testing.T) {
 	pods := []*api.Pod{newPodWithFacts("web-0", api.PodFacts{}), newPodWithFacts("web-1", api.PodFacts{})}
 	for _, p := range pods {

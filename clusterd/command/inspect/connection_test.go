@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
 )
 
 // serveObjects returns a client of a server that has these objects, and hides the namespace hidden.
@@ -106,6 +107,31 @@ func TestPeerNamesResolveAsInPods(t *testing.T) {
 	for _, name := range []string{"db.hidden", "other.iot.svc"} {
 		if party, _, err := findPeer(t.Context(), c, name, "shop"); err == nil {
 			t.Errorf("%s: got %+v, want an error", name, party)
+		}
+	}
+}
+
+func TestAnAddressOfAnotherTeamIsNotTakenForOutside(t *testing.T) {
+	shop, db, _ := newBackend("shop", "db")
+	pod := &api.Pod{Kind: api.Pods.Name, Meta: api.Meta{Namespace: "shop", Name: "db-0"}, Spec: api.PodSpec{App: "db"}}
+	pod.Status.IP = "10.244.0.2"
+
+	c := serveObjects(t, shop, db, pod) // the caller may read no nodes
+
+	for address, want := range map[string]string{
+		"10.96.31.209": "unknown",
+		"10.244.0.3":   "unknown",
+		"10.244.0.2":   "allowed",
+		"203.0.113.1":  "allowed",
+	} {
+		peer, _, err := findPeer(t.Context(), c, address, "shop")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		x, err := allowForOtherTeams(t.Context(), c, netpolicy.Explanation{Verdict: "allowed"}, peer)
+		if err != nil || x.Verdict != want {
+			t.Errorf("%s: got %+v, %v, want %s", address, x, err, want)
 		}
 	}
 }

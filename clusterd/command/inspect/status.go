@@ -39,7 +39,8 @@ func (c commands) newStatusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "List the problems of the cluster, and exit with 1 if there is one",
 		Long: `List the problems of the cluster, and exit with 1 if there is one. If the cluster does
-not answer, the exit code is 2.
+not answer, the exit code is 2. While the servers have no majority, that is the first
+problem, and the others are the last that one server knew; -o json fails then.
 
 The console and notifications show the same problems. The command checks all that
 your token may read, and names the rest. With --namespace, it lists only the problems
@@ -50,7 +51,8 @@ They are kept for 30 days, and do not change the exit code.`,
 		Example: `  clusterd status
   clusterd status --since 24h
   clusterd status -n shop -o json`,
-		Args: cobra.NoArgs,
+		Args:   cobra.NoArgs,
+		PreRun: func(*cobra.Command, []string) { c.AllowStaleReads() },
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
 			return c.printStatus(ctx, cl, since)
 		}),

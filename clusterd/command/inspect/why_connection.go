@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -73,6 +74,10 @@ func (c commands) printConnection(ctx context.Context, cl *client.Client, ref ap
 	x := netpolicy.Explain(from, to, port)
 	x.Message += describeForwarding(ctx, cl, to.Workload, port)
 
+	if x, err = allowForOtherTeams(ctx, cl, x, peer); err != nil {
+		return err
+	}
+
 	if c.IsJSON() {
 		return c.PrintJSON(x)
 	}
@@ -80,6 +85,31 @@ func (c commands) printConnection(ctx context.Context, cl *client.Client, ref ap
 	_, err = fmt.Fprint(output.EscapeControls(c.Out), x.Message)
 
 	return err
+}
+
+// allowForOtherTeams returns an explanation that takes the peer for outside the cluster. It makes that a condition if
+// the address may as well be that of a pod or service which the user may not read.
+func allowForOtherTeams(
+	ctx context.Context, c *client.Client, x netpolicy.Explanation, peer netpolicy.Party,
+) (netpolicy.Explanation, error) {
+	// A team cannot read the networks of pods and services, so any private address may be in them.
+	if peer.IsPod() || peer.IsNode || !netpolicy.IsPrivate(peer.Address) {
+		return x, nil
+	}
+
+	var me api.Me
+	if err := c.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
+		return x, err
+	}
+
+	canReadAll := func(kind string) bool {
+		return me.Rules.Allows(api.Right{Namespace: api.Every, Kind: kind, Verb: api.VerbRead})
+	}
+	if me.Admin || me.ClusterScope && canReadAll(api.Services.Plural) {
+		return x, nil
+	}
+
+	return x.AssumeOutside(peer.Address), nil
 }
 
 // readOpenPorts returns the ports that the entry @published of an app or job opens to all pods.
@@ -234,27 +264,42 @@ func identifyAddress(ctx context.Context, c *client.Client, a netip.Addr) (party
 
 		subnet, _ := netip.ParsePrefix(n.Effective.Subnet) // a node without a subnet has no pods
 		if subnet.Contains(a) {
-			return identifyPod(ctx, c, n.Meta.Name, a)
-		}
-	}
+			pod, err := findPodAt(ctx, c, client.By("node", n.Meta.Name), a)
+			if pod == nil {
+				return party, cmp.Or(err, fmt.Errorf("no readable pod has the address %s: name its app or job", a))
+			}
 
-	return party, nil
-}
-
-// identifyPod returns the workload of the pod with an address on a node.
-func identifyPod(ctx context.Context, c *client.Client, node string, address netip.Addr) (netpolicy.Party, error) {
-	pods, _, err := client.Of(c, api.Pods).List(ctx, "", client.By("node", node))
-	if err != nil {
-		return netpolicy.Party{}, err
-	}
-
-	for _, pod := range pods {
-		if pod.Status.IP == address.String() && !pod.Status.Phase.HasEnded() {
 			return readParty(ctx, c, pod.Ref())
 		}
 	}
 
-	return netpolicy.Party{}, fmt.Errorf("no pod has the address %s: name its app or job", address)
+	if len(nodes) > 0 {
+		return party, nil
+	}
+
+	// A team may not read nodes, but its own pods.
+	pod, err := findPodAt(ctx, c, nil, a)
+	if pod == nil {
+		return party, err
+	}
+
+	return readParty(ctx, c, pod.Ref())
+}
+
+// findPodAt returns the pod with an address, or nil if the user may read none that has it.
+func findPodAt(ctx context.Context, c *client.Client, filter client.Filter, address netip.Addr) (*api.Pod, error) {
+	pods, _, err := client.Of(c, api.Pods).List(ctx, "", filter)
+	if isFailure(err) {
+		return nil, err
+	}
+
+	for _, pod := range pods {
+		if pod.Status.IP == address.String() && !pod.Status.Phase.HasEnded() {
+			return pod, nil
+		}
+	}
+
+	return nil, nil
 }
 
 // readParty returns an app, job, pod or service as a party: one end of a connection, with its access rules.

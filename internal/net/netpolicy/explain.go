@@ -90,6 +90,18 @@ func Explain(client, server Party, port api.PeerPort) Explanation {
 	}
 }
 
+// AssumeOutside returns the explanation for a user who cannot know whether an address is outside the cluster.
+func (x Explanation) AssumeOutside(a netip.Addr) Explanation {
+	return Explanation{
+		Verdict: verdicts[unknown].name,
+		Message: fmt.Sprintf("The answer depends on what has the address %s. "+
+			"It is no pod or service that you may read.\n\n"+
+			"If it belongs to another team, access.from of the server and access.to of the client must allow the "+
+			"connection. For the rules to add, name that team's app instead of the address: app/NAMESPACE/NAME.\n\n"+
+			"Only if it is outside the cluster: %s", a, x.Message),
+	}
+}
+
 // Gateway is the gateway and resolver of pods. It is link-local, but no metadata service.
 var Gateway = netip.AddrFrom4([4]byte{169, 254, 1, 1})
 

@@ -34,6 +34,7 @@ type Request struct {
 	// LastKnown is the state that the request reads instead of the latest one, or nil. It is set only
 	// for a user who has asked for it.
 	LastKnown *state.Snapshot
+	Stale     api.Stale // why the request reads LastKnown
 
 	AuditedActions []AuditedAction // for the audit log; empty if route and path describe the action
 	AuditedCommand string          // program of a one-off command, for the audit log

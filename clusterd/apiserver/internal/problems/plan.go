@@ -24,6 +24,9 @@ const (
 // record is a stored period of a problem.
 type record struct {
 	api.RecordedProblem
+	// ReturnedAt is when the problem last began, if it did so more than once. It is stored, but not served.
+	ReturnedAt time.Time `json:"returned_at,omitzero"`
+
 	key string // empty until it is stored
 }
 
@@ -48,7 +51,7 @@ func observe(records []record, report explain.Report, createdAt func(api.Ref) ti
 		}
 
 		if isKnown && now.Sub(earliest) < reopenWithin {
-			records[i] = continueRecord(records[i], p)
+			records[i] = continueRecord(records[i], p, now)
 		} else {
 			// The start may come from the clock of a node, so keep it between earliest and now.
 			p.Since = later(earlier(cmp.Or(p.Since, now), now), earliest)
@@ -85,9 +88,9 @@ func indexLatest(records []record, createdAt func(api.Ref) time.Time) map[explai
 	return latest
 }
 
-// setBeginnings sets Since of current problems to the start of their open records, which outlive pods and leaders.
-// A problem without such a record keeps its own start, within the bounds that its record will have. The records must
-// be sorted by relevance.
+// setBeginnings sets Since of current problems to the last beginning in their open records, which outlive pods and
+// leaders. A problem without such a record keeps its own start, within the bounds that its record will have. The
+// records must be sorted by relevance.
 func setBeginnings(records []record, createdAt func(api.Ref) time.Time, now time.Time, lists ...[]api.Problem) {
 	latest := indexLatest(records, createdAt)
 
@@ -97,7 +100,7 @@ func setBeginnings(records []record, createdAt func(api.Ref) time.Time, now time
 
 			switch {
 			case isKnown && records[at].isOpen():
-				problems[i].Since = records[at].Problem.Since
+				problems[i].Since = cmp.Or(records[at].ReturnedAt, records[at].Problem.Since)
 			case p.Since.IsZero(): // unknown until the leader has recorded it
 			case isKnown:
 				problems[i].Since = later(earlier(p.Since, now), records[at].EndedAt)
@@ -110,8 +113,9 @@ func setBeginnings(records []record, createdAt func(api.Ref) time.Time, now time
 
 // continueRecord returns a record whose problem exists now. Its text changes only when the problem gets worse, or
 // gets its first cause, so a lasting problem costs no writes.
-func continueRecord(r record, p api.Problem) record {
+func continueRecord(r record, p api.Problem, now time.Time) record {
 	if !r.isOpen() {
+		r.ReturnedAt = later(earlier(cmp.Or(p.Since, now), now), r.EndedAt)
 		r.EndedAt = time.Time{}
 		r.Count++
 	}

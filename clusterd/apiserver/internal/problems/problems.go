@@ -82,9 +82,9 @@ func (h *History) update(ctx context.Context, plan func(*state.Snapshot, []recor
 		case r == before[r.key]:
 			delete(writes, r.key)
 		case r.key != "":
-			writes[r.key] = state.Marshal(r.RecordedProblem)
+			writes[r.key] = state.Marshal(r)
 		case !h.Space.IsFull(): // the space that is left is for more important writes
-			writes[prefix+api.NewUID()] = state.Marshal(r.RecordedProblem)
+			writes[prefix+api.NewUID()] = state.Marshal(r)
 		}
 	}
 
@@ -115,7 +115,7 @@ func (h *History) update(ctx context.Context, plan func(*state.Snapshot, []recor
 func readRecords(snap *state.Snapshot) (records []record) {
 	snap.Each(prefix, "", func(o *state.Object) bool {
 		r := record{key: o.Key}
-		if err := wire.Unmarshal(o.Value, &r.RecordedProblem); err == nil {
+		if err := wire.Unmarshal(o.Value, &r); err == nil {
 			records = append(records, r)
 		}
 

@@ -60,6 +60,11 @@ func (f *Finder) serveStatus(w http.ResponseWriter, r *httpapi.Request) error {
 		NotChecked: reader.listUnreadable(snap),
 	}
 
+	// No stored object has this problem, because nothing can be written.
+	if r.LastKnown != nil {
+		status.Problems = slices.Insert(status.Problems, 0, describeStale(r.Stale))
+	}
+
 	for _, note := range found.notes {
 		if reader.isShown(note.Object) {
 			status.Notes = append(status.Notes, note)
@@ -78,6 +83,22 @@ func (f *Finder) serveStatus(w http.ResponseWriter, r *httpapi.Request) error {
 	httpapi.Respond(w, http.StatusOK, found.revision, state.Marshal(status))
 
 	return nil
+}
+
+// describeStale returns the problem of a server that has only its last known state. It concerns every reader.
+func describeStale(stale api.Stale) api.Problem {
+	p := api.Problem{
+		Object:  api.Ref{Kind: "Cluster", Name: "store"},
+		Reason:  api.ReasonServerDown,
+		Message: "is unavailable: " + stale.Cause,
+		Detail: "until it is back, nothing can be changed, and no pod is replaced; " +
+			"other problems are shown as server " + stale.Server + " last knew them",
+	}
+	if len(stale.Missing) > 0 {
+		p.Message += "; missing servers: " + strings.Join(stale.Missing, ", ")
+	}
+
+	return p
 }
 
 // reader selects what a caller has asked for, and may read.
@@ -102,7 +123,7 @@ func (r reader) isShown(object api.Ref) bool {
 }
 
 func (r reader) selectProblems(report explain.Report) []api.Problem {
-	all := report.NameAffected(r.isShown)
+	all := slices.DeleteFunc(report.NameAffected(r.isShown), report.IsNoted)
 	if !r.canReadKind(state.Nodes, "") {
 		all = append(all, report.Covered...)
 	}
