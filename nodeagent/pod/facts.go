@@ -4,7 +4,6 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -182,18 +181,4 @@ func (w *worker) sampleConnections(s *facts.Sample, hasExited bool) {
 	for i, c := range s.Connections {
 		s.Connections[i].Name = redactName(c.Name, secrets)
 	}
-}
-
-// redactName removes secrets from a name that a pod has looked up, which is in lower case.
-func redactName(name string, secrets []string) string {
-	// A program that misreads postgres://app:pass@word@db looks up word@db, and a part of a secret matches no value.
-	if i := strings.LastIndexByte(name, '@'); i >= 0 {
-		name = "(secret)" + name[i:]
-	}
-
-	for _, secret := range secrets {
-		name = strings.ReplaceAll(name, strings.ToLower(secret), "(secret)")
-	}
-
-	return name
 }

@@ -62,6 +62,28 @@ func TestNamesRevealNoSecrets(t *testing.T) {
 	}
 }
 
+func TestNamesRevealNoCredentialsOfURLs(t *testing.T) {
+	for _, c := range []struct{ secret, name, want string }{
+		{"postgres://user:pw@db.example/shop", "db.example", "db.example"},
+		{"postgres://postgres:pw@postgres/shop", "postgres", "postgres"},
+		{"postgres://api:pw@db/shop", "api.example", "api.example"},
+		{"postgres://user:p@ss/word@db/shop", "db", "db"},
+		{"postgres://Admin:pass/word@db/shop", "admin", "(secret)"},
+		{"postgres://admin:pass#word@db/shop", "admin.corp.example", "(secret)"},
+		{"postgres://admin:p@Ss.1#word@db/shop", "ss.1", "(secret)"},
+		{"postgres://admin:p@s!s?word@db/shop", "s!s", "(secret)"},
+		{"postgres://admin:p@a@ss/word@db/shop", `a\@ss`, "(secret)"},
+		{"postgres://admin:p%40ss%2Fword@db/shop", "ss", "(secret)"},
+		{"postgres://admin:p@süß/word@db/shop", "xn--s-qfa0g", "(secret)"},
+		{"postgres://admin:p@süß/word@db/shop", `s\195\188\195\159`, "(secret)"},
+		{"p@ss/word", "ss", "(secret)"},
+	} {
+		if got := redactName(c.name, listSpellings(c.secret)); got != c.want {
+			t.Errorf("%s: got %q for %q, want %q", c.secret, got, c.name, c.want)
+		}
+	}
+}
+
 func TestCauseHasTheFactsAtTheExit(t *testing.T) {
 	counters := &runtime.LimitCounters{}
 	cfg := &Config{
