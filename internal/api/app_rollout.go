@@ -42,7 +42,8 @@ type AppStatus struct {
 	History            []Rollout   `json:"history,omitempty" doc:"Earlier rollouts, newest first, at most 10."`
 	Intent             Intent      `json:"intent,omitzero" doc:"Requests of users."`
 
-	KilledAtStop string `json:"killed_at_stop,omitempty" doc:"A container that has not exited within stop.grace_period, and was killed, since the last rollout began."`
+	KilledAtStop  string `json:"killed_at_stop,omitempty" doc:"A container that has not exited within stop.grace_period, and was killed, since the last rollout began. Empty if stopped_in_time is set."`
+	StoppedInTime bool   `json:"stopped_in_time,omitempty" doc:"A pod that had been ready has stopped within stop.grace_period since the last rollout began."`
 
 	Sleep    Sleep     `json:"sleep,omitzero" doc:"Only with scale.min = 0: whether the app sleeps."`
 	Wake     time.Time `json:"wake,omitzero" doc:"Value of sleep.since when an edge last held a request for the app. That sleep then ends."`

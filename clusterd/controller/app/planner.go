@@ -112,7 +112,7 @@ func chooseGoal(app *api.App, s workload.State) goal {
 func planStatus(g goal, pods podSets, s workload.State) Plan {
 	p := Plan{Status: g.app.Status, StartsRollout: g.startsRollout, changes: changes{events: g.events}}
 	p.Status.Unrouted = s.IsUnrouted
-	p.Status.KilledAtStop = findKilledAtStop(g, s.Pods)
+	p.Status.KilledAtStop, p.Status.StoppedInTime = judgeStops(g, s.Pods)
 	p.countPods(pods)
 	p.recordPrimary(pods)
 	p.Status.Rollout.Upgraded = listUpgraded(g.app, pods.all)
