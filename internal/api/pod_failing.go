@@ -45,6 +45,11 @@ func HasRestartedWhileFailing(p *Pod) bool {
 	return p.Status.Failing != nil && last != nil && last.At.After(p.Status.Failing.Since)
 }
 
+// MayServeWhileFailing reports whether a pod fails its check, but accepts connections in the run that has been ready.
+func MayServeWhileFailing(p *Pod) bool {
+	return Deref(p.Status.Failing).AcceptsConnections && IsRunningUnready(p) && !HasRestartedWhileFailing(p)
+}
+
 // ListFailOpenPods returns the pods of an app that get connections although they fail their check, because no pod is
 // ready. They can often answer the requests that do not need what the check has found broken.
 func ListFailOpenPods(app *App, pods []*Pod) []*Pod {

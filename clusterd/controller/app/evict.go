@@ -96,15 +96,15 @@ func (e evictions) stopOverdue(pods []*api.Pod, now time.Time) (c changes) {
 }
 
 // evictPods stops evicted pods while more than minReady pods are ready. A pod that is not ready stops
-// at once, unless it has the given revision and may be needed.
-func (e evictions) evictPods(running []*api.Pod, rev revision, minReady int) (c changes) {
+// at once, unless it has the given revision and may be needed. The pods in failOpen serve, so they count as ready.
+func (e evictions) evictPods(running []*api.Pod, failOpen map[*api.Pod]bool, rev revision, minReady int) (c changes) {
 	stay, evicted := e.split(running)
-	ready := len(workload.Ready(stay)) + len(workload.Ready(evicted))
+	ready := len(workload.Ready(stay)) + len(workload.Ready(evicted)) + len(failOpen)
 	for _, pod := range evicted {
-		switch {
-		case pod.Status.Ready && ready <= minReady:
+		switch serves := pod.Status.Ready || failOpen[pod]; {
+		case serves && ready <= minReady:
 			continue
-		case pod.Status.Ready:
+		case serves:
 			ready--
 		case rev.isUseful(pod) && len(stay) < minReady:
 			continue // it may become ready

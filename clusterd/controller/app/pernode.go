@@ -193,12 +193,17 @@ func (m *perNode) updatePods(parallel int) (api.Rollout, changes) {
 
 	slices.SortStableFunc(outdated, compareWorth) // unready pods first, because stopping them costs no availability
 
+	failOpen := m.findFailOpenPods()
+
 	for _, pod := range outdated {
 		switch {
 		case unhealthy >= parallel || backoff > 0: // during a backoff, the node would stay without a pod
 			return m.rollout, c
+		case failOpen[pod] && len(failOpen) <= m.countMinFailOpen():
+			continue
 		case !pod.Status.Ready:
 			c.stopPod(pod, oldRevision, "old revision, not ready")
+			delete(failOpen, pod)
 		case available > m.minAvailable:
 			c.stopPod(pod, makesRoom, "makes room for its replacement")
 			available--

@@ -186,10 +186,23 @@ func (m *replicated) mayRecover(pod *api.Pod, g podGroup) bool {
 	_, isEvicted := m.evictions[pod]
 	isProven := m.isStable(pod) && pod.Status.Fatal == nil && pod.Status.Phase == api.PhaseRunning
 
-	// If the API refuses new pods or they fit no node, this pod may hold the quota or the resources that they need.
-	isInTheWay := g.isRefused || slices.ContainsFunc(g.current, workload.IsUnschedulable)
+	return m.ready == 0 && isProven && !isEvicted && !g.isShortOfRoom()
+}
 
-	return m.ready == 0 && isProven && !isEvicted && !isInTheWay
+// isShortOfRoom reports whether the API refuses new pods or they fit no node. Replaced pods may then hold the quota or
+// the resources that they need.
+func (g podGroup) isShortOfRoom() bool {
+	return g.isRefused || slices.ContainsFunc(g.current, workload.IsUnschedulable)
+}
+
+// countFailOpenToKeep returns how many pods that serve without being ready must remain if this one of them stops. Like
+// a ready pod, it waits for its replacement unless that needs its room.
+func (m *replicated) countFailOpenToKeep(pod *api.Pod, g podGroup) int {
+	if _, isEvicted := m.evictions[pod]; m.surge > 0 && (isEvicted || !g.isShortOfRoom()) {
+		return g.desired
+	}
+
+	return m.countMinFailOpen()
 }
 
 // stopReplaced stops pods that are replaced. blocked is the number of replacements that are due but could not be
@@ -199,11 +212,20 @@ func (m *replicated) stopReplaced(g podGroup, blocked, extra int) (c changes) {
 	unready := workload.Filter(g.replaced, isUnready)
 	slices.SortStableFunc(unready, compareWorth)
 
-	for _, pod := range unready[:min(len(unready), max(0, extra, blocked))] {
+	failOpen := m.findFailOpenPods()
+	open, idle := splitPods(unready, func(pod *api.Pod) bool { return failOpen[pod] })
+
+	for _, pod := range slices.Concat(idle, open)[:min(len(unready), max(0, extra, blocked))] {
 		// A pod that may recover stays, unless a replacement needs its slot.
 		if blocked <= 0 && m.surge > 0 && m.mayRecover(pod, g) {
 			continue
 		}
+
+		if failOpen[pod] && len(failOpen) <= m.countFailOpenToKeep(pod, g) {
+			continue
+		}
+
+		delete(failOpen, pod)
 
 		reason, message := m.evictions.whyReplaced(pod)
 		c.stopPod(pod, reason, message+", not ready")
@@ -350,7 +372,7 @@ func (m *replicated) fillReplicas(rev revision) (c changes) {
 		minReady = m.minAvailable
 	}
 
-	c.add(m.evictions.evictPods(m.pods.running(), rev, minReady))
+	c.add(m.evictions.evictPods(m.pods.running(), m.findFailOpenPods(), rev, minReady))
 
 	return c
 }

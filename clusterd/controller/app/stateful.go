@@ -57,7 +57,7 @@ func (m *stateful) fillGaps(rev revision) changes {
 	})
 
 	// The replacement needs the ordinal, so the pod stops first.
-	c.add(m.evictions.evictPods(m.pods.running(), rev, m.desired-1))
+	c.add(m.evictions.evictPods(m.pods.running(), nil, rev, m.desired-1))
 
 	isStoppedByThisPlan := func(pod *api.Pod) bool { return !pod.Meta.IsDeleting() }
 	if len(c.Stop) > 0 || slices.ContainsFunc(m.pods.stopping, isStoppedByThisPlan) {

@@ -129,10 +129,12 @@ func (s *situation) countFreeSlots() int {
 }
 
 // compareWorth orders the pods of a revision by what is lost when they stop: first pods without a
-// node, then failed and unready ones, and the youngest first among equals.
+// node, then failed and unready ones, and the youngest first among equals. Of those that fail their check, the first to
+// fail comes first, because it is the next to be restarted.
 func compareWorth(a, b *api.Pod) int {
 	return cmp.Or(
 		cmp.Compare(rankProgress(a), rankProgress(b)),
+		api.Deref(a.Status.Failing).Since.Compare(api.Deref(b.Status.Failing).Since),
 		b.Meta.CreatedAt.Compare(a.Meta.CreatedAt),
 		strings.Compare(b.Meta.Name, a.Meta.Name),
 	)
@@ -145,12 +147,28 @@ func rankProgress(pod *api.Pod) int {
 		return 0
 	case pod.Status.Fatal != nil:
 		return 1
+	case api.MayServeWhileFailing(pod):
+		return 3
 	case !pod.Status.Ready:
 		return 2
 	}
 
-	return 3
+	return 4
 }
+
+// findFailOpenPods returns the pods that serve although they are not ready, because none is (decision 61).
+func (s *situation) findFailOpenPods() map[*api.Pod]bool {
+	found := map[*api.Pod]bool{}
+	for _, pod := range api.ListFailOpenPods(s.goal.app, s.pods.running()) {
+		found[pod] = true
+	}
+
+	return found
+}
+
+// countMinFailOpen returns how many of those pods stay even if their replacements need the room. It is one at most, and
+// never the only replica, because the new revision may be what mends the app.
+func (l limits) countMinFailOpen() int { return max(0, min(1, l.minAvailable, l.desired-1)) }
 
 func isUnready(pod *api.Pod) bool { return !pod.Status.Ready }
 

@@ -23,7 +23,7 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 		return p
 	}
 
-	unhealthy := findUnhealthyPods(app, pods)
+	unhealthy := findUnhealthyPods(app, pods, existing)
 
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range pods {

@@ -54,7 +54,7 @@ func planService(
 	// role. Nodes end the service's open connections to them.
 	selected, excluded := svc.Effective.SelectPods(pods)
 
-	unhealthy := findUnhealthyPods(app, pods)
+	unhealthy := findUnhealthyPods(app, pods, existing)
 	failOpen := 0
 
 	wanted := map[string]api.Endpoint{}

@@ -18,17 +18,31 @@ type unhealthyPods struct {
 	spared  map[string]bool // their nodes do not restart them yet
 }
 
-// findUnhealthyPods returns what happens to the pods of an app that fail their check. The app may be nil.
-func findUnhealthyPods(app *api.App, pods []*api.Pod) unhealthyPods {
+// findUnhealthyPods returns what happens to the pods of an app that fail their check. The app may be nil. existing are
+// the slices with the previous decision.
+func findUnhealthyPods(app *api.App, pods []*api.Pod, existing []*api.Endpoints) unhealthyPods {
 	failing := api.ListFailingPods(app, pods)
 	if len(failing) == 0 {
 		return unhealthyPods{}
 	}
 
-	return unhealthyPods{
-		serving: collectUIDs(api.ListFailOpenPods(app, pods)),
-		spared:  collectUIDs(listSparedPods(app, failing, pods)),
+	spared := collectUIDs(listSparedPods(app, failing, pods))
+
+	// Only a ready pod passes the turn on. The restarted pod may be gone because of a rollout, a drain or fewer
+	// replicas, which does not show that its restart has helped.
+	if !slices.ContainsFunc(pods, api.AcceptsConnections) {
+		mayServe := collectUIDs(workload.Filter(failing, api.MayServeWhileFailing))
+
+		for _, slice := range existing {
+			for _, e := range slice.Spec.Addresses {
+				if e.Spared && mayServe[e.UID] {
+					spared[e.UID] = true
+				}
+			}
+		}
 	}
+
+	return unhealthyPods{serving: collectUIDs(api.ListFailOpenPods(app, pods)), spared: spared}
 }
 
 func (u unhealthyPods) has(pod *api.Pod) bool {
@@ -60,9 +74,7 @@ func listSparedPods(app *api.App, failing, pods []*api.Pod) []*api.Pod {
 	}
 
 	// A pod without an open port has nothing to lose by a restart.
-	waiting := workload.Filter(failing, func(pod *api.Pod) bool {
-		return pod.Status.Failing.AcceptsConnections && !api.HasRestartedWhileFailing(pod)
-	})
+	waiting := workload.Filter(failing, api.MayServeWhileFailing)
 
 	// Each other pod that is not ready tries a new start, or is about to, and so takes one of the turns.
 	turns := max(1, len(ready)) - (countUnready(app, pods) - len(waiting))
@@ -70,7 +82,7 @@ func listSparedPods(app *api.App, failing, pods []*api.Pod) []*api.Pod {
 	return waiting[min(max(0, turns), len(waiting)):]
 }
 
-// countUnready returns how many pods of the last healthy revision could become ready by themselves.
+// countUnready returns how many pods could become ready by themselves.
 //
 // That includes the replacement of a pod that was restarted too often, also during its backoff. Otherwise a long outage
 // of a database would use up one serving pod after the other. A pod that cannot start must not hold up the others.
@@ -81,10 +93,16 @@ func countUnready(app *api.App, pods []*api.Pod) (n int) {
 	}
 
 	revision := app.Status.LastHealthy().Revision
+	tried := workload.Filter(live, func(pod *api.Pod) bool { return pod.Spec.Revision == revision && !isStopping(pod) })
 
-	for _, pod := range live {
+	// A new revision may be broken itself, so its pods count only if they have taken the place of previous ones.
+	if ro := &app.Status.Rollout; !ro.Phase.Terminal() && ro.Revision != revision && len(tried) < api.Desired(app) {
+		tried = live
+	}
+
+	for _, pod := range tried {
 		isOnItsWay := pod.Spec.Node != "" && pod.Status.ReadyAt.IsZero() && !isStopping(pod) && !isStuck(pod)
-		if pod.Spec.Revision == revision && !pod.Status.Ready && (isOnItsWay || api.IsRunningUnready(pod)) {
+		if !pod.Status.Ready && (isOnItsWay || api.IsRunningUnready(pod)) {
 			n++
 		}
 	}

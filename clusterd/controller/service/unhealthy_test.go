@@ -118,3 +118,48 @@ func TestPodsThatFailTheirCheck(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyReadyPodPassesTurnOn(t *testing.T) {
+	app := &api.App{Meta: api.Meta{Name: "web"}, Effective: api.AppSpec{Replicas: new(2)}.WithDefaults()}
+	app.Status.Desired = 2
+	app.Status.Rollout = api.Rollout{Phase: api.RolloutComplete, Revision: "good"}
+
+	spec := api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"http": {Port: 80}}}
+	svc := &api.Service{Meta: api.Meta{Name: "web"}, Effective: spec.WithDefaults()}
+	restarted, spared := newPodInState(0, "restarted"), newPodInState(1, "failing")
+
+	for name, next := range map[string]func([]*api.Pod, []*api.Endpoints) plan{
+		"service": func(pods []*api.Pod, existing []*api.Endpoints) plan {
+			return planService(svc, app, api.EndpointsTarget{}, pods, existing, false)
+		},
+		"no service": func(pods []*api.Pod, existing []*api.Endpoints) plan {
+			return planHeadless(app, false, pods, existing)
+		},
+	} {
+		for _, state := range []string{"gone", "new", "stuck", "unreachable", "healed"} {
+			pods := []*api.Pod{spared}
+			if state != "gone" {
+				pods = append(pods, newPodInState(0, state))
+			}
+
+			before := next([]*api.Pod{restarted, spared}, nil)
+
+			after := next(pods, before.put)
+			if len(after.put) == 0 {
+				after = before
+			}
+
+			if got := describeEndpoints(after, 2); strings.Contains(got, "spared") == (state == "healed") {
+				t.Errorf("%s, the restarted pod is %s: got %q", name, state, got)
+			}
+		}
+	}
+
+	app.Status.History = []api.Rollout{app.Status.Rollout}
+	app.Status.Rollout = api.Rollout{Phase: api.RolloutInProgress, Revision: "new"}
+
+	p := planHeadless(app, false, []*api.Pod{newPodInState(0, "new"), spared}, nil)
+	if got := describeEndpoints(p, 2); got != "- serves+spared" {
+		t.Errorf("the failure begins in the middle of a rollout: got %q", got)
+	}
+}

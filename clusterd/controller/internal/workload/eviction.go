@@ -88,8 +88,9 @@ func StopsAtDeadline(pod *api.Pod, n *api.Node, nodes map[string]*api.Node) bool
 	// Whoever reboots the only node has asked for the end of its pods.
 	isOnlyNodeRebooted := n.Effective.Drain.Reboot != "" && len(nodes) == 1
 
-	// A pod that is not ready serves nobody. A stateful one has no replacement to wait for: its quorum decides.
-	isDispensable := pod.Spec.App != "" && (!pod.Status.Ready || pod.Spec.Ordinal != nil)
+	// A stateful pod has no replacement to wait for: its quorum decides.
+	mayServe := pod.Status.Ready || api.MayServeWhileFailing(pod)
+	isDispensable := pod.Spec.App != "" && (!mayServe || pod.Spec.Ordinal != nil)
 
 	return api.IsDrainForced(n) || isOnlyNodeRebooted || isDispensable
 }
