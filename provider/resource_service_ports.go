@@ -108,8 +108,8 @@ func newClosedPortsFailure(c *cluster, s *api.Service, cause *api.Cause, closed 
 	summary := name + ": app " + app.Name + " does not listen on its ports"
 
 	// An app that refers to its service changes after it, and an error would keep Terraform from ever opening the port.
-	// If the pod declares its ports, its node does not report a port that only the next version declares.
-	if len(closed.pod.Spec.AllPorts()) == 0 && !c.waiter.HasWritten(app) {
+	// A port that the pod declares is not one that only its next version opens.
+	if !explain.HasClosedDeclaredPort(closed.pod, closed.facts) && !c.waiter.HasWritten(app) {
 		return newFailure(follow.NeedsAttention, app, summary,
 			detail+" If this apply changes the app to listen there, no action is needed.")
 	}

@@ -32,6 +32,7 @@ func TestServiceWaitsUntilItsAppListens(t *testing.T) {
 		"nowhere":                 {[]int{80, 443}, nil, never, "error", 5 * time.Minute},
 		"one of two":              {[]int{443}, []string{"0.0.0.0:80"}, never, "warning", time.Minute},
 		"slow beside a sidecar":   {[]int{80, 443}, elsewhere, 3 * time.Minute, "success", 3 * time.Minute},
+		"app declares it next":    {[]int{80, 443}, elsewhere, never, "warning", time.Minute},
 		"app changes next":        {[]int{80, 443}, elsewhere, never, "warning", time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -62,6 +63,8 @@ func TestServiceWaitsUntilItsAppListens(t *testing.T) {
 				switch name {
 				case "slow beside a sidecar":
 					pod.Spec.Sidecars = map[string]api.Container{"proxy": {}}
+				case "app declares it next":
+					pod.Spec.Ports = map[string]api.Port{"old": "3000"}
 				case "app changes next":
 				default:
 					fake.waiter.MarkWritten(app.Ref())

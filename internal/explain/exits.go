@@ -58,7 +58,9 @@ func (x *explanation) addLastExits(pods []*api.Pod) {
 	}
 }
 
+// isRecentExit reports whether a cause is the recent exit of a container in a pod that still runs. The cause of a
+// rollout that was rolled back is about the app instead.
 func isRecentExit(c api.ObjectCause) bool {
 	isExit := c.Reason == api.ReasonRestarted || c.Reason == api.ReasonOutOfMemory
-	return isExit && api.Now().Sub(c.Since) < recentExit
+	return isExit && c.Object.Kind == api.Pods.Name && api.Now().Sub(c.Since) < recentExit
 }

@@ -420,6 +420,13 @@ func (x *explanation) addPodProblem(p *api.Pod, c api.Cause, since time.Time) {
 		x.addLastExits([]*api.Pod{p})
 	}
 
+	// addFacts tells these as past.
+	s := subject{owner: x.Object, pod: p, deps: x.deps}
+	c.Facts.Connections = slices.DeleteFunc(slices.Clone(c.Facts.Connections), func(f api.FailedConnection) bool {
+		return len(x.Causes) < maxCauses && isLive(p) && slices.Contains(p.Status.Facts.Connections, f) &&
+			s.mayBeOver(f, s.findService(f))
+	})
+
 	x.add(api.Pods.Ref(p.Meta.Namespace, p.Meta.Name), c, since)
 }
 

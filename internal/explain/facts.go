@@ -6,6 +6,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -64,6 +65,16 @@ func DescribeConnection(c api.FailedConnection) string {
 	}
 
 	return text
+}
+
+// describePastConnection is DescribeConnection for a failure that may be over.
+func describePastConnection(c api.FailedConnection) string {
+	text := "could not reach " + formatDestination(c)
+	if c.Since.IsZero() {
+		return text
+	}
+
+	return text + " at " + c.Since.UTC().Format(time.RFC3339)
 }
 
 func describeLimit(hit api.LimitHit) string {

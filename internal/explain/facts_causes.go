@@ -40,7 +40,18 @@ func (x *explanation) addFacts(pods []*api.Pod, isFault func(*api.Pod, api.PodFa
 		}
 
 		c := o.cause
-		c.Fix = fixOf(c.Cause, subject{owner: x.Object, pod: o.pods[0], deps: x.deps})
+		s := subject{owner: x.Object, pod: o.pods[0], deps: x.deps}
+
+		if f := c.Facts.Connections; len(f) == 0 {
+			c.Fix = fixOf(c.Cause, s)
+		} else {
+			service := s.findService(f[0])
+			c.Fix = fixOfConnectionTo(f[0], service, s)
+
+			if s.mayBeOver(f[0], service) {
+				c.Message = "the pod " + describePastConnection(f[0])
+			}
+		}
 
 		if len(o.pods) > 1 {
 			c.Message += fmt.Sprintf("; %d pods are affected", len(o.pods))
@@ -67,6 +78,18 @@ func refusesWork(_ *api.Pod, f api.PodFacts) bool {
 }
 
 func isRefusing(hit api.LimitHit) bool { return hit.Resource != api.LimitCPU }
+
+// HasClosedDeclaredPort reports whether a pod declares one of the closed ports in its facts. Another port may be closed
+// only for a moment, because one apply changes the app and its service one after the other.
+func HasClosedDeclaredPort(p *api.Pod, f api.PodFacts) bool {
+	for _, port := range p.Spec.AllPorts() {
+		if port.Protocol() == "tcp" && slices.Contains(f.ClosedPorts, port.Number()) {
+			return true
+		}
+	}
+
+	return false
+}
 
 // closesPortOf returns the faults for addFacts that break services: a closed port to which one of them sends.
 func closesPortOf(services ...*api.Service) func(*api.Pod, api.PodFacts) bool {

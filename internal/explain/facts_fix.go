@@ -28,26 +28,42 @@ func fixOfClosedPorts(f api.PodFacts) string {
 		return ""
 	}
 
+	if at := findLoopbackListener(f); at.IsValid() {
+		return fmt.Sprintf("Make the program listen on 0.0.0.0:%d. Only the pod itself reaches %s.", at.Port(), at)
+	}
+
 	var others []int
 
 	for _, listener := range f.Listeners {
 		at, err := netip.ParseAddrPort(listener)
-
-		switch port := int(at.Port()); {
-		case err != nil:
-		case at.Addr().IsLoopback() && slices.Contains(f.ClosedPorts, port):
-			return fmt.Sprintf("Make the program listen on 0.0.0.0:%d. Only the pod itself reaches %s.", port, at)
-		case !at.Addr().IsLoopback() && !slices.Contains(others, port):
+		if port := int(at.Port()); err == nil && !at.Addr().IsLoopback() && !slices.Contains(others, port) {
 			others = append(others, port)
 		}
 	}
 
-	fix := "Make the program listen on " + formatPorts(f.ClosedPorts) + " of 0.0.0.0"
-	if len(others) > 0 {
-		fix += ", or name " + formatPorts(others) + " in ports of the app and in target of the service"
+	listen := "the program listen on " + formatPorts(f.ClosedPorts) + " of 0.0.0.0."
+	if len(others) == 0 {
+		return "Make " + listen
 	}
 
-	return fix + "."
+	target := fmt.Sprintf("target = %d", others[0])
+	if len(others) > 1 {
+		target = "target to one of the " + formatPorts(others)
+	}
+
+	return "Set " + target + " in the port of the service, and have that number in ports of the app. Or make " + listen
+}
+
+// findLoopbackListener returns where a pod listens on a closed port only for itself, or the zero value.
+func findLoopbackListener(f api.PodFacts) netip.AddrPort {
+	for _, listener := range f.Listeners {
+		at, err := netip.ParseAddrPort(listener)
+		if err == nil && at.Addr().IsLoopback() && slices.Contains(f.ClosedPorts, int(at.Port())) {
+			return at
+		}
+	}
+
+	return netip.AddrPort{}
 }
 
 // writeElsewhere is the way out for a container that fills its root file system.

@@ -19,9 +19,13 @@ import (
 // fixOfConnection says what is behind a destination, as far as the reader may know, and what would make it reachable.
 // The advice has a condition, because the program may work without that destination.
 func fixOfConnection(c api.FailedConnection, s subject) string {
+	return fixOfConnectionTo(c, s.findService(c), s)
+}
+
+// fixOfConnectionTo is fixOfConnection for a caller that has searched for the service, which may be nil.
+func fixOfConnectionTo(c api.FailedConnection, service *api.Service, s subject) string {
 	ifNeeded := "If the program needs " + formatDestination(c) + ", "
 	address, _ := netip.ParseAddr(c.Address) // invalid for an unknown name
-	service := s.findService(c)
 
 	switch {
 	case c.Failure == api.ConnectionDenied && cloudmetadata.Contains(address):
@@ -74,19 +78,42 @@ func (s subject) fixOfService(c api.FailedConnection, service *api.Service, ifNe
 		return fmt.Sprintf("%s leads to app %s, which has no ready pod. %s", name, service.Spec.App, details)
 	}
 
-	state := fmt.Sprintf("%s leads to app %s, with ready pods: %d", name, service.Spec.App, service.Status.Endpoints)
+	state := fmt.Sprintf("%s leads to app %s, which has ready pods", name, service.Spec.App)
 
+	switch closed := s.findClosedPorts(service); {
+	case closed != "":
+		return state + ". There, " + closed + ". " + details
+	case s.mayBeOver(c, service):
+		return state + " now, so this may be over. If the program does not connect again by itself, restart it."
+	case c.Failure == api.ConnectionUnanswered:
+		return state + ". " + ifNeeded + "check whether they are overloaded, and the network between the nodes: " +
+			"clusterd status"
+	}
+
+	return state + ". " + ifNeeded + "check that they listen on that port."
+}
+
+// findClosedPorts describes a pod that does not listen where a service sends, or returns "".
+func (s subject) findClosedPorts(service *api.Service) string {
 	for _, p := range s.deps.listPods(service.Meta.Namespace, service.Spec.App) {
 		if isLive(p) && closesPortOf(service)(p, p.Status.Facts) {
-			return state + ". There, " + DescribeClosedPorts(p.Status.Facts) + ". " + details
+			return DescribeClosedPorts(p.Status.Facts)
 		}
 	}
 
-	if hasAllPorts(service) {
-		return state + ". " + ifNeeded + "check that they listen on that port."
+	return ""
+}
+
+// mayBeOver reports whether a connection has failed as it does without ready pods, although its service has some now.
+// A node keeps such a fact for minutes, unless the pod connects again. service may be nil.
+func (s subject) mayBeOver(c api.FailedConnection, service *api.Service) bool {
+	if service == nil || service.Status.Endpoints == 0 || s.findClosedPorts(service) != "" {
+		return false
 	}
 
-	return state + ". " + details
+	isToItsPort := c.Address == service.Effective.IP && slices.Contains(listTCPPorts(service), c.Port)
+
+	return c.Failure == api.ConnectionUnknown || c.Failure == api.ConnectionRefused && isToItsPort
 }
 
 func hasAllPorts(s *api.Service) bool {

@@ -48,7 +48,7 @@ func TestFactsOfReadyPods(t *testing.T) {
 		isProblem    bool
 		message, fix string
 	}{
-		"other port": {closed("0.0.0.0:3000"), true, "listens on 0.0.0.0:3000", "name port 3000"},
+		"other port": {closed("0.0.0.0:3000"), true, "listens on 0.0.0.0:3000", "Set target = 3000"},
 		"loopback":   {closed("127.0.0.1:80"), true, "port 80", "listen on 0.0.0.0:80"},
 		"processes":  {limit(api.LimitProcesses), true, "processes", "raise limits.pids"},
 		"disk":       {limit(api.LimitDisk), true, "no space left at /data", "Enlarge"},

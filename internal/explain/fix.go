@@ -100,7 +100,21 @@ func pointToLog(c api.Cause, s subject) string {
 		}
 	}
 
+	if hasPrintedNothing(c, s.pod) {
+		return "The program printed nothing. Check its command, and the files that it needs. " +
+			"If it logs to a file, make it log to stdout, which this shows: " + command
+	}
+
 	return "Read the log of the program: " + command
+}
+
+// hasPrintedNothing reports whether a cause is an exit of which the node has found no output. pod may be nil.
+func hasPrintedNothing(c api.Cause, pod *api.Pod) bool {
+	// Only a cause that the node has reported has the log. One that was derived from the status of a pod has none.
+	isOfNode := pod == nil || api.Deref(pod.Status.Fatal).Message == c.Message
+	isOwnExit := (c.Reason == api.ReasonCrashLoop || c.Reason == api.ReasonExited) && c.ExitCode != nil && !c.OOM
+
+	return isOfNode && isOwnExit && len(c.Log) == 0
 }
 
 // adviseToAccept returns the way out for a version that has failed the checks of its requests on purpose, or "".

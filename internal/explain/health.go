@@ -13,7 +13,7 @@ const recentRollout = 15 * time.Minute
 
 // describeSharedFailure says how the pods of an app have begun to fail a health check that they had passed, and which
 // of them still get requests. It returns "" if a pod is ready, or none fails so. The text has nothing from a workload.
-func describeSharedFailure(a *api.App, pods []*api.Pod) (message string, since time.Time) {
+func describeSharedFailure(a *api.App, pods []*api.Pod, down stoppedDependency) (message string, since time.Time) {
 	failing := api.ListFailingPods(a, pods)
 	if len(failing) == 0 || slices.ContainsFunc(pods, api.AcceptsConnections) {
 		return "", time.Time{}
@@ -37,6 +37,7 @@ func describeSharedFailure(a *api.App, pods []*api.Pod) (message string, since t
 
 	switch ro := a.Status.Rollout; {
 	case ro.StartedAt.After(first): // a later rollout is no cause, and has taken the place of the one before
+	case !ro.EndedAt.IsZero() && down.since.After(ro.EndedAt): // the pods of the rollout have lost it only later
 	case ro.EndedAt.IsZero() || ro.EndedAt.After(first):
 		message += fmt.Sprintf(", during the rollout of generation %d", ro.Generation)
 	case first.Sub(ro.EndedAt) < recentRollout:
@@ -53,6 +54,10 @@ func describeSharedFailure(a *api.App, pods []*api.Pod) (message string, since t
 		message += fmt.Sprintf("; %d pods still get requests", serving)
 	}
 
+	if down.service != "" {
+		message = down.String() + "; " + message
+	}
+
 	return message, last
 }
 
@@ -64,7 +69,13 @@ func (x *explanation) addSharedFailure(a *api.App) {
 
 	pods := slices.DeleteFunc(slices.Clone(x.pods), func(p *api.Pod) bool { return p.Spec.App != a.Meta.Name })
 
-	message, since := describeSharedFailure(a, pods)
+	if len(api.ListFailingPods(a, pods)) == 0 { // this spares the search of all services
+		return
+	}
+
+	down := findStoppedDependency(a.Meta.Namespace, listFacts(pods), indexStopped(x.deps.listServices()))
+
+	message, since := describeSharedFailure(a, pods, down)
 	if message == "" {
 		return
 	}
@@ -85,8 +96,8 @@ func (x *explanation) addSharedFailure(a *api.App) {
 }
 
 // findSharedFailure returns the problem of an app of which no pod passes its health check any more, or nil.
-func findSharedFailure(a *api.App, pods []*api.Pod) *api.Problem {
-	message, since := describeSharedFailure(a, pods)
+func findSharedFailure(a *api.App, pods []*api.Pod, down stoppedDependency) *api.Problem {
+	message, since := describeSharedFailure(a, pods, down)
 	if message == "" {
 		return nil
 	}

@@ -54,7 +54,7 @@ func TestAllPodsFailTheirCheck(t *testing.T) {
 
 			pods[0].Status.Ready = true
 
-			if got := findSharedFailure(app, pods); got != nil {
+			if got := findSharedFailure(app, pods, stoppedDependency{}); got != nil {
 				t.Errorf("got %+v with a ready pod, want no shared failure", got)
 			}
 		})

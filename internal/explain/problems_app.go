@@ -17,6 +17,7 @@ const (
 	startGrace     = 5 * time.Minute  // how long a new pod may start outside of a rollout
 	secretGrace    = 10 * time.Minute // how long a database may take to get a new password
 	provenAfter    = time.Minute      // how long a pod must be ready after a crash loop, as for its agent
+	stuckAfter     = time.Minute      // how long a new pod may fail its health check for a known cause
 	rollbackNotice = 5 * time.Minute  // how long notifications and the history get a rollback that ended well
 )
 
@@ -79,6 +80,26 @@ func findRelapse(p *api.Pod, st *api.AppStatus, now time.Time) api.Reason {
 	return ""
 }
 
+// findStall returns why a pod that has never been ready counts as failing before its deadline, or "". That needs a
+// cause that more time does not remove. A failing check alone is none, because a slow starter has that too.
+func findStall(p *api.Pod, now time.Time) api.Reason {
+	c := p.Status.Containers[api.MainContainer]
+	if c.Reason != api.ReasonUnhealthy || !p.Status.ReadyAt.IsZero() || now.Sub(c.StartedAt) < stuckAfter {
+		return ""
+	}
+
+	// A program that does not answer yet may try an optional host while it starts.
+	f := p.Status.Facts
+	lacksDependency := c.CheckStatus != 0 && len(f.Connections) > 0
+
+	if lacksDependency || findLoopbackListener(f).IsValid() || slices.ContainsFunc(f.Limits, isRefusing) ||
+		fixOfCheckStatus(c.CheckStatus) != "" {
+		return api.ReasonUnhealthy
+	}
+
+	return ""
+}
+
 // findAwaitedNode returns the node with a problem that keeps a pod from serving, or "".
 func findAwaitedNode(p *api.Pod, down map[string]api.Problem, firstDown string) string {
 	node := cmp.Or(p.Spec.Node, p.Status.DataNode)
@@ -111,7 +132,7 @@ func tallyPods(st *api.AppStatus, pods []*api.Pod, down map[string]api.Problem, 
 
 	for _, p := range pods {
 		node := findAwaitedNode(p, down, firstDown)
-		failure := cmp.Or(findFailure(p), findRelapse(p, st, now))
+		failure := cmp.Or(findFailure(p), findRelapse(p, st, now), findStall(p, now))
 
 		// A pod that has restarted is not merely slow to start.
 		isNew := now.Sub(p.Meta.CreatedAt) < startGrace && p.Status.Restarts() == 0 &&
@@ -173,7 +194,7 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 	isExplained := isChanging || tally.working+tally.starting+tally.waiting >= desired
 	lacksPods := isShort && !isExplained
 
-	sharedFailure := findSharedFailure(a, pods)
+	sharedFailure := findSharedFailure(a, pods, stoppedDependency{}) // Report.addFacts knows the services
 
 	switch {
 	case st.HasLostPrimary():
@@ -200,6 +221,12 @@ func assessApp(a *api.App, pods []*api.Pod, down map[string]api.Problem, now tim
 	}
 
 	if problem := findFactProblem(pods, now); problem != nil {
+		// Terraform removes a port from a service only after the rollout that removes it from the app.
+		isDeclared := func(p *api.Pod) bool { return HasClosedDeclaredPort(p, p.Status.Facts) }
+		if isRolling && problem.Cause == api.ReasonPortClosed && !slices.ContainsFunc(pods, isDeclared) {
+			return appHealth{isUndecided: true}
+		}
+
 		return appHealth{problem: problem}
 	}
 

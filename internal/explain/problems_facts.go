@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -67,7 +68,9 @@ func (r *Report) addFacts(objects []api.Any, pods map[api.Ref][]*api.Pod) {
 
 	appOf := map[api.Ref]api.Ref{}          // by route
 	ofFailure := map[api.Ref]api.PodFacts{} // by job or app, for its last failed run or rollout
-	stopped := map[string]*api.Service{}    // services without ready pods, by address
+	apps := map[api.Ref]*api.App{}
+
+	var services []*api.Service
 
 	for _, o := range objects {
 		switch o := o.(type) {
@@ -78,15 +81,17 @@ func (r *Report) addFacts(objects []api.Any, pods map[api.Ref][]*api.Pod) {
 				ofFailure[o.Ref()] = api.Deref(o.Status.Runs[i].Cause).Facts
 			}
 		case *api.App:
+			apps[o.Ref()] = o
+
 			if o.Status.HasRolledBack() {
 				ofFailure[o.Ref()] = api.Deref(o.Status.History[0].Cause).Facts
 			}
 		case *api.Service:
-			if o.Status.Endpoints == 0 && o.Effective.IP != "" {
-				stopped[o.Effective.IP] = o
-			}
+			services = append(services, o)
 		}
 	}
+
+	stopped := indexStopped(services)
 
 	for i := range r.Problems {
 		p := &r.Problems[i]
@@ -97,7 +102,14 @@ func (r *Report) addFacts(objects []api.Any, pods map[api.Ref][]*api.Pod) {
 		case p.Object.Kind == api.Routes.Name && p.Cause == api.ReasonRequestsFailed:
 			addToProblem(p, listFacts(pods[appOf[p.Object]]), stopped)
 		case TopicOf(*p).reason == api.ReasonAppUnavailable: // facts do not explain the others, such as a held secret
-			addToProblem(p, listFacts(pods[p.Object]), stopped)
+			facts := listFacts(pods[p.Object])
+			addToProblem(p, facts, stopped)
+
+			// If all pods fail their check, a dependency that is down comes first.
+			down := findStoppedDependency(p.Object.Namespace, facts, stopped)
+			if a := apps[p.Object]; a != nil && down.service != "" && p.Reason == api.ReasonAppUnavailable {
+				p.Message = cmp.Or(api.Deref(findSharedFailure(a, pods[p.Object], down)).Message, p.Message)
+			}
 		}
 	}
 }
@@ -114,21 +126,14 @@ func listFacts(pods []*api.Pod) (facts []api.PodFacts) {
 // addToProblem adds facts to the detail of a problem, with the fix of one that is its cause, and a dependency that is
 // down to its message. The message goes into notifications, so it has no text that a workload has chosen.
 func addToProblem(p *api.Problem, facts []api.PodFacts, stopped map[string]*api.Service) {
-	var clauses, dependencies []string
+	var clauses []string
 
 	for _, f := range facts {
 		clauses = append(clauses, DescribeFacts(f)...)
-
-		// Whoever reads this problem may not be allowed to know the services of other namespaces.
-		for _, c := range f.Connections {
-			if s := stopped[c.Address]; s != nil && s.Meta.Namespace == p.Object.Namespace {
-				dependencies = append(dependencies, s.Meta.Name)
-			}
-		}
 	}
 
-	if len(dependencies) > 0 {
-		p.Message += "; it cannot reach service " + slices.Min(dependencies) + ", which has no ready pod"
+	if down := findStoppedDependency(p.Object.Namespace, facts, stopped); down.service != "" {
+		p.Message += "; " + down.String()
 	}
 
 	clauses = clauses[:min(len(clauses), maxFactsInDetail)]

@@ -15,6 +15,7 @@ import (
 // factSampler is the state of a worker's measurements. Package facts judges them.
 type factSampler struct {
 	tracker *facts.Tracker
+	targets []int                   // TCP ports to which services send
 	isDue   bool                    // a run has started, exited or become ready, or the services have changed
 	runs    map[string]*measuredRun // by ID: the runs that were not yet sampled after their exit
 }
@@ -128,7 +129,7 @@ func (w *worker) sampleRun(st runtime.Status, run *measuredRun) facts.Container 
 
 // samplePorts adds the ports to which services send, and if necessary where the pod listens.
 func (w *worker) samplePorts(s *facts.Sample) {
-	s.Targets = w.observed.ServicePorts
+	s.Targets = w.sampler.targets
 
 	record := w.record.Containers[api.MainContainer]
 	main := w.observed.Runs[plan.RunID(w.pod.Meta.UID, api.MainContainer, record.Attempt)]

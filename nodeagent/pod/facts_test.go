@@ -99,7 +99,7 @@ func TestCauseHasTheFactsAtTheExit(t *testing.T) {
 
 	w := newWorker(cfg, nil, pod, plan.Record{})
 	w.observed.Unknown = false
-	w.observed.ServicePorts = []int{80}
+	w.sampler.targets = []int{80}
 
 	run := runtime.Status{
 		ID:        plan.RunID("u", api.MainContainer, 0),

@@ -155,18 +155,11 @@ func (s *Services) ListTargets(p *api.Pod) (targets []int) {
 			continue
 		}
 
-		declared := p.Spec.AllPorts()
-
 		for name, port := range spec.Ports {
-			number, err := spec.TargetPort(name, declared)
-
-			// Terraform removes a port from a service only after the rollout that removes it from the app.
-			isTarget := func(d api.Port) bool { return d.Number() == number && d.Protocol() == "tcp" }
-			isOffered := len(declared) == 0 || slices.ContainsFunc(slices.Collect(maps.Values(declared)), isTarget)
-
+			number, err := spec.TargetPort(name, p.Spec.AllPorts())
 			isForMetrics := name == "metrics" || number == p.Spec.MetricsPort()
 
-			if err == nil && port.Protocol != "udp" && isOffered && !isForMetrics {
+			if err == nil && port.Protocol != "udp" && !isForMetrics {
 				targets = append(targets, number)
 			}
 		}
@@ -175,4 +168,15 @@ func (s *Services) ListTargets(p *api.Pod) (targets []int) {
 	slices.Sort(targets)
 
 	return slices.Compact(targets)
+}
+
+// selectAwaitedPorts returns the targets for which the readiness of a pod may wait. A pod that declares ports waits
+// only for those, because Terraform removes a port from a service only after the rollout that removes it from the app.
+func selectAwaitedPorts(p *api.Pod, targets []int) []int {
+	declared := slices.Collect(maps.Values(p.Spec.AllPorts()))
+
+	return slices.DeleteFunc(slices.Clone(targets), func(target int) bool {
+		isTarget := func(d api.Port) bool { return d.Number() == target && d.Protocol() == "tcp" }
+		return len(declared) > 0 && !slices.ContainsFunc(declared, isTarget)
+	})
 }

@@ -20,7 +20,7 @@ func TestServiceTargets(t *testing.T) {
 	}{
 		"by name":        {declared, api.ServiceSpec{App: "web", Ports: http}, []int{8080}},
 		"no declaration": {nil, api.ServiceSpec{App: "web", Ports: http}, []int{80}},
-		"removed port":   {declared, api.ServiceSpec{App: "web", Ports: ports{"old": {Port: 81}}}, nil},
+		"not declared":   {declared, api.ServiceSpec{App: "web", Ports: ports{"web": {Port: 81}}}, []int{81}},
 		"UDP":            {nil, api.ServiceSpec{App: "web", Ports: ports{"dns": {Port: 53, Protocol: "udp"}}}, nil},
 		"metrics":        {nil, api.ServiceSpec{App: "web", Ports: ports{"metrics": {Port: 9100}}}, nil},
 		"to metrics":     {declared, api.ServiceSpec{App: "web", Ports: ports{"stats": {Port: 9100}}}, nil},
@@ -47,5 +47,17 @@ func TestServiceTargets(t *testing.T) {
 				t.Errorf("got %v after the deletion, want none", got)
 			}
 		})
+	}
+}
+
+func TestReadinessWaitsForNoPortThatThePodHasDropped(t *testing.T) {
+	pod := &api.Pod{}
+	if got := selectAwaitedPorts(pod, []int{80}); !slices.Equal(got, []int{80}) {
+		t.Errorf("got %v without declared ports, want 80", got)
+	}
+
+	pod.Spec.Ports = map[string]api.Port{"http": "8080", "dns": "53/udp"}
+	if got := selectAwaitedPorts(pod, []int{53, 80, 8080}); !slices.Equal(got, []int{8080}) {
+		t.Errorf("got %v, want only the declared TCP port 8080", got)
 	}
 }

@@ -247,8 +247,9 @@ func (w *worker) observe(ctx context.Context) {
 
 	if w.cfg.Services != nil {
 		ports := w.cfg.Services.ListTargets(&w.pod)
-		w.sampler.isDue = w.sampler.isDue || !slices.Equal(ports, w.observed.ServicePorts)
-		w.observed.ServicePorts = ports
+		w.sampler.isDue = w.sampler.isDue || !slices.Equal(ports, w.sampler.targets)
+		w.sampler.targets = ports
+		w.observed.ServicePorts = selectAwaitedPorts(&w.pod, ports)
 		w.observed.Spared = w.cfg.Services.IsSpared(&w.pod)
 	}
 

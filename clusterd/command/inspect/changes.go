@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/diff"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
@@ -194,8 +195,12 @@ func formatFieldChanges(ch api.RecordedChange) string {
 
 	var all []string
 	for _, f := range ch.Fields {
-		before := shorten(f.Old)
-		after := shorten(f.New)
+		before, after := f.Old, f.New
+		if shorten(before) != before || shorten(after) != after {
+			before, after = diff.CutCommonStart(before, after)
+		}
+
+		before, after = shorten(before), shorten(after)
 
 		switch {
 		case f.Old == "":

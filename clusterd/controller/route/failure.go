@@ -22,8 +22,8 @@ const (
 )
 
 // repairSeconds is how long a route without requests remains failing after a release, which is the end of a rollout of
-// its app. A shorter time would call a quiet site repaired between two of its failures.
-const repairSeconds = 5
+// its app. The release may have repaired nothing, and a quiet site must not seem repaired between two failures.
+const repairSeconds = api.ResponseSeconds
 
 var (
 	allRoutes     = reconcile.NewSubset(api.Routes, func(*api.Route) bool { return true })

@@ -24,6 +24,9 @@ func TestComputeFailure(t *testing.T) {
 
 	failing := api.RouteFailure{Since: ago(30)}
 
+	repaired := failures(7, "")
+	repaired.Seconds = append([]api.ResponseCount{{Age: 1, Requests: 1}}, repaired.Seconds...)
+
 	for name, c := range map[string]struct {
 		status                api.RouteStatus
 		createdAt, releasedAt time.Time
@@ -36,9 +39,10 @@ func TestComputeFailure(t *testing.T) {
 		"no replicas":              {status: api.RouteStatus{Failure: failing, Reason: api.ReasonNoReplicas}, responses: failures(0, api.ReasonNoReadyPods)},
 		"no ready pod":             {status: api.RouteStatus{Reason: api.ReasonPodsNotReady}, responses: failures(0, api.ReasonNoReadyPods), want: true},
 		"has pods again":           {status: api.RouteStatus{Failure: failing}, responses: failures(1, api.ReasonNoReadyPods)},
-		"repaired by a release":    {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: failures(7, "")},
+		"repaired by a release":    {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: repaired},
+		"quiet for minutes":        {status: api.RouteStatus{Failure: api.RouteFailure{Since: ago(300)}}, releasedAt: ago(180)},
 		"stays repaired":           {releasedAt: ago(8), responses: failures(9, "")},
-		"no visitor yet":           {status: api.RouteStatus{Failure: failing}, releasedAt: ago(3), responses: failures(4, ""), want: true},
+		"no visitor yet":           {status: api.RouteStatus{Failure: failing}, releasedAt: ago(20), responses: failures(21, ""), want: true},
 		"the release did not help": {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: failures(0, ""), want: true},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -60,14 +60,49 @@ const maxValue = 200
 
 // FormatValue returns a JSON value as text: a string without quotes, and everything else as JSON.
 // Equal values have the same text, whichever program has encoded them.
-func FormatValue(raw json.RawMessage) string {
+func FormatValue(raw json.RawMessage) string { return Shorten(formatWhole(raw), maxValue) }
+
+// FormatValues is FormatValue for both values of a change. If that would cut off their difference, it leaves out their
+// common start instead.
+func FormatValues(from, to json.RawMessage) (before, after string) {
+	before, after = formatWhole(from), formatWhole(to)
+	if Shorten(before, maxValue) == Shorten(after, maxValue) {
+		before, after = CutCommonStart(before, after)
+	}
+
+	return Shorten(before, maxValue), Shorten(after, maxValue)
+}
+
+// IsTextOf reports whether FormatValues may have returned a text for a value.
+func IsTextOf(text string, raw json.RawMessage) bool {
+	part, isCut := strings.CutPrefix(text, "…")
+	return text == FormatValue(raw) || isCut && strings.Contains(formatWhole(raw), strings.TrimSuffix(part, "…"))
+}
+
+// CutCommonStart replaces the common start of two texts with …, except for its last few characters.
+func CutCommonStart(a, b string) (restOfA, restOfB string) {
+	const kept = 20 // bytes
+
+	n := 0
+	for n < min(len(a), len(b)) && a[n] == b[n] {
+		n++
+	}
+
+	if n <= kept+len("…") || a == b {
+		return a, b
+	}
+
+	return "…" + strings.ToValidUTF8(a[n-kept:], ""), "…" + strings.ToValidUTF8(b[n-kept:], "")
+}
+
+func formatWhole(raw json.RawMessage) string {
 	value, err := decodeValue(raw)
 	if err != nil {
 		return ""
 	}
 
 	if text, ok := value.(string); ok || value == nil { // null means unset, and is shown as empty text
-		return Shorten(text, maxValue)
+		return text
 	}
 
 	var text strings.Builder
@@ -76,7 +111,7 @@ func FormatValue(raw json.RawMessage) string {
 	encoder.SetEscapeHTML(false)
 	_ = encoder.Encode(value) // it was just decoded
 
-	return Shorten(strings.TrimSpace(text.String()), maxValue)
+	return strings.TrimSpace(text.String())
 }
 
 // Shorten returns text with at most limit bytes, which end with … if some are missing.

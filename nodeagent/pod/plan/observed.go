@@ -31,7 +31,7 @@ type Observed struct {
 	SandboxRemoved   bool // the sandbox was removed for good
 	IP               string
 
-	// ServicePorts are the TCP ports of the pod that its services target.
+	// ServicePorts are the TCP ports of the pod that its services target, and for which its readiness may wait.
 	ServicePorts []int
 	// Spared is whether the endpoints ask not to restart the pod yet for its failing check.
 	Spared bool

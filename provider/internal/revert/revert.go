@@ -58,7 +58,7 @@ func Find(history []api.RecordedChange, v Versions) []Edit {
 				continue
 			}
 
-			isCurrent := f.New == diff.FormatValue(v.Current[f.Path])
+			isCurrent := diff.IsTextOf(f.New, v.Current[f.Path])
 
 			switch {
 			case change.Verb == api.ChangeRollback:
@@ -105,5 +105,5 @@ func (v Versions) isReverted(f api.FieldChange) bool {
 	// A removed object is recorded as a whole, and the plan may restore it with other changes.
 	restoresObject := f.New == "" && strings.HasPrefix(planned, "{")
 
-	return planned == f.Old || restoresObject
+	return diff.IsTextOf(f.Old, v.Planned[f.Path]) || restoresObject
 }

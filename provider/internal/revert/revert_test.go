@@ -49,7 +49,8 @@ func record(writes string) (history []api.RecordedChange, first, last json.RawMe
 		}
 
 		for _, d := range diff.Specs(last, next, "") {
-			f := api.FieldChange{Path: d.Path, Old: diff.FormatValue(d.From), New: diff.FormatValue(d.To)}
+			before, after := diff.FormatValues(d.From, d.To)
+			f := api.FieldChange{Path: d.Path, Old: before, New: after}
 			c.Fields = append(c.Fields, f)
 		}
 

@@ -236,11 +236,8 @@ func (c *change) addFields(old, next *state.Object) {
 		case len(c.Fields) == maxFields:
 			c.More++
 		default:
-			c.Fields = append(c.Fields, api.FieldChange{
-				Path: diff.Shorten(d.Path, maxPath),
-				Old:  diff.FormatValue(d.From),
-				New:  diff.FormatValue(d.To),
-			})
+			before, after := diff.FormatValues(d.From, d.To)
+			c.Fields = append(c.Fields, api.FieldChange{Path: diff.Shorten(d.Path, maxPath), Old: before, New: after})
 		}
 	}
 }
