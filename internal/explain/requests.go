@@ -254,8 +254,11 @@ func (s *requestSum) describeUnanswered() (lines []string) {
 	}
 
 	if waiting := (api.RequestResult{Kind: api.ResultWaiting}); s.results[waiting] > 0 {
-		lines = append(lines, fmt.Sprintf("Still waiting for an answer after %ds or more: %d%s. The longest wait is %ds.",
-			api.LongWaitSeconds, s.results[waiting], s.describePath(waiting), s.waitingSeconds))
+		lines = append(
+			lines,
+			fmt.Sprintf("Still waiting for an answer after %ds or more: %d%s. The longest wait is %ds.",
+				api.LongWaitSeconds, s.results[waiting], s.describePath(waiting), s.waitingSeconds),
+		)
 	}
 
 	return lines

@@ -57,7 +57,11 @@ func TestRequests(t *testing.T) {
 		api.NamedRequestCount{Name: "a1", RequestCount: api.RequestCount{Requests: 50, Slow: 40}}, named("b1", 50, 0),
 	), api.RequestResult{Kind: api.ResultSlow}, 40, "/")
 
-	hanging := &api.Traffic{Total: api.RequestCount{Requests: 100, Abandoned: 20}, AbandonedSeconds: 199, WaitingSeconds: 9}
+	hanging := &api.Traffic{
+		Total:            api.RequestCount{Requests: 100, Abandoned: 20},
+		AbandonedSeconds: 199,
+		WaitingSeconds:   9,
+	}
 	with(with(hanging, abandoned, 20, "/invoice"), api.RequestResult{Kind: api.ResultWaiting}, 2, "/invoice")
 
 	refused := &api.Traffic{Total: api.RequestCount{Requests: 200, Refused: 86}}

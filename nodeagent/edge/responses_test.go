@@ -226,7 +226,11 @@ func TestRefusalOfEdgeCountsForItsApp(t *testing.T) {
 	f.startService("web", func(http.ResponseWriter, *http.Request) {})
 	f.expect("GET /admin -> 403")
 
-	want := api.ResultCount{RequestResult: describeFailure(api.ResultRefused, errAddressDenied), Path: "/admin", Count: 1}
+	want := api.ResultCount{
+		RequestResult: describeFailure(api.ResultRefused, errAddressDenied),
+		Path:          "/admin",
+		Count:         1,
+	}
 
 	testkit.Eventually(t, "the refusal is counted", func() bool {
 		got := f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{webApp}, WithTraffic: true}).Traffic

@@ -22,7 +22,9 @@ func TestChangeShowsWhereLongValuesDiffer(t *testing.T) {
 			t.Errorf("edit at %d: %q does not tell the values apart, as the warning of a plan needs", at, after)
 		}
 
-		got := formatFieldChanges(api.RecordedChange{Fields: []api.FieldChange{{Path: "file", Old: before, New: after}}})
+		got := formatFieldChanges(
+			api.RecordedChange{Fields: []api.FieldChange{{Path: "file", Old: before, New: after}}},
+		)
 		if !strings.Contains(got, "port=7379") || !strings.Contains(got, "port=7380") {
 			t.Errorf("edit at %d: got %q, want both ports", at, got)
 		}

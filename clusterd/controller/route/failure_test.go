@@ -88,7 +88,8 @@ func TestPartialFailureBlamesOnlyRolloutThatBeganIt(t *testing.T) {
 			)
 		}
 
-		if window := "90 of 270 requests failed in the 90 seconds before 1970-01-01T02:46:40Z"; !strings.HasPrefix(got.Message, window) {
+		const window = "90 of 270 requests failed in the 90 seconds before 1970-01-01T02:46:40Z"
+		if !strings.HasPrefix(got.Message, window) {
 			t.Errorf("got %q, want %q", got.Message, window)
 		}
 	}

@@ -279,7 +279,9 @@ func listCommonest(counts map[resultPath]int) (list []api.ResultCount) {
 		list = append(list, api.ResultCount{RequestResult: key.result, Path: key.prefix, Count: n})
 	}
 
-	slices.SortFunc(list, func(a, b api.ResultCount) int { return cmp.Or(b.Count-a.Count, cmp.Compare(a.Path, b.Path)) })
+	slices.SortFunc(list, func(a, b api.ResultCount) int {
+		return cmp.Or(b.Count-a.Count, cmp.Compare(a.Path, b.Path))
+	})
 
 	return list[:min(len(list), api.MaxTrafficPaths)]
 }

@@ -16,7 +16,11 @@ func TestTrafficKeepsCommonestPathInBoundedMemory(t *testing.T) {
 
 	route, now := api.Routes.Ref("shop", "web"), time.Now()
 	fail := func(at time.Time, app, path string) {
-		h.Add(route, "", Request{At: at, Outcome: Failed, Delivery: Delivery{App: app, Pod: app + "-0", Path: path, Result: failed}})
+		h.Add(
+			route,
+			"",
+			Request{At: at, Outcome: Failed, Delivery: Delivery{App: app, Pod: app + "-0", Path: path, Result: failed}},
+		)
 	}
 	read := func(object api.Ref) *api.Traffic {
 		return h.Read(api.ResponsesQuery{Objects: []api.Ref{object}, WithTraffic: true}).Traffic
@@ -68,7 +72,11 @@ func TestAbandonedLongPollIsNoFailure(t *testing.T) {
 	route := api.Routes.Ref("shop", "web")
 	add := func(outcome Outcome, kind api.ResultKind, path string) {
 		way := Delivery{Pod: "a", Path: path, Duration: 20 * time.Second, Result: api.RequestResult{Kind: kind}}
-		h.Add(route, "", Request{At: time.Now(), Outcome: outcome, Delivery: way, Example: api.FailedRequest{Path: path}})
+		h.Add(
+			route,
+			"",
+			Request{At: time.Now(), Outcome: outcome, Delivery: way, Example: api.FailedRequest{Path: path}},
+		)
 	}
 
 	add(Failed, api.ResultAbandoned, "/invoice/1")
@@ -102,8 +110,16 @@ func TestGoodAnswersAreCountedForFailingPaths(t *testing.T) {
 func TestSuccessfulRequestAllocatesNothing(t *testing.T) {
 	var h History
 
-	req := Request{At: time.Now(), URL: "/", Delivery: Delivery{App: "web", Pod: "web-0", Path: "/", Duration: time.Millisecond}}
-	h.Add(api.Routes.Ref("shop", "web"), "", Request{At: req.At, Delivery: Delivery{App: "web", Path: "/", Result: failed}})
+	req := Request{
+		At:       time.Now(),
+		URL:      "/",
+		Delivery: Delivery{App: "web", Pod: "web-0", Path: "/", Duration: time.Millisecond},
+	}
+	h.Add(
+		api.Routes.Ref("shop", "web"),
+		"",
+		Request{At: req.At, Delivery: Delivery{App: "web", Path: "/", Result: failed}},
+	)
 
 	if got := testing.AllocsPerRun(100, func() { h.Add(api.Routes.Ref("shop", "web"), "", req) }); got != 0 {
 		t.Errorf("got %v allocations, want none", got)
