@@ -13,6 +13,11 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 )
 
+func TestMain(m *testing.M) {
+	testkit.Isolate()
+	testkit.Main(m)
+}
+
 func TestSocketsAreOpenOnDemand(t *testing.T) {
 	pod := networktest.New(t, 1)[0]
 
