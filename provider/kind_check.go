@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/url"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -331,7 +332,7 @@ func (r *kindResource[O]) addPlanError(diags *diag.Diagnostics, err error) {
 
 // isPermanentRejection reports whether the cluster would reject a write in the same way during apply.
 func isPermanentRejection(code api.Code) bool {
-	return code == api.Invalid || code == api.Denied || code == api.Unauthenticated || code == api.BadRequest
+	return slices.Contains([]api.Code{api.Invalid, api.Denied, api.Unauthenticated, api.BadRequest, api.TooLarge}, code)
 }
 
 const (

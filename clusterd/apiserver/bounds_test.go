@@ -37,7 +37,7 @@ func TestMultipliedLimitsAreRefused(t *testing.T) {
 		for want, spec := range map[string]string{
 			"at most 1200, got 2103":            `"init":[` + repeatEntry(3, `{"name":"c#",`+args+`}`) + `]`,
 			"keys must have at most 1024 bytes": `"files":{"` + strings.Repeat("/a", 513) + `":{}}`,
-			"at most 131072, got 132003":        `"args":["` + strings.Repeat("<", 22_000) + `"]`,
+			"at most 131072, got 132003":        `"args":["` + strings.Repeat("<", 132_000) + `"]`,
 			"each pod has a copy of the spec":   `"replicas":10000,` + args,
 			"at most 100 configs and secrets":   `"secrets":{` + repeatEntry(101, `"A#":"s#/k"`) + `}`,
 			"at most 300 entries":               `"files":{` + repeatEntry(301, `"/#":{}`) + `}`,
@@ -118,4 +118,37 @@ func TestEffectsEndWithTheirClient(t *testing.T) {
 			t.Errorf("got %v, want context.Canceled", err)
 		}
 	})
+}
+
+// TestLimitsCountTheBytesOfUsers fills a config, a secret and an app with texts that JSON makes longer.
+func TestLimitsCountTheBytesOfUsers(t *testing.T) {
+	for name, unit := range map[string]string{"markup and quotes": `<a b="">`, "control characters": "\x1b"} {
+		t.Run(name, func(t *testing.T) {
+			fill := func(bytes int) string { return strings.Repeat(unit, bytes/len(unit)) }
+
+			bubble(t, func(t *testing.T, _ *Server, c *client.Client) {
+				meta := api.Meta{Namespace: "default", Name: "full"}
+				data := map[string]string{"file": fill(api.MaxContent)}
+
+				config := &api.Config{Meta: meta, Spec: api.ConfigSpec{Data: data}}
+				config = must(client.Of(c, api.Configs).Create(t.Context(), config))(t)
+
+				if config.Spec.Data["file"] != data["file"] {
+					t.Errorf("got %d bytes of the config back, want %d", len(config.Spec.Data["file"]), api.MaxContent)
+				}
+
+				secret := &api.Secret{Meta: meta, Spec: api.SecretSpec{Data: data}}
+				must(client.Of(c, api.Secrets).Create(t.Context(), secret))(t)
+
+				app := &api.App{Meta: meta}
+				app.Spec.Image = "a:1"
+				app.Spec.Files = map[string]api.File{
+					"/inline": {Content: fill(api.MaxWorkloadBytes - 100)},
+					"/config": {Config: "full/file"},
+					"/secret": {Secret: "full/file"},
+				}
+				must(client.Of(c, api.Apps).Create(t.Context(), app))(t)
+			})
+		})
+	}
 }

@@ -71,14 +71,14 @@ var fieldClasses = map[string]fieldClass{
 	"Container.name": harmless("it names an init container within its pod"),
 
 	"File.content":       charged(api.QuotaObjectBytes, "container", `"files": {"/a": {"content": "`+bulk+`"}}`),
-	"File.config secret": bounded("a config or secret of the same namespace has at most 512Ki"),
+	"File.config secret": bounded("a config or secret of the same namespace has at most 1Mi"),
 	"File.mode":          harmless("it has no setuid bit"),
 
 	"Mount.volume":               harmless("it names a volume of the same namespace, which is charged"),
 	"Mount.size":                 charged(api.QuotaStorage, "app", `"stateful": {}, "replicas": 2, `+ordinalVolume),
 	"Mount.scratch":              charged(api.QuotaStorage, "container", `"mounts": {"/s": {"scratch": "2Gi"}}`),
 	"Mount.host":                 needsAllow("host_paths", "container", `"mounts": {"/h": {"host": "/srv"}}`),
-	"Mount.config secret":        bounded("a config or secret of the same namespace has at most 512Ki and 1000 keys"),
+	"Mount.config secret":        bounded("a config or secret of the same namespace has at most 1Mi and 1000 keys"),
 	"Mount.writers":              harmless("it applies only to a host directory that the namespace allows"),
 	"Mount.name":                 harmless("it shares scratch space only within the pod"),
 	"Mount.in_memory":            bounded("its files count towards the pod's memory limit"),

@@ -165,7 +165,7 @@ func (s *Server) fetchMaintenanceStatus(
 		return status, errors.New("it responds with " + resp.Status)
 	}
 
-	err = json.NewDecoder(io.LimitReader(resp.Body, api.MaxObject)).Decode(&status)
+	err = json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&status)
 
 	return status, err
 }

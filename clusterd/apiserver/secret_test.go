@@ -375,7 +375,7 @@ func TestAddedValues(t *testing.T) {
 		hash = must(write(api.SecretSpec{Data: map[string]string{"a": large}}))(t).Spec.Hash
 
 		_, err := write(api.SecretSpec{Hash: hash, Data: map[string]string{"b": large}})
-		wantError(t, err, api.Invalid, "total size must be at most")
+		wantError(t, err, api.Invalid, "all values together must have at most")
 
 		secret = must(write(api.SecretSpec{Data: map[string]string{}, Generate: map[string]api.Generate{"c": {}}}))(t)
 		if got := strings.Join(secret.Effective.Keys, ","); got != "c" {

@@ -180,7 +180,7 @@ func TestErrorsNameFields(t *testing.T) {
 		}
 
 		code, got = call(s, system, "PUT", "/v1/namespaces/default/apps/web",
-			`{"spec":{"image":"`+strings.Repeat("x", 2<<20)+`"}}`)
+			`{"spec":{"image":"`+strings.Repeat("x", api.MaxRequest)+`"}}`)
 		if code != 413 {
 			t.Errorf("spec that is too large: %d %.200s, want 413", code, got)
 		}

@@ -370,7 +370,7 @@ func (tc *testCluster) buildLargestSpecs(k api.Info) []largeSpec {
 			continue
 		}
 
-		limit := api.MaxObject
+		limit := api.MaxSpecBytes
 		if hasPods(k) {
 			limit = api.MaxWorkloadBytes
 		}

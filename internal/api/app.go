@@ -106,8 +106,7 @@ func (s AppSpec) Validate() error {
 	}
 
 	pods := min(s.MostReplicas(), MaxReplicas) // validateCount reports a higher number
-	// The size comes first, because it limits the cost of the other checks (decision 116).
-	if err := checkWorkloadSize(s, countField, pods); err != nil {
+	if err := checkCopies(s, countField, pods); err != nil {
 		return err
 	}
 

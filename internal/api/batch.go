@@ -2,11 +2,9 @@ package api
 
 import "encoding/json"
 
-// Maximum size of an object and of a batch in a request, in bytes.
-const (
-	MaxObject = 1 << 20
-	MaxBatch  = 8 << 20
-)
+// MaxRequest is the maximum size of a request with an object or a batch, in bytes of JSON. Every valid spec fits,
+// although JSON has six bytes for a control character, so users meet only the limits that count their own bytes.
+const MaxRequest = 8 << 20
 
 // MaxBatchWrites is the maximum number of writes in one batch. It keeps the resulting
 // transaction, which also reads and writes other keys, within the limit of the store.

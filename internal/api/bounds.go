@@ -24,6 +24,9 @@ var (
 // MaxKeyBytes limits the keys of all maps. Many are paths, whose cost grows with the square of their length.
 const MaxKeyBytes = 1024
 
+// MaxSpecBytes limits all texts of a declared spec. Configs and secrets have MaxContent instead.
+const MaxSpecBytes = 1 << 20
+
 // Bounds returns the limits for the specs of the kind.
 func (k *Kind[O]) Bounds() Bounds {
 	if k.Derived {
@@ -41,7 +44,7 @@ func (k *Kind[O]) Bounds() Bounds {
 // Extent is the size of a value with all that it contains.
 type Extent struct {
 	Entries int // of all maps and lists
-	Bytes   int // of all texts and keys, as JSON encodes them
+	Bytes   int // of all texts and keys, without the escapes of JSON
 
 	longest     int    // entries of the longest map or list
 	longestPath string // relative to the value
@@ -100,7 +103,7 @@ func Measure(spec any) Extent { return measureValue(reflect.ValueOf(spec)) }
 func measureValue(v reflect.Value) (e Extent) {
 	switch v.Kind() {
 	case reflect.String:
-		e.Bytes = measureText(v.String())
+		e.Bytes = v.Len()
 	case reflect.Pointer, reflect.Interface:
 		return measureValue(v.Elem())
 	case reflect.Struct:
@@ -118,7 +121,7 @@ func measureValue(v reflect.Value) (e Extent) {
 	case reflect.Map:
 		for entry := v.MapRange(); entry.Next(); {
 			key := entry.Key().String()
-			e.Bytes += measureText(key)
+			e.Bytes += len(key)
 			e.AddPart(measureValue(entry.Value()), func() string { return keyPath(key) })
 
 			if len(key) > max(MaxKeyBytes, e.keyBytes) {
@@ -139,20 +142,24 @@ func getJSONName(f reflect.StructField) string {
 	return name
 }
 
-// measureText returns the bytes of a text in JSON, where one character can take six.
-func measureText(text string) int {
-	size := len(text)
+// checkSpecSize bounds the texts of a spec, whose extent is e.
+func checkSpecSize(spec any, e Extent) (errs Errors) {
+	most, advice := MaxSpecBytes, "remove some, or split the object"
 
-	for i := range len(text) {
-		switch c := text[i]; {
-		case c == '"', c == '\\', c == '\n', c == '\r', c == '\t':
-			size++
-		case c < ' ', c == '<', c == '>', c == '&':
-			size += len(`\u0000`) - 1
-		}
+	switch spec.(type) {
+	case *ConfigSpec, *SecretSpec:
+		return nil // checkData counts binary data without its base64
+	case *AppSpec, *JobSpec:
+		most, advice = MaxWorkloadBytes, "move large ones to a config, and use it in files or mounts"
 	}
 
-	return size
+	if e.Bytes > most {
+		field, size := findLargestField(reflect.ValueOf(spec).Elem())
+		errs.Addf(join("spec", field), "has %d bytes, and all texts together must have at most %d, got %d: %s",
+			size, most, e.Bytes, advice)
+	}
+
+	return errs
 }
 
 // Limits of apps and jobs, whose specs the cluster copies into each pod, rollout and run.
@@ -165,19 +172,14 @@ const (
 	entryOverhead = 32
 )
 
-// checkWorkloadSize bounds the spec of an app or job, and its copies in the number of pods that countField declares.
-func checkWorkloadSize(spec any, countField string, pods int) error {
+// checkCopies bounds the copies of the spec of an app or job, in the number of pods that countField declares.
+func checkCopies(spec any, countField string, pods int) error {
 	var errs Errors
 
 	e := Measure(spec)
 	perPod := max(1, e.Bytes+e.Entries*entryOverhead)
 
-	switch most := maxCopiedBytes / perPod; {
-	case e.Bytes > MaxWorkloadBytes:
-		field, size := findLargestField(reflect.ValueOf(spec))
-		errs.Addf(field, "has %d bytes, and all texts together must have at most %d, got %d: "+
-			"move large ones to a config", size, MaxWorkloadBytes, e.Bytes)
-	case pods > most:
+	if most := maxCopiedBytes / perPod; pods > most {
 		errs.Addf(countField, "must be at most %d, got %d: each pod has a copy of the spec with %d bytes, and all "+
 			"copies can have %s; move large texts to a config", most, pods, perPod, Size(maxCopiedBytes))
 	}
@@ -203,9 +205,9 @@ func (s RouteSpec) checkInherited() error {
 	const maxEntries = 20_000
 
 	rules := len(s.Paths)
-	if e := Measure(s.Defaults); rules*e.Entries > maxEntries || rules*e.Bytes > MaxObject {
+	if e := Measure(s.Defaults); rules*e.Entries > maxEntries || rules*e.Bytes > MaxSpecBytes {
 		return fmt.Errorf("must have at most %d entries and %d bytes, got %d and %d: each of the %d rules has a copy; "+
-			"remove some, or split the route", maxEntries/rules, MaxObject/rules, e.Entries, e.Bytes, rules)
+			"remove some, or split the route", maxEntries/rules, MaxSpecBytes/rules, e.Entries, e.Bytes, rules)
 	}
 
 	return nil

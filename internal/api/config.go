@@ -34,7 +34,7 @@ type Config Declared[ConfigSpec, VersionedStatus]
 
 // ConfigSpec declares a config.
 type ConfigSpec struct {
-	Data       map[string]string `json:"data,omitempty" doc:"Texts by key, such as log_level, nginx.conf or sites/shop.conf. At most 512 KiB in total, including binary_data."`
+	Data       map[string]string `json:"data,omitempty" doc:"Texts by key, such as log_level, nginx.conf or sites/shop.conf. At most 1 MiB in total, including binary_data."`
 	BinaryData map[string]string `json:"binary_data,omitempty" doc:"Binary data by key, as base64 text, such as filebase64(\"trust.jks\"). Containers get the decoded bytes, and only as files."`
 }
 
@@ -130,11 +130,36 @@ type VersionedStatus struct {
 	Message    string        `json:"message,omitempty" doc:"The reason for people."`
 }
 
-// Maximum size in bytes, and maximum number of keys, of a config or secret.
+// Limits of a config or secret.
 const (
-	MaxContent     = 512 << 10
+	// MaxContent limits the bytes of all values. As in Kubernetes, keys do not count, so a file of 1 MiB fits.
+	MaxContent     = 1 << 20
 	MaxContentKeys = 1000
 )
+
+// MeasureValues returns the bytes that count towards MaxContent. binary has base64 text.
+func MeasureValues(data, binary map[string]string) (bytes int) {
+	for _, size := range measureKeys(data, binary) {
+		bytes += size
+	}
+
+	return bytes
+}
+
+// measureKeys returns the bytes that containers get for each key. binary has base64 text.
+func measureKeys(data, binary map[string]string) map[string]int {
+	sizes := make(map[string]int, len(data)+len(binary))
+	for key, text := range data {
+		sizes[key] = len(text)
+	}
+
+	for key, text := range binary {
+		ignored := strings.Count(text, "=") + strings.Count(text, "\n") + strings.Count(text, "\r")
+		sizes[key] = base64.RawStdEncoding.DecodedLen(len(text) - ignored)
+	}
+
+	return sizes
+}
 
 // Validate returns all violations.
 func (s ConfigSpec) Validate() error {
@@ -148,13 +173,17 @@ func (s ConfigSpec) Validate() error {
 // checkData checks the keys and sizes of the fields data and binary_data. Its errors do not contain
 // values, which may be secret.
 func checkData(data, binary map[string]string) error {
+	// The size comes first, because it limits the cost of the other checks.
+	if err := checkDataSize(data, binary); err != nil {
+		return err
+	}
+
 	var errs Errors
-	size := 0
+
 	for _, k := range sortedKeys(data) {
 		at := FieldPath("data", k)
 		errs.Add(at, checkKey(k))
 
-		size += len(k) + len(data[k])
 		if strings.ContainsRune(data[k], 0) {
 			errs.Addf(at,
 				"contains a NUL byte, which environment variables and text cannot have: "+
@@ -166,21 +195,16 @@ func checkData(data, binary map[string]string) error {
 		at := FieldPath("binary_data", k)
 		errs.Add(at, checkKey(k))
 
-		decoded, err := base64.StdEncoding.DecodeString(binary[k])
+		_, err := base64.StdEncoding.DecodeString(binary[k])
 		if position, ok := errors.AsType[base64.CorruptInputError](err); ok {
 			errs.Addf(at,
 				"must be base64 text, such as from filebase64, but is invalid at byte %d: use data for other text",
 				int64(position))
 		}
 
-		size += len(k) + len(decoded)
 		if _, dup := data[k]; dup {
 			errs.Addf(at, "data also has this key: remove one of them")
 		}
-	}
-
-	if size > MaxContent {
-		errs.Addf("data", "total size must be at most %d bytes, got %d", MaxContent, size)
 	}
 
 	if n := len(data) + len(binary); n > MaxContentKeys {
@@ -188,6 +212,28 @@ func checkData(data, binary map[string]string) error {
 	}
 
 	return errs.Err()
+}
+
+// checkDataSize requires that the values fit MaxContent. The error names the largest key.
+func checkDataSize(data, binary map[string]string) error {
+	size := MeasureValues(data, binary)
+	if size <= MaxContent {
+		return nil
+	}
+
+	sizes := measureKeys(data, binary)
+	key := findLargest(sizes)
+
+	field := "data"
+	if _, isBinary := binary[key]; isBinary {
+		field = "binary_data"
+	}
+
+	var errs Errors
+	errs.Addf(FieldPath(field, key), "has %d bytes, and all values together must have at most %d, got %d: "+
+		"split them over several objects, or put large files into the image or a volume", sizes[key], MaxContent, size)
+
+	return errs
 }
 
 func checkKey(k string) error {

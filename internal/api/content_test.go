@@ -10,7 +10,7 @@ import (
 // TestBinaryDataValidation checks configs and secrets with binary data. No error contains a value.
 func TestBinaryDataValidation(t *testing.T) {
 	jks := base64.StdEncoding.EncodeToString([]byte("\xfe\xed\xfe\xed\x00hunter2"))
-	largest := base64.StdEncoding.EncodeToString(make([]byte, MaxContent-1)) // the key has one byte
+	largest := base64.StdEncoding.EncodeToString(make([]byte, MaxContent))
 	for _, tc := range []struct {
 		data, binary map[string]string
 		want         string
@@ -19,9 +19,9 @@ func TestBinaryDataValidation(t *testing.T) {
 		{map[string]string{"url": "x"}, map[string]string{"key.jks": jks, "empty": ""}, ""},
 		{nil, map[string]string{"k": largest}, ""},
 		{
-			map[string]string{"k2": ""},
+			map[string]string{"k2": "x"},
 			map[string]string{"k": largest},
-			"data: total size must be at most 524288 bytes, got 524290",
+			"binary_data.k: has 1048576 bytes, and all values together must have at most 1048576, got 1048577",
 		},
 		{
 			nil,

@@ -125,7 +125,7 @@ const (
 func (s JobSpec) Validate() error {
 	// Each pod has a copy of the spec. The count is capped here, so that too many completions get the range error below
 	// instead of one about the size.
-	if err := checkWorkloadSize(s, "completions", min(Deref(s.Completions), MaxCompletions)); err != nil {
+	if err := checkCopies(s, "completions", min(Deref(s.Completions), MaxCompletions)); err != nil {
 		return err
 	}
 

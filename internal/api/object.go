@@ -282,7 +282,12 @@ func checkObject(o Any, kind, onlyName string, scope Scope, bounds Bounds) error
 	m := o.GetMeta()
 
 	// The bounds come first, because they limit the cost of all other checks.
-	errs := bounds.Check("spec", Measure(o.GetSpec()))
+	extent := Measure(o.GetSpec())
+
+	errs := bounds.Check("spec", extent)
+	if errs == nil && bounds != derivedBounds {
+		errs = checkSpecSize(o.GetSpec(), extent)
+	}
 
 	errs = append(errs, bounds.Check("meta.labels", Measure(m.Labels))...)
 	if errs != nil {

@@ -3,7 +3,6 @@ package api
 import (
 	"encoding/base64"
 	"fmt"
-	"strings"
 )
 
 // A node writes files for a pod that neither a cgroup nor a quota counts:
@@ -64,16 +63,7 @@ func NewFootprint(sizes map[string]int) (f Footprint) {
 
 // MeasureData returns the footprint of texts, and of binary data as base64 text.
 func MeasureData(data, binary map[string]string) Footprint {
-	sizes := make(map[string]int, len(data)+len(binary))
-	for key, text := range data {
-		sizes[key] = len(text)
-	}
-
-	for key, text := range binary {
-		sizes[key] = base64.RawStdEncoding.DecodedLen(len(strings.TrimRight(text, "=")))
-	}
-
-	return NewFootprint(sizes)
+	return NewFootprint(measureKeys(data, binary))
 }
 
 // addDirectories adds the directories above a path to a set, and returns the bytes of the new ones.
@@ -184,7 +174,7 @@ func (t PodTemplate) MeasureFiles(footprints map[string]Footprint) FileUse {
 }
 
 // findLargest returns the first key with the largest value, or "".
-func findLargest(sizes map[string]int64) (largest string) {
+func findLargest[N int | int64](sizes map[string]N) (largest string) {
 	for _, key := range sortedKeys(sizes) {
 		if largest == "" || sizes[key] > sizes[largest] {
 			largest = key

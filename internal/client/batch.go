@@ -8,9 +8,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// batchPath is the URL path of batches.
-const batchPath = "/v1/batch"
-
 // Batch applies all writes in one transaction, or none. The fields of the error name the
 // failed writes as writes[i].
 func (c *Client) Batch(ctx context.Context, writes []api.BatchWrite) (revision int64, err error) {
@@ -27,7 +24,7 @@ func (c *Client) BatchIf(
 	}
 
 	var out api.BatchAnswer
-	err = c.Call(ctx, http.MethodPost, batchPath, nil, api.Batch{Preconditions: preconditions, Writes: writes}, &out)
+	err = c.Call(ctx, http.MethodPost, "/v1/batch", nil, api.Batch{Preconditions: preconditions, Writes: writes}, &out)
 
 	return out.Revision, err
 }

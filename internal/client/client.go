@@ -648,25 +648,14 @@ func decodeError(resp *http.Response) *api.Error {
 // encodeBody returns in as the JSON body of r. It checks the size, because a server that closes
 // the connection on a large request looks like one that is down.
 func encodeBody(r Request, in any) ([]byte, error) {
-	body, err := json.Marshal(in)
+	body, err := wire.Marshal(in)
 	if err != nil {
 		return nil, fmt.Errorf("encode %s: %w", r.Path, err)
 	}
 
-	limit := api.MaxObject
-	if r.Path == batchPath {
-		limit = api.MaxBatch
-	}
-
-	if len(body) > limit {
-		return nil, api.Errorf(
-			api.TooLarge,
-			"%s %s: the object has %d KiB, at most %d are allowed: keep large contents in images, volumes, or several configs",
-			r.Method,
-			r.Path,
-			len(body)>>10,
-			limit>>10,
-		)
+	if len(body) > api.MaxRequest {
+		return nil, api.Errorf(api.TooLarge, "%s %s: the request must have at most %d bytes, got %d: "+
+			"keep large contents in images, volumes, or several configs", r.Method, r.Path, api.MaxRequest, len(body))
 	}
 
 	return body, nil

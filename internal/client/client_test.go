@@ -55,7 +55,7 @@ func TestTooLargeObjectIsNotSent(t *testing.T) {
 	defer c.Close()
 
 	app := &api.App{Meta: api.Meta{Namespace: "default", Name: "web"}}
-	app.Spec.Env = map[string]string{"A": strings.Repeat("x", api.MaxObject)}
+	app.Spec.Env = map[string]string{"A": strings.Repeat("x", api.MaxRequest)}
 
 	_, err = Of(c, api.Apps).Create(t.Context(), app)
 	if !api.Is(err, api.TooLarge) || !strings.Contains(err.Error(), "apps/web") || requests > 0 {

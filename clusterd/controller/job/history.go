@@ -1,11 +1,11 @@
 package job
 
 import (
-	"encoding/json"
 	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // recordGeneration returns the history of a job with its current generation, for clusterd rollout undo. contents are
@@ -19,7 +19,7 @@ func recordGeneration(job *api.Job, contents map[string]string) []api.Rollout {
 
 	history := slices.Clone(job.Status.History)
 	if len(history) == 0 || history[0].Generation != job.Meta.Generation {
-		spec, _ := json.Marshal(job.Spec) // all types of the API can be marshaled
+		spec, _ := wire.Marshal(job.Spec) // all types of the API can be marshaled
 
 		entry := api.DescribeGeneration(&job.Meta, spec, job.Spec.PodTemplate, job.Effective.PodTemplate)
 		entry.Number = entry.Generation

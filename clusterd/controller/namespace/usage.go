@@ -1,11 +1,11 @@
 package namespace
 
 import (
-	"encoding/json"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // A charge is the amount of a namespace's quota that an object uses. An app or job is elastic if its pods may use more
@@ -50,7 +50,7 @@ func sumCharges(snap *reconcile.Snapshot, ns *api.Namespace) (sum api.Charge) {
 			return api.ChargeOf(o, 0)
 		}
 
-		spec, _ := json.Marshal(o.GetSpec()) // it was decoded from JSON
+		spec, _ := wire.Marshal(o.GetSpec()) // it was decoded from JSON
 
 		return api.ChargeOf(o, len(spec))
 	}

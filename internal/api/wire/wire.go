@@ -1,8 +1,9 @@
 // Package wire decodes JSON like encoding/json, in half the time and with half the garbage.
-// Use it where every write, pod start or response is decoded.
+// Use it where every write, pod start or response is decoded, and to encode what users have written.
 package wire
 
 import (
+	jsonv1 "encoding/json"
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"io"
@@ -15,6 +16,12 @@ var lenient = json.JoinOptions(
 	jsontext.AllowInvalidUTF8(true),
 	json.MatchCaseInsensitiveNames(true),
 )
+
+var unescaped = json.JoinOptions(jsonv1.DefaultOptionsV1(), jsontext.EscapeForHTML(false))
+
+// Marshal encodes like encoding/json, but does not turn <, > and & into six bytes each. Specs are stored byte for byte
+// (decision 1), so markup would take several times its size in the store and in the quota.
+func Marshal(v any) ([]byte, error) { return json.Marshal(v, unescaped) }
 
 // Unmarshal decodes raw, which holds one value.
 func Unmarshal(raw []byte, into any) error { return json.Unmarshal(raw, into, lenient) }

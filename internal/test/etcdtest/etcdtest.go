@@ -55,7 +55,7 @@ func config(dir string) *embed.Config {
 	cfg.UnsafeNoFsync = true
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 	cfg.MaxTxnOps = 1024
-	cfg.MaxRequestBytes = 16 << 20
+	cfg.MaxRequestBytes = 32 << 20
 	cfg.AuthTokenTTL = 1
 	cfg.BcryptCost = 4 // the smallest allowed values
 	cfg.ListenPeerUrls = loopback("127.0.0.1:0")

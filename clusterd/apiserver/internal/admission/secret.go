@@ -84,7 +84,7 @@ func encryptSecret(t *Txn, old *state.Object, in *Write) (*Write, error) {
 			return nil, err
 		}
 
-		if err := retained.putRemaining(t, values); err != nil {
+		if err := retained.putRemaining(t, values, binaryKeys); err != nil {
 			return nil, err
 		}
 	}

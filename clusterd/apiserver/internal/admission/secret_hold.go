@@ -19,8 +19,9 @@ func putHeldVersions(t *Txn, ref api.Ref, current string, status api.VersionedSt
 		return err
 	}
 
-	// These versions pass no quota, because that must not keep a hold from ending. The budget bounds them instead.
-	budget := int64(api.MaxContent)
+	// These versions pass no quota, because that must not keep a hold from ending. Together they may take as
+	// much as one secret instead. Size includes the JSON around the values, so a full secret alone exceeds MaxContent.
+	var stored int64
 
 	for _, hold := range api.ListHolds(status.ListReleasedKeys(versions), current) {
 		if len(hold) == 0 || t.admission.Space.IsFull() {
@@ -37,8 +38,8 @@ func putHeldVersions(t *Txn, ref api.Ref, current string, status api.VersionedSt
 			continue
 		}
 
-		budget -= version.Size.Bytes()
-		if budget < 0 {
+		stored += version.Size.Bytes()
+		if stored > max(api.MaxContent, version.Size.Bytes()) {
 			return nil
 		}
 

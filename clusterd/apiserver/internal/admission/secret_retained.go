@@ -84,19 +84,22 @@ func retainDeletedSecret(t *Txn, ref api.Ref, secret *api.Secret) error {
 
 // putRemaining stages what stays retained beside the new values of a secret. Together they must fit into one version,
 // so that adding and removing keys cannot fill the store, and the deletion of the secret can retain all of them.
-func (r *Retained) putRemaining(t *Txn, values map[string]string) error {
+func (r *Retained) putRemaining(t *Txn, values map[string]string, binaryKeys []string) error {
 	for key := range values {
 		r.drop(key)
 	}
 
-	all := maps.Clone(values)
-	maps.Copy(all, r.Values)
+	keys := len(values) + len(r.Values)
+	bytes := api.MeasureValues(api.ContentSpec{BinaryKeys: binaryKeys}.SplitData(values)) +
+		api.MeasureValues(r.spec.SplitData(r.Values))
 
-	isTooLarge := len(all) > api.MaxContentKeys || measureValues(all).Bytes() > api.MaxContent
+	// The error has no sum of bytes, which would reveal the length of the retained values.
+	isTooLarge := keys > api.MaxContentKeys || bytes > api.MaxContent
 	if len(r.was) > 0 && len(r.Values) > 0 && isTooLarge {
 		return state.InvalidField(r.owner, "spec",
-			"is too large together with the values that are retained of its earlier keys: "+
-				"if no data needs those, run clusterd delete content %s -n %s", r.name, r.owner.Namespace)
+			"must have at most %d keys and %d bytes together with the %d values that are retained of its earlier "+
+				"keys: if no data needs those, run clusterd delete content %s -n %s",
+			api.MaxContentKeys, api.MaxContent, len(r.Values), r.name, r.owner.Namespace)
 	}
 
 	return r.Put(t)

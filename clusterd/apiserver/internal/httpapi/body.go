@@ -24,9 +24,14 @@ func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error)
 	controller := http.NewResponseController(w)
 	_ = controller.SetReadDeadline(time.Now().Add(BodyTimeout)) // not all writers support deadlines
 
+	if r.ContentLength > maxBytes {
+		return nil, api.Errorf(api.TooLarge,
+			"the request body is larger than the limit of %d bytes: it has %d", maxBytes, r.ContentLength)
+	}
+
 	size := maxBytes
 	if r.ContentLength >= 0 {
-		size = min(size, r.ContentLength)
+		size = r.ContentLength
 	}
 
 	release, hasRoom := limit.TryCharge(r.Request, int(size))

@@ -43,7 +43,7 @@ type stagedWrite func(t *admission.Txn) error
 
 // serveBatch handles POST /v1/batch. It applies all writes in one transaction, or none.
 func (h *Handler) serveBatch(w http.ResponseWriter, r *httpapi.Request) error {
-	batch, err := httpapi.DecodeBody[api.Batch](w, r, api.MaxBatch, strictjson.Check)
+	batch, err := httpapi.DecodeBody[api.Batch](w, r, api.MaxRequest, strictjson.Check)
 	if err != nil {
 		return err
 	}

@@ -36,7 +36,7 @@ func (h *Handler) serveEffects(w http.ResponseWriter, r *httpapi.Request) error 
 		return api.Errorf(api.Denied, "only users may ask for the effects of a change")
 	}
 
-	proposal, err := httpapi.DecodeBody[api.Proposal](w, r, api.MaxBatch, strictjson.Check)
+	proposal, err := httpapi.DecodeBody[api.Proposal](w, r, api.MaxRequest, strictjson.Check)
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ func (h *Handler) servePlan(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	raw, err := httpapi.ReadBody(w, r, api.MaxObject)
+	raw, err := httpapi.ReadBody(w, r, api.MaxRequest)
 	if err != nil {
 		return err
 	}

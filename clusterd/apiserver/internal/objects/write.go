@@ -35,7 +35,7 @@ func (h *Handler) servePut(w http.ResponseWriter, r *httpapi.Request) error {
 		return err
 	}
 
-	raw, err := httpapi.ReadBody(w, r, api.MaxObject)
+	raw, err := httpapi.ReadBody(w, r, api.MaxRequest)
 	if err != nil {
 		return err
 	}
@@ -202,6 +202,9 @@ func encodeIdentity(o *state.Object) []byte {
 	return (&state.Object{Kind: o.Kind, Meta: &meta, Spec: []byte(`{}`)}).Encode()
 }
 
+// maxStatusRequest is lower than api.MaxRequest, because no quota bounds what a node reports.
+const maxStatusRequest = 1 << 20
+
 // serveStatus handles PUT of an object's status, or of one part of the status if part is not empty.
 // The rest of the body is ignored. Status fields that this server's version does not know are
 // preserved. admission.PutStatus authorizes the write, because the rights of a node depend on the stored object.
@@ -211,7 +214,7 @@ func (h *Handler) serveStatus(w http.ResponseWriter, r *httpapi.Request, part st
 		return err
 	}
 
-	raw, err := httpapi.ReadBody(w, r, api.MaxObject)
+	raw, err := httpapi.ReadBody(w, r, maxStatusRequest)
 	if err != nil {
 		return err
 	}

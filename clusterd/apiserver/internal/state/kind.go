@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/strictjson"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 )
 
 // Root is the prefix of all keys, so that the cache needs only one watch.
@@ -128,17 +129,14 @@ func Section(typed api.Any, field string) json.RawMessage {
 	return Marshal(reflect.ValueOf(typed).Elem().FieldByName(field).Interface())
 }
 
-// Marshal is json.Marshal without HTML escapes, which would alter specs that are stored byte for byte (decision 1).
+// Marshal is wire.Marshal for values that cannot fail.
 func Marshal(v any) json.RawMessage {
-	var b bytes.Buffer
-	enc := json.NewEncoder(&b)
-	enc.SetEscapeHTML(false)
-
-	if err := enc.Encode(v); err != nil {
+	b, err := wire.Marshal(v)
+	if err != nil {
 		panic(err) // every api type marshals
 	}
 
-	return bytes.TrimSuffix(b.Bytes(), []byte("\n"))
+	return b
 }
 
 // SameJSON reports whether two values are equal except for white space and the order of

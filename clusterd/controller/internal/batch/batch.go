@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
@@ -24,7 +25,7 @@ const maxObjects = api.MaxBatchWrites / 2
 
 // maxBytes limits the bytes of objects in one transaction, unless it writes a single object.
 // It is half of what the API accepts in a request.
-const maxBytes = api.MaxBatch / 2
+const maxBytes = api.MaxRequest / 2
 
 // Write is one write of a transaction, and the object that it changes.
 type Write struct {
@@ -106,7 +107,7 @@ func marshalObject[O api.Any](k *api.Kind[O], o O) json.RawMessage {
 }
 
 func marshal(v any) json.RawMessage {
-	b, err := json.Marshal(v)
+	b, err := wire.Marshal(v)
 	if err != nil {
 		panic(err) // all API types can be marshalled
 	}

@@ -45,8 +45,8 @@ func TestWritesAreSplit(t *testing.T) {
 					size += bytes
 				}
 
-				if size > api.MaxBatch {
-					t.Errorf("a transaction writes %d bytes, want at most %d", size, api.MaxBatch)
+				if size > api.MaxRequest {
+					t.Errorf("a transaction writes %d bytes, want at most %d", size, api.MaxRequest)
 				}
 			}
 

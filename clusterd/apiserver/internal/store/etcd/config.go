@@ -64,8 +64,9 @@ type Config struct {
 // defaultQuota is the default of Config.Quota.
 const defaultQuota = 8 << 30
 
-// maxRequest is the maximum size of a transaction in bytes.
-const maxRequest = 16 << 20
+// maxRequest is the maximum size of a transaction in bytes. One of a config has its data three times: as spec,
+// effective spec and version. So this holds three times the largest request to the API, and the rest of a group.
+const maxRequest = 32 << 20
 
 // embed returns the configuration for etcd, and the path of the client socket.
 func (c Config) embed() (cfg *embed.Config, socket string, err error) {
