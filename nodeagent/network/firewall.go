@@ -29,6 +29,7 @@ const (
 
 	// The kernel fills these with links of pods.
 	setConnections = "connections" // with a sample of their open connections
+	setRates       = "rates"       // with a token bucket for their new connections
 	setOverLimit   = "over_limit"  // whose last counted connection was refused
 	setPaused      = "paused"      // whose connections are refused without counting them
 )
@@ -219,9 +220,8 @@ func (f *firewall) declare(l *nft.Layout) {
 		l.AddRule(forward, isVXLAN, isMasqueraded, nft.IPv4.Destination.NotIn(f.cfg.Pods), drop)
 	}
 
-	// Pods keep their MTU. With these rules, TCP does not depend on ICMP to learn that of a tunnel.
-	l.AddRule(forward, toTunnel, clampMSS())
-	l.AddRule(forward, fromTunnel, clampMSS())
+	// Pods keep their MTU. With this rule, TCP does not depend on ICMP to learn that of the path to another node.
+	l.AddRule(forward, clampMSS())
 }
 
 // declareNoTrack keeps VXLAN packets between nodes out of the connection table. Their source

@@ -32,6 +32,7 @@ const (
 
 	ethernetMTU = 1500
 	minMTU      = 1280 // of IPv6
+	maxMTU      = 9216 // of switches; the node's address may also be on lo, which has 65536
 )
 
 // mesh connects the node to the other nodes, its peers. To assert something means to bring the kernel to the wanted
@@ -57,7 +58,7 @@ type mesh struct {
 	peers  []peer
 	links  tunnelLinks
 	routes []route
-	mtus   map[netip.Addr]int // of the peers with a smaller MTU than the tunnel's link
+	mtus   map[netip.Addr]int // of the peers with a smaller MTU than their link
 }
 
 // RemoveKey deletes the WireGuard key below Config.DataDir, if there is one. The next Open creates another. For its
@@ -230,16 +231,18 @@ func (m *mesh) isOnLink(address netip.Addr) bool {
 	return routes[0].Type == unix.RTN_UNICAST && routes[0].Gw == nil && routes[0].Via == nil
 }
 
-// chooseMTUs asks the prober for the MTUs of the peers behind a tunnel.
-func (m *mesh) chooseMTUs(uplinkMTU, overhead int) {
-	var targets []netip.Addr
+// chooseMTUs asks the prober for the MTUs of the peers. A direct path needs that, too: a VLAN or a virtual switch may
+// pass less than the link says, and sends no ICMP.
+func (m *mesh) chooseMTUs(uplink, tunnel pathprobe.Link) {
+	links := map[netip.Addr]pathprobe.Link{}
 	for _, p := range m.peers {
-		if p.path != api.PathDirect {
-			targets = append(targets, p.Subnet.Addr())
+		links[p.Subnet.Addr()] = tunnel
+		if p.path == api.PathDirect {
+			links[p.Subnet.Addr()] = uplink
 		}
 	}
 
-	m.mtus = m.mtuProber.SetPeers(targets, max(uplinkMTU-overhead, minMTU), overhead)
+	m.mtus = m.mtuProber.SetPeers(links)
 }
 
 func (m *mesh) assertFirewall() error { return m.firewall.assert(m.settings, m.peers, m.leases.Pods) }
@@ -251,7 +254,7 @@ func (m *mesh) assertTunnels() error {
 		return err
 	}
 
-	source, mtu, err := m.findUplink()
+	source, uplinkMTU, err := m.findUplink()
 	if err != nil {
 		return err
 	}
@@ -262,15 +265,18 @@ func (m *mesh) assertTunnels() error {
 		overhead = wireguardOverhead
 	}
 
+	// Tunnels use no jumbo frames, because those rarely pass a router.
+	mtu := max(min(uplinkMTU, ethernetMTU)-overhead, minMTU)
+
 	m.socket.source.Store(&source)
-	m.chooseMTUs(mtu, overhead)
+	m.chooseMTUs(pathprobe.Link{MTU: uplinkMTU}, pathprobe.Link{MTU: mtu, Overhead: overhead})
 
 	var errs []error
 
 	// The VXLAN link is always created, because it receives probes. A failure counts only if routes need the link:
 	// those to a peer, or the one to IPv6 services.
 	needsVXLAN := m.ipv6.IsValid() || slices.ContainsFunc(m.peers, func(p peer) bool { return p.path == api.PathVXLAN })
-	if err := m.assertVXLAN(source, mtu-overhead); err != nil && needsVXLAN {
+	if err := m.assertVXLAN(source, mtu); err != nil && needsVXLAN {
 		errs = append(errs, fmt.Errorf("VXLAN on UDP port %d: %w", api.VXLANPort, err))
 	}
 
@@ -279,7 +285,7 @@ func (m *mesh) assertTunnels() error {
 	}
 
 	// A node whose peers are all unproven works without WireGuard, so an upgrade must not make it unready.
-	switch err := m.assertWireGuard(mtu - overhead); {
+	switch err := m.assertWireGuard(mtu); {
 	case err == nil:
 		m.hasWarned = false
 	case m.isEncrypted || slices.ContainsFunc(m.peers, peer.usesWireGuard):
@@ -292,9 +298,8 @@ func (m *mesh) assertTunnels() error {
 	return errors.Join(errs...)
 }
 
-// findUplink returns the source address and the maximum size of encapsulated packets. Peers
-// only accept the node's address and its public one. If the machine has both, source is zero,
-// and the route decides. Jumbo frames are not used, because they rarely pass a router.
+// findUplink returns the source address of encapsulated packets, and the MTU of the machine's link. Peers only accept
+// the node's address and its public one. If the machine has both, source is zero, and the route decides.
 func (m *mesh) findUplink() (source netip.Addr, mtu int, err error) {
 	addrs, err := listAddresses(m.nl, nil, netlink.FAMILY_V4)
 	if err != nil {
@@ -302,7 +307,7 @@ func (m *mesh) findUplink() (source netip.Addr, mtu int, err error) {
 	}
 
 	source = m.cfg.Address
-	mtu = ethernetMTU
+	mtu = maxMTU
 	for _, a := range addrs {
 		ip := addrOf(a.IP)
 		if ip != m.cfg.Address && ip != m.cfg.PublicAddress {
@@ -349,7 +354,6 @@ func (m *mesh) assertWireGuard(mtu int) error {
 // addresses are in the node's subnet, so replies to the node return through the tunnel.
 func (m *mesh) configureTunnel(link netlink.Link, mtu int) error {
 	attrs := link.Attrs()
-	mtu = max(mtu, minMTU)
 	if attrs.MTU != mtu {
 		if err := m.nl.LinkSetMTU(link, mtu); err != nil {
 			return fmt.Errorf("MTU of link %s: %w", attrs.Name, err)

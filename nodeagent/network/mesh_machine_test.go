@@ -406,6 +406,35 @@ func TestTunnelFollowsMTUOfPath(t *testing.T) {
 	}
 }
 
+// The switch drops packets that the links of both machines would take.
+func TestDirectPathFollowsMTUOfSwitch(t *testing.T) {
+	t.Parallel()
+
+	for linkMTU, want := range map[int]int{1500: 1400, 9000: 1500} {
+		t.Run(fmt.Sprint(linkMTU), func(t *testing.T) {
+			t.Parallel()
+
+			machines := networktest.New(t, 2)
+			for _, m := range machines { // the switch must see single packets
+				m.Hub.Shell(t, "ip link set %s mtu %d", m.Name, linkMTU)
+				m.Shell(t, "ip link set eth0 gso_max_segs 1 mtu %d", linkMTU)
+			}
+
+			machines[0].Hub.Shell(t,
+				`nft 'table bridge lossy { chain c { type filter hook forward priority 0; ip length > %d drop; }; }'`, want)
+			all := startMembers(t, machines)
+			all.setSpec(t, api.NetworkSpec{IPv6: "fd00:c1::/96", Encrypt: new(false)})
+
+			for _, m := range all {
+				await(t, fmt.Sprint("mtu ", want), func() string { return m.Shell(t, "ip route") })
+				await(t, "direct", m.formatPaths)
+			}
+
+			all.checkTraffic(t)
+		})
+	}
+}
+
 func TestPortInUseIsReported(t *testing.T) {
 	t.Parallel()
 	m := startMembers(t, networktest.New(t, 1))[0]

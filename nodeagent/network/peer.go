@@ -21,7 +21,7 @@ type peer struct {
 	name        string
 	key         wgtypes.Key
 	isEncrypted bool // as it reports
-	mtu         int  // of the tunnel to it; zero: that of the link
+	mtu         int  // of the path to it; zero: that of the link
 
 	otherAddresses []netip.Addr // IPv4; on the direct path, its kernel may choose one of them as the source
 
@@ -196,9 +196,8 @@ type tunnelLinks struct{ vxlan, wireguard int }
 func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
 	for _, dst := range s.dualStack(p.Subnet) {
 		mtu := p.mtu
-		if mtu != 0 && dst.Addr().Is6() {
-			// IPv6 does not work with an MTU below minMTU.
-			mtu = max(mtu, minMTU)
+		if dst.Addr().Is6() {
+			mtu = p.computeIPv6MTU()
 		}
 
 		switch {
@@ -208,13 +207,27 @@ func planPeerRoutes(p peer, s settings, links tunnelLinks) (routes []route) {
 		case p.path == api.PathWireGuard:
 			routes = append(routes, route{dst: dst, link: links.wireguard, mtu: mtu})
 		case p.path == api.PathDirect && dst.Addr().Is4():
-			routes = append(routes, route{dst: dst, via: p.Address})
+			routes = append(routes, route{dst: dst, via: p.Address, mtu: mtu})
 		case links.vxlan != 0:
 			routes = append(routes, route{dst: dst, via: vxlanNextHop(p.Subnet, dst), link: links.vxlan, mtu: mtu})
 		}
 	}
 
 	return routes
+}
+
+// computeIPv6MTU returns the MTU of the IPv6 route to a peer, or zero for that of the tunnel's link.
+func (p peer) computeIPv6MTU() int {
+	mtu := p.mtu
+
+	switch {
+	case mtu == 0, mtu >= ethernetMTU:
+		return 0
+	case p.path == api.PathDirect: // the probes have not passed a tunnel, but IPv6 does
+		mtu -= wireguardOverhead
+	}
+
+	return max(mtu, minMTU) // IPv6 does not work with less
 }
 
 // summarizePaths groups the peers by their path, for the node's status.

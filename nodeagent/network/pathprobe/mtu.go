@@ -15,8 +15,25 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/statefile"
 )
 
-// commonMTUs are the MTUs of VPNs, clouds and PPPoE, in ascending order.
-var commonMTUs = []int{1280, 1320, 1350, 1360, 1380, 1400, 1420, 1440, 1450, 1460, 1476, 1492}
+// commonMTUs are the MTUs of VPNs, clouds, PPPoE, Ethernet and its jumbo frames, in ascending order.
+var commonMTUs = []int{1280, 1320, 1350, 1360, 1380, 1400, 1420, 1440, 1450, 1460, 1476, 1492, 1500, 8896, 9000}
+
+// Link is the interface through which packets leave for a peer: a tunnel, or the machine's own link.
+type Link struct {
+	MTU      int
+	Overhead int // bytes that a tunnel adds to each packet
+}
+
+// listSizes returns the MTUs that a path behind the link may have, in ascending order. The last one is that of the link.
+func (l Link) listSizes() (sizes []int) {
+	for _, mtu := range commonMTUs {
+		if mtu-l.Overhead < l.MTU {
+			sizes = append(sizes, mtu-l.Overhead)
+		}
+	}
+
+	return append(sizes, l.MTU)
+}
 
 const (
 	// An MTU message has its type and the size of the request's packet. Requests are padded.
@@ -29,7 +46,7 @@ const (
 	maxMTUProbesPerRound = 100
 )
 
-// mtuSearch is what the probes have shown about the MTU of the tunnel to one peer. Each round sends probes of several
+// mtuSearch is what the probes have shown about the MTU of the path to one peer. Each round sends probes of several
 // sizes, and collects the replies. A search begins when the largest size with a reply differs from current. It ends
 // when current proves right, or after searchRounds with the best size.
 type mtuSearch struct {
@@ -76,19 +93,18 @@ func (s mtuSearch) next(largestAcked int) mtuSearch {
 // MTUConfig configures an MTUProber.
 type MTUConfig struct {
 	File    string                                    // file in which the MTUs are saved
-	Send    func(to netip.Addr, message []byte) error // sends through the tunnel; must not block
+	Send    func(to netip.Addr, message []byte) error // sends over the current path; must not block
 	Changed func()                                    // called after probes have changed an MTU
 	Log     hclog.Logger
 }
 
-// MTUProber finds the largest packets that reach each peer through its tunnel. Like RFC 8899,
+// MTUProber finds the largest packets that reach each peer over its current path. Like RFC 8899,
 // it needs no ICMP. Peers are identified by the first address of their subnet.
 type MTUProber struct {
 	cfg  MTUConfig
 	wake wait.Signal // there is a new peer
 
 	mu      sync.Mutex
-	sizes   []int // ascending; the last one is the MTU of the tunnel's link
 	targets map[netip.Addr]*mtuTarget
 	reduced map[netip.Addr]int // the MTUs below that of the link
 }
@@ -96,6 +112,7 @@ type MTUProber struct {
 // mtuTarget is the state of the probes to one peer.
 type mtuTarget struct {
 	mtuSearch
+	link         Link
 	largestAcked int       // the largest size with a reply in this round
 	isWaiting    bool      // requests were sent in this round
 	due          time.Time // start of the next round
@@ -111,39 +128,28 @@ func NewMTUProber(cfg MTUConfig) *MTUProber {
 	return &MTUProber{cfg: cfg, wake: wait.NewSignal(), reduced: saved}
 }
 
-// SetPeers replaces the peers, and returns the MTUs that are below that of the tunnel's link.
-// overhead is the number of bytes that the tunnel adds to each packet.
-func (p *MTUProber) SetPeers(peers []netip.Addr, linkMTU, overhead int) map[netip.Addr]int {
+// SetPeers replaces the peers, and returns the MTUs that are below that of a peer's link.
+func (p *MTUProber) SetPeers(peers map[netip.Addr]Link) map[netip.Addr]int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	var sizes []int
-	for _, mtu := range commonMTUs {
-		if mtu-overhead < linkMTU {
-			sizes = append(sizes, mtu-overhead)
-		}
-	}
-
-	sizes = append(sizes, linkMTU)
-
 	targets := map[netip.Addr]*mtuTarget{}
 	reduced := map[netip.Addr]int{}
-	for _, id := range peers {
-		mtu := linkMTU
-		if saved, ok := p.reduced[id]; ok && saved < linkMTU {
-			// The saved MTU may stem from a tunnel with another overhead, and lie below all sizes that are probed now.
-			mtu = max(saved, sizes[0])
+	for id, link := range peers {
+		mtu := link.MTU
+		if saved, ok := p.reduced[id]; ok && saved < link.MTU {
+			// The saved MTU may stem from a path with another overhead, and lie below all sizes that are probed now.
+			mtu = max(saved, link.listSizes()[0])
 			reduced[id] = mtu
 		}
 
 		targets[id] = p.targets[id]
-		if targets[id] == nil || !slices.Equal(sizes, p.sizes) {
-			targets[id] = &mtuTarget{mtuSearch: mtuSearch{current: mtu}}
+		if targets[id] == nil || targets[id].link != link {
+			targets[id] = &mtuTarget{mtuSearch: mtuSearch{current: mtu}, link: link}
 			p.wake.Notify()
 		}
 	}
 
-	p.sizes = sizes
 	p.targets = targets
 	p.reduced = reduced
 
@@ -182,7 +188,7 @@ func (p *MTUProber) startRound() {
 			continue
 		}
 
-		for _, size := range t.selectSizes(p.sizes) {
+		for _, size := range t.selectSizes(t.link.listSizes()) {
 			request := make([]byte, size-headersSize)
 			request[0] = typeMTURequest
 			binary.BigEndian.PutUint16(request[1:], uint16(size))
@@ -208,16 +214,17 @@ func (p *MTUProber) endRound() map[netip.Addr]int {
 
 		next := t.next(t.largestAcked)
 		if next.current != t.current {
-			p.cfg.Log.Info("MTU of the tunnel to a node changed", "subnet", id, "mtu", next.current)
+			p.cfg.Log.Info("MTU of the path to a node changed", "subnet", id, "mtu", next.current)
 			p.reduced[id] = next.current
 			hasChanged = true
 
-			if next.current == slices.Max(p.sizes) {
+			if next.current == t.link.MTU {
 				delete(p.reduced, id)
 			}
 		}
 
-		*t = mtuTarget{mtuSearch: next, due: now.Add(computeDelay(len(p.targets), next.rounds, next.silent))}
+		delay := computeDelay(len(p.targets), next.rounds, next.silent)
+		*t = mtuTarget{mtuSearch: next, link: t.link, due: now.Add(delay)}
 	}
 
 	if !hasChanged {
@@ -241,8 +248,8 @@ func (p *MTUProber) Receive(from netip.Addr, message []byte) {
 	case message[0] == typeMTURequest:
 		p.send(from, []byte{typeMTUReply, message[1], message[2]})
 	// No current probe exceeds the MTU of the link, so a larger reply is stale or forged.
-	case message[0] == typeMTUReply && size <= slices.Max(p.sizes):
-		t.largestAcked = max(t.largestAcked, size, p.sizes[0]) // the MTU never falls below the smallest size
+	case message[0] == typeMTUReply && size <= t.link.MTU:
+		t.largestAcked = max(t.largestAcked, size, t.link.listSizes()[0]) // the MTU never falls below the smallest size
 	}
 }
 

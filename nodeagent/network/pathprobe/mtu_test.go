@@ -12,14 +12,22 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+var tunnel = Link{MTU: 1450, Overhead: 50}
+
 func TestMTUIsStableAndCheap(t *testing.T) {
-	for name, c := range map[string]struct{ peers, limit, lossPercent, want int }{
-		"large cluster":          {150, 1450, 0, 0},
-		"large cluster in a VPN": {150, 1355, 0, 1350},
-		"packet loss":            {1, 1450, 25, 0},
-		"packet loss in a VPN":   {1, 1355, 25, 1350},
-		"below all sizes":        {1, 1000, 0, 1230},
-		"peer is down":           {1, 0, 0, 0},
+	for name, c := range map[string]struct {
+		link                            Link
+		peers, limit, lossPercent, want int
+	}{
+		"large cluster":               {tunnel, 150, 1450, 0, 0},
+		"large cluster in a VPN":      {tunnel, 150, 1355, 0, 1350},
+		"packet loss":                 {tunnel, 1, 1450, 25, 0},
+		"packet loss in a VPN":        {tunnel, 1, 1355, 25, 1350},
+		"below all sizes":             {tunnel, 1, 1000, 0, 1230},
+		"peer is down":                {tunnel, 1, 0, 0, 0},
+		"direct path in a VLAN":       {Link{MTU: 1500}, 1, 1400, 0, 1400},
+		"jumbo frames":                {Link{MTU: 9001}, 1, 9001, 0, 0},
+		"switch without jumbo frames": {Link{MTU: 9000}, 1, 1500, 0, 1500},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -42,19 +50,19 @@ func TestMTUIsStableAndCheap(t *testing.T) {
 					Log:     hclog.NewNullLogger(),
 				})
 
-				var peers []netip.Addr
+				peers := map[netip.Addr]Link{}
 				for _, peer := range newPeers(c.peers) {
-					peers = append(peers, peer.Address)
+					peers[peer.Address] = c.link
 				}
 
-				p.SetPeers(peers, 1450, 50)
+				p.SetPeers(peers)
 				go p.Run(t.Context())
 				time.Sleep(time.Minute)
 				sent.Store(0)
 				changes.Store(0)
 				time.Sleep(600 * time.Second)
 
-				got := NewMTUProber(p.cfg).SetPeers(peers, 1450, 50)[peers[0]]
+				got := NewMTUProber(p.cfg).SetPeers(peers)[newPeers(1)[0].Address]
 				rate := sent.Load() / 600
 				if got != c.want || changes.Load() > 0 || rate > 30 {
 					t.Errorf("got MTU %d, %d changes and %d requests per second, want %d, 0 and at most 30",
@@ -74,7 +82,7 @@ func FuzzReceiveMTU(f *testing.F) {
 	f.Fuzz(func(t *testing.T, message []byte) {
 		p := NewMTUProber(MTUConfig{Send: func(netip.Addr, []byte) error { return nil }, Log: hclog.NewNullLogger()})
 		peer := newPeers(1)[0].Address
-		p.SetPeers([]netip.Addr{peer}, 1450, 50)
+		p.SetPeers(map[netip.Addr]Link{peer: tunnel})
 
 		for range searchRounds {
 			p.startRound()

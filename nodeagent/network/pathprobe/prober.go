@@ -1,6 +1,6 @@
 // Package pathprobe chooses how a node reaches the pods of each other node. It sends a request
 // over every candidate path, and the peer replies over the same one. So both nodes get the
-// same results, whatever their routes are at that time. It also finds the MTU of tunnels.
+// same results, whatever their routes are at that time. It also finds the MTU of each path.
 //
 // The candidates, best first, are Direct (no tunnel, for a peer on the same link), and Private and Public (tunnels to
 // these addresses of the peer).
