@@ -193,6 +193,7 @@ const (
 	ReasonTunnelFailing       Reason = "tunnel_failing"        // VXLAN or WireGuard does not work
 	ReasonDNSUnavailable      Reason = "dns_unavailable"       // its pods cannot resolve names
 	ReasonFirewallBlocking    Reason = "firewall_blocking"     // the machine's firewall drops packets of pods
+	ReasonConnectionTableFull Reason = "connection_table_full" // the kernel drops new connections of pods
 	ReasonClockSkew           Reason = "clock_skew"            // certificates and tokens are not valid on the node
 	ReasonShuttingDown        Reason = "shutting_down"         // the machine stops its pods before it shuts down
 )

@@ -73,13 +73,13 @@ func fixOfLimit(hit api.LimitHit) string {
 	switch {
 	case hit.Resource == api.LimitDisk && hit.Path == "/":
 		return writeElsewhere
-	case hit.Resource == api.LimitConnections:
-		return "Reuse or close connections, or raise the sysctl net.netfilter.nf_conntrack_max of the node."
 	case hit.OfNode:
 		return "Ask an administrator to find what uses the " + nameResource(hit.Resource) + " of the node."
 	}
 
 	switch hit.Resource {
+	case api.LimitConnections:
+		return "Reuse or close connections, or raise the sysctl net.netfilter.nf_conntrack_max of the node."
 	case api.LimitCPU:
 		return "Raise or remove limits.cpu. It delays short bursts of work even if the average use is below it."
 	case api.LimitMemory:

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/conntable"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/networktest"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/reach"
 )
@@ -329,5 +330,45 @@ func TestConnectionsAreSampled(t *testing.T) {
 
 	if rules := n.Shell(t, "nft list ruleset"); !strings.Contains(rules, fmt.Sprint("over ", connectionSamples)) {
 		t.Errorf("want %d counted connections in\n%s", connectionSamples, rules)
+	}
+}
+
+// Closed connections do not count as open ones, but stay in the connection table.
+func TestShortConnectionsAreLimitedAndNamed(t *testing.T) {
+	t.Parallel()
+
+	const limit = 40
+
+	n := nodes(t, 1)[0]
+	n.mesh.firewall.readMaxConnections = func() uint32 { return limit }
+	must(t, n.Assert())
+
+	crawler, crawlerSandbox := n.pod(t, "crawler")
+	modest, _ := n.pod(t, "modest")
+	server, sandbox := n.pod(t, "server")
+	server.Serve(t, "server", 80)
+	address := sandbox.IP.String() + ":80"
+
+	testkit.Eventually(t, "a connection is refused", func() bool {
+		for range limit {
+			if _, _, err := crawler.Ask("tcp", address, testkit.Timeout); err != nil {
+				return true
+			}
+		}
+
+		return false
+	})
+	requireAnswer(t, modest, address)
+
+	if counted := n.Shell(t, "nft list set inet %s %s", tableName, setOverLimit); strings.Contains(counted, "elements") {
+		t.Errorf("want the rate to refuse the connections, and not their count, got\n%s", counted)
+	}
+
+	var got string
+
+	n.Do(func() { got = conntable.ExplainFull(map[netip.Addr]string{crawlerSandbox.IP: "tools/crawler"}) })
+
+	if want := "of them come from pod tools/crawler"; !strings.Contains(got, want) {
+		t.Errorf("got %q, want %q in it", got, want)
 	}
 }

@@ -50,8 +50,8 @@ const (
 	connectionSamples = 1024
 	// connectionPause is how long a pod above its limit can open no connection.
 	connectionPause = time.Second
-	// overLimitTimeout lets entries of setOverLimit expire, so that those of deleted pods do not pile up.
-	overLimitTimeout = 24 * time.Hour
+	// entryTimeout lets entries of setOverLimit and setRates expire, so that those of deleted pods do not pile up.
+	entryTimeout = 24 * time.Hour
 )
 
 // declareConnectionLimit returns a chain that gets the first packet of each connection of a pod. A pod is in one of
@@ -68,7 +68,8 @@ const (
 func (f *firewall) declareConnectionLimit(l *nft.Layout, refused *nftables.Chain) *nftables.Chain {
 	l.AddSet(newLinkSet(setConnections, true))
 
-	for name, timeout := range map[string]time.Duration{setPaused: connectionPause, setOverLimit: overLimitTimeout} {
+	timeouts := map[string]time.Duration{setPaused: connectionPause, setOverLimit: entryTimeout, setRates: entryTimeout}
+	for name, timeout := range timeouts {
 		set := newLinkSet(name, true)
 		set.HasTimeout = true
 		set.Timeout = timeout
@@ -86,7 +87,13 @@ func (f *firewall) declareConnectionLimit(l *nft.Layout, refused *nftables.Chain
 		l.Remember(setOverLimit), l.Remember(setPaused), nft.Goto(refused))
 	l.AddRule(counted, loadInputLink, l.Forget(setOverLimit))
 
+	// Closed connections are not counted, but keep their entry in the table for a while. This rate limits those of one
+	// pod to two shares. The burst is above one share, so that it does not refuse what the count accepts.
+	perSecond := max(1, 2*f.maxConnections/conntable.ShortTimeWait)
+	isTooFast := l.IsFasterThan(setRates, perSecond, f.maxConnections*3/2)
+
 	chain := l.AddChain("limit_connections")
+	l.AddRule(chain, loadInputLink, isTooFast, nft.Goto(refused))
 	l.AddRule(chain, loadInputLink, l.InSet(setPaused), nft.Goto(refused))
 	l.AddRule(chain, loadInputLink, l.InSet(setOverLimit), nft.Goto(counted))
 	l.AddRule(chain, isSample, nft.Goto(counted))

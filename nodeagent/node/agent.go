@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/cgroup"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/agent"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/conntable"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/health"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/probe"
@@ -144,6 +145,8 @@ func (n *Node) newChecks() []agent.Check {
 		Tunnels:           n.network.Failure,
 		FindBlocked:       n.network.FindBlocked,
 		ExplainBlocked:    n.hostFirewalls.Explain,
+		IsTableFull:       conntable.IsFull,
+		ExplainFullTable:  n.explainFullTable,
 		Lookup:            health.NewLookup(ResolverAddress.String()),
 		KnowsServices:     n.resolver.KnowsServices,
 		ServerTime:        health.NewServerTime(n.servers.Client),

@@ -81,6 +81,20 @@ func (n *Node) keepConnectionTableFree(ctx context.Context) error {
 	return conntable.KeepFree(ctx, n.log.Named("network"))
 }
 
+// explainFullTable names the pod that fills the kernel's connection table.
+func (n *Node) explainFullTable() string {
+	pods := map[netip.Addr]string{}
+
+	for _, view := range n.agent.Pods() {
+		// With host_network, the address does not tell a pod from the node.
+		if ip, err := netip.ParseAddr(view.IP); err == nil && view.IP != n.cfg.Address {
+			pods[ip] = view.Ref.Namespace + "/" + view.Ref.Name
+		}
+	}
+
+	return conntable.ExplainFull(pods)
+}
+
 // specOf returns the effective settings, or nil if the node has never received them.
 func specOf(settings networkSettings) *api.NetworkSpec {
 	if !settings.IsKnown {

@@ -164,10 +164,11 @@ func describeUnreachable(n *api.Node, peers []string) string {
 		n.Effective.Subnet, list, api.WireGuardPort, api.VXLANPort)
 }
 
-// findFirewallProblem returns what a node reports about a firewall on its machine.
+// findFirewallProblem returns what a node reports about a firewall on its machine. A full connection table drops
+// packets in the same way.
 func findFirewallProblem(n *api.Node) (_ api.NodeProblem, ok bool) {
 	for _, problem := range n.Status.Problems {
-		if problem.Reason == api.ReasonFirewallBlocking {
+		if problem.Reason == api.ReasonFirewallBlocking || problem.Reason == api.ReasonConnectionTableFull {
 			return problem, true
 		}
 	}

@@ -21,8 +21,9 @@ const (
 	sysctls = "/proc/sys/net/netfilter"
 
 	// timeWait is the sysctl with the seconds for which a closed connection keeps its entry. The default is 120.
-	timeWait      = "nf_conntrack_tcp_timeout_time_wait"
-	shortTimeWait = 10
+	timeWait = "nf_conntrack_tcp_timeout_time_wait"
+	// ShortTimeWait is the number of seconds for which a closed connection stays in a table that has been half full.
+	ShortTimeWait = 10
 
 	checkInterval = 3 * time.Second
 )
@@ -41,8 +42,8 @@ func isFilledTo(dir string, percent uint64) bool {
 	return size > 0 && uint64(read(dir, "nf_conntrack_count"))*100 >= size*percent
 }
 
-// KeepFree shortens the time for which closed connections stay in the table once it is half full, until ctx ends. A
-// pod's limit counts only open connections, so 2,200 short ones a second would fill a table of the usual size.
+// KeepFree shortens the time for which closed connections stay in the table once it is half full, until ctx ends. With
+// the default time, 2,200 short connections a second would fill a table of the usual size.
 //
 // Other nodes keep the default, because a short time lets masquerading reuse a port that the server still has in
 // TIME_WAIT, which can delay a connection.
@@ -55,7 +56,7 @@ func KeepFree(ctx context.Context, log hclog.Logger) error {
 		}
 
 		if isShortened {
-			log.Info("connection table is half full; removing closed connections sooner", timeWait, shortTimeWait)
+			log.Info("connection table is half full; removing closed connections sooner", timeWait, ShortTimeWait)
 		}
 	}
 
@@ -63,11 +64,11 @@ func KeepFree(ctx context.Context, log hclog.Logger) error {
 }
 
 func shortenTimeWait(dir string) (isShortened bool, err error) {
-	if !isFilledTo(dir, 50) || read(dir, timeWait) <= shortTimeWait {
+	if !isFilledTo(dir, 50) || read(dir, timeWait) <= ShortTimeWait {
 		return false, nil
 	}
 
-	err = os.WriteFile(dir+"/"+timeWait, []byte(strconv.Itoa(shortTimeWait)), 0)
+	err = os.WriteFile(dir+"/"+timeWait, []byte(strconv.Itoa(ShortTimeWait)), 0)
 
 	return err == nil, err
 }

@@ -14,7 +14,7 @@ func TestClosedConnectionsLeaveAHalfFullTableSooner(t *testing.T) {
 		want                 uint32
 	}{
 		"below half":           {"1000", "499", "120", 120},
-		"half full":            {"1000", "500", "120", shortTimeWait},
+		"half full":            {"1000", "500", "120", ShortTimeWait},
 		"already shorter":      {"1000", "900", "3", 3},
 		"module is not loaded": {"", "", "120", 120},
 	} {

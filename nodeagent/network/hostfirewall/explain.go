@@ -14,7 +14,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/firewall"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network"
-	"github.com/clusterd/terraform-provider-clusterd/nodeagent/network/conntable"
 )
 
 // The hooks on which firewalls filter.
@@ -66,15 +65,6 @@ func (f *Firewalls) Explain(blocked []network.Traffic) string {
 	}
 
 	what := strings.Join(kinds, " and ")
-
-	// A full table drops the same packets as a firewall, and no command for a firewall would help.
-	if conntable.IsFull() {
-		size := conntable.ReadSize()
-
-		return fmt.Sprintf("the machine drops %s, because its connection table is full with %d connections. "+
-			"Run as root on the node, and save the setting in /etc/sysctl.d: "+
-			"sysctl -w net.netfilter.nf_conntrack_max=%d", what, size, 2*size)
-	}
 
 	suspects := f.findSuspects(blocked)
 	if len(suspects) == 0 {

@@ -87,6 +87,18 @@ func (l *Layout) HasMoreConnections(name string, limit uint32) []expr.Any {
 	return l.changeSet(name, unix.NFT_DYNSET_OP_ADD, &expr.Connlimit{Count: limit, Flags: expr.NFT_CONNLIMIT_F_INV})
 }
 
+// IsFasterThan takes a token from the bucket of the key that starts at Reg(0) in a dynamic set. It matches if the bucket
+// is empty. The bucket holds burst tokens, and gets perSecond new ones.
+func (l *Layout) IsFasterThan(name string, perSecond, burst uint32) []expr.Any {
+	return l.changeSet(name, unix.NFT_DYNSET_OP_UPDATE, &expr.Limit{
+		Type:  expr.LimitTypePkts,
+		Rate:  uint64(perSecond),
+		Unit:  expr.LimitTimeSecond,
+		Burst: burst,
+		Over:  true,
+	})
+}
+
 // Remember adds the key that starts at Reg(0) to a dynamic set, or restarts its timeout.
 func (l *Layout) Remember(name string) []expr.Any {
 	return l.changeSet(name, unix.NFT_DYNSET_OP_UPDATE)

@@ -59,6 +59,10 @@ type Parts struct {
 	FindBlocked func(ctx context.Context) ([]network.Traffic, error)
 	// ExplainBlocked names the firewalls that block traffic, and the commands that open them.
 	ExplainBlocked func([]network.Traffic) string
+	// IsTableFull reports whether the kernel's connection table is full.
+	IsTableFull func() bool
+	// ExplainFullTable names what fills that table, and the way out.
+	ExplainFullTable func() string
 	// Lookup queries the resolver for pods. See NewLookup.
 	Lookup func(ctx context.Context, name string) error
 	// KnowsServices reports whether that resolver has got the services of the cluster.
@@ -125,6 +129,7 @@ func NewChecks(p Parts) []agent.Check {
 			UpdatesMessage: true,
 			IsAwaited:      p.HasFirewalls,
 		},
+		{Reason: api.ReasonConnectionTableFull, Interval: firewallInterval, Run: p.checkTable, NeedsEvidence: true},
 		{Reason: api.ReasonClockSkew, Interval: clockInterval, Run: p.checkClock, NeedsEvidence: true},
 	}
 }
@@ -202,6 +207,8 @@ func (p Parts) checkTunnels(context.Context) error {
 func (p Parts) checkFirewalls(ctx context.Context) error {
 	blocked, err := p.FindBlocked(ctx)
 	switch {
+	case len(blocked) > 0 && p.IsTableFull(): // it drops the same packets as a firewall
+		return agent.ErrInconclusive
 	case len(blocked) > 0:
 		return errors.New(p.ExplainBlocked(blocked))
 	case err != nil:
@@ -209,6 +216,21 @@ func (p Parts) checkFirewalls(ctx context.Context) error {
 	}
 
 	return nil
+}
+
+// checkTable needs dropped probes as evidence. The kernel makes room in a full table by evicting unanswered
+// connections, so a port scan can fill the table without harm.
+func (p Parts) checkTable(ctx context.Context) error {
+	if !p.IsTableFull() {
+		return nil
+	}
+
+	// A full table also drops the control of a probe, which is an error of FindBlocked.
+	if blocked, err := p.FindBlocked(ctx); len(blocked) == 0 && err == nil {
+		return nil
+	}
+
+	return errors.New(p.ExplainFullTable())
 }
 
 // checkSpace and checkInodes ignore a disk that cannot be read, which newDiskCheck reports.

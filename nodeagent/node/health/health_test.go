@@ -67,6 +67,12 @@ func TestNodeChecks(t *testing.T) {
 				return []network.Traffic{network.TrafficDNS}, broken
 			}
 		}, "ufw allow"},
+		api.ReasonConnectionTableFull: {func(p *Parts) {
+			p.IsTableFull = func() bool { return true }
+			p.FindBlocked = func(context.Context) ([]network.Traffic, error) {
+				return []network.Traffic{network.TrafficDNS}, nil
+			}
+		}, "nf_conntrack_max"},
 		api.ReasonClockSkew: {func(p *Parts) {
 			p.ServerTime = func(context.Context) (time.Time, error) { return time.Now().Add(-time.Hour), nil }
 		}, "time synchronization"},
@@ -94,7 +100,7 @@ func TestNodeChecks(t *testing.T) {
 					t.Errorf("check %s = %v, want a problem: %t", check.Reason, err, wantProblem)
 				}
 
-				if err != nil && !strings.Contains(err.Error(), f.fix) {
+				if isProblem && !strings.Contains(err.Error(), f.fix) {
 					t.Errorf("message = %q, want %q in it", err, f.fix)
 				}
 			}
@@ -116,6 +122,15 @@ func TestProbesWithoutResultAreInconclusive(t *testing.T) {
 	parts := Parts{FindBlocked: func(context.Context) ([]network.Traffic, error) { return nil, unix.EMFILE }}
 	if err := parts.checkFirewalls(t.Context()); !errors.Is(err, agent.ErrInconclusive) {
 		t.Errorf("got %v, want %v", err, agent.ErrInconclusive)
+	}
+}
+
+func TestFullTableThatDropsNothingIsNoProblem(t *testing.T) {
+	parts := healthyParts(t)
+	parts.IsTableFull = func() bool { return true }
+
+	if err := parts.checkTable(t.Context()); err != nil {
+		t.Errorf("got %v, want no problem", err)
 	}
 }
 
@@ -151,13 +166,15 @@ func healthyParts(t *testing.T) Parts {
 		Disk: func(string) (unix.Statfs_t, error) {
 			return unix.Statfs_t{Bsize: 4096, Blocks: 1 << 20, Bavail: 1 << 19, Files: 1 << 20, Ffree: 1 << 19}, nil
 		},
-		FindBlocked:    func(context.Context) ([]network.Traffic, error) { return nil, nil },
-		ExplainBlocked: func([]network.Traffic) string { return "ufw allow" },
-		Tunnels:        func() error { return nil },
-		ServiceRules:   func() error { return nil },
-		Lookup:         func(context.Context, string) error { return &net.DNSError{IsNotFound: true} },
-		KnowsServices:  func() bool { return true },
-		ServerTime:     func(context.Context) (time.Time, error) { return time.Now(), nil },
+		FindBlocked:      func(context.Context) ([]network.Traffic, error) { return nil, nil },
+		ExplainBlocked:   func([]network.Traffic) string { return "ufw allow" },
+		IsTableFull:      func() bool { return false },
+		ExplainFullTable: func() string { return "raise nf_conntrack_max" },
+		Tunnels:          func() error { return nil },
+		ServiceRules:     func() error { return nil },
+		Lookup:           func(context.Context, string) error { return &net.DNSError{IsNotFound: true} },
+		KnowsServices:    func() bool { return true },
+		ServerTime:       func(context.Context) (time.Time, error) { return time.Now(), nil },
 	}
 }
 
