@@ -17,7 +17,8 @@ const (
 	pageSize = 4 << 10
 
 	minFileBudget = 1 << 20
-	maxFileBudget = 8 << 20
+	// MaxFileBudget is the budget of a pod with much memory, in bytes.
+	MaxFileBudget = 8 << 20
 	// memoryPerFileByte ties the budget to the reserved memory, so that quotas and the capacity of a node bound it
 	// for any number of pods. The file system for secrets has half of the node's memory, and so cannot fill up.
 	memoryPerFileByte = 4
@@ -81,7 +82,7 @@ func (t PodTemplate) FileBudget() int64 {
 	_, memory := t.Requests()
 	wholePages := memory / memoryPerFileByte / pageSize
 
-	return min(max(wholePages*pageSize, minFileBudget), maxFileBudget)
+	return min(max(wholePages*pageSize, minFileBudget), MaxFileBudget)
 }
 
 // FileUse is what a node writes for a pod.
@@ -194,12 +195,12 @@ func (u FileUse) DescribeExcess() string {
 		advice += ", or shrink " + ContentUse{Of: u.Of}.Noun()
 	}
 
-	if u.Bytes <= maxFileBudget {
+	if u.Bytes <= MaxFileBudget {
 		const mebibyte = 1 << 20
 
 		advice += fmt.Sprintf(", or raise memory to %dMi", (u.Bytes*memoryPerFileByte+mebibyte-1)/mebibyte)
 	}
 
 	return fmt.Sprintf("all copies of the pod's files, configs and secrets take at least %s, but the limit is %s "+
-		"(a quarter of its memory, and at most %s): %s", Size(u.Bytes), Size(u.Budget), Size(maxFileBudget), advice)
+		"(a quarter of its memory, and at most %s): %s", Size(u.Bytes), Size(u.Budget), Size(MaxFileBudget), advice)
 }

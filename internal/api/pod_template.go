@@ -158,22 +158,22 @@ func checkPodHostname(name string) error {
 	return nil
 }
 
-// validateFileCount limits the entries in files, mounts, configs and secrets. Each reconcile resolves and measures
-// them, so they cost twice as much as other entries of a spec, and need a limit of their own.
-func (t PodTemplate) validateFileCount() error {
-	const maxEntries = 300
+// MaxFileEntries limits the entries in files, mounts, configs and secrets of a pod. Each reconcile resolves and
+// measures them, so they cost twice as much as other entries of a spec, and need a limit of their own.
+const MaxFileEntries = 300
 
+func (t PodTemplate) validateFileCount() error {
 	count := 0
 	for _, c := range t.All() {
 		count += len(c.Files) + len(c.Mounts) + len(c.Configs) + len(c.Secrets)
 	}
 
 	var errs Errors
-	if count > maxEntries {
+	if count > MaxFileEntries {
 		// MeasureFiles only picks the largest field for the error. It gets nil, because validation does not know the
 		// sizes of configs and secrets.
 		errs.Addf(t.MeasureFiles(nil).Field, "a pod can have at most %d entries in files, mounts, configs and "+
-			"secrets, got %d: mount a whole config or secret instead of its keys", maxEntries, count)
+			"secrets, got %d: mount a whole config or secret instead of its keys", MaxFileEntries, count)
 	}
 
 	return errs.Err()
