@@ -2,7 +2,7 @@
 //
 // Invariants:
 //   - The configuration has what was declared, and nothing else: no defaults, no null, no status.
-//   - After an import, the plan of the printed configuration is empty.
+//   - After an import, the plan of the printed configuration is empty, unless a comment says that Terraform changes a text.
 //   - The output contains no value of a secret.
 package hclprint
 
@@ -111,6 +111,11 @@ func (p *printer) formatResource(o api.Any) (resource string, variables []string
 	kind, label, _ := strings.Cut(p.addresses[o.Ref()], ".")
 
 	var b bytes.Buffer
+
+	for _, field := range listAltered("", attributes) {
+		fmt.Fprintf(&b, "# Terraform converts %s to the Unicode form NFC, which changes its bytes.\n", field)
+	}
+
 	fmt.Fprintf(&b, "resource %q %q {\n", kind, label)
 
 	wasLong := false

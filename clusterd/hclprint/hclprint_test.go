@@ -65,6 +65,17 @@ func TestFormatAttributes(t *testing.T) {
 	})
 }
 
+func TestTextsThatTerraformChangesHaveAComment(t *testing.T) {
+	config := api.Configs.Make()
+	config.Meta.Name = "words"
+	config.Spec.Data = map[string]string{"composed": "K\u00f6ln", "seed.sql": "\u09b8\u09ae\u09df"}
+
+	want := `# Terraform converts data["seed.sql"] to the Unicode form NFC, which changes its bytes.` + "\nresource "
+	if got := FormatResource(config); !strings.HasPrefix(got, want) {
+		t.Errorf("got\n%s\nwant it to start with\n%s", got, want)
+	}
+}
+
 // TestPrintedConfigurationIsComplete prints objects of all kinds with random specs, and parses
 // the result. It must declare the same specs.
 func TestPrintedConfigurationIsComplete(t *testing.T) {

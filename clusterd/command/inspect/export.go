@@ -63,6 +63,8 @@ of secrets: the configuration has variables for them, which are optional.`,
 				c.warnAboutManaged(objects)
 			}
 
+			c.warnAboutAlteredTexts(objects)
+
 			return hclprint.Print(c.Out, objects, opts)
 		}),
 	}
@@ -196,5 +198,16 @@ func (c commands) warnAboutManaged(objects []api.Any) {
 			len(objects),
 			managed[0].Ref(),
 		)
+	}
+}
+
+// warnAboutAlteredTexts warns about the texts that an apply of the configuration would change.
+func (c commands) warnAboutAlteredTexts(objects []api.Any) {
+	for _, o := range objects {
+		for _, field := range hclprint.ListAlteredFields(o) {
+			fmt.Fprintf(output.EscapeControls(c.Err), "An apply changes %s of %s, because Terraform converts texts "+
+				"to the Unicode form NFC. To keep the bytes of a file, put it into binary_data of a config.\n",
+				field, o.Ref())
+		}
 	}
 }
