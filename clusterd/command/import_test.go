@@ -1,10 +1,15 @@
 package command
 
 import (
+	"context"
+	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 )
 
 func TestImportComposeSeparatesConfigurationFromFindings(t *testing.T) {
@@ -47,5 +52,18 @@ func TestImportKubernetesReadsStandardInput(t *testing.T) {
 	hasFinding := strings.Contains(errOut.String(), "stdin:4: immutable: left out")
 	if code != 0 || !strings.Contains(out.String(), `namespace = "shop"`) || !hasFinding {
 		t.Errorf("got exit code %d, output %q and errors %q, want a config in shop and a finding", code, &out, &errOut)
+	}
+}
+
+func TestASignalEndsAnImportThatWaitsForItsInput(t *testing.T) {
+	in, pipe := io.Pipe()
+	defer pipe.Close()
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	err := execute(ctx, cli.New(in, io.Discard, io.Discard), []string{"import", "kubernetes", "-"})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want %v", err, context.Canceled)
 	}
 }

@@ -37,29 +37,12 @@ printed. The command needs no cluster, and ignores the variables of your shell.`
 		Example: `  clusterd import compose compose.yaml > main.tf
   clusterd import compose compose.yaml compose.prod.yaml --route web=shop.example.com > main.tf`,
 		Args: cobra.MinimumNArgs(1),
-		RunE: func(_ *cobra.Command, files []string) error {
-			project, err := opts.readProject(files)
-			if err != nil {
-				return err
-			}
+		RunE: func(cmd *cobra.Command, files []string) error {
+			namespace := env.Cluster.NamespaceFlag()
 
-			// A link in somebody else's project must not make the import read files outside of it.
-			dir, err := os.OpenRoot(project.DirName)
-			if err != nil {
-				return err
-			}
-			defer dir.Close()
-
-			project.Dir = dir.FS()
-			project.Namespace = env.Cluster.NamespaceFlag()
-			project.CreatesNamespace = opts.createsNamespace
-
-			result, err := compose.Import(project)
-			if err != nil {
-				return err
-			}
-
-			return printResult(env, result)
+			return runImport(cmd.Context(), env, func() (*importer.Result, error) {
+				return opts.translate(files, namespace)
+			})
 		},
 	}
 
@@ -71,6 +54,26 @@ printed. The command needs no cluster, and ignores the variables of your shell.`
 	addNamespaceFlag(env, cmd, &opts.createsNamespace)
 
 	return cmd
+}
+
+func (o composeOptions) translate(files []string, namespace string) (*importer.Result, error) {
+	project, err := o.readProject(files)
+	if err != nil {
+		return nil, err
+	}
+
+	// A link in somebody else's project must not make the import read files outside of it.
+	dir, err := os.OpenRoot(project.DirName)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+
+	project.Dir = dir.FS()
+	project.Namespace = namespace
+	project.CreatesNamespace = o.createsNamespace
+
+	return compose.Import(project)
 }
 
 var routeFlag = regexp.MustCompile(`^([^:=]+)(?::(\d{1,5}))?=(.+)$`)

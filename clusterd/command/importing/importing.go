@@ -2,6 +2,8 @@
 package importing
 
 import (
+	"bytes"
+	"context"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -36,9 +38,38 @@ func addNamespaceFlag(env *cli.Env, cmd *cobra.Command, creates *bool) {
 	}
 }
 
-// printResult prints the configuration to the output, and the findings to the errors.
-func printResult(env *cli.Env, result *importer.Result) error {
-	if err := result.Print(env.Out); err != nil {
+// runImport prints the configuration of an import to the output, and its findings to the errors.
+//
+// The parsers and a read of standard input take no context. So a signal abandons the import, which has no effects.
+func runImport(ctx context.Context, env *cli.Env, translate func() (*importer.Result, error)) error {
+	var (
+		result *importer.Result
+		config bytes.Buffer
+	)
+
+	done := make(chan error, 1)
+
+	go func() {
+		var err error
+
+		result, err = translate()
+		if err == nil {
+			err = result.Print(&config)
+		}
+
+		done <- err
+	}()
+
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case err := <-done:
+		if err != nil {
+			return err
+		}
+	}
+
+	if _, err := config.WriteTo(env.Out); err != nil {
 		return err
 	}
 

@@ -26,26 +26,23 @@ are not printed. The command needs no cluster.`,
 		Example: `  clusterd import kubernetes manifests/ > main.tf
   helm template shop ./chart | clusterd import kubernetes - > main.tf`,
 		Args: cobra.MinimumNArgs(1),
-		RunE: func(_ *cobra.Command, paths []string) error {
-			var files []kubernetes.File
-
-			for _, path := range paths {
-				found, err := readManifests(env, path)
-				if err != nil {
-					return err
-				}
-
-				files = append(files, found...)
-			}
-
+		RunE: func(cmd *cobra.Command, paths []string) error {
 			options.Namespace = env.Cluster.NamespaceFlag()
 
-			result, err := kubernetes.Import(files, options)
-			if err != nil {
-				return err
-			}
+			return runImport(cmd.Context(), env, func() (*importer.Result, error) {
+				var files []kubernetes.File
 
-			return printResult(env, result)
+				for _, path := range paths {
+					found, err := readManifests(env, path)
+					if err != nil {
+						return nil, err
+					}
+
+					files = append(files, found...)
+				}
+
+				return kubernetes.Import(files, options)
+			})
 		},
 	}
 
