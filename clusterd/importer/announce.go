@@ -1,6 +1,8 @@
 package importer
 
 import (
+	"cmp"
+	"encoding/base64"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,26 +10,63 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// announce reports what the first apply of an object needs, as far as that does not depend on
-// the cluster.
-func (r *Result) announce(o api.Any) {
-	at := r.positions[o.Ref()]
-	namespace := o.Ref().Namespace
+// announce reports what the first apply of the objects needs, as far as that does not depend on the cluster.
+func (r *Result) announce() {
+	footprints := r.measureContents()
 
-	if namespace != "" {
-		r.announceNamespace(o)
+	for _, o := range r.module.Objects {
+		at := r.positions[o.Ref()]
+		namespace := o.Ref().Namespace
+
+		if namespace != "" {
+			r.announceNamespace(o)
+		}
+
+		if template := findTemplate(o); template != nil {
+			r.announceContents(at, namespace, *template, footprints)
+			r.announcePrivileges(o)
+		}
+
+		if service, ok := o.(*api.Service); ok && service.Spec.IsExternal() {
+			r.Report(at, "%s needs an external address: the apply fails until the network has a pool, "+
+				"and its namespace has allow = { external = true }", o.Ref())
+		}
+	}
+}
+
+// measureContents returns what each config and secret takes on a node, with the values that the input has.
+func (r *Result) measureContents() map[api.Ref]api.Footprint {
+	measure := func(data, binary map[string]string) api.Footprint {
+		sizes := map[string]int{}
+
+		for key, text := range api.MergeData(data, binary) {
+			sizes[key] = len(text)
+			if binary[key] != "" {
+				sizes[key] = base64.StdEncoding.DecodedLen(len(text))
+			}
+
+			if v := r.placeholders[text]; v != nil {
+				sizes[key] = len(v.value)
+			}
+
+			sizes[key] = cmp.Or(r.fileSizes[text], sizes[key])
+		}
+
+		return api.NewFootprint(sizes)
 	}
 
-	if template := findTemplate(o); template != nil {
-		r.announceContents(at, namespace, *template)
+	footprints := map[api.Ref]api.Footprint{}
 
-		r.announcePrivileges(o)
+	for _, o := range r.module.Objects {
+		switch o := o.(type) {
+		case *api.Config:
+			footprints[o.Ref()] = measure(o.Spec.Data, o.Spec.BinaryData)
+		case *api.Secret:
+			footprints[o.Ref()] = measure(o.Spec.Data, o.Spec.BinaryData)
+		}
 	}
 
-	if service, ok := o.(*api.Service); ok && service.Spec.IsExternal() {
-		r.Report(at, "%s needs an external address: the apply fails until the network has a pool, "+
-			"and its namespace has allow = { external = true }", o.Ref())
-	}
+	return footprints
 }
 
 // announcePrivileges reports an object that needs privileges, and those of all objects of its namespace.
@@ -63,12 +102,26 @@ func (r *Result) announceNamespace(o api.Any) {
 	}
 }
 
-// announceContents reports the configs and secrets that pods use, and that the input does not have.
-func (r *Result) announceContents(at Position, namespace string, template api.PodTemplate) {
+// announceContents reports the configs and secrets of a pod that the input does not have, and files that do not fit.
+func (r *Result) announceContents(
+	at Position, namespace string, template api.PodTemplate, footprints map[api.Ref]api.Footprint,
+) {
+	used := map[string]api.Footprint{}
+
 	for _, use := range template.ContentUses() {
-		if ref := api.ContentRef(namespace, use.Of); !r.Has(ref) {
+		ref := api.ContentRef(namespace, use.Of)
+
+		footprint, exists := footprints[ref]
+		if !exists {
 			r.Report(at, "uses %s, which the input does not declare: pods wait until it exists", ref)
 		}
+
+		used[use.Of] = footprint
+	}
+
+	effective := api.AppSpec{PodTemplate: api.Clone(template)}.WithDefaults()
+	if use := effective.MeasureFiles(used); use.Excess() > 0 {
+		r.Report(at, "the apply fails, because %s", use.DescribeExcess())
 	}
 }
 

@@ -17,18 +17,17 @@ func EscapeReferences(text string) string { return variableReference.ReplaceAllS
 // binder moves the secret variables out of the containers of one app or job, into a secret of its own.
 //
 // A *variable is a Terraform variable of the generated module. Texts in a spec contain a placeholder for it.
-// hideRepetitions also inserts that placeholder wherever a text repeats the value of a secret variable.
 type binder struct {
-	result *Result
-	owner  api.Any
-	values []string    // secret values of the input to look for in texts, from listDistinctSecrets
-	secret *api.Secret // nil until a container needs it
+	result      *Result
+	owner       api.Any
+	repetitions *strings.Replacer // inserts the placeholder wherever a text repeats the value of a secret variable
+	secret      *api.Secret       // nil until a container needs it
 }
 
 func (b *binder) bindContainer(c *api.Container) {
 	// Environment variables whose whole value is a secret come first, so that the others can refer to them.
 	for _, name := range SortedKeys(c.Env) {
-		c.Env[name] = b.result.hideRepetitions(c.Env[name], b.values)
+		c.Env[name] = b.repetitions.Replace(c.Env[name])
 
 		if v := b.result.placeholders[c.Env[name]]; v != nil && v.IsSecret {
 			delete(c.Env, name)
@@ -44,7 +43,7 @@ func (b *binder) bindContainer(c *api.Container) {
 
 	for _, words := range [][]string{c.Command, c.Args} {
 		for i := range words {
-			words[i] = b.replaceSecrets(c, b.result.hideRepetitions(words[i], b.values), toReference)
+			words[i] = b.replaceSecrets(c, b.repetitions.Replace(words[i]), toReference)
 		}
 	}
 
@@ -57,7 +56,7 @@ func (b *binder) bindContainer(c *api.Container) {
 	for _, target := range SortedKeys(c.Files) {
 		file := c.Files[target]
 
-		if content := b.result.hideRepetitions(file.Content, b.values); b.hasSecret(content) {
+		if content := b.repetitions.Replace(file.Content); b.hasSecret(content) {
 			file.Secret = b.store(ToKey(path.Base(target)), content)
 			file.Content = ""
 			c.Files[target] = file
@@ -141,7 +140,7 @@ func (b *binder) replaceSecrets(c *api.Container, text string, format func(name 
 // executed in a running container, such as health checks, in which nodes do not expand $(NAME).
 func (b *binder) bindExec(c *api.Container, words []string) []string {
 	for i := range words {
-		words[i] = b.result.hideRepetitions(words[i], b.values)
+		words[i] = b.repetitions.Replace(words[i])
 	}
 
 	if !slices.ContainsFunc(words, b.hasSecret) {

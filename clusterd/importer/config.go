@@ -5,6 +5,8 @@ import (
 	"encoding/base64"
 	"path"
 	"regexp"
+	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -20,14 +22,23 @@ func (r *Result) hideConfig(config *api.Config) {
 	owner := config.Meta.Name
 
 	for _, key := range SortedKeys(config.Spec.Data) {
-		config.Spec.Data[key] = r.Hide(r.locate(config, "data."+key), owner, key, config.Spec.Data[key])
+		at, text := r.locate(config, "data."+key), config.Spec.Data[key]
+
+		// A single word is the value of a variable, and anything else is a file.
+		if IsSecretName(key) || !strings.ContainsAny(strings.TrimSpace(text), " \t\n\"<") {
+			config.Spec.Data[key] = r.Hide(at, owner, key, text)
+		} else {
+			config.Spec.Data[key] = r.hideInFile(at, owner, key, text)
+		}
 	}
+
+	isCertain := func(s span) bool { return !s.isGuess }
 
 	for _, key := range SortedKeys(config.Spec.BinaryData) {
 		encoded := config.Spec.BinaryData[key]
 		decoded, _ := base64.StdEncoding.DecodeString(encoded) // the validation reports other text
 
-		if IsSecretName(key) || keyStore.MatchString(key) || ContainsSecret(string(decoded)) {
+		if IsSecretName(key) || keyStore.MatchString(key) || slices.ContainsFunc(findSpans(string(decoded)), isCertain) {
 			config.Spec.BinaryData[key] = r.hideValue(r.locate(config, "data."+key), owner, key, encoded)
 		}
 	}
@@ -37,9 +48,9 @@ func (r *Result) hideConfig(config *api.Config) {
 func (b *binder) bindConfig(config *api.Config) {
 	moved := map[string]string{} // from "config/key" to "secret/key"
 
-	// A text may repeat a secret that was recognized elsewhere in the input. hideRepetitions replaces those, too.
+	// A text may repeat a secret that was recognized elsewhere in the input. Those are replaced, too.
 	for _, key := range SortedKeys(config.Spec.Data) {
-		if value := b.result.hideRepetitions(config.Spec.Data[key], b.values); b.hasSecret(value) {
+		if value := b.repetitions.Replace(config.Spec.Data[key]); b.hasSecret(value) {
 			moved[config.Meta.Name+"/"+key] = b.store(key, value)
 			delete(config.Spec.Data, key)
 		}
@@ -54,7 +65,7 @@ func (b *binder) bindConfig(config *api.Config) {
 
 	for _, o := range b.result.module.Objects {
 		if len(moved) > 0 && o.Ref().Namespace == config.Meta.Namespace {
-			eachContainer(o, func(c *api.Container) { followMovedKeys(c, moved) })
+			EachContainer(o, func(c *api.Container) { followMovedKeys(c, moved) })
 		}
 	}
 }

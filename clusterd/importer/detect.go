@@ -40,6 +40,21 @@ func IsSecretName(name string) bool {
 	return secretName.MatchString(name) && !isSetting
 }
 
+var (
+	keyName = regexp.MustCompile(`(^|_)keys?$`)
+	// secretKeyName matches the words after which "key" means a secret, and not that of a map or a table.
+	secretKeyName = regexp.MustCompile(`(^|_)(api|access|private|license|master|app|auth|account|client|consumer|` +
+		`encrypt|encryption|signing|shared|session|jwt|hmac)_keys?$`)
+)
+
+// isVagueName reports whether a name suggests a secret only by the word "key", as in sortKey and $$hashKey.
+func isVagueName(name string) bool {
+	name = splitName(name)
+	rest := keyName.ReplaceAllString(name, "")
+
+	return rest != name && !secretKeyName.MatchString(name) && !secretName.MatchString(rest)
+}
+
 // IsSecretValue reports whether a value is secret because of its name. Switches such as AUTH=off and quantities such as
 // MAX_TOKENS=100 are not. A number under the name of a password or PIN never counts as a quantity.
 func IsSecretValue(name, value string) bool {
@@ -62,6 +77,7 @@ func ContainsSecret(text string) bool { return len(findSecrets(text)) > 0 }
 type span struct {
 	start, end int
 	name       string // the kind of secret, such as password
+	isGuess    bool   // it has only the shape of a key, or only a name such as sortKey
 }
 
 // value matches a value, with or without quotes, in one of three groups.
@@ -147,7 +163,7 @@ func findRandomWords(text string) (spans []span) {
 
 	for _, at := range longWord.FindAllStringIndex(text, -1) {
 		if isRandom(text[at[0]:at[1]]) {
-			spans = append(spans, span{at[0], at[1], "key"})
+			spans = append(spans, span{start: at[0], end: at[1], name: "key", isGuess: true})
 		}
 	}
 
@@ -155,7 +171,10 @@ func findRandomWords(text string) (spans []span) {
 }
 
 // findSecrets returns the parts of a text that look like secrets, in order and without overlaps.
-func findSecrets(text string) (spans []span) {
+func findSecrets(text string) []span { return mergeSpans(findSpans(text)) }
+
+// findSpans is like findSecrets, but its spans have no order, and can overlap.
+func findSpans(text string) (spans []span) {
 	for _, p := range secretPatterns {
 		for _, match := range p.pattern.FindAllStringSubmatchIndex(text, -1) {
 			spans = append(spans, findGroup(match[2:], p.name))
@@ -170,7 +189,7 @@ func findSecrets(text string) (spans []span) {
 
 	isHarmless := func(s span) bool { return s.start == s.end || reference.MatchString(text[s.start:s.end]) }
 
-	return mergeSpans(slices.DeleteFunc(spans, isHarmless))
+	return slices.DeleteFunc(spans, isHarmless)
 }
 
 // reference matches a value that only says where the secret comes from, such as $PASSWORD or $(cat /run/secrets/db).
@@ -231,6 +250,7 @@ func findNamedSecrets(pattern *regexp.Regexp, text string) (spans []span) {
 
 		switch {
 		case isValue && IsSecretValue(name, content) && !isSyntax(text, nameStart, valueSpan.end):
+			valueSpan.isGuess = isVagueName(name) && len(findRandomWords(content)) == 0
 			spans = append(spans, valueSpan)
 			offset = valueSpan.end
 		case canRescan:
@@ -282,7 +302,7 @@ var nextParameters = map[byte]*regexp.Regexp{
 func findGroup(groups []int, name string) span {
 	for i := 0; i < len(groups); i += 2 {
 		if groups[i] >= 0 {
-			return span{groups[i], groups[i+1], name}
+			return span{start: groups[i], end: groups[i+1], name: name}
 		}
 	}
 

@@ -11,7 +11,9 @@
 // Invariants:
 //   - Each key of the input is used, or has a finding.
 //   - Neither the configuration nor a finding or error contains what looks like a secret. So messages
-//     name keys, and never quote the value of a variable, an argument or a file.
+//     name keys, and never quote the value of a variable, an argument or a file. The exception is a word in a file
+//     that has only the shape of a key: it stays, and has a finding.
+//   - Containers get the bytes of the input, or a finding says where they do not.
 //   - Invalid input gives errors with file and line, and no configuration.
 //   - The environment of the process has no influence.
 package importer
@@ -40,6 +42,9 @@ type File struct {
 // its database answers, and the first start of MySQL can take a minute.
 const InitialGracePeriod api.Duration = "2m"
 
+// HostsFile is the file of a container whose lines the node adds to those that it generates.
+const HostsFile = "/etc/hosts"
+
 // Result collects the objects, variables, findings and errors of one import. Use NewResult.
 type Result struct {
 	module    hclprint.Module
@@ -47,10 +52,12 @@ type Result struct {
 	names     map[api.Ref]string // valid names by original name
 	taken     map[api.Ref]bool   // valid names
 
-	variables     []*variable
-	placeholders  map[string]*variable // by the text that stands for the variable in objects
-	variableNames map[string]bool
-	secretValues  map[string]*variable // by the value that the input has
+	variables       []*variable
+	placeholders    map[string]*variable // by the text that stands for the variable in objects
+	variableNames   map[string]bool
+	variableNumbers map[string]int       // how many variables got this name with a number
+	secretValues    map[string]*variable // by the value that the input has
+	fileSizes       map[string]int       // in bytes, by the placeholder of the file
 
 	findings []Finding
 	failures []Finding
@@ -65,12 +72,14 @@ func NewResult() *Result {
 			DependsOn:     map[api.Ref][]api.Ref{},
 			EarlyServices: map[api.Ref]bool{},
 		},
-		positions:     map[api.Ref]Position{},
-		names:         map[api.Ref]string{},
-		taken:         map[api.Ref]bool{},
-		placeholders:  map[string]*variable{},
-		variableNames: map[string]bool{},
-		secretValues:  map[string]*variable{},
+		positions:       map[api.Ref]Position{},
+		names:           map[api.Ref]string{},
+		taken:           map[api.Ref]bool{},
+		placeholders:    map[string]*variable{},
+		variableNames:   map[string]bool{},
+		variableNumbers: map[string]int{},
+		secretValues:    map[string]*variable{},
+		fileSizes:       map[string]int{},
 	}
 }
 
@@ -136,20 +145,42 @@ func (r *Result) Finish() error {
 		return err
 	}
 
+	// The search for secrets takes seconds for an object that is far too large, so that is refused first. Errors about
+	// sizes quote no values.
+	for _, o := range r.module.Objects {
+		if size := api.Measure(o.GetSpec()); size.Bytes > api.MaxContent || size.Entries > api.DeclaredBounds.TotalEntries {
+			r.validate(o)
+		}
+	}
+
+	if err := r.Err(); err != nil {
+		return err
+	}
+
 	r.shareHostDirectories()
 	r.protectSecrets()
+	r.preserveTexts()
 	r.declareVariables()
 
 	for _, o := range r.module.Objects {
-		for _, f := range r.Check(o) {
-			r.Fail(r.positions[o.Ref()], "%s would be invalid: %s: %s",
-				o.Ref(), strings.TrimPrefix(f.Path, "spec."), f.Message)
-		}
-
-		r.announce(o) // adds findings about what its first apply needs
+		r.validate(o)
 	}
 
-	return r.Err()
+	if err := r.Err(); err != nil {
+		return err
+	}
+
+	r.announce()
+
+	return nil
+}
+
+// validate adds a failure for each violation of an object.
+func (r *Result) validate(o api.Any) {
+	for _, f := range r.Check(o) {
+		r.Fail(r.positions[o.Ref()], "%s would be invalid: %s: %s",
+			o.Ref(), strings.TrimPrefix(f.Path, "spec."), f.Message)
+	}
 }
 
 // Check returns the violations that the API finds in an object, if its variables have their defaults.

@@ -83,6 +83,10 @@ func TestInvalidYAMLFailsWithItsLineAndWithoutValues(t *testing.T) {
 		"duplicate": {"a: 1\na: hunter2\n", "in.yaml:2: a: is also set in line 1"},
 		"recursion": {"a: &a [*a, *a]\n", "more than 100 levels"},
 		"bomb":      {bomb, "expands to more than"},
+		"flat":      {"[" + strings.Repeat("1,", MaxValues+1) + "]", "in.yaml: the input has more than 500000 values"},
+		"tab":       {"a:\n\tb: hunter2\n", "indented with a tab"},
+		"late tab":  {"a:\n  b: 1\n\tc: hunter2\n", "tab"},
+		"Latin-1":   {"a: 1\nb: hunter2\xf6\n", "in.yaml: line 2 is in an unsupported encoding"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := NewResult()
@@ -93,6 +97,27 @@ func TestInvalidYAMLFailsWithItsLineAndWithoutValues(t *testing.T) {
 				t.Errorf("got %d documents and %q, want none and %q", len(documents), got, test.want)
 			}
 		})
+	}
+}
+
+func TestValuesAreCountedBeforeTheyAreParsed(t *testing.T) {
+	for _, text := range []string{
+		"- 1\n- - 2\n  - 3\n-\n- a-b - c",
+		"a: 1\nb:\n  c: http://d:80/e, f\n? g\n",
+		`{"a":[1,2,{"b":[]}],"c":{},"d":"e,\",[f"}`,
+		"a: [1, b: 2, [c], 'd, e',]\nf: {g, h: i}",
+		"a: it's # b: 1, - c\n# - d\ne: say \"f\ng: 'h'': i\n  - j'",
+		"- a: |\n    b: [1, 2]\n\n    - \"c\n  d: >-\n   e: 1\n- f: |\n- g",
+		"a: &b [1, 2]\nc: !!str 'd: e'\nf: ${G:-[h]}",
+		"--- [1, 2]",
+	} {
+		r := NewResult()
+		r.ParseYAML("in.yaml", []byte(text))
+
+		// The estimate lacks the root, and may lack a pair in a list.
+		if got, want := estimateValues(text), r.nodes-1; r.Err() != nil || got > want || got < want-1 {
+			t.Errorf("%q: got %d values and the error %v, want %d", text, got, r.Err(), want)
+		}
 	}
 }
 

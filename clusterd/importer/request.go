@@ -31,7 +31,7 @@ func (b *binder) bindRequests(health *api.Health) {
 // rejectRequest adds a finding and returns true if the request of a check has a secret.
 func (b *binder) rejectRequest(path string, headers map[string]string) bool {
 	isSecret := func(name, text string) bool {
-		return IsSecretValue(name, text) || ContainsSecret(text) || b.result.hideRepetitions(text, b.values) != text
+		return IsSecretValue(name, text) || ContainsSecret(text) || b.repetitions.Replace(text) != text
 	}
 
 	hasSecret := isSecret("", path)

@@ -2,6 +2,7 @@ package importer
 
 import (
 	"cmp"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -34,6 +35,29 @@ func (r *Result) Hide(at Position, owner, name, text string) string {
 	}
 
 	return r.hideValue(at, owner, name, text)
+}
+
+// hideInFile is like Hide for the contents of a file. It only reports what may be a secret: a dashboard has many IDs
+// that look like keys, and its user would have to dig each out of the input.
+func (r *Result) hideInFile(at Position, owner, name, text string) string {
+	spans := findSpans(text)
+	guesses := slices.DeleteFunc(slices.Clone(spans), func(s span) bool { return !s.isGuess })
+	secrets := mergeSpans(slices.DeleteFunc(spans, func(s span) bool { return s.isGuess }))
+
+	for _, guess := range mergeSpans(guesses) {
+		// The secrets are in order, so this is the first one that ends after the start of the guess.
+		i, _ := slices.BinarySearchFunc(secrets, guess.start+1, func(s span, at int) int { return s.end - at })
+
+		if i == len(secrets) || secrets[i].start >= guess.end {
+			r.ReportRisk(RiskSecurity, at, "check %s for keys: words that only look like one are printed as they are; "+
+				"if they are secret, move the file to a secret",
+				Subject(fmt.Sprintf("%s (from line %d)", name, strings.Count(text[:guess.start], "\n")+1)))
+
+			break
+		}
+	}
+
+	return r.hideSpans(at, owner, text, secrets)
 }
 
 func (r *Result) hideSpans(at Position, owner, text string, spans []span) string {
@@ -131,19 +155,12 @@ func (r *Result) hideWords(at Position, owner string, words []string) {
 	}
 }
 
-// hideRepetitions replaces the secrets that were found elsewhere in the input. values is from listDistinctSecrets.
-func (r *Result) hideRepetitions(text string, values []string) string {
-	for _, value := range values {
-		text = strings.ReplaceAll(text, value, r.secretValues[value].placeholder)
-	}
-
-	return text
-}
-
-// listDistinctSecrets returns the secret values that are unlikely to be in a text by chance, longest first.
-// In that order, a secret that contains another is replaced as a whole.
-func (r *Result) listDistinctSecrets() (values []string) {
+// newRepetitions returns a replacer that puts variables in place of the secrets that were found so far, unless these
+// are likely to be in a text by chance. It searches for all at once, because a .env can have thousands.
+func (r *Result) newRepetitions() *strings.Replacer {
 	const minLength = 7
+
+	var values, pairs []string
 
 	for value := range r.secretValues {
 		if len(value) >= minLength && !plainWord.MatchString(value) {
@@ -151,9 +168,14 @@ func (r *Result) listDistinctSecrets() (values []string) {
 		}
 	}
 
-	slices.SortFunc(values, func(a, b string) int { return cmp.Or(len(b)-len(a), strings.Compare(a, b)) })
+	// With the longest first, a secret that starts with another is replaced as a whole.
+	slices.SortFunc(values, func(a, b string) int { return len(b) - len(a) })
 
-	return values
+	for _, value := range values {
+		pairs = append(pairs, value, r.secretValues[value].placeholder)
+	}
+
+	return strings.NewReplacer(pairs...)
 }
 
 // plainWord matches numbers and short words such as postgres, which are also ports and the names of users and hosts.
@@ -164,7 +186,7 @@ var plainWord = regexp.MustCompile(`^([a-z_-]{1,15}|[0-9]+)$`)
 func (r *Result) protectSecrets() {
 	// Environments come first: equal secrets share one variable, which is named after the first use.
 	for _, o := range r.module.Objects {
-		eachContainer(o, func(c *api.Container) {
+		EachContainer(o, func(c *api.Container) {
 			for _, name := range SortedKeys(c.Env) {
 				c.Env[name] = r.Hide(r.locate(o, "env."+name), o.Ref().Name, name, c.Env[name])
 			}
@@ -180,13 +202,13 @@ func (r *Result) protectSecrets() {
 			r.hideConfig(config)
 		}
 
-		eachContainer(o, func(c *api.Container) { r.hideCommandsAndFiles(o, c) })
+		EachContainer(o, func(c *api.Container) { r.hideCommandsAndFiles(o, c) })
 	}
 
 	// All secrets are known now, so their copies can be found where no name or pattern gives them away.
-	values := r.listDistinctSecrets()
+	repetitions := r.newRepetitions()
 	for _, v := range r.variables {
-		if text := api.Deref(v.Default); r.hideRepetitions(text, values) != text {
+		if text := api.Deref(v.Default); repetitions.Replace(text) != text {
 			r.makeSecret(v)
 		}
 	}
@@ -194,8 +216,8 @@ func (r *Result) protectSecrets() {
 	// A binder moves the secret variables that an object uses into a new Secret, and makes the object refer to that.
 	var objects []api.Any
 	for _, o := range r.module.Objects {
-		b := binder{result: r, owner: o, values: values}
-		eachContainer(o, b.bindContainer)
+		b := binder{result: r, owner: o, repetitions: repetitions}
+		EachContainer(o, b.bindContainer)
 
 		if config, isConfig := o.(*api.Config); isConfig {
 			b.bindConfig(config)
@@ -250,7 +272,7 @@ func (r *Result) hideCommandsAndFiles(o api.Any, c *api.Container) {
 
 	for _, path := range SortedKeys(c.Files) {
 		file := c.Files[path]
-		file.Content = r.Hide(r.locate(o, "files"), owner, "", file.Content)
+		file.Content = r.hideInFile(r.locate(o, "files"), owner, path, file.Content)
 		c.Files[path] = file
 	}
 }
@@ -282,8 +304,8 @@ func findTemplate(o api.Any) *api.PodTemplate {
 	return nil
 }
 
-// eachContainer lets visit change each container of an object.
-func eachContainer(o api.Any, visit func(*api.Container)) {
+// EachContainer lets visit change each container of an object.
+func EachContainer(o api.Any, visit func(*api.Container)) {
 	template := findTemplate(o)
 	if template == nil {
 		return

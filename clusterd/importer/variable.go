@@ -17,6 +17,7 @@ type variable struct {
 	Variable
 	at          Position
 	placeholder string
+	value       string // in the input. A secret has it although it has no default
 }
 
 var (
@@ -37,11 +38,16 @@ func (r *Result) Declare(at Position, v Variable) (placeholder string) {
 	// The hash of a commit looks as random as a key.
 	isCommit := commitName.MatchString(v.Name) && hexWord.MatchString(value)
 
-	hasSecretDefault := v.Default != nil && (IsSecretValue(v.Name, value) || (ContainsSecret(value) && !isCommit))
-	isSecret := v.IsSecret || hasSecretDefault || (v.Default == nil && IsSecretName(v.Name))
+	// declareVariables refuses such a value, so the search for secrets, which would take seconds, is not needed.
+	isSecret := v.IsSecret || len(value) > api.MaxContent
+	if v.Default == nil {
+		isSecret = isSecret || IsSecretName(v.Name)
+	} else {
+		isSecret = isSecret || IsSecretValue(v.Name, value) || (ContainsSecret(value) && !isCommit)
+	}
 
 	v.Name = r.chooseVariableName(v.Name)
-	declared := &variable{Variable: v, at: at, placeholder: r.module.Embed("var." + v.Name)}
+	declared := &variable{Variable: v, at: at, placeholder: r.module.Embed("var." + v.Name), value: value}
 	r.variables = append(r.variables, declared)
 	r.placeholders[declared.placeholder] = declared
 
@@ -55,9 +61,11 @@ func (r *Result) Declare(at Position, v Variable) (placeholder string) {
 func (r *Result) chooseVariableName(wanted string) string {
 	base := toVariableName(wanted)
 
+	// The numbers go on where they stopped, because one file can have thousands of passwords.
 	name := base
-	for i := 2; r.variableNames[name]; i++ {
-		name = fmt.Sprintf("%s_%d", base, i)
+	for r.variableNames[name] {
+		r.variableNumbers[base]++
+		name = fmt.Sprintf("%s_%d", base, r.variableNumbers[base]+1)
 	}
 
 	r.variableNames[name] = true
@@ -89,10 +97,13 @@ func (r *Result) makeSecret(v *variable) {
 	}
 }
 
-// EmbedFile returns a placeholder for the contents of a file, which Terraform reads. The path has
+// EmbedFile returns a placeholder for the contents of a file of size bytes, which Terraform reads. The path has
 // slashes, and is relative to the configuration.
-func (r *Result) EmbedFile(path string, isBinary bool) string {
-	return r.module.EmbedFile(path, isBinary)
+func (r *Result) EmbedFile(path string, size int, isBase64 bool) string {
+	placeholder := r.module.EmbedFile(path, isBase64)
+	r.fileSizes[placeholder] = size
+
+	return placeholder
 }
 
 // HasPlaceholder reports whether only Terraform knows the value of a text.
@@ -153,6 +164,15 @@ func (r *Result) declareVariables() {
 		}
 
 		r.module.Variables = append(r.module.Variables, v.Variable)
+
+		if len(v.value) > api.MaxContent {
+			r.Fail(v.at, "must have at most %d bytes, got %d: put it into the image or a volume",
+				api.MaxContent, len(v.value))
+		}
+
+		if !hclprint.KeepsText(v.value) {
+			r.Report(v.at, alteredText, Subject("var."+v.Name))
+		}
 
 		if v.Default != nil {
 			continue

@@ -1,7 +1,6 @@
 package importer
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -12,14 +11,20 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v4"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
-// Limits of the input. Those of nodes apply to all files together, after aliases are expanded.
+// Limits of the input.
 const (
-	MaxFileSize  = 16 << 20 // bytes
-	maxNodes     = 500_000
-	maxNodeBytes = 64 << 20
-	maxDepth     = 100
+	// MaxFileSize limits the bytes of one file.
+	MaxFileSize = 16 << 20
+	// MaxInputBytes limits the bytes of all files together, also after aliases and variables are expanded.
+	MaxInputBytes = 64 << 20
+	// MaxValues limits the values of YAML and the lines of env files in all files together, after aliases are expanded.
+	MaxValues = 500_000
+	// MaxDepth limits the levels of YAML.
+	MaxDepth = 100
 )
 
 // ReadAll reads an input of at most MaxFileSize bytes.
@@ -59,8 +64,19 @@ func ReadFile(path string) ([]byte, error) {
 
 // ParseYAML returns the documents of a file that are not empty. Invalid YAML is a failure, and gives none.
 func (r *Result) ParseYAML(file string, data []byte) (documents []*Node) {
+	text, err := textfile.Decode(data)
+	if err != nil {
+		r.Fail(Position{File: file}, "%v", err)
+		return nil
+	}
+
+	if r.nodes+estimateValues(text) > MaxValues {
+		r.Fail(Position{File: file}, "the input has more than %d values: split it", MaxValues)
+		return nil
+	}
+
 	failures := len(r.failures)
-	decoder := yaml.NewDecoder(bytes.NewReader(data))
+	decoder := yaml.NewDecoder(strings.NewReader(text))
 
 	for {
 		var document yaml.Node
@@ -71,7 +87,7 @@ func (r *Result) ParseYAML(file string, data []byte) (documents []*Node) {
 		}
 
 		if err != nil {
-			r.failSyntax(file, data, err)
+			r.failSyntax(file, text, err)
 			return nil
 		}
 
@@ -94,12 +110,12 @@ var (
 )
 
 // failSyntax records an error of the parser, without the parts of the input that it quotes.
-func (r *Result) failSyntax(file string, data []byte, err error) {
+func (r *Result) failSyntax(file, text string, err error) {
 	message := strings.TrimPrefix(err.Error(), "yaml: ")
 	at := Position{File: file, Line: 1}
 
 	if match := errorAnchor.FindStringSubmatch(message); match != nil {
-		at.Line += bytes.Count(data[:max(0, bytes.Index(data, []byte("*"+match[1])))], []byte("\n"))
+		at.Line += strings.Count(text[:max(0, strings.Index(text, "*"+match[1]))], "\n")
 		r.Fail(at, "invalid YAML: the alias has no anchor: put a text that starts with * in quotes")
 
 		return
@@ -107,7 +123,7 @@ func (r *Result) failSyntax(file string, data []byte, err error) {
 
 	if match := errorOffset.FindStringSubmatch(message); match != nil {
 		offset, _ := strconv.Atoi(match[1]) // only digits
-		at.Line += bytes.Count(data[:min(offset, len(data))], []byte("\n"))
+		at.Line += strings.Count(text[:min(offset, len(text))], "\n")
 	}
 
 	// With two positions in the message, the first is where the enclosing construct starts, and the last is the fault.
@@ -117,20 +133,44 @@ func (r *Result) failSyntax(file string, data []byte, err error) {
 		message = message[last[1]:]
 	}
 
+	// The parser says only that it has found a "character that cannot start any token".
+	if isIndentedWithTab(text, at.Line) {
+		message += "; the line is indented with a tab, and YAML needs spaces"
+	}
+
 	r.Fail(at, "invalid YAML: %s", message)
+}
+
+// isIndentedWithTab reports whether a line of a text, counted from 1, has a tab in its indentation.
+func isIndentedWithTab(text string, line int) bool {
+	for ; line > 1 && text != ""; line-- {
+		_, text, _ = strings.Cut(text, "\n")
+	}
+
+	return strings.HasPrefix(strings.TrimLeft(text, " -"), "\t")
+}
+
+// CountLines counts the lines of a file that is not YAML towards MaxValues. It returns false after a failure.
+func (r *Result) CountLines(file, text string) bool {
+	r.nodes += strings.Count(text, "\n")
+	if r.nodes > MaxValues {
+		r.Fail(Position{File: file}, "the input has more than %d values: split it", MaxValues)
+	}
+
+	return r.nodes <= MaxValues
 }
 
 // countNode reports whether the input may have another node. The first one too many is a failure.
 func (r *Result) countNode(n *Node) bool {
-	hadRoom := r.nodes <= maxNodes && r.bytes <= maxNodeBytes
+	hadRoom := r.nodes <= MaxValues && r.bytes <= MaxInputBytes
 	r.nodes++
 	r.bytes += len(n.Key) + len(n.Value)
 
-	hasRoom := r.nodes <= maxNodes && r.bytes <= maxNodeBytes
+	hasRoom := r.nodes <= MaxValues && r.bytes <= MaxInputBytes
 	if hadRoom && !hasRoom {
 		r.Fail(Position{File: n.File, Line: n.Line},
 			"the input expands to more than %d values or %d MiB: use fewer aliases, or split it",
-			maxNodes, maxNodeBytes>>20)
+			MaxValues, MaxInputBytes>>20)
 	}
 
 	return hasRoom
@@ -146,11 +186,11 @@ func (r *Result) convert(source *yaml.Node, at Position, depth int) *Node {
 		return n
 	}
 
-	if depth > maxDepth {
+	if depth > MaxDepth {
 		r.Fail(Position{File: at.File, Line: at.Line},
-			"has more than %d levels: check for an alias inside its own anchor", maxDepth)
+			"has more than %d levels: check for an alias inside its own anchor", MaxDepth)
 
-		r.nodes = maxNodes + 1 // countNode now refuses all further nodes, without a second failure
+		r.nodes = MaxValues + 1 // countNode now refuses all further nodes, without a second failure
 
 		return n
 	}

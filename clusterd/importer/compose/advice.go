@@ -19,7 +19,6 @@ var advice = []struct {
 	{matchEnd(`logging`), "nodes keep and rotate the logs; read them with clusterd logs"},
 	{matchEnd(`tty|stdin_open`), "containers have no terminal; get one with clusterd exec"},
 	{matchEnd(`dns|dns_search|dns_opt|domainname`), "pods use the DNS of the cluster, which forwards other names"},
-	{matchEnd(`extra_hosts`), "add the names to your DNS, or replace /etc/hosts with files"},
 	{matchEnd(`ipv[46]_address|link_local_ips|mac_address`), "pods have no fixed address; use the name of the service"},
 	{matchEnd(`network_mode|pid|ipc|uts|cgroup`), "to share a network with another container, move it to sidecars"},
 	{matchEnd(`platform`), "each node pulls the image for its own platform; to choose nodes, set placement"},

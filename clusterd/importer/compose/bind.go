@@ -13,8 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// The source of a bind mount is one of three things. An absolute path stays a path of the node. A file or small
-// directory of the project becomes a config. Any other directory is a data directory, and becomes a volume.
+// The source of a bind mount is one of three things. An absolute path stays a path of the node. A file of the project,
+// or a directory that fits a pod, becomes configs. Any other directory is a data directory, and becomes a volume.
 //
 // Several mounts can have the same source, so there are two passes. The first enters a source in s.isDataDir if
 // suggestsDataDir is true for any of its mounts. In the second, addBind converts each mount.
@@ -31,7 +31,7 @@ func (s *service) findDirKey(m mount) string {
 		return ""
 	}
 
-	return "./" + path.Join(s.dirs[m.node.File], m.source)
+	return "./" + path.Join(s.dirs[m.node.File], toSlashes(m.source))
 }
 
 // fileName matches the last element of a path that probably is a file: a name with an extension other than .d, the name
@@ -45,7 +45,9 @@ func (s *service) suggestsDataDir(m mount) bool {
 	info, err := fs.Stat(s.Dir, name)
 	// There is nothing to look at, so the names decide. Docker would create a missing source as a directory.
 	if name == "" || errors.Is(err, fs.ErrNotExist) {
-		looksLikeFile := fileName.MatchString(path.Base(m.source)) && fileName.MatchString(path.Base(m.target))
+		looksLikeFile := fileName.MatchString(path.Base(toSlashes(m.source))) &&
+			fileName.MatchString(path.Base(m.target))
+
 		return !looksLikeFile && !m.isReadOnly
 	}
 
@@ -53,12 +55,12 @@ func (s *service) suggestsDataDir(m mount) bool {
 		return false
 	}
 
-	files, err := s.listFiles(name)
-	if err != nil { // too large for a config, or unreadable
+	found := s.listFiles(name)
+	if found.err != nil { // too large for a pod, or unreadable
 		return !m.isReadOnly
 	}
 
-	return len(files) == 0 // a few files become a config; an empty directory waits for data
+	return len(found.bundles) == 0 // files become configs; an empty directory waits for data
 }
 
 func (m mount) isSocket() bool {
@@ -74,6 +76,11 @@ func (s *service) addBind(m mount) {
 		m.node.Report("left out: pods get no sockets of their node, so programs that control Docker do not work")
 	case s.isDataDir[m.dirKey] && !s.isBuiltFrom(name): // another service's data may be this one's source code
 		s.mountDataDir(m)
+
+		if err := s.listings[name].err; err != nil {
+			s.result.ReportRisk(importer.RiskData, m.node.Position, "the directory becomes a volume without its files, "+
+				"because %v: copy them with clusterd cp, or put them into the image", err)
+		}
 	case s.result.HasPlaceholder(m.source):
 		m.reportLeftOut(
 			"left out, because its source has a variable without a value: set that in .env, and import again",
@@ -185,14 +192,8 @@ func (s *service) addProjectBind(m mount, name string) {
 
 // mountDirectory mounts a directory of the project, which hides what the image has there.
 func (s *service) mountDirectory(m mount, files *content) {
-	paths := importer.SortedKeys(files.byPath)
-
-	// A mounted config or secret shows its keys as file names, so each path must be a valid key. Otherwise the files
-	// are placed one by one into an empty directory.
-	hasInvalidKey := slices.ContainsFunc(paths, func(relative string) bool { return !api.IsValidKey(relative) })
-
 	directory := api.Mount{Config: files.config, Secret: files.secret}
-	if hasInvalidKey {
+	if !directory.IsContent() {
 		directory = api.Mount{Scratch: "1Mi", ReadOnly: new(true)}
 	} else if files.secret != "" {
 		directory.Mode = readableMode // as in Compose, every user of the container can read it
@@ -202,11 +203,8 @@ func (s *service) mountDirectory(m mount, files *content) {
 		return
 	}
 
-	for _, relative := range paths {
-		// A mount has one mode for all its files, so an executable needs an entry of its own.
-		if file := files.byPath[relative]; hasInvalidKey || file.Mode == executableMode {
-			s.setFile(m.node, path.Join(m.target, relative), file)
-		}
+	for _, relative := range files.singles {
+		s.setFile(m.node, path.Join(m.target, relative), files.byPath[relative])
 	}
 
 	// On Docker, the container also sees the data directories within this one, so their volumes are mounted there.

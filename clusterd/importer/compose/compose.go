@@ -48,8 +48,10 @@ const (
 
 // Limits of a project, which bound the time and memory of an import.
 const (
-	maxServices   = 500
-	maxAddedBytes = 64 << 20 // by files and variables, counted at each use
+	// MaxServices limits the services, also those of profiles that are not selected.
+	MaxServices = 500
+	// MaxLoads is the number of times that a project can include or extend a file.
+	MaxLoads = 500
 )
 
 // node is a YAML value that remembers whether it was used. Unused ones become findings: notes for the user.
@@ -74,6 +76,7 @@ type converter struct {
 	hosts     map[string]*service // by DNS name
 	volumes   map[string]*volume  // by name in the files, or by the key of a data directory
 	contents  map[string]*content // by path, or by the key that declares it
+	listings  map[string]listing  // by path
 	isDataDir map[string]bool     // by the key of a bind mount's source
 }
 
@@ -90,6 +93,7 @@ func Import(project Project) (*importer.Result, error) {
 		hosts:     map[string]*service{},
 		volumes:   map[string]*volume{},
 		contents:  map[string]*content{},
+		listings:  map[string]listing{},
 		isDataDir: map[string]bool{},
 	}
 
@@ -140,11 +144,6 @@ func (c *converter) listServices() {
 	if len(c.services) == 0 {
 		c.result.Fail(importer.Position{File: c.root.File, Line: c.root.Line},
 			"has no services to import: name a Compose file with services, or select their profiles with --profile")
-	}
-
-	if len(c.services) > maxServices {
-		c.root.Get("services").Fail("must have at most %d services, got %d: split them", maxServices, len(c.services))
-		return
 	}
 
 	// Services with valid names choose first, so that the corrected name of another service cannot take theirs.
@@ -250,16 +249,16 @@ func (c *converter) reportRest() {
 func (c *converter) reserve(at importer.Position, bytes int) (isAllowed bool) {
 	const overhead = 100 // so that many empty ones count, too
 
-	wasAllowed := c.bytes <= maxAddedBytes
+	wasAllowed := c.bytes <= importer.MaxInputBytes
 	c.bytes += bytes + overhead
 
 	// Only the first excess is reported.
-	if wasAllowed && c.bytes > maxAddedBytes {
+	if wasAllowed && c.bytes > importer.MaxInputBytes {
 		c.result.Fail(at, "files and variables add more than %d MiB to the project: use fewer or smaller ones",
-			maxAddedBytes>>20)
+			importer.MaxInputBytes>>20)
 	}
 
-	return c.bytes <= maxAddedBytes
+	return c.bytes <= importer.MaxInputBytes
 }
 
 // chooseMeta returns the metadata of a new object of a kind, with a free name that is close to the wanted one.

@@ -15,8 +15,10 @@ import (
 	"github.com/compose-spec/compose-go/v2/schema"
 	"github.com/hashicorp/hcl/v2"
 	"github.com/hashicorp/hcl/v2/hclsyntax"
+	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/tools/txtar"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 )
 
@@ -403,7 +405,7 @@ func TestTwoVersionsOfAServiceNeverRunTogetherInSilence(t *testing.T) {
 }
 
 func TestWritableMountsHaveTheFirstFinding(t *testing.T) {
-	files := map[string]string{"conf/a": "x", "big/a": strings.Repeat("x", maxBytes+1)}
+	files := map[string]string{"conf/a": "x", "big/a": strings.Repeat("x", api.MaxContent+1)}
 
 	for _, keys := range []string{
 		"volumes: ['data:/d']",
@@ -430,7 +432,7 @@ func TestWritableMountsHaveTheFirstFinding(t *testing.T) {
 }
 
 func TestServicesStillShareADataDirectory(t *testing.T) {
-	files := map[string]string{"big/a": strings.Repeat("x", maxBytes+1), "site/index.html": "x"}
+	files := map[string]string{"big/a": strings.Repeat("x", api.MaxContent+1), "site/index.html": "x"}
 
 	for _, c := range []struct{ first, second, want string }{
 		{"./big:/a:ro", "./big:/b", `"/a" = { volume = clusterd_volume.dir_big.name, read_only = true }`},
@@ -467,7 +469,7 @@ func TestAMountKeepsItsVolumeWhenAnotherServiceIsAdded(t *testing.T) {
 
 func TestNoVolumeHidesTheSourceOfAnImage(t *testing.T) {
 	config, _ := importServices(t, "a: {build: ., volumes: ['.:/code']}, b: {image: b, volumes: ['.:/www']}",
-		map[string]string{"big": strings.Repeat("x", maxBytes+1)})
+		map[string]string{"big": strings.Repeat("x", api.MaxContent+1)})
 
 	if strings.Contains(config, "/code") {
 		t.Errorf("got %s\nwant no mount at /code", config)
@@ -481,6 +483,147 @@ func TestADirectoryWhoseFilesCannotBeKeysStillHidesTheImage(t *testing.T) {
 		if !strings.Contains(config, want) {
 			t.Errorf("got %s\nwant it to contain %s", config, want)
 		}
+	}
+}
+
+// repeatFile returns files in the directory d, whose names have their number in place of %d. NUL bytes make them
+// binary, so that no time goes into the search for secrets.
+func repeatFile(name string, count, size int) map[string]string {
+	files := map[string]string{}
+	for i := range count {
+		files["d/"+fmt.Sprintf(name, i)] = strings.Repeat("\x00", size)
+	}
+
+	return files
+}
+
+func TestADirectoryIsSpreadOverSeveralObjects(t *testing.T) {
+	for name, test := range map[string]struct {
+		files            map[string]string
+		secrets, singles int
+	}{
+		"many files":   {repeatFile("%d", api.MaxContentKeys+2, 1), 2, 2},
+		"large files":  {repeatFile("%d", 3, api.MaxContent), 3, 2},
+		"unusual name": {map[string]string{"d/a": "\x00", "d/b": "\x00", "d/c d": "\x00"}, 2, 1},
+	} {
+		config, findings := importServices(t, "a: {image: a, volumes: ['./d:/d:ro']}", test.files)
+
+		got := [3]int{
+			strings.Count(config, "filebase64("),
+			strings.Count(config, `resource "clusterd_secret"`),
+			strings.Count(config, `"/d/`),
+		}
+		if want := [3]int{len(test.files), test.secrets, test.singles}; got != want || strings.Contains(findings, "fails") {
+			t.Errorf("%s: got %v files, secrets and single files, and\n%s\nwant %v", name, got, findings, want)
+		}
+	}
+}
+
+func TestADirectoryThatFitsNoPodNamesTheLimit(t *testing.T) {
+	for want, files := range map[string]map[string]string{
+		"d/0 has 1048577 bytes, and a config can have 1048576": repeatFile("%d", 1, api.MaxContent+1),
+		"on a node, and a pod can have 8Mi":                    repeatFile("%d", 4, api.MaxContent),
+		"more than 2048 files and directories":                 repeatFile("%d", 2048, 0),
+		"a pod can have 300 single files":                      repeatFile("a %d", 300, 0),
+	} {
+		for _, mode := range []string{"ro", "rw"} {
+			_, findings := importServices(t, "a: {image: a, volumes: ['./d:/d:"+mode+"']}", files)
+			if !strings.Contains(findings, want) {
+				t.Errorf("%s: got\n%s\nwant %q", mode, findings, want)
+			}
+		}
+	}
+}
+
+func TestFilesBeyondTheBudgetOfASmallPodAreReported(t *testing.T) {
+	_, findings := importServices(t, "a: {image: a, mem_limit: 8m, volumes: ['./d:/d:ro']}",
+		repeatFile("%d", 1, api.MaxContent))
+
+	if want := "raise memory to 10Mi"; !strings.Contains(findings, want) {
+		t.Errorf("got\n%s\nwant %q", findings, want)
+	}
+}
+
+func TestContainersGetTheTextsOfDockerOrAFinding(t *testing.T) {
+	files := map[string]string{
+		".env":      "TEMPLATE='$(PATH)'\nSCRIPT='$(date +%s)'\nCITY=Ko\u0308ln\n",
+		"seed.sql":  "insert into words values ('\u09b8\u09ae\u09df');",
+		"old.env":   "CITY=K\xf6ln\n",
+		"sub/a.env": "A=b",
+	}
+
+	for keys, want := range map[string]string{
+		"volumes: ['./seed.sql:/a:ro']":           `binary_data = { "seed.sql" = filebase64("${path.module}/seed.sql") }`,
+		"environment: {A: '${CITY}'}":             "Terraform converts var.city to the Unicode form NFC",
+		"environment: {A: 'a ${TEMPLATE}'}":       `A = "a $$(PATH)"`,
+		"environment: [TEMPLATE]":                 `TEMPLATE = "$$(PATH)"`,
+		"command: ['${TEMPLATE}', '${SCRIPT}']":   `args = ["$$(PATH)", var.script]`,
+		"env_file: old.env":                       "old.env: DATA: all its variables are left out, because line 1",
+		`env_file: .\sub\a.env`:                   `A = "b"`,
+		`volumes: ['.\sub:/a:ro']`:                `file("${path.module}/sub/a.env")`,
+		"environment: {A: True, B: 022, C: 1.10}": `{ A = "true", B = 18, C = "1.1" }`,
+		"environment: {A: 'True', B: '022'}":      `{ A = "True", B = "022" }`,
+		"extra_hosts: ['a:10.0.0.7', 'b=[::1]']":  `"/etc/hosts" = { content = "10.0.0.7 a\n::1 b\n" }`,
+		"extra_hosts: {a: [10.0.0.7, '::1']}":     `"/etc/hosts" = { content = "10.0.0.7 a\n::1 a\n" }`,
+		"extra_hosts: ['a:${IP}']":                `content = "${var.ip} a\n"`,
+		"extra_hosts: ['a:host-gateway']":         "use the variable CLUSTERD_NODE_IP",
+		"ports: ['30000-30099:30000-30099']":      "node_port = 30099",
+		"ports: ['10000-20000/udp']":              "an app can declare 1000 ports",
+	} {
+		config, findings := importServices(t, "a: {image: a, "+keys+"}", files)
+		if !strings.Contains(config+findings, want) {
+			t.Errorf("%s: got %s\n%s\nwant %s", keys, config, findings, want)
+		}
+	}
+}
+
+func TestFilesFromWindowsGiveTheSameResult(t *testing.T) {
+	clean := map[string]string{
+		".env":      "TAG=1\nCITY='Köln\nBonn'\n",
+		"a.env":     "A=é\n",
+		"raw.env":   "B='b\n",
+		"base.yaml": "services:\n  base:\n    command:\n    - |\n      one\n      two\n",
+		"compose.yaml": `services:
+  a:
+    extends: {file: base.yaml, service: base}
+    image: a:${TAG}
+    environment: [CITY]
+    env_file: [a.env, {path: raw.env, format: raw}]
+`,
+	}
+
+	want, wantFindings, err := render(t, newProject(clean))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for name, encode := range map[string]func(string) (string, error){
+		"UTF-8":            unicode.UTF8.NewEncoder().String,
+		"UTF-8 with a BOM": unicode.UTF8BOM.NewEncoder().String,
+		"UTF-16":           unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String,
+	} {
+		files := map[string]string{}
+
+		for file, text := range clean {
+			if files[file], err = encode(strings.ReplaceAll(text, "\n", "\r\n")); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		if got, findings, err := render(t, newProject(files)); got != want || findings != wantFindings {
+			t.Errorf("%s: got %v and\n%s%s\nwant\n%s%s", name, err, got, findings, want, wantFindings)
+		}
+	}
+}
+
+func TestADotEnvThatCannotBeDecodedStopsTheImport(t *testing.T) {
+	_, _, err := render(t, newProject(map[string]string{
+		".env":         "TAG=1\nCITY=K\xf6ln\n",
+		"compose.yaml": "services: {a: {image: 'a:${TAG:-latest}'}}",
+	}))
+
+	if want := ".env: line 2 is in an unsupported encoding"; !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("got %v, want %q", err, want)
 	}
 }
 

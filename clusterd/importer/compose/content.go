@@ -1,25 +1,22 @@
 package compose
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
-	"io/fs"
 	"path"
-	"regexp"
 	"strconv"
-	"strings"
-	"unicode/utf8"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/hclprint"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // content has the files of containers that stand for a file or directory of the project.
 type content struct {
-	byPath map[string]api.File // by path in the directory, or "" for a single file
-	config string              // name of the config with the files that are not secret, or ""
-	secret string              // name of the secret with the others, or ""
+	byPath  map[string]api.File // by path in the directory, or "" for a single file
+	config  string              // name of the config that is mounted as the directory, or ""
+	secret  string              // likewise
+	singles []string            // paths of the files that this mount cannot provide
 }
 
 // Modes of files. As in Compose, all users can read secrets, because many programs change their user first.
@@ -28,92 +25,15 @@ const (
 	executableMode = "0555"
 )
 
-// projectFile is a regular file of the project.
-type projectFile struct {
-	path         string
-	isBinary     bool
-	isSecret     bool
-	isExecutable bool
-	text         string
-}
-
-// Limits of a directory that becomes files of a container.
-const (
-	maxFiles   = 50
-	maxEntries = 500                     // with directories
-	maxBytes   = api.MaxContent - 16<<10 // leaves room for the keys
-)
-
-var (
-	errTooLarge = fmt.Errorf("it has more than %d files or %d KiB", maxFiles, maxBytes>>10)
-	secretFile  = regexp.MustCompile(
-		`(?i)(\.(key|p12|pfx|jks|keytab|env|kdbx)|id_(rsa|ecdsa|ed25519)|netrc|pgpass)$|passw|secret|credential|token`)
-)
-
-// listFiles returns the files in a directory of the project, or the file itself.
-func (c *converter) listFiles(root string) (files []projectFile, err error) {
-	size := 0
-	entries := 0
-
-	err = fs.WalkDir(c.Dir, root, func(name string, entry fs.DirEntry, err error) error {
-		entries++
-
-		switch {
-		case err != nil:
-			return fmt.Errorf("it cannot be read (%w)", removePath(err))
-		case entries > maxEntries:
-			return errTooLarge
-		// These files only keep a directory in git. It must count as empty, to become a volume.
-		case entry.IsDir(), entry.Name() == ".gitkeep", entry.Name() == ".gitignore", entry.Name() == ".keep":
-			return nil
-		}
-
-		if info, err := entry.Info(); err == nil && info.Size() > maxBytes {
-			return errTooLarge
-		}
-
-		data, err := c.readFile(name)
-		if err != nil {
-			return fmt.Errorf("a file cannot be read (%w)", err)
-		}
-
-		size += len(data)
-		if size > maxBytes || len(files) == maxFiles {
-			return errTooLarge
-		}
-
-		files = append(files, c.classify(name, data))
-
-		return nil
-	})
-
-	return files, err
-}
-
-// classify decides how a file is stored. Binary files count as secret, because they cannot be searched for one.
-func (c *converter) classify(name string, data []byte) projectFile {
-	info, err := fs.Stat(c.Dir, name)
-	isBinary := !utf8.Valid(data) || bytes.IndexByte(data, 0) >= 0
-	hasSecretName := secretFile.MatchString(name) || importer.IsSecretName(path.Base(name))
-
-	return projectFile{
-		path:         name,
-		isBinary:     isBinary,
-		isSecret:     isBinary || hasSecretName || importer.ContainsSecret(string(data)),
-		isExecutable: err == nil && info.Mode()&0o111 != 0,
-		text:         string(data),
-	}
-}
-
-// loadContent adds a config and a secret, as needed, for a file or directory of the project.
+// loadContent adds the configs and secrets for a file or directory of the project.
 func (c *converter) loadContent(at importer.Position, root string) (*content, error) {
 	if c.contents[root] != nil {
 		return c.contents[root], nil
 	}
 
-	files, err := c.listFiles(root)
-	if err != nil {
-		return nil, err
+	found := c.listFiles(root)
+	if found.err != nil {
+		return nil, found.err
 	}
 
 	name := root
@@ -121,20 +41,21 @@ func (c *converter) loadContent(at importer.Position, root string) (*content, er
 		name = "project"
 	}
 
-	loaded := &content{byPath: map[string]api.File{}}
-	store := contentStore{converter: c, at: at, name: name}
+	loaded := &content{byPath: map[string]api.File{}, singles: listSingles(found.bundles)}
 
-	for _, file := range files {
-		relative := file.path
-		if root != "." {
-			relative = strings.TrimPrefix(relative[len(root):], "/")
+	for _, b := range found.bundles {
+		store := contentStore{converter: c, at: at, name: name}
+
+		for _, file := range b.files {
+			loaded.byPath[file.relative] = store.addFile(cmp.Or(file.relative, path.Base(root)), file)
 		}
 
-		loaded.byPath[relative] = store.addFile(cmp.Or(relative, path.Base(root)), file)
+		if b.isMounted {
+			loaded.config = cmp.Or(loaded.config, api.Deref(store.config).Meta.Name)
+			loaded.secret = cmp.Or(loaded.secret, api.Deref(store.secret).Meta.Name)
+		}
 	}
 
-	loaded.config = api.Deref(store.config).Meta.Name
-	loaded.secret = api.Deref(store.secret).Meta.Name
 	c.contents[root] = loaded
 
 	return loaded, nil
@@ -168,11 +89,11 @@ func (s *contentStore) addFile(name string, file projectFile) api.File {
 
 	var stored api.File
 
-	value := s.result.EmbedFile(file.path, file.isBinary)
+	value := s.result.EmbedFile(file.path, len(file.text), file.needsBase64)
 	if file.isSecret {
-		stored = s.addSecret(key, value, file.isBinary)
+		stored = s.addSecret(key, value, file.needsBase64)
 	} else {
-		stored = s.addConfig(key, value)
+		stored = s.addConfig(key, value, file.needsBase64)
 	}
 
 	if file.isExecutable {
@@ -182,14 +103,18 @@ func (s *contentStore) addFile(name string, file projectFile) api.File {
 	return stored
 }
 
-func (s *contentStore) addConfig(key, value string) api.File {
+func (s *contentStore) addConfig(key, value string, isBinary bool) api.File {
 	if s.config == nil {
 		s.config = api.Configs.Make()
 		s.config.Meta = s.chooseMeta(api.Configs.Name, s.name)
 		s.result.Add(s.at, s.config)
 	}
 
-	importer.Put(&s.config.Spec.Data, key, value)
+	if isBinary {
+		importer.Put(&s.config.Spec.BinaryData, key, value)
+	} else {
+		importer.Put(&s.config.Spec.Data, key, value)
+	}
 
 	return api.File{Config: s.config.Meta.Name + "/" + key}
 }
@@ -278,15 +203,13 @@ func (c *converter) addDeclared(n *node, isSecret bool) api.File {
 	if source := n.Get("file"); source.IsSet() {
 		name := c.findInProject(source, c.readFixed(source))
 
-		data, err := c.readFile(name)
-		if err == nil && len(data) <= maxBytes {
-			file := c.classify(name, data)
+		file, err := c.readProjectFile(name)
+		if err == nil {
 			file.isSecret = file.isSecret || isSecret
-
 			return store.addFile(path.Base(name), file)
 		}
 
-		source.Report("is replaced by a variable (%v)", cmp.Or(err, errTooLarge))
+		source.Report("is replaced by a variable, because %v", err)
 	}
 
 	var text string
@@ -306,6 +229,11 @@ func (c *converter) addDeclared(n *node, isSecret bool) api.File {
 
 	if isSecret {
 		return store.addSecret("value", text, false)
+	}
+
+	// The spec of an app has little room, and no field for the bytes that Terraform would change.
+	if len(text) > api.MaxWorkloadBytes/8 || !hclprint.KeepsText(text) {
+		return store.addConfig("value", text, false)
 	}
 
 	return api.File{Content: text}

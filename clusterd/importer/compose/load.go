@@ -13,9 +13,6 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 )
 
-// maxLoads is the number of times that a project can include or extend a file.
-const maxLoads = 500
-
 // load merges all files into c.root, and validates the result. In a conflict, a service wins over the one that it
 // extends, a file over those that it includes, and a later file or YAML document over an earlier one.
 //
@@ -39,6 +36,13 @@ func (c *converter) load() {
 	}
 
 	removeResets(c.root)
+
+	// This comes before the schema, which takes seconds for far too many.
+	if services := c.root.Peek("services"); len(listChildren(services)) > MaxServices {
+		services.Fail("must have at most %d services, got %d: split them", MaxServices, len(services.Children))
+		return
+	}
+
 	c.validate()
 	c.reportImplicitFiles()
 }
@@ -170,8 +174,8 @@ func (c *converter) loadReferenced(n *node, isWhole bool) *node {
 		n.Fail("cannot read the file: %v", err)
 	case isWhole && slices.Contains(c.loading, c.formatPath(name)):
 		n.Fail("the file includes itself: remove this line")
-	case c.loads > maxLoads:
-		n.Fail("the project includes and extends files more than %d times: merge some", maxLoads)
+	case c.loads > MaxLoads:
+		n.Fail("the project includes and extends files more than %d times: merge some", MaxLoads)
 	default:
 		c.reportOtherDotEnv(n, path.Dir(name), isWhole)
 		return c.loadFile(File{Name: c.formatPath(name), Data: data}, path.Dir(name), isWhole)
@@ -296,6 +300,8 @@ func (c *converter) normalize(service *node) {
 			c.listToMapping(n)
 		case "env_file", "tmpfs", "dns", "dns_search":
 			wrapScalar(n, importer.List, "")
+		case "extra_hosts":
+			hostsToList(n)
 		case "build":
 			wrapScalar(n, importer.Mapping, "context")
 		}
@@ -307,6 +313,25 @@ func (c *converter) normalize(service *node) {
 		if n.Kind == importer.Null && n.Tag == "" {
 			n.Kind = importer.Mapping
 			n.Children = []*node{n.NewChild(importer.Scalar, "condition", "service_started")}
+		}
+	}
+}
+
+// hostsToList turns a mapping of host names to one or more addresses into a list of NAME=ADDRESS.
+func hostsToList(n *node) {
+	if n.Kind != importer.Mapping {
+		return
+	}
+
+	entries := n.Children
+	n.Kind = importer.List
+	n.Children = nil
+
+	for _, entry := range entries {
+		wrapScalar(entry, importer.List, "")
+
+		for _, address := range entry.Children {
+			n.Children = append(n.Children, address.NewChild(importer.Scalar, "", entry.Name+"="+address.Value))
 		}
 	}
 }
@@ -362,8 +387,10 @@ func (c *converter) listToMapping(n *node) {
 
 // findInProject returns the path in the project of a path in the file of n, or "" if it is outside.
 func (c *converter) findInProject(n *node, name string) string {
-	// A backslash or a colon indicates a Windows path or a URL.
-	isElsewhere := name == "" || path.IsAbs(name) || name[0] == '~' || strings.ContainsAny(name, `\:`)
+	name = toSlashes(name)
+
+	// A colon indicates a drive of Windows, or a URL.
+	isElsewhere := name == "" || path.IsAbs(name) || name[0] == '~' || strings.Contains(name, ":")
 
 	name = path.Join(c.dirs[n.File], name)
 	if isElsewhere || !fs.ValidPath(name) || c.result.HasPlaceholder(name) {
@@ -372,6 +399,9 @@ func (c *converter) findInProject(n *node, name string) string {
 
 	return name
 }
+
+// toSlashes returns a path such as .\app.env with slashes. A project from Windows gives the same result everywhere.
+func toSlashes(name string) string { return strings.ReplaceAll(name, `\`, "/") }
 
 func (c *converter) formatPath(name string) string {
 	return filepath.Join(c.DirName, filepath.FromSlash(name))

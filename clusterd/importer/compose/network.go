@@ -75,6 +75,47 @@ func (s *service) readHostname() {
 	}
 }
 
+// readExtraHosts adds lines to /etc/hosts.
+func (s *service) readExtraHosts() {
+	hosts := s.node.Get("extra_hosts")
+
+	var lines strings.Builder
+
+	for _, n := range hosts.Items() {
+		// The separator is = or the first colon, because an address can have colons, too.
+		name, addresses, hasAddress := strings.Cut(n.Text(), "=")
+		if !hasAddress {
+			name, addresses, _ = strings.Cut(n.Value, ":")
+		}
+
+		for address := range strings.SplitSeq(addresses, ",") {
+			address = strings.Trim(address, "[]")
+			resolved, isKnown := s.result.Resolve(address)
+			_, err := netip.ParseAddr(resolved)
+
+			switch {
+			case resolved == "host-gateway":
+				n.Report("left out: the address of the node differs between pods; use the variable CLUSTERD_NODE_IP")
+			case err != nil && isKnown:
+				n.Report("left out: write NAME=ADDRESS, such as mail=10.0.0.7")
+			default:
+				fmt.Fprintf(&lines, "%s %s\n", address, name)
+			}
+		}
+	}
+
+	_, hasFile := s.spec.Files[importer.HostsFile]
+	_, hasMount := s.spec.Mounts[importer.HostsFile]
+
+	switch {
+	case lines.Len() == 0:
+	case hasFile || hasMount:
+		hosts.Report("left out, because a mount covers /etc/hosts: add the names to that file")
+	default:
+		s.setFile(hosts, importer.HostsFile, api.File{Content: lines.String()})
+	}
+}
+
 // reportResolver reports a text that has the address of Docker's DNS server.
 func (c *converter) reportResolver(at importer.Position, text string) {
 	if dockerResolver.MatchString(text) {
@@ -136,10 +177,7 @@ type port struct {
 	nodePort int    // or 0
 }
 
-// maxPorts is the number of ports that the import gives a service.
-const maxPorts = 32
-
-// addPort adds a port, unless the service has it or too many. It returns the port, or nil.
+// addPort adds a port, unless the service has it or it is not valid. It returns the port, or nil.
 func (s *service) addPort(number int, protocol string) *port {
 	for i, p := range s.ports {
 		if p.number == number && p.protocol == protocol {
@@ -148,7 +186,7 @@ func (s *service) addPort(number int, protocol string) *port {
 	}
 
 	isValid := api.Port(fmt.Sprintf("%d/%s", number, protocol)).Number() != 0
-	if !isValid || len(s.ports) == maxPorts {
+	if !isValid {
 		return nil
 	}
 
@@ -210,12 +248,18 @@ func (s *service) parsePorts(n *node) []types.ServicePortConfig {
 }
 
 func (s *service) addPorts(n *node, ports []types.ServicePortConfig, isPublished bool) {
+	// A range such as 10000-20000 must not stop the import. The service leads to all ports, also to undeclared ones.
+	if most := api.DeclaredBounds.Entries; len(s.ports)+len(ports) > most {
+		n.Report("left out, because an app can declare %d ports: other pods reach these anyway; "+
+			"to publish them, set host_network", most)
+
+		return
+	}
+
 	for _, config := range ports {
 		p := s.addPort(int(config.Target), config.Protocol)
 		if p == nil {
-			n.Report("is incomplete: the import declares %d ports of a service, with TCP or UDP; "+
-				"to publish others, add them to ports", maxPorts)
-
+			n.Report("left out: use a port from 1 to 65535, with TCP or UDP")
 			return
 		}
 

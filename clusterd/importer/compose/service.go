@@ -10,9 +10,11 @@ import (
 	"strings"
 
 	"github.com/mattn/go-shellwords"
+	"go.yaml.in/yaml/v4"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // service is a service of Compose. It becomes a job, or an app with a service of clusterd.
@@ -104,6 +106,7 @@ func (s *service) readWorkload() {
 	}
 
 	s.addMounts()
+	s.readExtraHosts()
 
 	// Warn if any of these values has the address of Docker's DNS server, which pods lack.
 	s.reportResolver(s.node.Position, fmt.Sprint(s.spec.Env, s.spec.Command, s.spec.Args))
@@ -186,10 +189,28 @@ func (s *service) readWords(n *node) (words []string) {
 	}
 
 	for i := range words {
-		words[i] = importer.EscapeReferences(words[i])
+		words[i] = s.escapeReferences(n, words[i])
 	}
 
 	return words
+}
+
+// escapeReferences keeps nodes from expanding $(NAME) in a text of n, which Docker does not do. If the value of a
+// variable has such a reference, that value replaces the variable, whose other uses must not get the escape.
+func (s *service) escapeReferences(n *node, text string) string {
+	escaped := importer.EscapeReferences(text)
+	got, _ := s.result.Resolve(escaped)
+	resolved, _ := s.result.Resolve(text)
+
+	want := importer.EscapeReferences(resolved)
+	if got == want {
+		return escaped
+	}
+
+	s.result.Report(n.Position, "has the current values of its variables, in which $(NAME) must be written $$(NAME): "+
+		"to change them, edit the resource")
+
+	return want
 }
 
 func (s *service) splitWords(n *node) []string {
@@ -235,7 +256,7 @@ func (s *service) readEnvironment() {
 	}
 
 	for _, n := range append(entries, s.node.Get("environment").Entries()...) {
-		value := n.Text()
+		value := s.readVariable(n)
 		dotEnv := s.env[n.Name]
 
 		switch {
@@ -254,9 +275,26 @@ func (s *service) readEnvironment() {
 			continue
 		}
 
-		importer.Put(&s.spec.Env, n.Name, importer.EscapeReferences(value))
+		importer.Put(&s.spec.Env, n.Name, s.escapeReferences(n, value))
 		s.result.Locate(s.ref(), "env."+n.Name, n.Position)
 	}
+}
+
+// readVariable returns the value of a variable as Compose passes it, which has read True and 022 without quotes as a
+// boolean and a number: true and 18.
+func (s *service) readVariable(n *node) string {
+	var value any
+
+	text := n.Text()
+	isTyped := n.Tag == "!!bool" || n.Tag == "!!int" || n.Tag == "!!float"
+
+	if !isTyped || yaml.Unmarshal([]byte(text), &value) != nil || fmt.Sprint(value) == text {
+		return text
+	}
+
+	n.Report("is spelled as Compose passes a number or boolean, such as 18 for 022: to keep the text, put it in quotes")
+
+	return fmt.Sprint(value)
 }
 
 // readEnvFile returns the variables of an item of env_file.
@@ -290,7 +328,15 @@ func (s *service) readEnvFile(item *node) []*node {
 		return nil
 	}
 
-	return parse(File{Name: s.formatPath(name), Data: data})
+	text, err := textfile.Decode(data)
+	if err != nil {
+		s.result.ReportRisk(importer.RiskData, importer.Position{File: s.formatPath(name)},
+			"all its variables are left out, because %v, and import again", err)
+
+		return nil
+	}
+
+	return parse(s.formatPath(name), text)
 }
 
 func (s *service) readDependencies() {

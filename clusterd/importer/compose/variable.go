@@ -1,7 +1,6 @@
 package compose
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"io"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // The variables of a Compose file become Terraform variables, with the values in .env (c.env) as their defaults. During
@@ -33,7 +33,13 @@ func (c *converter) loadDotEnv() {
 		}
 	}
 
-	for _, n := range c.parseEnvFile(*file) {
+	// Without its .env, a project would silently get the defaults of its variables.
+	text, err := textfile.Decode(file.Data)
+	if err != nil {
+		c.result.Fail(importer.Position{File: file.Name}, "%v", err)
+	}
+
+	for _, n := range c.parseEnvFile(file.Name, text) {
 		c.env[n.Name] = n
 	}
 
@@ -53,18 +59,22 @@ var (
 )
 
 // parseEnvFile returns the variables of an env file as scalars. They can refer to those of .env.
-func (c *converter) parseEnvFile(file File) (entries []*node) {
-	values := c.parseEnvValues(file)
+func (c *converter) parseEnvFile(file, text string) (entries []*node) {
+	if !c.result.CountLines(file, text) {
+		return nil
+	}
+
+	values := c.parseEnvValues(file, text)
 
 	lines := map[string]int{}
-	for i, line := range strings.Split(string(file.Data), "\n") {
+	for i, line := range strings.Split(text, "\n") {
 		if match := envKey.FindStringSubmatch(line); match != nil {
 			lines[match[1]] = i + 1
 		}
 	}
 
 	for _, name := range importer.SortedKeys(values) {
-		at := importer.Position{File: file.Name, Line: lines[name], Key: name}
+		at := importer.Position{File: file, Line: lines[name], Key: name}
 		entries = append(entries, c.result.NewScalar(at, name, values[name]))
 	}
 
@@ -72,14 +82,18 @@ func (c *converter) parseEnvFile(file File) (entries []*node) {
 }
 
 // parseRawEnvFile returns the variables of an env file in which quotes and dollar signs have no meaning.
-func (c *converter) parseRawEnvFile(file File) (entries []*node) {
-	for i, line := range strings.Split(strings.TrimPrefix(string(file.Data), "\ufeff"), "\n") {
-		line = strings.TrimLeft(strings.TrimSuffix(line, "\r"), " \t")
+func (c *converter) parseRawEnvFile(file, text string) (entries []*node) {
+	if !c.result.CountLines(file, text) {
+		return nil
+	}
+
+	for i, line := range strings.Split(text, "\n") {
+		line = strings.TrimLeft(line, " \t")
 		if line == "" || line[0] == '#' {
 			continue
 		}
 
-		at := importer.Position{File: file.Name, Line: i + 1}
+		at := importer.Position{File: file, Line: i + 1}
 
 		name, value, hasValue := strings.Cut(line, "=")
 		if !hasValue || !variableName.MatchString(name) {
@@ -94,10 +108,10 @@ func (c *converter) parseRawEnvFile(file File) (entries []*node) {
 	return entries
 }
 
-func (c *converter) parseEnvValues(file File) map[string]string {
+func (c *converter) parseEnvValues(file, text string) map[string]string {
 	silenceDotEnv()
 
-	at := importer.Position{File: file.Name}
+	at := importer.Position{File: file}
 	values := map[string]string{}
 	usesShell := false
 
@@ -120,7 +134,7 @@ func (c *converter) parseEnvValues(file File) map[string]string {
 		return value, isSet
 	}
 
-	if err := dotenv.ParseWithFormat(bytes.NewReader(file.Data), "", values, lookup, dotenv.DotEnv); err != nil {
+	if err := dotenv.ParseWithFormat(strings.NewReader(text), "", values, lookup, dotenv.DotEnv); err != nil {
 		c.failEnvFile(file, err)
 		return nil
 	}
@@ -136,8 +150,8 @@ func (c *converter) parseEnvValues(file File) map[string]string {
 }
 
 // failEnvFile records an error of the parser, without the parts of the file that it quotes.
-func (c *converter) failEnvFile(file File, err error) {
-	at := importer.Position{File: file.Name}
+func (c *converter) failEnvFile(file string, err error) {
+	at := importer.Position{File: file}
 	if match := envErrorLine.FindStringSubmatch(err.Error()); match != nil {
 		at.Line, _ = strconv.Atoi(match[1]) // only digits
 	}
