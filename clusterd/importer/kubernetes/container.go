@@ -13,8 +13,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// convertContainer translates a container. Only those that keep running have ports and checks.
-func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) api.Container {
+// role is what a container becomes in its pod.
+type role int
+
+const (
+	roleMain    role = iota
+	roleInit         // it ends, so it has neither ports nor checks
+	roleSidecar      // an init container with restartPolicy Always, for whose start the main container waits
+	rolePeer         // a further container of an app: a sidecar for which the main container must not wait
+)
+
+func (c *converter) convertContainer(w *workload, n *node, r role) api.Container {
 	// Fields that are never read are reported as not converted. skipKeys and Use prevent that.
 	c.skipKeys(n, "terminationMessagePath", "terminationMessagePolicy")
 	require(n, "name").Use()
@@ -50,14 +59,24 @@ func (c *converter) convertContainer(w *workload, n *node, keepsRunning bool) ap
 	c.convertResources(n, &container)
 	c.convertMounts(w, n, &container)
 
-	if _, isApp := w.counterpart.(*api.App); isApp && keepsRunning {
+	// Kubernetes also leaves out the aliases for a container that mounts a file of its own there.
+	_, hasHostsFile := container.Files[importer.HostsFile]
+	_, hasHostsMount := container.Mounts[importer.HostsFile]
+
+	if lines := formatHostAliases(w.pod.Get("spec")); lines != "" && !hasHostsFile && !hasHostsMount {
+		importer.Put(&container.Files, importer.HostsFile, api.File{Content: lines})
+	}
+
+	if r == roleInit {
+		return container
+	}
+
+	if w.app() != nil {
 		c.mountImageVolumes(w, n, &container)
 	}
 
-	if keepsRunning {
-		container.Ports = convertPorts(w, n)
-		container.Health = c.convertProbes(w, n, &container)
-	}
+	container.Ports = convertPorts(w, n)
+	container.Health = c.convertProbes(w, n, &container, r)
 
 	return container
 }

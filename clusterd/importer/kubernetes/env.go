@@ -1,8 +1,11 @@
 package kubernetes
 
 import (
+	"cmp"
+	"math"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
@@ -30,7 +33,7 @@ func (c *converter) convertEnvironment(w *workload, n *node, container *api.Cont
 	for _, variable := range n.Get("env").Items() {
 		name := require(variable, "name").Text()
 		isReplacement := hasVariable(container, name)
-		c.convertVariable(w, variable, container)
+		c.convertVariable(w, n, variable, container)
 
 		if isReplacement && isReferenced(container, name) {
 			c.result.Report(variable.Position, "replaces an earlier variable, so references no longer get "+
@@ -71,11 +74,12 @@ var memberNameFields = []string{"metadata.name", "metadata.labels['statefulset.k
 
 // convertVariable converts one entry of env. Use marks a part of the input as handled, so that it is not reported as
 // left out. Literal values also go into w.texts, which is later searched for the host names of services.
-func (c *converter) convertVariable(w *workload, variable *node, container *api.Container) {
+func (c *converter) convertVariable(w *workload, parent, variable *node, container *api.Container) {
 	name := require(variable, "name").Text()
 	from := variable.Get("valueFrom")
 	kind, reference := findReference(from, "configMapKeyRef", "secretKeyRef")
 	field := from.Get("fieldRef", "fieldPath").Text()
+	amount := formatResourceField(w, parent, from.Get("resourceFieldRef"))
 
 	switch {
 	case !variableName.MatchString(name):
@@ -88,6 +92,9 @@ func (c *converter) convertVariable(w *workload, variable *node, container *api.
 	case fieldVariables[field] != "":
 		from.Use()
 		setVariable(container, name, "$("+fieldVariables[field]+")")
+	case amount != "":
+		from.Report("is written as a number: change it together with cpu, memory and limits")
+		setVariable(container, name, amount)
 	case from.IsSet():
 		from.Report("left out: no variable has this value; set it in env")
 	default:
@@ -97,6 +104,45 @@ func (c *converter) convertVariable(w *workload, variable *node, container *api.
 		setVariable(container, name, value)
 		c.result.Locate(w.ref, "env."+name, variable.Position)
 	}
+}
+
+// formatResourceField returns the value of a resourceFieldRef in a container. It is empty for resources other than CPU
+// and memory, and for a missing limit, which stands for the size of the node.
+func formatResourceField(w *workload, container, reference *node) string {
+	section, resource, _ := strings.Cut(reference.Get("resource").Text(), ".")
+	if resource != "cpu" && resource != "memory" {
+		return ""
+	}
+
+	if name := reference.Get("containerName").Text(); name != "" {
+		all := slices.Concat(w.pod.Get("spec", "containers").Items(), w.pod.Get("spec", "initContainers").Items())
+
+		i := slices.IndexFunc(all, func(n *node) bool { return n.Get("name").Text() == name })
+		if i < 0 {
+			reference.Get("containerName").Fail("must name a container of the pod")
+			return ""
+		}
+
+		container = all[i]
+	}
+
+	amount := readQuantity(container.Get("resources", "limits", resource))
+	if request := container.Get("resources", "requests", resource); section == "requests" && request.IsSet() {
+		amount = readQuantity(request)
+	}
+
+	if amount == 0 && section != "requests" {
+		return ""
+	}
+
+	// Kubernetes divides whole millicores, and rounds up. In cores, 1.1 / 0.001 would be above 1100.
+	divisor := cmp.Or(readQuantity(reference.Get("divisor")), 1)
+	if resource == "cpu" {
+		amount = math.Round(amount * 1000)
+		divisor = max(1, math.Round(divisor*1000))
+	}
+
+	return strconv.FormatFloat(math.Ceil(amount/divisor), 'f', 0, 64)
 }
 
 func hasVariable(container *api.Container, name string) bool {

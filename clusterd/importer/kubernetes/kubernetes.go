@@ -163,6 +163,8 @@ func ReadPath(root string) (files []File, err error) {
 		return []File{{Name: root, Data: data}}, err
 	}
 
+	size := 0
+
 	// The separator makes WalkDir follow a root that is a symbolic link.
 	err = filepath.WalkDir(root+string(filepath.Separator), func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -183,6 +185,12 @@ func ReadPath(root string) (files []File, err error) {
 
 		data, err := importer.ReadFile(name)
 		files = append(files, File{Name: name, Data: data})
+
+		size += len(data)
+		if size > importer.MaxInputBytes {
+			return fmt.Errorf("%s has more than %d MiB of manifests: import its parts one by one",
+				root, importer.MaxInputBytes>>20)
+		}
 
 		return err
 	})

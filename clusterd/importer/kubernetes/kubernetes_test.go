@@ -13,6 +13,8 @@ import (
 	"github.com/hashicorp/hcl/v2/hclsyntax"
 	"golang.org/x/tools/txtar"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/golden"
 )
 
@@ -402,14 +404,164 @@ func TestSettingsOfContainersAreKeptOrReported(t *testing.T) {
   - {name: outer, configMap: {name: outer, items: [{key: a, path: a}]}}`,
 			`config = "inner/a"`,
 		},
-		"index in an init container": {`
-apiVersion: batch/v1
-kind: Job
-metadata: {name: a}
-spec:
-  completionMode: Indexed
-  template: {spec: {containers: [{name: a, image: a}], initContainers: [{name: b, image: b}]}}`,
-			"only the main container gets",
+		"index in an init container": {
+			formatJob("completionMode: Indexed", "containers: [{name: a, image: a}], initContainers: [{name: b, image: a}]"),
+			`name = "b", env = { JOB_COMPLETION_INDEX = "$(CLUSTERD_INDEX)" }`,
+		},
+		"scratch space of a retry": {
+			formatJob("", `restartPolicy: OnFailure, volumes: [{name: v}],
+				containers: [{name: a, image: a, volumeMounts: [{name: v, mountPath: /v}]}]`),
+			"each retry is a new pod, with empty scratch space",
+		},
+	} {
+		t.Run(name, func(t *testing.T) { checkContains(t, test.input, test.want) })
+	}
+}
+
+func formatJob(spec, pod string) string {
+	return fmt.Sprintf("apiVersion: batch/v1\nkind: Job\nmetadata: {name: a}\nspec:\n  %s\n  template: {spec: {%s}}\n",
+		spec, strings.ReplaceAll(pod, "\n", ""))
+}
+
+// importPod returns the pod template of the last object of an input, and the findings.
+func importPod(t *testing.T, input string) (template api.PodTemplate, findings string) {
+	t.Helper()
+
+	result, err := Import([]File{{Name: "in.yaml", Data: []byte(input)}}, Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	last := result.Objects()[len(result.Objects())-1]
+	if job, isJob := last.(*api.Job); isJob {
+		return job.Spec.PodTemplate, fmt.Sprint(result.Findings())
+	}
+
+	return last.(*api.App).Spec.PodTemplate, fmt.Sprint(result.Findings())
+}
+
+func TestAllContainersOfAJobRunToTheirEnd(t *testing.T) {
+	template, findings := importPod(t, formatJob("", `
+		initContainers: [{name: wait, image: wait}, {name: proxy, image: proxy, restartPolicy: Always}],
+		containers: [{name: dump, image: dump}, {name: pack, image: pack}, {name: upload, image: upload}]`))
+
+	var steps []string
+	for _, step := range template.Init {
+		steps = append(steps, step.Image)
+	}
+
+	got := fmt.Sprint(append(steps, template.Image), importer.SortedKeys(template.Sidecars))
+	if want := "[wait dump pack upload] [proxy]"; got != want {
+		t.Errorf("got the steps and sidecars %s, want %s", got, want)
+	}
+
+	for _, want := range []string{"DATA: the containers of the job run one after another", "before the sidecars start"} {
+		if !strings.Contains(findings, want) {
+			t.Errorf("got %s, want %q", findings, want)
+		}
+	}
+}
+
+func TestOnlyANativeSidecarHoldsTheMainContainerBack(t *testing.T) {
+	const probes = "startupProbe: {exec: {command: [up]}, failureThreshold: 60}, livenessProbe: {exec: {command: [ok]}}"
+
+	template, _ := importPod(t, webPod+"  - {name: second, image: b, "+probes+"}\n"+
+		"  initContainers: [{name: native, image: c, restartPolicy: Always, "+probes+"}]")
+
+	if template.Sidecars["native"].Health.Start == nil {
+		t.Error("got no start check for the native sidecar, want one")
+	}
+
+	second := template.Sidecars["second"].Health
+	if second.Start != nil || second.GracePeriod != "10m" || second.Ready.Exec[0] != "up" || second.Live.Exec[0] != "ok" {
+		t.Errorf("got %+v, want no start check, and its effects on liveness and readiness", second)
+	}
+}
+
+func TestEachContainerGetsTheHostAliases(t *testing.T) {
+	template, _ := importPod(t, webPod+"  - {name: b, image: b}\n  initContainers: [{name: c, image: c}]\n"+
+		"  hostAliases: [{ip: 10.0.0.7, hostnames: [mail, smtp]}, {ip: '::1', hostnames: [self]}]")
+
+	for name, container := range template.All() {
+		if got, want := container.Files["/etc/hosts"].Content, "10.0.0.7 mail smtp\n::1 self\n"; got != want {
+			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestVariablesGetTheResourcesOfContainers(t *testing.T) {
+	const containers = `  - name: a
+    image: a
+    resources: {requests: {cpu: 250m}, limits: {cpu: 1.1, memory: 64Mi}}
+    env: [{name: A, valueFrom: {resourceFieldRef: {%s}}}]
+  - {name: b, image: b, resources: {limits: {cpu: 3}}}`
+
+	for reference, want := range map[string]string{
+		"resource: limits.cpu":                        "2",
+		"resource: limits.cpu, divisor: 1m":           "1100",
+		"resource: requests.cpu, divisor: 1m":         "250",
+		"resource: limits.memory, divisor: '0'":       "67108864",
+		"resource: limits.memory, divisor: 1M":        "68",
+		"resource: requests.memory, divisor: 1Mi":     "64",
+		"resource: limits.cpu, containerName: b":      "3",
+		"resource: requests.memory, containerName: b": "0",
+		"resource: limits.memory, containerName: b":   "",
+		"resource: limits.ephemeral-storage":          "",
+	} {
+		template, findings := importPod(t, pod+fmt.Sprintf(containers, reference))
+
+		if got := template.Env["A"]; got != want || strings.Contains(findings, "valueFrom: left out") != (want == "") {
+			t.Errorf("%s: got %q and %s, want %q", reference, got, findings, want)
+		}
+	}
+}
+
+func formatConfigMap(key, text string) string {
+	return fmt.Sprintf("{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {%s: %q}}\n---\n", key, text)
+}
+
+func TestAGuessChangesNoFile(t *testing.T) {
+	const id = "5d41402abc4b2a76b9719d911017c592"
+
+	for text, isHidden := range map[string]bool{
+		`{"uid":"` + id + `"}`:         false,
+		`{"$$hashKey": "object:257"}`:  false,
+		`{"key": "instance"}`:          false,
+		"partition_key = customer":     false,
+		id:                             true, // a variable, and no file
+		"key = " + id:                  true,
+		"api_key = hunter2":            true,
+		"secret_key = hunter2":         true,
+		"password = " + id:             true,
+		"dsn = db://a:" + id + "@db/a": true,
+	} {
+		printed, findings, err := translate(t, formatConfigMap("a.json", text))
+		if err != nil || strings.Contains(printed, "variable") != isHidden {
+			t.Errorf("%s: got %v and\n%s\nwant a variable: %t", text, err, printed, isHidden)
+		}
+
+		if strings.Contains(findings, "SECURITY: check a.json (from line 1)") == isHidden {
+			t.Errorf("%s: got\n%s\nwant a finding about the guess: %t", text, findings, !isHidden)
+		}
+	}
+}
+
+func TestTextsThatTerraformChangesAreKeptOrReported(t *testing.T) {
+	const (
+		text      = "Ko\u0308ln"
+		container = pod + "  - {name: a, image: a, "
+	)
+
+	config := formatConfigMap("CITY", text)
+
+	for name, test := range map[string]struct{ input, want string }{
+		"file":          {config, `binary_data = { CITY = "S2/MiGxu" }`},
+		"config in env": {config + container + "envFrom: [{configMapRef: {name: a}}]}", "converts data.CITY of config/a"},
+		"env":           {container + "env: [{name: A, value: " + text + "}]}", "converts env.A of app/web"},
+		"argument":      {container + "args: [" + text + "]}", "converts args[0] of app/web"},
+		"value of a secret": {
+			"{apiVersion: v1, kind: Secret, metadata: {name: a}, stringData: {b: " + text + "}}",
+			"converts var.a_b",
 		},
 	} {
 		t.Run(name, func(t *testing.T) { checkContains(t, test.input, test.want) })

@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -26,20 +27,11 @@ func (c *converter) convertPod(w *workload) {
 	}
 
 	main := findMainContainer(w, containers)
-	w.template.Container = c.convertContainer(w, main, true) // true: it keeps running, so it has ports and checks
+	w.template.Container = c.convertContainer(w, main, roleMain)
 	w.template.Stop = convertStop(spec, main)
 	convertDevices(w, spec, main)
 
-	names := map[string]bool{api.MainContainer: true}
-	for _, sidecar := range containers {
-		if sidecar != main {
-			c.addSidecar(w, sidecar, names)
-			c.result.Report(sidecar.Position, "is a sidecar, which must be ready before the main container starts: "+
-				"if its check needs the main container, swap them")
-		}
-	}
-
-	c.convertInit(w, names)
+	c.convertOtherContainers(w, slices.DeleteFunc(slices.Clone(containers), func(n *node) bool { return n == main }))
 	c.convertPodSecurity(w, spec)
 	c.convertPull(w, spec)
 	w.template.Placement = c.convertPlacement(w, spec)
@@ -52,48 +44,87 @@ func (c *converter) convertPod(w *workload) {
 	}
 }
 
-// findMainContainer returns the container that kubectl would choose: that of the annotation, or else the first.
+// findMainContainer returns the last container of a job. For an app, it returns the one that kubectl would choose:
+// that of the annotation, or else the first.
 func findMainContainer(w *workload, containers []*node) *node {
 	wanted := w.pod.Get("metadata", "annotations", "kubectl.kubernetes.io/default-container").Text()
 	isWanted := func(container *node) bool { return container.Get("name").Text() == wanted }
 
+	if w.app() == nil {
+		return containers[len(containers)-1]
+	}
+
 	return containers[max(0, slices.IndexFunc(containers, isWanted))]
 }
 
-func (c *converter) addSidecar(w *workload, container *node, names map[string]bool) {
-	name := chooseKey(names, container.Get("name").Text())
-	names[name] = true
-
-	importer.Put(&w.template.Sidecars, name, c.convertContainer(w, container, true))
-}
-
-// convertInit adds the init containers.
-func (c *converter) convertInit(w *workload, names map[string]bool) {
+// convertOtherContainers adds the init containers, and the ordinary containers other than the main one.
+func (c *converter) convertOtherContainers(w *workload, ordinary []*node) {
+	names := map[string]bool{api.MainContainer: true}
 	hasSidecar := false
 
-	for _, container := range w.pod.Get("spec", "initContainers").Items() {
-		if container.Get("restartPolicy").Text() == "Always" {
-			c.addSidecar(w, container, names)
+	add := func(n *node, r role) {
+		name := chooseKey(names, n.Get("name").Text())
+		names[name] = true
+		container := c.convertContainer(w, n, r)
 
-			hasSidecar = true
+		if r != roleInit {
+			importer.Put(&w.template.Sidecars, name, container)
 
-			continue
+			hasSidecar = hasSidecar || r == roleSidecar
+
+			return
 		}
 
 		if hasSidecar {
-			c.result.Report(container.Position, "runs before the sidecars start: check that it does not need them")
+			c.result.Report(n.Position, "runs before the sidecars start: check that it does not need them")
 		}
 
-		step := c.convertContainer(w, container, false) // false: it ends, so it has no ports or checks
 		// The image of the main container is the default.
-		if step.Image == w.template.Image {
-			step.Image = ""
+		if container.Image == w.template.Image {
+			container.Image = ""
 		}
 
-		name := chooseKey(names, container.Get("name").Text())
-		names[name] = true
-		w.template.Init = append(w.template.Init, api.NewInit(name, step))
+		w.template.Init = append(w.template.Init, api.NewInit(name, container))
 	}
+
+	// The ordinary containers of an app come first, so that their ports keep their names.
+	if w.app() != nil {
+		for _, n := range ordinary {
+			add(n, rolePeer)
+		}
+	}
+
+	for _, n := range w.pod.Get("spec", "initContainers").Items() {
+		if n.Get("restartPolicy").Text() == "Always" {
+			add(n, roleSidecar)
+		} else {
+			add(n, roleInit)
+		}
+	}
+
+	// A Job waits for all its containers. A sidecar would be killed when the main container ends, perhaps in the middle
+	// of an upload, and the run would still succeed.
+	if w.app() == nil {
+		for _, n := range ordinary {
+			add(n, roleInit)
+
+			c.result.ReportRisk(importer.RiskData, n.Position, "the containers of the job run one after another, in "+
+				"their order: if this one needs a later one, reorder init; if it is a helper that never ends, "+
+				"move it to sidecars")
+		}
+	}
+}
+
+// formatHostAliases returns the lines that a pod adds to /etc/hosts.
+func formatHostAliases(spec *node) string {
+	var lines strings.Builder
+
+	for _, alias := range spec.Get("hostAliases").Items() {
+		words := append([]string{require(alias, "ip").Text()}, alias.Get("hostnames").Texts()...)
+		lines.WriteString(strings.Join(words, " ") + "\n")
+	}
+
+	return lines.String()
 }
 
 func convertStop(spec, main *node) *api.Stop {

@@ -25,10 +25,27 @@ const (
 	defaultThreshold = 3
 )
 
-func (c *converter) convertProbes(w *workload, n *node, container *api.Container) *api.Health {
+func (c *converter) convertProbes(w *workload, n *node, container *api.Container, r role) *api.Health {
 	start := c.readProbe(w, n, "startupProbe", container)
 	ready := c.readProbe(w, n, "readinessProbe", container)
 	live := c.readProbe(w, n, "livenessProbe", container)
+
+	// The start check of a sidecar holds the main container back. Kubernetes starts ordinary containers together, so
+	// this probe may pass only once the main container runs. Its two effects move to the other checks.
+	if start != nil && r == rolePeer {
+		if live != nil {
+			live.delay = min(max(live.delay, start.delay+start.threshold*start.period), day)
+		}
+
+		if ready == nil {
+			ready = &probe{method: start.method, period: start.period, timeout: start.timeout, threshold: start.threshold}
+		}
+
+		c.result.Report(n.Get("startupProbe").Position, "only delays liveness, and is the check for readiness if "+
+			"there is no other: if the main container must wait for it, set health.start of the sidecar")
+
+		start = nil
+	}
 
 	health := api.Health{Ready: ready.toCheck(), Live: live.toCheck()}
 

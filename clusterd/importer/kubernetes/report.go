@@ -178,7 +178,6 @@ var keyAdvice = map[string]string{
 	"dnsPolicy":                    "pods use the DNS of the cluster; set dns of the clusterd_network",
 	"enableServiceLinks":           "there are no variables such as DB_SERVICE_HOST; use the names of services",
 	"ephemeral-storage":            "mount scratch where the program writes much",
-	"hostAliases":                  "write /etc/hosts in files, which replaces the whole file",
 	"hostPort":                     "use a service with node_port, or host_network",
 	"ipFamilyPolicy":               "the service has IPv4; for IPv6, set ipv6 = true",
 	"nodeName":                     "give the node a label, and set placement.require",

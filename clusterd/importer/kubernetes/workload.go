@@ -2,6 +2,8 @@ package kubernetes
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
@@ -100,6 +102,7 @@ func (c *converter) convertWorkload(w *workload) {
 
 	c.add(w.object, job)
 	c.convertPod(w)
+	c.reportLostScratch(w)
 
 	switch w.kind {
 	case kindPod:
@@ -108,9 +111,20 @@ func (c *converter) convertWorkload(w *workload) {
 		}
 	case kindCronJob:
 		c.convertSchedule(spec, &job.Spec)
-		c.convertJob(spec.Get("jobTemplate", "spec"), &job.Spec)
+		c.convertJob(w, spec.Get("jobTemplate", "spec"), &job.Spec)
 	default:
-		c.convertJob(spec, &job.Spec)
+		c.convertJob(w, spec, &job.Spec)
+	}
+}
+
+// reportLostScratch reports a job whose container would find its emptyDir again after a failure.
+func (c *converter) reportLostScratch(w *workload) {
+	hasScratch := slices.ContainsFunc(slices.Collect(maps.Values(w.template.Mounts)), func(m api.Mount) bool {
+		return m.Scratch != "" && !api.Deref(m.ReadOnly)
+	})
+
+	if policy := w.pod.Get("spec", "restartPolicy"); hasScratch && policy.Text() == "OnFailure" {
+		policy.Report("each retry is a new pod, with empty scratch space: to resume from files, mount a volume")
 	}
 }
 
@@ -202,7 +216,7 @@ func convertWaves(rolling *node, app *api.AppSpec, update *api.Update) {
 	}
 }
 
-func (c *converter) convertJob(spec *node, job *api.JobSpec) {
+func (c *converter) convertJob(w *workload, spec *node, job *api.JobSpec) {
 	c.skipKeys(spec, "selector", "ttlSecondsAfterFinished")
 
 	parallelism := readBounded(spec.Get("parallelism"), 1, 1, api.MaxCompletions)
@@ -226,11 +240,9 @@ func (c *converter) convertJob(spec *node, job *api.JobSpec) {
 	}
 
 	if readChoice(spec.Get("completionMode"), "NonIndexed", "Indexed") == "Indexed" {
-		setVariable(&job.Container, indexVariable, "$("+api.IndexEnv+")")
-
-		if len(job.Init)+len(job.Sidecars) > 0 {
-			spec.Get("completionMode").Report("only the main container gets %s: read the index there", indexVariable)
-		}
+		importer.EachContainer(w.counterpart, func(container *api.Container) {
+			setVariable(container, indexVariable, "$("+api.IndexEnv+")")
+		})
 	}
 }
 
