@@ -26,7 +26,7 @@ type Health struct {
 	Timeout     Duration          `json:"timeout,omitempty" doc:"Time after which a check has failed, unless it waits behind other connections that a healthy program keeps accepting." default:"1s"`
 	GracePeriod Duration          `json:"grace_period,omitempty" doc:"Time after a start in which failed checks do not cause a restart. A program that has not answered a check yet gets at least 5 minutes." default:"10s"`
 	Threshold   *int              `json:"threshold,omitempty" doc:"Number of consecutive failures until the container is not ready. After three times as many, it is restarted, except in stateful apps with several members, which need live for that." default:"3"`
-	Start       *Check            `json:"start,omitempty" doc:"Check that must succeed once before the other checks begin. If it reaches its threshold of failures, the container is restarted."`
+	Start       *Check            `json:"start,omitempty" doc:"Check that must succeed once before the other checks begin. In a sidecar, it also holds back the main container. If it reaches its threshold of failures, the container is restarted."`
 	Ready       *Check            `json:"ready,omitempty" doc:"Check that replaces the one above for readiness: whether the container gets requests."`
 	Live        *Check            `json:"live,omitempty" doc:"Check that replaces the one above for liveness: whether the container is restarted."`
 	Primary     *Check            `json:"primary,omitempty" doc:"Only for the main container of a stateful app: check that passes in the member that is the primary. Services can select by it, and rollouts replace the primary last. Its interval defaults to 1s. A timeout changes nothing."`

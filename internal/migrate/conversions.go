@@ -89,7 +89,8 @@ func listConversions() map[string][]conversion {
 		"plan.Stop": {
 			rename("since", "requested_at"),
 			rename("signal", "signal_at"),
-			rename("hooked", "pre_stop_done"),
+			drop("hooked"),
+			drop("pre_stop_done"),
 		},
 	}
 }

@@ -248,18 +248,26 @@ func (c *Config) exec(ctx context.Context, p *api.Pod, id string, command []stri
 
 // runPreStop runs the pod's pre_stop command in its main container, in the background.
 func (w *worker) runPreStop(ctx context.Context) {
-	w.observed.PreStop = plan.PreStopState{Running: true}
-	id := plan.RunID(w.pod.Meta.UID, api.MainContainer, w.record.Containers[api.MainContainer].Attempt)
-	timeout := time.Until(w.record.Stop.SignalAt.Add(plan.PreStopTimeout(&w.pod)))
+	main := w.record.Containers[api.MainContainer]
+	startedAt := main.Termination.PreStopAt
+	w.observed.PreStop = plan.PreStopState{StartedAt: startedAt, Running: true}
+
+	id := plan.RunID(w.pod.Meta.UID, api.MainContainer, main.Attempt)
+	timeout := time.Until(startedAt.Add(plan.PreStopTimeout(&w.pod)))
 	pod := w.pod
-	command := w.pod.Spec.Stop.PreStop
 
 	w.async.Go(func() {
-		err := w.cfg.exec(ctx, &pod, id, command, timeout)
+		err := w.cfg.exec(ctx, &pod, id, pod.Spec.Stop.PreStop, timeout)
+
 		w.enqueue(func() {
-			w.observed.PreStop = plan.PreStopState{Done: true}
+			state := &w.observed.PreStop
+			if !state.StartedAt.Equal(startedAt) {
+				return // the next run is already stopping
+			}
+
+			*state = plan.PreStopState{StartedAt: startedAt, Done: true}
 			if err != nil {
-				w.observed.PreStop.Error = err.Error()
+				state.Error = err.Error()
 			}
 		})
 	})

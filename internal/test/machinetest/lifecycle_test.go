@@ -50,7 +50,7 @@ resource "clusterd_app" "life" {
       cpu     = "10m"
       memory  = "32Mi"
       mounts  = local.shared
-      health  = { exec = ["test", "-f", "/shared/ready"], interval = "1s", timeout = "10s" }
+      health  = { start = { exec = ["test", "-f", "/shared/ready"], interval = "1s", timeout = "10s" } }
       command = ["bash", "-c", "echo beside >> /shared/log; sleep 1; echo ready >> /shared/log; touch /shared/ready; trap 'exit 0' TERM QUIT; while :; do sleep 1 & wait; done"]
     }
   }

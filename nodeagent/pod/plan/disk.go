@@ -14,7 +14,7 @@ import (
 const diskFullGracePeriod = 10 * time.Second
 
 // reportFullDisk reports that the pod cannot start because the node's disk is full, and
-// withdraws that once there is space again.
+// withdraws that once there is space again. The pod of a job ends instead of waiting for that.
 func (p *planner) reportFullDisk() {
 	since := p.observed.DiskFullSince
 	if since.IsZero() {
@@ -35,6 +35,10 @@ func (p *planner) reportFullDisk() {
 	cause := p.newCause(api.MainContainer, api.ReasonDiskFull, message)
 	p.setFatal(cause)
 	p.addWarning(api.ReasonDiskFull, "%s", cause.Message)
+
+	if p.isJobBeforeMain() {
+		p.endPod(cause)
+	}
 }
 
 // killForDiskUsage kills a running container that has nearly filled the file system for writable layers.

@@ -48,7 +48,7 @@ func (p *planner) recordRun(name string) {
 			c.LastExit = newExit(run)
 		}
 
-		p.addWarning(api.ReasonRestarted, "restarting %s: %s", name, rebootMessage)
+		p.reportInterruption(name, rebootMessage)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, LastExit: c.LastExit})
 	case c.Completed:
 		// An init container has succeeded. Its exit is already recorded, and it must not run again.
@@ -62,9 +62,20 @@ func (p *planner) recordRun(name string) {
 	case !created && p.wasRunning(name):
 		// Attempt stays, so the next run reuses the ID of the lost one. If the runtime still has a part of the lost
 		// run, the two cannot exist side by side.
-		p.addWarning(api.ReasonRestarted, "restarting %s: the container runtime has lost it", name)
+		p.reportInterruption(name, "the container runtime has lost it")
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt, Failures: c.Failures, LastExit: c.LastExit})
 	}
+}
+
+// reportInterruption reports that a container starts again without a fault of its own. If it is an init container of a
+// job, the pod ends instead: its work must not be repeated unless the job has retries left.
+func (p *planner) reportInterruption(name, why string) {
+	if p.isInit(name) && p.isJobBeforeMain() {
+		p.endPod(p.newCause(name, api.ReasonExitUnknown, name+" would have to run again: "+why))
+		return
+	}
+
+	p.addWarning(api.ReasonRestarted, "restarting %s: %s", name, why)
 }
 
 // wasRunning reports whether the previous plan saw the current run of a container running.
@@ -85,7 +96,7 @@ func (p *planner) recordExit(name string, run runtime.Status) {
 			why = rebootMessage
 		}
 
-		p.addWarning(api.ReasonRestarted, "restarting %s: %s", name, why)
+		p.reportInterruption(name, why)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, Failures: c.Failures, LastExit: c.LastExit})
 	case p.isInit(name) && run.Exit.Code == 0:
 		p.addEvent(api.ReasonInitDone, "%s completed%s", name, formatDuration(run))
@@ -121,8 +132,8 @@ func (p *planner) adoptNewestRun(name string) {
 // recordFailure records a failed run. It escalates in three steps:
 //  1. Every failure gets an event, and the next run is scheduled after a backoff.
 //  2. A persistent failure is also reported in Status.Fatal. That alone does not stop the restarts.
-//  3. The pod ends after restart.attempts failures in a row, because it may succeed on another node. Sidecars have
-//     no such limit. The pod of a job can already end at step 2.
+//  3. The pod ends after restart.attempts failures in a row, because it may succeed on another node. The pod of a
+//     job ends at the first, so that only the job's retries count. Sidecars have no such limit.
 func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reason api.Reason, message string) {
 	failed := p.container(name) // keeps the Termination, which setContainer resets below
 	policy := p.restartPolicy()
@@ -135,7 +146,8 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 	p.addWarning(reason, "%s%s", message, advice)
 
 	// The event above is about one exit. The status describes the restarts that follow, like CrashLoopBackOff.
-	if reason == api.ReasonExited {
+	isOnlyRun := p.pod.Spec.Once && !p.isSidecar(name)
+	if reason == api.ReasonExited && !isOnlyRun {
 		reason = api.ReasonCrashLoop
 	}
 
@@ -164,7 +176,7 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 	failsFast := p.pod.Spec.FailsFast && failed.Attempt == 0 && !hasServed
 
 	persistent := failures >= crashLoopFailures || reason == api.ReasonCannotStart || failsFast
-	exhausted := !p.isSidecar(name) && failures >= *policy.Attempts
+	exhausted := isOnlyRun || (!p.isSidecar(name) && failures >= *policy.Attempts)
 	if !persistent && !exhausted {
 		p.reportCrash(p.newCause(name, reason, message), exit)
 		return
@@ -191,10 +203,7 @@ func (p *planner) recordFailure(name string, at time.Time, exit *api.Exit, reaso
 
 	p.setFatal(cause)
 
-	// The job controller decides whether a pod that runs once is tried again. Once the main container has started, a
-	// failing sidecar does not end the pod, because that would abort the job's work.
-	failsJob := p.pod.Spec.Once && (name == api.MainContainer || !p.record.MainStarted)
-	if exhausted || failsJob {
+	if exhausted || p.isJobBeforeMain() {
 		p.endPod(cause)
 	}
 }

@@ -229,6 +229,7 @@ func (c ContainerRecord) decideRestart(h *api.Health, now time.Time) (t Terminat
 
 	t = Termination{
 		RequestedAt: now,
+		Stage:       StageRequested,
 		Message:     fmt.Sprintf("%d %s checks failed in a row: %s", failed.Failures, kind, failed.Error),
 		CheckStatus: failed.Status,
 	}
@@ -240,9 +241,7 @@ func (c ContainerRecord) decideRestart(h *api.Health, now time.Time) (t Terminat
 }
 
 // superviseContainer looks after a running container: disk usage, health checks, and how long it has been healthy.
-//
-// A restart for failed checks takes two steps. evaluateChecks sets Termination and sends the stop signal, after which
-// no more checks are scheduled. If the container outlasts the grace period for stopping, it is killed.
+// If its checks have failed, it stops the container, whose exit then causes the restart.
 func (p *planner) superviseContainer(name string, r runtime.Status) {
 	p.killForDiskUsage(name, r)
 
@@ -255,8 +254,8 @@ func (p *planner) superviseContainer(name string, r runtime.Status) {
 	p.clearRecoveredCrash(name, r)
 	p.scheduleChecks(name, r)
 
-	if t := p.container(name).Termination; !t.RequestedAt.IsZero() && !t.Killed {
-		p.killContainerAt(name, t.RequestedAt.Add(p.gracePeriod()))
+	if !p.container(name).Termination.RequestedAt.IsZero() {
+		p.stopContainer(name)
 	}
 }
 
@@ -297,9 +296,13 @@ func (p *planner) clearRecoveredCrash(name string, r runtime.Status) {
 }
 
 // evaluateChecks updates the health of a running container from its check results, and
-// signals it if it must be restarted.
+// requests its stop if it must be restarted.
 func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	c := p.container(name)
+	if !c.Termination.RequestedAt.IsZero() {
+		return // its checks have ended, so their results are outdated
+	}
+
 	h := p.health(name)
 	ready := h.Readiness()
 	switch {
@@ -340,9 +343,9 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 		c.Live.Failures = min(c.Live.Failures, thresholdOf(h.Liveness())*2/3)
 	}
 
-	if t := c.decideRestart(h, p.now); !t.RequestedAt.IsZero() && c.Termination.RequestedAt.IsZero() {
+	if t := c.decideRestart(h, p.now); !t.RequestedAt.IsZero() {
 		c.Termination = t
-		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: p.stopSignal(name)})
+		c.Healthy = false // it gets no traffic while pre_stop and the grace period last
 	}
 
 	p.setContainer(name, c)

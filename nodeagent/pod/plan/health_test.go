@@ -113,8 +113,10 @@ func TestChecksCountSeparately(t *testing.T) {
 	}
 
 	got := l.decideRestart(h, noon)
+
 	// without advice, because it has started
-	if got != (Termination{RequestedAt: noon, Message: "3 live checks failed in a row: refused"}) {
+	want := Termination{RequestedAt: noon, Stage: StageRequested, Message: "3 live checks failed in a row: refused"}
+	if got != want {
 		t.Errorf("got %+v, want a restart after three live checks", got)
 	}
 }

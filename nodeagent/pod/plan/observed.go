@@ -108,6 +108,7 @@ type DrainState struct {
 
 // PreStopState is how far the pod's pre_stop command is.
 type PreStopState struct {
+	StartedAt     time.Time // Termination.PreStopAt of the stop that the command belongs to
 	Running, Done bool
 	Error         string
 }

@@ -12,10 +12,12 @@
 //   - A restarted agent adopts running containers. It neither restarts them nor
 //     changes their readiness.
 //   - Containers start in order: each init container after the previous one has
-//     succeeded, then the sidecars, then the main container once the sidecars are
-//     healthy. An init container that succeeded runs again only in a new sandbox.
+//     succeeded, then the sidecars, then the main container once the sidecars have
+//     passed their start checks. An init container that succeeded runs again only in a new sandbox.
 //   - No container is created before the directories with from_image have their files.
-//   - The main container of a pod that runs once is started once.
+//   - A pod that runs once starts its main container and each init container once, and ends
+//     itself if it cannot do its work. Only its job tries again.
+//   - A container gets its stop signal only from stopContainer, so pre_stop always comes first.
 //   - A pod that may have clients is signalled only after all proxies have stopped
 //     sending connections to it and it has accepted those that arrived, or after a bounded wait.
 //   - The status has the reason why a pod cannot run while the node keeps trying.

@@ -29,6 +29,7 @@ type simulation struct {
 	failedAt  map[string]time.Time // last failure, by container
 	completed map[string]bool      // init containers that succeeded in the current sandbox
 	started   map[string]int       // number of starts in the current sandbox
+	hasRun    map[string]bool      // containers that have started, in any sandbox
 	fresh     bool                 // CreateSandbox creates a new one
 	done      bool
 }
@@ -75,6 +76,7 @@ func newSimulation(t *rapid.T) *simulation {
 		failedAt:  map[string]time.Time{},
 		completed: map[string]bool{},
 		started:   map[string]int{},
+		hasRun:    map[string]bool{},
 		observed: Observed{
 			Runs:        map[string]runtime.Status{},
 			Images:      map[string]ImageState{},
@@ -150,9 +152,9 @@ func (w *simulation) check(p Plan) {
 			w.checkOrder(s.Container, p)
 		case SignalContainer:
 			isGraceful := p.Record.Status.Phase == api.PhaseStopping && !w.observed.Orphaned
-			awaitsPreStop := len(w.pod.Spec.Stop.PreStop) > 0 && !p.Record.Stop.PreStopDone
+			awaitsPreStop := len(w.pod.Spec.Stop.PreStop) > 0 && !w.observed.Orphaned && !w.isPreStopOver(p)
 
-			if isGraceful && awaitsPreStop && s.Container == api.MainContainer && s.Arg != sigkill {
+			if awaitsPreStop && s.Container == api.MainContainer && s.Arg != sigkill {
 				w.Fatalf("signals before pre_stop:\n%s", p)
 			}
 
@@ -181,14 +183,23 @@ func (w *simulation) check(p Plan) {
 	}
 }
 
+// isPreStopOver reports whether pre_stop has ended or timed out for the current run of the main container.
+func (w *simulation) isPreStopOver(p Plan) bool {
+	t := p.Record.Containers[api.MainContainer].Termination
+	hasEnded := w.observed.PreStop.Done && w.observed.PreStop.StartedAt.Equal(t.PreStopAt)
+	isRetry := w.rec.Containers[api.MainContainer].Termination.Stage == StageSignal
+
+	return !t.PreStopAt.IsZero() && (hasEnded || isRetry || w.now.Sub(t.PreStopAt) >= PreStopTimeout(w.pod))
+}
+
 // checkOrder requires that all containers that must start before this one have done so.
 func (w *simulation) checkOrder(name string, p Plan) {
 	if w.completed[name] {
 		w.Fatalf("%s has completed and starts again:\n%s", name, p)
 	}
 
-	if name == api.MainContainer && w.pod.Spec.Once && w.started[name] > 0 {
-		w.Fatalf("main starts a second time:\n%s", p)
+	if _, isSidecar := w.pod.Spec.Sidecars[name]; !isSidecar && w.pod.Spec.Once && w.hasRun[name] {
+		w.Fatalf("%s starts a second time in the pod of a job:\n%s", name, p)
 	}
 
 	if w.started[api.MainContainer] > 0 {
@@ -202,10 +213,12 @@ func (w *simulation) checkOrder(name string, p Plan) {
 	}
 
 	if name == api.MainContainer {
-		for sidecar := range w.pod.Spec.Sidecars {
+		for sidecar, spec := range w.pod.Spec.Sidecars {
 			l := p.Record.Containers[sidecar]
-			if w.observed.Runs[RunID("u1", sidecar, l.Attempt)].State != runtime.Running || !l.Healthy {
-				w.Fatalf("main starts before sidecar %s is healthy:\n%s", sidecar, p)
+			isStarting := api.Deref(spec.Health).Start != nil && !l.Start.Passed
+
+			if w.observed.Runs[RunID("u1", sidecar, l.Attempt)].State != runtime.Running || isStarting {
+				w.Fatalf("main starts before sidecar %s has started:\n%s", sidecar, p)
 			}
 		}
 	}
@@ -222,12 +235,7 @@ func (w *simulation) apply(s Step) {
 		w.fresh = false
 		if w.observed.SandboxRecreated {
 			clear(w.completed)
-			once := w.started[api.MainContainer]
 			clear(w.started)
-
-			if w.pod.Spec.Once {
-				w.started[api.MainContainer] = once
-			}
 		}
 	case RemoveSandbox:
 		w.observed.SandboxReady = false
@@ -263,6 +271,7 @@ func (w *simulation) apply(s Step) {
 			r.StartedAt = w.now
 			r.PID = 1
 			w.started[s.Container]++
+			w.hasRun[s.Container] = true
 			w.observed.Runs[id] = r
 		}
 	case SignalContainer:
@@ -280,7 +289,11 @@ func (w *simulation) apply(s Step) {
 		f.Running = true
 		w.observed.Checks[CheckKey(s.Container, s.Arg)] = f
 	case RunPreStop:
-		w.observed.PreStop = PreStopState{Running: true, Done: w.chance("prepares")}
+		w.observed.PreStop = PreStopState{
+			StartedAt: w.rec.Containers[api.MainContainer].Termination.PreStopAt,
+			Running:   true,
+			Done:      w.chance("prepares"),
+		}
 	case DrainConnections:
 		w.observed.Drain = DrainState{Running: true, Done: w.chance("drains")}
 	}

@@ -103,7 +103,10 @@ type ContainerRecord struct {
 
 // Termination is how far the node is with stopping a run.
 type Termination struct {
-	RequestedAt time.Time `json:"requested_at,omitzero"` // zero: the run keeps running
+	// RequestedAt is when the stop was requested, and later when the signal was sent. Zero: the run keeps running.
+	RequestedAt time.Time `json:"requested_at,omitzero"`
+	Stage       Stage     `json:"stage,omitempty"`
+	PreStopAt   time.Time `json:"pre_stop_at,omitzero"` // start of pre_stop, and so of the grace period
 	Message     string    `json:"message,omitempty"`
 	Advice      string    `json:"advice,omitempty"`       // for the end of the message
 	CheckStatus int       `json:"check_status,omitempty"` // HTTP status code of the check that has failed
@@ -112,13 +115,22 @@ type Termination struct {
 	Killed bool       `json:"killed,omitempty"` // SIGKILL was sent
 }
 
+// Stage is what a Termination does next.
+type Stage string
+
+// The stages, in their order.
+const (
+	StageRequested Stage = "requested"
+	StagePreStop   Stage = "pre_stop" // waits for that command
+	StageSignal    Stage = "signal"   // sends the stop signal
+	StageSignalled Stage = ""         // waits for the exit, or the end of the grace period
+)
+
 // Stop is how far the node is with stopping a pod.
 type Stop struct {
 	RequestedAt time.Time `json:"requested_at,omitzero"` // zero: the pod keeps running
 	// SignalAt is the start of the grace period. Containers are signalled after that.
 	SignalAt time.Time `json:"signal_at,omitzero"`
-	// PreStopDone is whether pre_stop has finished, failed or timed out.
-	PreStopDone bool `json:"pre_stop_done,omitempty"`
 	// NodeShutdown is whether the pod stops only because its node shuts down.
 	NodeShutdown bool `json:"node_shutdown,omitempty"`
 }
@@ -143,9 +155,15 @@ func (r *Record) StartGracePeriod(s Step, now time.Time) {
 		return
 	}
 
+	delay := now.Sub(c.Termination.RequestedAt)
+
 	// The pod's grace period follows the main container, which is signalled first. Sidecars share what is left of it.
 	if s.Container == api.MainContainer && !r.Stop.SignalAt.IsZero() {
-		r.Stop.SignalAt = r.Stop.SignalAt.Add(now.Sub(c.Termination.RequestedAt))
+		r.Stop.SignalAt = r.Stop.SignalAt.Add(delay)
+	}
+
+	if !c.Termination.PreStopAt.IsZero() {
+		c.Termination.PreStopAt = c.Termination.PreStopAt.Add(delay)
 	}
 
 	c.Termination.RequestedAt = now
@@ -162,6 +180,8 @@ func (r *Record) Undo(steps []Step) {
 		case s.Arg == sigkill && c.Termination.Killed:
 			// Only the final kill is repeated. The earlier stop signal and its grace period still count.
 			c.Termination.Killed = false
+		case !c.Termination.PreStopAt.IsZero():
+			c.Termination.Stage = StageSignal // pre_stop has had its effect, and must not run again
 		default:
 			c.Termination = Termination{}
 		}

@@ -176,9 +176,8 @@ func (p *planner) ensureImage(name, ref string) {
 		cause := p.newCause(name, reason, message)
 		p.setFatal(cause)
 
-		// The pod of a job fails instead of waiting forever. Its job decides about another attempt. Once the main
-		// container has started, a missing image, such as that of a sidecar, must not abort its work.
-		if p.pod.Spec.Once && !p.record.MainStarted {
+		// The pod of a job fails instead of waiting forever. Its job decides about another attempt.
+		if p.isJobBeforeMain() {
 			p.endPod(cause)
 			return
 		}

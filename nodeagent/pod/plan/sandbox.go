@@ -101,17 +101,8 @@ func (p *planner) stopForReset(running map[string]runtime.Status) {
 	}
 
 	name := p.nextToStop(running)
-
-	c := p.container(name)
-	if c.Termination.RequestedAt.IsZero() {
-		c.Termination = Termination{RequestedAt: p.now, Message: sandboxLostMessage}
-		p.setContainer(name, c)
-		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: p.stopSignal(name)})
-	}
-
-	if !c.Termination.Killed {
-		p.killContainerAt(name, c.Termination.RequestedAt.Add(p.gracePeriod()))
-	}
+	p.requestStop(name, sandboxLostMessage)
+	p.stopContainer(name)
 }
 
 // prepareRestart gives a container that has run its next attempt. That does not count as a failure.
@@ -129,6 +120,6 @@ func (p *planner) prepareRestart(name string) {
 		c.LastExit = newExit(run)
 	}
 
-	p.addWarning(api.ReasonRestarted, "restarting %s: %s", name, sandboxLostMessage)
+	p.reportInterruption(name, sandboxLostMessage)
 	p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, Failures: c.Failures, LastExit: c.LastExit})
 }

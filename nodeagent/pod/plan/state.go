@@ -103,7 +103,7 @@ func (s *state) mustStop() bool {
 // isRemoved reports whether nothing of the pod is left on the node.
 func (s *state) isRemoved() bool { return s.observed.SandboxRemoved && len(s.observed.Runs) == 0 }
 
-// blockedBy returns the container that must be ready or completed before the named one
+// blockedBy returns the container that must have started or completed before the named one
 // may start. It is empty if the container may start. Once the main container was
 // started, all containers restart independently.
 func (s *state) blockedBy(name string) string {
@@ -125,14 +125,24 @@ func (s *state) blockedBy(name string) string {
 		return ""
 	}
 
+	// Readiness does not count: a proxy passes its ready check only once the main container answers.
 	for _, sidecar := range s.sidecars() {
 		r, created := s.currentRun(sidecar)
-		if !created || r.State != runtime.Running || !s.container(sidecar).Healthy {
+		if !created || r.State != runtime.Running || !s.container(sidecar).hasStarted(s.health(sidecar)) {
 			return sidecar
 		}
 	}
 
 	return ""
+}
+
+// isJobBeforeMain reports whether the pod runs once, and its main container has yet to start. A fault that holds it up
+// then ends the pod. Later only the main container does, because anything else would abort its work.
+func (s *state) isJobBeforeMain() bool {
+	main, created := s.currentRun(api.MainContainer)
+	hasStarted := !s.record.Status.StartedAt.IsZero() || (created && main.State != runtime.Created)
+
+	return s.pod.Spec.Once && !hasStarted && s.record.Outcome == ""
 }
 
 // restartPolicy returns how the pod's containers are restarted.

@@ -300,7 +300,7 @@ func (s *state) describeWait(name string) string {
 		return fmt.Sprintf("%s waits for init container %s to complete", name, blocker)
 	}
 
-	return fmt.Sprintf("%s waits for sidecar %s to be ready", name, blocker)
+	return fmt.Sprintf("%s waits for sidecar %s to start", name, blocker)
 }
 
 // unkillableAfter is how long after its grace period a pod reports that a container

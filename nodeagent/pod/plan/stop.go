@@ -17,10 +17,6 @@ import (
 //  2. The pod answers the pending requests of edges (ingress proxies).
 //  3. The pod accepts the connections in its listen backlog, which the kernel would otherwise reset.
 
-// minStopTime is the least time that a sidecar has to stop, even if the grace period is over. PreStopTimeout also
-// reserves up to this much of the grace period for the main container.
-const minStopTime = time.Second
-
 // DrainTimeout is the longest time from the request to stop a pod until its containers are signalled. It is long
 // enough for a control plane, a proxy or a program that is slow, and keeps one that hangs from holding up the pod.
 // Only pending requests of edges extend it, to the grace period.
@@ -30,9 +26,8 @@ const DrainTimeout = 15 * time.Second
 // the program needs its grace period after the signal, too.
 const maxShutdownDrain = time.Minute
 
-// stopPod stops the pod in this order: drain connections, run pre_stop, signal the main
-// container, then each sidecar in reverse start order, and finally remove everything.
-// Containers that exceed the grace period are killed.
+// stopPod stops the pod in this order: drain connections, stop the main container,
+// then each sidecar in reverse start order, and finally remove everything.
 func (p *planner) stopPod() {
 	s := &p.record.Stop
 	if s.RequestedAt.IsZero() {
@@ -51,16 +46,9 @@ func (p *planner) stopPod() {
 		return
 	}
 
-	// SignalAt is the start of the grace period, and setting it ends the drain for good. In a pod without pre_stop,
-	// stopContainer moves it to the time at which the main container is signalled.
+	// SignalAt is the start of the grace period, and setting it ends the drain for good.
 	if s.SignalAt.IsZero() {
 		s.SignalAt = p.now
-	}
-
-	p.runPreStop() // sets PreStopDone once the command has ended or timed out
-
-	if p.isPreStopPending() {
-		return
 	}
 
 	running := p.runningContainers()
@@ -75,7 +63,15 @@ func (p *planner) stopPod() {
 		return
 	}
 
-	p.stopContainer(p.nextToStop(running))
+	name := p.nextToStop(running)
+
+	// This may be a retry: Undo clears Termination if the signal could not be sent. So the grace period starts again.
+	if name == api.MainContainer && p.container(name).Termination.RequestedAt.IsZero() {
+		s.SignalAt = p.now
+	}
+
+	p.requestStop(name, "the pod stops")
+	p.stopContainer(name)
 }
 
 // nextToStop returns the running container that has started last. So the main container stops first.
@@ -130,100 +126,6 @@ func (p *planner) drainConnections() {
 	if p.observed.AckedPhase == api.PhaseStopping && !p.observed.Drain.Running {
 		p.addSteps(Step{Action: DrainConnections})
 	}
-}
-
-// isPreStopPending reports whether the main container must not be signalled yet, because the pod
-// has a pre_stop command that has neither ended nor timed out. An orphaned pod skips the command, because its
-// replacement may already run.
-func (s *state) isPreStopPending() bool {
-	_, isRunning := s.runningContainers()[api.MainContainer]
-	isDeclared := len(api.Deref(s.pod.Spec.Stop).PreStop) > 0
-
-	return isDeclared && isRunning && !s.record.Stop.PreStopDone && !s.observed.Orphaned
-}
-
-// runPreStop runs the pod's pre_stop command, and records when it has ended or timed out.
-// A restarted agent runs the command again.
-func (p *planner) runPreStop() {
-	if !p.isPreStopPending() {
-		return
-	}
-
-	// The command has a timeout itself. This one is for a runtime that does not answer.
-	timeout := min(PreStopTimeout(p.pod)+500*time.Millisecond, p.gracePeriod())
-	deadline := p.record.Stop.SignalAt.Add(timeout)
-
-	switch state := p.observed.PreStop; {
-	case state.Done && state.Error != "":
-		p.addWarning(api.ReasonPreStopFailed, "pre_stop: %s; stopping main anyway", state.Error)
-	case state.Done:
-	case p.hasReached(deadline):
-		p.addWarning(api.ReasonPreStopFailed, "pre_stop did not end within %s; stopping main anyway", timeout)
-	default:
-		p.requeueAt(deadline)
-
-		if !state.Running {
-			p.addSteps(Step{Action: RunPreStop})
-		}
-
-		return
-	}
-
-	p.record.Stop.PreStopDone = true
-}
-
-// PreStopTimeout returns how long pre_stop may take. The rest of the grace period is for
-// the main container.
-func PreStopTimeout(pod *api.Pod) time.Duration {
-	grace := gracePeriodOf(pod)
-	return max(grace-minStopTime, grace*3/4)
-}
-
-// stopContainer sends the stop signal, and SIGKILL after the grace period.
-func (p *planner) stopContainer(name string) {
-	c := p.container(name)
-	if c.Termination.RequestedAt.IsZero() {
-		// This may be a retry: Undo clears Termination if the signal could not be sent. So the grace period starts
-		// again now. With pre_stop it keeps its start, because that command uses part of it.
-		hasPreStop := len(api.Deref(p.pod.Spec.Stop).PreStop) > 0
-		if name == api.MainContainer && !hasPreStop {
-			p.record.Stop.SignalAt = p.now
-		}
-
-		c.Termination = Termination{RequestedAt: p.now, Message: "the pod stops"}
-		p.setContainer(name, c)
-		p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: p.stopSignal(name)})
-	}
-
-	if c.Termination.Killed {
-		return
-	}
-
-	deadline := p.record.Stop.SignalAt.Add(p.gracePeriod())
-	earliestForSidecar := c.Termination.RequestedAt.Add(minStopTime)
-
-	if name != api.MainContainer && deadline.Before(earliestForSidecar) {
-		deadline = earliestForSidecar
-	}
-
-	p.killContainerAt(name, deadline)
-}
-
-// killContainerAt kills a container if the deadline has been reached, and otherwise plans again then.
-func (p *planner) killContainerAt(name string, deadline time.Time) {
-	if !p.hasReached(deadline) {
-		p.requeueAt(deadline)
-		return
-	}
-
-	p.killContainer(name)
-}
-
-func (p *planner) killContainer(name string) {
-	c := p.container(name)
-	c.Termination.Killed = true
-	p.setContainer(name, c)
-	p.addSteps(Step{Action: SignalContainer, Container: name, Attempt: c.Attempt, Arg: sigkill})
 }
 
 // removePod removes the containers and the sandbox. The plan is finished once they are
