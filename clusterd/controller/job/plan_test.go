@@ -3,6 +3,7 @@ package job
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/plantest"
@@ -168,6 +169,34 @@ func TestPodNamesHaveIndex(t *testing.T) {
 				t.Errorf("pod %s has index %d and %s=%s, want 999 (name is valid: %v)",
 					pod.Meta.Name, indexOf(pod), api.IndexEnv, pod.Spec.Env[api.IndexEnv], err)
 			}
+		}
+	}
+}
+
+func TestPodsOfSeveralCompletionsHaveTheirIndexAsHostname(t *testing.T) {
+	for _, name := range []string{"mend", strings.Repeat("a", 63)} {
+		job := &api.Job{Meta: api.Meta{Name: name, Namespace: "default"}, Effective: api.JobSpec{}.WithDefaults()}
+		pod := newPlanner(job, workload.State{}).newPod(&api.Run{Name: "run", Completions: 1000}, 999, nil)
+
+		got := pod.Spec.Hostname
+		if api.CheckName(got) != nil || !strings.HasPrefix(got, name[:4]) || !strings.HasSuffix(got, "-999") {
+			t.Errorf("got the host name %s, want a valid one of the job's name and 999", got)
+		}
+	}
+}
+
+func TestStoppedInitContainerWasTheOnlyAttempt(t *testing.T) {
+	for _, last := range []*api.Exit{nil, {Code: 143}} {
+		pod := &api.Pod{
+			Spec: api.PodSpec{PodTemplate: api.PodTemplate{Init: []api.Init{{Name: "charge"}}}},
+			Status: api.PodStatus{
+				Phase:      api.PhaseFailed,
+				Containers: map[string]api.ContainerStatus{"charge": {Last: last}},
+			},
+		}
+
+		if got, want := wasItsOnlyAttempt(pod, 0), last != nil; got != want {
+			t.Errorf("after the exit %+v: got %t, want %t", last, got, want)
 		}
 	}
 }

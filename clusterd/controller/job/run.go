@@ -93,11 +93,6 @@ func (p *planner) updateRun(run *api.Run) {
 		if isFailure && !slices.Contains(run.FailedPods, pod.Meta.Name) {
 			p.recordFailure(run, pod, retries)
 		}
-
-		if isFailure && !workload.HasEnded(pod) && !pod.Meta.IsDeleting() { // it would wait forever
-			reason := explain.PodFailure(pod).Reason
-			p.stopPod(pod, reason, "cannot run: "+reason.Words())
-		}
 	}
 
 	p.stopOverduePods(pods, retries)
@@ -124,17 +119,19 @@ func hasSucceeded(pod *api.Pod) bool {
 	return pod.Status.Phase == api.PhaseSucceeded && endedOnItsOwn(pod)
 }
 
-// hasFailed reports whether a pod has failed, or cannot run as declared.
+// hasFailed reports whether the node has ended a pod as failed. Status.Fatal alone is no failure: it may be about a
+// sidecar, beside which the work goes on.
 func hasFailed(pod *api.Pod) bool {
-	// A pod that has lost its node does not count against the job, whatever it had reported before.
-	isFatal := pod.Status.Fatal != nil && pod.Status.Phase != api.PhaseLost
-	return (pod.Status.Phase == api.PhaseFailed || isFatal) && endedOnItsOwn(pod)
+	return pod.Status.Phase == api.PhaseFailed && endedOnItsOwn(pod)
 }
 
 // wasItsOnlyAttempt reports whether a pod must not be replaced although it did not fail by itself, for example because
-// its node has died. With retries = 0 a program runs at most once, and this one may have started.
+// its node has died. With retries = 0 a program runs at most once, also that of an init container.
 func wasItsOnlyAttempt(pod *api.Pod, retries int) bool {
-	mayHaveStarted := pod.Status.Phase == api.PhaseLost || !pod.Status.StartedAt.IsZero()
+	hasRun := func(c api.Init) bool { return pod.Status.Containers[c.Name].Last != nil }
+	mayHaveStarted := pod.Status.Phase == api.PhaseLost || !pod.Status.StartedAt.IsZero() ||
+		slices.ContainsFunc(pod.Spec.Init, hasRun)
+
 	return retries == 0 && workload.HasEnded(pod) && !hasSucceeded(pod) && mayHaveStarted
 }
 
@@ -392,6 +389,11 @@ func (p *planner) newPod(run *api.Run, index int, isTaken map[string]bool) *api.
 	}
 
 	ref := batch.RefOf(api.Jobs, p.job)
+
+	// As in an indexed job of Kubernetes. Scripts take their index from the end of the host name.
+	if t.Hostname == "" && run.Completions > 1 {
+		t.Hostname = api.Label(ref.Name, "-"+strconv.Itoa(index))
+	}
 
 	return &api.Pod{
 		Meta: api.Meta{Name: name, Namespace: ref.Namespace, Labels: p.job.Meta.Labels, Owner: &ref},

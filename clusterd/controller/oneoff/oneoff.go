@@ -134,7 +134,7 @@ func findStopReason(pod *api.Pod, ownerUID string, s workload.State) api.Reason 
 		return ""
 	case pod.Spec.OneOff.IsAttached():
 		return clientLost
-	case pod.Spec.Node == "" || pod.Status.Fatal != nil: // a script must not start days later, when there is room
+	case pod.Spec.Node == "": // a script must not start days later, when there is room
 		return notStarted
 	}
 
