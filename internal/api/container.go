@@ -34,7 +34,7 @@ type Program struct {
 type ContainerSettings struct {
 	Secrets  map[string]string `json:"secrets,omitempty" doc:"Environment variables with values of secrets, such as DATABASE_URL = \"db/url\": name of the secret, and key. An element of the secret's refs also names the version."`
 	Configs  map[string]string `json:"configs,omitempty" doc:"Environment variables with values of configs, such as LOG_LEVEL = \"web/log_level\": name of the config, and key. An element of the config's refs also names the version."`
-	Files    map[string]File   `json:"files,omitempty" doc:"Files in the container, by absolute path."`
+	Files    map[string]File   `json:"files,omitempty" doc:"Files in the container, by absolute path. The lines of /etc/hosts are added to the generated ones, in a file that all users can read."`
 	Mounts   map[string]Mount  `json:"mounts,omitempty" doc:"Storage in the container, by absolute path of the mount point."`
 	Security *Security         `json:"security,omitempty" doc:"User, capabilities and other privileges of the container."`
 	Ulimits  map[string]string `json:"ulimits,omitempty" doc:"Limits for the processes of the container, such as nofile = 65536, or a soft and a hard limit: nofile = \"1024:65536\". unlimited removes a limit."`
@@ -231,7 +231,7 @@ func (l Limits) validate(c Container) error {
 
 func (c Container) withDefaults() Container {
 	c.CPU = cmp.Or(c.CPU, DefaultCPU)
-	c.Files = defaultFiles(c.Files)
+	c.setDefaultModes()
 	c.Security = new(Deref(c.Security).withDefaults())
 
 	limits := Deref(c.Limits)

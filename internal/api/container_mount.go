@@ -18,7 +18,7 @@ type File struct {
 	Content string `json:"content,omitempty" doc:"Text of the file."`
 	Config  string `json:"config,omitempty" doc:"Config and key with the text of the file, such as web/nginx.conf, or an element of the config's refs."`
 	Secret  string `json:"secret,omitempty" doc:"Secret and key with the contents of the file, such as tls/key, or an element of the secret's refs. The file is in memory (tmpfs). To start the pod after a reboot, the node also keeps the value on its disk, encrypted with a key beside it."`
-	Mode    string `json:"mode,omitempty" doc:"Permissions in octal. Defaults to 0444, and to 0400 for files from secrets."`
+	Mode    string `json:"mode,omitempty" doc:"Permissions in octal. Defaults to 0444, and to 0400 for a secret if security.user is a user other than root. Set 0400 for a program that insists on a private key file, such as ssh."`
 }
 
 // Mount is a directory in a container: a volume, scratch space, a path of the host, or a config, a secret or both.
@@ -36,7 +36,7 @@ type Mount struct {
 	InMemory  *bool  `json:"in_memory,omitempty" doc:"Only with scratch: the directory is in memory (tmpfs). Its files count towards the memory limit of the container that writes them, and after its end towards that of the pod. A reboot of the node deletes them. Default: false."`
 	ReadOnly  *bool  `json:"read_only,omitempty" doc:"The container cannot write to the mount. Default: false."`
 	Owner     string `json:"owner,omitempty" doc:"User that owns the directory at the top of the mount, with a group after a colon, such as 999:999. Names are those of the image. It is set at each start of the container, not for the files in the directory. Default: the user of the container, or of the main container if several write to the mount. On a volume with several writers there is no default. The default applies until somebody changes the owner or mode of the directory."`
-	Mode      string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them. With config or secret: permissions of the files, by default 0444, and 0400 for those of the secret."`
+	Mode      string `json:"mode,omitempty" doc:"Permissions of the directory at the top of the mount in octal, such as 0700. They are set at each start of the container. New directories have 0777, so that containers with different users can share them. With config or secret: permissions of the files, with the same default as in files."`
 }
 
 // IsContent reports whether the mount has the keys of a config or secret, and is therefore no storage.
@@ -133,7 +133,7 @@ func checkFileMode(mode string) error {
 	return nil
 }
 
-// EffectiveMode returns the mode of the file, or its default.
+// EffectiveMode returns the mode of the file. Without one, only its owner may read a secret.
 func (f File) EffectiveMode() string {
 	if f.Secret != "" {
 		return cmp.Or(f.Mode, "0400")
@@ -375,12 +375,31 @@ func checkSize(m Memory) error {
 	return err
 }
 
-// defaultFiles sets the default modes in place, and returns the same map.
-func defaultFiles(files map[string]File) map[string]File {
-	for p, f := range files {
+// setDefaultModes sets the modes of the container's files and of its mounts of secrets, in place.
+//
+// The files belong to the user who starts the container. Many programs start as root and read them as another user,
+// so secrets are readable by all, as in Docker and Kubernetes. With a declared other user they stay private, as
+// PostgreSQL and ssh demand of keys. The mode is stored, and not chosen by the node, so that an existing object keeps
+// the one that it has (decision 1).
+func (c Container) setDefaultModes() {
+	const readable = "0444"
+
+	user := Deref(c.Security).User
+	mayLeaveRoot := user == "" || IsRootUser(user)
+
+	for target, f := range c.Files {
+		if mayLeaveRoot {
+			f.Mode = cmp.Or(f.Mode, readable)
+		}
+
 		f.Mode = f.EffectiveMode()
-		files[p] = f
+		c.Files[target] = f
 	}
 
-	return files
+	for target, m := range c.Mounts {
+		if m.Secret != "" && mayLeaveRoot {
+			m.Mode = cmp.Or(m.Mode, readable)
+			c.Mounts[target] = m
+		}
+	}
 }
