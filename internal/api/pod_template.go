@@ -19,12 +19,12 @@ const (
 type PodTemplate struct {
 	Container
 	Init        []Init               `json:"init,omitempty" doc:"Containers that run to completion before the others start, one after another in this order."`
-	Sidecars    map[string]Container `json:"sidecars,omitempty" doc:"Containers that run beside the main container and share its network and storage. They start and become ready before it, and stop after it."`
+	Sidecars    map[string]Container `json:"sidecars,omitempty" doc:"Containers that run beside the main container and share its network and storage. They start before it, and stop after it. It waits only for their health.start checks."`
 	Devices     Devices              `json:"devices,omitempty" doc:"Number of GPUs or other devices that the main container of each pod gets for itself, by their kind in the CDI files of the nodes, such as \"nvidia.com/gpu\" = 1. For a device file that pods share, such as /dev/fuse, use security.devices."`
 	Placement   *Placement           `json:"placement,omitempty" doc:"On which nodes the pods run."`
 	Restart     *Restart             `json:"restart,omitempty" doc:"How containers are restarted after they exit. The main container of a job is never restarted."`
 	Stop        *Stop                `json:"stop,omitempty" doc:"How containers are stopped."`
-	Hostname    string               `json:"hostname,omitempty" doc:"Host name of all pods, such as broker or mail.example.com, for programs that file their data under it. Only the pod itself can resolve it. Defaults to the name of the pod, or that of its ordinal."`
+	Hostname    string               `json:"hostname,omitempty" doc:"Host name of all pods, such as broker or mail.example.com, for programs that file their data under it. Only the pod itself can resolve it. Defaults to the name of the pod or of its ordinal, and to <job>-<index> in a job with several completions."`
 	HostNetwork *bool                `json:"host_network,omitempty" doc:"The pods use the network of their node instead of one of their own. The namespace must allow it. Default: false, but true for a CSI driver that mounts volumes, which needs no permission for it."`
 	HostUsers   *bool                `json:"host_users,omitempty" doc:"The pods have no user namespace, so root in a pod is root on its node. The namespace must allow it. Pods with other privileges on their node, such as host_network, never have a user namespace. Default: false."`
 	Sysctls     map[string]string    `json:"sysctls,omitempty" doc:"Kernel parameters of the pod's own network and IPC namespaces, such as \"net.ipv4.ip_local_port_range\" = \"1024 65535\". The namespace must allow those that are not safe in Kubernetes either."`

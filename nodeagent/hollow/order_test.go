@@ -3,7 +3,6 @@ package hollow_test
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -172,7 +171,7 @@ func TestInitThatCannotStart(t *testing.T) {
 	})
 }
 
-func TestSidecarIsReadyBeforeMain(t *testing.T) {
+func TestOnlyTheStartCheckOfASidecarHoldsMainBack(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.create("web-1", func(s *api.PodSpec) {
 			one := 1
@@ -189,15 +188,28 @@ func TestSidecarIsReadyBeforeMain(t *testing.T) {
 					},
 				},
 				"log": {Image: "vector:1"},
+				"vault": {
+					Image: "ready-after-2s",
+					Ports: map[string]api.Port{"vault": "8200"},
+					Health: &api.Health{
+						Start: &api.Check{TCP: new(true), Interval: "1s", Timeout: "1s", Threshold: new(30)},
+					},
+				},
 			}
 		})
-		c.after(4 * time.Second)
+		c.after(time.Second)
+
+		if got := c.containers(); got != "log.0=running mesh.0=running vault.0=running" {
+			t.Errorf("before the start check passes: %s, want only the sidecars", got)
+		}
+
+		c.after(3 * time.Second)
 
 		st := c.get("web-1").Status
 		got := c.containers()
-		if got != "log.0=running mesh.0=running" ||
+		if got != "log.0=running main.0=running mesh.0=running vault.0=running" || st.Ready ||
 			st.Message != "mesh fails its health check: connect to 10.244.0.1:15001: connection refused" {
-			t.Errorf("before the sidecar serves: %s, %+v, want only the sidecars, with mesh failing", got, st)
+			t.Errorf("before the sidecar serves: %s, %+v, want main beside the failing mesh", got, st)
 		}
 
 		c.after(2500 * time.Millisecond)
@@ -544,6 +556,26 @@ func TestPreStop(t *testing.T) {
 	}
 }
 
+func TestPreStopRunsAtEachRestartForFailedChecks(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.create("web-1", func(s *api.PodSpec) {
+			withHealth(api.Health{Live: &api.Check{HTTP: "/"}})(s)
+			s.Stop.PreStop = []string{"sleep", "8"}
+		})
+
+		for restarts := range 2 {
+			c.after(20 * time.Second)
+			c.rt.SetListening(c.mainID("web-1"), false)
+			c.after(10 * time.Second)
+
+			main := c.get("web-1").Status.Containers["main"]
+			if main.State != api.ContainerRunning || main.Ready || main.Restarts != restarts {
+				t.Fatalf("during pre_stop: %+v, want running and not ready, after %d restarts", main, restarts)
+			}
+		}
+	})
+}
+
 func TestDeclaredHostnameReplacesThatOfTheOrdinal(t *testing.T) {
 	run(t, func(c *cluster) {
 		c.writeFiles()
@@ -564,7 +596,7 @@ func TestDeclaredHostnameReplacesThatOfTheOrdinal(t *testing.T) {
 			c.after(time.Second)
 
 			spec, _ := c.rt.Container(c.mainID(name))
-			hosts, err := os.ReadFile(filepath.Join(c.node.Files.Dir, c.get(name).Meta.UID, "hosts"))
+			hosts, err := os.ReadFile(spec.Mounts[0].Source)
 
 			if spec.Sandbox.Hostname != want.hostname || string(hosts) != want.fullName {
 				t.Errorf(

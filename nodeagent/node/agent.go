@@ -96,6 +96,9 @@ func (n *Node) openAgent() error {
 			Disk:   func() (diskspace.Usage, error) { return diskspace.Read(n.cfg.DataDir) },
 			Hosts:  renderHosts,
 			Resolv: renderResolvConf,
+
+			NodeHosts: "/etc/hosts",
+			Tmpfs:     podTmpfs{},
 		},
 
 		ListUnreadable: func() []string { return n.listUnreadable(checkpoints) },

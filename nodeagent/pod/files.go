@@ -43,45 +43,11 @@ type Files struct {
 	Dir    string                           // has a directory per pod
 	Memory string                           // likewise, in memory, for secrets
 	Disk   content.Disk                     // of Dir
-	Hosts  func(hostname, ip string) string // returns /etc/hosts
+	Hosts  func(hostname, ip string) string // returns the generated lines of /etc/hosts
 	Resolv func(namespace string) string    // returns /etc/resolv.conf
-}
 
-// writeEtc writes /etc/hostname, /etc/hosts and /etc/resolv.conf of a pod and returns
-// their mounts.
-func (f *Files) writeEtc(p *api.Pod, ip string) ([]runtime.Mount, error) {
-	if f == nil {
-		return nil, nil
-	}
-
-	dir := filepath.Join(f.Dir, p.Meta.UID)
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, fmt.Errorf("write files of pod %s: %w", p.Meta.Name, err)
-	}
-
-	hostname := p.Spec.ChooseHostname(p.Meta.Name)
-
-	fullName := hostname // what hostname -f prints
-	if p.Spec.Ordinal != nil && p.Spec.Hostname == "" {
-		fullName = api.OrdinalDNSName(p.Meta.Namespace, p.Spec.App, hostname)
-	}
-
-	var mounts []runtime.Mount
-	for _, file := range []struct{ name, text string }{
-		{"hostname", hostname + "\n"},
-		{"hosts", f.Hosts(fullName, ip)},
-		{"resolv.conf", f.Resolv(p.Meta.Namespace)},
-	} {
-		path := filepath.Join(dir, file.name)
-		// Not replaced but overwritten: running containers have the file itself mounted.
-		if err := os.WriteFile(path, []byte(file.text), 0o644); err != nil {
-			return nil, fmt.Errorf("write files of pod %s: %w", p.Meta.Name, err)
-		}
-
-		mounts = append(mounts, runtime.Mount{Source: path, Target: "/etc/" + file.name, ReadOnly: true})
-	}
-
-	return mounts, nil
+	NodeHosts string // path of the node's /etc/hosts, for pods on its network
+	Tmpfs     Tmpfs  // limits the files that containers can write. Nil: they have no limit
 }
 
 // writeContent writes one declared file of a container and returns its path. Files of
@@ -132,6 +98,10 @@ func (f *Files) remove(uid string) error {
 	}
 
 	err := os.RemoveAll(filepath.Join(f.Dir, uid))
+	if f.Tmpfs != nil {
+		err = errors.Join(err, f.Tmpfs.Unmount(f.findSystemDir(uid)))
+	}
+
 	if f.Memory != "" { // otherwise the path would be relative to the working directory
 		err = errors.Join(err, os.RemoveAll(filepath.Join(f.Memory, uid)))
 	}
@@ -169,7 +139,7 @@ func (w *worker) loadContents(ctx context.Context, s plan.Step) (values content.
 }
 
 // writeContents returns the environment variables that a container has from configs and secrets, and all its
-// mounts, for which it writes the files. others are the mounts that the container does not declare.
+// mounts, for which it writes the files. others are those of drivers and identities.
 func (w *worker) writeContents(
 	name string, values content.Values, others []runtime.Mount,
 ) (env map[string]string, mounts []runtime.Mount, err error) {
@@ -189,7 +159,12 @@ func (w *worker) writeContents(
 		return nil, nil, err
 	}
 
-	mounts = slices.Concat(w.mountsOf(name), others, files)
+	system, err := w.cfg.Files.writeSystemFiles(&w.pod, name, w.observed.IP, values)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	mounts = slices.Concat(w.mountsOf(name), others, system, files)
 
 	// prepareDirectories changes mounts in place: it sets the sources of configs and secrets.
 	return env, mounts, w.prepareDirectories(name, values, mounts)
@@ -243,6 +218,10 @@ func (w *worker) writeDeclaredFiles(
 	container string, files map[string]api.File, values content.Values,
 ) (mounts []runtime.Mount, err error) {
 	for i, path := range slices.Sorted(maps.Keys(files)) {
+		if path == hostsPath {
+			continue // writeSystemFiles adds it to the generated lines
+		}
+
 		value, err := lookupFileValue(values, files[path])
 		if err != nil {
 			return nil, err

@@ -253,12 +253,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 	}
 	defer release()
 
-	etc, err := w.cfg.Files.writeEtc(&w.pod, w.observed.IP)
-	if err != nil {
-		return err
-	}
-
-	implicit := slices.Concat(w.listDriverMounts(s.Container), etc, identity) // mounts that are not in the spec
+	implicit := slices.Concat(w.listDriverMounts(s.Container), identity) // mounts that are not in the spec
 
 	values, spareBytes, err := w.loadContents(ctx, s)
 	if errors.Is(err, content.ErrTooLarge) {
@@ -276,7 +271,7 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 	}
 
 	contents, mounts, err := w.writeContents(s.Container, values, implicit)
-	if errors.Is(err, errInvalidReference) {
+	if errors.Is(err, errInvalidReference) || errors.Is(err, runtime.ErrCannotStart) {
 		w.setStartError(s, err)
 		return nil
 	}
