@@ -2,7 +2,8 @@
 //
 // Invariants:
 //   - The configuration has what was declared, and nothing else: no defaults, no null, no status.
-//   - After an import, the plan of the printed configuration is empty, unless a comment says that Terraform changes a text.
+//   - After an import, the plan of the printed configuration is empty. A comment marks the exception: a text that
+//     Terraform changes.
 //   - The output contains no value of a secret.
 package hclprint
 

@@ -2,7 +2,7 @@ package importer
 
 import "strings"
 
-// estimateValues returns about how many values a YAML text has: its items of lists and entries of mappings.
+// estimateValues returns about how many values a YAML text has: its documents, items of lists and entries of mappings.
 //
 // The parser has no limit for them, and takes some hundred bytes for each before it returns the first document: 1.3 GB
 // for a list of 6 MB. So this runs first. It skips comments and texts, because a dashboard in a ConfigMap is one value.
@@ -47,7 +47,10 @@ func estimateValues(text string) (count int) {
 			i += measureQuoted(text[i:]) - 1
 		case c == '|' || c == '>':
 			i += measureBlock(text, i) - 1
-		case c == '&' || c == '!', c == '-' && strings.HasPrefix(text[i:], "--- "): // a value follows this word
+		case strings.HasPrefix(text[i:], "---") && (i == 0 || text[i-1] == '\n'):
+			count++
+			i += len("---") - 1
+		case c == '&' || c == '!': // a value follows this word
 			i += measureUntil(text[i:], " \t\n,]}") - 1
 		default:
 			inPlain = true

@@ -148,7 +148,8 @@ func (r *Result) Finish() error {
 	// The search for secrets takes seconds for an object that is far too large, so that is refused first. Errors about
 	// sizes quote no values.
 	for _, o := range r.module.Objects {
-		if size := api.Measure(o.GetSpec()); size.Bytes > api.MaxContent || size.Entries > api.DeclaredBounds.TotalEntries {
+		size := api.Measure(o.GetSpec())
+		if size.Bytes > api.MaxContent || size.Entries > api.DeclaredBounds.TotalEntries {
 			r.validate(o)
 		}
 	}

@@ -109,13 +109,13 @@ func TestValuesAreCountedBeforeTheyAreParsed(t *testing.T) {
 		"a: it's # b: 1, - c\n# - d\ne: say \"f\ng: 'h'': i\n  - j'",
 		"- a: |\n    b: [1, 2]\n\n    - \"c\n  d: >-\n   e: 1\n- f: |\n- g",
 		"a: &b [1, 2]\nc: !!str 'd: e'\nf: ${G:-[h]}",
-		"--- [1, 2]",
+		"--- [1, 2]\n---\n---\n---\n---\na",
 	} {
 		r := NewResult()
 		r.ParseYAML("in.yaml", []byte(text))
 
-		// The estimate lacks the root, and may lack a pair in a list.
-		if got, want := estimateValues(text), r.nodes-1; r.Err() != nil || got > want || got < want-1 {
+		// The estimate may lack the root, and a pair in a list.
+		if got, want := estimateValues(text), r.nodes; r.Err() != nil || got > want || got < want-2 {
 			t.Errorf("%q: got %d values and the error %v, want %d", text, got, r.Err(), want)
 		}
 	}

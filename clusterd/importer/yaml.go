@@ -222,9 +222,15 @@ func (r *Result) convert(source *yaml.Node, at Position, depth int) *Node {
 	return n
 }
 
-// misplacedValue matches the part of a key that may be meant as its value, as in {PASSWORD=x}. Messages leave it out,
+// formatKey returns a key without the part that may be meant as its value, as in {PASSWORD=x}. Messages leave that out,
 // because it may be a secret.
-var misplacedValue = regexp.MustCompile(`(?s)[=:\s].*`)
+func formatKey(key string) string {
+	if i := strings.IndexAny(key, "=: \t\n\f\r"); i >= 0 {
+		return key[:i] + "…"
+	}
+
+	return key
+}
 
 // convertEntries adds the keys of a mapping to n. Its own keys win over merged ones, and earlier merges over later.
 func (r *Result) convertEntries(n *Node, source *yaml.Node, depth int) {
@@ -234,8 +240,7 @@ func (r *Result) convertEntries(n *Node, source *yaml.Node, depth int) {
 
 	for i := 0; i+1 < len(source.Content); i += 2 {
 		key := cmp.Or(source.Content[i].Alias, source.Content[i])
-		shown := misplacedValue.ReplaceAllString(key.Value, "…")
-		at := Position{n.File, source.Content[i].Line, strings.TrimPrefix(n.Key+"."+shown, ".")}
+		at := Position{n.File, source.Content[i].Line, strings.TrimPrefix(n.Key+"."+formatKey(key.Value), ".")}
 
 		switch {
 		case key.Kind != yaml.ScalarNode:

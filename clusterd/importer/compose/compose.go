@@ -113,6 +113,12 @@ func Import(project Project) (*importer.Result, error) {
 	c.convertServices()
 	c.reportRest()
 
+	if err := c.result.Err(); err != nil {
+		return nil, err
+	}
+
+	c.declareSecrets()
+
 	if err := c.result.Finish(); err != nil {
 		return nil, err
 	}

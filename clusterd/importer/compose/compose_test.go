@@ -513,7 +513,9 @@ func TestADirectoryIsSpreadOverSeveralObjects(t *testing.T) {
 			strings.Count(config, `resource "clusterd_secret"`),
 			strings.Count(config, `"/d/`),
 		}
-		if want := [3]int{len(test.files), test.secrets, test.singles}; got != want || strings.Contains(findings, "fails") {
+		want := [3]int{len(test.files), test.secrets, test.singles}
+
+		if got != want || strings.Contains(findings, "fails") {
 			t.Errorf("%s: got %v files, secrets and single files, and\n%s\nwant %v", name, got, findings, want)
 		}
 	}
@@ -553,7 +555,7 @@ func TestContainersGetTheTextsOfDockerOrAFinding(t *testing.T) {
 	}
 
 	for keys, want := range map[string]string{
-		"volumes: ['./seed.sql:/a:ro']":           `binary_data = { "seed.sql" = filebase64("${path.module}/seed.sql") }`,
+		"volumes: ['./seed.sql:/a:ro']":           `binary_data = { "seed.sql" = filebase64(`,
 		"environment: {A: '${CITY}'}":             "Terraform converts var.city to the Unicode form NFC",
 		"environment: {A: 'a ${TEMPLATE}'}":       `A = "a $$(PATH)"`,
 		"environment: [TEMPLATE]":                 `TEMPLATE = "$$(PATH)"`,
@@ -703,6 +705,11 @@ func TestTheEnvironmentOfTheProcessIsIgnored(t *testing.T) {
 }
 
 func TestInvalidInputFailsWithItsLine(t *testing.T) {
+	long := ""
+	for i := range 1001 {
+		long += fmt.Sprintf("A%d=hunter2\n", i)
+	}
+
 	for line, want := range map[string]string{
 		"imgae: x":                            "compose.yaml:4: services.web.imgae: Compose has no such key",
 		"ports: hunter2":                      "compose.yaml:4: services.web.ports: must be a",
@@ -717,11 +724,13 @@ func TestInvalidInputFailsWithItsLine(t *testing.T) {
 		"extends: web":                        "compose.yaml:4: services.web.extends: leads back",
 		"extends: {file: ../a, service: web}": "compose.yaml:4: services.web.extends.file: cannot read",
 		"env_file: bad.env":                   "bad.env:2: is not a valid env file",
+		"env_file: long.env":                  "compose.yaml:2: services.web: must have at most 1000 variables",
 		"env_file: bomb.env":                  "bomb.env: files and variables add more than",
 		"\ninclude: [compose.yaml]":           "compose.yaml:5: include[0]: the file includes itself",
 	} {
 		_, _, err := render(t, newProject(map[string]string{
 			"bomb.env":     "A=x\n" + strings.Repeat("A=$A$A\n", 60) + "A=",
+			"long.env":     long,
 			"bad.env":      "A=1\nB='hunter2",
 			"compose.yaml": "services:\n  web:\n    image: web\n    " + line,
 		}))

@@ -255,7 +255,20 @@ func (s *service) readEnvironment() {
 		entries = append(entries, s.readEnvFile(item)...)
 	}
 
-	for _, n := range append(entries, s.node.Get("environment").Entries()...) {
+	entries = append(entries, s.node.Get("environment").Entries()...)
+
+	// Each variable is searched for secrets, so far too many are refused first.
+	names := map[string]bool{}
+	for _, n := range entries {
+		names[n.Name] = true
+	}
+
+	if most := api.DeclaredBounds.Entries; len(names) > most {
+		s.result.Fail(s.node.Position, "must have at most %d variables, got %d: move some to a file", most, len(names))
+		return
+	}
+
+	for _, n := range entries {
 		value := s.readVariable(n)
 		dotEnv := s.env[n.Name]
 

@@ -42,8 +42,11 @@ func (c *converter) loadDotEnv() {
 	for _, n := range c.parseEnvFile(file.Name, text) {
 		c.env[n.Name] = n
 	}
+}
 
-	// Declare secrets first, so that their values are also recognized under keys whose names look harmless.
+// declareSecrets declares the secrets of .env, also unused ones, so that their values are recognized under keys whose
+// names look harmless.
+func (c *converter) declareSecrets() {
 	for _, name := range importer.SortedKeys(c.env) {
 		if n := c.env[name]; n.Value != "" && importer.IsSecretName(name) {
 			c.declare(n, name, &n.Value)

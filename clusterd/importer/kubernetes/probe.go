@@ -38,7 +38,8 @@ func (c *converter) convertProbes(w *workload, n *node, container *api.Container
 		}
 
 		if ready == nil {
-			ready = &probe{method: start.method, period: start.period, timeout: start.timeout, threshold: start.threshold}
+			ready = start
+			ready.delay = 0
 		}
 
 		c.result.Report(n.Get("startupProbe").Position, "only delays liveness, and is the check for readiness if "+

@@ -177,6 +177,7 @@ var keyAdvice = map[string]string{
 	"dnsConfig":                    "pods use the DNS of the cluster; set dns of the clusterd_network",
 	"dnsPolicy":                    "pods use the DNS of the cluster; set dns of the clusterd_network",
 	"enableServiceLinks":           "there are no variables such as DB_SERVICE_HOST; use the names of services",
+	"ephemeralContainers":          "start one when you need it, with clusterd exec --image",
 	"ephemeral-storage":            "mount scratch where the program writes much",
 	"hostPort":                     "use a service with node_port, or host_network",
 	"ipFamilyPolicy":               "the service has IPv4; for IPv6, set ipv6 = true",

@@ -111,7 +111,14 @@ func (c *converter) convertPodSecurity(w *workload, spec *node) {
 	}
 
 	for _, sysctl := range spec.Get("securityContext", "sysctls").Items() {
-		importer.Put(&w.template.Sysctls, require(sysctl, "name").Text(), require(sysctl, "value").Text())
+		name := require(sysctl, "name").Text()
+
+		// Kubernetes also accepts the path below /proc/sys.
+		if !strings.Contains(name, ".") {
+			name = strings.ReplaceAll(name, "/", ".")
+		}
+
+		importer.Put(&w.template.Sysctls, name, require(sysctl, "value").Text())
 	}
 
 	// Pods with host_network get the same resolv.conf as all others, so this policy needs no counterpart.
