@@ -22,7 +22,7 @@ type Forecast struct {
 	podsOf map[string]map[string]*api.Pod // running pods by owner and UID
 }
 
-// NewForecast returns a Forecast that follows a cache of nodes, pools and pods. The caller has to run that.
+// NewForecast returns a Forecast that follows a cache of nodes, pools, images and pods. The caller has to run that.
 func NewForecast(cache *reconcile.Cache) *Forecast {
 	f := &Forecast{cache: cache, state: placement.NewStateWithoutVolumes(), podsOf: map[string]map[string]*api.Pod{}}
 	cache.Subscribe(f.update)
@@ -36,6 +36,10 @@ func (f *Forecast) update(_ *reconcile.Snapshot, changes reconcile.Changes) {
 
 	for was, is := range reconcile.Changed(changes, api.NodePools) {
 		f.state.SetPool(was, is)
+	}
+
+	for was, is := range reconcile.Changed(changes, api.Images) {
+		f.state.SetImage(was, is)
 	}
 
 	for was, is := range reconcile.Changed(changes, api.Nodes) {

@@ -153,6 +153,10 @@ func (s *Scheduler) update(snap *reconcile.Snapshot, changes reconcile.Changes) 
 		s.activate(s.state.SetPool(was, is))
 	}
 
+	for was, is := range reconcile.Changed(changes, api.Images) {
+		s.activate(s.state.SetImage(was, is))
+	}
+
 	for was, is := range reconcile.Changed(changes, api.Nodes) {
 		s.onNode(was, is)
 	}

@@ -172,6 +172,36 @@ func TestPendingPodIsScheduled(t *testing.T) {
 	})
 }
 
+// TestPodWaitsForTheArchitectureOfANode also covers the API server, which checks the labels again before it binds.
+func TestPodWaitsForTheArchitectureOfANode(t *testing.T) {
+	runScheduler(t, nil, func(ctx context.Context, c *client.Client) {
+		addNode(t, ctx, c, "w1", "1")
+
+		onARM := &api.Placement{Require: map[string]string{"arch": "arm64"}}
+		pod := placementtest.NewPod("web-0", "web", "100m", "64Mi", onARM)
+		pod.Meta.UID = ""
+		pod.Spec.Image = "nginx:1"
+
+		if _, err := client.Of(c, api.Pods).Create(ctx, pod); err != nil {
+			t.Fatal(err)
+		}
+
+		requireUnschedulable(t, listPods(t, ctx, c)[0], "no node fits: 1 is not labelled arch=arm64")
+
+		node, err := client.Of(c, api.Nodes).Get(ctx, "", "w1")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		node.Status.Arch = "arm64"
+		if _, err := client.Of(c, api.Nodes).PutStatus(ctx, node); err != nil {
+			t.Fatal(err)
+		}
+
+		requireNode(t, listPods(t, ctx, c)[0], "w1")
+	})
+}
+
 // TestNodeIsAvoidedAfterFailure checks that a replacement runs on another node, even if the first one has more room.
 func TestNodeIsAvoidedAfterFailure(t *testing.T) {
 	runScheduler(t, nil, func(ctx context.Context, c *client.Client) {

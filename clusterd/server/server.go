@@ -139,7 +139,9 @@ func (s *Server) open(ctx context.Context) (err error) {
 
 	s.hub = tunnel.NewHub(s.log.Named("tunnel"))
 	s.signals = newSignals(s.gossip, s.hub)
-	s.planner = newPlanner(func() reconcile.Feed { return s.api.Feed(api.Nodes, api.NodePools, api.Pods) }, s.log)
+	s.planner = newPlanner(func() reconcile.Feed {
+		return s.api.Feed(api.Nodes, api.NodePools, api.Images, api.Pods)
+	}, s.log)
 	s.audit = openAudit(s.cfg.AuditLog, s.cfg.Name, s.log.Named("audit"))
 
 	s.snapshots, err = s.newSnapshotSaver()

@@ -53,7 +53,7 @@ func (s AppSpec) EachHostData(visit func(field, target string, m Mount)) {
 // KeepsHostNode reports whether a changed app stays on the node of its host directories. It leaves a node that was
 // deleted, which is nil, or that placement.require excludes.
 func (s AppSpec) KeepsHostNode(n *Node) bool {
-	return n != nil && SelectsAll(Deref(s.Placement).Require, n.Meta.Labels)
+	return n != nil && SelectsAll(Deref(s.Placement).Require, PlacementLabels(n))
 }
 
 // HostNode returns the node that has the host directories of an ordinal, or "". All pods of an app that is not

@@ -13,10 +13,31 @@ const DomainNode = "node"
 // DomainZone is the node label over which pods are spread by default, if it has at least two values.
 const DomainZone = "zone"
 
+// ArchLabel is the label by which a placement selects the CPU architecture of nodes, such as arm64.
+const ArchLabel = "arch"
+
+// PlacementLabels returns the labels of a node as a placement sees them: its own, and ArchLabel unless it has that.
+// Callers must not change them.
+func PlacementLabels(n *Node) map[string]string {
+	if n.Status.Arch == "" {
+		return n.Meta.Labels
+	}
+
+	labels := map[string]string{ArchLabel: n.Status.Arch}
+	maps.Copy(labels, n.Meta.Labels)
+
+	return labels
+}
+
+// AdviseArchitectures returns how to keep pods on the nodes with one of the architectures.
+func AdviseArchitectures(architectures []string) string {
+	return fmt.Sprintf("set placement = { require = { %s = %q } }", ArchLabel, strings.Join(architectures, "|"))
+}
+
 // Placement declares on which nodes pods run. A topology domain is the set of nodes with the
 // same value of a label; with "node", each node is a domain.
 type Placement struct {
-	Require      map[string]string `json:"require,omitempty" doc:"Labels that the node must have, such as zone = \"a\". The value a|b accepts either value, and !a accepts any other value."`
+	Require      map[string]string `json:"require,omitempty" doc:"Labels that the node must have, such as zone = \"a\". The value a|b accepts either value, and !a accepts any other value. Each node has the label arch, which is amd64 or arm64."`
 	Prefer       map[string]string `json:"prefer,omitempty" doc:"Labels that the node should have if possible, in the same form as require."`
 	Spread       string            `json:"spread,omitempty" doc:"Node label over whose values the pods are spread, such as rack. It outweighs prefer. By default, pods are spread over the label zone as far as prefer allows; \"node\" turns that off. Pods are always spread over nodes."`
 	MaxSkew      *int              `json:"max_skew,omitempty" doc:"Maximum difference between the number of pods per value of spread, among values where pods fit. By default, spread is only a preference."`

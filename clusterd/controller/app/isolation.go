@@ -28,7 +28,8 @@ func chooseIsolation(app *api.App, t api.PodTemplate, s workload.State) string {
 	// Count the nodes that could run the pod. Bad health and cordons are ignored, because they are temporary.
 	candidates := 0
 	for _, n := range s.Nodes {
-		isSelected := api.SelectsAll(want.Require, n.Meta.Labels) && api.Untolerated(n.Spec.Taints, want.Tolerate) == ""
+		isSelected := api.SelectsAll(want.Require, api.PlacementLabels(n)) &&
+			api.Untolerated(n.Spec.Taints, want.Tolerate) == ""
 		if !isSelected || !workload.IsCapable(n, needs, t.Devices) {
 			continue
 		}

@@ -60,10 +60,10 @@ func nodeOf(pod *api.Pod) string { return cmp.Or(pod.Spec.Node, pod.Spec.Target)
 // needs only the conditions under which the pod may stay.
 func isAllowed(placement *api.Placement, n *api.Node, hasPod bool) bool {
 	if !hasPod {
-		return n.Spec.Refuses(n.Meta.Labels, placement) == ""
+		return n.Spec.Refuses(api.PlacementLabels(n), placement) == ""
 	}
 
-	return n.Spec.Drain == nil && api.SelectsAll(api.Deref(placement).Require, n.Meta.Labels) &&
+	return n.Spec.Drain == nil && api.SelectsAll(api.Deref(placement).Require, api.PlacementLabels(n)) &&
 		n.Spec.FindEvictingTaint(placement) == ""
 }
 

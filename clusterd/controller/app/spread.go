@@ -47,7 +47,7 @@ func newSpread(nodes map[string]*api.Node, rev revision, pods []*api.Pod) spread
 	for _, pod := range pods {
 		domain := ""
 		if n := nodes[pod.Spec.Node]; n != nil {
-			domain = n.Meta.Labels[label]
+			domain = api.PlacementLabels(n)[label]
 		}
 
 		if domains[domain] == nil {

@@ -96,7 +96,7 @@ func selectOfVolume(v *api.Volume) any {
 }
 
 func selectOfNode(n *api.Node) any {
-	return []any{n.Meta.Generation, n.Meta.Labels, n.Status.Allocatable, n.Status.Devices, n.Status.Lacks}
+	return []any{n.Meta.Generation, api.PlacementLabels(n), n.Status.Allocatable, n.Status.Devices, n.Status.Lacks}
 }
 
 func listOwnNamespace[O api.Any](_ *reconcile.Snapshot, o O) []api.Ref {

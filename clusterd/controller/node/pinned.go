@@ -41,7 +41,7 @@ func (s State) describePin(pod *api.Pod, n *api.Node) string {
 		isReady := other.Meta.Name != n.Meta.Name && other.Status.Health.Schedulable()
 		isCapable := workload.IsCapable(other, pod.Spec.Needs(), pod.Spec.Devices)
 
-		return isReady && isCapable && other.Spec.Refuses(other.Meta.Labels, pod.Spec.Placement) == ""
+		return isReady && isCapable && other.Spec.Refuses(api.PlacementLabels(other), pod.Spec.Placement) == ""
 	}
 	if !slices.ContainsFunc(s.Nodes, acceptsPod) {
 		return "no other ready node accepts it"

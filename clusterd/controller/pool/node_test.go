@@ -81,6 +81,7 @@ func TestWhatKeepsADeadNode(t *testing.T) {
 func TestTemplateLacksWhatPerNodePodsTake(t *testing.T) {
 	n := &api.Node{Status: api.NodeStatus{Allocatable: api.Resources{CPU: "2", Memory: "2Gi", Pods: 10}}}
 	n.Status.Devices = api.Devices{"nvidia.com/gpu": 2}
+	n.Status.Arch = "arm64"
 
 	var ordinary api.Pod
 	ordinary.Spec.CPU = "500m"
@@ -90,8 +91,8 @@ func TestTemplateLacksWhatPerNodePodsTake(t *testing.T) {
 	perNode.Spec.Target = "x"
 
 	template := newTemplate(n, []*api.Pod{&ordinary, &perNode}, api.NodeStatus{})
-	if template.Devices["nvidia.com/gpu"] != 2 {
-		t.Errorf("got the devices %v, want both GPUs", template.Devices)
+	if template.Devices["nvidia.com/gpu"] != 2 || template.Arch != "arm64" {
+		t.Errorf("got the devices %v on %q, want both GPUs on arm64", template.Devices, template.Arch)
 	}
 
 	got := template.Allocatable

@@ -259,6 +259,7 @@ func newTemplate(n *api.Node, pods []*api.Pod, previous api.NodeStatus) *api.Nod
 	}
 
 	return &api.NodeStatus{
+		Arch:        n.Status.Arch,
 		Capacity:    is,
 		Allocatable: free,
 		Devices:     devices,

@@ -53,8 +53,11 @@ func (c *converter) convertPlacement(w *workload, spec *node) *api.Placement {
 
 // mapNodeLabel returns clusterd's name for a node label. As a domain, the host name is the node itself.
 func mapNodeLabel(key string) string {
-	if key == hostnameLabel {
+	switch key {
+	case hostnameLabel:
 		return api.DomainNode
+	case "kubernetes.io/arch", "beta.kubernetes.io/arch":
+		return api.ArchLabel
 	}
 
 	return strings.TrimPrefix(key, "topology.kubernetes.io/")
@@ -70,6 +73,10 @@ func addNodeLabel(labels *map[string]string, at *node, key, value string) {
 		at.Use()
 	case exists && other != value:
 		at.Report("left out: placement has one condition for label %s; combine them", key)
+	// Each node has this label.
+	case key == api.ArchLabel:
+		importer.Put(labels, key, value)
+		at.Use()
 	default:
 		importer.Put(labels, key, value)
 		at.Report("nodes have only the labels that you give them, and the plan warns if no node fits: "+

@@ -15,6 +15,7 @@ import (
 	"github.com/containerd/platforms"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 )
 
@@ -78,8 +79,18 @@ func (m *platformMatcher) Match(platform ocispec.Platform) bool {
 func (m *platformMatcher) newError() error {
 	const own = "linux/" + goruntime.GOARCH
 
+	advice := "build it with docker build --platform " + own
+
+	// The image may list any text, so only the architectures of our nodes get into the advice.
+	for _, arch := range []string{"amd64", "arm64"} {
+		isOffered := func(name string) bool { return strings.HasPrefix(name, "linux/"+arch) }
+		if arch != goruntime.GOARCH && slices.ContainsFunc(m.others, isOffered) {
+			advice += ", or " + api.AdviseArchitectures([]string{arch})
+		}
+	}
+
 	return &registry.Error{
 		Message: "the image is only for " + strings.Join(m.others, ", ") + ", and the node is " + own,
-		Advice:  "build it with docker build --platform " + own + ", or choose other nodes with placement.require",
+		Advice:  advice,
 	}
 }

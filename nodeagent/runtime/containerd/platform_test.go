@@ -16,6 +16,7 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
+	"github.com/clusterd/terraform-provider-clusterd/internal/net/registry"
 )
 
 func TestOtherPlatformIsNamed(t *testing.T) {
@@ -63,6 +64,24 @@ func TestOtherPlatformIsNamed(t *testing.T) {
 
 		if got := cmp.Or(err, errors.New("accepted")).Error(); !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestOtherArchitectureGetsAPlacement(t *testing.T) {
+	other := map[string]string{"amd64": "arm64", "arm64": "amd64"}[goruntime.GOARCH]
+
+	for offered, want := range map[string]string{
+		"linux/" + other:   `, or set placement = { require = { arch = "` + other + `" } }`,
+		"windows/" + other: "",
+		"linux/s390x":      "",
+	} {
+		matcher := platformMatcher{MatchComparer: platforms.Default()}
+		matcher.Match(platforms.MustParse(offered))
+
+		failure, _ := errors.AsType[*registry.Error](matcher.newError())
+		if _, got, _ := strings.Cut(failure.Advice, "linux/"+goruntime.GOARCH); got != want {
+			t.Errorf("%s: got the advice %q, want %q after the platform to build for", offered, failure.Advice, want)
 		}
 	}
 }

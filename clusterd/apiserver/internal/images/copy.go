@@ -90,8 +90,9 @@ func (m *Manager) serveLoadedArchive(w http.ResponseWriter, r *httpapi.Request) 
 	// The architectures of an image that an early build has loaded are unknown.
 	architecture := findNode(snap, r.By.Name).Status.Arch
 	if len(image.Spec.Architectures) > 0 && !slices.Contains(image.Spec.Architectures, architecture) {
-		return api.Errorf(api.Conflict, "it was loaded for %s, and node %s is %s: build it for both, or set placement",
-			strings.Join(image.Spec.Architectures, ", "), r.By.Name, architecture)
+		return api.Errorf(api.Conflict, "it was loaded for %s, and node %s is %s: build it for both, or %s",
+			strings.Join(image.Spec.Architectures, ", "), r.By.Name, architecture,
+			api.AdviseArchitectures(image.Spec.Architectures))
 	}
 
 	query := url.Values{"reference": {api.NameOnNodes(image)}}

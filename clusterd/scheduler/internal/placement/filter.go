@@ -143,6 +143,7 @@ var filters = append([]filter{
 			})
 		},
 	},
+	imageFilter,
 	hostFilter,
 	poolFilter,
 	diskFilter,

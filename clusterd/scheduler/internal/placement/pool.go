@@ -54,6 +54,7 @@ func (p *pool) newNode(name string) *api.Node {
 func (s *State) countPerNode(p *pool, r *request) (count int) {
 	sample := *p.sample
 	sample.volumes = s.volumes
+	sample.images = s.images
 
 	// A pod that must run beside another one gains nothing from an empty node.
 	isBesideOther := func(t affinityTerm) bool { return t.domain == api.DomainNode && t.app != r.app }

@@ -48,7 +48,8 @@ type request struct {
 	isPlannedWithData bool // see createsLocalData
 	needsKnownPool    bool // a pool without a template does not count
 
-	needs []api.NodeCapability
+	needs      []api.NodeCapability
+	references []string // of the images; the revision stands for them in key
 
 	require, prefer        map[string]string
 	tolerate               []string
@@ -133,6 +134,7 @@ func newTemplateRequest(namespace, owner, revision string, t *api.PodTemplate) *
 		revision:   revisionKey(owner, revision),
 		priority:   api.DefaultPriority,
 		namespace:  namespace,
+		references: slices.Sorted(maps.Values(t.Images())),
 		mounts:     listMounts(namespace, t),
 		ports:      t.NodePorts(),
 		writesData: t.WritesData(),

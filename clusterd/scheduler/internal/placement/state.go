@@ -67,6 +67,8 @@ type State struct {
 	allDevices api.Devices          // of all nodes that are not deleted
 	handovers  map[string]*handover // by app
 	pools      map[string]*pool     // by name
+
+	images map[string][]*api.Image // loaded ones, by digest
 }
 
 // node is what decisions depend on, apart from the load.
@@ -77,6 +79,7 @@ type node struct {
 	isRecovering bool
 	isDeleted    bool
 	pool         string
+	arch         string // "" until the node has reported it
 	labels       map[string]string
 	taints       map[string]string
 	capacity     resources
@@ -158,6 +161,7 @@ func NewStateWithoutVolumes() *State {
 		hostDirs:     map[string]string{},
 		handovers:    map[string]*handover{},
 		pools:        map[string]*pool{},
+		images:       map[string][]*api.Image{},
 	}
 }
 
@@ -246,8 +250,9 @@ func (s *State) SetNode(o *api.Node) (changes Changes) {
 	}
 
 	// New labels can move the node's pods to another domain, which changes the counts for affinity and spread.
-	if !maps.Equal(n.labels, o.Meta.Labels) {
-		n.labels = o.Meta.Labels
+	if labels := api.PlacementLabels(o); !maps.Equal(n.labels, labels) || n.arch != o.Status.Arch {
+		n.labels = labels
+		n.arch = o.Status.Arch
 		s.resetDomains()
 		changes |= NodeChanged | PodsChanged
 	}

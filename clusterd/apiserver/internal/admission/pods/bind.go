@@ -281,7 +281,7 @@ func describeShortage(allocatable api.Resources, used, request state.Load) strin
 func findRefusal(t *admission.Txn, node *api.Node, pod *api.Pod) (string, error) {
 	spec := node.Effective
 	if spec.Drain == nil {
-		return spec.Refuses(node.Meta.Labels, pod.Spec.Placement), nil
+		return spec.Refuses(api.PlacementLabels(node), pod.Spec.Placement), nil
 	}
 
 	var volumes []*api.Volume
@@ -301,5 +301,5 @@ func findRefusal(t *admission.Txn, node *api.Node, pod *api.Pod) (string, error)
 		spec.Cordoned = false
 	}
 
-	return spec.Refuses(node.Meta.Labels, pod.Spec.Placement), nil
+	return spec.Refuses(api.PlacementLabels(node), pod.Spec.Placement), nil
 }

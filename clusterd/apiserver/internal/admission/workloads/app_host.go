@@ -251,7 +251,7 @@ func warnAnyHost(p *admission.Plan, snap *state.Snapshot, template api.PodTempla
 	selected := 0
 
 	for _, n := range nodes {
-		if api.SelectsAll(api.Deref(template.Placement).Require, n.Meta.Labels) {
+		if api.SelectsAll(api.Deref(template.Placement).Require, api.PlacementLabels(n)) {
 			selected++
 		}
 	}
