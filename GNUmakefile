@@ -32,7 +32,8 @@ SHIM         := -tags $(SHIM_TAG) ./$(SHIM_PROGRAM)
 
 # Nodes run only on Linux. Their runc is the only program with cgo, so it needs a C compiler for its architecture.
 WITH_NODE := $(filter linux,$(shell go env GOOS))
-ARCH      := $(shell go env GOARCH)
+NATIVE    := $(shell go env GOARCH)
+ARCH      := $(NATIVE)
 
 # TERRAFORM selects the program of demo, test, test-provider, fmt and lint: a name or a path.
 TERRAFORM_PROGRAM = $(or $(TERRAFORM),$(shell . .ci/local.sh; find_terraform),$(abspath $(wildcard bin/tofu)),terraform)
@@ -148,7 +149,7 @@ build: ## Build all programs into bin/
 	@mkdir -p bin
 	$(GOBUILD) -o bin/ $(addprefix ./,$(PROGRAMS) $(if $(WITH_NODE),$(NODE_PROGRAMS)))
 	$(if $(WITH_NODE),$(GOBUILD) -o bin/ $(SHIM))
-	$(if $(WITH_NODE),@packaging/runc/build bin $(ARCH))
+	$(if $(WITH_NODE),@packaging/runc/build bin $(NATIVE))
 
 .PHONY: fmt
 fmt: $(GOLANGCI) ## Format Go, Terraform and the console's scripts
@@ -413,14 +414,24 @@ test-provider-newest: .cache/conda/terraform ## The same with a Terraform that h
 	@$(MAKE) test-provider TERRAFORM='$(abspath $<)/bin/terraform'
 
 .PHONY: test-vm
-test-vm: $(addprefix test-vm-,$(or $(PART),$(VM_PARTS))) ## Test clusterd install, the guide Your own code and a release in virtual machines; needs no KVM (PART=pods STEPS='install|first app')
+test-vm: $(addprefix test-vm-,$(or $(PART),$(VM_PARTS))) ## Test clusterd install, the guide Your own code and a release in virtual machines; needs no KVM (PART=pods STEPS='install|first app' ARCH=arm64)
+
+# What the machines of an architecture need. The disk comes first, because its script registers qemu-user.
+.PHONY: vm-amd64 vm-arm64
+vm-amd64 vm-arm64: vm-%: deps $(NFPM)
+	@.ci/deps vm $*
+	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/$*/bookworm bookworm $*
+	@$(BUILD_IMAGES) -arch $* -out .cache/images/$* nginx postgres apt
 
 .PHONY: test-vm-install
 test-vm-install: TESTS := Install
-test-vm-install: deps build images $(NFPM) ## The quick start and a pool, on Debian 12 and 13 (25 min)
-	@.ci/deps vm
-	@.ci/as-root internal/test/vmtest/image.sh .cache/vm bookworm
-	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/trixie trixie
+test-vm-install: vm-$(ARCH) ## The quick start and a pool, on Debian 12 and 13 (25 min)
+	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/$(ARCH)/trixie trixie $(ARCH)
+	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest -arch $(ARCH)
+
+.PHONY: test-vm-mixed
+test-vm-mixed: TESTS := MixedArchitectures
+test-vm-mixed: vm-amd64 vm-arm64 ## The quick start on arm64, and a second node with amd64 (20 min)
 	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
 test-vm-own-code: ## The guide Your own code, on a small machine with the defaults of Ubuntu (28 min)
@@ -431,7 +442,7 @@ test-vm-nights: TESTS := OwnCodeAtNight
 .PHONY: test-vm-own-code test-vm-nights
 test-vm-own-code test-vm-nights: deps build images-test $(NFPM) .cache/conda/seaweedfs
 	@.ci/deps vm
-	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/rented trixie rented
+	@.ci/as-root internal/test/vmtest/image.sh .cache/vm/$(NATIVE)/rented trixie $(NATIVE) rented
 	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
 test-vm-pods: ## A release that is installed by hand: limits, user namespaces and tunnels (18 min)
@@ -442,13 +453,14 @@ test-vm-docker: ## Its pods on Docker, behind ufw (19 min)
 test-vm-upgrades: ## Its upgrades, by apt and by clusterd upgrade (21 min)
 test-vm-removal: ## Its removal, and cloud-init (16 min)
 
-# They build OpenTofu if PATH has none.
+# They build OpenTofu if PATH has none. A machine of another architecture could not run it.
 RELEASE_TARGETS := $(addprefix test-vm-,pods storage restarts cri docker upgrades removal)
 
 .PHONY: $(RELEASE_TARGETS)
-$(RELEASE_TARGETS): deps build images-test $(NFPM) $(CYCLONEDX) $(ANY_TOFU)
-	@.ci/deps vm
-	@go run $(ASROOT) ./internal/test/vmtest -part $(@:test-vm-%=%) -tofu '$(ANY_TOFU)' -run '$(value STEPS)'
+$(RELEASE_TARGETS): vm-$(ARCH) $(CYCLONEDX) $(if $(filter $(NATIVE),$(ARCH)),$(ANY_TOFU))
+	@$(MAKE) cross PLATFORMS=linux/$(ARCH) DIST=.cache/vm
+	@packaging/runc/build .cache/vm/linux_$(ARCH) $(ARCH)
+	@go run $(ASROOT) ./internal/test/vmtest -arch $(ARCH) -part $(@:test-vm-%=%) -tofu '$(ANY_TOFU)' -run '$(value STEPS)'
 
 ##@ Benchmarks
 

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
@@ -28,9 +27,9 @@ var bun = recipe{
 
 // installBun adds the program from the npm registry, because Debian has no package of it.
 func installBun(root string) error {
-	pkg, ok := bunPackages[runtime.GOARCH]
+	pkg, ok := bunPackages[*architecture]
 	if !ok {
-		return fmt.Errorf("bun does not exist for %s", runtime.GOARCH)
+		return fmt.Errorf("bun does not exist for %s", *architecture)
 	}
 
 	dir, err := os.MkdirTemp("", "bun-*")

@@ -47,7 +47,7 @@ func fetch(debs, suite string, packages []string) ([]string, error) {
 
 // fetchFromSuite downloads what apt would install on an empty system. It leaves the machine's package lists alone.
 func fetchFromSuite(debs, suite string, packages []string) ([]string, error) {
-	mirrors, err := run("", "apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian")
+	mirrors, err := runApt("", "apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian")
 	if err != nil {
 		return nil, err
 	}
@@ -63,13 +63,13 @@ func fetchFromSuite(debs, suite string, packages []string) ([]string, error) {
 		"-oDir::Etc::SourceList=" + debs + "/sources.list", "-oDir::Etc::SourceParts=-", "-oAcquire::Languages=none",
 		"-oDir::State=" + debs, "-oDir::State::Status=/dev/null", "-oDir::Cache=" + debs,
 	}
-	if _, err := run("", "apt-get", append(options, "update", "--error-on=any")...); err != nil {
+	if _, err := runApt("", "apt-get", append(options, "update", "--error-on=any")...); err != nil {
 		return nil, err
 	}
 
 	install := []string{"install", "--simulate", "--no-install-recommends"}
 
-	plan, err := run("", "apt-get", slices.Concat(options, install, packages)...)
+	plan, err := runApt("", "apt-get", slices.Concat(options, install, packages)...)
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +119,7 @@ func addLibraries(packages []string) ([]string, error) {
 			"--no-enhances",
 		}
 
-		out, err := run("", "apt-cache", append(args, all[asked:]...)...)
+		out, err := runApt("", "apt-cache", append(args, all[asked:]...)...)
 		if err != nil {
 			return nil, fmt.Errorf("%w: run apt-get update if the package lists are missing", err)
 		}
@@ -155,7 +155,7 @@ func download(debs string, names []string, aptOptions ...string) (files []string
 
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return find(name) != "" })
 	if len(missing) > 0 {
-		if _, err := run(debs, "apt-get", slices.Concat(aptOptions, []string{"download"}, missing)...); err != nil {
+		if _, err := runApt(debs, "apt-get", slices.Concat(aptOptions, []string{"download"}, missing)...); err != nil {
 			return nil, err
 		}
 	}
@@ -170,6 +170,11 @@ func download(debs string, names []string, aptOptions ...string) (files []string
 	}
 
 	return files, nil
+}
+
+// runApt runs a program of apt as on a machine with the architecture of the images.
+func runApt(dir, name string, args ...string) (string, error) {
+	return run(dir, name, append([]string{"-oAPT::Architecture=" + *architecture}, args...)...)
 }
 
 // run runs a program in dir, and returns its standard output.

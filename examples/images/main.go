@@ -16,6 +16,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -42,6 +43,9 @@ var recipes = map[string]recipe{
 	"redis": redis, "rabbitmq": rabbitmq, "postgres-ha": postgresHA, "django": django, "node-postgres": nodePostgres,
 	"redis-exporter": redisExporter, "socketio": socketIO,
 }
+
+var architecture = flag.String("arch", runtime.GOARCH,
+	"CPU architecture of the images; another one than this machine's needs its package lists, and qemu-user")
 
 func main() {
 	out := flag.String("out", ".cache/images", "directory for the images and the downloaded packages")

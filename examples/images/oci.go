@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -102,7 +101,7 @@ func newImage(base v1.Image, layer v1.Layer, config v1.Config) (v1.Image, error)
 
 	f = f.DeepCopy()
 	f.OS = "linux"
-	f.Architecture = runtime.GOARCH
+	f.Architecture = *architecture
 	f.Config = config
 
 	return mutate.ConfigFile(img, f)

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"os"
-	"runtime"
 
 	"github.com/google/go-containerregistry/pkg/name"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -17,7 +16,7 @@ func buildFromRegistry(out, image string, program recipe) error {
 		return err
 	}
 
-	base, err := remote.Image(ref, remote.WithPlatform(v1.Platform{OS: "linux", Architecture: runtime.GOARCH}))
+	base, err := remote.Image(ref, remote.WithPlatform(v1.Platform{OS: "linux", Architecture: *architecture}))
 	if err != nil {
 		return fmt.Errorf("pull %s: %w", program.official, err)
 	}

@@ -18,7 +18,7 @@ touch /var/lib/nfs/etab
 install -d -m 777 /srv/export
 modprobe -a nfsd nfsv4 loop
 mountpoint -q /proc/fs/nfsd || mount -t nfsd nfsd /proc/fs/nfsd
-export PATH=$PATH:/opt/nfs/root/usr/sbin LD_LIBRARY_PATH=/opt/nfs/root/usr/lib/x86_64-linux-gnu
+export PATH=$PATH:/opt/nfs/root/usr/sbin LD_LIBRARY_PATH=/opt/nfs/root/usr/lib/$(uname -m)-linux-gnu
 exportfs -i -o rw,root_squash,no_subtree_check '*:/srv/export'
 systemd-run --unit mountd -E LD_LIBRARY_PATH rpc.mountd --foreground --no-nfs-version 3
 rpc.nfsd --no-nfs-version 3 --grace-time 10 2`

@@ -48,7 +48,7 @@ func (s *suite) publishForUpgrade() error {
 	programs := s.machine.path("next")
 	defer os.RemoveAll(programs)
 
-	if err := os.CopyFS(programs, os.DirFS("bin")); err != nil {
+	if err := os.CopyFS(programs, os.DirFS(s.machine.programs())); err != nil {
 		return err
 	}
 

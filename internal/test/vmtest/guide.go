@@ -94,6 +94,11 @@ func (s *suite) checkNodeIsReady() error {
 // testFirstApp applies the guide's Terraform file.
 func (s *suite) testFirstApp() error {
 	s.check("an image loads from a file", s.succeeds("clusterd image load nginx.tar"))
+
+	if !s.machine.isNative() {
+		return s.putFirstApp()
+	}
+
 	s.checkNow("Terraform gets the settings for the mirror", s.followInstallation("Get the provider from the mirror"))
 	s.checkNow("Terraform applies the first app", s.follow("A first app"))
 
@@ -111,6 +116,27 @@ func (s *suite) testFirstApp() error {
 	// The next steps expect no edge, until the step "network" declares the route again.
 	s.checkNow("Terraform removes the route", s.succeeds("rm route.tf && terraform apply -auto-approve")())
 	s.check("the edge stops without routes", s.succeeds("! pgrep -x nodeagent-edge"))
+
+	return nil
+}
+
+// putFirstApp creates the objects of the guide's Terraform file on a machine that has no Terraform.
+func (s *suite) putFirstApp() error {
+	app := api.AppSpec{Replicas: new(2)}
+	app.Image = "nginx:1.0"
+	app.Ports = map[string]api.Port{"http": "80"}
+	app.Health = &api.Health{HTTP: "/"}
+
+	service := &api.Service{Meta: api.Meta{Namespace: "default", Name: "hello"}}
+	service.Spec.App = "hello"
+	service.Spec.Ports = map[string]api.ServicePort{"http": {Port: 80, NodePort: new(30081)}}
+
+	if err := errors.Join(s.putApp("default", "hello", app), put(s, api.Services, service)); err != nil {
+		return err
+	}
+
+	s.check("the app runs", s.runs("default", "hello"))
+	s.check("the app responds on its node port", s.serves)
 
 	return nil
 }

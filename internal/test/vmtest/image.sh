@@ -1,24 +1,30 @@
 #!/bin/bash
 # Builds the disk image, kernel and initrd of a Debian machine with systemd.
-# Usage: image.sh DIRECTORY SUITE [rented], with a suite such as bookworm. A rented machine has a disk of 20 GB, and
-# the software that Ubuntu LTS turns on. The script does nothing if its results are newer than it.
+# Usage: image.sh DIRECTORY SUITE ARCHITECTURE [rented], such as bookworm and arm64. A rented machine has a disk of
+# 20 GB, and the software that Ubuntu LTS turns on. The script does nothing if its results are newer than it.
 #
 # It needs root, debootstrap, mkfs.ext4, modprobe and a Debian mirror. The default mirror
-# is that of apt on this machine; set MIRROR to use another one.
+# is that of apt on this machine; set MIRROR to use another one. Another architecture than this machine's needs qemu-user.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
-out=$1 suite=$2 variant=${3-} size=8G
+out=$1 suite=$2 arch=$3 variant=${4-} size=8G
 [[ ! $out/disk.img -nt $0 ]] || exit 0
 mkdir -p "$out"
 tree=$out/tree
 
 # Packages that Debian's installer installs.
 packages=systemd-sysv,dbus,udev,kmod,procps,iproute2,netbase,nftables,apparmor,ca-certificates,curl,openssl,sudo
-packages+=,openssh-server,busybox-static,linux-image-cloud-amd64
+packages+=,openssh-server,busybox-static,linux-image-cloud-$arch
 
 # print_mirror prints the mirror that apt uses on this machine.
 print_mirror() {
 	apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Label: Debian' | sed -n 1p
+}
+
+# register_emulator makes the kernel run the programs of the tree with qemu-user, unless systemd has done that.
+register_emulator() {
+	local -A formats=([amd64]=qemu-x86_64 [arm64]=qemu-aarch64)
+	[[ -e /proc/sys/fs/binfmt_misc/${formats[$arch]} ]] || update-binfmts --enable "${formats[$arch]}"
 }
 
 # install_debian installs Debian in the tree. It does not build Debian's initrd, which
@@ -26,7 +32,8 @@ print_mirror() {
 install_debian() {
 	local mirror=${MIRROR:-$(print_mirror)}
 	rm -rf "$tree"
-	if ! INITRD=No debootstrap --variant=minbase --include="$packages" "$suite" "$tree" ${mirror:+"$mirror"} >"$out/debootstrap.log"; then
+	if ! INITRD=No debootstrap --arch="$arch" --variant=minbase --include="$packages" "$suite" "$tree" ${mirror:+"$mirror"} \
+		>"$out/debootstrap.log"; then
 		tail "$out/debootstrap.log" >&2
 		return 1
 	fi
@@ -38,14 +45,12 @@ download_packages() {
 	local dir=/opt/$1
 	shift
 	mkdir -p "$tree$dir/partial"
-	chroot "$tree" apt-get -qq update
 	chroot "$tree" apt-get -qq install --download-only --no-install-recommends -o "Dir::Cache::Archives=$dir" "$@"
 }
 
 # imitate_ubuntu installs Debian's packages of what Ubuntu LTS has by default, with Ubuntu's settings.
 imitate_ubuntu() {
 	local program
-	chroot "$tree" apt-get -qq update
 	DEBIAN_FRONTEND=noninteractive INITRD=No chroot "$tree" apt-get -qq install --no-install-recommends \
 		ufw needrestart unattended-upgrades sudo-rs rust-coreutils systemd-resolved >"$out/ubuntu.log"
 
@@ -127,7 +132,9 @@ build_initrd() {
 	rm -rf "$work"
 }
 
+[[ $arch == "$(dpkg --print-architecture)" ]] || register_emulator
 install_debian
+chroot "$tree" apt-get -qq update
 if [[ $suite == bookworm ]]; then
 	download_packages containerd containerd
 	download_packages docker docker.io ufw

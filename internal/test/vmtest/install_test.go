@@ -13,6 +13,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -31,7 +33,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
-var keep = flag.Bool("keep", false, "keep the machines and builds of a test, and use them again if they exist")
+var (
+	keep = flag.Bool("keep", false, "keep the machines and builds of a test, and use them again if they exist")
+	arch = flag.String("arch", runtime.GOARCH, "CPU architecture of the machines of TestInstall")
+)
 
 // The versions of two commits before the first tag. As text, the later one would sort first.
 const (
@@ -55,11 +60,9 @@ func TestMain(m *testing.M) {
 // To repeat single subtests, use -keep, and run the test in a network namespace that lasts, with
 // CLUSTERD_TEST_ISOLATED=yes.
 func TestInstall(t *testing.T) {
-	testkit.Require(t, testkit.Root, testkit.Program("qemu-system-x86_64", "ssh", "terraform", "curl"))
+	testkit.Require(t, testkit.Root, testkit.Program("ssh", "terraform", "curl"))
 
-	l := newLab(t, "install",
-		&machine{image: testkit.Path(".cache/vm")},
-		&machine{image: testkit.Path(".cache/vm/trixie")})
+	l := newLab(t, "install", &machine{arch: *arch, system: "bookworm"}, &machine{arch: *arch, system: "trixie"})
 
 	runInOrder(t, []subtest{
 		{"problems are named before any change", l.testProblems},
@@ -99,10 +102,12 @@ type lab struct {
 func (l *lab) path(name string) string { return filepath.Join(l.dir, name) }
 
 func newLab(t *testing.T, name string, machines ...*machine) *lab {
-	l := &lab{dir: testkit.Path(".cache/vm/" + name), m1: machines[0], m2: machines[len(machines)-1]}
+	l := &lab{dir: testkit.Path(cacheDir + "/" + name), m1: machines[0], m2: machines[len(machines)-1]}
 	l.cache = t.TempDir()
 
 	for i, m := range machines {
+		testkit.Require(t, testkit.Program(architectures[m.arch].qemu()))
+
 		m.bridged = i + 1
 		m.dir = l.path(m.name())
 	}
@@ -131,8 +136,8 @@ func newLab(t *testing.T, name string, machines ...*machine) *lab {
 	l.write(t, "tools/ssh", fmt.Sprintf(`#!/bin/sh
 echo "$*" >>%s
 PATH=${PATH#*/tools:} exec ssh -F /dev/null -o LogLevel=ERROR -o StrictHostKeyChecking=no \
-	-o UserKnownHostsFile=/dev/null -i %s/key -i %s/key "$@"
-`, l.path("ssh.log"), l.m1.image, l.m2.image))
+	-o UserKnownHostsFile=/dev/null -i %s -i %s "$@"
+`, l.path("ssh.log"), l.m1.systemFile("key"), l.m2.systemFile("key")))
 	l.write(t, "home/Dockerfile", "FROM nginx:1.0\nCOPY index.html /srv/www/\n")
 	l.write(t, "home/index.html", page)
 
@@ -170,12 +175,14 @@ func (l *lab) write(t *testing.T, name, content string) {
 func (l *lab) build(t *testing.T, version string) {
 	t.Helper()
 
-	cmd := exec.CommandContext(t.Context(), "make", "packages",
-		"GZIP_LEVEL=1", "VERSION="+version, "DIST="+l.path("dist"))
-	cmd.Dir = testkit.Path(".")
+	for _, arch := range slices.Compact([]string{l.m1.arch, l.m2.arch}) {
+		cmd := exec.CommandContext(t.Context(), "make", "packages",
+			"ARCH="+arch, "GZIP_LEVEL=1", "VERSION="+version, "DIST="+l.path("dist"))
+		cmd.Dir = testkit.Path(".")
 
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("make packages: %v\n%s", err, out)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("make packages ARCH=%s: %v\n%s", arch, err, out)
+		}
 	}
 }
 
@@ -332,10 +339,10 @@ func (l *lab) testProblems(t *testing.T) {
 			refuses("", first+": it cannot reach m2 at 10.0.1.2 on port 7444/tcp (etcd), 7949/udp (VXLAN): allow")
 			runOn(t, l.m2, "nft delete table inet test")
 
-			l.must(t, `mkdir -p arm; cp ../dist/clusterd.version arm
-for file in ../dist/*.deb; do ln -f $file arm/$(basename $file amd64.deb)arm64.deb; done`)
-			refuses(" --packages arm", "its architecture is amd64", "make packages ARCH=amd64")
-			l.must(t, "rm -r arm")
+			l.must(t, `mkdir -p other; cp ../dist/clusterd.version other
+for file in ../dist/*.deb; do ln -f $file other/$(basename ${file%_*})_s390x.deb; done`)
+			refuses(" --packages other", "its architecture is "+l.m1.arch, "make packages ARCH="+l.m1.arch)
+			l.must(t, "rm -r other")
 
 			l.must(t, "clusterd install --dry-run "+first+" "+second, "10.0.1.2", "two servers tolerate no failure")
 		})
@@ -368,11 +375,10 @@ func readGuide(t *testing.T, section string) string {
 const fetchPage = "clusterd route ca >ca.crt; curl -sS -m 30 --cacert ca.crt --resolve shop.test:443:10.0.1.1 " +
 	"https://shop.test/ | grep '" + page + "'"
 
-// loadBaseImage gives Docker an image such as nginx:1.0, in place of a registry.
-// Debian 12's Docker reads no OCI archive.
-func (l *lab) loadBaseImage(t *testing.T, image string) {
+// readImage returns the only image of an OCI archive.
+func readImage(t *testing.T, archive string) v1.Image {
 	dir := t.TempDir()
-	installed.Run(t, "", "tar", "-xf", testkit.ImagePath(strings.ReplaceAll(image, ":", "-")), "-C", dir)
+	installed.Run(t, "", "tar", "-xf", archive, "-C", dir)
 
 	index, err := layout.ImageIndexFromPath(dir)
 	if err != nil {
@@ -384,16 +390,24 @@ func (l *lab) loadBaseImage(t *testing.T, image string) {
 		t.Fatalf("got %d images, %v, want one", len(images), err)
 	}
 
+	return images[0]
+}
+
+// loadBaseImage gives Docker an image such as nginx:1.0, in place of a registry.
+// Debian 12's Docker reads no OCI archive.
+func (l *lab) loadBaseImage(t *testing.T, image, archive string) {
+	converted := filepath.Join(t.TempDir(), "docker.tar")
+
 	tag, err := name.NewTag(image)
-	if err := cmp.Or(err, tarball.WriteToFile(dir+"/docker.tar", tag, images[0])); err != nil {
+	if err := cmp.Or(err, tarball.WriteToFile(converted, tag, readImage(t, archive))); err != nil {
 		t.Fatal(err)
 	}
 
-	l.docker.Run(t, "load", "--input", dir+"/docker.tar")
+	l.docker.Run(t, "load", "--input", converted)
 }
 
 func (l *lab) testFiveCommands(t *testing.T) {
-	l.loadBaseImage(t, "nginx:1.0")
+	l.loadBaseImage(t, "nginx:1.0", l.m1.imageArchive("nginx-1.0"))
 	l.write(t, "home/main.tf", readGuide(t, "Describe your app"))
 
 	commands := strings.Split(strings.TrimSpace(readGuide(t, "Five commands")), "\n")

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 )
 
@@ -65,14 +64,8 @@ func (s *suite) runTests(pkg string, tests ...string) error {
 // uploadBuild builds a package with a command of go, and copies the program into root's home on the machine.
 func (s *suite) uploadBuild(name, pkg string, command ...string) error {
 	path := s.machine.path(name)
-
-	// The flags are those of make, so that the build cache has the dependencies.
-	command = append(command, "-o", path, "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", pkg)
-
-	build := exec.CommandContext(s.ctx, "go", command...)
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := build.CombinedOutput(); err != nil {
-		return fmt.Errorf("build %s: %w: %s", name, err, out)
+	if err := s.machine.compile(s.ctx, path, pkg, command...); err != nil {
+		return err
 	}
 
 	program, err := os.Open(path)

@@ -85,7 +85,7 @@ func (s *suite) testLateAddress() error {
 
 // testUpgrade installs newer packages while the CPUs are busy.
 func (s *suite) testUpgrade() error {
-	if err := s.publish("1.0.1", "bin"); err != nil {
+	if err := s.publish("1.0.1", s.machine.programs()); err != nil {
 		return err
 	}
 

@@ -19,6 +19,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
+// cacheDir has the machines, and what make builds for them.
+const cacheDir = ".cache/vm"
+
 // bootLimit is how long the machine may take to boot. It is emulated, and other programs
 // may need the CPUs.
 const bootLimit = 20 * time.Minute
@@ -26,21 +29,20 @@ const bootLimit = 20 * time.Minute
 // kernelOptions make emulation faster. With random addresses, qemu translates a program again
 // each time it starts. Without the TSC, reading the clock is an access to a device. With precise timers,
 // the short sleeps of Go programs take much of the CPU.
-const kernelOptions = "console=ttyS0 net.ifnames=0 norandmaps tsc=reliable highres=off mitigations=off " +
+const kernelOptions = "net.ifnames=0 norandmaps tsc=reliable highres=off mitigations=off " +
 	"cryptomgr.notests init_on_alloc=0"
 
 // machine is a virtual machine with Debian. The host can reach its ssh and API ports. Unless it is bridged,
 // the machine has no access to any network.
 type machine struct {
-	image string // directory with the files from image.sh
-	dir   string // directory of this machine
-	tofu  string // the program OpenTofu on the host
+	arch   string // a key of architectures
+	system string // the disk that image.sh has built for it: bookworm, trixie, or rented, which gets 2 GB of memory
+	dir    string // directory of this machine
+	tofu   string // the program OpenTofu on the host
 
 	// bridged is 1 or 2 for the machine m1 or m2, whose link is the tap device of that name, and 0 for a machine with
 	// forwarded ports. Only the latter gets the disk that makeMedia creates.
 	bridged int
-	// isRented means the variant "rented" of image.sh, with 2 GB of memory.
-	isRented bool
 }
 
 // name returns the host name of a bridged machine.
@@ -58,15 +60,19 @@ func (m *machine) address() string {
 // path returns the path of a file in the machine's directory on the host.
 func (m *machine) path(name string) string { return filepath.Join(m.dir, name) }
 
+// systemFile returns the path of a file that image.sh has built.
+func (m *machine) systemFile(name string) string {
+	return testkit.Path(filepath.Join(cacheDir, m.arch, m.system, name))
+}
+
+// programs returns the directory with our programs for the machine.
+func (m *machine) programs() string { return testkit.Path(cacheDir + "/linux_" + m.arch) }
+
+// imageArchive returns the path of an example image for the machine, such as nginx-1.0.
+func (m *machine) imageArchive(name string) string { return testkit.ImagePath(m.arch + "/" + name) }
+
 // create creates the machine and boots it.
 func (m *machine) create(ctx context.Context) error {
-	build := exec.CommandContext(ctx, "internal/test/vmtest/image.sh", m.image, "bookworm")
-	build.Stdout = os.Stderr
-	build.Stderr = os.Stderr
-	if err := build.Run(); err != nil {
-		return fmt.Errorf("build the disk image: %w", err)
-	}
-
 	if err := m.resetDisk(); err != nil {
 		return err
 	}
@@ -99,7 +105,7 @@ func (m *machine) resetDisk() error {
 		return err
 	}
 
-	copyDisk := exec.Command("cp", "--sparse=always", filepath.Join(m.image, "disk.img"), m.path("disk.img"))
+	copyDisk := exec.Command("cp", "--sparse=always", m.systemFile("disk.img"), m.path("disk.img"))
 	if out, err := copyDisk.CombinedOutput(); err != nil {
 		return fmt.Errorf("copy the disk image: %w: %s", err, out)
 	}
@@ -115,14 +121,15 @@ func (m *machine) port(service string) string {
 }
 
 // boot starts the machine, and waits until systemd has started all services. The machine has
-// one simple CPU: newer instructions are slow to emulate, and on a busy host, CPUs wait for each other.
+// one CPU, because on a busy host, CPUs wait for each other.
 func (m *machine) boot(ctx context.Context) error {
 	network := fmt.Sprintf(
 		"user,model=virtio-net-pci,restrict=on,hostfwd=tcp:127.0.0.1:%s-:22,hostfwd=tcp:127.0.0.1:%s-:7443",
 		m.port("ssh"), m.port("api"),
 	)
 
-	options := kernelOptions
+	arch := architectures[m.arch]
+	options := kernelOptions + " console=" + arch.console
 	media := "file=" + m.path("media.img")
 
 	if m.bridged > 0 {
@@ -134,7 +141,7 @@ func (m *machine) boot(ctx context.Context) error {
 
 	memory := "3G"
 
-	if m.isRented {
+	if m.system == "rented" {
 		memory = "2G"
 	} else if m.bridged > 0 {
 		// Debian 13 would compile its AppArmor profiles for minutes. Nodes load their own. A rented machine keeps the
@@ -142,11 +149,16 @@ func (m *machine) boot(ctx context.Context) error {
 		options += " systemd.mask=apparmor.service"
 	}
 
-	qemu := exec.CommandContext(ctx, "qemu-system-x86_64",
+	accelerator := "tcg"
+	if m.isNative() {
+		accelerator = cmp.Or(os.Getenv("VM_ACCEL"), accelerator)
+	}
+
+	qemu := exec.CommandContext(ctx, arch.qemu(),
 		"-daemonize", "-display", "none", "-pidfile", m.path("pid"), "-serial", "file:"+m.path("console.log"),
-		"-accel", cmp.Or(os.Getenv("VM_ACCEL"), "tcg"), "-cpu", "qemu64", "-smp", "1", "-m", memory,
-		"-kernel", filepath.Join(m.image, "vmlinuz"),
-		"-initrd", filepath.Join(m.image, "initrd"),
+		"-accel", accelerator, "-machine", arch.board, "-cpu", arch.model, "-smp", "1", "-m", memory,
+		"-kernel", m.systemFile("vmlinuz"),
+		"-initrd", m.systemFile("initrd"),
 		"-append", options,
 		"-drive", "format=raw,if=virtio,discard=unmap,cache=unsafe,file="+m.path("disk.img"),
 		"-drive", "format=raw,if=virtio,readonly=on,"+media,
@@ -232,7 +244,7 @@ func lastLines(text string) string {
 func (m *machine) ssh(ctx context.Context, command ...string) *exec.Cmd {
 	args := []string{
 		"-q",
-		"-i", filepath.Join(m.image, "key"),
+		"-i", m.systemFile("key"),
 		"-p", cmp.Or(m.port("ssh"), "22"),
 		"-o", "StrictHostKeyChecking=no",
 		"-o", "UserKnownHostsFile=/dev/null",
@@ -298,17 +310,21 @@ func (m *machine) remove() {
 }
 
 // makeMedia creates a file system with everything that the machine would get from the internet: images,
-// Terraform, OpenTofu, and the site of a release with this program as its web server.
+// the site of a release with this program as its web server, and the host's Terraform and OpenTofu if it can run them.
 func (m *machine) makeMedia(ctx context.Context) error {
 	dir := m.path("media")
 	defer os.RemoveAll(dir)
 
-	self, err := os.Executable()
-	if err != nil {
+	if err := m.compile(ctx, filepath.Join(dir, "vmtest"), "./internal/test/vmtest", "build"); err != nil {
 		return err
 	}
 
-	for name, program := range map[string]string{"terraform": "terraform", "tofu": m.tofu, "vmtest": self} {
+	var ofHost map[string]string
+	if m.isNative() {
+		ofHost = map[string]string{"terraform": "terraform", "tofu": m.tofu}
+	}
+
+	for name, program := range ofHost {
 		path, err := exec.LookPath(program)
 		if err != nil {
 			return fmt.Errorf("the machine needs %s: install it, or run make test-vm: %w", name, err)
@@ -324,7 +340,7 @@ func (m *machine) makeMedia(ctx context.Context) error {
 		"postgres.tar": "postgres-15",
 		"apt.tar":      "apt-12",
 	} {
-		if err := copyFile(".cache/images/"+image+".tar", filepath.Join(dir, name)); err != nil {
+		if err := copyFile(m.imageArchive(image), filepath.Join(dir, name)); err != nil {
 			return err
 		}
 	}
@@ -338,6 +354,21 @@ func (m *machine) makeMedia(ctx context.Context) error {
 	}
 
 	return makeFileSystem(m.path("media.img"), dir)
+}
+
+// compile builds a package for the machine with a command of go, and writes the program to path.
+func (m *machine) compile(ctx context.Context, path, pkg string, command ...string) error {
+	// The flags are those of make, so that the build cache has the dependencies.
+	command = append(command, "-o", path, "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags=-s -w", pkg)
+
+	build := exec.CommandContext(ctx, "go", command...)
+	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH="+m.arch)
+
+	if out, err := build.CombinedOutput(); err != nil {
+		return fmt.Errorf("build %s: %w: %s", pkg, err, out)
+	}
+
+	return nil
 }
 
 // makeFileSystem creates a disk image at path with the files in dir.

@@ -1,8 +1,8 @@
 // Command vmtest tests clusterd's packages on the platform of the installation guide: Debian
 // 12 with systemd, cgroup v2, AppArmor and shared mounts. It boots an emulated virtual
 // machine, follows the guide there, and prints a line for each check. Run it with `make
-// test-vm PART=pods`, which builds what it needs. The tests of this package cover clusterd install and
-// the guide Your own code.
+// test-vm PART=pods`, which builds what it needs. With ARCH=arm64, the machine has that CPU. The tests of
+// this package cover clusterd install, a cluster with both architectures, and the guide Your own code.
 //
 // To work on a check, keep the machine and repeat single steps:
 //
@@ -19,6 +19,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"syscall"
 	"time"
@@ -45,7 +46,7 @@ var networkSteps = []step{
 // parts has the steps of each part of `make test-vm`. Each part gets a new machine.
 var parts = map[string][]step{
 	"pods": slices.Concat(installSteps, []step{
-		{"mirror", (*suite).testMirror},
+		{"mirror", ifNative((*suite).testMirror)},
 		{"limits", (*suite).testLimits},
 		{"pressure", (*suite).testPressure},
 		{"containers", (*suite).testContainers},
@@ -76,17 +77,17 @@ var parts = map[string][]step{
 	}),
 	"upgrades": slices.Concat(installSteps, networkSteps, []step{
 		{"upgrade", (*suite).testUpgrade},
-		{"upgrade command", (*suite).testUpgradeCommand},
+		{"upgrade command", ifNative((*suite).testUpgradeCommand)},
 	}),
 	"removal": slices.Concat(installSteps, networkSteps, []step{
 		{"removal", (*suite).testRemoval},
-		{"cloud-init", (*suite).testCloudInit},
+		{"cloud-init", ifNative((*suite).testCloudInit)},
 	}),
 }
 
 // options are the flags of the command.
 type options struct {
-	dir     string
+	arch    string
 	part    string
 	only    *regexp.Regexp // the steps to run
 	keep    bool
@@ -95,7 +96,7 @@ type options struct {
 }
 
 func main() {
-	dir := flag.String("dir", ".cache/vm", "directory of the disk image and the machine")
+	arch := flag.String("arch", runtime.GOARCH, "CPU architecture of the machine: amd64 or arm64")
 	part := flag.String("part", "", "the part to run")
 	only := flag.String("run", "", "run only the steps that match this regular expression")
 	keep := flag.Bool("keep", false, "keep the machine at the end, and use it again if it exists")
@@ -114,7 +115,7 @@ func main() {
 		err = serveSite(ctx)
 	} else {
 		failed, err = run(ctx, options{
-			dir:     *dir,
+			arch:    *arch,
 			part:    *part,
 			only:    regexp.MustCompile(*only),
 			keep:    *keep,
@@ -147,7 +148,11 @@ func run(ctx context.Context, opts options) (failed int, err error) {
 		return 0, fmt.Errorf("-run %q matches no step of the part %s: see parts in main.go", opts.only, opts.part)
 	}
 
-	dir, err := filepath.Abs(opts.dir)
+	if _, ok := architectures[opts.arch]; !ok {
+		return 0, fmt.Errorf("-arch is %q: choose one of %v", opts.arch, slices.Sorted(maps.Keys(architectures)))
+	}
+
+	dir, err := filepath.Abs(filepath.Join(cacheDir, opts.arch, "s1"))
 	if err != nil {
 		return 0, err
 	}
@@ -155,7 +160,7 @@ func run(ctx context.Context, opts options) (failed int, err error) {
 	s := &suite{
 		ctx:     ctx,
 		timeout: opts.timeout,
-		machine: &machine{image: dir, dir: filepath.Join(dir, "s1"), tofu: opts.tofu},
+		machine: &machine{arch: opts.arch, system: "bookworm", dir: dir, tofu: opts.tofu},
 	}
 	if !opts.keep {
 		defer s.machine.remove()

@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -52,11 +53,11 @@ func TestOwnCodeAtNight(t *testing.T) {
 // deployOwnCode follows the guide on a small rented machine, until the app has a user and a file.
 func deployOwnCode(t *testing.T) ownCodeLab {
 	testkit.Require(t, testkit.Root,
-		testkit.Program("qemu-system-x86_64", "ssh", "terraform", "curl", "script", "chromium"))
+		testkit.Program("ssh", "terraform", "curl", "script", "chromium"))
 
-	l := ownCodeLab{newLab(t, "own-code", &machine{image: testkit.Path(".cache/vm/rented"), isRented: true})}
+	l := ownCodeLab{newLab(t, "own-code", &machine{arch: runtime.GOARCH, system: "rented"})}
 	l.startInternet(t)
-	l.loadBaseImage(t, "django:3")
+	l.loadBaseImage(t, "django:3", testkit.ImagePath("django-3"))
 
 	runInOrder(t, []subtest{
 		{"install", l.testInstall},

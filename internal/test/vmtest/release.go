@@ -47,18 +47,14 @@ func (m *machine) runScript(ctx context.Context, script string, args ...string) 
 	return nil
 }
 
-// makeRelease releases the programs in bin as firstVersion, with the script of `make release` and a new key.
+// makeRelease releases the machine's programs as firstVersion, with the script of `make release` and a new key.
 func (m *machine) makeRelease(ctx context.Context) error {
 	if err := m.signingKey().Create("rsa2048"); err != nil {
 		return err
 	}
 
-	if err := os.CopyFS(m.path("programs/linux_amd64"), os.DirFS("bin")); err != nil {
-		return err
-	}
-
 	return m.runScript(ctx, "packaging/release/assemble",
-		m.path("programs"), firstVersion, m.path("release"), "linux/amd64")
+		filepath.Dir(m.programs()), firstVersion, m.path("release"), "linux/"+m.arch)
 }
 
 // serveSite serves the site on the machine until ctx ends.
@@ -109,12 +105,12 @@ func (s *suite) followInstallation(section string) error {
 }
 
 // publish adds packages of a version to the machine's apt repository, which keeps the earlier ones. programs is a
-// directory on the host, such as bin. The machine sees the version after its next `apt-get update`.
+// directory on the host. The machine sees the version after its next `apt-get update`.
 func (s *suite) publish(version, programs string) error {
 	site := s.machine.path(hostSite)
 
-	err := s.machine.runScript(s.ctx, "packaging/build", programs, version, "amd64", filepath.Join(site, "apt/pool"))
-	if err != nil {
+	pool := filepath.Join(site, "apt/pool")
+	if err := s.machine.runScript(s.ctx, "packaging/build", programs, version, s.machine.arch, pool); err != nil {
 		return err
 	}
 
