@@ -32,7 +32,7 @@ type nodeView struct {
 	OS       string            `json:"os" doc:"Operating system."`
 	Arch     string            `json:"arch" doc:"CPU architecture."`
 	Runtime  string            `json:"runtime" doc:"Container runtime: builtin, containerd, docker or cri."`
-	Lacks    map[string]string `json:"lacks" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces, layer_limit, exit_codes."`
+	Lacks    map[string]string `json:"lacks" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces, layer_limit, debug_containers, exit_codes."`
 	Labels   map[string]string `json:"labels" doc:"Labels of the node, which apps select in placement."`
 }
 

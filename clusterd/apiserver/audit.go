@@ -28,6 +28,7 @@ type AuditEntry struct {
 	Namespace string    `json:"namespace,omitempty"`
 	Name      string    `json:"name,omitempty"`
 	Command   string    `json:"command,omitempty"` // program of an exec
+	Image     string    `json:"image,omitempty"`   // of a debug container
 	Port      string    `json:"port,omitempty"`    // of the pod, for a tunnel or the proxy
 	Outcome   Outcome   `json:"outcome"`
 	Code      int       `json:"code,omitempty"`   // HTTP status, if the action failed
@@ -70,6 +71,7 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 		From:      r.RemoteAddr,
 		Program:   clip(r.UserAgent(), maxAuditValue),
 		Command:   clip(r.AuditedCommand, maxAuditValue),
+		Image:     clip(r.AuditedImage, maxAuditImage),
 		Outcome:   OutcomeDone,
 		RequestID: clip(r.Header.Get(api.HeaderRequestID), maxAuditValue),
 	}
@@ -145,6 +147,7 @@ func isRead(r *request) bool {
 const (
 	maxAuditValue  = 128
 	maxAuditReason = 512
+	maxAuditImage  = 512 // with a digest, 128 would leave little for the name
 )
 
 // clip returns at most limit bytes of text. It replaces unprintable characters, which take six bytes in JSON.

@@ -111,6 +111,7 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbLogs, "GET", one+"/logs", "")
 				try(api.VerbLogs, "GET", "/v1/namespaces/"+ns+"/routes/none/logs", "")
 				try(api.VerbExec, "POST", one+"/exec", "")
+				try(api.VerbExec, "POST", one+"/debug", "")
 				try(api.VerbExec, "POST", one+"/lease", "")
 				try(api.VerbExec, "DELETE", one+"/lease", "")
 				try(api.VerbConnect, "POST", one+"/connect", "")

@@ -648,6 +648,14 @@ func testExec(t *testing.T) {
 		unanswered(t, "unknown flag: --nope", "exec", pod, "--nope", "--", "true")
 		unanswered(t, "no command to run", "exec", pod, "-t")
 	})
+	t.Run("another image", func(t *testing.T) {
+		if out := ok(t, "exec", pod, "--image", "toolbox", "--", "/toolbox", "print=hello"); out != "hello\n" {
+			t.Errorf("exec --image: got %q, want hello", out)
+		}
+
+		fails(t, 127, "clusterd exec -n default "+pod+" --image busybox", []string{"exec", pod, "--", "nosuch"})
+		unanswered(t, "--image must name an image", "exec", pod, "--image", "", "--", "true")
+	})
 	refused(t, "not found", "exec", "pod/nope", "--", "true")
 	unanswered(t, "use app/<name> or pod/<name>", "exec", "node/w1", "--", "true")
 	refused(t, "app/default/nope", "exec", "app/nope", "--", "true")

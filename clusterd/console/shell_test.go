@@ -61,5 +61,5 @@ func testShell(t *testing.T, r *runningConsole) {
 	r.navigate(t, "/terminal.html?namespace=default&pod=gone")
 	r.await(t, `(`+terminalText+`).includes('does not exist')`)
 	r.navigate(t, "/terminal.html?namespace=default&pod=distroless")
-	r.await(t, `/The image has no shell.*clusterd exec -n default pod.distroless/s.test(`+terminalText+`)`)
+	r.await(t, `/The image has no shell.*clusterd exec -n default pod.distroless --image/s.test(`+terminalText+`)`)
 }

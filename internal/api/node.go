@@ -169,7 +169,7 @@ type NodeStatus struct {
 	Network        NodeNetwork `json:"network,omitzero" doc:"How the node is connected to the other nodes."`
 
 	Runtime NodeRuntime         `json:"runtime,omitzero" doc:"Container runtime of the node."`
-	Lacks   MissingCapabilities `json:"lacks,omitempty" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces, layer_limit, exit_codes, change_tracking. It gets no pods that need one of them."`
+	Lacks   MissingCapabilities `json:"lacks,omitempty" doc:"Capabilities that the node does not have, each with the cause: lease, user_namespaces, layer_limit, debug_containers, exit_codes, change_tracking. It gets no pods that need one of them."`
 
 	Volumes NodeVolumes  `json:"volumes,omitzero" doc:"Free space on its disk, and data there that belongs to no volume of the cluster."`
 	Drivers []NodeDriver `json:"drivers,omitempty" doc:"CSI drivers that can mount volumes on the node."`

@@ -40,11 +40,14 @@ const (
 	CapabilityExitCodes NodeCapability = "exit_codes"
 	// CapabilityChangeTracking knows which blocks of a volume were written, so that copies freeze it only briefly.
 	CapabilityChangeTracking NodeCapability = "change_tracking"
+	// CapabilityDebugContainers runs a command from another image in a pod, for clusterd exec --image.
+	CapabilityDebugContainers NodeCapability = "debug_containers"
 )
 
 // NodeCapabilities are all capabilities.
 var NodeCapabilities = []NodeCapability{
 	CapabilityLease, CapabilityUserNamespaces, CapabilityLayerLimit, CapabilityExitCodes, CapabilityChangeTracking,
+	CapabilityDebugContainers,
 }
 
 // Setting returns the setting because of which a pod needs the capability, or "" if no pod does.

@@ -110,9 +110,11 @@ func (c control) ListUsableImages(ctx context.Context, namespace string) ([]*api
 }
 
 // OpenLoaded returns the archive of an image that a user has loaded into the cluster, without the layers in omit.
-func (c control) OpenLoaded(ctx context.Context, image *api.Image, omit []string) (io.ReadCloser, error) {
+func (c control) OpenLoaded(
+	ctx context.Context, image *api.Image, ticket string, omit []string,
+) (io.ReadCloser, error) {
 	path := client.Path(api.Images.Info(), image.Meta.Namespace, image.Meta.Name) + "/archive"
-	return c.download(ctx, path, url.Values{"omit": omit})
+	return c.download(ctx, path, url.Values{"ticket": {ticket}, "omit": omit})
 }
 
 // OpenPulled is OpenLoaded for an image that another node has pulled from a registry. The grant names the version of

@@ -38,10 +38,10 @@
 //  4. To stop it early, the runtime signals PID 1, or the outer process does so on stopSignal. PID 1 sends SIGTERM to
 //     all processes and waits up to holdTimeout. The command then counts as failed, even if it exits with 0.
 //
-// With a CRI runtime it has two more modes:
+// It has two more modes:
 //
-//	launch SOCKET COMMAND [ARG…]  becomes the command once the node allows it, see package launch
-//	pause                         does nothing, as the process of a sandbox
+//	launch SOCKET COMMAND [ARG…]  with CRI: becomes the command once the node allows it, see package launch
+//	pause                         does nothing, as the process of a debug container or of a CRI sandbox
 package main
 
 import (

@@ -104,6 +104,10 @@ func (m *Manager) killLargestWriter(
 	m.cfg.Log.Warn("writable layers nearly full; killing the container that has written most",
 		"container", id, "written_mib", usage[id].Bytes>>20, "files", usage[id].Files)
 
+	if m.debugging.end(id, errDebugDiskUsage) {
+		return
+	}
+
 	// The pod's worker kills the container when it finds this entry.
 	m.enqueue(func() {
 		if w := m.pods[plan.PodUIDOf(id)]; w != nil {

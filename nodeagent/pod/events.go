@@ -130,5 +130,7 @@ func (m *Manager) listRuns(ctx context.Context) error {
 		m.mayHaveUnowned = true
 	})
 
+	m.removeAbandonedDebugContainers(ctx, all)
+
 	return nil
 }

@@ -39,6 +39,7 @@ type Manager struct {
 	cfg        Config
 	startSlots chan struct{}
 	views      views
+	debugging  debugSessions
 
 	// The following fields belong to the goroutine of Run.
 	unstarted  []*worker          // workers whose goroutine Run must start

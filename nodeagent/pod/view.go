@@ -23,6 +23,8 @@ type View struct {
 
 	pod     *api.Pod        // a copy, to find its secrets
 	present []runtime.Image // those of Images that it has got
+
+	sandbox *runtime.Sandbox // nil until the worker has created or adopted it
 }
 
 // Run is the current run of a container.
@@ -57,10 +59,11 @@ func (v *views) set(uid string, view View) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	// An unchanged view must not wake those who wait for a change. Only these four fields follow the state of the pod;
+	// An unchanged view must not wake those who wait for a change. Only these five fields follow the state of the pod;
 	// the others describe what was declared.
 	old, ok := v.pods[uid]
-	hasSameParts := maps.Equal(old.Containers, view.Containers) && len(old.present) == len(view.present)
+	hasSameParts := maps.Equal(old.Containers, view.Containers) && len(old.present) == len(view.present) &&
+		(old.sandbox == nil) == (view.sandbox == nil)
 
 	if ok && old.Phase == view.Phase && old.IP == view.IP && hasSameParts {
 		return
@@ -108,6 +111,10 @@ func (m *Manager) ImagesInUse() []string {
 	defer m.views.mu.Unlock()
 
 	var all []string
+	for _, s := range m.debugging.listWithImage() {
+		all = append(all, s.image.Reference)
+	}
+
 	for _, v := range m.views.pods {
 		if !v.Phase.HasEnded() {
 			all = append(all, v.Images...)
@@ -123,6 +130,10 @@ func (m *Manager) ImagesByTeam() map[string][]runtime.Image {
 	defer m.views.mu.Unlock()
 
 	all := map[string][]runtime.Image{}
+
+	for _, s := range m.debugging.listWithImage() {
+		all[s.team] = append(all[s.team], s.image)
+	}
 
 	for _, v := range m.views.pods {
 		if len(v.present) > 0 && !v.Phase.HasEnded() {

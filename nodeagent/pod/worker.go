@@ -363,6 +363,10 @@ func (w *worker) updateView() {
 		Containers: map[string]Run{},
 		pod:        new(w.pod),
 	}
+	if w.observed.SandboxReady && w.refusedSetting == nil {
+		v.sandbox = new(w.describeSandbox())
+	}
+
 	for name, c := range w.pod.Spec.All() {
 		v.Images = append(v.Images, w.findImageName(c.Image))
 		if img := w.observed.Images[c.Image]; img.Present {

@@ -16,13 +16,15 @@ const (
 	LayerLimit Capability = "layer_limit"
 	// ExitCodes means that only a power failure loses the exit status of a container.
 	ExitCodes Capability = "exit_codes"
+	// DebugContainers is the support of Container.Target.
+	DebugContainers Capability = "debug_containers"
 )
 
 var (
 	// Capabilities are the capabilities that a pod may require.
 	Capabilities = []Capability{Lease, UserNamespaces}
 	// Guarantees are the other capabilities. The scheduler ignores them.
-	Guarantees = []Capability{LayerLimit, ExitCodes}
+	Guarantees = []Capability{LayerLimit, ExitCodes, DebugContainers}
 )
 
 // Info describes a runtime. It omits the kind of the runtime, which is a setting of the node because it cannot be
@@ -56,6 +58,10 @@ func (c Container) needs() (needs []Capability) {
 
 	if c.Sandbox.User != "" {
 		needs = append(needs, UserNamespaces)
+	}
+
+	if c.Target != "" {
+		needs = append(needs, DebugContainers)
 	}
 
 	return needs

@@ -98,6 +98,12 @@ type Container struct {
 	Init    bool // run the program below an init process that reaps orphans
 	Held    bool // the container idles until it is signalled, and an Exec of ResumeCommand runs the program
 
+	// Target makes this a debug container, and is the ID of a running container of the same pod. A debug container
+	// runs no program of its image, but idles for Exec. It has the user, the PID namespace and the resolver files of
+	// its target, sees the target's files at TargetPath, and ends with it. Create and Start return ErrNotRunning if
+	// the target has ended.
+	Target string
+
 	Security Security
 	Devices  []*DeviceEdits // never with a CRI runtime, whose node reports no devices
 
@@ -128,6 +134,9 @@ const (
 	InitPath    = "/.clusterd-init"    // clusterd-init
 	SocketsPath = "/.clusterd-sockets" // with CRI, the directory with the sockets of launchers
 )
+
+// TargetPath is where a debug container has the root directory of its target, with all mounts.
+const TargetPath = "/target"
 
 // ResumeCommand runs the program of a Held container, with the streams of an Exec.
 var ResumeCommand = []string{InitPath, "resume"}
@@ -303,6 +312,9 @@ type Fetch struct {
 
 	// DefaultGrant stands for all versions of the namespace's default pull secret, see api.DefaultPullGrant.
 	DefaultGrant string
+
+	// Ticket is the permission of a server to copy a loaded image that no pod of the node has in its spec.
+	Ticket string
 
 	// Since is when the pod first needed an image. A new pod does not wait for the backoff of earlier ones.
 	Since time.Time

@@ -22,6 +22,7 @@ import (
 // Subresources of a pod that are streams of frames in both directions.
 const (
 	subresourceExec    = "exec"
+	subresourceDebug   = "debug"
 	subresourceConnect = "connect"
 )
 
@@ -97,6 +98,10 @@ func (c commands) openStream(
 
 	conn, err := upgrade(ctx, cl, req)
 	if status, ok := errors.AsType[*tunnel.StatusError](err); ok {
+		if subresource == subresourceDebug && status.Status == http.StatusNotFound {
+			return nil, explainMissingDebugRoute(status, target.Spec.Node)
+		}
+
 		return nil, decodeStatusError(status)
 	}
 
@@ -117,6 +122,17 @@ func decodeStatusError(status *tunnel.StatusError) error {
 	apiErr.Code = api.Code(status.Status)
 
 	return apiErr
+}
+
+// explainMissingDebugRoute returns which machine is too old for a debug container. A server refuses a path that it
+// does not know in JSON, and an agent in plain text.
+func explainMissingDebugRoute(status *tunnel.StatusError, node string) error {
+	if json.Valid(status.Body) {
+		return fmt.Errorf("the server is too old for --image, unless the pod has just been deleted: "+
+			"see clusterd upgrade (%w)", decodeStatusError(status))
+	}
+
+	return api.Errorf(api.Conflict, "node %s is too old for --image: see clusterd upgrade", node)
 }
 
 // upgradeTimeout is how long a server and the node may take to accept a stream.
@@ -153,19 +169,22 @@ func isAccessError(err error) bool {
 func (c commands) receive(
 	ctx context.Context, cl *client.Client, frames *tunnel.Frames, pod, subresource string, out, errOut io.Writer,
 ) error {
+	exit, err := c.copyOutput(ctx, cl, frames, pod, subresource, out, errOut)
+	if err != nil {
+		return err
+	}
+
+	return c.reportExit(subresource+" in pod "+pod, exit)
+}
+
+// copyOutput writes the output of a stream to out and errOut, and returns its last frame.
+func (c commands) copyOutput(
+	ctx context.Context, cl *client.Client, frames *tunnel.Frames, pod, subresource string, out, errOut io.Writer,
+) (tunnel.Exit, error) {
 	for {
 		kind, data, err := frames.Read()
 		if err != nil {
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-
-			// A server closes the stream when the user loses the right to it.
-			if accessErr := c.checkAccess(ctx, cl, pod, subresource); isAccessError(accessErr) {
-				return accessErr
-			}
-
-			return api.Errorf(api.Unready, "%s in pod %s: connection lost: %s", subresource, pod, err)
+			return tunnel.Exit{}, c.explainLostStream(ctx, cl, pod, subresource, err)
 		}
 
 		switch kind {
@@ -174,22 +193,39 @@ func (c commands) receive(
 		case tunnel.FrameStderr:
 			_, err = errOut.Write(data)
 		case tunnel.FrameExit:
-			return c.reportExit(subresource+" in pod "+pod, data)
+			return decodeExit(data)
 		}
 
 		if err != nil {
-			return err
+			return tunnel.Exit{}, err
 		}
 	}
 }
 
-// reportExit prints the error in the last frame of a stream, and returns its exit code unless that is 0.
-func (c commands) reportExit(stream string, frame []byte) error {
-	var exit tunnel.Exit
-	if err := json.Unmarshal(frame, &exit); err != nil {
-		return fmt.Errorf("%s: %w", stream, err)
+// explainLostStream returns the error for a stream that has ended before its last frame.
+func (c commands) explainLostStream(ctx context.Context, cl *client.Client, pod, subresource string, err error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
 	}
 
+	// A server closes the stream when the user loses the right to it.
+	if accessErr := c.checkAccess(ctx, cl, pod, subresource); isAccessError(accessErr) {
+		return accessErr
+	}
+
+	return api.Errorf(api.Unready, "%s in pod %s: connection lost: %s", subresource, pod, err)
+}
+
+func decodeExit(frame []byte) (exit tunnel.Exit, err error) {
+	if err := json.Unmarshal(frame, &exit); err != nil {
+		return exit, fmt.Errorf("read the exit status: %w", err)
+	}
+
+	return exit, nil
+}
+
+// reportExit prints the error in the last frame of a stream, and returns its exit code unless that is 0.
+func (c commands) reportExit(stream string, exit tunnel.Exit) error {
 	if exit.Error != "" {
 		fmt.Fprintf(output.EscapeControls(c.Err), "Error: %s: %s\n", stream, exit.Error)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
 )
@@ -22,6 +23,7 @@ import (
 type program struct {
 	pod       string
 	container string
+	image     string // of a debug container; empty: the program is in the container itself
 	args      []string
 	stdin     bool
 	tty       bool
@@ -39,10 +41,17 @@ The exit code is that of the command. When the command ends, its background
 processes keep running. When you interrupt it or the connection breaks, all its
 processes are killed, except those started with nohup or setsid.
 
+For an image without a shell or tools, --image runs the command in a temporary container
+from another image. It has the container's processes, network, user and privileges, and the
+container's files in /target. It is removed with all its processes when the command ends.
+Without a command, it starts an interactive sh.
+
 On a terminal, only text and colours of the output are shown. With --tty, the container
 controls your terminal, as with ssh: use it only for containers that you trust.`,
 		Example: `  clusterd exec pod/web-x7k2pa-1 -- nginx -v
   clusterd exec -it web -- bash
+  clusterd exec web --image busybox
+  clusterd exec web --image busybox -- netstat -ltn
   clusterd exec app/web -n shop -c log -- ls /var/log
   tar c . | clusterd exec -i pod/web-x7k2pa-1 -- tar x -C /tmp`,
 		Args:              cobra.MinimumNArgs(1),
@@ -54,6 +63,19 @@ controls your terminal, as with ssh: use it only for containers that you trust.`
 			}
 
 			p.args = cmd.Flags().Args()
+			if cmd.Flags().Changed("image") && p.image == "" { // an unset variable must not select the app's container
+				return cli.Usagef("--image must name an image, such as busybox")
+			}
+
+			if len(p.args) == 0 && p.image != "" {
+				p.args = []string{"sh"}
+				p.stdin = true
+
+				if !cmd.Flags().Changed("tty") {
+					_, p.tty = c.findTerminal()
+				}
+			}
+
 			if len(p.args) == 0 {
 				return cli.Usagef("no command to run: use clusterd exec %s -- <command>", args[0])
 			}
@@ -72,6 +94,7 @@ controls your terminal, as with ssh: use it only for containers that you trust.`
 	f := cmd.Flags()
 	f.SetInterspersed(false)
 	f.StringVarP(&p.container, "container", "c", "", "container to run it in (default: the main container)")
+	f.StringVar(&p.image, "image", "", "run it in a temporary container from this image, such as busybox")
 	f.BoolVarP(&p.stdin, "stdin", "i", false, "pass standard input to the command")
 	f.BoolVarP(&p.tty, "tty", "t", false, "allocate a terminal for the command")
 
@@ -86,9 +109,42 @@ func Attach(ctx context.Context, env *cli.Env, pod string, stdin, tty bool) erro
 
 // run runs a program in a container and returns when it has ended.
 func (c commands) run(ctx context.Context, p program) error {
-	cl, err := c.Cluster.NewClient()
+	exit, err := c.converse(ctx, p)
 	if err != nil {
 		return err
+	}
+
+	// The terminal has left raw mode by now, so these lines start at its left edge.
+	err = c.reportExit("exec in pod "+p.pod, exit)
+
+	if exit.MissingProgram && p.image == "" && len(p.args) > 0 {
+		fmt.Fprintf(c.Err, "For a shell with the tools of another image:\n  %s\n", c.formatDebugCommand(p))
+	}
+
+	return err
+}
+
+// formatDebugCommand returns the command line for a debug container beside the container of p.
+func (c commands) formatDebugCommand(p program) string {
+	line := "clusterd exec -n " + c.Cluster.Namespace() + " pod/" + p.pod
+	if p.container != "" {
+		line += " -c " + p.container
+	}
+
+	return line + " --image busybox"
+}
+
+// findTerminal returns standard input if that is a terminal.
+func (c commands) findTerminal() (*os.File, bool) {
+	in, ok := c.In.(*os.File)
+	return in, ok && term.IsTerminal(int(in.Fd()))
+}
+
+// converse starts a program, and connects it to the streams of the command until it has ended.
+func (c commands) converse(ctx context.Context, p program) (tunnel.Exit, error) {
+	cl, err := c.Cluster.NewClient()
+	if err != nil {
+		return tunnel.Exit{}, err
 	}
 	defer cl.Close()
 
@@ -97,20 +153,35 @@ func (c commands) run(ctx context.Context, p program) error {
 		q.Set("container", p.container)
 	}
 
-	conn, err := c.openStream(ctx, cl, c.Cluster.Namespace(), p.pod, subresourceExec, q)
+	subresource := subresourceExec
+	if p.image != "" {
+		subresource = subresourceDebug
+
+		q.Set("image", p.image)
+	}
+
+	conn, err := c.openStream(ctx, cl, c.Cluster.Namespace(), p.pod, subresource, q)
 	if err != nil {
-		return err
+		return tunnel.Exit{}, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
 	frames := tunnel.NewFrames(conn)
-	if in, ok := c.In.(*os.File); ok && p.tty && term.IsTerminal(int(in.Fd())) {
+
+	// This comes before raw mode, so that Ctrl-C interrupts a long pull.
+	if p.image != "" {
+		if exit, hasStarted, err := c.awaitDebugContainer(ctx, cl, frames, p); !hasStarted {
+			return exit, err
+		}
+	}
+
+	if in, ok := c.findTerminal(); ok && p.tty {
 		// Raw mode turns Ctrl-C into input. Without --stdin nothing reads that, so the user could not interrupt.
 		if p.stdin {
 			state, err := term.MakeRaw(int(in.Fd()))
 			if err != nil {
-				return fmt.Errorf("set the terminal to raw mode: %w", err)
+				return tunnel.Exit{}, fmt.Errorf("set the terminal to raw mode: %w", err)
 			}
 
 			defer func() { _ = term.Restore(int(in.Fd()), state) }() // fails only if the terminal has gone
@@ -120,7 +191,7 @@ func (c commands) run(ctx context.Context, p program) error {
 	}
 
 	go func() {
-		// The program may end before its input does, and receive reports a lost connection.
+		// The program may end before its input does, and copyOutput reports a lost connection.
 		if p.stdin {
 			_, _ = io.Copy(frames.Writer(tunnel.FrameStdin), c.In)
 		}
@@ -133,7 +204,35 @@ func (c commands) run(ctx context.Context, p program) error {
 		out = c.RawOut
 	}
 
-	return c.receive(ctx, cl, frames, p.pod, subresourceExec, out, c.Err)
+	return c.copyOutput(ctx, cl, frames, p.pod, subresource, out, c.Err)
+}
+
+// awaitDebugContainer shows what the node waits for, until the container has started, or the node has sent the exit
+// with the reason why it cannot.
+func (c commands) awaitDebugContainer(
+	ctx context.Context, cl *client.Client, frames *tunnel.Frames, p program,
+) (exit tunnel.Exit, hasStarted bool, err error) {
+	defer c.SetWaiting("")
+
+	for {
+		kind, data, err := frames.Read()
+
+		switch {
+		case err != nil:
+			return exit, false, c.explainLostStream(ctx, cl, p.pod, subresourceDebug, err)
+		case kind == tunnel.FrameExit:
+			exit, err = decodeExit(data)
+			return exit, false, err
+		case kind == tunnel.FrameWaiting && len(data) > 0:
+			c.SetWaiting(string(data))
+		case kind == tunnel.FrameWaiting:
+			if p.tty {
+				fmt.Fprintln(c.Err, "The container's files are in /target. This shell's own files go when you leave.")
+			}
+
+			return exit, true, nil
+		}
+	}
 }
 
 // terminalSizeInterval is how often the size of the terminal is polled. The signal for a

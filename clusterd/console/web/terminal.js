@@ -91,8 +91,8 @@ function describeExit({ code, error, missing_program }) {
 
     return (
       'The image has no shell: sh is not in its PATH.\r\n' +
-      'Use an image with a shell, or run a program that the image has:\r\n' +
-      `  clusterd exec -n ${target.get('namespace')}${container} pod/${target.get('pod')} -- <program>`
+      'For a shell with the tools of another image:\r\n' +
+      `  clusterd exec -n ${target.get('namespace')}${container} pod/${target.get('pod')} --image busybox`
     )
   }
 

@@ -21,6 +21,7 @@ const (
 	FrameStdout                          // output of the process
 	FrameStderr                          // error output of the process
 	FrameExit                            // last frame, Exit as JSON
+	FrameWaiting                         // what a debug container waits for, as text; empty: it has started
 	frameEnd
 )
 

@@ -6,24 +6,24 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/tunnel"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 // serveExec runs a command in a container and connects it to the caller.
 func (h *handler) serveExec(w http.ResponseWriter, r *http.Request) error {
-	q := r.URL.Query()
-
 	name := containerOf(r)
-	view, hasPod, _ := h.Pods.View(r.PathValue("uid"))
-	run, hasContainer := view.Containers[name]
+	view, _, _ := h.Pods.View(r.PathValue("uid"))
+	run := view.Containers[name]
 
-	command := q["command"]
+	command := r.URL.Query()["command"]
 	memoryAdvice := "commands share the memory of their container: raise memory, or use clusterd job run"
 
 	// The container of a one-off command is held: its program starts only when this caller attaches (decision 118).
@@ -33,90 +33,170 @@ func (h *handler) serveExec(w http.ResponseWriter, r *http.Request) error {
 		memoryAdvice = "run the command again with more --memory"
 	}
 
-	if len(command) == 0 {
-		return badQuery("command", "", "the program and its arguments, each as a command parameter")
-	}
-
-	tty, err := parseFlag(q, "tty")
+	ctx, session, err := h.acceptSession(w, r, view, command)
 	if err != nil {
 		return err
 	}
-
-	stdin, err := parseFlag(q, "stdin")
-	if err != nil {
-		return err
-	}
-
-	// This comes before the checks of the container, whose state may be outdated while the runtime is down.
-	if err := h.CheckRuntime(r.Context()); err != nil {
-		return err
-	}
-
-	switch {
-	case !hasPod:
-		return api.Errorf(api.NotFound, "the pod is no longer on node %s", h.Node)
-	case !hasContainer:
-		return h.noContainer(r.PathValue("uid"), name)
-	case !run.Running:
-		return api.Errorf(api.Conflict, "container %s is not running: try again later", name)
-	}
-
-	conn, err := tunnel.Accept(w, r, tunnel.ExecProtocol)
-	if err != nil {
-		return api.Errorf(api.BadRequest, "%s", err)
-	}
-	defer conn.Close()
+	defer session.close()
 
 	if isOneOff {
 		defer h.stopHeld(r.Context(), run.ID)
 	}
 
-	frames := tunnel.NewFrames(conn)
+	session.streams.KeepBackground = true
 
-	// The connection is hijacked, so the session ends when the caller hangs up, not with the request.
-	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
-	defer cancel()
-
-	in := &execInput{frames: frames, hungUp: cancel, resize: make(chan runtime.Size, 1)}
-	streams := runtime.ExecIO{
-		KeepBackground: true,
-		Stdout:         frames.Writer(tunnel.FrameStdout),
-		Stderr:         frames.Writer(tunnel.FrameStderr),
-	}
-	if tty {
-		streams.Resize = in.resize
-	}
-
-	stdinReader, stdinWriter := io.Pipe()
-	defer stdinReader.Close()
-
-	if stdin {
-		streams.Stdin = stdinReader
-	} else {
-		stdinReader.Close() // discards what the caller sends anyway
-	}
-
-	go in.read(stdinWriter) // ends with the connection, which this function closes
-
-	code, err := h.Runtime.Exec(ctx, run.ID, command, tty, streams)
+	code, err := h.Runtime.Exec(ctx, run.ID, command, session.tty, session.streams)
 	if ctx.Err() != nil {
 		return nil // the caller or its server hung up, which has ended the command
 	}
 
-	exit := tunnel.Exit{Code: code}
-	if err != nil {
-		exit = tunnel.Exit{Code: exitCodeOf(err), Error: err.Error()}
-		_, exit.MissingProgram = errors.AsType[*runtime.MissingProgramError](err)
-	}
-
+	exit := newExit(code, err)
 	if err == nil && code != 0 && h.awaitOOMKill(ctx, view.UID, name, run.OOMKills, code) {
 		exit.Error = run.Resources().DescribeOOMKill(name) + "; " + memoryAdvice
 	}
 
 	h.Log.Debug("exec ended", "container", run.ID, "command", command[0], "exit_code", exit.Code, "error", exit.Error)
-	sendExit(ctx, frames, exit)
+	sendExit(ctx, session.frames, exit)
 
 	return nil
+}
+
+// serveDebug is serveExec in a temporary container from another image. It is a route of its own because an older
+// agent would ignore a parameter of exec, and run the command in the app's container.
+func (h *handler) serveDebug(w http.ResponseWriter, r *http.Request) error {
+	q := r.URL.Query()
+	view, _, _ := h.Pods.View(r.PathValue("uid"))
+	command := q["command"]
+
+	ctx, session, err := h.acceptSession(w, r, view, command)
+	if api.Is(err, api.NotFound) { // to clients, 404 means that the agent is too old for this route
+		return api.Errorf(api.Conflict, "%s", err)
+	}
+
+	if err != nil {
+		return err
+	}
+	defer session.close()
+
+	code, err := h.Pods.Debug(ctx, pod.DebugRequest{
+		UID:     view.UID,
+		Target:  containerOf(r),
+		Image:   q.Get("image"),
+		Ticket:  q.Get("ticket"),
+		Command: command,
+		TTY:     session.tty,
+		Streams: session.streams,
+		Waiting: func(reason string) {
+			_ = session.frames.Write(tunnel.FrameWaiting, []byte(reason)) // fails if the caller has hung up
+		},
+	})
+
+	exit := newExit(code, err)
+	h.Log.Debug("debug container ended", "uid", view.UID, "exit_code", exit.Code, "error", exit.Error)
+	sendExit(ctx, session.frames, exit)
+
+	return nil
+}
+
+// execSession is the connection to the caller of a command.
+type execSession struct {
+	frames  *tunnel.Frames
+	streams runtime.ExecIO
+	tty     bool
+	close   func()
+}
+
+// acceptSession checks the request for a command in a pod, and upgrades its connection. view is zero if the node does
+// not have the pod. The context ends when the caller hangs up.
+func (h *handler) acceptSession(
+	w http.ResponseWriter, r *http.Request, view pod.View, command []string,
+) (context.Context, *execSession, error) {
+	if len(command) == 0 {
+		return nil, nil, badQuery("command", "", "the program and its arguments, each as a command parameter")
+	}
+
+	tty, err := parseFlag(r.URL.Query(), "tty")
+	if err != nil {
+		return nil, nil, err
+	}
+
+	stdin, err := parseFlag(r.URL.Query(), "stdin")
+	if err != nil {
+		return nil, nil, err
+	}
+
+	if err := h.checkRunning(r.Context(), view, containerOf(r)); err != nil {
+		return nil, nil, err
+	}
+
+	conn, err := tunnel.Accept(w, r, tunnel.ExecProtocol)
+	if err != nil {
+		return nil, nil, api.Errorf(api.BadRequest, "%s", err)
+	}
+
+	frames := tunnel.NewFrames(conn)
+	stdinReader, stdinWriter := io.Pipe()
+
+	// The connection is hijacked, so the session ends when the caller hangs up, not with the request.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
+
+	session := &execSession{
+		frames:  frames,
+		streams: runtime.ExecIO{Stdout: frames.Writer(tunnel.FrameStdout), Stderr: frames.Writer(tunnel.FrameStderr)},
+		tty:     tty,
+		close: func() {
+			stdinReader.Close()
+			cancel()
+			conn.Close()
+		},
+	}
+
+	in := &execInput{frames: frames, hungUp: cancel, resize: make(chan runtime.Size, 1)}
+	if tty {
+		session.streams.Resize = in.resize
+	}
+
+	if stdin {
+		session.streams.Stdin = stdinReader
+
+		go in.probeCaller(ctx)
+	} else {
+		stdinReader.Close() // discards what the caller sends anyway
+	}
+
+	go in.read(stdinWriter) // ends with the connection
+
+	return ctx, session, nil
+}
+
+// checkRunning returns why no command can run in a container, or nil.
+func (h *handler) checkRunning(ctx context.Context, view pod.View, container string) error {
+	// This comes before the checks of the container, whose state may be outdated while the runtime is down.
+	if err := h.CheckRuntime(ctx); err != nil {
+		return err
+	}
+
+	switch run, hasContainer := view.Containers[container]; {
+	case view.UID == "":
+		return api.Errorf(api.NotFound, "the pod is no longer on node %s", h.Node)
+	case !hasContainer:
+		return h.noContainer(view.UID, container)
+	case !run.Running:
+		return api.Errorf(api.Conflict, "container %s is not running: try again later", container)
+	}
+
+	return nil
+}
+
+// newExit returns the last frame for the result of a command.
+func newExit(code int, err error) tunnel.Exit {
+	if err == nil {
+		return tunnel.Exit{Code: code}
+	}
+
+	_, isMissing := errors.AsType[*runtime.MissingProgramError](err)
+
+	return tunnel.Exit{Code: exitCodeOf(err), Error: err.Error(), MissingProgram: isMissing}
 }
 
 // signalTimeout limits how long a runtime that hangs delays the end of a session.
@@ -184,6 +264,21 @@ type execInput struct {
 	frames *tunnel.Frames
 	hungUp func()
 	resize chan runtime.Size
+
+	isWriting atomic.Bool // read waits for the command to take its input
+}
+
+// probeInterval is how often probeCaller looks for a caller that has gone.
+const probeInterval = 2 * time.Second
+
+// probeCaller notices a hang-up while the command does not take its input. read cannot, because the end of the
+// connection lies behind that input. So this sends empty output, which fails without a caller.
+func (in *execInput) probeCaller(ctx context.Context) {
+	for wait.Sleep(ctx, probeInterval) == nil {
+		if in.isWriting.Load() && in.frames.Write(tunnel.FrameStdout, nil) != nil {
+			in.hungUp()
+		}
+	}
 }
 
 // read passes on frames until the caller hangs up, which ends the command.
@@ -199,9 +294,13 @@ func (in *execInput) read(stdin *io.PipeWriter) {
 
 		switch t {
 		case tunnel.FrameStdin:
+			in.isWriting.Store(true)
+
 			if _, err := stdin.Write(data); err != nil {
 				stdin.Close() // the command may continue without reading
 			}
+
+			in.isWriting.Store(false)
 		case tunnel.FrameCloseStdin:
 			stdin.Close()
 		case tunnel.FrameResize:

@@ -5,6 +5,7 @@
 //	GET    /v1/pods/{uid}/log-tail                                its last lines, without secrets
 //	GET    /v1/pods/{uid}/ports                                   which ports of its services are closed now
 //	POST   /v1/pods/{uid}/exec?container=main&command=ls&command=-l&tty=true&stdin=true   Upgrade: clusterd-exec
+//	POST   /v1/pods/{uid}/debug?image=busybox&ticket=…            like exec, in a debug container
 //	POST   /v1/pods/{uid}/connect?port=80   Upgrade: clusterd-exec
 //	GET    /v1/pods/{uid}/proxy?port=9090&path=/metrics           sends a GET request to the pod
 //	GET    /v1/pods/{uid}/gauge?port=9090&path=/metrics&…         reads one gauge of its metrics
@@ -31,9 +32,9 @@
 //	PUT    /v1/images?reference=…&omitted=sha256:…                takes an OCI layout tar
 //
 // An exec session consists of frames (internal/net/tunnel): the caller sends stdin, close
-// stdin and resize. The agent sends stdout, stderr and finally exit. A connection to a
-// port uses the same frames: stdin carries what the caller sends, stdout what the pod
-// sends.
+// stdin and resize. The agent sends stdout, stderr and finally exit. For a debug container
+// it begins with what it waits for. A connection to a port uses the same frames: stdin carries
+// what the caller sends, stdout what the pod sends.
 package nodeapi
 
 import (
@@ -130,6 +131,7 @@ func NewHandler(cfg Config) http.Handler {
 	handle("GET /v1/pods/{uid}/log-tail", h.serveLogTail)
 	handle("GET /v1/pods/{uid}/ports", h.servePorts)
 	handle("POST /v1/pods/{uid}/exec", h.serveExec)
+	handle("POST /v1/pods/{uid}/debug", h.serveDebug)
 	handle("POST /v1/pods/{uid}/connect", h.serveConnect)
 	handle("GET /v1/pods/{uid}/proxy", h.serveProxy)
 	handle("GET /v1/pods/{uid}/gauge", h.serveGauge)

@@ -133,12 +133,22 @@ func (r *Runtime) newContainer(ctx context.Context, c runtime.Container, image c
 		return err
 	}
 
+	withTarget := oci.Compose()
+
+	if c.Target != "" {
+		labels[targetLabel] = c.Target
+
+		if c, withTarget, err = r.joinTarget(ctx, c); err != nil {
+			return err
+		}
+	}
+
 	_, err = r.client.NewContainer(ctx, c.ID,
 		client.WithImage(image),
 		client.WithSnapshotter(snapshotter),
 		client.WithNewSnapshot(c.ID, image),
 		r.withRuntime(c.Sandbox.FirstID),
-		client.WithNewSpec(r.withCheckedFiles(c, r.newSpec(c, image)), r.config.withoutSecrets(c)),
+		client.WithNewSpec(r.withCheckedFiles(c, r.newSpec(c, image)), withTarget, r.config.withoutSecrets(c)),
 		client.WithContainerLabels(labels),
 	)
 	if err != nil {
@@ -219,6 +229,10 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 
 	t, err := createTask(ctx, c)
 	if err != nil {
+		if _, targetErr := r.findTargetPID(ctx, c); targetErr != nil {
+			return targetErr
+		}
+
 		if spec, specErr := c.Spec(ctx); specErr == nil && spec.Process != nil {
 			if isSpecLost(spec) {
 				return errSpecLost
@@ -233,6 +247,10 @@ func (r *Runtime) start(ctx context.Context, c client.Container) error {
 	// runc has created the pod's cgroup with the task. Its limits must be there before the program runs.
 	pod, err := r.limitPod(ctx, c)
 	if err != nil {
+		return errors.Join(err, deleteTask(context.WithoutCancel(ctx), t))
+	}
+
+	if err := r.mountTarget(ctx, c, int(t.Pid())); err != nil {
 		return errors.Join(err, deleteTask(context.WithoutCancel(ctx), t))
 	}
 
@@ -330,6 +348,10 @@ func (r *Runtime) Remove(ctx context.Context, id string) error {
 	info, err := c.Info(ctx, client.WithoutRefreshedMetadata)
 	if err != nil {
 		return fmt.Errorf("remove container %s: %w", id, err)
+	}
+
+	if info.Labels[targetLabel] != "" {
+		stopCommands(ctx, c)
 	}
 
 	pod := info.Labels[podLabel]

@@ -71,6 +71,8 @@ const (
 	podMemoryLabel = "clusterd.io/pod-memory"
 	// podCPULabel has the CPU share of the pod in thousandths of a core.
 	podCPULabel = "clusterd.io/pod-cpu"
+	// targetLabel has runtime.Container.Target.
+	targetLabel = "clusterd.io/target"
 )
 
 // Runtime implements runtime.Runtime.

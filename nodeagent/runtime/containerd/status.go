@@ -248,6 +248,6 @@ func (r *Runtime) newStatus(c containers.Container, process *tasktypes.Process) 
 
 // isInternalLabel reports whether this package or containerd has added a label.
 func isInternalLabel(label string) bool {
-	ours := []string{podLabel, ownerLabel, digestLabel, podMemoryLabel, podCPULabel}
+	ours := []string{podLabel, ownerLabel, digestLabel, podMemoryLabel, podCPULabel, targetLabel}
 	return slices.Contains(ours, label) || strings.HasPrefix(label, "io.containerd.")
 }

@@ -183,6 +183,7 @@ func findLacks() map[runtime.Capability]string {
 		runtime.UserNamespaces: "a CRI runtime cannot join the user namespace of a pod; --runtime builtin can",
 		runtime.LayerLimit: "a CRI runtime keeps writable layers and copies of images on its own disk, " +
 			"which they can fill between two measurements",
+		runtime.DebugContainers: "with a CRI runtime, a container cannot join another one; --runtime builtin can",
 	}
 
 	if !keeper.CanReadExitCodes() {

@@ -115,6 +115,10 @@ func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 		return fmt.Errorf("create container %s: image %s: %w", c.ID, c.Image, runtime.ErrNotFound)
 	}
 
+	if c.Target != "" && !r.isRunning(c.Target) {
+		return fmt.Errorf("create container %s: target %s: %w", c.ID, c.Target, runtime.ErrNotRunning)
+	}
+
 	if why := checkSecurity(c.Security, image); why != "" {
 		return fmt.Errorf("create container %s: %w: %s", c.ID, runtime.ErrCannotStart, why)
 	}
@@ -133,8 +137,8 @@ func (r *Runtime) Create(_ context.Context, c runtime.Container) error {
 		created.script = c.Args
 	}
 
-	// A held container only idles. Its program is started later, by an exec.
-	if c.Held {
+	// Held containers and debug containers only idle. Their programs are started later, by an exec.
+	if created.isIdle() {
 		created.script = []string{"on-term=0", "forever"}
 	}
 
@@ -173,7 +177,11 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 		return c.snapshot(), nil
 	}
 
-	if why, ok := c.image.findProgram(c.spec.Command); !ok && !c.spec.Held {
+	if c.spec.Target != "" && !r.isRunning(c.spec.Target) {
+		return c.snapshot(), fmt.Errorf("start container %s: target %s: %w", id, c.spec.Target, runtime.ErrNotRunning)
+	}
+
+	if why, ok := c.image.findProgram(c.spec.Command); !ok && !c.isIdle() {
 		return c.snapshot(), fmt.Errorf("%w: %s", runtime.ErrCannotStart, why)
 	}
 
@@ -204,6 +212,13 @@ func (r *Runtime) Start(ctx context.Context, id string) (runtime.Status, error) 
 	c.run()
 
 	return c.snapshot(), nil
+}
+
+func (c *container) isIdle() bool { return c.spec.Held || c.spec.Target != "" }
+
+func (r *Runtime) isRunning(id string) bool {
+	c := r.containers[id]
+	return c != nil && c.status.State == runtime.Running
 }
 
 // enforceLease kills the container when the run lease, the node's time-limited permission to run it, has expired. The
@@ -383,6 +398,13 @@ func (c *container) end(exit runtime.Exit) {
 	c.status.Exit = exit
 	c.listening = false
 	c.rt.notify(c.spec.ID)
+
+	// The kernel kills all processes of a PID namespace when the first one ends.
+	for _, other := range c.rt.containers {
+		if other.spec.Target == c.spec.ID {
+			other.exit(exitKilled)
+		}
+	}
 }
 
 func (c *container) snapshot() runtime.Status {

@@ -36,6 +36,7 @@ func (r *Runtime) Exec(
 		resize: streams.Resize,
 		env:    env,
 		onOOM:  func() { r.countOOMKill(id) },
+		onFill: func(bytes int) { r.growLayer(id, bytes) },
 	}
 	if p.out == nil {
 		p.out = io.Discard
@@ -98,6 +99,16 @@ func (r *Runtime) countOOMKill(id string) {
 	}
 }
 
+// growLayer counts what a command has written to the root file system.
+func (r *Runtime) growLayer(id string, bytes int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if c, err := r.get(id); err == nil {
+		c.disk.Bytes += int64(bytes)
+	}
+}
+
 // process is a simulated command.
 type process struct {
 	in       io.Reader
@@ -105,6 +116,7 @@ type process struct {
 	resize   <-chan runtime.Size
 	env      []string
 	onOOM    func()
+	onFill   func(bytes int)
 }
 
 func (p *process) run(ctx context.Context, command []string) (int, error) {
@@ -165,6 +177,8 @@ func (p *process) steps(ctx context.Context, script []string) (int, error) {
 		case "oom":
 			p.onOOM()
 			return exitKilled, nil
+		case "fill":
+			p.onFill(atoi(value))
 		case "line":
 			if p.in != nil {
 				text, _ := bufio.NewReader(p.in).ReadString('\n')

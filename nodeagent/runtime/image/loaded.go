@@ -20,8 +20,8 @@ import (
 type Cluster interface {
 	// ListUsableImages returns the loaded images that a namespace may use now.
 	ListUsableImages(ctx context.Context, namespace string) ([]*api.Image, error)
-	// OpenLoaded returns the archive of a loaded image, without the layers to omit.
-	OpenLoaded(ctx context.Context, image *api.Image, omit []string) (io.ReadCloser, error)
+	// OpenLoaded returns the archive of a loaded image, without the layers to omit. ticket is that of a runtime.Fetch.
+	OpenLoaded(ctx context.Context, image *api.Image, ticket string, omit []string) (io.ReadCloser, error)
 	// OpenPulled returns the archive of an image that another node has pulled, without the layers to omit.
 	OpenPulled(ctx context.Context, f runtime.Fetch, omit []string) (io.ReadCloser, error)
 	// ReportCopy reports whether this node has a loaded image.

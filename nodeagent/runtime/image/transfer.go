@@ -67,7 +67,7 @@ func (s *Store) copyLoaded(ctx context.Context, f runtime.Fetch, loaded *api.Ima
 	present = slices.DeleteFunc(present, func(layer string) bool { return !slices.Contains(loaded.Spec.Layers, layer) })
 
 	return copyWithout(ctx, present, func(omit []string) (runtime.Image, error) {
-		archive, err := s.cfg.Cluster.OpenLoaded(ctx, loaded, omit)
+		archive, err := s.cfg.Cluster.OpenLoaded(ctx, loaded, f.Ticket, omit)
 		if err != nil {
 			return runtime.Image{}, fmt.Errorf("%w: %w", runtime.ErrUnavailable, noSourceError{err})
 		}

@@ -28,7 +28,7 @@ type peer struct {
 func (p peer) ListUsableImages(context.Context, string) ([]*api.Image, error) { return p.images, nil }
 func (p peer) ReportCopy(context.Context, *api.Image, bool) error             { return nil }
 
-func (p peer) OpenLoaded(ctx context.Context, i *api.Image, omit []string) (io.ReadCloser, error) {
+func (p peer) OpenLoaded(ctx context.Context, i *api.Image, _ string, omit []string) (io.ReadCloser, error) {
 	return p.OpenPulled(ctx, runtime.Fetch{Reference: api.NameOnNodes(i)}, omit)
 }
 
@@ -327,14 +327,14 @@ type recordingPeer struct {
 	failsThin bool
 }
 
-func (p *recordingPeer) OpenLoaded(ctx context.Context, i *api.Image, omit []string) (io.ReadCloser, error) {
+func (p *recordingPeer) OpenLoaded(ctx context.Context, i *api.Image, _ string, omit []string) (io.ReadCloser, error) {
 	p.omitted = append(p.omitted, len(omit))
 
 	if p.failsThin && len(omit) > 0 {
 		omit = i.Spec.Layers
 	}
 
-	return p.peer.OpenLoaded(ctx, i, omit)
+	return p.peer.OpenLoaded(ctx, i, "", omit)
 }
 
 func TestCopyOmitsOnlyLayersOfItsNamespace(t *testing.T) {

@@ -74,6 +74,7 @@ var commonParts = []part{
 	{"Events", (*suite).events},
 	{"Exec", (*suite).exec},
 	{"Held", (*suite).held},
+	{"DebugContainer", (*suite).debugContainer},
 	{"ExecStdin", (*suite).execStdin},
 	{"ExecTerminal", (*suite).execTerminal},
 	{"ExecEnds", (*suite).execEnds},

@@ -31,6 +31,8 @@ var kernelParts = []part{
 	{"WorkingDirIsAFile", (*suite).workingDirIsAFile},
 	{"ExecLeavesNoProcesses", (*suite).execLeavesNoProcesses},
 	{"ExecKeepsBackground", (*suite).execKeepsBackground},
+	{"DebugContainerSeesItsTarget", (*suite).debugContainerSeesItsTarget},
+	{"DebugContainerLeavesNoProcesses", (*suite).debugContainerLeavesNoProcesses},
 }
 
 // sidecars requires that the containers of a pod share their network, IPC and UTS namespaces, but not their

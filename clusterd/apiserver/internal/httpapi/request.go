@@ -38,6 +38,7 @@ type Request struct {
 
 	AuditedActions []AuditedAction // for the audit log; empty if route and path describe the action
 	AuditedCommand string          // program of a one-off command, for the audit log
+	AuditedImage   string          // image of a debug container, for the audit log
 	Audited        bool            // the request is already in the audit log
 
 	// Acquire waits for the slots of flow control, and sets Release. Both are nil if the request needs none.

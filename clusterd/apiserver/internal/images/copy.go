@@ -57,7 +57,8 @@ func (r progressReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// serveLoadedArchive answers GET …/images/{name}/archive for a node that must keep the image, or has a pod for it.
+// serveLoadedArchive answers GET …/images/{name}/archive for a node that must keep the image, or has a pod or a
+// debug container for it.
 func (m *Manager) serveLoadedArchive(w http.ResponseWriter, r *httpapi.Request) error {
 	if r.By.Role != state.RoleNode {
 		return errOnlyNodes
@@ -83,7 +84,9 @@ func (m *Manager) serveLoadedArchive(w http.ResponseWriter, r *httpapi.Request) 
 	}
 
 	isNeeded := len(imageuse.Find([]*api.Image{image}, imageuse.Workloads{Pods: pods})) > 0
-	if !isNeeded && !slices.Contains(image.Status.Targets, r.By.Name) {
+	hasTicket := m.Admission.IsImageTicket(snap, r.By.Name, image, r.URL.Query().Get("ticket"))
+
+	if !isNeeded && !hasTicket && !slices.Contains(image.Status.Targets, r.By.Name) {
 		return errNotNeeded(r.By)
 	}
 

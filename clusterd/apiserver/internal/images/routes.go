@@ -73,7 +73,10 @@ func (m *Manager) Routes() []httpapi.Route {
 			Serve:      m.serveLoadedArchive,
 			Summary:    "Download a loaded image from a node that has it. Only a node that needs it may do that",
 			Media:      "application/x-tar",
-			Query:      []httpapi.Param{omitParam},
+			Query: []httpapi.Param{
+				omitParam,
+				{Name: "ticket", Doc: "Permission that the node has got with the request for a debug container."},
+			},
 		},
 		{
 			Pattern:    "PUT /v1/namespaces/{namespace}/images/{name}/copy",

@@ -108,6 +108,23 @@ func (m *Manager) Routes() []httpapi.Route {
 			},
 		},
 		{
+			Pattern:    "POST " + httpapi.PodPath + "/debug",
+			Kind:       state.Pods,
+			Permission: api.VerbExec,
+			Serve:      m.serveDebug,
+			Summary: "Run a command in a temporary container from another image, " +
+				"over a connection that is upgraded to clusterd-exec",
+			Status: http.StatusSwitchingProtocols,
+			Query: []httpapi.Param{
+				{Name: "image", Doc: "Image that has the program. The namespace must allow it."},
+				{Name: "container", Doc: "Container to join. Defaults to the main container."},
+				{Name: "command", Doc: "Program and arguments, one parameter for each."},
+				{Name: "tty", Doc: "true: allocate a terminal."},
+				{Name: "stdin", Doc: "true: send input to the command."},
+				httpapi.CheckOnlyParam,
+			},
+		},
+		{
 			Pattern:    "POST " + httpapi.PodPath + "/connect",
 			Kind:       state.Pods,
 			Permission: api.VerbConnect,
