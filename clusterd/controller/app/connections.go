@@ -2,6 +2,8 @@ package app
 
 import (
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -36,15 +38,30 @@ func recordUnreached(st *api.AppStatus, pods []*api.Pod, startsRollout bool) []a
 	return known[:min(len(known), maxUnreached)]
 }
 
-// listNewUnreached returns what pods fail to reach, except the known destinations.
-func listNewUnreached(pods []*api.Pod, known []api.FailedConnection) (failed []api.FailedConnection) {
-	for _, pod := range pods {
+// listNewUnreached returns what the pods of the target revision fail to reach, except the known destinations.
+func listNewUnreached(s situation) (failed []api.FailedConnection) {
+	for _, pod := range s.pods.current {
 		if len(pod.Status.Facts.Connections) > 0 && len(failed) < api.MaxFailedConnections {
-			failed = append(failed, omitKnown(pod.Status.Facts.Connections, slices.Concat(known, failed))...)
+			added := omitKnown(pod.Status.Facts.Connections, slices.Concat(s.unreached, failed))
+			added = slices.DeleteFunc(added, func(c api.FailedConnection) bool { return isToReplacedMember(s, c) })
+			failed = append(failed, added...)
 		}
 	}
 
 	return failed[:min(len(failed), api.MaxFailedConnections)]
+}
+
+// isToReplacedMember reports whether a connection went to a member of the app itself, but not to its new pod.
+// The members of every clustered program dial their peers while the same rollout replaces those.
+func isToReplacedMember(s situation, c api.FailedConnection) bool {
+	host, _, _ := strings.Cut(c.Name, ".")
+	ordinal, _ := strconv.Atoi(host[strings.LastIndex(host, "-")+1:])
+
+	if !hasPeers(s) || host != api.OrdinalName(s.app.Meta.Name, ordinal) || c.Address == "" {
+		return false
+	}
+
+	return !slices.ContainsFunc(s.pods.current, func(pod *api.Pod) bool { return pod.Status.IP == c.Address })
 }
 
 // omitKnown returns the failed connections to other destinations than the known ones.

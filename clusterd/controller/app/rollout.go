@@ -267,7 +267,7 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 	}
 
 	if s.isRelease() || s.isFirst {
-		s.rollout.Unreached = listNewUnreached(s.pods.current, s.unreached)
+		s.rollout.Unreached = listNewUnreached(s)
 	}
 
 	// A request names its rollout, so that it cannot abort the rollback too.
