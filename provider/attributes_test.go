@@ -276,6 +276,8 @@ var attributeCases = map[string]*attributeCase{
 			`{"pods": "standby"}`,
 			`{"pods": "ready", "all_ports": true}`,
 			`{"aliases": ["www", "shop_web_1"]}`,
+			`{"app": null, "ports": null, "apps": ["web", "api"], "publish_not_ready": true}`,
+			`{"app": null, "ports": null, "resolves_to": ["DB.example.com."]}`,
 			`{"auth_for": ["shop", "preview-*"]}`,
 			`{"ip": "10.96.66.6"}`,
 			`{"external": true, "keep_client_address": true}`,

@@ -148,15 +148,17 @@ func newPodsData() datasource.DataSource {
 
 // serviceView is the state of a service.
 type serviceView struct {
-	Namespace string                  `json:"namespace" doc:"Namespace of the service. Default: the provider's."`
-	App       string                  `json:"app" doc:"App whose ready pods are the endpoints."`
-	VirtualIP string                  `json:"virtual_ip" doc:"Virtual IP of the service."`
-	External  string                  `json:"external_address" doc:"External IPv4 address of the service, if it has one."`
-	DNSName   string                  `json:"dns_name" doc:"DNS name of the service in the cluster."`
-	Ports     map[string]portView     `json:"ports" doc:"Ports of the service by name."`
-	Endpoints map[string]endpointView `json:"endpoints" doc:"Endpoints by name of their pod."`
-	Reason    string                  `json:"reason" doc:"Why there are no endpoints: app_missing, no_replicas, pods_not_ready, port_missing, primary_check_missing or deleting."`
-	Message   string                  `json:"message" doc:"Human-readable reason why there are no endpoints."`
+	Namespace  string                  `json:"namespace" doc:"Namespace of the service. Default: the provider's."`
+	App        string                  `json:"app" doc:"App whose ready pods are the endpoints. Empty if the service has apps or resolves_to."`
+	Apps       []string                `json:"apps" doc:"Apps of a service that has several."`
+	ResolvesTo []string                `json:"resolves_to" doc:"DNS name or IP addresses of the outside host for which the service stands."`
+	VirtualIP  string                  `json:"virtual_ip" doc:"Virtual IP of the service."`
+	External   string                  `json:"external_address" doc:"External IPv4 address of the service, if it has one."`
+	DNSName    string                  `json:"dns_name" doc:"DNS name of the service in the cluster."`
+	Ports      map[string]portView     `json:"ports" doc:"Ports of the service by name."`
+	Endpoints  map[string]endpointView `json:"endpoints" doc:"Endpoints by name of their pod."`
+	Reason     string                  `json:"reason" doc:"Why there are no endpoints: app_missing, no_replicas, pods_not_ready, port_missing, primary_check_missing or deleting."`
+	Message    string                  `json:"message" doc:"Human-readable reason why there are no endpoints."`
 }
 
 type portView struct {
@@ -193,25 +195,30 @@ func readService(ctx context.Context, c *cluster, in hcl.Attributes, diags *diag
 	}
 
 	view := &serviceView{
-		Namespace: namespace,
-		App:       service.Spec.App,
-		VirtualIP: service.Effective.IP,
-		External:  service.Effective.ExternalIP,
-		DNSName:   api.ServiceDNSName(namespace, name),
-		Ports:     map[string]portView{},
-		Endpoints: map[string]endpointView{},
-		Reason:    string(service.Status.Reason),
-		Message:   service.Status.Message,
+		Namespace:  namespace,
+		App:        service.Spec.App,
+		Apps:       service.Spec.Apps,
+		ResolvesTo: service.Spec.ResolvesTo,
+		VirtualIP:  service.Effective.IP,
+		External:   service.Effective.ExternalIP,
+		DNSName:    api.ServiceDNSName(namespace, name),
+		Ports:      map[string]portView{},
+		Endpoints:  map[string]endpointView{},
+		Reason:     string(service.Status.Reason),
+		Message:    service.Status.Message,
 	}
 
 	for port, p := range service.Effective.Ports {
 		view.Ports[port] = portView{Port: p.Port, NodePort: p.NodePort, Protocol: p.Protocol}
 	}
 
-	for _, slice := range listAll(ctx, c, api.EndpointSlices, namespace, client.By("service", name), diags) {
-		for _, e := range slice.Spec.Addresses {
-			if endpoint, ok := newEndpointView(e); ok {
-				view.Endpoints[e.Pod] = endpoint
+	index, owners := service.EndpointOwners()
+	for _, owner := range owners {
+		for _, slice := range listAll(ctx, c, api.EndpointSlices, namespace, client.By(index, owner), diags) {
+			for _, e := range slice.Spec.Addresses {
+				if endpoint, ok := newEndpointView(e); ok {
+					view.Endpoints[e.Pod] = endpoint
+				}
 			}
 		}
 	}

@@ -33,6 +33,7 @@ var leftOut = []struct{ resources, attributes, reason string }{
 	{"postgres*/app.* redis-ha/app.*", "scale host_network", "the members have fixed names and ports"},
 	{"postgres*/app.* redis-ha/app.*", "wait on_create_failure", "clients need it ready, and a failure its logs"},
 	{"postgres*/service.* redis-ha/service.*", "all_ports auth_for pods", "clients reach only the database"},
+	{"*/service.*", "apps resolves_to publish_not_ready", "the service is that of the module's app"},
 	{"*/volume.*", "writers", "a second writer corrupts a database"},
 	{"*-ha/volume.*", "node from before_copy", "members are on different nodes, and copy each other's data"},
 	{

@@ -97,6 +97,10 @@ func findTargetProblem(ctx context.Context, r *serviceResource, s *api.Service) 
 }
 
 func checkTarget(ctx context.Context, r *serviceResource, s *api.Service) *failure {
+	if s.Effective.App == "" { // it has no ports, and its apps may be created after it
+		return nil
+	}
+
 	app, err := client.Of(r.cluster.client, api.Apps).Get(ctx, s.Meta.Namespace, s.Effective.App)
 
 	// Such a service may exist before its app, whose pods need its name to start.

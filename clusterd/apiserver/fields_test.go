@@ -187,8 +187,11 @@ var fieldClasses = map[string]fieldClass{
 	"VolumeFrom.repository": needsAllow("host_paths", "volume",
 		`"from": {"repository": "/srv", "secret": {"name": "s"}}`),
 
-	"ServiceSpec.app": harmless("it names an app of the same namespace"),
-	"ServiceSpec.ip":  bounded("one address for each service, and services are charged"),
+	"ServiceSpec.app":               harmless("it names an app of the same namespace"),
+	"ServiceSpec.apps":              bounded("at most 100 apps of the same namespace"),
+	"ServiceSpec.resolves_to":       bounded("at most 100 DNS records; pods connect under their own access rules"),
+	"ServiceSpec.publish_not_ready": harmless("it selects among the team's own pods"),
+	"ServiceSpec.ip":                bounded("one address for each service, and services are charged"),
 	"ServiceSpec.all_ports": harmless(
 		"it reaches only what the addresses of the team's own pods do",
 	),

@@ -142,23 +142,27 @@ func summarizeJob(j *api.Job) any {
 
 type serviceSummary struct {
 	summary
-	App       string                     `json:"app"`
-	IP        string                     `json:"ip"`
-	Ports     map[string]api.ServicePort `json:"ports"`
-	AllPorts  bool                       `json:"all_ports,omitempty"`
-	Endpoints int                        `json:"endpoints"`
-	External  api.ExternalStatus         `json:"external,omitzero"`
+	App        string                     `json:"app"`
+	Apps       []string                   `json:"apps,omitempty"` // also has App
+	ResolvesTo []string                   `json:"resolves_to,omitempty"`
+	IP         string                     `json:"ip"`
+	Ports      map[string]api.ServicePort `json:"ports"`
+	AllPorts   bool                       `json:"all_ports,omitempty"`
+	Endpoints  int                        `json:"endpoints"`
+	External   api.ExternalStatus         `json:"external,omitzero"`
 }
 
 func summarizeService(s *api.Service) any {
 	return serviceSummary{
-		summary:   newSummary(&s.Meta, s.Status.Reason, s.Status.Message),
-		App:       s.Spec.App,
-		IP:        s.Effective.IP,
-		Ports:     s.Effective.Ports,
-		AllPorts:  api.Deref(s.Effective.AllPorts),
-		Endpoints: s.Status.Endpoints,
-		External:  s.Status.External,
+		summary:    newSummary(&s.Meta, s.Status.Reason, s.Status.Message),
+		App:        s.Spec.App,
+		Apps:       s.Spec.ListApps(),
+		ResolvesTo: s.Spec.ResolvesTo,
+		IP:         s.Effective.IP,
+		Ports:      s.Effective.Ports,
+		AllPorts:   api.Deref(s.Effective.AllPorts),
+		Endpoints:  s.Status.Endpoints,
+		External:   s.Status.External,
 	}
 }
 

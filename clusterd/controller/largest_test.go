@@ -92,6 +92,8 @@ var fillers = map[string]filler{
 	"VolumeDriver.Parameters": {entry: anyMap, beside: `"name":"a"`},
 	"VolumeDriver.MountFlags": {entry: anyList, beside: `"name":"a"`},
 	"ServiceSpec.Ports":       {entry: `"a#":{"port":^}`},
+	"ServiceSpec.Apps":        {entry: anyList, beside: `"app":null`},
+	"ServiceSpec.ResolvesTo":  {entry: addresses, beside: `"app":null`},
 	"ServiceSpec.AuthFor":     {entry: anyList, beside: `"ports":{"a0":{"port":1000}}`},
 	"ConfigSpec.BinaryData":   {entry: `"b#":"AAAA"`},
 	"SecretSpec.BinaryData":   {entry: `"b#":"AAAA"`},

@@ -51,3 +51,48 @@ func TestChangedServiceWritesOneSlice(t *testing.T) {
 		}
 	})
 }
+
+func TestServiceOfSeveralApps(t *testing.T) {
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		tc.rollOut("web", `{"image":"good:1","replicas":2,"ports":{"gossip":"7946"}}`, 20*time.Second)
+		tc.rollOut("db", `{"image":"good:1","stateful":{}}`, 20*time.Second)
+
+		put := func(name string, spec api.ServiceSpec) api.ServiceStatus {
+			services := client.Of(tc.client, api.Services)
+
+			_, err := services.Put(tc.ctx, &api.Service{Meta: api.Meta{Name: name, Namespace: tc.ns}, Spec: spec})
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			time.Sleep(time.Second)
+
+			svc, err := services.Get(tc.ctx, tc.ns, name)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			return svc.Status
+		}
+		readOwnEndpoints := func() []api.Endpoint {
+			slice, _ := client.Of(tc.client, api.EndpointSlices).Get(tc.ctx, tc.ns, "web-h0")
+			return api.Deref(slice).Spec.Addresses
+		}
+
+		put("web", api.ServiceSpec{App: "web", Ports: map[string]api.ServicePort{"gossip": {Port: 7946}}})
+
+		status := put("ring", api.ServiceSpec{Apps: []string{"web", "db", "typo"}})
+		if status.Endpoints != 3 || status.Reason != api.ReasonAppMissing {
+			t.Errorf("got %+v, want 3 endpoints and a missing app", status)
+		}
+
+		if got := readOwnEndpoints(); len(got) != 2 || got[0].Ports["gossip"] != 7946 {
+			t.Errorf("got the endpoints %+v of the app, want 2 with their port", got)
+		}
+
+		status = put("ring", api.ServiceSpec{ResolvesTo: []string{"db.example.com"}})
+		if got := readOwnEndpoints(); status != (api.ServiceStatus{ObservedGeneration: 2}) || got != nil {
+			t.Errorf("got %+v and the endpoints %+v, want no problem and no endpoints", status, got)
+		}
+	})
+}

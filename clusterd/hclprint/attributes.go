@@ -33,7 +33,8 @@ func (p *printer) listAttributes(o api.Any) (attributes object, variables []stri
 		p.linkPod(m.Namespace, spec)
 	case *api.Service:
 		// An early service names its app as text, so that Terraform creates it without waiting for the app.
-		if !api.Deref(p.module).EarlyServices[o.Ref()] {
+		// So does one with apps or publish_not_ready, whose pods need the name to find each other.
+		if !api.Deref(p.module).EarlyServices[o.Ref()] && !api.Deref(o.Spec.PublishNotReady) {
 			spec.replace("app", func(name string) any { return p.linkName(api.Apps.Ref(m.Namespace, name)) })
 		}
 	case *api.Route:

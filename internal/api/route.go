@@ -183,6 +183,16 @@ func (s RouteSpec) ServiceNames() []string {
 	return sortedKeys(all)
 }
 
+// MirrorNames returns the sorted names of the services that get copies of requests.
+func (s RouteSpec) MirrorNames() []string {
+	all := map[string]int{}
+	for _, p := range s.Rules() {
+		maps.Copy(all, p.Mirror)
+	}
+
+	return sortedKeys(all)
+}
+
 // RouteStatus is written by the route controller, except for Intent.
 type RouteStatus struct {
 	ObservedGeneration int64             `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`

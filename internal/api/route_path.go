@@ -156,6 +156,14 @@ func (p RoutePath) Weights() map[string]int {
 // SelectPort returns the name of the port of a service that gets the requests of the rule, or
 // an error if the service has no such port.
 func (s RouteSettings) SelectPort(service ServiceSpec) (string, error) {
+	if service.IsOutside() {
+		return "", errOutsideTarget
+	}
+
+	if len(service.Apps) > 0 {
+		return "", errors.New("has apps, and so no port: use a service with app and ports")
+	}
+
 	want := cmp.Or(s.Port, "http")
 	var names []string
 	for _, name := range sortedKeys(service.Ports) {

@@ -15,12 +15,12 @@ var Services = &Kind[*Service]{
 	Aliases: []string{"service", "svc"},
 	Scope:   Namespaced,
 	Parts:   []string{ExternalPart},
-	Doc:     "A virtual IP address and a DNS name for the ready pods of an app, or only the name if it has neither ports nor all_ports. Node ports or an external address let clients outside the cluster connect.",
+	Doc:     "A virtual IP address and a DNS name for the ready pods of an app, or only the name if it has neither ports nor all_ports. Such a name can also stand for several apps, or for a host outside the cluster. Node ports or an external address let clients outside the cluster connect.",
 	Indexes: map[string]func(*Service) string{
 		"app": func(s *Service) string { return s.Spec.App },
 	},
 	Columns: []Column[*Service]{
-		{Name: "APP", Of: func(s *Service) string { return s.Spec.App }},
+		{Name: "APP", Of: func(s *Service) string { return dash(strings.Join(s.Spec.ListApps(), ",")) }},
 		{Name: "IP", Of: func(s *Service) string { return dash(s.Effective.IP) }},
 		{Name: "PORTS", Of: func(s *Service) string { return s.Effective.portsColumn() }},
 		{Name: "ENDPOINTS", Of: endpointsColumn},
@@ -31,6 +31,10 @@ var Services = &Kind[*Service]{
 }
 
 func endpointsColumn(s *Service) string {
+	if s.Spec.IsOutside() {
+		return strings.Join(s.Spec.ResolvesTo, ",")
+	}
+
 	if s.Status.Reason == ReasonSleeping {
 		return string(ReasonSleeping)
 	}
@@ -43,13 +47,17 @@ type Service Declared[ServiceSpec, ServiceStatus]
 
 // ServiceSpec declares a service.
 type ServiceSpec struct {
-	App      string                 `json:"app" doc:"App in the same namespace whose ready pods get the connections. A service with all_ports, or without ports, may exist before its app."`
-	Ports    map[string]ServicePort `json:"ports,omitempty" doc:"Ports of the virtual IP address, by name. A service with neither ports nor all_ports has no virtual IP address: its name resolves to the ready pods, and clients can use all their ports."`
-	AllPorts *bool                  `json:"all_ports,omitempty" doc:"The virtual IP address forwards every port that ports does not list to the same port of a pod. If no pod is ready, running ones get the connections, so that peers can find each other. Routes use only ready pods. In the pods of the app, the name of the service resolves to the pod itself. The service may be created before its app. Default: false."`
-	Pods     string                 `json:"pods,omitempty" doc:"Which ready pods get the connections. ready: all. primary: the one that passes health.primary of the app. standby: the others. Connections to a pod that loses this role are ended." enum:"ready,primary,standby" default:"ready"`
-	Aliases  []string               `json:"aliases,omitempty" doc:"Further DNS names of the service in its namespace, such as db or shop_db_1. No other service of the namespace may have one of them as its name or alias."`
-	Affinity string                 `json:"affinity,omitempty" doc:"client_ip: all connections of a client go to the same pod, as long as that pod serves. none: connections are distributed over all ready pods." enum:"none,client_ip" default:"none"`
-	IP       string                 `json:"ip,omitempty" doc:"Virtual IP address. Defaults to a free address of the cluster's service range."`
+	App        string                 `json:"app,omitempty" doc:"App in the same namespace whose ready pods get the connections. A service with all_ports, or without ports, may exist before its app. Set one of app, apps and resolves_to."`
+	Apps       []string               `json:"apps,omitempty" doc:"Instead of app, for a service without ports: apps in the same namespace that share the name, such as a primary and its replicas. The name resolves to the ready pods of all of them."`
+	ResolvesTo []string               `json:"resolves_to,omitempty" doc:"Instead of app, for a service without ports: a host outside the cluster, such as a managed database. Either one DNS name, or IP addresses. Clients connect to the host itself, so their access rules must allow it. Routes cannot use the service."`
+	Ports      map[string]ServicePort `json:"ports,omitempty" doc:"Ports of the virtual IP address, by name. A service with neither ports nor all_ports has no virtual IP address: its name resolves to the ready pods, and clients can use all their ports."`
+	AllPorts   *bool                  `json:"all_ports,omitempty" doc:"The virtual IP address forwards every port that ports does not list to the same port of a pod. If no pod is ready, running ones get the connections, so that peers can find each other. Routes use only ready pods. In the pods of the app, the name of the service resolves to the pod itself. The service may be created before its app. Default: false."`
+	Pods       string                 `json:"pods,omitempty" doc:"Which ready pods get the connections. ready: all. primary: the one that passes health.primary of the app. standby: the others. Connections to a pod that loses this role are ended." enum:"ready,primary,standby" default:"ready"`
+	Aliases    []string               `json:"aliases,omitempty" doc:"Further DNS names of the service in its namespace, such as db or shop_db_1. No other service of the namespace may have one of them as its name or alias."`
+	Affinity   string                 `json:"affinity,omitempty" doc:"client_ip: all connections of a client go to the same pod, as long as that pod serves. none: connections are distributed over all ready pods." enum:"none,client_ip" default:"none"`
+	IP         string                 `json:"ip,omitempty" doc:"Virtual IP address. Defaults to a free address of the cluster's service range."`
+
+	PublishNotReady *bool `json:"publish_not_ready,omitempty" doc:"For a service without ports: its name and its SRV records also have the pods that run, but are not ready, so that peers can find each other first. Default: false."`
 
 	ExternalSpec
 	KeepClientAddress *bool `json:"keep_client_address,omitempty" doc:"Connections to node ports and external addresses go to pods on the node that receives them, so pods see the client's address. A node without a ready pod forwards them with its own address. Default: false."`
@@ -75,7 +83,7 @@ type ServicePort struct {
 // Validate returns all violations.
 func (s ServiceSpec) Validate() error {
 	var errs Errors
-	errs.Add("app", CheckName(s.App))
+	errs.Add("", s.validateTarget())
 	errs.Add("ports", s.validatePorts())
 	errs.Add("", s.validateWithoutPorts())
 	errs.Add("aliases", s.validateAliases())
@@ -104,7 +112,7 @@ func (s ServiceSpec) Validate() error {
 	return errs.Err()
 }
 
-// IsHeadless reports whether the service forwards no port, and so has no virtual IP. Its name resolves to its pods.
+// IsHeadless reports whether the service forwards no port, and so has no virtual IP. It is only a DNS name.
 func (s ServiceSpec) IsHeadless() bool { return len(s.Ports) == 0 && !Deref(s.AllPorts) }
 
 // validateWithoutPorts rejects the settings that have no effect without ports. Only listed ports are published outside
@@ -253,7 +261,7 @@ type ServiceStatus struct {
 	ObservedGeneration int64 `json:"observed_generation,omitempty" doc:"Generation of the spec that this status and the endpoints describe."`
 
 	Endpoints int    `json:"endpoints" doc:"Number of ready pods behind the service."`
-	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, sleeping, pods_not_ready, primary_check_missing or deleting. port_missing: at least one pod does not have a port of the service."`
+	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, sleeping, pods_not_ready, primary_check_missing or deleting. port_missing: at least one pod does not have a port of the service. With apps, app_missing means at least one of them."`
 	Message   string `json:"message,omitempty" doc:"The reason for people."`
 
 	External ExternalStatus `json:"external,omitzero" doc:"External addresses and their node. Written only by the address controller."`
@@ -342,7 +350,7 @@ type Endpoint struct {
 	IP       string         `json:"ip"`
 	Ports    map[string]int `json:"ports" doc:"Port numbers of the pod, by name of the service port."`
 	Draining bool           `json:"draining,omitempty" doc:"The pod gets no new connections. Open connections continue."`
-	Fallback bool           `json:"fallback,omitempty" doc:"Only with draining, in a service with all_ports: the pod runs, but is not ready. It gets new connections while no pod is ready, except those of routes."`
+	Fallback bool           `json:"fallback,omitempty" doc:"Only with draining: the pod runs, but is not ready. In a service with all_ports, it gets new connections while no pod is ready, except those of routes. In an app, services with publish_not_ready resolve to it."`
 	Host     string         `json:"host,omitempty" doc:"Own DNS label of the pod below the app's name, for the ordinals of stateful apps. It resolves even if the pod is not ready."`
 
 	Unhealthy bool `json:"unhealthy,omitempty" doc:"The pod was ready, and fails its health check, as all pods of its app have. It gets new connections unless it is draining."`

@@ -326,7 +326,11 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Services.Ref(s.Meta.Namespace, s.Meta.Name), pods, deps)
 
-	x.Summary = fmt.Sprintf("forwards connections to %d pods of app %s", s.Status.Endpoints, s.Spec.App)
+	x.Summary = fmt.Sprintf("forwards connections to %d pods of %s", s.Status.Endpoints, s.Spec.DescribeTarget())
+	if s.Spec.IsHeadless() {
+		x.Summary = fmt.Sprintf("resolves to %d ready pods of %s", s.Status.Endpoints, s.Spec.DescribeTarget())
+	}
+
 	if ports := listTCPPorts(s); len(ports) > 0 {
 		x.Summary += "; it has TCP " + formatPorts(ports)
 	}
@@ -337,6 +341,14 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 		x.Summary = "the service is being deleted"
 
 		return x.Explanation
+	case s.Spec.IsOutside():
+		x.Summary = "resolves to " + s.Spec.DescribeTarget() + ", which the cluster does not check"
+
+		return x.Explanation
+	case s.Status.Reason == api.ReasonAppMissing && s.Status.Endpoints > 0:
+		const fix = "Create it, or correct apps of the service."
+
+		x.addWarning(newCause(x.Object, s.Status.Reason, s.Status.Message, fix))
 	case s.Status.Reason == api.ReasonSleeping:
 		x.Summary = s.Status.Message + "; other connections are refused until then"
 	case s.Status.Reason == api.ReasonNoReplicas:
@@ -350,6 +362,10 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 
 		if api.Deref(s.Effective.AllPorts) && s.Status.Reason == api.ReasonPodsNotReady {
 			x.Summary += "; until one is, running pods get the connections, except those of routes"
+		}
+
+		if api.Deref(s.Effective.PublishNotReady) && s.Status.Reason == api.ReasonPodsNotReady {
+			x.Summary += "; the name resolves to the running pods"
 		}
 	}
 

@@ -113,7 +113,7 @@ func (x *explanation) addFactsOfBackends(s RouteState) (pods []*api.Pod) {
 
 	for _, name := range slices.Sorted(maps.Keys(s.Services)) {
 		service := s.Services[name]
-		if service == nil {
+		if service == nil || service.Spec.App == "" { // a route cannot use a service without one app
 			continue
 		}
 

@@ -66,19 +66,28 @@ func (s subject) fixOfService(c api.FailedConnection, service *api.Service, ifNe
 	name := "Service " + s.formatServiceName(service)
 	details := ifNeeded + "see:\n  " + whyCommand(service.Ref())
 	ports := listTCPPorts(service)
+	leadsTo := name + " leads to " + service.Spec.DescribeTarget()
 	isToService := c.Address == service.Effective.IP // and not to a pod, which has its own ports
 
+	has := "has"
+	if len(service.Spec.Apps) > 1 {
+		has = "have"
+	}
+
 	switch {
+	case service.Spec.IsOutside():
+		return fmt.Sprintf("%s stands for %s. %scheck resolves_to of the service, the port, that the host is up, "+
+			"and the firewalls on the way.", name, service.Spec.DescribeTarget(), ifNeeded)
 	case c.Port != 0 && isToService && len(ports) > 0 && !slices.Contains(ports, c.Port):
 		return fmt.Sprintf("%s has no port %d, only %s. %scorrect the port in the program or in the service.",
 			name, c.Port, formatPorts(ports), ifNeeded)
 	case service.Status.Reason == api.ReasonNoReplicas:
-		return fmt.Sprintf("%s leads to app %s, which has replicas = 0. %s", name, service.Spec.App, details)
+		return leadsTo + ", which has replicas = 0. " + details
 	case service.Status.Endpoints == 0:
-		return fmt.Sprintf("%s leads to app %s, which has no ready pod. %s", name, service.Spec.App, details)
+		return leadsTo + ", which " + has + " no ready pod. " + details
 	}
 
-	state := fmt.Sprintf("%s leads to app %s, which has ready pods", name, service.Spec.App)
+	state := leadsTo + ", which " + has + " ready pods"
 
 	switch closed := s.findClosedPorts(service); {
 	case closed != "":
@@ -95,6 +104,10 @@ func (s subject) fixOfService(c api.FailedConnection, service *api.Service, ifNe
 
 // findClosedPorts describes a pod that does not listen where a service sends, or returns "".
 func (s subject) findClosedPorts(service *api.Service) string {
+	if service.Effective.IsHeadless() {
+		return ""
+	}
+
 	for _, p := range s.deps.listPods(service.Meta.Namespace, service.Spec.App) {
 		if isLive(p) && closesPortOf(service)(p, p.Status.Facts) {
 			return DescribeClosedPorts(p.Status.Facts)
@@ -249,10 +262,16 @@ func (s subject) fixOfDenial(c api.FailedConnection, service *api.Service) strin
 
 	port := c.Port
 
-	// Access rules name the app and the port of its pods, and not those of its service.
-	if service != nil {
+	// Access rules name what is behind a service: an outside host, or the app and the port of its pods.
+	switch {
+	case service == nil:
+	case service.Spec.App != "":
 		to = "app/" + service.Meta.Namespace + "/" + service.Spec.App
 		port = s.findTargetPort(service, c.Port)
+	case service.Spec.OutsideHost() != "":
+		to = service.Spec.OutsideHost()
+	case hostRE.MatchString(c.Address): // it tells which of several apps or addresses was meant
+		to = c.Address
 	}
 
 	command := whyCommand(client) + " --to " + to

@@ -14,6 +14,7 @@ import (
 // RouteState has what a route depends on.
 type RouteState struct {
 	Services    map[string]*api.Service // by name; nil if one does not exist
+	Mirrors     []*api.Service          // that get copies of requests; nil if one does not exist
 	Backends    map[string]Backend      // by name of the service
 	Pods        []*api.Pod              // of the services without endpoints
 	Protections Protections
@@ -108,6 +109,12 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.addProblem(api.StateHealthy, newCause(x.Object, api.ReasonHostRevoked, s.Revoked.Error(), fix))
 	}
 
+	for _, mirror := range s.Mirrors {
+		if problem, exists := FindMirrorProblem(mirror); exists {
+			x.addWarning(problem)
+		}
+	}
+
 	pods := x.addFactsOfBackends(s)
 	x.addFailingRoute(r)
 	x.addChecked(pods)
@@ -121,7 +128,7 @@ func describeApps(services map[string]*api.Service) string {
 	var apps []string
 
 	for _, service := range services {
-		if service != nil {
+		if service != nil && service.Spec.App != "" {
 			apps = append(apps, "app "+service.Spec.App)
 		}
 	}
@@ -360,6 +367,18 @@ func FindRuleProblems(r *api.Route, services map[string]*api.Service) (problems 
 	}
 
 	return problems
+}
+
+// FindMirrorProblem returns why a service cannot get copies of requests, if it is only a name. It may be nil.
+func FindMirrorProblem(mirror *api.Service) (problem api.ObjectCause, exists bool) {
+	if mirror == nil || !mirror.Effective.IsHeadless() {
+		return problem, false
+	}
+
+	message := "the mirror " + mirror.Meta.Name + " is only a DNS name for " + mirror.Effective.DescribeTarget() +
+		", so it gets no requests"
+
+	return newCause(mirror.Ref(), api.ReasonPortMissing, message, "Mirror to a service with app and ports."), true
 }
 
 // FindBackendProblems returns why the app of a service would not get the requests of a route, judged by their specs.

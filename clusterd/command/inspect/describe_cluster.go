@@ -16,6 +16,11 @@ import (
 )
 
 func (d *describer) printService(ctx context.Context, s *api.Service) error {
+	endpoints := fmt.Sprint(s.Status.Endpoints)
+	if s.Effective.IsOutside() {
+		endpoints = ""
+	}
+
 	d.printSection("Status", output.FormatFields(
 		"ip", s.Effective.IP,
 		"ipv6", d.findIPv6(ctx, s.Effective.IP),
@@ -23,23 +28,29 @@ func (d *describer) printService(ctx context.Context, s *api.Service) error {
 		"held by", s.Status.External.Node,
 		"dns", api.ServiceDNSName(s.Meta.Namespace, s.Meta.Name),
 		"aliases", strings.Join(s.Effective.Aliases, ", "),
-		"endpoints", fmt.Sprint(s.Status.Endpoints),
+		"resolves to", strings.Join(s.Effective.ResolvesTo, ", "),
+		"endpoints", endpoints,
 		"message", cmp.Or(s.Status.Message, s.Status.External.Message)))
 
 	return d.printEndpoints(ctx, s)
 }
 
 func (d *describer) printEndpoints(ctx context.Context, s *api.Service) error {
-	filter := client.By("service", s.Meta.Name)
+	var endpoints []*api.Endpoints
 
-	endpoints, _, err := client.Of(d.client, api.EndpointSlices).List(ctx, s.Meta.Namespace, filter)
-	if api.Is(err, api.Denied) { // the right to read services does not include endpoints
-		d.printSection("Endpoints", []string{"not shown: " + cli.Message(err)})
-		return nil
-	}
+	index, owners := s.EndpointOwners()
+	for _, owner := range owners {
+		owned, _, err := client.Of(d.client, api.EndpointSlices).List(ctx, s.Meta.Namespace, client.By(index, owner))
+		if api.Is(err, api.Denied) { // the right to read services does not include endpoints
+			d.printSection("Endpoints", []string{"not shown: " + cli.Message(err)})
+			return nil
+		}
 
-	if err != nil {
-		return err
+		if err != nil {
+			return err
+		}
+
+		endpoints = append(endpoints, owned...)
 	}
 
 	t := output.Table{Header: []string{"POD", "NODE", "IP", "PORTS", "STATE"}}

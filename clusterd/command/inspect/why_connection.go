@@ -64,7 +64,8 @@ func (c commands) printConnection(ctx context.Context, cl *client.Client, ref ap
 	}
 
 	if from.Host != "" {
-		return cli.Usagef("--from must not be a DNS name, got %q: use the address of the client", f.from)
+		return cli.Usagef("--from must not be a DNS name, got %q: use the address of the client",
+			cmp.Or(f.from, from.Host))
 	}
 
 	if to.OpenPorts, err = readOpenPorts(ctx, cl, to.Workload); err != nil && !api.Is(err, api.Denied) {
@@ -209,7 +210,8 @@ func findPeer(
 
 	switch {
 	case service != nil:
-		party, err = readParty(ctx, c, service.Ref())
+		label, _, _ := strings.Cut(p.Name, ".")
+		party, err = readServiceParty(ctx, c, service, label)
 	case p.Type == api.PeerWorkload:
 		// A name without a kind may be that of an app, a job or a service. If none exists, the app's error is reported.
 		party, err = readParty(ctx, c, api.Ref{Kind: cmp.Or(kind, api.Apps.Name), Namespace: p.Namespace, Name: p.Name})
@@ -333,10 +335,33 @@ func readParty(ctx context.Context, c *client.Client, ref api.Ref) (party netpol
 			return party, err
 		}
 
-		return readParty(ctx, c, api.Apps.Ref(ref.Namespace, service.Spec.App))
+		return readServiceParty(ctx, c, service, "")
 	default:
 		return party, cli.Usagef("%s has no access rules: name an app, job, pod or service", ref)
 	}
+}
+
+// readServiceParty is readParty for what is behind a service. label is the first one of the name by which the user
+// has named it, and selects one of several apps if it is that of a member, such as replica-0.
+func readServiceParty(
+	ctx context.Context, c *client.Client, service *api.Service, label string,
+) (netpolicy.Party, error) {
+	apps := service.Spec.ListApps()
+	if app := findAppOfMember(service, label); app != "" {
+		apps = []string{app}
+	}
+
+	switch addresses := service.Spec.OutsideAddresses(); {
+	case len(apps) == 1:
+		return readParty(ctx, c, api.Apps.Ref(service.Meta.Namespace, apps[0]))
+	case len(addresses) == 1:
+		return identifyAddress(ctx, c, addresses[0])
+	case service.Spec.OutsideHost() != "":
+		return netpolicy.Party{Host: service.Spec.OutsideHost()}, nil
+	}
+
+	return netpolicy.Party{}, cli.Usagef("service %s stands for %s, whose access rules may differ: name one of them",
+		service.Meta.Name, service.Spec.DescribeTarget())
 }
 
 // readWorkloadParty is readParty for an app or a job. The party is hidden if the user may not read it.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -54,7 +55,7 @@ func findService(ctx context.Context, c *client.Client, namespace string, labels
 
 	for _, s := range services {
 		hasName := s.Meta.Name == name || slices.Contains(s.Spec.Aliases, name)
-		hasPod := len(labels) == 1 || labels[0] == "tasks" || strings.HasPrefix(labels[0], s.Spec.App+"-")
+		hasPod := len(labels) == 1 || labels[0] == "tasks" || findAppOfMember(s, labels[0]) != ""
 
 		if hasName && hasPod {
 			return s, nil
@@ -62,4 +63,14 @@ func findService(ctx context.Context, c *client.Client, namespace string, labels
 	}
 
 	return nil, err
+}
+
+// findAppOfMember returns the app of a service that has a member with a name such as db-0, or "".
+func findAppOfMember(s *api.Service, member string) string {
+	app, ordinal, _ := strings.CutLast(member, "-")
+	if _, err := strconv.Atoi(ordinal); err != nil || !slices.Contains(s.Spec.ListApps(), app) {
+		return ""
+	}
+
+	return app
 }

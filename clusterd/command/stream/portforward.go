@@ -93,6 +93,11 @@ func (c commands) findForwardTarget(ctx context.Context, arg string, pairs []por
 		return "", err
 	}
 
+	if svc.Spec.App == "" {
+		return "", fmt.Errorf("service %s is only a DNS name for %s: forward to an app or a pod",
+			name, svc.Spec.DescribeTarget())
+	}
+
 	app, err := client.Of(cl, api.Apps).Get(ctx, c.Cluster.Namespace(), svc.Spec.App)
 	if err != nil {
 		return "", err

@@ -39,7 +39,7 @@ func listOpenPorts(snap *reconcile.Snapshot, ref api.Ref) []api.PeerPort {
 }
 
 func listAppOfService(_ *reconcile.Snapshot, s *api.Service) []api.Ref {
-	return []api.Ref{api.Apps.Ref(s.Meta.Namespace, s.Spec.App)}
+	return reconcile.If(s.Spec.App != "", api.Apps.Ref(s.Meta.Namespace, s.Spec.App))
 }
 
 func listAppsOfRoute(snap *reconcile.Snapshot, r *api.Route) (apps []api.Ref) {

@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
@@ -11,19 +12,23 @@ import (
 )
 
 // The name of an app resolves to its ready pods, and the name of an ordinal to the pod of that ordinal,
-// as with headless services in Kubernetes. Nodes resolve both from endpoint slices. An app with a service
-// needs no slices of its own unless it is stateful, because the slices of the service have the pods.
+// as with headless services in Kubernetes. Nodes resolve both from endpoint slices. An app whose services
+// all have a virtual IP needs no slices of its own unless it is stateful, because those of the services have the pods.
+// A service without ports takes its SRV records from the slices of its apps.
 
 // planHeadless returns the changes of the endpoint slices of an app. A nil app does not exist any more.
 // Pods with an ordinal are listed as soon as they have an address, because the members of a cluster have
 // to find each other before they are ready.
-func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*api.Endpoints) (p plan) {
-	if app == nil || (hasService && app.Effective.Stateful == nil) {
+func planHeadless(app *api.App, services []*api.Service, pods []*api.Pod, existing []*api.Endpoints) (p plan) {
+	if app == nil || !needsOwnSlices(app, services) {
 		p.remove = existing
 		return p
 	}
 
 	unhealthy := findUnhealthyPods(app, pods, existing)
+	publishesNotReady := slices.ContainsFunc(services, func(s *api.Service) bool {
+		return api.Deref(s.Effective.PublishNotReady)
+	})
 
 	wanted := map[string]api.Endpoint{}
 	for _, pod := range pods {
@@ -36,12 +41,17 @@ func planHeadless(app *api.App, hasService bool, pods []*api.Pod, existing []*ap
 		}
 		if pod.Spec.Ordinal != nil {
 			e.Host = api.OrdinalName(app.Meta.Name, *pod.Spec.Ordinal)
+		}
+
+		// Without a service, only ordinals have SRV records.
+		if e.Host != "" || len(services) > 0 {
 			e.Ports = listNamedPorts(pod)
 		}
 
 		unhealthy.mark(&e)
+		e.Fallback = publishesNotReady && e.Draining && isRunning(pod)
 
-		isListed := !e.Draining || e.Unhealthy || e.Host != ""
+		isListed := !e.Draining || e.Unhealthy || e.Fallback || e.Host != ""
 		if e.IP == "" || pod.Status.Phase.HasEnded() || !isListed {
 			continue
 		}
@@ -85,7 +95,7 @@ func NewHeadlessLoop() reconcile.Loop {
 		Watch: []reconcile.Source{
 			reconcile.Each(api.Apps),
 			reconcile.OwnerOf(api.Pods, api.Apps, func(p *api.Pod) string { return p.Spec.App }),
-			reconcile.OwnerOf(api.Services, api.Apps, func(s *api.Service) string { return s.Spec.App }),
+			reconcile.On(api.Services, listAppsOfService),
 			reconcile.OwnerOf(api.EndpointSlices, api.Apps, func(e *api.Endpoints) string { return e.Spec.App }),
 			reconcile.On(api.Nodes, listUnreachableApps),
 		},
@@ -97,8 +107,8 @@ func NewHeadlessLoop() reconcile.Loop {
 func reconcileHeadless(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
 	app := reconcile.Get(r.Snapshot, api.Apps, r.Ref.Namespace, r.Ref.Name)
 	existing := reconcile.By(r.Snapshot, api.EndpointSlices, "app", r.Ref.Namespace, r.Ref.Name)
-	hasService := len(listServices(r.Snapshot, r.Ref.Namespace, r.Ref.Name)) > 0
-	p := planHeadless(app, hasService, listReachablePods(r.Snapshot, r.Ref.Namespace, r.Ref.Name), existing)
+	services := servicesByApp.List(r.Snapshot, r.Ref.Namespace, r.Ref.Name)
+	p := planHeadless(app, services, listReachablePods(r.Snapshot, r.Ref.Namespace, r.Ref.Name), existing)
 
 	writes := p.writes()
 	if len(writes) > 0 {

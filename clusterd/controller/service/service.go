@@ -104,14 +104,18 @@ func planService(
 	spec = withHold(spec, svc, app, p.status.Endpoints+failOpen > 0, awaitsPod)
 	spec.Excluded = excluded
 
-	p.updateSlices(sliceTemplate{
+	p.updateSlices(newServiceTemplate(svc, spec), existing, wanted)
+
+	return p
+}
+
+func newServiceTemplate(svc *api.Service, spec api.EndpointsSpec) sliceTemplate {
+	return sliceTemplate{
 		owner:  api.Services.Ref(svc.Meta.Namespace, svc.Meta.Name),
 		labels: svc.Meta.Labels,
 		spec:   spec,
 		name:   func(n int) string { return api.Label(svc.Meta.Name, fmt.Sprintf("-%d", n)) },
-	}, existing, wanted)
-
-	return p
+	}
 }
 
 // newSliceSpec returns what all endpoint slices of a service have in common. The app may be nil.
@@ -238,7 +242,7 @@ func NewLoop() reconcile.Loop {
 }
 
 func listServices(snap *reconcile.Snapshot, namespace, app string) []api.Ref {
-	return reconcile.ListRefs(api.Services, reconcile.By(snap, api.Services, "app", namespace, app)...)
+	return reconcile.ListRefs(api.Services, servicesByApp.List(snap, namespace, app)...)
 }
 
 // listRestrictedServices returns the services whose slices may have the rules of an access group.
@@ -260,16 +264,23 @@ func reconcileService(ctx context.Context, r *reconcile.Request, held *holds) (t
 
 	next := api.Deref(svc) // a copy that gets the new status; empty if the service was deleted
 	app := reconcile.Get(r.Snapshot, api.Apps, namespace, next.Effective.App)
-	target := access.ReadTarget(r.Snapshot, api.Apps.Ref(namespace, next.Effective.App))
-
-	pods := listReachablePods(r.Snapshot, namespace, next.Effective.App)
-	if next.Effective.Pods == api.PodsPrimary { // no other pod can replace the primary, even if it is unreachable
-		pods = reconcile.By(r.Snapshot, api.Pods, "app", namespace, next.Effective.App)
-	}
-
 	holdLeft := held.update(r.Snapshot, r.Ref, app, api.Now())
 
-	p := planService(svc, app, target, pods, existing, holdLeft > 0)
+	var p plan
+
+	if svc != nil && svc.Effective.App == "" {
+		p = planName(svc, readPodsByApp(r.Snapshot, svc), existing)
+	} else {
+		target := access.ReadTarget(r.Snapshot, api.Apps.Ref(namespace, next.Effective.App))
+
+		pods := listReachablePods(r.Snapshot, namespace, next.Effective.App)
+		if next.Effective.Pods == api.PodsPrimary { // no other pod can replace the primary, even if it is unreachable
+			pods = reconcile.By(r.Snapshot, api.Pods, "app", namespace, next.Effective.App)
+		}
+
+		p = planService(svc, app, target, pods, existing, holdLeft > 0)
+	}
+
 	p.status.External = next.Status.External // the address controller writes it
 
 	writes := p.writes()

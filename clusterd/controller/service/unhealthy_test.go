@@ -112,7 +112,7 @@ func TestPodsThatFailTheirCheck(t *testing.T) {
 				t.Errorf("the status has %d endpoints, want the %d ready ones", p.status.Endpoints, want)
 			}
 
-			if got := describeEndpoints(planHeadless(app, false, pods, nil), len(pods)); got != c.want {
+			if got := describeEndpoints(planHeadless(app, nil, pods, nil), len(pods)); got != c.want {
 				t.Errorf("without a service: got %q, want %q", got, c.want)
 			}
 		})
@@ -133,7 +133,7 @@ func TestOnlyReadyPodPassesTurnOn(t *testing.T) {
 			return planService(svc, app, api.EndpointsTarget{}, pods, existing, false)
 		},
 		"no service": func(pods []*api.Pod, existing []*api.Endpoints) plan {
-			return planHeadless(app, false, pods, existing)
+			return planHeadless(app, nil, pods, existing)
 		},
 	} {
 		for _, state := range []string{"gone", "new", "stuck", "unreachable", "healed"} {
@@ -158,7 +158,7 @@ func TestOnlyReadyPodPassesTurnOn(t *testing.T) {
 	app.Status.History = []api.Rollout{app.Status.Rollout}
 	app.Status.Rollout = api.Rollout{Phase: api.RolloutInProgress, Revision: "new"}
 
-	p := planHeadless(app, false, []*api.Pod{newPodInState(0, "new"), spared}, nil)
+	p := planHeadless(app, nil, []*api.Pod{newPodInState(0, "new"), spared}, nil)
 	if got := describeEndpoints(p, 2); got != "- serves+spared" {
 		t.Errorf("the failure begins in the middle of a rollout: got %q", got)
 	}

@@ -336,6 +336,9 @@ func (c *converter) convertBackend(in *ingress, backend *node, match api.RoutePa
 	if service := c.findService(in.namespace, name.Text()); service == nil {
 		backend.Report("the input has no such service, so the apply fails: " +
 			"add it, and set port if it has several")
+	} else if service.Spec.IsOutside() {
+		backend.Report("a route cannot use a service with resolves_to, so the apply fails: replace service "+
+			"with url for %s, and add that host to allow.urls of the namespace", service.Spec.ResolvesTo[0])
 	} else if selected, exists := selectPort(service.Spec, port.Text()); exists {
 		r.Port = selected
 		c.reportRefusedClients(in, name)
@@ -375,7 +378,7 @@ func selectPort(service api.ServiceSpec, wanted string) (name string, exists boo
 
 // reportRefusedClients reports a backend whose NetworkPolicy allows only pods, such as those of an ingress controller.
 func (c *converter) reportRefusedClients(in *ingress, service *node) {
-	from := api.Deref(c.findApp(c.byID[id{kindService, in.namespace, service.Text()}]).app().Access).From
+	from := api.Deref(c.findApps(c.byID[id{kindService, in.namespace, service.Text()}])[0].app().Access).From
 
 	isClient := func(entry string) bool {
 		peer, err := api.ParsePeer(entry, defaultNamespace)

@@ -109,6 +109,7 @@ func (c *converter) convert() {
 	c.convertEach(kindAutoscaler, c.convertAutoscaler)
 	c.convertEach(kindBudget, c.convertBudget)
 	c.convertEach(kindClaim, c.chooseWriters)
+	c.convertEach(kindService, c.declareServicePorts)
 	c.convertEach(kindService, c.convertService)
 	c.convertNetworkPolicies()
 	c.convertIngresses()

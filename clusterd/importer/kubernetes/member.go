@@ -2,22 +2,21 @@ package kubernetes
 
 import (
 	"cmp"
+	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // The members of a StatefulSet are NAME-ORDINAL, and resolve below each service of their app, as in Kubernetes.
 // This file handles what differs.
 
-var (
-	// ownDomain matches commands that print the full name of a pod, or its domain.
-	ownDomain = regexp.MustCompile(`hostname +(-[fd]|--fqdn|--long|--domain)\b`)
-	// srvLookup matches settings of programs that look up SRV records.
-	srvLookup = regexp.MustCompile(`(?i)\._(tcp|udp)\.|[-_+]srv|dnssrv`)
-)
+// ownDomain matches commands that print the full name of a pod, or its domain.
+var ownDomain = regexp.MustCompile(`hostname +(-[fd]|--fqdn|--long|--domain)\b`)
 
 // hasSetting reports whether a setting of a workload matches a pattern.
 func (w *workload) hasSetting(pattern *regexp.Regexp) bool {
@@ -58,47 +57,65 @@ func (c *converter) checkMemberNames(w *workload, spec *node) {
 	}
 }
 
-// checkHeadlessPorts reports the named ports of a headless Service whose SRV records the members of a StatefulSet
-// may miss. Clients can connect to any port.
-func checkHeadlessPorts(w *workload, ports *node) {
-	// Use marks the key as handled, so that the import does not report it as left out.
-	ports.Use()
-
-	if w.kind != kindStatefulSet {
+// declareServicePorts gives the apps of a headless Service its named ports. In Kubernetes, SRV records have the port
+// names of the Service, and here those of the apps. Programs often compute these names, so all of them are declared.
+// This must precede the conversion of other Services, whose default target depends on the names of an app's ports.
+func (c *converter) declareServicePorts(o *object) {
+	if !c.isHeadless(o) {
 		return
 	}
 
-	for _, n := range ports.Items() {
-		name := n.Get("name").Text()
-		number := w.findPort(findTarget(n))
-		declared := w.template.AllPorts()
-		protocol := strings.ToLower(cmp.Or(n.Get("protocol").Text(), "TCP"))
+	for _, w := range c.selectApps(o) {
+		for _, n := range o.root.Get("spec", "ports").Items() {
+			name := n.Get("name").Text()
+			number := w.findPort(findTarget(n))
+			protocol := strings.ToLower(cmp.Or(n.Get("protocol").Text(), "TCP"))
+			declared, isTaken := w.template.AllPorts()[name]
 
-		// A port without a name has no SRV record, and number is 0 if the pods lack the target port. If the app
-		// declares the port under the same name, the record stays the same.
-		if name == "" || number == 0 || declared[name].Number() == number || !w.hasSetting(srvLookup) {
-			continue
+			switch {
+			// A port without a name has no SRV record, and number is 0 if the pods lack the target port.
+			case name == "" || number == 0 || protocol == "sctp":
+			case declared.Number() == number && declared.Protocol() == protocol:
+			case isTaken || api.CheckName(name) != nil:
+				n.Report("has no SRV record for app %s, which cannot have port %d under this name: "+
+					"if clients look it up, give them the name in ports of the app", w.ref.Name, number)
+			default:
+				port := strings.TrimSuffix(fmt.Sprintf("%d/%s", number, protocol), "/tcp")
+				declarePort(w.template, name, api.Port(port))
+			}
 		}
-
-		n.Report("SRV records have the names of the app's ports: if members look this one up, "+
-			`declare %s = "%d/%s" in ports of app %s`, name, number, protocol, w.ref.Name)
 	}
 }
 
-// checkUnreadyAddresses reports publishNotReadyAddresses, unless only the names of members need it. Those always
-// resolve before a pod is ready.
-func checkUnreadyAddresses(o *object, w *workload) {
-	key := o.root.Get("spec", "publishNotReadyAddresses")
-	if !key.Bool() {
-		return
+// declarePort adds a name for a port to the container that has this port, or else to the main one.
+func declarePort(template *api.PodTemplate, name string, port api.Port) {
+	for key, sidecar := range template.Sidecars {
+		if slices.Contains(slices.Collect(maps.Values(sidecar.Ports)), port) {
+			template.Sidecars[key] = withPort(sidecar, name, port)
+			return
+		}
 	}
 
-	// ownName finds the name of the Service itself in a setting, but not as part of a member's name, such as db-0.db.
-	ownName := regexp.MustCompile(`(^|[^a-z0-9.-])` + regexp.QuoteMeta(o.name) + `($|[^a-z0-9-])`)
-	isHeadless := o.root.Get("spec", "clusterIP").Text() == "None"
+	template.Container = withPort(template.Container, name, port)
+}
 
-	if w.kind != kindStatefulSet || !isHeadless || w.hasSetting(ownName) {
-		key.Report("the name of the service leads only to ready pods: if they need each other to become ready, " +
-			"make the app stateful, and list its members as NAME-0.SERVICE; for other clients, set all_ports = true")
+// withPort returns a container with one more port. Checks that have relied on its only port then name that.
+func withPort(container api.Container, name string, port api.Port) api.Container {
+	if health := container.Health; health != nil && len(container.Ports) == 1 && container.Ports["http"] == "" {
+		only := importer.SortedKeys(container.Ports)[0]
+
+		if health.HTTP != "" || health.TCP != nil || health.GRPC != nil {
+			health.Port = cmp.Or(health.Port, only)
+		}
+
+		for _, check := range []*api.Check{health.Start, health.Ready, health.Live} {
+			if check != nil && (check.HTTP != "" || check.TCP != nil || check.GRPC != nil) {
+				check.Port = cmp.Or(check.Port, only)
+			}
+		}
 	}
+
+	importer.Put(&container.Ports, name, port)
+
+	return container
 }

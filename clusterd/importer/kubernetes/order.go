@@ -49,31 +49,33 @@ func (g graph) listNext(w *workload) []*workload { return g[w] }
 // Normally a client waits for a service, and the service waits for its app, the server. If two apps need each other,
 // that would be a cycle in Terraform. Their services are therefore created early: they do not wait for their apps.
 func (c *converter) orderWorkloads() {
-	type use struct {
-		client, server *workload
-		service        api.Ref
-	}
-
 	var uses []use
 
 	needs := graph{} // from clients to servers; it may have cycles
 	for _, w := range c.workloads {
-		for _, service := range c.findUsedServices(w) {
-			server := c.findApp(service)
-			uses = append(uses, use{w, server, service.ref})
-			needs[w] = append(needs[w], server)
+		for _, u := range slices.Concat(c.findPeerUses(w), c.findUses(w)) {
+			c.result.DependOn(w.ref, u.service.ref)
+
+			if u.server == nil {
+				continue
+			}
+
+			uses = append(uses, u)
+			needs[w] = append(needs[w], u.server)
+
+			if u.isNeededByServer {
+				needs[u.server] = append(needs[u.server], w)
+			}
 		}
 	}
 
 	// A use is mutual if the server also needs the client, directly or through other workloads.
 	isMutual := func(u use) bool { return importer.CanReach(u.server, u.client, needs.listNext) }
 
-	isEarly := map[api.Ref]bool{}
+	isEarly := map[*object]bool{}
 	for _, u := range uses {
-		c.result.DependOn(u.client.ref, u.service)
-
 		if isMutual(u) {
-			c.result.CreateEarly(u.service)
+			c.result.CreateEarly(u.service.ref)
 			isEarly[u.service] = true
 		}
 	}
@@ -91,27 +93,39 @@ func (c *converter) orderWorkloads() {
 	c.orderHooks(waits)
 }
 
-// findApp returns the workload behind a Service. The Service must have a counterpart: the object of clusterd that it
-// was converted to.
-func (c *converter) findApp(service *object) *workload {
-	app := api.Apps.Ref(service.ref.Namespace, service.counterpart.(*api.Service).Spec.App)
-	return c.workloads[slices.IndexFunc(c.workloads, func(w *workload) bool { return w.ref == app })]
+// use says that a workload reaches an app through a Service.
+type use struct {
+	client  *workload
+	service *object
+	server  *workload // nil for a host outside the cluster
+
+	// isNeededByServer means that the server may become ready only after the client has connected, as the query
+	// frontend of Loki does. Its Service then publishes pods that are not ready.
+	isNeededByServer bool
 }
 
-// hostInText matches what can be a host name: a whole value, a host in a URL or option, or a name with a port.
-var hostInText = regexp.MustCompile(`^([a-z0-9.-]+)$|(?://|@|-h |(?i:host)["']?[ =:]+["']?)([a-z0-9.-]+)|` +
-	`(?:^|[\s=,"'])([a-z0-9.-]+):\d`)
+// findApps returns the workloads behind a Service, which are none if it is left out or stands for an outside host.
+func (c *converter) findApps(service *object) (apps []*workload) {
+	names := api.Deref(c.findService(service.namespace, service.name)).Spec.ListApps()
 
-// findUsedServices returns the services whose names are in the settings of a workload, also within the host name of a
-// StatefulSet's member, such as db-0.db. A StatefulSet always uses its headless Service, because scripts compute the
-// names of members.
-func (c *converter) findUsedServices(w *workload) (services []*object) {
-	if governing := c.findGoverningService(w); governing != nil {
-		if service, ok := governing.counterpart.(*api.Service); ok && service.Spec.IsHeadless() {
-			services = append(services, governing)
+	for _, w := range c.workloads {
+		if w.app() != nil && w.namespace == service.namespace && slices.Contains(names, w.ref.Name) {
+			apps = append(apps, w)
 		}
 	}
 
+	return apps
+}
+
+// hostInText matches what can be a host name: a whole value, a host in a URL or option, a name with a port, or one
+// in a lookup such as dns+HOST or _grpc._tcp.HOST.
+var hostInText = regexp.MustCompile(`^([a-z0-9.-]+)$|` +
+	`(?://|@|-h |(?i:host)["']?[ =:]+["']?|dns[a-z]*\+|\._(?:tcp|udp)\.)([a-z0-9.-]+)|` +
+	`(?:^|[\s=,"'])([a-z0-9.-]+):\d`)
+
+// findUses returns how a workload uses the services whose names are in its settings, also within the host name of a
+// StatefulSet's member, such as db-0.db.
+func (c *converter) findUses(w *workload) (uses []use) {
 	find := func(host string) *object {
 		name, domain, _ := strings.Cut(host, ".")
 		namespace, _, _ := strings.Cut(domain, ".")
@@ -122,19 +136,71 @@ func (c *converter) findUsedServices(w *workload) (services []*object) {
 	for _, text := range w.texts {
 		for _, match := range hostInText.FindAllStringSubmatch(text, -1) {
 			host := cmp.Or(match[1:]...)
+			set := "" // the StatefulSet, if the host is one of its members
 
 			service := find(host)
 			if member, domain, _ := strings.Cut(host, "."); service == nil && ordinalSuffix.MatchString(member) {
 				service = find(domain)
+				set = ordinalSuffix.ReplaceAllString(member, "")
 			}
 
-			if service != nil && service.counterpart != nil && !slices.Contains(services, service) {
-				services = append(services, service)
+			for _, u := range c.listUses(w, service, set) {
+				if !slices.Contains(uses, u) {
+					uses = append(uses, u)
+				}
 			}
 		}
 	}
 
-	return services
+	return uses
+}
+
+// listUses returns a use for each app behind a Service, which may be nil, or only for the StatefulSet named set.
+func (c *converter) listUses(client *workload, o *object, set string) (uses []use) {
+	service, isConverted := api.Deref(o).counterpart.(*api.Service)
+	if !isConverted {
+		return nil
+	}
+
+	if service.Spec.IsOutside() {
+		return []use{{client: client, service: o}}
+	}
+
+	servers := c.findApps(o)
+	if i := slices.IndexFunc(servers, func(w *workload) bool { return w.name == set }); i >= 0 {
+		servers = servers[i : i+1]
+	}
+
+	for _, server := range servers {
+		isNeeded := set == "" && api.Deref(service.Spec.PublishNotReady)
+		uses = append(uses, use{client: client, service: o, server: server, isNeededByServer: isNeeded})
+	}
+
+	return uses
+}
+
+// findPeerUses returns how a workload uses its own headless Services. Settings often do not show that: scripts compute
+// the names of a StatefulSet's members, and the members of a gossip ring have its name in a list.
+func (c *converter) findPeerUses(w *workload) (uses []use) {
+	for _, o := range c.list(kindService) {
+		service, isConverted := o.counterpart.(*api.Service)
+		if !isConverted || o.namespace != w.namespace || !service.Spec.IsHeadless() {
+			continue
+		}
+
+		if !slices.Contains(c.findApps(o), w) {
+			continue
+		}
+
+		switch {
+		case o == c.findGoverningService(w):
+			uses = append(uses, c.listUses(w, o, w.name)...)
+		case len(service.Spec.Apps) > 0 || api.Deref(service.Spec.PublishNotReady):
+			uses = append(uses, c.listUses(w, o, "")...)
+		}
+	}
+
+	return uses
 }
 
 // step is when Helm creates a workload.

@@ -55,10 +55,10 @@ func (c *converter) convertNetworkPolicies() {
 // listCallers returns access.from for a workload without a policy, or nil if the default of its namespace is enough.
 // That default refuses the workloads of other namespaces whose settings name one of its services.
 func (c *converter) listCallers(server *workload) (entries []string) {
-	isOfServer := func(service *object) bool { return c.findApp(service) == server }
+	isOfServer := func(u use) bool { return u.server == server }
 
 	for _, w := range c.workloads {
-		if w.namespace != server.namespace && slices.ContainsFunc(c.findUsedServices(w), isOfServer) {
+		if w.namespace != server.namespace && slices.ContainsFunc(c.findUses(w), isOfServer) {
 			entries = append(entries, cmp.Or(w.ref.Namespace, defaultNamespace)+"/"+w.ref.Name)
 		}
 	}

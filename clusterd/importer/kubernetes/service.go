@@ -17,33 +17,35 @@ func (c *converter) convertService(o *object) {
 	c.skipKeys(spec, "clusterIPs", "ipFamilies", "healthCheckNodePort")
 
 	kind := readChoice(spec.Get("type"), "ClusterIP", "NodePort", "LoadBalancer", "ExternalName")
-	if kind == "ExternalName" {
-		o.leaveOut("left out: a service leads to an app; give clients the external name, or set url in a route")
+	if kind == "ExternalName" || len(spec.Get("selector").Entries()) == 0 {
+		c.convertOutsideService(o, spec, kind)
 		return
 	}
 
-	w := c.selectApp(o, spec)
-	if w == nil {
+	selected := c.selectApps(o)
+	if len(selected) == 0 {
+		o.leaveOut("left out: the Service selects no app of the input; add its workload, or write a clusterd_service")
 		return
 	}
 
-	service := api.Services.Make()
-	service.Spec.App = w.ref.Name
+	service := newService(o)
 	c.add(o, service)
 
-	// Clients still use the name that the Service had in Kubernetes.
-	if o.ref.Name != o.name && api.CheckAlias(o.name) == nil {
-		service.Spec.Aliases = []string{o.name}
-	}
-
-	checkUnreadyAddresses(o, w)
-
-	// A headless Service becomes one without ports, unless a route needs them.
 	if address := spec.Get("clusterIP"); address.Text() != "None" {
 		c.skip(address)
-	} else if !c.isBackend(o) {
-		checkHeadlessPorts(w, spec.Get("ports"))
+	}
+
+	if c.isHeadless(o) {
+		convertHeadless(spec, selected, &service.Spec)
 		return
+	}
+
+	w := chooseApp(spec, selected)
+	service.Spec.App = w.ref.Name
+
+	if key := spec.Get("publishNotReadyAddresses"); key.Bool() {
+		key.Report("the virtual IP leads only to ready pods: if they need each other to become ready, " +
+			"set all_ports = true, or replace ports with publish_not_ready = true")
 	}
 
 	if readChoice(spec.Get("sessionAffinity"), "None", "ClientIP") == "ClientIP" {
@@ -68,11 +70,26 @@ func (c *converter) convertService(o *object) {
 	service.Spec.KeepClientAddress = omitZero(isLocal)
 }
 
-// selectApp returns the app that gets the connections of a service, or nil after it has left out the service.
-func (c *converter) selectApp(o *object, spec *node) *workload {
-	selector := spec.Get("selector")
+// newService returns the counterpart of a Service, with only its names.
+func newService(o *object) *api.Service {
+	service := api.Services.Make()
 
-	var selected []*workload
+	// Clients still use the name that the Service had in Kubernetes.
+	if o.ref.Name != o.name && api.CheckAlias(o.name) == nil {
+		service.Spec.Aliases = []string{o.name}
+	}
+
+	return service
+}
+
+// isHeadless reports whether a Service becomes one without ports: a headless one does, unless a route needs them.
+func (c *converter) isHeadless(o *object) bool {
+	return o.root.Get("spec", "clusterIP").Text() == "None" && !c.isBackend(o)
+}
+
+// selectApps returns the apps whose pods a Service selects.
+func (c *converter) selectApps(o *object) (selected []*workload) {
+	selector := o.root.Get("spec", "selector")
 
 	for _, w := range c.workloads {
 		canServe := w.namespace == o.namespace && w.app() != nil
@@ -81,11 +98,27 @@ func (c *converter) selectApp(o *object, spec *node) *workload {
 		}
 	}
 
-	if len(selected) == 0 {
-		o.leaveOut("left out: the Service selects no app of the input; add its workload, or write a clusterd_service")
-		return nil
+	return selected
+}
+
+// convertHeadless makes a service the name of the pods of the selected apps.
+func convertHeadless(spec *node, selected []*workload, service *api.ServiceSpec) {
+	spec.Get("ports").Use() // see declareServicePorts
+
+	service.PublishNotReady = omitZero(spec.Get("publishNotReadyAddresses").Bool())
+
+	if len(selected) == 1 {
+		service.App = selected[0].ref.Name
+		return
 	}
 
+	for _, w := range selected {
+		service.Apps = append(service.Apps, w.ref.Name)
+	}
+}
+
+// chooseApp returns the one of the selected apps that gets the connections to a virtual IP.
+func chooseApp(spec *node, selected []*workload) *workload {
 	// Of several apps, prefer one that declares a target port.
 	hasTarget := func(w *workload) bool {
 		return slices.ContainsFunc(spec.Get("ports").Items(), func(port *node) bool {
@@ -95,8 +128,8 @@ func (c *converter) selectApp(o *object, spec *node) *workload {
 
 	w := selected[max(0, slices.IndexFunc(selected, hasTarget))]
 	if len(selected) > 1 {
-		selector.Report("selects %d apps, but a service has one, %s: for a canary, set update.canary of that app",
-			len(selected), w.ref.Name)
+		spec.Get("selector").Report("selects %d apps, but a virtual IP leads to one, %s: to reach all by DNS, "+
+			"replace app and ports with apps; for a canary, set update.canary of that app", len(selected), w.ref.Name)
 	}
 
 	return w

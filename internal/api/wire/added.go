@@ -7,7 +7,13 @@ import (
 
 // AddedFields are the fields of services, volumes, routes and pod templates that not all versions of nodeagent know, as
 // Type.field. Each node reports its own list, and the servers refuse a field that one of them lacks (decision 22).
-var AddedFields = []string{"Mount.writers", "RouteSpec.on_demand"}
+var AddedFields = []string{
+	"Mount.writers",
+	"RouteSpec.on_demand",
+	"ServiceSpec.apps",
+	"ServiceSpec.publish_not_ready",
+	"ServiceSpec.resolves_to",
+}
 
 // HasField reports whether a value sets one of AddedFields, at any depth.
 func HasField(v reflect.Value, field string) bool {

@@ -88,12 +88,12 @@ func (a *answers) expire() {
 	a.report(slices.Sorted(maps.Keys(a.withdrawn)))
 }
 
-// indexReadyPods returns the addresses of the ready pods in slices, by UID.
+// indexReadyPods returns the addresses of the pods in slices to which the name of a service may resolve, by UID.
 func indexReadyPods(all []*api.Endpoints) map[string]string {
 	addresses := map[string]string{}
 	for _, s := range all {
 		for _, e := range api.Deref(s).Spec.Addresses {
-			if !e.Draining {
+			if isRunning(e) {
 				addresses[e.UID] = e.IP
 			}
 		}

@@ -81,13 +81,7 @@ func (s *Server) searchMachineDomains(from net.Addr, query *dns.Msg) []dns.RR {
 		return nil
 	}
 
-	ask := func(name string, qtype uint16) *dns.Msg {
-		renamed := query.Copy()
-		renamed.Question[0].Name = name
-		renamed.Question[0].Qtype = qtype
-
-		return s.selectUpstreams(name).forward(s.identify(from), renamed, new(dns.Msg), from.Network(), dns.MaxMsgSize)
-	}
+	ask := func(name string, qtype uint16) *dns.Msg { return s.forwardAs(from, query, name, qtype) }
 
 	// As on the machine, a name with a dot is first tried as it is. The pod asks for it next, and finds it cached.
 	if strings.Contains(short, ".") && ask(short+".", q.Qtype).Rcode != dns.RcodeNameError {

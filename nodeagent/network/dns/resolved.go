@@ -24,8 +24,9 @@ func (s *Server) reportResolved(from net.Addr, q, reply *dns.Msg) error {
 
 	host := strings.ToLower(q.Question[0].Name)
 
-	// Rules have the full name of a host that a pod has found by a search domain of the machine.
-	if alias, isAlias := reply.Answer[0].(*dns.CNAME); isAlias && strings.HasSuffix(host, searchSuffix) {
+	// Rules have the full name of a host that a pod has found by a search domain of the machine, or by a service. The
+	// addresses that a service lists are never reported: a team could otherwise open any address with them.
+	if alias, isAlias := reply.Answer[0].(*dns.CNAME); isAlias && dns.IsSubDomain(Domain, host) {
 		host = alias.Target
 	}
 

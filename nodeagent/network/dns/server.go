@@ -5,6 +5,7 @@
 //
 //	<service>.<namespace>.svc.cluster.local          the virtual IP; SRV for named ports
 //	<app>-<ordinal>.<service>.<namespace>.svc.cluster.local   a pod of the service's stateful app
+//	<a>-<b>-<c>-<d>.<service>.<namespace>.svc.cluster.local   any pod of a headless service, for its SRV records
 //	tasks.<service>.<namespace>.svc.cluster.local    the addresses of the service's ready pods; SRV for each
 //	<a>-<b>-<c>-<d>.tasks.<service>.<namespace>.svc.cluster.local   the target of such an SRV record
 //	<app>.<namespace>.app.cluster.local              the addresses of the app's ready pods; SRV for each ordinal
@@ -16,7 +17,7 @@
 //
 // Invariants:
 //   - Names of the cluster are answered from memory, so they resolve without the
-//     control plane.
+//     control plane. For a service that is an alias of an outside name, only that name is forwarded.
 //   - Queries for names and addresses of the cluster are never forwarded.
 //   - No service hides a name outside the cluster from the pods of other namespaces.
 //   - A name that exists without the requested record gets an empty answer, not
@@ -227,6 +228,7 @@ func (s *Server) answer(query *dns.Msg, from net.Addr) *dns.Msg {
 		}
 
 		if reply.Rcode != dns.RcodeNameError {
+			s.followAlias(from, query, reply)
 			break
 		}
 

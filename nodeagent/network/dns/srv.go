@@ -47,7 +47,8 @@ func lookupPorts(targets []target, labels []string, q dns.Question) (exists bool
 		}
 	}
 
-	return exists, records
+	// A port may have several names, or the same number for TCP and UDP.
+	return exists, dns.Dedup(records, nil)
 }
 
 // listServiceTargets returns the ports of the virtual IP of a service.
@@ -84,17 +85,22 @@ func listTaskTargets(svc *api.Service, endpoints map[string]*api.Endpoints) (tar
 	return targets
 }
 
-// listOrdinalTargets returns the ports of the pods of a stateful app. That includes pods that are not ready,
-// because the replicas of a database have to find each other first. A pod without ports has the port 0.
+// listOrdinalTargets returns the ports of the pods of a stateful app, for the name of the app.
+func (z *zone) listOrdinalTargets(app key) []target {
+	return z.listPodTargets(app, formatAppName(app), func(api.Endpoint) bool { return false })
+}
+
+// listPodTargets returns the ports of the pods of an app that isListed accepts. Ordinals are always included, because
+// the replicas of a database have to find each other before they are ready. A pod without ports has the port 0.
 // The names of the pods are below domain, which is the name of the app or of one of its services.
-func (z *zone) listOrdinalTargets(app key, domain string) (targets []target) {
+func (z *zone) listPodTargets(app key, domain string, isListed func(api.Endpoint) bool) (targets []target) {
 	for _, s := range z.headless[app] {
 		for _, e := range s.Spec.Addresses {
-			if e.Host == "" { // only a pod with an ordinal has a DNS label of its own
+			if e.Host == "" && !isListed(e) {
 				continue
 			}
 
-			host := e.Host + "." + domain
+			host := cmp.Or(e.Host, formatTaskLabel(e)) + "." + domain
 			if len(e.Ports) == 0 {
 				targets = append(targets, target{host: host})
 			}
@@ -109,7 +115,7 @@ func (z *zone) listOrdinalTargets(app key, domain string) (targets []target) {
 	return targets
 }
 
-// formatTaskLabel returns the label of a pod below tasks.<service>, such as 10-244-1-2.
+// formatTaskLabel returns the label of a pod without an ordinal, such as 10-244-1-2.
 func formatTaskLabel(e api.Endpoint) string { return strings.ReplaceAll(e.IP, ".", "-") }
 
 // formatAppName returns the DNS name of an app.

@@ -28,14 +28,14 @@ type key struct{ namespace, name string }
 
 // zone has the names of the cluster. The main forms below Domain are:
 //
-//	<service>.<namespace>.svc          the virtual IP, or the ready pods of a headless service
+//	<service>.<namespace>.svc          the virtual IP, the ready pods of a headless service, or an outside host
 //	tasks.<service>.<namespace>.svc    the ready pods of a service
 //	<app>.<namespace>.app              the ready pods of an app
 //
 // An ordinal is a numbered pod of a stateful app. Its name, such as db-0, is a label below its app or service.
 //
-// An endpoint slice belongs to a service or to an app. An app has its own slices if it is stateful or has no service.
-// Ordinals are always looked up in those, even below the name of a service.
+// An endpoint slice belongs to a service or to an app. An app has its own slices if it is stateful, has no service, or
+// has a headless one. Ordinals and the ports of pods are always looked up in those, even below the name of a service.
 type zone struct {
 	mu        sync.RWMutex
 	isKnown   bool          // Reset has provided the services
@@ -172,12 +172,14 @@ func (z *zone) putService(svc *api.Service) {
 		z.aliases[key{k.namespace, alias}] = k
 	}
 
-	app := key{k.namespace, svc.Effective.App}
-	if z.apps[app] == nil {
-		z.apps[app] = map[string]bool{}
-	}
+	for _, name := range svc.Effective.ListApps() {
+		app := key{k.namespace, name}
+		if z.apps[app] == nil {
+			z.apps[app] = map[string]bool{}
+		}
 
-	z.apps[app][k.name] = true
+		z.apps[app][k.name] = true
+	}
 }
 
 func (z *zone) removeService(k key) {
@@ -204,11 +206,13 @@ func (z *zone) removeService(k key) {
 		}
 	}
 
-	app := key{k.namespace, svc.Effective.App}
-	delete(z.apps[app], k.name)
+	for _, name := range svc.Effective.ListApps() {
+		app := key{k.namespace, name}
+		delete(z.apps[app], k.name)
 
-	if len(z.apps[app]) == 0 {
-		delete(z.apps, app)
+		if len(z.apps[app]) == 0 {
+			delete(z.apps, app)
+		}
 	}
 }
 
@@ -266,7 +270,7 @@ func (z *zone) answer(q dns.Question, from netip.Addr, reply *dns.Msg) bool {
 
 	exists, records := z.lookupAny(name, q, from)
 	for _, rr := range records {
-		if t := rr.Header().Rrtype; t == q.Qtype || q.Qtype == dns.TypeANY {
+		if t := rr.Header().Rrtype; t == q.Qtype || t == dns.TypeCNAME || q.Qtype == dns.TypeANY {
 			reply.Answer = append(reply.Answer, rr)
 		}
 	}
@@ -335,7 +339,7 @@ func (z *zone) lookup(name string, q dns.Question, from netip.Addr) (exists bool
 		return z.lookupApp(k, q)
 	// A label with an underscore belongs to an SRV name, such as _http._tcp. Any other names an ordinal.
 	case kind == "app" && strings.HasPrefix(label(3), "_"):
-		return lookupPorts(z.listOrdinalTargets(k, formatAppName(k)), labels[3:], q)
+		return lookupPorts(z.listOrdinalTargets(k), labels[3:], q)
 	case kind == "app" && len(labels) == 4:
 		records = z.lookupOrdinal(k, label(3), q, from)
 		return len(records) > 0, z.addIPv6(records, z.hasIPv6Service(k))
@@ -356,11 +360,11 @@ func (z *zone) lookupApp(app key, q dns.Question) (exists bool, records []dns.RR
 	}
 
 	if q.Qtype == dns.TypeSRV {
-		_, records = lookupPorts(z.listOrdinalTargets(app, formatAppName(app)), nil, q)
+		_, records = lookupPorts(z.listOrdinalTargets(app), nil, q)
 		return true, records
 	}
 
-	return true, z.addIPv6(z.answers.add(listReadyPods(q.Name, endpoints...)), z.hasIPv6Service(app))
+	return true, z.addIPv6(z.answers.add(listPods(q.Name, isReady, endpoints...)), z.hasIPv6Service(app))
 }
 
 // lookupOrdinal returns the address of one ordinal of a stateful app, even if it is not
@@ -395,7 +399,7 @@ func (z *zone) hasAppNames(namespace string) bool {
 		}
 	}
 
-	return z.serviceCounts[namespace] > 0 // each service has an app
+	return z.serviceCounts[namespace] > 0 // the apps of services have names
 }
 
 // lookupService returns the records of a service, of its pods (tasks.<service>), of an ordinal, or of one
@@ -403,7 +407,14 @@ func (z *zone) hasAppNames(namespace string) bool {
 func (z *zone) lookupService(
 	svc *api.Service, below []string, q dns.Question, from netip.Addr,
 ) (exists bool, records []dns.RR) {
-	if len(below) > 0 && below[0] == "tasks" {
+	switch {
+	case svc.Effective.IsOutside() && len(below) > 0:
+		return false, nil
+	case svc.Effective.IsOutside():
+		return true, listOutsideRecords(q.Name, svc.Effective)
+	case svc.Effective.IsHeadless():
+		return z.lookupHeadless(svc, below, q, from)
+	case len(below) > 0 && below[0] == "tasks":
 		return z.lookupTasks(svc, below[1:], q)
 	}
 
@@ -413,13 +424,8 @@ func (z *zone) lookupService(
 		return len(records) > 0, records
 	}
 
-	targets := listServiceTargets(svc)
-	if svc.Effective.IsHeadless() {
-		targets = z.listOrdinalTargets(app, api.ServiceDNSName(svc.Meta.Namespace, svc.Meta.Name))
-	}
-
 	// These are SRV records. The service's own name also gets addresses below, and answer picks the requested type.
-	exists, records = lookupPorts(targets, below, q)
+	exists, records = lookupPorts(listServiceTargets(svc), below, q)
 	if len(below) > 0 {
 		return exists, records
 	}
@@ -427,9 +433,6 @@ func (z *zone) lookupService(
 	ip, err := netip.ParseAddr(svc.Effective.IP)
 
 	switch {
-	case svc.Effective.IsHeadless():
-		pods := listReadyPods(q.Name, z.endpoints[key{svc.Meta.Namespace, svc.Meta.Name}])
-		records = append(records, z.answers.add(pods)...)
 	case api.Deref(svc.Effective.AllPorts) && z.isPodOf(app, from):
 		// As in Docker Compose, a program can bind to the name of its own service. It could not bind to a virtual IP.
 		records = append(records, newA(q.Name, from))
@@ -446,37 +449,44 @@ func (z *zone) lookupTasks(svc *api.Service, below []string, q dns.Question) (ex
 
 	switch {
 	case len(below) == 0 && q.Qtype != dns.TypeSRV:
-		return true, z.answers.add(listReadyPods(q.Name, endpoints))
+		return true, z.answers.add(listPods(q.Name, isReady, endpoints))
 	case len(below) == 0 || strings.HasPrefix(below[0], "_"):
 		exists, _ = lookupPorts(listServiceTargets(svc), below, q) // also while no pod is ready
 		_, records = lookupPorts(listTaskTargets(svc, endpoints), below, q)
 
-		// The name tasks.<service> itself exists even if the service has no ports.
+		// The name tasks.<service> itself exists even if the service has only all_ports.
 		return exists || len(below) == 0, records
 	case len(below) > 1:
 		return false, nil
 	}
 
-	// The one remaining label names a pod by its address, such as 10-244-1-2, as the targets of SRV records do.
+	records = lookupTask(endpoints, below[0], q)
+
+	return len(records) > 0, records
+}
+
+// lookupTask returns the address of the pod with a label such as 10-244-1-2, which the targets of SRV records have.
+func lookupTask(endpoints map[string]*api.Endpoints, label string, q dns.Question) []dns.RR {
 	for _, s := range endpoints {
 		for _, e := range s.Spec.Addresses {
-			if ip, err := netip.ParseAddr(e.IP); err == nil && formatTaskLabel(e) == below[0] {
-				return true, []dns.RR{newA(q.Name, ip)}
+			if ip, err := netip.ParseAddr(e.IP); err == nil && formatTaskLabel(e) == label {
+				return []dns.RR{newA(q.Name, ip)}
 			}
 		}
 	}
 
-	return false, nil
+	return nil
 }
 
-// listReadyPods returns a record for each pod in the endpoints that accepts new connections, in
-// random order.
-func listReadyPods(name string, endpoints ...map[string]*api.Endpoints) (records []dns.RR) {
+// listPods returns a record for each pod in the endpoints that isListed accepts, in random order.
+func listPods(
+	name string, isListed func(api.Endpoint) bool, endpoints ...map[string]*api.Endpoints,
+) (records []dns.RR) {
 	ips := map[netip.Addr]bool{}
 	for _, bySlice := range endpoints {
 		for _, s := range bySlice {
 			for _, e := range s.Spec.Addresses {
-				if ip, err := netip.ParseAddr(e.IP); err == nil && !e.Draining {
+				if ip, err := netip.ParseAddr(e.IP); err == nil && isListed(e) {
 					ips[ip] = true
 				}
 			}

@@ -75,6 +75,14 @@ func (v view) checkRoute(route *api.Route) (faults []fault) {
 		faults = append(faults, newUnservedFault(ref, "", problem))
 	}
 
+	for _, name := range route.Effective.MirrorNames() {
+		if problem, exists := explain.FindMirrorProblem(get(v, api.Services, namespace, name)); exists {
+			x := newUnservedFault(ref, "mirror", problem)
+			x.summary = "would not mirror requests"
+			faults = append(faults, x)
+		}
+	}
+
 	protections, err := admission.ObserveProtections(v.snap, route, v.Vault.ResolveTrust)
 	v.fail(err)
 

@@ -148,7 +148,7 @@ func listAppsBehind(snap *state.Snapshot, object *state.Object) (apps []string, 
 			return nil, err
 		}
 
-		apps = append(apps, service.Effective.App)
+		apps = append(apps, service.Effective.ListApps()...)
 	}
 
 	return apps, nil

@@ -188,8 +188,11 @@ func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState,
 	case *api.App:
 		services, err = state.ViewWhere(snap, api.Services, o.Meta.Namespace, "app", o.Meta.Name)
 
-		// The controller writes headless slices for an app itself only in these two cases.
-		hasOwnSlices := len(services) == 0 || o.Effective.Stateful != nil
+		// An app always has slices of its own in the first two cases. Otherwise a service without ports may need them.
+		own, ownErr := state.ViewWhere(snap, api.EndpointSlices, o.Meta.Namespace, "app", o.Meta.Name)
+		err = cmp.Or(err, ownErr)
+
+		hasOwnSlices := len(services) == 0 || o.Effective.Stateful != nil || len(own) > 0
 		if hasOwnSlices {
 			err = cmp.Or(err, result.addSlices(snap, &o.Meta, "app", api.ServiceSpec{App: o.Meta.Name}, ""))
 		}
@@ -201,6 +204,14 @@ func checkEndpoints(snap *state.Snapshot, object *state.Object) (endpointsState,
 		}
 
 		err = cmp.Or(err, result.addSlices(snap, &s.Meta, "service", s.Effective, s.Status.Reason))
+
+		// Nodes resolve a service without ports from the slices of its apps.
+		for _, app := range s.Effective.ListApps() {
+			if s.Effective.IsHeadless() {
+				owner := &api.Meta{Namespace: s.Meta.Namespace, Name: app}
+				err = cmp.Or(err, result.addSlices(snap, owner, "app", api.ServiceSpec{App: app}, ""))
+			}
+		}
 	}
 
 	return result, err
@@ -216,9 +227,11 @@ func (e *endpointsState) addSlices(
 		return err
 	}
 
-	pods, err := state.ViewWhere(snap, api.Pods, owner.Namespace, "app", spec.App)
-	if err != nil {
-		return err
+	var pods []*api.Pod
+	if spec.App != "" {
+		if pods, err = state.ViewWhere(snap, api.Pods, owner.Namespace, "app", spec.App); err != nil {
+			return err
+		}
 	}
 
 	pods, _ = spec.SelectPods(pods)

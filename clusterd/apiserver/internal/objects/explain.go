@@ -145,7 +145,7 @@ func (h *Handler) explainObject(
 		pods, err = state.ViewWhere(snap, api.Pods, v.Meta.Namespace, "job", v.Meta.Name)
 		explanation = explain.Job(v, pods, deps)
 	case *api.Service:
-		pods, err = state.ViewWhere(snap, api.Pods, v.Meta.Namespace, "app", v.Spec.App)
+		pods, err = viewPodsOfService(snap, v)
 
 		var backend explain.Backend
 		backend, depsErr = readBackend(snap, v)
@@ -170,6 +170,20 @@ func viewPods(snap *state.Snapshot, namespace, app string) ([]*api.Pod, error) {
 	}
 
 	return state.ViewWhere(snap, api.Pods, namespace, "app", app)
+}
+
+// viewPodsOfService returns the pods of all apps of a service.
+func viewPodsOfService(snap *state.Snapshot, service *api.Service) (all []*api.Pod, err error) {
+	for _, app := range service.Spec.ListApps() {
+		pods, err := viewPods(snap, service.Meta.Namespace, app)
+		if err != nil {
+			return nil, err
+		}
+
+		all = append(all, pods...)
+	}
+
+	return all, nil
 }
 
 // selectReadable keeps an explanation from telling what is behind an address of another team.
@@ -207,12 +221,21 @@ func (h *Handler) observeRoute(r *httpapi.Request, snap *state.Snapshot, route *
 			continue
 		}
 
-		pods, err := state.ViewWhere(snap, api.Pods, namespace, "app", service.Spec.App)
+		pods, err := viewPodsOfService(snap, service)
 		if err != nil {
 			return observed, err
 		}
 
 		observed.Pods = append(observed.Pods, pods...)
+	}
+
+	for _, name := range route.Effective.MirrorNames() {
+		mirror, err := state.View[*api.Service](snap.Get(state.Services.Key(namespace, name)))
+		if err != nil {
+			return observed, err
+		}
+
+		observed.Mirrors = append(observed.Mirrors, mirror)
 	}
 
 	// Grants are the hosts that namespaces may use (allow.hosts), which may have changed since the route was admitted.

@@ -98,7 +98,7 @@ function renderTab(tab, app, pods, why) {
 // listRoutesTo returns the routes that lead to an app, each with a URL at which the app answers, if it has one.
 function listRoutesTo(app) {
   const { namespace, name } = app.meta
-  const services = cluster.services.all().filter(s => s.namespace === namespace && s.app === name)
+  const services = cluster.services.all().filter(s => s.namespace === namespace && s.apps?.includes(name))
   const routes = cluster.routes.all().filter(r => r.namespace === namespace)
 
   return routes.flatMap(route =>

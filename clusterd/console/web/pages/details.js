@@ -219,7 +219,9 @@ export function Service({ namespace, name }) {
 
   if (!service) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
 
-  const pods = cluster.pods.of(`app/${namespace}/${service.spec.app}`)
+  const apps = service.spec.app ? [service.spec.app] : (service.spec.apps ?? [])
+  const pods = apps.flatMap(app => cluster.pods.of(`app/${namespace}/${app}`))
+  const address = service.effective?.ip ?? service.spec.resolves_to?.join(', ')
 
   return html`
     <${Title} namespace=${namespace} name=${name} plural="services" details=${splitSummary(why?.summary)[1]}>
@@ -229,10 +231,14 @@ export function Service({ namespace, name }) {
     <div class="grid two">
       <${Panel} title="Address">
         <dl class="facts">
-          <dt>App</dt>
-          <dd><a href=${`/apps/${namespace}/${service.spec.app}`}>${service.spec.app}</a></dd>
+          ${apps.map(
+            app => html`
+              <dt key=${app}>App</dt>
+              <dd><a href=${`/apps/${namespace}/${app}`}>${app}</a></dd>
+            `,
+          )}
           <dt>Address</dt>
-          <dd>${service.effective?.ip ? html`<code>${service.effective.ip}</code>` : 'those of its pods'}</dd>
+          <dd>${address ? html`<code>${address}</code>` : 'those of its pods'}</dd>
           <dt>Name</dt>
           <dd><code>${name}.${namespace}</code></dd>
           ${
@@ -259,7 +265,7 @@ export function Service({ namespace, name }) {
       </${Panel}>
       <${Declared} object=${service} />
     </div>
-    <${Pods} pods=${pods} namespace=${namespace} title="Pods behind it" />
+    ${apps.length > 0 && html`<${Pods} pods=${pods} namespace=${namespace} title="Pods behind it" />`}
   `
 }
 

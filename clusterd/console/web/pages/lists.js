@@ -18,10 +18,15 @@ const stateColumn = (kind, healthy = () => 'ready') => [
   },
 ]
 
-const readyPods = service =>
-  service.reason === 'sleeping'
-    ? html`<span class="soft">sleeping</span>`
-    : html`<span class=${service.endpoints ? '' : 'bad'}>${service.endpoints}</span>`
+function readyPods(service) {
+  if (service.resolves_to) return html`<span class="soft">outside</span>`
+  if (service.reason === 'sleeping') return html`<span class="soft">sleeping</span>`
+
+  return html`<span class=${service.endpoints ? '' : 'bad'}>${service.endpoints}</span>`
+}
+
+const linkApps = ({ namespace, apps = [] }) =>
+  apps.map((app, i) => html`${i > 0 && ', '}<a href=${`/apps/${namespace}/${app}`}>${app}</a>`)
 
 const page = (title, rows, empty, columns, link) => html`
   <h1>${title}</h1>
@@ -174,9 +179,9 @@ export const ServiceList = () =>
     'No services yet.',
     [
       ['Name', name, full],
-      ['App', s => html`<a href=${`/apps/${s.namespace}/${s.app}`}>${s.app}</a>`, s => s.app],
+      ['App', linkApps, s => s.apps?.join() ?? ''],
       ['Ready pods', readyPods, s => s.endpoints],
-      ['Address', s => html`<code>${s.ip}</code>`],
+      ['Address', s => html`<code>${s.resolves_to?.join(', ') ?? s.ip}</code>`],
       ['Ports', ports],
       age,
     ],

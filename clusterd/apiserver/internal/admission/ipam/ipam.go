@@ -67,23 +67,25 @@ func SubnetKey(subnet string) string {
 }
 
 // reserve stores ref as the owner of key. It fails if another object is the owner. The error names
-// the resource, such as "subnet 10.244.3.0/24", and the path of the field that requests it.
-func reserve(t *state.Txn, key string, ref api.Ref, field, resource string) error {
+// the resource, such as "subnet 10.244.3.0/24", and has the advice for the field that requests it.
+func reserve(t *state.Txn, key string, ref api.Ref, resource string, advice api.FieldError) error {
 	owner, err := readOwner(t, key)
 
 	switch {
 	case err != nil || owner == ref:
 		return err
 	case owner != api.Ref{}:
-		return newTakenError(t, ref, owner, resource, api.FieldError{
-			Path:    field,
-			Message: "choose another, or remove the field to let the cluster choose",
-		})
+		return newTakenError(t, ref, owner, resource, advice)
 	}
 
 	t.Set(key, state.Marshal(ref))
 
 	return nil
+}
+
+// adviseAllocation returns the advice for a taken value of a field without which the cluster allocates one.
+func adviseAllocation(field string) api.FieldError {
+	return api.FieldError{Path: field, Message: "choose another, or remove the field to let the cluster choose"}
 }
 
 // readOwner returns the owner of key, or the zero value if it is free.
@@ -160,7 +162,7 @@ func (n Networks) allocateIP(t *state.Txn, svc *api.Service, previous string) er
 				"must be in the cluster's service range %s, got %s", n.Services, declared)
 		}
 
-		return reserve(t, vipKey(declared), ref, "spec.ip", "address "+declared)
+		return reserve(t, vipKey(declared), ref, "address "+declared, adviseAllocation("spec.ip"))
 	}
 
 	if previous != "" {
@@ -175,7 +177,7 @@ func (n Networks) allocateIP(t *state.Txn, svc *api.Service, previous string) er
 
 	svc.Effective.IP = free
 
-	return reserve(t, vipKey(free), ref, "spec.ip", "address "+free)
+	return reserve(t, vipKey(free), ref, "address "+free, adviseAllocation("spec.ip"))
 }
 
 // allocateNodePorts reserves the node ports of a service, and releases those that only previous has.
@@ -191,7 +193,12 @@ func allocateNodePorts(t *state.Txn, svc *api.Service, previous api.ServiceSpec)
 		keep[key] = true
 
 		resource := fmt.Sprintf("node port %d/%s", *p.NodePort, p.Protocol)
-		if err := reserve(t, key, svc.Ref(), "spec.ports."+name+".node_port", resource); err != nil {
+		advice := api.FieldError{
+			Path:    "spec.ports." + name + ".node_port",
+			Message: fmt.Sprintf("choose another from %d to %d", api.MinNodePort, api.MaxNodePort),
+		}
+
+		if err := reserve(t, key, svc.Ref(), resource, advice); err != nil {
 			return err
 		}
 	}
@@ -272,7 +279,7 @@ func (n Networks) AllocateSubnet(t *state.Txn, old *state.Object, node *api.Node
 				"must be a /%d in the cluster's pod range %s, got %s", subnetBits, n.Pods, declared)
 		}
 
-		return reserve(t, SubnetKey(declared), ref, "spec.subnet", "subnet "+declared)
+		return reserve(t, SubnetKey(declared), ref, "subnet "+declared, adviseAllocation("spec.subnet"))
 	}
 
 	free, ok := n.findFreeSubnet(t)
@@ -284,7 +291,7 @@ func (n Networks) AllocateSubnet(t *state.Txn, old *state.Object, node *api.Node
 
 	node.Effective.Subnet = free
 
-	return reserve(t, SubnetKey(free), ref, "spec.subnet", "subnet "+free)
+	return reserve(t, SubnetKey(free), ref, "subnet "+free, adviseAllocation("spec.subnet"))
 }
 
 // keepSubnet gives a node the subnet of its previous version, and refuses to change it.
