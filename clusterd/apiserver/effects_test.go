@@ -43,13 +43,14 @@ func TestEffects(t *testing.T) {
 			{"namespaces/sso/apps/mail", `{"image":"a:1","scale":{"max":2,
 				"metric":{"app":"queue","name":"a","per_pod":1}}}`},
 			{"namespaces/shop/services/web", `{` + webPorts + `}`},
+			{"namespaces/shop/services/copy", `{` + webPorts + `}`},
 			{"namespaces/shop/secrets/users", `{"data":{"list":` + user + `}}`},
 			{"namespaces/shop/secrets/keys", `{"data":{"RESTIC_PASSWORD":"x","token":"x","url":"https://a.test"}}`},
 			{"namespaces/shop/jobs/report", `{"image":"a.test/b:1","schedule":"@daily","secrets":{"A":"keys/token"}}`},
 			{"namespaces/shop/volumes/data", `{"size":"1Gi","backup":{"to":"s3:https://a.test/b","secret":{"name":"keys"}}}`},
 			{"notifications/ops", `{"url":{"secret":{"namespace":"shop","name":"keys"}}}`},
 			{"namespaces/shop/routes/web", `{"hosts":["shop.test"],"paths":{
-				"/":{"service":"web","port":"http","auth":{"service":"sso/login"}},
+				"/":{"service":"web","port":"http","mirror":{"copy":10},"auth":{"service":"sso/login"}},
 				"/admin":{"service":"web","port":"http","auth":{"basic_secret":"users"}}}}`},
 		} {
 			put(t, s, "/v1/"+o[0], `{"spec":`+o[1]+`}`, 201)
@@ -66,6 +67,8 @@ func TestEffects(t *testing.T) {
 		revision := s.Revision()
 
 		const route, registries = "route/shop/web unserved", `{"allow":{"registries":["a.test"]}}`
+
+		const outside = `{"resolves_to":["192.0.2.5"]}`
 
 		const exporter, follower = `{"image":"a:2","ports":{"metrics":"80"}`, "app/sso/mail metric_lost"
 
@@ -92,11 +95,15 @@ func TestEffects(t *testing.T) {
 			"closed app": {
 				planner, "App shop/web", `{"image":"web:1","ports":{"http":"80"},"access":{"from":[]}}`, "", route,
 			},
-			"deleted namespace":     {admin, "Namespace /sso", "", "", route},
-			"only what it contains": {admin, "Namespace /shop", "", "", "notification/ops secret_lost"},
-			"deleted service":       {planner, "Service shop/web", "", "", route},
-			"renamed port":          {planner, "Service shop/web", `{"app":"web","ports":{"w":{"port":80}}}`, "", route},
-			"route of another team": {neighbour, "Service sso/login", `{` + webPorts + `}`, "", "1 hidden"},
+			"deleted namespace":       {admin, "Namespace /sso", "", "", route},
+			"only what it contains":   {admin, "Namespace /shop", "", "", "notification/ops secret_lost"},
+			"deleted service":         {planner, "Service shop/web", "", "", route},
+			"renamed port":            {planner, "Service shop/web", `{"app":"web","ports":{"w":{"port":80}}}`, "", route},
+			"route of another team":   {neighbour, "Service sso/login", `{` + webPorts + `}`, "", "1 hidden"},
+			"outside backend":         {planner, "Service shop/web", outside, "", route},
+			"outside mirror":          {planner, "Service shop/copy", outside, "", route},
+			"outside login":           {neighbour, "Service sso/login", outside, "", "1 hidden"},
+			"backend of several apps": {planner, "Service shop/web", `{"apps":["web"]}`, "", route},
 			"wrong target": {
 				planner, "Service shop/web", `{"app":"web","ports":{"http":{"port":80,"target":"w"}}}`, "", route,
 			},
