@@ -18,7 +18,7 @@ func TestRoute(t *testing.T) {
 		issuance    *api.Issuance
 		state, text string
 	}{
-		"healthy": {serving, ready, nil, api.StateHealthy, "serves https://shop.test at 203.0.113.1 from app "},
+		"healthy": {serving, ready, nil, api.StateHealthy, "serves https://shop.test at 203.0.113.1 from app web"},
 		"no edge": {api.RouteEdges{}, ready, nil, api.StateWaiting, "no node serves routes"},
 		"all edges fail": {
 			edges:    api.RouteEdges{Failing: taken},
@@ -66,6 +66,7 @@ func TestRoute(t *testing.T) {
 				Status:    api.RouteStatus{Issuance: c.issuance},
 			}
 			web := &api.Service{
+				Spec:      api.ServiceSpec{App: "web"},
 				Effective: api.ServiceSpec{Ports: map[string]api.ServicePort{"http": {Port: 80}}},
 				Status:    c.service,
 			}
