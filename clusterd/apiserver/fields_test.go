@@ -213,7 +213,7 @@ var fieldClasses = map[string]fieldClass{
 	"RouteSpec.on_demand":        bounded("each domain needs allow.hosts, and is charged as a host"),
 	"RouteTLS.issuer":            bounded("hosts are charged, and a namespace has a share of the ACME orders"),
 	"RouteTLS.secret":            harmless("it names a secret of the same namespace"),
-	"RoutePath.path exact":       bounded("at most 256 rules"),
+	"RoutePath.path exact":       bounded("at most 500 rules"),
 	"RoutePath.service services": harmless("it selects among the team's own pods"),
 
 	"RouteSettings.mirror":                        bounded("at most 4 services of the same namespace"),

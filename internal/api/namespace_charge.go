@@ -219,8 +219,12 @@ func (s ServiceSpec) Charge() Charge {
 	return c
 }
 
-// Charge returns the use of the quota by the route.
-func (s RouteSpec) Charge() Charge { return Charge{QuotaHosts: int64(len(s.Hosts))} }
+// Charge returns the use of the quota by the route. Its patterns count as compiled, which every edge keeps: a few
+// bytes such as {1,255} take 64 KiB there.
+func (s RouteSpec) Charge() Charge {
+	_, steps := s.measurePatterns()
+	return Charge{QuotaHosts: int64(len(s.Hosts)), QuotaObjectBytes: int64(steps) * memoryPerStep}
+}
 
 // QuotaField returns the path of the field that requests a resource, given by its name. spec is a pointer to a
 // declared spec. The path is "spec" for what the whole object requests.

@@ -102,7 +102,7 @@ type Quota struct {
 	ExternalAddresses *int   `json:"external_addresses,omitempty" doc:"Total number of external addresses of services. Default: 4."`
 	Hosts             *int   `json:"hosts,omitempty" doc:"Total number of hosts of routes, including the domains that apps have claimed with on_demand. Default: 100."`
 	Objects           *int   `json:"objects,omitempty" doc:"Number of apps, jobs, volumes, services, routes, configs, secrets, and versions of configs and secrets. Default: 2000."`
-	ObjectBytes       Memory `json:"object_bytes,omitempty" doc:"Total size of these objects in the store. Each counts with its spec, its labels and 2Ki. An app or job counts again for each pod, also for those of the runs that a job keeps. Default: 64Mi."`
+	ObjectBytes       Memory `json:"object_bytes,omitempty" doc:"Total size of these objects in the store. Each counts with its spec, its labels and 2Ki, and a route also with its compiled patterns. An app or job counts again for each pod, also for those of the runs that a job keeps. Default: 64Mi."`
 	Devices           *int   `json:"devices,omitempty" doc:"Total number of GPUs and other devices that pods request in devices, of all kinds together. Default: no limit, and 0 in previews."`
 }
 

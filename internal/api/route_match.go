@@ -67,21 +67,26 @@ func (p RoutePath) computeStart() string {
 		return start
 	}
 
-	// Only a pattern that begins with ^ and case-sensitive text, such as ^/api/v, has a fixed start. A request must
-	// match both the path and the pattern, so that text counts only if it extends the path.
 	parsed, err := syntax.Parse(p.Pattern, syntax.Perl)
-	if err != nil || parsed.Op != syntax.OpConcat || parsed.Sub[0].Op != syntax.OpBeginText {
+	if err != nil {
 		return start
 	}
 
-	first := parsed.Sub[1]
-
-	isFixed := first.Op == syntax.OpLiteral && first.Flags&syntax.FoldCase == 0
-	if text := string(first.Rune); isFixed && strings.HasPrefix(text, start) {
+	// A request must match both the path and the pattern, so the text counts only if it extends the path.
+	if text, ignoresCase := findFixedStart(parsed); !ignoresCase && strings.HasPrefix(text, start) {
 		return text
 	}
 
 	return start
+}
+
+// findFixedStart returns the text of a pattern that begins with ^ and a text, such as ^/api/v, and otherwise "".
+func findFixedStart(re *syntax.Regexp) (text string, ignoresCase bool) {
+	if re.Op != syntax.OpConcat || re.Sub[0].Op != syntax.OpBeginText || re.Sub[1].Op != syntax.OpLiteral {
+		return "", false
+	}
+
+	return string(re.Sub[1].Rune), re.Sub[1].Flags&syntax.FoldCase != 0
 }
 
 // RankRules returns the keys of rules by precedence. The order is that of the Gateway API, in which a pattern
@@ -117,17 +122,6 @@ func RankRules(rules map[string]RoutePath) []string {
 // GroupRE matches a reference to a group of a rule's pattern in the path of a rewrite or redirect.
 var GroupRE = regexp.MustCompile(`\$[0-9]`)
 
-// Limits that bound the work of the edge for the patterns of one request.
-const (
-	maxPatternBytes = 256
-	maxPatternSteps = 2000 // instructions of all compiled patterns of a route
-
-	// A class is one instruction however much it costs to parse, so its cost is converted to steps.
-	unicodeClassSteps = 20 // for each \p, which has up to 700 ranges
-	bytesPerStep      = 8  // at most, for a class that repeats its members
-	runesPerStep      = 64 // of a class, which the matcher copies for each repetition
-)
-
 // foldedRangeRE matches the flag i before a range that may end beyond ASCII. The parser would fold the case of each of
 // its characters, which takes 4 ms for one range.
 var foldedRangeRE = regexp.MustCompile(`(?s)\(\?[msU]*i.*\[.*-([^\x00-\x7f]|\\[x0-7])`)
@@ -158,10 +152,16 @@ func explainRegexp(path string) error {
 func (p RoutePath) validatePattern() error {
 	var errs Errors
 
-	groups, _, err := measurePattern(p.Pattern)
-	if err != nil {
-		errs.Add("pattern", err)
-		return errs
+	groups := 0
+
+	if p.Pattern != "" {
+		parsed, err := parsePattern(p.Pattern)
+		if err != nil {
+			errs.Add("pattern", err)
+			return errs
+		}
+
+		groups = parsed.MaxCap()
 	}
 
 	if p.Pattern != "" && (Deref(p.Exact) || p.Delegate != "") {
@@ -176,57 +176,26 @@ func (p RoutePath) validatePattern() error {
 	return errs.Err()
 }
 
-// measurePattern returns the number of groups and of instructions of a pattern, which may be empty.
-func measurePattern(pattern string) (groups, steps int, _ error) {
+// parsePattern parses a pattern that is not empty.
+func parsePattern(pattern string) (*syntax.Regexp, error) {
 	switch {
-	case pattern == "":
-		return 0, 0, nil
 	case len(pattern) > maxPatternBytes:
-		return 0, 0, fmt.Errorf("must have at most %d bytes, got %d", maxPatternBytes, len(pattern))
+		return nil, fmt.Errorf("must have at most %d bytes, got %d", maxPatternBytes, len(pattern))
 	case foldedRangeRE.MatchString(pattern):
-		return 0, 0, errors.New(`with (?i), a range must end with a plain ASCII character: remove the flag, or use \pL`)
+		return nil, errors.New(`with (?i), a range must end with a plain ASCII character: remove the flag, or use \pL`)
 	case prefixIdiomRE.MatchString(pattern) && pattern[0] == '/':
 		// The next case would refuse it too, with less useful advice. With a leading ^, the idiom is a valid pattern.
-		return 0, 0, explainRegexp(pattern)
+		return nil, explainRegexp(pattern)
 	case pattern[0] == '/':
-		return 0, 0, fmt.Errorf("would also match in the middle of a path: write %q", "^"+pattern)
+		return nil, fmt.Errorf("would also match in the middle of a path: write %q", "^"+pattern)
 	}
 
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
-		return 0, 0, fmt.Errorf("must be a regular expression in the syntax of RE2, without lookarounds: %w", err)
+		return nil, fmt.Errorf("must be a regular expression in the syntax of RE2, without lookarounds: %w", err)
 	}
 
-	program, err := syntax.Compile(parsed.Simplify())
-	if err != nil {
-		return 0, 0, err
-	}
-
-	for _, instruction := range program.Inst {
-		steps += 1 + len(instruction.Rune)/runesPerStep
-	}
-
-	return parsed.MaxCap(), steps, nil
-}
-
-// checkPatternSteps bounds the size of all patterns. It stops early, because they take time to compile.
-func (s RouteSpec) checkPatternSteps() error {
-	total := 0
-	for _, p := range s.Paths {
-		_, steps, _ := measurePattern(p.Pattern)
-
-		// measurePattern returns no steps for an invalid pattern, which is still costly to parse up to its error. So
-		// Unicode classes and length are counted from the text.
-		classes := strings.Count(p.Pattern, `\p`) + strings.Count(p.Pattern, `\P`)
-
-		total += max(steps, classes*unicodeClassSteps+min(len(p.Pattern), maxPatternBytes)/bytesPerStep)
-		if total > maxPatternSteps {
-			return errors.New("the patterns are too large in total: " +
-				"use prefixes for some rules, and + instead of counts such as {1,200}")
-		}
-	}
-
-	return nil
+	return parsed, nil
 }
 
 // validateGroups checks the references to the groups of a pattern.

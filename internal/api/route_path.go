@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 )
 
 // RoutePath is one rule of a route: which requests it matches, and what happens to them.
@@ -190,8 +189,10 @@ func (s RouteSettings) SelectPort(service ServiceSpec) (string, error) {
 
 // Limits that bound the work of the edge for one request.
 const (
-	maxRules   = 256
-	maxMirrors = 4
+	maxRules       = 500
+	maxMirrors     = 4
+	maxURLPath     = 1024    // bytes
+	maxHeaderValue = 8 << 10 // bytes
 )
 
 // validatePaths returns the violations below the field paths.
@@ -200,7 +201,7 @@ func (s RouteSpec) validatePaths() error {
 		return fmt.Errorf("must have at most %d rules, got %d", maxRules, len(s.Paths))
 	}
 
-	if err := s.checkPatternSteps(); err != nil {
+	if err := s.checkPatternCosts(); err != nil {
 		return err
 	}
 
@@ -417,11 +418,12 @@ func checkURLPath(path string) error {
 			path)
 	}
 
-	if len(path) > 1024 || badURLPathRE.MatchString(path) {
-		return fmt.Errorf(
-			`must be a path such as /api, with at most 1024 bytes, no empty or dot segments, and none of ?#%%*;\, got %q`,
-			path,
-		)
+	if len(path) > maxURLPath {
+		return newLengthError(path, maxURLPath)
+	}
+
+	if badURLPathRE.MatchString(path) {
+		return fmt.Errorf(`must be a path such as /api, without empty or dot segments and ?#%%*;\, got %q`, path)
 	}
 
 	return nil
@@ -446,11 +448,7 @@ func checkHeaders(headers map[string]string, checkName func(string) error) error
 }
 
 func checkHeaderValue(value string) error {
-	if len(value) > 8192 || strings.ContainsFunc(value, unicode.IsControl) {
-		return errors.New("must be one line of at most 8192 bytes")
-	}
-
-	return nil
+	return checkLine(value, maxHeaderValue)
 }
 
 func checkHeaderName(name string) error {

@@ -136,7 +136,7 @@ func TestRegularExpressionsGetAdvice(t *testing.T) {
 		`"a": {"pattern": "/api(/|$)(.*)"}`:             prefix,
 		`"^/u/[0-9]+$": {}`:                             "user = { pattern =",
 		`"/(de|en)/shop": {}`:                           "user = { pattern =",
-		`"a": {"pattern": "^/a{1000}b{1000}c{1000}"}`:   "too large",
+		`"a": {"pattern": ".a{1000}b{1000}c{1000}"}`:    "at most 3000 steps",
 	} {
 		if err := parseRoute(t, `"paths": {`+paths+`}`).Validate(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want an error with %s", paths, err, want)

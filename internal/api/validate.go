@@ -1,10 +1,12 @@
 package api
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 )
 
 var nameRE = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
@@ -20,6 +22,24 @@ func CheckName(s string) error {
 			"%q is not a valid name: use at most 63 lower-case letters, digits and dashes, starting with a letter",
 			s,
 		)
+	}
+
+	return nil
+}
+
+// newLengthError returns the error of a text with more than most bytes. It does not quote the text.
+func newLengthError(text string, most int) error {
+	return fmt.Errorf("must have at most %d bytes, got %d", most, len(text))
+}
+
+// checkLine requires a text of at most so many bytes, without control characters.
+func checkLine(text string, most int) error {
+	if len(text) > most {
+		return newLengthError(text, most)
+	}
+
+	if strings.ContainsFunc(text, unicode.IsControl) {
+		return errors.New("must be one line without control characters")
 	}
 
 	return nil

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -348,9 +349,15 @@ func FindRuleProblems(r *api.Route, services map[string]*api.Service) (problems 
 	route := api.Routes.Ref(r.Meta.Namespace, r.Meta.Name)
 	spec := r.Effective
 
+	// Most routes need no matcher, and one with many redirects must not compile its patterns for each of them.
+	matchers := map[string]func() api.PathMatcher{}
+	for key, rule := range spec.Paths {
+		matchers[key] = sync.OnceValue(rule.CompileMatcher)
+	}
+
 	rules := spec.Rules()
 	for _, key := range slices.Sorted(maps.Keys(rules)) {
-		if isRedirectLoop(spec, key) {
+		if isRedirectLoop(spec, key, matchers) {
 			problems = append(problems, newCause(route, api.ReasonRedirectLoop,
 				fmt.Sprintf("the rule %q redirects to itself", key),
 				"Limit it with exact = true or when.headers.Host. The redirect from HTTP to HTTPS needs no rule."))
@@ -410,7 +417,7 @@ func FindBackendProblems(r *api.Route, service *api.Service, b Backend) (problem
 
 // isRedirectLoop reports whether a rule matches the target of its redirect, and no other rule can
 // take precedence there.
-func isRedirectLoop(spec api.RouteSpec, key string) bool {
+func isRedirectLoop(spec api.RouteSpec, key string, matchers map[string]func() api.PathMatcher) bool {
 	rule := spec.Paths[key]
 	to := rule.Redirect
 
@@ -424,17 +431,19 @@ func isRedirectLoop(spec api.RouteSpec, key string) bool {
 	}
 
 	target := cmp.Or(to.Path, to.Prefix, rule.Path)
-	matches := func(p api.RoutePath) bool { return p.CompileMatcher().Matches(target) }
+	if !matchers[key]().Matches(target) {
+		return false
+	}
 
 	for otherKey, other := range spec.Paths {
 		// The longest prefix wins (see api.RankRules). Ties and patterns are not ranked here, and are assumed to win.
 		canWin := other.Pattern != "" || len(other.Path) >= len(strings.TrimSuffix(rule.Path, "/"))
-		if otherKey != key && matches(other) && canWin {
+		if otherKey != key && canWin && matchers[otherKey]().Matches(target) {
 			return false
 		}
 	}
 
-	return matches(rule)
+	return true
 }
 
 // FindServiceProblems returns why services of a route cannot answer, at most once for each.

@@ -8,7 +8,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -21,8 +20,6 @@ const (
 	maxReadings = 32
 	// maxReadingBytes limits the bytes of all readings of a path. Any client can make the edge compute them.
 	maxReadingBytes = 32 << 10
-	// maxPatternInput limits the bytes of all readings of a path that are compared with patterns.
-	maxPatternInput = 8 << 10
 )
 
 // selectRule finds the rule of the request. Clients often join a base URL and a path with two slashes, which nginx
@@ -62,7 +59,7 @@ func (r *route) matchPath(req *request) (*rule, *failure) {
 		return nil, errAmbiguousPath
 	case len(readings) > 1 && len(readings)*len(req.url.EscapedPath()) > maxReadingBytes:
 		return nil, errPathTooLong
-	case r.hasPatterns && len(readings)*len(readings[0]) > maxPatternInput:
+	case r.hasPatterns && len(readings)*len(readings[0]) > api.MaxPatternInput:
 		return nil, errPathTooLong
 	}
 
@@ -105,7 +102,7 @@ func (r *route) missesProtection(req *request, selected *rule, readings []string
 		}
 
 		matches := func(path string) bool {
-			path = foldCase(path)
+			path = api.FoldCase(path)
 			return other.folded.Matches(path) || other.folded.Matches(strings.TrimSuffix(path, "/"))
 		}
 		if slices.ContainsFunc(readings, matches) && other.matchesConditions(req) && other.isStricterThan(selected) {
@@ -116,19 +113,14 @@ func (r *route) missesProtection(req *request, selected *rule, readings []string
 	return false
 }
 
-// compileFoldedMatcher returns the matcher of a rule for the results of foldCase.
+// compileFoldedMatcher returns the matcher of a rule for the results of api.FoldCase.
 func compileFoldedMatcher(p api.RoutePath) *api.PathMatcher {
-	p.Path = foldCase(p.Path)
+	p.Path = api.FoldCase(p.Path)
 	if p.Pattern != "" {
 		p.Pattern = "(?i)" + p.Pattern
 	}
 
 	return new(p.CompileMatcher())
-}
-
-// foldCase returns a path in lower case. It also converts letters such as ſ, whose upper case is S.
-func foldCase(path string) string {
-	return strings.Map(func(c rune) rune { return unicode.ToLower(unicode.ToUpper(c)) }, path)
 }
 
 // hasDotSegment reports whether any server reads . or .. in a decoded path.
