@@ -158,6 +158,8 @@ type record struct {
 
 	kept    *keptObject // set once the plan is known to keep the object
 	threats []threat    // effects of this plan that a change of the object could avoid
+
+	content *plannedContent // set once a config or secret is planned
 }
 
 // update changes the record of an object, and returns a copy.

@@ -102,7 +102,11 @@ func (r *kindResource[O]) ModifyPlan(
 		}
 	}
 
-	if prior != nil && resp.Plan.Raw.Equal(req.State.Raw) {
+	isChanged := prior == nil || !resp.Plan.Raw.Equal(req.State.Raw)
+
+	r.checkContentSizes(c, isChanged, &resp.Diagnostics)
+
+	if !isChanged {
 		// A known problem of the object is shown only in a plan without changes, because a change may correct it.
 		if problem, ok := r.cluster.problems.Load(r.getRef(o.GetMeta())); ok {
 			problem.(*failure).addWarning(&resp.Diagnostics)

@@ -152,3 +152,28 @@ func TestLimitsCountTheBytesOfUsers(t *testing.T) {
 		})
 	}
 }
+
+func TestVariablesThatLinuxRefusesAreNamed(t *testing.T) {
+	const base = "/v1/namespaces/default/"
+
+	bubble(t, func(t *testing.T, s *Server, _ *client.Client) {
+		fits := strings.Repeat("x", 128<<10-len("CA=\x00"))
+		put(t, s, base+"configs/c",
+			`{"spec":{"data":{"fits":"`+fits+`","more":"x`+fits+`","part":"`+fits[9:]+`"}}}`, 201)
+		put(t, s, base+"secrets/s", `{"spec":{"data":{"k":"`+fits+fits+`"}}}`, 201)
+
+		many := `"configs":{` + repeatEntry(18, `"V#":"c/part"`) + `}`
+
+		for want, spec := range map[string]string{
+			"CA has at least 131069 bytes": `"configs":{"CA":"c/more"}`,
+			"spec.sidecars.p.secrets.KEY":  `"sidecars":{"p":{"image":"a","secrets":{"KEY":"s/k"}}}`,
+			"Linux allows 2097152":         many,
+		} {
+			wantResponse(t, s, ann, "PUT", base+"apps/a", `{"spec":{"image":"a:1",`+spec+`}}`, 422, want)
+		}
+
+		put(t, s, base+"apps/a",
+			`{"spec":{"image":"a:1","configs":{"CA":"c/fits"},"files":{"/k":{"secret":"s/k"}}}}`, 201)
+		put(t, s, base+"apps/b", `{"spec":{"image":"a:1","ulimits":{"stack":"unlimited"},`+many+`}}`, 201)
+	})
+}

@@ -139,15 +139,15 @@ const (
 
 // MeasureValues returns the bytes that count towards MaxContent. binary has base64 text.
 func MeasureValues(data, binary map[string]string) (bytes int) {
-	for _, size := range measureKeys(data, binary) {
+	for _, size := range MeasureKeys(data, binary) {
 		bytes += size
 	}
 
 	return bytes
 }
 
-// measureKeys returns the bytes that containers get for each key. binary has base64 text.
-func measureKeys(data, binary map[string]string) map[string]int {
+// MeasureKeys returns the bytes that containers get for each key. binary has base64 text.
+func MeasureKeys(data, binary map[string]string) map[string]int {
 	sizes := make(map[string]int, len(data)+len(binary))
 	for key, text := range data {
 		sizes[key] = len(text)
@@ -221,7 +221,7 @@ func checkDataSize(data, binary map[string]string) error {
 		return nil
 	}
 
-	sizes := measureKeys(data, binary)
+	sizes := MeasureKeys(data, binary)
 	key := findLargest(sizes)
 
 	field := "data"
@@ -264,7 +264,8 @@ func checkKeyTree(keys []string) error {
 		}
 
 		if len(dirs) > MaxContentKeys {
-			return fmt.Errorf("keys must have at most %d different directories", MaxContentKeys)
+			return fmt.Errorf("keys must have at most %d different directories, got at least %d",
+				MaxContentKeys, len(dirs))
 		}
 	}
 

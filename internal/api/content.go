@@ -315,7 +315,7 @@ type ResolvedContents struct {
 	// Followed has the entries of Contents that are the declared version, and not a named, held or earlier one.
 	Followed map[string]string
 	// Missing is the first missing config, secret or key that prevents pods from running. If all exist, it
-	// reports that they exceed the budget of a pod.
+	// reports that they exceed the budget of a pod, or the size of a variable.
 	Missing *Cause
 	// Outdated is the first config or secret that was deleted or lacks a needed key, while
 	// pods can use an earlier version.
@@ -360,6 +360,21 @@ func ResolveContents(t PodTemplate, listCandidates func([]ContentUse) []ContentC
 
 	if use := t.MeasureFiles(footprints); use.Excess() > 0 {
 		r.Missing = &Cause{Reason: ReasonFilesTooLarge, Message: use.DescribeExcess()}
+	}
+
+	sizes := ValueSizes{}
+	for of, footprint := range footprints {
+		if len(footprint.LargeKeys) > 0 {
+			sizes[of] = ContentSpec{Footprint: footprint}.MeasureKeys()
+		}
+	}
+
+	if len(sizes) == 0 { // as for most pods, which controllers resolve at each reconcile
+		return r
+	}
+
+	if large := t.FindLargeVariable(sizes); large != nil {
+		r.Missing = &Cause{Reason: ReasonFilesTooLarge, Message: large.Message}
 	}
 
 	return r

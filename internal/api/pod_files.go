@@ -17,7 +17,7 @@ const (
 	pageSize = 4 << 10
 
 	minFileBudget = 1 << 20
-	// MaxFileBudget is the budget of a pod with much memory, in bytes.
+	// MaxFileBudget is the budget of a pod with enough memory, such as the default.
 	MaxFileBudget = 8 << 20
 	// memoryPerFileByte ties the budget to the reserved memory, so that quotas and the capacity of a node bound it
 	// for any number of pods. The file system for secrets has half of the node's memory, and so cannot fill up.
@@ -64,7 +64,7 @@ func NewFootprint(sizes map[string]int) (f Footprint) {
 
 // MeasureData returns the footprint of texts, and of binary data as base64 text.
 func MeasureData(data, binary map[string]string) Footprint {
-	return NewFootprint(measureKeys(data, binary))
+	return NewFootprint(MeasureKeys(data, binary))
 }
 
 // addDirectories adds the directories above a path to a set, and returns the bytes of the new ones.

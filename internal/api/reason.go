@@ -150,7 +150,7 @@ const (
 const (
 	ReasonMissingSecret   Reason = "missing_secret"
 	ReasonMissingConfig   Reason = "missing_config"
-	ReasonFilesTooLarge   Reason = "files_too_large"  // they exceed PodTemplate.FileBudget
+	ReasonFilesTooLarge   Reason = "files_too_large"  // they exceed PodTemplate.FileBudget, or the size of a variable
 	ReasonPreviousVersion Reason = "previous_version" // pods run with an earlier version
 )
 

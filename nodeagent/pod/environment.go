@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
 // describePod returns the environment variables with which a container learns what it is part of, and where
@@ -125,6 +126,21 @@ func (e *environment) check(spare int) error {
 
 	return fmt.Errorf("%w: references such as $(NAME) in env, command and args insert at least %d bytes, but the "+
 		"container has room for %d: remove some of them, or some files", errInvalidReference, e.inserted, limit)
+}
+
+// checkSizes returns an error that names the variable, if Linux would not start the container with these. Only the node
+// knows the exact size of a secret's value, and what references have inserted.
+func (e *environment) checkSizes(spec api.Container) error {
+	sizes := make(map[string]int, len(e.values))
+	for name, value := range e.values {
+		sizes[name] = len(value)
+	}
+
+	if large := spec.CheckVariables(sizes); large != nil {
+		return &runtime.SettingError{Field: large.Field, Message: large.Message}
+	}
+
+	return nil
 }
 
 func (e *environment) expandAll(texts []string) []string {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 func TestEnvironment(t *testing.T) {
@@ -82,5 +84,15 @@ func TestReferencesInsertLimitedText(t *testing.T) {
 	e = newEnvironment(nil, map[string]string{}, map[string]string{"A": strings.Repeat("x", 100_000), "B": "$(A)"}, nil)
 	if got := len(e.expand("$(B)")); got != 100_000 || e.check(maxInserted) != nil {
 		t.Errorf("a long value became %d bytes: %v, want 100000", got, e.check(maxInserted))
+	}
+}
+
+func TestVariableThatReferencesMakeTooLargeIsNamed(t *testing.T) {
+	contents := map[string]string{"HALF": strings.Repeat("x", 64<<10)}
+
+	err := newEnvironment(nil, map[string]string{}, map[string]string{"BOTH": "$(HALF)$(HALF)"}, contents).
+		checkSizes(api.Container{})
+	if !strings.Contains(fmt.Sprint(err), "BOTH has at least 131072 bytes") {
+		t.Errorf("got %v, want an error that names BOTH", err)
 	}
 }

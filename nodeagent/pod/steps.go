@@ -390,7 +390,7 @@ func (w *worker) newContainer(
 		c.Labels[plan.LabelImageCheck] = label
 	}
 
-	return c, env.check(spareBytes)
+	return c, cmp.Or(env.check(spareBytes), env.checkSizes(spec))
 }
 
 func (w *worker) startContainer(ctx context.Context, s plan.Step) error {

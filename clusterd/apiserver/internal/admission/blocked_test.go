@@ -28,7 +28,7 @@ var finalRejections = map[string]int{
 	"AdmitSpec":               1,
 	"checkServersKnow":        1,
 	"checkNodesKnow":          1,
-	"checkFileBudget":         1,
+	"checkContentSizes":       2,
 	"checkOwnMetric":          1,
 	"checkProtections":        1,
 	"ParseStatus":             1,

@@ -14,16 +14,18 @@ import (
 // of a config or secret is what one version of it takes on the node. The peek functions read objects without making the
 // transaction depend on them.
 
-// checkFileBudget refuses an app or job whose pods no node would start with the configs and secrets as they are now.
+// checkContentSizes refuses an app or job whose pods no node would start with the configs and secrets as they are now.
 // These can grow later, so controllers and nodes check again.
-func checkFileBudget(t *admission.Txn, old *state.Object, ref api.Ref, effective api.PodTemplate) error {
+func checkContentSizes(t *admission.Txn, old *state.Object, ref api.Ref, effective api.PodTemplate) error {
 	// A rollback restores the configs after the app, and must not fail for the versions that it replaces.
 	if t.By.Role == state.RoleSystem {
 		return nil
 	}
 
-	use, err := measureFiles(t, ref.Namespace, effective)
-	if err != nil || use.Excess() <= 0 {
+	use, large, err := measureContents(t, ref.Namespace, effective)
+
+	fits := use.Excess() <= 0 && large == nil
+	if err != nil || fits {
 		return err
 	}
 
@@ -39,25 +41,41 @@ func checkFileBudget(t *admission.Txn, old *state.Object, ref api.Ref, effective
 			return err
 		}
 
-		before, err := measureFiles(t, ref.Namespace, previous)
-		if err != nil || use.Excess() == before.Excess() {
+		useBefore, largeBefore, err := measureContents(t, ref.Namespace, previous)
+		hasSameExcess := max(use.Excess(), 0) == max(useBefore.Excess(), 0)
+
+		if err != nil || (hasSameExcess && api.Deref(large) == api.Deref(largeBefore)) {
 			return err
 		}
 	}
 
-	return state.InvalidField(ref, "spec."+use.Field, "%s", use.DescribeExcess()).
-		BlockedBy(api.BlockedTooLarge, api.ContentRef(ref.Namespace, use.Of))
+	switch {
+	case large == nil:
+		return state.InvalidField(ref, "spec."+use.Field, "%s", use.DescribeExcess()).
+			BlockedBy(api.BlockedTooLarge, api.ContentRef(ref.Namespace, use.Of))
+	case large.IsFixed || large.Of == "":
+		return state.InvalidField(ref, "spec."+large.Field, "%s", large.Message)
+	}
+
+	return state.InvalidField(ref, "spec."+large.Field, "%s", large.Message).
+		BlockedBy(api.BlockedTooLarge, api.ContentRef(ref.Namespace, large.Of))
 }
 
-func measureFiles(t *admission.Txn, namespace string, effective api.PodTemplate) (api.FileUse, error) {
+// measureContents returns what a node writes for a pod, and a variable with which it cannot start, if there is one.
+func measureContents(
+	t *admission.Txn, namespace string, effective api.PodTemplate,
+) (api.FileUse, *api.LargeVariable, error) {
 	versions, err := peekVersions(t, namespace, effective)
 
 	footprints := map[string]api.Footprint{}
+	sizes := api.ValueSizes{}
+
 	for of, version := range versions {
 		footprints[of] = version.Footprint
+		sizes[of] = version.MeasureKeys()
 	}
 
-	return effective.MeasureFiles(footprints), err
+	return effective.MeasureFiles(footprints), effective.FindLargeVariable(sizes), err
 }
 
 // peekVersions returns the results of peekVersion by config or secret. It stops at the budget of the pod, because a
@@ -86,8 +104,8 @@ func peekVersions(t *admission.Txn, namespace string, effective api.PodTemplate)
 	return versions, nil
 }
 
-// peekVersion returns at least the binary keys and the footprint of the version whose hash a reference names, or else
-// of the current one. The result is zero if there is none.
+// peekVersion returns at least the texts, binary keys and footprint of the version whose hash a reference names, or
+// else of the current one. The result is zero if there is none.
 func peekVersion(t *admission.Txn, namespace string, use *api.ContentUse) (none api.ContentSpec, err error) {
 	peek := func(hash string) *state.Object {
 		return t.Peek(state.Contents.Key(namespace, api.ContentName(use.Of, hash)))
@@ -108,6 +126,7 @@ func peekVersion(t *admission.Txn, namespace string, use *api.ContentUse) (none 
 
 		if config, isConfig := typed.(*api.Config); isConfig && hash == "" { // its hash costs more than all the rest
 			return api.ContentSpec{
+				Data:       config.Spec.Data,
 				BinaryKeys: slices.Sorted(maps.Keys(config.Spec.BinaryData)),
 				Footprint:  api.MeasureData(config.Spec.Data, config.Spec.BinaryData),
 			}, nil

@@ -38,7 +38,7 @@ func admitPodTemplate(
 
 	// In a plan, PostponeBlocked only records a rejection that another object can resolve, so the other checks run,
 	// too.
-	if err := t.PostponeBlocked(checkFileBudget(t, old, in.Ref(), effective)); err != nil {
+	if err := t.PostponeBlocked(checkContentSizes(t, old, in.Ref(), effective)); err != nil {
 		return nil, err
 	}
 
