@@ -136,14 +136,14 @@ func (s AppSpec) Validate() error {
 	return errs.Err()
 }
 
+const maxOrdinalVolumes = MaxReplicas
+
 // checkOrdinalVolumes bounds the volumes that a stateful app creates, which are its mounts times its pods.
 func (s AppSpec) checkOrdinalVolumes(pods int) error {
-	const maxVolumes = MaxReplicas
-
 	// VolumeNames takes a number of pods. The difference is the number of volumes that each pod adds.
-	if each := len(s.VolumeNames(1)) - len(s.VolumeNames(0)); each*pods > maxVolumes {
+	if each := len(s.VolumeNames(1)) - len(s.VolumeNames(0)); each*pods > maxOrdinalVolumes {
 		return fmt.Errorf("must be at most %d, got %d: each pod has %d volumes, and an app can create %d",
-			maxVolumes/each, pods, each, maxVolumes)
+			maxOrdinalVolumes/each, pods, each, maxOrdinalVolumes)
 	}
 
 	return nil

@@ -12,11 +12,17 @@ type Bounds struct {
 	TotalEntries int // of all of them, so that nesting multiplies nothing
 }
 
+const (
+	maxEntries         = 1000
+	maxTotalEntries    = 2000
+	maxWorkloadEntries = 1200
+)
+
 var (
 	// DeclaredBounds apply to what users declare.
-	DeclaredBounds = Bounds{Entries: 1000, TotalEntries: 2000}
+	DeclaredBounds = Bounds{Entries: maxEntries, TotalEntries: maxTotalEntries}
 	// workloadBounds apply to apps and jobs, whose specs are decoded again at each step of a rollout.
-	workloadBounds = Bounds{Entries: 1000, TotalEntries: 1200}
+	workloadBounds = Bounds{Entries: maxEntries, TotalEntries: maxWorkloadEntries}
 	// derivedBounds admit all that controllers make of declared objects, such as each port for each endpoint.
 	derivedBounds = Bounds{Entries: 2 * MaxReplicas, TotalEntries: 250_000}
 )
@@ -200,14 +206,15 @@ func findLargestField(v reflect.Value) (name string, size int) {
 	return name, size
 }
 
+// maxInheritedEntries limits the entries of the defaults of a route, times its rules.
+const maxInheritedEntries = 20_000
+
 // checkInherited bounds the defaults of a route, which servers and edges copy into each of its rules.
 func (s RouteSpec) checkInherited() error {
-	const maxEntries = 20_000
-
 	rules := len(s.Paths)
-	if e := Measure(s.Defaults); rules*e.Entries > maxEntries || rules*e.Bytes > MaxSpecBytes {
+	if e := Measure(s.Defaults); rules*e.Entries > maxInheritedEntries || rules*e.Bytes > MaxSpecBytes {
 		return fmt.Errorf("must have at most %d entries and %d bytes, got %d and %d: each of the %d rules has a copy; "+
-			"remove some, or split the route", maxEntries/rules, MaxSpecBytes/rules, e.Entries, e.Bytes, rules)
+			"remove some, or split the route", maxInheritedEntries/rules, MaxSpecBytes/rules, e.Entries, e.Bytes, rules)
 	}
 
 	return nil

@@ -133,7 +133,7 @@ func checkWorkingDir(dir string) error {
 	case dir == "" || dir == "/":
 		return nil
 	case len(dir) > maxMountPath || strings.ContainsFunc(dir, unicode.IsControl):
-		return fmt.Errorf("must be one line of at most %d bytes", maxMountPath)
+		return checkLine(dir, maxMountPath)
 	}
 
 	return checkContainerPath(dir)
@@ -267,7 +267,9 @@ func checkImage(ref string) error {
 	switch {
 	case ref == "":
 		return ErrRequired
-	case len(ref) > maxImage || !imageRE.MatchString(ref):
+	case len(ref) > maxImage:
+		return newLengthError(ref, maxImage)
+	case !imageRE.MatchString(ref):
 		return fmt.Errorf("%q is not an image reference: use [registry/]name[:tag][@sha256:digest]", ref)
 	}
 

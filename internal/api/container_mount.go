@@ -246,7 +246,7 @@ const (
 )
 
 func (m Mount) checkPath() error {
-	isTooLong := func(name string) bool { return len(name) > maxFileName }
+	longest := slices.MaxFunc(strings.Split(m.Path, "/"), func(a, b string) int { return len(a) - len(b) })
 
 	switch {
 	case m.Path == "":
@@ -255,8 +255,9 @@ func (m Mount) checkPath() error {
 		return errors.New("requires volume")
 	case !fs.ValidPath(m.Path) || m.Path == "." || strings.ContainsFunc(m.Path, unicode.IsControl):
 		return errors.New("is not valid: use a relative path without . and .., such as uploads/images")
-	case len(m.Path) > maxMountPath || slices.ContainsFunc(strings.Split(m.Path, "/"), isTooLong):
-		return fmt.Errorf("must have at most %d bytes, and %d in each name", maxMountPath, maxFileName)
+	case len(m.Path) > maxMountPath || len(longest) > maxFileName:
+		return fmt.Errorf("must have at most %d bytes, and %d in each name, got %d and %d",
+			maxMountPath, maxFileName, len(m.Path), len(longest))
 	}
 
 	return nil

@@ -142,7 +142,8 @@ func (s ImageSpec) Validate() error {
 	}
 
 	if len(s.Tags) > maxImageTags {
-		errs.Addf("tags", "must have at most %d entries: remove some with clusterd image rm", maxImageTags)
+		errs.Addf("tags", "must have at most %d entries, got %d: remove some with clusterd image rm",
+			maxImageTags, len(s.Tags))
 	}
 
 	return errs.Err()

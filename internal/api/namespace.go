@@ -140,11 +140,13 @@ const (
 	DefaultMaxPIDs     = 4 * DefaultPIDs
 )
 
+const maxDescription = 1000 // bytes
+
 // Validate returns all violations.
 func (s NamespaceSpec) Validate() error {
 	var errs Errors
-	if len(s.Description) > 1000 {
-		errs.Addf("description", "must be at most 1000 bytes, got %d", len(s.Description))
+	if len(s.Description) > maxDescription {
+		errs.Addf("description", "must be at most %d bytes, got %d", maxDescription, len(s.Description))
 	}
 
 	errs.Add("access", s.Access.validate(false)) // false: the restriction for host_network does not apply

@@ -423,7 +423,8 @@ func checkURLPath(path string) error {
 	}
 
 	if badURLPathRE.MatchString(path) {
-		return fmt.Errorf(`must be a path such as /api, without empty or dot segments and ?#%%*;\, got %q`, path)
+		return fmt.Errorf(`must be a path such as /api, with no empty or dot segments, and none of ?#%%*;\, got %q`,
+			path)
 	}
 
 	return nil
