@@ -166,9 +166,10 @@ lint: $(GOLANGCI) $(SHELLCHECK) ## Check the format and run the linters; `make f
 	$(GOLANGCI) run ./...
 
 .PHONY: generate
-generate: ## Generate the methods of kinds, openapi.json, the provider documentation and the lists of stable names; commit the result
+generate: ## Generate the methods of kinds, openapi.json, the tables of limits, the provider documentation and the lists of stable names; commit the result
 	internal/api/generate-methods.sh
 	go test -vet off ./clusterd/apiserver -run OpenAPI -update
+	go test -vet off ./internal/test/limits -update
 	provider/generate-docs.sh
 	$(SURFACE)
 
