@@ -95,6 +95,11 @@ func testSecretSet(t *testing.T, c *testcluster.Cluster) {
 		t.Fatal(err)
 	}
 
+	full := filepath.Join(t.TempDir(), "full")
+	if err := os.WriteFile(full, make([]byte, api.MaxContent), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
 	expect := func(code int, want, stdin string, args ...string) {
 		t.Helper()
 
@@ -107,6 +112,7 @@ func testSecretSet(t *testing.T, c *testcluster.Cluster) {
 	expect(2, "must not be an argument", "", "url=hunter2")
 	expect(2, "must not be an argument", "", "hunter2==")
 	expect(2, "open its file", "", "url=@hunter2")
+	expect(2, "at most 1048576 bytes, got 1048579 up to key b", "", "a=@"+full, "b=@"+file, "c=@"+full)
 	expect(2, "only one key", "hunter2", "url", "user")
 	expect(2, "it is empty", "\n", "url")
 	expect(1, "the cluster generates key password", "hunter2", "password")

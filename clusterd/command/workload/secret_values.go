@@ -25,6 +25,8 @@ func (c commands) readValues(ctx context.Context, args []string) (api.SecretSpec
 		return spec, err
 	}
 
+	total := 0
+
 	for _, arg := range args {
 		key, file, hasFile := strings.Cut(arg, "=@")
 
@@ -39,9 +41,14 @@ func (c commands) readValues(ctx context.Context, args []string) (api.SecretSpec
 			value, err = c.readInputValue(ctx, key)
 		}
 
+		total += len(value)
+
 		switch {
 		case err != nil:
 			return spec, fmt.Errorf("read the value of %s: %w", key, err)
+		case total > api.MaxContent: // checked for each key, so that many files cannot fill the memory
+			return spec, fmt.Errorf("all values together must have at most %d bytes, got %d up to key %s: "+
+				"split them over several secrets", api.MaxContent, total, key)
 		case isText(value):
 			spec.Data[key] = string(value)
 		default:
