@@ -38,7 +38,8 @@ must have the program tar. A local name with a colon needs a slash before it, su
 ./a:b.
 
 A copy from a container changes nothing outside its target. It skips devices, FIFOs,
-names with control characters, and links that may lead out of the target.`,
+names with control characters, and links that may lead out of the target. If it
+skips a regular file, it exits with 1.`,
 		Example: `  clusterd cp pod/web-x7k2pa-1:/etc/nginx/nginx.conf .
   clusterd cp ./dump.sql db:/tmp/dump.sql`,
 		Args: cobra.ExactArgs(2),

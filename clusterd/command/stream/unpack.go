@@ -2,6 +2,7 @@ package stream
 
 import (
 	"archive/tar"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"unicode"
@@ -36,6 +38,7 @@ type unpacker struct {
 	root      *os.Root // the target, if it is a directory
 	links     []symlink
 	linkBytes int
+	missing   int // regular files that were skipped
 }
 
 // symlink is a symbolic link in the target. Both paths have slashes.
@@ -109,7 +112,7 @@ func (u *unpacker) unpackDirectory(parent *os.Root, name string, top *tar.Header
 	for {
 		h, err := u.archive.Next()
 		if errors.Is(err, io.EOF) {
-			return u.createLinks()
+			return cmp.Or(u.createLinks(), u.checkComplete())
 		}
 
 		if err != nil {
@@ -122,6 +125,16 @@ func (u *unpacker) unpackDirectory(parent *os.Root, name string, top *tar.Header
 	}
 }
 
+// checkComplete returns an error if the copy lacks data, so that a script does not go on to delete the original.
+func (u *unpacker) checkComplete() error {
+	if u.missing > 0 {
+		return fmt.Errorf("the copy is incomplete: it lacks %d of the files; rename them in the container, "+
+			"or pack them there with tar", u.missing)
+	}
+
+	return nil
+}
+
 // unpackEntry writes one entry below the target, or keeps it for createLinks.
 func (u *unpacker) unpackEntry(h *tar.Header) error {
 	name, isBelow := u.cutBase(h.Name)
@@ -130,7 +143,12 @@ func (u *unpacker) unpackEntry(h *tar.Header) error {
 	}
 
 	if !isSafeName(name) {
-		u.reportSkipped(name, "its name is not safe on this machine")
+		if h.Typeflag == tar.TypeReg || h.Typeflag == tar.TypeGNUSparse || h.Typeflag == tar.TypeLink {
+			u.missing++
+		}
+
+		u.reportSkipped(name, "its name has a control character, or is not valid on this machine")
+
 		return nil
 	}
 
@@ -162,8 +180,18 @@ func (u *unpacker) cutBase(entry string) (name string, isBelow bool) {
 // isSafeName reports whether a path with slashes names a file below a directory, and is safe to
 // print. On Windows that excludes backslashes, drives, and devices such as NUL.
 func isSafeName(name string) bool {
+	if len(name) > maxPathBytes || strings.ContainsFunc(name, unicode.IsControl) {
+		return false
+	}
+
+	// Names on Unix are bytes, such as Latin-1 from an old archive, but Localize accepts only UTF-8.
+	if runtime.GOOS != "windows" {
+		name = strings.ToValidUTF8(name, "_")
+	}
+
 	_, err := filepath.Localize(name)
-	return err == nil && len(name) <= maxPathBytes && !strings.ContainsFunc(name, unicode.IsControl)
+
+	return err == nil
 }
 
 func (u *unpacker) reportSkipped(name, reason string) {

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -32,7 +33,7 @@ var unpackCases = map[string]struct {
 	"hard link":         {entries: "d s|f s/a|h s/b s/a|h s/a s/a", want: "a b"},
 	"hard link outside": {entries: "d s|h s/a secret|h s/b s/../secret|h s/c /etc/hosts", skipped: 3},
 	"special files":     {entries: "d s|c s/null|b s/disk|p s/fifo", skipped: 3},
-	"escapes in names":  {entries: "d s|f s/\x1b[2J|d s/a\u009b|f s/\x9b|l s/l \x1b]0;a\a", skipped: 4},
+	"escapes in names":  {entries: "d s|f s/\x1b[2J|d s/a\u009b|l s/l \x1b]0;a\a", skipped: 3, err: "lacks 1 of"},
 	"another name":      {entries: "f other", err: "unexpected"},
 	"longer name":       {entries: "d s|f secret", err: "unexpected"},
 	"path upwards":      {entries: "d s|f s/../secret", err: "unexpected"},
@@ -236,6 +237,19 @@ func TestUnpackStaysInTarget(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestUnpackCopiesNamesThatAreNotUTF8(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("other file systems take only Unicode")
+	}
+
+	root := newWorkspace(t, false)
+	u := unpacker{archive: tar.NewReader(writeArchive("d s|f s/M\xfcller/\x80.pdf")), base: "s", notes: io.Discard}
+	mustSucceed(t, u.unpack(root, "copy"))
+
+	_, err := root.Stat("copy/M\xfcller/\x80.pdf")
+	mustSucceed(t, err)
 }
 
 func TestUnpackRefusesTargetThatIsLink(t *testing.T) {
