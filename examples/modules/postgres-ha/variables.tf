@@ -32,8 +32,8 @@ variable "database" {
   default     = "app"
   nullable    = false
   validation {
-    condition     = !contains(["postgres", "template0", "template1"], var.database)
-    error_message = "database must not be postgres, template0 or template1, which belong to PostgreSQL."
+    condition     = !contains(["", "postgres", "template0", "template1"], var.database)
+    error_message = "database must not be empty, or postgres, template0 or template1, which belong to PostgreSQL."
   }
 }
 
@@ -45,6 +45,10 @@ variable "user" {
   validation {
     condition     = !contains(["postgres", "admin", "metrics"], var.user)
     error_message = "user must not be postgres, admin or metrics, which belong to the module."
+  }
+  validation {
+    condition     = !can(regex("^(pg_.*|public|none|)$", var.user))
+    error_message = "user must not be empty, public or none, or start with pg_: PostgreSQL reserves these names."
   }
 }
 

@@ -32,6 +32,11 @@ variable "database" {
   type        = string
   default     = "app"
   nullable    = false
+  # start.sh has the name in SQL, and psql takes one with = or :// for a connection string.
+  validation {
+    condition     = can(regex("^[^'\"=[:cntrl:]]+$", var.database)) && !strcontains(var.database, "://") && var.database != "template0"
+    error_message = "database must not be empty or template0, and must not contain quotes, =, :// or control characters."
+  }
 }
 
 variable "user" {
@@ -42,6 +47,15 @@ variable "user" {
   validation {
     condition     = var.user != "admin"
     error_message = "user must not be admin, which is the superuser."
+  }
+  validation {
+    condition     = !can(regex("^(pg_.*|public|none|)$", var.user))
+    error_message = "user must not be empty, public or none, or start with pg_: PostgreSQL reserves these names."
+  }
+  # start.sh has the name in SQL, also in the format of a RAISE.
+  validation {
+    condition     = !can(regex("['\"%[:cntrl:]]", var.user))
+    error_message = "user must not contain quotes, % or control characters."
   }
 }
 

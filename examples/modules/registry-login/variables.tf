@@ -67,6 +67,10 @@ variable "username" {
   description = "User of the registry."
   type        = string
   default     = "AWS"
+  validation {
+    condition     = can(regex("^[^[:cntrl:]]+$", var.username))
+    error_message = "username must be one line without a line break. For a file, use trimspace(file(PATH))."
+  }
 }
 
 variable "audience" {

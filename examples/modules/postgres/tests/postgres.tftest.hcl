@@ -47,6 +47,15 @@ run "refuses_a_volume_that_is_too_small" {
   expect_failures = [var.storage]
 }
 
+run "refuses_names_that_would_fail_in_the_container" {
+  command = plan
+  variables {
+    database = "o'brien"
+    user     = "pg_app"
+  }
+  expect_failures = [var.database, var.user]
+}
+
 run "passes_on_access" {
   command = plan
   variables {
