@@ -145,7 +145,7 @@ func TestUsageErrors(t *testing.T) {
 	unanswered(t, "this is a join token", "get", "pods")
 	t.Setenv("CLUSTERD_TOKEN", pki.NewUserToken().Reveal())
 	unanswered(t, "CLUSTERD_CACERT: read the CA certificate", "get", "pods", "--cacert", "/nonexistent")
-	unanswered(t, "contains no certificate", "get", "pods", "--cacert", "-----BEGIN NOTHING-----")
+	unanswered(t, "PEM block 1 is damaged", "get", "pods", "--cacert", "-----BEGIN NOTHING-----")
 	unanswered(t, "use pod/<name>", "describe", "pod/")
 	unanswered(t, `"pod" has no name: use clusterd describe pod/<name>`, "describe", "pod")
 	unanswered(t, "no command to run", "exec", "pod/web")

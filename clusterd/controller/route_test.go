@@ -64,9 +64,9 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 		authority, err := routecert.NewAuthority(api.Now())
 		check(nil, err)
 
-		putSecret := func(host string, left time.Duration) {
-			pair, err := routecert.Sign(authority, []string{host}, api.Now().Add(left-90*24*time.Hour))
-			check(nil, err)
+		var pair api.KeyPair
+
+		putPair := func() {
 			check(secrets.Put(tc.ctx, &api.Secret{
 				Meta: meta,
 				Spec: api.SecretSpec{
@@ -74,6 +74,12 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 					BinaryData: map[string]string{"tls.key": base64.StdEncoding.EncodeToString([]byte(pair.Key))},
 				},
 			}))
+		}
+
+		putSecret := func(host string, left time.Duration) {
+			pair, err = routecert.Sign(authority, []string{host}, api.Now().Add(left-90*24*time.Hour))
+			check(nil, err)
+			putPair()
 		}
 
 		var last api.Certificate
@@ -85,7 +91,7 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 			check(nil, err)
 
 			c := api.Deref(r.Status.Certificate)
-			if r.Status.Reason != reason || (c.Fingerprint != last.Fingerprint) != isNew {
+			if r.Status.Reason != reason || (c.ChainHash != last.ChainHash) != isNew {
 				t.Errorf("status is %+v, want the reason %s and a new certificate: %v", r.Status, reason, isNew)
 			}
 
@@ -108,6 +114,11 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 		expect(time.Second, api.ReasonMissingSecret, sameCertificate)
 
 		putSecret("shop.test", time.Hour)
+		expect(time.Second, api.ReasonServiceMissing, newCertificate)
+
+		// The edges must also fetch a chain that has only gained an issuer, from a file with a byte order mark.
+		pair.Chain += "\uFEFF" + authority.Chain
+		putPair()
 		expect(time.Second, api.ReasonServiceMissing, newCertificate)
 
 		putSecret("other.test", time.Hour)

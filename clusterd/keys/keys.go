@@ -19,6 +19,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // Set has the shared keys of a cluster.
@@ -51,7 +52,7 @@ func Load(path string) (*Set, error) {
 		return nil, fmt.Errorf("read the cluster's keys: %w", err)
 	}
 
-	s, err := Parse(b)
+	s, err := Parse([]byte(textfile.Normalize(b)))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w; restore the file from a backup", path, err)
 	}

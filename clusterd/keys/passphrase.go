@@ -5,49 +5,44 @@ import (
 	"encoding/hex"
 	"slices"
 	"strings"
-	"unicode/utf8"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
-// byteOrderMark is what editors on Windows may write before a text.
-const byteOrderMark = "\uFEFF"
-
-// ParsePassphrase returns the passphrase for Wrap from the content of a passphrase file: the first line of a text in
-// UTF-8, and otherwise the SHA-256 of all of it. White space around either is left out.
+// ParsePassphrase returns the passphrase for Wrap from the content of a passphrase file: the first line of a text, and
+// otherwise the SHA-256 of all of it. White space around either is left out.
 //
 // The result is always text, because JSON would replace other bytes on the way to the server. The first line of random
 // bytes would not do: it may end after one byte.
 func ParsePassphrase(file string) string {
-	if !utf8.ValidString(file) {
-		sum := sha256.Sum256([]byte(strings.TrimSpace(file)))
-		return hex.EncodeToString(sum[:])
+	text, err := textfile.Decode([]byte(file))
+	if err != nil {
+		return hashFile(file)
 	}
 
-	line := cutFirstLine(file)
-	if line == byteOrderMark {
-		return ""
-	}
-
-	// A byte order mark stays, so that earlier versions restore the snapshot with the same file.
-	return line
+	return cutFirstLine(text)
 }
 
 // listPassphrases returns each passphrase with which a snapshot may have been saved from this file.
 func listPassphrases(file string) []string {
-	// Earlier versions of the CLI send the first line of any file, with U+FFFD for each byte that is not UTF-8.
-	line := string([]rune(cutFirstLine(file)))
+	current := ParsePassphrase(file)
+	all := []string{current}
 
-	// Nobody sees a byte order mark, so a passphrase that is typed again may have lost or gained one.
-	typed := strings.TrimPrefix(line, byteOrderMark)
-
-	var all []string
-
-	for _, passphrase := range []string{ParsePassphrase(file), line, typed, byteOrderMark + typed} {
-		if !slices.Contains(all, passphrase) {
-			all = append(all, passphrase)
+	// Earlier versions of the CLI did not decode the file. They sent its first line, with a byte order mark and with
+	// U+FFFD for each byte that is not UTF-8, or the hash of UTF-16. Nobody sees the mark, so a passphrase that is typed
+	// again may have lost it.
+	for _, earlier := range []string{string([]rune(cutFirstLine(file))), "\uFEFF" + current, hashFile(file)} {
+		if !slices.Contains(all, earlier) {
+			all = append(all, earlier)
 		}
 	}
 
 	return all
+}
+
+func hashFile(file string) string {
+	sum := sha256.Sum256([]byte(strings.TrimSpace(file)))
+	return hex.EncodeToString(sum[:])
 }
 
 func cutFirstLine(file string) string {

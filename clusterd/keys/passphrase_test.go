@@ -55,6 +55,7 @@ func TestOtherPassphraseFile(t *testing.T) {
 	}{
 		"typed without the byte order mark": {"\uFEFFhorse\r\n", "horse\n", true},
 		"typed with a byte order mark":      {"horse", "\uFEFFhorse\r\n", true},
+		"typed after UTF-16":                {"\xff\xfep\x00w\x00\r\x00\n\x00", "pw\n", true},
 		"Windows-1252 without the CRLF":     {"w\xf6rter\r\n", "w\xf6rter", true},
 		"another text":                      {"horse\n", "house\n", false},
 		"another byte that is not UTF-8":    {"w\xf6rter", "w\xe4rter", false},
@@ -66,6 +67,16 @@ func TestOtherPassphraseFile(t *testing.T) {
 				t.Errorf("got %v, want that it opens: %t", err, c.opens)
 			}
 		})
+	}
+}
+
+func TestEarlierFormsOfPassphraseStillOpen(t *testing.T) {
+	const utf16 = "\xff\xfep\x00w\x00"
+
+	for sent, file := range map[string]string{"\uFEFFhorse": "horse\n", hashFile(utf16): utf16} {
+		if _, err := wrapAfterRequest(t, sent, random()).Unwrap(file); err != nil {
+			t.Errorf("%q: got %v, want the root key", file, err)
+		}
 	}
 }
 

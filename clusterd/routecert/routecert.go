@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/pemfile"
 )
 
 // Record is the private state of one certificate. It is stored encrypted.
@@ -109,10 +110,18 @@ func checkKeySize(chain string) error {
 	return nil
 }
 
+func checkPairSize(pair api.KeyPair) error {
+	if size := len(pair.Chain) + len(pair.Key); size > maxPairSize {
+		return fmt.Errorf("certificate and key must have at most %d bytes, got %d", maxPairSize, size)
+	}
+
+	return nil
+}
+
 // ParseLeaf returns the first certificate of a pair, if the key belongs to it.
 func ParseLeaf(pair api.KeyPair) (*x509.Certificate, error) {
-	if size := len(pair.Chain) + len(pair.Key); size > maxPairSize {
-		return nil, fmt.Errorf("certificate and key must have at most %d bytes, got %d", maxPairSize, size)
+	if err := checkPairSize(pair); err != nil {
+		return nil, err
 	}
 
 	if err := checkKeySize(pair.Chain); err != nil {
@@ -157,7 +166,30 @@ func Check(pair api.KeyPair, hosts []string, now time.Time) (*api.Certificate, e
 	}, nil
 }
 
-// FromSecret returns the certificate in the values of a secret that a route names in tls.secret.
-func FromSecret(values map[string]string) api.KeyPair {
-	return api.KeyPair{Chain: values["tls.crt"], Key: values["tls.key"]}
+// ReadSecret returns the certificate in the values of a secret that a route names in tls.secret, and its description
+// from Check. The pair is clean PEM, so that edges read all of it.
+func ReadSecret(values map[string]string, hosts []string, now time.Time) (api.KeyPair, *api.Certificate, error) {
+	pair := api.KeyPair{Chain: values["tls.crt"], Key: values["tls.key"]}
+	if pair.Chain == "" || pair.Key == "" {
+		return api.KeyPair{}, nil, errors.New("it must have the keys tls.crt and tls.key")
+	}
+
+	if err := checkPairSize(pair); err != nil {
+		return api.KeyPair{}, nil, err
+	}
+
+	chain, err := pemfile.ReadChain(pair.Chain)
+	if err != nil {
+		return api.KeyPair{}, nil, fmt.Errorf("tls.crt: %w", err)
+	}
+
+	key, err := pemfile.ReadKey(pair.Key)
+	if err != nil {
+		return api.KeyPair{}, nil, fmt.Errorf("tls.key: %w", err)
+	}
+
+	pair = api.KeyPair{Chain: chain, Key: key}
+	certificate, err := Check(pair, hosts, now)
+
+	return pair, certificate, err
 }

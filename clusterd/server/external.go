@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/etcdstore"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // Etcd configures an external etcd cluster for the cluster's state.
@@ -64,7 +65,7 @@ func (e Etcd) password() (string, error) {
 		return "", fmt.Errorf("%s: %w", flag, err)
 	}
 
-	password := strings.TrimRight(string(b), "\r\n")
+	password := strings.TrimRight(textfile.Normalize(b), "\r\n")
 	if password == "" {
 		return "", fmt.Errorf("%s: %s must contain the password of %s, but is empty", flag, e.PasswordFile, e.Username)
 	}

@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"encoding/base64"
 	"fmt"
 	"maps"
 	"slices"
@@ -40,6 +41,23 @@ type ContentSpec struct {
 	Generate    map[string]Generate `json:"generate,omitempty" doc:"Keys of a secret with generated values, and how they were generated."`
 	Size        Memory              `json:"size,omitempty" doc:"Size of the values of a secret, rounded up to 4Ki. It counts towards the quota."`
 	Footprint   Footprint           `json:"footprint,omitzero" doc:"What the version takes on a node, in multiples of 4Ki."`
+}
+
+// DecodeData returns the stored values of a version with the bytes of binary ones in place of their base64.
+func (s ContentSpec) DecodeData(stored map[string]string) (map[string]string, error) {
+	values := map[string]string{}
+	maps.Copy(values, stored)
+
+	for _, key := range s.BinaryKeys {
+		decoded, err := base64.StdEncoding.DecodeString(stored[key])
+		if err != nil {
+			return nil, fmt.Errorf("decode key %s: %w", key, err)
+		}
+
+		values[key] = string(decoded)
+	}
+
+	return values, nil
 }
 
 // SplitData returns the texts and the binary data among the values of the version.

@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -10,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/pemfile"
 )
 
 // Logins exchange the ID tokens of an OIDC provider for tokens of the cluster.
@@ -300,11 +301,13 @@ func checkCACertificate(text string) error {
 	}
 
 	// A private key that was pasted with the certificate would be published in LoginOption.
-	if block, _ := pem.Decode([]byte(text)); block == nil || strings.Contains(text, "PRIVATE KEY") {
+	if strings.Contains(text, "PRIVATE KEY") {
 		return errors.New("must have only certificates in PEM format, which start with -----BEGIN CERTIFICATE-----")
 	}
 
-	return nil
+	_, err := pemfile.ReadAuthorities(text)
+
+	return err
 }
 
 func (r LoginRule) validate() error {

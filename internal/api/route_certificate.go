@@ -1,11 +1,12 @@
 package api
 
 import (
-	"encoding/pem"
 	"net/url"
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/pemfile"
 )
 
 // Certificate describes the certificate of a route.
@@ -15,6 +16,7 @@ type Certificate struct {
 	Hosts       []string  `json:"hosts,omitempty" doc:"Hosts of the route for which it is valid, sorted."`
 	Missing     []string  `json:"missing,omitempty" doc:"Hosts of the route that were left out, because they failed their validation when the previous certificate was about to expire."`
 	Fingerprint string    `json:"fingerprint" doc:"SHA-256 of the certificate in hexadecimal. Edges fetch the certificate when it changes."`
+	ChainHash   string    `json:"chain_hash,omitempty" doc:"Hash of the whole chain of a certificate from a secret. Edges also fetch the certificate when it changes, such as for an added intermediate."`
 	NotAfter    time.Time `json:"not_after,omitzero" doc:"When the certificate expires."`
 	RenewAt     time.Time `json:"renew_at,omitzero" doc:"When the cluster renews it. Missing for a certificate from a secret, and for a temporary one."`
 	Temporary   bool      `json:"temporary,omitempty" doc:"The cluster's authority has signed it for the time until the first ACME order succeeds, because a CDN may redirect the challenge to HTTPS. Browsers do not trust it."`
@@ -90,8 +92,8 @@ func (a *ACME) validate() error {
 			a.Directory)
 	}
 
-	if a.CACertificate != "" && !isPEMCertificate(a.CACertificate) {
-		errs.Addf("ca_certificate", `must be certificates as PEM, such as file("ca.crt")`)
+	if _, err := pemfile.ReadAuthorities(a.CACertificate); a.CACertificate != "" {
+		errs.Add("ca_certificate", err)
 	}
 
 	if a.ExternalAccount != (SecretRef{}) {
@@ -106,11 +108,6 @@ func (a *ACME) validate() error {
 func isHTTPSURL(s string) bool {
 	u, err := url.Parse(s)
 	return err == nil && u.Scheme == "https" && u.Host != ""
-}
-
-func isPEMCertificate(s string) bool {
-	block, _ := pem.Decode([]byte(s))
-	return block != nil && block.Type == "CERTIFICATE"
 }
 
 // isQualifiedName reports whether s has the form namespace/name.

@@ -2,8 +2,11 @@ package api
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // Secrets are confidential values for containers.
@@ -127,17 +130,27 @@ type ContentVersion struct {
 // PullCredentials returns the username and password of a pull secret for an image. If the secret has the key registry,
 // they are empty for images of other registries, which must not get them. Without that key, callers must check
 // PodTemplate.HasOneRegistry. value returns the secret's value of a key.
-func PullCredentials(image string, value func(key string) (v string, exists bool)) (username, password string) {
-	if registry, exists := value(PullRegistryKey); exists {
-		if ref, err := ParseImage(image); err != nil || !strings.EqualFold(ref.Registry, registryHost(registry)) {
-			return "", ""
+func PullCredentials(
+	image string, value func(key string) (v string, exists bool),
+) (username, password string, err error) {
+	texts := map[string]string{}
+
+	for _, key := range []string{PullRegistryKey, "username", "password"} {
+		if v, exists := value(key); exists {
+			if texts[key], err = textfile.Decode([]byte(v)); err != nil {
+				return "", "", fmt.Errorf("key %s of the pull secret: %w", key, err)
+			}
 		}
 	}
 
-	username, _ = value("username")
-	password, _ = value("password")
+	if registry, exists := texts[PullRegistryKey]; exists {
+		if ref, err := ParseImage(image); err != nil || !strings.EqualFold(ref.Registry, registryHost(registry)) {
+			return "", "", nil
+		}
+	}
 
-	return username, password
+	// As for docker login --password-stdin, spaces belong to a password, but a final line break does not.
+	return strings.TrimSpace(texts["username"]), strings.Trim(texts["password"], "\n"), nil
 }
 
 // registryHost returns the host in the address of a registry, with its port, as it is in the names of

@@ -6,6 +6,20 @@ import (
 )
 
 // TestPullCredentials checks that a registry gets only the credentials that are for it.
+func TestPullCredentialsFromFiles(t *testing.T) {
+	secret := map[string]string{"registry": "\uFEFFr.example\r\n", "username": "ada\n", "password": "\uFEFF a b \r\n"}
+	value := func(key string) (string, bool) { return secret[key], true }
+
+	if user, password, err := PullCredentials("r.example/web:1", value); user != "ada" || password != " a b " {
+		t.Errorf("got %q and %q (%v), want them without marks and line breaks", user, password, err)
+	}
+
+	secret["password"] = "Caf\xe9"
+	if _, _, err := PullCredentials("r.example/web:1", value); err == nil {
+		t.Error("got no error for a password in Windows-1252")
+	}
+}
+
 func TestPullCredentials(t *testing.T) {
 	for _, c := range []struct {
 		registry, image string
@@ -33,7 +47,7 @@ func TestPullCredentials(t *testing.T) {
 				delete(secret, "registry")
 			}
 
-			user, password := PullCredentials(c.image, func(key string) (string, bool) {
+			user, password, err := PullCredentials(c.image, func(key string) (string, bool) {
 				v, exists := secret[key]
 				return v, exists
 			})
@@ -43,8 +57,8 @@ func TestPullCredentials(t *testing.T) {
 				want = "ada:sesame"
 			}
 
-			if got := user + ":" + password; got != want {
-				t.Errorf("credentials are %q, want %q", got, want)
+			if got := user + ":" + password; got != want || err != nil {
+				t.Errorf("credentials are %q (%v), want %q", got, err, want)
 			}
 		})
 	}

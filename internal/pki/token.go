@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 const (
@@ -34,7 +36,11 @@ func NewJoinToken(pin string) JoinToken {
 
 // ParseJoinToken parses a token. Its errors never contain the secret.
 func ParseJoinToken(s string) (JoinToken, error) {
-	s = strings.TrimSpace(s)
+	s, err := textfile.DecodeValue(s)
+	if err != nil {
+		return JoinToken{}, fmt.Errorf("invalid join token: %w", err)
+	}
+
 	parts := strings.Split(s, ".")
 	switch {
 	case s == "":

@@ -193,9 +193,10 @@ func NewFetch(p *api.Pod, ref string, values content.Values) runtime.Fetch {
 	f.DefaultGrant = api.DefaultPullGrant(p)
 
 	if secret := values[content.KindSecret+"/"+p.Spec.PullSecret]; p.Spec.PullSecret != "" {
-		f.Credentials.Username, f.Credentials.Password = api.PullCredentials(ref, func(key string) (string, bool) {
+		// The API server reports a secret that is not text. Without credentials, a public image still comes.
+		f.Credentials.Username, f.Credentials.Password, _ = api.PullCredentials(ref, func(key string) (string, bool) {
 			v, exists := secret[key]
-			return v.Text, exists
+			return string(v.Bytes()), exists
 		})
 
 		// Admission refuses such a secret for new images, but a stored app must still heal.

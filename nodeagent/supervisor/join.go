@@ -277,5 +277,5 @@ func (c JoinConfig) readToken() (pki.JoinToken, error) {
 			"and pass it with --token-file or " + envToken)
 	}
 
-	return pki.ParseJoinToken(strings.TrimSpace(text))
+	return pki.ParseJoinToken(text)
 }

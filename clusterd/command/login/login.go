@@ -22,6 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client/credentials"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/sshdial"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // options are the argument and the flags of `clusterd login`.
@@ -241,7 +242,7 @@ func (c commands) readToken(ctx context.Context, config client.Config, to *crede
 
 	token, err := pki.ParseUserToken(line)
 	if err != nil {
-		return cli.Usagef("--token-stdin: %w", err)
+		return cli.Usagef("--token-stdin: %w", cmp.Or(textfile.Check([]byte(line)), err))
 	}
 
 	config.Token = token.Reveal()
@@ -270,7 +271,7 @@ func (c commands) readLine(ctx context.Context) (string, error) {
 	defer c.SetWaiting("")
 
 	line, err := cli.ReadUntilInterrupt(ctx, func() ([]byte, error) {
-		scanner := bufio.NewScanner(c.In)
+		scanner := bufio.NewScanner(textfile.NewReader(c.In))
 		scanner.Scan() // after an error the line is empty, which is no token
 
 		return scanner.Bytes(), nil

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/retryafter"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/sensitive"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 const (
@@ -60,7 +61,12 @@ func parseURL(secret string, values map[string]string) (*url.URL, *failure) {
 		return nil, &failure{reason: api.ReasonMissingSecret, message: "the secret with the URL does not exist"}
 	}
 
-	u, err := url.Parse(strings.TrimSpace(values[api.SecretURLKey]))
+	text, err := textfile.DecodeValue(values[api.SecretURLKey])
+	if err != nil {
+		return nil, &failure{reason: api.ReasonInvalidURL, message: "the URL in secret " + secret + ": " + err.Error()}
+	}
+
+	u, err := url.Parse(text)
 
 	isHTTP := err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Hostname() != ""
 	if !isHTTP {

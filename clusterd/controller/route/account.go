@@ -1,9 +1,9 @@
 package route
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/http"
@@ -19,6 +19,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/retryafter"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/pemfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 const (
@@ -38,8 +40,7 @@ type acmeClient struct {
 func newACMEClient(settings *api.ACME) *acmeClient {
 	config := &tls.Config{}
 	if settings.CACertificate != "" {
-		config.RootCAs = x509.NewCertPool()
-		config.RootCAs.AppendCertsFromPEM([]byte(settings.CACertificate))
+		config.RootCAs, _ = pemfile.ReadPool(settings.CACertificate) // admission has reported its errors
 	}
 
 	a := &acmeClient{transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: config}}
@@ -183,11 +184,15 @@ func (c *accounts) bindExternalAccount(
 		return err
 	}
 
-	// Values from files end with a newline, and ACME uses base64url without padding (RFC 8555, section 6.1).
-	binding := acme.EAB{
-		KeyID:  strings.TrimSpace(values["key_id"]),
-		MACKey: strings.TrimRight(values["hmac_key"], "=\r\n"),
+	keyID, idErr := textfile.DecodeValue(values["key_id"])
+	macKey, keyErr := textfile.DecodeValue(values["hmac_key"])
+
+	if err := cmp.Or(idErr, keyErr); err != nil {
+		return fmt.Errorf("the secret in acme.external_account: %w", err)
 	}
+
+	// ACME uses base64url without padding (RFC 8555, section 6.1).
+	binding := acme.EAB{KeyID: keyID, MACKey: strings.TrimRight(macKey, "=")}
 	if binding.KeyID == "" || binding.MACKey == "" {
 		return errors.New("the secret in acme.external_account must exist and have the keys key_id and hmac_key")
 	}

@@ -288,7 +288,7 @@ func (u *update) follow(ctx context.Context, p plan) (requeueAfter time.Duration
 	case stepSignTemporary:
 		err = u.sign(ctx, u.installTemporary)
 	case stepCopy:
-		err = u.install(routecert.FromSecret(u.Secret), u.listHosts())
+		err = u.copySecret()
 	case stepShare:
 		err = u.install(u.Wildcard.Record.Pair, u.listHosts())
 	}
@@ -343,6 +343,16 @@ func (u *update) sign(ctx context.Context, install func(pair api.KeyPair, hosts 
 	return install(pair, u.listHosts())
 }
 
+// copySecret makes the certificate in tls.secret that of the route.
+func (u *update) copySecret() error {
+	pair, _, err := routecert.ReadSecret(u.Secret, u.listHosts(), api.Now())
+	if err != nil {
+		return err
+	}
+
+	return u.install(pair, u.listHosts())
+}
+
 // installTemporary lets the edges serve pair until the first order succeeds. The issuance goes on.
 func (u *update) installTemporary(pair api.KeyPair, hosts []string) error {
 	c, err := routecert.Check(pair, hosts, api.Now())
@@ -374,6 +384,11 @@ func (u *update) install(pair api.KeyPair, hosts []string) error {
 	c.ID = u.computeID()
 	c.Issuer = u.selectIssuer()
 	c.Missing = listOthers(u.listHosts(), hosts)
+
+	// A user repairs a chain without changing its first certificate, and so its fingerprint.
+	if c.Issuer == api.IssuerSecret {
+		c.ChainHash = hash(pair.Chain)
+	}
 
 	// Only the user can renew a certificate from a secret, so it gets no time of renewal.
 	halfway := now.Add(c.NotAfter.Sub(now) / 2)

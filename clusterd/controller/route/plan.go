@@ -220,20 +220,13 @@ func hasOutlivedAccount(s state, now time.Time) bool {
 
 func planSecret(p plan, s state, now time.Time) plan {
 	name := s.Route.Effective.TLS.Secret
-	pair := routecert.FromSecret(s.Secret)
-	checked, err := routecert.Check(pair, s.listHosts(), now)
+	pair, checked, err := routecert.ReadSecret(s.Secret, s.listHosts(), now)
 
 	switch {
 	case s.Secret == nil:
 		p.issuance = &api.Issuance{
 			Reason:  api.ReasonMissingSecret,
 			Message: api.DescribeMissingSecret("tls.secret"),
-		}
-
-	case pair.Chain == "" || pair.Key == "":
-		p.issuance = &api.Issuance{
-			Reason:  api.ReasonCertificateInvalid,
-			Message: "secret " + name + " must have the keys tls.crt and tls.key",
 		}
 	case err != nil:
 		p.issuance = &api.Issuance{

@@ -5,13 +5,13 @@ package issuerhttp
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net/http"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/pemfile"
 )
 
 const (
@@ -24,10 +24,14 @@ const (
 func NewClient(caCertificate string, policy *egress.Policy) (*http.Client, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if caCertificate != "" {
-		config.RootCAs = x509.NewCertPool()
-		if !config.RootCAs.AppendCertsFromPEM([]byte(caCertificate)) {
-			return nil, errors.New("ca_certificate of the login has no valid certificate")
+		// A stored login may have a damaged certificate beside the one that it needs.
+		authorities, err := pemfile.ReadAuthorities(caCertificate)
+		if authorities == "" {
+			return nil, fmt.Errorf("ca_certificate of the login: %w", err)
 		}
+
+		config.RootCAs = x509.NewCertPool()
+		config.RootCAs.AppendCertsFromPEM([]byte(authorities))
 	}
 
 	base := &http.Transport{

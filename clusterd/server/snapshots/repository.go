@@ -1,6 +1,7 @@
 package snapshots
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // The files of a snapshot in a repository.
@@ -39,9 +41,9 @@ func OpenRepository(location, secretFile string) (*restic.Repository, error) {
 		return nil, fmt.Errorf("read the password of the repository: %w", err)
 	}
 
-	secret, err := parseSecret(string(content))
+	secret, err := parseSecret(textfile.Normalize(content))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", secretFile, err)
+		return nil, fmt.Errorf("%s: %w", secretFile, cmp.Or(textfile.Check(content), err))
 	}
 
 	repository := &restic.Repository{Location: location, Secret: secret}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // File has the named clusters of a user.
@@ -61,7 +62,7 @@ func Load() (*File, error) {
 	}
 
 	// The error of the decoder could have a part of a token.
-	if json.Unmarshal(text, f) != nil || f.Clusters == nil {
+	if json.Unmarshal([]byte(textfile.Normalize(text)), f) != nil || f.Clusters == nil {
 		return nil, fmt.Errorf("%s is damaged: remove it, and run clusterd login again", path)
 	}
 

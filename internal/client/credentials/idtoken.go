@@ -9,10 +9,10 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // IDTokenSource returns the current ID token of the process. Its errors are *api.Error.
@@ -29,7 +29,7 @@ var ErrNoIDToken = errors.New("this process has no ID token: " +
 // FindIDToken returns the source of ID tokens that the environment has, or nil.
 func FindIDToken() IDTokenSource {
 	fixed := func(token string) IDTokenSource {
-		return func(context.Context) (string, error) { return strings.TrimSpace(token), nil }
+		return func(context.Context) (string, error) { return decodeIDToken(token) }
 	}
 
 	if token := os.Getenv("CLUSTERD_LOGIN_TOKEN"); token != "" {
@@ -57,7 +57,16 @@ func readIDToken(path string) (string, error) {
 		return "", api.Errorf(api.Unauthenticated, "CLUSTERD_LOGIN_TOKEN_FILE: %s", err)
 	}
 
-	return strings.TrimSpace(string(text)), nil
+	return decodeIDToken(string(text))
+}
+
+func decodeIDToken(text string) (string, error) {
+	token, err := textfile.DecodeValue(text)
+	if err != nil {
+		return "", api.Errorf(api.Unauthenticated, "invalid ID token: %s", err)
+	}
+
+	return token, nil
 }
 
 const (

@@ -21,6 +21,8 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/pemfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // Environment variables.
@@ -143,7 +145,9 @@ func Resolve(s Settings, base client.Config) (*Connection, error) {
 		conn.session = NewSession(anonymous, login, idToken)
 		conn.Config.Tokens = conn.session.Token
 	case token != "":
-		conn.Config.Token = strings.TrimSpace(token)
+		if conn.Config.Token, err = textfile.DecodeValue(token); err != nil {
+			return nil, &Error{SettingToken, fmt.Errorf("invalid token: %w", err)}
+		}
 	case stored.Token != "":
 		conn.Config.Tokens = newStoredSource(name, stored)
 	case login != "":
@@ -249,12 +253,16 @@ func (s Settings) ReadCA() (ca []byte, err error) {
 		return nil, &Error{setting, client.DevClusterGone(s.devCluster(), os.Getenv(EnvAddress))}
 	case err != nil:
 		return nil, &Error{setting, fmt.Errorf("read the CA certificate: %w", err)}
-	case value != "" && !x509.NewCertPool().AppendCertsFromPEM(ca):
-		return nil, &Error{setting, errors.New("it contains no certificate in PEM format, which starts with " +
-			"-----BEGIN CERTIFICATE-----: use the ca.crt in a server's data directory")}
+	case value == "":
+		return nil, nil
 	}
 
-	return ca, nil
+	authorities, err := pemfile.ReadAuthorities(string(ca))
+	if err != nil {
+		return nil, &Error{setting, fmt.Errorf("%w; use the ca.crt in a server's data directory", err)}
+	}
+
+	return []byte(authorities), nil
 }
 
 // Close ends the login that the process has made by itself, if there is one.

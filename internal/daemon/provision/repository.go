@@ -6,6 +6,8 @@ import (
 	"net/url"
 	"regexp"
 	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 const (
@@ -47,7 +49,9 @@ func CheckRepositoryURL(text string) error {
 // DecodeKey returns the binary keyring of an OpenPGP public key, which is ASCII-armored or in base64. It checks
 // only the type of the first packet: apt judges the rest. The error does not quote text, which may be a private key.
 func DecodeKey(text string) ([]byte, error) {
-	keyring, err := base64.StdEncoding.DecodeString(removeArmor(strings.TrimSpace(text)))
+	text = strings.TrimSpace(textfile.Normalize([]byte(text)))
+
+	keyring, err := base64.StdEncoding.DecodeString(removeArmor(text))
 	if err != nil || len(keyring) == 0 || !isPublicKeyHeader(keyring[0]) {
 		return nil, errors.New(`must be an OpenPGP public key: filebase64("clusterd.gpg") for a binary keyring, ` +
 			`or file("clusterd.asc") for one armored block`)

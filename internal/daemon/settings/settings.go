@@ -20,6 +20,8 @@ import (
 	"github.com/hashicorp/hcl/v2/hclsyntax"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // prefix is the prefix of all environment variables.
@@ -117,8 +119,12 @@ func load(path string, own map[string]*pflag.Flag, env func(string) (string, boo
 
 // parse returns the attributes of an HCL file in their order.
 func parse(path string, src []byte) ([]*hcl.Attribute, error) {
-	f, diags := hclsyntax.ParseConfig(src, path, hcl.InitialPos)
+	f, diags := hclsyntax.ParseConfig([]byte(textfile.Normalize(src)), path, hcl.InitialPos)
 	if diags.HasErrors() {
+		if err := textfile.Check(src); err != nil {
+			return nil, fmt.Errorf("%s: %w", path, err)
+		}
+
 		return nil, firstError(diags)
 	}
 

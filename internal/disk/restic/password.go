@@ -1,26 +1,29 @@
 package restic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // ErrPasswordKept reports that a repository has got a new password, but that the previous one still opens it.
 var ErrPasswordKept = errors.New("the previous password still opens the repository")
 
 // FindPassword makes r use the first password that opens the repository: its own, or else one of earlier. It reports
-// whether that is an earlier one. If none does, or there is no repository, the next call says so.
+// whether that is an earlier one. If none does, or there is no repository, the next call says so. A repository that r
+// then creates gets the password as decodePassword returns it.
 func (r *Repository) FindPassword(ctx context.Context, earlier []string) (isEarlier bool, err error) {
-	own := r.Secret[PasswordKey]
+	own := listSpellings(r.Secret[PasswordKey])
 
-	// ChangePassword cannot set the line break at the end of a password, so a repository may have it without.
-	var candidates []string
-	for _, password := range append([]string{own}, earlier...) {
-		candidates = append(candidates, password, trimPassword(password))
+	candidates := slices.Clone(own)
+	for _, password := range earlier {
+		candidates = append(candidates, listSpellings(password)...)
 	}
 
 	candidates = slices.Compact(candidates)
@@ -33,7 +36,7 @@ func (r *Repository) FindPassword(ctx context.Context, earlier []string) (isEarl
 
 		err = r.checkPassword(ctx)
 		if err == nil {
-			return trimPassword(password) != trimPassword(own), nil
+			return !slices.Contains(own, password), nil
 		}
 
 		if !errors.Is(err, ErrWrongPassword) {
@@ -41,7 +44,7 @@ func (r *Repository) FindPassword(ctx context.Context, earlier []string) (isEarl
 		}
 	}
 
-	r.setPassword(own)
+	r.setPassword(own[0])
 
 	if errors.Is(err, ErrWrongPassword) || errors.Is(err, ErrNoRepository) {
 		return false, nil
@@ -53,7 +56,7 @@ func (r *Repository) FindPassword(ctx context.Context, earlier []string) (isEarl
 // ChangePassword replaces the password with which r opens the repository. The backups stay as they are. After
 // ErrPasswordKept, such as from an append-only store, r uses the new password, too.
 func (r *Repository) ChangePassword(ctx context.Context, password string) error {
-	password = trimPassword(password)
+	password = decodePassword(password)
 	if password == "" || strings.Contains(password, "\n") { // restic would take only the first line
 		return fmt.Errorf("a new %s must be one line of text", PasswordKey)
 	}
@@ -87,4 +90,15 @@ func (r *Repository) setPassword(password string) {
 	r.Secret = secret
 }
 
-func trimPassword(password string) string { return strings.TrimRight(password, "\r\n") }
+// decodePassword returns what restic reads from a --password-file with this content, so that the file from which a
+// secret was made opens the backups without clusterd.
+func decodePassword(password string) string {
+	decoded, _ := textfile.DecodeValue(password) // restic takes other bytes as they are
+	return cmp.Or(decoded, password)
+}
+
+// listSpellings returns the keys that a repository may have for a password. Earlier versions created it with the
+// verbatim one, and changed it to one without the final line break. Such a key stays, because users may rely on it.
+func listSpellings(password string) []string {
+	return slices.Compact([]string{decodePassword(password), strings.TrimRight(password, "\r\n"), password})
+}

@@ -23,6 +23,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/egress"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // DefaultDir is the default directory of the operator's settings for registries. It has the
@@ -135,8 +136,9 @@ func (r *Resolver) configureHosts(registry string) ([]docker.RegistryHost, error
 		Credentials:  credentials,
 		UpdateClient: r.client.newClientUpdate(named),
 	})(registry)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", file, err)
+	if err != nil { // about a file that the settings name, which containerd reads itself
+		return nil, fmt.Errorf("%s: %w; certificates and keys must be PEM files in UTF-8, "+
+			"without a byte order mark or a passphrase", file, err)
 	}
 
 	if filepath.Base(dir) != defaultFor {
@@ -339,6 +341,11 @@ func readHostsFile(path string) (named []*url.URL, err error) {
 		Host   map[string]hostSettings `toml:"host"`
 	}
 	if err := toml.NewDecoder(bytes.NewReader(data)).DisallowUnknownFields().Decode(&file); err != nil {
+		// containerd reads the file itself, so decoding it here would not help.
+		if text, _ := textfile.DecodeValue(string(data)); text != string(bytes.TrimSpace(data)) {
+			return nil, fmt.Errorf("%s: containerd reads only UTF-8 without a byte order mark: save it so", path)
+		}
+
 		return nil, locateDecodeError(path, err)
 	}
 

@@ -377,6 +377,7 @@ func TestInvalidHostsFile(t *testing.T) {
 		},
 		"number as CA": {server + "ca = 5", "ca must be a file or a list of files, got 5"},
 		"missing CA":   {server + `ca = "missing.crt"`, "missing.crt"},
+		"UTF-16":       {"\xff\xfes\x00", "UTF-8 without a byte order mark"},
 		"wrong type":   {host + `skip_verify = "yes, certainly"`, ":2: "},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -37,3 +37,17 @@ func TestDecodeNamesWhatIsNotText(t *testing.T) {
 		}
 	}
 }
+
+func TestDecodeValueLeavesOutWhatSurroundsIt(t *testing.T) {
+	for _, file := range []string{"a b", "\uFEFFa b\r\n", "\n a b \n\n", "\xff\xfea\x00 \x00b\x00\r\x00\n\x00"} {
+		if got, err := DecodeValue(file); got != "a b" || err != nil {
+			t.Errorf("%q: got %q, %v, want \"a b\"", file, got, err)
+		}
+	}
+}
+
+func TestNormalizeKeepsOtherBytes(t *testing.T) {
+	if got, want := Normalize([]byte("\uFEFF# Caf\xe9\r\n")), "# Caf\xe9\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

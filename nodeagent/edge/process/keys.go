@@ -22,7 +22,8 @@ const fetchTimeout = 5 * time.Second
 type keyPair struct {
 	api.EdgeKeys
 	RouteUID    string `json:"route_uid"`
-	Fingerprint string `json:"fingerprint"` // in the route's status when the pair was fetched
+	Fingerprint string `json:"fingerprint"`          // in the route's status when the pair was fetched
+	ChainHash   string `json:"chain_hash,omitempty"` // likewise
 }
 
 // isOf reports whether the route may be served with the pair. The previous certificate is served
@@ -33,15 +34,17 @@ func (p *keyPair) isOf(r *api.Route) bool {
 
 // isCurrent reports whether the route needs no other pair.
 func (p *keyPair) isCurrent(r *api.Route) bool {
-	if r.Status.Certificate == nil {
+	certificate := r.Status.Certificate
+	if certificate == nil {
 		return true
 	}
 
-	return p.isOf(r) && p.Fingerprint == r.Status.Certificate.Fingerprint
+	return p.isOf(r) && p.Fingerprint == certificate.Fingerprint && p.ChainHash == certificate.ChainHash
 }
 
 func fetchKeyPair(ctx context.Context, c *client.Client, r *api.Route) (*keyPair, error) {
-	pair := &keyPair{RouteUID: r.Meta.UID, Fingerprint: r.Status.Certificate.Fingerprint}
+	certificate := r.Status.Certificate
+	pair := &keyPair{RouteUID: r.Meta.UID, Fingerprint: certificate.Fingerprint, ChainHash: certificate.ChainHash}
 	path := client.Path(api.Routes.Info(), r.Meta.Namespace, r.Meta.Name) + "/certificate"
 
 	return pair, c.Call(ctx, http.MethodGet, path, nil, nil, &pair.EdgeKeys)

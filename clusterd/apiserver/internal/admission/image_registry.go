@@ -251,7 +251,12 @@ func (a *Admission) readPullSecret(
 		return "", "", fmt.Errorf("pull secret %s (pull_secret) has no values", q.pullSecret)
 	}
 
-	_, values, err := a.Keys.Contents(version, snap.Get)
+	content, stored, err := a.Keys.Contents(version, snap.Get)
+	if err != nil {
+		return "", "", err
+	}
+
+	values, err := content.DecodeData(stored)
 	if err != nil {
 		return "", "", err
 	}
@@ -270,12 +275,10 @@ func (a *Admission) readPullSecret(
 		return "", "", nil
 	}
 
-	username, password = api.PullCredentials(q.reference, func(key string) (string, bool) {
+	return api.PullCredentials(q.reference, func(key string) (string, bool) {
 		v, exists := values[key]
 		return v, exists
 	})
-
-	return username, password, nil
 }
 
 // checkPullSecret refuses a template whose pull secret lacks the key registry, if it is not certain for which registry

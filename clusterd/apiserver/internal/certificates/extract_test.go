@@ -16,6 +16,8 @@ func TestParseUsers(t *testing.T) {
 	}{
 		{"one hash", hash + "\n", map[string]string{"key": hash}, 0},
 		{"htpasswd", "# all\r\nann:" + hash + "\r\n\r\nbob:" + hash + ":Bob", map[string]string{"ann": hash, "bob": hash}, 0},
+		{"two marks", "\uFEFFann:" + hash + "\r\n\uFEFFbob:" + hash, map[string]string{"ann": hash, "bob": hash}, 0},
+		{"Windows-1252", "ann:" + hash + "\nj\xf6rg:" + hash, map[string]string{"ann": hash}, 2},
 		{"MD5", "ann:" + hash + "\nbob:$apr1$a$b", map[string]string{"ann": hash}, 2},
 		{"plain password", "ann:secret", nil, 1},
 		{"high cost", "ann:" + strings.Replace(hash, "05", "13", 1), nil, 1},

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/base64"
 	"encoding/hex"
 	"fmt"
 	"maps"
@@ -15,6 +14,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/httpapi"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/pemfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // The trust of a route is the basic auth users and certificate authorities that it takes from secrets and configs.
@@ -165,16 +166,10 @@ func (v *Vault) openSource(get func(string) *state.Object, namespace, of string)
 	}
 
 	s.meta = *o.Meta
-	s.values = map[string]string{}
-	maps.Copy(s.values, values)
 
-	for _, key := range content.BinaryKeys {
-		decoded, err := base64.StdEncoding.DecodeString(values[key])
-		if err != nil {
-			return s, fmt.Errorf("decode key %s of %s: %w", key, s.ref, err)
-		}
-
-		s.values[key] = string(decoded)
+	s.values, err = content.DecodeData(values)
+	if err != nil {
+		return s, fmt.Errorf("%s: %w", s.ref, err)
 	}
 
 	return s, nil
@@ -216,14 +211,17 @@ func (b *trustBuilder) add(use api.TrustUse, from source) api.TrustProblem {
 	return b.addUsers(use.Ref, from.noun, values)
 }
 
+// addCAs adds the intact certificates even if others are not.
 func (b *trustBuilder) addCAs(ref, noun, text string) api.TrustProblem {
-	certificates := extractCertificates(text)
-	if certificates == "" {
-		return newTrustProblem(api.ReasonTrustInvalid, noun+" has no certificate",
-			`Put certificates as PEM into it, such as file("ca.crt").`)
+	certificates, err := pemfile.ReadAuthorities(text)
+	if certificates != "" {
+		b.CAs[ref] = certificates
 	}
 
-	b.CAs[ref] = certificates
+	if err != nil {
+		return newTrustProblem(api.ReasonTrustInvalid, noun+": "+err.Error(),
+			`Put certificates as PEM into it, such as file("ca.crt"). Intact ones still count.`)
+	}
 
 	return api.TrustProblem{}
 }
@@ -236,6 +234,10 @@ func (b *trustBuilder) addUsers(ref, noun string, values map[string]string) api.
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if line := parseUsers(key, values[key], users); line > 0 {
 			problem := fmt.Sprintf("line %d of a value of %s is not a user with a bcrypt hash", line, noun)
+			if err := textfile.Check([]byte(values[key])); err != nil {
+				problem = fmt.Sprintf("a value of %s: %s", noun, err)
+			}
+
 			message = cmp.Or(message, problem)
 		}
 	}

@@ -173,13 +173,19 @@ func (b *Broker) readSecret(snap *state.Snapshot, v *api.Volume, driver *api.Pod
 		return nil, nil
 	}
 
-	texts, exists, err := b.Keyring.ReadSecret(snap, namespace, name)
-	if err == nil && !exists {
-		err = api.Errorf(api.Conflict, "%s: create it in namespace %s",
+	content, values, err := b.Keyring.ReadSecret(snap, namespace, name)
+	if err != nil {
+		return nil, err
+	}
+
+	if content == nil {
+		return nil, api.Errorf(api.Conflict, "%s: create it in namespace %s",
 			api.DescribeMissingSecret("driver.secret"), namespace)
 	}
 
-	return texts, err
+	texts, _ := content.SplitData(values)
+
+	return texts, nil
 }
 
 // CallDriver implements csi.Drivers. node is that of the attachment, or "" if the action is about none. The call goes

@@ -147,7 +147,7 @@ func (v view) checkCertificate(route *api.Route) string {
 		return api.DescribeMissingSecret("tls.secret")
 	}
 
-	if _, err := routecert.Check(routecert.FromSecret(values), route.Effective.Hosts, api.Now()); err != nil {
+	if _, _, err := routecert.ReadSecret(values, route.Effective.Hosts, api.Now()); err != nil {
 		return "secret " + name + " cannot be used: " + err.Error()
 	}
 

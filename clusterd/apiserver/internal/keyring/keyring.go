@@ -109,26 +109,19 @@ func (k *Keyring) Contents(
 	return &content, values, nil
 }
 
-// ReadSecret returns the current values of a secret that are text.
+// ReadSecret is like Contents for the current version of a secret. The spec is nil if the secret does not exist.
 func (k *Keyring) ReadSecret(
 	snap *state.Snapshot, namespace, name string,
-) (texts map[string]string, exists bool, err error) {
+) (*api.ContentSpec, map[string]string, error) {
 	secret, err := state.View[*api.Secret](snap.Get(state.Secrets.Key(namespace, name)))
 	if err != nil || secret == nil {
-		return nil, false, err
+		return nil, nil, err
 	}
 
 	version := snap.Get(state.Contents.Key(namespace, api.ContentName("secret/"+name, secret.Spec.Hash)))
 	if version == nil {
-		return nil, false, nil
+		return nil, nil, nil
 	}
 
-	content, values, err := k.Contents(version, snap.Get)
-	if err != nil {
-		return nil, false, err
-	}
-
-	texts, _ = content.SplitData(values)
-
-	return texts, true, nil
+	return k.Contents(version, snap.Get)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/http"
 	"reflect"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
@@ -13,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // Actions that give up data, such as accept-empty and restore, need the permission to delete.
@@ -280,24 +282,40 @@ func (h *Handler) readBackupSecret(
 	name := source.secret
 	ref := name.Resolve(v.Meta.Namespace)
 
-	texts, exists, err := h.Keyring.ReadSecret(snap, ref.Namespace, ref.Name)
+	content, stored, err := h.Keyring.ReadSecret(snap, ref.Namespace, ref.Name)
 	if err != nil {
 		return nil, err
 	}
 
-	if !exists {
+	if content == nil {
 		return nil, state.Conflict(api.Conflict, v.Ref(), "%s: create it", api.DescribeMissingSecret(source.field))
 	}
 
-	if texts[restic.PasswordKey] == "" {
-		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s has no key %s: add it", name, restic.PasswordKey)
+	values, err := content.DecodeData(stored)
+	if err != nil {
+		return nil, err
 	}
 
 	allowed := map[string]string{}
+
 	for _, key := range restic.SecretKeys {
-		if value := texts[key]; value != "" {
+		value, err := textfile.DecodeValue(values[key])
+		if err != nil {
+			return nil, state.Conflict(api.Conflict, v.Ref(), "key %s of secret %s: %s", key, name, err)
+		}
+
+		// A repository may have the verbatim password as its key, so the node needs that (restic.FindPassword).
+		if key == restic.PasswordKey && !slices.Contains(content.BinaryKeys, key) {
+			value = values[key]
+		}
+
+		if value != "" {
 			allowed[key] = value
 		}
+	}
+
+	if allowed[restic.PasswordKey] == "" {
+		return nil, state.Conflict(api.Conflict, v.Ref(), "secret %s has no key %s: add it", name, restic.PasswordKey)
 	}
 
 	return allowed, nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // recordTTL is the shortest that Cloudflare accepts.
@@ -57,7 +58,11 @@ func (s *Solver) readCredentials(ctx context.Context, zone api.ACMEZone) (creden
 
 	c := credentials{}
 	for key, value := range values {
-		c[key] = strings.TrimSpace(value) // values from files end with a newline
+		c[key], err = textfile.DecodeValue(value)
+		if err != nil && slices.Contains(zone.ListSecretKeys(), key) { // the secret may hold other data, too
+			return nil, newError(api.ReasonDNSCredentialsInvalid, "key %s of secret %s for zone %s: %s",
+				key, zone.Secret, zone.Zone, err)
+		}
 	}
 
 	for _, key := range zone.ListSecretKeys() {

@@ -1,23 +1,26 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"net/url"
+	"os"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/pemfile"
 )
 
 // ExternalConfig has the address of an external etcd, and the credentials for it.
@@ -77,14 +80,66 @@ func (c ExternalConfig) clientConfig() (clientv3.Config, error) {
 		return conf, errors.New("the etcd client certificate and its key must be set together")
 	}
 
-	info := transport.TLSInfo{CertFile: c.CertFile, KeyFile: c.KeyFile, TrustedCAFile: c.CAFile}
-
-	conf.TLS, err = info.ClientConfig()
+	conf.TLS, err = c.newTLSConfig()
 	if err != nil {
 		return conf, fmt.Errorf("read the TLS files for etcd: %w", err)
 	}
 
 	return conf, nil
+}
+
+func (c ExternalConfig) newTLSConfig() (*tls.Config, error) {
+	config := &tls.Config{}
+
+	if c.CAFile != "" {
+		authorities, err := readPEM(c.CAFile, pemfile.ReadAuthorities)
+		if err != nil {
+			return nil, err
+		}
+
+		config.RootCAs = x509.NewCertPool()
+		config.RootCAs.AppendCertsFromPEM(authorities)
+	}
+
+	if c.CertFile == "" {
+		return config, nil
+	}
+
+	// Each connection reads the files, so that a renewed certificate needs no restart.
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return c.readClientCertificate()
+	}
+	_, err := c.readClientCertificate()
+
+	return config, err
+}
+
+func (c ExternalConfig) readClientCertificate() (*tls.Certificate, error) {
+	chain, chainErr := readPEM(c.CertFile, pemfile.ReadChain)
+	key, keyErr := readPEM(c.KeyFile, pemfile.ReadKey)
+
+	if err := cmp.Or(chainErr, keyErr); err != nil {
+		return nil, err
+	}
+
+	certificate, err := tls.X509KeyPair(chain, key)
+
+	return &certificate, err
+}
+
+// readPEM returns what a function of pemfile reads from a file.
+func readPEM(path string, read func(string) (string, error)) ([]byte, error) {
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+
+	clean, err := read(string(content))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+
+	return []byte(clean), nil
 }
 
 // checkEndpoints validates the URLs of etcd, and reports whether they use TLS.
