@@ -4,6 +4,9 @@ import (
 	"crypto/pbkdf2"
 	"crypto/sha256"
 	"errors"
+	"fmt"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
 // Wrapped is a root key that is encrypted with a passphrase.
@@ -38,6 +41,11 @@ func (w Wrapped) Unwrap(file string) ([]byte, error) {
 		if root, err := decrypt(w.deriveKey(passphrase), w.Sealed, wrappedFor); err == nil {
 			return root, nil
 		}
+	}
+
+	// Random bytes are a valid passphrase, but an editor may also have changed the encoding of a text.
+	if err := textfile.Check([]byte(file)); err != nil {
+		return nil, fmt.Errorf("wrong passphrase for this snapshot; if it is meant to be text, %w", err)
 	}
 
 	return nil, errors.New("wrong passphrase for this snapshot")
