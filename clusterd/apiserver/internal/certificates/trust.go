@@ -254,7 +254,7 @@ func (b *trustBuilder) addUsers(ref, noun string, values map[string]string) api.
 
 	return newTrustProblem(api.ReasonTrustInvalid, message,
 		"Write each user with htpasswd -nB USER, or with bcrypt() of Terraform, at a cost of at most 12. "+
-			"Valid users can still log in. If the secret has other values, too, name the key: NAME/KEY.")
+			"Valid users can still log in. Keep other values in another secret.")
 }
 
 func newTrustProblem(reason api.Reason, message, fix string) api.TrustProblem {
