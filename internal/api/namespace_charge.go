@@ -102,6 +102,10 @@ func ChargeOf(o Any, specSize int) Charge {
 	case *Service:
 		return stored.Plus(v.Effective.Charge())
 	case *Route:
+		if specSize == 0 { // the caller does not count bytes, and patterns take time to parse
+			return stored.Plus(Charge{QuotaHosts: int64(len(v.Effective.Hosts))})
+		}
+
 		return stored.Plus(v.Effective.Charge())
 	case *Content:
 		// Nobody declares retained values, so they must not take the place of a declared object. Their bytes bound them.

@@ -16,6 +16,10 @@ import (
 // MaxPatternInput limits the bytes of a path that the edge compares with patterns.
 const MaxPatternInput = 8 << 10
 
+// MaxPathReadings limits the ways to read one path, such as with and without %2F as a slash. The edge compares each
+// with the patterns, and MaxPatternInput limits all of them together.
+const MaxPathReadings = 32
+
 const (
 	maxPatternBytes = 256
 	maxPatternSize  = 250_000 // steps of all patterns of a route
@@ -118,7 +122,8 @@ type offsets struct{ first, last int }
 // anyOffset applies before ^, because a match may start anywhere, and after a repetition without an end.
 var anyOffset = offsets{0, MaxPatternInput}
 
-func (o offsets) count() int { return min(o.last-o.first+1, MaxPatternInput) }
+// count returns how often a step can run for one request.
+func (o offsets) count() int { return min((o.last-o.first+1)*MaxPathReadings, MaxPatternInput) }
 
 func (o offsets) shift(n int) offsets { return offsets{o.first + n, o.last + n} }
 

@@ -16,11 +16,8 @@ import (
 // edge must not change them. For others they lead to another directory. A reading is the path as one kind of server
 // understands it. The edge refuses a request whose readings select different rules.
 
-const (
-	maxReadings = 32
-	// maxReadingBytes limits the bytes of all readings of a path. Any client can make the edge compute them.
-	maxReadingBytes = 32 << 10
-)
+// maxReadingBytes limits the bytes of all readings of a path. Any client can make the edge compute them.
+const maxReadingBytes = 32 << 10
 
 // selectRule finds the rule of the request. Clients often join a base URL and a path with two slashes, which nginx
 // accepts. So slashes are merged if that settles the rule.
@@ -55,7 +52,7 @@ func (r *route) matchPath(req *request) (*rule, *failure) {
 	// The first two cases catch a list that listReadings has cut short, which may lack a reading that selects another
 	// rule. A list of one reading is always complete.
 	switch {
-	case len(readings) > maxReadings:
+	case len(readings) > api.MaxPathReadings:
 		return nil, errAmbiguousPath
 	case len(readings) > 1 && len(readings)*len(req.url.EscapedPath()) > maxReadingBytes:
 		return nil, errPathTooLong
@@ -173,9 +170,9 @@ var leniencies = []func(string) string{
 }
 
 // listReadings returns the decoded paths that servers can read into an encoded one, the strictest first. It
-// stops when they exceed maxReadings or maxReadingBytes.
+// stops when they exceed api.MaxPathReadings or maxReadingBytes.
 func listReadings(escaped string) []string {
-	limit := min(maxReadings, max(1, maxReadingBytes/len(escaped)))
+	limit := min(api.MaxPathReadings, max(1, maxReadingBytes/len(escaped)))
 
 	readings := []string{escaped}
 	for _, apply := range leniencies {
