@@ -5,8 +5,6 @@ import (
 	"encoding/base64"
 	"path"
 	"regexp"
-	"slices"
-	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -24,22 +22,20 @@ func (r *Result) hideConfig(config *api.Config) {
 	for _, key := range SortedKeys(config.Spec.Data) {
 		at, text := r.locate(config, "data."+key), config.Spec.Data[key]
 
-		// A single word is the value of a variable, and anything else is a file.
-		if IsSecretName(key) || !strings.ContainsAny(strings.TrimSpace(text), " \t\n\"<") {
+		if IsSecretName(key) || r.isVariable(config.Ref(), key) {
 			config.Spec.Data[key] = r.Hide(at, owner, key, text)
 		} else {
 			config.Spec.Data[key] = r.hideInFile(at, owner, key, text)
 		}
 	}
 
-	isCertain := func(s span) bool { return !s.isGuess }
-
 	for _, key := range SortedKeys(config.Spec.BinaryData) {
 		encoded := config.Spec.BinaryData[key]
 		decoded, _ := base64.StdEncoding.DecodeString(encoded) // the validation reports other text
 
-		if IsSecretName(key) || keyStore.MatchString(key) || slices.ContainsFunc(findSpans(string(decoded)), isCertain) {
-			config.Spec.BinaryData[key] = r.hideValue(r.locate(config, "data."+key), owner, key, encoded)
+		at := r.locate(config, "data."+key)
+		if IsSecretName(key) || keyStore.MatchString(key) || len(r.findFileSecrets(at, key, string(decoded))) > 0 {
+			config.Spec.BinaryData[key] = r.hideValue(at, owner, key, encoded)
 		}
 	}
 }

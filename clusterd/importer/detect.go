@@ -12,7 +12,7 @@ var (
 	// secretName matches names that suggest a secret. Like the other patterns of names, it expects snake case.
 	secretName = regexp.MustCompile(`passw(or)?d|passphrase|passcode|pswd|mnemonic|secret|token|credential|` +
 		`(db|admin|root|user|smtp)_pass_|(api|master|encryption|signing)_key_|auth_?(code|users)$|` +
-		`(api|access|private|license|master|app|auth)key|(^|_)(creds?|salt|pepper|pw|psk|pin)(_|$)|` +
+		`(api|access|private|license|master|app|auth)key|(^|_)(creds?|salt|pepper|pw|psk|pin)(_|$)|^encrypt$|` +
 		`(pass|pwd|_keys?|^key|auth|cookie|authorization|webhook(_url)?)(_?\d*|_base|_data|_hash)$`)
 	// settingName matches names of settings about a secret, such as PASSWORD_FILE.
 	settingName = regexp.MustCompile(`(_(file|path|dir|name|user|username|host|port|url|uri|endpoint|length|size|ttl|` +
@@ -47,8 +47,13 @@ var (
 		`encrypt|encryption|signing|shared|session|jwt|hmac)_keys?$`)
 )
 
-// isVagueName reports whether a name suggests a secret only by the word "key", as in sortKey and $$hashKey.
+// isVagueName reports whether a name suggests a secret only by the word "key", as in sortKey and $$hashKey. An
+// environment variable such as SENDGRID_KEY is not vague.
 func isVagueName(name string) bool {
+	if name == strings.ToUpper(name) {
+		return false
+	}
+
 	name = splitName(name)
 	rest := keyName.ReplaceAllString(name, "")
 

@@ -37,9 +37,19 @@ func (r *Result) Hide(at Position, owner, name, text string) string {
 	return r.hideValue(at, owner, name, text)
 }
 
-// hideInFile is like Hide for the contents of a file. It only reports what may be a secret: a dashboard has many IDs
-// that look like keys, and its user would have to dig each out of the input.
+// hideInFile is like Hide for the contents of a file.
 func (r *Result) hideInFile(at Position, owner, name, text string) string {
+	return r.hideSpans(at, owner, text, r.findFileSecrets(at, name, text))
+}
+
+// findFileSecrets returns the secrets in a file. It only reports what may be one: a dashboard has many IDs that look
+// like keys, and its user would have to dig each out of the input.
+func (r *Result) findFileSecrets(at Position, name, text string) []span {
+	// A file without spaces, quotes or markup is no document, but a value, such as a key in one or several lines.
+	if !strings.ContainsAny(strings.TrimSpace(text), " \t\"<") {
+		return findSecrets(text)
+	}
+
 	spans := findSpans(text)
 	guesses := slices.DeleteFunc(slices.Clone(spans), func(s span) bool { return !s.isGuess })
 	secrets := mergeSpans(slices.DeleteFunc(spans, func(s span) bool { return s.isGuess }))
@@ -57,7 +67,7 @@ func (r *Result) hideInFile(at Position, owner, name, text string) string {
 		}
 	}
 
-	return r.hideSpans(at, owner, text, secrets)
+	return secrets
 }
 
 func (r *Result) hideSpans(at Position, owner, text string, spans []span) string {

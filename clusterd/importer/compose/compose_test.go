@@ -550,7 +550,7 @@ func TestContainersGetTheTextsOfDockerOrAFinding(t *testing.T) {
 	files := map[string]string{
 		".env":      "TEMPLATE='$(PATH)'\nSCRIPT='$(date +%s)'\nCITY=Ko\u0308ln\n",
 		"seed.sql":  "insert into words values ('\u09b8\u09ae\u09df');",
-		"old.env":   "CITY=K\xf6ln\n",
+		"old.env":   "CITY=K\xf6ln\n# caf\xe9\nZIP=a5\n",
 		"sub/a.env": "A=b",
 	}
 
@@ -560,7 +560,8 @@ func TestContainersGetTheTextsOfDockerOrAFinding(t *testing.T) {
 		"environment: {A: 'a ${TEMPLATE}'}":       `A = "a $$(PATH)"`,
 		"environment: [TEMPLATE]":                 `TEMPLATE = "$$(PATH)"`,
 		"command: ['${TEMPLATE}', '${SCRIPT}']":   `args = ["$$(PATH)", var.script]`,
-		"env_file: old.env":                       "old.env: DATA: all its variables are left out, because line 1",
+		"env_file: old.env":                       "DATA: left out, because its value is in an unsupported encoding",
+		"env_file: [old.env]":                     `ZIP = "a5"`,
 		`env_file: .\sub\a.env`:                   `A = "b"`,
 		`volumes: ['.\sub:/a:ro']`:                `file("${path.module}/sub/a.env")`,
 		"environment: {A: True, B: 022, C: 1.10}": `{ A = "true", B = 18, C = "1.1" }`,

@@ -341,15 +341,27 @@ func (s *service) readEnvFile(item *node) []*node {
 		return nil
 	}
 
-	text, err := textfile.Decode(data)
-	if err != nil {
-		s.result.ReportRisk(importer.RiskData, importer.Position{File: s.formatPath(name)},
-			"all its variables are left out, because %v, and import again", err)
+	text := textfile.Normalize(data)
+	notText := textfile.Check(data)
 
+	switch {
+	case notText == nil:
+		return parse(s.formatPath(name), text)
+	case strings.Contains(text, "\x00"):
+		s.result.Fail(importer.Position{File: s.formatPath(name)}, "%v", notText)
 		return nil
 	}
 
-	return parse(s.formatPath(name), text)
+	// HCL cannot hold such a value. The other variables stay, and so do all if only a comment has such bytes.
+	return slices.DeleteFunc(parse(s.formatPath(name), strings.ToValidUTF8(text, "\uFFFD")), func(variable *node) bool {
+		isGarbled := strings.Contains(variable.Value, "\uFFFD")
+		if isGarbled {
+			variable.ReportRisk(importer.RiskData, "left out, because its value is in an unsupported encoding, "+
+				"such as Windows-1252: save the file as UTF-8, and import again")
+		}
+
+		return isGarbled
+	})
 }
 
 func (s *service) readDependencies() {
