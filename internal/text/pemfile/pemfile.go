@@ -106,8 +106,9 @@ func readCertificates(text string) (certificates []*pem.Block, _ error) {
 	blocks, err := readBlocks(text)
 
 	for _, block := range blocks {
-		if block.Type == certificateType {
-			certificates = append(certificates, block)
+		// OpenSSL still reads the older label (RFC 7468, section 5.1), and Go does not.
+		if block.Type == certificateType || block.Type == "X509 CERTIFICATE" {
+			certificates = append(certificates, &pem.Block{Type: certificateType, Bytes: block.Bytes})
 		}
 	}
 
