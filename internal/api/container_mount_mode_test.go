@@ -39,3 +39,19 @@ func TestStoredSecretFilesStayPrivate(t *testing.T) {
 		t.Errorf("file and mount have the modes %s, want 0400", got)
 	}
 }
+
+func TestInitContainerKeepsItsModesWhenAnotherIsAdded(t *testing.T) {
+	clone := Init{Name: "clone", Files: map[string]File{"/key": {Secret: "git/key"}}}
+	before := AppSpec{Image: "web:1", Init: []Init{clone}}
+	declared := AppSpec{Image: "web:1", Init: []Init{{Name: "wait"}, clone}}
+
+	stored := Clone(before).WithDefaults()
+	stored.Init[0].Files["/key"] = File{Secret: "git/key", Mode: "0400"}
+
+	effective := Clone(declared).WithDefaults()
+	KeepDefaults(&effective, declared, stored, Clone(before).WithDefaults())
+
+	if got := effective.Init[1].Files["/key"].Mode; got != "0400" {
+		t.Errorf("got the mode %s, want 0400", got)
+	}
+}

@@ -77,8 +77,23 @@ func mergeDefaults(effective, declared, stored, recomputed any) any {
 			break
 		}
 
+		nameOf := func(element any) string {
+			members, _ := element.(map[string]any)
+			name, _ := members["name"].(string)
+
+			return name
+		}
 		at := func(list any, i int) any {
-			if elements, _ := list.([]any); len(elements) == len(effective) {
+			elements, _ := list.([]any)
+
+			// An init container keeps its defaults, such as the mode of its secrets, when another one is added.
+			for _, element := range elements {
+				if name := nameOf(element); name != "" && name == nameOf(effective[i]) {
+					return element
+				}
+			}
+
+			if len(elements) == len(effective) {
 				return elements[i]
 			}
 
