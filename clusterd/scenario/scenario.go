@@ -23,6 +23,7 @@ type Simulator interface {
 type Cluster struct {
 	Nodes      []*api.Node // one that is being deleted is drained first
 	Pools      []*api.NodePool
+	Images     []*api.Image // loaded ones, for their architectures
 	Volumes    []*api.Volume
 	Pods       []*api.Pod
 	Namespaces []*api.Namespace

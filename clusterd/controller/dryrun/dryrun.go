@@ -124,6 +124,10 @@ func splitObjects(c scenario.Cluster, now time.Time) (resting, restless []api.Ob
 		add(api.NodePools.Name, pool, true)
 	}
 
+	for _, image := range c.Images {
+		add(api.Images.Name, image, true)
+	}
+
 	for _, job := range c.Jobs {
 		add(api.Jobs.Name, job, true)
 	}

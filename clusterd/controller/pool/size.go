@@ -154,6 +154,7 @@ func readCluster(snap *reconcile.Snapshot, pools []*api.NodePool) scenario.Clust
 	c := scenario.Cluster{
 		Nodes:      reconcile.List(snap, api.Nodes, ""),
 		Pools:      pools,
+		Images:     reconcile.List(snap, api.Images, ""),
 		Volumes:    reconcile.List(snap, api.Volumes, ""),
 		Pods:       reconcile.List(snap, api.Pods, ""),
 		Namespaces: reconcile.List(snap, api.Namespaces, ""),

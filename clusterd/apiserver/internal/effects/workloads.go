@@ -27,12 +27,17 @@ func (v view) readScenario(namespace string) scenario.Cluster {
 	c := scenario.Cluster{
 		Nodes:   v.listNodes(),
 		Pools:   list(v, api.NodePools, ""),
+		Images:  list(v, api.Images, namespace),
 		Volumes: list(v, api.Volumes, namespace),
 		Pods:    listFunc(v, api.Pods, namespace, isDeclared),
 		Apps:    listFunc(v, api.Apps, namespace, isStaying),
 		Jobs:    listFunc(v, api.Jobs, namespace, isStaying),
 	}
 	podsOf := groupByOwner(c.Pods)
+
+	if namespace != "" && namespace != api.SharedImageNamespace {
+		c.Images = append(c.Images, list(v, api.Images, api.SharedImageNamespace)...)
+	}
 
 	for _, app := range c.Apps {
 		m := &app.Meta

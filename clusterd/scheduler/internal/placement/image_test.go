@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/scenario"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/scheduler/internal/placementtest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -116,5 +117,20 @@ func TestPlacementSelectsArchitecture(t *testing.T) {
 		if got := listCandidates(s, pod); got != want {
 			t.Errorf("arch = %q: got the nodes %q, want %q", selector, got, want)
 		}
+	}
+}
+
+func TestPredictionsKnowTheArchitectureOfLoadedImages(t *testing.T) {
+	node := placementtest.NewNode("w1", "4", "4Gi")
+	node.Status.Arch = "arm64"
+	web := &scenario.Workload{Ref: api.Apps.Ref("shop", "web"), Slots: []scenario.Slot{{Next: newWebPod()}}}
+
+	causes := FindUnplaceable(scenario.Cluster{
+		Nodes:     []*api.Node{node},
+		Images:    []*api.Image{newWebImage("shop", "amd64")},
+		Workloads: []*scenario.Workload{web},
+	})
+	if got, want := causes[web.Ref], "loaded only for amd64"; !strings.Contains(got, want) {
+		t.Errorf("got the cause %q, want %q in it", got, want)
 	}
 }

@@ -63,6 +63,10 @@ func findUnplaceable(c scenario.Cluster) map[api.Ref]string {
 	s := NewState()
 	s.setPools(c.Pools)
 
+	for _, image := range c.Images {
+		s.SetImage(nil, image)
+	}
+
 	isLeaving := map[string]bool{}
 
 	for _, n := range c.Nodes {
