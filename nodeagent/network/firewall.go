@@ -135,7 +135,7 @@ func (f *firewall) replace(elements nft.Elements) error {
 		return err
 	}
 
-	f.cfg.Log.Warn("connections of pods are not limited, because the kernel lacks the module nft_connlimit")
+	f.cfg.Log.Warn("connections of pods are not limited, because the kernel lacks nft_connlimit or nft_limit")
 
 	return nil
 }

@@ -25,6 +25,10 @@ const (
 	// ShortTimeWait is the number of seconds for which a closed connection stays in a table that has been half full.
 	ShortTimeWait = 10
 
+	// minSize is the least size of the table. The kernel gives a machine with 1 GB only 8,192 entries, of which a
+	// pod's share would refuse ordinary traffic. A full table of this size takes about 20 MB.
+	minSize = 65536
+
 	checkInterval = 3 * time.Second
 )
 
@@ -42,13 +46,15 @@ func isFilledTo(dir string, percent uint64) bool {
 	return size > 0 && uint64(read(dir, "nf_conntrack_count"))*100 >= size*percent
 }
 
-// KeepFree shortens the time for which closed connections stay in the table once it is half full, until ctx ends. With
-// the default time, 2,200 short connections a second would fill a table of the usual size.
+// KeepFree enlarges a small table, and shortens the time for which closed connections stay in it once it is half full,
+// until ctx ends. With the default time, 2,200 short connections a second would fill a table of the usual size.
 //
 // Other nodes keep the default, because a short time lets masquerading reuse a port that the server still has in
 // TIME_WAIT, which can delay a connection.
 func KeepFree(ctx context.Context, log hclog.Logger) error {
 	for wait.Sleep(ctx, checkInterval) == nil {
+		_ = enlarge(sysctls) // a node in a container cannot, and keeps the size of its host
+
 		isShortened, err := shortenTimeWait(sysctls)
 		if err != nil {
 			log.Warn("connection table is half full, and closed connections cannot be removed sooner", "error", err)
@@ -61,6 +67,14 @@ func KeepFree(ctx context.Context, log hclog.Logger) error {
 	}
 
 	return ctx.Err()
+}
+
+func enlarge(dir string) error {
+	if size := read(dir, "nf_conntrack_max"); size == 0 || size >= minSize {
+		return nil
+	}
+
+	return os.WriteFile(dir+"/nf_conntrack_max", []byte(strconv.Itoa(minSize)), 0)
 }
 
 func shortenTimeWait(dir string) (isShortened bool, err error) {

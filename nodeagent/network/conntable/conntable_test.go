@@ -38,3 +38,20 @@ func TestClosedConnectionsLeaveAHalfFullTableSooner(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyASmallTableIsEnlarged(t *testing.T) {
+	for size, want := range map[string]uint32{"8192": minSize, "262144": 262144, "0": 0} {
+		dir := t.TempDir()
+		if err := os.WriteFile(filepath.Join(dir, "nf_conntrack_max"), []byte(size), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		if err := enlarge(dir); err != nil {
+			t.Fatal(err)
+		}
+
+		if got := read(dir, "nf_conntrack_max"); got != want {
+			t.Errorf("a table of %s has got the size %d, want %d", size, got, want)
+		}
+	}
+}
