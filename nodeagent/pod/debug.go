@@ -106,7 +106,7 @@ func newDebugContainer(view View, target string) runtime.Container {
 	security.ForbidsRoot = view.pod.Spec.Policy.ForbidsRoot
 	security.NewRights = false // whoever chooses the image could bring a setuid program
 
-	// It reserves no memory, so the kernel kills its processes before those of the pod.
+	// It reserves no memory, so the kernel kills its processes before those of a container within its reservation.
 	return runtime.Container{
 		ID:             debugPrefix + rand.Text(),
 		Pod:            view.UID,

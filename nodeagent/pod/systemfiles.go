@@ -18,7 +18,7 @@ import (
 
 // System files are those that every container gets, and that images expect to be writable, as in Docker and
 // Kubernetes. They are on a small tmpfs of the pod, whose pages count towards the memory of the container that writes
-// them. Containers have only the files mounted, so they cannot put links into the directory. The agent never opens a
+// them. Containers have only the files mounted, so they cannot put links into the directory. The agent never reads a
 // file that a container has had, whatever that has made of it.
 
 const hostsPath = "/etc/hosts"
