@@ -65,7 +65,7 @@ func (p *planner) stopPod() {
 
 	name := p.nextToStop(running)
 
-	// This may be a retry: Undo clears Termination if the signal could not be sent. So the grace period starts again.
+	// This may be a retry: Undo clears Termination if nothing has happened yet. So the grace period starts again.
 	if name == api.MainContainer && p.container(name).Termination.RequestedAt.IsZero() {
 		s.SignalAt = p.now
 	}
