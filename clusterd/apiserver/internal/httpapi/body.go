@@ -19,7 +19,7 @@ import (
 // connection open forever by sending a byte now and then, even without a token.
 const BodyTimeout = 30 * time.Second
 
-// ReadBody returns the body of a request, which may have up to maxBytes.
+// ReadBody returns the JSON of a request, which may have up to maxBytes and maxTokens.
 func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error) {
 	controller := http.NewResponseController(w)
 	_ = controller.SetReadDeadline(time.Now().Add(BodyTimeout)) // not all writers support deadlines
@@ -55,6 +55,11 @@ func ReadBody(w http.ResponseWriter, r *Request, maxBytes int64) ([]byte, error)
 
 	_ = controller.SetReadDeadline(time.Time{})
 
+	// The servers' own controllers are trusted, so only maxBytes limits their bodies.
+	if r.By.Role != state.RoleSystem && strictjson.HasMoreTokens(body, maxTokens) {
+		return nil, api.Errorf(api.TooLarge, "the request body has more than %d JSON tokens", maxTokens)
+	}
+
 	if hasLostSlots {
 		return body, r.Acquire()
 	}
@@ -82,11 +87,6 @@ func DecodeBody[T any](w http.ResponseWriter, r *Request, maxBytes int64, check 
 	raw, err := ReadBody(w, r, maxBytes)
 	if err != nil {
 		return v, err
-	}
-
-	// The servers' own controllers are trusted, so only maxBytes limits their bodies.
-	if r.By.Role != state.RoleSystem && strictjson.HasMoreTokens(raw, maxTokens) {
-		return v, api.Errorf(api.TooLarge, "the request body has more than %d JSON tokens", maxTokens)
 	}
 
 	// The "" is the field path of the whole body. The Ref is empty because a body need not be a stored object.
