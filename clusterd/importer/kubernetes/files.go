@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
@@ -68,17 +69,15 @@ func (c *converter) convertFiles(w *workload, mount, volume *node, container *ap
 func chooseSecretMode(mode string, container *api.Container) string {
 	user, _, _ := strings.Cut(api.Deref(container.Security).User, ":")
 
-	switch {
-	case user == "" || user == "0":
-		return cmp.Or(mode, "0444") // a program that starts as root may read its files as another user
-	// An odd digit has an execute bit.
-	case strings.ContainsAny(mode, "1357"):
-		return "0500"
+	if user == "" || user == "0" {
+		return mode // a program that starts as root may read its files as another user
 	}
 
-	// The default mode is enough, because the container has no other user. PostgreSQL and ssh refuse a key of their
-	// user that others can read.
-	return ""
+	// The container has no other user, and PostgreSQL and ssh refuse a key of their user that others can read. So the
+	// owner gets what anybody has had.
+	bits, _ := strconv.ParseUint(mode, 8, 32)
+
+	return fmt.Sprintf("%04o", (bits|bits<<3|bits<<6)&0o700|0o400)
 }
 
 // listFiles returns what a volume has at or below subPath: the config and the secret that it has as a whole, and the
@@ -198,17 +197,14 @@ func (s content) listItems(w *workload, reference *node, subPath string) (items 
 	return items
 }
 
-// formatMode returns permissions in octal. It is empty for the default of Kubernetes.
+// formatMode returns permissions in octal. The default of Kubernetes is printed, too: start scripts copy a mounted
+// file and append to the copy, which keeps the mode.
 func formatMode(n *node) string {
 	const defaultMode = 0o644
 
 	mode := readCount(n, defaultMode)
 	if mode > 0o777 {
 		n.Fail("must be at most 0777, which is 511 without a leading 0")
-	}
-
-	if mode == defaultMode {
-		return ""
 	}
 
 	return fmt.Sprintf("%04o", mode)
