@@ -43,7 +43,7 @@ func listNewUnreached(s situation) (failed []api.FailedConnection) {
 	for _, pod := range s.pods.current {
 		if len(pod.Status.Facts.Connections) > 0 && len(failed) < api.MaxFailedConnections {
 			added := omitKnown(pod.Status.Facts.Connections, slices.Concat(s.unreached, failed))
-			added = slices.DeleteFunc(added, func(c api.FailedConnection) bool { return isToReplacedMember(s, c) })
+			added = slices.DeleteFunc(added, func(c api.FailedConnection) bool { return isToMember(s, c) })
 			failed = append(failed, added...)
 		}
 	}
@@ -51,17 +51,13 @@ func listNewUnreached(s situation) (failed []api.FailedConnection) {
 	return failed[:min(len(failed), api.MaxFailedConnections)]
 }
 
-// isToReplacedMember reports whether a connection went to a member of the app itself, but not to its new pod.
-// The members of every clustered program dial their peers while the same rollout replaces those.
-func isToReplacedMember(s situation, c api.FailedConnection) bool {
+// isToMember reports whether a connection went to a member of the app itself. The members of every clustered program
+// dial their peers while the same rollout replaces those, or before the new ones listen.
+func isToMember(s situation, c api.FailedConnection) bool {
 	host, _, _ := strings.Cut(c.Name, ".")
 	ordinal, _ := strconv.Atoi(host[strings.LastIndex(host, "-")+1:])
 
-	if !hasPeers(s) || host != api.OrdinalName(s.app.Meta.Name, ordinal) || c.Address == "" {
-		return false
-	}
-
-	return !slices.ContainsFunc(s.pods.current, func(pod *api.Pod) bool { return pod.Status.IP == c.Address })
+	return hasPeers(s) && host == api.OrdinalName(s.app.Meta.Name, ordinal) && c.Address != ""
 }
 
 // omitKnown returns the failed connections to other destinations than the known ones.

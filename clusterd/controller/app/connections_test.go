@@ -129,18 +129,16 @@ func TestOnlyHealthyRevisionsExcuseADestination(t *testing.T) {
 	}
 }
 
-func TestReplacedMemberIsNoNewDestination(t *testing.T) {
+func TestOwnMemberIsNoNewDestination(t *testing.T) {
 	for name, c := range map[string]struct {
 		host, address string
 		warns         bool
 	}{
-		"former address of a member": {"db-0.members", "10.244.0.1", false},
-		"member that runs":           {"db-0.members", "10.244.0.2", true},
-		"misspelled service":         {"db-0.membres", "", true},
-		"another app":                {"db-cache", "10.244.0.1", true},
+		"member":             {"db-0.members", "10.244.0.1", false},
+		"misspelled service": {"db-0.membres", "", true},
+		"another app":        {"db-cache", "10.244.0.1", true},
 	} {
 		member := new(api.Pod)
-		member.Status.IP = "10.244.0.2"
 		member.Status.Facts.Connections = []api.FailedConnection{{Name: c.host, Address: c.address, Port: 9094}}
 
 		s := situation{app: new(api.App)}
