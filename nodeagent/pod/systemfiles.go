@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/content"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -113,7 +114,7 @@ func (f *Files) listSystemFiles(p *api.Pod, container, ip string, values content
 		return nil, err
 	}
 
-	hosts += endLine(string(declared.Bytes()))
+	hosts += endLine(textfile.Normalize(declared.Bytes())) // a byte order mark would hide the first host
 
 	all := []systemFile{
 		{target: hostsPath, text: hosts, mode: declaredMode | 0o644, readOnly: readOnly},

@@ -94,7 +94,7 @@ func TestSystemFiles(t *testing.T) {
 			},
 		},
 		"declared hosts follow those of the node": {
-			container:   api.Container{Files: map[string]api.File{"/etc/hosts": {Content: "mail"}}},
+			container:   api.Container{Files: map[string]api.File{"/etc/hosts": {Content: "\uFEFFmail\r\n"}}},
 			hostNetwork: true,
 			want:        map[string]string{"/etc/hosts": "rw -rw-r--r-- web-1\nnode\nmail\n"},
 		},
