@@ -227,8 +227,8 @@ func (h *handler) noContainer(uid, name string) error {
 		return api.Errorf(api.NotFound, "the pod has no container %q that has run on this node", name)
 	}
 
-	return api.Errorf(api.NotFound, "the pod has no container %q that has run on this node: it has %s",
-		name, strings.Join(names, ", "))
+	return api.Errorf(api.NotFound, "the pod has no container %q that has run on this node: it has %s; add -c %s",
+		name, strings.Join(names, ", "), names[0])
 }
 
 // parseFlag returns a boolean parameter of a request. A missing one is false.
