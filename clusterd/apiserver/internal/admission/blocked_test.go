@@ -22,6 +22,9 @@ var finalRejections = map[string]int{
 	"checkTakeover": 1,
 	"chargeDomain":  2,
 
+	// The CLI sends this request, not Terraform.
+	"AdmitDebugImage": 2,
+
 	// The request is wrong.
 	"parseEnvelope":           2,
 	"ParseSpec":               3,
