@@ -89,9 +89,9 @@ func (s *suite) testStorage() error {
 	s.check("the previous node removes its file",
 		s.succeeds("! grep -r counter /var/lib/clusterd/agent/volumes/*/*.json"))
 	s.check("its pod follows", s.prints(inStorage+"get pods -o wide | grep running", "w2"))
-	s.checkNow("no line is lost or doubled", s.succeeds(
-		inStorage+`exec app/counter -- cat /data/lines | awk '$1 != NR { exit 1 } END { exit NR < 10 }'`)())
-	s.checkNow("the first file is there", s.prints(inStorage+"exec app/counter -- cat /data/first", "kept")())
+	s.check("no line is lost or doubled", s.succeeds(
+		inStorage+`exec app/counter -- cat /data/lines | awk '$1 != NR { exit 1 } END { exit NR < 10 }'`))
+	s.check("the first file is there", s.prints(inStorage+"exec app/counter -- cat /data/first", "kept"))
 
 	_, err := s.run("set -e\n" + inStorage + "delete app/counter\n" + inStorage + "delete volume/counter\n" +
 		removeSecondNode)
