@@ -432,7 +432,7 @@ test-vm-install: vm-$(ARCH) ## The quick start and a pool, on Debian 12 and 13 (
 
 .PHONY: test-vm-mixed
 test-vm-mixed: TESTS := MixedArchitectures
-test-vm-mixed: vm-amd64 vm-arm64 ## The quick start on arm64, and a second node with amd64 (20 min)
+test-vm-mixed: vm-amd64 vm-arm64 ## The quick start on arm64, and a second node with amd64 (23 min)
 	$(LONG_TEST) -v -run $(call select-tests,$(TESTS)) ./internal/test/vmtest
 
 test-vm-own-code: ## The guide Your own code, on a small machine with the defaults of Ubuntu (28 min)
