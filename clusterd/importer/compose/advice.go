@@ -21,7 +21,7 @@ var advice = []struct {
 	{matchEnd(`dns|dns_search|dns_opt|domainname`), "pods use the DNS of the cluster, which forwards other names"},
 	{matchEnd(`ipv[46]_address|link_local_ips|mac_address`), "pods have no fixed address; use the name of the service"},
 	{matchEnd(`network_mode|pid|ipc|uts|cgroup`), "to share a network with another container, move it to sidecars"},
-	{matchEnd(`platform`), "each node pulls the image for its own platform; to choose nodes, set arch in placement.require"},
+	{matchEnd(`platform`), "each node pulls the image for its own platform; to choose, set placement.require.arch"},
 	{matchEnd(`placement`), "choose nodes by their labels with placement"},
 	{
 		matchEnd(`update_config|rollback_config`),
