@@ -350,7 +350,9 @@ func (l *logPrinter) markStarted(pod *api.Pod) (isFirst bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.started[pod.Meta.UID] || !client.HasLog(pod) {
+	// An init container or a sidecar writes its log before the pod runs.
+	hasLog := client.HasLog(pod) || !pod.Status.Containers[l.opts.container].StartedAt.IsZero()
+	if l.started[pod.Meta.UID] || !hasLog {
 		return false
 	}
 
