@@ -411,7 +411,9 @@ var attributeCases = map[string]*attributeCase{
 		base: `{"name": "walked", "issuer": "https://id.test", "client_id": "cli", "rules": {"a": {"claims": {"sub": "ann"}, "roles": ["admin"]}}}`,
 		changes: []string{
 			`{"description": "Staff.", "issuer": "https://other.test", "scopes": ["openid", "groups"], "public_client_secret": "known",
-				"ca_certificate": ` + strconv.Quote(acmeCA) + `, "user": "upn", "assume_email_verified": true,
+				"ca_certificate": ` + strconv.Quote(
+				acmeCA,
+			) + `, "user": "upn", "assume_email_verified": true,
 				"ttl": "1h", "max_ttl": "2h", "labels": {"team": "shop"}, "adopt": true, "timeouts": {"delete": "1m"}}`,
 			`{"client_id": null, "audience": "clusterd", "rules": {"b": {"claims": {"repository": "acme/*"}, "roles": ["shop/deployer"]}}}`,
 		},

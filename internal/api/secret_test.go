@@ -15,6 +15,7 @@ func TestPullCredentialsFromFiles(t *testing.T) {
 	}
 
 	secret["password"] = "Caf\xe9"
+
 	if _, _, err := PullCredentials("r.example/web:1", value); err == nil {
 		t.Error("got no error for a password in Windows-1252")
 	}

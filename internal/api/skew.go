@@ -83,6 +83,7 @@ func mergeDefaults(effective, declared, stored, recomputed any) any {
 
 			return name
 		}
+
 		at := func(list any, i int) any {
 			elements, _ := list.([]any)
 

@@ -360,7 +360,15 @@ func TestShortConnectionsAreLimitedAndNamed(t *testing.T) {
 	})
 	requireAnswer(t, modest, address)
 
-	if counted := n.Shell(t, "nft list set inet %s %s", tableName, setOverLimit); strings.Contains(counted, "elements") {
+	if counted := n.Shell(
+		t,
+		"nft list set inet %s %s",
+		tableName,
+		setOverLimit,
+	); strings.Contains(
+		counted,
+		"elements",
+	) {
 		t.Errorf("want the rate to refuse the connections, and not their count, got\n%s", counted)
 	}
 

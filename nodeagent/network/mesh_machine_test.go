@@ -420,8 +420,11 @@ func TestDirectPathFollowsMTUOfSwitch(t *testing.T) {
 				m.Shell(t, "ip link set eth0 gso_max_segs 1 mtu %d", linkMTU)
 			}
 
-			machines[0].Hub.Shell(t,
-				`nft 'table bridge lossy { chain c { type filter hook forward priority 0; ip length > %d drop; }; }'`, want)
+			machines[0].Hub.Shell(
+				t,
+				`nft 'table bridge lossy { chain c { type filter hook forward priority 0; ip length > %d drop; }; }'`,
+				want,
+			)
 			all := startMembers(t, machines)
 			all.setSpec(t, api.NetworkSpec{IPv6: "fd00:c1::/96", Encrypt: new(false)})
 

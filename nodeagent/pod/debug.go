@@ -82,6 +82,7 @@ func (m *Manager) Debug(ctx context.Context, req DebugRequest) (code int, err er
 		return 0, fmt.Errorf("the pod has %d debug containers, which is the limit: leave one of them",
 			maxDebugContainers)
 	}
+
 	defer m.debugging.remove(c.ID)
 	defer m.removeDebugContainer(context.WithoutCancel(ctx), c.ID)
 

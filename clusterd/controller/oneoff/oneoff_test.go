@@ -44,9 +44,12 @@ func TestComputePlan(t *testing.T) {
 func TestCrashingSidecarDoesNotStopADetachedCommand(t *testing.T) {
 	now := api.Now()
 	pod := &api.Pod{
-		Meta:   api.Meta{WrittenAt: now.Add(-time.Hour)},
-		Spec:   api.PodSpec{Node: "w1", OneOff: &api.OneOff{UID: "a", Detached: true}},
-		Status: api.PodStatus{Phase: api.PhaseRunning, Fatal: &api.Cause{Reason: api.ReasonCrashLoop, Container: "log"}},
+		Meta: api.Meta{WrittenAt: now.Add(-time.Hour)},
+		Spec: api.PodSpec{Node: "w1", OneOff: &api.OneOff{UID: "a", Detached: true}},
+		Status: api.PodStatus{
+			Phase: api.PhaseRunning,
+			Fatal: &api.Cause{Reason: api.ReasonCrashLoop, Container: "log"},
+		},
 	}
 
 	if got := findStopReason(pod, "a", workload.State{Now: now}); got != "" {

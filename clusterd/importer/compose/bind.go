@@ -78,8 +78,13 @@ func (s *service) addBind(m mount) {
 		s.mountDataDir(m)
 
 		if err := s.listings[name].err; err != nil {
-			s.result.ReportRisk(importer.RiskData, m.node.Position, "the directory becomes a volume without its files, "+
-				"because %v: copy them with clusterd cp, or put them into the image", err)
+			s.result.ReportRisk(
+				importer.RiskData,
+				m.node.Position,
+				"the directory becomes a volume without its files, "+
+					"because %v: copy them with clusterd cp, or put them into the image",
+				err,
+			)
 		}
 	case s.result.HasPlaceholder(m.source):
 		m.reportLeftOut(

@@ -76,6 +76,7 @@ func (h *handler) serveDebug(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	defer session.close()
 
 	code, err := h.Pods.Debug(ctx, pod.DebugRequest{
