@@ -130,6 +130,15 @@ func TestTroubleshooting(t *testing.T) {
 
 	c.terraform(t, string(hcl)).apply(t)
 	before := map[string]func(){
+		"The image has no shell": func() {
+			c.loadAs(t, "1.0", "busybox:latest") // the example image has BusyBox
+			c.terraform(t, `resource "clusterd_app" "site" {
+				name   = "site"
+				image  = "nginx:1.27"
+				ports  = { http = 80 }
+				health = { http = "/" }
+			}`).apply(t)
+		},
 		"A node is not ready": func() { c.must(t, "dev", "node", "stop", "2", "--name", c.name) },
 		"No server answers":   func() { c.must(t, "dev", "server", "stop", "1", "--name", c.name) },
 	}
