@@ -92,7 +92,7 @@ func TestUserNamespaces(t *testing.T) {
 	expect("web", "wget -qO- http://127.0.0.1/", "nginx 1.0")
 	expect("web", "stat -c 'user %u.' /proc/1", "user 0.")
 	expect("web", "echo 192.0.2.8 mail >>/etc/hosts && tail -n 1 /etc/hosts", "192.0.2.8 mail")
-	expect("web", "head -c 9M /dev/zero 2>&1 >/dev/termination-log; : >/dev/termination-log", "No space left")
+	expect("web", "cd /dev; dd if=zero of=termination-log bs=1M count=9 2>&1; : >termination-log", "No space left")
 	expect("apt", "apt-get install -y /opt/hello.deb && hello", "hello from www-data")
 
 	t.Run("identity", func(t *testing.T) { testIdentityFiles(t, c) })
