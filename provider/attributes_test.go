@@ -55,12 +55,15 @@ func buildHealthCheck(i int) string {
 // buildHealthChecks returns all checks of a container.
 func buildHealthChecks(i int) string {
 	return fmt.Sprintf(`{%s, "grace_period": "7s", "start": {%s}, "ready": {%s}, "live": {%s}}`,
-		buildHealthCheck(i), buildHealthCheck(i+1), buildHealthCheck(i+2), buildHealthCheck(i+3))
+		buildHealthCheck(i), buildDelayedCheck(i+1), buildDelayedCheck(i+2), buildDelayedCheck(i+3))
 }
+
+// buildDelayedCheck returns the attributes of a check for one purpose.
+func buildDelayedCheck(i int) string { return buildHealthCheck(i) + `, "delay": "1ms"` }
 
 // buildPrimaryCheck returns the attributes of an app with health.primary.
 func buildPrimaryCheck(i int) string {
-	return fmt.Sprintf(`{"stateful": {}, "health": {"exec": ["/up"], "primary": {%s}}}`, buildHealthCheck(i))
+	return fmt.Sprintf(`{"stateful": {}, "health": {"exec": ["/up"], "primary": {%s}}}`, buildDelayedCheck(i))
 }
 
 // containerAttributes has the attributes that all types of containers have.

@@ -66,7 +66,7 @@ var fieldClasses = map[string]fieldClass{
 	"Health.interval":                       bounded("at least 100ms"),
 	"Check.interval":                        bounded("at least 100ms"),
 	"Health.timeout grace_period threshold": harmless("it decides only about the pod's own health"),
-	"Check.timeout threshold":               harmless("it decides only about the pod's own health"),
+	"Check.delay timeout threshold":         harmless("it decides only about the pod's own health"),
 
 	"Container.name": harmless("it names an init container within its pod"),
 

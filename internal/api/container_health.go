@@ -42,6 +42,7 @@ type Check struct {
 	GRPC        *bool             `json:"grpc,omitempty" doc:"true: healthy if the server reports that by the gRPC health checking protocol."`
 	GRPCService string            `json:"grpc_service,omitempty" doc:"Only with grpc: name of the service to check. By default, the whole server is checked."`
 	Port        string            `json:"port,omitempty" doc:"Name or number of the port to check. Defaults to health.port."`
+	Delay       Duration          `json:"delay,omitempty" doc:"Time from each start of the container until the first check, like initialDelaySeconds in Kubernetes. By default, checks begin at once."`
 	Interval    Duration          `json:"interval,omitempty" doc:"Time between checks. Defaults to health.interval."`
 	Timeout     Duration          `json:"timeout,omitempty" doc:"Time after which a check has failed. Defaults to health.timeout."`
 	Threshold   *int              `json:"threshold,omitempty" doc:"Number of consecutive failures that have an effect. Defaults to 3, and to 30 for start."`
@@ -178,6 +179,7 @@ func (c Check) validateRequest() error {
 
 func (c Check) validateTiming() error {
 	var errs Errors
+	errs.Add("delay", c.Delay.Check(0, 24*time.Hour))
 	errs.Add("interval", c.Interval.Check(100*time.Millisecond, time.Hour))
 	errs.Add("timeout", c.Timeout.Check(10*time.Millisecond, time.Hour))
 	errs.Add("threshold", checkMin(c.Threshold, 1))

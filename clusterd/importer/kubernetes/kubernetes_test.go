@@ -385,7 +385,16 @@ func TestSettingsOfContainersAreKeptOrReported(t *testing.T) {
 	for name, test := range map[string]struct{ input, want string }{
 		"delay of readiness": {
 			sidecar + "readinessProbe: {tcpSocket: {port: 1}, initialDelaySeconds: 9}",
-			"initialDelaySeconds: left out",
+			`delay = "9s"`,
+		},
+		"delay of a command for liveness": {
+			sidecar + "readinessProbe: {exec: {command: [up]}}\n    " +
+				"livenessProbe: {exec: {command: [up]}, initialDelaySeconds: 60}",
+			`{ exec = ["up"], delay = "1m", interval = "10s" }`,
+		},
+		"delay beyond the deadline": {
+			sidecar + "readinessProbe: {tcpSocket: {port: 1}, initialDelaySeconds: 300}",
+			`deadline = "15m"`,
 		},
 		"key of a merged probe": {
 			sidecar + "readinessProbe: {tcpSocket: {port: 1}}\n    livenessProbe: {tcpSocket: {port: 1, host: db}}",
@@ -480,7 +489,7 @@ func TestOnlyANativeSidecarHoldsTheMainContainerBack(t *testing.T) {
 	}
 
 	second := template.Sidecars["second"].Health
-	if second.Start != nil || second.GracePeriod != "10m" || second.Ready.Exec[0] != "up" {
+	if second.Start != nil || second.Live.Delay != "10m" || second.Ready.Exec[0] != "up" {
 		t.Errorf("got %+v, want no start check, and its effects on liveness and readiness", second)
 	}
 }

@@ -39,7 +39,6 @@ func (c *converter) convertProbes(w *workload, n *node, container *api.Container
 
 		if ready == nil {
 			ready = start
-			ready.delay = 0
 		}
 
 		c.result.Report(n.Get("startupProbe").Position, "only delays liveness, and is the check for readiness if "+
@@ -57,18 +56,16 @@ func (c *converter) convertProbes(w *workload, n *node, container *api.Container
 			"after three times as many failures: set health.live to restart it earlier")
 	}
 
-	if ready != nil && ready.delay > 0 {
-		n.Get("readinessProbe", "initialDelaySeconds").Report("left out: the first success makes the container " +
-			"ready; let the check fail until it can serve")
-	}
-
-	if live != nil {
+	// A request does no harm before its time, so only its failures must not count yet.
+	if live != nil && !live.isDelayedCommand() {
 		health.GracePeriod = formatSeconds(live.delay)
+
+		if health.Live != nil {
+			health.Live.Delay = ""
+		}
 	}
 
 	if start != nil {
-		// Checks begin at once here, so the delay becomes further attempts.
-		start.threshold += (start.delay + start.period - 1) / start.period
 		health.Start = start.toCheck()
 
 		// toCheck omits a threshold of 3, but the default of a start check is 30.
@@ -84,9 +81,17 @@ func (p *probe) canReplace(live *probe) bool {
 		return false
 	}
 
+	if p.delay > 0 || live.isDelayedCommand() {
+		return false // a single check has no delay
+	}
+
 	// A single check restarts the container after three times its threshold.
 	return p.timeout >= live.timeout && 3*p.threshold*p.period >= live.threshold*live.period
 }
+
+// isDelayedCommand reports whether the probe is a command that must not run early. The container's start script can
+// see it: that of Bitnami's etcd takes etcdctl for the server that it wants to stop.
+func (p *probe) isDelayedCommand() bool { return len(p.method.Exec) > 0 && p.delay > 0 }
 
 func (p *probe) toCheck() *api.Check {
 	if p == nil {
@@ -94,6 +99,7 @@ func (p *probe) toCheck() *api.Check {
 	}
 
 	check := api.Clone(p.method)
+	check.Delay = formatSeconds(p.delay)
 	check.Interval = formatSeconds(p.period)
 
 	if p.timeout != defaultTimeout {

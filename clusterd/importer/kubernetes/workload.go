@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/importer"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -170,6 +171,11 @@ func convertUpdate(spec *node, app *api.AppSpec) *api.Update {
 		update.Deadline = formatSeconds(deadline)
 	}
 
+	// Our default is shorter than that of Kubernetes, and a long delay of a check would use it up.
+	if delay := findReadinessDelay(app); update.Deadline == "" && delay > api.DefaultDeadline.D()/2 {
+		update.Deadline = formatSeconds(min(int(delay.Seconds())+defaultDeadline, day))
+	}
+
 	strategy := cmp.Or(spec.Get("strategy"), spec.Get("updateStrategy"))
 
 	switch readChoice(strategy.Get("type"), "RollingUpdate", "Recreate", "OnDelete") {
@@ -182,6 +188,16 @@ func convertUpdate(spec *node, app *api.AppSpec) *api.Update {
 	}
 
 	return omitZero(update)
+}
+
+// findReadinessDelay returns the longest delay of the checks that the readiness of the app's pods waits for.
+func findReadinessDelay(app *api.AppSpec) (delay time.Duration) {
+	for _, container := range append(slices.Collect(maps.Values(app.Sidecars)), app.Container) {
+		health := api.Deref(container.Health)
+		delay = max(delay, api.Deref(health.Start).Delay.D(), api.Deref(health.Ready).Delay.D())
+	}
+
+	return delay
 }
 
 // convertWaves sets max_parallel, the number of pods that a rollout replaces at once. It comes from maxSurge if new

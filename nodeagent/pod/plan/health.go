@@ -171,10 +171,10 @@ type PrimaryRecord struct {
 	Failures int       `json:"failures,omitempty"` // in a row
 }
 
-// intervalsSince returns how many checks the declared interval allows from startedAt until at.
+// intervalsSince returns how many checks the declared delay and interval allow from startedAt until at.
 func intervalsSince(c *api.Check, at, startedAt time.Time) int {
 	interval, _ := c.Intervals()
-	return 1 + int(at.Sub(startedAt)/max(interval, time.Millisecond))
+	return 1 + int((at.Sub(startedAt)-c.Delay.D())/max(interval, time.Millisecond))
 }
 
 // hasStarted reports whether the start check of the current run has passed, if any.
@@ -418,7 +418,7 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 			continue
 		}
 
-		dueAt := state.nextAt(r.StartedAt, p.computeCheckDelay(name, kind, check, r, state))
+		dueAt := state.nextAt(r.StartedAt.Add(check.Delay.D()), p.computeCheckDelay(name, kind, check, r, state))
 		if !p.hasReached(dueAt) {
 			p.requeueAt(dueAt)
 			continue
@@ -490,10 +490,10 @@ type CheckState struct {
 // CheckKey returns the key of a check in Observed.Checks.
 func CheckKey(container, kind string) string { return container + " " + kind }
 
-// nextAt returns when the next check is due. The first follows the start of the run immediately.
-func (s CheckState) nextAt(startedAt time.Time, delay time.Duration) time.Time {
+// nextAt returns when the next check is due. The first is due at firstAt.
+func (s CheckState) nextAt(firstAt time.Time, delay time.Duration) time.Time {
 	if s.LastAt.IsZero() {
-		return startedAt
+		return firstAt
 	}
 
 	return s.LastAt.Add(delay)

@@ -89,6 +89,20 @@ func TestStartCheckFailuresPerInterval(t *testing.T) {
 	}
 }
 
+// The threshold of a start check counts from the end of its delay.
+func TestDelayedStartCheckKeepsItsThreshold(t *testing.T) {
+	h := &api.Health{Start: &api.Check{HTTP: "/", Delay: "1m", Interval: "5s", Threshold: new(10)}}
+
+	var record ContainerRecord
+	for range 10 {
+		record.AddCheckResult(h, checkStart, errRefused, noon.Add(time.Minute), noon)
+	}
+
+	if record.Start.Failures != 1 {
+		t.Errorf("got %d failures at the end of the delay, want 1", record.Start.Failures)
+	}
+}
+
 // Ready and live checks count their failures separately.
 func TestChecksCountSeparately(t *testing.T) {
 	three := 3
