@@ -32,6 +32,10 @@ var Apps = &Kind[*App]{
 }
 
 func readyPodsColumn(a *App) string {
+	if a.Status.IsPaused() {
+		return string(ReasonPaused)
+	}
+
 	if a.Status.IsSleeping() {
 		return string(ReasonSleeping)
 	}
@@ -57,8 +61,17 @@ type AppSpec struct {
 }
 
 // Desired returns the number of pods that an app should have now: the declared replicas, or
-// the number that the autoscaler or the nodes require.
+// the number that the autoscaler or the nodes require. It is 0 while the app is paused.
 func Desired(a *App) int {
+	if a.Status.IsPaused() {
+		return 0
+	}
+
+	return DesiredResumed(a)
+}
+
+// DesiredResumed is like Desired, but counts the pods that a paused app has when it is resumed.
+func DesiredResumed(a *App) int {
 	if a.Effective.Replicas != nil {
 		return *a.Effective.Replicas
 	}

@@ -80,10 +80,10 @@ func DropOutdatedPrimaries(pods []*Pod) {
 	}
 }
 
-// HasLostPrimary reports whether the app should have a primary, and has none. An app that is new or has no ready
-// member cannot have elected one.
+// HasLostPrimary reports whether the app should have a primary, and has none. An app that is new, is resuming
+// or has no ready member cannot have elected one.
 func (s AppStatus) HasLostPrimary() bool {
-	return s.LacksPrimary && s.LastHealthy() != nil && s.Ready > 0
+	return s.LacksPrimary && s.LastHealthy() != nil && s.Ready > 0 && !s.IsResuming()
 }
 
 // SelectPods returns those pods of its app that have the role of the service, and the sorted addresses of those that

@@ -24,7 +24,7 @@ func (p RolloutPhase) Terminal() bool { return p != "" && p != RolloutInProgress
 // AppStatus is written by the app controller, except Intent, Wake and CannotHeal.
 type AppStatus struct {
 	ObservedGeneration int64       `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
-	Desired            int         `json:"desired" doc:"Number of pods that the app should have now: replicas, or the number that the autoscaler or the nodes require."`
+	Desired            int         `json:"desired" doc:"Number of pods that the app should have now: replicas, or the number that the autoscaler or the nodes require. A paused app keeps the number that it had."`
 	Replicas           int         `json:"replicas" doc:"Number of pods that have not ended."`
 	Ready              int         `json:"ready" doc:"Number of ready pods of any revision."`
 	Updated            int         `json:"updated" doc:"Number of pods of the current revision that have not ended."`
@@ -33,7 +33,7 @@ type AppStatus struct {
 	Epoch              int64       `json:"epoch,omitempty" doc:"Epoch of the newest pod of a stateful app. The next pod gets a larger one."`
 	Primary            string      `json:"primary,omitempty" doc:"Only with health.primary: the member that is the primary, such as db-1. Empty if none is."`
 	LacksPrimary       bool        `json:"lacks_primary,omitempty" doc:"All members have health.primary, and none is the primary."`
-	Reason             Reason      `json:"reason,omitempty" doc:"Why the app is not in its declared state: deleting, rolling_out, rolled_back, canary_held, pods_not_ready, files_too_large, missing_config, missing_secret, quota, store_full or refused; after a failed rollout, the reason of its cause; while pods leave a node: node_drained, node_tainted, pods_unreachable or moved. sleeping: it is idle, which is as declared. Empty if all pods are ready."`
+	Reason             Reason      `json:"reason,omitempty" doc:"Why the app is not in its declared state: deleting, rolling_out, rolled_back, canary_held, pods_not_ready, files_too_large, missing_config, missing_secret, quota, store_full or refused; after a failed rollout, the reason of its cause; while pods leave a node: node_drained, node_tainted, pods_unreachable or moved. sleeping: it is idle, which is as declared. paused: its namespace is paused. Empty if all pods are ready."`
 	Message            string      `json:"message,omitempty" doc:"The reason for people: what the app does or waits for."`
 	Missing            *Cause      `json:"missing,omitempty" doc:"A config, secret or key that the app references and that does not exist. Pods use its last version, if there is one."`
 	SecretWaits        SecretWaits `json:"secret_waits,omitempty" doc:"Secrets whose new versions the app does not get yet."`
@@ -48,6 +48,8 @@ type AppStatus struct {
 	Sleep    Sleep     `json:"sleep,omitzero" doc:"Only with scale.min = 0: whether the app sleeps."`
 	Wake     time.Time `json:"wake,omitzero" doc:"Value of sleep.since when an edge last held a request for the app. That sleep then ends."`
 	Unrouted bool      `json:"unrouted,omitempty" doc:"The app has scale.requests, or scale.min = 0 without a metric, but no route leads to it."`
+
+	Pause AppPause `json:"pause,omitzero" doc:"Whether the app is paused with its namespace."`
 
 	MetricValue   *MetricValue   `json:"metric_value,omitempty" doc:"Last known value of scale.metric. A change is written once a minute, and whenever the app scales."`
 	MetricProblem *MetricProblem `json:"metric_problem,omitempty" doc:"Why scale.metric has no usable value. The number of pods does not follow it meanwhile."`

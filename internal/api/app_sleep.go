@@ -16,10 +16,11 @@ type Sleep struct {
 // IsSleeping reports whether the app has no pods for requests because it is idle.
 func (s *AppStatus) IsSleeping() bool { return !s.Sleep.Since.IsZero() }
 
-// DesiredAwake is like Desired, but counts the pods that a sleeping app has when it wakes. Their volumes are in use.
+// DesiredAwake is like DesiredResumed, but also counts the pods that a sleeping app has when it wakes. Their volumes
+// are in use.
 func DesiredAwake(a *App) int {
 	if a.Effective.Scale == nil {
-		return Desired(a)
+		return DesiredResumed(a)
 	}
 
 	return max(a.Status.Desired, a.Effective.Scale.MinAwake())

@@ -30,6 +30,8 @@ const (
 	ChangeRestart    ChangeVerb = "restart"
 	ChangeRun        ChangeVerb = "run"
 	ChangeCancel     ChangeVerb = "cancel"
+	ChangePause      ChangeVerb = "pause"
+	ChangeResume     ChangeVerb = "resume"
 	ChangeConfirmOff ChangeVerb = "confirm_off"
 )
 
@@ -37,7 +39,7 @@ const (
 type RecordedChange struct {
 	At       time.Time     `json:"at" doc:"When the change was made."`
 	Revision int64         `json:"revision" doc:"Store revision of the change."`
-	Verb     ChangeVerb    `json:"verb" doc:"What was done." enum:"create,update,delete,undelete,unprotect,rollback,promote,abort,restart,run,cancel,confirm_off"`
+	Verb     ChangeVerb    `json:"verb" doc:"What was done." enum:"create,update,delete,undelete,unprotect,rollback,promote,abort,restart,run,cancel,pause,resume,confirm_off"`
 	Object   Ref           `json:"object" doc:"The changed object, which may no longer exist."`
 	By       string        `json:"by" doc:"Who made the change, such as user:alice."`
 	Program  string        `json:"program,omitempty" doc:"Program and version that made the change."`

@@ -9,6 +9,7 @@ const (
 	StateProgressing = "progressing"
 	StateWaiting     = "waiting"
 	StateFailing     = "failing"
+	StatePaused      = "paused"
 	StateEnded       = "ended"
 	StateDeleting    = "deleting"
 )
@@ -16,7 +17,7 @@ const (
 // Explanation is why an object is in its state: the response to GET …/{name}/why.
 type Explanation struct {
 	Object  Ref           `json:"object" doc:"The explained object."`
-	State   string        `json:"state" doc:"healthy: it works as declared. degraded: it works, but has lately hit a limit, crashed or failed requests. progressing: it is being changed, without problems. waiting: something that it needs is missing. failing: it does not work as declared." enum:"healthy,degraded,progressing,waiting,failing,ended,deleting"`
+	State   string        `json:"state" doc:"healthy: it works as declared. degraded: it works, but has lately hit a limit, crashed or failed requests. progressing: it is being changed, without problems. waiting: something that it needs is missing. failing: it does not work as declared. paused: its namespace is paused." enum:"healthy,degraded,progressing,waiting,failing,paused,ended,deleting"`
 	Summary string        `json:"summary" doc:"The state in one line."`
 	Causes  []ObjectCause `json:"causes,omitempty" doc:"What is wrong, the most severe first, at most 10."`
 	Events  []Event       `json:"events,omitempty" doc:"Recent events of the object, newest last."`

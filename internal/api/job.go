@@ -250,7 +250,7 @@ func (p RunPhase) HasEnded() bool { return p != "" && p != RunRunning }
 // JobStatus is written by the job controller, except Intent and CannotHeal.
 type JobStatus struct {
 	ObservedGeneration int64       `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
-	Reason             Reason      `json:"reason,omitempty" doc:"What the job does or waits for: run_in_progress, run_blocked, run_failed, suspend, deleting, quota, store_full or refused. Empty if it waits for its schedule, or if its last run succeeded."`
+	Reason             Reason      `json:"reason,omitempty" doc:"What the job does or waits for: run_in_progress, run_blocked, run_failed, suspend, paused, deleting, quota, store_full or refused. Empty if it waits for its schedule, or if its last run succeeded."`
 	Message            string      `json:"message,omitempty" doc:"The reason for people."`
 	Missing            *Cause      `json:"missing,omitempty" doc:"A config, secret or key that the job references and that does not exist. Pods use its last version, if there is one."`
 	SecretWaits        SecretWaits `json:"secret_waits,omitempty" doc:"Secrets whose new versions the job does not get yet."`

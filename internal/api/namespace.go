@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -15,6 +16,7 @@ var Namespaces = &Kind[*Namespace]{
 	Aliases: []string{"namespace", "ns"},
 	Scope:   Cluster,
 	TwoStep: true,
+	Parts:   []string{"intent"},
 	Doc:     "A space for the objects of one team, with a quota, defaults and permissions for its pods. Every cluster has the namespace default: a resource for it manages its settings, and destroying the resource resets them and keeps the objects.",
 	Columns: []Column[*Namespace]{
 		{Name: "PHASE", Of: namespacePhaseColumn},
@@ -25,19 +27,25 @@ var Namespaces = &Kind[*Namespace]{
 			Of:   func(n *Namespace) string { return Deref(n.Effective.Quota).column(n.Status.Used) },
 		},
 		{Name: "AGE", Of: func(n *Namespace) string { return Age(n.Meta.CreatedAt) }},
-		{Name: "MESSAGE", Wide: true, Of: func(n *Namespace) string { return n.Status.Message }},
+		{
+			Name: "MESSAGE",
+			Wide: true,
+			Of:   func(n *Namespace) string { return cmp.Or(n.Status.Message, n.Status.Pause.Message) },
+		},
 	},
 }
 
 func namespacePhaseColumn(n *Namespace) string {
+	phase := cmp.Or(string(n.Status.Pause.Phase), "active")
+
 	switch {
 	case n.Meta.IsDeleting():
 		return "deleting"
 	case n.Status.HasExpiryWarning():
-		return "active (" + string(n.Status.Reason) + ")"
+		return phase + " (" + string(n.Status.Reason) + ")"
 	}
 
-	return "active"
+	return phase
 }
 
 func namespaceExpiryColumn(n *Namespace) string {
@@ -251,7 +259,7 @@ func (n *Namespace) EnforcedSpec(isOnly bool) NamespaceSpec {
 	return spec
 }
 
-// NamespaceStatus is written by the namespace controller.
+// NamespaceStatus is written by the namespace controller, except Intent.
 type NamespaceStatus struct {
 	Reason   Reason   `json:"reason,omitempty" doc:"Why the deletion of the namespace has not finished: deleting, deletion_protection or volume_lost. Before the deletion: expiring or expiry_blocked."`
 	Message  string   `json:"message,omitempty" doc:"The reason for people."`
@@ -259,6 +267,9 @@ type NamespaceStatus struct {
 	Used     Used     `json:"used,omitzero" doc:"Resources that count towards the quota."`
 
 	ExpiresAt time.Time `json:"expires_at,omitzero" doc:"When the namespace is deleted, unless it is changed before."`
+
+	Pause  NamespacePause  `json:"pause,omitzero" doc:"How far the namespace is paused or resumed."`
+	Intent NamespaceIntent `json:"intent,omitzero" doc:"Requests of users."`
 
 	PassiveSince time.Time `json:"passive_since,omitzero" doc:"Only in the namespace default: when the cluster was restored, until it is activated."`
 }

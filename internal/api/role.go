@@ -99,7 +99,7 @@ func (r Rights) WritesEverywhere() bool {
 
 		for _, verb := range VerbsOf(k) {
 			onlyReads := verb == VerbRead || verb == VerbPlan || verb == VerbLogs
-			isInNamespaces := k.Scope == Namespaced || verb == VerbPreview
+			isInNamespaces := k.Scope == Namespaced || verb == VerbPreview || verb == VerbPause
 
 			if isInNamespaces && !onlyReads && r.Allows(Right{Namespace: Every, Kind: k.Plural, Verb: verb}) {
 				return true
@@ -142,7 +142,7 @@ const Every = "*"
 type Rule struct {
 	Namespaces []string `json:"namespaces,omitempty" doc:"Namespaces in which the rule applies, patterns such as pr-*, or \"*\" for all namespaces and cluster-scoped kinds. Without it, the rule applies only to cluster-scoped kinds."`
 	Kinds      []string `json:"kinds" doc:"Plural names of kinds, such as apps, or \"*\" for all."`
-	Verbs      []string `json:"verbs" doc:"Allowed verbs: read, plan, write, delete, finalize, status, report, logs, exec, connect, move, bind, load, join, rotate, snapshot, preview, maintain, or \"*\" for all."`
+	Verbs      []string `json:"verbs" doc:"Allowed verbs: read, plan, write, delete, finalize, status, report, logs, exec, connect, move, bind, load, join, rotate, snapshot, preview, maintain, pause, or \"*\" for all."`
 }
 
 // String returns the rule in the form that ParseRule accepts, such as "read,logs pods in
@@ -213,13 +213,13 @@ func (r Right) Rule() Rule {
 
 // RightTo returns the right that is needed to apply verb to an object of a kind. An empty name
 // stands for all objects of the namespace, and an empty namespace for all namespaces. A right
-// in a namespace allows to read the namespace itself, but not to change it, because that would
-// set its quota and privileges.
+// in a namespace allows to read or pause the namespace itself, but not to change it, because that
+// would set its quota and privileges.
 func RightTo(verb Verb, k Info, namespace, name string) Right {
 	switch {
 	case k.Scope == Namespaced && namespace == "":
 		namespace = Every
-	case k.Name == Namespaces.Name && verb == VerbRead && name != "":
+	case k.Name == Namespaces.Name && (verb == VerbRead || verb == VerbPause) && name != "":
 		namespace = name
 	}
 
@@ -398,10 +398,10 @@ func (r Rule) validate() error {
 func (r Rule) checkScope(k Info) error {
 	isLimited := len(r.Namespaces) > 0 && !slices.Contains(r.Namespaces, Every)
 
-	// A rule for certain namespaces can grant only read, plan and preview on the Namespace objects, see RightTo. One
-	// such verb is enough, because the rule's other verbs may be meant for its other kinds.
+	// A rule for certain namespaces can grant only read, plan, preview and pause on the Namespace objects, see RightTo.
+	// One such verb is enough, because the rule's other verbs may be meant for its other kinds.
 	appliesToItself := slices.ContainsFunc(r.Verbs, func(verb string) bool {
-		return slices.Contains([]Verb{VerbRead, VerbPlan, VerbPreview, Every}, Verb(verb))
+		return slices.Contains([]Verb{VerbRead, VerbPlan, VerbPreview, VerbPause, Every}, Verb(verb))
 	})
 
 	switch {
@@ -409,7 +409,7 @@ func (r Rule) checkScope(k Info) error {
 		return fmt.Errorf("%s are in namespaces: set namespaces to their names, or to \"*\"", k.Plural)
 	case k.Name == Namespaces.Name && isLimited && !appliesToItself:
 		return fmt.Errorf(
-			"a rule for certain namespaces allows only read, plan and preview on the namespaces themselves: "+
+			"a rule for certain namespaces allows only read, plan, preview and pause on the namespaces themselves: "+
 				"use preview to create and delete previews, or remove namespaces to allow %s",
 			strings.Join(r.Verbs, ", "),
 		)

@@ -28,6 +28,7 @@ const (
 	VerbSnapshot Verb = "snapshot" // download a snapshot of the whole cluster
 	VerbMaintain Verb = "maintain" // install versions on nodes and servers, reboot nodes, and activate a cluster
 	VerbPreview  Verb = "preview"  // create, change and delete the namespaces that are previews; it includes plan
+	VerbPause    Verb = "pause"    // pause and resume namespaces
 )
 
 // Verbs that only the audit log has. They need no permission.
@@ -42,7 +43,7 @@ var commonVerbs = []Verb{VerbRead, VerbPlan, VerbWrite, VerbDelete, VerbFinalize
 // verbs are all verbs.
 var verbs = slices.Concat(commonVerbs, []Verb{
 	VerbLogs, VerbExec, VerbConnect, VerbMove, VerbBind, VerbLoad, VerbJoin, VerbRotate, VerbSnapshot, VerbPreview,
-	VerbMaintain,
+	VerbMaintain, VerbPause,
 })
 
 // VerbsOf returns the verbs that apply to objects of a kind.
@@ -52,7 +53,7 @@ func VerbsOf(k Info) []Verb {
 	case Pods.Name:
 		all = append(all, VerbLogs, VerbExec, VerbConnect, VerbMove, VerbBind)
 	case Namespaces.Name:
-		all = append(all, VerbPreview)
+		all = append(all, VerbPreview, VerbPause)
 	case Images.Name:
 		all = append(all, VerbLoad)
 	case Nodes.Name:

@@ -198,7 +198,7 @@ type RouteStatus struct {
 	ObservedGeneration int64             `json:"observed_generation,omitempty" doc:"Generation of the spec that this status describes."`
 	ObservedRetry      time.Time         `json:"observed_retry,omitzero" doc:"Value of intent.retry that this status describes."`
 	ObservedReissue    time.Time         `json:"observed_reissue,omitzero" doc:"Value of intent.reissue when the certificate was issued."`
-	Reason             Reason            `json:"reason,omitempty" doc:"Problem of the certificate or of a service, or sleeping, which is none. Problems of edges are in the route's explanation."`
+	Reason             Reason            `json:"reason,omitempty" doc:"Problem of the certificate or of a service, or sleeping or paused, which are none. Problems of edges are in the route's explanation."`
 	Message            string            `json:"message,omitempty" doc:"The reason for people."`
 	Certificate        *Certificate      `json:"certificate,omitempty" doc:"Certificate that the edges serve."`
 	Issuance           *Issuance         `json:"issuance,omitempty" doc:"Progress of the next certificate, while the route needs one."`

@@ -35,8 +35,8 @@ func endpointsColumn(s *Service) string {
 		return strings.Join(s.Spec.ResolvesTo, ",")
 	}
 
-	if s.Status.Reason == ReasonSleeping {
-		return string(ReasonSleeping)
+	if s.Status.Reason == ReasonSleeping || s.Status.Reason == ReasonPaused {
+		return string(s.Status.Reason)
 	}
 
 	return fmt.Sprint(s.Status.Endpoints)
@@ -261,7 +261,7 @@ type ServiceStatus struct {
 	ObservedGeneration int64 `json:"observed_generation,omitempty" doc:"Generation of the spec that this status and the endpoints describe."`
 
 	Endpoints int    `json:"endpoints" doc:"Number of ready pods behind the service."`
-	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, sleeping, pods_not_ready, primary_check_missing or deleting. port_missing: at least one pod does not have a port of the service. With apps, app_missing means at least one of them."`
+	Reason    Reason `json:"reason,omitempty" doc:"Why there are none: app_missing, no_replicas, sleeping, paused, pods_not_ready, primary_check_missing or deleting. port_missing: at least one pod does not have a port of the service. With apps, app_missing means at least one of them."`
 	Message   string `json:"message,omitempty" doc:"The reason for people."`
 
 	External ExternalStatus `json:"external,omitzero" doc:"External addresses and their node. Written only by the address controller."`
