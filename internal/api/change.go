@@ -35,17 +35,27 @@ const (
 	ChangeConfirmOff ChangeVerb = "confirm_off"
 )
 
-// RecordedChange is a change of a declared object.
+// The verbs of sessions.
+const (
+	ChangeExec     ChangeVerb = "exec"
+	ChangeDebug    ChangeVerb = "debug"
+	ChangeConnect  ChangeVerb = "connect"
+	ChangeCopyFrom ChangeVerb = "copy_from"
+	ChangeCopyTo   ChangeVerb = "copy_to"
+)
+
+// RecordedChange is a change of a declared object, or a session in one of its pods.
 type RecordedChange struct {
 	At       time.Time     `json:"at" doc:"When the change was made."`
 	Revision int64         `json:"revision" doc:"Store revision of the change."`
-	Verb     ChangeVerb    `json:"verb" doc:"What was done." enum:"create,update,delete,undelete,unprotect,rollback,promote,abort,restart,run,cancel,pause,resume,confirm_off"`
+	Verb     ChangeVerb    `json:"verb" doc:"What was done." enum:"create,update,delete,undelete,unprotect,rollback,promote,abort,restart,run,cancel,pause,resume,confirm_off,exec,debug,connect,copy_from,copy_to"`
 	Object   Ref           `json:"object" doc:"The changed object, which may no longer exist."`
 	By       string        `json:"by" doc:"Who made the change, such as user:alice."`
 	Program  string        `json:"program,omitempty" doc:"Program and version that made the change."`
 	Origin   *Origin       `json:"origin,omitempty" doc:"Run that made the change."`
-	Fields   []FieldChange `json:"fields,omitempty" doc:"Changed fields of the spec, and labels. Only for updates and rollbacks."`
+	Fields   []FieldChange `json:"fields,omitempty" doc:"Changed fields of the spec, and labels. Only for updates and rollbacks, and for the roles of a token that is created or deleted."`
 	More     int           `json:"more,omitempty" doc:"Number of changed fields that are missing in fields, because there are too many."`
+	Session  *PodSession   `json:"session,omitempty" doc:"Only for the verbs exec, debug, connect, copy_from and copy_to: details. They are empty if the user has opened very many sessions."`
 }
 
 // IsEdit reports whether a user made the change outside Terraform.
