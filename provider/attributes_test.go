@@ -478,6 +478,8 @@ var attributeCases = map[string]*attributeCase{
 		base:    `{"name": "data", "size": "64Mi", "deletion_protection": false}`,
 		changes: []string{
 			`{"before_copy": ["sync"], "backup": ` + backupAttributes + `}`,
+			`{"backup": ` + backupAttributes + `, "share": {"with": ["staging", "pr-*"], "anonymize": {"image": "check:1",
+				"command": ["true"], "user": "999", "memory": "64Mi", "pull_secret": "registry", "deadline": "1m"}}}`,
 			`{"from": {"backup_of": "other", "at": "latest"}}`,
 			`{"from": {"repository": "s3:https://s3.test/backups/default/data", "secret": {"namespace": "default", "name": "backup"}}}`,
 			`{"deletion_protection": true}`,

@@ -184,7 +184,7 @@ type PodStatus struct {
 	AwaitsNode     bool                       `json:"awaits_node,omitempty" doc:"The pod is unschedulable, but it fits a node that is not ready now."`
 	AwaitsPool     bool                       `json:"awaits_pool,omitempty" doc:"The pod is unschedulable, but it fits a node that a node pool can add."`
 	DataNode       string                     `json:"data_node,omitempty" doc:"The pod is unschedulable, and this is the only node on which it can run, because it has the data of a volume or host directory."`
-	VolumeProblem  Reason                     `json:"volume_problem,omitempty" doc:"The pod is unschedulable because it cannot use a volume on any node: volume, volume_in_use, volume_moving, data_missing, data_unclaimed, data_ambiguous, nodes_unreported or backups_unchecked."`
+	VolumeProblem  Reason                     `json:"volume_problem,omitempty" doc:"The pod is unschedulable because it cannot use a volume on any node: volume, volume_in_use, volume_moving, data_missing, data_unclaimed, data_ambiguous, copy_failed, nodes_unreported or backups_unchecked."`
 	Lacks          NodeCapability             `json:"lacks,omitempty" doc:"The pod is unschedulable because the nodes that it could use lack this capability."`
 	Fatal          *Cause                     `json:"fatal,omitempty" doc:"Why the pod can never run as declared."`
 	Crash          *Cause                     `json:"crash,omitempty" doc:"The last exit of a container, if the pod failed to connect at that time. It can fail a release before it is fatal."`

@@ -16,7 +16,7 @@ var Volumes = &Kind[*Volume]{
 	Aliases: []string{"volume", "vol"},
 	Scope:   Namespaced,
 	TwoStep: true,
-	Parts:   []string{"data", "backup", "restore_test", "intent", "copy", "consent"},
+	Parts:   []string{"data", "backup", "restore_test", "intent", "copy", "consent", "attempt"},
 	Doc:     "Persistent storage: a filesystem of a fixed size on the local disk of one node, or a CSI volume.",
 	Indexes: map[string]func(*Volume) string{
 		"node": func(v *Volume) string { return v.Status.Node },
@@ -56,6 +56,8 @@ type VolumeSpec struct {
 	Backup     *Backup     `json:"backup,omitempty" doc:"Backs up the volume with restic while it is in use. That takes a copy of its data on the node's disk. Its size counts twice towards the quota. Deleting the volume keeps its backups. Defaults to the backup of the namespace."`
 	BeforeCopy []string    `json:"before_copy,omitempty" doc:"Command that runs in the writing container before a backup or a move takes its final state, such as a checkpoint of a database. It is skipped while no pod that writes is ready. If it fails, so does the backup."`
 	From       *VolumeFrom `json:"from,omitempty" doc:"Fills the new volume from a backup. Pods wait for that, and never start on an empty volume. With node, the restore begins at once, and otherwise with the first pod. Once the volume has data, it can only be removed."`
+
+	Share *VolumeShare `json:"share,omitempty" doc:"Lets other namespaces start from the backups of this volume. They never get the keys."`
 }
 
 // minVolume is the minimum size of a useful filesystem with a journal.
@@ -82,6 +84,7 @@ func (s VolumeSpec) Validate() error {
 	errs.Add("", s.validateDriver())
 	errs.Add("backup", s.Backup.validate())
 	errs.Add("from", s.From.Validate())
+	errs.Add("share", s.Share.validate())
 	errs.Add("writers", checkOneOf(s.Writers, WritersPod, WritersNode, WritersCluster))
 
 	return errs.Err()
@@ -90,6 +93,7 @@ func (s VolumeSpec) Validate() error {
 // WithDefaults returns the spec with its defaults.
 func (s VolumeSpec) WithDefaults() VolumeSpec {
 	s.Backup = s.Backup.withDefaults()
+	s.Share = s.Share.withDefaults()
 	s.Writers = cmp.Or(s.Writers, WritersPod)
 	s.DeletionProtection = or(s.DeletionProtection, true)
 
@@ -114,7 +118,7 @@ type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
 	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes with a move, and when a user adopts other data or accepts an empty volume."`
 	UsedBy  []string    `json:"used_by,omitempty" doc:"Pods that mount the volume now."`
-	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, backups_unchecked, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, backup_failed, backups_not_pruned, restore_test_failed, driver_pending, driver_unavailable, driver_error, still_attached or cluster_passive."`
+	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, backups_unchecked, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, copy_failed, backup_failed, backups_not_pruned, restore_test_failed, driver_pending, driver_unavailable, driver_error, still_attached or cluster_passive."`
 	Message string      `json:"message,omitempty" doc:"The reason for people."`
 	Data    VolumeData  `json:"data,omitzero" doc:"Written only by the node's agent."`
 
@@ -130,6 +134,7 @@ type VolumeStatus struct {
 	RestoreFrom *VolumeFrom       `json:"restore_from,omitempty" doc:"Backup by which a user has replaced the data."`
 	Backup      BackupStatus      `json:"backup,omitzero" doc:"Written only by the node's agent."`
 	RestoreTest RestoreTestStatus `json:"restore_test,omitzero" doc:"Written only by the controller of restore tests."`
+	Attempt     CopyAttempt       `json:"attempt,omitzero" doc:"The attempt to fill the volume from the backups of another namespace. Written only by the controller of copies."`
 	Intent      VolumeIntent      `json:"intent,omitzero" doc:"Written by users, to request a backup or a restore test."`
 }
 
@@ -143,6 +148,7 @@ type VolumeData struct {
 	Message string `json:"message,omitempty" doc:"The problem for people."`
 
 	Restored BackupInfo `json:"restored,omitzero" doc:"The backup from which the data was restored."`
+	Attempt  string     `json:"attempt,omitempty" doc:"Only in the first report about a copy: name of the attempt that has filled it."`
 
 	MoveID string `json:"move_id,omitempty" doc:"Move whose copy the node has taken over, until that move has ended."`
 

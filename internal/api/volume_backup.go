@@ -35,19 +35,19 @@ type BackupKeep struct {
 	Yearly  *int `json:"yearly,omitempty" doc:"Number of years of which the last backup is kept."`
 }
 
-// RestoreCheck is the job that judges the files of a restore test.
+// RestoreCheck is a job on restored files. It judges those of a restore test, or anonymizes those of a copy.
 type RestoreCheck struct {
 	Image      string   `json:"image" doc:"Image of the command."`
 	Command    []string `json:"command" doc:"Program and its arguments. It runs as a job, with the restored files in /data, which it may change."`
 	User       string   `json:"user,omitempty" doc:"User of the command, as in security.user. Defaults to that of the image."`
 	Memory     Memory   `json:"memory,omitempty" doc:"Memory of the command, such as 512Mi, as in memory of a job."`
 	PullSecret string   `json:"pull_secret,omitempty" doc:"Name of the secret with the credentials for the image's registry."`
-	Deadline   Duration `json:"deadline,omitempty" doc:"Time after which the command is stopped, and the test has failed." default:"1h"`
+	Deadline   Duration `json:"deadline,omitempty" doc:"Time after which the command is stopped, and has failed." default:"1h"`
 }
 
 // VolumeFrom names the backup with which a volume starts.
 type VolumeFrom struct {
-	BackupOf   string    `json:"backup_of,omitempty" doc:"Name of a volume in the same namespace. If it no longer exists, the namespace's backup says where its backups are. Set either this or repository."`
+	BackupOf   string    `json:"backup_of,omitempty" doc:"Name of a volume in the same namespace, or NAMESPACE/NAME of one whose share allows this namespace. If a volume of the same namespace no longer exists, the namespace's backup says where its backups are. Set either this or repository."`
 	Repository string    `json:"repository,omitempty" doc:"A restic repository: <to>/<namespace>/<name> of the volume that was backed up."`
 	Secret     SecretRef `json:"secret,omitzero" doc:"Only with repository, and required with it: a secret like that of backup."`
 	At         string    `json:"at,omitempty" doc:"Which backup: latest, the last one up to a time such as 2027-01-31T12:00:00Z, or an ID. Only the backups of the volume that backup_of names count. Without those, a repository with backups of several volumes needs an ID." default:"latest"`
@@ -224,6 +224,18 @@ func (c *RestoreCheck) validate() error {
 	return errs.Err()
 }
 
+// withDefaults returns a copy with the defaults. c may be nil.
+func (c *RestoreCheck) withDefaults() *RestoreCheck {
+	if c == nil {
+		return nil
+	}
+
+	full := *c
+	full.Deadline = cmp.Or(c.Deadline, "1h")
+
+	return &full
+}
+
 // withDefaults returns a copy with the defaults, or nil if no backups are made.
 func (b *Backup) withDefaults() *Backup {
 	if !b.IsEnabled() {
@@ -234,11 +246,7 @@ func (b *Backup) withDefaults() *Backup {
 	full.Schedule = cmp.Or(b.Schedule, "@hourly")
 	full.Keep = b.Keep.withDefaults()
 	full.MaxFreeze = cmp.Or(b.MaxFreeze, "5s")
-
-	if b.Check != nil {
-		full.Check = new(*b.Check)
-		full.Check.Deadline = cmp.Or(b.Check.Deadline, "1h")
-	}
+	full.Check = b.Check.withDefaults()
 
 	return &full
 }
@@ -247,7 +255,7 @@ func (b *Backup) withDefaults() *Backup {
 func (f *VolumeFrom) Validate() error {
 	var errs Errors
 
-	switch {
+	switch source, isShared := f.SharedSource(); {
 	case f == nil:
 		return nil
 	case countSet(f.BackupOf, f.Repository) != 1:
@@ -257,6 +265,8 @@ func (f *VolumeFrom) Validate() error {
 		errs.Add("secret", f.Secret.validate())
 	case f.Secret != SecretRef{}:
 		errs.Addf("secret", "requires repository: backup_of uses the secret of that volume's backup")
+	case isShared:
+		errs.Add("backup_of", cmp.Or(checkRequiredName(source.Namespace), checkRequiredName(source.Name)))
 	default:
 		errs.Add("backup_of", CheckName(f.BackupOf))
 	}

@@ -71,7 +71,7 @@ const (
 
 // BackupRun is one attempt of a backup or a restore.
 type BackupRun struct {
-	Request    string     `json:"request,omitempty" doc:"Value of intent.backup at its start."`
+	Request    string     `json:"request,omitempty" doc:"Value of intent.backup at its start. For the restore of a copy, the name of the attempt."`
 	Generation int64      `json:"generation,omitempty" doc:"Generation of the volume at its start."`
 	StartedAt  time.Time  `json:"started_at,omitzero" doc:"When it began."`
 	EndedAt    time.Time  `json:"ended_at,omitzero" doc:"When it ended."`
@@ -148,6 +148,12 @@ func FindPendingRestore(v *Volume) *VolumeFrom {
 // name of the volume.
 func DescribeRestore(v *Volume) *Cause {
 	run := v.Status.Backup.Restore
+
+	if IsPendingCopy(v) {
+		if cause := describeCopy(v); cause != nil {
+			return cause
+		}
+	}
 
 	switch {
 	case FindPendingRestore(v) == nil:

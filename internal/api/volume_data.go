@@ -29,7 +29,7 @@ const ReasonVolumeInUse Reason = "volume_in_use"
 
 // IsHeld reports whether pods must wait, because they could get an empty volume or other data in place of its own.
 func (s VolumeStatus) IsHeld() bool {
-	holds := []Reason{ReasonDataMissing, ReasonDataUnclaimed, ReasonDataAmbiguous}
+	holds := []Reason{ReasonDataMissing, ReasonDataUnclaimed, ReasonDataAmbiguous, ReasonCopyFailed}
 	return slices.Contains(holds, s.Reason) || s.Reason.IsTemporaryHold()
 }
 

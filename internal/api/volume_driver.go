@@ -133,6 +133,10 @@ func (s VolumeSpec) validateDriver() error {
 		errs.Addf("from", onlyLocal)
 	}
 
+	if s.Share != nil {
+		errs.Addf("share", onlyLocal)
+	}
+
 	return errs.Err()
 }
 

@@ -13,6 +13,9 @@ var AddedFields = []string{
 	"ServiceSpec.apps",
 	"ServiceSpec.publish_not_ready",
 	"ServiceSpec.resolves_to",
+	"VolumeShare.anonymize",
+	"VolumeShare.with",
+	"VolumeSpec.share",
 }
 
 // HasField reports whether a value sets one of AddedFields, at any depth.
