@@ -98,7 +98,7 @@ func ChargeOf(o Any, specSize int) Charge {
 	case *Pod:
 		return podCopy.Plus(v.Spec.Charge())
 	case *Volume:
-		return stored.Plus(v.Effective.Charge())
+		return stored.Plus(v.Effective.Charge()).Plus(Charge{QuotaStorage: v.Status.Replaced.Size.Bytes()})
 	case *Service:
 		return stored.Plus(v.Effective.Charge())
 	case *Route:

@@ -32,7 +32,7 @@ func (p WritePlan) FindRejection() *PlanWarning {
 
 // PlanWarning is a problem that a write would have now.
 type PlanWarning struct {
-	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,awaits_run,missing_object,missing_key,binary_data,missing_image,unknown_image,undone_image,no_room,lost_volume,volume_move,second_writer,long_freeze,fewer_backups,unserved,nodes_skipped,no_route,no_metric,driver_update,other_data,split_backup,memory_limit,below_use,fewer_images,fewer_edges,fewer_domains"`
+	Reason   WarningReason `json:"reason,omitempty" doc:"Type of the warning, for programs." enum:"refused_now,outage,awaits_run,missing_object,missing_key,binary_data,missing_image,unknown_image,undone_image,no_room,lost_volume,volume_move,volume_refresh,second_writer,long_freeze,fewer_backups,unserved,nodes_skipped,no_route,no_metric,driver_update,other_data,split_backup,memory_limit,below_use,fewer_images,fewer_edges,fewer_domains"`
 	Path     string        `json:"path,omitempty" doc:"Field that the warning is about."`
 	Summary  string        `json:"summary" doc:"Short description for people."`
 	Message  string        `json:"message" doc:"Full description for people."`
@@ -61,6 +61,7 @@ const (
 	WarnNoRoom        WarningReason = "no_room"        // the pods would not fit on any node
 	WarnLostVolume    WarningReason = "lost_volume"    // pods would wait for the data of a volume
 	WarnVolumeMove    WarningReason = "volume_move"    // the data of a volume would be copied to another node
+	WarnVolumeRefresh WarningReason = "volume_refresh" // the data of a volume would be replaced by a backup
 	WarnUnserved      WarningReason = "unserved"       // a route lacks an edge, or what its login or delegation needs
 	WarnSecondWriter  WarningReason = "second_writer"  // other pods write to the same volume
 	WarnLongFreeze    WarningReason = "long_freeze"    // a node would freeze a volume while it compares all of it

@@ -33,6 +33,7 @@ var Volumes = &Kind[*Volume]{
 		{Name: "AGE", Of: func(v *Volume) string { return Age(v.Meta.CreatedAt) }},
 		{Name: "DRIVER", Wide: true, Of: func(v *Volume) string { return dash(Deref(v.Spec.Driver).Name) }},
 		{Name: "FULL", Wide: true, Of: volumeUsageColumn},
+		{Name: "REPLACED", Wide: true, Of: func(v *Volume) string { return dash(v.Status.Replaced.Describe()) }},
 		{
 			Name: "MESSAGE",
 			Wide: true,
@@ -55,7 +56,7 @@ type VolumeSpec struct {
 
 	Backup     *Backup     `json:"backup,omitempty" doc:"Backs up the volume with restic while it is in use. That takes a copy of its data on the node's disk. Its size counts twice towards the quota. Deleting the volume keeps its backups. Defaults to the backup of the namespace."`
 	BeforeCopy []string    `json:"before_copy,omitempty" doc:"Command that runs in the writing container before a backup or a move takes its final state, such as a checkpoint of a database. It is skipped while no pod that writes is ready. If it fails, so does the backup."`
-	From       *VolumeFrom `json:"from,omitempty" doc:"Fills the new volume from a backup. Pods wait for that, and never start on an empty volume. With node, the restore begins at once, and otherwise with the first pod. Once the volume has data, it can only be removed."`
+	From       *VolumeFrom `json:"from,omitempty" doc:"Fills the new volume from a backup. Pods wait for that, and never start on an empty volume. With node, the restore begins at once, and otherwise with the first pod. A change to another backup refreshes a volume without deletion_protection: its pods restart on that backup, and the replaced data is kept once. Removing it keeps the data."`
 
 	Share *VolumeShare `json:"share,omitempty" doc:"Lets other namespaces start from the backups of this volume. They never get the keys."`
 }
@@ -128,6 +129,8 @@ type VolumeStatus struct {
 
 	DataID string     `json:"data_id,omitempty" doc:"ID of the data on the node, if it is not the UID of the volume: a user has adopted other data or accepted an empty volume."`
 	Hold   VolumeHold `json:"hold,omitzero" doc:"Whether other data may be the right one, or a user has chosen. Use reason to see whether pods wait, and why."`
+
+	Replaced ReplacedData `json:"replaced,omitzero" doc:"Data that the last restore or refresh has replaced. It counts towards the quota, and is deleted with the volume. Written only by the API server."`
 
 	Driver DriverStatus `json:"driver,omitzero" doc:"State of a volume that has a driver."`
 

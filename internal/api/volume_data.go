@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 )
 
 // Reasons of volumes that no pod may mount.
@@ -50,6 +51,27 @@ func (s VolumeStatus) HasWarning() bool {
 // has adopted other data or accepted an empty volume.
 func VolumeDataID(v *Volume) string { return cmp.Or(v.Status.DataID, v.Meta.UID) }
 
+// ReplacedData is the previous data of a volume, which a node keeps so that a user can go back to it (decision 136).
+type ReplacedData struct {
+	ID        string    `json:"id,omitempty" doc:"ID of the data."`
+	Node      string    `json:"node,omitempty" doc:"Node whose disk has the data. It does not follow a move of the volume."`
+	Size      Memory    `json:"size,omitempty" doc:"Size of the filesystem."`
+	UsedBytes int64     `json:"used_bytes,omitempty" doc:"Estimate of the space that it takes on the disk."`
+	At        time.Time `json:"at,omitzero" doc:"When it was replaced."`
+}
+
+// Is reports whether this is the data with an ID on a node.
+func (r ReplacedData) Is(node, id string) bool { return r.ID != "" && r.ID == id && r.Node == node }
+
+// Describe returns a text such as "10Gi on w1, 2h ago", or "" if there is no such data.
+func (r ReplacedData) Describe() string {
+	if r.ID == "" {
+		return ""
+	}
+
+	return fmt.Sprintf("%s on %s, %s ago", r.Size, r.Node, Age(r.At))
+}
+
 // MaxOrphanedVolumes is how many orphaned volumes the status of a node lists.
 const MaxOrphanedVolumes = 256
 
@@ -72,6 +94,7 @@ type StoredVolume struct {
 	Size      Memory `json:"size,omitempty" doc:"Size of the filesystem."`
 	Deleting  bool   `json:"deleting,omitempty" doc:"A user has given up the data, and the node has yet to delete it."`
 	Sealed    bool   `json:"sealed,omitempty" doc:"The data was the source of a move, and has not been used since."`
+	Replaced  bool   `json:"replaced,omitempty" doc:"The data is not orphaned: its volume has it in status.replaced. The server sets this."`
 }
 
 // VolumeCommand returns the command line of a subcommand of clusterd volume.
