@@ -305,8 +305,8 @@ soak-workloads: ## Updates under load, synchronous servers, and scaling by a que
 soak-workloads: TESTS := Workloads SynchronousServers WorkersFollowTheirQueue
 soak-storage: ## Volumes, backups, moves and CSI drivers (21 min)
 soak-storage: TESTS := State Backups Drivers PostgresModuleBackups ShadowUnderWrites CommitsSurvivePowerCuts
-soak-databases: ## Quorums, Redis, and postgres-ha with asynchronous commits (12 min)
-soak-databases: TESTS := Quorum RedisHA PostgresHALosesAsynchronousCommits
+soak-databases: ## Quorums, Redis, a major upgrade, and postgres-ha with asynchronous commits (15 min)
+soak-databases: TESTS := Quorum RedisHA PostgresModuleChanges PostgresHALosesAsynchronousCommits
 soak-recovery: ## Backups and the recovery of postgres-ha (22 min)
 soak-recovery: TESTS := PostgresHARecovery
 soak-postgres-cuts: ## Power cuts of postgres-ha (16 min)
@@ -329,7 +329,7 @@ SOAK_TARGETS := $(addprefix soak-,selected $(filter-out containerd% restic,$(SOA
 soak-network soak-selected: .cache/balancers .cache/glewlwyd .cache/conda/traefik
 $(SOAK_TARGETS): $(addprefix .cache/conda/,seaweedfs ntfy oauth2-proxy vault terraform-provider-vault)
 $(SOAK_TARGETS): deps build images-test $(addprefix .cache/,bind compose registry otelcol)
-	@$(BUILD_IMAGES) wsgi etcd redis redis-exporter rabbitmq postgres-ha node-postgres socketio
+	@$(BUILD_IMAGES) wsgi etcd redis redis-exporter rabbitmq postgres-ha next-postgres node-postgres socketio
 	CLUSTERD_CUTS=$(CUTS) CLUSTERD_RELEASES=$(RELEASES) $(LONG_TEST) -v -p 1 -parallel 1 \
 		-run $(if $(TESTS),$(call select-tests,$(TESTS)),'$(value RUN)') $(SOAKED)
 

@@ -41,7 +41,7 @@ type recipe struct {
 var recipes = map[string]recipe{
 	"nginx": nginx, "postgres": postgres, "bun": bun, "apt": apt, "wsgi": wsgi, "etcd": etcd,
 	"redis": redis, "rabbitmq": rabbitmq, "postgres-ha": postgresHA, "django": django, "node-postgres": nodePostgres,
-	"redis-exporter": redisExporter, "socketio": socketIO,
+	"redis-exporter": redisExporter, "socketio": socketIO, "next-postgres": nextPostgres,
 }
 
 var architecture = flag.String("arch", runtime.GOARCH,

@@ -17,6 +17,12 @@ resource "clusterd_secret" "admin" {
 }
 
 locals {
+  # The cluster would replace $(NAME) in an argument by a variable, such as a password. $$(NAME) is that text itself.
+  parameters = [
+    for name, value in var.parameters :
+    replace("--${lower(name)}=${value}", "/\\$\\([A-Za-z_.-][A-Za-z0-9_.-]*\\)/", "$$$0") if value != null
+  ]
+
   restore_test = {
     restore_test = "0 4 * * 0"
     check = {
@@ -62,7 +68,7 @@ resource "clusterd_app" "this" {
   env         = merge({ POSTGRES_DB = var.database, POSTGRES_USER = var.user, PGDATA = "/var/lib/postgresql/data/pgdata" }, var.env)
   secrets     = merge({ POSTGRES_PASSWORD = clusterd_secret.this.refs["password"], ADMIN_PASSWORD = clusterd_secret.admin.refs["password"] }, var.secrets)
   mounts      = merge({ "/var/lib/postgresql/data" = { volume = "${var.name}-data", size = var.storage } }, var.mounts)
-  command     = ["bash", "-c", file("${path.module}/start.sh")]
+  command     = concat(["bash", "-c", file("${path.module}/start.sh"), "start"], local.parameters)
   # The image runs these scripts when it creates the data. What the later ones create must belong to the owner.
   files = merge({
     "/docker-entrypoint-initdb.d/00000000-owner.sql" = { content = "CREATE USER \"${var.user}\" SUPERUSER; ALTER USER admin SET role = \"${var.user}\";\n" }
@@ -76,8 +82,11 @@ resource "clusterd_app" "this" {
   stop                = merge({ signal = "SIGINT", grace_period = "60s" }, var.stop) # fast shutdown: closes sessions and writes a checkpoint
   deletion_protection = var.deletion_protection
 
+  # A pause would leave the database down for a typo in a parameter. A rollback is safe, because PostgreSQL refuses the
+  # data of another major version before it touches it.
+  update = merge({ on_failure = "rollback" }, var.update)
+
   placement  = var.placement
-  update     = var.update
   init       = var.init
   sidecars   = var.sidecars
   restart    = var.restart

@@ -66,6 +66,21 @@ variable "password_version" {
   nullable    = false
 }
 
+variable "parameters" {
+  description = "Settings of postgresql.conf, such as max_connections = 200. A change restarts the database."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+  validation {
+    condition     = alltrue([for name in keys(var.parameters) : can(regex("^[A-Za-z_][A-Za-z0-9_.]*$", name))])
+    error_message = "The names of parameters must have only letters, digits, _ and dots."
+  }
+  validation {
+    condition     = !anytrue([for name in keys(var.parameters) : contains(["listen_addresses", "port", "data_directory"], lower(name))])
+    error_message = "parameters must not contain those that the module relies on: listen_addresses, port, data_directory."
+  }
+}
+
 variable "storage" {
   description = "Size of the volume. It can only grow."
   type        = string

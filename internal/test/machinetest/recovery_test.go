@@ -243,23 +243,24 @@ func TestPostgresModuleBackups(t *testing.T) {
 	s3 := c.startS3(t)
 	c.loadImages(t, "postgres-15")
 
-	formatModule := func(name, attribute string) string {
-		return fmt.Sprintf("module %q {\nsource = %q\nname = %[1]q\ncpu = \"100m\"\nstorage = \"256Mi\"\n%[3]s\n}\n",
-			name, testkit.Path("examples/modules/postgres"), attribute)
-	}
+	const parameters = `parameters = { wal_level = "logical", max_prepared_transactions = 2 }`
 
-	original := formatModule(
+	original := formatPostgres(
 		"db",
-		fmt.Sprintf(`backup = { to = %q, secret = { name = "backup" } }`, s3.Location("volumes")),
+		fmt.Sprintf(`backup = { to = %q, secret = { name = "backup" } }`, s3.Location("volumes"))+"\n"+parameters,
 	)
 	m := c.terraform(t, original)
 	m.apply(t)
+
+	// The data does not open without the parameters any more.
+	c.queryAs(t, "db", "admin", "SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
+	c.writeSQL(t, "BEGIN; CREATE TABLE pending (); PREPARE TRANSACTION 'open'")
 
 	c.writeSQL(t, "CREATE TABLE kept AS SELECT 'one' AS word")
 	c.must(t, "volume", "backup", "db-data-0")
 	c.must(t, "volume", "test-restore", "db-data-0")
 
-	m.write(t, original+formatModule("copy", `from = { backup_of = "db-data-0" }`))
+	m.write(t, original+formatPostgres("copy", `from = { backup_of = "db-data-0" }`+"\n"+parameters))
 	m.must(t, "init", "-input=false", "-no-color")
 	m.apply(t)
 	m.mustBeEmpty(t)

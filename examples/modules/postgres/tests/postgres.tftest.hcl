@@ -56,6 +56,27 @@ run "refuses_names_that_would_fail_in_the_container" {
   expect_failures = [var.database, var.user]
 }
 
+run "keeps_the_text_of_parameters" {
+  command = plan
+  variables {
+    storage    = "2Gi"
+    parameters = { TimeZone = "UTC", cluster_name = "it's $(ADMIN_PASSWORD)", work_mem = null }
+  }
+  assert {
+    condition     = join(" ", slice(clusterd_app.this.command, 4, length(clusterd_app.this.command))) == "--timezone=UTC --cluster_name=it's $$(ADMIN_PASSWORD)"
+    error_message = "The database gets other parameters."
+  }
+}
+
+run "refuses_another_port" {
+  command = plan
+  variables {
+    storage    = "2Gi"
+    parameters = { Port = 5433 }
+  }
+  expect_failures = [var.parameters]
+}
+
 run "passes_on_access" {
   command = plan
   variables {
