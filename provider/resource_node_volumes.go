@@ -44,7 +44,10 @@ func describeNodeData(n *api.Node, volumes []*api.Volume) string {
 
 	// Data that a user has given up does not count.
 	for _, stored := range n.Status.Volumes.Orphaned {
-		if !stored.Deleting {
+		switch {
+		case stored.Replaced:
+			names = append(names, "volume "+stored.Namespace+"/"+stored.Name+" from before its last restore or refresh")
+		case !stored.Deleting:
 			names = append(names, "orphaned volume "+stored.ID)
 		}
 	}

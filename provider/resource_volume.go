@@ -13,6 +13,10 @@ import (
 
 // findVolumeProblem returns that a volume is lost, smaller than declared or needs attention, or nil.
 func findVolumeProblem(v *api.Volume) *failure {
+	if f := findRefreshFailure(v); f != nil {
+		return f
+	}
+
 	// The pods of a held volume must wait, because they could get an empty volume or other data in place of its own.
 	if v.Status.Phase == api.VolumeLost || v.Status.IsHeld() {
 		return newFailure(follow.NeedsAttention, v.Ref(), "Volume "+formatID(&v.Meta)+": its data is not available",
@@ -70,6 +74,11 @@ func findOrdinalVolumeProblem(ctx context.Context, c *cluster, a *api.App) *fail
 }
 
 func followVolume(ctx context.Context, r *kindResource[*api.Volume], written *api.Volume) *failure {
+	// The new data has the declared size and node.
+	if isRefreshing(written) {
+		return followRefresh(ctx, r, written)
+	}
+
 	if fail := followRestore(ctx, r, written); fail != nil {
 		return fail
 	}
@@ -81,13 +90,14 @@ func followVolume(ctx context.Context, r *kindResource[*api.Volume], written *ap
 	return followGrowth(ctx, r, written)
 }
 
-// newVolume returns clusterd_volume. Apply waits for its restore, move or growth, and destroy until
-// its data is removed.
+// newVolume returns clusterd_volume. Apply waits for its restore, refresh, move or growth, and destroy
+// until its data is removed.
 func newVolume() resource.Resource {
 	return &kindResource[*api.Volume]{
 		kind:           api.Volumes,
 		customTimeouts: reflect.TypeFor[volumeTimeouts](),
 		follow:         followVolume,
+		checkUpdate:    warnOfUnknownFrom,
 		findProblem:    findVolumeProblem,
 		describeBlocker: func(v *api.Volume) string {
 			if v.Status.Data.HasProblem() {

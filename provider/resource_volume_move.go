@@ -17,14 +17,12 @@ const (
 	moveStallTimeout = 20 * time.Second
 	// maxMoveFailures is after how many failed attempts apply counts a move as stalled.
 	maxMoveFailures = 3
-	// startAfterMove is what apply waits for last, in messages about an app.
-	startAfterMove = "the start after the move of its volume"
 )
 
 // volumeTimeouts are the timeouts of a volume.
 type volumeTimeouts struct {
 	Create api.Duration `json:"create,omitempty" doc:"Timeout until a volume with from and node is restored." default:"30m"`
-	Update api.Duration `json:"update,omitempty" doc:"Timeout until the volume has grown, or has moved to its new node and its pods are ready there." default:"30m"`
+	Update api.Duration `json:"update,omitempty" doc:"Timeout until the volume has grown, or has been refreshed or moved and its pods are ready again." default:"30m"`
 	deleteTimeouts
 }
 
@@ -64,31 +62,37 @@ func followMove(ctx context.Context, r *kindResource[*api.Volume], v *api.Volume
 		return nil
 	}
 
-	apps := &appResource{kind: api.Apps, cluster: r.cluster, objects: client.Edit(r.cluster.client, api.Apps)}
-
 	// Read the apps before the move stops their pods, to know how many must become ready again.
-	before, _, _ := apps.objects.List(ctx, v.Meta.Namespace, nil) // the token may not read apps
+	before := listAppsOfVolume(ctx, r.cluster, v)
 
 	if f := awaitMoved(ctx, r, v); f != nil {
 		return f
 	}
 
 	var first *failure
-
 	for _, app := range before {
-		if slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), v.Meta.Name) {
-			first = cmp.Or(first, awaitRecovered(ctx, apps, app))
-		}
+		first = cmp.Or(first, awaitRecovered(ctx, r.cluster, app, app.Status.Ready, "move"))
 	}
 
 	return first
 }
 
-// awaitRecovered waits until an app has as many ready pods as before a move, for at most its update.deadline. A
-// failure is only a warning, because the same apply may change the app next.
-func awaitRecovered(ctx context.Context, apps *appResource, before *api.App) *failure {
+// listAppsOfVolume returns the apps that mount a volume.
+func listAppsOfVolume(ctx context.Context, c *cluster, v *api.Volume) []*api.App {
+	apps, _, _ := client.Of(c.client, api.Apps).List(ctx, v.Meta.Namespace, nil) // the token may not read apps
+
+	return slices.DeleteFunc(apps, func(app *api.App) bool {
+		return !slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), v.Meta.Name)
+	})
+}
+
+// awaitRecovered waits until an app has a number of ready pods after an operation on its volume, for at most its
+// update.deadline. A failure is only a warning, because the same apply may change the app next.
+func awaitRecovered(ctx context.Context, c *cluster, before *api.App, ready int, operation string) *failure {
 	ctx, cancel := context.WithTimeout(ctx, api.Deref(before.Effective.Update).Deadline.D())
 	defer cancel()
+
+	apps := &appResource{kind: api.Apps, cluster: c, objects: client.Edit(c.client, api.Apps)}
 
 	app, err := apps.objects.Get(ctx, before.Meta.Namespace, before.Meta.Name)
 	if api.Is(err, api.NotFound) {
@@ -97,15 +101,16 @@ func awaitRecovered(ctx context.Context, apps *appResource, before *api.App) *fa
 
 	var f *failure
 
+	name := "the start after the " + operation + " of its volume"
 	if err != nil {
-		f = newWatchFailure("App "+formatID(&before.Meta), startAfterMove, err)
+		f = newWatchFailure("App "+formatID(&before.Meta), name, err)
 	} else {
 		_, f = awaitEnd(ctx, apps, app, process[*api.App]{
-			name:     startAfterMove,
+			name:     name,
 			progress: formatProgress,
-			advice:   "The volume has moved.",
+			advice:   "The " + operation + " itself has succeeded.",
 		}, func(now *api.App) bool {
-			return now.Status.Ready >= min(before.Status.Ready, now.Status.Desired)
+			return now.Status.Ready >= min(ready, now.Status.Desired)
 		})
 	}
 

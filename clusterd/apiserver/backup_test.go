@@ -116,7 +116,7 @@ func TestVolumeThatWaitsForARestoreIsNeverEmpty(t *testing.T) {
 		report(`{"size":"1Gi","restored":{"id":"forged"}}`, 200, "first")
 
 		wantResponse(t, s, system, "PUT", backedUpPath, `{"spec":{"size":"1Gi","from":{"backup_of":"new"}}}`,
-			422, "only to a new volume")
+			422, "is protected")
 
 		wantResponse(t, s, system, "POST", backedUpPath+"/restore", "", 409, "is protected")
 		wantResponse(t, s, system, "DELETE", backedUpPath+"/protection", "", 200, "")

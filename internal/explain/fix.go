@@ -218,7 +218,8 @@ func fixOfReason(c api.Cause, s subject) string {
 		return "No action needed: the pod starts when the restore has ended."
 	case api.ReasonRestoreFailed:
 		return "Correct from of the volume, its secret or the repository, or free disk space. Node " + c.Node +
-			" tries again. For another backup: clusterd volume restore NAME --at ID"
+			" tries again. For another backup: clusterd volume restore NAME --at ID, " +
+			"or for one of a copy's origin: clusterd volume refresh NAME --at ID"
 	case api.ReasonBackupFailed:
 		return "Correct backup of the volume, its secret or the repository, or free disk space. " +
 			"Then: clusterd volume backup NAME"

@@ -15,7 +15,7 @@ type Twin struct {
 }
 
 // FindTwins returns the twins of a volume, in the order of nodes. Nodes list them as orphaned: data on their disks
-// that belongs to no volume. Data that a user has given up is left out.
+// that belongs to no volume. The volume's replaced data, and data that a user has given up, are left out.
 func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 	for _, n := range nodes {
 		for _, stored := range n.Status.Volumes.Orphaned {
@@ -23,8 +23,9 @@ func FindTwins(v *api.Volume, nodes []*api.Node) (twins []Twin) {
 
 			// Data with the volume's ID on another node is a separate copy, such as from a move, and so a twin.
 			isOwn := stored.ID == api.VolumeDataID(v) && n.Meta.Name == v.Status.Node
+			isReplaced := v.Status.Replaced.Is(n.Meta.Name, stored.ID)
 
-			if hasName && !isOwn && !stored.Deleting {
+			if hasName && !isOwn && !isReplaced && !stored.Deleting {
 				twins = append(twins, Twin{StoredVolume: stored, Node: n.Meta.Name})
 			}
 		}
@@ -142,4 +143,19 @@ func SuggestRestore(v *api.Volume) string {
 	}
 
 	return "to restore a backup, run " + api.VolumeCommand("restore", v) + "; "
+}
+
+// SuggestWayBack returns how a volume whose restore has failed gets its previous data, after a semicolon. It is "" if
+// none is known.
+func SuggestWayBack(v *api.Volume, nodes []*api.Node) string {
+	advice := "; to go back to its previous data, run " + api.VolumeCommand("adopt", v)
+
+	switch {
+	case v.Status.Replaced.ID != "":
+		return advice + " --id " + v.Status.Replaced.ID
+	case len(FindTwins(v, nodes)) > 0:
+		return advice
+	}
+
+	return ""
 }

@@ -87,7 +87,10 @@ func checkNoVolumeData(ctx context.Context, cl *client.Client, n *api.Node) erro
 
 	// Data that belongs to no volume of the cluster counts, too, unless a user has given it up.
 	for _, stored := range n.Status.Volumes.Orphaned {
-		if !stored.Deleting {
+		switch {
+		case stored.Replaced:
+			names = append(names, stored.Namespace+"/"+stored.Name+" (replaced)")
+		case !stored.Deleting:
 			names = append(names, stored.ID+" (orphaned)")
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
@@ -24,6 +25,12 @@ func (c commands) printOrphanedVolumes(ctx context.Context, cl *client.Client, q
 		return
 	}
 
+	// Replaced data belongs to its volume, whose column shows it.
+	for _, n := range nodes {
+		stored := &n.Status.Volumes.Orphaned
+		*stored = slices.DeleteFunc(*stored, func(s api.StoredVolume) bool { return s.Replaced })
+	}
+
 	if lines := formatOrphanedVolumes(nodes, query.Namespace); len(lines) > 0 {
 		fmt.Fprintf(output.EscapeControls(c.Err), "\nOrphaned volumes:\n%s\n", strings.Join(lines, "\n"))
 	}
@@ -42,8 +49,12 @@ func formatOrphanedVolumes(nodes []*api.Node, namespace string) []string {
 			}
 
 			state := "kept"
-			if stored.Deleting {
+
+			switch {
+			case stored.Deleting:
 				state = "deleting"
+			case stored.Replaced:
+				state = "replaced"
 			}
 
 			volume := cmp.Or(strings.Trim(stored.Namespace+"/"+stored.Name, "/"), "-")

@@ -301,9 +301,12 @@ func (c commands) newRestoreCommand() *cobra.Command {
 		Use:   "restore <volume> | --lost",
 		Short: "Restore a backup of a volume, in its place or into a new one",
 		Long: `Replace the data of a volume by one of its backups, and show the progress. Its pods are
-replaced, and wait for the restore. Data that it has is kept as an orphaned volume, and
-a protected volume that works needs clusterd unprotect first. Without --at, it gets the
-newest backup, or the one of a restore that has not succeeded yet.
+replaced, and wait for the restore. Without --at, it gets the newest backup, or the one
+of a restore that has not succeeded yet. A volume without backups gets what its from
+names. For the newest data of a copy's origin, use clusterd volume refresh.
+
+A protected volume that works needs clusterd unprotect first. Its data is kept until the
+next restore or refresh, and clusterd volume adopt goes back to it.
 
 With --to, the volume stays as it is, and a new one gets the backup.
 
@@ -330,12 +333,7 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 				return err
 			}
 
-			if c.NoWait {
-				fmt.Fprintf(c.Out, "%s: the restore is requested\n", v.Ref())
-				return nil
-			}
-
-			return c.followRestore(ctx, cl, v)
+			return c.followRestore(ctx, cl, v, "restore")
 		}),
 	}
 
@@ -369,18 +367,12 @@ func (c commands) startRestore(
 			return nil, err
 		}
 
-		// After several restores, nothing else tells which of the orphaned volumes was replaced last.
-		if source.Status.Phase == api.VolumeBound && source.Status.Data.HasExisted() {
-			adopt := api.VolumeCommand("adopt", v)
-			if api.HasDeletionProtection(v) {
-				adopt = fmt.Sprintf("clusterd unprotect volume/%s -n %s && %s", v.Meta.Name, v.Meta.Namespace, adopt)
-			}
-
-			fmt.Fprintf(c.Err, "The previous data is kept. To go back to it: %s --node %s --id %s\n",
-				adopt, source.Status.Node, api.VolumeDataID(source))
+		if v.Effective.From != nil && v.Status.RestoreFrom.BackupOf == v.Meta.Name {
+			fmt.Fprintf(c.Err, "It gets one of its own backups. For the newest data of its origin: %s\n",
+				api.VolumeCommand("refresh", v))
 		}
 
-		c.warnOtherMembers(ctx, cl, v)
+		c.printReplacement(ctx, cl, v)
 
 		return v, nil
 	}
@@ -435,7 +427,13 @@ func listOtherMembers(volume string, apps []*api.App, pods []*api.Pod) (names []
 	return names
 }
 
-func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.Volume) error {
+// followRestore waits until a volume has its data. verb is the command that has requested that.
+func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.Volume, verb string) error {
+	if c.NoWait {
+		fmt.Fprintf(c.Out, "%s: the %s is requested\n", v.Ref(), verb)
+		return nil
+	}
+
 	v, err := c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
 		switch restore := api.DescribeRestore(v); {
 		case restore == nil:
@@ -444,7 +442,7 @@ func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.V
 			return "", errors.New("the restore waits: " + v.Status.Message)
 		case restore.Reason == api.ReasonRestoreFailed:
 			return "", fmt.Errorf("%s %s\nIts node tries again. For another backup: %s --at ID, or --at latest",
-				v.Ref(), restore.Message, api.VolumeCommand("restore", v))
+				v.Ref(), restore.Message, api.VolumeCommand(verb, v))
 		default:
 			return v.Ref().String() + " " + restore.Message, nil
 		}

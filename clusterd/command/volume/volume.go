@@ -26,7 +26,7 @@ func (c commands) newVolumeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "volume", Short: "Back up, restore and move volumes, and choose their data"}
 	cmd.AddCommand(c.newBackupCommand(), c.newBackupsCommand(), c.newRestoreCommand(), c.newTestRestoreCommand())
 	cmd.AddCommand(c.newAcceptEmptyCommand(), c.newAdoptCommand(), c.newDeleteOrphanCommand(), c.newKeepCommand())
-	cmd.AddCommand(c.newMoveCommand())
+	cmd.AddCommand(c.newMoveCommand(), c.newRefreshCommand(), c.newDeleteReplacedCommand())
 
 	return cmd
 }
@@ -86,14 +86,15 @@ func (c commands) newAdoptCommand() *cobra.Command {
 
 	cmd := &cobra.Command{
 		Use:   "adopt <volume>",
-		Short: "Give a volume the orphaned data that has its name",
-		Long: `Give a volume the data that a node has under its name, and that the cluster does not
-know, such as after a restore. clusterd get volumes lists such data.
+		Short: "Give a volume its replaced data back, or the orphaned data that has its name",
+		Long: `Go back to the data that the last restore or refresh has replaced. The current data is
+then kept in its place. The pods are replaced, and a protected volume that has data needs
+clusterd unprotect first.
 
-Declare the volume first. Its pods are replaced. If it has data already, that is kept
-as an orphaned volume, and a protected volume needs clusterd unprotect first.
-
-You need the right to write volumes in all namespaces.`,
+The command also gives a volume orphaned data: data that a node has under its name, and
+that the cluster does not know, such as after the restore of a snapshot. clusterd get
+volumes lists such data. Declare the volume first. If it has data already, that is kept as
+an orphaned volume. For this, you need the right to write volumes in all namespaces.`,
 		Example:           "  clusterd volume adopt data-0 --node w1",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),

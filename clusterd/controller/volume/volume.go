@@ -171,8 +171,8 @@ func (p *plan) addProblem(v *api.Volume, nodes []*api.Node) {
 	switch {
 	case problem == nil && p.status.Phase != api.VolumeLost && api.FindPendingRestore(v) != nil:
 		problem = api.DescribeRestore(v)
-		if problem.Reason == api.ReasonRestoreFailed && len(volumehold.FindTwins(v, nodes)) > 0 {
-			problem.Message += "; to go back to its previous data, run " + api.VolumeCommand("adopt", v)
+		if problem.Reason == api.ReasonRestoreFailed {
+			problem.Message += volumehold.SuggestWayBack(v, nodes)
 		}
 	case problem == nil && p.status.Phase == api.VolumeBound:
 		problem = findWarning(v, nodes)

@@ -50,11 +50,13 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		return repo.explain(err)
 	}
 
-	at := api.FindPendingRestore(v).At
+	from := api.FindPendingRestore(v)
+	at := from.At
 
+	// "latest" must not silently restore old data if the repository lacks a backup that the status lists. The status
+	// lists the volume's own backups, which say nothing about those of its origin.
 	snapshot, err := chooseSnapshot(all, at, repo.volume)
-	if err == nil {
-		// "latest" must not silently restore old data if the repository lacks a backup that the status lists.
+	if err == nil && from.BackupOf == v.Meta.Name {
 		err = checkNewest(snapshot, at, v.Status.Backup.Kept)
 	}
 

@@ -77,7 +77,6 @@ var finalRejections = map[string]int{
 	"admitDriver":          1,
 	"keepSubnet":           1,
 	"checkLenderUnchanged": 1,
-	"admitBackup":          1,
 	"readBaseVersion":      1,
 	"readRolloutDigests":   1,
 	"newUnresolvedError":   1,
@@ -87,6 +86,9 @@ var finalRejections = map[string]int{
 
 	// Data is protected until a person decides otherwise.
 	"CheckObstacles":         1,
+	"Refresh":                3,
+	"stageRefresh":           1,
+	"checkRefreshIsMeant":    1,
 	"checkHandleIsFree":      1,
 	"checkRotations":         1,
 	"checkData":              1,
@@ -116,7 +118,7 @@ var finalRejections = map[string]int{
 // statusFiles check what nodes and controllers write, and the commands for the data of volumes.
 var statusFiles = []string{
 	"node_report.go", "status.go", "pods/bind.go", "pods/report.go", "pods/rebalance.go", "volumes/data.go",
-	"volumes/move.go", "volumes/restore.go",
+	"volumes/move.go", "volumes/replaced.go", "volumes/restore.go",
 }
 
 // TestEveryRejectionHasAClass fails for a new rejection until somebody has decided whether another object can

@@ -23,6 +23,7 @@ type QuotaRequest struct {
 	field         func(resource string) string // path of the field that requests a resource
 	PerPod        api.Charge                   // of each of its pods, for messages
 	Surge         int                          // number of its pods that are charged for rollouts, for messages
+	StorageNote   string                       // what its storage includes beyond its spec, for messages
 	images        imageRoom                    // what stays of the loaded images, if the request is for more storage
 }
 
@@ -64,8 +65,8 @@ func chargeSpec(t *Txn, old, o *state.Object, typed api.Any) error {
 	return checkQuota(t, o.Ref(), r)
 }
 
-// chargeLabels checks the quota for a write that keeps the spec of old.
-func chargeLabels(t *Txn, old, o *state.Object) error {
+// RecheckQuota checks the quota for a write that keeps the spec of old.
+func RecheckQuota(t *Txn, old, o *state.Object) error {
 	typed, err := o.View()
 	if err != nil {
 		return err
@@ -192,6 +193,10 @@ func (r QuotaRequest) describe(resource api.Resource) string {
 
 	if r.Surge > 0 && r.PerPod[resource] > 0 {
 		text += fmt.Sprintf(" (update.surge or update.canary adds %d to the number of pods)", r.Surge)
+	}
+
+	if resource == api.QuotaStorage && r.StorageNote != "" {
+		text += " (" + r.StorageNote + ")"
 	}
 
 	return text

@@ -206,7 +206,7 @@ func ReplaceObject(t *Txn, old *state.Object, in *Write) (*state.Object, error) 
 			o.Meta.Generation = old.Meta.Generation
 		}
 	} else if changesMeta {
-		if err := chargeLabels(t, old, o); err != nil {
+		if err := RecheckQuota(t, old, o); err != nil {
 			return nil, err
 		}
 	}

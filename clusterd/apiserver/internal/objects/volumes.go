@@ -56,6 +56,27 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 			Header: writeHeaders,
 		},
 		{
+			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/refresh",
+			Operation:  "refresh",
+			Kind:       state.Volumes,
+			Permission: api.VerbDelete,
+			Serve:      h.serveRefresh,
+			Summary:    "Replace the data of a volume by a backup of the origin in its from. Its pods are replaced",
+			Out:        reflect.TypeFor[api.Volume](),
+			Query:      []httpapi.Param{{Name: "at", Doc: "Which backup, as in from.at. Defaults to latest."}},
+			Header:     writeHeaders,
+		},
+		{
+			Pattern:    "POST /v1/namespaces/{namespace}/volumes/{name}/delete-replaced",
+			Operation:  "delete-replaced",
+			Kind:       state.Volumes,
+			Permission: api.VerbDelete,
+			Serve:      h.serveDeleteReplaced,
+			Summary:    "Delete the data that the last restore or refresh of a volume has replaced",
+			Out:        reflect.TypeFor[api.Volume](),
+			Header:     writeHeaders,
+		},
+		{
 			Pattern:    "GET /v1/namespaces/{namespace}/volumes/{name}/repository",
 			Internal:   true,
 			Kind:       state.Volumes,
@@ -72,7 +93,7 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 			Kind:       state.Volumes,
 			Permission: api.VerbWrite,
 			Serve:      h.serveAdopt,
-			Summary:    "Give a volume the orphaned data that has its name. Its pods are replaced",
+			Summary:    "Give a volume its replaced data, or the orphaned data that has its name. Its pods are replaced",
 			Out:        reflect.TypeFor[api.Volume](),
 			Query: []httpapi.Param{
 				{Name: "node", Doc: "Only data on this node."},
@@ -110,11 +131,8 @@ func (h *Handler) serveAdopt(w http.ResponseWriter, r *httpapi.Request) error {
 	query := r.URL.Query()
 
 	return h.changeExisting(w, r, api.VerbWrite, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
-		if err := auth.AuthorizeAdoption(t.By, r.Action(api.VerbWrite, old)); err != nil {
-			return nil, err
-		}
-
-		return volumes.AdoptData(t, old, query.Get("node"), query.Get("id"))
+		authorize := func() error { return auth.AuthorizeAdoption(t.By, r.Action(api.VerbWrite, old)) }
+		return volumes.AdoptData(t, old, query.Get("node"), query.Get("id"), authorize)
 	})
 }
 
@@ -133,6 +151,18 @@ func (h *Handler) serveRestore(w http.ResponseWriter, r *httpapi.Request) error 
 	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
 		return volumes.Restore(t, old, request)
 	})
+}
+
+// serveRefresh handles POST …/volumes/{name}/refresh.
+func (h *Handler) serveRefresh(w http.ResponseWriter, r *httpapi.Request) error {
+	return h.changeExisting(w, r, api.VerbDelete, func(t *admission.Txn, old *state.Object) (*state.Object, error) {
+		return volumes.Refresh(t, old, r.URL.Query().Get("at"))
+	})
+}
+
+// serveDeleteReplaced handles POST …/volumes/{name}/delete-replaced.
+func (h *Handler) serveDeleteReplaced(w http.ResponseWriter, r *httpapi.Request) error {
+	return h.changeExisting(w, r, api.VerbDelete, volumes.DeleteReplaced)
 }
 
 // serveRepository handles GET …/volumes/{name}/repository. The node of the volume gets the location and the credentials

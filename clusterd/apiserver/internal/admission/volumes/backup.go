@@ -42,13 +42,6 @@ func admitBackup(t *admission.Txn, old *state.Object, v *api.Volume) error {
 	was := api.Deref(previous)
 	hasNewSource := v.Spec.From != nil && !reflect.DeepEqual(v.Spec.From, was.Spec.From)
 
-	// A volume ignores spec.from once a node has had its data, or a user has chosen other data, which sets DataID.
-	if hasNewSource && (was.Status.Data.HasExisted() || was.Status.DataID != "") {
-		return state.InvalidField(v.Ref(), "spec.from",
-			"applies only to a new volume, and this one has data: declare a volume with another name, or run %s",
-			api.VolumeCommand("restore", v))
-	}
-
 	if err := authorizeCommands(t, was.Spec, v); err != nil {
 		return err
 	}

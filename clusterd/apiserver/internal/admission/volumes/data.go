@@ -161,7 +161,13 @@ func AdmitNodeReport(t *admission.Txn, old *state.Object, status json.RawMessage
 			stored.Name = ""
 		}
 
+		owner, err := findOwnerOfReplaced(t, node.Meta.Name, stored)
+		if err != nil {
+			return nil, err
+		}
+
 		stored.Size = cleanSize(stored.Size)
+		stored.Replaced = owner != nil
 		stored.Deleting = isDeleting[stored.ID] // only a user gives up data, never a report
 		next.Orphaned = append(next.Orphaned, stored)
 	}
@@ -208,9 +214,10 @@ func AcceptEmpty(t *admission.Txn, old *state.Object) (*state.Object, error) {
 	}
 
 	return replaceVolumeData(t, old, v, api.VolumeStatus{
-		Phase:  api.VolumePending,
-		DataID: api.NewUID(),
-		Hold:   volumehold.Next(v.Status.Hold, volumehold.DataChosen, ""),
+		Phase:    api.VolumePending,
+		DataID:   api.NewUID(),
+		Hold:     volumehold.Next(v.Status.Hold, volumehold.DataChosen, ""),
+		Replaced: v.Status.Replaced,
 	})
 }
 
@@ -239,9 +246,14 @@ func KeepData(t *admission.Txn, old *state.Object) (*state.Object, error) {
 }
 
 // putHold writes a volume with another hold.
-func putHold(t *admission.Txn, old *state.Object, hold api.VolumeHold) (o *state.Object, err error) {
+func putHold(t *admission.Txn, old *state.Object, hold api.VolumeHold) (*state.Object, error) {
+	return putStatusField(t, old, "hold", hold)
+}
+
+// putStatusField writes an object with another value in one field of its status.
+func putStatusField(t *admission.Txn, old *state.Object, field string, value any) (o *state.Object, err error) {
 	o = old.Copy()
-	if o.Status, err = admission.SetField(o.Status, hold, "hold"); err != nil {
+	if o.Status, err = admission.SetField(o.Status, value, field); err != nil {
 		return nil, err
 	}
 
@@ -250,18 +262,30 @@ func putHold(t *admission.Txn, old *state.Object, hold api.VolumeHold) (o *state
 	return o, nil
 }
 
-// AdoptData gives a volume the orphaned data that has its name. Parameters node and id choose among
-// several. They may be empty, but node only if the volume is on that node. Data that the volume has had becomes
-// an orphaned volume.
-func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Object, error) {
+// AdoptData gives a volume its replaced data back, or the orphaned data that has its name. Parameters node and id choose
+// among several, and may be empty. authorize returns an error if the caller may not adopt orphaned data.
+//
+// Working data changes places with the replaced data. Any other data that the volume has had becomes an orphaned volume.
+func AdoptData(t *admission.Txn, old *state.Object, node, id string, authorize func() error) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
 		return nil, err
 	}
 
-	twin, err := chooseTwin(t, v, node, id)
+	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
 	if err != nil {
 		return nil, err
+	}
+
+	twin, goesBack := chooseReplaced(v, nodes, node, id)
+	if !goesBack {
+		if err := authorize(); err != nil {
+			return nil, err
+		}
+
+		if twin, err = chooseTwin(v, nodes, node, id); err != nil {
+			return nil, err
+		}
 	}
 
 	if declared := v.Effective.Node; declared != "" && declared != twin.Node {
@@ -270,16 +294,14 @@ func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Obj
 			declared, twin.Node)
 	}
 
-	isWorking := v.Status.Phase == api.VolumeBound && v.Status.Data.HasExisted()
-	if isWorking && admission.IsProtected(old, t.Now) {
+	if isWorking(v) && admission.IsProtected(old, t.Now) {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
-			"has its data and is protected: to switch to other data, first run clusterd unprotect volume/%s -n %s",
-			v.Meta.Name, v.Meta.Namespace)
+			"has its data and is protected: to switch to other data, first run %s", formatUnprotect(v))
 	}
 
 	// Any node can pretend to have data, and would get the pods with their secrets. So the volume must be on that node
-	// already, or the user must have named it.
-	if !slices.Contains([]string{node, v.Status.Node, v.Effective.Node}, twin.Node) {
+	// already or have been there, or the user must have named it.
+	if !goesBack && !slices.Contains([]string{node, v.Status.Node, v.Effective.Node}, twin.Node) {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"would move to node %s, which reports data with its name: if you expect the data there, add --node %s",
 			twin.Node, twin.Node)
@@ -295,11 +317,23 @@ func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Obj
 
 	// Data.Size must not be empty: it marks that the data has existed, so that the volume is not created again.
 	status := api.VolumeStatus{
-		Phase:  api.VolumeBound,
-		Node:   twin.Node,
-		DataID: twin.ID,
-		Hold:   volumehold.Adopt(v),
-		Data:   api.VolumeData{ID: twin.ID, Size: cmp.Or(twin.Size, v.Effective.Size)},
+		Phase:    api.VolumeBound,
+		Node:     twin.Node,
+		DataID:   twin.ID,
+		Hold:     volumehold.Adopt(v),
+		Replaced: v.Status.Replaced,
+		Data:     api.VolumeData{ID: twin.ID, Size: cmp.Or(twin.Size, v.Effective.Size)},
+	}
+
+	if goesBack {
+		status.Replaced = api.ReplacedData{}
+		v.Status.Replaced = api.ReplacedData{} // so that retireData does not delete it
+	}
+
+	if goesBack && isWorking(v) && hasSettledData(v) {
+		if status.Replaced, err = retireData(t, v); err != nil {
+			return nil, err
+		}
 	}
 
 	// Kept lists the backups that the cluster knows. It is carried over, or they would count as newer data.
@@ -311,12 +345,7 @@ func AdoptData(t *admission.Txn, old *state.Object, node, id string) (*state.Obj
 }
 
 // chooseTwin returns the only orphaned data with the name of a volume that matches node and id.
-func chooseTwin(t *admission.Txn, v *api.Volume, node, id string) (volumehold.Twin, error) {
-	nodes, err := state.ViewAll(t.Snapshot(), api.Nodes)
-	if err != nil {
-		return volumehold.Twin{}, err
-	}
-
+func chooseTwin(v *api.Volume, nodes []*api.Node, node, id string) (volumehold.Twin, error) {
 	twins := slices.DeleteFunc(volumehold.FindTwins(v, nodes), func(twin volumehold.Twin) bool {
 		return cmp.Or(node, twin.Node) != twin.Node || cmp.Or(id, twin.ID) != twin.ID
 	})
@@ -334,17 +363,29 @@ func chooseTwin(t *admission.Txn, v *api.Volume, node, id string) (volumehold.Tw
 		len(twins))
 }
 
-// replaceVolumeData gives a volume a status with other data. Its pods are stopped, because each is bound to
-// the previous data.
+// replaceVolumeData writes a volume with a status that has other data.
 func replaceVolumeData(
 	t *admission.Txn, old *state.Object, v *api.Volume, status api.VolumeStatus,
 ) (*state.Object, error) {
+	o := old.Copy()
+	if err := setVolumeData(t, o, v, status); err != nil {
+		return nil, err
+	}
+
+	t.Put(o)
+
+	return o, nil
+}
+
+// setVolumeData gives o, the next version of v, a status with other data. The pods of the volume are stopped, because
+// each is bound to the previous data.
+func setVolumeData(t *admission.Txn, o *state.Object, v *api.Volume, status api.VolumeStatus) error {
 	if v.Meta.IsDeleting() {
-		return nil, state.Conflict(api.Conflict, old.Ref(), "is being deleted")
+		return state.Conflict(api.Conflict, o.Ref(), "is being deleted")
 	}
 
 	if d := v.Effective.Driver; d != nil { // the new status would lack its handle, and so lose its data
-		return nil, state.Conflict(api.Conflict, old.Ref(), "takes no other data, because it has driver %s", d.Name)
+		return state.Conflict(api.Conflict, o.Ref(), "takes no other data, because it has driver %s", d.Name)
 	}
 
 	// The guard conflicts with a concurrent binding, whose pod would get the previous data and not be stopped.
@@ -352,14 +393,12 @@ func replaceVolumeData(
 
 	replaceVolumeUsers(t, v)
 
-	o := old.Copy()
 	o.Status = state.Marshal(status)
 
 	// The user has given up the previous data. Otherwise the next apply could delete or leave the new data, too.
 	o.Meta.UnprotectedUntil = time.Time{}
-	t.Put(o)
 
-	return o, nil
+	return nil
 }
 
 // replaceVolumeUsers stops the pods that mount a volume, so that their owners create new ones.
@@ -371,12 +410,28 @@ func replaceVolumeUsers(t *admission.Txn, v *api.Volume) {
 	}
 }
 
-// DeleteOrphan asks a node to delete the data of an orphaned volume, and returns the node.
+// DeleteOrphan asks a node to delete the data of an orphaned volume, and returns the node. It accepts replaced data,
+// too, so that an operator can empty a node.
 func DeleteOrphan(t *admission.Txn, node, id string) (*state.Object, error) {
-	return changeOrphanedVolume(t, node, id, func(all []api.StoredVolume, i int) []api.StoredVolume {
+	var stored api.StoredVolume
+
+	o, err := changeOrphanedVolume(t, node, id, func(all []api.StoredVolume, i int) []api.StoredVolume {
 		all[i].Deleting = true
+		all[i].Replaced = false
+		stored = all[i]
+
 		return all
 	})
+	if err != nil {
+		return nil, err
+	}
+
+	owner, err := findOwnerOfReplaced(t, node, stored)
+	if owner != nil {
+		_, err = putStatusField(t, t.Read(owner.Key), "replaced", api.ReplacedData{})
+	}
+
+	return o, err
 }
 
 // changeOrphanedVolume writes a node with the orphaned volumes that change returns. Its argument i is the
@@ -404,14 +459,7 @@ func changeOrphanedVolume(
 
 	volumes.Orphaned = change(slices.Clone(volumes.Orphaned), i)
 
-	o := old.Copy()
-	if o.Status, err = admission.SetField(o.Status, volumes, "volumes"); err != nil {
-		return nil, err
-	}
-
-	t.Put(o)
-
-	return o, nil
+	return putStatusField(t, old, "volumes", volumes)
 }
 
 // ExpireReports prepares a store that was restored or recovered. Nodes may have data that is newer than
@@ -463,6 +511,13 @@ func expireVolumeStatus(o *state.Object, isReplaced bool) (json.RawMessage, erro
 	}
 
 	status, err := admission.SetField(o.Status, volumehold.Next(v.Status.Hold, event, checkID), "hold")
+
+	// A user may have gone back to the replaced data since, and written to it. As an orphaned volume, it holds the
+	// volume, and only a person deletes it.
+	if err == nil && v.Status.Replaced.ID != "" {
+		status, err = admission.SetField(status, api.ReplacedData{}, "replaced")
+	}
+
 	if err != nil || v.Status.Move.Step == "" {
 		return status, err
 	}

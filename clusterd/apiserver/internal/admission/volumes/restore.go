@@ -12,8 +12,9 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
-// Restore lets a volume get new data from one of its backups. The previous data stays on its node, which reports
-// it as an orphaned volume.
+// Restore lets a volume get new data from one of its backups. Data that works becomes its replaced data. The
+// quota is not checked for that, because it must not prevent the restore in an emergency. Data that is lost or in doubt
+// may be the newest, so it becomes an orphaned volume if it comes back.
 func Restore(t *admission.Txn, old *state.Object, request api.RestoreRequest) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {
@@ -34,18 +35,36 @@ func Restore(t *admission.Txn, old *state.Object, request api.RestoreRequest) (*
 		return nil, err
 	}
 
-	node, err := chooseRestoreNode(t, v, request.Node)
+	if err := checkStillShared(t, v, from); err != nil {
+		return nil, err
+	}
+
+	status, err := stageRestore(t, v, from, request.Node, isWorking(v) && hasSettledData(v))
 	if err != nil {
 		return nil, err
 	}
 
+	return replaceVolumeData(t, old, v, status)
+}
+
+// stageRestore returns the status with which a volume waits for a backup. requestedNode may be "". With retires, the
+// current data becomes the replaced data. Otherwise the replaced data stays, so that a series of failed restores does
+// not lose the last good data.
+func stageRestore(
+	t *admission.Txn, v *api.Volume, from *api.VolumeFrom, requestedNode string, retires bool,
+) (status api.VolumeStatus, err error) {
+	node, err := chooseRestoreNode(t, v, requestedNode)
+	if err != nil {
+		return status, err
+	}
+
 	if err := checkRoomForRestore(t, v, node); err != nil {
-		return nil, err
+		return status, err
 	}
 
 	if node != v.Status.Node {
 		if err := authorizeRestoreNode(t, v, from, node); err != nil {
-			return nil, err
+			return status, err
 		}
 	}
 
@@ -58,15 +77,21 @@ func Restore(t *admission.Txn, old *state.Object, request api.RestoreRequest) (*
 	}
 
 	id := api.NewUID()
-
-	return replaceVolumeData(t, old, v, api.VolumeStatus{
+	status = api.VolumeStatus{
 		Phase:       api.VolumePending,
 		Node:        node,
 		DataID:      id,
 		Hold:        volumehold.Next(v.Status.Hold, event, ""),
+		Replaced:    v.Status.Replaced,
 		RestoreFrom: from,
 		Backup:      api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
-	})
+	}
+
+	if retires {
+		status.Replaced, err = retireData(t, v)
+	}
+
+	return status, err
 }
 
 // chooseRestoreSource returns whose backups a volume gets, or nil. The order of preference is the source of a pending
@@ -79,7 +104,10 @@ func chooseRestoreSource(v *api.Volume) *api.VolumeFrom {
 	hasNewerBackup := volumehold.FindBackupHold(v) != nil && v.Status.Backup.Check.Newer.ID != ""
 	keepsPending := pending != nil && !hasNewerBackup && v.Status.Hold.State != api.HoldAmbiguous
 
-	if !keepsPending && v.Effective.Backup.IsEnabled() {
+	// After a failed refresh, a user who asks for a restore must still get the volume's own backups.
+	isRefreshing := pending != nil && pending.BackupOf != v.Meta.Name && len(v.Status.Backup.Kept) > 0
+
+	if (!keepsPending || isRefreshing) && v.Effective.Backup.IsEnabled() {
 		return &api.VolumeFrom{BackupOf: v.Meta.Name}
 	}
 
@@ -104,7 +132,7 @@ func authorizeRestoreNode(t *admission.Txn, v *api.Volume, from *api.VolumeFrom,
 // checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore that
 // is known to fail. at is "" or "latest", a time, or the ID of a backup.
 func checkWorthRestoring(t *admission.Txn, old *state.Object, v *api.Volume, at string) error {
-	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
+	if !isWorking(v) {
 		return nil
 	}
 
@@ -125,8 +153,14 @@ func checkWorthRestoring(t *admission.Txn, old *state.Object, v *api.Volume, at 
 	switch {
 	case admission.IsProtected(old, t.Now):
 		return state.Conflict(api.Conflict, old.Ref(),
-			"has its data and is protected: to replace it, first run clusterd unprotect volume/%s -n %s; "+
-				"to restore into a new volume, add --to NAME", v.Meta.Name, v.Meta.Namespace)
+			"has its data and is protected: to replace it, first run %s; to restore into a new volume, add --to NAME",
+			formatUnprotect(v))
+	case api.HasDeletionProtection(v) && v.Status.Replaced.ID != "":
+		// The second attempt to find the right backup would delete the only copy of the newest writes.
+		return state.Conflict(api.Conflict, old.Ref(),
+			"still keeps the data that was replaced on %s, and keeps only one: to give that up, first run %s; "+
+				"to restore into a new volume, add --to NAME",
+			admission.FormatTime(v.Status.Replaced.At), api.VolumeCommand("delete-replaced", v))
 	case isID && listsAll && !hasID:
 		return state.Conflict(api.Conflict, old.Ref(), "has no backup with the ID %s: %s lists them", at, list)
 	case isTime && listsAll && !hasTime:
@@ -139,9 +173,30 @@ func checkWorthRestoring(t *admission.Txn, old *state.Object, v *api.Volume, at 
 	return nil
 }
 
+// checkStillShared refuses to stop the pods of a copy whose origin would not give it a backup.
+func checkStillShared(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) error {
+	ref, isShared := from.SharedSource()
+	if !isShared {
+		return nil
+	}
+
+	source, sourceErr := state.View[*api.Volume](t.Peek(state.Volumes.Key(ref.Namespace, ref.Name)))
+	receiver, receiverErr := state.View[*api.Namespace](t.Peek(state.Namespaces.Key("", v.Meta.Namespace)))
+
+	if err := cmp.Or(sourceErr, receiverErr); err != nil {
+		return err
+	}
+
+	if err := api.CheckShare(ref, source, receiver); err != nil {
+		return state.Conflict(api.Conflict, v.Ref(), "%v", err)
+	}
+
+	return nil
+}
+
 // checkRoomForRestore refuses to stop the pods of a working volume if a node has no space for its restored data.
 func checkRoomForRestore(t *admission.Txn, v *api.Volume, node string) error {
-	if v.Status.Phase != api.VolumeBound || !v.Status.Data.HasExisted() {
+	if !isWorking(v) {
 		return nil
 	}
 
@@ -155,6 +210,10 @@ func checkRoomForRestore(t *admission.Txn, v *api.Volume, node string) error {
 	needed := v.Effective.Size.Bytes()
 	if node == v.Status.Node {
 		needed -= estimateReclaimed(v)
+	}
+
+	if node == v.Status.Replaced.Node { // the current data takes its place
+		needed -= v.Status.Replaced.UsedBytes
 	}
 
 	// A node that reports next to no space may have used up part of the disk reserve of its daemons. Reclaimed space
@@ -173,7 +232,7 @@ func checkRoomForRestore(t *admission.Txn, v *api.Volume, node string) error {
 // estimateReclaimed returns the bytes that a node gets back when the data of a volume is replaced: the copy that
 // backups read, and the free space within the previous data.
 func estimateReclaimed(v *api.Volume) (bytes int64) {
-	size := v.Effective.Size.Bytes()
+	size := api.VolumeSize(v).Bytes()
 	used := api.VolumeUsedBytes(v)
 	backup := v.Status.Backup
 

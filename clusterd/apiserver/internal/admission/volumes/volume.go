@@ -28,11 +28,9 @@ var Rules = admission.Rules{
 	CheckStatus:   checkMoveStatus,
 	FindObstacle:  describeDataOnDeadNode,
 	CheckDeletion: checkVolumeDeletion,
-	Release: func(t *admission.Txn, old *state.Object, _ api.Any) error {
-		t.RemoveIfExists(volumeGuard(old.Meta.Namespace, old.Meta.Name))
-		return nil
-	},
-	Plan: planVolume,
+	Release:       releaseVolume,
+	Charge:        explainCharge,
+	Plan:          planVolume,
 }
 
 func admitVolume(t *admission.Txn, old, o *state.Object, in *admission.Write) error {
@@ -57,7 +55,11 @@ func admitVolume(t *admission.Txn, old, o *state.Object, in *admission.Write) er
 		return err
 	}
 
-	return checkVolumeUpdate(old, v)
+	if err := checkVolumeUpdate(old, v); err != nil {
+		return err
+	}
+
+	return admitFrom(t, old, o, v, in.Takeover)
 }
 
 // checkVolumeIsEmpty refuses to replace a volume that has data.
@@ -85,6 +87,7 @@ func planVolume(_ context.Context, run *admission.DryRun, p *admission.Plan) err
 		return err
 	}
 
+	warnRefresh(p, previous, v)
 	warnFewerBackups(p, api.Deref(previous).Effective.Backup, v.Effective.Backup)
 
 	if err := warnPartialBackup(p, run.Txn, previous, v); err != nil {

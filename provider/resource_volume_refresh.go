@@ -1,0 +1,83 @@
+package provider
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/hashicorp/terraform-plugin-framework/diag"
+	"github.com/hashicorp/terraform-plugin-framework/path"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
+)
+
+// isRefreshing reports whether a volume has given up its data, and waits on a node for a backup of its origin.
+func isRefreshing(v *api.Volume) bool {
+	pending := api.FindPendingRestore(v)
+	return pending != nil && v.Status.RestoreFrom != nil && pending.BackupOf != v.Meta.Name && v.Status.Node != ""
+}
+
+// findRefreshFailure returns that the refresh of a volume has failed, or nil. Unlike most problems of a volume, that is
+// an error: a pipeline must not go on to test against a database that is down.
+func findRefreshFailure(v *api.Volume) *failure {
+	restore := api.DescribeRestore(v)
+	if !isRefreshing(v) || restore.Reason != api.ReasonRestoreFailed {
+		return nil
+	}
+
+	return newFailure(follow.Failed, v.Ref(), "Volume "+formatID(&v.Meta)+" was not refreshed",
+		toSentence("it "+restore.Message+volumehold.SuggestWayBack(v, nil)))
+}
+
+// followRefresh waits until a volume has its new data, and its apps run on that. What depends on the volume, such as a
+// migration, would otherwise find the database down.
+func followRefresh(ctx context.Context, r *kindResource[*api.Volume], written *api.Volume) *failure {
+	// The node repeats a failed restore, and this apply may have repaired its cause. So only a later failure counts.
+	hasFailed := func(v *api.Volume) bool {
+		run := v.Status.Backup.Restore
+		isLater := run != written.Status.Backup.Restore && !run.IsRunning() && run.Generation >= written.Meta.Generation
+
+		return findRefreshFailure(v) != nil && (isLater || api.FindCopyAttempt(v).Step == api.CopyStepFailed)
+	}
+
+	last, fail := awaitEnd(ctx, r, written, process[*api.Volume]{
+		name:     "the refresh",
+		progress: func(v *api.Volume) string { return "it " + api.Deref(api.DescribeRestore(v)).Message },
+		advice:   "Pods wait for it. To wait longer, raise timeouts.update.",
+	}, func(v *api.Volume) bool {
+		// After a failed copy, the phase lags behind the next attempt.
+		isLost := v.Status.Phase == api.VolumeLost && v.Status.Reason != api.ReasonCopyFailed
+
+		return !isRefreshing(v) || hasFailed(v) || isLost
+	})
+
+	switch {
+	case fail != nil:
+		return fail
+	case isRefreshing(last):
+		return cmp.Or(findRefreshFailure(last), newFailure(follow.Ongoing, last.Ref(),
+			"Volume "+formatID(&last.Meta)+" was not refreshed", toSentence(last.Status.Message)))
+	}
+
+	for _, app := range listAppsOfVolume(ctx, r.cluster, last) {
+		fail = cmp.Or(fail, awaitRecovered(ctx, r.cluster, app, app.Status.Desired, "refresh"))
+	}
+
+	return fail
+}
+
+// warnOfUnknownFrom says that the apply may refresh a volume. The cluster cannot judge a value that is not known yet,
+// such as that of timestamp().
+func warnOfUnknownFrom(
+	_ context.Context, _ *kindResource[*api.Volume], c change[*api.Volume], diags *diag.Diagnostics,
+) {
+	from := path.Root("from")
+	if c.previous.Spec.From == nil || !c.unknown.overlap(from) {
+		return
+	}
+
+	diags.AddAttributeWarning(from, "May replace the data of volume "+c.previous.Meta.Name,
+		"The value of from is known only after the apply. If it then names another backup, the pods of the volume "+
+			"restart on that. If the volume is protected, the apply fails instead.")
+}
