@@ -156,5 +156,5 @@ func (c commands) followLostRestore(ctx context.Context, cl *client.Client, v *a
 		}
 	}
 
-	return c.followRestore(ctx, cl, v)
+	return c.followRestore(ctx, cl, v, "restore")
 }

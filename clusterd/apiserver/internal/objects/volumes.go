@@ -93,7 +93,7 @@ func (h *Handler) volumeRoutes() []httpapi.Route {
 			Kind:       state.Volumes,
 			Permission: api.VerbWrite,
 			Serve:      h.serveAdopt,
-			Summary:    "Give a volume its replaced data, or the orphaned data that has its name. Its pods are replaced",
+			Summary:    "Give a volume its replaced data, or orphaned data with its name. Its pods are replaced",
 			Out:        reflect.TypeFor[api.Volume](),
 			Query: []httpapi.Param{
 				{Name: "node", Doc: "Only data on this node."},

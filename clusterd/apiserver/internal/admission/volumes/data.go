@@ -262,10 +262,10 @@ func putStatusField(t *admission.Txn, old *state.Object, field string, value any
 	return o, nil
 }
 
-// AdoptData gives a volume its replaced data back, or the orphaned data that has its name. Parameters node and id choose
-// among several, and may be empty. authorize returns an error if the caller may not adopt orphaned data.
+// AdoptData gives a volume its replaced data back, or the orphaned data that has its name. Parameters node and id
+// choose among several, and may be empty. authorize returns an error if the caller may not adopt orphaned data.
 //
-// Working data changes places with the replaced data. Any other data that the volume has had becomes an orphaned volume.
+// Working data changes places with the replaced data. Otherwise the volume's data becomes an orphaned volume.
 func AdoptData(t *admission.Txn, old *state.Object, node, id string, authorize func() error) (*state.Object, error) {
 	v, err := decodeVolume(old)
 	if err != nil {

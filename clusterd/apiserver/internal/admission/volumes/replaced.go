@@ -66,9 +66,10 @@ func listOnNode(t *admission.Txn, v *api.Volume, data api.ReplacedData, entry ap
 	entry.Name = v.Meta.Name
 	entry.Size = data.Size
 
+	isSame := func(stored api.StoredVolume) bool { return stored.ID == data.ID }
+
 	volumes := node.Status.Volumes
-	others := slices.DeleteFunc(slices.Clone(volumes.Orphaned), func(s api.StoredVolume) bool { return s.ID == data.ID })
-	volumes.Orphaned = append(others, entry)
+	volumes.Orphaned = append(slices.DeleteFunc(slices.Clone(volumes.Orphaned), isSame), entry)
 
 	_, err = putStatusField(t, old, "volumes", volumes)
 
