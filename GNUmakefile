@@ -484,7 +484,8 @@ bench-edge: .cache/proxies
 	go test -run '^$$' -bench Proxy -benchtime 5x -timeout 10m \
 		-exec "'$(CURDIR)/.ci/as-root' env 'PATH=$(PROXIES)/bin:$(PROXIES)/sbin:$$PATH' 'LD_LIBRARY_PATH=$(PROXIES)/lib/$$(uname -m)-linux-gnu'" ./nodeagent/edge
 
-# Tracking, a move and backups of 2 GiB of PostgreSQL under pgbench, beside cp.
+# Tracking, a move and backups of 2 GiB of PostgreSQL under pgbench, beside cp. A copy for another namespace, beside
+# restic restore.
 .PHONY: bench-storage
 bench-storage: deps build images-test
 	go test -run '^$$' -bench Storage -benchtime 1x -timeout 30m $(ASROOT) ./internal/test/machinetest

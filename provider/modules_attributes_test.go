@@ -35,7 +35,7 @@ var leftOut = []struct{ resources, attributes, reason string }{
 	{"postgres*/service.* redis-ha/service.*", "all_ports auth_for pods", "clients reach only the database"},
 	{"*/service.*", "apps resolves_to publish_not_ready", "the service is that of the module's app"},
 	{"*/volume.*", "writers", "a second writer corrupts a database"},
-	{"*-ha/volume.*", "node from before_copy", "members are on different nodes, and copy each other's data"},
+	{"*-ha/volume.*", "node from before_copy share", "members are on different nodes, and copy each other's data"},
 	{
 		"postgres-ha/app.etcd postgres-ha/job.*",
 		"args configs files cpu memory limits health ports init sidecars identities restart stop update sysctls " +

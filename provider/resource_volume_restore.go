@@ -1,16 +1,17 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
-// followRestore waits until a volume that declares its node is restored. It does not wait for any other volume: that
+// followRestore waits until a volume that has or declares its node is restored. It does not wait for any other: that
 // gets a node only with its first pod, whose app may in turn be waiting for this resource.
 func followRestore(ctx context.Context, r *kindResource[*api.Volume], written *api.Volume) *failure {
-	if api.FindPendingRestore(written) == nil || written.Effective.Node == "" {
+	if api.FindPendingRestore(written) == nil || cmp.Or(written.Effective.Node, written.Status.Node) == "" {
 		return nil
 	}
 
@@ -25,7 +26,11 @@ func followRestore(ctx context.Context, r *kindResource[*api.Volume], written *a
 		progress: func(v *api.Volume) string { return "it " + api.Deref(api.DescribeRestore(v)).Message },
 		advice:   "Pods wait for it. To wait longer, raise timeouts.create.",
 	}, func(v *api.Volume) bool {
-		return api.FindPendingRestore(v) == nil || hasFailed(v) || v.Status.Phase == api.VolumeLost
+		// The phase lags behind a new attempt to fill a copy.
+		isRetried := v.Status.Reason == api.ReasonCopyFailed && api.FindCopyAttempt(v).Step != api.CopyStepFailed
+		isLost := v.Status.Phase == api.VolumeLost && !isRetried
+
+		return api.FindPendingRestore(v) == nil || hasFailed(v) || isLost
 	})
 
 	switch {
@@ -37,6 +42,12 @@ func followRestore(ctx context.Context, r *kindResource[*api.Volume], written *a
 		return fail
 	case api.FindPendingRestore(last) == nil:
 		return nil
+	case last.Status.Reason == api.ReasonCopyFailed:
+		fail = newFailure(follow.Failed, api.Ref{}, "Volume "+formatID(&last.Meta)+" was not copied",
+			toSentence(last.Status.Message))
+		fail.hasNoData = true
+
+		return fail
 	case !hasFailed(last):
 		return findVolumeProblem(last) // it is lost, which is a warning
 	}

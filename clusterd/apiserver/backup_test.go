@@ -302,31 +302,25 @@ func TestSecretOfThePlatformOpensOnlyTheRepositoriesOfTheNamespace(t *testing.T)
 		agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi"})
 		wantResponse(t, s, agent, "GET", path, "", 200, "hunter2")
 
+		const secret = `"secret":{"namespace":"platform","name":"backup"}`
+
 		for repository, code := range map[string]int{
 			granted.To + "/default/old":               200,
-			granted.To + "/bank/db":                   409,
-			granted.To + "/default-2/db":              409,
-			granted.To + "/default/bank/db":           409,
-			"s3:https://evil.test/backups/default/db": 409,
+			granted.To + "/bank/db":                   422,
+			granted.To + "/default-2/db":              422,
+			granted.To + "/default/bank/db":           422,
+			"s3:https://evil.test/backups/default/db": 422,
 		} {
-			put(
-				t,
-				s,
-				backedUpPath,
-				`{"spec":{"size":"1Gi","from":{"secret":{"namespace":"platform","name":"backup"},"repository":"`+repository+`"}}}`,
-				200,
-			)
-			wantResponse(t, s, agent, "GET", path+"?for=restore", "", code, "")
+			put(t, s, backedUpPath, `{"spec":{"size":"1Gi","from":{`+secret+`,"repository":"`+repository+`"}}}`, code)
 		}
 
-		put(
-			t,
-			s,
-			backedUpPath,
+		wantResponse(t, s, agent, "GET", path+"?for=restore", "", 200, "hunter2")
+		wantResponse(t, s, system, "PUT", backedUpPath,
 			`{"spec":{"size":"1Gi","backup":{"secret":{"namespace":"platform","name":"db"},"to":"`+granted.To+`"}}}`,
-			200,
-		)
-		wantResponse(t, s, agent, "GET", path, "", 409, "may not use that secret")
+			422, "may not use that secret")
+
+		makeNamespace(t, c, "default", api.NamespaceSpec{})
+		wantResponse(t, s, agent, "GET", path+"?for=restore", "", 409, "may not use that secret")
 
 		wantResponse(
 			t,

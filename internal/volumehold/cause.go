@@ -42,6 +42,13 @@ func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 		return nil // its data is on no node
 	}
 
+	if attempt := api.FindCopyAttempt(v); attempt.Step == api.CopyStepFailed {
+		message := fmt.Sprintf("it got no copy of %s, because %s; to try again, run %s",
+			api.FindPendingRestore(v).BackupOf, attempt.Message, api.VolumeCommand("refresh", v))
+
+		return &api.Cause{Reason: api.ReasonCopyFailed, Message: message + SuggestWayBack(v, nodes)}
+	}
+
 	st := v.Status
 	isMissing := st.Data.Reason == api.ReasonDataMissing
 

@@ -12,6 +12,7 @@ import (
 func (n *Node) openBackups() error {
 	n.backups = backup.New(backup.Config{
 		Node:    n.cfg.Name,
+		BootID:  n.status.BootID,
 		Client:  n.servers.Client,
 		Store:   n.storage,
 		Cgroup:  n.cfg.Cgroup,

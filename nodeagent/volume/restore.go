@@ -46,6 +46,27 @@ func (s *Store) CreateFrom(uid string, label Label, size int64, fill func(dir st
 	return create(s.image(uid), size, commit, append(chooseLayout(size), "-L", fileSystemName(uid))...)
 }
 
+// ReadFiles calls read with the directory of a volume's files. The volume stays mounted meanwhile, and is not removed.
+func (s *Store) ReadFiles(uid string, read func(dir string) error) error {
+	if err := checkUID(uid); err != nil {
+		return err
+	}
+
+	c := &Copy{store: s, uid: uid}
+	defer c.Close()
+
+	if err := c.mount(); err != nil {
+		return err
+	}
+
+	dir, err := findContent(s.point(uid))
+	if err != nil {
+		return err
+	}
+
+	return read(dir)
+}
+
 // beginRestore prepares the directory of a volume, and keeps Remove away from it. The volume stays unlocked, because
 // filling it may take hours.
 func (s *Store) beginRestore(uid string, label Label) error {

@@ -328,6 +328,11 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 		return fmt.Errorf("volume %s: %w", uid, err)
 	}
 
+	// A restore that a crash has interrupted leaves its files in a temporary image.
+	if err := atomicfile.RemoveLeftovers(s.image(uid)); err != nil {
+		return fmt.Errorf("volume %s: %w", uid, err)
+	}
+
 	// The label goes last, so that a crash leaves no data without its name.
 	images := []string{s.image(uid), s.sealedImage(uid), s.movingImage(uid), s.receivedImage(uid)}
 	for _, path := range append(images, s.trimmedMark(uid), s.labelFile(uid)) {

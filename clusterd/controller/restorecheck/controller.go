@@ -14,9 +14,9 @@ import (
 // cleanUpInterval is how often the deletion of a temporary volume is tried while the pod of its check stops.
 const cleanUpInterval = time.Second
 
-// NewLoop returns the controller of restore tests. Every request is a reference to a volume. That of a tested volume
-// advances its test. The temporary volume and the job of a test have the same name, and a request with that name
-// deletes both after the test.
+// NewLoop returns the controller of restore tests and copies. Every request is a reference to a volume, and advances its
+// test or its copy. Their temporary volume and job have the same name, and a request with that name deletes both at the
+// end.
 func NewLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name: "restore-test",
@@ -29,6 +29,10 @@ func NewLoop() reconcile.Loop {
 					refs = append(refs, api.Volumes.Ref(v.Meta.Namespace, running))
 				}
 
+				if source, isCopy := api.FindPendingRestore(v).SharedSource(); isCopy && v.Status.Attempt.Name != "" {
+					refs = append(refs, api.Volumes.Ref(source.Namespace, v.Status.Attempt.Name))
+				}
+
 				return refs
 			}),
 			reconcile.On(api.Jobs, func(_ *reconcile.Snapshot, j *api.Job) []api.Ref {
@@ -39,8 +43,8 @@ func NewLoop() reconcile.Loop {
 	}
 }
 
-// isTemporary reports whether a test has created a volume or job. An object with a claim is managed by a Terraform
-// resource, and no longer belongs to the test.
+// isTemporary reports whether a test or a copy has created a volume or job. An object with a claim is managed by a
+// Terraform resource, and no longer belongs to them.
 func isTemporary(m *api.Meta) bool {
 	return m.Owner != nil && m.Owner.Kind == api.Volumes.Name && m.Claim == ""
 }
@@ -51,7 +55,7 @@ func listTemporary(m *api.Meta) []api.Ref {
 		return nil
 	}
 
-	return []api.Ref{api.Volumes.Ref(m.Namespace, m.Name), api.Volumes.Ref(m.Namespace, m.Owner.Name)}
+	return []api.Ref{api.Volumes.Ref(m.Namespace, m.Name), api.Volumes.Ref(m.Owner.Namespace, m.Owner.Name)}
 }
 
 func reconcileTest(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
@@ -65,20 +69,30 @@ func reconcileTest(ctx context.Context, r *reconcile.Request) (time.Duration, er
 		return 0, nil
 	case isLeftOver(r.Snapshot, &v.Meta):
 		return cleanUpInterval, remove(ctx, r, v.Ref(), v.Meta.UID)
+	case api.IsPendingCopy(v):
+		return advanceCopy(ctx, r, v)
+	case v.Status.Attempt != api.CopyAttempt{}:
+		return 0, putAttempt(ctx, r, v, api.CopyAttempt{})
 	default:
 		return advance(ctx, r, v)
 	}
 }
 
-// isLeftOver reports whether an object is of a test that has ended, and has yet to be deleted.
+// isLeftOver reports whether an object is of a test or an attempt that has ended, and has yet to be deleted.
 func isLeftOver(snap *reconcile.Snapshot, m *api.Meta) bool {
 	if !isTemporary(m) || m.IsDeleting() {
 		return false
 	}
 
-	owner := reconcile.Get(snap, api.Volumes, m.Namespace, m.Owner.Name)
+	owner := reconcile.Get(snap, api.Volumes, m.Owner.Namespace, m.Owner.Name)
+	if owner == nil || owner.Meta.IsDeleting() {
+		return true
+	}
 
-	return owner == nil || owner.Meta.IsDeleting() || owner.Status.RestoreTest.Running != m.Name
+	attempt := api.FindCopyAttempt(owner)
+	isOfAttempt := attempt.Name == m.Name && attempt.Step != api.CopyStepFailed
+
+	return !isOfAttempt && owner.Status.RestoreTest.Running != m.Name
 }
 
 // remove deletes a temporary object. A conflict is no error: the API refuses to delete the volume while the pod of the
@@ -102,21 +116,11 @@ func advance(ctx context.Context, r *reconcile.Request, v *api.Volume) (time.Dur
 		Volume:   v,
 		Restored: reconcile.Get(snap, api.Volumes, namespace, previous.Running),
 		Job:      reconcile.Get(snap, api.Jobs, namespace, previous.Running),
-		// The job that checks the restored data tolerates all taints that the namespace allows.
-		Tolerate: api.Deref(api.Deref(reconcile.Get(snap, api.Namespaces, "", namespace)).Effective.Allow).Tolerate,
+		Tolerate: listTolerated(snap, namespace),
 	}, api.Now())
 
-	var err error
-
-	switch {
-	case p.putVolume != nil:
-		_, err = client.Of(r.Client, api.Volumes).Put(ctx, p.putVolume)
-	case p.createJob != nil:
-		_, err = client.Of(r.Client, api.Jobs).Put(ctx, p.createJob)
-	}
-
 	// If the API rejects the volume or job itself, the test fails and its status says why. Other errors are retried.
-	if batch.IsRefusal(err) {
+	if err := putTemporary(ctx, r, p.putVolume, p.createJob); batch.IsRefusal(err) {
 		p = p.fail(err.Error())
 	} else if err != nil {
 		return 0, fmt.Errorf("create the objects for the restore test of %s: %w", v.Ref(), err)
@@ -140,4 +144,21 @@ func advance(ctx context.Context, r *reconcile.Request, v *api.Volume) (time.Dur
 	}
 
 	return p.requeueAfter, nil
+}
+
+// listTolerated returns the taints that a job on restored data tolerates: all that its namespace allows.
+func listTolerated(snap *reconcile.Snapshot, namespace string) []string {
+	return api.Deref(api.Deref(reconcile.Get(snap, api.Namespaces, "", namespace)).Effective.Allow).Tolerate
+}
+
+// putTemporary writes the volume or the job. Both may be nil.
+func putTemporary(ctx context.Context, r *reconcile.Request, v *api.Volume, job *api.Job) (err error) {
+	switch {
+	case v != nil:
+		_, err = client.Of(r.Client, api.Volumes).Put(ctx, v)
+	case job != nil:
+		_, err = client.Of(r.Client, api.Jobs).Put(ctx, job)
+	}
+
+	return err
 }

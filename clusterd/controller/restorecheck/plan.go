@@ -1,5 +1,5 @@
-// Package restorecheck rehearses the restores of volumes. A test restores the last good backup into a temporary
-// volume, and runs the user's check on it as a job.
+// Package restorecheck runs jobs on restored backups. A restore test restores the last good backup into a temporary
+// volume, and runs the user's check on it. A copy for another namespace is anonymized in the same way (decision 135).
 //
 // The temporary volume is only as large as the data needs, and grows if the backup does not fit. It is allocated like
 // any other: in a sparse one, a check could fill the node's disk.
@@ -7,6 +7,7 @@
 // Invariants:
 //   - The status names the temporary objects before they exist. Those that it does not name are deleted.
 //   - A test passes only if all files were restored, and the check has succeeded.
+//   - A copy is released only if the command has succeeded on the very data that its node takes.
 package restorecheck
 
 import (
@@ -128,23 +129,23 @@ func planStep(s state, now time.Time) plan {
 	case p.status.Snapshot != v.Status.RestoreTest.Snapshot:
 		// This step only stores the ID of the newer backup, so that a failed check is reported for the right one.
 	case s.Job == nil:
-		p.createJob = newJob(v, s.Tolerate)
+		p.createJob = newJob(newMeta(v), v.Effective.Backup.Check, s.Tolerate)
 	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:
-		return p.fail(describeFailedCheck(v, run))
+		return p.fail("the check of backup " + p.status.Snapshot + " has failed: " +
+			describeFailedRun(run, v.Meta.Namespace))
 	}
 
 	return p
 }
 
-// describeFailedCheck names the pod of the run, because its logs outlast the job.
-func describeFailedCheck(v *api.Volume, run api.Run) string {
-	message := fmt.Sprintf("the check of backup %s has failed: %s",
-		v.Status.RestoreTest.Snapshot, cmp.Or(run.Message, string(run.Reason)))
+// describeFailedRun names the pod of the run, because its logs outlast the job.
+func describeFailedRun(run api.Run, namespace string) string {
+	message := cmp.Or(run.Message, string(run.Reason))
 	if len(run.Pods) == 0 {
 		return message
 	}
 
-	return fmt.Sprintf("%s; see clusterd logs pod/%s -n %s", message, run.Pods[len(run.Pods)-1], v.Meta.Namespace)
+	return fmt.Sprintf("%s; see clusterd logs pod/%s -n %s", message, run.Pods[len(run.Pods)-1], namespace)
 }
 
 func (p plan) pass(now time.Time) plan {
@@ -174,15 +175,21 @@ func newMeta(v *api.Volume) api.Meta {
 
 func isSmaller(a, b *api.Volume) bool { return a.Effective.Size.Bytes() < b.Effective.Size.Bytes() }
 
-// estimateSize returns the bytes of a volume that holds the last good backup.
-func estimateSize(v *api.Volume) int64 {
-	const minOverhead, roomForCheck = 32 << 20, 256 << 20 // a database that recovers writes some log segments
-
+// estimateData returns the bytes that the files of the last good backup take.
+func estimateData(v *api.Volume) int64 {
 	size := v.Effective.Size.Bytes()
 
 	// A file system has inodes in proportion to its size, so many small files need more than their bytes.
 	forInodes := size / 100 * int64(v.Status.Data.InodesPercent)
-	needed := min(size, max(0, v.Status.Backup.LastGood.UsedBytes, forInodes))
+
+	return min(size, max(0, v.Status.Backup.LastGood.UsedBytes, forInodes))
+}
+
+// estimateSize returns the bytes of a volume that holds the last good backup.
+func estimateSize(v *api.Volume) int64 {
+	const minOverhead, roomForCheck = 32 << 20, 256 << 20 // a database that recovers writes some log segments
+
+	needed := estimateData(v)
 
 	// The margin is for the file system's own data. If it is too small, planStep doubles the size.
 	needed += needed/4 + minOverhead
@@ -211,11 +218,10 @@ func newVolume(v *api.Volume, bytes int64) *api.Volume {
 	}}
 }
 
-// newJob returns the job of the check. It may connect to nothing: it has the data of a running app.
-func newJob(v *api.Volume, tolerate []string) *api.Job {
-	check := v.Effective.Backup.Check
-
-	job := &api.Job{Meta: newMeta(v)}
+// newJob returns the job for the temporary volume with the same name. It may connect to nothing: it has the data of a
+// running app.
+func newJob(meta api.Meta, check *api.RestoreCheck, tolerate []string) *api.Job {
+	job := &api.Job{Meta: meta}
 	job.Spec.Image = check.Image
 	job.Spec.Command = check.Command
 	job.Spec.Memory = check.Memory

@@ -9,8 +9,31 @@ locals {
   backup_secrets = local.has_backup ? { PGBACKREST_STANZA = clusterd_secret.members.refs["stanza"] } : {}
   backup_mounts  = local.has_backup ? { "/run/secrets/backup" = { secret = local.backup_secret } } : {}
 
-  from_mounts = var.from == null ? {} : { "/run/secrets/from" = { secret = try(var.from.secret.name, var.from.secret, local.backup_secret) } }
-  from_env = var.from == null ? {} : {
+  # Pods read the archive with its keys. Another namespace must not get those, so a copy for it comes from backups of
+  # the first member's volume. The script leaves a new cluster, which knows nothing of the original's archive.
+  is_copy = try(strcontains(var.from.backup_of, "/"), false)
+  share = var.share == null ? null : {
+    with = var.share.with
+    anonymize = {
+      image       = var.image
+      pull_secret = var.pull_secret
+      user        = local.security.user
+      memory      = var.memory
+      command     = ["bash", "-c", file("${path.module}/../postgres/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, ";")]
+    }
+  }
+
+  # Without share, the archive is the only backup: a restored volume would send its older history into it.
+  volume_backups = [
+    for i in range(3) : !local.has_backup ? null : {
+      enabled = i == 0 && var.share != null ? null : false
+      to      = i == 0 && var.share != null ? var.backup.to : null
+      secret  = i == 0 && var.share != null ? { name = local.backup_secret } : null
+    }
+  ]
+
+  from_mounts = var.from == null || local.is_copy ? {} : { "/run/secrets/from" = { secret = try(var.from.secret.name, var.from.secret, local.backup_secret) } }
+  from_env = var.from == null || local.is_copy ? {} : {
     FROM_REPOSITORY = try(trimsuffix(var.from.repository, "/"), "${local.repositories}/${var.from.backup_of}")
     FROM_TIME       = try(coalesce(var.from.at), "latest")
   }

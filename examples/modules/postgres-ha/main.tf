@@ -97,10 +97,16 @@ resource "clusterd_volume" "data" {
   size                = var.storage
   deletion_protection = var.deletion_protection
   adopt               = var.adopt
-  # A restored volume would send its older history into the archive.
-  backup = local.has_backup ? { enabled = false } : null
+  backup              = local.volume_backups[count.index]
+  share               = count.index == 0 ? local.share : null
+  from                = count.index == 0 && local.is_copy ? var.from : null
 
   driver = var.driver
+
+  # A refresh would give one member another database than the others have.
+  lifecycle {
+    ignore_changes = [from]
+  }
 }
 
 resource "clusterd_app" "this" {

@@ -140,7 +140,7 @@ variable "backup" {
 }
 
 variable "from" {
-  description = "The archive from which a new database is restored: backup_of, or repository and secret, and optionally the time at. database and user must be those of the original. Default: an empty database."
+  description = "The archive from which a new database is restored: backup_of, or repository and secret, and optionally the time at. backup_of may also be NAMESPACE/NAME-data-0 of a module with share. database and user must be those of the original. Default: an empty database."
   type        = any
   default     = null
   validation {
@@ -150,7 +150,7 @@ variable "from" {
     error_message = "from needs either backup_of, or repository and secret. Besides, it accepts only at."
   }
   validation {
-    condition     = var.backup != null || !can(var.from.backup_of)
+    condition     = var.backup != null || try(strcontains(var.from.backup_of, "/"), true)
     error_message = "from.backup_of looks in backup.to, which is not set. Set backup, or use from.repository and from.secret."
   }
   validation {
@@ -164,6 +164,21 @@ variable "from" {
   validation {
     condition     = try(var.from.at, "latest") == "latest" || can(timeadd(var.from.at, "0s"))
     error_message = "from.at must be latest, or a time such as 2027-01-31T12:00:00Z."
+  }
+}
+
+variable "share" {
+  description = "Lets other namespaces start from the backups: with, as in share of a volume, and anonymize, the SQL that changes each copy first. Default: nobody may."
+  type        = any
+  default     = null
+  # A misspelt anonymize would hand out all data.
+  validation {
+    condition     = var.share == null ? true : contains(["with", "anonymize with"], join(" ", keys(var.share)))
+    error_message = "share needs with. Besides, it accepts only anonymize."
+  }
+  validation {
+    condition     = !can(var.share.anonymize) || try(trimspace(var.share.anonymize) != "", false)
+    error_message = "share.anonymize must be SQL. To share all data, leave it out."
   }
 }
 

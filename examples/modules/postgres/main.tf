@@ -32,6 +32,17 @@ locals {
       command     = ["bash", "-c", file("${path.module}/check.sh"), "check", "admin", var.database]
     }
   }
+
+  # The script also runs without SQL, because no copy may have the passwords of the original.
+  share = var.share == null ? null : {
+    with = var.share.with
+    anonymize = {
+      image       = var.image
+      pull_secret = var.pull_secret
+      memory      = var.memory
+      command     = ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, ";")]
+    }
+  }
 }
 
 # The app would create its volume by itself. Declared here, it is protected and deleted with
@@ -45,6 +56,7 @@ resource "clusterd_volume" "this" {
   adopt               = var.adopt
   backup              = var.backup == null ? null : merge(local.restore_test, var.backup)
   from                = var.from
+  share               = local.share
   # A copy is consistent without the checkpoint. With it, the database starts sooner.
   before_copy = ["bash", "-c", "PGPASSWORD=$ADMIN_PASSWORD psql -h 127.0.0.1 -U admin -d postgres -c CHECKPOINT"]
 

@@ -143,6 +143,21 @@ variable "from" {
   default     = null
 }
 
+variable "share" {
+  description = "Lets other namespaces start from the backups: with, as in share of a volume, and anonymize, the SQL that changes each copy first. Default: nobody may."
+  type        = any
+  default     = null
+  # A misspelt anonymize would hand out all data.
+  validation {
+    condition     = var.share == null ? true : contains(["with", "anonymize with"], join(" ", keys(var.share)))
+    error_message = "share needs with. Besides, it accepts only anonymize."
+  }
+  validation {
+    condition     = !can(var.share.anonymize) || try(trimspace(var.share.anonymize) != "", false)
+    error_message = "share.anonymize must be SQL. To share all data, leave it out."
+  }
+}
+
 variable "access" {
   description = "Access rules: the peers that may connect (from), and those that the pods may connect to (to). Default: the namespace's."
   type        = any

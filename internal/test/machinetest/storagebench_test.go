@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -26,6 +27,7 @@ const (
 	maxTrackingCost  = 0.05
 	maxFreeze        = 500 * time.Millisecond
 	maxExtraDowntime = 3 * time.Second
+	maxCopyCost      = 1.3 // of BenchmarkStorageCopy, as a multiple of restic restore
 )
 
 // storageBench is a cluster of two nodes with PostgreSQL on a volume.
@@ -278,5 +280,98 @@ func (s *storageBench) measureBackups(b *testing.B, cp time.Duration) {
 
 	if first.Reason != "" || frozen > maxFreeze {
 		b.Errorf("want at most %s, and no problem %q", maxFreeze, first.Message)
+	}
+}
+
+// copiedVolume is a copy of the volume default/db in another namespace.
+const copiedVolume = `
+resource "clusterd_namespace" "staging" { name = "staging" }
+
+resource "clusterd_volume" "copy" {
+  namespace           = clusterd_namespace.staging.name
+  name                = "copy"
+  size                = "4Gi"
+  node                = "w1"
+  deletion_protection = false
+  from                = { backup_of = "default/db" }
+}
+`
+
+// BenchmarkStorageCopy measures how long another namespace waits for a copy of 2 GiB of PostgreSQL, beside restic
+// restore into a directory. The second copy has a command that anonymizes nothing, so it shows the cost of the
+// temporary volume. CLUSTERD_SCALE is another scale of pgbench.
+func BenchmarkStorageCopy(b *testing.B) {
+	testkit.Require(b, testkit.Program("restic"))
+
+	scale, _ := strconv.Atoi(cmp.Or(os.Getenv("CLUSTERD_SCALE"), "137"))
+
+	c := startClusterWith(b, "copies", 1, 1)
+	c.loadImages(b, "postgres-15")
+	c.putSecret(b, "backup", s3test.Secret("bench"))
+
+	s3 := s3test.StartAt(b, findOwnAddress(b, c.serverAddress(b, "s1")))
+	formatOriginal := func(anonymize string) string {
+		return formatBenchDatabase("db", "4Gi", fmt.Sprintf(`
+  backup = { to = %q, secret = { name = "backup" }, schedule = "@yearly", max_freeze = "1m" }
+  share  = { with = ["staging"], anonymize = %s }`, s3.Location("bench"), anonymize))
+	}
+
+	original := c.terraform(b, formatOriginal("null"))
+	original.apply(b)
+	benchDatabase{c, "db"}.initialize(b, scale)
+
+	if out, err := c.command(b.Context(), "volume", "backup", "db").CombinedOutput(); err != nil {
+		b.Fatalf("%v: %s", err, out)
+	}
+
+	// The copy is durable when it is ready, so the plain restore is flushed, too.
+	target := b.TempDir()
+	restore := exec.CommandContext(b.Context(), "sh", "-c",
+		`restic --no-cache --no-lock -r "$0" restore latest --target "$1" && sync -f "$1"`,
+		s3.Location("bench")+"/default/db", target)
+	restore.Env = os.Environ()
+
+	for key, value := range s3test.Secret("bench") {
+		restore.Env = append(restore.Env, key+"="+value)
+	}
+
+	syscall.Sync()
+
+	startedAt := time.Now()
+	if out, err := restore.CombinedOutput(); err != nil {
+		b.Fatalf("restic restore: %v: %s", err, out)
+	}
+
+	plain := time.Since(startedAt)
+	os.RemoveAll(target)
+
+	// The times of the cluster leave out the start of Terraform.
+	measureCopy := func() time.Duration {
+		staging := c.terraform(b, copiedVolume)
+		staging.limit = 10 * time.Minute
+		staging.apply(b)
+
+		v := getIn(b, c, api.Volumes, "staging")[0]
+		took := cmp.Or(v.Status.Backup.Restore.EndedAt, time.Now()).Sub(v.Meta.CreatedAt)
+		staging.must(b, "destroy", "-auto-approve", "-no-color")
+
+		return took
+	}
+
+	direct := measureCopy()
+
+	original.write(b, formatOriginal(`{ image = "postgres:15", command = ["true"] }`))
+	original.apply(b)
+
+	anonymized := measureCopy()
+
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(plain.Seconds(), "s/restic")
+	b.ReportMetric(direct.Seconds()/plain.Seconds(), "copy/restic")
+	b.ReportMetric(anonymized.Seconds()/plain.Seconds(), "anonymized/restic")
+	b.Logf("restic restore took %s, a copy %s, and an anonymized one %s", plain, direct, anonymized)
+
+	if direct.Seconds() > maxCopyCost*plain.Seconds() {
+		b.Errorf("want a copy within %v times restic restore", maxCopyCost)
 	}
 }

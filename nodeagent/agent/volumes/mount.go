@@ -179,6 +179,15 @@ func (r *Reconciler) create(ctx context.Context, v *api.Volume, st volume.State)
 	id := api.VolumeDataID(v)
 	data := api.VolumeData{ID: id, Size: formatSize(st.Size, v.Effective.Size), New: true}
 
+	// Data that no server has accepted may be from a restore, such as a copy that its owner has refused since.
+	if st.Exists && !v.Status.Data.HasExisted() {
+		if err := r.Remove(ctx, id); err != nil {
+			return err
+		}
+
+		st.Exists = false
+	}
+
 	if !st.Exists { // otherwise an earlier attempt has created it, and only the report is repeated
 		label := volume.Label{Namespace: v.Meta.Namespace, Name: v.Meta.Name, IsNew: true}
 		if err := r.Create(id, label, v.Effective.Size.Bytes()); err != nil {

@@ -100,6 +100,17 @@ func TestRolledBackDiskCountsAsLost(t *testing.T) {
 	}
 }
 
+// The server has refused a restored copy, and its user has then removed from, to get at the files.
+func TestPodGetsNoRestoreThatTheServerHasNotAccepted(t *testing.T) {
+	n := newVolumeNode()
+	n.disk.Label.IsNew = true
+	n.declared.Status.Data = api.VolumeData{}
+
+	if err := n.prepare(t.Context(), "id", ownLabel); err != nil || !n.disk.isRemoved {
+		t.Errorf("got %v, and the data is removed: %t, want a new, empty volume", err, n.disk.isRemoved)
+	}
+}
+
 func TestPodWaitsUnlessItsDataIsCertain(t *testing.T) {
 	for name, test := range map[string]struct {
 		cause func(n *volumeNode)

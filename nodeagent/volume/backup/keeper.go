@@ -34,6 +34,7 @@ const (
 // Config has what backups need of their node.
 type Config struct {
 	Node   string
+	BootID string
 	Client *client.Client
 	Store  *volume.Store
 	Cgroup string // parent of the cgroups of restic
@@ -191,7 +192,10 @@ func haveSameTask(was, now *api.Volume) bool {
 	// The task of a volume without data is a restore. The status shows the data before the restore ends, and that
 	// change must not cancel it. Only another source does.
 	if !was.Status.Data.HasExisted() {
-		return now.Status.Data.HasExisted() || reflect.DeepEqual(was.Effective.From, now.Effective.From)
+		isSameSource := reflect.DeepEqual(was.Effective.From, now.Effective.From)
+		isSameAttempt := api.FindCopyAttempt(was) == api.FindCopyAttempt(now)
+
+		return now.Status.Data.HasExisted() || (isSameSource && isSameAttempt)
 	}
 
 	// A backup is cancelled only if its repository (To) has changed or is no longer declared.
@@ -245,7 +249,7 @@ func (w *worker) run(ctx context.Context) {
 // runOrWait runs the task that is due, or waits until one may be.
 func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.BackupStatus) {
 	now := api.Now()
-	next, due := planTask(v, status, now)
+	next, due := planTask(v, status, w.cfg.BootID, now)
 
 	var timeout <-chan time.Time
 
@@ -262,6 +266,9 @@ func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.Backup
 	case w.hasData():
 		// A restore is due, but must not replace data that the node has. Wait until the agent reports the data.
 		timeout = time.After(maxSleep)
+	case api.FindCopyAttempt(v).DataID != "":
+		w.runTask(ctx, v, &w.restoreSlots, selectRestore, api.ReasonRestoreFailed, attempt.takeAnonymized)
+		return
 	default:
 		w.runTask(ctx, v, &w.restoreSlots, selectRestore, api.ReasonRestoreFailed, attempt.restore)
 		return
@@ -309,12 +316,15 @@ func (w *worker) runTask(
 	a := attempt{worker: w, selectRun: selectRun}
 	a.updateRun(func(run *api.BackupRun) {
 		next := api.BackupRun{
-			Request:    v.Status.Intent.Backup,
+			Request:    getRequest(v),
 			Generation: v.Meta.Generation,
 			StartedAt:  api.Now(),
 			Step:       api.StepQueued,
 		}
-		if run.Generation == next.Generation { // the problem stays until it is solved, or the volume is corrected
+
+		// The problem stays until it is solved, or the volume is corrected. That of a copy belongs to its attempt.
+		isNewAttempt := api.IsPendingCopy(v) && run.Request != next.Request
+		if run.Generation == next.Generation && !isNewAttempt {
 			next.Reason = run.Reason
 			next.Message = run.Message
 		}

@@ -59,8 +59,9 @@ const scrubInterval = 23 * time.Hour
 const pruneInterval = 23 * time.Hour
 
 // planTask returns the next task for a volume, and when it is due. st is the latest status.
-func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due time.Time) {
+func planTask(v *api.Volume, st api.BackupStatus, bootID string, now time.Time) (_ task, due time.Time) {
 	data := v.Status.Data
+	copied := api.FindCopyAttempt(v)
 
 	switch {
 	case v.Meta.IsDeleting() || volumehold.MayBeStale(v.Status.Hold) || data.Reason == api.ReasonDataMissing:
@@ -74,6 +75,9 @@ func planTask(v *api.Volume, st api.BackupStatus, now time.Time) (_ task, due ti
 	case v.Status.Move.HoldsPods(): // a backup would delay the last round of the move, while the pods are down
 		return taskNone, now
 	case v.Status.Move.IsCommitted() && data.MoveID != v.Status.Move.ID: // the received file is no image yet
+		return taskNone, now
+	case api.IsPendingCopy(v) && (copied.Step != api.CopyStepReleased || copied.BootID != bootID):
+		// A power cut may have undone the anonymization. The controller starts a new attempt for this boot.
 		return taskNone, now
 	case api.FindPendingRestore(v) != nil:
 		return taskRestore, planRestore(v, st.Restore, now)
@@ -131,12 +135,21 @@ func findNewer(all []restic.Snapshot, v *api.Volume, restoresOwn bool) api.Backu
 }
 
 func planRestore(v *api.Volume, last api.BackupRun, now time.Time) time.Time {
-	// A new spec may have repaired the failure, so it does not wait for the retry delay.
-	if isUnfinished(last, now) || last.Generation != v.Meta.Generation {
+	// A new spec or attempt may have repaired the failure, so it does not wait for the retry delay.
+	if isUnfinished(last, now) || last.Generation != v.Meta.Generation || last.Request != getRequest(v) {
 		return now
 	}
 
 	return computeRetryTime(last, minRestoreDelay)
+}
+
+// getRequest returns the ID that the next run for a volume repeats in its status.
+func getRequest(v *api.Volume) string {
+	if api.FindPendingRestore(v) != nil {
+		return api.FindCopyAttempt(v).Name
+	}
+
+	return v.Status.Intent.Backup
 }
 
 func planBackup(v *api.Volume, st api.BackupStatus, now time.Time) time.Time {

@@ -22,6 +22,13 @@ func TestPlanTask(t *testing.T) {
 		v.Status.Data = api.VolumeData{}
 		v.Status.Backup.Check = api.BackupCheck{Generation: 1, EndedAt: noon}
 	}
+	awaitCopy := func(step api.CopyStep, bootID string) func(*api.Volume) {
+		return func(v *api.Volume) {
+			awaitRestore(v)
+			v.Effective.From.BackupOf = "prod/data"
+			v.Status.Attempt = api.CopyAttempt{Name: "a", Generation: 1, Step: step, BootID: bootID}
+		}
+	}
 
 	for name, tc := range map[string]struct {
 		change func(*api.Volume)
@@ -69,6 +76,10 @@ func TestPlanTask(t *testing.T) {
 			taskCheck, noon.Add(minRestoreDelay),
 		},
 		"accepted empty": {func(v *api.Volume) { awaitRestore(v); v.Status.DataID = "empty" }, taskNone, now},
+
+		"copy is released":         {awaitCopy(api.CopyStepReleased, "boot"), taskRestore, now},
+		"copy is being anonymized": {awaitCopy(api.CopyStepAnonymizing, "boot"), taskNone, now},
+		"copy before a power cut":  {awaitCopy(api.CopyStepReleased, "earlier"), taskNone, now},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := &api.Volume{Meta: api.Meta{Namespace: "shop", Name: "data", Generation: 1}}
@@ -78,7 +89,7 @@ func TestPlanTask(t *testing.T) {
 			v.Status.Backup.Run = api.BackupRun{Generation: 1, StartedAt: noon, EndedAt: noon.Add(time.Second)}
 			tc.change(v)
 
-			if got, due := planTask(v, v.Status.Backup, now); got != tc.want || !due.Equal(tc.due) {
+			if got, due := planTask(v, v.Status.Backup, "boot", now); got != tc.want || !due.Equal(tc.due) {
 				t.Errorf("got %q at %s, want %q at %s", got, due, tc.want, tc.due)
 			}
 		})

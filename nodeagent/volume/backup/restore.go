@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -48,6 +49,11 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 	all, err := repo.Snapshots(ctx)
 	if err != nil {
 		return repo.explain(err)
+	}
+
+	// The repository may also have backups of an earlier volume with the same name, which nobody has shared.
+	if owner := v.Meta.Owner; api.IsPendingCopy(v) || (owner != nil && owner.Namespace != v.Meta.Namespace) {
+		all = slices.DeleteFunc(all, func(s restic.Snapshot) bool { return volumeOf(s) != repo.volume })
 	}
 
 	from := api.FindPendingRestore(v)
@@ -103,18 +109,22 @@ func (a attempt) restore(ctx context.Context, v *api.Volume) error {
 		return err
 	}
 
-	data := api.VolumeData{ID: a.id, Size: size, New: true, Restored: describeSnapshot(snapshot)}
+	return a.publish(ctx, v, describeSnapshot(snapshot), repo.name)
+}
+
+// publish takes the second and the third step of a restore. origin says for people where the backup was.
+func (a attempt) publish(ctx context.Context, v *api.Volume, backup api.BackupInfo, origin string) error {
+	data := api.VolumeData{ID: a.id, Size: v.Effective.Size, New: true, Restored: backup, Attempt: getRequest(v)}
 	if err := a.reportData(ctx, v, data); err != nil {
 		return err
 	}
 
 	a.recordEvent(ctx, api.Event{
-		Reason: api.ReasonRestored,
-		Message: fmt.Sprintf("restored backup %s of %s from %s",
-			snapshot.ShortID(), snapshot.Time.UTC().Format(time.RFC3339), repo.name),
+		Reason:  api.ReasonRestored,
+		Message: fmt.Sprintf("restored backup %s of %s from %s", backup.ID, backup.Time.Format(time.RFC3339), origin),
 	})
 
-	return a.cfg.Store.SetLabel(a.id, label)
+	return a.cfg.Store.SetLabel(a.id, volume.Label{Namespace: a.ref.Namespace, Name: a.ref.Name})
 }
 
 // awaitRoom waits a while for space on the disk. The data that a restore replaces is trimmed only after its pods have

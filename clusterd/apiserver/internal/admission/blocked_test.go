@@ -22,6 +22,10 @@ var finalRejections = map[string]int{
 	"checkTakeover": 1,
 	"chargeDomain":  2,
 
+	// A node sends these requests, not Terraform.
+	"FindReleasedSource": 2,
+	"checkCopiedData":    1,
+
 	// The CLI sends this request, not Terraform.
 	"AdmitDebugImage": 2,
 
@@ -40,6 +44,8 @@ var finalRejections = map[string]int{
 	"checkPoolMeta":           2,
 	"checkPoolNode":           2,
 	"checkLogin":              1,
+	"checkCopy":               1,
+	"checkSecrets":            1,
 	"authorizeCommands":       1,
 	"PassOnBackup":            2,
 	"bindToLogin":             2,

@@ -1,7 +1,6 @@
 package objects
 
 import (
-	"cmp"
 	"net/http"
 	"reflect"
 	"slices"
@@ -183,16 +182,35 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 		return api.Errorf(api.Conflict, "%s", api.DescribePassive("makes no backups"))
 	}
 
-	v, volumeErr := state.View[*api.Volume](o)
-	ns, namespaceErr := state.View[*api.Namespace](snap.Get(state.Namespaces.Key("", r.Ref().Namespace)))
+	v, err := state.View[*api.Volume](o)
+	if err != nil {
+		return err
+	}
 
-	if err := cmp.Or(volumeErr, namespaceErr); err != nil {
+	// A backup goes to the repository that a restore from the volume itself would read.
+	from := &api.VolumeFrom{BackupOf: v.Meta.Name}
+	isRestore := r.URL.Query().Get("for") == "restore"
+
+	switch {
+	case isRestore && api.IsPendingCopy(v):
+		// From here on v is the source, so the secret and the rules are those of its namespace.
+		if v, err = h.findSharedSource(snap, r, v); err != nil {
+			return err
+		}
+
+		from.BackupOf = v.Meta.Name
+	case isRestore:
+		from = api.FindPendingRestore(v)
+	}
+
+	ns, err := state.View[*api.Namespace](snap.Get(state.Namespaces.Key("", v.Meta.Namespace)))
+	if err != nil {
 		return err
 	}
 
 	namespace := api.Deref(ns).Effective
 
-	source, err := findRepository(snap, namespace, v, r.URL.Query().Get("for") == "restore")
+	source, err := findRepository(snap, namespace, v, from)
 	if err != nil {
 		return err
 	}
@@ -222,6 +240,27 @@ func (h *Handler) serveRepository(w http.ResponseWriter, r *httpapi.Request) err
 	return nil
 }
 
+// findSharedSource returns the volume whose backups the node of a pending copy may read.
+func (h *Handler) findSharedSource(snap *state.Snapshot, r *httpapi.Request, v *api.Volume) (*api.Volume, error) {
+	node, err := state.View[*api.Node](snap.Get(state.Nodes.Key("", r.By.Name)))
+	if err != nil {
+		return nil, err
+	}
+
+	// Such a node has joined after the share was declared. It would not wait for the attempt, nor name it.
+	if !slices.Contains(api.Deref(node).Status.AddedFields, "VolumeSpec.share") {
+		return nil, state.Conflict(api.Conflict, v.Ref(),
+			"node %s does not know copies from other namespaces: upgrade it with clusterd upgrade", r.By.Name)
+	}
+
+	source, err := volumes.FindReleasedSource(h.Admission.Begin(snap, r.By), v)
+	if err == nil && source.Effective.Share.Anonymize != nil {
+		return nil, state.Conflict(api.Conflict, v.Ref(), "gets only the anonymized files of %s", source.Ref())
+	}
+
+	return source, err
+}
+
 // exchangePasswords returns the earlier passwords of a repository. Before a backup, which may give the repository the
 // current one, it retains that.
 func (h *Handler) exchangePasswords(
@@ -249,16 +288,10 @@ type repository struct {
 	volume   string // UID; empty if the volume no longer exists
 }
 
-// findRepository returns the repository for the backups or the pending restore of a volume.
+// findRepository returns the repository that from names in the namespace of a volume.
 func findRepository(
-	snap *state.Snapshot, namespace api.NamespaceSpec, v *api.Volume, isRestore bool,
+	snap *state.Snapshot, namespace api.NamespaceSpec, v *api.Volume, from *api.VolumeFrom,
 ) (repository, error) {
-	// A backup goes to the repository that a restore from the volume itself would read.
-	from := &api.VolumeFrom{BackupOf: v.Meta.Name}
-	if isRestore {
-		from = api.FindPendingRestore(v)
-	}
-
 	if from == nil {
 		return repository{}, state.Conflict(api.Conflict, v.Ref(), "waits for no restore")
 	}

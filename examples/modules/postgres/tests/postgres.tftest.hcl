@@ -100,3 +100,12 @@ run "adds_a_restore_test_to_backups" {
     error_message = "The backup lacks the check, or the schedule that was given."
   }
 }
+
+run "rejects_a_misspelt_anonymize" {
+  command = plan
+  variables {
+    storage = "2Gi"
+    share   = { with = ["staging"], anonymise = "TRUNCATE users" }
+  }
+  expect_failures = [var.share]
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"path"
 	"reflect"
 	"strings"
 
@@ -53,6 +54,18 @@ func admitBackup(t *admission.Txn, old *state.Object, v *api.Volume) error {
 
 	if hasNewSource {
 		checkRepository(c, "from.repository", v.Spec.From.Repository)
+
+		if err := t.PostponeBlocked(checkCopy(t, v, v.Spec.From)); err != nil {
+			return err
+		}
+	}
+
+	if err := t.PostponeBlocked(checkSecrets(namespace.Backup, was.Spec, v)); err != nil {
+		return err
+	}
+
+	if err := t.PostponeBlocked(checkShare(c, was.Spec, v)); err != nil {
+		return err
 	}
 
 	// Whether a restore is pending depends on the new spec and the stored status.
@@ -90,7 +103,7 @@ func checkRestoreNode(c *admission.PolicyCheck, t *admission.Txn, from *api.Volu
 // authorizeCommands refuses changes that run commands or copy data, unless the caller could do so with a job.
 func authorizeCommands(t *admission.Txn, was api.VolumeSpec, v *api.Volume) error {
 	selectFields := func(s api.VolumeSpec) api.VolumeSpec {
-		return api.VolumeSpec{Backup: s.Backup, BeforeCopy: s.BeforeCopy, From: s.From}
+		return api.VolumeSpec{Backup: s.Backup, BeforeCopy: s.BeforeCopy, From: s.From, Share: s.Share}
 	}
 
 	// Plans are exempt, because the role planner may not write jobs, but must plan all that a deployer can apply.
@@ -100,7 +113,8 @@ func authorizeCommands(t *admission.Txn, was api.VolumeSpec, v *api.Volume) erro
 
 	err := auth.Authorize(t.By, auth.Action{Verb: api.VerbWrite, Kind: state.Jobs, Namespace: v.Meta.Namespace})
 	if err != nil {
-		return state.Conflict(api.Denied, v.Ref(), "backup, before_copy and from need the right to write jobs: %v", err)
+		return state.Conflict(api.Denied, v.Ref(),
+			"backup, before_copy, from and share need the right to write jobs: %v", err)
 	}
 
 	return nil
@@ -109,10 +123,14 @@ func authorizeCommands(t *admission.Txn, was api.VolumeSpec, v *api.Volume) erro
 // checkBackup checks a backup whose repositories are at or below a location.
 func checkBackup(c *admission.PolicyCheck, backup *api.Backup, location string) {
 	checkRepository(c, "backup.to", location)
+	checkCommand(c, "backup.check", backup.Check)
+}
 
-	if check := backup.Check; check != nil {
-		c.CheckRegistry("backup.check.image", check.Image)
-		c.Require("backup.check.user", !api.IsRootUser(check.User) || !c.Allow.ForPods().ForbidsRoot,
+// checkCommand checks a command that runs as a job on restored files. It may be nil.
+func checkCommand(c *admission.PolicyCheck, field string, check *api.RestoreCheck) {
+	if check != nil {
+		c.CheckRegistry(field+".image", check.Image)
+		c.Require(field+".user", !api.IsRootUser(check.User) || !c.Allow.ForPods().ForbidsRoot,
 			"running as root", "root = true")
 	}
 }
@@ -143,6 +161,40 @@ func AllowsSecret(namespace string, granted *api.Backup, secret api.SecretRef, r
 	name, isBelow := strings.CutPrefix(repository, granted.RepositoryOf(namespace, ""))
 
 	return isBelow && api.CheckName(strings.TrimSuffix(name, "/")) == nil
+}
+
+// checkSecrets refuses a volume that begins to name a secret of another namespace which its node would not get. granted
+// is the backup of the namespace.
+func checkSecrets(granted *api.Backup, was api.VolumeSpec, v *api.Volume) error {
+	namespace := v.Meta.Namespace
+
+	check := func(field string, secret api.SecretRef, repository string) error {
+		switch {
+		case AllowsSecret(namespace, granted, secret, repository):
+			return nil
+		case path.Base(path.Dir(path.Clean(repository))) != namespace: // no backup of the namespace can allow that
+			return state.InvalidField(v.Ref(), field, "a secret of another namespace opens only the backups of "+
+				"namespace %s: ask the owner of these to set share on its volume, and use from.backup_of = "+
+				`"NAMESPACE/NAME"`, namespace)
+		}
+
+		return state.InvalidField(v.Ref(), field,
+			"namespace %s may not use that secret for %s: use to and secret of the namespace's backup, or an own secret",
+			namespace, repository,
+		).BlockedBy(api.BlockedNotAllowed, api.Namespaces.Ref("", namespace))
+	}
+
+	if from := v.Spec.From; api.Deref(from).Repository != "" && !reflect.DeepEqual(from, was.From) {
+		if err := check("spec.from.secret", from.Secret, from.Repository); err != nil {
+			return err
+		}
+	}
+
+	if backup := v.Spec.Backup; backup.IsEnabled() && !reflect.DeepEqual(backup, was.Backup) {
+		return check("spec.backup.secret", backup.Secret, backup.RepositoryOf(namespace, v.Meta.Name))
+	}
+
+	return nil
 }
 
 // PassOnBackup checks the backup of a namespace, and gives it to the volumes that declare none. A volume with backups

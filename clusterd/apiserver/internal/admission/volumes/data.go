@@ -74,6 +74,14 @@ func admitVolumeData(t *admission.Txn, old *state.Object, status json.RawMessage
 		}
 	}
 
+	if data.New && !previous.HasExisted() {
+		if err := checkCopiedData(t, v, data); err != nil {
+			return nil, err
+		}
+	}
+
+	data.Attempt = ""
+
 	// Only the first report says which backup the data came from, so that no later one can drop or forge that.
 	if previous.HasExisted() {
 		data.Restored = previous.Restored

@@ -180,10 +180,8 @@ func checkStillShared(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) err
 		return nil
 	}
 
-	source, sourceErr := state.View[*api.Volume](t.Peek(state.Volumes.Key(ref.Namespace, ref.Name)))
-	receiver, receiverErr := state.View[*api.Namespace](t.Peek(state.Namespaces.Key("", v.Meta.Namespace)))
-
-	if err := cmp.Or(sourceErr, receiverErr); err != nil {
+	source, receiver, err := readShare(t, ref, v)
+	if err != nil {
 		return err
 	}
 

@@ -21,9 +21,10 @@ var Rules = admission.Rules{
 	IsRecreated: true, // a stateful app may still create volumes while its namespace is being deleted
 	PartVerbs:   map[string]api.Verb{"consent": api.VerbWrite},
 	AdmitParts: map[string]admission.StatusFunc{
-		"data":   admitVolumeData,
-		"copy":   admission.AdmitBounded(admitVolumeCopy),
-		"backup": admission.AdmitBounded(admitBackupStatus),
+		"data":    admitVolumeData,
+		"copy":    admission.AdmitBounded(admitVolumeCopy),
+		"backup":  admission.AdmitBounded(admitBackupStatus),
+		"attempt": admission.AdmitBounded(admitAttempt),
 	},
 	CheckStatus:   checkMoveStatus,
 	FindObstacle:  describeDataOnDeadNode,
@@ -41,6 +42,12 @@ func admitVolume(t *admission.Txn, old, o *state.Object, in *admission.Write) er
 	v := in.Typed.(*api.Volume)
 	if err := admitBackup(t, old, v); err != nil {
 		return err
+	}
+
+	if old == nil {
+		if err := placeCopy(t, o, v); err != nil {
+			return err
+		}
 	}
 
 	if err := admitDriver(t, old, v); err != nil {

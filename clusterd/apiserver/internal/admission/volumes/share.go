@@ -1,0 +1,151 @@
+package volumes
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+// A copy starts from the backups that a volume of another namespace shares (decision 135). The share is checked three
+// times, because its owner can change it at any moment: when the copy is declared, when its node asks for the keys, and
+// when that node reports the data. Pods get only data whose report was accepted.
+
+// checkShare refuses a new share that has nothing to give, or whose command the namespace does not allow.
+func checkShare(c *admission.PolicyCheck, was api.VolumeSpec, v *api.Volume) error {
+	share := v.Spec.Share
+	if share == nil || reflect.DeepEqual(share, was.Share) {
+		return nil
+	}
+
+	checkCommand(c, "share.anonymize", share.Anonymize)
+
+	if !v.Effective.Backup.IsEnabled() {
+		return state.InvalidField(v.Ref(), "spec.share",
+			"needs backups, from which the copies start: set backup on the volume or its namespace",
+		).BlockedBy(api.BlockedSetting, api.Namespaces.Ref("", v.Meta.Namespace))
+	}
+
+	return nil
+}
+
+// checkCopy refuses a from that names a volume of another namespace which is not shared with that of v.
+func checkCopy(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) error {
+	ref, isShared := from.SharedSource()
+	if !isShared {
+		return nil
+	}
+
+	if ref.Namespace == v.Meta.Namespace {
+		return state.InvalidField(v.Ref(), "spec.from.backup_of", "must be %q, without its own namespace", ref.Name)
+	}
+
+	source, receiver, err := readShare(t, ref, v)
+	if err != nil {
+		return err
+	}
+
+	// Only a plan gets here before the namespace exists. It may become a preview, so any entry that fits its name passes.
+	if receiver == nil {
+		fits := func(entry string) bool { return api.MatchesNamespace(entry, v.Meta.Namespace) }
+		if slices.ContainsFunc(api.Deref(api.Deref(source).Effective.Share).With, fits) {
+			return nil
+		}
+
+		receiver = &api.Namespace{Meta: api.Meta{Name: v.Meta.Namespace}}
+	}
+
+	if err := api.CheckShare(ref, source, receiver); err != nil {
+		return state.InvalidField(v.Ref(), "spec.from.backup_of", "%v", err).BlockedBy(api.BlockedNotAllowed, ref)
+	}
+
+	return nil
+}
+
+// readShare returns the volume at ref, and the namespace of its copy v. Each may be nil. The transaction conflicts with
+// a concurrent change of the share.
+func readShare(t *admission.Txn, ref api.Ref, v *api.Volume) (source *api.Volume, receiver *api.Namespace, err error) {
+	source, sourceErr := state.View[*api.Volume](t.Read(state.Volumes.Key(ref.Namespace, ref.Name)))
+	receiver, receiverErr := state.View[*api.Namespace](t.Peek(state.Namespaces.Key("", v.Meta.Namespace)))
+
+	return source, receiver, cmp.Or(sourceErr, receiverErr)
+}
+
+// placeCopy gives a new copy the node of its source if the backups are in a directory, which other nodes may not have.
+func placeCopy(t *admission.Txn, o *state.Object, v *api.Volume) error {
+	ref, isShared := v.Spec.From.SharedSource()
+	if !isShared || v.Spec.Node != "" {
+		return nil
+	}
+
+	source, receiver, err := readShare(t, ref, v)
+	if err != nil || receiver == nil || api.CheckShare(ref, source, receiver) != nil {
+		return err
+	}
+
+	node, err := state.View[*api.Node](t.Peek(state.Nodes.Key("", source.Status.Node)))
+	if err != nil || node == nil || !api.IsDirectoryRepository(source.Effective.Backup.To) {
+		return err
+	}
+
+	if api.Untolerated(node.Effective.Taints, api.Deref(receiver.Effective.Allow).Tolerate) == "" {
+		o.Status = state.Marshal(api.VolumeStatus{Phase: api.VolumePending, Node: node.Meta.Name})
+	}
+
+	return nil
+}
+
+// FindReleasedSource returns the source of a pending copy. It fails unless the attempt of the copy is released, under
+// the terms that the source has now.
+func FindReleasedSource(t *admission.Txn, v *api.Volume) (*api.Volume, error) {
+	ref, _ := api.FindPendingRestore(v).SharedSource()
+
+	source, receiver, err := readShare(t, ref, v)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := api.CheckShare(ref, source, cmp.Or(receiver, &api.Namespace{})); err != nil {
+		return nil, state.Conflict(api.Conflict, v.Ref(), "%v", err)
+	}
+
+	attempt := v.Status.Attempt
+	if attempt.Step != api.CopyStepReleased || attempt.Terms != api.HashCopyTerms(v, source, attempt.BootID) {
+		return nil, state.Conflict(api.Conflict, v.Ref(), "waits until its copy of %s is released", ref)
+	}
+
+	return source, nil
+}
+
+// checkCopiedData refuses the first data of a volume if it should be a copy and is not, or if its attempt is outdated.
+// A node may have finished a restore while the owner revoked the share, or added a command that anonymizes it.
+func checkCopiedData(t *admission.Txn, v *api.Volume, data api.VolumeData) error {
+	expected := ""
+
+	if api.IsPendingCopy(v) {
+		if _, err := FindReleasedSource(t, v); err != nil {
+			return err
+		}
+
+		expected = v.Status.Attempt.Name
+	}
+
+	if data.Attempt != expected {
+		return state.Conflict(api.Conflict, v.Ref(), "takes no data from an earlier attempt to fill it")
+	}
+
+	return nil
+}
+
+// admitAttempt replaces the pods that wait for a copy whose attempt has failed. The new ones are unschedulable, so an
+// apply fails early instead of waiting for its deadline.
+func admitAttempt(t *admission.Txn, v *api.Volume, status *api.VolumeStatus) error {
+	if status.Attempt.Step == api.CopyStepFailed && api.IsPendingCopy(v) {
+		replaceVolumeUsers(t, v)
+	}
+
+	return nil
+}

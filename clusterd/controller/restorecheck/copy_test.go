@@ -1,0 +1,138 @@
+package restorecheck
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+)
+
+const secretOutput = "jane@example.com"
+
+var copyTime = time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
+
+// newCopyState returns a copy in staging, whose attempt the real plans have brought to a step.
+func newCopyState(t *testing.T, step api.CopyStep) copyState {
+	s := copyState{
+		Volume:    &api.Volume{Meta: api.Meta{Namespace: "staging", Name: "db", UID: "copy", Generation: 1}},
+		Namespace: &api.Namespace{Meta: api.Meta{Name: "staging"}},
+		Node:      &api.Node{Meta: api.Meta{Name: "w2"}, Status: api.NodeStatus{BootID: "first"}},
+		Source:    &api.Volume{Meta: api.Meta{Namespace: "prod", Name: "data", UID: "source"}},
+	}
+	s.Volume.Effective.From = &api.VolumeFrom{BackupOf: "prod/data"}
+	s.Source.Status.Backup.LastGood = api.BackupInfo{ID: "abcdef12", UsedBytes: 100 << 20}
+	s.Source.Effective = api.VolumeSpec{
+		Size:   "1Gi",
+		Backup: &api.Backup{},
+		Share:  &api.VolumeShare{With: []string{"staging"}, Anonymize: &api.RestoreCheck{Image: "app:1"}},
+	}
+
+	for range 10 {
+		if s.Volume.Status.Attempt.Step == step {
+			return s
+		}
+
+		p := planCopy(s, copyTime)
+		s.Volume.Status.Attempt = p.attempt
+
+		if p.putVolume != nil {
+			s.Restored = p.putVolume
+			s.Restored.Meta.UID = "temporary"
+			s.Restored.Status.Data.Size = p.putVolume.Spec.Size
+		}
+
+		if p.createJob != nil {
+			s.Job = newEndedJob(api.RunSucceeded)
+		}
+	}
+
+	t.Fatalf("the attempt has not reached %s: %+v", step, s.Volume.Status.Attempt)
+
+	return s
+}
+
+func newEndedJob(phase api.RunPhase) *api.Job {
+	return &api.Job{Status: api.JobStatus{Runs: []api.Run{{Name: "r", Phase: phase, Message: secretOutput}}}}
+}
+
+func TestPlanCopy(t *testing.T) {
+	const (
+		none        = api.CopyStep("")
+		waiting     = api.CopyStepWaiting
+		restoring   = api.CopyStepRestoring
+		anonymizing = api.CopyStepAnonymizing
+		released    = api.CopyStepReleased
+		failed      = api.CopyStepFailed
+	)
+
+	failRestore := func(s *copyState) {
+		s.Restored = newCopyVolume(*s, s.Volume.Status.Attempt, 1<<30)
+		s.Restored.Effective = s.Restored.Spec
+		s.Restored.Status.Backup.Restore = api.BackupRun{Reason: api.ReasonRestoreFailed, Message: secretOutput}
+	}
+	refresh := func(s *copyState) {
+		s.Volume.Status.DataID = "next"
+		s.Volume.Status.RestoreFrom = s.Volume.Effective.From
+	}
+	changeCommand := func(s *copyState) { s.Source.Effective.Share.Anonymize.Image = "app:2" }
+	failJob := func(s *copyState) { s.Job = newEndedJob(api.RunFailed) }
+
+	for name, tc := range map[string]struct {
+		from   api.CopyStep
+		change func(*copyState)
+		want   api.CopyStep
+		isNew  bool // the plan starts another attempt
+	}{
+		"no node":     {none, func(s *copyState) { s.Node = nil }, waiting, true},
+		"no backup":   {none, func(s *copyState) { s.Source.Status.Backup = api.BackupStatus{} }, waiting, true},
+		"queue":       {none, func(s *copyState) { s.Anonymizing = maxAnonymizing }, waiting, true},
+		"no command":  {none, func(s *copyState) { s.Source.Effective.Share.Anonymize = nil }, released, true},
+		"bad backup":  {restoring, failRestore, failed, false},
+		"running":     {anonymizing, func(s *copyState) { s.Job = newEndedJob(api.RunRunning) }, anonymizing, false},
+		"bad command": {anonymizing, failJob, failed, false},
+		"dead node": {
+			anonymizing, func(s *copyState) { failJob(s); s.Node.Status.Health.Verdict = api.VerdictDead },
+			anonymizing, false,
+		},
+		"power cut":      {released, func(s *copyState) { s.Node.Status.BootID = "second" }, restoring, true},
+		"refresh":        {released, refresh, restoring, true},
+		"new command":    {released, changeCommand, restoring, true},
+		"revoked":        {released, func(s *copyState) { s.Source.Effective.Share = nil }, failed, true},
+		"restored again": {released, func(s *copyState) { s.Restored.Status.DataID = "original" }, failed, false},
+		"deleted files":  {released, func(s *copyState) { s.Restored = nil }, failed, false},
+		"too small": {released, func(s *copyState) {
+			s.Volume.Status.Backup.Restore.Request = s.Volume.Status.Attempt.Name
+			s.Volume.Status.Backup.Restore.Reason = api.ReasonRestoreFailed
+		}, failed, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newCopyState(t, tc.from)
+			tc.change(&s)
+
+			p := planCopy(s, copyTime.Add(time.Minute))
+
+			isNew := p.attempt.Name != s.Volume.Status.Attempt.Name
+			if p.attempt.Step != tc.want || isNew != tc.isNew {
+				t.Errorf("got %+v, want the step %s, and a new attempt: %t", p.attempt, tc.want, tc.isNew)
+			}
+
+			if strings.Contains(p.attempt.Message, secretOutput) {
+				t.Errorf("the copy gets the message %q, which is only for the owner", p.attempt.Message)
+			}
+		})
+	}
+}
+
+func TestCopyIsAnonymizedInTheNamespaceOfItsSource(t *testing.T) {
+	volume := planCopy(newCopyState(t, api.CopyStepRestoring), copyTime).putVolume
+	job := planCopy(newCopyState(t, api.CopyStepAnonymizing), copyTime).createJob
+
+	if volume.Meta.Namespace != "prod" || volume.Spec.Node != "w2" || volume.Spec.Size != "620Mi" {
+		t.Errorf("got the volume %+v, want 620Mi in prod on the node of the copy", volume)
+	}
+
+	if to := job.Spec.Access.To; job.Meta.Namespace != "prod" || to == nil || len(to) > 0 {
+		t.Errorf("got the job %+v, want one in prod without a network", job)
+	}
+}
