@@ -44,6 +44,7 @@ var leftOut = []struct{ resources, attributes, reason string }{
 			"parallelism deadline keep suspend triggers",
 		"they are internal, and the variables are for the members",
 	},
+	{"logs/app.audit", "host_network", "the other collector of its node has the same ports"},
 	{"logs/app.* csi-s3/app.*", "replicas scale stateful", "each node has one pod"},
 	{"logs/* csi-s3/*", "adopt deletion_protection on_create_failure", "they have no data, and a new namespace"},
 	{

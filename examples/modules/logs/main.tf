@@ -110,7 +110,14 @@ locals {
       } } } }] } }
     }
   }
-  ports = merge({ metrics = 8888 }, var.ports)
+  ports    = merge({ metrics = 8888 }, var.ports)
+  secrets  = merge(var.authorization == null ? {} : { AUTHORIZATION = var.authorization }, var.secrets)
+  security = merge({ user = "0", read_only_root = true }, var.security)
+
+  # A position must be saved only after its lines are in the queue. The feature gate removes a buffer between the two.
+  # With a full queue, a graceful stop would drop the waiting lines and still save their position.
+  args = coalesce(var.args, ["--config=${local.config_file}", "--feature-gates=stanza.synchronousLogEmitter"])
+  stop = merge({ signal = "SIGKILL" }, var.stop)
 }
 
 # Pods of other namespaces must not read the logs, so the collector has its own.
@@ -118,7 +125,7 @@ resource "clusterd_namespace" "this" {
   name        = var.namespace
   labels      = var.labels
   description = "Collects the logs of all containers."
-  allow       = merge({ host_paths = [local.directory] }, var.allow)
+  allow       = merge({ host_paths = concat([local.directory], var.audit_nodes == null ? [] : [var.audit_directory]) }, var.allow)
 
   quota = var.quota
 }
@@ -131,18 +138,15 @@ resource "clusterd_app" "this" {
   per_node  = true
   cpu       = var.cpu
   memory    = var.memory
-  secrets   = merge(var.authorization == null ? {} : { AUTHORIZATION = var.authorization }, var.secrets)
-  security  = merge({ user = "0", read_only_root = true }, var.security)
+  secrets   = local.secrets
+  security  = local.security
   files     = merge({ (local.config_file) = { content = yamlencode(local.config) } }, var.files)
   mounts = merge({
     "/var/log/pods"    = { host = local.directory, read_only = true }
     "/var/lib/otelcol" = { scratch = "192Mi" }
   }, var.mounts)
-
-  # A position must be saved only after its lines are in the queue. The feature gate removes a buffer between the two.
-  # With a full queue, a graceful stop would drop the waiting lines and still save their position.
-  args = coalesce(var.args, ["--config=${local.config_file}", "--feature-gates=stanza.synchronousLogEmitter"])
-  stop = merge({ signal = "SIGKILL" }, var.stop)
+  args = local.args
+  stop = local.stop
 
   placement    = var.placement
   update       = var.update

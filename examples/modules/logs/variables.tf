@@ -22,6 +22,23 @@ variable "authorization" {
   default     = null
 }
 
+variable "audit_nodes" {
+  description = "Labels of the nodes that are servers, too. A second collector there ships the audit log. Default: it is not shipped."
+  type        = map(string)
+  default     = null
+}
+
+variable "audit_directory" {
+  description = "Directory of the file that the servers have as audit_log. The collector can read all that is in it."
+  type        = string
+  default     = "/var/lib/clusterd/server/audit"
+  nullable    = false
+  validation {
+    condition     = !startswith("/var/lib/clusterd/server/", "${trimsuffix(var.audit_directory, "/")}/")
+    error_message = "audit_directory must not contain the data directory of the server, which has the keys of the cluster."
+  }
+}
+
 variable "namespace" {
   description = "Namespace to create for the collector."
   type        = string

@@ -9,7 +9,10 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -31,11 +34,15 @@ const logShippingConfig = `
 module "logs" {
   source = %q
   to     = { %s = %q }
-  allow  = { host_paths = [local.logs] }
+  allow  = { host_paths = [local.logs, local.audit] }
   mounts = { "/var/log/pods" = { host = local.logs, read_only = true } }
+
+  audit_nodes     = { arch = "amd64|arm64" }
+  audit_directory = local.audit
 }
 
 locals {
+  audit = "/var/lib/clusterd/dev/shipping/s1/audit"
   logs  = "/var/lib/clusterd/dev/shipping/w1/logs"
   hello = ["sh", "-c", "echo hello; printf 'long%%40000s\\n' line; exec sleep 1d"]
 }
@@ -80,6 +87,11 @@ type logShippingTest struct {
 func TestLogShipping(t *testing.T) {
 	program := installed.Find(t, ".cache/otelcol", "otelcol")
 
+	// The server and the node of a development cluster share their files.
+	settings := filepath.Join(t.TempDir(), "server.hcl")
+	failOn(t, os.WriteFile(settings, []byte(`audit_log = "/var/lib/clusterd/dev/shipping/s1/audit/audit.log"`), 0o644))
+	t.Setenv("CLUSTERD_DEV_SERVER_CONFIG", settings)
+
 	l := &logShippingTest{cluster: startClusterWith(t, "shipping", 1, 1)}
 	l.loadImages(t, "nginx-1.0")
 	l.loadProgram(t, "otel/opentelemetry-collector-contrib:0.146.0", program)
@@ -103,6 +115,11 @@ func TestLogShipping(t *testing.T) {
 		l.waitForLines(t)
 	})
 
+	t.Run("audit log", func(t *testing.T) {
+		l.must(t, "exec", "app/db-17", "--", "true")
+		l.waitForLineWith(t, "/clusterd-audit/ {", `"verb":"exec"`, `"command":"true"`)
+	})
+
 	t.Run("collector is replaced after a rotation", func(t *testing.T) {
 		l.isDown.Store(true)
 		l.printLines(t, "replaced", 12_000)
@@ -124,6 +141,7 @@ func TestLogShipping(t *testing.T) {
 
 		l.wanted = []string{"db-17 main - - hello"}
 		l.waitForLines(t)
+		l.waitForLineWith(t, "clusterd-audit - - - {", `"command":"true"`)
 	})
 }
 
@@ -199,10 +217,25 @@ func (l *logShippingTest) waitForLines(t *testing.T) {
 	})
 }
 
+// waitForLineWith waits until the store has a line with all of these texts.
+func (l *logShippingTest) waitForLineWith(t *testing.T, texts ...string) {
+	t.Helper()
+
+	testkit.Eventually(t, fmt.Sprint("the store has a line with ", texts), func() bool {
+		for line := range l.received.Range {
+			if !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(line.(string), text) }) {
+				return true
+			}
+		}
+
+		return false
+	})
+}
+
 // findCollector returns the container of the collector, or the zero value if it is not ready.
 func (l *logShippingTest) findCollector(t *testing.T) api.ContainerStatus {
 	for _, pod := range getIn(t, l.cluster, api.Pods, "logs") {
-		if pod.Status.Ready {
+		if pod.Status.Ready && pod.Spec.App == "collector" {
 			return pod.Status.Containers[api.MainContainer]
 		}
 	}
@@ -283,11 +316,13 @@ func (l *logShippingTest) serveSyslog(listener net.Listener) {
 			return
 		}
 
-		for lines := bufio.NewScanner(conn); lines.Scan(); {
-			fields := strings.SplitN(lines.Text(), " ", 4)
-			l.received.Store(fields[len(fields)-1], true)
-		}
+		go func() {
+			defer conn.Close()
 
-		_ = conn.Close()
+			for lines := bufio.NewScanner(conn); lines.Scan(); {
+				fields := strings.SplitN(lines.Text(), " ", 4)
+				l.received.Store(fields[len(fields)-1], true)
+			}
+		}()
 	}
 }

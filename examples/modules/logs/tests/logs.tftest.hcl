@@ -26,6 +26,26 @@ run "sends_to_syslog" {
   }
 }
 
+run "ships_the_audit_log" {
+  command = plan
+  variables {
+    audit_nodes = { server = "true" }
+    wait        = false
+  }
+  assert {
+    condition     = clusterd_app.audit[0].mounts["/var/log/audit"].read_only && clusterd_app.audit[0].placement.require.server == "true"
+    error_message = "The collector can change the audit log, or runs on other nodes."
+  }
+}
+
+run "refuses_to_mount_the_keys" {
+  command = plan
+  variables {
+    audit_directory = "/var/lib/clusterd/server"
+  }
+  expect_failures = [var.audit_directory]
+}
+
 run "refuses_two_destinations" {
   command = plan
   variables {
