@@ -53,6 +53,11 @@ Volumes that allow only one writer are read-only.`,
 	oneOffFlags := oneOff.newFlags()
 
 	cmd.RunE = c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
+		if c.NoWait && (oneOff.stdin || oneOff.tty) {
+			return cli.Usagef("a command with --no-wait has no input or terminal, so remove -i and -t: " +
+				`pass a script as an argument, as in -- sh -c "$(cat fix.sh)"`)
+		}
+
 		if len(args) > 1 && cmd.ArgsLenAtDash() == 1 {
 			oneOff.Args = args[1:]
 			oneOff.Detach = c.NoWait
@@ -78,10 +83,6 @@ Volumes that allow only one writer are read-only.`,
 
 	c.WithNoWait(cmd)
 	cmd.Flags().AddFlagSet(oneOffFlags)
-
-	for _, attached := range []string{"stdin", "tty"} {
-		cmd.MarkFlagsMutuallyExclusive("no-wait", attached)
-	}
 
 	return cmd
 }

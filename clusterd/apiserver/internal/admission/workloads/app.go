@@ -243,9 +243,10 @@ func addRollout(p *admission.Plan, old, next *api.App) {
 	})
 }
 
-// describeHold returns a sentence on what visitors notice of an outage, with a space after it.
+// describeHold returns a sentence on what clients notice of an outage, with a space after it.
 func describeHold() string {
-	return fmt.Sprintf("Routes hold their requests for %.0f seconds. ", api.DefaultHold.Seconds())
+	return fmt.Sprintf("Its clients get errors, except that a route holds requests for %.0f seconds. ",
+		api.DefaultHold.Seconds())
 }
 
 // describeOutageAdvice returns how to avoid the outage during a rollout, or why that is not possible.
