@@ -79,6 +79,7 @@ func TestAcceptance(t *testing.T) {
 		"PlannerSecret":            testPlannerSecret,
 		"KeepRun":                  testKeepRun,
 		"EphemeralToken":           testEphemeralToken,
+		"TokenLeftovers":           testTokenLeftovers,
 		"JoinToken":                testJoinToken,
 		"Query":                    testQuery,
 		"InvokeActions":            testInvokeActions,

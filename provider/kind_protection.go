@@ -93,6 +93,7 @@ func planDeletion[O api.Any](
 	if !stored.IsNil() {
 		checkContained(ctx, r, stored, diags)
 		warnOfLostDomains(ctx, r.cluster, stored, diags)
+		warnOfLeftovers(ctx, r.cluster, stored, diags)
 		r.checkDeletionEffects(ctx, stored, isRename, diags)
 	}
 

@@ -64,6 +64,7 @@ func (r *kindResource[O]) warnOfReverts(
 // readHistory returns the recorded changes of an object, newest first.
 func (r *kindResource[O]) readHistory(ctx context.Context, m *api.Meta) []api.RecordedChange {
 	query := url.Values{"kind": {r.kind.Plural}, "namespace": {m.Namespace}, "name": {m.Name}, "limit": {"1000"}}
+	query.Set("sessions", "false")
 
 	var found api.RecordedChanges
 

@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -71,6 +72,28 @@ func checkUserToken(v hcl.Attributes) (errs []hcl.AttributeError) {
 	}
 
 	return errs
+}
+
+// warnOfLeftovers names what stays in effect after the deletion of a token.
+func warnOfLeftovers(ctx context.Context, c *cluster, deleted api.Any, diags *diag.Diagnostics) {
+	token, isToken := deleted.(*api.Token)
+	if !isToken {
+		return
+	}
+
+	var leftovers api.Leftovers
+
+	err := c.callForPlan(ctx, func(ctx context.Context) (err error) {
+		leftovers, err = c.client.ListLeftovers(ctx, token.Meta.Name)
+		return err
+	})
+
+	if err != nil {
+		diags.AddWarning("Cannot list what outlives token "+token.Meta.Name, toSentence(err.Error()))
+	} else if lines := leftovers.Lines(); len(lines) > 0 {
+		diags.AddWarning("Deleting token "+token.Meta.Name+" does not end all that it has started",
+			strings.Join(lines, "\n\n"))
+	}
 }
 
 // tokenSecret handles the secret of a token, of which the cluster stores only a hash.

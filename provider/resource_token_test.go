@@ -80,6 +80,31 @@ resource "clusterd_token" "it" {
 	}, func() { checkSecret(3, false) }}
 }
 
+// testTokenLeftovers checks that the plan to destroy a token names a token that it has created.
+func testTokenLeftovers(t *testing.T, c *cluster) {
+	secret := strings.Repeat("0a1B2c3D4e", 4)
+
+	w := newWorkspace(t, c.provider(), c.Env())
+	w.write("main.tf", fmt.Sprintf(`
+resource "clusterd_token" "it" {
+  name      = "leaver"
+  roles     = ["admin"]
+  secret_wo = %q
+}`, secret))
+	w.applyWithoutWarnings()
+	w.runWithoutWarnings("plan", "-destroy")
+
+	spare := &api.Token{
+		Meta: api.Meta{Name: "spare"},
+		Spec: api.TokenSpec{Roles: []string{api.RoleAdmin}, Hash: pki.HashSecret(secret)},
+	}
+	if _, err := client.Of(c.newClient(t, "ct_leaver_"+secret), api.Tokens).Create(t.Context(), spare); err != nil {
+		t.Fatal(err)
+	}
+
+	w.expect(0, "destroy -auto-approve", "Deleting token leaver does not end", "clusterd delete token spare")
+}
+
 // newClient returns a client with the given token.
 func (c *cluster) newClient(t *testing.T, token string) *client.Client {
 	t.Helper()

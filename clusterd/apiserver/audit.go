@@ -70,7 +70,7 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 		With:      clip(r.Credential, maxAuditValue),
 		From:      r.RemoteAddr,
 		Program:   clip(r.UserAgent(), maxAuditValue),
-		Command:   clip(r.AuditedCommand, maxAuditValue),
+		Command:   r.AuditedCommand,
 		Image:     clip(r.AuditedImage, maxAuditImage),
 		Outcome:   OutcomeDone,
 		RequestID: clip(r.Header.Get(api.HeaderRequestID), maxAuditValue),
@@ -78,7 +78,7 @@ func (s *Server) audit(r *request, code api.Code, err error) {
 
 	switch r.Permission {
 	case api.VerbExec:
-		entry.Command = clip(r.URL.Query().Get("command"), maxAuditValue)
+		entry.Command = api.FindProgram(r.URL.Query()["command"])
 	case api.VerbConnect:
 		entry.Port = clip(cmp.Or(r.PathValue("port"), r.URL.Query().Get("port")), maxAuditValue)
 	}

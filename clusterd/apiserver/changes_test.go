@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -43,6 +44,10 @@ func listChanges(t *testing.T, s *Server, token, query string) (lines []string, 
 			}
 
 			line += fmt.Sprintf("%s %s %s -> %s", separator, f.Path, f.Old, f.New)
+		}
+
+		if c.Session != nil {
+			line += " " + string(state.Marshal(c.Session))
 		}
 
 		if c.More > 0 {
@@ -132,13 +137,19 @@ func TestChanges(t *testing.T) {
 				`{"status":{"off":{"since":"2026-01-01T00:00:00Z"}}}`,
 				"confirm_off node/w1 by user:ann",
 			},
-			{"PUT", "/v1/tokens/ci", `{"spec":{"roles":["admin"],"hash":"` + hash + `"}}`, "create token/ci by user:ann"},
+			{
+				"PUT",
+				"/v1/tokens/ci",
+				`{"spec":{"roles":["admin"],"hash":"` + hash + `"}}`,
+				`create token/ci by user:ann: roles  -> ["admin"]`,
+			},
 			{
 				"PUT",
 				"/v1/tokens/ci",
 				`{"spec":{"roles":["admin"],"description":"CI","hash":"` + strings.Repeat("1", 64) + `"}}`,
 				"update token/ci by user:ann: description  -> CI",
 			},
+			{"DELETE", "/v1/tokens/ci", ``, `delete token/ci by user:ann: roles ["admin"] -> `},
 		} {
 			before, _ := listChanges(t, s, "", "")
 			time.Sleep(time.Second)

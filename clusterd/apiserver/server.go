@@ -147,7 +147,7 @@ const (
 	DefaultServices = "10.96.0.0/16"
 )
 
-// maxChangesSize limits the bytes of all records of changes together.
+// maxChangesSize limits the bytes of all records of changes together, apart from those of sessions.
 const maxChangesSize = 32 << 20
 
 // Config configures a Server. Everything but Name is optional.

@@ -255,7 +255,7 @@ func testImages(t *testing.T) {
 // testOneOff runs commands with the role deployer.
 func testOneOff(t *testing.T) {
 	token := strings.TrimSpace(ok(t, "token", "create", "one-off", "--role", "default/deployer"))
-	t.Cleanup(func() { ok(t, "delete", "token", "one-off") })
+	admin := os.Getenv("CLUSTERD_TOKEN")
 	t.Setenv("CLUSTERD_TOKEN", token)
 
 	r := clusterd("input", "job", "run", "app/web", "-it", "--", "/toolbox",
@@ -270,12 +270,27 @@ func testOneOff(t *testing.T) {
 	}
 
 	detached := strings.Fields(ok(t, "job", "run", "app/web", "--no-wait", "--", "sleep", "100"))[0]
+	ok(t, "exec", "app/web", "--", "/toolbox", "print=hunter2")
+	unanswered(t, "remove -i and -t", "job", "run", "app/web", "--no-wait", "-i", "--", "sh")
+
+	t.Setenv("CLUSTERD_TOKEN", admin)
+
+	if r := clusterd("", "delete", "token", "one-off"); !strings.Contains(r.err, "job cancel "+detached+" -n default") {
+		t.Errorf("delete token: got %+v, want the command that stops %s", r, detached)
+	}
+
+	want := regexp.MustCompile(`(?s)delete +token/one-off +roles: \["default/deployer"\]\n.*` +
+		`one-off +- +exec +app/default/web +pod: web-\S+, command: /toolbox\n`)
+	if out := ok(t, "changes", "-A"); !want.MatchString(out) {
+		t.Errorf("got the changes\n%s\nwant %s", out, want)
+	}
+
 	ok(t, "job", "cancel", detached)
 	eventuallyReturns(t, "no one-off pod", []string{"get", "pods"}, func(r result) bool {
 		return r.code == 0 && !strings.Contains(r.out, "-run-")
 	})
 
-	if out := ok(t, "changes", "app/web"); !strings.Contains(out, " run ") {
+	if out := ok(t, "changes", "app/web", "--no-sessions"); !strings.Contains(out, " run ") {
 		t.Errorf("got the changes\n%s\nwant the commands among them", out)
 	}
 

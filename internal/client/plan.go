@@ -28,3 +28,9 @@ func (c *Client) ComputeEffects(ctx context.Context, proposal api.Proposal) (eff
 	err = c.Call(ctx, http.MethodPost, "/v1/effects", nil, proposal, &effects)
 	return effects, err
 }
+
+// ListLeftovers returns what the deletion of a token would not end.
+func (c *Client) ListLeftovers(ctx context.Context, token string) (leftovers api.Leftovers, err error) {
+	err = c.Call(ctx, http.MethodGet, Path(api.Tokens.Info(), "", token)+"/leftovers", nil, nil, &leftovers)
+	return leftovers, err
+}

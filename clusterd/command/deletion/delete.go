@@ -35,6 +35,7 @@ func (c commands) newDeleteCommand() *cobra.Command {
 		Long: `Delete an object, and wait until it no longer exists.
 
 The pod of a job only stops: it is kept with its logs as long as its run.
+For a token, the command lists what stays in effect, such as detached one-off commands.
 
 An object that is in use is deleted only with --force:
   config, secret   the apps and jobs that use it keep its last version
@@ -84,6 +85,12 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 		params.Set("force", "true")
 	}
 
+	// This is read first, because the token may be the caller's own.
+	var leftovers string
+	if token, isToken := object.(*api.Token); isToken {
+		leftovers = formatLeftovers(ctx, cl, token)
+	}
+
 	marked := q.Kind.New()
 	if err := cl.Call(ctx, http.MethodDelete, q.Path(), params, nil, marked); err != nil {
 		return err
@@ -110,6 +117,7 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 	}
 
 	fmt.Fprintf(c.Out, "%s deleted\n", object.Ref())
+	fmt.Fprint(output.EscapeControls(c.Err), leftovers)
 
 	if ref := object.Ref(); ref.Kind == api.Secrets.Name {
 		name, _ := api.NewRetainedContent(ref)
@@ -126,6 +134,25 @@ func (c commands) deleteObject(ctx context.Context, cl *client.Client, q cli.Que
 	}
 
 	return nil
+}
+
+// formatLeftovers returns the lines about what outlives a token. An error only becomes a line, because it must not
+// delay a revocation.
+func formatLeftovers(ctx context.Context, cl *client.Client, token *api.Token) string {
+	if token.Spec.Joins() && token.Status.Uses > 0 {
+		return "Machines that have joined with it stay members: see clusterd get nodes, and clusterd get servers.\n"
+	}
+
+	leftovers, err := cl.ListLeftovers(ctx, token.Meta.Name)
+	if err != nil {
+		return fmt.Sprintf("Cannot list what its user has left behind: %v\n", err)
+	}
+
+	if lines := leftovers.Lines(); len(lines) > 0 {
+		return "Its user has left behind:\n  " + strings.Join(lines, "\n  ") + "\n"
+	}
+
+	return ""
 }
 
 // deleteUnreadable deletes an object of which the server knows only the name. That takes one step for every kind.

@@ -22,6 +22,7 @@ import (
 func (c commands) newChangesCommand() *cobra.Command {
 	var (
 		allNamespaces bool
+		noSessions    bool
 		since         cli.TimeFlag
 		limit         int
 	)
@@ -31,6 +32,9 @@ func (c commands) newChangesCommand() *cobra.Command {
 		Short: "List who changed what, newest first",
 		Long: `List who changed what, newest first: changes of declared objects, restarts, promoted and
 aborted rollouts, and runs of jobs. Deleted objects are included.
+
+Sessions in the pods of an app or job are listed, too: shells, tunnels and copies of
+files. Equal ones appear once in ten minutes, and never with the arguments of a command.
 
 The cluster keeps changes for 30 days. You see those of objects that you may read.`,
 		Example: `  clusterd changes
@@ -42,6 +46,10 @@ The cluster keeps changes for 30 days. You see those of objects that you may rea
 			q := url.Values{"limit": {strconv.Itoa(limit)}}
 			if !allNamespaces {
 				q.Set("namespace", c.Cluster.Namespace())
+			}
+
+			if noSessions {
+				q.Set("sessions", "false")
 			}
 
 			if since.IsSet() {
@@ -63,6 +71,7 @@ The cluster keeps changes for 30 days. You see those of objects that you may rea
 	f.BoolVarP(&allNamespaces, "all-namespaces", "A", false,
 		"list the changes of all namespaces, and of objects without one")
 	f.Var(&since, "since", "list only changes since this time, such as 24h or 2026-01-02")
+	f.BoolVar(&noSessions, "no-sessions", false, "leave out shells, tunnels and copies of files")
 	f.IntVar(&limit, "limit", 100, "number of changes, from 1 to 1000")
 
 	return c.WithOutput(cmd)
@@ -111,6 +120,8 @@ func readLastChange(ctx context.Context, cl *client.Client, ref api.Ref) string 
 	var found api.RecordedChanges
 
 	query := url.Values{"namespace": {ref.Namespace}, "kind": {ref.Kind}, "name": {ref.Name}, "since": {"24h"}}
+	query.Set("sessions", "false")
+
 	if cl.Call(ctx, http.MethodGet, "/v1/changes", query, nil, &found) != nil {
 		return ""
 	}
@@ -173,11 +184,31 @@ func newChangeTable(changes []api.RecordedChange) output.Table {
 			cmp.Or(run, "-"),
 			string(ch.Verb),
 			ch.Object.String(),
-			formatFieldChanges(ch),
+			cmp.Or(formatSession(api.Deref(ch.Session)), formatFieldChanges(ch)),
 		})
 	}
 
 	return t
+}
+
+// formatSession returns the details of a session, such as "pod: db-0-1, command: psql".
+func formatSession(s api.PodSession) string {
+	var all []string
+
+	for _, f := range []struct{ name, value string }{
+		{"pod", s.Pod},
+		{"container", s.Container},
+		{"image", s.Image},
+		{"command", s.Command},
+		{"port", s.Port},
+		{"path", s.Path},
+	} {
+		if f.value != "" {
+			all = append(all, f.name+": "+f.value)
+		}
+	}
+
+	return strings.Join(all, ", ")
 }
 
 // maxShownValue is the maximum number of characters of a value in the table.
@@ -203,6 +234,8 @@ func formatFieldChanges(ch api.RecordedChange) string {
 		before, after = shorten(before), shorten(after)
 
 		switch {
+		case ch.Verb == api.ChangeCreate || ch.Verb == api.ChangeDelete: // all roles of a token
+			all = append(all, f.Path+": "+f.Old+f.New)
 		case f.Old == "":
 			all = append(all, f.Path+": "+after)
 		case f.New == "":

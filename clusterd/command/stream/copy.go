@@ -107,7 +107,7 @@ type copier struct {
 // runTar runs tar in the container. It gets what writeInput writes as standard input; nil
 // for none. Its output goes to out.
 func (c copier) runTar(
-	ctx context.Context, pod string, args []string, writeInput func(io.Writer) error, out io.Writer,
+	ctx context.Context, pod string, command []string, writeInput func(io.Writer) error, out io.Writer,
 ) error {
 	cl, err := c.Cluster.NewClient()
 	if err != nil {
@@ -119,7 +119,7 @@ func (c copier) runTar(
 		return err
 	}
 
-	q := url.Values{"command": append([]string{"tar"}, args...), "stdin": {fmt.Sprint(writeInput != nil)}}
+	q := url.Values{"command": command, "stdin": {fmt.Sprint(writeInput != nil)}}
 	if c.container != "" {
 		q.Set("container", c.container)
 	}
@@ -179,8 +179,7 @@ func (c copier) upload(ctx context.Context, source string, target location) erro
 		return t.Close()
 	}
 
-	// -m and -o: owners and modification times of this machine mean nothing there.
-	return c.runTar(ctx, target.pod, []string{"-xmof", "-", "-C", path.Join("/", dir)}, writeArchive, io.Discard)
+	return c.runTar(ctx, target.pod, api.NewCopyToCommand(path.Join("/", dir)), writeArchive, io.Discard)
 }
 
 // pack adds a file or a directory to an archive under this name. It leaves out sockets
@@ -284,7 +283,7 @@ func (c copier) download(ctx context.Context, source location, target string) er
 		unpacked <- err
 	}()
 
-	err = c.runTar(ctx, source.pod, []string{"-cf", "-", "-C", dir, "--", base}, nil, w)
+	err = c.runTar(ctx, source.pod, api.NewCopyFromCommand(dir, base), nil, w)
 	w.CloseWithError(err)
 
 	unpackErr := <-unpacked

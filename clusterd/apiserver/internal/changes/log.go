@@ -30,9 +30,9 @@ import (
 const (
 	// Prefix is the prefix of the store keys of records.
 	Prefix = "/changes/"
-	// trimKey is written with each removal of records. Caches watch only the keys below state.Root, which records are
-	// not. Without this write, consistent reads would wait for a revision that their cache never sees.
-	trimKey = state.Root + ".trimmed"
+	// touchKey is written by each transaction that has only records. Caches watch only the keys below state.Root, which
+	// records are not. Without this write, consistent reads would wait for a revision that their cache never sees.
+	touchKey = state.Root + ".trimmed"
 
 	trimInterval = 10 * time.Minute
 	maxRemoved   = 500 // records that one transaction removes
@@ -50,15 +50,16 @@ type Config struct {
 	IsLeader  func() bool
 	Log       hclog.Logger
 	Retention time.Duration // how long records are kept
-	MaxBytes  int           // size of all records together; some are removed earlier to stay below it
+	MaxBytes  int           // size of the records of changes; sessions get a quarter of it in addition
 }
 
 // Log reads the records of changes, and removes old ones.
 // A record has the changes of one transaction. Its key counts the time backwards, so newer records have smaller keys.
 type Log struct {
 	Config
-	written atomic.Int64 // bytes of records that this server wrote since it last requested a trim
-	full    wait.Signal  // requests a trim
+	written  atomic.Int64 // bytes of records that this server wrote since it last requested a trim
+	full     wait.Signal  // requests a trim
+	sessions recentSessions
 }
 
 // NewLog returns a Log. Call Run to remove old records.
@@ -84,12 +85,14 @@ type filter struct {
 	namespace, name string      // "" selects all
 	since           time.Time
 	limit           int
+	skipsSessions   bool
 	after           string // key of the last record of the previous page
 }
 
 // parseFilter reads the query of a request.
 func parseFilter(q url.Values, now time.Time) (f filter, err error) {
-	if err := httpapi.CheckParameters(q, "namespace", "kind", "name", "since", "limit", "continue"); err != nil {
+	err = httpapi.CheckParameters(q, "namespace", "kind", "name", "since", "sessions", "limit", "continue")
+	if err != nil {
 		return f, err
 	}
 
@@ -109,6 +112,13 @@ func parseFilter(q url.Values, now time.Time) (f filter, err error) {
 			return f, err
 		}
 	}
+
+	hasSessions, err := strconv.ParseBool(cmp.Or(q.Get("sessions"), "true"))
+	if err != nil {
+		return f, api.Errorf(api.BadRequest, "sessions must be true or false, got %.20q", q.Get("sessions"))
+	}
+
+	f.skipsSessions = !hasSessions
 
 	if v := q.Get("limit"); v != "" {
 		f.limit, err = strconv.Atoi(v)
@@ -151,9 +161,13 @@ func (f filter) mayMatch(record []byte) bool {
 	return true
 }
 
-// matches reports whether the filter selects the changes of an object. A namespace includes the
-// object that declares it.
-func (f filter) matches(ref api.Ref) bool {
+// matches reports whether the filter selects a change. A namespace includes the object that declares it.
+func (f filter) matches(c change) bool {
+	if f.skipsSessions && c.Session != nil {
+		return false
+	}
+
+	ref := c.Ref
 	isNamespaceItself := ref.Kind == api.Namespaces.Name && ref.Name == f.namespace
 	isInNamespace := f.namespace == "" || f.namespace == ref.Namespace || isNamespaceItself
 	hasKind := f.kind == nil || f.kind.Info.Name == ref.Kind
@@ -168,14 +182,15 @@ func (l *Log) Routes() []httpapi.Route {
 		Pattern:    "GET /v1/changes",
 		Permission: api.VerbRead,
 		Serve:      l.serveChanges,
-		Summary: "List who changed which declared object in the last 30 days, newest first. " +
-			"Only objects that the caller may read are included",
+		Summary: "List who changed which declared object in the last 30 days, or opened a session in its pods, " +
+			"newest first. Only objects that the caller may read are included",
 		Out: reflect.TypeFor[api.RecordedChanges](),
 		Query: []httpapi.Param{
 			{Name: "namespace", Doc: "Only objects of this namespace, and the namespace itself."},
 			{Name: "kind", Doc: "Only objects of this kind, such as apps."},
 			{Name: "name", Doc: "Only objects with this name."},
 			{Name: "since", Doc: "Only changes of this last duration, such as 24h, or after this time."},
+			{Name: "sessions", Doc: "false: leave out shells, tunnels and copies of files."},
 			{
 				Name: "limit",
 				Doc: "Number of changes, from 1 to 1000. Defaults to 100. " +
@@ -270,7 +285,7 @@ func (l *Log) find(
 		}
 
 		for _, c := range rec.Changes {
-			if f.matches(c.Ref) && isReadable(c.Ref, rec.At) {
+			if f.matches(c) && isReadable(c.Ref, rec.At) {
 				found.Items = append(found.Items, api.RecordedChange{
 					At:       rec.At,
 					Revision: e.Revision,
@@ -281,6 +296,7 @@ func (l *Log) find(
 					Origin:   rec.Origin,
 					Fields:   c.Fields,
 					More:     c.More,
+					Session:  c.Session,
 				})
 			}
 		}
@@ -339,23 +355,46 @@ func (l *Log) Run(ctx context.Context) {
 	}
 }
 
-// share has the records of one namespace, or those of cluster-scoped objects.
-type share struct {
-	records []storedRecord // newest first
-	size    int
-}
+// pool has records that share a limit, by their owner. Each list has the newest record first.
+type pool map[string][]storedRecord
 
 type storedRecord struct {
 	key  string
 	size int
 }
 
-// findExcess returns the keys of the records that are older than Retention, and of those that exceed MaxBytes
-// minus the headroom. The namespace with the most bytes loses its oldest record first, so that no team can push
-// out the records of another.
-func (l *Log) findExcess(ctx context.Context) (excess []string, err error) {
-	byNamespace := map[string]*share{}
-	size := 0
+// findExcess returns the keys of the records to remove so that the pool has at most maxBytes. The owner with the most
+// bytes loses its oldest record first, so that nobody can push out the records of another.
+func (p pool) findExcess(maxBytes int) (excess []string) {
+	sizes := map[string]int{}
+	total := 0
+
+	for owner, records := range p {
+		for _, r := range records {
+			sizes[owner] += r.size
+			total += r.size
+		}
+	}
+
+	owners := slices.Collect(maps.Keys(p))
+	for total > maxBytes {
+		largest := slices.MaxFunc(owners, func(a, b string) int { return cmp.Compare(sizes[a], sizes[b]) })
+		last := len(p[largest]) - 1
+		removed := p[largest][last]
+
+		p[largest] = p[largest][:last]
+		sizes[largest] -= removed.size
+		total -= removed.size
+		excess = append(excess, removed.key)
+	}
+
+	return excess
+}
+
+// findExcess returns the keys of the records that are older than Retention, and of those that exceed their limit.
+// Changes belong to their namespace. Sessions belong to their user, and have a limit of their own.
+func (l *Log) findExcess(ctx context.Context) (expired []string, err error) {
+	changes, sessions := pool{}, pool{}
 	oldest := keyAt(api.Now().Add(-l.Retention))
 
 	for e, err := range l.list(ctx, "", new(int64)) {
@@ -364,44 +403,41 @@ func (l *Log) findExcess(ctx context.Context) (excess []string, err error) {
 		}
 
 		if e.Key > oldest {
-			excess = append(excess, e.Key)
+			expired = append(expired, e.Key)
 			continue
 		}
 
-		namespace := readNamespace(e.Value)
-		s := cmp.Or(byNamespace[namespace], &share{})
-		byNamespace[namespace] = s
-
 		stored := storedRecord{key: e.Key, size: len(e.Key) + len(e.Value)}
-		s.records = append(s.records, stored)
-		s.size += stored.size
-		size += stored.size
+
+		if owner, isSession := readOwner(e.Value); isSession {
+			sessions[owner] = append(sessions[owner], stored)
+		} else {
+			changes[owner] = append(changes[owner], stored)
+		}
 	}
 
-	shares := slices.Collect(maps.Values(byNamespace))
-	for size > l.MaxBytes-l.headroom() {
-		largest := slices.MaxFunc(shares, func(a, b *share) int { return cmp.Compare(a.size, b.size) })
-		last := len(largest.records) - 1
-		removed := largest.records[last]
-
-		largest.records = largest.records[:last]
-		largest.size -= removed.size
-		size -= removed.size
-		excess = append(excess, removed.key)
-	}
-
-	return excess, nil
+	return slices.Concat(expired, changes.findExcess(l.MaxBytes-l.headroom()), sessions.findExcess(l.MaxBytes/4)), nil
 }
 
-// readNamespace returns the namespace whose share an encoded record counts against: that of its first change. An
+// readOwner returns the user of an encoded session, or the namespace of the first change of another record. An
 // unreadable record counts as cluster-scoped, so that it does not stop the trim.
-func readNamespace(encoded []byte) string {
-	var rec struct{ Changes []struct{ Ref api.Ref } }
-	if wire.Unmarshal(encoded, &rec) != nil || len(rec.Changes) == 0 {
-		return ""
+func readOwner(encoded []byte) (owner string, isSession bool) {
+	var rec struct {
+		By      string
+		Changes []struct {
+			Ref     api.Ref
+			Session *struct{}
+		}
 	}
 
-	return rec.Changes[0].Ref.Namespace
+	switch {
+	case wire.Unmarshal(encoded, &rec) != nil || len(rec.Changes) == 0:
+		return "", false
+	case rec.Changes[0].Session != nil:
+		return rec.By, true
+	}
+
+	return rec.Changes[0].Ref.Namespace, false
 }
 
 // trim removes the records that findExcess returns.
@@ -417,7 +453,7 @@ func (l *Log) trim(ctx context.Context) error {
 				t.Remove(key)
 			}
 
-			t.Set(trimKey, state.Marshal(t.Now))
+			t.Set(touchKey, state.Marshal(t.Now))
 
 			return nil
 		})

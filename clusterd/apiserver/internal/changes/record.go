@@ -2,6 +2,7 @@
 // change is written in the same transaction, so there is none without a change, and no change
 // without one. Writes of controllers and nodes, such as pods and statuses, are not recorded.
 // The exceptions are the automatic rollback of an app and the expiry of a namespace, which have RoleSystem.
+// It also records the sessions of users in pods, see RecordSession.
 //
 // The records have keys outside of state.Root, so servers do not keep them in memory.
 //
@@ -24,10 +25,11 @@ import (
 
 // Limits of a record.
 const (
-	maxFields    = 50  // of one object
-	maxAllFields = 200 // of all objects of a transaction
-	maxPath      = 200 // bytes
-	maxProgram   = 64  // bytes
+	maxFields    = 50   // of one object
+	maxAllFields = 200  // of all objects of a transaction
+	maxPath      = 200  // bytes
+	maxProgram   = 64   // bytes
+	maxRoles     = 2000 // bytes
 )
 
 // record has the changes of one transaction.
@@ -41,10 +43,11 @@ type record struct {
 
 // change is the change of one object.
 type change struct {
-	Verb   api.ChangeVerb    `json:"verb"`
-	Ref    api.Ref           `json:"ref"`
-	Fields []api.FieldChange `json:"fields,omitempty"`
-	More   int               `json:"more,omitempty"`
+	Verb    api.ChangeVerb    `json:"verb"`
+	Ref     api.Ref           `json:"ref"`
+	Fields  []api.FieldChange `json:"fields,omitempty"`
+	More    int               `json:"more,omitempty"`
+	Session *api.PodSession   `json:"session,omitempty"`
 }
 
 // Record adds a record of the staged changes to t, if there are any that have to be recorded.
@@ -72,14 +75,19 @@ func Record(t *state.Txn) int {
 	slices.SortFunc(found, func(a, b change) int { return strings.Compare(a.Ref.String(), b.Ref.String()) })
 	limitFields(found)
 
+	return stageRecord(t, t.By, found)
+}
+
+// stageRecord adds a record to t, and returns its size in bytes.
+func stageRecord(t *state.Txn, by state.Caller, changes []change) int {
 	// Program is the User-Agent header, whose first word has the name and version.
-	program, _, _ := strings.Cut(t.By.Program, " ")
+	program, _, _ := strings.Cut(by.Program, " ")
 	r := record{
 		At:      t.Now,
-		By:      t.By.String(),
+		By:      by.String(),
 		Program: diff.Shorten(program, maxProgram),
-		Origin:  t.By.Origin,
-		Changes: found,
+		Origin:  by.Origin,
+		Changes: changes,
 	}
 
 	key := newKey(t.Now)
@@ -130,8 +138,10 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 	switch {
 	case old == nil:
 		c.Verb = api.ChangeCreate
+		c.addGrant(next)
 	case isDeleting && !wasDeleting:
 		c.Verb = api.ChangeDelete
+		c.addGrant(old)
 	case next == nil: // the deletion was recorded when it was requested
 	case wasDeleting && !isDeleting:
 		c.Verb = api.ChangeUndelete
@@ -238,6 +248,26 @@ func (c *change) addFields(old, next *state.Object) {
 		default:
 			before, after := diff.FormatValues(d.From, d.To)
 			c.Fields = append(c.Fields, api.FieldChange{Path: diff.Shorten(d.Path, maxPath), Old: before, New: after})
+		}
+	}
+}
+
+// addGrant adds the roles and the expiry of a token that is created or deleted. Nothing else tells later what its user
+// could do. The deletion has them too, because the record of the creation may be gone by then.
+func (c *change) addGrant(o *state.Object) {
+	if o.Kind != state.Tokens {
+		return
+	}
+
+	for _, path := range []string{"roles", "role", "expires_at"} {
+		value := diff.Shorten(strings.Trim(string(getField(o.Spec, []string{path})), `"`), maxRoles)
+
+		switch {
+		case value == "":
+		case c.Verb == api.ChangeCreate:
+			c.Fields = append(c.Fields, api.FieldChange{Path: path, New: value})
+		default:
+			c.Fields = append(c.Fields, api.FieldChange{Path: path, Old: value})
 		}
 	}
 }

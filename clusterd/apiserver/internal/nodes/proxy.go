@@ -48,6 +48,10 @@ func (m *Manager) servePodProxy(w http.ResponseWriter, r *httpapi.Request) error
 		return err
 	}
 
+	if err := m.recordSession(r, pod); err != nil {
+		return err
+	}
+
 	m.Audit(r) // now, because the response may be a long stream
 
 	// End the request if the caller loses the permission meanwhile. The action names the pod by the URL, without the

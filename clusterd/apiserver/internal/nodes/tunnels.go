@@ -155,6 +155,10 @@ func (m *Manager) streamFromPod(w http.ResponseWriter, r *httpapi.Request, pod *
 		return nil
 	}
 
+	if err := m.recordSession(r, pod); err != nil {
+		return err
+	}
+
 	m.forward(w, r, agentRequest{
 		action:  r.Action(r.Permission, nil),
 		subject: pod.Ref(),

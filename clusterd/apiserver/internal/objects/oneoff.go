@@ -67,9 +67,7 @@ func (h *Handler) serveCreateOneOff(w http.ResponseWriter, r *httpapi.Request) e
 		return err
 	}
 
-	if len(req.Args) > 0 {
-		r.AuditedCommand = req.Args[0]
-	}
+	r.AuditedCommand = api.FindProgram(req.Args)
 
 	// The transaction reads pods and secrets from the cache, which must have what an apply has just written.
 	if _, err := r.Latest(h.Cache); err != nil {

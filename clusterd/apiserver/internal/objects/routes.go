@@ -74,6 +74,7 @@ func (h *Handler) Routes() (all []httpapi.Route) {
 		h.namespaceRoutes(),
 		h.rebalanceRoutes(),
 		h.oneOffRoutes(),
+		h.leftoverRoutes(),
 		h.batchRoutes(),
 		h.effectRoutes(),
 		h.volumeRoutes(),

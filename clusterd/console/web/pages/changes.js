@@ -50,6 +50,9 @@ export function ChangeList({ query, title = 'Changes', filter = '', more, keys =
                             </div>
                           `,
                         )}
+                        ${Object.entries(c.session ?? {}).map(
+                          ([name, value]) => html`<div key=${name}><code>${name}</code> ${value}</div>`,
+                        )}
                         ${c.fields?.length > 4 && html`<span class="soft">${c.fields.length - 4} more</span>`}
                       </td>
                     </tr>

@@ -405,7 +405,8 @@ function Timeline() {
   const range = param('range') || '1h'
   const span = parseInt(range) * 3600e3
   const now = cluster.now.value
-  const { value, error } = useLoaded(() => get(`/v1/changes?since=${range}&limit=500`), [range, describeLastWrite()])
+  const path = `/v1/changes?since=${range}&sessions=false&limit=500`
+  const { value, error } = useLoaded(() => get(path), [range, describeLastWrite()])
   const x = time => Math.min(99, 100 * (1 - (now - time) / span))
   const inRange = time => now - time < span
   const runs = groupByRun(value?.items ?? [])

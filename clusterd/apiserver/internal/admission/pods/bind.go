@@ -49,6 +49,11 @@ func Bind(t *admission.Txn, b api.Binding) error {
 		return err
 	}
 
+	// Nothing else tells who has started a one-off command, which the deletion of that user's token must name.
+	if unbound.Spec.OneOff != nil {
+		o.Meta.WrittenBy = old.Meta.WrittenBy
+	}
+
 	// o.Spec is the stored JSON, and pod becomes its decoded form, o.Pod. Each change must be made in both.
 	pod := *unbound
 	pod.Meta = *o.Meta
