@@ -1,0 +1,38 @@
+package provider
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
+)
+
+func TestFailedRefreshFailsAppliesUntilItSucceeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		status := api.VolumeStatus{
+			Node:        "w1",
+			DataID:      "new",
+			RestoreFrom: &api.VolumeFrom{BackupOf: "seed"},
+			Replaced:    api.ReplacedData{ID: "old"},
+		}
+		status.Backup.Restore = api.BackupRun{Reason: api.ReasonRestoreFailed, Message: "wrong password"}
+
+		began := time.Now()
+		c, v := newGrowingCluster(status, time.Minute)
+
+		got := api.Deref(findVolumeProblem(v))
+		if got.outcome != follow.Failed || !strings.Contains(got.detail, "wrong password") ||
+			!strings.Contains(got.detail, "--id old") {
+			t.Errorf("got %+v, want an error with the cause and the way back", got)
+		}
+
+		// The apply may have corrected the secret, so it waits for the next attempt of the node.
+		fail := followVolume(t.Context(), newConfiguredResource[*api.Volume](newVolume, c), v)
+		if fail != nil || time.Since(began) < time.Minute {
+			t.Errorf("got %+v after %s, want success after a minute", fail, time.Since(began))
+		}
+	})
+}
