@@ -308,7 +308,7 @@ soak-storage: TESTS := State Backups Drivers PostgresModuleBackups ShadowUnderWr
 soak-databases: ## Quorums, Redis, a major upgrade, and postgres-ha with asynchronous commits (15 min)
 soak-databases: TESTS := Quorum RedisHA PostgresModuleChanges PostgresHALosesAsynchronousCommits
 soak-recovery: ## Backups and the recovery of postgres-ha (22 min)
-soak-recovery: TESTS := PostgresHARecovery
+soak-recovery: TESTS := PostgresHARecovery PostgresHACopy
 soak-postgres-cuts: ## Power cuts of postgres-ha (16 min)
 soak-postgres-cuts: TESTS := PostgresHASurvivesPowerCuts
 soak-postgres-pauses: ## Its partitions, pauses and crashes (16 min)

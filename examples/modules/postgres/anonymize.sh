@@ -5,6 +5,7 @@
 # An UPDATE leaves the old rows in the table, its indexes, the statistics and the write-ahead log. So the copy is a new
 # cluster with a dump of the result. It has no passwords, no other database, and no settings that lead to an archive.
 set -euo pipefail
+shopt -s dotglob
 export PGDATA=/data/pgdata PGHOST=/tmp PGUSER=admin
 export PGOPTIONS='-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0'
 database=$1 sql=$2
@@ -53,11 +54,11 @@ pg_dumpall --roles-only --no-role-passwords | grep -vxF "$creation" >/data/roles
 pg_dump --format custom --compress 1 --no-subscriptions --file /data/dump -d "$database"
 "${as[@]}" pg_ctl stop --mode immediate
 
-find "$PGDATA" -mindepth 1 -delete
+rm -rf "${PGDATA:?}"/*
 "${as[@]}" initdb --username "$founder" --encoding "$encoding" --locale "$locale" --data-checksums --no-sync \
 	--auth-local trust --auth-host scram-sha-256 --no-instructions
 echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
-"${as[@]}" cp --no-preserve=mode /proc/sys/kernel/random/uuid "$PGDATA/database-id" # see check_repository of postgres-ha
+"${as[@]}" tee "$PGDATA/database-id" </proc/sys/kernel/random/uuid >/dev/null # see check_repository of postgres-ha
 
 export PGUSER=$founder
 start -c wal_level=minimal -c max_wal_senders=0 -c "shared_preload_libraries=${libraries// /}"

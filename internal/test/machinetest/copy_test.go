@@ -87,9 +87,10 @@ func TestPreviewStartsFromAnonymizedProduction(t *testing.T) {
 	t.Log("the owner corrects the command, and the power fails while it runs")
 	c.share(t, "DO $$ BEGIN UPDATE auth_user SET username = id, email = ''; END $$; SELECT pg_sleep(5);")
 
-	first := c.waitForCommand(t)
+	first := c.waitForCommand(t, "")
 	c.powerOff(t, "w2")
 	c.powerOn(t, "w2")
+	c.waitForCommand(t, first)
 
 	testkit.Eventually(t, "the copy has data", func() bool { return c.getCopy(t).Status.Data.HasExisted() })
 
@@ -207,13 +208,14 @@ func (c *copyTest) findFailedPod(t *testing.T) string {
 	return strings.Fields(rest)[0]
 }
 
-// waitForCommand returns the name of the attempt once its command has changed the data.
-func (c *copyTest) waitForCommand(t *testing.T) (name string) {
+// waitForCommand returns the name of an attempt other than previous, once its command has changed the data.
+func (c *copyTest) waitForCommand(t *testing.T, previous string) (name string) {
 	testkit.Eventually(t, "the command has updated the rows", func() bool {
 		attempt := c.getCopy(t).Status.Attempt
 		name = attempt.Name
+		isRunning := name != previous && attempt.Step == api.CopyStepAnonymizing
 
-		return attempt.Step == api.CopyStepAnonymizing && strings.Contains(c.try("logs", "job/"+name), "DO\n")
+		return isRunning && strings.Contains(c.try("logs", "job/"+name), "DO\n")
 	})
 
 	return name

@@ -566,3 +566,45 @@ func (r *haRecoveryTest) followGuide(t *testing.T, section, file string) {
 		r.module.apply(t)
 	}
 }
+
+// TestPostgresHACopy starts the module in another namespace from an anonymized backup of the first member.
+func TestPostgresHACopy(t *testing.T) {
+	testkit.Require(t, testkit.Program("restic"))
+
+	c := startCluster(t, "hacopy")
+	s3 := s3test.StartAt(t, findOwnAddress(t, c.serverAddress(t, "s1")))
+	c.putSecret(t, "backup", s3test.Secret("right"))
+
+	// restic does not trust the private CA that the archive would need here, so the backup is that of the namespace.
+	c.terraform(t, fmt.Sprintf(`
+resource "clusterd_namespace" "staging" { name = "staging" }
+
+resource "clusterd_namespace" "default" {
+  name   = "default"
+  backup = { to = %q, secret = { name = "backup" }, schedule = "@yearly", max_freeze = "1m" }
+}
+`, s3.Location("prod"))).apply(t)
+
+	db := haDatabase{c, "db"}
+	db.create(t, db.format(`share = { with = ["staging"], anonymize = "UPDATE orders SET item = 'hidden'" }`))
+	db.mustSQL(t, "CREATE TABLE orders (item text); INSERT INTO orders VALUES ('"+personalData+"')")
+
+	// A standby has the harder backup: it is in recovery, and follows a timeline of another member.
+	c.must(t, "exec", "app/db", "--", "patronictl", "switchover", "--force", "--candidate", "db-1")
+	db.waitForMembers(t)
+	c.must(t, "volume", "backup", "db-data-0")
+
+	staging := c.terraform(t, db.format("namespace = \"staging\"\n  from = { backup_of = \"default/db-data-0\" }"))
+	staging.limit = 10 * time.Minute
+	staging.apply(t)
+	staging.mustBeEmpty(t)
+
+	const query = "SELECT item, (SELECT system_identifier FROM pg_control_system()) FROM orders"
+
+	got := c.must(t, "exec", "-n", "staging", "app/db", "--", "psql", "-h", "db", "-d", "app", "-qAtc", query)
+	_, original, _ := strings.Cut(db.mustSQL(t, query), "|")
+
+	if !strings.HasPrefix(got, "hidden|") || strings.Contains(got, original) {
+		t.Errorf("got %q, want the anonymized row in another cluster than %s", got, original)
+	}
+}

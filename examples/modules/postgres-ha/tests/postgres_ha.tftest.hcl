@@ -104,3 +104,26 @@ run "accepts_a_sensitive_destination" {
     source = "./tests/sensitive"
   }
 }
+
+run "shares_only_the_first_member" {
+  command = plan
+  variables {
+    backup = { to = "s3:https://s3.example.com/backups", secret = "backup" }
+    share  = { with = ["staging"], anonymize = "TRUNCATE users" }
+  }
+  assert {
+    condition     = [for volume in clusterd_volume.data : volume.share != null && volume.backup.to != null] == [true, false, false]
+    error_message = "Copies do not come from the backups of the first member alone."
+  }
+}
+
+run "gives_a_copy_no_way_to_the_original_archive" {
+  command = plan
+  variables {
+    from = { backup_of = "prod/db-data-0" }
+  }
+  assert {
+    condition     = clusterd_volume.data[0].from.backup_of == "prod/db-data-0" && !can(clusterd_app.this.init[0].env["FROM_REPOSITORY"])
+    error_message = "The copy does not start from the shared volume."
+  }
+}
