@@ -120,7 +120,8 @@ resource "clusterd_app" "cpus" {
 `
 
 func (l *lab) testVolumeMovesAcross(t *testing.T) {
-	const readFile = "clusterd exec app/cpus -- cat /data/cpus | xargs | grep -x "
+	// A move that is interrupted starts the app on its source again, which repeats a line.
+	const readFile = "clusterd exec app/cpus -- cat /data/cpus | uniq | xargs | grep -x "
 
 	l.write(t, "home/volume.tf", strings.ReplaceAll(volumeConfig, "NODE", "m1"))
 	l.must(t, "terraform apply")
