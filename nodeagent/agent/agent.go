@@ -29,6 +29,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/nodestream"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
@@ -92,6 +93,8 @@ type Config struct {
 
 	Gauges  meter.Gauges
 	History string // directory for the history of plots; empty: some hours are kept in memory
+	// CountConnections returns the connections to services, for the history. May be nil.
+	CountConnections func() (map[series.Connection]int64, error)
 
 	ImageRecords string                               // file with data about images; empty: kept in memory
 	ImageDisk    func() (used, size int64, err error) // usage of the images' disk in bytes; nil: never full
@@ -263,6 +266,8 @@ func New(cfg Config) *Agent {
 		Machine: a.machine,
 		Store:   history.New(cfg.History),
 		Log:     cfg.Log,
+
+		CountConnections: cfg.CountConnections,
 	}
 	a.mux = a.newHandler()
 	a.subscribe()

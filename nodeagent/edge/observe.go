@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -184,7 +185,13 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 	}
 
 	if w.match.route != nil {
-		target := series.Target{Namespace: entry.Namespace, Route: entry.Route}
+		target := series.Target{
+			Namespace:   entry.Namespace,
+			Route:       entry.Route,
+			Service:     entry.Service,
+			Born:        w.match.route.source.Meta.CreatedAt.UnixMilli(),
+			IsChallenge: strings.HasPrefix(req.in.URL.Path, challengePath),
+		}
 		if sent.backend != nil {
 			target.App = sent.backend.appName()
 		}

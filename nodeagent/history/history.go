@@ -1,7 +1,8 @@
-// Package history keeps a week of a node's requests and resource usage on its disk, for the plots of the console.
+// Package history keeps a week of a node's requests and resource usage on its disk, for plots and plans.
 //
 // Each step is appended to a journal and flushed, so a power cut loses only the step in progress. A second journal
 // has the sums of five minutes. A read scans the files of its hours: there is no index. See decision 0119.
+// A third journal has single containers and clients, by the hour. See decision 0137.
 //
 // Invariants:
 //   - Damage loses the records that it touches, and never fails a read.
@@ -23,21 +24,27 @@ import (
 const (
 	maxFineBytes   = 64 << 20
 	maxCoarseBytes = 128 << 20
+	maxHoursBytes  = 32 << 20
 )
 
 // Store keeps the history of one node. Use New.
 // A step is the period that one record covers: 30 seconds in the fine journal, and five minutes in the coarse one.
 type Store struct {
-	fine, coarse *journal
-	reading      chan struct{} // admits one read, so that many clients cannot take the node's cores
+	fine, coarse, hours *journal
+	reading             chan struct{} // admits one read, so that many clients cannot take the node's cores
 
 	mu      sync.Mutex
 	pending record // sum of the coarse step in progress
+	hour    hour   // in progress
 }
 
 // New returns a Store with its files in dir. If dir is empty, it keeps some hours in memory.
 func New(dir string) *Store {
+	hours := newJournal(dir, "hours", time.Hour, series.Retention, maxHoursBytes)
+	hours.isGrowing = true
+
 	return &Store{
+		hours:   hours,
 		fine:    newJournal(dir, "fine", series.Step, series.FineRetention, maxFineBytes),
 		coarse:  newJournal(dir, "coarse", series.CoarseStep, series.Retention, maxCoarseBytes),
 		reading: make(chan struct{}, 1),
@@ -71,6 +78,8 @@ type Measurement struct {
 	Apps      map[series.Subject]series.Usage
 	LacksApps bool           // the runtime was too slow to measure all pods
 	Counts    *series.Counts // nil if the node has no edge
+
+	Items map[series.Item]series.Figures // containers, and connections to services
 }
 
 // Record adds the step that has ended at end, which is a multiple of series.Step. Save makes it durable.
@@ -90,13 +99,16 @@ func (s *Store) Record(end time.Time, measured Measurement) {
 
 	s.pending.add(step)
 	s.fine.add(step.encode())
+
+	s.hour.add(end, measured)
+	s.hours.add(s.hour.encode())
 }
 
 // Save writes the new steps, and removes the oldest files. After an error, the next call tries again. Only one
 // call may run at a time.
 func (s *Store) Save() error {
 	// A sum comes first, because Recover cannot rebuild it once a later fine step is on the disk.
-	return errors.Join(s.coarse.save(), s.fine.save())
+	return errors.Join(s.coarse.save(), s.fine.save(), s.hours.save())
 }
 
 // Query selects the numbers of a report.

@@ -41,6 +41,9 @@ type journal struct {
 	step     time.Duration
 	maxFiles int
 	maxBytes int64
+	// isGrowing is set if a record is added again while it grows, and then replaces its earlier copy. Copies begin
+	// with the same two numbers.
+	isGrowing bool
 
 	mu      sync.Mutex
 	unsaved [][]byte // oldest first
@@ -61,6 +64,7 @@ func (j *journal) add(payload []byte) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 
+	j.unsaved = slices.DeleteFunc(j.unsaved, func(old []byte) bool { return j.isReplaced(old, payload) })
 	j.unsaved = append(j.unsaved, payload)
 
 	size := 0
@@ -72,6 +76,13 @@ func (j *journal) add(payload []byte) {
 		size -= len(j.unsaved[0])
 		j.unsaved = slices.Delete(j.unsaved, 0, 1)
 	}
+}
+
+// isReplaced reports whether one of the newer records is a copy of an old one.
+func (j *journal) isReplaced(old []byte, newer ...[]byte) bool {
+	identify := func(data numbers) [2]int64 { return [2]int64{data.next(), data.next()} }
+
+	return j.isGrowing && slices.ContainsFunc(newer, func(n []byte) bool { return identify(n) == identify(old) })
 }
 
 func (j *journal) listUnsaved() [][]byte {
@@ -93,20 +104,15 @@ func (j *journal) save() error {
 	for waiting := j.listUnsaved(); len(waiting) > 0; waiting = j.listUnsaved() {
 		hour := hourOf(waiting[0])
 
-		var frames, last []byte
-
-		for _, payload := range waiting {
-			if hourOf(payload) != hour {
-				break
-			}
-
-			frames = appendFrame(frames, payload)
-			last = payload
+		if next := slices.IndexFunc(waiting, func(payload []byte) bool { return hourOf(payload) != hour }); next > 0 {
+			waiting = waiting[:next]
 		}
 
-		if err := j.write(hour, frames); err != nil {
+		if err := j.write(hour, waiting); err != nil {
 			return err
 		}
+
+		last := waiting[len(waiting)-1]
 
 		// add may have dropped records meanwhile, so the last saved one is found by its address and not by counting.
 		j.mu.Lock()
@@ -153,8 +159,8 @@ func (j *journal) listFiles() (files []file) {
 	return files
 }
 
-// write appends frames to the file of an hour, which becomes the last file.
-func (j *journal) write(hour int64, frames []byte) error {
+// write adds records to the file of an hour, which becomes the last file.
+func (j *journal) write(hour int64, payloads [][]byte) error {
 	if err := os.MkdirAll(j.dir, 0o700); err != nil {
 		return err
 	}
@@ -186,6 +192,21 @@ func (j *journal) write(hour int64, frames []byte) error {
 	// Removing comes first, because it makes room on a full disk.
 	if err := j.removeExcess(append(files, target)); err != nil {
 		return err
+	}
+
+	var frames []byte
+	for _, payload := range payloads {
+		frames = appendFrame(frames, payload)
+	}
+
+	if j.isGrowing {
+		for old := range j.readFile(target, nil) {
+			if !j.isReplaced(old, payloads...) {
+				frames = appendFrame(frames, old)
+			}
+		}
+
+		return errors.Join(atomicfile.RemoveLeftovers(j.pathOf(target)), atomicfile.Write(j.pathOf(target), frames))
 	}
 
 	if err := appendDurably(j.pathOf(target), frames); err != nil {
@@ -242,7 +263,7 @@ func (j *journal) read(start, end time.Time) iter.Seq[[]byte] {
 			}
 
 			for payload := range j.readFile(f, buffer) {
-				if !yield(payload) {
+				if !j.isReplaced(payload, unsaved...) && !yield(payload) {
 					return
 				}
 			}

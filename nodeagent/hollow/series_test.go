@@ -3,6 +3,7 @@ package hollow_test
 import (
 	"encoding/json"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
@@ -55,6 +56,29 @@ func TestSeriesOutlastsPodsAndReboots(t *testing.T) {
 			if got := report[119-age/series.Step]; got != want {
 				c.Errorf("%s ago: got %+v, want %+v", age, got, want)
 			}
+		}
+	})
+}
+
+func TestSummaryHasThePeakOfOnePod(t *testing.T) {
+	run(t, func(c *cluster) {
+		c.create("first", func(s *api.PodSpec) { s.Image = "uses-300:1" })
+		c.create("second", func(s *api.PodSpec) { s.Image = "uses-50:1" })
+		c.after(2 * time.Minute)
+		c.deletePod("first")
+		c.after(2 * time.Minute)
+
+		w := httptest.NewRecorder()
+		query := strings.NewReader(`{"age":240000000000,"hours":1}`)
+		c.agent.Handler().ServeHTTP(w, httptest.NewRequest("POST", "/v1/summary", query))
+
+		var got series.Summary
+		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil || len(got.Containers) != 1 {
+			c.Fatalf("got %s, want one container", w.Body)
+		}
+
+		if web := got.Containers[0]; web.PeakCPU.Value != 300 || web.PeakMemory.Value != 64<<20 {
+			c.Errorf("got %+v, want the 300m and 64Mi of the pod that has gone", web)
 		}
 	})
 }

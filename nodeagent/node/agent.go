@@ -106,6 +106,8 @@ func (n *Node) openAgent() error {
 		Gauges:  machine,
 		History: n.cfg.dataPath("history"),
 
+		CountConnections: n.proxy.CountConnections,
+
 		ImageRecords: n.cfg.dataPath("images.json"),
 		ImageDisk:    func() (int64, int64, error) { return readDiskUsage(n.cfg.DataDir) },
 		Layers:       n.readLayersDisk,

@@ -14,6 +14,7 @@ type View struct {
 	Ref        api.Ref
 	UID        string
 	App        string // empty for the pod of a job
+	Job        string
 	Revision   string
 	CreatedAt  time.Time
 	IP         string

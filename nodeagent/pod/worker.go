@@ -358,6 +358,7 @@ func (w *worker) updateView() {
 		Revision:   w.pod.Spec.Revision,
 		CreatedAt:  w.pod.Meta.CreatedAt,
 		App:        w.pod.Spec.App,
+		Job:        w.pod.Spec.Job,
 		IP:         w.record.Status.IP,
 		Phase:      w.record.Status.Phase,
 		Containers: map[string]Run{},

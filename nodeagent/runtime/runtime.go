@@ -256,6 +256,9 @@ type Usage struct {
 	Swap        int64
 	MemoryLimit int64 // 0: no limit
 
+	// Unreclaimable is the anonymous and shared memory. Unlike the page cache, it cannot shrink to fit a lower limit.
+	Unreclaimable int64
+
 	Disks   []DiskIO    // by device; empty if the kernel does not measure it
 	Network []Interface // interfaces of the pod; nil: it uses the network of the node
 }

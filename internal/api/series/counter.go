@@ -5,12 +5,16 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // Target is where a request went.
 type Target struct {
 	Namespace, Route string
-	App              string // empty if the edge has answered before it chose a service
+	Service, App     string // empty if the edge has answered before it chose a service
+	Born             int64  // of the route, see Item
+	IsChallenge      bool   // a CA checks the host for a certificate, which is no visit
 }
 
 // Counter counts the requests of an edge. Use NewCounter.
@@ -57,6 +61,15 @@ type Counts struct {
 	Period  time.Duration       `json:"period"`
 	Traffic map[Subject]Traffic `json:"traffic"` // only subjects with requests
 	IsLost  bool                `json:"-"`       // requests may be missing: the edge did not answer, or was replaced
+
+	Visits []Visit `json:"visits,omitempty"` // an Item may have several
+}
+
+// Visit has requests to a route, or of a route to a service. Those that got a client error are left out: scanners
+// send them to every public host.
+type Visit struct {
+	Item
+	Requests int64 `json:"requests"`
 }
 
 // Take returns the requests since the previous call. Each counts for its route and for its app.
@@ -81,7 +94,25 @@ func (c *Counter) Take() Counts {
 		if target.App != "" {
 			add(App(target.Namespace, target.App), traffic)
 		}
+
+		counts.Visits = append(counts.Visits, listVisits(target, int64(traffic.Requests-traffic.ClientErrors))...)
 	}
 
 	return counts
+}
+
+func listVisits(target Target, requests int64) []Visit {
+	if requests == 0 || target.IsChallenge {
+		return nil
+	}
+
+	route := api.Routes.Ref(target.Namespace, target.Route)
+	visits := []Visit{{Item{Object: route, Born: target.Born}, requests}}
+
+	if target.Service != "" {
+		service := api.Services.Ref(target.Namespace, target.Service)
+		visits = append(visits, Visit{Item{Object: service, Client: route, Born: target.Born}, requests})
+	}
+
+	return visits
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/history"
@@ -32,6 +33,9 @@ type Recorder struct {
 	Machine *Machine
 	Store   *history.Store
 	Log     hclog.Logger
+
+	// CountConnections returns the connections to services. It may be nil.
+	CountConnections func() (map[series.Connection]int64, error)
 
 	cpu map[string]cpuReading // the last one, by container ID
 }
@@ -63,7 +67,8 @@ func (r *Recorder) Run(ctx context.Context) {
 
 		machine := r.Machine.measureStep(ctx)
 		counts := r.readTraffic(ctx)
-		usage, err := r.measureApps(ctx)
+		items := r.measureClients()
+		usage, err := r.measureApps(ctx, items)
 
 		// In the first step, pods have no earlier readings to compare with, so their usage is left out. The rest is
 		// recorded. So is a step in which the runtime was too slow, because it may be the one that explains a crash.
@@ -76,6 +81,7 @@ func (r *Recorder) Run(ctx context.Context) {
 			Apps:      usage,
 			LacksApps: err != nil || previous.IsZero(),
 			Counts:    counts,
+			Items:     items,
 		})
 		recorded.Notify()
 
@@ -120,8 +126,62 @@ func (r *Recorder) readTraffic(ctx context.Context) *series.Counts {
 	return counts
 }
 
-// measureApps returns the usage of each app since the previous call. It fails if the runtime is too slow.
-func (r *Recorder) measureApps(ctx context.Context) (map[series.Subject]series.Usage, error) {
+// measureClients returns the connections to services, of each pod and from outside the pod network.
+func (r *Recorder) measureClients() map[series.Item]series.Figures {
+	items := map[series.Item]series.Figures{}
+	if r.CountConnections == nil {
+		return items
+	}
+
+	counts, err := r.CountConnections()
+	if err != nil {
+		r.Log.Debug("connections to services not read", "error", err)
+	}
+
+	byIP := map[string]pod.View{}
+
+	for _, view := range r.Pods() {
+		if !view.Phase.HasEnded() {
+			byIP[view.IP] = view
+		}
+	}
+
+	for c, count := range counts {
+		item := series.Item{Object: c.Service}
+
+		if c.Pod.IsValid() {
+			view := byIP[c.Pod.String()]
+			item.Client = findOwner(view)
+			item.Born = view.CreatedAt.UnixMilli()
+
+			if item.Client.Name == "" {
+				continue // the pod has gone, or runs a one-off command
+			}
+		}
+
+		items[item] = series.Figures{Connections: count}
+	}
+
+	return items
+}
+
+// findOwner returns the app or job of a pod. For other pods, the result has only the namespace.
+func findOwner(view pod.View) api.Ref {
+	switch {
+	case view.App != "":
+		return api.Apps.Ref(view.Ref.Namespace, view.App)
+	case view.Job != "":
+		return api.Jobs.Ref(view.Ref.Namespace, view.Job)
+	}
+
+	return api.Ref{Namespace: view.Ref.Namespace}
+}
+
+// measureApps returns the usage of each app since the previous call, and adds that of all containers to items. It
+// fails if the runtime is too slow.
+func (r *Recorder) measureApps(
+	ctx context.Context, items map[series.Item]series.Figures,
+) (map[series.Subject]series.Usage, error) {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 
@@ -129,11 +189,7 @@ func (r *Recorder) measureApps(ctx context.Context) (map[series.Subject]series.U
 	readings := map[string]cpuReading{}
 
 	for _, view := range r.Pods() {
-		if view.App == "" {
-			continue
-		}
-
-		if usage := r.measurePod(ctx, view, readings); usage.Pods > 0 {
+		if usage := r.measurePod(ctx, view, readings, items); usage.Pods > 0 && view.App != "" {
 			app := series.App(view.Ref.Namespace, view.App)
 			apps[app] = apps[app].Plus(usage)
 		}
@@ -144,11 +200,11 @@ func (r *Recorder) measureApps(ctx context.Context) (map[series.Subject]series.U
 	return apps, ctx.Err()
 }
 
-// measurePod returns the usage of the running containers of a pod, and adds their readings.
+// measurePod returns the usage of the running containers of a pod, and adds their readings and items.
 func (r *Recorder) measurePod(
-	ctx context.Context, view pod.View, readings map[string]cpuReading,
+	ctx context.Context, view pod.View, readings map[string]cpuReading, items map[series.Item]series.Figures,
 ) (sum series.Usage) {
-	for _, container := range view.Containers {
+	for name, container := range view.Containers {
 		if !container.Running {
 			continue
 		}
@@ -169,9 +225,20 @@ func (r *Recorder) measurePod(
 			period = max(series.Step, now.at.Sub(usage.StartedAt))
 		}
 
+		cpu := int64(1e6 * max(0, now.used-before.used).Seconds() / period.Seconds()) // millionths of a core
+
 		sum.Pods = 1
-		sum.CPU += int64(1e6 * max(0, now.used-before.used).Seconds() / period.Seconds()) // millionths of a core
+		sum.CPU += cpu
 		sum.Memory += usage.Memory
+
+		// The first reading has the start of the program, which says nothing about the CPU that its load needs.
+		figures := series.Figures{PeakMemory: usage.Unreclaimable}
+		if isKnown {
+			figures = figures.Plus(series.Figures{Steps: 1, CPU: cpu, Memory: usage.Unreclaimable, PeakCPU: cpu})
+		}
+
+		item := series.Item{Object: findOwner(view), Container: name, Born: view.CreatedAt.UnixMilli()}
+		items[item] = items[item].Plus(figures)
 	}
 
 	return sum

@@ -27,6 +27,7 @@
 //	GET    /v1/responses?app=shop/web&route=shop/web&failing=true results of its recent requests
 //	GET    /v1/front-pages?namespace=shop&app=web&revision=…      asks two revisions for a page
 //	GET    /v1/series?traffic=route/shop/web&usage=app/shop/web&age=12s&step=30s&points=120
+//	POST   /v1/summary                                            containers and clients by the hour
 //	GET    /v1/images
 //	GET    /v1/images/archive?reference=nginx@sha256:…&grant=…   returns an OCI layout tar
 //	PUT    /v1/images?reference=…&omitted=sha256:…                takes an OCI layout tar
@@ -144,6 +145,7 @@ func NewHandler(cfg Config) http.Handler {
 	handle("GET /v1/usage", h.serveUsage)
 	handle("GET /v1/usage/machine", h.serveMachineUsage)
 	handle("GET /v1/series", h.serveSeries)
+	handle("POST /v1/summary", h.serveSummary)
 	handle("GET /v1/images", h.serveImages)
 	handle("GET /v1/images/archive", h.serveArchive)
 	handle("PUT /v1/images", h.serveLoad)

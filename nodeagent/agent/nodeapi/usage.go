@@ -1,6 +1,7 @@
 package nodeapi
 
 import (
+	"encoding/json"
 	"net/http"
 	"strconv"
 	"time"
@@ -67,4 +68,23 @@ func (h *handler) serveSeries(w http.ResponseWriter, r *http.Request) error {
 
 	// A report is an array of the maximum length, of which only the requested points are filled.
 	return writeJSON(w, report[:points])
+}
+
+// serveSummary answers with the history of containers and clients.
+func (h *handler) serveSummary(w http.ResponseWriter, r *http.Request) error {
+	var query series.SummaryQuery
+	if err := json.NewDecoder(r.Body).Decode(&query); err != nil {
+		return api.Errorf(api.BadRequest, "invalid query: %s", err)
+	}
+
+	if query.Hours < 1 || query.Hours > series.MaxHours {
+		return api.Errorf(api.BadRequest, "hours must be between 1 and %d, got %d", series.MaxHours, query.Hours)
+	}
+
+	summary, err := h.History.Summarize(r.Context(), query, time.Now())
+	if err != nil {
+		return err
+	}
+
+	return writeJSON(w, summary)
 }

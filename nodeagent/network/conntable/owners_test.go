@@ -14,14 +14,14 @@ func TestLargestOwnerIsNamed(t *testing.T) {
 	stranger := netip.MustParseAddr("192.0.2.1")
 	pods := map[netip.Addr]string{crawler: "tools/crawler-1", web: "shop/web-1"}
 
-	repeat := func(n int, client, server netip.Addr) []connection {
-		return slices.Repeat([]connection{{client, server}}, n)
+	repeat := func(n int, client, server netip.Addr) []Connection {
+		return slices.Repeat([]Connection{{Client: client, Server: server}}, n)
 	}
 
 	const nobody = "No pod with an address of its own has many of them. "
 
 	for name, c := range map[string]struct {
-		sample []connection
+		sample []Connection
 		want   string
 	}{
 		"client of a neighbour": {

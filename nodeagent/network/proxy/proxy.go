@@ -91,6 +91,8 @@ type Proxy struct {
 	sweepQueue frontendSet // frontends for the next sweep
 	rules      Ruleset     // changed only by the goroutine of Run, which reads them without the lock
 
+	owner map[Frontend]api.Ref // like rules
+
 	settings       settings
 	hasNewSettings bool // the tables must be replaced
 
@@ -100,7 +102,6 @@ type Proxy struct {
 
 	// The following fields belong to the goroutine of Run.
 	sweepLater      frontendSet // frontends that join sweepQueue once the kernel has their rules
-	owner           map[Frontend]api.Ref
 	owned           map[api.Ref][]Frontend
 	contested       map[api.Ref]bool // services that need a frontend which another service has
 	ready           bool             // the table is current, see above

@@ -49,6 +49,7 @@ func (c *container) usage() runtime.Usage {
 	u := c.used
 	u.StartedAt = c.status.StartedAt
 	u.MemoryUsage = u.Memory
+	u.Unreclaimable = u.Memory
 	u.MemoryLimit = c.spec.MemoryLimit
 	u.CPU += time.Since(c.usedAt) * time.Duration(c.milli) / 1000
 

@@ -27,6 +27,7 @@ func TestReadUsage(t *testing.T) {
 		Memory:           900,
 		MemoryUsage:      1000,
 		RSS:              600,
+		Unreclaimable:    650,
 		PageCache:        300,
 		Swap:             7,
 		MemoryLimit:      4096,
@@ -189,7 +190,7 @@ var version1 = map[string]string{
 	"memory/pod/memory.failcnt":            "0\n",
 	"memory/pod/memory.oom_control":        "under_oom 0\noom_kill 2\n",
 	"memory/pod/memory.stat": "cache 1\nrss 1\ntotal_cache 300\ntotal_rss 600\ntotal_swap 7\n" +
-		"total_inactive_file 100\n",
+		"total_shmem 50\ntotal_inactive_file 100\n",
 
 	"blkio/pod/blkio.throttle.io_serviced": "999:0 Read 1\n999:0 Write 5\n999:0 Total 6\n999:16 Read 2\nTotal 8\n",
 	"blkio/pod/blkio.throttle.io_service_bytes": "999:0 Read 4096\n999:0 Write 20480\n999:16 Read 8192\n" +
@@ -208,7 +209,7 @@ var version2 = map[string]string{
 	"pod/memory.current":      "1000\n",
 	"pod/memory.max":          "4096\n",
 	"pod/memory.swap.current": "7\n",
-	"pod/memory.stat":         "anon 600\nfile 300\ninactive_file 100\n",
+	"pod/memory.stat":         "anon 600\nfile 300\nshmem 50\ninactive_file 100\n",
 	"pod/memory.events":       "oom 3\noom_kill 2\n",
 
 	"pod/io.stat": "999:0 rbytes=4096 wbytes=20480 rios=1 wios=5 dbytes=0 dios=0\n" +

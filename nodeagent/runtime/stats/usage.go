@@ -144,6 +144,7 @@ func (g *Group) readMemory(usage *runtime.Usage) error {
 	usage.MemoryUsage = int64(memory.Usage)
 	usage.Memory = max(0, usage.MemoryUsage-int64(memory.InactiveFile))
 	usage.RSS = int64(memory.Anon)
+	usage.Unreclaimable = int64(memory.Anon + memory.Shmem)
 	usage.PageCache = int64(memory.File)
 	usage.Swap = int64(memory.SwapUsage)
 	usage.MemoryLimit = toLimit(memory.UsageLimit)
@@ -164,10 +165,14 @@ func (g *Group) readLegacyMemory(path string, usage *runtime.Usage) error {
 	usage.PageCache = int64(memory.TotalCache)
 	usage.MemoryLimit = toLimit(memory.Usage.Limit)
 
-	// The library skips this counter. A kernel that does not account for swap has none.
+	// The library skips these counters. A kernel that does not account for swap has none for that.
 	stat, err := os.ReadFile(filepath.Join(g.root, "memory", path, "memory.stat"))
 	_, swap, _ := strings.Cut(string(stat), "\ntotal_swap ")
 	_, _ = fmt.Sscan(swap, &usage.Swap)
+
+	_, shared, _ := strings.Cut(string(stat), "\ntotal_shmem ")
+	_, _ = fmt.Sscan(shared, &usage.Unreclaimable)
+	usage.Unreclaimable += usage.RSS
 
 	return err
 }
