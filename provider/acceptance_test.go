@@ -54,6 +54,7 @@ func TestAcceptance(t *testing.T) {
 		"Effects":                  testEffects,
 		"CombinedEffects":          testCombinedEffects,
 		"UnknownEffects":           testUnknownEffects,
+		"RecentClients":            testRecentClients,
 		"Metric":                   testMetric,
 		"UndoneImage":              testUndoneImage,
 		"DryRun":                   testDryRun,

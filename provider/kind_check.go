@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-framework/diag"
@@ -249,6 +250,9 @@ func listInputs(w api.PlanWarning) []string {
 		return append([]string{"placement", "ports", "host_network"}, sizeAttributes...)
 	case api.WarnOutage, api.WarnLostVolume, api.WarnSecondWriter:
 		return sizeAttributes
+	case api.WarnBelowUse:
+		container, _, _ := strings.Cut(strings.TrimPrefix(w.Path, "spec."), ".") // sidecars, if it is about one
+		return []string{"name", "cpu", "memory", "limits", "replicas", "scale", container}
 	case api.WarnOtherData:
 		return []string{"name", "mounts", "sidecars", "stateful"}
 	case api.WarnNoMetric:

@@ -159,6 +159,8 @@ type record struct {
 	kept    *keptObject // set once the plan is known to keep the object
 	threats []threat    // effects of this plan that a change of the object could avoid
 
+	ifUnchanged diag.Diagnostics // warnings that hold only if the plan does not change the object, see warnOfClients
+
 	content *plannedContent // set once a config or secret is planned
 }
 

@@ -257,8 +257,13 @@ func (c *cluster) checkEffects(ctx context.Context, p *proposal, diags *diag.Dia
 func (c *cluster) noteKept(ctx context.Context, ref api.Ref, update *api.ProposedChange, diags *diag.Diagnostics) {
 	kept := &keptObject{update: update}
 
-	for _, t := range c.inventory.update(ref, func(r *record) { r.kept = kept }).threats {
+	known := c.inventory.update(ref, func(r *record) { r.kept = kept })
+	for _, t := range known.threats {
 		c.judgeThreat(ctx, t, kept, diags)
+	}
+
+	if update == nil {
+		diags.Append(known.ifUnchanged...)
 	}
 }
 

@@ -106,6 +106,10 @@ func planDestroy[O api.Any](
 ) {
 	deleted := planDeletion(ctx, r, prior, false, diags)
 
+	if !deleted.IsNil() {
+		warnOfClients(ctx, r.cluster, r.kind.Info(), deleted.GetMeta(), diags)
+	}
+
 	if app, _ := any(deleted).(*api.App); app != nil {
 		r.cluster.checkDestroyedApp(ctx, app, diags)
 	}

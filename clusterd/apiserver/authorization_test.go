@@ -108,6 +108,7 @@ func listAttempts(s *Server) (all []attempt) {
 				try(api.VerbRead, "GET", one+"/usage", "")
 				try(api.VerbRead, "GET", one+"/drained", "")
 				try(api.VerbRead, "GET", "/v1/usage?namespace="+ns, "")
+				try(api.VerbRead, "GET", "/v1/usage/history?namespace="+ns, "")
 				try(api.VerbLogs, "GET", one+"/logs", "")
 				try(api.VerbLogs, "GET", "/v1/namespaces/"+ns+"/routes/none/logs", "")
 				try(api.VerbExec, "POST", one+"/exec", "")
@@ -121,11 +122,13 @@ func listAttempts(s *Server) (all []attempt) {
 			case api.Routes.Name:
 				try(api.VerbRead, "GET", one+"/edges", "")
 				try(api.VerbRead, "GET", one+"/series", "")
+				try(api.VerbRead, "GET", one+"/clients", "")
 				try(api.VerbStatus, "GET", one+"/ask", "")
 			case api.Domains.Name:
 				try(api.VerbRead, "GET", one+"/edges", "")
 			case api.Services.Name:
 				try(api.VerbRead, "GET", one+"/served", "")
+				try(api.VerbRead, "GET", one+"/clients", "")
 			case api.Apps.Name:
 				try(api.VerbRead, "GET", one+"/served", "")
 				try(api.VerbRead, "GET", one+"/series", "")

@@ -406,6 +406,7 @@ func (s *Server) initHandlers() {
 		AskEdges:       s.nodes.AskEdges,
 		ReadTraffic:    s.nodes.ReadTraffic,
 		ReadError:      s.nodes.ReadLoggedError,
+		WarnBelowUse:   s.nodes.WarnBelowUse,
 		ResolveTrust:   s.Vault(0).ResolveTrust, // 0: without a fence token
 		RecordListSize: s.recordListSize,
 		Ended:          s.stopped,

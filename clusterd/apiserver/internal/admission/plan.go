@@ -41,12 +41,17 @@ func (p *Plan) AddRejection(err error) error {
 	return err
 }
 
+// UseChecker returns the warnings of a write that gives an object less than it has used. old is nil for a new object.
+type UseChecker func(by state.Caller, snap *state.Snapshot, old, next *state.Object) ([]api.PlanWarning, error)
+
 // PlanOptions are what a plan uses beyond the state of the cluster.
 type PlanOptions struct {
 	Planner Planner // may be nil: then the plan has no placement
 	// Rehearse completes a tight placement of an app, which the snapshot has with its planned spec.
 	Rehearse     func(ctx context.Context, snap *state.Snapshot, app api.Ref, p *api.PlanPlacement) error
 	ResolveTrust TrustResolver
+	// WarnBelowUse compares a write with the measurements of nodes. It may be nil.
+	WarnBelowUse UseChecker
 	// Replaces is an object of the same kind that is deleted before the write, as in a rename. It may be zero.
 	Replaces api.Ref
 }
@@ -70,6 +75,13 @@ func (a *Admission) PlanWrite(
 		err = p.AddRejection(err)
 	} else if plan := a.Rules.Of(in.Kind).Plan; plan != nil {
 		err = plan(ctx, &run, &p)
+	}
+
+	if err == nil && run.Next != nil && options.WarnBelowUse != nil {
+		var warnings []api.PlanWarning
+
+		warnings, err = options.WarnBelowUse(by, run.Base, run.Old, run.Next)
+		p.Warnings = append(p.Warnings, warnings...)
 	}
 
 	p.markMissing(run.Base, run.by)

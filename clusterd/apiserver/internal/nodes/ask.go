@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"io"
@@ -56,8 +57,13 @@ func (m *Manager) readFromAgent(ctx context.Context, node, path string, out any)
 	return m.readFromAgentWithin(ctx, agentTimeout, node, path, out)
 }
 
-func (m *Manager) readFromAgentWithin(
-	ctx context.Context, timeout time.Duration, node, path string, out any,
+func (m *Manager) readFromAgentWithin(ctx context.Context, timeout time.Duration, node, path string, out any) error {
+	return m.callAgent(ctx, timeout, node, path, nil, out)
+}
+
+// callAgent sends a GET, or a POST if there is a query.
+func (m *Manager) callAgent(
+	ctx context.Context, timeout time.Duration, node, path string, query, out any,
 ) (err error) {
 	defer func() {
 		if err != nil {
@@ -74,8 +80,17 @@ func (m *Manager) readFromAgentWithin(
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
+	method := http.MethodGet
+
+	var body io.Reader
+
+	if query != nil {
+		method = http.MethodPost
+		body = bytes.NewReader(state.Marshal(query))
+	}
+
 	// The client sends through the tunnel that the agent has opened, which has TLS already.
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node+path, nil)
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+node+path, body)
 	if err != nil {
 		return err
 	}

@@ -84,6 +84,17 @@ func (m *Manager) Routes() []httpapi.Route {
 			},
 		},
 		{
+			Pattern:    "GET /v1/usage/history",
+			Permission: api.VerbRead,
+			Serve:      m.serveUsageHistory,
+			Summary:    "Read what apps and namespaces have used. It requires the permission to read pods",
+			Out:        reflect.TypeFor[api.UsageHistory](),
+			Query: []httpapi.Param{
+				{Name: "namespace", Doc: "Only this namespace. Defaults to all whose pods the caller may read."},
+				{Name: "since", Doc: "Length of the period, up to 7d, the default. It is extended to a full hour."},
+			},
+		},
+		{
 			Pattern:    "GET /v1/usage/nodes",
 			Permission: api.VerbRead,
 			Serve:      m.serveNodeUsage,
@@ -320,6 +331,18 @@ func (m *Manager) Routes() []httpapi.Route {
 			Serve:      m.serveServed,
 			Summary:    "Wait up to 20 seconds until the nodes route to the ready pods, and resolve their names",
 			Out:        reflect.TypeFor[api.ServedAnswer](),
+		})
+	}
+
+	for _, k := range []*state.Kind{state.Routes, state.Services} {
+		all = append(all, httpapi.Route{
+			Pattern:    "GET /v1/namespaces/{namespace}/" + k.Info.Plural + "/{name}/clients",
+			Internal:   true,
+			Kind:       k,
+			Permission: api.VerbRead,
+			Serve:      m.serveClients,
+			Summary:    "List the clients of the last day that would miss the object",
+			Out:        reflect.TypeFor[api.RecentClients](),
 		})
 	}
 

@@ -191,7 +191,7 @@ func (m *Manager) sumSeries(
 	// askAll returns the nodes that did not answer. One that cannot have served leaves no gap in the sum of an app or a
 	// route. The series of a machine has no other source, so its node is always named.
 	for _, node := range askAll(nodes, ask, add) {
-		if machine != "" || mayHaveServed(node, window) {
+		if machine != "" || mayHaveServed(node, window.Start()) {
 			unreachable = append(unreachable, node.Meta.Name)
 		}
 	}
@@ -215,15 +215,15 @@ func describeSource(node *api.Node, network api.Network, machine string) series.
 	}
 }
 
-// mayHaveServed reports whether a node may have had pods or requests in the time of a series.
-func mayHaveServed(node *api.Node, window series.Window) bool {
+// mayHaveServed reports whether a node may have had pods or requests since a time.
+func mayHaveServed(node *api.Node, since time.Time) bool {
 	health := node.Status.Health
 
 	switch health.Verdict {
 	case api.VerdictJoining:
 		return false
 	case api.VerdictDead, api.VerdictLeft:
-		return health.Since.After(window.Start())
+		return health.Since.After(since)
 	default:
 		return true
 	}

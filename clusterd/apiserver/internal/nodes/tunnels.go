@@ -59,6 +59,7 @@ type Manager struct {
 	quiet   quietEdges    // edge proxies that had no traffic when they were last asked
 	applied *proxyReports // the revision that each node's proxy has applied
 	usages  usageCache
+	weeks   weekCache
 }
 
 // New returns a Manager.
@@ -66,6 +67,7 @@ func New(c Config) *Manager {
 	return &Manager{
 		Config:  c,
 		applied: newProxyReports(),
+		weeks:   weekCache{byNamespace: map[string]*week{}},
 	}
 }
 

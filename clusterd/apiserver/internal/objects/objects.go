@@ -30,6 +30,7 @@ type Handler struct {
 	Connections  *auth.Connections
 	Planner      admission.Planner // may be nil: then plans contain no placement, and rebalancing is unavailable
 	ResolveTrust admission.TrustResolver
+	WarnBelowUse admission.UseChecker
 	Effects      *effects.Finder
 	EffectsQueue *flowcontrol.Queue
 	Version      string // of this server

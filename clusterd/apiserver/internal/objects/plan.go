@@ -73,6 +73,7 @@ func (h *Handler) planWrite(r *httpapi.Request, raw []byte) (p admission.Plan, r
 			return h.Effects.Rehearse(ctx, snap, app, at)
 		},
 		ResolveTrust: h.ResolveTrust,
+		WarnBelowUse: h.WarnBelowUse,
 		Replaces:     r.Kind.Ref(r.URL.Query().Get("replaces_namespace"), r.URL.Query().Get("replaces")),
 	})
 

@@ -1,0 +1,120 @@
+package usage
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/auth"
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/series"
+)
+
+// Client is what one node has seen of a client of a route or service.
+type Client struct {
+	ref                   api.Ref // zero outside the pod network
+	born                  int64   // see series.Item
+	requests, connections int64
+	last                  time.Time
+}
+
+// ListClients returns the clients of a route or service, and of earlier ones with its name.
+func (s *Sum) ListClients(object api.Ref) []Client { return slices.Clone(s.clients[object]) }
+
+// DescribeClients returns those clients of a route or service that would miss it. Previews and namespaces that expire
+// are meant to go while somebody still looks at them, so theirs have none.
+func DescribeClients(
+	by state.Caller, snap *state.Snapshot, object *state.Object, clients []Client,
+) (list api.RecentClients, err error) {
+	namespace, err := readNamespace(snap, object.Meta.Namespace)
+	if err != nil || namespace.Spec.PreviewOf != "" || namespace.Spec.ExpiresAfter != "" {
+		return list, err
+	}
+
+	sums := map[api.Ref]Client{}
+
+	for _, c := range clients {
+		isCurrent, err := c.isCurrent(snap, object)
+		if err != nil {
+			return list, err
+		}
+
+		if !isCurrent {
+			continue
+		}
+
+		sum := sums[c.ref]
+		sum.requests += c.requests
+		sum.connections = max(sum.connections, c.connections) // pods may have had theirs at different times
+
+		if c.last.After(sum.last) {
+			sum.last = c.last
+		}
+
+		sums[c.ref] = sum
+	}
+
+	byName := func(a, b api.Ref) int { return cmp.Compare(a.String(), b.String()) }
+
+	for _, ref := range slices.SortedFunc(maps.Keys(sums), byName) {
+		var item api.RecentClient
+
+		who := "clients outside the pod network"
+
+		switch {
+		case object.Kind == state.Routes:
+			who = "visitors"
+		case auth.CanRead(by, ref):
+			who = api.Effect{Object: ref}.Subject()
+			item = api.RecentClient{Object: ref, ClaimedFrom: find(snap, ref).Meta.ClaimedFrom}
+		case ref.Name != "":
+			who = "an object that you may not read"
+		}
+
+		sum := sums[ref]
+
+		what := "sent " + count(sum.requests, "request")
+		if sum.requests == 0 {
+			what = "had at least " + count(sum.connections, "connection")
+		}
+
+		item.Message = fmt.Sprintf("%s %s in the last %d hours, most recently %s",
+			who, what, series.ClientHours, sum.last.UTC().Format(dayFormat+" at 15:04 UTC"))
+		list.Items = append(list.Items, item)
+	}
+
+	return list, nil
+}
+
+// isCurrent reports whether a client has used this object, and not an earlier one of its name, and would do so again.
+func (c Client) isCurrent(snap *state.Snapshot, object *state.Object) (bool, error) {
+	if object.Kind == state.Routes {
+		return c.ref == api.Ref{} && c.born == object.Meta.CreatedAt.UnixMilli(), nil
+	}
+
+	owner := find(snap, c.ref)
+
+	switch {
+	case c.last.Before(object.Meta.CreatedAt):
+		return false, nil
+	case owner == nil:
+		return c.ref == api.Ref{}, nil
+	case owner.Kind == state.Routes:
+		route, err := state.View[*api.Route](owner)
+		return err == nil && slices.Contains(route.Effective.ServiceNames(), object.Meta.Name), err
+	}
+
+	// A pod from before the last change of its app or job counts only while it runs: the change may have moved the
+	// program to another service.
+	isCurrent := c.born >= owner.Meta.WrittenAt.UnixMilli()
+
+	snap.EachWhereIn(state.Pods, c.ref.Namespace, "app", c.ref.Name, func(pod *state.Object) bool {
+		isCurrent = isCurrent || (pod.Meta.CreatedAt.UnixMilli() == c.born && !state.PhaseOf(pod).HasEnded())
+		return !isCurrent
+	})
+
+	return isCurrent, nil
+}
