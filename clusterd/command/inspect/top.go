@@ -17,8 +17,8 @@ import (
 )
 
 func (c commands) newTopCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "top", Short: "Show the resource usage of pods and nodes"}
-	cmd.AddCommand(c.newTopPodsCommand(), c.newTopNodesCommand())
+	cmd := &cobra.Command{Use: "top", Short: "Show the resource usage of pods, apps, namespaces and nodes"}
+	cmd.AddCommand(c.newTopPodsCommand(), c.newTopAppsCommand(), c.newTopNamespacesCommand(), c.newTopNodesCommand())
 
 	return cmd
 }
