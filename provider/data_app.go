@@ -106,7 +106,7 @@ func viewApp(a *api.App, pods []*api.Pod) *appView {
 	view := &appView{
 		Namespace: a.Meta.Namespace,
 		Image:     a.Spec.Image,
-		Replicas:  api.Desired(a),
+		Replicas:  api.DesiredResumed(a),
 		Ready:     a.Status.Ready,
 		Updated:   a.Status.Updated,
 		Reason:    string(a.Status.Reason),

@@ -94,7 +94,7 @@ func newAppsData() datasource.DataSource {
 			for _, a := range listAll(ctx, c, api.Apps, v.Namespace, buildLabelFilter(in), diags) {
 				v.Apps[a.Meta.Name] = appListView{
 					Image:    a.Spec.Image,
-					Replicas: api.Desired(a),
+					Replicas: api.DesiredResumed(a),
 					Ready:    a.Status.Ready,
 					Phase:    string(a.Status.Rollout.Phase),
 					Revision: a.Status.Rollout.Revision,

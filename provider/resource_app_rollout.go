@@ -165,6 +165,11 @@ func explainRolloutEnd(ctx context.Context, r *appResource, end follow.RolloutSt
 	switch end.Outcome {
 	case follow.AwaitsPromotion:
 		return newPromotionNotice(end.App)
+	case follow.Paused:
+		m := &end.App.Meta
+
+		return newWarning("App "+formatID(m)+" is paused, so the change has not been tried",
+			"The cluster has stored it, and rolls it out when the namespace is resumed: "+api.ResumeCommand(m.Namespace))
 	case follow.Failed, follow.RolledBack:
 		return explainRollout(end.App, end.Rollout, r.readCauses(ctx, end.App, end.Rollout.Cause)...)
 	}
@@ -203,6 +208,7 @@ func findRolloutProblem(a *api.App) *failure {
 	app := "App " + formatID(&a.Meta)
 
 	switch {
+	case a.Status.IsPaused(): // it has no pods on purpose, and no apply could change that
 	case outcome == follow.AwaitsPromotion:
 		return newPromotionNotice(a)
 	case outcome == follow.RolledBack && isContentRollback(a, rollout):

@@ -75,7 +75,7 @@ func followRoute(ctx context.Context, r *routeResource, route *api.Route) *failu
 // findRouteProblem returns the problem of a route's certificate or services. Apps report their pods.
 func findRouteProblem(route *api.Route) *failure {
 	switch route.Status.Reason {
-	case "", api.ReasonIssuing, api.ReasonPodsNotReady, api.ReasonNoReplicas, api.ReasonSleeping:
+	case "", api.ReasonIssuing, api.ReasonPodsNotReady, api.ReasonNoReplicas, api.ReasonSleeping, api.ReasonPaused:
 		return nil
 	}
 

@@ -110,7 +110,7 @@ func awaitRecovered(ctx context.Context, c *cluster, before *api.App, ready int,
 			progress: formatProgress,
 			advice:   "The " + operation + " itself has succeeded.",
 		}, func(now *api.App) bool {
-			return now.Status.Ready >= min(ready, now.Status.Desired)
+			return now.Status.Ready >= min(ready, api.Desired(now))
 		})
 	}
 

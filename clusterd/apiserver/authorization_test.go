@@ -91,6 +91,10 @@ func listAttempts(s *Server) (all []attempt) {
 					verb = api.VerbStatus
 				}
 
+				if k.Info.Name == api.Namespaces.Name {
+					verb = api.VerbPause
+				}
+
 				try(verb, "PUT", one+"/"+part, `{}`)
 			}
 

@@ -229,6 +229,7 @@ func TestCluster(t *testing.T) {
 	t.Run("follow", func(t *testing.T) { testFollow(t, c) })
 	t.Run("logs of replaced pods", func(t *testing.T) { testReplacedLogs(t, c) })
 	t.Run("rollout", func(t *testing.T) { testRollout(t, c) })
+	t.Run("pause", func(t *testing.T) { testPause(t, c) })
 	t.Run("top", func(t *testing.T) { testTop(t, c) })
 	t.Run("route reissue", func(t *testing.T) { testRouteReissue(t, c) })
 	t.Run("delete used objects", func(t *testing.T) { testDeleteUsed(t, c) })

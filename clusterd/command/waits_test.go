@@ -42,6 +42,8 @@ var calls = map[string]struct {
 	"cluster list":           {local: "files"},
 	"cluster use":            {local: "files"},
 	"cluster forget":         {local: "files"},
+	"pause":                  {args: []string{"default"}},
+	"resume":                 {args: []string{"default"}},
 	"status":                 {},
 	"ps":                     {},
 	"ls":                     {},

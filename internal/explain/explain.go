@@ -111,6 +111,15 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.Summary = cmp.Or(st.Message, "the app is being deleted")
 
 		return x.Explanation
+	case st.IsPaused():
+		x.State = api.StatePaused
+		x.Summary = describePaused(a.Meta.Namespace)
+
+		if st.ObservedGeneration < a.Meta.Generation {
+			x.Summary += fmt.Sprintf("; generation %d rolls out then", a.Meta.Generation)
+		}
+
+		return x.Explanation
 	case st.ObservedGeneration < a.Meta.Generation:
 		// This comes before the phases, because the status still describes the previous rollout.
 		x.State = api.StateProgressing
@@ -189,6 +198,11 @@ func App(a *api.App, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x.addLoggedError(pods)
 
 	return x.Explanation
+}
+
+// describePaused returns the summary of an object with the state paused.
+func describePaused(namespace string) string {
+	return "its namespace is paused until somebody runs " + api.ResumeCommand(namespace)
 }
 
 // describePreviousPods returns a clause that counts the ready pods of other revisions, or "" if there are none.
@@ -272,6 +286,11 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 		x.Summary = cmp.Or(st.Message, "the job is being deleted")
 
 		return x.Explanation
+	case st.Reason == api.ReasonPaused:
+		x.State = api.StatePaused
+		x.Summary = describePaused(j.Meta.Namespace)
+
+		return x.Explanation
 	case run.Phase == api.RunRunning:
 		x.State = api.StateProgressing
 		x.Summary = fmt.Sprintf("run %s is in progress: %d of %d pods succeeded",
@@ -349,6 +368,11 @@ func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies
 		const fix = "Create it, or correct apps of the service."
 
 		x.addWarning(newCause(x.Object, s.Status.Reason, s.Status.Message, fix))
+	case s.Status.Reason == api.ReasonPaused:
+		x.State = api.StatePaused
+		x.Summary = describePaused(s.Meta.Namespace)
+
+		return x.Explanation
 	case s.Status.Reason == api.ReasonSleeping:
 		x.Summary = s.Status.Message + "; other connections are refused until then"
 	case s.Status.Reason == api.ReasonNoReplicas:

@@ -18,9 +18,28 @@ func ListNotes(objects []api.Any, now time.Time) (notes []api.Note) {
 				notes = append(notes, api.Note{Object: a.Ref(), Message: message})
 			}
 		}
+
+		if ns, isNamespace := o.(*api.Namespace); isNamespace && ns.Status.Pause.Phase != "" {
+			notes = append(notes, api.Note{Object: ns.Ref(), Message: describePause(ns)})
+		}
 	}
 
 	return notes
+}
+
+func describePause(ns *api.Namespace) string {
+	pause := ns.Status.Pause
+
+	message := fmt.Sprintf("is %s since %s", pause.Phase, pause.Since.UTC().Format(time.RFC3339))
+	if pause.Message != "" {
+		message += ": " + pause.Message
+	}
+
+	if pause.Phase == api.Paused {
+		message += ". To resume it: " + api.ResumeCommand(ns.Meta.Name)
+	}
+
+	return message
 }
 
 func listAppNotes(a *api.App, now time.Time) (notes []string) {

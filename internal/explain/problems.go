@@ -120,6 +120,10 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		case *api.Notification:
 			report.add(api.Notifications, meta, findNotificationProblem(o, cluster.IsPassive))
 		case *api.Job:
+			if o.Status.Reason == api.ReasonPaused { // it cannot run, so nothing could end a problem
+				continue
+			}
+
 			report.add(api.Jobs, meta, cmp.Or(findJobProblem(o), describeCannotHeal(o.Status.CannotHeal, "run")))
 			report.add(api.Jobs, meta, findHeldSecretProblem(o.Status.SecretWaits, now))
 		case *api.Route:
@@ -626,7 +630,7 @@ func findNoEdgeProblem(cluster Cluster, byName map[string]*api.Node) *api.Proble
 func findRouteProblem(r *api.Route) *api.Problem {
 	switch r.Status.Reason {
 	case "", api.Deref(r.Status.Issuance).Reason,
-		api.ReasonSleeping, api.ReasonNoReplicas, api.ReasonPodsNotReady, api.ReasonDeleting:
+		api.ReasonSleeping, api.ReasonPaused, api.ReasonNoReplicas, api.ReasonPodsNotReady, api.ReasonDeleting:
 		// These states are intended, or belong to the certificate or the app. So only failed requests count.
 		return findRequestsProblem(r)
 	}

@@ -90,8 +90,9 @@ func (g Protections) checkAuthService(namespace, at string, auth api.RouteAuth) 
 		return newRouteProblem(at+".port", newCause(ref, api.ReasonPortMissing, message, ""))
 	}
 
-	// A request wakes a sleeping app.
-	if service.Status.Endpoints > 0 || service.Status.Reason == api.ReasonSleeping {
+	// A request wakes a sleeping app. A paused one is a problem only for the routes of other namespaces.
+	isPaused := service.Status.Reason == api.ReasonPaused && ref.Namespace == namespace
+	if service.Status.Endpoints > 0 || service.Status.Reason == api.ReasonSleeping || isPaused {
 		return RouteProblem{}
 	}
 

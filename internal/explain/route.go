@@ -72,7 +72,7 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		switch {
 		case problem.Reason == api.ReasonPodsNotReady && slices.ContainsFunc(s.Pods, isPodOfService):
 			state = api.StateProgressing // unless addPods finds a problem
-		case problem.Reason == api.ReasonNoReplicas:
+		case problem.Reason == api.ReasonNoReplicas, problem.Reason == api.ReasonPaused:
 			state = api.StateHealthy // as declared
 		}
 
@@ -120,6 +120,12 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x.addFailingRoute(r)
 	x.addChecked(pods)
 	x.addLoggedError(pods)
+
+	isPaused := func(c api.ObjectCause) bool { return c.Reason == api.ReasonPaused }
+	if x.State == api.StateHealthy && slices.ContainsFunc(x.Causes, isPaused) {
+		x.State = api.StatePaused
+		x.Summary = "visitors of " + r.Effective.URL() + " get a page that says so"
+	}
 
 	return x.Explanation
 }
@@ -502,6 +508,9 @@ func checkService(ref api.Ref, service *api.Service, rule api.RoutePath) api.Obj
 	// A sleeping app needs no endpoints, because the next request wakes it.
 	case status.Endpoints > 0, reason == api.ReasonSleeping:
 		return api.ObjectCause{}
+	case reason == api.ReasonPaused:
+		return newCause(ref, reason, "namespace "+ref.Namespace+" is paused",
+			"To resume it: "+api.ResumeCommand(ref.Namespace))
 	case reason == api.ReasonPodsNotReady:
 		return newCause(ref, reason, "service "+ref.Name+" has no ready pod", details)
 	default:

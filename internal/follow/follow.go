@@ -25,6 +25,7 @@ const (
 	Superseded      Outcome = "superseded"       // a newer change or request has replaced it
 	Unused          Outcome = "unused"           // the app no longer uses the changed config or secret
 	Held            Outcome = "held"             // the app gets the changed secret later, see api.ReleasedKey
+	Paused          Outcome = "paused"           // the app is paused with its namespace, and gets the change later
 	Deleted         Outcome = "deleted"          // the object no longer exists, or is being deleted
 
 	// After these, the change continues in the cluster.

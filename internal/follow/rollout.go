@@ -102,7 +102,7 @@ func OfGeneration(generation int64) RolloutSelector {
 
 		switch observed := app.Status.ObservedGeneration; {
 		case observed < generation:
-			return nil, Ongoing
+			return judgeRollout(app, nil)
 		case observed > generation && rollout == nil: // it was replaced before the controller saw it
 			return nil, Superseded
 		}
@@ -137,7 +137,7 @@ func AfterHolds(selected RolloutSelector) RolloutSelector {
 	return func(app *api.App) (*api.Rollout, Outcome) {
 		rollout, outcome := selected(app)
 		if outcome == Done && len(app.Status.SecretWaits) > 0 {
-			return nil, Ongoing
+			return judgeRollout(app, nil)
 		}
 
 		return rollout, outcome
@@ -172,6 +172,10 @@ func OfNumber(number int64) RolloutSelector {
 
 // judgeRollout returns a rollout of an app with its outcome. rollout is nil if it has not started.
 func judgeRollout(app *api.App, rollout *api.Rollout) (*api.Rollout, Outcome) {
+	if app.Status.IsPaused() && !api.Deref(rollout).Phase.Terminal() {
+		return rollout, Paused
+	}
+
 	switch api.Deref(rollout).Phase {
 	case api.RolloutComplete:
 		return rollout, Done

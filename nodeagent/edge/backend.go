@@ -44,6 +44,8 @@ type backendApp struct {
 	clients *netpolicy.List // parsed from target; nil allows all
 	ports   []uint16        // that its pods have, or will have after a wake
 	since   int64           // version of the table with which the backend has got this app
+
+	isPaused bool
 }
 
 func (b *backend) appName() string { return api.Deref(b.app.Load()).target.App }
@@ -106,6 +108,10 @@ func (b *backend) update(s serviceState, version int64, isOnLoopback bool) []rem
 	// Change a copy, because requests in progress still read the previous value.
 	app := new(api.Deref(b.app.Load()))
 	app.ports = listPorts(targets, holdPort)
+
+	// This is read from the status of the service, because older nodes would report a new field of the endpoints as a
+	// problem. At a resume, the hold can arrive first.
+	app.isPaused = s.service.Status.Reason == api.ReasonPaused && holdPort == 0
 
 	if app.target.App != settings.Target.App {
 		app.since = version

@@ -177,6 +177,11 @@ var (
 		reason:  string(api.ReasonNoReadyPods),
 		message: "The service has no ready pod.",
 	}
+	errPaused = &failure{
+		status:  http.StatusServiceUnavailable,
+		reason:  string(api.ReasonPaused),
+		message: "This site is paused. It will be back when its owners resume it.",
+	}
 	errOverloaded = &failure{
 		status:  http.StatusServiceUnavailable,
 		reason:  "overloaded",

@@ -54,6 +54,11 @@ func (p *Proxy) askAuthService(ctx context.Context, w *response, req *request, m
 		return errAccessDenied
 	}
 
+	// For the route of another namespace, a paused auth service is an outage.
+	if errors.Is(err, errPaused) && m.rule.authService.service.namespace == m.route.namespace {
+		return errPaused
+	}
+
 	if err != nil {
 		return failAuth(req.in, fmt.Errorf("ask the auth service %s: %w", auth.Service, err))
 	}

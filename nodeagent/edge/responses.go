@@ -184,6 +184,8 @@ func (s *sender) judgeAttempt(ctx context.Context, began time.Time, a attempt) a
 	case failed == nil:
 		status = a.resp.StatusCode
 		c.Outcome, reason = judgeAnswer(s.req, a.resp)
+	case failed == errPaused:
+		return attemptCount{}
 	case !isServerError(failed.status), upstream.IsOutOfReach(a.err), failed == errOverloaded, failed == errDraining:
 		return attemptCount{} // the fault of the client, of a node, or of this edge
 	default:
@@ -229,6 +231,8 @@ func (p *Proxy) recordResponse(w *response, sent delivery, failed *failure) {
 	}
 
 	switch {
+	case failed == errPaused:
+		return // its owners want that
 	// errDraining is a deliberate 503 from a node that is being drained or stopped, and no fault of the route.
 	case failed != nil && failed != errDraining && isServerError(failed.status):
 		result.Outcome, result.Example = responses.Failed, describeRequest(req, sent, 0, api.Reason(failed.reason))

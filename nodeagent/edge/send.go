@@ -428,6 +428,8 @@ func (p *podPicker) pickPod(b *backend, prefer upstream.Preference, failed []*up
 	switch {
 	case app == nil:
 		return nil, errServiceMissing
+	case pod == nil && app.isPaused:
+		return nil, errPaused
 	case pod == nil:
 		return nil, errNoReadyPods
 	case !p.hasAccess(app, pod.Address.Port()):

@@ -58,6 +58,20 @@ func (f *fixture) expectWake(service string) {
 	}
 }
 
+func TestPausedAppHasAPage(t *testing.T) {
+	f := start(t)
+	f.setRoute("shop", `"service": "web"`)
+
+	putService(&f.state, "web")
+	f.state.Services[0].Status.Reason = api.ReasonPaused
+	f.proxy.Update(f.state)
+
+	f.expect("GET / -> 503 | Clusterd-Error: paused | Cache-Control: no-store")
+
+	f.setService("web", f.startPod("web", echo))
+	f.expect("GET / -> 200")
+}
+
 func TestRequestsWaitForSleepingApp(t *testing.T) {
 	forEachProtocol(t, func(_ *testing.T, f *fixture) {
 		f.setSleepingService("web")

@@ -20,7 +20,7 @@ type ServiceSink interface {
 	// Reset replaces all services and endpoints. revision is 0 if they were read from disk.
 	Reset(services []*api.Service, endpoints []*api.Endpoints, revision int64)
 	// Service takes in a put or delete. A bookmark follows when the sink has all changes up to its revision.
-	// Of the status, only the part external is up to date.
+	// Of the status, only the part external is up to date, and whether the reason is paused.
 	Service(api.WatchEvent[*api.Service])
 	// Endpoints is like Service, for endpoint slices. The revision of its bookmarks includes the services.
 	Endpoints(api.WatchEvent[*api.Endpoints])

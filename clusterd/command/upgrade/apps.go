@@ -101,7 +101,7 @@ func (o operator) awaitApps(ctx context.Context, before []*api.App) error {
 				return "", err
 			}
 
-			want := min(previous.Status.Ready, app.Status.Desired)
+			want := min(previous.Status.Ready, api.Desired(app))
 			if app.Status.Ready >= want {
 				return "", nil
 			}

@@ -202,6 +202,10 @@ func (a *appCommand) reportResult(end follow.RolloutState) error {
 
 		a.printChecks(end)
 
+		if app.Status.IsPaused() {
+			fmt.Fprintf(out, "%s is %s\n", app.Ref(), app.Status.Message)
+		}
+
 		if missing := app.Status.Missing; missing != nil {
 			fmt.Fprintf(warnings, "%s: %s\n", app.Ref(), missing.Message)
 		}
@@ -213,6 +217,8 @@ func (a *appCommand) reportResult(end follow.RolloutState) error {
 	case follow.AwaitsPromotion:
 		fmt.Fprintln(out, app.Status.Message)
 		a.printChecks(end)
+	case follow.Paused:
+		fmt.Fprintf(out, "%s: the rollout waits, because the app is %s\n", app.Ref(), app.Status.Message)
 	case follow.Failed, follow.RolledBack:
 		return errors.New(formatFailure(app, end.Rollout))
 	default:
@@ -238,6 +244,8 @@ func explainEarlyEnd(object api.Ref, process string, outcome follow.Outcome, err
 	switch outcome {
 	case follow.Deleted:
 		return fmt.Errorf("%s was deleted", object)
+	case follow.Paused:
+		return fmt.Errorf("%s: %s waits, because the app is %s", object, process, api.DescribePause(object.Namespace))
 	case follow.Superseded:
 		return fmt.Errorf("%s: %s was superseded by a newer change or request", object, process)
 	default:

@@ -1,5 +1,5 @@
 // Package workload has the commands that change apps and run jobs: run, rollout, restart,
-// scale, set, secret, job and route.
+// scale, pause, resume, set, secret, job and route.
 package workload
 
 import (
@@ -30,6 +30,8 @@ func Commands(env *cli.Env) []*cobra.Command {
 		c.newRollbackCommand(),
 		c.newRestartCommand(),
 		c.newScaleCommand(),
+		c.newPauseCommand(),
+		c.newResumeCommand(),
 		c.newSetCommand(),
 		c.newSecretCommand(),
 		c.newJobCommand(),

@@ -219,6 +219,10 @@ func (a *appCommand) awaitRollback(ctx context.Context, written *api.App, aborte
 		current := app.Status.Rollout
 		isOfAbort := current.Number == aborted.Number || current.IsRollback()
 
+		if app.Status.IsPaused() {
+			return follow.Paused
+		}
+
 		if isOfAbort && current.Phase == api.RolloutInProgress {
 			a.SetWaiting(fmt.Sprintf("the rollback of %s: %s", app.Ref(), cmp.Or(app.Status.Message, "requested")))
 			return follow.Ongoing

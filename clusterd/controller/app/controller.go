@@ -96,6 +96,7 @@ func listSources() []reconcile.Source {
 		reconcile.On(api.Volumes, listAppsOfMove),
 		workload.OnNodes(listAppsOfNode),
 		reconcile.OnChange(api.Namespaces, workload.SelectPolicy, listPerNodeApps),
+		onPause,
 	}
 }
 

@@ -48,7 +48,9 @@ type measurement struct {
 
 // needsDemand reports whether the plan of an app depends on the next measurement. A sleeping app without pods
 // waits for a wake instead.
-func needsDemand(app *api.App) bool { return app.Effective.FollowsDemand() && app.Status.Desired > 0 }
+func needsDemand(app *api.App) bool {
+	return app.Effective.FollowsDemand() && app.Status.Desired > 0 && !app.Status.IsPaused()
+}
 
 // newLoop returns the loop that measures while an app needs it. One measurement covers all apps, so the only key of the
 // loop is a reference without a name.

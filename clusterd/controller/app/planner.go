@@ -18,6 +18,20 @@ func ComputePlan(app *api.App, s workload.State) Plan {
 		return planDeletion(app, s)
 	}
 
+	// The volumes of all namespaces may need a CSI driver, so it keeps running.
+	if s.Namespace.Pause.Stops(app.Meta.Name) && app.Effective.Driver == nil {
+		return planPause(app, s)
+	}
+
+	if app.Status.IsPaused() || app.Status.IsResuming() {
+		return planResume(app, s)
+	}
+
+	return planRunning(app, s)
+}
+
+// planRunning is ComputePlan for an app that is neither deleted nor paused.
+func planRunning(app *api.App, s workload.State) Plan {
 	// What should run, what does run, and what has to leave its node?
 	goal := chooseGoal(app, s)
 	pods := classifyPods(goal, s)

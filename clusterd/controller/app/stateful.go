@@ -205,11 +205,12 @@ func (m *stateful) listVacant() (vacant []int) {
 	return vacant
 }
 
-// listDue returns the vacant ordinals that may get a pod now. In a rollout of an ordered app, an ordinal waits
-// until the new pods of smaller ones are ready. It does not wait for older pods, because one that is stuck must
+// listDue returns the vacant ordinals that may get a pod now. In a rollout or resume of an ordered app, an ordinal
+// waits until the new pods of smaller ones are ready. It does not wait for older pods, because one that is stuck must
 // not block the others.
 func (m *stateful) listDue() []int {
-	if m.rollout.Phase != api.RolloutInProgress || !m.isOrdered() {
+	isStarting := m.rollout.Phase == api.RolloutInProgress || m.app.Status.IsResuming()
+	if !isStarting || !m.isOrdered() {
 		return m.listVacant()
 	}
 

@@ -52,7 +52,7 @@ type usageSample struct {
 // isAutoscaled reports whether an app is measured. A sleeping one has nothing to measure but the gauge that wakes it.
 func isAutoscaled(app *api.App) bool {
 	hasLoad := !app.Status.IsSleeping() || app.Effective.Metric() != nil
-	return app.Effective.Scale != nil && !app.Meta.IsDeleting() && hasLoad
+	return app.Effective.Scale != nil && !app.Meta.IsDeleting() && !app.Status.IsPaused() && hasLoad
 }
 
 // chooseScaleInterval returns the time between two measurements of an app, or 0 if it needs none.

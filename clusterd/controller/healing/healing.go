@@ -86,7 +86,9 @@ func selectOfApp(a *api.App) any {
 		replicas = 0 // each step of a rollout changes the number, and its end causes a check anyway
 	}
 
-	return []any{a.Meta.Generation, st.Desired, replicas, st.Rollout.Number, st.Rollout.Phase, st.Rollout.HeldSince}
+	ro := &st.Rollout
+
+	return []any{a.Meta.Generation, st.Desired, replicas, ro.Number, ro.Phase, ro.HeldSince, st.IsPaused()}
 }
 
 func selectOfJob(j *api.Job) any { return []any{j.Meta.Generation, j.Status.LastRun().Phase} }
@@ -158,9 +160,9 @@ func writeProblems(ctx context.Context, r *reconcile.Request, causes map[api.Ref
 
 // needsHealing reports whether an app is checked. One that was never healthy is not: the status of its first rollout
 // shows the problem, and it may only wait for objects of the same apply. An app that wants no pod, such as a per_node
-// app without nodes, has none to replace.
+// app without nodes, has none to replace. Neither has a paused one.
 func needsHealing(app *api.App) bool {
-	return app.Status.LastHealthy() != nil && api.DesiredAwake(app) > 0
+	return app.Status.LastHealthy() != nil && api.DesiredAwake(app) > 0 && !app.Status.IsPaused()
 }
 
 // updateProblem returns the problem for a cause, or nil for the zero value. previous may be nil.

@@ -34,6 +34,7 @@ func NewLoop(now func() time.Time) reconcile.Loop {
 		Watch: append(workload.OnContents(listUsers),
 			reconcile.Each(api.Jobs),
 			reconcile.OnActivation(api.Jobs),
+			reconcile.OnChange(api.Namespaces, selectPause, listJobsOfPaused),
 			reconcile.OwnerOf(api.Pods, api.Jobs, func(p *api.Pod) string { return p.Spec.Job }),
 			workload.OnNodes(listJobsOfNode),
 		),
@@ -41,6 +42,17 @@ func NewLoop(now func() time.Time) reconcile.Loop {
 			return reconcileJob(ctx, r, now())
 		},
 	}
+}
+
+func selectPause(ns *api.Namespace) any { return ns.Status.SkipsSchedules() }
+
+// listJobsOfPaused also gets the previous state of a namespace, which covers the end of a pause.
+func listJobsOfPaused(snap *reconcile.Snapshot, ns *api.Namespace) []api.Ref {
+	if !ns.Status.SkipsSchedules() {
+		return nil
+	}
+
+	return reconcile.ListRefs(api.Jobs, reconcile.List(snap, api.Jobs, ns.Meta.Name)...)
 }
 
 func listJobsOfNode(snap *reconcile.Snapshot, n *api.Node) (refs []api.Ref) {

@@ -205,6 +205,10 @@ func (p *planner) describeStatus() (reason api.Reason, message string) {
 		return api.ReasonSkippedSuspend, "suspended: runs start only on request"
 	}
 
+	if p.spec.Schedule != "" && p.state.Namespace.SkipsSchedules() {
+		return api.ReasonPaused, api.DescribePause(p.job.Meta.Namespace)
+	}
+
 	if p.spec.Schedule != "" && p.isPassive() {
 		return api.ReasonClusterPassive, passiveMessage
 	}

@@ -212,6 +212,9 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 	case !tick.IsZero() && api.Deref(p.spec.Suspend):
 		p.skipRun(name, tick, api.ReasonSkippedSuspend, "the job is suspended")
 		return false
+	case !tick.IsZero() && p.state.Namespace.SkipsSchedules():
+		p.skipRun(name, tick, api.ReasonPaused, "the namespace is paused")
+		return false
 	case !tick.IsZero() && p.isPassive():
 		p.skipRun(name, tick, api.ReasonClusterPassive, passiveMessage)
 		return false
@@ -306,7 +309,11 @@ func (p *planner) skipRun(name string, tick time.Time, reason api.Reason, messag
 	}
 
 	p.status.Runs = append([]api.Run{run}, p.status.Runs...)
-	p.addWarning(api.ReasonRunSkipped, "run %s is skipped (%s): %s", name, reason, message)
+
+	// A nightly pause would otherwise warn each night.
+	if reason != api.ReasonPaused {
+		p.addWarning(api.ReasonRunSkipped, "run %s is skipped (%s): %s", name, reason, message)
+	}
 }
 
 // cancelRun ends a run at the request of a user, or because another one replaces it.

@@ -1,5 +1,5 @@
-// Package namespace reports what namespaces use of their quota, deletes those that have expired, and
-// empties deleted namespaces.
+// Package namespace reports what namespaces use of their quota, pauses and resumes them, deletes those that have
+// expired, and empties deleted namespaces.
 //
 // A leader deletes an expired namespace only after it has warned for a while by its monotonic clock. That covers a long
 // shutdown, a restore and a clock that jumps.
@@ -156,7 +156,7 @@ func NewLoop() reconcile.Loop {
 	watch := []reconcile.Source{
 		reconcile.Each(api.Namespaces),
 		onMember(api.EndpointSlices, isDeleting),
-		onMember(api.Pods, isDeleting),
+		onMember(api.Pods, func(ns *api.Namespace) bool { return isDeleting(ns) || isChangingPause(ns) }),
 		onMember(api.Domains, func(*api.Namespace) bool { return true }),
 		reconcile.On(api.Pods, func(snap *reconcile.Snapshot, pod *api.Pod) []api.Ref {
 			return reconcile.If(isChargedByPods(snap, pod), api.Namespaces.Ref("", pod.Meta.Namespace))
@@ -209,6 +209,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	p := computePlan(listObjects(r.Snapshot, r.Ref.Name))
 	p.status.Used = ns.Status.Used
 	p.status.ExpiresAt = ns.Status.ExpiresAt
+	p.status.Intent = ns.Status.Intent
+	p.status.Pause = planPause(r.Snapshot, ns, api.Now()) // a protected object can hold up the deletion for long
 
 	r.LogPlan(p)
 
@@ -230,8 +232,8 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	return recheckInterval, batch.Apply(ctx, r, writes)
 }
 
-// reconcileActive deletes a namespace that has expired. Otherwise it reports its usage and its expiry, which also
-// removes the message of a deletion that was cancelled.
+// reconcileActive deletes a namespace that has expired. Otherwise it reports its usage, expiry and pause, which
+// also removes the message of a deletion that was cancelled.
 func (c *controller) reconcileActive(
 	ctx context.Context, r *reconcile.Request, ns *api.Namespace,
 ) (requeueAfter time.Duration, err error) {
@@ -240,6 +242,8 @@ func (c *controller) reconcileActive(
 
 	// PassiveSince marks a restored cluster that is not yet activated. The API server sets it, so it is carried over.
 	status.PassiveSince = ns.Status.PassiveSince
+	status.Intent = ns.Status.Intent
+	status.Pause = planPause(r.Snapshot, ns, api.Now())
 
 	if e.isDue {
 		refusal, err := expire(ctx, r, ns)

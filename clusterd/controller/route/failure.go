@@ -139,7 +139,8 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 		reason = responses.LastFailure.Reason
 	}
 
-	if reason == api.ReasonNoReadyPods && route.Status.Reason != api.ReasonPodsNotReady {
+	lacksPodsAsDeclared := reason == api.ReasonNoReadyPods && route.Status.Reason != api.ReasonPodsNotReady
+	if lacksPodsAsDeclared || route.Status.Reason == api.ReasonPaused {
 		return api.RouteFailure{}
 	}
 

@@ -29,7 +29,8 @@ func isRebooting(n *api.Node) bool { return api.Deref(n.Effective.Drain).Reboot 
 
 // canAwaitPods reports whether an app has worked before, and should have a pod. The app may be nil.
 func canAwaitPods(app *api.App) bool {
-	return app != nil && !app.Meta.IsDeleting() && app.Status.LastHealthy() != nil && api.DesiredAwake(app) > 0
+	isWanted := app != nil && !app.Meta.IsDeleting() && !app.Status.IsPaused() && api.DesiredAwake(app) > 0
+	return isWanted && app.Status.LastHealthy() != nil
 }
 
 // isReleasing reports whether a rollout replaces the revision of an app now. A pod is on its way for all that time,
@@ -135,7 +136,7 @@ func listWaitingServices(snap *reconcile.Snapshot, _ *api.Node) (refs []api.Ref)
 // withHold returns the spec of a service's slices with the ports for which edges hold requests, if they should.
 // isServed means that the service has a ready pod, and awaitsPod that one is on its way. The app may be nil.
 func withHold(spec api.EndpointsSpec, svc *api.Service, app *api.App, isServed, awaitsPod bool) api.EndpointsSpec {
-	if app == nil || app.Meta.IsDeleting() {
+	if app == nil || app.Meta.IsDeleting() || app.Status.IsPaused() {
 		return spec
 	}
 

@@ -128,7 +128,7 @@ func newSliceSpec(svc *api.Service, app *api.App, target api.EndpointsTarget) ap
 		spec.ServiceRevision = svc.Meta.Revision
 	}
 
-	if app == nil || app.Meta.IsDeleting() {
+	if app == nil || app.Meta.IsDeleting() || app.Status.IsPaused() {
 		return spec
 	}
 
@@ -192,6 +192,8 @@ func describeNoEndpoints(svc *api.Service, app *api.App, pods []*api.Pod) (reaso
 		return api.ReasonAppMissing, fmt.Sprintf("there is no app %s in namespace %s", name, svc.Meta.Namespace)
 	case app.Meta.IsDeleting():
 		return api.ReasonDeleting, fmt.Sprintf("app %s is being deleted", name)
+	case app.Status.IsPaused():
+		return api.ReasonPaused, "app " + name + " is " + api.DescribePause(svc.Meta.Namespace)
 	case app.Status.IsSleeping():
 		return api.ReasonSleeping, fmt.Sprintf("app %s is sleeping; the next request through a route wakes it", name)
 	case api.DesiredAwake(app) == 0:

@@ -83,6 +83,8 @@ func Await(
 		case state == api.StateHealthy:
 			warning := probeRoute(ctx, c, x)
 			return Result{Answers: true, Problems: strings.TrimSpace(result.Problems + "\n\n" + warning)}, nil
+		case state == api.StatePaused:
+			return Result{Answers: true, Problems: result.Problems}, nil
 		case state == api.StateFailing, state == api.StateWaiting && waiter.IdleSince(since) >= parallelWait:
 			return result, nil
 		case waitsForEdges && time.Since(since) >= edgeWait:

@@ -68,6 +68,10 @@ var finalRejections = map[string]int{
 	"checkRolesExist":          1,
 	"checkRolesNameNamespaces": 1,
 
+	// Only a person ends a pause, and Terraform begins none.
+	"checkPause":        2,
+	"RefuseWhilePaused": 1,
+
 	// Terraform does not run one-off commands.
 	"checkOneOff": 4,
 	"buildOneOff": 1,

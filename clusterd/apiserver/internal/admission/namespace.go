@@ -28,7 +28,8 @@ func NewNamespaceRules(admitBackup func(*Txn, *state.Object, *api.Namespace) err
 			return admitBackup(t, old, ns)
 		}),
 		Keep:        keepDefaultNamespace,
-		CheckStatus: keepPassiveSince,
+		PartVerbs:   map[string]api.Verb{intentPart: api.VerbPause},
+		CheckStatus: checkNamespaceStatus,
 		CheckDeletion: func(t *Txn, old *state.Object, d Deletion) (bool, error) {
 			// false: the namespace is not removed at once, because a controller first cleans up its objects.
 			return false, checkNamespaceDeletion(t, old, d.Force)

@@ -226,6 +226,7 @@ func (r *RuleSet) newDeployerRole() api.RoleSpec {
 			"domains":  allowEverywhere([]string{api.Domains.Plural}, api.VerbDelete),
 			"images":   allowEverywhere([]string{api.Images.Plural}, api.VerbLoad),
 			"previews": allowEverywhere([]string{api.Namespaces.Plural}, api.VerbPreview),
+			"pause":    allowEverywhere([]string{api.Namespaces.Plural}, api.VerbPause),
 		},
 	}
 }

@@ -23,9 +23,12 @@ import (
 // knownFields has the fields that a server knows, by the name of each declared kind.
 type knownFields map[string]wire.Fields
 
+// namespaceIntent is the entry of knownFields for what users can request of a namespace.
+const namespaceIntent = "NamespaceIntent"
+
 // encodeOwnFields returns the JSON of this version's knownFields.
 var encodeOwnFields = sync.OnceValue(func() []byte {
-	known := knownFields{}
+	known := knownFields{namespaceIntent: wire.FieldsOf(reflect.TypeFor[api.NamespaceIntent]())}
 
 	for _, k := range api.Kinds {
 		if info := k.Info(); !info.Derived {
@@ -56,9 +59,27 @@ func RegisterFields(ctx context.Context, s store.Store, server string) error {
 	return nil
 }
 
-// checkServersKnow refuses an object of a declared kind if another server does not know one of its fields. A dead
-// server counts, because it may return.
-func checkServersKnow(t *Txn, o *state.Object) (err error) {
+// checkServersKnow refuses an object of a declared kind if another server does not know one of its fields.
+func checkServersKnow(t *Txn, o *state.Object) error {
+	path := ""
+
+	// A server has no controller and no rules for a kind that it does not know, so it does its objects no harm.
+	older, err := findOlderServer(t, func(known knownFields) bool {
+		path = known[o.Kind.Info.Name].FindUnknown(o.Encode())
+		return path != ""
+	})
+	if err != nil || older == nil {
+		return err
+	}
+
+	return state.InvalidField(o.Ref(), path,
+		"server %s (version %s) does not know this field of version %s: upgrade all servers first",
+		older.Meta.Name, older.Status.Version, t.admission.Version)
+}
+
+// findOlderServer returns the first server that lacks something among the fields that it knows, or nil. A dead server
+// counts, because it may return.
+func findOlderServer(t *Txn, lacks func(knownFields) bool) (older *api.Server, err error) {
 	t.Base().Each(state.Servers.Prefix(""), "", func(server *state.Object) bool {
 		registered := t.Peek(state.FieldsPrefix + server.Meta.Name)
 		if registered == nil || bytes.Equal(registered.Value, encodeOwnFields()) {
@@ -66,25 +87,14 @@ func checkServersKnow(t *Txn, o *state.Object) (err error) {
 		}
 
 		var known knownFields
-		if err = wire.Unmarshal(registered.Value, &known); err != nil {
-			return false
+		if err = wire.Unmarshal(registered.Value, &known); err == nil && lacks(known) {
+			older, err = state.View[*api.Server](server)
 		}
 
-		// A server has no controller and no rules for a kind that it does not know, so it does its objects no harm.
-		path := known[o.Kind.Info.Name].FindUnknown(o.Encode())
-		if path == "" {
-			return true
-		}
-
-		older, _ := state.View[*api.Server](server) // without it, the message lacks only the version
-		err = state.InvalidField(o.Ref(), path,
-			"server %s (version %s) does not know this field of version %s: upgrade all servers first",
-			server.Meta.Name, api.Deref(older).Status.Version, t.admission.Version)
-
-		return false
+		return older == nil && err == nil
 	})
 
-	return err
+	return older, err
 }
 
 // checkNodesKnow refuses an object that gains a field which a node does not know. The node would serve a service or

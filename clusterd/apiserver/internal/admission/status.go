@@ -156,7 +156,7 @@ func mergeStatus(old, next json.RawMessage, parts []string, part string) (json.R
 // the rest of the status.
 func (r *Rules) VerbOfPart(part string) api.Verb {
 	if part == intentPart {
-		return api.VerbWrite
+		return cmp.Or(r.PartVerbs[part], api.VerbWrite)
 	}
 
 	return cmp.Or(r.PartVerbs[part], api.VerbStatus)

@@ -207,6 +207,17 @@ func findRequest(old, next json.RawMessage) api.ChangeVerb {
 		return ""
 	}
 
+	// A resume removes the field, so the table cannot have it.
+	paused := []string{"intent", "paused"}
+	wasPaused, isPaused := string(getField(old, paused)) == "true", string(getField(next, paused)) == "true"
+
+	switch {
+	case isPaused && !wasPaused:
+		return api.ChangePause
+	case wasPaused && !isPaused:
+		return api.ChangeResume
+	}
+
 	for _, r := range requests {
 		requested := getField(next, r.path)
 		if len(requested) > 0 && !state.SameJSON(getField(old, r.path), requested) {

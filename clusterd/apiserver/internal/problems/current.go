@@ -145,6 +145,11 @@ func search(snap *state.Snapshot, now time.Time) (*result, error) {
 		return nil, err
 	}
 
+	namespaces, err := readObjects(snap, []api.AnyKind{api.Namespaces})
+	if err != nil {
+		return nil, err
+	}
+
 	cluster := explain.Cluster{Objects: objects, IsPassive: snap.IsPassive(), Network: &network.Effective}
 	report := explain.ListProblems(cluster, now)
 
@@ -158,7 +163,7 @@ func search(snap *state.Snapshot, now time.Time) (*result, error) {
 	found.objects = len(objects)
 	found.report = report
 	found.states = report.ListStates(objects)
-	found.notes = explain.ListNotes(objects, now)
+	found.notes = append(explain.ListNotes(namespaces, now), explain.ListNotes(objects, now)...)
 
 	return found, nil
 }

@@ -1,6 +1,7 @@
 package problems
 
 import (
+	"cmp"
 	"maps"
 	"net/http"
 	"reflect"
@@ -66,7 +67,10 @@ func (f *Finder) serveStatus(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	for _, note := range found.notes {
-		if reader.isShown(note.Object) {
+		name := note.Object.Name
+		isOfOther := note.Object.Kind == api.Namespaces.Name && cmp.Or(reader.namespace, name) != name
+
+		if reader.isShown(note.Object) && !isOfOther {
 			status.Notes = append(status.Notes, note)
 		}
 	}

@@ -98,7 +98,7 @@ func isOnlyForUsers(old, next *Object) bool {
 func selectStatusForNodes(object api.Any) any {
 	switch o := object.(type) {
 	case *api.Service:
-		return o.Status.External
+		return []any{o.Status.External, o.Status.Reason == api.ReasonPaused}
 	case *api.Image:
 		status := o.Status
 		status.Use = ""

@@ -35,7 +35,7 @@ func isInAnalysis(app *api.App) bool { return isInState(app, api.GateAnalysis, a
 
 func isInState(app *api.App, states ...api.GateState) bool {
 	ro := &app.Status.Rollout
-	return ro.Phase == api.RolloutInProgress && slices.Contains(states, app.GateOf(ro))
+	return ro.Phase == api.RolloutInProgress && !app.Status.IsPaused() && slices.Contains(states, app.GateOf(ro))
 }
 
 // Monitors runs the smoke tests and the analyses of all rollouts.

@@ -21,6 +21,8 @@ type State struct {
 	Nodes   map[string]*api.Node   // by name
 	Volumes map[string]*api.Volume // of the namespace, by name
 	Policy  api.PodPolicy          // that new pods get from the namespace
+	// Namespace is the status of the namespace, which says whether it is paused.
+	Namespace api.NamespaceStatus
 	// Resolve returns the versions of the configs and secrets that pods with a template use. If
 	// it is nil, there are none.
 	Resolve func(api.PodTemplate) api.ResolvedContents
@@ -134,6 +136,7 @@ func ReadState(snap *reconcile.Snapshot, namespace string, pods []*api.Pod, now 
 		Refused:      batch.Refusals{},
 		Now:          now,
 
+		Namespace:         api.Deref(reconcile.Get(snap, api.Namespaces, "", namespace)).Status,
 		PassiveSince:      snap.PassiveSince(),
 		FindSecretVersion: contents.FindCurrentVersion,
 	}

@@ -63,7 +63,7 @@ func checkOneOff(t *admission.Txn, owner *state.Object, req api.OneOffRequest) e
 			maxOneOffPods)
 	}
 
-	return nil
+	return admission.RefuseWhilePaused(t, owner.Ref(), "run a command")
 }
 
 // buildOneOff returns the spec of a one-off pod.

@@ -16,6 +16,8 @@ var JobRules = admission.Rules{
 	Charge:  chargeJob,
 	Observe: observeWorkload,
 	Plan:    planWorkload,
+
+	CheckStatus: checkJobStatus,
 	Workload: &admission.WorkloadRules{
 		PodIndex: "job",
 		PlanPods: planJobPods,
@@ -66,7 +68,42 @@ func admitJob(t *admission.Txn, old, o *state.Object, in *admission.Write) error
 	job := in.Typed.(*api.Job)
 	job.Effective = job.Effective.Pinned(digests)
 
+	previous, err := state.View[*api.Job](old)
+	if err != nil {
+		return err
+	}
+
+	// Any change repeats a run that has not succeeded.
+	status := api.Deref(previous).Status
+	phase := status.LastRun().Phase
+	isDue := status.Revision != job.Effective.Revision() || phase == api.RunFailed || phase == api.RunCancelled
+
+	if api.StartsRun(job) && (isDue || in.Takeover.IsReplacement()) {
+		if err := admission.RefuseWhilePaused(t, job.Ref(), "run"); err != nil {
+			return err
+		}
+	}
+
 	return admission.CheckWorkloadPolicy(t, job.Ref(), job.Effective.PodTemplate, job.Spec.Access)
+}
+
+// checkJobStatus refuses the request for a run in a paused namespace.
+func checkJobStatus(t *admission.Txn, old, o *state.Object, part string) error {
+	if part != "intent" {
+		return nil
+	}
+
+	previous, err := state.View[*api.Job](old)
+	if err != nil {
+		return err
+	}
+
+	job, err := state.View[*api.Job](o)
+	if err != nil || job.Status.Intent.Run == "" || job.Status.Intent.Run == previous.Status.Intent.Run {
+		return err
+	}
+
+	return admission.RefuseWhilePaused(t, job.Ref(), "run")
 }
 
 func chargeJob(_ *admission.Txn, _ *api.Quota, _ *state.Object, typed api.Any, r *admission.QuotaRequest) error {
