@@ -8,6 +8,7 @@ import (
 // AddedFields are the fields of services, volumes, routes and pod templates that not all versions of nodeagent know, as
 // Type.field. Each node reports its own list, and the servers refuse a field that one of them lacks (decision 22).
 var AddedFields = []string{
+	"Check.delay",
 	"Mount.writers",
 	"RouteSpec.on_demand",
 	"ServiceSpec.apps",
