@@ -77,7 +77,10 @@ const containerAttributes = `
 	"security": {"user": "10001:10001", "read_only_root": true, "add": ["NET_ADMIN"], "drop": ["ALL"], "no_new_privileges": true,
 		"seccomp": "unconfined", "apparmor": "unconfined", "devices": ["/dev/fuse"], "privileged": true}`
 
-const backupAttributes = `{"to": "s3:https://s3.test/backups", "secret": {"namespace": "default", "name": "backup"}, "schedule": "@daily", "max_freeze": "1m",
+// ownNamespace stands for the namespace of the test.
+const ownNamespace = "own-namespace"
+
+const backupAttributes = `{"to": "s3:https://s3.test/backups", "secret": {"namespace": "own-namespace", "name": "backup"}, "schedule": "@daily", "max_freeze": "1m",
 	"keep": {"last": 1, "hourly": 2, "daily": 3, "weekly": 4, "monthly": 5, "yearly": 6}, "restore_test": "@weekly", "enabled": true,
 	"check": {"image": "check:1", "command": ["true"], "user": "999", "memory": "64Mi", "pull_secret": "registry", "deadline": "1m"}}`
 
@@ -481,7 +484,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"backup": ` + backupAttributes + `, "share": {"with": ["staging", "pr-*"], "anonymize": {"image": "check:1",
 				"command": ["true"], "user": "999", "memory": "64Mi", "pull_secret": "registry", "deadline": "1m"}}}`,
 			`{"from": {"backup_of": "other", "at": "latest"}}`,
-			`{"from": {"repository": "s3:https://s3.test/backups/default/data", "secret": {"namespace": "default", "name": "backup"}}}`,
+			`{"from": {"repository": "s3:https://s3.test/backups/default/data", "secret": {"namespace": "own-namespace", "name": "backup"}}}`,
 			`{"deletion_protection": true}`,
 			`{"writers": "node"}`,
 			`{"writers": "cluster", "driver": {"name": "ebs", "parameters": {"a": "b"}, "secret": "db", "mount_flags": ["noatime"], "handle": "vol-1"}}`,

@@ -24,7 +24,7 @@ func (w *attributeTest) buildConfig(change string) attrs {
 
 	for _, text := range []string{w.base, change} {
 		given := map[string]any{}
-		d := json.NewDecoder(strings.NewReader(text))
+		d := json.NewDecoder(strings.NewReader(strings.ReplaceAll(text, ownNamespace, w.namespace)))
 		d.UseNumber()
 
 		if err := d.Decode(&given); err != nil {

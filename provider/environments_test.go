@@ -5,6 +5,7 @@ package provider_test
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -12,6 +13,8 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
+
+const copiesSection = "Start from production's data"
 
 // publishModules tags a copy of the modules, and lets Git find it at the address of the guide. The branch then
 // loses them, so that only the tag works.
@@ -48,7 +51,10 @@ func testEnvironmentsGuide(t *testing.T, shared *cluster) {
 			c.Token(), c.URLs()[0], name, c.CAFile()))
 	}
 
-	session.Follow(t, guidetest.Blocks(t, testkit.Path("docs/guides/environments.md")))
+	// Copies need real nodes. TestPreviewStartsFromAnonymizedProduction has them.
+	blocks := guidetest.Blocks(t, testkit.Path("docs/guides/environments.md"))
+	copies := slices.IndexFunc(blocks, func(b guidetest.Block) bool { return b.Section == copiesSection })
+	session.Follow(t, blocks[:copies])
 
 	for name, want := range map[string]int{"staging": 2, "production": 3} {
 		app := clusters[name].getApp(t, api.DefaultNamespace, "web")

@@ -3,6 +3,7 @@
 package provider_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -160,6 +161,7 @@ func (s *attributeCase) buildSpec(t *testing.T, change string, meta *api.Meta) m
 		text = strings.NewReplacer(
 			"a.walk.test", meta.Name+".walk.test",
 			`"looks", "walks"`, `"default/deployer"`,
+			ownNamespace, cmp.Or(meta.Namespace, api.DefaultNamespace),
 			`"one"`, `"gen-value-one"`,
 			`"two"`, `"gen-value-two"`,
 		).Replace(text)

@@ -85,7 +85,8 @@ func TestCopyGetsKeysAndDataOnlyUnderTheCurrentTerms(t *testing.T) {
 		report := func(attempt string, code int, want string) {
 			t.Helper()
 			wantResponse(t, s, agent, "PUT", backedUpPath+"/data",
-				`{"status":{"data":{"size":"1Gi","new":true,"restored":{"id":"b"},"attempt":"`+attempt+`"}}}`, code, want)
+				`{"status":{"data":{"size":"1Gi","new":true,"restored":{"id":"b"},"attempt":"`+attempt+`"}}}`,
+				code, want)
 		}
 
 		wantResponse(t, s, agent, "GET", keys, "", 409, "clusterd upgrade")

@@ -14,9 +14,9 @@ import (
 // cleanUpInterval is how often the deletion of a temporary volume is tried while the pod of its check stops.
 const cleanUpInterval = time.Second
 
-// NewLoop returns the controller of restore tests and copies. Every request is a reference to a volume, and advances its
-// test or its copy. Their temporary volume and job have the same name, and a request with that name deletes both at the
-// end.
+// NewLoop returns the controller of restore tests and copies. Every request is a reference to a volume, and advances
+// its test or its copy. Their temporary volume and job have the same name, and a request with that name deletes both at
+// the end.
 func NewLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name: "restore-test",

@@ -13,8 +13,8 @@ const (
 	// copyInterval is how often a pending copy looks at its source, its node and the queue.
 	copyInterval = 2 * time.Second
 
-	// maxAnonymizing is how many copies of one volume are anonymized at a time. Other teams request them, and each takes
-	// quota of the owner.
+	// maxAnonymizing is how many copies of one volume are anonymized at a time. Other teams request them, and each
+	// takes quota of the owner.
 	maxAnonymizing = 2
 )
 

@@ -157,7 +157,8 @@ resource "clusterd_namespace" "previews" {
   quota    = { cpu = 1, memory = "1Gi", storage = "1Gi" }
   previews = {}
 }
-` + fmt.Sprintf(migratedDatabase, testkit.Path("examples/modules/postgres"), `"default"`, variables, "contenttypes auth")
+` + fmt.Sprintf(migratedDatabase, testkit.Path("examples/modules/postgres"), `"default"`,
+		variables, "contenttypes auth")
 }
 
 // formatPreview declares no node for the volume, so it is the app that must report a failed copy.

@@ -179,7 +179,8 @@ func checkSecrets(granted *api.Backup, was api.VolumeSpec, v *api.Volume) error 
 		}
 
 		return state.InvalidField(v.Ref(), field,
-			"namespace %s may not use that secret for %s: use to and secret of the namespace's backup, or an own secret",
+			"namespace %s may not use that secret for %s: "+
+				"use to and secret of the namespace's backup, or an own secret",
 			namespace, repository,
 		).BlockedBy(api.BlockedNotAllowed, api.Namespaces.Ref("", namespace))
 	}

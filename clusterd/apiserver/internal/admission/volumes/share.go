@@ -48,7 +48,7 @@ func checkCopy(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) error {
 		return err
 	}
 
-	// Only a plan gets here before the namespace exists. It may become a preview, so any entry that fits its name passes.
+	// Only a plan gets here before the namespace exists. It may become a preview, so any entry for its name passes.
 	if receiver == nil {
 		fits := func(entry string) bool { return api.MatchesNamespace(entry, v.Meta.Namespace) }
 		if slices.ContainsFunc(api.Deref(api.Deref(source).Effective.Share).With, fits) {
