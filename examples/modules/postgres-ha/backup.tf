@@ -19,7 +19,7 @@ locals {
       pull_secret = var.pull_secret
       user        = local.security.user
       memory      = var.memory
-      command     = ["bash", "-c", file("${path.module}/../postgres/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, ";")]
+      command     = ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, ";")]
     }
   }
 

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Turns a restored backup in /data into a copy for another namespace. The arguments are the name of the database, and
-# the SQL that anonymizes it. The module postgres-ha uses this script, too.
+# the SQL that anonymizes it. The modules postgres and postgres-ha have the same file.
 #
 # An UPDATE leaves the old rows in the table, its indexes, the statistics and the write-ahead log. So the copy is a new
 # cluster with a dump of the result. It has no passwords, no other database, and no settings that lead to an archive.

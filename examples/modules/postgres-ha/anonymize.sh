@@ -1,0 +1,70 @@
+# shellcheck shell=bash
+# Turns a restored backup in /data into a copy for another namespace. The arguments are the name of the database, and
+# the SQL that anonymizes it. The modules postgres and postgres-ha have the same file.
+#
+# An UPDATE leaves the old rows in the table, its indexes, the statistics and the write-ahead log. So the copy is a new
+# cluster with a dump of the result. It has no passwords, no other database, and no settings that lead to an archive.
+set -euo pipefail
+shopt -s dotglob
+export PGDATA=/data/pgdata PGHOST=/tmp PGUSER=admin
+export PGOPTIONS='-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0'
+database=$1 sql=$2
+
+as=()
+if [[ $(id -u) == 0 ]]; then
+	as=(setpriv --reuid=postgres --regid=postgres --clear-groups)
+fi
+
+# The data may need these parameters of the module, which its own files lack.
+read_control() { LC_ALL=C pg_controldata | sed -n "s/^$1 setting: *//p"; }
+limits="-c max_prepared_transactions=$(read_control max_prepared_xacts)"
+limits+=" -c max_locks_per_transaction=$(read_control max_locks_per_xact)"
+
+# Nothing needs to be flushed: the node discards these files after a power cut.
+start() {
+	"${as[@]}" pg_ctl start --wait --timeout 3600 -o "-c listen_addresses= -c port=5432 -c ssl=off \
+		-c unix_socket_directories=/tmp -c hba_file=/tmp/hba.conf -c ident_file=/dev/null -c logging_collector=off \
+		-c archive_mode=off -c synchronous_standby_names= -c max_logical_replication_workers=0 -c autovacuum=off \
+		-c fsync=off -c wal_keep_size=0 -c min_wal_size=32MB -c max_wal_size=64MB -c checkpoint_warning=0 $limits $*"
+}
+
+query() { psql -XAt -v ON_ERROR_STOP=1 -d template1 -c "$1"; }
+
+# The backup is of a running database, perhaps of a standby.
+find /data -mindepth 1 -maxdepth 1 ! -name pgdata -exec rm -rf {} +
+rm -rf "$PGDATA"/{postmaster.pid,standby.signal,pg_replslot/*}
+echo 'local all all trust' >/tmp/hba.conf
+start
+
+# Prepared transactions would keep their locks, and user mappings have the passwords of other servers.
+psql -Xq -v ON_ERROR_STOP=1 -d "$database" <<'END'
+SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts WHERE database = current_database() \gexec
+DELETE FROM pg_user_mapping;
+END
+psql -X -v ON_ERROR_STOP=1 -d "$database" -f - <<<"$sql"
+
+# OID 10 has created the data. It must do so again, because it has granted the memberships of roles.
+founder=$(query 'SELECT rolname FROM pg_roles WHERE oid = 10')
+creation=$(query "SELECT format('CREATE ROLE %I;', rolname) FROM pg_roles WHERE oid = 10")
+encoding=$(query 'SHOW server_encoding')
+locale=$(query 'SELECT datcollate FROM pg_database WHERE datname = current_database()')
+libraries=$(query 'SHOW shared_preload_libraries')
+
+pg_dumpall --roles-only --no-role-passwords | grep -vxF "$creation" >/data/roles.sql
+pg_dump --format custom --compress 1 --no-subscriptions --file /data/dump -d "$database"
+"${as[@]}" pg_ctl stop --mode immediate
+
+rm -rf "${PGDATA:?}"/*
+"${as[@]}" initdb --username "$founder" --encoding "$encoding" --locale "$locale" --data-checksums --no-sync \
+	--auth-local trust --auth-host scram-sha-256 --no-instructions
+echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
+"${as[@]}" tee "$PGDATA/database-id" </proc/sys/kernel/random/uuid >/dev/null # see check_repository of postgres-ha
+
+export PGUSER=$founder
+start -c wal_level=minimal -c max_wal_senders=0 -c "shared_preload_libraries=${libraries// /}"
+psql -Xq -v ON_ERROR_STOP=1 -d template1 -f /data/roles.sql
+pg_restore --exit-on-error --clean --if-exists --create --no-tablespaces -d template1 /data/dump
+psql -Xq -v ON_ERROR_STOP=1 -d "$database" -c ANALYZE
+"${as[@]}" pg_ctl stop --timeout 3600
+
+rm /data/dump /data/roles.sql
