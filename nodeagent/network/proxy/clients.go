@@ -44,8 +44,10 @@ func countConnections(
 
 		// Without a pod, the flow counts as translated, so that it may be one to a node port.
 		for _, frontend := range (flow{protocol: Protocol(c.Protocol), to: c.Destination}).listFrontends() {
-			if service, ok := owners[frontend]; ok {
+			if owner, ok := owners[frontend]; ok {
+				service := api.Services.Ref(owner.Namespace, owner.Name) // the proxy's own references have no kind
 				counts[series.Connection{Service: service, Pod: client}]++
+
 				break
 			}
 		}

@@ -17,9 +17,10 @@ func TestConnectionsCountForTheirServiceAndClient(t *testing.T) {
 	client, server := netip.MustParseAddr("10.1.0.2"), netip.MustParseAddr("10.1.0.3")
 	stranger := netip.MustParseAddr("192.0.2.9")
 
+	owner := api.Ref{Namespace: "shop", Name: "db"}
 	owners := map[Frontend]api.Ref{
-		{netip.MustParseAddr("10.2.0.1"), TCP, 5432}: db,
-		{netip.IPv4Unspecified(), TCP, 30432}:        db,
+		{netip.MustParseAddr("10.2.0.1"), TCP, 5432}: owner,
+		{netip.IPv4Unspecified(), TCP, 30432}:        owner,
 	}
 	connect := func(from netip.Addr, to string, answeredBy netip.Addr) conntable.Connection {
 		return conntable.Connection{
