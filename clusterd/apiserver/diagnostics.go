@@ -17,6 +17,7 @@ func (s *Server) diagnosticRoutes() []httpapi.Route {
 		{Name: "tail", Doc: "Number of last lines to return. Defaults to all lines."},
 		httpapi.LogSinceParam,
 		httpapi.LogUntilParam,
+		httpapi.LogGrepParam,
 		{Name: "timestamps", Doc: "true: start each line with its time."},
 	}
 	profileQuery := []httpapi.Param{

@@ -29,6 +29,7 @@ type logOptions struct {
 	tail       int // last lines; negative for all
 	since      cli.TimeFlag
 	until      cli.TimeFlag
+	grep       string
 	previous   bool
 	timestamps bool
 }
@@ -55,6 +56,9 @@ With --since or --until, also print the logs of pods that were replaced, and of
 earlier runs of a job or a container, oldest first. Both take a duration such as
 48h, a local time such as "2026-01-02 15:04", or a time in RFC 3339.
 
+With --grep, print only the lines that contain a text, in upper or lower case. The
+nodes search all lines that they have kept, also those of replaced pods.
+
 With --previous, print the logs of what ran before: of the same container if it was
 restarted, or else of the pod that was replaced.
 
@@ -69,6 +73,7 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
   clusterd logs node/w1 --since 1h
   clusterd logs pod/web-x7k2pa-1 -c sidecar --since 10m
   clusterd logs web --since 48h --until 36h
+  clusterd logs web --grep "order 4711"
   clusterd logs web --previous`,
 		Args: func(_ *cobra.Command, args []string) error {
 			switch {
@@ -96,6 +101,7 @@ On a terminal, only text and colours are shown. A pipe or a file gets the log un
 	f.IntVar(&opts.tail, "tail", -1, "print only this many last lines of each log; -1 for all")
 	f.Var(&opts.since, "since", "print the lines that are newer than this, such as 10m, also of replaced pods")
 	f.Var(&opts.until, "until", "print the lines that are older than this; --tail counts back from it")
+	f.StringVar(&opts.grep, "grep", "", "print only the lines that contain this text; --tail counts only these")
 	f.BoolVarP(&opts.previous, "previous", "p", false, "print the logs from before the last restart or replacement")
 	f.BoolVar(&opts.timestamps, "timestamps", false, "print the time of each line")
 	f.StringSliceVarP(&labels, "label", "l", nil,
@@ -148,7 +154,11 @@ func (c commands) printLogs(ctx context.Context, args, labels []string, opts log
 	}
 
 	if err == nil && !opts.follow && opts.tail != 0 && !printer.hasPrinted.Load() && ctx.Err() == nil {
-		fmt.Fprintln(c.Err, "No log lines.")
+		if opts.grep == "" {
+			fmt.Fprintln(c.Err, "No log lines.")
+		} else {
+			fmt.Fprintf(c.Err, "No log line contains the text %q.\n", opts.grep)
+		}
 	}
 
 	return err
@@ -478,6 +488,7 @@ func (o logOptions) newLogQuery(source logSource) url.Values {
 	setIf(o.tail >= 0, "tail", strconv.Itoa(o.tail))
 	setIf(o.since.IsSet(), "since", o.since.String())
 	setIf(o.until.IsSet(), "until", o.until.String())
+	setIf(o.grep != "", "grep", o.grep)
 	setIf(source.previous, "previous", "true")
 	setIf(source.uid != "", "uid", source.uid)
 

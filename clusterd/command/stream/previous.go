@@ -119,12 +119,12 @@ func (l *logPrinter) listLogs(ctx context.Context, filter client.Filter) (api.Po
 	return logs, nil
 }
 
-// listRecentLogs returns the selected logs that can have lines for --since and --until, newest first. Without these
-// flags it returns none.
+// listRecentLogs returns the selected logs that can have lines for --since, --until and --grep, newest first. Without
+// these flags it returns none.
 func (l *logPrinter) listRecentLogs(ctx context.Context, selection podSelection) (logs []api.PodLog, err error) {
 	const maxPages = 100 // a hostile node could always have more
 
-	if !l.opts.since.IsSet() && !l.opts.until.IsSet() {
+	if !l.opts.since.IsSet() && !l.opts.until.IsSet() && l.opts.grep == "" {
 		return nil, nil
 	}
 

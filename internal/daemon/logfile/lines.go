@@ -17,6 +17,14 @@ const maxJoined = 1 << 20
 // the end of the log, is Partial.
 func ReadLines(ctx context.Context, path string, q Query) iter.Seq2[Line, error] {
 	return func(yield func(Line, error) bool) {
+		q := q
+
+		// The last selected lines need not be among the last lines of the file.
+		if q.IsSelected != nil && q.Tail > 0 {
+			q.Since = findSelectedTail(ctx, path, q)
+			q.Tail = 0
+		}
+
 		// Since applies to the joined lines below. Read would drop the first parts of a line that began before it.
 		records := q
 		records.Since = time.Time{}
@@ -25,7 +33,19 @@ func ReadLines(ctx context.Context, path string, q Query) iter.Seq2[Line, error]
 
 		send := func(parts []Line) bool {
 			line := joinParts(parts)
-			return line.At.Before(q.Since) || yield(line, nil)
+			if line.At.Before(q.Since) {
+				return true
+			}
+
+			if q.IsSelected != nil {
+				if !q.IsSelected(line) {
+					return true
+				}
+
+				line.Partial = false // its other parts may not be selected
+			}
+
+			return yield(line, nil)
 		}
 
 		for record, err := range Read(ctx, path, records) {
@@ -53,6 +73,21 @@ func ReadLines(ctx context.Context, path string, q Query) iter.Seq2[Line, error]
 			}
 		}
 	}
+}
+
+// findSelectedTail returns the time since which a log has q.Tail selected lines.
+func findSelectedTail(ctx context.Context, path string, q Query) time.Time {
+	// times is a sliding window over the last q.Tail selected lines. If there are fewer, q.Since stays first.
+	times := []time.Time{q.Since}
+
+	for line, err := range ReadLines(ctx, path, Query{Since: q.Since, Until: q.Until, IsSelected: q.IsSelected}) {
+		// An error ends the lines. It is dropped, because the caller then reads the same log again.
+		if err == nil {
+			times = append(times[max(0, len(times)-q.Tail+1):], line.At)
+		}
+	}
+
+	return times[0]
 }
 
 // joinParts returns the last record with the text of all.

@@ -23,6 +23,9 @@ type Query struct {
 	Follow bool            // wait for new records until ctx ends
 	Done   <-chan struct{} // when closed, Follow stops at the current end of the log
 	OnWait func()          // called when Follow has read all records, before it waits for new ones; may be nil
+
+	// IsSelected reports whether ReadLines yields a line, and whether it counts for Tail. Nil selects all.
+	IsSelected func(Line) bool
 }
 
 func (q Query) isTooLate(at time.Time) bool { return !q.Until.IsZero() && at.After(q.Until) }

@@ -85,38 +85,18 @@ func (h *handler) serveAccessLog(w http.ResponseWriter, r *http.Request) error {
 	namespace := `"namespace":` + strconv.Quote(r.PathValue("namespace"))
 	route := `"route":` + strconv.Quote(r.PathValue("name"))
 
-	// Earlier lines belong to a deleted route with the same name.
-	isSelected := func(l logfile.Line) bool {
-		return !l.At.Before(createdAt) && strings.Contains(l.Text, route) && strings.Contains(l.Text, namespace)
-	}
-
 	query := options.Query
 
-	// All routes share the file, so its last lines need not be those of this route.
-	if query.Tail > 0 {
-		query.Since = findTail(r.Context(), path, query, isSelected)
-		query.Tail = 0
+	// All routes share the file. Earlier lines belong to a deleted route with the same name.
+	query.IsSelected = func(l logfile.Line) bool {
+		isOfRoute := !l.At.Before(createdAt) && strings.Contains(l.Text, route) && strings.Contains(l.Text, namespace)
+		return isOfRoute && (options.IsSelected == nil || options.IsSelected(l))
 	}
 
 	out := logstream.NewWriter(w, options.Timestamps)
-	out.IsSelected = isSelected
 	_ = out.Copy(r.Context(), path, query) // the response has started, so an error can only end the stream
 
 	return nil
-}
-
-// findTail returns the time since which a log has q.Tail selected lines.
-func findTail(ctx context.Context, path string, q logfile.Query, isSelected func(logfile.Line) bool) time.Time {
-	// times is a sliding window over the last q.Tail selected lines. If there are fewer, q.Since stays first.
-	times := []time.Time{q.Since}
-	for line, err := range logfile.ReadLines(ctx, path, logfile.Query{Since: q.Since, Until: q.Until}) {
-		// An error ends the lines. It is dropped, because the caller then reads the same log again.
-		if err == nil && isSelected(line) {
-			times = append(times[max(0, len(times)-q.Tail+1):], line.At)
-		}
-	}
-
-	return times[0]
 }
 
 // serveDemand answers GET /v1/demand. It fails if the edge does not answer, and servers then count it as busy.

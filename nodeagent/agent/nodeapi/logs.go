@@ -25,7 +25,7 @@ func (h *handler) serveDaemonLog(w http.ResponseWriter, r *http.Request) error {
 }
 
 // serveLogs streams the log of a container as text. With follow, it continues with the
-// next runs of the container until the pod has ended. With since or until, it begins
+// next runs of the container until the pod has ended. With since, until or grep, it begins
 // with the earlier runs that the node has kept.
 func (h *handler) serveLogs(w http.ResponseWriter, r *http.Request) error {
 	options, err := logstream.ParseOptions(r.URL.Query())
@@ -76,8 +76,8 @@ func (h *handler) serveLogs(w http.ResponseWriter, r *http.Request) error {
 		attempt = attempts[len(attempts)-1]
 	}
 
-	hasRange := !query.Since.IsZero() || !query.Until.IsZero()
-	if hasRange && !previous {
+	isSearch := !query.Since.IsZero() || !query.Until.IsZero() || query.IsSelected != nil
+	if isSearch && !previous {
 		var paths []string
 		for _, n := range attempts {
 			paths = append(paths, pod.LogPath(dir, container, n))

@@ -109,4 +109,8 @@ var (
 		Name: "until",
 		Doc:  "No lines after this time, which is like since. tail counts back from it.",
 	}
+	LogGrepParam = Param{
+		Name: "grep",
+		Doc:  "Only lines that contain this text, regardless of case and colours. tail counts only these.",
+	}
 )

@@ -6,7 +6,9 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -20,7 +22,7 @@ type Options struct {
 	Timestamps bool // each line starts with its time
 }
 
-// ParseOptions reads the parameters follow, timestamps, tail, since and until. Its errors are api.BadRequest.
+// ParseOptions reads the parameters follow, timestamps, tail, since, until and grep. Its errors are api.BadRequest.
 func ParseOptions(params url.Values) (o Options, err error) {
 	for name, flag := range map[string]*bool{"follow": &o.Follow, "timestamps": &o.Timestamps} {
 		if text := params.Get(name); text != "" {
@@ -51,11 +53,28 @@ func ParseOptions(params url.Values) (o Options, err error) {
 		}
 	}
 
+	if text := params.Get("grep"); text != "" {
+		o.IsSelected = selectText(text)
+	}
+
 	if o.Follow && !o.Until.IsZero() {
 		return o, api.Errorf(api.BadRequest, "until cannot be combined with follow: use one of them")
 	}
 
 	return o, nil
+}
+
+// colours matches the escape sequences with which programs colour a part of a line (CSI, in ECMA-48).
+var colours = regexp.MustCompile(`\x1b\[[0-9;]*[A-Za-z]`)
+
+// selectText selects the lines that contain a text, in any case and any colours. It takes no regular expression, so
+// that the cost for the node depends only on the size of the log.
+func selectText(text string) func(logfile.Line) bool {
+	text = strings.ToLower(text)
+
+	return func(line logfile.Line) bool {
+		return strings.Contains(strings.ToLower(colours.ReplaceAllLiteralString(line.Text, "")), text)
+	}
 }
 
 func badParameter(name, value, accepted string) error {
@@ -64,9 +83,6 @@ func badParameter(name, value, accepted string) error {
 
 // Writer sends lines of logs to a client. Use NewWriter.
 type Writer struct {
-	// IsSelected reports whether a line is sent. Nil selects all.
-	IsSelected func(logfile.Line) bool
-
 	w          http.ResponseWriter
 	timestamps bool
 	inLine     bool // the last line was sent in part
@@ -89,14 +105,6 @@ func (l *Writer) Copy(ctx context.Context, path string, q logfile.Query) error {
 	for line, err := range logfile.ReadLines(ctx, path, q) {
 		if err != nil {
 			return err
-		}
-
-		if l.IsSelected != nil {
-			if !l.IsSelected(line) {
-				continue
-			}
-
-			line.Partial = false // its other parts are not selected
 		}
 
 		text := line.Text
