@@ -48,10 +48,18 @@ func New(in io.Reader, out, errOut io.Writer) *Env {
 	return e
 }
 
+func isTerminal(stream any) bool {
+	file, isFile := stream.(*os.File)
+	return isFile && term.IsTerminal(int(file.Fd()))
+}
+
+// IsInteractive reports whether a person types the input and sees the output. A script that captures the output may
+// still have a terminal as its input.
+func (e *Env) IsInteractive() bool { return isTerminal(e.In) && isTerminal(e.RawOut) }
+
 // filterTerminal returns a filter for w if it is a terminal, or else w.
 func (e *Env) filterTerminal(w io.Writer) io.Writer {
-	file, isFile := w.(*os.File)
-	if !isFile || !term.IsTerminal(int(file.Fd())) {
+	if !isTerminal(w) {
 		return w
 	}
 

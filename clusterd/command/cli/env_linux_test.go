@@ -47,6 +47,24 @@ func openPipe(t *testing.T) (r, w *os.File) {
 	return r, w
 }
 
+func TestInteractiveNeedsTwoTerminals(t *testing.T) {
+	screen, device := openTerminal(t)
+	defer screen.Close()
+	defer device.Close()
+
+	r, w := openPipe(t)
+	defer r.Close()
+	defer w.Close()
+
+	if !New(device, device, w).IsInteractive() {
+		t.Error("input and output are a terminal, but the command is not interactive")
+	}
+
+	if New(r, device, device).IsInteractive() || New(device, w, device).IsInteractive() {
+		t.Error("input or output is a pipe, but the command is interactive")
+	}
+}
+
 func TestOnlyTerminalsAreFiltered(t *testing.T) {
 	const (
 		sent     = "\x1b]52;c;aWQK\x07\x1b[31m\xff\x1b"

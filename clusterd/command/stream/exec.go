@@ -6,10 +6,13 @@ import (
 	"io"
 	"net/url"
 	"os"
+	"path"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"golang.org/x/term"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
@@ -33,9 +36,12 @@ func (c commands) newExecCommand() *cobra.Command {
 	var p program
 
 	cmd := &cobra.Command{
-		Use:   "exec <app or pod> [flags] -- <command> [argument…]",
-		Short: "Run a command in a container",
+		Use:   "exec <app or pod> [flags] [-- <command> [argument…]]",
+		Short: "Open a shell or run a command in a container",
 		Long: `Run a command in a container of a pod, or of the first ready pod of an app.
+
+At a terminal, exec without a command opens a shell: bash if the image has it, or else sh.
+A shell without arguments, as in -- sh, also gets your terminal. Other commands need -it.
 
 The exit code is that of the command. When the command ends, its background
 processes keep running. When you interrupt it or the connection breaks, all its
@@ -46,10 +52,11 @@ from another image. It has the container's processes, network, user and privileg
 container's files in /target. It is removed with all its processes when the command ends.
 Without a command, it starts an interactive sh.
 
-On a terminal, only text and colours of the output are shown. With --tty, the container
-controls your terminal, as with ssh: use it only for containers that you trust.`,
-		Example: `  clusterd exec pod/web-x7k2pa-1 -- nginx -v
-  clusterd exec -it web -- bash
+On a terminal, only text and colours of the output are shown. With a shell or --tty, the
+container controls your terminal, as with ssh: use these only for containers that you trust.`,
+		Example: `  clusterd exec web
+  clusterd exec pod/web-x7k2pa-1 -- nginx -v
+  clusterd exec -it db -- psql
   clusterd exec web --image busybox
   clusterd exec web --image busybox -- netstat -ltn
   clusterd exec app/web -n shop -c log -- ls /var/log
@@ -76,8 +83,13 @@ controls your terminal, as with ssh: use it only for containers that you trust.`
 				}
 			}
 
+			if c.IsInteractive() {
+				p.connectShell(cmd.Flags())
+			}
+
 			if len(p.args) == 0 {
-				return cli.Usagef("no command to run: use clusterd exec %s -- <command>", args[0])
+				return cli.Usagef("no command to run, and no terminal for a shell: use clusterd exec %s -- <command>",
+					args[0])
 			}
 
 			pod, err := c.findPod(cmd.Context(), args[0])
@@ -99,6 +111,25 @@ controls your terminal, as with ssh: use it only for containers that you trust.`
 	f.BoolVarP(&p.tty, "tty", "t", false, "allocate a terminal for the command")
 
 	return cmd
+}
+
+// shells are programs that end at once if they have neither arguments nor input.
+var shells = []string{"sh", "bash", "ash", "dash", "zsh", "ksh", "fish"}
+
+// connectShell gives the user's terminal to a program that is a shell, and makes a missing program one. A flag that the
+// user has set keeps its value, and --stdin alone asks for no terminal.
+func (p *program) connectShell(flags *pflag.FlagSet) {
+	switch {
+	case len(p.args) == 0:
+		p.args = []string{"sh", "-c", "command -v bash >/dev/null && exec bash || exec sh"}
+	case len(p.args) > 1 || !slices.Contains(shells, path.Base(p.args[0])):
+		return
+	}
+
+	if !flags.Changed("stdin") {
+		p.stdin = true
+		p.tty = p.tty || !flags.Changed("tty")
+	}
 }
 
 // Attach starts the command of a one-off pod with the streams of env, and returns when it has ended. It sends an exec
