@@ -66,6 +66,16 @@ func Main(args []string, in io.Reader, out, errOut io.Writer) int {
 func execute(ctx context.Context, env *cli.Env, args []string) error {
 	defer env.Close()
 
+	err := run(ctx, env, args)
+	if err != nil {
+		err = meetHabit(ctx, env, args, err)
+	}
+
+	return env.NameOtherNamespaces(ctx, err)
+}
+
+// run runs one of our commands.
+func run(ctx context.Context, env *cli.Env, args []string) error {
 	root := newRoot(env)
 	root.SetArgs(args)
 

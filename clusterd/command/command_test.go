@@ -136,7 +136,7 @@ func TestUsageErrors(t *testing.T) {
 
 	unanswered(t, "CLUSTERD_ADDR is not set", "get", "pods")
 	unanswered(t, `unknown kind "ports": use one of`, "get", "ports")
-	unanswered(t, "want one of text, json, wide", "get", "pods", "-o", "yaml")
+	unanswered(t, "want one of text, json, wide", "get", "pods", "-o", "xml")
 	unanswered(t, "use app/<name>, job/<name>, pod/<name>, route/<name>, node/<name> or server/<name>",
 		"logs", "volume/data", "--addr", "https://127.0.0.1:1")
 	t.Setenv("CLUSTERD_ADDR", "https://127.0.0.1:1")

@@ -45,8 +45,6 @@ var calls = map[string]struct {
 	"pause":                  {args: []string{"default"}},
 	"resume":                 {args: []string{"default"}},
 	"status":                 {},
-	"ps":                     {},
-	"ls":                     {},
 	"rollback":               {args: []string{"app/web"}},
 	"node list":              {},
 	"volume list":            {},

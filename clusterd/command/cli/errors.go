@@ -37,9 +37,29 @@ func Usage(err error) error {
 // Usagef is fmt.Errorf for an error that Usage marks.
 func Usagef(format string, args ...any) error { return Usage(fmt.Errorf(format, args...)) }
 
+// IsUsage reports whether Usage has marked err.
+func IsUsage(err error) bool { return errors.As(err, new(usageError)) }
+
+// advisedError is an error with lines that Message prints below it.
+type advisedError struct {
+	error
+	advice string
+}
+
+func (e advisedError) Unwrap() error { return e.error }
+
+// WithAdvice returns err with lines for the user, unless these are empty. The exit code stays that of err.
+func WithAdvice(err error, advice string) error {
+	if advice == "" {
+		return err
+	}
+
+	return advisedError{err, advice}
+}
+
 // ChooseExitCode returns the exit code of a command that has failed with err.
 func ChooseExitCode(err error) ExitCode {
-	if errors.As(err, new(usageError)) || errors.As(err, new(*credentials.Error)) {
+	if IsUsage(err) || errors.As(err, new(*credentials.Error)) {
 		return ExitNoAnswer
 	}
 
@@ -58,6 +78,10 @@ func ChooseExitCode(err error) ExitCode {
 // Message returns the text of err for users: the object, a line per invalid field,
 // and what to do about errors that only the command line can explain.
 func Message(err error) string {
+	if e, ok := errors.AsType[advisedError](err); ok {
+		return Message(e.error) + "\n" + e.advice
+	}
+
 	e, ok := errors.AsType[*api.Error](err)
 	if !ok {
 		return err.Error()

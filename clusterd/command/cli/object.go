@@ -105,8 +105,7 @@ func (e *Env) FindObject(
 	case err != nil:
 		return nil, "", err
 	case len(found) == 0:
-		return nil, "", fmt.Errorf("no %s is named %q in namespace %s",
-			listKinds(kinds, ""), name, e.Cluster.Namespace())
+		return nil, "", missingError{kinds, e.Cluster.Namespace(), name}
 	case len(found) > 1:
 		return nil, "", Usagef("%q is ambiguous: use %s", name, listKinds(found, "/"+name))
 	}

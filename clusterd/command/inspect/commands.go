@@ -25,7 +25,5 @@ func Commands(env *cli.Env) []*cobra.Command {
 		c.newWhoamiCommand(),
 		c.newTopCommand(),
 		c.newExportCommand(),
-		c.newPsCommand(),
-		c.newLsCommand(),
 	)
 }

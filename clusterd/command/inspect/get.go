@@ -48,27 +48,6 @@ Kinds: ` + listKinds(),
 	}, "")
 }
 
-// newPsCommand returns `clusterd ps`, for the habits of Docker's users. The help does not list it.
-func (c commands) newPsCommand() *cobra.Command {
-	return c.makeGetCommand(&cobra.Command{
-		Use:    "ps",
-		Short:  "List the pods; the same as get pods",
-		Hidden: true,
-		Args:   cobra.NoArgs,
-	}, api.Pods.Plural)
-}
-
-// newLsCommand returns `clusterd ls`, which the help does not list.
-func (c commands) newLsCommand() *cobra.Command {
-	return c.makeGetCommand(&cobra.Command{
-		Use:     "ls [kind] [name]",
-		Aliases: []string{"list"},
-		Short:   "List objects; the same as get, or as get all without a kind",
-		Hidden:  true,
-		Args:    cobra.MaximumNArgs(2),
-	}, allKinds)
-}
-
 // ListCommand returns the subcommand list for the command of a kind, such as `clusterd node`.
 func ListCommand(env *cli.Env, kind api.Info) *cobra.Command {
 	return commands{env}.makeGetCommand(&cobra.Command{

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/hclprint"
@@ -66,15 +65,6 @@ It is the only output on stdout. Arguments after -- replace those of the image.`
 	f.StringVar(&opts.port, "port", "", "port on which the program listens, such as 80 or 53/udp")
 	f.StringArrayVarP(&opts.env, "env", "e", nil, "environment variable as NAME=VALUE; can be repeated")
 	f.IntVar(&opts.replicas, "replicas", 1, "number of pods")
-
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error {
-		if _, isUnknown := errors.AsType[*pflag.NotExistError](err); !isUnknown {
-			return err
-		}
-
-		return fmt.Errorf("%w: clusterd run creates an app that keeps running; "+
-			"for a one-off command, use clusterd exec or clusterd job run", err)
-	})
 
 	return c.WithNoWait(cmd)
 }
