@@ -122,6 +122,9 @@ is enough where only one kind is possible.
 Commands that list or explain something print JSON with -o json. Commands that start
 something wait for its result, unless you add --no-wait.
 
+You can also type a command of kubectl, Docker or Nomad. If it only reads, it runs.
+Otherwise clusterd shows how to do it, and changes nothing.
+
 Exit codes:
   0    success
   1    a bad answer: a problem in status, a failed rollout or run, a refusal, a missing object
@@ -176,6 +179,8 @@ exec, job run with a command, and logs --follow of a job pass on the program's e
 		reportUsageErrors(cmd)
 		cli.AcceptDays(cmd)
 	}
+
+	completeHelp(root, root.UsageTemplate())
 
 	return root
 }
@@ -241,10 +246,11 @@ func reportUsageErrors(cmd *cobra.Command) {
 
 func newVersionCommand(env *cli.Env) *cobra.Command {
 	return env.WithOutput(&cobra.Command{
-		Use:   "version",
-		Short: "Print the versions of this program and of the cluster's servers",
-		Args:  cobra.NoArgs,
-		RunE:  func(cmd *cobra.Command, _ []string) error { return printVersions(cmd.Context(), env) },
+		Use:     "version",
+		Short:   "Print the versions of this program and of the cluster's servers",
+		Example: "  clusterd version",
+		Args:    cobra.NoArgs,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return printVersions(cmd.Context(), env) },
 	})
 }
 

@@ -266,9 +266,10 @@ func (c *devCommands) down() *cobra.Command {
 	var purge bool
 
 	cmd := &cobra.Command{
-		Use:   "down",
-		Short: "Remove a local cluster with its containers and data",
-		Args:  cobra.NoArgs,
+		Use:     "down",
+		Short:   "Remove a local cluster with its containers and data",
+		Example: "  clusterd dev down",
+		Args:    cobra.NoArgs,
 		RunE: c.runWithCluster(func(ctx context.Context, cluster localCluster, _ []string) error {
 			return cluster.Down(ctx, purge)
 		}),
@@ -281,9 +282,10 @@ func (c *devCommands) down() *cobra.Command {
 
 func (c *devCommands) status() *cobra.Command {
 	return c.WithOutput(&cobra.Command{
-		Use:   "status",
-		Short: "Show the servers and nodes of a local cluster",
-		Args:  cobra.NoArgs,
+		Use:     "status",
+		Short:   "Show the servers and nodes of a local cluster",
+		Example: "  clusterd dev status",
+		Args:    cobra.NoArgs,
 		RunE: c.runWithCluster(func(ctx context.Context, cluster localCluster, _ []string) error {
 			states, err := cluster.Status(ctx)
 			if err != nil {
@@ -325,18 +327,20 @@ func (c *devCommands) env() *cobra.Command {
 
 func (c *devCommands) node() *cobra.Command {
 	stop := &cobra.Command{
-		Use:   "stop <n>",
-		Short: "Kill a node's processes and containers and remove its link, like a power failure",
-		Args:  cobra.ExactArgs(1),
+		Use:     "stop <n>",
+		Short:   "Kill a node's processes and containers and remove its link, like a power failure",
+		Example: "  clusterd dev node stop 2",
+		Args:    cobra.ExactArgs(1),
 		RunE: c.runAsRoot(func(_ context.Context, cluster machineCluster, args []string) error {
 			return cluster.StopNode(args[0])
 		}),
 	}
 
 	start := &cobra.Command{
-		Use:   "start <n>",
-		Short: "Start a node, and wait until it is ready",
-		Args:  cobra.ExactArgs(1),
+		Use:     "start <n>",
+		Short:   "Start a node, and wait until it is ready",
+		Example: "  clusterd dev node start 2",
+		Args:    cobra.ExactArgs(1),
 		RunE: c.runAsRoot(func(ctx context.Context, cluster machineCluster, args []string) error {
 			return cluster.StartNode(ctx, args[0])
 		}),
@@ -350,18 +354,20 @@ func (c *devCommands) node() *cobra.Command {
 
 func (c *devCommands) server() *cobra.Command {
 	stop := &cobra.Command{
-		Use:   "stop <n>",
-		Short: "Kill a server with SIGKILL",
-		Args:  cobra.ExactArgs(1),
+		Use:     "stop <n>",
+		Short:   "Kill a server with SIGKILL",
+		Example: "  clusterd dev server stop 1",
+		Args:    cobra.ExactArgs(1),
 		RunE: c.runAsRoot(func(_ context.Context, cluster machineCluster, args []string) error {
 			return cluster.StopServer(args[0])
 		}),
 	}
 
 	start := &cobra.Command{
-		Use:   "start <n>",
-		Short: "Start a server, and wait until it answers",
-		Args:  cobra.ExactArgs(1),
+		Use:     "start <n>",
+		Short:   "Start a server, and wait until it answers",
+		Example: "  clusterd dev server start 1",
+		Args:    cobra.ExactArgs(1),
 		RunE: c.runAsRoot(func(ctx context.Context, cluster machineCluster, args []string) error {
 			return cluster.StartServer(ctx, args[0])
 		}),

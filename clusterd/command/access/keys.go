@@ -27,9 +27,10 @@ func (c commands) newKeysCommand() *cobra.Command {
 
 func (c commands) newKeysShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "show",
-		Short: "List the cluster's keys by ID, and what a rotation waits for",
-		Args:  cobra.NoArgs,
+		Use:     "show",
+		Short:   "List the cluster's keys by ID, and what a rotation waits for",
+		Example: "  clusterd keys show",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			keys, err := c.requestKeys(cmd, http.MethodGet, "/v1/keys", nil)
 			if err != nil {

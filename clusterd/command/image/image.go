@@ -42,6 +42,8 @@ func (c commands) newImageListCommand() *cobra.Command {
 		Short: "List the loaded images that a namespace can use",
 		Long: `List the loaded images of a namespace, and those for all namespaces, whose NAMESPACE is *.
 An image in the state lost is in use and on no live node: load it again.`,
+		Example: `  clusterd image list
+  clusterd image list --nodes`,
 		Args: cobra.NoArgs,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
 			if onNodes {

@@ -141,6 +141,20 @@ func (d *describer) printSection(title string, lines []string) {
 	}
 }
 
+// printTable prints a table below a title; nothing if it has no rows.
+func (d *describer) printTable(title string, table output.Table) {
+	if len(table.Rows) == 0 {
+		return
+	}
+
+	d.printf("\n%s\n", title)
+
+	table.Indent = "  "
+	if d.writeErr == nil {
+		d.writeErr = table.Print(d.w)
+	}
+}
+
 func (d *describer) printMeta(o api.Any) {
 	m := o.GetMeta()
 	d.printf("%s\n", o.Ref())

@@ -65,9 +65,7 @@ func (d *describer) printEndpoints(ctx context.Context, s *api.Service) error {
 		}
 	}
 
-	if len(t.Rows) > 0 {
-		d.printSection("Endpoints", t.Lines())
-	}
+	d.printTable("Endpoints", t)
 
 	return nil
 }

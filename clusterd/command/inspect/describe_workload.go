@@ -32,24 +32,20 @@ func (d *describer) printApp(ctx context.Context, a *api.App) error {
 		}
 	}
 
-	d.printSection("History", formatHistory(s.History))
+	d.printTable("History", newHistoryTable(s.History))
 
 	return d.printPods(ctx, a.Meta.Namespace, client.By("app", a.Meta.Name))
 }
 
-func formatHistory(history []api.Rollout) []string {
-	if len(history) == 0 {
-		return nil
-	}
-
-	table := output.Table{Header: []string{"GENERATION", "REVISION", "PHASE", "ENDED", "IMAGE", "REASON"}}
+func newHistoryTable(history []api.Rollout) output.Table {
+	table := output.Table{Header: []string{"GENERATION", "PHASE", "ENDED", "IMAGE", "REASON"}}
 
 	for _, r := range history {
 		ended := output.FormatAge(r.EndedAt)
-		table.AddRow(fmt.Sprint(r.Generation), r.Revision, string(r.Phase), ended, formatRolloutImage(r), r.Reason)
+		table.AddRow(fmt.Sprint(r.Generation), string(r.Phase), ended, formatRolloutImage(r), r.Reason)
 	}
 
-	return table.Lines()
+	return table
 }
 
 func formatRollout(r api.Rollout) []string {
@@ -65,7 +61,7 @@ func formatRollout(r api.Rollout) []string {
 
 	lines := output.FormatFields(
 		"phase", phase,
-		"generation", fmt.Sprintf("%d, revision %s", r.Generation, r.Revision),
+		"generation", fmt.Sprint(r.Generation),
 		"image", formatRolloutImage(r),
 		"reason", r.Reason,
 		"started", output.FormatAge(r.StartedAt),
@@ -113,7 +109,7 @@ func (d *describer) printJob(ctx context.Context, j *api.Job) error {
 		"missing", api.Deref(s.Missing).Message,
 		"next", next))
 	d.printSection("Images", formatImages(j.Spec.PodTemplate, j.Effective.PodTemplate))
-	d.printSection("Runs", formatRuns(s.Runs))
+	d.printTable("Runs", newRunTable(s.Runs))
 
 	if i := slices.IndexFunc(s.Runs, func(r api.Run) bool { return r.Cause != nil }); i >= 0 {
 		d.printSection("Last failure, of run "+s.Runs[i].Name, explain.CauseLines(s.Runs[i].Cause))
@@ -122,11 +118,7 @@ func (d *describer) printJob(ctx context.Context, j *api.Job) error {
 	return d.printPods(ctx, j.Meta.Namespace, client.By("job", j.Meta.Name))
 }
 
-func formatRuns(runs []api.Run) []string {
-	if len(runs) == 0 {
-		return nil
-	}
-
+func newRunTable(runs []api.Run) output.Table {
 	table := output.Table{Header: []string{
 		"NAME", "PHASE", "SCHEDULED FOR", "STARTED", "ENDED", "SUCCEEDED", "FAILED", "REASON", "MESSAGE",
 	}}
@@ -155,7 +147,7 @@ func formatRuns(runs []api.Run) []string {
 		)
 	}
 
-	return table.Lines()
+	return table
 }
 
 // printPods prints a table of the pods that match filter, and the problem of each pod
@@ -184,7 +176,11 @@ func (d *describer) printPods(ctx context.Context, namespace string, filter clie
 		problems = append(problems, name+": "+explain.PodMessage(p))
 	}
 
-	d.printSection("Pods", append(t.Lines(), problems...))
+	d.printTable("Pods", t)
+
+	for _, problem := range problems {
+		d.printf("  %s\n", problem)
+	}
 
 	return nil
 }

@@ -121,6 +121,7 @@ type eventPrinter struct {
 	isJSON       bool
 	limit        int // how many events the first call of print prints; 0 for all
 	printed      map[string]printedEvent
+	widths       []int // of the columns, which grow but never shrink
 }
 
 type printedEvent struct {
@@ -160,19 +161,19 @@ func (p *eventPrinter) print(objects []json.RawMessage) error {
 
 	p.limit = 0
 
-	for _, event := range events {
-		if p.isJSON {
-			err = output.PrintJSONLine(p.out, event)
-		} else {
-			_, err = fmt.Fprintln(p.out, event.format())
-		}
+	var table output.Table
 
-		if err != nil {
+	for _, event := range events {
+		if !p.isJSON {
+			table.AddRow(event.formatCells()...)
+		} else if err := output.PrintJSONLine(p.out, event); err != nil {
 			return err
 		}
 	}
 
-	return nil
+	p.widths = table.Widths(p.widths)
+
+	return table.PrintWidths(p.out, p.widths)
 }
 
 // takeNew returns the events that were not printed yet or have been repeated since, in order of time. It marks them as
@@ -208,16 +209,16 @@ func (p *eventPrinter) takeNew(objects []json.RawMessage) (events []subjectEvent
 	return events, nil
 }
 
-func (e subjectEvent) format() string {
-	mark := " "
+func (e subjectEvent) formatCells() []string {
+	at := e.Last.Local().Format("15:04:05")
 	if e.Warning {
-		mark = "!"
+		at += " !"
 	}
 
-	line := fmt.Sprintf("%s %s %-28s %-18s %s", e.Last.Local().Format("15:04:05"), mark, e.Subject, e.Reason, e.Message)
+	message := e.Message
 	if e.Count > 1 {
-		line += fmt.Sprintf(" (%d times)", e.Count)
+		message += fmt.Sprintf(" (%d times)", e.Count)
 	}
 
-	return line
+	return []string{at, e.Subject.String(), string(e.Reason), message}
 }

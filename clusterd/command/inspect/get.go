@@ -51,9 +51,10 @@ Kinds: ` + listKinds(),
 // ListCommand returns the subcommand list for the command of a kind, such as `clusterd node`.
 func ListCommand(env *cli.Env, kind api.Info) *cobra.Command {
 	return commands{env}.makeGetCommand(&cobra.Command{
-		Use:   "list",
-		Short: fmt.Sprintf("List the %s; the same as clusterd get %[1]s", kind.Plural),
-		Args:  cobra.NoArgs,
+		Use:     "list",
+		Short:   fmt.Sprintf("List the %s; the same as clusterd get %[1]s", kind.Plural),
+		Example: "  clusterd " + strings.ToLower(kind.Name) + " list",
+		Args:    cobra.NoArgs,
 	}, kind.Plural)
 }
 
@@ -169,7 +170,8 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 	defer cl.Close()
 
 	var (
-		tables, denied []string
+		titles, denied []string
+		tables         []output.Table
 		all            []json.RawMessage
 	)
 
@@ -201,12 +203,8 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 			return err
 		}
 
-		var text strings.Builder
-		if err := table.Print(&text); err != nil {
-			return err
-		}
-
-		tables = append(tables, plural+":\n"+text.String())
+		titles = append(titles, plural)
+		tables = append(tables, table)
 	}
 
 	if len(denied) > 0 {
@@ -221,9 +219,19 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 		fmt.Fprintln(c.Err, "No objects.")
 	}
 
-	_, err = fmt.Fprint(output.EscapeControls(c.Out), strings.Join(tables, "\n"))
+	for i, table := range tables {
+		if i > 0 {
+			fmt.Fprintln(c.Out)
+		}
 
-	return err
+		fmt.Fprintln(c.Out, titles[i]+":")
+
+		if err := table.Print(output.EscapeControls(c.Out)); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 // listKinds returns the names of all kinds, in lines of the help text.

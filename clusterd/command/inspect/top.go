@@ -33,7 +33,8 @@ func (c commands) newTopPodsCommand() *cobra.Command {
 
 The columns OF show the usage in percent of what the pod requests, without init
 containers that have ended.`,
-		Args: cobra.NoArgs,
+		Example: "  clusterd top pods --all-namespaces",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			namespace := c.Cluster.Namespace()
 			if allNamespaces {
@@ -123,8 +124,9 @@ machine has. The disk is that of the node's data directory, and is taken by:
   OTHER    the rest, such as the operating system and the store of a server
 
 DEVICES shows how many of its GPUs and other devices pods have, such as 1/2.`,
-		Args: cobra.NoArgs,
-		RunE: c.RunWithClient(c.printNodeUsage),
+		Example: "  clusterd top nodes",
+		Args:    cobra.NoArgs,
+		RunE:    c.RunWithClient(c.printNodeUsage),
 	})
 }
 

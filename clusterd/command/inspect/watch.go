@@ -222,11 +222,7 @@ func (c commands) newChangePrinter(query cli.Query) func(...change) error {
 			return err
 		}
 
-		// Only the first rows get the header.
-		if widths != nil {
-			table.Header = nil
-		}
-
+		table.HidesHeader = widths != nil
 		widths = table.Widths(widths)
 
 		return table.PrintWidths(output.EscapeControls(c.Out), widths)

@@ -17,9 +17,10 @@ import (
 
 func (c commands) newWhoamiCommand() *cobra.Command {
 	return c.WithOutput(&cobra.Command{
-		Use:   "whoami",
-		Short: "Show the cluster, your token and what it may do",
-		Args:  cobra.NoArgs,
+		Use:     "whoami",
+		Short:   "Show the cluster, your token and what it may do",
+		Example: "  clusterd whoami",
+		Args:    cobra.NoArgs,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, _ []string) error {
 			var me api.Me
 			if err := cl.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {

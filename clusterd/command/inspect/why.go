@@ -103,7 +103,9 @@ func getExplanation(
 
 // printExplanation prints an explanation. lastChange may be empty.
 func printExplanation(w io.Writer, x api.Explanation, lastChange string) {
-	fmt.Fprintf(w, "%s is %s: %s\n", x.Object, x.State, x.Summary)
+	fmt.Fprintf(w, "%s is ", x.Object)
+	output.PrintState(w, x.State)
+	fmt.Fprintf(w, ": %s\n", x.Summary)
 
 	events := slices.Clone(x.Events)
 

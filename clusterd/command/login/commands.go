@@ -104,14 +104,16 @@ func (c commands) newClusterCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "cluster", Short: "List and select the clusters of clusterd login"}
 	cmd.AddCommand(
 		c.WithOutput(&cobra.Command{
-			Use:   "list",
-			Short: "List the named clusters",
-			Args:  cobra.NoArgs,
-			RunE:  func(*cobra.Command, []string) error { return c.listClusters() },
+			Use:     "list",
+			Short:   "List the named clusters",
+			Example: "  clusterd cluster list",
+			Args:    cobra.NoArgs,
+			RunE:    func(*cobra.Command, []string) error { return c.listClusters() },
 		}),
 		&cobra.Command{
 			Use:               "use <name>",
 			Short:             "Select the cluster for commands and Terraform configurations that name none",
+			Example:           "  clusterd cluster use prod",
 			Args:              cobra.ExactArgs(1),
 			ValidArgsFunction: cli.CompleteCluster,
 			RunE:              func(_ *cobra.Command, args []string) error { return c.useCluster(args[0]) },
@@ -119,6 +121,7 @@ func (c commands) newClusterCommand() *cobra.Command {
 		&cobra.Command{
 			Use:               "forget <name>",
 			Short:             "Remove a named cluster from this machine, without revoking its token",
+			Example:           "  clusterd cluster forget staging",
 			Args:              cobra.ExactArgs(1),
 			ValidArgsFunction: cli.CompleteCluster,
 			RunE:              func(_ *cobra.Command, args []string) error { return c.forgetCluster(args[0]) },

@@ -98,6 +98,7 @@ func (c commands) newNodeChangeCommand(change nodeChange) *cobra.Command {
 	return &cobra.Command{
 		Use:               change.verb + " <node>",
 		Short:             change.short,
+		Example:           "  clusterd node " + change.verb + " w1",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteNode,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
@@ -283,6 +284,7 @@ pods then start on other nodes immediately, including those with on_isolation = 
 
 If the node is still running, two pods with the same ordinal write to the same data.
 The confirmation ends when the node is reachable again. It also works for a node that was deleted.`,
+		Example:           "  clusterd node confirm-off w2",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteNode,
 		RunE:              c.RunWithClient(c.confirmNodeOff),

@@ -5,16 +5,21 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/terminal"
 )
 
 // Table is text in aligned columns.
 type Table struct {
 	Header []string // nil for none
 	Rows   [][]string
+
+	Indent      string // before each line
+	HidesHeader bool   // for rows that continue a printed table
 }
 
 // TableOptions selects the columns of a table of objects.
@@ -92,27 +97,40 @@ func (t Table) Widths(minimum []int) []int {
 // Print writes the table to w.
 func (t Table) Print(w io.Writer) error { return t.PrintWidths(w, t.Widths(nil)) }
 
-// PrintWidths writes the table to w with these column widths.
+// PrintWidths writes the table to w with these column widths. States have colours if w shows them.
 func (t Table) PrintWidths(w io.Writer, widths []int) error {
 	var b strings.Builder
 
 	rows := t.Rows
-	if t.Header != nil {
+	if t.Header != nil && !t.HidesHeader {
 		rows = append([][]string{t.Header}, rows...)
+	}
+
+	screen := findColourTerminal(w)
+	if screen != nil {
+		w = screen
 	}
 
 	for _, row := range rows {
 		var line strings.Builder
 		for i, cell := range row {
 			cell = joinLines(cell)
-			line.WriteString(cell)
+
+			switch {
+			case screen == nil:
+				line.WriteString(cell)
+			case i < len(t.Header) && slices.Contains(stateColumns, t.Header[i]):
+				line.WriteString(paintState(terminal.Escape(cell)))
+			default:
+				line.WriteString(terminal.Escape(cell))
+			}
 
 			if i < len(row)-1 {
 				line.WriteString(strings.Repeat(" ", widths[i]+columnGap-utf8.RuneCountInString(cell)))
 			}
 		}
 
-		b.WriteString(strings.TrimRight(line.String(), " ") + "\n")
+		b.WriteString(strings.TrimRight(t.Indent+line.String(), " ") + "\n")
 	}
 
 	_, err := io.WriteString(w, b.String())

@@ -79,13 +79,20 @@ func (a *appCommand) printHistory(context.Context) error {
 	out := output.EscapeControls(a.Out)
 
 	for i, rollout := range rollouts {
-		line := fmt.Sprintf("#%d generation %d revision %s %s",
-			rollout.Number, rollout.Generation, rollout.Revision, formatPhase(rollout.Phase))
-		if rollout.Reason != "" {
-			line += " (" + rollout.Reason + ")"
+		fmt.Fprintf(out, "generation %d ", rollout.Generation)
+
+		// A restart, or a new config or secret, rolls out the same generation again.
+		if i+1 < len(rollouts) && rollouts[i+1].Generation == rollout.Generation {
+			fmt.Fprint(out, "again, ")
 		}
 
-		fmt.Fprintf(out, "%s, started %s\n", line, output.FormatAge(rollout.StartedAt))
+		output.PrintState(out, formatPhase(rollout.Phase))
+
+		if rollout.Reason != "" {
+			fmt.Fprintf(out, " (%s)", rollout.Reason)
+		}
+
+		fmt.Fprintf(out, ", started %s\n", output.FormatAge(rollout.StartedAt))
 
 		if rollout.Cause != nil {
 			fmt.Fprintf(out, "    %s: %s\n", rollout.Cause.Reason, rollout.Cause.Message)
