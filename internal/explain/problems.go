@@ -567,7 +567,8 @@ func quoteLog(log []string) string {
 	case len(log) == 0:
 		return ""
 	case slices.ContainsFunc(log, isOfTrace):
-		return "; last log lines: " + strings.Join(strings.Fields(strings.Join(log, " | ")), " ")
+		lines := strings.Join(FoldRepeatedLines(log), " | ")
+		return "; last log lines: " + strings.Join(strings.Fields(lines), " ")
 	}
 
 	return "; last log line: " + log[len(log)-1]

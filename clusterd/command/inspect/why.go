@@ -120,7 +120,7 @@ func printExplanation(w io.Writer, x api.Explanation, lastChange string) {
 
 	if e := x.LoggedError; e != nil {
 		fmt.Fprintf(w, "\nError in the log of pod %s, %s:\n  %s\nThe lines around it: %s\n",
-			e.Pod, output.FormatAge(e.At), strings.Join(e.Log, "\n  "), e.Command)
+			e.Pod, output.FormatAge(e.At), strings.Join(explain.FoldRepeatedLines(e.Log), "\n  "), e.Command)
 	}
 
 	if x.Requests != nil {
@@ -141,9 +141,9 @@ func printExplanation(w io.Writer, x api.Explanation, lastChange string) {
 	}
 }
 
-// isHeadline reports whether the summary ends with the message of a cause.
+// isHeadline reports whether the summary has the message of a cause.
 func isHeadline(x api.Explanation, c api.ObjectCause) bool {
-	return strings.HasSuffix(x.Summary, c.Message)
+	return strings.Contains(x.Summary, c.Message)
 }
 
 // groupCauses groups the causes that several pods have in common: a mistake in a spec breaks every replica.

@@ -49,11 +49,11 @@ func TestWhyDoesNotRepeatItsHeadline(t *testing.T) {
 	var out strings.Builder
 
 	printExplanation(&out, api.Explanation{
-		Summary: "main exited",
+		Summary: "main exited; the primary is db-1",
 		Causes:  []api.ObjectCause{{Cause: api.Cause{Message: "main exited", Pod: "web-0"}, Fix: "Read the log."}},
 	}, "")
 
-	if want := "main exited\nPod web-0.\nFix: Read the log.\n"; strings.Count(out.String(), "main exited") != 1 ||
+	if want := "is db-1\nPod web-0.\nFix: Read the log.\n"; strings.Count(out.String(), "main exited") != 1 ||
 		!strings.HasSuffix(out.String(), want) {
 		t.Errorf("got %q, want the message once, and %q at the end", &out, want)
 	}
