@@ -327,7 +327,7 @@ func formatProgress(a *api.App) string {
 func formatReadyPods(a *api.App) string {
 	desired := api.Desired(a)
 	if extra := a.Status.Ready - desired; extra > 0 {
-		return fmt.Sprintf("%d of %d pods ready and %d more", desired, desired, extra)
+		return fmt.Sprintf("%s ready, %d more than the app needs", explain.CountPods(a.Status.Ready), extra)
 	}
 
 	return fmt.Sprintf("%d of %d pods ready", a.Status.Ready, desired)
@@ -358,8 +358,8 @@ func explainRollout(a *api.App, failed *api.Rollout, explained ...api.ObjectCaus
 
 	now := formatReadyPods(a)
 	if outcome == follow.RolledBack && isRollingBack(a) && a.Status.Updated < a.Status.Ready {
-		now += fmt.Sprintf("; the failed version still runs in %d, until the rollback ends",
-			a.Status.Ready-a.Status.Updated)
+		now += ". The rollback has yet to stop " + explain.CountPods(a.Status.Ready-a.Status.Updated) +
+			" of the failed version"
 	}
 
 	return newFailure(outcome, a.Ref(), summary,

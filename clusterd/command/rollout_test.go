@@ -92,7 +92,7 @@ func testRollout(t *testing.T, c *testcluster.Cluster) {
 	put(`{"image":"nginx:2.0","replicas":2` + fast)
 
 	out := ok(t, "rollout", "status", "app/steered")
-	if !strings.Contains(out, "canary of 1 is healthy since") ||
+	if !strings.Contains(out, "canary of 1 pod has been healthy since") ||
 		!strings.Contains(out, "clusterd rollout promote app/steered") {
 		t.Errorf("status of a held canary: got %q, want the command that promotes it", out)
 	}

@@ -364,7 +364,7 @@ func (x *explanation) addOOMKills(p *api.Pod) {
 
 		message := describeOOMKills(p, name)
 		if last := api.Deref(c.Last); last.OOM && !last.At.IsZero() {
-			message += "; that ended the container at " + last.At.UTC().Format(time.RFC3339) + ", and it runs again"
+			message += "; that ended the container at " + last.At.UTC().Format(time.RFC3339) + ", and it has restarted"
 		}
 
 		x.add(api.Pods.Ref(p.Meta.Namespace, p.Meta.Name), api.Cause{

@@ -265,7 +265,7 @@ func (x *explanation) addMajority(a *api.App) {
 			x.addWarning(newCause(
 				api.Nodes.Ref("", node),
 				api.ReasonMajorityOnNode,
-				fmt.Sprintf("node %s has the majority, %d of %d members, so its failure costs the quorum",
+				fmt.Sprintf("node %s has the majority of the members (%d of %d), so they lose their quorum if it fails",
 					node, n, desired),
 				"Add nodes until each member can have its own, and drain "+node+". "+
 					`To keep members apart, set placement.one_per = "node".`,
@@ -345,7 +345,7 @@ func Job(j *api.Job, pods []*api.Pod, deps Dependencies) api.Explanation {
 func Service(s *api.Service, backend Backend, pods []*api.Pod, deps Dependencies) api.Explanation {
 	x := explain(api.Services.Ref(s.Meta.Namespace, s.Meta.Name), pods, deps)
 
-	x.Summary = fmt.Sprintf("forwards connections to %d pods of %s", s.Status.Endpoints, s.Spec.DescribeTarget())
+	x.Summary = "forwards connections to " + CountPods(s.Status.Endpoints) + " of " + s.Spec.DescribeTarget()
 	if s.Spec.IsHeadless() {
 		x.Summary = fmt.Sprintf("resolves to %d ready pods of %s", s.Status.Endpoints, s.Spec.DescribeTarget())
 	}

@@ -68,7 +68,7 @@ func TestPodsThatAreReadyAfterCrashes(t *testing.T) {
 
 	pod := &api.Pod{Status: api.PodStatus{Ready: true, Fatal: &api.Cause{Reason: api.ReasonCrashLoop}}}
 
-	const want = "has crashed repeatedly: 2 of 2 pods are ready, but 2 for less than a minute"
+	const want = "has crashed repeatedly: 2 of 2 pods are ready, but 2 became ready less than a minute ago"
 	if got := api.Deref(assessApp(app, []*api.Pod{pod, pod}, nil, time.Time{}).problem).Message; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -283,7 +283,8 @@ func describeAppProblem(a *api.App, tally podTally, cause api.Reason) *api.Probl
 
 	// The reason stays, so that a crash loop is one problem. But nobody may read that ready pods do not work.
 	if working < desired && st.Ready >= desired && IsCrash(cause) {
-		p.Message = fmt.Sprintf("has crashed repeatedly: %d of %d pods are ready, but %d for less than a minute",
+		p.Message = fmt.Sprintf(
+			"has crashed repeatedly: %d of %d pods are ready, but %d became ready less than a minute ago",
 			desired, desired, desired-working)
 	}
 

@@ -45,7 +45,7 @@ func findFactProblem(pods []*api.Pod, now time.Time) *api.Problem {
 		return &api.Problem{
 			Reason:  api.ReasonAppDegraded,
 			Cause:   api.ReasonPortClosed,
-			Message: fmt.Sprintf("is degraded: %d of %d pods do not listen where a service sends", closed, len(pods)),
+			Message: fmt.Sprintf("is degraded: %d of %d pods do not listen on their service's port", closed, len(pods)),
 		}
 	case limited > 0:
 		return &api.Problem{

@@ -63,7 +63,7 @@ func findLearnerProblem(s *api.Server, now time.Time) *api.Problem {
 func findPoolProblem(p *api.NodePool, now time.Time) *api.Problem {
 	problem := &api.Problem{
 		Reason:  api.ReasonPoolTooSmall,
-		Message: "has not got the machine that pods need, so other pools are asked first",
+		Message: "has asked for a machine, but none has joined, so waiting pods try other pools first",
 		Detail: "check that its autoscaling group has capacity and follows the pool, " +
 			"and see journalctl -u nodeagent on a new machine",
 	}

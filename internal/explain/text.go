@@ -22,6 +22,15 @@ func inNamespace(command, namespace string) string {
 	return command
 }
 
+// CountPods returns "1 pod" or "2 pods".
+func CountPods(n int) string {
+	if n == 1 {
+		return "1 pod"
+	}
+
+	return fmt.Sprintf("%d pods", n)
+}
+
 // joinLines returns the texts that are not empty, each on its own line.
 func joinLines(texts ...string) string {
 	return strings.Join(slices.DeleteFunc(texts, func(text string) bool { return text == "" }), "\n")

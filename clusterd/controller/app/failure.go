@@ -130,7 +130,7 @@ func findStall(s situation, next changes) (c *api.Cause, recheck time.Duration) 
 		return nil, workload.Earlier(recheck, left)
 	}
 
-	progress := describeProgress(s, len(s.pods.current)-len(unhealthy), "the revision")
+	progress := describeProgress(s, len(s.pods.current)-len(unhealthy))
 	stall := fmt.Sprintf("no progress for %s: %s", deadline, progress)
 
 	if len(unhealthy) > 0 {

@@ -52,8 +52,8 @@ func describeStatus(p Plan, s situation) (reason api.Reason, message string) {
 	}
 
 	if backoff := s.failures.backoff(s.now); backoff > 0 && len(p.Create) == 0 && len(s.pods.current) < s.desired {
-		message += fmt.Sprintf("; the next pod is created at %s, because %d pods have failed",
-			s.now.Add(backoff).UTC().Format(time.RFC3339), st.Failures)
+		message += fmt.Sprintf("; the next pod is created at %s, because %s failed",
+			s.now.Add(backoff).UTC().Format(time.RFC3339), explain.CountPods(st.Failures))
 	}
 
 	return api.ReasonPodsNotReady, message
@@ -78,12 +78,12 @@ func describeRollout(p Plan, s situation) (reason api.Reason, message string) {
 	case !ro.HeldSince.IsZero():
 		return api.ReasonCanaryHeld, describeCanary(s, ro.HeldSince) + describeQuotaWait(p.Status)
 	case missing != nil:
-		return missing.Reason, "waits: " + missing.Message
+		return missing.Reason, "the rollout waits, because " + missing.Message
 	case p.Status.Refused != nil:
 		return p.Status.Refused.Reason, batch.DescribeRefusal(p.Status.Refused)
 	}
 
-	message = describeProgress(s, s.countHealthy(s.pods.current), "revision "+ro.Revision)
+	message = describeProgress(s, s.countHealthy(s.pods.current))
 	if ro.Wave > 0 {
 		message = fmt.Sprintf("wave %d of %d: %s", ro.Wave, ro.Waves, message)
 	}
@@ -134,28 +134,28 @@ func describeWaveWait(p Plan, s situation) string {
 
 	switch {
 	case s.state.MaxSurge > 0: // set only if the previous plan had no room for the full surge
-		return fmt.Sprintf("; quota or nodes limit the surge to %d", s.surge)
+		return "; the quota or the nodes have room for only " + explain.CountPods(s.surge) + " beyond replicas"
 	case lacksPods && isStopping && len(p.Create) == 0 && s.countFreeSlots() == 0:
-		return fmt.Sprintf("; waits for old pods to end, because the surge is %d", s.surge)
+		return "; old pods must end first, because only " + explain.CountPods(s.surge) + " may run beyond replicas"
 	case ro.Healthy == 0 && s.stableFor > 0:
-		return fmt.Sprintf("; the first one must stay ready for %s", s.stableFor)
+		return fmt.Sprintf("; the first new pod must stay ready for %s", s.stableFor)
 	}
 
 	return ""
 }
 
-// describeProgress returns how many pods of a revision are healthy, and how many are needed now.
-func describeProgress(s situation, healthy int, revision string) string {
+// describeProgress returns how many pods of the current revision are healthy, and how many are needed now.
+func describeProgress(s situation, healthy int) string {
 	needed := s.desired
 	if n := s.countCanary(); n > 0 {
 		needed = n
 	}
 
 	if extra := healthy - needed; extra > 0 {
-		return fmt.Sprintf("%d pods of %s are healthy, %d more than needed", healthy, revision, extra)
+		return fmt.Sprintf("%d updated pods are healthy, %d more than needed", healthy, extra)
 	}
 
-	return fmt.Sprintf("%d of %d pods of %s are healthy", healthy, needed, revision)
+	return fmt.Sprintf("%d of %d updated pods are healthy", healthy, needed)
 }
 
 // describeCanary returns since when the canary is healthy, and how to continue the rollout.
@@ -169,7 +169,8 @@ func describeCanary(s situation, since time.Time) string {
 			since.Add(delay).Format(time.RFC3339), app)
 	}
 
-	return fmt.Sprintf("canary of %d is healthy since %s: %s", s.countCanary(), since.Format(time.RFC3339), next)
+	return fmt.Sprintf("the canary of %s has been healthy since %s: %s",
+		explain.CountPods(s.countCanary()), since.Format(time.RFC3339), next)
 }
 
 // describe returns why pods have to leave their nodes, which pods, and the replacement that

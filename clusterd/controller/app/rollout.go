@@ -127,11 +127,10 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	st.Failures = 0 // the change may be the repair, and must not wait for a backoff
 	st.FailedAt = time.Time{}
 
-	event := newEvent(api.ReasonRolloutStarted, "generation %d rolls out revision %s with image %s",
-		generation, st.Rollout.Revision, api.ShortImage(spec.Image))
+	event := newEvent(api.ReasonRolloutStarted, "generation %d rolls out with image %s",
+		generation, api.ShortImage(spec.Image))
 	if healthy := st.LastHealthy(); healthy != nil && healthy.Revision == st.Rollout.Revision {
-		event = newEvent(api.ReasonScaled, "generation %d needs %d pods of revision %s",
-			generation, replicas, st.Rollout.Revision)
+		event = newEvent(api.ReasonScaled, "generation %d needs %s", generation, explain.CountPods(replicas))
 	}
 
 	return st, []api.Event{event}
@@ -332,8 +331,8 @@ func completeRollout(s situation) (ro api.Rollout, c changes) {
 	ro.Upgraded = nil
 	ro.EndedAt = s.now
 	ro.HeldSince = time.Time{}
-	c.addEvent(api.ReasonRolloutComplete, "generation %d is complete: %d pods of revision %s",
-		ro.Generation, s.desired, ro.Revision)
+	c.addEvent(api.ReasonRolloutComplete, "generation %d is complete with %s",
+		ro.Generation, explain.CountPods(s.desired))
 
 	return ro, c
 }
@@ -398,8 +397,8 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 
 		ro.Phase = api.RolloutRolledBack
 		p.addWarning(api.ReasonRolledBack,
-			"generation %d failed and is rolled back to revision %s of generation %d: %s",
-			ro.Generation, healthy.Revision, healthy.Generation, c.Message)
+			"generation %d failed and is rolled back to generation %d: %s",
+			ro.Generation, healthy.Generation, c.Message)
 		p = startRollback(p, s, *healthy, back)
 	}
 

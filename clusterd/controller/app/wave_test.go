@@ -247,11 +247,11 @@ func TestWaveNamesItsLimit(t *testing.T) {
 		isQuota := rapid.Bool().Draw(t, "is quota")
 
 		update := api.Update{Surge: "1"}
-		want := "waits for old pods to end, because the surge is 1"
+		want := "old pods must end first, because only 1 pod may run beyond replicas"
 
 		if isQuota {
 			update.Surge = ""
-			want = "quota or nodes limit the surge to 1"
+			want = "have room for only 1 pod beyond replicas"
 		}
 
 		m, spec := newHealthyModel(t, update)
