@@ -32,7 +32,9 @@ d        <red>failed</>                 -
 e        superseded             -
 `
 
-	coloured := strings.NewReplacer("<red>", "\x1b[31m", "<green>", "\x1b[32m", "<yellow>", "\x1b[33m", "</>", "\x1b[0m")
+	coloured := strings.NewReplacer(
+		"<red>", "\x1b[31m", "<green>", "\x1b[32m", "<yellow>", "\x1b[33m", "</>", "\x1b[0m",
+	)
 	plain := strings.NewReplacer("<red>", "", "<green>", "", "<yellow>", "", "</>", "")
 
 	for name, c := range map[string]struct {
