@@ -275,7 +275,7 @@ func TestPauseLetsRunsEndAndStartsNone(t *testing.T) {
 
 func TestResumeSaysWhatNoLongerFits(t *testing.T) {
 	runCluster(t, 1, nil, func(tc *testCluster) {
-		tc.completeApp("db", `{"image":"good:1","memory":"1500Mi","stateful":{},"update":{"deadline":"2m"},
+		tc.completeApp("db", `{"image":"good:1","memory":"1500Mi","stateful":{},"update":{"deadline":"24h"},
 			"mounts":{"/data":{"volume":"data","size":"1Gi"}}}`)
 		tc.completeApp("web", `{"image":"good:1"}`)
 		tc.pause()
@@ -294,9 +294,32 @@ func TestResumeSaysWhatNoLongerFits(t *testing.T) {
 			t.Fatalf("got %+v, want that db does not fit, and that web waits", pause)
 		}
 
-		tc.waitFor("one app does not keep the others paused forever", 2*time.Minute, func() bool {
+		if _, err := tc.tryApplyJob("migrate", `{"image":"good:1"}`); !api.Is(err, api.Conflict) {
+			t.Errorf("got %v, want that no job starts before the apps are back", err)
+		}
+
+		tc.waitFor("one app does not keep the others paused for its deadline", 5*time.Minute, func() bool {
 			return len(tc.listPodsOf("web")) == 1
 		})
+	})
+}
+
+func TestDeferredReleaseWaitsForRoom(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		tc.completeApp("web", `{"image":"good:1","memory":"1500Mi"}`)
+		tc.pause()
+
+		generation := tc.applyApp("web", `{"image":"good:2","memory":"1500Mi"}`)
+		paused := tc.ns
+
+		tc.ns = "other"
+		tc.setNamespace(api.NamespaceSpec{})
+		tc.completeApp("big", `{"image":"good:1","memory":"1500Mi"}`)
+
+		tc.ns = paused
+		tc.requestPause(false)
+		time.Sleep(time.Minute)
+		tc.requirePhase(tc.getApp("web").Status.RolloutOf(generation), api.RolloutInProgress)
 	})
 }
 

@@ -108,7 +108,9 @@ func findStall(s situation, next changes) (c *api.Cause, recheck time.Duration) 
 	slices.SortFunc(unhealthy, workload.CompareAge)
 
 	isIdle := len(next.Create)+len(next.Stop)+len(s.pods.stopping) == 0 // nothing can make room on a node
-	if isIdle && len(unhealthy) > 0 && !slices.ContainsFunc(unhealthy, mayStart) {
+
+	// A release from the time of a pause gets its whole deadline: the previous one would not fit either.
+	if isIdle && !s.app.Status.IsResuming() && len(unhealthy) > 0 && !slices.ContainsFunc(unhealthy, mayStart) {
 		pod := unhealthy[0]
 
 		since := workload.SelectLatest(pod.Meta.CreatedAt, s.rollout.ProgressAt) // progress may have made room

@@ -13,6 +13,10 @@ import (
 // keeps its rollout and its number of pods as they were. So nothing can fail or roll back meanwhile, and the first
 // plan after the resume starts the rollout of whatever has changed.
 
+// maxResumeWait is how long an app that is not ready delays the next ones. Its deadline can be a day, for a first
+// restore, and a database that lacks the room for one member may serve all that time.
+const maxResumeWait = 5 * time.Minute
+
 // onPause enqueues the apps of a namespace when its pause lets others run.
 var onPause = reconcile.OnChange(api.Namespaces,
 	func(ns *api.Namespace) any { return []any{ns.Status.Pause.Phase == "", ns.Status.Pause.Running} },
@@ -87,7 +91,7 @@ func planResume(app *api.App, s workload.State) Plan {
 	}
 
 	st := &p.Status
-	left := api.Deref(app.Effective.Update).Deadline.D() - s.Now.Sub(st.Pause.ResumedAt)
+	left := min(api.Deref(app.Effective.Update).Deadline.D(), maxResumeWait) - s.Now.Sub(st.Pause.ResumedAt)
 
 	isRolling := st.Rollout.Phase == api.RolloutInProgress && st.Rollout.HeldSince.IsZero() // it has its own deadline
 	isReady := st.Ready >= st.Desired && (!st.LacksPrimary || st.Desired == 0)

@@ -54,10 +54,16 @@ func RefuseWhilePaused(t *Txn, ref api.Ref, action string) error {
 	}
 
 	ns, err := state.View[*api.Namespace](t.Read(state.Namespaces.Key("", ref.Namespace)))
-	if err != nil || ns == nil || !ns.Status.Intent.Paused {
+	if err != nil || ns == nil || !ns.Status.SkipsSchedules() {
 		return err
 	}
 
-	return state.Conflict(api.Conflict, ref, "cannot %s, because namespace %s is paused: first run %s",
-		action, ref.Namespace, api.ResumeCommand(ref.Namespace))
+	// During a resume, the database of a migration may not be back yet.
+	why := "is paused: first run"
+	if !ns.Status.Intent.Paused {
+		why = "is still resuming: wait for that with"
+	}
+
+	return state.Conflict(api.Conflict, ref, "cannot %s, because namespace %s %s %s",
+		action, ref.Namespace, why, api.ResumeCommand(ref.Namespace))
 }
