@@ -269,6 +269,8 @@ tests:
       - { series: 'clusterd_edge_requests_total{namespace="shop",route="web",code="502"}', values: '0+10x20' }
       - { series: 'clusterd_edge_requests_total{namespace="shop",route="api",code="404"}', values: '0+99x20' }
       - { series: 'clusterd_edge_requests_total{namespace="shop",route="api",code="500"}', values: '0+1x20' }
+      - { series: 'clusterd_edge_requests_total{namespace="staging",route="web",code="503"}', values: '0+1x20' }
+      - { series: 'clusterd_edge_errors_total{namespace="staging",route="web",reason="paused"}', values: '0+1x20' }
     alert_rule_test:
       - eval_time: 15m
         alertname: EdgeDown

@@ -99,5 +99,12 @@ func computeSuccessDue(j *api.Job) time.Time {
 		since = j.Meta.CreatedAt
 	}
 
+	// No success is due while the namespace is paused.
+	for _, run := range j.Status.Runs {
+		if run.Reason == api.ReasonPaused && run.Until.After(since) {
+			since = run.Until
+		}
+	}
+
 	return ticks.Next(ticks.Next(since))
 }

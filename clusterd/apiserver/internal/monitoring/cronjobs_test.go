@@ -46,3 +46,15 @@ func TestCronJobMetrics(t *testing.T) {
 		}
 	}
 }
+
+func TestNoSuccessIsDueDuringAPause(t *testing.T) {
+	evening := time.Date(2027, 1, 1, 20, 0, 0, 0, time.UTC)
+
+	job := &api.Job{Effective: api.JobSpec{Schedule: "@hourly"}.WithDefaults()}
+	job.Status.LastSuccess = evening
+	job.Status.Runs = []api.Run{{Phase: api.RunSkipped, Reason: api.ReasonPaused, Until: evening.Add(8 * time.Hour)}}
+
+	if got, want := computeSuccessDue(job), evening.Add(10*time.Hour); !got.Equal(want) {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
