@@ -302,7 +302,7 @@ func testRecentClients(t *testing.T, s *Server, c *client.Client) {
 	earlier, challenge := target, target
 	earlier.Born--
 	earlier.Service = ""
-	challenge.IsChallenge = true
+	challenge.IsNoVisit = true
 
 	counter.Add(target, 200, 0, true)
 	counter.Add(target, 404, 0, true)

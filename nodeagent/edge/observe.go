@@ -185,12 +185,16 @@ func (p *Proxy) observe(w *response, req *request, sent delivery, failed *failur
 	}
 
 	if w.match.route != nil {
+		// The edge gives these answers to every scanner, too. A visitor who follows the redirect counts then.
+		isRedirected := req.scheme == "http" && w.match.route.source.Effective.HTTP == api.HTTPRedirect
+		isChallenge := strings.HasPrefix(req.in.URL.Path, challengePath)
+
 		target := series.Target{
-			Namespace:   entry.Namespace,
-			Route:       entry.Route,
-			Service:     entry.Service,
-			Born:        w.match.route.source.Meta.CreatedAt.UnixMilli(),
-			IsChallenge: strings.HasPrefix(req.in.URL.Path, challengePath),
+			Namespace: entry.Namespace,
+			Route:     entry.Route,
+			Service:   entry.Service,
+			Born:      w.match.route.source.Meta.CreatedAt.UnixMilli(),
+			IsNoVisit: isRedirected || isChallenge || failed == errPaused,
 		}
 		if sent.backend != nil {
 			target.App = sent.backend.appName()

@@ -14,7 +14,7 @@ type Target struct {
 	Namespace, Route string
 	Service, App     string // empty if the edge has answered before it chose a service
 	Born             int64  // of the route, see Item
-	IsChallenge      bool   // a CA checks the host for a certificate, which is no visit
+	IsNoVisit        bool   // the request is no sign that somebody needs the route
 }
 
 // Counter counts the requests of an edge. Use NewCounter.
@@ -102,7 +102,7 @@ func (c *Counter) Take() Counts {
 }
 
 func listVisits(target Target, requests int64) []Visit {
-	if requests == 0 || target.IsChallenge {
+	if requests == 0 || target.IsNoVisit {
 		return nil
 	}
 

@@ -128,7 +128,11 @@ func (m *Manager) serveClients(w http.ResponseWriter, r *httpapi.Request) error 
 
 	var clients []usage.Client
 
-	err = m.withWeek(snap, object.Meta.Namespace, func(sum *usage.Sum) { clients = sum.ListClients(object.Ref()) })
+	isTemporary, err := usage.IsTemporary(snap, object.Meta.Namespace)
+	if err == nil && !isTemporary {
+		err = m.withWeek(snap, object.Meta.Namespace, func(sum *usage.Sum) { clients = sum.ListClients(object.Ref()) })
+	}
+
 	if err != nil {
 		return err
 	}

@@ -24,16 +24,17 @@ type Client struct {
 // ListClients returns the clients of a route or service, and of earlier ones with its name.
 func (s *Sum) ListClients(object api.Ref) []Client { return slices.Clone(s.clients[object]) }
 
-// DescribeClients returns those clients of a route or service that would miss it. Previews and namespaces that expire
-// are meant to go while somebody still looks at them, so theirs have none.
+// IsTemporary reports whether a namespace is a preview or expires. Its routes and services are meant to go while
+// somebody still looks at them, so their clients do not count.
+func IsTemporary(snap *state.Snapshot, name string) (bool, error) {
+	namespace, err := readNamespace(snap, name)
+	return namespace.Spec.PreviewOf != "" || namespace.Spec.ExpiresAfter != "", err
+}
+
+// DescribeClients returns those clients of a route or service that would miss it.
 func DescribeClients(
 	by state.Caller, snap *state.Snapshot, object *state.Object, clients []Client,
 ) (list api.RecentClients, err error) {
-	namespace, err := readNamespace(snap, object.Meta.Namespace)
-	if err != nil || namespace.Spec.PreviewOf != "" || namespace.Spec.ExpiresAfter != "" {
-		return list, err
-	}
-
 	sums := map[api.Ref]Client{}
 
 	for _, c := range clients {
@@ -109,7 +110,21 @@ func (c Client) isCurrent(snap *state.Snapshot, object *state.Object) (bool, err
 
 	// A pod from before the last change of its app or job counts only while it runs: the change may have moved the
 	// program to another service.
-	isCurrent := c.born >= owner.Meta.WrittenAt.UnixMilli()
+	changedAt := owner.Meta.WrittenAt
+
+	// A new version of a secret or config changes the pods, and not the app.
+	if owner.Kind == state.Apps {
+		app, err := state.View[*api.App](owner)
+		if err != nil {
+			return false, err
+		}
+
+		if startedAt := app.Status.Rollout.StartedAt; startedAt.After(changedAt) {
+			changedAt = startedAt
+		}
+	}
+
+	isCurrent := c.born >= changedAt.UnixMilli()
 
 	snap.EachWhereIn(state.Pods, c.ref.Namespace, "app", c.ref.Name, func(pod *state.Object) bool {
 		isCurrent = isCurrent || (pod.Meta.CreatedAt.UnixMilli() == c.born && !state.PhaseOf(pod).HasEnded())

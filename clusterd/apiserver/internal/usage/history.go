@@ -58,9 +58,10 @@ func (s *Sum) BuildHistory(by state.Caller) (api.UsageHistory, error) {
 func (s *Sum) describeApp(app *api.App) (rows []api.AppUsage) {
 	containers := app.Effective.Containers()
 	steps := s.countSteps(app.Ref())
+	pods := api.DesiredResumed(app)
 
 	for _, name := range append([]string{api.MainContainer}, slices.Sorted(maps.Keys(app.Effective.Sidecars))...) {
-		row := api.AppUsage{Namespace: app.Meta.Namespace, App: app.Meta.Name, Container: name, Pods: api.Desired(app)}
+		row := api.AppUsage{Namespace: app.Meta.Namespace, App: app.Meta.Name, Container: name, Pods: pods}
 		m := s.containers[series.Item{Object: app.Ref(), Container: name}]
 
 		var covered int64
@@ -182,7 +183,7 @@ func chargeSuggested(app *api.App, rows []api.AppUsage) api.Charge {
 	}
 
 	if spec.Elastic() {
-		spec.Replicas = new(api.Desired(app))
+		spec.Replicas = new(api.DesiredResumed(app))
 	}
 
 	return spec.Charge()
