@@ -186,7 +186,35 @@ func TestRefreshAndRestoreReadDifferentBackups(t *testing.T) {
 		r.post("refresh?at=yesterday", 400, "must be latest")
 
 		r.apply(`"deletion_protection":false`, 200, "")
+		r.post("refresh", 200, `"restore_from":{"backup_of":"seed","at":"latest"}`)
+		r.fill()
 		r.post("refresh", 409, "is no copy")
+	})
+}
+
+func TestRefreshNeedsABackupOfItsOrigin(t *testing.T) {
+	runRefreshTest(t, unprotectedCopy, func(r *refreshTest) {
+		const seed = `{"spec":{"size":"1Gi","backup":{"to":"s3:https://s3.test/backups","secret":{"name":"backup"}}}}`
+
+		path := strings.TrimSuffix(backedUpPath, "data") + "seed"
+		put(r.T, r.s, path, seed, 201)
+		put(r.T, r.s, path+"/backup",
+			`{"status":{"backup":{"kept":[{"id":"11111111","time":"1999-01-31T12:00:00Z"}]}}}`, 200)
+
+		r.post("refresh?at=1999-01-01T00:00:00Z", 409, "has no backup up to")
+		r.apply(`"deletion_protection":false,"from":{"backup_of":"seed","at":"22222222"}`, 422, "has no backup with")
+		r.post("refresh?at=11111111", 200, "")
+	})
+}
+
+func TestProtectedCopyWithoutDataIsRetried(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		r := &refreshTest{T: t, s: s, c: c}
+
+		r.apply(`"from":{"backup_of":"seed"}`, 201, "")
+		r.post("refresh", 200, "")
+		r.post("refresh", 200, "")
+		r.apply(`"from":{"backup_of":"other"}`, 200, "")
 	})
 }
 
@@ -283,17 +311,22 @@ func TestQuotaRefusesARefreshButNoRestore(t *testing.T) {
 	})
 }
 
-func TestSecondRestoreOfAProtectedVolumeKeepsTheOriginal(t *testing.T) {
-	runRefreshTest(t, `"backup":{"to":"s3:https://s3.test/backups","secret":{"name":"backup"}}`, func(r *refreshTest) {
+func TestProtectedVolumeKeepsTheDataFromBeforeItsRestore(t *testing.T) {
+	const backup = `"backup":{"to":"s3:https://s3.test/backups","secret":{"name":"backup"}}`
+
+	runRefreshTest(t, backup+`,"from":{"backup_of":"seed"}`, func(r *refreshTest) {
 		unprotect := func() { wantResponse(r.T, r.s, system, "DELETE", backedUpPath+"/protection", "", 200, "") }
 
 		unprotect()
 		r.post("restore", 200, "")
+		r.post("refresh", 409, "is protected")
 		r.fill()
 		r.post("delete-replaced", 409, "is protected")
 
 		unprotect()
 		r.post("restore", 409, "first run clusterd volume delete-replaced")
+		r.post("refresh", 409, "first run clusterd volume delete-replaced")
+		r.apply(backup+`,"from":{"backup_of":"other"}`, 422, "first run clusterd volume delete-replaced")
 		r.post("delete-replaced", 200, "")
 		r.post("restore", 200, "")
 		r.wantDisk("deleting replaced")

@@ -96,7 +96,8 @@ var finalRejections = map[string]int{
 
 	// Data is protected until a person decides otherwise.
 	"CheckObstacles":         1,
-	"Refresh":                3,
+	"Refresh":                2,
+	"admitFrom":              1,
 	"stageRefresh":           1,
 	"checkRefreshIsMeant":    1,
 	"checkHandleIsFree":      1,

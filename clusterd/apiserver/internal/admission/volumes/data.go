@@ -302,9 +302,8 @@ func AdoptData(t *admission.Txn, old *state.Object, node, id string, authorize f
 			declared, twin.Node)
 	}
 
-	if isWorking(v) && admission.IsProtected(old, t.Now) {
-		return nil, state.Conflict(api.Conflict, old.Ref(),
-			"has its data and is protected: to switch to other data, first run %s", formatUnprotect(v))
+	if err := checkProtection(t, v, nil, false); err != nil && isWorking(v) {
+		return nil, err
 	}
 
 	// Any node can pretend to have data, and would get the pods with their secrets. So the volume must be on that node

@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -23,24 +24,26 @@ func Refresh(t *admission.Txn, old *state.Object, at string) (*state.Object, err
 		return nil, err
 	}
 
-	switch {
-	case v.Effective.From == nil:
+	// A refresh that has failed can be repeated, even if from was removed since.
+	origin := v.Effective.From
+	if origin == nil && !hasOwnData(v) {
+		origin = api.FindPendingRestore(v)
+	}
+
+	if origin == nil {
 		return nil, state.Conflict(api.Conflict, old.Ref(),
 			"is no copy, because it has no attribute from: for one of its own backups, run %s",
 			api.VolumeCommand("restore", v))
-	case v.HasData() && admission.IsProtected(old, t.Now):
-		return nil, state.Conflict(api.Conflict, old.Ref(),
-			"has its data and is protected: set deletion_protection = false, or first run %s", formatUnprotect(v))
 	}
 
-	from := *v.Effective.From
+	from := *origin
 	from.At = cmp.Or(at, api.AtLatest)
 
 	if err := from.Validate(); err != nil {
 		return nil, state.Conflict(api.BadRequest, old.Ref(), "%v", err)
 	}
 
-	if err := checkStillShared(t, v, &from); err != nil {
+	if err := checkCopy(t, v, &from); err != nil {
 		return nil, err
 	}
 
@@ -90,10 +93,16 @@ func admitFrom(t *admission.Txn, old, o *state.Object, v *api.Volume, takeover a
 		return err
 	}
 
-	previous.Effective = v.Effective // the new data gets the new size and node
+	// The new data gets the new size and node. The protection of either spec counts.
+	isProtected := api.HasDeletionProtection(previous) || api.HasDeletionProtection(v)
+	previous.Effective = v.Effective
+	previous.Effective.DeletionProtection = &isProtected
 
 	status, err := stageRefresh(t, previous, v.Effective.From, v.Effective.Node)
-	if err != nil {
+	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Code == api.Conflict {
+		return state.InvalidField(v.Ref(), "spec.from",
+			"would replace the data, but %s %s; to keep the data, remove from", refusal.Object, refusal.Message)
+	} else if err != nil {
 		return err
 	}
 
@@ -141,27 +150,22 @@ func checkRefreshIsMeant(t *admission.Txn, old *state.Object, previous, v *api.V
 	// A plan does not announce a takeover, but the provider takes over each object without a claim.
 	isTakeover := by.Adopt || (old.Meta.Claim == "" && api.IsProvider(t.By.Program))
 
-	var cause, advice string
+	var cause string
 
 	switch {
-	case !previous.HasData() || old.Meta.IsUnprotected(t.Now):
+	case !hasOwnData(previous) || old.Meta.IsUnprotected(t.Now):
 		return nil
-	case api.HasDeletionProtection(previous) || api.HasDeletionProtection(v):
-		cause = "is protected"
-		advice = "apply deletion_protection = false or run "
 	case previous.Spec.From == nil:
 		cause = "has no from now"
-		advice = "run "
 	case isTakeover:
 		cause = "is being imported or adopted with another from"
-		advice = "run "
 	default:
 		return nil
 	}
 
 	return state.InvalidField(v.Ref(), "spec.from",
-		"would replace the data of a volume that %s: to keep the data, remove from; to replace it, first %s%s",
-		cause, advice, formatUnprotect(v))
+		"would replace the data of a volume that %s: to keep the data, remove from; to replace it, first run %s",
+		cause, formatUnprotect(v))
 }
 
 // stageRefresh returns the status with which a volume waits for a backup of its origin.
@@ -173,7 +177,7 @@ func stageRefresh(t *admission.Txn, v *api.Volume, from *api.VolumeFrom, node st
 				"clusterd get volumes -o wide says what it waits for")
 	}
 
-	return stageRestore(t, v, from, node, hasSettledData(v))
+	return stageRestore(t, v, from, node, hasOwnData(v))
 }
 
 // warnRefresh adds what a change of spec.from does to the data and the pods of a volume. previous may be nil.

@@ -24,6 +24,35 @@ func hasSettledData(v *api.Volume) bool {
 	return v.Status.Data.HasExisted() && !v.Status.IsHeld() && !volumehold.MayBeStale(v.Status.Hold)
 }
 
+// hasOwnData reports whether a refresh takes something from a volume: data that it has had, or the backup of its own
+// for which it waits. A copy that still waits for its origin has nothing to lose.
+func hasOwnData(v *api.Volume) bool {
+	return v.Status.Data.HasExisted() || api.Deref(v.Status.RestoreFrom).BackupOf == v.Meta.Name
+}
+
+// checkProtection refuses to give up the data of a protected volume without the consent of a user. from is the backup
+// that takes its place, or nil. retires means that retireData would delete the replaced data.
+func checkProtection(t *admission.Txn, v *api.Volume, from *api.VolumeFrom, retires bool) error {
+	alternative := ""
+	if api.Deref(from).BackupOf == v.Meta.Name {
+		alternative = "; to restore into a new volume, add --to NAME"
+	}
+
+	switch {
+	case !api.HasDeletionProtection(v):
+	case !v.Meta.IsUnprotected(t.Now):
+		return state.Conflict(api.Conflict, v.Ref(), "has its data and is protected: to replace it, first run %s%s",
+			formatUnprotect(v), alternative)
+	case retires && v.Status.Replaced.ID != "":
+		// After an emergency restore, the replaced data has the only copy of the newest writes.
+		return state.Conflict(api.Conflict, v.Ref(),
+			"still keeps the data that was replaced on %s, and keeps only one: to give that up, first run %s%s",
+			admission.FormatTime(v.Status.Replaced.At), api.VolumeCommand("delete-replaced", v), alternative)
+	}
+
+	return nil
+}
+
 // retireData makes the current data of a volume its replaced data, and deletes the one that it has had before. The
 // caller stores the result in the status, and gives the volume other data.
 func retireData(t *admission.Txn, v *api.Volume) (api.ReplacedData, error) {

@@ -31,15 +31,11 @@ func Restore(t *admission.Txn, old *state.Object, request api.RestoreRequest) (*
 		return nil, state.Conflict(api.BadRequest, old.Ref(), "%v", err)
 	}
 
-	if err := checkWorthRestoring(t, old, v, from.At); err != nil {
+	if err := checkCopy(t, v, from); err != nil {
 		return nil, err
 	}
 
-	if err := checkStillShared(t, v, from); err != nil {
-		return nil, err
-	}
-
-	status, err := stageRestore(t, v, from, request.Node, isWorking(v) && hasSettledData(v))
+	status, err := stageRestore(t, v, from, request.Node, isWorking(v))
 	if err != nil {
 		return nil, err
 	}
@@ -47,12 +43,20 @@ func Restore(t *admission.Txn, old *state.Object, request api.RestoreRequest) (*
 	return replaceVolumeData(t, old, v, status)
 }
 
-// stageRestore returns the status with which a volume waits for a backup. requestedNode may be "". With retires, the
-// current data becomes the replaced data. Otherwise the replaced data stays, so that a series of failed restores does
-// not lose the last good data.
+// stageRestore returns the status with which a volume waits for a backup. requestedNode may be "". givesUp means that
+// the user gives up data, and does not just repair a loss. If no doubt exists about that data, it becomes the replaced
+// data. Otherwise the replaced data stays, so that a series of failed restores does not lose the last good data.
 func stageRestore(
-	t *admission.Txn, v *api.Volume, from *api.VolumeFrom, requestedNode string, retires bool,
+	t *admission.Txn, v *api.Volume, from *api.VolumeFrom, requestedNode string, givesUp bool,
 ) (status api.VolumeStatus, err error) {
+	retires := givesUp && hasSettledData(v)
+
+	if givesUp {
+		if err := cmp.Or(checkProtection(t, v, from, retires), checkBackupExists(t, v, from)); err != nil {
+			return status, err
+		}
+	}
+
 	node, err := chooseRestoreNode(t, v, requestedNode)
 	if err != nil {
 		return status, err
@@ -129,14 +133,15 @@ func authorizeRestoreNode(t *admission.Txn, v *api.Volume, from *api.VolumeFrom,
 	return c.Err(v.Ref())
 }
 
-// checkWorthRestoring refuses to stop the pods of a working volume without the consent of a user, or for a restore that
-// is known to fail. at is "" or "latest", a time, or the ID of a backup.
-func checkWorthRestoring(t *admission.Txn, old *state.Object, v *api.Volume, at string) error {
-	if !isWorking(v) {
-		return nil
+// checkBackupExists refuses to stop the pods of a volume for a restore that is known to fail.
+func checkBackupExists(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) error {
+	origin, err := readOrigin(t, v, from)
+	if err != nil || origin == nil {
+		return err
 	}
 
-	kept := v.Status.Backup.Kept
+	at := from.At
+	kept := origin.Status.Backup.Kept
 	limit, err := time.Parse(time.RFC3339, at)
 	isTime := err == nil
 	isLatest := at == "" || at == api.AtLatest
@@ -148,45 +153,16 @@ func checkWorthRestoring(t *admission.Txn, old *state.Object, v *api.Volume, at 
 	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
 	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Unrelated && !b.Time.After(limit) })
 	hasNone := v.Effective.Backup.IsEnabled() && len(kept) == 0 && v.Status.Backup.LastGood.ID == ""
-	list := api.VolumeCommand("backups", v)
+	list := api.VolumeCommand("backups", origin)
 
 	switch {
-	case admission.IsProtected(old, t.Now):
-		return state.Conflict(api.Conflict, old.Ref(),
-			"has its data and is protected: to replace it, first run %s; to restore into a new volume, add --to NAME",
-			formatUnprotect(v))
-	case api.HasDeletionProtection(v) && v.Status.Replaced.ID != "":
-		// The second attempt to find the right backup would delete the only copy of the newest writes.
-		return state.Conflict(api.Conflict, old.Ref(),
-			"still keeps the data that was replaced on %s, and keeps only one: to give that up, first run %s; "+
-				"to restore into a new volume, add --to NAME",
-			admission.FormatTime(v.Status.Replaced.At), api.VolumeCommand("delete-replaced", v))
 	case isID && listsAll && !hasID:
-		return state.Conflict(api.Conflict, old.Ref(), "has no backup with the ID %s: %s lists them", at, list)
+		return state.Conflict(api.Conflict, origin.Ref(), "has no backup with the ID %s: %s lists them", at, list)
 	case isTime && listsAll && !hasTime:
-		return state.Conflict(api.Conflict, old.Ref(), "has no backup up to %s: %s lists them", at, list)
-	case isLatest && hasNone:
-		return state.Conflict(api.Conflict, old.Ref(),
+		return state.Conflict(api.Conflict, origin.Ref(), "has no backup up to %s: %s lists them", at, list)
+	case isLatest && hasNone && from.BackupOf == v.Meta.Name:
+		return state.Conflict(api.Conflict, v.Ref(),
 			"has no good backup yet: to restore an earlier one from its repository, set --at")
-	}
-
-	return nil
-}
-
-// checkStillShared refuses to stop the pods of a copy whose origin would not give it a backup.
-func checkStillShared(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) error {
-	ref, isShared := from.SharedSource()
-	if !isShared {
-		return nil
-	}
-
-	source, receiver, err := readShare(t, ref, v)
-	if err != nil {
-		return err
-	}
-
-	if err := api.CheckShare(ref, source, receiver); err != nil {
-		return state.Conflict(api.Conflict, v.Ref(), "%v", err)
 	}
 
 	return nil

@@ -74,6 +74,21 @@ func readShare(t *admission.Txn, ref api.Ref, v *api.Volume) (source *api.Volume
 	return source, receiver, cmp.Or(sourceErr, receiverErr)
 }
 
+// readOrigin returns the volume whose backups v gets with from. It is nil if there is none, or if it is not shared.
+func readOrigin(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) (*api.Volume, error) {
+	ref, isShared := from.SharedSource()
+	if !isShared {
+		return state.View[*api.Volume](t.Peek(state.Volumes.Key(v.Meta.Namespace, from.BackupOf)))
+	}
+
+	source, receiver, err := readShare(t, ref, v)
+	if err != nil || receiver == nil || api.CheckShare(ref, source, receiver) != nil {
+		return nil, err
+	}
+
+	return source, nil
+}
+
 // placeCopy gives a new copy the node of its source if the backups are in a directory, which other nodes may not have.
 func placeCopy(t *admission.Txn, o *state.Object, v *api.Volume) error {
 	ref, isShared := v.Spec.From.SharedSource()
