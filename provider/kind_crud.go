@@ -162,6 +162,11 @@ func (r *kindResource[O]) followCreation(
 			"If it is healthy, keep it with: terraform untaint " + r.getResourceType() + ".NAME"
 	}
 
+	isEmptyVolume := source == created && fail.noDataCause != ""
+	if isEmptyVolume {
+		fail.detail = fail.noDataCause + " Once that is solved, apply again."
+	}
+
 	fail.addTo(&resp.Diagnostics)
 
 	// After an error, Terraform taints a resource that stays in the state, and the next apply replaces its object.
@@ -175,8 +180,8 @@ func (r *kindResource[O]) followCreation(
 	case source == replaced && fail.outcome == follow.RolledBack:
 		resp.State.RemoveResource(ctx) // the previous version serves again, and must not be replaced
 	case ctx.Err() != nil: // Terraform was interrupted, so no deletion is started
-	case source == created && fail.hasNoData:
-		// The object is a volume without data. Its deletion protection would prevent the replacement.
+	case isEmptyVolume:
+		// Its deletion protection would prevent the replacement.
 		protection := client.Path(r.kind.Info(), written.GetMeta().Namespace, written.GetMeta().Name) + "/protection"
 		_ = r.cluster.client.Call(ctx, http.MethodDelete, protection, nil, nil, nil) // the deletion reports a failure
 

@@ -26,8 +26,9 @@ type failure struct {
 	summary string
 	detail  string
 	logs    string // command for the log of the pod that has failed; may be empty
-	// hasNoData means that the object is a volume with nothing to protect, so a failed creation deletes it.
-	hasNoData bool
+	// noDataCause is the detail without advice, if the object is a volume that got no data. That has nothing to
+	// protect, so a failed creation deletes it.
+	noDataCause string
 }
 
 func newFailure(outcome follow.Outcome, object api.Ref, summary, detail string) *failure {

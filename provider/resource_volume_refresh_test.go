@@ -36,3 +36,22 @@ func TestFailedRefreshFailsAppliesUntilItSucceeds(t *testing.T) {
 		}
 	})
 }
+
+// A failed creation deletes the volume, so there is none to refresh.
+func TestCauseOfAFailedCopyAdvisesNoRefresh(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, v := newGrowingCluster(api.VolumeStatus{
+			Phase:   api.VolumeLost,
+			Reason:  api.ReasonCopyFailed,
+			Message: "to try again, run clusterd volume refresh",
+			Node:    "w1",
+			Attempt: api.CopyAttempt{Step: api.CopyStepFailed, Message: "the command has failed"},
+		}, time.Minute)
+		v.Effective.From = &api.VolumeFrom{BackupOf: "prod/data"}
+
+		fail := followRestore(t.Context(), newConfiguredResource[*api.Volume](newVolume, c), v)
+		if got, want := api.Deref(fail).noDataCause, "It has no data, because the command has failed."; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+}

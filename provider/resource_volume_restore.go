@@ -45,7 +45,7 @@ func followRestore(ctx context.Context, r *kindResource[*api.Volume], written *a
 	case last.Status.Reason == api.ReasonCopyFailed:
 		fail = newFailure(follow.Failed, api.Ref{}, "Volume "+formatID(&last.Meta)+" was not copied",
 			toSentence(last.Status.Message))
-		fail.hasNoData = true
+		fail.noDataCause = toSentence("it " + api.DescribeRestore(last).Message)
 
 		return fail
 	case !hasFailed(last):
@@ -54,7 +54,7 @@ func followRestore(ctx context.Context, r *kindResource[*api.Volume], written *a
 
 	fail = newFailure(follow.Failed, api.Ref{}, "Volume "+formatID(&last.Meta)+" was not restored",
 		toSentence(last.Status.Backup.Restore.Message))
-	fail.hasNoData = true
+	fail.noDataCause = fail.detail
 
 	return fail
 }

@@ -42,11 +42,8 @@ func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 		return nil // its data is on no node
 	}
 
-	if attempt := api.FindCopyAttempt(v); attempt.Step == api.CopyStepFailed {
-		message := fmt.Sprintf("it got no copy of %s, because %s; to try again, run %s",
-			api.FindPendingRestore(v).BackupOf, attempt.Message, api.VolumeCommand("refresh", v))
-
-		return &api.Cause{Reason: api.ReasonCopyFailed, Message: message + SuggestWayBack(v, nodes)}
+	if failure := FindFailedCopy(v, nodes); failure != nil {
+		return failure
 	}
 
 	st := v.Status
@@ -92,6 +89,26 @@ func Find(v *api.Volume, nodes []*api.Node) *api.Cause {
 	}
 
 	return cmp.Or(findUnreportedNode(nodes, startEmpty), FindBackupHold(v))
+}
+
+// FindFailedCopy returns the hold of a copy whose attempt has failed, or nil. Nothing tries again by itself.
+func FindFailedCopy(v *api.Volume, nodes []*api.Node) *api.Cause {
+	attempt := api.FindCopyAttempt(v)
+	if attempt.Step != api.CopyStepFailed {
+		return nil
+	}
+
+	from := api.FindPendingRestore(v)
+
+	retry := api.VolumeCommand("refresh", v)
+	if cmp.Or(from.At, api.AtLatest) != api.AtLatest {
+		retry += " --at " + from.At
+	}
+
+	message := fmt.Sprintf("it got no copy of %s, because %s; to try again, run %s",
+		from.BackupOf, attempt.Message, retry)
+
+	return &api.Cause{Reason: api.ReasonCopyFailed, Message: message + SuggestWayBack(v, nodes)}
 }
 
 // findRestoreHold returns why the data of a volume may not be the one that a user has chosen last, or nil. A restore of

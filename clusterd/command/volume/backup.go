@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
 
 func (c commands) newBackupCommand() *cobra.Command {
@@ -427,6 +428,28 @@ func listOtherMembers(volume string, apps []*api.App, pods []*api.Pod) (names []
 	return names
 }
 
+// checkRestore returns the progress of a volume's restore, or "" once it has its data.
+func checkRestore(v *api.Volume, verb string) (progress string, err error) {
+	restore := api.DescribeRestore(v)
+
+	// A node does not try again to take anonymized files. The attempt fails instead, in a moment.
+	isRetried := api.FindCopyAttempt(v).DataID == ""
+
+	switch failedCopy := volumehold.FindFailedCopy(v, nil); {
+	case restore == nil:
+		return "", nil
+	case failedCopy != nil:
+		return "", fmt.Errorf("%s: %s", v.Ref(), failedCopy.Message)
+	case v.Status.Phase == api.VolumeLost || v.Status.IsHeld():
+		return "", errors.New("the restore waits: " + v.Status.Message)
+	case restore.Reason == api.ReasonRestoreFailed && isRetried:
+		return "", fmt.Errorf("%s %s\nIts node tries again. For another backup: %s --at ID, or --at latest",
+			v.Ref(), restore.Message, api.VolumeCommand(verb, v))
+	}
+
+	return v.Ref().String() + " " + restore.Message, nil
+}
+
 // followRestore waits until a volume has its data. verb is the command that has requested that.
 func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.Volume, verb string) error {
 	if c.NoWait {
@@ -434,19 +457,7 @@ func (c commands) followRestore(ctx context.Context, cl *client.Client, v *api.V
 		return nil
 	}
 
-	v, err := c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) {
-		switch restore := api.DescribeRestore(v); {
-		case restore == nil:
-			return "", nil
-		case v.Status.Phase == api.VolumeLost || v.Status.IsHeld():
-			return "", errors.New("the restore waits: " + v.Status.Message)
-		case restore.Reason == api.ReasonRestoreFailed:
-			return "", fmt.Errorf("%s %s\nIts node tries again. For another backup: %s --at ID, or --at latest",
-				v.Ref(), restore.Message, api.VolumeCommand(verb, v))
-		default:
-			return v.Ref().String() + " " + restore.Message, nil
-		}
-	})
+	v, err := c.followVolume(ctx, cl, v, func(v *api.Volume) (string, error) { return checkRestore(v, verb) })
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,9 @@ const (
 	// maxAnonymizing is how many copies of one volume are anonymized at a time. Other teams request them, and each
 	// takes quota of the owner.
 	maxAnonymizing = 2
+
+	// retryPeriod is how long the node may begin the restore of an attempt again, as after an error of the backup store.
+	retryPeriod = time.Minute
 )
 
 // copyState is the observed state of a volume that waits for a backup of another namespace.
@@ -29,7 +32,7 @@ type copyState struct {
 	Restored    *api.Volume // of the attempt; nil if it does not exist
 	Job         *api.Job    // likewise
 	Tolerate    []string    // taints that the namespace allows
-	Anonymizing int         // temporary volumes for copies of Source
+	Anonymizing int         // attempts for copies of Source that take quota, or are about to
 }
 
 // copyPlan has the next state of an attempt, and at most one of putVolume and createJob.
@@ -137,15 +140,42 @@ func (p copyPlan) planRestore(s copyState) copyPlan {
 		// The node has yet to try the current size, so an earlier failure does not count.
 	case run.TooSmall && s.Restored.Effective.Size.Bytes() < growth*size:
 		p.putVolume = newCopyVolume(s, p.attempt, 2*s.Restored.Effective.Size.Bytes())
-	case pending.Reason == api.ReasonRestoreFailed:
+	case pending.Reason == api.ReasonRestoreFailed && isFinalFailure(s):
 		at := cmp.Or(api.FindPendingRestore(s.Volume).At, api.AtLatest)
 		return p.fail(s, fmt.Sprintf("the backup for at = %q was not restored on node %s", at, s.Node.Meta.Name),
 			run.Message)
+	case pending.Reason == api.ReasonRestoreFailed && !run.IsRunning():
+		p.attempt.Message = "the restore has failed, and its node tries again"
 	default:
 		p.attempt.Message = run.Progress()
 	}
 
 	return p
+}
+
+// isFinalFailure reports whether a failed restore ends its attempt. Otherwise the node tries again. A failure during a
+// backup of the source does not count: that removes old backups, and so moves the data which the restore reads.
+func isFinalFailure(s copyState) bool {
+	restore := s.Restored.Status.Backup.Restore
+	backup := s.Source.Status.Backup.Run
+
+	isLastTry := restore.StartedAt.Sub(s.Restored.Meta.CreatedAt) >= retryPeriod
+	mayHavePruned := backup.Step == api.StepPruning ||
+		(backup.EndedAt.After(restore.StartedAt) && backup.StartedAt.Before(restore.EndedAt))
+
+	return !restore.IsRunning() && (restore.TooSmall || (isLastTry && !mayHavePruned))
+}
+
+// planRefusal handles a temporary volume or job that the API has refused. isQuotaShared means that other temporary
+// volumes take quota, which they will give back. An attempt that has some itself does not wait, or two could deadlock.
+func (p copyPlan) planRefusal(s copyState, refusal error, isQuotaShared bool) copyPlan {
+	namespace := s.Source.Meta.Namespace
+
+	if isQuotaShared && s.Restored == nil && api.Is(refusal, api.Conflict) {
+		return p.enter(api.CopyStepRestoring, "it waits until other copies free the quota of namespace "+namespace)
+	}
+
+	return p.fail(s, "the quota or the rules of namespace "+namespace+" do not allow to anonymize it", refusal.Error())
 }
 
 // planAnonymize runs the command, and releases the files to the node once it has succeeded.

@@ -3,6 +3,7 @@ package restorecheck
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
@@ -23,8 +24,14 @@ func advanceCopy(ctx context.Context, r *reconcile.Request, v *api.Volume) (time
 	p := planCopy(s, api.Now())
 
 	if err := putTemporary(ctx, r, p.putVolume, p.createJob); batch.IsRefusal(err) {
-		p = p.fail(s, "the quota or the rules of namespace "+source.Namespace+" do not allow to anonymize it",
-			err.Error())
+		// The snapshot may lack a volume that has just taken the quota, and the list one that has just freed it.
+		volumes, _, listErr := client.Of(r.Client, api.Volumes).List(ctx, source.Namespace, nil)
+		if listErr != nil {
+			return 0, fmt.Errorf("list the volumes of namespace %s: %w", source.Namespace, listErr)
+		}
+
+		volumes = append(volumes, reconcile.List(r.Snapshot, api.Volumes, source.Namespace)...)
+		p = p.planRefusal(s, err, slices.ContainsFunc(volumes, isInUseBriefly))
 	} else if err != nil {
 		return 0, fmt.Errorf("create the objects that anonymize %s: %w", v.Ref(), err)
 	}
@@ -42,7 +49,7 @@ func advanceCopy(ctx context.Context, r *reconcile.Request, v *api.Volume) (time
 }
 
 func readCopyState(snap *reconcile.Snapshot, v *api.Volume, source api.Ref) copyState {
-	s := copyState{
+	return copyState{
 		Volume:    v,
 		Namespace: reconcile.Get(snap, api.Namespaces, "", v.Meta.Namespace),
 		Node:      reconcile.Get(snap, api.Nodes, "", v.Status.Node),
@@ -50,18 +57,36 @@ func readCopyState(snap *reconcile.Snapshot, v *api.Volume, source api.Ref) copy
 		Restored:  reconcile.Get(snap, api.Volumes, source.Namespace, v.Status.Attempt.Name),
 		Job:       reconcile.Get(snap, api.Jobs, source.Namespace, v.Status.Attempt.Name),
 		Tolerate:  listTolerated(snap, source.Namespace),
+
+		Anonymizing: countAnonymizing(reconcile.List(snap, api.Volumes, ""), source),
 	}
+}
 
-	for _, other := range reconcile.List(snap, api.Volumes, source.Namespace) {
-		isForCopy := isTemporary(&other.Meta) && other.Meta.Owner.Namespace != source.Namespace
+// isInUseBriefly reports whether a volume is a temporary one that will be deleted soon. One on a dead node stays until
+// that is back, and must not hold up the copies on other nodes.
+func isInUseBriefly(v *api.Volume) bool {
+	return isTemporary(&v.Meta) && v.Status.Phase != api.VolumeLost
+}
 
-		// One on a dead node stays until that is back, and must not hold up the copies on other nodes.
-		if isForCopy && api.Deref(other.Spec.From).BackupOf == source.Name && other.Status.Phase != api.VolumeLost {
-			s.Anonymizing++
+// countAnonymizing counts the attempts for copies of a source, from their start until their temporary volume is gone.
+func countAnonymizing(volumes []*api.Volume, source api.Ref) int {
+	names := map[string]bool{}
+
+	for _, v := range volumes {
+		origin, _ := api.FindPendingRestore(v).SharedSource()
+		attempt := api.FindCopyAttempt(v)
+
+		if origin == source && attempt.Step == api.CopyStepRestoring && v.Status.Phase != api.VolumeLost {
+			names[attempt.Name] = true
+		}
+
+		isOfSource := v.Meta.Namespace == source.Namespace && api.Deref(v.Spec.From).BackupOf == source.Name
+		if isOfSource && isInUseBriefly(v) && v.Meta.Owner.Namespace != source.Namespace {
+			names[v.Meta.Name] = true
 		}
 	}
 
-	return s
+	return len(names)
 }
 
 func putAttempt(ctx context.Context, r *reconcile.Request, v *api.Volume, attempt api.CopyAttempt) error {

@@ -69,7 +69,13 @@ func TestPlanCopy(t *testing.T) {
 	failRestore := func(s *copyState) {
 		s.Restored = newCopyVolume(*s, s.Volume.Status.Attempt, 1<<30)
 		s.Restored.Effective = s.Restored.Spec
-		s.Restored.Status.Backup.Restore = api.BackupRun{Reason: api.ReasonRestoreFailed, Message: secretOutput}
+		s.Restored.Meta.CreatedAt = copyTime
+		s.Restored.Status.Backup.Restore = api.BackupRun{
+			Reason:    api.ReasonRestoreFailed,
+			Message:   secretOutput,
+			StartedAt: copyTime.Add(retryPeriod),
+			EndedAt:   copyTime.Add(time.Hour),
+		}
 	}
 	refresh := func(s *copyState) {
 		s.Volume.Status.DataID = "next"
@@ -91,6 +97,18 @@ func TestPlanCopy(t *testing.T) {
 		"bad backup":  {restoring, failRestore, failed, false},
 		"running":     {anonymizing, func(s *copyState) { s.Job = newEndedJob(api.RunRunning) }, anonymizing, false},
 		"bad command": {anonymizing, failJob, failed, false},
+		"first error": {restoring, func(s *copyState) {
+			failRestore(s)
+			s.Restored.Status.Backup.Restore.StartedAt = copyTime
+		}, restoring, false},
+		"last try runs": {restoring, func(s *copyState) {
+			failRestore(s)
+			s.Restored.Status.Backup.Restore.Step = api.StepRestoring
+		}, restoring, false},
+		"pruned meanwhile": {restoring, func(s *copyState) {
+			failRestore(s)
+			s.Source.Status.Backup.Run = api.BackupRun{StartedAt: copyTime, EndedAt: copyTime.Add(time.Hour)}
+		}, restoring, false},
 		"dead node": {
 			anonymizing, func(s *copyState) { failJob(s); s.Node.Status.Health.Verdict = api.VerdictDead },
 			anonymizing, false,
@@ -134,5 +152,35 @@ func TestCopyIsAnonymizedInTheNamespaceOfItsSource(t *testing.T) {
 
 	if to := job.Spec.Access.To; job.Meta.Namespace != "prod" || to == nil || len(to) > 0 {
 		t.Errorf("got the job %+v, want one in prod without a network", job)
+	}
+}
+
+func TestCopyWaitsOnlyForQuotaThatOthersFree(t *testing.T) {
+	s := newCopyState(t, api.CopyStepRestoring)
+	p := planCopy(s, copyTime)
+
+	for _, tc := range []struct {
+		code          api.Code
+		isQuotaShared bool
+		want          api.CopyStep
+	}{
+		{api.Conflict, true, api.CopyStepRestoring},
+		{api.Conflict, false, api.CopyStepFailed},
+		{api.Denied, true, api.CopyStepFailed},
+	} {
+		if got := p.planRefusal(s, &api.Error{Code: tc.code}, tc.isQuotaShared).attempt; got.Step != tc.want {
+			t.Errorf("%+v: got %+v", tc, got)
+		}
+	}
+}
+
+func TestAttemptCountsOnceWithAndWithoutItsVolume(t *testing.T) {
+	s := newCopyState(t, api.CopyStepRestoring)
+	temporary := planCopy(s, copyTime).putVolume
+
+	for _, volumes := range [][]*api.Volume{{s.Volume}, {s.Volume, temporary}, {temporary}} {
+		if got := countAnonymizing(volumes, api.Volumes.Ref("prod", "data")); got != 1 {
+			t.Errorf("got %d attempts with %d volumes, want 1", got, len(volumes))
+		}
 	}
 }
