@@ -1,6 +1,7 @@
 locals {
   s3_url       = "^s3:https://[a-zA-Z0-9.-]+(:[0-9]+)?/[^/\\s]+(/[^/\\s]+)*/?$"
   has_backup   = nonsensitive(sensitive(var.backup != null)) # for_each refuses sensitive values
+  has_share    = nonsensitive(sensitive(var.share != null))
   repositories = local.has_backup ? "${trimsuffix(var.backup.to, "/")}/${local.namespace}" : null
   repository   = local.has_backup ? "${local.repositories}/${var.name}" : null
 
@@ -19,7 +20,8 @@ locals {
       pull_secret = var.pull_secret
       user        = local.security.user
       memory      = var.memory
-      command     = ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, ";")]
+      deadline    = try(var.share.deadline, null)
+      command     = ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, "SELECT 1")]
     }
   }
 
@@ -29,6 +31,20 @@ locals {
       enabled = i == 0 && var.share != null ? null : false
       to      = i == 0 && var.share != null ? var.backup.to : null
       secret  = i == 0 && var.share != null ? { name = local.backup_secret } : null
+    }
+  ]
+
+  # With share, the first volume can be restored all the same, as by clusterd volume restore --lost.
+  archive_checks = [
+    for _ in range(local.has_backup && local.has_share ? 1 : 0) : {
+      name     = "check-archive"
+      command  = ["bash", "-c", file("${path.module}/check-archive.sh")]
+      cpu      = var.cpu
+      memory   = var.memory
+      security = local.security
+      env      = merge(local.server_env, local.etcd_env)
+      secrets  = merge(local.member_secrets, local.backup_secrets)
+      mounts   = merge(local.member_mounts.create, local.server_mounts)
     }
   ]
 

@@ -154,6 +154,7 @@ resource "clusterd_app" "this" {
         "/etc/parameters.conf" = { content = join("", [for name, value in local.parameters : "${name} = '${replace(value, "'", "''")}'\n"]) }
       }
     },
+    local.archive_checks,
     [for containers in [var.init] : containers if containers != null],
   ])
 

@@ -168,13 +168,13 @@ variable "from" {
 }
 
 variable "share" {
-  description = "Lets other namespaces start from the backups: with, as in share of a volume, and anonymize, the SQL that changes each copy first. Default: nobody may."
+  description = "Lets other namespaces start from the backups: with, as in share of a volume; anonymize, the SQL that changes each copy first; and deadline for that and the dump, by default 1h. Default: nobody may."
   type        = any
   default     = null
   # A misspelt anonymize would hand out all data.
   validation {
-    condition     = var.share == null ? true : contains(["with", "anonymize with"], join(" ", keys(var.share)))
-    error_message = "share needs with. Besides, it accepts only anonymize."
+    condition     = var.share == null ? true : join(" ", setsubtract(keys(var.share), ["anonymize", "deadline"])) == "with"
+    error_message = "share needs with. Besides, it accepts only anonymize and deadline."
   }
   validation {
     condition     = !can(var.share.anonymize) || try(trimspace(var.share.anonymize) != "", false)

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Turns a restored backup in /data into a copy for another namespace. The arguments are the name of the database, and
-# the SQL that anonymizes it. The modules postgres and postgres-ha have the same file.
+# Turns a restored backup in /data into a copy for another namespace. The arguments are the name of the database, the
+# SQL that anonymizes it, and optionally shared_preload_libraries. The modules postgres and postgres-ha have the same file.
 #
 # An UPDATE leaves the old rows in the table, its indexes, the statistics and the write-ahead log. So the copy is a new
 # cluster with a dump of the result. It has no passwords, no other database, and no settings that lead to an archive.
@@ -8,7 +8,7 @@ set -euo pipefail
 shopt -s dotglob
 export PGDATA=/data/pgdata PGHOST=/tmp PGUSER=admin
 export PGOPTIONS='-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0'
-database=$1 sql=$2
+database=$1 sql=$2 libraries=${3-}
 
 as=()
 if [[ $(id -u) == 0 ]]; then
@@ -30,18 +30,41 @@ start() {
 
 query() { psql -XAt -v ON_ERROR_STOP=1 -d template1 -c "$1"; }
 
+fail() {
+	echo "$*" >&2
+	exit 1
+}
+
+# anonymize DATABASE SQL fails unless all of the SQL has taken effect. The exit code of psql does not say that: it is
+# also 0 after a rollback, for a text that is only a comment, and if \quit or the data of a COPY hides the rest.
+anonymize() {
+	local first output lost
+	first=$(query 'SELECT txid_current()')
+
+	# psql prints a line for each statement. COMMIT ends a transaction that the SQL has left open.
+	output=$(psql -X -v ON_ERROR_STOP=1 -d "$1" -f - -c 'SET client_min_messages = error' -c COMMIT \
+		<<<"$2"$'\n;\n\\echo end of SQL :LAST_ERROR_SQLSTATE')
+	echo "$output"
+
+	[[ $output == *$'end of SQL 00000\nSET\nCOMMIT' ]] || fail 'share.anonymize has not run to its end without an error.'
+	[[ $output != 'end of SQL'* ]] || fail 'share.anonymize has no statement.'
+
+	lost=$(query "SELECT count(*) FROM generate_series($first, txid_current() - 1) id WHERE txid_status(id) <> 'committed'")
+	[[ $lost == 0 ]] || fail 'share.anonymize has made changes that were not committed, as after ROLLBACK or EXCEPTION.'
+}
+
 # The backup is of a running database, perhaps of a standby.
 find /data -mindepth 1 -maxdepth 1 ! -name pgdata -exec rm -rf {} +
 rm -rf "$PGDATA"/{postmaster.pid,standby.signal,pg_replslot/*}
 echo 'local all all trust' >/tmp/hba.conf
-start
+start ${libraries:+-c "shared_preload_libraries=${libraries// /}"}
 
 # Prepared transactions would keep their locks, and user mappings have the passwords of other servers.
 psql -Xq -v ON_ERROR_STOP=1 -d "$database" <<'END'
 SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts WHERE database = current_database() \gexec
 DELETE FROM pg_user_mapping;
 END
-psql -X -v ON_ERROR_STOP=1 -d "$database" -f - <<<"$sql"
+anonymize "$database" "$sql"
 
 # OID 10 has created the data. It must do so again, because it has granted the memberships of roles.
 founder=$(query 'SELECT rolname FROM pg_roles WHERE oid = 10')

@@ -40,7 +40,11 @@ locals {
       image       = var.image
       pull_secret = var.pull_secret
       memory      = var.memory
-      command     = ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, ";")]
+      deadline    = try(var.share.deadline, null)
+      command = concat(
+        ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, "SELECT 1")],
+        compact([for name, value in var.parameters : value if lower(name) == "shared_preload_libraries"]),
+      )
     }
   }
 }

@@ -109,7 +109,11 @@ run "shares_only_the_first_member" {
   command = plan
   variables {
     backup = { to = "s3:https://s3.example.com/backups", secret = "backup" }
-    share  = { with = ["staging"], anonymize = "TRUNCATE users" }
+    share  = { with = ["staging"], anonymize = "TRUNCATE users", deadline = "3h" }
+  }
+  assert {
+    condition     = clusterd_volume.data[0].share.anonymize.deadline == "3h" && clusterd_app.this.init[1].name == "check-archive"
+    error_message = "The deadline is not passed on, or a restored volume is not checked."
   }
   assert {
     condition     = [for volume in clusterd_volume.data : volume.share != null && volume.backup.to != null] == [true, false, false]

@@ -109,3 +109,17 @@ run "rejects_a_misspelt_anonymize" {
   }
   expect_failures = [var.share]
 }
+
+run "anonymizes_with_the_deadline_and_the_libraries" {
+  command = plan
+  variables {
+    storage    = "2Gi"
+    backup     = { to = "s3:https://s3.example.com/backups", secret = { name = "backup" } }
+    parameters = { shared_preload_libraries = "pg_stat_statements", work_mem = null }
+    share      = { with = ["staging"], deadline = "3h" }
+  }
+  assert {
+    condition     = clusterd_volume.this.share.anonymize.deadline == "3h" && clusterd_volume.this.share.anonymize.command[6] == "pg_stat_statements"
+    error_message = "The command lacks the deadline or the libraries."
+  }
+}
