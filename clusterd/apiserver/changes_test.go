@@ -150,6 +150,12 @@ func TestChanges(t *testing.T) {
 				"update token/ci by user:ann: description  -> CI",
 			},
 			{"DELETE", "/v1/tokens/ci", ``, `delete token/ci by user:ann: roles ["admin"] -> `},
+			{
+				"PUT",
+				"/v1/roles/shell",
+				`{"spec":{"rules":[{"namespaces":["shop"],"kinds":["pods"],"verbs":["exec"]}]}}`,
+				`create role/shell by user:ann: rules  -> [{"namespaces":["shop"],"kinds":["pods"],"verbs":["exec"]}]`,
+			},
 		} {
 			before, _ := listChanges(t, s, "", "")
 			time.Sleep(time.Second)

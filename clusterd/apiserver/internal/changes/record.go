@@ -263,14 +263,14 @@ func (c *change) addFields(old, next *state.Object) {
 	}
 }
 
-// addGrant adds the roles and the expiry of a token that is created or deleted. Nothing else tells later what its user
-// could do. The deletion has them too, because the record of the creation may be gone by then.
+// addGrant adds what a token or a role grants when it is created or deleted. Nothing else tells later what a user could
+// do. The deletion has it too, because the record of the creation may be gone by then.
 func (c *change) addGrant(o *state.Object) {
-	if o.Kind != state.Tokens {
+	if o.Kind != state.Tokens && o.Kind != state.Roles {
 		return
 	}
 
-	for _, path := range []string{"roles", "role", "expires_at"} {
+	for _, path := range []string{"roles", "role", "expires_at", "rules"} {
 		value := diff.Shorten(strings.Trim(string(getField(o.Spec, []string{path})), `"`), maxRoles)
 
 		switch {
