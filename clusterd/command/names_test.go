@@ -33,6 +33,8 @@ var commandsForKinds = map[string]struct{ args, kinds string }{
 	"node label":           {"NAME a=b", "node"},
 	"node taint":           {"NAME a=b:no_schedule", "node"},
 	"volume delete-orphan": {"NAME k3vq7hz2m5xw4ty6rb2nd7fjca", "node"},
+	"pause":                {"NAME", "namespace"},
+	"resume":               {"NAME", "namespace"},
 	"undelete":             {"NAME", "namespace"},
 	"logs":                 {"NAME", "app job pod"},
 	"exec":                 {"NAME -- true", "app pod"},

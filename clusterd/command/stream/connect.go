@@ -59,7 +59,8 @@ func (c commands) findReadyPod(ctx context.Context, app string) (string, error) 
 		}
 	}
 
-	return "", fmt.Errorf("app %s has no ready pod; to see the reason: clusterd why app/%s", app, app)
+	return "", fmt.Errorf("app %s has no ready pod; to see the reason: clusterd why app/%[1]s -n %s",
+		app, c.Cluster.Namespace())
 }
 
 // openStream opens a stream of frames to a subresource of a pod.
