@@ -131,6 +131,9 @@ func (p copyPlan) planRestore(s copyState) copyPlan {
 	}
 
 	switch pending, run := api.DescribeRestore(s.Restored), s.Restored.Status.Backup.Restore; {
+	case pending == nil && predatesCommand(s):
+		return p.fail(s, "its backup is older than the last change of the original, whose command may not anonymize "+
+			"all of it: choose a later one with at", "")
 	case pending == nil:
 		p.attempt.DataID = api.VolumeDataID(s.Restored)
 		p.attempt.Backup = s.Restored.Status.Data.Restored
@@ -151,6 +154,17 @@ func (p copyPlan) planRestore(s copyState) copyPlan {
 	}
 
 	return p
+}
+
+// predatesCommand reports whether the team of the copy has chosen a backup for which the command may not be written.
+// An old one can have personal data in a column that today's command no longer knows. The newest is always accepted.
+func predatesCommand(s copyState) bool {
+	backup := s.Restored.Status.Data.Restored
+
+	isLatest := cmp.Or(api.FindPendingRestore(s.Volume).At, api.AtLatest) == api.AtLatest
+	isNewest := isLatest || !backup.Time.Before(s.Source.Status.Backup.LastGood.Time)
+
+	return !isNewest && backup.Time.Before(s.Source.Meta.WrittenAt)
 }
 
 // isFinalFailure reports whether a failed restore ends its attempt. Otherwise the node tries again. A failure during a

@@ -77,6 +77,15 @@ func TestPlanCopy(t *testing.T) {
 			EndedAt:   copyTime.Add(time.Hour),
 		}
 	}
+	restoreOlder := func(age time.Duration) func(*copyState) {
+		return func(s *copyState) {
+			s.Volume.Effective.From.At = "abcdef11"
+			s.Source.Meta.WrittenAt = copyTime.Add(-2 * time.Hour)
+			s.Source.Status.Backup.LastGood.Time = copyTime
+			s.Restored = newCopyVolume(*s, s.Volume.Status.Attempt, 1<<30)
+			s.Restored.Status.Data = api.VolumeData{Size: "1Gi", Restored: api.BackupInfo{Time: copyTime.Add(-age)}}
+		}
+	}
 	refresh := func(s *copyState) {
 		s.Volume.Status.DataID = "next"
 		s.Volume.Status.RestoreFrom = s.Volume.Effective.From
@@ -97,6 +106,10 @@ func TestPlanCopy(t *testing.T) {
 		"bad backup":  {restoring, failRestore, failed, false},
 		"running":     {anonymizing, func(s *copyState) { s.Job = newEndedJob(api.RunRunning) }, anonymizing, false},
 		"bad command": {anonymizing, failJob, failed, false},
+
+		"older backup":              {restoring, restoreOlder(time.Hour), anonymizing, false},
+		"backup before the command": {restoring, restoreOlder(3 * time.Hour), failed, false},
+
 		"first error": {restoring, func(s *copyState) {
 			failRestore(s)
 			s.Restored.Status.Backup.Restore.StartedAt = copyTime
