@@ -114,8 +114,9 @@ func (s *Sum) describeNamespace(name string, quota api.Charge) (api.NamespaceUsa
 	if row.MeasuredUsage = s.average(m, steps, covered); covered > 0 {
 		cpu, memory := findBusiest(m.hours, steps, getCPU), findBusiest(m.hours, steps, getMiB)
 
-		row.CPU.Highest, row.CPU.HighestAt = cpu.Value, s.startOf(cpu.Hour)
-		row.Memory.Highest, row.Memory.HighestAt = memory.Value<<20, s.startOf(memory.Hour)
+		// An hour that has just begun counts for the average, but cannot be the busiest one yet.
+		row.CPU.Highest, row.CPU.HighestAt = max(cpu.Value, row.CPU.Average), s.startOf(cpu.Hour)
+		row.Memory.Highest, row.Memory.HighestAt = max(memory.Value<<20, row.Memory.Average), s.startOf(memory.Hour)
 	}
 
 	if covered > 0 && quota[api.QuotaCPU] > 0 {
