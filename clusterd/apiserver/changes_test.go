@@ -368,10 +368,15 @@ func TestChangesFilters(t *testing.T) {
 			t.Errorf("the pages have %q, want %q", all, whole)
 		}
 
+		for _, query := range []string{"?kind=tokens", "?kind=apps&namespace=default&name=web"} {
+			bearer{t, s, reader}.want("GET /v1/changes"+query, "", 403, "")
+		}
+
 		for query, want := range map[string]string{
 			"?since=yesterday": "since must be a duration",
 			"?limit=0":         "limit must be between 1 and 1000",
 			"?kind=ports":      "unknown kind",
+			"?kind=pods":       "listed for their app",
 			"?user=ann":        "unknown parameter",
 		} {
 			if code, got := call(s, ann, "GET", "/v1/changes"+query, ""); code != 400 || !strings.Contains(got, want) {

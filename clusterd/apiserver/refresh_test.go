@@ -255,6 +255,11 @@ func TestTeamRefreshesAndGoesBack(t *testing.T) {
 				r.Errorf("%s: got %d %s, want 200", action, w.Code, w.Body)
 			}
 		}
+
+		lines, _ := listChanges(r.T, r.s, "", "?kind=volumes")
+		if got := strings.Count(strings.Join(lines, "\n"), "update volume/default/data by user:team: data "); got != 3 {
+			r.Errorf("got the changes %q, want two refreshes and an adoption", lines)
+		}
 	})
 }
 

@@ -94,7 +94,7 @@ func (c commands) listChanges(ctx context.Context, query url.Values) error {
 	}
 
 	if len(found.Items) == 0 {
-		fmt.Fprintln(c.Err, "No changes.")
+		fmt.Fprintln(c.Err, "No changes of objects that you may read.")
 		return nil
 	}
 

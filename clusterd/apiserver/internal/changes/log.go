@@ -104,6 +104,9 @@ func parseFilter(q url.Values, now time.Time) (f filter, err error) {
 		}
 
 		f.kind = state.KindOf(k)
+		if f.kind == state.Pods {
+			return f, api.Errorf(api.BadRequest, "pods have no changes: their sessions are listed for their app or job")
+		}
 	}
 
 	if v := q.Get("since"); v != "" {
@@ -147,6 +150,27 @@ func ParseSince(text string, now time.Time) (time.Time, error) {
 	}
 
 	return since, nil
+}
+
+// authorize refuses a filter that selects only objects which the caller may not read. An empty list would tell an
+// auditor that nothing has happened.
+func (f filter) authorize(by state.Caller) error {
+	if f.kind == nil {
+		return nil
+	}
+
+	// A team may read some namespaces, and the objects in them.
+	isNamespaced := f.kind.Info.Scope == api.Namespaced
+	if (isNamespaced && f.namespace == "") || (f.kind == state.Namespaces && f.name == "") {
+		return nil
+	}
+
+	action := auth.Action{Verb: api.VerbRead, Kind: f.kind, Name: f.name}
+	if isNamespaced {
+		action.Namespace = f.namespace
+	}
+
+	return auth.Authorize(by, action)
 }
 
 // mayMatch reports whether an encoded record may have a change that the filter selects. That costs
@@ -209,6 +233,10 @@ func (l *Log) serveChanges(w http.ResponseWriter, r *httpapi.Request) error {
 
 	f, err := parseFilter(r.URL.Query(), api.Now())
 	if err != nil {
+		return err
+	}
+
+	if err := f.authorize(r.By); err != nil {
 		return err
 	}
 

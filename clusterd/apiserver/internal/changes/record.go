@@ -151,6 +151,7 @@ func describeChange(by state.Role, old, next *state.Object) (c change) {
 		c.addFields(old, next)
 	default:
 		c.addFields(old, next)
+		c.addReplacedData(old, next)
 		c.Verb = chooseUpdateVerb(old, next, c.Fields)
 	}
 
@@ -261,6 +262,24 @@ func (c *change) addFields(old, next *state.Object) {
 			c.Fields = append(c.Fields, api.FieldChange{Path: diff.Shorten(d.Path, maxPath), Old: before, New: after})
 		}
 	}
+}
+
+// addReplacedData adds that a volume gets other data, as by a restore, a refresh or an adoption. These leave its spec
+// as it is.
+func (c *change) addReplacedData(old, next *state.Object) {
+	read := func(o *state.Object, field string) string {
+		return strings.Trim(string(getField(o.Status, []string{field})), `"`)
+	}
+
+	if next.Kind != state.Volumes || read(old, "data_id") == read(next, "data_id") {
+		return
+	}
+
+	c.Fields = append(c.Fields, api.FieldChange{
+		Path: "data",
+		Old:  cmp.Or(read(old, "data_id"), old.Meta.UID),
+		New:  cmp.Or(read(next, "restore_from"), read(next, "data_id"), next.Meta.UID),
+	})
 }
 
 // addGrant adds what a token or a role grants when it is created or deleted. Nothing else tells later what a user could
