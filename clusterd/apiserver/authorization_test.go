@@ -91,11 +91,9 @@ func listAttempts(s *Server) (all []attempt) {
 					verb = api.VerbStatus
 				}
 
-				if k.Info.Name == api.Namespaces.Name {
-					verb = api.VerbPause
+				if k.Info.Name != api.Namespaces.Name { // a pause requires a right in the namespace, see below
+					try(verb, "PUT", one+"/"+part, `{}`)
 				}
-
-				try(verb, "PUT", one+"/"+part, `{}`)
 			}
 
 			try(api.VerbReport, "POST", "/v1/events", `{"subject":`+ref+`,"event":{"reason":"r"}}`)
@@ -167,6 +165,9 @@ func listAttempts(s *Server) (all []attempt) {
 			case api.Namespaces.Name:
 				for _, in := range []string{"shop", "other"} {
 					all = append(all, attempt{k.Info.Plural, in, api.VerbRead, "GET", "/v1/namespaces/" + in, ""})
+
+					intent := "/v1/namespaces/" + in + "/intent"
+					all = append(all, attempt{k.Info.Plural, in, api.VerbPause, "PUT", intent, `{}`})
 				}
 			}
 		}

@@ -153,8 +153,8 @@ func TestChanges(t *testing.T) {
 			{
 				"PUT",
 				"/v1/roles/shell",
-				`{"spec":{"rules":[{"namespaces":["shop"],"kinds":["pods"],"verbs":["exec"]}]}}`,
-				`create role/shell by user:ann: rules  -> [{"namespaces":["shop"],"kinds":["pods"],"verbs":["exec"]}]`,
+				`{"spec":{"rules":{"a":{"kinds":["nodes"],"verbs":["read"]}}}}`,
+				`create role/shell by user:ann: rules  -> {"a":{"kinds":["nodes"],"verbs":["read"]}}`,
 			},
 		} {
 			before, _ := listChanges(t, s, "", "")
