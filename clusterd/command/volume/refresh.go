@@ -34,6 +34,8 @@ refresh, and counts towards the quota. clusterd volume adopt goes back to it.`,
 			}
 
 			c.printReplacement(ctx, cl, v)
+			fmt.Fprintf(c.Err, "The new data has the schema of its origin. To migrate it afterwards: "+
+				"clusterd job run NAME -n %s\n", v.Meta.Namespace)
 
 			return c.followRestore(ctx, cl, v, "refresh")
 		}),

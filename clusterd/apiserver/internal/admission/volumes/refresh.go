@@ -202,6 +202,8 @@ func warnRefresh(p *admission.Plan, previous, v *api.Volume) {
 		}
 	}
 
+	message += " The new data has the schema of its origin, so run your migrations again, as with triggers of their job."
+
 	p.Warn(api.PlanWarning{
 		Reason:  api.WarnVolumeRefresh,
 		Path:    "spec.from",
