@@ -28,10 +28,19 @@ func (r Report) ListStates(objects []api.Any) []api.ObjectState {
 		}
 	}
 
+	// Services come last, because they fail with their apps.
+	var services []*api.Service
+
 	for _, o := range objects {
-		if s := r.findIndirectState(o); s.State != "" && states[s.Object].State == "" {
-			states[s.Object] = s
+		if service, ok := o.(*api.Service); ok {
+			services = append(services, service)
+		} else {
+			addState(states, o, r.findIndirectState(o))
 		}
+	}
+
+	for _, service := range services {
+		addState(states, service, findServiceState(service, states))
 	}
 
 	for problem, waiting := range r.waiting {
@@ -53,23 +62,125 @@ func (r Report) ListStates(objects []api.Any) []api.ObjectState {
 	})
 }
 
+// addState adds the state of an object that has no problem of its own, unless it is healthy.
+func addState(states map[api.Ref]api.ObjectState, o api.Any, s api.ObjectState) {
+	// There are too many pods, and their apps and jobs have the states.
+	if _, isPod := o.(*api.Pod); isPod {
+		return
+	}
+
+	if o.GetMeta().IsDeleting() {
+		s = api.ObjectState{State: api.StateDeleting}
+	}
+
+	if s.State != "" && states[o.Ref()].State == "" {
+		s.Object = o.Ref()
+		states[s.Object] = s
+	}
+}
+
 // findIndirectState returns the state of an object that has no problem of its own, or the zero value if it is healthy.
 func (r Report) findIndirectState(o api.Any) api.ObjectState {
 	switch o := o.(type) {
 	case *api.App:
-		if ref := api.Apps.Ref(o.Meta.Namespace, o.Meta.Name); r.Undecided[ref] {
-			return api.ObjectState{Object: ref, State: api.StateProgressing, Reason: o.Status.Reason}
-		}
+		return findAppState(o, r.Undecided[o.Ref()])
+	case *api.Job:
+		return findJobState(o)
 	case *api.Volume:
-		if ref := api.Volumes.Ref(o.Meta.Namespace, o.Meta.Name); r.Undecided[ref] {
-			return api.ObjectState{Object: ref, State: api.StateFailing, Reason: api.ReasonNodeDown}
-		}
+		return findVolumeState(o, r.Undecided[o.Ref()])
 	case *api.Route:
-		if since := o.Status.Failure.Since; !since.IsZero() && !o.Meta.IsDeleting() {
-			ref := api.Routes.Ref(o.Meta.Namespace, o.Meta.Name)
-			return api.ObjectState{Object: ref, State: api.StateFailing, Reason: api.ReasonRouteFailing, Since: since}
-		}
+		return findRouteState(o)
+	case *api.Node:
+		return findNodeState(o)
 	}
 
 	return api.ObjectState{}
+}
+
+func findAppState(a *api.App, isUndecided bool) api.ObjectState {
+	rollout := a.Status.Rollout
+	isRolling := rollout.Phase == api.RolloutInProgress
+
+	switch {
+	case isRolling && !rollout.HeldSince.IsZero():
+		return api.ObjectState{State: api.StateWaiting, Reason: api.ReasonCanaryHeld, Since: rollout.HeldSince}
+	case isRolling || isUndecided:
+		return api.ObjectState{State: api.StateProgressing, Reason: a.Status.Reason}
+	}
+
+	return api.ObjectState{}
+}
+
+func findJobState(j *api.Job) api.ObjectState {
+	if reason := j.Status.Reason; reason != "" && reason != api.ReasonRunInProgress {
+		return api.ObjectState{State: api.StateWaiting, Reason: reason}
+	}
+
+	return api.ObjectState{}
+}
+
+func findVolumeState(v *api.Volume, isNodeDown bool) api.ObjectState {
+	switch reason := v.Status.Reason; {
+	case isNodeDown:
+		return api.ObjectState{State: api.StateFailing, Reason: api.ReasonNodeDown}
+	case reason == api.ReasonRestoring || reason == api.ReasonVolumeMoving:
+		return api.ObjectState{State: api.StateProgressing, Reason: reason}
+	case v.Status.Phase != api.VolumeBound || v.Status.IsHeld():
+		return api.ObjectState{State: api.StateWaiting, Reason: reason}
+	}
+
+	return api.ObjectState{}
+}
+
+func findRouteState(r *api.Route) api.ObjectState {
+	switch reason, since := r.Status.Reason, r.Status.Failure.Since; {
+	case !since.IsZero():
+		return api.ObjectState{State: api.StateFailing, Reason: api.ReasonRouteFailing, Since: since}
+	case reason == api.ReasonIssuing:
+		return api.ObjectState{State: api.StateProgressing, Reason: reason}
+	case reason != "" && reason != api.ReasonSleeping:
+		return api.ObjectState{State: api.StateWaiting, Reason: reason}
+	}
+
+	return api.ObjectState{}
+}
+
+// findNodeState returns the state of a node that gets no new pods, although that is no problem.
+func findNodeState(n *api.Node) api.ObjectState {
+	verdict := cmp.Or(n.Status.Health.Verdict, api.VerdictJoining)
+	drain := cmp.Or(api.Deref(n.Status.Drain).Phase, api.DrainRunning)
+
+	switch {
+	case n.Spec.Drain != nil && (drain == api.DrainRunning || drain == api.DrainDeadline):
+		return api.ObjectState{State: api.StateProgressing, Reason: api.ReasonDraining}
+	case n.Spec.Drain != nil && drain == api.DrainBlocked:
+		return api.ObjectState{State: api.StateWaiting, Reason: api.ReasonDrainBlocked}
+	case n.Spec.Drain != nil:
+		return api.ObjectState{State: api.StateWaiting, Reason: api.DrainDone}
+	case verdict == api.VerdictJoining:
+		return api.ObjectState{State: api.StateProgressing, Reason: api.Reason(verdict)}
+	case verdict != api.VerdictReady:
+		return api.ObjectState{State: api.StateWaiting, Reason: api.Reason(verdict)}
+	case n.Spec.Cordoned:
+		return api.ObjectState{State: api.StateWaiting, Reason: "cordoned"}
+	}
+
+	return api.ObjectState{}
+}
+
+// findServiceState returns the state of a service. One without endpoints fails if one of its apps does.
+func findServiceState(s *api.Service, states map[api.Ref]api.ObjectState) api.ObjectState {
+	reason := cmp.Or(s.Status.Reason, s.Status.External.Reason)
+	if reason == "" || reason == api.ReasonSleeping {
+		return api.ObjectState{}
+	}
+
+	for _, name := range s.Spec.ListApps() {
+		app := states[api.Apps.Ref(s.Meta.Namespace, name)]
+		if app.State == api.StateFailing && s.Status.Endpoints == 0 {
+			return api.ObjectState{State: api.StateFailing, Reason: reason, Since: app.Since}
+		}
+	}
+
+	return api.ObjectState{State: api.StateWaiting, Reason: reason}
 }

@@ -27,6 +27,34 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 			},
 			"App failing, Route failing",
 		},
+		"canary that waits": {
+			[]string{`app web "effective":{"replicas":1},"status":{"ready":1,"desired":1,` +
+				`"rollout":{"phase":"in_progress","held_since":"2026-03-01T00:00:00Z"}}`},
+			"App waiting",
+		},
+		"service of a failing app": {
+			[]string{
+				`service s "spec":{"app":"web"},"status":{"reason":"pods_not_ready"}`,
+				`app web "effective":{"replicas":1},"status":{"desired":1}`,
+			},
+			"App failing, Service failing",
+		},
+		"service without its app": {[]string{`service s "status":{"reason":"app_missing"}`}, "Service waiting"},
+		"sleeping service":        {objects: []string{`service s "status":{"reason":"sleeping"}`}},
+		"suspended job":           {[]string{`job j "status":{"reason":"suspend"}`}, "Job waiting"},
+		"running job":             {objects: []string{`job j "status":{"reason":"run_in_progress"}`}},
+		"volume that no pod has mounted": {
+			[]string{`volume v "status":{"phase":"pending","reason":"not_mounted"}`},
+			"Volume waiting",
+		},
+		"cordoned node": {
+			[]string{`node w1 "spec":{"cordoned":true},"status":{"health":{"verdict":"ready"}}`},
+			"Node waiting",
+		},
+		"draining node": {
+			[]string{`node w1 "spec":{"drain":{}},"status":{"health":{"verdict":"ready"}}`},
+			"Node progressing",
+		},
 		"volume of a dead node": {
 			[]string{`node w1 "status":{"health":{"verdict":"dead"}}`, `volume v "status":{"node":"w1"}`},
 			"Node failing, Volume failing",

@@ -37,6 +37,9 @@ func (c commands) newGetCommand() *cobra.Command {
 		Long: `List the objects of a kind, or show one of them. "get all" lists the apps, jobs, pods,
 services, routes, volumes, configs and secrets.
 
+STATE is healthy, progressing, waiting, failing or deleting, as in the web console.
+--watch does not show it.
+
 Kinds: ` + listKinds(),
 		Example: `  clusterd get nodes
   clusterd get all
@@ -153,6 +156,8 @@ func (c commands) printObjects(ctx context.Context, query cli.Query, opts getOpt
 		return err
 	}
 
+	c.newStateReader(cl).addColumn(ctx, &table, query)
+
 	return table.Print(output.EscapeControls(c.Out))
 }
 
@@ -174,6 +179,8 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 		tables         []output.Table
 		all            []json.RawMessage
 	)
+
+	states := c.newStateReader(cl)
 
 	for _, kind := range workloadKinds {
 		plural := kind.Info().Plural
@@ -201,6 +208,10 @@ func (c commands) printWorkloadKinds(ctx context.Context, opts getOptions) error
 		table, err := newTable(query, objects, c.Format)
 		if err != nil {
 			return err
+		}
+
+		if !c.IsJSON() {
+			states.addColumn(ctx, &table, query)
 		}
 
 		titles = append(titles, plural)
