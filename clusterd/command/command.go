@@ -156,7 +156,7 @@ exec, job run with a command, and logs --follow of a job pass on the program's e
 	root.AddCommand(login.Commands(env)...)
 	root.AddCommand(inspect.Commands(env)...)
 	root.AddCommand(cli.InGroup(cli.GroupInspect, debug.Command(env))...)
-	root.AddCommand(stream.Commands(env)...)
+	root.AddCommand(stream.Commands(env, workload.UndoApp)...)
 	root.AddCommand(workload.Commands(env)...)
 	root.AddCommand(cli.InGroup(cli.GroupChange, importing.Command(env))...)
 	root.AddCommand(deletion.Commands(env)...)

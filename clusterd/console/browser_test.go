@@ -17,6 +17,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/console"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
@@ -56,6 +57,7 @@ func startConsole(t testing.TB, browser context.Context, c *client.Client) *runn
 		Client:   c,
 		Host:     listener.Addr().String(),
 		OpenExec: echoShell,
+		UndoApp:  workload.UndoApp,
 		Log:      hclog.NewNullLogger(),
 	})
 	if err != nil {

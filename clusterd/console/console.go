@@ -45,6 +45,7 @@ type Config struct {
 	Client *client.Client // with the credentials of the user
 	// OpenExec runs a program in a container, and returns a stream of tunnel.Frames to it.
 	OpenExec func(ctx context.Context, namespace, pod string, query url.Values) (net.Conn, error)
+	UndoApp  UndoApp
 	Host     string // host:port at which browsers reach the console
 	Log      hclog.Logger
 }
@@ -90,11 +91,13 @@ func (c *Console) Handler() http.Handler {
 	mux.Handle("GET /console/feed", c.requireSession(c.serveTab))
 	mux.Handle("GET /console/exec", c.requireSession(c.serveExec))
 	mux.Handle("POST /console/hcl", c.requireSession(serveHCL))
+	mux.Handle("POST /console/difference", c.requireSession(serveDifference))
+	mux.Handle("POST /console/undo", c.requireSession(c.serveUndo))
 	mux.Handle("GET /v1/namespaces/{namespace}/{kind}/{name}/why", c.requireSession(c.serveWhy))
 
 	for _, allowed := range []string{
 		"GET /v1/",
-		// Restart, promote and run. They change no declared spec, so the next Terraform plan is empty.
+		// Restart, promote, abort and run. A page cannot write a spec of its own.
 		"PUT /v1/namespaces/{namespace}/{kind}/{name}/intent",
 	} {
 		mux.Handle(allowed, c.requireSession(c.forward))

@@ -64,6 +64,7 @@ func TestConsole(t *testing.T) {
 	t.Run("shell", func(t *testing.T) { testShell(t, r) })
 	t.Run("keys", func(t *testing.T) { testKeys(t, r) })
 	t.Run("actions", func(t *testing.T) { testActions(t, r, c.Client()) })
+	t.Run("search", func(t *testing.T) { testSearch(t, r) })
 	t.Run("tabs", func(t *testing.T) { testTabs(t, r) })
 	t.Run("one namespace", func(t *testing.T) { testOneNamespace(t, r.browser, c) })
 	t.Run("questions", func(t *testing.T) { testQuestions(t, r, c) })
@@ -284,6 +285,7 @@ func testPages(t *testing.T, r *runningConsole) {
 		{"volumes", "/volumes", "data/archive"},
 		{"volume", "/volumes/data/archive", "1.0Gi"},
 		{"images", "/images", "shop/tool"},
+		{"namespace", "/namespaces/shop", "No secrets."},
 		{"changes", "/changes", "checkout"},
 	} {
 		themes := []string{"dark"}
@@ -533,12 +535,39 @@ func testKeys(t *testing.T, r *runningConsole) {
 	r.press(t, "/")
 	// The browser may also type the "/" into the field: replace it.
 	r.await(t, `document.activeElement?.getAttribute('role') === 'combobox' && (document.activeElement.select(), true)`)
-	r.press(t, "app:web ready")
+	r.press(t, "pod/web ready")
 	r.awaitText(t, "shop/web-")
 	r.press(t, "\r")
 	r.await(t, `location.pathname.startsWith('/pods/shop/web-') && !document.querySelector('dialog[open]')`)
 	r.press(t, "?")
 	r.awaitText(t, "All keys")
+}
+
+// testSearch finds objects by what pages print of them.
+func testSearch(t *testing.T, r *runningConsole) {
+	watchErrors(t, r.browser)
+
+	for path, want := range map[string]string{
+		"/apps?filter=shop/web":             "shop/web",
+		"/apps?filter=app/web":              "shop/web",
+		"/apps?filter=app:web":              "shop/web",
+		"/apps?filter=web:1.4.0":            "shop/web",
+		"/apps?filter=6/6":                  "shop/web",
+		"/apps?filter=team=data":            "data/search",
+		"/apps?filter=failing+-checkout":    "shop/mailer",
+		"/routes?filter=shop.example.com":   "shop/shop",
+		"/volumes?filter=not+mounted+1.0Gi": "data/archive",
+	} {
+		r.visit(t, path)
+		r.await(t, fmt.Sprintf(`[...document.querySelectorAll('a.row')].map(a => a.textContent).join() === %q`, want))
+	}
+
+	// Apps match by their namespace, and come before routes unless the name is exact.
+	r.press(t, "/")
+	r.await(t, `document.activeElement?.getAttribute('role') === 'combobox' && (document.activeElement.select(), true)`)
+	r.press(t, "shop")
+	r.await(t, `/Route\s+shop.shop/.test(document.querySelector('#result-0')?.textContent)`)
+	r.press(t, "\r")
 }
 
 // testActions restarts an app and runs a job.
@@ -570,6 +599,9 @@ func testActions(t *testing.T, r *runningConsole, c *client.Client) {
 	r.visit(t, "/jobs/data/report")
 	r.click(t, "Run now")
 	r.awaitText(t, "succeeded")
+
+	r.await(t, `(document.querySelector('[aria-label=Runs] a')?.click(), location.search.includes('run='))`)
+	r.await(t, shownLog+`.includes('done')`)
 }
 
 // testTabs opens more tabs than a browser opens connections to one host.
@@ -645,8 +677,10 @@ func testOneNamespace(t *testing.T, browser context.Context, c *testcluster.Clus
 	} {
 		r.visit(t, path)
 
+		r.await(t, `!document.querySelector('[data-status=loading], .actions :is(a, button)')`)
+
 		failures, err := chromedp.Run(r.browser,
-			chromedp.Evaluate[int](`document.querySelectorAll('.failure, .banner').length`))
+			chromedp.Evaluate[int](`document.querySelectorAll('[data-status=failed], .banner').length`))
 		if text := r.text(t); strings.Contains(text, "data/") || failures > 0 || err != nil {
 			t.Errorf("%s shows an error or another namespace (%v):\n%s", path, err, text)
 		}

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"maps"
-	"net/http"
 	"slices"
 	"sync"
 
@@ -32,6 +31,7 @@ type feed struct {
 	lost    map[string]string // watches that are interrupted, with the error
 	stale   string            // the warning while reads get the last known state
 	passive string            // the warning while a restored cluster is not activated yet
+	ended   string            // why the feed has ended, such as a revoked token
 }
 
 // rowKey identifies an object in the messages to tabs.
@@ -43,7 +43,7 @@ func newFeed(c *client.Client, log hclog.Logger) *feed {
 		changed: wait.NewSignal(),
 		rows:    map[rowKey]json.RawMessage{},
 		tabs:    map[*tab]bool{},
-		pending: map[string]bool{startup: true},
+		pending: map[string]bool{rightRows: true, problemRows: true},
 		lost:    map[string]string{},
 	}
 	f.client = c.WithStaleReads(f.setStale)
@@ -51,122 +51,10 @@ func newFeed(c *client.Client, log hclog.Logger) *feed {
 	return f
 }
 
-// startup is a placeholder in feed.pending until run has started all watches. It keeps tabs from being told too early
-// that they have all objects.
-const startup = ""
-
-// run watches all objects that the user may read, until ctx ends or the credentials are no longer
-// valid.
-func (f *feed) run(ctx context.Context) error {
-	var me api.Me
-	if err := f.client.Call(ctx, http.MethodGet, "/v1/me", nil, nil, &me); err != nil {
-		return err
-	}
-
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-
-	var wg sync.WaitGroup
-
-	start := func(kind kindFollower) {
-		f.setPending(watchName(kind.plural, ""))
-		wg.Go(func() {
-			if err := kind.follow(ctx); err != nil && ctx.Err() == nil {
-				cancel(err)
-			}
-		})
-	}
-
-	start(newKindFollower(f, api.Nodes, nil, nil, summarizeNode))
-	start(newKindFollower(f, api.Servers, nil, nil, summarizeServer))
-	start(newKindFollower(f, api.NodePools, nil, nil, summarizePool))
-	start(newKindFollower(f, api.Namespaces, nil, nil, summarizeNamespace))
-	start(newKindFollower(f, api.Apps, me.Namespaces, nil, summarizeApp))
-	start(newKindFollower(f, api.Jobs, me.Namespaces, nil, summarizeJob))
-	start(newKindFollower(f, api.Services, me.Namespaces, nil, summarizeService))
-	start(newKindFollower(f, api.Routes, me.Namespaces, nil, summarizeRoute))
-	start(newKindFollower(f, api.Volumes, me.Namespaces, nil, summarizeVolume))
-	start(newKindFollower(f, api.Images, me.Namespaces, nil, summarizeImage))
-	start(newKindFollower(f, api.Pods, me.Namespaces, client.By("view", "brief"), summarizePod))
-	f.setPending(problemRows) // tabs are not synced until followStatus has the first answer
-	f.setConnected(startup)   // removes the placeholder
-
-	f.followStatus(ctx) // also if the user may read none of these objects: other pages work
-	wg.Wait()
-
-	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
-		return err
-	}
-
-	return nil
-}
-
-// kindFollower follows the objects of one kind for a feed.
-type kindFollower struct {
-	feed       *feed
-	plural     string
-	namespaces []string // those that the user may read
-	watch      func(ctx context.Context, namespace string) error
-}
-
-// newKindFollower returns the follower of a kind. namespaces is nil for a kind without namespaces, and filter is nil
-// for no filter.
-func newKindFollower[O api.Any](
-	f *feed, kind *api.Kind[O], namespaces []string, filter client.Filter, summarize func(O) any,
-) kindFollower {
-	return kindFollower{
-		feed:       f,
-		plural:     kind.Plural,
-		namespaces: namespaces,
-		watch: func(ctx context.Context, namespace string) error {
-			return watch(ctx, f, kind, namespace, filter, summarize)
-		},
-	}
-}
-
-// follow watches all objects, or those in the namespaces if the user may not read all. Objects that
-// the user may not read are missing.
-func (k kindFollower) follow(ctx context.Context) error {
-	err := k.watch(ctx, "")
-	if !api.Is(err, api.Denied) {
-		return err
-	}
-
-	// The new watches are pending before the refused one ends, or tabs would be told too early that they have all.
-	for _, namespace := range k.namespaces {
-		k.feed.setPending(watchName(k.plural, namespace))
-	}
-
-	k.feed.setConnected(watchName(k.plural, ""))
-
-	results := make(chan error, len(k.namespaces))
-	for _, namespace := range k.namespaces {
-		go func() {
-			defer k.feed.setConnected(watchName(k.plural, namespace))
-
-			results <- k.watch(ctx, namespace)
-		}()
-	}
-
-	// A namespace that refuses the user is no failure. err stays Denied only if all of them do.
-	for range k.namespaces {
-		if result := <-results; !api.Is(result, api.Denied) {
-			err = result
-		}
-	}
-
-	if api.Is(err, api.Denied) {
-		k.feed.log.Debug("the user may not read these objects", "kind", k.plural)
-		return nil
-	}
-
-	return err
-}
-
 func watchName(plural, namespace string) string { return plural + "/" + namespace }
 
 // watch keeps the summaries of one kind up to date, in one namespace or in all. It returns an error that
-// no retry can fix. If the user may no longer read the objects, it removes them.
+// no retry can fix. When it ends, it removes the summaries, unless the whole feed ends.
 func watch[O api.Any](
 	ctx context.Context, f *feed, kind *api.Kind[O], namespace string, filter client.Filter, summarize func(O) any,
 ) error {
@@ -184,14 +72,15 @@ func watch[O api.Any](
 		Failed:  rows.handleFailure,
 		Backoff: &client.Backoff{},
 	})
-	if ctx.Err() != nil {
-		return nil
-	}
 
-	if api.Is(err, api.Denied) {
+	if api.Is(err, api.Denied) || errors.Is(context.Cause(ctx), errUnwanted) {
 		for uid := range rows.known {
 			rows.remove(uid)
 		}
+	}
+
+	if ctx.Err() != nil {
+		return nil
 	}
 
 	return err
@@ -291,6 +180,19 @@ func (f *feed) put(key rowKey, row any) {
 	}
 }
 
+// replace puts rows, and removes those of the previous call that are not among them.
+func (f *feed) replace(previous, rows map[rowKey]any) {
+	for key, row := range rows {
+		f.put(key, row)
+	}
+
+	for key := range previous {
+		if rows[key] == nil {
+			f.put(key, nil)
+		}
+	}
+}
+
 func (f *feed) setPending(watch string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -376,6 +278,13 @@ func (f *feed) remove(t *tab) {
 	delete(f.tabs, t)
 }
 
+func (f *feed) hasTabs() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	return len(f.tabs) > 0
+}
+
 // maxRows limits the rows in one message, so that a page can draw between two messages.
 const maxRows = 5000
 
@@ -388,6 +297,7 @@ type message struct {
 	Stale  string                       `json:"stale,omitempty"` // why the rows are the last known state, and its age
 
 	Passive string `json:"passive,omitempty"` // the warning of a passive cluster
+	Ended   string `json:"ended,omitempty"`   // why the console ends
 }
 
 // take returns the changes that the tab has not sent yet, and whether there are more.
@@ -395,7 +305,13 @@ func (f *feed) take(t *tab) (m message, more bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	m = message{Rows: map[string][]json.RawMessage{}, Gone: map[string][]string{}, Stale: f.stale, Passive: f.passive}
+	m = message{
+		Rows:    map[string][]json.RawMessage{},
+		Gone:    map[string][]string{},
+		Stale:   f.stale,
+		Passive: f.passive,
+		Ended:   f.ended,
+	}
 
 	// A tab shows only one error. Sorting keeps it the same from message to message.
 	if names := slices.Sorted(maps.Keys(f.lost)); len(names) > 0 {

@@ -139,11 +139,16 @@ func TestDeniedLogs(t *testing.T) {
 			}
 		})),
 	}}
-	out := make(chan *logLines, 1)
-	c.followLogs(t.Context(), logRequest{ID: 1, Namespace: "shop", App: "web"}, out)
+	out := make(chan *logLines)
+	go c.followLogs(t.Context(), logRequest{ID: 1, Namespace: "shop", App: "web"}, out)
 
-	if lines := <-out; !strings.Contains(lines.Error, "may not read logs") {
-		t.Errorf("got %+v, want the error", lines)
+	lines := <-out
+	for lines.IsLoading {
+		lines = <-out
+	}
+
+	if lines.Error == nil || lines.Error.Code != api.Denied {
+		t.Errorf("got %+v, want the denial", lines)
 	}
 }
 

@@ -4,13 +4,18 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"reflect"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/hclprint"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/declarable"
 )
 
-// serveHCL answers with the resource blocks that declare the objects of the request, one for each.
+// Pages get attributes, and never a resource block. The cluster does not know the address of a resource, and a block
+// with another address would make Terraform destroy the object and create it again.
+
+// serveHCL answers with the attributes that declare the objects of the request, as one text for each.
 func serveHCL(w http.ResponseWriter, r *http.Request) {
 	var objects []json.RawMessage
 	if err := readBody(w, r, &objects); err != nil {
@@ -26,10 +31,49 @@ func serveHCL(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 
-		blocks[i] = hclprint.FormatResource(o)
+		lines := strings.Split(strings.TrimSpace(hclprint.FormatResource(o)), "\n")
+		blocks[i] = strings.Join(lines[1:len(lines)-1], "\n")
 	}
 
 	respond(w, blocks)
+}
+
+// serveDifference answers a list of specs, the first of which is the current one. For each, it has the attributes that
+// must be set to get from the current one to it.
+func serveDifference(w http.ResponseWriter, r *http.Request) {
+	var specs []map[string]json.RawMessage
+	if err := readBody(w, r, &specs); err != nil {
+		respondError(w, err)
+		return
+	}
+
+	texts := make([]string, len(specs))
+	for i, spec := range specs {
+		texts[i] = formatDifference(specs[0], spec)
+	}
+
+	respond(w, texts)
+}
+
+// formatDifference returns the attributes of wanted that current lacks or has otherwise. Those that only current has
+// are null, which Terraform takes for unset.
+func formatDifference(current, wanted map[string]json.RawMessage) string {
+	changed := map[string]json.RawMessage{}
+
+	for _, spec := range []map[string]json.RawMessage{current, wanted} {
+		for name := range spec {
+			if !reflect.DeepEqual(decodeValue(current[name]), decodeValue(wanted[name])) {
+				changed[name] = wanted[name]
+			}
+		}
+	}
+
+	return strings.Join(hclprint.FormatAttributes(must(json.Marshal(changed))), "\n")
+}
+
+func decodeValue(text json.RawMessage) (value any) {
+	_ = json.Unmarshal(text, &value) // it is valid, or missing
+	return value
 }
 
 func readBody(w http.ResponseWriter, r *http.Request, to any) error {

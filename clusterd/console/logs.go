@@ -3,8 +3,13 @@ package console
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"maps"
+	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,170 +24,352 @@ type logRequest struct {
 	Namespace string `json:"namespace"`
 	App       string `json:"app"`
 	Job       string `json:"job"`
+	Run       string `json:"run"` // of the job
 	Pod       string `json:"pod"`
 	Container string `json:"container"`
-	Tail      int    `json:"tail"` // number of earlier lines of each pod
+	Previous  bool   `json:"previous"` // the run of each container before its last restart
+	Since     string `json:"since"`
+	Until     string `json:"until"`
+	Grep      string `json:"grep"`
+	Lines     int    `json:"lines"` // number of earlier lines, which the pods share
 }
 
-// logLines are new lines of a log, or the reason why it has none.
+// includesReplaced reports whether the logs of pods that no longer exist are read, too.
+func (r logRequest) includesReplaced() bool {
+	return !r.Previous && cmp.Or(r.Since, r.Until, r.Grep, r.Run) != ""
+}
+
+// isFollowed reports whether the log can get new lines.
+func (r logRequest) isFollowed() bool { return !r.Previous && r.Until == "" }
+
+// logLines are new lines of a log, and all that a page must know to say how complete the log is.
 type logLines struct {
-	ID    int         `json:"id"`
-	Lines [][3]string `json:"lines,omitempty"` // pod, time and text
-	Error string      `json:"error,omitempty"`
+	ID    int       `json:"id"`
+	Lines []logLine `json:"lines,omitempty"`
+
+	IsLoading bool       `json:"is_loading,omitempty"` // earlier lines are still being read
+	IsCut     bool       `json:"is_cut,omitempty"`     // there may be more earlier lines than were asked for
+	Missing   []string   `json:"missing,omitempty"`    // why some lines are missing
+	Error     *api.Error `json:"error,omitempty"`      // why the log has ended
 }
 
-// logBatch is how long lines are collected before they are sent.
-const logBatch = 50 * time.Millisecond
+type logLine struct {
+	Pod  string `json:"pod"`
+	At   int64  `json:"at"` // microseconds since 1970, which a number of JavaScript has exactly
+	Text string `json:"text"`
+}
+
+const (
+	logBatch        = 50 * time.Millisecond // how long lines are collected before they are sent
+	maxWaitingLines = 5000                  // then the readers wait, and the nodes report what their rotation drops
+	minLinesPerPod  = 30
+	maxReplacedPods = 50 // each costs a request to its node
+)
+
+// logSource is the log of a container in one pod.
+type logSource struct {
+	pod, uid, node string // uid and node may be empty
+	isReplaced     bool
+}
 
 // logMerger sends the lines of several pods to one tab.
 type logMerger struct {
-	client *client.Client
-	log    logRequest
+	client  *client.Client
+	request logRequest
+	lines   chan logLine
+	changed wait.Signal // notified when there is something to send
+	readers sync.WaitGroup
 
-	mu    sync.Mutex
-	lines [][3]string
-	ready wait.Signal // notified when there are new lines
+	mu       sync.Mutex
+	isListed bool              // the first pods are known
+	loading  map[string]bool   // pods whose earlier lines are being read, by UID
+	missing  map[string]string // why lines are missing, by UID or other cause
+	isCut    bool
+	failure  *api.Error
 }
 
-// followLogs sends the logs that a page has asked for until ctx ends. Pods that start later are
-// included.
+// followLogs sends the logs that a page has asked for until ctx ends. Pods that start later are included.
 func (c *Console) followLogs(ctx context.Context, r logRequest, out chan<- *logLines) {
-	m := &logMerger{client: c.cfg.Client, log: r, ready: wait.NewSignal()}
-	go m.send(ctx, out)
+	m := &logMerger{
+		client:  c.cfg.Client,
+		request: r,
+		lines:   make(chan logLine, maxWaitingLines),
+		changed: wait.NewSignal(),
+		loading: map[string]bool{},
+		missing: map[string]string{},
+	}
 
-	var err error
+	defer m.readers.Wait()
+
 	if r.Pod != "" {
-		err = m.followPod(ctx, r.Pod)
+		m.start(ctx, []logSource{{pod: r.Pod}})
 	} else {
-		err = m.followPods(ctx)
+		m.readers.Go(func() { m.followPods(ctx) })
 	}
 
-	if err != nil && ctx.Err() == nil {
-		select {
-		case out <- &logLines{ID: r.ID, Error: err.Error()}:
-		case <-ctx.Done():
-		}
-	}
+	m.send(ctx, out)
 }
 
-// followPods follows the logs of all pods of an app or a job. If the user may not read logs, it returns the
-// error. Other errors of single pods do not end it.
-func (m *logMerger) followPods(ctx context.Context) error {
-	var wg sync.WaitGroup
-	defer wg.Wait()
+// followPods starts the reading of each pod of an app or a job.
+func (m *logMerger) followPods(ctx context.Context) {
+	const cause = "pods"
 
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
+	r := m.request
 
-	started := map[string]bool{} // by UID
-	follow := func(pod *api.Pod) {
-		if !client.HasLog(pod) || started[pod.Meta.UID] {
-			return
-		}
-
-		started[pod.Meta.UID] = true
-
-		wg.Go(func() {
-			if err := m.followPod(ctx, pod.Meta.Name); api.Is(err, api.Denied) {
-				cancel(err)
-			}
-		})
+	filter := client.By("app", r.App)
+	if r.Job != "" {
+		filter = client.By("job", r.Job)
 	}
 
-	filter := client.By("app", m.log.App)
-	if m.log.Job != "" {
-		filter = client.By("job", m.log.Job)
+	isStarted := map[string]bool{} // by UID
+	start := func(sources []logSource) {
+		m.start(ctx, slices.DeleteFunc(sources, func(s logSource) bool {
+			isKnown := isStarted[s.uid]
+			isStarted[s.uid] = true
+
+			return isKnown
+		}))
 	}
 
-	err := client.ListAndWatch(ctx, client.Of(m.client, api.Pods), m.log.Namespace, filter, client.Handlers[*api.Pod]{
+	err := client.ListAndWatch(ctx, client.Of(m.client, api.Pods), r.Namespace, filter, client.Handlers[*api.Pod]{
 		Listed: func(pods []*api.Pod, _ int64) {
-			for _, pod := range pods {
-				follow(pod)
-			}
+			m.setMissing(cause, "")
+			start(append(r.selectPods(pods...), m.listReplaced(ctx, filter, pods)...))
 		},
 		Changed: func(event api.WatchEvent[*api.Pod]) {
+			m.setMissing(cause, "")
+
 			if event.Type == api.EventPut {
-				follow(event.Object)
+				start(r.selectPods(event.Object))
 			}
 		},
+		Failed:  func(err error, _ bool) { m.setMissing(cause, "the list of pods: "+err.Error()) },
 		Backoff: &client.Backoff{},
 	})
-
-	return cmp.Or(context.Cause(ctx), err)
+	if ctx.Err() == nil {
+		m.update(func() { m.failure = toAPIError(err) })
+	}
 }
 
-// followPod follows the log of one pod. After an interruption it continues with the next line.
-func (m *logMerger) followPod(ctx context.Context, pod string) error {
-	query := url.Values{"follow": {"true"}, "tail": {strconv.Itoa(m.log.Tail)}}
-	if m.log.Container != "" {
-		query.Set("container", m.log.Container)
+// selectPods returns the logs that the request selects among pods.
+func (r logRequest) selectPods(pods ...*api.Pod) (sources []logSource) {
+	for _, pod := range pods {
+		container := pod.Status.Containers[cmp.Or(r.Container, api.MainContainer)]
+
+		// An init container or a sidecar writes its log before the pod runs.
+		hasLog := client.HasLog(pod) || !container.StartedAt.IsZero()
+		if r.Previous {
+			hasLog = container.Restarts > 0
+		}
+
+		if hasLog && (r.Run == "" || r.Run == pod.Spec.Run) {
+			sources = append(sources, logSource{pod: pod.Meta.Name, uid: pod.Meta.UID})
+		}
 	}
+
+	return sources
+}
+
+// listReplaced returns the logs that nodes have kept of other pods than the current ones, if the request includes them.
+func (m *logMerger) listReplaced(ctx context.Context, filter client.Filter, current []*api.Pod) (sources []logSource) {
+	r := m.request
+	if !r.includesReplaced() {
+		return nil
+	}
+
+	query := url.Values{"since": {r.Since}, "until": {r.Until}}
+	maps.Copy(query, filter)
+
+	var logs api.PodLogs
+
+	path := client.Path(api.Namespaces.Info(), "", r.Namespace) + "/logs"
+	if err := m.client.Call(ctx, http.MethodGet, path, query, nil, &logs); err != nil {
+		m.setMissing("replaced", "replaced pods: "+err.Error())
+		return nil
+	}
+
+	if len(logs.Unreachable) > 0 {
+		m.setMissing("replaced", "replaced pods: no answer from "+strings.Join(logs.Unreachable, ", "))
+	}
+
+	for _, log := range logs.Items {
+		isCurrent := slices.ContainsFunc(current, func(pod *api.Pod) bool { return pod.Meta.UID == log.UID })
+		if !isCurrent && (r.Run == "" || r.Run == log.Run) {
+			sources = append(sources, logSource{pod: log.Pod, uid: log.UID, node: log.Node, isReplaced: true})
+		}
+	}
+
+	if len(sources) > maxReplacedPods || !logs.NextUntil.IsZero() {
+		m.setMissing("oldest", "the oldest of the replaced pods: choose a shorter time")
+	}
+
+	return sources[:min(len(sources), maxReplacedPods)]
+}
+
+// start begins to read logs, which share the earlier lines of the request.
+func (m *logMerger) start(ctx context.Context, sources []logSource) {
+	m.update(func() {
+		m.isListed = true
+
+		for _, source := range sources {
+			m.loading[source.uid] = true
+		}
+	})
+
+	for _, source := range sources {
+		m.readers.Go(func() { m.read(ctx, source, max(minLinesPerPod, m.request.Lines/len(sources))) })
+	}
+}
+
+// newQuery returns the parameters for the last lines of a log.
+func (r logRequest) newQuery(source logSource, tail int) url.Values {
+	// With a time, a node also sends the earlier runs of the container, in which one pod's crash may be.
+	if r.Pod != "" && r.Since == "" {
+		r.Since = time.Unix(0, 0).UTC().Format(time.RFC3339)
+	}
+
+	query := url.Values{
+		"tail":      {strconv.Itoa(tail)},
+		"container": {r.Container},
+		"previous":  {strconv.FormatBool(r.Previous)},
+		"since":     {r.Since},
+		"until":     {r.Until},
+		"grep":      {r.Grep},
+		"uid":       {source.uid},
+		"node":      {source.node},
+	}
+	maps.DeleteFunc(query, func(_ string, values []string) bool { return values[0] == "" })
+
+	return query
+}
+
+// read reads the earlier lines of a log, and then follows it. These are two requests, because a followed log does not
+// show where its earlier lines end. After an interruption it continues with the next line.
+func (m *logMerger) read(ctx context.Context, source logSource, tail int) {
+	query := m.request.newQuery(source, tail)
+	count := 0
 
 	var backoff client.Backoff
 
-	for {
-		connected, err := m.client.ReadLog(ctx, m.log.Namespace, pod, query, func(line client.LogLine) error {
-			// Make the next attempt start after this line. A line without a time gives no position to resume from.
-			if !line.At.IsZero() {
-				client.ResumeLog(query, line.At)
-			}
+	visit := func(line client.LogLine) error {
+		if !line.At.IsZero() { // otherwise there is no position to resume from
+			client.ResumeLog(query, line.At)
+		}
 
-			m.add([3]string{pod, line.Stamp, line.Text})
+		count++
 
+		select {
+		case m.lines <- logLine{Pod: source.pod, At: line.At.UnixMicro(), Text: line.Text}:
+			m.changed.Notify()
+			return nil
+		case <-ctx.Done():
 			return ctx.Err()
-		})
-		if err == nil {
-			return nil // the pod has ended
+		}
+	}
+
+	for {
+		wasFollowed, hadTail := query.Has("follow"), query.Has("tail")
+		_, err := m.client.ReadLog(ctx, m.request.Namespace, source.pod, query, visit)
+
+		// An earlier pod may not have had the container, or never have started it.
+		if source.isReplaced && api.Is(err, api.NotFound) {
+			err = nil
 		}
 
-		if connected {
+		m.endRead(source, err, !wasFollowed && hadTail && count >= tail)
+
+		switch {
+		case err != nil:
+			query.Del("follow") // only a request that ends can tell that nothing is missing any more
+
+			if backoff.Wait(ctx, err) != nil {
+				return
+			}
+		case wasFollowed || source.isReplaced || !m.request.isFollowed():
+			return
+		default:
 			backoff.Reset()
+			query.Set("follow", "true")
 		}
 
-		if err := backoff.Wait(ctx, err); err != nil {
-			return err
-		}
+		count = 0
 	}
 }
 
-// maxWaitingLines limits the memory for lines of a program that writes faster than the page reads.
-const maxWaitingLines = 10_000
+// endRead records the result of a request for a log.
+func (m *logMerger) endRead(source logSource, err error, isCut bool) {
+	m.update(func() {
+		delete(m.loading, source.uid)
+		delete(m.missing, source.uid)
 
-func (m *logMerger) add(line [3]string) {
+		m.isCut = m.isCut || isCut
+
+		switch {
+		case api.Is(err, api.Denied): // all other pods fail, too
+			m.failure = toAPIError(err)
+		case err != nil:
+			m.missing[source.uid] = fmt.Sprintf("pod %s: %s", source.pod, err)
+		}
+	})
+}
+
+// setMissing sets why lines are missing for a cause. An empty text says that none are.
+func (m *logMerger) setMissing(cause, text string) {
+	m.update(func() {
+		m.missing[cause] = text
+		if text == "" {
+			delete(m.missing, cause)
+		}
+	})
+}
+
+// update changes the fields that mu guards, and tells the tab.
+func (m *logMerger) update(change func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	m.lines = append(m.lines, line)
-	if len(m.lines) > maxWaitingLines {
-		m.lines = append(m.lines[:0:0], m.lines[len(m.lines)/2:]...)
-		m.lines[0][2] = "… lines were left out, because the program writes faster than they can be shown"
-	}
-
-	m.ready.Notify()
+	change()
+	m.changed.Notify()
 }
 
-// send passes the collected lines to the tab until ctx ends.
+// send passes lines and the state of the log to the tab until ctx ends.
 func (m *logMerger) send(ctx context.Context, out chan<- *logLines) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-m.ready:
+		case <-m.changed:
 		}
 
 		if wait.Sleep(ctx, logBatch) != nil {
 			return
 		}
 
-		m.mu.Lock()
-		lines := m.lines
-		m.lines = nil
-		m.mu.Unlock()
-
 		select {
-		case out <- &logLines{ID: m.log.ID, Lines: lines}:
+		case out <- m.take():
 		case <-ctx.Done():
 			return
 		}
 	}
+}
+
+// take returns the next message. It reads the state before the lines, so that no message calls the log loaded while
+// earlier lines still wait.
+func (m *logMerger) take() *logLines {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	message := &logLines{
+		ID:        m.request.ID,
+		IsLoading: !m.isListed || len(m.loading) > 0,
+		IsCut:     m.isCut,
+		Missing:   slices.Sorted(maps.Values(m.missing)),
+		Error:     m.failure,
+	}
+
+	for range len(m.lines) {
+		message.Lines = append(message.Lines, <-m.lines)
+	}
+
+	return message
 }

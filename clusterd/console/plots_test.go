@@ -75,7 +75,7 @@ func testPlots(t *testing.T, r *runningConsole) {
 
 	r.open(t, "/apps/shop/web")
 	r.await(t, `document.querySelector('a.url')?.href === 'https://shop.example.com/'`)
-	r.awaitText(t, "No answer from w9")
+	r.awaitText(t, "no answer from w9")
 
 	for title, last := range map[string]string{
 		"Requests": "40/s", "Errors": "5xx 2.5%", "Latency": "p95 45 ms", "CPU": "300m", "Memory": "246Mi",
@@ -118,7 +118,7 @@ func testPlots(t *testing.T, r *runningConsole) {
 	// This one has no route, and its numbers come from the nodes.
 	r.visit(t, "/apps/data/search")
 	r.await(t, `/at .*\d\d:\d\d/.test(document.querySelector('[aria-label="Last hour"]')?.textContent)`)
-	r.await(t, `document.querySelectorAll('.plot').length === 2 && !document.querySelector('.url, .failure')`)
+	r.await(t, `document.querySelectorAll('.plot').length === 2 && !document.querySelector('.url, .notice')`)
 }
 
 // newLastNight returns the history of a cluster whose node w1 was down nine hours ago.

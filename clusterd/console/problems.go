@@ -93,16 +93,7 @@ func (f *feed) putStatus(status api.ClusterStatus, previous map[rowKey]any) map[
 		rows[rowKey{kind: noteRows, id: id}] = row
 	}
 
-	for key, row := range rows {
-		f.put(key, row)
-	}
-
-	for key := range previous {
-		if rows[key] == nil {
-			f.put(key, nil)
-		}
-	}
-
+	f.replace(previous, rows)
 	f.setPassive(isPassive)
 
 	return rows

@@ -134,12 +134,17 @@ func respond(w http.ResponseWriter, v any) {
 	_ = json.NewEncoder(w).Encode(v) // it fails only if the browser has gone away
 }
 
-// respondError answers with an error of the API. Other errors are those of the request.
-func respondError(w http.ResponseWriter, err error) {
-	e, ok := errors.AsType[*api.Error](err)
-	if !ok {
-		e = api.Errorf(api.BadRequest, "%s", err)
+// toAPIError returns an error of the API. Other errors are those of the request.
+func toAPIError(err error) *api.Error {
+	if e, ok := errors.AsType[*api.Error](err); ok {
+		return e
 	}
+
+	return api.Errorf(api.BadRequest, "%s", err)
+}
+
+func respondError(w http.ResponseWriter, err error) {
+	e := toAPIError(err)
 
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(int(e.Code))

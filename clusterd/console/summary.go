@@ -2,6 +2,8 @@ package console
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -60,6 +62,7 @@ type appSummary struct {
 	Stateful bool           `json:"stateful,omitempty"`
 	Rollout  rolloutSummary `json:"rollout"`
 	Previous string         `json:"previous_image,omitempty"` // of the rollout before
+	Uses     []string       `json:"uses,omitempty"`           // such as config/nginx and secret/db
 
 	Primary      string `json:"primary,omitempty"` // a member, such as db-1
 	LacksPrimary bool   `json:"lacks_primary,omitempty"`
@@ -104,6 +107,7 @@ func summarizeApp(app *api.App) any {
 			Origin:    status.Rollout.Origin,
 		},
 		Previous:     previousImage,
+		Uses:         slices.Sorted(maps.Keys(app.Spec.UsedContents())),
 		Primary:      status.Primary,
 		LacksPrimary: status.LacksPrimary,
 	}
@@ -115,6 +119,7 @@ type jobSummary struct {
 	Schedule string    `json:"schedule,omitempty"`
 	Next     time.Time `json:"next,omitzero"`
 	Last     *api.Run  `json:"last,omitempty"`
+	Uses     []string  `json:"uses,omitempty"` // such as config/nginx and secret/db
 }
 
 func summarizeJob(j *api.Job) any {
@@ -122,6 +127,7 @@ func summarizeJob(j *api.Job) any {
 		summary:  newSummary(&j.Meta, j.Status.Reason, j.Status.Message),
 		Image:    j.Spec.Image,
 		Schedule: j.Spec.Schedule,
+		Uses:     slices.Sorted(maps.Keys(j.Spec.UsedContents())),
 	}
 
 	if !api.Deref(j.Spec.Suspend) {
@@ -227,17 +233,26 @@ type volumeSummary struct {
 	Size   int64           `json:"size"` // bytes
 	UsedBy []string        `json:"used_by,omitempty"`
 
+	UsedPercent *int `json:"used_percent,omitempty"` // of its space or its inodes; nil if that is not measured
+
 	HasBackup  bool      `json:"has_backup,omitempty"`
 	BackedUpAt time.Time `json:"backed_up_at,omitzero"`
 }
 
 func summarizeVolume(v *api.Volume) any {
+	var usedPercent *int
+	if data := v.Status.Data; data.Size != "" {
+		usedPercent = new(max(data.SpacePercent, data.InodesPercent))
+	}
+
 	return volumeSummary{
 		summary: newSummary(&v.Meta, v.Status.Reason, v.Status.Message),
 		Phase:   v.Status.Phase,
 		Node:    v.Status.Node,
 		Size:    v.Effective.Size.Bytes(),
 		UsedBy:  v.Status.UsedBy,
+
+		UsedPercent: usedPercent,
 
 		HasBackup:  v.Effective.Backup.IsEnabled(),
 		BackedUpAt: v.Status.Backup.LastGood.Time,

@@ -97,7 +97,7 @@ func (c *Console) sendMessages(ctx context.Context, ws *websocket.Conn, t *tab) 
 			due = nil
 
 			m, more := c.feed.take(t)
-			if err := send(m); err != nil {
+			if err := send(m); err != nil || m.Ended != "" {
 				return err
 			}
 

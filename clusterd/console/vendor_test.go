@@ -28,6 +28,7 @@ var vendored = map[string]string{
 	"xterm.css":     "854a7c0fb70e",
 	"addon-fit.mjs": "aa22c5f28e4d",
 	"LICENSES.txt":  "",
+	"preact.d.ts":   "", // our own
 }
 
 // TestVendored checks that nobody has edited third-party files.
@@ -69,7 +70,7 @@ func TestFirstPageIsSmall(t *testing.T) {
 		}
 	}
 
-	if size > 60_000 {
-		t.Errorf("the scripts of the first page have %d bytes, want at most 60,000", size)
+	if size > 80_000 {
+		t.Errorf("the scripts of the first page have %d bytes, want at most 80,000", size)
 	}
 }

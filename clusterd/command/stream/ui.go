@@ -21,14 +21,15 @@ import (
 // defaultUIPort is fixed, so that colleagues can share links to pages.
 const defaultUIPort = "7440"
 
-// uiOptions are the flags of `clusterd ui`.
+// uiOptions are the settings of `clusterd ui`.
 type uiOptions struct {
 	port      string
 	noBrowser bool
+	undoApp   console.UndoApp
 }
 
-func (c commands) newUICommand() *cobra.Command {
-	var opts uiOptions
+func (c commands) newUICommand(undoApp console.UndoApp) *cobra.Command {
+	opts := uiOptions{undoApp: undoApp}
 
 	cmd := &cobra.Command{
 		Use:   "ui",
@@ -67,9 +68,10 @@ func (c commands) serveUI(ctx context.Context, cl *client.Client, opts uiOptions
 	}
 
 	ui, err := console.New(console.Config{
-		Client: cl,
-		Host:   listener.Addr().String(),
-		Log:    hclog.NewNullLogger(),
+		Client:  cl,
+		Host:    listener.Addr().String(),
+		Log:     hclog.NewNullLogger(),
+		UndoApp: opts.undoApp,
 		OpenExec: func(ctx context.Context, namespace, pod string, query url.Values) (net.Conn, error) {
 			return c.openStream(ctx, cl, namespace, pod, subresourceExec, query)
 		},

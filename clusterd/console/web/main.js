@@ -1,12 +1,22 @@
 import { effect, html, render, useEffect, useState } from './vendor/preact.js'
-import { cluster, follow } from './lib/cluster.js'
+import { can, cluster, follow } from './lib/cluster.js'
 import { toSentence } from './lib/format.js'
-import { get, login } from './lib/session.js'
+import { call, login } from './lib/session.js'
 import { go, route } from './lib/ui.js'
 import { App } from './pages/app.js'
 import { Changes } from './pages/changes.js'
 import { Job, Node, Pod, Route, Service, Volume } from './pages/details.js'
-import { AppList, ImageList, JobList, NodeList, RouteList, ServiceList, VolumeList } from './pages/lists.js'
+import {
+  AppList,
+  ImageList,
+  JobList,
+  NamespaceList,
+  NodeList,
+  RouteList,
+  ServiceList,
+  VolumeList,
+} from './pages/lists.js'
+import { Namespace } from './pages/namespace.js'
 import { Overview } from './pages/overview.js'
 import { Keys, Search, menu } from './pages/search.js'
 
@@ -20,6 +30,7 @@ const pages = {
   routes: RouteList,
   volumes: VolumeList,
   images: ImageList,
+  namespaces: NamespaceList,
   changes: Changes,
   'apps/': App,
   'jobs/': Job,
@@ -29,9 +40,12 @@ const pages = {
   'pods/': Pod,
 }
 
+// Pages of objects without a namespace.
+const clusterPages = { nodes: Node, namespaces: Namespace }
+
 function Page() {
   const [kind, first, second] = route.value.pathname.split('/').slice(1).map(decodeURIComponent)
-  if (kind === 'nodes' && first) return html`<${Node} key=${first} name=${first} />`
+  if (clusterPages[kind] && first) return html`<${clusterPages[kind]} key=${first} name=${first} />`
 
   const page = pages[first ? `${kind}/` : kind]
   const lacksName = first && !second
@@ -139,7 +153,7 @@ function skipToContent(event) {
 function Console() {
   const [dialog, open] = useState('')
   const me = cluster.me.value
-  const mine = me?.cluster_scope === false ? menu.filter(([path]) => path !== 'nodes') : menu
+  const mine = menu.filter(([path]) => path !== 'nodes' || !cluster.synced.value || can('read nodes'))
   const current = route.value.pathname.split('/')[1]
 
   useKeys(open)
@@ -188,7 +202,7 @@ async function start() {
 
   const problem = await login()
   try {
-    cluster.me.value = await get('/v1/me')
+    cluster.me.value = await call('GET', '/v1/me')
   } catch (error) {
     if (error.status === 401) {
       return render(

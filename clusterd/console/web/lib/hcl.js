@@ -1,17 +1,13 @@
 import { html } from '../vendor/preact.js'
 import { diffLines } from './diff.js'
-import { call } from './session.js'
-import { useLoaded } from './ui.js'
-
-// toHCL returns the resource blocks of objects.
-const toHCL = objects => call('POST', '/console/hcl', objects.map(keepDeclared))
+import { useLoad } from './load.js'
 
 function keepDeclared({ kind, meta, spec }) {
   const { name, namespace, labels } = meta
   return { kind, meta: { name, namespace, labels }, spec }
 }
 
-const tokens = /("(?:[^"\\]|\\.)*")|(#.*$)|(\b\d+(?:\.\d+)?\b)|(^\s*resource\b|\btrue\b|\bfalse\b)/g
+const tokens = /("(?:[^"\\]|\\.)*")|(#.*$)|(\b\d+(?:\.\d+)?\b)|(\btrue\b|\bfalse\b)/g
 const tokenClasses = ['string', 'comment', 'number', 'keyword'] // of the groups in tokens
 
 // highlight colours strings, comments, numbers and keywords of a line.
@@ -32,7 +28,7 @@ function highlight(line) {
   return out
 }
 
-// HCL shows a resource block. Lines that differ from the previous one are marked.
+// HCL shows attributes. Lines that differ from the previous ones are marked.
 export function HCL({ text, previous }) {
   const lines = previous
     ? diffLines(previous, text)
@@ -59,5 +55,5 @@ function markLine(sign, line) {
   return highlight(line)
 }
 
-// useHCL returns the blocks of objects, or undefined while they are loaded.
-export const useHCL = (objects, keys) => useLoaded(() => toHCL(objects), keys)
+// useHCL loads the attributes of objects, as one text for each.
+export const useHCL = objects => useLoad('/console/hcl', { body: objects.map(keepDeclared), interval: Infinity })

@@ -1,4 +1,5 @@
-import { cluster, isNodeDown } from './cluster.js'
+import { cluster } from './cluster.js'
+import { findState } from './state.js'
 
 // The map has a cell for each node, and a square for each pod. It is one canvas: with 10,000 elements, the
 // browser would spend its time on their layout.
@@ -127,12 +128,13 @@ export class NodeMap {
     if (!node) return
 
     const g = this.#context
+    const { state } = findState('node', node)
     const size = this.#size
     const radius = Math.min(5, size / 5)
 
     g.fillStyle = this.#colours.panel
     g.fillRect(cell.x - 2, cell.y - 2, size + 4, size + 4)
-    g.fillStyle = this.#colours[isNodeDown(node) ? 'bad-soft' : 'raise']
+    g.fillStyle = this.#colours[state === 'failing' ? 'bad-soft' : 'raise']
     box(g, cell.x, cell.y, size, size, radius)
     g.fill()
 
@@ -145,28 +147,28 @@ export class NodeMap {
       this.#drawLoad(cell, node, pods)
     }
 
-    if (size >= minNamedCell) this.#drawName(cell, node)
+    if (size >= minNamedCell) this.#drawName(cell, node, state)
 
-    const border = this.#chooseBorder(node, showsPods ? pods : [])
+    const border = this.#chooseBorder(node, state)
     if (border) {
       g.strokeStyle = border
-      g.lineWidth = 1.3
+      g.lineWidth = state === 'failing' ? 2.5 : 1.3
+      g.setLineDash(['failing', 'healthy'].includes(state) ? [] : [4, 3])
       box(g, cell.x + 0.5, cell.y + 0.5, size - 1, size - 1, radius)
       g.stroke()
     }
   }
 
   // #drawName writes the name of a node into its cell. A long name loses its middle, because names differ at the ends.
-  #drawName(cell, node) {
+  #drawName(cell, { name }, state) {
     const g = this.#context
-    const { name } = node
     let text = name
 
     for (let kept = name.length - 1; kept > 1 && g.measureText(text).width > this.#size - 10; kept--) {
       text = name.slice(0, Math.floor(kept / 2)) + '…' + name.slice(-Math.ceil(kept / 2))
     }
 
-    g.fillStyle = this.#colours[isNodeDown(node) ? 'bad' : 'soft']
+    g.fillStyle = this.#colours[state === 'failing' ? 'bad' : 'soft']
     g.fillText(text, cell.x + 6, cell.y + 16)
   }
 
@@ -184,10 +186,12 @@ export class NodeMap {
     const step = Math.min(room, 18)
     const side = Math.max(1, Math.min(17, room > 3 ? room - 1 : room))
     const bottom = cell.y + this.#size - 2.5 - side
+    const radius = pod => (pod.state === 'failing' ? side / 2 : 0) // so that it differs without colour, too
 
     pods.forEach((pod, i) => {
       g.fillStyle = this.mode === 'revision' ? hue(pod.revision) : this.#colours[stateColours[pod.state] ?? 'quiet']
-      g.fillRect(cell.x + 2.5 + (i % perRow) * step, bottom - Math.floor(i / perRow) * step, side, side)
+      box(g, cell.x + 2.5 + (i % perRow) * step, bottom - Math.floor(i / perRow) * step, side, side, radius(pod))
+      g.fill()
     })
   }
 
@@ -202,12 +206,11 @@ export class NodeMap {
   }
 
   // #chooseBorder returns the colour of a cell's border, or null for none.
-  #chooseBorder(node, shownPods) {
+  #chooseBorder(node, state) {
     if (this.hovered === node.name) return this.#colours.text
-    if (isNodeDown(node) || shownPods.some(pod => pod.state === 'failing')) return this.#colours.bad
-    if (node.cordoned || node.drain) return this.#colours.wait
+    if (state === 'healthy') return null
 
-    return null
+    return this.#colours[{ failing: 'bad', unknown: 'faint' }[state] ?? 'wait']
   }
 
   // find returns the node at a position, in pixels.

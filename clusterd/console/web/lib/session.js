@@ -21,19 +21,23 @@ export async function login() {
 }
 
 // APIError is an error that the cluster or the console has answered with.
-export class APIError extends Error {
+class APIError extends Error {
   constructor(answer) {
     super([answer.detail, ...(answer.errors ?? []).map(e => `${e.path}: ${e.message}`)].filter(Boolean).join('\n'))
     this.status = answer.status
   }
 }
 
+const timeout = 30e3 // ms; a server that hangs must not keep a page loading
+
 // call sends a request to the API and returns the decoded answer.
-export async function call(method, path, body) {
+/** @type {(method: string, path: string, body?: unknown) => Promise<any>} */
+export const call = async (method, path, body) => {
   const response = await fetch(path, {
     method,
     headers: { 'Clusterd-Console': getKey() },
     body: body === undefined ? undefined : JSON.stringify(body),
+    signal: AbortSignal.timeout(timeout),
   })
 
   const text = await response.text()
@@ -49,8 +53,6 @@ export async function call(method, path, body) {
 
   return answer
 }
-
-export const get = path => call('GET', path)
 
 // objectPath returns the address of an object in the API.
 export const objectPath = (plural, namespace, name) =>

@@ -1,8 +1,14 @@
 import { html } from '../vendor/preact.js'
-import { describeLastWrite } from '../lib/cluster.js'
-import { formatAuthor, formatValue } from '../lib/format.js'
-import { get } from '../lib/session.js'
-import { Age, Choice, Failure, ObjectLink, Origin, Panel, param, setParam, useLoaded } from '../lib/ui.js'
+import { can, cluster } from '../lib/cluster.js'
+import { formatAuthor, formatValue, plural } from '../lib/format.js'
+import { Filter, Rows, useLimit } from '../lib/list.js'
+import { Notice, useLoad } from '../lib/load.js'
+import { Age } from '../lib/time.js'
+import { Choice, ObjectLink, Origin, Panel, param, setParam } from '../lib/ui.js'
+
+/** @import { Row } from '../lib/cluster.js' */
+/** @import { Column } from '../lib/list.js' */
+/** @import { Load } from '../lib/load.js' */
 
 const ranges = [
   ['24h', 'Day'],
@@ -10,60 +16,91 @@ const ranges = [
   ['720h', '30 days'],
 ]
 
-// listSearchWords returns the text of a change in which the filter searches.
-function listSearchWords({ verb, object, by, origin }) {
-  const run = Object.values(origin ?? {}).join(' ')
-  return `${verb} ${object.kind} ${object.namespace ?? ''}/${object.name} ${formatAuthor(by)} ${run}`.toLowerCase()
+const maxChanges = 1000 // of the API
+const firstFields = 4
+
+/**
+ * useChanges loads the newest changes that a query selects, also of objects that were deleted since.
+ * @param {string} query
+ * @param {{ interval?: number, keys?: unknown[] }} options
+ * @returns {Load<Row[]>}
+ */
+export function useChanges(query, options) {
+  const load = useLoad(`/v1/changes?limit=${maxChanges}&${query}`, options)
+  const isOfOneObject = new URLSearchParams(query).has('name')
+  const isRestricted = !isOfOneObject && cluster.synced.value && !(can('read apps') && can('read nodes'))
+
+  const gaps = [
+    load.value?.continue && `these are the newest ${plural(load.value.items.length, 'change')}`,
+    isRestricted && 'you see only those of objects that you may read',
+  ]
+
+  return { ...load, value: load.value?.items, missing: gaps.filter(Boolean).join(', and ') }
 }
 
-// ChangeList shows the changes that a query selects, also of objects that were deleted since.
-export function ChangeList({ query, title = 'Changes', filter = '', more, keys = [] }) {
-  const { value: answer, error } = useLoaded(() => get(`/v1/changes?limit=1000&${query}`), [query, ...keys])
-  const items = (answer?.items ?? []).filter(change => !filter || listSearchWords(change).includes(filter))
+/**
+ * listSearchWords returns the text of a change in which the filter searches.
+ * @param {Row} change
+ */
+function listSearchWords({ verb, object: { kind, namespace, name }, by, origin, fields = [], session = {} }) {
+  const names = [`${kind}/${name}`, [kind, namespace, name].filter(Boolean).join('/')]
+  const details = [origin ?? {}, session, ...fields].flatMap(Object.values)
+
+  return [verb, ...names, 'by', formatAuthor(by), ...details].join(' ').toLowerCase()
+}
+
+/** @param {Row} field */
+const renderField = field => html`
+  <div key=${field.path}>
+    <code>${field.path}</code>${' '}
+    ${field.old !== undefined && html`<del>${formatValue(field.old)}</del>`}${' '}
+    ${field.new !== undefined && html`<ins>${formatValue(field.new)}</ins>`}
+  </div>
+`
+
+/** @param {Row} change */
+function renderFields({ fields = [], more, session = {} }) {
+  const others = fields.slice(firstFields).map(renderField)
+
+  return html`
+    <div class="fields">
+      ${fields.slice(0, firstFields).map(renderField)}
+      ${Object.entries(session).map(([name, value]) => html`<div key=${name}><code>${name}</code> ${value}</div>`)}
+      ${others.length > 0 && html`<details><summary>${others.length} more</summary>${others}</details>`}
+      ${more > 0 && html`<span class="soft">and ${more} that the record leaves out</span>`}
+    </div>
+  `
+}
+
+/** @type {Column[]} */
+const columns = [
+  ['When', ({ at }) => html`<${Age} at=${at} />`],
+  ['What', ({ verb, object }) => html`${verb} ${object.kind.toLowerCase()} <${ObjectLink} ...${object} hidesKind />`],
+  ['Who', ({ origin, by }) => html`<${Origin} origin=${origin} by=${by} />`],
+  ['Fields', renderFields],
+]
+
+/**
+ * @param {object} props
+ * @param {string} props.query
+ * @param {string} [props.title]
+ * @param {string} [props.filter]
+ * @param {unknown} [props.more]
+ * @param {number} [props.interval]
+ * @param {unknown[]} [props.keys]
+ */
+export function ChangeList({ query, title = 'Changes', filter = '', more, interval, keys }) {
+  const load = useChanges(query, { interval, keys })
+  const wanted = filter.toLowerCase().split(/\s+/)
+  const found = (load.value ?? []).filter(change => wanted.every(word => listSearchWords(change).includes(word)))
+  const [shown, older] = useLimit(found)
+  const empty = filter ? 'Nothing matches the filter.' : 'No changes.'
 
   return html`
     <${Panel} title=${title} class="list" more=${more}>
-      <${Failure} error=${error} />
-      ${
-        items.length > 0 &&
-        html`
-          <div class="scroll">
-            <table>
-              <thead><tr><th>When</th><th>What</th><th>Who</th><th>Fields</th></tr></thead>
-              <tbody>
-                ${items.slice(0, 300).map(
-                  c => html`
-                    <tr key=${`${c.revision} ${c.object.kind} ${c.object.namespace} ${c.object.name}`}>
-                      <td><${Age} at=${c.at} /></td>
-                      <td>
-                        ${c.verb} ${c.object.namespace && c.object.kind.toLowerCase()}${' '}
-                        <${ObjectLink} kind=${c.object.kind} namespace=${c.object.namespace} name=${c.object.name} />
-                      </td>
-                      <td><${Origin} origin=${c.origin} by=${c.by} /></td>
-                      <td class="fields">
-                        ${c.fields?.slice(0, 4).map(
-                          f => html`
-                            <div key=${f.path}>
-                              <code>${f.path}</code>${' '}
-                              ${f.old !== undefined && html`<del>${formatValue(f.old)}</del>`}${' '}
-                              ${f.new !== undefined && html`<ins>${formatValue(f.new)}</ins>`}
-                            </div>
-                          `,
-                        )}
-                        ${Object.entries(c.session ?? {}).map(
-                          ([name, value]) => html`<div key=${name}><code>${name}</code> ${value}</div>`,
-                        )}
-                        ${c.fields?.length > 4 && html`<span class="soft">${c.fields.length - 4} more</span>`}
-                      </td>
-                    </tr>
-                  `,
-                )}
-              </tbody>
-            </table>
-          </div>
-        `
-      }
-      ${answer && !items.length && html`<p class="rest">${filter ? 'Nothing matches the filter.' : 'No changes.'}</p>`}
+      <${Notice} load=${load} what="the changes" empty=${!found.length && empty} />
+      <${Rows} rows=${shown} columns=${columns} />
+      ${older}
     </${Panel}>
   `
 }
@@ -75,21 +112,14 @@ export function Changes() {
     <h1>Who changed what</h1>
     <${ChangeList}
       query=${`since=${since}`}
-      filter=${param('filter').toLowerCase()}
-      keys=${[describeLastWrite()]}
+      filter=${param('filter')}
       more=${html`
-        <input
-          type="search"
-          placeholder="Name, person, workspace or run"
-          aria-label="Filter"
-          value=${param('filter')}
-          onInput=${e => setParam('filter', e.target.value)}
-        />
+        <${Filter} placeholder="Name, person, run or value" />
         <${Choice}
           label="Time"
           options=${ranges}
           value=${since}
-          onChange=${r => setParam('since', r === '24h' ? '' : r)}
+          onChange=${(/** @type {string} */ range) => setParam('since', range === '24h' ? '' : range)}
         />
       `}
     />

@@ -1,116 +1,118 @@
 import { html } from '../vendor/preact.js'
-import { cluster } from '../lib/cluster.js'
-import { bytes, cores, plural, splitSummary, toSentence, words } from '../lib/format.js'
-import { HCL, useHCL } from '../lib/hcl.js'
-import { get, objectPath } from '../lib/session.js'
-import {
-  ActionButton,
-  Age,
-  Copy,
-  Failure,
-  ObjectLink,
-  Origin,
-  Panel,
-  State,
-  Trouble,
-  runAction,
-  useLoaded,
-} from '../lib/ui.js'
-import { Events, Pods, listContainers, shellLink } from './app.js'
-import { Logs } from './logs.js'
+import { can, cluster } from '../lib/cluster.js'
+import { bytes, cores, plural, words } from '../lib/format.js'
+import { Rows } from '../lib/list.js'
+import { Notice, useLoad } from '../lib/load.js'
+import { objectPath } from '../lib/session.js'
+import { Badge, findState } from '../lib/state.js'
+import { Age } from '../lib/time.js'
+import { ObjectLink, Panel } from '../lib/ui.js'
+import { JobActions, Shell } from './actions.js'
+import { Pods } from './app.js'
+import { describeDevices, linkOf, nameColumn, renderFullness, stateColumn, sumPods } from './lists.js'
+import { LogLink, LogPreview, Logs } from './logs.js'
 import { DiskParts, Used, useMachines } from './machine.js'
-import { Causes, Requests, listAppsOn } from './overview.js'
+import { Declared, Events, ObjectPage, Requests } from './object.js'
 import { Plots } from './plots.js'
 import { PastProblems } from './problems.js'
 
-const Title = ({ namespace, name, plural: kinds, children, details, actions }) => html`
-  <div class="title">
-    <div>
-      <nav class="crumb" aria-label="Path">
-        <a href=${`/${kinds}`}>${kinds}</a> / ${namespace && html`${namespace} / `}
-        <b>${name}</b>
-        <${Trouble} kind=${kinds.slice(0, -1)} namespace=${namespace} name=${name} />
-      </nav>
-      <h1>${children}</h1>
-      ${details && html`<p class="lead">${details}</p>`}
-    </div>
-    <div class="actions">${actions}</div>
-  </div>
-`
-
-function Declared({ object }) {
-  const { value, error } = useHCL([object], [object.meta.uid, object.meta.generation])
-
-  return html`
-    <${Panel} title="Declared" more=${value && html`<${Copy} text=${value[0]} />`}>
-      <p class="by">
-        <${Origin} origin=${object.meta.origin} by=${object.meta.written_by} />${' '}
-        <${Age} at=${object.meta.written_at} /> ago
-      </p>
-      <${Failure} error=${error} />
-      ${value && html`<${HCL} text=${value[0]} />`}
-    </${Panel}>
-  `
+// definePage returns the page of a kind. now draws its first tab.
+function definePage(kind, now, { hasLogs, ...parts } = {}) {
+  const tabs = [['', 'Now', now], ...(hasLogs ? [['logs', 'Logs', Logs, 'l']] : [])]
+  return props => html`<${ObjectPage} kind=${kind} ...${props} tabs=${tabs} ...${parts} />`
 }
 
-function describeNode(node) {
-  if (node.verdict !== 'ready') return toSentence(`${words(node.verdict)}: ${node.message}`)
-  if (node.drain) return toSentence(words(node.drain.phase))
+export const Node = definePage('node', NodeNow, { describe: describeNode })
+export const Job = definePage('job', JobNow, { hasLogs: true, actions: JobActions })
+export const Service = definePage('service', ServiceNow)
+export const Route = definePage('route', RouteNow)
+export const Volume = definePage('volume', VolumeNow, { describe: ({ status }) => status.message || status.phase })
+export const Pod = definePage('pod', PodNow, { hasLogs: true, actions: Shell })
 
-  return node.cordoned ? 'Ready, but cordoned: it gets no new pods.' : 'Ready.'
+function describeNode({ spec, status: { health = {}, drain } }) {
+  if (health.verdict !== 'ready') return [words(health.verdict), health.message].filter(Boolean).join(': ')
+  if (drain) return [words(drain.phase), drain.message].filter(Boolean).join('; ')
+
+  return spec.cordoned ? 'ready, but cordoned: it gets no new pods' : 'ready'
 }
 
 function describeRuntime({ name = 'builtin', version } = {}) {
   return version ? `${name} (${version})` : name
 }
 
-export function Node({ name }) {
-  const node = cluster.nodes.find('', name)
-  const pods = cluster.pods.of(`node/${name}`)
-  const apps = listAppsOn(name)
-  const { value: object } = useLoaded(() => get(objectPath('nodes', '', name)), [name, node])
-  const { value: events } = useLoaded(() => get(`/v1/namespaces/default/events/node-${name}`), [name, node])
-  const usage = useMachines(Boolean(node), name).get(name)
+// listAppsOn returns the apps that have pods or mounted volumes on a node, or wait for it.
+function listAppsOn(node) {
+  const apps = new Map()
 
-  if (!node) return html`<h1>${cluster.synced.value ? `No node ${name}.` : name}</h1>`
+  const add = (namespace, name) => {
+    const key = `${namespace}/${name}`
+    if (!apps.has(key)) apps.set(key, { namespace, name, pods: 0, volumes: new Set() })
 
-  const live = cluster.pods.liveOn(name)
-  const used = key => live.reduce((n, p) => n + p[key], 0)
-  const isDown = node.verdict !== 'ready'
-  const lacks = Object.entries(object?.status.lacks ?? {})
+    return apps.get(key)
+  }
+
+  for (const p of cluster.pods.liveOn(node)) {
+    if (p.app) add(p.namespace, p.app).pods++
+  }
+
+  for (const { object, waits_for } of cluster.states.values()) {
+    if (waits_for?.includes(node)) add(object.namespace, object.name)
+  }
+
+  const mounted = new Map() // namespace/pod → its volumes on the node
+
+  for (const v of cluster.volumes.values()) {
+    if (v.node !== node) continue
+
+    for (const pod of v.used_by ?? []) {
+      const key = `${v.namespace}/${pod}`
+      mounted.set(key, [...(mounted.get(key) ?? []), v.name])
+    }
+  }
+
+  for (const p of mounted.size ? cluster.pods.values() : []) {
+    if (p.app) mounted.get(`${p.namespace}/${p.name}`)?.forEach(name => add(p.namespace, p.app).volumes.add(name))
+  }
+
+  return [...apps.values()]
+}
+
+function AppsOnNode({ node }) {
+  const rows = listAppsOn(node.name).map(app => ({ ...cluster.apps.find(app.namespace, app.name), ...app }))
+  const load = cluster.pods.load(rows)
+  const isFailing = findState('node', node).state === 'failing'
+
+  const describeShare = ({ pods, volumes }) =>
+    [pods && plural(pods, 'pod'), volumes.size && plural(volumes.size, 'volume')].filter(Boolean).join(', ')
+
+  // The states cover only apps that the user may read.
+  const columns = [nameColumn, ['Here', describeShare], ...(can('read apps') ? [stateColumn('app')] : [])]
 
   return html`
-    <${Title} name=${name} plural="nodes">${describeNode(node)}</${Title}>
-    <p class="lead">
-      ${isDown && html`For <${Age} at=${node.since} />. `}
-      It has ${plural(live.length, 'pod')}.
-    </p>
-    <${Plots} path=${objectPath('nodes', '', name)} machine=${usage?.total ?? {}} />
+    <${Panel} title=${isFailing ? 'Affected apps' : 'Apps'} more=${load.value?.length}>
+      <${Notice} load=${load} what="the pods of apps" empty=${!rows.length && 'No app has a pod here.'} />
+      <${Rows} rows=${rows} columns=${columns} link=${linkOf('app')} />
+    </${Panel}>
+  `
+}
+
+function NodeNow({ name, path, object, row: node }) {
+  const events = useLoad(`/v1/namespaces/default/events/node-${name}`, { keys: [node] })
+  const { machines, load: measured } = useMachines(name)
+  const usage = machines.get(name)
+  if (!node) return null // the feed has it in a moment
+
+  const [cpu, memory] = ['cpu', 'memory'].map(resource => sumPods(node, pod => pod[resource]))
+  const lacks = Object.entries(object.status.lacks ?? {})
+  const hasEvents = events.status !== 'gone' // the first event creates that object
+
+  return html`
+    <${Plots} path=${path} machine=${usage?.total ?? {}} />
     <${PastProblems} kinds=${['Node', 'Server']} name=${name} />
     <div class="grid two">
-      <${Panel} title=${isDown ? 'Affected apps' : 'Apps'} more=${apps.length}>
-        <table>
-          <tbody>
-            ${apps.map(
-              a => html`
-                <tr key=${a.namespace + a.name}>
-                  <td><${ObjectLink} kind="App" ...${a} /></td>
-                  <td class="soft">
-                    ${[a.pods && plural(a.pods, 'pod'), a.volumes.size && plural(a.volumes.size, 'volume')]
-                      .filter(Boolean)
-                      .join(', ')}
-                  </td>
-                  <td>
-                    <${State} kind="app" object=${cluster.apps.find(a.namespace, a.name) ?? a} healthy="healthy" />
-                  </td>
-                </tr>
-              `,
-            )}
-          </tbody>
-        </table>
-        ${!apps.length && html`<p class="rest">${isDown ? 'None: their pods run on other nodes now.' : 'None.'}</p>`}
-      </${Panel}>
+      <${AppsOnNode} node=${node} />
       <${Panel} title="Machine">
+        <${Notice} load=${measured} what="its usage" />
         <dl class="facts">
           <dt>CPU</dt>
           <dd><${Used} usage=${usage} resource="cpu_millicores" /></dd>
@@ -120,23 +122,22 @@ export function Node({ name }) {
           <dd><${Used} usage=${usage} resource="disk" /><${DiskParts} usage=${usage} /></dd>
           <dt>Requested</dt>
           <dd>
-            ${cores(used('cpu'))} of ${cores(node.cpu)} CPU, ${bytes(used('memory'))} of ${bytes(node.memory)} memory
+            ${
+              cpu === undefined
+                ? 'unknown'
+                : `${cores(cpu)} of ${cores(node.cpu)} CPU, ${bytes(memory)} of ${bytes(node.memory)} memory`
+            }
           </dd>
-          ${Object.entries(object?.status.devices ?? {}).map(
-            ([kind, total]) => html`
-              <dt>Devices</dt>
-              <dd>${live.reduce((n, p) => n + (p.devices?.[kind] ?? 0), 0)} of ${total} ${kind} requested</dd>
-            `,
-          )}
-          ${object?.status.device_failure && html`<dt>Device failure</dt><dd>${object.status.device_failure}</dd>`}
+          ${node.devices && html`<dt>Devices</dt><dd>${describeDevices(node)} requested</dd>`}
+          ${object.status.device_failure && html`<dt>Device failure</dt><dd>${object.status.device_failure}</dd>`}
           <dt>Address</dt>
           <dd>${node.address}</dd>
           <dt>Version</dt>
           <dd>${node.version}</dd>
           <dt>System</dt>
-          <dd>${object?.status.os} ${object?.status.arch}</dd>
+          <dd>${object.status.os} ${object.status.arch}</dd>
           <dt>Runtime</dt>
-          <dd>${object && describeRuntime(object.status.runtime)}</dd>
+          <dd>${describeRuntime(object.status.runtime)}</dd>
           ${
             lacks.length > 0 &&
             html`
@@ -155,79 +156,47 @@ export function Node({ name }) {
         </dl>
       </${Panel}>
     </div>
-    <${Pods} pods=${pods} node=${name} />
-    <${Events} events=${events?.spec?.entries} />
+    <${Pods} pods=${cluster.pods.of(`node/${name}`).filter(pod => !pod.hasEnded)} node=${name} />
+    ${hasEvents && html`<${Notice} load=${events} what="its events" />`}
+    <${Events} events=${events.value?.spec?.entries} />
   `
 }
 
-export function Job({ namespace, name }) {
-  const row = cluster.jobs.find(namespace, name)
-  const path = objectPath('jobs', namespace, name)
-  const { value: job, error } = useLoaded(() => get(path), [path, row])
-  const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
+function JobNow(view) {
+  const { namespace, name, object: job, why } = view
+  const runs = job.status.runs ?? []
 
-  if (!job) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
-
-  const run = () =>
-    runAction(path, () => ({ run: 'm' + Math.random().toString(36).slice(2, 8), at: new Date().toISOString() }))
+  const columns = [
+    ['Name', run => run.name],
+    [
+      'Result',
+      run =>
+        html`<span class=${run.phase === 'failed' && 'bad'}>${run.phase}${run.message && `: ${run.message}`}</span>`,
+    ],
+    ['Age', run => html`<${Age} at=${run.started_at ?? run.scheduled_for} />`],
+    ['Log', run => run.started_at && html`<${LogLink} ...${view} params=${{ run: run.name }}>Log</${LogLink}>`],
+  ]
 
   return html`
-    <${Title}
-      namespace=${namespace}
-      name=${name}
-      plural="jobs"
-      actions=${html`
-        <${ActionButton} command=${`clusterd job run ${name} -n ${namespace}`} onClick=${run}>
-          Run now
-        </${ActionButton}>
-      `}
-      details=${splitSummary(why?.summary)[1]}
-    >
-      ${why ? splitSummary(why.summary)[0] : name}
-    </${Title}>
-    ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
     <div class="grid two">
       <${Panel} title="Runs" more=${job.spec.schedule && html`<code>${job.spec.schedule}</code>`}>
-        <table>
-          <tbody>
-            ${(job.status.runs ?? []).map(
-              r => html`
-                <tr key=${r.name}>
-                  <td>${r.name}</td>
-                  <td class=${r.phase === 'failed' ? 'bad' : 'soft'}>${r.phase}${r.message && `: ${r.message}`}</td>
-                  <td><${Age} at=${r.started_at ?? r.scheduled_for} /></td>
-                </tr>
-              `,
-            )}
-          </tbody>
-        </table>
-        ${!job.status.runs?.length && html`<p class="rest">It has not run yet.</p>`}
+        <${Rows} rows=${runs} columns=${columns} />
+        ${!runs.length && html`<p class="rest">It has not run yet.</p>`}
       </${Panel}>
       <${Declared} object=${job} />
     </div>
     <${Pods} pods=${cluster.pods.of(`job/${namespace}/${name}`)} namespace=${namespace} />
-    <${Logs} namespace=${namespace} job=${name} containers=${listContainers(job.spec)} />
-    <${Events} events=${why?.events} />
+    <${LogPreview} ...${view} />
+    <${Events} events=${why?.events} logOf=${view} />
   `
 }
 
-export function Service({ namespace, name }) {
-  const row = cluster.services.find(namespace, name)
-  const path = objectPath('services', namespace, name)
-  const { value: service, error } = useLoaded(() => get(path), [path, row])
-  const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
-
-  if (!service) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
-
+function ServiceNow({ namespace, name, object: service, row }) {
   const apps = service.spec.app ? [service.spec.app] : (service.spec.apps ?? [])
   const pods = apps.flatMap(app => cluster.pods.of(`app/${namespace}/${app}`))
   const address = service.effective?.ip ?? service.spec.resolves_to?.join(', ')
 
   return html`
-    <${Title} namespace=${namespace} name=${name} plural="services" details=${splitSummary(why?.summary)[1]}>
-      ${why ? splitSummary(why.summary)[0] : name}
-    </${Title}>
-    ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
     <div class="grid two">
       <${Panel} title="Address">
         <dl class="facts">
@@ -281,47 +250,34 @@ function describeCertificate({ issuer, not_after, missing, temporary }) {
   return `from ${issuers[issuer]}, ${validity} ${end.toLocaleDateString()}${without}`
 }
 
-// useAppsBehind returns the apps of a route's services, as far as the user may read them.
-function useAppsBehind(route) {
-  const names = route?.services?.map(service => cluster.services.find(route.namespace, service)?.app)
-  const rows = [...new Set(names)].map(name => cluster.apps.find(route.namespace, name)).filter(Boolean)
+// listAppsBehind returns the apps of a route's services, as far as the user may read them.
+function listAppsBehind(route) {
+  const names = route?.services?.flatMap(service => cluster.services.find(route.namespace, service)?.apps ?? [])
 
-  const { value } = useLoaded(
-    () => Promise.all(rows.map(app => get(objectPath('apps', app.namespace, app.name)))),
-    [rows.map(app => [app.uid, app.rollout.number, app.rollout.phase]).join()],
-  )
-
-  return value ?? []
+  return [...new Set(names)].map(name => cluster.apps.find(route.namespace, name)).filter(Boolean)
 }
 
-export function Route({ namespace, name }) {
-  const row = cluster.routes.find(namespace, name)
-  const path = objectPath('routes', namespace, name)
-  const { value: route, error } = useLoaded(() => get(path), [path, row])
-  const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
-  const apps = useAppsBehind(row)
+function RouteNow(view) {
+  const { namespace, name, path, object: route, row, why } = view
+  const rows = listAppsBehind(row)
+  const keys = [rows.map(app => [app.uid, app.rollout.number, app.rollout.phase]).join()]
 
-  if (!route) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
-
+  // The plots mark earlier rollouts, too, which the summaries lack.
+  const load = useLoad(rows.length > 0 && rows.map(app => objectPath('apps', namespace, app.name)), {
+    keys,
+    interval: 60e3,
+  })
+  const apps = load.value ?? []
   const certificate = route.status?.certificate
   const scheme = route.effective.http === 'only' ? 'http' : 'https'
 
   const host = h =>
     h.startsWith('*') ? h : html`<a href=${`${scheme}://${h}/`} target="_blank" rel="noreferrer">${h}</a>`
 
-  const readyPods = service => {
-    if (!service) return null
-    if (service.reason === 'sleeping') return html`<span class="soft">sleeping</span>`
-
-    return html`<span class=${service.endpoints ? 'soft' : 'bad'}>${plural(service.endpoints, 'ready pod')}</span>`
-  }
+  const renderService = service => service && html`<${Badge} kind="service" row=${service} />`
 
   return html`
-    <${Title} namespace=${namespace} name=${name} plural="routes" details=${splitSummary(why?.summary)[1]}>
-      ${why ? splitSummary(why.summary)[0] : name}
-    </${Title}>
-    ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
-    <${Requests} kind="route" namespace=${namespace} name=${name} />
+    <${Requests} ...${view} />
     <${Plots} path=${path} apps=${apps} isRouted />
     <${PastProblems} kinds=${['Route']} namespace=${namespace} name=${name} />
     <div class="grid two">
@@ -333,11 +289,11 @@ export function Route({ namespace, name }) {
           <dd>${certificate ? describeCertificate(certificate) : 'none'}</dd>
           <dt>Services</dt>
           <dd>
-            ${row?.services.map(
+            ${row?.services?.map(
               s => html`
                 <div key=${s}>
                   <${ObjectLink} kind="Service" namespace=${namespace} name=${s} />${' '}
-                  ${readyPods(cluster.services.find(namespace, s))}
+                  ${renderService(cluster.services.find(namespace, s))}
                 </div>
               `,
             )}
@@ -390,23 +346,20 @@ const Backups = ({ namespace, name, backups }) => html`
   </${Panel}>
 `
 
-export function Volume({ namespace, name }) {
-  const row = cluster.volumes.find(namespace, name)
-  const { value: volume, error } = useLoaded(() => get(objectPath('volumes', namespace, name)), [namespace, name, row])
-  if (!volume) return html`<h1>${namespace}/${name}</h1><${Failure} error=${error} />`
-
+function VolumeNow({ namespace, name, object: volume, row }) {
   const st = volume.status
   const nodes = st.node ? [st.node] : st.driver?.attachments?.map(a => a.node)
   const backups = st.backup?.kept ?? []
   const hasBackups = row?.has_backup || backups.length > 0
 
   return html`
-    <${Title} namespace=${namespace} name=${name} plural="volumes">${toSentence(st.message || st.phase)}</${Title}>
     <div class="grid two">
       <${Panel} title="Data">
         <dl class="facts">
           <dt>Size</dt>
           <dd>${row && bytes(row.size)}</dd>
+          <dt>Full</dt>
+          <dd>${row && renderFullness(row)}</dd>
           <dt>Driver</dt>
           <dd>${volume.spec.driver?.name ?? 'local disk'}</dd>
           <dt>Node</dt>
@@ -427,37 +380,12 @@ export function Volume({ namespace, name }) {
   `
 }
 
-export function Pod({ namespace, name }) {
-  const row = cluster.pods.find(namespace, name)
-  const path = objectPath('pods', namespace, name)
-  const { value: pod, error } = useLoaded(() => get(path), [path, row])
-  const { value: why } = useLoaded(() => get(path + '/why'), [path, row])
-
-  const owner = row?.app
-    ? { kind: 'App', namespace, name: row.app }
-    : row?.job && { kind: 'Job', namespace, name: row.job }
-
-  if (!pod) {
-    return html`
-      <h1>${namespace}/${name}</h1>
-      <${Failure} error=${error} />
-      <${Logs} namespace=${namespace} pod=${name} />
-    `
-  }
+function PodNow(view) {
+  const { namespace, name, object: pod, why } = view
+  const { app, job } = pod.spec
+  const owner = (app || job) && { kind: app ? 'App' : 'Job', namespace, name: app || job }
 
   return html`
-    <${Title}
-      namespace=${namespace}
-      name=${name}
-      plural="pods"
-      actions=${html`
-        <a class="button" data-key="s" href=${shellLink({ namespace, name })} target="_blank">Shell<kbd>s</kbd></a>
-      `}
-      details=${splitSummary(why?.summary)[1]}
-    >
-      ${splitSummary(why?.summary ?? pod.status.phase)[0]}
-    </${Title}>
-    ${why?.causes?.length > 0 && html`<${Panel} title="Why" class="why"><${Causes} causes=${why.causes} /></${Panel}>`}
     <${Panel} title="Pod">
       <dl class="facts">
         ${owner && html`<dt>${owner.kind}</dt><dd><${ObjectLink} ...${owner} /></dd>`}
@@ -468,7 +396,7 @@ export function Pod({ namespace, name }) {
       </dl>
       <div class="scroll">
         <table>
-          <thead><tr><th>Container</th><th>State</th><th>Restarts</th><th>Last exit</th></tr></thead>
+          <thead><tr><th>Container</th><th>State</th><th>Restarts</th><th>Last exit</th><th>Open</th></tr></thead>
           <tbody>
             ${Object.entries(pod.status.containers ?? {}).map(
               ([c, s]) => html`
@@ -484,6 +412,10 @@ export function Pod({ namespace, name }) {
                       `
                     }
                   </td>
+                  <td>
+                    <${LogLink} ...${view} params=${{ container: c }}>Log</${LogLink}>${' '}
+                    ${s.state === 'running' && html`<${Shell} namespace=${namespace} name=${name} container=${c} />`}
+                  </td>
                 </tr>
               `,
             )}
@@ -491,7 +423,7 @@ export function Pod({ namespace, name }) {
         </table>
       </div>
     </${Panel}>
-    <${Logs} namespace=${namespace} pod=${name} containers=${listContainers(pod.spec)} />
-    <${Events} events=${why?.events} />
+    <${LogPreview} ...${view} />
+    <${Events} events=${why?.events} logOf=${view} />
   `
 }

@@ -1,250 +1,296 @@
 import { html } from '../vendor/preact.js'
-import { cluster, findState } from '../lib/cluster.js'
-import { bytes, plural, shortImage, words } from '../lib/format.js'
-import { Age, List, PodSquare, State, describeState, matchesText } from '../lib/ui.js'
+import { cluster, getTable } from '../lib/cluster.js'
+import { bytes, plural, shortImage, toSentence, words } from '../lib/format.js'
+import { List } from '../lib/list.js'
+import { Notice, isComplete, useLoad } from '../lib/load.js'
+import { Badge, findState, rankState } from '../lib/state.js'
+import { Age } from '../lib/time.js'
+import { Meter, PodSquare } from '../lib/ui.js'
 import { Used, useMachines } from './machine.js'
 
-const full = o => (o.namespace ? `${o.namespace}/${o.name}` : o.name)
-const name = o => full(o)
-const age = ['Age', o => html`<${Age} at=${o.created_at} />`, o => -Date.parse(o.created_at)]
+/** @import { Row } from '../lib/cluster.js' */
+/** @import { Column } from '../lib/list.js' */
+/** @import { Load } from '../lib/load.js' */
 
-// stateColumn sorts by severity. healthy returns the word for an object without a problem.
-const stateColumn = (kind, healthy = () => 'ready') => [
+/** @param {Row} row */
+const fullName = ({ namespace, name }) => (namespace ? `${namespace}/${name}` : name)
+
+/** @type {Column} */
+export const nameColumn = ['Name', fullName, fullName]
+
+/** @type {Column} */
+const ageColumn = ['Age', row => html`<${Age} at=${row.created_at} />`, row => -Date.parse(row.created_at)]
+
+/**
+ * stateColumn sorts by severity.
+ * @param {string} kind
+ * @returns {Column}
+ */
+export const stateColumn = kind => [
   'State',
-  o => html`<${State} kind=${kind} object=${o} healthy=${healthy(o)} />`,
-  o => {
-    const [colour, text] = describeState(kind, o, healthy(o))
-    return `${['soft', 'wait', 'bad'].indexOf(colour)} ${text}`
-  },
+  row => html`<${Badge} kind=${kind} row=${row} />`,
+  row => rankState(findState(kind, row)),
 ]
 
-function readyPods(service) {
-  if (service.resolves_to) return html`<span class="soft">outside</span>`
-  if (service.reason === 'sleeping') return html`<span class="soft">sleeping</span>`
+/** @type {(title: string, field: string) => Column} */
+const countColumn = (title, field) => [title, row => row[field], row => row[field]]
 
-  return html`<span class=${service.endpoints ? '' : 'bad'}>${service.endpoints}</span>`
+/** @type {(kind: string) => (row: Row) => string} */
+export const linkOf = kind => row => `/${kind}s/${fullName(row)}`
+
+/**
+ * ListPage lists the objects of a kind. Its headline has their number only if that is known.
+ * @param {object} props
+ * @param {string} props.kind
+ * @param {Column[]} props.columns
+ * @param {string} [props.noun]
+ * @param {string} [props.hint] How to get the first one.
+ * @param {boolean} [props.hasPages]
+ * @param {Load<Row[]>} [props.load]
+ * @param {unknown} [props.children] Shown below the table.
+ */
+function ListPage({ kind, columns, noun = kind, hint = '', hasPages = true, load, children }) {
+  load ??= getTable(`${kind}s`).load()
+
+  const title = isComplete(load) ? plural(load.value?.length, noun) : toSentence(`${noun}s`).slice(0, -1)
+
+  return html`
+    <h1>${title}</h1>
+    <section class="panel list" aria-label=${title}>
+      <${List}
+        kind=${kind}
+        load=${load}
+        what=${`the ${noun}s`}
+        empty=${`No ${noun}s yet. ${hint}`}
+        columns=${columns}
+        link=${hasPages && linkOf(kind)}
+      />
+      ${children}
+    </section>
+  `
 }
 
-const linkApps = ({ namespace, apps = [] }) =>
-  apps.map((app, i) => html`${i > 0 && ', '}<a href=${`/apps/${namespace}/${app}`}>${app}</a>`)
-
-const page = (title, rows, empty, columns, link) => html`
-  <h1>${title}</h1>
-  <section class="panel list" aria-label=${title}>
-    <${List} rows=${rows} empty=${empty} columns=${columns} link=${link} matches=${matchesText} />
-  </section>
+/** @param {Row} app */
+const renderPods = app => html`
+  <span class="squares">
+    ${cluster.pods
+      .of(`app/${fullName(app)}`)
+      .slice(0, 24)
+      .map(pod => html`<${PodSquare} key=${pod.uid} pod=${pod} />`)}
+  </span>
 `
 
-export const AppList = () =>
-  page(
-    plural(cluster.apps.size, 'app'),
-    cluster.apps.all(),
-    html`No apps yet. The guide <i>First app</i> starts one, and so does clusterd run.`,
-    [
-      ['Name', name, full],
-      ['Ready', a => `${a.ready}/${a.desired}`, a => (a.desired ? a.ready / a.desired : 1)],
-      stateColumn('app'),
-      [
-        'Pods',
-        a => html`
-          <span class="squares">
-            ${cluster.pods
-              .of(`app/${a.namespace}/${a.name}`)
-              .slice(0, 24)
-              .map(p => html`<${PodSquare} key=${p.uid} pod=${p} />`)}
-          </span>
-        `,
-      ],
-      ['Image', a => html`<code>${shortImage(a.image)}</code>`, a => a.image],
-      age,
-    ],
-    a => `/apps/${a.namespace}/${a.name}`,
-  )
+/** @type {Column[]} */
+const appColumns = [
+  nameColumn,
+  stateColumn('app'),
+  ['Ready', app => `${app.ready}/${app.desired}`, app => (app.desired ? app.ready / app.desired : 1)],
+  ['Pods', renderPods],
+  ['Image', app => html`<code>${shortImage(app.image)}</code>`, app => app.image],
+  ageColumn,
+]
 
-export const JobList = () =>
-  page(
-    plural(cluster.jobs.size, 'job'),
-    cluster.jobs.all(),
-    'No jobs yet.',
-    [
-      ['Name', name, full],
-      stateColumn('job', () => 'idle'),
-      [
-        'Last run',
-        j =>
-          j.last
-            ? html`
-              <span class=${j.last.phase === 'failed' ? 'bad' : 'soft'}>${j.last.phase}</span>${' '}
-              <${Age} at=${j.last.started_at} />
-            `
-            : 'never',
-        j => j.last?.started_at ?? '',
-      ],
-      ['Schedule', j => html`<code>${j.schedule}</code>`, j => j.schedule ?? ''],
-      ['Next run', j => (j.next ? new Date(j.next).toLocaleString() : ''), j => j.next ?? ''],
-      age,
-    ],
-    j => `/jobs/${j.namespace}/${j.name}`,
-  )
+export const firstAppHint = 'The guide First app starts one, and so does clusterd run.'
 
-const used = (node, key) => cluster.pods.liveOn(node.name).reduce((sum, p) => sum + p[key], 0)
+export const AppList = () => html`<${ListPage} kind="app" columns=${appColumns} hint=${firstAppHint} />`
 
-const requested = (node, key) => Math.round((100 * used(node, key)) / node[key]) || 0
+/** @type {Column[]} */
+const jobColumns = [
+  nameColumn,
+  stateColumn('job'),
+  [
+    'Last run',
+    ({ last }) => (last ? html`${last.phase} <${Age} at=${last.started_at} />` : 'never'),
+    ({ last }) => last?.started_at ?? '',
+  ],
+  ['Schedule', job => html`<code>${job.schedule}</code>`, job => job.schedule ?? ''],
+  ['Next run', job => job.next && new Date(job.next).toLocaleString(), job => job.next ?? ''],
+  ageColumn,
+]
 
-const devices = node =>
-  Object.entries(node.devices ?? {})
-    .map(([kind, total]) => {
-      const live = cluster.pods.liveOn(node.name)
-      return `${live.reduce((n, p) => n + (p.devices?.[kind] ?? 0), 0)} of ${total} ${kind}`
-    })
-    .join(', ')
+export const JobList = () => html`<${ListPage} kind="job" columns=${jobColumns} />`
 
-const count = (title, key) => [title, p => p[key], p => p[key]]
+/** @type {Column[]} */
+const poolColumns = [
+  nameColumn,
+  stateColumn('nodepool'),
+  countColumn('Ready', 'ready'),
+  countColumn('Needed', 'needed'),
+  countColumn('Removable', 'removable'),
+  countColumn('Maximum', 'max_nodes'),
+  ageColumn,
+]
 
-const PoolList = () =>
-  page(
-    plural(cluster.nodepools.size, 'node pool'),
-    cluster.nodepools.all(),
-    '',
-    [
-      ['Name', name, full],
-      stateColumn('nodepool'),
-      count('Ready', 'ready'),
-      count('Needed', 'needed'),
-      count('Removable', 'removable'),
-      count('Maximum', 'max_nodes'),
-      age,
-    ],
-    () => '/nodes',
-  )
-
-export const NodeList = () => html`<${Nodes} />${cluster.nodepools.size > 0 && html`<${PoolList} />`}`
-
-function Nodes() {
-  const machines = useMachines(cluster.nodes.size > 0)
-  const hasDevices = cluster.nodes.all().some(n => n.devices)
-
-  const usageColumn = (title, resource) => [
-    title,
-    n => html`<${Used} usage=${machines.get(n.name)} resource=${resource} />`,
-    n => machines.get(n.name)?.used[resource] / machines.get(n.name)?.total[resource] || 0,
-  ]
-
-  return page(
-    plural(cluster.nodes.size, 'node'),
-    cluster.nodes.all(),
-    'Your permissions do not include nodes.',
-    [
-      ['Name', name, full],
-      [
-        'State',
-        n => html`
-          ${
-            findState('node', n)
-              ? html`<${State} kind="node" object=${n} />`
-              : html`<span class=${n.verdict === 'ready' ? 'soft' : 'wait'}>${words(n.verdict)}</span>`
-          }
-          ${
-            n.drain
-              ? html` <span class="wait">${words(n.drain.phase)}</span>`
-              : n.cordoned && html` <span class="wait">cordoned</span>`
-          }
-        `,
-        n => n.verdict,
-      ],
-      ['Pods', n => cluster.pods.liveOn(n.name).length, n => cluster.pods.liveOn(n.name).length],
-      usageColumn('CPU', 'cpu_millicores'),
-      usageColumn('Memory', 'memory'),
-      usageColumn('Disk', 'disk'),
-      ['CPU requested', n => `${requested(n, 'cpu')}%`, n => requested(n, 'cpu')],
-      ['Memory requested', n => `${requested(n, 'memory')}%`, n => requested(n, 'memory')],
-      ...(hasDevices ? [['Devices requested', devices, devices]] : []),
-      ['Zone', n => n.labels?.zone, n => n.labels?.zone ?? ''],
-      age,
-    ],
-    n => `/nodes/${n.name}`,
-  )
+/**
+ * sumPods adds up a number of the pods that a node runs. It returns nothing unless all pods are known.
+ * @param {Row} node
+ * @param {(pod: Row) => number} count
+ */
+export function sumPods(node, count) {
+  const { value, missing } = cluster.pods.load(cluster.pods.liveOn(node.name))
+  return missing ? undefined : value?.reduce((sum, pod) => sum + count(pod), 0)
 }
 
-const ports = s =>
-  Object.values(s.ports ?? {})
-    .map(p => p.port + (p.node_port ? `:${p.node_port}` : ''))
-    .concat(s.all_ports ? ['all'] : [])
+/**
+ * describeDevices returns how many devices of each kind the pods of a node request.
+ * @param {Row} node
+ */
+export const describeDevices = node =>
+  Object.entries(node.devices ?? {})
+    .map(([kind, total]) => `${sumPods(node, pod => pod.devices?.[kind] ?? 0) ?? '?'} of ${total} ${kind}`)
     .join(', ')
 
-export const ServiceList = () =>
-  page(
-    plural(cluster.services.size, 'service'),
-    cluster.services.all(),
-    'No services yet.',
-    [
-      ['Name', name, full],
-      ['App', linkApps, s => s.apps?.join() ?? ''],
-      ['Ready pods', readyPods, s => s.endpoints],
-      ['Address', s => html`<code>${s.resolves_to?.join(', ') ?? s.ip}</code>`],
-      ['Ports', ports],
-      age,
-    ],
-    s => `/services/${s.namespace}/${s.name}`,
-  )
+/** @type {(title: string, resource: string) => Column} */
+function requestedColumn(title, resource) {
+  /** @param {Row} node */
+  const percent = node => Math.round((100 * (sumPods(node, pod => pod[resource]) ?? NaN)) / node[resource])
 
-export const RouteList = () =>
-  page(
-    plural(cluster.routes.size, 'route'),
-    cluster.routes.all(),
-    'No routes yet.',
-    [
-      ['Name', name, full],
-      ['Hosts', r => r.hosts.join(', '), r => r.hosts[0]],
-      stateColumn('route'),
-      ['Services', r => r.services.join(', ')],
-      [
-        'Certificate expires',
-        r => r.certificate && new Date(r.certificate.not_after).toLocaleDateString(),
-        r => r.certificate?.not_after ?? '',
-      ],
-      age,
-    ],
-    r => `/routes/${r.namespace}/${r.name}`,
-  )
+  return [title, node => (Number.isFinite(percent(node)) ? `${percent(node)}%` : '–'), node => percent(node) || 0]
+}
 
-export const VolumeList = () =>
-  page(
-    plural(cluster.volumes.size, 'volume'),
-    cluster.volumes.all(),
-    'No volumes yet.',
-    [
-      ['Name', name, full],
-      stateColumn('volume', v => v.phase),
-      ['Size', v => bytes(v.size), v => v.size],
-      ['Node', v => v.node && html`<a href=${`/nodes/${v.node}`}>${v.node}</a>`, v => v.node ?? ''],
-      [
-        'Last backup',
-        v => v.has_backup && (v.backed_up_at ? html`<${Age} at=${v.backed_up_at} />` : 'none yet'),
-        v => -Date.parse(v.backed_up_at) || 0,
-      ],
-      ['Used by', v => v.used_by?.join(', ')],
-      age,
-    ],
-    v => `/volumes/${v.namespace}/${v.name}`,
-  )
+export function NodeList() {
+  const { machines, load: usage } = useMachines()
 
-const imageScope = i => (i.shared ? 'all' : i.namespace)
+  /** @type {(title: string, resource: string) => Column} */
+  const usageColumn = (title, resource) => [
+    title,
+    node => html`<${Used} usage=${machines.get(node.name)} resource=${resource} />`,
+    node => machines.get(node.name)?.used[resource] / machines.get(node.name)?.total[resource] || 0,
+  ]
 
-export const ImageList = () =>
-  page(
-    plural(cluster.images.size, 'loaded image'),
-    cluster.images.all(),
-    'No loaded images yet. Load one with clusterd image load.',
-    [
-      ['Image', i => i.image, i => i.image],
-      ['Namespace', imageScope, imageScope],
-      ['Tags', i => i.tags?.join(', ')],
-      ['Digest', i => html`<code>${i.digest}</code>`],
-      ['State', i => html`<span class=${i.state === 'lost' ? 'bad' : 'soft'}>${words(i.state)}</span>`, i => i.state],
-      ['Size', i => bytes(i.size), i => i.size],
-      ['Nodes', i => i.nodes?.join(', ')],
-      ['Used by', i => i.used_by?.join(', ')],
-      ['Loaded', i => html`<${Age} at=${i.loaded_at} />`, i => -Date.parse(i.loaded_at)],
-    ],
-  )
+  /** @type {Column[]} */
+  const devices = [['Devices requested', describeDevices, describeDevices]]
+
+  /** @type {Column[]} */
+  const columns = [
+    nameColumn,
+    stateColumn('node'),
+    ['Pods', node => sumPods(node, () => 1) ?? '–', node => sumPods(node, () => 1) ?? 0],
+    usageColumn('CPU', 'cpu_millicores'),
+    usageColumn('Memory', 'memory'),
+    usageColumn('Disk', 'disk'),
+    requestedColumn('CPU requested', 'cpu'),
+    requestedColumn('Memory requested', 'memory'),
+    ...(cluster.nodes.all().some(node => node.devices) ? devices : []),
+    ['Zone', node => node.labels?.zone, node => node.labels?.zone ?? ''],
+    ageColumn,
+  ]
+
+  return html`
+    <${ListPage} kind="node" columns=${columns}>
+      ${cluster.nodes.size > 0 && html`<${Notice} load=${usage} what="the usage" />`}
+    </${ListPage}>
+    ${
+      cluster.nodepools.size > 0 &&
+      html`<${ListPage} kind="nodepool" noun="node pool" columns=${poolColumns} hasPages=${false} />`
+    }
+  `
+}
+
+/** @param {Row} service */
+const listPorts = ({ ports = {}, all_ports }) =>
+  Object.values(ports ?? {})
+    .map(port => port.port + (port.node_port ? `:${port.node_port}` : ''))
+    .concat(all_ports ? ['all'] : [])
+    .join(', ')
+
+/** @type {(service: Row) => unknown} */
+const linkApps = ({ namespace, apps = [] }) =>
+  [...apps].map((app, i) => html`${i > 0 && ', '}<a href=${`/apps/${namespace}/${app}`}>${app}</a>`)
+
+/** @type {Column[]} */
+const serviceColumns = [
+  nameColumn,
+  stateColumn('service'),
+  ['App', linkApps, service => service.apps?.join() ?? ''],
+  ['Ready pods', service => (service.resolves_to ? 'outside' : service.endpoints), service => service.endpoints],
+  ['Address', service => html`<code>${service.resolves_to?.join(', ') ?? service.ip}</code>`],
+  ['Ports', listPorts],
+  ageColumn,
+]
+
+export const ServiceList = () => html`<${ListPage} kind="service" columns=${serviceColumns} />`
+
+/** @type {Column[]} */
+const routeColumns = [
+  nameColumn,
+  stateColumn('route'),
+  ['Hosts', route => route.hosts?.join(', '), route => route.hosts?.[0] ?? ''],
+  ['Services', route => route.services?.join(', ')],
+  [
+    'Certificate expires',
+    ({ certificate }) => certificate && new Date(certificate.not_after).toLocaleDateString(),
+    ({ certificate }) => certificate?.not_after ?? '',
+  ],
+  ageColumn,
+]
+
+export const RouteList = () => html`<${ListPage} kind="route" columns=${routeColumns} />`
+
+/**
+ * renderFullness shows the used share of a volume's space or inodes, whichever is higher.
+ * @param {Row} volume
+ */
+export const renderFullness = ({ used_percent }) =>
+  used_percent === undefined
+    ? html`<span class="faint">not measured</span>`
+    : html`<${Meter} value=${used_percent} limit=${100} /> ${used_percent}%`
+
+/** @type {Column[]} */
+const volumeColumns = [
+  nameColumn,
+  stateColumn('volume'),
+  ['Size', volume => bytes(volume.size), volume => volume.size],
+  ['Full', renderFullness, volume => volume.used_percent ?? -1],
+  ['Node', ({ node }) => node && html`<a href=${`/nodes/${node}`}>${node}</a>`, ({ node }) => node ?? ''],
+  [
+    'Last backup',
+    ({ has_backup, backed_up_at }) => has_backup && (backed_up_at ? html`<${Age} at=${backed_up_at} />` : 'none yet'),
+    volume => -Date.parse(volume.backed_up_at) || 0,
+  ],
+  ['Used by', volume => volume.used_by?.join(', ')],
+  ageColumn,
+]
+
+export const VolumeList = () => html`<${ListPage} kind="volume" columns=${volumeColumns} />`
+
+/** @param {Row} image */
+const imageScope = image => (image.shared ? 'all' : image.namespace)
+
+/** @type {Column[]} */
+const imageColumns = [
+  countColumn('Image', 'image'),
+  stateColumn('image'),
+  ['Namespace', imageScope, imageScope],
+  ['Tags', image => image.tags?.join(', ')],
+  ['Digest', image => html`<code>${image.digest}</code>`],
+  ['Size', image => bytes(image.size), image => image.size],
+  ['Copies', image => [words(image.state), image.nodes?.join(', ')].filter(Boolean).join(' on ')],
+  ['Used by', image => image.used_by?.join(', ')],
+  ['Loaded', image => html`<${Age} at=${image.loaded_at} />`, image => -Date.parse(image.loaded_at)],
+]
+
+export const ImageList = () => html`
+  <${ListPage}
+    kind="image"
+    noun="loaded image"
+    hint="Load one with clusterd image load."
+    columns=${imageColumns}
+    hasPages=${false}
+  />
+`
+
+/** @type {Column[]} */
+const namespaceColumns = [nameColumn, ['Description', namespace => namespace.description]]
+
+export function NamespaceList() {
+  const all = cluster.namespaces.load()
+  const isForbidden = all.status === 'forbidden'
+
+  // A user who may not list namespaces can still read those in which they work.
+  const me = useLoad(isForbidden && '/v1/me')
+  const value = me.value && [...(me.value.namespaces ?? [])].map(name => ({ uid: name, name }))
+  const mine = { ...me, value, missing: 'you see only those in which you have rights' }
+
+  return html`<${ListPage} kind="namespace" columns=${namespaceColumns} load=${isForbidden ? mine : all} />`
+}

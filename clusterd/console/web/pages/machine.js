@@ -1,6 +1,8 @@
 import { html } from '../vendor/preact.js'
+import { can } from '../lib/cluster.js'
 import { bytes, cores } from '../lib/format.js'
-import { Meter, usePolled } from '../lib/ui.js'
+import { useLoad } from '../lib/load.js'
+import { Meter } from '../lib/ui.js'
 
 const diskParts = {
   images: 'Images of the built-in runtime',
@@ -11,11 +13,11 @@ const diskParts = {
   other: 'The rest, such as the operating system and the store of a server',
 }
 
-// useMachines returns the current usage of one node, or of all, by name. It asks only if isReadable is set.
-export function useMachines(isReadable, node = '') {
-  const { value } = usePolled(isReadable && `/v1/usage/nodes?${new URLSearchParams({ node })}`, 15e3)
+// useMachines loads the current usage of one node, or of all, by name.
+export function useMachines(node = '') {
+  const load = useLoad(can('read nodes') && `/v1/usage/nodes?${new URLSearchParams({ node })}`, { interval: 15e3 })
 
-  return new Map((value?.items ?? []).map(usage => [usage.node, usage]))
+  return { load, machines: new Map((load.value?.items ?? []).map(usage => [usage.node, usage])) }
 }
 
 // Used shows how much of its cpu_millicores, memory or disk a machine uses.

@@ -1,33 +1,43 @@
 import { html, useEffect, useRef, useState } from '../vendor/preact.js'
-import { cluster, describeLastWrite, findState } from '../lib/cluster.js'
+import { can, cluster } from '../lib/cluster.js'
 import { bytes, cores, plural, shortImage, toSentence, words } from '../lib/format.js'
+import { Rows, useLimit } from '../lib/list.js'
+import { Notice, useLoad } from '../lib/load.js'
 import { NodeMap } from '../lib/map.js'
-import { get, objectPath } from '../lib/session.js'
-import {
-  Age,
-  Choice,
-  Meter,
-  ObjectLink,
-  Origin,
-  Panel,
-  PodSquare,
-  go,
-  linkTo,
-  param,
-  setParam,
-  useLoaded,
-  usePolled,
-} from '../lib/ui.js'
+import { objectPath } from '../lib/session.js'
+import { Badge, findState, rankState } from '../lib/state.js'
+import { Age } from '../lib/time.js'
+import { Choice, Meter, ObjectLink, Origin, Panel, PodSquare, go, linkTo, param, setParam } from '../lib/ui.js'
+import { listRoutesTo } from './app.js'
+import { useChanges } from './changes.js'
+import { firstAppHint, linkOf, nameColumn, stateColumn, sumPods } from './lists.js'
+import { Causes, explainedKinds } from './object.js'
 import { PastProblems } from './problems.js'
+
+const problemKinds = ['apps', 'jobs', 'routes', 'volumes', 'images', 'nodes', 'servers', 'nodepools']
+
+// loadProblems returns the problems. The servers leave out those of objects that the user may not read.
+function loadProblems() {
+  const load = cluster.problems.load()
+  const hasAll = problemKinds.every(kind => can(`read ${kind}`))
+
+  return hasAll ? load : { ...load, missing: 'you see only those of objects that you may read' }
+}
 
 // countObjects returns how many objects of a kind have a problem. One object can have several.
 const countObjects = (problems, kind) =>
   new Set(problems.filter(p => p.object.kind === kind).map(p => `${p.namespace}/${p.name}`)).size
 
-function describeProblems(problems) {
-  if (!cluster.synced.value) return 'Reading the cluster…'
-  if (!problems.length && cluster.states.size) return 'Nothing needs attention.' // some pods are starting
-  if (!problems.length) return cluster.apps.size || cluster.jobs.size ? 'Everything is healthy.' : 'No apps yet.'
+function describeProblems({ status, value: problems, missing }) {
+  if (status === 'loading') return 'Reading the cluster…'
+  if (status === 'failed') return 'The state of the cluster is unknown.'
+
+  if (!problems.length) {
+    if (missing) return 'Nothing that you may read needs attention.'
+    if (cluster.states.size) return 'Nothing needs attention.' // but some objects wait or start
+
+    return cluster.apps.size || cluster.jobs.size ? 'Everything is healthy.' : 'No apps yet.'
+  }
 
   const kinds = [...new Set(problems.map(p => p.object.kind))].sort()
   const counts = kinds.map(kind => [countObjects(problems, kind), kind.toLowerCase()])
@@ -39,37 +49,43 @@ function describeProblems(problems) {
 }
 
 export function Overview() {
-  const problems = cluster.problems.all()
-  const apps = cluster.apps.all()
-  const rolling = apps.filter(a => a.rollout.phase === 'in_progress')
-  const healthy = apps.filter(a => !findState('app', a)).length
-  const nodesInUse = new Set()
-  let running = 0
-
-  for (const p of cluster.pods.values()) {
-    if (p.state !== 'ready') continue
-
-    running++
-    nodesInUse.add(p.node)
-  }
+  const problems = loadProblems()
+  const rolling = cluster.apps.all().filter(a => a.rollout.phase === 'in_progress')
 
   return html`
     <h1>${describeProblems(problems)}</h1>
-    <p class="lead">
-      <b>${healthy.toLocaleString('en')}</b> of ${plural(apps.length, 'app')}${' '}
-      ${apps.length === 1 ? 'is' : 'are'} healthy.<b> ${running.toLocaleString('en')}</b>${' '}
-      ${running === 1 ? 'pod is' : 'pods are'} ready
-      ${running ? ` on ${plural(nodesInUse.size, 'node')}` : ''}.
-      <${LastSnapshot} />
-    </p>
+    <p class="lead"><${AppCount} /> <${PodCount} /> <${LastSnapshot} /></p>
     <div class="grid top">
-      ${cluster.nodes.size || !cluster.synced.value ? html`<${Nodes} />` : html`<${Apps} apps=${apps} />`}
-      <${Problems} problems=${problems} />
+      <div class="grid">
+        <${Apps} />
+        ${cluster.nodes.size > 0 && html`<${Nodes} />`}
+      </div>
+      <${Problems} load=${problems} />
     </div>
     ${rolling.length > 0 && html`<${Rollouts} apps=${rolling} />`}
     <${Timeline} />
     <${PastProblems} />
   `
+}
+
+function AppCount() {
+  const { status, value: apps } = cluster.apps.load()
+  if (status !== 'ready' || !apps.length) return null
+
+  const healthy = apps.filter(app => findState('app', app).state === 'healthy').length
+
+  return html`<b>${healthy.toLocaleString('en')}</b> of ${plural(apps.length, 'app')}${' '}
+    ${healthy === 1 ? 'is' : 'are'} healthy.`
+}
+
+function PodCount() {
+  if (cluster.pods.load([]).status !== 'ready') return null
+
+  const ready = [...cluster.pods.values()].filter(pod => pod.state === 'ready')
+  const nodes = new Set(ready.map(pod => pod.node)).size
+
+  return html`<b>${ready.length.toLocaleString('en')}</b> ${ready.length === 1 ? 'pod is' : 'pods are'} ready
+    ${nodes ? ` on ${plural(nodes, 'node')}` : ''}.`
 }
 
 // LastSnapshot shows the age of the newest scheduled snapshot, and of the newest in the repository.
@@ -130,7 +146,8 @@ function Nodes() {
   cluster.pods.subscribe()
 
   const nodes = cluster.nodes.all()
-  useEffect(() => map.current.update(true), [nodes])
+  const states = nodes.map(node => findState('node', node).state).join()
+  useEffect(() => map.current.update(true), [nodes, states])
   useEffect(() => map.current.update(false))
 
   const select = name => {
@@ -166,8 +183,10 @@ function Nodes() {
         />
       `}
     >
-      <div class=${`map ${nodes.length <= 5 ? 'few' : ''}`}>
+      <${Notice} load=${cluster.pods.load([])} what="the pods" />
+      <div class="map">
         <canvas
+          style=${{ height: `${Math.min(340, 60 + 22 * Math.ceil(Math.sqrt(nodes.length)))}px` }}
           ref=${canvas}
           tabIndex="0"
           role="img"
@@ -195,13 +214,15 @@ function NodeTip({ cell, width }) {
   const node = cluster.nodes.peek(cell.uid)
   if (!node) return null
 
-  const pods = cluster.pods.liveOn(node.name)
-  const sum = key => pods.reduce((n, p) => n + p[key], 0)
+  const pods = sumPods(node, () => 1)
+  const sum = key => sumPods(node, pod => pod[key]) ?? 0
 
   return html`
     <div class="tip" style=${{ left: `${Math.min(cell.x + 30, width - 240)}px`, top: `${cell.y + 34}px` }}>
-      <b>${node.name}</b> <span class="soft">${words(node.verdict)}, ${plural(pods.length, 'pod')}</span>
-      <dl>
+      <b>${node.name}</b> <${Badge} kind="node" row=${node} />
+      <dl hidden=${pods === undefined}>
+        <dt>Pods</dt>
+        <dd>${pods}</dd>
         <dt>CPU</dt>
         <dd><${Meter} value=${sum('cpu')} limit=${node.cpu} /> ${cores(sum('cpu'))} of ${cores(node.cpu)}</dd>
         <dt>Memory</dt>
@@ -213,139 +234,109 @@ function NodeTip({ cell, width }) {
   `
 }
 
-// Apps is what a user sees who may not read nodes.
-const Apps = ({ apps }) => html`
-  <${Panel} title="Apps" more=${plural(apps.length, 'app')}>
-    ${apps.slice(0, 30).map(
-      a => html`
-        <a class="rollout" key=${a.uid} href=${`/apps/${a.namespace}/${a.name}`}>
-          <span>${a.namespace}/${a.name}</span>
-          <span class="squares">
-            ${cluster.pods.of(`app/${a.namespace}/${a.name}`).map(p => html`<${PodSquare} key=${p.uid} pod=${p} />`)}
-          </span>
-          <span class="soft">${a.reason === 'sleeping' ? 'sleeping' : `${a.ready} of ${a.desired}`}</span>
-        </a>
-      `,
-    )}
-    ${apps.length > 30 && html`<p class="rest"><a href="/apps">All ${apps.length} apps</a></p>`}
-    ${!apps.length && html`<p class="rest">No apps.</p>`}
-  </${Panel}>
-`
+const shownApps = 10
 
-const shownProblems = 8
+// Traffic shows the requests of an app in the last 15 minutes. Each read asks the nodes, so only few apps have it.
+function Traffic({ app }) {
+  const load = useLoad(`${objectPath('apps', app.namespace, app.name)}/series?range=900s`, { interval: 60e3 })
+  if (!load.value) return html`<span class="faint" title=${load.error}>${load.error ? 'unknown' : '…'}</span>`
 
-function describeOtherProblems(count) {
-  if (count > shownProblems) return html`<a href="/apps?sort=-State">${count - shownProblems} more</a>`
-  if (!cluster.synced.value) return 'Reading the cluster…'
+  const points = (load.value.points ?? []).filter(point => point.traffic)
+  const sum = count => points.reduce((total, point) => total + (count(point) ?? 0), 0)
+  const requests = sum(point => point.traffic.requests)
+  const errors = sum(point => point.traffic.server_errors)
+  const seconds = sum(point => point.seconds ?? parseInt(load.value.step))
+  const digits = n => n.toLocaleString('en', { maximumSignificantDigits: 2 })
 
-  return count ? 'No other problems.' : 'No problems.'
+  if (!seconds) return html`<span class="faint">not counted</span>`
+
+  return html`
+    <span title=${toSentence(load.missing ?? 'in the last 15 minutes')}>
+      ${load.missing && 'at least '}${digits(requests / seconds)}/s
+      ${errors > 0 && html`, <span class="bad">${digits((100 * errors) / requests)}% 5xx</span>`}
+    </span>
+  `
 }
 
-const Problems = ({ problems }) => html`
-  <${Panel} title="Why" more=${problems.length || ''} class="why">
-    ${problems.slice(0, shownProblems).map(p => html`<${Problem} key=${p.uid} problem=${p} />`)}
-    <p class="rest">${describeOtherProblems(problems.length)}</p>
-    ${cluster.notes
-      .all()
-      .slice(0, shownProblems)
-      .map(n => html`<p class="rest" key=${n.uid}>Note: <${ObjectLink} ...${n.object} /> ${n.message}</p>`)}
-  </${Panel}>
-`
+function renderURL(app) {
+  const url = listRoutesTo(app).find(route => route.url)?.url
+  return url && html`<a class="url" href=${url} target="_blank" rel="noreferrer">${url.replace('https://', '')}</a>`
+}
 
-const explainedKinds = { App: 'apps', Job: 'jobs', Route: 'routes' }
+const appColumns = [
+  nameColumn,
+  stateColumn('app'),
+  ['URL', renderURL],
+  ['Traffic', app => listRoutesTo(app).length > 0 && html`<${Traffic} app=${app} />`],
+  [
+    'Last release',
+    ({ image, rollout }) => html`
+      <code>${shortImage(image)}</code> <span class="soft"><${Age} at=${rollout.started_at} /></span>
+    `,
+  ],
+]
 
-// Problem shows a problem. For an app, a job or a route it adds the cause, and how to fix it.
-function Problem({ problem }) {
-  const { kind, namespace, name } = problem.object
-  const kinds = explainedKinds[kind]
+// Apps shows the apps that need the most attention, and then those with the newest releases.
+function Apps() {
+  const load = cluster.apps.load()
 
-  const { value: why } = useLoaded(
-    async () => (kinds ? get(objectPath(kinds, namespace, name) + '/why') : null),
-    [problem.uid, problem.message, problem.detail],
-  )
+  const ranked = (load.value ?? [])
+    .map(app => ({ app, rank: rankState(findState('app', app)), released: Date.parse(app.rollout.started_at) || 0 }))
+    .sort((a, b) => b.rank - a.rank || b.released - a.released)
 
-  const causes = why?.causes?.slice(0, 1)
-  const link = html`<${ObjectLink} ...${problem.object} />`
+  const all = ranked.length > shownApps ? `All ${plural(ranked.length, 'app')}` : 'As a list'
+
+  return html`
+    <${Panel} title="Apps" more=${html`<a href="/apps?sort=-State">${all}</a>`}>
+      <${Notice} load=${load} what="the apps" empty=${!ranked.length && `No apps yet. ${firstAppHint}`} />
+      <${Rows} rows=${ranked.slice(0, shownApps).map(({ app }) => app)} columns=${appColumns} link=${linkOf('app')} />
+    </${Panel}>
+  `
+}
+
+const shownProblems = 5
+
+function Problems({ load }) {
+  const [problems, more] = useLimit(load.value ?? [], shownProblems)
+  const [notes, moreNotes] = useLimit(cluster.notes.all(), shownProblems)
+
+  return html`
+    <${Panel} title="Why" more=${load.value?.length || ''} class="why">
+      ${problems.map((p, i) => html`<${Problem} key=${p.uid} problem=${p} isExplained=${i < shownProblems} />`)}
+      ${more}
+      <${Notice} load=${load} what="the problems" empty=${!problems.length && 'No problems.'} />
+      ${notes.map(n => html`<p class="rest" key=${n.uid}>Note: <${ObjectLink} ...${n.object} /> ${n.message}</p>`)}
+      ${moreNotes}
+    </${Panel}>
+  `
+}
+
+// Problem shows a problem with its cause and the fix. Without an explanation, it has the detail that the problem has.
+function Problem({ problem, isExplained }) {
+  const { namespace, name } = problem.object
+  const kind = problem.object.kind.toLowerCase()
+  const hasExplanation = isExplained && explainedKinds.includes(kind) && can('read pods', namespace)
+
+  const { value: why } = useLoad(hasExplanation && `${objectPath(`${kind}s`, namespace, name)}/why`, {
+    interval: 15e3,
+    keys: [problem.message, problem.detail],
+  })
+
+  const page = linkTo(problem.object.kind, namespace, name)
+  const title = `${kind} ${namespace ? `${namespace}/` : ''}${name}`
+  const cause = why?.causes?.[0] ?? (problem.detail && { message: problem.detail })
 
   return html`
     <article>
       <h3>
         <i class="dot"></i>
-        ${kind === 'Node' ? html`<a href=${linkTo(kind, '', name)}>node ${name}</a>` : link}
+        ${page ? html`<a href=${page}>${title}</a>` : title}
         <${Age} at=${problem.since} />
       </h3>
       <p>${toSentence(`it ${problem.message}`)}</p>
-      ${(causes || problem.detail) && html`<${Causes} causes=${causes} summary=${problem.detail} />`}
+      ${cause && html`<${Causes} causes=${[cause]} namespace=${namespace} />`}
     </article>
   `
-}
-
-// Causes shows causes with what the node has measured, the last log lines and the way out.
-export const Causes = ({ causes, summary }) =>
-  causes?.length
-    ? causes.map(
-        (c, i) => html`
-          <div class="cause" key=${i}>
-            <p>${c.message}</p>
-            ${c.observed?.map(line => html`<p key=${line}>${line}</p>`)}
-            ${c.log?.length > 0 && html`<pre>${c.log.slice(-5).join('\n')}</pre>`}
-            ${c.fix && html`<p class="fix">${c.fix}</p>`}
-          </div>
-        `,
-      )
-    : html`<p>${summary}</p>`
-
-// Requests shows who has made the errors of an app or route, and where they occur. Each read asks all edges, so only
-// a failing object has this panel.
-export function Requests({ kind, namespace, name }) {
-  const isFailing = findState(kind, { namespace, name })?.state === 'failing'
-  const { value } = usePolled(isFailing && objectPath(`${kind}s`, namespace, name) + '/why?requests=true', 15000)
-
-  const isOfObject = value?.object.namespace === namespace && value.object.name === name
-  if (!isFailing || !isOfObject || !value.requests) return null
-
-  return html`
-    <${Panel} title="Recent requests" class="why">
-      <div class="cause">${value.requests.lines.map(line => html`<p key=${line}>${line}</p>`)}</div>
-    </${Panel}>
-  `
-}
-
-// listAppsOn returns the apps that have pods or mounted volumes on a node, or wait for it.
-export function listAppsOn(node) {
-  const apps = new Map()
-
-  const add = (namespace, name) => {
-    const key = `${namespace}/${name}`
-    if (!apps.has(key)) apps.set(key, { namespace, name, pods: 0, volumes: new Set() })
-
-    return apps.get(key)
-  }
-
-  for (const p of cluster.pods.liveOn(node)) {
-    if (p.app) add(p.namespace, p.app).pods++
-  }
-
-  for (const { object, waits_for } of cluster.states.values()) {
-    if (waits_for?.includes(node)) add(object.namespace, object.name)
-  }
-
-  const mounted = new Map() // namespace/pod → its volumes on the node
-
-  for (const v of cluster.volumes.values()) {
-    if (v.node !== node) continue
-
-    for (const pod of v.used_by ?? []) {
-      const key = `${v.namespace}/${pod}`
-      mounted.set(key, [...(mounted.get(key) ?? []), v.name])
-    }
-  }
-
-  for (const p of mounted.size ? cluster.pods.values() : []) {
-    if (p.app) mounted.get(`${p.namespace}/${p.name}`)?.forEach(name => add(p.namespace, p.app).volumes.add(name))
-  }
-
-  return [...apps.values()]
 }
 
 function describeRollout(app) {
@@ -358,7 +349,7 @@ function describeRollout(app) {
 }
 
 const Rollouts = ({ apps }) => html`
-  <${Panel} title="Rolling out" more=${`${apps.length} in progress`}>
+  <${Panel} title="Rolling out" more=${`${apps.length > 20 ? '20 of ' : ''}${apps.length} in progress`}>
     ${apps.slice(0, 20).map(
       a => html`
         <a class="rollout" key=${a.uid} href=${linkTo('App', a.namespace, a.name)}>
@@ -370,7 +361,7 @@ const Rollouts = ({ apps }) => html`
               .map(p => html`<${PodSquare} key=${p.uid} pod=${p} revision=${a.rollout.revision} />`)}
           </span>
           <span class="soft">${a.updated} of ${a.desired}</span>
-          <span><${Origin} origin=${a.rollout.origin} by=${a.written_by} /></span>
+          <span><${Origin} origin=${a.rollout.origin} by=${a.rollout.origin && a.written_by} /></span>
           <${Age} at=${a.rollout.started_at} />
         </a>
       `,
@@ -405,11 +396,10 @@ function Timeline() {
   const range = param('range') || '1h'
   const span = parseInt(range) * 3600e3
   const now = cluster.now.value
-  const path = `/v1/changes?since=${range}&sessions=false&limit=500`
-  const { value, error } = useLoaded(() => get(path), [range, describeLastWrite()])
+  const load = useChanges(`since=${range}&sessions=false`, { interval: 10e3 })
   const x = time => Math.min(99, 100 * (1 - (now - time) / span))
   const inRange = time => now - time < span
-  const runs = groupByRun(value?.items ?? [])
+  const runs = groupByRun(load.value ?? [])
 
   const labels = [] // positions; runs at the same time would cover each other's name
 
@@ -440,7 +430,7 @@ function Timeline() {
         />
       `}
     >
-      ${error && html`<p class="rest">${error.message}</p>`}
+      ${load.status !== 'loading' && html`<${Notice} load=${load} what="the changes" />`}
       <${Lane} name="Changes">
         ${[...runs].map(
           ([key, r]) => html`
@@ -483,7 +473,7 @@ function Timeline() {
             ${nodes.slice(0, 200).map(
               n => html`
                 <a
-                  class=${`event ${n.verdict === 'ready' ? '' : 'bad'}`}
+                  class=${`event ${findState('node', n).state === 'failing' ? 'bad' : ''}`}
                   key=${n.uid}
                   href=${`/nodes/${n.name}`}
                   title=${`${n.name}: ${words(n.verdict)}`}

@@ -1,12 +1,12 @@
 import { html, useState } from '../vendor/preact.js'
 import { bytes, plural, shortImage, words } from '../lib/format.js'
+import { Notice, useLoad } from '../lib/load.js'
 import { Plot, Scale, moment } from '../lib/plot.js'
-import { Choice, Failure, Panel, param, setParam, usePolled } from '../lib/ui.js'
+import { Choice, Panel, param, setParam } from '../lib/ui.js'
 
 const pollInterval = 15e3
 const slowPollInterval = 60e3
 const maxListedRollouts = 10
-const maxListedNodes = 3
 
 // digits returns a number with two significant digits, or with three from 100 on: 0.25, 47, 163, 1.25K.
 const digits = n => n.toLocaleString('en', { maximumSignificantDigits: n < 100 ? 2 : 3, notation: 'compact' })
@@ -134,7 +134,8 @@ export function Plots({ path, apps = [], isRouted, machine }) {
   const query = `range=${range.length / 1000}s${until ? `&until=${new Date(until).toISOString()}` : ''}`
   const interval = range.length > 3600e3 ? slowPollInterval : pollInterval
 
-  const { value: series, error } = usePolled(`${path}/series?${query}`, interval)
+  const load = useLoad(`${path}/series?${query}`, { interval })
+  const series = load.value
   const [selectedTime, select] = useState()
   const [view, setView] = useState('plots')
 
@@ -149,6 +150,7 @@ export function Plots({ path, apps = [], isRouted, machine }) {
   const hasTraffic = isRouted || points.some(p => p.traffic?.requests)
   const metrics = machine ? listMachineMetrics(machine) : [...(hasTraffic ? trafficMetrics : []), ...usageMetrics]
   const pods = (selected ?? points.at(-1))?.usage?.pods
+  const describeEmpty = metric => (series ? metric.empty : ({ loading: 'Loading…' }[load.status] ?? 'Unknown'))
   const shared = { points, step, scale, marks, selected, onSelect: select }
 
   const move = direction => {
@@ -179,14 +181,15 @@ export function Plots({ path, apps = [], isRouted, machine }) {
         />
       `}
     >
-      <${Failure} error=${error} />
-      <${Unreachable} nodes=${series?.unreachable} />
+      ${load.status !== 'loading' && html`<${Notice} load=${load} what="the measurements" />`}
       ${
         view === 'table'
           ? html`<${Table} metrics=${metrics} points=${points} />`
           : html`
             <div class=${machine ? 'plots machine' : 'plots'}>
-              ${metrics.map(metric => html`<${Plot} key=${metric.title} metric=${metric} ...${shared} />`)}
+              ${metrics.map(
+                m => html`<${Plot} key=${m.title} metric=${{ ...m, empty: describeEmpty(m) }} ...${shared} />`,
+              )}
             </div>
           `
       }
@@ -208,18 +211,6 @@ export function Plots({ path, apps = [], isRouted, machine }) {
         </span>
       </p>
     </${Panel}>
-  `
-}
-
-function Unreachable({ nodes }) {
-  if (!nodes?.length) return null
-
-  const more = nodes.length > maxListedNodes ? ` and ${nodes.length - maxListedNodes} more` : ''
-
-  return html`
-    <p class="warning">
-      No answer from ${nodes.slice(0, maxListedNodes).join(', ')}${more}: the numbers from there are missing.
-    </p>
   `
 }
 

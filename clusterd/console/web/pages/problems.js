@@ -1,34 +1,32 @@
-import { html, useState } from '../vendor/preact.js'
+import { html } from '../vendor/preact.js'
 import { cluster } from '../lib/cluster.js'
 import { duration } from '../lib/format.js'
+import { useLimit } from '../lib/list.js'
+import { Notice, useLoad } from '../lib/load.js'
 import { moment } from '../lib/plot.js'
-import { Failure, Panel, linkTo, usePolled } from '../lib/ui.js'
+import { Panel, linkTo } from '../lib/ui.js'
 import { selectPeriod } from './plots.js'
 
 const firstRows = 10
-const moreRows = 100
 
 // PastProblems lists the problems that have ended: all, or those of the objects with a name and one of some kinds.
 export function PastProblems({ kinds, namespace = '', name = '' }) {
-  const { value, error } = usePolled(`/v1/problems?${new URLSearchParams({ namespace, name })}`, 15e3)
-  const [limit, setLimit] = useState(firstRows)
-  const items = (value?.items ?? []).filter(r => r.ended_at && (!kinds || kinds.includes(r.problem.object.kind)))
+  const load = useLoad(`/v1/problems?${new URLSearchParams({ namespace, name })}`, { interval: 15e3 })
+  const items = (load.value?.items ?? []).filter(r => r.ended_at && (!kinds || kinds.includes(r.problem.object.kind)))
+  const [shown, more] = useLimit(items, firstRows)
 
-  if (!items.length && !error) return null
+  if (!items.length && !load.error) return null
 
   return html`
-    <${Panel} title="Resolved problems" note="last 30 days" more=${items.length}>
-      <${Failure} error=${error} />
-      <div class="scroll">
+    <${Panel} title="Resolved problems" note="last 30 days" more=${load.value && items.length}>
+      <${Notice} load=${load} what="the resolved problems" />
+      <div class="scroll" hidden=${!items.length}>
         <table>
           <thead><tr><th>Start</th><th>End</th><th>Duration</th><th>Object</th><th>Problem</th></tr></thead>
-          <tbody>${items.slice(0, limit).map(item => html`<${Row} ...${item} />`)}</tbody>
+          <tbody>${shown.map(item => html`<${Row} ...${item} />`)}</tbody>
         </table>
       </div>
-      ${
-        items.length > limit &&
-        html`<p class="rest"><button onClick=${() => setLimit(limit + moreRows)}>Show more</button></p>`
-      }
+      ${more}
     </${Panel}>
   `
 }

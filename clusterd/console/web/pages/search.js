@@ -1,7 +1,9 @@
-import { html, useEffect, useRef, useState } from '../vendor/preact.js'
-import { cluster } from '../lib/cluster.js'
-import { words } from '../lib/format.js'
-import { go, linkTo, matchesText } from '../lib/ui.js'
+import { html, useEffect, useMemo, useRef, useState } from '../vendor/preact.js'
+import { cluster, getTable } from '../lib/cluster.js'
+import { matchesFilter, rankMatch } from '../lib/filter.js'
+import { Notice, isComplete } from '../lib/load.js'
+import { Badge } from '../lib/state.js'
+import { go, linkTo } from '../lib/ui.js'
 
 // menu lists the pages: path, name, and the key that opens the page after "g".
 export const menu = [
@@ -13,41 +15,49 @@ export const menu = [
   ['routes', 'Routes', 'r'],
   ['volumes', 'Volumes', 'v'],
   ['images', 'Images', 'i'],
+  ['namespaces', 'Namespaces', 'm'],
   ['changes', 'Changes', 'c'],
 ]
 
-const kinds = [
-  ['App', 'apps'],
-  ['Job', 'jobs'],
-  ['Service', 'services'],
-  ['Route', 'routes'],
-  ['Node', 'nodes'],
-  ['Volume', 'volumes'],
-  ['Pod', 'pods'],
-]
+// Of equally good matches, those of earlier kinds come first.
+const kinds = ['App', 'Job', 'Service', 'Route', 'Node', 'Volume', 'Namespace', 'NodePool', 'Image', 'Pod']
 
 const shown = 12
 
+// linkToRow returns the page of an object, or else the list that has it.
+function linkToRow(kind, row) {
+  const list = kind === 'Image' ? `/images?filter=${encodeURIComponent(row.image)}` : '/nodes'
+  return linkTo(kind, row.namespace, row.name) ?? list
+}
+
 function find(text) {
-  if (!text.trim()) return menu.map(([path, name]) => ({ name, href: '/' + path, kind: 'Page' }))
+  if (!text.trim()) return menu.map(([path, name]) => ({ name, href: '/' + path, title: 'Page' }))
 
-  const found = []
-  for (const [kind, table] of kinds) {
-    for (const o of cluster[table].values()) {
-      if (found.length >= shown) return found
+  const found = kinds.flatMap(title => {
+    const kind = title.toLowerCase()
 
-      if (matchesText(o, text)) {
-        found.push({
-          kind,
-          name: o.namespace ? `${o.namespace}/${o.name}` : o.name,
-          href: linkTo(kind, o.namespace, o.name),
-          note: words(o.reason || o.verdict || o.state),
-        })
-      }
-    }
-  }
+    return getTable(`${kind}s`)
+      .all()
+      .filter(row => matchesFilter(kind, row, text))
+      .map(row => ({
+        title,
+        kind,
+        row,
+        name: [row.namespace, kind === 'image' ? row.image : row.name].filter(Boolean).join('/'),
+        href: linkToRow(title, row),
+        rank: rankMatch(kind, row, text),
+      }))
+  })
 
-  return found
+  return found.sort((a, b) => a.rank - b.rank)
+}
+
+// describeSearched returns the Load of all that the search looks at.
+function describeSearched() {
+  const load = cluster.states.load([])
+  const hasAll = kinds.every(kind => isComplete(getTable(`${kind.toLowerCase()}s`).load([])))
+
+  return hasAll ? load : { ...load, missing: 'you may not read all objects' }
 }
 
 // Search finds any object. The keyboard is enough: arrows, Enter and Escape.
@@ -55,7 +65,9 @@ export function Search({ onClose }) {
   const [text, setText] = useState('')
   const [at, setAt] = useState(0)
   const dialog = useRef()
-  const results = find(text)
+  const found = useMemo(() => find(text), [text, cluster.synced.value])
+  const results = found.slice(0, shown)
+  const empty = !found.length && 'Nothing found.'
 
   useEffect(() => {
     dialog.current.showModal()
@@ -94,7 +106,7 @@ export function Search({ onClose }) {
         aria-activedescendant=${`result-${at}`}
         aria-label="Find anything"
         autofocus
-        placeholder="web, app:web, node:w3, -ready"
+        placeholder="web, shop/web, node:w3, failing"
         value=${text}
         onInput=${e => {
           setText(e.target.value)
@@ -102,23 +114,25 @@ export function Search({ onClose }) {
         }}
         onKeyDown=${press}
       />
-      <ul id="results" role="listbox">
+      <ul id="results" role="listbox" aria-label="Results">
         ${results.map(
           (r, i) => html`
             <li
-              key=${r.href}
+              key=${r.row?.uid ?? r.href}
               id=${`result-${i}`}
               role="option"
               aria-selected=${i === at}
               onMouseEnter=${() => setAt(i)}
               onClick=${() => open(r)}
             >
-              <span class="soft">${r.kind}</span> ${r.name} <span class="faint">${r.note}</span>
+              <span class="kind">${r.title}</span> ${r.name}${' '}
+              ${r.row && html`<${Badge} kind=${r.kind} row=${r.row} />`}
             </li>
           `,
         )}
       </ul>
-      ${!results.length && html`<p class="rest">Nothing found.</p>`}
+      ${found.length > shown && html`<p class="rest">${found.length - shown} more: add a word.</p>`}
+      ${text.trim() && html`<${Notice} load=${describeSearched()} what="the results" empty=${empty} />`}
     </dialog>
   `
 }

@@ -1,0 +1,54 @@
+import { html } from '../vendor/preact.js'
+import { cluster } from './cluster.js'
+import { words } from './format.js'
+import { Age } from './time.js'
+
+/** @import { Row } from './cluster.js' */
+
+/**
+ * @typedef {object} State
+ * @property {string} state Such as healthy, progressing, waiting, failing, deleting or unknown.
+ * @property {string} [reason]
+ * @property {string} [since]
+ */
+
+/**
+ * findState returns the state that the servers give an object. Pages work out none of their own.
+ * @param {string} kind Such as app.
+ * @param {Row} row
+ * @returns {State}
+ */
+export function findState(kind, row) {
+  if (!cluster.synced.value) return { state: 'unknown' }
+
+  const listed = cluster.states.get([kind, row.namespace, row.name].filter(Boolean).join('/'))
+
+  // The list has no pods, and no healthy objects. Those may still have a reason, such as sleeping.
+  const known = /** @type {State} */ (listed ?? { state: kind === 'pod' ? row.state : 'healthy', reason: row.reason })
+
+  return cluster.problem.value ? { state: 'unknown', reason: `was ${known.state}` } : known
+}
+
+const severities = ['ended', 'ready', 'healthy', 'other', 'deleting', 'progressing', 'waiting', 'failing']
+
+/**
+ * rankState returns a higher number for a state that needs more attention.
+ * @param {State} state
+ */
+export const rankState = ({ state }) => severities.indexOf(severities.includes(state) ? state : 'other')
+
+/**
+ * Badge shows the state of an object. Its sign and its word tell states apart without colour.
+ * @param {{ kind: string, row: Row, hasAge?: boolean }} props
+ */
+export function Badge({ kind, row, hasAge }) {
+  const { state, reason, since } = findState(kind, row)
+
+  return html`
+    <span class="state">
+      <span class="badge" data-state=${state}>${words(state)}</span>
+      ${reason && reason !== state && html` <span class="soft">${words(reason)}</span>`}
+      ${hasAge && since && html` <span class="soft">for <${Age} at=${since} /></span>`}
+    </span>
+  `
+}

@@ -1,0 +1,173 @@
+import { html, useState } from '../vendor/preact.js'
+import { can, cluster } from '../lib/cluster.js'
+import { toSentence } from '../lib/format.js'
+import { call } from '../lib/session.js'
+
+/** @import { Row } from '../lib/cluster.js' */
+/** @import { View } from './object.js' */
+
+const emptyPlan = 'The next terraform apply changes nothing because of this.'
+
+/**
+ * Action is a button that changes an object after a question. Only users with the right see it.
+ * @param {object} props
+ * @param {View} props.view
+ * @param {string} props.command Does the same in a terminal.
+ * @param {() => string | Promise<string>} props.ask Returns the question.
+ * @param {() => Promise<unknown>} props.run
+ * @param {unknown} props.children
+ */
+function Action({ view, command, ask, run, children }) {
+  const [state, setState] = useState({})
+  if (!can(`write ${view.kind}s`, view.namespace)) return null
+
+  const start = async () => {
+    setState({ isBusy: true })
+
+    try {
+      if (confirm(await ask())) await run()
+      setState({})
+    } catch (error) {
+      setState({ error })
+    }
+  }
+
+  const isDisabled = Boolean(state.isBusy || cluster.problem.value || cluster.stale.value)
+
+  return html`
+    <span class="action">
+      <button disabled=${isDisabled} title=${`clusterd ${command} ${view.name} -n ${view.namespace}`} onClick=${start}>
+        ${children}
+      </button>
+      ${state.error && html`<span class="failure" role="alert">${toSentence(state.error.message)}</span>`}
+    </span>
+  `
+}
+
+/**
+ * setIntent asks the controller of an object for something that changes no spec.
+ * @param {View} view
+ * @param {Row} intent
+ */
+async function setIntent({ path }, intent) {
+  const object = await call('GET', path)
+  object.status = { ...object.status, intent: { ...object.status?.intent, ...intent } }
+
+  return call('PUT', `${path}/intent`, object)
+}
+
+/**
+ * AppActions has what a person on call does with an app. They apply to the rollout that the page shows, and not to one
+ * that has begun while the question was open.
+ * @param {View} view
+ */
+export function AppActions(view) {
+  const { namespace, name, object } = view
+  const { rollout = {}, history = [] } = object.status
+  const isRolling = rollout.phase === 'in_progress'
+  const hasEarlier = history.some((/** @type {Row} */ earlier) => earlier.phase === 'complete')
+  const pods = cluster.pods.of(`app/${namespace}/${name}`).filter(pod => !pod.hasEnded)
+  const pod = pods.find(({ state }) => state === 'ready') ?? pods[0]
+
+  const undo = (isDryRun = false) => call('POST', `/console/undo?dry_run=${isDryRun}`, object.meta)
+
+  const askToUndo = async () =>
+    `Roll ${name} back?\n\n${await undo(true)}\nCorrect your Terraform configuration afterwards: terraform plan ` +
+    'fails while it has an image that was rolled back, and the next terraform apply reverts other settings.'
+
+  return html`
+    ${
+      isRolling &&
+      rollout.held_since &&
+      html`
+        <${Action}
+          view=${view}
+          command="rollout promote"
+          ask=${() => `Promote the canary of ${name}, and replace all other pods?\n\n${emptyPlan}`}
+          run=${() => setIntent(view, { promote: rollout.number })}
+        >
+          Promote canary
+        </${Action}>
+      `
+    }
+    ${
+      isRolling &&
+      !rollout.rollback_of &&
+      html`
+        <${Action}
+          view=${view}
+          command="rollout abort"
+          ask=${() => describeAbort(object, hasEarlier)}
+          run=${() => setIntent(view, { abort: rollout.number })}
+        >
+          Abort
+        </${Action}>
+      `
+    }
+    ${
+      !isRolling &&
+      hasEarlier &&
+      html`<${Action} view=${view} command="rollout undo" ask=${askToUndo} run=${undo}>Roll back</${Action}>`
+    }
+    <${Action}
+      view=${view}
+      command="restart"
+      ask=${() => describeRestart(object)}
+      run=${() => setIntent(view, { restart: new Date().toISOString() })}
+    >
+      Restart
+    </${Action}>
+    ${pod && html`<${Shell} namespace=${namespace} name=${pod.name} />`}
+  `
+}
+
+/**
+ * @param {Row} app
+ * @param {boolean} hasEarlier
+ */
+function describeAbort({ meta, spec }, hasEarlier) {
+  const question = `Abort the rollout of ${meta.name}?`
+  const stays = 'Its declaration stays, so correct your configuration before the next terraform apply.'
+
+  if (!hasEarlier) return `${question} It fails, because there is no healthy version to go back to.\n\n${stays}`
+  if (spec.update?.on_failure === 'pause') return `${question} It pauses, as update.on_failure says.\n\n${stays}`
+
+  const unless = spec.stateful && !spec.update?.on_failure ? ' If a new pod may have changed its data, it pauses.' : ''
+
+  return (
+    `${question} The last healthy version is restored.${unless}\n\n` +
+    'The next terraform apply rolls out the same change again, unless you correct your configuration.'
+  )
+}
+
+/** @param {Row} app */
+function describeRestart({ meta, effective: { update } }) {
+  const waits = update?.canary && !update.auto_promote ? ' It starts with a canary, which waits for its promotion.' : ''
+  return `Restart all pods of ${meta.name}, as in a rollout?${waits}\n\n${emptyPlan}`
+}
+
+/** @param {View} view */
+export const JobActions = view => html`
+  <${Action}
+    view=${view}
+    command="job run"
+    ask=${() => `Run ${view.name} now?\n\n${emptyPlan}`}
+    run=${() => setIntent(view, { run: 'm' + Math.random().toString(36).slice(2, 8), at: new Date().toISOString() })}
+  >
+    Run now
+  </${Action}>
+`
+
+/**
+ * Shell opens a terminal in a pod, for users with the right. Without a container it is the button of the page.
+ * @param {{ namespace: string, name: string, container?: string }} props
+ */
+export function Shell({ namespace, name, container }) {
+  if (!can('exec pods', namespace)) return null
+
+  const href = `/terminal.html?namespace=${namespace}&pod=${name}`
+
+  return container
+    ? html`<a class="link" href=${`${href}&container=${container}`} target="_blank">Shell</a>`
+    : html`<a class="button" data-key="s" href=${href} target="_blank">Shell<kbd>s</kbd></a>`
+}
