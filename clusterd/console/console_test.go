@@ -193,6 +193,7 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 	app("shop", "cart", "acme/cart:3.1.2", 4, nil)
 	checkout := app("shop", "checkout", "acme/checkout:2.8.1", 4, func(s *api.AppSpec) {
 		s.Env = map[string]string{"CACHE_TTL": "10s"}
+		s.Update.Deadline = "1h" // its next rollout must outlast the test
 	})
 	app("shop", "mailer", "acme/exit-1:1.0.0", 1, func(s *api.AppSpec) {
 		s.Restart = &api.Restart{Backoff: "1s", MaxBackoff: "1s"}
@@ -236,7 +237,7 @@ func createShop(t *testing.T, c *testcluster.Cluster) {
 	awaitApp("checkout", func(a *api.App) bool { return a.Status.Rollout.Phase == api.RolloutComplete })
 	next := *checkout
 
-	next.Spec.Health = &api.Health{Exec: []string{"/app/is-ready"}} // which does not exist
+	next.Spec.Health = &api.Health{Exec: []string{"/app/is-ready"}, GracePeriod: "1h"} // which does not exist
 	next.Spec.Image = "acme/checkout:2.9.0"
 	next.Spec.Env = map[string]string{"CACHE_TTL": "30s"}
 	if _, err := client.Of(admin, api.Apps).Put(t.Context(), &next); err != nil {
@@ -271,7 +272,7 @@ func testPages(t *testing.T, r *runningConsole) {
 		{"overview", "/", "exited with code 1"},
 		{"app", "/apps/shop/checkout", "new, wave 1 of"},
 		{"app-failing", "/apps/shop/mailer", "exited with code 1"},
-		{"history", "/apps/shop/checkout?tab=history", "Rollout 1"},
+		{"history", "/apps/shop/checkout?tab=history", "Generation 1"},
 		{"logs", "/apps/shop/mailer?tab=logs", "about to exit"},
 		{"apps", "/apps", "shop/web"},
 		{"jobs", "/jobs", "0 3 * * *"},
@@ -286,6 +287,7 @@ func testPages(t *testing.T, r *runningConsole) {
 		{"volume", "/volumes/data/archive", "1.0Gi"},
 		{"images", "/images", "shop/tool"},
 		{"namespace", "/namespaces/shop", "No secrets."},
+		{"usage", "/usage", "shop/web"},
 		{"changes", "/changes", "checkout"},
 	} {
 		themes := []string{"dark"}

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/browsertest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testcluster"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // shownLog is a script that returns the lines that a log draws.
@@ -24,6 +25,7 @@ func TestOnCall(t *testing.T) {
 	watchErrors(t, r.browser)
 
 	t.Run("releases", func(t *testing.T) { testReleases(t, r, c.Client()) })
+	t.Run("pause", func(t *testing.T) { testPause(t, r, c.Client()) })
 	t.Run("users of a secret", func(t *testing.T) { testUsersOfSecret(t, r, c.Client()) })
 	t.Run("crashes", func(t *testing.T) { testLogOfCrash(t, r, c.Client()) })
 	t.Run("long log", func(t *testing.T) { testLongLog(t, r, c) })
@@ -55,6 +57,40 @@ func testReleases(t *testing.T, r *runningConsole, c *client.Client) {
 	r.await(t, `/^image += "web:1"/.test(document.querySelector('.back + pre')?.innerText)`)
 
 	confirm("Roll back", "terraform plan fails", "web:1")
+}
+
+// testPause pauses a namespace in which a canary waits, and resumes it.
+func testPause(t *testing.T, r *runningConsole, c *client.Client) {
+	setPaused := func(isPaused bool) {
+		testkit.EventuallyNoError(t, "a write without a conflict", func() error {
+			ns, err := client.Of(c, api.Namespaces).Get(t.Context(), "", api.DefaultNamespace)
+			if err != nil {
+				return err
+			}
+
+			ns.Status.Intent.Paused = isPaused
+			_, err = client.Of(c, api.Namespaces).PutPart(t.Context(), ns, "intent")
+
+			return err
+		})
+		awaitApp(t, c, "next", func(app *api.App) bool { return app.Status.IsPaused() == isPaused })
+	}
+
+	create(t, c, api.Apps, newApp("next", "web:1"))
+	publish(t, c, "next")
+	startCanary(t, c, "next", "web:2")
+	setPaused(true)
+
+	paths := []string{"/", "/apps", "/apps/default/next", "/services/default/next", "/routes/default/next"}
+
+	for _, path := range paths {
+		r.visit(t, path)
+		r.await(t, `document.querySelector('.badge[data-state=paused]') && `+
+			`!document.querySelector('[data-status=loading], .actions button') && `+
+			`!/0 of 0|0\/0|canary (is|waits)|Rolling out/i.test(document.body.innerText)`)
+	}
+
+	setPaused(false)
 }
 
 func testUsersOfSecret(t *testing.T, r *runningConsole, c *client.Client) {

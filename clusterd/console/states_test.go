@@ -143,6 +143,7 @@ func TestStateIsTheSameEverywhere(t *testing.T) {
 	awaitApp(t, admin, "db", func(app *api.App) bool { return app.Status.Ready == 0 })
 
 	slow := newApp("slow", "never-ready:1")
+	slow.Spec.Update.Deadline = "1h"
 	slow.Spec.Health = &api.Health{TCP: new(true), GracePeriod: "1h"}
 
 	for _, app := range []*api.App{newApp("web", "web:1"), newApp("next", "web:1"), newApp("crash", "exit-1:1"), slow} {

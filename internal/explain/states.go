@@ -102,6 +102,8 @@ func findAppState(a *api.App, isUndecided bool) api.ObjectState {
 	isRolling := rollout.Phase == api.RolloutInProgress
 
 	switch {
+	case a.Status.IsPaused():
+		return api.ObjectState{State: api.StatePaused, Since: a.Status.Pause.Since}
 	case isRolling && !rollout.HeldSince.IsZero():
 		return api.ObjectState{State: api.StateWaiting, Reason: api.ReasonCanaryHeld, Since: rollout.HeldSince}
 	case isRolling || isUndecided:
@@ -112,7 +114,10 @@ func findAppState(a *api.App, isUndecided bool) api.ObjectState {
 }
 
 func findJobState(j *api.Job) api.ObjectState {
-	if reason := j.Status.Reason; reason != "" && reason != api.ReasonRunInProgress {
+	switch reason := j.Status.Reason; {
+	case reason == api.ReasonPaused:
+		return api.ObjectState{State: api.StatePaused}
+	case reason != "" && reason != api.ReasonRunInProgress:
 		return api.ObjectState{State: api.StateWaiting, Reason: reason}
 	}
 
@@ -136,6 +141,8 @@ func findRouteState(r *api.Route) api.ObjectState {
 	switch reason, since := r.Status.Reason, r.Status.Failure.Since; {
 	case !since.IsZero():
 		return api.ObjectState{State: api.StateFailing, Reason: api.ReasonRouteFailing, Since: since}
+	case reason == api.ReasonPaused:
+		return api.ObjectState{State: api.StatePaused}
 	case reason == api.ReasonIssuing:
 		return api.ObjectState{State: api.StateProgressing, Reason: reason}
 	case reason != "" && reason != api.ReasonSleeping:
@@ -173,6 +180,10 @@ func findServiceState(s *api.Service, states map[api.Ref]api.ObjectState) api.Ob
 	reason := cmp.Or(s.Status.Reason, s.Status.External.Reason)
 	if reason == "" || reason == api.ReasonSleeping {
 		return api.ObjectState{}
+	}
+
+	if reason == api.ReasonPaused {
+		return api.ObjectState{State: api.StatePaused}
 	}
 
 	for _, name := range s.Spec.ListApps() {

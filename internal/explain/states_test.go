@@ -39,6 +39,16 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 			},
 			"App failing, Service failing",
 		},
+		"paused namespace": {
+			[]string{
+				`app web "effective":{"replicas":1},"status":{"pause":{"since":"2026-03-01T00:00:00Z"},` +
+					`"rollout":{"phase":"in_progress","held_since":"2026-03-01T00:00:00Z"}}`,
+				`job j "status":{"reason":"paused"}`,
+				`route r "status":{"reason":"paused"}`,
+				`service s "spec":{"app":"web"},"status":{"reason":"paused"}`,
+			},
+			"App paused, Job paused, Route paused, Service paused",
+		},
 		"service without its app": {[]string{`service s "status":{"reason":"app_missing"}`}, "Service waiting"},
 		"sleeping service":        {objects: []string{`service s "status":{"reason":"sleeping"}`}},
 		"suspended job":           {[]string{`job j "status":{"reason":"suspend"}`}, "Job waiting"},

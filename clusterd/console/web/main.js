@@ -19,6 +19,7 @@ import {
 import { Namespace } from './pages/namespace.js'
 import { Overview } from './pages/overview.js'
 import { Keys, Search, menu } from './pages/search.js'
+import { Usage } from './pages/usage.js'
 
 // Pages by the parts of the address.
 const pages = {
@@ -31,6 +32,7 @@ const pages = {
   volumes: VolumeList,
   images: ImageList,
   namespaces: NamespaceList,
+  usage: Usage,
   changes: Changes,
   'apps/': App,
   'jobs/': Job,

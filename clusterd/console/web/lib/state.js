@@ -7,7 +7,7 @@ import { Age } from './time.js'
 
 /**
  * @typedef {object} State
- * @property {string} state Such as healthy, progressing, waiting, failing, deleting or unknown.
+ * @property {string} state Such as healthy, progressing, waiting, paused, failing, deleting or unknown.
  * @property {string} [reason]
  * @property {string} [since]
  */
@@ -29,7 +29,7 @@ export function findState(kind, row) {
   return cluster.problem.value ? { state: 'unknown', reason: `was ${known.state}` } : known
 }
 
-const severities = ['ended', 'ready', 'healthy', 'other', 'deleting', 'progressing', 'waiting', 'failing']
+const severities = ['ended', 'paused', 'ready', 'healthy', 'other', 'deleting', 'progressing', 'waiting', 'failing']
 
 /**
  * rankState returns a higher number for a state that needs more attention.

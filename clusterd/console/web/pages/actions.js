@@ -63,7 +63,9 @@ async function setIntent({ path }, intent) {
  */
 export function AppActions(view) {
   const { namespace, name, object } = view
-  const { rollout = {}, history = [] } = object.status
+  const { rollout = {}, history = [], pause } = object.status
+  if (pause?.since) return null // nothing would happen until its namespace is resumed
+
   const isRolling = rollout.phase === 'in_progress'
   const hasEarlier = history.some((/** @type {Row} */ earlier) => earlier.phase === 'complete')
   const pods = cluster.pods.of(`app/${namespace}/${name}`).filter(pod => !pod.hasEnded)

@@ -27,10 +27,11 @@ export const App = props => html`
 function AppNow(view) {
   const { namespace, name, path, object: app, why } = view
   const pods = cluster.pods.of(`app/${namespace}/${name}`)
+  const isRolling = app.status.rollout?.phase === 'in_progress' && !app.status.pause?.since
 
   return html`
     <${Requests} ...${view} />
-    ${app.status.rollout?.phase === 'in_progress' && html`<${Progress} app=${app} pods=${pods} />`}
+    ${isRolling && html`<${Progress} app=${app} pods=${pods} />`}
     <${Plots} path=${path} apps=${[app]} isRouted=${listRoutesTo(view).length > 0} />
     <div class="grid two">
       <${Declared} app=${app} />
@@ -80,7 +81,7 @@ function Progress({ app, pods }) {
 
   return html`
     <${Panel}
-      title=${`Rollout ${r.number}`}
+      title=${`Generation ${r.generation}`}
       note=${html`<${Origin} origin=${r.origin} by=${author} /> <${Age} at=${r.started_at} /> ago`}
       more=${change}
     >

@@ -346,6 +346,8 @@ const Backups = ({ namespace, name, backups }) => html`
   </${Panel}>
 `
 
+const renderReplaced = ({ size, node, at }) => html`${size} on ${node}, <${Ago} at=${at} />`
+
 function VolumeNow({ namespace, name, object: volume, row }) {
   const st = volume.status
   const nodes = st.node ? [st.node] : st.driver?.attachments?.map(a => a.node)
@@ -368,6 +370,7 @@ function VolumeNow({ namespace, name, object: volume, row }) {
           <dd>${volume.effective?.writers ?? 'pod'}</dd>
           <dt>Used by</dt>
           <dd>${st.used_by?.map(p => html`<a key=${p} href=${`/pods/${namespace}/${p}`}>${p}</a> `) ?? 'no pod'}</dd>
+          ${st.replaced?.id && html`<dt>Replaced data</dt><dd>${renderReplaced(st.replaced)}</dd>`}
           <dt>Last good backup</dt>
           <dd><${Ago} at=${st.backup?.last_good?.time} otherwise=${row?.has_backup ? 'none yet' : 'no backups'} /></dd>
           <dt>Restore test passed</dt>

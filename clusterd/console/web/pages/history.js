@@ -30,7 +30,7 @@ export function History({ namespace, name, object: app }) {
   return html`
     <${PastProblems} kinds=${['App']} namespace=${namespace} name=${name} />
     <${ChangeList}
-      query=${`namespace=${namespace}&kind=App&name=${name}&since=720h`}
+      query=${`namespace=${namespace}&kind=App&name=${name}&since=720h&sessions=false`}
       title="Who changed it"
       interval=${60e3}
       keys=${[app.meta.written_at, JSON.stringify(app.status.intent)]}
@@ -40,10 +40,10 @@ export function History({ namespace, name, object: app }) {
       (rollout, i) => html`
         <${Panel}
           key=${rollout.number}
-          title=${`Rollout ${rollout.number}`}
+          title=${`Generation ${rollout.generation}`}
           note=${html`
             <span class=${`chip ${phaseClasses[rollout.phase] ?? ''}`}>${words(rollout.phase)}</span>${' '}
-            generation ${rollout.generation} <${Origin} origin=${rollout.origin} />
+            <${Origin} origin=${rollout.origin} />
           `}
           more=${html`<${Age} at=${rollout.started_at} />`}
           class="why"

@@ -84,7 +84,11 @@ const renderPods = app => html`
 const appColumns = [
   nameColumn,
   stateColumn('app'),
-  ['Ready', app => `${app.ready}/${app.desired}`, app => (app.desired ? app.ready / app.desired : 1)],
+  [
+    'Ready',
+    app => (app.reason === 'paused' ? '–' : `${app.ready}/${app.desired}`),
+    app => (app.desired ? app.ready / app.desired : 1),
+  ],
   ['Pods', renderPods],
   ['Image', app => html`<code>${shortImage(app.image)}</code>`, app => app.image],
   ageColumn,

@@ -50,7 +50,7 @@ function describeProblems({ status, value: problems, missing }) {
 
 export function Overview() {
   const problems = loadProblems()
-  const rolling = cluster.apps.all().filter(a => a.rollout.phase === 'in_progress')
+  const rolling = cluster.apps.all().filter(a => a.rollout.phase === 'in_progress' && a.reason !== 'paused')
 
   return html`
     <h1>${describeProblems(problems)}</h1>
@@ -72,10 +72,12 @@ function AppCount() {
   const { status, value: apps } = cluster.apps.load()
   if (status !== 'ready' || !apps.length) return null
 
-  const healthy = apps.filter(app => findState('app', app).state === 'healthy').length
+  const count = state => apps.filter(app => findState('app', app).state === state).length
+  const healthy = count('healthy')
+  const paused = count('paused')
 
   return html`<b>${healthy.toLocaleString('en')}</b> of ${plural(apps.length, 'app')}${' '}
-    ${healthy === 1 ? 'is' : 'are'} healthy.`
+    ${healthy === 1 ? 'is' : 'are'} healthy${paused ? `, and ${paused.toLocaleString('en')} paused` : ''}.`
 }
 
 function PodCount() {

@@ -111,9 +111,10 @@ function listRollouts(apps, scale, until) {
     .filter(r => r.started_at)
     .map(r => ({
       key: `${r.app.meta.name}/${r.number}`,
+      generation: r.generation,
       from: Date.parse(r.started_at),
       to: r.ended_at ? Date.parse(r.ended_at) : scale.to,
-      label: `#${r.number}`,
+      label: `#${r.generation}`,
       style: ['failed', 'rolled_back', 'paused'].includes(r.phase) ? 'failed' : '',
       text: `${apps.length > 1 ? r.app.meta.name + ', ' : ''}${r.reason || shortImage(r.image)}, ${words(r.phase)}`,
     }))
@@ -123,7 +124,7 @@ function listRollouts(apps, scale, until) {
   // Of labels that would cover each other, the last one stays.
   const isCovered = (mark, next) => next && scale.position(next.from) - scale.position(mark.from) < 7
 
-  return marks.map((mark, i) => ({ ...mark, name: mark.label, label: !isCovered(mark, marks[i + 1]) && mark.label }))
+  return marks.map((mark, i) => ({ ...mark, label: !isCovered(mark, marks[i + 1]) && mark.label }))
 }
 
 // Plots shows the history of the app, route or node at a path of the API, with the rollouts of apps. Requests are
@@ -197,7 +198,7 @@ export function Plots({ path, apps = [], isRouted, machine }) {
         ${marks.slice(-maxListedRollouts).map(
           mark => html`
             <span key=${mark.key}>
-              <b class=${mark.style ? 'bad' : 'tf'}>Rollout ${mark.name}</b> ${moment(mark.from)}, ${mark.text}
+              <b class=${mark.style ? 'bad' : 'tf'}>Generation ${mark.generation}</b> ${moment(mark.from)}, ${mark.text}
             </span>
           `,
         )}

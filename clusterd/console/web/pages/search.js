@@ -16,6 +16,7 @@ export const menu = [
   ['volumes', 'Volumes', 'v'],
   ['images', 'Images', 'i'],
   ['namespaces', 'Namespaces', 'm'],
+  ['usage', 'Usage', 'u'],
   ['changes', 'Changes', 'c'],
 ]
 

@@ -1,0 +1,94 @@
+import { html } from '../vendor/preact.js'
+import { bytes, duration } from '../lib/format.js'
+import { List, Rows } from '../lib/list.js'
+import { Notice, useLoad } from '../lib/load.js'
+import { Choice, Panel, param, setParam } from '../lib/ui.js'
+
+/** @import { Row } from '../lib/cluster.js' */
+/** @import { Column } from '../lib/list.js' */
+
+const periods = [
+  ['1h', '1 hour'],
+  ['24h', '24 hours'],
+  ['7d', '7 days'],
+]
+
+const interval = 60e3 // each request asks all nodes
+
+/**
+ * listResourceColumns returns the columns of CPU or memory. What was not measured gets no zeros.
+ * @param {string} title
+ * @param {string} field
+ * @param {(amount: number) => string} format
+ * @returns {Column[]}
+ */
+function listResourceColumns(title, field, format) {
+  /** @type {(name: string, key: string) => Column} */
+  const measured = (name, key) => [
+    name,
+    row => (row.measured_seconds ? format(row[field][key]) : '–'),
+    row => row[field][key],
+  ]
+
+  return [
+    [`Reserved ${title}`, row => format(row[field].reserved), row => row[field].reserved],
+    measured(`Average ${title}`, 'average'),
+    measured(`Highest ${title}`, 'highest'),
+    [`Suggested ${title}`, row => (row[field].suggested ? html`<code>${row[field].suggested}</code>` : '–')],
+  ]
+}
+
+/** @type {Column[]} */
+const columns = [
+  ['Name', row => row.uid, row => row.uid],
+  ...listResourceColumns('CPU', 'cpu_millicores', milli => `${milli}m`),
+  ...listResourceColumns('memory', 'memory', bytes),
+  [
+    'Measured',
+    row => `${row.partial ? 'only ' : ''}${duration(1000 * row.measured_seconds)}`,
+    row => row.measured_seconds,
+  ],
+]
+
+/**
+ * toRow names an item after its namespace, its app and its sidecar.
+ * @param {Row} item
+ * @returns {Row}
+ */
+function toRow(item) {
+  const uid = [item.namespace, item.app, item.container !== 'main' && item.container].filter(Boolean).join('/')
+
+  return { ...item, uid, name: item.app ?? item.namespace }
+}
+
+// Usage has the tables of clusterd top namespaces and clusterd top apps.
+export function Usage() {
+  const since = param('since') || '7d'
+  const load = useLoad(`/v1/usage/history?${new URLSearchParams({ since })}`, { interval })
+  const namespaces = load.value?.namespaces.map(toRow) ?? []
+
+  /** @param {string} key */
+  const choose = key => setParam('since', key)
+
+  return html`
+    <h1>Usage</h1>
+    <${Panel}
+      title="Namespaces"
+      note="All pods together. Highest is the average of the busiest hour, and the suggestions are for the quota."
+      more=${html`<${Choice} label="Time" options=${periods} value=${since} onChange=${choose} />`}
+    >
+      <${Notice} load=${load} what="the usage of namespaces" empty=${!namespaces.length && 'No namespace has had pods.'} />
+      <${Rows} rows=${namespaces} columns=${columns} />
+    <//>
+    <${Panel} title="Apps" note="One pod, with a row for each sidecar. Memory is without the page cache." class="list">
+      <${List}
+        kind="usage"
+        load=${{ ...load, value: load.value?.apps.map(toRow) }}
+        what="the usage of apps"
+        empty="No apps yet."
+        columns=${columns}
+        link=${(/** @type {Row} */ row) => `/apps/${row.namespace}/${row.app}`}
+      />
+    <//>
+  `
+}
