@@ -34,7 +34,7 @@ var withoutJSON = map[string][]string{
 		"rollback", "rollout abort", "rollout promote", "rollout undo", "route reissue", "route retry", "run", "scale",
 		"secret set", "set image", "snapshot restore", "token create", "undelete", "unprotect", "upgrade",
 		"volume accept-empty", "volume adopt", "volume backup", "volume delete-orphan", "volume keep", "volume move",
-		"volume restore", "volume refresh", "volume delete-replaced", "volume test-restore",
+		"volume restore", "volume refresh", "volume delete-replaced", "volume test-restore", "pause", "resume",
 	},
 	"it prints or writes another format": {
 		"debug", "dev env", "export hcl", "import compose", "import kubernetes", "snapshot save",

@@ -57,6 +57,8 @@ var calls = map[string]struct {
 	"events":                 {args: []string{"-f"}},
 	"top pods":               {},
 	"top nodes":              {},
+	"top apps":               {},
+	"top namespaces":         {},
 	"run":                    {args: []string{"nginx:1.0"}},
 	"exec":                   {args: []string{"pod/web", "--", "true"}},
 	"cp":                     {args: []string{"pod/web:/etc/hosts", "/tmp"}},

@@ -95,7 +95,8 @@ func computePause(previous api.NamespacePause, w workloads, now time.Time) api.N
 		next.Since = now
 	}
 
-	if next.Message = cmp.Or(w.findWork(running), w.findStopping(stopped)); next.Message != "" {
+	if obstacle := cmp.Or(w.findWork(running), w.findStopping(stopped)); obstacle != "" {
+		next.Message = obstacle
 		return next
 	}
 
