@@ -362,6 +362,7 @@ func checkAccess(t *testing.T, r *runningConsole) {
 
 	const unnamed = `[...document.querySelectorAll('button, a, input, select, textarea, canvas')]
 		.filter(e => !(e.textContent.trim() || e.getAttribute('aria-label') || e.title || e.querySelector('img[alt]')))
+		.filter(e => !e.labels?.[0]?.textContent.trim())
 		.map(e => e.outerHTML.slice(0, 200))
 		.join('\n')`
 

@@ -45,7 +45,7 @@ const columns = [
   ...listResourceColumns('memory', 'memory', bytes),
   [
     'Measured',
-    row => `${row.partial ? 'only ' : ''}${duration(1000 * row.measured_seconds)}`,
+    row => (row.measured_seconds ? `${row.partial ? 'only ' : ''}${duration(1000 * row.measured_seconds)}` : 'not yet'),
     row => row.measured_seconds,
   ],
 ]
