@@ -198,6 +198,8 @@ func TestRefreshNeedsABackupOfItsOrigin(t *testing.T) {
 
 		path := strings.TrimSuffix(backedUpPath, "data") + "seed"
 		put(r.T, r.s, path, seed, 201)
+		r.post("refresh", 409, "has no good backup yet")
+
 		put(r.T, r.s, path+"/backup",
 			`{"status":{"backup":{"kept":[{"id":"11111111","time":"1999-01-31T12:00:00Z"}]}}}`, 200)
 

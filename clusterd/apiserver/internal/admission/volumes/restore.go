@@ -152,7 +152,7 @@ func checkBackupExists(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) er
 	// name.
 	hasID := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return strings.HasPrefix(at, b.ID) })
 	hasTime := slices.ContainsFunc(kept, func(b api.BackupInfo) bool { return !b.Unrelated && !b.Time.After(limit) })
-	hasNone := v.Effective.Backup.IsEnabled() && len(kept) == 0 && v.Status.Backup.LastGood.ID == ""
+	hasNone := origin.Effective.Backup.IsEnabled() && len(kept) == 0 && origin.Status.Backup.LastGood.ID == ""
 	list := api.VolumeCommand("backups", origin)
 
 	switch {
@@ -163,6 +163,8 @@ func checkBackupExists(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) er
 	case isLatest && hasNone && from.BackupOf == v.Meta.Name:
 		return state.Conflict(api.Conflict, v.Ref(),
 			"has no good backup yet: to restore an earlier one from its repository, set --at")
+	case isLatest && hasNone && isWorking(v): // its pods would stop, and wait for a backup that may never come
+		return state.Conflict(api.Conflict, origin.Ref(), "has no good backup yet, so %s keeps its data", v.Ref())
 	}
 
 	return nil
