@@ -18,7 +18,7 @@ func TestWavesDoNotWaitForOldPods(t *testing.T) {
 
 		generation := tc.applyApp("web", `{"image":"good:2","replicas":10}`)
 		tc.waitFor("the status names the wave", 10*time.Second, func() bool {
-			return strings.HasPrefix(tc.getApp("web").Status.Message, "wave 3 of 3: 6 of 10 pods")
+			return strings.HasPrefix(tc.getApp("web").Status.Message, "wave 3 of 3: 6 of 10 updated pods")
 		})
 
 		ro := tc.waitForRollout("web", generation, time.Minute)

@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
 // Terraform may install a module without its siblings, so each needs its own file.
@@ -37,8 +39,10 @@ trap '"${as[@]}" pg_ctl stop -s -m immediate; rm -rf "$PGHOST"' EXIT
 `
 
 func TestAnonymizeFailsUnlessItsSQLTakesEffect(t *testing.T) {
+	testkit.SkipIfShort(t, "it starts PostgreSQL")
+
 	servers, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
-	if testing.Short() || len(servers) == 0 {
+	if len(servers) == 0 {
 		t.Skip("it starts PostgreSQL, which must be installed")
 	}
 

@@ -90,7 +90,7 @@ groups:
           summary: Node {{ $labels.instance }} does not serve routes.
           fix: Run "clusterd why" for any route, or "clusterd logs node/{{ $labels.instance }}".
       - alert: RouteErrors
-        expr: sum by (namespace, route) (rate(clusterd_edge_requests_total{route!="",code=~"5.."}[5m])) / sum by (namespace, route) (rate(clusterd_edge_requests_total[5m])) > 0.05 unless on (namespace, route) rate(clusterd_edge_errors_total{reason="paused"}[5m]) > 0
+        expr: (sum by (namespace, route) (rate(clusterd_edge_requests_total{route!="",code=~"5.."}[5m])) unless on (namespace, route) rate(clusterd_edge_errors_total{reason="paused"}[5m]) > 0) / sum by (namespace, route) (rate(clusterd_edge_requests_total[5m])) > 0.05
         for: 5m
         labels: { severity: warning }
         annotations:
