@@ -856,9 +856,9 @@ func testChanges(t *testing.T) {
 	const row = `(?m)^\w{3} [ \d]\d \d\d:\d\d:\d\d +\S+ +- +`
 
 	want := regexp.MustCompile(
-		`^TIME +BY +RUN +CHANGE +OBJECT +FIELDS\n` + row + `delete +role/brief\n` + row +
+		`^TIME +BY +RUN +CHANGE +OBJECT +FIELDS\n` + row + `delete +role/brief +rules: .*"logs".*\n` + row +
 			`update +role/brief +rules\.rule-1\.verbs: \["read"\] -> \["read","logs"\]\n` + row +
-			`create +role/brief\n$`,
+			`create +role/brief +rules: .*\["read"\].*\n$`,
 	)
 	if out := ok(t, "changes", "role/brief"); !want.MatchString(out) {
 		t.Errorf("changes of a deleted role: got\n%swant %s", out, want)
