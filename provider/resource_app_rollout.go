@@ -169,7 +169,8 @@ func explainRolloutEnd(ctx context.Context, r *appResource, end follow.RolloutSt
 		m := &end.App.Meta
 
 		return newWarning("App "+formatID(m)+" is paused, so the change has not been tried",
-			"The cluster has stored it, and rolls it out when the namespace is resumed: "+api.ResumeCommand(m.Namespace))
+			"The cluster has stored it, and rolls it out when the namespace is resumed: "+
+				api.ResumeCommand(m.Namespace))
 	case follow.Failed, follow.RolledBack:
 		return explainRollout(end.App, end.Rollout, r.readCauses(ctx, end.App, end.Rollout.Cause)...)
 	}

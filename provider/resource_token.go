@@ -87,7 +87,6 @@ func warnOfLeftovers(ctx context.Context, c *cluster, deleted api.Any, diags *di
 		leftovers, err = c.client.ListLeftovers(ctx, token.Meta.Name)
 		return err
 	})
-
 	if err != nil {
 		diags.AddWarning("Cannot list what outlives token "+token.Meta.Name, toSentence(err.Error()))
 	} else if lines := leftovers.Lines(); len(lines) > 0 {

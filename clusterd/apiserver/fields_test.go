@@ -183,8 +183,9 @@ var fieldClasses = map[string]fieldClass{
 	"Backup.schedule":          bounded("restic has limits, and a namespace has a share of a node's slots"),
 	"Backup.restore_test":      bounded("one test at a time, whose volume and job are charged"),
 	"RestoreCheck.image command user memory pull_secret deadline": bounded("it is admitted as a job"),
-	"VolumeFrom.backup_of at":                                     bounded("it names a volume that is the team's own, or shared with it"),
-	"VolumeShare.with":                                            bounded("two copies at a time take the team's own quota"),
+
+	"VolumeFrom.backup_of at": bounded("it names a volume that is the team's own, or shared with it"),
+	"VolumeShare.with":        bounded("two copies at a time take the team's own quota"),
 	"VolumeFrom.repository": needsAllow("host_paths", "volume",
 		`"from": {"repository": "/srv", "secret": {"name": "s"}}`),
 

@@ -869,7 +869,9 @@ func testChanges(t *testing.T) {
 		t.Errorf("changes of the app: got\n%swant %s", out, want)
 	}
 
-	if r := clusterd("", "changes", "-n", "none"); r.code != 0 || r.out != "" || !strings.HasPrefix(r.err, "No changes") {
+	const none = "No changes of objects that you may read.\n"
+
+	if r := clusterd("", "changes", "-n", "none"); r.code != 0 || r.out != "" || r.err != none {
 		t.Errorf("changes of a namespace without any: got %+v, want only a note on stderr", r)
 	}
 

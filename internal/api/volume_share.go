@@ -79,8 +79,8 @@ func CheckShare(ref Ref, source *Volume, receiver *Namespace) error {
 
 	switch name := ref.Namespace + "/" + ref.Name; {
 	case source == nil || source.Meta.IsDeleting() || !slices.Contains(Deref(source.Effective.Share).With, entry):
-		return fmt.Errorf("there is no volume %s that is shared with namespace %s: ask its owner to add %q to share.with",
-			name, receiver.Meta.Name, entry)
+		return fmt.Errorf("there is no volume %s that is shared with namespace %s: "+
+			"ask its owner to add %q to share.with", name, receiver.Meta.Name, entry)
 	case !source.Effective.Backup.IsEnabled():
 		return fmt.Errorf("volume %s has no backups: ask its owner to set backup", name)
 	}
@@ -144,6 +144,7 @@ func describeCopy(v *Volume) *Cause {
 		return nil
 	default:
 		source := FindPendingRestore(v).BackupOf
+
 		return &Cause{Reason: ReasonRestoring, Message: "is being copied from " + source + ": " +
 			cmp.Or(attempt.Message, string(StepQueued))}
 	}

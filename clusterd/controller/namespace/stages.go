@@ -66,9 +66,11 @@ func (w workloads) chooseTiers() map[string]int {
 	isRouted := map[string]bool{}
 
 	for _, service := range w.services {
+		hasRoute := isRoutedService[api.Services.Ref(service.Meta.Namespace, service.Meta.Name)]
+
 		for _, app := range service.Spec.ListApps() {
 			hasService[app] = true
-			isRouted[app] = isRouted[app] || isRoutedService[api.Services.Ref(service.Meta.Namespace, service.Meta.Name)]
+			isRouted[app] = isRouted[app] || hasRoute
 		}
 	}
 

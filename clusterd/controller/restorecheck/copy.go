@@ -145,6 +145,7 @@ func (p copyPlan) planRestore(s copyState) copyPlan {
 		p.putVolume = newCopyVolume(s, p.attempt, 2*s.Restored.Effective.Size.Bytes())
 	case pending.Reason == api.ReasonRestoreFailed && isFinalFailure(s):
 		at := cmp.Or(api.FindPendingRestore(s.Volume).At, api.AtLatest)
+
 		return p.fail(s, fmt.Sprintf("the backup for at = %q was not restored on node %s", at, s.Node.Meta.Name),
 			run.Message)
 	case pending.Reason == api.ReasonRestoreFailed && !run.IsRunning():

@@ -338,6 +338,7 @@ func BenchmarkStorageCopy(b *testing.B) {
 	syscall.Sync()
 
 	startedAt := time.Now()
+
 	if out, err := restore.CombinedOutput(); err != nil {
 		b.Fatalf("restic restore: %v: %s", err, out)
 	}
