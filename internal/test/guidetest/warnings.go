@@ -18,8 +18,9 @@ var expectedWarnings = []string{
 	// It needs action: the test of the modules renames them in one apply.
 	" interrupts ",
 
-	// It is true: tests send requests to a route, and then destroy it.
+	// It is true: tests send requests to a route or service, and then destroy it.
 	" still has requests",
+	" still has clients",
 
 	// A plan cannot know that the same apply creates the network with the pool, as in external-addresses.md.
 	"The network settings do not allow this",

@@ -30,7 +30,8 @@ func TestMonitoring(t *testing.T) {
 	c.loadAs(t, "1.0", "nginx:1.27")
 	dir := t.TempDir()
 
-	guide := guidetest.Blocks(t, testkit.Path("docs/guides/monitoring.md"))
+	// The first block shows top apps after a week.
+	guide := guidetest.Blocks(t, testkit.Path("docs/guides/monitoring.md"))[1:]
 	s := guidetest.NewSession(t, append(guideEnv(t, c.name), c.env...)...)
 	s.Follow(t, append(guide[:2:2], guidetest.Block{Language: "sh", Text: "cp token ca.crt " + dir}))
 	p := startPrometheus(t, c, dir)
