@@ -82,7 +82,7 @@ func newHostileTarget(t testing.TB) *hostileTarget {
 	}
 
 	var parts sync.WaitGroup
-	parts.Go(func() { s.cache.Run(ctx) })
+	parts.Go(func() { _ = s.cache.Run(ctx) })
 	parts.Go(func() { s.committer.Run(ctx) })
 	parts.Go(func() { s.leadership.Run(ctx) })
 	t.Cleanup(func() {

@@ -503,7 +503,8 @@ func (s *Server) Run(ctx context.Context) error {
 	baseCtx, stopBase := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopBase()
 
-	base.Go(func() { s.cache.Run(baseCtx) })
+	cacheErr := make(chan error, 1)
+	base.Go(func() { cacheErr <- s.cache.Run(baseCtx) })
 	base.Go(func() { s.committer.Run(baseCtx) })
 
 	var parts sync.WaitGroup
@@ -534,6 +535,8 @@ func (s *Server) Run(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return nil
+	case err := <-cacheErr:
+		return err
 	case err := <-levelErr:
 		return err
 	case <-s.store.Stopped():

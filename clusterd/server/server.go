@@ -370,7 +370,7 @@ func (s *Server) Run(ctx context.Context) error {
 	stopAPI()
 	<-apiEnded
 
-	err = cmp.Or(err, apiErr)
+	err = s.cfg.explainDamage(cmp.Or(err, apiErr))
 
 	err = errors.Join(recordRemoval(s.cfg.DataDir, s.cfg.Name, err), s.close())
 	s.log.Info("server stopped")

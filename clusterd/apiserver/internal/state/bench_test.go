@@ -32,7 +32,7 @@ func BenchmarkColdCache(b *testing.B) {
 		c = NewCache(st, hclog.NewNullLogger())
 
 		var running sync.WaitGroup
-		running.Go(func() { c.Run(ctx) })
+		running.Go(func() { _ = c.Run(ctx) })
 
 		if _, err := c.Stale(ctx); err != nil {
 			b.Fatal(err)

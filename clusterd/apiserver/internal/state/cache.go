@@ -54,8 +54,8 @@ const (
 	maxRetry = 2 * time.Second
 )
 
-// Run loads the cache and follows the store until ctx ends.
-func (c *Cache) Run(ctx context.Context) {
+// Run loads the cache and follows the store until ctx ends. It fails only with store.ErrDamaged.
+func (c *Cache) Run(ctx context.Context) error {
 	retry := wait.Backoff{Min: minRetry, Max: maxRetry}
 	for ctx.Err() == nil {
 		building, err := c.load(ctx)
@@ -65,13 +65,20 @@ func (c *Cache) Run(ctx context.Context) {
 		}
 
 		if ctx.Err() != nil {
-			return
+			break
+		}
+
+		// No retry helps, and a leader without a cache would keep the intact servers from leading.
+		if errors.Is(err, store.ErrDamaged) {
+			return err
 		}
 
 		delay := retry.Next()
 		c.log.Warn("cache cannot follow the store, reloading", "error", err, "retry_in", delay)
 		_ = wait.Sleep(ctx, delay) // the loop checks ctx
 	}
+
+	return nil
 }
 
 // load reads all objects at one revision and publishes them. It returns the snapshot that
@@ -220,7 +227,7 @@ func (c *Cache) decode(e store.Entry) decoded {
 }
 
 // follow applies the store's changes to building. A watch that breaks continues where it
-// ended. follow returns when ctx ends, or when the store no longer has the changes.
+// ended. follow returns when ctx ends, or when the store no longer has the changes or is damaged.
 func (c *Cache) follow(ctx context.Context, building *Snapshot) error {
 	retry := wait.Backoff{Min: minRetry, Max: maxRetry}
 	for {
@@ -237,7 +244,7 @@ func (c *Cache) follow(ctx context.Context, building *Snapshot) error {
 			return ctx.Err()
 		}
 
-		if errors.Is(err, store.ErrCompacted) {
+		if errors.Is(err, store.ErrCompacted) || errors.Is(err, store.ErrDamaged) {
 			return err
 		}
 

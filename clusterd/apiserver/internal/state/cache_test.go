@@ -28,7 +28,7 @@ func runCache(t *testing.T) (c *Cache, committer *Committer, stop func()) {
 	committer = NewCommitter(c, "s1")
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { c.Run(ctx) })
+	running.Go(func() { _ = c.Run(ctx) })
 	running.Go(func() { committer.Run(ctx) })
 
 	return c, committer, func() {
@@ -48,7 +48,7 @@ func TestCacheEqualsStore(t *testing.T) {
 		cache := NewCache(st, hclog.NewNullLogger())
 		ctx, cancel := context.WithCancel(context.Background())
 		var running sync.WaitGroup
-		running.Go(func() { cache.Run(ctx) })
+		running.Go(func() { _ = cache.Run(ctx) })
 		defer running.Wait()
 		defer cancel()
 

@@ -167,8 +167,8 @@ func (c *Cache) LoadLastKnown(local store.Page) {
 	c.connection.Load().end(ErrStoreTimeout)
 }
 
-// CheckValue returns an error if the entry of an object has bytes that no server has written. The store
-// has no checksums, so this is what tells a damaged disk from an object of another version.
+// CheckValue returns an error if the entry of an object has bytes that no server has written. Entries of earlier
+// builds have no checksum, so this is what tells a damaged disk from an object of another version.
 func CheckValue(e store.Entry) error {
 	if k, _ := RefOfKey(e.Key); k != nil && !json.Valid(e.Value) {
 		return fmt.Errorf("the value of %q is unreadable", e.Key)

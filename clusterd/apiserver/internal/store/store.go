@@ -36,7 +36,7 @@ var (
 	ErrTooManyOps = errors.New("the transaction is too large")
 	// ErrRemoved means that this member was removed from the store.
 	ErrRemoved = errors.New("the member was removed")
-	// ErrDamaged means that files of this member are unreadable or missing.
+	// ErrDamaged means that files of this member are unreadable, missing or changed.
 	ErrDamaged = errors.New("the data of this server is damaged")
 	// ErrLearner means that this member cannot execute the request until it may vote.
 	ErrLearner = errors.New("the member is still a learner")
@@ -187,7 +187,8 @@ type Store interface {
 type Snapshotter interface {
 	// Snapshot writes the whole store at one revision.
 	Snapshot(ctx context.Context, w io.Writer) error
-	// InspectSnapshot returns the revision and the number of keys of a file that Snapshot wrote.
+	// InspectSnapshot returns the revision and the number of keys of a file that Snapshot wrote. It returns
+	// ErrDamaged if an entry has changed on the disk.
 	InspectSnapshot(path string) (revision int64, keys int, err error)
 }
 

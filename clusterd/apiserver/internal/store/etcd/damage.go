@@ -148,7 +148,7 @@ func (c Config) checkDatabase(path string) (applied uint64, err error) {
 	return applied, err
 }
 
-// readHistory calls visit with the changes that a database has, the oldest first.
+// readHistory calls visit with the changes that a database has, the oldest first. It fails at a damaged one.
 func readHistory(tx *bbolt.Tx, visit func(store.Event) error) error {
 	history := tx.Bucket(schema.Key.Name())
 	if history == nil {
@@ -161,14 +161,23 @@ func readHistory(tx *bbolt.Tx, visit func(store.Event) error) error {
 			return err
 		}
 
-		return visit(store.Event{
-			Entry: store.Entry{
-				Key:      string(change.Key),
-				Value:    change.Value,
-				Revision: mvcc.BytesToRev(revision).Main,
-			},
-			Deleted: mvcc.IsTombstone(revision),
-		})
+		event := store.Event{Deleted: mvcc.IsTombstone(revision)}
+		at := mvcc.BytesToRev(revision).Main
+
+		// The checksum cannot cover the revision. With a wrong one, this member would skip the transactions that
+		// compare it, and differ from the others for good. A restore leaves a change without a key.
+		if !event.Deleted && len(change.Key) > 0 && change.ModRevision != at {
+			return fmt.Errorf("%q has the revision %d instead of %d", change.Key, change.ModRevision, at)
+		}
+
+		var err error
+
+		event.Entry, err = verifyChecksum(store.Entry{Key: string(change.Key), Value: change.Value, Revision: at})
+		if err != nil {
+			return err
+		}
+
+		return visit(event)
 	})
 }
 

@@ -117,7 +117,7 @@ func (c Config) open(ctx context.Context) (*Embedded, error) {
 		return nil, errors.Join(fmt.Errorf("connect to etcd: %w", err), s.Close())
 	}
 
-	s.tree = tree{keys: s.kv, changes: s.watch}
+	s.tree = tree{keys: s.kv, changes: s.watch, errDamaged: store.ErrDamaged}
 	s.readDisk = func() (diskspace.Usage, error) { return diskspace.Read(c.Dir) }
 
 	return s, nil

@@ -131,6 +131,7 @@ func OpenExternal(ctx context.Context, c ExternalConfig) (*External, error) {
 			prefix:      c.Prefix + "/",
 			objects:     c.Prefix + "/objects",
 			revisionKey: c.Prefix + "/revision",
+			errDamaged:  errDamagedMember,
 		},
 		client:       client,
 		name:         c.Name,
@@ -265,6 +266,11 @@ func (s *External) Revision(ctx context.Context) (int64, error) {
 
 	return rev, nil
 }
+
+// errDamagedMember is not store.ErrDamaged, because the server's own files are intact, and its next read may reach
+// another member.
+var errDamagedMember = errors.New("etcd has damaged data: find the member that differs with " +
+	"etcdctl endpoint hashkv --cluster, and replace it; if none differs, restore etcd from a backup")
 
 var errLostWrites = errors.New("etcd went back to an earlier revision")
 

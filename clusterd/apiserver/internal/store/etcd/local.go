@@ -101,10 +101,13 @@ func (s *Embedded) offerLocalData(ctx context.Context, c Config) (stop func()) {
 
 		page := store.Page{Revision: resp.Header.Revision}
 		for _, kv := range resp.Kvs {
-			page.Entries = append(
-				page.Entries,
-				store.Entry{Key: string(kv.Key), Value: kv.Value, Revision: kv.ModRevision},
-			)
+			entry, err := verifyChecksum(store.Entry{Key: string(kv.Key), Value: kv.Value, Revision: kv.ModRevision})
+			if err != nil {
+				c.logger().Warn("local data of the store not read", "error", err)
+				return
+			}
+
+			page.Entries = append(page.Entries, entry)
 		}
 
 		c.WithoutMajority(ctx, page)

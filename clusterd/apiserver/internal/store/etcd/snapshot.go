@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/etcdutl/v3/snapshot"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/storage/backend"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/boltfile"
 )
 
 var _ store.Snapshotter = (*Embedded)(nil)
@@ -78,6 +80,14 @@ func Restore(path string, revision int64, c Config) error {
 
 // InspectSnapshot returns the revision and the number of keys of a snapshot.
 func (*Embedded) InspectSnapshot(path string) (revision int64, keys int, err error) {
+	// A running server works from its cache, so only this finds damage that has happened since its start. Snapshots
+	// that no restore accepts would otherwise push out the good ones.
+	err = boltfile.Read(path, func(tx *bbolt.Tx) error { return readHistory(tx, func(store.Event) error { return nil }) })
+	if err != nil && !boltfile.IsEnvironmentError(err) {
+		return 0, 0, fmt.Errorf(`%w: %w: follow the runbook "A damaged store" in the troubleshooting guide`,
+			store.ErrDamaged, err)
+	}
+
 	st, err := snapshot.NewV3(zap.NewNop()).Status(filepath.Clean(path))
 	if err != nil {
 		return 0, 0, fmt.Errorf("read the snapshot: %w", err)

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"strings"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
@@ -30,6 +31,18 @@ type tree struct {
 	// revision of such an etcd; the revision of this key is the newest one that watches of
 	// this store can reach.
 	revisionKey string
+	// errDamaged is the error for an entry that does not match its checksum.
+	errDamaged error
+}
+
+// decodeEntry returns the entry of a key in etcd, after it has verified the checksum.
+func (t *tree) decodeEntry(kv *mvccpb.KeyValue) (store.Entry, error) {
+	e, err := verifyChecksum(store.Entry{Key: string(kv.Key[len(t.objects):]), Value: kv.Value, Revision: kv.ModRevision})
+	if err != nil {
+		return e, fmt.Errorf("%w: %w", t.errDamaged, err)
+	}
+
+	return e, nil
 }
 
 // withLifetime returns a context that also ends with the store.
@@ -61,7 +74,7 @@ func (t *tree) Get(ctx context.Context, key string) (store.Entry, error) {
 		return store.Entry{}, store.ErrNotFound
 	}
 
-	return store.Entry{Key: key, Value: r.Kvs[0].Value, Revision: r.Kvs[0].ModRevision}, nil
+	return t.decodeEntry(r.Kvs[0])
 }
 
 // Revision implements store.Store. A linearizable read of any key waits until the member has
@@ -115,7 +128,9 @@ func (t *tree) List(ctx context.Context, r store.Range) (store.Page, error) {
 	}
 
 	for i, kv := range resp.Kvs {
-		page.Entries[i] = store.Entry{Key: string(kv.Key[len(t.objects):]), Value: kv.Value, Revision: kv.ModRevision}
+		if page.Entries[i], err = t.decodeEntry(kv); err != nil {
+			return store.Page{}, err
+		}
 	}
 
 	return page, nil
@@ -139,7 +154,7 @@ func (t *tree) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 		if op.Delete {
 			ops[i] = clientv3.OpDelete(t.objects + op.Key)
 		} else {
-			ops[i] = clientv3.OpPut(t.objects+op.Key, string(op.Value))
+			ops[i] = clientv3.OpPut(t.objects+op.Key, addChecksum(op.Key, op.Value))
 		}
 	}
 
@@ -220,8 +235,13 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[s
 				return
 			}
 
+			batch, err := t.decodeBatch(prefix, resp)
+			if err != nil {
+				yield(store.Batch{}, err)
+				return
+			}
+
 			// A response with neither events nor a progress notification has no revision to report.
-			batch := t.decodeBatch(prefix, resp)
 			if batch.Revision == 0 {
 				continue
 			}
@@ -238,21 +258,22 @@ func (t *tree) Watch(ctx context.Context, prefix string, from int64) iter.Seq2[s
 }
 
 // decodeBatch returns the events of a response whose keys in etcd begin with prefix.
-func (t *tree) decodeBatch(prefix string, resp clientv3.WatchResponse) store.Batch {
+func (t *tree) decodeBatch(prefix string, resp clientv3.WatchResponse) (store.Batch, error) {
 	batch := store.Batch{Events: make([]store.Event, 0, len(resp.Events))}
 
 	for _, event := range resp.Events {
 		batch.Revision = event.Kv.ModRevision
 
-		key := string(event.Kv.Key)
-		if !strings.HasPrefix(key, prefix) {
+		if !strings.HasPrefix(string(event.Kv.Key), prefix) {
 			continue
 		}
 
-		batch.Events = append(batch.Events, store.Event{
-			Entry:   store.Entry{Key: key[len(t.objects):], Value: event.Kv.Value, Revision: event.Kv.ModRevision},
-			Deleted: event.Type == clientv3.EventTypeDelete,
-		})
+		entry, err := t.decodeEntry(event.Kv)
+		if err != nil {
+			return store.Batch{}, err
+		}
+
+		batch.Events = append(batch.Events, store.Event{Entry: entry, Deleted: event.Type == clientv3.EventTypeDelete})
 	}
 
 	// The header of a response with events may run ahead of them.
@@ -260,7 +281,7 @@ func (t *tree) decodeBatch(prefix string, resp clientv3.WatchResponse) store.Bat
 		batch.Revision = resp.Header.Revision
 	}
 
-	return batch
+	return batch, nil
 }
 
 // Compact implements store.Store.
