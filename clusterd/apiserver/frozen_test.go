@@ -10,6 +10,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/idempotency"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/keyring"
@@ -48,7 +49,7 @@ var frozenRecords = []frozenRecord{
 	{"/c/.sealed/", nil},     // checkFrozenSealedValues
 	{"/changes/", nil},       // checkFrozenChanges
 
-	// Builds before the baseline have left these notes, which nothing needs.
+	// Builds before 99eab551 have left these notes, which nothing needs.
 	{"/c/.deployer", nil},
 	{"/c/.done/", nil},
 }
@@ -128,6 +129,7 @@ func TestFrozenStoreIsServed(t *testing.T) {
 
 			if a.IsComplete {
 				checkFrozenSecrets(t, s)
+				checkFrozenBackupPassword(t, s)
 				checkFrozenJoinToken(t, a, s)
 			}
 
@@ -231,6 +233,19 @@ func checkFrozenSecrets(t *testing.T, s *Server) {
 	values := must(s.Vault(0).ReadSecret(t.Context(), "shop", "db"))(t)
 	if values["url"] != "postgres://shop@db/shop" || len(values["password"]) != 40 {
 		t.Errorf("secret shop/db has %v, want its url, and a generated password of 40 characters", values)
+	}
+}
+
+// checkFrozenBackupPassword requires that the password of a repository outlasts the first change of its secret, also
+// if the build of the archive has retained none.
+func checkFrozenBackupPassword(t *testing.T, s *Server) {
+	t.Helper()
+
+	txn := s.admission.Begin(must(s.cache.Latest(t.Context()))(t), state.SystemCaller("test"))
+
+	got := must(volumes.ListEarlierPasswords(txn, "shop", "/srv/frozen/backup/shop/orders", "changed"))(t)
+	if want := []string{"a-test-password"}; !slices.Equal(got, want) {
+		t.Errorf("the retained passwords of volume shop/orders are %q, want %q", got, want)
 	}
 }
 

@@ -192,9 +192,10 @@ func TestNodeGetsTheEarlierPasswordsOfARepository(t *testing.T) {
 		}
 
 		write("backup", "first")
+		fetch()
 		reportBackup("11111111")
 		write("backup", "second")
-		want("edit before any password was fetched", "first")
+		want("edit", "first")
 
 		wantResponse(t, s, system, "DELETE", secrets+"backup", "", 200, "")
 		write("backup", "third")

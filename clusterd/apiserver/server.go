@@ -165,9 +165,6 @@ type Config struct {
 	// ResetServers removes all registered servers, and what nodes have reported about their volumes. It is
 	// set after the store was restored or recovered, when this server is its only member.
 	ResetServers bool
-	// ServeDuringStart serves a handler until ctx ends. Open calls it while it waits for other servers, so that clients
-	// get an answer and fail over.
-	ServeDuringStart func(ctx context.Context, h http.Handler)
 	// KeptPods replace the pods that a restored store has for their apps. They need ResetServers.
 	KeptPods []*api.Pod
 	// ReplacedVolumes have got other data since the snapshot, so their pods wait for a user. They need ResetServers.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
@@ -31,7 +30,7 @@ func (s *Server) prepareCluster(ctx context.Context) error {
 	}
 
 	// setPassiveSince needs the default namespace, which bootstrap creates.
-	for _, step := range append(steps, s.registerFields, s.bootstrap, s.setPassiveSince) {
+	for _, step := range append(steps, s.retainPasswords, s.registerFields, s.bootstrap, s.setPassiveSince) {
 		if err := s.retryWithoutLeader(ctx, step); err != nil {
 			return err
 		}
@@ -45,24 +44,11 @@ func (s *Server) registerFields(ctx context.Context) error {
 }
 
 func (s *Server) migrateStore(ctx context.Context) error {
-	refuse := func(w http.ResponseWriter, r *http.Request) {
-		s.writeError(w, r, api.Errorf(api.Unready, "the server has started, and waits until all servers are upgraded"))
-	}
+	return migration.Run(ctx, migration.Config{Store: s.store, Version: s.cfg.Version, Log: s.log})
+}
 
-	return migration.Run(ctx, migration.Config{
-		Store:   s.store,
-		Server:  s.cfg.Name,
-		Version: s.cfg.Version,
-		IsAlone: s.cfg.ResetServers,
-		Log:     s.log,
-
-		IsReachable: s.cfg.IsReachable,
-		WhileWaiting: func(ctx context.Context) {
-			if s.cfg.ServeDuringStart != nil {
-				s.cfg.ServeDuringStart(ctx, http.HandlerFunc(refuse))
-			}
-		},
-	})
+func (s *Server) retainPasswords(ctx context.Context) error {
+	return volumes.RetainMissingPasswords(ctx, s.store, s.admission, s.log)
 }
 
 func (s *Server) expireVolumeReports(ctx context.Context) error {

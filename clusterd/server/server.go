@@ -219,8 +219,7 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 		Maintenance:  maintenance.NewQueue(maintenance.Server, s.cfg.DataDir),
 		ResetServers: fileExists(filepath.Join(s.cfg.DataDir, singleMemberFile)),
 
-		IdentityIssuer:   s.cfg.Issuer,
-		ServeDuringStart: s.serveDuringStart,
+		IdentityIssuer: s.cfg.Issuer,
 	}
 	if s.audit != nil {
 		// A nil pointer would make the interface non-nil.

@@ -24,13 +24,8 @@ func (s *Server) runWithoutMajority(ctx context.Context, conf apiserver.Config, 
 		return
 	}
 
-	s.serveDuringStart(ctx, handler)
-}
-
-// serveDuringStart is what a server does while it waits for others at its start, until ctx ends. It keeps renewing its
-// certificate, because the wait has no time limit. The other servers would refuse a certificate that has expired
-// meanwhile, or that was issued before the clock was set.
-func (s *Server) serveDuringStart(ctx context.Context, handler http.Handler) {
+	// The wait has no time limit. The other servers would refuse a certificate that has expired meanwhile, or that was
+	// issued before the clock was set.
 	var renewal sync.WaitGroup
 	defer renewal.Wait()
 

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/migrate"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
 
@@ -121,7 +120,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 		switch o := o.(type) {
 		case *api.Node:
 			report.add(api.Nodes, meta, findDiskProblem(o, images[meta.Name]))
-			report.add(api.Nodes, meta, findEdgeProblem(o), findLinkProblem(o), findVersionProblem(o, servers))
+			report.add(api.Nodes, meta, findEdgeProblem(o), findLinkProblem(o), findVersionProblem(o))
 			report.add(api.Nodes, meta, findRecordProblem(o), findDNSProblem(o, nodesWithDNS))
 		case *api.NodePool:
 			report.add(api.NodePools, meta, findPoolProblem(o, now))
@@ -295,20 +294,8 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 }
 
 // findVersionProblem returns a problem if a node is too old for one of its objects, or nil.
-func findVersionProblem(n *api.Node, servers []*api.Server) *api.Problem {
-	// A shallow clone counts too few commits, but then for the servers, too.
-	isLater := func(s *api.Server) bool { return s.Status.Version != "" && !migrate.IsTooEarly(s.Status.Version) }
-
-	switch {
-	case n.Status.Health.Gone():
-		return nil
-	case migrate.IsTooEarly(n.Status.Version) && slices.ContainsFunc(servers, isLater):
-		return &api.Problem{
-			Reason:  api.ReasonUnknownField,
-			Message: "is too old for the servers, and is not allowed to start or stop pods",
-			Detail:  "upgrade nodeagent " + n.Status.Version + " to the version of the servers",
-		}
-	case n.Status.UnknownField == "":
+func findVersionProblem(n *api.Node) *api.Problem {
+	if n.Status.UnknownField == "" || n.Status.Health.Gone() {
 		return nil
 	}
 

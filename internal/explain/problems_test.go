@@ -101,18 +101,6 @@ func TestListProblems(t *testing.T) {
 		"no DNS":         {[]string{noDNS, `node w2 "status":{"health":{"verdict":"ready"}}`}, "no_dns_servers"},
 		"air-gapped":     {[]string{noDNS, strings.Replace(noDNS, "w1", "w2", 1)}, ""},
 		"DNS is unknown": {[]string{noDNS, `node w2 "status":{"version":"dev","health":{"verdict":"ready"}}`}, ""},
-		"early node": {
-			[]string{`node w1 "status":{"version":"0.0.0-2065-g82362865"}`, `server s1 "status":{"version":"0.1.0"}`},
-			"unknown_field",
-		},
-		"node of the baseline": {
-			[]string{`node w1 "status":{"version":"0.0.0-2231-g99eab551"}`, `server s1 "status":{"version":"0.1.0"}`},
-			"",
-		},
-		"shallow clone": {
-			[]string{`node w1 "status":{"version":"0.0.0-1-g1234567"}`, `server s1 "status":{"version":"0.0.0-1-gabcdef0"}`},
-			"",
-		},
 		"healthy":        {[]string{app(`"ready":2`), ready, ready, node("ready")}, ""},
 		"degraded":       {[]string{app(`"ready":1,"message":"PRIVATE"`), ready, pod("w1", "")}, "app_degraded"},
 		"unavailable":    {[]string{app(""), pod("", `"reason":"unschedulable"`)}, "app_unavailable:unschedulable"},

@@ -49,7 +49,7 @@ func rehashJob(job object) {
 		return
 	}
 
-	// The baseline has no migration. If it has read the job, it has hashed the template without the renamed fields.
+	// 99eab551 has no migration. If it has read the job, it has hashed the template without the renamed fields.
 	withoutRenamed := decode[api.JobSpec](job["effective"]).Revision()
 	if revision != hashStoredTemplate(job["effective"]) && revision != withoutRenamed {
 		return

@@ -11,7 +11,7 @@ import (
 
 func TestFrozenRecords(t *testing.T) {
 	frozen.Each(t, "node/images.json", func(t *testing.T, a *frozen.Archive) {
-		// Some builds before the baseline have a flag in place of the object of a loaded image, which a server sends.
+		// Some builds before 99eab551 have a flag in place of the object of a loaded image, which a server sends.
 		if a.IsComplete {
 			frozen.DecodeFiles[records](t, a, "node/images.json")
 		}

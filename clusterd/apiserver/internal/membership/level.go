@@ -36,9 +36,9 @@ func (m *Manager) checkCompatibility(cluster state.Level) error {
 // CheckLevel returns an error if this server does not support the level of an existing cluster.
 // It must be called before anything is written.
 func (m *Manager) CheckLevel(ctx context.Context) error {
-	// Two builds before the baseline have stored a higher level than today's, which would refuse their store as too
+	// Two builds before 99eab551 have stored a higher level than today's, which would refuse their store as too
 	// new. The migration resets it. An empty store counts as early, too.
-	if isEarly, err := migration.IsBeforeBaseline(ctx, m.Store); isEarly || err != nil {
+	if isEarly, err := migration.IsEarlyStore(ctx, m.Store); isEarly || err != nil {
 		return err
 	}
 

@@ -19,14 +19,8 @@ import (
 // Config describes the server that starts.
 type Config struct {
 	Store   store.Store
-	Server  string // its name
 	Version string
-	IsAlone bool // after a restore or recovery: the servers in the store no longer use it
-	// IsReachable reports whether a server answers at the host:port of its API. Nil: none does.
-	IsReachable func(ctx context.Context, address string) bool
-	// WhileWaiting runs while the server waits for others, until its context ends.
-	WhileWaiting func(context.Context)
-	Log          hclog.Logger
+	Log     hclog.Logger
 }
 
 // Run checks and migrates the store. It can be repeated after a power cut, and several servers can run it at once.
@@ -35,15 +29,6 @@ func Run(ctx context.Context, cfg Config) error {
 		rewrites, err := planRewrites(ctx, cfg)
 		if err != nil {
 			return err
-		}
-
-		hasWaited, err := waitForEarlyServers(ctx, cfg)
-		if err != nil {
-			return err
-		}
-
-		if hasWaited { // those servers have written since the plan
-			continue
 		}
 
 		if len(rewrites) == 0 {

@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -59,14 +56,8 @@ func dump(t *testing.T, s store.Store) map[string]string {
 	return values
 }
 
-func newConfig(s store.Store, server string) Config {
-	return Config{
-		Store:        s,
-		Server:       server,
-		Version:      "0.2.0",
-		WhileWaiting: func(context.Context) {},
-		Log:          hclog.NewNullLogger(),
-	}
+func newConfig(s store.Store) Config {
+	return Config{Store: s, Version: "0.2.0", Log: hclog.NewNullLogger()}
 }
 
 // failingStore loses its power after a number of commits.
@@ -94,7 +85,7 @@ func TestMigrationContinuesAfterAPowerCut(t *testing.T) {
 	}
 
 	whole := newStore(t, stored)
-	if err := Run(t.Context(), newConfig(whole, "s1")); err != nil {
+	if err := Run(t.Context(), newConfig(whole)); err != nil {
 		t.Fatal(err)
 	}
 
@@ -106,7 +97,7 @@ func TestMigrationContinuesAfterAPowerCut(t *testing.T) {
 	interrupted := newStore(t, stored)
 	starts := 1
 
-	for errors.Is(Run(t.Context(), newConfig(&failingStore{interrupted, 1}, "s1")), errPowerCut) {
+	for errors.Is(Run(t.Context(), newConfig(&failingStore{interrupted, 1})), errPowerCut) {
 		starts++
 	}
 
@@ -115,13 +106,15 @@ func TestMigrationContinuesAfterAPowerCut(t *testing.T) {
 	}
 }
 
-func TestStoreOfTheBaselineIsNotWritten(t *testing.T) {
-	s := newStore(t, nil)
-	frozen.FillStore(t, frozen.Of(t, "99eab551"), s.Commit)
+func TestStoreOfThisLevelIsNotWritten(t *testing.T) {
+	frozen.EachComplete(t, func(t *testing.T, a *frozen.Archive) {
+		s := newStore(t, nil)
+		frozen.FillStore(t, a, s.Commit)
 
-	if err := Run(t.Context(), newConfig(&failingStore{s, 0}, "s1")); err != nil {
-		t.Errorf("got %v, want no write", err)
-	}
+		if err := Run(t.Context(), newConfig(&failingStore{s, 0})); err != nil {
+			t.Errorf("got %v, want no write", err)
+		}
+	})
 }
 
 func TestUnreadableObjectIsRefusedBeforeTheFirstWrite(t *testing.T) {
@@ -139,7 +132,7 @@ func TestUnreadableObjectIsRefusedBeforeTheFirstWrite(t *testing.T) {
 				c.key:             c.value,
 			})
 
-			err := Run(t.Context(), newConfig(&failingStore{s, 0}, "s1"))
+			err := Run(t.Context(), newConfig(&failingStore{s, 0}))
 
 			for _, want := range []string{c.want, "(version 0.2.0)", "version 0.3.0", "Start the version"} {
 				if err == nil || !strings.Contains(err.Error(), want) {
@@ -153,64 +146,9 @@ func TestUnreadableObjectIsRefusedBeforeTheFirstWrite(t *testing.T) {
 func TestNodeCannotKeepServersFromStarting(t *testing.T) {
 	s := newStore(t, map[string]string{"/c/nodes/w1": `{"meta":{"name":"w1"},"status":{"volumes":{"unknown":1}}}`})
 
-	if err := Run(t.Context(), newConfig(s, "s1")); err != nil {
+	if err := Run(t.Context(), newConfig(s)); err != nil {
 		t.Error(err)
 	}
-}
-
-func TestEarlyBuildsAreRecognized(t *testing.T) {
-	const member = `"spec":{"peer":"a:1"},"status":{"version":"1","store_authorities":"a"}`
-
-	for name, c := range map[string]struct {
-		server, fields string
-		want           bool
-	}{
-		"baseline":           {member, `{"App":{"pull_secret":null}}`, false},
-		"external etcd":      {`"status":{"version":"1"}`, `{}`, false},
-		"joining":            {`"spec":{"peer":"a:1"}`, "", false},
-		"without fields":     {member, "", true},
-		"with earlier names": {member, `{"App":{"pull_auth":null}}`, true},
-		"downgraded":         {`"spec":{"peer":"a:1"},"status":{"version":"1"}`, `{}`, true},
-	} {
-		s := newStore(t, map[string]string{"/c/servers/s2": `{"meta":{"name":"s2"},` + c.server + `}`})
-		if c.fields != "" {
-			put(t, s, "/c/.fields/s2", c.fields)
-		}
-
-		if early, err := listEarlyServers(t.Context(), newConfig(s, "s1")); (len(early) > 0) != c.want || err != nil {
-			t.Errorf("%s: got %d early servers (error %v), want one: %t", name, len(early), err, c.want)
-		}
-	}
-}
-
-// leadingStore notes to which servers its leadership is offered.
-type leadingStore struct {
-	store.Store
-	successors map[string]bool
-}
-
-func (s leadingStore) TransferLeadership(_ context.Context, successor string) error {
-	s.successors[successor] = true
-	return nil
-}
-
-func TestWaitingServerLeavesTheLeadershipToOneThatAnswers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := leadingStore{successors: map[string]bool{}, Store: newStore(t, map[string]string{
-			"/c/servers/s2": `{"meta":{"name":"s2"},"spec":{"address":"down"},"status":{"version":"1"}}`,
-			"/c/servers/s3": `{"meta":{"name":"s3"},"spec":{"address":"up"},"status":{"version":"1"}}`,
-		})}
-
-		cfg := newConfig(s, "s1")
-		cfg.IsReachable = func(_ context.Context, address string) bool { return address == "up" }
-
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-
-		if err := Run(ctx, cfg); err == nil || !maps.Equal(s.successors, map[string]bool{"s3": true}) {
-			t.Errorf("got the successors %v and the error %v, want only s3, and the end of the wait", s.successors, err)
-		}
-	})
 }
 
 func TestNextLevelNeedsAGate(t *testing.T) {
@@ -220,58 +158,6 @@ func TestNextLevelNeedsAGate(t *testing.T) {
 				"let the conversions of the new level wait until the cluster has it, and then delete this test",
 		)
 	}
-}
-
-func TestServersWaitUntilNoEarlyBuildCanReturn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const token = `{"meta":{"name":"ci"},"spec":{"role":"admin"}}`
-
-		s := newStore(t, map[string]string{"/c/.fields/s3": "{}"}) // s3 has been downgraded
-
-		startEarlyBuild := func(name string) {
-			put(t, s, "/c/servers/"+name, fmt.Sprintf(`{"meta":{"name":%q},"spec":{"peer":"a:1"},`+
-				`"status":{"version":"0.0.0","started_at":%q}}`, name, time.Now().Format(time.RFC3339)))
-		}
-
-		var started atomic.Int32
-
-		upgrade := func(name string) (stop func()) {
-			ctx, stop := context.WithCancel(t.Context())
-
-			go func() {
-				if Run(ctx, newConfig(s, name)) == nil {
-					started.Add(1)
-				}
-			}()
-
-			time.Sleep(time.Minute)
-
-			return stop
-		}
-
-		for _, name := range []string{"s1", "s2", "s3"} {
-			startEarlyBuild(name)
-		}
-
-		stop := upgrade("s1")
-		stop()
-		startEarlyBuild("s1") // a rollback
-
-		upgrade("s2")
-		upgrade("s3")
-		put(t, s, "/c/tokens/ci", token)
-		time.Sleep(time.Minute)
-
-		if got := dump(t, s)["/c/tokens/ci"]; started.Load() != 0 || got != token {
-			t.Fatalf("beside an early build: %d servers have started, and the token is %s", started.Load(), got)
-		}
-
-		upgrade("s1")
-
-		if got := dump(t, s)["/c/tokens/ci"]; started.Load() != 3 || got == token {
-			t.Errorf("%d servers have started, and the token is %s: want 3, and a migrated token", started.Load(), got)
-		}
-	})
 }
 
 // BenchmarkStart compares the check of 10,000 pods with its floor: decoding them once, as the cache does.

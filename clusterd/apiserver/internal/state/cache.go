@@ -135,6 +135,11 @@ func (c *Cache) load(ctx context.Context) (*Snapshot, error) {
 	return building, nil
 }
 
+// ReadSnapshot returns all objects of a store, for a server whose cache does not run yet.
+func ReadSnapshot(ctx context.Context, st store.Store, log hclog.Logger) (*Snapshot, error) {
+	return NewCache(st, log).load(ctx)
+}
+
 // readPages sends all entries of the store at one revision, and returns that revision.
 func (c *Cache) readPages(ctx context.Context, pages chan<- store.Page) (int64, error) {
 	next := store.Range{Prefix: Root, Limit: loadPage}

@@ -20,7 +20,7 @@ var Rules = func() *admission.RuleSet {
 	set.Add(api.Services, admission.TeamsDeploy, admission.ServiceRules)
 	set.Add(api.Routes, admission.TeamsDeploy, admission.RouteRules)
 	set.Add(api.Configs, admission.TeamsDeploy, admission.ConfigRules)
-	set.Add(api.Secrets, admission.TeamsDeploy, volumes.WithPasswordRetention(admission.SecretRules))
+	set.Add(api.Secrets, admission.TeamsDeploy, admission.SecretRules)
 	set.Add(api.Volumes, admission.TeamsDeploy, volumes.Rules)
 	set.Add(api.Namespaces, admission.TeamsRead, namespaceRules)
 	set.Add(api.Pods, admission.TeamsRead, pods.Rules)
