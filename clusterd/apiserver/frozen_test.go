@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/volumes"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/changes"
@@ -42,6 +43,7 @@ var frozenRecords = []frozenRecord{
 	{"/c/.removed/", reflect.TypeFor[RemovedError]()},
 	{"/c/.replacements/", reflect.TypeFor[[]api.Replacement]()},
 	{"/c/.reserved/", reflect.TypeFor[[]string]()},
+	{"/c/.trimmed", reflect.TypeFor[time.Time]()},
 	{"/c/.fence", nil},       // package leadership
 	{"/c/.fields/", nil},     // package frozen
 	{"/c/.identities/", nil}, // package membership

@@ -15,6 +15,10 @@ var frozenSamples = map[string][2]string{
 		`{"steps":1,"machine":{"cpu_millicores":1999,"memory":1496846336,"disk":30372368384}}`,
 		`{"steps":1,"traffic":{},"usage":{"pods":1,"cpu":158,"memory":3301376}}`,
 	},
+	"7277ece2": {
+		`{"steps":1,"machine":{"cpu_millicores":142,"memory":922849280,"disk":24019202048}}`,
+		`{"steps":1,"traffic":{},"usage":{"pods":1,"cpu":130,"memory":2588672}}`,
+	},
 }
 
 func TestFrozenPlots(t *testing.T) {

@@ -19,10 +19,11 @@
 //	credentials.json  the login of the CLI
 //	join-token        a join token of nodes
 //
-// The archive of a level is complete: it has all parts, sets every field of every spec, and has a canary that waits
-// for promotion and a job that runs. A new level adds its own:
+// The archive of a baseline or a level is complete: it has all parts, sets every field of every spec, and has a canary
+// that waits for promotion and a job that runs. A new baseline or level adds its own:
 //  1. Start clusterd dev with the new build, and apply terraform/ of the last complete archive, with the new fields.
-//  2. Change the image of the app canary, back up the volume orders, and log in with the login staff.
+//  2. Change the image of the app canary, back up the volume orders, and log in with the login staff. Bring about
+//     the states that no configuration has, such as a paused namespace, a refreshed copy and a claimed domain.
 //  3. Save a snapshot, stop the server, and copy the parts. Cut the preallocated zeros off etcd's log and database.
 //  4. Add the archive to testdata, and its SHA-256 to the list in this file.
 //
@@ -64,13 +65,19 @@ var archives = []*Archive{
 		IsComplete: true,
 		sha256:     "863baa1362b6a477f6b72c8a27343effc3e69b1f86f2d70ff73300162f05f231",
 	},
+	{
+		Commit:     "7277ece2",
+		Level:      1,
+		IsComplete: true,
+		sha256:     "7706f6a7baf5c77dc6dadd7d88716334e3d5424bc3cc22d50184675fb0434006",
+	},
 }
 
 // Archive is the data of one build. Tests share it, and must not change what its methods return.
 type Archive struct {
 	// Commit is the abbreviated hash of the build.
 	Commit string
-	// Level is api.Level of the build, or 0 if it is from before the baseline.
+	// Level is api.Level of the build, or 0 if it is from before 99eab551.
 	Level int
 	// IsComplete says that the archive has all parts, and all objects of the first complete one.
 	IsComplete bool

@@ -81,6 +81,11 @@ func TestCompleteArchivesSetEveryField(t *testing.T) {
 			if object, ok := parseJSON(e.Value).(map[string]any); ok && !strings.HasPrefix(e.Key, "/c/.") {
 				kind, _ := object["kind"].(string)
 				specs[kind] = append(specs[kind], object["spec"], object["effective"])
+
+				// Servers register the fields of a namespace's intent like those of a kind.
+				if status, ok := object["status"].(map[string]any); ok && kind == "Namespace" {
+					specs["NamespaceIntent"] = append(specs["NamespaceIntent"], status["intent"])
+				}
 			}
 		}
 

@@ -26,3 +26,13 @@ func TestFrozenSecretFiles(t *testing.T) {
 		}
 	})
 }
+
+func TestFrozenDomains(t *testing.T) {
+	a := frozen.Of(t, "7277ece2") // the first build with domains
+	stored := frozen.DecodeFiles[domain](t, a, "node/edge/domains/*")
+
+	loaded, err := loadDomains(a.Extract(t, "node/edge/domains"))
+	if err != nil || len(loaded) != len(stored) {
+		t.Errorf("got %d domains (error %v), want %d", len(loaded), err, len(stored))
+	}
+}
