@@ -35,7 +35,7 @@ func (r *repositoryFlags) add(cmd *cobra.Command) {
 // listRepository returns a repository and its snapshots.
 func (c commands) listRepository(
 	ctx context.Context, flags repositoryFlags,
-) (*restic.Repository, []snapshots.Uploaded, error) {
+) (*snapshots.Repository, []snapshots.Uploaded, error) {
 	if err := restic.CheckLocation(flags.from); err != nil {
 		return nil, nil, cli.Usagef("--from: %w", err)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -34,19 +35,27 @@ var inheritedVariables = []string{
 	"SSL_CERT_FILE", "SSL_CERT_DIR", "TMPDIR",
 }
 
-// OpenRepository returns the repository at location. secretFile has lines of KEY=VALUE with restic.SecretKeys.
-func OpenRepository(location, secretFile string) (*restic.Repository, error) {
-	content, err := os.ReadFile(secretFile)
+// Repository is a restic repository with snapshots of clusters.
+type Repository struct {
+	restic.Repository
+
+	file secretFile
+}
+
+// OpenRepository returns the repository at location. The file at secretPath has lines of KEY=VALUE with
+// restic.SecretKeys.
+func OpenRepository(location, secretPath string) (*Repository, error) {
+	content, err := os.ReadFile(secretPath)
 	if err != nil {
 		return nil, fmt.Errorf("read the password of the repository: %w", err)
 	}
 
-	secret, err := parseSecret(textfile.Normalize(content))
+	file, err := parseSecretFile(textfile.Normalize(content))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", secretFile, cmp.Or(textfile.Check(content), err))
+		return nil, fmt.Errorf("%s: %w", secretPath, cmp.Or(textfile.Check(content), err))
 	}
 
-	repository := &restic.Repository{Location: location, Secret: secret}
+	repository := &Repository{Repository: restic.Repository{Location: location, Secret: file.values}, file: file}
 
 	for _, name := range inheritedVariables {
 		if value := os.Getenv(name); value != "" {
@@ -57,36 +66,26 @@ func OpenRepository(location, secretFile string) (*restic.Repository, error) {
 	return repository, nil
 }
 
-// parseSecret reads the lines of a secret file. Its errors quote nothing of them.
-func parseSecret(content string) (map[string]string, error) {
-	secret := map[string]string{}
+// findPassword makes r use the literal password if only that opens the repository. It then reports that the repository
+// lacks a key for the password that the file means.
+func (r *Repository) findPassword(ctx context.Context) (lacksKey bool, err error) {
+	password := r.file.values[restic.PasswordKey]
 
-	for i, line := range strings.Split(content, "\n") {
-		line = strings.TrimSpace(line)
-		if line == "" || strings.HasPrefix(line, "#") {
-			continue
+	// A line such as RESTIC_PASSWORD="" # to do must open the repository that it has created, but create no other.
+	if password == "" {
+		r.Secret = maps.Clone(r.Secret)
+		r.Secret[restic.PasswordKey] = r.file.literalPassword
+
+		if _, err := r.Snapshots(ctx); err != nil {
+			return false, fmt.Errorf("%w: %w", errNoPassword, err)
 		}
 
-		key, value, _ := strings.Cut(strings.TrimPrefix(line, "export "), "=")
-		if !slices.Contains(restic.SecretKeys, key) {
-			return nil, fmt.Errorf("line %d must be KEY=VALUE, with one of the keys %s",
-				i+1, strings.Join(restic.SecretKeys, ", "))
-		}
-
-		// Quotes are removed, so that the password is the same as when a shell sources this file to run restic.
-		isQuoted := len(value) > 1 && value[0] == value[len(value)-1] && strings.ContainsAny(value[:1], `"'`)
-		if isQuoted {
-			value = value[1 : len(value)-1]
-		}
-
-		secret[key] = value
+		return false, nil
 	}
 
-	if secret[restic.PasswordKey] == "" {
-		return nil, errors.New(restic.PasswordKey + " is required")
-	}
+	err = r.TryPasswords(ctx, slices.Compact([]string{password, r.file.literalPassword})...)
 
-	return secret, nil
+	return r.Secret[restic.PasswordKey] != password, err
 }
 
 // Uploaded is a snapshot of a cluster in a repository.
@@ -97,8 +96,13 @@ type Uploaded struct {
 	Server  string // name of the server that saved it
 }
 
-// List returns the snapshots of clusters in a repository, the oldest first.
-func List(ctx context.Context, repository *restic.Repository) (uploaded []Uploaded, err error) {
+// List returns the snapshots of clusters in a repository, the oldest first. It also finds the password with which the
+// repository restores them.
+func List(ctx context.Context, repository *Repository) (uploaded []Uploaded, err error) {
+	if _, err := repository.findPassword(ctx); err != nil {
+		return nil, err
+	}
+
 	all, err := repository.Snapshots(ctx)
 	if err != nil {
 		return nil, err

@@ -332,18 +332,3 @@ func TestChoose(t *testing.T) {
 		}
 	}
 }
-
-func TestSecretFile(t *testing.T) {
-	got, err := parseSecret("# comment\r\nexport RESTIC_PASSWORD='a b=c'\r\n\nAWS_ACCESS_KEY_ID=id\n")
-	check(t, err)
-
-	if diff := cmp.Diff(map[string]string{"RESTIC_PASSWORD": "a b=c", "AWS_ACCESS_KEY_ID": "id"}, got); diff != "" {
-		t.Errorf("the secret differs (-want +got):\n%s", diff)
-	}
-
-	for _, content := range []string{"hunter2", "RESTIC_PASSWORD_COMMAND=hunter2", "AWS_ACCESS_KEY_ID=hunter2"} {
-		if _, err := parseSecret(content); err == nil || strings.Contains(err.Error(), "hunter2") {
-			t.Errorf("%s: got %v, want an error without the value", content, err)
-		}
-	}
-}

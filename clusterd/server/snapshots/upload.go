@@ -87,12 +87,25 @@ func (s *Saver) uploadIfDue(ctx context.Context) (err error) {
 
 // upload stores a snapshot with the keys that open it, unless the repository has it. restic encrypts both files. The
 // keys get no encryption of their own with the repository's password, because `restic key passwd` may change that.
-func (s *Saver) upload(ctx context.Context, repository *restic.Repository, host string, snapshot file) error {
+func (s *Saver) upload(ctx context.Context, repository *Repository, host string, snapshot file) error {
 	// For a local repository, the check of the space also fails if the parent directory is missing. That may be a disk
 	// that is not mounted, and restic would create the directory.
 	if filepath.IsAbs(s.cfg.To) {
 		if err := s.checkSpace(findExisting(s.cfg.To), 1); err != nil { // room for one copy of the store
 			return err
+		}
+	}
+
+	lacksKey, err := repository.findPassword(ctx)
+	if err != nil {
+		return err
+	}
+
+	// Otherwise the password in the user's safe would not restore, nor would the file once its comment is edited. The
+	// literal key stays for the servers that are not upgraded yet.
+	if lacksKey {
+		if err := repository.AddPassword(ctx, repository.file.values[restic.PasswordKey]); err != nil {
+			s.cfg.Log.Warn("password not added to the repository", "repository", s.cfg.To, "error", err)
 		}
 	}
 

@@ -26,9 +26,19 @@ func (r *Repository) FindPassword(ctx context.Context, earlier []string) (isEarl
 		candidates = append(candidates, listSpellings(password)...)
 	}
 
-	candidates = slices.Compact(candidates)
+	if err := r.TryPasswords(ctx, slices.Compact(candidates)...); err != nil {
+		return false, err
+	}
+
+	return !slices.Contains(own, r.Secret[PasswordKey]), nil
+}
+
+// TryPasswords makes r use the first of the candidates that opens the repository, verbatim. If none does, or there is
+// no repository, r uses the first candidate, and the next call says so.
+func (r *Repository) TryPasswords(ctx context.Context, candidates ...string) (err error) {
 	if len(candidates) == 1 {
-		return false, nil
+		r.setPassword(candidates[0])
+		return nil
 	}
 
 	for _, password := range candidates {
@@ -36,7 +46,7 @@ func (r *Repository) FindPassword(ctx context.Context, earlier []string) (isEarl
 
 		err = r.checkPassword(ctx)
 		if err == nil {
-			return !slices.Contains(own, password), nil
+			return nil
 		}
 
 		if !errors.Is(err, ErrWrongPassword) {
@@ -44,13 +54,18 @@ func (r *Repository) FindPassword(ctx context.Context, earlier []string) (isEarl
 		}
 	}
 
-	r.setPassword(own[0])
+	r.setPassword(candidates[0])
 
 	if errors.Is(err, ErrWrongPassword) || errors.Is(err, ErrNoRepository) {
-		return false, nil
+		return nil
 	}
 
-	return false, err
+	return err
+}
+
+// AddPassword makes one more password open the repository. It must be one line.
+func (r *Repository) AddPassword(ctx context.Context, password string) error {
+	return r.run(ctx, command{args: []string{"key", "add"}, stdin: password + "\n", timeout: shortTimeout})
 }
 
 // ChangePassword replaces the password with which r opens the repository. The backups stay as they are. After
