@@ -101,7 +101,8 @@ func writeScript(t *testing.T, path, script string) {
 	}
 }
 
-// testPlannerSecret checks that a planner's plan is empty whatever the values of a secret are, and says so.
+// testPlannerSecret checks that a planner's plan is the same whatever the values of a secret are, and that its apply
+// writes them if they differ.
 func testPlannerSecret(t *testing.T, c *cluster) {
 	const config = `
 variable "pin" { default = "1234" }
@@ -114,16 +115,39 @@ resource "clusterd_secret" "pin" {
   name      = "pin"
   data_wo   = { pin = var.pin }
 }
+resource "clusterd_job" "user" {
+  namespace = clusterd_namespace.trial.name
+  name      = "user"
+  image     = "nginx:1"
+  schedule  = "@yearly"
+  secrets   = { PIN = clusterd_secret.pin.refs["pin"] }
+}
+output "pin" { value = clusterd_job.user.secrets["PIN"] }
 `
 
 	w := newWorkspace(t, c.provider(), c.Env())
 	w.write("main.tf", config)
 	w.run(0, "apply", "-auto-approve")
 
-	w.env["CLUSTERD_TOKEN"] = strings.TrimSpace(c.runCommand(t, "token create --role planned-*/planner"))
+	deployer := w.env["CLUSTERD_TOKEN"]
+	planner := strings.TrimSpace(c.runCommand(t, "token create --role planned-*/planner"))
+	first := w.run(0, "output", "-raw", "pin")
 
-	if out := w.run(0, "plan", "-detailed-exitcode", "-var=pin=0000"); !strings.Contains(out, "were not compared") {
-		t.Errorf("the plan does not say that it has not compared the values:\n%s", out)
+	for _, pin := range []string{"1234", "0000"} {
+		w.env["CLUSTERD_TOKEN"] = planner
+
+		out := w.run(0, "plan", "-out=saved", "-var=pin="+pin)
+		if !strings.Contains(out, "were not compared") || !strings.Contains(out, "2 to change") {
+			t.Errorf("the plan with the value %s does not assume a change, or does not say so:\n%s", pin, out)
+		}
+
+		w.env["CLUSTERD_TOKEN"] = deployer
+		w.run(0, "apply", "saved")
+		w.run(0, "plan", "-detailed-exitcode", "-var=pin="+pin)
+
+		if got := w.run(0, "output", "-raw", "pin"); (got == first) != (pin == "1234") {
+			t.Errorf("with the value %s, the job has %s, and had %s with 1234", pin, got, first)
+		}
 	}
 }
 

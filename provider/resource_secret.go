@@ -113,8 +113,8 @@ func (secretData) plan(
 		return
 	}
 
-	// A dry run returns the hash of the configured values. If it does not, assume that they have not changed.
-	// Otherwise each such plan would show a new version.
+	// A dry run returns the hash of the configured values. If it does not, the plan must have an update: Terraform does
+	// not call the provider for a resource without one, so the apply of a saved plan could not compare them either.
 	switch stored, err := r.dryRun(ctx, secret); {
 	case api.BlockerOf(err) != nil:
 		return // the values are new, because only new ones can be blocked by the quota; checkWrite reports that
@@ -123,7 +123,10 @@ func (secretData) plan(
 	case stored.Spec.Hash == "":
 		diags.AddWarning("The values of "+r.formatObject(&previous.Meta)+" were not compared",
 			"The token may only plan this secret, and a comparison would let it guess the values. "+
-				"This plan assumes that they have not changed. To see changes here, set data_wo_version.")
+				"So this plan shows a new version, also in the apps and jobs that use its refs. "+
+				"An apply changes them only if the values differ. To see only real changes, set data_wo_version.")
+
+		return
 	case stored.Spec.Hash != previous.Spec.Hash:
 		return
 	}
