@@ -27,6 +27,21 @@ func testPause(t *testing.T, c *testcluster.Cluster) {
 		}
 	}
 
+	for _, command := range []string{"pause", "resume", "undelete", "pause namespace", "delete namespace"} {
+		unanswered(t, "but -n names default", strings.Fields(command+" nights -n default")...)
+	}
+
+	unanswered(t, "clusterd scale nights 0 --namespace ci", "pause", "nights", "-n", "ci")
+
+	ok(t, "run", "nginx:1.27", "--name", "nights", "--no-wait")
+	refused(t, "clusterd scale app/nights 0 -n default", "pause", "nights")
+	refused(t, "clusterd resume namespace/nights", "resume", "nights")
+	ok(t, "delete", "app", "nights")
+
+	if out := ok(t, "resume", "nights", "-n", "nights"); !strings.Contains(out, "is not paused") {
+		t.Errorf("got %q, want that no refused command has paused the namespace", out)
+	}
+
 	unanswered(t, "use namespace/<name>", "pause", "app/web")
 	ok(t, "delete", "namespace", "nights")
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -65,7 +66,19 @@ func (e *Env) ParseOneObject(cmd *cobra.Command, args []string) (q Query, err er
 		q.Namespace = e.Cluster.Namespace()
 	}
 
-	return q, nil
+	return q, e.checkNamespaceFlag(q.Kind, q.Name)
+}
+
+// checkNamespaceFlag refuses a namespace as the argument beside another one in -n. With "pause blog -n ci", the user
+// means something in ci.
+func (e *Env) checkNamespaceFlag(kind api.AnyKind, name string) error {
+	flag := e.Cluster.NamespaceFlag()
+	if kind != api.AnyKind(api.Namespaces) || flag == "" || flag == name {
+		return nil
+	}
+
+	return Usagef("the argument names the namespace %s, but -n names %s: to select the whole namespace %[1]s, remove -n",
+		name, flag)
 }
 
 // FindOneObject is like ParseOneObject, but also accepts only the name of an app, job or pod.
@@ -92,12 +105,12 @@ func (e *Env) FindObject(
 			err = Usagef("%q has the wrong kind: use %s", strings.Join(args, " "), listKinds(kinds, "/<name>"))
 		}
 
-		return kind, name, err
+		return kind, name, cmp.Or(err, e.checkNamespaceFlag(kind, name))
 	}
 
 	name = args[0]
 	if len(kinds) == 1 {
-		return kinds[0], name, nil
+		return kinds[0], name, e.checkNamespaceFlag(kinds[0], name)
 	}
 
 	found, err := e.findKinds(ctx, name, kinds)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -27,15 +26,6 @@ Terraform plans stay empty.`,
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: c.CompleteNamespace,
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			// A person who knows docker pause means the app, which often has the name of its namespace.
-			if c.IsInteractive() && len(args) == 1 && !strings.Contains(args[0], "/") {
-				if _, err := client.Of(cl, api.Apps).Get(ctx, args[0], args[0]); err == nil {
-					return fmt.Errorf("%[1]q is a namespace and an app. Nothing has changed.\n"+
-						"To stop all apps of the namespace: clusterd pause namespace/%[1]s\n"+
-						"To stop only the app: clusterd scale app/%[1]s 0 -n %[1]s", args[0])
-				}
-			}
-
 			return c.setPaused(ctx, cl, args, true)
 		}),
 	})
@@ -72,6 +62,12 @@ func (c commands) setPaused(ctx context.Context, cl *client.Client, args []strin
 	ns, err := namespaces.Get(ctx, "", name)
 	if err != nil {
 		return err
+	}
+
+	if isOnlyName := args[0] == name && len(args) == 1; isOnlyName {
+		if err := c.refuseNameOfApp(ctx, cl, name, isPaused); err != nil {
+			return err
+		}
 	}
 
 	wasRunning := !ns.Status.SkipsSchedules()
@@ -121,6 +117,35 @@ func (c commands) setPaused(ctx context.Context, cl *client.Client, args []strin
 			cmp.Or(ns.Status.Pause.Message, "to resume it: "+api.ResumeCommand(name)))
 	default:
 		fmt.Fprintf(c.Out, "%s is resumed\n", ns.Ref())
+	}
+
+	return nil
+}
+
+// refuseNameOfApp returns an error if the name of a namespace may mean an app, as it does in docker pause.
+func (c commands) refuseNameOfApp(ctx context.Context, cl *client.Client, name string, isPaused bool) error {
+	var candidates []string
+	if selected := c.Cluster.Namespace(); selected != name {
+		candidates = append(candidates, selected)
+	}
+
+	// An app often has the name of its namespace, and a script means the namespace then.
+	if isPaused && c.IsInteractive() {
+		candidates = append(candidates, name)
+	}
+
+	verb, command, replicas := "start", "resume", 1
+	if isPaused {
+		verb, command, replicas = "stop", "pause", 0
+	}
+
+	for _, namespace := range candidates {
+		if _, err := client.Of(cl, api.Apps).Get(ctx, namespace, name); err == nil {
+			return fmt.Errorf("%[1]q is a namespace and an app. Nothing has changed.\n"+
+				"To %[2]s all apps of the namespace: clusterd %[3]s namespace/%[1]s\n"+
+				"To %[2]s only the app: clusterd scale app/%[1]s %[4]d -n %[5]s",
+				name, verb, command, replicas, namespace)
+		}
 	}
 
 	return nil
