@@ -76,6 +76,19 @@ func TestHabits(t *testing.T) {
 	}
 }
 
+func TestHabitsShowNoChangeInPlaceOfADryRun(t *testing.T) {
+	for _, line := range []string{
+		"delete app web --dry-run", "delete deployment web --dry-run=client -o yaml", "delete deployment web --dryrun",
+		"scale deploy/web --replicas=0 --dry-run=server", "rollout restart deploy/web --dry-run",
+		"docker compose --dry-run stop web", "rm web --dry-run", "cordon w1 --dry-run=client",
+	} {
+		answer, _ := habit.Translate(Tree(), strings.Fields(line), "default")
+		if strings.Contains(answer.Text, "  clusterd ") || !strings.Contains(answer.Text, "no flag --dry") {
+			t.Errorf("%s: want only that the flag does not exist, got:\n%s", line, answer.Text)
+		}
+	}
+}
+
 // TestHabitsNameOurCommands checks that each command in the table exists, with its flags.
 func TestHabitsNameOurCommands(t *testing.T) {
 	text, err := os.ReadFile("habit/table.txt")

@@ -72,7 +72,11 @@ func Translate(root *cobra.Command, args []string, namespace string) (Answer, bo
 	)
 
 	if len(m.ours) > 0 {
-		answer.Run, lines = m.buildCommands(root, l.tail)
+		var isSafe bool
+
+		if answer.Run, lines, isSafe = m.buildCommands(root, l.tail); !isSafe {
+			m.advice = nil // it explains the command that is not shown
+		}
 	}
 
 	for _, advice := range m.advice {
@@ -104,8 +108,9 @@ func acceptsFlags(root *cobra.Command, args []string) bool {
 	return err == nil && cmd.ParseFlags(rest) == nil
 }
 
-// buildCommands returns our form of the line as text, and as arguments if it can run in place of the line.
-func (m match) buildCommands(root *cobra.Command, tail []string) (run [][]string, lines []string) {
+// buildCommands returns our form of the line as text, and as arguments if it can run in place of the line. If it is
+// not safe to copy, the text only names the flags that we lack.
+func (m match) buildCommands(root *cobra.Command, tail []string) (run [][]string, lines []string, isSafe bool) {
 	var words []string
 
 	canRun := m.extra == 0
@@ -128,7 +133,13 @@ func (m match) buildCommands(root *cobra.Command, tail []string) (run [][]string
 	cmd, _, _ := root.Find(words) // a test checks that the commands of the table exist
 	cmd.InitDefaultHelpFlag()
 
-	flags, advice := selectFlags(cmd, m.flags, words)
+	flags, advice, isExplained := selectFlags(cmd, m.flags, words)
+	isReader := slices.Contains(readers, strings.TrimPrefix(cmd.CommandPath(), "clusterd "))
+
+	// A flag that the table does not explain may be what makes the line harmless, such as --dry-run.
+	if !isReader && !isExplained {
+		return nil, advice, false
+	}
 
 	commands := [][]string{slices.Concat(words, flags, tail)}
 	if len(words) == 2 && words[0] == "get" { // get pods,services
@@ -153,15 +164,18 @@ func (m match) buildCommands(root *cobra.Command, tail []string) (run [][]string
 	}
 
 	// Without one of its flags, a command would answer another question than the user has asked.
-	if canRun && len(advice) == 0 && slices.Contains(readers, strings.TrimPrefix(cmd.CommandPath(), "clusterd ")) {
+	if canRun && len(advice) == 0 && isReader {
 		run = commands
 	}
 
-	return run, append(lines, advice...)
+	return run, append(lines, advice...), true
 }
 
 // selectFlags returns the arguments for the flags that cmd has and words lack, and advice for those that cmd lacks.
-func selectFlags(cmd *cobra.Command, flags []flag, words []string) (args, advice []string) {
+// isExplained is whether the table has all of that advice.
+func selectFlags(cmd *cobra.Command, flags []flag, words []string) (args, advice []string, isExplained bool) {
+	isExplained = true
+
 	for _, f := range flags {
 		ours := cmd.Flag(strings.TrimPrefix(f.name, "--"))
 
@@ -170,6 +184,7 @@ func selectFlags(cmd *cobra.Command, flags []flag, words []string) (args, advice
 		case ours == nil:
 			text := cmp.Or(strings.Join(f.advice, "\n"), "clusterd has no flag <flag> here.")
 			advice = append(advice, strings.ReplaceAll(text, "<flag>", f.name))
+			isExplained = isExplained && len(f.advice) > 0
 		case f.value == "":
 			args = append(args, f.name)
 		case ours.NoOptDefVal != "":
@@ -179,7 +194,7 @@ func selectFlags(cmd *cobra.Command, flags []flag, words []string) (args, advice
 		}
 	}
 
-	return args, slices.Compact(advice)
+	return args, slices.Compact(advice), isExplained
 }
 
 // Format returns the command line of clusterd with these arguments, for a shell.
