@@ -181,5 +181,6 @@ func (w *worker) sampleConnections(s *facts.Sample, hasExited bool) {
 	secrets := w.cfg.listSecretValues(&w.pod)
 	for i, c := range s.Connections {
 		s.Connections[i].Name = redactName(c.Name, secrets)
+		s.Connections[i].Port = redactPort(c.Port, secrets)
 	}
 }

@@ -84,6 +84,22 @@ func TestNamesRevealNoCredentialsOfURLs(t *testing.T) {
 	}
 }
 
+func TestPortsRevealNoDigitsOfPasswords(t *testing.T) {
+	for secret, want := range map[string]int{
+		"postgres://api:48213/word@db/shop":       0,
+		"postgres://api:048213#word@api/shop":     0,
+		"postgres://api:p@db:48213?word@db/shop":  0,
+		"48213/word":                              0,
+		"postgres://api:word@db:48213/shop":       48213,
+		"postgres://api:148213/word@db:48213/one": 48213,
+		"redis://cache:48213/0":                   48213,
+	} {
+		if got := redactPort(48213, listSpellings(secret)); got != want {
+			t.Errorf("%s: got the port %d, want %d", secret, got, want)
+		}
+	}
+}
+
 func TestCauseHasTheFactsAtTheExit(t *testing.T) {
 	counters := &runtime.LimitCounters{}
 	cfg := &Config{

@@ -4,6 +4,7 @@ import (
 	"net/url"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 )
@@ -29,6 +30,26 @@ func redactName(name string, secrets []string) string {
 	}
 
 	return prefix + name
+}
+
+// redactPort returns 0 for a port that may be digits of a password, and otherwise the port. Given
+// postgres://api:48213/word@db, a program connects to api:48213.
+func redactPort(port int, secrets []string) int {
+	// The digits begin the password, or follow a colon in it, and end where a parser ends the address.
+	digits := regexp.MustCompile(`(^|:)0*` + strconv.Itoa(port) + `[/?#\\]`)
+
+	for _, secret := range secrets {
+		credentials, _ := splitSecretURL(secret)
+		if !strings.Contains(secret, "://") {
+			credentials = secret // it is no URL, but the program may put it into one
+		}
+
+		if digits.MatchString(credentials) {
+			return 0
+		}
+	}
+
+	return port
 }
 
 // revealsCredentials reports whether a name has a part of the user name or password of a secret URL. Given
