@@ -82,8 +82,9 @@ func (r *kindResource[O]) checkWrite(
 			hasKnownInputs = !unknown.overlap(at) && plan["name"].IsKnown() && !r.cluster.hasDeletedApp.Load()
 		case f.Unmounted == api.PostgresVolume && unknown.includeAny([]string{"env"}): // PGDATA may be in a mount
 			hasKnownInputs = false
-		case getAttributeName(at) == "mounts": // these decide whether pods share a host directory
-			hasKnownInputs = hasKnownInputs && !unknown.includeAny([]string{"placement", "per_node", "stateful"})
+		case getAttributeName(at) == "mounts": // these decide whether pods share or leave a host directory
+			hasKnownInputs = hasKnownInputs &&
+				!unknown.includeAny([]string{"placement", "per_node", "stateful", "deletion_protection"})
 		}
 
 		if isUsable && hasKnownInputs {

@@ -278,6 +278,62 @@ func TestHostDirectoryHasOneWriter(t *testing.T) {
 	})
 }
 
+func TestJobIsAWriterOfItsHostDirectory(t *testing.T) {
+	formatJob := func(mount string) string {
+		return `{"spec":{"image":"tool:1","schedule":"@daily","mounts":{"/data":{` + mount + `}}}}`
+	}
+
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		makeNamespace(t, c, "default", api.NamespaceSpec{Allow: &api.Allow{HostPaths: []string{"/srv"}}})
+		put(t, s, inDefault+"apps/wiki", formatMounting(t, api.AppSpec{}, api.Mount{Host: "/srv/wiki"}), 201)
+
+		writer := formatJob(`"host":"/srv/wiki"`)
+		wantResponse(t, s, system, "PUT", inDefault+"jobs/wiki", writer, 422, "app/default/wiki")
+		put(t, s, inDefault+"jobs/reader", formatJob(`"host":"/srv/wiki","read_only":true`), 201)
+		put(t, s, inDefault+"jobs/sharer", formatJob(`"host":"/srv/wiki","writers":"node"`), 201)
+
+		step(t, "jobs share a directory with each other, but not with a later app", func() {
+			put(t, s, inDefault+"jobs/dump", formatJob(`"host":"/srv/dumps"`), 201)
+			put(t, s, inDefault+"jobs/prune", formatJob(`"host":"/srv/dumps"`), 201)
+
+			app := formatMounting(t, api.AppSpec{}, api.Mount{Host: "/srv/dumps"})
+			wantResponse(t, s, system, "PUT", inDefault+"apps/dump", app, 422, "job/default/dump")
+		})
+	})
+}
+
+func TestSpreadPodsDoNotLeaveTheirFiles(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		host := api.Mount{Host: "/srv", Writers: api.WritersNode}
+
+		makeNamespace(t, c, "default", api.NamespaceSpec{Allow: &api.Allow{HostPaths: []string{"/srv", "/run"}}})
+
+		spread := api.AppSpec{Replicas: new(2)}
+		for _, placement := range []api.Placement{{Spread: "zone"}, {OnePer: "node"}} {
+			spread.Placement = &placement
+			wantRefusal(t, s, "apps/wiki", formatMounting(t, spread, host), "stateful = {}")
+		}
+
+		members, disposable, single := spread, spread, spread
+		members.Stateful = &api.Stateful{}
+		disposable.DeletionProtection = new(false)
+		single.Replicas = new(1)
+
+		for name, body := range map[string]string{
+			"members":    formatMounting(t, members, host),
+			"disposable": formatMounting(t, disposable, host),
+			"single":     formatMounting(t, single, host),
+			"reader":     formatMounting(t, spread, api.Mount{Host: "/srv", ReadOnly: new(true)}),
+			"sockets":    formatMounting(t, spread, api.Mount{Host: "/run/agent"}),
+		} {
+			put(t, s, inDefault+"apps/"+name, body, 201)
+		}
+
+		wantRefusal(t, s, "apps/single", formatMounting(t, spread, host), "deletion_protection = false")
+		wantRefusal(t, s, "apps/disposable", formatMounting(t, spread, host), "deletion_protection = false")
+	})
+}
+
 func TestPlanWarnsOfHostDirectories(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		host := api.Mount{Host: "/srv"}

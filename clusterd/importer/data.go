@@ -73,14 +73,43 @@ func (r *Result) shareHostDirectories() {
 		}
 	}
 
-	for app, dirs := range apps {
-		for _, mounts := range app.Spec.AllMounts() {
+	share := func(template api.PodTemplate, isShared func(dir string) bool) {
+		for _, mounts := range template.AllMounts() {
 			for target, m := range mounts {
-				if dirs[m.Host] && writers[m.Host] > 1 && !api.Deref(m.ReadOnly) {
+				if isShared(m.Host) && !api.Deref(m.ReadOnly) {
 					m.Writers = api.WritersNode
 					mounts[target] = m
 				}
 			}
 		}
+	}
+
+	for _, o := range r.module.Objects {
+		switch o := o.(type) {
+		case *api.App:
+			share(o.Spec.PodTemplate, func(dir string) bool { return apps[o][dir] && writers[dir] > 1 })
+		case *api.Job:
+			// It is enough that the job allows it, so the app stays protected from other writers.
+			share(o.Spec.PodTemplate, func(dir string) bool { return writers[dir] > 0 })
+		}
+	}
+}
+
+// releaseHostDirectories lets spread pods move without the files of their host directories, as they do in the input.
+func (r *Result) releaseHostDirectories() {
+	for _, o := range r.module.Objects {
+		app, isApp := o.(*api.App)
+		if !isApp {
+			continue
+		}
+
+		app.Spec.EachRoamingData(func(_, _ string, m api.Mount) {
+			app.Spec.DeletionProtection = new(false)
+
+			r.ReportRisk(RiskData, r.positions[o.Ref()],
+				"pods of %s can move to other nodes without their files in %s: "+
+					"to keep each on its node, replace deletion_protection = false with stateful = {}",
+				Subject(o.Ref().String()), m.Host)
+		})
 	}
 }

@@ -159,6 +159,7 @@ func (r *Result) Finish() error {
 	}
 
 	r.shareHostDirectories()
+	r.releaseHostDirectories()
 	r.protectSecrets()
 	r.preserveTexts()
 	r.declareVariables()

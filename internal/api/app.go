@@ -57,7 +57,7 @@ type AppSpec struct {
 	Update   *Update   `json:"update,omitempty" doc:"How changes are rolled out."`
 
 	Access             *Access `json:"access,omitempty" doc:"Firewall rules: who may connect to the pods (from), and where the pods may connect to (to). If you leave out a list, the namespace's list applies. By default, the pods accept connections from their own namespace and on published ports, and may connect anywhere. A change restarts no pod."`
-	DeletionProtection *bool   `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the app. The volumes that a stateful app has created always outlive the app. These volumes are protected unless you explicitly set this to false. With false, they are deleted when their namespace is deleted. Default for the app itself: false."`
+	DeletionProtection *bool   `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the app. The volumes that a stateful app has created always outlive the app. These volumes are protected unless you explicitly set this to false. With false, they are deleted when their namespace is deleted, and pods may leave the files of their host directories behind. Default for the app itself: false."`
 }
 
 // Desired returns the number of pods that an app should have now: the declared replicas, or

@@ -21,6 +21,7 @@ func (t PodTemplate) WritesData() bool { return t.Writes() != "" || t.WritesHost
 
 // StaysWithHost reports whether the pods of an app must return to the nodes of their host directories. Apps that ask
 // for interchangeable pods on different nodes need not: their directories belong to the nodes, or are network mounts.
+// Admission has users confirm that with deletion_protection = false.
 func (s AppSpec) StaysWithHost() bool {
 	at := Deref(s.Placement)
 	isSpread := s.Stateful == nil && s.MostReplicas() > 1 && cmp.Or(at.OnePer, at.Spread) != ""
@@ -48,6 +49,15 @@ func (s AppSpec) EachHostData(visit func(field, target string, m Mount)) {
 			visit(field, target, m)
 		}
 	})
+}
+
+// EachRoamingData calls visit for each mount of a host directory in which the app would keep data if it did not spread
+// its pods. They move to other nodes without these files.
+func (s AppSpec) EachRoamingData(visit func(field, target string, m Mount)) {
+	if !s.StaysWithHost() {
+		s.Placement = nil
+		s.EachHostData(visit)
+	}
 }
 
 // KeepsHostNode reports whether a changed app stays on the node of its host directories. It leaves a node that was

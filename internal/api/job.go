@@ -138,7 +138,7 @@ func (s JobSpec) Validate() error {
 	// node stays valid, so that an app and its job can have the same mounts.
 	s.EachMount(func(field, _ string, m Mount) {
 		if m.Writers == WritersPod {
-			errs.Addf(field+".writers", "pod is only for apps, because nothing keeps other writers from the host "+
+			errs.Addf(field+".writers", "pod is only for apps, because nothing keeps other jobs from the host "+
 				"directory of a job: remove writers, or mount a volume, which has one writer at a time")
 		}
 	})

@@ -494,6 +494,51 @@ func TestOnlyANativeSidecarHoldsTheMainContainerBack(t *testing.T) {
 	}
 }
 
+func TestHostDirectoriesKeepTheirWritersAndTheirSpread(t *testing.T) {
+	const pod = `
+      volumes: [{name: data, hostPath: {path: /srv/%s}}]
+      containers: [{name: main, image: main, volumeMounts: [{name: data, mountPath: /data}]}]
+`
+
+	printed, findings, err := translate(t, fmt.Sprintf(`
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: wiki}
+spec:
+  template:
+    spec:`+pod+`---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: migrate}
+spec:
+  template:
+    spec:`+pod+`---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: cache}
+spec:
+  replicas: 2
+  template:
+    metadata: {labels: {app: cache}}
+    spec:
+      topologySpreadConstraints:
+        - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, labelSelector: {matchLabels: {app: cache}}}`+pod,
+		"wiki", "wiki", "cache"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, want := range []string{`writers = "node"`, "deletion_protection = false"} {
+		if strings.Count(strings.Join(strings.Fields(printed), " "), want) != 1 {
+			t.Errorf("want %s once, got:\n%s", want, printed)
+		}
+	}
+
+	if want := "DATA: pods of app/cache can move"; !strings.Contains(findings, want) {
+		t.Errorf("got the findings:\n%swant %q", findings, want)
+	}
+}
+
 func TestEachContainerGetsTheHostAliases(t *testing.T) {
 	template, _ := importPod(t, webPod+"  - {name: b, image: b}\n  initContainers: [{name: c, image: c}]\n"+
 		"  hostAliases: [{ip: 10.0.0.7, hostnames: [mail, smtp]}, {ip: '::1', hostnames: [self]}]")

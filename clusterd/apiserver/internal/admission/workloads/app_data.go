@@ -41,12 +41,13 @@ func checkData(t *admission.Txn, old, o *state.Object, app *api.App) error {
 		unmounted,
 		leftNodes,
 		findSharingReplicas(stored, app),
+		findRoamingData(stored, app),
 	)
 	if len(errs) > 0 {
 		return state.Invalid(app.Ref(), errs[:min(len(errs), api.MaxErrors)])
 	}
 
-	return checkOtherHostWriters(t, stored, app)
+	return checkOtherHostWriters(t, app.Ref(), stored, app)
 }
 
 // warnAboutData adds warnings if the pods of an app may miss their data after a write, or after a restore.

@@ -15,16 +15,20 @@ import (
 // A host directory has the rules of a local volume: one writer, and no app leaves it by accident. It has no object, so
 // the mount says who may write, and the app stands in for its protection.
 
-// hostWriterGuard is a key that the admission of each app with data in a host directory writes. Of two concurrent
-// ones, one therefore conflicts and is checked again.
+// hostWriterGuard is a key that the admission of each app or job with data in a host directory writes. Of two
+// concurrent ones, one therefore conflicts and is checked again.
 const hostWriterGuard = state.GuardPrefix + "host-writers"
 
 // protectsHostData reports whether the pods of an app have had host directories that no user has given up.
 func protectsHostData(t *admission.Txn, app *api.App) bool {
-	isDisposable := app.Spec.DeletionProtection != nil && !*app.Spec.DeletionProtection
 	hasNode := slices.ContainsFunc(app.Status.Rollout.HostNodes, func(name string) bool { return name != "" })
 
-	return hasNode && !isDisposable && !app.Meta.IsUnprotected(t.Now)
+	return hasNode && !isDisposable(app) && !app.Meta.IsUnprotected(t.Now)
+}
+
+// isDisposable reports whether the user has declared that an app may lose its data.
+func isDisposable(app *api.App) bool {
+	return app.Spec.DeletionProtection != nil && !*app.Spec.DeletionProtection
 }
 
 // findLeftHostNodes returns an error for each node whose host directories the app would leave. old may be nil.
@@ -104,7 +108,7 @@ func (m hostMount) formatSharingAdvice() string {
 	m.Writers = api.WritersNode
 
 	return "If the programs can share the directory, set this element of mounts:" +
-		formatLines(formatMount(m.target, m.Mount)) + "If this app only reads, set read_only = true instead."
+		formatLines(formatMount(m.target, m.Mount)) + "If this one only reads, set read_only = true instead."
 }
 
 // findSharingReplicas returns an error for each host directory to which several pods of the app would begin to write.
@@ -132,10 +136,46 @@ func findSharingReplicas(stored, app *api.App) (errs api.Errors) {
 	return errs
 }
 
-// checkOtherHostWriters refuses an app that would begin to write to the host directory of another app, in any
-// namespace. It is enough that one of the two allows that, so the order of their creation does not matter. An app that
+// findRoamingData returns an error for each host directory whose pods would begin to move between nodes without their
+// files. stored may be nil.
+func findRoamingData(stored, app *api.App) (errs api.Errors) {
+	listRoaming := func(app *api.App) map[string]string {
+		fields := map[string]string{} // by directory
+		if app != nil && !isDisposable(app) {
+			app.Effective.EachRoamingData(func(field, _ string, m api.Mount) { fields[m.Host] = field })
+		}
+
+		return fields
+	}
+
+	before, after := listRoaming(stored), listRoaming(app)
+
+	for _, dir := range slices.Sorted(maps.Keys(after)) {
+		if before[dir] == "" {
+			errs.Addf("spec."+after[dir], "with placement.spread or one_per, a pod can move to another node without "+
+				"its files in host directory %s. To keep each pod on its node, add:%s"+
+				"If all nodes mount the same share there, or the files may be lost, add:%s"+
+				"If this app only reads, set read_only = true instead.",
+				dir, formatLines("stateful = {}"), formatLines("deletion_protection = false"))
+		}
+	}
+
+	return errs
+}
+
+// asHostWriter returns an app that has the host directories and the nodes of a job's pods, or nil for a nil job.
+func asHostWriter(job *api.Job) *api.App {
+	if job == nil {
+		return nil
+	}
+
+	return &api.App{Effective: api.AppSpec{PodTemplate: job.Effective.PodTemplate}}
+}
+
+// checkOtherHostWriters refuses the app or job ref if it would begin to write to the host directory of another one, in
+// any namespace. It is enough that one of the two allows that, so the order of their creation does not matter. One that
 // is being deleted counts, because its pods may still run. stored may be nil.
-func checkOtherHostWriters(t *admission.Txn, stored, app *api.App) (err error) {
+func checkOtherHostWriters(t *admission.Txn, ref api.Ref, stored, app *api.App) (err error) {
 	before, after := listExclusiveHosts(stored), listExclusiveHosts(app)
 	if len(after) == 0 {
 		return nil
@@ -148,38 +188,43 @@ func checkOtherHostWriters(t *admission.Txn, stored, app *api.App) (err error) {
 	next := *app
 	next.Status = api.Deref(stored).Status
 
-	t.Snapshot().Each(state.Apps.Prefix(""), "", func(o *state.Object) bool {
-		if o.Ref() == app.Ref() {
-			return true
-		}
-
-		other := state.View[*api.App](o)
-
+	check := func(otherRef api.Ref, other *api.App) bool {
 		for _, dir := range slices.Sorted(maps.Keys(listExclusiveHosts(other))) {
 			mount, isWritten := after[dir]
 			_, wasWritten := before[dir]
 			isOldFault := wasWritten && mayShareNode(nodes, stored, other)
 
 			if isWritten && !isOldFault && mayShareNode(nodes, &next, other) {
-				err = newHostWriterError(t, app, other, mount)
+				err = newHostWriterError(t, ref, otherRef, mount)
 				return false
 			}
 		}
 
 		return true
+	}
+
+	t.Snapshot().Each(state.Apps.Prefix(""), "", func(o *state.Object) bool {
+		return o.Ref() == ref || check(o.Ref(), state.View[*api.App](o))
 	})
+
+	// Jobs may share a directory with each other: one often writes the files that the next one processes.
+	if err == nil && ref.Kind == api.Apps.Name {
+		t.Snapshot().Each(state.Jobs.Prefix(""), "", func(o *state.Object) bool {
+			return check(o.Ref(), asHostWriter(state.View[*api.Job](o)))
+		})
+	}
 
 	return err
 }
 
-func newHostWriterError(t *admission.Txn, app, other *api.App, mount hostMount) error {
-	writer, blocker := "an app of another namespace", api.Ref{}
-	if other.Meta.Namespace == app.Meta.Namespace || auth.CanRead(t.By, other.Ref()) {
-		writer, blocker = other.Ref().String(), other.Ref()
+func newHostWriterError(t *admission.Txn, ref, other api.Ref, mount hostMount) error {
+	writer, blocker := "an app or job of another namespace", api.Ref{}
+	if other.Namespace == ref.Namespace || auth.CanRead(t.By, other) {
+		writer, blocker = other.String(), other
 	}
 
-	e := state.InvalidField(app.Ref(), "spec."+mount.field, "host directory %s already has a writer: %s. "+
-		"Two databases on one directory damage it, so give each app its own. %s",
+	e := state.InvalidField(ref, "spec."+mount.field, "host directory %s already has a writer: %s. "+
+		"Two databases on one directory damage it, so give each its own. %s",
 		mount.Host, writer, mount.formatSharingAdvice())
 
 	// With a blocker the plan would only warn, and apply would fail after it has deleted the replaced app.

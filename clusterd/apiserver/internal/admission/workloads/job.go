@@ -80,7 +80,17 @@ func admitJob(t *admission.Txn, old, o *state.Object, in *admission.Write) error
 		}
 	}
 
-	return admission.CheckWorkloadPolicy(t, job.Ref(), job.Effective.PodTemplate, job.Spec.Access)
+	err = admission.CheckWorkloadPolicy(t, job.Ref(), job.Effective.PodTemplate, job.Spec.Access)
+	if err := t.PostponeBlocked(err); err != nil {
+		return err
+	}
+
+	// The plan of a replacement must fail for all that the create would fail for.
+	if t.Replaced != nil {
+		previous = nil
+	}
+
+	return checkOtherHostWriters(t, job.Ref(), asHostWriter(previous), asHostWriter(job))
 }
 
 // checkJobStatus refuses the request for a run in a paused namespace.
