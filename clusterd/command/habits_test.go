@@ -78,7 +78,7 @@ func TestHabits(t *testing.T) {
 
 func TestHabitsShowNoChangeInPlaceOfADryRun(t *testing.T) {
 	for _, line := range []string{
-		"delete app web --dry-run", "delete deployment web --dry-run=client -o yaml", "delete deployment web --dryrun",
+		"delete app web --dry-run=client", "delete deploy web --dry-run -o yaml", "delete deployment web --dryrun",
 		"scale deploy/web --replicas=0 --dry-run=server", "rollout restart deploy/web --dry-run",
 		"docker compose --dry-run stop web", "rm web --dry-run", "cordon w1 --dry-run=client",
 	} {
