@@ -50,8 +50,8 @@ func (r *Result) ListUnmountedVolumes(c api.Container) []string {
 	return c.ListUnmounted(declared)
 }
 
-// shareHostDirectories allows several writers in the host directories that have several in the input.
-func (r *Result) shareHostDirectories() {
+// adaptHostDirectories allows what the input does with host directories, such as several writers.
+func (r *Result) adaptHostDirectories() {
 	writers := map[string]int{} // by directory
 	apps := map[*api.App]map[string]bool{}
 
@@ -88,6 +88,7 @@ func (r *Result) shareHostDirectories() {
 		switch o := o.(type) {
 		case *api.App:
 			share(o.Spec.PodTemplate, func(dir string) bool { return apps[o][dir] && writers[dir] > 1 })
+			r.releaseHostDirectories(o)
 		case *api.Job:
 			// It is enough that the job allows it, so the app stays protected from other writers.
 			share(o.Spec.PodTemplate, func(dir string) bool { return writers[dir] > 0 })
@@ -96,20 +97,12 @@ func (r *Result) shareHostDirectories() {
 }
 
 // releaseHostDirectories lets spread pods move without the files of their host directories, as they do in the input.
-func (r *Result) releaseHostDirectories() {
-	for _, o := range r.module.Objects {
-		app, isApp := o.(*api.App)
-		if !isApp {
-			continue
-		}
+func (r *Result) releaseHostDirectories(app *api.App) {
+	app.Spec.EachRoamingData(func(_, _ string, m api.Mount) {
+		app.Spec.DeletionProtection = new(false)
 
-		app.Spec.EachRoamingData(func(_, _ string, m api.Mount) {
-			app.Spec.DeletionProtection = new(false)
-
-			r.ReportRisk(RiskData, r.positions[o.Ref()],
-				"pods of %s can move to other nodes without their files in %s: "+
-					"to keep each on its node, replace deletion_protection = false with stateful = {}",
-				Subject(o.Ref().String()), m.Host)
-		})
-	}
+		r.ReportRisk(RiskData, r.positions[app.Ref()], "pods of %s can move to other nodes without their files in %s: "+
+			"to keep each on its node, replace deletion_protection = false with stateful = {}",
+			Subject(app.Ref().String()), m.Host)
+	})
 }

@@ -158,8 +158,7 @@ func (r *Result) Finish() error {
 		return err
 	}
 
-	r.shareHostDirectories()
-	r.releaseHostDirectories()
+	r.adaptHostDirectories()
 	r.protectSecrets()
 	r.preserveTexts()
 	r.declareVariables()
