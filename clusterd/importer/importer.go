@@ -158,7 +158,7 @@ func (r *Result) Finish() error {
 		return err
 	}
 
-	r.shareHostDirectories()
+	r.adaptHostDirectories()
 	r.protectSecrets()
 	r.preserveTexts()
 	r.declareVariables()
