@@ -42,6 +42,7 @@ func (c commands) newExecCommand() *cobra.Command {
 
 At a terminal, exec without a command opens a shell: bash if the image has it, or else sh.
 A shell without arguments, as in -- sh, also gets your terminal. Other commands need -it.
+With -i and input from a file or pipe, the command gets no terminal, even with -t.
 
 The exit code is that of the command. When the command ends, its background
 processes keep running. When you interrupt it or the connection breaks, all its
@@ -77,10 +78,7 @@ container controls your terminal, as with ssh: use these only for containers tha
 			if len(p.args) == 0 && p.image != "" {
 				p.args = []string{"sh"}
 				p.stdin = true
-
-				if !cmd.Flags().Changed("tty") {
-					_, p.tty = c.findTerminal()
-				}
+				p.tty = p.tty || !cmd.Flags().Changed("tty")
 			}
 
 			if c.IsInteractive() {
@@ -140,6 +138,11 @@ func Attach(ctx context.Context, env *cli.Env, pod string, stdin, tty bool) erro
 
 // run runs a program in a container and returns when it has ended.
 func (c commands) run(ctx context.Context, p program) error {
+	// A terminal would echo piped input, change its bytes, and hang up at its end before the program has read all of it.
+	if _, isTerminal := c.findTerminal(); p.stdin && !isTerminal {
+		p.tty = false
+	}
+
 	exit, err := c.converse(ctx, p)
 	if err != nil {
 		return err

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
-	"golang.org/x/term"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
@@ -245,12 +244,6 @@ func describeFailedStart(pod *api.Pod) error {
 
 // attach runs the command of a pod that has started.
 func (c commands) attach(ctx context.Context, cl *client.Client, pod *api.Pod, opts oneOffOptions) error {
-	// A terminal would echo piped input, and never pass its end on.
-	in, isFile := c.In.(*os.File)
-	if isTerminal := isFile && term.IsTerminal(int(in.Fd())); opts.stdin && !isTerminal {
-		opts.tty = false
-	}
-
 	err := stream.Attach(ctx, c.Env, pod.Meta.Name, opts.stdin, opts.tty)
 	if err == nil || ctx.Err() != nil {
 		return err
