@@ -29,10 +29,18 @@ type ServiceSink interface {
 // Services is the copy of all services and their endpoints. Unlike a Mirror, it passes on single events,
 // so the cost of a change does not depend on the number of services.
 type Services struct {
-	changes *stream.Subscription
-	journal *statefile.Journal[savedService]
-	log     hclog.Logger
-	sinks   []ServiceSink
+	// Avoidance must be set before Run. Without a Probe, no node is avoided.
+	Avoidance Avoidance
+
+	hasServer func() bool
+	changes   *stream.Subscription
+	journal   *statefile.Journal[savedService]
+	log       hclog.Logger
+	sinks     []ServiceSink
+
+	passing sync.Mutex                // held while current or these fields change, and while the sinks are called
+	silent  map[string]bool           // nodes
+	avoided map[string]*api.Endpoints // what the sinks of Avoidance have instead of entries of current
 
 	mu      sync.Mutex // the saver reads current
 	current map[string]savedService
@@ -47,18 +55,30 @@ type savedService struct {
 // NewServices returns the copy of the services that is saved in dir. Run passes it to the sinks.
 func NewServices(from *stream.Stream, dir string, log hclog.Logger, sinks ...ServiceSink) *Services {
 	return &Services{
-		changes: from.Subscribe(nodestream.Services, nodestream.Endpoints),
-		journal: newJournal[savedService](dir, nodestream.Services),
-		log:     log.With("kind", api.Services.Plural),
-		sinks:   sinks,
-		current: map[string]savedService{},
+		hasServer: from.IsConnected,
+		changes:   from.Subscribe(nodestream.Services, nodestream.Endpoints),
+		journal:   newJournal[savedService](dir, nodestream.Services),
+		log:       log.With("kind", api.Services.Plural),
+		sinks:     sinks,
+		current:   map[string]savedService{},
 	}
 }
 
 // Run passes the saved services to the sinks, and then every change, until ctx ends.
 func (s *Services) Run(ctx context.Context) error {
 	if saved := readSaved(s.journal, s.log); saved != nil {
+		s.current = saved
 		s.resetSinks(saved, 0)
+	}
+
+	if s.Avoidance.Probe != nil {
+		s.silent, _, _ = statefile.Read[map[string]bool](s.Avoidance.Path) // otherwise the probes find them again
+		s.passAvoided()
+
+		var probes sync.WaitGroup
+		defer probes.Wait()
+
+		probes.Go(func() { s.probeNodes(ctx) })
 	}
 
 	saver := statefile.StartJournalSaver(s.journal, busySaveInterval, s.log)
@@ -66,11 +86,14 @@ func (s *Services) Run(ctx context.Context) error {
 
 	// When the stream breaks, RequestFlush saves at once: a node that restarts without a server has only the file.
 	s.changes.Follow(ctx, func(b *stream.Batch) {
+		s.passing.Lock()
+		defer s.passing.Unlock()
+		defer s.passAvoided()
+
 		s.updateCurrent(b)
 		saver.Save(s.copyCurrent)
 
 		if b.IsComplete {
-			// This read needs no lock, because only this goroutine changes s.current.
 			s.resetSinks(s.current, b.Revision)
 			return
 		}

@@ -7,8 +7,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/vishvananda/netns"
@@ -54,6 +56,27 @@ func (n *Network) Probe(ctx context.Context, addresses []netip.Addr) (map[netip.
 // ProbeBriefly is Probe with half the timeout, to confirm other evidence while clients wait.
 func (n *Network) ProbeBriefly(ctx context.Context, addresses []netip.Addr) (map[netip.Addr]bool, error) {
 	return n.probeWithin(ctx, addresses, probeTimeout/2)
+}
+
+// FindSilent reports for nodes whether this node's pods cannot reach theirs. It leaves out the nodes to which it has no
+// route, such as this one.
+func (n *Network) FindSilent(ctx context.Context, nodes []string) (map[string]bool, error) {
+	names := map[netip.Addr]string{}
+
+	for _, p := range api.Deref(n.peers.Load()) {
+		if slices.Contains(nodes, p.name) {
+			names[api.ProbeAddress(p.Subnet)] = p.name
+		}
+	}
+
+	reached, err := n.Probe(ctx, slices.Collect(maps.Keys(names)))
+
+	isSilent := map[string]bool{}
+	for address, name := range names {
+		isSilent[name] = !reached[address]
+	}
+
+	return isSilent, err
 }
 
 func (n *Network) probeWithin(

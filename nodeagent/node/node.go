@@ -144,6 +144,11 @@ func (n *Node) Run(ctx context.Context) error {
 	// acknowledgement to the servers holds for both.
 	services := mirror.NewServices(n.stream, n.cfg.DataDir, n.log,
 		&n.podServices, n.resolver, n.proxy, n.roles, n.announcer, n.edge)
+	services.Avoidance = mirror.Avoidance{
+		Probe: n.network.FindSilent,
+		Sinks: []mirror.ServiceSink{n.resolver, n.proxy}, // the edge probes by itself
+		Path:  n.cfg.runPath("silent-nodes.json"),
+	}
 
 	domains := n.stream.Subscribe(nodestream.Domains)
 	followDomains := func(ctx context.Context) error {

@@ -54,6 +54,7 @@ type Stream struct {
 	topics        map[string]nodestream.Topic // those with a subscriber, by name
 	subscriptions []*Subscription
 	revision      int64 // of the last batch; 0 if the node has to list
+	isConnected   atomic.Bool
 
 	unknown     map[string]string // for each object with an unknown field, by its reference: a sentence about it
 	description atomic.Value      // string: the first sentence in unknown
@@ -98,6 +99,9 @@ func (s *Stream) Run(ctx context.Context) error {
 	return nil
 }
 
+// IsConnected reports whether a server sends the objects. One without a quorum does not.
+func (s *Stream) IsConnected() bool { return s.isConnected.Load() }
+
 // follow watches until the first error. It lists first if it cannot resume.
 func (s *Stream) follow(ctx context.Context) error {
 	if s.revision != 0 {
@@ -139,6 +143,9 @@ func (s *Stream) read(ctx context.Context) error {
 		return err
 	}
 	defer resp.Body.Close()
+
+	s.isConnected.Store(true)
+	defer s.isConnected.Store(false)
 
 	lines := bufio.NewScanner(resp.Body)
 	lines.Buffer(make([]byte, minLineBuffer), maxLineBuffer)

@@ -492,6 +492,47 @@ func TestKernelRulesAreNewerThanSavedServices(t *testing.T) {
 	}
 }
 
+// A node falls silent after a restart of the agent without a server. The disk has older pods of the other services.
+func TestChangeWithoutServerKeepsOtherInheritedRules(t *testing.T) {
+	dns := Frontend{netip.MustParseAddr("10.96.0.10"), UDP, 53}
+	outdated := Frontend{netip.MustParseAddr("10.96.0.11"), UDP, 53}
+	unsaved := Frontend{netip.MustParseAddr("10.96.0.12"), UDP, 53}
+
+	primary := dnsService()
+	primary.Meta.Name = "primary"
+	primary.Effective.IP = outdated.IP.String()
+
+	formerPrimary := dnsEndpoints(pod1)
+	formerPrimary.Spec.Service = "primary"
+
+	left := planner{}.planService(dnsService(), []*api.Endpoints{dnsEndpoints(pod1, gone)}, nil)
+	left[outdated] = Balance{Slots: slices.Repeat([]netip.AddrPort{pod2}, 12)}
+	left[unsaved] = left[outdated]
+
+	k := &fakeKernel{hasTable: true, left: left, sets: elementsOf(contents(left, testNode.ranges))}
+	loop(t, k, func(p *Proxy, applied *[]int64) {
+		p.Reset([]*api.Service{dnsService(), primary}, []*api.Endpoints{dnsEndpoints(pod1, gone), formerPrimary}, 0)
+		p.Endpoints(put(dnsEndpoints(pod1), 0))
+		pass(p, time.Second)
+
+		rules := p.copyRules()
+		if rules[dns].hasPod(gone) || !rules[dns].hasPod(pod1) || !slices.Equal(k.swept, []bool{true}) {
+			t.Errorf("got %s and the sweeps %v, want only %s, and no flow to %s", rules[dns], k.swept, pod1, gone)
+		}
+
+		if !rules[outdated].equal(left[outdated]) || !rules[unsaved].equal(left[unsaved]) || len(*applied) > 0 {
+			t.Errorf("got the revisions %v and\n%swant none, and the other rules as before", *applied, rules)
+		}
+
+		p.Reset([]*api.Service{dnsService()}, nil, 7)
+		synctest.Wait()
+
+		if rules := p.copyRules(); len(rules) != 1 {
+			t.Errorf("with a server: got\n%swant only the frontend of its service", rules)
+		}
+	})
+}
+
 func TestSeveralFrontendsNeedOneSweep(t *testing.T) {
 	service := dnsService()
 	service.Effective.Ports["tcp"] = api.ServicePort{Port: 53, Protocol: "tcp"}

@@ -58,6 +58,27 @@ func (p *Proxy) takePlans() []servicePlan {
 	return plans
 }
 
+// takePlansOverInherited is takePlans for services from disk, which may be older than the inherited rules, and name a
+// former primary. So only the services that have changed since get new rules.
+func (p *Proxy) takePlansOverInherited() []servicePlan {
+	hasChanged := maps.Clone(p.dirty)
+	plans := p.takePlans()
+	unsaved := maps.Clone(p.inherited)
+
+	for _, plan := range plans {
+		for f := range plan.want {
+			delete(unsaved, f)
+
+			if !hasChanged[plan.ref] {
+				plan.want[f] = p.inherited[f]
+			}
+		}
+	}
+
+	// No service has this reference, so the next Reset releases these frontends.
+	return append(plans, servicePlan{ref: api.Ref{}, want: unsaved})
+}
+
 // servicePlan has the frontends that one service should have.
 type servicePlan struct {
 	ref     api.Ref

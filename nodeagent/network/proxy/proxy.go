@@ -69,7 +69,7 @@ type Config struct {
 //
 // Nothing is programmed before the first Reset. After that, the kernel's table is in one of three states:
 //   - Inherited (inheritedActive): it has the rules of the previous agent. They stay until a server has sent the
-//     services, or another program damages them.
+//     services, a service changes, or another program damages them.
 //   - Outdated (neither flag): the next call of program replaces the whole table, which makes it current.
 //   - Current (ready): program sends only differences. An error, new settings or damage make the table outdated.
 type Proxy struct {
@@ -385,13 +385,24 @@ func (p *Proxy) takeWork() (work pendingWork, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	// Without a server, a service changes only if a node with its pods falls silent, or is back.
 	prefersInherited := p.revision == 0 && p.inheritedActive
-	if !p.known || prefersInherited {
+	isInheritedCurrent := prefersInherited && len(p.dirty) == 0
+
+	if !p.known || isInheritedCurrent {
 		return pendingWork{}, false
 	}
 
+	var plans []servicePlan
+
+	if prefersInherited {
+		plans = p.takePlansOverInherited()
+	} else {
+		plans = p.takePlans()
+	}
+
 	work = pendingWork{
-		plans:    p.takePlans(),
+		plans:    plans,
 		settings: p.settings,
 		revision: p.revision,
 		mustAck:  p.mustAck,
