@@ -230,18 +230,14 @@ func testImages(t *testing.T) {
 		return strings.TrimSpace(r.out), r.err
 	}
 
-	shared, progress := load("one")
+	shared, progress := load("one", "--all-namespaces")
 	if !strings.Contains(progress, "for all namespaces: 0 of 2 layers") {
 		t.Errorf("first load: got %q, want all layers for all namespaces", progress)
 	}
 
-	_, progress = load("two", "-n", "default")
+	_, progress = load("two") // as an admin, who could share it
 	if !regexp.MustCompile(`(?s)namespace default: 1 of 2 layers.*sent \dKi\n`).MatchString(progress) {
 		t.Errorf("second load: got %q, want one small layer for the namespace", progress)
-	}
-
-	if _, progress := load("two"); !strings.Contains(progress, "for namespace default") {
-		t.Errorf("load of a name that the namespace has: got %q, want it for that namespace", progress)
 	}
 
 	eventuallyPrints(t, []string{api.ShortImage(shared), "w1,w2", "unused"}, "image", "list")
@@ -267,6 +263,12 @@ func testOneOff(t *testing.T) {
 	r = clusterd("", "job", "run", "web", "--", "/toolbox", "oom")
 	if r.code != 137 || !strings.Contains(r.err, "more --memory") {
 		t.Errorf("got %+v, want code 137 and the way out", r)
+	}
+
+	// With a terminal, the error output would be a part of the output.
+	r = clusterd("input", "exec", "-it", "app/web", "--", "/toolbox", "cat", "warn=late")
+	if r.code != 0 || r.out != "input" || !strings.Contains(r.err, "late") {
+		t.Errorf("exec -it with piped input: got %+v, want the input, and the error output apart from it", r)
 	}
 
 	detached := strings.Fields(ok(t, "job", "run", "app/web", "--no-wait", "--", "sleep", "100"))[0]

@@ -68,7 +68,7 @@ start_real() {
 	eval "$env"
 
 	say "Loading the images onto every node"
-	quietly "$clusterd" image load "$root/.cache/images/nginx-1.0.tar" "$root/.cache/images/nginx-2.0.tar"
+	quietly "$clusterd" image load --all-namespaces "$root/.cache/images/nginx-1.0.tar" "$root/.cache/images/nginx-2.0.tar"
 
 	say "Running ${TERRAFORM##*/} apply in examples/nginx"
 	quietly "$TERRAFORM" init -input=false $color

@@ -65,11 +65,6 @@ func (c *Cluster) Namespace() string {
 	return cmp.Or(c.namespace, os.Getenv("CLUSTERD_NAMESPACE"), api.DefaultNamespace)
 }
 
-// HasNamespace reports whether the user has selected a namespace.
-func (c *Cluster) HasNamespace() bool {
-	return cmp.Or(c.namespace, os.Getenv("CLUSTERD_NAMESPACE")) != ""
-}
-
 // NamespaceFlag returns the value of --namespace; empty if it is not set.
 func (c *Cluster) NamespaceFlag() string { return c.namespace }
 

@@ -169,15 +169,14 @@ job needs, also for a rollback, is not removed. Nodes delete their copies within
   clusterd image rm nginx:1.27 --all-namespaces`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			// Without prefersAll (false), there is exactly one scope.
-			scopes, err := c.chooseImageScopes(isForAll, false)
+			scope, err := c.readScope(isForAll)
 			if err != nil {
 				return err
 			}
 
 			for _, ref := range args {
 				query := url.Values{"reference": {ref}}
-				if err := cl.Call(ctx, http.MethodDelete, imagesPath(scopes[0]), query, nil, nil); err != nil {
+				if err := cl.Call(ctx, http.MethodDelete, imagesPath(scope), query, nil, nil); err != nil {
 					return fmt.Errorf("remove %s: %w", ref, err)
 				}
 
@@ -192,19 +191,16 @@ job needs, also for a rollback, is not removed. Nodes delete their copies within
 	return cmd
 }
 
-// chooseImageScopes returns the namespaces whose images a command tries to change, in order. "" stands for the images
-// of all namespaces. With prefersAll, those come first unless the user has selected a namespace.
-func (c commands) chooseImageScopes(isForAll, prefersAll bool) ([]string, error) {
+// readScope returns the namespace whose images a command changes. "" stands for the images of all namespaces.
+func (c commands) readScope(isForAll bool) (string, error) {
 	switch {
 	case isForAll && c.Cluster.NamespaceFlag() != "":
-		return nil, cli.Usagef("--all-namespaces and --namespace exclude each other: leave out one")
+		return "", cli.Usagef("--all-namespaces and --namespace exclude each other: leave out one")
 	case isForAll:
-		return []string{""}, nil
-	case prefersAll && !c.Cluster.HasNamespace():
-		return []string{"", c.Cluster.Namespace()}, nil
+		return "", nil
 	}
 
-	return []string{c.Cluster.Namespace()}, nil
+	return c.Cluster.Namespace(), nil
 }
 
 func imagesPath(scope string) string { return client.Path(api.Images.Info(), scope, "") }

@@ -13,7 +13,6 @@ import (
 	"os"
 	"os/exec"
 	"path"
-	"slices"
 	"strings"
 	"time"
 
@@ -41,15 +40,14 @@ With --from-docker, the arguments are names of images that the program docker ha
 Otherwise they are tar files from docker save or podman save, which may be compressed with
 gzip, or OCI image layouts, as directories or tar files.
 
-If an admin loads a file and selects no namespace, the image is for all namespaces, unless
-the default namespace has its own image of that name.`,
+Only the namespace can use the images. With --all-namespaces, every namespace can run them,
+and so read their files.`,
 		Example: `  clusterd image load --from-docker web
   clusterd set image app/web "$(clusterd image load --from-docker web)"
   clusterd image load nginx.tar --all-namespaces`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: c.RunWithClient(func(ctx context.Context, cl *client.Client, args []string) error {
-			// Only files are loaded for all namespaces by default, as the help says.
-			scopes, err := c.chooseImageScopes(isForAll, !isFromDocker)
+			scope, err := c.readScope(isForAll)
 			if err != nil {
 				return err
 			}
@@ -60,7 +58,7 @@ the default namespace has its own image of that name.`,
 			}
 
 			for _, name := range args {
-				if err := c.loadArchive(ctx, cl, scopes, name, open); err != nil {
+				if err := c.loadArchive(ctx, cl, scope, name, open); err != nil {
 					return fmt.Errorf("load %s: %w", name, err)
 				}
 			}
@@ -200,7 +198,7 @@ func addDefaultTag(image string) string {
 
 // loadArchive loads each image of an archive.
 func (c commands) loadArchive(
-	ctx context.Context, cl *client.Client, scopes []string, name string,
+	ctx context.Context, cl *client.Client, scope, name string,
 	open func(context.Context, string) (archiveFile, error),
 ) error {
 	archive, err := open(ctx, name)
@@ -221,7 +219,7 @@ func (c commands) loadArchive(
 	}
 
 	for _, image := range images {
-		if err := c.loadImage(ctx, cl, scopes, image); err != nil {
+		if err := c.loadImage(ctx, cl, scope, image); err != nil {
 			return err
 		}
 	}
@@ -229,39 +227,12 @@ func (c commands) loadArchive(
 	return nil
 }
 
-// loadImage uploads the layers of an image that the first permitted scope lacks. scopes are the namespaces to try, in
-// order. "" stands for the images that all namespaces share.
-func (c commands) loadImage(ctx context.Context, cl *client.Client, scopes []string, image *imagearchive.Image) error {
-	var namespace string
+// loadImage uploads the layers of an image that a namespace lacks. "" stands for the images that all namespaces share.
+func (c commands) loadImage(ctx context.Context, cl *client.Client, namespace string, image *imagearchive.Image) error {
 	var answer api.ImageOfferAnswer
-	var err error
-
-	// Two scopes are "" and the user's namespace. If that namespace has its own image of this name, load it there,
-	// because the own image would hide a shared one.
-	if len(scopes) > 1 {
-		// The list only helps to choose the scope, so a user who may not read it can still try to load.
-		usable, err := cl.ListUsableImages(ctx, scopes[1])
-		if err != nil && !api.Is(err, api.Denied) {
-			return err
-		}
-
-		isOwn := func(i *api.Image) bool { return !i.Spec.Shared && i.Spec.Repository == image.Spec.Repository }
-		if slices.ContainsFunc(usable, isOwn) {
-			scopes = scopes[1:]
-		}
-	}
 
 	offer := api.ImageOffer{Architectures: image.Spec.Architectures, Layers: image.Spec.Layers}
-
-	// After the loop, namespace is the first scope that has not denied the user, and answer has its present layers.
-	for _, namespace = range scopes {
-		err = cl.Call(ctx, http.MethodPost, imagesPath(namespace)+"/offer", nil, offer, &answer)
-		if !api.Is(err, api.Denied) {
-			break
-		}
-	}
-
-	if err != nil {
+	if err := cl.Call(ctx, http.MethodPost, imagesPath(namespace)+"/offer", nil, offer, &answer); err != nil {
 		return err
 	}
 
@@ -290,7 +261,7 @@ func (c commands) loadImage(ctx context.Context, cl *client.Client, scopes []str
 
 	if len(result.Outdated) > 0 {
 		fmt.Fprintf(stderr, "These keep an older digest of the tag: %s\n"+
-			"To deploy the new one, use the data source clusterd_image, or run: clusterd restart <app> --pull\n",
+			"To deploy the new one, run terraform apply, or: clusterd restart <app> --pull\n",
 			strings.Join(result.Outdated, ", "))
 	}
 

@@ -86,7 +86,7 @@ func (c *cluster) loadAs(t *testing.T, tag, name string) {
 		t.Fatal(err)
 	}
 
-	c.must(t, "image", "load", path)
+	c.must(t, "image", "load", "-A", path)
 }
 
 // TestFirstApp executes the guides "First app" and "A shop", which continues it, in an empty

@@ -19,7 +19,7 @@ func (c *cluster) loadImages(t testing.TB, names ...string) {
 	testkit.Require(t, testkit.Image(names...))
 
 	for _, name := range names {
-		c.must(t, "image", "load", testkit.ImagePath(name))
+		c.must(t, "image", "load", "-A", testkit.ImagePath(name))
 	}
 }
 

@@ -383,7 +383,7 @@ func (c *haCluster) updatePostgres(t testing.TB) (switchovers int) {
 // updateImage changes between two names of the image, which updates etcd and then PostgreSQL.
 func (c *haCluster) updateImage(t *testing.T) {
 	if c.settings.image == initialImageRef {
-		c.settings.image = strings.TrimSpace(c.must(t, "image", "load", testkit.ImagePath(haImage)))
+		c.settings.image = strings.TrimSpace(c.must(t, "image", "load", "-A", testkit.ImagePath(haImage)))
 	} else {
 		c.settings.image = initialImageRef
 	}

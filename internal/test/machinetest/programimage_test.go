@@ -67,5 +67,5 @@ func (c *cluster) loadProgram(t *testing.T, reference, program string) {
 
 	archive := filepath.Join(t.TempDir(), "image.tar")
 	failOn(t, tarball.WriteToFile(archive, tag, image))
-	c.must(t, "image", "load", archive)
+	c.must(t, "image", "load", "-A", archive)
 }

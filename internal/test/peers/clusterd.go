@@ -101,7 +101,7 @@ func (c *clusterdCluster) join(ctx context.Context, m *machine, args ...string) 
 }
 
 func (c *clusterdCluster) loadImages(ctx context.Context) error {
-	args := append([]string{"image", "load"}, c.listImageArchives()...)
+	args := append([]string{"image", "load", "-A"}, c.listImageArchives()...)
 
 	cmd := exec.CommandContext(ctx, filepath.Join(c.bin, "clusterd"), args...)
 	cmd.Env = []string{

@@ -108,7 +108,7 @@ func (s *suite) startDriver() error {
 		}
 	}
 
-	s.check("the node gets the image", s.succeeds("clusterd image load /mnt/nginx.tar"))
+	s.check("the node gets the image", s.succeeds("clusterd image load -A /mnt/nginx.tar"))
 
 	namespace := &api.Namespace{Meta: api.Meta{Name: "csi"}}
 	namespace.Spec.Allow = &api.Allow{

@@ -93,7 +93,7 @@ func (s *suite) checkNodeIsReady() error {
 
 // testFirstApp applies the guide's Terraform file.
 func (s *suite) testFirstApp() error {
-	s.check("an image loads from a file", s.succeeds("clusterd image load nginx.tar"))
+	s.check("an image loads from a file", s.succeeds("clusterd image load -A nginx.tar"))
 
 	if !s.machine.isNative() {
 		return s.putFirstApp()

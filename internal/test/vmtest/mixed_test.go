@@ -39,7 +39,7 @@ func (l *lab) testOtherArchitectureJoins(t *testing.T) {
 // No app has a placement. web:latest is the image of the quick start, and so only for arm64.
 const imagesConfig = `
 resource "clusterd_app" "only" {
-  for_each = { arm64 = data.clusterd_image.web.reference, amd64 = "nginx:1.0" }
+  for_each = { arm64 = "web", amd64 = "nginx:1.0" }
 
   name     = "only-${each.key}"
   image    = each.value

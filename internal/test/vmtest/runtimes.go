@@ -59,7 +59,7 @@ func (s *suite) changeRuntime(kind string) error {
 		return fmt.Errorf("the other checks need the runtime %s", kind)
 	}
 
-	s.check("the image loads into "+kind, s.succeeds("clusterd image load nginx.tar"))
+	s.check("the image loads into "+kind, s.succeeds("clusterd image load -A nginx.tar"))
 	s.check("the first app runs on "+kind, s.runs("default", "hello"))
 	s.check("the first app serves on "+kind, s.serves)
 

@@ -85,7 +85,7 @@ func (s *suite) testStorage() error {
 		return errors.New("a move needs a second node")
 	}
 
-	s.check("it gets the image", s.succeeds("clusterd image load /mnt/nginx.tar"))
+	s.check("it gets the image", s.succeeds("clusterd image load -A /mnt/nginx.tar"))
 
 	// Declaring the node w2 requests the move. The volume has no backups (nil) from here on.
 	if err := s.putCounterVolume("w2", nil); err != nil {
@@ -109,7 +109,7 @@ func (s *suite) testStorage() error {
 
 // startCounter starts an app that appends the numbers of its lines to a file of a volume with backups.
 func (s *suite) startCounter() error {
-	if _, err := s.run("mkdir -p /srv/backups && clusterd image load /mnt/nginx.tar"); err != nil {
+	if _, err := s.run("mkdir -p /srv/backups && clusterd image load -A /mnt/nginx.tar"); err != nil {
 		return err
 	}
 

@@ -9,7 +9,7 @@ import (
 // testUserNamespaces checks that root in a pod is not root on the node, and that common programs work anyway.
 // On the node, the users of pods have IDs from 1073741824 (2^30).
 func (s *suite) testUserNamespaces() error {
-	if _, err := s.run("clusterd image load /mnt/postgres.tar /mnt/apt.tar"); err != nil {
+	if _, err := s.run("clusterd image load -A /mnt/postgres.tar /mnt/apt.tar"); err != nil {
 		return err
 	}
 
