@@ -57,6 +57,7 @@ func TestAcceptance(t *testing.T) {
 		"RecentClients":            testRecentClients,
 		"Metric":                   testMetric,
 		"UndoneImage":              testUndoneImage,
+		"LoadedTag":                testLoadedTag,
 		"DryRun":                   testDryRun,
 		"InterruptedCreate":        testInterruptedCreate,
 		"ExistingObjects":          testExistingObjects,

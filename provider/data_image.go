@@ -24,8 +24,9 @@ type imageView struct {
 func newImageData() datasource.DataSource {
 	return &dataSource[imageView]{
 		name: "image",
-		doc: "Reads the current digest of an image that was loaded with `clusterd image load`. Use it in an app, so " +
-			"that the plan shows an update when you load a new build under the same tag.",
+		doc: "Reads the current digest of an image that was loaded with `clusterd image load`, and fails if there is " +
+			"none. Apps and jobs follow a loaded tag without it. Use it to pass the exact build on, or with " +
+			"`depends_on` if the same apply loads the image.",
 		inputs: map[string]schema.Attribute{
 			"name": schema.StringAttribute{
 				Required:            true,

@@ -80,6 +80,8 @@ type kindResource[O api.Any] struct {
 
 	cluster *cluster
 	objects *client.Editor[O]
+	// movedTags has the image references to which a write gives another digest. Only withDigests sets it.
+	movedTags map[string]bool
 	// sendProgress shows the progress of a wait to the user. It is nil except in actions:
 	// Terraform shows no progress of resources.
 	sendProgress func(message string)

@@ -385,7 +385,7 @@ func (r *kindResource[O]) Update(ctx context.Context, req resource.UpdateRequest
 	r.warnDeployedImages(written, declared, &resp.Diagnostics)
 	r.cluster.waiter.MarkWritten(written.Ref())
 
-	changesSpec := !hasSameSpec(declared, previous)
+	changesSpec := !hasSameSpec(declared, previous) || len(writer.movedTags) > 0
 	r.reportWritten(ctx, written, changesSpec, &resp.Diagnostics)
 
 	// A plan clears the attribute unfinished to make this apply resume what an earlier one has not completed.
@@ -455,13 +455,13 @@ func (r *kindResource[O]) replaceObject(
 		needsClaim := owner == claimable || owner == foreign
 		takesOver := needsClaim && !plan["claim"].IsKnown() // apply must not change a value that the plan knows
 
-		wanted, expected := mergeDeployedImages(declared, previous, current)
+		wanted, expected := r.mergeDeployedImages(declared, previous, current)
 		isUpToDate := hasSameDeclaration(current, wanted)
 
 		switch {
 		case owner == foreign && !isAdopting(plan, prior):
 			return current, errForeign
-		case isUpToDate && !takesOver:
+		case isUpToDate && !takesOver && len(r.movedTags) == 0:
 			return current, nil
 		case !isUpToDate && !hasSameDeclaration(current, expected):
 			return written, fmt.Errorf(

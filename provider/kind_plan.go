@@ -17,7 +17,8 @@ type change[O api.Any] struct {
 	plan, prior       hcl.Attributes // prior is nil for a new resource
 	config            hcl.Attributes // unlike the plan, it has the write-only values
 	planned, previous O
-	unknown           unknownPaths // in the plan
+	unknown           unknownPaths      // in the plan
+	movedTags         map[string]string // new digests by image reference, see findMovedTags
 }
 
 // ModifyPlan satisfies resource.ResourceWithModifyPlan. It sets computed attributes and
@@ -65,6 +66,7 @@ func (r *kindResource[O]) ModifyPlan(
 
 	o, dec := r.readObject(plan)
 	c := change[O]{plan: plan, prior: prior, config: config, planned: o, previous: previous, unknown: dec.Unknown}
+	c.movedTags = r.findMovedTags(ctx, c, &resp.Diagnostics)
 	r.planComputed(c)
 
 	if m := r.computedMap; m != nil {

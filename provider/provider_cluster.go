@@ -36,6 +36,7 @@ type cluster struct {
 	waiter         blocked.Waiter // retries such rejected changes during apply
 
 	caches   sync.Map // *objectCache by kind and namespace
+	images   sync.Map // namespace → func() ([]*api.Image, error), see listLoadedImages
 	problems sync.Map // api.Ref → *failure: problems of objects without changes
 	edited   sync.Map // api.Ref → hcl.Attributes: states before the refresh, see noteEdits
 

@@ -55,7 +55,7 @@ var anyDefaults = api.Defaults{CPU: "default", Memory: "default"}
 // planRevision returns the revision in the state if the change keeps the pods, and else an unknown value.
 //
 // It must not ask the cluster. Terraform plans again during apply, and fails if a known value has changed because of
-// another resource or a person.
+// another resource or a person. A tag that moves in between fails the apply anyway, through image_digests.
 func planRevision(c change[*api.App]) tftypes.Value {
 	isNew := c.prior == nil || c.planned.Meta.FormatID() != c.previous.Meta.FormatID()
 	if isNew || c.unknown.includeAny(listRevisionInputs()) || !c.plan["stateful"].IsFullyKnown() {
@@ -65,7 +65,7 @@ func planRevision(c change[*api.App]) tftypes.Value {
 	// The attribute unfinished records that the last apply has failed or has not ended. A plan that clears it resumes
 	// the rollout.
 	resumesRollout := hcl.IsSet(c.prior[unfinished]) && !hcl.IsSet(c.plan[unfinished])
-	if resumesRollout || !hasSamePods(c) {
+	if resumesRollout || len(c.movedTags) > 0 || !hasSamePods(c) {
 		return hcl.UnknownString()
 	}
 

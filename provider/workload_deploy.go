@@ -25,8 +25,8 @@ const ignoreImageChanges = "ignore_image_changes"
 var ignoreImageChangesAttribute = schema.BoolAttribute{
 	Optional: true,
 	MarkdownDescription: "Use `image` only to create or replace the object, so that you can deploy later images " +
-		"with `clusterd set image`. It works like `ignore_changes = [image]`, but you can set it from a variable. " +
-		"Default: `false`.",
+		"with `clusterd set image`. Unlike `ignore_changes = [image]`, you can set it from a variable, and it also " +
+		"ignores a new build that you load under the same tag. Default: `false`.",
 }
 
 // planIgnoredImage keeps the image of the state if the resource ignores its changes.
@@ -44,7 +44,7 @@ func planIgnoredImage(plan, prior hcl.Attributes, diags *diag.Diagnostics) {
 // mergeDeployedImages returns the planned object and the one that the plan was made from, both with the images
 // that the stored object has now in containers whose image the plan does not change. The provider does not see
 // ignore_changes, so this applies to every app and job. Other kinds are returned as they are.
-func mergeDeployedImages[O api.Any](planned, was, now O) (mergedPlanned, mergedWas O) {
+func (r *kindResource[O]) mergeDeployedImages(planned, was, now O) (mergedPlanned, mergedWas O) {
 	current := getPodTemplate(now.GetSpec())
 	if current == nil {
 		return planned, was
@@ -62,7 +62,7 @@ func mergeDeployedImages[O api.Any](planned, was, now O) (mergedPlanned, mergedW
 		before, existed := previousContainers[name]
 		after, stays := plannedContainers[name]
 
-		if existed && stays && before.Image == after.Image {
+		if existed && stays && before.Image == after.Image && !r.movedTags[after.Image] {
 			setImage(base, name, deployed.Image)
 			setImage(next, name, deployed.Image)
 		}

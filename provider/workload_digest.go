@@ -6,15 +6,18 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 
+	"github.com/hashicorp/terraform-plugin-framework/diag"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/provider/internal/hcl"
 )
 
-// imageDigests is the attribute with the digests of an app or job. The plan looks up those of new references,
-// and the write carries them to the cluster. Its keys are containers, because an image may be sensitive.
+// imageDigests is the attribute with the digests of an app or job. The plan looks up those of new references and
+// of loaded images, and the write carries them to the cluster. Its keys are containers, because an image may be
+// sensitive.
 const imageDigests = "image_digests"
 
 // newImageDigests returns the attribute image_digests.
@@ -22,9 +25,9 @@ func newImageDigests[O api.Any]() *computedMap[O] {
 	return &computedMap[O]{
 		name: imageDigests,
 		doc: "Digest of each container's image, by container name, such as `main`. Apply deploys the digests that " +
-			"the plan shows. It fails if a new tag has moved since the plan. The digest stays the same until you " +
-			"change the image reference. A digest is null if it is not pinned, so that each node looks up the tag " +
-			"itself.",
+			"the plan shows, and fails if their tags have moved since the plan. The digest of a loaded image " +
+			"follows its tag. That of an image from a registry stays the same until you change the reference. " +
+			"A digest is null if it is not pinned, so that each node looks up the tag itself.",
 		value: buildDigests[O],
 		plan:  planDigests[O],
 	}
@@ -61,7 +64,7 @@ func getDeclaredDigest(image string) tftypes.Value {
 	return hcl.NullString()
 }
 
-// planDigests returns the digests of a planned app or job. It asks the cluster only for new references.
+// planDigests returns the digests of a planned app or job. It asks registries only for new references.
 // What the cluster cannot find is unknown, because the same apply may push the image.
 func planDigests[O api.Any](ctx context.Context, r *kindResource[O], c change[O]) tftypes.Value {
 	if !hasKnownImages(c.plan) {
@@ -72,13 +75,15 @@ func planDigests[O api.Any](ctx context.Context, r *kindResource[O], c change[O]
 	previousTemplate := getPodTemplate(c.previous.GetSpec())
 
 	keepsPods := c.prior != nil && len(c.unknown) == 0 && reflect.DeepEqual(template, previousTemplate)
-	if keepsPods {
-		return c.prior[imageDigests] // a missing digest is only added when the pods are replaced anyway
+	if keepsPods && len(c.movedTags) == 0 {
+		return c.prior[imageDigests]
 	}
 
 	// A floating reference has a tag but no digest. Those that the state already has keep their digest, even if the tag
-	// has moved.
+	// has moved in its registry.
 	found := readDigests(previousTemplate, c.prior)
+	maps.Copy(found, c.movedTags)
+
 	floating := template.Floating()
 
 	isNew := func(image string) bool { return !slices.Contains(previousTemplate.Floating(), image) }
@@ -96,12 +101,81 @@ func planDigests[O api.Any](ctx context.Context, r *kindResource[O], c change[O]
 			digests[container] = getDeclaredDigest(image)
 		case found[image] != "":
 			digests[container] = hcl.NewString(found[image])
+		case keepsPods: // the cluster adds a missing digest only when the template changes
+			digests[container] = hcl.NullString()
 		default:
 			digests[container] = hcl.UnknownString()
 		}
 	}
 
 	return newStringMap(digests)
+}
+
+// findMovedTags returns the current digests of the loaded images that an app or job keeps using, but has with another
+// digest, by reference. Unlike the tag of a registry, somebody of this cluster has moved such a tag on purpose.
+func (r *kindResource[O]) findMovedTags(ctx context.Context, c change[O], diags *diag.Diagnostics) map[string]string {
+	template := getPodTemplate(c.planned.GetSpec())
+	if template == nil || len(template.Floating()) == 0 || c.prior == nil {
+		return nil
+	}
+
+	if !c.plan["namespace"].IsKnown() || !r.cluster.hasClient() {
+		return nil
+	}
+
+	previous := getPodTemplate(c.previous.GetSpec())
+	digests := readDigests(previous, c.prior)
+
+	moved := r.lookUpLoaded(ctx, c, diags)
+	maps.DeleteFunc(moved, func(image, digest string) bool {
+		// A reference has one digest, so a sidecar with the ignored image is ignored, too.
+		isIgnored := image == template.Image && c.plan.GetBool(ignoreImageChanges, false)
+		return isIgnored || digest == digests[image] || !slices.Contains(previous.Floating(), image)
+	})
+
+	return moved
+}
+
+// lookUpLoaded returns the digests of the loaded images of a planned app or job, by reference. It asks no registry.
+func (r *kindResource[O]) lookUpLoaded(ctx context.Context, c change[O], diags *diag.Diagnostics) map[string]string {
+	namespace := c.planned.GetMeta().Namespace
+
+	images, err := r.cluster.listLoadedImages(ctx, namespace)
+	if api.Is(err, api.Denied) { // a role may deploy apps without reading images
+		query := api.Clone(c.planned)
+		getPodTemplate(query.GetSpec()).Pull = api.PullNever
+
+		return lookUpDigests(ctx, r, query, c.plan, nil)
+	}
+
+	if err != nil {
+		r.addPlanError(diags, err)
+	}
+
+	digests := map[string]string{}
+
+	for _, image := range getPodTemplate(c.planned.GetSpec()).Floating() {
+		if loaded, _ := api.FindLoadedImage(images, namespace, image); loaded != nil {
+			digests[image] = loaded.Spec.Digest
+		}
+	}
+
+	return digests
+}
+
+// listLoadedImages returns the loaded images that a namespace can use. It asks once, so all apps and jobs of a plan get
+// the same build.
+func (c *cluster) listLoadedImages(ctx context.Context, namespace string) ([]*api.Image, error) {
+	list, _ := c.images.LoadOrStore(namespace, sync.OnceValues(func() (images []*api.Image, err error) {
+		err = c.callForPlan(ctx, func(ctx context.Context) (err error) {
+			images, err = c.client.ListUsableImages(ctx, namespace)
+			return err
+		})
+
+		return images, err
+	}))
+
+	return list.(func() ([]*api.Image, error))()
 }
 
 // hasKnownImages reports whether the plan knows all containers, their images, and whether these get digests.
@@ -167,19 +241,26 @@ func (r *kindResource[O]) withDigests(o, previous O, plan, prior hcl.Attributes)
 		return r
 	}
 
-	previousImages := getPodTemplate(previous.GetSpec()).Images()
-	previousDigests := readDigests(getPodTemplate(previous.GetSpec()), prior)
+	previousTemplate := getPodTemplate(previous.GetSpec())
+	previousImages := previousTemplate.Images()
+	previousDigests := readDigests(previousTemplate, prior)
 	planned := readDigests(template, plan)
+
+	pinned := *r
+	pinned.movedTags = map[string]bool{}
 
 	changed := map[string]string{}
 	for container, image := range template.Images() {
-		isKept := image == previousImages[container] && planned[image] == previousDigests[image]
-		if planned[image] != "" && !isKept {
+		switch {
+		case planned[image] == "":
+		case image != previousImages[container]:
 			changed[image] = planned[image]
+		case planned[image] != previousDigests[image]:
+			changed[image] = planned[image]
+			pinned.movedTags[image] = true
 		}
 	}
 
-	pinned := *r
 	pinned.objects = r.objects.WithDigests(changed)
 
 	return &pinned

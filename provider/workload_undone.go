@@ -16,7 +16,7 @@ func (r *kindResource[O]) addUndoneImage(diags *diag.Diagnostics, w api.PlanWarn
 
 	// Without a refresh, the state still has the undone image. Apply does not write an image that the plan leaves as it
 	// is, see mergeDeployedImages.
-	if image == findImage(previous, w.Path) && planned.Ref() == previous.Ref() {
+	if image == findImage(previous, w.Path) && !r.movedTags[image] && planned.Ref() == previous.Ref() {
 		return
 	}
 
@@ -31,7 +31,7 @@ func (r *kindResource[O]) addUndoneImage(diags *diag.Diagnostics, w api.PlanWarn
 	}
 
 	// terraform destroy begins with an ordinary plan, which the protocol does not mark. -refresh=false skips it.
-	diags.AddAttributeError(at, w.Summary, w.Message+" Declare a repaired image, or the one that runs now. "+
+	diags.AddAttributeError(at, w.Summary, w.Message+" Declare or load a repaired image, or the one that runs now. "+
 		"Leave a migration job at its new image: going back to the previous image would run the job again. "+
 		"If this is terraform destroy, add -refresh=false.\n\n"+
 		"The apply would release the undone image again. "+r.cluster.describeAcceptance(accepted))

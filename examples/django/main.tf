@@ -5,12 +5,8 @@ terraform {
   }
 }
 
-data "clusterd_image" "files" {
-  name = "files"
-}
-
 locals {
-  image   = data.clusterd_image.files.reference
+  image   = "files"
   labels  = { product = "files" }
   env     = { HOST = var.host, PGHOST = module.db.host, PGUSER = module.db.user, PGDATABASE = module.db.database }
   secrets = { PGPASSWORD = module.db.password, SECRET_KEY = clusterd_secret.django.refs["key"] }
