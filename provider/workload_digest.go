@@ -115,11 +115,9 @@ func planDigests[O api.Any](ctx context.Context, r *kindResource[O], c change[O]
 // digest, by reference. Unlike the tag of a registry, somebody of this cluster has moved such a tag on purpose.
 func (r *kindResource[O]) findMovedTags(ctx context.Context, c change[O], diags *diag.Diagnostics) map[string]string {
 	template := getPodTemplate(c.planned.GetSpec())
-	if template == nil || len(template.Floating()) == 0 || c.prior == nil {
-		return nil
-	}
+	canAsk := c.plan["namespace"].IsKnown() && r.cluster.hasClient()
 
-	if !c.plan["namespace"].IsKnown() || !r.cluster.hasClient() {
+	if template == nil || len(template.Floating()) == 0 || c.prior == nil || !canAsk {
 		return nil
 	}
 

@@ -91,7 +91,7 @@ func testLoadedTag(t *testing.T, c *cluster) {
 	w.run(0, "apply", "-auto-approve", "-var=ignore=true")
 	expectRunning(first, tool)
 
-	w.expect(0, "plan -out=second", strings.TrimPrefix(second, "code@"), "revision", "(known after apply)", "2 to change")
+	w.expect(0, "plan -out=second", strings.TrimPrefix(second, "code@"), "-> (known after apply)", "2 to change")
 	w.run(0, "apply", "second")
 	expectRunning(second, tool)
 	w.run(0, "plan", "-detailed-exitcode")

@@ -39,7 +39,7 @@ type Services struct {
 	sinks     []ServiceSink
 
 	passing sync.Mutex                // held while current or these fields change, and while the sinks are called
-	silent  map[string]bool           // nodes
+	silent  map[string]bool           // nodes; after the start, only probeNodes changes it
 	avoided map[string]*api.Endpoints // what the sinks of Avoidance have instead of entries of current
 
 	mu      sync.Mutex // the saver reads current

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -15,16 +16,17 @@ import (
 // Only servers take the pods of a dead node out of the endpoints. So a node without a server probes the nodes that have
 // endpoints, and avoids those that are silent. A wrong guess only shifts load (decision 35).
 
+// Each probe takes threads, and all nodes lose the servers together. So a round pauses after maxProbes nodes.
 const (
-	// maxProbes is how many nodes are probed at once. Each takes threads, and all nodes lose the servers together.
 	maxProbes     = 64
-	probeInterval = 2 * time.Second
+	probePause    = time.Second
+	probeInterval = time.Second // between rounds
 )
 
 // Avoidance configures which sinks of Services avoid the pods of silent nodes.
 type Avoidance struct {
-	// Probe reports for each node whether it is silent. After an error, the result is no evidence.
-	Probe func(ctx context.Context, nodes []string) (isSilent map[string]bool, err error)
+	// Probe returns the set of those nodes that are silent. After an error, the result is no evidence.
+	Probe func(ctx context.Context, nodes []string) (map[string]bool, error)
 	// Sinks are those sinks that cannot notice a silent node by themselves. They get a put without a revision for each
 	// slice that changes.
 	Sinks []ServiceSink
@@ -35,42 +37,28 @@ type Avoidance struct {
 
 // probeNodes keeps s.silent up to date until ctx ends.
 func (s *Services) probeNodes(ctx context.Context) {
-	var pending []string // the rest of the current round
-
 	for wait.Sleep(ctx, probeInterval) == nil {
-		if len(pending) == 0 {
-			pending = s.startRound()
-		}
-
-		nodes := pending[:min(len(pending), maxProbes)]
-		pending = pending[len(nodes):]
-
-		if len(nodes) == 0 {
-			continue
-		}
-
-		if isSilent, err := s.Avoidance.Probe(ctx, nodes); err == nil {
-			s.recordProbes(isSilent)
+		if silent, err := s.probeRound(ctx); err == nil {
+			s.setSilent(silent)
 		} else if ctx.Err() == nil {
 			s.log.Warn("peer probe failed", "error", err)
 		}
 	}
 }
 
-// startRound returns the nodes to probe. With a server these are only the silent ones: a server that has just started
-// needs some time to find them dead. Silent nodes without endpoints are forgotten.
-func (s *Services) startRound() []string {
-	s.passing.Lock()
-	defer s.passing.Unlock()
+// probeRound returns the silent nodes. With a server it probes only those that were silent, because a server that has
+// just started needs some time to find them dead.
+func (s *Services) probeRound(ctx context.Context) (map[string]bool, error) {
+	silent := map[string]bool{}
 
 	hasServer := s.hasServer()
 	if hasServer && len(s.silent) == 0 {
-		return nil
+		return silent, nil
 	}
 
 	nodes := map[string]bool{}
 
-	for _, entry := range s.current {
+	for _, entry := range s.copyCurrent() {
 		for _, e := range api.Deref(entry.Endpoints).Spec.Addresses {
 			if !hasServer || s.silent[e.Node] {
 				nodes[e.Node] = true
@@ -78,26 +66,23 @@ func (s *Services) startRound() []string {
 		}
 	}
 
-	silent := maps.Clone(s.silent)
-	maps.DeleteFunc(silent, func(node string, _ bool) bool { return !nodes[node] })
-	s.setSilent(silent)
+	for some := range slices.Chunk(slices.Collect(maps.Keys(nodes)), maxProbes) {
+		found, err := s.Avoidance.Probe(ctx, some)
+		if err != nil {
+			return nil, err
+		}
 
-	return slices.Sorted(maps.Keys(nodes))
+		maps.Copy(silent, found)
+		_ = wait.Sleep(ctx, probePause) // the next probe reports that ctx has ended
+	}
+
+	return silent, nil
 }
 
-func (s *Services) recordProbes(isSilent map[string]bool) {
+func (s *Services) setSilent(silent map[string]bool) {
 	s.passing.Lock()
 	defer s.passing.Unlock()
 
-	silent := map[string]bool{}
-	maps.Copy(silent, s.silent)
-	maps.Copy(silent, isSilent)
-	maps.DeleteFunc(silent, func(_ string, isSilent bool) bool { return !isSilent })
-	s.setSilent(silent)
-}
-
-// setSilent replaces the silent nodes. The caller holds s.passing.
-func (s *Services) setSilent(silent map[string]bool) {
 	if maps.Equal(silent, s.silent) {
 		return
 	}
@@ -118,19 +103,11 @@ func (s *Services) passAvoided() {
 	previous := s.avoided
 	s.avoided = avoidSilent(s.current, s.silent)
 
-	changed := map[string]*api.Endpoints{}
-
-	for key := range previous {
-		if slice := s.current[key].Endpoints; slice != nil {
-			changed[key] = slice
-		}
-	}
-
-	maps.Copy(changed, s.avoided)
-
-	for _, slice := range changed {
-		for _, sink := range s.Avoidance.Sinks {
-			sink.Endpoints(api.WatchEvent[*api.Endpoints]{Type: api.EventPut, Object: slice})
+	for _, key := range slices.AppendSeq(slices.Collect(maps.Keys(s.avoided)), maps.Keys(previous)) {
+		if slice := cmp.Or(s.avoided[key], s.current[key].Endpoints); slice != nil {
+			for _, sink := range s.Avoidance.Sinks {
+				sink.Endpoints(api.WatchEvent[*api.Endpoints]{Type: api.EventPut, Object: slice})
+			}
 		}
 	}
 }
@@ -142,64 +119,50 @@ func avoidSilent(all map[string]savedService, silent map[string]bool) map[string
 		return nil
 	}
 
-	// A target is a port of a service or an app. Without a port, it stands for all_ports and for the DNS name.
-	type target struct{ namespace, service, app, port string }
+	type owner struct{ namespace, service, app string }
 
-	listTargets := func(slice *api.Endpoints, e api.Endpoint) (targets []target) {
-		for _, port := range slices.AppendSeq([]string{""}, maps.Keys(e.Ports)) {
-			targets = append(targets, target{slice.Meta.Namespace, slice.Spec.Service, slice.Spec.App, port})
-		}
-
-		return targets
-	}
-
-	isServed := map[target]bool{}
+	ownerOf := func(s api.Endpoints) owner { return owner{s.Meta.Namespace, s.Spec.Service, s.Spec.App} }
+	isSilent := func(e api.Endpoint) bool { return silent[e.Node] }
+	hasOtherPod := map[owner]bool{}
 
 	for _, entry := range all {
-		spec := api.Deref(entry.Endpoints).Spec
-		for _, e := range spec.Addresses {
-			takesConnections := !e.Draining || (e.Fallback && spec.Service != "")
-			if takesConnections && !silent[e.Node] {
-				for _, t := range listTargets(entry.Endpoints, e) {
-					isServed[t] = true
-				}
+		slice := api.Deref(entry.Endpoints)
+		for _, e := range slice.Spec.Addresses {
+			takesConnections := !e.Draining || (e.Fallback && slice.Spec.Service != "")
+			if takesConnections && !isSilent(e) {
+				hasOtherPod[ownerOf(slice)] = true
 			}
 		}
 	}
 
-	isUnserved := func(t target) bool { return !isServed[t] }
 	avoided := map[string]*api.Endpoints{}
 
 	for key, entry := range all {
 		slice := api.Deref(entry.Endpoints)
-		isAvoided := func(e api.Endpoint) bool {
-			return silent[e.Node] && !slices.ContainsFunc(listTargets(&slice, e), isUnserved)
+		if !hasOtherPod[ownerOf(slice)] || !slices.ContainsFunc(slice.Spec.Addresses, isSilent) {
+			continue
 		}
 
 		// Only servers choose the primary. A node that guessed could send writes to a former one.
 		service := all[nodestream.Services.Name+"/"+slice.Meta.Namespace+"/"+slice.Spec.Service].Service
-		hasPrimary := api.Deref(service).Effective.Pods == api.PodsPrimary
-
-		if hasPrimary || !slices.ContainsFunc(slice.Spec.Addresses, isAvoided) {
+		if api.Deref(service).Effective.Pods == api.PodsPrimary {
 			continue
 		}
 
-		var kept []api.Endpoint
+		pods := slices.Clone(slice.Spec.Addresses)
+		if slice.Spec.Service != "" {
+			pods = slices.DeleteFunc(pods, isSilent) // a draining pod would keep its UDP flows
+		}
 
-		for _, e := range slice.Spec.Addresses {
-			switch {
-			case !isAvoided(e):
-				kept = append(kept, e)
-			case slice.Spec.App != "":
-				// It only counts as not ready. Members of a database find each other through the names of ordinals and
-				// publish_not_ready, and one that saw no others could found a second cluster.
-				e.Fallback = e.Fallback || !e.Draining
-				e.Draining = true
-				kept = append(kept, e)
+		// In an app, the pod only counts as not ready. Members of a database find each other through the names of
+		// ordinals and publish_not_ready, and one that saw no others could found a second cluster.
+		for i, e := range pods {
+			if isSilent(e) && !e.Draining {
+				pods[i].Draining, pods[i].Fallback = true, true
 			}
 		}
 
-		slice.Spec.Addresses = kept
+		slice.Spec.Addresses = pods
 		avoided[key] = &slice
 	}
 

@@ -41,7 +41,6 @@ func TestAvoidSilent(t *testing.T) {
 	off, on := api.Endpoint{Node: "off"}, api.Endpoint{Node: "on"}
 	draining := api.Endpoint{Node: "on", Draining: true}
 	fallback := api.Endpoint{Node: "on", Draining: true, Fallback: true}
-	withPort := api.Endpoint{Node: "off", Ports: map[string]int{"admin": 81}}
 
 	for name, tc := range map[string]struct {
 		pods, otherSlice pods
@@ -54,7 +53,6 @@ func TestAvoidSilent(t *testing.T) {
 		"no other pod":             {pods: pods{off, off}, want: "off ready, off ready"},
 		"the other pod drains":     {pods: pods{off, draining}, want: "off ready, on draining"},
 		"the other is a fallback":  {pods: pods{off, fallback}, want: "on not ready"},
-		"the other lacks a port":   {pods: pods{withPort, on}, want: "off ready, on ready"},
 		"primary":                  {pods: pods{off, on}, role: api.PodsPrimary, want: "off ready, on ready"},
 		"standby":                  {pods: pods{off, on}, role: api.PodsStandby, want: "on ready"},
 		"an app keeps its members": {pods: pods{off, on}, isOfApp: true, want: "off not ready, on ready"},
@@ -112,13 +110,16 @@ func (p *peers) probe(_ context.Context, nodes []string) (map[string]bool, error
 
 	p.largest = max(p.largest, len(nodes))
 
-	isSilent := map[string]bool{}
+	silent := map[string]bool{}
 	for _, node := range nodes {
 		p.probed[node] = true
-		isSilent[node] = node == p.off
+
+		if node == p.off {
+			silent[node] = true
+		}
 	}
 
-	return isSilent, p.err
+	return silent, p.err
 }
 
 func (p *peers) Reset(_ []*api.Service, endpoints []*api.Endpoints, _ int64) {
@@ -134,7 +135,9 @@ func (p *peers) Endpoints(event api.WatchEvent[*api.Endpoints]) {
 }
 
 // startAgent runs the services of a node with a directory. Without reach, it finds no server.
-func (p *peers) startAgent(t *testing.T, dir string) (server *streamtest.Server, reach func() (lose func()), stop func()) {
+func (p *peers) startAgent(
+	t *testing.T, dir string,
+) (server *streamtest.Server, reach func() (lose func()), stop func()) {
 	server, objects := streamtest.New()
 	services := NewServices(objects, dir, hclog.NewNullLogger(), p)
 	services.Avoidance = Avoidance{Probe: p.probe, Sinks: []ServiceSink{p}, Path: filepath.Join(dir, "silent.json")}
@@ -193,7 +196,7 @@ func TestSilentNodeIsAvoidedWithoutAServer(t *testing.T) {
 		expect("after failed probes", time.Minute, both)
 
 		p.with(func() { p.err = nil })
-		expect("without a server", probeInterval, one)
+		expect("without a server", 3*time.Second, one)
 
 		stop()
 
@@ -203,10 +206,10 @@ func TestSilentNodeIsAvoidedWithoutAServer(t *testing.T) {
 		expect("after a restart", 0, one)
 
 		p.with(func() { p.off = "" })
-		expect("the node is back", probeInterval, both)
+		expect("the node is back", 3*time.Second, both)
 
 		p.with(func() { p.off = "w2" })
-		expect("the node is silent again", probeInterval, one)
+		expect("the node is silent again", 3*time.Second, one)
 
 		defer reach()()
 
@@ -239,11 +242,11 @@ func TestProbesOfManyNodesAreSpread(t *testing.T) {
 		server.Send(putSlice(slices.Collect(maps.Keys(nodes))...), streamtest.Bookmark(3))
 		synctest.Wait()
 		lose()
-		time.Sleep(4 * probeInterval)
+		time.Sleep(time.Minute)
 		stop()
 
 		if !maps.Equal(p.probed, nodes) || p.largest != maxProbes {
-			t.Errorf("probed %d nodes, up to %d at once; want %d and %d", len(p.probed), p.largest, len(nodes), maxProbes)
+			t.Errorf("probed %d nodes, %d at once; want %d, %d", len(p.probed), p.largest, len(nodes), maxProbes)
 		}
 	})
 }

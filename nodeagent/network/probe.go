@@ -58,8 +58,8 @@ func (n *Network) ProbeBriefly(ctx context.Context, addresses []netip.Addr) (map
 	return n.probeWithin(ctx, addresses, probeTimeout/2)
 }
 
-// FindSilent reports for nodes whether this node's pods cannot reach theirs. It leaves out the nodes to which it has no
-// route, such as this one.
+// FindSilent returns the set of those nodes whose pods the pods of this node cannot reach. It skips the nodes to which
+// it has no route, such as this one.
 func (n *Network) FindSilent(ctx context.Context, nodes []string) (map[string]bool, error) {
 	names := map[netip.Addr]string{}
 
@@ -70,13 +70,15 @@ func (n *Network) FindSilent(ctx context.Context, nodes []string) (map[string]bo
 	}
 
 	reached, err := n.Probe(ctx, slices.Collect(maps.Keys(names)))
+	silent := map[string]bool{}
 
-	isSilent := map[string]bool{}
 	for address, name := range names {
-		isSilent[name] = !reached[address]
+		if !reached[address] {
+			silent[name] = true
+		}
 	}
 
-	return isSilent, err
+	return silent, err
 }
 
 func (n *Network) probeWithin(

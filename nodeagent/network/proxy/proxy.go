@@ -393,16 +393,13 @@ func (p *Proxy) takeWork() (work pendingWork, ok bool) {
 		return pendingWork{}, false
 	}
 
-	var plans []servicePlan
-
+	takePlans := p.takePlans
 	if prefersInherited {
-		plans = p.takePlansOverInherited()
-	} else {
-		plans = p.takePlans()
+		takePlans = p.takePlansOverInherited
 	}
 
 	work = pendingWork{
-		plans:    plans,
+		plans:    takePlans(),
 		settings: p.settings,
 		revision: p.revision,
 		mustAck:  p.mustAck,
