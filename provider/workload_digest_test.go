@@ -20,24 +20,25 @@ variable "ignore" { default = false }
 resource "clusterd_app" "web" {
   namespace            = "NAMESPACE"
   name                 = "web"
-  image                = "code"
+  image                = "toolbox:code"
   ignore_image_changes = var.ignore
   cpu                  = "10m"
   memory               = "8Mi"
+  args                 = ["listen", "forever"]
   init = [
-    { name = "same", command = ["/toolbox"] },
-    { name = "own", image = "tool", command = ["/toolbox"] },
+    { name = "same", args = ["exit=0"] },
+    { name = "own", image = "toolbox:tool", args = ["exit=0"] },
   ]
-  sidecars             = { log = { image = "tool", cpu = "10m", memory = "8Mi" } }
-  update               = { healthy_for = "0s" }
+  sidecars = { log = { image = "toolbox:tool", args = ["forever"], cpu = "10m", memory = "8Mi" } }
+  update   = { healthy_for = "0s" }
 }
 
 resource "clusterd_job" "migrate" {
   namespace            = "NAMESPACE"
   name                 = "migrate"
-  image                = "code"
+  image                = "toolbox:code"
   ignore_image_changes = var.ignore
-  command              = ["/toolbox"]
+  args                 = ["exit=0"]
   cpu                  = "10m"
   memory               = "8Mi"
 }
@@ -52,7 +53,7 @@ func testLoadedTag(t *testing.T, c *cluster) {
 	w.write("main.tf", strings.ReplaceAll(loadedTagConfig, "NAMESPACE", ns))
 
 	load := func(name, build string) string {
-		c.loadImage(t, ns, name, build)
+		c.loadImage(t, ns, name, name+build)
 
 		images, err := c.Client().ListUsableImages(t.Context(), ns)
 		if err != nil {
@@ -83,15 +84,15 @@ func testLoadedTag(t *testing.T, c *cluster) {
 		}
 	}
 
-	first, tool := load("code", "first"), load("tool", "first")
+	first, tool := load("toolbox:code", "first"), load("toolbox:tool", "first")
 	w.run(0, "apply", "-auto-approve")
 
 	// The pipeline owns only the main image.
-	second, tool := load("code", "second"), load("tool", "second")
+	second, tool := load("toolbox:code", "second"), load("toolbox:tool", "second")
 	w.run(0, "apply", "-auto-approve", "-var=ignore=true")
 	expectRunning(first, tool)
 
-	w.expect(0, "plan -out=second", strings.TrimPrefix(second, "code@"), "-> (known after apply)", "2 to change")
+	w.expect(0, "plan -out=second", second[len("toolbox:code@"):], "-> (known after apply)", "2 to change")
 	w.run(0, "apply", "second")
 	expectRunning(second, tool)
 	w.run(0, "plan", "-detailed-exitcode")
@@ -111,9 +112,9 @@ func testLoadedTag(t *testing.T, c *cluster) {
 		rollout := c.getApp(t, ns, "web").Status.Rollout
 		return rollout.Reason == api.ReasonUndo && rollout.Phase == api.RolloutComplete, nil
 	})
-	w.expect(1, "plan", "Error: This plan brings back the undone image code")
+	w.expect(1, "plan", "Error: This plan brings back the undone image toolbox:code")
 
-	third := load("code", "third")
+	third := load("toolbox:code", "third")
 	w.run(0, "apply", "-auto-approve")
 	expectRunning(third, tool)
 
@@ -133,7 +134,7 @@ func testLoadedTag(t *testing.T, c *cluster) {
 	admin := w.env["CLUSTERD_TOKEN"]
 	w.env["CLUSTERD_TOKEN"] = user.Reveal()
 
-	load("code", "fourth")
+	load("toolbox:code", "fourth")
 	w.expect(0, "plan -out=fourth", "2 to change")
 
 	w.env["CLUSTERD_TOKEN"] = admin
