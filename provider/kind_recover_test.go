@@ -69,12 +69,14 @@ func testLostState(t *testing.T, shared *cluster) {
 	next.write("theirs.tf", "")
 
 	next.expect(0, "apply -auto-approve", "will be recovered")
-	next.expect(0, "plan -detailed-exitcode")
+	next.expect(2, "plan -detailed-exitcode", `clusterd_app.web["moved"] will be updated`, "0 to add, 1 to change")
 
 	if diff := cmp.Diff(before, c.listVersions(t)); diff != "" {
 		t.Errorf("the recovery has changed objects (-before +after):\n%s", diff)
 	}
 
+	c.loadImage(t, api.DefaultNamespace, "own:1", "first")
+	next.expect(0, "plan -detailed-exitcode")
 	lost.expect(0, "plan", "is managed by another configuration")
 
 	// A variable that stays set must not turn a replacement into a recovery.
