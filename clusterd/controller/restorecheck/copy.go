@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -259,10 +260,22 @@ func (p copyPlan) planAnonymize(s copyState) copyPlan {
 		return p.enter(api.CopyStepReleased, "anonymized")
 	case run.Phase == api.RunFailed || run.Phase == api.RunCancelled:
 		cause := fmt.Sprintf("the command that anonymizes it has failed (%s)", run.Reason.Words())
-		return p.fail(s, cause, describeFailedRun(run, s.Source.Meta.Namespace))
+		return p.fail(s, cause, quoteMarkedLines(run)+describeFailedRun(run, s.Source.Meta.Namespace))
 	}
 
 	return p
+}
+
+// quoteMarkedLines returns the lines that a failed command has written for the owner's event. The rest of its log may
+// have rows of the data, and reading events takes no right to read logs.
+func quoteMarkedLines(run api.Run) (text string) {
+	for _, line := range api.Deref(run.Cause).Log {
+		if message, isMarked := strings.CutPrefix(line, string(api.ReasonCopyFailed)+":"); isMarked {
+			text += strings.TrimSpace(message) + " "
+		}
+	}
+
+	return text
 }
 
 func (p copyPlan) enter(step api.CopyStep, message string) copyPlan {

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Turns a restored backup in /data into a copy for another namespace. The arguments are the name of the database, the
-# SQL that anonymizes it, and optionally shared_preload_libraries. The modules postgres and postgres-ha have the same file.
+# SQL that anonymizes it, share.columns as JSON (null for all data), and optionally shared_preload_libraries. The modules
+# postgres and postgres-ha have the same file.
 #
 # An UPDATE leaves the old rows in the table, its indexes, the statistics and the write-ahead log. So the copy is a new
 # cluster with a dump of the result. It has no passwords, no other database, and no settings that lead to an archive.
@@ -8,7 +9,7 @@ set -euo pipefail
 shopt -s dotglob
 export PGDATA=/data/pgdata PGHOST=/tmp PGUSER=admin
 export PGOPTIONS='-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0'
-database=$1 sql=$2 libraries=${3-}
+database=$1 sql=$2 columns=$3 libraries=${4-}
 
 as=()
 if [[ $(id -u) == 0 ]]; then
@@ -53,6 +54,62 @@ anonymize() {
 	[[ $lost == 0 ]] || fail 'share.anonymize has made changes that were not committed, as after ROLLBACK or EXCEPTION.'
 }
 
+# check_columns DATABASE JSON fails if a dump would have a table or a column that the JSON does not list.
+#
+# A partition has the columns of its table, and is reviewed with it. Views, materialized views and foreign tables need no
+# review, because a dump has none of their rows. Large objects count as one table.
+check_columns() {
+	local report
+	report=$(PGCLIENTENCODING=UTF8 psql -XAtq -v ON_ERROR_STOP=1 -v reviewed="$2" -d "$1" <<'END'
+SET search_path = pg_catalog;
+SET standard_conforming_strings = on;
+WITH tables AS (
+  -- Only a name with a dot or a quote is quoted. Otherwise the table "a.b" could pass as the table b of the schema a.
+  SELECT (SELECT string_agg(CASE WHEN part ~ '[."]' THEN quote_ident(part) ELSE part END, '.')
+          FROM unnest(ARRAY[nullif(nspname::text, 'public'), relname::text]) part) AS name,
+         ARRAY(SELECT attname::text FROM pg_attribute
+               WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) AS columns
+  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence <> 't'
+    AND c.oid >= 16384 -- initdb has created those below
+  UNION ALL
+  SELECT 'pg_catalog.pg_largeobject', '{data}' WHERE EXISTS (SELECT FROM pg_largeobject_metadata)
+), unlisted AS (
+  -- HCL reads ${ and %{ in a string as the start of a template.
+  SELECT name, CASE WHEN listed IS NULL THEN ARRAY[name] ELSE missing END AS news,
+         regexp_replace(to_jsonb(name)::text || ' = ' || to_jsonb(columns)::text, '([$%])\{', '\1\1{', 'g') AS line
+  FROM tables,
+    LATERAL (SELECT :'reviewed'::jsonb -> name AS listed) l,
+    LATERAL (SELECT ARRAY(SELECT name || '.' || c FROM unnest(columns) c WHERE NOT listed ? c) AS missing) m
+  WHERE listed IS NULL OR missing <> '{}'
+), report AS (
+  SELECT string_agg(line, E'\n' ORDER BY name) AS lines, string_agg(line, ', ' ORDER BY name) AS one_line,
+         regexp_replace(string_agg(array_to_string(news, ', '), ', ' ORDER BY name), '[[:cntrl:]]', ' ', 'g') AS news
+  FROM unlisted HAVING count(*) > 0
+)
+-- The owner's event quotes the lines with copy_failed:, which must be short.
+SELECT format(E'Not reviewed: %s\nLines for share.columns:\n\n%s\n\n'
+    'copy_failed: share.columns lacks %s.\n'
+    'copy_failed: Let share.anonymize remove any personal data from there, and then put %s',
+  news, lines, CASE WHEN length(news) > 250 THEN left(news, 250) || '...' ELSE news END,
+  CASE WHEN octet_length(one_line) > 450 THEN 'the lines from the log into share.columns.'
+       ELSE 'this into share.columns: { ' || one_line || ' }.' END)
+FROM report;
+END
+	)
+
+	[[ -z $report ]] || fail "$report"
+}
+
+# drop_settings removes the settings of roles and databases that have a dot in their name. Apps keep their keys there,
+# such as app.jwt_secret. PostgreSQL's own settings have no dot.
+drop_settings() {
+	psql -Xq -v ON_ERROR_STOP=1 -d template1 <<'END'
+UPDATE pg_db_role_setting SET setconfig = ARRAY(SELECT s FROM unnest(setconfig) s WHERE s !~ '^[^=]*[.]');
+DELETE FROM pg_db_role_setting WHERE setconfig = '{}';
+END
+}
+
 # The backup is of a running database, perhaps of a standby.
 find /data -mindepth 1 -maxdepth 1 ! -name pgdata -exec rm -rf {} +
 rm -rf "$PGDATA"/{postmaster.pid,standby.signal,pg_replslot/*}
@@ -65,6 +122,10 @@ SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts WHERE database
 DELETE FROM pg_user_mapping;
 END
 anonymize "$database" "$sql"
+
+# Both follow the SQL, which may create or drop tables, and whose triggers may read the settings.
+[[ $columns == null ]] || check_columns "$database" "$columns"
+drop_settings
 
 # OID 10 has created the data. It must do so again, because it has granted the memberships of roles.
 founder=$(query 'SELECT rolname FROM pg_roles WHERE oid = 10')

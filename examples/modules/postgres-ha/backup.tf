@@ -13,6 +13,7 @@ locals {
   # Pods read the archive with its keys. Another namespace must not get those, so a copy for it comes from backups of
   # the first member's volume. The script leaves a new cluster, which knows nothing of the original's archive.
   is_copy = try(strcontains(var.from.backup_of, "/"), false)
+  columns = can(var.share.all_data) ? "null" : jsonencode(try(var.share.columns, {}))
   share = var.share == null ? null : {
     with = var.share.with
     anonymize = {
@@ -21,7 +22,7 @@ locals {
       user        = local.security.user
       memory      = var.memory
       deadline    = try(var.share.deadline, null)
-      command     = ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, "SELECT 1")]
+      command     = ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, "SELECT 1"), local.columns]
     }
   }
 

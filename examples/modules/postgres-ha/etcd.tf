@@ -4,6 +4,9 @@ locals {
   etcd_hosts   = [for i in range(3) : "${local.etcd_name}-${i}.${local.etcd_name}.${local.domain}"]
   etcd_storage = "512Mi"
 
+  # A copy expires with its preview, which a protected etcd would prevent. The members start without its state, too.
+  etcd_protection = var.deletion_protection && !local.is_copy
+
   etcd_env = {
     ETCDCTL_ENDPOINTS = join(",", formatlist("https://%s:2379", local.etcd_hosts))
     ETCDCTL_CACERT    = "/run/member/ca.crt"
@@ -18,7 +21,7 @@ resource "clusterd_volume" "etcd" {
   name                = "${local.etcd_name}-${count.index}"
   labels              = var.labels
   size                = local.etcd_storage
-  deletion_protection = var.deletion_protection
+  deletion_protection = local.etcd_protection
   adopt               = var.adopt
   backup              = { enabled = false } # an older state could elect a standby that lacks commits
 
@@ -46,7 +49,7 @@ resource "clusterd_app" "etcd" {
   mounts       = merge(local.member_mounts.main, { "/data" = { volume = local.etcd_name, size = local.etcd_storage } })
   health       = { port = "health", http = "/health", timeout = "3s" }
 
-  deletion_protection = var.deletion_protection
+  deletion_protection = local.etcd_protection
 
   pull = var.pull
 

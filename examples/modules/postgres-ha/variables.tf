@@ -168,17 +168,24 @@ variable "from" {
 }
 
 variable "share" {
-  description = "Lets other namespaces copy the database from its backups. List these namespaces in with. anonymize is SQL that changes each copy before they get it. deadline limits the time for the SQL and the dump, and defaults to 1h. By default, no namespace may copy the database."
+  description = "Lets other namespaces copy the database from its backups. List these namespaces in with. anonymize is SQL that changes each copy before they get it. columns lists the columns that you have reviewed, by table; a copy with any other fails. To share all data instead, set all_data = true. deadline limits the time for the SQL and the dump, and defaults to 1h. By default, no namespace may copy the database."
   type        = any
   default     = null
-  # A misspelt anonymize would hand out all data.
   validation {
-    condition     = var.share == null ? true : join(" ", setsubtract(keys(var.share), ["anonymize", "deadline"])) == "with"
-    error_message = "share needs with. Besides, it accepts only anonymize and deadline."
+    condition     = var.share == null ? true : join(" ", setsubtract(keys(var.share), ["anonymize", "columns", "all_data", "deadline"])) == "with"
+    error_message = "share needs with. Besides, it accepts only anonymize, columns, all_data and deadline."
   }
   validation {
-    condition     = !can(var.share.anonymize) || try(trimspace(var.share.anonymize) != "", false)
-    error_message = "share.anonymize must be SQL. To share all data, leave it out."
+    condition = var.share == null ? true : (
+      can(var.share.all_data)
+      ? try(var.share.all_data == true, false) && !can(var.share.anonymize) && !can(var.share.columns)
+      : try(trimspace(var.share.anonymize) != "" && var.share.anonymize == tostring(var.share.anonymize), false)
+    )
+    error_message = "share needs SQL in anonymize. To give the other namespaces all data instead, set all_data = true, without anonymize and columns."
+  }
+  validation {
+    condition     = !can(var.share.columns) || can([for names in values(var.share.columns) : join("", names)])
+    error_message = "share.columns must list the columns of each table, such as { customers = [\"id\", \"email\"] }."
   }
 }
 

@@ -34,6 +34,7 @@ locals {
   }
 
   # The script also runs without SQL, because no copy may have the passwords of the original.
+  columns = can(var.share.all_data) ? "null" : jsonencode(try(var.share.columns, {}))
   share = var.share == null ? null : {
     with = var.share.with
     anonymize = {
@@ -42,7 +43,7 @@ locals {
       memory      = var.memory
       deadline    = try(var.share.deadline, null)
       command = concat(
-        ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, "SELECT 1")],
+        ["bash", "-c", file("${path.module}/anonymize.sh"), "anonymize", var.database, try(var.share.anonymize, "SELECT 1"), local.columns],
         compact([for name, value in var.parameters : value if lower(name) == "shared_preload_libraries"]),
       )
     }

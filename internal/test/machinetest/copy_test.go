@@ -49,6 +49,21 @@ resource "clusterd_job" "migrate" {
 }
 `
 
+// djangoColumns is share.columns for the apps contenttypes and auth.
+const djangoColumns = `{
+    django_migrations          = ["id", "app", "name", "applied"]
+    django_content_type        = ["id", "app_label", "model"]
+    auth_permission            = ["id", "name", "content_type_id", "codename"]
+    auth_group                 = ["id", "name"]
+    auth_group_permissions     = ["id", "group_id", "permission_id"]
+    auth_user_groups           = ["id", "user_id", "group_id"]
+    auth_user_user_permissions = ["id", "user_id", "permission_id"]
+    auth_user = [
+      "id", "password", "last_login", "is_superuser", "username", "first_name", "last_name", "email", "is_staff",
+      "is_active", "date_joined",
+    ]
+  }`
+
 // copyTest is a cluster with production in the default namespace on w1, and a preview on w2.
 type copyTest struct {
 	poweredCluster
@@ -163,7 +178,7 @@ func startCopyTest(t *testing.T) *copyTest {
 func (c *copyTest) formatProduction(sql string) string {
 	variables := fmt.Sprintf(`node = "w1"
   backup = { to = %q, secret = { name = "backup" }, schedule = "@yearly", max_freeze = "1m" }
-  share  = { with = ["shop-pr-*"], anonymize = %q }`, c.s3.Location("prod"), sql)
+  share  = { with = ["shop-pr-*"], anonymize = %q, columns = %s }`, c.s3.Location("prod"), sql, djangoColumns)
 
 	return `
 resource "clusterd_node" "w2" {

@@ -590,7 +590,11 @@ func TestPostgresHACopy(t *testing.T) {
 	db := haDatabase{c, "db"}
 	db.create(t, `resource "clusterd_namespace" "staging" { name = "staging" }`+db.format(fmt.Sprintf(`
   backup = { to = %q, secret = { name = "backup" } }
-  share  = { with = ["staging"], anonymize = "UPDATE orders SET item = 'hidden'" }`, s3.Location("prod"))))
+  share  = {
+    with      = ["staging"]
+    anonymize = "UPDATE orders SET item = 'hidden'"
+    columns   = { orders = ["item"] }
+  }`, s3.Location("prod"))))
 	db.mustSQL(t, "CREATE TABLE orders (item text); INSERT INTO orders VALUES ('"+personalData+"')")
 
 	// A standby has the harder backup: it is in recovery, and follows a timeline of another member.

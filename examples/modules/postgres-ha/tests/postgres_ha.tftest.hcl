@@ -109,7 +109,11 @@ run "shares_only_the_first_member" {
   command = plan
   variables {
     backup = { to = "s3:https://s3.example.com/backups", secret = "backup" }
-    share  = { with = ["staging"], anonymize = "TRUNCATE users", deadline = "3h" }
+    share  = { with = ["staging"], anonymize = "TRUNCATE users", columns = { users = ["id"] }, deadline = "3h" }
+  }
+  assert {
+    condition     = clusterd_volume.data[0].share.anonymize.command[6] == jsonencode({ users = ["id"] })
+    error_message = "The reviewed columns are not passed on."
   }
   assert {
     condition     = clusterd_volume.data[0].share.anonymize.deadline == "3h" && clusterd_app.this.init[1].name == "check-archive"
@@ -129,5 +133,9 @@ run "gives_a_copy_no_way_to_the_original_archive" {
   assert {
     condition     = clusterd_volume.data[0].from.backup_of == "prod/db-data-0" && !can(clusterd_app.this.init[0].env["FROM_REPOSITORY"])
     error_message = "The copy does not start from the shared volume."
+  }
+  assert {
+    condition     = clusterd_volume.data[1].deletion_protection && !clusterd_volume.etcd[0].deletion_protection && !clusterd_app.etcd.deletion_protection
+    error_message = "The data is not protected, or etcd would keep a preview from expiring."
   }
 }

@@ -110,16 +110,74 @@ run "rejects_a_misspelt_anonymize" {
   expect_failures = [var.share]
 }
 
+run "rejects_sharing_all_data_by_omission" {
+  command = plan
+  variables {
+    storage = "2Gi"
+    share   = { with = ["staging"] }
+  }
+  expect_failures = [var.share]
+}
+
+run "rejects_all_data_that_is_false" {
+  command = plan
+  variables {
+    storage = "2Gi"
+    share   = { with = ["staging"], all_data = false }
+  }
+  expect_failures = [var.share]
+}
+
+run "rejects_anonymize_that_is_no_sql" {
+  command = plan
+  variables {
+    storage = "2Gi"
+    share   = { with = ["staging"], anonymize = false }
+  }
+  expect_failures = [var.share]
+}
+
+run "rejects_all_data_beside_sql" {
+  command = plan
+  variables {
+    storage = "2Gi"
+    share   = { with = ["staging"], all_data = true, anonymize = "TRUNCATE users" }
+  }
+  expect_failures = [var.share]
+}
+
+run "rejects_columns_without_tables" {
+  command = plan
+  variables {
+    storage = "2Gi"
+    share   = { with = ["staging"], anonymize = "TRUNCATE users", columns = ["users.id"] }
+  }
+  expect_failures = [var.share]
+}
+
+run "has_reviewed_no_column_by_default" {
+  command = plan
+  variables {
+    storage = "2Gi"
+    backup  = { to = "s3:https://s3.example.com/backups", secret = { name = "backup" } }
+    share   = { with = ["staging"], anonymize = "TRUNCATE users" }
+  }
+  assert {
+    condition     = clusterd_volume.this.share.anonymize.command[6] == "{}"
+    error_message = "A share without columns accepts some."
+  }
+}
+
 run "anonymizes_with_the_deadline_and_the_libraries" {
   command = plan
   variables {
     storage    = "2Gi"
     backup     = { to = "s3:https://s3.example.com/backups", secret = { name = "backup" } }
     parameters = { shared_preload_libraries = "pg_stat_statements", work_mem = null }
-    share      = { with = ["staging"], deadline = "3h" }
+    share      = { with = ["staging"], all_data = true, deadline = "3h" }
   }
   assert {
-    condition     = clusterd_volume.this.share.anonymize.deadline == "3h" && clusterd_volume.this.share.anonymize.command[6] == "pg_stat_statements"
+    condition     = clusterd_volume.this.share.anonymize.deadline == "3h" && clusterd_volume.this.share.anonymize.command[7] == "pg_stat_statements"
     error_message = "The command lacks the deadline or the libraries."
   }
 }
