@@ -483,6 +483,7 @@ var attributeCases = map[string]*attributeCase{
 			`{"before_copy": ["sync"], "backup": ` + backupAttributes + `}`,
 			`{"backup": ` + backupAttributes + `, "share": {"with": ["staging", "pr-*"], "anonymize": {"image": "check:1",
 				"command": ["true"], "user": "999", "memory": "64Mi", "pull_secret": "registry", "deadline": "1m"}}}`,
+			`{"backup": ` + backupAttributes + `, "share": {"with": ["staging"], "all_data": true}}`,
 			`{"from": {"backup_of": "other", "at": "latest"}}`,
 			`{"from": {"repository": "s3:https://s3.test/backups/default/data", "secret": {"namespace": "own-namespace", "name": "backup"}}}`,
 			`{"deletion_protection": true}`,

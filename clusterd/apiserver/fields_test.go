@@ -186,6 +186,7 @@ var fieldClasses = map[string]fieldClass{
 
 	"VolumeFrom.backup_of at": bounded("it names a volume that is the team's own, or shared with it"),
 	"VolumeShare.with":        bounded("two copies at a time take the team's own quota"),
+	"VolumeShare.all_data":    harmless("it gives away only the team's own data"),
 	"VolumeFrom.repository": needsAllow("host_paths", "volume",
 		`"from": {"repository": "/srv", "secret": {"name": "s"}}`),
 

@@ -20,7 +20,10 @@ type refreshTest struct {
 	disk []api.StoredVolume // what the node has
 }
 
-const unprotectedCopy = `"deletion_protection":false,"from":{"backup_of":"seed"}`
+const (
+	unprotectedCopy = `"deletion_protection":false,"from":{"backup_of":"seed"}`
+	sharedWhole     = `{"with":["default"],"all_data":true}`
+)
 
 // runRefreshTest runs a test once the volume with these attributes has its first data.
 func runRefreshTest(t *testing.T, attributes string, run func(r *refreshTest)) {
@@ -362,7 +365,7 @@ func TestRefreshThatCannotBeAnonymizedStopsNoPod(t *testing.T) {
 			failing  = `"run":{"reason":"backup_failed"},`
 		)
 
-		shareProduction(r.T, r.s, r.c, `{"with":["default"]}`)
+		shareProduction(r.T, r.s, r.c, sharedWhole)
 		r.reportBackups(failing + `"last_good":` + old + `,"kept":[` + old + `]`)
 		r.planCopy("11111111", accepted)
 
@@ -390,7 +393,7 @@ func TestPlanOfARefreshNamesTheJobsThatRunAgain(t *testing.T) {
 	runRefreshTest(t, unprotectedCopy, func(r *refreshTest) {
 		const path = "/v1/namespaces/default/"
 
-		shareProduction(r.T, r.s, r.c, `{"with":["default"]}`)
+		shareProduction(r.T, r.s, r.c, sharedWhole)
 		r.reportBackups(`"kept":[{"id":"11111111"}]`)
 		r.planCopy("latest", "no migration runs again")
 
@@ -398,5 +401,84 @@ func TestPlanOfARefreshNamesTheJobsThatRunAgain(t *testing.T) {
 		put(r.T, r.s, path+"jobs/migrate", `{"spec":{"image":"app:1","env":{"PGHOST":"db"}}}`, 201)
 		put(r.T, r.s, path+"jobs/other", `{"spec":{"image":"app:1"}}`, 201)
 		r.planCopy("latest", "run again: migrate. To keep a job from running, first apply suspend")
+	})
+}
+
+func TestRefreshDeletesACopyFromBeforeAChangeOfTheShare(t *testing.T) {
+	runRefreshTest(t, unprotectedCopy, func(r *refreshTest) {
+		const backup = `"backup":{"to":"s3:https://s3.test/own","secret":{"name":"backup"}}`
+
+		share := func(other string) {
+			shareProduction(r.T, r.s, r.c, `{"with":["default","`+other+`"],"all_data":true}`)
+		}
+
+		share("first")
+		r.reportBackups(`"kept":[{"id":"11111111"}]`)
+		r.apply(`"deletion_protection":false,"from":{"backup_of":"prod/db"},`+backup, 200, "")
+		share("second")
+		r.fill()
+		r.wantDisk("replaced current") // the team's own data
+
+		r.post("refresh", 200, "")
+		good := r.fill()
+		r.wantDisk("deleting replaced current")
+
+		r.Log("a refresh fails under another share, and the team goes back")
+		share("third")
+		r.planCopy("11111111", "is then deleted")
+		r.post("refresh", 200, "")
+		r.wantDisk("deleting deleting replaced")
+		r.post("adopt?id="+good, 200, "")
+
+		r.Log("a restore keeps the newest writes, and its data is still the outdated copy")
+		r.post("restore", 200, "")
+		r.fill()
+		r.wantDisk("deleting deleting replaced current")
+
+		r.post("refresh", 200, "")
+		r.fill()
+		r.wantDisk("deleting deleting deleting deleting current")
+		r.post("delete-replaced", 409, "has no replaced data")
+	})
+}
+
+func TestDataOfOneMemberIsNotReplacedBesideTheOthers(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		const (
+			path    = "/v1/namespaces/default/"
+			backup  = `"backup":{"to":"s3:https://s3.test/own","secret":{"name":"backup"}},"deletion_protection":false`
+			primary = `,"health":{"primary":{"exec":["true"]}}`
+		)
+
+		makeNode(t, c, "w1", "1", "1Gi")
+
+		for name, from := range map[string]string{"data-0": `,"from":{"backup_of":"seed"}`, "data-1": ""} {
+			put(t, s, path+"volumes/"+name, `{"spec":{"size":"1Gi",`+backup+from+`}}`, 201)
+			put(t, s, path+"volumes/"+name+"/status", `{"status":{"phase":"bound","node":"w1"}}`, 200)
+			put(t, s, path+"volumes/"+name+"/data", `{"status":{"data":{"size":"1Gi"}}}`, 200)
+			put(t, s, path+"volumes/"+name+"/backup", `{"status":{"backup":{"kept":[{"id":"1"}]}}}`, 200)
+		}
+
+		for _, tc := range []struct {
+			replicas, health, action string
+			code                     int
+			want                     string
+		}{
+			{"2", "", "data-0/restore", 409, "clusterd scale db 0 -n default"},
+			{"2", "", "data-0/refresh", 409, "clusterd scale db 0 -n default"},
+			{"2", primary, "data-0/refresh", 409, "destroy the app"},
+			{"0", primary, "data-0/refresh", 409, "destroy the app"},
+			{"0", primary, "data-1/restore", 200, ""},
+			{"2", primary, "data-1/restore", 200, ""}, // it has no data to give up, like a lost volume
+			{"1", "", "data-0/refresh", 200, ""},
+		} {
+			spec := `{"spec":{"image":"db:1","stateful":{},"mounts":{"/d":{"volume":"data","size":"1Gi"}},"replicas":` +
+				tc.replicas + tc.health + `}}`
+			if code, got := call(s, system, "PUT", path+"apps/db", spec); code >= 300 {
+				t.Fatalf("%+v: %s", tc, got)
+			}
+
+			wantResponse(t, s, system, "POST", path+"volumes/"+tc.action, "", tc.code, tc.want)
+		}
 	})
 }

@@ -30,7 +30,7 @@ func shareProduction(t *testing.T, s *Server, c *client.Client, share string) {
 
 func TestOnlyNamedNamespacesAndPreviewsMayCopy(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
-		shareProduction(t, s, c, `{"with":["staging","shop-pr-*","shop-qa"]}`)
+		shareProduction(t, s, c, `{"with":["staging","shop-pr-*","shop-qa"],"all_data":true}`)
 
 		template := api.NamespaceSpec{Quota: &api.Quota{Storage: "9Gi"}, Previews: &api.Previews{}}
 		makeNamespace(t, c, "shop", template)
@@ -54,8 +54,12 @@ func TestOnlyNamedNamespacesAndPreviewsMayCopy(t *testing.T) {
 		}
 
 		wantResponse(t, s, system, "PUT", "/v1/namespaces/prod/volumes/old", copyOfProduction, 422, "own namespace")
-		wantResponse(t, s, system, "PUT", backedUpPath, `{"spec":{"size":"1Gi","share":{"with":["a"]}}}`,
-			422, "needs backups")
+		wantResponse(t, s, system, "PUT", backedUpPath,
+			`{"spec":{"size":"1Gi","share":{"with":["a"],"all_data":true}}}`, 422, "needs backups")
+		wantResponse(t, s, system, "PUT", "/v1/namespaces/prod/volumes/db",
+			`{"spec":{"size":"1Gi","share":{"with":["a"]}}}`, 422, "all_data = true")
+		wantResponse(t, s, system, "PUT", "/v1/namespaces/prod/volumes/db",
+			`{"spec":{"size":"1Gi","share":{"with":["a"],"all_data":false}}}`, 422, "all_data = true")
 	})
 }
 
@@ -63,7 +67,7 @@ func TestCopyGetsKeysAndDataOnlyUnderTheCurrentTerms(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const (
 			keys       = backedUpPath + "/repository?for=restore"
-			plain      = `{"with":["default"]}`
+			plain      = `{"with":["default"],"all_data":true}`
 			anonymized = `{"with":["default"],"anonymize":{"image":"app:1","command":["anonymize"]}}`
 		)
 
@@ -102,7 +106,7 @@ func TestCopyGetsKeysAndDataOnlyUnderTheCurrentTerms(t *testing.T) {
 		wantResponse(t, s, agent, "GET", backedUpPath+"/repository?for=backup", "", 409, "no volume data with backups")
 
 		t.Log("the owner changes the share while the node restores")
-		shareProduction(t, s, c, `{"with":["other"]}`)
+		shareProduction(t, s, c, `{"with":["other"],"all_data":true}`)
 		wantResponse(t, s, agent, "GET", keys, "", 409, "share.with")
 		report("first", 409, "share.with")
 
@@ -121,5 +125,70 @@ func TestCopyGetsKeysAndDataOnlyUnderTheCurrentTerms(t *testing.T) {
 		wantResponse(t, s, agent, "GET", keys, "", 409, "only the anonymized files")
 		report("first", 409, "earlier attempt")
 		report("second", 200, "")
+	})
+}
+
+func TestCopyExpiresWithItsPreview(t *testing.T) {
+	const (
+		path    = "/v1/namespaces/shop-pr-7"
+		members = `"image":"db:1","stateful":{},"replicas":2,"mounts":{"/d":{"volume":"db","size":"1Gi"}},` +
+			`"deletion_protection":true`
+		replicated = `{"spec":{` + members + `,"health":{"primary":{"exec":["true"]}}}}`
+		own        = `{"spec":{"size":"1Gi"}}`
+	)
+
+	for name, tc := range map[string]struct {
+		objects map[string]string // beside the copy db-0
+		holder  string
+	}{
+		"only the copy": {nil, ""},
+		"replicas":      {map[string]string{"apps/db": replicated, "volumes/db-1": own}, ""},
+		"shards":        {map[string]string{"apps/db": `{"spec":{` + members + `}}`, "volumes/db-1": own}, "volume db-1"},
+		"other data":    {map[string]string{"apps/db": replicated, "volumes/files": own}, "volume files"},
+		"other app":     {map[string]string{"apps/web": `{"spec":{"image":"a:1","deletion_protection":true}}`}, "app web"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+				shareProduction(t, s, c, `{"with":["shop-pr-*"],"all_data":true}`)
+				makeNamespace(t, c, "shop-pr",
+					api.NamespaceSpec{Quota: &api.Quota{Storage: "9Gi"}, Previews: &api.Previews{}})
+				makeNamespace(t, c, "shop-pr-7", api.NamespaceSpec{PreviewOf: "shop-pr"})
+				put(t, s, path+"/volumes/db-0", copyOfProduction, 201)
+
+				for object, body := range tc.objects {
+					put(t, s, path+"/"+object, body, 201)
+				}
+
+				t.Log("the data stays a copy without from")
+				put(t, s, path+"/volumes/db-0/data", `{"status":{"data":{"size":"1Gi"}}}`, 200)
+				put(t, s, path+"/volumes/db-0", own, 200)
+
+				user := must(createToken(s, "admin", []api.Rule{rule("*", "*", "*")}))(t)
+				if w := (attempt{method: "DELETE", path: path + "?force=true"}).send(s, user); w.Code != 409 {
+					t.Errorf("a user got %d %s, want the protection to hold", w.Code, w.Body)
+				}
+
+				if tc.holder != "" {
+					wantResponse(t, s, system, "DELETE", path+"?force=true", "", 409, "deleted: "+tc.holder+" is protected")
+					wantResponse(t, s, system, "DELETE", path+"/volumes/db-0", "", 409, "is protected")
+
+					return
+				}
+
+				wantResponse(t, s, system, "DELETE", path+"?force=true", "", 200, "")
+				wantResponse(t, s, system, "DELETE", path+"/volumes/db-0", "", 200, "")
+			})
+		})
+	}
+}
+
+func TestStatusNamesWhatHoldsAnExpiredNamespace(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		makeNamespace(t, c, "trial", api.NamespaceSpec{ExpiresAfter: "1m"})
+		put(t, s, "/v1/namespaces/trial/status", `{"status":{"reason":"expiry_blocked","message":"has a volume"}}`, 200)
+
+		wantResponse(t, s, system, "GET", "/v1/status", "", 200, "it has a volume")
+		wantResponse(t, s, system, "GET", "/v1/status?namespace=trial", "", 200, "expiry_blocked")
+		wantResponse(t, s, system, "GET", "/v1/status?namespace=default", "", 200, `"problems":[]`)
 	})
 }

@@ -131,6 +131,7 @@ type VolumeStatus struct {
 	Hold   VolumeHold `json:"hold,omitzero" doc:"Whether other data may be the right one, or a user has chosen. Use reason to see whether pods wait, and why."`
 
 	Replaced ReplacedData `json:"replaced,omitzero" doc:"Data that the last restore or refresh has replaced. It counts towards the quota, and is deleted with the volume. Written only by the API server."`
+	Origin   CopyOrigin   `json:"origin,omitzero" doc:"Set if the data is a copy from another namespace. Written only by the API server."`
 
 	Driver DriverStatus `json:"driver,omitzero" doc:"State of a volume that has a driver."`
 

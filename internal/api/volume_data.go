@@ -58,6 +58,8 @@ type ReplacedData struct {
 	Size      Memory    `json:"size,omitempty" doc:"Size of the filesystem."`
 	UsedBytes int64     `json:"used_bytes,omitempty" doc:"Estimate of the space that it takes on the disk."`
 	At        time.Time `json:"at,omitzero" doc:"When it was replaced."`
+
+	Origin CopyOrigin `json:"origin,omitzero" doc:"Set if the data is a copy from another namespace."`
 }
 
 // Is reports whether this is the data with an ID on a node.
@@ -119,6 +121,22 @@ func (t PodTemplate) VolumeNames(replicas int) []string {
 	})
 
 	return slices.Sorted(maps.Keys(names))
+}
+
+// ListMemberVolumes returns the volumes of all ordinals for the mount that gives one of them the named volume, or nil.
+func (t PodTemplate) ListMemberVolumes(volume string, replicas int) (members []string) {
+	t.EachMount(func(_, _ string, m Mount) {
+		var names []string
+		for ordinal := 0; m.Size != "" && ordinal < replicas; ordinal++ {
+			names = append(names, VolumeOfOrdinal(m.Volume, ordinal))
+		}
+
+		if slices.Contains(names, volume) {
+			members = names
+		}
+	})
+
+	return members
 }
 
 // EachWrittenVolume calls visit with the field and the name of each volume to which all pods of the template can write.

@@ -21,8 +21,12 @@ const (
 // VolumeShare lets other namespaces start from the backups of a volume.
 type VolumeShare struct {
 	With      []string      `json:"with" doc:"Namespaces that may name this volume in from.backup_of. To allow the previews of a template namespace, write TEMPLATE-*, such as shop-pr-*. A plain name never matches a preview. If you remove a namespace, it keeps the copies that it already has."`
-	Anonymize *RestoreCheck `json:"anonymize,omitempty" doc:"Command that anonymizes each copy before the other namespace gets it. The command changes the files in /data, and the copy gets the result. It runs in this volume's namespace, without a network, on a temporary volume that counts towards the quota. If the command fails, the files are deleted. Without anonymize, copies contain all data."`
+	Anonymize *RestoreCheck `json:"anonymize,omitempty" doc:"Command that anonymizes each copy before the other namespace gets it. The command changes the files in /data, and the copy gets the result. It runs in this volume's namespace, without a network, on a temporary volume that counts towards the quota. If the command fails, the files are deleted, and this volume's event quotes those of its last lines that begin with copy_failed:. Set either anonymize or all_data."`
+	AllData   *bool         `json:"all_data,omitempty" doc:"true gives the other namespaces all data, without anonymizing it. Set either anonymize or all_data."`
 }
+
+// IsDecided reports whether the owner has said what copies contain. Earlier builds have stored shares without that.
+func (s *VolumeShare) IsDecided() bool { return s.Anonymize != nil || Deref(s.AllData) }
 
 func (s *VolumeShare) validate() error {
 	if s == nil {
@@ -31,6 +35,10 @@ func (s *VolumeShare) validate() error {
 
 	var errs Errors
 	errs.Add("anonymize", s.Anonymize.validate())
+
+	if s.Anonymize != nil && Deref(s.AllData) {
+		errs.Addf("all_data", "cannot be combined with anonymize: remove one of them")
+	}
 
 	if len(s.With) == 0 {
 		errs.Add("with", ErrRequired)
@@ -49,7 +57,7 @@ func (s *VolumeShare) withDefaults() *VolumeShare {
 		return nil
 	}
 
-	return &VolumeShare{With: s.With, Anonymize: s.Anonymize.withDefaults()}
+	return &VolumeShare{With: s.With, Anonymize: s.Anonymize.withDefaults(), AllData: s.AllData}
 }
 
 // SharedSource returns the volume of another namespace that backup_of names. f may be nil.
@@ -68,6 +76,27 @@ func IsPendingCopy(v *Volume) bool {
 	return isShared
 }
 
+// CopyOrigin says that data is a copy from another namespace.
+type CopyOrigin struct {
+	Volume string `json:"volume,omitempty" doc:"The volume that was copied, as NAMESPACE/NAME."`
+	Share  string `json:"share,omitempty" doc:"Hash of the share under which it was copied. Empty if that is unknown."`
+}
+
+// FindCopyOrigin returns the origin of the data that a volume has or waits for, or the zero value if that is no copy.
+func FindCopyOrigin(v *Volume) CopyOrigin {
+	from := v.Spec.From
+	if v.Status.DataID != "" {
+		from = v.Status.RestoreFrom
+	}
+
+	// The status has no origin while the copy is pending, or if an earlier build has made it.
+	if _, isShared := from.SharedSource(); isShared && v.Status.Origin.Volume == "" {
+		return CopyOrigin{Volume: from.BackupOf}
+	}
+
+	return v.Status.Origin
+}
+
 // CheckShare returns an error unless a namespace may start from the backups of the volume at ref. source is that
 // volume, or nil. The error does not tell a stranger whether it exists.
 func CheckShare(ref Ref, source *Volume, receiver *Namespace) error {
@@ -81,6 +110,9 @@ func CheckShare(ref Ref, source *Volume, receiver *Namespace) error {
 	case source == nil || source.Meta.IsDeleting() || !slices.Contains(Deref(source.Effective.Share).With, entry):
 		return fmt.Errorf("there is no volume %s that is shared with namespace %s: "+
 			"ask its owner to add %q to share.with", name, receiver.Meta.Name, entry)
+	case !source.Effective.Share.IsDecided():
+		return fmt.Errorf("volume %s would give all its data: ask its owner to set share.anonymize, "+
+			"or share.all_data = true", name)
 	case !source.Effective.Backup.IsEnabled():
 		return fmt.Errorf("volume %s has no backups: ask its owner to set backup", name)
 	}

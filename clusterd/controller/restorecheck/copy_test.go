@@ -99,6 +99,11 @@ func TestPlanCopy(t *testing.T) {
 		s.Volume.Status.RestoreFrom = s.Volume.Effective.From
 	}
 	changeCommand := func(s *copyState) { s.Source.Effective.Share.Anonymize.Image = "app:2" }
+	shareWhole := func(allData *bool) func(*copyState) {
+		return func(s *copyState) {
+			s.Source.Effective.Share = &api.VolumeShare{With: []string{"staging"}, AllData: allData}
+		}
+	}
 	failJob := func(s *copyState) { s.Job = newEndedJob(api.RunFailed) }
 
 	for name, tc := range map[string]struct {
@@ -110,7 +115,8 @@ func TestPlanCopy(t *testing.T) {
 		"no node":     {none, func(s *copyState) { s.Node = nil }, waiting, true},
 		"no backup":   {none, func(s *copyState) { s.Source.Status.Backup = api.BackupStatus{} }, waiting, true},
 		"queue":       {none, func(s *copyState) { s.Anonymizing = maxAnonymizing }, waiting, true},
-		"no command":  {none, func(s *copyState) { s.Source.Effective.Share.Anonymize = nil }, released, true},
+		"no command":  {none, shareWhole(new(true)), released, true},
+		"no decision": {none, shareWhole(nil), failed, false}, // as earlier builds have stored it
 		"bad backup":  {restoring, failRestore, failed, false},
 		"running":     {anonymizing, func(s *copyState) { s.Job = newEndedJob(api.RunRunning) }, anonymizing, false},
 		"bad command": {anonymizing, failJob, failed, false},
@@ -163,6 +169,21 @@ func TestPlanCopy(t *testing.T) {
 				t.Errorf("the copy gets the message %q, which is only for the owner", p.attempt.Message)
 			}
 		})
+	}
+}
+
+func TestOwnerGetsOnlyTheMarkedLinesOfAFailedCommand(t *testing.T) {
+	s := newCopyState(t, api.CopyStepAnonymizing)
+	s.Job = newEndedJob(api.RunFailed)
+	s.Job.Status.Runs[0].Cause = &api.Cause{Log: []string{"jane@example.com", "copy_failed: lacks users.phone."}}
+
+	p := planCopy(s, copyTime)
+	if got := p.event.Message; !strings.Contains(got, ": lacks users.phone. ") || strings.Contains(got, "jane") {
+		t.Errorf("got the event %q, want the column and no row", got)
+	}
+
+	if strings.Contains(p.attempt.Message, "phone") {
+		t.Errorf("the copy gets the message %q, which is only for the owner", p.attempt.Message)
 	}
 }
 

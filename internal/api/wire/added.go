@@ -14,6 +14,7 @@ var AddedFields = []string{
 	"ServiceSpec.apps",
 	"ServiceSpec.publish_not_ready",
 	"ServiceSpec.resolves_to",
+	"VolumeShare.all_data",
 	"VolumeShare.anonymize",
 	"VolumeShare.with",
 	"VolumeSpec.share",

@@ -310,13 +310,13 @@ func BenchmarkStorageCopy(b *testing.B) {
 	c.putSecret(b, "backup", s3test.Secret("bench"))
 
 	s3 := s3test.StartAt(b, findOwnAddress(b, c.serverAddress(b, "s1")))
-	formatOriginal := func(anonymize string) string {
+	formatOriginal := func(content string) string {
 		return formatBenchDatabase("db", "4Gi", fmt.Sprintf(`
   backup = { to = %q, secret = { name = "backup" }, schedule = "@yearly", max_freeze = "1m" }
-  share  = { with = ["staging"], anonymize = %s }`, s3.Location("bench"), anonymize))
+  share  = { with = ["staging"], %s }`, s3.Location("bench"), content))
 	}
 
-	original := c.terraform(b, formatOriginal("null"))
+	original := c.terraform(b, formatOriginal("all_data = true"))
 	original.apply(b)
 	benchDatabase{c, "db"}.initialize(b, scale)
 
@@ -361,7 +361,7 @@ func BenchmarkStorageCopy(b *testing.B) {
 
 	direct := measureCopy()
 
-	original.write(b, formatOriginal(`{ image = "postgres:15", command = ["true"] }`))
+	original.write(b, formatOriginal(`anonymize = { image = "postgres:15", command = ["true"] }`))
 	original.apply(b)
 
 	anonymized := measureCopy()

@@ -46,6 +46,7 @@ var finalRejections = map[string]int{
 	"checkLogin":              1,
 	"checkCopy":               1,
 	"checkSecrets":            1,
+	"checkShare":              1,
 	"authorizeCommands":       1,
 	"PassOnBackup":            2,
 	"bindToLogin":             2,

@@ -95,6 +95,13 @@ func checkNamespaceDeletion(t *Txn, ns *state.Object, force bool) error {
 
 	spec := ReadNamespace(t, ns.Meta.Name)
 
+	// The cluster itself deletes a namespace only when that has expired.
+	if t.By.Role == state.RoleSystem && spec.PreviewOf != "" {
+		if err := unprotectCopies(t, ns.Meta.Name); err != nil {
+			return err
+		}
+	}
+
 	var obstacles, declared []string
 
 	for _, k := range state.Kinds {

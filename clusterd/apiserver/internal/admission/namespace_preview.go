@@ -3,6 +3,7 @@ package admission
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission/hosts"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
@@ -135,4 +136,53 @@ func describeSettingsOwner(template string) string {
 	}
 
 	return "its template " + template
+}
+
+// unprotectCopies lifts the protection of what listCopies returns, for the deletion of an expired preview. Modules
+// protect their data by default, but the owner of the original has shared it only for the life of the preview.
+func unprotectCopies(t *Txn, namespace string) error {
+	// The deletion checks the protection again for each object, and may have to wait for a node.
+	const maxDeletionTime = 30 * 24 * time.Hour
+
+	for _, key := range listCopies(t, namespace) {
+		if old := t.Read(key); old != nil && IsProtected(old, t.Now) {
+			o := old.Copy()
+			o.Meta.UnprotectedUntil = t.Now.Add(maxDeletionTime)
+
+			if err := t.Put(o); err != nil {
+				return err
+			}
+		}
+	}
+
+	return nil
+}
+
+// listCopies returns the keys of the volumes that have data of another namespace, and of the apps that mount them. In
+// an app with a primary, the other members replicate such a volume, so their volumes count, too.
+func listCopies(t *Txn, namespace string) (keys []string) {
+	apps := state.ViewStaged(t.Txn, api.Apps, namespace)
+
+	for _, v := range state.ViewStaged(t.Txn, api.Volumes, namespace) {
+		if api.FindCopyOrigin(v).Volume == "" {
+			continue
+		}
+
+		keys = append(keys, state.Volumes.Key(namespace, v.Meta.Name))
+
+		for _, app := range apps {
+			replicas := max(app.Effective.MostReplicas(), 1)
+			if slices.Contains(app.Effective.VolumeNames(replicas), v.Meta.Name) {
+				keys = append(keys, state.Apps.Key(namespace, app.Meta.Name))
+			}
+
+			if app.Effective.ChecksPrimary() {
+				for _, name := range app.Effective.ListMemberVolumes(v.Meta.Name, replicas) {
+					keys = append(keys, state.Volumes.Key(namespace, name))
+				}
+			}
+		}
+	}
+
+	return keys
 }

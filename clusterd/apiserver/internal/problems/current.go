@@ -2,6 +2,7 @@ package problems
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -131,7 +132,11 @@ func search(snap *state.Snapshot, now time.Time) *result {
 	network := snap.Network()
 	namespaces := readObjects(snap, []api.AnyKind{api.Namespaces})
 
-	cluster := explain.Cluster{Objects: objects, IsPassive: snap.IsPassive(), Network: &network.Effective}
+	cluster := explain.Cluster{
+		Objects:   slices.Concat(namespaces, objects),
+		IsPassive: snap.IsPassive(),
+		Network:   &network.Effective,
+	}
 	report := explain.ListProblems(cluster, now)
 
 	if len(report.Problems)+len(report.Covered) > 0 { // a healthy cluster need not decode the records
@@ -144,7 +149,7 @@ func search(snap *state.Snapshot, now time.Time) *result {
 	found.objects = len(objects)
 	found.report = report
 	found.states = report.ListStates(objects)
-	found.notes = append(explain.ListNotes(namespaces, now), explain.ListNotes(objects, now)...)
+	found.notes = explain.ListNotes(cluster.Objects, now)
 
 	return found
 }

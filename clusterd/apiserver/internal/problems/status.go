@@ -1,7 +1,6 @@
 package problems
 
 import (
-	"cmp"
 	"maps"
 	"net/http"
 	"reflect"
@@ -67,10 +66,7 @@ func (f *Finder) serveStatus(w http.ResponseWriter, r *httpapi.Request) error {
 	}
 
 	for _, note := range found.notes {
-		name := note.Object.Name
-		isOfOther := note.Object.Kind == api.Namespaces.Name && cmp.Or(reader.namespace, name) != name
-
-		if reader.isShown(note.Object) && !isOfOther {
+		if reader.isShown(note.Object) {
 			status.Notes = append(status.Notes, note)
 		}
 	}
@@ -118,7 +114,12 @@ func (r reader) isShown(object api.Ref) bool {
 		return true // its problems are those of nodes, and readers of nodes get no covered problems instead
 	}
 
-	isInNamespace := r.namespace == "" || object.Namespace == "" || object.Namespace == r.namespace
+	namespace := object.Namespace
+	if object.Kind == api.Namespaces.Name {
+		namespace = object.Name
+	}
+
+	isInNamespace := r.namespace == "" || namespace == "" || namespace == r.namespace
 
 	return isInNamespace && auth.CanRead(r.by, object)
 }

@@ -145,6 +145,7 @@ func AdoptData(t *admission.Txn, old *state.Object, node, id string, authorize f
 	}
 
 	if goesBack {
+		status.Origin = v.Status.Replaced.Origin
 		status.Replaced = api.ReplacedData{}
 		v.Status.Replaced = api.ReplacedData{} // so that retireData does not delete it
 	}

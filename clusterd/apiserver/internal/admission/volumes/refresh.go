@@ -190,7 +190,11 @@ func warnRefresh(p *admission.Plan, run *admission.DryRun, previous, v *api.Volu
 	}
 
 	if v.Status.Replaced != previous.Status.Replaced {
-		message += " The current data is kept until the next refresh."
+		if api.IsPendingCopy(v) && isOutdatedCopy(run.Txn, v.Status.Replaced.Origin) {
+			message += " The current data is then deleted, because the share of its origin has changed."
+		} else {
+			message += " The current data is kept until the next refresh."
+		}
 
 		if older := previous.Status.Replaced; older.ID != "" {
 			message += " The data that was replaced on " + admission.FormatTime(older.At) + " is deleted."

@@ -67,6 +67,7 @@ func retireData(t *admission.Txn, v *api.Volume) (api.ReplacedData, error) {
 		Size:      api.VolumeSize(v),
 		UsedBytes: api.VolumeUsedBytes(v),
 		At:        t.Now,
+		Origin:    api.FindCopyOrigin(v),
 	}
 
 	return replaced, listOnNode(t, v, replaced, api.StoredVolume{Replaced: true})

@@ -49,6 +49,10 @@ func stageRestore(
 	retires := givesUp && hasSettledData(v)
 
 	if givesUp {
+		if err := checkOtherMembers(t, v, from); err != nil {
+			return status, err
+		}
+
 		if err := cmp.Or(checkProtection(t, v, from, retires), checkBackupExists(t, v, from)); err != nil {
 			return status, err
 		}
@@ -88,11 +92,52 @@ func stageRestore(
 		Backup:      api.BackupStatus{ID: id, Kept: v.Status.Backup.Kept},
 	}
 
+	if from.BackupOf == v.Meta.Name { // the backup of a copy is a copy, too
+		status.Origin = api.FindCopyOrigin(v)
+	}
+
 	if retires {
 		status.Replaced, err = retireData(t, v)
 	}
 
 	return status, err
+}
+
+// checkOtherMembers refuses to replace the working data of one ordinal while its app has further pods. If they
+// replicate, they would overwrite the new data, or serve another database beside it. Damaged data may be repaired.
+func checkOtherMembers(t *admission.Txn, v *api.Volume, from *api.VolumeFrom) error {
+	if !isWorking(v) || v.Status.Data.HasProblem() {
+		return nil
+	}
+
+	for _, app := range listLiveApps(t, v.Meta.Namespace) {
+		// An app that is scaled to 0 may have had several members.
+		members := app.Effective.ListMemberVolumes(v.Meta.Name, cmp.Or(api.DesiredResumed(app), 2))
+		if len(members) < 2 {
+			continue
+		}
+
+		// Only the first member of postgres-ha starts from a copy, and the others replicate it. Stopping them would
+		// not help, because they cannot be refreshed.
+		hasNoOrigin := func(name string) bool {
+			member := state.View[*api.Volume](t.Peek(state.Volumes.Key(v.Meta.Namespace, name)))
+			return name != v.Meta.Name && member.HasData() && member.Spec.From == nil
+		}
+
+		switch isRefresh := from.BackupOf != v.Meta.Name; {
+		case isRefresh && app.Effective.ChecksPrimary() && slices.ContainsFunc(members, hasNoOrigin):
+			return state.Conflict(api.Conflict, v.Ref(),
+				"cannot be refreshed, because the other members of app %s would keep their data: "+
+					"to get newer data, destroy the app with all its volumes, and apply it again", app.Meta.Name)
+		case api.Desired(app) > 0:
+			return state.Conflict(api.Conflict, v.Ref(),
+				"belongs to one member of app %s, whose other members would keep running on their data, and may "+
+					"overwrite the new data: first run clusterd scale %[1]s 0 -n %[2]s, and then replace the "+
+					"data of all members that replicate each other", app.Meta.Name, v.Meta.Namespace)
+		}
+	}
+
+	return nil
 }
 
 // chooseRestoreSource returns whose backups a volume gets, or nil. The order of preference is the source of a pending

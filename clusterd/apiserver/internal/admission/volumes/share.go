@@ -2,6 +2,8 @@ package volumes
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -16,11 +18,17 @@ import (
 // times, because its owner can change it at any moment: when the copy is declared, when its node asks for the keys, and
 // when that node reports the data. Pods get only data whose report was accepted.
 
-// checkShare refuses a new share that has nothing to give, or whose command the namespace does not allow.
+// checkShare refuses a new share that has nothing to give, that would give all data by omission, or whose command the
+// namespace does not allow.
 func checkShare(c *admission.PolicyCheck, was api.VolumeSpec, v *api.Volume) error {
 	share := v.Spec.Share
 	if share == nil || reflect.DeepEqual(share, was.Share) {
 		return nil
+	}
+
+	if !share.IsDecided() {
+		return state.InvalidField(v.Ref(), "spec.share",
+			"would give the other namespaces all data. Set anonymize, or to accept that, add:\n\n  all_data = true")
 	}
 
 	checkCommand(c, "share.anonymize", share.Anonymize)
@@ -192,6 +200,46 @@ func checkCopiedData(t *admission.Txn, v *api.Volume, data api.VolumeData) error
 	}
 
 	return nil
+}
+
+// readOriginNow returns the origin that a copy of a volume, named as NAMESPACE/NAME, would have now.
+func readOriginNow(t *admission.Txn, volume string) api.CopyOrigin {
+	namespace, name, _ := strings.Cut(volume, "/")
+	source := state.View[*api.Volume](t.Read(state.Volumes.Key(namespace, name)))
+	share := state.Marshal(api.Deref(source).Effective.Share)
+
+	return api.CopyOrigin{Volume: volume, Share: fmt.Sprintf("%.16x", sha256.Sum256(share))}
+}
+
+// isOutdatedCopy reports whether data was copied under another share than its owner has now. It may then have what the
+// owner no longer gives out. An unknown share counts as another one.
+func isOutdatedCopy(t *admission.Txn, origin api.CopyOrigin) bool {
+	return origin.Volume != "" && origin != readOriginNow(t, origin.Volume)
+}
+
+// completeCopy records the origin of a copy whose node reports its first data in o, and deletes replaced data that is
+// an outdated copy. Until then that data stays, so that the team can go back after a refresh that fails.
+func completeCopy(t *admission.Txn, old, o *state.Object) error {
+	v := state.View[*api.Volume](old)
+	if !api.IsPendingCopy(v) {
+		return nil
+	}
+
+	next, err := state.Parse[*api.Volume](o)
+	if err != nil || next.Status.Data.Size == "" {
+		return err
+	}
+
+	o.Status, err = admission.SetField(o.Status, readOriginNow(t, api.FindPendingRestore(v).BackupOf), "origin")
+	if err != nil || !isOutdatedCopy(t, v.Status.Replaced.Origin) {
+		return err
+	}
+
+	if o.Status, err = admission.SetField(o.Status, api.ReplacedData{}, "replaced"); err != nil {
+		return err
+	}
+
+	return discardReplaced(t, v)
 }
 
 // admitAttempt replaces the pods that wait for a copy whose attempt has failed. The new ones are unschedulable, so an

@@ -26,7 +26,7 @@ var Rules = admission.Rules{
 		"backup":  admission.AdmitBounded(admitBackupStatus),
 		"attempt": admission.AdmitBounded(admitAttempt),
 	},
-	CheckStatus:   checkMoveStatus,
+	CheckStatus:   checkVolumeStatus,
 	FindObstacle:  describeDataOnDeadNode,
 	CheckDeletion: checkVolumeDeletion,
 	Release:       releaseVolume,
@@ -65,6 +65,14 @@ func admitVolume(t *admission.Txn, old, o *state.Object, in *admission.Write) er
 	}
 
 	return admitFrom(t, old, o, v, in.Takeover)
+}
+
+func checkVolumeStatus(t *admission.Txn, old, o *state.Object, part string) error {
+	if part == "data" {
+		return completeCopy(t, old, o)
+	}
+
+	return checkMoveStatus(t, old, o, part)
 }
 
 // checkVolumeIsEmpty refuses to replace a volume that has data.
