@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -330,12 +329,27 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 				return c.restoreLostVolumes(ctx, cl)
 			}
 
-			v, err := c.startRestore(ctx, cl, args, request, to)
+			source, err := c.getVolume(ctx, cl, args)
 			if err != nil {
 				return err
 			}
 
-			return c.followRestore(ctx, cl, v, "restore")
+			// An app that is down already is not awaited: it may need a further restore, or a release.
+			apps, _, _ := client.Of(cl, api.Apps).List(ctx, source.Meta.Namespace, nil) // the token may not read apps
+			apps = slices.DeleteFunc(apps, func(app *api.App) bool {
+				return app.Status.Ready < max(api.Desired(app), 1)
+			})
+
+			v, err := c.startRestore(ctx, cl, source, request, to)
+			if err != nil {
+				return err
+			}
+
+			if err := c.followRestore(ctx, cl, v, "restore"); err != nil || c.NoWait {
+				return err
+			}
+
+			return c.followApps(ctx, cl, v, apps)
 		}),
 	}
 
@@ -356,15 +370,12 @@ still have its data. Use that after the restore of a snapshot on new machines.`,
 
 // startRestore returns the volume that is restored. to names a new volume, or is "" for a restore in place.
 func (c commands) startRestore(
-	ctx context.Context, cl *client.Client, args []string, request api.RestoreRequest, to string,
+	ctx context.Context, cl *client.Client, source *api.Volume, request api.RestoreRequest, to string,
 ) (*api.Volume, error) {
-	source, err := c.getVolume(ctx, cl, args)
-	if err != nil {
-		return nil, err
-	}
-
 	if to == "" {
-		v, err := c.callVolume(ctx, cl, args, "restore", url.Values{"at": {request.At}, "node": {request.Node}})
+		query := url.Values{"at": {request.At}, "node": {request.Node}}
+
+		v, err := c.callVolume(ctx, cl, []string{source.Meta.Name}, "restore", query)
 		if err != nil {
 			return nil, err
 		}
@@ -374,7 +385,7 @@ func (c commands) startRestore(
 				api.VolumeCommand("refresh", v))
 		}
 
-		c.printReplacement(ctx, cl, v)
+		c.printReplacement(v)
 
 		return v, nil
 	}
@@ -397,36 +408,6 @@ func (c commands) startRestore(
 	}
 
 	return v, err
-}
-
-// warnOtherMembers says that replication may undo the restore of one ordinal's volume.
-func (c commands) warnOtherMembers(ctx context.Context, cl *client.Client, v *api.Volume) {
-	apps, _, _ := client.Of(cl, api.Apps).List(ctx, v.Meta.Namespace, nil) // a restore needs no right to read them
-	pods, _, _ := client.Of(cl, api.Pods).List(ctx, v.Meta.Namespace, nil)
-
-	if others := listOtherMembers(v.Meta.Name, apps, pods); len(others) > 0 {
-		fmt.Fprintf(c.Err, "Warning: other ordinals keep running on their data: %s. If they replicate, they overwrite "+
-			"the restored data. To go back in time, scale the app to 0 and restore all its volumes, "+
-			"or start a second app on volumes with from.\n", strings.Join(others, ", "))
-	}
-}
-
-// listOtherMembers returns the running pods of the other ordinals, if a volume is that of an ordinal.
-func listOtherMembers(volume string, apps []*api.App, pods []*api.Pod) (names []string) {
-	isOwner := map[string]bool{}
-	for _, app := range apps {
-		isOwner[app.Meta.Name] = slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), volume)
-	}
-
-	for _, pod := range pods {
-		// VolumeIDs has the volumes that a pod mounts. A pod with this one gets the restored data, and is left out.
-		isMember := pod.Spec.Ordinal != nil && isOwner[api.Deref(pod.Meta.Owner).Name]
-		if isMember && pod.Status.Phase == api.PhaseRunning && pod.Spec.VolumeIDs[volume] == "" {
-			names = append(names, pod.Meta.Name)
-		}
-	}
-
-	return names
 }
 
 // checkRestore returns the progress of a volume's restore, or "" once it has its data.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,14 +23,15 @@ func (c commands) newRefreshCommand() *cobra.Command {
 		Use:   "refresh <volume>",
 		Short: "Give a copy the newest data of its origin",
 		Long: `Replace the data of a volume by the newest backup of the origin that its attribute from
-names, whatever from.at says. Its pods are replaced, and wait for the new data. For the
-volume's own backups, use clusterd volume restore.
+names, whatever from.at says. Its pods are replaced, and the command ends when they are
+ready on the new data. For the volume's own backups, use clusterd volume restore.
 
 If the origin is in another namespace, each job without a schedule that names the host of
 the volume's app then runs again, such as a migration. The command fails if one of them does.
 
 A protected volume needs clusterd unprotect first. The current data is kept until the next
-refresh, and counts towards the quota. clusterd volume adopt goes back to it.`,
+refresh, and counts towards the quota. clusterd volume adopt goes back to it. But if the
+owner of the origin has changed share since it was copied, a successful refresh deletes it.`,
 		Example:           "  clusterd volume refresh db-data-0 -n staging",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: c.CompleteObjects(api.Volumes),
@@ -39,13 +41,13 @@ refresh, and counts towards the quota. clusterd volume adopt goes back to it.`,
 				return err
 			}
 
-			c.printReplacement(ctx, cl, v)
+			c.printReplacement(v)
 
 			if err := c.followRestore(ctx, cl, v, "refresh"); err != nil || c.NoWait {
 				return err
 			}
 
-			return c.followReruns(ctx, cl, v)
+			return c.followRefreshed(ctx, cl, v)
 		}),
 	}
 
@@ -54,13 +56,72 @@ refresh, and counts towards the quota. clusterd volume adopt goes back to it.`,
 	return c.WithNoWait(cmd)
 }
 
-// followReruns waits for the jobs that run again after a refresh.
-func (c commands) followReruns(ctx context.Context, cl *client.Client, v *api.Volume) error {
-	v, err := client.Of(cl, api.Volumes).Get(ctx, v.Meta.Namespace, v.Meta.Name)
+// followRefreshed waits for the apps and jobs of a volume that has got its new data. requested is the volume as the
+// request has left it.
+func (c commands) followRefreshed(ctx context.Context, cl *client.Client, requested *api.Volume) error {
+	v, err := client.Of(cl, api.Volumes).Get(ctx, requested.Meta.Namespace, requested.Meta.Name)
 	if err != nil {
 		return err
 	}
 
+	if requested.Status.Replaced.ID != "" && v.Status.Replaced.ID == "" {
+		fmt.Fprintln(c.Err, "The previous data is deleted, because the share of its origin has changed.")
+	}
+
+	apps, _, _ := client.Of(cl, api.Apps).List(ctx, v.Meta.Namespace, nil) // the token may not read apps
+	if err := c.followApps(ctx, cl, v, apps); err != nil {
+		return err
+	}
+
+	return c.followReruns(ctx, cl, v)
+}
+
+// followApps waits until those of the apps that mount a volume are ready on its new data, so that the next line of a
+// script can use them. Each has its update.deadline for that.
+func (c commands) followApps(ctx context.Context, cl *client.Client, v *api.Volume, apps []*api.App) error {
+	defer c.SetWaiting("")
+
+	follower := follow.Follower{Client: cl, NewBackoff: c.NewBackoff}
+
+	for _, app := range apps {
+		if !slices.Contains(app.Effective.VolumeNames(api.DesiredAwake(app)), v.Meta.Name) {
+			continue
+		}
+
+		c.SetWaiting(app.Ref().String() + " to be ready on the new data")
+
+		if err := awaitReady(ctx, follower, app); err != nil {
+			return fmt.Errorf("%s has its new data, but %s is not ready (%w): for the cause, run "+
+				"clusterd why app/%s -n %s", v.Ref(), app.Ref(), err, app.Meta.Name, app.Meta.Namespace)
+		}
+	}
+
+	return nil
+}
+
+func awaitReady(ctx context.Context, follower follow.Follower, app *api.App) error {
+	ctx, cancel := context.WithTimeout(ctx, api.Deref(app.Effective.Update).Deadline.D())
+	defer cancel()
+
+	// The status in app may be from before its pods were stopped.
+	app, err := client.Of(follower.Client, api.Apps).Get(ctx, app.Meta.Namespace, app.Meta.Name)
+	if err != nil {
+		return err
+	}
+
+	_, _, err = follow.Until(ctx, follower, api.Apps, app, func(now *api.App) follow.Outcome {
+		if now.Status.Ready < api.Desired(now) {
+			return follow.Ongoing
+		}
+
+		return follow.Done
+	})
+
+	return err
+}
+
+// followReruns waits for the jobs that run again after a refresh.
+func (c commands) followReruns(ctx context.Context, cl *client.Client, v *api.Volume) error {
 	ends, err := follow.Follower{Client: cl, NewBackoff: c.NewBackoff}.Reruns(ctx, v, func(s follow.RunState) {
 		c.SetWaiting(s.Job.Ref().String() + " to run on the new data: " +
 			cmp.Or(s.Job.Status.Message, "its database is not ready"))
@@ -95,7 +156,7 @@ func (c commands) followReruns(ctx context.Context, cl *client.Client, v *api.Vo
 }
 
 // printReplacement says what a user must know after the request to replace the data of a volume.
-func (c commands) printReplacement(ctx context.Context, cl *client.Client, v *api.Volume) {
+func (c commands) printReplacement(v *api.Volume) {
 	if id := v.Status.Replaced.ID; id != "" {
 		adopt := api.VolumeCommand("adopt", v) + " --id " + id
 		if api.HasDeletionProtection(v) {
@@ -105,8 +166,6 @@ func (c commands) printReplacement(ctx context.Context, cl *client.Client, v *ap
 		fmt.Fprintf(c.Err, "The volume keeps the data that it had until %s. To go back to that: %s\n",
 			v.Status.Replaced.At.UTC().Format(time.RFC3339), adopt)
 	}
-
-	c.warnOtherMembers(ctx, cl, v)
 }
 
 func (c commands) newDeleteReplacedCommand() *cobra.Command {
