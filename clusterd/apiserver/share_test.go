@@ -163,7 +163,7 @@ func TestCopyExpiresWithItsPreview(t *testing.T) {
 				put(t, s, path+"/volumes/db-0/data", `{"status":{"data":{"size":"1Gi"}}}`, 200)
 				put(t, s, path+"/volumes/db-0", own, 200)
 
-				user := must(createToken(s, "admin", []api.Rule{rule("*", "*", "*")}))(t)
+				user := must(createToken(s, "ops", []api.Rule{rule("*", "namespaces", "delete")}))(t)
 				if w := (attempt{method: "DELETE", path: path + "?force=true"}).send(s, user); w.Code != 409 {
 					t.Errorf("a user got %d %s, want the protection to hold", w.Code, w.Body)
 				}

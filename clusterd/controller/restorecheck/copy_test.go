@@ -175,10 +175,10 @@ func TestPlanCopy(t *testing.T) {
 func TestOwnerGetsOnlyTheMarkedLinesOfAFailedCommand(t *testing.T) {
 	s := newCopyState(t, api.CopyStepAnonymizing)
 	s.Job = newEndedJob(api.RunFailed)
-	s.Job.Status.Runs[0].Cause = &api.Cause{Log: []string{"jane@example.com", "copy_failed: lacks users.phone."}}
+	s.Job.Status.Runs[0].Cause = &api.Cause{Log: []string{"5550123", "copy_failed: lacks users.phone."}}
 
 	p := planCopy(s, copyTime)
-	if got := p.event.Message; !strings.Contains(got, ": lacks users.phone. ") || strings.Contains(got, "jane") {
+	if got := p.event.Message; !strings.Contains(got, ": lacks users.phone. ") || strings.Contains(got, "5550123") {
 		t.Errorf("got the event %q, want the column and no row", got)
 	}
 
