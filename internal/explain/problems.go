@@ -29,7 +29,7 @@ var ProblemKinds = []api.AnyKind{
 
 // Cluster is a snapshot of all objects.
 type Cluster struct {
-	Objects   []api.Any        // of ProblemKinds, in any order
+	Objects   []api.Any        // of ProblemKinds and namespaces, in any order
 	IsPassive bool             // the cluster was restored, and has not been activated yet
 	Network   *api.NetworkSpec // the effective spec of the network; if nil, edges are not checked
 }
@@ -122,6 +122,8 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			report.add(api.Nodes, meta, findDiskProblem(o, images[meta.Name]))
 			report.add(api.Nodes, meta, findEdgeProblem(o), findLinkProblem(o), findVersionProblem(o))
 			report.add(api.Nodes, meta, findRecordProblem(o), findDNSProblem(o, nodesWithDNS))
+		case *api.Namespace:
+			report.add(api.Namespaces, meta, findExpiryProblem(o))
 		case *api.NodePool:
 			report.add(api.NodePools, meta, findPoolProblem(o, now))
 		case *api.Server:
@@ -479,6 +481,20 @@ func listServerProblems(s *api.Server, all []*api.Server) (problems []*api.Probl
 	}
 
 	return problems
+}
+
+// findExpiryProblem reports an expired namespace that is not deleted. It keeps its data, and its apps keep running.
+func findExpiryProblem(ns *api.Namespace) *api.Problem {
+	if ns.Status.Reason != api.ReasonExpiryBlocked {
+		return nil
+	}
+
+	return &api.Problem{
+		Reason:  api.ReasonExpiryBlocked,
+		Since:   ns.Status.ExpiresAt,
+		Message: "still exists after its expiry",
+		Detail:  "it " + ns.Status.Message,
+	}
 }
 
 // findNotificationProblem returns why a notification fails, or nil. A passive cluster sends none, so it could not clear
