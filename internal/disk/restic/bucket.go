@@ -19,8 +19,8 @@ import (
 	signer "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 )
 
-// bucket has the files of a repository on S3. It needs two kinds of requests, for which a client library would add
-// megabytes to each process of a node.
+// bucket has the files of a repository on S3. It needs three kinds of requests, for which a client library would
+// add megabytes to each process of a node.
 type bucket struct {
 	endpoint     url.URL // scheme and host
 	name, prefix string  // the prefix is empty, or ends with a slash
@@ -71,7 +71,7 @@ func newBucket(r *Repository) *bucket {
 func (b *bucket) list(ctx context.Context, name string) (found []string, _ error) {
 	query := url.Values{"list-type": {"2"}, "prefix": {b.prefix + name}, "max-keys": {strconv.Itoa(maxListedFiles)}}
 
-	answer, err := b.send(ctx, http.MethodGet, "", query)
+	answer, err := b.send(ctx, http.MethodGet, "", query, "")
 
 	for _, key := range answer.Keys[:min(len(answer.Keys), maxListedFiles)] {
 		// A hostile server must not make this process delete other files. Keys that end with a slash imitate directories.
@@ -87,7 +87,7 @@ func (b *bucket) list(ctx context.Context, name string) (found []string, _ error
 }
 
 func (b *bucket) remove(ctx context.Context, name string) error {
-	_, err := b.send(ctx, http.MethodDelete, b.prefix+name, nil)
+	_, err := b.send(ctx, http.MethodDelete, b.prefix+name, nil, "")
 
 	// Amazon S3 answers 204 for a file that is gone already, and some other stores this code.
 	if refusal, ok := errors.AsType[*bucketError](err); ok && refusal.code == "NoSuchKey" {
@@ -95,6 +95,19 @@ func (b *bucket) remove(ctx context.Context, name string) error {
 	}
 
 	return err
+}
+
+func (b *bucket) move(ctx context.Context, from, to string) error {
+	answer, err := b.send(ctx, http.MethodPut, b.prefix+to, nil, b.prefix+from)
+	if err == nil && answer.Code != "" { // a copy can fail after S3 has sent the status 200
+		err = fmt.Errorf("%w: S3 has not finished the copy", ErrUnreachable)
+	}
+
+	if err != nil {
+		return err
+	}
+
+	return b.remove(ctx, from)
 }
 
 // bucketError is an answer of S3 that a repetition would not change.
@@ -113,8 +126,9 @@ type bucketAnswer struct {
 }
 
 // send sends a request without a body for an object, or with "" for the bucket. It follows the bucket to its region.
-func (b *bucket) send(ctx context.Context, method, key string, query url.Values) (bucketAnswer, error) {
-	answer, err := b.sendOnce(ctx, method, key, query)
+// source is the key of an object to copy, or "".
+func (b *bucket) send(ctx context.Context, method, key string, query url.Values, source string) (bucketAnswer, error) {
+	answer, err := b.sendOnce(ctx, method, key, query, source)
 	if err == nil || answer.Region == "" || answer.Region == b.region {
 		return answer, err
 	}
@@ -124,7 +138,7 @@ func (b *bucket) send(ctx context.Context, method, key string, query url.Values)
 		b.endpoint.Host = "s3." + b.region + ".amazonaws.com"
 	}
 
-	return b.sendOnce(ctx, method, key, query)
+	return b.sendOnce(ctx, method, key, query, source)
 }
 
 const (
@@ -132,9 +146,17 @@ const (
 	maxAnswerBytes = 1 << 20
 )
 
-func (b *bucket) sendOnce(ctx context.Context, method, key string, query url.Values) (answer bucketAnswer, _ error) {
+// escapePath escapes a path as S3 does to check a signature. Unlike net/url, that includes = and +.
+func escapePath(name string) string {
+	return strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(name))
+}
+
+func (b *bucket) sendOnce(
+	ctx context.Context, method, key string, query url.Values, source string,
+) (answer bucketAnswer, _ error) {
 	target := b.endpoint
 	target.Path = "/" + b.name + "/" + key
+	target.RawPath = escapePath(target.Path)
 	target.RawQuery = query.Encode()
 
 	req, err := http.NewRequestWithContext(ctx, method, target.String(), nil)
@@ -143,6 +165,10 @@ func (b *bucket) sendOnce(ctx context.Context, method, key string, query url.Val
 	}
 
 	req.Header.Set("X-Amz-Content-Sha256", emptyBodyHash)
+
+	if source != "" {
+		req.Header.Set("X-Amz-Copy-Source", escapePath("/"+b.name+"/"+source))
+	}
 
 	forS3 := func(o *signer.SignerOptions) { o.DisableURIPathEscaping = true }
 

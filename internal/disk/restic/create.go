@@ -24,6 +24,7 @@ type files interface {
 	// list returns some of the files with a name or below it: none only if there is none.
 	list(ctx context.Context, name string) ([]string, error)
 	remove(ctx context.Context, name string) error
+	move(ctx context.Context, from, to string) error
 }
 
 func (r *Repository) openFiles() files {
@@ -128,4 +129,14 @@ func (d directory) remove(_ context.Context, name string) error {
 	defer root.Close()
 
 	return root.Remove(name)
+}
+
+func (d directory) move(_ context.Context, from, to string) error {
+	root, err := os.OpenRoot(string(d))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+
+	return cmp.Or(root.MkdirAll(path.Dir(to), 0o700), root.Rename(from, to))
 }

@@ -164,6 +164,7 @@ func (r *report) add(line []byte) {
 		FilesDone     int64  `json:"files_done"`
 		SnapshotID    string `json:"snapshot_id"`
 		DataAdded     int64  `json:"data_added"`
+		DataBlobs     int    `json:"data_blobs"`
 	}
 
 	// restic 0.14 may clear the terminal's line first.
@@ -190,6 +191,7 @@ func (r *report) add(line []byte) {
 		r.summary = Summary{
 			ID:         Snapshot{ID: object.SnapshotID}.ShortID(),
 			AddedBytes: object.DataAdded,
+			AddedBlobs: object.DataBlobs,
 		}
 	}
 }

@@ -13,10 +13,16 @@ import (
 // lostPackPattern matches what restic check prints for a pack that is missing or truncated.
 var lostPackPattern = regexp.MustCompile(`^pack [0-9a-f]+: (does not exist|unexpected file size)`)
 
-var errPacksChecked = errors.New("the packs are checked")
+var (
+	errPacksChecked    = errors.New("the packs are checked")
+	errIndexUnreadable = errors.New("the index is unreadable")
+)
 
-// countLostPacks returns how many packs the index lists that the store does not have in full. It reads no pack.
+// countLostPacks returns how many packs the index lists that the store does not have in full. It reads no pack. It
+// fails with errIndexUnreadable if a file of the index cannot be loaded.
 func (r *Repository) countLostPacks(ctx context.Context) (lost int, err error) {
+	var indexErr error
+
 	checkCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 
@@ -34,6 +40,10 @@ func (r *Repository) countLostPacks(ctx context.Context) (lost int, err error) {
 			if lostPackPattern.Match(line) {
 				lost++
 			}
+
+			if bytes.Contains(line, []byte("error loading index")) {
+				indexErr = errIndexUnreadable
+			}
 		},
 	})
 	// restic fails if packs are lost, and when it is stopped above. Neither is a failure of the count.
@@ -41,5 +51,5 @@ func (r *Repository) countLostPacks(ctx context.Context) (lost int, err error) {
 		return lost, nil
 	}
 
-	return 0, err
+	return 0, errors.Join(err, indexErr)
 }

@@ -61,8 +61,7 @@ type Repository struct {
 
 	idleTimeout time.Duration // replaces defaultIdleTimeout in tests
 
-	keyHint   string   // ID of the key that restic tries first; see avoidStrayKey
-	strayKeys []string // IDs of the keys that the password opens, but that do not open the config
+	keyHint string // ID of the key that restic tries first; see findStrayKeys
 }
 
 // Snapshot is one backup in a repository.
@@ -114,6 +113,7 @@ type BackupOptions struct {
 type Summary struct {
 	ID         string // the first eight digits of the snapshot's ID
 	AddedBytes int64  // what was new to the repository, before compression
+	AddedBlobs int    // the pieces of files among that
 }
 
 const (
@@ -211,6 +211,20 @@ func (r *Repository) backUp(ctx context.Context, opts BackupOptions) (Summary, e
 	}
 
 	return report.summary, nil
+}
+
+// CountChangedBlobs returns the AddedBlobs of a backup without ReadsAll, and writes nothing. If a backup with ReadsAll
+// then adds more, a file has other content than in the previous backup, but the same size, inode and times.
+func (r *Repository) CountChangedBlobs(ctx context.Context, opts BackupOptions) (int, error) {
+	report := &report{onProgress: opts.OnProgress}
+	err := r.run(ctx, command{
+		args:    []string{"backup", "--json", "--dry-run", "--no-lock", "--host=" + opts.Host, "."},
+		dir:     opts.Dir,
+		report:  report,
+		timeout: backupTimeout,
+	})
+
+	return report.summary.AddedBlobs, err
 }
 
 // AddTag adds a tag to snapshots, which gives them new IDs.

@@ -52,7 +52,7 @@ type command struct {
 // It also repeats one that has met a stray key.
 func (r *Repository) run(ctx context.Context, c command) error {
 	err := r.runOnce(ctx, c)
-	if stray, ok := errors.AsType[strayKeyError](err); ok && r.avoidStrayKey(ctx, stray.id) {
+	if _, isStray := errors.AsType[strayKeyError](err); isStray && len(r.findStrayKeys(ctx)) > 0 {
 		err = r.runOnce(ctx, c)
 	}
 

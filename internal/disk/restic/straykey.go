@@ -22,53 +22,49 @@ type strayKeyError struct {
 
 func (e strayKeyError) Unwrap() error { return e.error }
 
-// avoidStrayKey reports whether another key than the stray one opens the config. All further commands use that key.
+// findStrayKeys returns the IDs of the stray keys, if another key opens the config. All further commands use that key.
 // It writes nothing, so it also works for restores, and in an append-only store.
-func (r *Repository) avoidStrayKey(ctx context.Context, stray string) bool {
+func (r *Repository) findStrayKeys(ctx context.Context) (strays []string) {
 	listCtx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 
-	names, _ := r.openFiles().list(listCtx, "keys/") // without them, the command's own error stands
-	strays := []string{stray}
+	names, _ := r.openFiles().list(listCtx, "keys/") // without them, the error of a command stands
+	if len(names) < 2 {
+		return nil
+	}
+
+	working := ""
 
 	for _, name := range names {
-		id := path.Base(name)
-		if !isID(id) || slices.Contains(strays, id) {
-			continue
-		}
-
-		r.keyHint = id
+		// If the hint is a key with another password, restic goes on with the others, in the order of the store.
+		r.keyHint = path.Base(name)
 
 		err := r.runOnce(ctx, command{args: []string{"cat", "config", "--no-lock"}, timeout: shortTimeout})
 		if err == nil {
-			r.strayKeys = strays
-			return true
+			working = r.keyHint
 		}
 
-		next, isStray := errors.AsType[strayKeyError](err)
-		if !isStray {
-			break
-		}
-
-		if !slices.Contains(strays, next.id) {
-			strays = append(strays, next.id)
+		if stray, ok := errors.AsType[strayKeyError](err); ok && !slices.Contains(strays, stray.id) {
+			strays = append(strays, stray.id)
 		}
 	}
 
-	r.keyHint = ""
+	r.keyHint = working
+	if working == "" {
+		return nil
+	}
 
-	return false
+	return strays
 }
 
-// removeAvoidedKeys deletes the keys that avoidStrayKey has found, so that plain restic opens the repository, too.
+// removeLateKeys deletes the stray keys, so that plain restic opens the repository, too. It also looks for those that
+// restic has not met: in a copy of the repository, the order of the keys may be another.
 //
 // Call it only after Snapshots has succeeded. That shows that the key in use opens every backup, so that none needs a
 // stray key. restic itself refuses to remove the key in use, in case a failed read has made that one look stray.
-func (r *Repository) removeAvoidedKeys(ctx context.Context) {
-	for _, id := range r.strayKeys {
+func (r *Repository) removeLateKeys(ctx context.Context) {
+	for _, id := range r.findStrayKeys(ctx) {
 		// A store may refuse deletions. The key then stays, and is avoided each time.
 		_ = r.run(ctx, command{args: []string{"key", "remove", id}, timeout: shortTimeout})
 	}
-
-	r.strayKeys = nil
 }

@@ -53,12 +53,15 @@ func TestLateKeyOfAnInterruptedInit(t *testing.T) {
 		t.Errorf("with a late config: got %v and the keys %q, want %v and both keys", err, listKeys(r), ErrUnreadable)
 	}
 
-	r.Location = whole
+	for _, first := range []string{stray, own} {
+		r.Location = t.TempDir()
+		mustSucceed(t, os.CopyFS(r.Location, os.DirFS(whole)))
 
-	_, _, err := upload(t, meetFirst(stray), opts)
-	mustSucceed(t, err)
+		_, _, err := upload(t, meetFirst(first), opts)
+		mustSucceed(t, err)
 
-	if got := listKeys(r); len(got) != 1 || got[0] != own {
-		t.Errorf("got the keys %q, want only %s", got, own)
+		if got := listKeys(r); len(got) != 1 || got[0] != own {
+			t.Errorf("with %s first: got the keys %q, want only %s", first, got, own)
+		}
 	}
 }

@@ -11,7 +11,7 @@ type Source struct {
 	// HasUploaded says that an earlier upload to this location has succeeded. If it has no snapshot, the upload then
 	// fails with ErrEmptied: the directory of a share that is not mounted is empty, and on the machine's own disk.
 	HasUploaded bool
-	// OnLoss is called if the store has lost packs, which any earlier snapshot may need.
+	// OnLoss is called if the store has lost or damaged packs, which any earlier snapshot may need.
 	OnLoss func(packs int)
 	// Stage makes the files ready, once the repository is. earlier has its snapshots, the oldest first. An error ends
 	// the upload, which returns it.
@@ -32,9 +32,16 @@ func (r *Repository) Upload(ctx context.Context, source Source) (Summary, error)
 	case isMissing:
 		err = r.create(ctx)
 	case err == nil:
-		r.removeAvoidedKeys(ctx)
+		r.removeLateKeys(ctx)
 
 		lost, err = r.countLostPacks(ctx)
+	}
+
+	// The packs have all that the index says, so this loses nothing.
+	if errors.Is(err, errIndexUnreadable) && !errors.Is(err, ErrUnreachable) {
+		if err = r.rebuildIndex(ctx); err == nil {
+			lost, err = r.countLostPacks(ctx)
+		}
 	}
 
 	if err != nil {
@@ -64,6 +71,11 @@ func (r *Repository) Upload(ctx context.Context, source Source) (Summary, error)
 
 	// That is also how restic reports that the store has lost the index of the previous snapshot.
 	if err := r.rebuildIndex(ctx); err != nil {
+		return Summary{}, err
+	}
+
+	// And that a directory of that snapshot is damaged, which the new one would share. The smallest part finds that.
+	if err := r.ReadBack(ctx, 1, MaxParts, source.OnLoss); err != nil {
 		return Summary{}, err
 	}
 
