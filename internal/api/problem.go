@@ -26,7 +26,7 @@ type RecordedProblems struct {
 }
 
 // Reasons of problems. They can also have ReasonRolloutFailed, ReasonRolledBack, ReasonBackupFailed,
-// ReasonRestoreTestFailed, ReasonVolumeFull, ReasonDriverError and ReasonClusterPassive.
+// ReasonBackupAlarm, ReasonRestoreTestFailed, ReasonVolumeFull, ReasonDriverError and ReasonClusterPassive.
 const (
 	ReasonAppUnavailable Reason = "app_unavailable" // no pod is ready, or all keep crashing
 	ReasonAppDegraded    Reason = "app_degraded"    // some pods are not ready, or keep crashing

@@ -48,7 +48,7 @@ type Volume Declared[VolumeSpec, VolumeStatus]
 // VolumeSpec declares a volume.
 type VolumeSpec struct {
 	Size               Memory `json:"size" doc:"Size of the filesystem, such as 10Gi, at least 16Mi. It can be increased while the volume is in use, but not decreased."`
-	Node               string `json:"node,omitempty" doc:"Node whose disk holds the data. Defaults to the node of the first pod that mounts the volume. If you change it, the data is copied while the pods keep running, and the pods then restart on the new node. A drain does not move a volume that sets node."`
+	Node               string `json:"node,omitempty" doc:"Node whose disk holds the data. Defaults to the node of the first pod that mounts the volume. If you change it, the data is copied while the pods keep running, and the pods then restart on the new node. A drain does not move a volume that sets node, or whose backups are on the disk of its node."`
 	Writers            string `json:"writers,omitempty" doc:"Who may write to the volume at the same time. pod: only one pod, which protects databases. node: any number of pods, which all run on the volume's node. cluster: pods on any node, which requires a CSI driver for a shared file system." enum:"pod,node,cluster" default:"pod"`
 	DeletionProtection *bool  `json:"deletion_protection,omitempty" doc:"Prevents the deletion of the volume." default:"true"`
 
@@ -119,7 +119,7 @@ type VolumeStatus struct {
 	Phase   VolumePhase `json:"phase,omitempty" doc:"pending: no pod has mounted the volume yet. bound: its node has the data. lost: that node is dead, was deleted or does not have the data, or a user must choose the data." enum:"pending,bound,lost"`
 	Node    string      `json:"node,omitempty" doc:"Node whose disk has the data. It changes with a move, and when a user adopts other data or accepts an empty volume."`
 	UsedBy  []string    `json:"used_by,omitempty" doc:"Pods that mount the volume now."`
-	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, backups_unchecked, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, copy_failed, backup_failed, backups_not_pruned, restore_test_failed, driver_pending, driver_unavailable, driver_error, still_attached or cluster_passive."`
+	Reason  Reason      `json:"reason,omitempty" doc:"What the volume waits for, or what is wrong with it: not_mounted, deleting, node_dead, node_left, node_deleted, data_missing, data_unclaimed, data_ambiguous, nodes_unreported, backups_unchecked, volume_damaged, volume_size, volume_full, volume_twin, volume_moving, move_mismatch, node_error, restoring, restore_failed, copy_failed, backup_failed, backups_not_pruned, backup_alarm, restore_test_failed, driver_pending, driver_unavailable, driver_error, still_attached or cluster_passive."`
 	Message string      `json:"message,omitempty" doc:"The reason for people."`
 	Data    VolumeData  `json:"data,omitzero" doc:"Written only by the node's agent."`
 
@@ -138,7 +138,7 @@ type VolumeStatus struct {
 	Backup      BackupStatus      `json:"backup,omitzero" doc:"Written only by the node's agent."`
 	RestoreTest RestoreTestStatus `json:"restore_test,omitzero" doc:"Written only by the controller of restore tests."`
 	Attempt     CopyAttempt       `json:"attempt,omitzero" doc:"The attempt to fill the volume from the backups of another namespace. Written only by the controller of copies."`
-	Intent      VolumeIntent      `json:"intent,omitzero" doc:"Written by users, to request a backup or a restore test."`
+	Intent      VolumeIntent      `json:"intent,omitzero" doc:"Written by users, to request a backup or a restore test, or to confirm the data."`
 }
 
 // VolumeData is the state of a volume on its node.

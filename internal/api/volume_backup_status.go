@@ -17,15 +17,16 @@ const (
 	ReasonRestoreFailed     Reason = "restore_failed"      // it has no data, because the restore has failed
 	ReasonBackupFailed      Reason = "backup_failed"       // its last backup has failed
 	ReasonBackupsNotPruned  Reason = "backups_not_pruned"  // its last backup is good, but old ones were not removed
-	ReasonBackupAlarm       Reason = "backup_alarm"        // a check has found a fault in the copy that backups read
+	ReasonBackupAlarm       Reason = "backup_alarm"        // its data or its backups may be damaged
 	ReasonRestoreTestPassed Reason = "restore_test_passed" // a restore test has passed
 	ReasonRestoreTestFailed Reason = "restore_test_failed" // its last restore test has failed
 )
 
-// VolumeIntent has the requests of users. Each is a random ID, which the status repeats when the work has begun.
+// VolumeIntent has the requests of users. A request is a random ID, which the status repeats when the work has begun.
 type VolumeIntent struct {
 	Backup      string `json:"backup,omitempty" doc:"A new value requests a backup."`
 	RestoreTest string `json:"restore_test,omitempty" doc:"A new value requests a restore test."`
+	Keep        string `json:"keep,omitempty" doc:"The backup.changed_after.id for which a user has confirmed the current data."`
 }
 
 // BackupStatus is what the node of a volume reports about its backups and its restore.
@@ -43,6 +44,24 @@ type BackupStatus struct {
 
 	ScrubbedAt   time.Time `json:"scrubbed_at,omitzero" doc:"Time of the last backup for which the whole volume was compared with its copy."`
 	SuspectUntil time.Time `json:"suspect_until,omitzero" doc:"The backups between scrubbed_at and this time have yet to be marked as suspect."`
+
+	ReadBack     ReadBack   `json:"read_back,omitzero" doc:"The last time that the repository was read, to find and repair damage."`
+	ChangedAfter BackupInfo `json:"changed_after,omitzero" doc:"The last backup before the data was found to have changed without a write."`
+	IsShared     bool       `json:"shared,omitempty" doc:"The repository is a directory on a network file system, which other nodes can mount."`
+}
+
+// ReadBack is one reading of a repository.
+type ReadBack struct {
+	At    time.Time `json:"at,omitzero" doc:"When it ended. Missing if the next one is due at once."`
+	Part  int       `json:"part,omitempty" doc:"The part of the repository, from 1 to parts."`
+	Parts int       `json:"parts,omitempty" doc:"Number of parts that take turns. With 1, all of the repository is read."`
+	Error string    `json:"error,omitempty" doc:"Why the repository was not read, or not repaired."`
+}
+
+// HasUnconfirmedChange reports whether the data has changed without a write, and no user has kept it since. keep is
+// VolumeIntent.Keep.
+func (s BackupStatus) HasUnconfirmedChange(keep string) bool {
+	return s.ChangedAfter.ID != "" && s.ChangedAfter.ID != keep
 }
 
 // MaxListedBackups is how many backups the status of a volume lists.
@@ -96,6 +115,9 @@ func (r BackupRun) IsRunning() bool { return r.Step != "" }
 // Progress returns a text such as "uploading, 120Mi of 800Mi".
 func (r BackupRun) Progress() string {
 	switch {
+	case r.Step == StepConnecting && r.TotalBytes > 0:
+		// This is no step of its own, because an older server would take an unknown step for the end of the run.
+		return "verifying earlier backups, about " + human.Size(r.TotalBytes)
 	case r.TotalBytes >= 1<<20:
 		return fmt.Sprintf("%s, %s of %s", r.Step, human.Size(min(r.DoneBytes, r.TotalBytes)), human.Size(r.TotalBytes))
 	case r.DoneBytes >= 1<<20:
@@ -173,12 +195,15 @@ func DescribeRestore(v *Volume) *Cause {
 // volume.
 func FindBackupProblem(v *Volume) *Cause {
 	run := v.Status.Backup.Run
+	alarm := DescribeBackupAlarm(v)
 
 	switch test := v.Status.RestoreTest; {
 	case !v.Effective.Backup.IsEnabled():
 		return nil
 	case run.Reason == ReasonBackupFailed:
 		return &Cause{Reason: run.Reason, Message: "was not backed up: " + run.Message}
+	case alarm != "":
+		return &Cause{Reason: ReasonBackupAlarm, Message: alarm}
 	case test.Failed:
 		return &Cause{Reason: ReasonRestoreTestFailed, Message: "has failed its restore test: " + test.Message}
 	case run.Reason == ReasonBackupsNotPruned:
@@ -186,6 +211,25 @@ func FindBackupProblem(v *Volume) *Cause {
 	}
 
 	return nil
+}
+
+// DescribeBackupAlarm returns why the data or the backups of a volume may be damaged, to follow its name, or "".
+func DescribeBackupAlarm(v *Volume) string {
+	switch st := v.Status.Backup; {
+	case !v.Effective.Backup.IsEnabled():
+		return ""
+	case st.HasUnconfirmedChange(v.Status.Intent.Keep):
+		return fmt.Sprintf("has changed without a write, as on a failing disk, so the backups after %[1]s of %[2]s "+
+			"may have damaged files. No backup is removed until you choose. Check the data and the node's disk. "+
+			"To keep the current data, run %[3]s; to go back, run clusterd unprotect volume/%[4]s -n %[5]s, "+
+			"and %[6]s --at %[1]s", st.ChangedAfter.ID, st.ChangedAfter.Time.Format(time.RFC3339),
+			VolumeCommand("keep", v), v.Meta.Name, v.Meta.Namespace, VolumeCommand("restore", v))
+	case st.ReadBack.Error != "":
+		return fmt.Sprintf("has backups that could not be verified: %s. To try again, run %s",
+			st.ReadBack.Error, VolumeCommand("backup", v))
+	}
+
+	return ""
 }
 
 // DescribeLastBackup returns the age of the last good backup, such as "5m ago" or "none yet". It is "" for a volume

@@ -43,7 +43,7 @@ func (r Reason) IsTemporaryHold() bool {
 func (s VolumeStatus) HasWarning() bool {
 	return slices.Contains([]Reason{
 		ReasonVolumeDamaged, ReasonVolumeFull, ReasonVolumeTwin, ReasonMoveMismatch,
-		ReasonRestoreFailed, ReasonBackupFailed, ReasonBackupsNotPruned, ReasonRestoreTestFailed,
+		ReasonRestoreFailed, ReasonBackupFailed, ReasonBackupsNotPruned, ReasonBackupAlarm, ReasonRestoreTestFailed,
 	}, s.Reason)
 }
 

@@ -715,6 +715,14 @@ func listVolumeProblems(v *api.Volume) (problems []*api.Problem) {
 		})
 	}
 
+	if alarm := api.DescribeBackupAlarm(v); alarm != "" {
+		problems = append(problems, &api.Problem{
+			Reason:  api.ReasonBackupAlarm,
+			Message: "may have damaged data or backups",
+			Detail:  "it " + alarm,
+		})
+	}
+
 	// Once backups are turned off, no further test could clear the failure.
 	if st.RestoreTest.Failed && v.Effective.Backup.IsEnabled() {
 		problems = append(problems, &api.Problem{

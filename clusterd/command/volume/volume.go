@@ -130,10 +130,13 @@ func (c commands) adoptVolume(ctx context.Context, cl *client.Client, args []str
 func (c commands) newKeepCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "keep <volume>",
-		Short: "Confirm the data that a volume has after a restore",
+		Short: "Confirm the data that a volume has, after a restore or an alarm",
 		Long: `Let pods start on the data that a volume has in the restored snapshot, although a node
 has other data with its name or has not reported yet, or its repository has newer backups.
 A new volume gets the backup that its from names, although it has backups of its own.
+
+If a volume has changed without a write, the command accepts its current data. The next
+backup then removes old backups again.
 
 No data is deleted. Other data stays an orphaned volume, which you can adopt or delete.`,
 		Example:           "  clusterd volume keep data-0",

@@ -343,10 +343,18 @@ func (b *backupTest) testScrubFails(t *testing.T) {
 	}
 
 	b.backUp(t)
-	b.waitForOutput(t, "are suspect", "events", "volume/db")
+	requireContains(t, b.try("status"), "has changed without a write")
 
-	if kept := b.getVolume(t).Status.Backup.Kept; len(kept) != 2 || kept[0].Suspect || !kept[1].Suspect {
-		t.Errorf("got the backups %+v, want a good one after a suspect one", kept)
+	isSuspect := func(b api.BackupInfo) bool { return b.Suspect }
+	if kept := b.getVolume(t).Status.Backup.Kept; len(kept) != 3 || slices.ContainsFunc(kept, isSuspect) {
+		t.Errorf("got the backups %+v, want one more than keep allows, and none suspect", kept)
+	}
+
+	b.must(t, "volume", "keep", "db")
+	b.backUp(t)
+
+	if v := b.getVolume(t); len(v.Status.Backup.Kept) != 2 || api.FindBackupProblem(v) != nil {
+		t.Errorf("after keep: got %+v, want two backups and no problem", v.Status.Backup)
 	}
 }
 
@@ -454,4 +462,11 @@ func (b *backupTest) testRestoreTest(t *testing.T) {
 	testkit.Eventually(t, "the temporary volumes and jobs are gone", func() bool {
 		return len(get(t, b.cluster, api.Volumes))+len(get(t, b.cluster, api.Jobs)) == 1
 	})
+
+	// The failed restore has started the repair.
+	b.waitForOutput(t, "has lost or damaged", "events", "volume/db")
+	b.module.write(t, b.hcl)
+	b.module.apply(t)
+	b.must(t, "volume", "backup", "db")
+	requireContains(t, b.must(t, "volume", "test-restore", "db"), "has passed")
 }

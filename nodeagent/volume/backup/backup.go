@@ -25,17 +25,21 @@ import (
 
 // restic does not read the volume, but its shadow: a copy of the image file at one point in time (decision 92). Usually
 // only the chunks that are marked as written are copied. A scrub compares all of them. If it finds a change without a
-// mark, the backups since the previous scrub are suspect.
+// mark, only a user can tell whether the volume or its earlier backups are right: see recordChange.
 //
-// In the status, the suspect backups are those after ScrubbedAt, up to SuspectUntil. refreshShadow or recordLoss sets
-// SuspectUntil. After the next successful upload, markSuspects tags these backups in the repository, and resets
-// SuspectUntil to zero. Only then may ScrubbedAt advance.
+// In the status, the suspect backups are those after ScrubbedAt, up to SuspectUntil. recordLoss sets SuspectUntil.
+// After the next successful upload, markSuspects tags these backups in the repository, and resets SuspectUntil to
+// zero. Only then may ScrubbedAt advance.
 
-// backUp makes one backup, and prunes the old ones.
+// errIntact ends a taskReadBack that has nothing to upload. It is no failure.
+var errIntact = errors.New("the repository needs no repair")
+
+// backUp reads the repository back if that is due, makes one backup, and prunes the old ones. isRequested says that a
+// user has asked for it.
 //
 // Upload first checks the repository, then calls Stage, and then runs restic. Stage refreshes the shadow, which freezes
 // the volume for a moment, so this order keeps a broken repository from causing a freeze.
-func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
+func (a attempt) backUp(ctx context.Context, v *api.Volume, t task, isRequested bool) (err error) {
 	var staged stagedBackup
 	var stageErr error
 
@@ -63,7 +67,14 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
 		HasUploaded: before.Repository == repo.name,
 		OnLoss:      func(packs int) { a.recordLoss(ctx, repo, packs) },
 		Stage: func(earlier []restic.Snapshot) (restic.BackupOptions, error) {
+			a.readBack(ctx, repo, earlier, isRequested)
+
+			if _, st := a.read(); t == taskReadBack && st.SuspectUntil.IsZero() {
+				return restic.BackupOptions{}, cmp.Or(ctx.Err(), errIntact)
+			}
+
 			staged, stageErr = a.stage(ctx, v, repo, earlier)
+
 			return staged.options, stageErr
 		},
 	})
@@ -76,6 +87,8 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
 
 	switch {
 	case err == nil:
+	case errors.Is(err, errIntact):
+		return nil
 	case stageErr != nil:
 		return stageErr
 	case roomErr != nil: // WatchRoom has cancelled restic, whose own error does not say why
@@ -90,10 +103,15 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
 		return repo.explain(err)
 	}
 
+	if staged.isCounted && summary.AddedBlobs > staged.changedBlobs {
+		a.recordChange()
+	}
+
 	info := api.BackupInfo{ID: summary.ID, Time: staged.options.Time, UsedBytes: staged.usedBytes}
 
 	a.update(func(st *api.BackupStatus) {
 		st.Repository = repo.name
+		st.IsShared = repo.isShared()
 		st.LastGood = info
 		st.Run.Snapshot = info.ID
 		st.Run.AddedBytes = summary.AddedBytes
@@ -111,6 +129,7 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume) (err error) {
 	})
 
 	if err != nil {
+		a.reportDamage(repo, err)
 		return problem{error: repo.explain(err), reason: api.ReasonBackupsNotPruned}
 	}
 
@@ -138,9 +157,21 @@ func (a attempt) recordLoss(ctx context.Context, repo *repository, packs int) {
 		st.ScrubbedAt = time.Time{}
 		st.SuspectUntil = st.LastGood.Time
 	})
-	a.recordAlarm(ctx, fmt.Sprintf("repository %s has lost %d of its files, so the earlier backups are suspect. "+
-		"The next backup uploads what is missing. Check the lifecycle rules and the disks of the store",
+	a.recordAlarm(ctx, fmt.Sprintf("repository %s has lost or damaged %d of its files, so the earlier backups are "+
+		"suspect. The next backup uploads what is missing. Check the lifecycle rules and the disks of the store",
 		repo.name, packs))
+}
+
+// recordChange asks a user to choose the data, which has changed without a write. Usually the disk has failed, and the
+// earlier backups are the intact ones. But a bad block in the shadow, or a write that the tracker has missed, looks the
+// same. So no backup becomes suspect, and all stay.
+func (a attempt) recordChange() {
+	a.update(func(st *api.BackupStatus) {
+		// After a second change, the way back is still the backup before the first.
+		if a.volume != nil && !st.HasUnconfirmedChange(a.volume.Status.Intent.Keep) {
+			st.ChangedAfter = st.LastGood
+		}
+	})
 }
 
 func (a attempt) recordAlarm(ctx context.Context, message string) {
@@ -161,16 +192,11 @@ func (a attempt) refreshShadow(ctx context.Context, v *api.Volume) (volume.Shado
 	a.updateRun(func(run *api.BackupRun) { run.FrozenMillis = result.Frozen.Milliseconds() })
 
 	for _, fault := range result.Faults {
-		message := fault.Error() + "; the whole volume is compared again"
-
-		// A change without a mark can only be missing from backups that were made after the last scrub.
-		if fault.IsUnmarked && st.LastGood.Time.After(st.ScrubbedAt) {
-			message += ", and the backups after " + st.ScrubbedAt.Format(time.RFC3339) + " are suspect"
-
-			a.update(func(st *api.BackupStatus) { st.SuspectUntil = st.LastGood.Time })
+		if fault.IsUnmarked {
+			a.recordChange()
 		}
 
-		a.recordAlarm(ctx, message)
+		a.recordAlarm(ctx, fault.Error()+"; the whole volume is compared again")
 	}
 
 	if errors.Is(err, blockcopy.ErrFreezeLimit) {
@@ -192,6 +218,9 @@ type stagedBackup struct {
 	shadow    volume.ShadowResult
 	usedBytes int64
 	release   func()
+
+	isCounted    bool // changedBlobs is known
+	changedBlobs int  // what the backup adds, unless files have changed without a write
 }
 
 // stage refreshes the shadow, and shows its files to restic.
@@ -243,12 +272,21 @@ func (a attempt) stage(
 		OnProgress: func(p restic.Progress) { a.setProgress(p.DoneBytes, p.TotalBytes) },
 	}
 
-	return stagedBackup{
+	staged := stagedBackup{
 		options:   options,
 		shadow:    shadow,
 		usedBytes: used,
 		release:   release,
-	}, nil
+	}
+
+	// After a reboot or a move, and on a node without a tracker, no mark tells a write from damage. The times of the
+	// files still do, for those that no pod has written since the previous backup.
+	if options.ReadsAll && st.Repository == repo.name {
+		staged.changedBlobs, err = repo.CountChangedBlobs(ctx, options)
+		staged.isCounted = err == nil // it fails if the previous backup lacks data, which this one must repair
+	}
+
+	return staged, nil
 }
 
 // describeFiles returns the directory that restic saves for dir, and the tags for what restic does not save.
@@ -294,12 +332,17 @@ func hasOnlySockets(dir *os.File) (bool, error) {
 func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository) error {
 	latest, st := a.read()
 
+	isInDoubt := latest == nil || st.HasUnconfirmedChange(latest.Status.Intent.Keep)
+	if !isInDoubt { // an older CLI drops the confirmation with its next request, which must not bring the question back
+		a.update(func(st *api.BackupStatus) { st.ChangedAfter = api.BackupInfo{} })
+	}
+
 	// After either error, the backups are only listed. Retention goes by their times, so with a wrong clock it would
 	// remove too many.
 	err := cmp.Or(a.markSuspects(ctx, repo), checkClock(st.LastGood.Time, time.Now()))
 
 	// canPrune is false while an old backup may be needed: during a restore test, and until a move is verified.
-	if err == nil && canPrune(latest) {
+	if err == nil && canPrune(latest) && !isInDoubt {
 		err = a.applyRetention(ctx, v, repo)
 	}
 
@@ -308,7 +351,16 @@ func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository) err
 		return cmp.Or(err, listErr)
 	}
 
-	a.update(func(st *api.BackupStatus) { st.Kept = listKept(all, v.Meta.UID) })
+	a.update(func(st *api.BackupStatus) {
+		st.Kept = listKept(all, v.Meta.UID)
+
+		// The tag of a suspect backup changes its ID, which a user needs for the way back.
+		for _, s := range all {
+			if s.Host == a.id && s.Time.Equal(st.ChangedAfter.Time) {
+				st.ChangedAfter = describeSnapshot(s)
+			}
+		}
+	})
 
 	return err
 }

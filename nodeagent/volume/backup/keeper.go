@@ -63,6 +63,7 @@ type Keeper struct {
 
 	mu      sync.Mutex
 	volumes map[string]*api.Volume // by the ID of their data
+	workers map[api.Ref]*worker
 }
 
 // New returns a Keeper. Nothing happens until Run.
@@ -71,6 +72,7 @@ func New(cfg Config) *Keeper {
 	return &Keeper{
 		cfg:          cfg,
 		wake:         wait.NewSignal(),
+		workers:      map[api.Ref]*worker{},
 		backupSlots:  slots.Pool{Size: 2, PerNamespace: 2},
 		checkSlots:   slots.Pool{Size: 2, PerNamespace: 2},
 		restoreSlots: slots.Pool{Size: 2, PerNamespace: 2},
@@ -103,8 +105,6 @@ func (k *Keeper) Run(ctx context.Context) error {
 		k.cfg.Log.Warn("caches of interrupted backups not removed", "error", err)
 	}
 
-	workers := map[api.Ref]*worker{}
-
 	for {
 		select {
 		case <-ctx.Done():
@@ -113,25 +113,24 @@ func (k *Keeper) Run(ctx context.Context) error {
 		}
 
 		k.mu.Lock()
-		volumes := k.volumes
-		k.mu.Unlock()
+		maps.DeleteFunc(k.workers, func(_ api.Ref, w *worker) bool { return w.hasEnded.Load() })
 
-		maps.DeleteFunc(workers, func(_ api.Ref, w *worker) bool { return w.hasEnded.Load() })
-
-		for _, w := range workers {
-			w.setVolume(volumes[w.id])
+		for _, w := range k.workers {
+			w.setVolume(k.volumes[w.id])
 		}
 
 		// A volume that comes back, or has other data, gets its next worker when the previous one has ended. The restic
 		// of each would take the locks of the other for stale.
-		for _, v := range volumes {
-			if workers[api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name)] == nil {
+		for _, v := range k.volumes {
+			if k.workers[api.Volumes.Ref(v.Meta.Namespace, v.Meta.Name)] == nil {
 				w := k.newWorker(v)
-				workers[w.ref] = w
+				k.workers[w.ref] = w
 
 				running.Go(func() { w.run(ctx) })
 			}
 		}
+
+		k.mu.Unlock()
 	}
 }
 
@@ -267,8 +266,13 @@ func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.Backup
 	case next == taskBackup && status.Run.StartedAt.IsZero() && getRequest(v) == "" && w.cfg.IsStarting(ctx, v):
 		// The first backup would be the only one until the next scheduled one, and have a half-created database.
 		timeout = time.After(startInterval)
-	case next == taskBackup:
-		w.runTask(ctx, v, &w.backupSlots, selectBackup, api.ReasonBackupFailed, attempt.backUp)
+	case next == taskBackup || next == taskReadBack:
+		isRequested := status.Run.Request != getRequest(v)
+		backUp := func(a attempt, ctx context.Context, v *api.Volume) error {
+			return a.backUp(ctx, v, next, isRequested)
+		}
+		w.runTask(ctx, v, &w.backupSlots, selectBackup, api.ReasonBackupFailed, backUp)
+
 		return
 	case w.hasData():
 		// A restore is due, but must not replace data that the node has. Wait until the agent reports the data.

@@ -3,13 +3,15 @@
 // Terms (decision 92):
 //   - The image is the file with a volume's filesystem. Backups read its shadow, a copy as of one point in time.
 //   - A snapshot is one backup in a restic repository, and a pack is a file in which restic stores data.
-//   - A scrub compares the whole image with the shadow. If it fails, the backups since the last scrub are suspect.
+//   - A scrub compares the whole image with the shadow. It finds data that has changed without a write.
+//   - A read-back reads the repository, to find damaged packs. The backups from before a repair are suspect.
 //   - The check task searches the repository for backups that are newer than the data which pods would get.
 //   - A volume is held while its pods must wait, because they could get the wrong data.
 //
 // Invariants:
 //   - A backup is a complete snapshot of a shadow that has passed its checks. It takes nothing from a suspect
-//     backup, or from a pack that the store has lost.
+//     backup, or from a pack that is known to be lost or damaged.
+//   - After a change without a write, no backup is removed until a user has chosen the data.
 //   - The host name of a snapshot is the ID of the volume's data. Retention removes no snapshot of other data.
 //   - A snapshot has the UID of its volume. A restore never guesses between other volumes with the same name.
 //   - A volume gets its image only when all files are there.
@@ -40,6 +42,9 @@ const (
 	taskCheck   task = "check"
 	taskBackup  task = "backup"
 	taskRestore task = "restore"
+
+	// taskReadBack is a run between two scheduled backups. It makes a backup only if it has to repair the repository.
+	taskReadBack task = "read-back"
 )
 
 // The delay after a failure is retryCost times its duration, within limits. A backup waits longer, because each
@@ -58,6 +63,13 @@ const scrubInterval = 23 * time.Hour
 
 // pruneInterval is how often the space of removed backups is freed.
 const pruneInterval = 23 * time.Hour
+
+const (
+	// readBackBytes is how much data of a volume one read-back covers. It delays a backup, and stores charge for it.
+	readBackBytes = 32 << 30
+	// readBackRetryDelay follows a failed read-back, unless a user requests a backup.
+	readBackRetryDelay = 6 * time.Hour
+)
 
 // planTask returns the next task for a volume, and when it is due. st is the latest status.
 func planTask(v *api.Volume, st api.BackupStatus, bootID string, now time.Time) (_ task, due time.Time) {
@@ -84,10 +96,42 @@ func planTask(v *api.Volume, st api.BackupStatus, bootID string, now time.Time) 
 		return taskRestore, planRestore(v, st.Restore, now)
 	case v.Effective.Backup.IsEnabled() && data.Size != "" && !data.New:
 		// Without a size, the filesystem does not exist yet. A new one is empty, because no pod has had it.
-		return taskBackup, planBackup(v, st, now)
+		backupAt := planBackup(v, st, now)
+		readBackAt := planReadBack(st.ReadBack, now)
+
+		// A backup reads back, too. A failed one has its own delay, which a read-back must not cut short.
+		isBackupNext := !backupAt.After(now) || !backupAt.After(readBackAt) || st.Run.Reason == api.ReasonBackupFailed
+		if isBackupNext {
+			return taskBackup, backupAt
+		}
+
+		return taskReadBack, readBackAt
 	}
 
 	return taskNone, now
+}
+
+// planReadBack returns when the read-back after the last one is due.
+func planReadBack(last api.ReadBack, now time.Time) time.Time {
+	switch {
+	case last.At.IsZero() || last.At.After(now): // a time in the future is from a wrong clock
+		return now
+	case last.Error != "":
+		return last.At.Add(readBackRetryDelay)
+	}
+
+	return last.At.Add(restic.ReadBackInterval)
+}
+
+// chooseReadBack returns the part of the repository to read next. The parts take turns, and a failed one is repeated.
+func chooseReadBack(last api.ReadBack, usedBytes int64) api.ReadBack {
+	if last.Error != "" {
+		return api.ReadBack{Part: last.Part, Parts: last.Parts}
+	}
+
+	parts := int(min(1+max(0, usedBytes-1)/readBackBytes, restic.MaxParts))
+
+	return api.ReadBack{Part: last.Part%parts + 1, Parts: parts}
 }
 
 // planCheck returns when the next search for newer backups is due. A check has no delays of its own: it uses the short
@@ -201,7 +245,7 @@ const (
 	tagSize    = "size"    // of the volume
 	tagUsed    = "used"    // bytes
 	tagEmpty   = "empty"   // the volume had no files, and the snapshot has a placeholder
-	tagSuspect = "suspect" // a later scrub has failed
+	tagSuspect = "suspect" // the repository has lost data since
 )
 
 // volumeOf returns the UID of a snapshot's volume, or a substitute if another program has made it.

@@ -22,6 +22,12 @@ func TestPlanTask(t *testing.T) {
 		v.Status.Data = api.VolumeData{}
 		v.Status.Backup.Check = api.BackupCheck{Generation: 1, EndedAt: noon}
 	}
+	readBackAt := func(at time.Time, failure string) func(*api.Volume) {
+		return func(v *api.Volume) {
+			v.Effective.Backup.Schedule = "@yearly"
+			v.Status.Backup.ReadBack = api.ReadBack{At: at, Error: failure}
+		}
+	}
 	awaitCopy := func(step api.CopyStep, bootID string) func(*api.Volume) {
 		return func(v *api.Volume) {
 			awaitRestore(v)
@@ -77,6 +83,19 @@ func TestPlanTask(t *testing.T) {
 		},
 		"accepted empty": {func(v *api.Volume) { awaitRestore(v); v.Status.DataID = "empty" }, taskNone, now},
 
+		"read-back between rare backups": {readBackAt(noon, ""), taskReadBack, noon.Add(restic.ReadBackInterval)},
+		"read-back failed":               {readBackAt(noon, "down"), taskReadBack, noon.Add(readBackRetryDelay)},
+		"restore has met damage":         {readBackAt(time.Time{}, "damaged"), taskReadBack, now},
+		"read-back by a wrong clock":     {readBackAt(noon.Add(time.Hour), ""), taskReadBack, now},
+		"read-back is part of a due backup": {
+			func(v *api.Volume) { readBackAt(noon.AddDate(0, -1, 0), "")(v); v.Status.Intent.Backup = "x" },
+			taskBackup, now,
+		},
+		"read-back waits for the retry of a backup": {
+			func(v *api.Volume) { readBackAt(time.Time{}, "")(v); fail(v) },
+			taskBackup, noon.Add(time.Second + minBackupDelay),
+		},
+
 		"copy is released":         {awaitCopy(api.CopyStepReleased, "boot"), taskRestore, now},
 		"copy is being anonymized": {awaitCopy(api.CopyStepAnonymizing, "boot"), taskNone, now},
 		"copy before a power cut":  {awaitCopy(api.CopyStepReleased, "earlier"), taskNone, now},
@@ -87,12 +106,34 @@ func TestPlanTask(t *testing.T) {
 			v.Status.Data.Size = "1Gi"
 			v.Status.Backup.Repository = "/backups/shop/data"
 			v.Status.Backup.Run = api.BackupRun{Generation: 1, StartedAt: noon, EndedAt: noon.Add(time.Second)}
+			v.Status.Backup.ReadBack.At = noon
 			tc.change(v)
 
 			if got, due := planTask(v, v.Status.Backup, "boot", now); got != tc.want || !due.Equal(tc.due) {
 				t.Errorf("got %q at %s, want %q at %s", got, due, tc.want, tc.due)
 			}
 		})
+	}
+}
+
+func TestPartsOfARepositoryTakeTurns(t *testing.T) {
+	for name, tc := range map[string]struct {
+		last api.ReadBack
+		used int64
+		want string
+	}{
+		"unknown size":    {api.ReadBack{}, 0, "1/1"},
+		"small":           {api.ReadBack{Part: 1, Parts: 1}, readBackBytes, "1/1"},
+		"large":           {api.ReadBack{Part: 2, Parts: 3}, 3 * readBackBytes, "3/3"},
+		"starts again":    {api.ReadBack{Part: 3, Parts: 3}, 3 * readBackBytes, "1/3"},
+		"has shrunk":      {api.ReadBack{Part: 3, Parts: 3}, readBackBytes + 1, "2/2"},
+		"huge":            {api.ReadBack{}, 1 << 50, "1/256"},
+		"part has failed": {api.ReadBack{Part: 2, Parts: 3, Error: "down"}, 3 * readBackBytes, "2/3"},
+		"damage was met":  {api.ReadBack{Part: 1, Parts: 1, Error: "damaged"}, 3 * readBackBytes, "1/1"},
+	} {
+		if next := chooseReadBack(tc.last, tc.used); fmt.Sprint(next.Part, "/", next.Parts) != tc.want {
+			t.Errorf("%s: got %+v, want the part %s", name, next, tc.want)
+		}
 	}
 }
 

@@ -182,6 +182,16 @@ func (r *repository) close() {
 	}
 }
 
+// isShared reports whether the repository is a directory on a network file system. FUSE does not count, because it
+// may as well be a local disk.
+func (r *repository) isShared() bool {
+	network := []uint32{unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC}
+
+	var st unix.Statfs_t
+
+	return r.dir != nil && unix.Fstatfs(int(r.dir.Fd()), &st) == nil && slices.Contains(network, uint32(st.Type))
+}
+
 // removePartialPacks deletes the temporary files of an interrupted restic in a directory, which prune does not see.
 // A team may control that directory, so no link is followed.
 func (r *repository) removePartialPacks() {

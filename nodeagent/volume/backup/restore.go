@@ -162,6 +162,7 @@ func (a attempt) download(ctx context.Context, repo *repository, snapshot restic
 		defer repo.showFiles(sandbox.Mount{Source: dir, IsWritable: true}, restoreCapabilities)()
 
 		if err := repo.Restore(ctx, snapshot.ID, filesPath, nil); err != nil {
+			a.reportDamage(repo, err)
 			return repo.explain(err)
 		}
 	}
