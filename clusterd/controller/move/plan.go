@@ -299,10 +299,20 @@ func (p *planner) findObstacle(g group) string {
 			return fmt.Sprintf("volume %s has no data yet, and moves when its first pod has started", v.Meta.Name)
 		case st.Data.Reason == api.ReasonDataMissing || st.Data.Reason == api.ReasonVolumeDamaged:
 			return fmt.Sprintf("volume %s has a problem: %s", v.Meta.Name, st.Data.Message)
+		case g.findDeclaredNode() == "" && hasLocalBackups(v):
+			return fmt.Sprintf("volume %s has its backups in the directory %s of that node, where they would stay: "+
+				"set backup.to to a bucket, or copy the directory to another node and set the volume's node to that "+
+				"one, or drain with --volumes wait", v.Meta.Name, v.Effective.Backup.To)
 		}
 	}
 
 	return ""
+}
+
+// hasLocalBackups reports whether the backups of a volume are on a disk that only its node has.
+func hasLocalBackups(v *api.Volume) bool {
+	backup := v.Effective.Backup
+	return backup.IsEnabled() && api.IsDirectoryRepository(backup.To) && !v.Status.Backup.IsShared
 }
 
 // findFailure returns why the attempt of a group cannot succeed, or "".

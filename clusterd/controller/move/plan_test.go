@@ -16,6 +16,7 @@ type given struct {
 	Volumes []struct {
 		Name, Declares string
 		Node           string // w1 by default
+		Backup         *api.Backup
 		Status         api.VolumeStatus
 		Deleting       bool
 	}
@@ -49,7 +50,7 @@ func (g given) build() state {
 
 	for _, given := range g.Volumes {
 		v := &api.Volume{Meta: api.Meta{Namespace: "default", Name: given.Name}, Status: given.Status}
-		v.Effective = api.VolumeSpec{Size: "1Gi", Node: given.Declares}
+		v.Effective = api.VolumeSpec{Size: "1Gi", Node: given.Declares, Backup: given.Backup}
 		v.Status.Node = cmp.Or(given.Node, "w1")
 		v.Status.Data.Size = "1Gi"
 
