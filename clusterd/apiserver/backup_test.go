@@ -289,6 +289,31 @@ func TestChoiceOfDataEndsAHold(t *testing.T) {
 	}
 }
 
+func TestKeepConfirmsOneChangeWithoutAWrite(t *testing.T) {
+	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
+		agent := bindToFirstNode(t, c, api.VolumeSpec{Size: "1Gi", Backup: &testBackup})
+		put(t, s, backedUpPath+"/data", `{"status":{"data":{"size":"1Gi"}}}`, 200)
+
+		wantAlarm := func(when string, want bool) {
+			t.Helper()
+
+			v := must(client.Of(c, api.Volumes).Get(t.Context(), "default", "data"))(t)
+			if got := api.DescribeBackupAlarm(v); (got != "") != want {
+				t.Errorf("%s: got the alarm %q, want one: %t", when, got, want)
+			}
+		}
+
+		for _, id := range []string{"11111111", "22222222"} {
+			wantResponse(t, s, agent, "PUT", backedUpPath+"/backup",
+				`{"status":{"backup":{"changed_after":{"id":"`+id+`"}}}}`, 200, "")
+			wantAlarm("after a change", true)
+
+			wantResponse(t, s, system, "POST", backedUpPath+"/keep", "", 200, "")
+			wantAlarm("after keep", false)
+		}
+	})
+}
+
 func TestSecretOfThePlatformOpensOnlyTheRepositoriesOfTheNamespace(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		const path = backedUpPath + "/repository"

@@ -52,7 +52,7 @@ func AcceptEmpty(t *admission.Txn, old *state.Object) (*state.Object, error) {
 }
 
 // KeepData confirms the data that a volume has after a restore of the cluster, or the backup that its spec.from
-// names, whatever other data nodes and backups have.
+// names, whatever other data nodes and backups have. It also confirms data that has changed without a write.
 func KeepData(t *admission.Txn, old *state.Object) (*state.Object, error) {
 	v := state.Clone[*api.Volume](old)
 
@@ -65,11 +65,16 @@ func KeepData(t *admission.Txn, old *state.Object) (*state.Object, error) {
 			"has no data to keep: clusterd get volumes -o wide says what it waits for")
 	}
 
-	if !volumehold.MayBeStale(v.Status.Hold) && !isHeldByBackups {
-		return old, nil // the data is not in doubt, so there is nothing to confirm
+	// One command answers one question. A hold comes first, because it is the one that the volume reports.
+	switch intent := v.Status.Intent; {
+	case volumehold.MayBeStale(v.Status.Hold) || isHeldByBackups:
+		return putHold(t, old, volumehold.Keep(v))
+	case v.Status.Backup.HasUnconfirmedChange(intent.Keep):
+		intent.Keep = v.Status.Backup.ChangedAfter.ID
+		return putStatusField(t, old, "intent", intent)
 	}
 
-	return putHold(t, old, volumehold.Keep(v))
+	return old, nil // the data is not in doubt, so there is nothing to confirm
 }
 
 // putHold writes a volume with another hold.
