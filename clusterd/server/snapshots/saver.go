@@ -75,6 +75,10 @@ type Saver struct {
 	hasSaved  wait.Signal
 	readDisk  func(dir string) (diskspace.Usage, error)
 
+	// Only uploads use these two. A restart makes the next one read the repository back.
+	readBackAt time.Time
+	hasLoss    bool // the repository has lost data, and has had no upload since
+
 	mu         sync.Mutex
 	saved      file // the newest
 	uploadedAt time.Time
@@ -112,6 +116,12 @@ func (s *Saver) Run(ctx context.Context) {
 	}
 
 	s.repeat(ctx, s.saveIfDue, nil, &s.saveErr)
+}
+
+// recordLoss makes the next upload store the newest snapshot again, because the repository's copy may lack data.
+func (s *Saver) recordLoss(packs int) {
+	s.hasLoss = true
+	s.cfg.Log.Error("repository has lost files of earlier snapshots", "repository", s.cfg.To, "files", packs)
 }
 
 // repeat calls step until ctx ends, and keeps its last result in lastErr.

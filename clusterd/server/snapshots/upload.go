@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
@@ -24,7 +25,10 @@ func (s *Saver) uploadIfDue(ctx context.Context) (err error) {
 	isComplete := s.uploadedAt.Equal(newest.time) && s.uploadErr == nil // the removal of old ones may have failed
 	s.mu.Unlock()
 
-	if isComplete || s.cfg.Source.Role() != api.ServerLeader {
+	isReadBackDue := time.Since(s.readBackAt) >= restic.ReadBackInterval && !newest.time.IsZero()
+	isIdle := isComplete && !isReadBackDue
+
+	if isIdle || s.cfg.Source.Role() != api.ServerLeader {
 		return nil
 	}
 
@@ -67,6 +71,20 @@ func (s *Saver) uploadIfDue(ctx context.Context) (err error) {
 	}
 
 	s.update(func() { s.uploadedAt = newest.time })
+
+	// This follows the upload, so that a repository which takes too long to read still gets each snapshot.
+	if isReadBackDue {
+		err := repository.ReadBack(ctx, 1, 1, s.recordLoss)
+		if err == nil && s.hasLoss {
+			err = s.upload(ctx, repository, host, newest)
+		}
+
+		if err != nil {
+			return fmt.Errorf("verify the snapshots in %s: %w", s.cfg.To, err)
+		}
+
+		s.readBackAt = time.Now()
+	}
 
 	// Forget refuses a retention of only zeros.
 	keep := restic.Retention{Last: max(s.cfg.Keep.Last, 1), Daily: s.cfg.Keep.Daily}
@@ -123,7 +141,6 @@ func (s *Saver) upload(ctx context.Context, repository *Repository, host string,
 		// it may have been interrupted.
 		ReadsAll: true,
 	}
-	isIntact := true
 	isSame := func(other restic.Snapshot) bool { return other.Host == host && other.Time.Equal(snapshot.time) }
 
 	uploadedTo, err := os.ReadFile(s.cfg.UploadedFile)
@@ -133,15 +150,18 @@ func (s *Saver) upload(ctx context.Context, repository *Repository, host string,
 
 	summary, err := repository.Upload(ctx, restic.Source{
 		HasUploaded: string(uploadedTo) == s.cfg.To,
-		OnLoss: func(packs int) {
-			isIntact = false
-
-			s.cfg.Log.Error("repository has lost files of earlier snapshots", "repository", s.cfg.To, "files", packs)
-		},
+		OnLoss:      s.recordLoss,
 		Stage: func(earlier []restic.Snapshot) (restic.BackupOptions, error) {
 			// If the repository has lost files, its copy of this snapshot may be damaged, so it is uploaded again.
-			if isIntact && slices.ContainsFunc(earlier, isSame) {
+			if !s.hasLoss && slices.ContainsFunc(earlier, isSame) {
 				return opts, errUploaded
+			}
+
+			// With the same time as that copy, the damaged one could count as the latest.
+			for _, other := range earlier {
+				if other.Host == host && other.Time.Equal(opts.Time) {
+					opts.Time = opts.Time.Add(time.Second)
+				}
 			}
 
 			return opts, s.stage(snapshot, opts.Dir)
@@ -160,6 +180,7 @@ func (s *Saver) upload(ctx context.Context, repository *Repository, host string,
 		return err
 	}
 
+	s.hasLoss = false
 	s.cfg.Log.Info("snapshot uploaded", "id", summary.ID, "repository", s.cfg.To)
 
 	return nil

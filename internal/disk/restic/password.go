@@ -49,7 +49,8 @@ func (r *Repository) TryPasswords(ctx context.Context, candidates ...string) (er
 			return nil
 		}
 
-		if !errors.Is(err, ErrWrongPassword) {
+		// A password that opens only a stray key is a wrong one, too.
+		if _, isStray := errors.AsType[strayKeyError](err); !isStray && !errors.Is(err, ErrWrongPassword) {
 			break
 		}
 	}
