@@ -532,6 +532,7 @@ func (r *haRecoveryTest) readGuide(t *testing.T, section string) (blocks []guide
 	local := strings.NewReplacer(
 		"./modules", testkit.Path("examples/modules"),
 		"https://s3.example.com", r.s3.URL,
+		`"db-backup"`, `"backup"`,
 		`"2Gi"`, `"1Gi"`+"\n"+`cpu = "10m"`, // two databases must fit on a small machine
 		"2027-01-31T11:59:59Z", r.beforeDrop,
 	)
