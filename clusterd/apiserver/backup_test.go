@@ -307,6 +307,7 @@ func TestKeepConfirmsOneChangeWithoutAWrite(t *testing.T) {
 			wantResponse(t, s, agent, "PUT", backedUpPath+"/backup",
 				`{"status":{"backup":{"changed_after":{"id":"`+id+`"}}}}`, 200, "")
 			wantAlarm("after a change", true)
+			wantResponse(t, s, system, "POST", backedUpPath+"/restore", "", 409, "--at "+id)
 
 			wantResponse(t, s, system, "POST", backedUpPath+"/keep", "", 200, "")
 			wantAlarm("after keep", false)

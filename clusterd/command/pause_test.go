@@ -31,6 +31,7 @@ func testPause(t *testing.T, c *testcluster.Cluster) {
 		unanswered(t, "but -n names default", strings.Fields(command+" nights -n default")...)
 	}
 
+	ok(t, "describe", "namespace", "nights", "-n", "default")
 	unanswered(t, "clusterd scale nights 0 --namespace ci", "pause", "nights", "-n", "ci")
 
 	ok(t, "run", "nginx:1.27", "--name", "nights", "--no-wait")

@@ -52,8 +52,14 @@ func ParseObject(args []string) (kind api.AnyKind, name string, err error) {
 	return kind, name, nil
 }
 
-// ParseOneObject reads the arguments of a command that works on one object.
-func (e *Env) ParseOneObject(cmd *cobra.Command, args []string) (q Query, err error) {
+// ParseOneObject reads the arguments of a command that changes one object.
+func (e *Env) ParseOneObject(cmd *cobra.Command, args []string) (Query, error) {
+	q, err := e.parseOneObject(cmd, args)
+
+	return q, cmp.Or(err, e.checkNamespaceFlag(q.Kind, q.Name))
+}
+
+func (e *Env) parseOneObject(cmd *cobra.Command, args []string) (q Query, err error) {
 	if q.Kind, q.Name, err = ParseObject(args); err != nil {
 		return q, err
 	}
@@ -66,7 +72,7 @@ func (e *Env) ParseOneObject(cmd *cobra.Command, args []string) (q Query, err er
 		q.Namespace = e.Cluster.Namespace()
 	}
 
-	return q, e.checkNamespaceFlag(q.Kind, q.Name)
+	return q, nil
 }
 
 // checkNamespaceFlag refuses a namespace as the argument beside another one in -n. With "pause blog -n ci", the user
@@ -81,10 +87,10 @@ func (e *Env) checkNamespaceFlag(kind api.AnyKind, name string) error {
 		name, flag)
 }
 
-// FindOneObject is like ParseOneObject, but also accepts only the name of an app, job or pod.
+// FindOneObject reads the arguments of a command that shows one object. It also accepts only the name of an app, job or pod.
 func (e *Env) FindOneObject(cmd *cobra.Command, args []string) (q Query, err error) {
 	if _, err := api.Lookup(args[0]); err == nil || len(args) > 1 || strings.Contains(args[0], "/") {
-		return e.ParseOneObject(cmd, args)
+		return e.parseOneObject(cmd, args)
 	}
 
 	q.Namespace = e.Cluster.Namespace()

@@ -165,6 +165,10 @@ func (c commands) printReplacement(v *api.Volume) {
 
 		fmt.Fprintf(c.Err, "The volume keeps the data that it had until %s. To go back to that: %s\n",
 			v.Status.Replaced.At.UTC().Format(time.RFC3339), adopt)
+
+		if origin := v.Status.Replaced.Origin.Volume; origin != "" && api.IsPendingCopy(v) {
+			fmt.Fprintf(c.Err, "If the share of %s has changed since that copy, a successful refresh deletes it.\n", origin)
+		}
 	}
 }
 

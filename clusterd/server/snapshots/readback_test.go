@@ -1,9 +1,11 @@
 package snapshots
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
@@ -36,7 +38,14 @@ func TestDamagedRepositoryIsRepairedWithoutANewSnapshot(t *testing.T) {
 		check(t, os.WriteFile(pack, content, 0o600))
 	}
 
-	saver.readBackAt = saver.readBackAt.Add(-restic.ReadBackInterval)
+	// A retry after a failed read-back reports that failure, and does not download the repository again.
+	saver.readBackErr, saver.uploadErr = restic.ErrLocked, restic.ErrLocked
+
+	if err := saver.uploadIfDue(ctx); !errors.Is(err, restic.ErrLocked) {
+		t.Errorf("got %v, want the error of the last read-back", err)
+	}
+
+	saver.readBackDue = time.Time{}
 	check(t, saver.uploadIfDue(ctx))
 
 	repository := &restic.Repository{Location: cfg.To, Secret: map[string]string{restic.PasswordKey: "right"}}

@@ -75,9 +75,10 @@ type Saver struct {
 	hasSaved  wait.Signal
 	readDisk  func(dir string) (diskspace.Usage, error)
 
-	// Only uploads use these two. A restart makes the next one read the repository back.
-	readBackAt time.Time
-	hasLoss    bool // the repository has lost data, and has had no upload since
+	// Only uploads use these. A restart makes the next one read the repository back.
+	readBackDue time.Time
+	readBackErr error // of the last read-back
+	hasLoss     bool  // the repository has lost data, and has had no upload since
 
 	mu         sync.Mutex
 	saved      file // the newest

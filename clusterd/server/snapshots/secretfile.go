@@ -25,7 +25,7 @@ const quotedPart = `'[^']*'|"(?:[^"\\]|\\.)*"|\\['"]`
 
 var (
 	assignmentRE  = regexp.MustCompile(`^(?:export\s+)?(\w+)=(.*)$`)
-	quotedValueRE = regexp.MustCompile(`^\s*((?:` + quotedPart + `)+)\s*(?:#.*)?$`)
+	quotedValueRE = regexp.MustCompile(`^\s*((?:` + quotedPart + `)+)(?:\s+#.*)?$`)
 	quotedPartRE  = regexp.MustCompile(quotedPart)
 
 	// doubleQuoteEscapes are those of POSIX shells and systemd. Any other backslash stays.

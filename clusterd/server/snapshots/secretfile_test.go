@@ -21,6 +21,7 @@ func TestValuesOfSecretFile(t *testing.T) {
 		"double quotes":           {`" a $HOME #b "`, ` a $HOME #b `, ` a $HOME #b `},
 		"single quotes":           {`'a\\b=c'`, `a\\b=c`, `a\\b=c`},
 		"comment":                 {`"x" # in the safe`, `x`, `"x" # in the safe`},
+		"# after an inner quote":  {`"ab"#x9"`, `ab"#x9`, `ab"#x9`},
 		"comment after a tab":     {"'x'\t#safe", `x`, "'x'\t#safe"},
 		"comment ends in a quote": {`"x" # see "safe"`, `x`, `x" # see "safe`},
 		"space before the quote":  {` "x"`, `x`, ` "x"`},

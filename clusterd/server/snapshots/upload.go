@@ -25,7 +25,7 @@ func (s *Saver) uploadIfDue(ctx context.Context) (err error) {
 	isComplete := s.uploadedAt.Equal(newest.time) && s.uploadErr == nil // the removal of old ones may have failed
 	s.mu.Unlock()
 
-	isReadBackDue := time.Since(s.readBackAt) >= restic.ReadBackInterval && !newest.time.IsZero()
+	isReadBackDue := !time.Now().Before(s.readBackDue) && !newest.time.IsZero()
 	isIdle := isComplete && !isReadBackDue
 
 	if isIdle || s.cfg.Source.Role() != api.ServerLeader {
@@ -74,16 +74,24 @@ func (s *Saver) uploadIfDue(ctx context.Context) (err error) {
 
 	// This follows the upload, so that a repository which takes too long to read still gets each snapshot.
 	if isReadBackDue {
-		err := repository.ReadBack(ctx, 1, 1, s.recordLoss)
-		if err == nil && s.hasLoss {
-			err = s.upload(ctx, repository, host, newest)
-		}
+		s.readBackErr = repository.ReadBack(ctx, 1, 1, s.recordLoss)
+		s.readBackDue = time.Now().Add(restic.ReadBackInterval)
 
-		if err != nil {
-			return fmt.Errorf("verify the snapshots in %s: %w", s.cfg.To, err)
+		if s.readBackErr != nil {
+			s.readBackDue = time.Now().Add(restic.ReadBackRetryDelay)
 		}
+	}
 
-		s.readBackAt = time.Now()
+	// An old snapshot may be the only one that restores, so none is removed.
+	if s.readBackErr != nil {
+		return fmt.Errorf("verify the snapshots in %s: %w; the server tries again at %s, or when it restarts",
+			s.cfg.To, s.readBackErr, s.readBackDue.UTC().Format(time.RFC3339))
+	}
+
+	if s.hasLoss {
+		if err := s.upload(ctx, repository, host, newest); err != nil {
+			return fmt.Errorf("upload a snapshot to %s again: %w", s.cfg.To, err)
+		}
 	}
 
 	// Forget refuses a retention of only zeros.

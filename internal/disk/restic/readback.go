@@ -13,6 +13,9 @@ import (
 // week has one.
 const ReadBackInterval = 6 * 24 * time.Hour
 
+// ReadBackRetryDelay follows a failed read-back. Each attempt may download the whole repository.
+const ReadBackRetryDelay = 6 * time.Hour
+
 // MaxParts is the largest number of parts into which restic divides a repository.
 const MaxParts = 256
 
@@ -28,7 +31,7 @@ var (
 
 // ReadBack reads all directories of all snapshots, and one part of the data, from 1 to parts. A pack is always in the
 // same part. If packs are damaged, it calls onLoss, and takes them out of the repository, so that the next upload with
-// ReadsAll stores their data again. Call it from Source.Stage, because the index must be intact.
+// ReadsAll stores their data again. The index must be intact, so call it in or after Upload.
 func (r *Repository) ReadBack(ctx context.Context, part, parts int, onLoss func(packs int)) error {
 	damaged, err := r.findDamagedPacks(ctx, part, parts)
 	if errors.Is(err, ErrDamaged) && parts > 1 { // restic does not name the pack of a damaged directory

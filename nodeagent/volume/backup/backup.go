@@ -31,8 +31,8 @@ import (
 // After the next successful upload, markSuspects tags these backups in the repository, and resets SuspectUntil to
 // zero. Only then may ScrubbedAt advance.
 
-// errIntact ends a taskReadBack that has nothing to upload. It is no failure.
-var errIntact = errors.New("the repository needs no repair")
+// errNoUpload ends a taskReadBack that has nothing to upload. It is no failure.
+var errNoUpload = errors.New("no backup is due")
 
 // backUp reads the repository back if that is due, makes one backup, and prunes the old ones. isRequested says that a
 // user has asked for it.
@@ -61,6 +61,7 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume, t task, isRequested 
 	// uploadCtx ends if the repository is on the node's disk, and is about to fill it.
 	uploadCtx, stopWatching := a.cfg.Store.WatchRoom(ctx, repo.dir)
 
+	a.update(func(st *api.BackupStatus) { st.IsShared = repo.isShared() })
 	_, before := a.read()
 
 	summary, err := repo.Upload(uploadCtx, restic.Source{
@@ -69,8 +70,10 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume, t task, isRequested 
 		Stage: func(earlier []restic.Snapshot) (restic.BackupOptions, error) {
 			a.readBack(ctx, repo, earlier, isRequested)
 
-			if _, st := a.read(); t == taskReadBack && st.SuspectUntil.IsZero() {
-				return restic.BackupOptions{}, cmp.Or(ctx.Err(), errIntact)
+			// While the index lists a damaged pack, a further backup would share it again.
+			_, st := a.read()
+			if isRepaired := !st.SuspectUntil.IsZero() && st.ReadBack.Error == ""; t == taskReadBack && !isRepaired {
+				return restic.BackupOptions{}, cmp.Or(ctx.Err(), errNoUpload)
 			}
 
 			staged, stageErr = a.stage(ctx, v, repo, earlier)
@@ -87,7 +90,9 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume, t task, isRequested 
 
 	switch {
 	case err == nil:
-	case errors.Is(err, errIntact):
+	case errors.Is(err, errNoUpload) && before.Run.Reason == api.ReasonBackupsNotPruned: // only a backup prunes
+		return problem{error: errors.New(before.Run.Message), reason: before.Run.Reason}
+	case errors.Is(err, errNoUpload):
 		return nil
 	case stageErr != nil:
 		return stageErr
@@ -111,7 +116,6 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume, t task, isRequested 
 
 	a.update(func(st *api.BackupStatus) {
 		st.Repository = repo.name
-		st.IsShared = repo.isShared()
 		st.LastGood = info
 		st.Run.Snapshot = info.ID
 		st.Run.AddedBytes = summary.AddedBytes
@@ -341,8 +345,9 @@ func (a attempt) prune(ctx context.Context, v *api.Volume, repo *repository) err
 	// remove too many.
 	err := cmp.Or(a.markSuspects(ctx, repo), checkClock(st.LastGood.Time, time.Now()))
 
-	// canPrune is false while an old backup may be needed: during a restore test, and until a move is verified.
-	if err == nil && canPrune(latest) && !isInDoubt {
+	// canPrune is false while an old backup may be needed: during a restore test, and until a move is verified. After
+	// a failed read-back, an old backup may be the only one that restores.
+	if err == nil && canPrune(latest) && !isInDoubt && st.ReadBack.Error == "" {
 		err = a.applyRetention(ctx, v, repo)
 	}
 

@@ -10,8 +10,8 @@
 //
 // Invariants:
 //   - A backup is a complete snapshot of a shadow that has passed its checks. It takes nothing from a suspect
-//     backup, or from a pack that is known to be lost or damaged.
-//   - After a change without a write, no backup is removed until a user has chosen the data.
+//     backup, or from a pack that is known to be lost or damaged, unless the store refuses the repair.
+//   - No backup is removed after a failed read-back, or after a change without a write until a user has chosen.
 //   - The host name of a snapshot is the ID of the volume's data. Retention removes no snapshot of other data.
 //   - A snapshot has the UID of its volume. A restore never guesses between other volumes with the same name.
 //   - A volume gets its image only when all files are there.
@@ -64,12 +64,8 @@ const scrubInterval = 23 * time.Hour
 // pruneInterval is how often the space of removed backups is freed.
 const pruneInterval = 23 * time.Hour
 
-const (
-	// readBackBytes is how much data of a volume one read-back covers. It delays a backup, and stores charge for it.
-	readBackBytes = 32 << 30
-	// readBackRetryDelay follows a failed read-back, unless a user requests a backup.
-	readBackRetryDelay = 6 * time.Hour
-)
+// readBackBytes is how much data of a volume one read-back covers. It delays a backup, and stores charge for it.
+const readBackBytes = 32 << 30
 
 // planTask returns the next task for a volume, and when it is due. st is the latest status.
 func planTask(v *api.Volume, st api.BackupStatus, bootID string, now time.Time) (_ task, due time.Time) {
@@ -117,7 +113,7 @@ func planReadBack(last api.ReadBack, now time.Time) time.Time {
 	case last.At.IsZero() || last.At.After(now): // a time in the future is from a wrong clock
 		return now
 	case last.Error != "":
-		return last.At.Add(readBackRetryDelay)
+		return last.At.Add(restic.ReadBackRetryDelay)
 	}
 
 	return last.At.Add(restic.ReadBackInterval)

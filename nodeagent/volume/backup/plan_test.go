@@ -84,7 +84,7 @@ func TestPlanTask(t *testing.T) {
 		"accepted empty": {func(v *api.Volume) { awaitRestore(v); v.Status.DataID = "empty" }, taskNone, now},
 
 		"read-back between rare backups": {readBackAt(noon, ""), taskReadBack, noon.Add(restic.ReadBackInterval)},
-		"read-back failed":               {readBackAt(noon, "down"), taskReadBack, noon.Add(readBackRetryDelay)},
+		"read-back failed":               {readBackAt(noon, "down"), taskReadBack, noon.Add(restic.ReadBackRetryDelay)},
 		"restore has met damage":         {readBackAt(time.Time{}, "damaged"), taskReadBack, now},
 		"read-back by a wrong clock":     {readBackAt(noon.Add(time.Hour), ""), taskReadBack, now},
 		"read-back is part of a due backup": {

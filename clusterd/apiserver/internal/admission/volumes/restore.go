@@ -23,6 +23,13 @@ func Restore(t *admission.Txn, old *state.Object, request api.RestoreRequest) (*
 		return nil, state.Conflict(api.Conflict, old.Ref(), "has no backups: set backup on the volume or its namespace")
 	}
 
+	// The newest backup has the change, and the restored volume would no longer report it.
+	if backup := v.Status.Backup; request.At == "" && backup.HasUnconfirmedChange(v.Status.Intent.Keep) {
+		return nil, state.Conflict(api.Conflict, old.Ref(), "has changed without a write, so the backups after %s "+
+			"may have damaged files: choose with %s --at %[1]s, or with --at latest",
+			backup.ChangedAfter.ID, api.VolumeCommand("restore", v))
+	}
+
 	from.At = cmp.Or(request.At, from.At)
 	if err := from.Validate(); err != nil {
 		return nil, state.Conflict(api.BadRequest, old.Ref(), "%v", err)
