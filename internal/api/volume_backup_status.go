@@ -47,7 +47,7 @@ type BackupStatus struct {
 
 	ReadBack     ReadBack   `json:"read_back,omitzero" doc:"The last time that the repository was read, to find and repair damage."`
 	ChangedAfter BackupInfo `json:"changed_after,omitzero" doc:"The last backup before the data was found to have changed without a write."`
-	IsShared     bool       `json:"shared,omitempty" doc:"The repository is a directory on a network file system, which other nodes can mount."`
+	Shared       bool       `json:"shared,omitempty" doc:"The repository is a directory on a network file system, which other nodes can mount."`
 }
 
 // ReadBack is one reading of a repository.

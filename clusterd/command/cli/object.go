@@ -83,8 +83,11 @@ func (e *Env) checkNamespaceFlag(kind api.AnyKind, name string) error {
 		return nil
 	}
 
-	return Usagef("the argument names the namespace %s, but -n names %s: to select the whole namespace %[1]s, remove -n",
-		name, flag)
+	return Usagef(
+		"the argument names the namespace %s, but -n names %s: to select the whole namespace %[1]s, remove -n",
+		name,
+		flag,
+	)
 }
 
 // FindOneObject reads the arguments of a command that shows one object. It also accepts only the name of an app, job or pod.

@@ -167,7 +167,11 @@ func (c commands) printReplacement(v *api.Volume) {
 			v.Status.Replaced.At.UTC().Format(time.RFC3339), adopt)
 
 		if origin := v.Status.Replaced.Origin.Volume; origin != "" && api.IsPendingCopy(v) {
-			fmt.Fprintf(c.Err, "If the share of %s has changed since that copy, a successful refresh deletes it.\n", origin)
+			fmt.Fprintf(
+				c.Err,
+				"If the share of %s has changed since that copy, a successful refresh deletes it.\n",
+				origin,
+			)
 		}
 	}
 }

@@ -312,7 +312,7 @@ func (p *planner) findObstacle(g group) string {
 // hasLocalBackups reports whether the backups of a volume are on a disk that only its node has.
 func hasLocalBackups(v *api.Volume) bool {
 	backup := v.Effective.Backup
-	return backup.IsEnabled() && api.IsDirectoryRepository(backup.To) && !v.Status.Backup.IsShared
+	return backup.IsEnabled() && api.IsDirectoryRepository(backup.To) && !v.Status.Backup.Shared
 }
 
 // findFailure returns why the attempt of a group cannot succeed, or "".

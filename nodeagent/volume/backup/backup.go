@@ -61,7 +61,7 @@ func (a attempt) backUp(ctx context.Context, v *api.Volume, t task, isRequested 
 	// uploadCtx ends if the repository is on the node's disk, and is about to fill it.
 	uploadCtx, stopWatching := a.cfg.Store.WatchRoom(ctx, repo.dir)
 
-	a.update(func(st *api.BackupStatus) { st.IsShared = repo.isShared() })
+	a.update(func(st *api.BackupStatus) { st.Shared = repo.isShared() })
 	_, before := a.read()
 
 	summary, err := repo.Upload(uploadCtx, restic.Source{

@@ -93,7 +93,8 @@ func retainStoredPassword(t *admission.Txn, v *api.Volume) error {
 
 	// A team can name any secret, so only one that it may use for this repository counts.
 	secret := state.View[*api.Secret](t.Read(state.Secrets.Key(ref.Namespace, ref.Name)))
-	if secret == nil || !AllowsSecret(namespace, admission.ReadNamespace(t, namespace).Backup, backup.Secret, repository) {
+	if secret == nil ||
+		!AllowsSecret(namespace, admission.ReadNamespace(t, namespace).Backup, backup.Secret, repository) {
 		return nil
 	}
 

@@ -31,7 +31,9 @@ func TestEveryChangedByteIsNoticed(t *testing.T) {
 			stored := bytes.Clone(intact)
 			stored[i] = byte(b)
 
-			got, err := verifyChecksum(store.Entry{Key: string(stored[:len(checkedKey)]), Value: stored[len(checkedKey):]})
+			got, err := verifyChecksum(
+				store.Entry{Key: string(stored[:len(checkedKey)]), Value: stored[len(checkedKey):]},
+			)
 
 			if isIntact := stored[i] == intact[i]; isIntact && string(got.Value) != checkedValue {
 				t.Fatalf("got %q (error %v), want %s", got.Value, err, checkedValue)
@@ -123,7 +125,11 @@ func TestChangedValueIsNeverRead(t *testing.T) {
 	var saved bytes.Buffer
 
 	path := filepath.Join(t.TempDir(), "snapshot")
-	if err := errors.Join(s.Snapshot(t.Context(), &saved), os.WriteFile(path, saved.Bytes(), 0o600), s.Close()); err != nil {
+	if err := errors.Join(
+		s.Snapshot(t.Context(), &saved),
+		os.WriteFile(path, saved.Bytes(), 0o600),
+		s.Close(),
+	); err != nil {
 		t.Fatal(err)
 	}
 
@@ -172,7 +178,8 @@ func TestChangedRevisionIsDamage(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := conf.checkData(); !errors.Is(err, store.ErrDamaged) || !strings.Contains(err.Error(), "has the revision") {
+	if err := conf.checkData(); !errors.Is(err, store.ErrDamaged) ||
+		!strings.Contains(err.Error(), "has the revision") {
 		t.Errorf("got %v, want damage of a revision", err)
 	}
 }

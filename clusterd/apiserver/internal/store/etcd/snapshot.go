@@ -82,7 +82,10 @@ func Restore(path string, revision int64, c Config) error {
 func (*Embedded) InspectSnapshot(path string) (revision int64, keys int, err error) {
 	// A running server works from its cache, so only this finds damage that has happened since its start. Snapshots
 	// that no restore accepts would otherwise push out the good ones.
-	err = boltfile.Read(path, func(tx *bbolt.Tx) error { return readHistory(tx, func(store.Event) error { return nil }) })
+	err = boltfile.Read(
+		path,
+		func(tx *bbolt.Tx) error { return readHistory(tx, func(store.Event) error { return nil }) },
+	)
 	if err != nil && !boltfile.IsEnvironmentError(err) {
 		return 0, 0, fmt.Errorf(`%w: %w: follow the runbook "A damaged store" in the troubleshooting guide`,
 			store.ErrDamaged, err)

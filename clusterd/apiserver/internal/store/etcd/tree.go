@@ -37,7 +37,9 @@ type tree struct {
 
 // decodeEntry returns the entry of a key in etcd, after it has verified the checksum.
 func (t *tree) decodeEntry(kv *mvccpb.KeyValue) (store.Entry, error) {
-	e, err := verifyChecksum(store.Entry{Key: string(kv.Key[len(t.objects):]), Value: kv.Value, Revision: kv.ModRevision})
+	e, err := verifyChecksum(
+		store.Entry{Key: string(kv.Key[len(t.objects):]), Value: kv.Value, Revision: kv.ModRevision},
+	)
 	if err != nil {
 		return e, fmt.Errorf("%w: %w", t.errDamaged, err)
 	}
