@@ -84,7 +84,8 @@ func testLoadedTag(t *testing.T, c *cluster) {
 		}
 	}
 
-	first, tool := load("toolbox:code", "first"), load("toolbox:tool", "first")
+	first := load("toolbox:code", "first")
+	load("toolbox:tool", "first")
 	w.run(0, "apply", "-auto-approve")
 
 	// The pipeline owns only the main image.

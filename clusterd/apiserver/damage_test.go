@@ -3,6 +3,7 @@ package apiserver
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,11 +15,11 @@ import (
 type decayingStore struct {
 	store.Store
 
-	isDamaged bool
+	isDamaged atomic.Bool
 }
 
 func (s *decayingStore) List(ctx context.Context, r store.Range) (store.Page, error) {
-	if s.isDamaged {
+	if s.isDamaged.Load() {
 		return store.Page{}, store.ErrDamaged
 	}
 
@@ -36,10 +37,25 @@ func TestServerStopsIfItsCacheMeetsDamage(t *testing.T) {
 		s := must(Open(ctx, Config{Name: "s1", Store: decaying}))(t)
 		defer s.Close()
 
-		decaying.isDamaged = true
+		decaying.isDamaged.Store(true)
 
 		if err := s.Run(ctx); !errors.Is(err, store.ErrDamaged) {
 			t.Errorf("got %v, want the damage", err)
 		}
+	})
+}
+
+func TestRequestThatMeetsDamageNamesTheRunbook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		decaying := &decayingStore{Store: store.NewMemory()}
+
+		s, stop := run(t, Config{Name: "s1", Store: decaying})
+		defer s.Close()
+		defer stop()
+
+		synctest.Wait()
+		decaying.isDamaged.Store(true)
+
+		wantResponse(t, s, system, "GET", "/v1/changes", "", 503, "A damaged store")
 	})
 }

@@ -292,6 +292,10 @@ func (s *Server) toAPIError(r *http.Request, err error) *api.Error {
 		e = api.Errorf(space.Exhausted, "%s", store.ErrFull)
 	case errors.Is(err, store.ErrDiskFull):
 		e = api.Errorf(space.Exhausted, "%s", store.ErrDiskFull)
+	case errors.Is(err, store.ErrDamaged): // the client tries another server; the key may be of another team
+		s.log.Error("request failed", "method", r.Method, "path", r.URL.Path, "error", err)
+		e = api.Errorf(api.Unready, `server %s: %s: follow the runbook "A damaged store" in the troubleshooting guide`,
+			s.cfg.Name, store.ErrDamaged)
 	case errors.Is(err, store.ErrCompacted):
 		e = api.Errorf(api.Gone, "the revision is too old, its changes were compacted: list again")
 	case errors.Is(err, store.ErrNoLeader):

@@ -92,7 +92,7 @@ func TestNodesResumeAfterARestart(t *testing.T) {
 				}
 
 				restarted := NewCache(first.store, hclog.NewNullLogger())
-				go restarted.Run(t.Context())
+				go func() { _ = restarted.Run(t.Context()) }()
 
 				synctest.Wait()
 				c.accident(t, restarted, last)

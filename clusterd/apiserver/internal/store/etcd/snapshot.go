@@ -86,9 +86,9 @@ func (*Embedded) InspectSnapshot(path string) (revision int64, keys int, err err
 		path,
 		func(tx *bbolt.Tx) error { return readHistory(tx, func(store.Event) error { return nil }) },
 	)
-	if err != nil && !boltfile.IsEnvironmentError(err) {
+	if damage, isDamaged := errors.AsType[*boltfile.DamagedError](err); isDamaged { // its path is that of a copy
 		return 0, 0, fmt.Errorf(`%w: %w: follow the runbook "A damaged store" in the troubleshooting guide`,
-			store.ErrDamaged, err)
+			store.ErrDamaged, damage.Cause)
 	}
 
 	st, err := snapshot.NewV3(zap.NewNop()).Status(filepath.Clean(path))
