@@ -89,7 +89,7 @@ var fillers = map[string]filler{
 	"Allow.Registries":   {entry: `"a#.test"`},
 
 	"RestoreCheck.Command":    {entry: anyList, beside: `"image":"good:1"`, top: toBucket},
-	"VolumeShare.With":        {entry: `"a#"`, top: toBucket},
+	"VolumeShare.With":        {entry: `"a#"`, beside: `"anonymize":{"image":"good:1","command":["a"]}`, top: toBucket},
 	"VolumeDriver.Parameters": {entry: anyMap, beside: `"name":"a"`},
 	"VolumeDriver.MountFlags": {entry: anyList, beside: `"name":"a"`},
 	"ServiceSpec.Ports":       {entry: `"a#":{"port":^}`},
