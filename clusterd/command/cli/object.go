@@ -90,7 +90,8 @@ func (e *Env) checkNamespaceFlag(kind api.AnyKind, name string) error {
 	)
 }
 
-// FindOneObject reads the arguments of a command that shows one object. It also accepts only the name of an app, job or pod.
+// FindOneObject reads the arguments of a command that shows one object. It also accepts only the name of an app, job or
+// pod. Unlike ParseOneObject it accepts any -n beside a namespace, because wrappers often pass one, and reading is safe.
 func (e *Env) FindOneObject(cmd *cobra.Command, args []string) (q Query, err error) {
 	if _, err := api.Lookup(args[0]); err == nil || len(args) > 1 || strings.Contains(args[0], "/") {
 		return e.parseOneObject(cmd, args)
