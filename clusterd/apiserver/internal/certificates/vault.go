@@ -178,8 +178,8 @@ func (v *Vault) writeStatus(ctx context.Context, k *state.Kind, o api.Any, id st
 // RemoveUnused removes the records that no route or domain uses, once their KeepUntil has passed. An ACME certificate
 // outlives its route because Let's Encrypt limits how often it issues one for the same hosts.
 func (v *Vault) RemoveUnused(ctx context.Context) error {
-	// A stale snapshot is safe, because removeExpired keeps a record that a route has started to use since.
-	snap, err := v.Cache.Stale(ctx)
+	// A stale snapshot could still have a route that was just deleted, and its keys would stay until the next cleanup.
+	snap, err := v.Cache.Latest(ctx)
 	if err != nil {
 		return err
 	}
