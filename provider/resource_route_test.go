@@ -64,7 +64,7 @@ func createRouteTargets(t *testing.T, c *cluster, namespace string) {
 		}))
 	}
 
-	authority, err := routecert.NewAuthority(api.Now())
+	authority, err := routecert.NewAuthority()
 	check(nil, err)
 	pair, err := routecert.Sign(authority, []string{"*.walk.test"}, api.Now())
 	check(nil, err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
@@ -159,7 +160,7 @@ func (b *auditBudgets) summarize(now time.Time) (entries []AuditEntry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	maps.DeleteFunc(b.readAt, func(_ auditedRead, at time.Time) bool { return now.Sub(at) >= auditRepeatInterval })
+	maps.DeleteFunc(b.readAt, func(_ auditedRead, at time.Time) bool { return clock.Since(at, now) >= auditRepeatInterval })
 
 	rest := AuditEntry{At: now, Outcome: OutcomeExcess}
 

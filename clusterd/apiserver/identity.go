@@ -270,7 +270,7 @@ func (a *authenticator) checkToken(
 	}
 
 	switch {
-	case auth.IsExpired(t, time.Now()):
+	case auth.IsExpired(t, api.Now()):
 		return nil, ofLogin, api.Errorf(api.Unauthenticated, "the token expired on %s: ask for a new one",
 			t.Spec.ExpiresAt.UTC().Format(time.RFC3339))
 	case t.Spec.Joins():
@@ -297,7 +297,7 @@ func (a *authenticator) checkLogin(snap *state.Snapshot, t *api.Token) (*api.Tok
 	login := state.View[*api.Login](snap.Get(state.Logins.Key("", session.Name)))
 
 	switch {
-	case auth.IsExpired(t, time.Now()):
+	case auth.IsExpired(t, api.Now()):
 		return t, api.Errorf(api.Unauthenticated, "the login of %s expired on %s: run clusterd login",
 			session.User, t.Spec.ExpiresAt.UTC().Format(time.RFC3339))
 	case !loginrules.IsGrantedBy(t.Spec, login):

@@ -35,7 +35,7 @@ func TestRouteTrust(t *testing.T) {
 			"tls":{"clients":{"ca":"partners/ca.crt"}}}}`
 
 		hash := "$2y$05$" + strings.Repeat("a", 53)
-		authority := must(routecert.NewAuthority(api.Now()))(t)
+		authority := must(routecert.NewAuthority())(t)
 		edge := state.Identity{Role: state.RoleNode, Name: "edge"}
 
 		put(t, s, "/v1/nodes/edge", `{"meta":{"labels":{"edge":"yes"}}}`, 201)

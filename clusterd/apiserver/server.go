@@ -91,6 +91,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/whatif"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/limit"
@@ -192,6 +193,8 @@ type Config struct {
 	// IsReachable reports within seconds whether a server answers at the host:port of its API. Nil:
 	// stale reads name no missing servers.
 	IsReachable func(ctx context.Context, address string) bool
+	// CAExpiresAt returns when the certificate authority that signs expires. Nil: that is unknown.
+	CAExpiresAt func() time.Time
 	// CountNodes returns how many nodes this server reaches, for the leader. Nil: that is unknown.
 	CountNodes func() int
 	// Keys are the shared keys of a new cluster. For an existing cluster, only their root key is used.
@@ -250,6 +253,7 @@ type Server struct {
 	events                 *events.Recorder
 	admission              *admission.Admission
 	idempotency            *idempotency.Recorder
+	clock                  *clock.Watch
 	changes                *changes.Log
 	problems               *problems.Finder
 	auditBudgets           auditBudgets
@@ -319,6 +323,7 @@ func newServer(cfg Config) (*Server, error) {
 
 // initState creates the parts that read and write the state of the cluster.
 func (s *Server) initState(networks ipam.Networks) {
+	s.clock = clock.NewWatch()
 	s.cache = state.NewCache(s.store, s.log.Named("cache"))
 	s.committer = state.NewCommitter(s.cache, s.cfg.Name)
 	s.connections = &auth.Connections{Cache: s.cache}
@@ -331,6 +336,7 @@ func (s *Server) initState(networks ipam.Networks) {
 		Cache:     s.cache,
 		Committer: s.committer,
 		IsLeader:  s.leadership.IsLeader,
+		Clock:     s.clock,
 		Log:       s.log,
 		Retention: api.ChangeRetention,
 		MaxBytes:  maxChangesSize,
@@ -362,7 +368,7 @@ func (s *Server) initState(networks ipam.Networks) {
 
 // initHandlers creates the parts that serve objects, events, metrics and the requests to nodes.
 func (s *Server) initHandlers() {
-	s.problems = problems.NewFinder(s.cache)
+	s.problems = problems.NewFinder(s.cache, s.cfg.CAExpiresAt)
 	s.monitoring = &monitoring.Handler{Cache: s.cache}
 	s.drivers = &drivers.Broker{Cache: s.cache, Keyring: s.keyring, Tunnels: s.cfg.Tunnels}
 	s.events = events.New(s.cache, s.space, s.admission, s.log)
@@ -596,7 +602,7 @@ func (s *Server) Leases() *leadership.Leases { return s.leadership.Leases() }
 
 // Vault returns the storage of the routes' private keys. Its writes carry fence, unless that is 0.
 func (s *Server) Vault(fence int64) *certificates.Vault {
-	return &certificates.Vault{Cache: s.cache, Committer: s.committer, Keyring: s.keyring, Fence: fence}
+	return &certificates.Vault{Cache: s.cache, Committer: s.committer, Keyring: s.keyring, Clock: s.clock, Fence: fence}
 }
 
 // CurrentProblems returns what finds the problems that the cluster has now.
@@ -604,7 +610,7 @@ func (s *Server) CurrentProblems() *problems.Finder { return s.problems }
 
 // Problems returns the history of problems. Its writes carry fence, unless that is 0.
 func (s *Server) Problems(fence int64) *problems.History {
-	return &problems.History{Cache: s.cache, Committer: s.committer, Space: s.space, Fence: fence}
+	return &problems.History{Cache: s.cache, Committer: s.committer, Space: s.space, Clock: s.clock, Fence: fence}
 }
 
 // Effects returns what the controllers need to find the workloads that cannot heal.

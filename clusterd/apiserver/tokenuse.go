@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
@@ -49,8 +50,8 @@ func (u *tokenUses) listUnsaved(find func(id string) *api.Token) map[string]time
 
 // isUseMissing reports whether a token needs a write for a use. One that was created again must not inherit it.
 func isUseMissing(t *api.Token, at time.Time) bool {
-	exists := t.Meta.Name != "" && !t.Meta.CreatedAt.After(at)
-	return exists && at.Sub(t.Status.LastUsed) >= tokenUsePrecision
+	exists := t.Meta.Name != "" && !clock.Believe(t.Meta.CreatedAt, at).After(at)
+	return exists && clock.Since(t.Status.LastUsed, at) >= tokenUsePrecision
 }
 
 // saveTokenUses writes status.last_used of tokens, until ctx ends.

@@ -47,7 +47,6 @@ type testCluster struct {
 	machine     map[string]*machine
 	badVersions sync.Map // hashes of config and secret versions with which pods fail
 	ns          string
-	clockSkew   atomic.Int64 // nanoseconds by which the clock of the leader is ahead
 	registry    *registry
 	tunnels     *agentTunnels
 	leaderPause hollow.Pause // see holdWhileLeaderIsPaused
@@ -215,16 +214,12 @@ func (tc *testCluster) runLeader(ctx context.Context, c *client.Client, feed rec
 			Drivers:   awaitedDrivers{tc},
 			Healing:   tc.server.Effects(),
 			Problems:  tc.server.CurrentProblems(),
-			Now:       tc.now,
 			Log:       log,
 			Webhooks:  &tc.webhooks,
 		})
 	})
 	wg.Wait()
 }
-
-// now returns the time on the clock of the leader.
-func (tc *testCluster) now() time.Time { return api.Now().Add(time.Duration(tc.clockSkew.Load())) }
 
 // addNode creates a ready node and its machine.
 func (tc *testCluster) addNode(name, cpu, memory string) {

@@ -15,7 +15,6 @@ import (
 	"context"
 	"net/http"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -60,9 +59,8 @@ type Config struct {
 	Leases    node.Leases
 	Drivers   csi.Drivers
 	Problems  notification.Problems
-	Healing   healing.Finder   // if nil, no status says that a workload cannot heal
-	Vault     route.Vault      // its writes must carry the fence of the leader
-	Now       func() time.Time // clock of the schedules; if nil, that of the machine
+	Healing   healing.Finder // if nil, no status says that a workload cannot heal
+	Vault     route.Vault    // its writes must carry the fence of the leader
 	Log       hclog.Logger
 
 	ClusterName string            // for messages to people; may be empty
@@ -72,7 +70,7 @@ type Config struct {
 // Run runs all controllers until ctx ends, and then returns nil.
 func Run(ctx context.Context, cfg Config) error {
 	loops := []reconcile.Loop{
-		job.NewLoop(cfg.Now),
+		job.NewLoop(),
 		oneoff.NewLoop(),
 		service.NewLoop(),
 		service.NewHeadlessLoop(),

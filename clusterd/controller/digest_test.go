@@ -99,7 +99,7 @@ func TestTagIsResolvedAgain(t *testing.T) {
 		tc.registry.push("good:1", goodDigest)
 		tc.completeApp("web", spec)
 		tc.registry.push("good:1", badDigest)
-		tc.changeIntent("web", func(_ *api.App, i *api.Intent) { i.Restart = tc.now() })
+		tc.changeIntent("web", func(_ *api.App, i *api.Intent) { i.Restart = api.Now() })
 		tc.waitFor("restarted", time.Minute, func() bool {
 			ro := tc.getApp("web").Status.Rollout
 			return ro.Number == 2 && ro.Phase == api.RolloutComplete

@@ -61,7 +61,7 @@ func TestRouteFollowsItsSecret(t *testing.T) {
 		secrets := client.Of(tc.client, api.Secrets)
 		namespaces := client.Of(tc.client, api.Namespaces)
 
-		authority, err := routecert.NewAuthority(api.Now())
+		authority, err := routecert.NewAuthority()
 		check(nil, err)
 
 		var pair api.KeyPair

@@ -11,16 +11,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 )
 
-// TestExpiredTokensAreRemoved checks that tokens are removed a day after they have expired, unless
-// they were renewed.
+// TestExpiredTokensAreRemoved checks that tokens with generated names are removed a day after they have expired, unless
+// they were renewed. Those that a user has named stay.
 func TestExpiredTokensAreRemoved(t *testing.T) {
 	runCluster(t, 0, nil, func(tc *testCluster) {
 		tokens := client.Of(tc.client, api.Tokens)
 		for name, life := range map[string]time.Duration{
-			"hour":    time.Hour,
-			"renewed": time.Hour,
-			"days":    48 * time.Hour,
-			"never":   0,
+			"hour-0123abcd":    time.Hour,
+			"renewed-0123abcd": time.Hour,
+			"days-0123abcd":    48 * time.Hour,
+			"never":            0,
+			"ci":               time.Hour,
 		} {
 			tok := &api.Token{
 				Meta: api.Meta{Name: name},
@@ -55,9 +56,9 @@ func TestExpiredTokensAreRemoved(t *testing.T) {
 				t.Errorf("at %s there are %v, want %v", api.Now(), have, names)
 			}
 		}
-		want(time.Hour+24*time.Hour-time.Minute, "days", "hour", "never", "renewed")
+		want(time.Hour+24*time.Hour-time.Minute, "ci", "days-0123abcd", "hour-0123abcd", "never", "renewed-0123abcd")
 
-		tok, err := tokens.Get(tc.ctx, "", "renewed")
+		tok, err := tokens.Get(tc.ctx, "", "renewed-0123abcd")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +68,7 @@ func TestExpiredTokensAreRemoved(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		want(2*time.Minute, "days", "never", "renewed")
+		want(2*time.Minute, "ci", "days-0123abcd", "never", "renewed-0123abcd")
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
@@ -29,12 +30,14 @@ type Cache struct {
 	feed   Feed
 	log    hclog.Logger
 	stalls *stall.Monitor
+	clock  *clock.Watch
 	reads  atomic.Int64
 
 	mu          sync.Mutex // held while subscribers run, so nobody gets a snapshot that they have not seen
 	current     *Snapshot
 	published   chan struct{} // closed and replaced with each snapshot
 	subscribers []*func(*Snapshot, Changes)
+	queues      []*queue // of all loops
 }
 
 // Changes has the objects that differ between two snapshots. Changed reads it.
@@ -70,6 +73,7 @@ func NewCache(feed Feed, log hclog.Logger) *Cache {
 		feed:      feed,
 		log:       log.Named("cache"),
 		stalls:    stall.NewMonitor(),
+		clock:     clock.NewWatch(),
 		current:   NewSnapshot(),
 		published: make(chan struct{}),
 	}
@@ -83,6 +87,7 @@ func (c *Cache) Run(ctx context.Context) error {
 	// The monitor notices when this process was stalled, so that controllers do not take the gap for a failure of
 	// others. See Request.ResumedAt.
 	wg.Go(func() { c.stalls.Run(ctx) })
+	wg.Go(func() { c.replanAfterClockSteps(ctx) })
 
 	retry := wait.Backoff{Min: minBackoff, Max: 2 * time.Second}
 	for snap := c.Current(); ctx.Err() == nil; snap = c.Current() {
@@ -98,6 +103,36 @@ func (c *Cache) Run(ctx context.Context) error {
 	}
 
 	return nil
+}
+
+// clockInterval is how often the cache looks whether the clock was set.
+const clockInterval = 10 * time.Second
+
+// replanAfterClockSteps makes all objects due that wait for a time, whenever the clock was set. Timers do not follow
+// the clock, so a plan that has waited for next week by a wrong one would otherwise wait on.
+func (c *Cache) replanAfterClockSteps(ctx context.Context) {
+	for handled := c.clock.SetAt(); wait.SleepUntilTick(ctx, clockInterval) == nil; {
+		setAt := c.clock.SetAt()
+		if setAt.Equal(handled) {
+			continue
+		}
+
+		handled = setAt
+		c.log.Warn("the clock was set", "to", api.Now())
+
+		c.mu.Lock()
+		for _, q := range c.queues {
+			q.expedite()
+		}
+		c.mu.Unlock()
+	}
+}
+
+func (c *Cache) addQueue(q *queue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.queues = append(c.queues, q)
 }
 
 func (c *Cache) publish(snap *Snapshot, changes Changes) {

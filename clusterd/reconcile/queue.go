@@ -90,6 +90,17 @@ func (q *queue) addAll(refs []api.Ref, delay func(api.Ref) time.Duration) {
 	}
 }
 
+// expedite makes all refs in the queue due now.
+func (q *queue) expedite() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	now := time.Now()
+	for ref := range q.items {
+		q.schedule(ref, now)
+	}
+}
+
 // schedule makes a ref due at the latest at due. The caller holds mu.
 func (q *queue) schedule(r api.Ref, due time.Time) {
 	it := q.items[r]

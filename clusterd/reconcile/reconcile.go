@@ -17,6 +17,7 @@ import (
 	"context"
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
@@ -93,9 +95,15 @@ func (r *Request) Refresh(ctx context.Context) error {
 	return err
 }
 
-// ResumedAt returns when this server began to lead, or when its last stall has ended. Reports that are missing
-// before that time are no evidence of a failure.
-func (r *Request) ResumedAt() time.Time { return r.loop.cache.stalls.ResumedAt() }
+// ResumedAt returns when this server began to lead, its last stall has ended, or its clock was last set. Reports that
+// are missing before that time are no evidence of a failure.
+func (r *Request) ResumedAt() time.Time {
+	cache := r.loop.cache
+	return slices.MaxFunc([]time.Time{cache.stalls.ResumedAt(), cache.clock.SetAt()}, time.Time.Compare)
+}
+
+// Doubt returns how far the clock of this leader may be trusted to delete something by its age.
+func (r *Request) Doubt() clock.Doubt { return r.loop.cache.clock.Doubt() }
 
 // LogPlan writes a plan to the debug log.
 func (r *Request) LogPlan(plan fmt.Stringer) {
@@ -140,6 +148,7 @@ func (l Loop) Run(ctx context.Context, cache *Cache, c *client.Client, log hclog
 	running.startWorker = func() { wg.Go(func() { running.runWorker(ctx) }) }
 
 	running.queue = newQueue(max(l.Workers, 1), running.findTenant)
+	cache.addQueue(running.queue)
 	running.newest.Store(cache.Current())
 	running.client = c.WithWriteObserver(running.recordWrite)
 

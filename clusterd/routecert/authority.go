@@ -10,22 +10,22 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
-// Lifetimes of the cluster's authority for routes, and of its certificates.
-const (
-	authorityLifetime = 20 * 365 * 24 * time.Hour
-	leafLifetime      = 90 * 24 * time.Hour
-)
+// leafLifetime is the lifetime of the certificates of the cluster's authority for routes.
+const leafLifetime = 90 * 24 * time.Hour
 
 // NewAuthority creates the authority of routes with the issuer cluster. It is unrelated to the
 // authority of servers and nodes, so no route can get a certificate that they trust.
-func NewAuthority(now time.Time) (api.KeyPair, error) {
+//
+// Nothing can replace it, so its dates do not depend on the clock. The end is that of RFC 5280, section 4.1.2.5.
+func NewAuthority() (api.KeyPair, error) {
 	return create(&x509.Certificate{
 		// Trust stores find authorities by their subject, so each cluster needs another one.
 		Subject:               pkix.Name{CommonName: "clusterd routes " + api.NewUID()[:8]},
-		NotBefore:             now.Add(-clockSkew),
-		NotAfter:              now.Add(authorityLifetime),
+		NotBefore:             time.Unix(0, 0),
+		NotAfter:              time.Date(9999, time.December, 31, 23, 59, 59, 0, time.UTC),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true,
@@ -48,6 +48,11 @@ func Sign(authority api.KeyPair, hosts []string, now time.Time) (api.KeyPair, er
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}, &parent)
+}
+
+// IsPostdated reports whether Sign has issued a certificate in the future, so that visitors refuse it. c may be nil.
+func IsPostdated(c *api.Certificate, now time.Time) bool {
+	return c != nil && c.Issuer == api.IssuerCluster && clock.IsFuture(c.NotAfter.Add(-leafLifetime), now)
 }
 
 // create returns a new key with its certificate. Without a parent, it is self-signed.

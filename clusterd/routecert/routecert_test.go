@@ -18,7 +18,7 @@ import (
 func TestSignAndCheck(t *testing.T) {
 	now := time.Now()
 
-	authority, err := NewAuthority(now)
+	authority, err := NewAuthority()
 	if err != nil {
 		t.Fatal(err)
 	}

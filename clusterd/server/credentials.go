@@ -214,6 +214,8 @@ func (s *Server) renewCertificate(ctx context.Context) error {
 		func(err error) { s.log.Warn("certificate renewal failed", "error", err) })
 }
 
+func (c *credentials) getCAExpiry() time.Time { return c.current.Load().ca.ExpiresAt() }
+
 // issuer signs the certificates of machines that join, for the API server.
 type issuer struct{ *credentials }
 

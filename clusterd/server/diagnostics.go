@@ -22,7 +22,7 @@ func (s *Server) registerDiagnostics(reg prometheus.Registerer) {
 	authority := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "clusterd_authority_expiration_timestamp_seconds",
 		Help: "When the authority expires that signs the certificates of servers and nodes.",
-	}, func() float64 { return float64(s.creds.current.Load().ca.ExpiresAt().Unix()) })
+	}, func() float64 { return float64(s.creds.getCAExpiry().Unix()) })
 
 	reg.MustRegister(own, authority)
 }

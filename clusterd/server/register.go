@@ -114,6 +114,7 @@ func keepVerdicts(own, listed api.ServerStatus) api.ServerStatus {
 	}
 
 	own.Partitioned = listed.Partitioned
+	own.ClockSkew = listed.ClockSkew
 
 	if listed.Role == api.ServerDead && own.Role != api.ServerLeader {
 		own.Role = listed.Role

@@ -204,6 +204,7 @@ func (s *Server) newAPIConfig() (apiserver.Config, error) {
 		CountNodes:   s.signals.countNodes,
 		Peer:         getPeer,
 		Issuer:       issuer{s.creds},
+		CAExpiresAt:  s.creds.getCAExpiry,
 		Tunnels:      tunnels{s.hub},
 		Planner:      s.planner,
 		Simulator:    dryrun.Simulator{},

@@ -37,6 +37,7 @@ type serverProbe struct {
 	failure    string // why it is not ready, with the way out; empty if it is
 	nodes      int    // that it reaches; unknownNodes after a failure, or if its answer has no count
 	isGossiped bool   // gossip does not take it for dead
+	isSkewed   bool   // its clock differs from that of this server
 }
 
 const unknownNodes = -1
@@ -128,8 +129,9 @@ func probeServer(ctx context.Context, transport http.RoundTripper, address strin
 	defer cancel()
 
 	failed := serverProbe{
-		failure: "the leader cannot reach its API at " + address + ": start it, open the ports between the servers",
-		nodes:   unknownNodes,
+		failure: "the leader cannot reach its API at " + address + ": start it, check its clock, " +
+			"open the ports between the servers",
+		nodes: unknownNodes,
 	}
 
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+address+"/readyz", nil)
@@ -143,7 +145,11 @@ func probeServer(ctx context.Context, transport http.RoundTripper, address strin
 	}
 	defer resp.Body.Close()
 
+	shown, err := http.ParseTime(resp.Header.Get("Date"))
+	isSkewed := err == nil && time.Since(shown).Abs() > api.MaxClockSkew
+
 	if resp.StatusCode != http.StatusOK {
+		failed.isSkewed = isSkewed
 		failed.failure = "it runs, but is cut off from the store: " +
 			"check its disk, its log and the ports between the servers"
 
@@ -155,7 +161,7 @@ func probeServer(ctx context.Context, transport http.RoundTripper, address strin
 		nodes = unknownNodes
 	}
 
-	return serverProbe{nodes: nodes}
+	return serverProbe{nodes: nodes, isSkewed: isSkewed}
 }
 
 // recordProbes returns the records of the servers after a round, by name. probes has the order of all.
@@ -261,6 +267,7 @@ func judgeServer(server *api.Server, record serverRecord, isLeader bool) api.Ser
 
 	// A new leader has no rounds yet, and must not take back what its predecessor has found.
 	status.Partitioned = record.lacking >= partitionedRounds || (status.Partitioned && record.lacking > 0)
+	status.ClockSkew = record.isSkewed
 
 	// A server is not ready before it has copied the store, however long that takes.
 	isCopying := status.Role == api.ServerJoining || status.Role == api.ServerLearner

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -209,5 +211,20 @@ func TestServerTellsAnotherOneHowManyNodesItReaches(t *testing.T) {
 
 	if got := probeServer(t.Context(), s.newServerTransport(), s.Addr()); !strings.Contains(got.failure, "start it") {
 		t.Errorf("got %+v for a stopped server, want a failure with the way out", got)
+	}
+}
+
+func TestLeaderNoticesAnotherClock(t *testing.T) {
+	for skew, want := range map[time.Duration]bool{0: false, time.Minute: false, time.Hour: true, -time.Hour: true} {
+		follower := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Date", time.Now().Add(skew).UTC().Format(http.TimeFormat))
+		}))
+
+		probe := probeServer(t.Context(), follower.Client().Transport, follower.Listener.Addr().String())
+		follower.Close()
+
+		if got := judgeServer(&api.Server{}, serverRecord{serverProbe: probe}, false).ClockSkew; got != want {
+			t.Errorf("a clock that is off by %s has clock_skew %t, want %t", skew, got, want)
+		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/lazyregexp"
 )
 
@@ -183,5 +184,5 @@ type MetricProblem struct {
 
 // IsLasting reports whether the problem is older than MetricGrace. It is false for nil.
 func (p *MetricProblem) IsLasting(now time.Time) bool {
-	return p != nil && now.Sub(p.Since) >= MetricGrace
+	return p != nil && clock.Since(p.Since, now) >= MetricGrace
 }

@@ -265,10 +265,17 @@ type JobStatus struct {
 	Revision       string    `json:"revision,omitempty" doc:"Revision of template and triggers for which a run was last started."`
 	Schedule       string    `json:"schedule,omitempty" doc:"Schedule and time zone to which scheduled_until applies."`
 	ScheduledUntil time.Time `json:"scheduled_until,omitzero" doc:"All scheduled times up to this one have been handled: each has a run or was skipped."`
+	Started        []Period  `json:"started,omitempty" doc:"Periods whose scheduled times have started their runs, the earliest first. They do not run again if the clock is set back."`
 	LastIntent     string    `json:"last_intent,omitempty" doc:"The last intent for which a run was started."`
 	Intent         JobIntent `json:"intent,omitzero" doc:"Requests of users."`
 
 	CannotHeal *HealingProblem `json:"cannot_heal,omitempty" doc:"Why its next pod would not start. Running pods are not affected."`
+}
+
+// Period is a span of time that includes both of its ends.
+type Period struct {
+	From  time.Time `json:"from" doc:"Start of the period."`
+	Until time.Time `json:"until" doc:"End of the period."`
 }
 
 // RunSpec is the effective spec of one generation of a job.
@@ -295,7 +302,7 @@ type Run struct {
 	Name         string    `json:"name" doc:"Name of the run."`
 	ScheduledFor time.Time `json:"scheduled_for,omitzero" doc:"Scheduled time of the run."`
 	Until        time.Time `json:"until,omitzero" doc:"For skipped runs: scheduled time of the last of them."`
-	Ticks        int       `json:"ticks,omitempty" doc:"For skipped runs: number of them."`
+	Ticks        int       `json:"ticks,omitempty" doc:"For skipped runs: number of them. Beyond 5,000 missed ones in a row, not all are counted."`
 	Generation   int64     `json:"generation" doc:"Generation of the spec that the run uses."`
 	Phase        RunPhase  `json:"phase" doc:"State of the run." enum:"running,succeeded,failed,skipped,cancelled"`
 	Reason       Reason    `json:"reason,omitempty" doc:"Why the run was skipped, cancelled or has failed, for programs."`

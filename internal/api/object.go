@@ -17,6 +17,8 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // Ref identifies an object. It is comparable, and prints as kind/namespace/name.
@@ -89,7 +91,7 @@ func (m *Meta) IsUnprotected(now time.Time) bool { return now.Before(m.Unprotect
 
 // Now returns the current time in the precision of stored objects, so that it compares equal
 // after it was stored.
-func Now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }
+func Now() time.Time { return clock.Now().UTC().Truncate(time.Millisecond) }
 
 // FormatID returns the ID of the object in Terraform: NAMESPACE/NAME, or NAME for one without a namespace.
 func (m *Meta) FormatID() string { return strings.TrimPrefix(m.Namespace+"/"+m.Name, "/") }

@@ -3,6 +3,8 @@ package api
 import (
 	"fmt"
 	"time"
+
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // Move requests that a pod is replaced on another node. Users write it to the pod's status at
@@ -13,7 +15,7 @@ type Move struct {
 }
 
 // IsPending reports whether the move is requested and has not expired. m may be nil.
-func (m *Move) IsPending(now time.Time) bool { return m != nil && now.Before(m.At.Add(MoveTimeout)) }
+func (m *Move) IsPending(now time.Time) bool { return m != nil && clock.Since(m.At, now) < MoveTimeout }
 
 // MoveTimeout is the time after which a requested move expires. The pod then stays where it is.
 const MoveTimeout = 10 * time.Minute

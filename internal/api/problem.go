@@ -26,7 +26,8 @@ type RecordedProblems struct {
 }
 
 // Reasons of problems. They can also have ReasonRolloutFailed, ReasonRolledBack, ReasonBackupFailed,
-// ReasonBackupAlarm, ReasonRestoreTestFailed, ReasonVolumeFull, ReasonDriverError and ReasonClusterPassive.
+// ReasonBackupAlarm, ReasonRestoreTestFailed, ReasonVolumeFull, ReasonDriverError, ReasonClusterPassive,
+// ReasonClockSkew and ReasonExpiring.
 const (
 	ReasonAppUnavailable Reason = "app_unavailable" // no pod is ready, or all keep crashing
 	ReasonAppDegraded    Reason = "app_degraded"    // some pods are not ready, or keep crashing
@@ -63,7 +64,7 @@ const (
 	ReasonImageLost Reason = "image_lost" // a loaded image is in use, and on no live node
 
 	ReasonCertificateNotIssued Reason = "certificate_not_issued" // a route gets no first or next certificate
-	ReasonCertificateExpiring  Reason = "certificate_expiring"   // one from a secret expires soon, or has expired
+	ReasonCertificateExpiring  Reason = "certificate_expiring"   // one from a secret, or the CA, expires soon or has expired
 	ReasonEdgeDown             Reason = "edge_down"              // a node cannot serve routes
 	ReasonEdgeOverloaded       Reason = "edge_overloaded"        // it refuses visitors for lack of slots or memory
 	ReasonRouteFailing         Reason = "route_failing"          // a route cannot serve, or keeps failing requests

@@ -142,7 +142,7 @@ const (
 
 	ReasonDeletionProtected Reason = "deletion_protection" // an object in the namespace may not be deleted
 	ReasonVolumeLost        Reason = "volume_lost"         // a volume in the namespace is on a dead node
-	ReasonExpiring          Reason = "expiring"            // the namespace expires soon
+	ReasonExpiring          Reason = "expiring"            // the namespace or token expires soon
 	ReasonExpiryBlocked     Reason = "expiry_blocked"      // the namespace has expired, but cannot be deleted
 )
 
@@ -194,7 +194,7 @@ const (
 	ReasonDNSUnavailable      Reason = "dns_unavailable"       // its pods cannot resolve names
 	ReasonFirewallBlocking    Reason = "firewall_blocking"     // the machine's firewall drops packets of pods
 	ReasonConnectionTableFull Reason = "connection_table_full" // the kernel drops new connections of pods
-	ReasonClockSkew           Reason = "clock_skew"            // certificates and tokens are not valid on the node
+	ReasonClockSkew           Reason = "clock_skew"            // certificates and tokens are not valid on the machine
 	ReasonShuttingDown        Reason = "shutting_down"         // the machine stops its pods before it shuts down
 )
 

@@ -95,11 +95,15 @@ const (
 	ServerDead    ServerRole = "dead"    // does not answer the leader, or is cut off from the store
 )
 
+// MaxClockSkew is the accepted difference between the clocks of two machines. For one that is further behind, new
+// certificates and tokens are not valid yet.
+const MaxClockSkew = 5 * time.Minute
+
 // SlowSync is the average time of an fsync above which the disk of a server is slow. etcd asks for 10 ms.
 const SlowSync = 200 * time.Millisecond
 
 // ServerStatus is written by the server itself, with two exceptions: the leader writes whether a
-// server is dead or partitioned, and the server that adds a member writes that it is joining.
+// server is dead, partitioned or has another time, and the server that adds a member writes that it is joining.
 type ServerStatus struct {
 	Role      ServerRole `json:"role,omitempty" doc:"Role in the cluster. leader: runs the scheduler and the controllers. voter: votes in the etcd cluster. learner: receives the data and has no vote yet. standby: can become leader, with an external etcd. joining: has not started to serve yet. dead: does not answer the leader, or is cut off from the store." enum:"joining,leader,voter,learner,standby,dead"`
 	Message   string     `json:"message,omitempty" doc:"Why the server has no vote."`
@@ -110,6 +114,7 @@ type ServerStatus struct {
 	Keys      KeyIDs     `json:"keys,omitzero" doc:"Shared keys that the server has."`
 
 	Partitioned      bool   `json:"partitioned,omitempty" doc:"Other servers reach nodes that this one does not."`
+	ClockSkew        bool   `json:"clock_skew,omitempty" doc:"Its clock differs from that of the leader by more than 5 minutes."`
 	SlowDisk         bool   `json:"slow_disk,omitempty" doc:"Writes to its embedded etcd have waited more than 200 ms for the disk on average, for 90 seconds. It ends below 100 ms."`
 	Throttled        string `json:"throttled,omitempty" doc:"A caller who has exhausted a limit of its API within the last minute, such as user:ci."`
 	Unreadable       string `json:"unreadable,omitempty" doc:"A stored object that it cannot decode, with the cause."`

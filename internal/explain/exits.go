@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
@@ -26,7 +27,7 @@ func (x *explanation) addLastExits(pods []*api.Pod) {
 
 	for _, p := range pods {
 		for _, name := range slices.Sorted(maps.Keys(p.Status.Containers)) {
-			if c := p.Status.Containers[name]; hasRestarted(p, name) && api.Now().Sub(c.Last.At) < exitMemory {
+			if c := p.Status.Containers[name]; hasRestarted(p, name) && clock.Since(c.Last.At, api.Now()) < exitMemory {
 				exits = append(exits, exit{p, name, *c.Last})
 			}
 		}
@@ -59,7 +60,7 @@ func (x *explanation) addLastExits(pods []*api.Pod) {
 func findRecentExit(pods []*api.Pod, now time.Time) (last time.Time) {
 	for _, p := range pods {
 		for name, c := range p.Status.Containers {
-			if at := api.Deref(c.Last).At; hasRestarted(p, name) && now.Sub(at) < recentExit && at.After(last) {
+			if at := api.Deref(c.Last).At; hasRestarted(p, name) && clock.Since(at, now) < recentExit && at.After(last) {
 				last = at
 			}
 		}
@@ -77,5 +78,5 @@ func hasRestarted(p *api.Pod, container string) bool {
 // rollout that was rolled back is about the app instead.
 func isRecentExit(c api.ObjectCause) bool {
 	isExit := c.Reason == api.ReasonRestarted || c.Reason == api.ReasonOutOfMemory
-	return isExit && c.Object.Kind == api.Pods.Name && api.Now().Sub(c.Since) < recentExit
+	return isExit && c.Object.Kind == api.Pods.Name && clock.Since(c.Since, api.Now()) < recentExit
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // rollbackNote is how long a rollback that has ended well is mentioned.
@@ -45,7 +46,7 @@ func describePause(ns *api.Namespace) string {
 func listAppNotes(a *api.App, now time.Time) (notes []string) {
 	st := &a.Status
 
-	if st.HasRolledBack() && now.Sub(st.History[0].EndedAt) < rollbackNote {
+	if st.HasRolledBack() && clock.Since(st.History[0].EndedAt, now) < rollbackNote {
 		failed := &st.History[0]
 
 		if api.Deref(failed.Cause).Reason != api.ReasonAborted && !isBehindAfterRollback(st) {

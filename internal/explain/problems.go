@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
 
@@ -29,9 +30,11 @@ var ProblemKinds = []api.AnyKind{
 
 // Cluster is a snapshot of all objects.
 type Cluster struct {
-	Objects   []api.Any        // of ProblemKinds and namespaces, in any order
+	Objects   []api.Any        // of ProblemKinds, namespaces and tokens, in any order
 	IsPassive bool             // the cluster was restored, and has not been activated yet
 	Network   *api.NetworkSpec // the effective spec of the network; if nil, edges are not checked
+
+	CAExpiresAt time.Time // of the cluster's certificate authority; zero if it is unknown
 }
 
 // Report is the result of ListProblems.
@@ -108,6 +111,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 	isAppReported := map[api.Ref]bool{} // apps that have a problem, or wait for a node with one
 
 	nodesWithDNS := indexNodesWithDNS(nodes)
+	wrongClocks := findWrongClocks(servers, nodes)
 
 	var routesWithoutPods []*api.Route
 
@@ -128,7 +132,9 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 			report.add(api.NodePools, meta, findPoolProblem(o, now))
 		case *api.Server:
 			report.add(api.Servers, meta, listServerProblems(o, servers)...)
-			report.add(api.Servers, meta, findSlowDiskProblem(o), findLearnerProblem(o, now))
+			report.add(api.Servers, meta, findSlowDiskProblem(o), findLearnerProblem(o, now), wrongClocks[meta.Name])
+		case *api.Token:
+			report.add(api.Tokens, meta, findTokenProblem(o, now))
 		case *api.Notification:
 			report.add(api.Notifications, meta, findNotificationProblem(o, cluster.IsPassive))
 		case *api.Job:
@@ -209,6 +215,11 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 	report.addFacts(cluster.Objects, pods)
 
 	for name, p := range nodeProblems {
+		if p.Cause == api.ReasonClockSkew && len(wrongClocks) > 0 { // the problem of the server covers it
+			report.Undecided[api.Nodes.Ref("", name)] = true
+			continue
+		}
+
 		report.waiting[Topic{api.Nodes.Ref("", name), p.Reason}] = waitingApps{apps: affected[name], at: len(p.Message)}
 		report.add(api.Nodes, &nodes[name].Meta, &p)
 	}
@@ -219,6 +230,7 @@ func ListProblems(cluster Cluster, now time.Time) Report {
 	}
 
 	report.add(api.Networks, &api.Meta{Name: api.NetworkName}, findEncryptionProblem(nodes))
+	report.add(api.Networks, &api.Meta{Name: api.NetworkName}, findCAProblem(cluster.CAExpiresAt, now))
 
 	if cluster.IsPassive {
 		report.Problems = append(report.Problems, api.Problem{
@@ -268,7 +280,7 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 	health := n.Status.Health
 	drain := n.Spec.Drain
 	isDrained := drain != nil && api.Deref(n.Status.Drain).Phase == api.DrainDone
-	isRebootLate := isDrained && drain.Reboot != "" && now.Sub(health.Since) > rebootGrace
+	isRebootLate := isDrained && drain.Reboot != "" && clock.Since(health.Since, now) > rebootGrace
 
 	p := &api.Problem{Reason: api.ReasonNodeDown, Cause: health.Reason, Since: health.Since, Detail: health.Message}
 
@@ -277,7 +289,7 @@ func findNodeProblem(n *api.Node, now time.Time) *api.Problem {
 		p.Message = "is down, and its pool does not remove it"
 		p.Detail = n.Status.Kept + ": bring the machine back, or if it is gone for good, run clusterd delete node " +
 			n.Meta.Name
-	case api.IsDeparting(n) && (!health.IsLive() || now.Sub(health.Since) < rebootGrace):
+	case api.IsDeparting(n) && (!health.IsLive() || clock.Since(health.Since, now) < rebootGrace):
 		return nil
 	case isRebootLate && health.Gone():
 		p.Message = "has not come back from its reboot"
@@ -756,7 +768,7 @@ func findBackupProblem(v *api.Volume, isPassive bool, now time.Time) *api.Proble
 	run := v.Status.Backup.Run
 
 	// A late backup that has just begun needs nobody. The limit keeps one that hangs from hiding the problem.
-	isCatchingUp := run.IsRunning() && now.Sub(run.StartedAt) < backupGrace
+	isCatchingUp := run.IsRunning() && clock.Since(run.StartedAt, now) < backupGrace
 
 	switch {
 	case dueAt.IsZero() || isPassive:

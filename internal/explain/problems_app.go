@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // Problems notify people. So an app has one only if it needs a person, and not while its pods start or roll out. If it
@@ -70,7 +71,7 @@ func findRelapse(p *api.Pod, st *api.AppStatus, now time.Time) api.Reason {
 	isReplacement := st.Failures > 0 && st.FailedAt.After(st.Rollout.StartedAt) && !p.Meta.CreatedAt.Before(st.FailedAt)
 
 	switch {
-	case !isReplacement || !p.Status.Ready || now.Sub(p.Status.ReadyAt) >= provenAfter:
+	case !isReplacement || !p.Status.Ready || clock.Since(p.Status.ReadyAt, now) >= provenAfter:
 	case p.Status.Restarts() > 0:
 		return api.ReasonCrashLoop
 	case st.Failures > 1:
@@ -83,7 +84,7 @@ func findRelapse(p *api.Pod, st *api.AppStatus, now time.Time) api.Reason {
 // findStall returns why a pod that has never been ready counts as failing before its deadline, or "". That needs a
 // cause that more time does not remove. A failing check alone is none, because a slow starter has that too.
 func findStall(p *api.Pod, now time.Time) api.Reason {
-	if !isStartHindered(p) || now.Sub(p.Status.Containers[api.MainContainer].StartedAt) < stuckAfter {
+	if !isStartHindered(p) || clock.Since(p.Status.Containers[api.MainContainer].StartedAt, now) < stuckAfter {
 		return ""
 	}
 
@@ -140,7 +141,7 @@ func tallyPods(st *api.AppStatus, pods []*api.Pod, down map[string]api.Problem, 
 		failure := cmp.Or(findFailure(p), findRelapse(p, st, now), findStall(p, now))
 
 		// A pod that has restarted is not merely slow to start.
-		isNew := now.Sub(p.Meta.CreatedAt) < startGrace && p.Status.Restarts() == 0 &&
+		isNew := clock.Since(p.Meta.CreatedAt, now) < startGrace && p.Status.Restarts() == 0 &&
 			!p.Meta.CreatedAt.Before(st.Rollout.EndedAt)
 
 		switch {
@@ -317,7 +318,7 @@ func findRolloutProblem(a *api.App, now time.Time) *api.Problem {
 			Message: fmt.Sprintf("has failed to roll out generation %d", ro.Generation),
 			Detail:  st.Message,
 		}
-	case st.HasRolledBack() && (isBehindAfterRollback(&st) || now.Sub(st.History[0].EndedAt) < rollbackNotice):
+	case st.HasRolledBack() && (isBehindAfterRollback(&st) || clock.Since(st.History[0].EndedAt, now) < rollbackNotice):
 		failed := st.History[0]
 
 		cause := api.Deref(failed.Cause)

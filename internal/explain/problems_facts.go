@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
 
@@ -27,7 +28,7 @@ func findFactProblem(pods []*api.Pod, now time.Time) *api.Problem {
 		}
 
 		// Without a health check, a pod can be ready while its program still starts.
-		if len(f.ClosedPorts) > 0 && (len(f.Listeners) > 0 || now.Sub(p.Status.ReadyAt) > startGrace) {
+		if len(f.ClosedPorts) > 0 && (len(f.Listeners) > 0 || clock.Since(p.Status.ReadyAt, now) > startGrace) {
 			closed++
 		}
 

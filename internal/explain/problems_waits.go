@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // This file has the problems of what is slow, or waits for too long.
@@ -48,7 +49,7 @@ func findLearnerProblem(s *api.Server, now time.Time) *api.Problem {
 		since = s.Meta.CreatedAt
 	}
 
-	if now.Sub(since) < learnerGrace {
+	if clock.Since(since, now) < learnerGrace {
 		return nil
 	}
 
@@ -71,7 +72,7 @@ func findPoolProblem(p *api.NodePool, now time.Time) *api.Problem {
 	switch st := p.Status; {
 	case st.IsPassedOver():
 		problem.Since = cmp.Or(st.ShortSince, st.PassedOverAt)
-	case now.Sub(st.FailedAt) < poolNotice:
+	case clock.Since(st.FailedAt, now) < poolNotice:
 		problem.Since = st.FailedAt
 		problem.Message = "got no machine when pods last needed one, and none has joined since"
 	default:
@@ -85,7 +86,7 @@ func findPoolProblem(p *api.NodePool, now time.Time) *api.Problem {
 // until a job or a stateful app, such as its database, has it.
 func findHeldSecretProblem(waits api.SecretWaits, now time.Time) *api.Problem {
 	for _, held := range waits.List() {
-		if now.Sub(held.Since) > secretGrace {
+		if clock.Since(held.Since, now) > secretGrace {
 			return &api.Problem{Reason: api.ReasonSecretHeld, Since: held.Since, Message: held.Describe()}
 		}
 	}

@@ -116,7 +116,7 @@ func (id *Identity) IsContested() bool { return id.renewal.isContested.Load() }
 
 // checkInterval is how often the certificate is compared with the clock. A timer would not notice
 // that the clock was set, or that the machine was suspended.
-const checkInterval = time.Minute
+const checkInterval = 15 * time.Second
 
 // schedule is what KeepRenewed remembers about its last renewal.
 type schedule struct {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/text/lazyregexp"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
 
@@ -109,6 +110,12 @@ func NewUserTokenFor(purpose string) UserToken {
 
 	return token
 }
+
+// generatedID matches the IDs that NewJoinToken, NewUserToken and NewUserTokenFor choose.
+var generatedID = lazyregexp.New(`^(t[0-9a-f]{12}|.+-[0-9a-f]{8})$`)
+
+// IsGeneratedID reports whether the ID of a token has the form of a random one.
+func IsGeneratedID(id string) bool { return generatedID.MatchString(id) }
 
 // ParseUserToken parses a token. Its errors never contain the secret.
 func ParseUserToken(s string) (UserToken, error) {

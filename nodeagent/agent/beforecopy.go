@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
@@ -22,7 +23,7 @@ func (a *Agent) IsWriterStarting(ctx context.Context, v *api.Volume) bool {
 	pods, _ := a.listPodsOfVolume(ctx, v) // a backup must not depend on the servers
 
 	return slices.ContainsFunc(pods, func(p *api.Pod) bool {
-		isStarting := p.Status.ReadyAt.IsZero() && p.Status.Fatal == nil && time.Since(p.Meta.CreatedAt) < maxFirstStart
+		isStarting := p.Status.ReadyAt.IsZero() && p.Status.Fatal == nil && clock.Since(p.Meta.CreatedAt, api.Now()) < maxFirstStart
 		return isStarting && p.Spec.App != "" && findWritingContainer(p, v.Meta.Name) != ""
 	})
 }

@@ -65,7 +65,7 @@ func (c commands) downloadSnapshot(ctx context.Context, flags repositoryFlags, i
 		return err
 	}
 
-	chosen, err := snapshots.Choose(all, id)
+	chosen, err := snapshots.Choose(all, id, api.Now())
 	if err != nil {
 		return fmt.Errorf("%s: %w", flags.from, err)
 	}

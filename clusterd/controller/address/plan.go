@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // agentGrace is how long a running machine keeps its addresses without an agent. The kernel
@@ -219,7 +220,7 @@ func (p *planner) assessNode(n *api.Node, r request) fitness {
 func graceLeft(n *api.Node, now time.Time) time.Duration {
 	switch h := n.Status.Health; h.Reason {
 	case api.ReasonAgentSilent, api.ReasonAgentsSilent, api.ReasonNodeagentStopped:
-		return h.Since.Add(agentGrace).Sub(now)
+		return agentGrace - clock.Since(h.Since, now)
 	}
 
 	return 0

@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
@@ -47,7 +48,7 @@ func computeLoad(app *api.App, pods []*api.Pod, used map[string]*api.PodUsage, n
 
 	for _, pod := range running {
 		if !pod.Status.Ready {
-			isOverdue := now.Sub(pod.Meta.CreatedAt) > update.Deadline.D()
+			isOverdue := clock.Since(pod.Meta.CreatedAt, now) > update.Deadline.D()
 			isStarting := (pod.Spec.Node != "" || pod.Status.AwaitsPool) && pod.Status.Fatal == nil && !isOverdue
 			l.hasStarting = l.hasStarting || isStarting
 
@@ -90,7 +91,7 @@ func planScale(
 	// One estimate from before the window stays, because it shows that the window is covered.
 	longest := max(s.UpWindow.D(), s.DownWindow.D())
 	next = slices.DeleteFunc(slices.Clone(estimates), func(e estimate) bool {
-		return now.Sub(e.at) > longest+scaleInterval
+		return clock.Since(e.at, now) > longest+scaleInterval
 	})
 	next = append(next, estimate{at: now, replicas: estimateReplicas(s, replicas, l)})
 
@@ -110,8 +111,8 @@ func planScale(
 func selectWindow(estimates []estimate, window time.Duration, now time.Time) (replicas []int) {
 	isCovered := false
 	for _, e := range estimates {
-		isCovered = isCovered || now.Sub(e.at) >= window
-		if now.Sub(e.at) <= window {
+		isCovered = isCovered || clock.Since(e.at, now) >= window
+		if clock.Since(e.at, now) <= window {
 			replicas = append(replicas, e.replicas)
 		}
 	}

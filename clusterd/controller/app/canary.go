@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // A canary is a few pods of the new revision that run in addition to the stable ones. When they are healthy, the
@@ -41,7 +42,7 @@ func promoteCanary(s situation) (ro api.Rollout, c changes) {
 			return ro, c
 		}
 
-		if left := delay - s.now.Sub(ro.HeldSince); left > 0 {
+		if left := delay - s.state.Age(ro.HeldSince); left > 0 {
 			c.requeue(left)
 			return ro, c
 		}
@@ -71,7 +72,7 @@ func stopFatalStablePod(s situation) (c changes) {
 			continue
 		}
 
-		if left := maxBackoff - s.now.Sub(pod.Meta.CreatedAt); left > 0 {
+		if left := maxBackoff - clock.Since(pod.Meta.CreatedAt, s.now); left > 0 {
 			c.requeue(left)
 			continue
 		}

@@ -115,7 +115,7 @@ func findStall(s situation, next changes) (c *api.Cause, recheck time.Duration) 
 
 		since := workload.SelectLatest(pod.Meta.CreatedAt, s.rollout.ProgressAt) // progress may have made room
 
-		recheck = schedulingTimeout - s.now.Sub(since)
+		recheck = schedulingTimeout - s.state.Age(since)
 		if recheck <= 0 {
 			return explain.PodCause(pod, api.ReasonUnschedulable, pod.Status.Message), 0
 		}
@@ -159,7 +159,7 @@ func findStall(s situation, next changes) (c *api.Cause, recheck time.Duration) 
 
 	// A regular stop can take two grace periods: one for pending requests, and one after the stop signal.
 	gracePeriod := api.Deref(first.Spec.Stop).GracePeriod.D()
-	if left := deadline + 2*gracePeriod - s.now.Sub(*first.Meta.DeletedAt); left > 0 {
+	if left := deadline + 2*gracePeriod - s.state.Age(*first.Meta.DeletedAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
 

@@ -7,6 +7,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // settleTime is how long all pods must have been ready before a rollout ends that did not wait for each of them. A
@@ -140,14 +141,14 @@ func (l healthLimits) untilHealthy(pod *api.Pod, now time.Time) time.Duration {
 		}
 
 		required = l.healthyFor
-		since = workload.SelectLatest(since, c.Last.At)
+		since = workload.SelectLatest(since, clock.Believe(c.Last.At, now))
 	}
 
 	if l.isWatched(pod) {
 		required = max(required, l.watchFor)
 	}
 
-	return required - now.Sub(since)
+	return required - clock.Since(since, now)
 }
 
 // isWatched reports whether a ready pod needs watchFor, because it fails to reach a new destination.
@@ -158,7 +159,7 @@ func (l healthLimits) isWatched(pod *api.Pod) bool {
 // untilSettled returns how long the ready pods of a rollout must stay ready before it ends.
 func (l healthLimits) untilSettled(pods []*api.Pod, now time.Time) (left time.Duration) {
 	for _, pod := range pods {
-		left = max(left, l.settleFor-now.Sub(pod.Status.ReadyAt))
+		left = max(left, l.settleFor-clock.Since(pod.Status.ReadyAt, now))
 	}
 
 	return left

@@ -91,7 +91,7 @@ func planResume(app *api.App, s workload.State) Plan {
 	}
 
 	st := &p.Status
-	left := min(api.Deref(app.Effective.Update).Deadline.D(), maxResumeWait) - s.Now.Sub(st.Pause.ResumedAt)
+	left := min(api.Deref(app.Effective.Update).Deadline.D(), maxResumeWait) - s.Age(st.Pause.ResumedAt)
 
 	isRolling := st.Rollout.Phase == api.RolloutInProgress && st.Rollout.HeldSince.IsZero() // it has its own deadline
 	isReady := st.Ready >= st.Desired && (!st.LacksPrimary || st.Desired == 0)

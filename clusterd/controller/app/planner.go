@@ -9,6 +9,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // ComputePlan returns the next step for an app: of its rollout while that is in progress, else to
@@ -243,7 +244,11 @@ func planPods(p Plan, s situation) Plan {
 
 	// No rollout can make progress while the control plane is away, so a deadline that has passed then starts again.
 	// CatchUpLeft is positive shortly after such an outage, if it has ended after the last progress.
-	if at := s.rollout.ProgressAt; s.now.Sub(at) >= s.update.Deadline.D()+s.healthyFor && s.state.CatchUpLeft(at) > 0 {
+	// A deadline that begins in the future would never pass, so it starts again, too.
+	progressAt := s.rollout.ProgressAt
+	hasPassedUnseen := s.now.Sub(progressAt) >= s.update.Deadline.D()+s.healthyFor && s.state.CatchUpLeft(progressAt) > 0
+
+	if hasPassedUnseen || clock.IsFuture(progressAt, s.now) {
 		s.rollout.ProgressAt = s.now
 	}
 

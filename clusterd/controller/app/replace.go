@@ -7,6 +7,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
@@ -37,14 +38,14 @@ func (f failures) backoff(now time.Time) time.Duration {
 		return 0
 	}
 
-	return wait.ComputeDelay(minBackoff, maxBackoff, f.count-2) - now.Sub(f.lastAt)
+	return wait.ComputeDelay(minBackoff, maxBackoff, f.count-2) - clock.Since(f.lastAt, now)
 }
 
 // removeFailedPods stops pods that cannot run, removes ended pods for good, and counts those that failed.
 func removeFailedPods(s situation) (api.Rollout, failures, changes) {
 	var c changes
 
-	if s.rollout.Phase == api.RolloutComplete && s.now.Sub(s.failures.lastAt) >= failureMemory {
+	if s.rollout.Phase == api.RolloutComplete && s.state.Age(s.failures.lastAt) >= failureMemory {
 		s.failures = failures{}
 	}
 
@@ -102,7 +103,7 @@ func removeEndedPods(s situation) (c changes) {
 	for _, pod := range s.pods.ended {
 		// A pod that was lost with its node, or deleted on purpose, says nothing about why the rollout failed.
 		showsCause := pod.Status.Phase != api.PhaseLost && !pod.Meta.IsDeleting()
-		if left := maxBackoff - s.now.Sub(pod.Status.EndedAt); keepsCause && showsCause && left > 0 {
+		if left := maxBackoff - s.state.Age(pod.Status.EndedAt); keepsCause && showsCause && left > 0 {
 			c.requeue(left)
 			continue
 		}

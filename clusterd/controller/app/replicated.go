@@ -309,7 +309,7 @@ func (m *replicated) checkRoom(pods []*api.Pod) (lacksRoom bool, recheck time.Du
 			return false, 0
 		}
 
-		waited := min(m.now.Sub(pod.Meta.CreatedAt), m.now.Sub(m.state.RoomFreedAt))
+		waited := min(m.state.Age(pod.Meta.CreatedAt), m.state.Age(m.state.RoomFreedAt))
 		if left := schedulingGrace - waited; left > 0 {
 			return false, left
 		}

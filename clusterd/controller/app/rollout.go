@@ -278,7 +278,7 @@ func assessRollout(s situation) (api.Rollout, assessment) {
 
 	if missing := findMissingContent(s.target, s.state); missing != nil {
 		// The same terraform apply may be about to create it.
-		if left := workload.ContentGrace - s.now.Sub(s.rollout.StartedAt); left > 0 {
+		if left := workload.ContentGrace - s.state.Age(s.rollout.StartedAt); left > 0 {
 			return s.rollout, assessment{awaitsContent: true, recheck: left}
 		}
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // An app with scale.min = 0 falls asleep in two steps, so that no request is on its way to a pod that stops:
@@ -42,7 +43,7 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 
 	// The idle time also starts again with each wake and rollout, so a node that only pretends to have requests cannot
 	// start pods more often than that.
-	usedAt := workload.SelectLatest(demand.UsedAt, sleep.WokeAt, ro.EndedAt)
+	usedAt := workload.SelectLatest(demand.UsedAt, clock.Believe(sleep.WokeAt, s.Now), clock.Believe(ro.EndedAt, s.Now))
 	isIdle := s.Demand != nil && demand.At.Sub(usedAt) >= app.Effective.Scale.Idle.D()
 
 	if !app.Status.IsSleeping() {
@@ -76,7 +77,8 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 		wake("a request has arrived")
 	case app.Status.Desired == 0: // it has given up its pods, so no measurement matters any more
 		step.desired = 0
-	case !demand.At.After(sleep.Since): // wait: requests may have arrived between this measurement and the sleep
+	case !demand.At.After(clock.Believe(sleep.Since, s.Now)):
+		// Wait: requests may have arrived between this measurement and the sleep.
 	case len(demand.Unreachable) > 0:
 		wake("the edge of node " + demand.Unreachable[0] + " does not answer")
 	case !isIdle:

@@ -141,7 +141,7 @@ func (m *stateful) updatePods(parallel int) (api.Rollout, changes) {
 		// The rollout may have caused the outage by stopping the leader, so the members first get time for an election.
 		// A rollout that starts with this plan cannot be the cause, and does not wait.
 		ro.DownSince = cmp.Or(m.rollout.DownSince, m.now)
-		electionLeft := min(maxElectionTime, m.update.Deadline.D()/2) - m.now.Sub(ro.DownSince)
+		electionLeft := min(maxElectionTime, m.update.Deadline.D()/2) - m.state.Age(ro.DownSince)
 		c.requeue(electionLeft)
 
 		if m.goal.startsRollout || electionLeft <= 0 {

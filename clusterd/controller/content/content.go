@@ -20,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
@@ -109,7 +110,7 @@ func computePlan(s state, now time.Time) (p plan) {
 func retentionLeft(s state, version *api.Content, now time.Time) time.Duration {
 	if s.Hash == "" {
 		// Only a version that was current at a deletion has DeletedAt. For the others it is zero, so they go at once.
-		return deletedRetention - now.Sub(version.Status.DeletedAt)
+		return deletedRetention - clock.Since(version.Status.DeletedAt, now)
 	}
 
 	changedAt := version.Meta.CreatedAt
@@ -117,7 +118,7 @@ func retentionLeft(s state, version *api.Content, now time.Time) time.Duration {
 		changedAt = s.WrittenAt
 	}
 
-	return retention - now.Sub(changedAt)
+	return retention - clock.Since(changedAt, now)
 }
 
 // NewLoop returns the controller of versions.

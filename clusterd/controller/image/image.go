@@ -23,7 +23,7 @@ const (
 	// maxPause. Thousands of apps may share an image, and one of them changes all the time.
 	pausePerObject = time.Millisecond
 	maxPause       = 10 * time.Second
-	// retentionInterval is how often unused images are checked. Timers do not follow a clock that is set.
+	// retentionInterval is how often unused images are checked.
 	retentionInterval = 5 * time.Minute
 )
 
@@ -88,6 +88,10 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 
 	owner := reconcile.Get(snap, api.Namespaces, "", r.Ref.Namespace)
 	p := computePlan(images, imageuse.Find(named, w), snap.Nodes(), owner, api.Now())
+	if r.Doubt().Delay(api.ImageRetention) > 0 {
+		p.remove = nil
+	}
+
 	r.LogPlan(p)
 
 	if slices.ContainsFunc(images, isUnused) {

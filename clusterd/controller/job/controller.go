@@ -22,12 +22,8 @@ var jobsWithoutPullSecret = reconcile.NewSubset(api.Jobs, func(j *api.Job) bool 
 	return api.Deref(j.Status.Refused).Reason == api.ReasonMissingSecret
 })
 
-// NewLoop returns the job controller. Schedules follow the clock now; nil is the clock of the machine.
-func NewLoop(now func() time.Time) reconcile.Loop {
-	if now == nil {
-		now = api.Now
-	}
-
+// NewLoop returns the job controller.
+func NewLoop() reconcile.Loop {
 	return reconcile.Loop{
 		Name:    "job",
 		Workers: 2,
@@ -40,9 +36,7 @@ func NewLoop(now func() time.Time) reconcile.Loop {
 			reconcile.OwnerOf(api.Pods, api.Jobs, func(p *api.Pod) string { return p.Spec.Job }),
 			workload.OnNodes(listJobsOfNode),
 		),
-		Reconcile: func(ctx context.Context, r *reconcile.Request) (time.Duration, error) {
-			return reconcileJob(ctx, r, now())
-		},
+		Reconcile: reconcileJob,
 	}
 }
 
@@ -74,11 +68,11 @@ func listUsers(snap *reconcile.Snapshot, namespace, of string) []api.Ref {
 	return reconcile.ListRefs(api.Jobs, users...)
 }
 
-func reconcileJob(ctx context.Context, r *reconcile.Request, now time.Time) (requeueAfter time.Duration, err error) {
+func reconcileJob(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
 	job := reconcile.Get(r.Snapshot, api.Jobs, r.Ref.Namespace, r.Ref.Name)
 	pods := reconcile.By(r.Snapshot, api.Pods, "job", r.Ref.Namespace, r.Ref.Name)
 
-	state := workload.NewState(r, pods, now)
+	state := workload.NewState(r, pods, api.Now())
 	state.RefreshedCopy = findRefreshedCopy(r.Snapshot, job)
 
 	// One refused pod, such as by a quota, fails the whole transaction. Plan again with that refusal, so that the

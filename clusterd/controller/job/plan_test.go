@@ -33,6 +33,7 @@ type givenJob struct {
 	Generation     int64
 	Written        float64
 	ScheduledUntil *float64 `json:"scheduled_until"` // last tick that was decided, or nil if there was none
+	StartedSince   *float64 `json:"started_since"`   // first of the ticks up to ScheduledUntil that have all run
 	Revision       string   // of the last run; "current" is that of the spec
 	Intent         string
 	Runs           []givenRun
@@ -77,6 +78,10 @@ func (g givenJob) build() *api.Job {
 	if g.ScheduledUntil != nil {
 		st.Schedule = job.Effective.Schedule + " " + job.Effective.TimeZone
 		st.ScheduledUntil = plantest.Ago(*g.ScheduledUntil)
+	}
+
+	if g.StartedSince != nil {
+		st.Started = []api.Period{{From: plantest.Ago(*g.StartedSince), Until: st.ScheduledUntil}}
 	}
 
 	for _, r := range g.Runs {

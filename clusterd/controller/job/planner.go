@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/api/cron"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
@@ -25,6 +26,7 @@ type planner struct {
 	podsOf map[string]runPods // by run
 	state  workload.State
 	now    time.Time
+	ticks  cron.Schedule // of the spec, once decideTicks has parsed it
 }
 
 // runPods are the pods of a run. Each of up to a thousand pods causes several plans, so a plan must spend next to

@@ -239,13 +239,9 @@ func (m *model) checkPods(p plan, hasNewPods map[string]bool) {
 	}
 }
 
-// checkHistory checks that decided ticks and ended runs do not change.
+// checkHistory checks that ended runs neither change nor run again. A skipped tick may get another chance, if the clock
+// is set back.
 func (m *model) checkHistory(st api.JobStatus) {
-	previous := m.job.Status
-	if st.Schedule != "" && st.Schedule == previous.Schedule && st.ScheduledUntil.Before(previous.ScheduledUntil) {
-		m.t.Fatalf("ticks are decided up to %s, after %s", st.ScheduledUntil, previous.ScheduledUntil)
-	}
-
 	exists := map[string]bool{}
 	ended := map[bool]int{} // by whether the run was skipped
 	for _, r := range st.Runs {
@@ -254,7 +250,7 @@ func (m *model) checkHistory(st api.JobStatus) {
 		}
 
 		exists[r.Name] = true
-		if phase, hasEnded := m.ended[r.Name]; hasEnded && phase != r.Phase {
+		if phase, hasEnded := m.ended[r.Name]; hasEnded && phase != r.Phase && r.Phase != api.RunSkipped {
 			m.t.Fatalf("run %s is %s after it had ended as %s", r.Name, r.Phase, phase)
 		}
 
@@ -262,7 +258,10 @@ func (m *model) checkHistory(st api.JobStatus) {
 			continue
 		}
 
-		m.ended[r.Name] = r.Phase
+		if r.Phase != api.RunSkipped {
+			m.ended[r.Name] = r.Phase
+		}
+
 		if r.Active == 0 {
 			ended[r.Phase == api.RunSkipped]++
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
@@ -184,7 +185,7 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 	active := workload.Filter(pods, func(pod *api.Pod) bool { return !workload.HasEnded(pod) })
 	if deadline := p.specOf(run).Deadline.D(); deadline > 0 {
 		// The pods may have succeeded in time, while the control plane was away.
-		recheck = max(deadline-p.now.Sub(run.StartedAt), p.state.CatchUpLeft(run.StartedAt))
+		recheck = max(deadline-p.state.Age(run.StartedAt), p.state.CatchUpLeft(run.StartedAt))
 		if recheck <= 0 {
 			return p.describeDeadline(run, active), 0
 		}
@@ -199,7 +200,7 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 		return nil, recheck // a pod runs, or will run when there is room
 	}
 
-	if left := schedulingTimeout - p.now.Sub(active[0].Meta.CreatedAt); left > 0 {
+	if left := schedulingTimeout - p.state.Age(active[0].Meta.CreatedAt); left > 0 {
 		return nil, workload.Earlier(recheck, left)
 	}
 
@@ -271,9 +272,8 @@ func (p *planner) createPods(run *api.Run) {
 		return
 	}
 
-	left := run.RetryAt.Sub(p.now)
-	if left > 0 && left <= maxRetryDelay { // a longer time means that the clock was set back
-		p.requeue(left)
+	if clock.IsWaiting(run.RetryAt, maxRetryDelay, p.now) {
+		p.requeue(run.RetryAt.Sub(p.now))
 		return
 	}
 
@@ -323,7 +323,7 @@ func (p *planner) createPods(run *api.Run) {
 // waitForContent fails a run if the missing config or secret was not created in time. It waits first, because the same
 // terraform apply may be about to create it.
 func (p *planner) waitForContent(run *api.Run, missing *api.Cause) {
-	if left := workload.ContentGrace - p.now.Sub(run.StartedAt); left > 0 {
+	if left := workload.ContentGrace - p.state.Age(run.StartedAt); left > 0 {
 		p.requeue(min(left, time.Second))
 		return
 	}

@@ -6,20 +6,22 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // A run starts when a user requests it, when the job or the data of its copy changes, or when its schedule ticks. Its
 // name derives from that trigger, and an existing run is never started again.
 //
-// status.scheduled_until is the time up to which all ticks are decided. It only increases, in the transaction
-// that starts the run or reports why it was skipped. So no tick is decided twice when the clock is set
-// back. When the clock is set forward, the ticks in between are late, and only the last one starts a run.
+// status.scheduled_until is the time up to which all ticks are decided. It advances in the transaction that starts the
+// run or reports why it was skipped. When the clock is set forward, the ticks in between are late, and only the last
+// one starts a run. When the clock is set back, see rewind.
 
 const (
-	// clockCheck is the longest time between two looks at the clock, which may be set forward.
+	// clockCheck is the longest time between two looks at the clock, which may be set forward by some seconds.
 	clockCheck = 10 * time.Second
-	// maxTicks limits the ticks that one plan decides.
+	// maxTicks limits the ticks that one plan decides, and the missed ones that are counted.
 	maxTicks = 5000
 	// maxStarted limits the runs that one plan starts.
 	maxStarted = 50
@@ -142,10 +144,19 @@ func (p *planner) decideTicks() {
 		}
 	}
 
-	ticks := p.spec.Ticks()
+	if clock.IsFuture(st.ScheduledUntil, p.now) {
+		st.ScheduledUntil = rewind(st.Started, p.now)
+	}
+
+	p.ticks = p.spec.Ticks()
 	started := 0
-	next := ticks.Next(st.ScheduledUntil)
+	next := p.ticks.Next(st.ScheduledUntil)
 	for n := 0; !next.After(p.now); n++ {
+		// After a boot in 1970, millions of ticks may be missed, of which only the last one can run.
+		if yesterday := p.now.AddDate(0, 0, -1); n == maxTicks && !p.ticks.Next(yesterday).After(p.now) {
+			st.ScheduledUntil = workload.SelectLatest(st.ScheduledUntil, yesterday)
+		}
+
 		if n == maxTicks || started == maxStarted {
 			st.Next = next
 			p.requeue(time.Millisecond)
@@ -161,11 +172,12 @@ func (p *planner) decideTicks() {
 		}
 
 		if isStarted := p.decideRun(p.nameRunOfTick(next), next); isStarted {
+			st.Started = addStarted(st.Started, next, p.ticks.Next)
 			started++
 		}
 
 		st.ScheduledUntil = next
-		next = ticks.Next(next)
+		next = p.ticks.Next(next)
 	}
 
 	st.Next = next
@@ -210,6 +222,9 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 	}
 
 	switch {
+	case hasStarted(p.status.Started, tick):
+		p.skipRun(name, tick, api.ReasonSkippedCatchUp, "its time has come before, because the clock was set back")
+		return false
 	case !tick.IsZero() && api.Deref(p.spec.Suspend):
 		p.skipRun(name, tick, api.ReasonSkippedSuspend, "the job is suspended")
 		return false
@@ -219,7 +234,7 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 	case !tick.IsZero() && p.isPassive():
 		p.skipRun(name, tick, api.ReasonClusterPassive, passiveMessage)
 		return false
-	case !tick.IsZero() && !p.spec.Ticks().Next(tick).After(p.now):
+	case !tick.IsZero() && !p.ticks.Next(tick).After(p.now):
 		p.skipRun(name, tick, api.ReasonSkippedCatchUp, "its time was missed, and a later run is due")
 		return false
 	case late > p.catchUp().D():
@@ -285,7 +300,9 @@ func (p *planner) startRun(name string, tick time.Time) {
 func (p *planner) skipRun(name string, tick time.Time, reason api.Reason, message string) {
 	if len(p.status.Runs) > 0 && !tick.IsZero() {
 		last := &p.status.Runs[0]
-		if last.Phase == api.RunSkipped && last.Reason == reason && !last.ScheduledFor.IsZero() {
+		isSuccessor := !last.ScheduledFor.IsZero() && p.ticks.Next(last.Until).Equal(tick)
+
+		if last.Phase == api.RunSkipped && last.Reason == reason && isSuccessor {
 			last.Until = tick
 			last.EndedAt = p.now
 			last.Message = message

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
 )
@@ -351,8 +352,8 @@ func (p *planner) start(g group, declared string) {
 	isSameTarget := cmp.Or(declared, previous.To) == previous.To
 
 	// Wait for the backoff after a failed attempt, unless the user has declared another target since.
-	if left := previous.RetryAt.Sub(p.now); left > 0 && previous.Step == api.MoveWaiting && isSameTarget {
-		p.requeue(left)
+	if clock.IsWaiting(previous.RetryAt, maxRetryDelay, p.now) && previous.Step == api.MoveWaiting && isSameTarget {
+		p.requeue(previous.RetryAt.Sub(p.now))
 		return
 	}
 

@@ -9,16 +9,14 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
 	// maxWarning is how long before its expiry a namespace has a warning. It is at most a quarter of its life.
 	maxWarning = 24 * time.Hour
-	// maxNotice is how long this leader must have warned before it deletes. So nothing is deleted at once after
-	// the cluster was off, a snapshot was restored, or the clock has jumped.
-	maxNotice = time.Hour
-	// expiryInterval is the longest time between two checks of an expiry. Timers do not follow a clock that is
-	// set, and no event tells that the protection of an object was lifted.
+	// expiryInterval is the longest time between two checks of an expiry. No event tells that the protection of
+	// an object was lifted.
 	expiryInterval = time.Minute
 )
 
@@ -51,8 +49,9 @@ func computeExpiry(ns *api.Namespace, warnedAt, now time.Time) expiry {
 
 	e := expiry{at: deadline, warnedAt: warnedAt, requeueAfter: expiryInterval}
 
-	// The notice is shorter than the warning, so that a warning that began on time does not postpone the deletion.
-	notice := min(warning/2, maxNotice)
+	// This leader must have warned before it deletes, also after the cluster was off or restored. The notice is shorter
+	// than the warning, so that a warning that began on time does not postpone the deletion.
+	notice := clock.Notice(life)
 	if earliest := warnedAt.Add(notice).UTC().Truncate(time.Millisecond); earliest.After(deadline) {
 		e.at = earliest
 	}
@@ -81,7 +80,7 @@ func (e expiry) status() api.NamespaceStatus {
 
 // planExpiry returns the expiry of a namespace, and remembers when its warning began.
 func (c *controller) planExpiry(ns *api.Namespace) expiry {
-	e := computeExpiry(ns, c.warnedAt[ns.Meta.Name], time.Now())
+	e := computeExpiry(ns, c.warnedAt[ns.Meta.Name], clock.Now())
 	c.warnedAt[ns.Meta.Name] = e.warnedAt
 
 	return e

@@ -287,7 +287,7 @@ func listObjects(snap *reconcile.Snapshot, namespace string) (objects []object) 
 				uid:         meta.UID,
 				isDerived:   kind.Derived && hasOwner,
 				isDeleting:  meta.IsDeleting(),
-				isProtected: api.HasDeletionProtection(o) && !meta.IsUnprotected(time.Now()),
+				isProtected: api.HasDeletionProtection(o) && !meta.IsUnprotected(api.Now()),
 				isLost:      isOnDeadNode(snap, o),
 			})
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // A stateful pod of a node that is gone is replaced only when it has certainly stopped: the run lease of
@@ -38,7 +39,7 @@ func podGrace(h api.NodeHealth, startedAt, now time.Time) (left time.Duration, i
 		return 0, true
 	}
 
-	return max(0, agentDownGrace-now.Sub(h.Since), health.StartupGrace-now.Sub(startedAt)), true
+	return max(0, agentDownGrace-clock.Since(h.Since, now), health.StartupGrace-now.Sub(startedAt)), true
 }
 
 // DependsOnLease reports whether a node stops the pod when its run lease ends.

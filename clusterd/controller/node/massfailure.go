@@ -6,6 +6,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // When many nodes become silent at once, a switch or the network of this server has probably failed,
@@ -41,7 +42,7 @@ func (c *nodeCounts) add(previous, current api.NodeHealth, s health.Signals, now
 	if previous.Verdict == api.VerdictDead && current.Verdict == api.VerdictDead {
 		c.dead++
 
-		ago := now.Sub(previous.Since)
+		ago := clock.Since(previous.Since, now)
 		if ago < massWindow {
 			c.died++
 		}
@@ -104,8 +105,8 @@ func (p *Plan) declareDead(silent []Verdict, c nodeCounts, now time.Time) {
 			v.Health.Reason = api.ReasonMassRecovery
 			v.Health.Message = "not declared dead yet: other nodes have just come back, and this one may come back, too"
 			p.requeue(health.StartupGrace)
-		case previous.Reason == api.ReasonMassRecovery && now.Sub(previous.Since) < health.StartupGrace:
-			p.requeue(health.StartupGrace - now.Sub(previous.Since))
+		case previous.Reason == api.ReasonMassRecovery && clock.Since(previous.Since, now) < health.StartupGrace:
+			p.requeue(health.StartupGrace - clock.Since(previous.Since, now))
 			continue
 		// Too many were declared dead within deathWindow. The node keeps its verdict until a later plan.
 		case limit <= 0:

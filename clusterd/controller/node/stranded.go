@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // A node whose disk or container runtime hangs can neither start nor stop a pod. What still runs there stays. A pod
@@ -59,7 +60,7 @@ func (s State) mayOverlap(pod *api.Pod) bool {
 
 // loseStrandedPod marks a stranded pod as lost after strandedGrace.
 func (p *Plan) loseStrandedPod(pod *api.Pod, node *api.Node, now time.Time) {
-	if left := strandedGrace - now.Sub(node.Status.Health.Since); left > 0 {
+	if left := strandedGrace - clock.Since(node.Status.Health.Since, now); left > 0 {
 		p.requeue(left)
 		return
 	}

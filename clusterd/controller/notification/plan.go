@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
@@ -219,14 +220,14 @@ func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
 			alert.Problem = p
 		}
 
-		alert.Due = alert.Due || now.Sub(alert.SeenAt) >= alertAfter
+		alert.Due = alert.Due || clock.Since(alert.SeenAt, now) >= alertAfter
 
 	// The alert was sent, so only a lasting change to or from an outage matters (step 3 above).
 	case isBrieflyBetter || explain.IsOutage(p) == explain.IsOutage(alert.Problem):
 		alert.ChangedAt = time.Time{}
 	case alert.ChangedAt.IsZero():
 		alert.ChangedAt = now
-	case now.Sub(alert.ChangedAt) >= alertAfter:
+	case clock.Since(alert.ChangedAt, now) >= alertAfter:
 		alert.Problem = p
 		alert.Due = alert.Due || explain.IsOutage(p)
 		alert.ChangedAt = time.Time{}
@@ -241,7 +242,7 @@ func hasStayedAway(alert api.Alert, now time.Time) bool {
 		delay = resolveCrashesAfter
 	}
 
-	return !alert.ClearedAt.IsZero() && now.Sub(alert.ClearedAt) >= delay
+	return !alert.ClearedAt.IsZero() && clock.Since(alert.ClearedAt, now) >= delay
 }
 
 // repeatOpen returns the alerts for a new webhook, which has not got those that are still open.

@@ -106,7 +106,8 @@ func computePlan(ownerUID string, s workload.State) (p plan) {
 		case pod.Meta.IsDeleting() || pod.Spec.OneOff.UID != ownerUID:
 		case pod.Spec.OneOff.Detached && kept < maxKept:
 			kept++
-			left = retention - s.Now.Sub(workload.SelectLatest(pod.Status.EndedAt, pod.Meta.CreatedAt))
+			age := s.Age(workload.SelectLatest(pod.Status.EndedAt, pod.Meta.CreatedAt))
+			left = max(retention-age, s.Doubt.Delay(retention))
 		case pod.Spec.OneOff.Detached, pod.Status.Phase != api.PhaseSucceeded:
 			left = computeLeaseLeft(pod, s) // its client has yet to see how it ended
 		}
@@ -144,5 +145,5 @@ func findStopReason(pod *api.Pod, ownerUID string, s workload.State) api.Reason 
 // computeLeaseLeft returns the rest of a pod's lease, which counts from the pod's last write. The lease starts again
 // after an outage of the control plane, in which no client could renew it.
 func computeLeaseLeft(pod *api.Pod, s workload.State) time.Duration {
-	return api.OneOffLease - s.Now.Sub(workload.SelectLatest(pod.Meta.WrittenAt, s.ResumedAt))
+	return api.OneOffLease - s.Age(workload.SelectLatest(pod.Meta.WrittenAt, s.ResumedAt))
 }

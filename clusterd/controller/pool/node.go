@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
-	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // recheckInterval is how often a dead node is checked. That saves watching all pods, volumes, images and apps.
@@ -82,7 +82,7 @@ func reconcileNode(ctx context.Context, r *reconcile.Request) (requeueAfter time
 		requeueAfter = recheckInterval
 
 		// A machine cannot come back while no server leads, so that time does not count.
-		deadFor := time.Since(workload.SelectLatest(health.Since, r.ResumedAt()))
+		deadFor := min(clock.Since(health.Since, api.Now()), time.Since(r.ResumedAt()))
 
 		var isRemoved bool
 		if isRemoved, next.Status.Kept = planRemoval(r.Snapshot, pool, n, deadFor); isRemoved {

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/whatif"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
@@ -210,8 +211,8 @@ func observeNodes(snap *reconcile.Snapshot, pool api.NodePool, now time.Time) *a
 		st.ShortSince = time.Time{}
 		st.PassedOverAt = time.Time{}
 		st.FailedAt = time.Time{}
-	case now.Before(endPassOver(snap, &pool)):
-	case !st.ShortSince.IsZero() && now.Sub(st.ShortSince) >= machineTimeout:
+	case now.Before(endPassOver(snap, &pool)) && !clock.IsFuture(st.PassedOverAt, now):
+	case !st.ShortSince.IsZero() && clock.Since(st.ShortSince, now) >= machineTimeout:
 		st.PassedOverAt = now
 		st.FailedAt = now
 	default:
@@ -219,7 +220,7 @@ func observeNodes(snap *reconcile.Snapshot, pool api.NodePool, now time.Time) *a
 	}
 
 	st.Ready = ready
-	st.Starting = newest != nil && now.Sub(newest.Meta.CreatedAt) < driverTime
+	st.Starting = newest != nil && clock.Since(newest.Meta.CreatedAt, now) < driverTime
 
 	if newest != nil {
 		pods := reconcile.By(snap, api.Pods, "node", "", newest.Meta.Name)

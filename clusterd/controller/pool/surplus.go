@@ -10,6 +10,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
@@ -78,7 +79,7 @@ func findSurplus(
 	for _, pool := range pools {
 		for _, n := range nodesByPool.List(snap, "", pool.Meta.Name) {
 			isKnown := pool.Status.FindSurplus(n.Meta.Name).Step != ""
-			isLate := awaitsDrivers && now.Sub(n.Meta.CreatedAt) < driverTime && !isSurplusDrain(n)
+			isLate := awaitsDrivers && clock.Since(n.Meta.CreatedAt, now) < driverTime && !isSurplusDrain(n)
 
 			switch {
 			case n.Status.Health.Gone() || n.Status.IsShuttingDown() || isKept(snap, n):
@@ -174,7 +175,7 @@ func advanceSurplus(
 func chooseStep(
 	previous api.SurplusNode, isSurplus, isEmpty bool, scaleDownAfter time.Duration, now time.Time,
 ) api.SurplusStep {
-	age := now.Sub(previous.Since)
+	age := clock.Since(previous.Since, now)
 	isLeaving := previous.Step != "" && previous.Step != api.SurplusWaiting
 
 	switch {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
@@ -78,7 +79,7 @@ func planCopy(s copyState, now time.Time) copyPlan {
 		return p.planStart(s, now).limitWait(s, now)
 	case s.Source.Effective.Share.Anonymize == nil:
 		return p // the node restores the backup like any other
-	case now.Sub(p.attempt.StartedAt) > maxDuration:
+	case clock.Since(p.attempt.StartedAt, now) > maxDuration:
 		return p.fail(s, "it was not anonymized within a day", "")
 	case p.attempt.Step == api.CopyStepRestoring:
 		return p.planRestore(s)
@@ -124,7 +125,7 @@ func (p copyPlan) planStart(s copyState, now time.Time) copyPlan {
 
 // limitWait fails an attempt that still waits after maxDuration, as for a source that cannot back up.
 func (p copyPlan) limitWait(s copyState, now time.Time) copyPlan {
-	if p.attempt.Step != api.CopyStepWaiting || now.Sub(p.attempt.StartedAt) <= maxDuration {
+	if p.attempt.Step != api.CopyStepWaiting || clock.Since(p.attempt.StartedAt, now) <= maxDuration {
 		return p
 	}
 

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // maxDuration ends a test that waits for something which never happens.
@@ -68,7 +69,7 @@ func planStart(v *api.Volume, now time.Time) plan {
 			return p
 		}
 
-		if due.After(now) {
+		if due.After(now) && !clock.IsFuture(last, now) {
 			p.requeueAfter = due.Sub(now)
 			return p
 		}
@@ -89,7 +90,7 @@ func planStart(v *api.Volume, now time.Time) plan {
 // planStep continues the test in progress. It creates the temporary volume, waits for its restore, and runs the check.
 func planStep(s state, now time.Time) plan {
 	v := s.Volume
-	timeLeft := v.Status.RestoreTest.StartedAt.Add(maxDuration).Sub(now)
+	timeLeft := maxDuration - clock.Since(v.Status.RestoreTest.StartedAt, now)
 	p := plan{status: v.Status.RestoreTest, requeueAfter: timeLeft}
 
 	// The node restores the latest backup, which may be newer than the one that was recorded at the start.

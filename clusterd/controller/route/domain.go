@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 )
 
@@ -193,7 +194,7 @@ func (s state) isUnclaimed() bool { return s.Route.Status.Reason == api.ReasonUn
 
 // isJustClaimed reports whether s is a domain that an edge has just created, so that its first visitor is waiting.
 func (s state) isJustClaimed() bool {
-	return s.Purpose == forDomain && api.Now().Sub(s.Route.Meta.CreatedAt) < claimValidity
+	return s.Purpose == forDomain && clock.Since(s.Route.Meta.CreatedAt, api.Now()) < claimValidity
 }
 
 func (s state) hasValidCertificate() bool {
@@ -223,6 +224,11 @@ func (u *update) letExpire(ctx context.Context) (requeueAfter time.Duration, err
 		return computeDelay(u.Route.Status.Certificate.NotAfter), u.save(ctx)
 	}
 
+	if delay := u.request.Doubt().Delay(acmeRetention); delay > 0 && u.Route.Status.Certificate.IsIssued() {
+		u.Route.Status.Issuance = nil
+		return delay, u.save(ctx)
+	}
+
 	if err := batch.Apply(ctx, u.request, []batch.Write{batch.Delete(u.request.Ref, u.Route.Meta.UID)}); err != nil {
 		return 0, fmt.Errorf("remove the unclaimed domain: %w", err)
 	}
@@ -233,7 +239,7 @@ func (u *update) letExpire(ctx context.Context) (requeueAfter time.Duration, err
 // orderForDomain orders the certificate of a domain, if the authority and the app still agree.
 func (u *update) orderForDomain(ctx context.Context) (requeueAfter time.Duration, err error) {
 	// Another order has met a rate limit while this one waited. The next plan reports the pause.
-	if api.Now().Before(u.pauses.findEnd(u.state)) {
+	if clock.IsWaiting(u.pauses.findEnd(u.state), acmeRetention, api.Now()) {
 		return time.Millisecond, nil
 	}
 
@@ -273,7 +279,7 @@ func (u *update) endBackoffIfMoved(ctx context.Context) (nextLookup time.Duratio
 		return 0, nil
 	}
 
-	if left := minAttemptGap - now.Sub(last.At); left > 0 {
+	if left := minAttemptGap - clock.Since(last.At, now); left > 0 {
 		return left, nil
 	}
 

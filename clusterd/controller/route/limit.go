@@ -15,6 +15,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 )
 
@@ -125,9 +126,14 @@ func (u *update) listShares() []string {
 // chargeShare counts one certificate in the record of a registered domain, or returns a *heldBackError. KeepUntil is
 // when the whole share is free again, so the cleanup removes a record that counts nothing.
 func chargeShare(share *routecert.Record, domain string, now time.Time) error {
-	freeAt := pickLater(share.KeepUntil, now).Add(shareRate.Interval)
+	refillTime := time.Duration(shareRate.Burst) * shareRate.Interval
 
-	if allowedAt := freeAt.Add(-time.Duration(shareRate.Burst) * shareRate.Interval); now.Before(allowedAt) {
+	freeAt := now.Add(shareRate.Interval)
+	if clock.IsWaiting(share.KeepUntil, refillTime, now) {
+		freeAt = share.KeepUntil.Add(shareRate.Interval)
+	}
+
+	if allowedAt := freeAt.Add(-refillTime); now.Before(allowedAt) {
 		return &heldBackError{
 			reason: api.ReasonCertificatesReserved,
 			message: fmt.Sprintf("previews and customers' domains have used their %d new certificates a week for %s, "+

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
@@ -95,9 +96,13 @@ func (s state) selectIssuer() string {
 func (s state) listHosts() []string { return slices.Sorted(slices.Values(s.Route.Effective.Hosts)) }
 
 // getRenewalTime returns when to replace a certificate of the route. It is the zero time if there is none,
-// or if a user has asked for a new key.
-func (s state) getRenewalTime(c *api.Certificate) time.Time {
+// if a wrong clock has dated it in the future, or if a user has asked for a new key.
+func (s state) getRenewalTime(c *api.Certificate, now time.Time) time.Time {
 	status := s.Route.Status
+
+	if routecert.IsPostdated(c, now) {
+		return time.Time{}
+	}
 
 	// The time of a user's request serves as its ID. ObservedReissue is that of the last request that was handled.
 	if asked := status.Intent.Reissue; !asked.IsZero() && !asked.Equal(status.ObservedReissue) {
@@ -196,7 +201,7 @@ func computePlan(s state, now time.Time) plan {
 		return planShared(p, s, now)
 	case issuer == api.IssuerACME:
 		return planTemporary(planACME(p, s, now), s, now)
-	case now.Before(s.getRenewalTime(stored)):
+	case now.Before(s.getRenewalTime(stored, now)):
 		p.wakeAt = stored.RenewAt
 	default:
 		p.step = stepSign
@@ -216,7 +221,7 @@ func hasOutlivedAccount(s state, now time.Time) bool {
 	// route.
 	isForTheseHosts := slices.Equal(c.Hosts, listOthers(s.listHosts(), c.Missing))
 
-	return hadDefaultIssuer && now.Before(s.getRenewalTime(&c)) && isForTheseHosts
+	return hadDefaultIssuer && now.Before(s.getRenewalTime(&c, now)) && isForTheseHosts
 }
 
 func planSecret(p plan, s state, now time.Time) plan {
@@ -249,7 +254,7 @@ func planSecret(p plan, s state, now time.Time) plan {
 // challenge to HTTPS, which needs some certificate. The ACME authority and most CDNs accept any there.
 func planTemporary(p plan, s state, now time.Time) plan {
 	served := api.Deref(p.certificate)
-	isUsable := served.ID == s.computeID() && now.Before(served.NotAfter)
+	isUsable := served.ID == s.computeID() && now.Before(served.NotAfter) && !routecert.IsPostdated(&served, now)
 	isOrdering := p.step == stepOrder || api.Deref(p.issuance).Account != ""
 
 	if isOrdering && s.Purpose != forPreviews && !p.certificate.IsIssued() && !isUsable {
@@ -290,7 +295,7 @@ func planACME(p plan, s state, now time.Time) plan {
 
 	status := s.Route.Status
 
-	renewAt := s.getRenewalTime(s.Record.Certificate)
+	renewAt := s.getRenewalTime(s.Record.Certificate, now)
 	// A certificate that lacks hosts is always due, and only the backoff delays the next order. See partial.go.
 	if len(api.Deref(s.Record.Certificate).Missing) > 0 {
 		renewAt = time.Time{}
@@ -304,6 +309,8 @@ func planACME(p plan, s state, now time.Time) plan {
 		last = api.Issuance{} // the user may have fixed the cause
 	}
 
+	isChecked := clock.IsWaiting(s.Record.CheckAt, checkInterval, now) && status.ObservedRetry.Equal(status.Intent.Retry)
+
 	switch {
 	case s.IsPassive && now.Before(renewAt):
 		p.wakeAt = renewAt
@@ -312,16 +319,16 @@ func planACME(p plan, s state, now time.Time) plan {
 			Reason:  api.ReasonClusterPassive,
 			Message: api.DescribePassive("orders no certificates"),
 		}
-	case now.Before(renewAt) && now.Before(s.Record.CheckAt) && status.ObservedRetry.Equal(status.Intent.Retry):
+	case now.Before(renewAt) && isChecked:
 		// Neither the renewal nor stepCheck is due, and no user has asked to contact the authority now.
 		p.wakeAt = slices.MinFunc([]time.Time{renewAt, s.Record.CheckAt}, time.Time.Compare)
 	case now.Before(renewAt):
 		p.step = stepCheck
-	case now.Before(last.RetryAt):
+	case clock.IsWaiting(last.RetryAt, acmeRetention, now):
 		p.issuance = &last
 		p.wakeAt = last.RetryAt
 	// The authority has set this rate limit. Unlike the backoff, no change or retry of a user ends it.
-	case now.Before(s.Record.LimitedUntil):
+	case clock.IsWaiting(s.Record.LimitedUntil, acmeRetention, now):
 		p.wakeAt = s.Record.LimitedUntil
 		p.issuance = &api.Issuance{
 			Reason:  api.ReasonRateLimited,
@@ -330,7 +337,7 @@ func planACME(p plan, s state, now time.Time) plan {
 			Account: settingsHash,
 		}
 	// The status has no time, so that each further pause does not write all waiting domains again.
-	case now.Before(s.PausedUntil):
+	case clock.IsWaiting(s.PausedUntil, acmeRetention, now):
 		p.wakeAt = s.PausedUntil
 		p.issuance = &api.Issuance{
 			Reason:   api.ReasonRateLimited,

@@ -47,7 +47,7 @@ func findWildcard(snap *reconcile.Snapshot, route *api.Route) (_ api.Ref, ok boo
 // hasOwnCertificate reports whether a preview has ordered a certificate that is not due yet. It keeps that one, so that
 // a new entry in acme.dns, which may be wrong, breaks no preview that works. A copy of the wildcard has no CheckAt.
 func (s state) hasOwnCertificate(now time.Time) bool {
-	return !s.Record.CheckAt.IsZero() && now.Before(s.getRenewalTime(s.Record.Certificate))
+	return !s.Record.CheckAt.IsZero() && now.Before(s.getRenewalTime(s.Record.Certificate, now))
 }
 
 // listSharing returns the routes that share a wildcard.

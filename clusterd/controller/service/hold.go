@@ -8,6 +8,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/workload"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // Edges hold the requests for a service without a ready pod while a pod is on its way (decision 39). The rule does not
@@ -58,7 +59,7 @@ func findPodOnItsWay(app *api.App, pods []*api.Pod, rebooting []*api.Node, now t
 		case isStopping(pod):
 			return deadline // its replacement follows
 		case isStarting(pod, rebooting):
-			left = max(left, deadline-now.Sub(pod.Meta.CreatedAt))
+			left = max(left, deadline-clock.Since(pod.Meta.CreatedAt, now))
 		}
 	}
 
@@ -115,7 +116,7 @@ func (h *holds) update(snap *reconcile.Snapshot, service api.Ref, app *api.App, 
 	stored, _ := h.lastSeen.Load(service)
 	lastSeen, _ := stored.(time.Time)
 
-	if end := lastSeen.Add(holdGrace); now.Before(end) {
+	if end := clock.Believe(lastSeen, now).Add(holdGrace); now.Before(end) {
 		return end.Sub(now)
 	}
 

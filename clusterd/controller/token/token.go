@@ -1,4 +1,5 @@
-// Package token removes tokens some time after they have expired, and those that their login no longer grants.
+// Package token removes tokens with generated names some time after they have expired, and those that their login no
+// longer grants.
 package token
 
 import (
@@ -10,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/oidc/loginrules"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
 )
 
 // retention is how long an expired token is kept. A client that still uses it then gets the error that it
@@ -32,26 +34,35 @@ func listTokens(snap *reconcile.Snapshot, login *api.Login) []api.Ref {
 	return reconcile.ListRefs(api.Tokens, reconcile.By(snap, api.Tokens, "login", "", login.Meta.Name)...)
 }
 
-// findRemovalTime returns when to remove a token that expires. The API server refuses a token as soon as its login
+// isNamed reports whether a user has chosen the name of a token. Terraform would plan to create such a token again if
+// it were removed, and fail, because its expires_at has passed.
+func isNamed(t *api.Token) bool {
+	return t.Spec.Login == nil && (t.Meta.Claim != "" || !pki.IsGeneratedID(t.Meta.Name))
+}
+
+// computeTimeLeft returns how long a token that expires is kept. The API server refuses a token as soon as its login
 // no longer grants it. The removal keeps it from becoming valid again if the login is changed back.
-func findRemovalTime(snap *reconcile.Snapshot, t *api.Token) time.Time {
-	switch session := t.Spec.Login; {
-	case session == nil:
-		return t.Spec.ExpiresAt.Add(retention)
-	case loginrules.IsGrantedBy(t.Spec, reconcile.Get(snap, api.Logins, "", session.Name)):
-		return t.Spec.ExpiresAt.Add(loginRetention)
+func computeTimeLeft(r *reconcile.Request, t *api.Token) time.Duration {
+	keep := retention
+
+	if session := t.Spec.Login; session != nil {
+		if !loginrules.IsGrantedBy(t.Spec, reconcile.Get(r.Snapshot, api.Logins, "", session.Name)) {
+			return 0
+		}
+
+		keep = loginRetention
 	}
 
-	return api.Now()
+	return max(t.Spec.ExpiresAt.Add(keep).Sub(api.Now()), r.Doubt().Delay(retention))
 }
 
 func removeIfEnded(ctx context.Context, r *reconcile.Request) (requeueAfter time.Duration, err error) {
 	t := reconcile.Get(r.Snapshot, api.Tokens, "", r.Ref.Name)
-	if t == nil || t.Spec.ExpiresAt.IsZero() {
+	if t == nil || t.Spec.ExpiresAt.IsZero() || isNamed(t) {
 		return 0, nil
 	}
 
-	if left := findRemovalTime(r.Snapshot, t).Sub(api.Now()); left > 0 {
+	if left := computeTimeLeft(r, t); left > 0 {
 		return left, nil
 	}
 

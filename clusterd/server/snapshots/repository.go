@@ -9,7 +9,9 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/textfile"
 )
@@ -120,7 +122,7 @@ func List(ctx context.Context, repository *Repository) (uploaded []Uploaded, err
 
 // Choose returns the snapshot of a List whose ID starts with id. It refuses Latest if there are several clusters:
 // the newest may be the empty one that a server created when it was installed again.
-func Choose(all []Uploaded, id string) (Uploaded, error) {
+func Choose(all []Uploaded, id string, now time.Time) (Uploaded, error) {
 	if len(all) == 0 {
 		return Uploaded{}, errors.New("the repository has no snapshot of a cluster")
 	}
@@ -132,7 +134,12 @@ func Choose(all []Uploaded, id string) (Uploaded, error) {
 				"of a new, empty one: name an ID that clusterd snapshot list shows")
 		}
 
-		return newest, nil
+		// One that a wrong clock has dated in the future would stay the latest until then.
+		byBelievedTime := func(a, b Uploaded) int {
+			return clock.Believe(a.Time, now).Compare(clock.Believe(b.Time, now))
+		}
+
+		return slices.SortedStableFunc(slices.Values(all), byBelievedTime)[len(all)-1], nil
 	}
 
 	found := slices.DeleteFunc(slices.Clone(all), func(s Uploaded) bool { return !strings.HasPrefix(s.ID, id) })

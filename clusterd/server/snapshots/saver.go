@@ -27,6 +27,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/cron"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/diskspace"
@@ -179,7 +180,7 @@ func (s *Saver) Status() api.SnapshotStatus {
 // isDue reports whether a scheduled time has passed since the snapshot at last. One from the future does not count:
 // the clock was wrong.
 func (s *Saver) isDue(last, now time.Time) bool {
-	return last.IsZero() || last.After(now) || !s.cfg.Schedule.Next(last).After(now)
+	return clock.Believe(last, now).IsZero() || !s.cfg.Schedule.Next(last).After(now)
 }
 
 // saveIfDue saves a snapshot if the schedule says so, or the server has missed one.

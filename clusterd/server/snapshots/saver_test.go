@@ -313,20 +313,28 @@ func TestChoose(t *testing.T) {
 		{Snapshot: restic.Snapshot{ID: "bb03"}, Cluster: "empty"},
 	}
 
+	now := time.Now()
+	postdated := []Uploaded{
+		{Snapshot: restic.Snapshot{ID: "aa01", Time: now.Add(-2 * time.Hour)}},
+		{Snapshot: restic.Snapshot{ID: "aa02", Time: now.Add(-time.Hour)}},
+		{Snapshot: restic.Snapshot{ID: "aa03", Time: now.AddDate(1, 0, 0)}},
+	}
+
 	cases := map[string]struct {
 		all      []Uploaded
 		id, want string
 	}{
-		"latest of one cluster":  {all: all[:2], id: Latest, want: "aa02"},
-		"latest of two clusters": {all: all, id: Latest},
-		"latest of none":         {id: Latest},
-		"ID":                     {all: all, id: "aa01", want: "aa01"},
-		"ambiguous ID":           {all: all, id: "aa"},
-		"unknown ID":             {all: all, id: "cc"},
+		"latest of one cluster":      {all: all[:2], id: Latest, want: "aa02"},
+		"latest of two clusters":     {all: all, id: Latest},
+		"latest after a wrong clock": {all: postdated, id: Latest, want: "aa02"},
+		"latest of none":             {id: Latest},
+		"ID":                         {all: all, id: "aa01", want: "aa01"},
+		"ambiguous ID":               {all: all, id: "aa"},
+		"unknown ID":                 {all: all, id: "cc"},
 	}
 
 	for name, test := range cases {
-		got, err := Choose(slices.Clone(test.all), test.id)
+		got, err := Choose(slices.Clone(test.all), test.id, now)
 		if got.ID != test.want || (err == nil) != (test.want != "") {
 			t.Errorf("%s: got %q, %v, want %q", name, got.ID, err, test.want)
 		}

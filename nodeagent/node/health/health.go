@@ -77,11 +77,8 @@ const (
 	// save its state.
 	minFreeBytes  = 128 << 20
 	minFreeInodes = 1000
-	// maxClockSkew is the accepted difference between the clocks of the node and the
-	// servers. For a machine that is further behind, new certificates and tokens are not
-	// valid yet.
-	maxClockSkew  = 5 * time.Minute
-	clockInterval = time.Minute
+	// clockInterval is how often the clock is compared with that of a server.
+	clockInterval = 30 * time.Second
 	// firewallInterval is how often the node probes its own pod network.
 	firewallInterval = 10 * time.Second
 	// damageInterval is how often the files of a runtime are checked while a request to it blocks.
@@ -303,9 +300,9 @@ func (p Parts) checkClock(ctx context.Context) error {
 		return nil // an unreachable server does not mean that the clock is wrong
 	}
 
-	if skew := time.Since(serverTime).Round(time.Second); skew.Abs() > maxClockSkew {
-		return fmt.Errorf("the node's clock differs by %s from that of the servers: "+
-			"set up time synchronization, such as systemd-timesyncd", skew)
+	if skew := time.Since(serverTime).Round(time.Second); skew.Abs() > api.MaxClockSkew {
+		return fmt.Errorf("its clock and that of its server differ by %s: "+
+			"set up time synchronization on both, such as systemd-timesyncd", skew.Abs())
 	}
 
 	return nil

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -267,7 +268,7 @@ func (p *planner) resetFailures(name string, r runtime.Status) {
 		return
 	}
 
-	resetAt := r.StartedAt.Add(p.restartPolicy().ResetAfter.D())
+	resetAt := p.believe(r.StartedAt).Add(p.restartPolicy().ResetAfter.D())
 	if !p.hasReached(resetAt) {
 		p.requeueAt(resetAt)
 		return
@@ -286,7 +287,7 @@ func (p *planner) clearRecoveredCrash(name string, r runtime.Status) {
 		return
 	}
 
-	recoveredAt := r.StartedAt.Add(recoveredAfter)
+	recoveredAt := p.believe(r.StartedAt).Add(recoveredAfter)
 	if !p.hasReached(recoveredAt) {
 		p.requeueAt(recoveredAt)
 		return
@@ -310,7 +311,7 @@ func (p *planner) evaluateChecks(name string, r runtime.Status) {
 	case ready == nil:
 		// Without a check, running means healthy. After a crash, the container must first run for settlePeriod.
 		// Otherwise a container in a crash loop would get traffic at each start.
-		settledAt := r.StartedAt.Add(settlePeriod)
+		settledAt := p.believe(r.StartedAt).Add(settlePeriod)
 		c.Healthy = c.Healthy || c.Failures == 0 || p.hasReached(settledAt)
 
 		if !c.Healthy {
@@ -418,7 +419,7 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 			continue
 		}
 
-		dueAt := state.nextAt(r.StartedAt.Add(check.Delay.D()), p.computeCheckDelay(name, kind, check, r, state))
+		dueAt := state.nextAt(p.believe(r.StartedAt).Add(check.Delay.D()), p.computeCheckDelay(name, kind, check, r, state))
 		if !p.hasReached(dueAt) {
 			p.requeueAt(dueAt)
 			continue
@@ -440,7 +441,7 @@ func (p *planner) computeCheckDelay(name, kind string, check *api.Check, r runti
 
 	// Once the program has answered, each failure of the single check counts towards a restart. More checks would
 	// then restart it sooner than declared.
-	age := s.LastAt.Sub(r.StartedAt)
+	age := clock.Since(r.StartedAt, s.LastAt)
 	mayRestart := kind == checkHealth && c.Answered
 	isStarting := age < startupTime && !mayRestart
 
@@ -464,7 +465,7 @@ const steadyAfter = 30 * time.Second
 // of a stateful app is never steady, because failovers, updates and drains count the ready members.
 func (s *state) wasSteady(r runtime.Status, at time.Time) bool {
 	status := s.record.Status
-	readyFor := min(at.Sub(status.ReadyAt), at.Sub(r.StartedAt))
+	readyFor := min(clock.Since(status.ReadyAt, at), clock.Since(r.StartedAt, at))
 
 	return s.pod.Spec.Ordinal == nil && status.Ready && readyFor >= steadyAfter
 }

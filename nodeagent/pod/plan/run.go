@@ -124,7 +124,7 @@ func (p *planner) advanceContainer(name string) {
 	case p.holdStarts:
 	case created && run.State == runtime.Created:
 		p.addSteps(Step{Action: StartContainer, Container: name, Attempt: c.Attempt})
-	case !p.hasReached(c.NotBefore):
+	case p.isBackingOff(c):
 		p.requeueAt(c.NotBefore)
 
 		if c.Reason == api.ReasonDiskUsage { // frees the disk that its files have filled

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -26,7 +27,7 @@ type SandboxLoss struct {
 // Begin records a loss.
 func (l *SandboxLoss) Begin(now time.Time) {
 	repeats := 0
-	if now.Sub(l.At) < recoveredAfter {
+	if clock.Since(l.At, now) < recoveredAfter {
 		repeats = l.Repeats + 1
 	}
 
@@ -73,7 +74,7 @@ func (p *planner) resetSandbox() {
 
 	p.removeRuns()
 
-	if resetAt := p.record.SandboxLoss.resetAt(); !p.hasReached(resetAt) {
+	if resetAt := p.record.SandboxLoss.resetAt(); !p.hasReached(resetAt) && !clock.IsFuture(p.record.SandboxLoss.At, p.now) {
 		p.requeueAt(resetAt)
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -25,6 +26,14 @@ type state struct {
 
 // hasReached reports whether t is now or in the past.
 func (s *state) hasReached(t time.Time) bool { return !s.now.Before(t) }
+
+// believe is for times from the runtime and from checkpoints, which lack the monotonic clock.
+func (s *state) believe(record time.Time) time.Time { return clock.Believe(record, s.now) }
+
+// isBackingOff reports whether a container that has failed must still wait for its restart.
+func (s *state) isBackingOff(c ContainerRecord) bool {
+	return clock.IsWaiting(c.NotBefore, s.restartPolicy().MaxBackoff.D(), s.now)
+}
 
 // initContainers returns the names of the init containers in start order.
 func (s *state) initContainers() []string { return s.pod.Spec.InitNames() }

@@ -248,7 +248,7 @@ func (s *state) containerStatus(name string) api.ContainerStatus {
 	case c.Failures >= crashLoopFailures || c.Reason == api.ReasonCannotStart:
 		st.Reason = c.Reason
 		st.Message = c.Message
-	case c.Failures > 0 && s.now.Before(c.NotBefore):
+	case c.Failures > 0 && s.isBackingOff(c):
 		st.Reason = api.ReasonRestarting
 		st.Message = c.Message
 	case !image.Present && image.Error != "":

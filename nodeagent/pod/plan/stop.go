@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -114,7 +115,7 @@ func (s *state) needsDrain() bool {
 	stop := s.record.Stop
 	mayHaveClients := s.record.WasReady && stop.SignalAt.IsZero() && len(s.runningContainers()) > 0
 	canTurnThemAway := !s.observed.Orphaned && !s.observed.APIUnreachable
-	isOver := s.observed.Drain.Done || !s.now.Before(stop.DrainDeadline(s.pod))
+	isOver := s.observed.Drain.Done || s.hasReached(stop.DrainDeadline(s.pod)) || clock.IsFuture(stop.RequestedAt, s.now)
 
 	return mayHaveClients && canTurnThemAway && !isOver
 }

@@ -62,7 +62,7 @@ func (p *planner) stopContainer(name string) {
 func (p *planner) runPreStop(startedAt time.Time) Stage {
 	// The command has a timeout itself. This one is for a runtime that does not answer.
 	timeout := min(PreStopTimeout(p.pod)+500*time.Millisecond, p.gracePeriod())
-	deadline := startedAt.Add(timeout)
+	deadline := p.believe(startedAt).Add(timeout)
 
 	state := p.observed.PreStop
 	if !state.StartedAt.Equal(startedAt) {
@@ -100,11 +100,11 @@ func PreStopTimeout(pod *api.Pod) time.Duration {
 func (s *state) computeKillTime(name string) time.Time {
 	t := s.container(name).Termination
 	if !s.isStopping() {
-		return orTime(t.PreStopAt, t.RequestedAt).Add(s.gracePeriod())
+		return s.believe(orTime(t.PreStopAt, t.RequestedAt)).Add(s.gracePeriod())
 	}
 
-	killAt := s.record.Stop.SignalAt.Add(s.gracePeriod())
-	if earliest := t.RequestedAt.Add(minStopTime); name != api.MainContainer && killAt.Before(earliest) {
+	killAt := s.believe(s.record.Stop.SignalAt).Add(s.gracePeriod())
+	if earliest := s.believe(t.RequestedAt).Add(minStopTime); name != api.MainContainer && killAt.Before(earliest) {
 		return earliest
 	}
 

@@ -251,6 +251,21 @@ func (r *Runtime) Crash(id string, code int) {
 	}
 }
 
+// StepClock imitates that the clock of the machine is set forward by d: the times that containers have recorded then
+// lie that much further back.
+func (r *Runtime) StepClock(d time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for _, c := range r.containers {
+		for _, at := range []*time.Time{&c.status.StartedAt, &c.status.Exit.At} {
+			if !at.IsZero() {
+				*at = at.Add(-d)
+			}
+		}
+	}
+}
+
 // SetScript replaces the script of a container that has not started.
 func (r *Runtime) SetScript(id string, script []string) {
 	r.mu.Lock()

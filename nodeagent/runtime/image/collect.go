@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
@@ -136,7 +137,7 @@ func planCollect(all []runtime.Image, known records, inUse map[string]bool, free
 		// The runtime may be that of the machine, and have images of other programs.
 		isOurs := isKnown || api.IsNameOnNodes(img.Reference)
 
-		if inUse[img.Digest] || !isOurs || now.Sub(r.UsedAt) < minUnusedTime {
+		if inUse[img.Digest] || !isOurs || clock.Since(r.UsedAt, now) < minUnusedTime {
 			continue
 		}
 

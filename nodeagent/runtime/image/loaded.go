@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
 
@@ -313,7 +314,7 @@ func (s *Store) mustKeep(object *api.Image) bool {
 func (s *Store) isSpare(name string, now time.Time) bool {
 	object := s.catalog.images[name]
 	if object != nil && !object.Status.UnusedSince.IsZero() {
-		return now.Sub(object.Status.UnusedSince) >= minUnusedTime
+		return clock.Since(object.Status.UnusedSince, now) >= minUnusedTime
 	}
 
 	neededAt, isKnown := s.catalog.neededAt[name]

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/volume/backup/sandbox"
@@ -188,7 +189,7 @@ func (a attempt) refreshShadow(ctx context.Context, v *api.Volume) (volume.Shado
 
 	result, err := a.cfg.Store.RefreshShadow(ctx, a.id, volume.ShadowOptions{
 		MaxFreeze:    limit.D(),
-		Scrub:        time.Since(st.ScrubbedAt) >= scrubInterval,
+		Scrub:        clock.Since(st.ScrubbedAt, api.Now()) >= scrubInterval,
 		BeforeFreeze: func(ctx context.Context) error { return a.cfg.BeforeCopy(ctx, v) },
 		Progress:     a.setProgress,
 	})
@@ -386,9 +387,8 @@ func (a attempt) applyRetention(ctx context.Context, v *api.Volume, repo *reposi
 
 	a.update(func(st *api.BackupStatus) { st.AppendOnly = false })
 
-	// Freeing the data of removed backups reads all directories, so it happens only once per pruneInterval. Abs keeps a
-	// PrunedAt in the future, from a wrong clock, from deferring it until then.
-	if _, st := a.read(); time.Since(st.PrunedAt).Abs() < pruneInterval {
+	// Freeing the data of removed backups reads all directories, so it happens only once per pruneInterval.
+	if _, st := a.read(); clock.Since(st.PrunedAt, api.Now()) < pruneInterval {
 		return nil
 	}
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/slots"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/linux/mounts"
@@ -61,6 +62,8 @@ type Keeper struct {
 	restoreSlots slots.Pool
 	checkSlots   slots.Pool
 
+	clock *clock.Watch
+
 	mu      sync.Mutex
 	volumes map[string]*api.Volume // by the ID of their data
 	workers map[api.Ref]*worker
@@ -71,6 +74,7 @@ type Keeper struct {
 func New(cfg Config) *Keeper {
 	return &Keeper{
 		cfg:          cfg,
+		clock:        clock.NewWatch(),
 		wake:         wait.NewSignal(),
 		workers:      map[api.Ref]*worker{},
 		backupSlots:  slots.Pool{Size: 2, PerNamespace: 2},
@@ -253,6 +257,10 @@ func (w *worker) run(ctx context.Context) {
 func (w *worker) runOrWait(ctx context.Context, v *api.Volume, status api.BackupStatus) {
 	now := api.Now()
 	next, due := planTask(v, status, w.cfg.BootID, now)
+
+	if next == taskBackup {
+		due = awaitClock(due, now, time.Since(w.clock.SetAt()))
+	}
 
 	var timeout <-chan time.Time
 

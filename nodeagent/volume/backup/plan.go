@@ -29,6 +29,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/restic"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 	"github.com/clusterd/terraform-provider-clusterd/internal/volumehold"
@@ -110,7 +111,7 @@ func planTask(v *api.Volume, st api.BackupStatus, bootID string, now time.Time) 
 // planReadBack returns when the read-back after the last one is due.
 func planReadBack(last api.ReadBack, now time.Time) time.Time {
 	switch {
-	case last.At.IsZero() || last.At.After(now): // a time in the future is from a wrong clock
+	case clock.Believe(last.At, now).IsZero():
 		return now
 	case last.Error != "":
 		return last.At.Add(restic.ReadBackRetryDelay)
@@ -134,8 +135,7 @@ func chooseReadBack(last api.ReadBack, usedBytes int64) api.ReadBack {
 // one of restores after an error, and otherwise the long one of backups.
 func planCheck(v *api.Volume, last api.BackupCheck, now time.Time) time.Time {
 	switch {
-	case !volumehold.IsCheckCurrent(v, last) || last.EndedAt.After(now):
-		// A time in the future is from a wrong clock, and must not postpone the check.
+	case !volumehold.IsCheckCurrent(v, last) || clock.IsFuture(last.EndedAt, now):
 		return now
 	case last.Error != "":
 		return last.EndedAt.Add(minRestoreDelay)
@@ -216,10 +216,23 @@ func planBackup(v *api.Volume, st api.BackupStatus, now time.Time) time.Time {
 	return scheduled
 }
 
+// awaitClock returns when a backup that is due begins, if the clock has run undisturbed for some time. One that is late
+// by more than a day waits a little: the clock may have jumped, and a backup from the future would stop the retention
+// until a person removes it (see checkClock).
+func awaitClock(due, now time.Time, undisturbed time.Duration) time.Time {
+	const notice = 10 * time.Minute
+
+	if now.Sub(due) > 24*time.Hour && undisturbed < notice {
+		return now.Add(notice - undisturbed)
+	}
+
+	return due
+}
+
 // isUnfinished reports whether a run that is not in progress has never begun, was interrupted, or has the time of
 // a wrong clock.
 func isUnfinished(run api.BackupRun, now time.Time) bool {
-	return run.StartedAt.IsZero() || run.IsRunning() || run.StartedAt.After(now)
+	return clock.Believe(run.StartedAt, now).IsZero() || run.IsRunning()
 }
 
 func computeRetryTime(run api.BackupRun, minDelay time.Duration) time.Time {

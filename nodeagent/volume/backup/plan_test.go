@@ -301,3 +301,20 @@ func TestRestoredClusterDoesNotIgnoreTheSuccessorOfAVolume(t *testing.T) {
 		}
 	}
 }
+
+func TestVeryLateBackupWaitsForTheClock(t *testing.T) {
+	const day = 24 * time.Hour
+
+	for name, c := range map[string]struct {
+		late, undisturbed time.Duration
+		waits             bool
+	}{
+		"missed in a reboot":          {time.Hour, time.Second, false},
+		"clock has just jumped":       {365 * day, 20 * time.Second, true},
+		"machine was off for a month": {30 * day, 10 * time.Minute, false},
+	} {
+		if at := awaitClock(noon.Add(-c.late), noon, c.undisturbed); at.After(noon) != c.waits {
+			t.Errorf("%s: the backup begins after %s, want a wait: %t", name, at.Sub(noon), c.waits)
+		}
+	}
+}

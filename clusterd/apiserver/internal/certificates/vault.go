@@ -17,6 +17,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/routecert"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/migrate"
 )
 
@@ -34,6 +35,7 @@ type Vault struct {
 	Cache     *state.Cache
 	Committer *state.Committer
 	Keyring   *keyring.Keyring
+	Clock     *clock.Watch
 	Fence     int64 // fencing token of the writes; 0 for none
 }
 
@@ -102,7 +104,7 @@ func readOrCreate[T any](ctx context.Context, v *Vault, key string, create func(
 
 // ReadAuthority returns the cluster's certificate authority for routes. The first call creates it.
 func (v *Vault) ReadAuthority(ctx context.Context) (api.KeyPair, error) {
-	return readOrCreate(ctx, v, authorityKey, func() (api.KeyPair, error) { return routecert.NewAuthority(api.Now()) })
+	return readOrCreate(ctx, v, authorityKey, routecert.NewAuthority)
 }
 
 // ReadAccountKey returns the private key of an ACME account as PEM. The first call creates it.
@@ -215,7 +217,9 @@ func (v *Vault) removeExpired(ctx context.Context, snap *state.Snapshot, sealed 
 		return err
 	}
 
-	if api.Now().Before(record.KeepUntil) {
+	// A record with that time is costly to get again, so a wrong clock must not remove it.
+	isInDoubt := !record.KeepUntil.IsZero() && v.Clock.Doubt() > 0
+	if api.Now().Before(record.KeepUntil) || isInDoubt {
 		return nil
 	}
 

@@ -24,6 +24,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 )
 
@@ -48,6 +49,7 @@ type Config struct {
 	Cache     *state.Cache
 	Committer *state.Committer
 	IsLeader  func() bool
+	Clock     *clock.Watch
 	Log       hclog.Logger
 	Retention time.Duration // how long records are kept
 	MaxBytes  int           // size of the records of changes; sessions get a quarter of it in addition
@@ -424,13 +426,14 @@ func (p pool) findExcess(maxBytes int) (excess []string) {
 func (l *Log) findExcess(ctx context.Context) (expired []string, err error) {
 	changes, sessions := pool{}, pool{}
 	oldest := keyAt(api.Now().Add(-l.Retention))
+	isClockTrusted := l.Clock.Doubt().Delay(l.Retention) == 0
 
 	for e, err := range l.list(ctx, "", new(int64)) {
 		if err != nil {
 			return nil, err
 		}
 
-		if e.Key > oldest {
+		if e.Key > oldest && isClockTrusted {
 			expired = append(expired, e.Key)
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/ratelimit"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
@@ -50,13 +51,13 @@ func (r *recentSessions) add(key sessionKey, now time.Time) (sessionKey, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	isOld := func(_ sessionKey, at time.Time) bool { return now.Sub(at) >= repeatInterval }
+	isOld := func(_ sessionKey, at time.Time) bool { return clock.Since(at, now) >= repeatInterval }
 
 	if r.recordedAt == nil {
 		r.recordedAt = map[sessionKey]time.Time{}
 	}
 
-	if now.Sub(r.prunedAt) >= repeatInterval {
+	if clock.Since(r.prunedAt, now) >= repeatInterval {
 		maps.DeleteFunc(r.recordedAt, isOld)
 		r.prunedAt = now
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/reportbounds"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // An edge is the ingress proxy of a node. Apps that scale by requests depend on what edges report. A hostile edge can
@@ -104,7 +105,7 @@ func mayServe(health api.NodeHealth) bool {
 	case api.VerdictDead, api.VerdictLeft:
 		return false
 	default:
-		return time.Since(health.Since) < maxEdgeSilence
+		return clock.Since(health.Since, api.Now()) < maxEdgeSilence
 	}
 }
 

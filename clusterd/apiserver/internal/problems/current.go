@@ -32,7 +32,8 @@ const (
 
 // Finder finds the current problems in the cache of a server. Nothing else calls explain.ListProblems.
 type Finder struct {
-	cache *state.Cache
+	cache       *state.Cache
+	caExpiresAt func() time.Time // may be nil
 
 	turn      chan struct{} // a lock for the fields below, for which callers stop waiting when their context ends
 	last      *result
@@ -54,8 +55,8 @@ type result struct {
 }
 
 // NewFinder returns a Finder. It does nothing until it is asked.
-func NewFinder(cache *state.Cache) *Finder {
-	return &Finder{cache: cache, turn: make(chan struct{}, 1)}
+func NewFinder(cache *state.Cache, caExpiresAt func() time.Time) *Finder {
+	return &Finder{cache: cache, caExpiresAt: caExpiresAt, turn: make(chan struct{}, 1)}
 }
 
 // ListProblems returns the problems of the whole cluster, which may be some seconds old. Callers must not change them.
@@ -95,7 +96,7 @@ func (f *Finder) find(ctx context.Context, snap *state.Snapshot, isPoll bool) (*
 	began := time.Now()
 
 	// The newest state also serves those who have begun to wait meanwhile.
-	found := search(f.cache.Current(), api.Now())
+	found := f.search(f.cache.Current(), api.Now())
 
 	f.last = found
 	f.restUntil = time.Now().Add(min(restFactor*time.Since(began), maxRest))
@@ -125,18 +126,22 @@ func (r *result) listBypasses(cache *state.Cache) []api.Bypass {
 }
 
 // search returns the problems and states in a snapshot.
-func search(snap *state.Snapshot, now time.Time) *result {
+func (f *Finder) search(snap *state.Snapshot, now time.Time) *result {
 	found := &result{revision: snap.Revision, foundAt: time.Now()}
 
 	objects := readObjects(snap, explain.ProblemKinds)
 	network := snap.Network()
-	namespaces := readObjects(snap, []api.AnyKind{api.Namespaces})
+	others := readObjects(snap, []api.AnyKind{api.Namespaces, api.Tokens})
 
 	cluster := explain.Cluster{
-		Objects:   slices.Concat(namespaces, objects),
+		Objects:   slices.Concat(others, objects),
 		IsPassive: snap.IsPassive(),
 		Network:   &network.Effective,
 	}
+	if f.caExpiresAt != nil {
+		cluster.CAExpiresAt = f.caExpiresAt()
+	}
+
 	report := explain.ListProblems(cluster, now)
 
 	if len(report.Problems)+len(report.Covered) > 0 { // a healthy cluster need not decode the records

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
@@ -47,7 +48,7 @@ func observe(records []record, report explain.Report, createdAt func(api.Ref) ti
 
 		i, isKnown := latest[topic]
 		if isKnown {
-			earliest = cmp.Or(records[i].EndedAt, now)
+			earliest = clock.Believe(cmp.Or(records[i].EndedAt, now), now)
 		}
 
 		if isKnown && now.Sub(earliest) < reopenWithin {
@@ -161,7 +162,7 @@ func addEnded(records []record, p api.Problem, endedAt time.Time) []record {
 }
 
 // trim returns the records that are within the retention and the limits.
-func trim(records []record, now time.Time) []record {
+func trim(records []record, now time.Time, doubt clock.Doubt) []record {
 	ofObject := map[api.Ref]int{}
 	ofNamespace := map[string]int{}
 
@@ -170,7 +171,7 @@ func trim(records []record, now time.Time) []record {
 	for _, r := range sortByRelevance(records) {
 		object := r.Problem.Object
 		round := ofNamespace[object.Namespace]
-		isExpired := !r.isOpen() && now.Sub(r.EndedAt) > api.ChangeRetention
+		isExpired := !r.isOpen() && now.Sub(r.EndedAt) > api.ChangeRetention && doubt.Delay(api.ChangeRetention) == 0
 
 		if !isExpired && ofObject[object] < maxOfObject && round < maxOfNamespace {
 			ofObject[object]++

@@ -55,7 +55,7 @@ func TestPeriods(t *testing.T) {
 				records = addEnded(records, outage, now)
 			}
 
-			records = trim(observe(records, report, func(api.Ref) time.Time { return createdAt }, now), now)
+			records = trim(observe(records, report, func(api.Ref) time.Time { return createdAt }, now), now, 0)
 		}
 
 		if got := formatPeriods(records); got != want {
@@ -98,11 +98,11 @@ func TestAFloodPushesOutOnlyItsOwnRecords(t *testing.T) {
 			records = append(records, newEnded(objectOf(i), 1))
 		}
 
-		if got := trim(records, atMinute(2)); len(got) != want || !slices.Contains(got, records[0]) {
+		if got := trim(records, atMinute(2), 0); len(got) != want || !slices.Contains(got, records[0]) {
 			t.Errorf("got %d records, want %d with that of web", len(got), want)
 		}
 
-		if got := trim(records, atMinute(2).Add(api.ChangeRetention)); len(got) != 0 {
+		if got := trim(records, atMinute(2).Add(api.ChangeRetention), 0); len(got) != 0 {
 			t.Errorf("after the retention: got %d records, want none", len(got))
 		}
 	}

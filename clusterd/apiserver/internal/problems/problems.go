@@ -21,6 +21,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api/wire"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
@@ -34,6 +35,7 @@ type History struct {
 	Cache     *state.Cache
 	Committer *state.Committer
 	Space     *space.Monitor
+	Clock     *clock.Watch
 	Fence     int64 // fencing token that makes the writes of a deposed leader fail; 0 for none
 }
 
@@ -77,7 +79,7 @@ func (h *History) update(ctx context.Context, plan func(*state.Snapshot, []recor
 		writes[r.key] = nil
 	}
 
-	for _, r := range trim(plan(snap, stored), api.Now()) {
+	for _, r := range trim(plan(snap, stored), api.Now(), h.Clock.Doubt()) {
 		switch {
 		case r == before[r.key]:
 			delete(writes, r.key)

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/state"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/store"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
@@ -217,7 +218,7 @@ func (m *Monitor) acquireDefragmentation(ctx context.Context) (acquired bool, er
 				return fmt.Errorf("decode %s: %w", defragmentKey, err)
 			}
 
-			if t.Now.Sub(last.At) < defragmentPause {
+			if clock.Since(last.At, t.Now) < defragmentPause {
 				return nil
 			}
 		}

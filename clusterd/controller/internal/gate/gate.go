@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 const (
@@ -143,7 +144,7 @@ func followSmokeTest(ro api.Rollout, s Step) (api.Rollout, Decision) {
 		}
 	}
 
-	if left := shortWait - s.Now.Sub(ro.StartedAt); s.NeedsBaseline && !test.hasBaseline && left > 0 {
+	if left := shortWait - clock.Since(ro.StartedAt, s.Now); s.NeedsBaseline && !test.hasBaseline && left > 0 {
 		return ro, Decision{Wait: wait, Recheck: left}
 	}
 
@@ -180,7 +181,7 @@ func followAnalysis(ro api.Rollout, s Step) (api.Rollout, Decision) {
 	}
 
 	if ro.Gate == api.GateInconclusive {
-		if left := max(a.maxWait, longWait) - s.Now.Sub(ro.InconclusiveSince); isInconclusive && left > 0 {
+		if left := max(a.maxWait, longWait) - clock.Since(ro.InconclusiveSince, s.Now); isInconclusive && left > 0 {
 			const wait = "more requests, because the new pods have failed or not answered some"
 			return ro, Decision{Wait: wait, Recheck: left}
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // Reasons for which a pod has to leave its node, beside api.ReasonPodsUnreachable.
@@ -115,7 +116,7 @@ func UntilPeersKnown(pod *api.Pod, n *api.Node, now time.Time) time.Duration {
 		return 0
 	}
 
-	return DetectionTime - now.Sub(findDrainStart(n))
+	return DetectionTime - clock.Since(findDrainStart(n), now)
 }
 
 // StaysForMove reports whether a pod of the namespace runs on its drained node until its volumes move. The move

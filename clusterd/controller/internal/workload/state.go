@@ -13,6 +13,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/gate"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
 // State is the observed state from which the next step of an app or a job is planned.
@@ -60,8 +61,9 @@ type State struct {
 	RoomFreedAt time.Time
 	// PassiveSince is when the cluster was restored from a snapshot, until a user activates it. Otherwise it is zero.
 	PassiveSince time.Time
-	// ResumedAt is when this server began to lead, or when its last stall has ended.
+	// ResumedAt is when this server began to lead, its last stall has ended, or its clock was last set.
 	ResumedAt time.Time
+	Doubt     clock.Doubt
 	Now       time.Time
 }
 
@@ -111,10 +113,21 @@ func (s State) CatchUpLeft(after time.Time) time.Duration {
 	return max(0, catchUpTime-s.Now.Sub(s.ResumedAt))
 }
 
+// Age returns the age of a record, for a wait or a deadline that must neither end at once nor never. A record in the
+// future was written before the clock was last set, so it is at least as old as ResumedAt.
+func (s State) Age(record time.Time) time.Duration {
+	if clock.IsFuture(record, s.Now) {
+		record = s.ResumedAt
+	}
+
+	return s.Now.Sub(record)
+}
+
 // NewState returns the state of the workload of a request.
 func NewState(r *reconcile.Request, pods []*api.Pod, now time.Time) State {
 	s := ReadState(r.Snapshot, r.Ref.Namespace, pods, now)
 	s.ResumedAt = now.Add(-time.Since(r.ResumedAt())) // by the monotonic clock, in case the time was set since
+	s.Doubt = r.Doubt()
 
 	return s
 }
