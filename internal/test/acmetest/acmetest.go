@@ -116,7 +116,18 @@ func (a *Authority) startPebble(t testing.TB, cfg Config) {
 	})
 	validator := va.New(quiet, cfg.HTTPPort, 0, true, resolver.Addr().String(), a.store)
 	front := wfe.New(quiet, a.store, validator, issuer, []string{"pebble.test"}, true, cfg.RequiresBinding, 0, 0)
-	a.pebble = front.Handler()
+	handler := front.Handler()
+
+	// Pebble locks its store and an authorization in one order for a new order, and in the other when it shows an
+	// authorization. Two such requests at once can deadlock, so it gets one at a time.
+	var serving sync.Mutex
+
+	a.pebble = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		serving.Lock()
+		defer serving.Unlock()
+
+		handler.ServeHTTP(w, r)
+	})
 	a.Roots.AddCert(issuer.GetRootCert(0).Cert)
 }
 
