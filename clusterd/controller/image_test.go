@@ -20,6 +20,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/health"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive/archivetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/hollow"
@@ -162,7 +163,7 @@ func TestFiftyReleasesLeaveFewImages(t *testing.T) {
 			tc.requirePhase(tc.rollOut("web", spec, time.Minute), api.RolloutComplete)
 		}
 
-		time.Sleep(10 * time.Second)
+		time.Sleep(clock.Notice(api.ImageRetention))
 
 		// A day of virtual time would take too long.
 		for _, image := range tc.listImages() {
