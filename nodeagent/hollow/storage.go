@@ -46,7 +46,7 @@ func newStorage() *Storage {
 	return &Storage{volumes: map[string]Volume{}, pods: map[string][]string{}}
 }
 
-// Break makes every Fill, and every Mount that mounts something, fail with err. Nil repairs the storage.
+// Break makes every Fill, and every call that mounts something, fail with err. Nil repairs the storage.
 func (s *Storage) Break(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,7 +91,10 @@ func (s *Storage) Mount(_ context.Context, p *api.Pod) (map[string]string, error
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if s.broken != nil {
+	hasOnlyHostPaths := true
+	p.Spec.EachMount(func(_, _ string, m api.Mount) { hasOnlyHostPaths = hasOnlyHostPaths && m.Host != "" })
+
+	if s.broken != nil && !hasOnlyHostPaths {
 		return nil, s.broken
 	}
 
@@ -120,6 +123,20 @@ func (s *Storage) Mount(_ context.Context, p *api.Pod) (map[string]string, error
 	s.pods[p.Meta.UID] = slices.Collect(maps.Values(p.Spec.VolumeIDs))
 
 	return dirs, nil
+}
+
+// MountHostPaths only fails for a container with a host path on broken storage.
+func (s *Storage) MountHostPaths(p *api.Pod, container string) (unmount func(), err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, m := range p.Spec.All()[container].Mounts {
+		if m.Host != "" {
+			err = s.broken
+		}
+	}
+
+	return func() {}, err
 }
 
 // Fill lets write create the files, which simulated volumes do not keep.

@@ -60,6 +60,12 @@ func (s podStorage) Mount(ctx context.Context, p *api.Pod) (map[string]string, e
 	return dirs, toSettingError(err)
 }
 
+// MountHostPaths mounts the host paths of a container. An unusable one is a *runtime.SettingError.
+func (s podStorage) MountHostPaths(p *api.Pod, container string) (func(), error) {
+	unmount, err := s.Store.MountHostPaths(p, container)
+	return unmount, toSettingError(err)
+}
+
 // Fill gives a directory of a volume its first files. An unusable one is a *runtime.SettingError.
 // If the directory has files of its own, Fill changes nothing. Only the first such call returns true, so that the
 // skipped copy is reported once.

@@ -63,15 +63,19 @@ type ConnectionWatcher interface {
 type Storage interface {
 	// Mount prepares all mounts of a pod and returns their directories on the node, by
 	// api.Mount.Source. It is idempotent, and called again after a reboot. The error is a
-	// runtime.SettingError if a host path or a path in a volume is unusable.
+	// runtime.SettingError if a path in a volume is unusable.
 	Mount(ctx context.Context, p *api.Pod) (map[string]string, error)
+	// MountHostPaths provides the directories that Mount has returned for the host paths of a container. Callers must
+	// call unmount, also after an error, as soon as the runtime has created or started the container. The error is a
+	// runtime.SettingError if a host path is unusable.
+	MountHostPaths(p *api.Pod, container string) (unmount func(), err error)
 	// Fill gives a mounted directory the files that write creates in an empty one, once in the life of its volume.
 	// isOccupied is true if it has just decided against that, because the directory has files. The error is
 	// a runtime.SettingError if somebody must change the volume.
 	Fill(ctx context.Context, p *api.Pod, c api.ImageCopy, write func(dir string) error) (isOccupied bool, err error)
 	// Unmount releases all mounts of a pod and removes its scratch space.
 	Unmount(ctx context.Context, uid string) error
-	// IsFull reports whether a directory that Mount returned has no space left.
+	// IsFull reports whether a host path, or a directory that Mount returned, has no space left.
 	IsFull(dir string) bool
 	// List returns the UIDs of the pods that have mounts.
 	List(ctx context.Context) ([]string, error)

@@ -141,15 +141,7 @@ func (m *Manager) runDebugContainer(
 
 	req.Waiting("the debug container to start")
 
-	// A runtime may complete a start that was abandoned, and that would race with the removal.
-	starting, cancel := context.WithTimeout(context.WithoutCancel(ctx), debugStartTimeout)
-	defer cancel()
-
-	if err := m.cfg.Runtime.Create(starting, c); err != nil {
-		return 0, err
-	}
-
-	if _, err := m.cfg.Runtime.Start(starting, c.ID); err != nil {
+	if err := m.startDebugContainer(ctx, p, c, req.Target); err != nil {
 		return 0, err
 	}
 
@@ -163,6 +155,25 @@ func (m *Manager) runDebugContainer(
 	}
 
 	return code, err
+}
+
+func (m *Manager) startDebugContainer(ctx context.Context, p *api.Pod, c runtime.Container, target string) error {
+	// A runtime may complete a start that was abandoned, and that would race with the removal.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), debugStartTimeout)
+	defer cancel()
+
+	// The container gets /etc/hosts and /etc/resolv.conf of its target, which may be host paths. It needs no others, so
+	// an error is left to the runtime.
+	unmount, _ := m.cfg.Storage.MountHostPaths(p, target)
+	defer unmount()
+
+	if err := m.cfg.Runtime.Create(ctx, c); err != nil {
+		return err
+	}
+
+	_, err := m.cfg.Runtime.Start(ctx, c.ID)
+
+	return err
 }
 
 // ensureDebugImage brings the image onto the node, with the rights of the pod.

@@ -65,5 +65,12 @@ func (w *worker) startWithDevices(ctx context.Context, s plan.Step) (runtime.Sta
 		}
 	}
 
+	unmount, err := w.cfg.Storage.MountHostPaths(&w.pod, s.Container)
+	defer unmount()
+
+	if err != nil {
+		return runtime.Status{}, err
+	}
+
 	return w.cfg.Runtime.Start(ctx, id)
 }

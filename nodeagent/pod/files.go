@@ -309,7 +309,7 @@ func (w *worker) fullMounts(container string, includesHostDirs bool) (targets []
 		case w.hasDriver(d.Volume):
 			isFull = w.cfg.Drivers.IsFull(w.pod.Spec.VolumeIDs[d.Volume])
 		case d.Host == "" || includesHostDirs:
-			isFull = w.cfg.Storage.IsFull(m.Source)
+			isFull = w.cfg.Storage.IsFull(cmp.Or(d.Host, m.Source))
 		}
 
 		if isFull {

@@ -270,6 +270,18 @@ func (w *worker) createContainer(ctx context.Context, s plan.Step) error {
 		return err
 	}
 
+	unmount, err := w.cfg.Storage.MountHostPaths(&w.pod, s.Container)
+	defer unmount()
+
+	if errors.Is(err, runtime.ErrCannotStart) {
+		w.setStartError(s, err)
+		return nil
+	}
+
+	if err != nil {
+		return err
+	}
+
 	contents, mounts, err := w.writeContents(s.Container, values, implicit)
 	if errors.Is(err, errInvalidReference) || errors.Is(err, runtime.ErrCannotStart) {
 		w.setStartError(s, err)

@@ -33,6 +33,71 @@ func (n *node) nodeMounts() (points []string) {
 	return points
 }
 
+// mountWithHostPaths mounts everything for the start of a pod's main container.
+func (n *node) mountWithHostPaths(p *api.Pod) (points map[string]string, unmount func(), err error) {
+	n.t.Helper()
+
+	points = n.mount(p)
+	unmount, err = n.MountHostPaths(p, api.MainContainer)
+
+	return points, unmount, err
+}
+
+// mountTmpfs mounts a file system that has the file "file" at a new directory.
+func mountTmpfs(t *testing.T, dir string) {
+	t.Helper()
+
+	must(t, os.Mkdir(dir, 0o755))
+	must(t, unix.Mount("test", dir, "tmpfs", 0, ""))
+	must(t, os.WriteFile(filepath.Join(dir, "file"), nil, 0o600))
+}
+
+// A mount of the node's disk that stays would let a guest agent freeze the disk before the loop devices on it.
+func TestOnlyContainersKeepHostMounts(t *testing.T) {
+	for name, end := range map[string]func(n *node, p *api.Pod, unmount func()){
+		"after the start": func(_ *node, _ *api.Pod, unmount func()) { unmount() },
+		"after a restart of the agent": func(n *node, p *api.Pod, _ func()) {
+			n.open()
+			n.mount(p)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newNode(t)
+			host, container := t.TempDir(), t.TempDir()
+			t.Cleanup(func() { _, _ = mounts.Unmount(container, host) })
+			mountTmpfs(t, host+"/early")
+
+			p := pod("exporter", map[string]api.Mount{"/host": {Host: host}})
+			points, unmount, err := n.mountWithHostPaths(p)
+			must(t, err)
+
+			// This is the copy that runc makes.
+			must(t, unix.Mount(points["host:"+host], container, "", unix.MS_BIND|unix.MS_REC, ""))
+			must(t, unix.Mount("", container, "", unix.MS_SLAVE|unix.MS_REC, ""))
+
+			end(n, p, unmount)
+			mountTmpfs(t, host+"/late")
+
+			if left, err := mounts.Below(n.pods()); err != nil || len(left) > 0 {
+				t.Errorf("the node has %d mounts for the pod (%v), want none", len(left), err)
+			}
+
+			for _, file := range []string{"/early/file", "/late/file"} {
+				if _, err := os.Stat(container + file); err != nil {
+					t.Errorf("the container lacks a mount of the node: %v", err)
+				}
+			}
+
+			unmount, err = n.MountHostPaths(p, api.MainContainer)
+			defer unmount()
+
+			if _, statErr := os.Stat(points["host:"+host] + "/late/file"); err != nil || statErr != nil {
+				t.Errorf("the next start lacks the host path: %v", errors.Join(err, statErr))
+			}
+		})
+	}
+}
+
 // TestHostMountsHarmNothing starts and stops a pod with host mounts while another pod
 // uses a volume.
 func TestHostMountsHarmNothing(t *testing.T) {
@@ -42,13 +107,15 @@ func TestHostMountsHarmNothing(t *testing.T) {
 			n.volume("data", "16Mi")
 			before := n.nodeMounts()
 			n.mount(pod("db", map[string]api.Mount{"/data": {Volume: "data"}, "/tmp": {Scratch: "8Mi"}}))
-			n.mount(pod("exporter", map[string]api.Mount{"/host": {Host: host, ReadOnly: new(true)}}))
+			_, unmount, err := n.mountWithHostPaths(pod("exporter", map[string]api.Mount{"/host": {Host: host}}))
+			must(t, err)
 			must(t, n.Unmount(t.Context(), "db"))
 
 			if err := n.Remove(t.Context(), "uid-data"); err != nil {
 				t.Errorf("the host mount keeps a deleted volume: %v", err)
 			}
 
+			unmount()
 			must(t, n.Unmount(t.Context(), "exporter"))
 
 			if after := n.nodeMounts(); !slices.Equal(before, after) {
@@ -71,7 +138,7 @@ func TestHostFiles(t *testing.T) {
 	must(t, os.Symlink("/usr/lib/os-release", filepath.Join(dir, "link")))
 
 	readOnly := api.Mount{Host: link, ReadOnly: new(true)}
-	points, err := n.Mount(t.Context(), pod("web", map[string]api.Mount{"/a": {Host: file}, "/b": readOnly}))
+	points, unmount, err := n.mountWithHostPaths(pod("web", map[string]api.Mount{"/a": {Host: file}, "/b": readOnly}))
 	must(t, err)
 
 	mounted := map[string]string{}
@@ -83,6 +150,7 @@ func TestHostFiles(t *testing.T) {
 		mounted[path] = string(content)
 	}
 
+	unmount()
 	must(t, n.Unmount(t.Context(), "web"))
 
 	for path, got := range mounted {
@@ -96,7 +164,10 @@ func TestHostFiles(t *testing.T) {
 		"outside-etc":   {"/a": {Host: filepath.Join(dir, "link"), ReadOnly: new(true)}},
 		"outside-usr":   {"/a": {Host: "/etc/mtab", ReadOnly: new(true)}},
 	} {
-		if _, err := n.Mount(t.Context(), pod(name, mounts)); !errors.As(err, new(*PathError)) {
+		_, unmount, err := n.mountWithHostPaths(pod(name, mounts))
+		unmount()
+
+		if !errors.As(err, new(*PathError)) {
 			t.Errorf("%s: got %v, want that the link is refused", name, err)
 		}
 	}
@@ -117,7 +188,9 @@ func TestUnusableHostPaths(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(dir, name)
-			_, err := n.Mount(t.Context(), pod("exporter", map[string]api.Mount{"/data": {Host: path}}))
+			_, unmount, err := n.mountWithHostPaths(pod("exporter", map[string]api.Mount{"/data": {Host: path}}))
+			unmount()
+
 			refused, ok := errors.AsType[*PathError](err)
 			if !ok || refused.Field != `mounts["/data"].host` || refused.Message != path+" "+want ||
 				refused.Advice == "" {

@@ -25,6 +25,59 @@ type PathError struct {
 
 func (e *PathError) Error() string { return e.Field + ": " + e.Message }
 
+// MountHostPaths mounts the host paths of a container at the directories that Mount has returned. Callers must call
+// unmount, also after an error, as soon as the runtime has returned. A started container has its own copy of the mounts.
+// The error is a PathError if a host path is unusable.
+//
+// The mounts must not stay. For a backup of a virtual machine, QEMU's guest agent before 10.0 freezes all mounts, the
+// newest first. It would freeze the node's disk through a host path, and then wait forever for the older loop devices,
+// whose files are on that disk.
+func (s *Store) MountHostPaths(p *api.Pod, container string) (unmount func(), err error) {
+	unlock := s.locks.Lock(p.Meta.UID) // a debug container may start beside the pod's own
+	own := p.Spec.All()[container].Mounts
+
+	var points []string
+
+	p.Spec.EachMount(func(field, target string, m api.Mount) {
+		if err != nil || m.Host == "" || own[target].Host != m.Host {
+			return
+		}
+
+		point := s.podPoint(p, m.Source(target))
+		points = append(points, point)
+
+		if !mounts.IsPoint(point) {
+			err = mountHost(field+".host", resolveHost(p, m.Host), point)
+		}
+	})
+
+	return func() {
+		defer unlock()
+
+		for _, point := range points {
+			s.unmountHost(point)
+		}
+	}, err
+}
+
+// unmountHost removes the mount of a host path, if there is one, and leaves the copies of containers as they are. A
+// failure does no harm to the pod, so it is only logged.
+func (s *Store) unmountHost(point string) {
+	var err error
+	if mounts.IsPoint(point) {
+		// Otherwise, containers would lose the mounts below the point. From now on, they follow the host path directly.
+		err = unix.Mount("", point, "", unix.MS_REC|unix.MS_PRIVATE, "")
+	}
+
+	if err == nil {
+		err = unmount(point, unix.MNT_DETACH)
+	}
+
+	if err != nil {
+		s.log.Warn("host path not unmounted", "point", point, "error", err)
+	}
+}
+
 // mountHost mounts a directory or a regular file of the node at point. No part of its path may be a
 // symbolic link. So the pod gets the directory that its namespace permits, even if
 // somebody replaces a part of the path by a link. The field of the mount is for errors.

@@ -19,6 +19,7 @@
 //     decides when.
 //   - Mount and Resize refuse a file that is truncated, or was created for another volume.
 //   - Neither a host path nor a path in a volume follows symbolic links.
+//   - A host path is mounted only while a container starts (see MountHostPaths).
 //   - Fill never replaces a file.
 package volume
 
@@ -76,7 +77,7 @@ type Store struct {
 	log hclog.Logger
 	// locks has a lock for each volume, by UID. So the check of a large file
 	// system does not delay pods with other volumes. Scratch space needs no lock, because
-	// only one goroutine uses it.
+	// only one goroutine uses it. The host paths of a pod have a lock by the pod's UID.
 	locks locks.Set
 	// failedRepairs has a failedRepair for each volume that e2fsck could not repair, by UID.
 	failedRepairs sync.Map
@@ -349,8 +350,8 @@ func (s *Store) Remove(_ context.Context, uid string) error {
 }
 
 // Mount prepares all mounts of a pod and returns their directories on the node, by
-// api.Mount.Source. It is idempotent. The error is a PathError if a host path or a path in a volume
-// is unusable.
+// api.Mount.Source. Those of host paths exist only after MountHostPaths. It is idempotent. The error is a PathError if
+// a path in a volume is unusable.
 func (s *Store) Mount(_ context.Context, p *api.Pod) (map[string]string, error) {
 	if err := checkUID(p.Meta.UID); err != nil {
 		return nil, err
@@ -377,9 +378,16 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 		return "", err
 	}
 
-	sum := sha256.Sum256([]byte(m.Source(target)))
-	name := hex.EncodeToString(sum[:8])
-	point := filepath.Join(dir, name)
+	point := s.podPoint(p, m.Source(target))
+
+	if m.Host != "" {
+		// The mount exists if an agent was killed during a start, or if an earlier build has started the pod.
+		defer s.locks.Lock(p.Meta.UID)()
+
+		s.unmountHost(point)
+
+		return point, nil
+	}
 
 	if m.Volume != "" {
 		content, err := s.mountContent(dir, p, m.Volume)
@@ -395,25 +403,29 @@ func (s *Store) mountOne(p *api.Pod, field, target string, m api.Mount) (string,
 	}
 
 	// Scratch space on the disk is an image like a volume. Pods get only its content directory, without lost+found.
-	isOnDisk := m.Host == "" && !api.Deref(m.InMemory)
+	isOnDisk := !api.Deref(m.InMemory)
 
 	switch {
 	case mounts.IsPoint(point) && isOnDisk:
 		return findContent(point)
 	case mounts.IsPoint(point):
 		return point, nil
-	case m.Host != "":
-		return point, mountHost(field+".host", resolveHost(p, m.Host), point)
-	case api.Deref(m.InMemory):
+	case !isOnDisk:
 		return point, mountMemory(m.Scratch.Bytes(), target, point)
 	}
 
-	image := filepath.Join(s.scratch(), p.Meta.UID, name)
+	image := filepath.Join(s.scratch(), p.Meta.UID, filepath.Base(point))
 	if err := mountScratch(image, point, m.Scratch.Bytes()); err != nil {
 		return "", fmt.Errorf("scratch space at %s: %w", target, err)
 	}
 
 	return findContent(point)
+}
+
+// podPoint returns the mount point of a pod for an api.Mount.Source.
+func (s *Store) podPoint(p *api.Pod, source string) string {
+	sum := sha256.Sum256([]byte(source))
+	return filepath.Join(s.pods(), p.Meta.UID, hex.EncodeToString(sum[:8]))
 }
 
 // usePrefix is the name prefix of the directory that marks a volume as used by a pod. It is a

@@ -410,22 +410,23 @@ func TestHostPath(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(dir, "allowed", "logs", "file"), []byte("x"), 0o600))
 	must(t, os.Symlink("/etc", filepath.Join(dir, "allowed", "etc")))
 	must(t, os.Symlink(filepath.Join(dir, "allowed"), filepath.Join(dir, "link")))
-	host := func(path string) (string, error) {
-		at, err := n.Mount(t.Context(), pod("a", map[string]api.Mount{"/host": {Host: path}}))
-		return at["host:"+path], err
-	}
-	at, err := host(dir + "/allowed/logs")
-	must(t, err)
+	findFile := func(path string) error {
+		at, unmount, err := n.mountWithHostPaths(pod("a", map[string]api.Mount{"/host": {Host: path}}))
+		defer unmount()
 
-	if _, err := os.Stat(filepath.Join(at, "file")); err != nil {
-		t.Error(err)
+		if err == nil {
+			_, err = os.Stat(filepath.Join(at["host:"+path], "file"))
+		}
+
+		return err
 	}
+	must(t, findFile(dir+"/allowed/logs"))
 
 	for path, want := range map[string]string{
 		"/allowed/etc": "symbolic link", "/allowed/etc/ssl": "symbolic link", "/link/logs": "symbolic link",
 		"/allowed/none": "does not exist", "/allowed/logs/file/below": "does not exist",
 	} {
-		if _, err := host(dir + path); err == nil || !strings.Contains(err.Error(), want) {
+		if err := findFile(dir + path); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", path, err, want)
 		}
 	}

@@ -111,12 +111,19 @@ func checksumLabel(depth layerdir.Depth) string { return "clusterd.io/checksum."
 func (a *durableApplier) Apply(
 	ctx context.Context, blob ocispec.Descriptor, snapshot []mount.Mount, opts ...diff.ApplyOpt,
 ) (ocispec.Descriptor, error) {
+	dir := findUpperDir(snapshot)
+
+	// For the bottom layer, containerd would mount the node's disk while it unpacks. A backup of the virtual machine
+	// could then hang it (see volume.Store.MountHostPaths). It writes to the directory of an overlay without a mount.
+	if snapshot[0].Type == "bind" {
+		snapshot = []mount.Mount{{Type: "overlay", Source: "overlay", Options: []string{"upperdir=" + dir}}}
+	}
+
 	applied, err := a.next.Apply(ctx, blob, snapshot, opts...)
 	if err != nil {
 		return applied, err
 	}
 
-	dir := findUpperDir(snapshot)
 	a.checksums = map[string]string{}
 
 	for _, depth := range []layerdir.Depth{layerdir.Metadata, layerdir.Content} {
