@@ -41,8 +41,8 @@ type assessment struct {
 // recheck is the time after which the result may change without a new signal, or 0 if it cannot. startedAt is when this
 // server began to collect signals.
 //
-// Good signals count at once. A missing one must last, because a wrong verdict replaces healthy pods (decisions 35
-// and 61). Until then, the node keeps its previous health.
+// Good signals count at once, except for gossip about a partitioned node. A missing one must last, because a wrong
+// verdict replaces healthy pods (decisions 35 and 61). Until then, the node keeps its previous health.
 func Assess(n *api.Node, s Signals, startedAt, now time.Time) (h api.NodeHealth, recheck time.Duration) {
 	a := assessment{
 		node:         n,
@@ -75,7 +75,12 @@ func (a assessment) assessConnected() (api.NodeHealth, time.Duration) {
 	// been in service stays there while this server reaches its gossip port.
 	gossip := a.signals.Gossip.State
 	isProbed := isGossipInDoubt(a.previous.Verdict, a.signals)
-	isMember := gossip == GossipAlive || (isProbed && a.signals.Machine.State == MachineOpen)
+	isOpen := isProbed && a.signals.Machine.State == MachineOpen
+
+	// A node with a closed port is alive in the gossip for a moment whenever it contacts another member. So only the
+	// probe brings it back. A node without a gossip address, such as a hollow one, cannot be probed.
+	needsProbe := a.previous.Reason == api.ReasonGossipSilent && a.node.Status.Gossip != ""
+	isMember := isOpen || (gossip == GossipAlive && !needsProbe)
 
 	switch {
 	case isMember && len(a.node.Status.Problems) > 0:
@@ -219,10 +224,14 @@ func ShouldProbe(v api.Verdict, s Signals, startedAt, now time.Time) bool {
 	return !s.Connected && !isConnecting
 }
 
-// isGossipInDoubt reports whether gossip has lost a running node whose agent is connected.
+// isGossipInDoubt reports whether gossip has lost a running node whose agent is connected, or has found a
+// partitioned one again.
 func isGossipInDoubt(v api.Verdict, s Signals) bool {
-	wasNeverMember := v == api.VerdictPartitioned && s.Gossip.State == GossipUnknown
-	return IsRunning(v) && s.Connected && s.Gossip.State != GossipAlive && !wasNeverMember
+	if v == api.VerdictPartitioned {
+		return s.Connected && s.Gossip.State != GossipUnknown // an open port does not make it a member
+	}
+
+	return IsRunning(v) && s.Connected && s.Gossip.State != GossipAlive
 }
 
 // IsRunning reports whether a node with this verdict is known to run.

@@ -64,7 +64,7 @@ func (m Machine) isRunning() bool { return m.State == MachineRefused || m.State 
 // Signals are the signals of one node.
 type Signals struct {
 	Gossip    Gossip
-	Machine   Machine // unknown unless gossip or the agent is silent
+	Machine   Machine // unknown unless ShouldProbe is true
 	Connected bool    // the agent has a connection to this server
 	// Since is when the agent connected or disconnected. If it has never been connected, it is the start
 	// of this server.
