@@ -240,6 +240,8 @@ func (n *Node) openResolver() error {
 		n.log.Warn("resolvers of the machine not found; pods cannot resolve names outside the cluster", "error", err)
 	}
 
+	address, _ := netip.ParseAddr(n.cfg.Address) // the supervisor has validated it
+
 	// Listen duplicates the descriptors, so these can be closed.
 	sockets := dns.Inherited(firstInheritedFile)
 	defer sockets.Close()
@@ -248,6 +250,7 @@ func (n *Node) openResolver() error {
 		Address:          ResolverAddress,
 		Sockets:          sockets,
 		Machine:          machine,
+		Node:             address,
 		MachineFile:      resolver.ConfigPath,
 		UpstreamsChanged: n.statusChanged.Notify,
 		Ranges:           []netip.Prefix{n.membership.Pods, n.membership.Services},

@@ -6,6 +6,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -34,7 +35,10 @@ type machine struct {
 
 // setMachine takes in the settings of the node. The cached answers of the previous ones are no longer used.
 func (s *Server) setMachine(config resolver.Config) {
-	s.machine.Store(&machine{config: config, upstreams: s.newUpstreams(config.Servers)})
+	upstreams := s.newUpstreams(config.Servers)
+	upstreams.exchange = s.exchangeForPods
+
+	s.machine.Store(&machine{config: config, upstreams: upstreams})
 }
 
 // LacksUpstreams reports whether neither the machine nor the network settings have servers for all outside names.
@@ -60,6 +64,33 @@ func (s *Server) followMachine(ctx context.Context) {
 			s.cfg.UpstreamsChanged()
 		}
 	}
+}
+
+// exchangeForPods is exchangeWithServer, but gives the node's address where the machine's own resolver, such as
+// systemd-resolved, names the machine by a loopback address. cloud-init writes "127.0.1.1 shop.example.com" into
+// /etc/hosts, and a pod that calls its own site would connect to itself.
+//
+// Only answers from /etc/hosts are authoritative. Others stay, because blocklists for mail answer with 127.0.0.2.
+func (s *Server) exchangeForPods(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) *dns.Msg {
+	answer := exchangeWithServer(ctx, network, server, query)
+
+	isOfMachine := answer != nil && answer.Authoritative && server.Addr().IsLoopback()
+	if !isOfMachine || !s.cfg.Node.Is4() || strings.Contains(strings.ToLower(query.Question[0].Name), "localhost") {
+		return answer
+	}
+
+	answer.Answer = slices.DeleteFunc(answer.Answer, func(record dns.RR) bool {
+		aaaa, isIPv6 := record.(*dns.AAAA)
+		return isIPv6 && aaaa.AAAA.IsLoopback()
+	})
+
+	for _, record := range answer.Answer {
+		if a, isIPv4 := record.(*dns.A); isIPv4 && a.A.IsLoopback() {
+			a.A = s.cfg.Node.AsSlice()
+		}
+	}
+
+	return answer
 }
 
 // searchMachineDomains resolves a query below searchSuffix with the search domains of the machine. It returns an alias

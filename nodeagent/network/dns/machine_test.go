@@ -4,6 +4,7 @@ package dns
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
@@ -125,5 +126,45 @@ func TestPodsGetTheSearchDomainsOfTheMachine(t *testing.T) {
 			t.Errorf("%s: got the host %q after queries for %q, want %q after %q:\n%s",
 				c.name, allowed, got, c.want, c.wantAsked, &reply)
 		}
+	}
+}
+
+func TestPodsGetTheNodesAddressForItsLoopbackNames(t *testing.T) {
+	for name, c := range map[string]struct {
+		host, address, want string
+		isAuthoritative     bool
+	}{
+		"name of the machine": {"shop.example.", "127.0.1.1", "192.0.2.1", true},
+		"the same for IPv6":   {"shop.example.", "::1", "", true},
+		"other machine":       {"db.example.", "192.0.2.7", "192.0.2.7", true},
+		"localhost":           {"app.Localhost.", "127.0.0.1", "127.0.0.1", true},
+		"blocklist for mail":  {"2.0.0.127.list.example.", "127.0.0.2", "127.0.0.2", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ip := netip.MustParseAddr(c.address)
+
+			record := dns.RR(&dns.AAAA{Hdr: newHeader(c.host, dns.TypeAAAA), AAAA: ip.AsSlice()})
+			if ip.Is4() {
+				record = newA(c.host, ip)
+			}
+
+			stub := serveUDP(t, func(w dns.ResponseWriter, q *dns.Msg) {
+				reply := new(dns.Msg).SetReply(q)
+				reply.Authoritative = c.isAuthoritative
+				reply.Answer = []dns.RR{record}
+				_ = w.WriteMsg(reply)
+			})
+			s := newServer(Config{
+				Node:    netip.MustParseAddr("192.0.2.1"),
+				Machine: resolver.Config{Servers: []netip.AddrPort{stub}},
+			})
+
+			query := new(dns.Msg).SetQuestion(c.host, record.Header().Rrtype)
+			addresses, _ := listAddresses(s.selectUpstreams(c.host).exchange(t.Context(), "udp", stub, query))
+
+			if got, want := fmt.Sprint(addresses), "["+c.want+"]"; got != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
 	}
 }

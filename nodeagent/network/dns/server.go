@@ -53,6 +53,7 @@ type Config struct {
 	Address netip.AddrPort  // for queries of pods, UDP and TCP
 	Sockets *Sockets        // bound to Address; nil: Listen creates them
 	Machine resolver.Config // for names outside the cluster
+	Node    netip.Addr      // IPv4 address of the node
 	Ranges  []netip.Prefix  // IPv4 addresses of pods and services
 	Log     hclog.Logger
 
