@@ -12,9 +12,12 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -35,8 +38,8 @@ const (
 	maxCheckPause  = time.Second // between two checks of the firewall
 )
 
-// Run restores the network whenever a link, an address, a route or the firewall changes. It
-// also probes the paths to other nodes. It returns when ctx ends.
+// Run restores the network whenever a link, an address, a route, a sysctl or the firewall changes.
+// It also probes the paths to other nodes. It returns when ctx ends.
 func (n *Network) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -45,6 +48,13 @@ func (n *Network) Run(ctx context.Context) error {
 	wg.Go(func() { n.mesh.mtuProber.Run(ctx) })
 	wg.Go(func() { n.mesh.socket.receive(ctx, n.mesh.handleProbe) })
 	wg.Go(func() { n.watchFirewall(ctx) })
+	wg.Go(func() {
+		for ctx.Err() == nil {
+			n.log.Debug("watch of sysctls ended", "error", n.watchSysctls(ctx))
+
+			_ = wait.Sleep(ctx, retryDelay) // the loop checks ctx
+		}
+	})
 
 	for ctx.Err() == nil {
 		err := n.watchLinks(ctx)
@@ -60,6 +70,40 @@ func (n *Network) Run(ctx context.Context) error {
 	}
 
 	return ctx.Err()
+}
+
+// watchSysctls requests an Assert whenever forwarding or a reverse path filter changes, until ctx or the subscription
+// ends. The images of some clouds turn forwarding off with each "sysctl --system".
+func (n *Network) watchSysctls(ctx context.Context) error {
+	socket, err := nl.SubscribeAt(n.ns, netns.None(), unix.NETLINK_ROUTE,
+		unix.RTNLGRP_IPV4_NETCONF, unix.RTNLGRP_IPV6_NETCONF)
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+
+	stop := context.AfterFunc(ctx, socket.Close)
+	defer stop()
+
+	// A change has a header and two attributes: the link and the setting. The message about a new link has all
+	// settings, and must not cost each new pod an Assert of the mesh.
+	isChange := func(m syscall.NetlinkMessage) bool {
+		const size = 4 + 2*8
+		return m.Header.Type == unix.RTM_NEWNETCONF && len(m.Data) == size
+	}
+
+	n.requestAssert() // for the changes before the subscription
+
+	for {
+		messages, _, err := socket.Receive()
+		if err != nil {
+			return err
+		}
+
+		if slices.ContainsFunc(messages, isChange) {
+			n.requestAssert()
+		}
+	}
 }
 
 // watchFirewall requests an Assert whenever another program has changed our nftables table, until ctx ends.
@@ -420,6 +464,11 @@ func (n *Network) assertRoutes(want []route) error {
 			}
 
 			continue
+		}
+
+		// The sysctl disable_ipv6 has removed IPv6 from the link. The retry configures it again.
+		if errors.Is(err, unix.EACCES) {
+			clear(n.podIPv6)
 		}
 
 		delete(n.warned, r.dst)

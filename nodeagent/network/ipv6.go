@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -38,7 +39,9 @@ func (n *Network) configureIPv6(uid string, ip netip.Addr, host *netlink.LinkAtt
 
 	// dualStack lists IPv4 first, so want has the IPv6 address, or is empty if the cluster has no IPv6.
 	want := s.dualStack(hostPrefix(ip))[1:]
-	if err := setPodIPv6(pod, ip, want); err != nil && !errors.Is(err, unix.EACCES) { // the pod has set disable_ipv6
+
+	err = setPodIPv6(pod, ip, want, host.HardwareAddr)
+	if err != nil && !errors.Is(err, unix.EACCES) { // the pod has set disable_ipv6
 		return err
 	}
 
@@ -59,7 +62,7 @@ func (n *Network) configureIPv6(uid string, ip netip.Addr, host *netlink.LinkAtt
 }
 
 // setPodIPv6 sets the IPv6 addresses and the default route inside a pod.
-func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix) error {
+func setPodIPv6(pod *netlink.Handle, ip netip.Addr, want []netip.Prefix, hostMAC net.HardwareAddr) error {
 	eth, err := pod.LinkByName(PodLink)
 	if err != nil {
 		return fmt.Errorf("link %s: %w", PodLink, err)

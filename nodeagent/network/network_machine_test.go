@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -395,6 +396,78 @@ func TestSysctls(t *testing.T) {
 			t.Errorf("sysctl %s = %s: got %v, want a SysctlError and no sandbox", name, value, err)
 		}
 	}
+}
+
+// cloud-init refuses a machine on which two links have the same MAC address. The pod "old" has the address that earlier
+// builds gave to all links.
+func TestLinksOfPodsHaveTheirOwnMACAddresses(t *testing.T) {
+	t.Parallel()
+
+	n := nodes(t, 1)[0]
+	old, oldSandbox := n.pod(t, "old")
+	n.Shell(t, "ip link set %s address 0a:c1:05:7e:4d:01", hostLink("old"))
+	n.pod(t, "old") // as after a restart of the agent
+	n.pod(t, "a")
+	b, sandbox := n.pod(t, "b")
+
+	links, err := dump(n.Netlink(t).LinkList)
+	must(t, err)
+
+	names := map[string]string{}
+
+	for _, link := range links {
+		mac := link.Attrs().HardwareAddr.String()
+		if other, isTaken := names[mac]; isTaken && isPodLink(link) {
+			t.Errorf("%s and %s both have the address %s", other, link.Attrs().Name, mac)
+		}
+
+		names[mac] = link.Attrs().Name
+	}
+
+	if got := names["0a:c1:05:7e:4d:01"]; got != hostLink("old") {
+		t.Errorf("the earlier address is on the link %q, want that the running pod keeps it", got)
+	}
+
+	b.Serve(t, "b", 80)
+	requireReached(t, old, oldSandbox.IP, sandbox.IP, "80")
+}
+
+// Only the watch runs, so the periodic Assert cannot hide a missing event.
+func TestChangedSysctlsAreRestored(t *testing.T) {
+	t.Parallel()
+
+	all := startMembersWith(t, api.NetworkSpec{IPv6: "fd00:c1::/96", Encrypt: new(false)}, networktest.New(t, 2))
+	n := all[0]
+	n.stop()
+
+	select {
+	case <-n.wake:
+	default:
+	}
+
+	var watch sync.WaitGroup
+	t.Cleanup(watch.Wait)
+	watch.Go(func() { _ = n.watchSysctls(t.Context()) })
+
+	awaitRequest := func(cause string) {
+		select {
+		case <-n.wake:
+		case <-time.After(testkit.Timeout):
+			t.Fatalf("no Assert was requested for %s", cause)
+		}
+	}
+	awaitRequest("the subscription")
+
+	// The setting of one link has a single event, which cannot stand in for a later one.
+	for _, family := range []string{"ipv4", "ipv6"} {
+		n.Shell(t, "echo 0 >/proc/sys/net/%s/conf/lo/forwarding", family)
+		awaitRequest(family)
+	}
+
+	n.Shell(t, "cd /proc/sys/net; echo 0 >ipv4/ip_forward; echo 0 >ipv6/conf/all/forwarding")
+	n.Shell(t, "echo 1 >/proc/sys/net/ipv6/conf/%s/disable_ipv6", hostLink("app"))
+	testkit.EventuallyNoError(t, "the network is restored", n.Assert)
+	all.checkTraffic(t)
 }
 
 // TestFlushIsRepaired deletes the parts of the network one by one, and waits until Run

@@ -23,12 +23,16 @@ import (
 // PodLink is the name of the veth interface in the pod.
 const PodLink = "eth0"
 
-// All veth pairs use the same two MAC addresses, because each pair connects only two
-// interfaces. Both have a permanent neighbour entry for the other, so there is no ARP.
-var (
-	hostMAC = net.HardwareAddr{0x0a, 0xc1, 0x05, 0x7e, 0x4d, 0x01}
-	podMAC  = net.HardwareAddr{0x0a, 0xc1, 0x05, 0x7e, 0x4d, 0x02}
-)
+// podMAC is the MAC address of every pod, because a veth pair connects only two interfaces. Both have a permanent
+// neighbour entry for the other, so there is no ARP.
+var podMAC = net.HardwareAddr{0x0a, 0xc1, 0x05, 0x7e, 0x4d, 0x02}
+
+// deriveHostMAC returns the MAC address for a new interface of a pod on the node. cloud-init configures no network on a
+// machine where two interfaces have the same address. An existing interface may have another one, which it keeps.
+func deriveHostMAC(link string) net.HardwareAddr {
+	sum := sha256.Sum256([]byte(link))
+	return append(net.HardwareAddr{0x0a}, sum[:5]...) // unicast, and locally administered
+}
 
 var hostLinkRE = regexp.MustCompile(`^pod[0-9a-f]{12}$`)
 
@@ -59,7 +63,7 @@ func (n *Network) connectPod(uid string, ip netip.Addr) error {
 		return err
 	}
 
-	if err := n.configurePod(pod, ip); err != nil {
+	if err := n.configurePod(pod, ip, host.Attrs().HardwareAddr); err != nil {
 		return err
 	}
 
@@ -157,7 +161,7 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 
 	mtu := n.findPodMTU()
 	pair := &netlink.Veth{
-		LinkAttrs:        netlink.LinkAttrs{Name: name, HardwareAddr: hostMAC, Flags: net.FlagUp, MTU: mtu},
+		LinkAttrs:        netlink.LinkAttrs{Name: name, HardwareAddr: deriveHostMAC(name), Flags: net.FlagUp, MTU: mtu},
 		PeerName:         PodLink,
 		PeerHardwareAddr: podMAC,
 		PeerMTU:          uint32(mtu),
@@ -175,7 +179,7 @@ func (n *Network) ensureVeth(pod *netlink.Handle, ns netns.NsHandle, name string
 }
 
 // configurePod configures the address and the default route of a pod.
-func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr) error {
+func (n *Network) configurePod(pod *netlink.Handle, ip netip.Addr, hostMAC net.HardwareAddr) error {
 	lo, err := pod.LinkByName("lo")
 	if err != nil {
 		return fmt.Errorf("find link lo: %w", err)
