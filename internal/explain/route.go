@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -32,7 +33,7 @@ type RouteState struct {
 // it.
 func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 	x := explain(api.Routes.Ref(r.Meta.Namespace, r.Meta.Name), s.Pods, deps)
-	addresses := describeAddresses(s, deps)
+	addresses, arePrivate := describeAddresses(s, deps)
 
 	x.Summary = "serves " + r.Effective.URL() + " at " + addresses + describeApps(s.Services)
 	if by := r.Effective.DelegatedBy; by != "" {
@@ -47,6 +48,11 @@ func Route(r *api.Route, s RouteState, deps Dependencies) api.Explanation {
 		x.State = api.StateProgressing
 		x.Summary = "the leader has not processed the last change yet"
 	} else if r.Status.Issuance != nil {
+		// At AWS and Google Cloud, the public address is at a NAT, so the machine does not know it.
+		if arePrivate {
+			addresses = "the public address that leads to " + addresses
+		}
+
 		x.addIssuance(r.Status, addresses, s.Now)
 	}
 
@@ -223,8 +229,9 @@ func (x *explanation) addProblem(state string, c api.ObjectCause) {
 	x.Causes = x.Causes[:min(len(x.Causes), maxCauses)]
 }
 
-// describeAddresses returns the addresses to which the hosts of a route must resolve.
-func describeAddresses(s RouteState, deps Dependencies) string {
+// describeAddresses returns the addresses to which the hosts of a route must resolve, and whether one of them
+// is private.
+func describeAddresses(s RouteState, deps Dependencies) (text string, arePrivate bool) {
 	const maxListed = 5
 
 	var addresses []string
@@ -233,7 +240,7 @@ func describeAddresses(s RouteState, deps Dependencies) string {
 	}
 
 	if len(addresses) > 0 {
-		return strings.Join(addresses, ", ")
+		return strings.Join(addresses, ", "), slices.ContainsFunc(addresses, isPrivate)
 	}
 
 	for _, name := range s.Edges.Serving[:min(len(s.Edges.Serving), maxListed)] {
@@ -246,7 +253,15 @@ func describeAddresses(s RouteState, deps Dependencies) string {
 	}
 
 	// Compact is only cosmetic: it shortens the text if consecutive nodes have the same public address.
-	return cmp.Or(strings.Join(slices.Compact(addresses), ", "), "the addresses of the edge nodes")
+	addresses = slices.Compact(addresses)
+	text = cmp.Or(strings.Join(addresses, ", "), "the addresses of the edge nodes")
+
+	return text, slices.ContainsFunc(addresses, isPrivate)
+}
+
+func isPrivate(address string) bool {
+	ip, _ := netip.ParseAddr(address) // the name of a node is not private
+	return ip.IsPrivate()
 }
 
 // addIssuance adds why a route does not have the certificate that it needs.

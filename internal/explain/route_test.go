@@ -87,6 +87,22 @@ func TestRoute(t *testing.T) {
 	}
 }
 
+func TestAdviceForDNSAsksForAPublicAddress(t *testing.T) {
+	route := &api.Route{
+		Effective: api.RouteSpec{Hosts: []string{"shop.test"}},
+		Status:    api.RouteStatus{Issuance: &api.Issuance{Reason: api.ReasonHostUnresolved}},
+	}
+	state := RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}}
+	node := &api.Node{Status: api.NodeStatus{Address: "10.0.0.1"}}
+
+	x := Route(route, state, Dependencies{Node: func(string) *api.Node { return node }})
+
+	const want = "points to the public address that leads to 10.0.0.1"
+	if len(x.Causes) == 0 || !strings.Contains(x.Causes[0].Fix, want) {
+		t.Errorf("got %+v, want a fix that %s", x.Causes, want)
+	}
+}
+
 func TestRedirectLoops(t *testing.T) {
 	const loop = "redirects to itself"
 
