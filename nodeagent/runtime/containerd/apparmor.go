@@ -6,12 +6,15 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/containerd/containerd/v2/contrib/apparmor"
 	"github.com/containerd/containerd/v2/core/containers"
 	"github.com/containerd/containerd/v2/pkg/oci"
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -26,8 +29,38 @@ type appArmor struct {
 	load    func(name string) error // does nothing if the profile is already loaded
 }
 
-func newAppArmor() *appArmor {
-	return &appArmor{enabled: isAppArmorEnabled("/sys"), load: apparmor.LoadDefaultProfile}
+func newAppArmor(log hclog.Logger) *appArmor {
+	var replaced sync.Once
+
+	load := func(name string) error {
+		// The kernel may have the rules of an earlier build. They are better than none, so a failure is only logged.
+		replaced.Do(func() {
+			if err := replaceAppArmorProfile(name); err != nil {
+				log.Warn("AppArmor profile not updated", "profile", name, "error", err)
+			}
+		})
+
+		return apparmor.LoadDefaultProfile(name)
+	}
+
+	return &appArmor{enabled: isAppArmorEnabled("/sys"), load: load}
+}
+
+// replaceAppArmorProfile loads the rules of this build. They also apply to running containers.
+func replaceAppArmorProfile(name string) error {
+	rules, err := apparmor.DumpDefaultProfile(name)
+	if err != nil {
+		return err
+	}
+
+	parser := exec.Command("apparmor_parser", "--replace", "--skip-cache")
+	parser.Stdin = strings.NewReader(rules)
+
+	if output, err := parser.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, output)
+	}
+
+	return nil
 }
 
 // problem returns why the profile cannot be applied, or nil.

@@ -140,7 +140,7 @@ func Open(c Config) (*Runtime, error) {
 		config:     c,
 		client:     daemon,
 		shimGroup:  shimGroup,
-		appArmor:   newAppArmor(),
+		appArmor:   newAppArmor(c.Log),
 	}, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -104,17 +105,18 @@ func computePodsProcesses(dir string) (int64, error) {
 	return most / 4 * 3, nil
 }
 
-// CanLimitSwap reports whether the machine has swap and the kernel can limit it.
-// Otherwise runc returns an error for the limit.
+// CanLimitSwap reports whether the kernel can limit swap. Otherwise runc returns an error for the limit. With cgroup
+// version 2, the limit is also set on a machine without swap, because it must hold when swap is added later.
 func CanLimitSwap() bool {
+	if cgroup.IsUnified(cgroup.Root) {
+		files, _ := filepath.Glob(cgroup.Root + "/*/memory.swap.max") // the root has no limits
+		return len(files) > 0
+	}
+
 	// The file has a header, and a line for each swap device.
 	b, err := os.ReadFile("/proc/swaps")
 	if err != nil || strings.Count(string(b), "\n") < 2 {
 		return false
-	}
-
-	if cgroup.IsUnified(cgroup.Root) {
-		return true
 	}
 
 	_, err = os.Stat(cgroup.Root + "/memory/memory.memsw.limit_in_bytes")
