@@ -48,13 +48,6 @@ func (n *Network) Run(ctx context.Context) error {
 	wg.Go(func() { n.mesh.mtuProber.Run(ctx) })
 	wg.Go(func() { n.mesh.socket.receive(ctx, n.mesh.handleProbe) })
 	wg.Go(func() { n.watchFirewall(ctx) })
-	wg.Go(func() {
-		for ctx.Err() == nil {
-			n.log.Debug("watch of sysctls ended", "error", n.watchSysctls(ctx))
-
-			_ = wait.Sleep(ctx, retryDelay) // the loop checks ctx
-		}
-	})
 
 	for ctx.Err() == nil {
 		err := n.watchLinks(ctx)
@@ -70,40 +63,6 @@ func (n *Network) Run(ctx context.Context) error {
 	}
 
 	return ctx.Err()
-}
-
-// watchSysctls requests an Assert whenever forwarding or a reverse path filter changes, until ctx or the subscription
-// ends. The images of some clouds turn forwarding off with each "sysctl --system".
-func (n *Network) watchSysctls(ctx context.Context) error {
-	socket, err := nl.SubscribeAt(n.ns, netns.None(), unix.NETLINK_ROUTE,
-		unix.RTNLGRP_IPV4_NETCONF, unix.RTNLGRP_IPV6_NETCONF)
-	if err != nil {
-		return err
-	}
-	defer socket.Close()
-
-	stop := context.AfterFunc(ctx, socket.Close)
-	defer stop()
-
-	// A change has a header and two attributes: the link and the setting. The message about a new link has all
-	// settings, and must not cost each new pod an Assert of the mesh.
-	isChange := func(m syscall.NetlinkMessage) bool {
-		const size = 4 + 2*8
-		return m.Header.Type == unix.RTM_NEWNETCONF && len(m.Data) == size
-	}
-
-	n.requestAssert() // for the changes before the subscription
-
-	for {
-		messages, _, err := socket.Receive()
-		if err != nil {
-			return err
-		}
-
-		if slices.ContainsFunc(messages, isChange) {
-			n.requestAssert()
-		}
-	}
 }
 
 // watchFirewall requests an Assert whenever another program has changed our nftables table, until ctx ends.
@@ -142,19 +101,21 @@ func (n *Network) checkFirewall() (isIntact bool) {
 	return isIntact
 }
 
-// subscription has the changes of links, addresses and routes.
+// subscription has the changes of links, addresses, routes and sysctls.
 type subscription struct {
-	links  chan netlink.LinkUpdate
-	addrs  chan netlink.AddrUpdate
-	routes chan netlink.RouteUpdate
+	links   chan netlink.LinkUpdate
+	addrs   chan netlink.AddrUpdate
+	routes  chan netlink.RouteUpdate
+	sysctls wait.Signal // forwarding, or a reverse path filter
 }
 
 // subscribe receives changes until done is closed.
 func (n *Network) subscribe(done <-chan struct{}) (*subscription, error) {
 	s := &subscription{
-		links:  make(chan netlink.LinkUpdate, 64),
-		addrs:  make(chan netlink.AddrUpdate, 64),
-		routes: make(chan netlink.RouteUpdate, 64),
+		links:   make(chan netlink.LinkUpdate, 64),
+		addrs:   make(chan netlink.AddrUpdate, 64),
+		routes:  make(chan netlink.RouteUpdate, 64),
+		sysctls: wait.NewSignal(),
 	}
 
 	err := netlink.LinkSubscribeWithOptions(s.links, done, netlink.LinkSubscribeOptions{Namespace: &n.ns})
@@ -172,7 +133,31 @@ func (n *Network) subscribe(done <-chan struct{}) (*subscription, error) {
 		return nil, fmt.Errorf("subscribe to routes: %w", err)
 	}
 
+	// The images of some clouds turn forwarding off with each "sysctl --system".
+	socket, err := nl.SubscribeAt(n.ns, netns.None(), unix.NETLINK_ROUTE,
+		unix.RTNLGRP_IPV4_NETCONF, unix.RTNLGRP_IPV6_NETCONF)
+	if err != nil {
+		return nil, fmt.Errorf("subscribe to sysctls: %w", err)
+	}
+
+	go func() { <-done; socket.Close() }()
+	go func() {
+		defer close(s.sysctls)
+
+		for messages, _, err := socket.Receive(); err == nil; messages, _, err = socket.Receive() {
+			if slices.ContainsFunc(messages, isSysctlChange) {
+				s.sysctls.Notify()
+			}
+		}
+	}()
+
 	return s, nil
+}
+
+// isSysctlChange reports whether a message has only a header, a link and one setting. The message about a new link has
+// all settings, and must not cost each new pod an Assert of the mesh.
+func isSysctlChange(m syscall.NetlinkMessage) bool {
+	return m.Header.Type == unix.RTM_NEWNETCONF && len(m.Data) == 4+8+8
 }
 
 // watchLinks restores the network at once and after each change, until ctx or the subscription ends.
@@ -213,6 +198,7 @@ func (n *Network) watchLinks(ctx context.Context) error {
 		case event, isOpen := <-changes.routes:
 			isSubscribed = isOpen
 			isLocalEvent = event.Protocol == protocol || event.Family == unix.AF_INET6 // our own, or IPv6
+		case _, isSubscribed = <-changes.sysctls:
 		case <-ticker.C:
 			delay = 0
 		case <-n.wake:

@@ -432,7 +432,7 @@ func TestLinksOfPodsHaveTheirOwnMACAddresses(t *testing.T) {
 	requireReached(t, old, oldSandbox.IP, sandbox.IP, "80")
 }
 
-// Only the watch runs, so the periodic Assert cannot hide a missing event.
+// Only the subscription runs, so the periodic Assert cannot hide a missing event.
 func TestChangedSysctlsAreRestored(t *testing.T) {
 	t.Parallel()
 
@@ -440,28 +440,21 @@ func TestChangedSysctlsAreRestored(t *testing.T) {
 	n := all[0]
 	n.stop()
 
-	select {
-	case <-n.wake:
-	default:
-	}
-
-	var watch sync.WaitGroup
-	t.Cleanup(watch.Wait)
-	watch.Go(func() { _ = n.watchSysctls(t.Context()) })
-
-	awaitRequest := func(cause string) {
-		select {
-		case <-n.wake:
-		case <-time.After(testkit.Timeout):
-			t.Fatalf("no Assert was requested for %s", cause)
-		}
-	}
-	awaitRequest("the subscription")
+	changes, err := n.subscribe(t.Context().Done())
+	must(t, err)
 
 	// The setting of one link has a single event, which cannot stand in for a later one.
 	for _, family := range []string{"ipv4", "ipv6"} {
 		n.Shell(t, "echo 0 >/proc/sys/net/%s/conf/lo/forwarding", family)
-		awaitRequest(family)
+
+		select {
+		case _, isOpen := <-changes.sysctls:
+			if !isOpen {
+				t.Fatal("the subscription has ended")
+			}
+		case <-time.After(testkit.Timeout):
+			t.Fatalf("got no event for the forwarding of %s", family)
+		}
 	}
 
 	n.Shell(t, "cd /proc/sys/net; echo 0 >ipv4/ip_forward; echo 0 >ipv6/conf/all/forwarding")

@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/containerd/containerd/v2/contrib/apparmor"
 	"github.com/containerd/containerd/v2/core/containers"
@@ -30,37 +29,24 @@ type appArmor struct {
 }
 
 func newAppArmor(log hclog.Logger) *appArmor {
-	var replaced sync.Once
-
-	load := func(name string) error {
-		// The kernel may have the rules of an earlier build. They are better than none, so a failure is only logged.
-		replaced.Do(func() {
-			if err := replaceAppArmorProfile(name); err != nil {
-				log.Warn("AppArmor profile not updated", "profile", name, "error", err)
-			}
-		})
-
-		return apparmor.LoadDefaultProfile(name)
+	a := &appArmor{enabled: isAppArmorEnabled("/sys"), load: apparmor.LoadDefaultProfile}
+	if !a.enabled {
+		return a
 	}
 
-	return &appArmor{enabled: isAppArmorEnabled("/sys"), load: load}
-}
-
-// replaceAppArmorProfile loads the rules of this build. They also apply to running containers.
-func replaceAppArmorProfile(name string) error {
-	rules, err := apparmor.DumpDefaultProfile(name)
-	if err != nil {
-		return err
+	// The kernel may have the rules of an earlier build. The new ones also apply to running containers.
+	rules, err := apparmor.DumpDefaultProfile(appArmorProfile)
+	if err == nil {
+		parser := exec.Command("apparmor_parser", "--replace", "--skip-cache")
+		parser.Stdin = strings.NewReader(rules)
+		err = parser.Run()
 	}
 
-	parser := exec.Command("apparmor_parser", "--replace", "--skip-cache")
-	parser.Stdin = strings.NewReader(rules)
-
-	if output, err := parser.CombinedOutput(); err != nil {
-		return fmt.Errorf("%w: %s", err, output)
+	if err != nil { // earlier rules are better than none
+		log.Warn("AppArmor profile not updated", "profile", appArmorProfile, "error", err)
 	}
 
-	return nil
+	return a
 }
 
 // problem returns why the profile cannot be applied, or nil.
