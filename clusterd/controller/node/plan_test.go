@@ -52,6 +52,7 @@ func (g givenNode) build() *api.Node {
 	n.Status.Address = "10.0.0." + g.Name[1:]
 	n.Status.Gossip = n.Status.Address + ":7947"
 	n.Effective.Subnet = "10.244." + g.Name[1:] + ".0/24"
+
 	if g.Off > 0 {
 		n.Status.Off = api.NodeOff{Since: plantest.Ago(g.Off)}
 	}
