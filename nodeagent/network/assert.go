@@ -12,9 +12,12 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -35,8 +38,8 @@ const (
 	maxCheckPause  = time.Second // between two checks of the firewall
 )
 
-// Run restores the network whenever a link, an address, a route or the firewall changes. It
-// also probes the paths to other nodes. It returns when ctx ends.
+// Run restores the network whenever a link, an address, a route, a sysctl or the firewall changes.
+// It also probes the paths to other nodes. It returns when ctx ends.
 func (n *Network) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -98,19 +101,21 @@ func (n *Network) checkFirewall() (isIntact bool) {
 	return isIntact
 }
 
-// subscription has the changes of links, addresses and routes.
+// subscription has the changes of links, addresses, routes and sysctls.
 type subscription struct {
-	links  chan netlink.LinkUpdate
-	addrs  chan netlink.AddrUpdate
-	routes chan netlink.RouteUpdate
+	links   chan netlink.LinkUpdate
+	addrs   chan netlink.AddrUpdate
+	routes  chan netlink.RouteUpdate
+	sysctls wait.Signal // forwarding, or a reverse path filter
 }
 
 // subscribe receives changes until done is closed.
 func (n *Network) subscribe(done <-chan struct{}) (*subscription, error) {
 	s := &subscription{
-		links:  make(chan netlink.LinkUpdate, 64),
-		addrs:  make(chan netlink.AddrUpdate, 64),
-		routes: make(chan netlink.RouteUpdate, 64),
+		links:   make(chan netlink.LinkUpdate, 64),
+		addrs:   make(chan netlink.AddrUpdate, 64),
+		routes:  make(chan netlink.RouteUpdate, 64),
+		sysctls: wait.NewSignal(),
 	}
 
 	err := netlink.LinkSubscribeWithOptions(s.links, done, netlink.LinkSubscribeOptions{Namespace: &n.ns})
@@ -128,7 +133,31 @@ func (n *Network) subscribe(done <-chan struct{}) (*subscription, error) {
 		return nil, fmt.Errorf("subscribe to routes: %w", err)
 	}
 
+	// The images of some clouds turn forwarding off with each "sysctl --system".
+	socket, err := nl.SubscribeAt(n.ns, netns.None(), unix.NETLINK_ROUTE,
+		unix.RTNLGRP_IPV4_NETCONF, unix.RTNLGRP_IPV6_NETCONF)
+	if err != nil {
+		return nil, fmt.Errorf("subscribe to sysctls: %w", err)
+	}
+
+	go func() { <-done; socket.Close() }()
+	go func() {
+		defer close(s.sysctls)
+
+		for messages, _, err := socket.Receive(); err == nil; messages, _, err = socket.Receive() {
+			if slices.ContainsFunc(messages, isSysctlChange) {
+				s.sysctls.Notify()
+			}
+		}
+	}()
+
 	return s, nil
+}
+
+// isSysctlChange reports whether a message has only a header, a link and one setting. The message about a new link has
+// all settings, and must not cost each new pod an Assert of the mesh.
+func isSysctlChange(m syscall.NetlinkMessage) bool {
+	return m.Header.Type == unix.RTM_NEWNETCONF && len(m.Data) == 4+8+8
 }
 
 // watchLinks restores the network at once and after each change, until ctx or the subscription ends.
@@ -169,6 +198,7 @@ func (n *Network) watchLinks(ctx context.Context) error {
 		case event, isOpen := <-changes.routes:
 			isSubscribed = isOpen
 			isLocalEvent = event.Protocol == protocol || event.Family == unix.AF_INET6 // our own, or IPv6
+		case _, isSubscribed = <-changes.sysctls:
 		case <-ticker.C:
 			delay = 0
 		case <-n.wake:
@@ -420,6 +450,11 @@ func (n *Network) assertRoutes(want []route) error {
 			}
 
 			continue
+		}
+
+		// The sysctl disable_ipv6 has removed IPv6 from the link. The retry configures it again.
+		if errors.Is(err, unix.EACCES) {
+			clear(n.podIPv6)
 		}
 
 		delete(n.warned, r.dst)

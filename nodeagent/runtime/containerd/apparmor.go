@@ -6,12 +6,14 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 
 	"github.com/containerd/containerd/v2/contrib/apparmor"
 	"github.com/containerd/containerd/v2/core/containers"
 	"github.com/containerd/containerd/v2/pkg/oci"
+	"github.com/hashicorp/go-hclog"
 
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/runtime"
 )
@@ -26,8 +28,25 @@ type appArmor struct {
 	load    func(name string) error // does nothing if the profile is already loaded
 }
 
-func newAppArmor() *appArmor {
-	return &appArmor{enabled: isAppArmorEnabled("/sys"), load: apparmor.LoadDefaultProfile}
+func newAppArmor(log hclog.Logger) *appArmor {
+	a := &appArmor{enabled: isAppArmorEnabled("/sys"), load: apparmor.LoadDefaultProfile}
+	if !a.enabled {
+		return a
+	}
+
+	// The kernel may have the rules of an earlier build. The new ones also apply to running containers.
+	rules, err := apparmor.DumpDefaultProfile(appArmorProfile)
+	if err == nil {
+		parser := exec.Command("apparmor_parser", "--replace", "--skip-cache")
+		parser.Stdin = strings.NewReader(rules)
+		err = parser.Run()
+	}
+
+	if err != nil { // earlier rules are better than none
+		log.Warn("AppArmor profile not updated", "profile", appArmorProfile, "error", err)
+	}
+
+	return a
 }
 
 // problem returns why the profile cannot be applied, or nil.
