@@ -534,3 +534,98 @@ func TestDynamicProgramIsRefused(t *testing.T) {
 		t.Errorf("got %v: %s, want a refusal", err, out)
 	}
 }
+
+// TestAptKeepsTheVersion checks that the real apt changes the version only if it is given one, or a file.
+func TestAptKeepsTheVersion(t *testing.T) {
+	testkit.Require(t, testkit.Program("apt-get"))
+
+	m := newMachine(t)
+
+	shell := func(script string) string {
+		t.Helper()
+
+		cmd := exec.Command("sh", "-ec", script)
+		cmd.Dir = m.root
+		cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(m.root, "apt.conf"))
+
+		out, err := cmd.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", script, err, out)
+		}
+
+		return string(out)
+	}
+
+	debs := slices.Concat(m.build("1.0.0-rc1"), m.build("1.1.0"))
+
+	// Default-Release raises the priority of a suite to 990, and ours is called stable, too.
+	shell(`mkdir -p repository etc/apt/apt.conf.d etc/apt/preferences.d var/lib/apt var/log/apt var/cache/apt/archives
+cat >apt.conf <<END
+Dir "$PWD/";
+Dir::State::status "$PWD/var/lib/dpkg/status";
+DPkg::Options { "--root=$PWD"; "--force-script-chrootless"; "--log=/dev/null"; };
+APT { Sandbox::User root; Default-Release stable; Get { Assume-Yes true; Allow-Downgrades true; }; };
+END
+printf 'Package: %s\nStatus: install ok installed\nVersion: 1\nArchitecture: all\n\n' systemd e2fsprogs >var/lib/dpkg/status
+echo "deb [trusted=yes] copy:$PWD/repository ./" >etc/apt/sources.list
+cd repository
+cp ` + strings.Join(debs, " ") + ` .
+for deb in *.deb; do
+	dpkg-deb --field $deb
+	printf 'Filename: %s\nSize: %s\nSHA256: %.64s\n\n' $deb $(stat -c %s $deb) "$(sha256sum $deb)"
+done >Packages
+printf 'Suite: stable\nDate: %s\nSHA256:\n %.64s %s Packages\n' "$(date -Ru)" "$(sha256sum Packages)" \
+	$(stat -c %s Packages) >Release
+apt-get update`)
+
+	for _, step := range []struct{ command, want string }{
+		{"apt-get install clusterd nodeagent", "1.1.0"},
+		{"apt-get install clusterd=1.0.0~rc1 nodeagent=1.0.0~rc1", "1.0.0~rc1"},
+		{"apt-get upgrade; apt-get dist-upgrade; apt-get install clusterd nodeagent", "1.0.0~rc1"},
+		{"apt-get install ./repository/*_1.1.0_all.deb", "1.1.0"},
+		{"apt-get install ./repository/*_1.0.0~rc1_all.deb; apt-get dist-upgrade", "1.0.0~rc1"},
+		{"apt-get install clusterd=1.1.0 nodeagent=1.1.0", "1.1.0"},
+	} {
+		out := shell(step.command)
+
+		got := shell("dpkg-query --admindir=var/lib/dpkg --show clusterd nodeagent 2>/dev/null")
+		if want := "clusterd\t" + step.want + "\nnodeagent\t" + step.want + "\n"; got != want {
+			t.Fatalf("%s: got %q, want %q\n%s", step.command, got, want, out)
+		}
+	}
+
+	// A pin that outlives its version would hold a later installation, or undo a downgrade to a build without a pin.
+	if got := shell("apt-get remove clusterd nodeagent >/dev/null 2>&1; find etc/apt -name '*.pref'"); got != "" {
+		t.Errorf("a removal leaves %s", got)
+	}
+}
+
+// TestDaemonsWaitForTheirDisk checks that no daemon starts on the empty directory below a disk with nofail.
+func TestDaemonsWaitForTheirDisk(t *testing.T) {
+	testkit.Require(t, testkit.Program("systemd-analyze"))
+
+	dir := t.TempDir()
+
+	for name, text := range map[string]string{
+		"var-lib-clusterd.mount": "[Mount]\nWhat=/dev/vdb\nWhere=/var/lib/clusterd\nOptions=nofail\n",
+		"clusterd.service":       readFile(t, "systemd/clusterd.service"),
+		"nodeagent.service":      readFile(t, "systemd/nodeagent.service"),
+	} {
+		text = program.ReplaceAllString(text, "/bin/true")
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for _, unit := range []string{"clusterd.service", "nodeagent.service"} {
+		dump := exec.Command("systemd-analyze", "verify", "--man=no", filepath.Join(dir, unit))
+		dump.Env = append(os.Environ(), "SYSTEMD_LOG_LEVEL=debug")
+
+		out, err := dump.CombinedOutput()
+		for _, want := range []string{"Requires: var-lib-clusterd.mount", "After: var-lib-clusterd.mount"} {
+			if err != nil || !strings.Contains(string(out), want) {
+				t.Errorf("%s: got no %q (error: %v)", unit, want, err)
+			}
+		}
+	}
+}

@@ -6,13 +6,16 @@
 //     without quotes, spaces, line breaks and dollar signs, so it needs no escapes.
 //   - A join token is in no command line and no output.
 //   - The script can be repeated after an interruption at any point.
+//   - A script that starts a node changes nothing on a machine whose node has joined.
 package provision
 
 import (
 	_ "embed"
 	"encoding/base64"
 	"fmt"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"text/template"
 
@@ -106,6 +109,9 @@ func (s Script) Render() (string, error) {
 		"envFile":      func(daemon maintenance.Daemon) string { return nameFile(daemon) + ".env" },
 	}).Parse(scriptTemplate))
 
+	nodeKey, _, _ := pki.FilePaths(NodeDataDir + "/" + NodeIdentityDir)
+	isNode := func(service Service) bool { return service.Daemon == maintenance.Node }
+
 	var text strings.Builder
 
 	err := parsed.Execute(&text, map[string]any{
@@ -113,6 +119,9 @@ func (s Script) Render() (string, error) {
 		"Packages":        s.Packages,
 		"Version":         s.Version,
 		"Services":        s.Services,
+		"StartsNode":      slices.ContainsFunc(s.Services, isNode),
+		"NodeDataDir":     NodeDataDir,
+		"NodeKey":         filepath.ToSlash(nodeKey), // the script may be rendered on Windows
 		"SourceList":      SourceList,
 		"LocalRepository": LocalRepository,
 		"LocalURI":        LocalURI,

@@ -28,6 +28,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/maintenance/debversion"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/disktest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/guidetest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/installed"
@@ -284,6 +285,9 @@ func runOn(t *testing.T, m *machine, script string) string {
 const listState = `find /etc /var/lib/dpkg/status /var/lib/clusterd/packages -type f -printf '%p %i %T@\n' || true
 ls /var/lib/clusterd || true
 `
+
+// listVersions is a script that prints the installed versions of our packages.
+const listVersions = "dpkg-query --show | grep -E '^(clusterd|nodeagent)'\n"
 
 // listProcesses is a script whose output changes when a daemon restarts.
 const listProcesses = "systemctl show --property InvocationID clusterd nodeagent"
@@ -568,7 +572,12 @@ func (l *lab) testUpgrade(t *testing.T) {
 	began := time.Now()
 
 	checkUnchanged(t, l.m1, listProcesses, func() { l.must(t, "clusterd install "+first+" "+second, upgrade) })
-	runOn(t, l.m2, "apt-get update; apt-get --simulate upgrade | grep 'Inst nodeagent'") // apt takes it for newer
+
+	// apt takes the copied build for newer, so it lists it first. It still leaves the upgrade to clusterd upgrade.
+	for _, m := range []*machine{l.m1, l.m2} {
+		checkUnchanged(t, m, listVersions+listProcesses, func() { runOn(t, m, upgradeSystem) })
+		runOn(t, m, "apt-cache madison nodeagent | sed -n 1p | grep -F "+debversion.Convert(secondBuild))
+	}
 
 	l.must(t, upgrade+" --yes", "Upgrade complete: 3 at "+secondBuild)
 	t.Logf("both machines are upgraded after %s", time.Since(began).Round(time.Second))

@@ -83,6 +83,10 @@ func (s *suite) testLateAddress() error {
 	return nil
 }
 
+// upgradeSystem is a script that installs the updates of a machine.
+const upgradeSystem = "set -e; export DEBIAN_FRONTEND=noninteractive; " +
+	"apt-get -qq update; apt-get -qq -y upgrade; apt-get -qq -y dist-upgrade"
+
 // testUpgrade installs newer packages while the CPUs are busy.
 func (s *suite) testUpgrade() error {
 	if err := s.publish("1.0.1", s.machine.programs()); err != nil {
@@ -92,11 +96,14 @@ func (s *suite) testUpgrade() error {
 	s.checkNow("the repository keeps the earlier version",
 		s.prints("apt-get update -qq && apt-cache madison nodeagent", firstVersion, "1.0.1")())
 
+	s.checkNow("apt-get upgrade and dist-upgrade keep the version",
+		s.prints(upgradeSystem+"; dpkg-query -W clusterd nodeagent", "clusterd\t"+firstVersion, "nodeagent\t"+firstVersion)())
+
 	return s.keepsContainers("an upgrade under load", func() error {
 		_, err := s.run(`
 for _ in $(seq $(nproc)); do (while :; do :; done) & done
 trap 'kill $(jobs -p)' EXIT
-DEBIAN_FRONTEND=noninteractive apt-get install -qq -y clusterd nodeagent
+DEBIAN_FRONTEND=noninteractive apt-get install -qq -y clusterd=1.0.1 nodeagent=1.0.1
 sleep 10`) // so that the agent starts under load, too
 		if err != nil {
 			return err

@@ -49,9 +49,24 @@ func (l *lab) testPoolJoin(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// As in the images of some clouds, apt leaves out recommended packages. The data disk is not mounted yet.
+	runOn(t, l.m2, `echo 'APT::Install-Recommends "false";' >/etc/apt/apt.conf.d/00InstallRecommends
+mkdir /srv/data
+echo '/srv/data /var/lib/clusterd none bind,nofail' >>/etc/fstab
+systemctl daemon-reload`)
+
 	runOn(t, l.m2, string(script))
 	l.await(t, "clusterd get nodes | grep ^spot- | grep -w ready")
 	l.must(t, "terraform plan -no-color", "No changes")
+	runOn(t, l.m2, "restic version; test -s /srv/data/agent/cluster.json")
+
+	// Google Cloud runs the script at each boot.
+	runOn(t, l.m2, "echo '# a line of the owner' >>/etc/clusterd/nodeagent.hcl")
+	checkUnchanged(t, l.m2, listState+listProcesses, func() {
+		if out := runOn(t, l.m2, string(script)); !strings.Contains(out, "already joined") {
+			t.Errorf("the second run prints %q, want that the machine has already joined", out)
+		}
+	})
 }
 
 // serveRepository serves the packages of the last build at labSite, until the test ends.

@@ -5,6 +5,7 @@ description: |
   The control plane with an embedded store, and the CLI. Configure it in
   /etc/clusterd/server.hcl, then: systemctl enable --now clusterd
 depends: [systemd]
+# clusterd upgrade sees only our repository, so a new dependency would stop it on each machine that lacks one.
 recommends: [ca-certificates, restic]
 
 contents:
@@ -26,10 +27,15 @@ contents:
     dst: /etc/clusterd/server.env
     type: config
     file_info: { mode: 0600 }
+  # Not of the type config: dpkg would keep an edited or obsolete pin, which names another version. See decision 99.
+  - src: ${GENERATED}/clusterd.pref
+    dst: /etc/apt/preferences.d/clusterd.pref
+    expand: true
+    file_info: { mode: 0644 }
   - src: ../LICENSE
     dst: /usr/share/doc/clusterd/copyright
     file_info: { mode: 0644 }
-  - src: ${NOTICES}/clusterd.txt
+  - src: ${GENERATED}/clusterd.txt
     dst: /usr/share/doc/clusterd/notices/clusterd.txt
     expand: true
     file_info: { mode: 0644 }

@@ -5,6 +5,7 @@ description: |
   The node agent with embedded containerd, its shim and runc. Configure it in
   /etc/clusterd/nodeagent.hcl, then: systemctl enable --now nodeagent
 depends: [systemd, e2fsprogs]
+# clusterd upgrade sees only our repository, so a new dependency would stop it on each machine that lacks one.
 recommends: [ca-certificates, apparmor, restic (>= 0.14)]
 
 contents:
@@ -33,13 +34,18 @@ contents:
     dst: /etc/clusterd/nodeagent.env
     type: config
     file_info: { mode: 0600 }
+  # Not of the type config: dpkg would keep an edited or obsolete pin, which names another version. See decision 99.
+  - src: ${GENERATED}/nodeagent.pref
+    dst: /etc/apt/preferences.d/nodeagent.pref
+    expand: true
+    file_info: { mode: 0644 }
   - src: ../LICENSE
     dst: /usr/share/doc/nodeagent/copyright
     file_info: { mode: 0644 }
   - src: runc/copyright
     dst: /usr/share/doc/nodeagent/copyright.runc
     file_info: { mode: 0644 }
-  - src: ${NOTICES}/{nodeagent,clusterd-*}.txt
+  - src: ${GENERATED}/{nodeagent,clusterd-*}.txt
     dst: /usr/share/doc/nodeagent/notices/
     expand: true
     file_info: { mode: 0644 }
