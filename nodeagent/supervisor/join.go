@@ -76,8 +76,8 @@ func (s *Supervisor) joinWithToken(ctx context.Context, token pki.JoinToken) (me
 
 	server := s.cfg.Join.Server
 
-	s.cfg.Address, err = chooseAddress(s.cfg.Address, servers)
-	if err != nil {
+	// requestJoin would retry for ever with an address that is invalid.
+	if _, err := chooseAddress(s.cfg.Address, servers); err != nil {
 		return member, err
 	}
 
@@ -182,18 +182,12 @@ func (s *Supervisor) resumeMembership(identity *pki.Identity) (membership.Member
 // has lost its power and its identity.
 const nameConflictPeriod = 10 * time.Second
 
-// requestJoin asks the server to join, and retries until the server answers.
+// requestJoin asks the server to join, and retries until the server answers. It sets the node's address.
 func (s *Supervisor) requestJoin(ctx context.Context, token pki.JoinToken) (result *pki.JoinResult, err error) {
-	machine, err := membership.IdentifyMachine(s.cfg.RunDir, s.cfg.Address)
-	if err != nil {
-		return nil, err
-	}
+	servers := s.cfg.Join.listServers()
 
 	request := pki.JoinRequest{
 		Name:    s.cfg.Name,
-		Address: machine.Address,
-		Boot:    machine.Boot,
-		MAC:     machine.MAC,
 		Labels:  s.cfg.Join.Labels,
 		Program: daemon.UserAgent("nodeagent"),
 	}
@@ -205,15 +199,33 @@ func (s *Supervisor) requestJoin(ctx context.Context, token pki.JoinToken) (resu
 	}
 
 	err = retryJoin(ctx, s.log, func(ctx context.Context) error {
-		_, err := pki.TryServers(ctx, s.cfg.Join.listServers(), func(address string) (err error) {
-			result, err = pki.Join(ctx, address, token, request)
+		_, err := pki.TryServers(ctx, servers, func(server string) error {
+			// Choose for each request: a cloud may attach the private network after the machine has started.
+			address, err := chooseAddress(s.cfg.Address, servers)
+			if err != nil {
+				return err
+			}
+
+			machine, err := membership.IdentifyMachine(s.cfg.RunDir, address)
+			if err != nil {
+				return err
+			}
+
+			request.Address, request.Boot, request.MAC = machine.Address, machine.Boot, machine.MAC
+			result, err = pki.Join(ctx, server, token, request)
+
 			return err
 		})
 
 		return err
 	})
+	if err != nil {
+		return nil, err
+	}
 
-	return result, err
+	s.cfg.Address = request.Address
+
+	return result, nil
 }
 
 // joinTimeout limits one attempt to join.

@@ -7,9 +7,12 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -310,5 +313,72 @@ func TestJoinSettingsErrors(t *testing.T) {
 				t.Errorf("error = %v, want %q in it", err, want)
 			}
 		})
+	}
+}
+
+// A cloud may attach the private network after the agent has started. The node joins with the address that it has then.
+func TestJoinUsesTheLatestRoute(t *testing.T) {
+	testkit.Require(t, testkit.Root, testkit.Program("ip"))
+
+	const server, public, private = "192.0.2.200", "198.51.100.7", "192.0.2.7"
+
+	shell := func(script string) {
+		if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
+			t.Errorf("%s: %v: %s", script, err, out)
+		}
+	}
+
+	const routeFrom = "ip route replace local " + server + " dev lo table local src "
+
+	for _, address := range []string{server, public, private} {
+		shell("ip address add " + address + " dev lo")
+		defer shell("ip address delete " + address + "/32 dev lo")
+	}
+
+	shell(routeFrom + public)
+
+	ca, err := pki.NewCA("test")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	id, err := ca.NewIdentity(pki.ID{Role: pki.Server, Name: "s1"}, server)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var got []string
+
+	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var request pki.JoinRequest
+		if err := json.NewDecoder(r.Body).Decode(&request); err != nil {
+			t.Error(err)
+		}
+
+		got = append(got, request.Address)
+		if len(got) > 1 {
+			w.WriteHeader(http.StatusUnauthorized) // ends the retries
+			return
+		}
+
+		shell(routeFrom + private)
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}))
+	srv.Listener.Close()
+
+	if srv.Listener, err = net.Listen("tcp", server+":0"); err != nil {
+		t.Fatal(err)
+	}
+
+	srv.TLS = id.ServerTLS()
+	srv.StartTLS()
+
+	s := newTestSupervisor(t, JoinConfig{Server: srv.Listener.Addr().String()})
+	_, err = s.joinWithToken(t.Context(), pki.NewJoinToken(ca.Pin()))
+
+	srv.Close()
+
+	if want := []string{public, private}; !slices.Equal(got, want) {
+		t.Errorf("got joins with the addresses %v (error: %v), want %v", got, err, want)
 	}
 }
