@@ -16,6 +16,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/keys"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/scratch"
 )
 
 // Snapshot is the metadata of a snapshot.
@@ -38,7 +39,7 @@ type State struct {
 
 // ReadSnapshot returns the state in a snapshot.
 func ReadSnapshot(path string) (state State, err error) {
-	dir, err := os.MkdirTemp("", "clusterd-snapshot-")
+	dir, err := scratch.Create(os.MkdirTemp, "clusterd-snapshot-")
 	if err != nil {
 		return state, err
 	}

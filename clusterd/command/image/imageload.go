@@ -22,6 +22,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/scratch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/imagearchive"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
@@ -92,7 +93,7 @@ func (f archiveFile) Close() error {
 
 // createArchive returns a temporary file with the output of write.
 func createArchive(write func(io.Writer) error) (archiveFile, error) {
-	f, err := os.CreateTemp("", "clusterd-image")
+	f, err := scratch.Create(os.CreateTemp, "clusterd-image")
 	if err != nil {
 		return archiveFile{}, err
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/provision"
 	"github.com/clusterd/terraform-provider-clusterd/internal/disk/atomicfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/disk/scratch"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
 
@@ -336,7 +337,7 @@ logins, roles and nodes do not get back the access that the comparison shows the
 			cfg.Snapshot = args[0]
 
 			if repository.from != "" {
-				dir, err := os.MkdirTemp("", "clusterd-snapshot-")
+				dir, err := scratch.Create(os.MkdirTemp, "clusterd-snapshot-")
 				if err != nil {
 					return err
 				}
