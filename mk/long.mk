@@ -223,6 +223,10 @@ $(RELEASE_TARGETS): vm-$(ARCH) $(CYCLONEDX) $(if $(filter $(NATIVE),$(ARCH)),$(A
 	@packaging/runc/build .cache/vm/linux_$(ARCH) $(ARCH)
 	@go run $(ASROOT) ./internal/test/vmtest -arch $(ARCH) -part $(@:test-vm-%=%) -tofu '$(ANY_TOFU)' -run '$(value STEPS)'
 
+.PHONY: test-install-here
+test-install-here: packages ## Install a cluster on this machine for good, and apply the first app; only for a disposable one (CI=true)
+	.ci/install-here
+
 ##@ Benchmarks
 
 .PHONY: bench

@@ -61,7 +61,7 @@ func TestChooseGo(t *testing.T) {
 func TestWorkflowsUseTheNewestPatch(t *testing.T) {
 	minor := regexp.MustCompile(`(?m)^go (1\.\d+)`).FindStringSubmatch(readFile(t, "../go.mod"))[1]
 
-	for _, name := range []string{"make.yml", "release.yml"} {
+	for _, name := range []string{"make.yml", "nightly.yml", "release.yml"} {
 		for _, want := range []string{`go-version: "` + minor + `"`, "check-latest: true"} {
 			if !strings.Contains(readFile(t, "../.github/workflows/"+name), want) {
 				t.Errorf("%s lacks %s", name, want)

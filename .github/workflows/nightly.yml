@@ -18,3 +18,21 @@ jobs:
     uses: ./.github/workflows/make.yml
     with:
       targets: ${{ matrix.targets }}
+
+  # The other jobs run in a container with Debian. This one uses the runner's own Ubuntu, kernel and systemd.
+  ubuntu:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # for the version
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          check-latest: true
+      - uses: hashicorp/setup-terraform@v3
+        with:
+          terraform_wrapper: false
+      - run: make test-install-here

@@ -63,7 +63,7 @@ func TestWorkflowsOnlyCallMake(t *testing.T) {
 		}
 	}
 
-	const wanted = "ci test-provider soak chaos gameday fuzz test-vm vulncheck release-draft"
+	const wanted = "ci test-provider soak chaos gameday fuzz test-vm test-install-here vulncheck release-draft"
 
 	for target := range strings.FieldsSeq(wanted) {
 		if !called[target] {
