@@ -96,8 +96,14 @@ func (s *suite) testUpgrade() error {
 	s.checkNow("the repository keeps the earlier version",
 		s.prints("apt-get update -qq && apt-cache madison nodeagent", firstVersion, "1.0.1")())
 
-	s.checkNow("apt-get upgrade and dist-upgrade keep the version",
-		s.prints(upgradeSystem+"; dpkg-query -W clusterd nodeagent", "clusterd\t"+firstVersion, "nodeagent\t"+firstVersion)())
+	s.checkNow(
+		"apt-get upgrade and dist-upgrade keep the version",
+		s.prints(
+			upgradeSystem+"; dpkg-query -W clusterd nodeagent",
+			"clusterd\t"+firstVersion,
+			"nodeagent\t"+firstVersion,
+		)(),
+	)
 
 	return s.keepsContainers("an upgrade under load", func() error {
 		_, err := s.run(`
