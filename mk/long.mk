@@ -8,7 +8,7 @@ SOAK_PARTS  := servers nodes network domains releases workloads storage commits 
 SOAK_PARTS  += postgres-cuts postgres-pauses postgres-fence postgres-moves programs restic containerd containerd-trixie
 CHAOS_PARTS := controllers machines volumes plans waves rollouts
 VM_PARTS    := install mixed commits own-code nights pods storage restarts cri docker upgrades removal
-BENCH_PARTS := core edge storage databases overhead growth
+BENCH_PARTS := core edge edge-load storage databases overhead growth
 
 # The build tag adds the long tests. The variable makes others repeat their steps and judge their speed.
 LONG_TEST := CLUSTERD_TEST_LONG=yes go test -tags long -count 1 -timeout 0 $(ASROOT)
@@ -235,7 +235,7 @@ bench-storage bench-databases: .cache/conda/seaweedfs
 bench-core: deps build images ## API, scheduler, plans, pod starts and sleeping apps
 	go test -run '^$$' -bench . -benchtime 1s -timeout 10m ./clusterd/...
 	go test -run '^$$' -bench . -benchtime 3x -timeout 10m ./provider
-	go test -run '^$$' -bench . -skip 'BenchmarkProxy(CPU|Memory)|Overhead|PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
+	go test -run '^$$' -bench . -skip 'BenchmarkProxy(CPU|Memory)|BusyNeighbors|Overhead|PodStart/at-once=50' -benchtime 20x -timeout 10m $(ASROOT) ./nodeagent/...
 	go test -run '^$$' -bench 'PodStart/at-once=50' -benchtime 3x -timeout 10m $(ASROOT) ./nodeagent/runtime/containerd
 	go test -run '^$$' -bench Wake -benchtime 9x -timeout 10m $(ASROOT) ./internal/test/machinetest
 
@@ -244,6 +244,10 @@ bench-edge: PROXIES := $(CURDIR)/.cache/proxies/usr
 bench-edge: .cache/proxies .cache/conda/traefik ## The edge beside HAProxy, nginx, Traefik, Caddy and the floors of net/http, and its memory
 	go test -run '^$$' -bench Proxy -benchtime 5x -timeout 10m \
 		-exec "'$(CURDIR)/.ci/as-root' env 'PATH=$(PROXIES)/bin:$(PROXIES)/sbin:$(CURDIR)/.cache/conda/traefik/bin:$$PATH' 'LD_LIBRARY_PATH=$(PROXIES)/lib/$$(uname -m)-linux-gnu'" ./nodeagent/edge
+
+.PHONY: bench-edge-load
+bench-edge-load: ## A visitor of the edge beside two addresses with 150,000 streams each; needs two CPUs (4 min)
+	go test -run '^$$' -bench BusyNeighbors -benchtime 1x -timeout 10m $(ASROOT) ./nodeagent/edge/process
 
 # Tracking, a move and backups of 2 GiB of PostgreSQL under pgbench, beside cp. A copy for another namespace, beside
 # restic restore.

@@ -31,6 +31,7 @@ const (
 	// quicClientShare is small because one packet can open all streams of a connection. The edge pauses reads when it
 	// is short of memory, but cannot stop halfway through a packet. Browsers that are refused use TCP.
 	quicClientShare = 2
+	quicClientLimit = 32 // no percentage, but the connections of any protocol above which an address gets no QUIC
 
 	// Most clusters have few services with long requests.
 	longNamespaceShare = 90

@@ -127,6 +127,8 @@ type clientConn struct {
 	cancel  context.CancelFunc // ends the requests, also those that wait for their pod
 	aborted wait.Signal        // ends an upload that outlasts the connection
 
+	getQueue func() *clientQueue // of the visitor; its first call waits for the PROXY header
+
 	markUsed       func()      // stops counting it in Proxy.unused, the connections without a request so far
 	startLinger    func()      // runs linger in the background, once
 	isHTTP1        atomic.Bool // false until the first request
@@ -137,6 +139,7 @@ type clientConn struct {
 	encrypted      *tls.Conn            // nil for plain HTTP
 	tlsState       *tls.ConnectionState // set by the first Read
 	needsHandshake bool
+	reads          int64
 }
 
 // connectionKey is the key of the *limit.Connection in the context of a request.
@@ -149,6 +152,7 @@ func (p *Proxy) withTCPConnection(ctx context.Context, c net.Conn) context.Conte
 	client := c.(*clientConn)
 	ctx, client.cancel = context.WithCancel(ctx)
 	client.startLinger = sync.OnceFunc(func() { go client.linger(ctx) })
+	client.getQueue = sync.OnceValue(func() *clientQueue { return p.queue.join(ctx, limit.AddressOf(c.RemoteAddr())) })
 	p.clients.Add(&client.load)
 
 	withClient := context.WithValue(ctx, clientConnKey{}, client)
@@ -175,12 +179,14 @@ func (p *Proxy) serveTCPRequest(w http.ResponseWriter, r *http.Request) {
 	client.isHTTP1.Store(r.ProtoMajor == 1)
 	client.isHTTP2.Store(r.ProtoMajor == 2)
 	client.markUsed()
+	client.getQueue().take(1) // one read of HTTP/1.1 can have many requests
 
 	r.TLS = client.tlsState
 	p.serveHTTP(w, r)
 }
 
-// Read makes the TLS handshake when it is first called.
+// Read makes the TLS handshake when it is first called. It holds data back while the address waits in the fair queue,
+// so that the further requests of a busy address stay in the kernel's buffers.
 func (c *clientConn) Read(p []byte) (int, error) {
 	if c.needsHandshake {
 		c.needsHandshake = false // after a failure, TLS returns the same error for each read
@@ -190,13 +196,21 @@ func (c *clientConn) Read(p []byte) (int, error) {
 		}
 	}
 
-	return c.Conn.Read(p)
+	n, err := c.Conn.Read(p)
+	c.reads++
+
+	if n > 0 && c.reads > freeReads {
+		c.getQueue().take(1)
+	}
+
+	return n, err
 }
 
 func (c *clientConn) runHandshake() error {
 	_ = c.SetDeadline(time.Now().Add(c.proxy.headerTimeout))
 
-	if err := c.encrypted.Handshake(); err != nil {
+	ctx := context.WithValue(context.Background(), clientQueueKey{}, c.getQueue())
+	if err := c.encrypted.HandshakeContext(ctx); err != nil {
 		// Conn is set if the first bytes were not TLS at all, most likely plain HTTP.
 		if other, ok := errors.AsType[tls.RecordHeaderError](err); ok && other.Conn != nil {
 			_, _ = io.WriteString(other.Conn, "HTTP/1.0 400 Bad Request\r\n\r\nThis port needs HTTPS.\n")

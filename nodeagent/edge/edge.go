@@ -18,6 +18,7 @@
 //
 //	connect  serve.go, conn.go, http3.go, tls.go, clientcert.go; overload.go and memory.go watch the memory
 //	         proxyheader.go for the PROXY protocol, health.go for the checks of load balancers
+//	         fairqueue.go shares the CPU among addresses
 //	match    request.go for client and host, path.go for the rule; ondemand.go and ask.go for an unknown host
 //	admit    cors.go, identity.go, auth.go, forwardauth.go; delegate.go matches again in another namespace
 //	forward  forward.go, with budget.go, rewrite.go, body.go, mirror.go and outside.go
@@ -144,6 +145,7 @@ type Proxy struct {
 	memory          memoryLimit
 	clients         limit.Connections
 	gate            *limit.Gate // for reads from clients and pods; paused while memory is freed
+	queue           *fairQueue  // set by Serve
 	quicConnections atomic.Int64
 	maxConnections  int
 	hasRefused      atomic.Bool // see TakeRefusal

@@ -91,6 +91,8 @@ func (p *Proxy) serveTransports(ctx context.Context, transports []*quic.Transpor
 			open.Add(1)
 			defer open.Add(-1)
 
+			// All clients share one socket, so its reads cannot wait for one address.
+			r.Context().Value(clientQueueKey{}).(*clientQueue).take(quicRequestUnits)
 			p.serveHTTP(w, r)
 		}),
 		ConnContext:       p.withQUICConnection,
@@ -202,6 +204,9 @@ func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context
 	if t.trustedProxies.contains(peer) {
 		// All clients of a load balancer have its address, so it may take 100 percent of the slots.
 		share = 100
+	} else if p.queue.countConnections(peer) >= quicClientLimit {
+		p.metrics.refused.Inc()
+		return nil, errors.New("too many connections")
 	}
 
 	release := p.admitConnection(peer, share)
@@ -211,7 +216,7 @@ func (p *Proxy) admitQUIC(ctx context.Context, client *quic.ClientInfo) (context
 
 	context.AfterFunc(ctx, release)
 
-	return ctx, nil
+	return context.WithValue(ctx, clientQueueKey{}, p.queue.join(ctx, peer)), nil
 }
 
 func (p *Proxy) withQUICConnection(ctx context.Context, c *quic.Conn) context.Context {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/netip"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -106,6 +107,26 @@ func TestAnAddressGetsFewQUICConnections(t *testing.T) {
 
 	if got := flatten(f.client.Get("https://shop.test/")); got.Get("Status") != "200" {
 		t.Errorf("got %v, want an answer by TCP", got)
+	}
+}
+
+func TestAddressWithManyConnectionsGetsNoQUIC(t *testing.T) {
+	f := start(t)
+	f.setPaths("")
+	f.startService("web", echo)
+
+	f.expect("GET / -> 200") // the proxy has its queue now
+
+	for range quicClientLimit {
+		f.proxy.queue.join(t.Context(), netip.MustParseAddr("127.0.0.1"))
+	}
+
+	for major, wantsAnswer := range map[int]bool{2: true, 3: false} {
+		f.useProtocol(major)
+
+		if got := flatten(f.client.Get("https://shop.test/")); (got.Get("Status") == "200") != wantsAnswer {
+			t.Errorf("HTTP/%d: got %v, want an answer: %t", major, got, wantsAnswer)
+		}
 	}
 }
 

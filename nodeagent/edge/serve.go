@@ -45,6 +45,14 @@ type Listeners struct {
 // Serve answers requests until ctx ends or a listener fails. Then it closes the listeners and
 // waits for open requests, while another process can accept from the same sockets. Call it once.
 func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
+	queue, err := newFairQueue()
+	if err != nil {
+		return err
+	}
+	defer queue.events.Close()
+
+	p.queue = queue
+
 	// Open requests outlive ctx, and still need load shedding and the access log while they finish.
 	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
 
@@ -99,7 +107,7 @@ func (p *Proxy) Serve(ctx context.Context, listeners Listeners) error {
 
 	// Without any listener, group.Wait alone would return at once.
 	<-ctx.Done()
-	err := group.Wait()
+	err = group.Wait()
 	p.shutDown(requests, server, forProxies)
 
 	return errors.Join(err, quic.Wait())

@@ -65,7 +65,9 @@ func (p *Proxy) newTLSConfig(protocols ...string) *tls.Config {
 
 	config := p.newDefaultTLSConfig(protocols)
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		// This comes first, because a new domain gets the policy of its route.
+		hello.Context().Value(clientQueueKey{}).(*clientQueue).take(handshakeUnits)
+
+		// This precedes the policy, because a new domain gets the policy of its route.
 		if !isQUIC {
 			p.holdHandshake(hello)
 		}

@@ -4,12 +4,9 @@ package process
 
 import (
 	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"sync"
 	"testing"
 	"time"
@@ -17,7 +14,6 @@ import (
 	"github.com/quic-go/quic-go"
 	"github.com/quic-go/quic-go/quicvarint"
 
-	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/floodtest"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
@@ -79,18 +75,9 @@ func TestOneClientCannotExhaustTheMemory(t *testing.T) {
 
 // startSmallEdge starts an edge with 128 MiB and a certificate. Its pod never ends the response to /endless.
 func startSmallEdge(t *testing.T) *node {
-	server := httptest.NewTLSServer(nil)
-	server.Close()
-
-	key, err := x509.MarshalPKCS8PrivateKey(server.TLS.Certificates[0].PrivateKey)
-	check(t, err)
-
 	n := newNode(t)
 	n.cfg.Settings.Memory = 128 << 20
-	n.route.Effective.Hosts = append(n.route.Effective.Hosts, certifiedHost)
-	n.route.Status.Certificate = &api.Certificate{Fingerprint: "1"}
-	n.chain = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
-	n.key.Store(string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
+	n.addCertificate()
 
 	response := floodtest.NewEndlessHeader("HTTP/1.1 200 OK", 64<<10)
 	n.paths = map[string]http.HandlerFunc{"/endless": func(w http.ResponseWriter, _ *http.Request) {
@@ -107,9 +94,6 @@ func startSmallEdge(t *testing.T) *node {
 
 	return n
 }
-
-// certifiedHost is a name in the certificate of httptest.
-const certifiedHost = "example.com"
 
 var attackerIP = net.IPv4(127, 0, 0, 2)
 

@@ -4,7 +4,12 @@ package process
 
 import (
 	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"io"
 	"net"
@@ -27,23 +32,24 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if os.Args[0] == "test-edge" {
+	switch os.Args[0] {
+	case "test-edge":
 		if err := Main(os.Args[1]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
-
-		return
+	case "test-load":
+		generateLoad(os.Args[1], os.Args[2])
+	default:
+		testkit.Isolate()
+		testkit.Main(m)
 	}
-
-	testkit.Isolate()
-	testkit.Main(m)
 }
 
 // node is a node with a real edge. The test plays the servers.
 type node struct {
 	*Manager
-	t         *testing.T
+	t         testing.TB
 	cfg       Config
 	timeout   func() time.Duration
 	stopAgent func()
@@ -55,7 +61,7 @@ type node struct {
 	key       atomic.Value // that the servers return; "": they fail
 }
 
-func newNode(t *testing.T) *node {
+func newNode(t testing.TB) *node {
 	testkit.Require(t, testkit.Root)
 
 	run, err := os.MkdirTemp("", "edge") //nolint:usetesting // t.TempDir is too long for sockets
@@ -97,6 +103,25 @@ func newNode(t *testing.T) *node {
 	})
 
 	return n
+}
+
+const certifiedHost = "example.com"
+
+// addCertificate lets the route serve certifiedHost with HTTPS.
+func (n *node) addCertificate() {
+	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	check(n.t, err)
+	key, err := x509.MarshalPKCS8PrivateKey(private)
+	check(n.t, err)
+
+	template := &x509.Certificate{DNSNames: []string{certifiedHost}, NotAfter: time.Now().Add(time.Hour)}
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
+	check(n.t, err)
+
+	n.route.Effective.Hosts = append(n.route.Effective.Hosts, certifiedHost)
+	n.route.Status.Certificate = &api.Certificate{Fingerprint: "1"}
+	n.chain = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}))
+	n.key.Store(string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
 }
 
 // startAgent starts an agent whose service has one pod. With revision 0, no server answers, and the
@@ -231,7 +256,7 @@ func wantAnswer(t *testing.T, pod string) {
 	}
 }
 
-func check(t *testing.T, err error) {
+func check(t testing.TB, err error) {
 	t.Helper()
 
 	if err != nil {
