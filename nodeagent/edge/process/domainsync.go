@@ -43,7 +43,7 @@ func newDomainLine(host string, d *domain) domainLine {
 	}
 }
 
-// updateDomains sends the process the domains that it lacks. As in update, a process that misses them is killed.
+// updateDomains sends the process the domains that it lacks. As in update, a process that misses them is replaced.
 func (p *instance) updateDomains(ctx context.Context, changes domainChanges) error {
 	mayHaveNewer := p.isAdopted && changes.isFromDisk
 	if !p.takesDomains.Load() || mayHaveNewer || p.domainSequence == changes.to {

@@ -6,9 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -207,6 +209,77 @@ func TestDrainBarrierWaitsUntilAHungEdgeIsReplaced(t *testing.T) {
 	testkit.EventuallyNoError(t, "the endpoints are acknowledged", func() error { return acknowledge(t.Context(), 2) })
 	n.waitForEdge(pid)
 	wantAnswer(t, "b")
+}
+
+// TestServingEdgeIsNotKilled blocks the updates of an edge while it serves a download.
+func TestServingEdgeIsNotKilled(t *testing.T) {
+	const timeout = 3 * time.Second
+
+	for name, isForGood := range map[string]bool{"a slow edge gets the update": false, "a deaf edge drains": true} {
+		t.Run(name, func(t *testing.T) {
+			var isBlocked atomic.Bool
+			isDone := make(chan bool)
+
+			n := newNode(t)
+			n.timeout = func() time.Duration {
+				if isBlocked.Load() {
+					return timeout
+				}
+
+				return testkit.Timeout
+			}
+			n.paths = map[string]http.HandlerFunc{"/download": func(w http.ResponseWriter, r *http.Request) {
+				for r.Context().Err() == nil {
+					select {
+					case <-isDone:
+						return
+					case <-time.After(10 * time.Millisecond):
+						fmt.Fprint(w, "x")
+						_ = http.NewResponseController(w).Flush()
+					}
+				}
+			}}
+			n.startAgent("a", 1)
+			n.waitForProblem("", "")
+
+			download, err := http.Get("http://localhost/download")
+			check(t, err)
+			defer download.Body.Close()
+
+			// The edge holds the lock for updates while it waits for this body.
+			sockets, _ := filepath.Glob(n.cfg.RunDir + "/*.sock")
+			blocker, err := net.Dial("unix", sockets[0])
+			check(t, err)
+			defer blocker.Close()
+
+			fmt.Fprint(
+				blocker,
+				requestPatch+" HTTP/1.1\r\nHost: edge\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n",
+			)
+			_, err = blocker.Read(make([]byte, 1))
+			check(t, err)
+
+			isBlocked.Store(true)
+			n.feed("b", 2)
+
+			if !isForGood {
+				time.Sleep(timeout + time.Second)
+				blocker.Close()
+			}
+
+			testkit.Eventually(t, "pod b answers", func() bool { return post() == "b" })
+
+			if isReplaced := n.group.starts.Load() > 1; isReplaced != isForGood {
+				t.Errorf("got a new edge: %t, want %t", isReplaced, isForGood)
+			}
+
+			close(isDone)
+
+			if _, err := io.Copy(io.Discard, download.Body); err != nil {
+				t.Errorf("the download got %v, want its end", err)
+			}
+		})
+	}
 }
 
 func TestPendingRequestsAreReportedAndDelayNoUpdate(t *testing.T) {

@@ -9,12 +9,10 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
-
-	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
 
 const (
-	answerTimeout    = 15 * time.Second       // after which an edge that does not answer is killed
+	answerTimeout    = 15 * time.Second       // after which an edge that neither answers nor serves is killed
 	minStartInterval = 500 * time.Millisecond // so that an edge that crashes at once does not keep a CPU busy
 	maxFailedStarts  = 3                      // after which connections are refused instead of waiting
 	maxCrashes       = 3                      // within crashWindow, after which the edge counts as failing
@@ -137,14 +135,33 @@ func (g *group) describeFailure(err error) string {
 	return ""
 }
 
-// update updates a process, or removes it if that fails.
+// update updates a process, and waits longer for one that is busy serving. If the update fails, a process that still
+// serves drains, and any other is killed.
 func (g *group) update(ctx context.Context, p *instance, wanted *selection, isFromDisk bool) error {
-	limited, cancel := stall.WithTimeout(ctx, g.timeout())
-	defer cancel()
+	// Waiting for this process again would delay each update of its successor.
+	if p.isGivenUp {
+		if p.HasExited() || time.Since(p.terminatedAt) > exitTimeout {
+			g.remove(p)
+		}
 
-	// If ctx has ended, the agent is stopping and the process is not at fault. remove would kill it.
+		return nil
+	}
+
+	limited, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	timeout := g.timeout()
+	go func() { cancel(awaitFailure(limited, timeout, p.countWritten)) }()
+
 	err := p.update(limited, wanted, isFromDisk)
-	if err != nil && ctx.Err() == nil {
+
+	switch {
+	case err == nil, ctx.Err() != nil: // if the agent is stopping, the process is not at fault
+	case errors.Is(context.Cause(limited), errOnlyServing):
+		g.cfg.Log.Error("edge serves but does not answer; draining it", "pid", p.PID)
+		p.isGivenUp = true
+		p.terminate()
+	default:
 		g.remove(p)
 	}
 

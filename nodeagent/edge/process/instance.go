@@ -44,6 +44,7 @@ type instance struct {
 	isDraining   atomic.Bool // it accepts no connections, and exits when its requests have ended
 	hasRefused   atomic.Bool // it has reported a refused visitor since group.update last looked
 	terminatedAt time.Time   // when the agent sent SIGTERM
+	isGivenUp    bool        // it has missed an update and drains, so it gets no more
 	isOutdated   bool        // it has another program or other settings than the agent would start
 	version      int64       // of the routes and objects (selection) that it serves; 0 if that is unknown
 	hasFallback  bool        // it was offered the objects from disk
@@ -225,7 +226,7 @@ func (p *instance) send(ctx context.Context, request string, body io.Reader) ([]
 // isFromDisk means that wanted comes from the agent's disk and not from a server, so the process may have newer
 // objects. wanted is then sent once as a fallback, which only a process without objects uses.
 //
-// p.version can be set before the call succeeds, because group.update kills a process that misses an update.
+// p.version can be set before the call succeeds, because a process that misses an update gets no further one.
 func (p *instance) update(ctx context.Context, wanted *selection, isFromDisk bool) error {
 	// The domains come first, because a new process accepts connections as soon as it has its objects.
 	if err := p.updateDomains(ctx, wanted.domains); err != nil {

@@ -269,7 +269,7 @@ func (m *Manager) updateEdge(ctx context.Context) (isIdle bool, _ error) {
 	}
 
 	// A revision that stays 0 confirms nothing, so HoldBack keeps waiting. An error does not hold the revision back,
-	// because a process that missed the update was killed.
+	// because a process that missed the update was killed or drains.
 	if !isFromDisk || len(m.group.instances) == 0 {
 		outcome.revision = revision
 	}
