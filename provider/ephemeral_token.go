@@ -185,12 +185,14 @@ func (e *ephemeralToken) Renew(ctx context.Context, req ephemeral.RenewRequest, 
 		_, err = tokens.Replace(ctx, o, o.Meta.Generation)
 	}
 
-	if err != nil {
+	switch {
+	case err == nil:
+		resp.RenewAt = time.Now().Add(open.TTL.D() / 2)
+	case api.IsTransient(err), api.Is(err, api.Precondition): // after an error, Terraform would never try again
+		resp.RenewAt = time.Now().Add(open.TTL.D() / 20)
+	default:
 		resp.Diagnostics.AddError("Cannot renew token "+open.Name, toSentence(err.Error()))
-		return
 	}
-
-	resp.RenewAt = time.Now().Add(open.TTL.D() / 2)
 }
 
 // Close revokes the token.

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -50,6 +51,8 @@ func locateState() string {
 	// The HTTP backend and HCP Terraform can name the state in the environment instead. The path of a local backend may
 	// be relative, so it needs the directory too.
 	state := join(stateKeys) + os.Getenv("TF_HTTP_ADDRESS") + os.Getenv("TFC_WORKSPACE_ID")
+	state = cmp.Or(state, locateWorkspaces(backend.Type, backend.Config))
+
 	if state == "" || backend.Type == "local" {
 		dir, _ := os.Getwd() // without it, the workspace still has to match
 		state += dir
@@ -58,6 +61,26 @@ func locateState() string {
 	workspace := writeorigin.Detect(os.Getenv, readSelectedWorkspace()).Workspace
 
 	return hashShort(join(storeKeys), state, cmp.Or(workspace, "default"))
+}
+
+// locateWorkspaces returns the place of the states in a backend that has none of stateKeys, or "" if that is unknown.
+func locateWorkspaces(backend string, config map[string]any) string {
+	get := func(key, variable string) string {
+		value, _ := config[key].(string)
+		return cmp.Or(value, os.Getenv(variable))
+	}
+
+	if organization := get("organization", "TF_CLOUD_ORGANIZATION"); backend == "cloud" || backend == "remote" {
+		workspaces, _ := config["workspaces"].(map[string]any)
+		return fmt.Sprintln(organization, workspaces["name"], workspaces["prefix"])
+	}
+
+	// The rest of the URL has credentials.
+	if u, err := url.Parse(get("conn_str", "PG_CONN_STR")); backend == "pg" && err == nil && u.Host != "" {
+		return fmt.Sprintln(u.Host, u.Path, get("schema_name", "PG_SCHEMA_NAME"))
+	}
+
+	return ""
 }
 
 // identifyBlock returns a hash of the settings in which the aliases of a provider usually differ. Each alias is another

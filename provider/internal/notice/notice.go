@@ -33,8 +33,9 @@ func printAs(pid int, line string) {
 		path = "/dev/tty" // only Linux has /proc
 	}
 
-	// Programs parse the output of -json.
-	if strings.Contains(string(args)+os.Getenv("TF_CLI_ARGS")+os.Getenv("TF_CLI_ARGS_apply"), "-json") {
+	// Programs parse the output of -json. OpenTofu's -json-into writes to a file, and leaves the output to people.
+	flags := string(args) + os.Getenv("TF_CLI_ARGS") + os.Getenv("TF_CLI_ARGS_apply")
+	if strings.Count(flags, "-json") > strings.Count(flags, "-json-into") {
 		return
 	}
 

@@ -30,7 +30,11 @@ func TestLineDoesNotDisturbTheOutput(t *testing.T) {
 		_ = cmd.Wait()
 	}
 
-	for flag, want := range map[string]string{"-no-color": "the front page was checked\ndone\n", "-json": "done\n"} {
+	for flag, want := range map[string]string{
+		"-no-color":      "the front page was checked\ndone\n",
+		"-json-into=log": "the front page was checked\ndone\n",
+		"-json":          "done\n",
+	} {
 		var piped strings.Builder
 		if run(&piped, flag); piped.String() != want {
 			t.Errorf("with %s, got %q, want %q", flag, &piped, want)
