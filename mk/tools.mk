@@ -8,7 +8,7 @@ NFPM      := .cache/tools/github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.1/nfpm
 CYCLONEDX := .cache/tools/github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0/cyclonedx-gomod
 VULNCHECK := .cache/tools/golang.org/x/vuln/cmd/govulncheck@v1.11.0/govulncheck
 RESTIC    := .cache/tools/github.com/restic/restic/cmd/restic@v0.20.0/restic
-TOFU      := .cache/tools/github.com/opentofu/opentofu@v1.12.6/tofu
+TOFU      := .cache/tools/github.com/opentofu/opentofu@v1.13.15/tofu
 PRETTIER  := npx --yes prettier@3.10.3 --log-level warn 'clusterd/console/web/**/*.js' 'packaging/site/*.js'
 TSC       := npx --yes --loglevel error --package typescript@7.1.2 tsc
 
@@ -29,10 +29,15 @@ $(GOLANGCI):
 		mv .cache/conda/$(@F)/bin/$(@F) $@; } || $(INSTALL_TOOL)
 
 # `go install` refuses OpenTofu, because its go.mod replaces a module. Without inlining it compiles faster.
+# The download of the module lacks OpenTofu's copy of go-getter, so a copy of go.mod selects the original.
+$(TOFU): SOURCE = $$(go env GOMODCACHE)/$(@D:.cache/tools/%=%)
 $(TOFU):
 	@echo 'Building OpenTofu from source, which takes several minutes. A tofu in PATH would be used instead.'
 	go mod download $(@D:.cache/tools/%=%)
-	GOGC=400 go build -C "$$(go env GOMODCACHE)/$(@D:.cache/tools/%=%)" -ldflags '-s -w' \
+	@mkdir -p $(@D)
+	grep -v '=> ./go-vendor/' "$(SOURCE)/go.mod" >$(@D)/go.mod
+	install -m 644 "$(SOURCE)/go.sum" $(@D)
+	GOGC=400 go build -C "$(SOURCE)" -mod=mod -modfile '$(CURDIR)/$(@D)/go.mod' -ldflags '-s -w' \
 		-gcflags 'all=-dwarf=false -l' -gcflags std=-dwarf=false -o '$(CURDIR)/$@' ./cmd/tofu
 
 bin/tofu: $(TOFU)

@@ -73,6 +73,7 @@ func TestAcceptance(t *testing.T) {
 		"TeamGuide":                testTeamGuide,
 		"ImportTakesOver":          testImportTakesOver,
 		"TakeBack":                 testTakeBack,
+		"ReplacementThatForgets":   testReplacementThatForgets,
 		"RebuiltCluster":           testRebuiltCluster,
 		"RestoredCluster":          testRestoredCluster,
 		"ValueForReference":        testValueForReference,

@@ -275,3 +275,46 @@ func startRestored(t *testing.T, snapshot, keys string) map[string]string {
 		"CLUSTERD_TOKEN": readFile(t, filepath.Join(cfg.DataDir, controlplane.AdminTokenFile)),
 	}
 }
+
+// testReplacementThatForgets replaces resources with destroy = false, whose objects are never deleted.
+func testReplacementThatForgets(t *testing.T, c *cluster) {
+	if v := getProgramVersion(t); v.minor < 12 || (v.minor < 16 && !v.isOpenTofu()) {
+		t.Skip("destroy = false in a resource needs Terraform 1.16 or OpenTofu 1.12")
+	}
+
+	ns := c.createNamespace(t)
+	w := newWorkspace(t, c.provider(), c.Env())
+	declare := func(adopts bool) {
+		w.write("main.tf", c.buildConfig(ns, `resource "clusterd_volume" "data" {
+  name                = "data"
+  size                = "1Gi"
+  deletion_protection = false
+  adopt               = %t
+  lifecycle { destroy = false }
+}
+
+resource "clusterd_app" "web" {
+  name   = "web"
+  image  = "nginx:1"
+  update = { healthy_for = "0s" }
+  mounts = { "/data" = { volume = clusterd_volume.data.name } }
+  lifecycle { destroy = false }
+}`, adopts))
+	}
+
+	declare(false)
+	w.expect(0, "apply -auto-approve")
+	uid := c.getApp(t, ns, "web").Meta.UID
+
+	w.expect(0, "apply -auto-approve -replace=clusterd_app.web")
+
+	if got := c.getApp(t, ns, "web").Meta.UID; got != uid {
+		t.Errorf("got the app %s, want %s", got, uid)
+	}
+
+	w.expect(1, "apply -auto-approve -replace=clusterd_volume.data", "has data", "set adopt = true")
+
+	declare(true)
+	w.expect(0, "apply -auto-approve")
+	w.expect(0, "plan -detailed-exitcode")
+}
