@@ -18,7 +18,7 @@ import (
 
 // Units of work. A read or a request is one, so a request of HTTP/2 is three: two reads of its frame, and itself.
 const (
-	roundUnits       = 64 // that an address can start in one round, for each CPU
+	roundUnits       = 32 // that an address can start in one round, for each CPU
 	handshakeUnits   = 16
 	quicRequestUnits = 3
 
