@@ -160,6 +160,7 @@ func (g *group) update(ctx context.Context, p *instance, wanted *selection, isFr
 	case errors.Is(context.Cause(limited), errOnlyServing):
 		g.cfg.Log.Error("edge serves but does not answer; draining it", "pid", p.PID)
 		p.isGivenUp = true
+		p.pending = nil // no update would end their wait
 		p.terminate()
 	default:
 		g.remove(p)
