@@ -15,6 +15,7 @@ import (
 	"github.com/containerd/containerd/v2/core/snapshots"
 	"github.com/containerd/containerd/v2/pkg/labels"
 	"github.com/containerd/containerd/v2/pkg/rootfs"
+	"github.com/moby/sys/userns"
 	"github.com/opencontainers/image-spec/identity"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
@@ -114,8 +115,9 @@ func (a *durableApplier) Apply(
 	dir := findUpperDir(snapshot)
 
 	// For the bottom layer, containerd would mount the node's disk while it unpacks. A backup of the virtual machine
-	// could then hang it (see volume.Store.MountHostPaths). It writes to the directory of an overlay without a mount.
-	if snapshot[0].Type == "bind" {
+	// could then hang it (see volume.Store.MountHostPaths). It writes to the directory of an overlay without a mount,
+	// except in a user namespace.
+	if snapshot[0].Type == "bind" && !userns.RunningInUserNS() {
 		snapshot = []mount.Mount{{Type: "overlay", Source: "overlay", Options: []string{"upperdir=" + dir}}}
 	}
 
