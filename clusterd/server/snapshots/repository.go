@@ -134,12 +134,13 @@ func Choose(all []Uploaded, id string, now time.Time) (Uploaded, error) {
 				"of a new, empty one: name an ID that clusterd snapshot list shows")
 		}
 
-		// One that a wrong clock has dated in the future would stay the latest until then.
-		byBelievedTime := func(a, b Uploaded) int {
-			return clock.Believe(a.Time, now).Compare(clock.Believe(b.Time, now))
+		// It would stay the latest until that time. But it may also be the clock of this machine that is wrong.
+		if clock.IsFuture(newest.Time, now) {
+			return Uploaded{}, fmt.Errorf("the latest snapshot is dated %s, which is in the future: correct the clock "+
+				"of this machine, or name an ID that clusterd snapshot list shows", newest.Time.Format(time.RFC3339))
 		}
 
-		return slices.SortedStableFunc(slices.Values(all), byBelievedTime)[len(all)-1], nil
+		return newest, nil
 	}
 
 	found := slices.DeleteFunc(slices.Clone(all), func(s Uploaded) bool { return !strings.HasPrefix(s.ID, id) })

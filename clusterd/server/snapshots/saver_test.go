@@ -315,7 +315,6 @@ func TestChoose(t *testing.T) {
 
 	now := time.Now()
 	postdated := []Uploaded{
-		{Snapshot: restic.Snapshot{ID: "aa01", Time: now.Add(-2 * time.Hour)}},
 		{Snapshot: restic.Snapshot{ID: "aa02", Time: now.Add(-time.Hour)}},
 		{Snapshot: restic.Snapshot{ID: "aa03", Time: now.AddDate(1, 0, 0)}},
 	}
@@ -326,7 +325,8 @@ func TestChoose(t *testing.T) {
 	}{
 		"latest of one cluster":      {all: all[:2], id: Latest, want: "aa02"},
 		"latest of two clusters":     {all: all, id: Latest},
-		"latest after a wrong clock": {all: postdated, id: Latest, want: "aa02"},
+		"latest after a wrong clock": {all: postdated, id: Latest},
+		"ID after a wrong clock":     {all: postdated, id: "aa02", want: "aa02"},
 		"latest of none":             {id: Latest},
 		"ID":                         {all: all, id: "aa01", want: "aa01"},
 		"ambiguous ID":               {all: all, id: "aa"},
