@@ -79,6 +79,34 @@ func TestWrongClockDeletesNothing(t *testing.T) {
 	})
 }
 
+func TestFastClockSparesAnExpiringNamespace(t *testing.T) {
+	defer clock.SetOffset(0)
+
+	runCluster(t, 0, nil, func(tc *testCluster) {
+		namespaces := client.Of(tc.client, api.Namespaces)
+
+		ending := &api.Namespace{Meta: api.Meta{Name: "ending"}, Spec: api.NamespaceSpec{ExpiresAfter: "24m"}}
+		if _, err := namespaces.Create(tc.ctx, ending); err != nil {
+			t.Fatal(err)
+		}
+
+		time.Sleep(22 * time.Minute) // the leader has warned for long enough
+		clock.SetOffset(time.Hour)
+		time.Sleep(90 * time.Second)
+
+		if ns, err := namespaces.Get(tc.ctx, "", "ending"); err != nil || ns.Meta.IsDeleting() {
+			t.Fatalf("got %+v (%v), want the namespace to outlast the fast clock", ns, err)
+		}
+
+		clock.SetOffset(0)
+		time.Sleep(5 * time.Minute)
+
+		if _, err := namespaces.Get(tc.ctx, "", "ending"); !api.Is(err, api.NotFound) {
+			t.Errorf("got the error %v, want the namespace to be deleted after its expiry", err)
+		}
+	})
+}
+
 // listLasting returns the identities of all objects and changes, except the pods of jobs, which come and go. It
 // requires an object of each kind.
 func (tc *testCluster) listLasting() (names []string) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 )
@@ -146,7 +147,7 @@ func probeServer(ctx context.Context, transport http.RoundTripper, address strin
 	defer resp.Body.Close()
 
 	shown, err := http.ParseTime(resp.Header.Get("Date"))
-	isSkewed := err == nil && time.Since(shown).Abs() > api.MaxClockSkew
+	isSkewed := err == nil && time.Since(shown).Abs() > clock.Tolerance
 
 	if resp.StatusCode != http.StatusOK {
 		failed.isSkewed = isSkewed

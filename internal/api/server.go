@@ -95,10 +95,6 @@ const (
 	ServerDead    ServerRole = "dead"    // does not answer the leader, or is cut off from the store
 )
 
-// MaxClockSkew is the accepted difference between the clocks of two machines. For one that is further behind, new
-// certificates and tokens are not valid yet.
-const MaxClockSkew = 5 * time.Minute
-
 // SlowSync is the average time of an fsync above which the disk of a server is slow. etcd asks for 10 ms.
 const SlowSync = 200 * time.Millisecond
 

@@ -12,8 +12,9 @@ import (
 	"time"
 )
 
-// Tolerance is how far a record may lie in the future and still be believed. Another machine may have written it.
-const Tolerance = time.Minute
+// Tolerance is the accepted difference between the clocks of two machines. So a record may lie that far in the future,
+// and still be believed. For a machine that is further behind, new certificates and tokens are not valid yet.
+const Tolerance = 5 * time.Minute
 
 var offset atomic.Int64
 

@@ -19,7 +19,7 @@ import (
 // one starts a run. When the clock is set back, see rewind.
 
 const (
-	// clockCheck is the longest time between two looks at the clock, which may be set forward by some seconds.
+	// clockCheck is the longest time between two looks at the clock, which may be set forward by some minutes.
 	clockCheck = 10 * time.Second
 	// maxTicks limits the ticks that one plan decides, and the missed ones that are counted.
 	maxTicks = 5000

@@ -79,9 +79,12 @@ func (e expiry) status() api.NamespaceStatus {
 }
 
 // planExpiry returns the expiry of a namespace, and remembers when its warning began.
-func (c *controller) planExpiry(ns *api.Namespace) expiry {
+func (c *controller) planExpiry(ns *api.Namespace, doubt clock.Doubt) expiry {
 	e := computeExpiry(ns, c.warnedAt[ns.Meta.Name], clock.Now())
 	c.warnedAt[ns.Meta.Name] = e.warnedAt
+
+	// The clock may have jumped past the deadline during the warning.
+	e.isDue = e.isDue && doubt.Delay(ns.Effective.ExpiresAfter.D()) == 0
 
 	return e
 }

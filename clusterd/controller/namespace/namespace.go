@@ -233,7 +233,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 func (c *controller) reconcileActive(
 	ctx context.Context, r *reconcile.Request, ns *api.Namespace,
 ) (requeueAfter time.Duration, err error) {
-	e := c.planExpiry(ns) // also updates warnedAt
+	e := c.planExpiry(ns, r.Doubt()) // also updates warnedAt
 	status := e.status()
 
 	// PassiveSince marks a restored cluster that is not yet activated. The API server sets it, so it is carried over.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/stall"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
@@ -300,7 +301,7 @@ func (p Parts) checkClock(ctx context.Context) error {
 		return nil // an unreachable server does not mean that the clock is wrong
 	}
 
-	if skew := time.Since(serverTime).Round(time.Second); skew.Abs() > api.MaxClockSkew {
+	if skew := time.Since(serverTime).Round(time.Second); skew.Abs() > clock.Tolerance {
 		return fmt.Errorf("its clock and that of its server differ by %s: "+
 			"set up time synchronization on both, such as systemd-timesyncd", skew.Abs())
 	}
