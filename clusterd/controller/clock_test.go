@@ -211,6 +211,10 @@ func checkRecovery(tc *testCluster, node *simulatedNode, before time.Duration, s
 	tc.applyJob("tick", tick)
 	time.Sleep(before)
 
+	// Its next time comes after the correction, and is the first one that a fast clock skips.
+	due := api.Now().Add(10 * time.Minute).Truncate(time.Minute)
+	tc.applyJob("daily", strings.Replace(tick, "* * * * *", due.Format("4 15 * * *"), 1))
+
 	setWrong()
 	time.Sleep(time.Minute)
 	tc.completeApp("web", fmt.Sprintf(web, 2))
@@ -237,6 +241,12 @@ func checkRecovery(tc *testCluster, node *simulatedNode, before time.Duration, s
 		if at := tc.getJob(name).Status.LastSuccess; at.Before(correctedAt) || at.After(api.Now()) {
 			t.Errorf("job %s has last succeeded at %s, want a run since %s", name, at, correctedAt)
 		}
+	}
+
+	time.Sleep(time.Until(due) + 30*time.Second)
+
+	if at := tc.getJob("daily").Status.LastSuccess; at.Before(due) || at.After(api.Now()) {
+		t.Errorf("the daily job has last succeeded at %s, want its run of %s", at, due)
 	}
 
 	for run, n := range countRuns() {

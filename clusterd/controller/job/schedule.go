@@ -146,6 +146,11 @@ func (p *planner) decideTicks() {
 
 	if clock.IsFuture(st.ScheduledUntil, p.now) {
 		st.ScheduledUntil = rewind(st.Started, p.now)
+
+		// The later ticks are decided again. decideRun would take their entries for runs, and start none.
+		st.Runs = slices.DeleteFunc(st.Runs, func(r api.Run) bool {
+			return r.Phase == api.RunSkipped && r.ScheduledFor.After(st.ScheduledUntil)
+		})
 	}
 
 	p.ticks = p.spec.Ticks()
