@@ -216,14 +216,14 @@ func planBackup(v *api.Volume, st api.BackupStatus, now time.Time) time.Time {
 	return scheduled
 }
 
-// awaitClock returns when a backup that is due begins, if the clock has run undisturbed for some time. One that is late
-// by more than a day waits a little: the clock may have jumped, and a backup from the future would stop the retention
-// until a person removes it (see checkClock).
+// awaitClock returns when a backup that is due begins, if the clock has run undisturbed for some time. A very late one
+// waits a minute for each hour, and at most ten: the clock may have jumped, and a backup from the future would stop
+// the retention (see checkClock).
 func awaitClock(due, now time.Time, undisturbed time.Duration) time.Time {
-	const notice = 10 * time.Minute
+	late := now.Sub(due)
 
-	if now.Sub(due) > 24*time.Hour && undisturbed < notice {
-		return now.Add(notice - undisturbed)
+	if left := min(late/60, 10*time.Minute) - undisturbed; late > maxClockError && left > 0 {
+		return now.Add(left)
 	}
 
 	return due
@@ -287,7 +287,8 @@ func checkClock(newest, now time.Time) error {
 	}
 
 	return fmt.Errorf("its newest backups have times up to %s, so a clock is or was wrong. "+
-		"Correct the clock, remove the backups with future times with restic forget, and back up again",
+		"Correct the clock. Old backups are removed again from that time on. If that is too late, "+
+		"remove the backups with future times, which are the newest, with restic forget, and back up again at once",
 		newest.Format(time.RFC3339))
 }
 

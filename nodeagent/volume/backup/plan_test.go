@@ -309,9 +309,10 @@ func TestVeryLateBackupWaitsForTheClock(t *testing.T) {
 		late, undisturbed time.Duration
 		waits             bool
 	}{
-		"missed in a reboot":          {time.Hour, time.Second, false},
-		"clock has just jumped":       {365 * day, 20 * time.Second, true},
-		"machine was off for a month": {30 * day, 10 * time.Minute, false},
+		"missed in a reboot":            {time.Hour, time.Second, false},
+		"hardware clock has local time": {2 * time.Hour, 20 * time.Second, true},
+		"clock has just jumped":         {365 * day, 20 * time.Second, true},
+		"machine was off for a month":   {30 * day, 10 * time.Minute, false},
 	} {
 		if at := awaitClock(noon.Add(-c.late), noon, c.undisturbed); at.After(noon) != c.waits {
 			t.Errorf("%s: the backup begins after %s, want a wait: %t", name, at.Sub(noon), c.waits)
