@@ -154,6 +154,10 @@ func probeServer(ctx context.Context, transport http.RoundTripper, address strin
 		failed.failure = "it runs, but is cut off from the store: " +
 			"check its disk, its log and the ports between the servers"
 
+		if isSkewed { // the certificates of the store are not valid for it
+			failed.failure = "it runs, but is cut off from the store: correct its clock"
+		}
+
 		return failed
 	}
 

@@ -53,7 +53,15 @@ func connectError(base string, err error) error {
 		return &api.Error{Code: api.Denied, Message: fmt.Sprintf("cannot reach %s: %s", base, err), Unreached: true}
 	}
 
-	if _, bad := errors.AsType[*tls.CertificateVerificationError](err); bad {
+	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
+	_, isUnverified := errors.AsType[*tls.CertificateVerificationError](err)
+
+	if isUnverified && isInvalid && invalid.Reason == x509.Expired { // that includes one that is not valid yet
+		return api.Errorf(api.Denied,
+			"the certificate of %s is not valid now: check the clocks of that server and of this machine (%s)", base, err)
+	}
+
+	if isUnverified {
 		return api.Errorf(api.Denied,
 			"the certificate of %s is not signed by this cluster's CA: check the address and CLUSTERD_CACERT (%s)",
 			base, err)
@@ -72,7 +80,6 @@ func connectError(base string, err error) error {
 
 	_, isUnknownAuthority := errors.AsType[x509.UnknownAuthorityError](err)
 	_, isOtherHost := errors.AsType[x509.HostnameError](err)
-	_, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
 
 	if isUnknownAuthority || isOtherHost || isInvalid {
 		return api.Errorf(

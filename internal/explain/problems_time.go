@@ -32,7 +32,6 @@ func findTokenProblem(t *api.Token, now time.Time) *api.Problem {
 
 	return &api.Problem{
 		Reason:  api.ReasonExpiring,
-		Since:   warnAt,
 		Message: "is in use, and expires at " + t.Spec.ExpiresAt.UTC().Format(time.RFC3339),
 		Detail: "to keep the access, set a later expires_at in its clusterd_token, " +
 			"or give its user a new token and delete this one",
@@ -47,7 +46,6 @@ func findCAProblem(expiresAt, now time.Time) *api.Problem {
 
 	return &api.Problem{
 		Reason:  api.ReasonCertificateExpiring,
-		Since:   expiresAt.Add(-caWarning),
 		Message: "relies on the cluster's CA, which expires at " + expiresAt.UTC().Format(time.RFC3339),
 		Detail:  "run clusterd keys rotate authorities, and give the new ca.crt to everyone who uses the API",
 	}
