@@ -160,7 +160,8 @@ func (b *auditBudgets) summarize(now time.Time) (entries []AuditEntry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	maps.DeleteFunc(b.readAt, func(_ auditedRead, at time.Time) bool { return clock.Since(at, now) >= auditRepeatInterval })
+	isOld := func(_ auditedRead, at time.Time) bool { return clock.Since(at, now) >= auditRepeatInterval }
+	maps.DeleteFunc(b.readAt, isOld)
 
 	rest := AuditEntry{At: now, Outcome: OutcomeExcess}
 

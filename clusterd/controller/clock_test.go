@@ -288,6 +288,7 @@ func (tc *testCluster) countRunsByName() func() map[string]int {
 				isSeen[pod.Meta.UID] = true
 				counts[pod.Meta.Name]++
 			}
+
 			mu.Unlock()
 		}
 	}()

@@ -124,6 +124,7 @@ func (c *Cache) replanAfterClockSteps(ctx context.Context) {
 		for _, q := range c.queues {
 			q.expedite()
 		}
+
 		c.mu.Unlock()
 	}
 }

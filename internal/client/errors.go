@@ -58,7 +58,8 @@ func connectError(base string, err error) error {
 
 	if isUnverified && isInvalid && invalid.Reason == x509.Expired { // that includes one that is not valid yet
 		return api.Errorf(api.Denied,
-			"the certificate of %s is not valid now: check the clocks of that server and of this machine (%s)", base, err)
+			"the certificate of %s is not valid now: check the clocks of that server and of this machine (%s)",
+			base, err)
 	}
 
 	if isUnverified {

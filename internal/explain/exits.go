@@ -60,7 +60,8 @@ func (x *explanation) addLastExits(pods []*api.Pod) {
 func findRecentExit(pods []*api.Pod, now time.Time) (last time.Time) {
 	for _, p := range pods {
 		for name, c := range p.Status.Containers {
-			if at := api.Deref(c.Last).At; hasRestarted(p, name) && clock.Since(at, now) < recentExit && at.After(last) {
+			at := api.Deref(c.Last).At
+			if hasRestarted(p, name) && clock.Since(at, now) < recentExit && at.After(last) {
 				last = at
 			}
 		}

@@ -23,7 +23,8 @@ func (a *Agent) IsWriterStarting(ctx context.Context, v *api.Volume) bool {
 	pods, _ := a.listPodsOfVolume(ctx, v) // a backup must not depend on the servers
 
 	return slices.ContainsFunc(pods, func(p *api.Pod) bool {
-		isStarting := p.Status.ReadyAt.IsZero() && p.Status.Fatal == nil && clock.Since(p.Meta.CreatedAt, api.Now()) < maxFirstStart
+		isNew := clock.Since(p.Meta.CreatedAt, api.Now()) < maxFirstStart
+		isStarting := p.Status.ReadyAt.IsZero() && p.Status.Fatal == nil && isNew
 		return isStarting && p.Spec.App != "" && findWritingContainer(p, v.Meta.Name) != ""
 	})
 }

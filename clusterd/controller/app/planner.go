@@ -246,7 +246,8 @@ func planPods(p Plan, s situation) Plan {
 	// CatchUpLeft is positive shortly after such an outage, if it has ended after the last progress.
 	// A deadline that begins in the future would never pass, so it starts again, too.
 	progressAt := s.rollout.ProgressAt
-	hasPassedUnseen := s.now.Sub(progressAt) >= s.update.Deadline.D()+s.healthyFor && s.state.CatchUpLeft(progressAt) > 0
+	hasPassed := s.now.Sub(progressAt) >= s.update.Deadline.D()+s.healthyFor
+	hasPassedUnseen := hasPassed && s.state.CatchUpLeft(progressAt) > 0
 
 	if hasPassedUnseen || clock.IsFuture(progressAt, s.now) {
 		s.rollout.ProgressAt = s.now

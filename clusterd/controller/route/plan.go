@@ -309,7 +309,7 @@ func planACME(p plan, s state, now time.Time) plan {
 		last = api.Issuance{} // the user may have fixed the cause
 	}
 
-	isChecked := clock.IsWaiting(s.Record.CheckAt, checkInterval, now) && status.ObservedRetry.Equal(status.Intent.Retry)
+	isRetried := !status.ObservedRetry.Equal(status.Intent.Retry)
 
 	switch {
 	case s.IsPassive && now.Before(renewAt):
@@ -319,7 +319,7 @@ func planACME(p plan, s state, now time.Time) plan {
 			Reason:  api.ReasonClusterPassive,
 			Message: api.DescribePassive("orders no certificates"),
 		}
-	case now.Before(renewAt) && isChecked:
+	case now.Before(renewAt) && clock.IsWaiting(s.Record.CheckAt, checkInterval, now) && !isRetried:
 		// Neither the renewal nor stepCheck is due, and no user has asked to contact the authority now.
 		p.wakeAt = slices.MinFunc([]time.Time{renewAt, s.Record.CheckAt}, time.Time.Compare)
 	case now.Before(renewAt):

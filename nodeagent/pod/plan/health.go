@@ -419,7 +419,9 @@ func (p *planner) scheduleChecks(name string, r runtime.Status) {
 			continue
 		}
 
-		dueAt := state.nextAt(p.believe(r.StartedAt).Add(check.Delay.D()), p.computeCheckDelay(name, kind, check, r, state))
+		firstAt := p.believe(r.StartedAt).Add(check.Delay.D())
+
+		dueAt := state.nextAt(firstAt, p.computeCheckDelay(name, kind, check, r, state))
 		if !p.hasReached(dueAt) {
 			p.requeueAt(dueAt)
 			continue

@@ -74,7 +74,8 @@ func (p *planner) resetSandbox() {
 
 	p.removeRuns()
 
-	if resetAt := p.record.SandboxLoss.resetAt(); !p.hasReached(resetAt) && !clock.IsFuture(p.record.SandboxLoss.At, p.now) {
+	loss := p.record.SandboxLoss
+	if resetAt := loss.resetAt(); !p.hasReached(resetAt) && !clock.IsFuture(loss.At, p.now) {
 		p.requeueAt(resetAt)
 		return
 	}

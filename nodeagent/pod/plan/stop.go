@@ -115,7 +115,8 @@ func (s *state) needsDrain() bool {
 	stop := s.record.Stop
 	mayHaveClients := s.record.WasReady && stop.SignalAt.IsZero() && len(s.runningContainers()) > 0
 	canTurnThemAway := !s.observed.Orphaned && !s.observed.APIUnreachable
-	isOver := s.observed.Drain.Done || s.hasReached(stop.DrainDeadline(s.pod)) || clock.IsFuture(stop.RequestedAt, s.now)
+	isLate := s.hasReached(stop.DrainDeadline(s.pod)) || clock.IsFuture(stop.RequestedAt, s.now)
+	isOver := s.observed.Drain.Done || isLate
 
 	return mayHaveClients && canTurnThemAway && !isOver
 }
