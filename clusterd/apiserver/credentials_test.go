@@ -220,7 +220,12 @@ func TestInvalidServers(t *testing.T) {
 				defer cl.Close()
 
 				want := "does not belong to a server of this cluster"
-				if cfg.Token != "" {
+
+				switch {
+				case cfg.Token == "":
+				case name == "an expired certificate":
+					want = "is not valid now: check the clocks"
+				default:
 					want = "is not signed by this cluster's CA"
 				}
 

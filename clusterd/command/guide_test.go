@@ -18,7 +18,8 @@ import (
 // otherPrograms are the commands in the guides that are not clusterd.
 var otherPrograms = strings.Fields(`
 	apt-get cat cd chown cp curl docker echo etcdctl eval export git gpg gpgv helm install journalctl kill make mkdir mv
-	nodeagent openssl printf rm scp sed sha256sum shasum sudoedit systemctl tar tee terraform umask while jq xargs find`)
+	nodeagent openssl printf rm scp sed sha256sum shasum sudoedit systemctl tar tee terraform umask while jq xargs find
+	timedatectl`)
 
 func newTestRoot() *cobra.Command {
 	root := newRoot(cli.New(strings.NewReader(""), io.Discard, io.Discard))
