@@ -25,6 +25,7 @@ func (a *Agent) IsWriterStarting(ctx context.Context, v *api.Volume) bool {
 	return slices.ContainsFunc(pods, func(p *api.Pod) bool {
 		isNew := clock.Since(p.Meta.CreatedAt, api.Now()) < maxFirstStart
 		isStarting := p.Status.ReadyAt.IsZero() && p.Status.Fatal == nil && isNew
+
 		return isStarting && p.Spec.App != "" && findWritingContainer(p, v.Meta.Name) != ""
 	})
 }
