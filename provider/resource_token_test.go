@@ -66,6 +66,8 @@ resource "clusterd_token" "it" {
 		return s
 	}
 
+	const expired = `expires_at = "2020-01-01T00:00:00Z"`
+
 	return scenario{[]resource.TestStep{
 		after(step(1, "", plancheck.ResourceActionCreate), true, false, false),
 		after(step(1, `description = "same"`, plancheck.ResourceActionUpdate), true, false, false),
@@ -73,8 +75,10 @@ resource "clusterd_token" "it" {
 		after(step(2, "secret_wo_version = 1", plancheck.ResourceActionUpdate), false, true, false),
 		after(step(3, "secret_wo_version = 1", plancheck.ResourceActionNoop), false, true, false),
 		after(step(3, "secret_wo_version = 2", plancheck.ResourceActionUpdate), false, false, true),
+		// An expired token stays, so its plan is empty. Only a new one is refused.
+		after(step(3, expired, plancheck.ResourceActionUpdate), false, false, false),
 		{
-			Config:      config(1, `expires_at = "2020-01-01T00:00:00Z"`),
+			Config:      strings.Replace(config(1, expired), "accepted", "another", 1),
 			ExpectError: regexp.MustCompile(`(?s)Invalid expires_at.*in\s+the\s+future`),
 		},
 	}, func() { checkSecret(3, false) }}
