@@ -179,6 +179,11 @@ func TestDiskWaitsForItsUnmount(t *testing.T) {
 		node := s.findWriter()
 		node.Drivers.FailUnmounts(errors.New("the device is busy"))
 
+		// A mount that breaks during the first rollout would fail that, and no pod would be replaced.
+		for _, app := range []string{"db", "web"} {
+			s.requirePhase(s.waitForRollout(app, 1, time.Minute), api.RolloutComplete)
+		}
+
 		// A failed unmount must not keep pods from a new mount on the same node.
 		before := s.listReady("web")
 
