@@ -53,6 +53,7 @@ func computeTimeLeft(r *reconcile.Request, t *api.Token) time.Duration {
 		keep = loginRetention
 	}
 
+	// The delay is that of retention also for logins, or some minutes of a fast clock would log everybody out.
 	return max(t.Spec.ExpiresAt.Add(keep).Sub(api.Now()), r.Doubt().Delay(retention))
 }
 
