@@ -334,7 +334,7 @@ func FuzzNodeStatus(f *testing.F) {
 // TestNodeCannotPushOutEvents checks that the events of a node leave those of the servers in the ring.
 func TestNodeCannotPushOutEvents(t *testing.T) {
 	withReportingNode(t, func(t *testing.T, s *Server) {
-		s.events.Record(api.Nodes.Ref("", "w2"), api.Event{Reason: api.ReasonMachineRefused})
+		s.events.Record(api.Nodes.Ref("", "w2"), api.Event{Reason: api.ReasonRefused})
 
 		for i := range 2 * api.MaxEvents {
 			body := fmt.Sprintf(`{"subject":{"kind":"Node","name":"w2"},`+
@@ -345,7 +345,7 @@ func TestNodeCannotPushOutEvents(t *testing.T) {
 		mustSucceed(t, s.events.Flush(t.Context()))
 
 		_, got := call(s, system, "GET", "/v1/namespaces/default/events/node-w2", "")
-		if !strings.Contains(got, "machine_refused") || strings.Contains(got, "9999-") ||
+		if !strings.Contains(got, string(api.ReasonRefused)) || strings.Contains(got, "9999-") ||
 			strings.Contains(got, "92233") {
 			t.Errorf("got %s, want the event of the server, and sane times and counts", got)
 		}

@@ -388,7 +388,7 @@ func testWatchShowsStates(t *testing.T) {
 func testDescribe(t *testing.T) {
 	eventuallyPrints(t, []string{
 		"app/default/web", `image    = "nginx:1.27"`, "2 of 2", "complete", "REFERENCE", "nginx:1.27   sha256:",
-		"Pods", "web-", "Events", "rollout_complete",
+		"Pods", "web-", "Events", "is complete with",
 	}, "describe", "app", "web")
 
 	pod := podNames(t)[0]

@@ -184,12 +184,12 @@ func testRevokedPermissions(t *testing.T, c *testcluster.Cluster) {
 }
 
 func testEvents(t *testing.T) {
-	if out := ok(t, "events"); !strings.Contains(out, "app/default/web") || !strings.Contains(out, "rollout_complete") {
+	if out := ok(t, "events"); !strings.Contains(out, "app/default/web") || !strings.Contains(out, "is complete with") {
 		t.Errorf("events: got %q, want the completed rollout of web", out)
 	}
 
 	out := ok(t, "events", "app/web")
-	if strings.Contains(out, "pod/default/") || !strings.Contains(out, "rollout_started") {
+	if strings.Contains(out, "pod/default/") || !strings.Contains(out, "rolling_out") {
 		t.Errorf("events of the app: got %q, want its rollout and no pods", out)
 	}
 
@@ -199,12 +199,12 @@ func testEvents(t *testing.T) {
 
 	lines := start(t, "events", "-f", "app/web")
 	for lines.Scan() {
-		if strings.Contains(lines.Text(), "rollout_complete") {
+		if strings.Contains(lines.Text(), "is complete with") {
 			return
 		}
 	}
 
-	t.Errorf("no rollout_complete: %v", lines.Err())
+	t.Errorf("no completed rollout: %v", lines.Err())
 }
 
 // testImages checks that a load prints only the digest, sends only new layers, and can be undone.

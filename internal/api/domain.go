@@ -61,11 +61,9 @@ type DomainStatus struct {
 	Unclaimed   bool              `json:"unclaimed,omitempty" doc:"The app's last answer was that the host is not its own. The certificate is not renewed."`
 }
 
-// Reasons of domains. They can also have those of a route's certificate.
-const (
-	ReasonUnclaimed     Reason = "unclaimed"      // the app no longer claims the host
-	ReasonDomainRefused Reason = "domain_refused" // an event of a route: its app has claimed a host that it cannot get
-)
+// ReasonUnclaimed is the reason of a domain whose app no longer claims the host. Domains can also have the reasons of
+// a route's certificate.
+const ReasonUnclaimed Reason = "unclaimed"
 
 // Reason returns why a domain has no current certificate or gets no further one, or "".
 func (s DomainStatus) Reason() Reason {

@@ -11,9 +11,6 @@ import (
 // ReasonPaused is the reason of an app, job, skipped run, service or route whose namespace is paused.
 const ReasonPaused Reason = "paused"
 
-// ReasonResumed is the reason of the event of an app whose pause has ended.
-const ReasonResumed Reason = "resumed"
-
 // NamespaceIntent has the requests of users about a namespace that do not change its spec.
 type NamespaceIntent struct {
 	Paused bool `json:"paused,omitempty" doc:"The apps of the namespace must stop, and no job or one-off command may start. Writing it needs the verb pause."`

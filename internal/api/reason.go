@@ -15,7 +15,6 @@ const (
 	ReasonInitializing     Reason = "initializing"      // other containers of the pod start first
 	ReasonPulling          Reason = "pulling"           // its node pulls the image
 	ReasonCopying          Reason = "copying"           // its node copies files of an image into a volume
-	ReasonStarting         Reason = "starting"          // its node has started it
 	ReasonRestarting       Reason = "restarting"        // it ended, and restarts after a delay
 	ReasonUnhealthy        Reason = "unhealthy"         // its health check fails
 	ReasonExited           Reason = "exited"            // it ended with an error
@@ -49,71 +48,57 @@ const (
 
 // Reasons that the agent reports about the life cycle of a pod.
 const (
-	ReasonInitDone      Reason = "init_done"       // an init container has succeeded
-	ReasonNotCopied     Reason = "not_copied"      // a directory with from_image has files, or its image lacks it
-	ReasonHealthy       Reason = "healthy"         // a container passes its health check
-	ReasonRestarted     Reason = "restarted"       // a container starts again, although it has not failed
-	ReasonNodeRebooted  Reason = "node_rebooted"   // its node was rebooted, and no container runs yet
-	ReasonCompleted     Reason = "completed"       // the main container of a pod that runs once has succeeded
-	ReasonStopping      Reason = "stopping"        // the pod begins to stop
-	ReasonPreStopFailed Reason = "pre_stop_failed" // its pre_stop command failed or timed out
-	ReasonStopped       Reason = "stopped"         // all its containers have stopped
+	ReasonHealthy      Reason = "healthy"       // a container passes its health check
+	ReasonRestarted    Reason = "restarted"     // a container starts again, although it has not failed
+	ReasonNodeRebooted Reason = "node_rebooted" // its node was rebooted, and no container runs yet
+	ReasonStopped      Reason = "stopped"       // all its containers have stopped
 )
 
-// ReasonAppArmorUnavailable is the reason of an event of a node whose containers run without an
-// AppArmor profile, although its kernel has AppArmor enabled.
-const ReasonAppArmorUnavailable Reason = "apparmor_unavailable"
+// ReasonWeakIsolation is the reason of an event of a node whose pods run without user namespaces, or without an
+// AppArmor profile although its kernel has AppArmor enabled.
+const ReasonWeakIsolation Reason = "weak_isolation"
 
-// ReasonUserNamespacesUnavailable is the reason of an event of a node whose pods run without user namespaces.
-const ReasonUserNamespacesUnavailable Reason = "user_namespaces_unavailable"
-
-// Reasons of the events that the controllers and the scheduler record.
+// Reasons of events that several kinds have. The object and the message of an event tell the rest, so a new event
+// takes one of these, or the reason of the state that it begins.
 const (
-	ReasonWoken           Reason = "woken"            // the sleep of an app has ended
-	ReasonPodsCreated     Reason = "created"          // an app has created pods
-	ReasonPrimaryChanged  Reason = "primary_changed"  // another member of an app passes health.primary
-	ReasonPodReplaced     Reason = "replaced"         // an app replaces a pod that has ended or cannot run
-	ReasonScaled          Reason = "scaled"           // a rollout or a metric changes only the number of pods
-	ReasonRolloutStarted  Reason = "rollout_started"  // a rollout of another revision has started
-	ReasonRolloutComplete Reason = "rollout_complete" // all pods of a rollout are healthy
-	ReasonRolloutFailed   Reason = "rollout_failed"   // a rollout has failed, and is not rolled back
-	ReasonRolloutPaused   Reason = "rollout_paused"   // a rollout has failed, and waits for a user
-	ReasonCanaryPromoted  Reason = "canary_promoted"  // a rollout continues after its canary
+	ReasonCompleted Reason = "completed" // a container, run, rollout, restore test or anonymization has succeeded
+	ReasonSkipped   Reason = "skipped"   // a run that was due is not started, or files of an image are not copied
+	ReasonCancelled Reason = "cancelled" // a run or the move of a volume is no longer wanted
+	ReasonResumed   Reason = "resumed"   // the pause or sleep of an app, or the drain of a node, has ended
+	ReasonStopping  Reason = "stopping"  // a pod begins to stop
+	ReasonDrained   Reason = "drained"   // a node has no pods left, or its drain stops a pod at the deadline
+	ReasonReplaced  Reason = "replaced"  // a pod has ended or cannot run; also of a run that the next one cancels
+	ReasonMoved     Reason = "moved"     // a volume or address has a new node; also of a pod that is asked to move
+)
 
-	ReasonRunStarted   Reason = "run_started"   // a run of a job has started
-	ReasonRunSucceeded Reason = "run_succeeded" // enough pods of a run have succeeded
-	ReasonRunSkipped   Reason = "run_skipped"   // a run was due, and was not started
-	ReasonRunCancelled Reason = "run_cancelled" // a user has cancelled a run, or another run replaces it
-	ReasonPodFailed    Reason = "pod_failed"    // a pod of a run has failed
-	ReasonPodMoved     Reason = "pod_moved"     // a pod of a run is evicted from its node
+// Reasons of the other events that the controllers and the scheduler record.
+const (
+	ReasonPodsCreated    Reason = "created"         // an app has created pods
+	ReasonPrimaryChanged Reason = "primary_changed" // another member of an app passes health.primary
+	ReasonScaled         Reason = "scaled"          // a rollout or a metric changes only the number of pods
+	ReasonRolloutFailed  Reason = "rollout_failed"  // a rollout has failed or is paused, and not rolled back
+	ReasonPodFailed      Reason = "pod_failed"      // a pod of a run has failed
+	ReasonBorrowed       Reason = "borrowed"        // a pod borrows the reservation of the pod that it replaces
+	ReasonPreempted      Reason = "preempted"       // a pod makes room for one of a higher priority
+	ReasonPodLost        Reason = "lost"            // the node of a pod is gone
 
-	ReasonBorrowed      Reason = "borrowed"       // a pod borrows the reservation of the pod that it replaces
-	ReasonPreempted     Reason = "preempted"      // a pod makes room for one of a higher priority
-	ReasonPodLost       Reason = "lost"           // the node of a pod is gone
-	ReasonPodDrained    Reason = "drained"        // a drain stops a pod at its deadline
-	ReasonDrainRunning  Reason = "drain_draining" // a drain waits for pods
-	ReasonDrainDeadline Reason = "drain_deadline" // the deadline of a drain has passed
-	ReasonDrainBlocked  Reason = "drain_blocked"  // at the deadline, a pod may only be stopped by force
-	ReasonDrainDone     Reason = "drain_drained"  // a drained node has no pods left
-	ReasonUndrained     Reason = "undrained"      // a node takes pods again
-
-	ReasonAddressMoved         Reason = "address_moved"         // another node holds an external address
 	ReasonCertificateInstalled Reason = "certificate_installed" // a route has a new certificate
 )
 
 // Reasons of apps, rollouts, jobs and volumes.
 const (
-	ReasonCanaryHeld  Reason = "canary_held"  // a canary waits to be promoted or aborted
-	ReasonDeadline    Reason = "deadline"     // it exceeded its deadline
-	ReasonFailed      Reason = "failed"       // a pod failed without another reason
-	ReasonQuota       Reason = "quota"        // it exceeds the quota of the namespace
-	ReasonStoreFull   Reason = "store_full"   // the cluster's store accepts no new objects
-	ReasonRefused     Reason = "refused"      // the API rejects a write for a reason that does not go away by itself
-	ReasonDraining    Reason = "draining"     // a node is draining, or a pod gets no new connections
-	ReasonVolume      Reason = "volume"       // a volume cannot be mounted
-	ReasonVolumeSize  Reason = "volume_size"  // a volume is smaller than declared
-	ReasonNotStopping Reason = "not_stopping" // a pod does not end after it was stopped
-	ReasonAborted     Reason = "aborted"      // a user has aborted the rollout
+	ReasonCanaryHeld   Reason = "canary_held"   // a canary waits to be promoted or aborted
+	ReasonDeadline     Reason = "deadline"      // it exceeded its deadline
+	ReasonFailed       Reason = "failed"        // a pod failed without another reason, or its pre_stop command did
+	ReasonQuota        Reason = "quota"         // it exceeds the quota of the namespace
+	ReasonStoreFull    Reason = "store_full"    // the cluster's store accepts no new objects
+	ReasonRefused      Reason = "refused"       // the API rejects a write, domain or machine, and no retry helps
+	ReasonDraining     Reason = "draining"      // a node is draining, or a pod gets no new connections
+	ReasonDrainBlocked Reason = "drain_blocked" // at the deadline of a drain, a pod may only be stopped by force
+	ReasonVolume       Reason = "volume"        // a volume cannot be mounted
+	ReasonVolumeSize   Reason = "volume_size"   // a volume is smaller than declared
+	ReasonNotStopping  Reason = "not_stopping"  // a pod does not end after it was stopped
+	ReasonAborted      Reason = "aborted"       // a user has aborted the rollout
 )
 
 // Reasons in the statuses of apps, jobs, services, volumes and namespaces.
@@ -172,26 +157,17 @@ const (
 	ReasonSkippedForbid       Reason = "forbid"     // the previous run was still in progress
 	ReasonSkippedCatchUp      Reason = "catch_up"   // its scheduled time was too long ago
 	ReasonSkippedSuspend      Reason = "suspend"    // the job is suspended
-	ReasonCancelledReplaced   Reason = "replaced"   // by the next scheduled run
 	ReasonCancelledSuperseded Reason = "superseded" // by a change of the job
 	ReasonCancelledByUser     Reason = "by_user"    // by clusterd job cancel
 )
 
-// ReasonMachineRefused is the reason of the event for a machine with an old key of a node, such as a clone.
-const ReasonMachineRefused Reason = "machine_refused"
-
 // Problems of a node that its own agent reports.
 const (
 	ReasonRuntimeUnavailable  Reason = "runtime_unavailable"   // containerd does not respond
-	ReasonRuntimeIncompatible Reason = "runtime_incompatible"  // the version of containerd is not supported
-	ReasonRuncOutdated        Reason = "runc_outdated"         // its runc has known ways out of a container
-	ReasonDiskFull            Reason = "disk_full"             // of the agent's data; also of a pod that it blocks
-	ReasonInodesExhausted     Reason = "inodes_exhausted"      // of the agent's data
+	ReasonRuntimeIncompatible Reason = "runtime_incompatible"  // containerd, runc or the cgroups are not supported
+	ReasonDiskFull            Reason = "disk_full"             // no space or inodes; also of a pod that this blocks
 	ReasonDiskUnwritable      Reason = "disk_unwritable"       // a disk of the agent hangs, fails or is read-only
-	ReasonCgroupsMissing      Reason = "cgroups_missing"       // no container can start
-	ReasonServiceRulesFailing Reason = "service_rules_failing" // its pods cannot reach services
-	ReasonTunnelFailing       Reason = "tunnel_failing"        // VXLAN or WireGuard does not work
-	ReasonDNSUnavailable      Reason = "dns_unavailable"       // its pods cannot resolve names
+	ReasonNetworkUnavailable  Reason = "network_unavailable"   // its service rules, tunnels or resolver do not work
 	ReasonFirewallBlocking    Reason = "firewall_blocking"     // the machine's firewall drops packets of pods
 	ReasonConnectionTableFull Reason = "connection_table_full" // the kernel drops new connections of pods
 	ReasonClockSkew           Reason = "clock_skew"            // certificates and tokens are not valid on the machine

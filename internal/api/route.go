@@ -237,7 +237,7 @@ const (
 	ReasonServiceMissing     Reason = "service_missing"     // a service of the route does not exist
 	ReasonNoEdge             Reason = "no_edge"             // no node serves routes
 	ReasonHostRevoked        Reason = "host_revoked"        // the namespace may no longer use a host
-	ReasonAccessDenied       Reason = "access_denied"       // access.from refuses the clients of a route or service
+	ReasonAccessDenied       Reason = "access_denied"       // access.from or auth_for of a service refuses a client
 	ReasonRedirectLoop       Reason = "redirect_loop"       // a rule matches the target of its own redirect
 	ReasonIssuing            Reason = "issuing"             // an ACME order is in progress
 	ReasonCertificateInvalid Reason = "certificate_invalid" // the certificate in the secret cannot be used

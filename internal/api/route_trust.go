@@ -78,8 +78,5 @@ type TrustStatus struct {
 	Message string `json:"message,omitempty" doc:"The reason for people."`
 }
 
-// Reasons why a route refuses clients that it should serve.
-const (
-	ReasonTrustInvalid  Reason = "trust_invalid"  // a secret or config has no usable users or certificates
-	ReasonAuthForbidden Reason = "auth_forbidden" // no such auth service has the route's namespace in auth_for
-)
+// ReasonTrustInvalid is why a route refuses clients if its secret or config has no usable users or certificates.
+const ReasonTrustInvalid Reason = "trust_invalid"

@@ -18,7 +18,6 @@ const (
 	ReasonBackupFailed      Reason = "backup_failed"       // its last backup has failed
 	ReasonBackupsNotPruned  Reason = "backups_not_pruned"  // its last backup is good, but old ones were not removed
 	ReasonBackupAlarm       Reason = "backup_alarm"        // its data or its backups may be damaged
-	ReasonRestoreTestPassed Reason = "restore_test_passed" // a restore test has passed
 	ReasonRestoreTestFailed Reason = "restore_test_failed" // its last restore test has failed
 )
 

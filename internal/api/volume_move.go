@@ -35,10 +35,8 @@ const (
 
 // Reasons of volumes that move, and of their events.
 const (
-	ReasonVolumeMoving  Reason = "volume_moving"  // a move is in progress, or waits
-	ReasonVolumeMoved   Reason = "volume_moved"   // a move has ended
-	ReasonMoveCancelled Reason = "move_cancelled" // the volume need not move any more
-	ReasonMoveMismatch  Reason = "move_mismatch"  // the file on the source differs from what the target has received
+	ReasonVolumeMoving Reason = "volume_moving" // a move is in progress, or waits
+	ReasonMoveMismatch Reason = "move_mismatch" // the file on the source differs from what the target has received
 )
 
 // VolumeMove is the move of a volume to another node. The zero value is no move.

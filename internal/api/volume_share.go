@@ -12,11 +12,8 @@ import (
 
 // A copy is a volume that starts from the backups which a volume of another namespace shares (decision 135).
 
-// Reasons of copies, and of the events of their source.
-const (
-	ReasonCopyFailed     Reason = "copy_failed"     // the copy has no data, and gets none until somebody acts
-	ReasonCopyAnonymized Reason = "copy_anonymized" // a copy of the volume was anonymized for another namespace
-)
+// ReasonCopyFailed is the reason of a copy that has no data, and gets none until somebody acts.
+const ReasonCopyFailed Reason = "copy_failed"
 
 // VolumeShare lets other namespaces start from the backups of a volume.
 type VolumeShare struct {

@@ -248,7 +248,7 @@ func TestDrainWithAStuckReplacementNeedsAction(t *testing.T) {
 
 func TestDrainBetweenFailedReplacementsNeedsAction(t *testing.T) {
 	deps := unhealthyDependencies
-	deps.Events = []api.Event{{Reason: api.ReasonPodReplaced, Message: "web-2 cannot run: the token has expired"}}
+	deps.Events = []api.Event{{Reason: api.ReasonReplaced, Message: "web-2 cannot run: the token has expired"}}
 	app := &api.App{Status: api.AppStatus{Replicas: 1, Ready: 1, Failures: 3, FailedAt: api.Now()}}
 
 	causes := App(app, []*api.Pod{newPodOn("w1")}, deps).Causes

@@ -484,7 +484,7 @@ func (x *explanation) addPodProblem(p *api.Pod, c api.Cause, since time.Time) {
 // addReplacedPod adds why the last pod of an app has failed. During the backoff, only an event has that.
 func (x *explanation) addReplacedPod() (isKnown bool) {
 	for _, e := range slices.Backward(x.deps.Events) {
-		if e.Reason == api.ReasonPodReplaced {
+		if e.Reason == api.ReasonReplaced {
 			x.add(x.Object, api.Cause{Reason: e.Reason, Message: e.Message}, e.Last)
 			return true
 		}

@@ -425,8 +425,8 @@ func TestAppInBackoffNamesItsLastFailure(t *testing.T) {
 	const blocked = "web-1 cannot run and is replaced: html is a symbolic link"
 
 	deps := Dependencies{Events: []api.Event{
-		{Warning: true, Reason: api.ReasonPodReplaced, Message: "web-0 is lost and is replaced"},
-		{Warning: true, Reason: api.ReasonPodReplaced, Message: blocked},
+		{Warning: true, Reason: api.ReasonReplaced, Message: "web-0 is lost and is replaced"},
+		{Warning: true, Reason: api.ReasonReplaced, Message: blocked},
 		{Reason: api.ReasonRestored, Message: "another event"},
 	}}
 

@@ -190,7 +190,7 @@ func podProblem(p *api.Pod) (*api.Cause, string) {
 	reason, message := explainNotReady(p, name, container)
 
 	switch reason {
-	case "", api.ReasonPulling, api.ReasonCopying, api.ReasonStarting:
+	case "", api.ReasonPulling, api.ReasonCopying:
 		return nil, api.StateProgressing
 	}
 

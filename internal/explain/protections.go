@@ -81,7 +81,7 @@ func (g Protections) checkAuthService(namespace, at string, auth api.RouteAuth) 
 		return describe(api.ReasonServiceMissing, "does not exist", "Create it.")
 	case service == nil || !api.IsAuthFor(service, namespace):
 		// Both cases have one answer, so that a plan does not tell which services another team has.
-		return describe(api.ReasonAuthForbidden, "does not exist or does not permit namespace "+namespace,
+		return describe(api.ReasonAccessDenied, "does not exist or does not permit namespace "+namespace,
 			fmt.Sprintf("Check its name. Its team must have %q in auth_for of the service.", namespace))
 	}
 

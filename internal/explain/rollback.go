@@ -179,6 +179,6 @@ func (x *explanation) addWayBack(a *api.App) {
 	}
 
 	if fix := UpgradedData(a, ro); fix != "" {
-		x.addProblem(api.StateHealthy, newCause(x.Object, api.ReasonRolloutPaused, "the app is not rolled back", fix))
+		x.addProblem(api.StateHealthy, newCause(x.Object, api.ReasonRolloutFailed, "the app is not rolled back", fix))
 	}
 }

@@ -84,7 +84,7 @@ func (x *explanation) addOverdueRun(runs []api.Run, success api.Run) bool {
 // is one.
 func (x *explanation) addUnsuccessfulRun(runs []api.Run) bool {
 	i := slices.IndexFunc(runs, func(r api.Run) bool {
-		return r.Phase == api.RunFailed || r.Reason == api.ReasonCancelledReplaced
+		return r.Phase == api.RunFailed || r.Reason == api.ReasonReplaced
 	})
 	if i < 0 {
 		return false

@@ -49,7 +49,7 @@ func TestJobThatStoppedSucceeding(t *testing.T) {
 		"run hangs":           {[]api.Run{skipped(5, 9, api.ReasonSkippedForbid), running(4), quick}, api.ReasonRunOverdue},
 		"first run hangs":     {[]api.Run{skipped(5, 5, api.ReasonSkippedForbid), running(4)}, api.ReasonRunOverdue},
 		"runs pile up":        {[]api.Run{running(6), running(5), running(4), quick}, api.ReasonRunOverdue},
-		"runs are replaced":   {[]api.Run{running(5), cancelled(4, api.ReasonCancelledReplaced)}, api.ReasonCancelledReplaced},
+		"runs are replaced":   {[]api.Run{running(5), cancelled(4, api.ReasonReplaced)}, api.ReasonReplaced},
 		"previous run failed": {[]api.Run{running(5), failed, quick}, api.ReasonExited},
 		"last run failed":     {[]api.Run{failed, quick}, api.ReasonExited},
 		"runs are long":       {[]api.Run{skipped(5, 6, api.ReasonSkippedForbid), running(4), slow}, ""},

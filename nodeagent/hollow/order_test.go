@@ -509,18 +509,18 @@ func TestPreStop(t *testing.T) {
 		"it fails": {
 			[]string{"false"},
 			0,
-			"pre_stop_failed: pre_stop: «false»: exited with code 1; stopping main anyway",
+			"failed: pre_stop: «false»: exited with code 1; stopping main anyway",
 		},
 		"it is absent": {
 			[]string{"nope"},
 			0,
-			`pre_stop_failed: pre_stop: «nope»: «exec: "nope": executable file not found in $PATH»; ` +
+			`failed: pre_stop: «nope»: «exec: "nope": executable file not found in $PATH»; ` +
 				"stopping main anyway",
 		},
 		"it hangs": {
 			[]string{"sleep", "1000"},
 			9 * time.Second,
-			"pre_stop_failed: pre_stop: «sleep 1000»: did not end within 9s; stopping main anyway",
+			"failed: pre_stop: «sleep 1000»: did not end within 9s; stopping main anyway",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -546,7 +546,7 @@ func TestPreStop(t *testing.T) {
 				}
 
 				got := c.events("web-1")
-				isUnexpected := tc.event == "" && strings.Contains(got, "pre_stop_failed")
+				isUnexpected := tc.event == "" && strings.Contains(got, "pre_stop: ")
 
 				if isUnexpected || !strings.Contains(got, tc.event) {
 					t.Errorf("events are\n%s\nwant the failure %q", got, tc.event)

@@ -154,7 +154,7 @@ func (n *Node) reportMissingAppArmor(ctx context.Context) error {
 		return nil
 	}
 
-	return n.reportWarning(ctx, api.ReasonAppArmorUnavailable, problem.Error())
+	return n.reportWeakIsolation(ctx, problem.Error())
 }
 
 // reportMissingUserNamespaces reports an event about the node if its pods run without user namespaces.
@@ -173,13 +173,13 @@ func (n *Node) reportMissingUserNamespaces(ctx context.Context) error {
 		return nil
 	}
 
-	return n.reportWarning(ctx, api.ReasonUserNamespacesUnavailable,
-		"root in a pod is root on the node, because it has no user namespaces: "+cause)
+	return n.reportWeakIsolation(ctx, "root in a pod is root on the node, because it has no user namespaces: "+cause)
 }
 
-// reportWarning reports an event about the node. It retries until a server answers.
-func (n *Node) reportWarning(ctx context.Context, reason api.Reason, message string) error {
-	event := api.Event{Warning: true, Reason: reason, Message: message}
+// reportWeakIsolation reports an event about a protection that the pods of the node lack. It retries until a server
+// answers.
+func (n *Node) reportWeakIsolation(ctx context.Context, message string) error {
+	event := api.Event{Warning: true, Reason: api.ReasonWeakIsolation, Message: message}
 
 	for {
 		attempt, cancel := context.WithTimeout(ctx, requestTimeout)

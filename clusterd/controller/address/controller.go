@@ -91,7 +91,7 @@ func apply(ctx context.Context, r *reconcile.Request, p plan) error {
 
 	for _, ch := range moved { // events must not delay the other moves
 		event := api.Event{
-			Reason:  api.ReasonAddressMoved,
+			Reason:  api.ReasonMoved,
 			Message: fmt.Sprintf("%s moved from node %s to %s", ch.to.FormatAddresses(), ch.from.Node, ch.to.Node),
 		}
 		batch.RecordEvents(ctx, r, ch.owner, []api.Event{event})

@@ -54,7 +54,7 @@ func promoteCanary(s situation) (ro api.Rollout, c changes) {
 	ro.HeldSince = time.Time{}
 	ro.ProgressAt = s.now
 
-	c.addEvent(api.ReasonCanaryPromoted, "canary of generation %d is promoted: %s", ro.Generation, why)
+	c.addEvent(api.ReasonRollingOut, "canary of generation %d is promoted: %s", ro.Generation, why)
 
 	return ro, c
 }

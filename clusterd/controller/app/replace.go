@@ -84,7 +84,7 @@ func removeFailedPods(s situation) (api.Rollout, failures, changes) {
 			s.rollout.Failed++
 		}
 
-		c.addWarning(api.ReasonPodReplaced, "%s is %s and is replaced: %s",
+		c.addWarning(api.ReasonReplaced, "%s is %s and is replaced: %s",
 			pod.Meta.Name, pod.Status.Phase, explain.PodMessage(pod))
 	}
 
@@ -168,7 +168,7 @@ func cannotRun(pod *api.Pod) bool { return pod.Status.Fatal != nil && !pod.Statu
 
 func (c *changes) stopFatalPod(pod *api.Pod) {
 	c.stopPod(pod, pod.Status.Fatal.Reason, "cannot run: "+pod.Status.Fatal.Reason.Words())
-	c.addWarning(api.ReasonPodReplaced, "%s cannot run and is replaced: %s", pod.Meta.Name, explain.PodMessage(pod))
+	c.addWarning(api.ReasonReplaced, "%s cannot run and is replaced: %s", pod.Meta.Name, explain.PodMessage(pod))
 }
 
 // createPods plans a pod of the revision for each of the nodes. A node is "" if the scheduler may choose any.

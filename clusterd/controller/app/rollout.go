@@ -129,7 +129,7 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	st.Failures = 0 // the change may be the repair, and must not wait for a backoff
 	st.FailedAt = time.Time{}
 
-	event := newEvent(api.ReasonRolloutStarted, "generation %d rolls out with image %s",
+	event := newEvent(api.ReasonRollingOut, "generation %d rolls out with image %s",
 		generation, api.ShortImage(spec.Image))
 	if healthy := st.LastHealthy(); healthy != nil && healthy.Revision == st.Rollout.Revision {
 		event = newEvent(api.ReasonScaled, "generation %d needs %s", generation, human.Count(replicas, "pod"))
@@ -333,7 +333,7 @@ func completeRollout(s situation) (ro api.Rollout, c changes) {
 	ro.Upgraded = nil
 	ro.EndedAt = s.now
 	ro.HeldSince = time.Time{}
-	c.addEvent(api.ReasonRolloutComplete, "generation %d is complete with %s",
+	c.addEvent(api.ReasonCompleted, "generation %d is complete with %s",
 		ro.Generation, human.Count(s.desired, "pod"))
 
 	return ro, c
@@ -390,7 +390,7 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 		p.addWarning(api.ReasonRolloutFailed, "generation %d failed: %s", ro.Generation, c.Message)
 	case declared == api.OnFailurePause || pausesByDefault || refusal != nil:
 		ro.Phase = api.RolloutPaused
-		p.addWarning(api.ReasonRolloutPaused, "generation %d failed and is paused: %s", ro.Generation, c.Message)
+		p.addWarning(api.ReasonRolloutFailed, "generation %d failed and is paused: %s", ro.Generation, c.Message)
 	default:
 		if back.scaleObstacle != "" {
 			c = extendCause(c, "The number of pods goes back, too, because "+back.scaleObstacle)

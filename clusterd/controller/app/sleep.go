@@ -65,7 +65,7 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 	wake := func(why string) {
 		step.state.Since = time.Time{}
 		step.state.WokeAt = s.Now
-		step.events = []api.Event{newEvent(api.ReasonWoken, "%s", why)}
+		step.events = []api.Event{newEvent(api.ReasonResumed, "%s", why)}
 	}
 
 	switch {

@@ -100,7 +100,7 @@ func (p *planner) updateRun(run *api.Run) {
 	case run.Succeeded >= run.Completions:
 		p.status.LastSuccess = p.now
 		p.endRun(run, api.RunSucceeded, "", "", nil)
-		p.addEvent(api.ReasonRunSucceeded, "run %s succeeded after %s",
+		p.addEvent(api.ReasonCompleted, "run %s succeeded after %s",
 			run.Name, p.now.Sub(run.StartedAt).Round(time.Second))
 	case run.Failed > retries:
 		p.failRun(run, run.Cause) // recordFailure has set it to the last failure
@@ -165,7 +165,7 @@ func (p *planner) stopOverduePods(pods []*api.Pod, retries int) {
 			next = "not replaced, because retries is 0"
 		}
 
-		p.addWarning(api.ReasonPodMoved, "%s is stopped and %s: %s, and the deadline has passed",
+		p.addWarning(api.ReasonStopping, "%s is stopped and %s: %s, and the deadline has passed",
 			pod.Meta.Name, next, e.Message)
 	}
 }

@@ -69,7 +69,7 @@ func isRunRequested(st *api.JobStatus) bool {
 // startRequestedRun starts the run that a user has requested, even if the job is suspended.
 func (p *planner) startRequestedRun(suffix string) {
 	if api.CheckName(suffix) != nil || len(suffix) > maxSuffix {
-		p.addWarning(api.ReasonRunSkipped,
+		p.addWarning(api.ReasonSkipped,
 			"the name of a run must end in 1 to %d lower-case letters, digits and hyphens, got %q", maxSuffix, suffix)
 
 		return
@@ -249,7 +249,7 @@ func (p *planner) decideRun(name string, tick time.Time) bool {
 		return false
 	case len(running) > 0 && p.spec.Concurrency == api.ConcurrencyReplace:
 		for _, run := range running {
-			p.cancelRun(run, api.ReasonCancelledReplaced, fmt.Sprintf("run %s replaces it", name))
+			p.cancelRun(run, api.ReasonReplaced, fmt.Sprintf("run %s replaces it", name))
 		}
 	case len(running) > 0 && p.spec.Concurrency != api.ConcurrencyAllow:
 		p.skipRun(name, tick, api.ReasonSkippedForbid, fmt.Sprintf("run %s is still running", running[0].Name))
@@ -297,7 +297,7 @@ func (p *planner) startRun(name string, tick time.Time) {
 		Completions:  api.Deref(p.spec.Completions),
 	}
 	p.status.Runs = append([]api.Run{run}, p.status.Runs...)
-	p.addEvent(api.ReasonRunStarted, "run %s starts", name)
+	p.addEvent(api.ReasonRunInProgress, "run %s starts", name)
 }
 
 // skipRun reports that a run was not started. Successive ticks that are skipped for the same reason
@@ -335,14 +335,14 @@ func (p *planner) skipRun(name string, tick time.Time, reason api.Reason, messag
 
 	// A nightly pause would otherwise warn each night.
 	if reason != api.ReasonPaused {
-		p.addWarning(api.ReasonRunSkipped, "run %s is skipped (%s): %s", name, reason, message)
+		p.addWarning(api.ReasonSkipped, "run %s is skipped (%s): %s", name, reason, message)
 	}
 }
 
 // cancelRun ends a run at the request of a user, or because another one replaces it.
 func (p *planner) cancelRun(run *api.Run, reason api.Reason, message string) {
 	p.endRun(run, api.RunCancelled, reason, message, nil)
-	p.addWarning(api.ReasonRunCancelled, "run %s is cancelled: %s", run.Name, message)
+	p.addWarning(api.ReasonCancelled, "run %s is cancelled: %s", run.Name, message)
 }
 
 // nameRun returns <job>-<suffix>. It shortens the job's name so that the names of the run's pods are

@@ -123,13 +123,13 @@ func (c change) listEvents() []api.Event {
 		return nil // the volume controller raises the warning
 	case c.move.Step != "": // the move goes on; in the cases below it has ended
 	case !previous.IsCommitted():
-		e.Reason = api.ReasonMoveCancelled
+		e.Reason = api.ReasonCancelled
 		e.Message = "stays on node " + c.node
 	case c.volume.Status.CurrentCopy().Phase == api.CopyRemoved:
-		e.Reason = api.ReasonVolumeMoved
+		e.Reason = api.ReasonMoved
 		e.Message = fmt.Sprintf("has moved to node %s, and node %s has removed its file", c.node, previous.From)
 	default:
-		e.Reason = api.ReasonVolumeMoved
+		e.Reason = api.ReasonMoved
 		e.Message = fmt.Sprintf("has moved to node %s, but node %s has not confirmed that the copy matches the "+
 			"original, and may still have the original", c.node, previous.From)
 		e.Warning = true

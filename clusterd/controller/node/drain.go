@@ -28,14 +28,6 @@ const (
 	maxDrainWaits = 10
 )
 
-// drainReasons has the reason of the event with which each phase of a drain starts.
-var drainReasons = map[string]api.Reason{
-	api.DrainRunning:  api.ReasonDrainRunning,
-	api.DrainDeadline: api.ReasonDrainDeadline,
-	api.DrainBlocked:  api.ReasonDrainBlocked,
-	api.DrainDone:     api.ReasonDrainDone,
-}
-
 // drainPlan has the progress of the drain of one node, and the pods to stop.
 type drainPlan struct {
 	status       *api.DrainStatus // nil if the node is not drained
@@ -473,7 +465,7 @@ func stopPods(ctx context.Context, r *reconcile.Request, n *api.Node, stops []wo
 		// The change is made, so a lost event is not an error.
 		_ = r.Client.RecordEvent(ctx, s.Pod.Ref(), api.Event{
 			Warning: true,
-			Reason:  api.ReasonPodDrained,
+			Reason:  api.ReasonDrained,
 			Message: s.Pod.Meta.Name + " is stopped: " + s.Message,
 			By:      eventSource,
 		})
@@ -504,14 +496,20 @@ func writeProgress(ctx context.Context, r *reconcile.Request, n *api.Node, statu
 	}
 
 	e := api.Event{
-		Reason:  drainReasons[current.Phase],
+		Reason:  api.ReasonDraining,
 		Message: current.Summary(),
 		By:      eventSource,
 		Warning: current.Phase == api.DrainDeadline || current.Phase == api.DrainBlocked,
 	}
-	if status == nil {
-		e.Reason = api.ReasonUndrained
+
+	switch {
+	case status == nil:
+		e.Reason = api.ReasonResumed
 		e.Message = "the drain has ended"
+	case current.Phase == api.DrainBlocked:
+		e.Reason = api.ReasonDrainBlocked
+	case current.Phase == api.DrainDone:
+		e.Reason = api.ReasonDrained
 	}
 
 	r.Log.Info("drain progress changed", "ref", n.Ref(), "message", e.Message)

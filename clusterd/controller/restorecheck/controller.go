@@ -137,7 +137,7 @@ func advance(ctx context.Context, r *reconcile.Request, v *api.Volume) (time.Dur
 
 	if !p.status.PassedAt.Equal(previous.PassedAt) {
 		batch.RecordEvents(ctx, r, v.Ref(), []api.Event{{
-			Reason:  api.ReasonRestoreTestPassed,
+			Reason:  api.ReasonCompleted,
 			Message: "backup " + p.status.Snapshot + " has passed its restore test",
 			By:      "restore-test",
 		}})

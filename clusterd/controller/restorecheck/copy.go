@@ -254,7 +254,7 @@ func (p copyPlan) planAnonymize(s copyState) copyPlan {
 		p.createJob = newJob(newCopyMeta(s, p.attempt), s.Source.Effective.Share.Anonymize, s.Tolerate)
 	case run.Phase == api.RunSucceeded:
 		p.event = &api.Event{
-			Reason:  api.ReasonCopyAnonymized,
+			Reason:  api.ReasonCompleted,
 			Message: fmt.Sprintf("backup %s was anonymized for %s", p.attempt.Backup.ID, s.Volume.Ref()),
 		}
 

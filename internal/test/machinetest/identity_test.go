@@ -44,7 +44,7 @@ func TestRunbooksOfIdentity(t *testing.T) {
 		t,
 		fmt.Sprintf("cp -a %[1]s/w1/identity %[1]s/w1/cluster.json %[1]s/w2; systemctl restart nodeagent", dir),
 	)
-	c.waitForOutput(t, string(api.ReasonMachineRefused), "events", "node/w1")
+	c.waitForOutput(t, string(api.ReasonRefused), "events", "node/w1")
 	testkit.Eventually(t, "the clone has exited", func() bool { return len(c.supervisors(t, "w2")) == 0 })
 
 	if health := c.getHealth(t, "w1"); health.Verdict != api.VerdictReady {

@@ -253,7 +253,7 @@ func (c *redisCluster) updateWhileWriting(t *testing.T, m *module) {
 		t.Errorf("got %d failovers, want 1", got)
 	}
 
-	if events := c.must(t, "events"); strings.Contains(events, string(api.ReasonPreStopFailed)) {
+	if events := c.must(t, "events"); strings.Contains(events, "stopping main anyway") {
 		t.Errorf("got\n%s\nwant a handover before the stop", events)
 	}
 

@@ -102,24 +102,19 @@ func NewChecks(p Parts) []agent.Check {
 		},
 		{
 			Reason:    api.ReasonRuntimeIncompatible,
-			Run:       p.checkCompatibility,
+			Run:       combine(p.checkCgroups, p.VerifyRunc, p.checkCompatibility),
 			IsAwaited: true,
 			TimeoutMessage: "the container runtime (" + p.Runtime + ") has not finished the test container yet: " +
 				"if the node is not overloaded, see the log of the runtime",
 		},
-		{Reason: api.ReasonRuncOutdated, Run: p.VerifyRunc},
 		{Reason: api.ReasonDiskFull, Run: p.checkSpace},
-		{Reason: api.ReasonInodesExhausted, Run: p.checkInodes},
 		{
 			Reason: api.ReasonDiskUnwritable,
 			Run:    newDiskCheck(append([]string{p.DataDir}, p.OtherDirs...)),
 			TimeoutMessage: "a disk of " + p.DataDir + " hangs: see dmesg on the node, " +
 				"and check whether its file system is frozen, such as for a snapshot",
 		},
-		{Reason: api.ReasonCgroupsMissing, Run: p.checkCgroups},
-		{Reason: api.ReasonServiceRulesFailing, Run: p.checkServiceRules},
-		{Reason: api.ReasonTunnelFailing, Run: p.checkTunnels},
-		{Reason: api.ReasonDNSUnavailable, Run: p.checkDNS},
+		{Reason: api.ReasonNetworkUnavailable, Run: combine(p.checkServiceRules, p.checkTunnels, p.checkDNS)},
 		{
 			Reason:         api.ReasonFirewallBlocking,
 			Interval:       firewallInterval,
@@ -130,6 +125,19 @@ func NewChecks(p Parts) []agent.Check {
 		},
 		{Reason: api.ReasonConnectionTableFull, Interval: firewallInterval, Run: p.checkTable, NeedsEvidence: true},
 		{Reason: api.ReasonClockSkew, Interval: clockInterval, Run: p.checkClock, NeedsEvidence: true},
+	}
+}
+
+// combine returns a check that reports the first problem of several checks with one reason.
+func combine(checks ...func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		for _, check := range checks {
+			if err := check(ctx); err != nil {
+				return err
+			}
+		}
+
+		return nil
 	}
 }
 
@@ -232,7 +240,7 @@ func (p Parts) checkTable(ctx context.Context) error {
 	return errors.New(p.ExplainFullTable())
 }
 
-// checkSpace and checkInodes ignore a disk that cannot be read, which newDiskCheck reports.
+// checkSpace ignores a disk that cannot be read, which newDiskCheck reports.
 func (p Parts) checkSpace(ctx context.Context) error {
 	st, err := p.Disk(p.DataDir)
 	if free := int64(st.Bavail) * st.Bsize; err == nil && free < minFreeBytes {
@@ -241,11 +249,6 @@ func (p Parts) checkSpace(ctx context.Context) error {
 			p.DataDir, human.Size(free), human.Size(minFreeBytes), p.DescribeDiskUse(ctx))
 	}
 
-	return nil
-}
-
-func (p Parts) checkInodes(context.Context) error {
-	st, err := p.Disk(p.DataDir)
 	if err == nil && st.Files > 0 && st.Ffree < minFreeInodes { // file systems without a fixed number report 0
 		return fmt.Errorf("the file system of %s has only %d free inodes (see df -i): delete small files",
 			p.DataDir, st.Ffree)

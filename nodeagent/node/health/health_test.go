@@ -36,49 +36,87 @@ func TestNodeChecks(t *testing.T) {
 		}
 	}
 
-	faults := map[api.Reason]struct {
-		fault func(*Parts)
-		fix   string // part of the message
+	faults := map[string]struct {
+		reason api.Reason
+		fault  func(*Parts)
+		fix    string // part of the message
 	}{
-		api.ReasonRuntimeUnavailable: {
+		"runtime unavailable": {
+			api.ReasonRuntimeUnavailable,
 			func(p *Parts) {
 				p.ListContainers = func(context.Context) error { return broken }
 				p.VerifyRuntime = p.ListContainers // it needs the runtime, too
 			},
 			"",
 		},
-		api.ReasonRuntimeIncompatible: {
+		"runtime incompatible": {
+			api.ReasonRuntimeIncompatible,
 			func(p *Parts) { p.VerifyRuntime = func(context.Context) error { return broken } },
 			"",
 		},
-		api.ReasonRuncOutdated: {
+		"runc outdated": {
+			api.ReasonRuntimeIncompatible,
 			func(p *Parts) { p.VerifyRunc = func(context.Context) error { return broken } },
 			"",
 		},
-		api.ReasonDiskFull:            {disk(func(st *unix.Statfs_t) { st.Bavail = 10 }), "(logs): delete files"},
-		api.ReasonInodesExhausted:     {disk(func(st *unix.Statfs_t) { st.Ffree = 3 }), "df -i"},
-		api.ReasonDiskUnwritable:      {func(p *Parts) { p.OtherDirs = []string{"/proc"} }, "dmesg"},
-		api.ReasonCgroupsMissing:      {func(p *Parts) { p.Cgroups = t.TempDir() }, "mount"},
-		api.ReasonTunnelFailing:       {func(p *Parts) { p.Tunnels = func() error { return broken } }, "vxlan"},
-		api.ReasonServiceRulesFailing: {func(p *Parts) { p.ServiceRules = func() error { return broken } }, "nft"},
-		api.ReasonDNSUnavailable:      {func(p *Parts) { p.Lookup = NewLookup(testkit.FreeAddress(t)) }, "port 53"},
-		api.ReasonFirewallBlocking: {func(p *Parts) {
+		"disk full": {
+			api.ReasonDiskFull,
+			disk(func(st *unix.Statfs_t) { st.Bavail = 10 }),
+			"(logs): delete files",
+		},
+		"inodes exhausted": {
+			api.ReasonDiskFull,
+			disk(func(st *unix.Statfs_t) { st.Ffree = 3 }),
+			"df -i",
+		},
+		"disk unwritable": {
+			api.ReasonDiskUnwritable,
+			func(p *Parts) { p.OtherDirs = []string{"/proc"} },
+			"dmesg",
+		},
+		"cgroups missing": {
+			api.ReasonRuntimeIncompatible,
+			func(p *Parts) { p.Cgroups = t.TempDir() },
+			"mount",
+		},
+		"tunnel failing": {
+			api.ReasonNetworkUnavailable,
+			func(p *Parts) { p.Tunnels = func() error { return broken } },
+			"vxlan",
+		},
+		"service rules failing": {
+			api.ReasonNetworkUnavailable,
+			func(p *Parts) { p.ServiceRules = func() error { return broken } },
+			"nft",
+		},
+		"DNS unavailable": {
+			api.ReasonNetworkUnavailable,
+			func(p *Parts) { p.Lookup = NewLookup(testkit.FreeAddress(t)) },
+			"port 53",
+		},
+		"firewall blocking": {api.ReasonFirewallBlocking, func(p *Parts) {
 			p.FindBlocked = func(context.Context) ([]network.Traffic, error) {
 				return []network.Traffic{network.TrafficDNS}, broken
 			}
 		}, "ufw allow"},
-		api.ReasonConnectionTableFull: {func(p *Parts) {
+		"connection table full": {api.ReasonConnectionTableFull, func(p *Parts) {
 			p.IsTableFull = func() bool { return true }
 			p.FindBlocked = func(context.Context) ([]network.Traffic, error) {
 				return []network.Traffic{network.TrafficDNS}, nil
 			}
 		}, "nf_conntrack_max"},
-		api.ReasonClockSkew: {func(p *Parts) {
+		"clock skew": {api.ReasonClockSkew, func(p *Parts) {
 			p.ServerTime = func(context.Context) (time.Time, error) { return time.Now().Add(-time.Hour), nil }
 		}, "time synchronization"},
 	}
+
+	isTested := map[api.Reason]bool{}
+	for _, f := range faults {
+		isTested[f.reason] = true
+	}
+
 	for _, check := range NewChecks(healthyParts(t)) {
-		if _, tested := faults[check.Reason]; !tested {
+		if !isTested[check.Reason] {
 			t.Errorf("no fault is tested for %s", check.Reason)
 		}
 
@@ -87,8 +125,8 @@ func TestNodeChecks(t *testing.T) {
 		}
 	}
 
-	for reason, f := range faults {
-		t.Run(string(reason), func(t *testing.T) {
+	for name, f := range faults {
+		t.Run(name, func(t *testing.T) {
 			parts := healthyParts(t)
 			f.fault(&parts)
 
@@ -96,7 +134,7 @@ func TestNodeChecks(t *testing.T) {
 				err := check.Run(t.Context())
 
 				isProblem := err != nil && !errors.Is(err, agent.ErrInconclusive)
-				if wantProblem := check.Reason == reason; isProblem != wantProblem {
+				if wantProblem := check.Reason == f.reason; isProblem != wantProblem {
 					t.Errorf("check %s = %v, want a problem: %t", check.Reason, err, wantProblem)
 				}
 

@@ -100,7 +100,7 @@ func (p *planner) recordExit(name string, run runtime.Status) {
 		p.reportInterruption(name, why)
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt + 1, Failures: c.Failures, LastExit: c.LastExit})
 	case p.isInit(name) && run.Exit.Code == 0:
-		p.addEvent(api.ReasonInitDone, "%s completed%s", name, formatDuration(run))
+		p.addEvent(api.ReasonCompleted, "%s completed%s", name, formatDuration(run))
 		p.setContainer(name, ContainerRecord{Attempt: c.Attempt, LastExit: newExit(run), Completed: true})
 		p.clearFatal(name, api.ReasonCrashLoop, api.ReasonOutOfMemory,
 			api.ReasonCannotStart, api.ReasonImageUnavailable)

@@ -72,10 +72,10 @@ func (p *planner) runPreStop(startedAt time.Time) Stage {
 	switch {
 	case p.observed.Orphaned: // its replacement may already run
 	case state.Done && state.Error != "":
-		p.addWarning(api.ReasonPreStopFailed, "pre_stop: %s; stopping main anyway", state.Error)
+		p.addWarning(api.ReasonFailed, "pre_stop: %s; stopping main anyway", state.Error)
 	case state.Done:
 	case p.hasReached(deadline):
-		p.addWarning(api.ReasonPreStopFailed, "pre_stop did not end within %s; stopping main anyway", timeout)
+		p.addWarning(api.ReasonFailed, "pre_stop did not end within %s; stopping main anyway", timeout)
 	default:
 		p.requeueAt(deadline)
 

@@ -63,7 +63,7 @@ func (h *Handler) serveClaim(w http.ResponseWriter, r *httpapi.Request) error {
 	// The visitor sees only a failed handshake, so the team must learn the reason. Events are bounded in number and
 	// rate, and unlike a status they go to no node.
 	if api.Is(err, api.Conflict) {
-		h.Events.Record(r.Ref(), api.Event{Warning: true, Reason: api.ReasonDomainRefused, Message: err.Error()})
+		h.Events.Record(r.Ref(), api.Event{Warning: true, Reason: api.ReasonRefused, Message: err.Error()})
 	}
 
 	if err != nil {

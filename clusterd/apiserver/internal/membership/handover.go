@@ -50,7 +50,7 @@ func (m *Manager) checkHandover(
 
 	if err := checkCopiedData(snap, node, holder, next); err != nil {
 		if silent == 0 { // the first attempt
-			event := api.Event{Reason: api.ReasonMachineRefused, Message: err.Error(), Warning: true}
+			event := api.Event{Reason: api.ReasonRefused, Message: err.Error(), Warning: true}
 			m.RecordEvent(node.Ref(), event)
 		}
 

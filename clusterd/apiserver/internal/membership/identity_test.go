@@ -47,7 +47,7 @@ func (m *machine) listRefusals() (messages []string) {
 	}
 
 	for _, event := range must(ring, err).Spec.Entries {
-		if event.Reason == api.ReasonMachineRefused {
+		if event.Reason == api.ReasonRefused {
 			messages = append(messages, event.Message)
 		}
 	}

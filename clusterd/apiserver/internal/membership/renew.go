@@ -234,7 +234,7 @@ func (m *Manager) refuseMachine(node string, holder, refused pki.Machine) error 
 		refused, node, holder, describeRejoin(node))
 
 	if m.refusals.Take(node, refusalRate, 1) {
-		event := api.Event{Reason: api.ReasonMachineRefused, Message: message, Warning: true}
+		event := api.Event{Reason: api.ReasonRefused, Message: message, Warning: true}
 		m.RecordEvent(api.Nodes.Ref("", node), event)
 		m.Log.Warn("machine with an old key refused", "node", node, "machine", refused, "holder", holder)
 	}

@@ -8,11 +8,10 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/clock"
 )
 
-// Reasons for which a pod has to leave its node, beside api.ReasonPodsUnreachable.
+// Reasons for which a pod has to leave its node, beside api.ReasonMoved and api.ReasonPodsUnreachable.
 const (
 	NodeDrained api.Reason = "node_drained"
 	NodeTainted api.Reason = "node_tainted"
-	PodMoved    api.Reason = "moved" // a user or a rebalance requested it
 )
 
 // taintDeadline is how long a pod that a taint evicts may wait for its replacement. It equals the
@@ -74,7 +73,7 @@ func (s State) EvictionOf(pod *api.Pod) (e Eviction, ok bool) {
 
 	if m := pod.Status.Move; canMove && m.IsPending(s.Now) {
 		return Eviction{
-			Reason:   PodMoved,
+			Reason:   api.ReasonMoved,
 			Message:  "moves off node " + n.Meta.Name + " (" + m.Why + ")",
 			Deadline: m.At.Add(api.MoveTimeout),
 		}, true
