@@ -97,12 +97,9 @@ func (s *Scheduler) recordLoans(ctx context.Context, decisions placement.Decisio
 			continue
 		}
 
-		e := api.Event{
-			Reason: api.ReasonBorrowed,
-			By:     eventSource,
-			Message: fmt.Sprintf("%s fits no node, and borrows the reservation of %s on node %s: "+
-				"if memory runs out there, it is killed first", d.Pod.Meta.Name, d.Lender.Meta.Name, d.Node),
-		}
+		e := api.NewEvent(eventSource, api.ReasonBorrowed,
+			"%s fits no node, and borrows the reservation of %s on node %s: "+
+				"if memory runs out there, it is killed first", d.Pod.Meta.Name, d.Lender.Meta.Name, d.Node)
 
 		// The change is made, so a lost event is not an error.
 		_ = s.client.RecordEvent(ctx, d.Pod.Ref(), e)
@@ -193,14 +190,10 @@ func (s *Scheduler) markEvicted(pods []*api.Pod) {
 func (s *Scheduler) recordPreemption(ctx context.Context, pod, by *api.Pod) {
 	s.log.Info("pod preempted", "ref", pod.Ref(), "node", pod.Spec.Node, "for", by.Ref())
 
-	e := api.Event{
-		Warning: true,
-		Reason:  api.ReasonPreempted,
-		By:      eventSource,
-		Message: fmt.Sprintf("%s of priority %d makes room on node %s for %s/%s of priority %d",
-			pod.Meta.Name, placement.NewCandidate(pod).Priority(), pod.Spec.Node, by.Meta.Namespace, by.Meta.Name,
-			placement.NewCandidate(by).Priority()),
-	}
+	e := api.NewWarning(eventSource, api.ReasonPreempted,
+		"%s of priority %d makes room on node %s for %s/%s of priority %d",
+		pod.Meta.Name, placement.NewCandidate(pod).Priority(), pod.Spec.Node, by.Meta.Namespace, by.Meta.Name,
+		placement.NewCandidate(by).Priority())
 
 	// The change is made, so a lost event is not an error.
 	_ = s.client.RecordEvent(ctx, pod.Ref(), e)
@@ -310,12 +303,7 @@ func (s *Scheduler) recordPending(ctx context.Context, pod *api.Pod) {
 	s.log.Info("pod fits no node", "ref", pod.Ref(), "message", pod.Status.Message)
 
 	// The change is made, so a lost event is not an error.
-	_ = s.client.RecordEvent(ctx, pod.Ref(), api.Event{
-		Warning: true,
-		Reason:  pod.Status.Reason,
-		Message: pod.Status.Message,
-		By:      eventSource,
-	})
+	_ = s.client.RecordEvent(ctx, pod.Ref(), api.NewWarning(eventSource, pod.Status.Reason, "%s", pod.Status.Message))
 }
 
 // findRefused returns the UIDs of the pods that an error of a batch refers to.

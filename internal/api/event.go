@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"fmt"
 	"strings"
 	"time"
 )
@@ -53,6 +54,16 @@ type Event struct {
 	Count   int       `json:"count,omitempty" doc:"How often the event happened."`
 	First   time.Time `json:"first,omitzero" doc:"When it happened first."`
 	Last    time.Time `json:"last,omitzero" doc:"When it happened last."`
+}
+
+// NewEvent returns an event that the component by reports.
+func NewEvent(by string, reason Reason, format string, args ...any) Event {
+	return Event{Reason: reason, Message: fmt.Sprintf(format, args...), By: by}
+}
+
+// NewWarning returns an event that needs attention.
+func NewWarning(by string, reason Reason, format string, args ...any) Event {
+	return Event{Warning: true, Reason: reason, Message: fmt.Sprintf(format, args...), By: by}
 }
 
 // EventReport is the body of POST /v1/events.

@@ -124,11 +124,7 @@ func (w *worker) fillWithRetries(ctx context.Context, p *api.Pod, c api.ImageCop
 
 // reportNotCopied adds an event with the cause for which a directory gets no files. Any goroutine may call it.
 func (w *worker) reportNotCopied(c api.ImageCopy, cause string) {
-	event := api.Event{
-		Reason:  api.ReasonSkipped,
-		Message: fmt.Sprintf("%s is not copied from the image: %s", c.Target, cause),
-		By:      "agent",
-	}
+	event := api.NewEvent("agent", api.ReasonSkipped, "%s is not copied from the image: %s", c.Target, cause)
 
 	w.enqueue(func() { w.earlyEvents = append(w.earlyEvents, event) })
 }

@@ -240,16 +240,10 @@ func (c *changes) waitForRefused(refusal *api.Cause) {
 // are not positive.
 func (c *changes) requeue(d time.Duration) { c.requeueAfter = workload.Earlier(c.requeueAfter, d) }
 
-func newEvent(reason api.Reason, format string, args ...any) api.Event {
-	return api.Event{Reason: reason, Message: fmt.Sprintf(format, args...), By: eventSource}
-}
-
 func (c *changes) addEvent(reason api.Reason, format string, args ...any) {
-	c.events = append(c.events, newEvent(reason, format, args...))
+	c.events = append(c.events, api.NewEvent(eventSource, reason, format, args...))
 }
 
 func (c *changes) addWarning(reason api.Reason, format string, args ...any) {
-	event := newEvent(reason, format, args...)
-	event.Warning = true
-	c.events = append(c.events, event)
+	c.events = append(c.events, api.NewWarning(eventSource, reason, format, args...))
 }

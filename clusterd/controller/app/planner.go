@@ -107,7 +107,7 @@ func chooseGoal(app *api.App, s workload.State) goal {
 	// Only the last value is stored, so this event is the only record of why the number has changed.
 	if s.Metric.IsKnown() && status.Desired != app.Status.Desired {
 		status.MetricValue = &api.MetricValue{Value: s.Metric.Value, At: s.Metric.At}
-		events = append(events, newEvent(api.ReasonScaled, "scales from %d to %d pods; %s is %.10g",
+		events = append(events, api.NewEvent(eventSource, api.ReasonScaled, "scales from %d to %d pods; %s is %.10g",
 			app.Status.Desired, status.Desired, app.Effective.Metric().Name, s.Metric.Value))
 	}
 

@@ -129,10 +129,11 @@ func chooseRollout(app *api.App, replicas int, s workload.State) (st api.AppStat
 	st.Failures = 0 // the change may be the repair, and must not wait for a backoff
 	st.FailedAt = time.Time{}
 
-	event := newEvent(api.ReasonRollingOut, "generation %d rolls out with image %s",
+	event := api.NewEvent(eventSource, api.ReasonRollingOut, "generation %d rolls out with image %s",
 		generation, api.ShortImage(spec.Image))
 	if healthy := st.LastHealthy(); healthy != nil && healthy.Revision == st.Rollout.Revision {
-		event = newEvent(api.ReasonScaled, "generation %d needs %s", generation, human.Count(replicas, "pod"))
+		event = api.NewEvent(eventSource, api.ReasonScaled, "generation %d needs %s",
+			generation, human.Count(replicas, "pod"))
 	}
 
 	return st, []api.Event{event}

@@ -56,7 +56,8 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 		default:
 			step.state.Since = s.Now
 			step.state.Node = slices.MinFunc(ready, workload.CompareAge).Spec.Node // a wake prefers its cached images
-			step.events = []api.Event{newEvent(api.ReasonSleeping, "%s", describeIdleness(app.Effective))}
+			why := describeIdleness(app.Effective)
+			step.events = []api.Event{api.NewEvent(eventSource, api.ReasonSleeping, "%s", why)}
 		}
 
 		return step
@@ -65,7 +66,7 @@ func planSleep(app *api.App, ro api.Rollout, awake int, s workload.State) sleepS
 	wake := func(why string) {
 		step.state.Since = time.Time{}
 		step.state.WokeAt = s.Now
-		step.events = []api.Event{newEvent(api.ReasonResumed, "%s", why)}
+		step.events = []api.Event{api.NewEvent(eventSource, api.ReasonResumed, "%s", why)}
 	}
 
 	switch {

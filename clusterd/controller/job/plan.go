@@ -120,18 +120,9 @@ func (p *plan) limitSize() {
 func (p *plan) requeue(d time.Duration) { p.requeueAfter = workload.Earlier(p.requeueAfter, d) }
 
 func (p *plan) addEvent(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, api.Event{
-		Reason:  reason,
-		Message: fmt.Sprintf(format, args...),
-		By:      eventSource,
-	})
+	p.events = append(p.events, api.NewEvent(eventSource, reason, format, args...))
 }
 
 func (p *plan) addWarning(reason api.Reason, format string, args ...any) {
-	p.events = append(p.events, api.Event{
-		Warning: true,
-		Reason:  reason,
-		Message: fmt.Sprintf(format, args...),
-		By:      eventSource,
-	})
+	p.events = append(p.events, api.NewWarning(eventSource, reason, format, args...))
 }

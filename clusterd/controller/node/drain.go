@@ -462,13 +462,8 @@ func stopPods(ctx context.Context, r *reconcile.Request, n *api.Node, stops []wo
 	}
 
 	for _, s := range stops {
-		// The change is made, so a lost event is not an error.
-		_ = r.Client.RecordEvent(ctx, s.Pod.Ref(), api.Event{
-			Warning: true,
-			Reason:  api.ReasonDrained,
-			Message: s.Pod.Meta.Name + " is stopped: " + s.Message,
-			By:      eventSource,
-		})
+		e := api.NewWarning(eventSource, api.ReasonDrained, "%s is stopped: %s", s.Pod.Meta.Name, s.Message)
+		_ = r.Client.RecordEvent(ctx, s.Pod.Ref(), e) // the change is made, so a lost event is not an error
 	}
 
 	return nil

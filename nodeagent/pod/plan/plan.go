@@ -24,7 +24,6 @@
 package plan
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -117,18 +116,12 @@ func (p *planner) requeueAt(t time.Time) {
 }
 
 func (p *planner) addEvent(reason api.Reason, format string, args ...any) {
-	p.plan.Events = append(p.plan.Events, newEvent(reason, format, args...))
+	p.plan.Events = append(p.plan.Events, api.NewEvent("agent", reason, format, args...))
 }
 
 // addWarning adds an event that needs attention.
 func (p *planner) addWarning(reason api.Reason, format string, args ...any) {
-	event := newEvent(reason, format, args...)
-	event.Warning = true
-	p.plan.Events = append(p.plan.Events, event)
-}
-
-func newEvent(reason api.Reason, format string, args ...any) api.Event {
-	return api.Event{Reason: reason, Message: fmt.Sprintf(format, args...), By: "agent"}
+	p.plan.Events = append(p.plan.Events, api.NewWarning("agent", reason, format, args...))
 }
 
 // advancePhase moves the pod to a later phase. It never moves the pod back.
