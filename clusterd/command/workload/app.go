@@ -235,7 +235,7 @@ func (a *appCommand) printChecks(end follow.RolloutState) {
 	}
 
 	for _, warning := range explain.ListRolloutWarnings(end.Rollout) {
-		fmt.Fprintf(output.EscapeControls(a.Err), "%s: %s\n", end.App.Ref(), warning)
+		fmt.Fprintf(output.EscapeControls(a.Err), "Warning: %s: %s\n", end.App.Ref(), warning)
 	}
 }
 

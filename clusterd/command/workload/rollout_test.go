@@ -4,11 +4,13 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
+	"github.com/clusterd/terraform-provider-clusterd/internal/follow"
 )
 
 func TestAbortThatComesTooLateFails(t *testing.T) {
@@ -40,5 +42,22 @@ func TestAbortThatComesTooLateFails(t *testing.T) {
 				t.Errorf("abort() = %v, want an error: %t", err, c.wantError)
 			}
 		})
+	}
+}
+
+func TestCompleteRolloutWarnsOfFailedRequests(t *testing.T) {
+	const warning = "9 of 20 requests to the new pods failed"
+
+	var stderr strings.Builder
+
+	command := &appCommand{Env: cli.New(nil, io.Discard, &stderr), result: io.Discard}
+	err := command.reportResult(follow.RolloutState{
+		Outcome: follow.Done,
+		App:     &api.App{Meta: api.Meta{Namespace: "default", Name: "web"}},
+		Rollout: &api.Rollout{Phase: api.RolloutComplete, Checks: &api.RolloutChecks{Warning: warning}},
+	})
+
+	if got := stderr.String(); err != nil || !strings.HasPrefix(got, "Warning: ") || !strings.Contains(got, warning) {
+		t.Errorf("got %q and the error %v, want the warning %q", got, err, warning)
 	}
 }
