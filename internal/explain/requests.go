@@ -245,7 +245,15 @@ func (s *requestSum) describeStatus(r api.RequestResult) string {
 		text += " (" + string(r.Reason) + ")"
 	}
 
-	return text + s.describePath(r)
+	text += s.describePath(r)
+
+	// A pod that expects TLS closes a plain connection, or answers 400. With the wrong protocol, no request succeeds.
+	mayBeProtocol := r.Reason == api.ReasonPodFailed || r.Status == http.StatusBadRequest && !r.ByEdge
+	if mayBeProtocol && s.results[r] == s.total.Requests {
+		text += `. If the pod expects TLS, the route needs protocol = "https". If it does not, remove that setting`
+	}
+
+	return text
 }
 
 // describeUnanswered returns a line for the requests that were abandoned, and one for those that are still waiting.

@@ -26,6 +26,8 @@ func TestRequests(t *testing.T) {
 		ofApp     = api.RequestResult{Kind: api.ResultFailed, Status: 500}
 		timeout   = api.RequestResult{Kind: api.ResultFailed, Status: 504, Reason: "timeout", ByEdge: true}
 		noPod     = api.RequestResult{Kind: api.ResultFailed, Status: 502, Reason: "pod_unreachable", ByEdge: true}
+		broken    = api.RequestResult{Kind: api.ResultFailed, Status: 502, Reason: "pod_failed", ByEdge: true}
+		malformed = api.RequestResult{Kind: api.ResultRefused, Status: 400}
 		notFound  = api.RequestResult{Kind: api.ResultRefused, Status: 404}
 		tooLarge  = api.RequestResult{Kind: api.ResultRefused, Status: 413}
 		limited   = api.RequestResult{Kind: api.ResultRefused, Status: 429, Reason: "rate_limited", ByEdge: true}
@@ -106,6 +108,18 @@ Still waiting for an answer after 4s or more: 2, all under "/invoice". The longe
 		"gRPC": {
 			edges: edges{"e": with(ofPods(named("a1", 9, 9)), api.RequestResult{Kind: api.ResultFailed, Status: 200, Reason: "grpc_unknown"}, 9, "")},
 			want:  "9 got an error from the app (grpc_unknown).",
+		},
+		"a pod with TLS closes the connection": {
+			edges: edges{"e": with(ofPods(named("a1", 5, 5)), broken, 5, "")},
+			want:  `the route needs protocol = "https". If it does not, remove that setting.`,
+		},
+		"a pod with TLS answers 400": {
+			edges: edges{"e": with(ofPods(named("a1", 5, 0)), malformed, 5, "")},
+			want:  `the route needs protocol = "https". If it does not, remove that setting.`,
+		},
+		"only some connections break": {
+			edges: edges{"e": with(ofPods(named("a1", 6, 5)), broken, 5, "")},
+			want:  "its response was invalid (pod_failed).",
 		},
 		"the only pod":    {edges: edges{"e": ofPods(named("a1", 100, 50))}, want: "(50.0%)."},
 		"the busiest pod": {edges: edges{"e": ofPods(named("a1", 900, 90), named("b1", 100, 10))}, want: "(10.0%)."},

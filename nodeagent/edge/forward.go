@@ -5,6 +5,7 @@ package edge
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"net/http"
 	"slices"
@@ -219,7 +220,8 @@ func classify(ctx context.Context, err error, body *requestBody, b *backend) *fa
 		return body.failure.Load()
 	case ctx.Err() != nil:
 		return errClientClosed
-	case !errors.Is(err, upstream.ErrConnect):
+	case !errors.Is(err, upstream.ErrConnect),
+		b.outside == "" && errors.As(err, new(tls.RecordHeaderError)): // the pod has answered without TLS
 		return errPodFailed.withCause(err)
 	case b.tls.roots == noAuthorities: // the CAs to verify the target are missing, so no certificate passes
 		return errTrustMissing.withCause(err)

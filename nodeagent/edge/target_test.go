@@ -162,3 +162,10 @@ func TestURLNeverLeadsIntoTheCluster(t *testing.T) {
 		t.Errorf("an address outside is refused: %v", err)
 	}
 }
+
+func TestPodWithoutTLSIsNotCalledUnreachable(t *testing.T) {
+	f := start(t)
+	f.startService("web", func(http.ResponseWriter, *http.Request) {})
+	f.setPaths(`"/": {"protocol": "https"}`)
+	f.expect("GET / -> 502 | Clusterd-Error: pod_failed")
+}
