@@ -185,6 +185,11 @@ func (v *visitors) answer(query api.ResponsesQuery) (answer api.ResponsesAnswer)
 
 			item.Object = ref
 			item.Revision = revision
+
+			if ref.Kind == api.Routes.Name {
+				item.App = "web"
+			}
+
 			byRevision[revision] = item
 		}
 

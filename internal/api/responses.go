@@ -81,17 +81,18 @@ func ParseResponsesQuery(params url.Values) (q ResponsesQuery, err error) {
 
 // ResponsesAnswer is the response to GET /v1/responses, of one edge or of all. It is not stored.
 type ResponsesAnswer struct {
-	Items       []Responses `json:"items" doc:"One item for each route with requests, and for each revision of an app."`
+	Items       []Responses `json:"items" doc:"One item for each app of a route, and for each revision of an app, if it has had requests."`
 	Failing     []Ref       `json:"failing,omitempty" doc:"Routes for which more than 5% of the recent requests have failed at one edge or more."`
 	Unreachable []string    `json:"unreachable,omitempty" doc:"Nodes whose edge may serve requests, and did not respond."`
 	HasTraffic  bool        `json:"has_traffic,omitempty" doc:"Only from one edge: it has had a request for any route in the last three minutes."`
 	Traffic     *Traffic    `json:"traffic,omitempty" doc:"Only from one edge: details about the requests of the first object."`
 }
 
-// Responses has the results of the recent requests of a route, or of one revision of an app.
+// Responses has the results of the recent requests of a route to one app, or of one revision of an app.
 type Responses struct {
 	Object      Ref             `json:"object" doc:"The app or route."`
 	Revision    string          `json:"revision,omitempty" doc:"Revision of an app's pods. Missing for a route."`
+	App         string          `json:"app,omitempty" doc:"Only for a route: app that has got these requests. Missing for those that have reached no app."`
 	Seconds     []ResponseCount `json:"seconds" doc:"The seconds with requests among the last 180, newest first."`
 	LastFailure FailedRequest   `json:"last_failure,omitzero" doc:"The newest request that has failed."`
 
@@ -108,6 +109,7 @@ type ResponseCount struct {
 
 	ClientErrors int `json:"missed,omitempty" doc:"Those with a 4xx status, or a gRPC error that a client can cause."`
 	Unprovoked   int `json:"unprovoked,omitempty" doc:"Only for a route: failed requests that no client can have provoked, because the same request has succeeded before, it was for the home page, or no pod took it."`
+	AfterSuccess int `json:"after_success,omitempty" doc:"Only for a route: failed requests of a client whose previous request had a status below 400."`
 	Spread       int `json:"spread,omitempty" doc:"Only for an app: requests from an address that sends so many that it is taken for a proxy."`
 	SpreadFailed int `json:"spread_failed,omitempty" doc:"Those that have failed. They have no bit in failed_clients, because nobody could aim them at a revision."`
 	Retried      int `json:"retried,omitempty" doc:"Only for an app: requests that this revision has failed, or whose asset it lacks, and that another one has answered."`
@@ -125,6 +127,7 @@ func (c ResponseCount) Plus(other ResponseCount) ResponseCount {
 	c.Failed += other.Failed
 	c.ClientErrors += other.ClientErrors
 	c.Unprovoked += other.Unprovoked
+	c.AfterSuccess += other.AfterSuccess
 	c.Spread += other.Spread
 	c.SpreadFailed += other.SpreadFailed
 	c.Retried += other.Retried
@@ -161,13 +164,28 @@ func (r FailedRequest) String() string {
 // FailurePart is the status part of routes that has a RouteFailure.
 const FailurePart = "failure"
 
-// RouteFailure reports that a route keeps failing more than RouteErrorPercent of its requests. It is zero otherwise.
+// RouteFailure reports that an app keeps failing more than RouteErrorPercent of the requests that a route sends to it.
 type RouteFailure struct {
 	Since   time.Time `json:"since,omitzero" doc:"When the cluster has noticed it."`
-	App     string    `json:"app,omitempty" doc:"App whose request has failed last, at that time."`
-	Reason  Reason    `json:"reason,omitempty" doc:"Why that request got no response, such as no_ready_pods. Missing if a pod has answered it."`
+	App     string    `json:"app,omitempty" doc:"App that fails the requests. Missing if they reach no app."`
+	Reason  Reason    `json:"reason,omitempty" doc:"Why the last failed request had got no response by then, such as no_ready_pods. Missing if a pod has answered it."`
 	Message string    `json:"message,omitempty" doc:"Numbers of that time, and the result of that request, for people."`
 	Partial bool      `json:"partial,omitempty" doc:"More than 5% of the requests fail, but not most of them."`
 
 	Generation int64 `json:"generation,omitempty" doc:"Generation of that app whose rollout had just ended, and is the likely cause."`
+
+	Others []RouteFailure `json:"others,omitempty" doc:"Failures of the route's other apps, if several fail."`
+}
+
+// ListFailures returns a failure for each app that keeps failing requests of the route, sorted by app. The one for
+// which no app is to blame has no App.
+func (s RouteStatus) ListFailures() []RouteFailure {
+	if s.Failure.Since.IsZero() {
+		return nil
+	}
+
+	first := s.Failure
+	first.Others = nil
+
+	return append([]RouteFailure{first}, s.Failure.Others...)
 }

@@ -48,7 +48,14 @@ type backendApp struct {
 	isPaused bool
 }
 
-func (b *backend) appName() string { return api.Deref(b.app.Load()).target.App }
+// appName returns the name of the backend's app, or "" if it has none. b may be nil.
+func (b *backend) appName() string {
+	if b == nil {
+		return ""
+	}
+
+	return api.Deref(b.app.Load()).target.App
+}
 
 func (b *backend) appRef() api.Ref { return api.Apps.Ref(b.service.namespace, b.appName()) }
 

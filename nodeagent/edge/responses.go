@@ -268,15 +268,14 @@ func (p *Proxy) recordResponse(w *response, sent delivery, failed *failure) {
 		b = req.table.backends[m.rule.pickService()]
 	}
 
-	if b != nil {
-		way.App = b.appName()
-	}
+	way.App = b.appName()
 
 	if sent.pod != nil {
 		way.Pod = sent.pod.Name
 	}
 
-	p.responses.Add(api.Routes.Ref(m.route.namespace, m.route.name), "", result)
+	// But the app is not to blame for what fails before it is chosen, such as a login service that is down.
+	p.responses.Add(api.Routes.Ref(m.route.namespace, m.route.name), sent.backend.appName(), result)
 }
 
 // isAbandoned reports whether a client has given up before any answer. At the deadline of a gRPC call, its server may
@@ -307,9 +306,7 @@ func isHomePage(r *http.Request) bool {
 // describeRequest returns a request with its result. It omits the query, which often contains tokens.
 func describeRequest(req *request, sent delivery, status int, reason api.Reason) api.FailedRequest {
 	r := api.FailedRequest{Method: req.in.Method, Path: req.in.URL.EscapedPath(), Status: status, Reason: reason}
-	if sent.backend != nil {
-		r.App = sent.backend.appName()
-	}
+	r.App = sent.backend.appName()
 
 	if sent.pod != nil {
 		r.Pod = sent.pod.Name

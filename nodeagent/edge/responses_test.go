@@ -302,3 +302,28 @@ func TestAbandonedRequestFailsOnlyAfterLongWait(t *testing.T) {
 		})
 	}
 }
+
+func TestRouteCountsRequestsByApp(t *testing.T) {
+	f := start(t)
+	f.startService("web", func(http.ResponseWriter, *http.Request) {})
+	f.startService("cart", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	f.setPaths(`"/cart": {"service": "cart"}, "/gone": {"service": "missing"}`)
+
+	for _, path := range []string{"/", "/cart", "/gone"} {
+		f.send("GET " + path)
+	}
+
+	var items []api.Responses
+
+	testkit.Eventually(t, "all requests are counted", func() bool {
+		items = f.proxy.ReadResponses(api.ResponsesQuery{Objects: []api.Ref{shopRoute}}).Items
+		return len(items) == 3
+	})
+
+	for _, item := range items {
+		want, isKnown := map[string]int{"web": 0, "cart": 1, "": 1}[item.App]
+		if !isKnown || item.Seconds[0].Failed != want {
+			t.Errorf("got %+v, want %d failures", item, want)
+		}
+	}
+}

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
+	"reflect"
 	"slices"
 	"time"
 
@@ -88,20 +90,20 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 	}
 
 	for _, route := range routes {
-		// A route has one item for all edges, or none without requests. Only apps have several, one for each revision.
-		var last api.Responses
-		if items := responses[route.Ref()]; len(items) > 0 {
-			last = items[0]
+		now := api.Now()
+
+		failures := computeFailures(r.Snapshot, route, responses[route.Ref()], now)
+		if reflect.DeepEqual(failures, route.Status.ListFailures()) {
+			continue
 		}
 
-		name := cmp.Or(route.Status.Failure.App, last.LastFailure.App)
-		app := reconcile.Get(r.Snapshot, api.Apps, route.Meta.Namespace, name)
-
 		next := *route
-		next.Status.Failure = computeFailure(route, app, last, api.Now())
+		next.Status.Failure = api.RouteFailure{}
+		events := []api.Event{{Reason: api.ReasonHealthy, Message: "the route no longer keeps failing requests"}}
 
-		if next.Status.Failure == route.Status.Failure {
-			continue
+		if len(failures) > 0 {
+			next.Status.Failure, events = failures[0], nil
+			next.Status.Failure.Others = failures[1:]
 		}
 
 		_, err := client.Of(r.Client, api.Routes).PutPart(ctx, &next, api.FailurePart)
@@ -109,25 +111,72 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 			return fmt.Errorf("write the status of %s: %w", route.Ref(), err)
 		}
 
-		if isFailing(&next) == isFailing(route) {
-			continue
+		for _, f := range failures {
+			if f.Since.Equal(now) {
+				events = append(events, api.Event{Reason: api.ReasonRequestsFailed, Message: f.Message, Warning: true})
+			}
 		}
 
-		event := api.Event{Reason: api.ReasonHealthy, Message: "the route no longer keeps failing requests"}
-		if isFailing(&next) {
-			event = api.Event{Reason: api.ReasonRequestsFailed, Message: next.Status.Failure.Message, Warning: true}
-		}
-
-		batch.RecordEvents(ctx, r, route.Ref(), []api.Event{event})
+		batch.RecordEvents(ctx, r, route.Ref(), events)
 	}
 
 	return nil
 }
 
-// computeFailure returns status.failure of a route. app is the app whose requests have failed, or nil.
-func computeFailure(route *api.Route, app *api.App, responses api.Responses, now time.Time) api.RouteFailure {
+// computeFailures judges each app to which a route sends requests. It returns the failures, sorted by app.
+func computeFailures(
+	snap *reconcile.Snapshot, route *api.Route, items []api.Responses, now time.Time,
+) (failures []api.RouteFailure) {
+	apps := map[string]*api.App{"": nil}
+
+	for _, rule := range route.Effective.Rules() {
+		for name, weight := range rule.Weights() {
+			if service := reconcile.Get(snap, api.Services, route.Meta.Namespace, name); service != nil && weight > 0 {
+				apps[service.Spec.App] = reconcile.Get(snap, api.Apps, route.Meta.Namespace, service.Spec.App)
+			}
+		}
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(apps)) {
+		if f := computeFailure(route, name, apps[name], selectResponses(items, name), now); !f.Since.IsZero() {
+			failures = append(failures, f)
+		}
+	}
+
+	return failures
+}
+
+// selectResponses returns the requests by which an app is judged. A failure without an app, such as that of a login
+// service, is judged by all requests of the route, because they reach an app once it is repaired.
+func selectResponses(items []api.Responses, app string) (own api.Responses) {
+	for _, item := range items {
+		for _, s := range item.Seconds {
+			if cmp.Or(item.App, item.LastFailure.App) == app { // edges of earlier builds have one item without App
+				own.Seconds, own.LastFailure = append(own.Seconds, s), item.LastFailure
+			} else if app == "" {
+				own.Seconds = append(own.Seconds, api.ResponseCount{Age: s.Age, Requests: s.Requests})
+			}
+		}
+	}
+
+	slices.SortStableFunc(own.Seconds, func(a, b api.ResponseCount) int { return a.Age - b.Age })
+
+	return own
+}
+
+// computeFailure returns the failure of the app with a name at a route, or the zero value. app may be nil.
+func computeFailure(
+	route *api.Route, name string, app *api.App, responses api.Responses, now time.Time,
+) api.RouteFailure {
+	var current api.RouteFailure
+
+	for _, f := range route.Status.ListFailures() {
+		if f.App == name {
+			current = f
+		}
+	}
+
 	// After another change, such as the undo, the advice to undo would bring the bad version back.
-	current := route.Status.Failure
 	if current.Generation != api.Deref(app).Meta.Generation {
 		current.Generation = 0
 	}
@@ -172,16 +221,15 @@ func computeFailure(route *api.Route, app *api.App, responses api.Responses, now
 
 	next := api.RouteFailure{
 		Since:   now,
-		App:     responses.LastFailure.App,
+		App:     name,
 		Reason:  responses.LastFailure.Reason,
-		Message: describeFailures(seconds, sum, responses.LastFailure, now),
+		Message: describeFailures(sum, responses.LastFailure),
 		Partial: verdict == gate.SomeFail,
 	}
 
 	switch {
 	case was != gate.FewFail: // the same failure has grown or shrunk
 		next.Since = current.Since
-		next.App = current.App
 		next.Generation = current.Generation
 	case next.Partial && workedBeforeRollout(app, responses.Seconds, now),
 		!next.Partial && !workedAfterRollout(app, responses.Seconds, now):
@@ -202,24 +250,16 @@ func readVerdict(failure api.RouteFailure) gate.RouteVerdict {
 	return gate.MostFail
 }
 
-// describeFailures describes sum, which has the first of seconds. It names their time, because the message stays while
-// the numbers change. It leaves out the path, because those who may read a route need not be allowed to read its
-// access log.
-func describeFailures(
-	seconds []api.ResponseCount, sum api.ResponseCount, last api.FailedRequest, now time.Time,
-) string {
-	period := 0
-	for i, left := 0, sum.Requests; left > 0; i++ {
-		period, left = seconds[i].Age+1, left-seconds[i].Requests
-	}
-
-	result := cmp.Or(last.Reason.Words(), fmt.Sprintf("status %d from the app", last.Status))
+// describeFailures describes sum as past, because the message stays while the numbers change. It leaves out the path,
+// because those who may read a route need not be allowed to read its access log.
+func describeFailures(sum api.ResponseCount, last api.FailedRequest) string {
+	result := cmp.Or(last.Reason.Words(), fmt.Sprintf("status %d from %s", last.Status, cmp.Or(last.App, "the target")))
 	if last.Reason == api.ReasonNoAnswer {
 		result = "no answer until its client gave up"
 	}
 
-	return fmt.Sprintf("%d of %d requests failed in the %d seconds before %s (the last one: %s)",
-		sum.Failed, sum.Requests, period, now.UTC().Format(time.RFC3339), result)
+	return fmt.Sprintf("%d of %d requests had failed when this was noticed (the last one: %s)",
+		sum.Failed, sum.Requests, result)
 }
 
 // workedBeforeRollout reports whether a route is known to have had few errors before the last rollout of an app, which

@@ -1,10 +1,12 @@
 package route
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
@@ -49,7 +51,7 @@ func TestComputeFailure(t *testing.T) {
 			route := &api.Route{Meta: api.Meta{CreatedAt: c.createdAt}, Status: c.status}
 			app := &api.App{Status: api.AppStatus{Rollout: api.Rollout{EndedAt: c.releasedAt}}}
 
-			if got := computeFailure(route, app, c.responses, now); got.Since.IsZero() == c.want {
+			if got := computeFailure(route, "", app, c.responses, now); got.Since.IsZero() == c.want {
 				t.Errorf("got %+v, want a failure: %t", got, c.want)
 			}
 		})
@@ -78,7 +80,7 @@ func TestPartialFailureBlamesOnlyRolloutThatBeganIt(t *testing.T) {
 			responses.Seconds = append(responses.Seconds, count)
 		}
 
-		got := computeFailure(&api.Route{}, app, responses, now)
+		got := computeFailure(&api.Route{}, "web", app, responses, now)
 		if !got.Partial || got.Generation != want || strings.Contains(got.Message, "secret") {
 			t.Errorf(
 				"errors for %d s: got %+v, want a partial failure of generation %d without a path",
@@ -88,7 +90,7 @@ func TestPartialFailureBlamesOnlyRolloutThatBeganIt(t *testing.T) {
 			)
 		}
 
-		const window = "90 of 270 requests failed in the 90 seconds before 1970-01-01T02:46:40Z"
+		const window = "90 of 270 requests had failed when this was noticed"
 		if !strings.HasPrefix(got.Message, window) {
 			t.Errorf("got %q, want %q", got.Message, window)
 		}
@@ -116,9 +118,89 @@ func TestOutageDoesNotBlameRolloutThatHasServedWell(t *testing.T) {
 			responses.Seconds = append(responses.Seconds, count)
 		}
 
-		got := computeFailure(&api.Route{}, app, responses, now)
+		got := computeFailure(&api.Route{}, "web", app, responses, now)
 		if got.Since.IsZero() || got.Partial || got.Generation != want {
 			t.Errorf("errors for %d s: got %+v, want an outage of generation %d", failsFor, got, want)
 		}
+	}
+}
+
+func TestFailuresBelongToTheAppsOfSharedRoute(t *testing.T) {
+	now := time.Unix(10_000, 0)
+	since := now.Add(-5 * time.Minute)
+
+	// requests returns those of an app between two ages.
+	requests := func(app string, newest, oldest, perSecond, failed int) api.Responses {
+		r := api.Responses{App: app, LastFailure: api.FailedRequest{Method: "GET", Status: 500, App: app}}
+		for age := newest; age < oldest; age++ {
+			r.Seconds = append(r.Seconds,
+				api.ResponseCount{Age: age, Requests: perSecond, Failed: failed, Unprovoked: failed})
+		}
+
+		return r
+	}
+	failing := func(app string) api.Responses { return requests(app, 0, 180, 9, 3) }
+	healthy := func(app string) api.Responses { return requests(app, 0, 180, 100, 0) }
+	stored := func(app string, others ...api.RouteFailure) api.RouteFailure {
+		return api.RouteFailure{Since: since, App: app, Partial: true, Others: others}
+	}
+
+	repaired := requests("cart", 0, 60, 9, 0)
+	repaired.Seconds = append(repaired.Seconds, requests("cart", 60, 180, 9, 3).Seconds...)
+
+	ofOldEdge := failing("pay")
+	ofOldEdge.App = ""
+
+	var writes []api.ObjectWrite
+
+	for _, name := range []string{"cart", "pay", "idle"} {
+		service := &api.Service{Meta: api.Meta{Namespace: "shop", Name: name}, Spec: api.ServiceSpec{App: name}}
+		writes = append(writes, api.ObjectWrite{Ref: api.Services.Ref("shop", name), Object: service})
+	}
+
+	snap, _ := reconcile.NewSnapshot().Apply(api.ChangeSet{Writes: writes})
+
+	type items = []api.Responses
+
+	for name, c := range map[string]struct {
+		stored api.RouteFailure
+		items  items
+		want   []string
+	}{
+		"both fail":                   {items: items{failing("pay"), failing("cart")}, want: []string{"cart", "pay"}},
+		"one is repaired":             {stored("cart", stored("pay")), items{repaired, failing("pay")}, []string{"pay"}},
+		"a second one fails":          {stored("pay"), items{failing("cart"), failing("pay")}, []string{"cart", "pay"}},
+		"beside a busy app":           {items: items{healthy("cart"), failing("pay")}, want: []string{"pay"}},
+		"only the other has visits":   {stored("pay"), items{healthy("cart")}, []string{"pay"}},
+		"the route has left the app":  {stored("gone"), items{failing("gone")}, nil},
+		"the app has the weight 0":    {stored("idle"), items{failing("idle")}, nil},
+		"an edge of an earlier build": {items: items{ofOldEdge}, want: []string{"pay"}},
+		"no app is to blame":          {items: items{failing(""), failing("pay")}, want: []string{"", "pay"}},
+		"requests reach an app again": {
+			stored(""), items{requests("", 60, 180, 9, 9), requests("cart", 0, 60, 9, 0)}, nil,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			route := &api.Route{Meta: api.Meta{Namespace: "shop"}, Status: api.RouteStatus{Failure: c.stored}}
+			route.Effective.Paths = map[string]api.RoutePath{
+				"/cart": {Service: "cart"},
+				"/pay":  {Services: map[string]int{"pay": 1, "idle": 0}},
+			}
+
+			var got []string
+
+			for _, f := range computeFailures(snap, route, c.items, now) {
+				got = append(got, f.App)
+
+				isSameApp := func(old api.RouteFailure) bool { return old.App == f.App }
+				if isOld := slices.ContainsFunc(route.Status.ListFailures(), isSameApp); f.Since.Equal(since) != isOld {
+					t.Errorf("got %+v, want the stored start: %t", f, isOld)
+				}
+			}
+
+			if !slices.Equal(got, c.want) {
+				t.Errorf("got failures of %q, want %q", got, c.want)
+			}
+		})
 	}
 }

@@ -26,8 +26,8 @@ import (
 const (
 	// responsesTimeout is short, because a bad release fails requests while the leader waits for a node that hangs.
 	responsesTimeout = time.Second
-	// maxRevisions limits the revisions of one app that an edge may report.
-	maxRevisions = 16
+	// maxItems limits the revisions of one app, and the apps of one route, that an edge may report.
+	maxItems = 64
 )
 
 // serveResponses answers GET /v1/responses with the results of recent requests at all edges.
@@ -177,7 +177,7 @@ func (q *quietEdges) selectDue(edges []*api.Node) []*api.Node {
 
 // responseSums has the reports of several edges.
 type responseSums struct {
-	byObject map[api.Ref]map[string]*responseSum // for each object of the query, by revision
+	byObject map[api.Ref]map[string]*responseSum // for each object of the query, by revision or app
 	failing  map[api.Ref]bool
 }
 
@@ -195,22 +195,22 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 		s.failing[api.Routes.Ref(ref.Namespace, ref.Name)] = true
 	}
 
-	revisions := map[api.Ref]int{}
+	items := map[api.Ref]int{}
 
 	for _, item := range report.Items {
-		byRevision := s.byObject[item.Object]
-		if byRevision == nil || revisions[item.Object] == maxRevisions {
+		sums := s.byObject[item.Object]
+		if sums == nil || items[item.Object] == maxItems {
 			continue
 		}
 
-		revisions[item.Object]++
+		items[item.Object]++
 
 		reportbounds.Apply(&item, now, now)
 
-		sum := byRevision[item.Revision]
+		sum := sums[item.Revision+item.App]
 		if sum == nil {
-			sum = &responseSum{rest: api.Responses{Object: item.Object, Revision: item.Revision}}
-			byRevision[item.Revision] = sum
+			sum = &responseSum{rest: api.Responses{Object: item.Object, Revision: item.Revision, App: item.App}}
+			sums[item.Revision+item.App] = sum
 		}
 
 		for _, count := range item.Seconds {
@@ -218,6 +218,7 @@ func (s responseSums) add(report api.ResponsesAnswer) {
 				// Edges are not trusted. A part must not exceed its whole, or a rate could be above 100 %.
 				count.Failed = min(count.Failed, count.Requests)
 				count.Unprovoked = min(count.Unprovoked, count.Failed)
+				count.AfterSuccess = min(count.AfterSuccess, count.Failed)
 				count.ClientErrors = min(count.ClientErrors, count.Requests-count.Failed)
 				count.Spread = min(count.Spread, count.Requests)
 				count.SpreadFailed = min(count.SpreadFailed, count.Failed, count.Spread)
@@ -260,8 +261,8 @@ func (s responseSums) export(objects []api.Ref) api.ResponsesAnswer {
 	})
 
 	for _, ref := range objects {
-		for _, revision := range slices.Sorted(maps.Keys(s.byObject[ref])) {
-			sum := s.byObject[ref][revision]
+		for _, key := range slices.Sorted(maps.Keys(s.byObject[ref])) {
+			sum := s.byObject[ref][key]
 
 			item := sum.rest
 			item.Seconds = slices.DeleteFunc(slices.Clone(sum.byAge[:]), isIdleSecond)

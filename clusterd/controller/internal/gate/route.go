@@ -114,8 +114,10 @@ func keepsFailing(seconds []api.ResponseCount) (_ bool, sum api.ResponseCount) {
 		period, seconds = sumPeriod(seconds, seconds[0].Age+api.RouteSeconds, 2*minRequests)
 		sum = sum.Plus(period)
 
-		// On a small site, one scanner easily provokes that many errors, and on many paths.
-		hitsVisitors := period.Unprovoked > 0 || countBits(period.FailedClients) >= minSpread
+		// On a small site, one scanner easily provokes that many errors, and on many paths. It gets a good answer
+		// now and then, too, so the failures after one must be too many by themselves.
+		hitsVisitors := period.Unprovoked > 0 || countBits(period.FailedClients) >= minSpread ||
+			api.ExceedsRouteErrors(period.AfterSuccess, period.Requests)
 		if !hitsVisitors || !api.ExceedsRouteErrors(period.Failed, period.Requests) {
 			return false, sum
 		}

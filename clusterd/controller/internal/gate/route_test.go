@@ -26,6 +26,8 @@ func TestJudgeRoute(t *testing.T) {
 
 	scanned := repeat(0, 180, count{Requests: 5, Failed: 1, FailedPaths: allClients, FailedClients: 1})
 	behindProxy := repeat(0, 180, count{Requests: 6, Failed: 2, Unprovoked: 1, FailedClients: 1})
+	oneCaller := repeat(0, 180, count{Requests: 3, Failed: 1, AfterSuccess: 1, FailedPaths: 1, FailedClients: 1})
+	luckyScanner := repeat(0, 180, count{Requests: 50, Failed: 10, AfterSuccess: 1, FailedClients: 1})
 	outage := failing(20, 180, 0b111, 0b111)
 
 	for name, c := range map[string]struct {
@@ -49,6 +51,9 @@ func TestJudgeRoute(t *testing.T) {
 		"a third behind a proxy":     {behindProxy, FewFail, SomeFail},
 		"a third of a few requests":  {rareThird, FewFail, FewFail},
 		"a scanner tries many paths": {scanned, FewFail, FewFail},
+		"a scanner finds some pages": {luckyScanner, FewFail, FewFail},
+		"a third for one caller":     {oneCaller, FewFail, SomeFail},
+		"one caller for 30 s":        {slices.Concat(oneCaller[:30], answered(30, 180, 3, 0)), FewFail, FewFail},
 		"5 % do not begin it":        {answered(0, 180, 100, 5), FewFail, FewFail},
 		"6 % begin it":               {answered(0, 180, 100, 6), FewFail, SomeFail},
 		"3 % do not end it":          {answered(0, 180, 100, 3), SomeFail, SomeFail},

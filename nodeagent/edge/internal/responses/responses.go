@@ -1,5 +1,5 @@
-// Package responses remembers how the requests of the last minutes have ended, for each route and for each revision
-// of an app. The leader judges rollouts and routes by that: see decisions/0111-releases-are-judged-by-requests.md.
+// Package responses remembers how the requests of the last minutes have ended, for each app of a route and for each
+// revision of an app. The leader judges rollouts and routes by that (decision 111).
 //
 // Clients cannot choose the keys, so memory is bounded by the declared objects: 20 kB for one that is always busy, and
 // some 100 kB more for each app of a route whose requests go wrong.
@@ -65,12 +65,15 @@ type Request struct {
 // History is safe for concurrent use. Its zero value is empty.
 type History struct {
 	mu      sync.Mutex
-	records map[api.Ref]map[string]*record // by object and revision
+	records map[api.Ref]map[string]*record // by app and revision, or by route and app
 	sweptAt int64
 	addedAt int64 // second of the last request
+
+	// served has the hash of each route and client whose last answer was good, in the place that the hash selects.
+	served [1024]uint32
 }
 
-// record has the recent requests of one route, or of one revision of an app. Its times are seconds since epoch.
+// record has the recent requests of a route to one app, or of one revision of an app. Times are seconds since epoch.
 type record struct {
 	seconds                       []second // oldest first
 	failure, clientError, retried example
@@ -122,8 +125,8 @@ func toSecond(t time.Time) int64 { return int64(t.Sub(epoch) / time.Second) }
 
 var urlSeed = maphash.MakeSeed()
 
-// Add counts a request of the revision of an app, or of a route, whose revision is "".
-func (h *History) Add(object api.Ref, revision string, req Request) {
+// Add counts a request. For an app, key is its revision. For a route, it is the app that has got the request, or "".
+func (h *History) Add(object api.Ref, key string, req Request) {
 	at := toSecond(req.At)
 	client := hashClient(req.Client)
 
@@ -143,14 +146,14 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 
 	h.addedAt = at
 
-	r := h.records[object][revision]
+	r := h.records[object][key]
 	if r == nil {
 		if h.records[object] == nil {
 			h.records[object] = map[string]*record{}
 		}
 
 		r = &record{}
-		h.records[object][revision] = r
+		h.records[object][key] = r
 	}
 
 	s := r.findSecond(at)
@@ -165,6 +168,19 @@ func (h *History) Add(object api.Ref, revision string, req Request) {
 
 		if req.Delivery.Duration >= api.LongWaitSeconds*time.Second {
 			req.Outcome = r.judgeLongWait(at, req.Outcome, &req.Delivery)
+		}
+
+		// A scanner gets mostly 4xx between its failures, while the only caller of an API gets good answers.
+		caller := client + uint32(maphash.Comparable(urlSeed, object))
+
+		last := &h.served[caller%uint32(len(h.served))]
+		if req.Outcome == Failed && *last == caller {
+			s.AfterSuccess++
+		}
+
+		*last = 0
+		if req.Outcome == Served && req.Delivery.Result.Kind != api.ResultRefused {
+			*last = caller
 		}
 	}
 
@@ -296,9 +312,9 @@ func (h *History) Read(query api.ResponsesQuery, waiting ...Delivery) (answer ap
 	answer.HasTraffic = h.records != nil && now-h.addedAt < api.ResponseSeconds
 
 	for _, object := range query.Objects {
-		for revision, r := range h.records[object] {
+		for key, r := range h.records[object] {
 			if r.isRecent(now) {
-				answer.Items = append(answer.Items, r.export(object, revision, now))
+				answer.Items = append(answer.Items, r.export(object, key, now))
 			}
 		}
 	}
@@ -309,10 +325,13 @@ func (h *History) Read(query api.ResponsesQuery, waiting ...Delivery) (answer ap
 
 	if query.ListFailing {
 		// If more routes fail, the order of the map lets each be named sooner or later.
-		for object, revisions := range h.records {
-			isRoute := object.Kind == api.Routes.Name
-			if isRoute && len(answer.Failing) < api.MaxResponsesObjects && revisions[""].mayBeFailing(now) {
-				answer.Failing = append(answer.Failing, object)
+		for object, records := range h.records {
+			for _, r := range records {
+				isRoute := object.Kind == api.Routes.Name
+				if isRoute && len(answer.Failing) < api.MaxResponsesObjects && r.mayBeFailing(now) {
+					answer.Failing = append(answer.Failing, object)
+					break
+				}
 			}
 		}
 	}
@@ -326,13 +345,16 @@ func (h *History) Read(query api.ResponsesQuery, waiting ...Delivery) (answer ap
 	return answer
 }
 
-func (r *record) export(object api.Ref, revision string, now int64) api.Responses {
+func (r *record) export(object api.Ref, key string, now int64) api.Responses {
 	out := api.Responses{
 		Object:          object,
-		Revision:        revision,
+		Revision:        key,
 		LastFailure:     r.failure.export(now),
 		LastClientError: r.clientError.export(now),
 		LastRetried:     r.retried.export(now),
+	}
+	if object.Kind == api.Routes.Name {
+		out.Revision, out.App = "", key
 	}
 
 	for _, s := range slices.Backward(r.seconds) {

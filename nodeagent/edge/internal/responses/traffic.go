@@ -200,15 +200,17 @@ func (r *record) findStep(at int64, app string) *step {
 
 // listSteps returns the recent steps of a route, or those of an app in all routes.
 func (h *History) listSteps(object api.Ref, now int64) (steps []*step) {
-	for route, revisions := range h.records {
+	for route, records := range h.records {
 		if route.Kind != api.Routes.Name || route.Namespace != object.Namespace {
 			continue
 		}
 
-		for _, s := range revisions[""].steps {
-			isOfObject := route == object || api.Apps.Ref(route.Namespace, s.app) == object
-			if isOfObject && now-s.at < api.ResponseSeconds {
-				steps = append(steps, s)
+		for _, r := range records {
+			for _, s := range r.steps {
+				isOfObject := route == object || api.Apps.Ref(route.Namespace, s.app) == object
+				if isOfObject && now-s.at < api.ResponseSeconds {
+					steps = append(steps, s)
+				}
 			}
 		}
 	}
