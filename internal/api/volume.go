@@ -32,7 +32,7 @@ var Volumes = &Kind[*Volume]{
 		{Name: "BACKUP", Of: func(v *Volume) string { return dash(DescribeLastBackup(v)) }},
 		{Name: "AGE", Of: func(v *Volume) string { return Age(v.Meta.CreatedAt) }},
 		{Name: "DRIVER", Wide: true, Of: func(v *Volume) string { return dash(Deref(v.Spec.Driver).Name) }},
-		{Name: "FULL", Wide: true, Of: volumeUsageColumn},
+		{Name: "FULL", Wide: true, Of: func(v *Volume) string { return dash(v.Status.Data.DescribeUsage()) }},
 		{Name: "REPLACED", Wide: true, Of: func(v *Volume) string { return dash(v.Status.Replaced.Describe()) }},
 		{
 			Name: "MESSAGE",
@@ -156,8 +156,8 @@ type VolumeData struct {
 
 	MoveID string `json:"move_id,omitempty" doc:"Move whose copy the node has taken over, until that move has ended."`
 
-	SpacePercent  int `json:"space_percent,omitempty" doc:"Used share of the space. Below 90, it follows in steps of 5."`
-	InodesPercent int `json:"inodes_percent,omitempty" doc:"Used share of the inodes, which limit the number of files. Below 90, it follows in steps of 5."`
+	SpacePercent  int `json:"space_percent,omitempty" doc:"Used share of the space: at least 1, or absent if it is not measured. Below 90, it follows in steps of 5."`
+	InodesPercent int `json:"inodes_percent,omitempty" doc:"Used share of the inodes, which limit the number of files. It is measured and reported like space_percent."`
 }
 
 // VolumeFullPercent is the usage from which a volume has a warning.
@@ -168,6 +168,18 @@ func (d VolumeData) HasExisted() bool { return d.Size != "" || d.Reason == Reaso
 
 // HasProblem reports whether the node has a problem with the volume.
 func (d VolumeData) HasProblem() bool { return d.Reason != "" }
+
+// DescribeUsage returns how full a volume is, such as "84%" or "97% of inodes", or "" if that is not measured.
+func (d VolumeData) DescribeUsage() string {
+	switch {
+	case d.InodesPercent > d.SpacePercent:
+		return fmt.Sprintf("%d%% of inodes", d.InodesPercent)
+	case d.SpacePercent > 0:
+		return fmt.Sprintf("%d%%", d.SpacePercent)
+	}
+
+	return ""
+}
 
 // VolumeSizeProblem returns why a volume is smaller than declared, or "".
 func VolumeSizeProblem(v *Volume) string {
@@ -210,14 +222,6 @@ func volumePhaseColumn(v *Volume) string {
 	}
 
 	return phase
-}
-
-func volumeUsageColumn(v *Volume) string {
-	if v.Status.Data.Size == "" {
-		return dash("")
-	}
-
-	return fmt.Sprintf("%d%%", max(v.Status.Data.SpacePercent, v.Status.Data.InodesPercent))
 }
 
 // VolumeOfOrdinal returns the name of an ordinal's volume, from the name in the mount.

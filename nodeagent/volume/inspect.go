@@ -86,10 +86,12 @@ func (s *Store) Inspect(uid string) (State, error) {
 	}
 
 	var usage unix.Statfs_t
-	if st.IsMounted && unix.Statfs(point, &usage) == nil {
-		st.SpacePercent = percentUsed(usage.Bavail, usage.Blocks)
-		st.InodesPercent = percentUsed(usage.Ffree, usage.Files)
+	if !st.IsMounted || unix.Statfs(point, &usage) != nil {
+		usage = super.usage
 	}
+
+	st.SpacePercent = percentUsed(usage.Bavail, usage.Blocks)
+	st.InodesPercent = percentUsed(usage.Ffree, usage.Files)
 
 	return st, nil
 }
@@ -125,7 +127,10 @@ func (s *Store) checkImage(uid string) error {
 	return nil
 }
 
-func percentUsed(free, total uint64) int { return int((total - free) * 100 / max(total, 1)) }
+// percentUsed returns 0, which means unknown, only for a total of 0.
+func percentUsed(free, total uint64) int {
+	return int(max(min(total, 1), (total-min(free, total))*100/max(total, 1)))
+}
 
 // failedRepair is the result of e2fsck for an image. It is valid until somebody changes the file.
 type failedRepair struct {

@@ -20,10 +20,14 @@ type superblock struct {
 	blockSize      int64
 	blocksPerGroup int64
 	groupOverhead  int64 // blocks of a group that hold no data
-	freeBlocks     int64 // at most 2^32-1
+	freeBlocks     int64
 	journalSize    int64 // in bytes; 0 without a journal
 	hasErrors      bool
 	name           string // as e2label shows it
+
+	// usage has the blocks and inodes as statfs would count them. It is zero unless the file system was unmounted
+	// cleanly, because only then does the kernel write its counts.
+	usage unix.Statfs_t
 }
 
 const (
@@ -31,14 +35,17 @@ const (
 	ext4Magic        = 0xEF53
 	feature64Bit     = 0x80
 	featureJournal   = 0x4
+	featureRecover   = 0x4 // it is mounted, or was when the machine crashed
 	stateErrors      = 0x2
 )
 
 func parseSuperblock(b []byte) (superblock, error) {
 	// Offsets of the fields.
 	const (
+		inodes            = 0x0
 		blocksLow         = 0x4
 		freeBlocksLow     = 0xC
+		freeInodes        = 0x10
 		logBlockSize      = 0x18
 		blocksPerGroup    = 0x20
 		inodesPerGroup    = 0x28
@@ -52,6 +59,7 @@ func parseSuperblock(b []byte) (superblock, error) {
 		reservedGDTBlocks = 0xCE
 		journalSizeLow    = 0x14C
 		blocksHigh        = 0x150
+		freeBlocksHigh    = 0x158
 	)
 
 	u16 := func(at int) int64 { return int64(binary.LittleEndian.Uint16(b[at:])) }
@@ -80,6 +88,14 @@ func parseSuperblock(b []byte) (superblock, error) {
 
 	if u32(features)&feature64Bit != 0 {
 		s.blocks |= u32(blocksHigh) << 32
+		s.freeBlocks |= u32(freeBlocksHigh) << 32
+	}
+
+	if u32(features)&featureRecover == 0 {
+		s.usage.Blocks = uint64(max(0, s.blocks-(u32(inodes)*u16(inodeSize)+s.journalSize)/s.blockSize))
+		s.usage.Bavail = uint64(max(0, s.freeBlocks-min(s.blocks/50, 4096))) // as ext4_set_resv_clusters keeps back
+		s.usage.Files = uint64(u32(inodes))
+		s.usage.Ffree = uint64(u32(freeInodes))
 	}
 
 	// A group has 2 blocks for bitmaps, and may have 1 for a copy of the superblock. resize2fs drops a last group that

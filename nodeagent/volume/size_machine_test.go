@@ -137,6 +137,26 @@ func (n *node) inspect() State {
 	return st
 }
 
+func TestUnmountedVolumeIsMeasured(t *testing.T) {
+	for _, size := range []api.Memory{"16Mi", "64Mi", "200Mi"} {
+		n := newNode(t)
+		n.volume("data", size)
+
+		for _, bytes := range []int64{size.Bytes() / 2, size.Bytes(), 0} {
+			dir := n.mount(pod("a", map[string]api.Mount{"/data": {Volume: "data"}}))["volume:data"]
+			_ = os.WriteFile(filepath.Join(dir, "file"), make([]byte, bytes), 0o600) // fails when it is full
+
+			want := n.inspect()
+			must(t, n.Unmount(t.Context(), "a"))
+
+			got := n.inspect()
+			if d := got.SpacePercent - want.SpacePercent; max(d, -d) > 2 || got.InodesPercent != want.InodesPercent {
+				t.Errorf("%d bytes in %s: got %+v, want the usage of %+v", bytes, size, got, want)
+			}
+		}
+	}
+}
+
 // A volume without free blocks says so, and grows into an ordinary file system.
 func TestFullVolumeGrows(t *testing.T) {
 	n := newNode(t)

@@ -30,6 +30,6 @@ type State struct {
 	IsSealed   bool // the data exists, but is set aside as the source of a move
 	IsIncoming bool // the node has received a part of the data, or all; that does not count for Exists
 
-	SpacePercent  int // used; known only while it is mounted
-	InodesPercent int // used; known only while it is mounted
+	SpacePercent  int // used; 0 if it is unknown
+	InodesPercent int // used; 0 if it is unknown
 }

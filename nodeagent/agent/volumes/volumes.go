@@ -299,14 +299,10 @@ func (r *Reconciler) resizeOrRemove(ctx context.Context, v *api.Volume) (api.Vol
 	size, err := r.Resize(ctx, v)
 	data.Size = formatSize(cmp.Or(size, st.Size), v.Effective.Size)
 
-	switch {
-	case data.Size != previous.Size && previous.Size != "": // it has grown, so the percentages in st are outdated
-	case st.IsMounted:
+	// If it has just grown, the percentages in st are outdated. They are unknown until the next pass.
+	if data.Size == previous.Size || previous.Size == "" {
 		data.SpacePercent = chooseUsageToReport(previous.SpacePercent, st.SpacePercent)
 		data.InodesPercent = chooseUsageToReport(previous.InodesPercent, st.InodesPercent)
-	default: // no pod uses it, so the last percentages still hold
-		data.SpacePercent = previous.SpacePercent
-		data.InodesPercent = previous.InodesPercent
 	}
 
 	return data, err
@@ -327,12 +323,12 @@ func (r *Reconciler) removeOwnData(ctx context.Context, v *api.Volume) error {
 }
 
 // chooseUsageToReport returns the current percentage, or the reported one after a small change. That is not worth a
-// write, unless the volume is nearly full.
+// write, unless the volume is nearly full. 0 means unknown.
 func chooseUsageToReport(reported, current int) int {
 	const step = 5
 
-	isSmallChange := max(reported-current, current-reported) < step
-	if isSmallChange && max(reported, current) < api.VolumeFullPercent {
+	isMinor := max(reported-current, current-reported) < step && max(reported, current) < api.VolumeFullPercent
+	if reported > 0 && (isMinor || current == 0) {
 		return reported
 	}
 

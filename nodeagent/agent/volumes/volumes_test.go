@@ -164,3 +164,22 @@ func TestTargetConfirmsAMoveOnlyWithItsData(t *testing.T) {
 		}
 	}
 }
+
+func TestUsageOfAnUnmountedVolumeIsReported(t *testing.T) {
+	for name, c := range map[string]struct{ reported, measured, want int }{
+		"a job has filled it":   {reported: 2, measured: 97, want: 97},
+		"a job has emptied it":  {reported: 98, measured: 2, want: 2},
+		"restored":              {measured: 3, want: 3},
+		"small change":          {reported: 40, measured: 43, want: 40},
+		"unknown after a crash": {reported: 98, want: 98},
+	} {
+		n := newVolumeNode()
+		n.disk.Size = 1 << 30
+		n.disk.SpacePercent = c.measured
+		n.declared.Status.Data.SpacePercent = c.reported
+
+		if data, err := n.resizeOrRemove(t.Context(), &n.declared); err != nil || data.SpacePercent != c.want {
+			t.Errorf("%s: got %d%% (error %v), want %d%%", name, data.SpacePercent, err, c.want)
+		}
+	}
+}

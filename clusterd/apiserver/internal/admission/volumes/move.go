@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/apiserver/internal/admission"
@@ -153,10 +154,11 @@ func warnMove(p *admission.Plan, base *state.Snapshot, old *state.Object, v *api
 		Path:   "spec.node",
 		Summary: fmt.Sprintf("Copies up to %s from node %s to %s",
 			previous.Effective.Size, v.Status.Node, v.Effective.Node),
-		Message: fmt.Sprintf("About %d%% of the volume is in use. "+
+		Message: fmt.Sprintf("Usage of the volume: %s. "+
 			"Its pods run during the copy, and then restart on the new node. "+
 			"Routes hold their requests for %.0f seconds meanwhile.%s",
-			v.Status.Data.SpacePercent, api.DefaultHold.Seconds(), describeMoveRisk(v, source, target)),
+			cmp.Or(v.Status.Data.DescribeUsage(), "not measured"),
+			api.DefaultHold.Seconds(), describeMoveRisk(v, source, target)),
 	})
 }
 
