@@ -382,6 +382,22 @@ func TestCannotHealEndsWithItsCause(t *testing.T) {
 	})
 }
 
+// The pod of a run uses the quota before it has a node. The next pod would replace it, and needs no further quota.
+func TestRunThatFillsTheQuotaCanHeal(t *testing.T) {
+	runCluster(t, 1, nil, func(tc *testCluster) {
+		tc.waitForNodes()
+		tc.changeNode("w1", func(n *api.Node) { n.Spec.Cordoned = true })
+		tc.setQuota(api.Quota{Replicas: new(1)})
+		tc.applyJob("mend", `{"image":"slow:1","schedule":"* * * * *"}`)
+		tc.waitFor("a run", 2*time.Minute, func() bool { return len(tc.listPods()) == 1 })
+		time.Sleep(5 * time.Second)
+
+		if got := tc.getJob("mend").Status.CannotHeal; got != nil {
+			t.Errorf("got %+v, want no problem", got)
+		}
+	})
+}
+
 // TestPlansWarnBeforeTheLastRootPodStops checks the changes that stop the pod of an app that already cannot heal.
 func TestPlansWarnBeforeTheLastRootPodStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -77,9 +77,8 @@ func (a *Admission) NewPodChecker(snap *state.Snapshot) PodChecker {
 	return PodChecker{t: a.Begin(snap, state.Caller{}), used: map[string]api.Charge{}}
 }
 
-// Check returns the rejections of a new pod of an app or job, which takes the place of a lost one if isReplacement is
-// true. Each has a blocker.
-func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) (rejections []*api.Error, err error) {
+// Check returns the rejections of a new pod of an app or job. Each has a blocker.
+func (c PodChecker) Check(owner *state.Object, pod api.Pod) (rejections []*api.Error, err error) {
 	t := c.t
 
 	// With IsPlan, PostponeBlocked collects rejections in t.Blocked. The previous call has left its own there.
@@ -105,8 +104,10 @@ func (c PodChecker) Check(owner *state.Object, pod api.Pod, isReplacement bool) 
 
 	o.SetCharge(&pod)
 
+	// If the owner has a pod, the new one is its replacement. That includes a pod that still waits for its node, as
+	// each does at the start of a run.
 	others := SumPodCharges(t, owner)
-	if isReplacement {
+	if others[api.QuotaReplicas] > 0 {
 		others = others.Minus(o.Charge)
 	}
 

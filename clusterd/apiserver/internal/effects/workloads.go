@@ -234,10 +234,7 @@ func (v view) dryRun(c whatif.Cluster) map[api.Ref]whatif.Outcome {
 
 // findRefusals returns a fault for each field for which admission would refuse the next pod of a workload.
 func (v view) findRefusals(checker admission.PodChecker, w *whatif.Workload) (faults []fault) {
-	slot := w.Slots[0]
-
-	// With a current pod, the next one is checked as its replacement, and not as an additional pod.
-	rejections, err := checker.Check(v.getStored(w.Ref), *slot.Next, slot.Current != nil)
+	rejections, err := checker.Check(v.getStored(w.Ref), *w.Slots[0].Next)
 	v.fail(err)
 
 	for _, rejection := range rejections {
