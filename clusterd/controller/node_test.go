@@ -285,6 +285,42 @@ func TestIsolatedServerReplacesNoPod(t *testing.T) {
 	}
 }
 
+// When the link of a server is cut, and again when it is back, the signals of a node change one after the other.
+func TestIsolatedServerBlamesNoAgent(t *testing.T) {
+	runCluster(t, 2, nil, func(tc *testCluster) {
+		tc.waitForNodes()
+		time.Sleep(health.StartupGrace)
+
+		for _, step := range []struct {
+			name    string
+			gossip  health.GossipState
+			machine health.MachineState
+			lasts   time.Duration
+		}{
+			{"gossip has yet to lose them", health.GossipAlive, health.MachineSilent, 7 * time.Second},
+			{"all are silent", health.GossipDead, health.MachineSilent, time.Minute},
+			{"the machines answer", health.GossipDead, health.MachineOpen, 2 * time.Second},
+			{"gossip is back", health.GossipAlive, health.MachineOpen, 2 * time.Second},
+		} {
+			for _, node := range []string{"w1", "w2"} {
+				tc.signals.setMachine(node, step.machine)
+				tc.signals.set(node, step.gossip, agentDisconnected)
+			}
+
+			time.Sleep(step.lasts)
+
+			if got := tc.getVerdict("w2"); got == api.VerdictAgentDown || got == api.VerdictDead {
+				t.Errorf("%s: w2 is %s, want it not down", step.name, got)
+			}
+		}
+
+		tc.signals.set("w1", health.GossipAlive, agentConnected)
+		tc.waitFor("an agent that stays away is reported", health.StartupGrace, func() bool {
+			return tc.getVerdict("w2") == api.VerdictAgentDown
+		})
+	})
+}
+
 func TestDeletedNodeLosesItsPods(t *testing.T) {
 	runCluster(t, 2, nil, func(tc *testCluster) {
 		tc.rollOut("web", `{"image":"good:1","replicas":2}`, 20*time.Second)

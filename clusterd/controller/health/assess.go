@@ -130,6 +130,8 @@ func (a assessment) assessDisconnected() (api.NodeHealth, time.Duration) {
 	case a.previous.Verdict == api.VerdictDead && alive < AgentDownDelay:
 		// The machine is booting: its supervisor joins the gossip before its agent connects.
 		return a.previous, AgentDownDelay - alive
+	case a.wasInMassFailure() && alive < StartupGrace:
+		return a.previous, StartupGrace - alive
 	case a.previous.Verdict == api.VerdictJoining:
 		// Its agent has yet to come up, so it has not gone down.
 		return a.previous, 0
@@ -174,6 +176,8 @@ func (a assessment) assessSilent() (api.NodeHealth, time.Duration) {
 	case machine.State == MachineUnknown:
 		// A slow probe is no evidence. Its result is a new signal, so this needs no recheck.
 		return a.previous, 0
+	case machine.isRunning() && a.wasInMassFailure() && a.now.Sub(machine.Since) < StartupGrace:
+		return a.previous, StartupGrace - a.now.Sub(machine.Since)
 	case machine.isRunning():
 		// Containers survive nodeagent (decision 43), so its pods may still serve, as during an upgrade.
 		return api.NodeHealth{
@@ -187,6 +191,12 @@ func (a assessment) assessSilent() (api.NodeHealth, time.Duration) {
 	}
 
 	return api.NodeHealth{Verdict: api.VerdictDead, Message: "neither gossip, its agent nor the machine answers"}, 0
+}
+
+// wasInMassFailure reports whether this server may have been cut off from the node. When the link is back, the machine
+// answers before its agent has reconnected, which is no fault of the agent.
+func (a assessment) wasInMassFailure() bool {
+	return a.previous.Reason == api.ReasonMassFailure || a.previous.Reason == api.ReasonMassRecovery
 }
 
 // combineProblems returns the health of a node that reports problems.

@@ -150,16 +150,23 @@ const reconnectCost = 30 * time.Millisecond
 // may override the previous ones: the node's own signals, the reachability of its pods, and the silence of most agents.
 func (p *Plan) assessNodes(s State) []api.NodeHealth {
 	reconnectTimeLeft := min(time.Duration(len(s.Nodes))*reconnectCost, agentDownGrace) - s.Now.Sub(s.StartedAt)
+	isCutOff := !slices.ContainsFunc(s.Nodes, func(n *api.Node) bool { return s.Signals[n.Meta.Name].IsReached() })
 
 	healths := make([]api.NodeHealth, len(s.Nodes))
 	for i, n := range s.Nodes {
 		h, recheck := health.Assess(n, s.Signals[n.Meta.Name], s.StartedAt, s.Now)
 
 		// After this server starts, the agents of a large cluster need longer than health.StartupGrace to reconnect.
-		// So a schedulable node keeps its stored health until all have had their turn.
-		if h.Reason == api.ReasonAgentSilent && n.Status.Health.Schedulable() && reconnectTimeLeft > 0 {
+		// So a schedulable node keeps its stored health until all have had their turn. It also does while a server that
+		// reaches no node waits for its gossip to lose them, which shows a mass failure.
+		left := reconnectTimeLeft
+		if isCutOff {
+			left = max(left, health.StartupGrace-s.Now.Sub(s.Signals[n.Meta.Name].Since))
+		}
+
+		if h.Reason == api.ReasonAgentSilent && n.Status.Health.Schedulable() && left > 0 {
 			h = n.Status.Health
-			recheck = reconnectTimeLeft
+			recheck = left
 		}
 
 		p.requeue(recheck)
