@@ -156,7 +156,8 @@ func findUnreportedNode(nodes []*api.Node, wayOut string) *api.Cause {
 	}
 
 	message := fmt.Sprintf("node %s has not reported all its volumes since the cluster was restored, "+
-		"and may have the latest data. Start or delete that node; %s", nodes[i].Meta.Name, wayOut)
+		"and may have the latest data. Start that node, or delete it if it never comes back; %s",
+		nodes[i].Meta.Name, wayOut)
 
 	return &api.Cause{Reason: api.ReasonNodesUnreported, Message: message}
 }

@@ -65,8 +65,8 @@ func checkNodeGone(n *api.Node) error {
 	case api.VerdictReady, api.VerdictNotReady, api.VerdictAgentDown, api.VerdictPartitioned:
 		return fmt.Errorf("node %[1]s is %[2]s: deleting it stops its pods, "+
 			"and the machine needs a new join token to come back. "+
-			"Run nodeagent leave on the machine first, or use --force. "+
-			"To only keep new pods away: clusterd node cordon %[1]s",
+			"To only keep new pods away, run clusterd node cordon %[1]s. "+
+			"To delete it, run nodeagent leave on the machine first, or use --force",
 			n.Meta.Name, v)
 	}
 
@@ -100,7 +100,8 @@ func checkNoVolumeData(ctx context.Context, cl *client.Client, n *api.Node) erro
 	}
 
 	return fmt.Errorf("node %s has the only copy of the data of volume %s: deleting the node loses it permanently. "+
-		"Keep the node if the machine may come back, or use --force", n.Meta.Name, strings.Join(names, ", "))
+		"Keep the node if the machine may come back. If not, restore the backups that exist with "+
+		"clusterd volume restore, and then use --force", n.Meta.Name, strings.Join(names, ", "))
 }
 
 func checkEmpty(ctx context.Context, cl *client.Client, ref api.Ref) error {

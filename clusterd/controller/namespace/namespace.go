@@ -130,7 +130,7 @@ func describeRemaining(objects []object) (reason api.Reason, message string) {
 		ref := objects[i].ref
 
 		return api.ReasonVolumeLost, fmt.Sprintf("being deleted: waits for %s, whose node is dead; "+
-			"if the node never comes back, run clusterd delete volume %s -n %s --force; "+
+			"start the node again, or if it never comes back, run clusterd delete volume %s -n %s --force; "+
 			"a stateful pod that may still run there also needs clusterd node confirm-off",
 			ref, ref.Name, ref.Namespace)
 	}

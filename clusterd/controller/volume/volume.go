@@ -122,8 +122,8 @@ func describeBinding(v *api.Volume, node *api.Node) (api.VolumePhase, api.Reason
 		}
 
 		return api.VolumeLost, reason, fmt.Sprintf("node %s, which has the data, is %s. "+
-			"The volume is available again when the node is back; %sif the node never comes back, "+
-			"run %s to start with an empty volume, or run clusterd delete volume %s -n %s --force",
+			"Bring the machine back, and the volume is available again. If it never comes back: %s"+
+			"to start with an empty volume, run %s; to delete it, run clusterd delete volume %s -n %s --force",
 			name, node.Status.Health.Verdict, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v),
 			v.Meta.Name, v.Meta.Namespace)
 	case v.Meta.IsDeleting() && !v.Status.Data.Removed:

@@ -2,6 +2,7 @@ package volume
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -154,5 +155,17 @@ func TestDataIsConfirmedAfterRestore(t *testing.T) {
 				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})
+	}
+}
+
+func TestWaysThatKeepDataComeFirst(t *testing.T) {
+	v := &api.Volume{Effective: api.VolumeSpec{Backup: &api.Backup{}}, Status: api.VolumeStatus{Node: "w1"}}
+	dead := &api.Node{Status: api.NodeStatus{Health: api.NodeHealth{Verdict: api.VerdictDead}}}
+	order := regexp.MustCompile(`the machine .*volume restore .*accept-empty`)
+
+	for name, node := range map[string]*api.Node{"deleted": nil, "dead": dead} {
+		if _, _, got := describeBinding(v, node); !order.MatchString(got) {
+			t.Errorf("%s node: got %q, want the order %s", name, got, order)
+		}
 	}
 }

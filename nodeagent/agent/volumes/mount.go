@@ -107,8 +107,8 @@ func (r *Reconciler) prepare(ctx context.Context, id string, confirmed volume.La
 	}
 
 	if loss := describeLoss(v, st); loss != "" {
-		return fmt.Errorf("is lost, because %s: bring the data back, or run %s",
-			loss, api.VolumeCommand("accept-empty", v))
+		return fmt.Errorf("is lost, because %s: bring the data back; %sto start with an empty volume, run %s",
+			loss, volumehold.SuggestRestore(v), api.VolumeCommand("accept-empty", v))
 	}
 
 	// The data may be outdated: after a restore of the cluster another node may have newer data, or the repository may
