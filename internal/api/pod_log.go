@@ -27,7 +27,7 @@ type PodLogs struct {
 
 // LogTail is the response to GET …/pods/{name}/log-tail.
 type LogTail struct {
-	Log []string `json:"log,omitempty" doc:"Last log lines of the main container, without the values of secrets."`
+	Log []string `json:"log,omitempty" doc:"Last log lines of the container, without the values of secrets."`
 
 	Error *LoggedError `json:"error,omitempty" doc:"Instead of log, if a node is asked for it: an error of the last five minutes."`
 }

@@ -2,7 +2,6 @@ package explain
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -34,31 +33,6 @@ func CauseLines(c *api.Cause) []string {
 	}
 
 	return lines
-}
-
-// clockRE matches the time of day in a log line.
-var clockRE = regexp.MustCompile(`\d\d:\d\d:\d\d([.,]\d+)?`)
-
-// FoldRepeatedLines replaces log lines that follow each other, and differ only in their time, by the last of them with
-// a count. A program that retries would otherwise bury the rest of a message.
-func FoldRepeatedLines(log []string) (folded []string) {
-	count := 0
-
-	for i, line := range log {
-		count++
-
-		if i+1 < len(log) && clockRE.ReplaceAllString(line, "") == clockRE.ReplaceAllString(log[i+1], "") {
-			continue
-		}
-
-		if count > 1 && strings.TrimSpace(line) != "" {
-			line += fmt.Sprintf(" (%d times)", count)
-		}
-
-		folded, count = append(folded, line), 0
-	}
-
-	return folded
 }
 
 // ObservedLines returns a line for each fact of a cause that its message does not have.

@@ -21,17 +21,17 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/pod/logtail"
 )
 
-// ReadLogTail returns the last lines of the main container of a pod, without values of secrets. ok is false if the
-// node does not have the pod.
-func (m *Manager) ReadLogTail(uid string) (lines []string, ok bool) {
-	v, ok, _ := m.View(uid)
+// ReadLogTail returns the last lines of a container, without values of secrets. ok is false if the node does not have
+// the pod, or the pod lacks the container.
+func (m *Manager) ReadLogTail(uid, container string) (lines []string, ok bool) {
+	v, _, _ := m.View(uid)
+
+	run, ok := v.Containers[container]
 	if !ok {
 		return nil, false
 	}
 
-	path := LogPath(m.cfg.logDir(v.pod), api.MainContainer, v.Containers[api.MainContainer].Attempt)
-
-	return m.cfg.readLogTail(v.pod, path), true
+	return m.cfg.readLogTail(v.pod, container, LogPath(m.cfg.logDir(v.pod), container, run.Attempt)), true
 }
 
 // ReadLoggedError returns an error that the main container of a pod has logged in the last five minutes, or nil. One
@@ -55,9 +55,12 @@ func (m *Manager) ReadLoggedError(uid string) *api.LoggedError {
 	return nil
 }
 
-// readLogTail returns the lines from the end of a pod's log that explain a failure best, without values of secrets.
-func (c *Config) readLogTail(p *api.Pod, path string) []string {
-	return logtail.Read(path, func(lines []string) []string { return c.redactSecrets(p, lines) })
+// readLogTail returns the lines of a container's log that explain a failure best, without values of secrets.
+func (c *Config) readLogTail(p *api.Pod, container, path string) []string {
+	h := api.Deref(p.Spec.All()[container].Health)
+	checkPaths := []string{h.HTTP, api.Deref(h.Start).HTTP, api.Deref(h.Ready).HTTP, api.Deref(h.Live).HTTP}
+
+	return logtail.Read(path, checkPaths, func(lines []string) []string { return c.redactSecrets(p, lines) })
 }
 
 // logOwnerFile is the file beside the logs of a pod that has the api.PodLog.

@@ -37,7 +37,7 @@ func TestLogTailHasNoControlCodes(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	got := new(Config).readLogTail(&api.Pod{}, path)
+	got := new(Config).readLogTail(&api.Pod{}, api.MainContainer, path)
 	if want := []string{"error: grün", "bye", "a\tb2Jc"}; !slices.Equal(got, want) {
 		t.Errorf("log tail = %q, want %q", got, want)
 	}
@@ -88,7 +88,7 @@ func TestStatusHasNoSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	check("long log line", strings.Join(w.cfg.readLogTail(&w.pod, path), "\n"), "x(secret)")
+	check("long log line", strings.Join(w.cfg.readLogTail(&w.pod, api.MainContainer, path), "\n"), "x(secret)")
 
 	for name, output := range map[string]string{
 		"short": "login with " + value + " failed\n",

@@ -429,7 +429,7 @@ func (w *worker) setRun(st runtime.Status) {
 		w.observed.FullMounts[name] = w.fullMounts(name, withHostDirs)
 		if w.cfg.Logs != "" {
 			path := LogPath(w.cfg.logDir(&w.pod), name, plan.AttemptOf(st.Labels))
-			w.observed.LogTails[name] = w.cfg.readLogTail(&w.pod, path)
+			w.observed.LogTails[name] = w.cfg.readLogTail(&w.pod, name, path)
 		}
 	}
 

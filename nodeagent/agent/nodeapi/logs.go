@@ -1,6 +1,7 @@
 package nodeapi
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"net/url"
@@ -135,7 +136,7 @@ func copyEarlierRuns(ctx context.Context, out *logstream.Writer, paths []string,
 	}
 }
 
-// serveLogTail responds with the last lines of a pod's main container, as in the cause of a failure. With
+// serveLogTail responds with the last lines of a pod's container, as in the cause of a failure. With
 // error=true, it responds only with a recent error.
 func (h *handler) serveLogTail(w http.ResponseWriter, r *http.Request) error {
 	uid := r.PathValue("uid")
@@ -143,9 +144,11 @@ func (h *handler) serveLogTail(w http.ResponseWriter, r *http.Request) error {
 		return writeJSON(w, api.LogTail{Error: h.Pods.ReadLoggedError(uid)})
 	}
 
-	lines, ok := h.Pods.ReadLogTail(uid)
+	container := cmp.Or(r.URL.Query().Get("container"), api.MainContainer)
+
+	lines, ok := h.Pods.ReadLogTail(uid, container)
 	if !ok {
-		return h.noLog(uid, api.MainContainer)
+		return h.noLog(uid, container)
 	}
 
 	return writeJSON(w, api.LogTail{Log: lines})

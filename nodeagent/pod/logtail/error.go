@@ -8,7 +8,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
 )
 
-// maxSearched is the number of last lines in which ReadError searches.
+// maxSearched is the number of last lines in which Read and ReadError search.
 const maxSearched = 2000
 
 var (

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/daemon/logfile"
+	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
 
@@ -38,28 +39,52 @@ func RemoveControlCodes(text string) string { return controlCodes.ReplaceAllLite
 
 // Read returns up to 10 lines from the end of the log at path. redact gets them before long ones are cut, which could
 // leave a part of a secret. A log that cannot be read has no lines, because they only illustrate a report.
-func Read(path string, redact func([]string) []string) []string {
-	var entries []entry
+//
+// The requests of the cluster's own checks come last, if there is room. checkPaths are those of the health checks.
+func Read(path string, checkPaths []string, redact func([]string) []string) []string {
+	all, _ := readLines(path, logfile.Query{Tail: maxSearched})
 
 	// Go prints the stacks of all goroutines after a fatal error. Other logs need not be read that far.
-	for _, count := range []int{300, 30_000} {
-		lines, _ := readLines(path, logfile.Query{Tail: count})
-		if len(lines) <= maxLines { // a log that can be shown whole stays as it is
-			for _, line := range lines {
-				entries = append(entries, entry{text: line})
-			}
+	if len(all) >= maxSearched && len(foldTraces(all)) < errorDistance {
+		all, _ = readLines(path, logfile.Query{Tail: 30_000})
+	}
 
-			break
-		}
+	var lines, checks []string
 
-		entries = foldTraces(lines)
-
-		if len(lines) < count || len(entries) >= errorDistance {
-			break
+	for _, line := range all {
+		if isOwnCheck(line, checkPaths) {
+			checks = append(checks, line)
+		} else {
+			lines = append(lines, line)
 		}
 	}
 
-	return formatEntries(selectEntries(entries), redact)
+	var entries []entry
+
+	if lines = explain.FoldRepeatedLines(lines); len(lines) > maxLines { // a log that can be shown whole stays as it is
+		entries, lines = selectEntries(foldTraces(lines)), nil
+	}
+
+	checks = explain.FoldRepeatedLines(checks)
+	room := maxLines - len(entries) - len(lines)
+
+	for _, line := range append(lines, checks[max(0, len(checks)-room):]...) {
+		entries = append(entries, entry{text: line})
+	}
+
+	return formatEntries(entries, redact)
+}
+
+// ownAgents match the User-Agent of the cluster's own requests.
+var ownAgents = regexp.MustCompile(`clusterd-health|clusterd (front page|domain) check`)
+
+// isOwnCheck reports whether a line only logs a request of the cluster's own checks. Many programs do not log the
+// User-Agent, so the paths count, too, except for /.
+func isOwnCheck(line string, checkPaths []string) bool {
+	words := strings.FieldsFunc(readStart(line), func(r rune) bool { return strings.ContainsRune(` "=`, r) })
+	isInLine := func(path string) bool { return path != "/" && slices.Contains(words, path) }
+
+	return (slices.ContainsFunc(checkPaths, isInLine) || ownAgents.MatchString(line)) && !isError(entry{text: line})
 }
 
 // formatEntries returns the lines that are shown for entries.

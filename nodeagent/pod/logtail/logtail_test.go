@@ -49,7 +49,7 @@ func redact(lines []string) []string {
 func readTail(t *testing.T, output string) []string {
 	t.Helper()
 
-	return Read(writeLog(t, output), redact)
+	return Read(writeLog(t, output), []string{"", "/", "/healthz"}, redact)
 }
 
 // readOutput returns what a real program has printed.
@@ -163,5 +163,35 @@ func TestNoCutLeavesAPartOfASecret(t *testing.T) {
 		if !strings.Contains(got, "(secret)") || strings.Contains(got, "correct") || strings.Contains(got, "staple") {
 			t.Errorf("%s: got %q, want it without any part of the secret", name, got)
 		}
+	}
+}
+
+func TestRepetitionsAndOwnChecksBuryNothing(t *testing.T) {
+	output := "listening\nERROR Exception on /healthz [GET]\n"
+	for i := range 200 {
+		output += fmt.Sprintf("12:00:%02d waiting for the queue\n10.0.0.%d \"GET /healthz HTTP/1.1\" 503\n", i%60, i)
+	}
+
+	want := []string{
+		"listening",
+		"ERROR Exception on /healthz [GET]",
+		"12:00:19 waiting for the queue (200 times)",
+		`10.0.0.199 "GET /healthz HTTP/1.1" 503 (200 times)`,
+	}
+	if got := readTail(t, output); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestOwnChecksAreDroppedFirst(t *testing.T) {
+	var want []string
+	for i := range maxLines {
+		want = append(want, fmt.Sprintf(`"GET / HTTP/1.1" 500 %d`, i))
+	}
+
+	checks := "\nGET / 200 clusterd-health\nGET / 200 Mozilla/5.0 (compatible; clusterd front page check)"
+
+	if got := readTail(t, strings.Join(want, "\n")+checks); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

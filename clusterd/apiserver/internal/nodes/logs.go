@@ -84,12 +84,11 @@ func (m *Manager) serveLogTail(w http.ResponseWriter, r *httpapi.Request) error 
 	const maxLines = 10
 
 	var tail api.LogTail
-	if err := m.readFromAgent(
-		r.Context(),
-		node,
-		"/v1/pods/"+url.PathEscape(pod.Meta.UID)+"/log-tail",
-		&tail,
-	); err != nil {
+
+	query := url.Values{"container": {r.URL.Query().Get("container")}}
+	path := "/v1/pods/" + url.PathEscape(pod.Meta.UID) + "/log-tail?" + query.Encode()
+
+	if err := m.readFromAgent(r.Context(), node, path, &tail); err != nil {
 		return err
 	}
 

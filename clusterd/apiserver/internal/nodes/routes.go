@@ -38,7 +38,8 @@ func (m *Manager) Routes() []httpapi.Route {
 			Kind:       state.Pods,
 			Permission: api.VerbLogs,
 			Serve:      m.serveLogTail,
-			Summary:    "Read the last 10 log lines of the main container, without the values of secrets",
+			Summary:    "Read the last 10 log lines of a container, without the values of secrets",
+			Query:      []httpapi.Param{{Name: "container", Doc: "Its name. Defaults to the main container."}},
 			Out:        reflect.TypeFor[api.LogTail](),
 		},
 		{
