@@ -140,8 +140,8 @@ func TestFailedJob(t *testing.T) {
 			t.Fatalf("run is %s with %d failed pods, want failed with 3", run.Phase, run.Failed)
 		}
 
-		if c := api.Deref(run.Cause); c.Pod != "mend-1-0-2" || c.Node == "" || *c.ExitCode != 7 || len(c.Log) != 1 {
-			t.Fatalf("cause = %+v, want pod mend-1-0-2, a node, exit code 7 and one log line", c)
+		if c := api.Deref(run.Cause); c.Pod != "mend-1-0-0" || c.Node == "" || *c.ExitCode != 7 || len(c.Log) != 1 {
+			t.Fatalf("cause = %+v, want the first pod, a node, exit code 7 and one log line", c)
 		}
 
 		if len(tc.listPodsOfJob("mend")) != 3 {

@@ -316,7 +316,7 @@ type Run struct {
 	Pods         []string  `json:"pods,omitempty" doc:"The last pods of the run, at most 20, newest last."`
 	FailedPods   []string  `json:"failed_pods,omitempty" doc:"Pods that failed."`
 	RetryAt      time.Time `json:"retry_at,omitzero" doc:"No replacement for a failed pod is created before this time."`
-	Cause        *Cause    `json:"cause,omitempty" doc:"Why the run failed, or why its last failed pod did."`
+	Cause        *Cause    `json:"cause,omitempty" doc:"Why the run failed, or why its first failed pod did."`
 
 	IsUnderway bool `json:"is_underway,omitempty" doc:"It is in progress, and one of its pods may have begun to work."`
 

@@ -177,6 +177,7 @@ func (c *controller) reconcile(ctx context.Context, r *reconcile.Request) (reque
 	// one refused pod does not block the status and all other changes.
 	for replans := 0; ; replans++ {
 		p := ComputePlan(app, state)
+		workload.AddLog(ctx, r, p.failure)
 
 		preconditions := append(requireNodes(snap, state, p), workload.RequireMembers(snap, p.Stop)...)
 

@@ -31,6 +31,7 @@ type Plan struct {
 	Rollback   json.RawMessage
 	RollbackTo int64
 
+	failure          *api.Cause       // in Status, if the plan fails a rollout; its log lines are still to be read
 	restores         []contentRestore // of configs, with a rollback
 	keepsScale       bool             // Rollback has a number of pods with which its code has not run
 	allowedSurge     int              // pods that may exist in addition to the desired ones

@@ -344,11 +344,12 @@ func completeRollout(s situation) (ro api.Rollout, c changes) {
 // rollouts, the API refuses the rollback, or that would bring back the earlier value of a secret.
 func failRollout(p Plan, s situation, c *api.Cause) Plan {
 	// A pod that has borrowed the memory reservation of another may have been killed for that reason.
-	c = mentionLoan(c, s.pods.all)
+	c = new(*mentionLoan(c, s.pods.all)) // a copy, because snapshots may share it
+	p.failure = c
 
 	refusal := s.state.Refused[batch.RefOf(api.Apps, s.app)]
 	if refusal != nil {
-		c = extendCause(c, "The rollback is refused: "+refusal.Message)
+		extendCause(c, "The rollback is refused: "+refusal.Message)
 	}
 
 	ro := &p.Status.Rollout
@@ -373,9 +374,8 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 
 		if back.keepsSpec && len(back.configs) == 0 && len(back.changedSecrets) > 0 {
 			changesNothing = true
-			c = extendCause(c, "No previous pod is left, and none starts with the earlier value of "+
+			extendCause(c, "No previous pod is left, and none starts with the earlier value of "+
 				explain.NameSecrets(back.changedSecrets)+" unless you write that value again")
-			ro.Cause = c
 		}
 	}
 
@@ -394,8 +394,7 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 		p.addWarning(api.ReasonRolloutFailed, "generation %d failed and is paused: %s", ro.Generation, c.Message)
 	default:
 		if back.scaleObstacle != "" {
-			c = extendCause(c, "The number of pods goes back, too, because "+back.scaleObstacle)
-			ro.Cause = c
+			extendCause(c, "The number of pods goes back, too, because "+back.scaleObstacle)
 		}
 
 		target := fmt.Sprint("generation ", healthy.Generation)
@@ -412,12 +411,9 @@ func failRollout(p Plan, s situation, c *api.Cause) Plan {
 	return p
 }
 
-// extendCause returns a copy of a cause with one more clause in its message.
-func extendCause(c *api.Cause, sentence string) *api.Cause {
-	extended := *c
-	extended.Message = strings.TrimSuffix(c.Message, ".") + ". " + sentence
-
-	return &extended
+// extendCause adds a sentence to the message of a cause.
+func extendCause(c *api.Cause, sentence string) {
+	c.Message = strings.TrimSuffix(c.Message, ".") + ". " + sentence
 }
 
 // startRollback starts a rollout of the last healthy revision. If that has earlier values of secrets, the next plan

@@ -79,6 +79,8 @@ func reconcileJob(ctx context.Context, r *reconcile.Request) (requeueAfter time.
 	// status reports it and the other writes go through.
 	for replans := 0; ; replans++ {
 		p := computePlan(job, state)
+		workload.AddLog(ctx, r, p.overdue)
+
 		err := apply(ctx, r, job, p)
 
 		hasNewRefusal := state.Refused.AddFrom(err)

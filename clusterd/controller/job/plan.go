@@ -28,7 +28,8 @@ type plan struct {
 	create   []*api.Pod
 	status   api.JobStatus
 
-	finalizesJob bool // the job itself is removed
+	overdue      *api.Cause // in status, if a run has passed its deadline; its log lines are still to be read
+	finalizesJob bool       // the job itself is removed
 	events       []api.Event
 	requeueAfter time.Duration // 0 if only a change of the cluster can lead to another plan
 }

@@ -103,8 +103,13 @@ func (p *planner) updateRun(run *api.Run) {
 		p.addEvent(api.ReasonCompleted, "run %s succeeded after %s",
 			run.Name, p.now.Sub(run.StartedAt).Round(time.Second))
 	case run.Failed > retries:
-		p.failRun(run, run.Cause) // recordFailure has set it to the last failure
+		p.failRun(run, run.Cause) // recordFailure has set it
 	case timeout != nil:
+		if first := run.Cause; first != nil {
+			timeout.Message += ". Before that, pod " + first.Pod + " failed: " + first.Message
+		}
+
+		p.overdue = timeout
 		p.failRun(run, timeout)
 	}
 }
@@ -132,7 +137,13 @@ func wasItsOnlyAttempt(pod *api.Pod, retries int) bool {
 // recordFailure counts a failed pod and delays the next one.
 func (p *planner) recordFailure(run *api.Run, pod *api.Pod, retries int) {
 	run.FailedPods = append(run.FailedPods, pod.Meta.Name)
-	run.Cause = explain.PodFailure(pod)
+	cause := explain.PodFailure(pod)
+
+	// A retry often fails only because of what the first attempt has left, such as half a migration. So the first error
+	// of the program stays. A pod without an exit code has none, as when its node has lost it.
+	if api.Deref(api.Deref(run.Cause).ExitCode) == 0 {
+		run.Cause = cause
+	}
 
 	run.RetryAt = p.now.Add(wait.ComputeDelay(minRetryDelay, maxRetryDelay, len(run.FailedPods)-1))
 
@@ -141,7 +152,7 @@ func (p *planner) recordFailure(run *api.Run, pod *api.Pod, retries int) {
 		next = fmt.Sprintf("retry %d of %d follows", n, retries)
 	}
 
-	p.addWarning(api.ReasonPodFailed, "%s failed, and %s: %s", pod.Meta.Name, next, run.Cause.Message)
+	p.addWarning(api.ReasonPodFailed, "%s failed, and %s: %s", pod.Meta.Name, next, cause.Message)
 }
 
 // stopOverduePods stops evicted pods whose deadline has passed. Before that, they may finish their
@@ -213,23 +224,20 @@ func (p *planner) findTimeout(run *api.Run, pods []*api.Pod) (c *api.Cause, rech
 
 // describeDeadline returns the cause of a run whose deadline has passed. It names the oldest active pod.
 func (p *planner) describeDeadline(run *api.Run, active []*api.Pod) *api.Cause {
-	c := &api.Cause{
-		Reason: api.ReasonDeadline,
-		Message: fmt.Sprintf("has not ended within %s: %d of %d pods succeeded",
-			p.specOf(run).Deadline.D(), run.Succeeded, run.Completions),
-	}
-	if len(active) > 0 {
-		pod := active[0]
-		c = explain.PodCause(pod, c.Reason, c.Message+". Pod "+pod.Meta.Name+" "+describeActive(pod))
+	message := fmt.Sprint("has not ended within ", p.specOf(run).Deadline.D())
+	if len(active) == 0 {
+		return &api.Cause{Reason: api.ReasonDeadline, Message: message}
 	}
 
-	return c
+	pod := active[0]
+
+	return explain.PodCause(pod, api.ReasonDeadline, message+". Pod "+pod.Meta.Name+": "+describeActive(pod))
 }
 
 // describeActive returns what an active pod does. Unlike the pods of an app, it need not become ready.
 func describeActive(pod *api.Pod) string {
 	if st := pod.Status; st.Phase == api.PhaseRunning && st.Reason == "" && st.Fatal == nil {
-		return "is still running"
+		return "still running"
 	}
 
 	return explain.PodMessage(pod)

@@ -105,9 +105,7 @@ func (m *Monitors) runAnalyses(ctx context.Context, r *reconcile.Request) (time.
 		switch {
 		case last.verdict == Failed || mayMissErrors:
 			next = last
-		case next.verdict == Failed:
-			next.cause.Log = readLogTail(ctx, r, app.Meta.Namespace, next.cause.Pod)
-		case !app.Status.Rollout.HeldSince.IsZero():
+		case next.verdict != Failed && !app.Status.Rollout.HeldSince.IsZero():
 			next.warnings, next.warnedAt = updateWarnings(last, next.warnings, time.Now())
 		}
 

@@ -1,9 +1,6 @@
 package gate
 
 import (
-	"context"
-	"net/http"
-	"regexp"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -11,7 +8,6 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
-	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 )
 
@@ -148,32 +144,4 @@ func (r release) newCause(podName, message string) *api.Cause {
 	}
 
 	return cause
-}
-
-// queryPattern matches a path with its query, as in the access log of a web server.
-var queryPattern = regexp.MustCompile(`(/[^\s?"]*)\?[^\s"]+`)
-
-// readLogTail returns the last log lines of a pod, or nil if its node would delay the rollback. It removes queries,
-// which often have the tokens of visitors.
-func readLogTail(ctx context.Context, r *reconcile.Request, namespace, pod string) []string {
-	if pod == "" {
-		return nil
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, slowInterval)
-	defer cancel()
-
-	var tail api.LogTail
-
-	path := client.Path(api.Pods.Info(), namespace, pod) + "/log-tail"
-	if err := r.Client.Call(ctx, http.MethodGet, path, nil, nil, &tail); err != nil {
-		r.Log.Warn("log of a failing pod not read", "ref", api.Pods.Ref(namespace, pod), "error", err)
-		return nil
-	}
-
-	for i, line := range tail.Log {
-		tail.Log[i] = queryPattern.ReplaceAllString(line, "$1")
-	}
-
-	return tail.Log
 }

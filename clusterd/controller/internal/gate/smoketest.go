@@ -73,13 +73,6 @@ func (m *Monitors) runSmokeTest(ctx context.Context, r *reconcile.Request) (time
 
 	test = test.next(rel, pages, err == nil, time.Now())
 
-	if c := test.cause; c != nil {
-		_ = r.Await(ctx, "logs", func(ctx context.Context) error { // fails only with ctx
-			c.Log = readLogTail(ctx, r, app.Meta.Namespace, c.Pod)
-			return nil
-		})
-	}
-
 	m.smokeTests.Store(r.Ref, test)
 	m.Plans.Enqueue(r.Ref)
 

@@ -2,6 +2,11 @@ package workload
 
 import (
 	"cmp"
+	"context"
+	"maps"
+	"net/http"
+	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -9,6 +14,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/controller/internal/batch"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/reconcile"
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/text/human"
 )
 
@@ -117,3 +123,42 @@ func ListOneOffPods(snap *reconcile.Snapshot, of api.Ref) []*api.Pod {
 
 // SelectLatest returns the latest of one or more times.
 func SelectLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
+
+// queryPattern matches a path with its query, as in the access log of a web server.
+var queryPattern = regexp.MustCompile(`(/[^\s?"]*)\?[^\s"]+`)
+
+// AddLog adds the last log lines of its pod to the cause of a failure, which may be nil. A node reports them by itself
+// only when a container ends, and not when it hangs or fails requests. Call it before the plan stops the pod.
+//
+// It removes queries, which often have the tokens of visitors. It gives up if the node would delay a rollback.
+func AddLog(ctx context.Context, r *reconcile.Request, c *api.Cause) {
+	pod := reconcile.Get(r.Snapshot, api.Pods, r.Ref.Namespace, api.Deref(c).Pod)
+	if pod == nil || pod.Spec.Node == "" || len(c.Log) > 0 {
+		return
+	}
+
+	// The main container has not started while an init container or a sidecar hangs.
+	for _, name := range slices.Sorted(maps.Keys(pod.Status.Containers)) {
+		if st := pod.Status.Containers[name]; st.State == api.ContainerRunning && !st.Ready {
+			c.Container = cmp.Or(c.Container, name)
+		}
+	}
+
+	var tail api.LogTail
+
+	err := r.Await(ctx, pod.Spec.Node, func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+
+		path := client.Path(api.Pods.Info(), pod.Meta.Namespace, pod.Meta.Name) + "/log-tail"
+
+		return r.Client.Call(ctx, http.MethodGet, path, url.Values{"container": {c.Container}}, nil, &tail)
+	})
+	if err != nil && !api.Is(err, api.NotFound) { // a container that has not started has no log
+		r.Log.Warn("log of a failing pod not read", "ref", pod.Ref(), "error", err)
+	}
+
+	for _, line := range tail.Log {
+		c.Log = append(c.Log, queryPattern.ReplaceAllString(line, "$1"))
+	}
+}
