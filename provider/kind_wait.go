@@ -79,11 +79,14 @@ func (f *failure) formatDetail() string {
 	}
 
 	// Only these kinds of resources are supported by both why and logs.
-	if f.object.Kind == api.Apps.Name || f.object.Kind == api.Jobs.Name || f.object.Kind == api.Routes.Name {
-		return f.detail + "\n\nMore:\n  clusterd why " + object + "\n  " + cmp.Or(f.logs, "clusterd logs "+object)
+	switch {
+	case f.object.Kind != api.Apps.Name && f.object.Kind != api.Jobs.Name && f.object.Kind != api.Routes.Name:
+		return f.detail + "\n\nMore:\n  clusterd describe " + object
+	case f.logs != "" && strings.Contains(f.detail, f.logs): // the fix has the command
+		return f.detail + "\n\nMore:\n  clusterd why " + object
 	}
 
-	return f.detail + "\n\nMore:\n  clusterd describe " + object
+	return f.detail + "\n\nMore:\n  clusterd why " + object + "\n  " + cmp.Or(f.logs, "clusterd logs "+object)
 }
 
 // watch calls handle with each state of o until handle returns true. The first state is o

@@ -377,3 +377,19 @@ func TestDefaultTimeoutCoversAutoPromote(t *testing.T) {
 		}
 	}
 }
+
+func TestFailureNamesTheLogsCommandOnce(t *testing.T) {
+	const command = "clusterd logs pod/mend-1-0-0 -n shop -c wait"
+
+	job := &api.Job{Kind: api.Jobs.Name, Meta: api.Meta{Namespace: "shop", Name: "mend"}}
+	cause := &api.Cause{Reason: api.ReasonDeadline, Pod: "mend-1-0-0", Container: "wait", Log: []string{"no database"}}
+
+	for _, fix := range []string{"", "Fix: Read the log of the program: " + command} {
+		f := explainRun(job, &api.Run{Phase: api.RunFailed, Cause: cause})
+		f.detail += fix
+
+		if got := f.formatDetail(); strings.Count(got, "clusterd logs") != 1 || !strings.Contains(got, command) {
+			t.Errorf("got %q, want %q once", got, command)
+		}
+	}
+}

@@ -184,7 +184,7 @@ func explainRun(job *api.Job, run *api.Run, explained ...api.ObjectCause) *failu
 		return newFailure(follow.Failed, job.Ref(), name+" was "+string(run.Phase), toSentence(run.Message))
 	}
 
-	problem := newFailure(follow.Failed, job.Ref(), name+" failed", "")
+	problem := newFailure(follow.Failed, job.Ref(), name+" failed", "").withLogOf(run.Cause)
 	if run.Cause != nil {
 		problem.detail = strings.Join(explain.FailureLines(run.Cause, job.Ref(), explained...), "\n") + "\n\n"
 	}
@@ -194,11 +194,8 @@ func explainRun(job *api.Job, run *api.Run, explained ...api.ObjectCause) *failu
 		run.EndedAt.Sub(run.StartedAt).Round(time.Second))
 
 	if job.Spec.Schedule == "" {
-		problem.detail += fmt.Sprintf(
-			"\nThe pods and their logs are kept. The next apply runs the job again, unless wait = false. "+
-				"To run it now: clusterd job run %s -n %s",
-			job.Meta.Name, job.Meta.Namespace,
-		)
+		problem.detail += "\nThe next apply runs the job again, unless wait = false. " +
+			"To run it now: clusterd job run " + job.Meta.Name + " -n " + job.Meta.Namespace
 	}
 
 	return problem

@@ -3,7 +3,6 @@ package workload
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -150,12 +149,13 @@ func (c commands) reportRun(job api.Ref, run *api.Run) error {
 	case api.RunSkipped:
 		return fmt.Errorf("run %s was skipped: %s", run.Name, run.Message)
 	case api.RunFailed, api.RunCancelled:
-		lines := []string{fmt.Sprintf("run %s %s: %s", run.Name, run.Phase, run.Message)}
-		if run.Cause != nil {
-			lines = append(lines, explain.FailureLines(run.Cause, job)...)
+		if run.Cause == nil {
+			return fmt.Errorf("run %s %s: %s", run.Name, run.Phase, run.Message)
 		}
 
-		return errors.New(strings.Join(lines, "\n"))
+		lines := explain.FailureLines(run.Cause, job)
+
+		return fmt.Errorf("run %s %s\n%s", run.Name, run.Phase, strings.Join(lines, "\n"))
 	}
 
 	logs := "clusterd logs "
