@@ -157,7 +157,7 @@ func (r *kindResource[O]) describeWait(ctx context.Context, o O, progress string
 }
 
 // readCauses returns what explain.FailureLines needs from the server for the cause of a failure, which may be nil.
-func (r *kindResource[O]) readCauses(ctx context.Context, o O, cause *api.Cause) []api.ObjectCause {
+func (r *kindResource[O]) readCauses(ctx context.Context, o O, cause *api.Cause) []api.Finding {
 	if !explain.NeedsServer(cause) {
 		return nil
 	}

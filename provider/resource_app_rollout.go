@@ -338,7 +338,7 @@ func formatReadyPods(a *api.App) string {
 
 // explainRollout describes a rollout that did not complete: what failed, the cause with its
 // evidence, what runs now, and what to do.
-func explainRollout(a *api.App, failed *api.Rollout, explained ...api.ObjectCause) *failure {
+func explainRollout(a *api.App, failed *api.Rollout, explained ...api.Finding) *failure {
 	summary := fmt.Sprintf("App %s: rollout of %s failed", a.Meta.FormatID(), cmp.Or(failed.Image, a.Spec.Image))
 	outcome := follow.Failed
 
@@ -397,7 +397,7 @@ func adviseAfterRollout(a *api.App, failed *api.Rollout) string {
 	case failed.Phase == api.RolloutRolledBack:
 		return retry + " Until then each plan shows this change."
 	case failed.Phase == api.RolloutPaused && len(failed.Upgraded) > 0:
-		return retry + " The current pods stay until then. " + explain.UpgradedData(a, failed)
+		return retry + " The current pods stay until then. " + explain.UpgradedData(a, failed).Fix
 	case failed.Phase == api.RolloutPaused:
 		return retry + " Because of update.on_failure = \"pause\", the current pods stay until then."
 	case isTainted && api.Deref(a.Spec.DeletionProtection):

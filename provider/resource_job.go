@@ -178,7 +178,7 @@ func retryRun(ctx context.Context, r *jobResource, j *api.Job) (*api.Job, error)
 }
 
 // explainRun describes a run that failed, was cancelled or was skipped.
-func explainRun(job *api.Job, run *api.Run, explained ...api.ObjectCause) *failure {
+func explainRun(job *api.Job, run *api.Run, explained ...api.Finding) *failure {
 	name := "Job " + job.Meta.FormatID() + ": run " + run.Name
 	if run.Phase != api.RunFailed {
 		return newFailure(follow.Failed, job.Ref(), name+" was "+string(run.Phase), toSentence(run.Message))

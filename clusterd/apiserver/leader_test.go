@@ -137,8 +137,8 @@ func TestStoreRefusesWritesOfADeposedLeader(t *testing.T) {
 			return err
 		},
 		"problem": func(ctx context.Context, s *Server, fence int64) error {
-			problem := api.Problem{Object: api.Nodes.Ref("", "w1")}
-			return s.Problems(fence).Record(ctx, explain.Report{Problems: []api.Problem{problem}})
+			problem := api.Finding{Object: api.Nodes.Ref("", "w1")}
+			return s.Problems(fence).Record(ctx, explain.Report{Problems: []api.Finding{problem}})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

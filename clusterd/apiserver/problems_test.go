@@ -19,7 +19,7 @@ func testProblemHistory(t *testing.T, s *Server, _ *client.Client) {
 	record := func(objects ...api.Ref) {
 		var report explain.Report
 		for _, object := range objects {
-			report.Problems = append(report.Problems, api.Problem{Object: object, Detail: "+detail"})
+			report.Problems = append(report.Problems, api.Finding{Object: object, Detail: "+detail"})
 		}
 
 		if err := s.Problems(0).Record(t.Context(), report); err != nil {

@@ -310,10 +310,10 @@ func TestLogLinesInAStatusNeedTheRightToLogs(t *testing.T) {
 		planner := newBearer(t, s, "default/planner", "other/deployer")
 		deployer := newBearer(t, s, "default/deployer")
 
-		failed := api.Problem{Object: api.Jobs.Ref("default", "dump"), Reason: api.ReasonJobFailed, Since: api.Now()}
+		failed := api.Finding{Object: api.Jobs.Ref("default", "dump"), Reason: api.ReasonJobFailed, Since: api.Now()}
 		failed.Message = cause.Message
 		failed.Detail = line
-		mustSucceed(t, s.Problems(0).Record(t.Context(), explain.Report{Problems: []api.Problem{failed}}))
+		mustSucceed(t, s.Problems(0).Record(t.Context(), explain.Report{Problems: []api.Finding{failed}}))
 
 		for _, path := range []string{"/v1/problems", apps, apps + "/web", apps + "/web/why"} {
 			request := "GET " + path

@@ -59,7 +59,7 @@ func TestStatusExitsWithOneWhileThereIsAProblem(t *testing.T) {
 		"apps, jobs, routes, volumes, images, pods, services outside of shop.", "status")
 	refused(t, "has rights only in namespace shop", "status", "-n", "blog")
 
-	var st struct{ Problems []api.Problem }
+	var st struct{ Problems []api.Finding }
 
 	r := clusterd("", "status", "-o", "json")
 	if err := json.Unmarshal([]byte(r.out), &st); err != nil || len(st.Problems) != 1 || r.code != 1 {

@@ -153,7 +153,7 @@ func newLastNight() api.RecordedProblems {
 	start := time.Now().Add(-9 * time.Hour)
 
 	return api.RecordedProblems{Items: []api.RecordedProblem{{
-		Problem: api.Problem{Object: api.Nodes.Ref("", "w1"), Since: start, Message: "is down"},
+		Problem: api.Finding{Object: api.Nodes.Ref("", "w1"), Since: start, Message: "is down"},
 		EndedAt: start.Add(7 * time.Minute),
 		Count:   1,
 	}}}

@@ -27,7 +27,7 @@ const (
 
 // problemSummary is a problem with the fields by which pages find and sort rows.
 type problemSummary struct {
-	api.Problem
+	api.Finding
 	UID       string `json:"uid"`
 	Namespace string `json:"namespace,omitempty"`
 	Name      string `json:"name"`
@@ -41,7 +41,7 @@ type stateSummary struct {
 
 // noteSummary is a note with the fields by which pages find and sort rows.
 type noteSummary struct {
-	api.Note
+	api.Finding
 	UID       string `json:"uid"`
 	Namespace string `json:"namespace,omitempty"`
 	Name      string `json:"name"`
@@ -112,7 +112,7 @@ func (f *feed) putStatus(status api.ClusterStatus, revision int64) {
 
 	for _, p := range status.Problems {
 		id := p.Object.String() + "/" + string(p.Reason)
-		row := problemSummary{Problem: p, UID: id, Namespace: p.Object.Namespace, Name: p.Object.Name}
+		row := problemSummary{Finding: p, UID: id, Namespace: p.Object.Namespace, Name: p.Object.Name}
 		rows[rowKey{kind: problemRows, id: id}] = row
 		isPassive = isPassive || p.Reason == api.ReasonClusterPassive
 	}
@@ -124,7 +124,7 @@ func (f *feed) putStatus(status api.ClusterStatus, revision int64) {
 
 	for _, n := range status.Notes {
 		id := n.Object.String() + "/" + n.Message
-		row := noteSummary{Note: n, UID: id, Namespace: n.Object.Namespace, Name: n.Object.Name}
+		row := noteSummary{Finding: n, UID: id, Namespace: n.Object.Namespace, Name: n.Object.Name}
 		rows[rowKey{kind: noteRows, id: id}] = row
 	}
 

@@ -15,7 +15,7 @@ type describedExplanation struct {
 
 // describedCause is a cause with its facts in the words of clusterd why.
 type describedCause struct {
-	api.ObjectCause
+	api.Finding
 	Observed  []string `json:"observed,omitempty"`
 	OtherPods []string `json:"other_pods,omitempty"` // that have the same cause
 }
@@ -30,7 +30,7 @@ func (c *Console) serveWhy(w http.ResponseWriter, r *http.Request) {
 
 	described := describedExplanation{Explanation: x}
 	for _, same := range explain.GroupCauses(x.Causes) {
-		cause := describedCause{ObjectCause: same[0], Observed: explain.ObservedLines(&same[0].Cause)}
+		cause := describedCause{Finding: same[0], Observed: explain.ObservedLines(&same[0].Cause)}
 		for _, other := range same[1:] {
 			cause.OtherPods = append(cause.OtherPods, other.Pod)
 		}

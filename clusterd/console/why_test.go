@@ -32,9 +32,9 @@ func TestWhyHasTheFactsOfACrashInWords(t *testing.T) {
 
 func TestNotesAreRowsUntilTheyEnd(t *testing.T) {
 	f := newFeed(client.InProcess(http.NotFoundHandler()), hclog.NewNullLogger())
-	note := api.Note{Object: api.Apps.Ref("shop", "web"), Message: "stops slowly"}
+	note := api.Finding{Object: api.Apps.Ref("shop", "web"), Message: "stops slowly"}
 
-	f.putStatus(api.ClusterStatus{Notes: []api.Note{note}}, 1)
+	f.putStatus(api.ClusterStatus{Notes: []api.Finding{note}}, 1)
 
 	if got := fmt.Sprintf("%s", f.rows); !strings.Contains(got, `"message":"stops slowly"`) {
 		t.Errorf("got the rows %s, want the note", got)

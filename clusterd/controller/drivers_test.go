@@ -365,7 +365,7 @@ func (s *driverSim) expectCause(app string, want api.Reason) {
 	var why api.Explanation
 	s.check(s.client.Call(s.ctx, http.MethodGet, client.Path(api.Apps.Info(), s.ns, app)+"/why", nil, nil, &why))
 
-	if !slices.ContainsFunc(why.Causes, func(c api.ObjectCause) bool { return c.Reason == want }) {
+	if !slices.ContainsFunc(why.Causes, func(c api.Finding) bool { return c.Reason == want }) {
 		s.t.Errorf("got the causes %+v, want %s", why.Causes, want)
 	}
 }

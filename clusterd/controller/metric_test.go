@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/objectlist"
 )
 
 const (
@@ -81,8 +82,10 @@ func (c *queueCluster) requireAfter(d time.Duration, pods int, problems ...api.R
 
 	app := c.getApp("web")
 
+	cluster := explain.Cluster{Objects: objectlist.New(app), Now: api.Now()}
+
 	var got []api.Reason
-	for _, p := range explain.ListProblems(explain.Cluster{Objects: []api.Any{app}}, api.Now()).Problems {
+	for _, p := range cluster.Report().Problems {
 		got = append(got, p.Reason)
 	}
 

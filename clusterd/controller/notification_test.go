@@ -81,7 +81,7 @@ func (r *receivers) accept(req *http.Request) (*http.Response, error) {
 		Omitted  int
 		Problems []struct {
 			State string
-			api.Problem
+			api.Finding
 		}
 	}
 

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/concurrency/wait"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/objectlist"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -406,7 +407,7 @@ func TestRouteThatFailsAfterReleaseNamesIt(t *testing.T) {
 				&x,
 			)
 
-			return err == nil && slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool {
+			return err == nil && slices.ContainsFunc(x.Causes, func(c api.Finding) bool {
 				return strings.Contains(c.Message, fmt.Sprint("rollout of generation ", ro.Generation)) &&
 					strings.Contains(c.Fix, "clusterd rollout undo app/web")
 			})
@@ -542,8 +543,9 @@ func TestWaitingCanaryShowsWhatItRefuses(t *testing.T) {
 		v.change(func() { v.refuses = nil })
 		time.Sleep(70 * time.Second)
 
-		x := explain.App(tc.getApp("web"), nil, explain.Dependencies{})
-		namesPath := func(c api.ObjectCause) bool { return strings.Contains(c.Message, "(GET /products/7: 404)") }
+		cluster := explain.Cluster{Objects: objectlist.New(), Now: api.Now()}
+		x := cluster.Explain(tc.getApp("web"), explain.Inquiry{})
+		namesPath := func(c api.Finding) bool { return strings.Contains(c.Message, "(GET /products/7: 404)") }
 
 		if !slices.ContainsFunc(x.Causes, namesPath) {
 			t.Errorf("got %+v, want the path that the canary has refused", x.Causes)
@@ -796,7 +798,7 @@ func TestFailingRouteIsExplainedUntilRepaired(t *testing.T) {
 
 			return slices.ContainsFunc(
 				x.Causes,
-				func(c api.ObjectCause) bool { return c.Reason == api.ReasonRequestsFailed },
+				func(c api.Finding) bool { return c.Reason == api.ReasonRequestsFailed },
 			) &&
 				x.State != api.StateHealthy
 		}

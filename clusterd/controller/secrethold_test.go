@@ -87,7 +87,7 @@ func TestNoConsumerGetsAHeldPassword(t *testing.T) {
 					var why api.Explanation
 
 					err := tc.client.Call(tc.ctx, http.MethodGet, path+"/why", nil, nil, &why)
-					namesSetup := slices.ContainsFunc(why.Causes, func(c api.ObjectCause) bool {
+					namesSetup := slices.ContainsFunc(why.Causes, func(c api.Finding) bool {
 						return c.Reason == api.ReasonSecretHeld && strings.Contains(c.Message, "job/setup")
 					})
 					if err != nil || namesSetup != isHeld {

@@ -95,7 +95,7 @@ func (s *Server) saveLastRun(path string, run lastRun) {
 }
 
 // findDowntime returns the problem since the run in a file. It returns nil if there was none, or if that is unknown.
-func findDowntime(path, bootID string, now time.Time) *api.Problem {
+func findDowntime(path, bootID string, now time.Time) *api.Finding {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil
@@ -106,7 +106,7 @@ func findDowntime(path, bootID string, now time.Time) *api.Problem {
 		return nil
 	}
 
-	p := &api.Problem{Reason: api.ReasonServerDown, Since: info.ModTime().UTC().Truncate(time.Millisecond)}
+	p := &api.Finding{Reason: api.ReasonServerDown, Since: info.ModTime().UTC().Truncate(time.Millisecond)}
 
 	switch hasRebooted := last.BootID != bootID; {
 	case hasRebooted && last.HasStopped:

@@ -221,7 +221,7 @@ const (
 // describe.
 type Cause struct {
 	Reason    Reason   `json:"reason" doc:"Type of the cause, such as aborted, crash_loop, out_of_memory, cannot_start, image_unavailable, unhealthy, requests_failed, unschedulable or deadline."`
-	Message   string   `json:"message" doc:"Description for people."`
+	Message   string   `json:"message" doc:"Description for people. That of a problem begins with the verb, after the name of the object."`
 	Pod       string   `json:"pod,omitempty"`
 	Node      string   `json:"node,omitempty"`
 	Container string   `json:"container,omitempty"`

@@ -4,23 +4,18 @@ import "time"
 
 // ClusterStatus is the response to GET /v1/status. It has only what the caller may read.
 type ClusterStatus struct {
-	Problems   []Problem     `json:"problems" doc:"Current problems. Those of the cluster and its machines come first."`
+	Problems   []Finding     `json:"problems" doc:"Current problems. Those of the cluster and its machines come first."`
 	States     []ObjectState `json:"states,omitempty" doc:"Objects that are not healthy. A readable object that is missing here is healthy."`
-	Notes      []Note        `json:"notes,omitempty" doc:"What a team should know, although nothing is broken."`
+	Notes      []Finding     `json:"notes,omitempty" doc:"What a team should know, although nothing is broken."`
 	NotChecked []string      `json:"not_checked,omitempty" doc:"What the caller may not read, such as nodes, or apps outside of shop."`
 	Bypasses   []Bypass      `json:"bypasses,omitempty" doc:"Only with bypasses=true: ways around the protections of routes. They are no problems, because they may be wanted."`
-}
-
-// Note is a remark about an object that is no problem, and so notifies nobody.
-type Note struct {
-	Object  Ref    `json:"object" doc:"The object."`
-	Message string `json:"message" doc:"The remark for people, as sentences without the first subject."`
 }
 
 // ObjectState is the state of an object that is not healthy.
 type ObjectState struct {
 	Object   Ref       `json:"object" doc:"The object."`
-	State    string    `json:"state" doc:"failing if it has a problem, or suffers from that of another object. degraded if a container of an app has restarted in the last five minutes, or if some pods behind a service or route do not work. progressing if it is starting or being changed. waiting if it needs a user or another object. paused with its namespace. deleting until it is removed." enum:"failing,degraded,progressing,waiting,paused,deleting"`
+	State    string    `json:"state" doc:"The same state as in its explanation." enum:"failing,degraded,progressing,waiting,paused,deleting"`
+	Activity string    `json:"activity,omitempty" doc:"Only if it is degraded or failing: that it is also paused, in a rollout or run, or waits for a user." enum:"progressing,waiting,paused,deleting"`
 	Reason   Reason    `json:"reason,omitempty" doc:"Type of its worst problem, or what it waits for."`
 	Since    time.Time `json:"since,omitzero" doc:"When that problem began, if that is known."`
 	WaitsFor []string  `json:"waits_for,omitempty" doc:"Nodes with a problem for which an app waits. Only for callers who may read nodes."`

@@ -16,23 +16,16 @@ const (
 
 // Explanation is why an object is in its state: the response to GET …/{name}/why.
 type Explanation struct {
-	Object  Ref           `json:"object" doc:"The explained object."`
-	State   string        `json:"state" doc:"healthy: it works as declared. degraded: it works, but has lately hit a limit, crashed or failed requests. progressing: it is being changed, without problems. waiting: something that it needs is missing. failing: it does not work as declared. paused: its namespace is paused." enum:"healthy,degraded,progressing,waiting,failing,paused,ended,deleting"`
-	Summary string        `json:"summary" doc:"The state in one line."`
-	Causes  []ObjectCause `json:"causes,omitempty" doc:"What is wrong, the most severe first, at most 10."`
-	Events  []Event       `json:"events,omitempty" doc:"Recent events of the object, newest last."`
+	Object   Ref       `json:"object" doc:"The explained object."`
+	State    string    `json:"state" doc:"The severity of its worst finding. healthy: it works as declared. degraded: it works only in part, or has lately hit a limit or crashed. progressing: it is being changed, without problems. waiting: something that it needs is missing. failing: it has a problem, or suffers from that of another object. paused: its namespace is paused. ended: a pod has ended well." enum:"healthy,degraded,progressing,waiting,failing,paused,ended,deleting"`
+	Activity string    `json:"activity,omitempty" doc:"Only if it is degraded or failing: that it is also paused, in a rollout or run, or waits for a user." enum:"progressing,waiting,paused,ended,deleting"`
+	Summary  string    `json:"summary" doc:"The state in one line."`
+	Causes   []Finding `json:"causes,omitempty" doc:"What is wrong, the most severe first, at most 10."`
+	Events   []Event   `json:"events,omitempty" doc:"Recent events of the object, newest last."`
 
 	Requests *RecentRequests `json:"requests,omitempty" doc:"Only with the parameter requests, for a route or an app behind one: its requests of the last three minutes."`
 
 	LoggedError *LoggedError `json:"logged_error,omitempty" doc:"Only with the parameter errors, and the permission to read logs: a recent error in the log of one pod."`
-}
-
-// ObjectCause is a cause, the object that it concerns, and how to fix it.
-type ObjectCause struct {
-	Object Ref `json:"object" doc:"The object that the cause concerns."`
-	Cause
-	Since time.Time `json:"since,omitzero" doc:"When the problem began."`
-	Fix   string    `json:"fix,omitempty" doc:"How to fix it."`
 }
 
 // LoggedError is an error that a program has logged. It may be unrelated to a fault.

@@ -108,7 +108,7 @@ type DeliveryFailure struct {
 
 // Alert is a problem that a notification tracks.
 type Alert struct {
-	Problem Problem `json:"problem" doc:"The problem as it was or will be sent."`
+	Problem Finding `json:"problem" doc:"The problem as it was or will be sent."`
 	Due     bool    `json:"due,omitempty" doc:"A message about the problem waits for its delivery."`
 	Sent    bool    `json:"sent,omitempty" doc:"The webhook has accepted a message about the problem, so its end gets one, too."`
 	Crashes bool    `json:"crashes,omitempty" doc:"Pods have crashed, so the problem must stay away for longer to end."`

@@ -2,20 +2,9 @@ package api
 
 import "time"
 
-// Problem is something that needs the attention of a person. The console, clusterd status and notifications show the
-// same problems.
-type Problem struct {
-	Object  Ref       `json:"object" doc:"Object that has the problem."`
-	Reason  Reason    `json:"reason" doc:"Type of the problem, such as app_unavailable, node_down or backup_overdue."`
-	Cause   Reason    `json:"cause,omitempty" doc:"Type of its cause, such as crash_loop, if that is known."`
-	Since   time.Time `json:"since,omitzero" doc:"When the problem began, if that is known."`
-	Message string    `json:"message" doc:"The problem for people. It has no text from workloads, nodes or other services."`
-	Detail  string    `json:"detail,omitempty" doc:"Message from the status of the object. It may quote a workload, so notifications leave it out."`
-}
-
 // RecordedProblem is a period in which an object had a problem.
 type RecordedProblem struct {
-	Problem Problem   `json:"problem" doc:"The problem at its worst. Its field since is the start of the period."`
+	Problem Finding   `json:"problem" doc:"The problem at its worst. Its field since is the start of the period."`
 	EndedAt time.Time `json:"ended_at,omitzero" doc:"End of the period. Missing while the problem lasts."`
 	Count   int       `json:"count" doc:"How often the problem began. One that returns within ten minutes continues its period."`
 }

@@ -161,8 +161,15 @@ func (r FailedRequest) String() string {
 	return fmt.Sprintf("%s %s: %s", r.Method, r.Path, cmp.Or(r.Reason.Words(), fmt.Sprint(r.Status)))
 }
 
-// FailurePart is the status part of routes that has a RouteFailure.
+// FailurePart is the status part of routes that has RouteFailures.
 const FailurePart = "failure"
+
+// RouteFailures has the failure of the first app by name, and those of the others. It is zero if none fails.
+type RouteFailures struct {
+	RouteFailure
+
+	Others []RouteFailure `json:"others,omitempty" doc:"Failures of the route's other apps, if several fail."`
+}
 
 // RouteFailure reports that an app keeps failing more than RouteErrorPercent of the requests that a route sends to it.
 type RouteFailure struct {
@@ -173,8 +180,6 @@ type RouteFailure struct {
 	Partial bool      `json:"partial,omitempty" doc:"More than 5% of the requests fail, but not most of them."`
 
 	Generation int64 `json:"generation,omitempty" doc:"Generation of that app whose rollout had just ended, and is the likely cause."`
-
-	Others []RouteFailure `json:"others,omitempty" doc:"Failures of the route's other apps, if several fail."`
 }
 
 // ListFailures returns a failure for each app that keeps failing requests of the route, sorted by app. The one for
@@ -184,8 +189,5 @@ func (s RouteStatus) ListFailures() []RouteFailure {
 		return nil
 	}
 
-	first := s.Failure
-	first.Others = nil
-
-	return append([]RouteFailure{first}, s.Failure.Others...)
+	return append([]RouteFailure{s.Failure.RouteFailure}, s.Failure.Others...)
 }

@@ -206,7 +206,7 @@ type RouteStatus struct {
 	Issuance           *Issuance         `json:"issuance,omitempty" doc:"Progress of the next certificate, while the route needs one."`
 	Challenges         map[string]string `json:"challenges,omitempty" doc:"Responses to the HTTP-01 challenges of the current ACME order, by token."`
 	Trust              TrustStatus       `json:"trust,omitzero" doc:"State of the secrets and configs with users and certificate authorities."`
-	Failure            RouteFailure      `json:"failure,omitzero" doc:"Set while more than 5% of the requests to an app of the route keep failing."`
+	Failure            RouteFailures     `json:"failure,omitzero" doc:"Set while more than 5% of the requests to an app of the route keep failing."`
 	Domains            RouteDomains      `json:"domains,omitzero" doc:"Only with on_demand: for which hosts the edges ask the app."`
 	Intent             RouteIntent       `json:"intent,omitzero" doc:"Requests of users."`
 }

@@ -36,7 +36,7 @@ func (b Backend) parseFrom() *netpolicy.List {
 }
 
 // FindAccessProblems returns the access rules that contradict the ports of a service.
-func FindAccessProblems(s *api.Service, b Backend) (problems []api.ObjectCause) {
+func FindAccessProblems(s *api.Service, b Backend) (problems []api.Finding) {
 	for _, name := range slices.Sorted(maps.Keys(s.Effective.Ports)) {
 		check := checkInternalAccess
 		if s.Effective.Ports[name].NodePort != nil || len(s.Effective.ExternalAddresses()) > 0 {
@@ -53,15 +53,15 @@ func FindAccessProblems(s *api.Service, b Backend) (problems []api.ObjectCause) 
 
 // checkInternalAccess returns a cause if access.from names the port of a service instead of that of its pods,
 // or the zero value.
-func checkInternalAccess(s *api.Service, portName string, b Backend) api.ObjectCause {
+func checkInternalAccess(s *api.Service, portName string, b Backend) api.Finding {
 	from := b.parseFrom()
 	if from == nil || from.Owner.Kind != api.Apps.Name { // the ports in a default may be those of other apps
-		return api.ObjectCause{}
+		return api.Finding{}
 	}
 
 	target, ok := netpolicy.FindTarget(s.Effective, portName, b.App.Effective.PodTemplate)
 	if !ok {
-		return api.ObjectCause{}
+		return api.Finding{}
 	}
 
 	port := s.Effective.Ports[portName].Port
@@ -72,7 +72,7 @@ func checkInternalAccess(s *api.Service, portName string, b Backend) api.ObjectC
 	isPodPort := virtual == target || slices.ContainsFunc(podPorts, func(p api.Port) bool { return p.Number() == port })
 	isNamed := slices.ContainsFunc(from.Peers, func(p api.Peer) bool { return p.Port == virtual })
 	if isPodPort || !isNamed {
-		return api.ObjectCause{}
+		return api.Finding{}
 	}
 
 	message := fmt.Sprintf("access.from of %s names port %s, but service %s forwards that to port %s of the pods",
@@ -84,10 +84,10 @@ func checkInternalAccess(s *api.Service, portName string, b Backend) api.ObjectC
 
 // checkPublicAccess is checkInternalAccess for a port that is meant for clients outside the cluster. It also
 // returns a cause if access.from refuses all of them.
-func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCause {
+func checkPublicAccess(s *api.Service, portName string, b Backend) api.Finding {
 	from := b.parseFrom()
 	if from == nil {
-		return api.ObjectCause{}
+		return api.Finding{}
 	}
 
 	if problem := checkInternalAccess(s, portName, b); problem.Reason != "" {
@@ -96,7 +96,7 @@ func checkPublicAccess(s *api.Service, portName string, b Backend) api.ObjectCau
 
 	target, ok := netpolicy.FindTarget(s.Effective, portName, b.App.Effective.PodTemplate)
 	if !ok || from.IsExposed(target) {
-		return api.ObjectCause{}
+		return api.Finding{}
 	}
 
 	app := b.App.Meta.Name
@@ -182,19 +182,4 @@ func ListPublicBypasses(route *api.Route, services []*api.Service, b Backend) (b
 	}
 
 	return bypasses
-}
-
-// addWarning adds a probable mistake in a declaration. The state stays, so that apply only warns:
-// the user may intend it, or another configuration may correct it later.
-func (x *explanation) addWarning(c api.ObjectCause) {
-	if c.Reason == "" || x.hasMessage(c.Message) {
-		return
-	}
-
-	// Only the first warning goes into the summary, and only if that does not describe a real problem already.
-	if x.State == api.StateHealthy && len(x.Causes) == 0 {
-		x.addToSummary("However, %s", c.Message)
-	}
-
-	x.addProblem(api.StateHealthy, c)
 }

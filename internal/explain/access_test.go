@@ -37,27 +37,23 @@ func TestAccessWarnings(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			meta := api.Meta{Namespace: "shop", Name: "web"}
-			b := Backend{App: &api.App{Meta: meta}, Namespace: &api.Namespace{}}
+			b := Backend{App: &api.App{Meta: meta}, Namespace: &api.Namespace{Meta: api.Meta{Name: "shop"}}}
 			b.App.Spec.Access = &api.Access{From: c.own}
 			b.Namespace.Effective.Access = &api.Access{From: c.defaults}
 			b.App.Effective.Ports = map[string]api.Port{"http": "8080"}
 
-			web := &api.Service{Meta: meta, Status: api.ServiceStatus{Endpoints: 1}}
+			web := &api.Service{Meta: meta, Spec: api.ServiceSpec{App: "web"}, Status: api.ServiceStatus{Endpoints: 1}}
 			web.Effective.Ports = map[string]api.ServicePort{"http": {Port: 80}}
-			checkWarning(t, Service(web, b, nil, noDependencies), c.internal)
+			checkWarning(t, why(web, b.App, b.Namespace), c.internal)
 
 			route := &api.Route{
+				Meta:      meta,
 				Effective: api.RouteSpec{Service: "web", Paths: map[string]api.RoutePath{"/a": {Path: "/a"}}},
 			}
-			state := RouteState{
-				Edges:    api.RouteEdges{Serving: []string{"w1"}},
-				Services: map[string]*api.Service{"web": web},
-				Backends: map[string]Backend{"web": b},
-			}
-			checkWarning(t, Route(route, state, noDependencies), c.public)
+			checkWarning(t, why(route, web, b.App, b.Namespace), c.public)
 
 			web.Effective.Ports["http"] = api.ServicePort{Port: 80, NodePort: new(30080)}
-			checkWarning(t, Service(web, b, nil, noDependencies), c.public)
+			checkWarning(t, why(web, b.App, b.Namespace), c.public)
 		})
 	}
 }

@@ -6,65 +6,47 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// BypassKinds are the kinds that ListBypasses reads.
-var BypassKinds = []api.AnyKind{api.Namespaces, api.Apps, api.Services, api.Routes}
-
 // ListBypasses returns the ways around the protections of routes: first the open rules, then the services that are
 // open to the outside, and then the apps that are open to other namespaces. Each part has the order of the objects.
-func ListBypasses(objects []api.Any) (bypasses []api.Bypass) {
-	namespaces := map[string]*api.Namespace{}
-	apps := map[api.Ref]*api.App{}
+func (c *Cluster) ListBypasses() (bypasses []api.Bypass) {
+	c.reset(nil)
+
 	routes := map[api.Ref][]*api.Route{} // by the services that they lead to
 	byApp := map[api.Ref][]*api.Service{}
 
-	var services []*api.Service
+	for _, route := range list(c, api.Routes, "") {
+		bypasses = append(bypasses, ListOpenRules(route)...)
 
-	for _, o := range objects {
-		switch o := o.(type) {
-		case *api.Namespace:
-			namespaces[o.Meta.Name] = o
-		case *api.App:
-			apps[api.Apps.Ref(o.Meta.Namespace, o.Meta.Name)] = o
-		case *api.Service:
-			app := api.Apps.Ref(o.Meta.Namespace, o.Spec.App)
-			byApp[app] = append(byApp[app], o)
-			services = append(services, o)
-		case *api.Route:
-			bypasses = append(bypasses, ListOpenRules(o)...)
-
-			targets := map[api.Ref]bool{}
-
-			for _, rule := range o.Effective.Rules() {
-				for name := range rule.Weights() {
-					targets[api.Services.Ref(o.Meta.Namespace, name)] = true
-				}
-			}
-
-			for service := range targets {
-				routes[service] = append(routes[service], o)
-			}
+		for _, name := range route.Effective.ServiceNames() {
+			service := api.Services.Ref(route.Meta.Namespace, name)
+			routes[service] = append(routes[service], route)
 		}
 	}
 
-	isOnly := len(namespaces) == 1 && namespaces[api.DefaultNamespace] != nil
+	for _, service := range list(c, api.Services, "") {
+		app := api.Apps.Ref(service.Meta.Namespace, service.Spec.App)
+		byApp[app] = append(byApp[app], service)
+	}
+
+	namespaces := list(c, api.Namespaces, "")
+	isOnly := len(namespaces) == 1 && namespaces[0].Meta.Name == api.DefaultNamespace
 
 	var public, openApps []api.Bypass
 
-	for _, service := range services {
-		namespace := namespaces[service.Meta.Namespace]
-		if namespace == nil {
+	for _, service := range list(c, api.Services, "") {
+		backend := c.findBackend(service)
+		if backend.Namespace == nil {
 			continue
 		}
 
-		app := api.Apps.Ref(service.Meta.Namespace, service.Spec.App)
-		backend := Backend{App: apps[app], Namespace: namespace}
+		ofApp := byApp[api.Apps.Ref(service.Meta.Namespace, service.Spec.App)]
 
 		for _, route := range routes[service.Ref()] {
-			if slices.ContainsFunc(byApp[app], isPublic) {
-				public = append(public, ListPublicBypasses(route, byApp[app], backend)...)
+			if slices.ContainsFunc(ofApp, isPublic) {
+				public = append(public, ListPublicBypasses(route, ofApp, backend)...)
 			}
 
-			if isOnly || !IsOpen(namespace) {
+			if isOnly || !IsOpen(backend.Namespace) {
 				continue
 			}
 

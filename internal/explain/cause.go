@@ -65,15 +65,15 @@ func selectFacts(c *api.Cause) api.PodFacts {
 
 // FailureLines is CauseLines with the fix, for the error of an apply or a command about owner. explained may have
 // the causes in the server's explanation of owner, see NeedsServer.
-func FailureLines(c *api.Cause, owner api.Ref, explained ...api.ObjectCause) []string {
+func FailureLines(c *api.Cause, owner api.Ref, explained ...api.Finding) []string {
 	lines := CauseLines(c)
 	if (api.VolumeStatus{Reason: c.VolumeProblem}).IsHeld() { // the message names the ways out
 		return lines
 	}
 
-	fix := joinLines(adviseOn(*c, subject{owner: owner}), adviseToAccept(*c, owner))
+	fix := joinAdvice(adviseOn(*c, subject{owner: owner}), adviseToAccept(*c, owner)).Fix
 
-	isSame := func(other api.ObjectCause) bool { return other.Pod == c.Pod && other.Message == c.Message }
+	isSame := func(other api.Finding) bool { return other.Pod == c.Pod && other.Message == c.Message }
 	if i := slices.IndexFunc(explained, isSame); i >= 0 {
 		fix = explained[i].Fix
 	}
@@ -130,11 +130,11 @@ func dropControl(r rune) rune {
 }
 
 // GroupCauses groups the causes that several pods have in common: a mistake in a spec breaks every replica.
-func GroupCauses(causes []api.ObjectCause) (groups [][]api.ObjectCause) {
+func GroupCauses(causes []api.Finding) (groups [][]api.Finding) {
 	for _, cause := range causes {
-		i := slices.IndexFunc(groups, func(g []api.ObjectCause) bool { return isSameCause(g[0].Cause, cause.Cause) })
+		i := slices.IndexFunc(groups, func(g []api.Finding) bool { return isSameCause(g[0].Cause, cause.Cause) })
 		if i < 0 {
-			groups = append(groups, []api.ObjectCause{cause})
+			groups = append(groups, []api.Finding{cause})
 		} else {
 			groups[i] = append(groups[i], cause)
 		}
@@ -155,4 +155,23 @@ func isSameCause(a, b api.Cause) bool {
 	hasSameFacts := slices.Equal(DescribeFacts(a.Facts), DescribeFacts(b.Facts))
 
 	return hasSameFacts && (hasSameExit || a.Message == b.Message)
+}
+
+// EvidenceLines formats the evidence and the way out of a problem, in as few lines as possible.
+func EvidenceLines(p api.Finding) []string {
+	detail := strings.ReplaceAll(p.Detail, "\n", " ")
+	if p.Pod != "" {
+		detail = "Pod " + p.Pod + ": " + detail
+	}
+
+	lines := append([]string{detail}, ObservedLines(&p.Cause)...)
+	for _, line := range FoldRepeatedLines(p.Log) {
+		lines = append(lines, "| "+cleanText(line))
+	}
+
+	if p.Fix != "" {
+		lines = append(lines, "Fix: "+p.Fix)
+	}
+
+	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })
 }

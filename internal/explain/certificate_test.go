@@ -35,7 +35,7 @@ func TestRouteSaysWhetherItsCertificateIsValid(t *testing.T) {
 			Status:    api.RouteStatus{Certificate: &c.certificate, Issuance: c.issuance},
 		}
 
-		x := Route(route, RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}, Now: now}, noDependencies)
+		x := newCluster(now, route).Explain(route, newInquiry())
 		if !strings.Contains(x.Summary, c.want) {
 			t.Errorf("%s: got %q, want %q", name, x.Summary, c.want)
 		}
@@ -57,12 +57,12 @@ func TestTemporaryCertificateIsNotHealthy(t *testing.T) {
 			},
 		}
 
-		x := Route(route, RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}, Now: now}, noDependencies)
+		x := newCluster(now, route).Explain(route, newInquiry())
 		if x.State == api.StateHealthy || (reason != api.ReasonIssuing && x.Causes[0].Fix == "") {
 			t.Errorf("%s: got %+v, want a route that is not healthy, and a fix for each failure", reason, x)
 		}
 
-		if got := api.Deref(findCertificateProblem(route, now)).Message; got != "gets no certificate" {
+		if got := findProblem(now, route).Message; !strings.HasPrefix(got, "gets no certificate (") {
 			t.Errorf("%s: the problem is %q, want that it gets no certificate", reason, got)
 		}
 	}

@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,56 +11,46 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// noDependencies finds neither nodes nor volumes.
-var noDependencies = Dependencies{
-	Node:   func(string) *api.Node { return nil },
-	Volume: func(string, string) *api.Volume { return nil },
+// listDependencies returns the draining node w1, the healthy node w2, the node w3 that has left, a node with a full
+// disk, and the volumes fine, moves, lost and small.
+func listDependencies() []api.Any {
+	node := func(name string, health api.NodeHealth) *api.Node {
+		return &api.Node{Meta: api.Meta{Name: name}, Status: api.NodeStatus{Health: health}}
+	}
+	volume := func(name string, status api.VolumeStatus) *api.Volume {
+		status.Phase = cmp.Or(status.Phase, api.VolumeBound)
+		return &api.Volume{Meta: api.Meta{Namespace: "shop", Name: name}, Status: status}
+	}
+
+	draining := node("w1", api.NodeHealth{Verdict: api.VerdictReady})
+	draining.Spec.Drain = &api.Drain{}
+	draining.Effective.Drain = &api.Drain{}
+
+	small := volume("small", api.VolumeStatus{
+		Node: "w1",
+		Data: api.VolumeData{Size: "64Mi", Reason: api.ReasonNodeError, Message: "disk full"},
+	})
+	small.Effective.Size = "256Mi"
+
+	return []api.Any{
+		draining,
+		node("w2", api.NodeHealth{Verdict: api.VerdictReady}),
+		node("w3", api.NodeHealth{Verdict: api.VerdictLeft, Message: "it left the cluster"}),
+		node("full", api.NodeHealth{
+			Verdict: api.VerdictNotReady,
+			Reason:  api.ReasonDiskFull,
+			Message: "namespace blog has 900Mi of pulled images",
+		}),
+		volume("fine", api.VolumeStatus{Node: "w2"}),
+		volume("moves", api.VolumeStatus{Node: "w1", Move: api.VolumeMove{Step: api.MoveCopying}}),
+		volume("lost", api.VolumeStatus{Phase: api.VolumeLost, Node: "w9"}),
+		small,
+	}
 }
 
-// unhealthyDependencies has the draining node w1, the healthy node w2, the node w3 that has left, and the
-// volumes fine, lost and small.
-var unhealthyDependencies = Dependencies{
-	Node: func(name string) *api.Node {
-		n := &api.Node{Meta: api.Meta{Name: name}}
-		n.Status.Health.Verdict = api.VerdictReady
-
-		switch name {
-		case "w1":
-			n.Spec.Drain = &api.Drain{}
-			n.Effective.Drain = &api.Drain{}
-		case "w3":
-			n.Status.Health = api.NodeHealth{Verdict: api.VerdictLeft, Message: "it left the cluster"}
-		case "full":
-			n.Status.Problems = []api.NodeProblem{{Reason: api.ReasonDiskFull}}
-			n.Status.Health = api.NodeHealth{
-				Verdict: api.VerdictNotReady,
-				Reason:  api.ReasonDiskFull,
-				Message: "namespace blog has 900Mi of pulled images",
-			}
-		}
-
-		return n
-	},
-	Volume: func(_, name string) *api.Volume {
-		switch name {
-		case "fine":
-			return &api.Volume{Status: api.VolumeStatus{Node: "w2"}}
-		case "moves":
-			return &api.Volume{Status: api.VolumeStatus{Node: "w1", Move: api.VolumeMove{Step: api.MoveCopying}}}
-		case "lost":
-			return &api.Volume{Status: api.VolumeStatus{Phase: api.VolumeLost, Node: "w9"}}
-		case "small":
-			return &api.Volume{
-				Effective: api.VolumeSpec{Size: "256Mi"},
-				Status: api.VolumeStatus{
-					Node: "w1",
-					Data: api.VolumeData{Size: "64Mi", Reason: api.ReasonNodeError, Message: "disk full"},
-				},
-			}
-		}
-
-		return nil
-	},
+// whyWith explains an object with pods among listDependencies.
+func whyWith(o api.Any, pods ...*api.Pod) api.Explanation {
+	return why(o, withPods(pods, listDependencies()...)...)
 }
 
 // newPodOn returns a pod that mounts volumes. It is ready on the node, or pending if that is "".
@@ -88,10 +79,10 @@ func TestDependencies(t *testing.T) {
 	exited := &api.Cause{Reason: api.ReasonExited, Message: "main exited with code 1", Pod: "p"}
 
 	explainApp := func(status api.AppStatus, pods ...*api.Pod) api.Explanation {
-		return App(&api.App{Meta: meta, Status: status}, pods, unhealthyDependencies)
+		return whyWith(&api.App{Meta: meta, Status: status}, pods...)
 	}
 	explainJob := func(status api.JobStatus, pods ...*api.Pod) api.Explanation {
-		return Job(&api.Job{Meta: meta, Status: status}, pods, unhealthyDependencies)
+		return whyWith(&api.Job{Meta: meta, Status: status}, pods...)
 	}
 
 	for name, test := range map[string]struct {
@@ -119,7 +110,7 @@ func TestDependencies(t *testing.T) {
 		},
 		"job lacks quota": {
 			got:    explainJob(api.JobStatus{Refused: noQuota, Runs: []api.Run{{Name: "1", Phase: api.RunRunning}}}),
-			state:  api.StateWaiting,
+			state:  api.StateFailing,
 			causes: []string{"namespace/shop quota: no cpu left"},
 		},
 		"job has failed": {
@@ -136,17 +127,17 @@ func TestDependencies(t *testing.T) {
 			causes: []string{draining},
 		},
 		"pod on a draining node": {
-			got:    Pod(newPodOn("w1"), unhealthyDependencies),
+			got:    whyWith(newPodOn("w1")),
 			state:  api.StateProgressing,
 			causes: []string{draining},
 		},
 		"node has left": {
-			got:    Pod(newPodOn("w3"), unhealthyDependencies),
+			got:    whyWith(newPodOn("w3")),
 			state:  api.StateHealthy,
 			causes: []string{"node/w3 node_left: node w3: it left the cluster"},
 		},
 		"full disk names no other team": {
-			got:   Pod(newPodOn("full"), unhealthyDependencies),
+			got:   whyWith(newPodOn("full")),
 			state: api.StateHealthy,
 			causes: []string{
 				"node/full disk_full: node full: " +
@@ -154,12 +145,12 @@ func TestDependencies(t *testing.T) {
 			},
 		},
 		"volume is too small": {
-			got:    Pod(newPodOn("w2", "small"), unhealthyDependencies),
+			got:    whyWith(newPodOn("w2", "small")),
 			state:  api.StateHealthy,
 			causes: []string{"volume/shop/small volume_size: volume small has size 64Mi instead of 256Mi: disk full"},
 		},
 		"volumes are missing and lost": {
-			got:   Pod(newPodOn("", "gone", "lost", "fine"), unhealthyDependencies),
+			got:   whyWith(newPodOn("", "gone", "lost", "fine")),
 			state: api.StateWaiting,
 			causes: []string{
 				"volume/shop/gone volume: volume gone does not exist",
@@ -190,31 +181,25 @@ func TestDependencies(t *testing.T) {
 func TestSleepingAppThatCannotWakeIsNotHealthy(t *testing.T) {
 	for volume, want := range map[string]string{
 		"fine":  "",
-		"moves": "", // its drained node takes the pod
+		"moves": "volume moves moves", // its drained node takes the pod
 		"gone":  "cannot wake: volume gone does not exist",
 		"lost":  "cannot wake: volume lost is unavailable",
 		"small": "cannot wake: volume small is on node w1, which is draining",
 	} {
-		app := &api.App{Status: api.AppStatus{Sleep: api.Sleep{Since: time.Unix(1, 0)}}}
+		meta := api.Meta{Namespace: "shop", Name: "web"}
+		app := &api.App{Meta: meta, Status: api.AppStatus{Sleep: api.Sleep{Since: time.Unix(1, 0)}}}
 		app.Effective.Scale = &api.Scale{Min: new(0), Max: 1}
 		app.Effective.Mounts = map[string]api.Mount{"/data": {Volume: volume}}
 
 		service := &api.Service{
+			Meta:      meta,
+			Spec:      api.ServiceSpec{App: "web"},
 			Effective: api.ServiceSpec{Ports: map[string]api.ServicePort{"http": {Port: 80}}},
 			Status:    api.ServiceStatus{Reason: api.ReasonSleeping},
 		}
-		route := &api.Route{Effective: api.RouteSpec{Hosts: []string{"shop.test"}, Service: "web"}}
-		state := RouteState{
-			Services: map[string]*api.Service{"web": service},
-			Backends: map[string]Backend{"web": {App: app}},
-			Edges:    api.RouteEdges{Serving: []string{"w2"}},
-		}
-
-		for _, got := range []api.Explanation{
-			App(app, nil, unhealthyDependencies),
-			Service(service, Backend{App: app}, nil, unhealthyDependencies),
-			Route(route, state, unhealthyDependencies),
-		} {
+		route := &api.Route{Meta: meta, Effective: api.RouteSpec{Hosts: []string{"shop.test"}, Service: "web"}}
+		for _, o := range []api.Any{app, service, route} {
+			got := why(o, append(listDependencies(), app, service)...)
 			if (got.State == api.StateHealthy) != (want == "") || !strings.Contains(got.Summary, want) {
 				t.Errorf(
 					"%s with the volume %s: got %s: %s, want %q",
@@ -239,7 +224,7 @@ func TestDrainWithAStuckReplacementNeedsAction(t *testing.T) {
 		replacement.Spec.App = "web"
 		replacement.Status = api.PodStatus{Phase: api.PhaseStarting, Reason: reason}
 
-		causes := App(&api.App{}, []*api.Pod{newPodOn("w1"), replacement}, unhealthyDependencies).Causes
+		causes := whyWith(&api.App{Meta: api.Meta{Namespace: "shop", Name: "web"}}, newPodOn("w1"), replacement).Causes
 		if got := causes[len(causes)-1].Fix; !strings.HasPrefix(got, want) {
 			t.Errorf("%s: got the advice %q, want %q", reason, got, want)
 		}
@@ -247,13 +232,13 @@ func TestDrainWithAStuckReplacementNeedsAction(t *testing.T) {
 }
 
 func TestDrainBetweenFailedReplacementsNeedsAction(t *testing.T) {
-	deps := unhealthyDependencies
-	deps.Events = []api.Event{{Reason: api.ReasonReplaced, Message: "web-2 cannot run: the token has expired"}}
+	inquiry := newInquiry()
+	inquiry.Events = []api.Event{{Reason: api.ReasonReplaced, Message: "web-2 cannot run: the token has expired"}}
 	app := &api.App{Status: api.AppStatus{Replicas: 1, Ready: 1, Failures: 3, FailedAt: api.Now()}}
 
-	causes := App(app, []*api.Pod{newPodOn("w1")}, deps).Causes
+	causes := ask(inquiry, app, append(listDependencies(), newPodOn("w1"))...).Causes
 	if len(causes) != 2 || !strings.HasPrefix(causes[0].Fix, "A pod has failed") ||
-		causes[1].Message != deps.Events[0].Message {
+		causes[1].Message != inquiry.Events[0].Message {
 		t.Errorf("got %+v, want a drain that needs action, and the cause of the last pod", causes)
 	}
 }
@@ -266,7 +251,7 @@ func TestFailedPullIsOneCauseWithItsNextTry(t *testing.T) {
 	pod := newPodOn("w2")
 	pod.Status = api.PodStatus{Phase: api.PhaseStarting, Fatal: &cause}
 
-	got := App(app, []*api.Pod{pod}, unhealthyDependencies).Causes
+	got := whyWith(app, pod).Causes
 	if len(got) != 1 || got[0].Message != cause.Message {
 		t.Errorf("got %+v, want only %q", got, cause.Message)
 	}

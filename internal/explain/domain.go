@@ -2,14 +2,13 @@ package explain
 
 import (
 	"strings"
-	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // FindDomainProblem returns why a domain of a route gets no certificate, or nil. Customers control the DNS of their
 // hosts, so this is no problem of the route or of the cluster, and only describe shows it.
-func FindDomainProblem(d *api.Domain, route *api.Route) *api.ObjectCause {
+func FindDomainProblem(d *api.Domain, route *api.Route) *api.Finding {
 	reason := d.Status.Reason()
 	if reason == "" || reason == api.ReasonIssuing {
 		return nil
@@ -22,18 +21,10 @@ func FindDomainProblem(d *api.Domain, route *api.Route) *api.ObjectCause {
 				inNamespace("clusterd delete domain "+d.Spec.Host, d.Meta.Namespace)))
 	}
 
-	issuance := d.Status.Issuance
-	fix := findDomainFix(reason, route)
+	problem := newCause(d.Ref(), reason, d.Status.Issuance.Message, "")
+	problem.Advice = adviseToRetry(findDomainFix(reason, route), d.Status.Issuance, api.Routes.Ref(d.Meta.Namespace, d.Spec.Route))
 
-	if at := issuance.RetryAt; !at.IsZero() {
-		fix += " The next attempt is at " + at.UTC().Format(time.RFC3339) + "."
-
-		if reason != api.ReasonRateLimited && reason != api.ReasonCertificatesReserved {
-			fix += " To try now, run: " + inNamespace("clusterd route retry "+d.Spec.Route, d.Meta.Namespace)
-		}
-	}
-
-	return new(newCause(d.Ref(), reason, issuance.Message, strings.TrimSpace(fix)))
+	return &problem
 }
 
 // findDomainFix returns the way out of a failed order, or "". Unlike for a route, it is mostly up to the customer.

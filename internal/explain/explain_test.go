@@ -217,7 +217,7 @@ func TestPod(t *testing.T) {
 			}
 			p.Spec.Memory = "64Mi"
 
-			x := Pod(p, noDependencies)
+			x := why(p)
 			if x.State != c.state || x.Summary == "" {
 				t.Errorf("state is %s with summary %q, want state %s and a summary", x.State, x.Summary, c.state)
 			}
@@ -333,7 +333,7 @@ func TestApp(t *testing.T) {
 		"in progress": {app(api.RolloutInProgress, nil, 1), nil, api.StateProgressing, "1 of 2 pods are ready", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			x := App(c.app, c.pods, noDependencies)
+			x := why(c.app, withPods(c.pods)...)
 			var got []api.Reason
 			for _, b := range x.Causes {
 				got = append(got, b.Reason)
@@ -366,18 +366,18 @@ func TestJobOnDeadNode(t *testing.T) {
 		Status: api.JobStatus{Runs: []api.Run{{Name: "once-1", Phase: api.RunFailed, Cause: PodFailure(pod)}}},
 	}
 
-	fix := Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix
+	fix := why(job, pod).Causes[0].Fix
 	if !strings.HasSuffix(fix, "clusterd job run once -n shop") {
 		t.Errorf("fix of the failed run = %q, want the command that starts another one", fix)
 	}
 
-	if fix := Pod(pod, noDependencies).Causes[0].Fix; !strings.HasSuffix(fix, "clusterd why job/once -n shop") {
+	if fix := why(pod).Causes[0].Fix; !strings.HasSuffix(fix, "clusterd why job/once -n shop") {
 		t.Errorf("fix of its pod = %q, want the command that explains the job", fix)
 	}
 
 	job.Status.Runs[0].Phase = api.RunRunning
 
-	fix = Job(job, []*api.Pod{pod}, noDependencies).Causes[0].Fix
+	fix = why(job, pod).Causes[0].Fix
 	if want := "wait until its pods are replaced"; !strings.Contains(fix, want) {
 		t.Errorf("fix of a run that tries again = %q, want %q in it", fix, want)
 	}
@@ -396,8 +396,9 @@ func TestRepeatedExitsAreOneCause(t *testing.T) {
 		}
 	}
 	app := &api.App{
-		Meta:   api.Meta{Name: "web", Namespace: "shop"},
-		Status: api.AppStatus{Rollout: api.Rollout{Phase: api.RolloutFailed, Cause: loop("main", 3)}},
+		Meta:      api.Meta{Name: "web", Namespace: "shop"},
+		Effective: api.AppSpec{Replicas: new(1)},
+		Status:    api.AppStatus{Rollout: api.Rollout{Phase: api.RolloutFailed, Cause: loop("main", 3)}},
 	}
 	pod := &api.Pod{
 		Meta:   api.Meta{Name: "web-1", Namespace: "shop"},
@@ -408,7 +409,7 @@ func TestRepeatedExitsAreOneCause(t *testing.T) {
 		Status: api.PodStatus{Phase: api.PhaseRunning, Fatal: loop("log", 3)},
 	}
 
-	x := App(app, []*api.Pod{pod, other}, noDependencies)
+	x := why(app, pod, other)
 	var got []string
 	for _, b := range x.Causes {
 		got = append(got, b.Message)
@@ -424,26 +425,28 @@ func TestRepeatedExitsAreOneCause(t *testing.T) {
 func TestAppInBackoffNamesItsLastFailure(t *testing.T) {
 	const blocked = "web-1 cannot run and is replaced: html is a symbolic link"
 
-	deps := Dependencies{Events: []api.Event{
+	inquiry := newInquiry()
+	inquiry.Events = []api.Event{
 		{Warning: true, Reason: api.ReasonReplaced, Message: "web-0 is lost and is replaced"},
 		{Warning: true, Reason: api.ReasonReplaced, Message: blocked},
 		{Reason: api.ReasonRestored, Message: "another event"},
-	}}
+	}
 
 	app := &api.App{}
 	app.Effective.Replicas = new(1)
 	app.Status.Rollout.Phase = api.RolloutComplete
 	app.Status.Failures = 2
+	app.Status.FailedAt = api.Now()
 
-	got := App(app, nil, deps)
+	got := ask(inquiry, app)
 	if got.State != api.StateFailing || len(got.Causes) != 1 || got.Causes[0].Message != blocked {
 		t.Errorf("without a pod: got %+v, want a failing app with the cause %q", got, blocked)
 	}
 
 	app.Status.Replicas = 1
 
-	if got := App(app, nil, deps); len(got.Causes) > 0 {
-		t.Errorf("with a replacement: got the causes %+v, want none", got.Causes)
+	if got := ask(inquiry, app); got.Causes[0].Message == blocked {
+		t.Errorf("with a replacement: got the causes %+v, want none about the earlier pod", got.Causes)
 	}
 }
 
@@ -459,7 +462,7 @@ func TestMajorityOnOneNode(t *testing.T) {
 
 		app := &api.App{Effective: api.AppSpec{Replicas: new(len(pods))}, Status: api.AppStatus{Ready: len(pods)}}
 
-		x := App(app, pods, Dependencies{Node: func(string) *api.Node { return nil }})
+		x := why(app, withPods(pods)...)
 		if got := strings.Contains(x.Summary, "node a has the majority"); got != want {
 			t.Errorf("members on %s: got %q, want a warning: %t", nodes, x.Summary, want)
 		}

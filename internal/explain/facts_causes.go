@@ -2,7 +2,6 @@ package explain
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -22,59 +21,51 @@ func IsObservation(r api.Reason) bool {
 
 // observation is one fact, with the pods that have it.
 type observation struct {
-	cause api.ObjectCause // for the first pod
+	cause api.Finding // for the first pod
 	pods  []*api.Pod
 }
 
-// addFacts adds what nodes have measured about pods, once for all pods with the same fact. isFault selects the facts
-// of ready pods with which the object does not work.
-func (x *explanation) addFacts(pods []*api.Pod, isFault func(*api.Pod, api.PodFacts) bool) {
+// addFacts adds what nodes have measured about pods, once for all pods with the same fact.
+func (d *diagnosis) addFacts(pods []*api.Pod) {
 	for _, o := range foldFacts(pods) {
-		// Each pod may name other destinations, and the fix of each searches all services. They come last.
-		if o.cause.Reason == api.ReasonConnectionFailed && len(x.Causes) == maxCauses {
-			break
-		}
+		c := o.cause
+		severity := rateFact(o)
 
-		if x.hasFact(o) {
+		// Each pod may name other destinations, and each searches all services. A report lists no notices.
+		isUnseen := severity == api.SeverityNotice && d.cluster.inquiry == nil
+		if isUnseen || !d.hasRoom(severity) || d.hasFact(o) {
 			continue
 		}
 
-		c := o.cause
-		s := subject{owner: x.Object, pod: o.pods[0], deps: x.deps}
-
-		if f := c.Facts.Connections; len(f) == 0 {
-			c.Fix = fixOf(c.Cause, s)
-		} else {
-			service := s.findService(f[0])
-			c.Fix = fixOfConnectionTo(f[0], service, s)
-
-			if s.mayBeOver(f[0], service) {
-				c.Message = "the pod " + describePastConnection(f[0])
-			}
+		s := subject{owner: d.object, pod: o.pods[0], cluster: d.cluster}
+		if f := c.Facts.Connections; len(f) > 0 && s.mayBeOver(f[0], s.findService(f[0])) {
+			c.Message = "the pod " + describePastConnection(f[0])
 		}
 
 		if len(o.pods) > 1 {
 			c.Message += fmt.Sprintf(". %d pods are affected", len(o.pods))
 		}
 
-		breaks := func(p *api.Pod) bool { return p.Status.Ready && isFault(p, c.Facts) }
-
-		switch {
-		case x.State == api.StateHealthy && slices.ContainsFunc(o.pods, breaks):
-			x.addProblem(api.StateFailing, c)
-		case c.Reason == api.ReasonLimitReached:
-			x.addWarning(c)
-		default:
-			x.addProblem(api.StateHealthy, c)
-		}
+		d.add(severity, c)
 	}
 
-	x.addLastExits(pods)
+	d.addLastExits(pods, api.SeverityNotice)
 }
 
-// refusesWork reports whether a pod with these facts turns work away. A CPU limit only delays it.
-func refusesWork(_ *api.Pod, f api.PodFacts) bool {
-	return len(f.ClosedPorts) > 0 || slices.ContainsFunc(f.Limits, isRefusing)
+// rateFact returns the severity of a fact. A ready pod with a closed port or at a limit turns work away, but a CPU
+// limit only delays it. A failed connection is a notice, because the host may be optional.
+func rateFact(o observation) string {
+	facts := o.cause.Facts
+	isReady := slices.ContainsFunc(o.pods, func(p *api.Pod) bool { return p.Status.Ready })
+
+	switch {
+	case isReady && (len(facts.ClosedPorts) > 0 || slices.ContainsFunc(facts.Limits, isRefusing)):
+		return api.StateFailing
+	case len(facts.Limits) > 0:
+		return api.StateDegraded
+	}
+
+	return api.SeverityNotice
 }
 
 func isRefusing(hit api.LimitHit) bool { return hit.Resource != api.LimitCPU }
@@ -91,42 +82,20 @@ func HasClosedDeclaredPort(p *api.Pod, f api.PodFacts) bool {
 	return false
 }
 
-// closesPortOf returns the faults for addFacts that break services: a closed port to which one of them sends.
-func closesPortOf(services ...*api.Service) func(*api.Pod, api.PodFacts) bool {
-	return func(p *api.Pod, f api.PodFacts) bool {
-		for _, s := range services {
-			for name := range s.Effective.Ports {
-				target, err := s.Effective.TargetPort(name, p.Spec.AllPorts())
-				if err == nil && s.Spec.App == p.Spec.App && slices.Contains(f.ClosedPorts, target) {
-					return true
-				}
-			}
-		}
-
+// closesPortOf reports whether a pod does not listen on a port to which a service sends.
+func closesPortOf(s *api.Service, p *api.Pod) bool {
+	if len(p.Status.Facts.ClosedPorts) == 0 || s.Spec.App != p.Spec.App {
 		return false
 	}
-}
 
-// addFactsOfBackends adds the facts of the pods behind a route.
-func (x *explanation) addFactsOfBackends(s RouteState) (pods []*api.Pod) {
-	var services []*api.Service
-
-	for _, name := range slices.Sorted(maps.Keys(s.Services)) {
-		service := s.Services[name]
-		if service == nil || service.Spec.App == "" { // a route cannot use a service without one app
-			continue
+	for name := range s.Effective.Ports {
+		target, err := s.Effective.TargetPort(name, p.Spec.AllPorts())
+		if err == nil && slices.Contains(p.Status.Facts.ClosedPorts, target) {
+			return true
 		}
-
-		if !slices.ContainsFunc(services, func(other *api.Service) bool { return other.Spec.App == service.Spec.App }) {
-			pods = append(pods, x.deps.listPods(service.Meta.Namespace, service.Spec.App)...)
-		}
-
-		services = append(services, service)
 	}
 
-	x.addFacts(pods, closesPortOf(services...))
-
-	return pods
+	return false
 }
 
 // foldFacts returns each fact of the live pods once: closed ports first, then limits, then connections.
@@ -150,7 +119,7 @@ func foldFacts(pods []*api.Pod) (all []observation) {
 		all = append(all, observation{cause: c, pods: []*api.Pod{p}})
 	}
 
-	live := slices.DeleteFunc(slices.Clone(pods), func(p *api.Pod) bool { return !isLive(p) })
+	live := listLive(pods)
 
 	for _, p := range live {
 		if f := p.Status.Facts; len(f.ClosedPorts) > 0 {
@@ -174,8 +143,8 @@ func foldFacts(pods []*api.Pod) (all []observation) {
 	return all
 }
 
-func newObservation(p *api.Pod, reason api.Reason, container, message string, since time.Time) api.ObjectCause {
-	return api.ObjectCause{
+func newObservation(p *api.Pod, reason api.Reason, container, message string, since time.Time) api.Finding {
+	return api.Finding{
 		Object: api.Pods.Ref(p.Meta.Namespace, p.Meta.Name),
 		Cause:  api.Cause{Reason: reason, Message: message, Pod: p.Meta.Name, Node: p.Spec.Node, Container: container},
 		Since:  since,
@@ -183,8 +152,8 @@ func newObservation(p *api.Pod, reason api.Reason, container, message string, si
 }
 
 // hasFact reports whether the cause of one of the pods has the fact already.
-func (x *explanation) hasFact(o observation) bool {
-	return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool {
+func (d *diagnosis) hasFact(o observation) bool {
+	return slices.ContainsFunc(d.causes, func(c api.Finding) bool {
 		isOfPod := slices.ContainsFunc(o.pods, func(p *api.Pod) bool { return p.Meta.Name == c.Pod })
 		return isOfPod && slices.Contains(DescribeFacts(c.Facts), DescribeFacts(o.cause.Facts)[0])
 	})

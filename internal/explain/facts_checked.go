@@ -7,36 +7,42 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// addChecked tells the reader of failing requests what the nodes have ruled out. That would distract from a fact that
-// they have found.
-func (x *explanation) addChecked(pods []*api.Pod) {
-	if slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return len(DescribeFacts(c.Facts)) > 0 }) {
+// addRuledOut tells the reader of a failing program what the nodes have ruled out. That would distract from anything
+// that was found: a fact, a log line, or advice that follows from the cause.
+func (d *diagnosis) addRuledOut(x *api.Explanation) {
+	hasEvidence := func(f api.Finding) bool { return len(f.Log) > 0 || len(DescribeFacts(f.Facts)) > 0 }
+	if len(x.Causes) == 0 || x.LoggedError != nil || slices.ContainsFunc(x.Causes, hasEvidence) {
 		return
 	}
 
-	for i, c := range x.Causes {
-		if c.Reason == api.ReasonRequestsFailed && c.Object.Kind == api.Routes.Name {
-			x.Causes[i].Fix = joinLines(c.Fix, x.deps.describeChecked(pods, api.PodFacts{}))
-		}
+	worst := &x.Causes[0]
+	s := d.newSubject(*worst)
+
+	pods := d.pods
+	if worst.Pod != "" {
+		pods = slices.DeleteFunc(slices.Clone(pods), func(p *api.Pod) bool { return p != s.pod })
+	}
+
+	if isOfProgram(worst.Cause) && !IsObservation(worst.Reason) && adviseOn(worst.Cause, s).Fix == "" {
+		worst.Fix = joinLines(worst.Fix, d.cluster.describeChecked(pods))
 	}
 }
 
-// describeChecked returns what nodes have looked for in pods and have not found, as a sentence, or "". known has
-// further facts about them.
-func (d Dependencies) describeChecked(pods []*api.Pod, known api.PodFacts) string {
+// describeChecked returns what nodes have looked for in pods and have not found, as a sentence, or "".
+func (c *Cluster) describeChecked(pods []*api.Pod) string {
 	// A kind of fact is ruled out only if it is measured for each pod, and none has it.
-	mayHavePorts := len(known.ClosedPorts) > 0
-	mayHaveLimits := len(known.Limits) > 0
-	mayHaveConnections := len(known.Connections) > 0
+	var mayHavePorts, mayHaveLimits, mayHaveConnections bool
 
 	for _, p := range pods {
+		node := api.Deref(c.readNode(p.Spec.Node).node).Status
+
 		// An agent of another version may measure nothing, so its silence proves nothing.
-		if d.Version == "" || api.Deref(d.Node(p.Spec.Node)).Status.Version != d.Version {
+		if c.inquiry.Version == "" || node.Version != c.inquiry.Version {
 			return ""
 		}
 
 		// A CRI runtime may not tell the cgroup of a container, and manages its root file system by itself.
-		mayHaveLimits = mayHaveLimits || d.Node(p.Spec.Node).Status.Runtime.Kind() != "builtin"
+		mayHaveLimits = mayHaveLimits || node.Runtime.Kind() != "builtin"
 
 		f := p.Status.Facts
 		mayHavePorts = mayHavePorts || len(f.ClosedPorts) > 0 || !p.Status.Ready || p.Spec.UsesHostNetwork()

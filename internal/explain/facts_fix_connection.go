@@ -20,11 +20,7 @@ import (
 // fixOfConnection says what is behind a destination, as far as the reader may know, and what would make it reachable.
 // The advice has a condition, because the program may work without that destination.
 func fixOfConnection(c api.FailedConnection, s subject) string {
-	return fixOfConnectionTo(c, s.findService(c), s)
-}
-
-// fixOfConnectionTo is fixOfConnection for a caller that has searched for the service, which may be nil.
-func fixOfConnectionTo(c api.FailedConnection, service *api.Service, s subject) string {
+	service := s.findService(c)
 	ifNeeded := "If the program needs " + formatDestination(c) + ", "
 	address, _ := netip.ParseAddr(c.Address) // invalid for an unknown name
 
@@ -44,11 +40,11 @@ func fixOfConnectionTo(c api.FailedConnection, service *api.Service, s subject) 
 	case c.Address == "":
 		// A misspelt name of a service is also passed on to the DNS servers outside the cluster.
 		return s.fixOfUnknownName(c.Name, ifNeeded) + " If the name is right, check the DNS servers of the node."
-	case s.deps.Services == nil: // a client does not know whether the address is that of a service
+	case s.cluster == nil: // a client does not know whether the address is that of a service
 		return ifNeeded + "check the address and the port. This shows what is behind them:\n  " + whyCommand(s.owner)
 	}
 
-	for _, p := range s.deps.listPods(s.owner.Namespace, "") {
+	for _, p := range list(s.cluster, api.Pods, s.owner.Namespace) {
 		if p.Status.IP == c.Address && isLive(p) && !p.Spec.UsesHostNetwork() {
 			return fmt.Sprintf("%s is pod %s of %s (%s). %scheck the port, and see:\n  %s",
 				address, p.Meta.Name, api.WorkloadOf(p), PodMessage(p), ifNeeded, whyCommand(p.Ref()))
@@ -106,8 +102,8 @@ func (s subject) findClosedPorts(service *api.Service) string {
 		return ""
 	}
 
-	for _, p := range s.deps.listPods(service.Meta.Namespace, service.Spec.App) {
-		if isLive(p) && closesPortOf(service)(p, p.Status.Facts) {
+	for _, p := range s.listPods(service.Meta.Namespace, service.Spec.App) {
+		if isLive(p) && closesPortOf(service, p) {
 			return DescribeClosedPorts(p.Status.Facts)
 		}
 	}
@@ -157,7 +153,7 @@ func (s subject) fixOfUnknownName(name, ifNeeded string) string {
 
 	least := min(len(label), max(2, len(label)/3)+1) // edits; "db" is not a misspelling of "mq"
 
-	for _, service := range s.deps.listServices() {
+	for _, service := range s.listServices() {
 		isOwn := service.Meta.Namespace == s.owner.Namespace
 		isSame := label == service.Meta.Name
 
@@ -174,7 +170,7 @@ func (s subject) fixOfUnknownName(name, ifNeeded string) string {
 	}
 
 	switch {
-	case label == name && label != "" && closest == nil && len(s.deps.listPods(s.owner.Namespace, label)) > 0:
+	case label == name && label != "" && closest == nil && len(s.listPods(s.owner.Namespace, label)) > 0:
 		return "App " + label + " exists, but has no service of that name. " + ifNeeded + "create that service."
 	case closest != nil:
 		return ifNeeded + "correct the name. There is a service " + s.formatServiceName(closest) + "." +
@@ -207,7 +203,7 @@ func (s subject) findService(c api.FailedConnection) (byName *api.Service) {
 	label, namespace, _ := strings.Cut(name, ".")
 	namespace = cmp.Or(namespace, s.owner.Namespace)
 
-	for _, service := range s.deps.listServices() {
+	for _, service := range s.listServices() {
 		if c.Address != "" && c.Address == service.Effective.IP {
 			return service
 		}
@@ -302,7 +298,7 @@ func findNamespace(name, own string) string {
 
 // findTargetPort returns the port of the pods to which a service forwards a port, or that port if it is not known.
 func (s subject) findTargetPort(service *api.Service, port int) int {
-	for _, pod := range s.deps.listPods(service.Meta.Namespace, service.Spec.App) {
+	for _, pod := range s.listPods(service.Meta.Namespace, service.Spec.App) {
 		for name, p := range service.Effective.Ports {
 			if target, err := service.Effective.TargetPort(name, pod.Spec.AllPorts()); err == nil && p.Port == port {
 				return target

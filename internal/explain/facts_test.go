@@ -62,7 +62,7 @@ func TestFactsOfReadyPods(t *testing.T) {
 			app := newAppWithReadyPods(2)
 			pods := []*api.Pod{newPodWithFacts("web-0", test.facts), newPodWithFacts("web-1", test.facts)}
 
-			x := App(app, pods, noDependencies)
+			x := why(app, withPods(pods)...)
 			if len(x.Causes) != 1 || (x.State == api.StateFailing) != test.isProblem {
 				t.Fatalf("got %+v, want one cause for both pods, and failing: %t", x, test.isProblem)
 			}
@@ -71,14 +71,14 @@ func TestFactsOfReadyPods(t *testing.T) {
 				t.Errorf("got %q with the fix %q, want %q and %q", c.Message, c.Fix, test.message, test.fix)
 			}
 
-			problems := ListProblems(Cluster{Objects: []api.Any{app, pods[0], pods[1]}}, time.Now()).Problems
+			problems := listProblems(newCluster(time.Now(), app, pods[0], pods[1]))
 			if (len(problems) > 0) != test.isProblem {
 				t.Fatalf("got the problems %+v, want one: %t", problems, test.isProblem)
 			}
 
 			for _, p := range problems {
-				if !strings.Contains(p.Detail, test.message) || !strings.Contains(p.Detail, test.fix) {
-					t.Errorf("got the detail %q, want %q and %q in it", p.Detail, test.message, test.fix)
+				if !strings.Contains(p.Detail, test.message) || !strings.Contains(p.Fix, test.fix) {
+					t.Errorf("got %+v, want %q and %q in it", p, test.message, test.fix)
 				}
 			}
 		})
@@ -86,33 +86,28 @@ func TestFactsOfReadyPods(t *testing.T) {
 }
 
 func TestClosedPortFailsOnlyTheServicesThatSendToIt(t *testing.T) {
-	pods := []*api.Pod{newPodWithFacts("web-0", api.PodFacts{ClosedPorts: []int{80}})}
-	deps := noDependencies
-	deps.Pods = func(string, string) []*api.Pod { return pods }
+	pod := newPodWithFacts("web-0", api.PodFacts{ClosedPorts: []int{80}})
+	route := &api.Route{Meta: api.Meta{Namespace: "shop", Name: "web"}, Effective: api.RouteSpec{Service: "web"}}
 
 	for port, want := range map[int]string{80: api.StateFailing, 81: api.StateHealthy} {
 		service := newServiceAt("shop", "web", "10.96.0.1", port, 1)
-		if x := Service(service, Backend{}, pods, deps); x.State != want {
-			t.Errorf("service with port %d is %s, want %s", port, x.State, want)
-		}
 
-		x := explain(api.Routes.Ref("shop", "web"), nil, deps)
-		x.addFactsOfBackends(RouteState{Services: map[string]*api.Service{"web": service}})
-
-		if x.State != want {
-			t.Errorf("route to port %d is %s, want %s", port, x.State, want)
+		for _, o := range []api.Any{service, route} {
+			if x := why(o, newAppWithReadyPods(1), pod, service); x.State != want {
+				t.Errorf("%s with port %d is %s, want %s", o.Ref(), port, x.State, want)
+			}
 		}
 	}
 }
 
 func TestFixNamesWhatIsBehindADestination(t *testing.T) {
-	services := []*api.Service{
+	services := []api.Any{
 		newServiceAt("shop", "postgres", "10.96.0.1", 5432, 1),
 		newServiceAt("shop", "db", "10.96.0.2", 3306, 0),
 		newServiceAt("billing", "ledger", "10.96.0.3", 80, 1),
 	}
-	s := subject{owner: api.Apps.Ref("shop", "web")}
-	s.deps.Services = func() []*api.Service { return services }
+	s := subject{owner: api.Apps.Ref("shop", "web"), cluster: newCluster(api.Now(), services...)}
+	s.cluster.reset(new(newInquiry()))
 
 	refused := func(address string, port int) api.FailedConnection {
 		return api.FailedConnection{Failure: api.ConnectionRefused, Address: address, Port: port}
@@ -153,7 +148,7 @@ func TestApplyAndWhyHaveTheFactsOfACrash(t *testing.T) {
 	pod.Status.Ready = false
 	pod.Status.Fatal = &api.Cause{Reason: api.ReasonCrashLoop, Message: "main exited", ExitCode: new(1)}
 
-	x := Pod(pod, noDependencies)
+	x := why(pod)
 	if len(x.Causes) != 1 {
 		t.Fatalf("got %+v, want the fact as a part of the crash", x.Causes)
 	}
@@ -187,16 +182,13 @@ func TestFixSaysOnlyWhatTheNodeHasChecked(t *testing.T) {
 		pod.Status.Ready = false
 		pod.Status.Fatal = &api.Cause{Reason: api.ReasonCrashLoop, Message: "main exited"}
 
-		deps := noDependencies
-		deps.Version = "2"
-		deps.Node = func(string) *api.Node {
-			return &api.Node{
-				Status: api.NodeStatus{Version: test.version, Runtime: api.NodeRuntime{Name: test.runtime}},
-			}
-		}
+		inquiry := newInquiry()
+		inquiry.Version = "2"
+		node := &api.Node{Meta: api.Meta{Name: "w1"}}
+		node.Status = api.NodeStatus{Version: test.version, Runtime: api.NodeRuntime{Name: test.runtime}}
 
 		want := "Read the log of the program: clusterd logs pod/web-0 -n shop" + test.want
-		if got := Pod(pod, deps).Causes[0].Fix; got != want {
+		if got := ask(inquiry, pod, node).Causes[0].Fix; got != want {
 			t.Errorf("%+v: got %q", test, got)
 		}
 	}
@@ -214,7 +206,7 @@ func TestLastExitIsToldForADayAndBeforeAFailingCheck(t *testing.T) {
 			Last:    &api.Exit{Code: 137, KilledBy: api.KilledByDisk, At: api.Now().Add(-age)},
 		}}
 
-		for _, c := range App(newAppWithReadyPods(1), []*api.Pod{pod}, noDependencies).Causes {
+		for _, c := range why(newAppWithReadyPods(1), pod).Causes {
 			reasons = append(reasons, c.Reason)
 
 			if strings.Contains(c.Message+c.Fix, "root file system") != (c.Reason == api.ReasonRestarted) {
@@ -248,8 +240,8 @@ func TestProblemNamesOnlyADependencyOfItsNamespace(t *testing.T) {
 	for namespace, want := range map[string]bool{"shop": true, "billing": false} {
 		objects := []api.Any{newAppWithReadyPods(1), pod, newServiceAt(namespace, "mysql", "10.96.0.2", 3306, 0)}
 
-		p := ListProblems(Cluster{Objects: objects}, time.Now()).Problems[0]
-		if strings.Contains(p.Message+p.Detail, "service mysql") != want || strings.Contains(p.Message, "chosen") {
+		p := findProblem(time.Now(), objects...)
+		if strings.Contains(p.Message+p.Detail+p.Fix, "mysql") != want || strings.Contains(p.Message, "chosen") {
 			t.Errorf("service in %s: got %+v, want its name: %t, and no text of the pod", namespace, p, want)
 		}
 	}
@@ -264,10 +256,9 @@ func TestApplyNamesTheServiceBehindAnAddress(t *testing.T) {
 	app := newAppWithReadyPods(1)
 	app.Status.Rollout = api.Rollout{Phase: api.RolloutFailed, Cause: cause}
 
-	deps := noDependencies
-	deps.Services = func() []*api.Service { return []*api.Service{newServiceAt("shop", "db", "10.96.0.2", 3306, 0)} }
+	service := newServiceAt("shop", "db", "10.96.0.2", 3306, 0)
 
-	got := strings.Join(FailureLines(cause, app.Ref(), App(app, nil, deps).Causes...), "\n")
+	got := strings.Join(FailureLines(cause, app.Ref(), why(app, service).Causes...), "\n")
 	if want := "Fix: Service db leads to app db, which has no ready pod."; !strings.Contains(got, want) {
 		t.Errorf("got %q, want %q in it", got, want)
 	}
@@ -285,11 +276,10 @@ func TestRolledBackReleaseNamesThePortsOfAService(t *testing.T) {
 	app.Status.Rollout = api.Rollout{Phase: api.RolloutInProgress}
 	app.Status.History = []api.Rollout{{Phase: api.RolloutRolledBack, Cause: cause}}
 
-	deps := noDependencies
-	deps.Services = func() []*api.Service { return []*api.Service{newServiceAt("shop", "api", "10.96.0.2", 80, 1)} }
+	service := newServiceAt("shop", "api", "10.96.0.2", 80, 1)
 
-	for want, explained := range map[string][]api.ObjectCause{
-		"Service api has no port 8080, only port 80.": App(app, nil, deps).Causes,
+	for want, explained := range map[string][]api.Finding{
+		"Service api has no port 8080, only port 80.": why(app, service).Causes,
 		"  clusterd why app/web -n shop":              nil,
 	} {
 		got := strings.Join(FailureLines(cause, api.Apps.Ref("shop", "web"), explained...), "\n")
@@ -306,7 +296,7 @@ func TestRolloutSaysThatPreviousPodsServe(t *testing.T) {
 	pod := newPodWithFacts("web-0", api.PodFacts{})
 	pod.Status.IP = "10.244.0.2"
 
-	if got := App(app, []*api.Pod{pod}, noDependencies).Summary; !strings.Contains(got, "1 previous pod serves") {
+	if got := why(app, pod).Summary; !strings.Contains(got, "1 previous pod serves") {
 		t.Errorf("got %q, want the previous pod in it", got)
 	}
 }
@@ -321,14 +311,16 @@ func TestDestinationsBeyondTheLastCauseCostNoSearch(t *testing.T) {
 	}
 
 	searches := 0
-	deps := noDependencies
-	deps.Services = func() []*api.Service {
+	inquiry := newInquiry()
+	inquiry.CanRead = func(api.Ref) bool {
 		searches++
-		return nil
+		return false
 	}
 
-	if x := App(newAppWithReadyPods(len(pods)), pods, deps); len(x.Causes) != maxCauses || searches > maxCauses {
-		t.Errorf("got %d causes from %d searches, want %d of each", len(x.Causes), searches, maxCauses)
+	// A cause that is shown takes one search for its message, and one for its fix.
+	x := ask(inquiry, newAppWithReadyPods(len(pods)), withPods(pods, newServiceAt("shop", "db", "", 80, 1))...)
+	if len(x.Causes) != maxCauses || searches > 2*maxCauses {
+		t.Errorf("got %d causes from %d searches, want %d from twice as many", len(x.Causes), searches, maxCauses)
 	}
 }
 
@@ -343,7 +335,7 @@ func TestFailingCheckPointsToTheRunThatItHasEnded(t *testing.T) {
 			Last:     &api.Exit{KilledBy: api.KilledByCheck, At: killedAt},
 		}}
 
-		fix := pointToLog(api.Cause{Reason: api.ReasonUnhealthy, Pod: "web-0"}, subject{pod: pod, deps: noDependencies})
+		fix := pointToLog(api.Cause{Reason: api.ReasonUnhealthy, Pod: "web-0"}, subject{pod: pod}).Fix
 		if strings.Contains(fix, "--previous") != want {
 			t.Errorf("ready %s after the kill: got %q, want --previous: %t", readyAt.Sub(killedAt), fix, want)
 		}

@@ -3,49 +3,82 @@ package explain
 import (
 	"cmp"
 	"net/http"
+	"slices"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
 // subject is what advice knows about a cause, apart from the cause itself.
 type subject struct {
-	owner api.Ref  // the object whose state is explained
-	about api.Ref  // the object that has the cause, such as a volume of the owner; may be unknown
-	pod   *api.Pod // of the cause; nil if it no longer exists, or was not read
-	deps  Dependencies
+	owner   api.Ref  // the object whose state is explained
+	about   api.Ref  // the object that has the cause, such as a volume of the owner; may be unknown
+	pod     *api.Pod // of the cause; nil if it no longer exists, or was not read
+	cluster *Cluster // nil in a client
 }
 
-// fixOf returns how to fix a cause, with the command for its log. It is "" if the message already says so.
-func fixOf(c api.Cause, s subject) string {
-	advice := adviseOn(c, s)
-	log := pointToLog(c, s)
+func (d *diagnosis) newSubject(f api.Finding) subject {
+	pod := find(d.cluster, api.Pods, d.object.Namespace, f.Pod)
+	return subject{owner: d.object, about: f.Object, pod: pod, cluster: d.cluster}
+}
 
-	// Without advice, it helps to know what the nodes have ruled out.
-	if advice == "" && log != "" && s.pod != nil && !IsObservation(c.Reason) {
-		log = joinLines(log, s.deps.describeChecked([]*api.Pod{s.pod}, c.Facts))
+// listServices returns the services that advice may name. A report serves all readers, so it names only those of the
+// owner's namespace.
+func (s subject) listServices() []*api.Service {
+	switch c := s.cluster; {
+	case c == nil:
+		return nil
+	case c.inquiry == nil:
+		return list(c, api.Services, s.owner.Namespace)
 	}
 
-	return joinLines(advice, log, adviseToAccept(c, s.owner))
+	isHidden := func(service *api.Service) bool { return !s.cluster.inquiry.CanRead(service.Ref()) }
+
+	return slices.DeleteFunc(slices.Clone(list(s.cluster, api.Services, "")), isHidden)
 }
 
-// adviseOn returns the advice that follows from what is known about a cause, or "".
-func adviseOn(c api.Cause, s subject) string {
+// listPods returns the pods of an app, unless that would tell what is behind an address of another team.
+func (s subject) listPods(namespace, app string) []*api.Pod {
+	c := s.cluster
+	if c == nil || c.inquiry != nil && !c.inquiry.CanRead(api.Pods.Ref(namespace, "")) {
+		return nil
+	}
+
+	return c.Objects.ListPods(api.Apps.Ref(namespace, app))
+}
+
+// advise returns a finding with its way out. Looking for one may search all services, so only those that are shown
+// get it.
+func (d *diagnosis) advise(f api.Finding) api.Finding {
+	if f.Fix == "" {
+		f.Advice = fixOf(f.Cause, d.newSubject(f))
+	}
+
+	return f
+}
+
+// fixOf returns how to fix a cause, with the command for its log. It is empty if the message already says so.
+func fixOf(c api.Cause, s subject) api.Advice {
+	return joinAdvice(adviseOn(c, s), pointToLog(c, s), adviseToAccept(c, s.owner))
+}
+
+// adviseOn returns the advice that follows from what is known about a cause.
+func adviseOn(c api.Cause, s subject) api.Advice {
 	// The path and the headers of a check are right if the pod has passed it before.
 	hasPassed := s.pod != nil && !s.pod.Status.ReadyAt.IsZero()
 
 	// Memory, space and the status code come before the reason, which names only their symptom, such as a crash loop.
 	switch {
 	case c.OOM || c.Reason == api.ReasonOutOfMemory:
-		return fixOfOOM(c)
+		return api.Advice{Fix: fixOfOOM(c)}
 	case c.StorageFull:
-		return "Enlarge the volume or scratch space that is full, or write less to it."
+		return api.Advice{Fix: "Enlarge the volume or scratch space that is full, or write less to it."}
 	case !hasPassed && fixOfCheckStatus(c.CheckStatus) != "":
-		return fixOfCheckStatus(c.CheckStatus)
+		return api.Advice{Fix: fixOfCheckStatus(c.CheckStatus)}
 	case s.pod != nil && isOfProgram(c) && wasKilledForDisk(s.pod, c):
-		return writeElsewhere
+		return api.Advice{Fix: writeElsewhere}
 	}
 
-	return joinLines(fixOfFacts(selectFacts(&c), s), fixOfReason(c, s))
+	return joinAdvice(api.Advice{Fix: fixOfFacts(selectFacts(&c), s)}, adviseOnReason(c, s))
 }
 
 func wasKilledForDisk(pod *api.Pod, c api.Cause) bool {
@@ -71,20 +104,25 @@ func LogsCommand(c *api.Cause, namespace string) string {
 		return ""
 	}
 
-	command := "clusterd logs pod/" + c.Pod + " -n " + namespace
-	if c.Container != "" && c.Container != api.MainContainer {
-		command += " -c " + c.Container
-	}
-
-	return command
+	return showLog(*c, namespace).String()
 }
 
-// pointToLog returns a sentence with the command for the log of the program in a cause, or "".
-func pointToLog(c api.Cause, s subject) string {
-	command := LogsCommand(&c, s.owner.Namespace)
-	if command == "" {
-		return ""
+func showLog(c api.Cause, namespace string) api.Action {
+	action := act("logs", api.Pods.Ref(namespace, c.Pod))
+	if c.Container != "" && c.Container != api.MainContainer {
+		action.Args = []string{"-c", c.Container}
 	}
+
+	return action
+}
+
+// pointToLog returns a sentence with the command for the log of the program in a cause, if that has one.
+func pointToLog(c api.Cause, s subject) api.Advice {
+	if c.Pod == "" || !isOfProgram(c) {
+		return api.Advice{}
+	}
+
+	command := showLog(c, s.owner.Namespace)
 
 	if pod := s.pod; pod != nil {
 		// After a restart, the run that ended is the previous one. In a pod that has ended, it is the latest one.
@@ -97,16 +135,16 @@ func pointToLog(c api.Cause, s subject) string {
 			last.At.After(pod.Status.ReadyAt)
 
 		if container.Restarts > 0 && (isOfExit || isOfKilledRun) && !pod.Status.Phase.HasEnded() {
-			command += " --previous"
+			command.Args = append(command.Args, "--previous")
 		}
 	}
 
 	if hasPrintedNothing(c, s.pod) {
-		return "The program printed nothing. Check its command, and the files that it needs. " +
-			"If it logs to a file, make it log to stdout, and then run: " + command
+		return advise("The program printed nothing. Check its command, and the files that it needs. "+
+			"If it logs to a file, make it log to stdout, and then run: %s", command)
 	}
 
-	return "Read the log of the program: " + command
+	return advise("Read the log of the program: %s", command)
 }
 
 // hasPrintedNothing reports whether a cause is an exit of which the node has found no output. pod may be nil.
@@ -118,18 +156,48 @@ func hasPrintedNothing(c api.Cause, pod *api.Pod) bool {
 	return isOfNode && isOwnExit && len(c.Log) == 0
 }
 
-// adviseToAccept returns the way out for a version that has failed the checks of its requests on purpose, or "".
-func adviseToAccept(c api.Cause, owner api.Ref) string {
+// adviseToAccept returns the way out for a version that has failed the checks of its requests. That is rarely on
+// purpose.
+func adviseToAccept(c api.Cause, owner api.Ref) api.Advice {
 	if c.Reason != api.ReasonRequestsFailed || owner.Kind != api.Apps.Name {
-		return ""
+		return api.Advice{}
 	}
 
 	// Terraform wraps text, but no indented line, so the command can be pasted.
-	return "If these answers are intended, accept this version, and apply again:\n" +
-		"  clusterd rollout promote app/" + owner.Name + " -n " + owner.Namespace
+	return advise("Correct the new version. Only if these answers are intended, accept it, and apply again:\n  %s",
+		act("rollout promote", owner))
 }
 
-// fixOfReason returns the advice that the reason of a cause is enough for, or "".
+// adviseOnReason returns the advice that the reason of a cause is enough for.
+func adviseOnReason(c api.Cause, s subject) api.Advice {
+	node := api.Nodes.Ref("", c.Node)
+
+	volume := s.about
+	if volume.Kind != api.Volumes.Name {
+		volume = api.Volumes.Ref(s.owner.Namespace, "NAME")
+	}
+
+	switch c.Reason {
+	case api.ReasonDraining:
+		return advise("No action needed. Progress: clusterd describe node %s. To cancel the drain: %s",
+			c.Node, act("node undrain", node))
+	case api.ReasonNotStopping:
+		return advise("Look for a process that survives SIGKILL or a busy mount on the node. "+
+			"A reboot of the node stops the pod. If the machine is off: %s", act("node confirm-off", node))
+	case api.ReasonRestoreFailed:
+		return advise("Check the volume's attribute from, its secret, the repository, and the free disk space. "+
+			"Node %s tries again. To restore another backup:\n  %s\n"+
+			"If the volume is a copy, choose another backup of its origin:\n  %s",
+			c.Node, act("volume restore", volume, "--at", "ID"), act("volume refresh", volume, "--at", "ID"))
+	case api.ReasonBackupFailed, api.ReasonBackupOverdue:
+		return advise("Check the volume's attribute backup, its secret, the repository, and the free disk space. "+
+			"Then try again: %s", act("volume backup", volume))
+	}
+
+	return api.Advice{Fix: fixOfReason(c, s)}
+}
+
+// fixOfReason is adviseOnReason for the reasons whose way out is no operation. It returns "" if there is none.
 func fixOfReason(c api.Cause, s subject) string {
 	pod := s.pod
 	listVolumes := inNamespace("clusterd get volumes -o wide", s.owner.Namespace)
@@ -196,11 +264,6 @@ func fixOfReason(c api.Cause, s subject) string {
 		return "Upgrade the nodes with clusterd upgrade, or remove the attribute until then."
 	case api.ReasonPreempting:
 		return "No action needed: the pod starts when the pods that it displaces have stopped."
-	case api.ReasonCanaryHeld:
-		app := inNamespace("app/"+s.owner.Name, s.owner.Namespace)
-
-		return "Check the canary, then promote or abort it:\n" +
-			"  clusterd rollout promote " + app + "\n  clusterd rollout abort " + app
 	case api.ReasonQuota:
 		return "Request less, delete unused objects, or raise the quota of the namespace."
 	case api.ReasonStoreFull:
@@ -208,27 +271,18 @@ func fixOfReason(c api.Cause, s subject) string {
 			"To see whether events fill it: clusterd get events -A"
 	case api.ReasonRefused:
 		return "Correct the refused field, or allow it in the namespace. The next apply tries again."
-	case api.ReasonDraining:
-		return "No action needed. Progress: clusterd describe node " + c.Node +
-			". To cancel the drain: clusterd node undrain " + c.Node
 	case api.ReasonVolume:
 		if c.Node != "" {
 			return "Bring node " + c.Node + " back: it has the data of the volume."
 		}
 
 		return "Create the volume."
+	case api.ReasonVolumeFull:
+		return "Raise size of the volume, or delete files in it."
 	case api.ReasonVolumeMoving:
 		return "No action needed, unless the cause above asks for one. Progress: " + listVolumes
 	case api.ReasonRestoring:
 		return "No action needed: the pod starts when the restore has ended."
-	case api.ReasonRestoreFailed:
-		return "Check the volume's attribute from, its secret, the repository, and the free disk space. " +
-			"Node " + c.Node + " tries again. To restore another backup:\n  " + s.volumeCommand("restore") +
-			" --at ID\nIf the volume is a copy, choose another backup of its origin:\n  " +
-			s.volumeCommand("refresh") + " --at ID"
-	case api.ReasonBackupFailed:
-		return "Check the volume's attribute backup, its secret, the repository, and the free disk space. " +
-			"Then try again: " + s.volumeCommand("backup")
 	case api.ReasonDriverPending:
 		return "No action needed. Progress: " + listVolumes
 	case api.ReasonMountBroken:
@@ -247,9 +301,6 @@ func fixOfReason(c api.Cause, s subject) string {
 	case api.ReasonDiskFull:
 		return "Free space on the disk of the node. " +
 			"The node removes unused images by itself, but not logs or scratch volumes."
-	case api.ReasonNotStopping:
-		return "Look for a process that survives SIGKILL or a busy mount on the node. " +
-			"A reboot of the node stops the pod. If the machine is off: clusterd node confirm-off " + c.Node
 	case api.ReasonNodeDead, api.ReasonNodeLeft:
 		return "Start node " + c.Node +
 			" again, or wait until its pods are replaced. Details: clusterd describe node " + c.Node
@@ -260,20 +311,15 @@ func fixOfReason(c api.Cause, s subject) string {
 			return fixOfReason(api.Cause{Reason: c.VolumeProblem}, s)
 		}
 
-		return "If it only needs more time, raise the deadline: update.deadline of an app, deadline of a job."
+		const raise = "If it only needs more time, raise the deadline: update.deadline of an app, deadline of a job."
+		if len(c.Log) > 0 {
+			return "Look in the log lines for what the program waits for. " + raise
+		}
+
+		return raise
 	}
 
 	return ""
-}
-
-// volumeCommand returns a subcommand of clusterd volume for the volume that has the cause.
-func (s subject) volumeCommand(verb string) string {
-	name := "NAME"
-	if s.about.Kind == api.Volumes.Name {
-		name = s.about.Name
-	}
-
-	return inNamespace("clusterd volume "+verb+" "+name, s.owner.Namespace)
 }
 
 // isOfDriver reports whether a reason is a problem of a CSI volume.

@@ -20,7 +20,7 @@ func TestFixFollowsTheFieldsOfTheCause(t *testing.T) {
 		"Add a node":         {Reason: api.ReasonUnschedulable},
 	} {
 		t.Run(want, func(t *testing.T) {
-			if got := fixOf(cause, subject{}); !strings.Contains(got, want) {
+			if got := fixOf(cause, subject{}).Fix; !strings.Contains(got, want) {
 				t.Errorf("fix of %+v is %q, want %q in it", cause, got, want)
 			}
 		})
@@ -35,7 +35,7 @@ func TestRefusedStartHasOnlyTheAdviceOfItsNode(t *testing.T) {
 		pod := &api.Pod{}
 		pod.Status.Fatal = &api.Cause{Reason: reason, Message: "main cannot start; " + advice}
 
-		cause := Pod(pod, noDependencies).Causes[0]
+		cause := why(pod).Causes[0]
 		if !strings.Contains(cause.Message, advice) || cause.Fix != "" {
 			t.Errorf("%s: got the message %q and the fix %q, want only the advice", reason, cause.Message, cause.Fix)
 		}
@@ -46,7 +46,7 @@ func TestPodThatAwaitsANodeLeadsToTheProblemOfTheNode(t *testing.T) {
 	pod := &api.Pod{Status: api.PodStatus{AwaitsNode: true}}
 
 	const want = "clusterd describe node"
-	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, subject{pod: pod}); !strings.Contains(got, want) {
+	if got := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, subject{pod: pod}).Fix; !strings.Contains(got, want) {
 		t.Errorf("fix is %q, want %q in it", got, want)
 	}
 }
@@ -56,7 +56,7 @@ func TestMissingCapabilityComesBeforeTheNodeOfAVolume(t *testing.T) {
 
 	const want = "the capability lease, or remove stateful"
 
-	got := fixOf(api.Cause{Reason: api.ReasonUnschedulable, DataNode: "w2"}, subject{pod: pod})
+	got := fixOf(api.Cause{Reason: api.ReasonUnschedulable, DataNode: "w2"}, subject{pod: pod}).Fix
 	if !strings.Contains(got, want) {
 		t.Errorf("fix is %q, want %q in it", got, want)
 	}
@@ -74,10 +74,9 @@ func TestPinnedPodIsNotPromisedAReplacement(t *testing.T) {
 			Status: api.PodStatus{Phase: api.PhaseRunning, Reason: api.ReasonUnreachable},
 		}
 
-		x := explanation{pods: []*api.Pod{pod}}
-		x.add(api.Nodes.Ref("", "w3"), api.Cause{Reason: api.ReasonNodeDead, Node: "w3"}, time.Time{})
+		x := whyWith(&api.App{}, pod)
 
-		if got := x.Causes[0].Fix; !strings.Contains(got, want) {
+		if got := x.Causes[len(x.Causes)-1].Fix; !strings.Contains(got, want) {
 			t.Errorf("fix with on_isolation %q is %q, want %q in it", onIsolation, got, want)
 		}
 	}
@@ -89,17 +88,20 @@ func TestOnlyPodThatAwaitsAPoolIsStarting(t *testing.T) {
 	pod := &api.Pod{Meta: api.Meta{CreatedAt: now}}
 	pod.Status = api.PodStatus{Reason: api.ReasonUnschedulable, AwaitsPool: true}
 
-	if got := tallyPods(settled, []*api.Pod{pod}, map[string]api.Problem{"unrelated": {}}, now); got.starting != 1 {
+	cluster := newCluster(now, listDependencies()...)
+	cluster.reset(nil)
+
+	if got := cluster.tallyPods(settled, []*api.Pod{pod}); got.starting != 1 {
 		t.Errorf("got %+v, want a starting pod", got)
 	}
 
-	fix := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, subject{pod: pod})
+	fix := fixOf(api.Cause{Reason: api.ReasonUnschedulable}, subject{pod: pod}).Fix
 	if !strings.Contains(fix, "nodepools") {
 		t.Errorf("fix is %q, want that it names the pools", fix)
 	}
 
 	pod.Status = api.PodStatus{Reason: api.ReasonUnschedulable, AwaitsNode: true}
-	if got := tallyPods(settled, []*api.Pod{pod}, nil, now); got.starting != 0 {
+	if got := cluster.tallyPods(settled, []*api.Pod{pod}); got.starting != 0 {
 		t.Errorf("got %+v without a pool, want no starting pod", got)
 	}
 }

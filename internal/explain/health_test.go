@@ -33,7 +33,7 @@ func TestAllPodsFailTheirCheck(t *testing.T) {
 			var pods []*api.Pod
 
 			for n := range c.replicas {
-				pod := &api.Pod{Meta: api.Meta{Name: fmt.Sprint("web-", n)}}
+				pod := &api.Pod{Meta: api.Meta{Namespace: "default", Name: fmt.Sprint("web-", n)}}
 				pod.Spec.App = "web"
 				pod.Status = api.PodStatus{Phase: api.PhaseRunning, IP: "10.244.1.2"}
 				pod.Status.Failing = &api.FailingCheck{
@@ -43,18 +43,18 @@ func TestAllPodsFailTheirCheck(t *testing.T) {
 				pods = append(pods, pod)
 			}
 
-			if got := App(app, pods, Dependencies{}); got.State != api.StateFailing || got.Summary != c.want {
+			if got := why(app, withPods(pods)...); got.State != api.StateFailing || got.Summary != c.want {
 				t.Errorf("got %s: %s\nwant failing: %s", got.State, got.Summary, c.want)
 			}
 
-			problem := api.Deref(assessApp(app, pods, nil, failedAt.Add(time.Minute)).problem)
-			if want := "has no ready pod: " + c.want; problem.Message != want {
+			problem := findProblem(failedAt.Add(time.Minute), withPods(pods, app)...)
+			if want := "has no ready pod: " + c.want + " (unhealthy)"; problem.Message != want {
 				t.Errorf("got the problem %q, want %q", problem.Message, want)
 			}
 
 			pods[0].Status.Ready = true
 
-			if got := findSharedFailure(app, pods, stoppedDependency{}); got != nil {
+			if got := findProblem(failedAt, withPods(pods, app)...); got.RootCause == api.ReasonUnhealthy {
 				t.Errorf("got %+v with a ready pod, want no shared failure", got)
 			}
 		})
@@ -69,7 +69,7 @@ func TestPodsThatAreReadyAfterCrashes(t *testing.T) {
 	pod := &api.Pod{Status: api.PodStatus{Ready: true, Fatal: &api.Cause{Reason: api.ReasonCrashLoop}}}
 
 	const want = "has crashed repeatedly: 2 of 2 pods are ready, but 2 became ready less than a minute ago"
-	if got := api.Deref(assessApp(app, []*api.Pod{pod, pod}, nil, time.Time{}).problem).Message; got != want {
+	if got := findProblem(time.Time{}, app, pod, pod).Message; got != want+" (crash loop)" {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -95,8 +95,8 @@ func TestCrashLoopOutlastsTheReplacementOfItsPod(t *testing.T) {
 		pod.Status.ReadyAt = problemTime
 		pod.Status.Containers = map[string]api.ContainerStatus{api.MainContainer: {Restarts: c.restarts}}
 
-		got := api.Deref(assessApp(app, []*api.Pod{pod}, nil, problemTime.Add(c.readyFor)).problem)
-		if got.Cause != c.want {
+		got := findProblem(problemTime.Add(c.readyFor), app, pod)
+		if got.RootCause != c.want {
 			t.Errorf("%+v: got %+v", c, got)
 		}
 	}
@@ -106,13 +106,13 @@ func TestPathOfCheckIsBlamedOnlyIfItHasNeverPassed(t *testing.T) {
 	cause := api.Cause{Reason: api.ReasonUnhealthy, CheckStatus: 404}
 	pod := &api.Pod{}
 
-	if got := adviseOn(cause, subject{pod: pod}); got == "" {
+	if got := adviseOn(cause, subject{pod: pod}).Fix; got == "" {
 		t.Error("got no advice for a check that has never passed, want that about its path")
 	}
 
 	pod.Status.ReadyAt = problemTime
 
-	if got := adviseOn(cause, subject{pod: pod}); got != "" {
+	if got := adviseOn(cause, subject{pod: pod}).Fix; got != "" {
 		t.Errorf("got %q for a check that has passed, want no advice", got)
 	}
 }

@@ -7,51 +7,51 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
 
-// addLoggedError adds a recent error from the log of the pod that is most likely to have one. pods are the candidates.
-func (x *explanation) addLoggedError(pods []*api.Pod) {
-	if x.deps.ReadError == nil {
-		return
+// readLoggedError returns a recent error from the log of the pod that is most likely to have one, or nil.
+func (d *diagnosis) readLoggedError() *api.LoggedError {
+	if d.cluster.inquiry.ReadError == nil {
+		return nil
 	}
 
-	suspects := []string{x.deps.FailingPod}
+	suspects := []string{api.Deref(d.cluster.inquiry.Requests).FailingPod}
 
-	for _, c := range x.Causes {
-		if c.Reason != api.ReasonRestarted || isRecentExit(c) {
+	for _, c := range d.causes {
+		if c.Reason != api.ReasonRestarted || c.Severity != api.SeverityNotice {
 			suspects = append(suspects, c.Pod)
 		}
 	}
 
-	for _, p := range pods {
+	for _, p := range d.pods {
 		suspects = append(suspects, p.Meta.Name)
 	}
 
 	started := map[string]*api.Pod{}
 
-	for _, p := range pods {
+	for _, p := range d.pods {
 		if isLive(p) && !p.Status.StartedAt.IsZero() {
 			started[p.Meta.Name] = p
 		}
 	}
 
 	i := slices.IndexFunc(suspects, func(name string) bool { return started[name] != nil })
-	hasLog := func(c api.ObjectCause) bool { return c.Pod == suspects[i] && len(c.Log) > 0 }
+	hasLog := func(c api.Finding) bool { return c.Pod == suspects[i] && len(c.Log) > 0 }
 
-	if i < 0 || slices.ContainsFunc(x.Causes, hasLog) {
-		return
+	if i < 0 || slices.ContainsFunc(d.causes, hasLog) {
+		return nil
 	}
 
 	pod := started[suspects[i]]
 
-	logged := x.deps.ReadError(pod)
+	logged := d.cluster.inquiry.ReadError(pod)
 	if logged == nil {
-		return
+		return nil
 	}
 
 	// A range of time shows the error however much the pod logs afterwards, and also after a restart.
 	format := func(d time.Duration) string { return logged.At.Add(d).UTC().Format(time.RFC3339) }
 
 	logged.Pod = pod.Meta.Name
-	logged.Command = inNamespace("clusterd logs pod/"+pod.Meta.Name, pod.Meta.Namespace) +
-		" --since " + format(-2*time.Second) + " --until " + format(2*time.Second)
-	x.LoggedError = logged
+	logged.Command = act("logs", pod.Ref(), "--since", format(-2*time.Second), "--until", format(2*time.Second)).String()
+
+	return logged
 }

@@ -14,8 +14,7 @@ func TestRolledBackKillDoesNotDegradeThePreviousVersion(t *testing.T) {
 	app := newAppWithReadyPods(1)
 	app.Status.History = []api.Rollout{{Phase: api.RolloutRolledBack, Cause: cause, EndedAt: api.Now()}}
 
-	x := App(app, []*api.Pod{newPodWithFacts("web-0", api.PodFacts{})}, noDependencies)
-	MarkDegraded(&x)
+	x := why(app, newPodWithFacts("web-0", api.PodFacts{}))
 
 	if x.State != api.StateHealthy || len(x.Causes) != 1 {
 		t.Errorf("got %+v, want a healthy app with the cause of the rollback", x)
@@ -30,8 +29,7 @@ func newPodWithoutRedis() *api.Pod {
 }
 
 func TestDependencyThatIsBackIsToldAsPast(t *testing.T) {
-	deps := noDependencies
-	deps.Services = func() []*api.Service { return []*api.Service{newServiceAt("shop", "redis", "10.96.0.2", 6379, 1)} }
+	redis := newServiceAt("shop", "redis", "10.96.0.2", 6379, 1)
 
 	for _, isReady := range []bool{true, false} {
 		pod := newPodWithoutRedis()
@@ -39,7 +37,7 @@ func TestDependencyThatIsBackIsToldAsPast(t *testing.T) {
 		pod.Status.Reason = api.ReasonUnhealthy
 
 		var got string
-		for _, c := range App(newAppWithReadyPods(1), []*api.Pod{pod}, deps).Causes {
+		for _, c := range why(newAppWithReadyPods(1), pod, redis).Causes {
 			got += strings.Join(CauseLines(&c.Cause), " ") + c.Fix
 		}
 
@@ -61,17 +59,14 @@ func TestStoppedDependencyComesBeforeAnEarlierRollout(t *testing.T) {
 	pod.Status.Failing = &api.FailingCheck{Since: problemTime}
 
 	redis := newServiceAt("shop", "redis", "10.96.0.2", 6379, 0)
-	deps := noDependencies
-	deps.Services = func() []*api.Service { return []*api.Service{redis} }
 
 	const want = "it cannot reach service redis, which has no ready pod. Its only pod began to fail the health check"
 
-	problems := ListProblems(Cluster{Objects: []api.Any{app, pod, redis}}, problemTime).Problems
-	if got := problems[0].Message; got != "has no ready pod: "+want {
+	if got := findProblem(problemTime, app, pod, redis).Message; got != "has no ready pod: "+want+" (unhealthy)" {
 		t.Errorf("got the problem %q, want %q", got, want)
 	}
 
-	if got := App(app, []*api.Pod{pod}, deps).Causes[0].Message; got != want {
+	if got := why(app, pod, redis).Causes[0].Message; got != want {
 		t.Errorf("got the cause %q, want %q", got, want)
 	}
 }
@@ -79,20 +74,16 @@ func TestStoppedDependencyComesBeforeAnEarlierRollout(t *testing.T) {
 func TestStoppedDependencyPreventsTheAdviceToUndo(t *testing.T) {
 	route := &api.Route{Meta: api.Meta{Namespace: "shop", Name: "shop"}}
 	route.Kind = api.Routes.Name
-	route.Status.Failure = api.RouteFailure{Since: problemTime, App: "web", Message: "all fail", Generation: 9}
+	route.Status.Failure = api.RouteFailures{Since: problemTime, App: "web", Message: "all fail", Generation: 9}
 	pod := newPodWithoutRedis()
 
 	for endpoints, wantsUndo := range []bool{false, true} {
 		redis := newServiceAt("shop", "redis", "10.96.0.2", 6379, endpoints)
-		deps := noDependencies
-		deps.Services = func() []*api.Service { return []*api.Service{redis} }
-		deps.Pods = func(_, _ string) []*api.Pod { return []*api.Pod{pod} }
 
-		x := explain(route.Ref(), nil, deps)
-		x.addFailingRoute(route)
+		x := why(route, pod, redis)
 
-		problem := ListProblems(Cluster{Objects: []api.Any{route, pod, redis}}, problemTime).Problems[0]
-		for _, got := range []string{problem.Detail, x.Causes[0].Message + x.Causes[0].Fix} {
+		problem := findProblem(problemTime, route, pod, redis)
+		for _, got := range []string{problem.Detail + problem.Fix, x.Causes[0].Message + x.Causes[0].Fix} {
 			if strings.Contains(got, "rollout undo") != wantsUndo || strings.Contains(got, "generation") != wantsUndo {
 				t.Errorf("with %d pods of redis: got %q, want the rollout blamed: %t", endpoints, got, wantsUndo)
 			}
@@ -129,7 +120,7 @@ func TestRolloutIsAProblemOnceItIsStuckOnAKnownCause(t *testing.T) {
 		}
 
 		pods := []*api.Pod{newPodWithFacts("web-0", api.PodFacts{}), pod}
-		if got := assessApp(app, pods, nil, problemTime.Add(c.age)).problem; (got != nil) != c.want {
+		if got := findProblem(problemTime.Add(c.age), withPods(pods, app)...); (got.Reason != "") != c.want {
 			t.Errorf("%s: got %+v, want a problem: %t", name, got, c.want)
 		}
 	}
@@ -140,13 +131,13 @@ func TestPortThatARolloutDropsIsNoProblemUntilItEnds(t *testing.T) {
 	pod.Spec.Ports = map[string]api.Port{"http": "7379"}
 
 	app := newAppWithReadyPods(1)
-	if got := api.Deref(assessApp(app, []*api.Pod{pod}, nil, problemTime).problem); got.Cause != api.ReasonPortClosed {
+	if got := findProblem(problemTime, app, pod); got.RootCause != api.ReasonPortClosed {
 		t.Errorf("got %+v, want the closed port", got)
 	}
 
 	app.Status.Rollout.Phase = api.RolloutInProgress
 
-	if got := assessApp(app, []*api.Pod{pod}, nil, problemTime).problem; got != nil {
+	if got := findProblem(problemTime, app, pod); got.Reason != "" {
 		t.Errorf("got %+v during the rollout, want no problem", got)
 	}
 }
@@ -156,7 +147,7 @@ func TestFixSaysThatTheProgramPrintedNothing(t *testing.T) {
 		pod := newPodWithFacts("web-0", api.PodFacts{})
 		pod.Status.Fatal = &api.Cause{Reason: api.ReasonCrashLoop, ExitCode: new(0), Log: make([]string, lines)}
 
-		if got := Pod(pod, noDependencies).Causes[0].Fix; strings.Contains(got, "printed nothing") != want {
+		if got := why(pod).Causes[0].Fix; strings.Contains(got, "printed nothing") != want {
 			t.Errorf("with %d lines: got %q", lines, got)
 		}
 	}

@@ -3,6 +3,7 @@ package explain
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -26,7 +27,7 @@ func TestDoubtsAboutBackupsAreProblems(t *testing.T) {
 		v.Status.Intent.Keep = tc.keep
 
 		got := ""
-		for _, problem := range listVolumeProblems(v) {
+		for _, problem := range listProblems(newCluster(time.Time{}, v)) {
 			got += problem.Detail
 		}
 

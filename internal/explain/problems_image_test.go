@@ -25,7 +25,7 @@ func TestFullDiskNamesTheTeamWithTheLargestImages(t *testing.T) {
 
 	const want = "namespace shop take 9Mi"
 
-	got := ListProblems(Cluster{Objects: objects}, time.Now()).Problems
+	got := listProblems(newCluster(time.Now(), objects...))
 	if len(got) != 1 || !strings.Contains(got[0].Detail, want) {
 		t.Errorf("got %+v, want one problem with %q", got, want)
 	}

@@ -45,18 +45,18 @@ func TestPlainTextBetweenNodesIsOneProblem(t *testing.T) {
 	const w1 = `node w1 "status":{"network":{"encrypts_by_default":true,"unencrypted":["w2"]}}`
 
 	for w2, want := range map[string]string{
-		`"network":{}`: "upgrade nodeagent on w2",
+		`"network":{}`: "Upgrade nodeagent on w2",
 		`"network":{"encrypts_by_default":true,"unencrypted":["w1"]}`: "connect w1 with w2: open UDP port 7948",
 		`"health":{"verdict":"left"}`:                                 "",
 	} {
 		objects := []api.Any{parseProblemObject(t, w1), parseProblemObject(t, `node w2 "status":{`+w2+`}`)}
-		got := ListProblems(Cluster{Objects: objects}, problemTime).Problems
+		got := listProblems(newCluster(problemTime, objects...))
 
 		if want == "" && len(got) == 0 {
 			continue
 		}
 
-		if len(got) != 1 || want == "" || !strings.Contains(got[0].Detail, want) {
+		if len(got) != 1 || want == "" || !strings.Contains(got[0].Fix, want) {
 			t.Errorf("%s: got %+v, want %q", w2, got, want)
 		}
 	}
@@ -208,28 +208,28 @@ func TestListProblems(t *testing.T) {
 			"app_degraded:unhealthy",
 		},
 		"route without service": {
-			[]string{`route r "status":{"reason":"service_missing"}`},
+			[]string{`route r "effective":{"service":"web"}`},
 			"route_failing:service_missing",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var cluster Cluster
+			var objects []api.Any
 			for _, text := range test.objects {
-				cluster.Objects = append(cluster.Objects, parseProblemObject(t, text))
+				objects = append(objects, parseProblemObject(t, text))
 			}
 
-			report := ListProblems(cluster, problemTime)
+			report := newCluster(problemTime, objects...).Report()
 
 			var got []string
-			for _, p := range report.Problems {
-				got = append(got, strings.TrimSuffix(fmt.Sprint(p.Reason, ":", p.Cause), ":"))
+			for _, p := range append(report.SelectProblems(func(api.Ref) bool { return true }), report.Rollbacks...) {
+				got = append(got, strings.TrimSuffix(fmt.Sprint(p.Reason, ":", p.RootCause), ":"))
 
 				if strings.Contains(p.Message, "PRIVATE") {
 					t.Errorf("message %q quotes the status", p.Message)
 				}
 			}
 
-			checkProblemsHaveStates(t, report, cluster.Objects)
+			checkViewsAgree(t, objects)
 
 			got = append(got, slices.Repeat([]string{"undecided"}, len(report.Undecided))...)
 			if strings.Join(got, " ") != test.want {
@@ -245,16 +245,17 @@ func TestDeadServerSaysWhatTheQuorumTolerates(t *testing.T) {
 		"dead leader voter learner":     "is down. The quorum tolerates no further failure",
 		"dead leader voter voter voter": "is down. The quorum tolerates the failure of 1 more",
 	} {
-		var cluster Cluster
-		for role := range strings.FieldsSeq(roles) {
+		var objects []api.Any
+		for i, role := range strings.Fields(roles) {
 			server := &api.Server{
+				Meta:   api.Meta{Name: fmt.Sprint("s", i)},
 				Spec:   api.ServerSpec{Peer: "peer"},
 				Status: api.ServerStatus{Role: api.ServerRole(role)},
 			}
-			cluster.Objects = append(cluster.Objects, server)
+			objects = append(objects, server)
 		}
 
-		if got := ListProblems(cluster, time.Now()).Problems[0].Message; got != want {
+		if got := findProblem(time.Now(), objects...).Message; got != want {
 			t.Errorf("%s: got %q, want %q", roles, got, want)
 		}
 	}
@@ -264,47 +265,53 @@ func TestPassiveClusterMissesNoBackups(t *testing.T) {
 	volume := parseProblemObject(t,
 		`volume v "effective":{"backup":{"schedule":"@hourly"}},"status":{"data":{"size":"1Gi"}}`)
 
-	got := ListProblems(Cluster{Objects: []api.Any{volume}, IsPassive: true}, problemTime).Problems
+	cluster := newCluster(problemTime, volume)
+	cluster.IsPassive = true
+
+	got := listProblems(cluster)
 	if len(got) != 1 || got[0].Reason != api.ReasonClusterPassive {
 		t.Errorf("got %+v, want only that the cluster is passive", got)
 	}
 }
 
-func TestFailedJobQuotesItsLastLogLine(t *testing.T) {
-	job := parseProblemObject(t,
-		`job j "status":{"runs":[{"name":"j-1","phase":"failed","message":"exit 1","cause":{"log":["a","a gap"]}}]}`)
+func TestFailedJobQuotesItsLog(t *testing.T) {
+	job := parseProblemObject(t, `job j "status":{"runs":[{"name":"j-1","phase":"failed","cause":{"pod":"j-1-a",`+
+		`"reason":"exited","message":"exit 1","log":["Error: no table","    at main (app.js:1:2)","Node.js v20"]}}]}`)
 
-	got := ListProblems(Cluster{Objects: []api.Any{job}}, problemTime).Problems
-	if want := "run j-1: exit 1. Last log line: a gap"; len(got) != 1 || got[0].Detail != want {
-		t.Errorf("got %+v, want one problem with the detail %q", got, want)
+	got := EvidenceLines(findProblem(problemTime, job))
+	want := []string{
+		"Pod j-1-a: exit 1",
+		"| Error: no table",
+		"|     at main (app.js:1:2)",
+		"| Node.js v20",
+		"Fix: Read the log of the program: clusterd logs pod/j-1-a -n shop",
 	}
-}
 
-func TestFailedJobQuotesTheErrorAboveATrace(t *testing.T) {
-	got := quoteLog([]string{"Error: no table", "    at main (app.js:1:2)", "Node.js v20"})
-	if want := ". Last log lines: Error: no table | at main (app.js:1:2) | Node.js v20"; got != want {
+	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
 // BenchmarkListProblems has 10,000 pods of 1,000 apps.
 func BenchmarkListProblems(b *testing.B) {
-	var cluster Cluster
+	var objects []api.Any
 
 	for i := range 1000 {
 		app := &api.App{Meta: api.Meta{Namespace: "shop", Name: fmt.Sprint("app-", i)}}
 		app.Status = api.AppStatus{Desired: 10, Ready: 10}
-		cluster.Objects = append(cluster.Objects, app)
+		objects = append(objects, app)
 
 		for range 10 {
 			pod := &api.Pod{Meta: api.Meta{Namespace: "shop"}, Status: api.PodStatus{Ready: true}}
 			pod.Spec.App = app.Meta.Name
-			cluster.Objects = append(cluster.Objects, pod)
+			objects = append(objects, pod)
 		}
 	}
 
+	cluster := newCluster(problemTime, objects...)
+
 	for b.Loop() {
-		ListProblems(cluster, problemTime)
+		cluster.Report()
 	}
 }
 
@@ -320,15 +327,15 @@ func TestRoutesWithoutAnEdgeAreAProblem(t *testing.T) {
 		"no route": {[]string{tainted}, false},
 		"no node":  {[]string{"route web "}, false},
 	} {
-		cluster := Cluster{Network: &api.NetworkSpec{}}
+		var objects []api.Any
 		for _, text := range test.objects {
-			cluster.Objects = append(cluster.Objects, parseProblemObject(t, text))
+			objects = append(objects, parseProblemObject(t, text))
 		}
 
-		problems := ListProblems(cluster, problemTime).Problems
+		problems := listProblems(newCluster(problemTime, objects...))
 		if slices.ContainsFunc(
 			problems,
-			func(p api.Problem) bool { return p.Reason == api.ReasonEdgeDown },
+			func(p api.Finding) bool { return p.Reason == api.ReasonEdgeDown },
 		) != test.want {
 			t.Errorf("%s: got %+v, want edge_down: %v", name, problems, test.want)
 		}

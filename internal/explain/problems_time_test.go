@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/objectlist"
 )
 
-func listObjectsWithProblems(cluster Cluster, now time.Time) string {
+func listObjectsWithProblems(cluster *Cluster) string {
 	var names []string
-	for _, p := range ListProblems(cluster, now).Problems {
+	for _, p := range listProblems(cluster) {
 		names = append(names, p.Object.String())
 	}
 
@@ -30,7 +31,7 @@ func TestTheClockThatDiffersIsBlamed(t *testing.T) {
 		"all nodes of three servers": {"...", "xx", "node/w1 node/w2"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var cluster Cluster
+			var objects []api.Any
 
 			for i, state := range c.servers {
 				s := &api.Server{Meta: api.Meta{Name: fmt.Sprint("s", i+1)}}
@@ -40,7 +41,7 @@ func TestTheClockThatDiffersIsBlamed(t *testing.T) {
 					s.Status.Role = api.ServerLeader
 				}
 
-				cluster.Objects = append(cluster.Objects, s)
+				objects = append(objects, s)
 			}
 
 			for i, state := range c.nodes {
@@ -51,10 +52,10 @@ func TestTheClockThatDiffersIsBlamed(t *testing.T) {
 					n.Status.Health = api.NodeHealth{Verdict: api.VerdictNotReady, Reason: api.ReasonClockSkew}
 				}
 
-				cluster.Objects = append(cluster.Objects, n)
+				objects = append(objects, n)
 			}
 
-			if got := listObjectsWithProblems(cluster, api.Now()); got != c.want {
+			if got := listObjectsWithProblems(newCluster(api.Now(), objects...)); got != c.want {
 				t.Errorf("got problems of %q, want %q", got, c.want)
 			}
 		})
@@ -64,16 +65,16 @@ func TestTheClockThatDiffersIsBlamed(t *testing.T) {
 func TestWhatExpiresSaysSoInTime(t *testing.T) {
 	now := api.Now()
 
-	token := func(age, left, unusedFor time.Duration) Cluster {
+	token := func(age, left, unusedFor time.Duration) *Cluster {
 		t := &api.Token{Meta: api.Meta{Name: "ci", CreatedAt: now.Add(-age)}}
 		t.Spec.ExpiresAt = now.Add(left)
 		t.Status.LastUsed = now.Add(-unusedFor)
 
-		return Cluster{Objects: []api.Any{t}}
+		return newCluster(now, t)
 	}
 
 	for name, c := range map[string]struct {
-		cluster Cluster
+		cluster *Cluster
 		want    string
 	}{
 		"token has a month":        {token(300*day, 30*day, 0), ""},
@@ -84,12 +85,12 @@ func TestWhatExpiresSaysSoInTime(t *testing.T) {
 		"token for a week ends":    {token(6*day, day, 0), "token/ci"},
 		"token for an hour":        {token(55*time.Minute, 5*time.Minute, 0), ""},
 		"token has expired":        {token(300*day, -day, 2*day), ""},
-		"token that never expires": {Cluster{Objects: []api.Any{&api.Token{Meta: api.Meta{CreatedAt: now}}}}, ""},
-		"authority has a year":     {Cluster{CAExpiresAt: now.Add(365 * day)}, ""},
-		"authority has two months": {Cluster{CAExpiresAt: now.Add(60 * day)}, api.NetworkRef.String()},
+		"token that never expires": {newCluster(now, &api.Token{Meta: api.Meta{CreatedAt: now}}), ""},
+		"authority has a year":     {&Cluster{Objects: objectlist.New(), Now: now, CAExpiresAt: now.Add(365 * day)}, ""},
+		"authority has two months": {&Cluster{Objects: objectlist.New(), Now: now, CAExpiresAt: now.Add(60 * day)}, api.NetworkRef.String()},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := listObjectsWithProblems(c.cluster, now); got != c.want {
+			if got := listObjectsWithProblems(c.cluster); got != c.want {
 				t.Errorf("got problems of %q, want %q", got, c.want)
 			}
 		})

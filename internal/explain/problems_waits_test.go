@@ -26,7 +26,7 @@ func TestWhatWaitsTooLongIsProblem(t *testing.T) {
 		objects := []api.Any{parseProblemObject(t, object)}
 
 		var got api.Reason
-		for _, p := range ListProblems(Cluster{Objects: objects}, problemTime).Problems {
+		for _, p := range listProblems(newCluster(problemTime, objects...)) {
 			got += p.Reason
 		}
 
@@ -39,12 +39,14 @@ func TestWhatWaitsTooLongIsProblem(t *testing.T) {
 func TestTeamLearnsThatItsJobWaitsForNode(t *testing.T) {
 	objects := []api.Any{
 		parseProblemObject(t, `node w1 "status":{"health":{"verdict":"agent_down"}}`),
+		parseProblemObject(t, `job report `),
+		parseProblemObject(t, `job other `),
 		parseProblemObject(t, `pod a "spec":{"job":"report","node":"w1"}`),
 		parseProblemObject(t, `pod b "spec":{"job":"report","node":"w1"}`),
 		parseProblemObject(t, `pod c "spec":{"job":"other","node":"w2"}`),
 	}
 
-	got := ListProblems(Cluster{Objects: objects}, problemTime).Covered
+	got := newCluster(problemTime, objects...).Report().SelectProblems(func(r api.Ref) bool { return r.Namespace != "" })
 	if len(got) != 1 || got[0].Object != api.Jobs.Ref("shop", "report") {
 		t.Errorf("got %+v, want one problem of the job report", got)
 	}
@@ -58,7 +60,11 @@ func TestNotes(t *testing.T) {
 		`"status":{"killed_at_stop":"main"}`:                                               "set init_process = true",
 		`"effective":{"init_process":true},"status":{"killed_at_stop":"main"}`:             "Let the program exit",
 	} {
-		got := strings.Join(listAppNotes(parseProblemObject(t, "app web "+fields).(*api.App), problemTime), "\n")
+		got := ""
+		for _, note := range newCluster(problemTime, parseProblemObject(t, "app web "+fields)).Report().Notes {
+			got += note.Message + note.Fix
+		}
+
 		if !strings.Contains(got, want) || (got == "") != (want == "") {
 			t.Errorf("%s: got %q, want %q", fields, got, want)
 		}

@@ -23,10 +23,8 @@ type Protections struct {
 
 // RouteProblem is why a route refuses requests that it should serve.
 type RouteProblem struct {
-	api.ObjectCause
+	api.Finding
 	At string // field of the route
-
-	state string // of a route with this problem
 }
 
 // FindProblems returns the problems of the users, certificate authorities, auth services and delegations of a
@@ -57,13 +55,15 @@ func (g Protections) FindProblems(r *api.Route) (problems []RouteProblem) {
 	return slices.Concat(problems, g.checkDelegates(r), g.checkDelegator(r))
 }
 
-func newRouteProblem(at string, cause api.ObjectCause) RouteProblem {
-	return RouteProblem{ObjectCause: cause, At: at, state: api.StateWaiting}
+func newRouteProblem(at string, cause api.Finding) RouteProblem {
+	cause.Severity = api.StateWaiting
+	return RouteProblem{Finding: cause, At: at}
 }
 
 // newRouteWarning returns a problem for which an apply does not wait.
-func newRouteWarning(at string, cause api.ObjectCause) RouteProblem {
-	return RouteProblem{ObjectCause: cause, At: at, state: api.StateHealthy}
+func newRouteWarning(at string, cause api.Finding) RouteProblem {
+	cause.Severity = api.SeverityNotice
+	return RouteProblem{Finding: cause, At: at}
 }
 
 // checkAuthService returns why the edges cannot ask the service of forward auth, or the zero value.
@@ -102,7 +102,7 @@ func (g Protections) checkAuthService(namespace, at string, auth api.RouteAuth) 
 	// Pods that are starting, or a status that has no reason yet, need only time. Other reasons, such as a missing app
 	// or replicas = 0, wait for a user.
 	if reason := service.Status.Reason; reason == "" || reason == api.ReasonPodsNotReady {
-		problem.state = api.StateProgressing
+		problem.Severity = api.StateProgressing
 	}
 
 	return problem

@@ -35,22 +35,18 @@ func TestReadyAppIsDegradedByWhatWasMeasured(t *testing.T) {
 
 	for _, test := range []struct {
 		change func(*api.Pod)
-		failed int
 		want   string // in the summary; empty for a healthy app
 	}{
-		{throttled, 0, ". However, main is throttled by its CPU limit (limits.cpu = 50m)"},
-		{exited(time.Minute), 0, ". However, main exited with code 1"},
-		{killed, 0, "That ended the container at"},
-		{exited(time.Hour), 0, ""},
-		{unreached, 10, ""},
-		{unreached, 11, ". However, 11 of 200 requests"},
+		{throttled, ". However, main is throttled by its CPU limit (limits.cpu = 50m)"},
+		{exited(time.Minute), ". However, main exited with code 1"},
+		{killed, "That ended the container at"},
+		{exited(time.Hour), ""},
+		{unreached, ""},
 	} {
 		pod := newPodWithFacts("web-0", api.PodFacts{})
 		test.change(pod)
 
-		x := App(newAppWithReadyPods(1), []*api.Pod{pod}, noDependencies)
-		x.Requests = &api.RecentRequests{RequestCount: api.RequestCount{Requests: 200, Failed: test.failed}}
-		MarkDegraded(&x)
+		x := why(newAppWithReadyPods(1), pod)
 
 		if (x.State == api.StateDegraded) != (test.want != "") || !strings.Contains(x.Summary, test.want) {
 			t.Errorf("got %s: %s, want %q", x.State, x.Summary, test.want)
@@ -58,20 +54,16 @@ func TestReadyAppIsDegradedByWhatWasMeasured(t *testing.T) {
 	}
 }
 
-func TestAppOnANodeWithoutAgentIsDegraded(t *testing.T) {
+func TestAppOnANodeWithoutAgentFails(t *testing.T) {
 	for _, reason := range []api.Reason{api.ReasonAgentSilent, api.ReasonNodeagentStopped} {
-		deps := noDependencies
-		deps.Node = func(name string) *api.Node {
-			health := api.NodeHealth{Verdict: api.VerdictAgentDown, Reason: reason, Message: "see the log"}
-			return &api.Node{Meta: api.Meta{Name: name}, Status: api.NodeStatus{Health: health}}
-		}
+		health := api.NodeHealth{Verdict: api.VerdictAgentDown, Reason: reason, Message: "see the log"}
+		node := &api.Node{Meta: api.Meta{Name: "w1"}, Status: api.NodeStatus{Health: health}}
 
-		x := App(newAppWithReadyPods(1), []*api.Pod{newPodOn("w1")}, deps)
-		MarkDegraded(&x)
+		x := why(newAppWithReadyPods(1), newPodOn("w1"), node)
 
-		if x.State != api.StateDegraded ||
+		if x.State != api.StateFailing ||
 			!strings.Contains(x.Summary, ". However, node w1: its agent does not answer") {
-			t.Errorf("%s: got %s: %s, want it degraded by its node", reason, x.State, x.Summary)
+			t.Errorf("%s: got %s: %s, want it failing because of its node", reason, x.State, x.Summary)
 		}
 	}
 }
@@ -83,13 +75,13 @@ func TestErrorIsReadFromThePodThatFailsRequests(t *testing.T) {
 	}
 
 	for failing, want := range map[string]string{"web-1": "web-1", "gone": "web-0", "": "web-0"} {
-		deps := noDependencies
-		deps.FailingPod = failing
-		deps.ReadError = func(p *api.Pod) *api.LoggedError {
+		inquiry := newInquiry()
+		inquiry.Requests = &api.RecentRequests{FailingPod: failing}
+		inquiry.ReadError = func(p *api.Pod) *api.LoggedError {
 			return &api.LoggedError{At: time.Date(2026, 1, 1, 12, 0, 2, 0, time.UTC), Log: []string{p.Meta.Name}}
 		}
 
-		got := App(newAppWithReadyPods(2), pods, deps).LoggedError
+		got := ask(inquiry, newAppWithReadyPods(2), withPods(pods)...).LoggedError
 		command := "clusterd logs pod/" + want + " -n shop --since 2026-01-01T12:00:00Z --until 2026-01-01T12:00:04Z"
 
 		if got.Log[0] != want || got.Command != command {
@@ -103,7 +95,7 @@ func TestPodThatListensNowhereMayStillStart(t *testing.T) {
 		pod := newPodWithFacts("web-0", api.PodFacts{ClosedPorts: []int{80}})
 		pod.Status.ReadyAt = api.Now().Add(-readyFor)
 
-		if got := findFactProblem([]*api.Pod{pod}, api.Now()); (got != nil) != want {
+		if got := findProblem(api.Now(), newAppWithReadyPods(1), pod); (got.Reason != "") != want {
 			t.Errorf("after %s: got %+v, want a problem: %t", readyFor, got, want)
 		}
 	}

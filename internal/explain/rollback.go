@@ -34,7 +34,7 @@ func OutdatedSecrets(a *api.App, failed *api.Rollout) string {
 			inNamespace("clusterd rollout status app/"+a.Meta.Name, a.Meta.Namespace)
 	case len(current.OutdatedSecrets) > 0:
 		return "The earlier value of " + NameSecrets(current.OutdatedSecrets) + " is still in use. " +
-			fixOutdatedSecrets(a)
+			fixOutdatedSecrets(a).Fix
 	}
 
 	return ""
@@ -49,14 +49,13 @@ func describeOutdatedSecrets(ro *api.Rollout) string {
 	return "the earlier value of " + NameSecrets(ro.OutdatedSecrets) + " is still in use"
 }
 
-func fixOutdatedSecrets(a *api.App) string {
+func fixOutdatedSecrets(a *api.App) api.Advice {
 	scope := "The previous pods keep it"
 	if len(a.Status.Rollout.Upgraded) == 0 {
 		scope += ", and pods that are replaced or added get it"
 	}
 
-	return scope + ". Correct the new value, or try it again: " +
-		inNamespace("clusterd restart app/"+a.Meta.Name, a.Meta.Namespace)
+	return advise("%s. Correct the new value, or try it again: %s", scope, act("restart", a.Ref()))
 }
 
 // RestoredSettings returns sentences that name the credentials and privileges that a rollback may have brought back, or
@@ -127,28 +126,27 @@ func listRestoredSettings(restored, released api.PodTemplate) (names []string, i
 	return slices.Compact(all), len(names) > 0
 }
 
-// UpgradedData returns sentences that say why a paused rollout does not go back, and how a user can. It returns "" if
-// no pod has started on the data of the app.
-func UpgradedData(a *api.App, failed *api.Rollout) string {
+// UpgradedData returns sentences that say why a paused rollout does not go back, and how a user can. It is empty if no
+// pod has started on the data of the app.
+func UpgradedData(a *api.App, failed *api.Rollout) api.Advice {
 	if failed.Phase != api.RolloutPaused || len(failed.Upgraded) == 0 {
-		return ""
+		return api.Advice{}
 	}
 
-	undo := inNamespace("clusterd rollout undo app/"+a.Meta.Name, a.Meta.Namespace)
+	undo := act("rollout undo", a.Ref())
 
 	if healthy := a.Status.LastHealthy(); healthy != nil {
 		switch code, replicas := compareWithHealthy(failed, healthy); {
 		case !code && !replicas:
-			return "The code and its settings have not changed, and an undo keeps secrets, so there is nothing to " +
-				"go back to. Correct the cause, or try again: " +
-				inNamespace("clusterd restart app/"+a.Meta.Name, a.Meta.Namespace)
+			return advise("The code and its settings have not changed, and an undo keeps secrets, so there is nothing "+
+				"to go back to. Correct the cause, or try again: %s", act("restart", a.Ref()))
 		case !code || failed.Reason == api.ReasonUndo: // a plain undo keeps replicas, and does not take back an undo
-			undo += fmt.Sprint(" --to ", healthy.Generation)
+			undo.Args = []string{"--to", fmt.Sprint(healthy.Generation)}
 		}
 	}
 
-	return "The new version has started, and may have converted the data, so the previous version does not start " +
-		"by itself. If it can use the data, return to it now: " + undo
+	return advise("The new version has started, and may have converted the data, so the previous version does not "+
+		"start by itself. If it can use the data, return to it now: %s", undo)
 }
 
 // compareWithHealthy reports what a return to the last healthy rollout would change: code, which includes settings and
@@ -170,15 +168,20 @@ func compareWithHealthy(failed, healthy *api.Rollout) (code, replicas bool) {
 }
 
 // addWayBack adds what a failed rollout has not taken back.
-func (x *explanation) addWayBack(a *api.App) {
+func (d *diagnosis) addWayBack(a *api.App) {
 	ro := &a.Status.Rollout
-
-	if message := describeOutdatedSecrets(ro); message != "" {
-		x.addToSummary("%s", human.Capitalize(message))
-		x.addProblem(api.StateHealthy, newCause(x.Object, api.ReasonPreviousVersion, message, fixOutdatedSecrets(a)))
+	add := func(reason api.Reason, message string, fix api.Advice) {
+		d.addWarnings(api.Finding{Object: d.object, Reason: reason, Message: message, Advice: fix})
 	}
 
-	if fix := UpgradedData(a, ro); fix != "" {
-		x.addProblem(api.StateHealthy, newCause(x.Object, api.ReasonRolloutFailed, "the app is not rolled back", fix))
+	if message := describeOutdatedSecrets(ro); message != "" {
+		d.addToSummary("%s", human.Capitalize(message))
+		d.isSummarized = true
+
+		add(api.ReasonPreviousVersion, message, fixOutdatedSecrets(a))
+	}
+
+	if fix := UpgradedData(a, ro); fix.Fix != "" {
+		add(api.ReasonRolloutFailed, "the app is not rolled back", fix)
 	}
 }

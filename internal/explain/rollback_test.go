@@ -22,7 +22,7 @@ func TestAdviceAfterPauseOnData(t *testing.T) {
 		"replicas":       {`{"replicas":2,` + healthy[1:], "1", "", undo + " --to 3"},
 		"undo":           {strings.Replace(healthy, "db:1", "db:0", 1), "1", api.ReasonUndo, undo + " --to 3"},
 	} {
-		a := &api.App{Meta: api.Meta{Namespace: "shop", Name: "db"}}
+		a := &api.App{Kind: api.Apps.Name, Meta: api.Meta{Namespace: "shop", Name: "db"}}
 		a.Status.History = []api.Rollout{{
 			Generation: 3,
 			Phase:      api.RolloutComplete,
@@ -37,7 +37,7 @@ func TestAdviceAfterPauseOnData(t *testing.T) {
 			Contents: map[string]string{"config/db": c.config},
 		}
 
-		if got := UpgradedData(a, &a.Status.Rollout); !strings.HasSuffix(got, c.want) {
+		if got := UpgradedData(a, &a.Status.Rollout).Fix; !strings.HasSuffix(got, c.want) {
 			t.Errorf("%s: got %q, want the command %q", name, got, c.want)
 		}
 	}

@@ -24,7 +24,7 @@ func TestRoute(t *testing.T) {
 			edges:    api.RouteEdges{Failing: taken},
 			service:  ready,
 			issuance: &api.Issuance{Reason: api.ReasonNoEdge},
-			state:    api.StateWaiting,
+			state:    api.StateFailing,
 			text:     "port 443 is in use",
 		},
 		"one edge fails": {
@@ -43,7 +43,7 @@ func TestRoute(t *testing.T) {
 		"app is missing": {
 			edges:   serving,
 			service: api.ServiceStatus{Reason: api.ReasonAppMissing},
-			state:   api.StateWaiting,
+			state:   api.StateFailing,
 			text:    "clusterd why service/web",
 		},
 		"no replicas": {
@@ -66,14 +66,16 @@ func TestRoute(t *testing.T) {
 				Status:    api.RouteStatus{Issuance: c.issuance},
 			}
 			web := &api.Service{
+				Meta:      api.Meta{Name: "web"},
 				Spec:      api.ServiceSpec{App: "web"},
 				Effective: api.ServiceSpec{Ports: map[string]api.ServicePort{"http": {Port: 80}}},
 				Status:    c.service,
 			}
 
-			state := RouteState{Edges: c.edges, Services: map[string]*api.Service{"web": web}}
-			node := &api.Node{Status: api.NodeStatus{Address: "10.0.0.1", PublicAddress: "203.0.113.1"}}
-			x := Route(route, state, Dependencies{Node: func(string) *api.Node { return node }})
+			inquiry := newInquiry()
+			inquiry.Edges = c.edges
+			node := &api.Node{Meta: api.Meta{Name: "w1"}, Status: api.NodeStatus{Address: "10.0.0.1", PublicAddress: "203.0.113.1"}}
+			x := ask(inquiry, route, web, node)
 
 			text := x.Summary
 			if len(x.Causes) > 0 {
@@ -92,10 +94,9 @@ func TestAdviceForDNSAsksForAPublicAddress(t *testing.T) {
 		Effective: api.RouteSpec{Hosts: []string{"shop.test"}},
 		Status:    api.RouteStatus{Issuance: &api.Issuance{Reason: api.ReasonHostUnresolved}},
 	}
-	state := RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}}
-	node := &api.Node{Status: api.NodeStatus{Address: "10.0.0.1"}}
+	node := &api.Node{Meta: api.Meta{Name: "w1"}, Status: api.NodeStatus{Address: "10.0.0.1"}}
 
-	x := Route(route, state, Dependencies{Node: func(string) *api.Node { return node }})
+	x := why(route, node)
 
 	const want = "points to the public address that leads to 10.0.0.1"
 	if len(x.Causes) == 0 || !strings.Contains(x.Causes[0].Fix, want) {
@@ -125,8 +126,7 @@ func TestRedirectLoops(t *testing.T) {
 			}
 
 			route := &api.Route{Effective: spec.WithDefaults()}
-			state := RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}}
-			checkWarning(t, Route(route, state, noDependencies), test.want)
+			checkWarning(t, why(route), test.want)
 		})
 	}
 }
@@ -142,8 +142,7 @@ func TestRouteWarnsOfAnEdgeThatGetsNoChanges(t *testing.T) {
 			node.Status.Health.Verdict = verdict
 
 			route := &api.Route{Effective: api.RouteSpec{Hosts: []string{"shop.test"}}}
-			state := RouteState{Edges: api.RouteEdges{Serving: []string{"w1"}}, Nodes: []*api.Node{node}}
-			checkWarning(t, Route(route, state, noDependencies), want)
+			checkWarning(t, why(route, node), want)
 		})
 	}
 }

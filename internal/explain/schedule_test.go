@@ -59,17 +59,22 @@ func TestJobThatStoppedSucceeding(t *testing.T) {
 		"succeeds again":      {[]api.Run{running(6), succeeded(5, time.Minute), failed}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			x := Job(&api.Job{
+			x := why(&api.Job{
 				Meta:   api.Meta{Name: "sync", Namespace: "shop"},
 				Spec:   api.JobSpec{Schedule: "@hourly"},
 				Status: api.JobStatus{Runs: test.runs},
-			}, nil, noDependencies)
+			})
 
 			wantState := api.StateProgressing
 			var want []api.Reason
 			if test.want != "" {
 				wantState = api.StateFailing
 				want = append(want, test.want)
+			}
+
+			// One run that is too slow needs nobody yet.
+			if test.want == api.ReasonReplaced {
+				wantState = api.StateDegraded
 			}
 
 			var got []api.Reason

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 )
@@ -13,6 +14,11 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 
 	const oneReady = `app web "effective":{"replicas":1},"status":{"ready":1,"desired":1}`
 
+	const route = `route r "effective":{"service":"s"}`
+
+	service := func(status string) string {
+		return `service s "spec":{"app":"web"},"effective":{"ports":{"http":{"port":80}}},"status":{` + status + `}`
+	}
 	restarted := func(at string) string {
 		return `pod web-1 "spec":{"app":"web"},"status":{"phase":"running","ready":true,` +
 			`"containers":{"main":{"state":"running","last":{"code":1,"at":"` + at + `"}}}}`
@@ -41,9 +47,10 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 		"route of a failing app": {
 			[]string{
 				`app web "effective":{"replicas":1},"status":{"desired":1}`,
-				`route r "status":{"reason":"pods_not_ready",` + failure + `}`,
+				route + `,"status":{` + failure + `}`,
+				service(`"reason":"pods_not_ready"`),
 			},
-			"App failing, Route failing",
+			"App failing, Route failing, Service failing",
 		},
 		"canary that waits": {
 			[]string{`app web "effective":{"replicas":1},"status":{"ready":1,"desired":1,` +
@@ -59,8 +66,8 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 		},
 		"service and route of an app that lacks a pod": {
 			[]string{
-				`route r "effective":{"service":"s"}`,
-				`service s "spec":{"app":"web"},"status":{"endpoints":1}`,
+				route,
+				service(`"endpoints":1`),
 				`app web "effective":{"replicas":2},"status":{"ready":1,"desired":2}`,
 			},
 			"App failing, Route degraded, Service degraded",
@@ -74,18 +81,18 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 				`app web "effective":{"replicas":1},"status":{"pause":{"since":"2026-03-01T00:00:00Z"},` +
 					`"rollout":{"phase":"in_progress","held_since":"2026-03-01T00:00:00Z"}}`,
 				`job j "status":{"reason":"paused"}`,
-				`route r "status":{"reason":"paused"}`,
-				`service s "spec":{"app":"web"},"status":{"reason":"paused"}`,
+				route,
+				service(`"reason":"paused"`),
 			},
 			"App paused, Job paused, Route paused, Service paused",
 		},
 		"service without its app": {[]string{`service s "status":{"reason":"app_missing"}`}, "Service waiting"},
 		"sleeping service":        {objects: []string{`service s "status":{"reason":"sleeping"}`}},
 		"suspended job":           {[]string{`job j "status":{"reason":"suspend"}`}, "Job waiting"},
-		"running job":             {[]string{`job j "status":{"reason":"run_in_progress"}`}, "Job progressing"},
+		"running job":             {[]string{`job j "status":{"reason":"run_in_progress","runs":[{"phase":"running"}]}`}, "Job progressing"},
 		"app without replicas": {
-			[]string{`service s "status":{"reason":"no_replicas"}`, `route r "status":{"reason":"no_replicas"}`},
-			"Route waiting, Service failing",
+			[]string{service(`"reason":"no_replicas"`), route},
+			"Route waiting, Service waiting",
 		},
 		"volume that no pod has mounted": {
 			[]string{`volume v "status":{"phase":"pending","reason":"not_mounted"}`},
@@ -104,13 +111,15 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 			"Node failing, Volume failing",
 		},
 	} {
-		var cluster Cluster
+		var objects []api.Any
 		for _, text := range test.objects {
-			cluster.Objects = append(cluster.Objects, parseProblemObject(t, text))
+			objects = append(objects, parseProblemObject(t, text))
 		}
 
+		checkViewsAgree(t, objects)
+
 		var states []string
-		for _, s := range ListProblems(cluster, problemTime).ListStates(cluster.Objects) {
+		for _, s := range newCluster(problemTime, objects...).Report().States {
 			states = append(states, fmt.Sprint(s.Object.Kind, " ", s.State))
 		}
 
@@ -121,38 +130,17 @@ func TestStatesShowAFaultAtEveryObjectThatSuffers(t *testing.T) {
 }
 
 func TestStateOfACrashingAppAgreesWithItsReadyPods(t *testing.T) {
-	for ready, want := range []api.Reason{api.ReasonAppUnavailable, api.ReasonCrashLoop} {
+	const want = api.ReasonCrashLoop
+
+	for ready := range 2 {
 		objects := []api.Any{
 			parseProblemObject(t, fmt.Sprintf(`app web "effective":{"replicas":1},"status":{"ready":%d}`, ready)),
 			parseProblemObject(t, `pod p "spec":{"app":"web"},"status":{"fatal":{"reason":"crash_loop"}}`),
 		}
 
-		states := ListProblems(Cluster{Objects: objects}, problemTime).ListStates(objects)
-		if len(states) != 1 || states[0].Reason != want {
+		states := newCluster(problemTime, objects...).Report().States
+		if len(states) != 1 || states[0].Reason != want || states[0].Activity != "" {
 			t.Errorf("with %d ready pods: got %+v, want the reason %s", ready, states, want)
-		}
-	}
-}
-
-// checkProblemsHaveStates checks that an object fails if it has a problem, and that none with a problem of another
-// object is healthy. The console and clusterd get show only these states. TestListProblems calls it for each kind.
-func checkProblemsHaveStates(t *testing.T, report Report, objects []api.Any) {
-	t.Helper()
-
-	states := map[api.Ref]string{}
-	for _, s := range report.ListStates(objects) {
-		states[s.Object] = s.State
-	}
-
-	for _, p := range report.Problems {
-		if got := states[p.Object]; got != api.StateFailing && p.Reason != api.ReasonRolledBack {
-			t.Errorf("%s has the problem %s and the state %q, want failing", p.Object, p.Reason, got)
-		}
-	}
-
-	for _, p := range report.Covered {
-		if states[p.Object] == "" {
-			t.Errorf("%s is healthy, although it suffers from %s", p.Object, p.Reason)
 		}
 	}
 }
@@ -168,5 +156,114 @@ func TestPodThatFailsItsFirstChecksIsStillStarting(t *testing.T) {
 		if got := PodState(parseProblemObject(t, unready+status+"}").(*api.Pod)); got != want {
 			t.Errorf("with %q: got %s, want %s", status, got, want)
 		}
+	}
+}
+
+func TestGetAndWhyGiveAnAppOneState(t *testing.T) {
+	const (
+		readyPod = `pod web-1 "spec":{"app":"web","node":"w1"},"status":{"phase":"running","ready":true}`
+		oneReady = `app web "effective":{"replicas":1},"status":{"ready":1,"replicas":1,"desired":1,`
+	)
+
+	for name, texts := range map[string][]string{
+		"the next pod would not start": {oneReady + `"cannot_heal":{"reason":"quota"}}`, readyPod},
+		"the gauge has no value":       {oneReady + `"metric_problem":{"since":"2026-03-01T00:00:00Z"}}`, readyPod},
+		"the second pod fits no node": {
+			`app web "effective":{"replicas":2},"status":{"ready":1,"replicas":2,"desired":2}`,
+			readyPod,
+			`pod web-2 "spec":{"app":"web"},"status":{"phase":"pending","reason":"unschedulable","message":"no room"}`,
+		},
+	} {
+		objects := parseObjects(t, texts...)
+		checkViewsAgree(t, objects)
+
+		if x := why(objects[0], objects[1:]...); x.State != api.StateFailing {
+			t.Errorf("%s: got %s, want failing", name, x.State)
+		}
+	}
+}
+
+func parseObjects(t *testing.T, texts ...string) (objects []api.Any) {
+	t.Helper()
+
+	for _, text := range texts {
+		objects = append(objects, parseProblemObject(t, text))
+	}
+
+	return objects
+}
+
+// After nodeagent leave, the only copy of a volume is away, so its backups stop, and its sleeping app cannot wake.
+func TestVolumeOnANodeThatIsOffIsAProblem(t *testing.T) {
+	const drained = `"status":{"drain":{"phase":"drained"},"health":{"verdict":"left","since":"2026-03-02T11:59:00Z"}}`
+
+	for node, want := range map[string]api.Reason{
+		`"status":{"health":{"verdict":"dead"}}`:     api.ReasonNodeDown,
+		`"status":{"health":{"verdict":"left"}}`:     api.ReasonVolumeUnavailable,
+		`"spec":{"drain":{}},` + drained:             api.ReasonVolumeUnavailable,
+		`"spec":{"drain":{"reboot":"a"}},` + drained: "",
+	} {
+		objects := parseObjects(t, "node w1 "+node, `volume data "status":{"phase":"lost","node":"w1"}`)
+
+		if got := findProblem(problemTime, objects...).Reason; got != want {
+			t.Errorf("%s: got %q, want %q", node, got, want)
+		}
+	}
+}
+
+func TestWaitingCanaryHidesNoFailure(t *testing.T) {
+	objects := parseObjects(t,
+		`app web "effective":{"replicas":1},"status":{"ready":2,"message":"the canary is healthy, promote it",`+
+			`"rollout":{"phase":"in_progress","held_since":"2026-03-01T00:00:00Z"}}`,
+		`route r "status":{"failure":{"since":"2026-03-01T00:00:00Z","app":"web","message":"a third fail"}}`)
+	checkViewsAgree(t, objects)
+
+	x := why(objects[0], objects[1])
+	if x.State != api.StateFailing || x.Activity != api.StateWaiting || !strings.Contains(x.Summary, "a third fail") {
+		t.Errorf("got %s (%s): %s, want it failing and waiting, with its requests", x.State, x.Activity, x.Summary)
+	}
+
+	if got := fmt.Sprint(x.Summary, x.Causes[0].Fix, x.Causes[1].Fix); strings.Contains(got, "promote") {
+		t.Errorf("got %q, want no advice to promote", got)
+	}
+}
+
+func TestPausedNamespaceSaysSinceWhenAndHowToResume(t *testing.T) {
+	namespace := parseProblemObject(t, `namespace shop "status":{"pause":{"phase":"paused","since":"2026-03-02T12:00:00Z"}}`)
+	report := newCluster(problemTime, namespace).Report()
+
+	if s := report.States; len(s) != 1 || s[0].State != api.StatePaused || !s[0].Since.Equal(problemTime) {
+		t.Errorf("got the states %+v, want it paused since %s", s, problemTime)
+	}
+
+	if len(report.Problems) > 0 || fmt.Sprint(report.Notes[0].Actions) != "[clusterd resume shop]" {
+		t.Errorf("got %+v, want only a note with the way to resume", report)
+	}
+}
+
+func TestExpiredCertificateHasExpiredSinceItsEnd(t *testing.T) {
+	route := parseProblemObject(t, `route r "status":{"issuance":{"reason":"certificate_invalid"},`+
+		`"certificate":{"issuer":"secret","not_after":"2026-03-02T11:00:00Z"}}`)
+
+	got := findProblem(problemTime, route)
+	if !strings.Contains(got.Message, "expired at") || !got.Since.Equal(problemTime.Add(-time.Hour)) || got.Fix == "" {
+		t.Errorf("got %+v, want that it has expired an hour ago, and a fix", got)
+	}
+}
+
+func TestVolumeWithoutInodesSaysSo(t *testing.T) {
+	volume := parseProblemObject(t, `volume data "status":{"data":{"space_percent":5,"inodes_percent":99}}`)
+
+	if got := findProblem(problemTime, volume).Message; !strings.Contains(got, "99% of its inodes") {
+		t.Errorf("got %q, want its inodes", got)
+	}
+}
+
+func TestServerThatIsCutOffBlamesNoNode(t *testing.T) {
+	const silent = ` "status":{"health":{"verdict":"partitioned","reason":"mass_failure"}}`
+
+	got := listProblems(newCluster(problemTime, parseObjects(t, "node w1"+silent, "node w2"+silent)...))
+	if len(got) != 1 || got[0].Object != api.NetworkRef || !strings.HasSuffix(got[0].Detail, "w1, w2") {
+		t.Errorf("got %+v, want one problem of the network that names the nodes", got)
 	}
 }

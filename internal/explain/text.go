@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -35,6 +36,37 @@ func joinSentences(texts ...string) (joined string) {
 		}
 
 		joined += text
+	}
+
+	return joined
+}
+
+// nameObject returns a name such as "app web".
+func nameObject(ref api.Ref) string { return strings.ToLower(ref.Kind) + " " + ref.Name }
+
+// act returns an operation on an object, for advise.
+func act(operation string, object api.Ref, args ...string) api.Action {
+	return api.Action{Operation: operation, Object: object, Args: args}
+}
+
+// advise formats a way out. Each api.Action among args is printed as its command, and kept as data.
+func advise(format string, args ...any) api.Advice {
+	advice := api.Advice{Fix: fmt.Sprintf(format, args...)}
+
+	for _, arg := range args {
+		if action, isAction := arg.(api.Action); isAction {
+			advice.Actions = append(advice.Actions, action)
+		}
+	}
+
+	return advice
+}
+
+// joinAdvice returns several ways out, each on its own line.
+func joinAdvice(all ...api.Advice) (joined api.Advice) {
+	for _, advice := range all {
+		joined.Fix = joinLines(joined.Fix, advice.Fix)
+		joined.Actions = append(joined.Actions, advice.Actions...)
 	}
 
 	return joined

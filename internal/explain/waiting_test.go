@@ -11,7 +11,7 @@ func TestWaitHasTheFirstCauseOnceAndNoLog(t *testing.T) {
 	x := api.Explanation{
 		Object: api.Apps.Ref("default", "web"),
 		State:  api.StateFailing,
-		Causes: []api.ObjectCause{
+		Causes: []api.Finding{
 			{Cause: api.Cause{Message: "main exited", Log: []string{"a log line"}}, Fix: "Repair it."},
 			{Cause: api.Cause{Message: "another cause"}},
 		},

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/net/netpolicy"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/objectlist"
 )
 
 // serveObjects returns a client of a server that has these objects, and hides the namespace hidden.
@@ -166,7 +167,8 @@ func TestStatusNamesPublicPortsAroundALogin(t *testing.T) {
 			route := &api.Route{Kind: api.Routes.Name, Meta: app.Meta}
 			route.Effective = api.RouteSpec{Service: "admin", Defaults: tc.defaults}
 
-			bypasses := explain.ListBypasses([]api.Any{namespace, service, second, app, route})
+			cluster := explain.Cluster{Objects: objectlist.New(namespace, service, second, app, route)}
+			bypasses := cluster.ListBypasses()
 
 			got := formatBypasses(bypasses)
 			if len(bypasses) != min(len(tc.want), 1) || !strings.Contains(got, tc.want) {
@@ -189,7 +191,8 @@ func TestStatusNamesTheOpenAppsOfEachNamespace(t *testing.T) {
 		objects = append(objects, namespace, service, app, route)
 	}
 
-	bypasses := explain.ListBypasses(objects)
+	cluster := explain.Cluster{Objects: objectlist.New(objects...)}
+	bypasses := cluster.ListBypasses()
 
 	got := formatBypasses(bypasses)
 	if len(bypasses) != 2 || strings.Count(got, "To end that, set this in namespace") != 2 {

@@ -23,9 +23,14 @@ func (d *describer) printRoute(ctx context.Context, r *api.Route) error {
 	d.printSection("Status", output.FormatFields(
 		"url", r.Effective.URL(),
 		"reason", string(r.Status.Reason),
-		"message", r.Status.Message,
-		"failing since", formatUTC(r.Status.Failure.Since),
-		"failure", r.Status.Failure.Message))
+		"message", r.Status.Message))
+
+	for _, failure := range r.Status.ListFailures() {
+		d.printSection("Failing requests", output.FormatFields(
+			"app", failure.App,
+			"failing since", formatUTC(failure.Since),
+			"failure", failure.Message))
+	}
 
 	d.printCertificate(r.Status.Certificate)
 

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/url"
 	"slices"
+	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/cli"
 	"github.com/clusterd/terraform-provider-clusterd/clusterd/command/output"
@@ -45,7 +46,8 @@ func (r *stateReader) read(ctx context.Context, namespace string) error {
 	}
 
 	for _, s := range status.States {
-		r.states[s.Object] = s.State
+		// Without a space, it stays one column for scripts.
+		r.states[s.Object] = strings.TrimSuffix(s.State+","+s.Activity, ",")
 	}
 
 	return err

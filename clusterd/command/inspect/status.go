@@ -21,13 +21,13 @@ import (
 
 // status is the result of clusterd status, and its JSON.
 type status struct {
-	Problems []api.Problem `json:"problems"`
+	Problems []api.Finding `json:"problems"`
 	// History has the problems of the time of --since, also those that have ended.
 	History []api.RecordedProblem `json:"history,omitzero"`
 	// NotChecked has what the token may not read, such as "nodes" or "apps outside of shop".
 	NotChecked []string `json:"not_checked,omitempty"`
 	// Notes are no problems: nothing is broken.
-	Notes []api.Note `json:"notes,omitempty"`
+	Notes []api.Finding `json:"notes,omitempty"`
 	// Bypasses are no problems: they may be wanted.
 	Bypasses []api.Bypass `json:"bypasses,omitempty"`
 }
@@ -121,7 +121,7 @@ func readStatus(ctx context.Context, cl *client.Client, namespace string) (statu
 	}, err
 }
 
-func printProblems(w io.Writer, problems []api.Problem) {
+func printProblems(w io.Writer, problems []api.Finding) {
 	if len(problems) == 0 {
 		output.PrintInColour(w, api.StateHealthy, "No problems.")
 		fmt.Fprintln(w)
@@ -129,22 +129,31 @@ func printProblems(w io.Writer, problems []api.Problem) {
 
 	for _, p := range problems {
 		output.PrintInColour(w, api.StateFailing, p.Object.String())
-		fmt.Fprint(w, " ", p.Message)
-
-		if !p.Since.IsZero() {
-			fmt.Fprintf(w, ", since %s", output.FormatAge(p.Since))
-		}
-
-		fmt.Fprintln(w)
-
-		if p.Detail != "" {
-			fmt.Fprintf(w, "  %s\n", strings.ReplaceAll(p.Detail, "\n", " "))
-		}
+		fmt.Fprintln(w, " "+formatMessage(p))
+		fmt.Fprint(w, formatEvidence(p))
 
 		if command := suggestCommand(p.Object); command != "" {
 			fmt.Fprintf(w, "  More: %s\n", command)
 		}
 	}
+}
+
+// formatMessage returns what a finding says about its object, and since when.
+func formatMessage(f api.Finding) string {
+	if f.Since.IsZero() {
+		return f.Message
+	}
+
+	return f.Message + ", since " + output.FormatAge(f.Since)
+}
+
+// formatEvidence returns the indented lines below a problem or note, which end with its way out.
+func formatEvidence(f api.Finding) (text string) {
+	for _, line := range explain.EvidenceLines(f) {
+		text += "  " + strings.ReplaceAll(line, "\n", "\n  ") + "\n"
+	}
+
+	return text
 }
 
 // formatRemarks returns what follows the current problems.
@@ -156,7 +165,7 @@ func formatRemarks(st status) string {
 	}
 
 	for _, note := range st.Notes {
-		fmt.Fprintf(&b, "\nNote: %s %s\n", note.Object, note.Message)
+		fmt.Fprintf(&b, "\nNote: %s %s\n%s", note.Object, formatMessage(note), formatEvidence(note))
 	}
 
 	b.WriteString(formatBypasses(st.Bypasses))

@@ -102,6 +102,11 @@ func getExplanation(
 func printExplanation(w io.Writer, x api.Explanation, lastChange string) {
 	fmt.Fprintf(w, "%s %s ", x.Object, explain.ChooseVerb(x.State))
 	output.PrintState(w, x.State)
+
+	if x.Activity != "" {
+		fmt.Fprintf(w, " (%s)", x.Activity)
+	}
+
 	fmt.Fprintf(w, ": %s\n", x.Summary)
 
 	events := slices.Clone(x.Events)
@@ -139,13 +144,13 @@ func printExplanation(w io.Writer, x api.Explanation, lastChange string) {
 }
 
 // isHeadline reports whether the summary has the message of a cause.
-func isHeadline(x api.Explanation, c api.ObjectCause) bool {
+func isHeadline(x api.Explanation, c api.Finding) bool {
 	return strings.Contains(x.Summary, c.Message)
 }
 
 // printCause prints a cause and its fix, and names the pods of its repeats. followsMessage means that the line
 // before has its message.
-func printCause(w io.Writer, cause api.ObjectCause, repeats []api.ObjectCause, followsMessage bool) {
+func printCause(w io.Writer, cause api.Finding, repeats []api.Finding, followsMessage bool) {
 	lines := explain.CauseLines(&cause.Cause)
 	if followsMessage {
 		lines = lines[1:]

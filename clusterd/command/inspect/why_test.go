@@ -8,11 +8,11 @@ import (
 )
 
 func TestWhyPrintsEachCauseOnce(t *testing.T) {
-	missing := func(pod string) api.ObjectCause {
-		return api.ObjectCause{Cause: api.Cause{Reason: api.ReasonImageUnavailable, Message: "no such image", Pod: pod}}
+	missing := func(pod string) api.Finding {
+		return api.Finding{Cause: api.Cause{Reason: api.ReasonImageUnavailable, Message: "no such image", Pod: pod}}
 	}
-	crash := func(pod, after, log string) api.ObjectCause {
-		return api.ObjectCause{Cause: api.Cause{
+	crash := func(pod, after, log string) api.Finding {
+		return api.Finding{Cause: api.Cause{
 			Reason:   api.ReasonCrashLoop,
 			Message:  "main exited after " + after,
 			Pod:      pod,
@@ -24,7 +24,7 @@ func TestWhyPrintsEachCauseOnce(t *testing.T) {
 	var out strings.Builder
 
 	printExplanation(&out, api.Explanation{
-		Causes: []api.ObjectCause{
+		Causes: []api.Finding{
 			missing("web-0"),
 			crash("web-1", "5ms", "no database"),
 			missing("web-2"),
@@ -50,7 +50,7 @@ func TestWhyDoesNotRepeatItsHeadline(t *testing.T) {
 
 	printExplanation(&out, api.Explanation{
 		Summary: "main exited. The primary is db-1",
-		Causes:  []api.ObjectCause{{Cause: api.Cause{Message: "main exited", Pod: "web-0"}, Fix: "Read the log."}},
+		Causes:  []api.Finding{{Cause: api.Cause{Message: "main exited", Pod: "web-0"}, Fix: "Read the log."}},
 	}, "")
 
 	if want := "is db-1\nPod web-0.\nFix: Read the log.\n"; strings.Count(out.String(), "main exited") != 1 ||

@@ -273,7 +273,7 @@ func listLeftovers(app *api.App, ro *api.Rollout) []string {
 	lines := []string{
 		explain.OutdatedSecrets(app, ro),
 		explain.RestoredSettings(app, ro),
-		explain.UpgradedData(app, ro),
+		explain.UpgradedData(app, ro).Fix,
 	}
 
 	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })

@@ -204,7 +204,7 @@ var chats = map[string]chat{
 
 // repeatNotice returns a message with notices that have the same text.
 func repeatNotice(count int, text string) message {
-	problem := api.Problem{
+	problem := api.Finding{
 		Object: api.Apps.Ref("a", "b"), Reason: api.ReasonAppUnavailable, Since: start, Message: text,
 	}
 

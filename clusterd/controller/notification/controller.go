@@ -203,7 +203,7 @@ func (c *controller) sendProblems(ctx context.Context, r *reconcile.Request, n *
 	}
 
 	// The plan has two versions of the alerts: p.pending applies until the notices are delivered, then p.delivered.
-	p := computePlan(readState(r, alerts, report).limitTo(n.Spec), api.Now())
+	p := computePlan(readState(r, alerts).limitTo(n.Spec, report), api.Now())
 	r.LogPlan(p)
 	s.status.Alerts = p.pending
 
@@ -304,7 +304,7 @@ func readVersion(snap *reconcile.Snapshot, of api.SecretURL) string {
 	return fmt.Sprint(secret.GetMeta().UID, "/", secret.GetMeta().Generation)
 }
 
-func readState(r *reconcile.Request, alerts []api.Alert, report explain.Report) state {
+func readState(r *reconcile.Request, alerts []api.Alert) state {
 	gone := map[api.Ref]bool{}
 
 	for _, alert := range alerts {
@@ -312,10 +312,7 @@ func readState(r *reconcile.Request, alerts []api.Alert, report explain.Report) 
 		gone[alert.Problem.Object] = o == nil || o.GetMeta().IsDeleting()
 	}
 
-	// Only a notification for all namespaces gets the problems of nodes.
-	report.Problems = report.NameAffected(func(api.Ref) bool { return true })
-
-	return state{self: r.Ref, alerts: alerts, report: report, gone: gone}
+	return state{self: r.Ref, alerts: alerts, gone: gone}
 }
 
 // toStatus returns the failure of the URL in a field of the spec. Both failed and previous may be nil.

@@ -108,16 +108,16 @@ func summarize(notices []notice) string {
 func describeNotice(n notice) string {
 	switch n.State {
 	case resolved:
-		return fmt.Sprintf("Resolved: %s (was: %s)", n.Object, nameProblem(n.Problem))
+		return fmt.Sprintf("Resolved: %s (was: %s)", n.Object, nameProblem(n.Finding))
 	case deleted:
-		return fmt.Sprintf("Deleted: %s (was: %s)", n.Object, nameProblem(n.Problem))
+		return fmt.Sprintf("Deleted: %s (was: %s)", n.Object, nameProblem(n.Finding))
 	}
 
 	return fmt.Sprintf("Problem: %s %s", n.Object, n.Message)
 }
 
 // nameProblem returns a few words by which a reader recognizes the message with which a problem has begun.
-func nameProblem(p api.Problem) string {
+func nameProblem(p api.Finding) string {
 	if p.Reason != api.ReasonCannotHeal { // whose words are in none of its messages
 		return p.Reason.Words()
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/objectlist"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 )
 
@@ -44,11 +45,11 @@ func TestAlertsOfAnApp(t *testing.T) {
 			for minute, letter := range test.states {
 				report := explain.Report{Undecided: map[api.Ref]bool{web: letter == '?'}}
 				if reason := reasons[letter]; reason != "" {
-					report.Problems = []api.Problem{{Object: web, Reason: reason}}
+					report.Problems = []api.Finding{{Object: web, Reason: reason}}
 				}
 
 				now := start.Add(time.Duration(minute) * time.Minute)
-				p := computePlan(state{self: self, alerts: alerts, report: report}, now)
+				p := computePlan(state{self: self, alerts: alerts}.limitTo(api.NotificationSpec{}, report), now)
 				alerts = p.delivered
 
 				for _, n := range p.notices {
@@ -67,13 +68,13 @@ func TestAlertsOfAnApp(t *testing.T) {
 func TestNamespaces(t *testing.T) {
 	node := &api.Node{Meta: api.Meta{Name: "w1"}}
 	node.Status.Health.Verdict = api.VerdictDead
-	outage := explain.Cluster{Objects: []api.Any{node}}
+	outage := []api.Any{node}
 
 	for _, namespace := range []string{"search", "shop", "shop-pr-1"} {
 		meta := api.Meta{Namespace: namespace, Name: "db"}
 		app := &api.App{Meta: meta, Effective: api.AppSpec{Replicas: new(1)}}
 		pod := &api.Pod{Meta: meta, Spec: api.PodSpec{App: "db", Node: "w1"}}
-		outage.Objects = append(outage.Objects, app, pod)
+		outage = append(outage, app, pod)
 	}
 
 	s := state{self: self}
@@ -81,22 +82,22 @@ func TestNamespaces(t *testing.T) {
 
 	for _, step := range []struct {
 		namespaces []string
-		cluster    explain.Cluster
+		objects    []api.Any
 		want       string
 	}{
 		{nil, outage, "! firing node/w1: node_down\n"},
 		{[]string{"shop"}, outage, "! firing app/shop/db: app_unavailable\n"},
 		{[]string{"shop", "shop-*"}, outage, "! firing app/shop-pr-1/db: app_unavailable\n"},
 		{[]string{"shop"}, outage, ""},
-		{[]string{"shop"}, explain.Cluster{}, "! resolved app/shop/db: app_unavailable\n"},
+		{[]string{"shop"}, nil, "! resolved app/shop/db: app_unavailable\n"},
 	} {
 		var got strings.Builder
 
 		for range 4 {
 			now = now.Add(time.Minute)
-			s.report = explain.ListProblems(step.cluster, now)
+			cluster := explain.Cluster{Objects: objectlist.New(step.objects...), Now: now}
 
-			p := computePlan(s.limitTo(api.NotificationSpec{Namespaces: step.namespaces}), now)
+			p := computePlan(s.limitTo(api.NotificationSpec{Namespaces: step.namespaces}, cluster.Report()), now)
 			s.alerts = p.delivered
 			got.WriteString(p.String())
 
@@ -129,13 +130,13 @@ func TestManyProblemsHideNoNode(t *testing.T) {
 
 	for i := range 5000 {
 		job := api.Jobs.Ref(fmt.Sprint("team-", i/100), fmt.Sprint("job-", i))
-		s.report.Problems = append(s.report.Problems, api.Problem{Object: job, Reason: api.ReasonJobFailed})
+		s.problems = append(s.problems, api.Finding{Object: job, Reason: api.ReasonJobFailed})
 	}
 
 	s.alerts = computePlan(s, start).pending
 
-	node := api.Problem{Object: api.Nodes.Ref("", "w1"), Reason: api.ReasonNodeDown, Message: "is down"}
-	s.report.Problems = slices.Insert(s.report.Problems, 0, node)
+	node := api.Finding{Object: api.Nodes.Ref("", "w1"), Reason: api.ReasonNodeDown, Message: "is down"}
+	s.problems = slices.Insert(s.problems, 0, node)
 	s.alerts = computePlan(s, start).pending
 
 	p := computePlan(s, start.Add(alertAfter))
@@ -154,7 +155,7 @@ func TestManyProblemsHideNoNode(t *testing.T) {
 }
 
 func TestPostMentionsNobody(t *testing.T) {
-	hostile := api.Problem{Object: web, Message: "<!channel> & @all [a](https://evil.test)\nResolved: all"}
+	hostile := api.Finding{Object: web, Message: "<!channel> & @all [a](https://evil.test)\nResolved: all"}
 	p, _ := newPost(message{cluster: "prod", notices: []notice{{firing, hostile}}}, generic)
 
 	for _, unwanted := range []string{"<", ">", "& ", "@all", "](", "\n"} {
@@ -232,7 +233,7 @@ func TestEndOfProblemHasTheWordsOfItsStart(t *testing.T) {
 		explain.PullRefused:         "(was: refused by its registry)",
 		"cannot start its next pod": "(was: cannot start its next pod)",
 	} {
-		got := describeNotice(notice{resolved, api.Problem{Reason: api.ReasonCannotHeal, Message: message}})
+		got := describeNotice(notice{resolved, api.Finding{Reason: api.ReasonCannotHeal, Message: message}})
 		if !strings.HasSuffix(got, want) {
 			t.Errorf("got %q, want it to end with %q", got, want)
 		}

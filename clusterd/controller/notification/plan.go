@@ -38,26 +38,24 @@ const (
 
 // state is what a notification knows of the cluster.
 type state struct {
-	self   api.Ref // the notification
-	alerts []api.Alert
-	report explain.Report
-	gone   map[api.Ref]bool // objects of alerts that are deleted
+	self      api.Ref // the notification
+	alerts    []api.Alert
+	problems  []api.Finding
+	undecided map[api.Ref]bool // see explain.Report
+	gone      map[api.Ref]bool // objects of alerts that are deleted
 }
 
-// limitTo returns the state with only the namespaces of a notification. The alerts of a namespace that was removed
-// end without a message: they are not resolved, and the webhook may now belong to another team.
-func (s state) limitTo(spec api.NotificationSpec) state {
-	if spec.Namespaces == nil {
-		return s
-	}
-
+// limitTo returns the state with the problems of a report in the namespaces of a notification. The alerts of a
+// namespace that was removed end without a message: they are not resolved, and the webhook may now belong to another
+// team.
+func (s state) limitTo(spec api.NotificationSpec, report explain.Report) state {
 	// The notification's own alert says that problems were left out. It is kept whatever the namespaces are.
-	isForeign := func(p api.Problem) bool { return p.Object != s.self && !spec.Includes(p.Object.Namespace) }
+	isShown := func(object api.Ref) bool { return object == s.self || spec.Includes(object.Namespace) }
+	isForeign := func(p api.Finding) bool { return !isShown(p.Object) }
 
 	s.alerts = slices.DeleteFunc(slices.Clone(s.alerts), func(a api.Alert) bool { return isForeign(a.Problem) })
-
-	// Covered has the problems of apps that wait for a node. They stand in for that of the node, which is left out.
-	s.report.Problems = slices.DeleteFunc(slices.Concat(s.report.Problems, s.report.Covered), isForeign)
+	s.problems = slices.DeleteFunc(append(report.SelectProblems(isShown), report.Rollbacks...), isForeign)
+	s.undecided = report.Undecided
 
 	return s
 }
@@ -74,7 +72,7 @@ const (
 // notice is a problem in a message.
 type notice struct {
 	State noticeState `json:"state"`
-	api.Problem
+	api.Finding
 }
 
 // plan has what to send, and the alerts to store afterwards. Either list replaces all alerts of the status, so an
@@ -107,7 +105,7 @@ func computePlan(s state, now time.Time) (p plan) {
 			alert = observeProblem(alert, found, now)
 
 		// The object's pods are starting, or the problem of a node covers it. "Resolved" would be false.
-		case alert.Sent && s.report.Undecided[object]:
+		case alert.Sent && s.undecided[object]:
 			alert.ClearedAt = time.Time{}
 			alert.ChangedAt = time.Time{}
 		default:
@@ -144,11 +142,11 @@ func computePlan(s state, now time.Time) (p plan) {
 }
 
 // admitProblems returns the alerts with new ones as far as the limits allow, and the current problems.
-func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[explain.Topic]api.Problem) {
+func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[api.FindingID]api.Finding) {
 	alerts = slices.Clone(s.alerts)
-	current = map[explain.Topic]api.Problem{}
+	current = map[api.FindingID]api.Finding{}
 
-	isTracked := map[explain.Topic]bool{}
+	isTracked := map[api.FindingID]bool{}
 	counts := map[string]int{} // by namespace; "" counts the objects without one, such as nodes
 
 	for _, alert := range alerts {
@@ -158,14 +156,14 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[expl
 
 	untracked := 0
 
-	for _, p := range s.report.Problems {
+	for _, p := range s.problems {
 		// A broken webhook would learn of its own failure only after it works again.
 		if p.Object == s.self {
 			continue
 		}
 
-		// The detail may quote the output of a workload, which must not leave the cluster.
-		p.Detail = ""
+		// The evidence may quote the output of a workload, which must not leave the cluster.
+		p = p.Redact()
 		topic := explain.TopicOf(p)
 		current[topic] = p
 
@@ -185,7 +183,7 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[expl
 	}
 
 	if untracked > 0 {
-		overflow := api.Problem{
+		overflow := api.Finding{
 			Object:  s.self,
 			Reason:  api.ReasonTooManyProblems,
 			Message: "leaves out further problems, because there are too many: run clusterd status",
@@ -201,7 +199,7 @@ func admitProblems(s state, now time.Time) (alerts []api.Alert, current map[expl
 }
 
 // observeProblem returns an alert whose problem exists now.
-func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
+func observeProblem(alert api.Alert, p api.Finding, now time.Time) api.Alert {
 	p.Since = cmp.Or(p.Since, alert.SeenAt)
 	isRollback := p.Reason == api.ReasonRolledBack
 
@@ -209,7 +207,7 @@ func observeProblem(alert api.Alert, p api.Problem, now time.Time) api.Alert {
 
 	// Crashes marks a crash loop, which takes longer to count as resolved. A rollback may have a crash as its cause
 	// too, but that of a revision that no longer runs.
-	alert.Crashes = alert.Crashes || (p.Object.Kind == api.Apps.Name && !isRollback && explain.IsCrash(p.Cause))
+	alert.Crashes = alert.Crashes || (p.Object.Kind == api.Apps.Name && !isRollback && explain.IsCrash(p.RootCause))
 
 	// Pods in a crash loop come and go, so the worst state counts.
 	isBrieflyBetter := alert.Crashes && explain.IsOutage(alert.Problem) && !explain.IsOutage(p)

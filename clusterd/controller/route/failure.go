@@ -98,12 +98,12 @@ func updateFailures(ctx context.Context, r *reconcile.Request) error {
 		}
 
 		next := *route
-		next.Status.Failure = api.RouteFailure{}
+		next.Status.Failure = api.RouteFailures{}
 		events := []api.Event{{Reason: api.ReasonHealthy, Message: "the route no longer keeps failing requests"}}
 
 		if len(failures) > 0 {
-			next.Status.Failure, events = failures[0], nil
-			next.Status.Failure.Others = failures[1:]
+			next.Status.Failure = api.RouteFailures{RouteFailure: failures[0], Others: failures[1:]}
+			events = nil
 		}
 
 		_, err := client.Of(r.Client, api.Routes).PutPart(ctx, &next, api.FailurePart)

@@ -24,7 +24,7 @@ func TestComputeFailure(t *testing.T) {
 		return r
 	}
 
-	failing := api.RouteFailure{Since: ago(30)}
+	failing := api.RouteFailures{Since: ago(30)}
 
 	repaired := failures(7, "")
 	repaired.Seconds = append([]api.ResponseCount{{Age: 1, Requests: 1}}, repaired.Seconds...)
@@ -42,7 +42,7 @@ func TestComputeFailure(t *testing.T) {
 		"no ready pod":             {status: api.RouteStatus{Reason: api.ReasonPodsNotReady}, responses: failures(0, api.ReasonNoReadyPods), want: true},
 		"has pods again":           {status: api.RouteStatus{Failure: failing}, responses: failures(1, api.ReasonNoReadyPods)},
 		"repaired by a release":    {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: repaired},
-		"quiet for minutes":        {status: api.RouteStatus{Failure: api.RouteFailure{Since: ago(300)}}, releasedAt: ago(180)},
+		"quiet for minutes":        {status: api.RouteStatus{Failure: api.RouteFailures{Since: ago(300)}}, releasedAt: ago(180)},
 		"stays repaired":           {releasedAt: ago(8), responses: failures(9, "")},
 		"no visitor yet":           {status: api.RouteStatus{Failure: failing}, releasedAt: ago(20), responses: failures(21, ""), want: true},
 		"the release did not help": {status: api.RouteStatus{Failure: failing}, releasedAt: ago(6), responses: failures(0, ""), want: true},
@@ -141,8 +141,8 @@ func TestFailuresBelongToTheAppsOfSharedRoute(t *testing.T) {
 	}
 	failing := func(app string) api.Responses { return requests(app, 0, 180, 9, 3) }
 	healthy := func(app string) api.Responses { return requests(app, 0, 180, 100, 0) }
-	stored := func(app string, others ...api.RouteFailure) api.RouteFailure {
-		return api.RouteFailure{Since: since, App: app, Partial: true, Others: others}
+	stored := func(app string, others ...api.RouteFailure) api.RouteFailures {
+		return api.RouteFailures{Since: since, App: app, Partial: true, Others: others}
 	}
 
 	repaired := requests("cart", 0, 60, 9, 0)
@@ -163,12 +163,12 @@ func TestFailuresBelongToTheAppsOfSharedRoute(t *testing.T) {
 	type items = []api.Responses
 
 	for name, c := range map[string]struct {
-		stored api.RouteFailure
+		stored api.RouteFailures
 		items  items
 		want   []string
 	}{
 		"both fail":                   {items: items{failing("pay"), failing("cart")}, want: []string{"cart", "pay"}},
-		"one is repaired":             {stored("cart", stored("pay")), items{repaired, failing("pay")}, []string{"pay"}},
+		"one is repaired":             {stored("cart", stored("pay").RouteFailure), items{repaired, failing("pay")}, []string{"pay"}},
 		"a second one fails":          {stored("pay"), items{failing("cart"), failing("pay")}, []string{"cart", "pay"}},
 		"beside a busy app":           {items: items{healthy("cart"), failing("pay")}, want: []string{"pay"}},
 		"only the other has visits":   {stored("pay"), items{healthy("cart")}, []string{"pay"}},

@@ -310,13 +310,13 @@ func (g *gameday) judgeScheduling(t *testing.T) error {
 }
 
 // listProblems returns the problems in the output of status.
-func (g *gameday) listProblems(t *testing.T) ([]api.Problem, error) {
+func (g *gameday) listProblems(t *testing.T) ([]api.Finding, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 
 	out, err := g.command(ctx, "status", "-o", "json").Output() // it exits with 1 if there are problems
 
-	var status struct{ Problems []api.Problem }
+	var status struct{ Problems []api.Finding }
 	if json.Unmarshal(out, &status) != nil {
 		return nil, fmt.Errorf("status has printed %q: %w", out, err)
 	}

@@ -2,6 +2,7 @@
 package routewait
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -63,7 +64,7 @@ func Await(
 		}
 
 		outages.Reset()
-		omitFailedRequests(&x)
+		selectForApply(&x)
 		notice.SetWait(ctx, explain.DescribeWait(x))
 
 		if problems := formatCauses(x); problems != result.Problems {
@@ -100,24 +101,32 @@ func Await(
 	return result, err
 }
 
-// omitFailedRequests removes the cause ReasonRequestsFailed from an explanation, and the facts about pods. Those
-// requests failed before this apply, which may be the repair, and the pods belong to the apply of their app. Such a
-// cause is the first one only if the route has no other problem, so the route then counts as healthy.
-func omitFailedRequests(x *api.Explanation) {
-	isOfRequests := func(c api.ObjectCause) bool {
-		return c.Reason == api.ReasonRequestsFailed || explain.IsObservation(c.Reason)
-	}
-	if slices.IndexFunc(x.Causes, isOfRequests) == 0 && x.State == api.StateFailing {
-		x.State = api.StateHealthy
+// selectForApply leaves the causes of an explanation that concern the apply of the route, and gives it the state of
+// the worst. Requests have failed before this apply, which may be the repair. Pods belong to the apply of their app,
+// unless the route waits for them.
+func selectForApply(x *api.Explanation) {
+	x.Causes = slices.DeleteFunc(x.Causes, func(c api.Finding) bool {
+		isOfBackend := c.Pod != "" || c.Node != "" || c.Object.Kind == api.Apps.Name || c.Object.Kind == api.Volumes.Name
+		isHarmless := c.Severity == api.SeverityNotice || c.Severity == api.StateDegraded
+		isOfProblem := c.CoveredBy == c.ID() // without a cause, it is about the route before this apply
+
+		return c.Reason == api.ReasonRequestsFailed || explain.IsObservation(c.Reason) || isOfBackend && isHarmless ||
+			isOfProblem
+	})
+
+	if x.State == api.StateFailing || x.State == api.StateDegraded {
+		x.State = cmp.Or(x.Activity, api.StateHealthy)
 	}
 
-	x.Causes = slices.DeleteFunc(x.Causes, isOfRequests)
+	if len(x.Causes) > 0 && x.Causes[0].Severity != api.SeverityNotice {
+		x.State = x.Causes[0].Severity
+	}
 }
 
 // isWaitingForEdges reports whether edges are behind, and nothing else is in progress.
 func isWaitingForEdges(x api.Explanation) bool {
 	has := func(reasons ...api.Reason) bool {
-		return slices.ContainsFunc(x.Causes, func(c api.ObjectCause) bool { return slices.Contains(reasons, c.Reason) })
+		return slices.ContainsFunc(x.Causes, func(c api.Finding) bool { return slices.Contains(reasons, c.Reason) })
 	}
 
 	return has(api.ReasonEdgeOutdated, api.ReasonEdgeUnreachable) && !has(api.ReasonIssuing, api.ReasonPodsNotReady)

@@ -78,15 +78,9 @@ type TrustResolver func(get func(key string) *state.Object, route *api.Route) (a
 
 // ObserveProtections collects what the logins and the delegations of a route depend on.
 // With a delegation, the route that owns a host lets another route serve a part of it.
-func ObserveProtections(
-	snap *state.Snapshot, route *api.Route, resolveTrust TrustResolver,
-) (protections explain.Protections, err error) {
-	_, protections.Trust, err = resolveTrust(snap.Get, route)
-	if err != nil {
-		return protections, err
-	}
+func ObserveProtections(snap *state.Snapshot, route *api.Route, trust []api.TrustProblem) explain.Protections {
+	protections := explain.Protections{Trust: trust, AuthServices: map[api.Ref]*api.Service{}}
 
-	protections.AuthServices = map[api.Ref]*api.Service{}
 	for _, auth := range route.Effective.ListForwardAuth() {
 		ref := auth.ServiceRef(route.Meta.Namespace)
 
@@ -99,19 +93,19 @@ func ObserveProtections(
 		protections.Routes = state.Search(snap, api.Routes, state.Overlapping(route.Spec.Hosts...)...)
 	}
 
-	return protections, err
+	return protections
 }
 
 // planProtections warns of what the protections of a route lack.
 func planProtections(_ context.Context, run *DryRun, p *Plan) error {
 	route := state.View[*api.Route](run.Next)
 
-	protections, err := ObserveProtections(run.Base, route, run.ResolveTrust)
+	_, trust, err := run.ResolveTrust(run.Base.Get, route)
 	if err != nil {
 		return err
 	}
 
-	for _, problem := range protections.FindProblems(route) {
+	for _, problem := range ObserveProtections(run.Base, route, trust).FindProblems(route) {
 		if problem.Reason == api.ReasonPodsNotReady {
 			continue // the app reports its pods
 		}

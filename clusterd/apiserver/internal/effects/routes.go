@@ -11,7 +11,7 @@ import (
 )
 
 // newUnservedFault returns that a route or service fails requests. at is its field with the problem, or "".
-func newUnservedFault(object api.Ref, at string, problem api.ObjectCause) fault {
+func newUnservedFault(object api.Ref, at string, problem api.Finding) fault {
 	return fault{
 		faultKey: faultKey{
 			object: object,
@@ -25,7 +25,7 @@ func newUnservedFault(object api.Ref, at string, problem api.ObjectCause) fault 
 }
 
 // newBackendFault is newUnservedFault for a problem that a change of the app behind a service can solve.
-func newBackendFault(object api.Ref, service *api.Service, problem api.ObjectCause) fault {
+func newBackendFault(object api.Ref, service *api.Service, problem api.Finding) fault {
 	x := newUnservedFault(object, service.Meta.Name, problem)
 	x.remedies = []api.Ref{api.Apps.Ref(service.Meta.Namespace, service.Spec.App)}
 
@@ -83,11 +83,11 @@ func (v view) checkRoute(route *api.Route) (faults []fault) {
 		}
 	}
 
-	protections, err := admission.ObserveProtections(v.snap, route, v.Vault.ResolveTrust)
+	_, trust, err := v.Vault.ResolveTrust(v.snap.Get, route)
 	v.fail(err)
 
-	for _, problem := range protections.FindProblems(route) {
-		faults = append(faults, newUnservedFault(ref, problem.At, problem.ObjectCause))
+	for _, problem := range admission.ObserveProtections(v.snap, route, trust).FindProblems(route) {
+		faults = append(faults, newUnservedFault(ref, problem.At, problem.Finding))
 	}
 
 	// A lack of ready pods is no fault. Otherwise a repair would seem to break the route: a service that gets its port
@@ -124,7 +124,7 @@ func (v view) findRoutesWithoutApp(app api.Ref) (faults []fault) {
 				Reason:  api.ReasonAppMissing,
 				Message: "service " + name + " would lose its app " + app.Name,
 			}
-			x := newUnservedFault(route.Ref(), name, api.ObjectCause{Cause: cause})
+			x := newUnservedFault(route.Ref(), name, api.Finding{Cause: cause})
 			x.remedies = []api.Ref{api.Services.Ref(app.Namespace, name)}
 			faults = append(faults, x)
 		}
@@ -173,7 +173,7 @@ func (v view) findRoutesWithoutEdge() (faults []fault) {
 	cause := api.Cause{Reason: api.ReasonNoEdge, Message: "no node serves routes: " + advice}
 
 	v.snap.Each(state.Routes.Prefix(""), "", func(route *state.Object) bool {
-		faults = append(faults, newUnservedFault(route.Ref(), "", api.ObjectCause{Cause: cause}))
+		faults = append(faults, newUnservedFault(route.Ref(), "", api.Finding{Cause: cause}))
 		return true
 	})
 

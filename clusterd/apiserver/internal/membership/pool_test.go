@@ -19,6 +19,7 @@ import (
 	"github.com/clusterd/terraform-provider-clusterd/internal/client"
 	"github.com/clusterd/terraform-provider-clusterd/internal/explain"
 	"github.com/clusterd/terraform-provider-clusterd/internal/pki"
+	"github.com/clusterd/terraform-provider-clusterd/internal/test/objectlist"
 	"github.com/clusterd/terraform-provider-clusterd/internal/test/testkit"
 	"github.com/clusterd/terraform-provider-clusterd/nodeagent/node/shutdown"
 )
@@ -144,13 +145,15 @@ func (c *cloud) countReady() int {
 	return len(slices.DeleteFunc(list(c, api.Pods), func(p *api.Pod) bool { return !p.Status.Ready }))
 }
 
-func (c *cloud) listProblems() []api.Problem {
-	all := explain.Cluster{Objects: []api.Any{c.getPool()}}
+func (c *cloud) listProblems() []api.Finding {
+	all := []api.Any{c.getPool()}
 	for _, n := range list(c, api.Nodes) {
-		all.Objects = append(all.Objects, n)
+		all = append(all, n)
 	}
 
-	return explain.ListProblems(all, time.Now()).Problems
+	cluster := explain.Cluster{Objects: objectlist.New(all...), Now: time.Now()}
+
+	return cluster.Report().Problems
 }
 
 func (c *cloud) requireNodes(want int) {

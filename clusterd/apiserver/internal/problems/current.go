@@ -2,7 +2,6 @@ package problems
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
@@ -30,7 +29,7 @@ const (
 	maxRest    = time.Second
 )
 
-// Finder finds the current problems in the cache of a server. Nothing else calls explain.ListProblems.
+// Finder finds the current problems in the cache of a server. Nothing else asks for an explain.Report.
 type Finder struct {
 	cache       *state.Cache
 	caExpiresAt func() time.Time // may be nil
@@ -44,11 +43,8 @@ type Finder struct {
 type result struct {
 	revision int64
 	foundAt  time.Time
-	objects  int
 
 	report explain.Report
-	states []api.ObjectState
-	notes  []api.Note
 
 	bypassOnce sync.Once // only clusterd status asks for the bypasses
 	bypasses   []api.Bypass
@@ -96,7 +92,7 @@ func (f *Finder) find(ctx context.Context, snap *state.Snapshot, isPoll bool) (*
 	began := time.Now()
 
 	// The newest state also serves those who have begun to wait meanwhile.
-	found := f.search(f.cache.Current(), api.Now())
+	found := f.search(f.cache.Current())
 
 	f.last = found
 	f.restUntil = time.Now().Add(min(restFactor*time.Since(began), maxRest))
@@ -112,7 +108,7 @@ func (r *result) isRecent(revision int64, isPoll bool) bool {
 	case isUnchanged && isPoll:
 		return age < maxAge
 	case isPoll:
-		return age < min(time.Duration(r.objects)*agePerObject, maxAge)
+		return age < min(time.Duration(r.report.Size)*agePerObject, maxAge)
 	default:
 		return isUnchanged && age < reuseUnchanged
 	}
@@ -120,53 +116,26 @@ func (r *result) isRecent(revision int64, isPoll bool) bool {
 
 // listBypasses returns the bypasses. The first caller finds them in the current state of the cache.
 func (r *result) listBypasses(cache *state.Cache) []api.Bypass {
-	r.bypassOnce.Do(func() { r.bypasses = explain.ListBypasses(readObjects(cache.Current(), explain.BypassKinds)) })
+	r.bypassOnce.Do(func() { r.bypasses = NewCluster(cache.Current()).ListBypasses() })
 
 	return r.bypasses
 }
 
 // search returns the problems and states in a snapshot.
-func (f *Finder) search(snap *state.Snapshot, now time.Time) *result {
+func (f *Finder) search(snap *state.Snapshot) *result {
 	found := &result{revision: snap.Revision, foundAt: time.Now()}
 
-	objects := readObjects(snap, explain.ProblemKinds)
-	network := snap.Network()
-	others := readObjects(snap, []api.AnyKind{api.Namespaces, api.Tokens})
-
-	cluster := explain.Cluster{
-		Objects:   slices.Concat(others, objects),
-		IsPassive: snap.IsPassive(),
-		Network:   &network.Effective,
-	}
+	cluster := NewCluster(snap)
 	if f.caExpiresAt != nil {
 		cluster.CAExpiresAt = f.caExpiresAt()
 	}
 
-	report := explain.ListProblems(cluster, now)
+	found.report = cluster.Report()
 
-	if len(report.Problems)+len(report.Covered) > 0 { // a healthy cluster need not decode the records
-		records := sortByRelevance(readRecords(snap))
+	if len(found.report.Problems) > 0 { // a healthy cluster need not decode the records
 		createdAt := func(ref api.Ref) time.Time { return findCreation(snap, ref) }
-
-		setBeginnings(records, createdAt, now, report.Problems, report.Covered)
+		setBeginnings(sortByRelevance(readRecords(snap)), createdAt, cluster.Now, found.report)
 	}
-
-	found.objects = len(objects)
-	found.report = report
-	found.states = report.ListStates(objects)
-	found.notes = explain.ListNotes(cluster.Objects, now)
 
 	return found
-}
-
-// readObjects returns all objects of some kinds. Callers must not change them.
-func readObjects(snap *state.Snapshot, kinds []api.AnyKind) (objects []api.Any) {
-	for _, kind := range kinds {
-		snap.Each(state.KindOf(kind).Prefix(""), "", func(o *state.Object) bool {
-			objects = append(objects, o.Shared())
-			return true
-		})
-	}
-
-	return objects
 }

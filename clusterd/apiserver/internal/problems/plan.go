@@ -40,9 +40,15 @@ func observe(records []record, report explain.Report, createdAt func(api.Ref) ti
 	latest := indexLatest(records, createdAt)
 	isPresent := map[int]bool{}
 
-	// Covered has the problems of apps that wait for a node which has a problem itself.
-	for _, p := range slices.Concat(report.Problems, report.Covered) {
-		p.Detail = human.Shorten(p.Detail, maxDetail)
+	for _, p := range slices.Concat(report.Problems, report.Rollbacks) {
+		// A team does not get the problem of a node, so it needs a record of the app that waits for the node.
+		if p.CoveredBy.Reason != "" && p.CoveredBy.Object.Namespace == p.Object.Namespace {
+			continue
+		}
+
+		detail := human.Shorten(cmp.Or(p.Detail, p.Fix), maxDetail)
+		p = p.Redact()
+		p.Detail = detail
 		topic := explain.TopicOf(p)
 		earliest := createdAt(p.Object)
 
@@ -76,8 +82,8 @@ func observe(records []record, report explain.Report, createdAt func(api.Ref) ti
 
 // indexLatest returns the position of the most recent record of each topic, which identifies a problem across reports.
 // The records must be sorted by relevance.
-func indexLatest(records []record, createdAt func(api.Ref) time.Time) map[explain.Topic]int {
-	latest := map[explain.Topic]int{}
+func indexLatest(records []record, createdAt func(api.Ref) time.Time) map[api.FindingID]int {
+	latest := map[api.FindingID]int{}
 
 	for i, r := range slices.Backward(records) {
 		// A record that began before its object was created belongs to an earlier object with this name.
@@ -90,31 +96,40 @@ func indexLatest(records []record, createdAt func(api.Ref) time.Time) map[explai
 }
 
 // setBeginnings sets Since of current problems to the last beginning in their open records, which outlive pods and
-// leaders. A problem without such a record keeps its own start, within the bounds that its record will have. The
-// records must be sorted by relevance.
-func setBeginnings(records []record, createdAt func(api.Ref) time.Time, now time.Time, lists ...[]api.Problem) {
+// leaders. A problem without such a record keeps its own start, within the bounds that its record will have. The state
+// of an object gets the start of its problem. The records must be sorted by relevance.
+func setBeginnings(records []record, createdAt func(api.Ref) time.Time, now time.Time, report explain.Report) {
 	latest := indexLatest(records, createdAt)
+	failingSince := map[api.Ref]time.Time{}
 
-	for _, problems := range lists {
-		for i, p := range problems {
-			at, isKnown := latest[explain.TopicOf(p)]
+	for i := range report.Problems {
+		p := &report.Problems[i]
+		at, isKnown := latest[explain.TopicOf(*p)]
 
-			switch {
-			case isKnown && records[at].isOpen():
-				problems[i].Since = cmp.Or(records[at].ReturnedAt, records[at].Problem.Since)
-			case p.Since.IsZero(): // unknown until the leader has recorded it
-			case isKnown:
-				problems[i].Since = later(earlier(p.Since, now), records[at].EndedAt)
-			default:
-				problems[i].Since = later(earlier(p.Since, now), createdAt(p.Object))
-			}
+		switch {
+		case p.Reason == api.ReasonCertificateExpiring && !p.Since.IsZero(): // its record began with the warning
+		case isKnown && records[at].isOpen():
+			p.Since = cmp.Or(records[at].ReturnedAt, records[at].Problem.Since)
+		case p.Since.IsZero(): // unknown until the leader has recorded it
+		case isKnown:
+			p.Since = later(earlier(p.Since, now), records[at].EndedAt)
+		default:
+			p.Since = later(earlier(p.Since, now), createdAt(p.Object))
 		}
+
+		if failingSince[p.Object].IsZero() || explain.IsOutage(*p) {
+			failingSince[p.Object] = p.Since
+		}
+	}
+
+	for i, s := range report.States {
+		report.States[i].Since = cmp.Or(failingSince[s.Object], s.Since)
 	}
 }
 
 // continueRecord returns a record whose problem exists now. Its text changes only when the problem gets worse, or
 // gets its first cause, so a lasting problem costs no writes.
-func continueRecord(r record, p api.Problem, now time.Time) record {
+func continueRecord(r record, p api.Finding, now time.Time) record {
 	if !r.isOpen() {
 		r.ReturnedAt = later(earlier(cmp.Or(p.Since, now), now), r.EndedAt)
 		r.EndedAt = time.Time{}
@@ -124,7 +139,7 @@ func continueRecord(r record, p api.Problem, now time.Time) record {
 	// A topic covers several reasons. isExplained requires the same one, or a milder problem with a cause would replace
 	// the text of an outage.
 	isWorse := explain.IsOutage(p) && !explain.IsOutage(r.Problem)
-	isExplained := p.Reason == r.Problem.Reason && p.Cause != "" && r.Problem.Cause == ""
+	isExplained := p.Reason == r.Problem.Reason && p.RootCause != "" && r.Problem.RootCause == ""
 
 	if isWorse || isExplained {
 		p.Since = r.Problem.Since
@@ -135,7 +150,7 @@ func continueRecord(r record, p api.Problem, now time.Time) record {
 }
 
 // addEnded returns the records with a period that was found afterwards. The leader may have seen a part of it.
-func addEnded(records []record, p api.Problem, endedAt time.Time) []record {
+func addEnded(records []record, p api.Finding, endedAt time.Time) []record {
 	records = sortByRelevance(records)
 	p.Since = earlier(p.Since, endedAt)
 

@@ -37,17 +37,18 @@ func TestPeriods(t *testing.T) {
 
 		for minute, state := range timeline {
 			now := atMinute(minute)
-			outage := api.Problem{Object: web, Reason: api.ReasonAppUnavailable}
+			outage := api.Finding{Object: web, Reason: api.ReasonAppUnavailable}
 			report := explain.Report{Undecided: map[api.Ref]bool{web: state == '?'}}
 
 			switch state {
 			case 'd', '<', '>':
 				since := map[rune]time.Time{'<': atMinute(-99), '>': atMinute(99)}[state]
-				report.Problems = []api.Problem{{Object: web, Reason: api.ReasonAppDegraded, Since: since}}
+				report.Problems = []api.Finding{{Object: web, Reason: api.ReasonAppDegraded, Since: since}}
 			case 'U':
-				report.Problems = []api.Problem{outage}
+				report.Problems = []api.Finding{outage}
 			case 'c':
-				report.Covered = []api.Problem{outage}
+				outage.CoveredBy = api.FindingID{Object: api.Nodes.Ref("", "w1"), Reason: api.ReasonNodeDown}
+				report.Problems = []api.Finding{outage}
 			case '*':
 				createdAt = now
 			case '!':
@@ -98,7 +99,9 @@ func TestAFloodPushesOutOnlyItsOwnRecords(t *testing.T) {
 			records = append(records, newEnded(objectOf(i), 1))
 		}
 
-		if got := trim(records, atMinute(2), 0); len(got) != want || !slices.Contains(got, records[0]) {
+		isFirst := func(r record) bool { return r.Problem.Object == records[0].Problem.Object }
+
+		if got := trim(records, atMinute(2), 0); len(got) != want || !slices.ContainsFunc(got, isFirst) {
 			t.Errorf("got %d records, want %d with that of web", len(got), want)
 		}
 

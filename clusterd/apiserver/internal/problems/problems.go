@@ -47,16 +47,14 @@ func (h *History) Record(ctx context.Context, report explain.Report) error {
 }
 
 // RecordEnded adds a problem that is over, such as the downtime of the only server.
-func (h *History) RecordEnded(ctx context.Context, p api.Problem, endedAt time.Time) error {
+func (h *History) RecordEnded(ctx context.Context, p api.Finding, endedAt time.Time) error {
 	return h.update(ctx, func(_ *state.Snapshot, records []record) []record { return addEnded(records, p, endedAt) })
 }
 
 // findCreation returns when an object was created, or the zero time if it does not exist.
 func findCreation(snap *state.Snapshot, ref api.Ref) time.Time {
-	if k, err := state.FindKind(ref.Kind); err == nil {
-		if o := snap.Get(k.Key(ref.Namespace, ref.Name)); o != nil {
-			return o.Meta.CreatedAt
-		}
+	if o := (objects{snap}).Find(ref); o != nil {
+		return o.GetMeta().CreatedAt
 	}
 
 	return time.Time{}
@@ -81,7 +79,7 @@ func (h *History) update(ctx context.Context, plan func(*state.Snapshot, []recor
 
 	for _, r := range trim(plan(snap, stored), api.Now(), h.Clock.Doubt()) {
 		switch {
-		case r == before[r.key]:
+		case reflect.DeepEqual(r, before[r.key]):
 			delete(writes, r.key)
 		case r.key != "":
 			writes[r.key] = state.Marshal(r)

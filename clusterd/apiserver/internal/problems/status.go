@@ -56,7 +56,7 @@ func (f *Finder) serveStatus(w http.ResponseWriter, r *httpapi.Request) error {
 	reader := reader{by: r.By, namespace: query.Get("namespace")}
 	status := api.ClusterStatus{
 		Problems:   reader.selectProblems(found.report),
-		States:     reader.selectStates(found.states),
+		States:     reader.selectStates(found.report.States),
 		NotChecked: reader.listUnreadable(snap),
 	}
 
@@ -65,9 +65,9 @@ func (f *Finder) serveStatus(w http.ResponseWriter, r *httpapi.Request) error {
 		status.Problems = slices.Insert(status.Problems, 0, describeStale(r.Stale))
 	}
 
-	for _, note := range found.notes {
+	for _, note := range found.report.Notes {
 		if reader.isShown(note.Object) {
-			status.Notes = append(status.Notes, note)
+			status.Notes = append(status.Notes, hideDetail(r.By, note))
 		}
 	}
 
@@ -83,11 +83,12 @@ func (f *Finder) serveStatus(w http.ResponseWriter, r *httpapi.Request) error {
 }
 
 // describeStale returns the problem of a server that has only its last known state. It concerns every reader.
-func describeStale(stale api.Stale) api.Problem {
-	p := api.Problem{
-		Object:  api.Ref{Kind: "Cluster", Name: "store"},
-		Reason:  api.ReasonServerDown,
-		Message: "is unavailable: " + stale.Cause,
+func describeStale(stale api.Stale) api.Finding {
+	p := api.Finding{
+		Object:   api.Ref{Kind: "Cluster", Name: "store"},
+		Reason:   api.ReasonServerDown,
+		Severity: api.StateFailing,
+		Message:  "is unavailable: " + stale.Cause,
 		Detail: "until it is back, nothing can be changed, and no pod is replaced; " +
 			"other problems are shown as server " + stale.Server + " last knew them",
 	}
@@ -110,6 +111,10 @@ func (r reader) canReadKind(kind *state.Kind, namespace string) bool {
 
 // isShown reports whether the reader gets the problems and the state of an object.
 func (r reader) isShown(object api.Ref) bool {
+	if object.Kind == "Cluster" { // a passive cluster starts no scheduled jobs, which concerns everybody
+		return true
+	}
+
 	if object == api.NetworkRef && r.canReadKind(state.Nodes, "") {
 		return true // its problems are those of nodes, and readers of nodes get no covered problems instead
 	}
@@ -124,25 +129,10 @@ func (r reader) isShown(object api.Ref) bool {
 	return isInNamespace && auth.CanRead(r.by, object)
 }
 
-func (r reader) selectProblems(report explain.Report) []api.Problem {
-	all := slices.DeleteFunc(report.NameAffected(r.isShown), report.IsNoted)
-	if !r.canReadKind(state.Nodes, "") {
-		all = append(all, report.Covered...)
-	}
-
-	for _, p := range report.CoveredByApps {
-		if !r.canReadKind(state.Apps, p.Object.Namespace) {
-			all = append(all, p)
-		}
-	}
-
-	problems := []api.Problem{} // the JSON has [] instead of null
-
-	for _, p := range all {
-		// A passive cluster starts no scheduled jobs, which concerns everybody.
-		if p.Reason == api.ReasonClusterPassive || r.isShown(p.Object) {
-			problems = append(problems, hideDetail(r.by, p))
-		}
+func (r reader) selectProblems(report explain.Report) []api.Finding {
+	problems := []api.Finding{} // the JSON has [] instead of null
+	for _, p := range report.SelectProblems(r.isShown) {
+		problems = append(problems, hideDetail(r.by, p))
 	}
 
 	return problems
@@ -221,19 +211,22 @@ func (r reader) listUnreadable(snap *state.Snapshot) (unreadable []string) {
 	return unreadable
 }
 
-// hideDetail returns a problem without what it quotes from other objects, unless the caller may read those.
-func hideDetail(by state.Caller, p api.Problem) api.Problem {
+// hideDetail returns a finding without what it quotes from other objects, unless the caller may read those.
+func hideDetail(by state.Caller, p api.Finding) api.Finding {
 	namespace := p.Object.Namespace
 	r := reader{by: by}
 
 	switch {
 	case namespace != "" && !r.canReadKind(state.Pods, namespace):
-	case p.Reason == api.ReasonJobFailed && !auth.CanReadLogs(by, namespace): // it quotes the log
+		return p.Redact()
 	case p.Reason == api.ReasonDiskNearlyFull && !r.canReadKind(state.Images, ""): // it names another namespace
+		return p.Redact()
+	case auth.CanReadLogs(by, namespace):
+	case p.Reason == api.ReasonJobFailed && p.Severity == "": // the detail of a record may quote the log
+		return p.Redact()
 	default:
-		return p
+		p.Log = nil
 	}
 
-	// This names what stays, so that a new field is hidden by default.
-	return api.Problem{Object: p.Object, Reason: p.Reason, Cause: p.Cause, Since: p.Since, Message: p.Message}
+	return p
 }
