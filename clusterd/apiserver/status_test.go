@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -69,7 +70,7 @@ func TestStatusShowsADeadNodeByTheRightsOfTheCaller(t *testing.T) {
 				token:    team,
 				problems: "app/shop/db is unavailable: it waits for a node that is down",
 				states:   "app/shop/db failing []",
-				hidden:   "blog w1",
+				hidden:   "blog waits_for", // like why, it names the node of the team's own pod
 			},
 			"a team that asks for another": {token: team, query: "?namespace=blog", hidden: "db w1"},
 			"only nodes": {
@@ -107,9 +108,12 @@ func TestStatusShowsADeadNodeByTheRightsOfTheCaller(t *testing.T) {
 	})
 }
 
+const webService = `{"spec":{"app":"web","ports":{"http":{"port":80}}}}`
+
 func TestStatusTellsEveryReaderThatThereIsNoEdge(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		makeNode(t, c, "w1", "4", "8Gi")
+		put(t, s, "/v1/namespaces/default/services/web", webService, 201)
 		put(t, s, "/v1/namespaces/default/routes/shop", `{"spec":{"hosts":["shop.test"],"service":"web"}}`, 201)
 		put(t, s, "/v1/networks/"+api.NetworkName, `{"spec":{"edge":{"nodes":{"edge":"typo"}}}}`, 201)
 
@@ -137,6 +141,7 @@ func TestStatusShowsARouteWithoutPodsOnce(t *testing.T) {
 
 		must(client.Of(c, api.Apps).Create(t.Context(), newApp("web")))(t)
 		put(t, s, "/v1/namespaces/default/apps/web/status", `{"status":{"observed_generation":1,"desired":1}}`, 200)
+		put(t, s, "/v1/namespaces/default/services/web", webService, 201)
 		put(t, s, route, `{"spec":{"hosts":["shop.test"],"service":"web"}}`, 201)
 		put(t, s, route+"/status", `{"status":{"reason":"pods_not_ready"}}`, 200)
 		put(t, s, route+"/failure",
@@ -194,7 +199,8 @@ func TestStatusHasOnlyANoteForARollbackThatEndedWell(t *testing.T) {
 				t.Errorf("got %s, want the rollback once, and %d problems", body, problems)
 			}
 
-			if got := must(s.CurrentProblems().ListProblems(t.Context()))(t).Problems; len(got) != 1 {
+			report := must(s.CurrentProblems().ListProblems(t.Context()))(t)
+			if got := slices.Concat(report.Problems, report.Rollbacks); len(got) != 1 {
 				t.Errorf("notifications and the history get %+v, want the rollback", got)
 			}
 		}

@@ -376,7 +376,7 @@ func TestCannotHealEndsWithItsCause(t *testing.T) {
 			}
 
 			if step.want != "" {
-				tc.requireWhy(api.Apps.Info(), "its next pod would not start")
+				tc.requireState(api.Apps.Info(), api.StateFailing, "its next pod would not start")
 			}
 		}
 	})

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -83,9 +84,10 @@ func (c *queueCluster) requireAfter(d time.Duration, pods int, problems ...api.R
 	app := c.getApp("web")
 
 	cluster := explain.Cluster{Objects: objectlist.New(app), Now: api.Now()}
+	report := cluster.Report()
 
 	var got []api.Reason
-	for _, p := range cluster.Report().Problems {
+	for _, p := range slices.Concat(report.Problems, report.Rollbacks) {
 		got = append(got, p.Reason)
 	}
 
@@ -140,7 +142,7 @@ func TestUnknownGaugeKeepsTheNumber(t *testing.T) {
 				c.answer.Store(answer)
 				c.requireAfter(45*time.Second, 3)
 				c.requireAfter(12*time.Minute, 3, api.ReasonMetricUnavailable)
-				c.requireWhy(api.Apps.Info(), "scale.metric has no value: pod queue-")
+				c.requireState(api.Apps.Info(), api.StateFailing, "scale.metric has no value: pod queue-")
 
 				c.faults.deaths.Notify()
 				c.requireAfter(10*time.Second, 3, api.ReasonMetricUnavailable)

@@ -63,8 +63,8 @@ func TestRefusedPullSecretIsReportedUntilItIsRenewed(t *testing.T) {
 			}
 
 			if step.isRefused {
-				tc.requireWhy(api.Apps.Info(), "token has expired")
-				tc.requireWhy(api.Apps.Info(), "clusterd secret set registry password -n "+tc.ns)
+				tc.requireState(api.Apps.Info(), api.StateFailing, "token has expired")
+				tc.requireState(api.Apps.Info(), api.StateFailing, "clusterd secret set registry password -n "+tc.ns)
 			}
 
 			if got := tc.getApp("public").Status.CannotHeal; got != nil {

@@ -107,15 +107,20 @@ func (tc *testCluster) waitForSleep(within time.Duration) {
 	})
 }
 
-// requireWhy ends the test unless an object with the name web is healthy, and its summary has a text.
+// requireWhy requires that the object web is healthy, and that its summary has a text.
 func (tc *testCluster) requireWhy(kind api.Info, want string) {
+	tc.t.Helper()
+	tc.requireState(kind, api.StateHealthy, want)
+}
+
+func (tc *testCluster) requireState(kind api.Info, state, want string) {
 	tc.t.Helper()
 
 	var x api.Explanation
 
 	err := tc.client.Call(tc.ctx, http.MethodGet, client.Path(kind, tc.ns, "web")+"/why", nil, nil, &x)
-	if err != nil || x.State != api.StateHealthy || !strings.Contains(x.Summary, want) {
-		tc.t.Fatalf("why %s/web = %+v (%v), want it healthy and %q", kind.Plural, x, err, want)
+	if err != nil || x.State != state || !strings.Contains(x.Summary, want) {
+		tc.t.Fatalf("why %s/web = %+v (%v), want it %s and %q", kind.Plural, x, err, state, want)
 	}
 }
 

@@ -215,7 +215,8 @@ func (d *diagnosis) addRollback(a *api.App) {
 
 	switch outdated := describeOutdatedSecrets(&st.Rollout); {
 	case cause.Reason == api.ReasonAborted && outdated == "": // a user has asked for it
-	case isBehindAfterRollback(st) && d.main.Reason == "":
+	case d.main.Reason != "": // the previous version does not work either, which says more
+	case isBehindAfterRollback(st):
 		if outdated != "" {
 			f.Message += ", and " + outdated
 		}

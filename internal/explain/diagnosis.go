@@ -246,10 +246,11 @@ var reasonRE = regexp.MustCompile(`^[a-z_]{1,40}$`)
 
 // nameRootCause returns a finding with its root cause at the end of its message.
 func nameRootCause(f api.Finding) api.Finding {
-	if reasonRE.MatchString(string(f.RootCause)) {
-		f.Message += " (" + f.RootCause.Words() + ")"
-	} else {
+	switch {
+	case !reasonRE.MatchString(string(f.RootCause)):
 		f.RootCause = ""
+	case f.RootCause != f.CoveredBy.Reason: // otherwise the message describes the cover
+		f.Message += " (" + f.RootCause.Words() + ")"
 	}
 
 	return f

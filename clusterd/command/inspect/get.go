@@ -38,8 +38,9 @@ func (c commands) newGetCommand() *cobra.Command {
 		Long: `List the objects of a kind, or show one of them. "get all" lists the apps, jobs, pods,
 services, routes, volumes, configs and secrets.
 
-STATE is healthy, progressing, waiting, paused, degraded, failing or deleting, as in the
-web console. It is unknown if the servers have not answered.
+STATE is healthy, progressing, waiting, paused, degraded, failing or deleting, as in
+clusterd why. A rollout or a pause follows a failure, as in failing,progressing.
+It is unknown if the servers have not answered.
 
 Kinds: ` + listKinds(),
 		Example: `  clusterd get nodes
