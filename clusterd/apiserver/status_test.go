@@ -108,8 +108,6 @@ func TestStatusShowsADeadNodeByTheRightsOfTheCaller(t *testing.T) {
 	})
 }
 
-const webService = `{"spec":{"app":"web","ports":{"http":{"port":80}}}}`
-
 func TestStatusTellsEveryReaderThatThereIsNoEdge(t *testing.T) {
 	bubble(t, func(t *testing.T, s *Server, c *client.Client) {
 		makeNode(t, c, "w1", "4", "8Gi")
