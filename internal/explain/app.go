@@ -41,11 +41,11 @@ func (d *diagnosis) diagnoseApp(a *api.App) {
 	d.addFailedRequests(a)
 	d.addRollback(a)
 	d.addCanary(a)
-	d.addSecretWaits("the app", st.SecretWaits)
+	d.addSecretWaits("the app", st.SecretWaits, isRunning(a))
 	d.addMetricProblem(a)
 
-	// Once the app lacks pods, that problem says more.
-	d.addCannotHeal(st.CannotHeal, "pod", !isShortOfPods(d.main))
+	// Once the app lacks pods, that problem says more, unless it only waits for a node.
+	d.addCannotHeal(st.CannotHeal, "pod", !isShortOfPods(d.main) || d.isCovered())
 
 	if st.Unrouted {
 		d.addWarnings(newCause(d.object, api.ReasonNoRoute, "no route leads to the app", api.NewNoRouteWarning(a).Message))
@@ -55,6 +55,9 @@ func (d *diagnosis) diagnoseApp(a *api.App) {
 	d.addWayBack(a)
 	d.addSlowStop(a)
 }
+
+// isRunning reports whether an app should have pods. Otherwise nothing that concerns them needs a person.
+func isRunning(a *api.App) bool { return api.Desired(a) > 0 && !a.Status.IsSleeping() }
 
 // addRollouts sets the summary from the current rollout, and adds its cause if it has failed.
 func (d *diagnosis) addRollouts(a *api.App) {
@@ -216,18 +219,19 @@ func (d *diagnosis) addRollback(a *api.App) {
 	switch outdated := describeOutdatedSecrets(&st.Rollout); {
 	case cause.Reason == api.ReasonAborted && outdated == "": // a user has asked for it
 	case d.main.Reason != "": // the previous version does not work either, which says more
-	case isBehindAfterRollback(st):
+	case isBehindAfterRollback(st) && isRunning(a):
 		if outdated != "" {
 			f.Message += ", and " + outdated
 		}
 
 		d.addProblem(f)
 		d.isSummarized = true
-	case clock.Since(failed.EndedAt, d.cluster.Now) < rollbackNote:
+	case !isBehindAfterRollback(st) && clock.Since(failed.EndedAt, d.cluster.Now) < rollbackNote:
 		f.Detail = cause.Message
 		f.Fix = "If your configuration still has that change, the next apply tries it again. Otherwise nothing is left " +
 			"to do. This note ends with the next rollout, or after a day. For the cause: " + whyCommand(d.object)
 		d.addNote(nameRootCause(f))
+		d.nameStoppedDependency(&d.notes[0], cause.Facts)
 	}
 }
 

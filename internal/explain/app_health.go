@@ -28,11 +28,11 @@ func (d *diagnosis) assessApp(a *api.App) {
 	st := &a.Status
 	ro := st.Rollout
 
-	desired := api.Desired(a)
-	if desired == 0 || st.IsSleeping() {
+	if !isRunning(a) {
 		return
 	}
 
+	desired := api.Desired(a)
 	pods := listLive(d.pods)
 	tally := d.cluster.tallyPods(st, pods)
 
@@ -79,7 +79,7 @@ func (d *diagnosis) assessApp(a *api.App) {
 		}
 
 		d.addMainProblem(describeAppProblem(a, tally, cause))
-		d.nameStoppedDependency(pods)
+		d.nameStoppedDependency(&d.problems[0], listFacts(pods)...)
 	case tally.waiting > 0:
 		d.waitsFor = slices.Sorted(maps.Keys(tally.nodes))
 
@@ -397,7 +397,7 @@ func (d *diagnosis) addSharedFailure(a *api.App, pods []*api.Pod) api.Finding {
 		return api.Finding{}
 	}
 
-	message, since := describeSharedFailure(a, pods, d.cluster.findStoppedDependency(pods))
+	message, since := describeSharedFailure(a, pods, d.cluster.findStoppedDependency(a.Meta.Namespace, listFacts(pods)))
 	if message == "" {
 		return api.Finding{}
 	}

@@ -115,16 +115,19 @@ func (d *diagnosis) addNode(p *api.Pod) {
 	cause.Message = "node " + name + ": " + message
 
 	// The usual fix for a lost node does not apply if one of its pods is not replaced until an operator acts.
-	if slices.ContainsFunc(d.pods, func(p *api.Pod) bool { return isPinnedBy(cause.Cause, p) }) {
+	if isPinnedBy(cause.Cause, p) {
 		cause.Advice = advise("Start node %s again: pods wait for it, and are not replaced. If the machine stays off: %s",
 			name, act("node confirm-off", n.Ref()))
 	}
 
 	// The pods of a node that no longer reports may still count as ready.
-	if d.cluster.findAwaitedNode(p) != "" {
-		d.add(api.StateDegraded, cause)
-	} else {
+	switch {
+	case d.cluster.findAwaitedNode(p) == "":
 		d.add(api.SeverityNotice, cause)
+	case d.object == p.Ref():
+		d.add(api.StateDegraded, cause)
+	default:
+		d.add(api.StateFailing, cause)
 	}
 }
 

@@ -21,12 +21,14 @@ const maxCauses = 10
 // severities has the mildest first. Those between a notice and degraded are activities: they say what an object does.
 var severities = []string{
 	api.SeverityNotice,
-	api.StateEnded, api.StateProgressing, api.StateWaiting, api.StatePaused, api.StateDeleting,
+	api.StateEnded, api.StatePaused, api.StateProgressing, api.StateWaiting, api.StateDeleting,
 	api.StateDegraded, api.StateFailing,
 }
 
-// isWorse reports whether a severity is worse than another. A healthy state is the mildest.
-func isWorse(a, b string) bool { return slices.Index(severities, a) > slices.Index(severities, b) }
+// rank is higher for a worse severity, and lowest for a healthy state.
+func rank(severity string) int { return slices.Index(severities, severity) }
+
+func isWorse(a, b string) bool { return rank(a) > rank(b) }
 
 func isActivity(severity string) bool {
 	return isWorse(severity, api.SeverityNotice) && isWorse(api.StateDegraded, severity)
@@ -36,7 +38,7 @@ func isActivity(severity string) bool {
 //   - A problem needs a person, and has lasted long enough. Notifications send its message, so that has no text from a
 //     workload. An object is failing exactly if it has a problem.
 //   - A cause is the evidence, such as the exit of a pod, or says what the object waits for. A problem covers the
-//     causes that explain it, and takes its evidence and its way out from the worst of them.
+//     causes that explain it, and takes its evidence and its way out from one of them.
 type diagnosis struct {
 	cluster *Cluster
 	object  api.Ref
@@ -52,7 +54,7 @@ type diagnosis struct {
 	isBusy       bool        // the activity is more than a symptom, such as a rollout, and so is shown beside a failure
 	isSummarized bool        // the summary already says what is wrong
 	isUndecided  bool        // not healthy, but without a problem: an earlier problem stays open
-	main         api.Finding // of an app or service: the problem from which its clients suffer
+	main         api.Finding // see addMainProblem
 	waitsFor     []string    // nodes whose problems cover it
 	exits        []string    // the kinds of exits that addLastExits has added
 }
@@ -202,6 +204,10 @@ func (d *diagnosis) add(severity string, f api.Finding) {
 			d.causes[i].Message = f.Message
 		}
 
+		if d.causes[i].Fix == "" {
+			d.causes[i].Advice = f.Advice
+		}
+
 		if !isWorse(severity, d.causes[i].Severity) {
 			return
 		}
@@ -261,9 +267,12 @@ func (d *diagnosis) addProblem(p api.Finding) {
 	d.addProblemOf(p, func(f api.Finding) bool { return f.Reason == p.Reason || f.Reason == p.RootCause })
 }
 
-// addMainProblem adds the problem that all causes so far explain, except the notices.
+// addMainProblem adds the problem from which the clients of the object suffer. It covers all that fails or waits so
+// far. A restart or a drain may only happen at the same time.
 func (d *diagnosis) addMainProblem(p api.Finding) {
-	d.addProblemOf(p, func(f api.Finding) bool { return f.Severity != api.SeverityNotice })
+	d.addProblemOf(p, func(f api.Finding) bool {
+		return f.Severity == api.StateFailing || f.Severity == api.StateWaiting
+	})
 	d.main = d.problems[len(d.problems)-1]
 }
 
@@ -294,13 +303,19 @@ func (d *diagnosis) addNote(f api.Finding) {
 	d.notes = append(d.notes, f)
 }
 
-// findEvidence returns the worst cause that a problem covers, or nil.
-func (d *diagnosis) findEvidence(p api.Finding) *api.Finding {
-	if i := slices.IndexFunc(d.causes, func(f api.Finding) bool { return f.CoveredBy == p.ID() }); i >= 0 {
-		return &d.causes[i]
+// findEvidence returns the covered cause that is the root cause of a problem, or else the worst one, or nil.
+func (d *diagnosis) findEvidence(p api.Finding) (evidence *api.Finding) {
+	for i, f := range d.causes {
+		switch {
+		case f.CoveredBy != p.ID():
+		case f.Reason == p.RootCause:
+			return &d.causes[i]
+		case evidence == nil:
+			evidence = &d.causes[i]
+		}
 	}
 
-	return nil
+	return evidence
 }
 
 // listCauses returns the causes, and in the form of a cause each problem that covers none. The worst come first.
@@ -322,3 +337,6 @@ func (d *diagnosis) listCauses() (causes []api.Finding) {
 
 	return append(causes, d.causes...)
 }
+
+// isCovered reports whether the object only suffers from the problem of another one.
+func (d *diagnosis) isCovered() bool { return d.main.CoveredBy.Reason != "" }

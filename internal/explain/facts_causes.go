@@ -37,7 +37,7 @@ func (d *diagnosis) addFacts(pods []*api.Pod) {
 			continue
 		}
 
-		s := subject{owner: d.object, pod: o.pods[0], cluster: d.cluster}
+		s := d.newSubject(c)
 		if f := c.Facts.Connections; len(f) > 0 && s.mayBeOver(f[0], s.findService(f[0])) {
 			c.Message = "the pod " + describePastConnection(f[0])
 		}

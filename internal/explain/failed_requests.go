@@ -77,7 +77,7 @@ func (c *Cluster) describeFailure(failed failedRoute) api.Finding {
 	f.Advice = advise("Look for the error in the logs: %s", logs)
 
 	// An undo would take back a good release that has only happened to precede the failure of a dependency.
-	if down := c.findStoppedDependency(pods); down.service != "" {
+	if down := c.findStoppedDependency(app.Namespace, listFacts(pods)); down.service != "" {
 		f.Message = joinSentences(f.Message, human.Capitalize(down.String()))
 	} else if failure.Generation > 0 {
 		f.Message += fmt.Sprintf(". The failures began after the rollout of generation %d of app %s",
@@ -105,17 +105,21 @@ func (c *Cluster) listFailedRequests(r *api.Route) (causes []api.Finding) {
 	return causes
 }
 
-// nameFailingApps names the apps in the problem that a route has just got. It may be shared by several.
-func (d *diagnosis) nameFailingApps(failures []api.Finding) {
+// nameFailingApps names the apps in the problem of a route, which may be shared by several.
+func (d *diagnosis) nameFailingApps(p *api.Finding, failures []api.Finding) {
 	var apps []string
+	var pods []*api.Pod
 
 	for _, f := range failures {
 		if f.Object.Kind == api.Apps.Name {
 			apps = append(apps, nameObject(f.Object))
+			pods = append(pods, listLive(d.cluster.Objects.ListPods(f.Object))...)
 		}
 	}
 
 	if len(apps) > 0 {
-		d.problems[len(d.problems)-1].Message += ", at " + human.List(apps, maxNamedAffected)
+		p.Message += ", at " + human.List(apps, maxNamedAffected)
 	}
+
+	d.nameStoppedDependency(p, listFacts(pods)...)
 }

@@ -13,22 +13,24 @@ type subject struct {
 	owner   api.Ref  // the object whose state is explained
 	about   api.Ref  // the object that has the cause, such as a volume of the owner; may be unknown
 	pod     *api.Pod // of the cause; nil if it no longer exists, or was not read
-	cluster *Cluster // nil in a client
+	cluster *Cluster // nil in a client, and in a report
 }
 
 func (d *diagnosis) newSubject(f api.Finding) subject {
-	pod := find(d.cluster, api.Pods, d.object.Namespace, f.Pod)
-	return subject{owner: d.object, about: f.Object, pod: pod, cluster: d.cluster}
+	s := subject{owner: d.object, about: f.Object, pod: find(d.cluster, api.Pods, d.object.Namespace, f.Pod)}
+
+	// What is behind an address depends on the reader, and takes a search of all services. A report has no time for that.
+	if d.cluster.inquiry != nil {
+		s.cluster = d.cluster
+	}
+
+	return s
 }
 
-// listServices returns the services that advice may name. A report serves all readers, so it names only those of the
-// owner's namespace.
+// listServices returns the services that the reader may read.
 func (s subject) listServices() []*api.Service {
-	switch c := s.cluster; {
-	case c == nil:
+	if s.cluster == nil {
 		return nil
-	case c.inquiry == nil:
-		return list(c, api.Services, s.owner.Namespace)
 	}
 
 	isHidden := func(service *api.Service) bool { return !s.cluster.inquiry.CanRead(service.Ref()) }
@@ -39,7 +41,7 @@ func (s subject) listServices() []*api.Service {
 // listPods returns the pods of an app, unless that would tell what is behind an address of another team.
 func (s subject) listPods(namespace, app string) []*api.Pod {
 	c := s.cluster
-	if c == nil || c.inquiry != nil && !c.inquiry.CanRead(api.Pods.Ref(namespace, "")) {
+	if c == nil || !c.inquiry.CanRead(api.Pods.Ref(namespace, "")) {
 		return nil
 	}
 
@@ -184,11 +186,11 @@ func adviseOnReason(c api.Cause, s subject) api.Advice {
 	case api.ReasonNotStopping:
 		return advise("Look for a process that survives SIGKILL or a busy mount on the node. "+
 			"A reboot of the node stops the pod. If the machine is off: %s", act("node confirm-off", node))
-	case api.ReasonRestoreFailed:
+	case api.ReasonRestoreFailed: // only a user can choose the backup, so these commands are no actions
 		return advise("Check the volume's attribute from, its secret, the repository, and the free disk space. "+
 			"Node %s tries again. To restore another backup:\n  %s\n"+
 			"If the volume is a copy, choose another backup of its origin:\n  %s",
-			c.Node, act("volume restore", volume, "--at", "ID"), act("volume refresh", volume, "--at", "ID"))
+			c.Node, act("volume restore", volume).String()+" --at ID", act("volume refresh", volume).String()+" --at ID")
 	case api.ReasonBackupFailed, api.ReasonBackupOverdue:
 		return advise("Check the volume's attribute backup, its secret, the repository, and the free disk space. "+
 			"Then try again: %s", act("volume backup", volume))

@@ -69,8 +69,8 @@ func (d *diagnosis) diagnoseJob(j *api.Job) {
 	d.addFacts(d.pods)
 	d.assessJob(j, isOverdue)
 
-	d.addSecretWaits("the job", st.SecretWaits)
-	d.addCannotHeal(st.CannotHeal, "run", d.main.Reason == "")
+	d.addSecretWaits("the job", st.SecretWaits, true)
+	d.addCannotHeal(st.CannotHeal, "run", d.main.Reason == "" || d.isCovered())
 }
 
 // assessJob adds why a job does not succeed. A failure lasts until a later run has succeeded.
@@ -105,6 +105,7 @@ func (d *diagnosis) assessJob(j *api.Job, isOverdue bool) {
 			Message:   "has failed",
 			Detail:    "run " + run.Name + ": " + run.Message,
 		})
+		d.nameStoppedDependency(&d.problems[0], api.Deref(run.Cause).Facts)
 	case st.Refused != nil:
 		stuck.RootCause = st.Refused.Reason
 	case st.Reason == api.ReasonRunBlocked:
@@ -178,15 +179,17 @@ func (d *diagnosis) addOverdueRun(runs []api.Run) bool {
 	return true
 }
 
-// addUnsuccessfulRun adds the newest run since the last success that has failed, or that the next one has replaced.
+// addUnsuccessfulRun adds the newest run since the last success that has failed, or else that the next one replaced.
 // The newest run of a schedule does not show that: it may be about to fail like the previous ones. It returns that
 // run, or the zero value.
 func (d *diagnosis) addUnsuccessfulRun(j *api.Job) api.Run {
 	runs, _ := splitAtSuccess(j.Status.Runs)
 
-	i := slices.IndexFunc(runs, func(r api.Run) bool {
-		return r.Phase == api.RunFailed || r.Reason == api.ReasonReplaced && j.Spec.Schedule != ""
-	})
+	i := slices.IndexFunc(runs, func(r api.Run) bool { return r.Phase == api.RunFailed })
+	if i < 0 && j.Spec.Schedule != "" {
+		i = slices.IndexFunc(runs, func(r api.Run) bool { return r.Reason == api.ReasonReplaced })
+	}
+
 	if i < 0 {
 		return api.Run{}
 	}

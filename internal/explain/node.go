@@ -96,7 +96,7 @@ func (d *diagnosis) diagnoseNode(n *api.Node) {
 			p.CoveredBy = api.FindingID{Object: api.NetworkRef, Reason: api.ReasonNodeNotReady}
 		}
 
-		d.addProblem(p)
+		d.addMainProblem(p)
 	}
 
 	// The last report of a node that is gone is stale.

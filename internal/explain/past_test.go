@@ -83,6 +83,10 @@ func TestStoppedDependencyPreventsTheAdviceToUndo(t *testing.T) {
 		x := why(route, pod, redis)
 
 		problem := findProblem(problemTime, route, pod, redis)
+		if strings.Contains(problem.Message, "cannot reach service redis") == wantsUndo {
+			t.Errorf("with %d pods of redis: got the alert %q", endpoints, problem.Message)
+		}
+
 		for _, got := range []string{problem.Detail + problem.Fix, x.Causes[0].Message + x.Causes[0].Fix} {
 			if strings.Contains(got, "rollout undo") != wantsUndo || strings.Contains(got, "generation") != wantsUndo {
 				t.Errorf("with %d pods of redis: got %q, want the rollout blamed: %t", endpoints, got, wantsUndo)

@@ -62,7 +62,7 @@ func TestAppOnANodeWithoutAgentFails(t *testing.T) {
 		x := why(newAppWithReadyPods(1), newPodOn("w1"), node)
 
 		if x.State != api.StateFailing ||
-			!strings.Contains(x.Summary, ". However, node w1: its agent does not answer") {
+			!strings.Contains(x.Summary, "node w1: its agent does not answer") {
 			t.Errorf("%s: got %s: %s, want it failing because of its node", reason, x.State, x.Summary)
 		}
 	}

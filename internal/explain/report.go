@@ -86,8 +86,7 @@ func (r *Report) add(d *diagnosis) {
 		r.States = append(r.States, state)
 	}
 
-	isCovered := func(p api.Finding) bool { return p.CoveredBy.Reason != "" }
-	if d.isUndecided || slices.ContainsFunc(d.problems, isCovered) {
+	if d.isUndecided || d.isCovered() {
 		r.Undecided[d.object] = true
 	}
 
@@ -104,7 +103,7 @@ func (r *Report) add(d *diagnosis) {
 	}
 }
 
-// complete returns a problem with the evidence and the way out of its worst cause.
+// complete returns a problem with the evidence and the way out of its cause.
 func (d *diagnosis) complete(p api.Finding) api.Finding {
 	cause := d.findEvidence(p)
 	if cause == nil {

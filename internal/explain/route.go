@@ -96,17 +96,15 @@ func (d *diagnosis) assessRoute(r *api.Route, services map[string]*api.Service) 
 		d.add(api.StateFailing, f)
 	}
 
+	own := api.Finding{Reason: api.ReasonRouteFailing, RootCause: fault, Message: "cannot serve as declared"}
+
 	switch {
 	case fault != "":
-		d.addProblem(api.Finding{Reason: api.ReasonRouteFailing, RootCause: fault, Message: "cannot serve as declared"})
+		d.addMainProblem(own)
 	case len(failures) > 0:
-		d.addProblem(api.Finding{
-			Reason:    api.ReasonRouteFailing,
-			RootCause: api.ReasonRequestsFailed,
-			Since:     failures[0].Since,
-			Message:   "keeps failing requests",
-		})
-		d.nameFailingApps(failures)
+		own.RootCause, own.Since, own.Message = api.ReasonRequestsFailed, failures[0].Since, "keeps failing requests"
+		d.addMainProblem(own)
+		d.nameFailingApps(&d.problems[len(d.problems)-1], failures)
 	case problem.Reason != "":
 		d.addMainProblem(problem)
 	}
@@ -144,6 +142,8 @@ func (d *diagnosis) addProtections(r *api.Route) (fault api.Reason) {
 // addServices adds the findings of the apps behind a route, as its services have rated them. If a service fails, it
 // returns the problem that this is for the route.
 func (d *diagnosis) addServices(r *api.Route, services map[string]*api.Service) (problem api.Finding) {
+	var causes []api.Finding
+
 	for _, ref := range api.ListWokenServices(r) {
 		// A service for forward auth may be in another namespace, and must not be mistaken for one with its name.
 		if ref.Namespace != r.Meta.Namespace || services[ref.Name] == nil {
@@ -153,11 +153,9 @@ func (d *diagnosis) addServices(r *api.Route, services map[string]*api.Service) 
 		service := d.cluster.diagnose(services[ref.Name])
 		d.pods = append(d.pods, service.pods...)
 
-		for _, f := range service.causes {
-			if f.Object != ref { // FindServiceProblems has what matters to a route
-				d.include(f.Severity, f)
-			}
-		}
+		// FindServiceProblems has those of the service itself that matter to a route.
+		isOwn := func(f api.Finding) bool { return f.Object == ref }
+		causes = append(causes, slices.DeleteFunc(slices.Clone(service.causes), isOwn)...)
 
 		if service.main.Reason != "" && problem.Reason == "" {
 			problem = api.Finding{
@@ -166,6 +164,13 @@ func (d *diagnosis) addServices(r *api.Route, services map[string]*api.Service) 
 				CoveredBy: service.main.CoveredBy,
 			}
 		}
+	}
+
+	// Many pods must not displace the causes of the route itself, for which its apply waits.
+	slices.SortStableFunc(causes, func(a, b api.Finding) int { return rank(b.Severity) - rank(a.Severity) })
+
+	for _, f := range causes[:min(len(causes), maxCauses/2)] {
+		d.include(f.Severity, f)
 	}
 
 	return problem

@@ -81,14 +81,14 @@ func (d *diagnosis) addBackend(s *api.Service, app *diagnosis) {
 	isShort := isShortOfPods(app.main) && (isClosed || app.main.RootCause != api.ReasonPortClosed)
 
 	for _, f := range app.listCauses() {
-		isOfMain := f.CoveredBy == app.main.ID()
+		isOfMain := app.main.Reason != "" && f.CoveredBy == app.main.ID()
 
 		switch {
 		case f.Object.Kind == api.Apps.Name && !isOfMain && f.Severity != api.StateWaiting: // such as a rollback
 		case f.Reason == api.ReasonCanaryHeld || f.Reason == api.ReasonRequestsFailed && f.Pod == "":
 		case isRefused:
 			d.include(f.Severity, f)
-		case isShort && isOfMain, f.Severity == api.StateDegraded && (isClosed || f.Reason != api.ReasonPortClosed):
+		case isShort && isOfMain, isClosed && f.Reason == api.ReasonPortClosed:
 			d.include(api.StateDegraded, f)
 		default:
 			d.include(api.SeverityNotice, f)

@@ -267,3 +267,42 @@ func TestServerThatIsCutOffBlamesNoNode(t *testing.T) {
 		t.Errorf("got %+v, want one problem of the network that names the nodes", got)
 	}
 }
+
+func TestProblemHasTheEvidenceOfItsOwnCause(t *testing.T) {
+	const (
+		short     = `app web "effective":{"replicas":2},"status":{"ready":1,"message":"the status"`
+		running   = `pod a "spec":{"app":"web","node":"w1"},"status":{"phase":"running","ready":true`
+		throttled = running + `,"facts":{"limits":[{"resource":"cpu"}]}}`
+		restarted = running + `,"containers":{"main":{"state":"running","last":{"at":"2026-03-02T11:59:00Z"}}}}`
+	)
+
+	for want, texts := range map[string][]string{
+		"no quota": {short + `,"reason":"quota","refused":{"reason":"quota","message":"no quota"}}`, throttled},
+		"no room": {
+			short + `}`, restarted, `pod b "spec":{"app":"web"},"status":{"reason":"unschedulable","message":"no room"}`,
+		},
+		"the status": {short + `}`, running + `}`, `node w1 "effective":{"drain":{}}`},
+		"exit 1": {`job j "spec":{"schedule":"@hourly"},"status":{"runs":[{"phase":"cancelled","reason":"replaced"},` +
+			`{"phase":"failed","cause":{"reason":"exited","message":"exit 1"}}]}`},
+	} {
+		if got := findProblem(problemTime, parseObjects(t, texts...)...); got.Detail != want {
+			t.Errorf("got %+v, want the detail %q", got, want)
+		}
+	}
+}
+
+func TestAlertsStayOpenOnlyWhileTheirEndIsUnknown(t *testing.T) {
+	for want, texts := range map[bool][]string{
+		true: {`volume v "status":{"node":"w1","data":{"space_percent":97}}`, `node w1 "status":{"health":{"verdict":"left"}}`},
+		false: {
+			`app web "effective":{"replicas":1},"status":{"ready":1}`,
+			`route r "status":{"failure":{"since":"2026-03-01T00:00:00Z","app":"web"}}`,
+		},
+	} {
+		objects := parseObjects(t, texts...)
+
+		if got := newCluster(problemTime, objects...).Report().Undecided[objects[0].Ref()]; got != want {
+			t.Errorf("%s is undecided: %t, want %t", objects[0].Ref(), got, want)
+		}
+	}
+}

@@ -18,12 +18,12 @@ func (d stoppedDependency) String() string {
 	return "it cannot reach service " + d.service + ", which has no ready pod"
 }
 
-// findStoppedDependency returns the first by name of the stopped services that the pods of one workload fail to reach.
-// It skips those of other namespaces, which the reader may not be allowed to know.
-func (c *Cluster) findStoppedDependency(pods []*api.Pod) (first stoppedDependency) {
-	for _, p := range pods {
-		for _, failed := range p.Status.Facts.Connections {
-			s := c.indexStopped(p.Meta.Namespace)[failed.Address]
+// findStoppedDependency returns the first by name of the stopped services that the facts of a workload name. It skips
+// those of other namespaces, which the reader may not be allowed to know.
+func (c *Cluster) findStoppedDependency(namespace string, facts []api.PodFacts) (first stoppedDependency) {
+	for _, f := range facts {
+		for _, failed := range f.Connections {
+			s := c.indexStopped(namespace)[failed.Address]
 			if s != nil && (first.service == "" || s.Meta.Name < first.service) {
 				first = stoppedDependency{service: s.Meta.Name, since: failed.Since}
 			}
@@ -31,6 +31,14 @@ func (c *Cluster) findStoppedDependency(pods []*api.Pod) (first stoppedDependenc
 	}
 
 	return first
+}
+
+func listFacts(pods []*api.Pod) (facts []api.PodFacts) {
+	for _, p := range pods {
+		facts = append(facts, p.Status.Facts)
+	}
+
+	return facts
 }
 
 // indexStopped returns the services of a namespace that have no ready pod, by address.
@@ -48,10 +56,9 @@ func (c *Cluster) indexStopped(namespace string) map[string]*api.Service {
 	})
 }
 
-// nameStoppedDependency names a dependency that is down in the main problem, which notifications send.
-func (d *diagnosis) nameStoppedDependency(pods []*api.Pod) {
-	if down := d.cluster.findStoppedDependency(pods); down.service != "" {
-		p := &d.problems[len(d.problems)-1]
-		p.Message = joinSentences(p.Message, human.Capitalize(down.String()))
+// nameStoppedDependency names a dependency that is down in the message of a finding, which notifications send.
+func (d *diagnosis) nameStoppedDependency(f *api.Finding, facts ...api.PodFacts) {
+	if down := d.cluster.findStoppedDependency(d.object.Namespace, facts); down.service != "" {
+		f.Message = joinSentences(f.Message, human.Capitalize(down.String()))
 	}
 }

@@ -50,23 +50,29 @@ func (d *diagnosis) diagnoseVolume(v *api.Volume) {
 		add(api.SeverityNotice, api.ReasonVolumeSize, name+" "+problem)
 	}
 
-	// Without its node, the rest of the status is stale.
-	switch node := d.cluster.readNode(st.Node); {
-	case node.node == nil || !node.node.Status.Health.Gone():
+	node := d.cluster.readNode(st.Node)
+	health := api.Deref(node.node).Status.Health
+
+	// Without its node, the rest of the status is stale, and earlier problems have not ended.
+	d.isUndecided = health.Gone()
+
+	switch {
+	case !health.Gone():
 		d.assessData(v)
 		d.assessBackups(v)
+	case health.IsLive(): // only its agent is silent, so its pods may still use it
+		add(api.StateDegraded, api.ReasonVolume, name+" is on node "+st.Node+", whose agent does not answer")
 	case node.problem.Reason != "":
 		d.waitsFor = []string{st.Node}
 		d.addWaitForNode(api.ReasonVolumeUnavailable, "is unavailable")
-	case isRebooting(node.node):
-		d.isUndecided = true
-	default:
+	case !isRebooting(node.node):
 		// Nobody misses a node that has left, or was drained. But its data is away, and gets no backups.
 		d.addMainProblem(api.Finding{
 			Reason:    api.ReasonVolumeUnavailable,
 			RootCause: st.Reason,
-			Since:     node.node.Status.Health.Since,
+			Since:     health.Since,
 			Message:   "is on a node that is off",
+			Fix:       "Start node " + st.Node + " again.",
 		})
 	}
 }

@@ -1,8 +1,10 @@
 package explain
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/clusterd/terraform-provider-clusterd/internal/api"
@@ -88,4 +90,26 @@ func ListCheckWarnings(c *api.RolloutChecks) (warnings []string) {
 	}
 
 	return warnings
+}
+
+// SelectForApply leaves the causes of a route that concern its apply, and gives it the state of the worst. Requests
+// have failed before this apply, which may be the repair. Pods belong to the apply of their app, unless the route
+// waits for them. And a service that is missing is no failure yet, because the same apply may create it.
+func SelectForApply(x *api.Explanation) {
+	x.Causes = slices.DeleteFunc(x.Causes, func(c api.Finding) bool {
+		isOfBackend := c.Pod != "" || c.Node != "" || c.Object.Kind == api.Apps.Name || c.Object.Kind == api.Volumes.Name
+		isHarmless := c.Severity == api.StateDegraded || c.Severity == api.SeverityNotice && isOfBackend
+		// A problem that has no cause is about the route before this apply.
+		isOutdated := c.Severity == api.StateFailing && c.CoveredBy == c.ID()
+
+		return c.Reason == api.ReasonRequestsFailed || IsObservation(c.Reason) || isHarmless || isOutdated
+	})
+
+	switch {
+	case x.State != api.StateFailing && x.State != api.StateDegraded:
+	case len(x.Causes) == 0 || x.Causes[0].Severity == api.SeverityNotice:
+		x.State = cmp.Or(x.Activity, api.StateHealthy)
+	default:
+		x.State = x.Causes[0].Severity
+	}
 }

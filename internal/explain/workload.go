@@ -78,7 +78,7 @@ func (d *diagnosis) addPodProblem(severity string, p *api.Pod, c api.Cause, sinc
 	}
 
 	// addFacts tells these as past.
-	s := subject{owner: d.object, pod: p, cluster: d.cluster}
+	s := d.newSubject(api.Finding{Pod: p.Meta.Name})
 	c.Facts.Connections = slices.DeleteFunc(slices.Clone(c.Facts.Connections), func(f api.FailedConnection) bool {
 		return isLive(p) && slices.Contains(p.Status.Facts.Connections, f) && s.mayBeOver(f, s.findService(f))
 	})
@@ -119,8 +119,8 @@ func (d *diagnosis) addObstacles(missing, refused *api.Cause) {
 }
 
 // addSecretWaits adds the secrets whose new versions are held back. That lasts until a job or a stateful app, such as
-// the database, has them.
-func (d *diagnosis) addSecretWaits(who string, waits api.SecretWaits) {
+// the database, has them. Unless canBeProblem is set, they are only evidence.
+func (d *diagnosis) addSecretWaits(who string, waits api.SecretWaits, canBeProblem bool) {
 	held := waits.List()
 	for _, wait := range held {
 		cause := api.Cause{Reason: api.ReasonSecretHeld, Message: who + " " + wait.Describe()}
@@ -128,7 +128,7 @@ func (d *diagnosis) addSecretWaits(who string, waits api.SecretWaits) {
 	}
 
 	for _, wait := range held {
-		if clock.Since(wait.Since, d.cluster.Now) > secretGrace {
+		if canBeProblem && clock.Since(wait.Since, d.cluster.Now) > secretGrace {
 			d.addProblem(api.Finding{Reason: api.ReasonSecretHeld, Since: wait.Since, Message: wait.Describe()})
 			return
 		}

@@ -188,7 +188,11 @@ func computeFailure(
 		reason = responses.LastFailure.Reason
 	}
 
-	lacksPodsAsDeclared := reason == api.ReasonNoReadyPods && route.Status.Reason != api.ReasonPodsNotReady
+	// The reason of a shared route may be that of another app.
+	isScaledDown := app != nil && app.Effective.Replicas != nil && *app.Effective.Replicas == 0
+	lacksPods := route.Status.Reason == api.ReasonPodsNotReady && !isScaledDown
+
+	lacksPodsAsDeclared := reason == api.ReasonNoReadyPods && !lacksPods
 	if lacksPodsAsDeclared || route.Status.Reason == api.ReasonPaused {
 		return api.RouteFailure{}
 	}

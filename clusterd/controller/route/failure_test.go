@@ -204,3 +204,17 @@ func TestFailuresBelongToTheAppsOfSharedRoute(t *testing.T) {
 		})
 	}
 }
+
+func TestAppWithoutReplicasIsNotBlamedBesideOneWithoutPods(t *testing.T) {
+	now := time.Now()
+	route := &api.Route{Status: api.RouteStatus{Reason: api.ReasonPodsNotReady}}
+	route.Status.Failure = api.RouteFailures{Since: now, App: "web", Reason: api.ReasonNoReadyPods}
+
+	for replicas, want := range []bool{false, true} {
+		app := &api.App{Effective: api.AppSpec{Replicas: &replicas}}
+
+		if got := computeFailure(route, "web", app, api.Responses{}, now); got.Since.IsZero() == want {
+			t.Errorf("with %d replicas: got %+v, want a failure: %t", replicas, got, want)
+		}
+	}
+}

@@ -2,7 +2,6 @@
 package routewait
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -64,7 +63,6 @@ func Await(
 		}
 
 		outages.Reset()
-		selectForApply(&x)
 		notice.SetWait(ctx, explain.DescribeWait(x))
 
 		if problems := formatCauses(x); problems != result.Problems {
@@ -99,28 +97,6 @@ func Await(
 	}
 
 	return result, err
-}
-
-// selectForApply leaves the causes of an explanation that concern the apply of the route, and gives it the state of
-// the worst. Requests have failed before this apply, which may be the repair. Pods belong to the apply of their app,
-// unless the route waits for them.
-func selectForApply(x *api.Explanation) {
-	x.Causes = slices.DeleteFunc(x.Causes, func(c api.Finding) bool {
-		isOfBackend := c.Pod != "" || c.Node != "" || c.Object.Kind == api.Apps.Name || c.Object.Kind == api.Volumes.Name
-		isHarmless := c.Severity == api.SeverityNotice || c.Severity == api.StateDegraded
-		isOfProblem := c.CoveredBy == c.ID() // without a cause, it is about the route before this apply
-
-		return c.Reason == api.ReasonRequestsFailed || explain.IsObservation(c.Reason) || isOfBackend && isHarmless ||
-			isOfProblem
-	})
-
-	if x.State == api.StateFailing || x.State == api.StateDegraded {
-		x.State = cmp.Or(x.Activity, api.StateHealthy)
-	}
-
-	if len(x.Causes) > 0 && x.Causes[0].Severity != api.SeverityNotice {
-		x.State = x.Causes[0].Severity
-	}
 }
 
 // isWaitingForEdges reports whether edges are behind, and nothing else is in progress.

@@ -67,13 +67,18 @@ func (h *Handler) serveExplanation(w http.ResponseWriter, r *httpapi.Request) er
 		}
 	}
 
-	if r.Kind.Info.Name == api.Routes.Name {
+	isRoute := r.Kind.Info.Name == api.Routes.Name
+	if isRoute {
 		if err := h.inquireAboutRoute(r, snap, o, &inquiry); err != nil {
 			return fmt.Errorf("explain %s: %w", o.Ref(), err)
 		}
 	}
 
 	explanation := problems.NewCluster(snap).Explain(o.Shared(), inquiry)
+
+	if isRoute && api.IsProvider(r.UserAgent()) {
+		explain.SelectForApply(&explanation)
+	}
 
 	if !canReadLogs {
 		for i := range explanation.Causes {
